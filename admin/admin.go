@@ -130,7 +130,7 @@ func (h *handler) admit(r *http.Request, class access.Class) (access.Caller, *we
 		return access.Caller{}, nil
 	case class == access.Status:
 		return h.guard.Check(r)
-	case h.keyGuard == nil || class != access.Read && class != access.List:
+	case h.keyGuard == nil || (class != access.Read && class != access.List):
 		return access.Caller{}, web.Refusal(http.StatusForbidden, "forbidden", wording.Of("this console shows no keys and values{; set admin.Options.Keys|}"))
 	case h.keyGuard.HasToken():
 		return h.keyGuard.Check(r)

@@ -50,7 +50,8 @@ func (h *handler) asset(w http.ResponseWriter, r *http.Request) {
 // console serves the page. A browser cannot send a token before it has the page, so the refusal
 // for a missing token has the page as its body, which then asks for the token.
 func (h *handler) console(w http.ResponseWriter, r *http.Request) {
-	status, body := http.StatusOK, assets()["/console/index.html"]
+	status := http.StatusOK
+	body := assets()["/console/index.html"]
 	if _, p := h.guard.Check(r); p != nil {
 		if p.Status != http.StatusUnauthorized {
 			p.Send(w)

@@ -78,7 +78,8 @@ func itemOf(it kvstore.Item, limit int) item {
 		for end > limit-utf8.UTFMax && !utf8.RuneStart(value[end]) {
 			end--
 		}
-		value, out.Cut = value[:end], true
+		value = value[:end]
+		out.Cut = true
 	}
 	out.Value = new(itemjson.Text(value))
 	for _, sibling := range it.Siblings() {
@@ -202,9 +203,11 @@ func (h *handler) readListing(r *http.Request) (listing, error) {
 		return l, err
 	}
 	opts := []kvstore.ScanOption{kvstore.One, kvstore.Cursor(q.Get("after"))}
-	caller, prefix := callerOf(r), ""
+	caller := callerOf(r)
+	prefix := ""
 	if q.Has("group") {
-		opts, prefix = append(opts, kvstore.Group(q.Get("group"))), group.Prefix(q.Get("group"))
+		opts = append(opts, kvstore.Group(q.Get("group")))
+		prefix = group.Prefix(q.Get("group"))
 	}
 	if err := caller.Check("console", access.List, prefix); err != nil {
 		return l, err
@@ -222,7 +225,8 @@ func (h *handler) readListing(r *http.Request) (listing, error) {
 			break
 		}
 		listed := itemOf(it, listedBytes)
-		listed.Query, listed.Siblings = queryFor(it.Key), nil
+		listed.Query = queryFor(it.Key)
+		listed.Siblings = nil
 		l.Items = append(l.Items, listed)
 		q.Set("after", it.Key)
 	}

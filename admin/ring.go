@@ -74,7 +74,7 @@ func placeOf(r *ring.Ring, key string) (place, error) {
 		at.Owners = append(at.Owners, r.Nodes()[i].ID)
 	}
 	for p := range r.Partitions() {
-		if order := slices.Compare(r.Owners(p), owners); order < 0 || order == 0 && p < at.Partition {
+		if order := slices.Compare(r.Owners(p), owners); order < 0 || (order == 0 && p < at.Partition) {
 			at.Position++
 		}
 	}

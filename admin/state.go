@@ -62,7 +62,8 @@ func (h *handler) readState(ctx context.Context) (*state, error) {
 	if err != nil {
 		return nil, err
 	}
-	m, now := h.db.Metrics(), run.Now()
+	m := h.db.Metrics()
+	now := run.Now()
 	samples := h.withServiceMetrics(slices.Concat(metrics.OfCluster(&status), metrics.OfTraffic(h.db), metrics.OfNode(&m)))
 	samples = slices.DeleteFunc(samples, func(m Metric) bool { return math.IsNaN(m.Value) || math.IsInf(m.Value, 0) }) // JSON has none
 	members := membersOf(&status, h.loads.peek(2*h.pace()+loadsLast))

@@ -23,9 +23,15 @@ func (s *scaler) mayCall(status kvstore.Status) bool {
 
 // call calls the provisioner for a node that is no member, if the members agree that this one does.
 func (s *scaler) call(ctx context.Context) error {
-	do, done, failed, why := s.provisioner.Stop, rest, rest, "Stop keeps failing; the node is no member, so stop it yourself"
+	do := s.provisioner.Stop
+	done := rest
+	failed := rest
+	why := "Stop keeps failing; the node is no member, so stop it yourself"
 	if s.intent.Step == start {
-		do, done, failed, why = s.provisioner.Start, join, cancel, "Start keeps failing"
+		do = s.provisioner.Start
+		done = join
+		failed = cancel
+		why = "Start keeps failing"
 	}
 	if s.intent.Tries >= maxTries {
 		return s.giveUp(ctx, failed, why)
@@ -62,7 +68,8 @@ func (s *scaler) within(ctx context.Context, do func(context.Context, Order) err
 // claim makes this member the actor. That needs a majority, so one that is cut off begins no call.
 func (s *scaler) claim(ctx context.Context) (claimed intent, ok bool, err error) {
 	claimed = s.intent
-	claimed.Actor, claimed.Tries = s.self, claimed.Tries+1
+	claimed.Actor = s.self
+	claimed.Tries = claimed.Tries + 1
 	ok, err = s.swap(ctx, claimed)
 	return claimed, ok, err
 }

@@ -17,7 +17,8 @@ const namePrefix = "auto-"
 
 // decide measures once, and proposes an order if one is due.
 func (s *scaler) decide(ctx context.Context) error {
-	began, earlier := run.Now(), s.trends
+	began := run.Now()
+	earlier := s.trends
 	s.trends = map[string]*trend{}
 	centres, err := s.measure(ctx)
 	if err != nil {
@@ -36,7 +37,7 @@ func (s *scaler) decide(ctx context.Context) error {
 	}
 	for _, name := range names {
 		t := s.trends[name]
-		if held := run.Since(t.since); t.want == start && held >= s.GrowAfter || t.want == leave && held >= s.ShrinkAfter {
+		if held := run.Since(t.since); (t.want == start && held >= s.GrowAfter) || (t.want == leave && held >= s.ShrinkAfter) {
 			why := s.propose(ctx, centres[name], t)
 			if why == nil {
 				return nil
@@ -50,7 +51,8 @@ func (s *scaler) decide(ctx context.Context) error {
 // measure takes an Interval, and gives the nodes of each data centre.
 func (s *scaler) measure(ctx context.Context) (map[string][]node, error) {
 	loads, err := s.db.Loads(ctx, s.Interval)
-	centres, r := map[string][]node{}, s.db.Ring()
+	centres := map[string][]node{}
+	r := s.db.Ring()
 	for _, l := range loads {
 		i := r.Index(l.ID)
 		owns := i >= 0 && r.Nodes()[i].Weight > 0
@@ -79,7 +81,8 @@ func (s *scaler) propose(ctx context.Context, nodes []node, t *trend) error {
 	o := Order{ID: id, NodeID: namePrefix + id, Zone: smallestZone(nodes), DataCenter: nodes[0].DataCenter, Reason: t.reason}
 	if t.want == leave {
 		n := nextToGo(nodes)
-		o.NodeID, o.Zone = n.ID, n.Zone
+		o.NodeID = n.ID
+		o.Zone = n.Zone
 		plan, err := s.db.Plan(ctx, kvstore.Change{Remove: []string{n.ID}})
 		if err == nil {
 			err = s.checkRoom(t, plan)

@@ -38,7 +38,9 @@ func (f figure) over(nodes []node) (value float64, known bool) {
 	var sum, least, most float64
 	for _, n := range nodes {
 		v := f.of(n.load)
-		sum, least, most = sum+max(v, 0), min(least, v), max(most, v)
+		sum = sum + max(v, 0)
+		least = min(least, v)
+		most = max(most, v)
 	}
 	if f.highest {
 		return most, least == 0

@@ -62,7 +62,8 @@ func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisi
 	s := &scaler{Policy: policy.withDefaults(), db: db, provisioner: provisioner, self: status.NodeID}
 	defer s.calls.Wait()
 	// Members that start together should not propose at the same moments.
-	next, logged := run.Now().Add(time.Duration(ring.Token(s.self)%uint64(s.Interval))), ""
+	next := run.Now().Add(time.Duration(ring.Token(s.self) % uint64(s.Interval)))
+	logged := ""
 	for !errors.Is(err, kvstore.ErrClosed) && ctx.Err() == nil {
 		if r := db.Ring(); r != nil && r.N() > s.Max {
 			return invalidf("{Policy.Max|max} is %d, but the cluster keeps %d replicas; use at least that", s.Max, r.N())
@@ -116,9 +117,11 @@ func (s *scaler) read(ctx context.Context) error {
 	in, err := decodeIntent(b)
 	owners := s.currentOwners()
 	if epoch != s.epoch && (!s.promotes() || in != s.intent || !slices.Equal(owners, s.owners)) {
-		s.epochSeen, s.trends = run.Now(), nil
+		s.epochSeen = run.Now()
+		s.trends = nil
 	}
-	s.epoch, s.owners = epoch, owners
+	s.epoch = epoch
+	s.owners = owners
 	if in != s.intent {
 		s.intent, s.intentSeen, s.headway = in, run.Now(), run.Now()
 	}

@@ -29,7 +29,9 @@ func (s *scaler) changeRole(ctx context.Context, status kvstore.Status, owners [
 		}
 		sizes := zoneSizes(owners)
 		best := slices.MinFunc(standbys, func(a, b kvstore.MemberStatus) int { return sizes[a.Zone] - sizes[b.Zone] })
-		o.NodeID, o.Zone, weight = best.ID, best.Zone, owners[0].Weight
+		o.NodeID = best.ID
+		o.Zone = best.Zone
+		weight = owners[0].Weight
 	}
 	swapped, err := s.swap(ctx, intent{Order: o, Step: rest})
 	if !swapped {

@@ -56,7 +56,8 @@ func (a *Archive) view(ctx context.Context, t time.Time) (*archive.View, error) 
 	if ctx == nil {
 		return nil, errs.Invalidf("the context is nil")
 	}
-	c, at := a.catalog.Load(), archive.MillisOf(t)
+	c := a.catalog.Load()
+	at := archive.MillisOf(t)
 	if v, err := c.View(a.cluster, at, 0); err == nil && v.Reached == at {
 		return v, nil
 	}
@@ -84,7 +85,8 @@ type Contents struct {
 // restored. The result is of use all the same.
 func (a *Archive) Check(ctx context.Context) (Contents, error) {
 	c, objects, bytes, err := a.remote.Check(ctx, a.cluster)
-	found, covered := Contents{Objects: objects, Bytes: bytes}, c.Covered(a.cluster)
+	found := Contents{Objects: objects, Bytes: bytes}
+	covered := c.Covered(a.cluster)
 	if covered != nil {
 		found.RestorableFrom, found.RestorableUntil = archive.Time(covered[0].From), archive.Time(covered.Last())
 	}

@@ -87,7 +87,8 @@ func Check(dirs []string, o *Options) (Set, error) {
 	}
 	cold := o.ColdDir
 	if fsys == vfs.OS {
-		dirs, cold = filename.AllPortable(dirs), filename.Portable(cold)
+		dirs = filename.AllPortable(dirs)
+		cold = filename.Portable(cold)
 	}
 	dirs, err := series.Choose(fsys, dirs, o.Before)
 	if err != nil {
@@ -103,7 +104,8 @@ func Check(dirs []string, o *Options) (Set, error) {
 	for _, dir := range restore.Distinct(dirs) {
 		c, files, err := store.Inspect(life, fsys, dir, cold)
 		if err != nil {
-			set.Copies, failed = append(set.Copies, Copy{Dir: dir, Err: err, Files: files}), append(failed, err)
+			set.Copies = append(set.Copies, Copy{Dir: dir, Err: err, Files: files})
+			failed = append(failed, err)
 			continue
 		}
 		sound = append(sound, c)
@@ -112,7 +114,9 @@ func Check(dirs []string, o *Options) (Set, error) {
 	}
 	if sound != nil {
 		v, err := restore.Judge(sound)
-		set.AsOf, set.Gaps, set.Notes = v.AsOf, v.Gaps, v.Notes
+		set.AsOf = v.AsOf
+		set.Gaps = v.Gaps
+		set.Notes = v.Notes
 		failed = append(failed, err, v.Err())
 	}
 	return set, errors.Join(failed...)

@@ -100,7 +100,8 @@ func (c *comparer) run(ctx context.Context) error {
 		return fmt.Errorf("%w: this is the archive of another cluster; name the one that this cluster writes to", kvstore.ErrInvalid)
 	}
 	err = pairs(latest.Scan(ctx), c.scanLive(ctx), func(pair *change) error {
-		archived, live := pair.before, pair.after
+		archived := pair.before
+		live := pair.after
 		c.Keys++
 		switch {
 		case agree(archived, live):
@@ -139,12 +140,13 @@ const expiryMargin = time.Minute
 
 // hasChanged reports whether an item was written after the archive's time, or one side may judge it expired.
 func (c *comparer) hasChanged(it kvstore.Item) bool {
-	return it.Modified.After(c.Comparison.At) || it.Found() && !it.Expires.IsZero() && it.Expires.Before(run.Now().Add(expiryMargin))
+	return it.Modified.After(c.Comparison.At) || (it.Found() && !it.Expires.IsZero() && it.Expires.Before(run.Now().Add(expiryMargin)))
 }
 
 // agree is same, but for a cluster that merges siblings by a function which the archive does not know.
 func agree(archived, live kvstore.Item) bool {
-	ours, theirs := archived.Siblings(), live.Siblings()
+	ours := archived.Siblings()
+	theirs := live.Siblings()
 	switch {
 	case ours == nil && theirs == nil:
 		return same(archived, live)
@@ -176,7 +178,8 @@ func (c *comparer) scanLive(ctx context.Context) iter.Seq2[kvstore.Item, error] 
 				if !yield(it, nil) {
 					return
 				}
-				after, failures = it.Cursor(), 1
+				after = it.Cursor()
+				failures = 1
 			}
 			if failed == nil {
 				return

@@ -38,7 +38,8 @@ type suspect struct {
 // confirm judges the suspects, and forgets them.
 func (c *comparer) confirm(ctx context.Context) error {
 	suspects, err := c.unchanged(ctx, c.suspects)
-	c.suspects, c.suspectBytes = nil, 0
+	c.suspects = nil
+	c.suspectBytes = 0
 	if err != nil || len(suspects) == 0 {
 		return err
 	}
@@ -105,11 +106,12 @@ func (c *comparer) unchanged(ctx context.Context, suspects []suspect) (left []su
 func (c *comparer) catchUp(ctx context.Context) (*archive.View, error) {
 	const poll = 200 * time.Millisecond
 	s, known := c.status(ctx)
-	now, giveUp := run.Now(), run.Now().Add(c.archive.catalog.Load().Silence()+catchUpWithin)
+	now := run.Now()
+	giveUp := run.Now().Add(c.archive.catalog.Load().Silence() + catchUpWithin)
 	if known && !s.RestorableUntil.IsZero() {
 		now = s.RestorableUntil.Add(s.Behind) // by the cluster's clock
 	}
-	c.stalled = c.stalled || known && !s.Enabled
+	c.stalled = c.stalled || (known && !s.Enabled)
 	for known && !c.stalled && !s.RestorableUntil.After(now.Add(clockMargin)) {
 		if err := run.Pause(ctx, poll); err != nil {
 			return nil, err
@@ -135,7 +137,7 @@ func (c *comparer) judge(ctx context.Context, suspects []suspect, archivedItems 
 		wasUnderWay := c.stalled && live.Modified.After(archived.Modified) && live.Modified.After(c.Comparison.At.Add(-clockMargin))
 		wasPurged := live.Version.Equal(kvstore.Version{}) // since the first read, or before
 		switch {
-		case c.hasChanged(archived) || c.hasChanged(live) || wasUnderWay || !live.Version.Equal(suspects[i].version) && !wasPurged:
+		case c.hasChanged(archived) || c.hasChanged(live) || wasUnderWay || (!live.Version.Equal(suspects[i].version) && !wasPurged):
 			c.Changed++
 		case !agree(archived, live):
 			c.Differing++

@@ -85,7 +85,8 @@ func (s *Snapshot) items(ctx context.Context, lo, hi uint64, matches func(key []
 
 // under is items for the keys with a prefix, behind a cursor.
 func (s *Snapshot) under(ctx context.Context, call kvstore.Call) iter.Seq2[kvstore.Item, error] {
-	prefix, after := []byte(call.Prefix), []byte(call.Cursor)
+	prefix := []byte(call.Prefix)
+	after := []byte(call.Cursor)
 	lo, hi := group.Tokens(strings.TrimSuffix(call.Prefix, call.NamePrefix))
 	if call.Cursor != "" {
 		lo = max(lo, ring.Token(string(call.Cursor)))
@@ -112,7 +113,8 @@ func (s *Snapshot) Get(ctx context.Context, key string, _ ...kvstore.GetOption) 
 
 // GetMany is kvstore.DB.GetMany, and costs as much as a Get of each key.
 func (s *Snapshot) GetMany(ctx context.Context, keys []string, _ ...kvstore.GetOption) ([]kvstore.Item, error) {
-	items, failed := make([]kvstore.Item, len(keys)), make([]error, len(keys))
+	items := make([]kvstore.Item, len(keys))
+	failed := make([]error, len(keys))
 	for i, key := range keys {
 		items[i], failed[i] = s.Get(ctx, key)
 		if errors.Is(failed[i], kvstore.ErrNotFound) {

@@ -84,7 +84,8 @@ func (u *undo) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, erro
 	case u.since.IsZero() || !u.since.Before(u.until):
 		return nil, errs.Invalidf("an undo needs two times; {since|--since} must be in the past, and before {until|--until}")
 	}
-	before, after := u.archive.At(u.since), u.archive.At(u.until)
+	before := u.archive.At(u.since)
+	after := u.archive.At(u.until)
 	reached, err := after.Reached(ctx)
 	if err != nil {
 		return nil, err
@@ -241,7 +242,8 @@ func (u *undo) revert(ctx context.Context, before, after kvstore.Item) (_ Action
 		unchanged = !now.Modified.After(u.until) || !now.Modified.Before(after.Expires)
 	}
 	if now.Found() {
-		condition, unchanged = kvstore.IfUnchanged(now.Version), now.Version.Clock().Max() == after.Version.Clock().Max() && len(now.Siblings()) == len(after.Siblings())
+		condition = kvstore.IfUnchanged(now.Version)
+		unchanged = now.Version.Clock().Max() == after.Version.Clock().Max() && len(now.Siblings()) == len(after.Siblings())
 	}
 	action := Deleted
 	if before.Found() {

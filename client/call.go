@@ -37,7 +37,8 @@ type answer struct {
 }
 
 func answerOf(reply []byte, err error) (a answer) {
-	if a.lost = err; err == nil {
+	a.lost = err
+	if err == nil {
 		a.Reply, a.lost = wire.DecodeReply(reply)
 	}
 	return a
@@ -72,8 +73,10 @@ func (k *call) Complete(tag uint64, reply []byte, err error) {
 		return
 	}
 	k.mu.pending--
-	k.mu.answer, k.mu.by = a, tag&1
-	if k.mu.done = k.mu.pending == 0 || a.lost == nil && a.Err == nil; k.mu.done {
+	k.mu.answer = a
+	k.mu.by = tag & 1
+	k.mu.done = k.mu.pending == 0 || (a.lost == nil && a.Err == nil)
+	if k.mu.done {
 		k.to[k.mu.by].mux.Hold() // the caller is likely to send again
 		k.wake.Set()
 	}
@@ -108,10 +111,13 @@ func (c *Client) recycle(k *call) {
 		held = k.to[k.mu.by].mux
 	}
 	k.mu.use++
-	k.mu.pending, k.mu.done, k.mu.answer = 0, false, answer{}
+	k.mu.pending = 0
+	k.mu.done = false
+	k.mu.answer = answer{}
 	k.mu.Unlock()
 	held.Release()
-	if k.to = [2]*route{}; cap(k.message) > keepBytes {
+	k.to = [2]*route{}
+	if cap(k.message) > keepBytes {
 		k.message = nil
 	}
 	c.calls.Put(k)
@@ -135,7 +141,8 @@ func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
 		if err == nil || p.Reading == 0 {
 			return err
 		}
-		if r.clock.note(p.Reading, clock()); again {
+		r.clock.note(p.Reading, clock())
+		if again {
 			return t.failure(r, errs.Timeout, false)
 		}
 	}
@@ -168,7 +175,8 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	for i := uint64(0); q.Op == wire.Get && a.Err == nil && i <= by; i++ {
 		k.to[i].health.measure(now, now-k.sent[i])
 	}
-	if *p = a.Reply; p.Session != nil && session.In(t.ctx) {
+	*p = a.Reply
+	if p.Session != nil && session.In(t.ctx) {
 		p.Session.AddTo(t.ctx)
 	}
 	return errorOf(t.key, p.Err)
@@ -221,7 +229,7 @@ func (t *task) wait(k *call, op wire.Op, changes bool) error {
 		}
 		if table := t.client.members.table.Load(); table.ready && now-instant(r.health.heard.Load()) > answerWithin && table.to(r.Node) == nil {
 			return errSilent
-		} else if op == wire.Get || op == wire.GetMany && r.health.silent.Load() {
+		} else if op == wire.Get || (op == wire.GetMany && r.health.silent.Load()) {
 			t.hedge(k, op, table, now)
 		}
 	}
@@ -269,7 +277,8 @@ func (c *Client) sweep() {
 				k.wake.Set()
 			}
 		}
-		if c.sweeper.asleep.Store(true); c.life.Calls.Inside() > 0 { // they may have seen it awake
+		c.sweeper.asleep.Store(true)
+		if c.life.Calls.Inside() > 0 { // they may have seen it awake
 			c.sweeper.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, c.sweeper.alarm)

@@ -194,7 +194,8 @@ func (c *Client) Metrics() Metrics {
 		if slices.Contains(m.Connected, r.Node) {
 			continue
 		}
-		if m.Connected = append(m.Connected, r.Node); r.health.open() || r.health.silent.Load() {
+		m.Connected = append(m.Connected, r.Node)
+		if r.health.open() || r.health.silent.Load() {
 			m.Avoided = append(m.Avoided, r.Node)
 		}
 	}

@@ -55,7 +55,8 @@ func checkValue(value []byte) error {
 // requestOf makes the request of a call about one key.
 func requestOf[Option any](op wire.Op, key string, value []byte, opts []Option, level kvstore.Consistency) (q wire.Request, err error) {
 	call, err := kvstore.CallOf(opts)
-	if q.Op = op; err == nil {
+	q.Op = op
+	if err == nil {
 		q.Entry, err = entryOf(key, value, &call, level)
 	}
 	return q, err

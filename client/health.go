@@ -55,7 +55,8 @@ func (h *health) trialDue(now instant) bool { return now-instant(h.tried.Load())
 
 // hear notes that the node has answered something.
 func (h *health) hear(now instant) {
-	if h.heard.Store(int64(now)); h.silent.Load() {
+	h.heard.Store(int64(now))
+	if h.silent.Load() {
 		h.silent.Store(false)
 	}
 }
@@ -71,7 +72,8 @@ func (h *health) judge(err error) {
 
 // measure takes in how long a get took, or has gone unanswered.
 func (h *health) measure(now instant, took time.Duration) {
-	since, mean := float64(max(int64(now)-h.measured.Swap(int64(now)), 0)), h.mean()
+	since := float64(max(int64(now)-h.measured.Swap(int64(now)), 0))
+	mean := h.mean()
 	if mean != 0 {
 		took = mean + time.Duration(float64(took-mean)*since/(since+float64(latencyWindow)))
 	}

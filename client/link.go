@@ -52,8 +52,10 @@ func (l *link) keep() {
 			lost = true
 		}
 		l.update(func() {
-			l.route, l.err = nil, err
-			if wanted = !lost || slices.Contains(l.wantedLocked(), l.addr); !wanted {
+			l.route = nil
+			l.err = err
+			wanted = !lost || slices.Contains(l.wantedLocked(), l.addr)
+			if !wanted {
 				l.mu.links = slices.DeleteFunc(l.mu.links, func(other *link) bool { return other == l })
 			}
 		})
@@ -77,7 +79,8 @@ func (l *link) follow(peer *transport.Peer) error {
 		if err = cmp.Or(err, a.lost, a.Err); err != nil {
 			return err
 		}
-		if q.Number = a.Number; a.Body != nil || l.route == nil {
+		q.Number = a.Number
+		if a.Body != nil || l.route == nil {
 			var layout wire.Layout
 			if err = json.Unmarshal(a.Body, &layout); err == nil {
 				l.update(func() { err = l.learnLocked(l, peer, layout, a.Reading) })

@@ -58,12 +58,14 @@ func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvsto
 		return errs.Invalidf("a batch of %d operations with %d bytes; at most %d with %d bytes", writes.Len(), size, kvstore.MaxBatch, kvstore.MaxBatchBytes)
 	}
 	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
-	b, level := newBatch(wire.Apply, writes.Len()), cmp.Or(call.Level, belowStrong(c.opts.Write))
+	b := newBatch(wire.Apply, writes.Len())
+	level := cmp.Or(call.Level, belowStrong(c.opts.Write))
 	defer b.free()
 	keys := make([]string, 0, writes.Len())
 	for w, bad := range writes.Writes() {
 		e, err := entryOf(w.Key, w.Value, &w.Call, level)
-		e.Delete, keys = w.Value == nil, append(keys, w.Key)
+		e.Delete = w.Value == nil
+		keys = append(keys, w.Key)
 		b.add(e, cmp.Or(err, bad))
 	}
 	if err := b.run(ctx, c, coord.OpPut, level); err != nil {
@@ -88,7 +90,8 @@ func newBatch(op wire.Op, n int) *batch {
 func (b *batch) free() { wire.FreeEntries(b.entries) }
 
 func (b *batch) add(e wire.Entry, err error) {
-	b.entries, b.failed = append(b.entries, e), append(b.failed, err)
+	b.entries = append(b.entries, e)
+	b.failed = append(b.failed, err)
 }
 
 // run fails only with what is no error of single keys.
@@ -103,7 +106,8 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 	run.Each(sharesAtOnce, b.split(c.members.table.Load(), whole.local, c.mayBundle(ctx, b.entries)), func(share []int) {
 		t, err := whole, ended
 		t.key = b.entries[share[0]].Key
-		t.token, t.keyed = ring.Token(t.key), true
+		t.token = ring.Token(t.key)
+		t.keyed = true
 		var last error // of the last attempt, which has given the keys their errors
 		if err == nil {
 			err = t.try(func(r *route) error {
@@ -122,7 +126,9 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 // first share whose node is one of its owners.
 func (b *batch) split(t *table, local, bundled bool) (shares [][]int) {
 	var bundles []bundledShare
-	byKey, byNode, now := map[string]int{}, map[string]int{}, clock()
+	byKey := map[string]int{}
+	byNode := map[string]int{}
+	now := clock()
 	for i := range b.entries {
 		if b.failed[i] != nil {
 			continue
@@ -139,8 +145,10 @@ func (b *batch) split(t *table, local, bundled bool) (shares [][]int) {
 			if r != nil {
 				node = r.Node
 			}
-			if n, known = byNode[node]; !known {
-				n, shares = len(shares), append(shares, nil)
+			n, known = byNode[node]
+			if !known {
+				n = len(shares)
+				shares = append(shares, nil)
 			}
 			if !known && bundled && cost == 0 && r.Bundles {
 				bundles = append(bundles, bundledShare{share: n, member: int32(t.ring.Index(node))})
@@ -168,11 +176,13 @@ func (b *batch) attempt(t *task, r *route, share []int) (again []int, err error)
 		}
 		for n, i := range rest[:len(p.Results)] {
 			key := b.entries[i].Key
-			if b.failed[i] = errorOf(key, p.Results[n].Err); b.op == wire.GetMany {
+			b.failed[i] = errorOf(key, p.Results[n].Err)
+			if b.op == wire.GetMany {
 				b.items[i] = itemOf(key, &p.Results[n].Item)
 			}
 		}
-		rest, most = rest[len(p.Results):], 2*len(p.Results) // large values fill a reply early
+		rest = rest[len(p.Results):]
+		most = 2 * len(p.Results) // large values fill a reply early
 		p.Free()
 	}
 	if !slices.ContainsFunc(share, func(i int) bool { return b.failed[i] != nil }) {
@@ -181,7 +191,8 @@ func (b *batch) attempt(t *task, r *route, share []int) (again []int, err error)
 	settled := map[string]bool{} // a write must not come after a later one of its key
 	for _, i := range slices.Backward(share) {
 		if key := b.entries[i].Key; repeatable(b.failed[i]) && !settled[key] {
-			again, err = append(again, i), b.failed[i]
+			again = append(again, i)
+			err = b.failed[i]
 		} else if b.op == wire.Apply {
 			settled[key] = true
 		}
@@ -249,10 +260,11 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 				}
 			}
 			p.Free()
-			if err != nil && !yield(kvstore.Item{}, err) || !p.More {
+			if (err != nil && !yield(kvstore.Item{}, err)) || !p.More {
 				return
 			}
-			q.Key, q.Number = string(p.Body), p.Number
+			q.Key = string(p.Body)
+			q.Number = p.Number
 		}
 	}
 }

@@ -92,7 +92,8 @@ func (m *members) lookUp(i int, name string) {
 		last = run.Now()
 		m.update(func() {
 			if s := &m.mu.seeds[i]; len(addrs) > 0 {
-				s.addrs, s.err = addrs, nil
+				s.addrs = addrs
+				s.err = nil
 			} else if s.err = err; err == nil {
 				s.err = errors.New("it has no address")
 			}
@@ -160,9 +161,11 @@ func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout,
 		if err != nil {
 			return err
 		}
-		m.mu.epoch, m.mu.ring = layout.Epoch, placement
+		m.mu.epoch = layout.Epoch
+		m.mu.ring = placement
 	}
-	if layout.Ring = nil; m.mu.first == nil {
+	layout.Ring = nil
+	if m.mu.first == nil {
 		m.mu.first = &layout
 	}
 	r := &route{Layout: layout, peer: peer, mux: m.lanes[l.lane], lane: l.lane, health: &health{rank: rankOf(layout.Node, m.opts.Seed)}}
@@ -171,7 +174,8 @@ func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout,
 		r.clock = l.route.clock
 	}
 	r.clock.note(reading, clock())
-	if r.near = layout.DataCenter == m.mu.first.DataCenter; m.opts.DataCenter != "" {
+	r.near = layout.DataCenter == m.mu.first.DataCenter
+	if m.opts.DataCenter != "" {
 		r.near = layout.DataCenter == m.opts.DataCenter
 	}
 	for _, other := range m.table.Load().routes {
@@ -179,7 +183,9 @@ func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout,
 			r.health = other.health
 		}
 	}
-	if l.route, l.err = r, nil; !m.opts.SeedsOnly {
+	l.route = r
+	l.err = nil
+	if !m.opts.SeedsOnly {
 		m.gatherLocked()
 	}
 	return nil
@@ -192,8 +198,10 @@ func (m *members) gatherLocked() {
 	current := false
 	for _, l := range m.mu.links {
 		if r := l.route; r != nil {
-			if current = current || r.Ready && r.Epoch == m.mu.epoch; !slices.Equal(r.Addrs, last) {
-				told, last = append(told, r.Addrs...), r.Addrs
+			current = current || (r.Ready && r.Epoch == m.mu.epoch)
+			if !slices.Equal(r.Addrs, last) {
+				told = append(told, r.Addrs...)
+				last = r.Addrs
 			}
 		}
 	}

@@ -134,7 +134,8 @@ func (n Node) converse(ctx context.Context, q wire.Request, p *wire.Reply, yield
 	defer stop(r, q.Number)
 	for ; ; q = (wire.Request{Op: wire.Next, Number: q.Number}) {
 		t.deadline = run.Now().Add(wire.Heartbeat + max(n.c.opts.Timeout, answerWithin))
-		if err = t.exchange(r, &q, p); !p.More {
+		err = t.exchange(r, &q, p)
+		if !p.More {
 			return err
 		}
 		if p.Body != nil && yield != nil && !yield(decode[kvstore.Progress](p, err)) {
@@ -149,12 +150,12 @@ func (n Node) AwaitSafeToStop(ctx context.Context) error {
 	known := false // so that a node which has left is not taken for a wrong id
 	return run.Poll(ctx, func() (waiting, failed error) {
 		s, err := n.Status(ctx)
-		if errors.Is(err, errs.Invalid) && !known || errs.Is(err, ErrDenied, errs.Closed) {
+		if (errors.Is(err, errs.Invalid) && !known) || errs.Is(err, ErrDenied, errs.Closed) {
 			return nil, err
 		}
 		if err != nil {
 			other, unanswered := n.c.Status(ctx)
-			if unanswered != nil || !other.Ready || !known && !isMember(other, n.id) {
+			if unanswered != nil || !other.Ready || (!known && !isMember(other, n.id)) {
 				return err, nil
 			}
 			s = other

@@ -117,9 +117,12 @@ func (s *subscription) converse() (err error) {
 		select {
 		case <-s.stepped:
 		case a := <-confirmed:
-			confirmed, begun, err = nil, true, cmp.Or(a.lost, a.Err)
+			confirmed = nil
+			begun = true
+			err = cmp.Or(a.lost, a.Err)
 		case a := <-told:
-			told, err = nil, s.deliver(&a, asked)
+			told = nil
+			err = s.deliver(&a, asked)
 		case <-s.client.life.Context().Done():
 			err = errs.Closed
 		}

@@ -58,12 +58,14 @@ func (m *members) tableLocked() *table {
 	}
 	for _, l := range m.mu.links {
 		if l.route != nil {
-			t.routes, t.ready = append(t.routes, l.route), t.ready || l.route.Ready
+			t.routes = append(t.routes, l.route)
+			t.ready = t.ready || l.route.Ready
 			continue
 		}
 		err := l.err
 		if _, starting := errors.AsType[*transport.RemoteError](err); err == nil || starting || errors.Is(err, transport.ErrDeadline) {
-			t.settled, err = false, errs.NoAnswer
+			t.settled = false
+			err = errs.NoAnswer
 		}
 		if l.lane == 0 {
 			t.trouble = append(t.trouble, fmt.Errorf("%s: %w", l.addr, err))
@@ -75,7 +77,7 @@ func (m *members) tableLocked() *table {
 	for lane := 0; t.ring != nil && lane < len(m.lanes); lane++ {
 		routes := make([]*route, len(t.ring.Nodes()))
 		for _, r := range t.routes {
-			if i := t.ring.Index(r.Node); i >= 0 && (routes[i] == nil || r.lane == lane && r.Ready) {
+			if i := t.ring.Index(r.Node); i >= 0 && (routes[i] == nil || (r.lane == lane && r.Ready)) {
 				routes[i] = r
 			}
 		}
@@ -114,14 +116,18 @@ func (t *table) choose(w *wish, now instant) (best *route, least int) {
 		if r.ClusterID == "" && t.ring != nil {
 			return // it may join another cluster before the request arrives
 		}
-		if cost += r.cost(w, now); cost < least {
-			best, least = r, cost
+		cost += r.cost(w, now)
+		if cost < least {
+			best = r
+			least = cost
 		}
 	}
 	if t.ring != nil {
 		lane, _ := bits.Mul64(w.token, uint64(len(t.byMember)))
 		routes, owners := t.byMember[lane], t.ring.Owners(t.ring.Partition(w.token))
-		quickest, shortest, inZone := time.Duration(math.MaxInt32), time.Hour, false
+		quickest := time.Duration(math.MaxInt32)
+		shortest := time.Hour
+		inZone := false
 		for _, i := range owners {
 			if r := routes[i]; r != nil && r.near && r.Ready {
 				quickest, shortest = min(quickest, max(r.health.mean(), r.peer.RoundTrip())), min(shortest, cmp.Or(r.peer.UsualRoundTrip(), shortest))
@@ -146,7 +152,7 @@ func (t *table) choose(w *wish, now instant) (best *route, least int) {
 		for _, i := range owners {
 			if r := routes[i]; r == nil {
 				continue
-			} else if r.Degraded || r.health.slowerThan(quickest) && !(w.timed && r.health.trialDue(now)) {
+			} else if r.Degraded || (r.health.slowerThan(quickest) && !(w.timed && r.health.trialDue(now))) {
 				consider(r, costSlow)
 			} else if distant(i) {
 				consider(r, costDistant)
@@ -167,7 +173,7 @@ func (t *table) inZone(member int32) bool {
 }
 
 func (r *route) cost(w *wish, now instant) (cost int) {
-	if !r.peer.Up() || w.local && !r.near {
+	if !r.peer.Up() || (w.local && !r.near) {
 		return costUseless
 	}
 	if !r.near {
@@ -237,5 +243,5 @@ func (e *unreachableError) Error() string { return e.text }
 func (e *unreachableError) Unwrap() error { return e.ended }
 
 func (e *unreachableError) Is(target error) bool {
-	return target == errs.Unavailable || e.replaced && target == errs.Replaced
+	return target == errs.Unavailable || (e.replaced && target == errs.Replaced)
 }

@@ -48,7 +48,8 @@ func (c *Client) begin(ctx context.Context, name, key string, level coord.Level)
 	}
 	t = task{client: c, ctx: ctx, name: name, key: key, level: level}
 	t.local = isLocal(level)
-	if t.keyed = key != "" && name != coord.OpScan; t.keyed {
+	t.keyed = key != "" && name != coord.OpScan
+	if t.keyed {
 		t.token = ring.Token(key)
 	} else {
 		t.token = c.draw()
@@ -67,7 +68,8 @@ func (c *Client) do(ctx context.Context, name string, q *wire.Request, p *wire.R
 	if err != nil {
 		return err
 	}
-	if t.timed = q.Op == wire.Get; t.keyed && name != "" {
+	t.timed = q.Op == wire.Get
+	if t.keyed && name != "" {
 		t.addSession(q)
 	}
 	if q.Op == wire.Write && q.Session == nil && anyOwner(&q.Entry) {
@@ -96,10 +98,11 @@ func (t *task) try(attempt func(*route) error) error {
 		}
 		t.redirect = false
 		err = attempt(r)
-		if r.health.judge(err); !repeatable(err) || n == maxAttempts || !r.Ready || t.deadline.Sub(run.Now()) < 2*pause {
+		r.health.judge(err)
+		if !repeatable(err) || n == maxAttempts || !r.Ready || t.deadline.Sub(run.Now()) < 2*pause {
 			return err
 		}
-		if _, asked := err.(*kvstore.QuorumError); t.redirect || !asked && errors.Is(err, errs.NotReady) {
+		if _, asked := err.(*kvstore.QuorumError); t.redirect || (!asked && errors.Is(err, errs.NotReady)) {
 			t.client.count.redirects.Add(1)
 		} else if t.client.retries.spend() {
 			t.client.count.retries.Add(1)

@@ -72,7 +72,8 @@ func (u *update) attempt(r *route) error {
 		u.deadline = end // no other node would wait longer for fn
 	}
 	u.first.Number = u.client.conversations.Add(1)
-	next, over := wire.Request{Op: wire.Next, Number: u.first.Number}, false
+	next := wire.Request{Op: wire.Next, Number: u.first.Number}
+	over := false
 	defer func() { // also when fn panics
 		if !over {
 			stop(r, next.Number)
@@ -89,14 +90,18 @@ func (u *update) attempt(r *route) error {
 		u.watch.Ran(began)
 		deletes := errors.Is(declined, kvstore.DeleteKey)
 		if deletes {
-			value, declined = nil, nil
+			value = nil
+			declined = nil
 		}
-		if declined = cmp.Or(declined, checkValue(value)); declined != nil {
+		declined = cmp.Or(declined, checkValue(value))
+		if declined != nil {
 			err = u.decline(r, declined, hadValue, &p)
 			continue
 		}
 		// 0.2.0 would take a delete for an empty value, but refuses a message with KeepTTL.
-		next.Value, next.Delete, next.KeepTTL = value, deletes, deletes
+		next.Value = value
+		next.Delete = deletes
+		next.KeepTTL = deletes
 		if err := run.Ended(u.ctx); err != nil {
 			return u.failure(r, err, hadValue)
 		}
@@ -105,7 +110,8 @@ func (u *update) attempt(r *route) error {
 		}
 		hadValue = true
 	}
-	if over = p.Number == next.Number; err == nil && u.aborted == nil {
+	over = p.Number == next.Number
+	if err == nil && u.aborted == nil {
 		if len(p.Body) == 0 { // else it is that of an earlier run which has taken effect
 			p.Item.Value = bytes.Clone(next.Value)
 		}

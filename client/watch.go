@@ -27,7 +27,8 @@ var errTooOldToWatch = fmt.Errorf("%w: the nodes that answer run version 0.2.0, 
 func (c *Client) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
 	call, bad := kvstore.CallOf(opts)
 	return func(yield func(kvstore.Event, error) bool) {
-		w, err := &watcher{client: c, ctx: ctx, yield: yield}, bad
+		w := &watcher{client: c, ctx: ctx, yield: yield}
+		err := bad
 		if err == nil {
 			err = w.prepare(&call)
 		}
@@ -75,7 +76,8 @@ func (w *watcher) prepare(call *kvstore.Call) (err error) {
 	if call.Level == kvstore.Default && w.client.opts.Read != kvstore.Default {
 		w.begin.Level, _ = watch.LevelOf(coord.Default, coord.Level(w.client.opts.Read), math.MaxInt) // only a named one is refused
 	}
-	w.local, w.keyed = isLocal(w.begin.Level), true
+	w.local = isLocal(w.begin.Level)
+	w.keyed = true
 	if _, ofGroup := group.OfPrefix(call.Prefix); ofGroup {
 		w.token, _ = group.Tokens(call.Prefix)
 	} else {
@@ -137,7 +139,8 @@ func (w *watcher) hasUntried(t *table) bool {
 // followAt tells the news of one node. It gives nil when another one is to be tried.
 func (w *watcher) followAt(r *route) error {
 	w.begin.Watch = w.client.conversations.Add(1)
-	began, inbox := run.Now(), make(chan news, 1)
+	began := run.Now()
+	inbox := make(chan news, 1)
 	s, err := w.client.subscribe(r, w.begin, inbox)
 	if err != nil {
 		return err
@@ -162,7 +165,8 @@ func (w *watcher) followAt(r *route) error {
 			s.step(wire.Step{Watch: w.begin.Watch})
 		}
 		states = appendStates(states, n.States)
-		n.Whole, inParts = n.Whole && !inParts, inParts && !n.CaughtUp
+		n.Whole = n.Whole && !inParts
+		inParts = inParts && !n.CaughtUp
 		if !n.Whole || !n.More {
 			if err := w.tell(w.judge(&n, states, began)); err != nil {
 				return err
@@ -184,7 +188,8 @@ func (w *watcher) followAt(r *route) error {
 
 // appendStates appends states in the form that a teller takes. They point to the items that were received.
 func appendStates(all []*watch.State[*wire.Item], received []wire.State) []*watch.State[*wire.Item] {
-	all, made := slices.Grow(all, len(received)), make([]watch.State[*wire.Item], len(received))
+	all = slices.Grow(all, len(received))
+	made := make([]watch.State[*wire.Item], len(received))
 	for i := range received {
 		r := &received[i]
 		made[i] = watch.State[*wire.Item]{Key: r.Item.Key, Hash: r.Hash, Deadline: r.Deadline, Value: &r.Item}
@@ -213,11 +218,16 @@ func (w *watcher) judge(n *news, states []*watch.State[*wire.Item], began time.T
 		// The node got the Listen after it was sent, and proves nothing before its watch began.
 		w.asOf = later(w.asOf, later(n.asked.Add(n.AsOf), began))
 		told.CaughtUp = !w.current || w.begin.Heartbeat
-		w.current, w.stale, w.lost, w.avoid = true, false, time.Time{}, nil
+		w.current = true
+		w.stale = false
+		w.lost = time.Time{}
+		w.avoid = nil
 	}
 	if n.Stale && !w.stale {
 		told.Stale = errorOf(w.begin.Key, n.Err)
-		w.current, w.stale, w.hopeless = false, true, false
+		w.current = false
+		w.stale = true
+		w.hopeless = false
 	}
 	told.AsOf = w.asOf
 	return told
@@ -259,7 +269,7 @@ func (w *watcher) wait(inbox <-chan news, over <-chan struct{}, pause <-chan tim
 			return n, false, err
 		}
 		var overdue <-chan time.Time
-		if !w.lost.IsZero() && (!w.stale || !w.hopeless && needsHelp(w.trouble)) {
+		if !w.lost.IsZero() && (!w.stale || (!w.hopeless && needsHelp(w.trouble))) {
 			overdue = time.After(watch.StaleAfter - run.Since(w.lost))
 		}
 		select {

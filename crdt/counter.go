@@ -135,7 +135,7 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 	var own int128
 	var totals []total
 	for _, t := range c.totals {
-		if t.dot.Actor == d.Actor || ended != nil && ended(t.dot) {
+		if t.dot.Actor == d.Actor || (ended != nil && ended(t.dot)) {
 			own.add(t.n)
 		} else {
 			totals = append(totals, t)
@@ -149,7 +149,7 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 	}
 	for _, at := range slices.Backward(repeats) {
 		r := requests[at.again]
-		if r.dot.Actor == d.Actor || ended != nil && ended(r.dot) && !hasTotal(totals, r.dot.Actor) {
+		if r.dot.Actor == d.Actor || (ended != nil && ended(r.dot) && !hasTotal(totals, r.dot.Actor)) {
 			own.sub(r.delta) // it is in this actor's count, so nobody else does
 			requests = slices.Delete(requests, at.again, at.again+1)
 		}
@@ -184,7 +184,8 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 // the other way. The new total takes in those of the actor's totals that fit. Repeated requests
 // stay, and value goes on subtracting them.
 func (c counter) spill(d vclock.Dot, delta int64, id string) counter {
-	next, n := counter{requests: c.requests}, delta
+	next := counter{requests: c.requests}
+	n := delta
 	for _, t := range c.totals {
 		sum := n + t.n
 		if wrapped := sum < n != (t.n < 0); wrapped || t.dot.Actor != d.Actor {

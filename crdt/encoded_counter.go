@@ -88,7 +88,8 @@ func (c EncodedCounter) splice(dst []byte, delta int64, id string, d vclock.Dot)
 	}
 
 	remembers := id != "" && !known
-	kept, requests := c.b[c.start:], c.requests
+	kept := c.b[c.start:]
+	requests := c.requests
 	if remembers && requests == MaxRequests {
 		_, end := idOf(kept, 0)
 		kept = kept[end:]

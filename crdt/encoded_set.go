@@ -85,7 +85,8 @@ func (s EncodedSet) splice(dst []byte, changes []element, d vclock.Dot) (_ []byt
 
 	// replaced has, for each change, the bytes that make way for it. They are none for a new element.
 	replaced := make([]struct{ from, to int }, len(changes))
-	actors, elements := slices.Clone(s.actors), s.count
+	actors := slices.Clone(s.actors)
+	elements := s.count
 	copied := len(s.b) // The bytes before this offset have been dealt with.
 	if s.count > 0 {
 		copied = s.starts[0]
@@ -93,7 +94,8 @@ func (s EncodedSet) splice(dst []byte, changes []element, d vclock.Dot) (_ []byt
 	w.size = len(s.b) - copied + binary.MaxVarintLen32
 	for i, e := range changes {
 		from, to := s.find(e.name)
-		replaced[i].from, replaced[i].to = from, to
+		replaced[i].from = from
+		replaced[i].to = to
 		if from < to {
 			s.uncount(from, actors)
 			elements--

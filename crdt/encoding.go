@@ -255,7 +255,9 @@ func DecodeMutation(b []byte) (Mutation, error) {
 	var m Mutation
 	f := r.byte()
 	if f == formatTTL || f == formatTTLIfNone {
-		if m.TTL, m.IfNone = time.Duration(r.varint()), f == formatTTLIfNone; m.TTL == 0 {
+		m.TTL = time.Duration(r.varint())
+		m.IfNone = f == formatTTLIfNone
+		if m.TTL == 0 {
 			r.fail("a TTL of zero")
 		}
 		f = r.byte()

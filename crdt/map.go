@@ -46,13 +46,22 @@ func joinFields(a []field, seenA seen, b []field, seenB seen) []field {
 		var x, y store
 		switch order := compareFirst(len(a), len(b), func() int { return a[0].compare(&b[0]) }); {
 		case order < 0:
-			f, x, a = a[0], a[0].store, a[1:]
+			f = a[0]
+			x = a[0].store
+			a = a[1:]
 		case order > 0:
-			f, y, b = b[0], b[0].store, b[1:]
+			f = b[0]
+			y = b[0].store
+			b = b[1:]
 		default:
-			f, x, y, a, b = a[0], a[0].store, b[0].store, a[1:], b[1:]
+			f = a[0]
+			x = a[0].store
+			y = b[0].store
+			a = a[1:]
+			b = b[1:]
 		}
-		if f.store = join(x, seenA, y, seenB); !f.store.empty() {
+		f.store = join(x, seenA, y, seenB)
+		if !f.store.empty() {
 			j = append(j, f)
 		}
 	}

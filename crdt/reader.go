@@ -119,7 +119,9 @@ func (r *reader) request() (d vclock.Dot, delta int64, id []byte) {
 			return vclock.Dot{Stamp: stamp, Actor: a.id}, signed(uint64(b[minDotBytes])), b[idAt : idAt+size]
 		}
 	}
-	d, delta, id = r.dot(), r.varint(), r.bytes()
+	d = r.dot()
+	delta = r.varint()
+	id = r.bytes()
 	if len(id) == 0 || len(id) > MaxRequestBytes {
 		r.fail("a bad request id")
 	}
@@ -169,26 +171,30 @@ func (r *reader) run(n int, previous []byte) (last []byte) {
 		if previous != nil && !before(previous, name) {
 			r.fail("elements out of order")
 		}
-		n, previous = n-1, name
+		n = n - 1
+		previous = name
 	}
 }
 
 // usualElements checks up to n elements, for as long as they follow the name previous in order and have one dot and numbers
 // of one byte. It gives how many are left, and the last name. Large sets spend their time here.
 func (r *reader) usualElements(n int, previous []byte) (left int, last []byte) {
-	b, actors := r.b[r.off:], r.actors[:min(len(r.actors), 0x80)]
+	b := r.b[r.off:]
+	actors := r.actors[:min(len(r.actors), 0x80)]
 	for ; n > 0 && len(b) > 0; n-- {
 		size := int(b[0])
 		end := 1 + size + 1 + minDotBytes
 		if size >= 0x80 || len(b) < end {
 			break
 		}
-		name, rest := b[1:1+size], (*[1 + minDotBytes]byte)(b[1+size:end])
+		name := b[1 : 1+size]
+		rest := (*[1 + minDotBytes]byte)(b[1+size : end])
 		if rest[0] != 1 || int(rest[1]) >= len(actors) || !before(previous, name) {
 			break
 		}
 		actors[rest[1]].note(binary.BigEndian.Uint64(rest[2:]))
-		b, previous = b[end:], name
+		b = b[end:]
+		previous = name
 	}
 	r.off = len(r.b) - len(b)
 	return n, previous
@@ -200,7 +206,8 @@ func before(a, b []byte) bool {
 		if x, y := binary.BigEndian.Uint64(a), binary.BigEndian.Uint64(b); x != y {
 			return x < y
 		}
-		a, b = a[8:], b[8:]
+		a = a[8:]
+		b = b[8:]
 	}
 	return string(a) < string(b)
 }
@@ -231,7 +238,8 @@ func (r *reader) field() field {
 	if f.kind != CounterKind && f.kind != SetKind && f.kind != RegisterKind {
 		r.fail("unknown kind of a field")
 	}
-	if f.store = r.store(f.kind); f.store.empty() {
+	f.store = r.store(f.kind)
+	if f.store.empty() {
 		r.fail("an empty field")
 	}
 	return f
@@ -337,7 +345,7 @@ func (r *reader) uvarint() uint64 {
 		return uint64(r.b[r.off-1])
 	}
 	v, n := binary.Uvarint(r.b[r.off:])
-	if n <= 0 || n > 1 && r.b[r.off+n-1] == 0 {
+	if n <= 0 || (n > 1 && r.b[r.off+n-1] == 0) {
 		r.fail("a bad number")
 		return 0
 	}

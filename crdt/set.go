@@ -72,13 +72,22 @@ func joinSets(a set, seenA seen, b set, seenB seen) set {
 		var x, y []mark
 		switch order := compareFirst(len(a), len(b), func() int { return strings.Compare(a[0].name, b[0].name) }); {
 		case order < 0:
-			e.name, x, a = a[0].name, a[0].dots, a[1:]
+			e.name = a[0].name
+			x = a[0].dots
+			a = a[1:]
 		case order > 0:
-			e.name, y, b = b[0].name, b[0].dots, b[1:]
+			e.name = b[0].name
+			y = b[0].dots
+			b = b[1:]
 		default:
-			e.name, x, y, a, b = a[0].name, a[0].dots, b[0].dots, a[1:], b[1:]
+			e.name = a[0].name
+			x = a[0].dots
+			y = b[0].dots
+			a = a[1:]
+			b = b[1:]
 		}
-		if e.dots = joinItems(x, seenA, y, seenB); len(e.dots) > 0 {
+		e.dots = joinItems(x, seenA, y, seenB)
+		if len(e.dots) > 0 {
 			j = append(j, e)
 		}
 	}

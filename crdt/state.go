@@ -145,7 +145,7 @@ func joinItems[T item[T]](a []T, seenA seen, b []T, seenB seen) []T {
 func joinByDots[T item[T]](a []T, seenA seen, b []T, seenB seen) (j, lostA, lostB []T) {
 	for len(a) > 0 || len(b) > 0 {
 		switch {
-		case len(b) == 0 || len(a) > 0 && a[0].at().Less(b[0].at()):
+		case len(b) == 0 || (len(a) > 0 && a[0].at().Less(b[0].at())):
 			if !seenB.Contains(a[0].at()) {
 				j = append(j, a[0])
 			} else if a[0].at().Strong() {
@@ -165,7 +165,8 @@ func joinByDots[T item[T]](a []T, seenA seen, b []T, seenB seen) (j, lostA, lost
 			} else {
 				j = append(j, a[0])
 			}
-			a, b = a[1:], b[1:]
+			a = a[1:]
+			b = b[1:]
 		}
 	}
 	return j, lostA, lostB

@@ -119,7 +119,8 @@ func (c *call) body() ([]byte, error) {
 			b = append(make([]byte, 0, len(b)+more), b...) // slices.Grow would take more than is counted
 		}
 		n, err := from.Read(b[len(b):cap(b)])
-		if b = b[:len(b)+n]; err == io.EOF {
+		b = b[:len(b)+n]
+		if err == io.EOF {
 			return b, nil
 		} else if err != nil {
 			return nil, c.bodyError(err)
@@ -168,7 +169,8 @@ func (c *call) sendHeader(status int, mediaType string, n int) bool {
 
 // sendItem answers with an item in JSON. A large one is encoded twice rather than kept.
 func (c *call) sendItem(status int, it kvstore.Item) error {
-	size, line := sizeOf(it), lineOf(it)
+	size := sizeOf(it)
+	line := lineOf(it)
 	if size <= smallBytes {
 		var b bytes.Buffer
 		_ = line.write(&b) // a buffer takes all
@@ -212,14 +214,16 @@ func (c *call) acknowledge(err error) error {
 // authorize refuses a request whose caller lacks a right to what its URL names. The keys in the body of a
 // batch are left to authorizeKeys.
 func (c *call) authorize() error {
-	class, target := c.class, c.key
+	class := c.class
+	target := c.key
 	switch {
 	case strings.HasSuffix(c.route.path, "/"):
 		if class == access.Write && (c.conditional() || c.keepTTL || c.tellsCount) {
 			class = access.ReadWrite
 		}
 	case class == access.Follow && c.keyInQuery:
-		class, target = access.Read, keyIn(c.group, c.key)
+		class = access.Read
+		target = keyIn(c.group, c.key)
 	case (class == access.Follow || class == access.List) && c.group != nil:
 		target = group.Prefix(string(*c.group))
 	case class == access.Follow || class == access.List:

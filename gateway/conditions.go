@@ -104,7 +104,7 @@ func (c *call) checkPreconditions(r *route) error {
 		return invalidf("a write with If-Match or If-None-Match replaces all values and needs a majority; leave replaces and sloppy out")
 	}
 	none := tagsIn(h["If-None-Match"])
-	if h["If-None-Match"] != nil && len(none) == 0 || slices.Contains(none, entityTag{text: "*", whole: "*"}) {
+	if (h["If-None-Match"] != nil && len(none) == 0) || slices.Contains(none, entityTag{text: "*", whole: "*"}) {
 		return invalidf("this If-None-Match would let any write pass; to create a key send If-None-Match: * without quotes")
 	}
 	return nil
@@ -112,7 +112,8 @@ func (c *call) checkPreconditions(r *route) error {
 
 // condition gives the option that says what the preconditions of a write say, or nil if there is none.
 func (c *call) condition() kvstore.WriteOption {
-	match, none := tagsIn(c.r.Header["If-Match"]), tagsIn(c.r.Header["If-None-Match"])
+	match := tagsIn(c.r.Header["If-Match"])
+	none := tagsIn(c.r.Header["If-None-Match"])
 	switch {
 	case c.r.Header["If-Match"] == nil && len(none) == 1 && none[0].any:
 		return kvstore.IfAbsent

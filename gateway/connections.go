@@ -37,7 +37,8 @@ func newConnections(limit int) *connections {
 func (cs *connections) add(c net.Conn) (excess net.Conn) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	if cs.mu.open[c] = cs.mu.spare.PushBack(c); len(cs.mu.open) > cs.limit {
+	cs.mu.open[c] = cs.mu.spare.PushBack(c)
+	if len(cs.mu.open) > cs.limit {
 		excess = cs.mu.spare.Remove(cs.mu.spare.Front()).(net.Conn)
 		delete(cs.mu.open, excess)
 	}

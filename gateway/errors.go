@@ -74,7 +74,8 @@ func problemOf(err error) *web.Problem {
 	}
 	for _, s := range statuses {
 		if errors.Is(err, s.err) {
-			p.Status, p.Code = s.status, s.code
+			p.Status = s.status
+			p.Code = s.code
 			break
 		}
 	}

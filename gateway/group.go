@@ -43,7 +43,8 @@ func (p *params) placeInGroup() error {
 
 // scanOptions say what a scan lists, and behind which key it begins.
 func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
-	opts, cursorGroup := []kvstore.ScanOption{p.level, kvstore.Prefix(p.prefix)}, p.cursorGroup
+	opts := []kvstore.ScanOption{p.level, kvstore.Prefix(p.prefix)}
+	cursorGroup := p.cursorGroup
 	if p.group != nil {
 		if p.prefix != "" {
 			return nil, invalidf("give a group or a prefix, not both")

@@ -63,9 +63,12 @@ func (l line) write(w io.Writer) error {
 
 // writeText appends what text.MarshalJSON makes of value to b, which it empties into w as it grows.
 func writeText(w io.Writer, b, value []byte) ([]byte, error) {
-	readable, begin, end := utf8.Valid(value), `{"base64":"`, `"}`
+	readable := utf8.Valid(value)
+	begin := `{"base64":"`
+	end := `"}`
 	if readable {
-		begin, end = `"`, `"`
+		begin = `"`
+		end = `"`
 	}
 	for b = append(b, begin...); len(value) > 0; {
 		n := min(len(value), pieceBytes)
@@ -78,7 +81,8 @@ func writeText(w io.Writer, b, value []byte) ([]byte, error) {
 		} else {
 			b = base64.StdEncoding.AppendEncode(b, value[:n])
 		}
-		if value = value[n:]; len(b) >= pieceBytes {
+		value = value[n:]
+		if len(b) >= pieceBytes {
 			if _, err := w.Write(b); err != nil {
 				return nil, err
 			}

@@ -49,13 +49,15 @@ func hasLoneSurrogate(b []byte) bool {
 	}
 	for {
 		var found bool
-		if _, b, found = bytes.Cut(b, []byte(`\`)); !found {
+		_, b, found = bytes.Cut(b, []byte(`\`))
+		if !found {
 			return false
 		}
 		if b[0] != 'u' {
 			b = b[1:]
 		} else if first := next(); utf16.IsSurrogate(first) {
-			if b, found = bytes.CutPrefix(b, []byte(`\`)); !found || b[0] != 'u' || utf16.DecodeRune(first, next()) == utf8.RuneError {
+			b, found = bytes.CutPrefix(b, []byte(`\`))
+			if !found || b[0] != 'u' || utf16.DecodeRune(first, next()) == utf8.RuneError {
 				return true
 			}
 		}
@@ -134,7 +136,8 @@ func checkFields(b []byte) error {
 		case '{':
 			starts = append(starts, len(names))
 		case '}':
-			names, starts = names[:starts[len(starts)-1]], starts[:len(starts)-1]
+			names = names[:starts[len(starts)-1]]
+			starts = starts[:len(starts)-1]
 		case '"':
 			start := i
 			for i++; b[i] != '"'; i++ {

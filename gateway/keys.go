@@ -20,7 +20,7 @@ func (c *call) get() error {
 		return err
 	}
 	tag := tagOf(it)
-	if c.format == "json" || c.format == "" && it.Conflicted() {
+	if c.format == "json" || (c.format == "" && it.Conflicted()) {
 		tag += expiriesOf(it)
 	}
 	c.setETag(tag)

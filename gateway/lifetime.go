@@ -15,7 +15,8 @@ import (
 // sending side and wait for the answer (RFC 9112, 9.6), so that is not heeded. The store bounds the
 // time of a single call, and a stream finds out by writing: see stream.watch.
 func (c *call) begin() (end context.CancelFunc) {
-	c.ctx, end = c.r.Context(), func() {}
+	c.ctx = c.r.Context()
+	end = func() {}
 	switch {
 	case c.conn != nil:
 		c.ctx = c.handler.life

@@ -120,7 +120,7 @@ func (s *stream) sendItems(keys []string) error {
 	failed := make([]error, len(keys))
 	if batch, ok := errors.AsType[*kvstore.BatchError](err); ok {
 		for _, f := range batch.Failed {
-			if s.lines == 0 && len(batch.Failed) == len(keys) || errors.Is(f.Err, room.ErrFull) { // the next would wait as long
+			if (s.lines == 0 && len(batch.Failed) == len(keys)) || errors.Is(f.Err, room.ErrFull) { // the next would wait as long
 				return f.Err
 			}
 			failed[f.Index] = f.Err

@@ -78,7 +78,8 @@ func (c *call) changeCounter(m kvstore.Mergeable) error {
 	if change.ID == "" { // clients that send such a header repeat the request by themselves
 		change.ID = text(strings.Trim(cmp.Or(c.r.Header.Get("Idempotency-Key"), c.r.Header.Get("X-Idempotency-Key")), `"`))
 	}
-	counter, opts := m.Counter(c.key), []kvstore.CounterOption{c.level, expiry, kvstore.RequestID(change.ID)}
+	counter := m.Counter(c.key)
+	opts := []kvstore.CounterOption{c.level, expiry, kvstore.RequestID(change.ID)}
 	var count int64
 	if c.tellsCount {
 		count, err = counter.AddAndGet(c.ctx, *change.Add, opts...)

@@ -59,17 +59,20 @@ func (p *params) set(name, value string) (err error) {
 		if p.key != "" {
 			return errors.New("name the key in the path or in the query, not in both")
 		}
-		p.key, p.keyInQuery = value, true
+		p.key = value
+		p.keyInQuery = true
 	case "group":
 		p.group = new(text(value))
 	case "cursor_group":
 		p.cursorGroup = new(text(value))
 	case "format":
-		if p.format = value; value != "json" && value != "raw" {
+		p.format = value
+		if value != "json" && value != "raw" {
 			return errors.New("use json or raw")
 		}
 	case "prefix":
-		p.prefix, p.hasPrefix = value, true
+		p.prefix = value
+		p.hasPrefix = true
 	case "cursor":
 		p.cursor = value
 	case "level":

@@ -120,7 +120,8 @@ func (c *call) serve(r *route) error {
 			return err
 		}
 	}
-	c.route, c.class = r, op.class
+	c.route = r
+	c.class = op.class
 	if err := c.authorize(); err != nil {
 		return err
 	}

@@ -51,12 +51,14 @@ func Listen(addr string, kv kvstore.KV, o *Options) (*Server, error) {
 		return nil, err
 	}
 	h := newHandler(kv, opts)
-	if l = h.pauses.Listener(l); opts.TLS != nil {
+	l = h.pauses.Listener(l)
+	if opts.TLS != nil {
 		l = tls.NewListener(l, &tls.Config{GetConfigForClient: tlsChooser(opts.TLS.Clone())})
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Server{addr: l.Addr().String(), cancel: cancel, conns: newConnections(opts.MaxConnections), counts: &h.counts, pauses: h.pauses}
-	h.conns, h.life = s.conns, ctx
+	h.conns = s.conns
+	h.life = ctx
 	s.http = http.Server{
 		Handler:           h,
 		BaseContext:       func(net.Listener) context.Context { return ctx },
@@ -100,7 +102,8 @@ func tlsChooser(given *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, erro
 				return nil, err
 			}
 		}
-		if c = cmp.Or(c, given).Clone(); web.TrustsPublic(c) {
+		c = cmp.Or(c, given).Clone()
+		if web.TrustsPublic(c) {
 			return nil, errPublicClients
 		}
 		c.NextProtos = []string{"http/1.1"}
@@ -110,9 +113,10 @@ func tlsChooser(given *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, erro
 
 func (o *Options) checkListening(at *net.TCPAddr, grants bool) error {
 	t := o.TLS
-	fixed, verifies := t != nil && t.GetConfigForClient == nil, t != nil && t.ClientAuth == tls.RequireAndVerifyClientCert
+	fixed := t != nil && t.GetConfigForClient == nil
+	verifies := t != nil && t.ClientAuth == tls.RequireAndVerifyClientCert
 	switch {
-	case o.RequireCertificate && (t == nil || fixed && t.ClientAuth < tls.VerifyClientCertIfGiven):
+	case o.RequireCertificate && (t == nil || (fixed && t.ClientAuth < tls.VerifyClientCertIfGiven)):
 		return invalidf("RequireCertificate would let nobody in; set TLS, with ClientCAs and tls.VerifyClientCertIfGiven")
 	case fixed && len(t.Certificates) == 0 && t.GetCertificate == nil:
 		return invalidf("TLS for HTTP has no certificate")
@@ -156,7 +160,8 @@ func (s *Server) Close() error {
 	s.conns.cutAll()
 	_ = s.http.Close() // it fails if Shutdown has closed the listener
 	s.cancel()         // package http does not notice the end of a connection that has unread input
-	if s.running.Wait(); s.err != http.ErrServerClosed {
+	s.running.Wait()
+	if s.err != http.ErrServerClosed {
 		return s.err
 	}
 	return nil

@@ -87,7 +87,8 @@ func (s *stream) watch(produce func(*stream) error) error {
 		}
 	})
 	defer func() {
-		if cancel(); !stop() {
+		cancel()
+		if !stop() {
 			<-ended
 		}
 	}()

@@ -93,7 +93,8 @@ func (c *call) watch() error {
 	over := ctx.Err() != nil
 	end()
 	if denied := s.denied(); denied != nil {
-		err, over = denied, false
+		err = denied
+		over = false
 	}
 	switch {
 	case err != nil && !over && !s.mu.begun:
@@ -197,7 +198,8 @@ func (s *eventStream) comment(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-input:
-			pause, input = probeEvery/4, nil
+			pause = probeEvery / 4
+			input = nil
 		case <-time.After(pause):
 			pause = min(2*pause, commentEvery)
 			s.mu.Lock()
@@ -234,7 +236,8 @@ func (s *eventStream) send(e kvstore.Event) error {
 	}
 	if e.Cause != nil {
 		problem := problemOf(e.Cause)
-		p.Error, p.Message = problem.Code, problem.Message
+		p.Error = problem.Code
+		p.Message = problem.Message
 	}
 	return s.write(head, jsonLine(p))
 }

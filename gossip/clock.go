@@ -17,7 +17,8 @@ type clock struct {
 // time was lost.
 func (c *clock) advance(now time.Time, limit time.Duration) (lost bool) {
 	if !c.started {
-		c.last, c.started = now, true
+		c.last = now
+		c.started = true
 		return false
 	}
 	step := now.Sub(c.last)

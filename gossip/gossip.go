@@ -292,7 +292,7 @@ func (g *Gossip) Restrict(allowed func(id string) bool) {
 }
 
 func (g *Gossip) ignores(id []byte) bool {
-	return g.forgotten[string(id)] || g.allowed != nil && !g.allowed(string(id))
+	return g.forgotten[string(id)] || (g.allowed != nil && !g.allowed(string(id)))
 }
 
 // Members returns all known members, this node included, by id.
@@ -321,7 +321,8 @@ func (g *Gossip) Changes() []Change {
 // note remembers that m is about to change.
 func (g *Gossip) note(m *member) {
 	if !m.changed {
-		m.changed, m.before = true, m.state
+		m.changed = true
+		m.before = m.state
 		g.changed = append(g.changed, m)
 	}
 }
@@ -412,7 +413,9 @@ type Metrics struct {
 func (g *Gossip) Metrics() Metrics {
 	m := g.metrics
 	m.Health = g.health.score
-	m.Alive, m.Suspect, m.Dead = g.count[Alive], g.count[Suspect], g.count[Dead]
+	m.Alive = g.count[Alive]
+	m.Suspect = g.count[Suspect]
+	m.Dead = g.count[Dead]
 	return m
 }
 

@@ -90,7 +90,7 @@ type member struct {
 
 // lacks reports whether a record known up to (incarnation, bodyAt) misses m's body.
 func (m *member) lacks(incarnation, bodyAt uint64) bool {
-	return incarnation < m.incarnation || incarnation == m.incarnation && bodyAt < m.bodyAt
+	return incarnation < m.incarnation || (incarnation == m.incarnation && bodyAt < m.bodyAt)
 }
 
 func (m *member) snapshot() Member {

@@ -83,12 +83,13 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 // probe said what this node believed. An answer beyond the bounds is true all the
 // same, and one below denies the belief: it was forged too high to be refuted.
 func (g *Gossip) believe(h *header) {
-	m, v := g.find(h.from.id), h.from.version
+	m := g.find(h.from.id)
+	v := h.from.version
 	if m == nil || m.nonce == 0 || m.nonce != h.nonce {
 		return
 	}
-	denied := v.incarnation < m.incarnation || v.incarnation == m.incarnation && v.heartbeat+maxLeap < m.heartbeat
-	if denied || m.addr != string(h.from.addr) && v.incarnation == m.incarnation || !g.plausible(m, &h.from) {
+	denied := v.incarnation < m.incarnation || (v.incarnation == m.incarnation && v.heartbeat+maxLeap < m.heartbeat)
+	if denied || (m.addr != string(h.from.addr) && v.incarnation == m.incarnation) || !g.plausible(m, &h.from) {
 		g.note(m)
 		m.addr = string(h.from.addr)
 		m.bodyAt = 0 // the merge that follows asks for it
@@ -142,7 +143,7 @@ func (g *Gossip) merge(b []byte, e *entry, k kind) []byte {
 		return appendEntry(b, m, false)
 	}
 	full := m.lacks(e.incarnation, e.bodyAt)
-	if full && m.bodyAt > 0 || !full && m != g.self && (k == kindPing || k == kindAsk) {
+	if (full && m.bodyAt > 0) || (!full && m != g.self && (k == kindPing || k == kindAsk)) {
 		b = appendEntry(b, m, full)
 	}
 	return b
@@ -171,11 +172,12 @@ func (g *Gossip) learn(e *entry) relation {
 		return equal
 	}
 
-	fresh := e.incarnation > m.incarnation || e.incarnation == m.incarnation && e.bodyAt > m.bodyAt
+	fresh := e.incarnation > m.incarnation || (e.incarnation == m.incarnation && e.bodyAt > m.bodyAt)
 	order := e.compare(m.version)
 	if fresh && e.full {
 		g.note(m)
-		m.body, m.bodyAt = body{string(e.addr), slices.Clone(e.meta)}, e.bodyAt
+		m.body = body{string(e.addr), slices.Clone(e.meta)}
+		m.bodyAt = e.bodyAt
 		g.tell(m)
 	}
 	if order > 0 && (e.full || e.incarnation == m.incarnation) {
@@ -216,7 +218,7 @@ func (g *Gossip) hearOfSelf(e *entry) relation {
 	if e.state != Alive {
 		g.accused = true
 	}
-	above := e.compare(s.version) > 0 || e.incarnation == s.incarnation && e.bodyAt > s.bodyAt
+	above := e.compare(s.version) > 0 || (e.incarnation == s.incarnation && e.bodyAt > s.bodyAt)
 	switch {
 	case above && !g.plausible(s, e):
 		g.metrics.Rejected++

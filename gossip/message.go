@@ -130,7 +130,8 @@ type reader struct {
 
 func (r *reader) bytes(n uint64) []byte {
 	if n > uint64(len(r.b)) {
-		r.bad, r.b = true, nil
+		r.bad = true
+		r.b = nil
 		return nil
 	}
 	s := r.b[:n:n]
@@ -170,7 +171,8 @@ func (r *reader) uvarint() uint64 {
 	}
 	v, n := binary.Uvarint(r.b)
 	if n <= 0 {
-		r.bad, r.b = true, nil
+		r.bad = true
+		r.b = nil
 		return 0
 	}
 	r.b = r.b[n:]
@@ -222,7 +224,8 @@ func (r *reader) entry(e *entry) bool {
 	e.incarnation = f.uint64()
 	e.heartbeat = f.uvarint()
 	e.bodyAt = f.uvarint()
-	e.addr, e.meta = nil, nil
+	e.addr = nil
+	e.meta = nil
 	if e.full {
 		e.addr = f.string(1, MaxAddrBytes)
 		n := f.uint16()
@@ -231,7 +234,7 @@ func (r *reader) entry(e *entry) bool {
 		}
 		e.meta = f.bytes(n)
 	}
-	if f.bad || e.state == 0 || e.bodyAt > e.heartbeat || e.full && e.bodyAt == 0 {
+	if f.bad || e.state == 0 || e.bodyAt > e.heartbeat || (e.full && e.bodyAt == 0) {
 		r.bad = true
 	}
 	return !r.bad

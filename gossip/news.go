@@ -28,13 +28,15 @@ func (g *Gossip) appendNews(b []byte, limit int, skip *member) []byte {
 		mark := len(b)
 		m := g.news[0]
 		if m != skip {
-			if b = appendEntry(b, m, false); len(b) > limit {
+			b = appendEntry(b, m, false)
+			if len(b) > limit {
 				return b[:mark]
 			}
 			m.sends--
 		}
 		g.news = g.news[1:]
-		if m.queued = m.sends > 0; m.queued {
+		m.queued = m.sends > 0
+		if m.queued {
 			g.news = append(g.news, m)
 		}
 	}
@@ -51,7 +53,8 @@ func (g *Gossip) appendDigest(b []byte, limit int, skip *member) []byte {
 		}
 		mark := len(b)
 		if m := g.sorted[g.digestAt]; m != g.self && m != skip && !m.queued {
-			if b = appendEntry(b, m, false); len(b) > limit {
+			b = appendEntry(b, m, false)
+			if len(b) > limit {
 				return b[:mark]
 			}
 		}
@@ -68,7 +71,8 @@ func (g *Gossip) appendMembers(b []byte, limit int) []byte {
 		m := g.sorted[(start+i)%len(g.sorted)]
 		mark := len(b)
 		if m.bodyAt > 0 {
-			if b = appendEntry(b, m, true); len(b) > limit {
+			b = appendEntry(b, m, true)
+			if len(b) > limit {
 				return b[:mark]
 			}
 		}

@@ -115,7 +115,8 @@ func (g *Gossip) askHelpers() {
 // done, a member silent for too long becomes suspect, the others are asked again.
 func (g *Gossip) judgeProbes() {
 	worse := g.health.late || g.accused
-	g.health.late, g.accused = false, false
+	g.health.late = false
+	g.accused = false
 	patience := g.health.patience(g.config.suspectAfter())
 	g.probing = slices.DeleteFunc(g.probing, func(m *member) bool {
 		switch {

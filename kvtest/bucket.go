@@ -93,7 +93,8 @@ func (b *Bucket) serve(ctx context.Context, changes bool, size int, do func() er
 		return errors.New("kvtest: the bucket is away")
 	}
 	if time.Since(b.second) >= time.Second {
-		b.second, b.served = time.Now(), 0
+		b.second = time.Now()
+		b.served = 0
 	}
 	b.served++
 	if limit := b.faults.RequestsPerSecond; limit > 0 && b.served > limit {
@@ -201,12 +202,14 @@ func CheckBucket(t testing.TB, b kvstore.Bucket, objects int) {
 			if len(page) == 0 {
 				return all
 			}
-			all, after = append(all, page...), page[len(page)-1]
+			all = append(all, page...)
+			after = page[len(page)-1]
 		}
 	}
 	expect(list("") == nil, "the bucket is not empty")
 
-	data, names := make([]byte, 5<<20), []string{"a-large.kva"}
+	data := make([]byte, 5<<20)
+	names := []string{"a-large.kva"}
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
 	sent := bytes.Clone(data)
 	err := errors.Join(b.Put(ctx, names[0], sent), b.Put(ctx, names[0], sent)) // a lost answer has a put repeated

@@ -130,7 +130,8 @@ func (n *Node) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2
 		for e, err := range b.db.Watch(ctx, opts...) {
 			time.Sleep(n.thaw())
 			if b.dead.Load() {
-				e, err = kvstore.Event{}, ErrCrashed
+				e = kvstore.Event{}
+				err = ErrCrashed
 			} else if errors.Is(err, kvstore.ErrClosed) {
 				err = ErrDown
 			}

@@ -68,9 +68,11 @@ func (c *Cluster) CutClients(i int) { c.nodes[i].hidden.Store(true) }
 // ends gives the nodes of a link. That of a client has its node at both ends.
 func (c *Cluster) ends(l transport.Link) (from, to *Node, ofClient bool) {
 	if strings.HasPrefix(l.From, clientPrefix) {
-		l.From, ofClient = l.To, true
+		l.From = l.To
+		ofClient = true
 	} else if strings.HasPrefix(l.To, clientPrefix) {
-		l.To, ofClient = l.From, true
+		l.To = l.From
+		ofClient = true
 	}
 	return c.named(l.From), c.named(l.To), ofClient
 }

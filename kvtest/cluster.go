@@ -57,13 +57,15 @@ type Cluster struct {
 func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 	t.Helper()
 	c := &Cluster{Seed: seed, o: o.withDefaults(), faults: map[string]uint64{}}
-	c.trace.keep, c.queues.free = c.o.keepTrace, map[string]time.Duration{}
+	c.trace.keep = c.o.keepTrace
+	c.queues.free = map[string]time.Duration{}
 	defer oneThread()()
 	defer holdCollector()()
 	defer c.watch(t.Name())()
 	defer c.reportBrokenRules()()
 	synctest.Test(t, func(t *testing.T) {
-		c.T, c.start = t, time.Now()
+		c.T = t
+		c.start = time.Now()
 		c.net = transport.NewNetwork(&transport.NetworkOptions{Fate: c.fate, Queue: c.queue, Schedule: c.schedule})
 		for i := range c.o.Nodes + c.o.Spares {
 			c.nodes = append(c.nodes, newNode(c, i))
@@ -224,7 +226,8 @@ func (o *Options) withDefaults() Options {
 			*d.v = d.d
 		}
 	}
-	c.MaxDelay, c.MaxSync = max(c.MaxDelay, c.MinDelay+1), max(c.MaxSync, c.MinSync+1)
+	c.MaxDelay = max(c.MaxDelay, c.MinDelay+1)
+	c.MaxSync = max(c.MaxSync, c.MinSync+1)
 	if c.Nodes == 0 {
 		c.Nodes = 3
 	}
@@ -249,13 +252,15 @@ func oneThread() (restore func()) {
 	}
 	threads.Lock()
 	defer threads.Unlock()
-	if threads.users++; threads.users == 1 {
+	threads.users++
+	if threads.users == 1 {
 		threads.before = runtime.GOMAXPROCS(1)
 	}
 	return func() {
 		threads.Lock()
 		defer threads.Unlock()
-		if threads.users--; threads.users == 0 {
+		threads.users--
+		if threads.users == 0 {
 			runtime.GOMAXPROCS(threads.before)
 		}
 	}

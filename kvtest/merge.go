@@ -61,7 +61,8 @@ type merging struct {
 }
 
 func (m *merging) try(a, b, c []byte) {
-	ab, ba := m.call(a, b), m.call(b, a)
+	ab := m.call(a, b)
+	ba := m.call(b, a)
 	m.equal("not commutative", "merge(a, b)", ab, "merge(b, a)", ba, a, b, nil)
 	m.equal("not idempotent", "merge(a, a)", m.call(a, a), "a", a, a, nil, nil)
 	m.equal("not idempotent", "merge(merge(a, b), b)", m.call(ab, b), "merge(a, b)", ab, a, b, nil)
@@ -70,7 +71,8 @@ func (m *merging) try(a, b, c []byte) {
 
 // call merges copies, and gives a copy.
 func (m *merging) call(a, b []byte) []byte {
-	x, y := bytes.Clone(a), bytes.Clone(b)
+	x := bytes.Clone(a)
+	y := bytes.Clone(b)
 	out := bytes.Clone(m.merge(x, y))
 	if !bytes.Equal(a, x) || !bytes.Equal(b, y) {
 		m.note(len(a)+len(b), fmt.Sprintf("it modifies its arguments\n  a = %q\n  b = %q", a, b))
@@ -82,7 +84,8 @@ func (m *merging) equal(law, left string, x []byte, right string, y []byte, valu
 	if bytes.Equal(x, y) {
 		return
 	}
-	text, size := "it is "+law, 0
+	text := "it is " + law
+	size := 0
 	for i, v := range values {
 		if v != nil {
 			text += fmt.Sprintf("\n  %c = %q", 'a'+i, v)
@@ -94,6 +97,7 @@ func (m *merging) equal(law, left string, x []byte, right string, y []byte, valu
 
 func (m *merging) note(size int, text string) {
 	if m.shortest == "" || size < m.size {
-		m.shortest, m.size = text, size
+		m.shortest = text
+		m.size = size
 	}
 }

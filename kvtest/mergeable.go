@@ -84,13 +84,14 @@ func undoes(o *Op, now time.Duration) bool {
 	if o.Kind == check.Touch {
 		return o.Start-o.Skew+o.TTL-time.Millisecond <= now
 	}
-	writtenBack := o.Kind == check.Put && o.Replaces != nil && (crdt.Encoded(o.Value) || len(o.Value) == 0 && o.Replaces.Max().IsZero())
+	writtenBack := o.Kind == check.Put && o.Replaces != nil && (crdt.Encoded(o.Value) || (len(o.Value) == 0 && o.Replaces.Max().IsZero()))
 	return !writtenBack || o.MayBeExpired(now)
 }
 
 // merged gives what the checker of counters, sets and maps finds. others are all other calls.
 func (c *Cluster) merged(runs []*Node, changes []check.Change, others []Op) []Violation {
-	final, unread := map[string]crdt.State{}, map[string]error{}
+	final := map[string]crdt.State{}
+	unread := map[string]error{}
 	for i, change := range changes {
 		if _, ok := final[change.Key]; !ok {
 			final[change.Key], unread[change.Key] = c.finalState(runs[i%len(runs)], change.Key)

@@ -47,7 +47,7 @@ func (c *Cluster) fate(l transport.Link, n uint64) transport.Fate {
 		f.Delay += c.o.Distance(from.Index, to.Index)
 	}
 	f.Delay += c.align(from.Index*len(c.nodes)+to.Index, f.Delay)
-	if to.last.Load().dead.Load() || ofClient && to.hidden.Load() {
+	if to.last.Load().dead.Load() || (ofClient && to.hidden.Load()) {
 		f.Drop = true
 	}
 	c.trace.add(c.Now(), "message %s>%s #%d lost %v copies %d delay %d", l.From, l.To, n, f.Drop, f.Copies, f.Delay)

@@ -44,7 +44,8 @@ func (r recorder) Get(ctx context.Context, key string, opts ...kvstore.GetOption
 		it, err = kv.Get(ctx, key, opts...)
 		op.read(it)
 		if errors.Is(err, kvstore.ErrNotFound) {
-			absent, err = err, nil
+			absent = err
+			err = nil
 		}
 		return err
 	})
@@ -72,7 +73,8 @@ func (r recorder) Put(ctx context.Context, key string, value []byte, opts ...kvs
 func (r recorder) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
 	op := r.begin(ctx, check.Delete, key, callOf(opts))
 	if op.Replaces == nil && !op.Strong && r.causal() { // it replaces what it reads, and does not tell what that was
-		op.Strict, op.Session = false, false
+		op.Strict = false
+		op.Session = false
 	}
 	err := r.make(ctx, &op, func(ctx context.Context, kv kvstore.KV) error { return kv.Delete(ctx, key, opts...) })
 	r.fileWrite(op, err)
@@ -94,16 +96,20 @@ func (r recorder) Touch(ctx context.Context, key string, ttl time.Duration) erro
 
 func (r recorder) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (kvstore.Item, error) {
 	op := r.begin(ctx, check.Put, key, callOf(opts))
-	op.Strong = op.Strong || op.Strict && !r.causal()
+	op.Strong = op.Strong || (op.Strict && !r.causal())
 	var attempts []recorded
 	noting := func(it kvstore.Item) ([]byte, error) {
 		value, err := fn(it)
 		seen := it.Version.Clock()
 		switch {
 		case err == nil:
-			op.Kind, op.Value, op.Replaces = check.Put, append([]byte(nil), value...), &seen
+			op.Kind = check.Put
+			op.Value = append([]byte(nil), value...)
+			op.Replaces = &seen
 		case errors.Is(err, kvstore.DeleteKey):
-			op.Kind, op.Value, op.Replaces = check.Delete, nil, &seen
+			op.Kind = check.Delete
+			op.Value = nil
+			op.Replaces = &seen
 		default:
 			return value, err
 		}
@@ -121,7 +127,10 @@ func (r recorder) Update(ctx context.Context, key string, fn func(kvstore.Item) 
 	})
 	r.file(op, err)
 	for _, a := range attempts[:max(len(attempts)-1, 0)] {
-		a.Start, a.End, a.Outcome, a.Session = op.Start, op.End, check.Unknown, false
+		a.Start = op.Start
+		a.End = op.End
+		a.Outcome = check.Unknown
+		a.Session = false
 		r.file(a, err)
 	}
 	return it, err
@@ -148,7 +157,8 @@ func (r recorder) GetMany(ctx context.Context, keys []string, opts ...kvstore.Ge
 
 func (r recorder) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) error {
 	op := r.begin(ctx, check.Put, "many", kvstore.Call{})
-	op.Strict, op.Session = false, false
+	op.Strict = false
+	op.Session = false
 	err := r.make(ctx, &op, func(ctx context.Context, kv kvstore.KV) error { return kv.Apply(ctx, b, opts...) })
 	i := 0
 	for w := range cmp.Or(b, &kvstore.Batch{}).Writes() {
@@ -289,7 +299,8 @@ type recorded struct {
 
 // ended notes what the caller was told.
 func (r *recorded) ended(err error) {
-	r.Outcome, r.Err = outcomeOf(err), ""
+	r.Outcome = outcomeOf(err)
+	r.Err = ""
 	if err != nil {
 		r.Err = err.Error()
 	}

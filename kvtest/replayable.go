@@ -16,7 +16,8 @@ const collectAbove = 4 << 30
 // holdCollector keeps the garbage collector from preempting goroutines until the function it returns is
 // called. Every run begins with empty pools.
 func holdCollector() (release func()) {
-	percent, limit := debug.SetGCPercent(-1), debug.SetMemoryLimit(collectAbove)
+	percent := debug.SetGCPercent(-1)
+	limit := debug.SetMemoryLimit(collectAbove)
 	runtime.GC()
 	runtime.GC() // A pool keeps its items through one collection.
 	return func() {

@@ -197,7 +197,8 @@ func (s *storm) spares(i int) bool {
 		if n.spare {
 			continue
 		}
-		if all++; j != i && (!n.Runs() || s.apart[j]) {
+		all++
+		if j != i && (!n.Runs() || s.apart[j]) {
 			harmed++
 		}
 	}

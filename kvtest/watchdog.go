@@ -13,7 +13,8 @@ import (
 // in a way that stops virtual time, for what only virtual time can bring, or runs in
 // circles.
 func (c *Cluster) watch(name string) (stop func()) {
-	done, gone := make(chan struct{}), make(chan struct{})
+	done := make(chan struct{})
+	gone := make(chan struct{})
 	go func() {
 		defer close(gone)
 		interval := c.o.Stall / 10
@@ -38,7 +39,8 @@ func (c *Cluster) watch(name string) (stop func()) {
 			default:
 				stalled += interval
 			}
-			seen, cpuBefore = events, cpu
+			seen = events
+			cpuBefore = cpu
 		}
 		stacks := make([]byte, 16<<20)
 		stacks = stacks[:runtime.Stack(stacks, true)]

@@ -62,7 +62,8 @@ func (b *Builder) Add(token uint64, d Digest) error {
 	}
 	if len(b.buf) == cap(b.buf) {
 		b.long.Write(b.buf)
-		b.buf, b.used = b.buf[:0], true
+		b.buf = b.buf[:0]
+		b.used = true
 	}
 	b.buf = binary.BigEndian.AppendUint64(b.buf, token)
 	b.buf = append(b.buf, d[:]...)

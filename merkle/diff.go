@@ -100,7 +100,10 @@ func (d *Diff) Request(dst []byte) []byte {
 	d.asked = question{shape: d.tree.shape, salt: d.salt, level: d.level, indexes: d.todo}
 	if n := len(d.cuts); n > 0 {
 		c := &d.cuts[n-1]
-		d.asked.level, d.asked.leaf, d.asked.span, d.asked.indexes = sliced, c.leaf, c.span, c.indexes
+		d.asked.level = sliced
+		d.asked.leaf = c.leaf
+		d.asked.span = c.span
+		d.asked.indexes = c.indexes
 	}
 	d.asked.indexes = d.asked.indexes[:min(len(d.asked.indexes), MaxItems)]
 	return d.asked.append(dst)
@@ -142,7 +145,8 @@ func (d *Diff) stepNodes(asked *question, reply []byte) error {
 	}
 	d.todo = d.todo[len(asked.indexes):]
 	if len(d.todo) == 0 {
-		d.todo, d.next = d.next, nil
+		d.todo = d.next
+		d.next = nil
 		d.enter(d.level + 1)
 	}
 	return nil
@@ -161,7 +165,8 @@ func (d *Diff) stepLeaves(asked *question, reply []byte, found func(Difference))
 		if err := d.compare(i, &s, entries, parts, found); err != nil {
 			return err
 		}
-		d.todo, reply = d.todo[1:], rest
+		d.todo = d.todo[1:]
+		reply = rest
 	}
 	return trailing(reply)
 }

@@ -71,7 +71,8 @@ func decodeQuestion(data []byte) (q question, err error) {
 		return q, fmt.Errorf("%w: request ends in its salt", ErrMalformed)
 	}
 	q.salt, data = Salt(data), data[len(q.salt):]
-	q.level, data = int(data[0]), data[1:]
+	q.level = int(data[0])
+	data = data[1:]
 	var nodes uint64
 	switch {
 	case q.level <= int(q.shape.Depth):
@@ -106,7 +107,8 @@ func decodeIndexes(data []byte, limit uint64) ([]uint32, error) {
 			return nil, fmt.Errorf("%w: item %d is not below %d", ErrMalformed, k, limit)
 		}
 		indexes[k] = uint32(next + gap)
-		next, data = next+gap+1, data[n:]
+		next = next + gap + 1
+		data = data[n:]
 	}
 	if len(data) > 0 {
 		return nil, fmt.Errorf("%w: %d bytes after the items", ErrMalformed, len(data))
@@ -211,14 +213,17 @@ func decodeListing(data []byte, s *selection) (entries []entry, parts []uint64, 
 	head, n := binary.Uvarint(data)
 	data = data[max(n, 0):]
 	width := tokenBytes(s.leaf)
-	count, each := head/2, width+shortBytes
+	count := head / 2
+	each := width + shortBytes
 	if head&1 == 1 {
-		count, each = Slices, shortBytes
+		count = Slices
+		each = shortBytes
 	}
 	if n <= 0 || (head&1 == 1 && head != 1) || count > max(MaxEntries, Slices) || count*uint64(each) > uint64(len(data)) {
 		return nil, nil, nil, fmt.Errorf("%w: listing of %d in %d bytes", ErrMalformed, count, len(data))
 	}
-	body, rest := data[:count*uint64(each)], data[count*uint64(each):]
+	body := data[:count*uint64(each)]
+	rest = data[count*uint64(each):]
 	if head == 1 {
 		parts = make([]uint64, Slices)
 		for i := range parts {

@@ -90,7 +90,8 @@ func (s *selection) list(read Reader) (entries []entry, parts *parts, err error)
 			parts.add(e, d)
 			return
 		}
-		entries, digests = append(entries, e), append(digests, d)
+		entries = append(entries, e)
+		digests = append(digests, d)
 		for len(entries) > maxEntries && len(s.indexes) > 1 {
 			s.narrow()
 			kept := 0
@@ -100,14 +101,16 @@ func (s *selection) list(read Reader) (entries []entry, parts *parts, err error)
 					kept++
 				}
 			}
-			entries, digests = entries[:kept], digests[:kept]
+			entries = entries[:kept]
+			digests = digests[:kept]
 		}
 		if len(entries) > maxEntries {
 			parts = newParts(s.only())
 			for i, e := range entries {
 				parts.add(e, digests[i])
 			}
-			entries, digests = nil, nil
+			entries = nil
+			digests = nil
 		}
 	})
 	if err != nil {

@@ -82,7 +82,8 @@ func Decode(data []byte) (*Tree, error) {
 		return nil, fmt.Errorf("%w: %d bytes of digests where depth %d has %d", ErrMalformed, len(rest), shape.Depth, want)
 	}
 	t := newTree(shape)
-	check, rest := Digest(rest[:DigestBytes]), rest[DigestBytes:]
+	check := Digest(rest[:DigestBytes])
+	rest = rest[DigestBytes:]
 	leaves := t.nodes[before(int(shape.Depth)):]
 	for i := range leaves {
 		leaves[i] = Digest(rest[i*DigestBytes:][:DigestBytes])

@@ -124,7 +124,8 @@ func decodeKeyRecordsInto(records []KeyRecord, b []byte, n int) ([]KeyRecord, []
 		if len(b) < keyRecordHead {
 			return nil, nil, ErrMalformed
 		}
-		key, value := int(binary.LittleEndian.Uint16(b)), int64(binary.LittleEndian.Uint32(b[2:]))
+		key := int(binary.LittleEndian.Uint16(b))
+		value := int64(binary.LittleEndian.Uint32(b[2:]))
 		if key == 0 || int64(len(b)-keyRecordHead-key) < value {
 			return nil, nil, ErrMalformed
 		}
@@ -243,16 +244,19 @@ func DecodeSharedBatch(b []byte) (d SharedBatch, err error) {
 	if len(b) < 2 || binary.LittleEndian.Uint16(b) > BatchRecords {
 		return SharedBatch{}, ErrMalformed
 	}
-	shares, b := binary.LittleEndian.Uint16(b), b[2:]
+	shares := binary.LittleEndian.Uint16(b)
+	b = b[2:]
 	for range shares {
 		if len(b) < shareHead {
 			return SharedBatch{}, ErrMalformed
 		}
-		to, end := binary.LittleEndian.Uint64(b), shareHead+int(binary.LittleEndian.Uint16(b[8:]))
+		to := binary.LittleEndian.Uint64(b)
+		end := shareHead + int(binary.LittleEndian.Uint16(b[8:]))
 		if len(b) < end || slices.ContainsFunc(d.Shares, func(s BatchShare) bool { return s.To == to }) {
 			return SharedBatch{}, ErrMalformed
 		}
-		d.Shares, b = append(d.Shares, BatchShare{to, b[shareHead:end:end]}), b[end:]
+		d.Shares = append(d.Shares, BatchShare{to, b[shareHead:end:end]})
+		b = b[end:]
 	}
 	d.Batch, err = DecodeBatch(b)
 	if d.Exchanged || d.Counted {

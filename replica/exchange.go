@@ -210,7 +210,8 @@ func DecodeExchangeOpened(b []byte) (ExchangeOpened, error) {
 	if len(b) < 8+merkle.DigestBytes {
 		return o, ErrMalformed
 	}
-	o.Session, o.Root = binary.LittleEndian.Uint64(b), merkle.Digest(b[8:])
+	o.Session = binary.LittleEndian.Uint64(b)
+	o.Root = merkle.Digest(b[8:])
 	if o.Shape, b, err = merkle.DecodeShape(b[8+merkle.DigestBytes:]); err == nil {
 		o.Floors, o.Lost, err = decodeFloors(b)
 	}
@@ -325,11 +326,12 @@ func DecodeTokenVersions(b []byte) ([]TokenVersions, error) {
 			v := Version{Dot: vclock.Dot{Stamp: binary.LittleEndian.Uint64(b), Actor: binary.LittleEndian.Uint64(b[8:])}}
 			causal := b[16]
 			b = b[17:]
-			if causal > 1 || causal == 1 && len(b) < merkle.DigestBytes {
+			if causal > 1 || (causal == 1 && len(b) < merkle.DigestBytes) {
 				return nil, ErrMalformed
 			}
 			if causal == 1 {
-				v.Causal, b = merkle.Digest(b), b[merkle.DigestBytes:]
+				v.Causal = merkle.Digest(b)
+				b = b[merkle.DigestBytes:]
 			}
 			t.Versions = append(t.Versions, v)
 		}

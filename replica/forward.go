@@ -156,11 +156,12 @@ func DecodeForward(b []byte) (ForwardRequest, error) {
 	q := ForwardRequest{Request: head, Level: rest[0], Get: flags&flagGet != 0, Plain: flags&flagPlain != 0,
 		Tombstone: flags&flagTomb != 0, Sole: flags&flagSole != 0, Sloppy: flags&flagSloppy != 0,
 		TTL: time.Duration(binary.LittleEndian.Uint64(rest[2:]))}
-	if q.TTL < 0 || q.Get && flags != flagGet || q.Plain && flags&(flagSole|flagMutation) != 0 {
+	if q.TTL < 0 || (q.Get && flags != flagGet) || (q.Plain && flags&(flagSole|flagMutation) != 0) {
 		return ForwardRequest{}, ErrMalformed
 	}
 	n := int(binary.LittleEndian.Uint16(rest[10:]))
-	if rest = rest[forwardHead:]; len(rest) < n || q.Seen.UnmarshalText(rest[:n]) != nil {
+	rest = rest[forwardHead:]
+	if len(rest) < n || q.Seen.UnmarshalText(rest[:n]) != nil {
 		return ForwardRequest{}, ErrMalformed
 	}
 	rest = rest[n:]
@@ -184,7 +185,8 @@ func (q *ForwardRequest) decodeMutation(b []byte) (err error) {
 		return ErrMalformed
 	}
 	n := binary.LittleEndian.Uint32(b)
-	if b = b[mutationHead:]; n == 0 || uint64(n) > uint64(len(b)) {
+	b = b[mutationHead:]
+	if n == 0 || uint64(n) > uint64(len(b)) {
 		return ErrMalformed
 	}
 	q.Mutation = b[:n:n]
@@ -249,7 +251,8 @@ func DecodeForwardReply(b []byte) (ForwardReply, error) {
 		return ForwardReply{}, ErrMalformed
 	}
 	head, err := DecodeReply(b[:replyHead])
-	if b = b[replyHead:]; err != nil || (head.Status == OK) != (len(b) > 0) {
+	b = b[replyHead:]
+	if err != nil || (head.Status == OK) != (len(b) > 0) {
 		return ForwardReply{}, ErrMalformed
 	}
 	p := ForwardReply{Reply: head}
@@ -259,12 +262,18 @@ func DecodeForwardReply(b []byte) (ForwardReply, error) {
 	if len(b) < forwardReplyHead || b[1] > 1 {
 		return ForwardReply{}, ErrMalformed
 	}
-	p.Fault, p.Unknown, p.Required, p.Received, p.Alive = Fault(b[0]), b[1] == 1, b[2], b[3], b[4]
+	p.Fault = Fault(b[0])
+	p.Unknown = b[1] == 1
+	p.Required = b[2]
+	p.Received = b[3]
+	p.Alive = b[4]
 	n := int(binary.LittleEndian.Uint16(b[5:]))
-	if b = b[forwardReplyHead:]; len(b) < n || p.Version.UnmarshalText(b[:n]) != nil {
+	b = b[forwardReplyHead:]
+	if len(b) < n || p.Version.UnmarshalText(b[:n]) != nil {
 		return ForwardReply{}, ErrMalformed
 	}
-	if b = b[n:]; !p.hasRecord() {
+	b = b[n:]
+	if !p.hasRecord() {
 		p.Text = string(b)
 		return p, nil
 	}

@@ -59,7 +59,7 @@ func (h *Handoff) target(uid uint64) *handoffTarget {
 // Admit reports whether there is room for so many more bytes of hints.
 func (h *Handoff) Admit(target uint64, bytes int64) bool {
 	t := h.targets[target]
-	return t == nil && bytes <= h.limit || t != nil && t.bytes+bytes <= h.limit
+	return (t == nil && bytes <= h.limit) || (t != nil && t.bytes+bytes <= h.limit)
 }
 
 // Kept notes that hints were stored, or deleted where the numbers are negative.
@@ -108,10 +108,12 @@ func (h *Handoff) Due(now time.Time, alive func(target uint64) bool) (target uin
 	for _, uid := range slices.Sorted(maps.Keys(h.targets)) {
 		t := h.targets[uid]
 		at, some := t.next()
-		if t.busy || !some || now.Before(at) || best != nil && !at.Before(since) || !alive(uid) {
+		if t.busy || !some || now.Before(at) || (best != nil && !at.Before(since)) || !alive(uid) {
 			continue
 		}
-		best, target, since = t, uid, at
+		best = t
+		target = uid
+		since = at
 	}
 	if best == nil {
 		return 0, 0, false
@@ -130,7 +132,8 @@ func (h *Handoff) Sent(target uint64) { h.target(target).busy = false }
 // Answered notes the target's credit, if it gives any: it does not for marks.
 func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {
 	t := h.target(target)
-	t.busy, t.failures = false, 0
+	t.busy = false
+	t.failures = 0
 	t.credit = cmp.Or(int(min(c.Bytes, BatchBytes)), t.credit)
 	t.due = now.Add(c.After)
 }
@@ -138,8 +141,10 @@ func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {
 // Failed notes that a batch was refused, or may not have arrived.
 func (h *Handoff) Failed(now time.Time, target uint64) {
 	t := h.target(target)
-	t.busy, t.credit = false, firstCredit
-	t.due, t.marksDue = now.Add(min(retryHandoff<<min(t.failures, 10), retryHandoffMost)), now
+	t.busy = false
+	t.credit = firstCredit
+	t.due = now.Add(min(retryHandoff<<min(t.failures, 10), retryHandoffMost))
+	t.marksDue = now
 	t.failures++
 }
 
@@ -148,7 +153,8 @@ func (h *Handoff) Failed(now time.Time, target uint64) {
 func (h *Handoff) Next() (at time.Time, ok bool) {
 	for _, t := range h.targets {
 		if due, some := t.next(); !t.busy && some && (!ok || due.Before(at)) {
-			at, ok = due, true
+			at = due
+			ok = true
 		}
 	}
 	return at, ok

@@ -74,15 +74,20 @@ func DecodeConditionReply(b []byte) (ConditionReply, error) {
 		return ConditionReply{}, ErrMalformed
 	}
 	if p.Dot.Actor == 1 && p.Dot.Stamp <= math.MaxInt64 {
-		p.Keys, p.Counted, p.Dot = int64(p.Dot.Stamp), true, vclock.Dot{}
+		p.Keys = int64(p.Dot.Stamp)
+		p.Counted = true
+		p.Dot = vclock.Dot{}
 	}
-	p.Refuses, rest = rest[0] == 1, rest[1:]
-	n, rest := int64(binary.LittleEndian.Uint32(rest)), rest[4:]
+	p.Refuses = rest[0] == 1
+	rest = rest[1:]
+	n := int64(binary.LittleEndian.Uint32(rest))
+	rest = rest[4:]
 	if 2*n > int64(len(rest)) || (int64(len(rest))-2*n)%keptSize != 0 {
 		return ConditionReply{}, ErrMalformed
 	}
 	if n > 0 {
-		p.Incomplete, p.Needed = rest[:n], rest[n:2*n]
+		p.Incomplete = rest[:n]
+		p.Needed = rest[n : 2*n]
 	}
 	for rest = rest[2*n:]; len(rest) > 0; rest = rest[keptSize:] {
 		p.Kept = append(p.Kept, Kept{binary.LittleEndian.Uint64(rest), binary.LittleEndian.Uint32(rest[8:]), binary.LittleEndian.Uint32(rest[12:])})

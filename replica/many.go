@@ -176,7 +176,8 @@ func DecodeManyReplyInto(answers []ManyAnswer, b []byte, n int) (ManyReply, erro
 	}
 	head, err := DecodeReply(b[:replyHead])
 	p := ManyReply{Reply: head}
-	if b = b[replyHead:]; err != nil || p.Status != OK {
+	b = b[replyHead:]
+	if err != nil || p.Status != OK {
 		return p, err
 	}
 	if n > len(b)/manyAnswerHead {
@@ -190,7 +191,8 @@ func DecodeManyReplyInto(answers []ManyAnswer, b []byte, n int) (ManyReply, erro
 		a := &p.Answers[i]
 		a.Status, a.Dot = Status(b[0]), vclock.Dot{Stamp: binary.LittleEndian.Uint64(b[1:]), Actor: binary.LittleEndian.Uint64(b[9:])}
 		size := int64(binary.LittleEndian.Uint32(b[17:]))
-		if b = b[manyAnswerHead:]; size > int64(len(b)) {
+		b = b[manyAnswerHead:]
+		if size > int64(len(b)) {
 			return ManyReply{}, ErrMalformed
 		}
 		if size > 0 {
@@ -277,14 +279,15 @@ func DecodeScanReplyInto(records []KeyRecord, b []byte) (ScanReply, error) {
 	}
 	head, err := DecodeReply(b[:replyHead])
 	p := ScanReply{Reply: head}
-	if b = b[replyHead:]; err != nil || p.Status != OK {
+	b = b[replyHead:]
+	if err != nil || p.Status != OK {
 		return p, err
 	}
 	if len(b) < 1 || b[0] > 1 {
 		return ScanReply{}, ErrMalformed
 	}
 	p.More = b[0] == 1
-	if p.Last, b, err = decodeKey(b[1:]); err != nil || len(b) < 2 || p.More && len(p.Last) == 0 {
+	if p.Last, b, err = decodeKey(b[1:]); err != nil || len(b) < 2 || (p.More && len(p.Last) == 0) {
 		return ScanReply{}, ErrMalformed
 	}
 	n := int(binary.LittleEndian.Uint16(b))

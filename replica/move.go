@@ -58,7 +58,8 @@ func DecodePull(b []byte) (Pull, error) {
 	}
 	q := Pull{word(b, 0), word(b, 1), word(b, 2), word(b, 3), word(b, 4), word(b, 5), word(b, 6), word(b, 7), word(b, 8), b[pullHead:], false}
 	if n := len(q.Have) - haveSize; n >= 0 && word(q.Have[n:], 0) == blocksToken && word(q.Have[n:], 1) == blocksFormat {
-		q.Have, q.Blocks = q.Have[:n], true
+		q.Have = q.Have[:n]
+		q.Blocks = true
 	}
 	return q, nil
 }
@@ -132,7 +133,8 @@ func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 	p := Pulled{Reply: head, End: word(b, 0), Horizon: Horizon{word(b, 1), word(b, 2)}, Pause: time.Duration(word(b, 3))}
 	p.Records, b, err = decodeKeyRecordsInto(records, b[5*8:], int(word(b, 4)))
 	if len(b) > 8 && word(b, 0) == uint64(len(b)-8) {
-		p.Blocks, b = b[8:], nil
+		p.Blocks = b[8:]
+		b = nil
 	}
 	if err != nil || len(b) > 0 {
 		return Pulled{}, ErrMalformed
@@ -201,9 +203,12 @@ func DecodeReport(b []byte) (Report, error) {
 			return Report{}, ErrMalformed
 		}
 		end := 4 + int(binary.LittleEndian.Uint32(b))
-		parts[i], b = b[4:end], b[end:]
+		parts[i] = b[4:end]
+		b = b[end:]
 	}
-	r.Unfit, r.Stuck, r.Incomplete = string(parts[0]), string(parts[1]), parts[2]
+	r.Unfit = string(parts[0])
+	r.Stuck = string(parts[1])
+	r.Incomplete = parts[2]
 	if len(b) >= 4 && uint64(binary.LittleEndian.Uint32(b)) <= uint64(len(b)-4) {
 		r.Instance = string(b[4:][:binary.LittleEndian.Uint32(b)])
 	}

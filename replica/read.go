@@ -59,7 +59,8 @@ func (r *Read) Answer(i int, rec Record) {
 			r.Fail(i)
 			return
 		}
-		r.digested[n].owner, r.digested[n].Record = i, rec
+		r.digested[n].owner = i
+		r.digested[n].Record = rec
 		r.digests |= bit
 		r.answered |= bit
 		return
@@ -71,7 +72,8 @@ func (r *Read) Answer(i int, rec Record) {
 	}
 	r.answered |= bit
 	if r.answered&^r.digests == bit {
-		r.joined, r.holders = joined, bit
+		r.joined = joined
+		r.holders = bit
 		return
 	}
 	if !joined.Same(r.joined) {

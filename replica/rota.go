@@ -143,9 +143,11 @@ func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (partitions []uint3
 // Hurry has the partitions in need compared with one peer right after another, from now on and
 // whatever has failed before. It is for a node that serves nobody until they are.
 func (r *Rota) Hurry(now time.Time, peers int) {
-	r.turn, r.hurry = now, peers
+	r.turn = now
+	r.hurry = peers
 	for _, p := range r.peers {
-		p.after, p.balked = time.Time{}, time.Time{}
+		p.after = time.Time{}
+		p.balked = time.Time{}
 	}
 }
 
@@ -180,7 +182,8 @@ func (r *Rota) Next(now time.Time, alive []uint64, shared func(peer uint64) []ui
 			}
 		}
 		if best == nil || p.last.Before(best.last) {
-			best, w = p, ExchangeWork{Peer: uid, Routine: true, From: p.from}
+			best = p
+			w = ExchangeWork{Peer: uid, Routine: true, From: p.from}
 		}
 		if len(p.walk)+len(p.needs) > 0 && !now.Before(p.balked) && (inNeed == nil || p.tried.Before(inNeed.tried)) {
 			inNeed = p
@@ -190,10 +193,12 @@ func (r *Rota) Next(now time.Time, alive []uint64, shared func(peer uint64) []ui
 	case best == nil:
 		return w, false
 	case inNeed != nil && (r.needs < needsInRow || r.hurry > 0):
-		best, w = inNeed, inNeed.step()
+		best = inNeed
+		w = inNeed.step()
 		r.needs++
 	default:
-		r.needs, r.hurry = 0, 0
+		r.needs = 0
+		r.hurry = 0
 	}
 	best.tried = now
 	return w, true
@@ -202,7 +207,9 @@ func (r *Rota) Next(now time.Time, alive []uint64, shared func(peer uint64) []ui
 // step is the next step of the walk, or of a new one.
 func (p *rotaPeer) step() ExchangeWork {
 	if len(p.walk) == 0 {
-		p.walk, p.walked, p.whole = slices.Sorted(maps.Keys(p.needs)), 0, false
+		p.walk = slices.Sorted(maps.Keys(p.needs))
+		p.walked = 0
+		p.whole = false
 		for _, whole := range p.needs {
 			p.whole = p.whole || whole
 		}
@@ -240,15 +247,19 @@ func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool,
 			r.turn = now.Add(reading)
 			return nil
 		}
-		p.last, p.from, p.putOff = now, 0, 0
+		p.last = now
+		p.from = 0
+		p.putOff = 0
 		return nil
 	}
 	p.leave(w)
 	p.walk = slices.DeleteFunc(p.walk, func(partition uint32) bool { return has(compared, partition) })
-	if p.walked = end + 1; len(p.walk) > 0 {
+	p.walked = end + 1
+	if len(p.walk) > 0 {
 		r.turn = now.Add(reading) // there is more
 	} else if r.hurry > 0 {
-		r.turn, r.hurry = now.Add(reading), r.hurry-1
+		r.turn = now.Add(reading)
+		r.hurry = r.hurry - 1
 	}
 	for _, partition := range compared {
 		if !r.inNeed(partition) {

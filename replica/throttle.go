@@ -95,7 +95,7 @@ func (t *Throttle) Rate(now time.Time) int64 {
 // Busy reports whether there were requests in the last seconds.
 func (t *Throttle) Busy(now time.Time) bool {
 	t.advance(now)
-	return t.window.n > 0 || t.window.idle < throttleIdle && t.window.index != 0
+	return t.window.n > 0 || (t.window.idle < throttleIdle && t.window.index != 0)
 }
 
 // Delay is the recent mean latency or, if requests are stalled, the time since one
@@ -112,7 +112,8 @@ func (t *Throttle) advance(now time.Time) {
 	if back := w.index - index; back >= 0 && back < throttleIdle {
 		return
 	}
-	rate, windows := t.bucket.rate, max(index-w.index, 1) // a clock that was set back is followed
+	rate := t.bucket.rate
+	windows := max(index-w.index, 1) // a clock that was set back is followed
 	slow := w.n > 0 && t.slow()
 	if w.n > 0 {
 		w.idle = windows - 1
@@ -130,11 +131,15 @@ func (t *Throttle) advance(now time.Time) {
 		rate += min(rate, t.most/throttleStep)
 	}
 	if w.idle >= throttleIdle {
-		rate, t.last = t.most, 0
+		rate = t.most
+		t.last = 0
 	}
 	share := w.bytes * int64(time.Second/throttleWindow) / windows / throttleShare
 	t.bucket.setRate(now, min(max(rate, share, t.most/throttleLeast), t.most))
-	w.index, w.sum, w.n, w.bytes = index, 0, 0, 0
+	w.index = index
+	w.sum = 0
+	w.n = 0
+	w.bytes = 0
 }
 
 // slow reports whether the window's latency was high, and updates the baseline. The

@@ -73,7 +73,8 @@ type flow struct {
 // run moves replicas from nodes that give to nodes that take, as long as none costs
 // more than limit.
 func (f *flow) run(limit int64, gives, takes func(x int32) bool) {
-	f.gives, f.takes = gives, takes
+	f.gives = gives
+	f.takes = takes
 	for f.search() && f.goal/hopsPerUnit <= limit {
 		moved := false
 		for x := range int32(len(f.nodes)) {

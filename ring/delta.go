@@ -34,13 +34,15 @@ func (r *Ring) AppendDelta(b []byte, base *Ring) []byte {
 		}
 	}
 	b = append(b, 0)
-	equal, sameNode := uint64(0), func(x, old int32) bool { return x == index[old] }
+	equal := uint64(0)
+	sameNode := func(x, old int32) bool { return x == index[old] }
 	for p, changed := range r.changed {
 		if changed == base.changed[p] && slices.EqualFunc(r.Owners(p), base.Owners(p), sameNode) {
 			equal++
 			continue
 		}
-		b, equal = binary.AppendUvarint(b, equal), 0
+		b = binary.AppendUvarint(b, equal)
+		equal = 0
 		for _, x := range r.Owners(p) {
 			b = binary.AppendUvarint(b, uint64(x))
 		}
@@ -54,7 +56,8 @@ func (r *Ring) AppendDelta(b []byte, base *Ring) []byte {
 func DecodeDelta(b []byte, base *Ring) (*Ring, error) {
 	d := decoder{rest: b}
 	r := &Ring{epoch: d.uvarint(), n: int(d.byte()), r: int(d.byte()), shift: base.shift, changed: slices.Clone(base.changed)}
-	if r.nodes = d.changedNodes(base.nodes); d.bad || r.r > MaxOwners {
+	r.nodes = d.changedNodes(base.nodes)
+	if d.bad || r.r > MaxOwners {
 		return nil, fmt.Errorf("%w: a delta with a bad header", ErrCorrupt)
 	}
 	r.owners = make([]int32, len(r.changed)*r.r)

@@ -62,7 +62,8 @@ func Decode(b []byte) (*Ring, error) {
 		return nil, fmt.Errorf("%w: no magic", ErrCorrupt)
 	}
 	epoch := d.uvarint()
-	log, n := int(d.byte()), int(d.byte())
+	log := int(d.byte())
+	n := int(d.byte())
 	count := d.uvarint()
 	if d.bad || epoch == 0 || log > 16 || checkShape(1<<log, n) != nil || count > MaxNodes || count > uint64(len(d.rest)) {
 		return nil, fmt.Errorf("%w: bad header", ErrCorrupt)
@@ -132,7 +133,8 @@ type decoder struct {
 
 func (d *decoder) bytes(n int) []byte {
 	if n > len(d.rest) {
-		d.bad, d.rest = true, nil
+		d.bad = true
+		d.rest = nil
 		return nil
 	}
 	b := d.rest[:n]
@@ -159,8 +161,9 @@ func (d *decoder) string() string { return string(d.bytes(int(d.byte()))) }
 // uvarint takes a varint in its shortest form.
 func (d *decoder) uvarint() uint64 {
 	v, n := binary.Uvarint(d.rest)
-	if n <= 0 || n > 1 && d.rest[n-1] == 0 {
-		d.bad, d.rest = true, nil
+	if n <= 0 || (n > 1 && d.rest[n-1] == 0) {
+		d.bad = true
+		d.rest = nil
 		return 0
 	}
 	d.rest = d.rest[n:]

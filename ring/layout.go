@@ -108,8 +108,9 @@ func (l *layout) round() {
 				open = append(open, int32(x))
 			}
 		}
-		least, most := float64(l.q*d.zoneLo[z]), float64(l.q*d.zoneHi[z])
-		if least == most || sum > least+roundingSlip && sum < most-roundingSlip {
+		least := float64(l.q * d.zoneLo[z])
+		most := float64(l.q * d.zoneHi[z])
+		if least == most || (sum > least+roundingSlip && sum < most-roundingSlip) {
 			continue
 		}
 		slices.SortStableFunc(open, func(x, y int32) int {
@@ -193,7 +194,9 @@ func (l *layout) fill() {
 			for z := range fits {
 				fits[z] = l.domains.fits(l.row(p), int32(z))
 			}
-			best, most, luck := int32(-1), 0.0, uint64(0)
+			best := int32(-1)
+			most := 0.0
+			luck := uint64(0)
 			for i, n := range l.nodes {
 				x := int32(i)
 				if n.Weight == 0 || !fits[l.domains.zone[x]] || slices.Contains(l.row(p), x) {
@@ -204,10 +207,12 @@ func (l *layout) fill() {
 				case best < 0 || l.gain[x] < l.gain[best]:
 				case l.gain[x] > l.gain[best]:
 					continue
-				case missing < most || missing == most && draw < luck:
+				case missing < most || (missing == most && draw < luck):
 					continue
 				}
-				best, most, luck = x, missing, draw
+				best = x
+				most = missing
+				luck = draw
 			}
 			l.add(p, best)
 		}

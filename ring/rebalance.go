@@ -119,7 +119,8 @@ func (r *Ring) Carry(epoch uint64, nodes []Node, changed func(p int) uint64) (*R
 // owners change as little as balance permits.
 func (l *layout) keepOrder() {
 	for p := range l.q {
-		row, old := l.row(p), l.old(p)
+		row := l.row(p)
+		old := l.old(p)
 		for i := range min(len(row), len(old)) {
 			if j := slices.Index(row, old[i]); j >= 0 {
 				row[i], row[j] = row[j], row[i]
@@ -158,7 +159,8 @@ func diff(old, r *Ring, p int) []Move {
 func (l *layout) unmet(n int) []string {
 	var s []string
 	d := l.domains
-	names, weights := make([]string, len(d.replicas)), make([]float64, len(d.replicas)) // of the data centres
+	names := make([]string, len(d.replicas))
+	weights := make([]float64, len(d.replicas)) // of the data centres
 	for i, n := range l.nodes {
 		c := d.dc[d.zone[i]]
 		names[c] = n.DataCenter
@@ -178,7 +180,8 @@ func (l *layout) unmet(n int) []string {
 		zones, most := 0, 0
 		for z, of := range d.dc {
 			if int(of) == c {
-				zones, most = zones+1, max(most, d.zoneHi[z])
+				zones = zones + 1
+				most = max(most, d.zoneHi[z])
 			}
 		}
 		if zones > 1 && most > 1 {

@@ -161,7 +161,8 @@ func (r *Ring) AppendPreference(dst []int32, p int) []int32 {
 	for _, x := range r.Owners(p) {
 		list(x)
 	}
-	from, end := (p+1)*r.r, p*r.r+len(r.owners)
+	from := (p + 1) * r.r
+	end := p*r.r + len(r.owners)
 	for i := from; i < end && zones.len > 0; i++ {
 		if x := r.owners[i%len(r.owners)]; zones.has(r.zone[x]) {
 			list(x)
@@ -270,7 +271,7 @@ func checkNodes(nodes []Node) error {
 			return fmt.Errorf("ring: a node has no id, give each node one")
 		case max(len(n.ID), len(n.Zone), len(n.DataCenter)) > MaxNameBytes:
 			return fmt.Errorf("ring: node %.32q has a name longer than %d bytes, shorten it", n.ID, MaxNameBytes)
-		case math.IsNaN(n.Weight) || n.Weight != 0 && (n.Weight < MinWeight || n.Weight > MaxWeight):
+		case math.IsNaN(n.Weight) || (n.Weight != 0 && (n.Weight < MinWeight || n.Weight > MaxWeight)):
 			return fmt.Errorf("ring: node %q has weight %v, use 0 or a value from %v to %v", n.ID, n.Weight, MinWeight, float64(MaxWeight))
 		case i > 0 && nodes[i-1].ID >= n.ID:
 			return fmt.Errorf("ring: node id %q is used twice, ids must be unique", n.ID)
@@ -285,7 +286,8 @@ func checkNodes(nodes []Node) error {
 // holders counts the nodes that can own partitions, up to most in each data centre: with
 // N for most that is how many owners a partition has.
 func holders(nodes []Node, most int) int {
-	h, in := 0, make(map[string]int)
+	h := 0
+	in := make(map[string]int)
 	for _, n := range nodes {
 		if n.Weight > 0 && in[n.DataCenter] < most {
 			in[n.DataCenter]++

@@ -36,7 +36,8 @@ func newDomains(nodes []Node, zone []int32, n int) *domains {
 			size[zone[i]]++
 		}
 	}
-	d.zoneLo, d.zoneHi = make([]int, len(size)), make([]int, len(size))
+	d.zoneLo = make([]int, len(size))
+	d.zoneHi = make([]int, len(size))
 	for _, of := range zones {
 		d.level(of, size, n)
 	}
@@ -59,14 +60,16 @@ func (d *domains) level(zones []int32, size []int, n int) {
 		left -= len(zones)
 	}
 	if len(zones) == 0 { // all nodes have one
-		n, left = n-left, 0
+		n = n - left
+		left = 0
 	}
 	if left > 0 {
 		for _, z := range zones {
 			d.zoneHi[z]++
 		}
 	}
-	d.replicas, d.extra = append(d.replicas, n), append(d.extra, left)
+	d.replicas = append(d.replicas, n)
+	d.extra = append(d.extra, left)
 }
 
 // count is the number of the owners that are in zone z.
@@ -101,7 +104,7 @@ func (d *domains) fits(owners []int32, z int32) bool {
 func (d *domains) swaps(owners []int32, x, z int32) bool {
 	from := d.zone[x]
 	return from == z ||
-		d.dc[from] == d.dc[z] && d.count(owners, from) > d.zoneLo[from] && d.count(owners, z) < d.zoneHi[z]
+		(d.dc[from] == d.dc[z] && d.count(owners, from) > d.zoneLo[from] && d.count(owners, z) < d.zoneHi[z])
 }
 
 // A pool takes between lo and hi replicas and hands them to its parts or, when it
@@ -131,7 +134,8 @@ func (g *pool) share(total float64, out []float64) {
 		out[g.node] = total
 		return
 	}
-	lo, hi := 0.0, float64(MaxPartitions)*MaxReplicas/MinWeight
+	lo := 0.0
+	hi := float64(MaxPartitions) * MaxReplicas / MinWeight
 	for range 100 {
 		mid := lo + (hi-lo)/2
 		sum := 0.0

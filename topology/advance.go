@@ -121,17 +121,25 @@ func (s *situation) reseat() (*Epoch, error) {
 		}
 	}
 	var seats []seat
-	changed, voters, answering, keeps := false, 0, 0, false
+	changed := false
+	voters := 0
+	answering := 0
+	keeps := false
 	for i, m := range s.Members {
-		st, r := s.Standings[i], s.reports[i]
+		st := s.Standings[i]
+		r := s.reports[i]
 		if s.Departing(i) && s.mayGo(i) {
 			changed = true
 			continue
 		}
 		if st.Joining && !st.Leaving && st.Goal == m.Node && s.Target().Nodes()[i] == m.Node && !s.OnHold(m.ID) && s.able(i, true) {
-			st.Joining, st.Standby, changed = false, s.Roles, true
+			st.Joining = false
+			st.Standby = s.Roles
+			changed = true
 		}
-		if seats, keeps = append(seats, seat{m, st}), keeps || r.Keeps; st.Votes() {
+		seats = append(seats, seat{m, st})
+		keeps = keeps || r.Keeps
+		if st.Votes() {
 			voters++
 			if r.Answered {
 				answering++
@@ -171,7 +179,7 @@ func (s *situation) mayGo(i int) bool {
 // goals are the members that stay as they are to be; of the joiners only those that are ready.
 func (e *Epoch) goals(ready func(i int) bool) (nodes []ring.Node) {
 	for i, m := range e.Members {
-		if s := e.Standing(i); !s.Leaving && (!s.Joining || !e.OnHold(m.ID) && ready(i)) {
+		if s := e.Standing(i); !s.Leaving && (!s.Joining || (!e.OnHold(m.ID) && ready(i))) {
 			nodes = append(nodes, s.Goal)
 		}
 	}
@@ -182,7 +190,7 @@ func (e *Epoch) goals(ready func(i int) bool) (nodes []ring.Node) {
 func (e *Epoch) reaches(r *ring.Ring, goals []ring.Node) bool {
 	for _, n := range r.Nodes() {
 		i, named := slices.BinarySearchFunc(goals, n.ID, func(g ring.Node, id string) int { return cmp.Compare(g.ID, id) })
-		if named && goals[i] != n || !named && n.Weight > 0 {
+		if (named && goals[i] != n) || (!named && n.Weight > 0) {
 			return false
 		}
 	}
@@ -222,7 +230,9 @@ func (s *situation) tryBegin(stamp uint64) (*Epoch, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	holders, pullers, ready := next.involved(next.Holders), next.involved(next.Pullers), true
+	holders := next.involved(next.Holders)
+	pullers := next.involved(next.Pullers)
+	ready := true
 	for i := range s.Members {
 		ready = (!holders.has(i) || s.Standings[i].Lost || s.able(i, pullers.has(i))) && ready
 	}
@@ -266,7 +276,7 @@ func (s *situation) mustCancel() bool {
 			return true
 		}
 		revoked := s.Policy.Owners > 0 && s.Members[i].Weight == 0 && st.Goal.Weight == 0
-		if r := s.reports[i]; gainers.has(i) && (st.Leaving || revoked || st.Joining && (r.Overdue || othersWait && (r.Dead || r.Unfit != ""))) {
+		if r := s.reports[i]; gainers.has(i) && (st.Leaving || revoked || (st.Joining && (r.Overdue || (othersWait && (r.Dead || r.Unfit != ""))))) {
 			return true
 		}
 	}
@@ -278,8 +288,9 @@ func (s *situation) mustCancel() bool {
 	}
 	mostLost := func(owners []int32) bool { return count(owners, s.lost) > len(owners)/2 }
 	return s.Ring.Select(func(p int) bool {
-		before, after := s.Ring.Owners(p), s.Move.To.Owners(p)
-		return quorum(before) && !quorum(after) || mostLost(after) && !mostLost(before)
+		before := s.Ring.Owners(p)
+		after := s.Move.To.Owners(p)
+		return (quorum(before) && !quorum(after)) || (mostLost(after) && !mostLost(before))
 	}).Len() > 0
 }
 
@@ -289,13 +300,16 @@ func (s *situation) rescues() bool {
 	orphans := func(r *ring.Ring) ring.Set {
 		return r.Select(func(p int) bool { return count(r.Owners(p), s.lost) == len(r.Owners(p)) })
 	}
-	before, after := orphans(s.Ring), orphans(s.Move.To)
+	before := orphans(s.Ring)
+	after := orphans(s.Move.To)
 	return before.Len() > after.Len() && after.Without(before).Len() == 0
 }
 
 // tryCommit ends the move if all new owners have said that they have their data.
 func (s *situation) tryCommit() (*Epoch, error) {
-	holders, owners, done := s.involved(s.Holders), s.involved(s.Move.To.Owners), true
+	holders := s.involved(s.Holders)
+	owners := s.involved(s.Move.To.Owners)
+	done := true
 	for i, r := range s.reports {
 		switch {
 		case !holders.has(i) || s.Standings[i].Lost:
@@ -310,7 +324,8 @@ func (s *situation) tryCommit() (*Epoch, error) {
 	}
 	d := s.draft()
 	d.endMove(s.Move.To)
-	voters, answering := 0, 0
+	voters := 0
+	answering := 0
 	for i, n := range s.Move.To.Nodes() {
 		st := &d.seats[i]
 		st.Joining = st.Joining && n.Weight == 0

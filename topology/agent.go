@@ -183,7 +183,7 @@ func (a *Agent) Heard(now time.Time, addr string, epoch uint64) Effects {
 // Busy reports whether Tick may have something to do. Any other call may change that.
 func (a *Agent) Busy() bool {
 	wishes := len(a.joiners) > 0 || len(a.replacements) > 0 || a.proposal != nil
-	return a.Current() == nil || a.fetch.epoch != 0 || a.me >= 0 && (a.fenced || a.attempt != nil || wishes)
+	return a.Current() == nil || a.fetch.epoch != 0 || (a.me >= 0 && (a.fenced || a.attempt != nil || wishes))
 }
 
 // Tick repeats what may have been lost. Call it every 50 ms or so, at least while the
@@ -335,7 +335,8 @@ func (a *Agent) fence() (hasData bool) {
 		a.cfg.Unfence()
 		return true
 	}
-	a.fenced, a.dirty = true, true
+	a.fenced = true
+	a.dirty = true
 	a.patience = a.now.Add(a.fenceWait())
 	return false
 }
@@ -354,8 +355,13 @@ func (a *Agent) probe() (hasData bool) {
 func (a *Agent) learn(e *Epoch) {
 	a.extend(e)
 	a.fx.Learned = append(a.fx.Learned, e)
-	a.acceptor, a.attempt, a.dirty = acceptor{}, nil, false
-	a.round, a.failures, a.proposal, a.hurried = 0, 0, nil, false
+	a.acceptor = acceptor{}
+	a.attempt = nil
+	a.dirty = false
+	a.round = 0
+	a.failures = 0
+	a.proposal = nil
+	a.hurried = false
 	if a.fenced {
 		a.fenced = false
 		if a.cfg.Unfence != nil {
@@ -390,20 +396,25 @@ func (a *Agent) learn(e *Epoch) {
 func (a *Agent) extend(e *Epoch) {
 	a.news = news{base: a.Current()}
 	if e.Movable() {
-		a.chain, a.hasData = nil, true
+		a.chain = nil
+		a.hasData = true
 		clear(a.addr)
 	}
 	a.chain, a.hash = append(a.chain, e), e.Hash()
-	if a.me = e.index(a.cfg.Self); a.me >= 0 && e.Standing(a.me).Expelled {
+	a.me = e.index(a.cfg.Self)
+	if a.me >= 0 && e.Standing(a.me).Expelled {
 		a.me = -1
 	}
 }
 
 // send queues a message to addr.
 func (a *Agent) send(addr string, m *message) {
-	m.from.ID, m.from.Addr, m.from.UID = a.cfg.Self.ID, a.cfg.Self.Addr, a.cfg.Self.UID
+	m.from.ID = a.cfg.Self.ID
+	m.from.Addr = a.cfg.Self.Addr
+	m.from.UID = a.cfg.Self.UID
 	if cur := a.Current(); cur != nil {
-		m.cluster, m.epoch = cur.Cluster, max(m.epoch, cur.Number)
+		m.cluster = cur.Cluster
+		m.epoch = max(m.epoch, cur.Number)
 	}
 	m.setFormat(a.reads())
 	a.fx.Send = append(a.fx.Send, Message{Addr: addr, Body: m.encode()})
@@ -411,7 +422,8 @@ func (a *Agent) send(addr string, m *message) {
 
 // reply sends m to the sender of q, about the same slot and ballot.
 func (a *Agent) reply(q, m *message) {
-	m.slot, m.ballot = q.slot, q.ballot
+	m.slot = q.slot
+	m.ballot = q.ballot
 	a.send(q.from.Addr, m)
 }
 
@@ -433,7 +445,8 @@ func (a *Agent) effects() Effects {
 	fx := a.fx
 	a.fx = Effects{}
 	if a.dirty {
-		fx.State, a.dirty = a.state(), false
+		fx.State = a.state()
+		a.dirty = false
 	}
 	return fx
 }
@@ -462,7 +475,8 @@ func (a *Agent) restore(b []byte) error {
 	if err != nil {
 		return err
 	}
-	slot, fenced := r.uint64(), r.byte() == 1
+	slot := r.uint64()
+	fenced := r.byte() == 1
 	acc := acceptor{promised: r.ballot(), accepted: r.ballot(), value: slices.Clone(r.blob())}
 	if r.bad || len(r.rest) > 0 || acc.promised.less(acc.accepted) {
 		return fmt.Errorf("%w: an agent's state with wrong fields", ErrCorrupt)
@@ -471,7 +485,8 @@ func (a *Agent) restore(b []byte) error {
 	case slot > next:
 		return fmt.Errorf("%w: the state is of epoch %d, the chain ends at %d", ErrCorrupt, slot, next-1)
 	case slot == next:
-		a.acceptor, a.fenced = acc, fenced
+		a.acceptor = acc
+		a.fenced = fenced
 	}
 	return nil
 }
@@ -514,9 +529,11 @@ func (a *Agent) batchWait() time.Duration {
 // slowest must promise before the first gives up. Each join that took too long doubles it, which all
 // members know by the epoch without a change that it left. So does each own attempt that was outbid.
 func (a *Agent) fenceWait() time.Duration {
-	wait, most := fenceTimeout*time.Duration(max(a.size()/8, 1)), fenceMost
+	wait := fenceTimeout * time.Duration(max(a.size()/8, 1))
+	most := fenceMost
 	if a.hurried {
-		wait, most = fenceTimeout, hurriedMost
+		wait = fenceTimeout
+		most = hurriedMost
 	}
 	for i := max(len(a.chain)-failuresKept, 1); i < len(a.chain); i++ {
 		if slices.Equal(a.chain[i].Members, a.chain[i-1].Members) {

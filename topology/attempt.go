@@ -35,10 +35,10 @@ func (a *Agent) tickAttempt() {
 		a.proposal = nil
 	}
 	a.hurry()
-	wanted := a.proposal != nil || len(members(a.replacements)) > 0 || a.hasData && len(members(a.joiners)) > 0
+	wanted := a.proposal != nil || len(members(a.replacements)) > 0 || (a.hasData && len(members(a.joiners)) > 0)
 	t := a.attempt
 	switch {
-	case a.fenced && !a.now.Before(a.patience) && (t == nil || t.value == nil && (t.join || t.probing)):
+	case a.fenced && !a.now.Before(a.patience) && (t == nil || (t.value == nil && (t.join || t.probing))):
 		a.propose(false)
 	case (t == nil || t.probing) && wanted && !a.now.Before(a.after):
 		a.propose(false)
@@ -160,7 +160,8 @@ func (a *Agent) wish(join bool) []byte {
 	}
 	var e *Epoch
 	var err error
-	cur, joiners := a.Current(), members(a.joiners)
+	cur := a.Current()
+	joiners := members(a.joiners)
 	switch {
 	case join:
 		e, err = cur.next(slices.DeleteFunc(joiners, cur.standsBy))
@@ -252,11 +253,14 @@ func (a *Agent) remind() {
 		case t.probing && !t.probed.has(i):
 			q.kind = kindProbe
 		case !t.probing && t.value == nil && !t.answered(i):
-			q.kind, q.flag = kindPrepare, t.join
+			q.kind = kindPrepare
+			q.flag = t.join
 		case t.delta != nil && t.tries < deltaTries && !t.answered(i):
-			q.kind, q.value = kindAcceptDelta, t.delta
+			q.kind = kindAcceptDelta
+			q.value = t.delta
 		case !t.probing && t.value != nil && !t.answered(i):
-			q.kind, q.value = kindAccept, t.value
+			q.kind = kindAccept
+			q.value = t.value
 		default:
 			continue
 		}

@@ -25,7 +25,8 @@ func (e *Epoch) Admit(joiners ...Member) (*Epoch, error) {
 	for _, m := range joiners {
 		s := Standing{Goal: m.Node, Joining: true, Standby: e.standsBy(m)}
 		if e.Policy.Owners > 0 {
-			s.Goal.Weight, s.Joining = 0, false
+			s.Goal.Weight = 0
+			s.Joining = false
 		}
 		d.seats = append(d.seats, seat{m, s})
 	}
@@ -139,13 +140,15 @@ func (e *Epoch) WithBallots() (*Epoch, error) {
 func (e *Epoch) Abort() (*Epoch, error) {
 	d := e.draft()
 	d.endMove(e.Ring)
-	d.GoalN, d.Holds = e.Ring.N(), nil
+	d.GoalN = e.Ring.N()
+	d.Holds = nil
 	for i := range d.seats {
 		s := &d.seats[i]
 		if s.Expelled {
 			return nil, errors.New("topology: a recovery cannot be aborted; let it end, then add the expelled nodes again with empty directories")
 		}
-		s.Goal, s.Leaving = s.Node, s.Joining || s.Leaving && s.Weight == 0
+		s.Goal = s.Node
+		s.Leaving = s.Joining || (s.Leaving && s.Weight == 0)
 		s.Lost = s.Lost && s.Leaving
 	}
 	return d.finish()
@@ -160,11 +163,15 @@ const forcedGap = 1_000_000
 // Its number is then far ahead, so that it supersedes whatever the expelled members have
 // agreed or will. It is a function of e and ids: two members that force it do not diverge.
 func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
-	d, votes, holders := e.draft(), 0, 0
+	d := e.draft()
+	votes := 0
+	holders := 0
 	for i := range d.seats {
 		switch s := &d.seats[i]; {
 		case slices.Contains(ids, s.ID):
-			s.Leaving, s.Lost, s.Expelled = true, true, true
+			s.Leaving = true
+			s.Lost = true
+			s.Expelled = true
 		case s.Votes():
 			votes++
 		}
@@ -181,7 +188,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 	if holders == 0 {
 		return nil, false, errors.New("topology: no member that can hold data would be left; restore from backups")
 	}
-	if d.Holds, d.fenced = nil, e.Ring.Select(func(int) bool { return true }); forced {
+	d.Holds, d.fenced = nil, e.Ring.Select(func(int) bool { return true })
+	if forced {
 		d.Number = (e.Number/forcedGap + 2) * forcedGap
 	}
 	next, err = d.finish()
@@ -192,12 +200,15 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 func (e *Epoch) replace(replacements []Member) (*Epoch, error) {
 	d := e.draft()
 	for _, m := range replacements {
-		s, i := d.seat(m.ID), int32(e.Ring.Index(m.ID))
+		s := d.seat(m.ID)
+		i := int32(e.Ring.Index(m.ID))
 		if s == nil {
 			return nil, fmt.Errorf("topology: %q is no member", m.ID)
 		}
 		d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == s.UID })
-		s.Former, s.Addr, s.UID = lastFormer(append(slices.Clone(s.Former), s.UID)), m.Addr, m.UID
+		s.Former = lastFormer(append(slices.Clone(s.Former), s.UID))
+		s.Addr = m.Addr
+		s.UID = m.UID
 		d.fenced = d.fenced.Union(e.Ring.Select(func(p int) bool { return slices.Contains(e.Holders(p), i) }))
 	}
 	return d.finish()

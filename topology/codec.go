@@ -23,7 +23,8 @@ func unseal(b []byte, magic string) (*reader, error) {
 	if body < len(magic) || string(b[:len(magic)]) != magic {
 		return nil, fmt.Errorf("%w: no %q at its start", ErrCorrupt, magic)
 	}
-	want, got := binary.LittleEndian.Uint32(b[body:]), crc32.Checksum(b[:body], castagnoli)
+	want := binary.LittleEndian.Uint32(b[body:])
+	got := crc32.Checksum(b[:body], castagnoli)
 	if want != got {
 		return nil, fmt.Errorf("%w: checksum %08x, expected %08x", ErrCorrupt, got, want)
 	}
@@ -40,7 +41,8 @@ type reader struct {
 
 func (r *reader) bytes(n uint64) []byte {
 	if n > uint64(len(r.rest)) {
-		r.bad, r.rest = true, nil
+		r.bad = true
+		r.rest = nil
 		return nil
 	}
 	b := r.rest[:n:n]

@@ -26,13 +26,15 @@ func encodeDelta(base *Epoch, whole []byte) []byte {
 	}
 	hash := sha256.Sum256(whole)
 	b := appendRingDelta(append(hash[:], e.Prev[:]...), e.Ring, base)
-	if b = appendFlag(b, e.Move != nil); e.Move != nil {
+	b = appendFlag(b, e.Move != nil)
+	if e.Move != nil {
 		b = binary.LittleEndian.AppendUint64(b, e.Move.Since)
 		b = binary.LittleEndian.AppendUint64(b, e.Move.Stamp)
 		b = appendRingDelta(b, e.Move.To, base)
 	}
 	newIntent := !bytes.Equal(e.Intent, base.Intent)
-	if b = appendFlag(append(b, byte(e.GoalN)), newIntent); newIntent {
+	b = appendFlag(append(b, byte(e.GoalN)), newIntent)
+	if newIntent {
 		b = appendBlob(b, e.Intent)
 	}
 	for _, h := range e.Holds {
@@ -53,13 +55,16 @@ func encodeDelta(base *Epoch, whole []byte) []byte {
 // applyDelta gives the encoding that delta was made of, or nil if it is damaged or does not
 // fit base. The result is to be decoded and checked like one that came whole.
 func applyDelta(base *Epoch, delta []byte) []byte {
-	r, e := &reader{rest: delta}, &Epoch{Cluster: base.Cluster, Name: base.Name, Sloppy: base.Sloppy, Ballots: base.Ballots, Roles: base.Roles, Policy: base.Policy, Origin: base.Origin, Intent: base.Intent}
+	r := &reader{rest: delta}
+	e := &Epoch{Cluster: base.Cluster, Name: base.Name, Sloppy: base.Sloppy, Ballots: base.Ballots, Roles: base.Roles, Policy: base.Policy, Origin: base.Origin, Intent: base.Intent}
 	hash := r.bytes(sha256.Size)
 	copy(e.Prev[:], r.bytes(sha256.Size))
-	if e.Ring = r.ringDelta(base); r.flag() {
+	e.Ring = r.ringDelta(base)
+	if r.flag() {
 		e.Move = &Move{Since: r.uint64(), Stamp: r.uint64(), To: r.ringDelta(base)}
 	}
-	if e.GoalN = int(r.byte()); r.flag() {
+	e.GoalN = int(r.byte())
+	if r.flag() {
 		e.Intent = r.blob()
 	}
 	for len(e.Holds) <= MaxJoiners && r.flag() {
@@ -72,12 +77,14 @@ func applyDelta(base *Epoch, delta []byte) []byte {
 	for _, n := range e.Ring.Nodes() {
 		var s seat
 		var listed bool
-		if r.rest, listed = bytes.CutPrefix(r.rest, appendString(nil, n.ID)); listed {
+		r.rest, listed = bytes.CutPrefix(r.rest, appendString(nil, n.ID))
+		if listed {
 			s = r.seat(e.Roles)
 		} else if old := base.Ring.Index(n.ID); old >= 0 {
 			s = seat{base.Members[old], base.Standings[old]}
 		}
-		e.Members, e.Standings = append(e.Members, s.Member), append(e.Standings, s.Standing)
+		e.Members = append(e.Members, s.Member)
+		e.Standings = append(e.Standings, s.Standing)
 	}
 	whole, _ := e.AppendBinary(nil)
 	if r.bad || len(r.rest) > 0 || len(whole) > maxEpochBytes || sha256.Sum256(whole) != [sha256.Size]byte(hash) {
@@ -87,7 +94,8 @@ func applyDelta(base *Epoch, delta []byte) []byte {
 }
 
 func appendRingDelta(b []byte, r *ring.Ring, base *Epoch) []byte {
-	fromRing, fromTarget := r.AppendDelta(nil, base.Ring), r.AppendDelta(nil, base.Target())
+	fromRing := r.AppendDelta(nil, base.Ring)
+	fromTarget := r.AppendDelta(nil, base.Target())
 	if len(fromTarget) < len(fromRing) {
 		return appendBlob(appendFlag(b, true), fromTarget)
 	}

@@ -75,7 +75,8 @@ func (e *Epoch) appendFormat2(b []byte) []byte {
 		b = e.appendStanding(b, s)
 	}
 	b = appendBlob(append(b, byte(e.GoalN)), e.Intent)
-	if b = appendFlag(b, e.Move != nil); e.Move != nil {
+	b = appendFlag(b, e.Move != nil)
+	if e.Move != nil {
 		b = binary.LittleEndian.AppendUint64(b, e.Move.Since)
 		b = binary.LittleEndian.AppendUint64(b, e.Move.Stamp)
 		b = appendRing(b, e.Move.To)
@@ -148,7 +149,8 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 	copy(e.Prev[:], r.bytes(32))
 	flags := r.byte()
 	if e.Roles && flags&hasOrigin != 0 {
-		e.Origin, flags = string(r.blob()), flags&^hasOrigin
+		e.Origin = string(r.blob())
+		flags = flags &^ hasOrigin
 		r.bad = r.bad || e.Origin == ""
 	}
 	r.bad = r.bad || flags > 1
@@ -166,7 +168,7 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 	if e.Roles {
 		e.Policy = r.policy()
 	}
-	if format == 2 || e.Ballots && r.flag() {
+	if format == 2 || (e.Ballots && r.flag()) {
 		if err := e.decodeFormat2(r); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
 		}

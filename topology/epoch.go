@@ -161,10 +161,10 @@ func (e *Epoch) follows(prev *Epoch, hash [32]byte) bool {
 // supersedes is follows, or that e is a later epoch that is Movable. Such an epoch has all that
 // a node needs, so those in between may be skipped.
 func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
-	if !e.Movable() || prev != nil && e.Number <= prev.Number+1 {
+	if !e.Movable() || (prev != nil && e.Number <= prev.Number+1) {
 		return e.follows(prev, hash)
 	}
-	return prev == nil || e.Cluster == prev.Cluster && e.Name == prev.Name && e.Ring.Partitions() == prev.Ring.Partitions()
+	return prev == nil || (e.Cluster == prev.Cluster && e.Name == prev.Name && e.Ring.Partitions() == prev.Ring.Partitions())
 }
 
 // A draft is the next epoch in the making. Every Movable epoch is made from one, so none
@@ -224,13 +224,15 @@ func (d *draft) finish() (_ *Epoch, err error) {
 			return nil, err
 		}
 	}
-	e.Members, e.Standings = nil, nil
+	e.Members = nil
+	e.Standings = nil
 	for i, s := range d.seats {
 		s.Node = e.Ring.Nodes()[i]
 		if err := cmp.Or(checkMember(s.Member), checkMember(Member{Node: s.Goal, UID: s.UID})); err != nil {
 			return nil, err
 		}
-		e.Members, e.Standings = append(e.Members, s.Member), append(e.Standings, s.Standing)
+		e.Members = append(e.Members, s.Member)
+		e.Standings = append(e.Standings, s.Standing)
 	}
 	e.Holds = slices.SortedFunc(slices.Values(d.Holds), func(a, b Hold) int { return cmp.Compare(a.ID, b.ID) })
 	if b, _ := e.AppendBinary(nil); len(b) > maxEpochBytes {

@@ -54,7 +54,8 @@ func (a *Agent) sendChain(addr string, since uint64) {
 	size := 0
 	for _, e := range a.Chain(since) {
 		b, _ := e.AppendBinary(nil)
-		if size += len(b); size > chainBytes && len(m.epochs) > 0 {
+		size += len(b)
+		if size > chainBytes && len(m.epochs) > 0 {
 			break
 		}
 		m.epochs = append(m.epochs, b)
@@ -88,7 +89,8 @@ type news struct {
 // message brings the newest epoch e to a node that has epoch since.
 func (n *news) message(e *Epoch, since uint64) *message {
 	if n.whole == nil {
-		if n.whole, _ = e.AppendBinary(nil); n.base != nil {
+		n.whole, _ = e.AppendBinary(nil)
+		if n.base != nil {
 			n.delta = encodeDelta(n.base, n.whole)
 		}
 	}

@@ -86,7 +86,8 @@ func (a *Agent) tickFounding() {
 		return
 	}
 	a.callRoll()
-	if f.exists = f.survey.Member; f.exists {
+	f.exists = f.survey.Member
+	if f.exists {
 		return
 	}
 	before := f.voters
@@ -163,7 +164,8 @@ func (a *Agent) proposeFirst() {
 	}
 	t := &attempt{proposer: proposer{ballot: ballot{a.round, a.cfg.Self.UID}, n: 2*quorum - 1}}
 	a.acceptor.prepare(t.ballot)
-	a.attempt, a.dirty = t, true
+	a.attempt = t
+	a.dirty = true
 	t.promise(slices.IndexFunc(a.founding.voters, a.cfg.Self.Is), a.acceptor.accepted, a.acceptor.value)
 	a.remindVoters()
 	a.advanceFirst()
@@ -171,7 +173,8 @@ func (a *Agent) proposeFirst() {
 
 // advanceFirst starts phase 2 when the promises allow it.
 func (a *Agent) advanceFirst() {
-	f, t := &a.founding, a.attempt
+	f := &a.founding
+	t := a.attempt
 	value, ok := t.ready()
 	if !ok {
 		return
@@ -183,7 +186,9 @@ func (a *Agent) advanceFirst() {
 		a.giveUp()
 		return
 	}
-	t.value, t.tries, a.dirty = value, 0, true
+	t.value = value
+	t.tries = 0
+	a.dirty = true
 	if t.accept(slices.IndexFunc(f.voters, a.cfg.Self.Is)) {
 		a.chosenFirst()
 		return
@@ -193,7 +198,8 @@ func (a *Agent) advanceFirst() {
 
 // firstEpoch encodes a new cluster of the voters and all other nodes that answer.
 func (a *Agent) firstEpoch() (_ []byte, err error) {
-	f, terms := &a.founding, a.cfg.Terms
+	f := &a.founding
+	terms := a.cfg.Terms
 	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.everyone(f.voters)}
 	if terms.Policy.Owners > 0 || terms.Source != 0 { // only the voters are known to have the same terms
 		e.Members = f.voters
@@ -226,7 +232,8 @@ func (a *Agent) chosenFirst() {
 	}
 	if e.index(a.cfg.Self) >= 0 {
 		a.learn(e)
-		a.join, a.fx.Joined = join{}, true
+		a.join = join{}
+		a.fx.Joined = true
 	} else {
 		a.founding.failed = errors.New("topology: a cluster was agreed on without this node, and none of its members answers; start them, or if they are gone for good, start all nodes with empty directories")
 	}
@@ -242,7 +249,8 @@ func (a *Agent) remindVoters() {
 	t := a.attempt
 	q := &message{kind: kindPrepare, slot: 1, ballot: t.ballot}
 	if t.value != nil {
-		q.kind, q.value = kindAccept, t.value
+		q.kind = kindAccept
+		q.value = t.value
 	}
 	for i, m := range a.founding.voters {
 		if !t.answered(i) {

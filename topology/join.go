@@ -97,7 +97,7 @@ func (a *Agent) stepOutside(m *message) {
 	case kindRefused:
 		why := refusal(m.code, m.text)
 		upgrading := errors.Is(why, ErrHasData) && a.cfg.Upgraded != nil
-		if upgrading || errors.Is(why, ErrTooManyLost) || errors.Is(why, ErrNameTaken) && a.takenSince() < a.cfg.TakenFor {
+		if upgrading || errors.Is(why, ErrTooManyLost) || (errors.Is(why, ErrNameTaken) && a.takenSince() < a.cfg.TakenFor) {
 			a.join.denied = why
 			return // ask again
 		}
@@ -158,7 +158,7 @@ func (a *Agent) joinChain(m *message) {
 // asked takes a request to join.
 func (a *Agent) asked(m *message) {
 	cur := a.Current()
-	if m.cluster != [16]byte{} && m.cluster != cur.Cluster || m.name != cur.Name {
+	if (m.cluster != [16]byte{} && m.cluster != cur.Cluster) || m.name != cur.Name {
 		a.refuse(m.from.Addr, ErrWrongCluster, "it is named "+cur.Name)
 		return
 	}
@@ -276,7 +276,8 @@ func (a *Agent) askedToFollow(request *message) {
 	m := request.from
 	i := slices.IndexFunc(a.replacements, func(j joiner) bool { return j.ID == m.ID })
 	old, ok := a.predecessor(m)
-	gone, sure := false, true
+	gone := false
+	sure := true
 	if ok && (i < 0 || a.replacements[i].Is(m) || !a.replacements[i].reached) {
 		gone, sure = a.gone(old)
 	}
@@ -335,7 +336,7 @@ func (a *Agent) tooMany(replacements ...Member) bool {
 	cur := a.Current()
 	empty := make([]bool, len(cur.Members))
 	for i, m := range cur.Members {
-		empty[i] = cur.Standing(i).Lost && !cur.Standing(i).Expelled || a.Follows(m) && a.cfg.Whole != nil && !a.cfg.Whole(m)
+		empty[i] = (cur.Standing(i).Lost && !cur.Standing(i).Expelled) || (a.Follows(m) && a.cfg.Whole != nil && !a.cfg.Whole(m))
 	}
 	for _, h := range replacements {
 		if i := cur.Ring.Index(h.ID); i >= 0 {
@@ -344,7 +345,8 @@ func (a *Agent) tooMany(replacements ...Member) bool {
 	}
 	nodes := cur.Ring.Nodes()
 	for p := range cur.Ring.Partitions() {
-		owners, lost := cur.Ring.Owners(p), 0
+		owners := cur.Ring.Owners(p)
+		lost := 0
 		for _, i := range owners {
 			if !empty[i] {
 				continue

@@ -76,7 +76,9 @@ func (m *message) tellsFormat() bool {
 // setFormat has the message say that its sender reads a format, if it is of a kind that tells.
 func (m *message) setFormat(format int) {
 	if m.tellsFormat() {
-		m.format2, m.format3, m.format4 = format >= 2, format >= 3, format >= 4
+		m.format2 = format >= 2
+		m.format3 = format >= 3
+		m.format4 = format >= 4
 	}
 }
 

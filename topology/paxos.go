@@ -9,7 +9,7 @@ import (
 type ballot struct{ round, uid uint64 }
 
 func (b ballot) less(o ballot) bool {
-	return b.round < o.round || b.round == o.round && b.uid < o.uid
+	return b.round < o.round || (b.round == o.round && b.uid < o.uid)
 }
 
 // An acceptor is one member's vote on one epoch (Lamport, "Paxos Made Simple",
@@ -35,7 +35,9 @@ func (a *acceptor) accept(b ballot, v []byte) bool {
 	if b.less(a.promised) {
 		return false
 	}
-	a.promised, a.accepted, a.value = b, b, v
+	a.promised = b
+	a.accepted = b
+	a.value = v
 	return true
 }
 
@@ -59,7 +61,8 @@ type proposer struct {
 func (p *proposer) promise(from int, accepted ballot, value []byte) {
 	p.promised = p.promised.with(from)
 	if p.best.less(accepted) {
-		p.best, p.bestValue = accepted, value
+		p.best = accepted
+		p.bestValue = value
 	}
 }
 

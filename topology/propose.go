@@ -23,7 +23,8 @@ func (a *Agent) Propose(now time.Time, next *Epoch, despite ...string) (Effects,
 	if err := a.checkUpgraded(next, despite...); err != nil {
 		return a.effects(), err
 	}
-	a.proposal, a.proposed = next, now
+	a.proposal = next
+	a.proposed = now
 	a.tickAttempt()
 	return a.effects(), nil
 }
@@ -66,7 +67,8 @@ func (a *Agent) reads() int {
 
 // checkUpgraded fails if a member that e does not declare lost may not read its format.
 func (a *Agent) checkUpgraded(e *Epoch, despite ...string) error {
-	older, why := a.older(e, e.Format(), despite...), ErrOlderMembers
+	older := a.older(e, e.Format(), despite...)
+	why := ErrOlderMembers
 	if older == nil {
 		return nil
 	} else if e.Roles {

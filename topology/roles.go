@@ -94,7 +94,8 @@ func ownersByCentre(nodes []ring.Node) map[string]int {
 // the zones. The others join afterwards, as standbys.
 func (p Policy) firstOwners(founders []Member) (owners []Member) {
 	rest := slices.DeleteFunc(slices.Clone(founders), func(m Member) bool { return m.Weight == 0 })
-	inCentre, inZone := map[string]int{}, map[[2]string]int{}
+	inCentre := map[string]int{}
+	inZone := map[[2]string]int{}
 	zone := func(m Member) [2]string { return [2]string{m.DataCenter, m.Zone} }
 	for len(rest) > 0 {
 		best := slices.MinFunc(rest, func(a, b Member) int {

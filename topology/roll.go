@@ -97,7 +97,8 @@ func (a *Agent) noteCaller(m *message) {
 // part in a vote. Any two sets of Expect of them have a node in common (rule: one-founding).
 // Under a Policy the number of instances is not known beforehand, so all seeds must vote.
 func (a *Agent) electorate() (voters []Member, err error) {
-	r, terms := &a.founding.roll, a.cfg.Terms
+	r := &a.founding.roll
+	terms := a.cfg.Terms
 	if r.survey.Wait != nil {
 		return nil, r.survey.Wait
 	}

@@ -107,7 +107,7 @@ func (e *Epoch) Settled() bool {
 			return false
 		}
 	}
-	return !e.Movable() || e.Move == nil && e.Holds == nil && e.GoalN == e.Ring.N()
+	return !e.Movable() || (e.Move == nil && e.Holds == nil && e.GoalN == e.Ring.N())
 }
 
 // Departing reports whether member i is leaving and has handed everything over.
@@ -146,7 +146,8 @@ func (e *Epoch) Pullers(p int) []int32 {
 	if !e.Moving(p) {
 		return nil
 	}
-	gainers, spare := e.gainers(p), map[string]int{}
+	gainers := e.gainers(p)
+	spare := map[string]int{}
 	for _, i := range gainers {
 		if !e.Standings[i].Lost {
 			spare[e.Members[i].DataCenter]++
@@ -154,7 +155,8 @@ func (e *Epoch) Pullers(p int) []int32 {
 	}
 	for _, i := range without(e.Ring.Owners(p), e.Move.To.Owners(p)) {
 		centre := e.Members[i].DataCenter
-		if spare[centre]--; spare[centre] < 0 {
+		spare[centre]--
+		if spare[centre] < 0 {
 			return e.Move.To.Owners(p)
 		}
 	}

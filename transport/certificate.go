@@ -49,7 +49,7 @@ func choose(mine []tls.Certificate, supports func(*tls.Certificate) error, usage
 // leafOf is the certificate itself, without those that vouch for it; nil if there is none.
 func leafOf(c *tls.Certificate) *x509.Certificate {
 	switch {
-	case c == nil || c.Leaf == nil && len(c.Certificate) == 0:
+	case c == nil || (c.Leaf == nil && len(c.Certificate) == 0):
 		return nil
 	case c.Leaf != nil:
 		return c.Leaf
@@ -120,7 +120,8 @@ func (s *security) withHello(ctx context.Context, local, remote net.Addr, name s
 	wire := &rehearsal{local: local, remote: remote}
 	client := &tls.Config{ServerName: name, NextProtos: []string{alpn}, MinVersion: tls.VersionTLS13}
 	_ = tls.Client(wire, client).HandshakeContext(ctx) // it ends for lack of an answer
-	wire.heard, wire.said = wire.said, bytes.Buffer{}
+	wire.heard = wire.said
+	wire.said = bytes.Buffer{}
 	_ = tls.Server(wire, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		f(hello)
 		return nil, errRehearsed

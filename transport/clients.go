@@ -104,7 +104,8 @@ func (c *Clients) admit(v *Visitor, knows func(token string) bool) (pass any, er
 
 // identify finds the token that a client knows, which may be the empty one, and its role.
 func (c *Clients) identify(certified bool, knows func(token string) bool) (token string, role Role, err error) {
-	if role = RoleClient; c.AllAdmins {
+	role = RoleClient
+	if c.AllAdmins {
 		role = RoleAdmin
 	}
 	closed := !c.Open && c.CAs == nil
@@ -138,7 +139,9 @@ func (c *Clients) identify(certified bool, knows func(token string) bool) (token
 
 // agreeWithClient is agree for a client and a node, of which only the versions must match.
 func agreeWithClient(client, node Identity) error {
-	client.Name, client.Cluster, client.Features = node.Name, node.Cluster, node.Features
+	client.Name = node.Name
+	client.Cluster = node.Cluster
+	client.Features = node.Features
 	_, err := client.Version(node)
 	return err
 }
@@ -199,8 +202,11 @@ func (s *security) orClients(nodes *tls.Config) *tls.Config {
 		if c == nil {
 			c = nodes
 		}
-		c.NextProtos, c.VerifyPeerCertificate, c.VerifyConnection = []string{clientALPN}, nil, nil
-		if c.ClientAuth, c.ClientCAs = tls.NoClientCert, s.clientCAs(); c.ClientCAs != nil {
+		c.NextProtos = []string{clientALPN}
+		c.VerifyPeerCertificate = nil
+		c.VerifyConnection = nil
+		c.ClientAuth, c.ClientCAs = tls.NoClientCert, s.clientCAs()
+		if c.ClientCAs != nil {
 			c.ClientAuth = tls.VerifyClientCertIfGiven
 		}
 		return c, nil
@@ -215,7 +221,7 @@ func (e *streamEndpoint) configFor(host string) *Config {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	cfg.Clients.crowded = 2*e.mu.accepted >= cfg.Limits.accepted() || 2*e.mu.perHost[host] >= cfg.Limits.acceptedPerHost() ||
-		cfg.Clients.Most > 0 && e.mu.clients >= cfg.Clients.Most
+		(cfg.Clients.Most > 0 && e.mu.clients >= cfg.Clients.Most)
 	return &cfg
 }
 

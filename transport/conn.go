@@ -171,7 +171,8 @@ func (c *streamConn) serve(nc net.Conn, accepted bool) error {
 // finish tells the handler that the connection is over.
 func (c *streamConn) finish(err error) {
 	c.shut(err)
-	if err = c.reason(); c.remote.Load() != nil {
+	err = c.reason()
+	if c.remote.Load() != nil {
 		err = lost(err)
 	} else {
 		err = down(err)
@@ -313,14 +314,16 @@ func (r *reader) large(size int) error {
 	if cap(b) < size {
 		b = make([]byte, size)
 	}
-	if b = b[:size]; cap(b) <= keepBuffer {
+	b = b[:size]
+	if cap(b) <= keepBuffer {
 		*memory = b
 	}
 	n := copy(b, r.buf[:r.n])
 	if err := r.readRest(b[n:]); err != nil {
 		return err
 	}
-	r.n, r.due = 0, time.Time{}
+	r.n = 0
+	r.due = time.Time{}
 	c.e.count.reads.Add(1)
 	c.e.count.bytesIn.Add(uint64(size - n))
 	c.out.volume.received.Add(uint64(size - n))

@@ -69,7 +69,8 @@ func race(ctx context.Context, dial func(context.Context, string) (net.Conn, err
 			if failed == nil {
 				failed = r.err
 			}
-			if running--; running == 0 {
+			running--
+			if running == 0 {
 				next.Reset(0)
 			}
 		case <-ctx.Done():

@@ -40,7 +40,8 @@ const requiredFeatures = 0xffffffff_00000000
 // complete fills in the default version range.
 func (id Identity) complete() Identity {
 	if id.MinVersion == 0 && id.MaxVersion == 0 {
-		id.MinVersion, id.MaxVersion = MinVersion, MaxVersion
+		id.MinVersion = MinVersion
+		id.MaxVersion = MaxVersion
 	}
 	return id
 }
@@ -58,7 +59,8 @@ func (c *Config) identityFor(other Identity) Identity {
 // reason why the two must not talk: ErrWrongCluster or ErrVersion. Both sides
 // come to the same answer.
 func (id Identity) Version(other Identity) (uint16, error) {
-	id, other = id.complete(), other.complete()
+	id = id.complete()
+	other = other.complete()
 	var none [16]byte
 	switch {
 	case id.Name != other.Name:

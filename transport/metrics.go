@@ -40,7 +40,8 @@ func (m *Mux) Metrics() Metrics {
 // String gives the counts as a table.
 func (s Metrics) String() string {
 	var b strings.Builder
-	perWrite, perRead := 0.0, 0.0
+	perWrite := 0.0
+	perRead := 0.0
 	if s.Writes > 0 {
 		perWrite = float64(s.FramesOut) / float64(s.Writes)
 	}

@@ -115,7 +115,8 @@ func (m *Mux) unlisted(main *Peer) *Peer {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := m.newPeerLocked(main.addr)
-	p.second, p.volume = true, main.volume
+	p.second = true
+	p.volume = main.volume
 	return p
 }
 
@@ -262,7 +263,8 @@ func (m *Mux) arm() {
 func (m *Mux) sweep() {
 	defer m.sweeps.Done()
 	m.mu.Lock()
-	peers, closed := m.mu.order, m.mu.closed
+	peers := m.mu.order
+	closed := m.mu.closed
 	m.mu.Unlock()
 	if closed {
 		return

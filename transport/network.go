@@ -123,7 +123,7 @@ func (n *Network) Heal() {
 func (n *Network) severed(l Link) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.mu.cut[l] || n.mu.groups[l.From] != n.mu.groups[l.To] && !n.mu.outside[l.From] && !n.mu.outside[l.To]
+	return n.mu.cut[l] || (n.mu.groups[l.From] != n.mu.groups[l.To] && !n.mu.outside[l.From] && !n.mu.outside[l.To])
 }
 
 // carry runs arrive, once or several times or never, as the fate of the next

@@ -77,7 +77,8 @@ func newOut(l *Limits, count *traffic, g *gather, broken func(error)) *out {
 func (o *out) serveClient(l *Limits, shared *atomic.Int64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.limits, o.shared = l, shared
+	o.limits = l
+	o.shared = shared
 }
 
 // start lets the frames go that were sent before the connection was open. The
@@ -268,7 +269,8 @@ func (o *out) next(first bool) (more, closed bool) {
 	o.retireLocked()
 	switch {
 	case o.mu.closed:
-		o.mu.buf, o.mu.spare = nil, nil
+		o.mu.buf = nil
+		o.mu.spare = nil
 		return false, true
 	case o.mu.frames == 0, !first && o.gatherLocked():
 		o.mu.writing = false
@@ -281,9 +283,12 @@ func (o *out) next(first bool) (more, closed bool) {
 func (o *out) swapLocked() {
 	o.retireLocked()
 	o.count.framesOut.Add(uint64(o.mu.frames))
-	o.cur, o.off = o.mu.buf, 0
-	o.mu.buf, o.mu.spare = o.mu.spare, nil
-	o.mu.frames, o.mu.flight = 0, len(o.cur)
+	o.cur = o.mu.buf
+	o.off = 0
+	o.mu.buf = o.mu.spare
+	o.mu.spare = nil
+	o.mu.frames = 0
+	o.mu.flight = len(o.cur)
 	o.count.bytesOut.Add(uint64(len(o.cur)))
 	o.volume.sent.Add(uint64(len(o.cur)))
 }
@@ -293,7 +298,8 @@ func (o *out) retireLocked() {
 	if o.cur != nil && cap(o.cur) <= keepBuffer && (o.shared == nil || cap(o.cur) <= 2*ownQueueBytes) {
 		o.mu.spare = o.cur[:0]
 	}
-	o.cur, o.off = nil, 0
+	o.cur = nil
+	o.off = 0
 	o.mu.flight = 0
 	o.chargeLocked()
 }

@@ -267,7 +267,7 @@ func (l *link) Receive(c Conn, msg []byte) {
 		l.leave()
 		return
 	}
-	if err != nil || m.kind != kindReply && m.kind != kindFail {
+	if err != nil || (m.kind != kindReply && m.kind != kindFail) {
 		l.p.m.count.malformed.Add(1)
 		c.Close()
 		return
@@ -423,7 +423,8 @@ func (b *bulk) closeIfIdle() {
 func (b *bulk) end() (wasInUse bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.mu.ended, wasInUse = true, b.mu.peer != nil
+	b.mu.ended = true
+	wasInUse = b.mu.peer != nil
 	b.closeLocked()
 	return wasInUse
 }

@@ -116,7 +116,8 @@ func (p *pending) claim(c Completion, tag uint64, deadline int64) (uint64, bool)
 
 // search is claim by a bounded number of probes.
 func (p *pending) search(c Completion, tag uint64, deadline int64) (uint64, bool) {
-	mask, leap := p.size-1, max(1, p.size/maxProbes)
+	mask := p.size - 1
+	leap := max(1, p.size/maxProbes)
 	for i := range min(maxProbes, p.size) {
 		step := leap
 		if i == 0 {
@@ -130,7 +131,8 @@ func (p *pending) search(c Completion, tag uint64, deadline int64) (uint64, bool
 		if !s.id.CompareAndSwap(0, claiming) {
 			continue
 		}
-		s.c, s.tag = c, tag
+		s.c = c
+		s.tag = tag
 		s.deadline.Store(deadline)
 		s.id.Store(id)
 		if next := p.slot(id + 1); next != nil {
@@ -153,7 +155,8 @@ func (p *pending) take(id uint64) (c Completion, tag uint64, ok bool) {
 	if s == nil || !s.id.CompareAndSwap(id, claiming) {
 		return nil, 0, false
 	}
-	c, tag = s.c, s.tag
+	c = s.c
+	tag = s.tag
 	s.c = nil
 	s.id.Store(0)
 	if p.full.Load() {
@@ -249,7 +252,8 @@ func (f *inFlight) expire(now int64, err error) (expired int, remain bool) {
 	for i := range f.rings {
 		if ring := f.rings[i].Load(); ring != nil {
 			n, some := ring.expire(now, err)
-			expired, remain = expired+n, remain || some
+			expired = expired + n
+			remain = remain || some
 		}
 	}
 	return expired, remain

@@ -111,7 +111,7 @@ func (in *inbound) Opened(c Conn) {
 
 func (in *inbound) Receive(c Conn, msg []byte) {
 	m, err := decodeMessage(msg)
-	if err != nil || m.kind != kindCall && m.kind != kindOneWay || in.m.cfg.Handle == nil {
+	if err != nil || (m.kind != kindCall && m.kind != kindOneWay) || in.m.cfg.Handle == nil {
 		in.m.count.malformed.Add(1)
 		c.Close()
 		return
@@ -120,9 +120,12 @@ func (in *inbound) Receive(c Conn, msg []byte) {
 		return // a copy of one that is or was under way
 	}
 	r := &in.req
-	r.Op, r.Body = m.op, m.body
+	r.Op = m.op
+	r.Body = m.body
 	if m.kind == kindOneWay {
-		r.Arrived, r.Deadline, r.Responder = time.Time{}, time.Time{}, Responder{}
+		r.Arrived = time.Time{}
+		r.Deadline = time.Time{}
+		r.Responder = Responder{}
 	} else {
 		if in.batch.IsZero() {
 			in.batch = now()
@@ -177,7 +180,8 @@ func (in *inbound) preview(b []byte) {
 	in.coming = in.coming[:0]
 	for i := 0; i < previewFrames && len(b) > frameHeader; i++ {
 		n := binary.LittleEndian.Uint32(b)
-		if b = b[frameHeader:]; uint64(n) > uint64(len(b)) {
+		b = b[frameHeader:]
+		if uint64(n) > uint64(len(b)) {
 			break
 		}
 		if m, err := decodeMessage(b[:n]); err == nil && m.kind == kindCall {

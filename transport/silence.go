@@ -44,7 +44,8 @@ func (l *link) watch(expired int, remain bool) {
 	case expired == 0 && !remain, !l.open.Load():
 		return
 	}
-	s, cfg := &l.silence, &l.p.m.cfg
+	s := &l.silence
+	cfg := &l.p.m.cfg
 	s.length += sweepInterval
 	trips := silentTrips * l.p.RoundTrip()
 	switch {

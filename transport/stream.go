@@ -186,7 +186,8 @@ func (c *streamConn) shakeAccepted(nc net.Conn) (net.Conn, error) {
 	if errors.Is(err, ErrTLS) && !who.isNode() {
 		return nil, noNodeError{err}
 	}
-	who.known, who.opening = true, nil
+	who.known = true
+	who.opening = nil
 	if sc == who { // Without TLS, reads and writes go straight to the socket.
 		return nc, nil
 	}
@@ -235,7 +236,8 @@ func (e *streamEndpoint) remove(c *streamConn) {
 		if c.Remote().Role != RoleNode {
 			e.mu.clients--
 		}
-		if e.mu.perHost[c.host]--; e.mu.perHost[c.host] == 0 {
+		e.mu.perHost[c.host]--
+		if e.mu.perHost[c.host] == 0 {
 			delete(e.mu.perHost, c.host)
 		}
 	}

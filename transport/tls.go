@@ -61,13 +61,15 @@ func judges(c *tls.Config) bool {
 func (s *security) harden(c *tls.Config) *tls.Config {
 	c = c.Clone()
 	c.MinVersion = tls.VersionTLS13
-	if c.NextProtos = []string{alpn}; s.asClient {
+	c.NextProtos = []string{alpn}
+	if s.asClient {
 		c.NextProtos = []string{clientALPN}
 	}
-	c.SessionTicketsDisabled, c.ClientSessionCache = true, nil
+	c.SessionTicketsDisabled = true
+	c.ClientSessionCache = nil
 	c.ClientCAs, c.RootCAs = cmp.Or(c.ClientCAs, c.RootCAs), cmp.Or(c.RootCAs, c.ClientCAs)
 	judged := judges(c) || s.keyed
-	if judged && (c.ClientAuth == tls.RequireAnyClientCert || c.InsecureSkipVerify && c.ClientCAs == nil) {
+	if judged && (c.ClientAuth == tls.RequireAnyClientCert || (c.InsecureSkipVerify && c.ClientCAs == nil)) {
 		// The callback, or the key, decides alone; about whom this node dials too, if there is
 		// no authority.
 		c.InsecureSkipVerify = c.InsecureSkipVerify || c.RootCAs == nil
@@ -87,13 +89,16 @@ func (s *security) complete(fresh *tls.Config) *tls.Config {
 	c := fresh.Clone()
 	c.GetConfigForClient = nil
 	if len(c.Certificates) == 0 && c.GetCertificate == nil {
-		c.Certificates, c.GetCertificate = s.given.Certificates, s.given.GetCertificate
+		c.Certificates = s.given.Certificates
+		c.GetCertificate = s.given.GetCertificate
 	}
 	if c.ClientCAs == nil && c.RootCAs == nil {
-		c.ClientCAs, c.RootCAs = s.given.ClientCAs, s.given.RootCAs
+		c.ClientCAs = s.given.ClientCAs
+		c.RootCAs = s.given.RootCAs
 	}
 	if !judges(c) {
-		c.VerifyPeerCertificate, c.VerifyConnection = s.given.VerifyPeerCertificate, s.given.VerifyConnection
+		c.VerifyPeerCertificate = s.given.VerifyPeerCertificate
+		c.VerifyConnection = s.given.VerifyConnection
 	}
 	return c
 }
@@ -148,7 +153,8 @@ func (m *meeting) accepting(c *tls.Config) *tls.Config {
 	h := m.s.harden(c)
 	h.Certificates, h.GetCertificate = nil, func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		mine, err := certificates(c, hello)
-		if m.shown = choose(mine, hello.SupportsCertificate, x509.ExtKeyUsageServerAuth); m.shown == nil {
+		m.shown = choose(mine, hello.SupportsCertificate, x509.ExtKeyUsageServerAuth)
+		if m.shown == nil {
 			return nil, cmp.Or(err, errNoCertificate)
 		}
 		return m.shown, nil
@@ -170,8 +176,9 @@ func (m *meeting) accepting(c *tls.Config) *tls.Config {
 // them means both directions.
 func (m *meeting) dialing(ctx context.Context, nc net.Conn, addr string) (*tls.Config, error) {
 	c := m.s.harden(m.s.given)
-	mine, failed := c.Certificates, error(nil)
-	if c.GetConfigForClient != nil || c.GetCertificate != nil && c.GetClientCertificate == nil {
+	mine := c.Certificates
+	failed := error(nil)
+	if c.GetConfigForClient != nil || (c.GetCertificate != nil && c.GetClientCertificate == nil) {
 		m.s.withHello(ctx, nc.LocalAddr(), nc.RemoteAddr(), m.s.own, func(hello *tls.ClientHelloInfo) {
 			mine, failed = certificates(c, hello)
 			if c.GetConfigForClient == nil {
@@ -217,8 +224,11 @@ func (m *meeting) dialing(ctx context.Context, nc net.Conn, addr string) (*tls.C
 // acceptEither makes c accept a certificate for either name. Package tls knows one only,
 // so its verification is repeated here.
 func acceptEither(c *tls.Config, name, other string) {
-	peer, connection := c.VerifyPeerCertificate, c.VerifyConnection
-	c.ServerName, c.InsecureSkipVerify, c.VerifyPeerCertificate = name, true, nil
+	peer := c.VerifyPeerCertificate
+	connection := c.VerifyConnection
+	c.ServerName = name
+	c.InsecureSkipVerify = true
+	c.VerifyPeerCertificate = nil
 	c.VerifyConnection = func(state tls.ConnectionState) error {
 		theirs := state.PeerCertificates
 		o := x509.VerifyOptions{Roots: c.RootCAs, Intermediates: x509.NewCertPool(), CurrentTime: clock(c)}

@@ -73,13 +73,16 @@ func (h History) Join(g History) History {
 	for len(x) > 0 || len(y) > 0 {
 		var d Dot
 		switch {
-		case len(y) == 0 || len(x) > 0 && x[0].Actor < y[0].Actor:
-			d, x = x[0], x[1:]
+		case len(y) == 0 || (len(x) > 0 && x[0].Actor < y[0].Actor):
+			d = x[0]
+			x = x[1:]
 		case len(x) == 0 || y[0].Actor < x[0].Actor:
-			d, y = y[0], y[1:]
+			d = y[0]
+			y = y[1:]
 		default:
 			d = Dot{Stamp: max(x[0].Stamp, y[0].Stamp), Actor: x[0].Actor}
-			x, y = x[1:], y[1:]
+			x = x[1:]
+			y = y[1:]
 		}
 		if j.Floor.Less(d) {
 			j.V = append(j.V, d)
@@ -99,7 +102,8 @@ func (h History) Add(d Dot) History {
 // horizon will be heard of for the first time any more, at any replica: so what this
 // claims beyond h was superseded, is alive beside h, or never was.
 func (h History) Retire(horizon Dot) History {
-	floor, left := h.Floor, 0
+	floor := h.Floor
+	left := 0
 	for _, d := range h.V {
 		if horizon.Less(d) {
 			left++

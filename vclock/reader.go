@@ -100,7 +100,7 @@ func (r *reader) count(limit, size int) int {
 	}
 	v, n := binary.Uvarint(r.b[r.off:])
 	switch {
-	case n <= 0 || n > 1 && r.b[r.off+n-1] == 0:
+	case n <= 0 || (n > 1 && r.b[r.off+n-1] == 0):
 		r.fail("a bad number")
 		return 0
 	case v > uint64(len(r.b)-r.off-n)/uint64(size):

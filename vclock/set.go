@@ -61,10 +61,11 @@ func Join(a, b Set) Set {
 	}
 	j := Set{History: a.History.Join(b.History)}
 	j.Siblings = make([]Sibling, 0, len(a.Siblings)+len(b.Siblings))
-	x, y := a.Siblings, b.Siblings
+	x := a.Siblings
+	y := b.Siblings
 	for len(x) > 0 || len(y) > 0 {
 		switch {
-		case len(y) == 0 || len(x) > 0 && y[0].Dot.Less(x[0].Dot):
+		case len(y) == 0 || (len(x) > 0 && y[0].Dot.Less(x[0].Dot)):
 			if !b.Contains(x[0].Dot) {
 				j.Siblings = append(j.Siblings, x[0])
 			}
@@ -80,7 +81,8 @@ func Join(a, b Set) Set {
 				s = &y[0]
 			}
 			j.Siblings = append(j.Siblings, *s)
-			x, y = x[1:], y[1:]
+			x = x[1:]
+			y = y[1:]
 		}
 	}
 	return j

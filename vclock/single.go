@@ -25,15 +25,17 @@ func (s *single) decode(b []byte) bool {
 	}
 	s.floor, s.entry[0] = dotAt(b[floorAt:]), dotAt(b[entryAt:])
 	sibling := Sibling{Dot: dotAt(b[siblingAt:])}
-	flags, rest := b[flagsAt], b[flagsAt+1:]
+	flags := b[flagsAt]
+	rest := b[flagsAt+1:]
 	if flags == flagDeadline && len(rest) > 8 {
-		sibling.Deadline, rest = int64(binary.BigEndian.Uint64(rest)), rest[8:]
+		sibling.Deadline = int64(binary.BigEndian.Uint64(rest))
+		rest = rest[8:]
 	}
 	if flags != 0 && sibling.Deadline == 0 {
 		return false
 	}
 	length, n := binary.Uvarint(rest)
-	minimal := n == 1 || n > 1 && rest[n-1] != 0
+	minimal := n == 1 || (n > 1 && rest[n-1] != 0)
 	if !minimal || length != uint64(len(rest)-n) {
 		return false
 	}
@@ -46,6 +48,7 @@ func dotAt(b []byte) Dot { return Dot{binary.BigEndian.Uint64(b), binary.BigEndi
 
 // supersedes reports whether the join of s and t is s because its write is a later one of the same actor.
 func (s *single) supersedes(t *single) bool {
-	d, e := s.entry[0], t.entry[0]
+	d := s.entry[0]
+	e := t.entry[0]
 	return d.Actor == e.Actor && d.Stamp > e.Stamp && !s.floor.Less(t.floor)
 }

@@ -54,7 +54,8 @@ type archiveAccess struct {
 
 func (a *archiveAccess) addFlags(to *pflag.FlagSet) {
 	f := pflag.NewFlagSet("archive", pflag.ContinueOnError)
-	a.flags, f.SortFlags = f, false
+	a.flags = f
+	f.SortFlags = false
 	secretFlags(f, &a.key, "archive-key", "the `secret` that the archive is encrypted with, at least 32 bytes")
 	secretFlags(f, &a.secondKey, "second-archive-key", "a `secret` that decrypts as well, while one key replaces the other")
 	f.BoolVar(&a.unencrypted, "archive-unencrypted", false, "the archive has no key")
@@ -114,7 +115,9 @@ func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 	}
 	if c.to != "" {
 		keys, badKeys := c.keys()
-		o.Archive, c.archive.Keys, c.archive.Unencrypted = &c.archive, keys, c.unencrypted
+		o.Archive = &c.archive
+		c.archive.Keys = keys
+		c.archive.Unencrypted = c.unencrypted
 		c.archive.Bucket, err = openBucket("--archive", c.to)
 		err = cmp.Or(err, badKeys)
 	}
@@ -134,7 +137,8 @@ func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 func backupsAt(source string) []string {
 	dir, err := settings.Directory(source)
 	if !isURL(source) {
-		dir, err = source, nil
+		dir = source
+		err = nil
 	}
 	if err != nil || holdsArchive(dir) {
 		return nil

@@ -213,7 +213,8 @@ func copyAll(ctx context.Context, out *output, r *remote, write copier, dir stri
 	if len(before.Members) == 0 {
 		return exitf(exitRetry, "%s has not joined a cluster; give the --addr of a member", before.NodeID)
 	}
-	made, failed := make([]written, len(before.Members)), make([]error, len(before.Members))
+	made := make([]written, len(before.Members))
+	failed := make([]error, len(before.Members))
 	var copying sync.WaitGroup
 	for i, m := range before.Members {
 		copying.Go(func() {
@@ -240,11 +241,13 @@ func copyAll(ctx context.Context, out *output, r *remote, write copier, dir stri
 		}
 		copying.Wait()
 	}
-	copies, lines := []object{}, []string{}
+	copies := []object{}
+	lines := []string{}
 	for i, m := range before.Members {
 		if made[i].Dir != "" {
 			result, text := made[i].report(out, m.ID, "its", failed[i] == nil)
-			copies, lines = append(copies, result), append(lines, m.ID+": "+text)
+			copies = append(copies, result)
+			lines = append(lines, m.ID+": "+text)
 		}
 	}
 	if err != nil {

@@ -28,7 +28,8 @@ by themselves if that fails.`,
 		Example: "  kvctl bench --duration 200ms --callers 8 --keys 100",
 	}
 	b := bench{prefix: "kvctl-bench/" + rand.Text()[:8] + "/", valueBytes: 100}
-	level, f := addLevel(cmd), cmd.Flags()
+	level := addLevel(cmd)
+	f := cmd.Flags()
 	f.DurationVar(&b.duration, "duration", 5*time.Second, "the time for each kind of call")
 	f.IntVar(&b.callers, "callers", 64, "calls at a time")
 	f.Int64Var(&b.keys, "keys", 100_000, "the most keys to write")
@@ -82,7 +83,8 @@ func (b *bench) run(ctx context.Context, out *output) error {
 func (b *bench) key(i int64) string { return b.prefix + strconv.FormatInt(i%b.keys, 10) }
 
 func (b *bench) measure(ctx context.Context, call func(i int64) error) *measurement {
-	m, began := new(measurement), time.Now()
+	m := new(measurement)
+	began := time.Now()
 	var callers sync.WaitGroup
 	for range b.callers {
 		callers.Go(func() {
@@ -101,7 +103,8 @@ func (b *bench) measure(ctx context.Context, call func(i int64) error) *measurem
 func (b *bench) cleanUp(ctx context.Context) error {
 	var batch kvstore.Batch
 	for i := range b.keys {
-		if batch.Delete(b.key(i)); batch.Len() == batchRecords || i == b.keys-1 {
+		batch.Delete(b.key(i))
+		if batch.Len() == batchRecords || i == b.keys-1 {
 			if err := b.kv.Apply(ctx, &batch, b.level); err != nil {
 				return err
 			}
@@ -140,7 +143,10 @@ func (m *measurement) summary() (data object, row string) {
 		}
 		return math.Round(math.Exp2(float64(i)/bucketsPerDoubling)/1e3) / 1e3
 	}
-	rate, p50, p99, p999 := math.Round(good/m.took.Seconds()), millis(.5), millis(.99), millis(.999)
+	rate := math.Round(good / m.took.Seconds())
+	p50 := millis(.5)
+	p99 := millis(.99)
+	p999 := millis(.999)
 	return object{"per_second": rate, "p50_ms": p50, "p99_ms": p99, "p999_ms": p999, "failed": failed},
 		fmt.Sprintf("%.0f\t%.3f\t%.3f\t%.3f\t%d", rate, p50, p99, p999, failed)
 }

@@ -47,7 +47,8 @@ func touchCommand(out *output) *cobra.Command {
 		Use: "touch KEY --ttl DURATION", Args: takes(1, 1), Short: "Give a value a new expiry, unless it is gone",
 		Example: "  kvctl touch session/7 --ttl 30m",
 	}
-	ttl, group := addTTL(cmd, "let the value expire this long from now"), addGroup(cmd)
+	ttl := addTTL(cmd, "let the value expire this long from now")
+	group := addGroup(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if *ttl == 0 {
 			return usagef("give the new time to live as --ttl")

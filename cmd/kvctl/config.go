@@ -42,7 +42,8 @@ type config struct {
 // flags leaves the node's options zero, so that the library applies its defaults and can tell
 // what was given.
 func (c *config) flags() *pflag.FlagSet {
-	f, o := pflag.NewFlagSet("serve", pflag.ContinueOnError), &c.node
+	f := pflag.NewFlagSet("serve", pflag.ContinueOnError)
+	o := &c.node
 	f.SortFlags = false
 	f.StringVar(&c.dir, "dir", "", "the `directory` of the node's data (required)")
 	f.StringVar(&o.Listen, "listen", "", "the `address` for other nodes, kvctl and Go clients (default "+usualListen+" or a free port)")
@@ -176,7 +177,7 @@ func (c *config) fitConnections(limit int) {
 	listen := min(limit/8, 2048) + min(limit/16, 256) // its clients, and handshakes
 	rest := 32 + min(limit/8, 4096)                   // members, logs, flushes, compactions, backups
 	room := max((limit-tables-listen-rest)/ports, 2)
-	if limit == 0 || c.maxConnections <= room || c.http == off && c.redis == off {
+	if limit == 0 || c.maxConnections <= room || (c.http == off && c.redis == off) {
 		return
 	}
 	level := slog.LevelWarn

@@ -31,7 +31,8 @@ ends in .gz is compressed. Writes during the export may or may not be in it.`,
   kvctl export --prefix session/ --format csv`,
 	}
 	var format records.Format
-	level, group := addLevel(cmd), addGroupAs(cmd, "group", "only the keys of this `group`")
+	level := addLevel(cmd)
+	group := addGroupAs(cmd, "group", "only the keys of this `group`")
 	cmd.Flags().Var(parsedBy(&format, "jsonl|csv|tsv", records.ParseFormat), "format", "the kind of file (default by its name, else jsonl)")
 	prefix := cmd.Flags().String("prefix", "", "only keys that begin with this")
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
@@ -74,7 +75,8 @@ func (e *exporter) write(file io.Writer) (failed error) {
 	if e.groupColumn {
 		newWriter = records.NewGroupWriter
 	}
-	w, withSiblings := newWriter(file, e.format), 0
+	w := newWriter(file, e.format)
+	withSiblings := 0
 	for it, err := range e.items {
 		if err != nil {
 			failed = err

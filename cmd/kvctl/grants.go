@@ -118,7 +118,8 @@ func parseGrants(text []byte, reserved []string) ([]kvstore.Grant, error) {
 	if err != nil {
 		return nil, err
 	}
-	grants, checked := make([]kvstore.Grant, len(list)), make([]access.Grant, len(list))
+	grants := make([]kvstore.Grant, len(list))
+	checked := make([]access.Grant, len(list))
 	for i, n := range list {
 		if grants[i], err = grantOf(resolved(n)); err != nil {
 			return nil, err
@@ -170,7 +171,8 @@ func grantOf(n *yaml.Node) (g kvstore.Grant, err error) {
 	}
 	seen := map[string]bool{}
 	for pair := range slices.Chunk(n.Content, 2) {
-		field, value := strings.ToLower(pair[0].Value), resolved(pair[1])
+		field := strings.ToLower(pair[0].Value)
+		value := resolved(pair[1])
 		switch field {
 		case "name":
 			g.Name, err = scalarOf(field, value)
@@ -207,7 +209,7 @@ func grantOf(n *yaml.Node) (g kvstore.Grant, err error) {
 // prefix it would stand for all keys.
 func scalarOf(field string, n *yaml.Node) (string, error) {
 	texts, ok := flagTexts(n)
-	if !ok || n.Kind != yaml.ScalarNode || n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0 && texts[0] == "" {
+	if !ok || n.Kind != yaml.ScalarNode || (n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0 && texts[0] == "") {
 		return "", faultAt(n.Line, "%s: give a text; one that is empty or begins with a sign needs quotes", field)
 	}
 	return texts[0], nil

@@ -61,7 +61,7 @@ func (g *groupFlag) orPrefix(prefix string) (string, error) {
 // left for the scan that follows to report.
 func hasGroups(ctx context.Context, kv kvstore.KV, level kvstore.Consistency) bool {
 	for it, err := range kv.Scan(ctx, level, kvstore.Prefix("\xff"), kvstore.KeysOnly) {
-		if _, _, ok := kvstore.SplitKey(it.Key); ok || err != nil && !errors.Is(err, kvstore.ErrDataLoss) {
+		if _, _, ok := kvstore.SplitKey(it.Key); ok || (err != nil && !errors.Is(err, kvstore.ErrDataLoss)) {
 			return ok
 		}
 	}

@@ -35,7 +35,9 @@ warning, unless --strict refuses them.`,
   kvctl import users.csv --key-field id --value-field name`,
 	}
 	var o records.Options
-	level, ttl, f := addLevel(cmd), addTTL(cmd, "the TTL of records that have no expiry"), cmd.Flags()
+	level := addLevel(cmd)
+	ttl := addTTL(cmd, "the TTL of records that have no expiry")
+	f := cmd.Flags()
 	f.Var(parsedBy(&o.Format, "jsonl|csv|tsv", records.ParseFormat), "format", "the kind of file (default by its name or content)")
 	f.StringVar(&o.KeyField, "key-field", "", "the `name` of the key's field or column, or the column's number")
 	f.StringVar(&o.ValueField, "value-field", "", "the `name` or number for the value; . is the whole JSON object")
@@ -134,7 +136,8 @@ func (im *importer) read(ctx context.Context, name string, o records.Options, ta
 			if err := take(ctx, batch); err != nil {
 				return fmt.Errorf("stopped, with the lines before %d done; import the file again: %w", batch[0].Line, err)
 			}
-			batch, size = nil, 0
+			batch = nil
+			size = 0
 		}
 		switch {
 		case err == io.EOF && im.unsure > 0:
@@ -149,7 +152,8 @@ func (im *importer) read(ctx context.Context, name string, o records.Options, ta
 		case err != nil:
 			return fmt.Errorf("the file was not read to its end: %w", err)
 		}
-		batch, size = append(batch, rec), size+n
+		batch = append(batch, rec)
+		size = size + n
 	}
 }
 
@@ -166,16 +170,19 @@ func (im *importer) summary() (object, string) {
 }
 
 func (im *importer) refusedError() error {
-	were, rest := "were", "all others were taken"
+	were := "were"
+	rest := "all others were taken"
 	if im.leftOut > 0 {
 		rest = fmt.Sprintf("they run on over %d more lines, which are left out and may be good records: "+
 			"look for a stray or missing quote where each begins, mend it, and import the file again", im.leftOut)
 	}
 	switch {
 	case im.dryRun && im.leftOut > 0:
-		were, rest = "would be", rest+"; nothing was stored"
+		were = "would be"
+		rest = rest + "; nothing was stored"
 	case im.dryRun:
-		were, rest = "would be", "nothing was stored"
+		were = "would be"
+		rest = "nothing was stored"
 	}
 	return exitf(exitRefused, "the records named above %s refused; %s", were, rest)
 }
@@ -194,7 +201,8 @@ func (im *importer) show(_ context.Context, batch []records.Record) error {
 			continue
 		}
 		im.imported++
-		if r.TTL = cmp.Or(r.TTL, im.ttl); r.TTL != 0 && r.Expires.IsZero() {
+		r.TTL = cmp.Or(r.TTL, im.ttl)
+		if r.TTL != 0 && r.Expires.IsZero() {
 			r.Expires = time.Now().Add(r.TTL)
 		}
 		if err := w.Write(r); err != nil {
@@ -218,8 +226,10 @@ func (im *importer) store(ctx context.Context, batch []records.Record) (err erro
 func (im *importer) try(ctx context.Context, batch []records.Record) (again []records.Record, why error) {
 	var live []records.Record
 	for _, r := range batch {
-		if r.TTL = cmp.Or(r.TTL, im.ttl); !r.Expires.IsZero() {
-			if r.TTL = time.Until(r.Expires).Round(time.Millisecond); r.TTL <= 0 {
+		r.TTL = cmp.Or(r.TTL, im.ttl)
+		if !r.Expires.IsZero() {
+			r.TTL = time.Until(r.Expires).Round(time.Millisecond)
+			if r.TTL <= 0 {
 				im.expired++
 				continue
 			}
@@ -335,7 +345,8 @@ func (im *importer) findTwins(ctx context.Context, batch []records.Record, write
 	later := map[[2]string]bool{}
 	for i, r := range slices.Backward(batch) {
 		pair := [2]string{r.Key, r.Value}
-		writes[i].repeated, later[pair] = later[pair], true
+		writes[i].repeated = later[pair]
+		later[pair] = true
 	}
 	for part := range slices.Chunk(batch, twinReads) {
 		keys := make([]string, len(part))

@@ -67,7 +67,8 @@ func ringCommand(out *output) *cobra.Command {
 		}
 		data := object{"epoch": placement.Epoch(), "n": placement.N(), "partitions": placement.Partitions()}
 		var rows []string
-		if data["members"], rows = shares(placement); *each {
+		data["members"], rows = shares(placement)
+		if *each {
 			data["ranges"], rows = ranges(placement)
 		}
 		return out.result(data, fmt.Sprintf("epoch %d, %d partitions, %d replicas\n%s", placement.Epoch(), placement.Partitions(), placement.N(), table(rows)))
@@ -117,10 +118,12 @@ func explainCommand(out *output) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		replicas, silent := []object{}, object{}
+		replicas := []object{}
+		silent := object{}
 		for _, s := range e.Replicas {
 			replica := object{"node": s.Node, "state": s.State, "version": s.Version, "hints": list(s.Hints), "marks": list(s.Marks)}
-			if replicas = append(replicas, replica); s.Err != nil {
+			replicas = append(replicas, replica)
+			if s.Err != nil {
 				replica["error"] = s.Err.Error()
 			}
 		}

@@ -59,7 +59,7 @@ func stateOf(it kvstore.Item) (crdt.State, bool) { return itemjson.State(it.Valu
 // siblingsOf gives the concurrent values, unless they have merged by themselves.
 func siblingsOf(it kvstore.Item) []kvstore.Item {
 	for _, s := range it.Siblings() {
-		if merged := crdt.Encoded(s.Value) || len(s.Value) == 0 && crdt.Encoded(it.Value); !merged {
+		if merged := crdt.Encoded(s.Value) || (len(s.Value) == 0 && crdt.Encoded(it.Value)); !merged {
 			return it.Siblings()
 		}
 	}

@@ -57,7 +57,8 @@ func (j *job) start(out *output) error {
 	if err := j.Start(); err != nil {
 		return err
 	}
-	j.processes.Command, j.processes.Group = j.Process.Pid, j.Process.Pid
+	j.processes.Command = j.Process.Pid
+	j.processes.Group = j.Process.Pid
 	if !j.SysProcAttr.Setpgid {
 		j.processes.Group = groupOfKvctl()
 	}

@@ -57,7 +57,8 @@ Counters, sets and maps are shown as JSON.`,
 		Example: `  kvctl get greeting
   kvctl get greeting --level one -o json`,
 	}
-	level, group := addLevel(cmd), addGroup(cmd)
+	level := addLevel(cmd)
+	group := addGroup(cmd)
 	return withKeys(cmd, out, func(ctx context.Context, _ *remote, kv kvstore.KV, args []string) error {
 		it, err := kv.Get(ctx, group.key(args[0]), *level)
 		if errors.Is(err, kvstore.ErrNotFound) {
@@ -84,7 +85,9 @@ func putCommand(out *output) *cobra.Command {
   kvctl put names/ann one --if-absent
   kvctl put -- balance -5`,
 	}
-	level, ttl, replaces := addLevel(cmd), addTTL(cmd, "let the value expire after this time"), addReplaces(cmd)
+	level := addLevel(cmd)
+	ttl := addTTL(cmd, "let the value expire after this time")
+	replaces := addReplaces(cmd)
 	group := addGroup(cmd)
 	file := cmd.Flags().StringP("file", "f", "", "read the value from this `file`")
 	keepTTL := cmd.Flags().Bool("keep-ttl", false, "leave the expiry as it is; --ttl then counts only if the key has no value")
@@ -149,7 +152,10 @@ func delCommand(out *output) *cobra.Command {
 		Use: "del KEY...", Aliases: []string{"delete"}, Args: takes(1, many), Short: "Delete keys, whether or not they have a value",
 		Example: "  kvctl del greeting balance",
 	}
-	level, replaces, ifVersion, group := addLevel(cmd), addReplaces(cmd), addIfVersion(cmd), addGroup(cmd)
+	level := addLevel(cmd)
+	replaces := addReplaces(cmd)
+	ifVersion := addIfVersion(cmd)
+	group := addGroup(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, keys []string) error {
 		if (*replaces != nil || *ifVersion != nil) && len(keys) > 1 {
 			return usagef("a version belongs to one key; give only that with --replaces or --if-version")
@@ -173,7 +179,9 @@ With --group only that group is read. With a prefix all keys of the cluster are.
   kvctl scan --group sessions/ann
   kvctl scan --keys-only --limit 2`,
 	}
-	level, group, f := addLevel(cmd), addGroup(cmd), cmd.Flags()
+	level := addLevel(cmd)
+	group := addGroup(cmd)
+	f := cmd.Flags()
 	prefix := f.String("prefix", "", "the same as the argument")
 	after := f.String("after", "", "go on behind this `key` of an earlier scan")
 	afterGroup := addGroupAs(cmd, "after-group", "the `group` of that key, in a scan of all keys")
@@ -194,7 +202,8 @@ With --group only that group is read. With a prefix all keys of the cluster are.
 		if *keysOnly {
 			opts = append(opts, kvstore.KeysOnly)
 		}
-		w, n := bufio.NewWriter(out.stdout), uint(0)
+		w := bufio.NewWriter(out.stdout)
+		n := uint(0)
 		defer func() { err = cmp.Or(err, w.Flush()) }()
 		for it, err := range r.retrier(out).scan(ctx, kv, *level, selected, afterGroup.key(*after), opts...) {
 			if err != nil {
@@ -205,7 +214,8 @@ With --group only that group is read. With a prefix all keys of the cluster are.
 			} else {
 				err = out.print(w, j, group.shown(it.Key)+"\t"+textOf(it))
 			}
-			if n++; err != nil || n == *limit {
+			n++
+			if err != nil || n == *limit {
 				return err
 			}
 		}

@@ -38,7 +38,8 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 			return nil
 		},
 	}
-	ttl, f := 30*time.Second, cmd.Flags()
+	ttl := 30 * time.Second
+	f := cmd.Flags()
 	f.Var(parsedBy(&ttl, "duration", records.ParseTTL), "ttl", "how long the lock stays taken after its holder has died (default 30s)")
 	noWait := f.Bool("no-wait", false, "exit at once if another holds the lock")
 	heldCode := f.Uint8("held-exit-code", exitConflict, "the exit `code` of --no-wait then")
@@ -80,7 +81,9 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 // runHolding runs a command until it ends, and stops it if the lock is lost.
 func runHolding(ctx context.Context, out *output, l *lock.Lock, ttl time.Duration, args []string) error {
 	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.Stdin = os.Stdin
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	j := newJob(cmd, fmt.Sprint(tokenVariable, "=", l.Token()), ttl)
 
 	// No signal may end kvctl while the command runs, not even a second one.

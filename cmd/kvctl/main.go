@@ -24,7 +24,8 @@ func main() {
 	wording.SetOwn(wording.Kvctl)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
-	out, parsed := &output{stdout: os.Stdout, stderr: os.Stderr}, false
+	out := &output{stdout: os.Stdout, stderr: os.Stderr}
+	parsed := false
 	root := rootCommand(out)
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		err := cmd.ValidateFlagGroups()
@@ -100,7 +101,7 @@ func suggestDashes(cmd *cobra.Command, err error) error {
 	_, unknown := errors.AsType[*pflag.NotExistError](err)
 	_, malformed := errors.AsType[*pflag.InvalidSyntaxError](err)
 	_, args, _ := strings.Cut(cmd.Use, " ")
-	if !unknown && !malformed || args == "" || args[0] == '-' {
+	if (!unknown && !malformed) || args == "" || args[0] == '-' {
 		return err
 	}
 	return fmt.Errorf("%w\nAn argument that begins with - goes after --: %s [flags] -- %s", err, cmd.CommandPath(), args)

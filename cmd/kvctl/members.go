@@ -27,7 +27,8 @@ type changeFlags struct {
 }
 
 func addChange(cmd *cobra.Command) *changeFlags {
-	c, f := new(changeFlags), cmd.Flags()
+	c := new(changeFlags)
+	f := cmd.Flags()
 	f.StringSliceVar(&c.add, "add", nil, "the `ids` of nodes that join; start them once the change has begun")
 	f.StringSliceVar(&c.remove, "remove", nil, "the `ids` of members that go for good")
 	f.StringToStringVar(&c.weights, "weight", nil, "`id=weight` of a member or an added node; 0 makes a member a proxy")
@@ -174,7 +175,8 @@ func leaveCommand(out *output) *cobra.Command {
 		if args[0] == "" { // which would be whichever node answered
 			return errEmptyID
 		}
-		node, change := r.Node(args[0]), kvstore.Change{Remove: args, KeepReplicas: *keep}
+		node := r.Node(args[0])
+		change := kvstore.Change{Remove: args, KeepReplicas: *keep}
 		r.warn(ctx, out, change)
 		leave := func(ctx context.Context) error {
 			if *keep && r.Ring() != nil && r.Ring().Index(args[0]) >= 0 { // else it may have left already

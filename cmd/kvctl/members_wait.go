@@ -56,7 +56,8 @@ was waiting for, and exits with 4.`,
 		return err
 	})
 	timeout := cmd.Flags().Lookup("timeout")
-	timeout.Usage, timeout.DefValue = "the longest time to wait (default no limit; --safe-to-stop gives up if it cannot connect in 10s)", "0s"
+	timeout.Usage = "the longest time to wait (default no limit; --safe-to-stop gives up if it cannot connect in 10s)"
+	timeout.DefValue = "0s"
 	return cmd
 }
 

@@ -60,7 +60,8 @@ func withRemote(cmd *cobra.Command, run func(ctx context.Context, r *remote, arg
 		if err := fromEnvironment(f); err != nil {
 			return err
 		}
-		if r.options.Token = cmp.Or(given, adminToken, r.options.Token); !f.Changed("addr") {
+		r.options.Token = cmp.Or(given, adminToken, r.options.Token)
+		if !f.Changed("addr") {
 			r.addrs = []string{usualListen}
 		}
 		if len(r.addrs) == 0 || r.options.Timeout <= 0 {
@@ -92,7 +93,8 @@ func (r *remote) connect(ctx context.Context) error {
 		for _, addr := range r.addrs {
 			go func() {
 				p := r.identify(ctx, addr)
-				if ports <- p; p.Listen != "" || p.wrong != nil && len(r.addrs) == 1 {
+				ports <- p
+				if p.Listen != "" || (p.wrong != nil && len(r.addrs) == 1) {
 					stopDialing()
 				}
 			}()
@@ -141,7 +143,8 @@ func (r *remote) cleanAddresses() error {
 		if strings.HasPrefix(addr, ":") {
 			addr = "127.0.0.1" + addr
 		}
-		if r.addrs[i] = addr; !isAddress(addr) {
+		r.addrs[i] = addr
+		if !isAddress(addr) {
 			return usagef("--addr has %q; use host:port", addr)
 		}
 	}
@@ -214,7 +217,8 @@ func speaksTLS(ctx context.Context, addr string) bool {
 
 // withOthers adds to an HTTP port those that answer soon after it, since its node may be no member.
 func (r *remote) withOthers(first port, others <-chan port) []port {
-	all, late := []port{first}, time.After(askAfter)
+	all := []port{first}
+	late := time.After(askAfter)
 	for range len(r.addrs) - 1 {
 		select {
 		case p := <-others:
@@ -241,7 +245,8 @@ func (r *remote) follow(ctx context.Context, ports []port) (err error) {
 	}
 	var addrs, ids []string
 	for _, p := range ports {
-		addrs, ids = append(addrs, p.Listen), append(ids, p.NodeID)
+		addrs = append(addrs, p.Listen)
+		ids = append(ids, p.NodeID)
 	}
 	if r.Client, err = client.Dial(ctx, addrs, &r.options); err != nil {
 		return err

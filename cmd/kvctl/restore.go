@@ -98,7 +98,7 @@ func expandSets(dirs []string) (expanded []string) {
 		}
 		data := filepath.Join(dir, "data")
 		ofNodeNamedData := isMember(data) && !series.IsEngine(vfs.OS, data)
-		if holdsSeries(dir) || isCopy(dir) && !ofNodeNamedData || !slices.ContainsFunc(inside, isMember) {
+		if holdsSeries(dir) || (isCopy(dir) && !ofNodeNamedData) || !slices.ContainsFunc(inside, isMember) {
 			inside = []string{dir}
 		}
 		expanded = append(expanded, inside...)

@@ -42,7 +42,8 @@ func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consiste
 			more = false
 			all := append([]kvstore.ScanOption{level, kvstore.Prefix(prefix), kvstore.Cursor(after)}, opts...)
 			for it, err := range kv.Scan(ctx, all...) {
-				if more = r.again(ctx, err); more || !yield(it, suggestOne(err, level)) {
+				more = r.again(ctx, err)
+				if more || !yield(it, suggestOne(err, level)) {
 					break
 				}
 				if err == nil {
@@ -55,7 +56,7 @@ func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consiste
 
 // suggestOne adds the way out to the error of a read that too few replicas answered.
 func suggestOne(err error, level kvstore.Consistency) error {
-	if level == kvstore.One || errors.As(err, new(*archive.BucketError)) || !errors.Is(err, kvstore.ErrUnavailable) && !errors.Is(err, kvstore.ErrTimeout) {
+	if level == kvstore.One || errors.As(err, new(*archive.BucketError)) || (!errors.Is(err, kvstore.ErrUnavailable) && !errors.Is(err, kvstore.ErrTimeout)) {
 		return err
 	}
 	return fmt.Errorf("%w\n--level one needs only one replica of a key, but may miss recent writes and deletions", err)

@@ -75,7 +75,8 @@ the --config file. Flags override variables, and those the file.`,
 func serve(ctx context.Context, c *config, out *output) error {
 	for {
 		s := server{config: c, addrs: object{}}
-		err, closing := s.run(ctx, out), s.close()
+		err := s.run(ctx, out)
+		closing := s.close()
 		if closing != nil || !errors.Is(err, kvstore.ErrReopen) {
 			return errors.Join(err, closing)
 		}
@@ -178,7 +179,8 @@ func (s *server) openNode(addr string) (err error) {
 	o := s.config.node
 	bridge.OptionsOf(&o).GiveDoubts(&s.config.lasting)
 	o.Grants = s.config.grants.grants
-	if o.Listen = addr; !s.config.expectGiven {
+	o.Listen = addr
+	if !s.config.expectGiven {
 		o.Expect = expected(&o)
 	}
 	if s.db, err = kvstore.Open(s.config.dir, &o); err != nil {
@@ -212,7 +214,8 @@ func (s *server) openHTTP(ctx context.Context, addr string) (err error) {
 
 // tellConsole logs where a browser finds the console.
 func (s *server) tellConsole() {
-	server, scheme := s.http.Load(), "http"
+	server := s.http.Load()
+	scheme := "http"
 	if s.config.currentTLS != nil {
 		scheme = "https"
 	}

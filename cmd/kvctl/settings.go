@@ -54,7 +54,8 @@ func (c *config) fromFile(flags *pflag.FlagSet, file string) error {
 		default:
 			err = fillIn(flags, f, strings.Join(values, ","))
 		}
-		if seen[f] = true; err != nil {
+		seen[f] = true
+		if err != nil {
 			return usagef("%s: line %d: %s: %v", file, key.Line, key.Value, err)
 		}
 	}

@@ -81,9 +81,11 @@ func (c *config) gatewayTLS(asking tls.ClientAuthType) *tls.Config {
 	current := func() *tls.Config {
 		config := &tls.Config{Certificates: c.currentTLS().Certificates, SessionTicketsDisabled: true}
 		if c.asksForCertificate() {
-			config.ClientCAs, config.ClientAuth = c.node.GetClientCAs(), asking
+			config.ClientCAs = c.node.GetClientCAs()
+			config.ClientAuth = asking
 		} else if c.clientCA != "" && c.grants.name != "" { // a grant may name it
-			config.ClientCAs, config.ClientAuth = c.node.GetClientCAs(), tls.VerifyClientCertIfGiven
+			config.ClientCAs = c.node.GetClientCAs()
+			config.ClientAuth = tls.VerifyClientCertIfGiven
 		}
 		return config
 	}

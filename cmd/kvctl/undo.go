@@ -33,7 +33,8 @@ and skipped, and so are counters, sets and maps. It is safe to repeat.`,
 	from := f.String("from", "", "the `URL` of the cluster's archive: "+urlForms)
 	f.Var(parsedBy(&since, "time", parseBefore), "since", "when the bad writes began, such as 2026-01-02T09:00:00Z, or how long ago")
 	f.Var(parsedBy(&until, "time", parseBefore), "until", "when they ended; 0s is now")
-	prefix, group := f.String("prefix", "", "the `text` that the keys begin with"), addGroup(cmd)
+	prefix := f.String("prefix", "", "the `text` that the keys begin with")
+	group := addGroup(cmd)
 	dry := f.Bool("dry-run", false, "only list what it would do")
 	access.addFlags(f)
 	return withRemote(cmd, func(ctx context.Context, r *remote, _ []string) error {
@@ -66,7 +67,8 @@ and skipped, and so are counters, sets and maps. It is safe to repeat.`,
 
 // printUndone prints a line for each key, and the counts aside.
 func printUndone(out *output, group *groupFlag, done []backup.Undone, dry bool) error {
-	w, counts := bufio.NewWriter(out.stdout), map[backup.Action]int{}
+	w := bufio.NewWriter(out.stdout)
+	counts := map[backup.Action]int{}
 	for _, u := range done {
 		counts[u.Action]++
 		named := jsonOf(kvstore.Item{Key: u.Key})

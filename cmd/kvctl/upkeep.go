@@ -68,7 +68,8 @@ and later backups. Upgrade all members first. No data is rewritten, and calls go
 		if err != nil {
 			return err
 		}
-		text, begun := fmt.Sprintf("the cluster is in format %d already", after.Format), before.Format < after.Format
+		text := fmt.Sprintf("the cluster is in format %d already", after.Format)
+		begun := before.Format < after.Format
 		if begun {
 			text = fmt.Sprintf("the cluster is in format %d now; versions that do not know it can no longer take part", after.Format)
 		}

@@ -27,7 +27,9 @@ With --prefix all keys of the cluster are read at first, with --group only that 
   kvctl watch --group flags -o json
   kvctl watch --prefix session/ --limit 1`,
 	}
-	level, group, f := addLevel(cmd), addGroup(cmd), cmd.Flags()
+	level := addLevel(cmd)
+	group := addGroup(cmd)
+	f := cmd.Flags()
 	f.Lookup("level").Usage = "how many replicas must answer: quorum, local-quorum, each-quorum or all (default quorum, or the node's if that is more)"
 	key := f.String("key", "", "the same as the argument")
 	prefix := f.String("prefix", "", "follow the keys that begin with this; '' is all")
@@ -52,7 +54,9 @@ With --prefix all keys of the cluster are read at first, with --group only that 
 		if *heartbeat {
 			opts = append(opts, kvstore.Heartbeat)
 		}
-		w, n, caughtUp := bufio.NewWriter(out.stdout), uint(0), false
+		w := bufio.NewWriter(out.stdout)
+		n := uint(0)
+		caughtUp := false
 		defer func() { err = cmp.Or(err, w.Flush()) }()
 		for e, err := range r.Watch(ctx, opts...) {
 			if err == nil {
@@ -65,7 +69,7 @@ With --prefix all keys of the cluster are read at first, with --group only that 
 			if e.Key != "" {
 				n++
 			}
-			if err != nil || n == *limit && n > 0 {
+			if err != nil || (n == *limit && n > 0) {
 				return err
 			}
 		}
@@ -79,7 +83,8 @@ func eventJSON(e kvstore.Event) any {
 		Event  string              `json:"event"`
 		Cursor kvstore.WatchCursor `json:"cursor"`
 	}
-	h, item := head{e.Kind.String(), e.Cursor()}, jsonOf(e.Item)
+	h := head{e.Kind.String(), e.Cursor()}
+	item := jsonOf(e.Item)
 	switch {
 	case e.Kind == kvstore.Stored:
 		return struct {

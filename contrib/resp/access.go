@@ -74,7 +74,7 @@ func (c *conn) logIn(user string, password []byte) error {
 	case bridge.SecretMatches(string(password), c.server.opts.Password, c.server.opts.SecondPassword):
 		caller = c.server.judge.Trusted(c.origin(), true)
 	}
-	if (user == "default" || user != "" && user == caller.Grant()) && c.trust(caller) {
+	if (user == "default" || (user != "" && user == caller.Grant())) && c.trust(caller) {
 		return nil
 	}
 	c.server.judge.TurnedAway(c.origin(), "auth", errWrongPass)

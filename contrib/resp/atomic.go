@@ -51,7 +51,8 @@ func atomicallyAlone(r *request) error {
 		if !needed {
 			return r.err
 		}
-		r.key, r.err = string(key), nil
+		r.key = string(key)
+		r.err = nil
 	}
 	r.server.turns.take([]*request{r})
 	return r.err
@@ -60,11 +61,16 @@ func atomicallyAlone(r *request) error {
 // editOrUndo runs a command on a draft, in the time of ctx. Its reply must find room before anything is
 // written, since the command cannot run again afterwards.
 func (r *request) editOrUndo(ctx context.Context, d *draft) {
-	before, own := *d, r.ctx
-	r.reply, r.parts, r.partBytes = r.reply[:0], nil, 0
-	r.ctx, r.draft = ctx, d
+	before := *d
+	own := r.ctx
+	r.reply = r.reply[:0]
+	r.parts = nil
+	r.partBytes = 0
+	r.ctx = ctx
+	r.draft = d
 	r.err = r.cmd.edit(r)
-	r.ctx, r.draft = own, nil
+	r.ctx = own
+	r.draft = nil
 	if r.err == nil {
 		r.err = r.keep(r.replyBytes())
 	}
@@ -97,7 +103,8 @@ func (r *request) halveTime() (restore func()) {
 // be an error. An error of its own ends the whole of r, which then changes nothing.
 func (r *request) within(args [][]byte) (*request, error) {
 	inner := &request{conn: r.conn, args: args, ctx: r.ctx, draft: r.draft, key: r.draft.key, nested: true}
-	if inner.err = inner.findCommand(); inner.err == nil {
+	inner.err = inner.findCommand()
+	if inner.err == nil {
 		inner.err = inner.checkNested()
 	}
 	if inner.err != nil {

@@ -108,7 +108,8 @@ func (b *budget) setLocked(s *share, bytes int) {
 		s.place = b.mu.shares.PushBack(s)
 	case bytes == 0 && s.place != nil:
 		b.mu.shares.Remove(s.place)
-		s.place, s.waiting = nil, time.Time{}
+		s.place = nil
+		s.waiting = time.Time{}
 	}
 	b.mu.used += bytes - s.bytes
 	s.bytes = bytes

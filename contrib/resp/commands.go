@@ -160,7 +160,8 @@ func init() {
 	for _, f := range refusals {
 		for name := range strings.FieldsSeq(f.names) {
 			c := &command{name: strings.ToLower(name), arity: -1, class: anyGrant, traits: f.traits | refused, run: func(*request) error { return refuse(name, f.reason) }}
-			if commandsByName[c.name] = c; c.keyed() {
+			commandsByName[c.name] = c
+			if c.keyed() {
 				c.arity = -2
 			}
 		}
@@ -234,11 +235,17 @@ func (c *command) description() any {
 	var first, last, step int
 	switch {
 	case c.has(oneKey):
-		first, last, step = 1, 1, 1
+		first = 1
+		last = 1
+		step = 1
 	case c.has(allKeys):
-		first, last, step = 1, -1, 1
+		first = 1
+		last = -1
+		step = 1
 	case c.has(pairKeys):
-		first, last, step = 1, -1, 2
+		first = 1
+		last = -1
+		step = 2
 	}
 	var flags, none []any
 	if c.has(writes) {

@@ -27,7 +27,7 @@ func setIf(r *request) error {
 	if err != nil {
 		return err
 	}
-	holds := !(a.nx && r.draft.exists() || a.xx && !r.draft.exists())
+	holds := !((a.nx && r.draft.exists()) || (a.xx && !r.draft.exists()))
 	switch {
 	case a.get:
 		err = get(r)

@@ -119,7 +119,8 @@ func (c *conn) answerInput() {
 func (c *conn) handshake() bool {
 	ctx, cancel := context.WithTimeout(c.server.ctx, patience)
 	defer cancel()
-	config, authorities := c.server.opts.TLS, c.server.opts.TLS.ClientCAs
+	config := c.server.opts.TLS
+	authorities := c.server.opts.TLS.ClientCAs
 	if choose := config.GetConfigForClient; choose != nil {
 		config = config.Clone()
 		config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -240,9 +241,11 @@ func (c *conn) flush() {
 			<-c.ahead
 			_ = c.socket.SetDeadline(time.Time{})
 		}
-		rest, c.ended = rest[n:], err != nil
+		rest = rest[n:]
+		c.ended = err != nil
 	}
-	if c.out = c.out[:0]; cap(c.out) > 2*flushBytes {
+	c.out = c.out[:0]
+	if cap(c.out) > 2*flushBytes {
 		c.out = nil
 	}
 	c.server.budget.set(&c.share, c.held())

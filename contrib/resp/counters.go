@@ -10,17 +10,19 @@ import (
 // counter, and each gets the count as it would have been after it.
 func count(sign int64) func([]*request) error {
 	return func(rs []*request) error {
-		deltas, sum := make([]int64, len(rs)), int64(0)
+		deltas := make([]int64, len(rs))
+		sum := int64(0)
 		for i, r := range rs {
 			d, err := r.delta(sign)
 			if err != nil {
 				return err
 			}
 			// With one sign no count in between overflows unless the last one does.
-			if d > 0 && (sum < 0 || sum+d < 0) || d < 0 && (sum > 0 || sum+d >= 0) {
+			if (d > 0 && (sum < 0 || sum+d < 0)) || (d < 0 && (sum > 0 || sum+d >= 0)) {
 				return errOverflow // so combine takes fewer at a time
 			}
-			deltas[i], sum = d, sum+d
+			deltas[i] = d
+			sum = sum + d
 		}
 		v, err := rs[0].mutate(rs[0].key, crdt.Mutation{Kind: crdt.CounterKind, Delta: sum}, asCounter)
 		if err != nil {

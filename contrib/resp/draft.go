@@ -33,9 +33,11 @@ func (d *draft) put(data []byte, expires time.Time) {
 		// Only the expiry is new, so the state and its edits stay.
 		d.Item = kvstore.NewItem(d.key, data)
 	default:
-		d.value, d.ownsValue = valueOf(kvstore.NewItem(d.key, d.bytesFor(data))), false
+		d.value = valueOf(kvstore.NewItem(d.key, d.bytesFor(data)))
+		d.ownsValue = false
 	}
-	d.Expires, d.changed = expires, true
+	d.Expires = expires
+	d.changed = true
 }
 
 func (d *draft) delete() {
@@ -44,7 +46,11 @@ func (d *draft) delete() {
 }
 
 // clear leaves the draft without a value.
-func (d *draft) clear() { d.value, d.changed, d.ownsValue = value{}, true, false }
+func (d *draft) clear() {
+	d.value = value{}
+	d.changed = true
+	d.ownsValue = false
+}
 
 // expiry is that of the value. An empty set passes none on.
 func (d *draft) expiry() time.Time {
@@ -60,7 +66,8 @@ const lastUsableStamp = math.MaxUint64 - 1<<32
 
 // mutate changes a counter or set, which stays one that the node can merge.
 func (d *draft) mutate(m crdt.Mutation) error {
-	state, changes := d.state, []crdt.Mutation{m}
+	state := d.state
+	changes := []crdt.Mutation{m}
 	if max(d.seen.Max().Stamp, state.Context().Max().Stamp) > lastUsableStamp {
 		return errWrongType
 	}

@@ -99,17 +99,23 @@ func (s scale) expire(r *request) (c expiryChange, err error) {
 // changeExpiry makes a command that writes a value again, with another expiry.
 func changeExpiry(parse func(*request) (expiryChange, error)) func([]*request) error {
 	return func(rs []*request) (err error) {
-		changes, applied := make([]expiryChange, len(rs)), make([]bool, len(rs))
+		changes := make([]expiryChange, len(rs))
+		applied := make([]bool, len(rs))
 		for i, r := range rs {
 			if changes[i], err = parse(r); err != nil {
 				return err
 			}
 		}
 		if err := rs[0].rewrite(rs[0].key, func(v value) ([]byte, time.Time, error) {
-			exists, expires, err := v.exists(), v.Expires, errUnchanged
+			exists := v.exists()
+			expires := v.Expires
+			err := errUnchanged
 			for i, c := range changes {
-				if applied[i] = exists && c.applies(expires); applied[i] {
-					exists, expires, err = !rs[0].passed(c.to), c.to, nil
+				applied[i] = exists && c.applies(expires)
+				if applied[i] {
+					exists = !rs[0].passed(c.to)
+					expires = c.to
+					err = nil
 				}
 			}
 			return v.Value, expires, err

@@ -41,11 +41,13 @@ func splitInline(line []byte) (args [][]byte, err error) {
 
 // appendQuoted appends what stands in the quotes with which text begins. They end the word.
 func appendQuoted(word, text []byte) (_, rest []byte, err error) {
-	quote, rest := text[0], text[1:]
+	quote := text[0]
+	rest = text[1:]
 	for len(rest) > 1 { // the last byte is the line's end
 		if rest[0] != quote {
 			b, size := unescape(rest, quote)
-			word, rest = append(word, b), rest[size:]
+			word = append(word, b)
+			rest = rest[size:]
 		} else if strings.IndexByte(blanks, rest[1]) >= 0 {
 			return word, rest[1:], nil
 		} else {
@@ -58,7 +60,7 @@ func appendQuoted(word, text []byte) (_, rest []byte, err error) {
 // unescape gives the first byte that text stands for, and how many it takes of the two or more
 // that text has. Between single quotes only the quote has an escape.
 func unescape(text []byte, quote byte) (b byte, size int) {
-	if text[0] != '\\' || quote == '\'' && text[1] != quote {
+	if text[0] != '\\' || (quote == '\'' && text[1] != quote) {
 		return text[0], 1
 	}
 	if text[1] == 'x' && len(text) >= 4 {

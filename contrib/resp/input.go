@@ -86,7 +86,8 @@ func (in *input) next(l *limits, room [][]byte) (args [][]byte, err error) {
 	}
 	for whole := !in.skipping; whole && err == nil && len(args) == 0 && len(in.pending()) > 0; {
 		if b := in.pending(); b[0] != '*' {
-			if whole, err = in.checkLine(l); whole {
+			whole, err = in.checkLine(l)
+			if whole {
 				args, err = splitInline(b[:in.checked])
 			}
 		} else if whole, err = in.checkArray(l); whole {
@@ -95,7 +96,8 @@ func (in *input) next(l *limits, room [][]byte) (args [][]byte, err error) {
 			}
 		}
 		if whole {
-			in.start, in.checked = in.start+in.checked, 0
+			in.start = in.start + in.checked
+			in.checked = 0
 		}
 	}
 	return args, err
@@ -104,7 +106,8 @@ func (in *input) next(l *limits, room [][]byte) (args [][]byte, err error) {
 func (in *input) checkArray(l *limits) (whole bool, err error) {
 	b := in.pending()
 	if in.checked == 0 {
-		if in.missing, in.checked, err = header(b, '*'); in.checked == 0 {
+		in.missing, in.checked, err = header(b, '*')
+		if in.checked == 0 {
 			return false, err
 		}
 		if in.missing > l.args {
@@ -131,7 +134,8 @@ func (in *input) checkArray(l *limits) (whole bool, err error) {
 func (in *input) skip() error {
 	for {
 		dropped := min(in.checked, len(in.pending()))
-		in.start, in.checked = in.start+dropped, in.checked-dropped
+		in.start = in.start + dropped
+		in.checked = in.checked - dropped
 		in.skipping = in.checked > 0 || in.missing > 0
 		if !in.skipping || len(in.pending()) == 0 {
 			return nil
@@ -143,7 +147,8 @@ func (in *input) skip() error {
 		if n > math.MaxInt32-maxHeaderBytes-len("\r\n") { // the sum below has to fit any int
 			return errSkipping
 		}
-		in.checked, in.missing = size+n+len("\r\n"), in.missing-1
+		in.checked = size + n + len("\r\n")
+		in.missing = in.missing - 1
 	}
 }
 
@@ -166,7 +171,8 @@ func header(b []byte, mark byte) (n, size int, err error) {
 
 func (in *input) checkLine(l *limits) (whole bool, err error) {
 	text, _, whole := bytes.Cut(in.pending()[in.checked:], []byte("\n"))
-	if in.checked += len(text); whole {
+	in.checked += len(text)
+	if whole {
 		in.checked++
 	}
 	if most := min(l.bytes, maxInlineBytes); in.checked > most {

@@ -13,13 +13,14 @@ import (
 // del deletes one key. It writes even if it finds no value, since an owner that was not asked
 // may have one.
 func del(rs []*request) error {
-	first, existed := rs[0], false
+	first := rs[0]
+	existed := false
 	done, err := first.tryStep(first.key, func(d *draft) error {
 		existed = d.exists()
 		d.delete()
 		return nil
 	})
-	if !done || errors.Is(err, kvstore.ErrDataLoss) && kvstore.OutcomeOf(err) == kvstore.NotApplied {
+	if !done || (errors.Is(err, kvstore.ErrDataLoss) && kvstore.OutcomeOf(err) == kvstore.NotApplied) {
 		existed, err = first.deletePlainly()
 	}
 	if err != nil {
@@ -37,7 +38,8 @@ func (r *request) deletePlainly() (existed bool, err error) {
 	if err != nil && !errors.Is(err, kvstore.ErrDataLoss) {
 		return false, err
 	}
-	existed, deleted := v.exists(), fingerprint(v)
+	existed = v.exists()
+	deleted := fingerprint(v)
 	r.releaseValues()
 	if err := r.server.db.Delete(r.ctx, r.key, r.server.opts.Write); err != nil {
 		return false, err

@@ -32,7 +32,8 @@ type member struct {
 func newMember(m kvstore.MemberStatus, addr string) member {
 	host, port, _ := splitAddr(addr)
 	if host == "" || net.ParseIP(host).IsUnspecified() {
-		if host, _, _ = splitAddr(m.Addr); host == "localhost" || net.ParseIP(host).IsLoopback() {
+		host, _, _ = splitAddr(m.Addr)
+		if host == "localhost" || net.ParseIP(host).IsLoopback() {
 			host = "" // all members are on this machine
 		}
 	}
@@ -86,12 +87,14 @@ func (m *members) watch(ctx context.Context) {
 	for pause := time.Duration(0); ctx.Err() == nil; {
 		v := bridge.NodeOf[kvstore.Item, kvstore.Consistency](m.db).View()
 		if now := m.epoch(ctx); now != epoch {
-			epoch, pause = now, 0
+			epoch = now
+			pause = 0
 		}
 		wait := time.Until(last.Add(max(pause, m.rest(v))))
 		if wait <= 0 {
 			m.survey(ctx)
-			last, pause = time.Now(), min(max(4*pause, minSurveyPause), maxSurveyPause)
+			last = time.Now()
+			pause = min(max(4*pause, minSurveyPause), maxSurveyPause)
 			continue
 		}
 		if v == nil { // nothing tells of the first view
@@ -134,7 +137,8 @@ func (m *members) current(ctx context.Context) *layout {
 // recent gives the layout of a new survey, or the last one if that takes long. Only the first of
 // all is waited for, since there is nothing to tell before it.
 func (m *members) recent(ctx context.Context) *layout {
-	before, wait := m.surveys.Load(), surveyWait
+	before := m.surveys.Load()
+	wait := surveyWait
 	if began := m.began.Load(); began != nil {
 		wait -= time.Since(*began)
 	}
@@ -216,6 +220,6 @@ func (m *members) judge(status *kvstore.Status, self *kvstore.MemberStatus) (usa
 		return false, slotCount
 	}
 	oneWillDo := m.level == kvstore.One || m.level == kvstore.LocalOne || m.level == kvstore.AtLeast(1)
-	usable = 2*answering > holders || 2*status.NoQuorum <= partitions || oneWillDo && answering > 0
+	usable = 2*answering > holders || 2*status.NoQuorum <= partitions || (oneWillDo && answering > 0)
 	return usable, (status.NoQuorum*slotCount + partitions - 1) / partitions
 }

@@ -91,7 +91,9 @@ func (r *request) trim() {
 // dropReply gives back the reply and all room that the command has.
 func (r *request) dropReply() {
 	r.releaseValues()
-	r.reply, r.parts, r.partBytes = nil, nil, 0
+	r.reply = nil
+	r.parts = nil
+	r.partBytes = 0
 	r.trim()
 }
 

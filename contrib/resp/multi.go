@@ -37,7 +37,7 @@ func watch(r *request) error {
 		return errorf("WATCH inside MULTI is not allowed")
 	}
 	for _, key := range r.keys() {
-		if string(key) != r.key || r.tx.watched != nil && r.tx.watched.key != r.key {
+		if string(key) != r.key || (r.tx.watched != nil && r.tx.watched.key != r.key) {
 			return errCrossSlot
 		}
 	}
@@ -53,7 +53,8 @@ func watch(r *request) error {
 
 func unwatch(r *request) error {
 	if r.draft == nil {
-		r.tx.watched, r.tx.blind = nil, false
+		r.tx.watched = nil
+		r.tx.blind = false
 	}
 	return r.answer(ok)
 }
@@ -91,7 +92,8 @@ func (r *request) enqueue() error {
 	for i, arg := range r.args {
 		args[i] = bytes.Clone(arg)
 	}
-	r.tx.queued, r.tx.bytes = append(r.tx.queued, args), r.tx.bytes+size
+	r.tx.queued = append(r.tx.queued, args)
+	r.tx.bytes = r.tx.bytes + size
 	return r.answer(status("QUEUED"))
 }
 
@@ -130,7 +132,7 @@ func (t *transaction) noteOutcome(r *request) {
 }
 
 func runQueued(r *request) error {
-	if w := r.tx.watched; r.tx.blind || w != nil && (r.draft.changed || !w.holds(r.draft.value)) {
+	if w := r.tx.watched; r.tx.blind || (w != nil && (r.draft.changed || !w.holds(r.draft.value))) {
 		if r.resp3 {
 			return r.answer(nil)
 		}
@@ -149,7 +151,8 @@ func runQueued(r *request) error {
 		}
 		reply := inner.encoded()
 		r.grow(len(reply))
-		if r.reply = append(r.reply, reply...); r.replyBytes() > maxReplyBytes {
+		r.reply = append(r.reply, reply...)
+		if r.replyBytes() > maxReplyBytes {
 			return errorf("the reply would be larger than %d bytes, so the transaction has changed nothing", maxReplyBytes)
 		}
 		if err := r.keep(r.replyBytes()); err != nil {

@@ -52,7 +52,8 @@ func (c *conn) take(r *request) {
 		return
 	}
 	if r.err == nil && r.hasOneKey() {
-		if c.queue = append(c.queue, r); r.cmd.has(fetches) {
+		c.queue = append(c.queue, r)
+		if r.cmd.has(fetches) {
 			c.fetches++
 		}
 		if len(c.queue) == maxQueued || c.fetches >= c.window.size() {
@@ -60,11 +61,13 @@ func (c *conn) take(r *request) {
 		}
 		return
 	}
-	if c.drain(); r.err == nil && !c.ended {
+	c.drain()
+	if r.err == nil && !c.ended {
 		c.runAlone(r)
 	}
 	c.tx.noteOutcome(r)
-	if c.finish(r); c.quitting {
+	c.finish(r)
+	if c.quitting {
 		c.hangUp()
 	}
 }
@@ -80,7 +83,7 @@ func (c *conn) runAlone(r *request) {
 
 // hasOneKey reports whether a command may wait in the pipeline.
 func (r *request) hasOneKey() bool {
-	return r.cmd.has(oneKey) || r.cmd.combine != nil && r.key != "" && (len(r.args) == 2 || r.cmd.has(scripted))
+	return r.cmd.has(oneKey) || (r.cmd.combine != nil && r.key != "" && (len(r.args) == 2 || r.cmd.has(scripted)))
 }
 
 // prepare finds the command and its key, and says why it must not run.
@@ -153,7 +156,8 @@ func (c *conn) drain() {
 	}
 	c.finish(queue...)
 	clear(queue)
-	c.queue, c.fetches = queue[:0], 0
+	c.queue = queue[:0]
+	c.fetches = 0
 }
 
 // finish moves the replies to the output.
@@ -191,13 +195,15 @@ func (c *conn) appendReply(r *request) {
 // appendPart moves a part of a reply to the output. If it is large it takes the place of that.
 func (c *conn) appendPart(r *request, part []byte) {
 	if r.marked {
-		part, r.marked = part[1:], false
+		part = part[1:]
+		r.marked = false
 	}
 	if len(c.out)+len(part) > writeBytes {
 		c.flush()
 	}
 	moved := min(len(part), r.kept)
-	r.kept, c.replies.bytes = r.kept-moved, c.replies.bytes-moved
+	r.kept = r.kept - moved
+	c.replies.bytes = c.replies.bytes - moved
 	if len(part) > writeBytes {
 		c.out = part
 	} else {
@@ -239,7 +245,8 @@ func runTurn(rs []*request) {
 	first := rs[0]
 	err := first.begin()
 	for _, r := range rs {
-		r.ctx, r.err = first.ctx, err
+		r.ctx = first.ctx
+		r.err = err
 	}
 	if err == nil {
 		first.server.turns.take(rs)
@@ -260,7 +267,8 @@ func byKey(rs []*request) (lanes [][]*request) {
 	for _, r := range rs {
 		i, known := index[r.key]
 		if !known {
-			i, index[r.key] = len(lanes), len(lanes)
+			i = len(lanes)
+			index[r.key] = len(lanes)
 			lanes = append(lanes, nil)
 		}
 		lanes[i] = append(lanes[i], r)

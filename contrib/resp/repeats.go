@@ -73,7 +73,7 @@ type invitations struct {
 // noteReply is called before the reply to r is appended to the output; failure is "" for a success.
 func (c *conn) noteReply(r *request, failure replyError) {
 	switch {
-	case r.cmd == nil || !r.cmd.keyed() && failure == "":
+	case r.cmd == nil || (!r.cmd.keyed() && failure == ""):
 	case strings.HasPrefix(string(failure), tryAgain):
 		c.invited.at = append(c.invited.at, len(c.out)+len("-"))
 		c.invited.writes = c.invited.writes || r.cmd.has(writes)

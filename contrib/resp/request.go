@@ -58,7 +58,8 @@ func newRequest(c *conn) *request {
 }
 
 func (r *request) free() {
-	if *r = (request{reply: r.reply[:0]}); cap(r.reply) > flushBytes {
+	*r = (request{reply: r.reply[:0]})
+	if cap(r.reply) > flushBytes {
 		r.reply = nil
 	}
 	requests.Put(r)
@@ -204,7 +205,8 @@ func (r *request) checkClient(mark byte) error {
 		_, err := r.socket.Write(nil)
 		r.ended = r.ended || err != nil
 	} else if err := r.peek(time.Millisecond); err != nil && !os.IsTimeout(err) {
-		r.out, r.marked = append(r.out, mark), true
+		r.out = append(r.out, mark)
+		r.marked = true
 		r.flush()
 	}
 	if r.ended {

@@ -73,7 +73,8 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 			if base.Found() && overwritten(base, it) {
 				stopped = errUnchanged
 			} else if data, at, stopped = change(valueOf(it)); stopped == nil && !at.Equal(expires) {
-				expires, stopped = at, errExpiry
+				expires = at
+				stopped = errExpiry
 			}
 			base = it
 			return data, stopped
@@ -172,7 +173,7 @@ func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.
 		}
 		time.Sleep(time.Duration(attempt) * time.Millisecond) // to get out of step with other writers
 		if err := r.rewriteCausally(key, func(v value) ([]byte, time.Time, error) {
-			if !v.Found() || v.state.Kind() == m.Kind && v.Siblings() == nil {
+			if !v.Found() || (v.state.Kind() == m.Kind && v.Siblings() == nil) {
 				return nil, time.Time{}, errUnchanged
 			}
 			state, err := convert(v)

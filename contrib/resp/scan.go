@@ -79,7 +79,9 @@ func (q *query) wants(it kvstore.Item) bool {
 // walk gives the node's pages for a query to visit, until that has had enough or the client has
 // gone. They have only the keys that the client may see. mark is the first byte of the reply.
 func (r *request) walk(q query, mark byte, visit func(kvstore.Page) (enough bool, err error)) error {
-	claim, caller, from := r.claimValues(), r.caller.Load(), q.from.token()
+	claim := r.claimValues()
+	caller := r.caller.Load()
+	from := q.from.token()
 	prefix, showsAny := caller.NarrowUngrouped(literalPrefix(q.pattern))
 	if !showsAny {
 		return r.authorize() // which tells a caller who was revoked just now
@@ -110,7 +112,10 @@ func (r *request) walk(q query, mark byte, visit func(kvstore.Page) (enough bool
 
 // find gives a page of keys, and where the next begins; 0 after the last.
 func (r *request) find(q query) (found []string, next cursor, err error) {
-	began, last, bytes, work := time.Now(), q.from, 0, q.count
+	began := time.Now()
+	last := q.from
+	bytes := 0
+	work := q.count
 	err = r.walk(q, '*', func(page kvstore.Page) (enough bool, _ error) {
 		for _, it := range page.Items {
 			at := cursorOf(it.Key)
@@ -118,9 +123,11 @@ func (r *request) find(q query) (found []string, next cursor, err error) {
 				next = at
 				return true, nil
 			}
-			last, q.count = at, q.count-1
+			last = at
+			q.count = q.count - 1
 			if q.wants(it) {
-				found, bytes = append(found, it.Key), bytes+len(it.Key)+entryBytes
+				found = append(found, it.Key)
+				bytes = bytes + len(it.Key) + entryBytes
 			}
 		}
 		// Keys that are deleted, or lack the pattern's prefix, are work too, though no page shows them.
@@ -155,11 +162,13 @@ func keys(r *request) error {
 		return err
 	}
 	var found []string
-	q, bytes := query{pattern: pattern}, 0
+	q := query{pattern: pattern}
+	bytes := 0
 	err = r.walk(q, '*', func(page kvstore.Page) (bool, error) {
 		for _, it := range page.Items {
 			if q.wants(it) {
-				found, bytes = append(found, it.Key), bytes+len(it.Key)+entryBytes
+				found = append(found, it.Key)
+				bytes = bytes + len(it.Key) + entryBytes
 			}
 		}
 		return false, r.gather(bytes)
@@ -171,7 +180,8 @@ func keys(r *request) error {
 }
 
 func dbsize(r *request) error {
-	q, n := query{pattern: "*"}, 0
+	q := query{pattern: "*"}
+	n := 0
 	err := r.walk(q, ':', func(page kvstore.Page) (bool, error) {
 		for _, it := range page.Items {
 			if q.wants(it) {
@@ -202,15 +212,19 @@ func match(pattern, s string) bool {
 	var afterStar, skipped string
 	for s != "" {
 		if strings.HasPrefix(pattern, "*") {
-			if pattern = pattern[1:]; pattern == "" {
+			pattern = pattern[1:]
+			if pattern == "" {
 				return true
 			}
-			afterStar, skipped = pattern, s
+			afterStar = pattern
+			skipped = s
 		} else if rest, fits := matchByte(pattern, s[0]); fits {
-			pattern, s = rest, s[1:]
+			pattern = rest
+			s = s[1:]
 		} else if skipped != "" {
 			skipped = skipped[1:]
-			pattern, s = afterStar, skipped
+			pattern = afterStar
+			s = skipped
 		} else {
 			return false
 		}
@@ -230,13 +244,20 @@ func matchByte(p string, b byte) (rest string, fits bool) {
 	}
 	p, negated := strings.CutPrefix(p[1:], "^")
 	for p != "" && p[0] != ']' {
-		lo, hi, n := p[0], p[0], 1
+		lo := p[0]
+		hi := p[0]
+		n := 1
 		if p[0] == '\\' && len(p) > 1 {
-			lo, hi, n = p[1], p[1], 2
+			lo = p[1]
+			hi = p[1]
+			n = 2
 		} else if len(p) > 2 && p[1] == '-' {
-			lo, hi, n = min(p[0], p[2]), max(p[0], p[2]), 3
+			lo = min(p[0], p[2])
+			hi = max(p[0], p[2])
+			n = 3
 		}
-		p, fits = p[n:], fits || lo <= b && b <= hi
+		p = p[n:]
+		fits = fits || (lo <= b && b <= hi)
 	}
 	return strings.TrimPrefix(p, "]"), fits != negated
 }

@@ -46,7 +46,8 @@ func (r *request) findScript() error {
 		r.script, err = r.server.scripts.Load(r.args[1])
 		return fromScript(err)
 	}
-	if r.script = r.scriptNamed(1); r.script == nil {
+	r.script = r.scriptNamed(1)
+	if r.script == nil {
 		return errNoScript
 	}
 	return nil
@@ -181,7 +182,8 @@ func (r *request) answerNumber(mark byte, text string) {
 // answerEach appends a collection of RESP3 with n entries, which is an array in RESP2.
 func (r *request) answerEach(mark byte, n int, all []any) {
 	if !r.resp3 {
-		mark, n = '*', len(all)
+		mark = '*'
+		n = len(all)
 	}
 	r.reply = fmt.Appendf(r.reply, "%c%d\r\n", mark, n)
 	for _, e := range all {
@@ -191,7 +193,8 @@ func (r *request) answerEach(mark byte, n int, all []any) {
 
 // manageScripts is SCRIPT. It concerns this member only; cluster clients send it to all.
 func manageScripts(r *request) error {
-	sub, n := r.word(1), len(r.args)
+	sub := r.word(1)
+	n := len(r.args)
 	if sub != "FLUSH" {
 		if err := r.check(anyReader, ""); err != nil {
 			return err
@@ -210,7 +213,7 @@ func manageScripts(r *request) error {
 			known = append(known, r.scriptNamed(i) != nil)
 		}
 		return r.answer(known)
-	case sub == "FLUSH" && (n == 2 || n == 3 && (r.word(2) == "SYNC" || r.word(2) == "ASYNC")):
+	case sub == "FLUSH" && (n == 2 || (n == 3 && (r.word(2) == "SYNC" || r.word(2) == "ASYNC"))):
 		if err := r.check(bridge.ClassAdmin, ""); err != nil { // the scripts are those of all clients
 			return err
 		}

@@ -38,16 +38,19 @@ func auth(r *request) (err error) {
 func hello(r *request) (err error) {
 	resp3 := r.resp3
 	if len(r.args) > 1 {
-		if resp3 = r.word(1) == "3"; !resp3 && r.word(1) != "2" {
+		resp3 = r.word(1) == "3"
+		if !resp3 && r.word(1) != "2" {
 			return replyError("NOPROTO unsupported protocol version")
 		}
 	}
 	for i := 2; i < len(r.args); {
 		switch {
 		case r.word(i) == "AUTH" && i+2 < len(r.args):
-			err, i = r.logIn(string(r.args[i+1]), r.args[i+2]), i+3
+			err = r.logIn(string(r.args[i+1]), r.args[i+2])
+			i = i + 3
 		case r.word(i) == "SETNAME" && i+1 < len(r.args):
-			err, i = r.setName(r.args[i+1]), i+2
+			err = r.setName(r.args[i+1])
+			i = i + 2
 		default:
 			err = errSyntax
 		}
@@ -59,7 +62,8 @@ func hello(r *request) (err error) {
 		return errNoAuth
 	}
 	proto := 2
-	if r.resp3 = resp3; resp3 {
+	r.resp3 = resp3
+	if resp3 {
 		proto = 3
 	}
 	return r.answer(pairs{"server", "redis", "version", script.RedisVersion, "proto", proto, "id", r.id, "mode", "cluster", "role", "master", "modules", []any{}})

@@ -16,7 +16,8 @@ func srem(rs []*request) error { return changeSet(rs, false) }
 // changeSet adds or removes the elements of all requests. It looks at the set within the step that changes it,
 // so that the replies and the expiry are those of that moment.
 func changeSet(rs []*request, add bool) error {
-	first, change := rs[0], &setChange{requests: rs, add: add}
+	first := rs[0]
+	change := &setChange{requests: rs, add: add}
 	if err := first.gatherLowWrites(); err != nil {
 		return err
 	}
@@ -193,7 +194,8 @@ func sscan(r *request, set value) error {
 
 func sunion(r *request) error {
 	var all elements
-	seen, bytes := map[string]bool{}, 0
+	seen := map[string]bool{}
+	bytes := 0
 	err := r.loadEach(r.texts(1), r.setMark(), func(v value) error {
 		_, err := asSet(v)
 		for _, e := range v.elements() {

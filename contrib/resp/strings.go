@@ -39,7 +39,8 @@ func getBatch(rs []*request) bool {
 	fits := !claim.Short()
 	failures := errorsOfEach(len(keys), err)
 	for i := 0; i < len(rs) && fits; i++ {
-		r, place := rs[i], places[i]
+		r := rs[i]
+		place := places[i]
 		r.err = failures[place]
 		if r.err == nil {
 			r.err = r.answerText(valueOf(items[place]))
@@ -58,7 +59,8 @@ func getBatch(rs []*request) bool {
 // distinctKeys gives each key of the requests once, and the place of each request's key among those. GetMany would
 // read a repeated key several times side by side, so a later GET could show an older value than an earlier one.
 func distinctKeys(rs []*request) (keys []string, places []int) {
-	keys, places = make([]string, 0, len(rs)), make([]int, len(rs))
+	keys = make([]string, 0, len(rs))
+	places = make([]int, len(rs))
 	placeOf := make(map[string]int, len(rs))
 	for i, r := range rs {
 		place, known := placeOf[r.key]
@@ -96,8 +98,9 @@ func getrange(r *request) error {
 		}
 		return i
 	}
-	from, to := place(first), min(place(last), n-1)
-	if from > to || last < first && first < 0 {
+	from := place(first)
+	to := min(place(last), n-1)
+	if from > to || (last < first && first < 0) {
 		return r.answer("")
 	}
 	return r.answer(text[from : to+1])
@@ -151,7 +154,8 @@ func (r *request) assignment() (a assignment, err error) {
 			a.keepTTL = true
 		case isTime && !a.keepTTL && (timeAt == 0 || scale == unit) && i+1 < len(r.args):
 			i++
-			unit, timeAt = scale, i
+			unit = scale
+			timeAt = i
 		default:
 			return a, errSyntax
 		}
@@ -219,10 +223,12 @@ func (s *Server) batches(n, bytes int) bool {
 
 func setBatch(rs []*request) bool {
 	var b kvstore.Batch
-	s, bytes := rs[0].server, 0
+	s := rs[0].server
+	bytes := 0
 	for _, r := range rs {
 		a, err := r.assignment()
-		if bytes += len(r.key) + len(a.data); err != nil || a.keepTTL || r.passed(a.expires) || !s.batches(len(rs), bytes) {
+		bytes += len(r.key) + len(a.data)
+		if err != nil || a.keepTTL || r.passed(a.expires) || !s.batches(len(rs), bytes) {
 			return false
 		}
 		b.Put(r.key, a.data, s.putOptions(a.expires)...)
@@ -238,22 +244,27 @@ func mset(r *request) error {
 	if len(r.args)%2 == 0 {
 		return r.wrongArity()
 	}
-	n, bytes := len(r.args)/2, 0
-	keys, last := make([]string, 0, n), make(map[string][]byte, n)
+	n := len(r.args) / 2
+	bytes := 0
+	keys := make([]string, 0, n)
+	last := make(map[string][]byte, n)
 	for pair := range slices.Chunk(r.args[1:], 2) {
-		key, data := string(pair[0]), pair[1]
+		key := string(pair[0])
+		data := pair[1]
 		if err := checkString(data); err != nil {
 			return err
 		}
 		if _, again := last[key]; !again {
 			keys = append(keys, key)
 		}
-		last[key], bytes = data, bytes+len(key)+len(data)
+		last[key] = data
+		bytes = bytes + len(key) + len(data)
 	}
 	if r.draft != nil {
 		return cmp.Or(r.assign(assignment{data: last[r.key]}), r.answer(ok))
 	}
-	if r.answer(ok); !r.server.batches(len(keys), bytes) {
+	r.answer(ok)
+	if !r.server.batches(len(keys), bytes) {
 		return writeEach(len(keys), func(i int) error {
 			one := r.part(keys[i])
 			one.carryOut(func(one *request) error { return one.assign(assignment{data: last[one.key]}) })

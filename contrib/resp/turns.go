@@ -30,7 +30,8 @@ type turn struct {
 
 // take returns when the requests have their replies, and not after their deadline.
 func (t *turns) take(rs []*request) {
-	key, mine := rs[0].key, &turn{rs, rs[0].ctx, make(chan []*turn, 1)}
+	key := rs[0].key
+	mine := &turn{rs, rs[0].ctx, make(chan []*turn, 1)}
 	group := []*turn{mine}
 	busy := t.join(key, mine)
 	if busy {

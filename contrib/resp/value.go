@@ -32,7 +32,7 @@ func valueOf(it kvstore.Item) value {
 	for _, s := range it.Siblings() {
 		dot := s.Version.Clock().Max()
 		plain := dot == it.Version.Clock().Past.Floor
-		if !crdt.Encoded(s.Value) && !v.state.Context().Contains(dot) && (plain || v.state.Kind() != 0 && len(s.Value) > 0) {
+		if !crdt.Encoded(s.Value) && !v.state.Context().Contains(dot) && (plain || (v.state.Kind() != 0 && len(s.Value) > 0)) {
 			return value{Item: s, keyVersion: it.Version}
 		}
 	}

@@ -18,7 +18,8 @@ const maxScaling = 5 * time.Minute
 
 // autoscaleScript only sets the load. The nodes do the rest: see service_autoscale.go.
 func (t *tour) autoscaleScript() []action {
-	few, many := t.settings.nodes, t.settings.nodes+extraNodes
+	few := t.settings.nodes
+	many := t.settings.nodes + extraNodes
 	return []action{
 		{"start", t.start},
 		{"store", t.storeKeys},
@@ -46,7 +47,8 @@ func (t *tour) offer(ctx context.Context, rate, nodes int) (string, error) {
 			return "", err
 		}
 		t.noteAtTimes("%s", describe(loads, r.Status.Change))
-		if members = len(r.Status.Members); members == nodes && r.Status.Change == nil && t.cloud.running() == nodes {
+		members = len(r.Status.Members)
+		if members == nodes && r.Status.Change == nil && t.cloud.running() == nodes {
 			return fmt.Sprintf("%d nodes at %s requests/s", nodes, count(rate)), nil
 		}
 	}
@@ -57,7 +59,9 @@ func describe(loads []kvstore.Load, change *kvstore.Progress) string {
 	var cpu float64
 	var delay time.Duration
 	for _, l := range loads {
-		calls, cpu, delay = append(calls, count(int(l.Calls))), max(cpu, l.CPU), max(delay, l.QueueDelay)
+		calls = append(calls, count(int(l.Calls)))
+		cpu = max(cpu, l.CPU)
+		delay = max(delay, l.QueueDelay)
 	}
 	line := fmt.Sprintf("calls/s %s; at most %.0f%% CPU, %s delay", strings.Join(calls, " "), 100*cpu, millis(delay))
 	if change != nil && change.Total > 0 {

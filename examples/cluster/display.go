@@ -84,17 +84,20 @@ func wrap(head, text string, width int) (lines []string) {
 	if len(head) > width/2 { // too little room would be left beside it
 		head, text = "", head+text
 	}
-	room, rest := max(width-1-len(head), 1), []rune(strings.ReplaceAll(text, "\n", " "))
+	room := max(width-1-len(head), 1)
+	rest := []rune(strings.ReplaceAll(text, "\n", " "))
 	for len(rest) > room {
 		end, next := room, room
 		for i := room; i > 0; i-- {
 			if rest[i] == ' ' {
-				end, next = i, i+1
+				end = i
+				next = i + 1
 				break
 			}
 		}
 		lines = append(lines, head+string(rest[:end]))
-		head, rest = strings.Repeat(" ", len(head)), rest[next:]
+		head = strings.Repeat(" ", len(head))
+		rest = rest[next:]
 	}
 	return append(lines, head+string(rest))
 }

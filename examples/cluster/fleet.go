@@ -50,7 +50,9 @@ func tryStart(ctx context.Context, dir string, n int, common nodeConfig) ([]*nod
 	for i := range nodes {
 		// All know all, so that each may be started again, in any order and
 		// without its disk.
-		common.Listen, common.Seeds, common.Expect = addrs[i], addrs, n
+		common.Listen = addrs[i]
+		common.Seeds = addrs
+		common.Expect = n
 		if common.CutFile != "" {
 			common.placeInRegion(i)
 		}

@@ -93,7 +93,7 @@ func (f *front) RoundTrip(r *http.Request) (*http.Response, error) {
 			f.last.Store(n)
 			return res, nil
 		}
-		if r.Context().Err() != nil || !reads && !errors.Is(err, errNoNode) {
+		if r.Context().Err() != nil || (!reads && !errors.Is(err, errNoNode)) {
 			return nil, err
 		}
 	}

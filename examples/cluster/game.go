@@ -43,7 +43,8 @@ const notOn refusal = "The demo is starting or ending."
 
 // run takes moves until ctx is over.
 func (g *game) run(ctx context.Context) (string, error) {
-	g.life, g.turn.named = ctx, len(g.nodes)
+	g.life = ctx
+	g.turn.named = len(g.nodes)
 	for _, n := range g.nodes {
 		g.follow(n)
 	}
@@ -116,7 +117,8 @@ func (g *game) tell(format string, a ...any) {
 // start starts a node that joins the present ones, whichever these are by now.
 func (g *game) start(ctx context.Context, n *node) error {
 	c := n.config
-	c.Seeds, c.Expect = nil, 0
+	c.Seeds = nil
+	c.Expect = 0
 	for _, other := range g.progress.nodes() {
 		c.Seeds = append(c.Seeds, other.config.Listen)
 	}

@@ -59,7 +59,8 @@ func (t *tour) loseDisk(ctx context.Context) (string, error) {
 			lacking += m.Lacking
 		}
 		if lacking == 0 {
-			healed, grown := time.Since(admitted), t.progress.took("grow")
+			healed := time.Since(admitted)
+			grown := t.progress.took("grow")
 			return fmt.Sprintf("%v has its data back: %s records from the other owners, %s after its admission; that is %.2f times the %s of grow",
 				n, count(int(r.Metrics.ExchangedReceived)), seconds(healed), healed.Seconds()/grown.Seconds(), seconds(grown)), nil
 		}
@@ -112,7 +113,8 @@ func (t *tour) change(ctx context.Context, at *node, c kvstore.Change, added []*
 		if err := together(added, func(n *node) error { return t.join(ctx, n) }); err != nil {
 			return last, err
 		}
-		added, last = nil, progress
+		added = nil
+		last = progress
 		if last.Total > 0 {
 			t.noteAtTimes("%v", last)
 		}

@@ -45,7 +45,8 @@ func (l *latencies) add(k kind, d time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := l.mu.took[k]
-	s.count, s.max = s.count+1, max(s.max, d)
+	s.count = s.count + 1
+	s.max = max(s.max, d)
 	if len(s.took) < maxSamples {
 		s.took = append(s.took, d)
 	} else if i := rand.IntN(s.count); i < maxSamples {

@@ -54,7 +54,10 @@ func (e *entry) content() ([]byte, error) {
 }
 
 // acknowledged notes that the version that was handed out last is stored.
-func (e *entry) acknowledged() { e.acked, e.maybe = e.puts, nil }
+func (e *entry) acknowledged() {
+	e.acked = e.puts
+	e.maybe = nil
+}
 
 // unsure notes that nobody knows whether it is.
 func (e *entry) unsure() { e.maybe = append(e.maybe, e.puts) }

@@ -22,7 +22,8 @@ const (
 
 // overLink leads the connections that a node dials to the other region over a long cable.
 func overLink(s transport.Stream, c nodeConfig) transport.Stream {
-	link, dial := new(cable), s.Dial
+	link := new(cable)
+	dial := s.Dial
 	link.pulled.Store(exists(c.CutFile))
 	go func() {
 		for range time.Tick(cutNoticed) {

@@ -32,7 +32,8 @@ func serveLocally(port int, h http.Handler) (*localServer, error) {
 		return nil, err
 	}
 	s := &localServer{addr: listener.Addr().String()}
-	s.http.Handler, s.http.ReadHeaderTimeout = ownOrigin(h), maxReady
+	s.http.Handler = ownOrigin(h)
+	s.http.ReadHeaderTimeout = maxReady
 	s.serving.Go(func() { _ = s.http.Serve(listener) })
 	return s, nil
 }

@@ -116,7 +116,8 @@ func run(args []string, out, errs *os.File) int {
 	status := 0
 	switch {
 	case ctx.Err() != nil && (err != nil || !s.play): // Ctrl-C is how a play ends
-		err, status = errInterrupted, exitInterrupted
+		err = errInterrupted
+		status = exitInterrupted
 		fmt.Fprintln(errs, "cluster:", err)
 	case err != nil:
 		status = exitFailed
@@ -166,7 +167,7 @@ func parse(args []string, errs io.Writer) (settings, error) {
 		return s, errors.New("-grow, -autoscale and -play are different tours; choose one")
 	case s.port < 0 || s.port > math.MaxUint16:
 		return s, fmt.Errorf("-port is %d; use 1 to %d, or leave it out for a free one", s.port, math.MaxUint16)
-	case s.keys < 0 || s.keys > maxKeys || s.keys > 0 && !s.resizes():
+	case s.keys < 0 || s.keys > maxKeys || (s.keys > 0 && !s.resizes()):
 		return s, fmt.Errorf("-keys is %d; use 1 to %d, with -grow, -autoscale or -play", s.keys, maxKeys)
 	}
 	if s.regions {

@@ -104,7 +104,8 @@ func (n *node) setLocked(state string, p *process) {
 	if state == stateServing {
 		n.mu.serves, n.mu.cease = context.WithCancel(context.Background())
 	}
-	n.mu.state, n.mu.process = state, p
+	n.mu.state = state
+	n.mu.process = p
 }
 
 // become sets the state, and keeps the process.

@@ -29,7 +29,8 @@ func (p *progress) begin(name string) {
 	p.expect(0)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.mu.name, p.mu.began = name, time.Now()
+	p.mu.name = name
+	p.mu.began = time.Now()
 }
 
 // expect starts to count, up to n.

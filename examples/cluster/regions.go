@@ -24,7 +24,8 @@ const fixedRegions refusal = "With -regions the demo keeps its nodes. Use -play 
 func (c *nodeConfig) placeInRegion(i int) {
 	halves := slices.Collect(slices.Chunk(c.Seeds, len(c.Seeds)/2))
 	own := i / len(halves[0])
-	c.Region, c.Far = regionNames[own], halves[1-own]
+	c.Region = regionNames[own]
+	c.Far = halves[1-own]
 }
 
 // dialRegions gives each region a client.

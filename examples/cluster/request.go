@@ -27,10 +27,11 @@ func (t *tour) put(ctx context.Context, e *entry) {
 		return
 	}
 	kv, level := t.home(e)
-	began, unsure := time.Now(), false
+	began := time.Now()
+	unsure := false
 	err = t.insist(ctx, func() error {
 		_, err := kv.Put(ctx, e.key, value, level)
-		unsure = unsure || err != nil && kvstore.OutcomeOf(err) != kvstore.NotApplied
+		unsure = unsure || (err != nil && kvstore.OutcomeOf(err) != kvstore.NotApplied)
 		return err
 	})
 	if err == nil {

@@ -122,7 +122,8 @@ func (s *screen) paint(last bool) {
 		b.WriteString(clearLine + l + "\n")
 	}
 	b.WriteString(clearBelow) // not first: a terminal may keep a screen that is cleared whole in its history
-	s.printed, s.lines = len(over), len(live)
+	s.printed = len(over)
+	s.lines = len(live)
 	_, _ = io.WriteString(s.out, b.String())
 }
 
@@ -181,7 +182,8 @@ func (s *screen) ask(nodes []*node) {
 		if calls >= row.calls { // it starts again at 0 with the node
 			row.perSecond = float64(calls-row.calls) / now.Sub(s.painted).Seconds()
 		}
-		row.report, row.calls = r, calls
+		row.report = r
+		row.calls = calls
 		s.rows[id] = row
 	}
 	for id, r := range reports {
@@ -219,7 +221,8 @@ func (s *screen) line(n *node) string {
 // bar shows how far the running step is.
 func (p *progress) bar() string {
 	const cells = 30
-	done, total := p.done.Load(), p.total.Load()
+	done := p.done.Load()
+	total := p.total.Load()
 	if total == 0 {
 		return "…"
 	}

@@ -86,10 +86,13 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 	console := admin.Options{Keys: &admin.Credentials{}, Metrics: admin.RuntimeMetrics} // no tokens, so loopback only
 	var plug cable
 	if c.Play {
-		options.Transport, console.ConsoleModule = plug.transport(), panelModule
+		options.Transport = plug.transport()
+		console.ConsoleModule = panelModule
 	}
 	if c.Region != "" {
-		options.DataCenter, options.Read, options.Write = c.Region, kvstore.LocalQuorum, kvstore.LocalQuorum
+		options.DataCenter = c.Region
+		options.Read = kvstore.LocalQuorum
+		options.Write = kvstore.LocalQuorum
 		options.Transport = overLink(plug.transport(), c)
 	}
 	refuse := func(err error) error {

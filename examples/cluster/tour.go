@@ -173,7 +173,8 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 		if t.cloud, err = openCloud(t); err != nil {
 			return "", err
 		}
-		common.Cloud, common.MinNodes = t.cloud.server.addr, t.settings.nodes
+		common.Cloud = t.cloud.server.addr
+		common.MinNodes = t.settings.nodes
 	}
 	if t.autoscale || t.play {
 		common.Partitions = 256 // with so few keys, a move takes its time by the partition
@@ -187,7 +188,8 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 	}
 	t.nodes = nodes
 	if t.grow || t.autoscale { // places for those that come later
-		common.Listen, common.Seeds = "127.0.0.1:0", nodes[0].config.Seeds
+		common.Listen = "127.0.0.1:0"
+		common.Seeds = nodes[0].config.Seeds
 		for range extraNodes {
 			t.nodes = append(t.nodes, newNode(t.dir, len(t.nodes), common))
 		}
@@ -245,7 +247,8 @@ func (t *tour) storeRest(ctx context.Context) (string, error) {
 
 // storeWhile puts the next files, and begins with none once more is over.
 func (t *tour) storeWhile(ctx, more context.Context) string {
-	began, rest := time.Now(), t.files.entries[len(t.stored):]
+	began := time.Now()
+	rest := t.files.entries[len(t.stored):]
 	n := t.each(more, rest, func(e *entry) { t.put(ctx, e) })
 	t.stored = t.files.entries[:len(t.stored)+n]
 	return fmt.Sprintf("%s files, %s, put at quorum: %s/s", count(n), size(bytesOf(rest[:n])), count(int(float64(n)/time.Since(began).Seconds())))
@@ -253,7 +256,8 @@ func (t *tour) storeWhile(ctx, more context.Context) string {
 
 // readBack reads every file that is stored.
 func (t *tour) readBack(ctx context.Context, level kvstore.Consistency) (string, error) {
-	began, before := time.Now(), t.score.read.Load()
+	began := time.Now()
+	before := t.score.read.Load()
 	t.each(ctx, t.stored, func(e *entry) { t.get(ctx, t.kv, e, level, level != kvstore.One) })
 	read := t.score.read.Load() - before
 	rate := float64(read) / time.Since(began).Seconds()
@@ -277,7 +281,9 @@ func (t *tour) kill(ctx context.Context) (string, error) {
 	t.killed.Store(&killed)
 	n.kill()
 	t.note("%v got SIGKILL; reads and writes go on", n)
-	acked, read, errs := t.score.acked.Load(), t.score.read.Load(), t.score.errors.Load()
+	acked := t.score.acked.Load()
+	read := t.score.read.Load()
+	errs := t.score.errors.Load()
 	if err := wait(ctx, t.outage-warmUp); err != nil {
 		return "", err
 	}

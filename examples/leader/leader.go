@@ -66,7 +66,8 @@ func (l *Ledger) Append(token uint64, line string) error {
 	if token < l.highest {
 		return fmt.Errorf("%w: token %d is below %d", ErrDeposed, token, l.highest)
 	}
-	l.highest, l.lines = token, append(l.lines, line)
+	l.highest = token
+	l.lines = append(l.lines, line)
 	return nil
 }
 

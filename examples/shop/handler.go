@@ -47,7 +47,8 @@ func (s *shop) forUser(serve func(r *http.Request, user string) (any, error)) ht
 			return
 		}
 		user, token, _ := r.BasicAuth()
-		allowed, err := false, s.useSession(r.Context(), user, token)
+		allowed := false
+		err := s.useSession(r.Context(), user, token)
 		if err == nil {
 			allowed, err = s.allow(r.Context(), user)
 		}

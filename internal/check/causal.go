@@ -23,7 +23,7 @@ func kept(ops []Op, final Op) string {
 			return fmt.Sprintf("lost without a trace: %v", x)
 		case slices.ContainsFunc(shown, func(b []byte) bool { return bytes.Equal(b, x.Value) }):
 		case x.MayBeExpired(final.End):
-		case !slices.ContainsFunc(ops, func(y Op) bool { return y.supersedes(x) || y.MayBeExpired(final.End) && y.covers(x) }):
+		case !slices.ContainsFunc(ops, func(y Op) bool { return y.supersedes(x) || (y.MayBeExpired(final.End) && y.covers(x)) }):
 			return fmt.Sprintf("lost, and nobody who had seen it wrote: %v", x)
 		}
 	}

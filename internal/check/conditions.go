@@ -38,8 +38,8 @@ func (o *Op) unfounded(writes []Op) string {
 			continue
 		}
 		switch v := o.IfUnchanged; {
-		case o.IfAbsent || v != nil && v.Max().IsZero():
-			earlier := p.before(o) || p.Strong && o.Kind == Put && p.Version.Less(o.Version)
+		case o.IfAbsent || (v != nil && v.Max().IsZero()):
+			earlier := p.before(o) || (p.Strong && o.Kind == Put && p.Version.Less(o.Version))
 			if p.Kind == Put && earlier && !p.mayBeGone(writes, o) {
 				return fmt.Sprintf("the key had a value: %v", p)
 			}

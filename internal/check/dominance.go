@@ -94,7 +94,8 @@ func forward(rule string, all, ops []Op, counts func(*Op) bool) []Violation {
 		}
 	}
 	slices.SortStableFunc(events, func(a, b event) int {
-		ta, tb := ops[a.i].Start, ops[b.i].Start
+		ta := ops[a.i].Start
+		tb := ops[b.i].Start
 		if a.end {
 			ta = ops[a.i].End
 		}
@@ -119,7 +120,8 @@ func forward(rule string, all, ops []Op, counts func(*Op) bool) []Violation {
 			atStart[e.i] = now
 			continue
 		}
-		seen, least := o.seen(), atStart[e.i]
+		seen := o.seen()
+		least := atStart[e.i]
 		broken := false
 		switch {
 		case o.Kind == Get:
@@ -145,7 +147,7 @@ func culprit(ops []Op, ended []int, o *Op) string {
 	for _, i := range slices.Backward(ended) {
 		p := &ops[i]
 		one := established{}.add(p.seen())
-		if p.End < o.Start && (o.Kind == Get && !one.within(o.seen()) || o.Kind != Get && o.Version.Compare(one.max()) <= 0) {
+		if p.End < o.Start && ((o.Kind == Get && !one.within(o.seen())) || (o.Kind != Get && o.Version.Compare(one.max()) <= 0)) {
 			return p.String()
 		}
 	}

@@ -63,7 +63,7 @@ func lifeOf(ops []Op, put *Op) *span {
 		o := &ops[i]
 		touches := o.Kind == Touch && !o.before(put)
 		inherited := put.KeepTTL && (o.Kind == Put || o.Kind == Touch) && !put.before(o)
-		if o != put && (o.Outcome == NotApplied || !touches && !inherited) {
+		if o != put && (o.Outcome == NotApplied || (!touches && !inherited)) {
 			continue
 		}
 		life.last = max(life.last, o.lastExpiry())

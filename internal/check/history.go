@@ -202,7 +202,7 @@ func purged(ops []Op, get *Op) bool {
 		}
 	}
 	return allExpired(ops, get) || slices.ContainsFunc(ops, func(d Op) bool {
-		return d.Kind == Delete && d.Start < get.End && (d.Outcome == Unknown || d.Outcome == Applied && d.End >= last)
+		return d.Kind == Delete && d.Start < get.End && (d.Outcome == Unknown || (d.Outcome == Applied && d.End >= last))
 	})
 }
 

@@ -11,7 +11,8 @@ import (
 func Integrity(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range byKey(history) {
-		wrote, gone := map[string]Op{}, goneBy(ops)
+		wrote := map[string]Op{}
+		gone := goneBy(ops)
 		for _, o := range ops {
 			if first, again := wrote[string(o.Value)]; o.Kind == Put && (!again || o.Start < first.Start) {
 				wrote[string(o.Value)] = o
@@ -39,7 +40,7 @@ func Integrity(history []Op) []Violation {
 				switch {
 				case !again:
 					named[n.dot] = n
-				case string(first.value) != string(n.value) || first.op.Kind == Put && o.Kind == Put:
+				case string(first.value) != string(n.value) || (first.op.Kind == Put && o.Kind == Put):
 					violations = append(violations, Violation{"K6", o, fmt.Sprintf("the same version as %v", first.op)})
 				}
 			}
@@ -63,7 +64,7 @@ func namings(o Op) []naming {
 		all = append(all, naming{s.Dot, s.Value, o})
 	}
 	plain := len(o.Seen.Past.V) == 0
-	if o.Outcome == Applied && !o.Version.IsZero() && (o.Kind == Put || o.Kind == Get && o.Found && plain && len(all) == 0) {
+	if o.Outcome == Applied && !o.Version.IsZero() && (o.Kind == Put || (o.Kind == Get && o.Found && plain && len(all) == 0)) {
 		all = append(all, naming{o.Version, o.Value, o})
 	}
 	return all

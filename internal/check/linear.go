@@ -44,7 +44,8 @@ func oneWriter(ops []Op) bool {
 		case o.Replaces != nil, o.renewed != nil, !o.Strict, doubt, last != nil && (o.Client != last.Client || o.Start < last.End):
 			return false
 		default:
-			last, doubt = o, o.Outcome == Unknown
+			last = o
+			doubt = o.Outcome == Unknown
 		}
 	}
 	return last != nil
@@ -116,10 +117,10 @@ func (s *search) run(last *Op) bool {
 		deleted := false
 		for _, i := range next {
 			o := &s.ops[i]
-			if o.Kind == Get || deleted && o.Kind == Delete && o.End == never {
+			if o.Kind == Get || (deleted && o.Kind == Delete && o.End == never) {
 				continue // one such delete is like another
 			}
-			deleted = deleted || o.Kind == Delete && o.End == never
+			deleted = deleted || (o.Kind == Delete && o.End == never)
 			s.take(i)
 			if s.run(o) {
 				return true

@@ -41,7 +41,8 @@ func Liveness(history []Op, e Expected) []Violation {
 		violations = append(violations, Violation{"K8", Op{}, fmt.Sprintf(format, args...)})
 	}
 	for _, p := range e.Phases {
-		calls, took := 0, []time.Duration(nil)
+		calls := 0
+		took := []time.Duration(nil)
 		for i := range history {
 			if o := &history[i]; o.Start >= p.From && o.Start < p.To {
 				calls++

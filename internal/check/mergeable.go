@@ -146,7 +146,8 @@ func misplaced(changes []Change, s crdt.State) string {
 // settledBy reports whether an acknowledged change of one kind began after all of the other
 // that may have been applied had ended.
 func settledBy(changes []Change, last, others func(*Change) bool) bool {
-	began, ended := time.Duration(-1), time.Duration(-1)
+	began := time.Duration(-1)
+	ended := time.Duration(-1)
 	for i := range changes {
 		switch c := &changes[i]; {
 		case c.Outcome == NotApplied:

@@ -99,16 +99,19 @@ func (k *watchedKey) store(s *Told, began time.Duration) string {
 		return fmt.Sprintf("tells %q, which no write has stored", s.Value)
 	}
 	before := *k
-	k.put, k.version, k.live, k.ended = k.ops[i], s.Version, true, false
+	k.put = k.ops[i]
+	k.version = s.Version
+	k.live = true
+	k.ended = false
 	// By another node's clock a value may not have expired yet.
-	if s.Version.Less(before.version) || s.Version == before.version && before.ended && k.put.TTL == 0 {
+	if s.Version.Less(before.version) || (s.Version == before.version && before.ended && k.put.TTL == 0) {
 		return fmt.Sprintf("goes back to %q", s.Value)
 	}
 	for _, o := range k.ops {
 		if o.Kind != Get || !o.Strict || o.Outcome != Applied || o.Start <= s.At {
 			continue
 		}
-		if o.Found && o.Version.Less(s.Version) || !o.Found && !k.mayEnd(k.put, o.End) {
+		if (o.Found && o.Version.Less(s.Version)) || (!o.Found && !k.mayEnd(k.put, o.End)) {
 			return fmt.Sprintf("tells %q, and a later read is older: %v", s.Value, o)
 		}
 	}
@@ -119,7 +122,8 @@ func (k *watchedKey) end(at time.Duration) string {
 	if !k.live {
 		return "tells the end of a value that it has not told"
 	}
-	k.live, k.ended = false, true
+	k.live = false
+	k.ended = true
 	if !k.mayEnd(k.put, at) {
 		return fmt.Sprintf("tells the end of %q, for which there is no cause", k.put.Value)
 	}
@@ -133,7 +137,7 @@ func (k *watchedKey) outdated(asOf, at time.Duration) string {
 		if !o.Strict || o.Outcome != Applied || o.End >= asOf {
 			continue
 		}
-		if k.live && (k.version.Less(o.Version) && (o.Kind == Put || o.Found) || o.Kind == Delete && precedes(k.put, o)) {
+		if k.live && ((k.version.Less(o.Version) && (o.Kind == Put || o.Found)) || (o.Kind == Delete && precedes(k.put, o))) {
 			return fmt.Sprintf("has %q as of %v, in spite of %v", k.put.Value, asOf, o)
 		}
 		if o.Kind == Put && (newest == nil || newest.Start < o.Start) {
@@ -159,7 +163,7 @@ func (k *watchedKey) mayEnd(put *Op, at time.Duration) bool {
 		renews := func(next *Op) bool {
 			return next.Kind == Put && next.Outcome == Applied && precedes(o, next) && next.End < expires
 		}
-		return o.Kind == Delete || o.TTL > 0 && expires <= at && !slices.ContainsFunc(k.ops, renews)
+		return o.Kind == Delete || (o.TTL > 0 && expires <= at && !slices.ContainsFunc(k.ops, renews))
 	})
 }
 

@@ -156,7 +156,8 @@ func (c *Cluster) AskAll(v *View, op replica.Op, key []byte, own <-chan Answer, 
 			asked[i] = own
 		} else if n.Up() {
 			q := replica.Request{To: n.UID, Epoch: v.Number, Stamp: c.store.Clock.Now(), Key: key}
-			answer, sent := make(chan Answer, 1), run.Now()
+			answer := make(chan Answer, 1)
+			sent := run.Now()
 			done := func(a Answer) { a.Took = run.Since(sent); answer <- a }
 			if err := c.Send(n, op, q.AppendRead(nil), nil, deadline, done); err != nil {
 				done(Answer{Err: err})
@@ -167,11 +168,13 @@ func (c *Cluster) AskAll(v *View, op replica.Op, key []byte, own <-chan Answer, 
 	return func(ctx context.Context) []Answer {
 		answers := make([]Answer, len(asked))
 		for i, answer := range asked {
-			a, err := Answer{}, errs.Down
+			a := Answer{}
+			err := errs.Down
 			if answer != nil {
 				a, err = run.Wait(ctx, deadline, answer)
 			}
-			if a.Err = cmp.Or(err, a.Err); a.Err == errs.Invalid && a.Body == nil { // it has no handler
+			a.Err = cmp.Or(err, a.Err)
+			if a.Err == errs.Invalid && a.Body == nil { // it has no handler
 				a.Err = errs.Older
 			}
 			answers[i] = a

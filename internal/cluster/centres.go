@@ -23,7 +23,7 @@ func (c *Cluster) TrustedHere() bool { return c.Confined() || c.Trusted() }
 
 // Trusts reports whether the sender of a request may read this node.
 func (r Request) Trusts() bool {
-	return r.cluster.Confined() && r.Near() || r.cluster.Trusted()
+	return (r.cluster.Confined() && r.Near()) || r.cluster.Trusted()
 }
 
 // Near reports whether the sender is a member in this node's data centre.
@@ -52,7 +52,7 @@ func (v *View) nearVoters() (n int) {
 // has admitted or that is disputed. A backup is never confined: its whole centre may have been put back.
 func (m *members) checkConfined() {
 	v := m.cluster.View()
-	if v == nil || !m.cluster.Confined() && m.admitted {
+	if v == nil || (!m.cluster.Confined() && m.admitted) {
 		return
 	}
 	confined := !m.admitted && m.undisputed() && !m.cluster.loading() && m.fatal.Load() == nil && !m.cluster.departing()
@@ -85,10 +85,14 @@ func (c *clocks) knowsCentre(v *View) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.expireLocked()
-	others, kept, agree := 0, false, true
+	others := 0
+	kept := false
+	agree := true
 	for i := range v.Nodes {
 		if r, read := c.mu.readings[v.Nodes[i].ID]; read && v.Nodes[i].Near {
-			others, kept, agree = others+1, kept || r.shared, agree && r.apart <= c.cluster.life.MaxClockOffset
+			others = others + 1
+			kept = kept || r.shared
+			agree = agree && r.apart <= c.cluster.life.MaxClockOffset
 		}
 	}
 	return (kept || agree) && vouchedByCentre(others, int(bit(v.votes(c.cluster.store.Self.ID))), v.nearVoters())

@@ -71,7 +71,8 @@ func (c *clocks) answered(id string, body []byte, took time.Duration) {
 	if len(body) >= 32 {
 		r.stamps, r.shared = sharedTime(word(body, 2), wayBack), word(body, 3) != 0
 	} else { // an older version, whose stamps follow its wall clock
-		r.stamps, r.shared = clock.SharedTime{Time: theirs.Add(wayBack), At: r.at}, true
+		r.stamps = clock.SharedTime{Time: theirs.Add(wayBack), At: r.at}
+		r.shared = true
 	}
 	r.horizons, r.fromCopy = decodeHorizons(body[min(len(body), 40):])
 	if !defences.OldCopy || !c.cluster.store.Clock.RolledBack(word(body, 1)) {
@@ -86,7 +87,8 @@ func (c *clocks) answered(id string, body []byte, took time.Duration) {
 }
 
 func (c *clocks) answer(request []byte) []byte {
-	wall, reached := uint64(c.cluster.life.Clock().UnixNano()), uint64(0)
+	wall := uint64(c.cluster.life.Clock().UnixNano())
+	reached := uint64(0)
 	if uid := word(request, 0); len(request) >= 24 && c.cluster.View().Node(uid) != nil {
 		reached = c.noteStart(uid, start{word(request, 1), word(request, 2)})
 	}
@@ -180,14 +182,17 @@ func (c *clocks) takeTurnsLocked(v *View, confirmed bool) map[int]bool {
 		return nil
 	}
 	if s.turns == nil {
-		s.turns, s.refusals = map[string]time.Time{}, map[string]time.Time{}
+		s.turns = map[string]time.Time{}
+		s.refusals = map[string]time.Time{}
 	}
 	if len(s.order) != len(v.Nodes) {
 		s.order = c.cluster.store.Self.Rand(c.cluster.store.Self.UID).Perm(len(v.Nodes))
 	}
-	size, due := len(v.Nodes), map[int]bool{}
+	size := len(v.Nodes)
+	due := map[int]bool{}
 	if confirmed && c.cluster.Ready() && !c.cluster.Confined() && c.cluster.members.currentRival() == nil {
-		size, s.taken = sampleSize, run.Now()
+		size = sampleSize
+		s.taken = run.Now()
 	}
 	for n := 0; n < len(s.order) && len(due) < size; n++ {
 		s.next = (s.next + 1) % len(s.order)

@@ -114,7 +114,8 @@ func (c *Cluster) Time() time.Time {
 // the wall clock has stepped and most other clocks have not confirmed that yet. So no single clock ends a
 // value early, or keeps it late, by more than MaxClockOffset (rule: agreed-expiry).
 func (c *Cluster) AgreedTime() time.Time {
-	wall, agreed := c.Time(), c.clocks.agreed.Load()
+	wall := c.Time()
+	agreed := c.clocks.agreed.Load()
 	if agreed == nil || c.View().Alone() || !defences.AgreedTime {
 		return wall
 	}
@@ -165,7 +166,7 @@ func (c *clocks) compare() {
 		if n.Local() || !v.Standing(i).Votes() {
 			continue
 		}
-		if connected := n.Peer.Remote().Node != ""; connected && (due == nil || due[i]) || !connected && !n.Dead {
+		if connected := n.Peer.Remote().Node != ""; (connected && (due == nil || due[i])) || (!connected && !n.Dead) {
 			c.ask(n, true)
 		}
 	}
@@ -229,7 +230,8 @@ func (c *clocks) expired(at time.Time) bool {
 }
 
 func (c *clocks) expireLocked() {
-	v, oldest := c.cluster.View(), run.Now().Add(-readingsKept*c.cluster.cfg.GossipInterval)
+	v := c.cluster.View()
+	oldest := run.Now().Add(-readingsKept * c.cluster.cfg.GossipInterval)
 	void := func(id string, at time.Time) bool { return at.Before(oldest) || !v.votes(id) }
 	maps.DeleteFunc(c.mu.readings, func(id string, r reading) bool { return void(id, r.at) })
 	maps.DeleteFunc(c.mu.sample.turns, void)
@@ -240,9 +242,12 @@ func (c *clocks) expireLocked() {
 // as it is now.
 func (c *clocks) judgeLocked() (confirmed bool) {
 	c.expireLocked()
-	wall, now, bound := c.cluster.life.Clock(), run.Now(), c.cluster.life.MaxClockOffset
+	wall := c.cluster.life.Clock()
+	now := run.Now()
+	bound := c.cluster.life.MaxClockOffset
 	offsets := make([]estimate, 1, len(c.mu.readings)+1) // The local clock counts too.
-	closeThen, closeNow := 1, 1
+	closeThen := 1
+	closeNow := 1
 	for _, r := range c.mu.readings {
 		offset := r.wall.Add(now.Sub(r.at)).Sub(wall)
 		offsets = append(offsets, estimate{offset, r.within})

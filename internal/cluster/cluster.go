@@ -106,7 +106,8 @@ func New(life *run.Life, st *store.Store, cfg Config) *Cluster {
 		settled: make(chan struct{}), learned: run.Now(), rejected: rejected{log: life.Logger}}
 	c.present, c.withdraw = context.WithCancel(context.Background())
 	c.clocks.cluster = c
-	c.clocks.mu.readings, c.clocks.mu.starts = map[string]reading{}, map[uint64][]start{}
+	c.clocks.mu.readings = map[string]reading{}
+	c.clocks.mu.starts = map[uint64][]start{}
 	c.clocks.mu.compared = map[string]bool{}
 	return c
 }
@@ -138,7 +139,8 @@ func (c *Cluster) Listen() error {
 }
 
 func (c *Cluster) openMux() (err error) {
-	t, m := c.cfg.Transport, c.members
+	t := c.cfg.Transport
+	m := c.members
 	if t == nil {
 		t = transport.TCP()
 	}
@@ -178,7 +180,7 @@ func (c *Cluster) identity() transport.Identity {
 
 // Start has the node take part.
 func (c *Cluster) Start() {
-	c.opened, c.mayFound = run.Now(), c.members.first != nil || c.loading() || !c.members.askUntil.IsZero() || c.cfg.Rejoin && c.View() != nil
+	c.opened, c.mayFound = run.Now(), c.members.first != nil || c.loading() || !c.members.askUntil.IsZero() || (c.cfg.Rejoin && c.View() != nil)
 	c.started.Store(true)
 	c.life.Go(c.members.loop)
 	c.members.seeds.watch(c.life)

@@ -117,7 +117,7 @@ func validateAddr(addr string) error {
 	_, port, err := net.SplitHostPort(addr)
 	if err == nil && port != "" && !strings.Contains(addr, "/") { // unix:///path would pass as a host and a port's name
 		n, bad := strconv.Atoi(port)
-		if bad != nil || n >= 0 && n <= 65535 { // ports have names, too
+		if bad != nil || (n >= 0 && n <= 65535) { // ports have names, too
 			return nil
 		}
 	}
@@ -128,7 +128,8 @@ func validateAddr(addr string) error {
 func ValidateSeed(seed string) error {
 	scheme, name, ok := strings.Cut(seed, "://")
 	if !ok {
-		scheme, name = "", seed
+		scheme = ""
+		name = seed
 	}
 	switch scheme {
 	case "srv":

@@ -25,7 +25,8 @@ func (c *Cluster) holderOf(r *transport.Request) string {
 	if i < 0 || v.Nodes[i].Addr == r.From.Addr {
 		return ""
 	}
-	n, holder := &v.Nodes[i], transport.Identity{}
+	n := &v.Nodes[i]
+	holder := transport.Identity{}
 	switch {
 	case r.Op == replica.OpTopology && topology.OnlyLearns(r.Body) && (v.Predecessors(n.UID) != nil || v.Movable()):
 	// It may be a directory that was replaced or dismissed, and has to learn that.
@@ -78,7 +79,8 @@ func (m *members) noteRival(from *Node, addr string) {
 		r.since = old.since
 	}
 	m.rival.Store(r)
-	if m.cluster.clocks.forget(from.ID); m.cluster.clocks.known() < replica.Majority(m.cluster.View().Voters()) {
+	m.cluster.clocks.forget(from.ID)
+	if m.cluster.clocks.known() < replica.Majority(m.cluster.View().Voters()) {
 		m.cluster.ready.Store(false)
 		m.cluster.trusted.Store(false)
 	}

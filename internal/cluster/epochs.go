@@ -110,7 +110,8 @@ func (m *members) carryOut(e topology.Effects) (err error) {
 // learn puts new epochs in force.
 func (m *members) learn(epochs []*topology.Epoch, state []byte) error {
 	old := m.cluster.View()
-	joined, chain := old == nil, m.agent.Chain(0)
+	joined := old == nil
+	chain := m.agent.Chain(0)
 	if err := m.cluster.store.Enter(chain, state, m.enter); err != nil {
 		return err
 	}
@@ -175,13 +176,14 @@ func (m *members) checkMembership() {
 // comesBack reports whether a node with Rejoin that finds itself dismissed is to join again. One that
 // was told to leave while this process ran stays out, unless a policy chooses the members.
 func (m *members) comesBack() bool {
-	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || m.settledAt.IsZero() && !m.cluster.Trusted()
+	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || (m.settledAt.IsZero() && !m.cluster.Trusted())
 }
 
 // askSeedForEpoch has a member that hears from too few voters ask one of its seeds for a newer epoch. All
 // the members that it knows may have been replaced while it was away.
 func (m *members) askSeedForEpoch() {
-	v, seeds := m.cluster.View(), m.seeds.addrs()
+	v := m.cluster.View()
+	seeds := m.seeds.addrs()
 	if v.Policy.Owners == 0 || len(seeds) == 0 || m.cluster.clocks.known() >= replica.Majority(v.Voters()) {
 		return
 	}
@@ -228,7 +230,8 @@ func (c *Cluster) Force(ctx context.Context, v *View, next *topology.Epoch) erro
 }
 
 func (c *Cluster) callAgent(ctx context.Context, v *View, call func(time.Time) (topology.Effects, error)) error {
-	refused, deadline := make(chan error, 1), run.Now().Add(proposeWait)
+	refused := make(chan error, 1)
+	deadline := run.Now().Add(proposeWait)
 	c.members.queue(inbound{call: func(now time.Time) topology.Effects {
 		effects, err := call(now)
 		refused <- err
@@ -272,7 +275,7 @@ func (m *members) whole(member topology.Member) bool {
 		return !m.cluster.store.Damage.Replacing()
 	}
 	g, _ := m.gossipOf(member)
-	return len(g.Meta) >= metaLen && !meta(g.Meta).has(flagReplacing) || !defences.OneReplacement
+	return (len(g.Meta) >= metaLen && !meta(g.Meta).has(flagReplacing)) || !defences.OneReplacement
 }
 
 // stripAfter is how long a value stays whole after the slowest clock that is still right has passed its
@@ -308,7 +311,8 @@ func (e *elapsed) now(agreed *clock.SharedTime, horizon time.Time, firstStart bo
 // It is also 0 while a member is known to run an older version. That would never show a stripped value,
 // but would not purge it either.
 func (m *members) expiredBefore() int64 {
-	v, agreed := m.cluster.View(), m.cluster.clocks.agreed.Load()
+	v := m.cluster.View()
+	agreed := m.cluster.clocks.agreed.Load()
 	if agreed == nil {
 		return 0
 	}

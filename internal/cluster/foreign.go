@@ -51,7 +51,7 @@ func (m *members) meetSeeds(now time.Time) {
 	for _, addr := range m.seeds.addrs() {
 		p := m.cluster.mux.Peer(addr)
 		id := p.Remote()
-		silent = silent || id.Node == "" && p.Err() == nil
+		silent = silent || (id.Node == "" && p.Err() == nil)
 		if id.Cluster != [16]byte{} && m.seeds.vouch(addr, id.Cluster) {
 			meet.clusters[id.Addr] = id.Cluster
 		}
@@ -75,7 +75,7 @@ func (m *members) answering() (all []string) {
 	sole, _ := m.meeting.sole()
 	for _, addr := range m.seeds.addrs() {
 		id := m.cluster.mux.Peer(addr).Remote()
-		wanted := id.Cluster == [16]byte{} || id.Cluster == sole && m.meeting.heardAll
+		wanted := id.Cluster == [16]byte{} || (id.Cluster == sole && m.meeting.heardAll)
 		if wanted && id.Node != "" && id.Boot != m.cluster.store.Self.Actor && m.seeds.vouch(addr, id.Cluster) {
 			all = append(all, addr)
 		}
@@ -132,9 +132,11 @@ var errBelongs = wording.Errorf("this node belongs to a cluster and forms no oth
 
 // noteWhyOutside leaves for NotReady why the node is no member.
 func (m *members) noteWhyOutside() {
-	denied, waiting := m.agent.Denied(), m.agent.Waiting()
+	denied := m.agent.Denied()
+	waiting := m.agent.Waiting()
 	if err := m.meeting.conflict(); err != nil {
-		denied, waiting = nil, err
+		denied = nil
+		waiting = err
 	} else if m.seeds.home.Load() != nil && len(m.meeting.clusters) == 0 {
 		waiting = errBelongs
 	}
@@ -225,7 +227,7 @@ func (m *members) incognito(other transport.Identity) bool {
 		return false
 	}
 	open, free := m.inquiries.state(other.Addr)
-	return open || free && other.Addr != "" && v.foreign(&other)
+	return open || (free && other.Addr != "" && v.foreign(&other))
 }
 
 // inquiring reports whether the connection to addr is only for an inquiry. The node there takes
@@ -236,7 +238,8 @@ func (m *members) inquiring(addr string) bool {
 
 // arrived tells the loop of a member that has dialed this node, unless it is one of its own.
 func (m *members) arrived(c transport.Conn) {
-	id, v := c.Remote(), m.cluster.View()
+	id := c.Remote()
+	v := m.cluster.View()
 	if id.Role == transport.RoleNode && id.Cluster != [16]byte{} && id.Addr != "" && (v == nil || v.Voters() == 1 || v.foreign(&id)) {
 		m.queue(inbound{knock: &id})
 	}
@@ -303,7 +306,8 @@ func (m *members) inquire(now time.Time) {
 			in.next = now.Add(inquireEvery)
 			m.inquiries.set(addr, in)
 			self := topology.Member{Addr: m.cluster.mux.Addr(), UID: m.cluster.store.Self.UID}
-			self.ID, m.lastUse[addr] = m.cluster.store.Self.ID, now
+			self.ID = m.cluster.store.Self.ID
+			m.lastUse[addr] = now
 			_ = m.cluster.mux.Peer(addr).Send(replica.OpTopology, nil, topology.Inquiry(self, in.since))
 		}
 	}
@@ -322,7 +326,8 @@ func (m *members) stepInquiry(now time.Time, msg []byte) (taken bool, err error)
 	case !in.open || e == nil:
 		return false, nil
 	case !newest && e.Number > in.since && e.Number > 1:
-		in.since, in.next = e.Number, now
+		in.since = e.Number
+		in.next = now
 		m.inquiries.set(from, in)
 		m.inquire(now)
 		return true, nil
@@ -332,7 +337,8 @@ func (m *members) stepInquiry(now time.Time, msg []byte) (taken bool, err error)
 	m.closeInquiry(now, from)
 	switch v := m.cluster.View(); {
 	case v == nil && m.listedExactly(e):
-		m.first, m.meeting.metMember = nil, true
+		m.first = nil
+		m.meeting.metMember = true
 		m.seeds.home.Store(e)
 		return false, nil
 	case v == nil:
@@ -368,7 +374,8 @@ func (m *members) placeIn(e *topology.Epoch, from string) (id string, ok bool) {
 			sameName && !m.seeds.others() && unwritten:
 			return self.ID, true
 		case sameAddr && !self.Named:
-			id, ok = member.ID, true
+			id = member.ID
+			ok = true
 		}
 	}
 	return id, ok

@@ -71,7 +71,8 @@ func (m *members) found(t time.Time) error {
 	silent := m.seeds.missing()
 	for _, addr := range m.seeds.addrs() {
 		p := m.cluster.mux.Peer(addr)
-		id, err := p.Remote(), p.Err()
+		id := p.Remote()
+		err := p.Err()
 		switch {
 		case id.Cluster != [16]byte{}:
 			m.first = nil // for good: that member may be away in a moment
@@ -89,7 +90,7 @@ func (m *members) found(t time.Time) error {
 		}
 	}
 	origin, _, unknown := m.cluster.cfg.Origin.Choose(false)
-	if silent && t.Before(m.foundAt) || unknown != nil {
+	if (silent && t.Before(m.foundAt)) || unknown != nil {
 		return nil
 	}
 	first := m.first
@@ -119,7 +120,7 @@ func (m *members) askIfGrown(e *topology.Epoch) {
 func (c *Cluster) AwaitFounding() error {
 	if c.mayFound {
 		_, _ = run.Wait(c.life.Context(), run.Now().Add(foundSoon), c.members.settled)
-		if v := c.View(); v != nil && (c.store.Self.FromCopy && v.Voters() == 1 || c.cfg.Rejoin && !c.members.undisputed() || c.mayBeDeserted(v)) {
+		if v := c.View(); v != nil && ((c.store.Self.FromCopy && v.Voters() == 1) || (c.cfg.Rejoin && !c.members.undisputed()) || c.mayBeDeserted(v)) {
 			_, _ = run.Wait(c.life.Context(), run.Now().Add(knockWithin), c.members.settled)
 		}
 	}
@@ -135,7 +136,8 @@ func (m *members) mayHaveGrown(v *View) (may bool) {
 	if v.Voters() > 1 || !run.Now().Before(m.askUntil) {
 		return false
 	}
-	if may = m.seeds.missing() || m.cluster.store.Self.FromCopy; !m.cluster.started.Load() {
+	may = m.seeds.missing() || m.cluster.store.Self.FromCopy
+	if !m.cluster.started.Load() {
 		return true
 	}
 	for _, addr := range m.contacts() {
@@ -145,7 +147,8 @@ func (m *members) mayHaveGrown(v *View) (may bool) {
 			p.Dial()
 			may = true
 		} else if id.Cluster == v.Cluster && id.Boot != m.cluster.store.Self.Actor {
-			if may = true; !m.askedGrown {
+			may = true
+			if !m.askedGrown {
 				m.hear(addr, v.Number+1)
 				m.askedGrown = true
 			}
@@ -159,7 +162,7 @@ func (m *members) mayHaveGrown(v *View) (may bool) {
 // nodes that are not there.
 func handshakeFailed(err error) bool {
 	var op *net.OpError
-	ended := errors.Is(err, io.EOF) || errors.As(err, &op) && op.Op != "remote error"
+	ended := errors.Is(err, io.EOF) || (errors.As(err, &op) && op.Op != "remote error")
 	return errs.Is(err, transport.ErrBadKey, transport.ErrTLS, transport.ErrVersion) && !ended
 }
 
@@ -186,7 +189,8 @@ func (m *members) survey() topology.Survey {
 		p := m.cluster.mux.Peer(addr)
 		switch id := p.Remote(); {
 		case id.Cluster != [16]byte{}:
-			s.Member, m.meeting.metMember = true, true
+			s.Member = true
+			m.meeting.metMember = true
 		case handshakeFailed(p.Err()):
 			s.Wait = fmt.Errorf("the seed %s runs and may be a member of a cluster", addr)
 		case id.Node == "":
@@ -249,7 +253,7 @@ func (m *members) enter() {
 
 // checkOrigin fails if this node would have to form a cluster, and never may.
 func (m *members) checkOrigin() error {
-	if m.cluster.View() != nil || m.first == nil && m.terms().Expect == 0 || len(m.meeting.clusters) > 0 {
+	if m.cluster.View() != nil || (m.first == nil && m.terms().Expect == 0) || len(m.meeting.clusters) > 0 {
 		return nil
 	}
 	_, _, err := m.cluster.cfg.Origin.Choose(false)

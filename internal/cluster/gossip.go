@@ -165,7 +165,8 @@ func (m *members) noteChanges() {
 			m.hear(c.Addr, n)
 		}
 	}
-	if m.publish(); known != nil {
+	m.publish()
+	if known != nil {
 		m.saveAddresses()
 	}
 }
@@ -191,10 +192,12 @@ func (s *logSpeed) sample(delay time.Duration) (changed bool) {
 		s.contrary = 0
 		return false
 	}
-	if s.contrary++; s.contrary < slowSamples {
+	s.contrary++
+	if s.contrary < slowSamples {
 		return false
 	}
-	s.degraded, s.contrary = !s.degraded, 0
+	s.degraded = !s.degraded
+	s.contrary = 0
 	return true
 }
 

@@ -75,7 +75,8 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	if time.Duration(now.UnixNano()-h.answered.Load()).Abs() < sampleEvery {
 		return
 	}
-	last, mean := h.answered.Swap(now.UnixNano()), h.latency.Load()
+	last := h.answered.Swap(now.UnixNano())
+	mean := h.latency.Load()
 	if last == 0 {
 		h.latency.Store(int64(took))
 		return
@@ -130,7 +131,8 @@ func (n *Node) diskIsSlow() bool {
 func (h *Health) NoteWrite() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.mu.well, h.mu.hangs = run.Now(), false
+	h.mu.well = run.Now()
+	h.mu.hangs = false
 }
 
 // RetryDue is true once a latencyWindow. A slow member is then asked as well, or nobody

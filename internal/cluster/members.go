@@ -98,7 +98,8 @@ type inbound struct {
 func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err error) {
 	me := &m.cluster.store.Self
 	m.seeds = newSeeds(m.cluster.cfg.Seeds, addr, m.cluster.ready.Load)
-	m.meeting.clusters, m.meeting.memberBoots = map[string][16]byte{}, map[uint64]bool{}
+	m.meeting.clusters = map[string][16]byte{}
+	m.meeting.memberBoots = map[uint64]bool{}
 	m.inquiries.reset()
 	m.savingIdentity = run.NewSemaphore(1)
 	self := topology.Member{Addr: addr, UID: me.UID, Node: ring.Node{ID: me.ID, Zone: m.cluster.cfg.Zone, DataCenter: m.cluster.cfg.DataCenter, Weight: m.cluster.cfg.Weight}}
@@ -127,7 +128,8 @@ func (m *members) open(addr string, chain []*topology.Epoch, state []byte) (err 
 	m.enter()
 	v := m.cluster.View()
 	m.wasLeaving = v.Self >= 0 && v.Standing(int(v.Self)).Leaving
-	if m.claim = m.standingClaim(); m.claim != nil {
+	m.claim = m.standingClaim()
+	if m.claim != nil {
 		m.fail(m.claim)
 		return nil
 	}
@@ -161,9 +163,11 @@ func (m *members) loop() {
 	backlog := 0
 	for !m.cluster.life.Stopped() && m.claim == nil {
 		var err error
-		if backlog--; backlog < 0 && !run.Now().Before(due) {
+		backlog--
+		if backlog < 0 && !run.Now().Before(due) {
 			err = m.tick()
-			due, backlog = m.nextTick(), len(m.inbox)
+			due = m.nextTick()
+			backlog = len(m.inbox)
 		} else if in, none := run.Wait(m.cluster.life.Context(), due, m.inbox); none != nil {
 			continue
 		} else if err = m.step(in); in.op != replica.OpGossip {

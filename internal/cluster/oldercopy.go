@@ -22,7 +22,8 @@ func (c *clocks) appendHorizons(reply []byte, uid uint64) []byte {
 		return reply
 	}
 	// A copy that was found out has forgotten its horizons, but they still expose an older one.
-	proven, horizons := c.cluster.store.Horizons.Proven(), make([]vclock.Dot, v.Ring.Partitions())
+	proven := c.cluster.store.Horizons.Proven()
+	horizons := make([]vclock.Dot, v.Ring.Partitions())
 	for p := range v.Shared(uid).All() {
 		horizons[p] = proven[p]
 	}

@@ -42,7 +42,7 @@ func (c *Cluster) FindMember(ctx context.Context, of *topology.Epoch, within tim
 	deadline := run.Now().Add(within)
 	var calls []*greeting
 	for _, m := range of.Members {
-		if m.Addr == "" || c.mux != nil && m.Addr == c.mux.Addr() {
+		if m.Addr == "" || (c.mux != nil && m.Addr == c.mux.Addr()) {
 			continue
 		}
 		if c.mux != nil {
@@ -137,5 +137,5 @@ func isRefusal(err error) bool {
 // isHangUp reports whether the other end has taken a connection and then closed it.
 func isHangUp(err error) bool {
 	op, _ := errors.AsType[*net.OpError](err)
-	return errors.Is(err, io.EOF) || op != nil && op.Op == "read"
+	return errors.Is(err, io.EOF) || (op != nil && op.Op == "read")
 }

@@ -82,7 +82,7 @@ func (c *Cluster) awaitJoined(ctx context.Context) {
 // awaitsData reports whether this member is joining, or is a standby for which an owner's place is free.
 func (c *Cluster) awaitsData(v *View) bool {
 	s := v.Standing(int(v.Self))
-	return s.Joining || s.Standby && c.cfg.Weight > 0 && fleet.Vacant(v.Epoch, c.cfg.DataCenter)
+	return s.Joining || (s.Standby && c.cfg.Weight > 0 && fleet.Vacant(v.Epoch, c.cfg.DataCenter))
 }
 
 // AwaitReady waits until the node is ready, or never will be, or ctx ends.
@@ -118,7 +118,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 func (m *members) checkReady() {
 	m.cluster.clocks.compareHorizons() // also those of members that answer later
 	v := m.cluster.View()
-	if m.cluster.Ready() && !m.cluster.Confined() || v == nil || v.Self < 0 || m.cluster.loading() || m.mayHaveGrown(v) {
+	if (m.cluster.Ready() && !m.cluster.Confined()) || v == nil || v.Self < 0 || m.cluster.loading() || m.mayHaveGrown(v) {
 		return
 	}
 	majority := replica.Majority(v.Voters())
@@ -191,7 +191,7 @@ func (c *Cluster) NotReady() error {
 	}
 	m := c.members
 	// For a while after a node has left, callers that were on their way to it may try again.
-	if at := m.departed.Load(); c.departing() || at != nil && run.Since(*at) < c.life.MaxRequest {
+	if at := m.departed.Load(); c.departing() || (at != nil && run.Since(*at) < c.life.MaxRequest) {
 		return fmt.Errorf("%w: this node is leaving the cluster, or has left; call another one", errs.NotReady)
 	}
 	if p := m.fatal.Load(); p != nil {
@@ -235,7 +235,8 @@ func (c *Cluster) NotReady() error {
 	if c.Stranded() {
 		waiting = wording.Errorf("%w (meanwhile reads at level One are served; if the others are gone for good, %w)", waiting, c.lastResort())
 	}
-	if why = append(why, m.seeds.trouble()...); why != nil {
+	why = append(why, m.seeds.trouble()...)
+	if why != nil {
 		return fmt.Errorf("%w: %w", waiting, why)
 	}
 	return waiting
@@ -267,7 +268,8 @@ func (m *members) notMember() error {
 	if p := m.waiting.Load(); p != nil {
 		return m.notFormed(*p)
 	}
-	why, addrs := m.seeds.trouble(), m.seeds.addrs()
+	why := m.seeds.trouble()
+	addrs := m.seeds.addrs()
 	if err := m.rejected.lately(); err != nil {
 		why = append(why, err)
 	}
@@ -351,10 +353,12 @@ func (a *rejected) note(remote string, err error) {
 	isNode := !errors.As(err, new(interface{ NoNode() }))
 	a.mu.Lock()
 	if isNode {
-		a.mu.last, a.mu.at = fmt.Errorf("turned away a node at %s: %w", host, err), t
+		a.mu.last = fmt.Errorf("turned away a node at %s: %w", host, err)
+		a.mu.at = t
 	}
 	if a.mu.said == nil || t.Sub(a.mu.since) > sayEvery {
-		a.mu.said, a.mu.since = map[visitor]bool{}, t
+		a.mu.said = map[visitor]bool{}
+		a.mu.since = t
 	}
 	who := visitor{host, isNode}
 	say := !a.mu.said[who] && len(a.mu.said) < maxRejected
@@ -397,7 +401,8 @@ type reported struct {
 
 // report logs trouble that no call would show to somebody who can mend it.
 func (m *members) report(t time.Time) {
-	r, log := &m.reported, m.cluster.life.Logger
+	r := &m.reported
+	log := m.cluster.life.Logger
 	if t.Before(r.next) {
 		return
 	}

@@ -97,7 +97,7 @@ func (m *members) noSeed(is func(transport.Identity) bool) bool {
 		if id.Node == "" {
 			p.Dial()
 		}
-		none = none && (id.Node != "" && !is(id) || id.Node == "" && nobodyListens(p.Err()))
+		none = none && ((id.Node != "" && !is(id)) || (id.Node == "" && nobodyListens(p.Err())))
 	}
 	return none
 }

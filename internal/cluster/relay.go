@@ -53,7 +53,8 @@ type half struct {
 }
 
 func (rs *relays) init(c *Cluster) {
-	rs.cluster, rs.mu.waiting = c, map[uint64]*half{}
+	rs.cluster = c
+	rs.mu.waiting = map[uint64]*half{}
 	c.Handle(opRelay, rs.serveRelay)
 	c.Handle(opPassOn, rs.servePassOn)
 	c.Handle(opClaim, rs.serveClaim)
@@ -84,7 +85,8 @@ func (rs *relays) serveRelay(r Request) {
 			_ = n.Peer.Send(opPassOn, slices.Concat(label, uid), request[8:]) // else its claim fails
 		}
 	}
-	r.Op, r.Body = label[8], request
+	r.Op = label[8]
+	r.Body = request
 	rs.cluster.handlers[r.Op](r)
 }
 
@@ -247,7 +249,9 @@ func (m *multicast) sendToRelay(targets []int) (left []int) {
 // claim asks target i for its answer to what the relay passes on. A claim overtakes a large request, so it is
 // repeated while that may be on its way. Further copies would only make a thin link slower.
 func (m *multicast) claim(i int) {
-	sent, pending, relay := run.Now(), !m.answered.Load(), &m.relay.Health.far
+	sent := run.Now()
+	pending := !m.answered.Load()
+	relay := &m.relay.Health.far
 	m.call(i, opClaim, words(m.id), nil, func(reply []byte, err error) {
 		switch refusal, _ := errors.AsType[*transport.RemoteError](err); {
 		case refusal == nil || refusal.Code != codeNotPassedOn:

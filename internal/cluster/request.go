@@ -91,7 +91,7 @@ func (c *Cluster) preview(calls []transport.Preview) {
 	tokens := make([]uint64, 0, lsm.PrefetchTokens)
 	for _, call := range calls {
 		reads := call.Op == replica.OpRead || call.Op == paxos.OpPrepare
-		if reads || call.Op == replica.OpWrite && c.store.Lazy() {
+		if reads || (call.Op == replica.OpWrite && c.store.Lazy()) {
 			tokens = append(tokens, lsm.Token(replica.KeyOf(call.Body)))
 		}
 	}
@@ -118,7 +118,8 @@ func (r Request) later(serve func(Request), start func(func()) bool) {
 		return
 	}
 	kept := r
-	kept.Body, kept.onWorker = bytes.Clone(r.Body), true
+	kept.Body = bytes.Clone(r.Body)
+	kept.onWorker = true
 	if !start(func() { serve(kept) }) {
 		r.Answer(replica.Overloaded)
 	}

@@ -129,7 +129,8 @@ func (s *seeds) watch(life *run.Life) {
 				if n.look(life.Context(), life.Logger) {
 					s.fresh.Store(true)
 				}
-				if pause = lookupSoon; s.ready() {
+				pause = lookupSoon
+				if s.ready() {
 					pause = lookupEvery
 				}
 			}
@@ -244,7 +245,8 @@ func (n *seedName) look(ctx context.Context, log *slog.Logger) (news bool) {
 	if err != nil && n.mu.err == nil && ctx.Err() == nil {
 		log.Warn("kvstore: a seed's name is not found; it is looked up again and again", "seed", n.seed, "err", err)
 	}
-	n.mu.began, n.mu.err = time.Time{}, err
+	n.mu.began = time.Time{}
+	n.mu.err = err
 	if err != nil {
 		return false
 	}
@@ -334,7 +336,8 @@ func (m *members) seek(t time.Time) {
 		return
 	}
 	m.reach.next = t.Add(seekEvery)
-	v, asked := m.cluster.View(), 0
+	v := m.cluster.View()
+	asked := 0
 	for _, addr := range m.contacts() {
 		p := m.cluster.mux.Peer(addr)
 		id := p.Remote()
@@ -342,7 +345,8 @@ func (m *members) seek(t time.Time) {
 		case id.Node == "":
 			p.Dial()
 		case id.Boot != m.cluster.store.Self.Actor:
-			if asked++; asked <= mostAsked {
+			asked++
+			if asked <= mostAsked {
 				answered := func(body []byte, err error) { m.reach.note(addr, body, err) }
 				_ = p.Call(replica.OpReach, t.Add(m.cluster.life.MaxRequest), nil, nil, completion(answered), 0)
 				if v != nil && v.Self >= 0 && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0 {
@@ -369,7 +373,8 @@ func (m *members) answerReach(r *transport.Request) {
 	}
 	m.hear(r.From.Addr, 0) // so that the connection is closed some day
 	p := m.cluster.mux.Peer(r.From.Addr)
-	id, err := p.Remote(), p.Err()
+	id := p.Remote()
+	err := p.Err()
 	switch {
 	case id.Boot == r.From.Boot && id.Node != "":
 		r.Reply([]byte{replica.Reached}, nil)

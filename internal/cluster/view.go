@@ -88,7 +88,7 @@ func (c *Cluster) FollowEpoch(ctx context.Context, n uint64, deadline time.Time)
 func (n *Node) Local() bool { return n.Peer == nil }
 
 // Up reports whether neither the failure detector nor the connection has given n up.
-func (n *Node) Up() bool { return n.Local() || !n.Dead && n.Peer.Up() }
+func (n *Node) Up() bool { return n.Local() || (!n.Dead && n.Peer.Up()) }
 
 // RoundTrip is how long the network takes to n and back. It is 0 for this node, and before the first answer.
 func (n *Node) RoundTrip() time.Duration {
@@ -182,7 +182,8 @@ func (v *View) groups() (groups []Group) {
 
 // publish makes a new view of the epoch in force and of what gossip knows of its members.
 func (m *members) publish() {
-	place, old := m.cluster.store.Place(), m.cluster.View()
+	place := m.cluster.store.Place()
+	old := m.cluster.View()
 	if place == nil {
 		return
 	}
@@ -191,7 +192,8 @@ func (m *members) publish() {
 	if newEpoch {
 		v.Groups, v.shared = sync.OnceValue(v.groups), sync.OnceValue(v.sharedByUID)
 	} else {
-		v.Groups, v.shared = old.Groups, old.shared
+		v.Groups = old.Groups
+		v.shared = old.shared
 	}
 	if m.gossip != nil {
 		m.advertise()
@@ -231,7 +233,8 @@ func (m *members) publish() {
 	if old != nil {
 		v.carryTraffic(old)
 	}
-	if m.cluster.view.Store(v); old != nil {
+	m.cluster.view.Store(v)
+	if old != nil {
 		close(old.replaced)
 	}
 }

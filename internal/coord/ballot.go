@@ -60,7 +60,8 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	}
 	call.prepared = b.Prepare
 	call.prepared.Lease = min(b.Lease+leaseTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxLease)
-	call.prepare, call.asksAll = &call.prepared, b.asksAll
+	call.prepare = &call.prepared
+	call.asksAll = b.asksAll
 	promises := b.need
 	if b.waitsForAll {
 		promises = withAllThatAreUp(b.need, b.targets)

@@ -237,6 +237,7 @@ func (c *strongCall) decideIn(b *batch) error {
 // write makes v the value that the next calls see, and gives the record as its author has it.
 func (b *batch) write(v paxos.Value) *vclock.Set {
 	set := b.draft.Write(v)
-	b.last, b.bytes = &set, b.bytes+len(v.Value)
+	b.last = &set
+	b.bytes = b.bytes + len(v.Value)
 	return b.last
 }

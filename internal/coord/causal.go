@@ -116,7 +116,8 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 
 // storeCausal syncs a causal write in the local log, and then sends it to the other owners.
 func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (result, error) {
-	f, p := w.failure(), v.Partition(bytesOf(w.Key))
+	f := w.failure()
+	p := v.Partition(bytesOf(w.Key))
 	targets, need, err := choose(v, p, &f, nil)
 	addsValue := w.Op != OpDelete && w.Mutation == nil // A mutation may leave only a tombstone.
 	if err == nil && v.AnyFull && addsValue {
@@ -159,7 +160,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 			if attempt == MaxAttempts {
 				return result{}, f.Because(fmt.Errorf("%w: strong writes have superseded it %d times in a row", errs.Timeout, MaxAttempts))
 			}
-			w.Seen, w.base = step.version, out.Record
+			w.Seen = step.version
+			w.base = out.Record
 			w.above = out.Dot
 			shadowed = false
 			continue
@@ -192,8 +194,10 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		// A plain write that this node had not heard of hides this one. The next attempt goes
 		// above it and supersedes the first (rule: not-shadowed).
 		c.Counts.Restamps.Add(1)
-		w.Seen, w.base = step.version, held
-		w.above, w.hidden = set.Max(), step.dot
+		w.Seen = step.version
+		w.base = held
+		w.above = set.Max()
+		w.hidden = step.dot
 		shadowed = true
 		first = step.record
 	}
@@ -328,7 +332,8 @@ func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write,
 	if w.Mutation != nil {
 		return c.nextMutation(ctx, v, w, set, step, deadline)
 	}
-	now, seen := c.cluster.AgreedTime(), w.Seen
+	now := c.cluster.AgreedTime()
+	seen := w.Seen
 	unseen := func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.Expired(s, now) }
 	if w.sole && slices.ContainsFunc(paxos.WithoutSeen(set, seen).Siblings, unseen) {
 		return step, &Conflict{Key: w.Key, Held: replica.FromSet(set)}
@@ -449,7 +454,8 @@ func (c *Coordinator) settleCausal(ctx context.Context, w *Write, step *causalSt
 		return decision{}, nil
 	}
 	out, err := call.run()
-	made.version, made.Record = step.version, step.record
+	made.version = step.version
+	made.Record = step.record
 	if again || standing {
 		made.Record = foundAt(out.chosen, 0).Record
 	}

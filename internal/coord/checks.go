@@ -53,7 +53,8 @@ func (c *Coordinator) shadowChosen(b *ballot, set vclock.Set) {
 	if shadow == nil {
 		return
 	}
-	key, record := c.clusterKey(b.Key), replica.FromSet(set)
+	key := c.clusterKey(b.Key)
+	record := replica.FromSet(set)
 	shadow.Note(builtOn{key, paxos.BaseOf(&record)})
 	if last, ok := shadow.Load(lastChosen(key)); !ok || last.(uint64) < b.Ballot {
 		shadow.Store(lastChosen(key), b.Ballot)

@@ -67,7 +67,8 @@ func (p *phase) conclude(b *batch) (record vclock.Set, step paxos.BatchStep) {
 	if b.draft.Wrote() {
 		*b.last = b.draft.Record()
 	}
-	q, found := p.queue, b.found
+	q := p.queue
+	found := b.found
 	p.coord.queues.Lock()
 	defer p.coord.queues.Unlock()
 	step = b.factsLocked(q).Next()

@@ -163,7 +163,8 @@ func decidePut(w *Write, set vclock.Set, now time.Time) decision {
 	switch {
 	case w.Touch:
 		// A Touch keeps the version, so that a causal delete of what was read before goes for it too.
-		value.Dot, value.Value = alive[0].Dot, alive[0].Value
+		value.Dot = alive[0].Dot
+		value.Value = alive[0].Value
 		value.Causal = staysCausal(set, alive, value.Value)
 		if len(alive) > 1 {
 			state, _ := siblings.MergeStates(alive) // checkCondition has seen to that

@@ -106,7 +106,8 @@ func (e Failure) Because(cause error) error {
 	switch {
 	case errs.Is(cause, errs.Timeout, context.Canceled):
 	case e.Unknown && cause != errs.Partial:
-		e.Kind, e.Cause = errs.Partial, cause
+		e.Kind = errs.Partial
+		e.Cause = cause
 	case !e.Unknown && cause == errs.Partial:
 		if shared := e.sharedRefusal(); shared != nil {
 			e.Kind = shared
@@ -114,7 +115,8 @@ func (e Failure) Because(cause error) error {
 			e.Kind = errs.Unavailable
 		}
 	case errors.Is(cause, errs.ClockSkew) && len(e.Replicas) > 0: // nor has another member coordinated it
-		e.Kind, e.Cause = errs.ClockSkew, cause
+		e.Kind = errs.ClockSkew
+		e.Cause = cause
 	case !errs.Is(cause, errs.Partial, errs.Unavailable, errs.DataLoss):
 		return cause // of the call itself, not of its quorum
 	}

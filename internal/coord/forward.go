@@ -118,14 +118,16 @@ func (w *Write) request() *replica.ForwardRequest {
 		q.Seen = vclock.Version{Own: w.above}
 	}
 	if w.Mutation != nil {
-		q.Mutation, q.Base = w.Mutation.Append(nil), w.base
+		q.Mutation = w.Mutation.Append(nil)
+		q.Base = w.base
 	}
 	return q
 }
 
 // forward has another member coordinate w, and raises *epoch to that of its answer.
 func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time) (result, error) {
-	f, q := w.failure(), w.request()
+	f := w.failure()
+	q := w.request()
 	q.To = to.UID
 	q.Epoch = v.Number
 	q.Stamp = c.store.Clock.Sent()
@@ -235,7 +237,8 @@ func writeOf(q *replica.ForwardRequest) (w Write, err error) {
 	case q.Get:
 		w.Op = OpGet
 	case q.Mutation != nil:
-		w.Op, w.Mutation = OpUpdate, new(crdt.Mutation)
+		w.Op = OpUpdate
+		w.Mutation = new(crdt.Mutation)
 		*w.Mutation, err = crdt.DecodeMutation(q.Mutation)
 	case q.Tombstone:
 		w.Op = OpDelete
@@ -315,7 +318,8 @@ func (c *Coordinator) answerForward(r cluster.Request, out result, err error) {
 	switch e := err.(type) {
 	case nil, refusal:
 	case *Conflict:
-		p.Fault, p.Text = replica.FaultConflict, ""
+		p.Fault = replica.FaultConflict
+		p.Text = ""
 		p.Unknown = e.Unknown
 		p.Held = e.Held
 	case *Failure:

@@ -49,7 +49,8 @@ func (d *detour) take(targets []cluster.Target, need replica.Need, holders uint6
 	if d.taken || full&^holders == 0 || !need.Possible(full|betterAvoided(targets, need), len(targets)) {
 		return false
 	}
-	d.full, d.taken = uidsOf(targets, full), true
+	d.full = uidsOf(targets, full)
+	d.taken = true
 	return true
 }
 
@@ -103,7 +104,8 @@ func (r *sealRoom) take(fullSince time.Time, bytes, limit int64) bool {
 	r.Lock()
 	defer r.Unlock()
 	if !fullSince.Equal(r.fullSince) {
-		r.fullSince, r.bytes = fullSince, 0
+		r.fullSince = fullSince
+		r.bytes = 0
 	}
 	if r.bytes >= limit {
 		return false

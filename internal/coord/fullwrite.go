@@ -25,7 +25,8 @@ func (c *Coordinator) checkRoom(targets []cluster.Target, need replica.Need, f *
 		return nil
 	}
 	failure := *f
-	failure.Received, failure.Replicas = 0, reasons
+	failure.Received = 0
+	failure.Replicas = reasons
 	return failure.Because(errs.Partial)
 }
 

@@ -74,7 +74,8 @@ func (c *Coordinator) Read(ctx context.Context, key string, level Level) (Found,
 
 // GetFrom reads the copy of one owner and repairs nothing. The error is that owner's.
 func (c *Coordinator) GetFrom(ctx context.Context, v *cluster.View, n *cluster.Node, key string, deadline time.Time) (Found, error) {
-	call, f := c.reads.Get(), Failure{Key: key}
+	call := c.reads.Get()
+	f := Failure{Key: key}
 	if call == nil {
 		return Found{}, errTooManyReads
 	}
@@ -129,8 +130,10 @@ func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Fou
 
 // getFromOwners makes the attempts of a read.
 func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, error) {
-	key, level := r.failure.Key, r.failure.Level
-	token, start := ring.Token(key), run.Now()
+	key := r.failure.Key
+	level := r.failure.Level
+	token := ring.Token(key)
+	start := run.Now()
 	c.store.Prefetch(token)
 	f := &r.failure
 	var err error
@@ -235,7 +238,8 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 		again, err = c.writeBack(ctx, v, targets, holders, out, f, r.deadline)
 		switch {
 		case err == errOverwritten: // no ballot ends that, since it would hold up all writers of the key
-			step, err = stepAgain, r.noteOverwritten(ctx, targets, out)
+			step = stepAgain
+			err = r.noteOverwritten(ctx, targets, out)
 		case err == errOutbid:
 			step = stepBallot
 		case again:
@@ -310,7 +314,8 @@ func (r *reading) noteOverwritten(ctx context.Context, targets []cluster.Target,
 // attempt has found no sign of another record, which may be firm at any owner.
 func (r *reading) pause(ctx context.Context, sameDoubt bool) error {
 	r.looks++
-	r.firmSearch, r.unfirmOwners = notSearched, nil
+	r.firmSearch = notSearched
+	r.unfirmOwners = nil
 	if sameDoubt {
 		r.firmSearch = othersNoHelp
 	}

@@ -202,7 +202,8 @@ func leftOut(a replica.ManyAnswer) bool { return a.Status == replica.Overloaded 
 func (g *readGroup) collect(ctx context.Context, first shares, deadline time.Time) (lacksRoom int) {
 	answered := make(chan *share, (1+replica.MaxOwners)*len(g.view.Nodes)) // all that may be asked
 	g.coord.sendShares(g.view, replica.OpReadMany, first, answered, deadline)
-	spareAt, silent := run.Now().Add(first.patience()), slices.Clone(first)
+	spareAt := run.Now().Add(first.patience())
+	silent := slices.Clone(first)
 	for outstanding := len(first); outstanding > 0 && g.pending(); {
 		s, err := run.Wait(ctx, run.Earlier(spareAt, deadline), answered)
 		if err == nil {

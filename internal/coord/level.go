@@ -90,7 +90,8 @@ func (c Level) groups(targets []cluster.Target, owners uint64) (groups []replica
 			continue
 		}
 		if !slices.Contains(centres, t.Centre) {
-			centres, groups = append(centres, t.Centre), append(groups, replica.Group{})
+			centres = append(centres, t.Centre)
+			groups = append(groups, replica.Group{})
 		}
 		g := &groups[slices.Index(centres, t.Centre)]
 		g.Of |= 1 << i

@@ -42,7 +42,8 @@ func (c *strongCall) runPhase(b *batch) error {
 			p.deadline = call.deadline
 		}
 	}
-	q.active, q.cancel = nil, cancel
+	q.active = nil
+	q.cancel = cancel
 	c.coord.queues.Unlock()
 
 	c.coord.life.Go(func() {
@@ -91,10 +92,12 @@ func (c *strongCall) own(err error) error {
 		return c.failure.Because(err)
 	}
 	f := *shared
-	f.Op, f.Level = c.failure.Op, c.failure.Level
+	f.Op = c.failure.Op
+	f.Level = c.failure.Level
 	f.Unknown = c.failure.Unknown
 	if f.Kind == errs.Partial && f.Cause != nil { // Because has moved the kind there, for another call's outcome
-		f.Kind, f.Cause = f.Cause, nil
+		f.Kind = f.Cause
+		f.Cause = nil
 	}
 	return f.Because(f.Kind)
 }

@@ -103,7 +103,8 @@ func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, 
 	case paxos.FinalityOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
 	}
-	call.heard, call.earlier = heard, w.usage
+	call.heard = heard
+	call.earlier = w.usage
 	out = call.send(ctx, v, &replica.Request{Key: bytesOf(w.Key), Record: w.sent}, targets, need, f, deadline)
 	out.ballotAbove = out.Verdict == replica.Restamp && c.hasBallotAbove(w, f, targets)
 	return out, nil
@@ -119,9 +120,12 @@ func (c *Coordinator) hasBallotAbove(w *Write, f *Failure, targets []cluster.Tar
 func (c *Coordinator) afterSend(w *Write, out *writeResult, epoch uint64, otherOwners bool) paxos.WriteStep {
 	w.usage = out.usage
 	facts := w.facts()
-	facts.Verdict, facts.OtherOwners = out.Verdict, otherOwners
-	facts.Outbid, facts.BallotAbove = out.outbid, out.ballotAbove
-	facts.InOrder, facts.InDoubt = out.inOrder, out.inDoubt
+	facts.Verdict = out.Verdict
+	facts.OtherOwners = otherOwners
+	facts.Outbid = out.outbid
+	facts.BallotAbove = out.ballotAbove
+	facts.InOrder = out.inOrder
+	facts.InDoubt = out.inDoubt
 
 	step := facts.Next()
 	switch step {
@@ -254,7 +258,8 @@ func (c *Coordinator) restamp(w *Write, newer vclock.Dot, heard []uint64, epoch 
 
 func (w *plainWrite) noteHeard(heard []uint64, epoch uint64) {
 	if w.heardIn != epoch {
-		w.heard, w.heardIn = nil, epoch
+		w.heard = nil
+		w.heardIn = epoch
 	}
 	for _, uid := range heard {
 		if !slices.Contains(w.heard, uid) {

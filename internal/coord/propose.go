@@ -189,7 +189,8 @@ func (c *strongCall) resolve(b *batch) (decision, error) {
 		c.out.wrote = c.writtenUnder(ballot)
 		return decision{}, nil
 	}
-	c.failure.Replicas, c.failure.Unknown = nil, true
+	c.failure.Replicas = nil
+	c.failure.Unknown = true
 	return decision{}, c.failure.Because(errFateUnknown)
 }
 

@@ -21,7 +21,8 @@ import (
 func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []error) {
 	allSingly := session.Of(ctx) != nil || len(writes) == 1 || c.mustWriteElsewhere()
 	var sequences [][]int
-	sequence, last := map[string]int{}, make(map[string]int, len(writes)) // by key
+	sequence := map[string]int{}
+	last := make(map[string]int, len(writes)) // by key
 	valid := 0
 	for i := range writes {
 		if w := &writes[i]; failed[i] == nil {
@@ -35,7 +36,8 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 		}
 	}
 	var overwritten []int
-	together, distinct := make([]int, 0, valid), len(last) == valid
+	together := make([]int, 0, valid)
+	distinct := len(last) == valid
 	for i := range writes {
 		switch n, singly := sequence[writes[i].Key]; {
 		case failed[i] != nil:
@@ -113,7 +115,8 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 	b.targets, b.answers = targetSlices.Get(owners*len(todo)), answerSlices.Get(owners*len(todo))
 	expected := len(todo) * owners / len(v.Nodes)
 	for _, i := range todo {
-		w, n := &writes[i], len(b.keys)
+		w := &writes[i]
+		n := len(b.keys)
 		k := &b.keys[:n+1][n]
 		k.index = i
 		k.failure = w.failure()
@@ -141,11 +144,13 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		k.heedsBallots = atMajority
 		b.keys = b.keys[:n+1]
 	}
-	b.answered, b.outstanding = make(chan *share, len(all)), len(all)
+	b.answered = make(chan *share, len(all))
+	b.outstanding = len(all)
 	c.sendShares(v, replica.OpWriteMany, all, b.answered, deadline)
 	b.awaitVerdicts(ctx, deadline)
 	for n := range b.keys {
-		k, w := &b.keys[n], &writes[b.keys[n].index]
+		k := &b.keys[n]
+		w := &writes[b.keys[n].index]
 		if k.Verdict() == replica.Done {
 			k.acked = w.sent
 			continue

@@ -166,7 +166,8 @@ func (c *strongCall) leaveLocked() (abandoned *batch) {
 // the node for the same key, or close it. So it runs outside run.Life.Calls, and when the call's lease is
 // over the call leaves the queue, to join it again afterwards. No lease outlasts the call's deadline.
 func (c *strongCall) runOutside(function func()) {
-	began, left := run.Now(), make(chan struct{})
+	began := run.Now()
+	left := make(chan struct{})
 	timer := time.AfterFunc(min(c.lease, c.deadline.Sub(began)), func() {
 		c.leave()
 		close(left)

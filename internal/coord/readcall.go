@@ -173,7 +173,8 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 		f.Received = s.Answered()
 		f.Replicas = ReplicaErrors(targets[:c.asked], c.answers, start)
 	}
-	joined, horizon := s.Joined(), s.Horizon()
+	joined := s.Joined()
+	horizon := s.Horizon()
 	if !out.agreed && isClear && paxos.HasSeal(&joined) {
 		joined = c.withoutReplacedLocked(joined, &out)
 	}
@@ -471,7 +472,8 @@ func (c *readCall) release() {
 	}
 	c.key = nil
 	c.shunned = nil
-	c.prepare, c.prepared.Key = nil, ""
+	c.prepare = nil
+	c.prepared.Key = ""
 	c.asksAll = false
 	c.dispensable = false
 	c.coord.reads.Put(c)

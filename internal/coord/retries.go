@@ -85,8 +85,10 @@ func (p *phase) backOff() error {
 //  2. A put at One with the stamp 50 is acknowledged, and only C has it.
 //  3. A seal under ballot 60 would bring the old value above that put. One under ballot 20 does not.
 func (p *phase) chooseBallot(b *batch) {
-	q, key := p.queue, p.failure.Key
-	reads, inDoubt := true, false
+	q := p.queue
+	key := p.failure.Key
+	reads := true
+	inDoubt := false
 	var above uint64
 	p.coord.queues.Lock()
 	for _, call := range b.calls {

@@ -70,8 +70,10 @@ type Query struct {
 // NewScan begins a scan.
 func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 	s := &Scan{coord: c, level: level, detail: q.Detail, packing: q.Packing, after: q.After, span: maxSpan, wait: firstPageWait}
-	s.prefix, s.name = q.Prefix+q.NamePrefix, q.NamePrefix
-	s.strikes, s.older = map[uint64]int{}, map[uint64]bool{}
+	s.prefix = q.Prefix + q.NamePrefix
+	s.name = q.NamePrefix
+	s.strikes = map[uint64]int{}
+	s.older = map[uint64]bool{}
 	s.lo, s.end = group.Tokens(q.Prefix)
 	s.end = min(s.end, store.LastToken)
 	if q.After != "" {
@@ -133,7 +135,8 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 			return nil, false, tooFew
 		}
 		tr := s.rangeAt(v, s.lo, p+s.span, chosen, failed)
-		start, until := run.Now(), deadline
+		start := run.Now()
+		until := deadline
 		if spare && defences.SpareReads {
 			until = run.Earlier(deadline, start.Add(s.wait))
 		}
@@ -238,7 +241,8 @@ func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failur
 		}
 	}
 	slices.SortFunc(order, func(i, j int) int {
-		a, b := &targets[i], &targets[j]
+		a := &targets[i]
+		b := &targets[j]
 		return cmp.Or(cmp.Compare(s.strikes[a.UID], s.strikes[b.UID]), cmp.Compare(JointRank(a), JointRank(b)),
 			cmp.Compare(scanRank(a), scanRank(b)), a.CompareStalls(b), strings.Compare(a.ID, b.ID))
 	})
@@ -312,7 +316,8 @@ func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, f
 	// The first range has shown how long owners take. The page has to arrive well before its deadline.
 	wait, end := max(s.wait, pageWaitFactor*run.Since(began)), began.Add(deadline.Sub(began)/2)
 	for s.lo <= s.end && filled < aheadFill && run.Now().Before(end) {
-		v, reach := s.coord.cluster.View(), float64(s.lo-first)*min(aheadGrowth, (aheadFill-filled)/filled)
+		v := s.coord.cluster.View()
+		reach := float64(s.lo-first) * min(aheadGrowth, (aheadFill-filled)/filled)
 		wave := s.planAhead(v, v.Ring.Partition(first)+s.span, reach)
 		if len(wave) == 0 {
 			break
@@ -355,7 +360,8 @@ func (s *Scan) planAhead(v *cluster.View, end int, reach float64) (wave []*token
 		if float64(tr.hi-s.lo) > reach {
 			break
 		}
-		wave, lo = append(wave, tr), tr.hi+1
+		wave = append(wave, tr)
+		lo = tr.hi + 1
 	}
 	return wave
 }

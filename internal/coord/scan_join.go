@@ -39,7 +39,8 @@ func (s *Scan) join(pages []page, last []byte) (records []Scanned, differ []int)
 		var rec *replica.Record
 		agreed := true
 		if common := takeCommon(pages); common != nil { // A key that all pages have cannot lie behind last.
-			key, rec = common.Key, &common.Record
+			key = common.Key
+			rec = &common.Record
 			if s.detail != owner.Values {
 				*rec = s.detail.Abridge(*rec)
 			}

@@ -59,7 +59,8 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 	spent := func() bool { return budget != nil && budget.Load() <= 0 }
 	var local []func(refused bool)
 	for _, tr := range stretches {
-		tr.asked, tr.replies = run.Now(), make(chan pageReply, len(tr.owners))
+		tr.asked = run.Now()
+		tr.replies = make(chan pageReply, len(tr.owners))
 		tr.step = s.stepFor(tr.owners)
 		form := owner.Form{Detail: s.detail, Step: tr.step}
 		for i, t := range tr.owners {
@@ -75,7 +76,8 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 					err = replica.ErrMalformed // the same page would be asked for without end
 				}
 				if budget != nil && budget.Add(-int64(p.bytes)) < 0 {
-					p, err = page{}, errs.Overloaded
+					p = page{}
+					err = errs.Overloaded
 				}
 				tr.replies <- pageReply{i, p, err}
 			}
@@ -139,7 +141,8 @@ func (s *Scan) send(m *owner.Memory, to *cluster.Node, q *replica.ScanRequest, f
 			a.Err = errs.Older
 		}
 		got, err := cluster.Decode(a, func(b []byte) (replica.ScanReply, error) { return replica.DecodeScanReplyInto(m.Records, b) })
-		m.Message, m.Records = a.Body, got.Records
+		m.Message = a.Body
+		m.Records = got.Records
 		done(got, err)
 	}
 	via := to.Peer
@@ -254,7 +257,8 @@ func (s *Scan) readAgain(ctx context.Context, records []Scanned, some []int) (go
 		if s.detail != owner.Values {
 			got = found(s.detail.Abridge(got.Record), 0) // a copy, which does not keep the whole value in memory
 		}
-		records[i].Record, replaced[i] = got.Record, err == nil
+		records[i].Record = got.Record
+		replaced[i] = err == nil
 		if err != nil {
 			failed.CompareAndSwap(nil, &err)
 		}

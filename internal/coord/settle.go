@@ -21,10 +21,14 @@ func (c *Coordinator) settle(ctx context.Context, key string, level Level, read 
 	if level != Strong {
 		level = Quorum // the read has had its answers
 	}
-	record, above, waitsForAll := read.Record, read.Dot.Stamp, read.mustBeSealed
+	record := read.Record
+	above := read.Dot.Stamp
+	waitsForAll := read.mustBeSealed
 	return readByBallot(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, level, deadline)
-		call.reads, call.above, call.waitsForAll = true, above, waitsForAll
+		call.reads = true
+		call.above = above
+		call.waitsForAll = waitsForAll
 		call.final = level == Strong
 		call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
 			switch {

@@ -85,7 +85,8 @@ func (s *share) free() {
 
 func (s *share) add(at slot, key string, rec replica.Record) {
 	s.memory.Records = append(s.memory.Records, replica.KeyRecord{Key: bytesOf(key), Record: rec})
-	s.slots, s.keyBytes = append(s.slots, at), s.keyBytes+len(key)
+	s.slots = append(s.slots, at)
+	s.keyBytes = s.keyBytes + len(key)
 }
 
 // room is the memory that the values of the reply take.
@@ -108,7 +109,8 @@ func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, ans
 		s.request.Stamp = c.store.Clock.Now()
 	}
 	for left := slices.Clone(all); len(left) > 0; {
-		s, q := left[0], &left[0].request
+		s := left[0]
+		q := &left[0].request
 		left = left[1:]
 		remote := func(a cluster.Answer) { s.withAnswer(a).deliver(op, answered) }
 		var err error
@@ -165,10 +167,12 @@ func (s *share) deliver(op replica.Op, answered chan<- *share) {
 // writeToCentre sends a share, and those of the others that have the same keys and lie behind the same link, as
 // one copy. It gives the rest.
 func (c *Coordinator) writeToCentre(first *share, others shares, answered chan<- *share, deadline time.Time) (rest shares) {
-	same, to := shares{first}, []*cluster.Node{first.to}
+	same := shares{first}
+	to := []*cluster.Node{first.to}
 	for _, s := range others {
 		if s.owners == first.owners && s.to.SharesLink(first.to) && slices.EqualFunc(s.slots, first.slots, func(a, b slot) bool { return a.key == b.key }) {
-			same, to = append(same, s), append(to, s.to)
+			same = append(same, s)
+			to = append(to, s.to)
 		} else {
 			rest = append(rest, s)
 		}
@@ -184,7 +188,8 @@ func (s *share) withAnswer(a cluster.Answer) *share {
 	s.failed = ack{err: a.Err, unsure: a.Unsure || a.Err == nil, epoch: a.Epoch}
 	if a.Err == nil {
 		s.reply, s.failed.err = replica.DecodeManyReplyInto(s.memory.Answers, a.Body, len(s.slots))
-		s.memory.Message, s.memory.Answers = a.Body, s.reply.Answers
+		s.memory.Message = a.Body
+		s.memory.Answers = s.reply.Answers
 	}
 	return s
 }

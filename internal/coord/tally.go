@@ -159,7 +159,8 @@ func (t *tally) interpret(a ack) ack {
 // noteUse counts the answer of target i to the question whether the write has ever been the newest at that owner. A vote
 // says yes. An objection carries a paxos.Use, and with Untraced the owner counts for neither side. See usage.
 func (t *tally) noteUse(i int, a ack) {
-	votes, objects := a.err == nil, a.err == errs.Superseded
+	votes := a.err == nil
+	objects := a.err == errs.Superseded
 	if votes || objects {
 		t.stored |= 1 << i
 	}

@@ -20,7 +20,8 @@ type targetRoom [8]cluster.Target
 // of them must answer. It fills in the numbers of f, and fails if too few are up. A read at a
 // local level stays in this data centre; a write goes to all owners.
 func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
-	targets, moving := v.Targets(dst, p), v.Moving(p)
+	targets := v.Targets(dst, p)
+	moving := v.Moving(p)
 	need, err := f.Level.need(targets)
 	if moving {
 		targets, need, err = chooseJoint(f, targets)
@@ -31,7 +32,8 @@ func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster
 	case f.sloppy:
 		findStandIns(v, p, f.Level, targets)
 	case err == nil && !moving && f.Level.local() && f.reads():
-		targets, need = slices.DeleteFunc(targets, far), replica.Need{Count: need.Total()}
+		targets = slices.DeleteFunc(targets, far)
+		need = replica.Need{Count: need.Total()}
 	}
 	var down uint64
 	for i := range targets {
@@ -44,7 +46,8 @@ func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster
 		f.Required = need.Prefix(len(targets))
 	}
 	if err == nil && !need.Possible(down, len(targets)) {
-		f.Replicas, err = downReplicas(targets), errs.Unavailable
+		f.Replicas = downReplicas(targets)
+		err = errs.Unavailable
 	}
 	if err != nil {
 		return nil, need, f.Because(err)
@@ -55,7 +58,8 @@ func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster
 // sameOwners reports whether two partitions have the same owners, in any order, and neither is moving. What choose
 // gives for one then serves for the other.
 func sameOwners(v *cluster.View, p, q int) bool {
-	these, those := v.Holders(p), v.Holders(q)
+	these := v.Holders(p)
+	those := v.Holders(q)
 	if len(these) != len(those) || v.Moving(p) || v.Moving(q) {
 		return false
 	}

@@ -89,7 +89,8 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	}
 	deadline, _ := ctx.Deadline()
 	u := strongUpdate{strongCall: c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline), change: change}
-	u.strongCall.decide, u.runsFunction = u.decide, true
+	u.strongCall.decide = u.decide
+	u.runsFunction = true
 	if w.Step != nil {
 		u.confirm = func(f *paxos.Found, now time.Time) (decision, error) { return u.added.confirm(u.strongCall, f, now) }
 	}
@@ -156,7 +157,8 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 				u.ofEarlierRuns = append(u.ofEarlierRuns, w.Set)
 			}
 		}
-		u.runs, u.shown = u.runs+1, alive
+		u.runs = u.runs + 1
+		u.shown = alive
 		own := withOwnValues(f.Set) // the function may write into them
 		u.runOutside(func() { u.write, u.abort = u.change(own, now) })
 	}

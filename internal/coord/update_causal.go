@@ -152,7 +152,8 @@ func (c *Coordinator) ReadBase(ctx context.Context, key string, o *Options) (rep
 	if c.cluster.Stranded() {
 		return replica.Record{}, c.cluster.NotReady()
 	}
-	wanted, least := withoutBallot(c.cfg.Read), withoutBallot(o.Level)
+	wanted := withoutBallot(c.cfg.Read)
+	least := withoutBallot(o.Level)
 	switch { // hints count for a sloppy write, and cannot be read
 	case o.Sloppy && least.local():
 		least = LocalOne
@@ -211,7 +212,8 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 		return nil, errs.Closed
 	}
 	defer u.coord.life.Calls.Leave()
-	w.Causal, w.sole = true, true
+	w.Causal = true
+	w.sole = true
 	w.Seen = vclock.Version{Past: shown.History}
 	w.Level = u.coord.levelIn(session.Of(ctx), u.key, w.Level)
 	out, err := u.coord.routeCausal(ctx, w)

@@ -32,7 +32,8 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 		holders = replica.Need{}
 	}
 	var space targetRoom
-	behind, asked := space[:0], uint64(0)
+	behind := space[:0]
+	asked := uint64(0)
 	for i, t := range targets {
 		holds := read.holders>>i&1 == 1
 		willPullIt := t.Incoming && read.settled

@@ -78,7 +78,8 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	defer c.release()
 	c.coord.watchdog.wake()
 	c.refs.Store(int32(1 + len(targets)))
-	c.targets, c.self = append(c.targets[:0], targets...), -1
+	c.targets = append(c.targets[:0], targets...)
+	c.self = -1
 	c.mu.Lock()
 	c.tally.reset(need, len(targets), run.Now())
 	c.tally.heedsBallots = heedsBallots(f, targets)
@@ -93,7 +94,8 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 		c.tally.heard = math.MaxUint64
 	}
 	c.local.Began = c.tally.start
-	c.waiting, c.deadline = true, deadline
+	c.waiting = true
+	c.deadline = deadline
 	c.returned = false
 	if need.None() {
 		c.wakeLocked()
@@ -121,7 +123,8 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.beside = replica.Record{} // after the last wait: the next write of this call has another key
 	c.mu.Unlock()
 	if mayNeedHint {
-		c.hint.Key, c.hint.Record = append(c.hint.Key[:0], q.Key...), q.Record
+		c.hint.Key = append(c.hint.Key[:0], q.Key...)
+		c.hint.Record = q.Record
 		c.hint.Value = c.value.copyOf(q.Record.Value)
 	}
 	return out
@@ -190,7 +193,8 @@ func (c *writeCall) askCentre(i int, skip uint64, op replica.Op, value []byte, d
 
 // askStandIn has a counted hint kept in the place of target i.
 func (c *writeCall) askStandIn(v *cluster.View, i int, q replica.Request, deadline time.Time) {
-	n, owners := c.targets[i].StandIn, []uint64{c.targets[i].UID}
+	n := c.targets[i].StandIn
+	owners := []uint64{c.targets[i].UID}
 	if n.Local() {
 		c.coord.hints.Count(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) { c.note(i, c.coord.ackOf(s, vclock.Dot{}, 0)) })
 		return
@@ -287,7 +291,8 @@ func (c *writeCall) release() {
 	}
 	if c.hint.Found() {
 		c.coord.hints.Keep(c.hint, c.tally.missed(c.targets))
-		c.hint.Dot, c.hint.Value = vclock.Dot{}, nil
+		c.hint.Dot = vclock.Dot{}
+		c.hint.Value = nil
 	}
 	c.value.release()
 	c.ownOpen = false

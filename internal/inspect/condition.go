@@ -67,13 +67,15 @@ func (in *Inspector) StalledAfter() time.Duration { return in.life.MaxRequest / 
 func (in *Inspector) ownCondition(v *cluster.View, key []byte) []byte {
 	refuses := in.store.Engine().Refuses() || in.store.LacksSpace() || in.store.Throttle.Delay() > in.StalledAfter()
 	p := replica.ConditionReply{Reply: in.store.Head(replica.OK), Refuses: refuses}
-	p.Keys, p.Counted = in.store.Engine().EstimatedKeys(), true
+	p.Keys = in.store.Engine().EstimatedKeys()
+	p.Counted = true
 	incomplete, needed := v.Held, v.Held.Intersect(in.repair.Needs().Union(in.store.Moves.Pending(v.Place)))
 	if in.cluster.TrustedHere() {
 		incomplete = v.Held.Intersect(in.store.Damage.Incomplete())
 	}
 	if incomplete.Len()+needed.Len() > 0 {
-		p.Incomplete, p.Needed = incomplete, needed
+		p.Incomplete = incomplete
+		p.Needed = needed
 	}
 	for uid, b := range in.hints.Pending() {
 		if b.Hints > 0 || b.Partitions > 0 {
@@ -90,7 +92,8 @@ func (in *Inspector) ownCondition(v *cluster.View, key []byte) []byte {
 // partitions that lose their quorum if one more member goes, and how many of those have none now.
 func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Condition, atRisk, noQuorum int) {
 	all = make([]Condition, len(v.Nodes))
-	own, waiting := make(chan cluster.Answer, 1), map[uint64]int{}
+	own := make(chan cluster.Answer, 1)
+	waiting := map[uint64]int{}
 	own <- cluster.Answer{Body: in.ownCondition(v, []byte(withGrants))}
 	deadline := run.Now().Add(conditionWait + in.cluster.Distance(v))
 	links := in.cluster.AskAll(v, opLinks, []byte{'*'}, nil, deadline)
@@ -110,13 +113,15 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 		if v.Nodes[i].Local() {
 			all[i].Links = ownLinks(v)
 		}
-		all[i].SafeToStop, all[i].waiting = true, waiting[v.Nodes[i].UID]
+		all[i].SafeToStop = true
+		all[i].waiting = waiting[v.Nodes[i].UID]
 	}
 	for p := range v.Ring.Partitions() {
 		all[v.Ring.Owners(p)[0]].Primary++
 		for _, i := range v.Holders(p) {
 			c := &all[i]
-			if c.Partitions++; c.told == nil || ring.Set(c.told.Incomplete).Has(p) || ring.Set(c.told.Needed).Has(p) {
+			c.Partitions++
+			if c.told == nil || ring.Set(c.told.Incomplete).Has(p) || ring.Set(c.told.Needed).Has(p) {
 				c.Lacking++ // one that is silent may come back with nothing
 			}
 		}
@@ -163,7 +168,9 @@ func judgeVoters(v *cluster.View, all []Condition) {
 // the danger that p is in.
 func judge(v *cluster.View, side []int32, p int, all []Condition) (risk danger) {
 	for n, owners := range v.Quorums(side) {
-		serving, busy, majority := 0, 0, replica.Majority(len(owners))
+		serving := 0
+		busy := 0
+		majority := replica.Majority(len(owners))
 		for _, i := range owners {
 			if all[i].serves(p) {
 				serving++
@@ -255,7 +262,8 @@ func (in *Inspector) OthersAreSlow(wait time.Duration) bool {
 
 // OthersRefuse reports whether at least half of the other members that hold data, and have answered, take no writes.
 func (in *Inspector) OthersRefuse(v *cluster.View, answers []cluster.Answer) bool {
-	others, refusing := 0, 0
+	others := 0
+	refusing := 0
 	for i, a := range answers {
 		told, err := cluster.Decode(a, replica.DecodeConditionReply)
 		if err != nil || v.Nodes[i].Local() || v.Members[i].Weight == 0 {
@@ -293,7 +301,7 @@ func (in *Inspector) KeeperOfMissed(v *cluster.View, answers []cluster.Answer) s
 		}
 	}
 	complete := func(uid uint64) bool { _, missed := keepers[uid]; return !missed }
-	if v.Self < 0 || len(others) > 0 && !slices.ContainsFunc(others, complete) {
+	if v.Self < 0 || (len(others) > 0 && !slices.ContainsFunc(others, complete)) {
 		return ""
 	}
 	return keepers[v.Nodes[v.Self].UID]

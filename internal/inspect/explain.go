@@ -40,7 +40,8 @@ func (in *Inspector) ownExplanation(v *cluster.View, key []byte) []byte {
 	}
 	for _, uid := range v.Owners(p) {
 		hint, mark := in.hints.Has(key, uid)
-		if mark = mark || uid == in.store.Self.UID && in.repair.Needs().Has(p); hint || mark {
+		mark = mark || (uid == in.store.Self.UID && in.repair.Needs().Has(p))
+		if hint || mark {
 			reply.Missed = append(reply.Missed, replica.Missed{Owner: uid, Hint: hint, Mark: mark})
 		}
 	}

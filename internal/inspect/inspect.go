@@ -129,7 +129,8 @@ func (in *Inspector) Keys(v *cluster.View, all []Condition) int64 {
 		}
 	}
 	if replicas == 0 {
-		keys, replicas = float64(in.store.Engine().EstimatedKeys()), float64(v.Owned.Len())
+		keys = float64(in.store.Engine().EstimatedKeys())
+		replicas = float64(v.Owned.Len())
 	}
 	if replicas == 0 {
 		return 0

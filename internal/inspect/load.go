@@ -42,7 +42,8 @@ type Load struct {
 
 // ownUsage reads counters that are kept anyway.
 func (in *Inspector) ownUsage(*cluster.View, []byte) []byte {
-	engine, network := in.store.Engine().Metrics(), in.cluster.Metrics()
+	engine := in.store.Engine().Metrics()
+	network := in.cluster.Metrics()
 	p := replica.LoadReply{Reply: in.store.Head(replica.OK), Usage: replica.Usage{
 		Start: in.started.UnixNano(), Uptime: run.Since(in.started),
 		Calls: int64(in.gauges.Calls()), Bytes: int64(engine.LogBytes + network.BytesIn + network.BytesOut),

@@ -13,7 +13,10 @@ import (
 // Risks says, in sentences, how many partitions a change endangers that removes some members
 // and leads to the ring after.
 func Risks(reader wording.Reader, v *cluster.View, after *ring.Ring, removed []string) (sentences []string) {
-	lost, minority, fewer, thin := 0, 0, 0, 0
+	lost := 0
+	minority := 0
+	fewer := 0
+	thin := 0
 	for p := range v.Ring.Partitions() {
 		owners := v.Ring.Owners(p)
 		alive, stays := 0, 0

@@ -88,7 +88,8 @@ func (w *Watch) look(renewAfter time.Duration) (time.Time, *beat) {
 		}
 		next := &beat{at: now, pauses: last.pauses, resumed: last.resumed}
 		if gap >= Longest {
-			next.pauses, next.resumed = last.pauses+1, now
+			next.pauses = last.pauses + 1
+			next.resumed = now
 		}
 		if w.last.CompareAndSwap(last, next) {
 			return now, next

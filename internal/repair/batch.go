@@ -27,7 +27,8 @@ func (r *Repair) serveBatch(q cluster.Request) {
 // takeBatch stores the batch of a request, and then calls done. If it reports false it has dealt with the request instead.
 func (r *Repair) takeBatch(q cluster.Request, b *replica.Batch, done func(replica.BatchReply)) bool {
 	began := run.Now()
-	w, job := &store.Write{Records: b.Records, Epoch: b.Epoch}, pace.CatchUp
+	w := &store.Write{Records: b.Records, Epoch: b.Epoch}
+	job := pace.CatchUp
 	if b.Exchanged {
 		s := r.sessions.find(b.Session, 0, q.Deadline)
 		if s == nil {

@@ -110,7 +110,8 @@ func (r *Repair) exchangeUnequal(v *cluster.View, with *partner) {
 		return
 	}
 	x := &with.routine
-	x.left.Purpose, x.left.AboveHorizon = Routine, true
+	x.left.Purpose = Routine
+	x.left.AboveHorizon = true
 	if x.over() {
 		x.left.From = 0
 	}

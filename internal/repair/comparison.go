@@ -158,7 +158,8 @@ func (c *comparison) yield(ctx context.Context, since *time.Time) error {
 // scan gives the local records of the range, from the tables that have dots above a horizon. It skips
 // partitions that this node holds and that do not take part; a group may be a small part of them.
 func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
-	engine, hi := c.repair.store.Engine(), min(c.Hi, store.LastToken)
+	engine := c.repair.store.Engine()
+	hi := min(c.Hi, store.LastToken)
 	read, skipped := engine.SalvageAbove, c.view.Held.Without(c.partitions)
 	if !c.salvage {
 		read, skipped = engine.ScanAbove, skipped.Union(c.incomplete)
@@ -200,20 +201,23 @@ func (c *comparison) lowestHorizon() vclock.Dot {
 // read in time, it lowers c.Hi. read is how many it looked at.
 func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err error) {
 	horizon := c.lowestHorizon()
-	since, until := run.Now(), c.workUntil()
+	since := run.Now()
+	until := c.workUntil()
 	var last uint64 // the token of the record before
 	if c.routine && c.repair.store.Throttle.Busy() && c.Hi-c.Lo > routineTokens {
 		c.Hi = c.Lo + routineTokens
 	}
 	c.tellDebt()
-	now, unclocked := since, 0
+	now := since
+	unclocked := 0
 	for rec, err := range c.scan(horizon) {
 		if err != nil {
 			return nil, read, errs.FromEngine(err)
 		}
 		unclocked += len(rec.Value)
 		if unclocked >= scanBytes {
-			now, unclocked = run.Now(), 0
+			now = run.Now()
+			unclocked = 0
 		}
 		// A range ends between two tokens, since the records of one token are compared together.
 		full := now.After(until) || len(s) >= maxCompared

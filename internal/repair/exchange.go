@@ -109,7 +109,8 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result,
 		return Result{}, err
 	}
 	defer r.asking.Unlock()
-	v, named := r.cluster.View(), piece.Partitions
+	v := r.cluster.View()
+	named := piece.Partitions
 	x := &exchange{ctx: ctx, with: v.Reach(uid), purpose: piece.Purpose, forNeeds: piece.forNeeds, credit: replica.BatchBytes, comparison: comparison{
 		repair: r, view: v, Range: merkle.Range{Lo: piece.From, Hi: store.LastToken}, cut: r.cutNow(),
 		above: piece.AboveHorizon, routine: piece.Purpose == Routine, salvage: piece.Purpose >= healFromComplete}}
@@ -136,7 +137,8 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result,
 	}
 	last := x.Hi
 	err := x.run(named)
-	x.result.End, x.result.Last = x.Hi, x.Hi >= last
+	x.result.End = x.Hi
+	x.result.Last = x.Hi >= last
 
 	r.Counts.Exchanges.Add(1)
 	r.Counts.Bytes.Add(uint64(x.result.Bytes))
@@ -172,7 +174,8 @@ func (r *Repair) exchangeAll(uid uint64, piece Piece, tries int, after func(Resu
 			if result.Last {
 				return nil
 			}
-			piece.From, failed = result.End+1, 0
+			piece.From = result.End + 1
+			failed = 0
 			continue
 		}
 		failed++
@@ -216,7 +219,8 @@ func (x *exchange) run(named ring.Set) error {
 	if !partlyDone || canceled {
 		return err
 	}
-	x.result.Tokens, x.Hi = done, tokens[done-1]
+	x.result.Tokens = done
+	x.Hi = tokens[done-1]
 	return nil
 }
 
@@ -239,7 +243,8 @@ func (x *exchange) askForRecords(op replica.Op, msg []byte) cluster.Answer {
 // open takes the local snapshot and has the other side build its tree. Either side may
 // shorten the range, and either may have the lower horizons.
 func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOpened, err error) {
-	asked, read := x.Range, 0
+	asked := x.Range
+	read := 0
 	for range maxOpens {
 		x.Range = asked
 		own, read, err = x.snapshot(x.ctx)
@@ -351,7 +356,8 @@ func (r *Repair) verifyLoop() {
 		pass
 		due time.Time
 	}
-	all, draw := map[uint64]*verification{}, r.store.Self.Rand(run.Mix(r.store.Self.Actor))
+	all := map[uint64]*verification{}
+	draw := r.store.Self.Rand(run.Mix(r.store.Self.Actor))
 	for r.life.Pause(verifyPoll + r.store.Self.Jitter()) {
 		v := r.cluster.View()
 		if v == nil || r.store.Loading.Pending() != nil {

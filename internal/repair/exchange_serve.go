@@ -129,7 +129,8 @@ func (c *comparison) outdated() bool {
 // answerVersions compares what the asker holds at some tokens with what is here now.
 func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
 	m := replica.ExchangeMissing{Reply: s.repair.store.Head(replica.OK)}
-	since, until := run.Now(), s.workUntil()
+	since := run.Now()
+	until := s.workUntil()
 	size := 0
 	// The first token is always answered, whatever it takes, so that the exchange advances.
 	for i, t := range theirs {

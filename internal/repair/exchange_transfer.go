@@ -87,7 +87,8 @@ func (x *exchange) tokensAtOnce() int {
 // versions makes the message that tells what this node holds at the first n of the tokens.
 func (x *exchange) versions(tokens []uint64) (msg []byte, n int, err error) {
 	msg = replica.AppendAsk(nil, replica.ExchangeVersions, x.session)
-	since, until := run.Now(), x.workUntil()
+	since := run.Now()
+	until := x.workUntil()
 	for ; n < len(tokens) && len(msg) < versionBytes; n++ {
 		if n > 0 && !run.Now().Before(until) {
 			break
@@ -173,7 +174,8 @@ func (x *exchange) send(keys [][]byte, first uint64, over time.Time) (left [][]b
 // readBatch reads the records of the first keys, as many as one batch and the other side's credit allow, and gives
 // the keys that are left. A single record may exceed the credit, or it could never be sent.
 func (x *exchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [][]byte, err error) {
-	size, until := 0, x.workUntil()
+	size := 0
+	until := x.workUntil()
 	for ; len(keys) > 0 && len(records) < replica.BatchRecords; keys = keys[1:] {
 		if size > 0 && !run.Now().Before(until) {
 			break

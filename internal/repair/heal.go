@@ -44,7 +44,8 @@ func (r *Repair) healLoop() {
 // heal does what can be done now, and says when to try again; 0 if all is well.
 func (r *Repair) heal() time.Duration {
 	v := r.cluster.View()
-	damage, log := &r.store.Damage, r.life.Logger
+	damage := &r.store.Damage
+	log := r.life.Logger
 	switch {
 	case !damage.Any():
 		if v != nil {
@@ -155,7 +156,8 @@ func (r *Repair) healGroup(v *cluster.View, g cluster.Group, loss store.Loss) er
 func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kept bool) error {
 	began := r.store.Moment(v.Number)
 	h := r.askSources(v, g, loss)
-	complete, damaged := h.complete, h.damaged
+	complete := h.complete
+	damaged := h.damaged
 	switch {
 	case h.enough:
 		damaged = nil
@@ -288,7 +290,9 @@ func (r *Repair) fill(v *cluster.View, partitions ring.Set, loss store.Loss) (re
 		r.events.Healed(Event{Partitions: healed})
 	}
 	if move.CannotFill(failed) {
-		rest, failed, err = partitions, nil, nil
+		rest = partitions
+		failed = nil
+		err = nil
 	}
 	r.mover.RewindFill(rest)
 	return rest, cmp.Or(failed, err)

@@ -58,7 +58,8 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, 
 	r := &Repair{life: life, store: st, cluster: cl, hints: hi, mover: mover, events: events, asking: run.NewSemaphore(maxSessions)}
 	r.sessions.init(life)
 	r.allowances.mu.byJob = map[exchangeJob]*pace.Allowance{}
-	r.rounds.byID, r.sizes.byOwners = map[uint64]*round{}, map[uint64]int{}
+	r.rounds.byID = map[uint64]*round{}
+	r.sizes.byOwners = map[uint64]int{}
 	cl.Handle(replica.OpBatch, r.serveBatch)
 	cl.Handle(replica.OpSharedBatch, r.serveSharedBatch)
 	cl.HandleLater(replica.OpNeeds, r.serveNeeds)

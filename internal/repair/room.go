@@ -55,7 +55,8 @@ func (r *Repair) exchangeDeletes(v *cluster.View, with *partner) {
 // heldTokens keeps the tokens at which this node has a record, since only there a delete makes room. If
 // its time runs out, it lowers x.Hi to the last token that it has looked at.
 func (x *exchange) heldTokens(tokens []uint64) (held []uint64, err error) {
-	since, until := run.Now(), x.workUntil()
+	since := run.Now()
+	until := x.workUntil()
 	for i, token := range tokens {
 		if i > 0 && !run.Now().Before(until) {
 			x.Hi = tokens[i-1]

@@ -42,7 +42,8 @@ const (
 
 // roundLoop raises the horizons from time to time: by rounds, or without any if this node is the only member.
 func (r *Repair) roundLoop() {
-	pause, turn := firstRound, 0
+	pause := firstRound
+	turn := 0
 	if r.store.Place().Alone() {
 		pause = aloneEvery
 	}
@@ -61,7 +62,8 @@ func (r *Repair) roundLoop() {
 // driveRounds runs the rounds that are due, and gives the pause before the next ones. That is shorter by the time
 // that a horizon has aged in its round, and as short as can be if partitions were left out for lack of time.
 func (r *Repair) driveRounds(turn *int) time.Duration {
-	v, began := r.cluster.View(), run.Now()
+	v := r.cluster.View()
+	began := run.Now()
 	var rose, leftOut atomic.Bool
 	run.Each(roundsAtOnce, r.dueGroups(v, turn), func(g cluster.Group) {
 		switch err := r.routineRound(v, g); {
@@ -194,7 +196,8 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost 
 // awaitStep asks an owner for a step of the round of g until it is done. A merge of one partition
 // may take any time while it advances. A round that has taken long also outlasts a short outage.
 func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, closedAt time.Time) (replica.RoundReply, error) {
-	began, reminded := run.Now(), run.Now()
+	began := run.Now()
+	reminded := run.Now()
 	var done uint64 // the progress of a merge, of mergeWhole
 	merging := m.Step == replica.RoundMerge
 	divisible := merging && g.Partitions.Len() > 1 && defences.ShortRounds
@@ -207,7 +210,8 @@ func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, clo
 		}
 		advanced := merging && reply.Dot.Stamp > done
 		if advanced && defences.ShortRounds {
-			done, tries = reply.Dot.Stamp, 0
+			done = reply.Dot.Stamp
+			tries = 0
 		}
 		if merging && run.Since(reminded) > remindEvery {
 			if err := r.remind(m, uid); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
@@ -333,9 +337,11 @@ func (h *raised) lowest(v *cluster.View, partitions ring.Set) (last, before uint
 	if h.last == nil || h.epoch != v.Number || partitions.Len() == 0 {
 		return 0, 0
 	}
-	last, before = ^uint64(0), ^uint64(0)
+	last = ^uint64(0)
+	before = ^uint64(0)
 	for p := range partitions.All() {
-		last, before = min(last, h.last[p]), min(before, h.before[p])
+		last = min(last, h.last[p])
+		before = min(before, h.before[p])
 	}
 	return last, before
 }
@@ -435,7 +441,8 @@ func (r *Repair) next(v *cluster.View, g cluster.Group) ring.Set {
 	if size == 0 || size >= g.Partitions.Len() {
 		return g.Partitions
 	}
-	list, horizons := g.Partitions.List(), r.store.Horizons.Dots()
+	list := g.Partitions.List()
+	horizons := r.store.Horizons.Dots()
 	slices.SortStableFunc(list, func(a, b uint32) int { return cmp.Compare(horizons[a].Stamp, horizons[b].Stamp) })
 	return v.Ring.NewSet(list[:size]...)
 }

@@ -208,7 +208,8 @@ func (r *Repair) awaitMerge(x *round, owners []uint64, deadline time.Time) error
 // That includes records above the new horizon, which may have overwritten a delete below it. If
 // the round expires, what was fetched stays, and the next round has less to do.
 func (r *Repair) merge(x *round, owners []uint64) error {
-	v, others := r.cluster.View(), r.others(owners)
+	v := r.cluster.View()
+	others := r.others(owners)
 	upTo := x.horizon
 	if r.recorded(x.partitions, x.horizon) { // A round that repeats a horizon looks for what is new above it.
 		upTo = math.MaxUint64

@@ -33,7 +33,8 @@ func (r *Repair) unequal(v *cluster.View, uid uint64, partitions ring.Set, upTo 
 	if harmless == nil {
 		open = slices.DeleteFunc(open, func(s store.PartitionSum) bool { return !s.Known })
 	}
-	equal, found := v.Ring.NewSet(), offsets{}
+	equal := v.Ring.NewSet()
+	found = offsets{}
 	for chunk := len(open); len(open) > 0; chunk = (chunk + sumsFanout - 1) / sumsFanout {
 		theirs, err := r.askSums(v, uid, open, upTo, chunk)
 		if err != nil {

@@ -44,7 +44,8 @@ func (b *Budget) Beside() int64 { return b.beside.Load() }
 
 // Acquire waits for as many bytes as need says, which may change meanwhile. Free must follow.
 func (b *Budget) Acquire(ctx context.Context, deadline time.Time, need func() int64) (n int64, err error) {
-	if n = need(); b.try(n, 0) {
+	n = need()
+	if b.try(n, 0) {
 		return n, nil
 	}
 	b.waiting.Add(1)

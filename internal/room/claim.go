@@ -46,7 +46,10 @@ type claimKey struct{}
 func (b *Budget) Claim(ctx context.Context) *Claim { return &Claim{Context: ctx, budget: b} }
 
 // Begin is Budget.Claim for a claim that is part of something else. It must hold nothing.
-func (c *Claim) Begin(ctx context.Context, b *Budget) { c.Context, c.budget = ctx, b }
+func (c *Claim) Begin(ctx context.Context, b *Budget) {
+	c.Context = ctx
+	c.budget = b
+}
 
 // Of gives the claim that ctx carries, or nil.
 func Of(ctx context.Context) *Claim {
@@ -81,7 +84,7 @@ func (c *Claim) Cover(n int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ok := c.growLocked(max(c.mu.used, int64(n)))
-	c.mu.short = c.mu.short || !ok && c.mu.hurried
+	c.mu.short = c.mu.short || (!ok && c.mu.hurried)
 	return ok
 }
 
@@ -119,7 +122,8 @@ func (c *Claim) Wait(ctx context.Context, deadline time.Time, n int) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.held, c.mu.granted = c.mu.held+held, true
+	c.mu.held = c.mu.held + held
+	c.mu.granted = true
 	return nil
 }
 
@@ -145,7 +149,10 @@ func (c *Claim) Keep(n int) {
 	if held != c.mu.held {
 		c.budget.Free(c.mu.held - held)
 	}
-	c.mu.used, c.mu.held, c.mu.granted, c.mu.short = int64(n), held, false, false
+	c.mu.used = int64(n)
+	c.mu.held = held
+	c.mu.granted = false
+	c.mu.short = false
 }
 
 // Release gives all back. The claim may be used again.
@@ -163,7 +170,8 @@ func (c *Claim) Held() int64 {
 func (c *Claim) Hurry(hurried bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.hurried, c.mu.granted = hurried, false
+	c.mu.hurried = hurried
+	c.mu.granted = false
 }
 
 // Hurried reports what Hurry has said.
@@ -204,7 +212,8 @@ func (c *Claim) Windows(keys []string, most int) iter.Seq[[]string] {
 				continue
 			}
 			fitting := int(int64(n) * windowBytes / max(c.Held(), FreeBytes))
-			rest, n = rest[n:], max(min(fitting, 4*n, most), 1)
+			rest = rest[n:]
+			n = max(min(fitting, 4*n, most), 1)
 		}
 	}
 }

@@ -20,7 +20,8 @@ func Bare(s string) string {
 // Matches reports whether given is one of the secrets. Empty ones match nothing. The time that it
 // takes tells neither their content nor their length.
 func Matches(given string, secrets ...string) bool {
-	got, found := sha256.Sum256([]byte(Bare(given))), 0
+	got := sha256.Sum256([]byte(Bare(given)))
+	found := 0
 	for _, s := range secrets {
 		if s != "" {
 			want := sha256.Sum256([]byte(Bare(s)))

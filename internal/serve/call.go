@@ -252,7 +252,8 @@ func (w *workers) run(c *call) bool {
 	next <- c
 	w.live.Go(func() {
 		for c := range next {
-			if c.perform(); !w.rest(next) {
+			c.perform()
+			if !w.rest(next) {
 				return
 			}
 		}
@@ -278,7 +279,8 @@ func (w *workers) close() {
 	for _, next := range w.mu.idle {
 		close(next)
 	}
-	w.mu.idle, w.mu.closed = nil, true
+	w.mu.idle = nil
+	w.mu.closed = true
 	w.mu.Unlock()
 	w.live.Wait()
 }

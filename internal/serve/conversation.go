@@ -104,7 +104,8 @@ func (t *conversation) ask(ctx context.Context, p wire.Reply) (err error) {
 	case <-ctx.Done():
 		t.open, err = nil, run.Ended(ctx)
 	case <-time.After(maxSilence):
-		t.open, err = nil, errOver
+		t.open = nil
+		err = errOver
 	case <-t.server.closing:
 		if t.open, err = run.Wait(ctx, run.Now().Add(closeGrace), t.steps); err != nil {
 			err = errClosing
@@ -158,7 +159,8 @@ func (t *conversation) lead(ctx context.Context) wire.Reply {
 
 // administer passes the steps of long work on, and empty ones while there are none.
 func (t *conversation) administer(ctx context.Context) wire.Reply {
-	steps, last := make(chan wire.Reply), make(chan wire.Reply, 1)
+	steps := make(chan wire.Reply)
+	last := make(chan wire.Reply, 1)
 	var failedStep error
 	step := func(p wire.Reply) bool {
 		failedStep = p.Err

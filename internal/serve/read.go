@@ -109,7 +109,8 @@ func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 		part.Entries = rest[:n]
 		c.values.Hurry(n > 1 || len(page.Results) > 0)
 		results := c.server.node.Answer(ctx, &part).Results
-		if alone = c.values.Short(); alone && n == 1 {
+		alone = c.values.Short()
+		if alone && n == 1 {
 			break
 		} else if alone {
 			continue
@@ -117,14 +118,16 @@ func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 		largest := 0
 		for i := range results {
 			size := results[i].Item.Size()
-			largest, kept = max(largest, size), kept+size
+			largest = max(largest, size)
+			kept = kept + size
 		}
 		c.conn.saw(largest)
 		added := page.Add(results)
 		if added < len(results) {
 			break
 		}
-		rest, alone = rest[n:], n == 1 && largest > room.FreeBytes
+		rest = rest[n:]
+		alone = n == 1 && largest > room.FreeBytes
 	}
 	return page.Reply
 }

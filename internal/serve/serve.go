@@ -137,13 +137,15 @@ func (s *Server) Handle(r *transport.Request) {
 	}
 	from := s.connOf(r.Conn())
 	q, err := wire.DecodeRequest(wire.Op(r.Op), r.Body)
-	q.Reader, q.Caller = wire.ReaderOf(r.From.Features), from.caller
+	q.Reader = wire.ReaderOf(r.From.Features)
+	q.Caller = from.caller
 	if err == nil {
 		err = authorize(&q)
 	}
 	if err == nil && q.Op == wire.Get && q.Session == nil && from.stuck.Load() == 0 {
 		if it, ok := s.node.Peek(q.Key, q.Level); ok {
-			if from.saw(it.Size()); offer(r.Responder, &wire.Reply{Result: wire.Result{Item: it}}) {
+			from.saw(it.Size())
+			if offer(r.Responder, &wire.Reply{Result: wire.Result{Item: it}}) {
 				return
 			}
 		}
@@ -207,7 +209,8 @@ func (c *call) resize(size int64) {
 // refuse answers with an error. It does not block.
 func (c *call) refuse(err error) {
 	if p := failed(err); !offer(c.to, &p) {
-		c.q, c.size = wire.Request{}, 0
+		c.q = wire.Request{}
+		c.size = 0
 		c.start(func(c *call) { c.reply(p) })
 	}
 }
@@ -228,8 +231,10 @@ func (c *call) awaitLayout() {
 	s := c.server
 	for until := run.Now().Add(wire.Heartbeat); !s.Draining(); {
 		v := s.cluster.View()
-		layout, wait := s.node.Layout(v), until.Sub(run.Now())
-		layout.Clock, layout.Watches = s.clock.id, true
+		layout := s.node.Layout(v)
+		wait := until.Sub(run.Now())
+		layout.Clock = s.clock.id
+		layout.Watches = true
 		layout.Bundles = layout.Bundles && c.conn.caller.HasAll() // else one refused key would fail the calls beside it
 		p := wire.Reply{Number: digest(layout)}
 		if p.Number != c.q.Number {

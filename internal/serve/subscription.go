@@ -184,7 +184,8 @@ func (s *subscription) review() {
 		w.refusal = authorizeWatch(s.caller, w.filter)
 		if w.refusal != nil {
 			w.watcher.Close()
-			w.watcher, w.changes = nil, nil
+			w.watcher = nil
+			w.changes = nil
 			s.wake(w)
 		}
 	}
@@ -215,7 +216,8 @@ func (s *subscription) nextWoken() (w *served) {
 		s.mu.woken = nil
 		return nil
 	}
-	w, s.mu.woken = s.mu.woken[0], s.mu.woken[1:]
+	w = s.mu.woken[0]
+	s.mu.woken = s.mu.woken[1:]
 	w.woken = false
 	return w
 }
@@ -228,7 +230,8 @@ func (s *subscription) collect() (body []byte) {
 			break
 		}
 		if n, ok := s.newsOf(w, newsBytes-len(body)); ok {
-			body, w.asked = n.Append(body, s.listener.q.Reader), false
+			body = n.Append(body, s.listener.q.Reader)
+			w.asked = false
 		}
 	}
 	return body
@@ -236,13 +239,15 @@ func (s *subscription) collect() (body []byte) {
 
 // newsOf gives the next news of a watch, if it has any and is asked for them.
 func (s *subscription) newsOf(w *served, room int) (n wire.News, ok bool) {
-	n.Watch, n.Err, ok = w.id, w.refusal, w.asked
+	n.Watch = w.id
+	n.Err = w.refusal
+	ok = w.asked
 	if ok && n.Err == nil && len(w.changes) == 0 {
 		w.news, w.changes, ok, n.Err = w.watcher.Poll()
 		n.Err = s.caller.Conceal(n.Err)
 	}
 	if n.Err != nil || !ok {
-		return n, ok || w.asked && n.Err != nil
+		return n, ok || (w.asked && n.Err != nil)
 	}
 	n.States = make([]wire.State, 0, min(len(w.changes), wire.UsualStates))
 	for room > 0 && len(w.changes) > 0 {
@@ -251,7 +256,8 @@ func (s *subscription) newsOf(w *served, room int) (n wire.News, ok bool) {
 			n.States, room = append(n.States, wire.State{Hash: state.Hash, Deadline: state.Deadline, Item: it}), room-it.Size()
 		}
 	}
-	n.Whole, n.More = w.news.Whole, len(w.changes) > 0
+	n.Whole = w.news.Whole
+	n.More = len(w.changes) > 0
 	if !n.More {
 		n.CaughtUp, n.Stale, n.Err, n.AsOf = w.news.CaughtUp, w.news.Stale != nil, s.caller.Conceal(w.news.Stale), w.news.AsOf.Sub(s.heard)
 		w.changes = nil
@@ -265,7 +271,8 @@ func (s *subscription) end() {
 		s.forget(w)
 	}
 	s.mu.Lock()
-	s.mu.over, s.mu.woken = true, nil
+	s.mu.over = true
+	s.mu.woken = nil
 	s.mu.Unlock()
 	if s.listener != nil {
 		s.listener.reply(failed(errOver))

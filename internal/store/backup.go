@@ -124,7 +124,8 @@ func isCheckpoint(fsys vfs.FS, dir string) bool {
 
 // describe fills in what the store knows of a note.
 func (s *Store) describe(n Note) Note {
-	n.Node, n.UID = s.Self.ID, s.Self.UID
+	n.Node = s.Self.ID
+	n.UID = s.Self.UID
 	n.Cluster = s.cfg.Cluster
 	n.Taken = s.life.Clock().UTC()
 	n.Starts, _ = s.Keys.Number(keyStarts) // Open has read it
@@ -199,7 +200,8 @@ func CheckFinished(fsys vfs.FS, dir string) error {
 // checkNoSet refuses a directory that has no node of its own, but backups in its subdirectories. It
 // would open as a new node.
 func (s *Store) checkNoSet() error {
-	fsys, dir := s.cfg.FS, s.cfg.Dir
+	fsys := s.cfg.FS
+	dir := s.cfg.Dir
 	if hasEngine(fsys, dir) {
 		return nil
 	}
@@ -220,7 +222,8 @@ func (s *Store) checkNoSet() error {
 // checkLevel refuses a directory that is one level off that of a node. It would open as a new node,
 // and might take the place of the one that was meant.
 func checkLevel(fsys vfs.FS, dir string) error {
-	above, below := path.Join(filename.Portable(dir), ".."), DataDir(dir)
+	above := path.Join(filename.Portable(dir), "..")
+	below := DataDir(dir)
 	switch {
 	case hasEngine(fsys, dir):
 		return nil
@@ -351,7 +354,8 @@ func (s *Store) contents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err err
 	c.Lacking = max(note.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
 	case note.Ready: // A node that was not ready may have run on an older copy without knowing.
-		c.Taken, c.Estimated = note.Taken, false
+		c.Taken = note.Taken
+		c.Estimated = false
 	case s.Clock.Resumed() > 0:
 		c.Taken = vclock.StampTime(s.Clock.Resumed()).UTC()
 	}

@@ -169,7 +169,8 @@ func ownBackups(fsys vfs.FS, found []series.Backup, own Note, inc *Increment) (e
 			return nil, errs.Invalidf("%s is of node %s in cluster %s (%.8s), and this is %s in %s (%.8s); each needs a directory of its own, so name another",
 				b.Dir, n.Node, n.Cluster, n.ClusterID, own.Node, own.Cluster, own.ClusterID)
 		default:
-			b.Ready, b.Lacking = n.Ready, n.Lacking // List may have failed to read them
+			b.Ready = n.Ready
+			b.Lacking = n.Lacking // List may have failed to read them
 			earlier = append(earlier, b)
 		}
 	}
@@ -178,7 +179,8 @@ func ownBackups(fsys vfs.FS, found []series.Backup, own Note, inc *Increment) (e
 
 // writeBeside makes work a backup that shares what it can with the first of the earlier ones.
 func (s *Store) writeBeside(ctx context.Context, work string, earlier []series.Backup, note Note, inc *Increment) error {
-	fsys, base := s.cfg.FS, ""
+	fsys := s.cfg.FS
+	base := ""
 	if earlier != nil {
 		base = DataDir(earlier[0].Dir)
 	}
@@ -190,7 +192,8 @@ func (s *Store) writeBeside(ctx context.Context, work string, earlier []series.B
 	if err == nil {
 		sharing, err = s.tree.BackupBeside(ctx, DataDir(work), base)
 	}
-	inc.CopiedBytes, inc.SharedBytes = sharing.Copied, sharing.Shared
+	inc.CopiedBytes = sharing.Copied
+	inc.SharedBytes = sharing.Shared
 	if sharing.Damage != nil {
 		inc.warnf("%s is damaged, and so may be those before it, but not the new one; check the volume: %v", earlier[0].Dir, sharing.Damage)
 	}

@@ -43,7 +43,8 @@ type (
 
 // highestStored gives that dot for the present moment, or zero.
 func (s *Store) highestStored(token uint64) (name highestOf, dot vclock.Dot) {
-	shadow, place := invariants.CurrentShadow(), s.Place()
+	shadow := invariants.CurrentShadow()
+	place := s.Place()
 	if shadow == nil || place == nil {
 		return name, dot
 	}

@@ -108,7 +108,8 @@ func clip(place *Place, ranges []lsm.Range, partitions ring.Set) (parts []lsm.Ra
 		for p := range partitions.All() {
 			part := r
 			lo, hi := place.Tokens(p)
-			part.Lo, part.Hi = max(r.Lo, lo), min(r.Hi, hi)
+			part.Lo = max(r.Lo, lo)
+			part.Hi = min(r.Hi, hi)
 			if part.Lo <= part.Hi {
 				parts = append(parts, part)
 			}
@@ -178,7 +179,8 @@ func (d *Damage) HealsIn(l Loss) time.Duration {
 func (d *Damage) DismissUnowned() error {
 	d.store.changing.Lock() // Without the lock the node might gain one of the partitions meanwhile.
 	defer d.store.changing.Unlock()
-	ranges, place := d.store.tree.Damaged(), d.store.Place()
+	ranges := d.store.tree.Damaged()
+	place := d.store.Place()
 	if defences.Incomplete {
 		ranges = clip(place, ranges, touched(place, ranges).Without(place.Held))
 	}

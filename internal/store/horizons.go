@@ -253,7 +253,8 @@ func (h *Horizons) load(partitions int) error {
 			return fmt.Errorf("%w: system key %q has %d bytes, expected %d", errs.Corrupt, horizonKey(first), len(b), size)
 		}
 		for p := first; len(b) > 0; p, b = p+1, b[16:] {
-			closed, recorded := binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])
+			closed := binary.LittleEndian.Uint64(b)
+			recorded := binary.LittleEndian.Uint64(b[8:])
 			t.closeUpTo(p, closed)
 			t.recorded[p].Store(recorded)
 			t.purgeable[p].Store(recorded)
@@ -324,8 +325,10 @@ func (h *Horizons) Age() (age time.Duration) {
 	if place == nil || place.Alone() {
 		return 0
 	}
-	t, now := h.current(), h.store.Clock.In(0)
-	oldest, none := now, false
+	t := h.current()
+	now := h.store.Clock.In(0)
+	oldest := now
+	none := false
 	for p := range place.Owned.All() {
 		if stamp := max(t.recorded[p].Load(), t.confirmed[p].Load()); stamp != 0 {
 			oldest = min(oldest, stamp)
@@ -345,7 +348,8 @@ func (h *Horizons) Lowest() uint64 {
 	if place == nil || place.Owned.Len() == 0 {
 		return 0
 	}
-	t, lowest := h.current(), uint64(math.MaxUint64)
+	t := h.current()
+	lowest := uint64(math.MaxUint64)
 	for p := range place.Owned.All() {
 		lowest = min(lowest, t.recorded[p].Load())
 	}
@@ -354,7 +358,8 @@ func (h *Horizons) Lowest() uint64 {
 
 // confirm notes for Age that a round with this horizon is about to be recorded. Store.changing is held.
 func (h *Horizons) confirm(partitions ring.Set, horizon uint64) {
-	t, now := h.current(), h.store.Clock.In(0)
+	t := h.current()
+	now := h.store.Clock.In(0)
 	for p := range partitions.All() {
 		if t.recorded[p].Load() == horizon {
 			t.confirmed[p].Store(now)
@@ -386,7 +391,8 @@ func (h *Horizons) AdvanceAlone() {
 	if !s.JoinFence.data.Load() || s.Loading.Pending() != nil || !defences.Rounds {
 		return // Others may still join, and there is nothing to purge.
 	}
-	t, partitions := h.current(), s.Place().Owned.Without(s.Damage.Incomplete())
+	t := h.current()
+	partitions := s.Place().Owned.Without(s.Damage.Incomplete())
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if !s.Place().Alone() {

@@ -18,7 +18,9 @@ import (
 // checkOrder checks the stamps of partition p when they are about to be saved. A horizon above the closed
 // timestamp would let in a write whose tombstone has been purged.
 func (t *horizonTable) checkOrder(p int) {
-	purgeable, recorded, closed := t.purgeable[p].Load(), t.recorded[p].Load(), t.closed[p].Load()
+	purgeable := t.purgeable[p].Load()
+	recorded := t.recorded[p].Load()
+	closed := t.closed[p].Load()
 	if purgeable > recorded || recorded > closed {
 		invariants.Check(false, "horizon", "partition %d is purged up to %d, with the horizon %d, and closed up to %d", p, purgeable, recorded, closed)
 	}
@@ -32,7 +34,8 @@ func (t *horizonTable) checkOrder(p int) {
 //
 // The scenario lateHint of package repair stages that.
 func (w *Write) checkLogged(err error) {
-	s, isNew := w.store, err == nil && w.Source == replica.Fresh
+	s := w.store
+	isNew := err == nil && w.Source == replica.Fresh
 	t := s.Horizons.current()
 	for i := range w.batch {
 		rec := &w.batch[i]

@@ -86,8 +86,10 @@ const startEmpty = "start the node with an empty directory, the {NodeID|--node-i
 
 // identify reads who this node is, or decides it, and counts the start.
 func (s *Store) identify() error {
-	self, dir := &s.Self, s.cfg.Dir
-	id, name := s.Keys.Get(keyNode), s.Keys.Get(keyCluster)
+	self := &s.Self
+	dir := s.cfg.Dir
+	id := s.Keys.Get(keyNode)
+	name := s.Keys.Get(keyCluster)
 	starts, err1 := s.Keys.Number(keyStarts)
 	uid, err2 := s.Keys.Number(keyUID)
 	if err := cmp.Or(err1, err2); err != nil {
@@ -136,7 +138,8 @@ func (s *Store) identify() error {
 // checkWiped notices a directory that has an identity file but no engine. Either the
 // other owners can bring its data back, or the operator has to know.
 func (s *Store) checkWiped() error {
-	data, file := DataDir(s.cfg.Dir), s.identityPath()
+	data := DataDir(s.cfg.Dir)
+	file := s.identityPath()
 	if files, err := s.cfg.FS.List(data); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return errs.FromOpen(s.cfg.Dir, err)
 	} else if slices.Contains(files, "manifest") || s.Self.FromCopy {
@@ -225,7 +228,8 @@ func DecodeIdentity(b []byte) (id Identity, err error) {
 	b = b[len(identityMagic):sum]
 	cut := func(n int) []byte {
 		if n < 0 || n > len(b) {
-			b, err = nil, errIdentity
+			b = nil
+			err = errIdentity
 			return make([]byte, 8)
 		}
 		head := b[:n]

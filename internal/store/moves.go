@@ -57,13 +57,15 @@ func (m *Moves) load(place *Place) {
 		return
 	}
 	st := &moveState{place: place, leftover: place.Ring.Select(func(p int) bool { return !place.Owned.Has(p) })}
-	b, size := m.store.Keys.Get(keyMoves), len(place.Owned)
+	b := m.store.Keys.Get(keyMoves)
+	size := len(place.Owned)
 	if len(b) == 8+2*size && binary.LittleEndian.Uint64(b) == place.MoveID() {
 		saved := ring.Set(b[8 : 8+size])
 		if m.store.Damage.KeysLost() { // The damage may have uncovered an older state.
 			saved = saved.Union(st.leftover.Without(place.Held))
 		}
-		st.leftover, st.received = st.leftover.Intersect(saved), b[8+size:]
+		st.leftover = st.leftover.Intersect(saved)
+		st.received = b[8+size:]
 	}
 	m.state.Store(st)
 	m.store.JoinFence.HasData()
@@ -79,7 +81,8 @@ func (m *Moves) enter(old, place *Place) (st *moveState, gains ring.Set, err err
 	case old == nil:
 	case old.Move != nil && old.MoveID() == place.MoveID():
 		// The same move goes on, so nothing is gained anew.
-		st.leftover, st.received = before.leftover, before.received
+		st.leftover = before.leftover
+		st.received = before.received
 		gains = nil
 	default:
 		st.leftover = before.leftover.Union(old.Held).Without(place.Owned)

@@ -16,7 +16,8 @@ import (
 func (m *Moves) checkEntered(old, place *Place) {
 	m.store.withLedger(place, func(_ *ledger, own *account) {
 		if old == nil { // The last process may have lost writes without knowing.
-			own.store, own.writes = m.store, nil
+			own.store = m.store
+			own.writes = nil
 		}
 		counts := place.Self >= 0 && !place.Standing(int(place.Self)).Lost
 		if old != nil && old.Movable() && counts {

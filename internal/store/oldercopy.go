@@ -52,8 +52,10 @@ func (f formerSelf) losses(damaged []lsm.Range) []lsm.Range {
 // provenHorizons gives, for each partition, the stamp up to which a key that the directory lacks was
 // deleted. It is 0 where the directory has lost something.
 func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
-	place, former := s.Place(), s.formerSelf()
-	incomplete, lost := touched(place, damaged), touched(place, former.losses(damaged))
+	place := s.Place()
+	former := s.formerSelf()
+	incomplete := touched(place, damaged)
+	lost := touched(place, former.losses(damaged))
 	for p := range former.horizons {
 		switch {
 		case lost.Has(p):

@@ -71,7 +71,8 @@ func (s *Store) WriteOutbox(entries []Entry) error {
 		dot := vclock.Dot{Stamp: e.Version + 1}
 		batch[i] = lsm.Record{Token: outboxToken(e.Key), Key: e.Key, Min: dot, Max: dot, Kind: lsm.Tombstone}
 		if e.Present {
-			batch[i].Kind, batch[i].Value = lsm.Value, e.Value
+			batch[i].Kind = lsm.Value
+			batch[i].Value = e.Value
 		}
 	}
 	return s.tree.ApplySync(batch)

@@ -146,7 +146,8 @@ func (s *Store) ReadWhole(found lsm.Record) (lsm.Record, error) {
 	if !exists {
 		return found, err
 	}
-	whole.Token, whole.Key = found.Token, found.Key
+	whole.Token = found.Token
+	whole.Key = found.Key
 	return whole, err
 }
 

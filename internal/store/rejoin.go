@@ -175,6 +175,7 @@ func (s *Store) recallFormer() {
 	wasMember := err == nil && len(id.Chain) > 0
 	sameNode := id.ID == name && id.Cluster == s.cfg.Cluster
 	if wasMember && sameNode {
-		s.Self.ID, s.Self.Former = cmp.Or(s.cfg.NodeID, id.ID), id.Chain[len(id.Chain)-1]
+		s.Self.ID = cmp.Or(s.cfg.NodeID, id.ID)
+		s.Self.Former = id.Chain[len(id.Chain)-1]
 	}
 }

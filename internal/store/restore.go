@@ -92,7 +92,8 @@ func (s *Idle) FoundLike(old *topology.Epoch, format int, ceiling uint64) error 
 	if err != nil {
 		return errs.Invalidf("%w", err)
 	}
-	first.Ballots, first.Roles = format >= 3, format >= 4
+	first.Ballots = format >= 3
+	first.Roles = format >= 4
 	if err := s.Store.RaiseFormat(first.Format()); err != nil {
 		return err
 	}

@@ -91,8 +91,10 @@ type PartitionSum struct {
 
 // UpTo gives the sums of some partitions, from their horizons up to a stamp or a little further.
 func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
-	all, horizons := make([]PartitionSum, 0, partitions.Len()), make([]uint64, 0, partitions.Len())
-	width, incomplete := s.Width(), s.store.Damage.Incomplete()
+	all := make([]PartitionSum, 0, partitions.Len())
+	horizons := make([]uint64, 0, partitions.Len())
+	width := s.Width()
+	incomplete := s.store.Damage.Incomplete()
 	s.mu.Lock()
 	s.refreshLocked()
 	for p := range partitions.All() {

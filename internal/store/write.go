@@ -265,7 +265,8 @@ func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 	if s.Damage.Incomplete() != nil {
 		return false
 	}
-	token, dot := rec.Token, rec.Max
+	token := rec.Token
+	dot := rec.Max
 	if w.Origin == Remote {
 		if held, newer := s.holds(rec); held {
 			w.Answers[0].Dot = s.Ballots.passedBy(token, dot, newer)
@@ -367,14 +368,19 @@ func (s *Store) refuseValues(w *Write) {
 	if !slices.ContainsFunc(w.batch, accepted) {
 		return
 	}
-	place, batch, notes := s.Place(), w.batch, w.notes
-	w.batch, w.notes, w.tally.terms = nil, nil, nil
+	place := s.Place()
+	batch := w.batch
+	notes := w.notes
+	w.batch = nil
+	w.notes = nil
+	w.tally.terms = nil
 	for i, n := range notes {
 		if !accepted(batch[i]) {
 			w.Answers[n.index].Status = replica.NoSpace
 			continue
 		}
-		w.batch, w.notes = append(w.batch, batch[i]), append(w.notes, n)
+		w.batch = append(w.batch, batch[i])
+		w.notes = append(w.notes, n)
 		w.tally.note(place, &w.Records[n.index], &batch[i])
 	}
 }
@@ -422,7 +428,8 @@ func (w *Write) finish(err error) {
 		w.store.Sums.add(&w.tally)
 	}
 	for i, n := range w.notes {
-		rec, a := &w.batch[i], &w.Answers[n.index]
+		rec := &w.batch[i]
+		a := &w.Answers[n.index]
 		a.Status = errs.Status(err)
 		if err != nil {
 			continue
@@ -452,7 +459,8 @@ func (w *Write) finish(err error) {
 		}
 	}
 	clear(w.batch)
-	w.store, w.Began = nil, time.Time{}
+	w.store = nil
+	w.Began = time.Time{}
 	w.Done(errs.FromEngine(err))
 }
 
@@ -495,6 +503,7 @@ func (w *Write) reset() {
 	w.Answers = slices.Grow(w.Answers[:0], len(w.Records))[:len(w.Records)]
 	clear(w.Answers)
 	w.batch, w.notes = slices.Grow(w.batch[:0], len(w.Records)), slices.Grow(w.notes[:0], len(w.Records))
-	w.Stored, w.InGroup = 0, false
+	w.Stored = 0
+	w.InGroup = false
 	w.tally.terms = w.tally.terms[:0]
 }

@@ -110,7 +110,8 @@ func (s *sequence[T]) add(item T) bool {
 	if len(s.items) == cap(s.items) {
 		s.items = slices.Grow(s.items, len(s.items)) // append would copy a large slice five times over
 	}
-	s.items, s.last = append(s.items, item), token
+	s.items = append(s.items, item)
+	s.last = token
 	return true
 }
 
@@ -118,7 +119,8 @@ func (s *sequence[T]) add(item T) bool {
 func (s *sequence[T]) find(key string) *T {
 	i := s.next
 	if i >= len(s.items) || s.items[i].name() != key {
-		token, found := ring.Token(key), false
+		token := ring.Token(key)
+		found := false
 		if token <= s.last {
 			i, found = slices.BinarySearchFunc(s.items, token, func(item T, token uint64) int { return cmp.Compare(ring.Token(item.name()), token) })
 		}
@@ -158,7 +160,8 @@ func (h *Hub) expireLocked(now instant) time.Duration {
 		if left > 0 {
 			return min(left, tick)
 		}
-		f, e := first.feed, first.entry
+		f := first.feed
+		e := first.entry
 		h.mu.expiring.set(f, e, 0)
 		if !defences.WatchRenewal && f.storeLocked(e, Read{e.state.Load().Value.Record, at}) {
 			f.announceLocked(now)

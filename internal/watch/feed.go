@@ -98,7 +98,11 @@ func (f *feed) endLocked(err error) {
 	}
 	delete(h.mu.feeds, f.subject)
 	h.mu.bytes -= f.bytes
-	f.ended, f.entries, f.log, f.open, f.unread = err, entries{}, nil, nil, nil
+	f.ended = err
+	f.entries = entries{}
+	f.log = nil
+	f.open = nil
+	f.unread = nil
 	f.resumeListingsLocked()
 	f.wakeLocked()
 }
@@ -122,10 +126,12 @@ func (f *feed) growLocked(n int64) {
 // loserLocked gives the feed that has to end because f has grown: the largest, if that takes yieldFactor
 // times what f needs. Feeds of a like size would else end each other in turn, as their watchers come back.
 func (f *feed) loserLocked() *feed {
-	loser, most := f, yieldFactor*f.needLocked()
+	loser := f
+	most := yieldFactor * f.needLocked()
 	for _, other := range f.hub.mu.all {
 		if other.ended == nil && other.bytes > most {
-			loser, most = other, other.bytes
+			loser = other
+			most = other.bytes
 		}
 	}
 	return loser

@@ -76,7 +76,8 @@ type subject struct {
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, co *coord.Coordinator, maxBytes int64) *Hub {
 	h := &Hub{life: life, store: st, cluster: cl, owner: ow, coord: co, maxBytes: maxBytes, origin: run.Now().Add(-time.Hour),
 		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReading), loading: run.NewSemaphore(maxLoads)}
-	h.mu.feeds, h.mu.links = map[subject]*feed{}, map[uint64]*link{}
+	h.mu.feeds = map[subject]*feed{}
+	h.mu.links = map[uint64]*link{}
 	h.reporter = reporter{life: life, store: st, cluster: cl, start: h.start}
 	h.reporter.mu.links = map[wire.LinkID]*servedLink{}
 	return h
@@ -112,7 +113,8 @@ func (h *Hub) now() instant { return run.Since(h.origin) }
 func (h *Hub) keep() {
 	for due := instant(0); !h.life.Stopped(); {
 		h.mu.Lock()
-		now, next := h.now(), run.Forever
+		now := h.now()
+		next := run.Forever
 		untilExpiry := h.expireLocked(now)
 		if now >= due {
 			h.tickLocked(now)
@@ -141,13 +143,14 @@ func (h *Hub) tickLocked(now instant) {
 // have got tables since, of which it reports nothing (rule: watch-epoch).
 func (h *Hub) followEpochLocked() {
 	v := h.cluster.View()
-	if v == nil || h.mu.view != nil && (h.mu.view.Number == v.Number || !defences.WatchEpoch) {
+	if v == nil || (h.mu.view != nil && (h.mu.view.Number == v.Number || !defences.WatchEpoch)) {
 		return
 	}
 	for _, l := range h.mu.links {
 		l.closeLocked()
 	}
-	h.mu.view, h.mu.plans = v, map[scope]*plan{}
+	h.mu.view = v
+	h.mu.plans = map[scope]*plan{}
 	for _, f := range h.mu.all {
 		if f.ended == nil {
 			f.sources = nil

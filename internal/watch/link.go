@@ -62,7 +62,8 @@ func (h *Hub) linkLocked(uid uint64) *link {
 
 func (l *link) closeLocked() {
 	delete(l.hub.mu.links, l.uid)
-	l.closed, l.unlisted = true, nil
+	l.closed = true
+	l.unlisted = nil
 	l.news.Set()
 }
 
@@ -95,10 +96,14 @@ func (l *link) hurryLocked() {
 // restartLocked begins under a new name, when the owner has forgotten the old one. What it stored
 // meanwhile is found by listing again (rule: watch-relist).
 func (l *link) restartLocked() {
-	l.id.Serial, l.after, l.changes = l.hub.nextSerialLocked(), 0, nil
+	l.id.Serial = l.hub.nextSerialLocked()
+	l.after = 0
+	l.changes = nil
 	for _, id := range slices.Sorted(maps.Keys(l.sources)) {
 		s := l.sources[id]
-		s.listedAt, s.confirmed, s.feed.quietUntil = s.proven(), false, 0
+		s.listedAt = s.proven()
+		s.confirmed = false
+		s.feed.quietUntil = 0
 		s.listed = s.listed && !defences.WatchRelist
 		l.changes = append(l.changes, wire.FilterChange{Feed: id, Filter: s.feed.Filter})
 	}
@@ -123,7 +128,8 @@ func (l *link) run() {
 			retry = min(max(2*retry, firstRetry), tick)
 			continue
 		}
-		retry, rest = 0, l.restAfter(&out.LinkReply, rest)
+		retry = 0
+		rest = l.restAfter(&out.LinkReply, rest)
 		if rest > 0 {
 			_, _ = run.Wait(h.life.Context(), run.Now().Add(rest), l.news) // A new watcher does not wait for the rest.
 		}
@@ -179,7 +185,8 @@ func (l *link) request() (q wire.LinkRequest, ok bool) {
 
 // send gives a channel on which one outcome arrives.
 func (l *link) send(q *wire.LinkRequest) <-chan outcome {
-	h, done := l.hub, make(chan outcome, 1)
+	h := l.hub
+	done := make(chan outcome, 1)
 	var err error
 	switch n := h.cluster.View().Node(l.uid); {
 	case n == nil || !n.Up():
@@ -240,10 +247,13 @@ func (l *link) takeIn(q *wire.LinkRequest, sent instant, out *outcome) {
 		l.restartLocked()
 		return
 	}
-	l.older, l.after, l.changes = false, q.Number, l.changes[len(q.Changes):]
+	l.older = false
+	l.after = q.Number
+	l.changes = l.changes[len(q.Changes):]
 	for _, c := range q.Changes {
 		if s := l.sources[c.Feed]; s != nil {
-			s.confirmed, s.due = true, 0
+			s.confirmed = true
+			s.due = 0
 			s.listIfDueLocked(now)
 		}
 	}

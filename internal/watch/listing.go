@@ -87,10 +87,11 @@ func (s *source) listIfDueLocked(now instant) {
 	if s.feed.gathering {
 		s.feed.gatherLocked(l)
 	}
-	if s.feed.gathering || s.listed || s.listing || now < s.due || !s.confirmed && !l.older {
+	if s.feed.gathering || s.listed || s.listing || now < s.due || (!s.confirmed && !l.older) {
 		return
 	}
-	s.listing, s.behind = true, &l.busyAt
+	s.listing = true
+	s.behind = &l.busyAt
 	l.unlisted = append(l.unlisted, s)
 	if l.listers < maxListers && l.hub.start(l.list) {
 		l.listers++
@@ -105,7 +106,9 @@ func (l *link) list() {
 	for len(l.unlisted) > 0 && !h.life.Stopped() {
 		s := l.unlisted[0]
 		l.unlisted[0], l.unlisted = nil, l.unlisted[1:]
-		turn, v, pl := h.now(), h.mu.view, s.feed.plan
+		turn := h.now()
+		v := h.mu.view
+		pl := s.feed.plan
 		s.takeTurnLocked(turn)
 		if s.feed.ended != nil {
 			continue
@@ -115,9 +118,12 @@ func (l *link) list() {
 		err := s.list(v, pl, ls)
 		h.mu.Lock()
 		now := h.now()
-		s.listing, s.failure, s.expected = false, err, 0
+		s.listing = false
+		s.failure = err
+		s.expected = 0
 		if err != nil {
-			s.interrupted, s.due = ls, now+relistAfter
+			s.interrupted = ls
+			s.due = now + relistAfter
 			continue
 		}
 		s.missLocked(v, ls.entries, now)
@@ -144,7 +150,8 @@ func (s *source) nextListingLocked(now instant) *listing {
 // finishLocked takes in that a listing has ended. linked says that the owner has reported all the while.
 func (s *source) finishLocked(began instant, linked bool) {
 	s.feed.hub.Counts.Listings.Add(1)
-	s.listedAt, s.listed = max(s.listedAt, began), linked
+	s.listedAt = max(s.listedAt, began)
+	s.listed = linked
 }
 
 // list reports to the feed each key of the owner's copy that ls has yet to reach.
@@ -169,7 +176,8 @@ func (s *source) list(v *cluster.View, pl *plan, ls *listing) error {
 }
 
 func (s *source) listRange(lo, hi uint64, ls *listing) error {
-	f, h := s.feed, s.feed.hub
+	f := s.feed
+	h := s.feed.hub
 	if ls.after != nil {
 		lo = ring.Token(string(ls.after))
 	}
@@ -200,11 +208,12 @@ func (s *source) listRange(lo, hi uint64, ls *listing) error {
 			return errs.Stale
 		case !page.More:
 			return nil
-		case len(q.After) > 0 && store.CompareKeys(page.Last, q.After) <= 0 || len(page.Last) == 0:
+		case (len(q.After) > 0 && store.CompareKeys(page.Last, q.After) <= 0) || len(page.Last) == 0:
 			return replica.ErrMalformed
 		}
 		ls.after = bytes.Clone(page.Last) // else an interrupted listing would keep the page
-		q.After, q.Lo = ls.after, reached
+		q.After = ls.after
+		q.Lo = reached
 	}
 }
 

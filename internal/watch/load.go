@@ -73,7 +73,8 @@ func (f *feed) gatherLocked(latest *link) {
 		s.listing = true
 		if s.confirmed {
 			s.behind = &f.hub.mu.busyAt
-			l.members, l.links = append(l.members, s), append(l.links, s.link.id)
+			l.members = append(l.members, s)
+			l.links = append(l.links, s.link.id)
 		}
 	}
 	f.gathering = false
@@ -82,7 +83,8 @@ func (f *feed) gatherLocked(latest *link) {
 
 // run carries out the load, and then has the owners listed that are left: all of them if it has failed.
 func (l *load) run() {
-	f, h := l.feed, l.feed.hub
+	f := l.feed
+	h := l.feed.hub
 	began := h.now()
 	err := l.list()
 	h.mu.Lock()
@@ -99,7 +101,8 @@ func (l *load) run() {
 	}
 	for i := range l.sources {
 		s := &l.sources[i]
-		s.listing, s.expected = false, 0
+		s.listing = false
+		s.expected = 0
 		if err == nil && f.entries.len() > manyKeys && !slices.Contains(l.members, s) {
 			s.due = now + tick
 		}
@@ -175,10 +178,12 @@ func (l *load) listRange(holders []*source, lo, hi uint64) error {
 		if err != nil {
 			return err
 		}
-		reached, next := hi, h.moment()
+		reached := hi
+		next := h.moment()
 		if last != nil {
 			reached = ring.Token(string(last))
-			q.After, q.Lo = last, reached
+			q.After = last
+			q.Lo = reached
 			asked = l.ask(holders, q)
 		}
 		l.addToForecast(pages, reached, at.time)
@@ -192,8 +197,10 @@ func (l *load) listRange(holders []*source, lo, hi uint64) error {
 // ask gives a channel for each holder, on which one answer arrives unless the node closes.
 func (l *load) ask(holders []*source, q replica.ScanRequest) (asked []chan answer) {
 	for _, s := range holders {
-		q, done := q, make(chan answer, 1)
-		q.To, asked = s.link.uid, append(asked, done)
+		q := q
+		done := make(chan answer, 1)
+		q.To = s.link.uid
+		asked = append(asked, done)
 		l.feed.hub.start(func() {
 			page, err := l.feed.hub.firmPage(q)
 			done <- answer{page, err}
@@ -243,7 +250,8 @@ func (l *load) addToForecast(pages []owner.Listed, reached uint64, now time.Time
 // takeIn gives the feed the records of the holders' pages, which were asked for at a moment. It fails when
 // the feed or the epoch is over.
 func (l *load) takeIn(holders []*source, pages []owner.Listed, at moment) error {
-	f, h := l.feed, l.feed.hub
+	f := l.feed
+	h := l.feed.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range l.members {
@@ -271,7 +279,8 @@ func (l *load) takeIn(holders []*source, pages []owner.Listed, at moment) error 
 			if !adopts {
 				e = holders[i].reportLocked(&p.Records[0], now)
 			}
-			having, p.Records = having+1, p.Records[1:]
+			having = having + 1
+			p.Records = p.Records[1:]
 		}
 		if having == len(pages) {
 			e.listedIn = l.serial
@@ -356,10 +365,11 @@ func (c *forecast) add(records []replica.KeyRecord, reached uint64, now time.Tim
 	stamp := vclock.NewStamp(now)
 	for i := range records {
 		r := &records[i]
-		if !c.ofGroup && inGroup(r.Key) || r.Deleted() || r.Gone(stamp) {
+		if (!c.ofGroup && inGroup(r.Key)) || r.Deleted() || r.Gone(stamp) {
 			continue
 		}
-		c.keys, c.size = c.keys+1, c.size+entryBytes+min(len(r.Key)+len(r.Value), sampleBytes)
+		c.keys = c.keys + 1
+		c.size = c.size + entryBytes + min(len(r.Key)+len(r.Value), sampleBytes)
 	}
 }
 

@@ -48,7 +48,8 @@ func (f *feed) tokens() (lo, hi uint64) {
 }
 
 func makePlan(v *cluster.View, s scope) *plan {
-	pl, known := &plan{scope: s, local: true}, map[string]bool{}
+	pl := &plan{scope: s, local: true}
+	known := map[string]bool{}
 	for p := s.first; p <= s.last; p++ {
 		targets, need, err := coord.ReadNeed(v, p, s.level)
 		if err != nil {
@@ -71,18 +72,21 @@ func makePlan(v *cluster.View, s scope) *plan {
 
 // connectLocked links the feed to all owners of its partitions in the hub's epoch.
 func (f *feed) connectLocked() {
-	h, v := f.hub, f.hub.mu.view
+	h := f.hub
+	v := f.hub.mu.view
 	lo, hi := f.tokens()
 	s := scope{v.Ring.Partition(lo), v.Ring.Partition(hi), f.level}
 	if h.mu.plans[s] == nil {
 		h.mu.plans[s] = makePlan(v, s)
 	}
-	f.plan, f.quietUntil = h.mu.plans[s], 0
+	f.plan = h.mu.plans[s]
+	f.quietUntil = 0
 	if errors.Is(f.plan.err, errs.Invalid) && f.asOf == 0 {
 		f.endLocked(f.plan.err)
 		return
 	}
-	f.sources, f.gathering = make([]source, len(f.plan.owners)), f.Prefix && f.asOf == 0 && v.Move == nil
+	f.sources = make([]source, len(f.plan.owners))
+	f.gathering = f.Prefix && f.asOf == 0 && v.Move == nil
 	for i, uid := range f.plan.owners {
 		f.sources[i] = source{feed: f, link: h.linkLocked(uid)}
 		f.sources[i].link.addLocked(&f.sources[i])
@@ -138,7 +142,8 @@ func (f *feed) awaitLocked(start instant) {
 	if f.awaited == 0 {
 		f.hub.mu.awaited = append(f.hub.mu.awaited, f)
 	}
-	f.awaited, f.quietUntil = start, 0
+	f.awaited = start
+	f.quietUntil = 0
 	for i := range f.sources {
 		f.sources[i].link.hurryLocked()
 	}

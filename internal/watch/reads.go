@@ -77,7 +77,9 @@ func (f *feed) openLocked(e *entry, history *vclock.History, since, now instant)
 		g = &gap{since: since}
 		f.open[e] = g
 	}
-	g.since, e.reports, f.quietUntil = max(min(since, g.since), e.readAt), e.reports+1, 0
+	g.since = max(min(since, g.since), e.readAt)
+	e.reports = e.reports + 1
+	f.quietUntil = 0
 	if history == nil {
 		g.blind = true
 	} else {
@@ -105,7 +107,8 @@ func (f *feed) read() {
 		h.mu.Unlock()
 		// Deadlines are judged by the time before the read. One that passes during it may have been
 		// put off by then.
-		began, at := h.now(), h.cluster.AgreedTime()
+		began := h.now()
+		at := h.cluster.AgreedTime()
 		got := make([]coord.Found, len(b.keys))
 		h.coord.GetMany(h.life.Context(), b.keys, f.level, coord.Apart, got, b.failed)
 		h.reading.Unlock()
@@ -116,7 +119,8 @@ func (f *feed) read() {
 		for i := 0; i < len(b.entries) && f.ended == nil; i++ {
 			e := b.entries[i]
 			if b.failed[i] != nil { // the next tick tries again
-				f.failure, e.queued = b.failed[i], false
+				f.failure = b.failed[i]
+				e.queued = false
 				continue
 			}
 			changed = f.storeLocked(e, Read{got[i].Record, h.judgedAt(&got[i].Record, at)}) || changed
@@ -128,7 +132,8 @@ func (f *feed) read() {
 		f.hurryLocked()
 		more = len(f.unread) > 0
 		if !more {
-			f.reading, f.unread = false, nil
+			f.reading = false
+			f.unread = nil
 		}
 		h.mu.Unlock()
 	}
@@ -153,7 +158,8 @@ func (f *feed) takeUnreadLocked() (some []*entry) {
 	for size := 0; n < min(len(f.unread), readKeys) && size < readBytes; n++ {
 		size += int(f.unread[n].weight)
 	}
-	some, f.unread = f.unread[:n:n], f.unread[n:]
+	some = f.unread[:n:n]
+	f.unread = f.unread[n:]
 	f.resumeListingsLocked()
 	return some
 }
@@ -176,7 +182,8 @@ func batchOf(entries []*entry) batch {
 
 // storeLocked makes a read the state of an entry, and reports whether watchers see a difference.
 func (f *feed) storeLocked(e *entry, r Read) (changed bool) {
-	old, size := e.state.Load(), e.size()
+	old := e.state.Load()
+	size := e.size()
 	// What has expired stays so if the clocks are set back. A record that has changed is judged anew, as a read would.
 	unchanged := old != nil && old.Value.Record.Same(r.Record)
 	if unchanged && r.At.Before(old.Value.At) {
@@ -193,7 +200,7 @@ func (f *feed) storeLocked(e *entry, r Read) (changed bool) {
 	if s.Hash == 0 {
 		f.dead++
 	}
-	changed = old == nil && s.Hash != 0 || old != nil && old.Hash != s.Hash
+	changed = (old == nil && s.Hash != 0) || (old != nil && old.Hash != s.Hash)
 	if changed {
 		f.logLocked(e)
 	}
@@ -245,14 +252,16 @@ func expiredAt(old *State[Read], r Read) int64 {
 // write that the read did not find may yet be acknowledged without another word from the owners
 // that can be heard, so the entry stays open and is read at each tick (rule: watch-cover).
 func (f *feed) answerLocked(e *entry, began instant, reportedMeanwhile bool) {
-	e.queued, e.readAt = false, began
+	e.queued = false
+	e.readAt = began
 	if f.ended != nil {
 		return
 	}
 	g := f.open[e] // only this closes an entry, and only open ones are read
-	g.since, g.blind = max(g.since, began), g.blind && reportedMeanwhile
+	g.since = max(g.since, began)
+	g.blind = g.blind && reportedMeanwhile
 	switch {
-	case !g.blind && (e.history().Covers(g.reported) || !defences.WatchCover && !reportedMeanwhile):
+	case !g.blind && (e.history().Covers(g.reported) || (!defences.WatchCover && !reportedMeanwhile)):
 		delete(f.open, e)
 		if len(f.open) == 0 {
 			f.open = nil // maps do not shrink

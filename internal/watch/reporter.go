@@ -131,7 +131,10 @@ func (o *reporter) enter(q *wire.LinkRequest, asked *question) (replaced *questi
 		}
 	}
 	replaced = l.mu.pending
-	l.mu.number, l.mu.heard, l.mu.pending, l.mu.sent = q.Number, asked.arrived, asked, nil
+	l.mu.number = q.Number
+	l.mu.heard = asked.arrived
+	l.mu.pending = asked
+	l.mu.sent = nil
 	l.news.Set()
 	return replaced, true
 }
@@ -180,7 +183,8 @@ func historyOf(r replica.Record) vclock.History {
 func (l *servedLink) addLocked(r wire.Report) {
 	switch i, waits := l.mu.at[changed{r.Feed, r.Key}]; {
 	case waits && !l.mu.waiting[i].History.Covers(r.History):
-		l.mu.waiting[i].History, l.mu.skipped = l.mu.waiting[i].History.Join(r.History), true
+		l.mu.waiting[i].History = l.mu.waiting[i].History.Join(r.History)
+		l.mu.skipped = true
 	case waits, l.mu.overflow:
 	case len(l.mu.waiting) == maxWaiting || l.mu.bytes > maxWaitingBytes:
 		l.mu.overflow = true
@@ -190,7 +194,8 @@ func (l *servedLink) addLocked(r wire.Report) {
 			l.mu.at = map[changed]int{}
 		}
 		l.mu.at[changed{r.Feed, r.Key}] = len(l.mu.waiting)
-		l.mu.waiting, l.mu.bytes = append(l.mu.waiting, r), l.mu.bytes+len(r.Key)
+		l.mu.waiting = append(l.mu.waiting, r)
+		l.mu.bytes = l.mu.bytes + len(r.Key)
 	}
 }
 
@@ -201,7 +206,7 @@ func (o *reporter) attend(l *servedLink) {
 		now := run.Now()
 		asked, p, next := l.collect(now)
 		// This comes after the reports, so that it holds for the time that they prove.
-		void := o.store.Unchanged(l.moment) != nil && defences.WatchEpoch || !next.After(now)
+		void := (o.store.Unchanged(l.moment) != nil && defences.WatchEpoch) || !next.After(now)
 		switch {
 		case asked == nil:
 		case void:
@@ -211,7 +216,7 @@ func (o *reporter) attend(l *servedLink) {
 		default:
 			asked.answer(p, nil)
 		}
-		if void || o.life.Stopped() || asked != nil && o.unused(l) {
+		if void || o.life.Stopped() || (asked != nil && o.unused(l)) {
 			return
 		}
 		_, _ = run.Wait(o.life.Context(), next, l.news)
@@ -232,13 +237,19 @@ func (l *servedLink) collect(now time.Time) (asked *question, p wire.LinkReply, 
 	case len(l.mu.waiting) == 0 && now.Before(asked.until):
 		return nil, p, asked.until
 	}
-	all, n := l.mu.waiting, 0
+	all := l.mu.waiting
+	n := 0
 	for size := 0; n < min(len(all), wire.LinkEntries) && size < messageBytes; n++ {
 		size += len(all[n].Key) + 16*len(all[n].History.V)
 	}
 	p = wire.LinkReply{Held: max(now.Sub(asked.arrived), 0), Reports: slices.Clip(all[:n]), More: n < len(all), Skipped: l.mu.skipped}
-	l.mu.pending, l.mu.sent, l.mu.sentFor = nil, p.Reports, l.mu.number
-	l.mu.waiting, l.mu.at, l.mu.bytes, l.mu.skipped = nil, nil, 0, false
+	l.mu.pending = nil
+	l.mu.sent = p.Reports
+	l.mu.sentFor = l.mu.number
+	l.mu.waiting = nil
+	l.mu.at = nil
+	l.mu.bytes = 0
+	l.mu.skipped = false
 	for _, r := range all[n:] {
 		l.addLocked(r)
 	}
@@ -288,7 +299,8 @@ type index struct {
 
 func (x *index) add(s *subscription) {
 	if x.by == nil {
-		x.by, x.ofEach = map[wire.Filter][]*subscription{}, map[int]int{}
+		x.by = map[wire.Filter][]*subscription{}
+		x.ofEach = map[int]int{}
 	}
 	x.by[s.Filter] = append(x.by[s.Filter], s)
 	x.count(s.Filter, 1)

@@ -128,7 +128,8 @@ func (t *Teller[T]) Tell(n News[T], yield func(Event[T]) bool) bool {
 		missing = t.missing()
 	}
 	for _, k := range missing {
-		s, kind := &State[T]{Key: k.key}, Deleted
+		s := &State[T]{Key: k.key}
+		kind := Deleted
 		if k.deadline != 0 && k.deadline <= run.Now().UnixMilli() {
 			kind = Expired
 		}
@@ -153,7 +154,10 @@ func (t *Teller[T]) resume(states iter.Seq[*State[T]]) (same bool) {
 	if t.cursor() == cursor {
 		return true
 	}
-	t.inOrder, t.others, t.dead, t.sum = sequence[told]{}, map[string]*told{}, 0, t.empty
+	t.inOrder = sequence[told]{}
+	t.others = map[string]*told{}
+	t.dead = 0
+	t.sum = t.empty
 	return false
 }
 
@@ -173,7 +177,9 @@ func (t *Teller[T]) note(s *State[T]) Kind {
 	}
 	before := k.hash
 	t.sum += s.Hash - before
-	k.hash, k.deadline, k.whole = s.Hash, s.Deadline, t.wholes
+	k.hash = s.Hash
+	k.deadline = s.Deadline
+	k.whole = t.wholes
 	switch {
 	case s.Hash == before:
 		return 0

@@ -111,7 +111,8 @@ func (w *Watcher) Await(ctx context.Context, woken run.Signal) (News[Read], erro
 // take fills in n but for its states, whose entries it gives. Changes and proof are taken
 // together, so a proof never overtakes the changes that it is about.
 func (w *Watcher) take(n *News[Read]) (entries []*entry, ok bool, err error) {
-	f, h := w.feed, w.feed.hub
+	f := w.feed
+	h := w.feed.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if f.ended != nil {
@@ -123,13 +124,17 @@ func (w *Watcher) take(n *News[Read]) (entries []*entry, ok bool, err error) {
 	}
 	turnsStale := !w.stale && w.lacksProofLocked(now)
 	n.CaughtUp = w.hasProofLocked(now)
-	if n.CaughtUp || w.begun && (turnsStale || w.next < f.announced) {
+	if n.CaughtUp || (w.begun && (turnsStale || w.next < f.announced)) {
 		entries, n.Whole = w.changesLocked()
 	}
 	if n.CaughtUp {
-		w.begun, w.asOf, w.proved, w.stale = true, f.asOf, now, false
+		w.begun = true
+		w.asOf = f.asOf
+		w.proved = now
+		w.stale = false
 	} else if turnsStale {
-		w.stale, f.quietUntil = true, 0
+		w.stale = true
+		f.quietUntil = 0
 		n.Stale = f.causeLocked(now)
 	}
 	if w.begun {
@@ -144,7 +149,8 @@ func (w *Watcher) take(n *News[Read]) (entries []*entry, ok bool, err error) {
 
 // changesLocked gives the entries that have changed since it was last called, or else all.
 func (w *Watcher) changesLocked() (entries []*entry, all bool) {
-	f, from := w.feed, w.next
+	f := w.feed
+	from := w.next
 	w.next = f.logged + uint64(len(f.log))
 	if w.begun && (from >= f.logged || !defences.WatchLog) {
 		return f.log[max(from, f.logged)-f.logged:], false // the log is only appended to
@@ -155,7 +161,7 @@ func (w *Watcher) changesLocked() (entries []*entry, all bool) {
 // mayBeginLocked reports whether the feed has caught up with all that the consumer can have seen
 // elsewhere (rule: watch-start).
 func (w *Watcher) mayBeginLocked() bool {
-	return w.feed.asOf >= w.start || !defences.WatchStart && w.feed.asOf > 0
+	return w.feed.asOf >= w.start || (!defences.WatchStart && w.feed.asOf > 0)
 }
 
 // lacksProofLocked reports whether the watcher is stale. One that waits for its first state is not
@@ -176,11 +182,11 @@ func (w *Watcher) hasProofLocked(now instant) bool {
 	case w.lacksProofLocked(now) || w.feed.asOf == w.asOf:
 		return false
 	}
-	return w.stale || w.heartbeat && now-w.proved >= heartbeatAfter
+	return w.stale || (w.heartbeat && now-w.proved >= heartbeatAfter)
 }
 
 func (w *Watcher) hasNewsLocked(now instant) bool {
-	return w.hasProofLocked(now) || w.loadsLocked(now) || !w.stale && w.lacksProofLocked(now)
+	return w.hasProofLocked(now) || w.loadsLocked(now) || (!w.stale && w.lacksProofLocked(now))
 }
 
 // FilterOf gives the filter that the options of a watch name. Each is "" if it was not given.
@@ -201,7 +207,7 @@ func FilterOf(key, prefix, scanCursor string) (wire.Filter, error) {
 func LevelOf(named, ofReads coord.Level, owners int) (coord.Level, error) {
 	fits := func(l coord.Level) bool {
 		return l == coord.Quorum || l == coord.All || l == coord.LocalQuorum || l == coord.EachQuorum ||
-			l > coord.AtLeast && int(l-coord.AtLeast) > owners/2
+			(l > coord.AtLeast && int(l-coord.AtLeast) > owners/2)
 	}
 	switch {
 	case fits(named):

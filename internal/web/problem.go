@@ -49,6 +49,7 @@ const JSON = "application/json"
 // SetType names the type of an answer. Browsers may not guess another one, and caches must ask
 // before they use it again.
 func SetType(w http.ResponseWriter, mediaType string) {
-	h, v := w.Header(), []string{mediaType, "nosniff", "no-cache"} // one allocation
+	h := w.Header()
+	v := []string{mediaType, "nosniff", "no-cache"} // one allocation
 	h["Content-Type"], h["X-Content-Type-Options"], h["Cache-Control"] = v[0:1:1], v[1:2:2], v[2:]
 }

@@ -113,7 +113,8 @@ func (r *reader) error() error {
 	case formAbort:
 		var e coord.Abort
 		r.flags(&e.Unknown)
-		if e.Err = r.plain(r.byte()); e.Err == nil {
+		e.Err = r.plain(r.byte())
+		if e.Err == nil {
 			r.fail()
 		}
 		return e
@@ -140,7 +141,8 @@ func (r *reader) plain(form byte) error {
 	} else if form != formPlain {
 		r.fail()
 	}
-	bits, e := r.number(), &plainError{text: r.string()}
+	bits := r.number()
+	e := &plainError{text: r.string()}
 	for i, kind := range kinds {
 		if bits>>i&1 == 0 {
 			continue

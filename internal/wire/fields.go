@@ -48,7 +48,10 @@ type reader struct {
 	err error
 }
 
-func (r *reader) fail() { r.b, r.err = nil, ErrMalformed }
+func (r *reader) fail() {
+	r.b = nil
+	r.err = ErrMalformed
+}
 
 func (r *reader) byte() byte {
 	if len(r.b) == 0 {

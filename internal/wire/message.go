@@ -142,7 +142,8 @@ func (q *Request) Append(b []byte) []byte {
 	for i := range q.Entries {
 		b = q.Entries[i].append(b)
 	}
-	if b = appendNumber(appendSession(b, q.Session), q.Deadline.Clock); q.Deadline.Clock != 0 {
+	b = appendNumber(appendSession(b, q.Session), q.Deadline.Clock)
+	if q.Deadline.Clock != 0 {
 		b = appendNumber(b, q.Deadline.At)
 	}
 	if q.Wishes != (Wishes{}) {
@@ -162,7 +163,8 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 		r.entry(&q.Entries[i])
 	}
 	q.Session = r.session()
-	if q.Deadline.Clock = r.number(); q.Deadline.Clock != 0 {
+	q.Deadline.Clock = r.number()
+	if q.Deadline.Clock != 0 {
 		q.Deadline.At = time.Duration(r.number())
 	}
 	if op == Scan && len(r.b) > 0 {
@@ -307,7 +309,8 @@ func (r *reader) item(it *Item, maxSiblings int) {
 //
 //	present 1 | count | (key | history | count | dots)...
 func appendSession(b []byte, e *session.Excerpt) []byte {
-	if b = appendFlags(b, e != nil); e == nil {
+	b = appendFlags(b, e != nil)
+	if e == nil {
 		return b
 	}
 	b = appendNumber(b, len(e.Keys))
@@ -322,16 +325,19 @@ func appendSession(b []byte, e *session.Excerpt) []byte {
 
 func (r *reader) session() *session.Excerpt {
 	var present bool
-	if r.flags(&present); !present {
+	r.flags(&present)
+	if !present {
 		return nil
 	}
-	e, room := &session.Excerpt{}, maxOwn
+	e := &session.Excerpt{}
+	room := maxOwn
 	for n := r.count(replica.ManyKeys); n > 0 && r.err == nil; n-- {
 		k := session.Seen{Key: r.string(), Past: r.history()}
 		for range r.count(room) {
 			k.Own = append(k.Own, r.dot())
 		}
-		e.Keys, room = append(e.Keys, k), room-len(k.Own)
+		e.Keys = append(e.Keys, k)
+		room = room - len(k.Own)
 	}
 	return e
 }

@@ -95,7 +95,7 @@ func (op Op) Class() access.Class { return operations[op].class }
 // Class is the right that op needs for this entry. A write that tells what its key holds needs more
 // than another.
 func (e *Entry) Class(op Op) access.Class {
-	if op.Writes() && (e.HasMore() || op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet))) {
+	if op.Writes() && (e.HasMore() || (op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet)))) {
 		return access.ReadWrite
 	}
 	return op.Class()

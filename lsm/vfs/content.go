@@ -38,17 +38,20 @@ func pagesFor(n int64) int { return int((n + pageBytes - 1) / pageBytes) }
 
 func (c *content) own() {
 	if c.shared {
-		c.pages, c.shared = slices.Clone(c.pages), false
+		c.pages = slices.Clone(c.pages)
+		c.shared = false
 	}
 }
 
 // touch notes a change of the pages [lo, hi).
 func (c *content) touch(lo, hi int) {
 	if c.lo == c.hi {
-		c.lo, c.hi = lo, hi
+		c.lo = lo
+		c.hi = hi
 		return
 	}
-	c.lo, c.hi = min(c.lo, lo), max(c.hi, hi)
+	c.lo = min(c.lo, lo)
+	c.hi = max(c.hi, hi)
 }
 
 func (c *content) set(i int, p *page) {
@@ -92,7 +95,8 @@ func (c *content) readAt(p []byte, off int64) int {
 	}
 	p = p[:min(int64(len(p)), c.size-off)]
 	for done := 0; done < len(p); {
-		i, from := (off+int64(done))/pageBytes, (off+int64(done))%pageBytes
+		i := (off + int64(done)) / pageBytes
+		from := (off + int64(done)) % pageBytes
 		part := p[done:min(len(p), done+int(pageBytes-from))]
 		if i < int64(len(c.pages)) && c.pages[i] != nil {
 			copy(part, c.pages[i].data[from:])
@@ -112,7 +116,8 @@ func (c *content) writeAt(p []byte, off int64) {
 	c.extend(pagesFor(end))
 	for len(p) > 0 {
 		n := copy(c.edit(int(off / pageBytes)).data[off%pageBytes:], p)
-		p, off = p[n:], off+int64(n)
+		p = p[n:]
+		off = off + int64(n)
 	}
 	c.size = max(c.size, end)
 }
@@ -166,7 +171,8 @@ func (c *content) freeze() {
 			p.frozen = true
 		}
 	}
-	c.lo, c.hi = 0, 0
+	c.lo = 0
+	c.hi = 0
 }
 
 // snapshot gives a second content with the same bytes.
@@ -179,7 +185,8 @@ func (c *content) snapshot() content {
 // adopt makes c, which lacks only what from changed since its last freeze, the
 // same as from.
 func (c *content) adopt(from *content) {
-	lo, hi := from.lo, min(from.hi, len(from.pages))
+	lo := from.lo
+	hi := min(from.hi, len(from.pages))
 	from.freeze()
 	if from.size != c.size {
 		c.resize(from.size)

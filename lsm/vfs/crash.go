@@ -111,7 +111,8 @@ func (c *crash) settle(d *node) {
 		if twin == nil {
 			continue
 		}
-		here, there := op.seq < d.keep, twin.seq < twin.dir.keep
+		here := op.seq < d.keep
+		there := twin.seq < twin.dir.keep
 		if here && !there {
 			d.keep = op.seq
 			c.settle(d)

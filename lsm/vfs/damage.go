@@ -27,13 +27,15 @@ func (f *memFile) failSync(p Pages) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
 	n := f.node
-	before, size := n.now.blocks, n.now.size
+	before := n.now.blocks
+	size := n.now.size
 	if p == PagesDropped {
 		n.now = n.disk.snapshot()
 		n.now.resize(size)
 	}
 	n.now.freeze()
-	n.failed, n.pending = append(n.failed, n.pending...), nil
+	n.failed = append(n.failed, n.pending...)
+	n.pending = nil
 	f.fs.mu.used += n.now.blocks - before
 }
 

@@ -36,7 +36,8 @@ func (f *osFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
 		d.tried, d.file = true, openDirect(f.file)
 	}
 	head := int(off % directPage)
-	from, used := off-int64(head), head+len(p)
+	from := off - int64(head)
+	used := head + len(p)
 	if d.file == nil || used > maxDirectBytes {
 		return false, nil
 	}

@@ -202,11 +202,13 @@ func (m *Mem) Rename(oldname, newname string) error {
 	case n.dir() && strings.HasPrefix(clean(newname), clean(oldname)+"/"):
 		return pathError("rename", newname, fs.ErrInvalid)
 	}
-	gone, come := change{oldbase, n, nil}, change{newbase, replaced, n}
+	gone := change{oldbase, n, nil}
+	come := change{newbase, replaced, n}
 	if from == to {
 		from.apply(gone, come)
 	} else {
-		a, b := from.apply(gone), to.apply(come)
+		a := from.apply(gone)
+		b := to.apply(come)
 		a.twin, b.twin = b, a
 	}
 	if replaced != nil {
@@ -348,7 +350,8 @@ func (m *Mem) findLocked(op, name string) (*node, error) {
 		if !n.dir() {
 			return nil, pathError(op, name, syscall.ENOTDIR)
 		}
-		if n = n.entries[base]; n == nil {
+		n = n.entries[base]
+		if n == nil {
 			return nil, pathError(op, name, fs.ErrNotExist)
 		}
 	}
@@ -378,7 +381,8 @@ func (m *Mem) parentLocked(op, name string) (*node, string, error) {
 func clean(name string) string { return path.Clean("/" + name)[1:] }
 
 func parts(name string) []string {
-	if name = clean(name); name == "" {
+	name = clean(name)
+	if name == "" {
 		return nil
 	}
 	return strings.Split(name, "/")

@@ -52,7 +52,7 @@ func (f *memFile) Truncate(size int64) error {
 	if err := f.checkLocked("truncate", size, 0, true); err != nil {
 		return err
 	}
-	if size != f.node.now.size || size == 0 && f.node.now.blocks > 0 {
+	if size != f.node.now.size || (size == 0 && f.node.now.blocks > 0) {
 		f.fs.editLocked(f.node, edit{kind: editResize, off: size})
 	}
 	return nil
@@ -96,7 +96,8 @@ func (f *memFile) Sync() error {
 		return err
 	}
 	f.node.disk.adopt(&f.node.now)
-	f.node.pending, f.node.failed = nil, nil
+	f.node.pending = nil
+	f.node.failed = nil
 	return nil
 }
 

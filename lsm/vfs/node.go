@@ -76,7 +76,8 @@ func (n *node) commit(seq uint64) {
 	}
 	done := seq - n.synced
 	ops := n.undo[:done]
-	n.undo, n.synced = slices.Clone(n.undo[done:]), seq
+	n.undo = slices.Clone(n.undo[done:])
+	n.synced = seq
 	for _, op := range ops {
 		if op.twin != nil {
 			op.twin.dir.commit(op.twin.seq + 1)

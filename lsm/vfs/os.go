@@ -78,7 +78,8 @@ func (osFS) Lock(name string) (io.Closer, error) {
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
 		// Somebody else's file, or a read-only volume: it can be locked all the same.
 		if reader, bad := os.Open(local(name)); bad == nil {
-			f, err = reader, nil
+			f = reader
+			err = nil
 		}
 	}
 	if err != nil {

@@ -38,7 +38,8 @@ var cachedReads = sync.Pool{New: func() any {
 func (r *cachedRead) try(fd uintptr) {
 	r.n, r.err = unix.Preadv2(int(fd), r.into[:], r.off, unix.RWF_NOWAIT)
 	if r.err == unix.EAGAIN {
-		r.n, r.err = 0, nil
+		r.n = 0
+		r.err = nil
 	}
 	if want := len(r.into[0]); r.err == nil && r.n < want {
 		_ = unix.Fadvise(int(fd), r.off, int64(want), unix.FADV_WILLNEED) // only some kernels have begun by now

@@ -27,7 +27,8 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: crosscheck GOOS/GOARCH...")
 		os.Exit(2)
 	}
-	c, status := newChecker("."), 0
+	c := newChecker(".")
+	status := 0
 	for _, target := range os.Args[1:] {
 		if err := c.check(target); err != nil {
 			fmt.Printf("FAIL %s\n%v\n", target, err)
@@ -107,7 +108,9 @@ func (p listed) isRepeated() bool {
 func (c *checker) list(goos, goarch string) ([]listed, error) {
 	var stdout, stderr bytes.Buffer
 	cmd := exec.Command("go", "list", "-deps", "-test", "-json=ImportPath,Dir,GoFiles,ImportMap,Standard,ForTest", "./...")
-	cmd.Dir, cmd.Stdout, cmd.Stderr = c.dir, &stdout, &stderr
+	cmd.Dir = c.dir
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	cmd.Env = append(cmd.Environ(), "CGO_ENABLED=0", "GOOS="+goos, "GOARCH="+goarch)
 	if err := cmd.Run(); err != nil {
 		return nil, fmt.Errorf("go list: %w\n%s", err, &stderr)

@@ -100,7 +100,8 @@ func newLog() *log {
 func (l *log) enter(method string) func() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.inside++; l.inside > 1 {
+	l.inside++
+	if l.inside > 1 {
 		l.faults = append(l.faults, method+" was called while another method ran")
 	}
 	switch {
@@ -191,7 +192,8 @@ func (s *suite) send(c transport.Conn, msg string) {
 
 // Messages go both ways, sent before the connection is open or later.
 func exchange(s *suite) {
-	here, there := newLog(), newLog()
+	here := newLog()
+	there := newLog()
 	there.answer = true
 	_, _, c := s.pair(here, there)
 	for i := range 100 {
@@ -219,7 +221,8 @@ func exchange(s *suite) {
 }
 
 func sizes(s *suite) {
-	here, there := newLog(), newLog()
+	here := newLog()
+	there := newLog()
 	_, _, c := s.pair(here, there)
 	for _, n := range []int{1, 2, 100, 4<<10 - 1, 64<<10 - 8, 64 << 10, 64<<10 + 1, 1 << 20, 3 << 20} {
 		msg := make([]byte, n)
@@ -241,9 +244,11 @@ func sizes(s *suite) {
 }
 
 func sendCopies(s *suite) {
-	here, there := newLog(), newLog()
+	here := newLog()
+	there := newLog()
 	_, _, c := s.pair(here, there)
-	head, body := []byte("head"), []byte("body")
+	head := []byte("head")
+	body := []byte("body")
 	if err := c.Send(head, body); err != nil {
 		s.Fatalf("Send: %v", err)
 	}
@@ -255,7 +260,8 @@ func sendCopies(s *suite) {
 }
 
 func identities(s *suite) {
-	here, there := newLog(), newLog()
+	here := newLog()
+	there := newLog()
 	_, b, c := s.pair(here, there)
 	if id := c.Remote(); id != (transport.Identity{}) && id.Node != "b" {
 		s.Errorf("Remote before the connection was open: %+v", id)
@@ -302,7 +308,8 @@ func identityAtHandshake(s *suite) {
 }
 
 func oneAtATime(s *suite) {
-	here, there := newLog(), newLog()
+	here := newLog()
+	there := newLog()
 	there.answer = true
 	_, _, c := s.pair(here, there)
 	var senders sync.WaitGroup
@@ -364,7 +371,8 @@ func (l *locker) Closed(c transport.Conn, err error) {
 
 // A peer that does not read costs bounded memory and nobody's time.
 func bounded(s *suite) {
-	here, there := newLog(), newLog()
+	here := newLog()
+	there := newLog()
 	there.block = make(chan struct{})
 	b := s.open("b", func() transport.Handler { return there }, nil)
 	const limit = 64 << 10
@@ -397,7 +405,8 @@ func bounded(s *suite) {
 // What exceeds Limits.FrameBytes is refused, or arrives, if the transport knows
 // no frames; it never does harm.
 func tooLarge(s *suite) {
-	here, there := newLog(), newLog()
+	here := newLog()
+	there := newLog()
 	b := s.open("b", func() transport.Handler { return there }, nil)
 	a := s.open("a", func() transport.Handler { return newLog() }, func(c *transport.Config) { c.Limits.FrameBytes = 8 << 10 })
 	c := a.Dial(b.Addr(), here)
@@ -446,11 +455,20 @@ func refusals(s *suite) {
 		{"a member", identity(func(*transport.Identity) {}), nil},
 		{"a joining node", identity(func(id *transport.Identity) { id.Cluster = [16]byte{} }), nil},
 		{"an optional feature", identity(func(id *transport.Identity) { id.Features = 1 }), nil},
-		{"a newer version that speaks the older", identity(func(id *transport.Identity) { id.MinVersion, id.MaxVersion = 3, 9 }), nil},
+		{"a newer version that speaks the older", identity(func(id *transport.Identity) {
+			id.MinVersion = 3
+			id.MaxVersion = 9
+		}), nil},
 		{"another name", identity(func(id *transport.Identity) { id.Name = "other" }), transport.ErrWrongCluster},
 		{"another cluster", identity(func(id *transport.Identity) { id.Cluster = [16]byte{2} }), transport.ErrWrongCluster},
-		{"an older version", identity(func(id *transport.Identity) { id.MinVersion, id.MaxVersion = 1, 1 }), transport.ErrVersion},
-		{"a newer version", identity(func(id *transport.Identity) { id.MinVersion, id.MaxVersion = 4, 5 }), transport.ErrVersion},
+		{"an older version", identity(func(id *transport.Identity) {
+			id.MinVersion = 1
+			id.MaxVersion = 1
+		}), transport.ErrVersion},
+		{"a newer version", identity(func(id *transport.Identity) {
+			id.MinVersion = 4
+			id.MaxVersion = 5
+		}), transport.ErrVersion},
 		{"a required feature", identity(func(id *transport.Identity) { id.Features = 1 << 40 }), transport.ErrVersion},
 	} {
 		there := newLog()
@@ -479,7 +497,8 @@ func refusals(s *suite) {
 }
 
 func closeConn(s *suite) {
-	here, there := newLog(), newLog()
+	here := newLog()
+	there := newLog()
 	_, _, c := s.pair(here, there)
 	wait(s, there.opened, "the connection")
 	c.Close()
@@ -496,7 +515,8 @@ func closeConn(s *suite) {
 }
 
 func closeAccepted(s *suite) {
-	here, there := newLog(), newLog()
+	here := newLog()
+	there := newLog()
 	_, _, c := s.pair(here, there)
 	wait(s, there.opened, "the connection").Close()
 	wait(s, here.closed, "the end at the dialer")

@@ -68,10 +68,12 @@ func (w *Wire) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	var there, back StreamFaults
 	if w.Faults != nil {
-		there, back = w.Faults(w.number, true), w.Faults(w.number, false)
+		there = w.Faults(w.number, true)
+		back = w.Faults(w.number, false)
 	}
 	w.number++
-	up, down := newStream(there), newStream(back)
+	up := newStream(there)
+	down := newStream(back)
 	up.stalled, down.stalled = w.stalled, w.stalled
 	up.twin, down.twin = down, up
 	w.conns = append(w.conns, up)
@@ -242,7 +244,8 @@ func (s *stream) read(b []byte) (int, error) {
 				b = b[:min(len(b), s.f.Piece)]
 			}
 			n := copy(b, s.chunks[0])
-			if s.chunks[0] = s.chunks[0][n:]; len(s.chunks[0]) == 0 {
+			s.chunks[0] = s.chunks[0][n:]
+			if len(s.chunks[0]) == 0 {
 				s.chunks = s.chunks[1:]
 				s.arrived--
 			}

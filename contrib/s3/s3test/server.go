@@ -40,7 +40,8 @@ func Start(t testing.TB) string {
 		server.Args = append(server.Args, fmt.Sprintf("-%s.port=%d", service, ports[2*i]), fmt.Sprintf("-%s.port.grpc=%d", service, ports[2*i+1]))
 		t.Cleanup(func() { os.Remove(fmt.Sprintf("/tmp/seaweedfs-%s-grpc-%d.sock", service, ports[2*i+1])) })
 	}
-	server.Dir, server.Env = dir, []string{"HOME=" + dir, "AWS_EC2_METADATA_DISABLED=true"}
+	server.Dir = dir
+	server.Env = []string{"HOME=" + dir, "AWS_EC2_METADATA_DISABLED=true"}
 	check(t, server.Start())
 	t.Cleanup(func() {
 		server.Process.Kill()

@@ -145,7 +145,7 @@ func attempt[T any](ctx context.Context, r *Remote, within time.Duration, call f
 		done <- err
 	}()
 	err, late := run.Wait(ctx, run.Forever, done)
-	if late != nil || err != nil && ctx.Err() != nil {
+	if late != nil || (err != nil && ctx.Err() != nil) {
 		return none, errNoAnswer
 	}
 	return value, err
@@ -214,7 +214,8 @@ func (r *Remote) checkUnlisted(ctx context.Context, name string) error {
 
 // list gives the names of all objects, in order. Unless through is empty, it ends with the page that reaches that name.
 func (r *Remote) list(ctx context.Context, through string) (all []string, err error) {
-	began, nextProbe := run.Now(), 4
+	began := run.Now()
+	nextProbe := 4
 	for after, pages := "", 1; through == "" || after < through; pages++ {
 		page, err := r.listPage(ctx, after)
 		if err != nil || len(page) == 0 {
@@ -223,7 +224,8 @@ func (r *Remote) list(ctx context.Context, through string) (all []string, err er
 		if page[len(page)-1] <= after {
 			return nil, &BucketError{"listed", errors.New("its names are not in order")}
 		}
-		all, after = append(all, page...), page[len(page)-1]
+		all = append(all, page...)
+		after = page[len(page)-1]
 		if pages == nextProbe && through == "" {
 			nextProbe *= 2
 			through, err = r.probeEnd(ctx, after, run.Since(began))

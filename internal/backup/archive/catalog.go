@@ -84,7 +84,8 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 	if err != nil {
 		return nil, err
 	}
-	next.unreadable, next.lost = c.unreadable, c.lost
+	next.unreadable = c.unreadable
+	next.lost = c.lost
 	var uploads []*Upload
 	for names := next.headNames(); len(names) > 0; {
 		var first []Name
@@ -175,7 +176,7 @@ func (c *Catalog) headNames() []Name {
 // includes reports whether the upload n has all that the other one has.
 func (n Name) includes(other Name) bool {
 	return n.Stream == other.Stream && n.Cluster == other.Cluster && n.Kind == other.Kind &&
-		(n.Kind == Placement || n.Kind == Tail && n.From <= other.From && other.Through <= n.Through)
+		(n.Kind == Placement || (n.Kind == Tail && n.From <= other.From && other.Through <= n.Through))
 }
 
 // withoutCopies sets the heads aside that are needed only if one of the others is flawed.
@@ -232,7 +233,8 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 func (c *Catalog) buildHistories(uploads []*Upload) {
 	slices.SortStableFunc(uploads, func(a, b *Upload) int { return cmp.Compare(a.Through, b.Through) })
 	c.uploads = uploads
-	byCluster, latest := map[string][]*Upload{}, int64(0)
+	byCluster := map[string][]*Upload{}
+	latest := int64(0)
 	for _, u := range uploads {
 		byCluster[u.Cluster], latest = append(byCluster[u.Cluster], u), u.Through
 	}
@@ -263,8 +265,10 @@ func (c *Catalog) noteAbsent(absent []*Flaw) {
 	known := c.Flaws
 	for _, a := range absent {
 		for _, f := range known {
-			if a.name.includes(f.name) || a.name.Kind == Base && a.name.UID == f.name.UID && a.name.Through == f.name.Through {
-				a.text, a.kind, a.missing = f.text, f.kind, f.missing
+			if a.name.includes(f.name) || (a.name.Kind == Base && a.name.UID == f.name.UID && a.name.Through == f.name.Through) {
+				a.text = f.text
+				a.kind = f.kind
+				a.missing = f.missing
 			}
 		}
 		c.Flaws = append(c.Flaws, a)
@@ -280,7 +284,8 @@ func (c *Catalog) IsHarmless(f *Flaw) bool {
 	}
 	from, through := f.name.Through, h.Covered.Last()
 	if f.name.Kind == Tail { // The first tails begin before any time is covered.
-		from, through = max(f.name.From, h.Covered[0].From), f.name.Through
+		from = max(f.name.From, h.Covered[0].From)
+		through = f.name.Through
 	}
 	return from < through && h.Covered.includes(between(from, through))
 }
@@ -296,7 +301,8 @@ func (c *Catalog) History(cluster string) *History {
 // Forked fails unless the newest cluster has taken the place of all others.
 func (c *Catalog) Forked() error {
 	for i := 0; i < len(c.Histories)-1; i++ {
-		h, newest := c.Histories[i], c.Histories[len(c.Histories)-1]
+		h := c.Histories[i]
+		newest := c.Histories[len(c.Histories)-1]
 		if h.Origin.Generation == newest.Origin.Generation || h.highest > newest.Origin.Ceiling {
 			tell := func(h *History) string {
 				return fmt.Sprintf("%s (with node %s, until %s)", h.Cluster, h.Epoch.Members[0].ID, Format(h.end()))
@@ -310,7 +316,9 @@ func (c *Catalog) Forked() error {
 
 // Admits fails unless the cluster with this id and origin may write to the bucket with the catalog's keys.
 func (c *Catalog) Admits(ctx context.Context, cluster string, origin Origin) error {
-	own := c.Newest(func(n Name) bool { return n.Cluster == cluster || origin.Generation > 0 && n.Cluster == origin.Cluster })
+	own := c.Newest(func(n Name) bool {
+		return n.Cluster == cluster || (origin.Generation > 0 && n.Cluster == origin.Cluster)
+	})
 	if own.Cluster == "" {
 		if other := c.Newest(func(Name) bool { return true }); other.Cluster != "" {
 			return refusef(errs.Incompatible, "the archive belongs to another cluster, %s; to go on with its data, start empty nodes that also have it as "+

@@ -30,12 +30,14 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 	}
 	flaws := map[Name]*Flaw{}
 	for _, n := range c.headNames() {
-		u, err := c.heads[n], error(nil)
+		u := c.heads[n]
+		err := error(nil)
 		if u == nil {
 			u, err = r.Head(ctx, n)
 		}
 		if err == nil {
-			objects, bytes = objects+1+len(u.Parts), bytes+u.Bytes+int64(preambleBytes+n.N)
+			objects = objects + 1 + len(u.Parts)
+			bytes = bytes + u.Bytes + int64(preambleBytes+n.N)
 			err = r.verify(ctx, u, 0, func(int) error { return ctx.Err() })
 		}
 		if flaw, ok := errors.AsType[*Flaw](err); ok {

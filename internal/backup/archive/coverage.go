@@ -171,7 +171,8 @@ func (c *class) cover(b *base, assumed assumption) (complete Spans, counting []u
 
 // archivedByOwners is archivedBy for each owner of a term, by its index among the members.
 func (c *class) archivedByOwners(t *term, b *base, assumed assumption) (held, logged map[int32]Spans) {
-	held, logged = map[int32]Spans{}, map[int32]Spans{}
+	held = map[int32]Spans{}
+	logged = map[int32]Spans{}
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
 		held[owner], logged[owner] = c.archivedBy(t.epoch.Members[owner].UID, t, b, assumed)
 	}

@@ -24,7 +24,9 @@ func Grace(keep time.Duration) time.Duration { return min(keep/7, 24*time.Hour) 
 // do not matter, since no more tails will come.
 func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 	for first := range tails {
-		n, bytes, full := 0, int64(0), false
+		n := 0
+		bytes := int64(0)
+		full := false
 		for _, u := range tails[first:] {
 			follows := n == 0 || u.From == tails[first+n-1].Through
 			alike := u.MayHaveHoles() == tails[first].MayHaveHoles() && (u.Level == tails[first].Level || ended)
@@ -32,13 +34,13 @@ func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 				break
 			}
 			bytes += u.Bytes
-			full = bytes > foldBytes || bytes > 0 && u.Through-tails[first].From > max(Grace(keep), time.Minute).Milliseconds()
+			full = bytes > foldBytes || (bytes > 0 && u.Through-tails[first].From > max(Grace(keep), time.Minute).Milliseconds())
 			if full || n == FoldTails {
 				break
 			}
 			n++
 		}
-		if n == FoldTails || n >= 3 && full || n >= 2 && ended {
+		if n == FoldTails || (n >= 3 && full) || (n >= 2 && ended) {
 			return tails[first : first+n]
 		}
 	}
@@ -52,16 +54,21 @@ func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, rest 
 	}
 	last := tails[len(tails)-1]
 	name := last.Name
-	name.From, name.Random, name.N = tails[0].From, random, 0
-	w, f := r.NewWriter(ctx, name), r.newFetchers(ctx)
+	name.From = tails[0].From
+	name.Random = random
+	name.N = 0
+	w := r.NewWriter(ctx, name)
+	f := r.newFetchers(ctx)
 	defer w.Abandon()
 	defer f.Close()
-	w.ReadBack, w.Rest = true, rest
+	w.ReadBack = true
+	w.Rest = rest
 	w.Header = Header{Began: last.Began, Idle: last.Idle, Closed: last.Closed, Every: last.Every, Scanned: last.Scanned, Start: last.Start, Reached: last.Reached}
 	w.Level = 1 + slices.MaxFunc(tails, func(a, b *Upload) int { return cmp.Compare(a.Level, b.Level) }).Level
 	var cursors []*cursor
 	for _, u := range tails {
-		w.Marks, w.Clock = appendMarks(w.Marks, u.Marks), max(w.Clock, u.Clock)
+		w.Marks = appendMarks(w.Marks, u.Marks)
+		w.Clock = max(w.Clock, u.Clock)
 		w.Keep = max(w.Keep, u.Keep)
 		cursors = append(cursors, f.open(u, everything, foldMemory/FoldTails))
 	}

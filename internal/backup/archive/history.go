@@ -62,7 +62,7 @@ type missingPlacement struct {
 func newHistory(uploads []*Upload) *History {
 	h := &History{Cluster: uploads[0].Cluster, placements: map[uint64]*topology.Epoch{}, epochs: map[uint64]uint64{}, chains: map[uint64][]*chain{}}
 	for _, u := range uploads {
-		if u.Kind != Placement || h.Epoch != nil && h.Epoch.Ring.Partitions() != u.epoch.Ring.Partitions() {
+		if u.Kind != Placement || (h.Epoch != nil && h.Epoch.Ring.Partitions() != u.epoch.Ring.Partitions()) {
 			continue
 		}
 		h.placements[u.Stream] = u.epoch
@@ -89,7 +89,8 @@ func (h *History) placedMarks(u *Upload) []Mark {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {
 			continue
 		}
-		rest, until := u.Marks[i+1:], u.Through
+		rest := u.Marks[i+1:]
+		until := u.Through
 		if len(rest) > 0 {
 			until = rest[0].Time
 		}
@@ -219,8 +220,9 @@ func (h *History) LeadsTo(e *topology.Epoch) bool {
 	}
 	for _, before := range h.placements {
 		for p := range min(before.Ring.Partitions(), e.Ring.Partitions()) {
-			then, now := before.Ring.Changed(p), e.Ring.Changed(p)
-			if then > now || then == now && owners(before, p) != owners(e, p) {
+			then := before.Ring.Changed(p)
+			now := e.Ring.Changed(p)
+			if then > now || (then == now && owners(before, p) != owners(e, p)) {
 				return false
 			}
 		}

@@ -61,7 +61,8 @@ func attemptOnLink[T any](ctx context.Context, r *Remote, t *transfer, call func
 		t.link.Answered(step, run.Since(began), usual)
 	case err == errNoAnswer && bucketAnswers && ctx.Err() == nil && !step.IsLast():
 		t.link.TimedOut(step)
-		t.least, err = t.link.After(step), errThinLink
+		t.least = t.link.After(step)
+		err = errThinLink
 	}
 	return value, err
 }

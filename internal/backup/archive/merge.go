@@ -61,7 +61,8 @@ func (c *cursor) advance(from uint64) error {
 		if err := c.open(); err != nil {
 			return err
 		}
-		c.rest, c.token = c.records, 0
+		c.rest = c.records
+		c.token = 0
 	}
 	for c.shut = false; ; {
 		for len(c.rest) == 0 || c.hi < from {
@@ -69,12 +70,14 @@ func (c *cursor) advance(from uint64) error {
 				c.token = end
 				return nil
 			}
-			c.rest, c.record = nil, record{token: c.token}
+			c.rest = nil
+			c.record = record{token: c.token}
 			if err := c.seek(from); err != nil {
 				return err
 			}
 			if !c.done {
-				c.token, c.shut = max(c.lo, from), true
+				c.token = max(c.lo, from)
+				c.shut = true
 				return nil
 			}
 		}
@@ -94,7 +97,7 @@ func (c *cursor) advance(from uint64) error {
 func merge(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) error {
 	h := make(heap, 0, len(cursors))
 	for i, c := range cursors {
-		if c.encoded == nil && !c.shut || c.token < lo {
+		if (c.encoded == nil && !c.shut) || c.token < lo {
 			if err := c.advance(lo); err != nil {
 				return err
 			}

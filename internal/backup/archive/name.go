@@ -64,7 +64,9 @@ func ParseName(s string) (n Name, ok bool) {
 
 // part is the name of an upload's i-th part. It has nothing that is known only when the upload ends.
 func (n Name) part(i int) Name {
-	n.Kind, n.Through, n.N = part, n.From, i
+	n.Kind = part
+	n.Through = n.From
+	n.N = i
 	return n
 }
 

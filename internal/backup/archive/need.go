@@ -55,7 +55,9 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 		return n
 	}
 	b := &c.bases[len(c.bases)-1]
-	n.Horizon, n.Uploaded, n.Recovering = b.horizon, b.upload != nil, last.forced
+	n.Horizon = b.horizon
+	n.Uploaded = b.upload != nil
+	n.Recovering = last.forced
 	n.Based = !slices.ContainsFunc(c.terms, func(t term) bool { return t.voids(b) })
 
 	if b.upload == nil {
@@ -67,7 +69,8 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 	// Sizes are scaled to a node's share of the partitions, which is what a tail has.
 	r := c.history.Epoch.Ring
 	token, _ := r.Range(c.partition)
-	p, owners := c.planWith(b, token, never), 0
+	p := c.planWith(b, token, never)
+	owners := 0
 	for _, m := range c.history.Epoch.Members {
 		if m.Weight > 0 {
 			owners++
@@ -86,8 +89,8 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 	}
 	// Tails stay while a base's horizon has not passed them, with their deleted values and their need of a key.
 	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool { return u.Through >= Millis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id) })
-	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || b.upload == nil && c.history.parent != nil)
-	n.Outdated = horizon > b.horizon && (spared > cost+slackBytes || n.Stale) || n.Stale && rekey
+	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || (b.upload == nil && c.history.parent != nil))
+	n.Outdated = (horizon > b.horizon && (spared > cost+slackBytes || n.Stale)) || (n.Stale && rekey)
 	return n
 }
 

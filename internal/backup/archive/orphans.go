@@ -34,7 +34,8 @@ func (c *Catalog) orphans() map[string]Name {
 //
 // TestOnlyPartsThatStayWithoutAHeadAreDeleted stages this.
 func (p *Pruner) expiredOrphans(c *Catalog, now int64) (names []string) {
-	orphans, seenSince := c.orphans(), map[string]int64{}
+	orphans := c.orphans()
+	seenSince := map[string]int64{}
 	for _, name := range slices.Sorted(maps.Keys(orphans)) {
 		seenSince[name] = cmp.Or(p.orphans[name], now)
 		patience := orphanPatience

@@ -69,17 +69,21 @@ func fitting(entries []entry, size int) (n, end int) {
 		if n > 0 && (e.offset+e.size-entries[0].offset > size || e.offset-end > maxSkipped) {
 			break
 		}
-		n, end = n+1, e.offset+e.size
+		n = n + 1
+		end = e.offset + e.size
 	}
 	return n, end
 }
 
 // index gives the pages of an upload's i-th part, the head being the last, and where they start in its object.
 func (r *Remote) index(ctx context.Context, u *Upload, i int) (name Name, start int, entries []entry, err error) {
-	name, start = u.Name, preambleBytes+u.N
-	index, opened := u.Index, true
+	name = u.Name
+	start = preambleBytes + u.N
+	index := u.Index
+	opened := true
 	if i < len(u.Parts) {
-		name, start = u.part(i), 0
+		name = u.part(i)
+		start = 0
 		sealed, err := r.get(ctx, name, u.Parts[i].Bytes, u.Parts[i].IndexBytes)
 		if err != nil {
 			return name, 0, nil, err
@@ -118,7 +122,9 @@ func (p *pages) next(from uint64) error {
 // seek goes to that page without opening it.
 func (p *pages) seek(from uint64) error {
 	if cap(p.records) > 4*PageBytes && p.upload.Kind != Base {
-		p.plain, p.blocks, p.records = nil, nil, nil
+		p.plain = nil
+		p.blocks = nil
+		p.records = nil
 	}
 	for found := false; !found; {
 		if len(p.window.entries) == 0 {
@@ -128,10 +134,14 @@ func (p *pages) seek(from uint64) error {
 			return p.window.err
 		}
 		if len(p.window.entries) == 0 {
-			p.done, p.plain, p.blocks, p.records = true, nil, nil, nil
+			p.done = true
+			p.plain = nil
+			p.blocks = nil
+			p.records = nil
 			return p.ctx.Err()
 		}
-		p.entry, p.window.entries = p.window.entries[0], p.window.entries[1:]
+		p.entry = p.window.entries[0]
+		p.window.entries = p.window.entries[1:]
 		found = p.hi >= from
 	}
 	return nil

@@ -25,7 +25,8 @@ func (v *View) plan(token uint64) plan {
 	if v.salvage != nil {
 		return v.salvage.plan(v.catalog, token, v.Reached, v.At)
 	}
-	c, basedBy := v.history.classOf[v.history.Epoch.Ring.Partition(token)], v.At
+	c := v.history.classOf[v.history.Epoch.Ring.Partition(token)]
+	basedBy := v.At
 	if v.onwards {
 		basedBy = v.Reached
 	}

@@ -193,7 +193,8 @@ func (p *Pruner) keyOfCopy(ctx context.Context, c *Catalog, n Name) (k key, isIn
 // call has stopped, or replacements that take longer to read than the time between two interruptions would replace nothing.
 func (p *Pruner) verify(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
 	if p.verified == nil {
-		p.verified, p.begun = map[Name]int64{}, map[Name]verification{}
+		p.verified = map[Name]int64{}
+		p.begun = map[Name]verification{}
 	}
 	oldest := now - (Grace(p.Keep) + p.readFor).Milliseconds()
 	maps.DeleteFunc(p.verified, func(_ Name, at int64) bool { return at < oldest })

@@ -83,15 +83,18 @@ func (r *Reader) readPlan(p *plan, lo, hi uint64) error {
 		c.cut, tails = s.cut, append(tails, c)
 	}
 	for r.horizon = p.horizon; lo <= hi; {
-		cursors, last := tails, hi
-		r.blocks, r.inside = lsm.Blocks{}, nil
+		cursors := tails
+		last := hi
+		r.blocks = lsm.Blocks{}
+		r.inside = nil
 		if p.base != nil && p.base.lastToken() >= lo {
 			base := r.cursor(p.base, max(r.view.members(), 2))
 			if err := r.turnPage(base, lo); err != nil {
 				return err
 			}
 			if !base.done && base.lo <= hi {
-				cursors, last = append(tails, base), min(hi, base.hi)
+				cursors = append(tails, base)
+				last = min(hi, base.hi)
 				r.blocks = lsm.Blocks{Lo: max(lo, base.lo), Hi: last, Floor: store.HorizonDot(math.MaxUint64), Encoded: base.blocks}
 			}
 		}
@@ -114,13 +117,14 @@ func (r *Reader) readPlan(p *plan, lo, hi uint64) error {
 // turnPage brings a base to the first page that reaches the token. For a sink that takes no blocks it sorts
 // their records in among the others.
 func (r *Reader) turnPage(c *cursor, token uint64) error {
-	if c.done || c.size > 0 && c.hi >= token {
+	if c.done || (c.size > 0 && c.hi >= token) {
 		return nil
 	}
 	if err := c.next(token); err != nil {
 		return err
 	}
-	c.rest, c.record = c.records, record{}
+	c.rest = c.records
+	c.record = record{}
 	if r.sink.Blocks != nil || len(c.blocks) == 0 {
 		return nil
 	}
@@ -192,7 +196,7 @@ func (r *Reader) versionsOf(key []byte) *versions {
 
 // joinInto joins a record into one that owns its value. Most records are copies from other owners, and cost nothing.
 func joinInto(sum, r *replica.Record) error {
-	if !r.Found() || sum.Dot == r.Dot && sum.Deadline == r.Deadline && sum.Same(*r) {
+	if !r.Found() || (sum.Dot == r.Dot && sum.Deadline == r.Deadline && sum.Same(*r)) {
 		return nil
 	}
 	joined, err := replica.Join(*sum, *r)

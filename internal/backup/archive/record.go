@@ -48,23 +48,31 @@ func (r *record) decode(b []byte) bool {
 	rest := b[fixedBytes:]
 	for i := range fields {
 		if len(rest) > 0 && rest[0] < 0x80 {
-			fields[i], rest = uint64(rest[0]), rest[1:]
+			fields[i] = uint64(rest[0])
+			rest = rest[1:]
 			continue
 		}
 		field, n := binary.Uvarint(rest)
 		if n <= 0 {
 			return false
 		}
-		fields[i], rest = field, rest[n:]
+		fields[i] = field
+		rest = rest[n:]
 	}
-	keyEnd, end := fields[2], fields[2]+fields[3]
+	keyEnd := fields[2]
+	end := fields[2] + fields[3]
 	if keyEnd > lsm.MaxKeyBytes || end < keyEnd || end > uint64(len(rest)) {
 		return false
 	}
 	r.Dot = vclock.Dot{Stamp: stampOf(b), Actor: binary.LittleEndian.Uint64(b[1:])}
-	r.Causal, r.Tombstone = b[0] == byte(lsm.Causal), b[0] == byte(lsm.Tombstone)
-	r.lag, r.Deadline, r.Key, r.Value = int64(fields[0]), int64(fields[1]), rest[:keyEnd], rest[keyEnd:end]
-	r.token, r.encoded = lsm.Token(r.Key), b[:len(b)-len(rest)+int(end)]
+	r.Causal = b[0] == byte(lsm.Causal)
+	r.Tombstone = b[0] == byte(lsm.Tombstone)
+	r.lag = int64(fields[0])
+	r.Deadline = int64(fields[1])
+	r.Key = rest[:keyEnd]
+	r.Value = rest[keyEnd:end]
+	r.token = lsm.Token(r.Key)
+	r.encoded = b[:len(b)-len(rest)+int(end)]
 	return true
 }
 
@@ -85,7 +93,8 @@ const chunkBytes, slotBytes = 64 << 10, 16
 
 // Add copies a record that was logged at the given time.
 func (b *Buffer) Add(r *lsm.Record, logged int64) {
-	most, n := fixedBytes+4*binary.MaxVarintLen64+len(r.Key)+len(r.Value), len(b.chunks)
+	most := fixedBytes + 4*binary.MaxVarintLen64 + len(r.Key) + len(r.Value)
+	n := len(b.chunks)
 	if n == 0 || len(b.chunks[n-1])+most > chunkBytes {
 		b.chunks = slices.Grow(b.chunks, 1)[:n+1]
 		b.chunks[n] = slices.Grow(b.chunks[n][:0], max(most, chunkBytes))
@@ -108,7 +117,9 @@ func (b *Buffer) Reset() {
 			b.chunks[i] = nil
 		}
 	}
-	b.chunks, b.slots, b.bytes = b.chunks[:0], b.slots[:0], 0
+	b.chunks = b.chunks[:0]
+	b.slots = b.slots[:0]
+	b.bytes = 0
 }
 
 // sorted yields the tokens and the encoded records, in the order of the tokens.

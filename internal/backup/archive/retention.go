@@ -145,7 +145,8 @@ func (c *class) basesToKeep(since, spacing int64) (kept []base) {
 	//  3. B keeps the times since 21, relies on the base of 20, and deletes that of 15. No time before 90 would be left.
 	//
 	// TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn stages this.
-	first, soonFirst := c.oldestNeeded(since), c.oldestNeeded(since+spacing)
+	first := c.oldestNeeded(since)
+	soonFirst := c.oldestNeeded(since + spacing)
 	kept = slices.Clone(c.bases[first : soonFirst+1])
 	covered := c.bases[soonFirst].covered
 	for i := soonFirst + 1; i < len(c.bases); i++ {
@@ -161,7 +162,8 @@ func (c *class) basesToKeep(since, spacing int64) (kept []base) {
 		coversMore := !covered.includes(b.covered.Since(since))
 		isSpaced := b.ended-kept[len(kept)-1].ended >= spacing
 		if isNewest || coversMore || isSpaced {
-			kept, covered = append(kept, b), union(covered, b.covered)
+			kept = append(kept, b)
+			covered = union(covered, b.covered)
 		}
 	}
 	return kept
@@ -169,7 +171,8 @@ func (c *class) basesToKeep(since, spacing int64) (kept []base) {
 
 // oldestNeeded is the highest index from which on the bases cover all that the class covers since a time.
 func (c *class) oldestNeeded(since int64) int {
-	needed, i := c.covered.Since(since), len(c.bases)-1
+	needed := c.covered.Since(since)
+	i := len(c.bases) - 1
 	for covered := c.bases[i].covered; !covered.includes(needed); covered = union(covered, c.bases[i].covered) {
 		i--
 	}

@@ -74,7 +74,8 @@ func (r *salvage) add(u *Upload) {
 		}
 		return
 	}
-	r.begin, r.end = min(r.begin, u.From), u.Through
+	r.begin = min(r.begin, u.From)
+	r.end = u.Through
 	if u.Kind == Base {
 		r.bases = append(r.bases, u)
 	} else {
@@ -93,7 +94,8 @@ func (r *salvage) partition(token uint64) (p int, hi uint64) {
 
 func (r *salvage) plan(c *Catalog, token uint64, reached, at int64) plan {
 	partition, hi := r.partition(token)
-	p, epoch := plan{hi: hi}, uint64(0)
+	p := plan{hi: hi}
+	epoch := uint64(0)
 	var incomplete []*Upload
 	if h := c.History(r.cluster); h != nil {
 		incomplete = h.classOf[h.Epoch.Ring.Partition(token)].incompleteBases(reached, at)
@@ -106,7 +108,9 @@ func (r *salvage) plan(c *Catalog, token uint64, reached, at int64) plan {
 		isLost, through := c.lostOf(u).at(token)
 		p.hi = min(p.hi, through)
 		if !isLost {
-			p.base, p.horizon, epoch = u, x.Horizon, u.Epoch
+			p.base = u
+			p.horizon = x.Horizon
+			epoch = u.Epoch
 			break
 		}
 	}
@@ -131,7 +135,7 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 		covered.partial = true
 		return c.ViewOf(covered.Origin(false))
 	}
-	isBeyondHelp := errors.Is(err, errs.Incompatible) || at != 0 && !errors.Is(err, errs.Corrupt)
+	isBeyondHelp := errors.Is(err, errs.Incompatible) || (at != 0 && !errors.Is(err, errs.Corrupt))
 	upTo := cmp.Or(at, never)
 	all := slices.DeleteFunc(c.salvage(), func(r *salvage) bool { return !strings.HasPrefix(r.cluster, cluster) || r.begin > upTo })
 	if isBeyondHelp || len(all) == 0 {
@@ -180,7 +184,9 @@ func (v *View) Lacks(lo, hi uint64) bool {
 		return false
 	}
 	// If all that is wrong are known pages, the other tokens are complete.
-	c, known, isHit := v.catalog, map[string]bool{}, false
+	c := v.catalog
+	known := map[string]bool{}
+	isHit := false
 	for _, f := range c.Flaws {
 		if u := c.heads[f.name]; u != nil {
 			known[f.text], isHit = true, isHit || c.lostOf(u).overlap(lo, hi)

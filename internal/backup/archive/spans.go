@@ -34,7 +34,8 @@ func atLeast(n int, sets ...Spans) (found Spans) {
 		}
 	}
 	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(cmp.Compare(a.at, b.at), b.step-a.step) })
-	depth, from := 0, int64(0)
+	depth := 0
+	from := int64(0)
 	for _, e := range edges {
 		depth += e.step
 		if e.step > 0 && depth == n {

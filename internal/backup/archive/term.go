@@ -55,7 +55,8 @@ func (t *term) voids(b *base) bool { return t.forced && b.epoch < t.next }
 
 // inForce gives the times at which the i-th term had begun, and no later one can have acknowledged a write.
 func (c *class) inForce(i int, assumed assumption) Spans {
-	t, later := &c.terms[i], c.terms[i+1:]
+	t := &c.terms[i]
+	later := c.terms[i+1:]
 	times := between(t.began, never)
 	unknownFollows := len(later) > 0 && !later[0].follows
 	if len(later) > 0 && later[0].follows {
@@ -96,7 +97,8 @@ func (c *class) stillIn(t *term, assumed assumption) Spans {
 // wasGivenUp reports whether the later terms show that the move of t has ended without effect. They may first go on
 // with the same move, and its new owners may finish it there before any old owner has heard of such a term.
 func (c *class) wasGivenUp(t *term, later []term) bool {
-	from, to := c.ownerUIDs(t.epoch, t.epoch.Ring), c.ownerUIDs(t.epoch, t.epoch.Target())
+	from := c.ownerUIDs(t.epoch, t.epoch.Ring)
+	to := c.ownerUIDs(t.epoch, t.epoch.Target())
 	for _, next := range later {
 		if !next.follows || !slices.Equal(from, c.ownerUIDs(next.epoch, next.epoch.Ring)) {
 			return false

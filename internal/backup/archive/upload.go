@@ -193,7 +193,8 @@ func decodeIndex(index []byte) (entries []entry, ok bool) {
 		if e.lo < last.hi || e.hi < e.lo || e.size <= 0 || e.size > maxPageBytes || e.offset > maxObjectBytes {
 			return nil, false
 		}
-		entries, last = append(entries, e), e
+		entries = append(entries, e)
+		last = e
 	}
 	return entries, len(index) == 0
 }

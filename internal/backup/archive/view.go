@@ -63,7 +63,7 @@ func (c *Catalog) coveredView(cluster string, at, now int64) (*View, error) {
 	}
 	h, upTo := histories[len(histories)-1], cmp.Or(at, never)
 	v := &View{At: min(upTo, h.end()), Reached: h.Covered.upTo(upTo), catalog: c, history: h}
-	if v.Reached == 0 || at != 0 && (at > now || !h.coveredIfIdle.has(at)) {
+	if v.Reached == 0 || (at != 0 && (at > now || !h.coveredIfIdle.has(at))) {
 		return nil, c.uncovered(histories, at)
 	}
 	return v, nil
@@ -86,7 +86,8 @@ func (v *View) checkFlaws(cluster string) error {
 			return lacks(f.kind, f.text, v.Reached)
 		}
 	}
-	h, o := v.history, v.history.Origin
+	h := v.history
+	o := v.history.Origin
 	inherits := slices.ContainsFunc(h.classes, func(c *class) bool { return c.baseFor(v.Reached, v.At).upload == nil })
 	switch {
 	case h.parent == nil || !inherits || o.Partial:
@@ -153,20 +154,28 @@ func (c *Catalog) uncovered(histories []*History, at int64) error {
 	if at != 0 {
 		what = Format(at)
 	}
-	all, at := coveredBy(histories), cmp.Or(at, never)
-	before, after := all.upTo(at), intersection(all, between(at, never))
-	kind, cause, nearest := errs.DataLoss, "too few owners have archived their data, or objects are missing", "no time can be restored"
+	all := coveredBy(histories)
+	at = cmp.Or(at, never)
+	before := all.upTo(at)
+	after := intersection(all, between(at, never))
+	kind := errs.DataLoss
+	cause := "too few owners have archived their data, or objects are missing"
+	nearest := "no time can be restored"
 	switch {
 	case before != 0 && after != nil:
-		cause, nearest = "that time is not covered, since nodes or the bucket were away", "the nearest times that work are "+Format(before)+" and "+Format(after[0].From)
+		cause = "that time is not covered, since nodes or the bucket were away"
+		nearest = "the nearest times that work are " + Format(before) + " and " + Format(after[0].From)
 	case after != nil:
-		cause, nearest = "that time is not covered, since the archive begins later", "the nearest time that works is "+Format(after[0].From)
+		cause = "that time is not covered, since the archive begins later"
+		nearest = "the nearest time that works is " + Format(after[0].From)
 	case before != 0:
-		cause, nearest = "that time is not covered, since the archive ends earlier", "the nearest time that works is "+Format(before)
+		cause = "that time is not covered, since the archive ends earlier"
+		nearest = "the nearest time that works is " + Format(before)
 	}
 	for _, f := range slices.Backward(c.Flaws) {
 		if f.name.Through > before && (f.name.From <= at || all == nil) {
-			kind, cause = f.kind, f.text
+			kind = f.kind
+			cause = f.text
 		}
 	}
 	if kind == errs.Incompatible {
@@ -180,14 +189,17 @@ func (c *Catalog) uncovered(histories []*History, at int64) error {
 
 // Origin describes the view for a cluster that begins with it.
 func (v *View) Origin(continues bool) Origin {
-	o, newest := Origin{At: v.At, Reached: v.Reached, Partial: v.partial}, 0
+	o := Origin{At: v.At, Reached: v.Reached, Partial: v.partial}
+	newest := 0
 	if v.salvage != nil {
-		o.Cluster, newest = v.salvage.cluster, v.salvage.origin.Generation
+		o.Cluster = v.salvage.cluster
+		newest = v.salvage.origin.Generation
 	} else {
 		o.Cluster = v.history.Cluster
 	}
 	for _, h := range v.catalog.Histories {
-		o.Ceiling, newest = max(o.Ceiling, h.Origin.Ceiling), max(newest, h.Origin.Generation)
+		o.Ceiling = max(o.Ceiling, h.Origin.Ceiling)
+		newest = max(newest, h.Origin.Generation)
 	}
 	for _, u := range v.catalog.heads {
 		if u != nil {

@@ -55,7 +55,8 @@ func (w *Writer) note(token, stamp uint64) {
 	if len(w.records) == 0 {
 		w.page.lo = token
 	}
-	w.page.hi, w.Highest = token, max(w.Highest, stamp)
+	w.page.hi = token
+	w.Highest = max(w.Highest, stamp)
 }
 
 // Pending is the size of the open page's records.
@@ -88,7 +89,8 @@ func (w *Writer) addEncoded(token uint64, encoded []byte) error {
 // EndPage closes the open page. If it has blocks, their range includes the tokens of its records.
 func (w *Writer) EndPage(blocks lsm.Blocks) error {
 	if len(blocks.Encoded) > 0 {
-		w.page.lo, w.page.hi = blocks.Lo, blocks.Hi
+		w.page.lo = blocks.Lo
+		w.page.hi = blocks.Hi
 	} else if w.Pending() == 0 {
 		return nil
 	}
@@ -119,7 +121,9 @@ func (w *Writer) endPart() error {
 	number := len(w.Parts)
 	w.part.Bytes, w.part.IndexBytes = len(w.object), len(w.Index)+w.sealer.overhead()
 	object := w.sealer.seal(w.object, w.Index, placeOf(number, len(w.object)))
-	w.Parts, w.Index, w.object = append(w.Parts, w.part), nil, object[:0]
+	w.Parts = append(w.Parts, w.part)
+	w.Index = nil
+	w.object = object[:0]
 	return w.store(w.Name.part(number), object)
 }
 
@@ -159,7 +163,7 @@ func (w *Writer) store(n Name, object []byte) error {
 		return err
 	}
 	stored, err := w.remote.get(w.ctx, n, 0, len(object))
-	if _, flawed := errors.AsType[*Flaw](err); flawed || err == nil && !bytes.Equal(stored, object) {
+	if _, flawed := errors.AsType[*Flaw](err); flawed || (err == nil && !bytes.Equal(stored, object)) {
 		_ = w.remote.delete(w.ctx, n.String()) // else readers report it as damaged
 		return &BucketError{"written", errors.New("the bucket gives back other bytes than it was sent")}
 	}

@@ -126,7 +126,7 @@ func (s *audit) isMixed(reports []report, now int64) bool {
 			continue
 		}
 		answers := i < len(reports) && reports[i].Through != 0
-		if answers || last.Through >= now || !last.Closed && now-last.Through < lately.Milliseconds() {
+		if answers || last.Through >= now || (!last.Closed && now-last.Through < lately.Milliseconds()) {
 			return true
 		}
 	}
@@ -409,14 +409,15 @@ func (u *maintenance) conclude(s *audit, allCount bool) {
 	defer u.archiver.mu.Unlock()
 	u.archiver.mu.auditResult = next
 	if !allCount && (s == nil || len(u.catalog.Flaws) > 0) {
-		u.archiver.mu.told, u.archiver.mu.uploaded = 0, 0
+		u.archiver.mu.told = 0
+		u.archiver.mu.uploaded = 0
 	}
 }
 
 // backfillAtClose does what needs no other member: it bridges a gap, or makes the bases of a node that is alone or has dropped writes.
 func (u *maintenance) backfillAtClose(ctx context.Context) error {
 	// If the last tail was full, the gap behind it shows only with the next one.
-	if u.archiver.Counts() && !u.archiver.collector.hasNews() || !u.archiver.cluster.TrustedHere() {
+	if (u.archiver.Counts() && !u.archiver.collector.hasNews()) || !u.archiver.cluster.TrustedHere() {
 		return nil
 	}
 	for {

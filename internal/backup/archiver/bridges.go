@@ -34,7 +34,8 @@ type bridges struct {
 // note takes in a patch of some partitions that was made while a point was held.
 func (bs *bridges) note(held *store.HoldPoint, partitions ring.Set, b bridge) {
 	if bs.held != held {
-		bs.held, bs.byPartition = held, map[int]bridge{}
+		bs.held = held
+		bs.byPartition = map[int]bridge{}
 	}
 	for p := range partitions.All() {
 		bs.byPartition[p] = b
@@ -63,7 +64,8 @@ func (bs *bridges) oldest(s *audit, partitions ring.Set) (gap *store.HoldPoint, 
 	for p := range partitions.All() {
 		own := bs.gapOf(s, p)
 		if gap == nil || own.Through < gap.Through {
-			gap, behind = own, s.Ring.NewSet()
+			gap = own
+			behind = s.Ring.NewSet()
 		}
 		if own == gap {
 			behind.Add(p)

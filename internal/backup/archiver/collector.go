@@ -47,7 +47,11 @@ type collector struct {
 	}
 }
 
-func (c *collector) init(a *Archiver, after int64) { c.a, c.mu.batch, c.mu.time = a, new(batch), after }
+func (c *collector) init(a *Archiver, after int64) {
+	c.a = a
+	c.mu.batch = new(batch)
+	c.mu.time = after
+}
 
 // see runs on the path of every write.
 func (c *collector) see(r lsm.Record) {
@@ -103,16 +107,19 @@ func (a *Archiver) Entered() {
 }
 
 func (c *collector) markLocked() {
-	s, b := c.a.store, c.mu.batch
+	s := c.a.store
+	b := c.mu.batch
 	place := s.Place()
 	if place == c.mu.place {
 		return
 	}
 	if !c.mu.held && len(b.marks) > 1 { // a standby's epochs concern nobody
-		b.marks, b.epochs = b.marks[:1], b.epochs[:1]
+		b.marks = b.marks[:1]
+		b.epochs = b.epochs[:1]
 	}
 	if c.mu.place == nil && (s.Self.Newcomer || s.Loading.Pending() != nil) {
-		b.marks, b.epochs = append(b.marks, archive.Mark{}), append(b.epochs, nil)
+		b.marks = append(b.marks, archive.Mark{})
+		b.epochs = append(b.epochs, nil)
 	}
 	c.mu.place, c.mu.placement, c.mu.held = place, archive.PlacementOf(place.Epoch), c.mu.held || place.Held.Len() > 0
 	c.mu.readAt = time.Time{} // so that the next record dates the mark
@@ -120,7 +127,8 @@ func (c *collector) markLocked() {
 		c.endLocked()
 	}
 	if b.through == 0 {
-		b.marks, b.epochs = append(b.marks, archive.Mark{Epoch: place.Number, Placement: c.mu.placement}), append(b.epochs, place.Epoch)
+		b.marks = append(b.marks, archive.Mark{Epoch: place.Number, Placement: c.mu.placement})
+		b.epochs = append(b.epochs, place.Epoch)
 	}
 	if c.a.cluster.Ready() {
 		c.nowLocked()
@@ -146,7 +154,8 @@ func (c *collector) cut(next *batch) *batch {
 	*next = batch{Buffer: next.Buffer, follows: !b.full, epochs: []*topology.Epoch{c.mu.place.Epoch}}
 	c.endLocked()
 	next.marks = []archive.Mark{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.placement}}
-	c.mu.batch, c.mu.unsent = next, true
+	c.mu.batch = next
+	c.mu.unsent = true
 	return b
 }
 
@@ -154,7 +163,8 @@ func (c *collector) cut(next *batch) *batch {
 func (c *collector) sent(idle bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.unsent, c.mu.asleep = false, idle
+	c.mu.unsent = false
+	c.mu.asleep = idle
 	if idle && c.mu.batch.Bytes() == 0 {
 		c.mu.batch.Buffer = archive.Buffer{}
 	}

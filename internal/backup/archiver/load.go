@@ -72,7 +72,7 @@ func (r *Restorer) Start() {
 // tellWhyNot warns if a node with a source does not get its data.
 func (r *Restorer) tellWhyNot() {
 	switch place := r.Store.Place(); {
-	case r.Source == nil || place.Origin != "" && r.Store.Self.Newcomer:
+	case r.Source == nil || (place.Origin != "" && r.Store.Self.Newcomer):
 	case !r.Source.IfArchived:
 		r.Life.Logger.Warn(wording.Of("kvstore: nothing is restored, since this node is a member of a cluster; {Options.RestoreFrom|--restore-from} is for empty nodes that form a new one"))
 	case r.Store.Self.Newcomer && place.Number == 1:
@@ -186,7 +186,8 @@ func (l *loader) fromBackups(ctx context.Context, copies *restore.Copies) error 
 	read := func(in *lsm.Intake, lo, hi uint64) (bytes int, err error) {
 		var highest uint64
 		err = copies.Read(lo, hi, func(rec lsm.Record) error {
-			highest, bytes = max(highest, rec.Max.Stamp), bytes+len(rec.Key)+len(rec.Value)
+			highest = max(highest, rec.Max.Stamp)
+			bytes = bytes + len(rec.Key) + len(rec.Value)
 			return in.Add(rec)
 		})
 		l.restorer.Store.Clock.Adopt(highest)
@@ -295,7 +296,9 @@ func (l *loader) fromView(ctx context.Context, share ring.Set) error {
 // ingest stores what read gives for each partition of a share.
 func (l *loader) ingest(ctx context.Context, share ring.Set, read readFunc) error {
 	for share.Len() > 0 && ctx.Err() == nil {
-		done, bytes, until := l.place.Ring.NewSet(), 0, run.Now().Add(chunkTime)
+		done := l.place.Ring.NewSet()
+		bytes := 0
+		until := run.Now().Add(chunkTime)
 		err := l.restorer.Store.Loading.Ingest(func(in *lsm.Intake) (ring.Set, error) {
 			for p := range share.All() {
 				lo, hi := l.place.Tokens(p)

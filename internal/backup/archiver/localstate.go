@@ -64,7 +64,10 @@ func OpenLocalState(st *store.Store) *LocalState {
 
 // MissArchive is for a start without an archive. It reports whether that is the first one since the node has archived.
 func (l *LocalState) MissArchive() (first bool) {
-	l.change(func(r *savedState) { first, r.Missed = r.Stored && !r.Missed, r.Stored })
+	l.change(func(r *savedState) {
+		first = r.Stored && !r.Missed
+		r.Missed = r.Stored
+	})
 	return first
 }
 
@@ -93,7 +96,7 @@ func (r savedState) isBehind(tail *archive.Upload) bool {
 	case 0: // A tail of version 0.4.0 does not tell which state it comes from.
 		return false
 	case r.Start:
-		return tail.Reached > r.Ceiling || tail.Closed && !r.Closing
+		return tail.Reached > r.Ceiling || (tail.Closed && !r.Closing)
 	}
 	return tail.Through >= r.Since
 }
@@ -129,8 +132,11 @@ func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
 	}
 	now := max(t.archiver.collector.now(), last.Through+1)
 	t.archiver.LocalState.change(func(r *savedState) {
-		r.Start, r.Since = t.archiver.store.Self.Actor, now
-		r.Ceiling, r.Closing, r.IsBackup = 0, false, false
+		r.Start = t.archiver.store.Self.Actor
+		r.Since = now
+		r.Ceiling = 0
+		r.Closing = false
+		r.IsBackup = false
 		if isOlder {
 			r.PutBack = now
 		}
@@ -156,9 +162,10 @@ func (t *tails) compareMembers(ctx context.Context) error {
 // compareBucket tells if the archive has nothing of the cluster, although this node has archived before. Another bucket is
 // taken for the operator's choice. The same directory is more likely the mount point of a volume that is missing.
 func (t *tails) compareBucket(listing *archive.Catalog, cluster string) {
-	known, dir := t.archiver.LocalState.get(), t.archiver.Remote.Directory()
+	known := t.archiver.LocalState.get()
+	dir := t.archiver.Remote.Directory()
 	switch {
-	case listing.HasCluster(cluster) || !known.Stored && t.left.Stream == 0:
+	case listing.HasCluster(cluster) || (!known.Stored && t.left.Stream == 0):
 	case dir != "" && dir == known.Directory:
 		t.archiver.note(finding, fmt.Errorf("kvstore: all that was archived to %s has gone, and is written there anew; "+
 			"if its volume is not mounted, stop this node, move the new files onto the volume, mount it, and start the node; if it is lost, restart this node", dir))

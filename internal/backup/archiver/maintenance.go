@@ -163,15 +163,17 @@ func (u *maintenance) maintain(ctx context.Context) {
 // those whose tails a new base has left out have to audit. Neither would do so for a long time by itself, so
 // a member that is out of reach is asked again. waited is how long that has gone on.
 func (u *maintenance) remind(ctx context.Context, v *cluster.View, waited time.Duration) {
-	since, isOwed := u.archiver.auditResult().since, false
+	since := u.archiver.auditResult().since
+	isOwed := false
 	var unheard []uint64
 	for i, r := range u.archiver.ask(ctx, v, since, u.toNotify...) {
-		isOwed = isOwed || v.HoldsData(i) && r.Through < since
+		isOwed = isOwed || (v.HoldsData(i) && r.Through < since)
 		if uid := v.Nodes[i].UID; r.Through == 0 && slices.Contains(u.toNotify, uid) {
 			unheard = append(unheard, uid)
 		}
 	}
-	u.toNotify, u.remindAt = unheard, time.Time{}
+	u.toNotify = unheard
+	u.remindAt = time.Time{}
 	if isOwed {
 		u.remindAt = run.Now().Add(backOff(waited) + u.archiver.store.Self.Jitter())
 	}
@@ -182,7 +184,9 @@ func (u *maintenance) noteCleaning(ctx context.Context, err error) {
 	if flaw, ok := errors.AsType[*archive.Flaw](err); ok {
 		var without *archive.Catalog
 		without, err = u.catalog.Without(ctx, flaw)
-		u.catalog, u.own, u.unfinished = cmp.Or(without, u.catalog), nil, err == nil
+		u.catalog = cmp.Or(without, u.catalog)
+		u.own = nil
+		u.unfinished = err == nil
 	}
 	u.archiver.note(cleaning, err)
 }
@@ -246,7 +250,7 @@ func (u *maintenance) fold(ctx context.Context, tails []*archive.Upload, ended b
 		}
 		first := slices.Index(tails, some[0])
 		tails = slices.Replace(tails, first, first+len(some), folded)
-		if err != nil || !ended && !u.unfinished && run.Now().After(u.nextAudit()) {
+		if err != nil || (!ended && !u.unfinished && run.Now().After(u.nextAudit())) {
 			return tails, err
 		}
 	}

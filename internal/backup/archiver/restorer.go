@@ -171,7 +171,7 @@ func (r *Restorer) ofArchive(ctx context.Context) (o archive.Origin, err error) 
 		r.catalog = r.Source.Remote.Empty()
 	}
 	catalog, err := r.catalog.RefreshFor(ctx, r.Source.At, r.Life.Clock)
-	if err != nil || catalog.IsEmpty() && r.Source.IfArchived {
+	if err != nil || (catalog.IsEmpty() && r.Source.IfArchived) {
 		return o, err
 	}
 	r.catalog = catalog
@@ -235,7 +235,8 @@ func (r *Restorer) checkEnded(ctx context.Context) error {
 	if !slices.ContainsFunc(h.Epoch.Members, isOpen) {
 		return nil
 	}
-	began, wasQuiet := run.Now(), r.quiet != nil && !hasNewTails(r.catalog, r.quiet)
+	began := run.Now()
+	wasQuiet := r.quiet != nil && !hasNewTails(r.catalog, r.quiet)
 	if !wasQuiet && r.choice.Load().err == nil {
 		r.choice.Store(&choice{err: delay{errors.New("it is looking whether a cluster still writes to the archive")}})
 	}

@@ -38,7 +38,9 @@ type scanner struct {
 func (u *maintenance) scan(ctx context.Context, place *store.Place, c task) (ring.Set, error) {
 	s := scanner{Writer: u.archiver.Remote.NewWriter(ctx, u.archiver.name(c.kind, u.audited.stream, u.archiver.collector.now())), store: u.archiver.store}
 	defer s.Abandon()
-	step, began, end := u.uploads.Next(), run.Now(), u.archiver.tails.end.Load()
+	step := u.uploads.Next()
+	began := run.Now()
+	end := u.archiver.tails.end.Load()
 	done, err := u.upload(ctx, &s, place, c, uploadLimit(step))
 	if err != nil {
 		u.shrinkUploads(s.Bytes)
@@ -73,9 +75,11 @@ func (u *maintenance) upload(ctx context.Context, s *scanner, place *store.Place
 		s.blockBytes = basePageBytes
 	}
 	if c.gap != nil {
-		s.GapStream, s.GapFrom = c.gap.Stream, c.gap.Through
+		s.GapStream = c.gap.Stream
+		s.GapFrom = c.gap.Through
 	}
-	done, began := place.Ring.NewSet(), u.archiver.store.Moment(0)
+	done := place.Ring.NewSet()
+	began := u.archiver.store.Moment(0)
 	for p := range c.partitions.All() {
 		if s.Bytes >= limit {
 			break
@@ -85,7 +89,7 @@ func (u *maintenance) upload(ctx context.Context, s *scanner, place *store.Place
 		}
 		done.Add(p)
 	}
-	if u.archiver.store.Moment(0) != began || done.Overlaps(u.archiver.store.Damage.Incomplete()) || c.gap != nil && u.archiver.store.Hold.Point() != c.held {
+	if u.archiver.store.Moment(0) != began || done.Overlaps(u.archiver.store.Damage.Incomplete()) || (c.gap != nil && u.archiver.store.Hold.Point() != c.held) {
 		return nil, errInterrupted
 	}
 	s.Through, s.Clock = u.archiver.collector.now(), u.archiver.store.Clock.Last()
@@ -135,7 +139,8 @@ func (s *scanner) page(lo, hi, horizon uint64) (page lsm.Blocks, err error) {
 	}
 	want := lsm.Blocks{Lo: lo, Hi: hi, Floor: store.HorizonDot(math.MaxUint64), Encoded: s.blocks[:0]}
 	err = s.store.Engine().Export(want, s.blockBytes, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) (err error) {
-		page, s.blocks = got, got.Encoded
+		page = got
+		s.blocks = got.Encoded
 		page.Hi, err = s.records(rest, 0, got.Hi)
 		return err
 	})
@@ -144,9 +149,12 @@ func (s *scanner) page(lo, hi, horizon uint64) (page lsm.Blocks, err error) {
 
 // records adds those of a scan that are above the horizon, and gives the token up to which it has come.
 func (s *scanner) records(scan iter.Seq2[lsm.Record, error], horizon, hi uint64) (uint64, error) {
-	limit, looks, last := archive.PageBytes, pageLooks, uint64(0)
+	limit := archive.PageBytes
+	looks := pageLooks
+	last := uint64(0)
 	if len(s.blocks) > 0 { // a page that ends before its blocks do has stored the rest of them in vain
-		limit, looks = 8*basePageBytes, math.MaxInt
+		limit = 8 * basePageBytes
+		looks = math.MaxInt
 	}
 	for rec, err := range scan {
 		if err == nil && rec.Token != last && (s.Pending() >= limit || looks <= 0) {
@@ -161,7 +169,8 @@ func (s *scanner) records(scan iter.Seq2[lsm.Record, error], horizon, hi uint64)
 		if rec.Max.Stamp > horizon {
 			s.Add(&rec)
 		}
-		looks, last = looks-1, rec.Token
+		looks = looks - 1
+		last = rec.Token
 	}
 	return hi, nil
 }

@@ -49,7 +49,8 @@ type report struct {
 }
 
 func (a *Archiver) report() report {
-	last, known := a.lastTail(), a.auditResult()
+	last := a.lastTail()
+	known := a.auditResult()
 	r := report{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Audited: known.at,
 		Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
 	if last.Idle {
@@ -59,7 +60,8 @@ func (a *Archiver) report() report {
 		}
 	}
 	if known.auditScope == (auditScope{last.Stream, a.collector.placement()}) {
-		r.Since, r.Counting = known.since, known.countingStreams
+		r.Since = known.since
+		r.Counting = known.countingStreams
 	}
 	failed := cmp.Or(a.fault(sending), a.fault(backfilling))
 	r.Able = failed == nil && !a.store.Damage.Any()
@@ -97,7 +99,8 @@ func (a *Archiver) want(through int64) {
 
 // ask gives the reports in the order of v.Nodes. That of a member which does not answer is empty.
 func (a *Archiver) ask(ctx context.Context, v *cluster.View, wanted int64, toAudit ...uint64) []report {
-	key, own := binary.LittleEndian.AppendUint64(nil, uint64(wanted)), make(chan cluster.Answer, 1)
+	key := binary.LittleEndian.AppendUint64(nil, uint64(wanted))
+	own := make(chan cluster.Answer, 1)
 	for _, uid := range toAudit {
 		key = binary.LittleEndian.AppendUint64(key, uid)
 	}
@@ -126,7 +129,8 @@ type Status struct {
 func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	reports := a.ask(ctx, v, 0)
 	covered := slices.MaxFunc(reports, func(x, y report) int { return cmp.Compare(x.Audited, y.Audited) }).Covered
-	placement, since := archive.PlacementOf(v.Epoch), int64(1)
+	placement := archive.PlacementOf(v.Epoch)
+	since := int64(1)
 	var streams []uint64
 	for i := range reports {
 		r := &reports[i]
@@ -145,7 +149,8 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	uploaded := restorableUntil(v, reports, func(r *report) int64 { return r.Through })
 	a.mu.Lock()
 	if covered == nil && a.store.Clock.Time().Sub(archive.Time(a.mu.told)) > a.Keep {
-		a.mu.told, a.mu.uploaded = 0, 0 // members that have left since may have pruned that time
+		a.mu.told = 0
+		a.mu.uploaded = 0 // members that have left since may have pruned that time
 	}
 	a.mu.uploaded = max(a.mu.uploaded, uploaded)
 	// A node that was idle no longer counts as having been so if its stream breaks off, by a crash or a bucket that fails.
@@ -153,7 +158,8 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	if s.Fault != "" || slices.ContainsFunc(a.mu.streams, hasEnded) {
 		a.mu.told = a.mu.uploaded
 	}
-	a.mu.told, a.mu.streams = max(a.mu.told, until), streams
+	a.mu.told = max(a.mu.told, until)
+	a.mu.streams = streams
 	s.Until, s.Gaps = max(a.mu.told, covered.Last()), covered.Gaps()
 	a.mu.Unlock()
 	s.From, s.Behind = min(since, s.Until), max(a.store.Clock.Time().Sub(archive.Time(s.Until)), 0)

@@ -58,7 +58,8 @@ type tails struct {
 }
 
 func (t *tails) loop() {
-	ctx, retry := t.archiver.life.Context(), firstRetry
+	ctx := t.archiver.life.Context()
+	retry := firstRetry
 	for !t.archiver.life.Stopped() {
 		next := run.Now().Add(t.archiver.Every + t.archiver.store.Self.Jitter())
 		var err error
@@ -103,7 +104,8 @@ func (t *tails) flush(ctx context.Context, when occasion) error {
 	}
 	var hold *store.HoldPoint
 	if when == closing || run.Since(t.heldAt) >= holdEvery {
-		hold, t.heldAt = t.archiver.store.Hold.Now(), run.Now()
+		hold = t.archiver.store.Hold.Now()
+		t.heldAt = run.Now()
 	}
 	if when == ifWritten && !t.isDue() {
 		t.moveHold(hold)
@@ -167,7 +169,8 @@ func (t *tails) beginStream(b *batch) {
 	}
 	t.stream = store.HoldTail{Stream: stream, Began: b.marks[0].Time}
 	if t.left.Closed {
-		t.stream, b.marks[0].Time = t.left, t.left.Through
+		t.stream = t.left
+		b.marks[0].Time = t.left.Through
 	}
 	t.left = store.HoldTail{}
 	t.end.Store(&streamEnd{stream: t.stream.Stream})
@@ -202,13 +205,15 @@ func (t *tails) send(ctx context.Context, closed bool) error {
 	if err != nil {
 		return err
 	}
-	t.stream.Through, t.stream.Closed = b.through, closed
+	t.stream.Through = b.through
+	t.stream.Closed = closed
 	t.sending, t.free, t.empty, t.sentAt = nil, b, empty, run.Now()
 	if u.Idle {
 		t.free = new(batch)
 	}
 	t.archiver.mu.Lock()
-	t.archiver.mu.last, t.archiver.mu.fresh = u, append(t.archiver.mu.fresh, u)
+	t.archiver.mu.last = u
+	t.archiver.mu.fresh = append(t.archiver.mu.fresh, u)
 	t.archiver.mu.Unlock()
 	t.archiver.collector.sent(u.Idle)
 	t.archiver.maintenance.wake.Set()
@@ -243,7 +248,9 @@ func (t *tails) moveHold(to *store.HoldPoint) {
 		return
 	case old == nil:
 	case old.Stream != t.stream.Stream && t.bridged.Load() != t.stream.Stream:
-		to.Stream, to.Began, to.Through = t.stream.Stream, t.stream.Began, t.stream.Through
+		to.Stream = t.stream.Stream
+		to.Began = t.stream.Began
+		to.Through = t.stream.Through
 		t.end.Load().point.Store(to)
 		return
 	case old.Stream == t.stream.Stream && old.Epoch == to.Epoch && slices.Equal(old.Horizons, to.Horizons) && !t.stream.Closed:

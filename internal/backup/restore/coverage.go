@@ -61,10 +61,12 @@ func Judge(copies []*store.Contents) (Verdict, error) {
 // count sets Missing, Short and AsOf.
 func (v *Verdict) count(copies []*store.Contents, byMember [][]*store.Contents) {
 	r := v.newest.Place.Ring
-	missing, complete := r.Select(func(int) bool { return true }), map[*store.Contents]ring.Set{}
+	missing := r.Select(func(int) bool { return true })
+	complete := map[*store.Contents]ring.Set{}
 	for _, c := range copies {
 		owned := c.Owned(v.newest)
-		missing, complete[c] = missing.Without(owned.Without(c.Lost)), owned.Without(c.Incomplete)
+		missing = missing.Without(owned.Without(c.Lost))
+		complete[c] = owned.Without(c.Incomplete)
 	}
 	v.Missing = missing.Len()
 	var moments []time.Time
@@ -103,7 +105,8 @@ func (v *Verdict) count(copies []*store.Contents, byMember [][]*store.Contents) 
 // Quorums are the groups of a partition's owners of which a majority may have acknowledged a
 // write: all of them, and for LocalQuorum those in each data centre.
 func Quorums(r *ring.Ring, p int) [][]int32 {
-	owners, nodes := r.Owners(p), r.Nodes()
+	owners := r.Owners(p)
+	nodes := r.Nodes()
 	all := [][]int32{owners}
 	for _, i := range owners {
 		near := slices.DeleteFunc(slices.Clone(owners), func(j int32) bool { return nodes[j].DataCenter != nodes[i].DataCenter })
@@ -125,7 +128,8 @@ func (v *Verdict) explain(copies []*store.Contents, byMember [][]*store.Contents
 			absent = append(absent, id)
 		}
 	}
-	total, names := v.newest.Place.Ring.Partitions(), strings.Join(absent, ", ")
+	total := v.newest.Place.Ring.Partitions()
+	names := strings.Join(absent, ", ")
 	if v.Missing > 0 {
 		v.gapf("%d of %d partitions have no complete owner among the sources, so their keys may be missing", v.Missing, total)
 	}

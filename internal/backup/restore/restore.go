@@ -43,8 +43,10 @@ type Options struct {
 // Run makes cfg.Dir the only member of a new cluster, with the data of the directories
 // in from. See kvstore.Restore.
 func Run(life *run.Life, cfg store.Config, from []string, o Options) error {
-	fsys, dir := cfg.FS, cfg.Dir
-	work, lockName := path.Join(dir, store.UnfinishedDir), path.Join(dir, ".restore.lock")
+	fsys := cfg.FS
+	dir := cfg.Dir
+	work := path.Join(dir, store.UnfinishedDir)
+	lockName := path.Join(dir, ".restore.lock")
 	if err := checkEmpty(fsys, dir); err != nil {
 		return err
 	}
@@ -96,7 +98,8 @@ func fill(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies stri
 	if err != nil {
 		return err
 	}
-	sources, old := c.sources, c.Epoch
+	sources := c.sources
+	old := c.Epoch
 	var ceiling uint64
 	// One slice of the engine at a time, since Ingest keeps the indexes of all its tables.
 	const width = 1 << 64 / store.IdleSlices

@@ -70,7 +70,8 @@ func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
 	}
 	cfg := store.Config{Dir: src.dir, FS: view}
 	if cold != "" {
-		cfg.ColdDir, cfg.ColdAfter = path.Join(work, "cold"), math.MaxInt64 // nothing more moves there
+		cfg.ColdDir = path.Join(work, "cold")
+		cfg.ColdAfter = math.MaxInt64 // nothing more moves there
 		if err := view.addCold(cold, cfg.ColdDir); err != nil {
 			return err
 		}
@@ -132,11 +133,14 @@ func (src *source) copyHints(to *store.Idle) error {
 		if err = cmp.Or(err, bad); err != nil {
 			return fmt.Errorf("%w: %s: %w", lsm.ErrCorrupt, group.Quote(string(e.Key)), err)
 		}
-		if batch, size = append(batch, rec), size+e.Size(); size >= hintBatchBytes {
+		batch = append(batch, rec)
+		size = size + e.Size()
+		if size >= hintBatchBytes {
 			if err := to.Add(batch); err != nil {
 				return err
 			}
-			batch, size = nil, 0
+			batch = nil
+			size = 0
 		}
 	}
 	return to.Add(batch)

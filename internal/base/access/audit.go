@@ -82,7 +82,8 @@ func (a *audit) takeTurn(now time.Time) (untold int, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if now.Sub(a.mu.since) >= refusalWindow {
-		a.mu.since, a.mu.logged = now, 0
+		a.mu.since = now
+		a.mu.logged = 0
 	}
 	if a.mu.logged == maxRefusals {
 		a.mu.untold++

@@ -148,7 +148,7 @@ func (r *rights) allow(class Class, target string) bool {
 		if name, ok := group.OfPrefix(target); ok {
 			return r.read.cover(name)
 		}
-		return r.read.cover(target) || class == List && r.read.meet(target)
+		return r.read.cover(target) || (class == List && r.read.meet(target))
 	case Admin:
 		return r.admin
 	}
@@ -187,7 +187,8 @@ const (
 
 // refuse logs that a caller with these rights, which may be nil, lacks that of a class, and gives the error.
 func (c *Caller) refuse(r *rights, operation string, class Class, target string) error {
-	why, err := ErrRevoked, ErrRevoked
+	why := ErrRevoked
+	err := ErrRevoked
 	if r != nil {
 		lack, advice := r.lack(class, target)
 		why = fmt.Errorf("%w: %s", ErrDenied, lack)

@@ -30,7 +30,8 @@ type Judge struct {
 // New makes a judge without grants. No grant may have one of the reserved secrets as a token.
 func New(log *slog.Logger, reserved ...string) *Judge {
 	j := &Judge{reserved: reserved}
-	j.audit.log, j.mu.changed = log, make(chan struct{})
+	j.audit.log = log
+	j.mu.changed = make(chan struct{})
 	return j
 }
 

@@ -36,7 +36,9 @@ func treeOf(sorted []string) *prefixes {
 	case 1:
 		return &prefixes{shared: sorted[0]}
 	}
-	first, last, at := sorted[0], sorted[len(sorted)-1], 0
+	first := sorted[0]
+	last := sorted[len(sorted)-1]
+	at := 0
 	for first[at] == last[at] {
 		at++
 	}
@@ -46,7 +48,8 @@ func treeOf(sorted []string) *prefixes {
 		for n < len(sorted) && sorted[n][at] == sorted[0][at] {
 			n++
 		}
-		p.branches, p.next = append(p.branches, treeOf(sorted[:n])), append(p.next, sorted[0][at])
+		p.branches = append(p.branches, treeOf(sorted[:n]))
+		p.next = append(p.next, sorted[0][at])
 		sorted = sorted[n:]
 	}
 	return p

@@ -97,5 +97,5 @@ func (r Rules) Volume(name string) string {
 func (r Rules) IsVolume(name string) bool { return name != "" && len(r.Volume(name)) == len(name) }
 
 func isDrive(s string) bool {
-	return len(s) == 2 && s[1] == ':' && ('a' <= s[0] && s[0] <= 'z' || 'A' <= s[0] && s[0] <= 'Z')
+	return len(s) == 2 && s[1] == ':' && (('a' <= s[0] && s[0] <= 'z') || ('A' <= s[0] && s[0] <= 'Z'))
 }

@@ -118,10 +118,11 @@ func cutPrefix(s string) (group, rest string, ok bool) {
 	}
 	rest = s[rangeEnd:]
 	length, n := binary.Uvarint([]byte(rest[:min(len(rest), binary.MaxVarintLen64)]))
-	if n <= 0 || n > 1 && rest[n-1] == 0 || length > uint64(len(rest)-n) { // a length has no leading zero
+	if n <= 0 || (n > 1 && rest[n-1] == 0) || length > uint64(len(rest)-n) { // a length has no leading zero
 		return "", "", false
 	}
-	group, rest = rest[n:][:length], rest[n:][length:]
+	group = rest[n:][:length]
+	rest = rest[n:][length:]
 	if rangeIn(s) != firstToken(group) {
 		return "", "", false
 	}
@@ -155,7 +156,8 @@ func appendKey(b []byte, group, name string) []byte {
 
 // isSteered reports whether the last word of a key is the one that appendKey computes.
 func isSteered(key string) bool {
-	token, last := xxhash.Sum64String(key), binary.LittleEndian.Uint64([]byte(key[len(key)-word:]))
+	token := xxhash.Sum64String(key)
+	last := binary.LittleEndian.Uint64([]byte(key[len(key)-word:]))
 	unsteered := hashOfState(stateBehindLastWord(token) ^ bits.RotateLeft64(last*prime2, 31)*prime1)
 	return token == rangeIn(key)|unsteered&math.MaxUint32
 }

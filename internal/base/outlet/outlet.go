@@ -39,7 +39,8 @@ type item struct {
 func (o *Outlet) Send(deliver func()) {
 	it := item{deliver, make(chan struct{})}
 	o.mu.Lock()
-	before, behind := len(o.mu.waiting), o.mu.behind
+	before := len(o.mu.waiting)
+	behind := o.mu.behind
 	if before < maxWaiting {
 		o.mu.waiting = append(o.mu.waiting, it)
 	}
@@ -68,7 +69,8 @@ func (o *Outlet) run(it item) {
 		}
 		// The reader has ended this goroutine, as a test's Fatal does.
 		o.dropped.Add(1)
-		if it, more = o.finish(it); more {
+		it, more = o.finish(it)
+		if more {
 			go o.run(it)
 		}
 	}()

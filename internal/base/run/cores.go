@@ -31,7 +31,7 @@ func coresAllowed(root fs.FS, atStart int) float64 {
 	for line := range strings.Lines(readText(root, "proc/self/cgroup")) {
 		// A number, the controllers (none: version 2), and the path.
 		parts := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		if len(parts) < 3 || parts[1] != "" && !slices.Contains(strings.Split(parts[1], ","), "cpu") {
+		if len(parts) < 3 || (parts[1] != "" && !slices.Contains(strings.Split(parts[1], ","), "cpu")) {
 			continue
 		}
 		// The limit of any group above holds too. Within a container the container's own group is
@@ -62,7 +62,8 @@ func groupLimit(root fs.FS, controllers, group string) float64 {
 	dir := path.Join("sys/fs/cgroup", controllers, group)
 	quota, period, _ := strings.Cut(readText(root, path.Join(dir, "cpu.max")), " ")
 	if controllers != "" {
-		quota, period = readText(root, path.Join(dir, "cpu.cfs_quota_us")), readText(root, path.Join(dir, "cpu.cfs_period_us"))
+		quota = readText(root, path.Join(dir, "cpu.cfs_quota_us"))
+		period = readText(root, path.Join(dir, "cpu.cfs_period_us"))
 	}
 	q, _ := strconv.ParseInt(quota, 10, 64) // "max" or -1 without a limit
 	p, _ := strconv.ParseInt(period, 10, 64)

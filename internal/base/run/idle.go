@@ -64,7 +64,8 @@ func (m *IdleMeter) Read() (cores, idle float64) {
 // followedBy fills in the idle cores of the next look. They must be free both within the limit of the process
 // and on the machine, which other processes use too.
 func (c *coreTimes) followedBy(next coreTimes) *coreTimes {
-	passed, idle := float64(next.at.Sub(c.at)), 0.0
+	passed := float64(next.at.Sub(c.at))
+	idle := 0.0
 	if next.used > 0 {
 		idle = next.cores - float64(next.used-c.used)/passed
 	}

@@ -27,7 +27,7 @@ func (w *Workers) Run(fn func()) bool { return w.runIn(w.slots, fn) }
 
 // RunWaiting is Run for a request of some bytes that has to wait for an epoch.
 func (w *Workers) RunWaiting(bytes int, fn func()) bool {
-	return bytes <= waitingBytes && w.runIn(w.waiting, fn) || w.Run(fn)
+	return (bytes <= waitingBytes && w.runIn(w.waiting, fn)) || w.Run(fn)
 }
 
 func (w *Workers) runIn(slots chan struct{}, fn func()) bool {

@@ -129,7 +129,8 @@ func VariableOf(name string) string {
 
 // Spells reports whether spelling is some way to write the name of a flag, or that of its option.
 func Spells(spelling, name string) bool {
-	spelling, name = Fold(spelling), Fold(name)
+	spelling = Fold(spelling)
+	name = Fold(name)
 	return spelling == name || otherNames[spelling] == name
 }
 

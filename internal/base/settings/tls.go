@@ -104,7 +104,8 @@ func (r *renewal[T]) read() (err error) {
 	if err != nil {
 		return fmt.Errorf("%s: %w", r.files[0], err)
 	}
-	r.pems, r.value = pems, value
+	r.pems = pems
+	r.value = value
 	return nil
 }
 

@@ -35,7 +35,9 @@ func NewWriter(nc net.Conn) *Writer {
 // TryWrite writes as much of b as fits now. It takes no lock and looks at no deadline, so its
 // caller must be the only one that writes to the socket.
 func (d *Writer) TryWrite(b []byte) (int, error) {
-	d.b, d.n, d.err = b, 0, nil
+	d.b = b
+	d.n = 0
+	d.err = nil
 	err := d.raw.Control(d.do)
 	d.b = nil
 	if err != nil {

@@ -43,7 +43,9 @@ const briefAbsence = 10 * time.Second
 // begin again whenever a voter goes or returns, since a network that is still changing proves nothing. But a long one
 // outlasts brief ones, or a machine that stalls now and then would keep a dead owner in its place for ever.
 func (a Absences) After(tick time.Duration, e *topology.Epoch, away func(i int) bool) Absences {
-	next, changed, longOneEnded := Absences{}, false, false
+	next := Absences{}
+	changed := false
+	longOneEnded := false
 	for i, m := range e.Members {
 		if away(i) {
 			next[m.UID] = a[m.UID] + tick
@@ -63,14 +65,16 @@ func (a Absences) After(tick time.Duration, e *topology.Epoch, away func(i int) 
 
 // Announced gives the policy that all live members ask for, or that of e if they differ.
 func Announced(e *topology.Epoch, members []Member) topology.Policy {
-	policy, first := e.Policy, true
+	policy := e.Policy
+	first := true
 	for _, m := range members {
 		switch {
 		case m.Dead:
 		case !m.Answered, !first && m.Policy != policy:
 			return e.Policy
 		default:
-			policy, first = m.Policy, false
+			policy = m.Policy
+			first = false
 		}
 	}
 	return policy

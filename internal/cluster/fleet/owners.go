@@ -22,10 +22,13 @@ const (
 // owner loses its place only to a successor, if there are more than the policy asks for, or if it goes and N others
 // remain (rule: successor).
 func (s *steering) chooseOwners(centre []int) {
-	owners, wanted, share := 0, 0, int64(0)
+	owners := 0
+	wanted := 0
+	share := int64(0)
 	for _, i := range centre {
 		if s.owns(i) {
-			owners, share = owners+1, max(share, s.members[i].UsedBytes)
+			owners = owners + 1
+			share = max(share, s.members[i].UsedBytes)
 		}
 		// A number that somebody has raised by a change of weights lasts until the policy names another.
 		if s.next[i].Goal.Weight > 0 && !s.next[i].Leaving && s.policy.Owners == s.Policy.Owners {
@@ -34,7 +37,8 @@ func (s *steering) chooseOwners(centre []int) {
 	}
 	replicas := cmp.Or(s.GoalN, s.Ring.N())
 	least := max(s.policy.Owners, replicas)
-	claims, kept := map[int]claim{}, least // if all are going, a move among them saves nothing
+	claims := map[int]claim{}
+	kept := least // if all are going, a move among them saves nothing
 	for _, i := range centre {
 		claims[i] = s.claimOf(i, share)
 		if claims[i] < going {
@@ -60,7 +64,9 @@ func (s *steering) chooseOwners(centre []int) {
 				s.waiting = fmt.Errorf("no standby can take the place of %s; start another instance, with room for %d MB", s.Members[i].ID, 2*share/1e6+1)
 			}
 		case claims[i] == gone:
-			st.Goal.Weight, st.Leaving, st.Lost = 0, true, true
+			st.Goal.Weight = 0
+			st.Leaving = true
+			st.Lost = true
 		case !st.Leaving:
 			st.Goal.Weight = 0
 		}
@@ -73,7 +79,8 @@ func (s *steering) best(centre []int, claims map[int]claim, places [none + 1]int
 	rest := slices.DeleteFunc(slices.Clone(centre), func(i int) bool { return s.next[i].Leaving })
 	for len(rest) > 0 {
 		i := slices.MinFunc(rest, func(a, b int) int {
-			x, y := s.next[a].Goal, s.next[b].Goal
+			x := s.next[a].Goal
+			y := s.next[b].Goal
 			return cmp.Or(cmp.Compare(claims[a], claims[b]), cmp.Compare(y.Weight, x.Weight), inZone[x.Zone]-inZone[y.Zone], s.outlives(a, b))
 		})
 		if len(chosen) >= places[claims[i]] {
@@ -96,7 +103,8 @@ func (s *steering) outlives(a, b int) int {
 
 // claimOf judges member i, where an owner's data takes share bytes.
 func (s *steering) claimOf(i int, share int64) claim {
-	m, st := s.members[i], s.next[i]
+	m := s.members[i]
+	st := s.next[i]
 	switch {
 	case st.Lost:
 		return none

@@ -16,7 +16,8 @@ type Queue struct {
 // Note takes in an epoch that has just been learned.
 func (q *Queue) Note(now time.Time, e *topology.Epoch) {
 	if e.Move != nil && e.Move.Since != q.move {
-		q.move, q.began = e.Move.Since, now
+		q.move = e.Move.Since
+		q.began = now
 	}
 	stops := map[uint64]time.Time{}
 	for i, m := range e.Members {

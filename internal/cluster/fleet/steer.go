@@ -87,7 +87,8 @@ func (s *steering) recordStops() {
 	for i, m := range s.members {
 		st := &s.next[i]
 		if m.Answered && m.Stop != st.Stop {
-			st.Stop, st.Turn = m.Stop, false
+			st.Stop = m.Stop
+			st.Turn = false
 		}
 		st.Turn = st.Turn && s.HoldsData(i)
 	}
@@ -102,7 +103,8 @@ func (s *steering) reinstate() {
 		st := &s.next[i]
 		givenUp := s.owns(i) && st.Lost && !st.Expelled && st.Goal.Weight == 0
 		if givenUp && m.Ready && (s.Move == nil || blocked) {
-			st.Leaving, st.Lost = false, false
+			st.Leaving = false
+			st.Lost = false
 		}
 	}
 }
@@ -112,7 +114,8 @@ func centres(e *topology.Epoch) (all [][]int) {
 	for i, m := range e.Members {
 		c := slices.IndexFunc(all, func(c []int) bool { return e.Members[c[0]].DataCenter == m.DataCenter })
 		if c < 0 {
-			c, all = len(all), append(all, nil)
+			c = len(all)
+			all = append(all, nil)
 		}
 		all[c] = append(all[c], i)
 	}
@@ -124,7 +127,8 @@ func (s *steering) dropStandbys() {
 	for i, m := range s.members {
 		closedForGood := m.Silent && s.tookDiskAlong(i)
 		if !s.HoldsData(i) && (closedForGood || s.missed(i, s.policy.ReplaceAfter)) {
-			s.next[i].Leaving, s.next[i].Lost = true, true
+			s.next[i].Leaving = true
+			s.next[i].Lost = true
 		}
 	}
 }

@@ -123,7 +123,8 @@ func (l *Locks) leave(k *keyLock, t *ticket) {
 func (l *Locks) handOnLocked(k *keyLock) {
 	if len(k.waiting) == 0 {
 		delete(l.mu.locks, k.key)
-		k.key, k.waiting = "", nil
+		k.key = ""
+		k.waiting = nil
 		if len(l.mu.spare) < maxSpare {
 			l.mu.spare = append(l.mu.spare, k)
 		}

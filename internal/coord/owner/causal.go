@@ -49,7 +49,8 @@ func (o *Owner) objectIfBallotMissed(w *store.Write) {
 	done := w.Done
 	w.Done = func(err error) {
 		w.Done = done
-		answer, sent := &w.Answers[0], w.Records[0]
+		answer := &w.Answers[0]
+		sent := w.Records[0]
 		if answer.Status != replica.OK {
 			done(err)
 			return

@@ -51,7 +51,10 @@ func (m *Memory) Free() {
 	}
 	clear(m.Records)
 	clear(m.Answers)
-	m.Message, m.Records, m.Answers, m.chunk = m.Message[:0], m.Records[:0], m.Answers[:0], m.chunk[:0]
+	m.Message = m.Message[:0]
+	m.Records = m.Records[:0]
+	m.Answers = m.Answers[:0]
+	m.chunk = m.chunk[:0]
 	size := cap(m.Message) + cap(m.chunk) + entryBytes*(cap(m.Records)+cap(m.Answers))
 	switch {
 	case m.small && size <= keepSmallBytes:

@@ -96,7 +96,10 @@ func (o *Owner) newPreparing(epoch uint64, prepare paxos.Prepare, deadline time.
 		p.Decided = p.decided
 	}
 	prepare.Decided = p.Decided
-	p.Prepare, p.owner, p.epoch, p.deadline = prepare, o, epoch, deadline
+	p.Prepare = prepare
+	p.owner = o
+	p.epoch = epoch
+	p.deadline = deadline
 	return p
 }
 
@@ -120,7 +123,8 @@ func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time,
 
 // begin refuses the prepare, or asks the acceptor as soon as a later start would take the ballot for promised.
 func (p *preparing) begin() {
-	o, ballots := p.owner, &p.owner.store.Ballots
+	o := p.owner
+	ballots := &p.owner.store.Ballots
 	status, higher := ballots.Admit(p.epoch, p.Token, p.Ballot)
 	switch {
 	case status != replica.OK:
@@ -145,7 +149,8 @@ func (p *preparing) begin() {
 
 // ask hands the prepare to the acceptor, which calls decided.
 func (p *preparing) ask() {
-	o, asked := p.owner, p.Prepare // p may have been answered when the acceptor returns.
+	o := p.owner
+	asked := p.Prepare // p may have been answered when the acceptor returns.
 	o.store.Ballots.Prepare(run.Now(), &p.Prepare)
 	if o.released.has(&asked) {
 		o.store.Ballots.Release(run.Now(), &asked)

@@ -51,7 +51,8 @@ func (o *Owner) ReadMany(m *Memory, q *replica.ManyRequest, deadline time.Time) 
 
 // readMany calls answer for each key in turn. That must not block, and must not keep the value: see store.Peek.
 func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time, answer func(replica.ManyAnswer)) {
-	place, limits := o.store.Place(), manyLimits{claim: claim}
+	place := o.store.Place()
+	limits := manyLimits{claim: claim}
 	use := func(c store.Copy) { answer(limits.answerOf(&c)) }
 	late := run.Now().After(deadline)
 	for some := range slices.Chunk(q.Records, lsm.PrefetchTokens) {

@@ -17,7 +17,8 @@ import (
 // if this node then holds all that the record does.
 func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 	o.Counts.Rereads.Add(1)
-	v, late := o.cluster.View(), w.Records[0]
+	v := o.cluster.View()
+	late := w.Records[0]
 	before := o.store.Horizons.At(v.Partition(late.Key))
 	own, err := o.store.Read(late.Key)
 	if err != nil {
@@ -65,7 +66,8 @@ func (o *Owner) readElsewhere(v *cluster.View, key []byte, suffices func(replica
 			if err := o.cluster.Send(to, replica.OpRead, q.AppendRead(nil), nil, deadline, func(a cluster.Answer) { answers <- a }); err != nil {
 				answers <- cluster.Answer{Err: err}
 			}
-			asked, until = asked+1, run.Now().Add(cluster.SpareAfter)
+			asked = asked + 1
+			until = run.Now().Add(cluster.SpareAfter)
 		}
 		a, err := run.Wait(o.life.Context(), until, answers)
 		if err != nil {
@@ -76,7 +78,8 @@ func (o *Owner) readElsewhere(v *cluster.View, key []byte, suffices func(replica
 		if err != nil {
 			continue
 		}
-		rec, ok = joined, true
+		rec = joined
+		ok = true
 		if suffices(rec) {
 			break
 		}

@@ -59,7 +59,8 @@ func (o *Owner) serveScan(r cluster.Request) {
 // horizon. It tells the lowest horizon of its range, by which the coordinator knows that an owner which
 // still has such a record agrees (rule: covered), and that one which has a value does not.
 func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time.Time) (replica.ScanReply, error) {
-	end, place := o.store.BeginScan(q.Lo, q.Hi), o.store.Place()
+	end := o.store.BeginScan(q.Lo, q.Hi)
+	place := o.store.Place()
 	p := replica.ScanReply{Reply: o.store.Head(replica.OK)}
 	for i := place.Ring.Partition(q.Lo); i <= place.Ring.Partition(q.Hi); i++ {
 		if s := place.Admit(q.Epoch, i); s != replica.OK {
@@ -71,7 +72,8 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time
 	}
 	var looks, size, wholeSize, unclocked int
 	var passed []byte // memory for a key that the page leaves out
-	most, mostWhole := form.Bytes(), form.shortened(wholeBytes)
+	most := form.Bytes()
+	mostWhole := form.shortened(wholeBytes)
 	behindAfter := len(q.After) == 0
 	began := run.Now()
 	until := began.Add(deadline.Sub(began) / 2) // so that a short page arrives in time
@@ -88,7 +90,8 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time
 		late := false
 		unclocked += len(rec.Key) + len(rec.Value)
 		if unclocked >= clockBytes || looks%clockRecords == 0 || rec.Kind == lsm.Tombstone {
-			late, unclocked = looks > 0 && run.Since(until) > 0, 0
+			late = looks > 0 && run.Since(until) > 0
+			unclocked = 0
 		}
 		if err != nil || full || late {
 			p.More = true

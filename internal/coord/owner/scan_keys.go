@@ -72,7 +72,7 @@ func (d Detail) Abridge(r replica.Record) replica.Record {
 // abridgedValue keeps the header of a strong write, which has the version.
 func abridgedValue(s vclock.Sibling, keepStates bool) []byte {
 	shown := paxos.Shown(s).Value
-	if len(shown) == 0 || keepStates && crdt.Encoded(shown) {
+	if len(shown) == 0 || (keepStates && crdt.Encoded(shown)) {
 		return s.Value
 	}
 	header := len(s.Value) - len(shown)
@@ -86,7 +86,8 @@ func decodeScan(op replica.Op, b []byte) (replica.ScanRequest, Form, error) {
 		if len(b) < 2 || Detail(b[0]) > Keys {
 			return replica.ScanRequest{}, form, replica.ErrMalformed
 		}
-		form, b = Form{Detail(b[0]), pace.Step(b[1])}, b[2:]
+		form = Form{Detail(b[0]), pace.Step(b[1])}
+		b = b[2:]
 	}
 	q, err := replica.DecodeScan(b)
 	return q, form, err

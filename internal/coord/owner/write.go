@@ -14,7 +14,8 @@ import (
 // Write stores a client's records, or refuses them, and then calls w.Done. It never blocks:
 // a write that must wait for an epoch, or for other owners, does so on a worker.
 func (o *Owner) Write(w *store.Write, deadline time.Time) {
-	w.CanReread, w.CanWait = true, true
+	w.CanReread = true
+	w.CanWait = true
 	if o.isCausalWriteBack(w) {
 		o.objectIfBallotMissed(w)
 	}
@@ -45,7 +46,8 @@ func (o *Owner) write(w *store.Write, deadline time.Time) {
 	if verdict := o.store.Take(w); verdict != store.Handled {
 		size := w.Detach()
 		w.Began = time.Time{} // the wait is not the log's
-		slowly, started := func() { o.writeSlowly(w, verdict, deadline) }, false
+		slowly := func() { o.writeSlowly(w, verdict, deadline) }
+		started := false
 		if verdict != store.Reread {
 			started = o.life.Workers.RunWaiting(size, slowly)
 		} else {
@@ -107,9 +109,11 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	w, _ := remoteWrites.Get().(*remoteWrite)
 	if w == nil {
 		w = &remoteWrite{}
-		w.Origin, w.Done = store.Remote, w.answer
+		w.Origin = store.Remote
+		w.Done = w.answer
 	}
-	w.owner, w.request = o, r
+	w.owner = o
+	w.request = r
 	w.Epoch = q.Epoch
 	w.Source = replica.Fresh
 	w.Began = r.Arrived
@@ -142,7 +146,8 @@ func (w *remoteWrite) answer(error) {
 	default:
 		w.request.Answer(a.Status)
 	}
-	w.owner, w.request = nil, cluster.Request{}
+	w.owner = nil
+	w.request = cluster.Request{}
 	w.Records[0] = replica.KeyRecord{}
 	remoteWrites.Put(w)
 }
@@ -177,7 +182,9 @@ func (o *Owner) WriteMany(q *replica.ManyRequest, from store.Origin, deadline ti
 	w := manyWrites.Get().(*store.Write)
 	// The records are copied since a write that has to wait goes on using them, after the caller has freed its own.
 	w.Records = append(w.Records[:0], q.Records...)
-	w.Epoch, w.Origin, w.Began = q.Epoch, from, time.Time{}
+	w.Epoch = q.Epoch
+	w.Origin = from
+	w.Began = time.Time{}
 	w.Done = func(error) {
 		done(replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: w.Answers})
 		clear(w.Records)

@@ -23,7 +23,8 @@ func In(ctx context.Context) bool { return Of(ctx) != nil }
 
 // ExcerptOf takes room for the keys in the session that ctx must have, and copies what it knows.
 func ExcerptOf(ctx context.Context, keys []string) *Excerpt {
-	s, e := Of(ctx), &Excerpt{}
+	s := Of(ctx)
+	e := &Excerpt{}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, key := range keys {

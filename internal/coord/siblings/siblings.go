@@ -49,7 +49,8 @@ func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 
 // checkSiblings fails if a set is beyond the limits. A single value never is.
 func checkSiblings(set vclock.Set) error {
-	n, size := len(set.Siblings), 0
+	n := len(set.Siblings)
+	size := 0
 	for i := range set.Siblings {
 		size += len(set.Siblings[i].Value)
 	}

@@ -46,7 +46,8 @@ func (g Gauges) read() (all []Reading) {
 		}
 	}
 	e := g.Engine()
-	hot, cold := int64(e.HotBytes), int64(e.ColdBytes)
+	hot := int64(e.HotBytes)
+	cold := int64(e.ColdBytes)
 	add("disk", hot+mergeRoom(hot)+flushRoom(e.MemoryBudget), g.volume(g.Dir, hot), diskAdvice)
 	if g.ColdDir != "" {
 		add("cold disk", cold+mergeRoom(hot+cold), g.volume(g.ColdDir, cold), coldAdvice)

@@ -23,7 +23,8 @@ func nearestMemory(system vfs.FS) (used, most int64) {
 	for _, limit := range cgroup.Limits(read) {
 		held := limit.Held(read)
 		if float64(held)/float64(limit.Bytes) > float64(used)/float64(most) {
-			used, most = held, limit.Bytes
+			used = held
+			most = limit.Bytes
 		}
 	}
 	return used, most

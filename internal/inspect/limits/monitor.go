@@ -81,7 +81,8 @@ func (m *Monitor) note(life *run.Life, all []Reading) {
 		wasNear[r.Resource] = r.Near
 	}
 	for i := range all {
-		r, share := &all[i], nearShare
+		r := &all[i]
+		share := nearShare
 		if wasNear[r.Resource] {
 			share = farShare
 		}

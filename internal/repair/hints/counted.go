@@ -44,7 +44,8 @@ func (h *Hints) lowestCounted() (uint64, error) {
 				lowest = min(lowest, countedStamp(&hint))
 			}
 		}
-		h.lowest, h.recount = lowest, false
+		h.lowest = lowest
+		h.recount = false
 	}
 	return h.lowest, nil
 }
@@ -129,11 +130,13 @@ func (h *Hints) readdressAll(v *cluster.View, gone func(uint64) bool) (failed er
 			return cmp.Or(err, errs.Closed)
 		}
 		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && (gone(hint.Target) || outdated(v.Place, &hint)) {
-			keys, size = append(keys, bytes.Clone(e.Key)), size+e.Size()
+			keys = append(keys, bytes.Clone(e.Key))
+			size = size + e.Size()
 		}
 		if size >= readdressBytes {
 			failed = cmp.Or(h.replace(v, keys), failed)
-			keys, size = nil, 0
+			keys = nil
+			size = 0
 		}
 	}
 	return cmp.Or(h.replace(v, keys), failed)

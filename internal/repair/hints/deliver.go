@@ -71,7 +71,8 @@ func (h *Hints) reach(owner uint64) *cluster.Node {
 // send sends hints up to the credit or, with a credit of 0, the owner's marks. It may also leave that until
 // a message that is on its way has been answered; the owner stays busy so long. It reports false after a failure.
 func (h *Hints) send(owner uint64, credit int) bool {
-	to, f := h.reach(owner), h.flightTo(owner)
+	to := h.reach(owner)
+	f := h.flightTo(owner)
 	walkAwaitsAnswers := f.messages > 0 && h.cursors[owner] == nil
 	switch {
 	case to == nil:
@@ -81,12 +82,14 @@ func (h *Hints) send(owner uint64, credit int) bool {
 	case credit > 0 && (!f.windowOpen() || walkAwaitsAnswers):
 		return true
 	}
-	began, head := run.Now(), h.store.Head(replica.OK)
+	began := run.Now()
+	head := h.store.Head(replica.OK)
 	d := &delivery{owner: owner, marks: map[replica.Mark]uint64{}}
 	d.allowance = &to.Health.Allowances.Hints
 	d.step = d.allowance.Next()
 	f.step = d.step
-	op, msg := replica.OpBatch, []byte(nil)
+	op := replica.OpBatch
+	msg := []byte(nil)
 	if credit == 0 {
 		q := replica.Needs{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
 		for _, m := range sortedMarks(h.marks) {
@@ -94,7 +97,8 @@ func (h *Hints) send(owner uint64, credit int) bool {
 				d.marks[m], q.Partitions = h.marks[m], append(q.Partitions, m.Partition)
 			}
 		}
-		op, msg = replica.OpNeeds, q.Append(nil)
+		op = replica.OpNeeds
+		msg = q.Append(nil)
 	} else {
 		q := replica.Batch{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
 		_, size := d.step.Shape(f.window.Size(), credit, 1)
@@ -109,7 +113,8 @@ func (h *Hints) send(owner uint64, credit int) bool {
 		if shared.Shares == nil {
 			msg = q.Append(nil)
 		} else {
-			op, msg = replica.OpSharedBatch, shared.Append(nil)
+			op = replica.OpSharedBatch
+			msg = shared.Append(nil)
 		}
 		d.worked = run.Since(began)
 	}
@@ -209,7 +214,8 @@ func (h *Hints) delivered(d *delivery) {
 	if len(d.hints) > 0 {
 		h.cluster.NoteStep(d.allowance, d.step, d.answer)
 	}
-	reply, err := replica.BatchReply{}, d.answer.Err
+	reply := replica.BatchReply{}
+	err := d.answer.Err
 	if err == nil && len(d.hints) > 0 {
 		reply, err = replica.DecodeBatchReply(d.answer.Body, d.records())
 	}
@@ -223,7 +229,8 @@ func (h *Hints) delivered(d *delivery) {
 	began := run.Now()
 	deletes, size, retry := h.confirmed(d, reply.Statuses)
 	shared, counts := h.confirmShared(d, reply.Statuses[len(d.hints):])
-	counts, deletes = append(counts, count{d.owner, len(deletes), size}), append(deletes, shared...)
+	counts = append(counts, count{d.owner, len(deletes), size})
+	deletes = append(deletes, shared...)
 	maps.DeleteFunc(d.marks, func(m replica.Mark, sent uint64) bool { return h.marks[m] != sent })
 	for _, m := range sortedMarks(d.marks) {
 		deletes = append(deletes, h.markEntry(m, false))
@@ -368,7 +375,8 @@ func (h *Hints) share(d *delivery, to *cluster.Node, q *replica.Batch) (shares [
 	if !canPassOn || q.Counted {
 		return nil
 	}
-	v, unreached := h.cluster.View(), h.flightTo(d.owner).unreached
+	v := h.cluster.View()
+	unreached := h.flightTo(d.owner).unreached
 	for i, r := range q.Records {
 		for _, member := range v.Holders(v.Partition(r.Key)) {
 			n := &v.Nodes[member]

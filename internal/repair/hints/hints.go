@@ -167,7 +167,8 @@ func (h *Hints) Has(key []byte, owner uint64) (hint, mark bool) {
 	for _, uid := range append(h.store.Place().Predecessors(owner), owner) {
 		a, _ := h.store.ReadOutbox((&replica.Hint{Target: uid, KeyRecord: replica.KeyRecord{Key: key}}).StoreKey())
 		b, _ := h.store.ReadOutbox(h.markOf(uid, key).StoreKey())
-		hint, mark = hint || a.Present, mark || b.Present
+		hint = hint || a.Present
+		mark = mark || b.Present
 	}
 	return hint, mark
 }
@@ -201,10 +202,13 @@ func (h *Hints) serve(r cluster.Request) {
 
 // enqueue hands a write to the loop, or marks its partition if the inbox is full.
 func (h *Hints) enqueue(w missedWrite) {
-	both, n := slices.Concat(w.Key, w.Value), len(w.Key)
-	w.Key, w.Value = both[:n:n], both[n:]
+	both := slices.Concat(w.Key, w.Value)
+	n := len(w.Key)
+	w.Key = both[:n:n]
+	w.Value = both[n:]
 	w.epoch = cmp.Or(w.epoch, h.store.Place().Number)
-	size, full := w.Size()+int(unsafe.Sizeof(w)), false
+	size := w.Size() + int(unsafe.Sizeof(w))
+	full := false
 	h.post(w.done != nil, func(in *inbox) {
 		full = in.bytes+size > inboxBytes
 		if !full {
@@ -270,7 +274,8 @@ func (h *Hints) loop() {
 
 // awaitWork waits until a delivery is due, or until work has come in and more had time to.
 func (h *Hints) awaitWork() {
-	ctx, jitter := h.life.Context(), h.store.Self.Jitter()
+	ctx := h.life.Context()
+	jitter := h.store.Self.Jitter()
 	wait := time.Hour
 	if at, ok := h.handoff.Next(); ok {
 		wait = at.Sub(run.Now())

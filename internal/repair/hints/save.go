@@ -41,7 +41,8 @@ type count struct {
 // save stores hints, joined with those of the same key and owner, and marks.
 func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 	g := group{entries: make([]store.Entry, 0, len(writes)), index: make(map[string]int, len(writes)), counts: make([]count, 0, len(writes))}
-	busy, place := h.logIsBusy(), h.store.Place()
+	busy := h.logIsBusy()
+	place := h.store.Place()
 	for i, w := range writes {
 		if i%yieldEvery == 0 {
 			h.yielder.Yield()
@@ -122,16 +123,19 @@ func (h *Hints) add(g *group, hint *replica.Hint) replica.Status {
 			return errs.Status(err)
 		}
 	}
-	added, grown := 1, int64(0)
+	added := 1
+	grown := int64(0)
 	if old.Present {
-		added, grown = 0, -old.Size()
+		added = 0
+		grown = -old.Size()
 		if kept, err := replica.DecodeHint(old.Key, old.Value); err == nil && defences.HintJoin {
 			hint.Record, err = replica.Join(kept.Record, hint.Record)
 			if err != nil {
 				return replica.Invalid
 			}
 			if kept.Counted { // The older epoch decides whether the joined hint has to be readdressed.
-				hint.Counted, hint.Epoch = true, min(hint.Epoch, kept.Epoch)
+				hint.Counted = true
+				hint.Epoch = min(hint.Epoch, kept.Epoch)
 			}
 			addsNothing := hint.Same(kept.Record) && hint.Counted == kept.Counted && hint.Epoch >= kept.Epoch
 			if addsNothing {
@@ -169,7 +173,8 @@ func (h *Hints) commit(g *group, marks map[replica.Mark]bool) error {
 		if h.marks[m] > 0 {
 			h.marks[m]++
 		} else {
-			added, g.entries = append(added, m), append(g.entries, h.markEntry(m, true))
+			added = append(added, m)
+			g.entries = append(g.entries, h.markEntry(m, true))
 		}
 	}
 	if err := h.store.WriteOutbox(g.entries); err != nil {

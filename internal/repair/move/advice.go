@@ -95,7 +95,8 @@ func (s *survey) adviseRemoval() error {
 	if len(gone) == 0 {
 		return nil
 	}
-	removal, each := wording.Errorf("{DB.Remove of|'kvctl remove} %s{|'}", gone[0]), "it"
+	removal := wording.Errorf("{DB.Remove of|'kvctl remove} %s{|'}", gone[0])
+	each := "it"
 	if len(gone) > 1 { // one at a time, the first removal would wait for the others
 		removal = wording.Errorf("{DB.Change with Remove of|'kvctl change --remove} %s{|'}", strings.Join(gone, ","))
 	}
@@ -132,7 +133,8 @@ func (m *Mover) adviseRestore(ctx context.Context, s *survey) error {
 		return nil
 	}
 	// A member that has only just started counts as incomplete too, and after a power cut all heal.
-	incomplete, lostSynced := m.askLosses(s.View, "*"), m.askLosses(s.View, askSynced)
+	incomplete := m.askLosses(s.View, "*")
+	lostSynced := m.askLosses(s.View, askSynced)
 	n := orphans(incomplete(ctx), lostSynced(ctx))
 	if n == 0 {
 		return nil

@@ -176,7 +176,8 @@ func (c *Change) begin(ctx context.Context) error {
 
 // agreeIfGathered sets the goals, once all nodes that are to be added can take data.
 func (c *Change) agreeIfGathered(ctx context.Context) error {
-	v, gathered := c.mover.cluster.View(), true
+	v := c.mover.cluster.View()
+	gathered := true
 	var s *survey
 	for _, id := range c.holding {
 		i := v.Ring.Index(id)

@@ -31,7 +31,8 @@ func (m *Mover) driveLoop() {
 	var epoch uint64
 	var learned time.Time
 	for {
-		v, until := m.cluster.View(), run.Forever
+		v := m.cluster.View()
+		until := run.Forever
 		if v != nil && v.Self >= 0 && (!v.Settled() || m.steers(v)) {
 			if v.Number != epoch {
 				epoch, learned = v.Number, run.Now()

@@ -93,7 +93,8 @@ func (f *feed) next() *page {
 	if !head.unwanted && errs.Is(got.err, errs.Overloaded) { // a large record, or a busy owner
 		got = f.fetchPiece(f.requestFor(head))
 	}
-	f.queue, f.held = f.queue[1:], f.held-head.held
+	f.queue = f.queue[1:]
+	f.held = f.held - head.held
 	if got.late {
 		f.allowance.TimedOut(head.step)
 	}
@@ -119,7 +120,8 @@ func (f *feed) next() *page {
 	f.density.add(pg.after.next-head.lo, uint64(pg.bytes), f.requestFor(head).bytes, short && got.rest == nil)
 	if before, ok := f.given[pg.partition]; ok {
 		h := &pg.after.horizon
-		h.Promised, h.Recorded = max(h.Promised, before.horizon.Promised), min(h.Recorded, before.horizon.Recorded)
+		h.Promised = max(h.Promised, before.horizon.Promised)
+		h.Recorded = min(h.Recorded, before.horizon.Recorded)
 	}
 	f.given[pg.partition] = pg.after
 	return pg
@@ -195,9 +197,12 @@ func (f *feed) fetchPiece(r pageRequest) fetched {
 		return fetched{err: err, late: errs.Is(err, errs.Timeout) || run.Since(began) >= f.mover.life.MaxRequest}
 	}
 	pg.took = run.Since(began)
-	got, used := fetched{page: pg}, max(uint64(pg.bytes), smallPageBytes)
+	got := fetched{page: pg}
+	used := max(uint64(pg.bytes), smallPageBytes)
 	if pg.after.next <= r.hi && used+r.bytes <= r.largest {
-		r.lo, r.largest, r.first = pg.after.next, r.largest-used, pg.after.first
+		r.lo = pg.after.next
+		r.largest = r.largest - used
+		r.first = pg.after.first
 		rest := f.fetchPiece(r)
 		got.rest = &rest
 	}
@@ -219,7 +224,8 @@ func (d *density) add(tokens, bytes, asked uint64, short bool) {
 	if short {
 		*d = density{full: float64(max(bytes, leastFull))}
 	}
-	d.tokens, d.bytes = kept*d.tokens+float64(tokens), kept*d.bytes+float64(bytes)
+	d.tokens = kept*d.tokens + float64(tokens)
+	d.bytes = kept*d.bytes + float64(bytes)
 	d.full = min(recovery*d.full, pageBytes)
 }
 

@@ -46,7 +46,8 @@ func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 	x.began = job.Began
 	x.fill = job
 	if x.valid != job.Began {
-		x.cursors, x.valid = map[int]cursor{}, job.Began
+		x.cursors = map[int]cursor{}
+		x.valid = job.Began
 	}
 	f := x.newFeed(v.Ring.Select(func(p int) bool { return job.Sources[p] != nil }))
 	defer f.close()
@@ -80,7 +81,8 @@ func (x *pass) fillSources(p int, first uint64) []cluster.Target {
 // fillChunk stores pages for a while, and then declares the partitions healed that are whole. Only
 // if it has taken no page does it fail with Overloaded.
 func (x *pass) fillChunk(f *feed) error {
-	reached, until := map[int]cursor{}, run.Now().Add(chunkTime)
+	reached := map[int]cursor{}
+	until := run.Now().Add(chunkTime)
 	aside := unproven{above: math.MaxUint64}
 	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.Intake) error {
 		for size := 0; size < chunkBytes && run.Now().Before(until) && f.more() && !CannotFill(f.failed); {
@@ -108,7 +110,8 @@ func (x *pass) fillChunk(f *feed) error {
 	} else if err != nil {
 		return err
 	}
-	done, horizons := x.view.Ring.NewSet(), make([]vclock.Dot, x.view.Ring.Partitions())
+	done := x.view.Ring.NewSet()
+	horizons := make([]vclock.Dot, x.view.Ring.Partitions())
 	for p, at := range reached {
 		x.cursors[p] = at
 		if at.done {
@@ -145,9 +148,11 @@ func (u *unproven) add(r *replica.KeyRecord, horizon uint64) bool {
 		return false
 	}
 	if n := len(u.batches); n == 0 || u.last+r.Size() > replica.BatchBytes || len(u.batches[n-1]) == replica.BatchRecords {
-		u.batches, u.last = append(u.batches, nil), 0
+		u.batches = append(u.batches, nil)
+		u.last = 0
 	}
-	kept, batch := *r, &u.batches[len(u.batches)-1]
+	kept := *r
+	batch := &u.batches[len(u.batches)-1]
 	kept.Key, kept.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
 	*batch = append(*batch, kept)
 	u.bytes += r.Size()
@@ -175,13 +180,16 @@ func (x *pass) forget(pg *page, lo uint64, horizon vclock.Dot) error {
 		return nil
 	}
 	var deletes []replica.KeyRecord
-	end, last := pg.after.next-1, lo
+	end := pg.after.next - 1
+	last := lo
 	for rec, err := range x.mover.store.Engine().Salvage(lo, end) {
 		if err != nil {
 			return errs.FromEngine(err)
 		}
 		if len(deletes) >= maxForgotten && rec.Token != last {
-			end, pg.after.next, pg.after.done = last, last+1, false
+			end = last
+			pg.after.next = last + 1
+			pg.after.done = false
 			break
 		}
 		last = rec.Token

@@ -85,7 +85,8 @@ func (m *Mover) Start() {
 	m.life.Go(m.absenceLoop)
 	var last Options
 	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.optionsAreNew(v) {
-		last, m.optionsAgreed = m.last(v), make(chan struct{})
+		last = m.last(v)
+		m.optionsAgreed = make(chan struct{})
 	}
 	m.life.Go(func() { m.applyOptions(last) })
 }

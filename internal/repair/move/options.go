@@ -57,7 +57,8 @@ func (m *Mover) wanted(v *cluster.View, last Options) topology.Change {
 
 // CheckOptions refuses new options that cannot be put into effect at a member.
 func (m *Mover) CheckOptions(v *cluster.View) error {
-	last, n := m.last(v), m.cfg.Options.N
+	last := m.last(v)
+	n := m.cfg.Options.N
 	isNew := n != 0 && n != last.N
 	if isNew && n != v.Ring.N() && n != v.GoalN {
 		return errs.Invalidf("{Options.N|--replicas} is %d, but the cluster was formed with, or changed to, %d, which only {DB.Change|'kvctl change'} changes; leave {N|it} out", n, v.Ring.N())

@@ -148,7 +148,8 @@ func (x *pass) fetch(r pageRequest) (*page, error) {
 			return x.fetch(r)
 		}
 		pg.charge(&a)
-		q.Hi, more = min(q.Hi, a.End), append(more, a.Records...)
+		q.Hi = min(q.Hi, a.End)
+		more = append(more, a.Records...)
 	}
 	_, last := x.view.Tokens(p)
 	pg.after.next = q.Hi + 1
@@ -222,7 +223,8 @@ func (x *pass) ask(a *answer, q replica.Pull, pg *page, into *memory) {
 		a.bytes = len(got.Body)
 	}
 	a.Pulled, a.err = cluster.Decode(got, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })
-	into.body, into.records = got.Body, a.Records
+	into.body = got.Body
+	into.records = a.Records
 	outOfRange := a.End < q.Lo || a.End > q.Hi
 	unwantedBlocks := len(a.Blocks) > 0 && !q.Blocks
 	if a.err == nil && (outOfRange || unwantedBlocks) {
@@ -235,7 +237,8 @@ func (x *pass) ask(a *answer, q replica.Pull, pg *page, into *memory) {
 
 // charge notes the cost of an answer, and its source's closed timestamp.
 func (pg *page) charge(a *answer) {
-	pg.bytes, pg.pause = pg.bytes+a.bytes, max(pg.pause, a.Pause)
+	pg.bytes = pg.bytes + a.bytes
+	pg.pause = max(pg.pause, a.Pause)
 	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)
 }
 
@@ -244,13 +247,15 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 	if len(more) > 0 {
 		order := func(a, b replica.KeyRecord) int { return store.CompareKeys(a.Key, b.Key) }
 		slices.SortStableFunc(more, order)
-		rest, all := pg.records, make([]replica.KeyRecord, 0, len(pg.records)+len(more))
+		rest := pg.records
+		all := make([]replica.KeyRecord, 0, len(pg.records)+len(more))
 		for _, r := range more {
 			n, found := slices.BinarySearchFunc(rest, r, order)
 			if found {
 				n++
 			}
-			all, rest = append(all, rest[:n]...), rest[n:]
+			all = append(all, rest[:n]...)
+			rest = rest[n:]
 			last := len(all) - 1
 			if last < 0 || !bytes.Equal(all[last].Key, r.Key) {
 				all = append(all, r)

@@ -72,7 +72,8 @@ func Compared(next *topology.Epoch) (replicas int, bytes int64) {
 		owners := next.Ring.Owners(p)
 		for _, i := range next.Pullers(p) {
 			if slices.Contains(owners, i) {
-				replicas, bytes = replicas+1, bytes+int64(pageHead*(len(owners)-1))
+				replicas = replicas + 1
+				bytes = bytes + int64(pageHead*(len(owners)-1))
 			}
 		}
 	}
@@ -96,7 +97,8 @@ func (m *Mover) Sizes(ctx context.Context, v *cluster.View, partitions ring.Set)
 	if measured == nil {
 		measured = m.sample(v, v.Owned)
 	}
-	known, mean := map[uint64]int64{}, int64(0)
+	known := map[uint64]int64{}
+	mean := int64(0)
 	for _, s := range measured {
 		known[s.Partition] = int64(s.Bytes)
 		mean += int64(s.Bytes)

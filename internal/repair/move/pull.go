@@ -32,7 +32,8 @@ const (
 func (m *Mover) pullLoop() {
 	x := &pass{mover: m}
 	for {
-		v, until := m.cluster.View(), run.Forever
+		v := m.cluster.View()
+		until := run.Forever
 		m.pulling.Set(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.Pending(v.Place).Len() > 0)
 		if v != nil && v.Self >= 0 && v.Movable() {
 			m.life.Pause(m.store.Self.Jitter())
@@ -88,7 +89,8 @@ func (x *pass) run(v *cluster.View) error {
 	x.began = x.mover.store.Moment(v.Number)
 	x.loss = damage.Assessed()
 	if valid := x.mover.store.Moment(v.MoveID()); valid != x.valid {
-		x.cursors, x.valid = map[int]cursor{}, valid
+		x.cursors = map[int]cursor{}
+		x.valid = valid
 	}
 	x.mover.measure(func(t *meter) {
 		if t.move != v.MoveID() {
@@ -118,7 +120,8 @@ func (x *pass) run(v *cluster.View) error {
 // chunk stores pages for a while, and then records how far it came.
 func (x *pass) chunk(f *feed) error {
 	defer x.mover.measure(func(t *meter) { t.unsaved = 0 })
-	reached, until := map[int]cursor{}, run.Now().Add(chunkTime)
+	reached := map[int]cursor{}
+	until := run.Now().Add(chunkTime)
 	var failed error
 	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.Intake) (err error) {
 		for size := 0; size < chunkBytes && run.Now().Before(until) && f.more(); {
@@ -126,7 +129,8 @@ func (x *pass) chunk(f *feed) error {
 			if pg == nil {
 				continue
 			}
-			began, records := run.Now(), len(pg.records)
+			began := run.Now()
+			records := len(pg.records)
 			if x.view.Owned.Has(pg.partition) { // it has a horizon, so the records must be judged
 				failed = x.take(pg.records)
 			} else if defences.PullAgain || !x.damaged.Has(pg.partition) {
@@ -160,9 +164,11 @@ func (x *pass) take(records []replica.KeyRecord) error {
 func (x *pass) account(pg *page, records int) {
 	x.mover.Counts.BytesIn.Add(uint64(pg.bytes))
 	x.mover.measure(func(t *meter) {
-		t.records, t.bytes = t.records+int64(records), t.bytes+int64(pg.bytes)
+		t.records = t.records + int64(records)
+		t.bytes = t.bytes + int64(pg.bytes)
 		if pg.after.done {
-			t.partitions, t.unsaved = t.partitions+1, t.unsaved+1
+			t.partitions = t.partitions + 1
+			t.unsaved = t.unsaved + 1
 		}
 	})
 }
@@ -193,7 +199,8 @@ func (x *pass) record(reached map[int]cursor) error {
 	}
 	if len(reached) > 0 {
 		var r replica.Report
-		pending, own := x.mover.store.Moves.Pending(x.view.Place), Progress{Total: x.view.Pulls.Len()}
+		pending := x.mover.store.Moves.Pending(x.view.Place)
+		own := Progress{Total: x.view.Pulls.Len()}
 		x.mover.measure(func(t *meter) {
 			t.unsaved = 0
 			t.tell(&r, x.view, pending)

@@ -48,7 +48,8 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		if err == nil && waiting == nil {
 			err = m.expel(ctx, s, gone)
 			if err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
-				waiting, err = fmt.Errorf("%w: %w", errs.NotReady, err), nil
+				waiting = fmt.Errorf("%w: %w", errs.NotReady, err)
+				err = nil
 			}
 		}
 		if err != nil {

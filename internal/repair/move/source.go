@@ -50,7 +50,8 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 		return nil, nil, err
 	}
 	defer m.reading.Unlock()
-	p, end := v.Ring.Partition(q.Lo), m.store.BeginScan(q.Lo, q.Hi)
+	p := v.Ring.Partition(q.Lo)
+	end := m.store.BeginScan(q.Lo, q.Hi)
 	if err := m.admitPull(v, q, p); err != nil {
 		return nil, nil, err
 	}
@@ -58,15 +59,18 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	page := outgoing{Pulled: replica.Pulled{Reply: m.store.Head(replica.OK), End: q.Hi, Horizon: m.store.Horizons.At(p)}}
 	job := jobOf(!v.Moving(p))
 	size := m.pageSize(job)
-	page.limit, page.looks = int(min(q.Bytes, size)), int(size/lookBytes)
+	page.limit = int(min(q.Bytes, size))
+	page.looks = int(size / lookBytes)
 	page.deadline = deadline
-	page.records, page.Blocks = buf.records[:0], buf.blocks[:0]
+	page.records = buf.records[:0]
+	page.Blocks = buf.blocks[:0]
 	withBlocks := q.Blocks && q.Above == 0
 	if withBlocks {
 		// The horizon proves that all owners have what is in the blocks. Records are larger on their way.
 		want := lsm.Blocks{Lo: q.Lo, Hi: q.Hi, Floor: store.HorizonDot(page.Horizon.Recorded), Encoded: page.Blocks}
 		err = m.store.Engine().Export(want, page.limit*2/3, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) error {
-			page.Blocks, page.End = got.Encoded, got.Hi
+			page.Blocks = got.Encoded
+			page.End = got.Hi
 			return m.readRecords(q, rest, &page)
 		})
 	}
@@ -79,7 +83,8 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 		page.count = 0
 		err = m.readRecords(q, m.store.Engine().ScanAbove(q.Lo, q.Hi, store.HorizonDot(q.Above)), &page)
 	}
-	buf.records, buf.blocks = page.records, page.Blocks
+	buf.records = page.records
+	buf.blocks = page.Blocks
 	if err != nil {
 		return nil, nil, err
 	}
@@ -108,7 +113,8 @@ type outgoing struct {
 // readRecords adds those records of a scan that the asker needs. If the page is full first, it ends earlier. So it does
 // after a quarter of the time that is left at its first record, since on a slow disk a full one would never arrive.
 func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], page *outgoing) error {
-	looks, last := page.looks, uint64(0)
+	looks := page.looks
+	last := uint64(0)
 	var until time.Time
 	for rec, err := range scan {
 		if until.IsZero() {
@@ -130,7 +136,8 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 			page.End = rec.Token - 1
 			return nil
 		}
-		looks, last = looks-1, rec.Token
+		looks = looks - 1
+		last = rec.Token
 		askerLacks := r.Dot.Stamp > q.Above && !q.Has(rec.Token, &r)
 		if askerLacks && (!r.Tombstone || defences.PullDeletes) {
 			if q.Largest > 0 && uint64(r.Size()) > q.Largest {

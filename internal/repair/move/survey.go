@@ -92,14 +92,18 @@ func (m *Mover) unready() string {
 
 // survey asks all members.
 func (m *Mover) survey(ctx context.Context, v *cluster.View) *survey {
-	n, own := len(v.Nodes), make(chan cluster.Answer, 1)
+	n := len(v.Nodes)
+	own := make(chan cluster.Answer, 1)
 	s := &survey{View: v, reports: make([]topology.Report, n), told: make([]replica.Report, n), epochs: make([]uint64, n), archives: m.cluster.Archives()}
-	step, began := m.surveys.Next(), run.Now()
+	step := m.surveys.Next()
+	began := run.Now()
 	within := min(step.Time(surveyWait), max(m.life.MaxRequest, surveyWait))
 	wait := m.cluster.AskAll(v, replica.OpReport, []byte{'*'}, own, began.Add(within))
 	own <- cluster.Answer{Body: m.ownReport(v, nil), Epoch: v.Number}
-	answers, heardOf := wait(ctx), m.cluster.Gossip()
-	took, hadItsTime := run.Since(began), ctx.Err() == nil
+	answers := wait(ctx)
+	heardOf := m.cluster.Gossip()
+	took := run.Since(began)
+	hadItsTime := ctx.Err() == nil
 	if hadItsTime {
 		m.surveys.Answered(step, took, surveyWait)
 	}
@@ -108,7 +112,8 @@ func (m *Mover) survey(ctx context.Context, v *cluster.View) *survey {
 	defer m.mu.Unlock()
 	silent := map[uint64]time.Time{}
 	for i, a := range answers {
-		node, r := &v.Nodes[i], &s.reports[i]
+		node := &v.Nodes[i]
+		r := &s.reports[i]
 		switch told, err := cluster.Decode(a, replica.DecodeReport); {
 		case err == errs.Older:
 			s.epochs[i], r.Unfit = v.Number, "it runs version 0.1.0; upgrade it"
@@ -124,7 +129,8 @@ func (m *Mover) survey(ctx context.Context, v *cluster.View) *survey {
 			_, known := heardOf[node.ID]
 			neverHeardOf := !known && run.Since(since) > m.cluster.DeadAfter()
 			r.Dead = node.Dead || neverHeardOf
-			r.Overdue, silent[node.UID] = r.Dead && run.Since(since) > overdueAfter, since
+			r.Overdue = r.Dead && run.Since(since) > overdueAfter
+			silent[node.UID] = since
 		case err == nil && a.Epoch == v.Number:
 			*r = topology.Report{Answered: true, Unfit: told.Unfit, Lacking: int(min(told.Lacking, ring.MaxPartitions)), Keeps: told.Keeps, Serving: told.Serving}
 			s.told[i] = told
@@ -160,7 +166,8 @@ func (s *survey) absent(ids []string) []string {
 // that they can get back only with the help of those; overall, or in a data centre with several.
 func (s *survey) unsure(r *ring.Ring, gone []string) ring.Set {
 	mostGone := func(owners []int32, p int) bool {
-		away, incomplete := 0, 0
+		away := 0
+		incomplete := 0
 		for _, i := range owners {
 			if s.Standing(int(i)).Lost || slices.Contains(gone, s.Nodes[i].ID) {
 				away++
@@ -199,15 +206,18 @@ type meter struct {
 func (t *meter) tell(r *replica.Report, v *cluster.View, pending ring.Set) {
 	r.Move, r.Pulls, r.Pending = v.MoveID(), uint64(v.Pulls.Len()), uint64(pending.Len())
 	if v.Move == nil {
-		r.Move, r.Pulls = t.move, uint64(t.partitions)
+		r.Move = t.move
+		r.Pulls = uint64(t.partitions)
 	}
 	if t.move != r.Move {
 		return
 	}
-	r.Records, r.Bytes = uint64(t.records), uint64(t.bytes)
+	r.Records = uint64(t.records)
+	r.Bytes = uint64(t.bytes)
 	if took := run.Since(t.began); r.Pending > 0 && took > 0 {
 		r.Pending -= min(r.Pending, uint64(t.unsaved))
-		r.Rate, r.Stuck = uint64(float64(t.bytes)/took.Seconds()), t.stuck
+		r.Rate = uint64(float64(t.bytes) / took.Seconds())
+		r.Stuck = t.stuck
 		if t.partitions > 0 {
 			r.Left = took / time.Duration(t.partitions) * time.Duration(r.Pending)
 		}

@@ -196,7 +196,8 @@ func (c *Clock) At(now time.Time) uint64 {
 
 func (c *Clock) stampAt(now time.Time) uint64 {
 	wall := c.life.WallAt(now)
-	t, last := c.publicTime(now, wall), c.Last()
+	t := c.publicTime(now, wall)
+	last := c.Last()
 	if vclock.StampTime(c.oldCeiling).After(t) || c.excessAt(last, wall, t) > 0 {
 		return 0
 	}

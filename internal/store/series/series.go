@@ -137,7 +137,8 @@ func Discarded(fsys vfs.FS, dir string) (all []string, next string, err error) {
 	for _, name := range entries {
 		digits, ok := strings.CutPrefix(name, discardedPrefix)
 		if number, err := strconv.ParseUint(digits, 10, 63); ok && err == nil {
-			all, last = append(all, path.Join(dir, name)), max(last, number)
+			all = append(all, path.Join(dir, name))
+			last = max(last, number)
 		}
 	}
 	return all, path.Join(dir, fmt.Sprint(discardedPrefix, last+1)), nil

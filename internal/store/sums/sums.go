@@ -202,7 +202,8 @@ func (t *Table) drain() {
 		prefetch.ToWrite(&t.newest[x.Partition])
 	}
 	for _, x := range t.buffer {
-		newest, added := &t.newest[x.Partition], slot{x.Stamp, x.Stamp, x.Sum}
+		newest := &t.newest[x.Partition]
+		added := slot{x.Stamp, x.Stamp, x.Sum}
 		if newest.low != 0 && newest.low/t.width == x.Stamp/t.width {
 			*newest = newest.with(added)
 			continue

@@ -67,7 +67,8 @@ func Go(t testing.TB, dir string, args ...string) string {
 	}
 	var complaints strings.Builder
 	cmd := exec.Command("go", args...)
-	cmd.Dir, cmd.Stderr = dir, &complaints
+	cmd.Dir = dir
+	cmd.Stderr = &complaints
 	printed, err := cmd.Output()
 	require.NoError(t, err, "go %s: %s", strings.Join(args, " "), &complaints)
 	return strings.TrimSpace(string(printed))

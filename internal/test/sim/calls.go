@@ -72,7 +72,8 @@ func Repair(c *kvtest.Cluster, node int, opts ...kvstore.RepairOption) (sum kvst
 	for p, err := range c.Node(node).DB().Repair(ctx, opts...) {
 		require.NoError(c.T, err)
 		require.NotEmpty(c.T, p.String())
-		sum.Partitions, sum.Total = p.Partitions, p.Total
+		sum.Partitions = p.Partitions
+		sum.Total = p.Total
 		sum.Differed += p.Differed
 		sum.Sent += p.Sent
 		sum.Received += p.Received
@@ -99,7 +100,8 @@ func PutNoise(c *kvtest.Cluster, keys, size int, level kvstore.Consistency) {
 // Fill puts n values that do not compress.
 func Fill(t testing.TB, db *kvstore.DB, name string, n, size int, opts ...kvstore.PutOption) {
 	t.Helper()
-	value, random := make([]byte, size), rand.NewChaCha8(sha256.Sum256([]byte(name)))
+	value := make([]byte, size)
+	random := rand.NewChaCha8(sha256.Sum256([]byte(name)))
 	for i := range n {
 		random.Read(value)
 		_, err := db.Put(t.Context(), fmt.Sprint(name, i), value, opts...)
@@ -225,7 +227,8 @@ func BatchError(err error, i int) error {
 // keysLike gives one key after the other that has the same owners as a given one, in
 // the same order.
 func KeysLike(c *kvtest.Cluster, key string) (next func() string) {
-	owners, i := OwnersOf(c, key), 0
+	owners := OwnersOf(c, key)
+	i := 0
 	return func() string {
 		for {
 			i++

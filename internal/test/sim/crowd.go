@@ -48,12 +48,13 @@ func (w *Crowd) Start(n int) {
 			for i := turn << 16; !w.gone.Load(); i++ {
 				time.Sleep(time.Duration(draw.ExpFloat64() * float64(w.Think)))
 				node := w.C.Node(w.Nodes[draw.IntN(len(w.Nodes))])
-				key, owner := fmt.Sprint("key", draw.IntN(w.Keys)), -1
+				key := fmt.Sprint("key", draw.IntN(w.Keys))
+				owner := -1
 				if w.Alone && draw.IntN(4) == 0 {
 					owner = w.First + draw.IntN(n)
 					key = fmt.Sprint("own", owner)
 				}
-				kind, err := w.call(ctx, draw, node, key, client<<20|i, owner < 0 || owner == client && !doubt)
+				kind, err := w.call(ctx, draw, node, key, client<<20|i, owner < 0 || (owner == client && !doubt))
 				if owner == client {
 					doubt = err != nil && (doubt || kvstore.OutcomeOf(err) == kvstore.Unknown)
 				}

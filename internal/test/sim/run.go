@@ -84,7 +84,9 @@ func Also(set, more func(*kvstore.Options)) func(*kvstore.Options) {
 
 // RunFar runs a cluster whose nodes are 80 ms apart, there and back, unless they are at the same site.
 func RunFar(t *testing.T, o kvtest.Options, site func(node int) int, test func(c *kvtest.Cluster)) {
-	o.MinDelay, o.MaxDelay, o.Stall = 100*time.Microsecond, 200*time.Microsecond, time.Minute
+	o.MinDelay = 100 * time.Microsecond
+	o.MaxDelay = 200 * time.Microsecond
+	o.Stall = time.Minute
 	o.Distance = func(a, b int) time.Duration {
 		if site(a) == site(b) {
 			return 0
@@ -93,7 +95,9 @@ func RunFar(t *testing.T, o kvtest.Options, site func(node int) int, test func(c
 	}
 	configure := o.Configure
 	o.Configure = func(i int, opts *kvstore.Options) {
-		opts.Seeds, opts.Expect, opts.MemoryBytes = nil, o.Nodes, 64<<20
+		opts.Seeds = nil
+		opts.Expect = o.Nodes
+		opts.MemoryBytes = 64 << 20
 		for n := range o.Nodes {
 			opts.Seeds = append(opts.Seeds, fmt.Sprintf("n%d:1", n))
 		}

@@ -52,7 +52,10 @@ func tellSimulated() {
 	sum := ran{scenario: "all"}
 	fmt.Printf("%-32s %6s %8s %14s %s\n", "scenario", "seeds", "calls", "virtual time", "seeds with violations")
 	for _, r := range rans.all {
-		sum.seeds, sum.failed, sum.calls, sum.virtual = sum.seeds+r.seeds, sum.failed+r.failed, sum.calls+r.calls, sum.virtual+r.virtual
+		sum.seeds = sum.seeds + r.seeds
+		sum.failed = sum.failed + r.failed
+		sum.calls = sum.calls + r.calls
+		sum.virtual = sum.virtual + r.virtual
 	}
 	for _, r := range append(rans.all, sum) {
 		fmt.Printf("%-32s %6d %8d %14v %d\n", r.scenario, r.seeds, r.calls, r.virtual.Round(time.Second), r.failed)

@@ -123,7 +123,8 @@ func buildInfo() Sample {
 // their number squared.
 func ofLinks(s *kvstore.Status) (all []Sample) {
 	type total struct{ down, trip float64 }
-	siteOf, totals := map[string]cluster.Site{}, map[cluster.Site]*total{}
+	siteOf := map[string]cluster.Site{}
+	totals := map[cluster.Site]*total{}
 	for _, m := range s.Members {
 		siteOf[m.ID] = cluster.Site{Centre: m.DataCenter, Zone: m.Zone}
 		totals[siteOf[m.ID]] = new(total)

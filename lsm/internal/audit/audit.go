@@ -99,7 +99,8 @@ func (a *FS) stateLocked(h *history) State {
 // nameLocked notes that the file with the history h has got a name.
 func (a *FS) nameLocked(name string, h *history) {
 	a.mu.namings++
-	h.dir, h.naming = path.Dir(name), a.mu.namings
+	h.dir = path.Dir(name)
+	h.naming = a.mu.namings
 	a.mu.files[name] = h
 }
 

@@ -134,7 +134,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // that was written to another place, or to another file, does not verify.
 func Checksum(file uint64, off int64, content []byte) uint32 {
 	if !defences.ChecksumPlace {
-		file, off = 0, 0
+		file = 0
+		off = 0
 	}
 	// Byte by byte and not from a slice, which hash/crc32 would let escape.
 	sum := extend64(extend64(0xffffffff, file), uint64(off))

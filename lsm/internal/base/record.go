@@ -170,13 +170,15 @@ func DecodeRecord(b []byte) (r Record, n int, err error) {
 		if len(b) < 16 {
 			return Record{}, 0, errRecord
 		}
-		r.Min, b = Dot(b), b[16:]
+		r.Min = Dot(b)
+		b = b[16:]
 	}
 	if flags&FlagDeadline != 0 {
 		if len(b) < 8 {
 			return Record{}, 0, errRecord
 		}
-		r.Deadline, b = int64(binary.LittleEndian.Uint64(b)), b[8:]
+		r.Deadline = int64(binary.LittleEndian.Uint64(b))
+		b = b[8:]
 	}
 	klen, k := binary.Uvarint(b)
 	if k <= 0 || klen > MaxKeyBytes {
@@ -188,7 +190,8 @@ func DecodeRecord(b []byte) (r Record, n int, err error) {
 		return Record{}, 0, errRecord
 	}
 	b = b[k:]
-	r.Key, r.Value = b[:klen:klen], b[klen:klen+vlen:klen+vlen]
+	r.Key = b[:klen:klen]
+	r.Value = b[klen : klen+vlen : klen+vlen]
 	return r, len(in) - len(b) + int(klen+vlen), nil
 }
 

@@ -37,7 +37,8 @@ func (x *index) crowded() bool { return x.used >= len(x.words)/8*5 }
 func (x *index) home(tag uint64) int { return int(tag * uint64(len(x.words)) >> tagBits) }
 
 func (x *index) after(i int) int {
-	if i++; i == len(x.words) {
+	i++
+	if i == len(x.words) {
 		return 0
 	}
 	return i

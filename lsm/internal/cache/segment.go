@@ -58,16 +58,20 @@ func put(b []byte, r *base.Record) {
 func record(b []byte) base.Record {
 	flags := b[30]
 	r := base.Record{Token: binary.LittleEndian.Uint64(b), Max: base.Dot(b[8:]), Kind: base.Kind(flags & base.FlagKind)}
-	klen, vlen := int(binary.LittleEndian.Uint16(b[26:])), int(binary.LittleEndian.Uint16(b[28:]))
+	klen := int(binary.LittleEndian.Uint16(b[26:]))
+	vlen := int(binary.LittleEndian.Uint16(b[28:]))
 	b = b[headerBytes:]
 	r.Min = r.Max
 	if flags&base.FlagRange != 0 {
-		r.Min, b = base.Dot(b), b[16:]
+		r.Min = base.Dot(b)
+		b = b[16:]
 	}
 	if flags&base.FlagDeadline != 0 {
-		r.Deadline, b = int64(binary.LittleEndian.Uint64(b)), b[8:]
+		r.Deadline = int64(binary.LittleEndian.Uint64(b))
+		b = b[8:]
 	}
-	r.Key, r.Value = b[:klen:klen], b[klen:klen+vlen:klen+vlen]
+	r.Key = b[:klen:klen]
+	r.Value = b[klen : klen+vlen : klen+vlen]
 	return r
 }
 
@@ -116,7 +120,8 @@ func (g *segments) take() int {
 func (g *segments) grow() {
 	i := len(g.all)
 	if n := len(g.vacant); n > 0 {
-		i, g.vacant = g.vacant[n-1], g.vacant[:n-1]
+		i = g.vacant[n-1]
+		g.vacant = g.vacant[:n-1]
 	} else {
 		g.all = append(g.all, segment{})
 	}
@@ -128,7 +133,8 @@ func (g *segments) grow() {
 // put gives one back that is in no queue any more.
 func (g *segments) put(i int) {
 	g.records -= g.all[i].records
-	g.all[i].used, g.all[i].records = 0, 0
+	g.all[i].used = 0
+	g.all[i].records = 0
 	g.free = append(g.free, i)
 }
 

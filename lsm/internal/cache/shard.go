@@ -216,10 +216,13 @@ func (s *shard) eachLiveLocked(number int, visit func(i int, hash uint64, b []by
 // all everything in it; else what was used enough stays. There is a segment in
 // a queue.
 func (s *shard) drainLocked(all bool) {
-	x, g := &s.mu.index, &s.mu.segments
-	q, small := &s.mu.main, false
+	x := &s.mu.index
+	g := &s.mu.segments
+	q := &s.mu.main
+	small := false
 	if len(q.order) == 0 || len(s.mu.small.order) > g.limit/smallShare {
-		q, small = &s.mu.small, true
+		q = &s.mu.small
+		small = true
 	}
 	number := q.pop()
 	s.eachLiveLocked(number, func(i int, hash uint64, b []byte) {
@@ -288,7 +291,8 @@ func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
 		if w := x.words[i]; w != 0 && spans.Contains(tokenOf(s.mu.segments.at(ref(w)))) {
 			x.remove(i) // another word is at i now
 		} else {
-			i, left = x.after(i), left-1
+			i = x.after(i)
+			left = left - 1
 		}
 	}
 }
@@ -296,7 +300,8 @@ func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
 // resizeLocked gives the shard a shape. It takes the memory as records come.
 func (s *shard) resizeLocked(memory, limit int) {
 	x, g, words := &s.mu.index, &s.mu.segments, wordsIn(memory)
-	s.mu.most, g.limit = memory, limit
+	s.mu.most = memory
+	g.limit = limit
 	if limit == 0 {
 		// Nothing stays, so nothing need be looked up.
 		g.free = append(g.free, append(s.mu.small.order, s.mu.main.order...)...)
@@ -314,7 +319,8 @@ func (s *shard) resizeLocked(memory, limit int) {
 // reindexLocked moves the index to so many bytes of memory. The ghosts are forgotten.
 func (s *shard) reindexLocked(memory int) {
 	x, words := &s.mu.index, wordsIn(memory)
-	old, oldWords := s.mu.memory, x.words
+	old := s.mu.memory
+	oldWords := x.words
 	s.mu.memory = offheap.Alloc(memory)
 	offheap.Populate(s.mu.memory)
 	*x = index{words: unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(s.mu.memory))), words)}

@@ -135,7 +135,8 @@ type decoder struct {
 
 func (d *decoder) uvarint(limit uint64) uint64 {
 	v, n := binary.Uvarint(d.b)
-	if d.bad = d.bad || n <= 0 || v > limit; d.bad {
+	d.bad = d.bad || n <= 0 || v > limit
+	if d.bad {
 		return 0
 	}
 	d.b = d.b[n:]
@@ -143,7 +144,8 @@ func (d *decoder) uvarint(limit uint64) uint64 {
 }
 
 func (d *decoder) bytes(n int) []byte {
-	if d.bad = d.bad || len(d.b) < n; d.bad {
+	d.bad = d.bad || len(d.b) < n
+	if d.bad {
 		return nil
 	}
 	b := d.b[:n]
@@ -153,7 +155,8 @@ func (d *decoder) bytes(n int) []byte {
 
 func (d *decoder) byte(limit byte) byte {
 	b := d.bytes(1)
-	if d.bad = d.bad || b[0] > limit; d.bad {
+	d.bad = d.bad || b[0] > limit
+	if d.bad {
 		return 0
 	}
 	return b[0]
@@ -185,6 +188,7 @@ func (d *decoder) table() Table {
 		d.bad = true
 		return Table{}
 	}
-	t.Meta, d.b = m, rest
+	t.Meta = m
+	d.b = rest
 	return t
 }

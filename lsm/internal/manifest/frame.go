@@ -70,7 +70,8 @@ func frameAt(b []byte, generation uint64, off int) (payload []byte, previous, su
 		return nil, 0, 0, false
 	}
 	payload = head[frameHeadBytes : frameHeadBytes+int(n)]
-	previous, sum = binary.LittleEndian.Uint32(head[4:]), frameSum(head)
+	previous = binary.LittleEndian.Uint32(head[4:])
+	sum = frameSum(head)
 	return payload, previous, sum, base.Extend(base.Checksum(generation, int64(off), head[:8]), payload) == sum
 }
 
@@ -148,7 +149,8 @@ func nextFrame(b []byte, generation uint64, off int) (at int, found, done bool) 
 		if ok {
 			return off, true, true
 		}
-		if budget -= len(payload); budget < 0 {
+		budget -= len(payload)
+		if budget < 0 {
 			return off, false, false
 		}
 	}

@@ -119,7 +119,7 @@ func (d *draft) check(e Edit) error {
 	}
 	added := make(map[uint64]bool, len(e.Add))
 	for _, t := range e.Add {
-		if _, ok := d.live[t.ID]; ok && !removed[t.ID] || added[t.ID] {
+		if _, ok := d.live[t.ID]; (ok && !removed[t.ID]) || added[t.ID] {
 			return fmt.Errorf("manifest: edit adds table %d, which is live", t.ID)
 		}
 		if t.ID == math.MaxUint64 || t.Slice >= d.Slices || t.Level > MaxLevel {
@@ -153,7 +153,8 @@ func (d *draft) apply(e Edit) {
 		d.LogEnd, d.EndedBeforeFrom = e.LogEnd, e.LogEnd.Segment < d.LogFrom
 	}
 	if e.LogFrom > d.LogFrom {
-		d.LogFrom, d.EndedBeforeFrom = e.LogFrom, false
+		d.LogFrom = e.LogFrom
+		d.EndedBeforeFrom = false
 	}
 	for _, id := range e.Remove {
 		delete(d.live, id)
@@ -165,7 +166,8 @@ func (d *draft) apply(e Edit) {
 	}
 	for id, spans := range byFile(e.Heal) {
 		l := d.lost[id]
-		if l.spans = l.spans.Without(spans...); len(l.spans) == 0 {
+		l.spans = l.spans.Without(spans...)
+		if len(l.spans) == 0 {
 			delete(d.lost, id)
 		} else {
 			d.lost[id] = l

@@ -52,7 +52,8 @@ func (a *arena) note(n int) { a.bytes.Add(int64(n)) }
 func (a *arena) free() {
 	a.mu.Lock()
 	blocks := a.mu.blocks
-	a.mu.blocks, a.mu.rest = nil, nil
+	a.mu.blocks = nil
+	a.mu.rest = nil
 	a.bytes.Store(0)
 	a.mu.Unlock()
 	for _, b := range blocks {
@@ -125,16 +126,20 @@ func (s slabs) at(p ref) base.Record {
 		Max:   base.Dot(b[8:]),
 		Kind:  base.Kind(flags & base.FlagKind),
 	}
-	vlen, klen := int(binary.LittleEndian.Uint32(b[24:])), int(binary.LittleEndian.Uint16(b[28:]))
+	vlen := int(binary.LittleEndian.Uint32(b[24:]))
+	klen := int(binary.LittleEndian.Uint16(b[28:]))
 	b = b[headerBytes:]
 	r.Min = r.Max
 	if flags&base.FlagRange != 0 {
-		r.Min, b = base.Dot(b), b[16:]
+		r.Min = base.Dot(b)
+		b = b[16:]
 	}
 	if flags&base.FlagDeadline != 0 {
-		r.Deadline, b = int64(binary.LittleEndian.Uint64(b)), b[8:]
+		r.Deadline = int64(binary.LittleEndian.Uint64(b))
+		b = b[8:]
 	}
-	r.Key, r.Value = b[:klen:klen], b[klen:klen+vlen:klen+vlen]
+	r.Key = b[:klen:klen]
+	r.Value = b[klen : klen+vlen : klen+vlen]
 	return r
 }
 

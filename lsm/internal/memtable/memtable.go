@@ -68,7 +68,8 @@ func New(o Options) *Table {
 		t.shift--
 	}
 	slab := int(min(max(o.Bytes/256, minSlabBytes), maxSlabBytes)) &^ 7
-	slots, keys := firstSlots, (o.Keys+o.Keys/8)/o.Shards // some shards get more than others
+	slots := firstSlots
+	keys := (o.Keys + o.Keys/8) / o.Shards // some shards get more than others
 	for most := int(o.Bytes) / indexShare / o.Shards / slotBytes; crowded(keys, slots) && 2*slots <= most; {
 		slots *= 2
 	}

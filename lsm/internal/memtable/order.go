@@ -107,7 +107,8 @@ func (t *Table) cursorInOrder(lo, hi uint64) (c Cursor, ok bool) {
 	if !current || c.skipped > skipCost*len(kept) {
 		return c, false
 	}
-	c.fresh, c.kept = &View{t: t}, View{t: t, items: kept}
+	c.fresh = &View{t: t}
+	c.kept = View{t: t, items: kept}
 	for _, items := range since {
 		for _, it := range items {
 			if it.token-lo <= hi-lo {

@@ -73,7 +73,8 @@ type shard struct {
 }
 
 func (s *shard) init(slabBytes, slots int, a *arena) {
-	s.slabBytes, s.arena = slabBytes, a
+	s.slabBytes = slabBytes
+	s.arena = a
 	s.index.Store(newIndex(a, slots))
 	s.slabs.Store(&slabs{})
 }

@@ -42,14 +42,16 @@ func (v *View) sortPart(items, spare []item) {
 		return
 	}
 	width := min(bits.Len(uint(len(items))), radixBits)
-	shift, mask := max(bits.Len64(differing)-width, 0), uint8(1<<width-1)
+	shift := max(bits.Len64(differing)-width, 0)
+	mask := uint8(1<<width - 1)
 	var next [1 << radixBits]int // where the next item of each bucket goes
 	for _, it := range items {
 		next[uint8(it.token>>shift)&mask]++
 	}
 	sum := 0
 	for i, n := range next[:1<<width] {
-		next[i], sum = sum, sum+n
+		next[i] = sum
+		sum = sum + n
 	}
 	for _, it := range items {
 		bucket := uint8(it.token>>shift) & mask
@@ -75,7 +77,7 @@ func (v *View) sortFew(items []item) {
 	for i, it := range items {
 		for ; i > 0; i-- {
 			before := items[i-1]
-			if before.token < it.token || before.token == it.token && v.compareKeys(before, it) < 0 {
+			if before.token < it.token || (before.token == it.token && v.compareKeys(before, it) < 0) {
 				break
 			}
 			items[i] = before

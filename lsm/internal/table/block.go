@@ -52,11 +52,16 @@ func (b *blockWriter) len() int { return len(b.tokens) }
 func (b *blockWriter) size() int { return len(b.body) + columnBytes*len(b.tokens) + tailBytes }
 
 func (b *blockWriter) reset() {
-	b.body, b.tokens, b.sizes, b.keys, b.flags = b.body[:0], b.tokens[:0], b.sizes[:0], b.keys[:0], b.flags[:0]
+	b.body = b.body[:0]
+	b.tokens = b.tokens[:0]
+	b.sizes = b.sizes[:0]
+	b.keys = b.keys[:0]
+	b.flags = b.flags[:0]
 }
 
 func (b *blockWriter) add(r *base.Record, actors *dictionary) {
-	start, millis := len(b.body), r.Max.Stamp>>16
+	start := len(b.body)
+	millis := r.Max.Stamp >> 16
 	if len(b.tokens) == 0 {
 		b.millis = millis
 	}
@@ -94,7 +99,8 @@ func (b *blockWriter) add(r *base.Record, actors *dictionary) {
 // finish gives the content. It is valid until reset, which must follow.
 func (b *blockWriter) finish() []byte {
 	n := len(b.tokens)
-	first, last := b.tokens[0], b.tokens[n-1]
+	first := b.tokens[0]
+	last := b.tokens[n-1]
 	shift := max(bits.Len64(last-first)-16, 0)
 	b.sizes[n-1] = 0
 	out := b.body
@@ -143,9 +149,12 @@ func parseBlock(content []byte, first uint64) (b block, ok bool) {
 		return block{}, false
 	}
 	b.bodies, content = content[:bodies:bodies], content[bodies:end]
-	b.slots, content = content[:2*b.n], content[2*b.n:]
-	b.sizes, content = content[:2*b.n], content[2*b.n:]
-	b.keys, b.flags = content[:2*b.n], content[2*b.n:]
+	b.slots = content[:2*b.n]
+	content = content[2*b.n:]
+	b.sizes = content[:2*b.n]
+	content = content[2*b.n:]
+	b.keys = content[:2*b.n]
+	b.flags = content[2*b.n:]
 	return b, true
 }
 
@@ -154,7 +163,9 @@ func (b *block) slot(i int) uint64 { return uint64(binary.LittleEndian.Uint16(b.
 // start gives where body i begins: the sum of the sizes before it, four at a time.
 func (b *block) start(i int) int {
 	const even = 0x0000ffff0000ffff
-	sizes, sums, sum := b.sizes[:2*i], uint64(0), 0
+	sizes := b.sizes[:2*i]
+	sums := uint64(0)
+	sum := 0
 	for ; len(sizes) >= 8; sizes = sizes[8:] {
 		v := binary.LittleEndian.Uint64(sizes)
 		sums += v&even + v>>16&even // two sums, below 2^32 with n below 2^16
@@ -179,7 +190,8 @@ func (b *block) next(p place) place {
 // means that the record does not lie within the bodies, is too short, or is not
 // one of its slot.
 func (b *block) identity(p place) (token uint64, key, rest []byte, ok bool) {
-	size, k := int(binary.LittleEndian.Uint16(b.sizes[2*p.i:])), int(binary.LittleEndian.Uint16(b.keys[2*p.i:]))
+	size := int(binary.LittleEndian.Uint16(b.sizes[2*p.i:]))
+	k := int(binary.LittleEndian.Uint16(b.keys[2*p.i:]))
 	if p.i == b.n-1 {
 		if size != 0 {
 			return 0, nil, nil, false
@@ -194,9 +206,11 @@ func (b *block) identity(p place) (token uint64, key, rest []byte, ok bool) {
 		return 0, nil, nil, false
 	}
 	body := b.bodies[p.from : p.from+size : p.from+size]
-	key, rest = body[:k:k], body[k:]
+	key = body[:k:k]
+	rest = body[k:]
 	if b.flags[p.i]&flagToken != 0 {
-		token, rest = binary.LittleEndian.Uint64(rest), rest[8:]
+		token = binary.LittleEndian.Uint64(rest)
+		rest = rest[8:]
 	} else {
 		token = base.Token(key)
 	}
@@ -257,7 +271,8 @@ func (b *block) record(p place, actors []uint64, r *base.Record) bool {
 		if len(rest) < 8 {
 			return false
 		}
-		actor, rest = binary.LittleEndian.Uint64(rest), rest[8:]
+		actor = binary.LittleEndian.Uint64(rest)
+		rest = rest[8:]
 	default:
 		index := uint64(code)
 		if code == actorIndex {
@@ -265,7 +280,8 @@ func (b *block) record(p place, actors []uint64, r *base.Record) bool {
 			if n <= 0 {
 				return false
 			}
-			index, rest = v, rest[n:]
+			index = v
+			rest = rest[n:]
 		}
 		if index >= uint64(len(actors)) {
 			return false
@@ -289,7 +305,8 @@ func (b *block) record(p place, actors []uint64, r *base.Record) bool {
 		if len(rest) < 16 {
 			return false
 		}
-		lowest, rest = base.Dot(rest), rest[16:]
+		lowest = base.Dot(rest)
+		rest = rest[16:]
 	}
 	var deadline int64
 	if flags&base.FlagDeadline != 0 {
@@ -297,13 +314,20 @@ func (b *block) record(p place, actors []uint64, r *base.Record) bool {
 		if n <= 0 {
 			return false
 		}
-		deadline, rest = d+int64(millis), rest[n:]
+		deadline = d + int64(millis)
+		rest = rest[n:]
 	}
 	if len(rest) > base.MaxValueBytes {
 		return false
 	}
 	// Field by field: a literal is built on the stack first, and copying that stalls the processor.
-	r.Token, r.Key, r.Value, r.Kind, r.Deadline = token, key, rest, kind, deadline
-	r.Min, r.Max, r.Newer = lowest, dot, vclock.Dot{}
+	r.Token = token
+	r.Key = key
+	r.Value = rest
+	r.Kind = kind
+	r.Deadline = deadline
+	r.Min = lowest
+	r.Max = dot
+	r.Newer = vclock.Dot{}
 	return true
 }

@@ -60,18 +60,21 @@ type compressor struct {
 // compress gives what is stored of a block. That may be the content itself, and is valid until the
 // next call.
 func (p *compressor) compress(c Compression, content []byte) (stored []byte, kind byte) {
-	stored, kind = content, storedRaw
+	stored = content
+	kind = storedRaw
 	switch c {
 	case S2:
 		if n := s2.MaxEncodedLen(len(content)); n > len(p.memory) {
 			p.memory = make([]byte, n)
 		}
-		stored, kind = s2.Encode(p.memory, content), storedS2
+		stored = s2.Encode(p.memory, content)
+		kind = storedS2
 	case Zstd:
 		if p.zstd == nil {
 			p.zstd = newZstdEncoder()
 		}
-		stored, kind = p.zstd.EncodeAll(content, p.memory[:0]), storedZstd
+		stored = p.zstd.EncodeAll(content, p.memory[:0])
+		kind = storedZstd
 		p.memory = stored[:cap(stored)]
 	}
 	if len(stored) > len(content)-len(content)/16 {

@@ -43,7 +43,8 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 		}
 		first, offset, after := it.x.first[it.next], it.x.offset[it.next], it.x.offset[it.next+1]
 		if len(entries) == 0 {
-			from, to = offset, offset
+			from = offset
+			to = offset
 		}
 		if after-from > uint64(limit) {
 			if first <= lo {
@@ -56,7 +57,8 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 		to = after
 		it.next++
 	}
-	blocks, size := len(entries)/excerptEntryBytes, int(to-from)
+	blocks := len(entries) / excerptEntryBytes
+	size := int(to - from)
 	if it.err != nil || blocks < leastExcerpt || 8*len(r.actors) > size/4 {
 		return dst, hi, it.err
 	}
@@ -76,7 +78,8 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 		if want, found := checksums(r.meta.ID, from, stored[:n]); want != found {
 			return dst, hi, base.Corrupt(r.name, int64(from), want, found)
 		}
-		stored, from = stored[n:], from+uint64(n)
+		stored = stored[n:]
+		from = from + uint64(n)
 	}
 	return b[:len(b)+size], end, nil
 }
@@ -100,7 +103,8 @@ func CutExcerpt(b []byte) (e *Excerpt, rest []byte, err error) {
 		return nil, nil, ErrExcerpt
 	}
 	e = &Excerpt{file: binary.LittleEndian.Uint64(b), offset: binary.LittleEndian.Uint64(b[8:])}
-	actors, blocks := uint64(binary.LittleEndian.Uint32(b[16:])), uint64(binary.LittleEndian.Uint32(b[20:]))
+	actors := uint64(binary.LittleEndian.Uint32(b[16:]))
+	blocks := uint64(binary.LittleEndian.Uint32(b[20:]))
 	b = b[excerptHeadBytes:]
 	if actors > maxActors || 8*actors+excerptEntryBytes*blocks > uint64(len(b)) {
 		return nil, nil, ErrExcerpt
@@ -109,7 +113,8 @@ func CutExcerpt(b []byte) (e *Excerpt, rest []byte, err error) {
 	for i := range e.actors {
 		e.actors[i], b = binary.LittleEndian.Uint64(b), b[8:]
 	}
-	e.entries, b = b[:excerptEntryBytes*blocks], b[excerptEntryBytes*blocks:]
+	e.entries = b[:excerptEntryBytes*blocks]
+	b = b[excerptEntryBytes*blocks:]
 	size := uint64(0)
 	for entry := range slices.Chunk(e.entries, excerptEntryBytes) {
 		n := uint64(binary.LittleEndian.Uint32(entry[8:]))
@@ -139,10 +144,13 @@ type Block struct {
 // Blocks decodes one block after the other into b.
 func (e *Excerpt) Blocks(b *Block) iter.Seq2[*Block, error] {
 	return func(yield func(*Block, error) bool) {
-		stored, offset := e.stored, e.offset
+		stored := e.stored
+		offset := e.offset
 		for entry := range slices.Chunk(e.entries, excerptEntryBytes) {
-			first, n := binary.LittleEndian.Uint64(entry), binary.LittleEndian.Uint32(entry[8:])
-			b.of, b.stored = e, stored[:n-4]
+			first := binary.LittleEndian.Uint64(entry)
+			n := binary.LittleEndian.Uint32(entry[8:])
+			b.of = e
+			b.stored = stored[:n-4]
 			if want, found := checksums(e.file, offset, stored[:n]); want != found || !b.decode(first) {
 				yield(nil, ErrExcerpt)
 				return
@@ -150,7 +158,8 @@ func (e *Excerpt) Blocks(b *Block) iter.Seq2[*Block, error] {
 			if !yield(b, nil) {
 				return
 			}
-			stored, offset = stored[n:], offset+uint64(n)
+			stored = stored[n:]
+			offset = offset + uint64(n)
 		}
 	}
 }
@@ -170,7 +179,7 @@ func (b *Block) decode(first uint64) bool {
 	b.all = slices.Grow(b.all[:0], parsed.n)[:parsed.n]
 	for p := (place{}); p.i < parsed.n; p = parsed.next(p) {
 		r := &b.all[p.i]
-		if !parsed.record(p, b.of.actors, r) || p.i > 0 && r.Compare(b.all[p.i-1].Token, b.all[p.i-1].Key) <= 0 {
+		if !parsed.record(p, b.of.actors, r) || (p.i > 0 && r.Compare(b.all[p.i-1].Token, b.all[p.i-1].Key) <= 0) {
 			return false
 		}
 	}

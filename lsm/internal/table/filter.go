@@ -96,7 +96,9 @@ func setBits(words []uint64, size modulus, k int, tokens []uint64) {
 // It asks the filter's BitSet, because TestLocations divides for each location, and takes the bits
 // that are not in memory for clear.
 func (f *Filter) MayContain(token uint64) bool {
-	set, at, step := f.bloom.BitSet(), token, stride(token)
+	set := f.bloom.BitSet()
+	at := token
+	step := stride(token)
 	for range f.bloom.K() {
 		if bit := uint(f.size.reduce(at)); !set.Test(bit) && bit < set.Len() {
 			return false
@@ -178,5 +180,7 @@ func (t *tokens) free() {
 	for _, b := range t.memory {
 		t.pool.Put(b)
 	}
-	t.memory, t.blocks, t.n = nil, nil, 0
+	t.memory = nil
+	t.blocks = nil
+	t.n = 0
 }

@@ -34,7 +34,8 @@ func indexBytes(n int) int { return 8*n + 8*(n+1) + 4*(n+1) }
 func newIndex(n int) Index {
 	x := Index{memory: offheap.Alloc(indexBytes(n))}
 	words := unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(x.memory))), 2*n+1)
-	x.first, x.offset = words[:n:n], words[n:]
+	x.first = words[:n:n]
+	x.offset = words[n:]
 	x.hint = unsafe.Slice((*uint32)(unsafe.Pointer(&x.memory[8*len(words)])), n+1)
 	return x
 }
@@ -80,10 +81,12 @@ func (x *Index) blocks(token uint64) (lo, hi int) {
 	if len(x.first) == 0 || token < x.first[0] {
 		return 0, -1
 	}
-	from, to := 0, len(x.first)
+	from := 0
+	to := len(x.first)
 	if x.hint != nil {
 		p := x.piece(token)
-		from, to = int(x.hint[p]), int(x.hint[p+1])
+		from = int(x.hint[p])
+		to = int(x.hint[p+1])
 	}
 	// Invariant: blocks before from start below the token, blocks from to on
 	// above it.
@@ -118,7 +121,9 @@ func (e *indexEntry) next(b []byte) (rest []byte, ok bool) {
 	if n <= 0 || e.first+delta < e.first || length < blockTrailerBytes || length > maxStoredBytes {
 		return nil, false
 	}
-	e.first, e.offset, e.end = e.first+delta, e.end, e.end+length
+	e.first = e.first + delta
+	e.offset = e.end
+	e.end = e.end + length
 	return b[n:], true
 }
 
@@ -155,7 +160,8 @@ func decodeIndex(b []byte, end uint64) (Index, bool) {
 	if !ok {
 		return Index{}, false
 	}
-	x, e := newIndex(n), indexEntry{end: base.HeaderBytes}
+	x := newIndex(n)
+	e := indexEntry{end: base.HeaderBytes}
 	for i := 0; i < n && ok; i++ {
 		b, ok = e.next(b)
 		x.first[i], x.offset[i] = e.first, e.offset

@@ -58,7 +58,8 @@ func (r *Reader) Iter(lo, hi uint64) *Iter {
 	default:
 		first, _ := r.pages.blocks(lo)
 		_, last := r.pages.blocks(hi)
-		it.page, it.endPage = first, last+1
+		it.page = first
+		it.endPage = last + 1
 	}
 	return it
 }
@@ -70,7 +71,10 @@ func (it *Iter) enter(x *Index) {
 		first++
 	}
 	_, last := x.blocks(it.hi)
-	it.x, it.next, it.ahead, it.end = x, first, first, last+1
+	it.x = x
+	it.next = first
+	it.ahead = first
+	it.end = last + 1
 	if it.next < it.end && x.offset[it.end]-x.offset[first] <= 4*firstReadBytes {
 		it.read = 4 * firstReadBytes // all at once
 	}
@@ -86,7 +90,9 @@ func (it *Iter) Next() bool {
 			}
 			it.at = it.block.next(it.at)
 			if it.rec.Token > it.hi {
-				it.end, it.endPage, it.block.n = 0, 0, 0
+				it.end = 0
+				it.endPage = 0
+				it.block.n = 0
 				return false
 			}
 			return true
@@ -113,7 +119,8 @@ func (it *Iter) takeScratch() {
 func (it *Iter) loadPage() {
 	it.takeScratch()
 	var x *Index
-	if x, it.err = it.r.readPages(it.page, it.page, it.hi, it.scratch); it.err == nil {
+	x, it.err = it.r.readPages(it.page, it.page, it.hi, it.scratch)
+	if it.err == nil {
 		it.page++
 		it.enter(x)
 	}
@@ -123,7 +130,8 @@ func (it *Iter) loadPage() {
 func (it *Iter) load() {
 	x := it.x
 	if it.next >= it.ahead {
-		it.from, it.ahead = x.offset[it.next], it.next+1
+		it.from = x.offset[it.next]
+		it.ahead = it.next + 1
 		for it.ahead < it.end && x.offset[it.ahead+1]-it.from <= uint64(it.read) {
 			it.ahead++
 		}
@@ -141,7 +149,8 @@ func (it *Iter) load() {
 		}
 	}
 	stored := it.window[x.offset[it.next]-it.from : x.offset[it.next+1]-it.from]
-	if it.block, it.err = it.r.unpack(x, it.next, stored, it.scratch); it.err != nil {
+	it.block, it.err = it.r.unpack(x, it.next, stored, it.scratch)
+	if it.err != nil {
 		return
 	}
 	if it.block.n == 1 && len(it.block.bodies) > largestBlockBytes {
@@ -173,7 +182,12 @@ func (it *Iter) Close() error {
 		}
 		iterMemory.Put(s)
 	}
-	it.end, it.block, it.window, it.scratch = 0, block{}, nil, nil
-	it.next, it.endPage, it.x = 0, 0, nil
+	it.end = 0
+	it.block = block{}
+	it.window = nil
+	it.scratch = nil
+	it.next = 0
+	it.endPage = 0
+	it.x = nil
 	return it.err
 }

@@ -39,7 +39,8 @@ var errMeta = errors.New("table: malformed properties")
 // add counts one record in.
 func (m *Meta) add(r *base.Record) {
 	if m.Count == 0 {
-		m.MinToken, m.MinDot = r.Token, r.Min
+		m.MinToken = r.Token
+		m.MinDot = r.Min
 	}
 	m.Count++
 	m.MaxToken = r.Token
@@ -94,7 +95,8 @@ func DecodeMeta(b []byte) (m Meta, rest []byte, err error) {
 // appendProperties appends the properties section: the Meta, whose size and
 // hash only the footer knows and which are 0 here, and the actors.
 func appendProperties(dst []byte, m Meta, actors []uint64) []byte {
-	m.Bytes, m.Hash = 0, 0
+	m.Bytes = 0
+	m.Hash = 0
 	dst = AppendMeta(dst, m)
 	dst = binary.AppendUvarint(dst, uint64(len(actors)))
 	for _, a := range actors {

@@ -77,7 +77,8 @@ func readMeta(f vfs.File, id uint64) (Meta, []uint64, footer, error) {
 	if !ok || m.ID != id {
 		return Meta{}, nil, footer{}, base.Corrupt(base.TableName(id), int64(foot.properties), fmt.Sprintf("properties of table %d", id), "something else")
 	}
-	m.Bytes, m.Hash = foot.at+footerBytes, foot.hash
+	m.Bytes = foot.at + footerBytes
+	m.Hash = foot.hash
 	return m, actors, foot, nil
 }
 
@@ -164,7 +165,10 @@ func cutPages(section []byte, id uint64, foot footer) (p pages, blocks int, ok b
 		return p, 0, false
 	}
 	n := (blocks + pageBlocks - 1) / pageBlocks
-	p.first, p.offset, p.at, p.sum = make([]uint64, n), make([]uint64, n+1), make([]uint32, n+1), make([]uint32, n)
+	p.first = make([]uint64, n)
+	p.offset = make([]uint64, n+1)
+	p.at = make([]uint32, n+1)
+	p.sum = make([]uint32, n)
 	e := indexEntry{end: base.HeaderBytes}
 	for i := range blocks {
 		at := len(section) - len(entries)
@@ -185,8 +189,10 @@ func cutPages(section []byte, id uint64, foot footer) (p pages, blocks int, ok b
 // readPages gives the index of pages lo to hi, both included, without the blocks that begin
 // above a token. It lies in the Scratch.
 func (r *Reader) readPages(lo, hi int, upTo uint64, s *Scratch) (*Index, error) {
-	p, x := &r.pages, &s.index
-	x.first, x.offset = x.first[:0], append(x.offset[:0], p.offset[lo])
+	p := &r.pages
+	x := &s.index
+	x.first = x.first[:0]
+	x.offset = append(x.offset[:0], p.offset[lo])
 	for i := lo; i <= hi; i++ {
 		off := int64(r.foot.index) + int64(p.at[i])
 		s.stored = resize(s.stored, int(p.at[i+1]-p.at[i]))
@@ -208,7 +214,8 @@ func (r *Reader) readPages(lo, hi int, upTo uint64, s *Scratch) (*Index, error) 
 			if e.first > upTo {
 				return x, nil
 			}
-			x.first, x.offset = append(x.first, e.first), append(x.offset, e.end)
+			x.first = append(x.first, e.first)
+			x.offset = append(x.offset, e.end)
 		}
 	}
 	return x, nil

@@ -72,7 +72,8 @@ func (s *Scratch) Leave() {
 		return
 	}
 	if len(s.place) == cap(s.place) {
-		s.stored, s.content = nil, nil
+		s.stored = nil
+		s.content = nil
 	}
 	<-s.place
 	s.place = nil
@@ -131,7 +132,7 @@ func (r *Reader) Get(token uint64, key []byte, s *Scratch) (base.Record, bool, e
 	}
 	var rec base.Record
 	p, found, ok := b.search(token, key)
-	if !ok || found && !b.record(p, r.actors, &rec) {
+	if !ok || (found && !b.record(p, r.actors, &rec)) {
 		return base.Record{}, false, r.malformed(x, lo)
 	}
 	return rec, found, nil
@@ -142,7 +143,8 @@ const largeBytes = 64 << 10
 
 // load reads block i into the Scratch.
 func (r *Reader) load(x *Index, i int, s *Scratch) (block, error) {
-	from, to := x.offset[i], x.offset[i+1]
+	from := x.offset[i]
+	to := x.offset[i+1]
 	if to-from >= largeBytes && r.shared != nil && r.shared.Large != nil {
 		s.Leave()
 		places := r.shared.Large
@@ -165,7 +167,8 @@ func (r *Reader) load(x *Index, i int, s *Scratch) (block, error) {
 
 // unpack verifies, decompresses and parses block i.
 func (r *Reader) unpack(x *Index, i int, stored []byte, s *Scratch) (block, error) {
-	off, n := int64(x.offset[i]), len(stored)-4
+	off := int64(x.offset[i])
+	n := len(stored) - 4
 	if want, found := checksums(r.meta.ID, x.offset[i], stored); want != found && defences.BlockChecksum {
 		return block{}, base.Corrupt(r.name, off, want, found)
 	}

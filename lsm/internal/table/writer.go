@@ -241,7 +241,8 @@ func (w *Writer) Finish() (Meta, error) {
 	// XFS sets space aside behind a growing file, up to as much again, and keeps it while the file
 	// is open. A truncation gives it back. If that fails, the table is as good.
 	_ = w.f.Truncate(int64(w.off))
-	w.meta.Bytes, w.meta.Hash = w.off, foot.hash
+	w.meta.Bytes = w.off
+	w.meta.Hash = foot.hash
 	return w.meta, nil
 }
 

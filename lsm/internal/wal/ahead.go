@@ -72,7 +72,8 @@ func (w *Writer) fill() error {
 		return nil
 	}
 	ahead := min(max(w.off, firstAheadBytes), aheadBytes) // a short run writes few zeros
-	w.filled, w.zeroed = min(pageOf(w.off+ahead), w.size), true
+	w.filled = min(pageOf(w.off+ahead), w.size)
+	w.zeroed = true
 	return w.zero(pageAfter(w.off), w.filled)
 }
 

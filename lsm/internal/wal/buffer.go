@@ -43,7 +43,8 @@ func (g *Group) Drop() (dropped []Entry) {
 	if len(g.Entries) == 0 {
 		return nil
 	}
-	rest, kept := g.Bytes[GroupHeaderBytes:], 0
+	rest := g.Bytes[GroupHeaderBytes:]
+	kept := 0
 	g.Bytes = g.Bytes[:GroupHeaderBytes]
 	for _, e := range g.Entries {
 		n := 0
@@ -124,7 +125,8 @@ func (b *Buffer) reset(g *Group) {
 		b.memory.Add(int64(cap(g.Bytes)))
 	}
 	clear(g.Entries)
-	g.Bytes, g.Entries = g.Bytes[:GroupHeaderBytes], g.Entries[:0]
+	g.Bytes = g.Bytes[:GroupHeaderBytes]
+	g.Entries = g.Entries[:0]
 }
 
 // reserve makes room for n bytes more.

@@ -58,7 +58,8 @@ type Visitor func(segment uint64, off int64, records []byte) error
 // chain was longer once: see the package comment. All good groups before the
 // damage were visited then, and nothing behind it.
 func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visitor) (Recovered, error) {
-	r, from := replayer{visit: visit, extent: extent, again: rereader{fs: fs, dir: dir}}, extent.From
+	r := replayer{visit: visit, extent: extent, again: rereader{fs: fs, dir: dir}}
+	from := extent.From
 	defer r.again.close()
 	if extent.Closed.Segment >= from {
 		r.closed = extent.Closed
@@ -73,7 +74,8 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 			err = r.segment(fs, dir, n, n == from)
 		}
 		if errors.Is(err, base.ErrCorrupt) {
-			r.out.Damaged, damage = n, err
+			r.out.Damaged = n
+			damage = err
 			if len(r.out.Live) > 0 {
 				r.out.Damaged = r.out.Live[len(r.out.Live)-1]
 			}
@@ -90,15 +92,18 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 		return r.endUnbegun(damage != nil)
 	}
 	if damage == nil {
-		if damage = r.missing(dir, math.MaxUint64); damage != nil {
+		damage = r.missing(dir, math.MaxUint64)
+		if damage != nil {
 			r.out.Damaged = r.closed.Segment
 		}
 	}
 	if damage == nil && r.cut != nil && defences.LogEnd {
-		damage, r.out.Damaged = r.cut, r.last.Segment
+		damage = r.cut
+		r.out.Damaged = r.last.Segment
 	}
 	r.out.At = r.shown
-	tail, durable := Tail{fs: fs, dir: dir, stretches: slices.Clone(r.waiting)}, r.out.Bytes
+	tail := Tail{fs: fs, dir: dir, stretches: slices.Clone(r.waiting)}
+	durable := r.out.Bytes
 	if err := r.showUpTo(r.last.Sequence); err != nil {
 		r.out.Damaged = r.waiting[0].segment
 		return r.out, err
@@ -106,7 +111,8 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 	tail.Bytes = int64(r.out.Bytes - durable)
 	r.out.Tail = tail
 	if !defences.RewriteTail {
-		r.out.At, r.out.Tail = r.last, Tail{}
+		r.out.At = r.last
+		r.out.Tail = Tail{}
 	}
 	if invariants.Enabled {
 		r.checkProven(r.out.At)
@@ -179,7 +185,8 @@ func (r *replayer) segment(fs vfs.FS, dir string, number uint64, required bool) 
 	if badHead != nil {
 		return s.judgeHead(badHead, required)
 	}
-	s.salt, s.length = salt, length
+	s.salt = salt
+	s.length = length
 	end, err := r.groups(s)
 	if err != nil {
 		return err

@@ -127,7 +127,8 @@ func (s *segmentFile) reread(salt uint64, off int64, visit Visitor) (size int64,
 		if err != nil {
 			return 0, s.readError(err)
 		}
-		h.sum, records = base.Extend(h.sum, b), append(records, b...)
+		h.sum = base.Extend(h.sum, b)
+		records = append(records, b...)
 		at += int64(len(b))
 		start := at - int64(len(records))
 		if at == end {

@@ -93,7 +93,8 @@ func (r *replayer) standIn(g group, segment uint64) error {
 			return u.damage
 		}
 	}
-	r.unbegun, r.out.Unbegun = nil, true
+	r.unbegun = nil
+	r.out.Unbegun = true
 	return nil
 }
 
@@ -113,7 +114,8 @@ func (r *replayer) nothingBefore(g group, segment uint64) (bool, error) {
 // endUnbegun gives the result of a Replay in which no segment has stood in for the unbegun one. With
 // damaged, a later segment was refused.
 func (r *replayer) endUnbegun(damaged bool) (Recovered, error) {
-	u, from := r.unbegun, r.extent.From
+	u := r.unbegun
+	from := r.extent.From
 	closedWithGroups := r.closed.Segment != 0
 	if damaged || u.torn || closedWithGroups {
 		return Recovered{Damaged: from}, u.damage

@@ -485,7 +485,8 @@ func (w *Writer) Sync() error {
 			return err
 		}
 	}
-	w.synced, w.started = w.at.Sequence, w.off
+	w.synced = w.at.Sequence
+	w.started = w.off
 	w.uncacheSynced()
 	return nil
 }
@@ -582,7 +583,8 @@ func (w *Writer) Shed() {
 // It may be called by any goroutine.
 func (w *Writer) Shrink() error {
 	w.free.Lock()
-	w.free.capacity, w.free.largest = 0, 0
+	w.free.capacity = 0
+	w.free.largest = 0
 	w.free.Unlock()
 	w.Shed()
 	return w.DropNext()

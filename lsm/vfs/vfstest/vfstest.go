@@ -456,7 +456,8 @@ func (s *suite) concurrent() {
 	var wg sync.WaitGroup
 	for w := range writers {
 		wg.Go(func() {
-			p, q := make([]byte, size), make([]byte, size)
+			p := make([]byte, size)
+			q := make([]byte, size)
 			for i := range writes {
 				for j := range p {
 					p[j] = byte(w*writes + i)

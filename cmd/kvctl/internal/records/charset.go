@@ -72,9 +72,11 @@ func decode(file io.Reader, o *Options) (source, error) {
 // and in UTF-16 each of these has a zero byte on the same side.
 func guessCharset(sample []byte, delimiter byte) string {
 	marks := delimiters + "\r\n:" + strings.Trim(string(delimiter), "\x00")
-	charset, order := "utf-16le", binary.ByteOrder(binary.LittleEndian)
+	charset := "utf-16le"
+	order := binary.ByteOrder(binary.LittleEndian)
 	if countUnits(sample, binary.BigEndian, marks) > countUnits(sample, order, marks) {
-		charset, order = "utf-16be", binary.BigEndian
+		charset = "utf-16be"
+		order = binary.BigEndian
 	}
 	// UTF-8 may have a zero byte beside a delimiter by chance. Its lines still end with one byte.
 	narrow := utf8.Valid(sample) && bytes.Contains(sample, []byte("\n")) && countUnits(sample, order, "\n") == 0

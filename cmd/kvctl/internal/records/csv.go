@@ -137,7 +137,8 @@ var (
 func (l *layout) cell(t *text) (cell string, more bool, err error) {
 	for l.padded && t.skip(" ") {
 	}
-	start, quoted := t.kept.Len(), t.skip(`"`)
+	start := t.kept.Len()
+	quoted := t.skip(`"`)
 	for quoted {
 		t.keepPlain('"')
 		c, ok := t.read()
@@ -160,10 +161,11 @@ func (l *layout) cell(t *text) (cell string, more bool, err error) {
 			err = errAfterQuote
 		}
 	}
-	if cell = string(t.kept.Bytes()[start:]); l.padded && !quoted {
+	cell = string(t.kept.Bytes()[start:])
+	if l.padded && !quoted {
 		cell = strings.TrimRight(cell, " ")
 	}
-	l.escaped = l.escaped || quoted && strings.Contains(cell, `\`)
+	l.escaped = l.escaped || (quoted && strings.Contains(cell, `\`))
 	return cell, c == l.delimiter, err
 }
 

@@ -38,7 +38,8 @@ func detectLayout(sample []byte, o *Options) (layout, error) {
 	var best layout
 	candidates := []byte(delimiters)
 	if m := sepLine.FindSubmatch(sample); m != nil {
-		candidates, best.dataLine = bytes.Clone(m[1]), 2
+		candidates = bytes.Clone(m[1])
+		best.dataLine = 2
 	}
 	if o.Delimiter != 0 {
 		candidates = []byte{o.Delimiter}
@@ -58,8 +59,9 @@ func detectLayout(sample []byte, o *Options) (layout, error) {
 			err := l.byNames(rows[:i], rows[i], o)
 			return l, err
 		}
-		if s := score(rows); s > bestScore || s == bestScore && s > 0 && d == '\t' { // text has few tabs, and 'kvctl scan' prints them
-			best, bestScore = l, s
+		if s := score(rows); s > bestScore || (s == bestScore && s > 0 && d == '\t') { // text has few tabs, and 'kvctl scan' prints them
+			best = l
+			bestScore = s
 		}
 	}
 	err := best.byNumbers(best.sample(sample), o)
@@ -151,7 +153,8 @@ func (l *layout) byNames(above []sampleRow, header sampleRow, o *Options) error 
 
 // byNumbers takes the columns by their positions.
 func (l *layout) byNumbers(rows []sampleRow, o *Options) error {
-	if l.columns = []string{"key", "value"}; len(rows) == 0 {
+	l.columns = []string{"key", "value"}
+	if len(rows) == 0 {
 		return nil
 	}
 	first := rows[0]
@@ -172,7 +175,7 @@ func (l *layout) byNumbers(rows []sampleRow, o *Options) error {
 	likely := names == 0 || o.column(first.cells[0]) == "key"
 	wide := width(first.cells) > len(l.columns)
 	switch {
-	case wide && (o.Header || likely && !o.NoHeader):
+	case wide && (o.Header || (likely && !o.NoHeader)):
 		return fmt.Errorf("%s has more than two columns; choose those of the key and the value, as in %s", shown, fieldFlags(first.cells))
 	case wide && o.NoHeader:
 		l.note("%s has more than two columns; choose two, as in --key-field 1 --value-field 2", shown)
@@ -193,7 +196,8 @@ func (l *layout) byNumbers(rows []sampleRow, o *Options) error {
 
 // fieldFlags are the flags that choose the first two columns of a header.
 func fieldFlags(header []string) string {
-	key, value := strings.TrimSpace(header[0]), strings.TrimSpace(header[1])
+	key := strings.TrimSpace(header[0])
+	value := strings.TrimSpace(header[1])
 	if !plainName.MatchString(key) || !plainName.MatchString(value) || strings.EqualFold(key, value) {
 		return "--header --key-field 1 --value-field 2"
 	}

@@ -27,7 +27,7 @@ func itemIn(object []byte) *item {
 	if !bytes.Contains(object, []byte(`"version"`)) || json.Unmarshal(object, &it) != nil {
 		return nil
 	}
-	if it.Version == nil || it.Modified.IsZero() && !it.absent() {
+	if it.Version == nil || (it.Modified.IsZero() && !it.absent()) {
 		return nil
 	}
 	return &it

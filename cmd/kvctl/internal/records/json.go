@@ -38,7 +38,8 @@ func newJSONReader(t *text, sample []byte, o *Options) *jsonReader {
 
 func (r *jsonReader) next() ([]fields, error) {
 	t := r.text
-	if t.begin(); r.document {
+	t.begin()
+	if r.document {
 		r.keepElement()
 	} else {
 		for c, ok := t.read(); ok && !t.lineEnded(); c, ok = t.read() {
@@ -60,12 +61,16 @@ func (r *jsonReader) next() ([]fields, error) {
 
 // keepElement reads one element of a document, or one byte of what is between them.
 func (r *jsonReader) keepElement() {
-	t, depth, quoted, escaped := r.text, 0, false, false
+	t := r.text
+	depth := 0
+	quoted := false
+	escaped := false
 	for c, ok := t.read(); ok; c, ok = t.read() {
 		switch {
 		case quoted:
-			quoted, escaped = escaped || c != '"', !escaped && c == '\\'
-		case depth == 0 && (c == ']' || c == '[' && !r.inArray):
+			quoted = escaped || c != '"'
+			escaped = !escaped && c == '\\'
+		case depth == 0 && (c == ']' || (c == '[' && !r.inArray)):
 			r.inArray = c == '['
 			return
 		case depth == 0 && (c == ',' || c <= ' '):
@@ -75,7 +80,8 @@ func (r *jsonReader) keepElement() {
 		case c == '{' || c == '[':
 			depth++
 		case c == '}' || c == ']':
-			if depth--; depth <= 0 {
+			depth--
+			if depth <= 0 {
 				t.keep(c)
 				return
 			}
@@ -93,7 +99,8 @@ func (r *jsonReader) fields(object []byte) ([]fields, error) {
 	case object[0] != '{':
 		return nil, errors.New(`not an object such as {"key": "a", "value": "b"}`)
 	}
-	f, d := fields{}, json.NewDecoder(bytes.NewReader(object))
+	f := fields{}
+	d := json.NewDecoder(bytes.NewReader(object))
 	if r.options.ValueField == wholeObject {
 		f["value"] = compact(object)
 	}
@@ -136,7 +143,8 @@ func (f fields) setJSON(name string, raw []byte) error {
 	case raw[0] == '"':
 		var s string
 		json.Unmarshal(raw, &s)
-		if f[name] = s; strings.ContainsRune(s, utf8.RuneError) && hasHalfPair(raw) {
+		f[name] = s
+		if strings.ContainsRune(s, utf8.RuneError) && hasHalfPair(raw) {
 			return fmt.Errorf("the %s has half a surrogate pair, which is no text; give bytes in base64", name)
 		}
 	default:
@@ -144,7 +152,8 @@ func (f fields) setJSON(name string, raw []byte) error {
 		if rest, ok := strings.CutPrefix(text, `{"base64":"`); ok && strings.Count(rest, `"`) == 1 && (name == "group" || name == "key" || name == "value") {
 			return f.setJSON(name+"_base64", []byte(`"`+strings.TrimSuffix(rest, "}")))
 		}
-		if f[name] = text; name != "value" && strings.IndexByte("{[tf", raw[0]) >= 0 {
+		f[name] = text
+		if name != "value" && strings.IndexByte("{[tf", raw[0]) >= 0 {
 			return fmt.Errorf("the %s is neither a string nor a number", name)
 		}
 	}

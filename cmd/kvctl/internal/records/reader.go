@@ -102,7 +102,7 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 		}
 	}
 	r := &Reader{options: o, text: newText(src.in), source: src, told: map[string]bool{}}
-	if o.Format == JSONL || o.Format == "" && looksLikeJSON(sample) {
+	if o.Format == JSONL || (o.Format == "" && looksLikeJSON(sample)) {
 		r.next = newJSONReader(r.text, sample, &o).next
 		return r, nil
 	}
@@ -237,7 +237,10 @@ func newText(in *bufio.Reader) *text { return &text{in: in, line: 1} }
 func (t *text) begin() {
 	t.skip(bom)
 	t.kept.Reset()
-	t.first, t.last, t.tooLong, t.doubts = t.line, t.line, false, t.doubts[:0]
+	t.first = t.line
+	t.last = t.line
+	t.tooLong = false
+	t.doubts = t.doubts[:0]
 }
 
 func (t *text) doubt(what string) {
@@ -247,10 +250,12 @@ func (t *text) doubt(what string) {
 }
 
 func (t *text) read() (c byte, ok bool) {
-	if c, t.err = t.in.ReadByte(); t.err != nil {
+	c, t.err = t.in.ReadByte()
+	if t.err != nil {
 		return 0, false
 	}
-	if t.last = t.line; c == '\n' || c == '\r' && !startsWith(t.in, "\n") {
+	t.last = t.line
+	if c == '\n' || (c == '\r' && !startsWith(t.in, "\n")) {
 		t.line++
 	}
 	return c, true
@@ -266,7 +271,8 @@ func (t *text) skip(s string) bool {
 }
 
 func (t *text) keep(b ...byte) {
-	if t.tooLong = t.tooLong || t.kept.Len()+len(b) > MaxRecordBytes; !t.tooLong {
+	t.tooLong = t.tooLong || t.kept.Len()+len(b) > MaxRecordBytes
+	if !t.tooLong {
 		t.kept.Write(b)
 	}
 }

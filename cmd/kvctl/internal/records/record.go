@@ -72,7 +72,7 @@ func ParseTTL(s string) (time.Duration, error) {
 		unit = "s"
 	}
 	d, err := time.ParseDuration(s + unit)
-	if err != nil || d != 0 && d < time.Millisecond {
+	if err != nil || (d != 0 && d < time.Millisecond) {
 		return 0, fmt.Errorf("%.40q is no TTL; use seconds, or a duration from 1ms up such as 90m", s)
 	}
 	return d, nil
@@ -126,7 +126,8 @@ func (f fields) has(name string) bool {
 
 // bytes decodes the group, the key or the value.
 func (f fields) bytes(name string) (string, error) {
-	text, coded := f[name], f[name+"_base64"]
+	text := f[name]
+	coded := f[name+"_base64"]
 	switch encoding := strings.TrimSpace(f["encoding"]); {
 	case !f.has(name) && name == "value":
 		return "", errors.New("there is no value; if it has another name, give that as --value-field, or --value-field . for a whole JSON object")

@@ -99,7 +99,8 @@ func (w *Writer) Write(r Record) error {
 	if w.json == nil {
 		group, name, _ := kvstore.SplitKey(r.Key)
 		if !w.groups || group == "" { // an empty cell says that there is none
-			group, name = "", r.Key
+			group = ""
+			name = r.Key
 		}
 		cells, encoding := encode(string(group), name, r.Value)
 		expires := ""
@@ -158,14 +159,14 @@ func escape(cell string) string {
 	b.Grow(len(cell))
 	for atStart := true; cell != ""; {
 		r, n := utf8.DecodeRuneInString(cell)
-		if isControl(r) || r == '\r' || r == '\ufeff' || r == utf8.RuneError || atStart && strings.ContainsRune("=+-@\t＝＋－＠", r) {
+		if isControl(r) || r == '\r' || r == '\ufeff' || r == utf8.RuneError || (atStart && strings.ContainsRune("=+-@\t＝＋－＠", r)) {
 			for i := range n {
 				fmt.Fprintf(&b, "%%%02X", cell[i])
 			}
 		} else {
 			b.WriteString(cell[:n])
 		}
-		atStart = strings.ContainsRune(",;\t\n", r) || atStart && (r == '"' || unicode.IsSpace(r))
+		atStart = strings.ContainsRune(",;\t\n", r) || (atStart && (r == '"' || unicode.IsSpace(r)))
 		cell = cell[n:]
 	}
 	return b.String()

@@ -79,7 +79,8 @@ func (r *run) open(keys, args [][]byte) {
 		r.set(r.globals, [...]string{"KEYS", "ARGV"}[i], t)
 	}
 	r.set(r.globals, "_G", r.globals)
-	r.globals.meta, r.globals.readOnly = sharedGlobals.meta, true
+	r.globals.meta = sharedGlobals.meta
+	r.globals.readOnly = true
 }
 
 func missingGlobal(f *frame) []any {
@@ -147,7 +148,7 @@ var basicFunctions = natives{
 	"setmetatable": func(f *frame) []any {
 		t := f.tableAt(1)
 		meta, isTable := f.arg(2).(*table)
-		f.check(isTable || len(f.args) > 1 && f.arg(2) == nil, 2, "nil or table expected")
+		f.check(isTable || (len(f.args) > 1 && f.arg(2) == nil), 2, "nil or table expected")
 		if f.event(t, "__metatable") != nil {
 			f.fail("cannot change a protected metatable")
 		}
@@ -171,7 +172,8 @@ var basicFunctions = natives{
 		if caught == nil {
 			return append(results(true), values...)
 		}
-		if values, caught = f.try(handler, caught.value); caught != nil {
+		values, caught = f.try(handler, caught.value)
+		if caught != nil {
 			f.stop(limit("the handler of an xpcall has failed"))
 		}
 		return results(false, nth(values, 0))

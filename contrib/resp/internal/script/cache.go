@@ -64,6 +64,7 @@ func (c *Cache) Find(sha string) *Script {
 func (c *Cache) Flush() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.bySHA, c.mu.bytes = nil, 0
+	c.mu.bySHA = nil
+	c.mu.bytes = 0
 	c.mu.used.Init()
 }

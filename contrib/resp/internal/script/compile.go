@@ -126,7 +126,8 @@ func compile(source []byte) (s *Script, err error) {
 }
 
 func (c *compiler) advance() (passed token) {
-	passed, c.lastLine = c.token, c.token.line
+	passed = c.token
+	c.lastLine = c.token.line
 	c.token = c.scan()
 	c.tokens++
 	return passed
@@ -164,7 +165,8 @@ func (c *compiler) leave() { c.level-- }
 func (c *compiler) addLocals(names ...string) (added []*variable) {
 	for _, name := range names {
 		v := &variable{name: name, slot: len(c.locals)}
-		c.locals, added = append(c.locals, v), append(added, v)
+		c.locals = append(c.locals, v)
+		added = append(added, v)
 	}
 	c.require(len(c.locals) <= maxLocals, "function has too many local variables")
 	c.slots = max(c.slots, len(c.locals))

@@ -55,7 +55,8 @@ func (c *compiler) settled(e expression) expression {
 		return e
 	}
 	if c.zero == nil {
-		c.zero, e.endsInFirstZero = e.literal, true
+		c.zero = e.literal
+		e.endsInFirstZero = true
 		return e
 	}
 	return constant(c.zero)
@@ -149,7 +150,9 @@ func (c *compiler) unary(op string, e expression) expression {
 	if op == "not" {
 		e = c.tested(e)
 	}
-	operand, from, line := e.value, e.site, c.lastLine
+	operand := e.value
+	from := e.site
+	line := c.lastLine
 	return c.over(func(f *frame) any {
 		v := operand(f)
 		f.step(line)
@@ -171,7 +174,8 @@ func (c *compiler) logical(op string, a expression) expression {
 		a = c.tested(a)
 	}
 	b := c.settled(c.operation(priorities[op][1]))
-	left, right := a.value, b.value
+	left := a.value
+	right := b.value
 	e := c.over(func(f *frame) any {
 		f.work(1)
 		if v := left(f); isTrue(v) == decisive {
@@ -184,7 +188,9 @@ func (c *compiler) logical(op string, a expression) expression {
 }
 
 func (c *compiler) binary(op string, a, b expression) expression {
-	apply, aSite, bSite := comparisons[op], a.site, b.site
+	apply := comparisons[op]
+	aSite := a.site
+	bSite := b.site
 	if o := arithmetic[op]; o != nil {
 		x, isNumber := a.literal.(float64)
 		y, isToo := b.literal.(float64)
@@ -202,7 +208,8 @@ func (c *compiler) binary(op string, a, b expression) expression {
 func (c *compiler) pair(a, b expression, apply func(r *run, x, y any) any) expression {
 	right, left, local, line := c.settled(b).value, c.settled(a).value, a.local, c.lastLine
 	return c.over(func(f *frame) any {
-		x, y := left(f), right(f)
+		x := left(f)
+		y := right(f)
 		f.step(line)
 		return apply(f.run, local.latest(f, x), y)
 	}, a, b)
@@ -210,15 +217,19 @@ func (c *compiler) pair(a, b expression, apply func(r *run, x, y any) any) expre
 
 // concatenation compiles a whole chain, so that it makes one string.
 func (c *compiler) concatenation(first expression) expression {
-	parts, sites := []expression{first}, []*site{first.site}
+	parts := []expression{first}
+	sites := []*site{first.site}
 	for more := true; more; more = c.accept("..") {
 		e := c.settled(c.operation(priorities[".."][0]))
-		e.values, e.height = nil, e.height+len(parts)/8
-		parts, sites = append(parts, e), append(sites, e.site)
+		e.values = nil
+		e.height = e.height + len(parts)/8
+		parts = append(parts, e)
+		sites = append(sites, e.site)
 	}
 	c.require(c.level+len(parts) <= maxLevels, "chunk has too many syntax levels")
 	// Lua makes one operation of a .. (b .. c), on the line of the inner one.
-	values, line := valuesOf(parts), cmp.Or(parts[len(parts)-1].chainEnd, c.lastLine)
+	values := valuesOf(parts)
+	line := cmp.Or(parts[len(parts)-1].chainEnd, c.lastLine)
 	e := c.over(func(f *frame) any {
 		all := values(f)
 		f.step(line)
@@ -263,7 +274,10 @@ func (c *compiler) simple() expression {
 func (c *compiler) suffixed() (e expression) {
 	if c.accept("(") {
 		e = c.operation(0)
-		e.values, e.callee, e.place, e.operands = nil, nil, nil, nil
+		e.values = nil
+		e.callee = nil
+		e.place = nil
+		e.operands = nil
 		c.expect(")")
 	} else {
 		c.require(c.token.kind == nameToken, "unexpected symbol")
@@ -309,7 +323,8 @@ func (c *compiler) indexed(object, key expression) expression {
 	from := object.site
 	e := c.pair(object, key, func(r *run, t, k any) any { return r.index(t, k, from) })
 	object.operands, key.operands = nil, nil
-	e.operands, e.site = &[2]expression{object, key}, &site{kind: "field", name: "?"}
+	e.operands = &[2]expression{object, key}
+	e.site = &site{kind: "field", name: "?"}
 	if name, ok := key.literal.(string); ok {
 		e.site.name = cString(name)
 	}
@@ -333,7 +348,8 @@ func (c *compiler) call(e expression, method string) expression {
 	if method == "" {
 		from.kind = ""
 		if e.site != nil {
-			from.kind, from.name = e.site.kind, e.site.name
+			from.kind = e.site.kind
+			from.name = e.site.name
 		}
 	}
 	first, firstSite, arguments, key := e.value, e.site, valuesOf(list), any(method)
@@ -356,7 +372,9 @@ func (c *compiler) call(e expression, method string) expression {
 	}
 	e.height += 2
 	made := c.over(func(f *frame) any { return nth(values(f), 0) }, append(list, e)...)
-	made.values, made.callee, made.from = values, callee, from
+	made.values = values
+	made.callee = callee
+	made.from = from
 	return made
 }
 
@@ -387,29 +405,36 @@ func (c *compiler) constructor() expression {
 		}
 		e := c.expression()
 		e.height += 3
-		items, parts, rest = append(items, item{key.value, e.value, key.local, c.lastLine}), append(parts, key, e), nil
+		items = append(items, item{key.value, e.value, key.local, c.lastLine})
+		parts = append(parts, key, e)
+		rest = nil
 		if key.value == nil {
-			elements, rest = elements+1, e.values
+			elements = elements + 1
+			rest = e.values
 		}
 	}
 	c.expect("}")
 	if rest != nil {
-		items, elements = items[:len(items)-1], elements-1
+		items = items[:len(items)-1]
+		elements = elements - 1
 	}
 	return c.over(func(f *frame) any {
 		t := f.newTable(roundedSize(elements), roundedSize(len(items)-elements))
-		batch, stored := make([]any, 0, min(elements, listBatch)), 0
+		batch := make([]any, 0, min(elements, listBatch))
+		stored := 0
 		for _, it := range items {
 			if it.key == nil {
 				batch = append(batch, it.value(f))
 			} else {
-				key, value := it.key(f), it.value(f)
+				key := it.key(f)
+				value := it.value(f)
 				f.line = it.line
 				f.set(t, it.local.latest(f, key), value)
 			}
 			if len(batch) == listBatch {
 				f.setList(t, stored, batch)
-				batch, stored = batch[:0], stored+listBatch
+				batch = batch[:0]
+				stored = stored + listBatch
 			}
 		}
 		if rest != nil {

@@ -10,7 +10,8 @@ var quoter = strings.NewReplacer(`"`, `\"`, `\`, `\\`, "\n", "\\\n", "\r", `\r`,
 
 // format is string.format. Package fmt would count characters for bytes, and has other rules for flags.
 func format(f *frame) []any {
-	rest, b := f.textAt(1), builder{run: f.run}
+	rest := f.textAt(1)
+	b := builder{run: f.run}
 	f.scan(len(rest))
 	for arg := 1; ; {
 		plain, after, found := strings.Cut(rest, "%")
@@ -54,7 +55,8 @@ type directive struct {
 
 func cutDirective(f *frame, s string) (d directive, rest string) {
 	rest = strings.TrimLeft(s, "-+ #0")
-	d.flags, d.precision = s[:len(s)-len(rest)], -1
+	d.flags = s[:len(s)-len(rest)]
+	d.precision = -1
 	if len(d.flags) > 5 {
 		f.fail("invalid format (repeated flags)")
 	}
@@ -72,7 +74,8 @@ func cutDirective(f *frame, s string) (d directive, rest string) {
 		rest = rest[1:]
 		d.precision = number()
 	}
-	if d.verb = byteAt(rest, 0); strings.IndexByte("cdiouxXeEfgGqs", d.verb) < 0 {
+	d.verb = byteAt(rest, 0)
+	if strings.IndexByte("cdiouxXeEfgGqs", d.verb) < 0 {
 		f.fail("invalid option '%%%s' to 'format'", cString(string([]byte{d.verb})))
 	}
 	return d, rest[1:]
@@ -132,7 +135,9 @@ func (d directive) extend(digits string) string {
 }
 
 func (d directive) unsigned(n float64) string {
-	whole, base, prefix := uint64(truncate(n)), 16, ""
+	whole := uint64(truncate(n))
+	base := 16
+	prefix := ""
 	if n >= 1<<63 {
 		whole = uint64(truncate(n-1<<63)) ^ 1<<63
 	}
@@ -152,7 +157,8 @@ func (d directive) unsigned(n float64) string {
 }
 
 func (d directive) fraction(n float64) string {
-	verb, precision := d.verb|0x20, d.precision
+	verb := d.verb | 0x20
+	precision := d.precision
 	if precision < 0 {
 		precision = 6
 	}
@@ -162,10 +168,12 @@ func (d directive) fraction(n float64) string {
 	case !d.has("#"):
 		return strconv.FormatFloat(n, verb, precision, 64)
 	case verb == 'g': // which then keeps its zeros
-		verb, precision = 'e', max(precision, 1)-1
+		verb = 'e'
+		precision = max(precision, 1) - 1
 		_, after, _ := strings.Cut(strconv.FormatFloat(n, verb, precision, 64), "e")
 		if exponent, _ := strconv.Atoi(after); exponent >= -4 && exponent <= precision {
-			verb, precision = 'f', precision-exponent
+			verb = 'f'
+			precision = precision - exponent
 		}
 	}
 	s := strconv.FormatFloat(n, verb, precision, 64)

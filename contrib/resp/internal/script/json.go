@@ -91,7 +91,8 @@ func (e *encoder) arrayLength(t *table) int {
 		if n < 1 || n != math.Floor(n) {
 			return 0
 		}
-		last, count = max(last, n), count+1
+		last = max(last, n)
+		count = count + 1
 	}
 	if last > math.MaxInt32 {
 		e.stop(limit("cjson cannot encode a table whose keys are such large numbers; make strings of them"))
@@ -158,9 +159,11 @@ func (d *decoder) decode(depth int) any {
 		return v
 	}
 	isObject := d.kind == "T_OBJ_BEGIN"
-	closing, described := "T_ARR_END", "comma or array end"
+	closing := "T_ARR_END"
+	described := "comma or array end"
 	if isObject {
-		closing, described = "T_OBJ_END", "comma or object end"
+		closing = "T_OBJ_END"
+		described = "comma or object end"
 	}
 	if depth > maxNesting && (isObject || d.kind == "T_ARR_BEGIN") {
 		d.fail("Found too many nested data structures (%d) at character %d", depth, d.end)
@@ -191,7 +194,11 @@ func (d *decoder) advance() {
 	d.work(1)
 	d.start = span(d.text, d.end, func(c byte) bool { return c == ' ' || c == '\t' || c == '\n' || c == '\r' })
 	rest := d.text[d.start:]
-	found := func(kind string, scalar any, length int) { d.kind, d.scalar, d.end = kind, scalar, d.start+length }
+	found := func(kind string, scalar any, length int) {
+		d.kind = kind
+		d.scalar = scalar
+		d.end = d.start + length
+	}
 	switch c := byteAt(rest, 0); {
 	case jsonSigns[c] != "":
 		found(jsonSigns[c], nil, 1)
@@ -219,7 +226,8 @@ func (d *decoder) cutString() {
 	for i := d.start + 1; ; {
 		end := span(d.text, i, func(c byte) bool { return c != '"' && c != '\\' && c != 0 })
 		b.add(d.text[i:end])
-		rest, wrong := d.text[end:], "invalid escape code"
+		rest := d.text[end:]
+		wrong := "invalid escape code"
 		switch escape := strings.IndexByte(`"\/bfnrt`, byteAt(rest, 1)); {
 		case byteAt(rest, 0) == '"':
 			d.kind, d.scalar, d.end = "T_STRING", b.value(), end+1
@@ -238,7 +246,9 @@ func (d *decoder) cutString() {
 			}
 			wrong = "invalid unicode escape code"
 		}
-		d.kind, d.scalar, d.start = wrong, nil, end
+		d.kind = wrong
+		d.scalar = nil
+		d.start = end
 		return
 	}
 }
@@ -254,13 +264,15 @@ func cutCharacter(s string) (c rune, length int) {
 		}
 		return -1
 	}
-	if c = unit(s); c < 0 {
+	c = unit(s)
+	if c < 0 {
 		return 0, 0
 	}
 	if !utf16.IsSurrogate(c) {
 		return c, width
 	}
-	if c = utf16.DecodeRune(c, unit(s[width:])); c == utf8.RuneError {
+	c = utf16.DecodeRune(c, unit(s[width:]))
+	if c == utf8.RuneError {
 		return 0, 0
 	}
 	return c, 2 * width

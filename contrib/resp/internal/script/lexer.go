@@ -57,7 +57,8 @@ func byteAt(s string, i int) byte {
 }
 
 func (l *lexer) take(n int) (taken string) {
-	taken, l.rest = l.rest[:n], l.rest[n:]
+	taken = l.rest[:n]
+	l.rest = l.rest[n:]
 	return taken
 }
 

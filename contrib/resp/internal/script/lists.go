@@ -3,7 +3,8 @@ package script
 var listFunctions = natives{
 	"concat": join,
 	"foreach": func(f *frame) []any {
-		t, visit := f.tableAt(1), f.functionAt(2)
+		t := f.tableAt(1)
+		visit := f.functionAt(2)
 		for key, value := range f.entries(t, 0) {
 			if result := nth(f.call(visit, key, value), 0); result != nil {
 				return results(result)
@@ -12,7 +13,8 @@ var listFunctions = natives{
 		return nil
 	},
 	"foreachi": func(f *frame) []any {
-		t, visit := f.tableAt(1), f.functionAt(2)
+		t := f.tableAt(1)
+		visit := f.functionAt(2)
 		for i := range f.border(t) {
 			if result := nth(f.call(visit, float64(i+1), f.at(t, i+1)), 0); result != nil {
 				return results(result)
@@ -43,7 +45,8 @@ var listFunctions = natives{
 }
 
 func join(f *frame) []any {
-	separator, b := "", builder{run: f.run}
+	separator := ""
+	b := builder{run: f.run}
 	if f.arg(2) != nil {
 		separator = f.textAt(2)
 	}
@@ -117,7 +120,8 @@ func (s sorter) before(a, b any) bool {
 func (s sorter) element(i int) any { return s.at(s.list, i) }
 
 func (s sorter) swap(i, j int) {
-	a, b := s.element(i), s.element(j)
+	a := s.element(i)
+	b := s.element(j)
 	s.set(s.list, float64(i), b)
 	s.set(s.list, float64(j), a)
 }

@@ -133,12 +133,15 @@ var bitFunctions = natives{
 	"rshift":  shifting(func(a uint32, n int) uint32 { return a >> n }),
 	"tobit":   func(f *frame) []any { return signed(f.bitsAt(1)) },
 	"tohex": func(f *frame) []any {
-		b, format, digits := f.bitsAt(1), "%08x", int64(8)
+		b := f.bitsAt(1)
+		format := "%08x"
+		digits := int64(8)
 		if len(f.args) > 1 {
 			digits = int64(int32(f.bitsAt(2)))
 		}
 		if digits < 0 {
-			format, digits = "%08X", -digits
+			format = "%08X"
+			digits = -digits
 		}
 		return results(fmt.Sprintf(format, b)[8-min(digits, 8):])
 	},

@@ -48,7 +48,8 @@ func cutNumber(s string) (n float64, length int) {
 	if byteAt(s, 0) == '-' {
 		sign = -1
 	}
-	if n, length = cutUnsigned(s[start:]); length == 0 {
+	n, length = cutUnsigned(s[start:])
+	if length == 0 {
 		return 0, 0
 	}
 	return math.Copysign(n, sign), start + length
@@ -63,9 +64,15 @@ func cutUnsigned(s string) (n float64, length int) {
 	case beginsFolded(s, "nan"):
 		return math.NaN(), len("nan")
 	}
-	start, digit, mark, suffix := 0, isDigit, byte('e'), ""
-	if beginsFolded(s, "0x") && (isHexDigit(byteAt(s, 2)) || byteAt(s, 2) == '.' && isHexDigit(byteAt(s, 3))) {
-		start, digit, mark, suffix = 2, isHexDigit, 'p', "p0" // Go wants an exponent there
+	start := 0
+	digit := isDigit
+	mark := byte('e')
+	suffix := ""
+	if beginsFolded(s, "0x") && (isHexDigit(byteAt(s, 2)) || (byteAt(s, 2) == '.' && isHexDigit(byteAt(s, 3)))) {
+		start = 2
+		digit = isHexDigit
+		mark = 'p'
+		suffix = "p0" // Go wants an exponent there
 	}
 	end := span(s, start, digit)
 	if byteAt(s, end) == '.' {
@@ -79,7 +86,8 @@ func cutUnsigned(s string) (n float64, length int) {
 			exponent++
 		}
 		if isDigit(byteAt(s, exponent)) {
-			end, suffix = span(s, exponent, isDigit), ""
+			end = span(s, exponent, isDigit)
+			suffix = ""
 		}
 	}
 	n, _ = strconv.ParseFloat(s[:end]+suffix, 64) // what is too large is infinite
@@ -97,7 +105,7 @@ func parseInBase(s string, base int) (n float64, ok bool) {
 		s = s[2:]
 	}
 	if s == "" || span(s, 0, func(c byte) bool {
-		return isDigit(c) && int(c-'0') < base || c|0x20 >= 'a' && int(c|0x20-'a')+10 < base
+		return (isDigit(c) && int(c-'0') < base) || (c|0x20 >= 'a' && int(c|0x20-'a')+10 < base)
 	}) < len(s) {
 		return 0, false
 	}

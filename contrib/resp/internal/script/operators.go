@@ -14,7 +14,7 @@ const maxChain = 100
 
 func isTrue(v any) bool {
 	b, isBool := v.(bool)
-	return b || !isBool && v != nil
+	return b || (!isBool && v != nil)
 }
 
 func typeOf(v any) string {
@@ -133,7 +133,8 @@ func (r *run) index(object, key any, from *site) any {
 		case *function:
 			return nth(r.call(handler, object, key), 0)
 		default:
-			object, from = handler, nil
+			object = handler
+			from = nil
 		}
 	}
 	r.raise("loop in gettable")
@@ -147,7 +148,8 @@ func (r *run) assign(object, key, value any, from *site) {
 		if !isTable {
 			r.wrongOperand("index", object, from)
 		}
-		place, handler := r.place(t, key), r.event(t, "__newindex")
+		place := r.place(t, key)
+		handler := r.event(t, "__newindex")
 		if *place != nil || handler == nil {
 			*place = value
 			return
@@ -156,7 +158,8 @@ func (r *run) assign(object, key, value any, from *site) {
 			r.call(handler, t, key, value)
 			return
 		}
-		object, from = handler, nil
+		object = handler
+		from = nil
 	}
 	r.raise("loop in settable")
 }
@@ -210,7 +213,8 @@ func (r *run) calculate(o *operator, a, b any, aSite, bSite *site) any {
 // concatenate joins values from the right, as many at once as are strings. It overwrites all.
 func (r *run) concatenate(all []any, sites []*site) any {
 	for len(all) > 1 {
-		first, last := len(all), len(all)-1
+		first := len(all)
+		last := len(all) - 1
 		for first > 0 && isText(all[first-1]) {
 			first--
 		}
@@ -265,12 +269,12 @@ func (r *run) less(a, b any, orEqual bool) bool {
 	switch x := a.(type) {
 	case float64:
 		if y, ok := b.(float64); ok {
-			return x < y || orEqual && x == y
+			return x < y || (orEqual && x == y)
 		}
 	case string:
 		if y, ok := b.(string); ok {
 			r.scan(min(len(x), len(y)))
-			return x < y || orEqual && x == y
+			return x < y || (orEqual && x == y)
 		}
 	}
 	if orEqual {

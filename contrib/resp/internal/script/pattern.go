@@ -87,7 +87,8 @@ func (m *matcher) match(at int, p string, depth int) bool {
 		case strings.HasPrefix(p, "%f"):
 			at, p = m.frontier(at, p[2:])
 		case len(p) > 1 && p[0] == '%' && p[1]-'0' <= 9:
-			at, p = m.again(at, int(p[1])-'1'), p[2:]
+			at = m.again(at, int(p[1])-'1')
+			p = p[2:]
 		default:
 			class, rest := m.cutClass(p)
 			if rest != "" && strings.Contains("?*+-", rest[:1]) {
@@ -96,7 +97,8 @@ func (m *matcher) match(at int, p string, depth int) bool {
 			if !m.has(at, class) {
 				return false
 			}
-			at, p = at+1, rest
+			at = at + 1
+			p = rest
 		}
 	}
 	return false
@@ -161,7 +163,8 @@ func (m *matcher) again(at, i int) int {
 		return -1
 	}
 	s := m.text[m.captures[i].start:m.captures[i].end]
-	if m.scan(len(s)); !strings.HasPrefix(m.text[at:], s) {
+	m.scan(len(s))
+	if !strings.HasPrefix(m.text[at:], s) {
 		return -1
 	}
 	return at + len(s)
@@ -234,7 +237,8 @@ func (m *matcher) cutClass(p string) (class, rest string) {
 
 // has reports whether the text has a character of the class at a place.
 func (m *matcher) has(at int, class string) bool {
-	if m.work(1 + len(class)/8); at >= len(m.text) {
+	m.work(1 + len(class)/8)
+	if at >= len(m.text) {
 		return false
 	}
 	switch c := m.text[at]; class[0] {
@@ -252,11 +256,14 @@ func (m *matcher) has(at int, class string) bool {
 func inSet(c byte, set string) bool {
 	items, negated := strings.CutPrefix(set[1:len(set)-1], "^")
 	for items != "" {
-		found, n := c == items[0], 1
+		found := c == items[0]
+		n := 1
 		if len(items) > 1 && items[0] == '%' {
-			found, n = inClass(c, items[1]), 2
+			found = inClass(c, items[1])
+			n = 2
 		} else if len(items) > 2 && items[1] == '-' {
-			found, n = items[0] <= c && c <= items[2], 3
+			found = items[0] <= c && c <= items[2]
+			n = 3
 		}
 		if found {
 			return !negated

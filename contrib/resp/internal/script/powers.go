@@ -38,7 +38,8 @@ func (a wide) over(b wide) wide {
 // exp takes out a power of two, and sums Taylor's series for the rest.
 func (a wide) exp() float64 {
 	twos := math.Round(a.high / math.Ln2)
-	rest, sum := a.plus(ln2.times(wide{high: -twos})), wide{high: 1}
+	rest := a.plus(ln2.times(wide{high: -twos}))
+	sum := wide{high: 1}
 	for n := 20.0; n > 0; n-- {
 		sum = sum.times(rest).over(wide{high: n}).plus(wide{high: 1})
 	}
@@ -49,9 +50,11 @@ func (a wide) exp() float64 {
 func wideLog(x float64) wide {
 	x, twos := math.Frexp(x)
 	if x < math.Sqrt2/2 {
-		x, twos = 2*x, twos-1
+		x = 2 * x
+		twos = twos - 1
 	}
-	z, sum := exactSum(x, -1).over(exactSum(x, 1)), wide{}
+	z := exactSum(x, -1).over(exactSum(x, 1))
+	sum := wide{}
 	for n, square := 35.0, z.times(z); n > 0; n -= 2 {
 		sum = sum.times(square).plus(wide{high: 2}.over(wide{high: n}))
 	}
@@ -95,7 +98,8 @@ func decimalLogarithm(x float64) float64 {
 	const high, low = 3.01029995663611771306e-01, 3.69423907715893078616e-13
 	x, twos := math.Frexp(x)
 	if twos > 0 {
-		x, twos = 2*x, twos-1
+		x = 2 * x
+		twos = twos - 1
 	}
 	n := float64(twos)
 	return float64(n*low) + float64(math.Log10E*wideLog(x).high) + float64(n*high)

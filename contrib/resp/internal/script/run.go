@@ -107,7 +107,8 @@ func (s *Script) Run(ctx context.Context, keys, args [][]byte, command Command) 
 		if p == nil {
 			return
 		}
-		reply, err = nil, r.stopped
+		reply = nil
+		err = r.stopped
 		if t, ok := p.(thrown); ok {
 			reply = failure(describeThrown(t.value), s.place(r))
 		} else if why, ok := err.(limit); ok {
@@ -152,7 +153,8 @@ func (r *run) stop(err error) {
 
 // work counts n steps.
 func (r *run) work(n int) {
-	if r.steps += n; r.steps >= r.nextLook {
+	r.steps += n
+	if r.steps >= r.nextLook {
 		r.look()
 	}
 }
@@ -215,7 +217,10 @@ func (r *run) throw(position, text string) {
 
 // try is call, and catches an error.
 func (r *run) try(called any, args ...any) (results []any, caught *thrown) {
-	top, depth, nested, done := r.top, r.depth, r.nested, false
+	top := r.top
+	depth := r.depth
+	nested := r.nested
+	done := false
 	defer func() {
 		if done || r.stopped != nil {
 			return
@@ -225,16 +230,21 @@ func (r *run) try(called any, args ...any) (results []any, caught *thrown) {
 		if !ok {
 			panic(p)
 		}
-		r.top, r.depth, r.nested, caught = top, depth, nested, &t
+		r.top = top
+		r.depth = depth
+		r.nested = nested
+		caught = &t
 		r.work(20)
 	}()
-	results, done = r.call(called, args...), true
+	results = r.call(called, args...)
+	done = true
 	return results, nil
 }
 
 // call calls a value for the library or a metatable.
 func (r *run) call(called any, args ...any) []any {
-	if r.nested++; r.nested > maxNested {
+	r.nested++
+	if r.nested > maxNested {
 		r.stop(errDepth)
 	}
 	results := r.callFrom(nil, called, args)
@@ -244,11 +254,16 @@ func (r *run) call(called any, args ...any) []any {
 
 func (r *run) callFrom(from *site, called any, args []any) []any {
 	next, args := r.callable(from, called, args)
-	f, depth := &frame{run: r, caller: r.top, from: from, tailCall: next, results: args}, r.depth
+	f := &frame{run: r, caller: r.top, from: from, tailCall: next, results: args}
+	depth := r.depth
 	for r.top = f; f.tailCall != nil; f.replaced++ {
-		f.function, f.args, f.tailCall, f.results = f.tailCall, f.results, nil, nil
+		f.function = f.tailCall
+		f.args = f.results
+		f.tailCall = nil
+		f.results = nil
 		r.work(2 + len(f.args)/2)
-		if r.depth = depth + 4 + len(f.args)/8; r.depth > maxDepth {
+		r.depth = depth + 4 + len(f.args)/8
+		if r.depth > maxDepth {
 			r.stop(errDepth)
 		}
 		if f.function.native != nil {
@@ -257,7 +272,8 @@ func (r *run) callFrom(from *site, called any, args []any) []any {
 			f.execute(f.function.prototype)
 		}
 	}
-	r.top, r.depth = f.caller, depth
+	r.top = f.caller
+	r.depth = depth
 	return f.results
 }
 

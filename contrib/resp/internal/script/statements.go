@@ -171,12 +171,15 @@ func (c *compiler) forLoop() statement {
 	body := c.loopBody()
 	return func(f *frame) flow {
 		given := start(f)
-		called, state, control := nth(given, 0), nth(given, 1), nth(given, 2)
+		called := nth(given, 0)
+		state := nth(given, 1)
+		control := nth(given, 2)
 		for {
 			f.line = from.line
 			iterator, args := f.callable(nil, called, []any{state, control})
 			values := f.callFrom(from, iterator, args)
-			if control = nth(values, 0); control == nil {
+			control = nth(values, 0)
+			if control == nil {
 				return onward
 			}
 			declareAll(f, variables, values)
@@ -203,9 +206,10 @@ func (c *compiler) countingLoop(name string) statement {
 			}
 			numbers[i] = n
 		}
-		limit, step := numbers[1], numbers[2]
+		limit := numbers[1]
+		step := numbers[2]
 		// Lua begins one step before the first value, which may round it.
-		for i := numbers[0] - step + step; step > 0 && i <= limit || !(step > 0) && limit <= i; i += step {
+		for i := numbers[0] - step + step; (step > 0 && i <= limit) || (!(step > 0) && limit <= i); i += step {
 			counter.declare(f, i)
 			if how := body(f); how != onward {
 				return how.afterLoop()
@@ -241,7 +245,8 @@ func (c *compiler) declaration() statement {
 	if c.accept("=") {
 		list = c.list()
 	}
-	values, variables := valuesOf(list), c.addLocals(names...)
+	values := valuesOf(list)
+	variables := c.addLocals(names...)
 	return func(f *frame) flow {
 		declareAll(f, variables, values(f))
 		return onward
@@ -261,11 +266,13 @@ func (c *compiler) returning() statement {
 		list = c.list()
 	}
 	if len(list) == 1 && list[0].callee != nil {
-		callee, from := list[0].callee, list[0].from
+		callee := list[0].callee
+		from := list[0].from
 		return func(f *frame) flow {
 			called, args := callee(f)
 			if next, args := f.callable(from, called, args); next.native == nil {
-				f.tailCall, f.results = next, args
+				f.tailCall = next
+				f.results = args
 			} else {
 				f.results = f.callFrom(from, next, args)
 			}
@@ -297,7 +304,8 @@ func (c *compiler) assignment(targets, list []expression) statement {
 			operands = append(operands, o)
 		}
 	}
-	values, line := valuesOf(list), c.lastLine
+	values := valuesOf(list)
+	line := c.lastLine
 	return func(f *frame) flow {
 		f.work(len(targets) - 1)
 		early := make([]any, 0, 4)
@@ -313,7 +321,8 @@ func (c *compiler) assignment(targets, list []expression) statement {
 			if place := targets[i].place; place != nil {
 				*place(f) = nth(all, i)
 			} else {
-				object, key := &operands[2*i], &operands[2*i+1]
+				object := &operands[2*i]
+				key := &operands[2*i+1]
 				f.assign(object.local.latest(f, early[2*i]), key.local.latest(f, early[2*i+1]), nth(all, i), object.site)
 			}
 		}

@@ -27,7 +27,8 @@ var stringFunctions = natives{
 }
 
 func part(s string, first, last int) string {
-	first, last = max(first, 1), min(last, len(s))
+	first = max(first, 1)
+	last = min(last, len(s))
 	if first > last {
 		return ""
 	}
@@ -82,7 +83,8 @@ func shift(from, to byte) func([]byte) {
 }
 
 func repeat(f *frame) []any {
-	s, n := f.textAt(1), max(f.intAt(2), 0)
+	s := f.textAt(1)
+	n := max(f.intAt(2), 0)
 	f.pay(n, len(s))
 	return results(strings.Repeat(s, n))
 }
@@ -122,7 +124,8 @@ func search(f *frame, where bool) []any {
 
 func gmatch(f *frame) []any {
 	f.pay(2, objectBytes)
-	m, from := newMatcher(f), 0
+	m := newMatcher(f)
+	from := 0
 	m.frame = nil // or the function would keep all callers in memory
 	return results(&function{id: f.newID(), native: func(f *frame) []any {
 		m.frame = f
@@ -147,7 +150,8 @@ func gsub(f *frame) []any {
 	for from := 0; n < most && m.search(from); n++ {
 		b.add(m.text[copied:m.start])
 		m.replace(&b, by)
-		copied, from = m.end, max(m.end, m.start+1)
+		copied = m.end
+		from = max(m.end, m.start+1)
 	}
 	b.add(m.text[copied:])
 	return results(b.value(), float64(n))

@@ -133,7 +133,8 @@ func (r *run) place(t *table, key any) *any {
 	}
 	if len(t.nodes) > 0 {
 		if n := r.claim(t, r.home(t, key)); n != nil {
-			n.key, n.value = key, nil
+			n.key = key
+			n.value = nil
 			return &n.value
 		}
 	}
@@ -162,7 +163,9 @@ func (r *run) claim(t *table, home *node) *node {
 	for ; before.next != home; before = before.next {
 		r.work(1)
 	}
-	spare.key, spare.value, spare.next = home.key, home.value, home.next
+	spare.key = home.key
+	spare.value = home.value
+	spare.next = home.next
 	before.next, home.next = spare, nil
 	return home
 }
@@ -173,7 +176,8 @@ func (r *run) rehash(t *table, key any) {
 	var byBits [maxArrayBits + 1]int
 	keys := 0
 	count := func(position int) {
-		if keys++; position > 0 {
+		keys++
+		if position > 0 {
 			byBits[bits.Len(uint(position-1))]++
 		}
 	}
@@ -188,17 +192,22 @@ func (r *run) rehash(t *table, key any) {
 			count(arrayPosition(n.key))
 		}
 	}
-	size, inArray, sum := 0, 0, 0
+	size := 0
+	inArray := 0
+	sum := 0
 	for b, n := range byBits {
-		if sum += n; n > 0 && sum > 1<<b/2 {
-			size, inArray = 1<<b, sum
+		sum += n
+		if n > 0 && sum > 1<<b/2 {
+			size = 1 << b
+			inArray = sum
 		}
 	}
 	r.resize(t, size, keys-inArray)
 }
 
 func (r *run) resize(t *table, elements, keys int) {
-	array, nodes := t.array, t.nodes
+	array := t.array
+	nodes := t.nodes
 	if keys > 0 {
 		keys = 1 << bits.Len(uint(keys-1))
 	}
@@ -206,7 +215,8 @@ func (r *run) resize(t *table, elements, keys int) {
 	r.pay(keys-len(nodes), entryBytes)
 	r.pay(elements-len(array), slotBytes)
 	r.work(keys / 4)
-	t.nodes, t.free = make([]node, keys), keys
+	t.nodes = make([]node, keys)
+	t.free = keys
 	for i := range t.nodes {
 		t.nodes[i].index = int32(i)
 	}
@@ -240,7 +250,8 @@ func (r *run) setList(t *table, stored int, values []any) {
 
 // border is the length of a list: a key with a value that is followed by none, or 0.
 func (r *run) border(t *table) int {
-	low, high := 0, len(t.array)
+	low := 0
+	high := len(t.array)
 	if high == 0 || t.array[high-1] != nil {
 		for low, high = high, high+1; r.at(t, high) != nil; low, high = high, 2*high {
 			if high >= 1<<30 {
@@ -278,7 +289,7 @@ func (r *run) entries(t *table, from int) iter.Seq2[any, any] {
 
 // placeAfter gives the place from which a traversal goes on behind a key.
 func (r *run) placeAfter(t *table, key any) int {
-	if i := arrayPosition(key); key == nil || i > 0 && i <= len(t.array) {
+	if i := arrayPosition(key); key == nil || (i > 0 && i <= len(t.array)) {
 		return i
 	}
 	n := r.findNode(t, key)

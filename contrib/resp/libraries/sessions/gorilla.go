@@ -38,7 +38,8 @@ func (s *gorillaStore) New(r *http.Request, name string) (*sessions.Session, err
 	if err != nil {
 		return session, err
 	}
-	session.ID, session.IsNew = cookie.Value, false
+	session.ID = cookie.Value
+	session.IsNew = false
 	decoder := gob.NewDecoder(bytes.NewReader(it.Value))
 	if err := decoder.Decode(&session.Values); err != nil {
 		return session, err
@@ -61,7 +62,8 @@ func (s *gorillaStore) Save(r *http.Request, w http.ResponseWriter, session *ses
 	var err error
 	switch {
 	case session.Options.MaxAge < 0:
-		token, err = "", s.db.Delete(r.Context(), key, kvstore.Strong)
+		token = ""
+		err = s.db.Delete(r.Context(), key, kvstore.Strong)
 	case session.ID == "":
 		_, err = s.db.Put(r.Context(), key, data.Bytes(), ttl)
 	default:

@@ -68,7 +68,7 @@ func Fill(db *kvstore.DB, now time.Time, n, size int, change func(i int, stamp u
 			dot := vclock.Dot{Stamp: stamp, Actor: 1}
 			batch = append(batch, lsm.Record{Token: lsm.Token(key), Key: key, Min: dot, Max: dot, Kind: lsm.Value, Value: bytes.Repeat([]byte{byte(i)}, size)})
 		}
-		if len(batch) == 10_000 || i == n-1 && len(batch) > 0 {
+		if len(batch) == 10_000 || (i == n-1 && len(batch) > 0) {
 			if err := tree(db).Apply(batch); err != nil {
 				return err
 			}
@@ -157,7 +157,8 @@ func FillNoise(db *kvstore.DB, now time.Time, n, size int) error {
 	defer forgetSums(db)
 	noise := rand.NewChaCha8([32]byte{})
 	for i := range n {
-		key, value := fmt.Appendf(nil, "key-%012d", i), make([]byte, size)
+		key := fmt.Appendf(nil, "key-%012d", i)
+		value := make([]byte, size)
 		_, _ = noise.Read(value)
 		dot := vclock.Dot{Stamp: vclock.NewStamp(now) - uint64(i), Actor: 1}
 		if err := tree(db).Apply([]lsm.Record{{Token: lsm.Token(key), Key: key, Min: dot, Max: dot, Kind: lsm.Value, Value: value}}); err != nil {
@@ -222,7 +223,8 @@ func EndRound(key string, stale *kvstore.DB, others ...*kvstore.DB) error {
 		return err
 	}
 	for _, db := range append(others, stale) {
-		s, v := Store(db), Cluster(db).View()
+		s := Store(db)
+		v := Cluster(db).View()
 		partition := v.Ring.NewSet(uint32(v.Ring.Partition(ring.Token(key))))
 		if _, err := s.Horizons.CloseUpTo(partition, rec.Max.Stamp); err != nil {
 			return err

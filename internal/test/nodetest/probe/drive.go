@@ -59,7 +59,8 @@ func Charge(db *kvstore.DB, bytes int) { Store(db).Throttle.Charge(pace.Routine,
 // TakeRound carries a node that is alone through a round for all partitions, repeats
 // its last step, and gives what came of each.
 func TakeRound(db *kvstore.DB) (statuses []replica.Status) {
-	v, life := Cluster(db).View(), lifeOf(db)
+	v := Cluster(db).View()
+	life := lifeOf(db)
 	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: []uint64{UID(db)}, Partitions: v.Owned, Horizon: vclock.NewStamp(life.Clock().Add(-life.MaxRequest))}
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord, replica.RoundRecord} {
 		reply, _ := repairOf(db).AskStep(UID(db), m)
@@ -117,7 +118,8 @@ func ExchangeWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
 
 // Lag remembers a node's epoch. lag puts the node back into it, until catchUp.
 func Lag(db *kvstore.DB) (lag func() (catchUp func())) {
-	view, place := field[atomic.Pointer[cluster.View]](Cluster(db), "view"), field[atomic.Pointer[store.Place]](Store(db), "place")
+	view := field[atomic.Pointer[cluster.View]](Cluster(db), "view")
+	place := field[atomic.Pointer[store.Place]](Store(db), "place")
 	remembered := *view.Load()
 	return func() func() {
 		old := remembered
@@ -177,7 +179,8 @@ func KeepCounted(db *kvstore.DB, key string, member uint64, ahead time.Duration)
 
 // RoundByHand plans a round for the partitions of a node's first group. It gives what has an owner do one step of it.
 func RoundByHand(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error) {
-	v, life := Cluster(db).View(), lifeOf(db)
+	v := Cluster(db).View()
+	life := lifeOf(db)
 	g := v.Groups()[0]
 	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: g.Owners, Partitions: g.Partitions,
 		Horizon: Store(db).Clock.In(-life.MaxRequest - life.MaxClockOffset)}
