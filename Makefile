@@ -6,8 +6,9 @@
 check:
 	CI_WHOLE=1 bash .ci/run format vet staticcheck imports race fuzz simulation thorough
 
+# The tests of "go test ./...", with the invariant checks turned on.
 test:
-	go test ./...
+	go test -tags=invariants ./...
 
 race:
 	bash .ci/run race

@@ -23,16 +23,12 @@ if [[ ${GOFLAGS-} != *-dwarf=* ]]; then
 	export GOFLAGS
 fi
 
-# Under -trimpath the store is compiled once more for the modules that require it. This flag spares that the
-# builds which share nothing with other steps anyway.
+# With -trimpath, a nested module compiles the store again under its own version of the path. The race and
+# replayable builds share nothing with other steps, so they turn it off and compile the store only once.
 in_place=-trimpath=false
 
 # The programs of deploy are built without cgo. If all are, they share what is compiled. The step race needs it.
 export CGO_ENABLED=0
-
-# These packages have tests inside, and tests outside that open whole nodes. For both in one binary, Go compiles
-# all packages between them and the root once more. So the steps with flags of their own take the two apart.
-two_sided=(./internal/{store,cluster,coord,inspect,repair,repair/move,watch,backup/archiver})
 
 cores=$(getconf _NPROCESSORS_ONLN)
 if command -v nproc >/dev/null; then
@@ -74,15 +70,6 @@ longest_first() {
 # tagged lists the packages that have other files with that tag, or that of tools/replayable.sh, than without.
 tagged() {
 	packages_with '^//go:build .*(invariants|replayable)' "$tags" ./...
-}
-
-# hiding prints the flag for a build without some tests of the two_sided packages. $1 is TestGoFiles for those
-# inside, or XTestGoFiles for those outside. It needs make_work.
-hiding() {
-	local files
-	files=$(go list "$tags" -f "{{range .$1}}\"{{\$.Dir}}/{{.}}\": \"\",{{end}}" "${two_sided[@]}")
-	echo "{\"Replace\": {${files%,}}}" >"$work/$1.json"
-	echo "-overlay=$work/$1.json"
 }
 
 # on_all_cores calls the function $1 for each line of its input, with the words of the line,

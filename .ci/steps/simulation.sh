@@ -4,20 +4,19 @@
 # has one thread, so each gets a process. The test of freed memory runs here, since it needs the tag too.
 # The seeded bugs test the checkers and not the store, so they run only with CI_WHOLE.
 step_simulation() {
-	local package test outside status=0 defaults=./contrib/resp/internal/defaults
+	local package test status=0 defaults=./contrib/resp/internal/defaults
 	local seeded='Defences$|^TestSeededBugs$' others=(./lsm/internal/offheap) left_out=^$
 	if [[ $CI_WHOLE ]]; then
-		others+=(./lsm ./internal/{paxos,watch})
+		others+=(./lsm ./internal/{paxos,watch/integration})
 	else
 		left_out=$seeded
 	fi
 	make_work
-	outside=$(hiding TestGoFiles) # A simulation opens whole nodes, so none is inside.
 	for package in $(printf '%s\n' "${others[@]}" $defaults $(packages_with '^func TestSim[A-Z]' ./...) | awk '!seen[$0]++'); do
 		if [[ $package == ./internal/test/simulation || $package == "$defaults" ]]; then # so that a seed which fails here fails again
 			show tools/replayable.sh "$in_place" -c -ldflags=-w -o "$(binary "$package")" "$package"
 		else
-			show go test -c -vet=off -ldflags=-w "$tags" "$outside" -o "$(binary "$package")" "$package"
+			show go test -c -vet=off -ldflags=-w "$tags" -o "$(binary "$package")" "$package"
 		fi
 		"$(binary "$package")" -test.list "^TestSim[A-Z]|^TestStaleAccess\$|$seeded" |
 			awk -v package="$package" -v left_out="$left_out" '$0 !~ left_out {print package, $0}' >>"$work/tests"
