@@ -32,7 +32,7 @@ func TestBulkLifetime(t *testing.T) {
 		second := open()
 		require.NotSame(t, main, call(second))
 
-		time.Sleep(2 * bulkIdle)
+		time.Sleep(2 * bulkIdleTimeout)
 		require.False(t, second.Up(), "it was idle")
 		require.Zero(t, a.Metrics().Lost)
 

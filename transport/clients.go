@@ -42,7 +42,7 @@ type Clients struct {
 	// Keeper, if not nil, knows more tokens, and has the last word on each client.
 	Keeper Keeper
 
-	crowded bool // the places that are left are for nodes
+	atCapacity bool // the places that are left are for nodes
 }
 
 // A Keeper knows credentials that change while an endpoint is open. It is called from many goroutines.
@@ -70,7 +70,7 @@ var (
 	// ErrBadToken: the client has none of the node's credentials.
 	ErrBadToken = wording.Errorf("transport: the token is wrong or missing; give the node's {ClientToken or AdminToken|--token or --admin-token} or a token of its grants, and none if it has none{|; in its place may stand a --tls-cert that the node's --client-ca has signed}")
 
-	errOlder = fmt.Errorf("%w: it runs a version that serves no clients", ErrVersion)
+	errNodeTooOld = fmt.Errorf("%w: it runs a version that serves no clients", ErrVersion)
 )
 
 const (
@@ -79,16 +79,16 @@ const (
 	serverRole = "kvstore server\n"
 	// clientQueueBytes takes the place of Limits.QueueBytes for replies to a client.
 	clientQueueBytes = 2 << 20
-	// allClientsQueueBytes bounds what waits for all clients together, beyond ownQueueBytes for each.
-	allClientsQueueBytes, ownQueueBytes = 64 << 20, 64 << 10
+	// allClientsQueueBytes bounds what waits for all clients together, beyond perClientReservedBytes for each.
+	allClientsQueueBytes, perClientReservedBytes = 64 << 20, 64 << 10
 )
 
 // admit fills in the token and the role of a visitor, and gives its pass.
 func (c *Clients) admit(v *Visitor, knows func(token string) bool) (pass any, err error) {
-	if c.crowded {
-		return nil, errTooMany
+	if c.atCapacity {
+		return nil, errTooManyConns
 	}
-	v.Token, v.Role, err = c.identify(v.Certificate != nil, knows)
+	v.Token, v.Role, err = c.matchToken(v.Certificate != nil, knows)
 	if c.Keeper == nil {
 		return nil, err
 	}
@@ -102,8 +102,8 @@ func (c *Clients) admit(v *Visitor, knows func(token string) bool) (pass any, er
 	return pass, err
 }
 
-// identify finds the token that a client knows, which may be the empty one, and its role.
-func (c *Clients) identify(certified bool, knows func(token string) bool) (token string, role Role, err error) {
+// matchToken finds the token that a client knows, which may be the empty one, and its role.
+func (c *Clients) matchToken(certified bool, knows func(token string) bool) (token string, role Role, err error) {
 	role = RoleClient
 	if c.AllAdmins {
 		role = RoleAdmin
@@ -116,8 +116,8 @@ func (c *Clients) identify(certified bool, knows func(token string) bool) (token
 		if t.token == "" {
 			continue
 		}
-		if form, found := findForm(t.token, knows); found {
-			return form, t.role, nil
+		if variant, found := findSecretVariant(t.token, knows); found {
+			return variant, t.role, nil
 		}
 		closed = false
 	}
@@ -137,8 +137,8 @@ func (c *Clients) identify(certified bool, knows func(token string) bool) (token
 	return "", 0, ErrBadToken
 }
 
-// agreeWithClient is agree for a client and a node, of which only the versions must match.
-func agreeWithClient(client, node Identity) error {
+// checkClientVersion is agree for a client and a node, of which only the versions must match.
+func checkClientVersion(client, node Identity) error {
 	client.Name = node.Name
 	client.Cluster = node.Cluster
 	client.Features = node.Features
@@ -146,24 +146,24 @@ func agreeWithClient(client, node Identity) error {
 	return err
 }
 
-// proveClient is a client's side of the handshake after the hellos.
-func proveClient(nc net.Conn, mine, theirs hello, transcript proofs) error {
-	refusal := agreeWithClient(mine.identity, theirs.identity)
+// authenticateAsClient is a client's side of the handshake after the hellos.
+func authenticateAsClient(nc net.Conn, mine, theirs hello, transcript handshakeTranscript) error {
+	refusal := checkClientVersion(mine.identity, theirs.identity)
 	if theirs.flags&flagClient == 0 {
-		refusal = errOlder
+		refusal = errNodeTooOld
 	}
 	if err := sendProof(nc, refusal, transcript.proof(clientRole)); err != nil {
 		return err
 	}
 	err := readProof(nc, transcript.proof(serverRole))
-	if err == errUnproved {
+	if err == errProofMismatch {
 		return fmt.Errorf("%w: the other side does not know it", ErrBadToken)
 	}
 	return err
 }
 
-// check is the node's side. Of what a client says about itself only the features are kept.
-func (c *Clients) check(nc net.Conn, mine, theirs hello, transcript proofs) (Identity, error) {
+// authenticateClient is the node's side. Of what a client says about itself only the features are kept.
+func (c *Clients) authenticateClient(nc net.Conn, mine, theirs hello, transcript handshakeTranscript) (Identity, error) {
 	var got [proofBytes]byte
 	if _, err := io.ReadFull(nc, got[:]); err != nil {
 		return Identity{}, err
@@ -173,11 +173,11 @@ func (c *Clients) check(nc net.Conn, mine, theirs hello, transcript proofs) (Ide
 	if state.NegotiatedProtocol == clientALPN && len(state.VerifiedChains) > 0 {
 		v.Certificate = state.VerifiedChains[0][0]
 	}
-	pass, refusal := c.admit(&v, transcript.proves(got[1:], clientRole))
-	if err := agreeWithClient(theirs.identity, mine.identity); err != nil {
+	pass, refusal := c.admit(&v, transcript.keyMatcher(got[1:], clientRole))
+	if err := checkClientVersion(theirs.identity, mine.identity); err != nil {
 		refusal = err
 	}
-	return Identity{Role: v.Role, Pass: pass, Features: theirs.identity.Features}, sendProof(nc, refusal, transcript.with(v.Token).proof(serverRole))
+	return Identity{Role: v.Role, Pass: pass, Features: theirs.identity.Features}, sendProof(nc, refusal, transcript.withKey(v.Token).proof(serverRole))
 }
 
 // tlsState is zero for a connection without TLS.
@@ -188,9 +188,9 @@ func tlsState(nc net.Conn) (state tls.ConnectionState) {
 	return state
 }
 
-// orClients makes the configuration for accepted nodes take clients too, who ask for a protocol
+// alsoAcceptClients makes the configuration for accepted nodes take clients too, who ask for a protocol
 // of their own. They get the same certificate, and are not judged by the rules for nodes.
-func (s *security) orClients(nodes *tls.Config) *tls.Config {
+func (s *tlsSettings) alsoAcceptClients(nodes *tls.Config) *tls.Config {
 	both := nodes.Clone()
 	both.GetConfigForClient = func(hello *tls.ClientHelloInfo) (c *tls.Config, err error) {
 		if renew := nodes.GetConfigForClient; renew != nil {
@@ -214,13 +214,13 @@ func (s *security) orClients(nodes *tls.Config) *tls.Config {
 	return both
 }
 
-// configFor is the configuration for the handshake of a connection from host. Clients get
+// handshakeConfig is the configuration for the handshake of a connection from host. Clients get
 // half the places, so that they cannot keep nodes out.
-func (e *streamEndpoint) configFor(host string) *Config {
+func (e *streamEndpoint) handshakeConfig(host string) *Config {
 	cfg := e.cfg
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	cfg.Clients.crowded = 2*e.mu.accepted >= cfg.Limits.accepted() || 2*e.mu.perHost[host] >= cfg.Limits.acceptedPerHost() ||
+	cfg.Clients.atCapacity = 2*e.mu.accepted >= cfg.Limits.accepted() || 2*e.mu.perHost[host] >= cfg.Limits.acceptedPerHost() ||
 		(cfg.Clients.Most > 0 && e.mu.clients >= cfg.Clients.Most)
 	return &cfg
 }
@@ -241,7 +241,7 @@ func (r Responder) TryReply(head, body []byte) bool {
 	s.b = append(appendReply(s.b, r.id), head...)
 	var err error
 	if c, ok := r.c.(*streamConn); ok {
-		err = c.because(c.out.offer(s.b, body))
+		err = c.withCloseReason(c.out.trySend(s.b, body))
 	} else {
 		err = r.c.Send(s.b, body)
 	}
@@ -249,6 +249,6 @@ func (r Responder) TryReply(head, body []byte) bool {
 	if errors.Is(err, ErrBusy) {
 		return false
 	}
-	r.sent(err)
+	r.handleSendError(err)
 	return true
 }

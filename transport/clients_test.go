@@ -33,7 +33,7 @@ func TestClientsLeaveRoomForNodes(t *testing.T) {
 	defer m.Close()
 	require.NoError(t, meet(t, m, nil, Config{AsClient: true}))
 	require.Eventually(t, func() bool { return m.Metrics().Open == 1 }, time.Minute, time.Millisecond)
-	require.ErrorIs(t, meet(t, m, nil, Config{AsClient: true}), errTooMany)
+	require.ErrorIs(t, meet(t, m, nil, Config{AsClient: true}), errTooManyConns)
 	require.NoError(t, meet(t, m, nil, Config{}))
 }
 

@@ -19,14 +19,14 @@ import (
 // streamConn is a connection over a byte stream. One goroutine connects it and
 // then reads it, and is the only one that calls the handler; another one writes.
 type streamConn struct {
-	e          *streamEndpoint
-	h          Handler // nil until an accepted connection is open
-	host       string  // of the dialer, on an accepted connection
-	remote     atomic.Pointer[Identity]
-	out        *out
-	readsLarge atomic.Bool     // a frame above readBuffer is coming in
-	ctx        context.Context // done when the connection is closed
-	cancel     context.CancelFunc
+	e                 *streamEndpoint
+	h                 Handler // nil until an accepted connection is open
+	host              string  // of the dialer, on an accepted connection
+	remote            atomic.Pointer[Identity]
+	out               *frameWriter
+	readingLargeFrame atomic.Bool     // a frame above readBufferBytes is coming in
+	ctx               context.Context // done when the connection is closed
+	cancel            context.CancelFunc
 	// credential is the form of the secret that the dialer tries; only connect and shake use it.
 	credential string
 
@@ -40,21 +40,25 @@ type streamConn struct {
 func newStreamConn(e *streamEndpoint, h Handler) *streamConn {
 	c := &streamConn{e: e, h: h}
 	c.ctx, c.cancel = context.WithCancel(e.ctx)
-	c.out = newOut(&e.cfg.Limits, &e.count, &e.gather, c.shut)
-	c.out.volume = volumeOf(h)
+	c.out = newFrameWriter(&e.cfg.Limits, &e.count, &e.coalescer, c.closeWithError)
+	c.out.volume = byteCountersFor(h)
 	return c
 }
 
-func (c *streamConn) Send(head, body []byte) error  { return c.because(c.out.send(head, body, false)) }
-func (c *streamConn) Queue(head, body []byte) error { return c.because(c.out.send(head, body, true)) }
-func (c *streamConn) Flush()                        { c.out.flush() }
+func (c *streamConn) Send(head, body []byte) error {
+	return c.withCloseReason(c.out.send(head, body, false))
+}
+func (c *streamConn) Queue(head, body []byte) error {
+	return c.withCloseReason(c.out.send(head, body, true))
+}
+func (c *streamConn) Flush() { c.out.flush() }
 
-// because adds why the connection is down.
-func (c *streamConn) because(err error) error {
+// withCloseReason adds why the connection is down.
+func (c *streamConn) withCloseReason(err error) error {
 	if err != ErrDown {
 		return err
 	}
-	return down(c.reason())
+	return wrapErrDown(c.closeReason())
 }
 
 func (c *streamConn) Remote() Identity {
@@ -65,13 +69,13 @@ func (c *streamConn) Remote() Identity {
 }
 
 func (c *streamConn) Close() error {
-	c.shut(ErrShutdown)
+	c.closeWithError(ErrShutdown)
 	return nil
 }
 
-// shut closes the connection for the given reason; the first one counts. The
+// closeWithError closes the connection for the given reason; the first one counts. The
 // reader then ends, and tells the handler.
-func (c *streamConn) shut(reason error) {
+func (c *streamConn) closeWithError(reason error) {
 	c.mu.Lock()
 	if c.mu.err == nil {
 		c.mu.err = reason
@@ -85,15 +89,15 @@ func (c *streamConn) shut(reason error) {
 	}
 }
 
-func (c *streamConn) reason() error {
+func (c *streamConn) closeReason() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.err
 }
 
-// attach puts the stream below the connection, which may have been closed while
+// setNetConn puts the stream below the connection, which may have been closed while
 // it was dialed.
-func (c *streamConn) attach(nc net.Conn) error {
+func (c *streamConn) setNetConn(nc net.Conn) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.err != nil {
@@ -107,17 +111,17 @@ func (c *streamConn) attach(nc net.Conn) error {
 // connect dials, for a connection of ours, and shakes hands.
 func (c *streamConn) connect(addr string) (net.Conn, error) {
 	var refusal error
-	for _, form := range forms(c.e.cfg.credential()) {
+	for _, variant := range secretVariants(c.e.cfg.credential()) {
 		nc, err := c.dial(addr)
 		if err != nil {
 			return nil, err
 		}
-		if err := c.attach(nc); err != nil {
+		if err := c.setNetConn(nc); err != nil {
 			return nil, err
 		}
-		c.credential = form
-		sc, err := c.shake(nc, addr)
-		wrong, again := errors.AsType[formError](err)
+		c.credential = variant
+		sc, err := c.runHandshake(nc, addr)
+		wrong, again := errors.AsType[secretVariantError](err)
 		if !again {
 			return sc, err
 		}
@@ -127,19 +131,19 @@ func (c *streamConn) connect(addr string) (net.Conn, error) {
 	return nil, refusal
 }
 
-// shake secures the fresh stream and introduces the two sides, within
+// runHandshake secures the fresh stream and introduces the two sides, within
 // HandshakeTimeout.
-func (c *streamConn) shake(nc net.Conn, addr string) (net.Conn, error) {
+func (c *streamConn) runHandshake(nc net.Conn, addr string) (net.Conn, error) {
 	if err := nc.SetDeadline(now().Add(c.e.cfg.Limits.handshakeTimeout())); err != nil {
 		return nil, err
 	}
 	dialer := addr != ""
-	m := meeting{s: c.e.security}
-	sc, err := m.secure(c.ctx, nc, addr)
+	m := tlsHandshake{s: c.e.security}
+	sc, err := m.run(c.ctx, nc, addr)
 	if err != nil {
 		return nil, err
 	}
-	cfg := c.e.configFor(c.host)
+	cfg := c.e.handshakeConfig(c.host)
 	if dialer {
 		toAddr := cfg.withCredential(c.credential)
 		toAddr.Identity = func() Identity { return c.e.cfg.identityFor(Identity{Addr: addr}) }
@@ -147,7 +151,7 @@ func (c *streamConn) shake(nc net.Conn, addr string) (net.Conn, error) {
 	}
 	id, err := handshake(sc, cfg, dialer)
 	if err != nil {
-		return nil, m.refused(err)
+		return nil, m.explainLateError(err)
 	}
 	if err := nc.SetDeadline(time.Time{}); err != nil {
 		return nil, err
@@ -160,43 +164,43 @@ func (c *streamConn) shake(nc net.Conn, addr string) (net.Conn, error) {
 // serve runs an open connection until it ends.
 func (c *streamConn) serve(nc net.Conn, accepted bool) error {
 	if !c.out.start(nc) {
-		return c.reason()
+		return c.closeReason()
 	}
-	c.e.live.Go(c.out.run)
+	c.e.goroutines.Go(c.out.run)
 	c.h.Opened(c)
-	r := reader{c: c, nc: nc, hold: accepted, buf: make([]byte, firstReadBuffer)}
+	r := frameReader{c: c, nc: nc, deferReplies: accepted, buf: make([]byte, initialReadBufferBytes)}
 	return r.run()
 }
 
-// finish tells the handler that the connection is over.
-func (c *streamConn) finish(err error) {
-	c.shut(err)
-	err = c.reason()
+// closeAndNotify tells the handler that the connection is over.
+func (c *streamConn) closeAndNotify(err error) {
+	c.closeWithError(err)
+	err = c.closeReason()
 	if c.remote.Load() != nil {
-		err = lost(err)
+		err = wrapErrClosed(err)
 	} else {
-		err = down(err)
+		err = wrapErrDown(err)
 	}
 	c.h.Closed(c, err)
 }
 
-// A reader's buffer has firstReadBuffer bytes until that is once too little, and
-// then readBuffer. Larger frames get one of their own, for which they wait for
+// A reader's buffer has initialReadBufferBytes bytes until that is once too little, and
+// then readBufferBytes. Larger frames get one of their own, for which they wait for
 // their part of Limits.LargeBytes.
-const firstReadBuffer, readBuffer = 4 << 10, 64 << 10
+const initialReadBufferBytes, readBufferBytes = 4 << 10, 64 << 10
 
-// reader takes frames from the stream and hands them to the handler, a buffer
+// frameReader takes frames from the stream and hands them to the handler, a buffer
 // full at a time.
-type reader struct {
-	c    *streamConn
-	nc   net.Conn
-	hold bool // replies wait for the end of the batch
-	buf  []byte
-	n    int       // bytes in buf, the beginning of a frame
-	due  time.Time // when the read deadline was set; zero: there is none
+type frameReader struct {
+	c             *streamConn
+	nc            net.Conn
+	deferReplies  bool // replies wait for the end of the batch
+	buf           []byte
+	n             int       // bytes in buf, the beginning of a frame
+	deadlineSetAt time.Time // when the read deadline was set; zero: there is none
 }
 
-func (r *reader) run() error {
+func (r *frameReader) run() error {
 	stream := socket.NewReader(r.nc)
 	for {
 		n, err := stream.Read(r.buf[r.n:])
@@ -204,10 +208,10 @@ func (r *reader) run() error {
 		r.c.e.count.reads.Add(1)
 		r.c.e.count.bytesIn.Add(uint64(n))
 		r.c.out.volume.received.Add(uint64(n))
-		if r.n == len(r.buf) && r.n < readBuffer {
-			r.buf = append(r.buf, make([]byte, readBuffer-r.n)...)[:readBuffer]
+		if r.n == len(r.buf) && r.n < readBufferBytes {
+			r.buf = append(r.buf, make([]byte, readBufferBytes-r.n)...)[:readBufferBytes]
 		}
-		batch, size, perr := r.batch()
+		batch, size, perr := r.deliverFrames()
 		switch {
 		case perr != nil:
 			return perr
@@ -216,29 +220,29 @@ func (r *reader) run() error {
 		case err != nil:
 			return err
 		}
-		if size > readBuffer {
-			err = r.large(size)
+		if size > readBufferBytes {
+			err = r.readLargeFrame(size)
 		} else {
-			err = r.limitTime(batch > 0)
+			err = r.updateReadDeadline(batch > 0)
 		}
 		if err != nil {
 			return err
 		}
 		if batch > 1 {
-			r.c.e.gather.yield() // whom the batch woke sends before the next read
+			r.c.e.coalescer.yieldToSenders() // whom the batch woke sends before the next read
 		}
-		if n > readBuffer/2 {
+		if n > readBufferBytes/2 {
 			// The buffer was over half full, so the next read will probably not block.
 			// Yield, or one busy connection starves the other goroutines.
-			r.c.e.gather.courtesy.Yield()
+			r.c.e.coalescer.yielder.Yield()
 		}
 	}
 }
 
-// batch hands over every whole frame and moves what is left to the front. It
+// deliverFrames hands over every whole frame and moves what is left to the front. It
 // gives the number of frames, and the size of the one that is incomplete, as far
 // as known.
-func (r *reader) batch() (frames, size int, err error) {
+func (r *frameReader) deliverFrames() (frames, size int, err error) {
 	c, from := r.c, 0
 	for err == nil {
 		var msg []byte
@@ -246,76 +250,76 @@ func (r *reader) batch() (frames, size int, err error) {
 		if err != nil || msg == nil {
 			break
 		}
-		if frames == 0 && r.hold {
-			c.out.held.Store(true)
+		if frames == 0 && r.deferReplies {
+			c.out.readerWillFlush.Store(true)
 		}
-		if in, ok := c.h.(*inbound); ok && frames%previewFrames == 0 {
-			in.preview(r.buf[from:r.n])
+		if in, ok := c.h.(*inboundHandler); ok && frames%previewFrames == 0 {
+			in.previewCalls(r.buf[from:r.n])
 		}
-		err = c.receive(msg)
+		err = c.deliverMessage(msg)
 		frames++
 		from += size
 	}
 	if from > 0 {
 		r.n = copy(r.buf, r.buf[from:r.n])
-		r.end(frames)
+		r.endBatch(frames)
 	}
 	return frames, size, err
 }
 
-// end closes a batch: the replies leave. Who sends after held is cleared wakes
+// endBatch closes a batch: the replies leave. Who sends after held is cleared wakes
 // the writer; what was sent before is flushed here.
-func (r *reader) end(frames int) {
+func (r *frameReader) endBatch(frames int) {
 	r.c.e.count.framesIn.Add(uint64(frames))
-	if r.hold {
-		r.c.out.held.Store(false)
+	if r.deferReplies {
+		r.c.out.readerWillFlush.Store(false)
 		defer r.c.out.flush()
 	}
 	r.c.h.BatchEnd(r.c)
 }
 
-// limitTime sees to it that a frame that has begun arrives within FrameTimeout,
+// updateReadDeadline sees to it that a frame that has begun arrives within FrameTimeout,
 // or half of that under a stream of frames, where the deadline is not moved each
 // time.
-func (r *reader) limitTime(fresh bool) error {
+func (r *frameReader) updateReadDeadline(newFrame bool) error {
 	if r.n == 0 {
-		if r.due.IsZero() {
+		if r.deadlineSetAt.IsZero() {
 			return nil
 		}
-		r.due = time.Time{}
+		r.deadlineSetAt = time.Time{}
 		return r.nc.SetReadDeadline(time.Time{})
 	}
-	if !fresh && !r.due.IsZero() {
+	if !newFrame && !r.deadlineSetAt.IsZero() {
 		return nil
 	}
 	timeout := r.c.e.cfg.Limits.frameTimeout()
-	if t := now(); t.Sub(r.due) > timeout/2 {
-		r.due = t
+	if t := now(); t.Sub(r.deadlineSetAt) > timeout/2 {
+		r.deadlineSetAt = t
 		return r.nc.SetReadDeadline(t.Add(timeout))
 	}
 	return nil
 }
 
-// largeMemory has buffers for large frames.
-var largeMemory = sync.Pool{New: func() any { return new([]byte) }}
+// largeFramePool has buffers for large frames.
+var largeFramePool = sync.Pool{New: func() any { return new([]byte) }}
 
-// large receives a frame that does not fit into the buffer.
-func (r *reader) large(size int) error {
+// readLargeFrame receives a frame that does not fit into the buffer.
+func (r *frameReader) readLargeFrame(size int) error {
 	c := r.c
-	c.readsLarge.Store(true)
-	defer c.readsLarge.Store(false)
-	if !c.e.budget.take(size, c.ctx.Done()) {
-		return c.reason()
+	c.readingLargeFrame.Store(true)
+	defer c.readingLargeFrame.Store(false)
+	if !c.e.budget.acquire(size, c.ctx.Done()) {
+		return c.closeReason()
 	}
-	defer c.e.budget.give(size)
-	memory := largeMemory.Get().(*[]byte)
-	defer largeMemory.Put(memory)
+	defer c.e.budget.release(size)
+	memory := largeFramePool.Get().(*[]byte)
+	defer largeFramePool.Put(memory)
 	b := *memory
 	if cap(b) < size {
 		b = make([]byte, size)
 	}
 	b = b[:size]
-	if cap(b) <= keepBuffer {
+	if cap(b) <= maxReusedBufferBytes {
 		*memory = b
 	}
 	n := copy(b, r.buf[:r.n])
@@ -323,7 +327,7 @@ func (r *reader) large(size int) error {
 		return err
 	}
 	r.n = 0
-	r.due = time.Time{}
+	r.deadlineSetAt = time.Time{}
 	c.e.count.reads.Add(1)
 	c.e.count.bytesIn.Add(uint64(size - n))
 	c.out.volume.received.Add(uint64(size - n))
@@ -334,18 +338,18 @@ func (r *reader) large(size int) error {
 	if err != nil {
 		return err
 	}
-	c.out.held.Store(r.hold)
-	err = c.receive(msg)
-	r.end(1)
+	c.out.readerWillFlush.Store(r.deferReplies)
+	err = c.deliverMessage(msg)
+	r.endBatch(1)
 	return err
 }
 
 // readRest reads the rest of a large frame. A node has FrameTimeout for each part of it, since a record cannot be
 // cut, and would otherwise never cross a thin link. A client has it for the whole, so that none holds the budget for long.
-func (r *reader) readRest(rest []byte) error {
+func (r *frameReader) readRest(rest []byte) error {
 	partBytes := len(rest)
 	if r.c.Remote().Role == RoleNode {
-		partBytes = nodePart
+		partBytes = nodeChunkBytes
 	}
 	for part := range slices.Chunk(rest, partBytes) {
 		if err := r.nc.SetReadDeadline(now().Add(r.c.e.cfg.Limits.frameTimeout())); err != nil {
@@ -358,31 +362,31 @@ func (r *reader) readRest(rest []byte) error {
 	return nil
 }
 
-// budget bounds the memory of large messages while they are received. It counts
+// memoryBudget bounds the memory of large messages while they are received. It counts
 // in units; a reader takes all units of its message before it allocates.
-type budget struct {
+type memoryBudget struct {
 	turn  chan struct{} // capacity 1: held while units are taken, so nobody holds a part for ever
 	units chan struct{} // what is taken; its capacity is the budget
 }
 
 const budgetUnit = 64 << 10
 
-func newBudget(bytes int) *budget {
-	return &budget{turn: make(chan struct{}, 1), units: make(chan struct{}, (bytes+budgetUnit-1)/budgetUnit)}
+func newMemoryBudget(bytes int) *memoryBudget {
+	return &memoryBudget{turn: make(chan struct{}, 1), units: make(chan struct{}, (bytes+budgetUnit-1)/budgetUnit)}
 }
 
-func unitsOf(bytes int) int { return (bytes + budgetUnit - 1) / budgetUnit }
+func budgetUnitsFor(bytes int) int { return (bytes + budgetUnit - 1) / budgetUnit }
 
-// take waits until bytes are free; false if done was closed first. Those who
+// acquire waits until bytes are free; false if done was closed first. Those who
 // hold units advance or fail within FrameTimeout, so the wait ends.
-func (b *budget) take(bytes int, done <-chan struct{}) bool {
+func (b *memoryBudget) acquire(bytes int, done <-chan struct{}) bool {
 	select {
 	case b.turn <- struct{}{}:
 	case <-done:
 		return false
 	}
 	defer func() { <-b.turn }()
-	for i := range min(unitsOf(bytes), cap(b.units)) {
+	for i := range min(budgetUnitsFor(bytes), cap(b.units)) {
 		select {
 		case b.units <- struct{}{}:
 		case <-done:
@@ -395,9 +399,9 @@ func (b *budget) take(bytes int, done <-chan struct{}) bool {
 	return true
 }
 
-// give returns what take took.
-func (b *budget) give(bytes int) {
-	for range min(unitsOf(bytes), cap(b.units)) {
+// release returns what take took.
+func (b *memoryBudget) release(bytes int) {
+	for range min(budgetUnitsFor(bytes), cap(b.units)) {
 		<-b.units
 	}
 }
@@ -406,25 +410,25 @@ func (b *budget) give(bytes int) {
 // limit bounds what a receiver has to allocate.
 const minCompressed, maxCompressed = 256, 1 << 20
 
-// A packing is the memory for one message in both its forms.
-type packing struct{ plain, packed []byte }
+// A compressionBuffers is the memory for one message in both its forms.
+type compressionBuffers struct{ plain, compressed []byte }
 
-var packings = sync.Pool{New: func() any { return new(packing) }}
+var compressionBufferPool = sync.Pool{New: func() any { return new(compressionBuffers) }}
 
 // compress gives head+body as one message of kindCompressed, or as they are if that saves less than a sixteenth.
 // The result is valid until p is used again.
-func (p *packing) compress(head, body []byte) (_, _ []byte) {
+func (p *compressionBuffers) compress(head, body []byte) (_, _ []byte) {
 	p.plain = append(append(p.plain[:0], head...), body...)
-	p.packed = slices.Grow(p.packed[:0], 1+s2.MaxEncodedLen(len(p.plain)))
-	block := s2.Encode(p.packed[1:cap(p.packed)], p.plain)
+	p.compressed = slices.Grow(p.compressed[:0], 1+s2.MaxEncodedLen(len(p.plain)))
+	block := s2.Encode(p.compressed[1:cap(p.compressed)], p.plain)
 	if len(block) > len(p.plain)-len(p.plain)/16 {
 		return head, body
 	}
-	return append(p.packed, kindCompressed), block
+	return append(p.compressed, kindCompressed), block
 }
 
-// expand is the reverse of compress.
-func (p *packing) expand(msg []byte) (plain []byte, err error) {
+// decompress is the reverse of compress.
+func (p *compressionBuffers) decompress(msg []byte) (plain []byte, err error) {
 	n, err := s2.DecodedLen(msg[1:])
 	if err != nil || n == 0 || n > maxCompressed {
 		return nil, fmt.Errorf("%w: a compressed message of %d bytes", ErrCorrupt, n)
@@ -436,15 +440,15 @@ func (p *packing) expand(msg []byte) (plain []byte, err error) {
 	return p.plain, nil
 }
 
-// receive hands a message to the handler, in its plain form.
-func (c *streamConn) receive(msg []byte) error {
+// deliverMessage hands a message to the handler, in its plain form.
+func (c *streamConn) deliverMessage(msg []byte) error {
 	if msg[0] != kindCompressed || !c.out.compresses.Load() {
 		c.h.Receive(c, msg)
 		return nil
 	}
-	p := packings.Get().(*packing)
-	defer packings.Put(p)
-	plain, err := p.expand(msg)
+	p := compressionBufferPool.Get().(*compressionBuffers)
+	defer compressionBufferPool.Put(p)
+	plain, err := p.decompress(msg)
 	if err == nil {
 		c.h.Receive(c, plain)
 	}

@@ -25,7 +25,7 @@ func TestLargeFrameOnThinLink(t *testing.T) {
 					_, _ = far.Write(make([]byte, 64<<10)) // The reader judges.
 				}
 			}()
-			r := &reader{c: &streamConn{e: new(streamEndpoint)}, nc: near}
+			r := &frameReader{c: &streamConn{e: new(streamEndpoint)}, nc: near}
 			r.c.remote.Store(&Identity{Role: role})
 			err := r.readRest(make([]byte, 1<<20))
 			near.Close()
@@ -46,11 +46,11 @@ func TestLargeWriteOnThinLink(t *testing.T) {
 					time.Sleep(time.Second + 1)
 				}
 			})
-			o := &out{limits: new(Limits), count: new(traffic), nc: near, cur: make([]byte, 1<<20)}
+			o := &frameWriter{limits: new(Limits), count: new(trafficCounters), nc: near, cur: make([]byte, 1<<20)}
 			if role == RoleClient {
-				o.shared = new(atomic.Int64)
+				o.allClientsQueued = new(atomic.Int64)
 			}
-			err := o.finish()
+			err := o.writeRemaining()
 			near.Close()
 			reading.Wait()
 			require.ErrorIs(t, err, want)

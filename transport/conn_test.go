@@ -32,10 +32,10 @@ func FuzzExpand(f *testing.F) {
 	f.Add(make([]byte, 1000))
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff, 0x07})
 	f.Fuzz(func(t *testing.T, data []byte) {
-		plain, _ := new(packing).expand(append([]byte{kindCompressed}, data...))
+		plain, _ := new(compressionBuffers).decompress(append([]byte{kindCompressed}, data...))
 		require.LessOrEqual(t, len(plain), maxCompressed)
-		if head, body := new(packing).compress(nil, data); head != nil && len(data) <= maxCompressed {
-			plain, err := new(packing).expand(slices.Concat(head, body))
+		if head, body := new(compressionBuffers).compress(nil, data); head != nil && len(data) <= maxCompressed {
+			plain, err := new(compressionBuffers).decompress(slices.Concat(head, body))
 			require.NoError(t, err)
 			require.True(t, bytes.Equal(data, plain))
 		}

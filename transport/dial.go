@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// nextAddr is how long one address of a name is tried alone before the next one is, too.
-const nextAddr = 250 * time.Millisecond
+// dialFallbackDelay is how long one address of a name is tried alone before the next one is, too.
+const dialFallbackDelay = 250 * time.Millisecond
 
 // dial gives a connection to addr, or to the first that answers of the addresses behind it.
 // Only connecting counts against the handshake's timeout, not looking the name up.
@@ -25,12 +25,12 @@ func (c *streamConn) dial(addr string) (net.Conn, error) {
 	if len(addrs) == 1 {
 		return s.Dial(ctx, addrs[0])
 	}
-	return race(ctx, s.Dial, addrs, min(nextAddr, timeout/time.Duration(2*len(addrs)+1)))
+	return dialParallel(ctx, s.Dial, addrs, min(dialFallbackDelay, timeout/time.Duration(2*len(addrs)+1)))
 }
 
-// race dials the addresses, each a pause after the one before, or as soon as all before have
+// dialParallel dials the addresses, each a pause after the one before, or as soon as all before have
 // failed, and gives the first connection. The others are closed.
-func race(ctx context.Context, dial func(context.Context, string) (net.Conn, error), addrs []string, pause time.Duration) (net.Conn, error) {
+func dialParallel(ctx context.Context, dial func(context.Context, string) (net.Conn, error), addrs []string, pause time.Duration) (net.Conn, error) {
 	type result struct {
 		nc  net.Conn
 		err error
@@ -86,9 +86,9 @@ func (p *Peer) Dial() {
 	defer p.mu.Unlock()
 	switch {
 	case p.mu.closed:
-	case p.mu.waiting:
+	case p.mu.awaitingRedial:
 		if p.mu.retry != nil && p.mu.retry.Stop() {
-			p.mu.waiting = false
+			p.mu.awaitingRedial = false
 			p.dialLocked()
 		}
 	case p.link.Load() == nil:
@@ -96,9 +96,9 @@ func (p *Peer) Dial() {
 	}
 }
 
-// withPort gives the address that others are told, with the port that the listener has if it
+// resolveZeroPort gives the address that others are told, with the port that the listener has if it
 // says 0.
-func withPort(addr string, listener net.Addr) string {
+func resolveZeroPort(addr string, listener net.Addr) string {
 	host, port, err := net.SplitHostPort(addr)
 	if _, chosen, bad := net.SplitHostPort(listener.String()); err == nil && port == "0" && bad == nil {
 		return net.JoinHostPort(host, chosen)

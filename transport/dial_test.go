@@ -23,7 +23,7 @@ func TestRace(t *testing.T) {
 	}{
 		"the first":         {[]string{"live", "silent"}, true, 0},
 		"after refusals":    {[]string{"refuses", "refuses", "live"}, true, 0},
-		"after silent":      {[]string{"silent", "silent", "silent", "live"}, true, 3 * nextAddr},
+		"after silent":      {[]string{"silent", "silent", "silent", "live"}, true, 3 * dialFallbackDelay},
 		"two that are slow": {[]string{"slow", "slow"}, true, time.Second},
 		"none":              {[]string{"refuses", "refuses"}, false, 0},
 		"nobody answers":    {[]string{"silent", "refuses"}, false, 5 * time.Second},
@@ -52,7 +52,7 @@ func TestRace(t *testing.T) {
 				ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 				defer cancel()
 				began := time.Now()
-				nc, err := race(ctx, dial, tt.addrs, nextAddr)
+				nc, err := dialParallel(ctx, dial, tt.addrs, dialFallbackDelay)
 				require.LessOrEqual(t, time.Since(began), tt.most)
 				if !tt.found {
 					require.Error(t, err)

@@ -59,13 +59,13 @@ func (e *RemoteError) Error() string {
 // largest frame. Codes from 240 up belong to this package.
 const CodeTooLarge = 255
 
-// down wraps why a connection could not be opened, or is not there.
-func down(cause error) error { return because(ErrDown, cause) }
+// wrapErrDown wraps why a connection could not be opened, or is not there.
+func wrapErrDown(cause error) error { return wrapWithCause(ErrDown, cause) }
 
-// lost wraps why an open connection ended.
-func lost(cause error) error { return because(ErrClosed, cause) }
+// wrapErrClosed wraps why an open connection ended.
+func wrapErrClosed(cause error) error { return wrapWithCause(ErrClosed, cause) }
 
-func because(err, cause error) error {
+func wrapWithCause(err, cause error) error {
 	switch {
 	case cause == nil:
 		return err

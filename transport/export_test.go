@@ -4,7 +4,7 @@ package transport
 
 const (
 	SweepInterval = sweepInterval
-	MaxPause      = maxPause
+	MaxPause      = maxRedialBackoff
 	RaceEnabled   = raceEnabled
 )
 
@@ -17,5 +17,5 @@ func (p *Peer) Held() int {
 	o := l.c.(*streamConn).out
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return cap(o.mu.buf) + cap(o.mu.spare) + o.mu.flight
+	return cap(o.mu.buf) + cap(o.mu.spare) + o.mu.inFlightBytes
 }

@@ -7,83 +7,85 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A gather keeps messages back while more are about to be sent, so that they leave in one
+// A writeCoalescer keeps messages back while more are about to be sent, so that they leave in one
 // write. It waits only for goroutines that can run, never for a timer.
 //
 // Yielding the processor does not do that: an idle one picks the writer up at once.
-type gather struct {
-	// trust is how many more reads and writes rely on Hold being called. Without it they yield,
+type writeCoalescer struct {
+	// holdCredit is how many more reads and writes rely on Hold being called. Without it they yield,
 	// as the next best.
-	trust atomic.Int32
-	holds atomic.Int32
-	mu    struct {
-		sync.Mutex        // after out.mu
-		outs       []*out // that keep frames back
+	holdCredit atomic.Int32
+	holds      atomic.Int32
+	mu         struct {
+		sync.Mutex                // after out.mu
+		writers    []*frameWriter // that keep frames back
 	}
 	releases atomic.Uint32 // since frames were last let go
-	courtesy run.Courtesy  // for all yields of the connections
+	yielder  run.Courtesy  // for all yields of the connections
 }
 
-// On many cores there may always be some hold. Frames wait for at most gatherReleases of them,
-// and not at all once they have gatherBytes.
-const gatherReleases, gatherBytes = 64, 32 << 10
+// On many cores there may always be some hold. Frames wait for at most maxCoalesceReleases of them,
+// and not at all once they have maxCoalesceBytes.
+const maxCoalesceReleases, maxCoalesceBytes = 64, 32 << 10
 
-// gatherTrust is what a Hold sets trust to.
-const gatherTrust = 16
+// maxHoldCredit is what a Hold sets trust to.
+const maxHoldCredit = 16
 
 // Hold says that a goroutine is being woken which is likely to send, such as a caller whose
 // reply has come. Messages wait for it, so that they share a write. That goroutine must call
 // Release as soon as it runs. Both may be called on a nil Mux.
 func (m *Mux) Hold() {
-	if m != nil && m.gather != nil {
-		if m.gather.trust.Load() < gatherTrust {
-			m.gather.trust.Store(gatherTrust)
+	if m != nil && m.coalescer != nil {
+		if m.coalescer.holdCredit.Load() < maxHoldCredit {
+			m.coalescer.holdCredit.Store(maxHoldCredit)
 		}
-		m.gather.holds.Add(1)
+		m.coalescer.holds.Add(1)
 	}
 }
 
 // Release ends one Hold.
 func (m *Mux) Release() {
-	if m != nil && m.gather != nil {
-		m.gather.release()
+	if m != nil && m.coalescer != nil {
+		m.coalescer.release()
 	}
 }
 
-// knowsSenders reports whether the gather has lately been told of senders that are about to run. If it has no hold
+// useHoldCredit reports whether the gather has lately been told of senders that are about to run. If it has no hold
 // then, none is. The trust wears off, in case they stop telling.
-func (g *gather) knowsSenders() bool { return g.trust.Load() > 0 && g.trust.Add(-1) >= 0 }
+func (wc *writeCoalescer) useHoldCredit() bool {
+	return wc.holdCredit.Load() > 0 && wc.holdCredit.Add(-1) >= 0
+}
 
-// yield lets senders run that the gather is not told of.
-func (g *gather) yield() {
-	if !g.knowsSenders() {
-		g.courtesy.Yield()
+// yieldToSenders lets senders run that the gather is not told of.
+func (wc *writeCoalescer) yieldToSenders() {
+	if !wc.useHoldCredit() {
+		wc.yielder.Yield()
 	}
 }
 
-func (g *gather) release() {
-	if g.holds.Add(-1) > 0 && g.releases.Add(1) < gatherReleases {
+func (wc *writeCoalescer) release() {
+	if wc.holds.Add(-1) > 0 && wc.releases.Add(1) < maxCoalesceReleases {
 		return
 	}
-	g.releases.Store(0)
-	var room [8]*out
-	g.mu.Lock()
-	outs := append(room[:0], g.mu.outs...)
-	clear(g.mu.outs)
-	g.mu.outs = g.mu.outs[:0]
-	g.mu.Unlock()
-	for _, o := range outs {
+	wc.releases.Store(0)
+	var buf [8]*frameWriter
+	wc.mu.Lock()
+	writers := append(buf[:0], wc.mu.writers...)
+	clear(wc.mu.writers)
+	wc.mu.writers = wc.mu.writers[:0]
+	wc.mu.Unlock()
+	for _, o := range writers {
 		o.resume()
 	}
 }
 
-// enlist reports whether there is a hold. If so, a release will call o.resume.
-func (g *gather) enlist(o *out) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.holds.Load() == 0 {
+// deferIfHeld reports whether there is a hold. If so, a release will call o.resume.
+func (wc *writeCoalescer) deferIfHeld(o *frameWriter) bool {
+	wc.mu.Lock()
+	defer wc.mu.Unlock()
+	if wc.holds.Load() == 0 {
 		return false
 	}
-	g.mu.outs = append(g.mu.outs, o)
+	wc.mu.writers = append(wc.mu.writers, o)
 	return true
 }

@@ -52,7 +52,7 @@ func TestHoldIsBounded(t *testing.T) {
 	a.Hold()
 	defer a.Release()
 	deadline := time.Now().Add(time.Minute)
-	require.NoError(t, p.Call(1, deadline, nil, make([]byte, gatherBytes), done, 0))
+	require.NoError(t, p.Call(1, deadline, nil, make([]byte, maxCoalesceBytes), done, 0))
 	require.NoError(t, (<-done).err)
 
 	require.NoError(t, p.Call(1, deadline, nil, nil, done, 0))
@@ -67,7 +67,7 @@ func FuzzPreview(f *testing.F) {
 	msg := append(appendCall(nil, 1, time.Second, 1), "key"...)
 	f.Add(bytes.Repeat(appendFrame(nil, checksum(msg, nil), msg, nil), 2*previewFrames))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		in := inbound{m: &Mux{cfg: MuxConfig{Preview: func(calls []Preview) { require.LessOrEqual(t, len(calls), previewFrames) }}}}
-		in.preview(b)
+		in := inboundHandler{m: &Mux{cfg: MuxConfig{Preview: func(calls []Preview) { require.LessOrEqual(t, len(calls), previewFrames) }}}}
+		in.previewCalls(b)
 	})
 }

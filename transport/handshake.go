@@ -26,11 +26,11 @@ const (
 	nonceBytes  = 32
 	helloFixed  = 2 + nonceBytes // flags and nonce
 
-	flagKeyed = 1
+	flagHasKey = 1
 	// flagClient says of a dialer that it is a client, of an acceptor that it knows clients.
 	flagClient = 2
-	// flagBare says that white space around a secret does not count.
-	flagBare = 4
+	// flagTrimsSecrets says that white space around a secret does not count.
+	flagTrimsSecrets = 4
 )
 
 // Verdicts, part of the protocol: append only.
@@ -44,9 +44,9 @@ const (
 	verdictTooMany      = 6
 )
 
-// refusals are the errors that the verdicts stand for.
-var refusals = []error{verdictOK: nil, verdictBadKey: ErrBadKey, verdictWrongCluster: ErrWrongCluster, verdictVersion: ErrVersion,
-	verdictNoClients: ErrNoClients, verdictBadToken: ErrBadToken, verdictTooMany: errTooMany}
+// verdictErrors are the errors that the verdicts stand for.
+var verdictErrors = []error{verdictOK: nil, verdictBadKey: ErrBadKey, verdictWrongCluster: ErrWrongCluster, verdictVersion: ErrVersion,
+	verdictNoClients: ErrNoClients, verdictBadToken: ErrBadToken, verdictTooMany: errTooManyConns}
 
 const proofBytes = 1 + sha256.Size
 
@@ -84,12 +84,12 @@ func readHello(r io.Reader) (hello, []byte, error) {
 	buf := make([]byte, helloHeader, 512)
 	if n, err := io.ReadFull(r, buf); err != nil {
 		if n > 0 && string(buf[:min(n, len(magic))]) != magic[:min(n, len(magic))] {
-			return hello{}, nil, notKvstore(buf[:n])
+			return hello{}, nil, badMagicError(buf[:n])
 		}
 		return hello{}, nil, err
 	}
 	if string(buf[:len(magic)]) != magic {
-		return hello{}, nil, notKvstore(buf)
+		return hello{}, nil, badMagicError(buf)
 	}
 	n := int(binary.LittleEndian.Uint16(buf[len(magic):]))
 	if n < helloFixed || helloHeader+n > maxHello {
@@ -115,10 +115,10 @@ func decodeHello(b []byte) (hello, error) {
 	return hello{flags: binary.LittleEndian.Uint16(b), nonce: [nonceBytes]byte(b[2:]), identity: id}, nil
 }
 
-// notKvstore says what the peer seems to be by its first bytes.
-func notKvstore(b []byte) error {
+// badMagicError says what the peer seems to be by its first bytes.
+func badMagicError(b []byte) error {
 	if len(b) >= 2 && (b[0] == 0x15 || b[0] == 0x16) && b[1] == 3 { // an alert or a handshake record
-		return wording.Errorf("%w: the other side speaks TLS and this one does not; "+tlsAtAll, ErrTLS)
+		return wording.Errorf("%w: the other side speaks TLS and this one does not; "+adviceTLSEverywhere, ErrTLS)
 	}
 	return fmt.Errorf("%w: it began with %q", ErrNotKvstore, b)
 }
@@ -139,7 +139,7 @@ func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 	if err != nil {
 		return Identity{}, err
 	}
-	mine := ownHello(cfg)
+	mine := newLocalHello(cfg)
 	if cfg.AsClient {
 		mine.flags |= flagClient
 	}
@@ -151,24 +151,24 @@ func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 		return Identity{}, err
 	}
 	theirs, received, err := readHello(nc)
-	if hungUp(err) {
+	if isClosedByPeer(err) {
 		err = errHungUp
 	}
 	if err != nil {
 		return Identity{}, err
 	}
 
-	transcript := proofs{key: []byte(keyFor(cfg, theirs)), dialer: sent, acceptor: received, binding: binding}
+	transcript := handshakeTranscript{key: []byte(secretForPeer(cfg, theirs)), dialer: sent, acceptor: received, binding: binding}
 	if cfg.AsClient {
-		return theirs.identity, blameForm(proveClient(nc, mine, theirs, transcript), theirs)
+		return theirs.identity, markIfVariantMayMatch(authenticateAsClient(nc, mine, theirs, transcript), theirs)
 	}
 	if err := checkNodeConnection(nc); err != nil {
 		return Identity{}, err
 	}
-	if err := sendProof(nc, agree(mine, theirs), transcript.proof(dialerRole)); err != nil {
+	if err := sendProof(nc, checkHellosCompatible(mine, theirs), transcript.proof(dialerRole)); err != nil {
 		return theirs.identity, err
 	}
-	return theirs.identity, blameForm(readProof(nc, transcript.proof(acceptorRole)), theirs)
+	return theirs.identity, markIfVariantMayMatch(readProof(nc, transcript.proof(acceptorRole)), theirs)
 }
 
 // handshakeAsAcceptor listens first, so that a stranger gets no answer.
@@ -177,7 +177,7 @@ func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 	if err != nil {
 		return Identity{}, err
 	}
-	mine := ownHello(cfg)
+	mine := newLocalHello(cfg)
 	mine.flags |= flagClient
 	sent, err := appendHello(nil, mine)
 	if err != nil {
@@ -199,28 +199,28 @@ func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 		return Identity{}, err
 	}
 
-	transcript := proofs{key: []byte(keyFor(cfg, theirs)), dialer: received, acceptor: sent, binding: binding}
+	transcript := handshakeTranscript{key: []byte(secretForPeer(cfg, theirs)), dialer: received, acceptor: sent, binding: binding}
 	if fromClient {
-		return cfg.Clients.check(nc, mine, theirs, transcript)
+		return cfg.Clients.authenticateClient(nc, mine, theirs, transcript)
 	}
 	if err := checkNodeConnection(nc); err != nil {
 		return Identity{}, err
 	}
-	return theirs.identity, answerProof(nc, cfg, agree(mine, theirs), transcript)
+	return theirs.identity, answerProof(nc, cfg, checkHellosCompatible(mine, theirs), transcript)
 }
 
-// ownHello is this side's hello, but for flagClient, whose meaning depends on the side.
-func ownHello(cfg *Config) hello {
-	h := hello{flags: flagBare, nonce: newNonce(), identity: cfg.Identity().complete()}
+// newLocalHello is this side's hello, but for flagClient, whose meaning depends on the side.
+func newLocalHello(cfg *Config) hello {
+	h := hello{flags: flagTrimsSecrets, nonce: newNonce(), identity: cfg.Identity().withDefaultVersions()}
 	if len(cfg.ClusterKey) > 0 {
-		h.flags |= flagKeyed
+		h.flags |= flagHasKey
 	}
 	return h
 }
 
-// keyFor gives this side's secret in the form that the other side uses.
-func keyFor(cfg *Config, theirs hello) string {
-	if theirs.flags&flagBare != 0 {
+// secretForPeer gives this side's secret in the form that the other side uses.
+func secretForPeer(cfg *Config, theirs hello) string {
+	if theirs.flags&flagTrimsSecrets != 0 {
 		return secret.Bare(cfg.credential())
 	}
 	return cfg.credential()
@@ -236,21 +236,21 @@ func checkNodeConnection(nc net.Conn) error {
 
 // answerProof judges the proof of a node that has dialed, and answers with the acceptor's proof or with a refusal.
 // refusal is what the hellos alone speak against the connection, or nil.
-func answerProof(nc net.Conn, cfg *Config, refusal error, transcript proofs) error {
+func answerProof(nc net.Conn, cfg *Config, refusal error, transcript handshakeTranscript) error {
 	var got [proofBytes]byte
 	_, err := io.ReadFull(nc, got[:])
 	if err == nil {
 		// The dialer may have the key with other white space around it. The answer is then proved in that form.
-		form, _ := findForm(string(cfg.ClusterKey), transcript.proves(got[1:], dialerRole))
-		if form != "" {
-			transcript = transcript.with(form)
+		variant, _ := findSecretVariant(string(cfg.ClusterKey), transcript.keyMatcher(got[1:], dialerRole))
+		if variant != "" {
+			transcript = transcript.withKey(variant)
 		}
-		err = judgeProof(got, transcript.proof(dialerRole))
+		err = verifyProof(got, transcript.proof(dialerRole))
 	}
 	if refusal == nil {
 		refusal = err
 	}
-	dialerListens := err == nil || errors.Is(err, errUnproved) // After any other error it has refused, or is gone.
+	dialerListens := err == nil || errors.Is(err, errProofMismatch) // After any other error it has refused, or is gone.
 	if !dialerListens {
 		return refusal
 	}
@@ -259,9 +259,9 @@ func answerProof(nc net.Conn, cfg *Config, refusal error, transcript proofs) err
 
 var errHungUp = wording.Errorf("the peer hung up instead of answering: perhaps it has TLS and this {node has not|side has not (see --tls-ca)}, or it is not a kvstore node: %w", io.EOF)
 
-// hungUp reports whether err is the end of a connection that the other side closed, with
+// isClosedByPeer reports whether err is the end of a connection that the other side closed, with
 // or without having read all.
-func hungUp(err error) bool {
+func isClosedByPeer(err error) bool {
 	var op *net.OpError
 	if err == io.EOF {
 		return true
@@ -270,46 +270,46 @@ func hungUp(err error) bool {
 	return readFailed && !op.Timeout() && !errors.Is(err, net.ErrClosed)
 }
 
-// agree applies the rules for two hellos, by which both sides come to the same
+// checkHellosCompatible applies the rules for two hellos, by which both sides come to the same
 // end.
-func agree(a, b hello) error {
+func checkHellosCompatible(a, b hello) error {
 	if _, err := a.identity.Version(b.identity); err != nil {
 		return err
 	}
-	if (a.flags^b.flags)&flagKeyed != 0 {
+	if (a.flags^b.flags)&flagHasKey != 0 {
 		return fmt.Errorf("%w: only one side has one", ErrBadKey)
 	}
 	return nil
 }
 
-// proofs is what both sides saw, and the key that they should share.
-type proofs struct{ key, dialer, acceptor, binding []byte }
+// handshakeTranscript is what both sides saw, and the key that they should share.
+type handshakeTranscript struct{ key, dialer, acceptor, binding []byte }
 
-func (p proofs) proof(role string) []byte {
-	m := hmac.New(sha256.New, p.key)
+func (t handshakeTranscript) proof(role string) []byte {
+	m := hmac.New(sha256.New, t.key)
 	m.Write([]byte(role))
-	m.Write(p.dialer)
-	m.Write(p.acceptor)
-	m.Write(p.binding)
+	m.Write(t.dialer)
+	m.Write(t.acceptor)
+	m.Write(t.binding)
 	return m.Sum(nil)
 }
 
-// with gives the proofs under another key.
-func (p proofs) with(key string) proofs {
-	p.key = []byte(key)
-	return p
+// withKey gives the proofs under another key.
+func (t handshakeTranscript) withKey(key string) handshakeTranscript {
+	t.key = []byte(key)
+	return t
 }
 
-// proves gives the test of whether got was made with a key.
-func (p proofs) proves(got []byte, role string) func(key string) bool {
-	return func(key string) bool { return hmac.Equal(got, p.with(key).proof(role)) }
+// keyMatcher gives the test of whether got was made with a key.
+func (t handshakeTranscript) keyMatcher(got []byte, role string) func(key string) bool {
+	return func(key string) bool { return hmac.Equal(got, t.withKey(key).proof(role)) }
 }
 
 // sendProof sends the proof, or the verdict that there is nothing to prove
 // because of err; then it gives err back.
 func sendProof(w io.Writer, err error, proof []byte) error {
 	msg := make([]byte, 1, proofBytes)
-	switch verdict := slices.IndexFunc(refusals, func(r error) bool { return errors.Is(err, r) }); {
+	switch verdict := slices.IndexFunc(verdictErrors, func(r error) bool { return errors.Is(err, r) }); {
 	case err == nil:
 		msg = append(msg, proof...)
 	case verdict > 0:
@@ -324,8 +324,8 @@ func sendProof(w io.Writer, err error, proof []byte) error {
 	return werr
 }
 
-// errUnproved: the other side has another key, or was told something else.
-var errUnproved = fmt.Errorf("%w: the proof does not match", ErrBadKey)
+// errProofMismatch: the other side has another key, or was told something else.
+var errProofMismatch = fmt.Errorf("%w: the proof does not match", ErrBadKey)
 
 // readProof reads the other side's proof and compares it in constant time.
 func readProof(r io.Reader, want []byte) error {
@@ -333,15 +333,15 @@ func readProof(r io.Reader, want []byte) error {
 	if _, err := io.ReadFull(r, b[:]); err != nil {
 		return err
 	}
-	return judgeProof(b, want)
+	return verifyProof(b, want)
 }
 
-func judgeProof(b [proofBytes]byte, want []byte) error {
+func verifyProof(b [proofBytes]byte, want []byte) error {
 	switch {
 	case b[0] == verdictOK && !hmac.Equal(b[1:], want):
-		return errUnproved
-	case int(b[0]) < len(refusals):
-		return refusals[b[0]]
+		return errProofMismatch
+	case int(b[0]) < len(verdictErrors):
+		return verdictErrors[b[0]]
 	}
 	return fmt.Errorf("%w: verdict %d", ErrCorrupt, b[0])
 }

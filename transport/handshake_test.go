@@ -180,7 +180,7 @@ func TestHandshakeTimeout(t *testing.T) {
 				}
 			}
 		}()
-		_, err := c.shake(b, "")
+		_, err := c.runHandshake(b, "")
 		require.Error(t, err)
 		require.Equal(t, 5*time.Second, time.Since(began))
 		b.Close()

@@ -37,8 +37,8 @@ type Identity struct {
 // requiredFeatures are the bits of Identity.Features that both sides must have.
 const requiredFeatures = 0xffffffff_00000000
 
-// complete fills in the default version range.
-func (id Identity) complete() Identity {
+// withDefaultVersions fills in the default version range.
+func (id Identity) withDefaultVersions() Identity {
 	if id.MinVersion == 0 && id.MaxVersion == 0 {
 		id.MinVersion = MinVersion
 		id.MaxVersion = MaxVersion
@@ -48,7 +48,7 @@ func (id Identity) complete() Identity {
 
 // identityFor is what an endpoint says of itself to another one.
 func (c *Config) identityFor(other Identity) Identity {
-	id := c.Identity().complete()
+	id := c.Identity().withDefaultVersions()
 	if c.Incognito != nil && c.Incognito(other) {
 		id.Cluster = [16]byte{}
 	}
@@ -59,8 +59,8 @@ func (c *Config) identityFor(other Identity) Identity {
 // reason why the two must not talk: ErrWrongCluster or ErrVersion. Both sides
 // come to the same answer.
 func (id Identity) Version(other Identity) (uint16, error) {
-	id = id.complete()
-	other = other.complete()
+	id = id.withDefaultVersions()
+	other = other.withDefaultVersions()
 	var none [16]byte
 	switch {
 	case id.Name != other.Name:
@@ -86,7 +86,7 @@ func (id Identity) Version(other Identity) (uint16, error) {
 //
 // Integers are little-endian; each string has its length in front.
 func AppendIdentity(dst []byte, id Identity) ([]byte, error) {
-	id = id.complete()
+	id = id.withDefaultVersions()
 	dst = binary.LittleEndian.AppendUint16(dst, id.MinVersion)
 	dst = binary.LittleEndian.AppendUint16(dst, id.MaxVersion)
 	dst = binary.LittleEndian.AppendUint64(dst, id.Features)

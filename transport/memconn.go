@@ -15,31 +15,31 @@ import (
 type memConn struct {
 	e      *memEndpoint
 	h      Handler
-	volume *volume
+	volume *byteCounters
 	number uint64 // of the connection, for a reproducible order
 	remote atomic.Pointer[Identity]
 
-	mu      sync.Mutex // guards what follows
-	peer    *memConn   // the other end, once it is known to be there
-	queued  [][]byte   // sent before the connection was open
-	bytes   int        // sent, and not yet arrived or lost
-	ended   error      // why the connection is over
-	inbox   []func()
-	running bool
+	mu            sync.Mutex // guards what follows
+	peer          *memConn   // the other end, once it is known to be there
+	queued        [][]byte   // sent before the connection was open
+	inFlightBytes int        // sent, and not yet arrived or lost
+	closeErr      error      // why the connection is over
+	inbox         []func()
+	running       bool
 
 	finished bool // Closed was called; owned by the inbox
 }
 
 func (n *Network) newConn(e *memEndpoint, h Handler) *memConn {
-	return &memConn{e: e, h: h, volume: volumeOf(h), number: n.conns.Add(1)}
+	return &memConn{e: e, h: h, volume: byteCountersFor(h), number: n.conns.Add(1)}
 }
 
 func sortByNumber(cs []*memConn) {
 	slices.SortFunc(cs, func(a, b *memConn) int { return cmp.Compare(a.number, b.number) })
 }
 
-// run puts f into the inbox and empties that, unless somebody is at it already.
-func (c *memConn) run(f func()) {
+// runSerially puts f into the inbox and empties that, unless somebody is at it already.
+func (c *memConn) runSerially(f func()) {
 	c.mu.Lock()
 	c.inbox = append(c.inbox, f)
 	if c.running {
@@ -60,13 +60,13 @@ func (c *memConn) run(f func()) {
 
 func (c *memConn) isOpen() bool { return c.remote.Load() != nil }
 
-func (c *memConn) isOver() bool {
+func (c *memConn) isClosed() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.ended != nil
+	return c.closeErr != nil
 }
 
-func (c *memConn) other() *memConn {
+func (c *memConn) remoteEnd() *memConn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.peer
@@ -87,25 +87,25 @@ func (c *memConn) Send(head, body []byte) error {
 	}
 	msg := append(append(make([]byte, 0, size), head...), body...)
 	c.mu.Lock()
-	if why := c.ended; why != nil {
+	if why := c.closeErr; why != nil {
 		c.mu.Unlock()
 		if !c.isOpen() {
-			return down(why) // the dial was refused
+			return wrapErrDown(why) // the dial was refused
 		}
 		return ErrDown
 	}
-	if c.bytes > 0 && c.bytes+size > l.queueBytes() {
+	if c.inFlightBytes > 0 && c.inFlightBytes+size > l.queueBytes() {
 		c.mu.Unlock()
 		return ErrBusy
 	}
-	c.bytes += size
+	c.inFlightBytes += size
 	open := c.isOpen()
 	if !open {
 		c.queued = append(c.queued, msg)
 	}
 	c.mu.Unlock()
 	if open {
-		c.carry(msg)
+		c.transmit(msg)
 	}
 	return nil
 }
@@ -117,27 +117,27 @@ func (c *memConn) Flush() {}
 // Close ends the connection on this side now; Closed follows, and the other side
 // learns of it if the message arrives.
 func (c *memConn) Close() error {
-	c.end(lost(nil), true)
+	c.closeWithError(wrapErrClosed(nil), true)
 	return nil
 }
 
-// carry sends a message to the other end.
-func (c *memConn) carry(msg []byte) {
-	o := c.other()
+// transmit sends a message to the other end.
+func (c *memConn) transmit(msg []byte) {
+	o := c.remoteEnd()
 	c.volume.sent.Add(uint64(len(msg)))
-	c.e.n.carryBytes(Link{c.e.name, o.e.name}, len(msg), func() { o.receive(msg) }, func() {
+	c.e.n.transmitBytes(Link{c.e.name, o.e.name}, len(msg), func() { o.receive(msg) }, func() {
 		c.mu.Lock()
-		c.bytes -= len(msg)
+		c.inFlightBytes -= len(msg)
 		c.mu.Unlock()
 	})
 }
 
-// opened lets the connection begin: at the accepting end when the dial arrives,
+// markOpen lets the connection begin: at the accepting end when the dial arrives,
 // at the dialing end when the answer does.
-func (c *memConn) opened(theirs Identity) {
-	c.run(func() {
+func (c *memConn) markOpen(theirs Identity) {
+	c.runSerially(func() {
 		c.mu.Lock()
-		if c.ended != nil || c.isOpen() {
+		if c.closeErr != nil || c.isOpen() {
 			c.mu.Unlock()
 			return
 		}
@@ -147,7 +147,7 @@ func (c *memConn) opened(theirs Identity) {
 		c.mu.Unlock()
 		c.h.Opened(c)
 		for _, msg := range queued {
-			c.carry(msg)
+			c.transmit(msg)
 		}
 	})
 }
@@ -157,12 +157,12 @@ func (c *memConn) opened(theirs Identity) {
 // along.
 func (c *memConn) receive(msg []byte) {
 	if !c.isOpen() {
-		c.opened(c.other().e.cfg.Identity().complete())
+		c.markOpen(c.remoteEnd().e.cfg.Identity().withDefaultVersions())
 	}
 	msg = slices.Clone(msg) // a handler may write into it, and there may be copies
-	c.run(func() {
-		if c.isOver() {
-			c.hangUp()
+	c.runSerially(func() {
+		if c.isClosed() {
+			c.sendCloseToPeer()
 			return
 		}
 		c.volume.received.Add(uint64(len(msg)))
@@ -172,42 +172,42 @@ func (c *memConn) receive(msg []byte) {
 	})
 }
 
-// end closes this end for the given reason; tell says whether the other one
+// closeWithError closes this end for the given reason; tell says whether the other one
 // should hear of it.
-func (c *memConn) end(reason error, tell bool) {
+func (c *memConn) closeWithError(reason error, notifyPeer bool) {
 	c.mu.Lock()
-	first := c.ended == nil
+	first := c.closeErr == nil
 	if first {
-		c.ended = reason
+		c.closeErr = reason
 	}
 	c.mu.Unlock()
 	if !first {
 		return
 	}
-	if tell {
-		c.hangUp()
+	if notifyPeer {
+		c.sendCloseToPeer()
 	}
-	c.e.n.o.Schedule(c.e.n.o.Now(), func() { c.run(c.finish) })
+	c.e.n.o.Schedule(c.e.n.o.Now(), func() { c.runSerially(c.notifyClosed) })
 }
 
-// hangUp tells the other end that this one is over.
-func (c *memConn) hangUp() {
-	if o := c.other(); o != nil {
-		c.e.n.carry(Link{c.e.name, o.e.name}, func() { o.end(lost(nil), false) }, nil)
+// sendCloseToPeer tells the other end that this one is over.
+func (c *memConn) sendCloseToPeer() {
+	if o := c.remoteEnd(); o != nil {
+		c.e.n.transmit(Link{c.e.name, o.e.name}, func() { o.closeWithError(wrapErrClosed(nil), false) }, nil)
 	}
 }
 
-// finish tells the handler; it runs in the inbox.
-func (c *memConn) finish() {
+// notifyClosed tells the handler; it runs in the inbox.
+func (c *memConn) notifyClosed() {
 	if c.finished {
 		return
 	}
 	c.finished = true
-	reason := c.ended
+	reason := c.closeErr
 	if c.isOpen() {
-		reason = lost(reason)
+		reason = wrapErrClosed(reason)
 	} else {
-		reason = down(reason)
+		reason = wrapErrDown(reason)
 	}
 	c.h.Closed(c, reason)
 	c.e.remove(c)

@@ -56,15 +56,15 @@ func (s Metrics) String() string {
 	return b.String()
 }
 
-// A volume counts the bytes of a peer's connections, with their frames and as compressed.
-type volume struct{ sent, received atomic.Uint64 }
+// A byteCounters counts the bytes of a peer's connections, with their frames and as compressed.
+type byteCounters struct{ sent, received atomic.Uint64 }
 
-// volumeOf gives what counts the bytes of a connection with this handler.
-func volumeOf(h Handler) *volume {
-	if l, ok := h.(*link); ok {
+// byteCountersFor gives what counts the bytes of a connection with this handler.
+func byteCountersFor(h Handler) *byteCounters {
+	if l, ok := h.(*peerConn); ok {
 		return l.p.volume
 	}
-	return new(volume)
+	return new(byteCounters)
 }
 
 // Bytes tells how much this side's requests to the peer have taken so far, and the replies to them. That includes

@@ -46,20 +46,20 @@ type MuxConfig struct {
 
 // Mux sends calls and one-way messages to other nodes and answers theirs.
 type Mux struct {
-	cfg    MuxConfig
-	ep     Endpoint
-	gather *gather   // nil unless ep has byte streams
-	start  time.Time // deadlines in rings count from here
+	cfg       MuxConfig
+	ep        Endpoint
+	coalescer *writeCoalescer // nil unless ep has byte streams
+	start     time.Time       // deadlines in rings count from here
 
 	count struct{ busy, expired, late, lost, dials, malformed atomic.Uint64 }
 
-	// furthest is the longest RoundTrip to a peer of a client. Its calls to a near node may have to go on that far.
-	furthest atomic.Int64
+	// maxRoundTrip is the longest RoundTrip to a peer of a client. Its calls to a near node may have to go on that far.
+	maxRoundTrip atomic.Int64
 
 	// armed: the sweeper's timer runs, or the sweeper itself. See sweep.
-	armed  atomic.Bool
-	timer  *time.Timer
-	sweeps sync.WaitGroup // one while armed
+	sweeperArmed atomic.Bool
+	timer        *time.Timer
+	sweeps       sync.WaitGroup // one while armed
 
 	mu struct {
 		sync.Mutex // before Peer.mu, if both
@@ -68,7 +68,7 @@ type Mux struct {
 		order      []*Peer          // by creation, so that nothing depends on map order
 		inbound    []Conn           // open, dialed by others
 		leaving    bool
-		gone       chan struct{} // closed, and set to nil, when inbound is empty while leaving
+		drained    chan struct{} // closed, and set to nil, when inbound is empty while leaving
 	}
 }
 
@@ -76,20 +76,20 @@ type Mux struct {
 func NewMux(t Transport, cfg MuxConfig) (*Mux, error) {
 	m := &Mux{cfg: cfg, start: now()}
 	m.mu.peers = make(map[string]*Peer)
-	m.timer = time.AfterFunc(time.Hour, m.sweep)
+	m.timer = time.AfterFunc(time.Hour, m.sweepExpiredCalls)
 	m.timer.Stop()
 	ep, err := t.Open(Config{
 		Listen: cfg.Listen, Advertise: cfg.Advertise, Identity: cfg.Identity,
 		ClusterKey: cfg.ClusterKey, TLS: cfg.TLS, NameOf: cfg.NameOf, Incognito: cfg.Incognito, Refused: cfg.Refused, Limits: cfg.Limits,
 		Clients: cfg.Clients, GetClientCAs: cfg.GetClientCAs, AsClient: cfg.AsClient, Token: cfg.Token, Compress: cfg.Compress,
-		Accept: func() Handler { return &inbound{m: m} },
+		Accept: func() Handler { return &inboundHandler{m: m} },
 	})
 	if err != nil {
 		return nil, err
 	}
 	m.ep = ep
 	if e, ok := ep.(*streamEndpoint); ok {
-		m.gather = &e.gather
+		m.coalescer = &e.coalescer
 	}
 	return m, nil
 }
@@ -110,25 +110,25 @@ func (m *Mux) Peer(addr string) *Peer {
 	return p
 }
 
-// unlisted gives a further handle of the node that main leads to, which Peer does not return.
-func (m *Mux) unlisted(main *Peer) *Peer {
+// newBulkPeer gives a further handle of the node that main leads to, which Peer does not return.
+func (m *Mux) newBulkPeer(main *Peer) *Peer {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := m.newPeerLocked(main.addr)
-	p.second = true
+	p.isBulk = true
 	p.volume = main.volume
 	return p
 }
 
 func (m *Mux) newPeerLocked(addr string) *Peer {
-	p := &Peer{m: m, addr: addr, volume: new(volume), calls: newInFlight(m.cfg.Limits.calls())}
+	p := &Peer{m: m, addr: addr, volume: new(byteCounters), calls: newPendingCalls(m.cfg.Limits.calls())}
 	p.mu.closed = m.mu.closed
 	m.mu.order = append(m.mu.order, p)
 	return p
 }
 
-// forget drops a closed peer.
-func (m *Mux) forget(p *Peer) {
+// removePeer drops a closed peer.
+func (m *Mux) removePeer(p *Peer) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.mu.peers[p.addr] == p {
@@ -143,8 +143,8 @@ func (m *Mux) forget(p *Peer) {
 	m.mu.order = order
 }
 
-// arrived and departed keep the list of connections that others dialed.
-func (m *Mux) arrived(c Conn) {
+// addInbound and departed keep the list of connections that others dialed.
+func (m *Mux) addInbound(c Conn) {
 	m.mu.Lock()
 	m.mu.inbound = append(m.mu.inbound, c)
 	if m.mu.leaving {
@@ -157,7 +157,7 @@ func (m *Mux) arrived(c Conn) {
 	}
 }
 
-func (m *Mux) departed(c Conn) {
+func (m *Mux) removeInbound(c Conn) {
 	if m.cfg.Departed != nil {
 		m.cfg.Departed(c)
 	}
@@ -168,9 +168,9 @@ func (m *Mux) departed(c Conn) {
 		return // it was never open
 	}
 	m.mu.inbound = slices.Delete(m.mu.inbound, i, i+1)
-	if m.mu.gone != nil && len(m.mu.inbound) == 0 {
-		close(m.mu.gone)
-		m.mu.gone = nil
+	if m.mu.drained != nil && len(m.mu.inbound) == 0 {
+		close(m.mu.drained)
+		m.mu.drained = nil
 	}
 }
 
@@ -198,7 +198,7 @@ func (m *Mux) Leave(within time.Duration) {
 	m.mu.leaving = true
 	all := slices.Clone(m.mu.inbound)
 	if len(all) > 0 {
-		m.mu.gone = gone
+		m.mu.drained = gone
 	}
 	m.mu.Unlock()
 	if len(all) == 0 {
@@ -224,7 +224,7 @@ func (m *Mux) Close() error {
 	peers := m.mu.order
 	m.mu.Unlock()
 	for _, p := range peers {
-		p.shut()
+		p.markClosed()
 	}
 	err := m.ep.Close() // every pending call is failed by its connection's end
 	if m.timer.Stop() {
@@ -240,9 +240,9 @@ func (m *Mux) Close() error {
 // timers of one instant comes first.
 const sweepInterval = 20*time.Millisecond + 7*time.Nanosecond
 
-// arm starts the sweeper. It is called after a call was claimed.
-func (m *Mux) arm() {
-	if m.armed.Load() || !m.armed.CompareAndSwap(false, true) {
+// armSweeper starts the sweeper. It is called after a call was claimed.
+func (m *Mux) armSweeper() {
+	if m.sweeperArmed.Load() || !m.sweeperArmed.CompareAndSwap(false, true) {
 		return
 	}
 	m.mu.Lock()
@@ -254,13 +254,13 @@ func (m *Mux) arm() {
 	m.timer.Reset(sweepInterval)
 }
 
-// sweep completes the calls whose deadline has passed, and goes on as long as
+// sweepExpiredCalls completes the calls whose deadline has passed, and goes on as long as
 // calls are pending.
 //
 // Invariant: when a call is pending, armed is true. A call is claimed before
 // armed is read; armed is cleared before the rings are looked at again. So
 // either the call sees that armed is false, or the sweeper sees the call.
-func (m *Mux) sweep() {
+func (m *Mux) sweepExpiredCalls() {
 	defer m.sweeps.Done()
 	m.mu.Lock()
 	peers := m.mu.order
@@ -272,18 +272,18 @@ func (m *Mux) sweep() {
 	t := now()
 	remain := false
 	for _, p := range peers {
-		remain = p.sweep(t) || remain
+		remain = p.sweepExpiredCalls(t) || remain
 	}
 	if !remain {
-		m.armed.Store(false)
+		m.sweeperArmed.Store(false)
 		m.mu.Lock()
 		peers = m.mu.order // there may be another one
 		m.mu.Unlock()
 		for _, p := range peers {
-			remain = remain || !p.calls.idle()
+			remain = remain || !p.calls.isIdle()
 		}
 		if remain {
-			m.arm()
+			m.armSweeper()
 		}
 		return
 	}

@@ -124,7 +124,7 @@ func TestMuxDeadline(t *testing.T) {
 		require.EqualValues(t, 5, r.tag)
 		require.LessOrEqual(t, time.Since(began), 300*time.Millisecond+sweepInterval)
 		synctest.Wait()
-		require.False(t, a.armed.Load(), "nothing is pending, so the sweeper sleeps")
+		require.False(t, a.sweeperArmed.Load(), "nothing is pending, so the sweeper sleeps")
 
 		// A reply that comes too late, and one more that nobody asked for, are dropped.
 		late.Reply(nil, nil)
@@ -153,7 +153,7 @@ func TestMuxDown(t *testing.T) {
 		require.Less(t, dials, uint64(20), "and with growing pauses")
 
 		openMux(t, n.Transport("b"), MuxConfig{Listen: "b", Handle: echo})
-		time.Sleep(maxPause + time.Millisecond)
+		time.Sleep(maxRedialBackoff + time.Millisecond)
 		require.True(t, b.Up())
 		require.NoError(t, b.Err())
 		require.NoError(t, b.Call(1, soon(), nil, nil, done, 0))

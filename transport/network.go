@@ -68,7 +68,7 @@ func NewNetwork(o *NetworkOptions) *Network {
 		n.o.Now = now
 	}
 	if n.o.Schedule == nil {
-		n.o.Schedule = (&timeline{}).schedule
+		n.o.Schedule = (&eventScheduler{}).schedule
 	}
 	n.mu.endpoints = make(map[string]*memEndpoint)
 	n.mu.sent = make(map[Link]uint64)
@@ -119,20 +119,20 @@ func (n *Network) Heal() {
 	clear(n.mu.cut)
 }
 
-// severed reports whether nothing passes this link now.
-func (n *Network) severed(l Link) bool {
+// isLinkCut reports whether nothing passes this link now.
+func (n *Network) isLinkCut(l Link) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.mu.cut[l] || (n.mu.groups[l.From] != n.mu.groups[l.To] && !n.mu.outside[l.From] && !n.mu.outside[l.To])
 }
 
-// carry runs arrive, once or several times or never, as the fate of the next
+// transmit runs arrive, once or several times or never, as the fate of the next
 // message on l says; gone, which may be nil, runs once when it is settled that
 // no further arrival follows.
-func (n *Network) carry(l Link, arrive, gone func()) { n.carryBytes(l, 0, arrive, gone) }
+func (n *Network) transmit(l Link, arrive, done func()) { n.transmitBytes(l, 0, arrive, done) }
 
-// carryBytes is carry for a message of that size.
-func (n *Network) carryBytes(l Link, size int, arrive, gone func()) {
+// transmitBytes is carry for a message of that size.
+func (n *Network) transmitBytes(l Link, size int, arrive, done func()) {
 	n.mu.Lock()
 	number := n.mu.sent[l]
 	n.mu.sent[l]++
@@ -145,9 +145,9 @@ func (n *Network) carryBytes(l Link, size int, arrive, gone func()) {
 	if n.o.Queue != nil {
 		t = t.Add(n.o.Queue(l, size))
 	}
-	if f.Drop || n.severed(l) {
-		if gone != nil {
-			n.o.Schedule(t.Add(f.Delay), gone)
+	if f.Drop || n.isLinkCut(l) {
+		if done != nil {
+			n.o.Schedule(t.Add(f.Delay), done)
 		}
 		return
 	}
@@ -155,11 +155,11 @@ func (n *Network) carryBytes(l Link, size int, arrive, gone func()) {
 	for i := 0; i <= f.Copies; i++ {
 		last := i == f.Copies
 		n.o.Schedule(t.Add(f.Delay+time.Duration(i)*step), func() {
-			if !n.severed(l) {
+			if !n.isLinkCut(l) {
 				arrive()
 			}
-			if last && gone != nil {
-				gone()
+			if last && done != nil {
+				done()
 			}
 		})
 	}
@@ -219,8 +219,8 @@ func (e *memEndpoint) Close() error {
 	e.mu.Unlock()
 	sortByNumber(conns)
 	for _, c := range conns {
-		c.end(ErrShutdown, true)
-		c.run(func() { c.finish() })
+		c.closeWithError(ErrShutdown, true)
+		c.runSerially(func() { c.notifyClosed() })
 	}
 	e.live.Wait()
 	return nil
@@ -251,26 +251,26 @@ func (e *memEndpoint) Dial(addr string, h Handler) Conn {
 	n := e.n
 	c := n.newConn(e, h)
 	if !e.add(c) {
-		c.ended = ErrShutdown
-		n.o.Schedule(n.o.Now(), func() { h.Closed(c, down(ErrShutdown)) })
+		c.closeErr = ErrShutdown
+		n.o.Schedule(n.o.Now(), func() { h.Closed(c, wrapErrDown(ErrShutdown)) })
 		return c
 	}
 	// The odd rest keeps this from the instants in which the dialer looks again, by a timer
 	// that began with the dial.
 	n.o.Schedule(n.o.Now().Add(e.cfg.Limits.handshakeTimeout()+3*time.Nanosecond), func() {
 		if !c.isOpen() {
-			c.end(errNoAnswer, false)
+			c.closeWithError(errNoAnswer, false)
 		}
 	})
 	n.mu.Lock()
 	target := n.mu.endpoints[addr]
 	n.mu.Unlock()
 	if target == nil {
-		n.o.Schedule(n.o.Now(), func() { c.end(errRefused, false) })
+		n.o.Schedule(n.o.Now(), func() { c.closeWithError(errRefused, false) })
 		return c
 	}
 	mine := e.cfg.identityFor(Identity{Addr: addr})
-	n.carry(Link{e.name, target.name}, func() { target.accept(c, mine) }, nil)
+	n.transmit(Link{e.name, target.name}, func() { target.accept(c, mine) }, nil)
 	return c
 }
 
@@ -282,11 +282,11 @@ var (
 // accept is the arrival of a dial.
 func (e *memEndpoint) accept(from *memConn, theirs Identity) {
 	back := Link{e.name, from.e.name}
-	refuse := func(err error) { e.n.carry(back, func() { from.end(err, false) }, nil) }
-	if from.other() != nil {
+	refuse := func(err error) { e.n.transmit(back, func() { from.closeWithError(err, false) }, nil) }
+	if from.remoteEnd() != nil {
 		return // a duplicate
 	}
-	mine := e.cfg.Identity().complete()
+	mine := e.cfg.Identity().withDefaultVersions()
 	if !from.e.cfg.AsClient {
 		mine = e.cfg.identityFor(theirs)
 	}
@@ -300,10 +300,10 @@ func (e *memEndpoint) accept(from *memConn, theirs Identity) {
 		err = ErrBadKey
 	}
 	if err == nil && (e.cfg.TLS == nil) != (from.e.cfg.TLS == nil) {
-		err = wording.Errorf("%w: "+tlsAtAll, ErrTLS)
+		err = wording.Errorf("%w: "+adviceTLSEverywhere, ErrTLS)
 	}
 	if err != nil {
-		e.tellRefused(from.e, err)
+		e.notifyRefused(from.e, err)
 		refuse(err)
 		return
 	}
@@ -316,23 +316,23 @@ func (e *memEndpoint) accept(from *memConn, theirs Identity) {
 	from.mu.Lock()
 	from.peer = c
 	from.mu.Unlock()
-	c.opened(theirs)
-	e.n.carry(back, func() {
-		if from.isOver() {
-			from.hangUp()
+	c.markOpen(theirs)
+	e.n.transmit(back, func() {
+		if from.isClosed() {
+			from.sendCloseToPeer()
 			return
 		}
-		from.opened(mine)
+		from.markOpen(mine)
 	}, nil)
 }
 
-// tellRefused calls Config.Refused. The name of the dialer stands for its host.
-func (e *memEndpoint) tellRefused(dialer *memEndpoint, err error) {
+// notifyRefused calls Config.Refused. The name of the dialer stands for its host.
+func (e *memEndpoint) notifyRefused(dialer *memEndpoint, err error) {
 	if e.cfg.Refused == nil {
 		return
 	}
 	if dialer.cfg.AsClient && errors.Is(err, ErrTLS) {
-		err = noNodeError{err}
+		err = notNodeError{err}
 	}
 	e.cfg.Refused(dialer.name+":0", err)
 }
@@ -347,26 +347,26 @@ type Chances struct {
 
 // Fate is a NetworkOptions.Fate.
 func (c Chances) Fate(l Link, n uint64) Fate {
-	h := hash(c.Seed, l.From, l.To, n)
-	f := Fate{Drop: chance(mix(h^1), c.Drop), Delay: c.MinDelay}
-	if chance(mix(h^2), c.Duplicate) {
+	h := seededHash(c.Seed, l.From, l.To, n)
+	f := Fate{Drop: drawWithProbability(splitMix64(h^1), c.Drop), Delay: c.MinDelay}
+	if drawWithProbability(splitMix64(h^2), c.Duplicate) {
 		f.Copies = 1
 	}
 	if spread := c.MaxDelay - c.MinDelay; spread > 0 {
-		f.Delay += time.Duration(mix(h^3) % uint64(spread))
+		f.Delay += time.Duration(splitMix64(h^3) % uint64(spread))
 	}
 	return f
 }
 
-// chance is true for the given share of all h.
-func chance(h uint64, p float64) bool { return float64(h>>11)/(1<<53) < p }
+// drawWithProbability is true for the given share of all h.
+func drawWithProbability(h uint64, p float64) bool { return float64(h>>11)/(1<<53) < p }
 
-// hash mixes a seed, two names and a number (FNV-1a, finished with the mixer of
+// seededHash mixes a seed, two names and a number (FNV-1a, finished with the mixer of
 // SplitMix64). It decides jitter and the fate of messages, so that a seed gives
 // the same ones wherever else a draw is added.
-func hash(seed uint64, a, b string, n uint64) uint64 {
+func seededHash(seed uint64, a, b string, n uint64) uint64 {
 	const prime = 1099511628211
-	h := uint64(14695981039346656037) ^ mix(seed)
+	h := uint64(14695981039346656037) ^ splitMix64(seed)
 	for i := range len(a) {
 		h = (h ^ uint64(a[i])) * prime
 	}
@@ -374,10 +374,10 @@ func hash(seed uint64, a, b string, n uint64) uint64 {
 	for i := range len(b) {
 		h = (h ^ uint64(b[i])) * prime
 	}
-	return mix(h ^ mix(n))
+	return splitMix64(h ^ splitMix64(n))
 }
 
-func mix(z uint64) uint64 {
+func splitMix64(z uint64) uint64 {
 	z += 0x9e3779b97f4a7c15
 	z = (z ^ z>>30) * 0xbf58476d1ce4e5b9
 	z = (z ^ z>>27) * 0x94d049bb133111eb

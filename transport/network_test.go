@@ -119,7 +119,7 @@ func TestNetworkHalfOpen(t *testing.T) {
 		n.Heal()
 		openMux(t, n.Transport("b"), MuxConfig{Listen: "b", Handle: echo})
 		require.ErrorIs(t, w.call(a.Peer("b"), soon(), nil, nil), ErrClosed)
-		time.Sleep(maxPause)
+		time.Sleep(maxRedialBackoff)
 		require.NoError(t, w.call(a.Peer("b"), soon(), nil, nil))
 	})
 }
@@ -241,6 +241,6 @@ func TestChances(t *testing.T) {
 	require.InDelta(t, 0.25, float64(drops)/draws, 0.02)
 	require.InDelta(t, 0.1, float64(copies)/draws, 0.02)
 	require.InDelta(t, 2e6, float64(delays)/draws, 5e4)
-	require.NotEqual(t, hash(1, "ab", "c", 0), hash(1, "a", "bc", 0))
+	require.NotEqual(t, seededHash(1, "ab", "c", 0), seededHash(1, "a", "bc", 0))
 	require.Equal(t, Fate{}, Chances{}.Fate(Link{}, math.MaxUint64))
 }

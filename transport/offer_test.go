@@ -11,11 +11,13 @@ import (
 )
 
 // unread is the writing half of a connection from which nothing leaves.
-func unread() *out { return newOut(&Limits{}, &traffic{}, &gather{}, func(error) {}) }
+func unread() *frameWriter {
+	return newFrameWriter(&Limits{}, &trafficCounters{}, &writeCoalescer{}, func(error) {})
+}
 
 func TestOffersLeaveRoomForReplies(t *testing.T) {
 	o, value := unread(), make([]byte, 1<<10)
-	for o.offer(nil, value) == nil {
+	for o.trySend(nil, value) == nil {
 	}
 	require.NoError(t, o.send(nil, value, false))
 }
@@ -24,14 +26,14 @@ func TestClientsShareTheirQueues(t *testing.T) {
 	var shared atomic.Int64
 	shared.Store(buffers.Bound(allClientsQueueBytes) - 3<<20) // of others
 	value, before := make([]byte, 1<<20), shared.Load()
-	var outs []*out
+	var outs []*frameWriter
 	for _, want := range []error{nil, nil, nil, ErrBusy} {
 		o := unread()
-		o.serveClient(&Limits{}, &shared)
-		require.Equal(t, want, o.offer(nil, value))
+		o.applyClientLimits(&Limits{}, &shared)
+		require.Equal(t, want, o.trySend(nil, value))
 		outs = append(outs, o)
 	}
-	require.NoError(t, outs[3].offer(nil, value[:1<<10]), "small replies pass")
+	require.NoError(t, outs[3].trySend(nil, value[:1<<10]), "small replies pass")
 	for _, o := range outs {
 		o.close()
 	}
@@ -44,10 +46,10 @@ func TestOneReplyMayExceedTheSharedQueues(t *testing.T) {
 	var shared atomic.Int64
 	size := int(buffers.Bound(allClientsQueueBytes)) + 1
 	o := unread()
-	o.serveClient(&Limits{}, &shared)
-	require.False(t, o.busyLocked(size, true))
+	o.applyClientLimits(&Limits{}, &shared)
+	require.False(t, o.isQueueFullLocked(size, true))
 	shared.Store(1)
-	require.True(t, o.busyLocked(size, true), "another client's replies wait")
+	require.True(t, o.isQueueFullLocked(size, true), "another client's replies wait")
 }
 
 func TestClientsHaveALimitOfTheirOwn(t *testing.T) {
@@ -57,6 +59,6 @@ func TestClientsHaveALimitOfTheirOwn(t *testing.T) {
 	require.NoError(t, meet(t, m, nil, Config{}))
 	require.NoError(t, meet(t, m, nil, Config{AsClient: true}))
 	require.Eventually(t, func() bool { return m.Metrics().Open == 2 }, time.Minute, time.Millisecond)
-	require.ErrorIs(t, meet(t, m, nil, Config{AsClient: true}), errTooMany)
+	require.ErrorIs(t, meet(t, m, nil, Config{AsClient: true}), errTooManyConns)
 	require.NoError(t, meet(t, m, nil, Config{}))
 }

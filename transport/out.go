@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/internal/base/socket"
 )
 
-// out is the writing half of a connection: a double buffer that senders append
+// frameWriter is the writing half of a connection: a double buffer that senders append
 // frames to, and one writer at a time that takes it whole.
 //
 // The writer is usually a goroutine, woken by a sender. Before it takes
@@ -24,31 +24,31 @@ import (
 // Invariant: whoever set writing owns cur, off and direct, and either clears
 // writing or passes it on with a token in wake. Close sets writing like a sender,
 // so the goroutine always gets to see it.
-type out struct {
-	limits *Limits
-	count  *traffic
-	volume *volume
-	gather *gather
-	broken func(error) // closes the connection
-	wake   chan struct{}
+type frameWriter struct {
+	limits    *Limits
+	count     *trafficCounters
+	volume    *byteCounters
+	coalescer *writeCoalescer
+	onError   func(error) // closes the connection
+	wake      chan struct{}
 	// held: a reader is at work and will flush, so senders need not wake anybody.
-	held atomic.Bool
+	readerWillFlush atomic.Bool
 	// compresses is set by the handshake, and holds for both directions.
 	compresses atomic.Bool
-	// shared, on the connection of a client, counts what waits for all clients beyond ownQueueBytes each.
-	shared *atomic.Int64
+	// shared, on the connection of a client, counts what waits for all clients beyond perClientReservedBytes each.
+	allClientsQueued *atomic.Int64
 
 	mu struct {
 		sync.Mutex
-		nc        net.Conn // nil until the connection is open
-		buf       []byte   // frames that wait
-		frames    int      // in buf
-		spare     []byte
-		flight    int // bytes in cur
-		charged   int // its part of shared
-		writing   bool
-		gathering bool // resume will be called
-		closed    bool
+		nc            net.Conn // nil until the connection is open
+		buf           []byte   // frames that wait
+		frames        int      // in buf
+		spare         []byte
+		inFlightBytes int // bytes in cur
+		charged       int // its part of shared
+		writing       bool
+		coalescing    bool // resume will be called
+		closed        bool
 	}
 
 	// Owned by whoever set writing.
@@ -60,197 +60,199 @@ type out struct {
 }
 
 const (
-	// keepBuffer is the largest buffer that is kept for the next frames.
-	keepBuffer = 1 << 20
-	// writePart is the most that is written at once, and what a client must take within WriteTimeout.
-	writePart = 256 << 10
-	// nodePart is what a node must take within WriteTimeout, and send within FrameTimeout. It is small because
+	// maxReusedBufferBytes is the largest buffer that is kept for the next frames.
+	maxReusedBufferBytes = 1 << 20
+	// clientChunkBytes is the most that is written at once, and what a client must take within WriteTimeout.
+	clientChunkBytes = 256 << 10
+	// nodeChunkBytes is what a node must take within WriteTimeout, and send within FrameTimeout. It is small because
 	// several connections share a thin link, over which nodes must still get all their data.
-	nodePart = readBuffer
+	nodeChunkBytes = readBufferBytes
 )
 
-func newOut(l *Limits, count *traffic, g *gather, broken func(error)) *out {
-	return &out{limits: l, count: count, volume: new(volume), gather: g, broken: broken, wake: make(chan struct{}, 1)}
+func newFrameWriter(l *Limits, count *trafficCounters, g *writeCoalescer, onError func(error)) *frameWriter {
+	return &frameWriter{limits: l, count: count, volume: new(byteCounters), coalescer: g, onError: onError, wake: make(chan struct{}, 1)}
 }
 
-// serveClient is called before start. The connection may be closed meanwhile.
-func (o *out) serveClient(l *Limits, shared *atomic.Int64) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.limits = l
-	o.shared = shared
+// applyClientLimits is called before start. The connection may be closed meanwhile.
+func (w *frameWriter) applyClientLimits(l *Limits, shared *atomic.Int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.limits = l
+	w.allClientsQueued = shared
 }
 
 // start lets the frames go that were sent before the connection was open. The
 // caller then runs the writer. It reports false if the connection is closed.
-func (o *out) start(nc net.Conn) bool {
-	o.nc, o.direct = nc, socket.NewWriter(nc)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.mu.closed {
+func (w *frameWriter) start(nc net.Conn) bool {
+	w.nc, w.direct = nc, socket.NewWriter(nc)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.mu.closed {
 		return false
 	}
-	o.mu.nc = nc
-	if o.mu.frames > 0 {
-		o.wakeLocked()
+	w.mu.nc = nc
+	if w.mu.frames > 0 {
+		w.wakeLocked()
 	}
 	return true
 }
 
 // wakeLocked makes the goroutine the writer. There is room for the token,
 // because writing was false.
-func (o *out) wakeLocked() {
-	o.mu.writing = true
-	o.wake <- struct{}{}
+func (w *frameWriter) wakeLocked() {
+	w.mu.writing = true
+	w.wake <- struct{}{}
 }
 
 // send appends a frame. With lazy it waits for somebody else to start a write.
-func (o *out) send(head, body []byte, lazy bool) error { return o.put(head, body, lazy, false) }
+func (w *frameWriter) send(head, body []byte, queueOnly bool) error {
+	return w.sendFrame(head, body, queueOnly, false)
+}
 
-// offer is send for one who will try again.
-func (o *out) offer(head, body []byte) error {
-	if size := len(head) + len(body); size > ownQueueBytes && size <= o.limits.frameBytes() { // spares it the checksum
-		o.mu.Lock()
-		busy := !o.mu.closed && o.busyLocked(frameHeader+size, true)
-		o.mu.Unlock()
+// trySend is send for one who will try again.
+func (w *frameWriter) trySend(head, body []byte) error {
+	if size := len(head) + len(body); size > perClientReservedBytes && size <= w.limits.frameBytes() { // spares it the checksum
+		w.mu.Lock()
+		busy := !w.mu.closed && w.isQueueFullLocked(frameHeader+size, true)
+		w.mu.Unlock()
 		if busy {
 			return ErrBusy
 		}
 	}
-	return o.put(head, body, false, true)
+	return w.sendFrame(head, body, false, true)
 }
 
-// busyLocked reports whether a frame has to be refused. Offers leave a quarter of the queue to others.
-func (o *out) busyLocked(size int, offered bool) bool {
-	waiting, limit := len(o.mu.buf)+o.mu.flight, o.limits.queueBytes()
-	if offered {
+// isQueueFullLocked reports whether a frame has to be refused. Offers leave a quarter of the queue to others.
+func (w *frameWriter) isQueueFullLocked(size int, canRetry bool) bool {
+	waiting, limit := len(w.mu.buf)+w.mu.inFlightBytes, w.limits.queueBytes()
+	if canRetry {
 		limit -= limit / 4
-		if o.shared != nil && waiting+size > ownQueueBytes && o.exceedsShared(size) {
+		if w.allClientsQueued != nil && waiting+size > perClientReservedBytes && w.exceedsAllClientsLimit(size) {
 			return true
 		}
 	}
 	return waiting > 0 && waiting+size > limit
 }
 
-// exceedsShared reports whether the queues of all clients have no room for a frame. One frame alone may
+// exceedsAllClientsLimit reports whether the queues of all clients have no room for a frame. One frame alone may
 // exceed their bound, which in a small container is less than the largest reply.
-func (o *out) exceedsShared(size int) bool {
-	queued := o.shared.Load()
+func (w *frameWriter) exceedsAllClientsLimit(size int) bool {
+	queued := w.allClientsQueued.Load()
 	return queued > 0 && queued+int64(size) > buffers.Bound(allClientsQueueBytes)
 }
 
-// chargeLocked follows every change of what waits.
-func (o *out) chargeLocked() {
-	beyond := max(len(o.mu.buf)+o.mu.flight-ownQueueBytes, 0)
-	if o.mu.closed {
+// updateSharedUsageLocked follows every change of what waits.
+func (w *frameWriter) updateSharedUsageLocked() {
+	beyond := max(len(w.mu.buf)+w.mu.inFlightBytes-perClientReservedBytes, 0)
+	if w.mu.closed {
 		beyond = 0
 	}
-	if o.shared != nil && beyond != o.mu.charged {
-		o.shared.Add(int64(beyond - o.mu.charged))
-		o.mu.charged = beyond
+	if w.allClientsQueued != nil && beyond != w.mu.charged {
+		w.allClientsQueued.Add(int64(beyond - w.mu.charged))
+		w.mu.charged = beyond
 	}
 }
 
-func (o *out) put(head, body []byte, lazy, offered bool) error {
-	if len(head)+len(body) > o.limits.frameBytes() {
+func (w *frameWriter) sendFrame(head, body []byte, queueOnly, canRetry bool) error {
+	if len(head)+len(body) > w.limits.frameBytes() {
 		return ErrTooLarge
 	}
-	if n := len(head) + len(body); minCompressed <= n && n <= maxCompressed && o.compresses.Load() {
-		p := packings.Get().(*packing)
-		defer packings.Put(p)
+	if n := len(head) + len(body); minCompressed <= n && n <= maxCompressed && w.compresses.Load() {
+		p := compressionBufferPool.Get().(*compressionBuffers)
+		defer compressionBufferPool.Put(p)
 		head, body = p.compress(head, body)
 	}
-	alone, err := o.append(head, body, lazy, offered)
-	if alone {
-		o.flush()
+	mustFlush, err := w.enqueueFrame(head, body, queueOnly, canRetry)
+	if mustFlush {
+		w.flush()
 	}
 	return err
 }
 
-// append adds a frame to those that wait. If alone, no other sender is about to add one, and the caller must flush.
-func (o *out) append(head, body []byte, lazy, offered bool) (alone bool, err error) {
+// enqueueFrame adds a frame to those that wait. If alone, no other sender is about to add one, and the caller must flush.
+func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) (mustFlush bool, err error) {
 	sum := checksum(head, body)
 	size := frameHeader + len(head) + len(body)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.mu.closed {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.mu.closed {
 		return false, ErrDown
 	}
-	if o.busyLocked(size, offered) {
+	if w.isQueueFullLocked(size, canRetry) {
 		return false, ErrBusy
 	}
-	o.mu.buf = appendFrame(o.mu.buf, sum, head, body)
-	prefetch.ToAppend(o.mu.buf, size)
-	o.mu.frames++
-	o.chargeLocked()
-	if lazy || o.mu.writing || o.mu.nc == nil || o.held.Load() || o.gatherLocked() {
+	w.mu.buf = appendFrame(w.mu.buf, sum, head, body)
+	prefetch.ToAppend(w.mu.buf, size)
+	w.mu.frames++
+	w.updateSharedUsageLocked()
+	if queueOnly || w.mu.writing || w.mu.nc == nil || w.readerWillFlush.Load() || w.deferWriteLocked() {
 		return false, nil
 	}
 	// The goroutine would have to wait for a processor, in a busy program for milliseconds.
-	if o.gather.knowsSenders() && len(o.mu.buf) < gatherBytes {
+	if w.coalescer.useHoldCredit() && len(w.mu.buf) < maxCoalesceBytes {
 		return true, nil
 	}
-	o.wakeLocked()
+	w.wakeLocked()
 	return false, nil
 }
 
-// gatherLocked reports whether the frames wait for more to come. Then resume follows.
-func (o *out) gatherLocked() bool {
-	if len(o.mu.buf) >= gatherBytes {
+// deferWriteLocked reports whether the frames wait for more to come. Then resume follows.
+func (w *frameWriter) deferWriteLocked() bool {
+	if len(w.mu.buf) >= maxCoalesceBytes {
 		return false
 	}
-	o.mu.gathering = o.mu.gathering || o.gather.enlist(o)
-	return o.mu.gathering
+	w.mu.coalescing = w.mu.coalescing || w.coalescer.deferIfHeld(w)
+	return w.mu.coalescing
 }
 
 // resume lets the gathered frames go.
-func (o *out) resume() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.mu.gathering = false
-	if !o.mu.writing && o.mu.frames > 0 {
-		o.wakeLocked()
+func (w *frameWriter) resume() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.coalescing = false
+	if !w.mu.writing && w.mu.frames > 0 {
+		w.wakeLocked()
 	}
 }
 
 // flush makes one non-blocking attempt to write the buffer. If another goroutine is
 // already writing, that goroutine will empty it.
-func (o *out) flush() {
-	o.mu.Lock()
-	if o.mu.writing || o.mu.closed || o.mu.nc == nil || o.mu.frames == 0 {
-		o.mu.Unlock()
+func (w *frameWriter) flush() {
+	w.mu.Lock()
+	if w.mu.writing || w.mu.closed || w.mu.nc == nil || w.mu.frames == 0 {
+		w.mu.Unlock()
 		return
 	}
-	if o.direct == nil {
-		o.wakeLocked()
-		o.mu.Unlock()
+	if w.direct == nil {
+		w.wakeLocked()
+		w.mu.Unlock()
 		return
 	}
-	o.mu.writing = true
-	o.swapLocked()
-	o.mu.Unlock()
+	w.mu.writing = true
+	w.swapBuffersLocked()
+	w.mu.Unlock()
 
 	// The goroutine meets the same error. It may close the connection, since it holds none of a sender's locks.
-	_ = o.writeDirect()
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.off == len(o.cur) && o.mu.frames == 0 && !o.mu.closed {
-		o.retireLocked()
-		o.mu.writing = false
+	_ = w.writeDirect()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.off == len(w.cur) && w.mu.frames == 0 && !w.mu.closed {
+		w.recycleBufferLocked()
+		w.mu.writing = false
 		return
 	}
-	o.wakeLocked()
+	w.wakeLocked()
 }
 
 // run is the writer goroutine. It returns when the connection is closed.
-func (o *out) run() {
-	for range o.wake {
-		o.gather.yield()
+func (w *frameWriter) run() {
+	for range w.wake {
+		w.coalescer.yieldToSenders()
 		for first := true; ; first = false {
-			if err := o.finish(); err != nil {
-				o.broken(err)
+			if err := w.writeRemaining(); err != nil {
+				w.onError(err)
 			}
-			more, closed := o.next(first)
+			more, closed := w.takeNextBuffer(first)
 			if closed {
 				return
 			}
@@ -261,76 +263,76 @@ func (o *out) run() {
 	}
 }
 
-// next takes the waiting frames, or goes idle when there are none. Unless they are the first
+// takeNextBuffer takes the waiting frames, or goes idle when there are none. Unless they are the first
 // since the writer was woken, they may wait for a gather.
-func (o *out) next(first bool) (more, closed bool) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.retireLocked()
+func (w *frameWriter) takeNextBuffer(first bool) (more, closed bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.recycleBufferLocked()
 	switch {
-	case o.mu.closed:
-		o.mu.buf = nil
-		o.mu.spare = nil
+	case w.mu.closed:
+		w.mu.buf = nil
+		w.mu.spare = nil
 		return false, true
-	case o.mu.frames == 0, !first && o.gatherLocked():
-		o.mu.writing = false
+	case w.mu.frames == 0, !first && w.deferWriteLocked():
+		w.mu.writing = false
 		return false, false
 	}
-	o.swapLocked()
+	w.swapBuffersLocked()
 	return true, false
 }
 
-func (o *out) swapLocked() {
-	o.retireLocked()
-	o.count.framesOut.Add(uint64(o.mu.frames))
-	o.cur = o.mu.buf
-	o.off = 0
-	o.mu.buf = o.mu.spare
-	o.mu.spare = nil
-	o.mu.frames = 0
-	o.mu.flight = len(o.cur)
-	o.count.bytesOut.Add(uint64(len(o.cur)))
-	o.volume.sent.Add(uint64(len(o.cur)))
+func (w *frameWriter) swapBuffersLocked() {
+	w.recycleBufferLocked()
+	w.count.framesOut.Add(uint64(w.mu.frames))
+	w.cur = w.mu.buf
+	w.off = 0
+	w.mu.buf = w.mu.spare
+	w.mu.spare = nil
+	w.mu.frames = 0
+	w.mu.inFlightBytes = len(w.cur)
+	w.count.bytesOut.Add(uint64(len(w.cur)))
+	w.volume.sent.Add(uint64(len(w.cur)))
 }
 
-// retireLocked makes the written buffer the spare one.
-func (o *out) retireLocked() {
-	if o.cur != nil && cap(o.cur) <= keepBuffer && (o.shared == nil || cap(o.cur) <= 2*ownQueueBytes) {
-		o.mu.spare = o.cur[:0]
+// recycleBufferLocked makes the written buffer the spare one.
+func (w *frameWriter) recycleBufferLocked() {
+	if w.cur != nil && cap(w.cur) <= maxReusedBufferBytes && (w.allClientsQueued == nil || cap(w.cur) <= 2*perClientReservedBytes) {
+		w.mu.spare = w.cur[:0]
 	}
-	o.cur = nil
-	o.off = 0
-	o.mu.flight = 0
-	o.chargeLocked()
+	w.cur = nil
+	w.off = 0
+	w.mu.inFlightBytes = 0
+	w.updateSharedUsageLocked()
 }
 
 // writeDirect writes what the stream takes at once.
-func (o *out) writeDirect() error {
-	o.count.writes.Add(1)
-	n, err := o.direct.TryWrite(o.cur[o.off:])
-	o.off += n
+func (w *frameWriter) writeDirect() error {
+	w.count.writes.Add(1)
+	n, err := w.direct.TryWrite(w.cur[w.off:])
+	w.off += n
 	return err
 }
 
-// finish writes the rest of cur, blocking. Only the goroutine does that.
-func (o *out) finish() error {
-	if o.direct != nil && o.off == 0 && len(o.cur) > 0 {
-		if err := o.writeDirect(); err != nil {
+// writeRemaining writes the rest of cur, blocking. Only the goroutine does that.
+func (w *frameWriter) writeRemaining() error {
+	if w.direct != nil && w.off == 0 && len(w.cur) > 0 {
+		if err := w.writeDirect(); err != nil {
 			return err
 		}
 	}
-	partBytes := nodePart
-	if o.shared != nil {
-		partBytes = writePart
+	partBytes := nodeChunkBytes
+	if w.allClientsQueued != nil {
+		partBytes = clientChunkBytes
 	}
-	for o.off < len(o.cur) {
-		part := o.cur[o.off:min(len(o.cur), o.off+partBytes)]
-		if err := o.nc.SetWriteDeadline(now().Add(o.limits.writeTimeout())); err != nil {
+	for w.off < len(w.cur) {
+		part := w.cur[w.off:min(len(w.cur), w.off+partBytes)]
+		if err := w.nc.SetWriteDeadline(now().Add(w.limits.writeTimeout())); err != nil {
 			return err
 		}
-		o.count.writes.Add(1)
-		n, err := o.nc.Write(part)
-		o.off += n
+		w.count.writes.Add(1)
+		n, err := w.nc.Write(part)
+		w.off += n
 		if err != nil {
 			return err
 		}
@@ -340,20 +342,20 @@ func (o *out) finish() error {
 
 // close refuses further frames and ends the goroutine, once the caller has
 // closed the stream under a write that may be blocked.
-func (o *out) close() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.mu.closed {
+func (w *frameWriter) close() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.mu.closed {
 		return
 	}
-	o.mu.closed = true
-	o.chargeLocked()
-	if !o.mu.writing {
-		o.wakeLocked()
+	w.mu.closed = true
+	w.updateSharedUsageLocked()
+	if !w.mu.writing {
+		w.wakeLocked()
 	}
 }
 
-// traffic counts what the connections of an endpoint moved.
-type traffic struct {
+// trafficCounters counts what the connections of an endpoint moved.
+type trafficCounters struct {
 	writes, reads, framesOut, framesIn, bytesOut, bytesIn, refused atomic.Uint64
 }

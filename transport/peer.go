@@ -12,34 +12,34 @@ import (
 type Peer struct {
 	m      *Mux
 	addr   string
-	calls  *inFlight
-	trips  roundTrips
-	volume *volume              // shared with its Bulk
-	second bool                 // it is the Bulk of another one
-	link   atomic.Pointer[link] // nil while there is no connection
-	down   atomic.Bool          // the last connection failed, and no other is open yet
+	calls  *pendingCalls
+	trips  roundTripStats
+	volume *byteCounters            // shared with its Bulk
+	isBulk bool                     // it is the Bulk of another one
+	link   atomic.Pointer[peerConn] // nil while there is no connection
+	down   atomic.Bool              // the last connection failed, and no other is open yet
 	// hadBulk says that the last open connection had a bulk one when it ended. The next one then dials that at
 	// once. Otherwise a message that is too large for the first connection would go there each time, and end it again.
 	hadBulk atomic.Bool
 
 	mu struct {
 		sync.Mutex
-		closed  bool
-		waiting bool // link.Closed is at work, or retry is running
-		attempt int
-		retry   *time.Timer
-		err     error // why down
+		closed         bool
+		awaitingRedial bool // link.Closed is at work, or retry is running
+		attempt        int
+		retry          *time.Timer
+		err            error // why down
 	}
 }
 
 // Pauses between attempts to connect grow from the first to the second, with up
 // to a half taken off at random.
 const (
-	minPause = 50 * time.Millisecond
-	maxPause = 2 * time.Second
-	// mostLeaves bounds how far they grow with connections on which the other side said at
+	minRedialBackoff = 50 * time.Millisecond
+	maxRedialBackoff = 2 * time.Second
+	// maxLeaveBackoffSteps bounds how far they grow with connections on which the other side said at
 	// once that it leaves: it may be back soon.
-	mostLeaves = 3
+	maxLeaveBackoffSteps = 3
 )
 
 // Addr is the address the peer was asked for by.
@@ -84,25 +84,25 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	}
 	var distance time.Duration
 	if _, stream := l.c.(*streamConn); stream { // on other connections ids must ascend: see window
-		distance = max(p.RoundTrip(), time.Duration(p.m.furthest.Load()))
+		distance = max(p.RoundTrip(), time.Duration(p.m.maxRoundTrip.Load()))
 	}
 	id, ok := p.calls.claim(c, tag, int64(deadline.Sub(p.m.start)), distance)
 	if !ok {
 		p.m.count.busy.Add(1)
 		return ErrBusy
 	}
-	p.m.arm()
-	if l.left.Load() {
+	p.m.armSweeper()
+	if l.peerLeaving.Load() {
 		// It may be that nobody waits for this one. See leave.
 		if _, _, ours := p.calls.take(id); ours {
-			return down(ErrLeaving)
+			return wrapErrDown(ErrLeaving)
 		}
 		return nil
 	}
-	if len(head)+len(body) > readBuffer {
-		l.noteLarge(len(head) + len(body))
+	if len(head)+len(body) > readBufferBytes {
+		l.noteLargeMessage(len(head) + len(body))
 	}
-	if p.second {
+	if p.isBulk {
 		l.noteBulkCall(remaining)
 	}
 	s := newScratch()
@@ -115,7 +115,7 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	if _, _, ours := p.calls.take(id); !ours {
 		return nil // the sweeper or the end of the connection has completed it
 	}
-	return p.refused(err)
+	return p.countIfBusy(err)
 }
 
 // Send sends a one-way message of head+body. Both are copied before it returns.
@@ -129,10 +129,10 @@ func (p *Peer) Send(op uint8, head, body []byte) error {
 	s.b = append(appendOneWay(s.b, op), head...)
 	err = l.c.Send(s.b, body)
 	s.free()
-	return p.refused(err)
+	return p.countIfBusy(err)
 }
 
-func (p *Peer) refused(err error) error {
+func (p *Peer) countIfBusy(err error) error {
 	if errors.Is(err, ErrBusy) {
 		p.m.count.busy.Add(1)
 	}
@@ -142,15 +142,15 @@ func (p *Peer) refused(err error) error {
 // Close gives the peer up: its connection is closed and not made again. A later
 // Mux.Peer with the same address gives a new handle.
 func (p *Peer) Close() {
-	p.shut()
+	p.markClosed()
 	if l := p.link.Load(); l != nil {
 		l.c.Close()
 	}
-	p.m.forget(p)
+	p.m.removePeer(p)
 }
 
-// shut ends the redialing.
-func (p *Peer) shut() {
+// markClosed ends the redialing.
+func (p *Peer) markClosed() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.closed = true
@@ -163,7 +163,7 @@ func (p *Peer) shut() {
 
 // connect gives the link to send on, and starts one if that was never tried. A
 // peer that is down is left to the retries: the caller is told at once.
-func (p *Peer) connect() (*link, error) {
+func (p *Peer) connect() (*peerConn, error) {
 	if l := p.link.Load(); l != nil && !p.down.Load() {
 		return l, nil
 	}
@@ -174,7 +174,7 @@ func (p *Peer) connect() (*link, error) {
 		return nil, ErrShutdown
 	case p.mu.err != nil:
 		return nil, p.mu.err
-	case p.mu.waiting:
+	case p.mu.awaitingRedial:
 		return nil, ErrDown
 	case p.link.Load() == nil:
 		p.dialLocked()
@@ -186,7 +186,7 @@ func (p *Peer) connect() (*link, error) {
 // it returns, so it may be called under the lock.
 func (p *Peer) dialLocked() {
 	p.m.count.dials.Add(1)
-	l := &link{p: p}
+	l := &peerConn{p: p}
 	l.c = p.m.ep.Dial(p.addr, l)
 	p.link.Store(l)
 }
@@ -195,20 +195,20 @@ func (p *Peer) redial() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.mu.closed {
-		p.mu.waiting = false
+		p.mu.awaitingRedial = false
 		p.dialLocked()
 	}
 }
 
-// sweep completes expired calls and reports whether others are pending.
-func (p *Peer) sweep(t time.Time) (remain bool) {
+// sweepExpiredCalls completes expired calls and reports whether others are pending.
+func (p *Peer) sweepExpiredCalls(t time.Time) (remain bool) {
 	l := p.link.Load()
-	left := l != nil && l.left.Load()
+	left := l != nil && l.peerLeaving.Load()
 	expired, remain := p.calls.expire(int64(t.Sub(p.m.start)), ErrDeadline)
-	expired -= int(p.trips.expired.Swap(0)) // or a ping would have a silent link closed under calls with more time
+	expired -= int(p.trips.expiredPings.Swap(0)) // or a ping would have a silent link closed under calls with more time
 	p.m.count.expired.Add(uint64(expired))
 	if l != nil {
-		l.watch(expired, remain)
+		l.closeIfUnresponsive(expired, remain)
 		if left && !remain {
 			l.c.Close()
 		}
@@ -216,66 +216,66 @@ func (p *Peer) sweep(t time.Time) (remain bool) {
 	return remain
 }
 
-// link is one connection to a peer: the handler of what comes back on it.
-type link struct {
-	p     *Peer
-	c     Conn
-	open  atomic.Bool
-	left  atomic.Bool // the other side is leaving
-	heard atomic.Bool // something arrived since the last sweep
+// peerConn is one connection to a peer: the handler of what comes back on it.
+type peerConn struct {
+	p                  *Peer
+	c                  Conn
+	open               atomic.Bool
+	peerLeaving        atomic.Bool // the other side is leaving
+	receivedSinceSweep atomic.Bool // something arrived since the last sweep
 
-	bulk bulk
+	bulk bulkConn
 
 	attempts int       // that it took; owned by p.mu
-	opened   time.Time // owned by p.mu
+	openedAt time.Time // owned by p.mu
 
-	holds bool // a batch of replies is waking callers; owned by the reader
+	holdingWrites bool // a batch of replies is waking callers; owned by the reader
 
-	silence   silence
+	silence   silenceState
 	sentLarge atomic.Pointer[largeMessage]
 	// longestCall is the most time that a bulk call has got since none was pending, in nanoseconds.
 	longestCall atomic.Int64
 }
 
-func (l *link) Opened(Conn) {
-	l.open.Store(true)
-	l.heard.Store(true)
-	p := l.p
+func (pc *peerConn) Opened(Conn) {
+	pc.open.Store(true)
+	pc.receivedSinceSweep.Store(true)
+	p := pc.p
 	needsBulk := p.hadBulk.Swap(false)
 	if needsBulk {
-		l.bulk.use(p)
+		pc.bulk.getOrDial(p)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	l.attempts, l.opened, p.mu.attempt = p.mu.attempt, now(), 0
+	pc.attempts, pc.openedAt, p.mu.attempt = p.mu.attempt, now(), 0
 	if !p.mu.closed {
 		p.mu.err = nil
 		p.down.Store(false)
 	}
 }
 
-func (l *link) Receive(c Conn, msg []byte) {
-	if g := l.p.m.gather; !l.holds && g != nil && g.trust.Load() > 0 {
-		l.holds = true
+func (pc *peerConn) Receive(c Conn, msg []byte) {
+	if g := pc.p.m.coalescer; !pc.holdingWrites && g != nil && g.holdCredit.Load() > 0 {
+		pc.holdingWrites = true
 		g.holds.Add(1)
 	}
-	if !l.heard.Load() {
-		l.heard.Store(true)
+	if !pc.receivedSinceSweep.Load() {
+		pc.receivedSinceSweep.Store(true)
 	}
 	m, err := decodeMessage(msg)
 	if err == nil && m.kind == kindLeave {
-		l.leave()
+		pc.handleLeave()
 		return
 	}
 	if err != nil || (m.kind != kindReply && m.kind != kindFail) {
-		l.p.m.count.malformed.Add(1)
+		pc.p.m.count.malformed.Add(1)
 		c.Close()
 		return
 	}
-	done, tag, ok := l.p.calls.take(m.id)
+	done, tag, ok := pc.p.calls.take(m.id)
 	switch {
 	case !ok:
-		l.p.m.count.late.Add(1)
+		pc.p.m.count.late.Add(1)
 	case m.kind == kindFail:
 		done.Complete(tag, nil, &RemoteError{Code: m.op, Text: string(m.body[:min(len(m.body), maxFailText)])})
 	default:
@@ -283,57 +283,57 @@ func (l *link) Receive(c Conn, msg []byte) {
 	}
 }
 
-// leave takes the peer out of use until it is dialed again. The connection stays open
+// handleLeave takes the peer out of use until it is dialed again. The connection stays open
 // for what is pending: the sweeper closes it after that.
 //
 // Invariant: who looks for pending calls has seen left before. So a call that is claimed
 // too late to be seen sees left itself, and is not sent.
-func (l *link) leave() {
-	p := l.p
-	l.left.Store(true)
+func (pc *peerConn) handleLeave() {
+	p := pc.p
+	pc.peerLeaving.Store(true)
 	p.mu.Lock()
-	if now().Sub(l.opened) < maxPause {
-		p.mu.attempt = min(l.attempts, mostLeaves)
+	if now().Sub(pc.openedAt) < maxRedialBackoff {
+		p.mu.attempt = min(pc.attempts, maxLeaveBackoffSteps)
 	}
 	if !p.mu.closed {
-		p.mu.err = down(ErrLeaving)
+		p.mu.err = wrapErrDown(ErrLeaving)
 	}
 	p.down.Store(true)
 	p.mu.Unlock()
-	if p.calls.idle() {
-		l.c.Close()
+	if p.calls.isIdle() {
+		pc.c.Close()
 	}
 }
 
-func (l *link) BatchEnd(Conn) {
-	if l.holds {
-		l.holds = false
-		l.p.m.Release()
+func (pc *peerConn) BatchEnd(Conn) {
+	if pc.holdingWrites {
+		pc.holdingWrites = false
+		pc.p.m.Release()
 	}
 }
 
 // Closed fails the calls of this connection before another one is started.
-func (l *link) Closed(_ Conn, err error) {
-	p := l.p
-	if l.open.Load() {
-		err = lost(err)
-		if !p.second {
+func (pc *peerConn) Closed(_ Conn, err error) {
+	p := pc.p
+	if pc.open.Load() {
+		err = wrapErrClosed(err)
+		if !p.isBulk {
 			p.m.count.lost.Add(1)
 		}
 	} else {
-		err = down(err)
+		err = wrapErrDown(err)
 	}
 	p.mu.Lock()
-	p.mu.waiting = true
+	p.mu.awaitingRedial = true
 	if !p.mu.closed {
-		p.mu.err = down(err)
+		p.mu.err = wrapErrDown(err)
 	}
 	p.down.Store(true)
 	p.link.Store(nil)
 	p.mu.Unlock()
 
-	p.calls.fail(err)
-	wasInUse := l.bulk.end()
+	p.calls.failAll(err)
+	wasInUse := pc.bulk.closePermanently()
 	if wasInUse {
 		p.hadBulk.Store(true)
 	}
@@ -341,24 +341,24 @@ func (l *link) Closed(_ Conn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.mu.closed {
-		p.mu.retry = time.AfterFunc(p.pauseLocked(), p.redial)
+		p.mu.retry = time.AfterFunc(p.nextBackoffLocked(), p.redial)
 	}
 }
 
-// pauseLocked gives the pause before the next attempt. p.mu is held.
-func (p *Peer) pauseLocked() time.Duration {
-	d := maxPause
+// nextBackoffLocked gives the pause before the next attempt. p.mu is held.
+func (p *Peer) nextBackoffLocked() time.Duration {
+	d := maxRedialBackoff
 	if p.mu.attempt < 8 {
-		d = min(minPause<<p.mu.attempt, maxPause)
+		d = min(minRedialBackoff<<p.mu.attempt, maxRedialBackoff)
 	}
 	p.mu.attempt++
-	h := hash(p.m.cfg.Seed, p.m.Addr(), p.addr, uint64(p.mu.attempt))
+	h := seededHash(p.m.cfg.Seed, p.m.Addr(), p.addr, uint64(p.mu.attempt))
 	return d - time.Duration(h%uint64(d/2))
 }
 
-// bulkIdle is how long a bulk connection stays at least after its last use. It is closed within twice
+// bulkIdleTimeout is how long a bulk connection stays at least after its last use. It is closed within twice
 // that, before a firewall forgets it. The odd rest avoids ties with other timers in a simulation.
-const bulkIdle = 15*time.Second + 11*time.Nanosecond
+const bulkIdleTimeout = 15*time.Second + 11*time.Nanosecond
 
 // Bulk gives the handle to use for one call with a large request or reply, so that other calls do not queue
 // behind it. That is a second connection to the same process, which is dialed at the first use and closed
@@ -368,14 +368,14 @@ func (p *Peer) Bulk() *Peer {
 	if l == nil || !l.open.Load() || !p.Up() {
 		return p
 	}
-	if b := l.bulk.use(p); b != nil && b.Up() && b.Remote() == l.c.Remote() {
+	if b := l.bulk.getOrDial(p); b != nil && b.Up() && b.Remote() == l.c.Remote() {
 		return b
 	}
 	return p
 }
 
-// A bulk is the second connection of a link. Its lock comes before those of Mux and Peer.
-type bulk struct {
+// A bulkConn is the second connection of a link. Its lock comes before those of Mux and Peer.
+type bulkConn struct {
 	mu struct {
 		sync.Mutex
 		peer  *Peer // nil while nobody needs it
@@ -385,21 +385,21 @@ type bulk struct {
 	}
 }
 
-// use gives the bulk peer beside main, and dials it if there was none. It is nil after end.
-func (b *bulk) use(main *Peer) *Peer {
+// getOrDial gives the bulk peer beside main, and dials it if there was none. It is nil after end.
+func (b *bulkConn) getOrDial(main *Peer) *Peer {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.mu.peer == nil && !b.mu.ended {
-		b.mu.peer = main.m.unlisted(main)
+		b.mu.peer = main.m.newBulkPeer(main)
 		b.mu.peer.Dial()
-		b.mu.idle = time.AfterFunc(bulkIdle, b.closeIfIdle)
+		b.mu.idle = time.AfterFunc(bulkIdleTimeout, b.closeIfIdle)
 	}
 	b.mu.used = true
 	return b.mu.peer
 }
 
-// link gives the connection, or nil if there is none.
-func (b *bulk) link() *link {
+// currentConn gives the connection, or nil if there is none.
+func (b *bulkConn) currentConn() *peerConn {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.mu.peer == nil {
@@ -408,19 +408,19 @@ func (b *bulk) link() *link {
 	return b.mu.peer.link.Load()
 }
 
-func (b *bulk) closeIfIdle() {
+func (b *bulkConn) closeIfIdle() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.mu.peer != nil && (b.mu.used || !b.mu.peer.calls.idle()) {
+	if b.mu.peer != nil && (b.mu.used || !b.mu.peer.calls.isIdle()) {
 		b.mu.used = false
-		b.mu.idle.Reset(bulkIdle)
+		b.mu.idle.Reset(bulkIdleTimeout)
 		return
 	}
 	b.closeLocked()
 }
 
-// end closes the connection for good. Whatever has ended the first one has probably hit this one too.
-func (b *bulk) end() (wasInUse bool) {
+// closePermanently closes the connection for good. Whatever has ended the first one has probably hit this one too.
+func (b *bulkConn) closePermanently() (wasInUse bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.mu.ended = true
@@ -429,7 +429,7 @@ func (b *bulk) end() (wasInUse bool) {
 	return wasInUse
 }
 
-func (b *bulk) closeLocked() {
+func (b *bulkConn) closeLocked() {
 	if b.mu.peer != nil {
 		b.mu.idle.Stop()
 		b.mu.peer.Close()

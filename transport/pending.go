@@ -17,7 +17,7 @@ type Completion interface {
 	Complete(tag uint64, reply []byte, err error)
 }
 
-// pending holds the calls that wait for a reply: a ring of slots without locks.
+// callRing holds the calls that wait for a reply: a ring of slots without locks.
 //
 // A call draws the next id and claims the slot id mod size. If an older call
 // still sits there, it leaps ahead: calls that hang were mostly made together and
@@ -34,9 +34,9 @@ type Completion interface {
 //
 // Most peers of a large cluster get few calls. So a block of slots is made when a
 // call first needs it, and while the first block is idle ids skip the missing ones.
-type pending struct {
+type callRing struct {
 	size   uint64 // in slots; a power of two
-	blocks []atomic.Pointer[block]
+	blocks []atomic.Pointer[slotBlock]
 	// used says of each block of slots that it may hold calls. A claim sets it
 	// after the slot is filled; the sweeper clears it before it looks. So a
 	// block with a call is always marked, and an idle ring costs no scan.
@@ -47,9 +47,9 @@ type pending struct {
 	full atomic.Bool
 }
 
-type block [blockSlots]slot
+type slotBlock [blockSlots]callSlot
 
-type slot struct {
+type callSlot struct {
 	id       atomic.Uint64
 	deadline atomic.Int64 // nanoseconds since the start of the Mux
 	tag      uint64
@@ -58,87 +58,87 @@ type slot struct {
 }
 
 const (
-	claiming   = math.MaxUint64
+	slotLocked = math.MaxUint64
 	blockSlots = 64
 	// maxProbes is how many slots, evenly spread, a claim finds taken before it
 	// calls the ring full.
 	maxProbes = 64
 )
 
-// newPending gives a ring of at least n slots.
-func newPending(n int) *pending {
+// newCallRing gives a ring of at least n slots.
+func newCallRing(n int) *callRing {
 	size := 1
 	for size < n {
 		size <<= 1
 	}
 	blocks := (size + blockSlots - 1) / blockSlots
-	p := &pending{size: uint64(size), blocks: make([]atomic.Pointer[block], blocks), used: make([]atomic.Bool, blocks)}
-	p.blocks[0].Store(new(block))
+	p := &callRing{size: uint64(size), blocks: make([]atomic.Pointer[slotBlock], blocks), used: make([]atomic.Bool, blocks)}
+	p.blocks[0].Store(new(slotBlock))
 	return p
 }
 
 // slot gives the slot of an id, or nil if its block was never made.
-func (p *pending) slot(id uint64) *slot {
-	i := id & (p.size - 1)
-	if b := p.blocks[i/blockSlots].Load(); b != nil {
+func (r *callRing) slot(id uint64) *callSlot {
+	i := id & (r.size - 1)
+	if b := r.blocks[i/blockSlots].Load(); b != nil {
 		return &b[i%blockSlots]
 	}
 	return nil
 }
 
-// extend gives an id with a slot in place of one without. Only the first probe may skip: the
+// ensureSlot gives an id with a slot in place of one without. Only the first probe may skip: the
 // first block also looks idle while it is swept.
-func (p *pending) extend(id uint64, first bool) (uint64, *slot) {
-	if first && !p.used[0].Load() {
-		id = p.next.Add(p.size - id%p.size)
+func (r *callRing) ensureSlot(id uint64, firstProbe bool) (uint64, *callSlot) {
+	if firstProbe && !r.used[0].Load() {
+		id = r.next.Add(r.size - id%r.size)
 	}
-	if p.slot(id) == nil {
-		p.blocks[id%p.size/blockSlots].CompareAndSwap(nil, new(block))
+	if r.slot(id) == nil {
+		r.blocks[id%r.size/blockSlots].CompareAndSwap(nil, new(slotBlock))
 	}
-	return id, p.slot(id)
+	return id, r.slot(id)
 }
 
 // claim stores a call and gives its id, or false when the ring is full.
-func (p *pending) claim(c Completion, tag uint64, deadline int64) (uint64, bool) {
-	if p.full.Load() {
+func (r *callRing) claim(c Completion, tag uint64, deadline int64) (uint64, bool) {
+	if r.full.Load() {
 		return 0, false
 	}
-	if id, ok := p.search(c, tag, deadline); ok {
+	if id, ok := r.probeAndClaim(c, tag, deadline); ok {
 		return id, true
 	}
-	p.full.Store(true)
-	id, ok := p.search(c, tag, deadline)
+	r.full.Store(true)
+	id, ok := r.probeAndClaim(c, tag, deadline)
 	if ok {
-		p.full.Store(false)
+		r.full.Store(false)
 	}
 	return id, ok
 }
 
-// search is claim by a bounded number of probes.
-func (p *pending) search(c Completion, tag uint64, deadline int64) (uint64, bool) {
-	mask := p.size - 1
-	leap := max(1, p.size/maxProbes)
-	for i := range min(maxProbes, p.size) {
+// probeAndClaim is claim by a bounded number of probes.
+func (r *callRing) probeAndClaim(c Completion, tag uint64, deadline int64) (uint64, bool) {
+	mask := r.size - 1
+	leap := max(1, r.size/maxProbes)
+	for i := range min(maxProbes, r.size) {
 		step := leap
 		if i == 0 {
 			step = 1
 		}
-		id := p.next.Add(step)
-		s := p.slot(id)
+		id := r.next.Add(step)
+		s := r.slot(id)
 		if s == nil {
-			id, s = p.extend(id, i == 0)
+			id, s = r.ensureSlot(id, i == 0)
 		}
-		if !s.id.CompareAndSwap(0, claiming) {
+		if !s.id.CompareAndSwap(0, slotLocked) {
 			continue
 		}
 		s.c = c
 		s.tag = tag
 		s.deadline.Store(deadline)
 		s.id.Store(id)
-		if next := p.slot(id + 1); next != nil {
+		if next := r.slot(id + 1); next != nil {
 			prefetch.ToWrite(next)
 		}
-		if u := &p.used[id&mask/blockSlots]; !u.Load() {
+		if u := &r.used[id&mask/blockSlots]; !u.Load() {
 			u.Store(true)
 		}
 		return id, true
@@ -147,61 +147,61 @@ func (p *pending) search(c Completion, tag uint64, deadline int64) (uint64, bool
 }
 
 // take removes the call with this id; false if it is not, or no longer, here.
-func (p *pending) take(id uint64) (c Completion, tag uint64, ok bool) {
-	if id == 0 || id == claiming {
+func (r *callRing) take(id uint64) (c Completion, tag uint64, ok bool) {
+	if id == 0 || id == slotLocked {
 		return nil, 0, false
 	}
-	s := p.slot(id)
-	if s == nil || !s.id.CompareAndSwap(id, claiming) {
+	s := r.slot(id)
+	if s == nil || !s.id.CompareAndSwap(id, slotLocked) {
 		return nil, 0, false
 	}
 	c = s.c
 	tag = s.tag
 	s.c = nil
 	s.id.Store(0)
-	if p.full.Load() {
-		p.full.Store(false)
+	if r.full.Load() {
+		r.full.Store(false)
 	}
 	return c, tag, true
 }
 
 // expire completes with err every call whose deadline is at or before now. It
 // gives their number and whether any call remains. One sweep runs at a time.
-func (p *pending) expire(now int64, err error) (expired int, remain bool) {
-	for b := range p.used {
-		if !p.used[b].Load() {
+func (r *callRing) expire(now int64, err error) (expired int, remain bool) {
+	for b := range r.used {
+		if !r.used[b].Load() {
 			continue
 		}
-		p.used[b].Store(false)
+		r.used[b].Store(false)
 		var live bool
-		slots := p.blocks[b].Load()
+		slots := r.blocks[b].Load()
 		for i := range slots {
 			s := &slots[i]
 			id := s.id.Load()
 			if id == 0 {
 				continue
 			}
-			if id == claiming || s.deadline.Load() > now {
+			if id == slotLocked || s.deadline.Load() > now {
 				live = true
 				continue
 			}
-			if c, tag, ok := p.take(id); ok {
+			if c, tag, ok := r.take(id); ok {
 				c.Complete(tag, nil, err)
 				expired++
 			}
 		}
 		if live {
-			p.used[b].Store(true)
+			r.used[b].Store(true)
 			remain = true
 		}
 	}
 	return expired, remain
 }
 
-// idle reports whether no call is pending.
-func (p *pending) idle() bool {
-	for b := range p.used {
-		if p.used[b].Load() {
+// isIdle reports whether no call is pending.
+func (r *callRing) isIdle() bool {
+	for b := range r.used {
+		if r.used[b].Load() {
 			return false
 		}
 	}
@@ -209,30 +209,30 @@ func (p *pending) idle() bool {
 }
 
 const (
-	// A peer gets one more ring of calls for each ringTrip of its round trip, up to 1<<ringBits. So distance
+	// A peer gets one more ring of calls for each roundTripPerRing of its round trip, up to 1<<ringBits. So distance
 	// does not lower the rate of calls, while a near peer that hangs ties up no more of them.
-	ringTrip, ringBits = 20 * time.Millisecond, 2
+	roundTripPerRing, ringBits = 20 * time.Millisecond, 2
 	// ringShift is where the id of a call has the number of its ring.
 	ringShift = 64 - ringBits
 )
 
-// inFlight is the calls that are pending at one peer. Its methods are those of a pending.
-type inFlight struct {
-	rings [1 << ringBits]atomic.Pointer[pending] // each is made when those before it are full
+// pendingCalls is the calls that are pending at one peer. Its methods are those of a pending.
+type pendingCalls struct {
+	rings [1 << ringBits]atomic.Pointer[callRing] // each is made when those before it are full
 }
 
-func newInFlight(calls int) *inFlight {
-	f := new(inFlight)
-	f.rings[0].Store(newPending(calls))
+func newPendingCalls(calls int) *pendingCalls {
+	f := new(pendingCalls)
+	f.rings[0].Store(newCallRing(calls))
 	return f
 }
 
-func (f *inFlight) claim(c Completion, tag uint64, deadline int64, roundTrip time.Duration) (uint64, bool) {
-	for i := range min(1+int(roundTrip/ringTrip), len(f.rings)) {
-		if f.rings[i].Load() == nil {
-			f.rings[i].CompareAndSwap(nil, newPending(int(f.rings[0].Load().size)))
+func (p *pendingCalls) claim(c Completion, tag uint64, deadline int64, roundTrip time.Duration) (uint64, bool) {
+	for i := range min(1+int(roundTrip/roundTripPerRing), len(p.rings)) {
+		if p.rings[i].Load() == nil {
+			p.rings[i].CompareAndSwap(nil, newCallRing(int(p.rings[0].Load().size)))
 		}
-		id, ok := f.rings[i].Load().claim(c, tag, deadline)
+		id, ok := p.rings[i].Load().claim(c, tag, deadline)
 		if ok {
 			return uint64(i)<<ringShift | id, true
 		}
@@ -240,17 +240,17 @@ func (f *inFlight) claim(c Completion, tag uint64, deadline int64, roundTrip tim
 	return 0, false
 }
 
-func (f *inFlight) take(id uint64) (c Completion, tag uint64, ok bool) {
-	ring := f.rings[id>>ringShift].Load()
+func (p *pendingCalls) take(id uint64) (c Completion, tag uint64, ok bool) {
+	ring := p.rings[id>>ringShift].Load()
 	if ring == nil {
 		return nil, 0, false
 	}
 	return ring.take(id & (1<<ringShift - 1))
 }
 
-func (f *inFlight) expire(now int64, err error) (expired int, remain bool) {
-	for i := range f.rings {
-		if ring := f.rings[i].Load(); ring != nil {
+func (p *pendingCalls) expire(now int64, err error) (expired int, remain bool) {
+	for i := range p.rings {
+		if ring := p.rings[i].Load(); ring != nil {
 			n, some := ring.expire(now, err)
 			expired = expired + n
 			remain = remain || some
@@ -259,15 +259,15 @@ func (f *inFlight) expire(now int64, err error) (expired int, remain bool) {
 	return expired, remain
 }
 
-func (f *inFlight) idle() bool {
-	for i := range f.rings {
-		if ring := f.rings[i].Load(); ring != nil && !ring.idle() {
+func (p *pendingCalls) isIdle() bool {
+	for i := range p.rings {
+		if ring := p.rings[i].Load(); ring != nil && !ring.isIdle() {
 			return false
 		}
 	}
 	return true
 }
 
-// fail completes every call with err. A call that is being claimed meanwhile
+// failAll completes every call with err. A call that is being claimed meanwhile
 // may escape; its send fails, and that takes it back.
-func (f *inFlight) fail(err error) { f.expire(math.MaxInt64, err) }
+func (p *pendingCalls) failAll(err error) { p.expire(math.MaxInt64, err) }

@@ -13,7 +13,7 @@ import (
 )
 
 func TestPendingFullNeverSpins(t *testing.T) {
-	p := newPending(4096)
+	p := newCallRing(4096)
 	for i := range 4096 {
 		id, ok := p.claim(nil, 0, 0)
 		require.True(t, ok, "slot %d of 4096", i)
@@ -36,7 +36,7 @@ func TestPendingFullNeverSpins(t *testing.T) {
 }
 
 func TestPendingStaysSmallForFewCalls(t *testing.T) {
-	p, last := newPending(4096), uint64(0)
+	p, last := newCallRing(4096), uint64(0)
 	for range 5000 {
 		id, ok := p.claim(nil, 0, 0)
 		require.True(t, ok)
@@ -55,7 +55,7 @@ func TestPendingStaysSmallForFewCalls(t *testing.T) {
 
 // The sweeper may stand still while the first block looks idle.
 func TestPendingClaimDuringSweep(t *testing.T) {
-	p := newPending(4096)
+	p := newCallRing(4096)
 	for range 2 * blockSlots {
 		p.used[0].Store(false)
 		_, ok := p.claim(nil, 0, 0)
@@ -65,7 +65,7 @@ func TestPendingClaimDuringSweep(t *testing.T) {
 
 // Calls that hang, alone or side by side, are passed over.
 func TestPendingStuckSlots(t *testing.T) {
-	p := newPending(256)
+	p := newCallRing(256)
 	done := completion(func(uint64, []byte, error) {})
 	for range 100 { // hang for ever
 		_, ok := p.claim(done, 0, 0)
@@ -81,22 +81,22 @@ func TestPendingStuckSlots(t *testing.T) {
 }
 
 func TestPendingTakesOnce(t *testing.T) {
-	p := newPending(8)
+	p := newCallRing(8)
 	done := completion(func(uint64, []byte, error) {})
 	id, _ := p.claim(done, 1, 0)
 	_, _, ok := p.take(id + 8) // the same slot, another call
 	require.False(t, ok)
 	_, _, ok = p.take(id)
 	require.True(t, ok)
-	for _, late := range []uint64{id, 0, claiming} {
+	for _, late := range []uint64{id, 0, slotLocked} {
 		_, _, ok = p.take(late)
 		require.False(t, ok, "id %d", late)
 	}
-	require.False(t, p.used[0].Load() && func() bool { p.expire(0, nil); return !p.idle() }())
+	require.False(t, p.used[0].Load() && func() bool { p.expire(0, nil); return !p.isIdle() }())
 }
 
 func TestPendingExpire(t *testing.T) {
-	p := newPending(256)
+	p := newCallRing(256)
 	var ended []uint64
 	done := completion(func(tag uint64, _ []byte, err error) {
 		require.ErrorIs(t, err, ErrDeadline)
@@ -108,19 +108,19 @@ func TestPendingExpire(t *testing.T) {
 	n, remain := p.expire(99, ErrDeadline)
 	require.Equal(t, 100, n)
 	require.True(t, remain)
-	require.False(t, p.idle())
+	require.False(t, p.isIdle())
 	for i, tag := range ended {
 		require.EqualValues(t, i, tag)
 	}
 	n, remain = p.expire(1000, ErrDeadline)
 	require.Equal(t, 100, n)
 	require.False(t, remain)
-	require.True(t, p.idle())
+	require.True(t, p.isIdle())
 }
 
 // Whatever replies, sweeps and lost connections do at once, a call ends once.
 func TestPendingRace(t *testing.T) {
-	p := newPending(64)
+	p := newCallRing(64)
 	var ended [4 * 5000]atomic.Int32
 	done := completion(func(tag uint64, _ []byte, _ error) { ended[tag].Add(1) })
 	stop := make(chan struct{})
@@ -164,7 +164,7 @@ func TestPendingRace(t *testing.T) {
 	for tag := range ended {
 		require.EqualValues(t, 1, ended[tag].Load(), "call %d", tag)
 	}
-	require.True(t, p.idle())
+	require.True(t, p.isIdle())
 }
 
 type endedCalls map[uint64]error
@@ -174,7 +174,7 @@ func (e endedCalls) Complete(tag uint64, _ []byte, err error) { e[tag] = err }
 // TestInFlightGrowsWithDistance: a far peer has room for more calls, and each of them is found by its id or fails.
 func TestInFlightGrowsWithDistance(t *testing.T) {
 	for trip, room := range map[time.Duration]int{0: 64, 2 * time.Millisecond: 64, 30 * time.Millisecond: 128, time.Second: 256} {
-		f, ended := newInFlight(64), endedCalls{}
+		f, ended := newPendingCalls(64), endedCalls{}
 		var ids []uint64
 		for tag := range uint64(300) {
 			id, ok := f.claim(ended, tag, 1, trip)
@@ -190,9 +190,9 @@ func TestInFlightGrowsWithDistance(t *testing.T) {
 		}
 		_, remain := f.expire(0, ErrDeadline)
 		require.True(t, remain)
-		require.False(t, f.idle())
-		f.fail(ErrClosed)
+		require.False(t, f.isIdle())
+		f.failAll(ErrClosed)
 		require.Equal(t, endedCalls{uint64(room - 1): ErrClosed}, ended)
-		require.True(t, f.idle())
+		require.True(t, f.isIdle())
 	}
 }

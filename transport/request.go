@@ -39,7 +39,7 @@ func (r Responder) Reply(head, body []byte) {
 	s.b = append(appendReply(s.b, r.id), head...)
 	err := r.c.Send(s.b, body)
 	s.free()
-	r.sent(err)
+	r.handleSendError(err)
 }
 
 // Fail answers with a *RemoteError. Text is cut at 1 KiB.
@@ -51,10 +51,10 @@ func (r Responder) Fail(code uint8, text string) {
 	s.b = appendFail(s.b, r.id, code, text)
 	err := r.c.Send(s.b, nil)
 	s.free()
-	r.sent(err)
+	r.handleSendError(err)
 }
 
-func (r Responder) sent(err error) {
+func (r Responder) handleSendError(err error) {
 	switch {
 	case err == nil:
 	case errors.Is(err, ErrTooLarge):
@@ -79,7 +79,7 @@ func (f *Flusher) Reply(r Responder, head, body []byte) {
 	s.b = append(appendReply(s.b, r.id), head...)
 	err := r.c.Queue(s.b, body)
 	s.free()
-	r.sent(err)
+	r.handleSendError(err)
 	if !slices.Contains(f.touched, r.c) { // a handful: replicas have few peers at a time
 		f.touched = append(f.touched, r.c)
 	}
@@ -95,28 +95,28 @@ func (f *Flusher) Flush() {
 	f.touched = f.touched[:0]
 }
 
-// inbound handles the requests of one accepted connection.
-type inbound struct {
-	m      *Mux
-	req    Request
-	batch  time.Time // when the running batch began; zero between batches
-	calls  window
-	coming []Preview
+// inboundHandler handles the requests of one accepted connection.
+type inboundHandler struct {
+	m          *Mux
+	req        Request
+	batchStart time.Time // when the running batch began; zero between batches
+	calls      dedupWindow
+	previews   []Preview
 }
 
-func (in *inbound) Opened(c Conn) {
+func (in *inboundHandler) Opened(c Conn) {
 	in.req.From = c.Remote()
-	in.m.arrived(c)
+	in.m.addInbound(c)
 }
 
-func (in *inbound) Receive(c Conn, msg []byte) {
+func (in *inboundHandler) Receive(c Conn, msg []byte) {
 	m, err := decodeMessage(msg)
 	if err != nil || (m.kind != kindCall && m.kind != kindOneWay) || in.m.cfg.Handle == nil {
 		in.m.count.malformed.Add(1)
 		c.Close()
 		return
 	}
-	if _, stream := c.(*streamConn); !stream && m.kind == kindCall && !in.calls.first(m.id) { // a stream doubles nothing
+	if _, stream := c.(*streamConn); !stream && m.kind == kindCall && !in.calls.addIfNew(m.id) { // a stream doubles nothing
 		return // a copy of one that is or was under way
 	}
 	r := &in.req
@@ -127,38 +127,38 @@ func (in *inbound) Receive(c Conn, msg []byte) {
 		r.Deadline = time.Time{}
 		r.Responder = Responder{}
 	} else {
-		if in.batch.IsZero() {
-			in.batch = now()
+		if in.batchStart.IsZero() {
+			in.batchStart = now()
 		}
-		r.Arrived, r.Deadline = in.batch, in.batch.Add(m.remaining)
+		r.Arrived, r.Deadline = in.batchStart, in.batchStart.Add(m.remaining)
 		r.Responder = Responder{m: in.m, c: c, id: m.id}
 	}
 	in.m.cfg.Handle(r)
 	r.Body = nil
 }
 
-func (in *inbound) BatchEnd(c Conn) {
-	in.batch = time.Time{}
+func (in *inboundHandler) BatchEnd(c Conn) {
+	in.batchStart = time.Time{}
 	c.Flush() // for transports that wait to be told
 }
 
-func (in *inbound) Closed(c Conn, _ error) { in.m.departed(c) }
+func (in *inboundHandler) Closed(c Conn, _ error) { in.m.removeInbound(c) }
 
-// scratch holds the header and the head of one message on its way into a
+// scratchBuffer holds the header and the head of one message on its way into a
 // connection's buffer.
-type scratch struct{ b []byte }
+type scratchBuffer struct{ b []byte }
 
 // maxScratch is the largest buffer that is kept for the next message.
 const maxScratch = 64 << 10
 
-var scratches = sync.Pool{New: func() any { return &scratch{b: make([]byte, 0, 256)} }}
+var scratchPool = sync.Pool{New: func() any { return &scratchBuffer{b: make([]byte, 0, 256)} }}
 
-func newScratch() *scratch { return scratches.Get().(*scratch) }
+func newScratch() *scratchBuffer { return scratchPool.Get().(*scratchBuffer) }
 
-func (s *scratch) free() {
+func (s *scratchBuffer) free() {
 	if cap(s.b) <= maxScratch {
 		s.b = s.b[:0]
-		scratches.Put(s)
+		scratchPool.Put(s)
 	}
 }
 
@@ -172,12 +172,12 @@ type Preview struct {
 // previewFrames is how many frames a reader looks ahead.
 const previewFrames = 32
 
-// preview shows the calls in the first frames of b, if there are several.
-func (in *inbound) preview(b []byte) {
+// previewCalls shows the calls in the first frames of b, if there are several.
+func (in *inboundHandler) previewCalls(b []byte) {
 	if in.m.cfg.Preview == nil {
 		return
 	}
-	in.coming = in.coming[:0]
+	in.previews = in.previews[:0]
 	for i := 0; i < previewFrames && len(b) > frameHeader; i++ {
 		n := binary.LittleEndian.Uint32(b)
 		b = b[frameHeader:]
@@ -185,44 +185,44 @@ func (in *inbound) preview(b []byte) {
 			break
 		}
 		if m, err := decodeMessage(b[:n]); err == nil && m.kind == kindCall {
-			in.coming = append(in.coming, Preview{m.op, m.body})
+			in.previews = append(in.previews, Preview{m.op, m.body})
 		}
 		b = b[n:]
 	}
-	if len(in.coming) > 1 {
-		in.m.cfg.Preview(in.coming)
+	if len(in.previews) > 1 {
+		in.m.cfg.Preview(in.previews)
 	}
 }
 
-// windowIDs is how many ids below the highest one a window remembers. It exceeds the
+// dedupWindowSize is how many ids below the highest one a window remembers. It exceeds the
 // largest ring of pending calls, so only a long-stalled call falls outside, and its
 // duplicate is dropped as too old.
-const windowIDs = 1 << 16
+const dedupWindowSize = 1 << 16
 
-// A window deduplicates calls on a connection by id. Without it, the duplicate of a
+// A dedupWindow deduplicates calls on a connection by id. Without it, the duplicate of a
 // refused call could run after the caller was told that nothing happened. Byte streams double nothing
 // and do without: callers who find the ring full use up ids quickly, which would outdate good calls.
-type window struct {
-	seen [windowIDs / 64]uint64 // bit id mod windowIDs, for ids in (top-windowIDs, top]
-	top  uint64                 // the highest id so far
+type dedupWindow struct {
+	seen [dedupWindowSize / 64]uint64 // bit id mod dedupWindowSize, for ids in (top-dedupWindowSize, top]
+	top  uint64                       // the highest id so far
 }
 
-// first reports whether id arrives for the first time, and remembers it.
-func (w *window) first(id uint64) bool {
+// addIfNew reports whether id arrives for the first time, and remembers it.
+func (w *dedupWindow) addIfNew(id uint64) bool {
 	if id > w.top {
-		if id-w.top >= windowIDs {
+		if id-w.top >= dedupWindowSize {
 			clear(w.seen[:])
 		}
-		for gone := w.top + 1; gone < id && id-w.top < windowIDs; gone++ {
-			w.seen[gone%windowIDs/64] &^= 1 << (gone % 64)
+		for gone := w.top + 1; gone < id && id-w.top < dedupWindowSize; gone++ {
+			w.seen[gone%dedupWindowSize/64] &^= 1 << (gone % 64)
 		}
 		w.top = id
-		w.seen[id%windowIDs/64] |= 1 << (id % 64)
+		w.seen[id%dedupWindowSize/64] |= 1 << (id % 64)
 		return true
 	}
-	if w.top-id >= windowIDs || w.seen[id%windowIDs/64]>>(id%64)&1 == 1 {
+	if w.top-id >= dedupWindowSize || w.seen[id%dedupWindowSize/64]>>(id%64)&1 == 1 {
 		return false
 	}
-	w.seen[id%windowIDs/64] |= 1 << (id % 64)
+	w.seen[id%dedupWindowSize/64] |= 1 << (id % 64)
 	return true
 }

@@ -10,7 +10,7 @@ import (
 
 // shakeExactly is the handshake of version 0.2, which knows a secret only as the bytes that it has.
 func shakeExactly(nc net.Conn, key string, dialer, client bool) error {
-	mine, roles := hello{flags: flagKeyed, nonce: newNonce(), identity: identity("old")()}, [2]string{dialerRole, acceptorRole}
+	mine, roles := hello{flags: flagHasKey, nonce: newNonce(), identity: identity("old")()}, [2]string{dialerRole, acceptorRole}
 	if client || !dialer {
 		mine.flags |= flagClient
 	}
@@ -26,10 +26,10 @@ func shakeExactly(nc net.Conn, key string, dialer, client bool) error {
 		return err
 	}
 	if dialer {
-		p := proofs{key: []byte(key), dialer: sent, acceptor: received}
+		p := handshakeTranscript{key: []byte(key), dialer: sent, acceptor: received}
 		return errors.Join(sendProof(nc, nil, p.proof(roles[0])), readProof(nc, p.proof(roles[1])))
 	}
-	p := proofs{key: []byte(key), dialer: received, acceptor: sent}
+	p := handshakeTranscript{key: []byte(key), dialer: received, acceptor: sent}
 	if err = readProof(nc, p.proof(roles[0])); err != nil && client {
 		err = ErrBadToken
 	}

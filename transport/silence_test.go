@@ -63,7 +63,7 @@ func TestSilence(t *testing.T) {
 func TestRoundTrip(t *testing.T) {
 	var p Peer
 	p.NoteRoundTrip(time.Millisecond)
-	for range keptTrips {
+	for range roundTripSamples {
 		require.Equal(t, time.Millisecond, p.RoundTrip())
 		p.NoteRoundTrip(time.Second)
 	}
@@ -76,7 +76,7 @@ func TestPauseIsNoLongerRoute(t *testing.T) {
 		var p Peer
 		p.NoteAnswer(time.Now().Add(-time.Millisecond))
 		var calls []time.Time
-		for range 2 * keptTrips {
+		for range 2 * roundTripSamples {
 			calls = append(calls, time.Now())
 			time.Sleep(time.Second)
 		}
@@ -85,7 +85,7 @@ func TestPauseIsNoLongerRoute(t *testing.T) {
 		}
 		require.Equal(t, time.Millisecond, p.RoundTrip())
 
-		for range keptTrips {
+		for range roundTripSamples {
 			sent := time.Now()
 			time.Sleep(time.Second)
 			p.NoteAnswer(sent)

@@ -30,7 +30,7 @@ func (s Stream) Open(cfg Config) (Endpoint, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	e := &streamEndpoint{stream: s, cfg: cfg, addr: cfg.Advertise, security: newSecurity(&cfg), budget: newBudget(cfg.Limits.largeBytes())}
+	e := &streamEndpoint{stream: s, cfg: cfg, addr: cfg.Advertise, security: newTLSSettings(&cfg), budget: newMemoryBudget(cfg.Limits.largeBytes())}
 	e.mu.open = make(map[*streamConn]bool)
 	e.mu.perHost = make(map[string]int)
 	e.ctx, e.cancel = context.WithCancel(context.Background())
@@ -41,10 +41,10 @@ func (s Stream) Open(cfg Config) (Endpoint, error) {
 		}
 		e.ln = ln
 		if e.addr == "" {
-			e.addr = e.security.reachedAt(cfg.Listen, ln.Addr())
+			e.addr = e.security.advertisedAddr(cfg.Listen, ln.Addr())
 		}
-		e.addr = withPort(e.addr, ln.Addr())
-		e.live.Go(e.accept)
+		e.addr = resolveZeroPort(e.addr, ln.Addr())
+		e.goroutines.Go(e.acceptLoop)
 	}
 	return e, nil
 }
@@ -53,25 +53,25 @@ func (s Stream) Open(cfg Config) (Endpoint, error) {
 type streamEndpoint struct {
 	stream           Stream
 	cfg              Config
-	security         *security    // nil: no TLS
+	security         *tlsSettings // nil: no TLS
 	ln               net.Listener // nil: it only dials
 	addr             string
 	ctx              context.Context // done when the endpoint is closed
 	cancel           context.CancelFunc
-	budget           *budget
-	count            traffic
-	gather           gather
-	live             sync.WaitGroup // every goroutine
+	budget           *memoryBudget
+	count            trafficCounters
+	coalescer        writeCoalescer
+	goroutines       sync.WaitGroup // every goroutine
 	queuedForClients atomic.Int64   // see out.shared
 
 	mu struct {
 		sync.Mutex
-		closed   bool
-		open     map[*streamConn]bool // all but those in shaking; true: accepted
-		accepted int
-		clients  int            // of accepted
-		perHost  map[string]int // of accepted
-		shaking  []*streamConn  // accepted, and not yet known; the oldest first
+		closed      bool
+		open        map[*streamConn]bool // all but those in shaking; true: accepted
+		accepted    int
+		clients     int            // of accepted
+		perHost     map[string]int // of accepted
+		handshaking []*streamConn  // accepted, and not yet known; the oldest first
 	}
 }
 
@@ -82,25 +82,25 @@ func (e *streamEndpoint) Dial(addr string, h Handler) Conn {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.mu.closed {
-		c.shut(ErrShutdown)
-		go h.Closed(c, down(ErrShutdown)) // nobody waits for a closed endpoint
+		c.closeWithError(ErrShutdown)
+		go h.Closed(c, wrapErrDown(ErrShutdown)) // nobody waits for a closed endpoint
 		return c
 	}
 	e.mu.open[c] = false
-	e.live.Go(func() {
+	e.goroutines.Go(func() {
 		nc, err := c.connect(addr)
 		if err == nil {
 			err = c.serve(nc, false)
 		}
-		c.finish(err)
+		c.closeAndNotify(err)
 		e.remove(c)
 	})
 	return c
 }
 
-// accept takes connections until the listener is closed. When it fails for
+// acceptLoop takes connections until the listener is closed. When it fails for
 // another reason, such as too many open files, it tries again a little later.
-func (e *streamEndpoint) accept() {
+func (e *streamEndpoint) acceptLoop() {
 	const minWait, maxWait = 5 * time.Millisecond, time.Second
 	wait := minWait
 	for {
@@ -108,7 +108,7 @@ func (e *streamEndpoint) accept() {
 		switch {
 		case err == nil:
 			wait = minWait
-			e.admit(nc)
+			e.startHandshake(nc)
 		case e.ctx.Err() != nil || errors.Is(err, net.ErrClosed):
 			return
 		default:
@@ -123,90 +123,90 @@ func (e *streamEndpoint) accept() {
 }
 
 var (
-	errCrowded = errors.New("transport: too many connections wait for their handshake")
-	errTooMany = errors.New("transport: too many connections")
+	errTooManyHandshakes = errors.New("transport: too many connections wait for their handshake")
+	errTooManyConns      = errors.New("transport: too many connections")
 )
 
-// admit lets a fresh connection shake hands. If too many do, the oldest goes:
+// startHandshake lets a fresh connection shake hands. If too many do, the oldest goes:
 // an honest node needs far less time than it takes to fill the queue.
-func (e *streamEndpoint) admit(nc net.Conn) {
+func (e *streamEndpoint) startHandshake(nc net.Conn) {
 	c := newStreamConn(e, nil)
-	c.host = host(nc.RemoteAddr().String())
+	c.host = hostOf(nc.RemoteAddr().String())
 	c.mu.nc = nc
 	e.mu.Lock()
-	if e.mu.closed || !e.roomLocked(c.host) {
+	if e.mu.closed || !e.canAcceptLocked(c.host) {
 		e.mu.Unlock()
 		e.count.refused.Add(1)
-		c.shut(errTooMany)
+		c.closeWithError(errTooManyConns)
 		return
 	}
 	var oldest *streamConn
-	if len(e.mu.shaking) >= e.cfg.Limits.handshakes() {
-		oldest = e.mu.shaking[0]
-		e.mu.shaking = slices.Delete(e.mu.shaking, 0, 1)
+	if len(e.mu.handshaking) >= e.cfg.Limits.handshakes() {
+		oldest = e.mu.handshaking[0]
+		e.mu.handshaking = slices.Delete(e.mu.handshaking, 0, 1)
 	}
-	e.mu.shaking = append(e.mu.shaking, c)
-	e.live.Go(func() { e.receive(c, nc) })
+	e.mu.handshaking = append(e.mu.handshaking, c)
+	e.goroutines.Go(func() { e.serveAccepted(c, nc) })
 	e.mu.Unlock()
 	if oldest != nil {
-		oldest.shut(errCrowded)
+		oldest.closeWithError(errTooManyHandshakes)
 	}
 }
 
-// receive runs an accepted connection.
-func (e *streamEndpoint) receive(c *streamConn, nc net.Conn) {
-	sc, err := c.shakeAccepted(nc)
+// serveAccepted runs an accepted connection.
+func (e *streamEndpoint) serveAccepted(c *streamConn, nc net.Conn) {
+	sc, err := c.runAcceptorHandshake(nc)
 	if err == nil {
-		err = e.promote(c)
+		err = e.registerAccepted(c)
 	}
 	if err != nil {
 		e.count.refused.Add(1)
 		if e.cfg.Refused != nil {
 			e.cfg.Refused(nc.RemoteAddr().String(), err)
 		}
-		linger(nc)
-		c.shut(err)
+		lingerBeforeClose(nc)
+		c.closeWithError(err)
 		e.remove(c)
 		return
 	}
 	if c.Remote().Role != RoleNode {
 		limits := e.cfg.Limits
 		limits.QueueBytes = min(limits.queueBytes(), clientQueueBytes)
-		c.out.serveClient(&limits, &e.queuedForClients)
+		c.out.applyClientLimits(&limits, &e.queuedForClients)
 	}
 	c.h = e.cfg.Accept()
-	c.finish(c.serve(sc, true))
+	c.closeAndNotify(c.serve(sc, true))
 	e.remove(c)
 }
 
-// shakeAccepted is shake that also finds out whether a caller whose TLS does not fit is a node.
-func (c *streamConn) shakeAccepted(nc net.Conn) (net.Conn, error) {
-	who := &caller{Conn: nc}
-	sc, err := c.shake(who, "")
+// runAcceptorHandshake is shake that also finds out whether a caller whose TLS does not fit is a node.
+func (c *streamConn) runAcceptorHandshake(nc net.Conn) (net.Conn, error) {
+	who := &sniffingConn{Conn: nc}
+	sc, err := c.runHandshake(who, "")
 	if errors.Is(err, ErrTLS) && !who.isNode() {
-		return nil, noNodeError{err}
+		return nil, notNodeError{err}
 	}
-	who.known = true
-	who.opening = nil
+	who.handshakeDone = true
+	who.prefix = nil
 	if sc == who { // Without TLS, reads and writes go straight to the socket.
 		return nc, nil
 	}
 	return sc, err
 }
 
-// promote counts a connection as accepted.
-func (e *streamEndpoint) promote(c *streamConn) error {
+// registerAccepted counts a connection as accepted.
+func (e *streamEndpoint) registerAccepted(c *streamConn) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	switch {
 	case e.mu.closed:
 		return ErrShutdown
 	case c.ctx.Err() != nil:
-		return c.reason()
-	case !e.roomLocked(c.host):
-		return errTooMany
+		return c.closeReason()
+	case !e.canAcceptLocked(c.host):
+		return errTooManyConns
 	}
-	e.unshakeLocked(c)
+	e.removeHandshakingLocked(c)
 	e.mu.open[c] = true
 	e.mu.accepted++
 	if c.Remote().Role != RoleNode {
@@ -216,13 +216,13 @@ func (e *streamEndpoint) promote(c *streamConn) error {
 	return nil
 }
 
-func (e *streamEndpoint) roomLocked(host string) bool {
+func (e *streamEndpoint) canAcceptLocked(host string) bool {
 	return e.mu.accepted < e.cfg.Limits.accepted() && e.mu.perHost[host] < e.cfg.Limits.acceptedPerHost()
 }
 
-func (e *streamEndpoint) unshakeLocked(c *streamConn) {
-	if i := slices.Index(e.mu.shaking, c); i >= 0 {
-		e.mu.shaking = slices.Delete(e.mu.shaking, i, i+1)
+func (e *streamEndpoint) removeHandshakingLocked(c *streamConn) {
+	if i := slices.Index(e.mu.handshaking, c); i >= 0 {
+		e.mu.handshaking = slices.Delete(e.mu.handshaking, i, i+1)
 	}
 }
 
@@ -230,7 +230,7 @@ func (e *streamEndpoint) unshakeLocked(c *streamConn) {
 func (e *streamEndpoint) remove(c *streamConn) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.unshakeLocked(c)
+	e.removeHandshakingLocked(c)
 	if e.mu.open[c] {
 		e.mu.accepted--
 		if c.Remote().Role != RoleNode {
@@ -248,7 +248,7 @@ func (e *streamEndpoint) Close() error {
 	e.mu.Lock()
 	first := !e.mu.closed
 	e.mu.closed = true
-	conns := slices.Clone(e.mu.shaking)
+	conns := slices.Clone(e.mu.handshaking)
 	for c := range e.mu.open {
 		conns = append(conns, c)
 	}
@@ -259,9 +259,9 @@ func (e *streamEndpoint) Close() error {
 		err = closeListener(e.ln)
 	}
 	for _, c := range conns {
-		c.shut(ErrShutdown)
+		c.closeWithError(ErrShutdown)
 	}
-	e.live.Wait()
+	e.goroutines.Wait()
 	return err
 }
 
@@ -279,9 +279,9 @@ func (e *streamEndpoint) Metrics() Metrics {
 // why.
 const lingerTime = 500 * time.Millisecond
 
-// linger waits until the other side has hung up, or lingerTime is over. Closing a TCP
+// lingerBeforeClose waits until the other side has hung up, or lingerTime is over. Closing a TCP
 // connection with something unread in it would destroy what was sent last.
-func linger(nc net.Conn) {
+func lingerBeforeClose(nc net.Conn) {
 	half, ok := nc.(interface{ CloseWrite() error })
 	if !ok || half.CloseWrite() != nil || nc.SetReadDeadline(now().Add(lingerTime)) != nil {
 		return

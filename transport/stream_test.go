@@ -90,7 +90,7 @@ func TestQuietConnectionsHaveSmallBuffers(t *testing.T) {
 		require.NoError(t, err)
 	}
 	runtime.ReadMemStats(&after)
-	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(conns*readBuffer))
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(conns*readBufferBytes))
 }
 
 // A length that lies is refused before anything is allocated for it; one within
@@ -122,7 +122,7 @@ func TestFramesThatLie(t *testing.T) {
 		closedSoon(t, nc)
 	}
 	runtime.ReadMemStats(&after)
-	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(50*(1<<20+2*readBuffer)+8<<20))
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(50*(1<<20+2*readBufferBytes)+8<<20))
 	w := &waiter{make(chan error, 1)}
 	a := openMux(t, TCP(), MuxConfig{})
 	require.NoError(t, w.call(a.Peer(srv.Addr()), time.Now().Add(20*time.Second), nil, make([]byte, 512<<10)))
@@ -266,20 +266,20 @@ func TestFlusher(t *testing.T) {
 }
 
 func TestBudget(t *testing.T) {
-	b := newBudget(4 * budgetUnit)
+	b := newMemoryBudget(4 * budgetUnit)
 	never := make(chan struct{})
-	require.True(t, b.take(3*budgetUnit, never))
+	require.True(t, b.acquire(3*budgetUnit, never))
 	over := make(chan struct{})
 	close(over)
-	require.False(t, b.take(2*budgetUnit, over), "gives up, and gives back what it has")
-	require.True(t, b.take(1, never))
+	require.False(t, b.acquire(2*budgetUnit, over), "gives up, and gives back what it has")
+	require.True(t, b.acquire(1, never))
 	var second sync.WaitGroup
 	second.Go(func() {
-		b.take(100*budgetUnit, never) // more than there is: all of it
-		b.give(100 * budgetUnit)
+		b.acquire(100*budgetUnit, never) // more than there is: all of it
+		b.release(100 * budgetUnit)
 	})
-	b.give(3 * budgetUnit)
-	b.give(1)
+	b.release(3 * budgetUnit)
+	b.release(1)
 	second.Wait()
 }
 

@@ -15,14 +15,14 @@ func TCP() Transport {
 	return Stream{
 		Listen: func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
 		Dial:   func(ctx context.Context, addr string) (net.Conn, error) { return d.DialContext(ctx, "tcp", addr) },
-		Lookup: lookup,
+		Lookup: resolveAddrs,
 	}
 }
 
-// lookup gives the addresses behind one whose host is a name, in an order that changes, so
+// resolveAddrs gives the addresses behind one whose host is a name, in an order that changes, so
 // that a name of several nodes leads to another one the next time. IPv6 and IPv4 take turns:
 // one of them may lead nowhere.
-func lookup(ctx context.Context, addr string) ([]string, error) {
+func resolveAddrs(ctx context.Context, addr string) ([]string, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if _, bad := netip.ParseAddr(host); err != nil || host == "" || bad == nil {
 		return []string{addr}, nil // no name, or dialing tells what is wrong with it

@@ -6,35 +6,35 @@ import (
 	"time"
 )
 
-// timeline runs functions at their times: one after the other, ordered by time,
+// eventScheduler runs functions at their times: one after the other, ordered by time,
 // then by the order in which they came. It is idle, without a goroutine, when
 // nothing is due.
-type timeline struct {
+type eventScheduler struct {
 	mu      sync.Mutex // guards what follows; not held while a function runs
-	due     dueHeap
+	due     eventHeap
 	number  uint64
 	running bool
 	timer   *time.Timer
 }
 
-type due struct {
+type scheduledEvent struct {
 	at     time.Time
 	number uint64
 	run    func()
 }
 
-func (q *timeline) schedule(at time.Time, run func()) {
+func (q *eventScheduler) schedule(at time.Time, run func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.number++
-	heap.Push(&q.due, due{at, q.number, run})
+	heap.Push(&q.due, scheduledEvent{at, q.number, run})
 	if !q.running && q.due[0].number == q.number {
-		q.wakeLocked()
+		q.resetTimerLocked()
 	}
 }
 
-// wakeLocked sets the timer for the first function.
-func (q *timeline) wakeLocked() {
+// resetTimerLocked sets the timer for the first function.
+func (q *eventScheduler) resetTimerLocked() {
 	d := q.due[0].at.Sub(now())
 	if q.timer == nil {
 		q.timer = time.AfterFunc(d, q.run)
@@ -43,7 +43,7 @@ func (q *timeline) wakeLocked() {
 	}
 }
 
-func (q *timeline) run() {
+func (q *eventScheduler) run() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.running {
@@ -51,32 +51,32 @@ func (q *timeline) run() {
 	}
 	q.running = true
 	for len(q.due) > 0 && !q.due[0].at.After(now()) {
-		d := heap.Pop(&q.due).(due)
+		d := heap.Pop(&q.due).(scheduledEvent)
 		q.mu.Unlock()
 		d.run()
 		q.mu.Lock()
 	}
 	q.running = false
 	if len(q.due) > 0 {
-		q.wakeLocked()
+		q.resetTimerLocked()
 	}
 }
 
-type dueHeap []due
+type eventHeap []scheduledEvent
 
-func (h dueHeap) Len() int { return len(h) }
-func (h dueHeap) Less(i, j int) bool {
+func (h eventHeap) Len() int { return len(h) }
+func (h eventHeap) Less(i, j int) bool {
 	if !h[i].at.Equal(h[j].at) {
 		return h[i].at.Before(h[j].at)
 	}
 	return h[i].number < h[j].number
 }
-func (h dueHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
-func (h *dueHeap) Push(x any)   { *h = append(*h, x.(due)) }
-func (h *dueHeap) Pop() any {
+func (h eventHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
+func (h *eventHeap) Push(x any)   { *h = append(*h, x.(scheduledEvent)) }
+func (h *eventHeap) Pop() any {
 	old := *h
 	x := old[len(old)-1]
-	old[len(old)-1] = due{}
+	old[len(old)-1] = scheduledEvent{}
 	*h = old[:len(old)-1]
 	return x
 }

@@ -17,21 +17,21 @@ import (
 
 const alpn = "kvstore"
 
-// security is how an endpoint does TLS. What the caller's tls.Config leaves open is
+// tlsSettings is how an endpoint does TLS. What the caller's tls.Config leaves open is
 // settled here, so that only nodes of the cluster get in, and so that what is set for
 // one direction does for both.
-type security struct {
-	given  *tls.Config // a copy of the caller's
-	keyed  bool        // a cluster key keeps strangers out, whatever certificates say
-	own    string      // the host that others reach this endpoint by, if it has a name
-	nameOf func(addr string) string
+type tlsSettings struct {
+	userConfig    *tls.Config // a copy of the caller's
+	hasClusterKey bool        // a cluster key keeps strangers out, whatever certificates say
+	ownHost       string      // the host that others reach this endpoint by, if it has a name
+	nameOf        func(addr string) string
 
 	asClient  bool
 	clientCAs func() *x509.CertPool
 }
 
-// newSecurity gives nil when there is no TLS.
-func newSecurity(cfg *Config) *security {
+// newTLSSettings gives nil when there is no TLS.
+func newTLSSettings(cfg *Config) *tlsSettings {
 	if cfg.TLS == nil {
 		return nil
 	}
@@ -47,18 +47,18 @@ func newSecurity(cfg *Config) *security {
 		fixed := cfg.Clients.CAs
 		clientCAs = func() *x509.CertPool { return fixed }
 	}
-	return &security{given: given, keyed: len(cfg.ClusterKey) > 0, own: host(cmp.Or(cfg.Advertise, cfg.Listen)), nameOf: cfg.NameOf,
+	return &tlsSettings{userConfig: given, hasClusterKey: len(cfg.ClusterKey) > 0, ownHost: hostOf(cmp.Or(cfg.Advertise, cfg.Listen)), nameOf: cfg.NameOf,
 		asClient: cfg.AsClient, clientCAs: clientCAs}
 }
 
-// judges reports whether a callback of c judges the certificates of others.
-func judges(c *tls.Config) bool {
+// hasVerifyCallback reports whether a callback of c judges the certificates of others.
+func hasVerifyCallback(c *tls.Config) bool {
 	return c.VerifyPeerCertificate != nil || c.VerifyConnection != nil
 }
 
-// harden gives a copy of c for one connection: TLS 1.3, our protocol name, certificates
+// hardenConfig gives a copy of c for one connection: TLS 1.3, our protocol name, certificates
 // on both sides, which are looked at each time.
-func (s *security) harden(c *tls.Config) *tls.Config {
+func (s *tlsSettings) hardenConfig(c *tls.Config) *tls.Config {
 	c = c.Clone()
 	c.MinVersion = tls.VersionTLS13
 	c.NextProtos = []string{alpn}
@@ -68,8 +68,8 @@ func (s *security) harden(c *tls.Config) *tls.Config {
 	c.SessionTicketsDisabled = true
 	c.ClientSessionCache = nil
 	c.ClientCAs, c.RootCAs = cmp.Or(c.ClientCAs, c.RootCAs), cmp.Or(c.RootCAs, c.ClientCAs)
-	judged := judges(c) || s.keyed
-	if judged && (c.ClientAuth == tls.RequireAnyClientCert || (c.InsecureSkipVerify && c.ClientCAs == nil)) {
+	hasOtherCheck := hasVerifyCallback(c) || s.hasClusterKey
+	if hasOtherCheck && (c.ClientAuth == tls.RequireAnyClientCert || (c.InsecureSkipVerify && c.ClientCAs == nil)) {
 		// The callback, or the key, decides alone; about whom this node dials too, if there is
 		// no authority.
 		c.InsecureSkipVerify = c.InsecureSkipVerify || c.RootCAs == nil
@@ -77,56 +77,56 @@ func (s *security) harden(c *tls.Config) *tls.Config {
 		return c
 	}
 	c.ClientAuth = tls.RequireAndVerifyClientCert
-	if c.ClientCAs == nil && !judged {
+	if c.ClientCAs == nil && !hasOtherCheck {
 		c.ClientCAs = x509.NewCertPool() // nobody; nil would be everybody whom the machine trusts
 	}
 	return c
 }
 
-// complete gives what GetConfigForClient returned, with the caller's other settings where
+// inheritUnsetFields gives what GetConfigForClient returned, with the caller's other settings where
 // it has none.
-func (s *security) complete(fresh *tls.Config) *tls.Config {
+func (s *tlsSettings) inheritUnsetFields(fresh *tls.Config) *tls.Config {
 	c := fresh.Clone()
 	c.GetConfigForClient = nil
 	if len(c.Certificates) == 0 && c.GetCertificate == nil {
-		c.Certificates = s.given.Certificates
-		c.GetCertificate = s.given.GetCertificate
+		c.Certificates = s.userConfig.Certificates
+		c.GetCertificate = s.userConfig.GetCertificate
 	}
 	if c.ClientCAs == nil && c.RootCAs == nil {
-		c.ClientCAs = s.given.ClientCAs
-		c.RootCAs = s.given.RootCAs
+		c.ClientCAs = s.userConfig.ClientCAs
+		c.RootCAs = s.userConfig.RootCAs
 	}
-	if !judges(c) {
-		c.VerifyPeerCertificate = s.given.VerifyPeerCertificate
-		c.VerifyConnection = s.given.VerifyConnection
+	if !hasVerifyCallback(c) {
+		c.VerifyPeerCertificate = s.userConfig.VerifyPeerCertificate
+		c.VerifyConnection = s.userConfig.VerifyConnection
 	}
 	return c
 }
 
-// A meeting is the TLS handshake of one connection.
-type meeting struct {
-	s     *security        // nil: there is no TLS
-	shown *tls.Certificate // what this side presented
+// A tlsHandshake is the TLS handshake of one connection.
+type tlsHandshake struct {
+	s         *tlsSettings     // nil: there is no TLS
+	presented *tls.Certificate // what this side presented
 }
 
-// secure runs the handshake on nc, which this side dialed at addr, or accepted if that is
+// run runs the handshake on nc, which this side dialed at addr, or accepted if that is
 // empty. Without TLS it gives nc back.
-func (m *meeting) secure(ctx context.Context, nc net.Conn, addr string) (net.Conn, error) {
-	if m.s == nil {
+func (hs *tlsHandshake) run(ctx context.Context, nc net.Conn, addr string) (net.Conn, error) {
+	if hs.s == nil {
 		return nc, nil
 	}
 	var tc *tls.Conn
 	if addr != "" {
-		c, err := m.dialing(ctx, nc, addr)
+		c, err := hs.clientConfig(ctx, nc, addr)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrTLS, err)
 		}
 		tc = tls.Client(nc, c)
 	} else {
-		tc = tls.Server(nc, m.s.orClients(m.accepting(m.s.given)))
+		tc = tls.Server(nc, hs.s.alsoAcceptClients(hs.serverConfig(hs.s.userConfig)))
 	}
 	if err := tc.HandshakeContext(ctx); err != nil {
-		return nil, m.explain(err, addr != "")
+		return nil, hs.explainError(err, addr != "")
 	}
 	if p := tc.ConnectionState().NegotiatedProtocol; p != alpn && p != clientALPN {
 		return nil, fmt.Errorf("%w: the peer offers the protocol %q; check the address", ErrTLS, p)
@@ -134,30 +134,30 @@ func (m *meeting) secure(ctx context.Context, nc net.Conn, addr string) (net.Con
 	return tc, nil
 }
 
-// refused gives the reason of a failure after the handshake: in TLS 1.3 a dialer learns
+// explainLateError gives the reason of a failure after the handshake: in TLS 1.3 a dialer learns
 // that its certificate is refused only when it reads.
-func (m *meeting) refused(err error) error {
+func (hs *tlsHandshake) explainLateError(err error) error {
 	var op *net.OpError
 	switch {
-	case m.s == nil:
+	case hs.s == nil:
 	case errors.As(err, &op) && op.Op == "remote error":
-		return m.explain(err, true)
+		return hs.explainError(err, true)
 	case errors.Is(err, errHungUp):
-		return fmt.Errorf("the peer hung up after the TLS handshake: perhaps %s: %w", m.adviceRefused(true), io.EOF)
+		return fmt.Errorf("the peer hung up after the TLS handshake: perhaps %s: %w", hs.adviceForOwnCertificate(true), io.EOF)
 	}
 	return err
 }
 
-// accepting is c for a connection that somebody else dialed.
-func (m *meeting) accepting(c *tls.Config) *tls.Config {
-	h := m.s.harden(c)
+// serverConfig is c for a connection that somebody else dialed.
+func (hs *tlsHandshake) serverConfig(c *tls.Config) *tls.Config {
+	h := hs.s.hardenConfig(c)
 	h.Certificates, h.GetCertificate = nil, func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-		mine, err := certificates(c, hello)
-		m.shown = choose(mine, hello.SupportsCertificate, x509.ExtKeyUsageServerAuth)
-		if m.shown == nil {
+		mine, err := candidateCertificates(c, hello)
+		hs.presented = chooseCertificate(mine, hello.SupportsCertificate, x509.ExtKeyUsageServerAuth)
+		if hs.presented == nil {
 			return nil, cmp.Or(err, errNoCertificate)
 		}
-		return m.shown, nil
+		return hs.presented, nil
 	}
 	if renew := c.GetConfigForClient; renew != nil {
 		h.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -165,22 +165,22 @@ func (m *meeting) accepting(c *tls.Config) *tls.Config {
 			if fresh == nil || err != nil {
 				return nil, err
 			}
-			return m.accepting(m.s.complete(fresh)), nil
+			return hs.serverConfig(hs.s.inheritUnsetFields(fresh)), nil
 		}
 	}
 	return h
 }
 
-// dialing is the configuration for a connection to addr. The callbacks for accepted
+// clientConfig is the configuration for a connection to addr. The callbacks for accepted
 // connections are asked here too: whoever renews certificates, or authorities, with
 // them means both directions.
-func (m *meeting) dialing(ctx context.Context, nc net.Conn, addr string) (*tls.Config, error) {
-	c := m.s.harden(m.s.given)
+func (hs *tlsHandshake) clientConfig(ctx context.Context, nc net.Conn, addr string) (*tls.Config, error) {
+	c := hs.s.hardenConfig(hs.s.userConfig)
 	mine := c.Certificates
 	failed := error(nil)
 	if c.GetConfigForClient != nil || (c.GetCertificate != nil && c.GetClientCertificate == nil) {
-		m.s.withHello(ctx, nc.LocalAddr(), nc.RemoteAddr(), m.s.own, func(hello *tls.ClientHelloInfo) {
-			mine, failed = certificates(c, hello)
+		hs.s.withSimulatedClientHello(ctx, nc.LocalAddr(), nc.RemoteAddr(), hs.s.ownHost, func(hello *tls.ClientHelloInfo) {
+			mine, failed = candidateCertificates(c, hello)
 			if c.GetConfigForClient == nil {
 				return
 			}
@@ -189,41 +189,41 @@ func (m *meeting) dialing(ctx context.Context, nc net.Conn, addr string) (*tls.C
 				failed = cmp.Or(failed, err)
 				return
 			}
-			c.RootCAs = cmp.Or(fresh.RootCAs, m.s.given.RootCAs, fresh.ClientCAs, m.s.given.ClientCAs)
-			more, err := certificates(fresh, hello)
+			c.RootCAs = cmp.Or(fresh.RootCAs, hs.s.userConfig.RootCAs, fresh.ClientCAs, hs.s.userConfig.ClientCAs)
+			more, err := candidateCertificates(fresh, hello)
 			mine, failed = slices.Concat(mine, more), cmp.Or(failed, err)
 		})
 	}
 	switch {
 	case failed != nil && len(mine) == 0 && c.GetClientCertificate == nil:
 		return nil, failed
-	case c.GetConfigForClient != nil && c.RootCAs == nil && !judges(c) && !m.s.keyed:
+	case c.GetConfigForClient != nil && c.RootCAs == nil && !hasVerifyCallback(c) && !hs.s.hasClusterKey:
 		return nil, cmp.Or(failed, wording.Errorf("{GetConfigForClient gives no RootCAs|there is no --tls-ca}, so that nobody can be trusted"))
 	}
 	own := c.GetClientCertificate
 	c.GetClientCertificate = func(info *tls.CertificateRequestInfo) (cert *tls.Certificate, err error) {
 		if own != nil {
 			cert, err = own(info)
-		} else if cert = choose(mine, info.SupportsCertificate, x509.ExtKeyUsageClientAuth); cert == nil {
+		} else if cert = chooseCertificate(mine, info.SupportsCertificate, x509.ExtKeyUsageClientAuth); cert == nil {
 			cert = new(tls.Certificate) // the other side says that it wants one
 		}
-		m.shown = cert
+		hs.presented = cert
 		return cert, err
 	}
 	if c.ServerName == "" {
-		c.ServerName, _, _ = strings.Cut(host(addr), "%") // a certificate has no IPv6 zones
-		if m.s.nameOf != nil && !c.InsecureSkipVerify {
-			if name := m.s.nameOf(addr); name != "" && name != c.ServerName {
-				acceptEither(c, name, c.ServerName)
+		c.ServerName, _, _ = strings.Cut(hostOf(addr), "%") // a certificate has no IPv6 zones
+		if hs.s.nameOf != nil && !c.InsecureSkipVerify {
+			if name := hs.s.nameOf(addr); name != "" && name != c.ServerName {
+				acceptEitherName(c, name, c.ServerName)
 			}
 		}
 	}
 	return c, nil
 }
 
-// acceptEither makes c accept a certificate for either name. Package tls knows one only,
+// acceptEitherName makes c accept a certificate for either name. Package tls knows one only,
 // so its verification is repeated here.
-func acceptEither(c *tls.Config, name, other string) {
+func acceptEitherName(c *tls.Config, name, other string) {
 	peer := c.VerifyPeerCertificate
 	connection := c.VerifyConnection
 	c.ServerName = name
@@ -231,7 +231,7 @@ func acceptEither(c *tls.Config, name, other string) {
 	c.VerifyPeerCertificate = nil
 	c.VerifyConnection = func(state tls.ConnectionState) error {
 		theirs := state.PeerCertificates
-		o := x509.VerifyOptions{Roots: c.RootCAs, Intermediates: x509.NewCertPool(), CurrentTime: clock(c)}
+		o := x509.VerifyOptions{Roots: c.RootCAs, Intermediates: x509.NewCertPool(), CurrentTime: verificationTime(c)}
 		var raw [][]byte
 		for _, cert := range theirs {
 			raw = append(raw, cert.Raw)
@@ -255,8 +255,8 @@ func acceptEither(c *tls.Config, name, other string) {
 	}
 }
 
-// host is the host part of an address, or all of it.
-func host(addr string) string {
+// hostOf is the host part of an address, or all of it.
+func hostOf(addr string) string {
 	if h, _, err := net.SplitHostPort(addr); err == nil {
 		return h
 	}

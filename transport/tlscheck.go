@@ -16,7 +16,7 @@ func CheckTLS(c *tls.Config, keyed bool) error {
 	}
 	for i := range c.Certificates {
 		switch cert := &c.Certificates[i]; {
-		case leafOf(cert) == nil:
+		case leafCertificate(cert) == nil:
 			return fmt.Errorf("certificate %d of Certificates is empty or damaged; look at the error of tls.LoadX509KeyPair", i)
 		case cert.PrivateKey == nil:
 			return fmt.Errorf("certificate %d of Certificates has no PrivateKey; load it with tls.LoadX509KeyPair", i)
@@ -36,7 +36,7 @@ func CheckTLS(c *tls.Config, keyed bool) error {
 			return fmt.Errorf("%s is empty, so that nobody could connect; look at the result of AppendCertsFromPEM", pool.name)
 		}
 	}
-	if judges(c) || keyed {
+	if hasVerifyCallback(c) || keyed {
 		return nil
 	}
 	const whom = " or VerifyConnection, to say who is a member, or Options.ClusterKey"

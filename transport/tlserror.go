@@ -13,22 +13,22 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// explain says why a handshake failed: whose certificate was refused, for whom it is, and
+// explainError says why a handshake failed: whose certificate was refused, for whom it is, and
 // what helps.
-func (m *meeting) explain(err error, dialer bool) error {
-	if m.s.asClient && strings.Contains(err.Error(), "no application protocol") {
-		return errOlder
+func (hs *tlsHandshake) explainError(err error, dialer bool) error {
+	if hs.s.asClient && strings.Contains(err.Error(), "no application protocol") {
+		return errNodeTooOld
 	}
-	if !dialer && hungUp(err) {
+	if !dialer && isClosedByPeer(err) {
 		return err // a check of the port; a node would have said what is wrong
 	}
-	if advice := m.advice(err, dialer); advice != "" {
+	if advice := hs.adviceForError(err, dialer); advice != "" {
 		return fmt.Errorf("%w: %w; %s", ErrTLS, err, advice)
 	}
 	return fmt.Errorf("%w: %w", ErrTLS, err)
 }
 
-func (m *meeting) advice(err error, dialer bool) string {
+func (hs *tlsHandshake) adviceForError(err error, dialer bool) string {
 	var (
 		invalid *tls.CertificateVerificationError
 		record  tls.RecordHeaderError
@@ -38,17 +38,17 @@ func (m *meeting) advice(err error, dialer bool) string {
 	)
 	switch {
 	case errors.As(err, &invalid) && len(invalid.UnverifiedCertificates) > 0:
-		return adviceOn(invalid.Err, invalid.UnverifiedCertificates[0])
+		return adviceForPeerCertificate(invalid.Err, invalid.UnverifiedCertificates[0])
 	case !dialer && errors.As(err, &name):
 		return "TLS.VerifyConnection wants the name of this node in the certificate of another: on accepted connections ServerName is the own one, so leave names out of that check"
 	case errors.As(err, &record):
-		return "the other side speaks no TLS: " + m.adviceNoTLS()
+		return "the other side speaks no TLS: " + hs.adviceNoTLS()
 	case errors.As(err, &op) && op.Op == "remote error":
-		return m.adviceRefused(dialer)
+		return hs.adviceForOwnCertificate(dialer)
 	case errors.As(err, &timeout) && timeout.Timeout():
 		return "the other side does not answer: it may be overloaded, or no kvstore node"
 	case dialer && (errors.Is(err, io.EOF) || errors.As(err, &op)):
-		return "the other side hung up: perhaps it has no TLS; " + m.adviceNoTLS()
+		return "the other side hung up: perhaps it has no TLS; " + hs.adviceNoTLS()
 	case strings.Contains(err.Error(), "didn't provide a certificate"):
 		return wording.Of("give that node a certificate: {TLS.Certificates or TLS.GetCertificate|--tls-cert and --tls-key}")
 	case strings.Contains(err.Error(), "version"):
@@ -58,23 +58,23 @@ func (m *meeting) advice(err error, dialer bool) string {
 }
 
 // adviceNoTLS is for the side that has TLS while the other has none.
-func (m *meeting) adviceNoTLS() string {
-	if m.s.asClient {
+func (hs *tlsHandshake) adviceNoTLS() string {
+	if hs.s.asClient {
 		return wording.Of("leave {Options.TLS|--tls-ca, --tls-cert and --tls-key} out, or give the nodes TLS")
 	}
-	return wording.Of(tlsAtAll)
+	return wording.Of(adviceTLSEverywhere)
 }
 
-const tlsAtAll = "set {TLS|--tls-ca, --tls-cert and --tls-key} at all nodes, or at none"
+const adviceTLSEverywhere = "set {TLS|--tls-ca, --tls-cert and --tls-key} at all nodes, or at none"
 
-// adviceOn is about the certificate of the other side, which this one refuses.
-func adviceOn(err error, c *x509.Certificate) string {
+// adviceForPeerCertificate is about the certificate of the other side, which this one refuses.
+func adviceForPeerCertificate(err error, c *x509.Certificate) string {
 	var (
 		name      x509.HostnameError
 		authority x509.UnknownAuthorityError
 		invalid   x509.CertificateInvalidError
 	)
-	theirs := "its certificate is " + describe(c)
+	theirs := "its certificate is " + describeCertificate(c)
 	switch {
 	case errors.As(err, &name):
 		return fmt.Sprintf(wording.Of("%s, and it was dialed as %q: let its {Advertise|--advertise}, or the {seed|address given here}, be a name that the certificate is for, or {set TLS.ServerName at all nodes to one that all certificates have|issue one for that name}"), theirs, name.Host)
@@ -83,16 +83,16 @@ func adviceOn(err error, c *x509.Certificate) string {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		return theirs + ": renew it, or set the clock of this machine right, which says " + now().UTC().Format(time.RFC3339)
 	case errors.As(err, &invalid) && invalid.Reason == x509.IncompatibleUsage:
-		return theirs + ": " + bothUsages
+		return theirs + ": " + adviceBothUsages
 	}
 	return theirs
 }
 
-const bothUsages = "nodes dial each other, so issue it for server and client authentication"
+const adviceBothUsages = "nodes dial each other, so issue it for server and client authentication"
 
-// adviceRefused is about the own certificate, which the other side refuses.
-func (m *meeting) adviceRefused(dialer bool) string {
-	leaf := leafOf(m.shown)
+// adviceForOwnCertificate is about the own certificate, which the other side refuses.
+func (hs *tlsHandshake) adviceForOwnCertificate(dialer bool) string {
+	leaf := leafCertificate(hs.presented)
 	if leaf == nil {
 		return wording.Of("this node presented no certificate: set {TLS.Certificates or TLS.GetCertificate|--tls-cert and --tls-key}")
 	}
@@ -100,21 +100,21 @@ func (m *meeting) adviceRefused(dialer bool) string {
 	if dialer {
 		usage = x509.ExtKeyUsageClientAuth
 	}
-	ours := "the other side refuses the certificate of this node, which is " + describe(leaf)
+	ours := "the other side refuses the certificate of this node, which is " + describeCertificate(leaf)
 	switch {
-	case !usable(leaf, usage):
-		return ours + ": " + bothUsages
-	case !inDate(leaf, now()):
+	case !allowsKeyUsage(leaf, usage):
+		return ours + ": " + adviceBothUsages
+	case !isValidAt(leaf, now()):
 		return ours + ": renew it, or set the clock of this machine right, which says " + now().UTC().Format(time.RFC3339)
 	}
-	if m.s.asClient {
+	if hs.s.asClient {
 		return ours + wording.Of(": the node's {Options.ClientCAs|--client-ca} must have that authority")
 	}
 	return ours + wording.Of(": the log over there says why; its {TLS.RootCAs|--tls-ca} must have that authority, and its clock must be right")
 }
 
-// describe names a certificate by what matters when it is refused.
-func describe(c *x509.Certificate) string {
+// describeCertificate names a certificate by what matters when it is refused.
+func describeCertificate(c *x509.Certificate) string {
 	names := append([]string(nil), c.DNSNames...)
 	for _, ip := range c.IPAddresses {
 		names = append(names, ip.String())
@@ -122,9 +122,9 @@ func describe(c *x509.Certificate) string {
 	for _, uri := range c.URIs {
 		names = append(names, uri.String())
 	}
-	const most = 8
-	if n := len(names); n > most {
-		names = append(names[:most], fmt.Sprintf("%d more", n-most))
+	const maxNames = 8
+	if n := len(names); n > maxNames {
+		names = append(names[:maxNames], fmt.Sprintf("%d more", n-maxNames))
 	}
 	if len(names) == 0 {
 		names = []string{"no name"}

@@ -186,9 +186,9 @@ func (l *Limits) validate() error {
 	if n := l.calls(); n < 1 || n > maxPendingCalls {
 		return errors.New("transport: Limits.Calls must be between 1 and 1,048,576")
 	}
-	leastAmount := min(l.QueueBytes, l.LargeBytes, l.Accepted, l.AcceptedPerHost, l.Handshakes)
-	leastTime := min(l.HandshakeTimeout, l.FrameTimeout, l.WriteTimeout, l.StallTimeout)
-	if leastAmount < 0 || leastTime < 0 {
+	minAmount := min(l.QueueBytes, l.LargeBytes, l.Accepted, l.AcceptedPerHost, l.Handshakes)
+	minTimeout := min(l.HandshakeTimeout, l.FrameTimeout, l.WriteTimeout, l.StallTimeout)
+	if minAmount < 0 || minTimeout < 0 {
 		return errors.New("transport: a negative limit; use zero for its default")
 	}
 	return nil
