@@ -8,21 +8,23 @@ import (
 )
 
 const (
-	// maxPrefixBytes bounds what is kept of a caller's first bytes. A node's hello is shorter, in TLS too.
+	// maxPrefixBytes limits how many of a connection's first bytes are recorded. A node's hello is shorter than
+	// this, with or without TLS.
 	maxPrefixBytes = 4 << 10
-	// A record of TLS begins with its type, two bytes of version and two of length.
+	// A TLS record starts with one byte of type, two bytes of version and two bytes of length.
 	tlsRecordHeaderBytes, tlsHandshakeRecord = 5, 0x16
-	// nodeALPNExtension is the extension of a ClientHello that offers the nodes' protocol alone (RFC 7301): its type, its
-	// length, that of the list and that of the name.
+	// nodeALPNExtension is the ClientHello extension that offers only the node protocol (RFC 7301). It consists of
+	// the extension's type and length, the list's length, the name's length and the name.
 	nodeALPNExtension = "\x00\x10\x00\x0a\x00\x08\x07" + alpn
 )
 
-// A sniffingConn is an accepted connection that keeps its first bytes. If the two sides disagree on TLS, only those tell a
-// node from a client or a health check.
+// A sniffingConn is an accepted connection that records the first bytes read from it. If the two sides disagree
+// about TLS, only these bytes distinguish a node from a client or a health check.
 type sniffingConn struct {
 	net.Conn
-	prefix        []byte
-	handshakeDone bool // the handshake has succeeded, so nothing is kept any more
+	prefix []byte
+	// handshakeDone is set once the handshake has succeeded, and stops the recording.
+	handshakeDone bool
 }
 
 func (c *sniffingConn) Read(b []byte) (int, error) {
@@ -33,8 +35,8 @@ func (c *sniffingConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// isNode reports whether the caller has begun as a node does, with TLS or without. It may read on, until the
-// deadline of the handshake.
+// isNode reports whether the connection started with a node's hello, with or without TLS. It may read more bytes,
+// blocking until the handshake deadline.
 func (c *sniffingConn) isNode() bool {
 	switch {
 	case bytes.HasPrefix(c.prefix, []byte(magic)):
@@ -46,16 +48,16 @@ func (c *sniffingConn) isNode() bool {
 	return false
 }
 
-// fillPrefix reports whether the opening could be brought to n bytes.
+// fillPrefix reads until c.prefix holds at least n bytes, and reports whether it succeeded.
 func (c *sniffingConn) fillPrefix(n int) bool {
 	_, err := io.ReadFull(c, make([]byte, max(n-len(c.prefix), 0)))
 	return err == nil
 }
 
-// A notNodeError is the failed TLS handshake of a caller that is no node: see Config.Refused.
+// A notNodeError wraps the TLS handshake error of a dialer that is not a node. See Config.Refused.
 type notNodeError struct{ error }
 
 func (e notNodeError) Unwrap() error { return e.error }
 
-// NoNode marks the error.
+// NoNode is a marker method by which Config.Refused callbacks recognize the error.
 func (notNodeError) NoNode() {}

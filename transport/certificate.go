@@ -15,8 +15,8 @@ import (
 
 var errNoCertificate = errors.New("this node has no certificate")
 
-// candidateCertificates gives those of c, in the order in which package tls prefers them. The
-// error is that of the callback; there may be certificates nevertheless.
+// candidateCertificates returns the certificates of c in the order in which package tls prefers them. If
+// c.GetCertificate fails, its error is returned together with the static certificates.
 func candidateCertificates(c *tls.Config, hello *tls.ClientHelloInfo) ([]tls.Certificate, error) {
 	if c.GetCertificate == nil {
 		return c.Certificates, nil
@@ -31,9 +31,9 @@ func candidateCertificates(c *tls.Config, hello *tls.ClientHelloInfo) ([]tls.Cer
 	return slices.Concat(c.Certificates, []tls.Certificate{*got}), nil
 }
 
-// chooseCertificate gives the first certificate that has no fault, or else the first: the other side
-// then says what is wrong with it. So one that has expired yields to the renewed one, and
-// there may be one for each direction.
+// chooseCertificate returns the first candidate that is currently valid, allows usage and is supported by the peer.
+// A renewed certificate thus wins over an expired one, and each direction may have its own certificate. If no
+// candidate qualifies, it returns the first one, so that the peer reports what is wrong with it.
 func chooseCertificate(candidates []tls.Certificate, supports func(*tls.Certificate) error, usage x509.ExtKeyUsage) *tls.Certificate {
 	for i := range candidates {
 		if leaf := leafCertificate(&candidates[i]); leaf != nil && isValidAt(leaf, now()) && allowsKeyUsage(leaf, usage) && supports(&candidates[i]) == nil {
@@ -46,7 +46,7 @@ func chooseCertificate(candidates []tls.Certificate, supports func(*tls.Certific
 	return &candidates[0]
 }
 
-// leafCertificate is the certificate itself, without those that vouch for it; nil if there is none.
+// leafCertificate returns the parsed leaf of the chain c, or nil if the leaf is missing or malformed.
 func leafCertificate(c *tls.Certificate) *x509.Certificate {
 	switch {
 	case c == nil || (c.Leaf == nil && len(c.Certificate) == 0):
@@ -65,14 +65,14 @@ func isValidAt(c *x509.Certificate, t time.Time) bool {
 	return !t.Before(c.NotBefore) && !t.After(c.NotAfter)
 }
 
-// allowsKeyUsage reports whether the certificate may be used so. One that names no usage may be
-// used for all.
+// allowsKeyUsage reports whether c may be used for usage. A certificate without extended key usages allows every
+// usage.
 func allowsKeyUsage(c *x509.Certificate, usage x509.ExtKeyUsage) bool {
 	return len(c.ExtKeyUsage)+len(c.UnknownExtKeyUsage) == 0 ||
 		slices.Contains(c.ExtKeyUsage, usage) || slices.Contains(c.ExtKeyUsage, x509.ExtKeyUsageAny)
 }
 
-// verificationTime is the time by which c judges certificates.
+// verificationTime returns the current time that c uses to verify certificates.
 func verificationTime(c *tls.Config) time.Time {
 	if c.Time != nil {
 		return c.Time()
@@ -80,8 +80,8 @@ func verificationTime(c *tls.Config) time.Time {
 	return now()
 }
 
-// advertisedAddr is the address that others are told: bound, or the name in listen when the
-// certificate is for that and not for the IP address that it stands for.
+// advertisedAddr returns the address that other nodes should dial. That is normally bound. The host name in listen
+// is used instead if the certificate covers the name but not the bound IP address.
 func (s *tlsSettings) advertisedAddr(listen string, bound net.Addr) string {
 	addr := bound.String()
 	ip, port, err := net.SplitHostPort(addr)
@@ -112,14 +112,16 @@ func (s *tlsSettings) advertisedAddr(listen string, bound net.Addr) string {
 	return net.JoinHostPort(name, port)
 }
 
-// withSimulatedClientHello calls f with what a client would say that dials this endpoint by the given
-// name. The callbacks of a tls.Config get no other argument, and some look into it; a
-// ClientHelloInfo that is made by hand lacks its context.
+// withSimulatedClientHello calls f with the ClientHelloInfo of a client that dials this endpoint by the given name.
+// The callbacks of a tls.Config need this argument, and some inspect it. It comes from an in-memory handshake,
+// because a ClientHelloInfo built by hand has no context.
 func (s *tlsSettings) withSimulatedClientHello(ctx context.Context, local, remote net.Addr, name string, f func(*tls.ClientHelloInfo)) {
-	name = cmp.Or(s.userConfig.ServerName, name, "127.0.0.1") // of an IP address no client tells
+	// With the IP address as a fallback, the client sends no server name.
+	name = cmp.Or(s.userConfig.ServerName, name, "127.0.0.1")
 	wire := &bufferConn{local: local, remote: remote}
 	client := &tls.Config{ServerName: name, NextProtos: []string{alpn}, MinVersion: tls.VersionTLS13}
-	_ = tls.Client(wire, client).HandshakeContext(ctx) // it ends for lack of an answer
+	// The handshake writes the ClientHello and then fails, because nobody answers.
+	_ = tls.Client(wire, client).HandshakeContext(ctx)
 	wire.input = wire.output
 	wire.output = bytes.Buffer{}
 	_ = tls.Server(wire, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -130,7 +132,7 @@ func (s *tlsSettings) withSimulatedClientHello(ctx context.Context, local, remot
 
 var errHelloCaptured = errors.New("this was all")
 
-// bufferConn is a connection to nobody: it keeps what is written.
+// A bufferConn is a net.Conn without a peer. It reads from one buffer and writes to another.
 type bufferConn struct {
 	local, remote net.Addr
 	input, output bytes.Buffer

@@ -13,61 +13,66 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// A Role is what the other side of a connection has proved to be.
+// A Role is the kind of peer that the other side of a connection has authenticated as.
 type Role uint8
 
-// The roles. Clients and administrators only dial.
+// These are the roles of a peer. Clients and administrators only dial, and never accept connections.
 const (
 	RoleNode Role = iota
 	RoleClient
 	RoleAdmin
-	// RoleGrantee is that of a client with one of Keeper.Tokens.
+	// RoleGrantee is the role of a client that authenticated with one of Keeper.Tokens.
 	RoleGrantee
 )
 
-// Clients says which clients an endpoint takes; the zero value takes none. Stream and Network
-// know clients, other transports need not.
+// Clients configures which clients an endpoint accepts. The zero value accepts none. Stream and Network support
+// clients, but other transports need not.
 type Clients struct {
-	// Token proves RoleClient, and AdminToken RoleAdmin. An empty one proves nothing.
+	// Token grants RoleClient, and AdminToken grants RoleAdmin. An empty token grants nothing.
 	Token, AdminToken string
-	// SecondToken and SecondAdminToken are taken as well, while one token replaces another.
+	// SecondToken and SecondAdminToken are also accepted, which allows tokens to be rotated.
 	SecondToken, SecondAdminToken string
-	// CAs are the authorities whose certificates stand for Token.
+	// CAs are the certificate authorities whose client certificates are accepted in place of Token.
 	CAs *x509.CertPool
-	// Open takes clients without credentials. AllAdmins gives RoleAdmin to all that are taken.
+	// Open accepts clients without credentials. AllAdmins grants RoleAdmin in place of RoleClient.
 	Open, AllAdmins bool
-	// Most bounds their connections, if it is above zero. They never get more than half of
+	// Most limits the number of client connections, if it is positive. Clients never get more than half of
 	// Limits.Accepted.
 	Most int
-	// Keeper, if not nil, knows more tokens, and has the last word on each client.
+	// Keeper, if not nil, supplies additional tokens and makes the final decision about each client.
 	Keeper Keeper
 
-	atCapacity bool // the places that are left are for nodes
+	// atCapacity is set when the remaining connection slots are reserved for nodes.
+	atCapacity bool
 }
 
-// A Keeper knows credentials that change while an endpoint is open. It is called from many goroutines.
+// A Keeper supplies client credentials that can change while an endpoint is open. It must be safe for concurrent
+// use.
 type Keeper interface {
-	// Tokens prove RoleGrantee. Unless they are nil, the endpoint counts as one that takes clients.
+	// Tokens returns the tokens that grant RoleGrantee. If the result is not nil, the endpoint counts as accepting
+	// clients, and a bad token gets ErrBadToken instead of ErrNoClients.
 	Tokens() []string
-	// Admit gives the Identity.Pass of a client that has proved something, or nil to refuse it.
+	// Admit returns the Identity.Pass for an authenticated client, or nil to refuse the client.
 	Admit(Visitor) any
-	// Refused is told of each client whose credentials were missing or wrong.
+	// Refused is called for each client whose credentials were missing or wrong.
 	Refused(addr string, err error)
 }
 
-// A Visitor is what the handshake has found out about a client.
+// A Visitor describes a client, as determined by the handshake.
 type Visitor struct {
-	Addr        string
-	Role        Role
-	Token       string            // that it knows, or ""
-	Certificate *x509.Certificate // verified by Clients.CAs, or nil
+	Addr string
+	Role Role
+	// Token is the token that the client authenticated with, or "".
+	Token string
+	// Certificate is the client's certificate, verified against Clients.CAs, or nil.
+	Certificate *x509.Certificate
 }
 
-// Why a client was refused.
+// These errors report why a client was refused.
 var (
-	// ErrNoClients: the node has no credentials for clients, and is not open to all.
+	// ErrNoClients means that the node has no client credentials configured, and does not allow anonymous clients.
 	ErrNoClients = wording.Errorf("transport: the node takes no clients; set {Options.ClientToken|--token} there, and the same {as the client's Token|here}")
-	// ErrBadToken: the client has none of the node's credentials.
+	// ErrBadToken means that the client presented no credential that the node accepts.
 	ErrBadToken = wording.Errorf("transport: the token is wrong or missing; give the node's {ClientToken or AdminToken|--token or --admin-token} or a token of its grants, and none if it has none{|; in its place may stand a --tls-cert that the node's --client-ca has signed}")
 
 	errNodeTooOld = fmt.Errorf("%w: it runs a version that serves no clients", ErrVersion)
@@ -77,13 +82,14 @@ const (
 	clientALPN = "kvstore-client"
 	clientRole = "kvstore client\n"
 	serverRole = "kvstore server\n"
-	// clientQueueBytes takes the place of Limits.QueueBytes for replies to a client.
+	// clientQueueBytes caps Limits.QueueBytes for the replies to a client.
 	clientQueueBytes = 2 << 20
-	// allClientsQueueBytes bounds what waits for all clients together, beyond perClientReservedBytes for each.
+	// allClientsQueueBytes limits the total size of the replies queued for all clients. The first
+	// perClientReservedBytes of each client do not count.
 	allClientsQueueBytes, perClientReservedBytes = 64 << 20, 64 << 10
 )
 
-// admit fills in the token and the role of a visitor, and gives its pass.
+// admit decides whether to accept a client. It sets v.Token and v.Role, and returns the client's Identity.Pass.
 func (c *Clients) admit(v *Visitor, knows func(token string) bool) (pass any, err error) {
 	if c.atCapacity {
 		return nil, errTooManyConns
@@ -102,7 +108,8 @@ func (c *Clients) admit(v *Visitor, knows func(token string) bool) (pass any, er
 	return pass, err
 }
 
-// matchToken finds the token that a client knows, which may be the empty one, and its role.
+// matchToken returns the configured token that the client knows, and the role that it grants. The token is empty
+// for a client that needs none.
 func (c *Clients) matchToken(certified bool, knows func(token string) bool) (token string, role Role, err error) {
 	role = RoleClient
 	if c.AllAdmins {
@@ -137,7 +144,8 @@ func (c *Clients) matchToken(certified bool, knows func(token string) bool) (tok
 	return "", 0, ErrBadToken
 }
 
-// checkClientVersion is agree for a client and a node, of which only the versions must match.
+// checkClientVersion checks that a client and a node share a protocol version. Unlike between nodes, cluster names,
+// cluster IDs and features need not match.
 func checkClientVersion(client, node Identity) error {
 	client.Name = node.Name
 	client.Cluster = node.Cluster
@@ -146,7 +154,7 @@ func checkClientVersion(client, node Identity) error {
 	return err
 }
 
-// authenticateAsClient is a client's side of the handshake after the hellos.
+// authenticateAsClient runs the client's side of the handshake after the hellos have been exchanged.
 func authenticateAsClient(nc net.Conn, mine, theirs hello, transcript handshakeTranscript) error {
 	refusal := checkClientVersion(mine.identity, theirs.identity)
 	if theirs.flags&flagClient == 0 {
@@ -162,7 +170,8 @@ func authenticateAsClient(nc net.Conn, mine, theirs hello, transcript handshakeT
 	return err
 }
 
-// authenticateClient is the node's side. Of what a client says about itself only the features are kept.
+// authenticateClient runs the node's side of a client's handshake after the hellos. It keeps only the features from
+// the identity that the client claims.
 func (c *Clients) authenticateClient(nc net.Conn, mine, theirs hello, transcript handshakeTranscript) (Identity, error) {
 	var got [proofBytes]byte
 	if _, err := io.ReadFull(nc, got[:]); err != nil {
@@ -180,7 +189,7 @@ func (c *Clients) authenticateClient(nc net.Conn, mine, theirs hello, transcript
 	return Identity{Role: v.Role, Pass: pass, Features: theirs.identity.Features}, sendProof(nc, refusal, transcript.withKey(v.Token).proof(serverRole))
 }
 
-// tlsState is zero for a connection without TLS.
+// tlsState returns the TLS state of nc, or the zero value if nc does not use TLS.
 func tlsState(nc net.Conn) (state tls.ConnectionState) {
 	if tc, ok := nc.(*tls.Conn); ok {
 		return tc.ConnectionState()
@@ -188,8 +197,8 @@ func tlsState(nc net.Conn) (state tls.ConnectionState) {
 	return state
 }
 
-// alsoAcceptClients makes the configuration for accepted nodes take clients too, who ask for a protocol
-// of their own. They get the same certificate, and are not judged by the rules for nodes.
+// alsoAcceptClients extends the server configuration for nodes to clients, which request their own ALPN protocol.
+// Clients see the same certificate, but are not verified by the rules for nodes.
 func (s *tlsSettings) alsoAcceptClients(nodes *tls.Config) *tls.Config {
 	both := nodes.Clone()
 	both.GetConfigForClient = func(hello *tls.ClientHelloInfo) (c *tls.Config, err error) {
@@ -214,8 +223,8 @@ func (s *tlsSettings) alsoAcceptClients(nodes *tls.Config) *tls.Config {
 	return both
 }
 
-// handshakeConfig is the configuration for the handshake of a connection from host. Clients get
-// half the places, so that they cannot keep nodes out.
+// handshakeConfig returns the configuration for the handshake of a connection from host. Clients are refused once
+// half of the connection slots are in use, so that they cannot lock nodes out.
 func (e *streamEndpoint) handshakeConfig(host string) *Config {
 	cfg := e.cfg
 	e.mu.Lock()
@@ -225,14 +234,15 @@ func (e *streamEndpoint) handshakeConfig(host string) *Config {
 	return &cfg
 }
 
-// Conn is the connection that the call came on; nil for a one-way message.
+// Conn returns the connection on which the call arrived, or nil for a one-way message.
 func (r Responder) Conn() Conn { return r.c }
 
-// Offer is Reply for one who can wait: if the connection's queue is full it sends nothing, leaves
-// the connection open and reports false.
+// Offer is like Reply, for callers that can retry later. If the connection's queue is full, it sends nothing,
+// leaves the connection open and returns false.
 func (r Responder) Offer(body []byte) bool { return r.TryReply(nil, body) }
 
-// TryReply is Offer for head+body. Both leave a part of the queue to those who cannot wait.
+// TryReply is like Offer, but sends head followed by body. Both methods leave part of the queue free for Reply,
+// which cannot be retried.
 func (r Responder) TryReply(head, body []byte) bool {
 	if r.c == nil {
 		return true

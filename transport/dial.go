@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// dialFallbackDelay is how long one address of a name is tried alone before the next one is, too.
+// dialFallbackDelay is how long to wait for one address of a host name before also dialing the next.
 const dialFallbackDelay = 250 * time.Millisecond
 
-// dial gives a connection to addr, or to the first that answers of the addresses behind it.
-// Only connecting counts against the handshake's timeout, not looking the name up.
+// dial resolves addr and returns a connection to the first address that answers. The handshake timeout applies to
+// connecting, but not to the name lookup.
 func (c *streamConn) dial(addr string) (net.Conn, error) {
 	s, timeout, addrs := c.e.stream, c.e.cfg.Limits.handshakeTimeout(), []string{addr}
 	if s.Lookup != nil {
@@ -28,8 +28,8 @@ func (c *streamConn) dial(addr string) (net.Conn, error) {
 	return dialParallel(ctx, s.Dial, addrs, min(dialFallbackDelay, timeout/time.Duration(2*len(addrs)+1)))
 }
 
-// dialParallel dials the addresses, each a pause after the one before, or as soon as all before have
-// failed, and gives the first connection. The others are closed.
+// dialParallel dials addrs with staggered starts, returns the first connection and closes the others. Each dial
+// starts pause after the previous one, or as soon as all earlier dials have failed.
 func dialParallel(ctx context.Context, dial func(context.Context, string) (net.Conn, error), addrs []string, pause time.Duration) (net.Conn, error) {
 	type result struct {
 		nc  net.Conn
@@ -80,7 +80,7 @@ func dialParallel(ctx context.Context, dial func(context.Context, string) (net.C
 	return nil, fmt.Errorf("transport: none of %d addresses answers: %w", len(addrs), failed)
 }
 
-// Dial connects without waiting for a first call, or for the end of the pause after a failure.
+// Dial starts connecting now, without waiting for the first call or for the backoff after a failure.
 func (p *Peer) Dial() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -96,8 +96,7 @@ func (p *Peer) Dial() {
 	}
 }
 
-// resolveZeroPort gives the address that others are told, with the port that the listener has if it
-// says 0.
+// resolveZeroPort returns addr, with a port of 0 replaced by the listener's actual port.
 func resolveZeroPort(addr string, listener net.Addr) string {
 	host, port, err := net.SplitHostPort(addr)
 	if _, chosen, bad := net.SplitHostPort(listener.String()); err == nil && port == "0" && bad == nil {

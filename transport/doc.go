@@ -1,24 +1,20 @@
-// Package transport carries messages between nodes: bounded, multiplexed,
-// without a goroutine, a timer or an allocation per call.
+// Package transport carries multiplexed messages between nodes. It uses bounded memory, and needs no goroutine,
+// timer or allocation per call.
 //
-// It has two layers. A [Transport] moves opaque messages over connections; it is
-// the plug. [Stream] is the real one: frames over TCP, TLS or any other byte
-// stream, as PROTOCOL.md specifies. [Network] is the one for tests: a whole
-// network in memory that delays, loses, duplicates and reorders messages as a
-// seed says. Other sockets are a Stream of ten lines, and a Transport from
-// nothing takes some seventy; package transporttest says whether it is right.
+// The package has two layers. The lower layer is the pluggable [Transport], which moves opaque messages over
+// connections. [Stream] is the production implementation: it sends frames over TCP, TLS or any other byte stream,
+// as specified in PROTOCOL.md. [Network] is an in-memory implementation for tests, which delays, drops, duplicates
+// and reorders messages according to a seed. A Stream for another kind of socket takes about ten lines, and a new
+// Transport about seventy. Package transporttest checks an implementation for conformance.
 //
-// On top, over every Transport alike, is the [Mux]: calls with replies and
-// deadlines, one-way messages, one connection per direction and pair of nodes
-// (and a second one for large messages, see Peer.Bulk),
-// redialed for as long as it is wanted.
+// The upper layer is the [Mux], which works over any Transport. It provides calls with replies and deadlines, and
+// one-way messages. It keeps one connection per direction and pair of nodes (and a second one for large messages,
+// see Peer.Bulk), and redials a lost connection until the peer is closed.
 //
-// Throughput comes from batching. Requests are appended to a buffer that a writer
-// goroutine takes whole, so concurrent requests leave in one system call. The
-// connection's reader handles requests sequentially and sends the replies of a batch
-// together. Nothing that runs on a reader may therefore block: no handler, completion
-// or write.
+// Throughput comes from batching. Requests are appended to a buffer that a writer goroutine writes as a whole, so
+// concurrent requests share one system call. The connection's reader handles requests sequentially and sends the
+// replies of a batch together. Handlers, completions and writes that run on a reader must therefore not block.
 //
-// A connection is a chain of bounded parts. What does not fit is refused at once
-// with [ErrBusy]; nothing here waits for a slow peer.
+// Every queue of a connection has a size limit. A message that does not fit is refused immediately with [ErrBusy],
+// so a sender never waits for a slow peer.
 package transport

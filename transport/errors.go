@@ -5,47 +5,46 @@ import (
 	"fmt"
 )
 
-// What a send or a call may end with.
+// These errors can result from a send or a call.
 var (
-	// ErrBusy: a queue is full and nothing was sent. Try another node, or later.
+	// ErrBusy means that a queue is full and nothing was sent. Try another node, or retry later.
 	ErrBusy = errors.New("transport: too much is waiting for this peer; try another one, or later")
-	// ErrDown: there is no connection and nothing was sent. It wraps the reason
-	// when one is known.
+	// ErrDown means that there is no connection and nothing was sent. The returned error also wraps the cause, if
+	// it is known.
 	ErrDown = errors.New("transport: not connected to the peer")
-	// ErrClosed: the connection was lost, or closed, while the call was pending.
-	// Whether the request was carried out is unknown.
+	// ErrClosed means that the connection was lost or closed while the call was pending. The request may or may not
+	// have been executed.
 	ErrClosed = errors.New("transport: connection lost while the call was pending")
-	// ErrDeadline: no reply in time. Whether the request was, or will be, carried
-	// out is unknown.
+	// ErrDeadline means that no reply arrived in time. The request may have been executed, or may still be executed
+	// later.
 	ErrDeadline = errors.New("transport: no reply before the deadline")
-	// ErrTooLarge: the message exceeds Limits.FrameBytes and was not sent.
+	// ErrTooLarge means that the message exceeds Limits.FrameBytes and was not sent.
 	ErrTooLarge = errors.New("transport: message exceeds the largest frame; send it in parts")
-	// ErrLeaving: the peer is about to close and nothing was sent.
+	// ErrLeaving means that the peer is shutting down and nothing was sent.
 	ErrLeaving = errors.New("transport: the peer is shutting down")
-	// ErrShutdown: the Mux or the endpoint itself was closed.
+	// ErrShutdown means that the local Mux or endpoint was closed.
 	ErrShutdown = errors.New("transport: closed")
 )
 
-// Why a connection was refused. The connection's ErrDown wraps one of these.
+// These errors report why a connection was refused. They are wrapped together with ErrDown.
 var (
-	// ErrNotKvstore: something else answers at this address.
+	// ErrNotKvstore means that the server at the address is not a kvstore node.
 	ErrNotKvstore = errors.New("transport: the peer is not a kvstore node; check the address")
-	// ErrWrongCluster: the peer belongs to another cluster.
+	// ErrWrongCluster means that the peer belongs to another cluster.
 	ErrWrongCluster = errors.New("transport: the peer belongs to another cluster; check the seeds")
-	// ErrVersion: no protocol version, or not every required feature, is common.
+	// ErrVersion means that the two sides share no protocol version, or that one lacks a required feature.
 	ErrVersion = errors.New("transport: no common protocol version; upgrade the older node")
-	// ErrBadKey: the cluster keys differ, or only one side has one.
+	// ErrBadKey means that the cluster keys differ, or that only one side has a key.
 	ErrBadKey = errors.New("transport: the cluster keys differ; give all nodes the same one")
-	// ErrTLS: one side speaks TLS and the other does not, or the certificates
-	// are not accepted. The text says whose, and what to do.
+	// ErrTLS means that only one side uses TLS, or that a certificate was rejected. The error text names the
+	// certificate and suggests a fix.
 	ErrTLS = errors.New("transport: TLS handshake failed")
 )
 
-// ErrCorrupt: the bytes of a frame, a handshake or a message break the protocol.
-// The connection is closed.
+// ErrCorrupt means that a frame, handshake or message violates the protocol. The connection is closed.
 var ErrCorrupt = errors.New("transport: malformed data from the peer")
 
-// RemoteError is the answer of a handler that called Fail.
+// RemoteError is the error that a call gets when the remote handler calls Responder.Fail.
 type RemoteError struct {
 	Code uint8
 	Text string
@@ -55,14 +54,14 @@ func (e *RemoteError) Error() string {
 	return fmt.Sprintf("transport: the peer answered with failure %d: %s", e.Code, e.Text)
 }
 
-// CodeTooLarge is the Code of a RemoteError in place of a reply that exceeds the
-// largest frame. Codes from 240 up belong to this package.
+// CodeTooLarge is the RemoteError.Code that is sent instead of a reply that exceeds the maximum frame size. Codes
+// from 240 up are reserved for this package.
 const CodeTooLarge = 255
 
-// wrapErrDown wraps why a connection could not be opened, or is not there.
+// wrapErrDown returns ErrDown together with the reason why there is no connection.
 func wrapErrDown(cause error) error { return wrapWithCause(ErrDown, cause) }
 
-// wrapErrClosed wraps why an open connection ended.
+// wrapErrClosed returns ErrClosed together with the reason why an open connection ended.
 func wrapErrClosed(cause error) error { return wrapWithCause(ErrClosed, cause) }
 
 func wrapWithCause(err, cause error) error {

@@ -6,29 +6,28 @@ import (
 	"hash/crc32"
 )
 
-// frameHeader is what precedes each message:
+// frameHeader is the size of the length and checksum that precede each message:
 //
 //	length 4 | crc 4 | message
 const frameHeader = 8
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// checksum gives the crc of the message head+body.
+// checksum returns the CRC-32C of the message head+body.
 func checksum(head, body []byte) uint32 {
 	return crc32.Update(crc32.Checksum(head, castagnoli), castagnoli, body)
 }
 
-// appendFrame appends the frame of the message head+body, whose checksum is sum:
-// a caller computes that before it takes a lock.
+// appendFrame appends a frame with the message head+body. The checksum is a parameter so that the caller can
+// compute it before taking a lock.
 func appendFrame(dst []byte, sum uint32, head, body []byte) []byte {
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(head)+len(body)))
 	dst = binary.LittleEndian.AppendUint32(dst, sum)
 	return append(append(dst, head...), body...)
 }
 
-// parseFrame looks at the first frame of b. It gives its message, which aliases
-// b, and its whole size. If b holds only a part, the message is nil, and so is
-// the error; the size is 0 while not even that is known.
+// parseFrame returns the message of the first frame in b, and the frame's total size. The message aliases b. If the
+// frame is incomplete, msg and err are nil. If even the header is incomplete, size is 0.
 func parseFrame(b []byte, limit int) (msg []byte, size int, err error) {
 	if len(b) < frameHeader {
 		return nil, 0, nil

@@ -19,21 +19,20 @@ import (
 const magic = "kvstore\n"
 
 const (
-	// maxHello bounds a hello: all that is allocated for a peer that has not
-	// proved anything yet.
+	// maxHello is the maximum size of a hello. It limits the memory allocated for an unauthenticated peer.
 	maxHello    = 4 << 10
 	helloHeader = len(magic) + 2
 	nonceBytes  = 32
 	helloFixed  = 2 + nonceBytes // flags and nonce
 
 	flagHasKey = 1
-	// flagClient says of a dialer that it is a client, of an acceptor that it knows clients.
+	// flagClient is set by a dialer that is a client, and by an acceptor that supports clients.
 	flagClient = 2
-	// flagTrimsSecrets says that white space around a secret does not count.
+	// flagTrimsSecrets means that the sender ignores whitespace around keys and tokens.
 	flagTrimsSecrets = 4
 )
 
-// Verdicts, part of the protocol: append only.
+// A verdict is the status code of a handshake. The values are part of the protocol and must not change.
 const (
 	verdictOK           = 0
 	verdictBadKey       = 1
@@ -44,7 +43,7 @@ const (
 	verdictTooMany      = 6
 )
 
-// verdictErrors are the errors that the verdicts stand for.
+// verdictErrors maps each handshake status code to its error.
 var verdictErrors = []error{verdictOK: nil, verdictBadKey: ErrBadKey, verdictWrongCluster: ErrWrongCluster, verdictVersion: ErrVersion,
 	verdictNoClients: ErrNoClients, verdictBadToken: ErrBadToken, verdictTooMany: errTooManyConns}
 
@@ -55,14 +54,14 @@ const (
 	acceptorRole = "kvstore acceptor\n"
 )
 
-// hello is the first thing each side says.
+// A hello is the first handshake message that each side sends.
 type hello struct {
 	flags    uint16
 	nonce    [nonceBytes]byte
 	identity Identity
 }
 
-// appendHello appends
+// appendHello appends the encoding of h to dst:
 //
 //	magic 8 | length 2 | flags 2 | nonce 32 | identity
 func appendHello(dst []byte, h hello) ([]byte, error) {
@@ -79,7 +78,7 @@ func appendHello(dst []byte, h hello) ([]byte, error) {
 	return dst, nil
 }
 
-// readHello reads a hello and gives it also as it was sent.
+// readHello reads a hello, and returns it both decoded and as raw bytes.
 func readHello(r io.Reader) (hello, []byte, error) {
 	buf := make([]byte, helloHeader, 512)
 	if n, err := io.ReadFull(r, buf); err != nil {
@@ -103,7 +102,7 @@ func readHello(r io.Reader) (hello, []byte, error) {
 	return h, buf, err
 }
 
-// decodeHello decodes what follows the length.
+// decodeHello decodes the part of a hello that follows the length field.
 func decodeHello(b []byte) (hello, error) {
 	if len(b) < helloFixed {
 		return hello{}, fmt.Errorf("%w: hello of %d bytes", ErrCorrupt, len(b))
@@ -115,17 +114,17 @@ func decodeHello(b []byte) (hello, error) {
 	return hello{flags: binary.LittleEndian.Uint16(b), nonce: [nonceBytes]byte(b[2:]), identity: id}, nil
 }
 
-// badMagicError says what the peer seems to be by its first bytes.
+// badMagicError returns the error for a peer whose first bytes, b, are not the protocol's magic string.
 func badMagicError(b []byte) error {
-	if len(b) >= 2 && (b[0] == 0x15 || b[0] == 0x16) && b[1] == 3 { // an alert or a handshake record
+	if len(b) >= 2 && (b[0] == 0x15 || b[0] == 0x16) && b[1] == 3 {
+		// The bytes start a TLS alert or handshake record.
 		return wording.Errorf("%w: the other side speaks TLS and this one does not; "+adviceTLSEverywhere, ErrTLS)
 	}
 	return fmt.Errorf("%w: it began with %q", ErrNotKvstore, b)
 }
 
-// handshake introduces the two sides of a fresh byte stream to each other, as
-// PROTOCOL.md says, and gives the identity of the other one. The caller bounds
-// its time and closes the stream when it fails.
+// handshake runs the handshake of PROTOCOL.md on a new connection and returns the peer's identity. The caller must
+// set a deadline, and close the connection on failure.
 func handshake(nc net.Conn, cfg *Config, dialer bool) (Identity, error) {
 	if dialer {
 		return handshakeAsDialer(nc, cfg)
@@ -133,7 +132,8 @@ func handshake(nc net.Conn, cfg *Config, dialer bool) (Identity, error) {
 	return handshakeAsAcceptor(nc, cfg)
 }
 
-// handshakeAsDialer speaks first, both in the hellos and in the proofs.
+// handshakeAsDialer runs the dialer's side of the handshake. The dialer sends its hello and its proof before the
+// acceptor does.
 func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 	binding, err := channelBinding(nc)
 	if err != nil {
@@ -171,7 +171,8 @@ func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 	return theirs.identity, markIfVariantMayMatch(readProof(nc, transcript.proof(acceptorRole)), theirs)
 }
 
-// handshakeAsAcceptor listens first, so that a stranger gets no answer.
+// handshakeAsAcceptor runs the acceptor's side of the handshake. It reads before it writes, so a peer that speaks
+// another protocol gets no answer.
 func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 	binding, err := channelBinding(nc)
 	if err != nil {
@@ -188,7 +189,8 @@ func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 		return Identity{}, err
 	}
 	fromClient := theirs.flags&flagClient != 0
-	if !fromClient { // What a node is told may depend on who it says that it is.
+	if !fromClient {
+		// The identity sent to a node may depend on who that node claims to be. See Config.Incognito.
 		mine.identity = cfg.identityFor(theirs.identity)
 		sent, err = appendHello(nil, mine)
 		if err != nil {
@@ -209,7 +211,7 @@ func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 	return theirs.identity, answerProof(nc, cfg, checkHellosCompatible(mine, theirs), transcript)
 }
 
-// newLocalHello is this side's hello, but for flagClient, whose meaning depends on the side.
+// newLocalHello returns this side's hello. The caller adds flagClient, whose meaning depends on the side.
 func newLocalHello(cfg *Config) hello {
 	h := hello{flags: flagTrimsSecrets, nonce: newNonce(), identity: cfg.Identity().withDefaultVersions()}
 	if len(cfg.ClusterKey) > 0 {
@@ -218,7 +220,7 @@ func newLocalHello(cfg *Config) hello {
 	return h
 }
 
-// secretForPeer gives this side's secret in the form that the other side uses.
+// secretForPeer returns this side's key or token, with surrounding whitespace trimmed if the peer also trims it.
 func secretForPeer(cfg *Config, theirs hello) string {
 	if theirs.flags&flagTrimsSecrets != 0 {
 		return secret.Bare(cfg.credential())
@@ -226,7 +228,8 @@ func secretForPeer(cfg *Config, theirs hello) string {
 	return cfg.credential()
 }
 
-// checkNodeConnection refuses a node's hello in a client's TLS session, whose certificate was not judged as a node's.
+// checkNodeConnection rejects a node's hello on a client's TLS session, because the session's certificate was not
+// verified by the rules for nodes.
 func checkNodeConnection(nc net.Conn) error {
 	if tlsState(nc).NegotiatedProtocol == clientALPN {
 		return fmt.Errorf("%w: a node's hello on a client's connection", ErrCorrupt)
@@ -234,13 +237,14 @@ func checkNodeConnection(nc net.Conn) error {
 	return nil
 }
 
-// answerProof judges the proof of a node that has dialed, and answers with the acceptor's proof or with a refusal.
-// refusal is what the hellos alone speak against the connection, or nil.
+// answerProof verifies the dialing node's proof of the cluster key, and replies with the acceptor's proof or with a
+// refusal. refusal is the error from comparing the two hellos, or nil.
 func answerProof(nc net.Conn, cfg *Config, refusal error, transcript handshakeTranscript) error {
 	var got [proofBytes]byte
 	_, err := io.ReadFull(nc, got[:])
 	if err == nil {
-		// The dialer may have the key with other white space around it. The answer is then proved in that form.
+		// The dialer's copy of the key may have different surrounding whitespace. If so, reply using the dialer's
+		// variant.
 		variant, _ := findSecretVariant(string(cfg.ClusterKey), transcript.keyMatcher(got[1:], dialerRole))
 		if variant != "" {
 			transcript = transcript.withKey(variant)
@@ -250,7 +254,8 @@ func answerProof(nc net.Conn, cfg *Config, refusal error, transcript handshakeTr
 	if refusal == nil {
 		refusal = err
 	}
-	dialerListens := err == nil || errors.Is(err, errProofMismatch) // After any other error it has refused, or is gone.
+	// Any other error means that the dialer has refused the connection or disconnected.
+	dialerListens := err == nil || errors.Is(err, errProofMismatch)
 	if !dialerListens {
 		return refusal
 	}
@@ -259,8 +264,7 @@ func answerProof(nc net.Conn, cfg *Config, refusal error, transcript handshakeTr
 
 var errHungUp = wording.Errorf("the peer hung up instead of answering: perhaps it has TLS and this {node has not|side has not (see --tls-ca)}, or it is not a kvstore node: %w", io.EOF)
 
-// isClosedByPeer reports whether err is the end of a connection that the other side closed, with
-// or without having read all.
+// isClosedByPeer reports whether err means that the peer closed or reset the connection.
 func isClosedByPeer(err error) bool {
 	var op *net.OpError
 	if err == io.EOF {
@@ -270,8 +274,8 @@ func isClosedByPeer(err error) bool {
 	return readFailed && !op.Timeout() && !errors.Is(err, net.ErrClosed)
 }
 
-// checkHellosCompatible applies the rules for two hellos, by which both sides come to the same
-// end.
+// checkHellosCompatible returns an error if the nodes that sent a and b must not connect. Both sides get the same
+// result.
 func checkHellosCompatible(a, b hello) error {
 	if _, err := a.identity.Version(b.identity); err != nil {
 		return err
@@ -282,7 +286,8 @@ func checkHellosCompatible(a, b hello) error {
 	return nil
 }
 
-// handshakeTranscript is what both sides saw, and the key that they should share.
+// A handshakeTranscript holds the inputs of the handshake's HMAC proofs: the shared key, both hellos and the TLS
+// channel binding.
 type handshakeTranscript struct{ key, dialer, acceptor, binding []byte }
 
 func (t handshakeTranscript) proof(role string) []byte {
@@ -294,19 +299,19 @@ func (t handshakeTranscript) proof(role string) []byte {
 	return m.Sum(nil)
 }
 
-// withKey gives the proofs under another key.
+// withKey returns a copy of the transcript that uses the given key.
 func (t handshakeTranscript) withKey(key string) handshakeTranscript {
 	t.key = []byte(key)
 	return t
 }
 
-// keyMatcher gives the test of whether got was made with a key.
+// keyMatcher returns a function that reports whether the proof got was computed with a given key.
 func (t handshakeTranscript) keyMatcher(got []byte, role string) func(key string) bool {
 	return func(key string) bool { return hmac.Equal(got, t.withKey(key).proof(role)) }
 }
 
-// sendProof sends the proof, or the verdict that there is nothing to prove
-// because of err; then it gives err back.
+// sendProof sends proof if err is nil. Otherwise it sends the status code for err, if there is one, and returns
+// err.
 func sendProof(w io.Writer, err error, proof []byte) error {
 	msg := make([]byte, 1, proofBytes)
 	switch verdict := slices.IndexFunc(verdictErrors, func(r error) bool { return errors.Is(err, r) }); {
@@ -324,7 +329,7 @@ func sendProof(w io.Writer, err error, proof []byte) error {
 	return werr
 }
 
-// errProofMismatch: the other side has another key, or was told something else.
+// errProofMismatch means that the peer has a different key, or saw different hellos.
 var errProofMismatch = fmt.Errorf("%w: the proof does not match", ErrBadKey)
 
 // readProof reads the other side's proof and compares it in constant time.
@@ -346,8 +351,8 @@ func verifyProof(b [proofBytes]byte, want []byte) error {
 	return fmt.Errorf("%w: verdict %d", ErrCorrupt, b[0])
 }
 
-// channelBinding ties the proofs to the TLS session below, if there is one, so
-// that nobody can sit between two sessions and pass the proofs on.
+// channelBinding returns keying material that ties the handshake's proofs to the TLS session, or nil without TLS.
+// It prevents a man in the middle from relaying the proofs between two sessions.
 func channelBinding(nc net.Conn) ([]byte, error) {
 	tc, ok := nc.(*tls.Conn)
 	if !ok {

@@ -5,39 +5,42 @@ import (
 	"fmt"
 )
 
-// Versions of the protocol that this package speaks. An Identity that leaves
-// its range zero gets these.
+// MinVersion and MaxVersion are the range of protocol versions that this package supports. They are the default for
+// an Identity whose range is zero.
 const (
 	MinVersion = 1
 	MaxVersion = 1
 )
 
-// maxNameBytes bounds each string of an Identity.
+// maxNameBytes is the maximum length of each string in an Identity.
 const maxNameBytes = 255
 
-// Identity is what a node says of itself in a handshake.
+// Identity describes a node to its peer during the handshake.
 type Identity struct {
-	Cluster [16]byte // zero: not a member of a cluster yet
-	Name    string   // the cluster's name, at most 255 bytes, like Node and Addr
-	Node    string
-	Addr    string // where the node is dialed
-	// MinVersion and MaxVersion are the protocol versions the node speaks. Both
-	// zero: those of this package.
+	// Cluster is the cluster's ID. It is zero if the node has not joined a cluster yet.
+	Cluster [16]byte
+	// Name is the cluster's name. Name, Node and Addr are each limited to 255 bytes.
+	Name string
+	Node string
+	// Addr is the address at which other nodes dial this node.
+	Addr string
+	// MinVersion and MaxVersion are the range of protocol versions that the node supports. If both are zero, the
+	// package's constants apply.
 	MinVersion, MaxVersion uint16
-	// Features is a set of bits. The upper half are requirements: a peer that
-	// lacks one of them is refused.
+	// Features is a bit set. The upper 32 bits are required features: a peer that lacks one of them is refused.
 	Features uint64
-	Boot     uint64 // random, drawn at each start of the node
-	// Role is not sent: the acceptor's handshake finds it out.
+	// Boot is a random number that is chosen each time the node starts.
+	Boot uint64
+	// Role is determined by the acceptor during the handshake. It is not transmitted.
 	Role Role
-	// Pass is not sent either. It is what Clients.Keeper has given a client.
+	// Pass is the value that Keeper.Admit returned for a client. It is not transmitted.
 	Pass any
 }
 
 // requiredFeatures are the bits of Identity.Features that both sides must have.
 const requiredFeatures = 0xffffffff_00000000
 
-// withDefaultVersions fills in the default version range.
+// withDefaultVersions returns id with the default version range, if it has no range of its own.
 func (id Identity) withDefaultVersions() Identity {
 	if id.MinVersion == 0 && id.MaxVersion == 0 {
 		id.MinVersion = MinVersion
@@ -46,7 +49,7 @@ func (id Identity) withDefaultVersions() Identity {
 	return id
 }
 
-// identityFor is what an endpoint says of itself to another one.
+// identityFor returns the identity that this endpoint presents to the given peer.
 func (c *Config) identityFor(other Identity) Identity {
 	id := c.Identity().withDefaultVersions()
 	if c.Incognito != nil && c.Incognito(other) {
@@ -55,9 +58,8 @@ func (c *Config) identityFor(other Identity) Identity {
 	return id
 }
 
-// Version gives the highest protocol version that both sides speak, or the
-// reason why the two must not talk: ErrWrongCluster or ErrVersion. Both sides
-// come to the same answer.
+// Version returns the highest protocol version that both sides support. If the two must not connect, it returns
+// ErrWrongCluster or ErrVersion. Both sides get the same result.
 func (id Identity) Version(other Identity) (uint16, error) {
 	id = id.withDefaultVersions()
 	other = other.withDefaultVersions()
@@ -102,8 +104,8 @@ func AppendIdentity(dst []byte, id Identity) ([]byte, error) {
 	return dst, nil
 }
 
-// DecodeIdentity decodes what AppendIdentity wrote. Bytes that follow are left
-// alone: later versions may say more.
+// DecodeIdentity decodes the output of AppendIdentity. It ignores trailing bytes, because later versions may add
+// fields.
 func DecodeIdentity(b []byte) (Identity, error) {
 	const fixed = 2 + 2 + 8 + 8 + 16
 	if len(b) < fixed {

@@ -2,5 +2,5 @@
 
 package transport
 
-// stopListening has nothing to do where children get no copies.
+// stopListening is a no-op on systems where child processes do not inherit sockets.
 func stopListening(uintptr) {}

@@ -16,18 +16,23 @@ type memConn struct {
 	e      *memEndpoint
 	h      Handler
 	volume *byteCounters
-	number uint64 // of the connection, for a reproducible order
+	// number is a sequence number that orders connections reproducibly.
+	number uint64
 	remote atomic.Pointer[Identity]
 
-	mu            sync.Mutex // guards what follows
-	peer          *memConn   // the other end, once it is known to be there
-	queued        [][]byte   // sent before the connection was open
-	inFlightBytes int        // sent, and not yet arrived or lost
-	closeErr      error      // why the connection is over
+	mu sync.Mutex // guards the fields below
+	// peer is the other end of the connection. It is nil until the dial is accepted.
+	peer *memConn
+	// queued holds the messages that were sent before the connection opened.
+	queued [][]byte
+	// inFlightBytes is the size of the sent messages that have been neither delivered nor dropped yet.
+	inFlightBytes int
+	closeErr      error // why the connection closed
 	inbox         []func()
 	running       bool
 
-	finished bool // Closed was called; owned by the inbox
+	// finished is set once Handler.Closed has been called. Only functions run from the inbox access it.
+	finished bool
 }
 
 func (n *Network) newConn(e *memEndpoint, h Handler) *memConn {
@@ -38,7 +43,8 @@ func sortByNumber(cs []*memConn) {
 	slices.SortFunc(cs, func(a, b *memConn) int { return cmp.Compare(a.number, b.number) })
 }
 
-// runSerially puts f into the inbox and empties that, unless somebody is at it already.
+// runSerially queues f in the inbox and runs all queued functions, unless another goroutine is already running
+// them.
 func (c *memConn) runSerially(f func()) {
 	c.mu.Lock()
 	c.inbox = append(c.inbox, f)
@@ -114,8 +120,8 @@ func (c *memConn) Queue(head, body []byte) error { return c.Send(head, body) }
 
 func (c *memConn) Flush() {}
 
-// Close ends the connection on this side now; Closed follows, and the other side
-// learns of it if the message arrives.
+// Close closes this end immediately and schedules Handler.Closed. The other end learns of it only if the network
+// delivers the notification.
 func (c *memConn) Close() error {
 	c.closeWithError(wrapErrClosed(nil), true)
 	return nil
@@ -132,8 +138,8 @@ func (c *memConn) transmit(msg []byte) {
 	})
 }
 
-// markOpen lets the connection begin: at the accepting end when the dial arrives,
-// at the dialing end when the answer does.
+// markOpen opens this end and sends the queued messages. The accepting end opens when the dial arrives, and the
+// dialing end when the answer arrives.
 func (c *memConn) markOpen(theirs Identity) {
 	c.runSerially(func() {
 		c.mu.Lock()
@@ -152,14 +158,14 @@ func (c *memConn) markOpen(theirs Identity) {
 	})
 }
 
-// receive is the arrival of a message. To a connection that is over it brings
-// back the news of that; one that overtakes the answer to the dial brings it
-// along.
+// receive handles an arriving message. If this end is closed, it notifies the sender. A message that overtakes the
+// answer to the dial opens the connection.
 func (c *memConn) receive(msg []byte) {
 	if !c.isOpen() {
 		c.markOpen(c.remoteEnd().e.cfg.Identity().withDefaultVersions())
 	}
-	msg = slices.Clone(msg) // a handler may write into it, and there may be copies
+	// Copy the message, because the handler may modify it and the network may deliver it again.
+	msg = slices.Clone(msg)
 	c.runSerially(func() {
 		if c.isClosed() {
 			c.sendCloseToPeer()
@@ -167,13 +173,13 @@ func (c *memConn) receive(msg []byte) {
 		}
 		c.volume.received.Add(uint64(len(msg)))
 		c.h.Receive(c, msg)
-		clear(msg) // it dies with the return, so let that show
+		// Zero the message to expose handlers that keep it after returning.
+		clear(msg)
 		c.h.BatchEnd(c)
 	})
 }
 
-// closeWithError closes this end for the given reason; tell says whether the other one
-// should hear of it.
+// closeWithError closes this end for the given reason. If notifyPeer is set, it also notifies the other end.
 func (c *memConn) closeWithError(reason error, notifyPeer bool) {
 	c.mu.Lock()
 	first := c.closeErr == nil
@@ -190,14 +196,14 @@ func (c *memConn) closeWithError(reason error, notifyPeer bool) {
 	c.e.n.o.Schedule(c.e.n.o.Now(), func() { c.runSerially(c.notifyClosed) })
 }
 
-// sendCloseToPeer tells the other end that this one is over.
+// sendCloseToPeer notifies the other end that this end has closed.
 func (c *memConn) sendCloseToPeer() {
 	if o := c.remoteEnd(); o != nil {
 		c.e.n.transmit(Link{c.e.name, o.e.name}, func() { o.closeWithError(wrapErrClosed(nil), false) }, nil)
 	}
 }
 
-// notifyClosed tells the handler; it runs in the inbox.
+// notifyClosed calls Handler.Closed once. It must be called through runSerially.
 func (c *memConn) notifyClosed() {
 	if c.finished {
 		return

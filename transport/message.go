@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// Kinds of messages. The numbers are part of the protocol: append only.
+// These are the message kinds. The values are part of the protocol and must not change.
 const (
 	kindOneWay = 1
 	kindCall   = 2
 	kindReply  = 3
 	kindFail   = 4
 	kindLeave  = 5
-	// kindCompressed wraps any of those: see packing.
+	// kindCompressed wraps a compressed message of any other kind.
 	kindCompressed = 6
 )
 
-// Sizes of what goes in front of the payload of each kind.
+// These are the header sizes in bytes for each kind of message.
 const (
 	oneWayHeader = 2
 	callHeader   = 14
@@ -25,10 +25,10 @@ const (
 	failHeader   = 10
 )
 
-// maxFailText bounds the text of a failure; what is longer is cut.
+// maxFailText is the maximum length of a failure's text. Longer texts are truncated.
 const maxFailText = 1 << 10
 
-// maxRemaining is the longest deadline that a call carries.
+// maxRemaining is the longest timeout that is transmitted with a call.
 const maxRemaining = time.Hour
 
 // message is a decoded message. Body aliases what was decoded.
@@ -39,8 +39,9 @@ const maxRemaining = time.Hour
 //	fail     kind 1 | id 8 | code 1 | text
 //	leave    kind 1 | 0 1
 type message struct {
-	kind      uint8
-	op        uint8 // code, in a failure
+	kind uint8
+	// op is the operation, or the error code if kind is kindFail.
+	op        uint8
 	remaining time.Duration
 	id        uint64
 	body      []byte

@@ -8,24 +8,28 @@ import (
 
 // Metrics counts what an endpoint and a Mux did since they were opened.
 type Metrics struct {
-	Open      int    // connections
-	Writes    uint64 // system calls that wrote; each carried several frames, if all is well
-	Reads     uint64 // and that read
+	Open int // open connections
+	// Writes counts write system calls. Under load, each should carry several frames.
+	Writes uint64
+	// Reads counts read system calls.
+	Reads     uint64
 	FramesOut uint64
 	FramesIn  uint64
 	BytesOut  uint64
 	BytesIn   uint64
-	Refused   uint64 // handshakes that failed, on connections that others dialed
+	// Refused counts the inbound connections that were refused or whose handshake failed.
+	Refused uint64
 
-	Dials     uint64
-	Lost      uint64 // dialed connections that ended, without those of Peer.Bulk
-	Busy      uint64 // ErrBusy
+	Dials uint64
+	// Lost counts the outbound connections that ended, excluding bulk connections (see Peer.Bulk).
+	Lost      uint64
+	Busy      uint64 // sends that failed with ErrBusy
 	Expired   uint64 // calls that ended with ErrDeadline
-	Late      uint64 // replies that came after that
+	Late      uint64 // replies that arrived after their call had ended
 	Malformed uint64 // messages that broke the protocol
 }
 
-// Metrics gives a snapshot.
+// Metrics returns a snapshot of the counters.
 func (m *Mux) Metrics() Metrics {
 	var s Metrics
 	if e, ok := m.ep.(interface{ Metrics() Metrics }); ok {
@@ -37,7 +41,7 @@ func (m *Mux) Metrics() Metrics {
 	return s
 }
 
-// String gives the counts as a table.
+// String formats the counters as a table.
 func (s Metrics) String() string {
 	var b strings.Builder
 	perWrite := 0.0
@@ -56,10 +60,11 @@ func (s Metrics) String() string {
 	return b.String()
 }
 
-// A byteCounters counts the bytes of a peer's connections, with their frames and as compressed.
+// byteCounters counts the bytes on a peer's connections, after compression and including frame headers.
 type byteCounters struct{ sent, received atomic.Uint64 }
 
-// byteCountersFor gives what counts the bytes of a connection with this handler.
+// byteCountersFor returns the peer's counters if h handles an outbound connection of a Mux, and new counters
+// otherwise.
 func byteCountersFor(h Handler) *byteCounters {
 	if l, ok := h.(*peerConn); ok {
 		return l.p.volume
@@ -67,6 +72,6 @@ func byteCountersFor(h Handler) *byteCounters {
 	return new(byteCounters)
 }
 
-// Bytes tells how much this side's requests to the peer have taken so far, and the replies to them. That includes
-// those of Bulk. Only the transports of this package count.
+// Bytes returns the total size of the requests sent to the peer and of the replies received, including the Bulk
+// connection. Only this package's transports count bytes.
 func (p *Peer) Bytes() (sent, received uint64) { return p.volume.sent.Load(), p.volume.received.Load() }

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// MuxConfig configures a Mux. The first fields are those of Config.
+// MuxConfig configures a Mux. Fields that also exist in [Config] have the same meaning here.
 type MuxConfig struct {
 	Listen, Advertise string
 	Identity          func() Identity
@@ -23,56 +23,62 @@ type MuxConfig struct {
 	// in the connection's reader: it must not block. It may be nil for a node
 	// that only calls others.
 	Handle func(*Request)
-	// Preview, if not nil, is shown calls that have arrived together, before Handle gets them one
-	// by one, so that it can prefetch what they need. It must not block or keep them. Only
-	// transports over byte streams call it.
+	// Preview, if not nil, is called with a batch of calls before they are passed to Handle one by one, so that it
+	// can prefetch their data. It must not block or retain the calls. Only transports over byte streams call it.
 	Preview func([]Preview)
-	// Pings says that the peers answer or refuse an empty call of operation 0 at once. A connection that a
-	// firewall has forgotten is then replaced within about two seconds.
+	// Pings enables liveness probes. The peers must immediately answer or refuse an empty call with operation 0. A
+	// connection that a firewall has silently dropped is then replaced within about two seconds.
 	Pings bool
-	// Compress is that of Config.
+	// Compress reports whether to compress large messages for a peer. See Config.Compress.
 	Compress func(other Identity) bool
 	// Seed makes the jitter of redials reproducible.
 	Seed uint64
-	// Clients, GetClientCAs, AsClient and Token are those of Config.
+	// Clients, GetClientCAs, AsClient and Token configure client authentication, as in [Config].
 	Clients      Clients
 	GetClientCAs func() *x509.CertPool
 	AsClient     bool
 	Token        string
-	// Arrived and Departed, if not nil, are told of the beginning and the end of each accepted
-	// connection. They must not block.
+	// Arrived and Departed, if not nil, are called when an accepted connection opens and when it closes. They must
+	// not block.
 	Arrived, Departed func(Conn)
 }
 
 // Mux sends calls and one-way messages to other nodes and answers theirs.
 type Mux struct {
-	cfg       MuxConfig
-	ep        Endpoint
-	coalescer *writeCoalescer // nil unless ep has byte streams
-	start     time.Time       // deadlines in rings count from here
+	cfg MuxConfig
+	ep  Endpoint
+	// coalescer batches writes. It is nil unless the transport is a Stream.
+	coalescer *writeCoalescer
+	// start is the origin from which the deadlines of pending calls are measured.
+	start time.Time
 
 	count struct{ busy, expired, late, lost, dials, malformed atomic.Uint64 }
 
-	// maxRoundTrip is the longest RoundTrip to a peer of a client. Its calls to a near node may have to go on that far.
+	// maxRoundTrip is the longest RoundTrip to any peer, and is measured only on clients. A call to a nearby node
+	// may have to be forwarded over that distance.
 	maxRoundTrip atomic.Int64
 
-	// armed: the sweeper's timer runs, or the sweeper itself. See sweep.
+	// sweeperArmed is set while sweepExpiredCalls is scheduled or running.
 	sweeperArmed atomic.Bool
 	timer        *time.Timer
-	sweeps       sync.WaitGroup // one while armed
+	// sweeps lets Close wait for a scheduled or running sweepExpiredCalls.
+	sweeps sync.WaitGroup
 
 	mu struct {
-		sync.Mutex // before Peer.mu, if both
+		sync.Mutex // acquired before Peer.mu
 		closed     bool
 		peers      map[string]*Peer // by address
-		order      []*Peer          // by creation, so that nothing depends on map order
-		inbound    []Conn           // open, dialed by others
-		leaving    bool
-		drained    chan struct{} // closed, and set to nil, when inbound is empty while leaving
+		// order lists the peers in creation order, so that iteration is deterministic.
+		order []*Peer
+		// inbound lists the open connections that other endpoints dialed.
+		inbound []Conn
+		leaving bool
+		// drained is closed and set to nil when the last inbound connection ends during Leave.
+		drained chan struct{}
 	}
 }
 
-// NewMux opens an endpoint of t.
+// NewMux opens an endpoint of t and returns a Mux that uses it.
 func NewMux(t Transport, cfg MuxConfig) (*Mux, error) {
 	m := &Mux{cfg: cfg, start: now()}
 	m.mu.peers = make(map[string]*Peer)
@@ -94,11 +100,11 @@ func NewMux(t Transport, cfg MuxConfig) (*Mux, error) {
 	return m, nil
 }
 
-// Addr is the address that other nodes reach this one by.
+// Addr returns the address at which other nodes reach this node.
 func (m *Mux) Addr() string { return m.ep.Addr() }
 
-// Peer gives the handle of the node at addr, the same one each time. It is
-// dialed at the first call.
+// Peer returns the handle for the node at addr. Repeated calls return the same handle. The node is dialed on first
+// use.
 func (m *Mux) Peer(addr string) *Peer {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -110,7 +116,8 @@ func (m *Mux) Peer(addr string) *Peer {
 	return p
 }
 
-// newBulkPeer gives a further handle of the node that main leads to, which Peer does not return.
+// newBulkPeer returns a second handle to the same node as main, for large messages. Mux.Peer never returns this
+// handle.
 func (m *Mux) newBulkPeer(main *Peer) *Peer {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -127,14 +134,15 @@ func (m *Mux) newPeerLocked(addr string) *Peer {
 	return p
 }
 
-// removePeer drops a closed peer.
+// removePeer removes a closed peer from the Mux.
 func (m *Mux) removePeer(p *Peer) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.mu.peers[p.addr] == p {
 		delete(m.mu.peers, p.addr)
 	}
-	order := make([]*Peer, 0, len(m.mu.order)) // a sweep may be reading the old one
+	// Build a new slice, because sweepExpiredCalls may be reading the old one.
+	order := make([]*Peer, 0, len(m.mu.order))
 	for _, q := range m.mu.order {
 		if q != p {
 			order = append(order, q)
@@ -143,7 +151,7 @@ func (m *Mux) removePeer(p *Peer) {
 	m.mu.order = order
 }
 
-// addInbound and departed keep the list of connections that others dialed.
+// addInbound registers a connection that another endpoint dialed.
 func (m *Mux) addInbound(c Conn) {
 	m.mu.Lock()
 	m.mu.inbound = append(m.mu.inbound, c)
@@ -151,7 +159,7 @@ func (m *Mux) addInbound(c Conn) {
 		_ = c.Send(appendLeave(nil), nil)
 	}
 	m.mu.Unlock()
-	// The connection is in the list first, since whoever hears of it may call HangUp at once.
+	// Arrived is called after the connection is registered, because the callback may call HangUp immediately.
 	if m.cfg.Arrived != nil {
 		m.cfg.Arrived(c)
 	}
@@ -165,7 +173,7 @@ func (m *Mux) removeInbound(c Conn) {
 	defer m.mu.Unlock()
 	i := slices.Index(m.mu.inbound, c)
 	if i < 0 {
-		return // it was never open
+		return // The connection never opened.
 	}
 	m.mu.inbound = slices.Delete(m.mu.inbound, i, i+1)
 	if m.mu.drained != nil && len(m.mu.inbound) == 0 {
@@ -174,7 +182,7 @@ func (m *Mux) removeInbound(c Conn) {
 	}
 }
 
-// HangUp closes the connections that others have dialed, if unwanted says so of who they are.
+// HangUp closes every inbound connection for whose remote identity unwanted returns true.
 func (m *Mux) HangUp(unwanted func(Identity) bool) {
 	m.mu.Lock()
 	all := slices.Clone(m.mu.inbound)
@@ -205,7 +213,8 @@ func (m *Mux) Leave(within time.Duration) {
 		return
 	}
 	for _, c := range all {
-		_ = c.Send(appendLeave(nil), nil) // to one that is closed or does not read: it need not know
+		// Send fails only if the peer has disconnected or is not reading, and such a peer needs no notice.
+		_ = c.Send(appendLeave(nil), nil)
 	}
 	timer := time.NewTimer(within)
 	defer timer.Stop()
@@ -226,7 +235,8 @@ func (m *Mux) Close() error {
 	for _, p := range peers {
 		p.markClosed()
 	}
-	err := m.ep.Close() // every pending call is failed by its connection's end
+	// Closing the connections fails all their pending calls.
+	err := m.ep.Close()
 	if m.timer.Stop() {
 		m.sweeps.Done()
 	}
@@ -234,13 +244,13 @@ func (m *Mux) Close() error {
 	return err
 }
 
-// sweepInterval is how often deadlines are looked at, and so how late a call
-// may learn of its own. The odd rest keeps it from the instants in which a dial
-// that began with the same call gives up: a simulation cannot tell which of two
-// timers of one instant comes first.
+// sweepInterval is how often call deadlines are checked, and thus how late a timeout may be reported. The extra
+// nanoseconds avoid a tie with the timeout of a dial that the same call started, because a simulation cannot order
+// timers that fire at the same instant.
 const sweepInterval = 20*time.Millisecond + 7*time.Nanosecond
 
-// armSweeper starts the sweeper. It is called after a call was claimed.
+// armSweeper schedules sweepExpiredCalls unless it is already scheduled. It is called after a pending call has been
+// registered.
 func (m *Mux) armSweeper() {
 	if m.sweeperArmed.Load() || !m.sweeperArmed.CompareAndSwap(false, true) {
 		return
@@ -254,12 +264,11 @@ func (m *Mux) armSweeper() {
 	m.timer.Reset(sweepInterval)
 }
 
-// sweepExpiredCalls completes the calls whose deadline has passed, and goes on as long as
-// calls are pending.
+// sweepExpiredCalls fails the calls whose deadline has passed, and reschedules itself while calls are pending.
 //
-// Invariant: when a call is pending, armed is true. A call is claimed before
-// armed is read; armed is cleared before the rings are looked at again. So
-// either the call sees that armed is false, or the sweeper sees the call.
+// Invariant: sweeperArmed is true whenever a call is pending. A caller registers its call before it reads
+// sweeperArmed, and the sweeper clears sweeperArmed before it checks for calls again. So either the caller sees
+// false, or the sweeper sees the call.
 func (m *Mux) sweepExpiredCalls() {
 	defer m.sweeps.Done()
 	m.mu.Lock()
@@ -277,7 +286,8 @@ func (m *Mux) sweepExpiredCalls() {
 	if !remain {
 		m.sweeperArmed.Store(false)
 		m.mu.Lock()
-		peers = m.mu.order // there may be another one
+		// A peer may have been added during the sweep.
+		peers = m.mu.order
 		m.mu.Unlock()
 		for _, p := range peers {
 			remain = remain || !p.calls.isIdle()

@@ -15,35 +15,37 @@ import (
 // Link names one direction between two nodes of a Network.
 type Link struct{ From, To string }
 
-// Fate is what happens to one message.
+// Fate describes whether a Network drops, delays or duplicates one message.
 type Fate struct {
-	Drop   bool
-	Delay  time.Duration // messages with different delays overtake each other
-	Copies int           // further deliveries, each another Delay (at least 1 ms) later
+	Drop bool
+	// Delay is the message's latency. Messages with different delays can be reordered.
+	Delay time.Duration
+	// Copies is the number of duplicates. Each arrives Delay (at least 1 ms) after the previous delivery.
+	Copies int
 }
 
 // NetworkOptions configures a Network. The zero value is a perfect network.
 type NetworkOptions struct {
-	// Fate decides about the n-th message from one node to another, counted
-	// from 0 over all their connections, those that open and close connections
-	// included. Nil: all arrive at once and in order. See Chances.
+	// Fate decides what happens to the n-th message from one node to another. Messages are counted from 0 across
+	// all connections of the link, including the messages that open and close connections. If Fate is nil, all
+	// messages arrive immediately and in order. See Chances.
 	Fate func(l Link, n uint64) Fate
-	// Queue, if not nil, tells how long a message of so many bytes waits for its link, before its Fate.
+	// Queue, if not nil, returns the queueing delay for a message of the given size. It is added to Fate.Delay.
 	Queue func(l Link, bytes int) time.Duration
-	// Schedule runs every delivery at its time, never from within the call. Nil:
-	// by package time (virtual in a synctest bubble), one after the other,
-	// ordered by time, then by the order in which they were sent.
+	// Schedule arranges for run to be called at the given time, and must not call it synchronously. If Schedule is
+	// nil, deliveries use package time (virtual in a synctest bubble) and run one at a time, ordered by time and
+	// then by send order.
 	Schedule func(at time.Time, run func())
-	// Now is the clock that Schedule understands; time.Now if nil.
+	// Now is the clock that Schedule uses. The default is time.Now.
 	Now func() time.Time
 }
 
-// Network is a network in memory. It moves whole messages, and may delay, lose,
-// duplicate and reorder them; a connection survives that, as it would survive
-// nothing of the kind over TCP, so that what builds on it relies on nothing.
+// Network is an in-memory network. It delivers whole messages, and may delay, drop, duplicate and reorder them
+// without closing the connection. This is harsher than TCP, so that higher layers cannot come to rely on reliable
+// or ordered delivery.
 //
-// Messages of closed and opened connections share the fate of the others: a
-// connection whose end got lost is half-open, as in life.
+// The same faults apply to the messages that open and close connections. If a close message is lost, the connection
+// stays half-open, as on a real network.
 type Network struct {
 	o     NetworkOptions
 	conns atomic.Uint64
@@ -54,11 +56,13 @@ type Network struct {
 		sent      map[Link]uint64
 		outside   map[string]bool
 		cut       map[Link]bool
-		groups    map[string]int // nil: no partition; nodes not named are group 0
+		// groups maps node names to their side of a network partition. Unlisted nodes are in group 0. It is nil if
+		// there is no partition.
+		groups map[string]int
 	}
 }
 
-// NewNetwork gives an empty network. o may be nil.
+// NewNetwork returns an empty network. o may be nil.
 func NewNetwork(o *NetworkOptions) *Network {
 	n := &Network{}
 	if o != nil {
@@ -77,12 +81,11 @@ func NewNetwork(o *NetworkOptions) *Network {
 	return n
 }
 
-// Transport gives the network as seen by the node with this name, which Link,
-// Cut and Partition know it by. Addresses are any strings: Config.Listen is
-// taken as it is.
+// Transport returns the transport for the named node. The name identifies the node in Link, Cut and Partition.
+// Addresses are arbitrary strings, and Config.Listen is used unchanged.
 func (n *Network) Transport(name string) Transport { return memTransport{n, name} }
 
-// Outside is Transport for a client, which reaches all groups of a Partition.
+// Outside is like Transport, but for a client that can reach all groups of a Partition.
 func (n *Network) Outside(name string) Transport {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -90,16 +93,15 @@ func (n *Network) Outside(name string) Transport {
 	return n.Transport(name)
 }
 
-// Cut loses everything that from sends to to, from now on and also what is on
-// its way, until Heal.
+// Cut drops all messages in one direction between two nodes, including messages in flight, until Heal is called.
 func (n *Network) Cut(from, to string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mu.cut[Link{from, to}] = true
 }
 
-// Partition separates the groups from each other and from all other nodes,
-// which form one more group. It replaces an earlier partition and leaves cuts.
+// Partition isolates the groups from each other. All unlisted nodes form one more group. It replaces any earlier
+// partition, and does not undo Cut.
 func (n *Network) Partition(groups ...[]string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -119,19 +121,18 @@ func (n *Network) Heal() {
 	clear(n.mu.cut)
 }
 
-// isLinkCut reports whether nothing passes this link now.
+// isLinkCut reports whether Cut or Partition currently blocks l.
 func (n *Network) isLinkCut(l Link) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.mu.cut[l] || (n.mu.groups[l.From] != n.mu.groups[l.To] && !n.mu.outside[l.From] && !n.mu.outside[l.To])
 }
 
-// transmit runs arrive, once or several times or never, as the fate of the next
-// message on l says; gone, which may be nil, runs once when it is settled that
-// no further arrival follows.
+// transmit simulates one message on l. It calls arrive for each delivery, which may be never or several times. It
+// calls done, if not nil, once no further delivery can follow.
 func (n *Network) transmit(l Link, arrive, done func()) { n.transmitBytes(l, 0, arrive, done) }
 
-// transmitBytes is carry for a message of that size.
+// transmitBytes is like transmit, for a message of the given size.
 func (n *Network) transmitBytes(l Link, size int, arrive, done func()) {
 	n.mu.Lock()
 	number := n.mu.sent[l]
@@ -196,10 +197,11 @@ type memEndpoint struct {
 	addr string
 	cfg  Config
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	closed bool
 	conns  map[*memConn]bool
-	live   sync.WaitGroup // one per connection, until its Closed has returned
+	// live counts the connections whose Handler.Closed has not returned yet.
+	live sync.WaitGroup
 }
 
 func (e *memEndpoint) Addr() string { return e.addr }
@@ -226,7 +228,7 @@ func (e *memEndpoint) Close() error {
 	return nil
 }
 
-// add registers a connection, or reports that the endpoint is closed.
+// add registers a connection. It returns false if the endpoint is closed.
 func (e *memEndpoint) add(c *memConn) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -255,8 +257,8 @@ func (e *memEndpoint) Dial(addr string, h Handler) Conn {
 		n.o.Schedule(n.o.Now(), func() { h.Closed(c, wrapErrDown(ErrShutdown)) })
 		return c
 	}
-	// The odd rest keeps this from the instants in which the dialer looks again, by a timer
-	// that began with the dial.
+	// The extra nanoseconds keep this timeout from firing at the same instant as a timer that the caller started
+	// together with the dial.
 	n.o.Schedule(n.o.Now().Add(e.cfg.Limits.handshakeTimeout()+3*time.Nanosecond), func() {
 		if !c.isOpen() {
 			c.closeWithError(errNoAnswer, false)
@@ -279,12 +281,12 @@ var (
 	errRefused  error = syscall.ECONNREFUSED // as over TCP
 )
 
-// accept is the arrival of a dial.
+// accept handles an incoming dial. It authenticates the dialer, and opens or refuses the connection.
 func (e *memEndpoint) accept(from *memConn, theirs Identity) {
 	back := Link{e.name, from.e.name}
 	refuse := func(err error) { e.n.transmit(back, func() { from.closeWithError(err, false) }, nil) }
 	if from.remoteEnd() != nil {
-		return // a duplicate
+		return // The network duplicated the dial.
 	}
 	mine := e.cfg.Identity().withDefaultVersions()
 	if !from.e.cfg.AsClient {
@@ -326,7 +328,7 @@ func (e *memEndpoint) accept(from *memConn, theirs Identity) {
 	}, nil)
 }
 
-// notifyRefused calls Config.Refused. The name of the dialer stands for its host.
+// notifyRefused calls Config.Refused, using the dialer's name as its host.
 func (e *memEndpoint) notifyRefused(dialer *memEndpoint, err error) {
 	if e.cfg.Refused == nil {
 		return
@@ -337,15 +339,15 @@ func (e *memEndpoint) notifyRefused(dialer *memEndpoint, err error) {
 	e.cfg.Refused(dialer.name+":0", err)
 }
 
-// Chances draws the fates of a Network's messages. A fate is a hash of the seed,
-// the link and the number of the message on that link, and of nothing else.
+// Chances injects pseudo-random faults into a Network. What happens to a message depends only on the seed, the link
+// and the message's number on that link.
 type Chances struct {
 	Seed               uint64
 	Drop, Duplicate    float64       // probabilities, 0 to 1
-	MinDelay, MaxDelay time.Duration // evenly distributed
+	MinDelay, MaxDelay time.Duration // Delays are uniformly distributed in this range.
 }
 
-// Fate is a NetworkOptions.Fate.
+// Fate returns the faults for the n-th message on l. Use it as NetworkOptions.Fate.
 func (c Chances) Fate(l Link, n uint64) Fate {
 	h := seededHash(c.Seed, l.From, l.To, n)
 	f := Fate{Drop: drawWithProbability(splitMix64(h^1), c.Drop), Delay: c.MinDelay}
@@ -358,19 +360,20 @@ func (c Chances) Fate(l Link, n uint64) Fate {
 	return f
 }
 
-// drawWithProbability is true for the given share of all h.
+// drawWithProbability returns true with probability p, given a uniformly distributed hash h.
 func drawWithProbability(h uint64, p float64) bool { return float64(h>>11)/(1<<53) < p }
 
-// seededHash mixes a seed, two names and a number (FNV-1a, finished with the mixer of
-// SplitMix64). It decides jitter and the fate of messages, so that a seed gives
-// the same ones wherever else a draw is added.
+// seededHash hashes a seed, two names and a number (FNV-1a, finished with the SplitMix64 mixer). Jitter and message
+// faults use it instead of a shared random generator, so that adding a random draw elsewhere does not change what a
+// seed does.
 func seededHash(seed uint64, a, b string, n uint64) uint64 {
 	const prime = 1099511628211
 	h := uint64(14695981039346656037) ^ splitMix64(seed)
 	for i := range len(a) {
 		h = (h ^ uint64(a[i])) * prime
 	}
-	h = (h ^ 0x100) * prime // no byte: ends the first name
+	// Separate the two names with a value that no byte can have.
+	h = (h ^ 0x100) * prime
 	for i := range len(b) {
 		h = (h ^ uint64(b[i])) * prime
 	}

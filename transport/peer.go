@@ -7,57 +7,59 @@ import (
 	"time"
 )
 
-// Peer is the handle of one other node: one connection, made at the first call
-// and made again, with growing pauses, whenever it is lost.
+// Peer is a handle to another node. Its connection is dialed on first use, and redialed with exponential backoff
+// whenever it is lost.
 type Peer struct {
 	m      *Mux
 	addr   string
 	calls  *pendingCalls
 	trips  roundTripStats
-	volume *byteCounters            // shared with its Bulk
-	isBulk bool                     // it is the Bulk of another one
+	volume *byteCounters // shared with the peer's bulk connection
+	// isBulk is set if this handle is another Peer's connection for large messages.
+	isBulk bool
 	link   atomic.Pointer[peerConn] // nil while there is no connection
-	down   atomic.Bool              // the last connection failed, and no other is open yet
-	// hadBulk says that the last open connection had a bulk one when it ended. The next one then dials that at
-	// once. Otherwise a message that is too large for the first connection would go there each time, and end it again.
+	// down is set from the failure of a connection until the next connection opens.
+	down atomic.Bool
+	// hadBulk is set if a bulk connection existed when the last main connection ended. The next main connection
+	// then dials a bulk connection immediately. Otherwise a message that is too large for the main connection would
+	// be retried there, and break it again.
 	hadBulk atomic.Bool
 
 	mu struct {
 		sync.Mutex
-		closed         bool
-		awaitingRedial bool // link.Closed is at work, or retry is running
+		closed bool
+		// awaitingRedial is set while peerConn.Closed runs or the retry timer is pending.
+		awaitingRedial bool
 		attempt        int
 		retry          *time.Timer
-		err            error // why down
+		err            error // why the peer is down
 	}
 }
 
-// Pauses between attempts to connect grow from the first to the second, with up
-// to a half taken off at random.
+// The delay between dials doubles from minRedialBackoff up to maxRedialBackoff. Jitter reduces it by up to half.
 const (
 	minRedialBackoff = 50 * time.Millisecond
 	maxRedialBackoff = 2 * time.Second
-	// maxLeaveBackoffSteps bounds how far they grow with connections on which the other side said at
-	// once that it leaves: it may be back soon.
+	// maxLeaveBackoffSteps limits the backoff for a peer that accepts connections but immediately announces its
+	// shutdown, because it may restart soon.
 	maxLeaveBackoffSteps = 3
 )
 
-// Addr is the address the peer was asked for by.
+// Addr returns the address that was passed to Mux.Peer.
 func (p *Peer) Addr() string { return p.addr }
 
-// Up is false after a connection failed or was lost, until the next one is
-// open. It is true when none was tried yet.
+// Up reports whether the peer is considered reachable. It is true before the first dial, and false from a failed or
+// lost connection until the next connection opens.
 func (p *Peer) Up() bool { return !p.down.Load() }
 
-// Err says why the peer is not up: nil when it is.
+// Err returns the reason why the peer is down, or nil if it is up.
 func (p *Peer) Err() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.err
 }
 
-// Remote is the identity of the node that answers at this address; the zero
-// Identity while there is no connection.
+// Remote returns the identity of the connected node, or the zero Identity while there is no connection.
 func (p *Peer) Remote() Identity {
 	if l := p.link.Load(); l != nil {
 		return l.c.Remote()
@@ -65,11 +67,9 @@ func (p *Peer) Remote() Identity {
 	return Identity{}
 }
 
-// Call sends a request of head+body. Both are copied before it returns. A
-// non-nil error means that nothing was sent and c is never called; otherwise c
-// is called exactly once, at the latest about sweepInterval after the deadline.
-// The zero deadline is one hour away, which is also the furthest that the other
-// side is told of.
+// Call sends the request head+body. Both slices are copied before it returns. If Call returns an error, nothing was
+// sent and c is never called. Otherwise c is called exactly once, no later than about 20 ms after the deadline. A
+// zero deadline means one hour from now, which is also the longest timeout that is sent to the peer.
 func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completion, tag uint64) error {
 	l, err := p.connect()
 	if err != nil {
@@ -83,7 +83,9 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 		return ErrDeadline
 	}
 	var distance time.Duration
-	if _, stream := l.c.(*streamConn); stream { // on other connections ids must ascend: see window
+	if _, stream := l.c.(*streamConn); stream {
+		// Only byte streams allow more pending calls for distant peers. Other transports need ascending call IDs for
+		// dedupWindow.
 		distance = max(p.RoundTrip(), time.Duration(p.m.maxRoundTrip.Load()))
 	}
 	id, ok := p.calls.claim(c, tag, int64(deadline.Sub(p.m.start)), distance)
@@ -93,7 +95,7 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	}
 	p.m.armSweeper()
 	if l.peerLeaving.Load() {
-		// It may be that nobody waits for this one. See leave.
+		// The peer is shutting down, and the connection may close without waiting for this call. See handleLeave.
 		if _, _, ours := p.calls.take(id); ours {
 			return wrapErrDown(ErrLeaving)
 		}
@@ -113,13 +115,14 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 		return nil
 	}
 	if _, _, ours := p.calls.take(id); !ours {
-		return nil // the sweeper or the end of the connection has completed it
+		// A timeout or the closing connection has already completed the call.
+		return nil
 	}
 	return p.countIfBusy(err)
 }
 
-// Send sends a one-way message of head+body. Both are copied before it returns.
-// A nil error does not say that it will arrive.
+// Send sends the one-way message head+body. Both slices are copied before it returns. A nil error does not
+// guarantee delivery.
 func (p *Peer) Send(op uint8, head, body []byte) error {
 	l, err := p.connect()
 	if err != nil {
@@ -139,8 +142,8 @@ func (p *Peer) countIfBusy(err error) error {
 	return err
 }
 
-// Close gives the peer up: its connection is closed and not made again. A later
-// Mux.Peer with the same address gives a new handle.
+// Close closes the peer's connection and stops redialing. A later call of Mux.Peer with the same address returns a
+// new handle.
 func (p *Peer) Close() {
 	p.markClosed()
 	if l := p.link.Load(); l != nil {
@@ -149,7 +152,7 @@ func (p *Peer) Close() {
 	p.m.removePeer(p)
 }
 
-// markClosed ends the redialing.
+// markClosed marks the peer as closed and stops redialing.
 func (p *Peer) markClosed() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -161,8 +164,8 @@ func (p *Peer) markClosed() {
 	}
 }
 
-// connect gives the link to send on, and starts one if that was never tried. A
-// peer that is down is left to the retries: the caller is told at once.
+// connect returns the connection to send on, dialing it on first use. If the peer is down, connect fails
+// immediately and leaves redialing to the retry timer.
 func (p *Peer) connect() (*peerConn, error) {
 	if l := p.link.Load(); l != nil && !p.down.Load() {
 		return l, nil
@@ -200,12 +203,14 @@ func (p *Peer) redial() {
 	}
 }
 
-// sweepExpiredCalls completes expired calls and reports whether others are pending.
+// sweepExpiredCalls fails the expired calls and reports whether any calls are still pending.
 func (p *Peer) sweepExpiredCalls(t time.Time) (remain bool) {
 	l := p.link.Load()
 	left := l != nil && l.peerLeaving.Load()
 	expired, remain := p.calls.expire(int64(t.Sub(p.m.start)), ErrDeadline)
-	expired -= int(p.trips.expiredPings.Swap(0)) // or a ping would have a silent link closed under calls with more time
+	// Expired pings do not count. Otherwise a ping could close a silent connection whose calls still have time
+	// left.
+	expired -= int(p.trips.expiredPings.Swap(0))
 	p.m.count.expired.Add(uint64(expired))
 	if l != nil {
 		l.closeIfUnresponsive(expired, remain)
@@ -216,24 +221,28 @@ func (p *Peer) sweepExpiredCalls(t time.Time) (remain bool) {
 	return remain
 }
 
-// peerConn is one connection to a peer: the handler of what comes back on it.
+// A peerConn is one outbound connection to a peer. It is the Handler for the replies.
 type peerConn struct {
-	p                  *Peer
-	c                  Conn
-	open               atomic.Bool
-	peerLeaving        atomic.Bool // the other side is leaving
-	receivedSinceSweep atomic.Bool // something arrived since the last sweep
+	p    *Peer
+	c    Conn
+	open atomic.Bool
+	// peerLeaving is set once the peer has announced its shutdown.
+	peerLeaving        atomic.Bool
+	receivedSinceSweep atomic.Bool
 
 	bulk bulkConn
 
-	attempts int       // that it took; owned by p.mu
-	openedAt time.Time // owned by p.mu
+	// attempts is the number of redials that it took to open this connection. It is guarded by p.mu.
+	attempts int
+	openedAt time.Time // guarded by p.mu
 
-	holdingWrites bool // a batch of replies is waking callers; owned by the reader
+	// holdingWrites is set while writes are delayed because a batch of replies is waking callers. Only the reader
+	// goroutine accesses it.
+	holdingWrites bool
 
 	silence   silenceState
 	sentLarge atomic.Pointer[largeMessage]
-	// longestCall is the most time that a bulk call has got since none was pending, in nanoseconds.
+	// longestCall is the longest timeout, in nanoseconds, of any bulk call since the connection was last idle.
 	longestCall atomic.Int64
 }
 
@@ -283,11 +292,11 @@ func (pc *peerConn) Receive(c Conn, msg []byte) {
 	}
 }
 
-// handleLeave takes the peer out of use until it is dialed again. The connection stays open
-// for what is pending: the sweeper closes it after that.
+// handleLeave handles the peer's shutdown notice by marking the peer down until it is redialed. The connection
+// stays open for pending calls, and the sweeper closes it afterwards.
 //
-// Invariant: who looks for pending calls has seen left before. So a call that is claimed
-// too late to be seen sees left itself, and is not sent.
+// Invariant: peerLeaving is set before the check for pending calls. A call that is registered too late for that
+// check therefore sees peerLeaving, and is not sent.
 func (pc *peerConn) handleLeave() {
 	p := pc.p
 	pc.peerLeaving.Store(true)
@@ -312,7 +321,7 @@ func (pc *peerConn) BatchEnd(Conn) {
 	}
 }
 
-// Closed fails the calls of this connection before another one is started.
+// Closed fails the connection's pending calls, and only then schedules a redial.
 func (pc *peerConn) Closed(_ Conn, err error) {
 	p := pc.p
 	if pc.open.Load() {
@@ -345,7 +354,7 @@ func (pc *peerConn) Closed(_ Conn, err error) {
 	}
 }
 
-// nextBackoffLocked gives the pause before the next attempt. p.mu is held.
+// nextBackoffLocked counts a dial attempt and returns the delay before it. p.mu must be held.
 func (p *Peer) nextBackoffLocked() time.Duration {
 	d := maxRedialBackoff
 	if p.mu.attempt < 8 {
@@ -356,13 +365,14 @@ func (p *Peer) nextBackoffLocked() time.Duration {
 	return d - time.Duration(h%uint64(d/2))
 }
 
-// bulkIdleTimeout is how long a bulk connection stays at least after its last use. It is closed within twice
-// that, before a firewall forgets it. The odd rest avoids ties with other timers in a simulation.
+// bulkIdleTimeout is the minimum time that a bulk connection stays open after its last use. It is closed within
+// twice that time, before a firewall would drop it. The extra nanoseconds avoid ties with other timers in a
+// simulation.
 const bulkIdleTimeout = 15*time.Second + 11*time.Nanosecond
 
-// Bulk gives the handle to use for one call with a large request or reply, so that other calls do not queue
-// behind it. That is a second connection to the same process, which is dialed at the first use and closed
-// when it is idle, or with the first one. While it is not open, Bulk gives p itself.
+// Bulk returns the handle to use for one call with a large request or reply, so that other calls do not queue
+// behind it. The handle uses a second connection to the same process, which is dialed on first use and closed when
+// it is idle or the main connection ends. Until that connection is open, Bulk returns p itself.
 func (p *Peer) Bulk() *Peer {
 	l := p.link.Load()
 	if l == nil || !l.open.Load() || !p.Up() {
@@ -374,18 +384,21 @@ func (p *Peer) Bulk() *Peer {
 	return p
 }
 
-// A bulkConn is the second connection of a link. Its lock comes before those of Mux and Peer.
+// A bulkConn manages a peer's second connection, which carries large messages. Its mutex is acquired before Mux.mu
+// and Peer.mu.
 type bulkConn struct {
 	mu struct {
 		sync.Mutex
-		peer  *Peer // nil while nobody needs it
-		idle  *time.Timer
-		used  bool // since idle was set
-		ended bool // the link is closed
+		peer *Peer // nil while the connection is not in use
+		idle *time.Timer
+		// used is set if the connection was used since the idle timer was last reset.
+		used bool
+		// ended is set once the main connection has closed.
+		ended bool
 	}
 }
 
-// getOrDial gives the bulk peer beside main, and dials it if there was none. It is nil after end.
+// getOrDial returns the bulk handle for main, and dials it if necessary. It returns nil after closePermanently.
 func (b *bulkConn) getOrDial(main *Peer) *Peer {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -398,7 +411,7 @@ func (b *bulkConn) getOrDial(main *Peer) *Peer {
 	return b.mu.peer
 }
 
-// currentConn gives the connection, or nil if there is none.
+// currentConn returns the bulk connection, or nil if there is none.
 func (b *bulkConn) currentConn() *peerConn {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -419,7 +432,8 @@ func (b *bulkConn) closeIfIdle() {
 	b.closeLocked()
 }
 
-// closePermanently closes the connection for good. Whatever has ended the first one has probably hit this one too.
+// closePermanently closes the bulk connection and prevents redials. It is called when the main connection ends,
+// because the same failure has probably affected both.
 func (b *bulkConn) closePermanently() (wasInUse bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

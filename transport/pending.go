@@ -8,7 +8,7 @@ import (
 	"example.com/kvstore/internal/base/prefetch"
 )
 
-// Completion is told how a call ended.
+// A Completion receives the result of a call.
 type Completion interface {
 	// Complete is called once per call, on the connection's reader or the
 	// sweeper, with the tag given to Call. It must not block. The memory of
@@ -17,33 +17,30 @@ type Completion interface {
 	Complete(tag uint64, reply []byte, err error)
 }
 
-// callRing holds the calls that wait for a reply: a ring of slots without locks.
+// A callRing is a lock-free ring of slots for the calls that await a reply.
 //
-// A call draws the next id and claims the slot id mod size. If an older call
-// still sits there, it leaps ahead: calls that hang were mostly made together and
-// sit side by side. So they cost the others nothing. Ids are never used twice: a
-// reply that comes after its call was given up finds another id in the slot and
-// is dropped.
+// A call takes the next ID and claims the slot at ID mod size. If an older call still occupies the slot, the new
+// call skips far ahead, because stuck calls were usually made together and occupy adjacent slots. Stuck calls thus
+// do not slow down others. IDs are never reused, so a reply that arrives after its call has expired finds a
+// different ID in the slot, and is dropped.
 //
-// A slot is free (id 0), claiming (being filled or emptied by the goroutine
-// that set this) or holds the call with that id:
+// A slot is free (ID 0), is locked by the goroutine that is filling or emptying it, or holds the call with its ID:
 //
-//	free -> claiming -> id -> claiming -> free
+//	free -> slotLocked -> id -> slotLocked -> free
 //
-// Whoever moves it from id to claiming owns the call and completes it.
+// The goroutine that changes a slot from an ID to slotLocked owns the call and must complete it.
 //
-// Most peers of a large cluster get few calls. So a block of slots is made when a
-// call first needs it, and while the first block is idle ids skip the missing ones.
+// Most peers of a large cluster get few calls. Blocks of slots are therefore allocated on demand, and while the
+// first block is idle, IDs skip the unallocated blocks.
 type callRing struct {
-	size   uint64 // in slots; a power of two
+	size   uint64 // number of slots; a power of two
 	blocks []atomic.Pointer[slotBlock]
-	// used says of each block of slots that it may hold calls. A claim sets it
-	// after the slot is filled; the sweeper clears it before it looks. So a
-	// block with a call is always marked, and an idle ring costs no scan.
+	// used marks the blocks that may hold calls. claim sets the flag after filling a slot, and expire clears it
+	// before scanning the block. So no call is missed, and an idle ring needs no scan.
 	used []atomic.Bool
 	next atomic.Uint64
-	// full spares claims their probes while a peer is silent. It is set before a search that
-	// may fail and cleared after a slot is freed, so it stays only if no slot was.
+	// full lets claim fail without probing while a peer is unresponsive. It is set before the final search and
+	// cleared whenever a slot is freed, so it stays set only if no slot was freed.
 	full atomic.Bool
 }
 
@@ -54,18 +51,17 @@ type callSlot struct {
 	deadline atomic.Int64 // nanoseconds since the start of the Mux
 	tag      uint64
 	c        Completion
-	_        [24]byte // neighbours are claimed by other cores
+	_        [24]byte // padding against false sharing
 }
 
 const (
 	slotLocked = math.MaxUint64
 	blockSlots = 64
-	// maxProbes is how many slots, evenly spread, a claim finds taken before it
-	// calls the ring full.
+	// maxProbes is the number of evenly spaced slots that claim tries before it considers the ring full.
 	maxProbes = 64
 )
 
-// newCallRing gives a ring of at least n slots.
+// newCallRing returns a ring with at least n slots.
 func newCallRing(n int) *callRing {
 	size := 1
 	for size < n {
@@ -77,7 +73,7 @@ func newCallRing(n int) *callRing {
 	return p
 }
 
-// slot gives the slot of an id, or nil if its block was never made.
+// slot returns the slot for id, or nil if its block has not been allocated.
 func (r *callRing) slot(id uint64) *callSlot {
 	i := id & (r.size - 1)
 	if b := r.blocks[i/blockSlots].Load(); b != nil {
@@ -86,8 +82,9 @@ func (r *callRing) slot(id uint64) *callSlot {
 	return nil
 }
 
-// ensureSlot gives an id with a slot in place of one without. Only the first probe may skip: the
-// first block also looks idle while it is swept.
+// ensureSlot returns an ID and its slot, given an id whose block is not allocated. It skips ahead to the first
+// block if that is idle, and otherwise allocates. Only the first probe may skip, because the first block also
+// appears idle while expire scans it.
 func (r *callRing) ensureSlot(id uint64, firstProbe bool) (uint64, *callSlot) {
 	if firstProbe && !r.used[0].Load() {
 		id = r.next.Add(r.size - id%r.size)
@@ -98,7 +95,7 @@ func (r *callRing) ensureSlot(id uint64, firstProbe bool) (uint64, *callSlot) {
 	return id, r.slot(id)
 }
 
-// claim stores a call and gives its id, or false when the ring is full.
+// claim stores a call and returns its ID. It returns false if the ring is full.
 func (r *callRing) claim(c Completion, tag uint64, deadline int64) (uint64, bool) {
 	if r.full.Load() {
 		return 0, false
@@ -114,7 +111,7 @@ func (r *callRing) claim(c Completion, tag uint64, deadline int64) (uint64, bool
 	return id, ok
 }
 
-// probeAndClaim is claim by a bounded number of probes.
+// probeAndClaim stores a call in the first free slot that it finds within maxProbes attempts.
 func (r *callRing) probeAndClaim(c Completion, tag uint64, deadline int64) (uint64, bool) {
 	mask := r.size - 1
 	leap := max(1, r.size/maxProbes)
@@ -146,7 +143,7 @@ func (r *callRing) probeAndClaim(c Completion, tag uint64, deadline int64) (uint
 	return 0, false
 }
 
-// take removes the call with this id; false if it is not, or no longer, here.
+// take removes and returns the call with the given ID. ok is false if no such call is pending.
 func (r *callRing) take(id uint64) (c Completion, tag uint64, ok bool) {
 	if id == 0 || id == slotLocked {
 		return nil, 0, false
@@ -165,8 +162,8 @@ func (r *callRing) take(id uint64) (c Completion, tag uint64, ok bool) {
 	return c, tag, true
 }
 
-// expire completes with err every call whose deadline is at or before now. It
-// gives their number and whether any call remains. One sweep runs at a time.
+// expire fails every call whose deadline is at or before now with err. It returns the number of these calls, and
+// whether any call remains. One sweep runs at a time.
 func (r *callRing) expire(now int64, err error) (expired int, remain bool) {
 	for b := range r.used {
 		if !r.used[b].Load() {
@@ -209,16 +206,17 @@ func (r *callRing) isIdle() bool {
 }
 
 const (
-	// A peer gets one more ring of calls for each roundTripPerRing of its round trip, up to 1<<ringBits. So distance
-	// does not lower the rate of calls, while a near peer that hangs ties up no more of them.
+	// A peer gets an additional ring of pending calls for each roundTripPerRing of latency, up to 1<<ringBits
+	// rings. Latency thus does not reduce throughput, while a hung nearby peer ties up only one ring of calls.
 	roundTripPerRing, ringBits = 20 * time.Millisecond, 2
-	// ringShift is where the id of a call has the number of its ring.
+	// ringShift is the bit position of the ring's index within a call ID.
 	ringShift = 64 - ringBits
 )
 
-// pendingCalls is the calls that are pending at one peer. Its methods are those of a pending.
+// pendingCalls holds the calls that await a reply from one peer. Its methods delegate to one or more callRings.
 type pendingCalls struct {
-	rings [1 << ringBits]atomic.Pointer[callRing] // each is made when those before it are full
+	// Each ring is allocated when all earlier rings are full.
+	rings [1 << ringBits]atomic.Pointer[callRing]
 }
 
 func newPendingCalls(calls int) *pendingCalls {
@@ -268,6 +266,6 @@ func (p *pendingCalls) isIdle() bool {
 	return true
 }
 
-// failAll completes every call with err. A call that is being claimed meanwhile
-// may escape; its send fails, and that takes it back.
+// failAll completes every pending call with err. It may miss a call that is being registered concurrently, but that
+// call's send fails and removes it.
 func (p *pendingCalls) failAll(err error) { p.expire(math.MaxInt64, err) }

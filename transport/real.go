@@ -5,16 +5,15 @@ import (
 	"time"
 )
 
-// This file and tcp.go are the only ones that touch the world outside.
+// Only this file and tcp.go access the real clock, randomness and network.
 
-// now is the clock of deadlines. Only differences are used, so a jump of the
-// wall clock does no harm.
+// now returns the current time for deadlines. Only differences are used, so a jump of the wall clock is harmless.
 func now() time.Time { return time.Now() }
 
-// until is cheaper than now: it reads the monotonic clock alone.
+// until returns the time left until t. It is cheaper than now, because it reads only the monotonic clock.
 func until(t time.Time) time.Duration { return time.Until(t) }
 
-// newNonce draws the challenge of one handshake.
+// newNonce returns a random challenge for one handshake.
 func newNonce() (n [32]byte) {
 	rand.Read(n[:]) // never fails
 	return n

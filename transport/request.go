@@ -8,29 +8,29 @@ import (
 	"time"
 )
 
-// Request is a call, or a one-way message, from another node. It is reused when
-// the handler returns: copy what outlives that, the Responder included.
+// Request is a call or a one-way message from another node. It is reused after the handler returns, so the handler
+// must copy anything that it keeps, including the Responder.
 type Request struct {
 	Op       uint8
-	Body     []byte    // dies with the handler's return
+	Body     []byte    // valid only until the handler returns
 	Deadline time.Time // zero for a one-way message
-	Arrived  time.Time // when it was read, with others; zero likewise
-	From     Identity
+	// Arrived is when the batch containing the call was read. It is zero for a one-way message.
+	Arrived time.Time
+	From    Identity
 	Responder
 }
 
-// Responder answers one call, at any time, from any goroutine, once. It is a
-// small value to be copied. For a one-way message it does nothing.
+// A Responder answers one call. It may be copied and used later from any goroutine, but only once. For a one-way
+// message it does nothing.
 type Responder struct {
 	m  *Mux
 	c  Conn
 	id uint64
 }
 
-// Reply answers with head+body, copied before it returns. Replies given in the
-// connection's reader leave when its batch ends, others with the writer. When
-// the caller does not read its replies, so that Limits.QueueBytes wait, the
-// connection is closed.
+// Reply answers the call with head+body, which are copied before it returns. Replies made from the handler are
+// written at the end of the current batch of requests, and other replies by the connection's writer. If the peer
+// stops reading and Limits.QueueBytes are queued, the connection is closed.
 func (r Responder) Reply(head, body []byte) {
 	if r.c == nil {
 		return
@@ -42,7 +42,7 @@ func (r Responder) Reply(head, body []byte) {
 	r.handleSendError(err)
 }
 
-// Fail answers with a *RemoteError. Text is cut at 1 KiB.
+// Fail answers the call with a *RemoteError. The text is truncated to 1 KiB.
 func (r Responder) Fail(code uint8, text string) {
 	if r.c == nil {
 		return
@@ -65,9 +65,8 @@ func (r Responder) handleSendError(err error) {
 	}
 }
 
-// Flusher collects replies to many connections and lets each connection's leave
-// together: for a goroutine that completes requests in groups. The zero value
-// is ready. It belongs to one goroutine.
+// A Flusher collects replies and writes them with one flush per connection. It suits a goroutine that completes
+// requests in groups. The zero value is ready to use. A Flusher is not safe for concurrent use.
 type Flusher struct{ touched []Conn }
 
 // Reply queues the reply head+body, copied before it returns, until Flush.
@@ -80,13 +79,14 @@ func (f *Flusher) Reply(r Responder, head, body []byte) {
 	err := r.c.Queue(s.b, body)
 	s.free()
 	r.handleSendError(err)
-	if !slices.Contains(f.touched, r.c) { // a handful: replicas have few peers at a time
+	if !slices.Contains(f.touched, r.c) {
+		// A linear search is enough, because a replica serves few peers at a time.
 		f.touched = append(f.touched, r.c)
 	}
 }
 
-// Flush writes what each connection has, once, as far as it goes without
-// blocking. A connection's writer goroutine does the rest.
+// Flush makes one non-blocking write on each connection with queued replies. The connection's writer goroutine
+// writes whatever remains.
 func (f *Flusher) Flush() {
 	for i, c := range f.touched {
 		c.Flush()
@@ -95,11 +95,12 @@ func (f *Flusher) Flush() {
 	f.touched = f.touched[:0]
 }
 
-// inboundHandler handles the requests of one accepted connection.
+// An inboundHandler handles the requests of one accepted connection.
 type inboundHandler struct {
-	m          *Mux
-	req        Request
-	batchStart time.Time // when the running batch began; zero between batches
+	m   *Mux
+	req Request
+	// batchStart is when the current batch of requests began. It is zero between batches.
+	batchStart time.Time
 	calls      dedupWindow
 	previews   []Preview
 }
@@ -116,8 +117,9 @@ func (in *inboundHandler) Receive(c Conn, msg []byte) {
 		c.Close()
 		return
 	}
-	if _, stream := c.(*streamConn); !stream && m.kind == kindCall && !in.calls.addIfNew(m.id) { // a stream doubles nothing
-		return // a copy of one that is or was under way
+	if _, stream := c.(*streamConn); !stream && m.kind == kindCall && !in.calls.addIfNew(m.id) {
+		// The call is a duplicate. Byte streams skip this check, because they never duplicate messages.
+		return
 	}
 	r := &in.req
 	r.Op = m.op
@@ -139,13 +141,14 @@ func (in *inboundHandler) Receive(c Conn, msg []byte) {
 
 func (in *inboundHandler) BatchEnd(c Conn) {
 	in.batchStart = time.Time{}
-	c.Flush() // for transports that wait to be told
+	// Some transports send queued replies only when they are flushed.
+	c.Flush()
 }
 
 func (in *inboundHandler) Closed(c Conn, _ error) { in.m.removeInbound(c) }
 
-// scratchBuffer holds the header and the head of one message on its way into a
-// connection's buffer.
+// A scratchBuffer is a pooled buffer for assembling the start of a message before it is copied into a connection's
+// queue.
 type scratchBuffer struct{ b []byte }
 
 // maxScratch is the largest buffer that is kept for the next message.
@@ -162,8 +165,8 @@ func (s *scratchBuffer) free() {
 	}
 }
 
-// A Preview is a call that is about to be handled. Its checksum has not been verified, so
-// nothing but speed may depend on it.
+// A Preview is a call that is about to be handled. Its checksum has not been verified, so use it only for
+// optimizations such as prefetching.
 type Preview struct {
 	Op   uint8
 	Body []byte
@@ -172,7 +175,7 @@ type Preview struct {
 // previewFrames is how many frames a reader looks ahead.
 const previewFrames = 32
 
-// previewCalls shows the calls in the first frames of b, if there are several.
+// previewCalls passes the calls in the first frames of b to MuxConfig.Preview, if there is more than one call.
 func (in *inboundHandler) previewCalls(b []byte) {
 	if in.m.cfg.Preview == nil {
 		return
@@ -194,20 +197,22 @@ func (in *inboundHandler) previewCalls(b []byte) {
 	}
 }
 
-// dedupWindowSize is how many ids below the highest one a window remembers. It exceeds the
-// largest ring of pending calls, so only a long-stalled call falls outside, and its
-// duplicate is dropped as too old.
+// dedupWindowSize is the number of recent call IDs that a dedupWindow remembers. It exceeds the largest ring of
+// pending calls, so only a long-stalled call falls outside the window, and is dropped as too old.
 const dedupWindowSize = 1 << 16
 
-// A dedupWindow deduplicates calls on a connection by id. Without it, the duplicate of a
-// refused call could run after the caller was told that nothing happened. Byte streams double nothing
-// and do without: callers who find the ring full use up ids quickly, which would outdate good calls.
+// A dedupWindow detects duplicate calls on a connection by their IDs. Without it, the duplicate of a refused call
+// could run after the caller was told that nothing happened.
+//
+// Byte streams never duplicate messages and do not use it. Callers that find the ring full consume IDs quickly,
+// which would push valid calls out of the window.
 type dedupWindow struct {
-	seen [dedupWindowSize / 64]uint64 // bit id mod dedupWindowSize, for ids in (top-dedupWindowSize, top]
-	top  uint64                       // the highest id so far
+	// seen has one bit for each ID in (top-dedupWindowSize, top], at index ID mod dedupWindowSize.
+	seen [dedupWindowSize / 64]uint64
+	top  uint64 // the highest id so far
 }
 
-// addIfNew reports whether id arrives for the first time, and remembers it.
+// addIfNew records id and reports whether it is new. An ID older than the window counts as already seen.
 func (w *dedupWindow) addIfNew(id uint64) bool {
 	if id > w.top {
 		if id-w.top >= dedupWindowSize {

@@ -9,38 +9,39 @@ import (
 )
 
 const (
-	// opPing is the operation of a ping. The layer above has only to refuse it.
+	// opPing is the operation code of a ping. Any answer will do, so the peer's handler may simply refuse it.
 	opPing = 0
-	// pingTimeout is how long the answer to a ping is waited for.
+	// pingTimeout is how long to wait for the answer to a ping.
 	pingTimeout = 2 * time.Second
-	// roundTripSamples is of how many round trips the shortest counts. Several, so that one that was held up
-	// does no harm; few, so that a longer route shows soon.
+	// roundTripSamples is the number of recent round trips whose minimum is used. It is large enough to ignore a
+	// delayed sample, and small enough to notice a longer route soon.
 	roundTripSamples = 4
 )
 
-// roundTripStats are the last ones that were measured to a peer.
+// roundTripStats holds the most recent round-trip times to a peer.
 type roundTripStats struct {
 	shortest, median atomic.Int64
-	expiredPings     atomic.Int32 // pings, since the last sweep
-	mu               struct {
+	// expiredPings counts the pings that timed out since the last check for expired calls.
+	expiredPings atomic.Int32
+	mu           struct {
 		sync.Mutex
-		last  [roundTripSamples]time.Duration // a ring
+		last  [roundTripSamples]time.Duration // ring buffer of samples
 		count uint64
-		// answered is when NoteAnswer last took a round trip in.
+		// answered is when NoteAnswer last recorded a sample.
 		answered time.Time
 	}
 }
 
-// RoundTrip is how long the network takes to the peer and back, or 0 before that was measured.
+// RoundTrip returns the shortest recent round-trip time to the peer, or 0 if none has been measured.
 func (p *Peer) RoundTrip() time.Duration { return time.Duration(p.trips.shortest.Load()) }
 
-// UsualRoundTrip is the median of the last round trips, or 0 before there are several. Another peer
-// whose RoundTrip is well above it is further away, and not just by jitter.
+// UsualRoundTrip returns the median of the recent round-trip times, or 0 until there are enough samples. If another
+// peer's RoundTrip is well above this value, the difference is due to distance and not jitter.
 func (p *Peer) UsualRoundTrip() time.Duration { return time.Duration(p.trips.median.Load()) }
 
-// NoteAnswer takes in the round trip of a call that the peer answers at once, and has answered just now.
-// Of calls that were under way together only the first counts. One pause of either node holds them all up,
-// and would otherwise look like a longer route.
+// NoteAnswer records the round-trip time of a call that was sent at the given time and has just been answered. Use
+// it only for calls that the peer answers immediately. Of overlapping calls only the first is recorded, because one
+// pause on either node delays them all and would look like a longer route.
 func (p *Peer) NoteAnswer(sent time.Time) {
 	t, answered := &p.trips, now()
 	t.mu.Lock()
@@ -54,7 +55,7 @@ func (p *Peer) NoteAnswer(sent time.Time) {
 	}
 }
 
-// NoteRoundTrip takes in how long a call took that the peer answers at once.
+// NoteRoundTrip records the duration of a call that the peer answers immediately.
 func (p *Peer) NoteRoundTrip(took time.Duration) {
 	t := &p.trips
 	t.mu.Lock()
@@ -70,7 +71,8 @@ func (p *Peer) NoteRoundTrip(took time.Duration) {
 	}
 }
 
-// Ping measures one round trip, or as many as UsualRoundTrip lacks, and does not wait for that. See MuxConfig.Pings.
+// Ping measures the round-trip time in the background. It repeats until UsualRoundTrip has enough samples. See
+// MuxConfig.Pings.
 func (p *Peer) Ping() {
 	sent := now()
 	_ = p.Call(opPing, sent.Add(pingTimeout), nil, nil, pingCompletion{p, sent}, 0)

@@ -7,11 +7,11 @@ import (
 	"example.com/kvstore/internal/secret"
 )
 
-// White space around a key or a token does not count. Two sides that both say so (flagTrimsSecrets) prove
-// the bare secret. Version 0.2 knows only the bytes that it was given, so with it the usual forms
-// are tried: all at once by an acceptor, and by a dialer one on each connection.
+// Whitespace around a key or token is ignored. If both sides set flagTrimsSecrets, they authenticate with the
+// trimmed secret. Version 0.2 uses the exact bytes that it was given, so the common whitespace variants are tried
+// with such a peer. An acceptor tries them all at once, and a dialer tries one per connection.
 
-// secretVariants gives the ways in which another side may hold s, the likeliest first.
+// secretVariants returns the whitespace variants of s that a peer may be configured with, most likely first.
 func secretVariants(s string) []string {
 	all := []string{s}
 	if s == "" {
@@ -25,7 +25,7 @@ func secretVariants(s string) []string {
 	return all
 }
 
-// findSecretVariant gives the form of s that the other side knows.
+// findSecretVariant returns the whitespace variant of s that the peer knows.
 func findSecretVariant(s string, knows func(string) bool) (variant string, found bool) {
 	all := secretVariants(s)
 	if i := slices.IndexFunc(all, knows); i >= 0 {
@@ -34,7 +34,7 @@ func findSecretVariant(s string, knows func(string) bool) (variant string, found
 	return "", false
 }
 
-// credential is the secret that this endpoint proves when it dials.
+// credential returns the secret that this endpoint authenticates with when it dials.
 func (c *Config) credential() string {
 	if c.AsClient {
 		return c.Token
@@ -42,7 +42,7 @@ func (c *Config) credential() string {
 	return string(c.ClusterKey)
 }
 
-// withCredential gives a copy of c that proves s.
+// withCredential returns a copy of c that authenticates with s.
 func (c Config) withCredential(s string) Config {
 	if c.AsClient {
 		c.Token = s
@@ -52,12 +52,14 @@ func (c Config) withCredential(s string) Config {
 	return c
 }
 
-// A secretVariantError is the refusal of a secret by an acceptor that may hold it in another form.
+// A secretVariantError means that the acceptor refused the secret, but may accept it with different surrounding
+// whitespace.
 type secretVariantError struct{ error }
 
 func (e secretVariantError) Unwrap() error { return e.error }
 
-// markIfVariantMayMatch marks the end of a dialer's handshake if another form of the secret is worth a try.
+// markIfVariantMayMatch wraps a dialer's handshake error in a secretVariantError if another whitespace variant of
+// the secret is worth trying.
 func markIfVariantMayMatch(err error, theirs hello) error {
 	if theirs.flags&flagTrimsSecrets == 0 && (errors.Is(err, ErrBadKey) || errors.Is(err, ErrBadToken)) {
 		return secretVariantError{err}

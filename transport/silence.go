@@ -5,33 +5,36 @@ import (
 	"time"
 )
 
-// A firewall that has forgotten a connection drops its packets without a word. From here that looks like a peer
-// that stands still, whose calls may yet succeed and must not be given up. The difference is that a new
-// connection gets through. So a silent link is pinged, then a witness is dialed, and the link is closed
-// if it stays silent after the witness has opened.
+// A firewall that has lost the state of a connection drops its packets silently. That looks the same as a paused
+// peer, whose calls may still succeed and must not be abandoned. The difference is that a new connection gets
+// through the firewall. So a silent connection is first pinged, and then a probe connection is dialed. The silent
+// connection is closed if it stays silent after the probe has opened.
 
 const (
-	// pingAfterSilence is the silence after which a link is pinged, beyond probeRoundTrips round trips. Calls that
-	// wait for news are answered more often than that.
+	// pingAfterSilence is how long a connection may be silent, in addition to probeRoundTrips round trips, before
+	// it is pinged. Long-polling calls are answered more often than this.
 	pingAfterSilence = 1100 * time.Millisecond
-	// Each further step takes probeInterval, which is above TCP's first retransmission, and as many round trips.
+	// Further probing steps are probeInterval plus probeRoundTrips round trips apart. The interval exceeds TCP's
+	// first retransmission timeout.
 	probeInterval, probeRoundTrips = 250 * time.Millisecond, 2
-	// pingsAfterProbe is how many more pings go unanswered before the link is closed.
+	// pingsAfterProbe is the number of pings that may go unanswered after the probe connection has opened, before
+	// the silent connection is closed.
 	pingsAfterProbe = 2
-	// minBytesPerSecond is the least bytes a second at which a large message is expected to travel.
+	// minBytesPerSecond is the lowest bandwidth that is assumed for the transfer of a large message.
 	minBytesPerSecond = 128 << 10
 )
 
-// A silenceState is for how long calls were pending on a link and nothing was heard. The sweeper owns it.
+// silenceState tracks how long a connection has had pending calls without receiving anything. Only
+// sweepExpiredCalls accesses it.
 type silenceState struct {
 	length          time.Duration
 	pings           int
 	probe           *probeHandler
-	pingsSinceProbe int // pings since the witness has opened
+	pingsSinceProbe int // pings sent since the probe connection opened
 }
 
-// closeIfUnresponsive closes a connection that is dead though nobody said so: a witness has got through, or
-// calls expire on it and nothing has arrived for StallTimeout.
+// closeIfUnresponsive closes a connection that has died without an error. A silent connection counts as dead if a
+// new connection to the peer succeeds, or if calls expire and nothing has arrived for StallTimeout.
 func (pc *peerConn) closeIfUnresponsive(expired int, remain bool) {
 	heard := pc.receivedSinceSweep.Swap(false)
 	if !remain {
@@ -56,10 +59,11 @@ func (pc *peerConn) closeIfUnresponsive(expired int, remain bool) {
 	}
 }
 
-// stallTimeout is the silence after which a call that expires ends the connection. A silence is counted in whole
-// sweeps, and so may seem shorter than the call that has waited through it.
+// stallTimeout returns how long the connection must have been silent for an expired call to close it. Silence is
+// measured in whole sweep intervals, so it may appear shorter than the call that waited through it.
 //
-// A bulk call counts for the first connection too. Its message may hold that one up, whose end would end both.
+// Bulk calls extend the main connection's timeout too. A large message may starve the main connection, and closing
+// that would close both.
 func (pc *peerConn) stallTimeout() time.Duration {
 	longest := pc.longestCall.Load()
 	if second := pc.bulk.currentConn(); second != nil {
@@ -68,8 +72,8 @@ func (pc *peerConn) stallTimeout() time.Duration {
 	return max(pc.p.m.cfg.Limits.stallTimeout(), time.Duration(longest)-2*sweepInterval)
 }
 
-// noteBulkCall notes the time that a call on a bulk connection has. Its message may need all of that on a thin
-// link, so the calls that expire behind it must not end the connection.
+// noteBulkCall records the timeout of a call on a bulk connection. On a slow link the message may need all of that
+// time, so calls that expire behind it must not close the connection.
 func (pc *peerConn) noteBulkCall(remaining time.Duration) {
 	for {
 		longest := pc.longestCall.Load()
@@ -80,7 +84,8 @@ func (pc *peerConn) noteBulkCall(remaining time.Duration) {
 	}
 }
 
-// probeSilentConn takes the next step against a silent link.
+// probeSilentConn takes the next step in testing a silent connection: it pings, dials a probe connection, pings
+// again, and finally closes.
 func (pc *peerConn) probeSilentConn() {
 	s := &pc.silence
 	s.pings++
@@ -94,13 +99,15 @@ func (pc *peerConn) probeSilentConn() {
 	case s.pingsSinceProbe >= pingsAfterProbe && !pc.mayBeBusyWithLargeMessage():
 		pc.c.Close()
 	default:
-		// A link that is too full for a ping is given up as well: none of its many calls has had an answer.
+		// The ping counts even if the queue is too full to send it, because none of the many queued calls has been
+		// answered either.
 		pc.p.Ping()
 		s.pingsSinceProbe++
 	}
 }
 
-// A largeMessage is the largest one above readBufferBytes that a link has sent within FrameTimeout.
+// A largeMessage records the largest message above readBufferBytes that a connection has sent within the last
+// FrameTimeout.
 type largeMessage struct {
 	bytes   int
 	expires time.Time
@@ -112,7 +119,8 @@ func (pc *peerConn) noteLargeMessage(bytes int) {
 	}
 }
 
-// mayBeBusyWithLargeMessage reports whether a large message on a thin link may explain the silence so far.
+// mayBeBusyWithLargeMessage reports whether a large message on a slow link could explain why the connection is
+// silent.
 func (pc *peerConn) mayBeBusyWithLargeMessage() bool {
 	if stream, ok := pc.c.(*streamConn); ok && stream.readingLargeFrame.Load() {
 		return true
@@ -121,7 +129,7 @@ func (pc *peerConn) mayBeBusyWithLargeMessage() bool {
 	return sent != nil && now().Before(sent.expires) && pc.silence.length < time.Duration(sent.bytes)*time.Second/minBytesPerSecond
 }
 
-// A probeHandler is the handler of a connection that is only dialed to see whether it opens.
+// A probeHandler handles a connection that is dialed only to test whether the peer is reachable.
 type probeHandler struct{ opened atomic.Bool }
 
 func (h *probeHandler) Opened(c Conn) {

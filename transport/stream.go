@@ -13,15 +13,15 @@ import (
 	"time"
 )
 
-// Stream is a Transport over byte streams: frames and handshake are those of
-// PROTOCOL.md. TCP is one; Unix sockets, or a faulty wire for tests, are others.
+// Stream is a Transport over byte streams, such as TCP, Unix sockets or a faulty in-memory stream for tests.
+// PROTOCOL.md specifies its frames and handshake.
 type Stream struct {
 	// Listen may be nil if no endpoint listens.
 	Listen func(addr string) (net.Listener, error)
-	// Dial gives up when ctx is done.
+	// Dial connects to addr. It must return when ctx is done.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
-	// Lookup gives the addresses to dial for one that is a name; the first that answers
-	// counts. Nil: Dial takes all addresses as they are.
+	// Lookup resolves addr to the addresses to dial. The first one that answers is used. If Lookup is nil,
+	// addresses are passed to Dial unchanged.
 	Lookup func(ctx context.Context, addr string) ([]string, error)
 }
 
@@ -51,27 +51,31 @@ func (s Stream) Open(cfg Config) (Endpoint, error) {
 
 // streamEndpoint owns the listener and the connections of a node.
 type streamEndpoint struct {
-	stream           Stream
-	cfg              Config
-	security         *tlsSettings // nil: no TLS
-	ln               net.Listener // nil: it only dials
-	addr             string
-	ctx              context.Context // done when the endpoint is closed
-	cancel           context.CancelFunc
-	budget           *memoryBudget
-	count            trafficCounters
-	coalescer        writeCoalescer
-	goroutines       sync.WaitGroup // every goroutine
-	queuedForClients atomic.Int64   // see out.shared
+	stream     Stream
+	cfg        Config
+	security   *tlsSettings // nil without TLS
+	ln         net.Listener // nil if the endpoint only dials
+	addr       string
+	ctx        context.Context // done when the endpoint is closed
+	cancel     context.CancelFunc
+	budget     *memoryBudget
+	count      trafficCounters
+	coalescer  writeCoalescer
+	goroutines sync.WaitGroup
+	// queuedForClients counts the bytes queued for all clients. See frameWriter.allClientsQueued.
+	queuedForClients atomic.Int64
 
 	mu struct {
 		sync.Mutex
-		closed      bool
-		open        map[*streamConn]bool // all but those in shaking; true: accepted
-		accepted    int
-		clients     int            // of accepted
-		perHost     map[string]int // of accepted
-		handshaking []*streamConn  // accepted, and not yet known; the oldest first
+		closed bool
+		// open holds all connections that are not in handshaking. The value is true for accepted connections, and
+		// false for dialed ones.
+		open     map[*streamConn]bool
+		accepted int
+		clients  int            // number of accepted connections from clients
+		perHost  map[string]int // number of accepted connections by host
+		// handshaking lists the inbound connections that are not authenticated yet, oldest first.
+		handshaking []*streamConn
 	}
 }
 
@@ -83,7 +87,8 @@ func (e *streamEndpoint) Dial(addr string, h Handler) Conn {
 	defer e.mu.Unlock()
 	if e.mu.closed {
 		c.closeWithError(ErrShutdown)
-		go h.Closed(c, wrapErrDown(ErrShutdown)) // nobody waits for a closed endpoint
+		// The goroutine is not tracked, because nothing waits for an endpoint that is already closed.
+		go h.Closed(c, wrapErrDown(ErrShutdown))
 		return c
 	}
 	e.mu.open[c] = false
@@ -98,8 +103,8 @@ func (e *streamEndpoint) Dial(addr string, h Handler) Conn {
 	return c
 }
 
-// acceptLoop takes connections until the listener is closed. When it fails for
-// another reason, such as too many open files, it tries again a little later.
+// acceptLoop accepts connections until the listener is closed. After other errors, such as too many open files, it
+// retries with backoff.
 func (e *streamEndpoint) acceptLoop() {
 	const minWait, maxWait = 5 * time.Millisecond, time.Second
 	wait := minWait
@@ -127,8 +132,8 @@ var (
 	errTooManyConns      = errors.New("transport: too many connections")
 )
 
-// startHandshake lets a fresh connection shake hands. If too many do, the oldest goes:
-// an honest node needs far less time than it takes to fill the queue.
+// startHandshake starts serving a new inbound connection. If too many handshakes are in progress, it closes the
+// oldest one. A legitimate node finishes its handshake long before the queue can fill up.
 func (e *streamEndpoint) startHandshake(nc net.Conn) {
 	c := newStreamConn(e, nil)
 	c.host = hostOf(nc.RemoteAddr().String())
@@ -153,7 +158,7 @@ func (e *streamEndpoint) startHandshake(nc net.Conn) {
 	}
 }
 
-// serveAccepted runs an accepted connection.
+// serveAccepted runs the handshake of an inbound connection, and then serves it until it ends.
 func (e *streamEndpoint) serveAccepted(c *streamConn, nc net.Conn) {
 	sc, err := c.runAcceptorHandshake(nc)
 	if err == nil {
@@ -179,7 +184,8 @@ func (e *streamEndpoint) serveAccepted(c *streamConn, nc net.Conn) {
 	e.remove(c)
 }
 
-// runAcceptorHandshake is shake that also finds out whether a caller whose TLS does not fit is a node.
+// runAcceptorHandshake runs the handshake of an inbound connection. After a TLS error it returns a notNodeError if
+// the dialer is not a node.
 func (c *streamConn) runAcceptorHandshake(nc net.Conn) (net.Conn, error) {
 	who := &sniffingConn{Conn: nc}
 	sc, err := c.runHandshake(who, "")
@@ -194,7 +200,8 @@ func (c *streamConn) runAcceptorHandshake(nc net.Conn) (net.Conn, error) {
 	return sc, err
 }
 
-// registerAccepted counts a connection as accepted.
+// registerAccepted records a connection as open after its handshake. It fails if a connection limit has been
+// reached.
 func (e *streamEndpoint) registerAccepted(c *streamConn) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -226,7 +233,7 @@ func (e *streamEndpoint) removeHandshakingLocked(c *streamConn) {
 	}
 }
 
-// remove forgets a connection that is over.
+// remove unregisters a closed connection.
 func (e *streamEndpoint) remove(c *streamConn) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -265,7 +272,7 @@ func (e *streamEndpoint) Close() error {
 	return err
 }
 
-// Metrics gives what the connections moved; Mux.Metrics adds it to its own.
+// Metrics returns the endpoint's I/O counters. Mux.Metrics includes them in its result.
 func (e *streamEndpoint) Metrics() Metrics {
 	e.mu.Lock()
 	open := len(e.mu.open)
@@ -275,12 +282,11 @@ func (e *streamEndpoint) Metrics() Metrics {
 		FramesOut: t.framesOut.Load(), FramesIn: t.framesIn.Load(), BytesOut: t.bytesOut.Load(), BytesIn: t.bytesIn.Load()}
 }
 
-// lingerTime is how long a connection that was refused stays, for the other side to read
-// why.
+// lingerTime is how long a refused connection stays open, so that the peer can read the reason.
 const lingerTime = 500 * time.Millisecond
 
-// lingerBeforeClose waits until the other side has hung up, or lingerTime is over. Closing a TCP
-// connection with something unread in it would destroy what was sent last.
+// lingerBeforeClose discards input until the peer disconnects or lingerTime has passed. Closing a TCP connection
+// with unread input resets it, which could destroy the data that was sent last.
 func lingerBeforeClose(nc net.Conn) {
 	half, ok := nc.(interface{ CloseWrite() error })
 	if !ok || half.CloseWrite() != nil || nc.SetReadDeadline(now().Add(lingerTime)) != nil {
@@ -289,14 +295,14 @@ func lingerBeforeClose(nc net.Conn) {
 	_, _ = io.Copy(io.Discard, io.LimitReader(nc, 64<<10))
 }
 
-// closeListener frees the address at once. To close the socket is not enough: a child that
-// another goroutine is just starting has a copy of it until it runs its program, and keeps
-// the address in use. macOS cannot shut a listener down, so there the address stays in use for
-// that moment.
+// closeListener closes ln and frees its address immediately. Closing alone is not enough, because a concurrently
+// forked child process holds a copy of the socket until it calls exec. macOS cannot shut down a listener, so there
+// the address stays in use until then.
 func closeListener(ln net.Listener) error {
 	if s, ok := ln.(syscall.Conn); ok {
 		if raw, err := s.SyscallConn(); err == nil {
-			_ = raw.Control(stopListening) // not every system knows that
+			// Not every system supports shutting down a listener.
+			_ = raw.Control(stopListening)
 		}
 	}
 	return ln.Close()

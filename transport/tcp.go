@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/internal/base/names"
 )
 
-// TCP is the transport between real nodes. Addresses are host:port.
+// TCP returns the transport that nodes use in production. Addresses have the form host:port.
 func TCP() Transport {
 	var d net.Dialer
 	return Stream{
@@ -19,13 +19,13 @@ func TCP() Transport {
 	}
 }
 
-// resolveAddrs gives the addresses behind one whose host is a name, in an order that changes, so
-// that a name of several nodes leads to another one the next time. IPv6 and IPv4 take turns:
-// one of them may lead nowhere.
+// resolveAddrs resolves the host name in addr. The result is shuffled, so that a name shared by several nodes does
+// not always lead to the same node. IPv6 and IPv4 addresses alternate, because one family may be unreachable.
 func resolveAddrs(ctx context.Context, addr string) ([]string, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if _, bad := netip.ParseAddr(host); err != nil || host == "" || bad == nil {
-		return []string{addr}, nil // no name, or dialing tells what is wrong with it
+		// There is no name to resolve. If the address is malformed, the dial reports it.
+		return []string{addr}, nil
 	}
 	found, err := names.Hosts(ctx, host)
 	if err != nil {

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// eventScheduler runs functions at their times: one after the other, ordered by time,
-// then by the order in which they came. It is idle, without a goroutine, when
-// nothing is due.
+// An eventScheduler runs functions at given times. They run one at a time, ordered by time and then by insertion.
+// It uses no goroutine while nothing is due.
 type eventScheduler struct {
-	mu      sync.Mutex // guards what follows; not held while a function runs
+	// mu guards the fields below. It is not held while a scheduled function runs.
+	mu      sync.Mutex
 	due     eventHeap
 	number  uint64
 	running bool
@@ -33,7 +33,7 @@ func (q *eventScheduler) schedule(at time.Time, run func()) {
 	}
 }
 
-// resetTimerLocked sets the timer for the first function.
+// resetTimerLocked sets the timer for the earliest event.
 func (q *eventScheduler) resetTimerLocked() {
 	d := q.due[0].at.Sub(now())
 	if q.timer == nil {
@@ -47,7 +47,8 @@ func (q *eventScheduler) run() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.running {
-		return // a timer that was set again while it fired
+		// The timer was reset while it was firing, and another goroutine is already running the events.
+		return
 	}
 	q.running = true
 	for len(q.due) > 0 && !q.due[0].at.After(now()) {

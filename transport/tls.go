@@ -17,20 +17,21 @@ import (
 
 const alpn = "kvstore"
 
-// tlsSettings is how an endpoint does TLS. What the caller's tls.Config leaves open is
-// settled here, so that only nodes of the cluster get in, and so that what is set for
-// one direction does for both.
+// tlsSettings derives the TLS configuration of each connection from the user's tls.Config. It fills in unset fields
+// so that only nodes of the cluster can connect, and so that a setting for one direction applies to both.
 type tlsSettings struct {
-	userConfig    *tls.Config // a copy of the caller's
-	hasClusterKey bool        // a cluster key keeps strangers out, whatever certificates say
-	ownHost       string      // the host that others reach this endpoint by, if it has a name
-	nameOf        func(addr string) string
+	userConfig *tls.Config // a copy of Config.TLS
+	// hasClusterKey is set if a cluster key authenticates peers, regardless of their certificates.
+	hasClusterKey bool
+	// ownHost is the host part of this endpoint's advertised address, if any.
+	ownHost string
+	nameOf  func(addr string) string
 
 	asClient  bool
 	clientCAs func() *x509.CertPool
 }
 
-// newTLSSettings gives nil when there is no TLS.
+// newTLSSettings returns the TLS settings for cfg, or nil if TLS is disabled.
 func newTLSSettings(cfg *Config) *tlsSettings {
 	if cfg.TLS == nil {
 		return nil
@@ -51,13 +52,13 @@ func newTLSSettings(cfg *Config) *tlsSettings {
 		asClient: cfg.AsClient, clientCAs: clientCAs}
 }
 
-// hasVerifyCallback reports whether a callback of c judges the certificates of others.
+// hasVerifyCallback reports whether c has a callback that verifies peer certificates.
 func hasVerifyCallback(c *tls.Config) bool {
 	return c.VerifyPeerCertificate != nil || c.VerifyConnection != nil
 }
 
-// hardenConfig gives a copy of c for one connection: TLS 1.3, our protocol name, certificates
-// on both sides, which are looked at each time.
+// hardenConfig returns a copy of c for one connection. The copy requires TLS 1.3, our ALPN protocol and mutual
+// authentication. Session resumption is disabled, so certificates are verified every time.
 func (s *tlsSettings) hardenConfig(c *tls.Config) *tls.Config {
 	c = c.Clone()
 	c.MinVersion = tls.VersionTLS13
@@ -70,21 +71,22 @@ func (s *tlsSettings) hardenConfig(c *tls.Config) *tls.Config {
 	c.ClientCAs, c.RootCAs = cmp.Or(c.ClientCAs, c.RootCAs), cmp.Or(c.RootCAs, c.ClientCAs)
 	hasOtherCheck := hasVerifyCallback(c) || s.hasClusterKey
 	if hasOtherCheck && (c.ClientAuth == tls.RequireAnyClientCert || (c.InsecureSkipVerify && c.ClientCAs == nil)) {
-		// The callback, or the key, decides alone; about whom this node dials too, if there is
-		// no authority.
+		// The callback or the cluster key alone authenticates inbound peers. Without a CA, the same applies to the
+		// peers that this node dials.
 		c.InsecureSkipVerify = c.InsecureSkipVerify || c.RootCAs == nil
 		c.ClientAuth = tls.RequireAnyClientCert
 		return c
 	}
 	c.ClientAuth = tls.RequireAndVerifyClientCert
 	if c.ClientCAs == nil && !hasOtherCheck {
-		c.ClientCAs = x509.NewCertPool() // nobody; nil would be everybody whom the machine trusts
+		// An empty pool trusts nobody, whereas nil would trust the system's root CAs.
+		c.ClientCAs = x509.NewCertPool()
 	}
 	return c
 }
 
-// inheritUnsetFields gives what GetConfigForClient returned, with the caller's other settings where
-// it has none.
+// inheritUnsetFields returns a copy of fresh, a result of GetConfigForClient. Missing certificates, CAs and
+// verification callbacks are taken from the user's configuration.
 func (s *tlsSettings) inheritUnsetFields(fresh *tls.Config) *tls.Config {
 	c := fresh.Clone()
 	c.GetConfigForClient = nil
@@ -103,14 +105,14 @@ func (s *tlsSettings) inheritUnsetFields(fresh *tls.Config) *tls.Config {
 	return c
 }
 
-// A tlsHandshake is the TLS handshake of one connection.
+// A tlsHandshake holds the state of one connection's TLS handshake.
 type tlsHandshake struct {
-	s         *tlsSettings     // nil: there is no TLS
-	presented *tls.Certificate // what this side presented
+	s         *tlsSettings     // nil without TLS
+	presented *tls.Certificate // the certificate that this side presented
 }
 
-// run runs the handshake on nc, which this side dialed at addr, or accepted if that is
-// empty. Without TLS it gives nc back.
+// run performs the TLS handshake on nc. addr is the dialed address, or empty for an accepted connection. Without
+// TLS, run returns nc unchanged.
 func (hs *tlsHandshake) run(ctx context.Context, nc net.Conn, addr string) (net.Conn, error) {
 	if hs.s == nil {
 		return nc, nil
@@ -134,8 +136,8 @@ func (hs *tlsHandshake) run(ctx context.Context, nc net.Conn, addr string) (net.
 	return tc, nil
 }
 
-// explainLateError gives the reason of a failure after the handshake: in TLS 1.3 a dialer learns
-// that its certificate is refused only when it reads.
+// explainLateError adds TLS advice to an error that occurred after the TLS handshake. In TLS 1.3, a dialer learns
+// that its certificate was rejected only on its first read.
 func (hs *tlsHandshake) explainLateError(err error) error {
 	var op *net.OpError
 	switch {
@@ -148,7 +150,7 @@ func (hs *tlsHandshake) explainLateError(err error) error {
 	return err
 }
 
-// serverConfig is c for a connection that somebody else dialed.
+// serverConfig derives the TLS configuration for an inbound connection from c.
 func (hs *tlsHandshake) serverConfig(c *tls.Config) *tls.Config {
 	h := hs.s.hardenConfig(c)
 	h.Certificates, h.GetCertificate = nil, func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
@@ -171,9 +173,8 @@ func (hs *tlsHandshake) serverConfig(c *tls.Config) *tls.Config {
 	return h
 }
 
-// clientConfig is the configuration for a connection to addr. The callbacks for accepted
-// connections are asked here too: whoever renews certificates, or authorities, with
-// them means both directions.
+// clientConfig returns the TLS configuration for dialing addr. It also consults the server-side callbacks, because
+// certificates and CAs that are renewed through them are meant for both directions.
 func (hs *tlsHandshake) clientConfig(ctx context.Context, nc net.Conn, addr string) (*tls.Config, error) {
 	c := hs.s.hardenConfig(hs.s.userConfig)
 	mine := c.Certificates
@@ -205,13 +206,15 @@ func (hs *tlsHandshake) clientConfig(ctx context.Context, nc net.Conn, addr stri
 		if own != nil {
 			cert, err = own(info)
 		} else if cert = chooseCertificate(mine, info.SupportsCertificate, x509.ExtKeyUsageClientAuth); cert == nil {
-			cert = new(tls.Certificate) // the other side says that it wants one
+			// Send no certificate, and let the peer report that it requires one.
+			cert = new(tls.Certificate)
 		}
 		hs.presented = cert
 		return cert, err
 	}
 	if c.ServerName == "" {
-		c.ServerName, _, _ = strings.Cut(hostOf(addr), "%") // a certificate has no IPv6 zones
+		// Strip the IPv6 zone, which certificates never contain.
+		c.ServerName, _, _ = strings.Cut(hostOf(addr), "%")
 		if hs.s.nameOf != nil && !c.InsecureSkipVerify {
 			if name := hs.s.nameOf(addr); name != "" && name != c.ServerName {
 				acceptEitherName(c, name, c.ServerName)
@@ -221,8 +224,8 @@ func (hs *tlsHandshake) clientConfig(ctx context.Context, nc net.Conn, addr stri
 	return c, nil
 }
 
-// acceptEitherName makes c accept a certificate for either name. Package tls knows one only,
-// so its verification is repeated here.
+// acceptEitherName makes c accept a certificate for either name. Package tls supports only one ServerName, so its
+// verification is reimplemented here.
 func acceptEitherName(c *tls.Config, name, other string) {
 	peer := c.VerifyPeerCertificate
 	connection := c.VerifyConnection
@@ -255,7 +258,7 @@ func acceptEitherName(c *tls.Config, name, other string) {
 	}
 }
 
-// hostOf is the host part of an address, or all of it.
+// hostOf returns the host part of addr, or all of addr if it has no port.
 func hostOf(addr string) string {
 	if h, _, err := net.SplitHostPort(addr); err == nil {
 		return h

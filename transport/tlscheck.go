@@ -7,9 +7,9 @@ import (
 	"fmt"
 )
 
-// CheckTLS says why nodes with this configuration could not connect to each other, or who
-// else could, and which line to add. keyed says that they have a ClusterKey too: that
-// keeps strangers out whatever certificates they have.
+// CheckTLS returns an error if nodes that use c could not connect to each other, or if outsiders could connect. The
+// error suggests a fix. Set keyed if the nodes also have a ClusterKey, which keeps outsiders out regardless of
+// their certificates.
 func CheckTLS(c *tls.Config, keyed bool) error {
 	if c.MaxVersion != 0 && c.MaxVersion < tls.VersionTLS13 {
 		return errors.New("MaxVersion is below TLS 1.3, which nodes speak with each other; leave it out")

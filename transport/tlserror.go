@@ -13,14 +13,15 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// explainError says why a handshake failed: whose certificate was refused, for whom it is, and
-// what helps.
+// explainError wraps a TLS handshake error with advice: whose certificate was rejected, which names it covers, and
+// how to fix the problem.
 func (hs *tlsHandshake) explainError(err error, dialer bool) error {
 	if hs.s.asClient && strings.Contains(err.Error(), "no application protocol") {
 		return errNodeTooOld
 	}
 	if !dialer && isClosedByPeer(err) {
-		return err // a check of the port; a node would have said what is wrong
+		// This is probably a port check, because a node would have sent a TLS alert.
+		return err
 	}
 	if advice := hs.adviceForError(err, dialer); advice != "" {
 		return fmt.Errorf("%w: %w; %s", ErrTLS, err, advice)
@@ -54,10 +55,11 @@ func (hs *tlsHandshake) adviceForError(err error, dialer bool) string {
 	case strings.Contains(err.Error(), "version"):
 		return wording.Of("nodes speak TLS 1.3{: leave TLS.MaxVersion out|}")
 	}
-	return "" // that of a callback, for one
+	// There is no advice for other errors, such as an error from a user's callback.
+	return ""
 }
 
-// adviceNoTLS is for the side that has TLS while the other has none.
+// adviceNoTLS returns the advice for when this side uses TLS and the peer does not.
 func (hs *tlsHandshake) adviceNoTLS() string {
 	if hs.s.asClient {
 		return wording.Of("leave {Options.TLS|--tls-ca, --tls-cert and --tls-key} out, or give the nodes TLS")
@@ -67,7 +69,7 @@ func (hs *tlsHandshake) adviceNoTLS() string {
 
 const adviceTLSEverywhere = "set {TLS|--tls-ca, --tls-cert and --tls-key} at all nodes, or at none"
 
-// adviceForPeerCertificate is about the certificate of the other side, which this one refuses.
+// adviceForPeerCertificate returns the advice for when this side rejects the peer's certificate.
 func adviceForPeerCertificate(err error, c *x509.Certificate) string {
 	var (
 		name      x509.HostnameError
@@ -90,7 +92,7 @@ func adviceForPeerCertificate(err error, c *x509.Certificate) string {
 
 const adviceBothUsages = "nodes dial each other, so issue it for server and client authentication"
 
-// adviceForOwnCertificate is about the own certificate, which the other side refuses.
+// adviceForOwnCertificate returns the advice for when the peer rejects this side's certificate.
 func (hs *tlsHandshake) adviceForOwnCertificate(dialer bool) string {
 	leaf := leafCertificate(hs.presented)
 	if leaf == nil {
@@ -113,7 +115,7 @@ func (hs *tlsHandshake) adviceForOwnCertificate(dialer bool) string {
 	return ours + wording.Of(": the log over there says why; its {TLS.RootCAs|--tls-ca} must have that authority, and its clock must be right")
 }
 
-// describeCertificate names a certificate by what matters when it is refused.
+// describeCertificate formats the names, issuer and validity period of c for an error message.
 func describeCertificate(c *x509.Certificate) string {
 	names := append([]string(nil), c.DNSNames...)
 	for _, ip := range c.IPAddresses {

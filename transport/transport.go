@@ -15,46 +15,44 @@ type Transport interface {
 
 // Config holds an endpoint's address, identity and callbacks.
 type Config struct {
-	// Listen is the address to accept connections on, in the words of the
-	// transport. Empty: the endpoint only dials.
+	// Listen is the address to accept connections on, in the transport's own format. If it is empty, the endpoint
+	// only dials.
 	Listen string
 	// Advertise is the address others reach the endpoint by, if it is not the
 	// one listened on. It becomes Endpoint.Addr.
 	Advertise string
-	// Identity is asked at the start of every handshake, because a node that
-	// joins a cluster changes its identity.
+	// Identity returns the endpoint's identity. It is called for every handshake, because a node's identity changes
+	// when it joins a cluster.
 	Identity func() Identity
-	// ClusterKey is a secret both sides of a connection must have. Empty: none.
-	// White space around it, or around a token, does not count.
+	// ClusterKey is an optional secret that both sides of a connection must share. Whitespace around the key, or
+	// around a token, is ignored.
 	ClusterKey []byte
-	// TLS, if not nil, is copied and used in both directions. The version is raised to
-	// TLS 1.3 and client certificates are demanded. What is set for one direction does
-	// for the other: RootCAs and ClientCAs, Certificates, GetCertificate and
-	// GetConfigForClient. CheckTLS says whether it can work.
+	// TLS, if not nil, is copied and used for inbound and outbound connections. TLS 1.3 and client certificates are
+	// always required. RootCAs, ClientCAs, Certificates, GetCertificate and GetConfigForClient each apply to both
+	// directions. Use CheckTLS to validate the configuration.
 	TLS *tls.Config
-	// NameOf, if not nil, gives another name that the certificate of the node at addr may
-	// have instead of the address's own, or "".
+	// NameOf, if not nil, returns an alternative host name to accept in the certificate of the node at addr, or "".
 	NameOf func(addr string) string
-	// Incognito, if not nil, reports whether to leave Identity.Cluster out of the handshake with a
-	// node, so that the two connect though their clusters differ. Of a node that is dialed it is
-	// given only Addr; what one that dials says of itself is not proven yet. It must not block.
+	// Incognito, if not nil, reports whether to omit Identity.Cluster from the handshake with a node, which lets
+	// nodes of different clusters connect. For an outbound connection, only other.Addr is set. For an inbound
+	// connection, other is not authenticated yet. Incognito must not block.
 	Incognito func(other Identity) bool
-	// Refused, if not nil, is told of each connection from another endpoint that was
-	// turned away during the handshake. It must not block. An ErrTLS has a method NoNode
-	// if the caller has not begun as a node does: it is a client, or a health check.
+	// Refused, if not nil, is called for each inbound connection that is rejected during the handshake. It must not
+	// block. An ErrTLS error has a NoNode method if the dialer appears to be a client or a health check instead of
+	// a node.
 	Refused func(remote string, err error)
 	Limits  Limits
-	// Compress, if not nil, reports whether a byte stream compresses its larger messages with another endpoint. Both
-	// must come to the same answer, and their messages must be those of a Mux. It must not block.
+	// Compress, if not nil, reports whether a Stream compresses large messages to and from the given peer. Both
+	// sides must reach the same answer, and both must use a Mux. Compress must not block.
 	Compress func(other Identity) bool
-	// Accept gives the handler of a connection that another endpoint dialed. It
-	// may be nil when Listen is empty.
+	// Accept returns the handler for an inbound connection. It may be nil if Listen is empty.
 	Accept func() Handler
-	// Clients are taken beside nodes. Conn.Remote tells them apart.
+	// Clients configures which clients are accepted in addition to nodes. The Role in Conn.Remote distinguishes
+	// them.
 	Clients Clients
-	// GetClientCAs, if not nil, gives Clients.CAs anew for each connection.
+	// GetClientCAs, if not nil, is called for each connection to get the current value of Clients.CAs.
 	GetClientCAs func() *x509.CertPool
-	// AsClient has the endpoint dial as a client, which proves Token instead of ClusterKey.
+	// AsClient makes the endpoint dial as a client, which authenticates with Token instead of ClusterKey.
 	AsClient bool
 	Token    string
 }
@@ -69,9 +67,9 @@ func (c *Config) validate() error {
 	return c.Limits.validate()
 }
 
-// Endpoint is one node's place on a network.
+// An Endpoint dials and accepts the connections of one node.
 type Endpoint interface {
-	// Addr is the address that other endpoints dial.
+	// Addr returns the address that other endpoints dial.
 	Addr() string
 	// Dial returns at once and connects in the background. Messages sent before
 	// the connection is open are queued. A connection that could not be opened
@@ -82,10 +80,9 @@ type Endpoint interface {
 	Close() error
 }
 
-// Conn is one connection. Messages are delivered whole, at most a few times,
-// in any order, or not at all: a transport may be better than that, and nobody
-// relies on it. All methods are safe for concurrent use, none of them blocks,
-// and none calls a handler.
+// Conn is one connection. Messages are delivered whole, but may be lost, reordered or duplicated a few times. A
+// transport may offer stronger guarantees, but callers do not rely on them. All methods are safe for concurrent
+// use, and none of them blocks or calls a handler.
 type Conn interface {
 	// Send queues the message head+body, which the receiver sees as one. Both
 	// parts are copied before Send returns. An error means that nothing was
@@ -93,70 +90,66 @@ type Conn interface {
 	// connection is closed, ErrTooLarge beyond Limits.FrameBytes, for transports
 	// that have frames. After Closed was called Send always fails.
 	Send(head, body []byte) error
-	// Queue is Send for a message that may wait for the next Send or Flush.
+	// Queue is like Send, but the message may be delayed until the next Send or Flush.
 	Queue(head, body []byte) error
-	// Flush starts to move what is queued.
+	// Flush starts sending the queued messages.
 	Flush()
-	// Remote is the identity of the other side, the zero Identity until the
-	// connection is open.
+	// Remote returns the peer's identity, or the zero Identity until the connection is open.
 	Remote() Identity
-	// Close gives the connection up. Queued messages may be lost.
+	// Close closes the connection. Queued messages may be lost.
 	Close() error
 }
 
-// Handler is told what happens on one connection. Its methods are called one at
-// a time, never from within a method of Conn or Endpoint, and must not block:
-// everything else that arrives on this connection waits for them.
+// A Handler receives the events of one connection. Its methods are called one at a time, and never from within a
+// method of Conn or Endpoint. They must not block, because that would delay all later messages on the connection.
+// The order of calls is:
 //
 //	(Opened (Receive+ BatchEnd)*)? Closed
 type Handler interface {
-	// Opened is called when the other side is known to be one to talk to.
+	// Opened is called when the handshake has succeeded.
 	Opened(c Conn)
-	// Receive gets one message. The memory of msg is reused when it returns.
+	// Receive is called for each message. msg is reused after Receive returns.
 	Receive(c Conn, msg []byte)
-	// BatchEnd is called when no further message is at hand: the moment to let
-	// go what was collected while the messages came in.
+	// BatchEnd is called when no further message is immediately available. The handler should flush any work that
+	// it has batched.
 	BatchEnd(c Conn)
-	// Closed is called once, last. The error is never nil and says why.
+	// Closed is called exactly once, as the last event. err is the reason, and is never nil.
 	Closed(c Conn, err error)
 }
 
-// Limits bound what an endpoint spends on its peers. A zero field means its
-// default.
+// Limits restricts the resources that an endpoint spends on its peers. A zero field selects the default.
 type Limits struct {
-	// FrameBytes is the largest message, both ways. Default 16 MiB, at least
-	// 4 KiB. All nodes of a cluster need the same.
+	// FrameBytes is the maximum size of a sent or received message. The default is 16 MiB, and the minimum 4 KiB.
+	// All nodes of a cluster must use the same value.
 	FrameBytes int
-	// QueueBytes bounds what waits to be written on one connection. A message
-	// is refused with ErrBusy if it would exceed this and is not alone. A slow
-	// peer costs this much memory, twice. Default 4 MiB.
+	// QueueBytes limits the bytes waiting to be written on one connection. A message that would exceed the limit is
+	// refused with ErrBusy, unless the queue is empty. A slow peer can tie up twice this much memory. The default
+	// is 4 MiB.
 	QueueBytes int
-	// LargeBytes bounds the messages over 64 KiB that an endpoint is receiving
-	// at one moment, over all connections; readers wait for their turn.
-	// Default 64 MiB, at least FrameBytes.
+	// LargeBytes limits the total size of the messages over 64 KiB that an endpoint is receiving at the same time.
+	// Readers wait while the limit is reached. The default is 64 MiB, and the minimum is FrameBytes.
 	LargeBytes int
-	// Calls is the number of calls that may be pending at one peer, rounded up
-	// to a power of two. Default 4096; each costs 64 bytes at a busy peer. Over a byte
-	// stream there are as many more for each 20 ms of Peer.RoundTrip, up to four times in all.
+	// Calls is the maximum number of pending calls per peer, rounded up to a power of two. The default is 4096, and
+	// each costs 64 bytes for a busy peer. Over a byte stream, the limit grows by Calls for each 20 ms of
+	// Peer.RoundTrip, up to four times Calls.
 	Calls int
-	// Accepted is the number of open connections accepted from others, and
-	// AcceptedPerHost how many of them from one host. Defaults 4096 and 1024.
+	// Accepted limits the open inbound connections in total, and AcceptedPerHost limits them per host. The defaults
+	// are 4096 and 1024.
 	Accepted, AcceptedPerHost int
-	// Handshakes is the number of accepted connections that have not yet said
-	// who they are. Beyond it the oldest is dropped, so that idle strangers do
-	// not keep a node out. Default 256.
+	// Handshakes limits the inbound connections that have not finished their handshake. At the limit the oldest is
+	// dropped, so that idle connections cannot lock a node out. The default is 256.
 	Handshakes int
-	// HandshakeTimeout bounds dialing, and then the handshake. Default 5 s.
+	// HandshakeTimeout is the timeout for dialing and, separately, for the handshake. The default is 5 s.
 	HandshakeTimeout time.Duration
-	// FrameTimeout bounds the time from the first to the last byte of a
-	// message, or of each 64 KiB of one from a node. Default 10 s.
+	// FrameTimeout limits the time between the first and last byte of a message. For a message from a node, it
+	// applies to each 64 KiB. The default is 10 s.
 	FrameTimeout time.Duration
 	// WriteTimeout is how long a peer may leave a write unread before the
 	// connection is closed. Default 5 s.
 	WriteTimeout time.Duration
-	// StallTimeout is how long a Mux keeps a connection on which calls expire
-	// and nothing arrives. Both connections to a peer are also kept for as
-	// long as the pending calls of Peer.Bulk were given. Default 5 s.
+	// StallTimeout is how long a Mux keeps a connection on which calls expire and nothing arrives. For both
+	// connections to a peer, it is extended to the longest timeout of the pending Peer.Bulk calls. The default is 5
+	// s.
 	StallTimeout time.Duration
 }
 
