@@ -19,20 +19,23 @@ import (
 // streamConn is a connection over a byte stream. One goroutine connects it and
 // then reads it, and is the only one that calls the handler; another one writes.
 type streamConn struct {
-	e                 *streamEndpoint
-	h                 Handler // nil until an accepted connection is open
-	host              string  // of the dialer, on an accepted connection
-	remote            atomic.Pointer[Identity]
-	out               *frameWriter
-	readingLargeFrame atomic.Bool     // a frame above readBufferBytes is coming in
+	e *streamEndpoint
+	h Handler // nil until an accepted connection is open
+	// host is the dialer's host. It is set only on accepted connections.
+	host   string
+	remote atomic.Pointer[Identity]
+	out    *frameWriter
+	// readingLargeFrame is set while a frame larger than readBufferBytes is being received.
+	readingLargeFrame atomic.Bool
 	ctx               context.Context // done when the connection is closed
 	cancel            context.CancelFunc
-	// credential is the form of the secret that the dialer tries; only connect and shake use it.
+	// credential is the whitespace variant of the secret that the dialer is trying. Only connect and runHandshake
+	// use it.
 	credential string
 
 	mu struct {
 		sync.Mutex
-		nc  net.Conn // the stream itself, below TLS
+		nc  net.Conn // the underlying connection, without TLS
 		err error    // why the connection is closed
 	}
 }
@@ -53,7 +56,7 @@ func (c *streamConn) Queue(head, body []byte) error {
 }
 func (c *streamConn) Flush() { c.out.flush() }
 
-// withCloseReason adds why the connection is down.
+// withCloseReason adds the reason why the connection closed to ErrDown. Other errors are returned unchanged.
 func (c *streamConn) withCloseReason(err error) error {
 	if err != ErrDown {
 		return err
@@ -73,8 +76,8 @@ func (c *streamConn) Close() error {
 	return nil
 }
 
-// closeWithError closes the connection for the given reason; the first one counts. The
-// reader then ends, and tells the handler.
+// closeWithError closes the connection and records reason, unless a reason is already recorded. The reader
+// goroutine then exits and notifies the handler.
 func (c *streamConn) closeWithError(reason error) {
 	c.mu.Lock()
 	if c.mu.err == nil {
@@ -85,7 +88,8 @@ func (c *streamConn) closeWithError(reason error) {
 	c.cancel()
 	c.out.close()
 	if nc != nil {
-		nc.Close() // which ends a blocked read or write
+		// Closing the socket interrupts a blocked read or write.
+		nc.Close()
 	}
 }
 
@@ -95,8 +99,7 @@ func (c *streamConn) closeReason() error {
 	return c.mu.err
 }
 
-// setNetConn puts the stream below the connection, which may have been closed while
-// it was dialed.
+// setNetConn sets the underlying connection. If c was closed during the dial, it closes nc and returns the reason.
 func (c *streamConn) setNetConn(nc net.Conn) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -108,7 +111,8 @@ func (c *streamConn) setNetConn(nc net.Conn) error {
 	return nil
 }
 
-// connect dials, for a connection of ours, and shakes hands.
+// connect dials addr and runs the handshake. If an old peer refuses the secret, it redials with the secret's other
+// whitespace variants.
 func (c *streamConn) connect(addr string) (net.Conn, error) {
 	var refusal error
 	for _, variant := range secretVariants(c.e.cfg.credential()) {
@@ -131,8 +135,8 @@ func (c *streamConn) connect(addr string) (net.Conn, error) {
 	return nil, refusal
 }
 
-// runHandshake secures the fresh stream and introduces the two sides, within
-// HandshakeTimeout.
+// runHandshake runs the TLS and protocol handshakes on a new connection, within HandshakeTimeout. addr is empty if
+// the connection was accepted.
 func (c *streamConn) runHandshake(nc net.Conn, addr string) (net.Conn, error) {
 	if err := nc.SetDeadline(now().Add(c.e.cfg.Limits.handshakeTimeout())); err != nil {
 		return nil, err
@@ -172,7 +176,7 @@ func (c *streamConn) serve(nc net.Conn, accepted bool) error {
 	return r.run()
 }
 
-// closeAndNotify tells the handler that the connection is over.
+// closeAndNotify closes the connection and calls the handler's Closed method.
 func (c *streamConn) closeAndNotify(err error) {
 	c.closeWithError(err)
 	err = c.closeReason()
@@ -184,20 +188,22 @@ func (c *streamConn) closeAndNotify(err error) {
 	c.h.Closed(c, err)
 }
 
-// A reader's buffer has initialReadBufferBytes bytes until that is once too little, and
-// then readBufferBytes. Larger frames get one of their own, for which they wait for
-// their part of Limits.LargeBytes.
+// A read buffer starts at initialReadBufferBytes and grows to readBufferBytes the first time that it fills up. A
+// larger frame gets its own buffer, after reserving the memory from Limits.LargeBytes.
 const initialReadBufferBytes, readBufferBytes = 4 << 10, 64 << 10
 
-// frameReader takes frames from the stream and hands them to the handler, a buffer
-// full at a time.
+// A frameReader reads frames from a connection and passes them to the handler. The frames from one read form a
+// batch.
 type frameReader struct {
-	c             *streamConn
-	nc            net.Conn
-	deferReplies  bool // replies wait for the end of the batch
-	buf           []byte
-	n             int       // bytes in buf, the beginning of a frame
-	deadlineSetAt time.Time // when the read deadline was set; zero: there is none
+	c  *streamConn
+	nc net.Conn
+	// deferReplies delays replies until the whole batch of requests has been handled.
+	deferReplies bool
+	buf          []byte
+	// n is the number of unprocessed bytes in buf. They start at a frame boundary.
+	n int
+	// deadlineSetAt is when the read deadline was last set, or zero if there is no deadline.
+	deadlineSetAt time.Time
 }
 
 func (r *frameReader) run() error {
@@ -229,7 +235,8 @@ func (r *frameReader) run() error {
 			return err
 		}
 		if batch > 1 {
-			r.c.e.coalescer.yieldToSenders() // whom the batch woke sends before the next read
+			// Let the goroutines that this batch woke send their messages before the next read.
+			r.c.e.coalescer.yieldToSenders()
 		}
 		if n > readBufferBytes/2 {
 			// The buffer was over half full, so the next read will probably not block.
@@ -239,9 +246,9 @@ func (r *frameReader) run() error {
 	}
 }
 
-// deliverFrames hands over every whole frame and moves what is left to the front. It
-// gives the number of frames, and the size of the one that is incomplete, as far
-// as known.
+// deliverFrames passes every complete frame in the buffer to the handler, and moves the remaining bytes to the
+// front. It returns the number of frames delivered and the size of the next, incomplete frame, or 0 if that is not
+// known yet.
 func (r *frameReader) deliverFrames() (frames, size int, err error) {
 	c, from := r.c, 0
 	for err == nil {
@@ -267,8 +274,8 @@ func (r *frameReader) deliverFrames() (frames, size int, err error) {
 	return frames, size, err
 }
 
-// endBatch closes a batch: the replies leave. Who sends after held is cleared wakes
-// the writer; what was sent before is flushed here.
+// endBatch finishes a batch of frames and flushes the replies. No reply is left behind: a sender that comes after
+// readerWillFlush is cleared starts the write itself.
 func (r *frameReader) endBatch(frames int) {
 	r.c.e.count.framesIn.Add(uint64(frames))
 	if r.deferReplies {
@@ -278,9 +285,8 @@ func (r *frameReader) endBatch(frames int) {
 	r.c.h.BatchEnd(r.c)
 }
 
-// updateReadDeadline sees to it that a frame that has begun arrives within FrameTimeout,
-// or half of that under a stream of frames, where the deadline is not moved each
-// time.
+// updateReadDeadline requires a partly received frame to arrive within FrameTimeout. The deadline is not moved for
+// every frame, so under continuous traffic a frame may get only half of that time.
 func (r *frameReader) updateReadDeadline(newFrame bool) error {
 	if r.n == 0 {
 		if r.deadlineSetAt.IsZero() {
@@ -300,10 +306,10 @@ func (r *frameReader) updateReadDeadline(newFrame bool) error {
 	return nil
 }
 
-// largeFramePool has buffers for large frames.
+// largeFramePool holds reusable buffers for large frames.
 var largeFramePool = sync.Pool{New: func() any { return new([]byte) }}
 
-// readLargeFrame receives a frame that does not fit into the buffer.
+// readLargeFrame reads and delivers a frame that does not fit into the read buffer.
 func (r *frameReader) readLargeFrame(size int) error {
 	c := r.c
 	c.readingLargeFrame.Store(true)
@@ -344,8 +350,9 @@ func (r *frameReader) readLargeFrame(size int) error {
 	return err
 }
 
-// readRest reads the rest of a large frame. A node has FrameTimeout for each part of it, since a record cannot be
-// cut, and would otherwise never cross a thin link. A client has it for the whole, so that none holds the budget for long.
+// readRest reads the rest of a large frame. A node gets FrameTimeout for each chunk, because a record cannot be
+// split and might otherwise never cross a slow link. A client gets FrameTimeout for the whole frame, so that it
+// cannot hold the memory budget for long.
 func (r *frameReader) readRest(rest []byte) error {
 	partBytes := len(rest)
 	if r.c.Remote().Role == RoleNode {
@@ -362,11 +369,14 @@ func (r *frameReader) readRest(rest []byte) error {
 	return nil
 }
 
-// memoryBudget bounds the memory of large messages while they are received. It counts
-// in units; a reader takes all units of its message before it allocates.
+// A memoryBudget limits the memory used by large messages that are being received. A reader acquires all the units
+// for its message before it allocates.
 type memoryBudget struct {
-	turn  chan struct{} // capacity 1: held while units are taken, so nobody holds a part for ever
-	units chan struct{} // what is taken; its capacity is the budget
+	// turn is a lock that is held while acquiring units. It prevents a deadlock between readers that each hold part
+	// of what they need.
+	turn chan struct{}
+	// units is a semaphore with one element per unit in use. Its capacity is the budget.
+	units chan struct{}
 }
 
 const budgetUnit = 64 << 10
@@ -377,8 +387,8 @@ func newMemoryBudget(bytes int) *memoryBudget {
 
 func budgetUnitsFor(bytes int) int { return (bytes + budgetUnit - 1) / budgetUnit }
 
-// acquire waits until bytes are free; false if done was closed first. Those who
-// hold units advance or fail within FrameTimeout, so the wait ends.
+// acquire waits until it can reserve the given number of bytes. It returns false if done is closed first. The wait
+// is finite, because readers that hold units make progress or fail within FrameTimeout.
 func (b *memoryBudget) acquire(bytes int, done <-chan struct{}) bool {
 	select {
 	case b.turn <- struct{}{}:
@@ -399,7 +409,7 @@ func (b *memoryBudget) acquire(bytes int, done <-chan struct{}) bool {
 	return true
 }
 
-// release returns what take took.
+// release frees bytes that were reserved by acquire.
 func (b *memoryBudget) release(bytes int) {
 	for range min(budgetUnitsFor(bytes), cap(b.units)) {
 		<-b.units
@@ -410,13 +420,13 @@ func (b *memoryBudget) release(bytes int) {
 // limit bounds what a receiver has to allocate.
 const minCompressed, maxCompressed = 256, 1 << 20
 
-// A compressionBuffers is the memory for one message in both its forms.
+// compressionBuffers holds one message in uncompressed and compressed form.
 type compressionBuffers struct{ plain, compressed []byte }
 
 var compressionBufferPool = sync.Pool{New: func() any { return new(compressionBuffers) }}
 
-// compress gives head+body as one message of kindCompressed, or as they are if that saves less than a sixteenth.
-// The result is valid until p is used again.
+// compress returns head+body as one kindCompressed message. If that saves less than a sixteenth, it returns head
+// and body unchanged. The result is valid until p is reused.
 func (p *compressionBuffers) compress(head, body []byte) (_, _ []byte) {
 	p.plain = append(append(p.plain[:0], head...), body...)
 	p.compressed = slices.Grow(p.compressed[:0], 1+s2.MaxEncodedLen(len(p.plain)))
@@ -427,7 +437,7 @@ func (p *compressionBuffers) compress(head, body []byte) (_, _ []byte) {
 	return append(p.compressed, kindCompressed), block
 }
 
-// decompress is the reverse of compress.
+// decompress decodes a kindCompressed message. The result is valid until p is reused.
 func (p *compressionBuffers) decompress(msg []byte) (plain []byte, err error) {
 	n, err := s2.DecodedLen(msg[1:])
 	if err != nil || n == 0 || n > maxCompressed {
@@ -440,7 +450,7 @@ func (p *compressionBuffers) decompress(msg []byte) (plain []byte, err error) {
 	return p.plain, nil
 }
 
-// deliverMessage hands a message to the handler, in its plain form.
+// deliverMessage passes a message to the handler, decompressing it if necessary.
 func (c *streamConn) deliverMessage(msg []byte) error {
 	if msg[0] != kindCompressed || !c.out.compresses.Load() {
 		c.h.Receive(c, msg)

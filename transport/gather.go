@@ -7,33 +7,37 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A writeCoalescer keeps messages back while more are about to be sent, so that they leave in one
-// write. It waits only for goroutines that can run, never for a timer.
+// A writeCoalescer delays writes while other goroutines are about to send, so that their messages share one system
+// call. It waits only for runnable goroutines, never for a timer.
 //
-// Yielding the processor does not do that: an idle one picks the writer up at once.
+// Yielding the processor is not enough for this, because an idle processor resumes the writer immediately.
 type writeCoalescer struct {
-	// holdCredit is how many more reads and writes rely on Hold being called. Without it they yield,
-	// as the next best.
+	// holdCredit is the number of further reads and writes that may assume that senders are announced by Mux.Hold.
+	// Once it runs out, they fall back to yielding the processor.
 	holdCredit atomic.Int32
-	holds      atomic.Int32
-	mu         struct {
-		sync.Mutex                // after out.mu
-		writers    []*frameWriter // that keep frames back
+	// holds is the number of Mux.Hold calls that have not been released.
+	holds atomic.Int32
+	mu    struct {
+		sync.Mutex // acquired after frameWriter.mu
+		// writers lists the connections whose writes are being delayed.
+		writers []*frameWriter
 	}
-	releases atomic.Uint32 // since frames were last let go
-	yielder  run.Courtesy  // for all yields of the connections
+	// releases counts the calls of release since the delayed writes were last resumed.
+	releases atomic.Uint32
+	// yielder is shared by all connections of the endpoint for yielding the processor.
+	yielder run.Courtesy
 }
 
-// On many cores there may always be some hold. Frames wait for at most maxCoalesceReleases of them,
-// and not at all once they have maxCoalesceBytes.
+// On a machine with many cores, some Mux.Hold may always be outstanding. A write is therefore delayed for at most
+// maxCoalesceReleases releases, and only until maxCoalesceBytes are queued.
 const maxCoalesceReleases, maxCoalesceBytes = 64, 32 << 10
 
-// maxHoldCredit is what a Hold sets trust to.
+// maxHoldCredit is the number of reads and writes after a Mux.Hold that skip yielding the processor.
 const maxHoldCredit = 16
 
-// Hold says that a goroutine is being woken which is likely to send, such as a caller whose
-// reply has come. Messages wait for it, so that they share a write. That goroutine must call
-// Release as soon as it runs. Both may be called on a nil Mux.
+// Hold announces that a goroutine that is likely to send is being woken, such as a caller whose reply has arrived.
+// Outgoing messages are delayed so that they can share a write with its message. The goroutine must call Release as
+// soon as it runs. Hold and Release may be called on a nil Mux.
 func (m *Mux) Hold() {
 	if m != nil && m.coalescer != nil {
 		if m.coalescer.holdCredit.Load() < maxHoldCredit {
@@ -50,13 +54,14 @@ func (m *Mux) Release() {
 	}
 }
 
-// useHoldCredit reports whether the gather has lately been told of senders that are about to run. If it has no hold
-// then, none is. The trust wears off, in case they stop telling.
+// useHoldCredit reports whether Mux.Hold was called recently. If so, the absence of holds means that no sender is
+// about to run. Each call uses up one credit, in case the application stops calling Hold.
 func (wc *writeCoalescer) useHoldCredit() bool {
 	return wc.holdCredit.Load() > 0 && wc.holdCredit.Add(-1) >= 0
 }
 
-// yieldToSenders lets senders run that the gather is not told of.
+// yieldToSenders yields the processor so that other senders can run, unless senders are being announced by
+// Mux.Hold.
 func (wc *writeCoalescer) yieldToSenders() {
 	if !wc.useHoldCredit() {
 		wc.yielder.Yield()
@@ -79,7 +84,7 @@ func (wc *writeCoalescer) release() {
 	}
 }
 
-// deferIfHeld reports whether there is a hold. If so, a release will call o.resume.
+// deferIfHeld reports whether a Mux.Hold is outstanding. If so, a later release calls o.resume.
 func (wc *writeCoalescer) deferIfHeld(o *frameWriter) bool {
 	wc.mu.Lock()
 	defer wc.mu.Unlock()

@@ -10,62 +10,67 @@ import (
 	"example.com/kvstore/internal/base/socket"
 )
 
-// frameWriter is the writing half of a connection: a double buffer that senders append
-// frames to, and one writer at a time that takes it whole.
+// A frameWriter is the writing half of a connection. It is a double buffer: senders append frames to one buffer
+// while a single writer writes the other.
 //
-// The writer is usually a goroutine, woken by a sender. Before it takes
-// the buffer it waits for the gather: the other senders that are about to run add
-// their frames first, and many leave in one system call. At
-// the end of a batch a reader may be the writer, and so may a sender that is alone,
-// for one write that does not block; the goroutine finishes what is left.
+// The writer is usually a dedicated goroutine, woken by a sender. The writeCoalescer delays it while other senders
+// are about to run, so that many frames share one system call. A reader at the end of a batch, or a lone sender,
+// may act as the writer for one non-blocking write. The dedicated goroutine then writes whatever remains.
 //
 //	idle --send, flush--> writing --nothing left--> idle
 //
-// Invariant: whoever set writing owns cur, off and direct, and either clears
-// writing or passes it on with a token in wake. Close sets writing like a sender,
-// so the goroutine always gets to see it.
+// Invariant: the goroutine that set writing owns cur, off and direct. It must either clear writing or hand
+// ownership to the writer goroutine by sending on wake. close sets writing as a sender does, so the writer
+// goroutine always notices the close.
 type frameWriter struct {
 	limits    *Limits
 	count     *trafficCounters
 	volume    *byteCounters
 	coalescer *writeCoalescer
-	onError   func(error) // closes the connection
-	wake      chan struct{}
-	// held: a reader is at work and will flush, so senders need not wake anybody.
+	// onError closes the connection after a failed write.
+	onError func(error)
+	wake    chan struct{}
+	// readerWillFlush is set while the reader handles a batch. The reader flushes afterwards, so senders need not
+	// wake the writer.
 	readerWillFlush atomic.Bool
-	// compresses is set by the handshake, and holds for both directions.
+	// compresses is set by the handshake if compression is enabled. It applies to both directions.
 	compresses atomic.Bool
-	// shared, on the connection of a client, counts what waits for all clients beyond perClientReservedBytes each.
+	// allClientsQueued counts the bytes queued for all clients, excluding perClientReservedBytes for each. It is
+	// nil unless the peer is a client.
 	allClientsQueued *atomic.Int64
 
 	mu struct {
 		sync.Mutex
 		nc            net.Conn // nil until the connection is open
-		buf           []byte   // frames that wait
-		frames        int      // in buf
+		buf           []byte   // frames waiting to be written
+		frames        int      // number of frames in buf
 		spare         []byte
-		inFlightBytes int // bytes in cur
-		charged       int // its part of shared
-		writing       bool
-		coalescing    bool // resume will be called
-		closed        bool
+		inFlightBytes int // size of the buffer being written
+		// charged is this connection's contribution to allClientsQueued.
+		charged int
+		writing bool
+		// coalescing is set while the writeCoalescer is delaying the write. It will call resume.
+		coalescing bool
+		closed     bool
 	}
 
-	// Owned by whoever set writing.
-	nc     net.Conn
-	direct *socket.Writer // nil: this stream knows only blocking writes
-	cur    []byte         // being written
-	off    int            // how far
+	// The fields below are owned by the goroutine that set mu.writing.
+	nc net.Conn
+	// direct performs non-blocking writes. It is nil if the connection does not support them.
+	direct *socket.Writer
+	cur    []byte // the buffer being written
+	off    int    // bytes of cur already written
 
 }
 
 const (
-	// maxReusedBufferBytes is the largest buffer that is kept for the next frames.
+	// maxReusedBufferBytes is the capacity of the largest buffer that is kept for reuse.
 	maxReusedBufferBytes = 1 << 20
-	// clientChunkBytes is the most that is written at once, and what a client must take within WriteTimeout.
+	// clientChunkBytes is the size of one blocking write to a client, which the client must read within
+	// WriteTimeout.
 	clientChunkBytes = 256 << 10
-	// nodeChunkBytes is what a node must take within WriteTimeout, and send within FrameTimeout. It is small because
-	// several connections share a thin link, over which nodes must still get all their data.
+	// nodeChunkBytes is how much a node must read within WriteTimeout, and send within FrameTimeout. It is small
+	// because nodes must still transfer all their data when several connections share a slow link.
 	nodeChunkBytes = readBufferBytes
 )
 
@@ -73,7 +78,8 @@ func newFrameWriter(l *Limits, count *trafficCounters, g *writeCoalescer, onErro
 	return &frameWriter{limits: l, count: count, volume: new(byteCounters), coalescer: g, onError: onError, wake: make(chan struct{}, 1)}
 }
 
-// applyClientLimits is called before start. The connection may be closed meanwhile.
+// applyClientLimits switches to the queue limits for clients. It must be called before start, and may run
+// concurrently with close.
 func (w *frameWriter) applyClientLimits(l *Limits, shared *atomic.Int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -81,8 +87,8 @@ func (w *frameWriter) applyClientLimits(l *Limits, shared *atomic.Int64) {
 	w.allClientsQueued = shared
 }
 
-// start lets the frames go that were sent before the connection was open. The
-// caller then runs the writer. It reports false if the connection is closed.
+// start attaches the open connection and schedules the frames that were queued before it opened. The caller must
+// then start the writer goroutine. start returns false if the connection is already closed.
 func (w *frameWriter) start(nc net.Conn) bool {
 	w.nc, w.direct = nc, socket.NewWriter(nc)
 	w.mu.Lock()
@@ -97,21 +103,22 @@ func (w *frameWriter) start(nc net.Conn) bool {
 	return true
 }
 
-// wakeLocked makes the goroutine the writer. There is room for the token,
-// because writing was false.
+// wakeLocked hands writing over to the writer goroutine. The channel send cannot block, because writing was either
+// false or owned by the caller.
 func (w *frameWriter) wakeLocked() {
 	w.mu.writing = true
 	w.wake <- struct{}{}
 }
 
-// send appends a frame. With lazy it waits for somebody else to start a write.
+// send queues a frame. If queueOnly is set, the frame waits for a later send or flush to start the write.
 func (w *frameWriter) send(head, body []byte, queueOnly bool) error {
 	return w.sendFrame(head, body, queueOnly, false)
 }
 
-// trySend is send for one who will try again.
+// trySend is like send, for callers that retry after ErrBusy. It uses a lower queue limit.
 func (w *frameWriter) trySend(head, body []byte) error {
-	if size := len(head) + len(body); size > perClientReservedBytes && size <= w.limits.frameBytes() { // spares it the checksum
+	if size := len(head) + len(body); size > perClientReservedBytes && size <= w.limits.frameBytes() {
+		// Check for space first, to avoid checksumming a large frame that would be refused.
 		w.mu.Lock()
 		busy := !w.mu.closed && w.isQueueFullLocked(frameHeader+size, true)
 		w.mu.Unlock()
@@ -122,7 +129,8 @@ func (w *frameWriter) trySend(head, body []byte) error {
 	return w.sendFrame(head, body, false, true)
 }
 
-// isQueueFullLocked reports whether a frame has to be refused. Offers leave a quarter of the queue to others.
+// isQueueFullLocked reports whether a frame of the given size must be refused. Senders that can retry leave a
+// quarter of the queue free for senders that cannot.
 func (w *frameWriter) isQueueFullLocked(size int, canRetry bool) bool {
 	waiting, limit := len(w.mu.buf)+w.mu.inFlightBytes, w.limits.queueBytes()
 	if canRetry {
@@ -134,14 +142,15 @@ func (w *frameWriter) isQueueFullLocked(size int, canRetry bool) bool {
 	return waiting > 0 && waiting+size > limit
 }
 
-// exceedsAllClientsLimit reports whether the queues of all clients have no room for a frame. One frame alone may
-// exceed their bound, which in a small container is less than the largest reply.
+// exceedsAllClientsLimit reports whether a frame would exceed the limit that all client queues share. A single
+// frame may exceed the limit, because in a small container it is less than the largest reply.
 func (w *frameWriter) exceedsAllClientsLimit(size int) bool {
 	queued := w.allClientsQueued.Load()
 	return queued > 0 && queued+int64(size) > buffers.Bound(allClientsQueueBytes)
 }
 
-// updateSharedUsageLocked follows every change of what waits.
+// updateSharedUsageLocked updates this connection's share of allClientsQueued. It must be called whenever the
+// number of queued bytes changes.
 func (w *frameWriter) updateSharedUsageLocked() {
 	beyond := max(len(w.mu.buf)+w.mu.inFlightBytes-perClientReservedBytes, 0)
 	if w.mu.closed {
@@ -169,7 +178,8 @@ func (w *frameWriter) sendFrame(head, body []byte, queueOnly, canRetry bool) err
 	return err
 }
 
-// enqueueFrame adds a frame to those that wait. If alone, no other sender is about to add one, and the caller must flush.
+// enqueueFrame adds a frame to the queue. If mustFlush is true, no other sender is about to add a frame, and the
+// caller must call flush.
 func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) (mustFlush bool, err error) {
 	sum := checksum(head, body)
 	size := frameHeader + len(head) + len(body)
@@ -188,7 +198,8 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	if queueOnly || w.mu.writing || w.mu.nc == nil || w.readerWillFlush.Load() || w.deferWriteLocked() {
 		return false, nil
 	}
-	// The goroutine would have to wait for a processor, in a busy program for milliseconds.
+	// Let the caller write the frame itself. The writer goroutine would have to wait for a processor, which takes
+	// milliseconds in a busy program.
 	if w.coalescer.useHoldCredit() && len(w.mu.buf) < maxCoalesceBytes {
 		return true, nil
 	}
@@ -196,7 +207,8 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	return false, nil
 }
 
-// deferWriteLocked reports whether the frames wait for more to come. Then resume follows.
+// deferWriteLocked reports whether the write should wait for more frames. If so, the writeCoalescer calls resume
+// later.
 func (w *frameWriter) deferWriteLocked() bool {
 	if len(w.mu.buf) >= maxCoalesceBytes {
 		return false
@@ -205,7 +217,7 @@ func (w *frameWriter) deferWriteLocked() bool {
 	return w.mu.coalescing
 }
 
-// resume lets the gathered frames go.
+// resume starts the write that the writeCoalescer had delayed.
 func (w *frameWriter) resume() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -232,7 +244,8 @@ func (w *frameWriter) flush() {
 	w.swapBuffersLocked()
 	w.mu.Unlock()
 
-	// The goroutine meets the same error. It may close the connection, since it holds none of a sender's locks.
+	// Ignore the error, because the writer goroutine will get it too. That goroutine holds none of the sender's
+	// locks, so it can safely close the connection.
 	_ = w.writeDirect()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -263,8 +276,8 @@ func (w *frameWriter) run() {
 	}
 }
 
-// takeNextBuffer takes the waiting frames, or goes idle when there are none. Unless they are the first
-// since the writer was woken, they may wait for a gather.
+// takeNextBuffer moves the queued frames to w.cur, or marks the writer idle if there are none. Except for the first
+// buffer after a wake-up, it may also go idle to wait for more frames.
 func (w *frameWriter) takeNextBuffer(first bool) (more, closed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -295,7 +308,7 @@ func (w *frameWriter) swapBuffersLocked() {
 	w.volume.sent.Add(uint64(len(w.cur)))
 }
 
-// recycleBufferLocked makes the written buffer the spare one.
+// recycleBufferLocked releases the buffer that was written, and keeps it for reuse unless it is too large.
 func (w *frameWriter) recycleBufferLocked() {
 	if w.cur != nil && cap(w.cur) <= maxReusedBufferBytes && (w.allClientsQueued == nil || cap(w.cur) <= 2*perClientReservedBytes) {
 		w.mu.spare = w.cur[:0]
@@ -306,7 +319,7 @@ func (w *frameWriter) recycleBufferLocked() {
 	w.updateSharedUsageLocked()
 }
 
-// writeDirect writes what the stream takes at once.
+// writeDirect writes as much of w.cur as possible without blocking.
 func (w *frameWriter) writeDirect() error {
 	w.count.writes.Add(1)
 	n, err := w.direct.TryWrite(w.cur[w.off:])
@@ -314,7 +327,7 @@ func (w *frameWriter) writeDirect() error {
 	return err
 }
 
-// writeRemaining writes the rest of cur, blocking. Only the goroutine does that.
+// writeRemaining writes the rest of w.cur. It may block, so only the writer goroutine calls it.
 func (w *frameWriter) writeRemaining() error {
 	if w.direct != nil && w.off == 0 && len(w.cur) > 0 {
 		if err := w.writeDirect(); err != nil {
@@ -340,8 +353,8 @@ func (w *frameWriter) writeRemaining() error {
 	return nil
 }
 
-// close refuses further frames and ends the goroutine, once the caller has
-// closed the stream under a write that may be blocked.
+// close rejects further frames and signals the writer goroutine to exit. The caller must also close the socket, to
+// interrupt a blocked write.
 func (w *frameWriter) close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -355,7 +368,7 @@ func (w *frameWriter) close() {
 	}
 }
 
-// trafficCounters counts what the connections of an endpoint moved.
+// trafficCounters counts the I/O on all connections of an endpoint.
 type trafficCounters struct {
 	writes, reads, framesOut, framesIn, bytesOut, bytesIn, refused atomic.Uint64
 }
