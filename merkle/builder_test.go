@@ -15,10 +15,10 @@ import (
 // slowNode hashes a node from the records of its range, as the package comment says.
 func slowNode(p replica, s Shape, level, i int) Digest {
 	if level == int(s.Depth) {
-		leaf := s.leaf(uint32(i))
+		leaf := s.leafRange(uint32(i))
 		data, empty := []byte{leafPrefix}, true
 		for _, r := range p {
-			if leaf.holds(r.token) {
+			if leaf.contains(r.token) {
 				d := r.digest()
 				data = append(binary.BigEndian.AppendUint64(data, r.token), d[:]...)
 				empty = false
@@ -76,9 +76,9 @@ func TestLeaves(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawShape(t)
 		next := s.Lo
-		for i := range s.leaves() {
-			leaf := s.leaf(uint32(i))
-			if leaf.Lo != next || leaf.Hi < leaf.Lo || s.index(s.leaves(), leaf.Lo) != i || s.index(s.leaves(), leaf.Hi) != i {
+		for i := range s.leafCount() {
+			leaf := s.leafRange(uint32(i))
+			if leaf.Lo != next || leaf.Hi < leaf.Lo || s.partIndex(s.leafCount(), leaf.Lo) != i || s.partIndex(s.leafCount(), leaf.Hi) != i {
 				t.Fatalf("leaf %d of %+v is %+v", i, s, leaf)
 			}
 			next = leaf.Hi + 1
@@ -86,8 +86,8 @@ func TestLeaves(t *testing.T) {
 		if next != s.Hi+1 {
 			t.Fatalf("leaves of %+v end at %x", s, next)
 		}
-		if s.node(0, 0) != s.Range {
-			t.Fatalf("the root covers %+v", s.node(0, 0))
+		if s.nodeRange(0, 0) != s.Range {
+			t.Fatalf("the root covers %+v", s.nodeRange(0, 0))
 		}
 	})
 }

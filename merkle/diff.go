@@ -30,18 +30,18 @@ type Diff struct {
 	salt Salt
 	read Reader
 
-	level int      // of todo
-	todo  []uint32 // differing nodes not yet looked into, ascending
-	next  []uint32 // those found in the level below
-	cuts  []cut    // oversized leaves being compared, the innermost part last
+	level       int         // of todo
+	todo        []uint32    // differing nodes not yet looked into, ascending
+	next        []uint32    // those found in the level below
+	splitLeaves []splitLeaf // oversized leaves being compared, the innermost part last
 
-	asked        question // the open one; no indexes: none
+	pending      diffRequest // the open one; no indexes: none
 	ranges       []Range
 	contradicted []Range
 }
 
-// A cut is slices of a leaf that differ.
-type cut struct {
+// A splitLeaf is slices of a leaf that differ.
+type splitLeaf struct {
 	leaf    uint32
 	span    Range
 	indexes []uint32
@@ -54,19 +54,19 @@ func NewDiff(t *Tree, root Digest, salt Salt, read Reader) *Diff {
 	d := &Diff{tree: t, salt: salt, read: read}
 	if t.Root() != root {
 		d.todo = []uint32{0}
-		d.enter(0)
+		d.startLevel(0)
 	}
 	return d
 }
 
-// enter starts with a level.
-func (d *Diff) enter(level int) {
+// startLevel starts with a level.
+func (d *Diff) startLevel(level int) {
 	d.level = level
 	if level < int(d.tree.shape.Depth) {
 		return
 	}
 	for _, i := range d.todo {
-		leaf := d.tree.shape.leaf(i)
+		leaf := d.tree.shape.leafRange(i)
 		if n := len(d.ranges); n > 0 && d.ranges[n-1].Hi+1 == leaf.Lo {
 			d.ranges[n-1].Hi = leaf.Hi
 			continue
@@ -79,7 +79,7 @@ func (d *Diff) enter(level int) {
 }
 
 // Done says whether all differences were found.
-func (d *Diff) Done() bool { return len(d.todo) == 0 && len(d.cuts) == 0 }
+func (d *Diff) Done() bool { return len(d.todo) == 0 && len(d.splitLeaves) == 0 }
 
 // Ranges are the leaves that differ, in token order, adjacent ones joined. They are
 // complete as soon as the first request for records is made. Do not modify.
@@ -97,16 +97,16 @@ func (d *Diff) Request(dst []byte) []byte {
 	if d.Done() {
 		return dst
 	}
-	d.asked = question{shape: d.tree.shape, salt: d.salt, level: d.level, indexes: d.todo}
-	if n := len(d.cuts); n > 0 {
-		c := &d.cuts[n-1]
-		d.asked.level = sliced
-		d.asked.leaf = c.leaf
-		d.asked.span = c.span
-		d.asked.indexes = c.indexes
+	d.pending = diffRequest{shape: d.tree.shape, salt: d.salt, level: d.level, indexes: d.todo}
+	if n := len(d.splitLeaves); n > 0 {
+		c := &d.splitLeaves[n-1]
+		d.pending.level = sliceLevel
+		d.pending.leaf = c.leaf
+		d.pending.span = c.span
+		d.pending.indexes = c.indexes
 	}
-	d.asked.indexes = d.asked.indexes[:min(len(d.asked.indexes), MaxItems)]
-	return d.asked.append(dst)
+	d.pending.indexes = d.pending.indexes[:min(len(d.pending.indexes), MaxItems)]
+	return d.pending.append(dst)
 }
 
 // Step takes the reply to the last request and calls found for each difference that
@@ -114,20 +114,20 @@ func (d *Diff) Request(dst []byte) []byte {
 // has no Reader. The reply is not kept. After an error (that of the Reader, or
 // [ErrMalformed]) the comparison cannot go on; what was found is true.
 func (d *Diff) Step(reply []byte, found func(Difference)) error {
-	asked := d.asked
-	d.asked = question{}
+	asked := d.pending
+	d.pending = diffRequest{}
 	switch {
 	case len(asked.indexes) == 0:
 		return errors.New("merkle: a reply that was not asked for: call Request before Step")
-	case asked.level == sliced:
-		return d.stepSlices(&asked, reply, found)
+	case asked.level == sliceLevel:
+		return d.handleSlicesReply(&asked, reply, found)
 	case asked.level == int(asked.shape.Depth):
-		return d.stepLeaves(&asked, reply, found)
+		return d.handleLeavesReply(&asked, reply, found)
 	}
-	return d.stepNodes(&asked, reply)
+	return d.handleNodesReply(&asked, reply)
 }
 
-func (d *Diff) stepNodes(asked *question, reply []byte) error {
+func (d *Diff) handleNodesReply(asked *diffRequest, reply []byte) error {
 	if want := len(asked.indexes) * Fanout * shortBytes; len(reply) != want {
 		return fmt.Errorf("%w: reply of %d bytes where %d nodes have %d", ErrMalformed, len(reply), len(asked.indexes), want)
 	}
@@ -139,7 +139,7 @@ func (d *Diff) stepNodes(asked *question, reply []byte) error {
 			}
 		}
 		if len(d.next) == known {
-			d.contradicted = append(d.contradicted, d.tree.shape.node(d.level, i))
+			d.contradicted = append(d.contradicted, d.tree.shape.nodeRange(d.level, i))
 		}
 		reply = reply[Fanout*shortBytes:]
 	}
@@ -147,17 +147,17 @@ func (d *Diff) stepNodes(asked *question, reply []byte) error {
 	if len(d.todo) == 0 {
 		d.todo = d.next
 		d.next = nil
-		d.enter(d.level + 1)
+		d.startLevel(d.level + 1)
 	}
 	return nil
 }
 
-func (d *Diff) stepLeaves(asked *question, reply []byte, found func(Difference)) error {
+func (d *Diff) handleLeavesReply(asked *diffRequest, reply []byte, found func(Difference)) error {
 	for k, i := range asked.indexes {
 		if len(reply) == 0 && k > 0 {
 			return nil // the rest is asked for again
 		}
-		s := wholeLeaf(d.tree.shape.leaf(i), d.salt)
+		s := selectWholeLeaf(d.tree.shape.leafRange(i), d.salt)
 		entries, parts, rest, err := decodeListing(reply, &s)
 		if err != nil {
 			return err
@@ -168,34 +168,34 @@ func (d *Diff) stepLeaves(asked *question, reply []byte, found func(Difference))
 		d.todo = d.todo[1:]
 		reply = rest
 	}
-	return trailing(reply)
+	return rejectTrailingBytes(reply)
 }
 
-func (d *Diff) stepSlices(asked *question, reply []byte, found func(Difference)) error {
+func (d *Diff) handleSlicesReply(asked *diffRequest, reply []byte, found func(Difference)) error {
 	answered, n := binary.Uvarint(reply)
 	if n <= 0 || answered == 0 || answered > uint64(len(asked.indexes)) {
 		return fmt.Errorf("%w: %d slices answered of %d", ErrMalformed, answered, len(asked.indexes))
 	}
-	s := selection{leaf: d.tree.shape.leaf(asked.leaf), salt: d.salt, span: asked.span, indexes: asked.indexes[:answered]}
+	s := selection{leaf: d.tree.shape.leafRange(asked.leaf), salt: d.salt, span: asked.span, indexes: asked.indexes[:answered]}
 	entries, parts, rest, err := decodeListing(reply[n:], &s)
 	if err != nil {
 		return err
 	}
-	if err := trailing(rest); err != nil {
+	if err := rejectTrailingBytes(rest); err != nil {
 		return err
 	}
-	if parts != nil && (answered > 1 || s.only().Lo == s.only().Hi) {
+	if parts != nil && (answered > 1 || s.singleSpan().Lo == s.singleSpan().Hi) {
 		return fmt.Errorf("%w: slices of slices %v of %x to %x", ErrMalformed, s.indexes, s.span.Lo, s.span.Hi)
 	}
-	top := &d.cuts[len(d.cuts)-1]
+	top := &d.splitLeaves[len(d.splitLeaves)-1]
 	top.indexes = top.indexes[answered:]
 	if len(top.indexes) == 0 {
-		d.cuts = d.cuts[:len(d.cuts)-1]
+		d.splitLeaves = d.splitLeaves[:len(d.splitLeaves)-1]
 	}
 	return d.compare(asked.leaf, &s, entries, parts, found)
 }
 
-func trailing(reply []byte) error {
+func rejectTrailingBytes(reply []byte) error {
 	if len(reply) > 0 {
 		return fmt.Errorf("%w: %d bytes after the reply", ErrMalformed, len(reply))
 	}
@@ -207,7 +207,7 @@ func (d *Diff) compare(leaf uint32, s *selection, theirs []entry, theirParts []u
 	var differ bool
 	var err error
 	if theirParts != nil {
-		differ, err = d.compareParts(leaf, s, theirParts)
+		differ, err = d.compareSlices(leaf, s, theirParts)
 	} else {
 		differ, err = d.compareEntries(s, theirs, found)
 	}
@@ -217,14 +217,14 @@ func (d *Diff) compare(leaf uint32, s *selection, theirs []entry, theirParts []u
 	return err
 }
 
-func (d *Diff) compareParts(leaf uint32, s *selection, theirs []uint64) (differ bool, err error) {
-	mine := newParts(s.only())
+func (d *Diff) compareSlices(leaf uint32, s *selection, theirs []uint64) (differ bool, err error) {
+	mine := newSliceDigests(s.singleSpan())
 	if err := s.scan(d.read, mine.add); err != nil {
 		return false, err
 	}
-	c := cut{leaf: leaf, span: mine.span}
+	c := splitLeaf{leaf: leaf, span: mine.span}
 	for i, chain := range mine.chains {
-		if theirs[i] != 0 && uint64(i) >= slicesOf(mine.span) {
+		if theirs[i] != 0 && uint64(i) >= sliceCount(mine.span) {
 			return false, fmt.Errorf("%w: slice %d of shorts %x to %x", ErrMalformed, i, mine.span.Lo, mine.span.Hi)
 		}
 		if d.salt.Short(chain) != theirs[i] {
@@ -234,7 +234,7 @@ func (d *Diff) compareParts(leaf uint32, s *selection, theirs []uint64) (differ 
 	if len(c.indexes) == 0 {
 		return false, nil
 	}
-	d.cuts = append(d.cuts, c)
+	d.splitLeaves = append(d.splitLeaves, c)
 	return true, nil
 }
 

@@ -191,7 +191,7 @@ func TestContradictions(t *testing.T) {
 	s := NewShape(0, 1<<64-1, 200)
 	want := naive(mine, theirs, Salt{})
 	for _, side := range []int{0, 1} {
-		for i := range before(int(s.Depth) + 1) {
+		for i := range nodesAbove(int(s.Depth) + 1) {
 			for _, equal := range []bool{true, false} {
 				other := theirs
 				if equal {
@@ -213,7 +213,7 @@ func TestContradictions(t *testing.T) {
 					}
 				}
 				_, err := Decode(trees[side].Append(nil))
-				if leaf := i >= before(int(s.Depth)); leaf || i == 0 {
+				if leaf := i >= nodesAbove(int(s.Depth)); leaf || i == 0 {
 					require.ErrorIs(t, err, ErrMalformed)
 				} else {
 					require.NoError(t, err, "inner nodes are hashed anew")

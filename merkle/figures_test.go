@@ -28,10 +28,10 @@ func expectedBytes(s Shape, n, k float64) float64 {
 	for level := range int(s.Depth) {
 		sum += differ(level)*(Fanout*shortBytes+index(level)) + 36*math.Ceil(differ(level)/MaxItems)
 	}
-	d, m := int(s.Depth), float64(s.leaves())
+	d, m := int(s.Depth), float64(s.leafCount())
 	listed := n * (1 - math.Pow(1-1/m, k)) // others in a differing leaf
 	listed += k * math.Pow(1-1/m, k)
-	entry := float64(tokenBytes(s.leaf(0)) + shortBytes)
+	entry := float64(tokenBytes(s.leafRange(0)) + shortBytes)
 	return sum + differ(d)*(1+index(d)) + listed*entry + 36*math.Ceil(differ(d)/MaxItems)
 }
 
@@ -42,7 +42,7 @@ func TestFigures(t *testing.T) {
 	mine := random(1, n, everything)
 	s := NewShape(0, 1<<64-1, n)
 	tree := mine.tree(t, s)
-	t.Logf("%d records, depth %d, %.2f records a leaf, tree of %.1f MiB", n, s.Depth, float64(n)/float64(s.leaves()), float64(len(tree.nodes)*DigestBytes)/(1<<20))
+	t.Logf("%d records, depth %d, %.2f records a leaf, tree of %.1f MiB", n, s.Depth, float64(n)/float64(s.leafCount()), float64(len(tree.nodes)*DigestBytes)/(1<<20))
 	t.Logf("%10s %8s %10s %10s %8s %12s", "differing", "requests", "asked", "answered", "expected", "per record")
 	counts := []int{0, 1, 10, n / 100}
 	if effort.Torture() {
@@ -146,8 +146,8 @@ func TestReplyLimit(t *testing.T) {
 	effort.Long(t)
 	s := Shape{everything, 2}
 	var mine replica
-	for i := range s.leaves() {
-		mine = append(mine, one(s.leaf(uint32(i)).Lo, MaxEntries-int(i))...)
+	for i := range s.leafCount() {
+		mine = append(mine, one(s.leafRange(uint32(i)).Lo, MaxEntries-int(i))...)
 	}
 	theirs := mine.changed(1, 200)
 	c := mine.compare(t, theirs, s, Salt{})

@@ -27,12 +27,12 @@ func FuzzAnswer(f *testing.F) {
 	p := append(random(1, 300, everything)[:150], one(1<<63, 150)...)
 	s := NewShape(0, 1<<64-1, 300)
 	tree := p.tree(f, s)
-	for _, q := range []question{
+	for _, q := range []diffRequest{
 		{shape: s, level: 0, indexes: []uint32{0}},
 		{shape: s, level: 2, indexes: []uint32{0, 3, 4, 15}},
 		{shape: s, level: 4, indexes: []uint32{0, 128, 255}},
-		{shape: s, level: sliced, leaf: 128, span: everything, indexes: []uint32{1, 2, 4095}},
-		{shape: s, level: sliced, leaf: 128, span: Range{5, 9}, indexes: []uint32{1}},
+		{shape: s, level: sliceLevel, leaf: 128, span: everything, indexes: []uint32{1, 2, 4095}},
+		{shape: s, level: sliceLevel, leaf: 128, span: Range{5, 9}, indexes: []uint32{1}},
 	} {
 		f.Add(q.append(nil))
 	}
@@ -74,7 +74,7 @@ func FuzzStep(f *testing.F) {
 			if _, err := other.Answer(nil, request, theirs.read); err != nil {
 				t.Fatal(err) // requests are well formed whatever came before
 			}
-			err := d.Step(replies[2:2+n], func(e Difference) { require.True(t, s.holds(e.Token)) })
+			err := d.Step(replies[2:2+n], func(e Difference) { require.True(t, s.contains(e.Token)) })
 			if err != nil {
 				require.ErrorIs(t, err, ErrMalformed)
 				return

@@ -13,14 +13,14 @@ func TestMalformedRequests(t *testing.T) {
 	s := Shape{Range{0, 1<<32 - 1}, 2}
 	p := one(1, 3)
 	tree := p.tree(t, s)
-	nodes := question{shape: s, level: 1, indexes: []uint32{0, 3}}
-	cut := question{shape: s, level: sliced, leaf: 15, span: Range{3, 5}, indexes: []uint32{0, 2}}
+	nodes := diffRequest{shape: s, level: 1, indexes: []uint32{0, 3}}
+	cut := diffRequest{shape: s, level: sliceLevel, leaf: 15, span: Range{3, 5}, indexes: []uint32{0, 2}}
 	head := shapeBytes + len(Salt{})
-	with := func(q question, change func([]byte) []byte) []byte { return change(q.append(nil)) }
+	with := func(q diffRequest, change func([]byte) []byte) []byte { return change(q.append(nil)) }
 	set := func(i int, v byte) func([]byte) []byte {
 		return func(b []byte) []byte { b[i] = v; return b }
 	}
-	for _, q := range []question{nodes, cut} {
+	for _, q := range []diffRequest{nodes, cut} {
 		_, err := tree.Answer(nil, q.append(nil), p.read)
 		require.NoError(t, err)
 		for n := range len(q.append(nil)) {
@@ -92,7 +92,7 @@ func TestMalformedReplies(t *testing.T) {
 	require.ErrorIs(t, d.Step(append(bytes.Clone(honest), 0), none), ErrMalformed)
 
 	d, _ = at(1)
-	slice := uint64(d.asked.indexes[0])
+	slice := uint64(d.pending.indexes[0])
 	outside := append([]byte{1}, leaf(5, 0, 0, 0, 0, 0, 0, 0, 0)...)
 	binary.BigEndian.PutUint64(outside[3:], everything.part(Slices, slice).Hi+1)
 	for name, reply := range map[string][]byte{
@@ -114,19 +114,19 @@ func TestMalformedReplies(t *testing.T) {
 		reply := parts
 		for {
 			span := everything
-			if d.Request(nil); d.asked.level == sliced {
-				span = (&selection{span: d.asked.span, indexes: d.asked.indexes[:1]}).only()
+			if d.Request(nil); d.pending.level == sliceLevel {
+				span = (&selection{span: d.pending.span, indexes: d.pending.indexes[:1]}).singleSpan()
 				reply = append([]byte{1}, parts...)
 			}
 			for k := range Slices {
 				digest := uint64(1)
-				if honest && uint64(k) >= slicesOf(span) {
+				if honest && uint64(k) >= sliceCount(span) {
 					digest = 0
 				}
 				binary.BigEndian.PutUint64(reply[len(reply)-(Slices-k)*shortBytes:], digest)
 			}
 			err := d.Step(reply, none)
-			if honest && span.Lo < span.Hi || slicesOf(span) == Slices {
+			if honest && span.Lo < span.Hi || sliceCount(span) == Slices {
 				require.NoError(t, err)
 				continue
 			}

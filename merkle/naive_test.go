@@ -118,7 +118,7 @@ func (p replica) compare(t require.TestingT, theirs replica, s Shape, salt Salt)
 func checkRanges(t require.TestingT, s Shape, c comparison) {
 	var want []Range
 	for _, d := range c.differences {
-		leaf := s.leaf(uint32(s.index(s.leaves(), d.Token)))
+		leaf := s.leafRange(uint32(s.partIndex(s.leafCount(), d.Token)))
 		if n := len(want); n > 0 && (want[n-1].Hi >= leaf.Lo || want[n-1].Hi+1 == leaf.Lo) {
 			want[n-1].Hi = leaf.Hi
 			continue

@@ -23,7 +23,7 @@ const (
 	MaxEntries = 12 << 10
 )
 
-// A question asks for the children of inner nodes, for the records of leaves, or
+// A diffRequest asks for the children of inner nodes, for the records of leaves, or
 // for the records in some slices of a leaf.
 //
 //	shape 17 | salt 16 | level 1 | indexes                     inner nodes, leaves
@@ -31,7 +31,7 @@ const (
 //
 // Indexes are: uvarint count, from 1 to MaxItems, then as uvarints the first index
 // and for each later one the gap to the one before it, less one.
-type question struct {
+type diffRequest struct {
 	shape   Shape
 	salt    Salt
 	level   int // of the nodes; sliced: slices
@@ -40,13 +40,13 @@ type question struct {
 	indexes []uint32
 }
 
-const sliced = 0xff
+const sliceLevel = 0xff
 
-func (q *question) append(dst []byte) []byte {
+func (q *diffRequest) append(dst []byte) []byte {
 	dst = q.shape.Append(dst)
 	dst = append(dst, q.salt[:]...)
 	dst = append(dst, byte(q.level))
-	if q.level == sliced {
+	if q.level == sliceLevel {
 		dst = binary.BigEndian.AppendUint32(dst, q.leaf)
 		dst = binary.BigEndian.AppendUint64(dst, q.span.Lo)
 		dst = binary.BigEndian.AppendUint64(dst, q.span.Hi)
@@ -60,7 +60,7 @@ func (q *question) append(dst []byte) []byte {
 	return dst
 }
 
-func decodeQuestion(data []byte) (q question, err error) {
+func decodeRequest(data []byte) (q diffRequest, err error) {
 	if len(data) > MaxRequestBytes {
 		return q, fmt.Errorf("%w: request of %d bytes", ErrMalformed, len(data))
 	}
@@ -77,12 +77,12 @@ func decodeQuestion(data []byte) (q question, err error) {
 	switch {
 	case q.level <= int(q.shape.Depth):
 		nodes = nodesAt(q.level)
-	case q.level == sliced && len(data) >= 20:
+	case q.level == sliceLevel && len(data) >= 20:
 		q.leaf = binary.BigEndian.Uint32(data)
 		q.span = Range{binary.BigEndian.Uint64(data[4:]), binary.BigEndian.Uint64(data[12:])}
 		data = data[20:]
-		if uint64(q.leaf) < q.shape.leaves() && q.span.Lo <= q.span.Hi {
-			nodes = slicesOf(q.span)
+		if uint64(q.leaf) < q.shape.leafCount() && q.span.Lo <= q.span.Hi {
+			nodes = sliceCount(q.span)
 		}
 	}
 	if nodes == 0 {
@@ -130,7 +130,7 @@ func decodeIndexes(data []byte, limit uint64) ([]uint32, error) {
 // checked: [ErrMalformed], [ErrShape]. A request for records reads them with read; an
 // error of read is returned.
 func (t *Tree) Answer(dst, request []byte, read Reader) ([]byte, error) {
-	q, err := decodeQuestion(request)
+	q, err := decodeRequest(request)
 	if err != nil {
 		return dst, err
 	}
@@ -143,13 +143,13 @@ func (t *Tree) Answer(dst, request []byte, read Reader) ([]byte, error) {
 	if read == nil {
 		return dst, errors.New("merkle: asked for records: give Answer a Reader")
 	}
-	if q.level == sliced {
+	if q.level == sliceLevel {
 		return t.answerSlices(dst, &q, read)
 	}
 	return t.answerLeaves(dst, &q, read)
 }
 
-func (t *Tree) answerNodes(dst []byte, q *question) []byte {
+func (t *Tree) answerNodes(dst []byte, q *diffRequest) []byte {
 	for _, i := range q.indexes {
 		for _, child := range t.children(q.level, i) {
 			dst = binary.BigEndian.AppendUint64(dst, q.salt.Short(child))
@@ -158,10 +158,10 @@ func (t *Tree) answerNodes(dst []byte, q *question) []byte {
 	return dst
 }
 
-func (t *Tree) answerLeaves(dst []byte, q *question, read Reader) ([]byte, error) {
+func (t *Tree) answerLeaves(dst []byte, q *diffRequest, read Reader) ([]byte, error) {
 	start := len(dst)
 	for k, i := range q.indexes {
-		s := wholeLeaf(t.shape.leaf(i), q.salt)
+		s := selectWholeLeaf(t.shape.leafRange(i), q.salt)
 		entries, parts, err := s.list(read)
 		if err != nil {
 			return dst[:start], err
@@ -175,8 +175,8 @@ func (t *Tree) answerLeaves(dst []byte, q *question, read Reader) ([]byte, error
 	return dst, nil
 }
 
-func (t *Tree) answerSlices(dst []byte, q *question, read Reader) ([]byte, error) {
-	s := selection{leaf: t.shape.leaf(q.leaf), salt: q.salt, span: q.span, indexes: q.indexes}
+func (t *Tree) answerSlices(dst []byte, q *diffRequest, read Reader) ([]byte, error) {
+	s := selection{leaf: t.shape.leafRange(q.leaf), salt: q.salt, span: q.span, indexes: q.indexes}
 	entries, parts, err := s.list(read)
 	if err != nil {
 		return dst, err
@@ -185,7 +185,7 @@ func (t *Tree) answerSlices(dst []byte, q *question, read Reader) ([]byte, error
 	return appendListing(dst, &s, entries, parts), nil
 }
 
-func appendListing(dst []byte, s *selection, entries []entry, parts *parts) []byte {
+func appendListing(dst []byte, s *selection, entries []entry, parts *sliceDigests) []byte {
 	if parts != nil {
 		dst = append(dst, 1)
 		for _, d := range parts.chains {
@@ -237,7 +237,7 @@ func decodeListing(data []byte, s *selection) (entries []entry, parts []uint64, 
 		copy(b[8-width:], body[i*each:i*each+width])
 		offset := binary.BigEndian.Uint64(b[:])
 		e := entry{s.leaf.Lo + offset, binary.BigEndian.Uint64(body[i*each+width:])}
-		if offset > s.leaf.Hi-s.leaf.Lo || !s.holds(e.short) {
+		if offset > s.leaf.Hi-s.leaf.Lo || !s.contains(e.short) {
 			return nil, nil, nil, fmt.Errorf("%w: listing of tokens %x to %x has %x, short %x", ErrMalformed, s.leaf.Lo, s.leaf.Hi, e.token, e.short)
 		}
 		entries[i] = e

@@ -26,25 +26,25 @@ type selection struct {
 	indexes []uint32 // ascending; empty: all of span
 }
 
-// wholeLeaf selects all records of a leaf.
-func wholeLeaf(leaf Range, salt Salt) selection {
+// selectWholeLeaf selects all records of a leaf.
+func selectWholeLeaf(leaf Range, salt Salt) selection {
 	return selection{leaf: leaf, salt: salt, span: Range{0, math.MaxUint64}}
 }
 
-func (s *selection) holds(short uint64) bool {
-	if !s.span.holds(short) {
+func (s *selection) contains(short uint64) bool {
+	if !s.span.contains(short) {
 		return false
 	}
 	if len(s.indexes) == 0 {
 		return true
 	}
-	_, ok := slices.BinarySearch(s.indexes, uint32(s.span.index(Slices, short)))
+	_, ok := slices.BinarySearch(s.indexes, uint32(s.span.partIndex(Slices, short)))
 	return ok
 }
 
-// slicesOf is the number of slices of span that hold shorts: fewer than Slices where
+// sliceCount is the number of slices of span that hold shorts: fewer than Slices where
 // the span is that small.
-func slicesOf(span Range) uint64 { return span.index(Slices, span.Hi) + 1 }
+func sliceCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) + 1 }
 
 // An entry is a record as it is listed.
 type entry struct{ token, short uint64 }
@@ -54,11 +54,11 @@ type entry struct{ token, short uint64 }
 func (s *selection) scan(read Reader, each func(e entry, d Digest)) error {
 	var outside error
 	err := read(s.leaf.Lo, s.leaf.Hi, func(token uint64, d Digest) {
-		if !s.leaf.holds(token) {
+		if !s.leaf.contains(token) {
 			outside = fmt.Errorf("merkle: asked for tokens %x to %x, the Reader gave %x", s.leaf.Lo, s.leaf.Hi, token)
 			return
 		}
-		if short := s.salt.Short(d); s.holds(short) {
+		if short := s.salt.Short(d); s.contains(short) {
 			each(entry{token, short}, d)
 		}
 	})
@@ -68,11 +68,11 @@ func (s *selection) scan(read Reader, each func(e entry, d Digest)) error {
 	return outside
 }
 
-// narrow drops the later half of the indexes.
-func (s *selection) narrow() { s.indexes = s.indexes[:len(s.indexes)/2] }
+// halveSlices drops the later half of the indexes.
+func (s *selection) halveSlices() { s.indexes = s.indexes[:len(s.indexes)/2] }
 
-// only is the span of a selection that has one index or none.
-func (s *selection) only() Range {
+// singleSpan is the span of a selection that has one index or none.
+func (s *selection) singleSpan() Range {
 	if len(s.indexes) == 0 {
 		return s.span
 	}
@@ -83,7 +83,7 @@ var maxEntries = MaxEntries // less in tests
 
 // list reads at most MaxEntries records. If there are more it narrows the selection,
 // and if that does not help it gives their slices instead.
-func (s *selection) list(read Reader) (entries []entry, parts *parts, err error) {
+func (s *selection) list(read Reader) (entries []entry, parts *sliceDigests, err error) {
 	var digests []Digest // of entries
 	err = s.scan(read, func(e entry, d Digest) {
 		if parts != nil {
@@ -93,10 +93,10 @@ func (s *selection) list(read Reader) (entries []entry, parts *parts, err error)
 		entries = append(entries, e)
 		digests = append(digests, d)
 		for len(entries) > maxEntries && len(s.indexes) > 1 {
-			s.narrow()
+			s.halveSlices()
 			kept := 0
 			for i, e := range entries {
-				if s.holds(e.short) {
+				if s.contains(e.short) {
 					entries[kept], digests[kept] = e, digests[i]
 					kept++
 				}
@@ -105,7 +105,7 @@ func (s *selection) list(read Reader) (entries []entry, parts *parts, err error)
 			digests = digests[:kept]
 		}
 		if len(entries) > maxEntries {
-			parts = newParts(s.only())
+			parts = newSliceDigests(s.singleSpan())
 			for i, e := range entries {
 				parts.add(e, digests[i])
 			}
@@ -122,16 +122,16 @@ func (s *selection) list(read Reader) (entries []entry, parts *parts, err error)
 	return entries, parts, nil
 }
 
-// parts are digests of the slices of a span: each a chain over its records in order.
-type parts struct {
+// sliceDigests are digests of the slices of a span: each a chain over its records in order.
+type sliceDigests struct {
 	span   Range
 	chains []Digest
 }
 
-func newParts(span Range) *parts { return &parts{span, make([]Digest, Slices)} }
+func newSliceDigests(span Range) *sliceDigests { return &sliceDigests{span, make([]Digest, Slices)} }
 
-func (p *parts) add(e entry, d Digest) {
-	chain := &p.chains[p.span.index(Slices, e.short)]
+func (p *sliceDigests) add(e entry, d Digest) {
+	chain := &p.chains[p.span.partIndex(Slices, e.short)]
 	var b [DigestBytes + entryBytes]byte
 	copy(b[:], chain[:])
 	binary.BigEndian.PutUint64(b[DigestBytes:], e.token)

@@ -26,25 +26,25 @@ type Range struct{ Lo, Hi uint64 }
 
 // A Range is cut into n parts, n a power of two, of equal size but for the last one.
 
-// size is the size of a part less one, which fits even if a part is everything.
-func (r Range) size(n uint64) uint64 { return (r.Hi - r.Lo) / n }
+// maxPartOffset is the size of a part less one, which fits even if a part is everything.
+func (r Range) maxPartOffset(n uint64) uint64 { return (r.Hi - r.Lo) / n }
 
-// index says which of the n parts holds x.
-func (r Range) index(n, x uint64) uint64 {
+// partIndex says which of the n parts holds x.
+func (r Range) partIndex(n, x uint64) uint64 {
 	if n == 1 {
 		return 0
 	}
-	return (x - r.Lo) / (r.size(n) + 1)
+	return (x - r.Lo) / (r.maxPartOffset(n) + 1)
 }
 
 // part is part i of n.
 func (r Range) part(n, i uint64) Range {
-	size := r.size(n)
+	size := r.maxPartOffset(n)
 	offset := i * (size + 1)
 	return Range{r.Lo + offset, r.Lo + min(offset+size, r.Hi-r.Lo)}
 }
 
-func (r Range) holds(x uint64) bool { return r.Lo <= x && x <= r.Hi }
+func (r Range) contains(x uint64) bool { return r.Lo <= x && x <= r.Hi }
 
 // A Shape says what a tree covers and where it is cut. Only trees of one shape can
 // be compared, so both sides agree on it before they build.
@@ -57,7 +57,7 @@ type Shape struct {
 // it the larger of the two sides' counts; an estimate will do.
 func NewShape(lo, hi, records uint64) Shape {
 	s := Shape{Range: Range{lo, hi}}
-	for s.Depth < MaxDepth && records > LeafRecords*s.leaves() {
+	for s.Depth < MaxDepth && records > LeafRecords*s.leafCount() {
 		s.Depth++
 	}
 	for s.Depth > 0 && !s.valid() {
@@ -71,23 +71,23 @@ func (s Shape) valid() bool {
 	if s.Lo > s.Hi || s.Depth > MaxDepth {
 		return false
 	}
-	last := s.leaves() - 1
-	return last*(s.size(s.leaves())+1) <= s.Hi-s.Lo
+	last := s.leafCount() - 1
+	return last*(s.maxPartOffset(s.leafCount())+1) <= s.Hi-s.Lo
 }
 
-func (s Shape) leaves() uint64 { return nodesAt(int(s.Depth)) }
+func (s Shape) leafCount() uint64 { return nodesAt(int(s.Depth)) }
 
-func (s Shape) leaf(i uint32) Range { return s.part(s.leaves(), uint64(i)) }
+func (s Shape) leafRange(i uint32) Range { return s.part(s.leafCount(), uint64(i)) }
 
-// node is the range of a node.
-func (s Shape) node(level int, i uint32) Range {
+// nodeRange is the range of a node.
+func (s Shape) nodeRange(level int, i uint32) Range {
 	below := 2 * (int(s.Depth) - level)
-	return Range{s.leaf(i << below).Lo, s.leaf((i+1)<<below - 1).Hi}
+	return Range{s.leafRange(i << below).Lo, s.leafRange((i+1)<<below - 1).Hi}
 }
 
 // nodesAt is the number of nodes of a level, and before the number of nodes above it.
-func nodesAt(level int) uint64 { return 1 << (2 * level) }
-func before(level int) uint64  { return (nodesAt(level) - 1) / (Fanout - 1) }
+func nodesAt(level int) uint64    { return 1 << (2 * level) }
+func nodesAbove(level int) uint64 { return (nodesAt(level) - 1) / (Fanout - 1) }
 
 // Append appends the encoding of s, 17 bytes, to dst.
 //

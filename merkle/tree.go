@@ -10,13 +10,13 @@ type Tree struct {
 }
 
 func newTree(s Shape) *Tree {
-	return &Tree{shape: s, nodes: make([]Digest, before(int(s.Depth)+1))}
+	return &Tree{shape: s, nodes: make([]Digest, nodesAbove(int(s.Depth)+1))}
 }
 
-// hashInner computes the inner nodes from the leaves.
-func (t *Tree) hashInner() {
+// hashInnerNodes computes the inner nodes from the leaves.
+func (t *Tree) hashInnerNodes() {
 	for level := int(t.shape.Depth) - 1; level >= 0; level-- {
-		nodes := t.nodes[before(level):before(level+1)]
+		nodes := t.nodes[nodesAbove(level):nodesAbove(level+1)]
 		for i := range nodes {
 			nodes[i] = nodeDigest(t.children(level, uint32(i)))
 		}
@@ -25,7 +25,7 @@ func (t *Tree) hashInner() {
 
 // children are the digests below a node that is no leaf.
 func (t *Tree) children(level int, i uint32) []Digest {
-	first := before(level+1) + Fanout*uint64(i)
+	first := nodesAbove(level+1) + Fanout*uint64(i)
 	return t.nodes[first : first+Fanout]
 }
 
@@ -42,7 +42,7 @@ func (t *Tree) Node(level, i int) Digest {
 	if level < 0 || level > int(t.shape.Depth) || i < 0 || uint64(i) >= nodesAt(level) {
 		panic(fmt.Sprintf("merkle: no node %d in level %d of a tree of depth %d", i, level, t.shape.Depth))
 	}
-	return t.nodes[before(level)+uint64(i)]
+	return t.nodes[nodesAbove(level)+uint64(i)]
 }
 
 const treeFormat = 1
@@ -55,15 +55,15 @@ const treeFormat = 1
 func (t *Tree) Append(dst []byte) []byte {
 	dst = append(dst, treeFormat)
 	dst = t.shape.Append(dst)
-	check := t.check()
+	check := t.checksum()
 	dst = append(dst, check[:]...)
-	for _, d := range t.nodes[before(int(t.shape.Depth)):] {
+	for _, d := range t.nodes[nodesAbove(int(t.shape.Depth)):] {
 		dst = append(dst, d[:]...)
 	}
 	return dst
 }
 
-func (t *Tree) check() Digest {
+func (t *Tree) checksum() Digest {
 	root := t.Root()
 	return Sum(append(t.shape.Append(make([]byte, 0, shapeBytes+DigestBytes)), root[:]...))
 }
@@ -78,19 +78,19 @@ func Decode(data []byte) (*Tree, error) {
 	if err != nil {
 		return nil, err
 	}
-	if want := DigestBytes * (1 + shape.leaves()); uint64(len(rest)) != want {
+	if want := DigestBytes * (1 + shape.leafCount()); uint64(len(rest)) != want {
 		return nil, fmt.Errorf("%w: %d bytes of digests where depth %d has %d", ErrMalformed, len(rest), shape.Depth, want)
 	}
 	t := newTree(shape)
 	check := Digest(rest[:DigestBytes])
 	rest = rest[DigestBytes:]
-	leaves := t.nodes[before(int(shape.Depth)):]
+	leaves := t.nodes[nodesAbove(int(shape.Depth)):]
 	for i := range leaves {
 		leaves[i] = Digest(rest[i*DigestBytes:][:DigestBytes])
 	}
-	t.hashInner()
-	if t.check() != check {
-		return nil, fmt.Errorf("%w: check %x where the leaves give %x", ErrMalformed, check, t.check())
+	t.hashInnerNodes()
+	if t.checksum() != check {
+		return nil, fmt.Errorf("%w: check %x where the leaves give %x", ErrMalformed, check, t.checksum())
 	}
 	return t, nil
 }

@@ -17,7 +17,7 @@ import (
 //	| per partition that differs: how many equal ones it follows, partition
 func (r *Ring) AppendDelta(b []byte, base *Ring) []byte {
 	b = append(binary.AppendUvarint(b, r.epoch), byte(r.n), byte(r.r))
-	index := r.indexes(base)
+	index := r.mapNodeIndexes(base)
 	for i, n := range base.nodes {
 		if index[i] < 0 || r.nodes[index[i]] != n {
 			b = binary.AppendUvarint(b, uint64(i+1))
@@ -56,13 +56,13 @@ func (r *Ring) AppendDelta(b []byte, base *Ring) []byte {
 func DecodeDelta(b []byte, base *Ring) (*Ring, error) {
 	d := decoder{rest: b}
 	r := &Ring{epoch: d.uvarint(), n: int(d.byte()), r: int(d.byte()), shift: base.shift, changed: slices.Clone(base.changed)}
-	r.nodes = d.changedNodes(base.nodes)
+	r.nodes = d.applyNodeChanges(base.nodes)
 	if d.bad || r.r > MaxOwners {
 		return nil, fmt.Errorf("%w: a delta with a bad header", ErrCorrupt)
 	}
 	r.owners = make([]int32, len(r.changed)*r.r)
 	if r.r == base.r {
-		index := r.indexes(base)
+		index := r.mapNodeIndexes(base)
 		for i, old := range base.owners {
 			r.owners[i] = index[old]
 		}
@@ -85,8 +85,8 @@ func DecodeDelta(b []byte, base *Ring) (*Ring, error) {
 	return Decode(whole)
 }
 
-// changedNodes takes the two lists of nodes of a delta, and gives what they make of old.
-func (d *decoder) changedNodes(old []Node) (nodes []Node) {
+// applyNodeChanges takes the two lists of nodes of a delta, and gives what they make of old.
+func (d *decoder) applyNodeChanges(old []Node) (nodes []Node) {
 	gone := d.uvarint()
 	for i, n := range old {
 		if gone == uint64(i+1) {
@@ -103,8 +103,8 @@ func (d *decoder) changedNodes(old []Node) (nodes []Node) {
 	return nodes
 }
 
-// indexes gives the Index of each node of base.
-func (r *Ring) indexes(base *Ring) []int32 {
+// mapNodeIndexes gives the Index of each node of base.
+func (r *Ring) mapNodeIndexes(base *Ring) []int32 {
 	index := make([]int32, len(base.nodes))
 	for i, n := range base.nodes {
 		index[i] = int32(r.Index(n.ID))

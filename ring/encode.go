@@ -100,16 +100,16 @@ func Decode(b []byte) (*Ring, error) {
 				return nil, fmt.Errorf("%w: partition %d has no owner %d", ErrCorrupt, p, x)
 			}
 			row[i] = int32(x)
-			near := 0
+			sameDC := 0
 			for _, y := range row[:i] {
 				if y == row[i] {
 					return nil, fmt.Errorf("%w: partition %d has owner %d twice", ErrCorrupt, p, x)
 				}
 				if nodes[y].DataCenter == nodes[x].DataCenter {
-					near++
+					sameDC++
 				}
 			}
-			if near == n {
+			if sameDC == n {
 				return nil, fmt.Errorf("%w: partition %d has more than %d owners in data centre %q", ErrCorrupt, p, n, nodes[x].DataCenter)
 			}
 		}

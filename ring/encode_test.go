@@ -78,7 +78,7 @@ func checkDecode(t *testing.T, b []byte) {
 	for p := range r.Partitions() {
 		require.LessOrEqual(t, r.Changed(p), r.Epoch())
 	}
-	require.Len(t, r.AppendPreference(nil, 0), holders(r.nodes, MaxNodes))
+	require.Len(t, r.AppendPreference(nil, 0), countOwners(r.nodes, MaxNodes))
 }
 
 func FuzzDecode(f *testing.F) {

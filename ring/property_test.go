@@ -32,7 +32,7 @@ func drawNodes(t *rapid.T, least int) []Node {
 // checkLayout checks what every ring owes: N distinct owners in each data centre, or all of
 // its nodes, spread over its zones, and loads within 1 of the share there.
 func checkLayout(t require.TestingT, r *Ring) {
-	share := newDomains(r.nodes, r.zone, r.n).shares(r.nodes, r.Partitions())
+	share := newFailureDomains(r.nodes, r.zone, r.n).shares(r.nodes, r.Partitions())
 	held := make([]int, len(r.nodes))
 	sizes, nodes := map[int32]int{}, map[string]int{}
 	centre := map[int32]string{} // of each zone
@@ -294,7 +294,7 @@ func bruteMoves(old, next *Ring, loose bool) int {
 	l := newLayout(next, old)
 	for x, s := range l.share {
 		if loose {
-			l.lo[x], l.hi[x] = int(math.Ceil(s-1-roundingSlip)), int(math.Floor(s+1+roundingSlip))
+			l.lo[x], l.hi[x] = int(math.Ceil(s-1-epsilon)), int(math.Floor(s+1+epsilon))
 		}
 	}
 	var rows [][]int32 // valid owner sets
@@ -305,7 +305,7 @@ func bruteMoves(old, next *Ring, loose bool) int {
 			return
 		}
 		for x := from; int(x) < len(l.nodes); x++ {
-			if l.nodes[x].Weight > 0 && l.domains.fits(row, l.domains.zone[x]) {
+			if l.nodes[x].Weight > 0 && l.domains.canAddOwner(row, l.domains.zone[x]) {
 				grow(append(row, x), x+1)
 			}
 		}

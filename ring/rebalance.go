@@ -53,18 +53,18 @@ func Resize(old *Ring, nodes []Node, n int) (*Ring, Report, error) {
 	}
 	l := newLayout(r, old)
 	l.balance()
-	r.owners = l.own
-	l.keepOrder()
-	report := Report{Unmet: l.unmet(n)}
+	r.owners = l.owners
+	l.keepOwnerOrder()
+	report := Report{Unmet: l.unmetConstraints(n)}
 	for p := range r.changed {
-		moves := diff(old, r, p)
+		moves := partitionMoves(old, r, p)
 		report.Moves = append(report.Moves, moves...)
 		r.changed[p] = old.changed[p]
 		if len(moves) > 0 {
 			r.changed[p] = r.epoch
 		}
 	}
-	r.evenFirsts()
+	r.balanceFirstOwners()
 	return r, report, nil
 }
 
@@ -104,7 +104,7 @@ func (r *Ring) Carry(epoch uint64, nodes []Node, changed func(p int) uint64) (*R
 	if err != nil {
 		return nil, err
 	}
-	index := next.indexes(r)
+	index := next.mapNodeIndexes(r)
 	next.owners = make([]int32, len(r.owners))
 	for i, x := range r.owners {
 		next.owners[i] = index[x]
@@ -115,12 +115,12 @@ func (r *Ring) Carry(epoch uint64, nodes []Node, changed func(p int) uint64) (*R
 	return next, nil
 }
 
-// keepOrder puts the owners that stay where they were in their row, so that first
+// keepOwnerOrder puts the owners that stay where they were in their row, so that first
 // owners change as little as balance permits.
-func (l *layout) keepOrder() {
+func (l *layout) keepOwnerOrder() {
 	for p := range l.q {
-		row := l.row(p)
-		old := l.old(p)
+		row := l.ownersOf(p)
+		old := l.oldOwners(p)
 		for i := range min(len(row), len(old)) {
 			if j := slices.Index(row, old[i]); j >= 0 {
 				row[i], row[j] = row[j], row[i]
@@ -129,8 +129,8 @@ func (l *layout) keepOrder() {
 	}
 }
 
-// diff pairs the owners that p lost with those it gained.
-func diff(old, r *Ring, p int) []Move {
+// partitionMoves pairs the owners that p lost with those it gained.
+func partitionMoves(old, r *Ring, p int) []Move {
 	has := func(r *Ring, p int, id string) bool {
 		return slices.ContainsFunc(r.Owners(p), func(x int32) bool { return r.nodes[x].ID == id })
 	}
@@ -155,8 +155,8 @@ func diff(old, r *Ring, p int) []Move {
 	return moves
 }
 
-// unmet lists what the nodes do not permit.
-func (l *layout) unmet(n int) []string {
+// unmetConstraints lists what the nodes do not permit.
+func (l *layout) unmetConstraints(n int) []string {
 	var s []string
 	d := l.domains
 	names := make([]string, len(d.replicas))
@@ -177,15 +177,15 @@ func (l *layout) unmet(n int) []string {
 		if r < n {
 			s = append(s, fmt.Sprintf("%d replicas are wanted%s, only %d nodes hold data", n, where, r))
 		}
-		zones, most := 0, 0
-		for z, of := range d.dc {
-			if int(of) == c {
+		zones, maxPerZone := 0, 0
+		for z, dc := range d.dc {
+			if int(dc) == c {
 				zones = zones + 1
-				most = max(most, d.zoneHi[z])
+				maxPerZone = max(maxPerZone, d.zoneHi[z])
 			}
 		}
-		if zones > 1 && most > 1 {
-			s = append(s, fmt.Sprintf("%d replicas do not fit into distinct zones%s: some hold %d", r, where, most))
+		if zones > 1 && maxPerZone > 1 {
+			s = append(s, fmt.Sprintf("%d replicas do not fit into distinct zones%s: some hold %d", r, where, maxPerZone))
 		}
 	}
 	for i, n := range l.nodes {

@@ -45,13 +45,13 @@ func New(q, n int, nodes []Node) (*Ring, error) {
 		return nil, err
 	}
 	l := newLayout(r, nil)
-	l.walk()
+	l.assignClockwise()
 	l.balance()
-	r.owners = l.own
+	r.owners = l.owners
 	for p := range r.changed {
 		r.changed[p] = 1
 	}
-	r.evenFirsts()
+	r.balanceFirstOwners()
 	return r, nil
 }
 
@@ -67,7 +67,7 @@ func checkShape(q, n int) error {
 
 // newRing returns a ring without owners. nodes are sorted and checked.
 func newRing(epoch uint64, q, n int, nodes []Node) (*Ring, error) {
-	owners := holders(nodes, n)
+	owners := countOwners(nodes, n)
 	if owners > MaxOwners {
 		return nil, fmt.Errorf("ring: with %d replicas in each data centre a partition has %d owners, at most %d are supported", n, owners, MaxOwners)
 	}
@@ -77,13 +77,13 @@ func newRing(epoch uint64, q, n int, nodes []Node) (*Ring, error) {
 		r:       owners,
 		shift:   uint(64 - bits.TrailingZeros(uint(q))),
 		nodes:   nodes,
-		zone:    zonesOf(nodes),
+		zone:    numberZones(nodes),
 		changed: make([]uint64, q),
 	}, nil
 }
 
-// zonesOf numbers the zones and gives each node's.
-func zonesOf(nodes []Node) []int32 {
+// numberZones numbers the zones and gives each node's.
+func numberZones(nodes []Node) []int32 {
 	type name struct{ dc, zone string }
 	number := make(map[name]int32)
 	zone := make([]int32, len(nodes))
@@ -199,11 +199,11 @@ func (s *indexSet) remove(i int32) {
 	}
 }
 
-// evenFirsts orders the owners of the partitions that have changed in this epoch so that
+// balanceFirstOwners orders the owners of the partitions that have changed in this epoch so that
 // every node comes first in about its share, as far as these suffice: first owners take
 // most of the traffic. Which nodes own a partition does not change. Each swap lowers the
 // sum of squared differences from the share, so the loop ends.
-func (r *Ring) evenFirsts() {
+func (r *Ring) balanceFirstOwners() {
 	over := make([]float64, len(r.nodes)) // firsts above the share
 	for i, x := range r.owners {
 		over[x] -= 1 / float64(r.r)
@@ -277,19 +277,19 @@ func checkNodes(nodes []Node) error {
 			return fmt.Errorf("ring: node id %q is used twice, ids must be unique", n.ID)
 		}
 	}
-	if holders(nodes, 1) == 0 {
+	if countOwners(nodes, 1) == 0 {
 		return fmt.Errorf("ring: no node has a weight above 0, at least one must hold data")
 	}
 	return nil
 }
 
-// holders counts the nodes that can own partitions, up to most in each data centre: with
+// countOwners counts the nodes that can own partitions, up to most in each data centre: with
 // N for most that is how many owners a partition has.
-func holders(nodes []Node, most int) int {
+func countOwners(nodes []Node, maxPerDC int) int {
 	h := 0
 	in := make(map[string]int)
 	for _, n := range nodes {
-		if n.Weight > 0 && in[n.DataCenter] < most {
+		if n.Weight > 0 && in[n.DataCenter] < maxPerDC {
 			in[n.DataCenter]++
 			h++
 		}

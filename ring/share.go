@@ -6,7 +6,7 @@ import "slices"
 // has nodes if these are fewer. Within it they are spread as evenly over the zones as the
 // number of nodes in each allows: a zone holds zoneLo or zoneHi of them, which differ by
 // at most 1.
-type domains struct {
+type failureDomains struct {
 	zone           []int32 // of each node
 	dc             []int32 // of each zone
 	zoneLo, zoneHi []int
@@ -14,8 +14,8 @@ type domains struct {
 	extra          []int // zones of each data centre that hold one more than their zoneLo
 }
 
-func newDomains(nodes []Node, zone []int32, n int) *domains {
-	d := &domains{zone: zone}
+func newFailureDomains(nodes []Node, zone []int32, n int) *failureDomains {
+	d := &failureDomains{zone: zone}
 	number := make(map[string]int32)
 	var zones [][]int32 // of each data centre
 	for i, n := range nodes {
@@ -38,15 +38,15 @@ func newDomains(nodes []Node, zone []int32, n int) *domains {
 	}
 	d.zoneLo = make([]int, len(size))
 	d.zoneHi = make([]int, len(size))
-	for _, of := range zones {
-		d.level(of, size, n)
+	for _, dcZones := range zones {
+		d.spreadOverZones(dcZones, size, n)
 	}
 	return d
 }
 
-// level spreads n replicas over the zones of the next data centre, which have size nodes:
+// spreadOverZones spreads n replicas over the zones of the next data centre, which have size nodes:
 // one more to each zone with a node left, as long as that goes round.
-func (d *domains) level(zones []int32, size []int, n int) {
+func (d *failureDomains) spreadOverZones(zones []int32, size []int, n int) {
 	left := n
 	for {
 		zones = slices.DeleteFunc(zones, func(z int32) bool { return d.zoneLo[z] == size[z] })
@@ -72,8 +72,8 @@ func (d *domains) level(zones []int32, size []int, n int) {
 	d.extra = append(d.extra, left)
 }
 
-// count is the number of the owners that are in zone z.
-func (d *domains) count(owners []int32, z int32) (n int) {
+// countInZone is the number of the owners that are in zone z.
+func (d *failureDomains) countInZone(owners []int32, z int32) (n int) {
 	for _, x := range owners {
 		if d.zone[x] == z {
 			n++
@@ -82,10 +82,10 @@ func (d *domains) count(owners []int32, z int32) (n int) {
 	return n
 }
 
-// fits reports whether a node of zone z can join the owners so that the whole can still
+// canAddOwner reports whether a node of zone z can join the owners so that the whole can still
 // be completed within all bounds.
-func (d *domains) fits(owners []int32, z int32) bool {
-	switch n := d.count(owners, z); {
+func (d *failureDomains) canAddOwner(owners []int32, z int32) bool {
+	switch n := d.countInZone(owners, z); {
 	case n < d.zoneLo[z]:
 		return true
 	case n == d.zoneHi[z]:
@@ -93,43 +93,43 @@ func (d *domains) fits(owners []int32, z int32) bool {
 	}
 	extra := 0
 	for i, x := range owners {
-		if o := d.zone[x]; d.dc[o] == d.dc[z] && d.count(owners[:i], o) == d.zoneLo[o] {
+		if o := d.zone[x]; d.dc[o] == d.dc[z] && d.countInZone(owners[:i], o) == d.zoneLo[o] {
 			extra++
 		}
 	}
 	return extra < d.extra[d.dc[z]]
 }
 
-// swaps reports whether x may give its place among the owners to a node of zone z.
-func (d *domains) swaps(owners []int32, x, z int32) bool {
+// canReplaceOwner reports whether x may give its place among the owners to a node of zone z.
+func (d *failureDomains) canReplaceOwner(owners []int32, x, z int32) bool {
 	from := d.zone[x]
 	return from == z ||
-		(d.dc[from] == d.dc[z] && d.count(owners, from) > d.zoneLo[from] && d.count(owners, z) < d.zoneHi[z])
+		(d.dc[from] == d.dc[z] && d.countInZone(owners, from) > d.zoneLo[from] && d.countInZone(owners, z) < d.zoneHi[z])
 }
 
-// A pool takes between lo and hi replicas and hands them to its parts or, when it
+// A shareGroup takes between lo and hi replicas and hands them to its parts or, when it
 // has a weight itself, keeps them for one node.
-type pool struct {
-	lo, hi float64
-	weight float64
-	parts  []*pool
-	node   int
+type shareGroup struct {
+	lo, hi   float64
+	weight   float64
+	children []*shareGroup
+	node     int
 }
 
-// at is what the pool takes when a weight of 1 is worth level replicas. The
+// replicasAt is what the pool takes when a weight of 1 is worth level replicas. The
 // conversion keeps the compiler from fusing operations, so that every machine
 // computes the same shares.
-func (g *pool) at(level float64) float64 {
-	sum := float64(g.weight * level)
-	for _, part := range g.parts {
-		sum += part.at(level)
+func (g *shareGroup) replicasAt(replicasPerWeight float64) float64 {
+	sum := float64(g.weight * replicasPerWeight)
+	for _, part := range g.children {
+		sum += part.replicasAt(replicasPerWeight)
 	}
 	return min(max(sum, g.lo), g.hi)
 }
 
-// share hands out total to the nodes below g: all parts at one level, except
+// distribute hands out total to the nodes below g: all parts at one level, except
 // those held back by a bound.
-func (g *pool) share(total float64, out []float64) {
+func (g *shareGroup) distribute(total float64, out []float64) {
 	if g.weight > 0 {
 		out[g.node] = total
 		return
@@ -139,8 +139,8 @@ func (g *pool) share(total float64, out []float64) {
 	for range 100 {
 		mid := lo + (hi-lo)/2
 		sum := 0.0
-		for _, part := range g.parts {
-			sum += part.at(mid)
+		for _, part := range g.children {
+			sum += part.replicasAt(mid)
 		}
 		if sum < total {
 			lo = mid
@@ -148,29 +148,29 @@ func (g *pool) share(total float64, out []float64) {
 			hi = mid
 		}
 	}
-	for _, part := range g.parts {
-		part.share(part.at(hi), out)
+	for _, part := range g.children {
+		part.distribute(part.replicasAt(hi), out)
 	}
 }
 
 // shares returns how many replicas of the q partitions each node should hold: those of its
 // data centre in proportion to the weights, as far as the bounds of nodes (q) and zones allow.
-func (d *domains) shares(nodes []Node, q int) []float64 {
-	centres := make([]pool, len(d.replicas))
-	zones := make([]*pool, len(d.dc))
+func (d *failureDomains) shares(nodes []Node, q int) []float64 {
+	centres := make([]shareGroup, len(d.replicas))
+	zones := make([]*shareGroup, len(d.dc))
 	for z, c := range d.dc {
-		zones[z] = &pool{lo: float64(q * d.zoneLo[z]), hi: float64(q * d.zoneHi[z])}
-		centres[c].parts = append(centres[c].parts, zones[z])
+		zones[z] = &shareGroup{lo: float64(q * d.zoneLo[z]), hi: float64(q * d.zoneHi[z])}
+		centres[c].children = append(centres[c].children, zones[z])
 	}
 	for i, n := range nodes {
 		g := zones[d.zone[i]]
 		if n.Weight > 0 {
-			g.parts = append(g.parts, &pool{hi: float64(q), weight: n.Weight, node: i})
+			g.children = append(g.children, &shareGroup{hi: float64(q), weight: n.Weight, node: i})
 		}
 	}
 	out := make([]float64, len(nodes))
 	for c := range centres {
-		centres[c].share(float64(q*d.replicas[c]), out)
+		centres[c].distribute(float64(q*d.replicas[c]), out)
 	}
 	return out
 }

@@ -57,7 +57,7 @@ func (e *execution) deliver(to int, s Set, knows uint32) {
 	e.set[to] = Join(e.set[to], s)
 	e.knows[to] |= knows
 	for i := range e.writes {
-		if e.set[to].has(e.dot[i]) {
+		if e.set[to].hasSibling(e.dot[i]) {
 			e.holds[i] |= 1 << to
 		}
 	}
@@ -120,7 +120,7 @@ func (e execution) do(s step, r rules) (execution, bool) {
 func (e *execution) lost() bool {
 	j := Join(e.set[0], e.set[1])
 	for i := range e.writes {
-		if e.holds[i] != 0 && e.beaten>>i&1 == 0 && !j.has(e.dot[i]) {
+		if e.holds[i] != 0 && e.beaten>>i&1 == 0 && !j.hasSibling(e.dot[i]) {
 			return true
 		}
 	}

@@ -66,7 +66,7 @@ func NewClock(now func() time.Time, maxOffset time.Duration, floor uint64) *Cloc
 func (c *Clock) Next(above uint64) (uint64, error) {
 	now := c.now()
 	if above > c.last.Load() {
-		if err := c.judge(above, now); err != nil {
+		if err := c.checkSkew(above, now); err != nil {
 			return 0, err
 		}
 	}
@@ -94,7 +94,7 @@ func (c *Clock) Observe(stamp uint64) error {
 	if stamp <= last {
 		return nil
 	}
-	if err := c.judge(stamp, c.now()); err != nil {
+	if err := c.checkSkew(stamp, c.now()); err != nil {
 		return err
 	}
 	c.Adopt(stamp)
@@ -122,8 +122,8 @@ func (c *Clock) Now() uint64 { return max(NewStamp(c.now()), c.last.Load()) }
 // Last returns the highest stamp that was issued or observed.
 func (c *Clock) Last() uint64 { return c.last.Load() }
 
-// judge refuses stamps in a millisecond after now + maxOffset.
-func (c *Clock) judge(stamp uint64, now time.Time) error {
+// checkSkew refuses stamps in a millisecond after now + maxOffset.
+func (c *Clock) checkSkew(stamp uint64, now time.Time) error {
 	if stamp>>counterBits <= NewStamp(now.Add(c.maxOffset))>>counterBits {
 		return nil
 	}

@@ -48,7 +48,7 @@ var (
 
 // AppendHistory appends the encoding of h to dst.
 func AppendHistory(dst []byte, h History) []byte {
-	dst = append(slices.Grow(dst, historyBytes(h)), format)
+	dst = append(slices.Grow(dst, encodedHistorySize(h)), format)
 	dst = binary.AppendUvarint(dst, uint64(len(h.V)))
 	dst = appendDot(dst, h.Floor)
 	for _, d := range h.V {
@@ -57,12 +57,12 @@ func AppendHistory(dst []byte, h History) []byte {
 	return dst
 }
 
-// historyBytes is the size of a history's encoding.
-func historyBytes(h History) int { return 1 + uvarintBytes(len(h.V)) + dotBytes*(1+len(h.V)) }
+// encodedHistorySize is the size of a history's encoding.
+func encodedHistorySize(h History) int { return 1 + uvarintBytes(len(h.V)) + dotBytes*(1+len(h.V)) }
 
-// setBytes bounds the size of a set's encoding.
-func setBytes(s Set) int {
-	size := historyBytes(s.History) + uvarintBytes(len(s.Siblings))
+// maxEncodedSetSize bounds the size of a set's encoding.
+func maxEncodedSetSize(s Set) int {
+	size := encodedHistorySize(s.History) + uvarintBytes(len(s.Siblings))
 	for i := range s.Siblings {
 		n := len(s.Siblings[i].Value)
 		size += dotBytes + 1 + deadlineBytes + uvarintBytes(n) + n
@@ -74,7 +74,7 @@ func uvarintBytes(n int) int { return (bits.Len(uint(n)|1) + 6) / 7 }
 
 // AppendSet appends the encoding of s to dst. Equal sets have equal bytes.
 func AppendSet(dst []byte, s Set) []byte {
-	dst = AppendHistory(slices.Grow(dst, setBytes(s)), s.History)
+	dst = AppendHistory(slices.Grow(dst, maxEncodedSetSize(s)), s.History)
 	dst = binary.AppendUvarint(dst, uint64(len(s.Siblings)))
 	for i := range s.Siblings {
 		dst = appendSibling(dst, &s.Siblings[i])
@@ -90,8 +90,8 @@ func DecodeHistory(b []byte) (History, error) {
 		return History{Floor: dotAt(b[floorAt:])}, nil
 	}
 	r := reader{b: b}
-	h := r.history()
-	r.end()
+	h := r.readHistory()
+	r.expectEnd()
 	if r.err != nil {
 		return History{}, r.err
 	}
@@ -102,10 +102,10 @@ func DecodeHistory(b []byte) (History, error) {
 // result are slices of b.
 func DecodeSet(b []byte) (Set, error) {
 	// This function is inlined, so the memory stays on the stack of a caller that does not keep the set.
-	return decodeSet(b, new(single))
+	return decodeSet(b, new(singleWriteSet))
 }
 
-func decodeSet(b []byte, one *single) (Set, error) {
+func decodeSet(b []byte, one *singleWriteSet) (Set, error) {
 	if one.decode(b) {
 		return Set{History{one.floor, one.entry[:]}, one.sibling[:]}, nil
 	}
@@ -115,19 +115,19 @@ func decodeSet(b []byte, one *single) (Set, error) {
 // readSet decodes any set.
 func readSet(b []byte) (Set, error) {
 	r := reader{b: b}
-	s := Set{History: r.history()}
-	if n := r.count(MaxSiblings, minSiblingBytes); n > 0 {
+	s := Set{History: r.readHistory()}
+	if n := r.readCount(MaxSiblings, minSiblingBytes); n > 0 {
 		s.Siblings = make([]Sibling, n)
 	}
 	var newer Dot
 	for i := range s.Siblings {
-		s.Siblings[i] = r.sibling(newer)
+		s.Siblings[i] = r.readSibling(newer)
 		newer = s.Siblings[i].Dot
 		if r.err == nil && !s.Contains(newer) {
 			r.fail("a sibling that the history does not contain")
 		}
 	}
-	r.end()
+	r.expectEnd()
 	if r.err != nil {
 		return Set{}, r.err
 	}
@@ -138,7 +138,7 @@ func readSet(b []byte) (Set, error) {
 // join already, that one is the result, and no value is copied. Two plain sets are joined without any
 // allocation, and so are two that each hold one write of the same actor.
 func JoinEncoded(a, b []byte) ([]byte, error) {
-	if x, y := new(single), new(single); x.decode(a) && y.decode(b) {
+	if x, y := new(singleWriteSet), new(singleWriteSet); x.decode(a) && y.decode(b) {
 		switch {
 		case y.supersedes(x):
 			return b, nil
@@ -171,33 +171,33 @@ func JoinEncoded(a, b []byte) ([]byte, error) {
 	case len(j.V) > MaxActors || len(j.Siblings) > MaxSiblings:
 		return nil, fmt.Errorf("%w: %d actors, %d siblings", ErrLimit, len(j.V), len(j.Siblings))
 	}
-	return AppendSet(make([]byte, 0, setBytes(j)), j), nil
+	return AppendSet(make([]byte, 0, maxEncodedSetSize(j)), j), nil
 }
 
 // EncodedDots returns the bounds of an encoded set without decoding it whole:
 // Min and Max of the Set. It does not check that the history contains the
 // siblings, as DecodeSet does, and does not allocate.
 func EncodedDots(b []byte) (lo, hi Dot, err error) {
-	if one := new(single); one.decode(b) {
+	if one := new(singleWriteSet); one.decode(b) {
 		return one.entry[0], one.entry[0], nil
 	}
 	r := reader{b: b}
-	n, floor := r.header()
+	n, floor := r.readHeader()
 	hi = floor
 	d := Dot{}
 	for i := range n {
-		d = r.entry(floor, d, i == 0)
+		d = r.readEntry(floor, d, i == 0)
 		if hi.Less(d) {
 			hi = d
 		}
 	}
 	lo = hi
 	d = Dot{}
-	for range r.count(MaxSiblings, minSiblingBytes) {
-		d = r.sibling(d).Dot
+	for range r.readCount(MaxSiblings, minSiblingBytes) {
+		d = r.readSibling(d).Dot
 		lo = d
 	}
-	r.end()
+	r.expectEnd()
 	if r.err != nil {
 		return Dot{}, Dot{}, r.err
 	}
@@ -212,9 +212,9 @@ func decodePlain(b []byte) (Sibling, bool) {
 		return Sibling{}, false
 	}
 	r := reader{b: b, off: 2}
-	floor := r.dot()
+	floor := r.readDot()
 	r.off++
-	s := r.sibling(Dot{})
+	s := r.readSibling(Dot{})
 	return s, r.off == len(b) && r.err == nil && s.Dot == floor
 }
 

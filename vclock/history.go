@@ -24,7 +24,7 @@ func (h History) Contains(d Dot) bool {
 	if d.Compare(h.Floor) <= 0 {
 		return true
 	}
-	i, ok := h.entry(d.Actor)
+	i, ok := h.findActor(d.Actor)
 	return ok && d.Stamp <= h.V[i].Stamp
 }
 
@@ -44,7 +44,7 @@ func (h History) Covers(g History) bool {
 
 // Compare says how h relates to g. Histories of different writes that have not
 // seen each other are Concurrent.
-func (h History) Compare(g History) Order { return order(h.Covers(g), g.Covers(h)) }
+func (h History) Compare(g History) Order { return orderOf(h.Covers(g), g.Covers(h)) }
 
 // After reports whether h has seen all that g has, and more.
 func (h History) After(g History) bool { return h.Compare(g) == After }
@@ -153,8 +153,8 @@ func (h History) String() string {
 	return b.String()
 }
 
-// entry returns the index in V of an actor's entry, and whether it has one.
-func (h History) entry(actor uint64) (int, bool) {
+// findActor returns the index in V of an actor's entry, and whether it has one.
+func (h History) findActor(actor uint64) (int, bool) {
 	lo, hi := 0, len(h.V)
 	for lo < hi {
 		m := int(uint(lo+hi) >> 1)

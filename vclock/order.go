@@ -15,8 +15,8 @@ func (o Order) String() string {
 	return [...]string{"equal", "before", "after", "concurrent"}[o]
 }
 
-// order tells the four cases apart by whether each side covers the other.
-func order(covers, covered bool) Order {
+// orderOf tells the four cases apart by whether each side covers the other.
+func orderOf(covers, covered bool) Order {
 	switch {
 	case covers && covered:
 		return Equal

@@ -16,36 +16,36 @@ type reader struct {
 	err error
 }
 
-func (r *reader) history() History {
-	n, floor := r.header()
+func (r *reader) readHistory() History {
+	n, floor := r.readHeader()
 	h := History{Floor: floor}
 	if n > 0 {
 		h.V = make([]Dot, n)
 	}
 	var prev Dot
 	for i := range h.V {
-		h.V[i] = r.entry(floor, prev, i == 0)
+		h.V[i] = r.readEntry(floor, prev, i == 0)
 		prev = h.V[i]
 	}
 	return h
 }
 
-// header reads the history up to V, and returns the length of V and the floor.
-func (r *reader) header() (int, Dot) {
+// readHeader reads the history up to V, and returns the length of V and the floor.
+func (r *reader) readHeader() (int, Dot) {
 	if f := r.take(1); f != nil && f[0] != format {
 		r.fail("unknown format")
 	}
-	n := r.count(MaxActors, dotBytes)
-	floor := r.dot()
+	n := r.readCount(MaxActors, dotBytes)
+	floor := r.readDot()
 	if r.err != nil {
 		return 0, Dot{}
 	}
 	return n, floor
 }
 
-// entry reads one entry of V, which follows prev unless it is the first.
-func (r *reader) entry(floor, prev Dot, first bool) Dot {
-	d := r.dot()
+// readEntry reads one entry of V, which follows prev unless it is the first.
+func (r *reader) readEntry(floor, prev Dot, first bool) Dot {
+	d := r.readDot()
 	switch {
 	case r.err != nil:
 	case !first && d.Actor <= prev.Actor:
@@ -56,9 +56,9 @@ func (r *reader) entry(floor, prev Dot, first bool) Dot {
 	return d
 }
 
-// sibling reads one sibling, which is older than newer unless that is zero.
-func (r *reader) sibling(newer Dot) Sibling {
-	s := Sibling{Dot: r.dot()}
+// readSibling reads one sibling, which is older than newer unless that is zero.
+func (r *reader) readSibling(newer Dot) Sibling {
+	s := Sibling{Dot: r.readDot()}
 	var flags byte
 	if f := r.take(1); f != nil {
 		flags = f[0]
@@ -69,7 +69,7 @@ func (r *reader) sibling(newer Dot) Sibling {
 		}
 	}
 	s.Tombstone = flags&flagTombstone != 0
-	s.Value = r.take(r.count(len(r.b), 1))
+	s.Value = r.take(r.readCount(len(r.b), 1))
 	switch {
 	case r.err != nil:
 		return Sibling{}
@@ -85,7 +85,7 @@ func (r *reader) sibling(newer Dot) Sibling {
 	return s
 }
 
-func (r *reader) dot() Dot {
+func (r *reader) readDot() Dot {
 	b := r.take(dotBytes)
 	if b == nil {
 		return Dot{}
@@ -93,8 +93,8 @@ func (r *reader) dot() Dot {
 	return dotAt(b)
 }
 
-// count reads the number of items to follow, each of at least size bytes.
-func (r *reader) count(limit, size int) int {
+// readCount reads the number of items to follow, each of at least size bytes.
+func (r *reader) readCount(limit, size int) int {
 	if r.err != nil {
 		return 0
 	}
@@ -128,8 +128,8 @@ func (r *reader) take(n int) []byte {
 	return b
 }
 
-// end refuses trailing bytes.
-func (r *reader) end() {
+// expectEnd refuses trailing bytes.
+func (r *reader) expectEnd() {
 	if r.off != len(r.b) {
 		r.fail("trailing bytes")
 	}

@@ -87,7 +87,7 @@ func retiring(seed uint64, joined bool) error {
 			all = Join(all, s)
 		}
 		for _, d := range written {
-			if !all.has(d) && !superseded[d] {
+			if !all.hasSibling(d) && !superseded[d] {
 				return fmt.Errorf("%v is lost", d)
 			}
 		}

@@ -115,7 +115,7 @@ func (s Set) Min() Dot {
 
 // Compare says how s relates to t: it is After when joining t into s would
 // change nothing, and s into t would.
-func (s Set) Compare(t Set) Order { return order(s.covers(t), t.covers(s)) }
+func (s Set) Compare(t Set) Order { return orderOf(s.covers(t), t.covers(s)) }
 
 // covers reports whether Join(s, t) equals s, contents aside: s has seen all of
 // t, and keeps nothing that t saw superseded.
@@ -124,15 +124,15 @@ func (s Set) covers(t Set) bool {
 		return false
 	}
 	for i := range s.Siblings {
-		if d := s.Siblings[i].Dot; t.Contains(d) && !t.has(d) {
+		if d := s.Siblings[i].Dot; t.Contains(d) && !t.hasSibling(d) {
 			return false
 		}
 	}
 	return true
 }
 
-// has reports whether the sibling of d is alive.
-func (s Set) has(d Dot) bool {
+// hasSibling reports whether the sibling of d is alive.
+func (s Set) hasSibling(d Dot) bool {
 	_, ok := slices.BinarySearchFunc(s.Siblings, d, func(s Sibling, d Dot) int { return d.Compare(s.Dot) })
 	return ok
 }

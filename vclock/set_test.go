@@ -85,7 +85,7 @@ func drawSet(t *rapid.T) Set {
 		if s.Contains(d) && !d.IsZero() {
 			w := Sibling{Dot: d, Tombstone: d.Stamp%3 == 0, Value: []byte(d.String())}
 			s.Siblings = Join(Set{s.History, s.Siblings}, Set{s.History, []Sibling{w}}).Siblings
-			if !s.has(d) { // the history had seen it superseded: put it in by hand
+			if !s.hasSibling(d) { // the history had seen it superseded: put it in by hand
 				s.Siblings = insert(s.Siblings, w)
 			}
 		}

@@ -2,9 +2,9 @@ package vclock
 
 import "encoding/binary"
 
-// A single is the memory of a set with one actor and one sibling. Ballots make such sets, and so does a key with one
+// A singleWriteSet is the memory of a set with one actor and one sibling. Ballots make such sets, and so does a key with one
 // writer. They are decoded many times on the way of each write, so they are read without a reader.
-type single struct {
+type singleWriteSet struct {
 	floor   Dot
 	entry   [1]Dot
 	sibling [1]Sibling
@@ -12,7 +12,7 @@ type single struct {
 
 // decode reports whether b is the valid encoding of such a set, whose sibling has the entry's dot. Anything else is
 // left to a reader, which also tells what is wrong with it.
-func (s *single) decode(b []byte) bool {
+func (s *singleWriteSet) decode(b []byte) bool {
 	const (
 		floorAt   = 2
 		entryAt   = floorAt + dotBytes
@@ -47,7 +47,7 @@ func (s *single) decode(b []byte) bool {
 func dotAt(b []byte) Dot { return Dot{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])} }
 
 // supersedes reports whether the join of s and t is s because its write is a later one of the same actor.
-func (s *single) supersedes(t *single) bool {
+func (s *singleWriteSet) supersedes(t *singleWriteSet) bool {
 	d := s.entry[0]
 	e := t.entry[0]
 	return d.Actor == e.Actor && d.Stamp > e.Stamp && !s.floor.Less(t.floor)

@@ -23,7 +23,7 @@ func singles() (all [][]byte) {
 // TestSingleAgreesWithReader: the short way takes no damaged encoding, and reads the others as the long way does.
 func TestSingleAgreesWithReader(t *testing.T) {
 	check := func(b []byte) {
-		if !new(single).decode(b) {
+		if !new(singleWriteSet).decode(b) {
 			return
 		}
 		want, err := readSet(b)
@@ -34,7 +34,7 @@ func TestSingleAgreesWithReader(t *testing.T) {
 		}
 	}
 	for _, whole := range singles() {
-		require.True(t, new(single).decode(whole))
+		require.True(t, new(singleWriteSet).decode(whole))
 		check(append(bytes.Clone(whole), 0))
 		for i := range whole {
 			check(whole[:i])

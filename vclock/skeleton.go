@@ -7,11 +7,11 @@ package vclock
 // From where the encoding is damaged, all of it is appended.
 func AppendSkeleton(dst, set []byte) []byte {
 	r := reader{b: set}
-	actors, _ := r.header()
+	actors, _ := r.readHeader()
 	r.take(actors * dotBytes)
 	start := 0 // of what has yet to be appended
-	for range r.count(MaxSiblings, minSiblingBytes) {
-		value := r.sibling(Dot{}).Value
+	for range r.readCount(MaxSiblings, minSiblingBytes) {
+		value := r.readSibling(Dot{}).Value
 		if r.err != nil {
 			break
 		}

@@ -26,7 +26,7 @@ func (v Version) Covers(w Version) bool {
 }
 
 // Compare says how v relates to w.
-func (v Version) Compare(w Version) Order { return order(v.Covers(w), w.Covers(v)) }
+func (v Version) Compare(w Version) Order { return orderOf(v.Covers(w), w.Covers(v)) }
 
 // Equal reports whether both have seen the same.
 func (v Version) Equal(w Version) bool { return v.Own == w.Own && v.Past.Equal(w.Past) }
@@ -56,7 +56,7 @@ func (v Version) String() string {
 func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 	past := v.Past
 	if s.Contains(v.Own) {
-		s = s.without(v.Own)
+		s = s.withoutSibling(v.Own)
 		past = past.Add(v.Own)
 	}
 	s = s.Write(v.Past, w)
@@ -64,17 +64,17 @@ func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 	// already, or a sibling: only then the author must not claim it.
 	past = past.Add(w.Dot)
 	// With the floor of s it is shorter, where entries of actors were retired.
-	if short := past.Join(History{Floor: s.Floor}); len(short.V) < len(past.V) && s.alone(short) {
+	if short := past.Join(History{Floor: s.Floor}); len(short.V) < len(past.V) && s.hasNoOlderSiblingIn(short) {
 		return s, Version{Past: short}
 	}
-	if !s.alone(past) {
+	if !s.hasNoOlderSiblingIn(past) {
 		return s, Version{v.Past, w.Dot}
 	}
 	return s, Version{Past: past}
 }
 
-// alone reports whether the newest sibling is the only one that past contains.
-func (s Set) alone(past History) bool {
+// hasNoOlderSiblingIn reports whether the newest sibling is the only one that past contains.
+func (s Set) hasNoOlderSiblingIn(past History) bool {
 	for _, other := range s.Siblings[1:] {
 		if past.Contains(other.Dot) {
 			return false
@@ -83,8 +83,8 @@ func (s Set) alone(past History) bool {
 	return true
 }
 
-// without returns s with the sibling of d superseded.
-func (s Set) without(d Dot) Set {
+// withoutSibling returns s with the sibling of d superseded.
+func (s Set) withoutSibling(d Dot) Set {
 	var kept []Sibling
 	for _, w := range s.Siblings {
 		if w.Dot != d {

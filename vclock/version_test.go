@@ -88,7 +88,7 @@ func TestReplaceLosesNothing(t *testing.T) {
 				all = Join(all, s)
 			}
 			for d := range written {
-				require.True(t, all.has(d) || superseded[d], "%v is lost", d)
+				require.True(t, all.hasSibling(d) || superseded[d], "%v is lost", d)
 			}
 			if replicas == 1 {
 				require.LessOrEqual(t, len(all.Siblings), authors)
@@ -161,6 +161,6 @@ func TestTextIsStrict(t *testing.T) {
 		}
 	}
 	// A dot of its own that the history contains would be a second text.
-	twice := text.AppendEncode(nil, appendDot(AppendHistory(nil, v.Past), Dot{6, 2}))
+	twice := textEncoding.AppendEncode(nil, appendDot(AppendHistory(nil, v.Past), Dot{6, 2}))
 	require.ErrorIs(t, new(Version).UnmarshalText(twice), ErrMalformed)
 }

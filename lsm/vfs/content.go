@@ -36,15 +36,15 @@ type content struct {
 // pagesFor is the number of pages that n bytes take.
 func pagesFor(n int64) int { return int((n + pageBytes - 1) / pageBytes) }
 
-func (c *content) own() {
+func (c *content) unshareTable() {
 	if c.shared {
 		c.pages = slices.Clone(c.pages)
 		c.shared = false
 	}
 }
 
-// touch notes a change of the pages [lo, hi).
-func (c *content) touch(lo, hi int) {
+// markDirty notes a change of the pages [lo, hi).
+func (c *content) markDirty(lo, hi int) {
 	if c.lo == c.hi {
 		c.lo = lo
 		c.hi = hi
@@ -54,7 +54,7 @@ func (c *content) touch(lo, hi int) {
 	c.hi = max(c.hi, hi)
 }
 
-func (c *content) set(i int, p *page) {
+func (c *content) setPage(i int, p *page) {
 	if c.pages[i] != nil {
 		c.blocks--
 	}
@@ -66,16 +66,16 @@ func (c *content) set(i int, p *page) {
 
 // extend lengthens the table to n pages.
 func (c *content) extend(n int) {
-	c.own()
+	c.unshareTable()
 	for len(c.pages) < n {
 		c.pages = append(c.pages, nil)
 	}
 }
 
-// edit gives page i for writing.
-func (c *content) edit(i int) *page {
-	c.own()
-	c.touch(i, i+1)
+// writablePage gives page i for writing.
+func (c *content) writablePage(i int) *page {
+	c.unshareTable()
+	c.markDirty(i, i+1)
 	p := c.pages[i]
 	switch {
 	case p == nil || p == zeroPage:
@@ -85,7 +85,7 @@ func (c *content) edit(i int) *page {
 	default:
 		return p
 	}
-	c.set(i, p)
+	c.setPage(i, p)
 	return p
 }
 
@@ -115,16 +115,16 @@ func (c *content) writeAt(p []byte, off int64) {
 	end := off + int64(len(p))
 	c.extend(pagesFor(end))
 	for len(p) > 0 {
-		n := copy(c.edit(int(off / pageBytes)).data[off%pageBytes:], p)
+		n := copy(c.writablePage(int(off / pageBytes)).data[off%pageBytes:], p)
 		p = p[n:]
 		off = off + int64(n)
 	}
 	c.size = max(c.size, end)
 }
 
-// room tells how many of the n bytes at off can be written with at most free
+// writableBytes tells how many of the n bytes at off can be written with at most free
 // new pages.
-func (c *content) room(off, n, free int64) int64 {
+func (c *content) writableBytes(off, n, free int64) int64 {
 	for i := off / pageBytes; i*pageBytes < off+n; i++ {
 		if i < int64(len(c.pages)) && c.pages[i] != nil {
 			continue
@@ -140,16 +140,16 @@ func (c *content) room(off, n, free int64) int64 {
 func (c *content) resize(size int64) {
 	n := pagesFor(size)
 	if n < len(c.pages) {
-		c.own()
-		c.touch(n, len(c.pages))
+		c.unshareTable()
+		c.markDirty(n, len(c.pages))
 		for i := n; i < len(c.pages); i++ {
-			c.set(i, nil)
+			c.setPage(i, nil)
 		}
 		c.pages = c.pages[:n]
 	}
 	c.extend(n)
 	if tail := size % pageBytes; size < c.size && tail > 0 && c.pages[n-1] != nil {
-		clear(c.edit(n - 1).data[tail:])
+		clear(c.writablePage(n - 1).data[tail:])
 	}
 	c.size = size
 }
@@ -158,8 +158,8 @@ func (c *content) allocate(off, n int64) {
 	c.extend(pagesFor(off + n))
 	for i := int(off / pageBytes); i < pagesFor(off+n); i++ {
 		if c.pages[i] == nil {
-			c.touch(i, i+1)
-			c.set(i, zeroPage)
+			c.markDirty(i, i+1)
+			c.setPage(i, zeroPage)
 		}
 	}
 	c.size = max(c.size, off+n)
@@ -182,9 +182,9 @@ func (c *content) snapshot() content {
 	return *c
 }
 
-// adopt makes c, which lacks only what from changed since its last freeze, the
+// syncFrom makes c, which lacks only what from changed since its last freeze, the
 // same as from.
-func (c *content) adopt(from *content) {
+func (c *content) syncFrom(from *content) {
 	lo := from.lo
 	hi := min(from.hi, len(from.pages))
 	from.freeze()
@@ -192,9 +192,9 @@ func (c *content) adopt(from *content) {
 		c.resize(from.size)
 	}
 	if lo < hi {
-		c.own()
+		c.unshareTable()
 	}
 	for i := lo; i < hi; i++ {
-		c.set(i, from.pages[i])
+		c.setPage(i, from.pages[i])
 	}
 }

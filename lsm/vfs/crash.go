@@ -20,82 +20,82 @@ import (
 //
 // It costs a few words for each file and directory; contents are shared.
 func (m *Mem) Crash(seed uint64) *Mem {
-	return m.crash(mix(m.seed, seed), torn, whole)
+	return m.crash(mix(m.seed, seed), tearUnsynced, writeIntact)
 }
 
 // Tears is how many ways there are to tear a write.
-const Tears = int(wounds - cutByte)
+const Tears = int(numTearKinds - cutByte)
 
 // CrashTorn is Crash, but that every write which is not durable is torn, in one of
 // Tears ways.
 func (m *Mem) CrashTorn(seed uint64, way int) *Mem {
-	return m.crash(mix(m.seed, seed), torn, cutByte+wound(way))
+	return m.crash(mix(m.seed, seed), tearUnsynced, cutByte+tearKind(way))
 }
 
 // CrashSynced gives the kindest outcome of a power cut: everything is there,
 // as if all had been synced, but for what a failed sync lost.
-func (m *Mem) CrashSynced() *Mem { return m.crash(m.seed, kept, whole) }
+func (m *Mem) CrashSynced() *Mem { return m.crash(m.seed, keepUnsynced, writeIntact) }
 
 // Strict gives the harshest outcome of a power cut: nothing that was not
 // synced is there.
-func (m *Mem) Strict() *Mem { return m.crash(m.seed, lost, whole) }
+func (m *Mem) Strict() *Mem { return m.crash(m.seed, dropUnsynced, writeIntact) }
 
-type outcome uint8
+type crashMode uint8
 
 const (
-	torn outcome = iota
-	kept
-	lost
+	tearUnsynced crashMode = iota
+	keepUnsynced
+	dropUnsynced
 )
 
-// A crash computes the disk after a power cut. It runs under the lock of the
+// A crashBuilder computes the disk after a power cut. It runs under the lock of the
 // old file system; the new one is not public yet.
-type crash struct {
-	seed    uint64
-	outcome outcome
-	wound   wound // of each write that is torn; whole: drawn
-	from    *Mem
-	to      *Mem
-	nodes   map[*node]*node // old to new
+type crashBuilder struct {
+	seed     uint64
+	mode     crashMode
+	tearKind tearKind // of each write that is torn; whole: drawn
+	from     *Mem
+	to       *Mem
+	nodes    map[*node]*node // old to new
 }
 
-func (m *Mem) crash(seed uint64, o outcome, w wound) *Mem {
+func (m *Mem) crash(seed uint64, o crashMode, w tearKind) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c := &crash{seed: seed, outcome: o, wound: w, from: m, to: NewMem(seed), nodes: make(map[*node]*node)}
+	c := &crashBuilder{seed: seed, mode: o, tearKind: w, from: m, to: NewMem(seed), nodes: make(map[*node]*node)}
 	c.to.mu.capacity = m.mu.capacity
 	var dirs []*node
-	c.collect(m.mu.root, &dirs)
+	c.collectUnsyncedDirs(m.mu.root, &dirs)
 	for _, d := range dirs {
-		d.keep = c.keep(d)
+		d.survivingOps = c.chooseSurvivingOps(d)
 	}
 	for _, d := range dirs {
-		c.settle(d)
+		c.dropPartialRenames(d)
 	}
-	c.to.mu.root = c.survivor(m.mu.root)
+	c.to.mu.root = c.nodeAfterCrash(m.mu.root)
 	return c.to
 }
 
-// collect finds the directories that have operations pending. One that was
+// collectUnsyncedDirs finds the directories that have operations pending. One that was
 // removed, and may come back, has none.
-func (c *crash) collect(d *node, dirs *[]*node) {
+func (c *crashBuilder) collectUnsyncedDirs(d *node, dirs *[]*node) {
 	if len(d.undo) > 0 {
 		*dirs = append(*dirs, d)
 	}
 	for _, child := range d.entries {
-		c.collect(child, dirs)
+		c.collectUnsyncedDirs(child, dirs)
 	}
 }
 
-// keep chooses how many operations of a directory survive.
-func (c *crash) keep(d *node) uint64 {
+// chooseSurvivingOps chooses how many operations of a directory survive.
+func (c *crashBuilder) chooseSurvivingOps(d *node) uint64 {
 	switch {
-	case c.outcome == kept:
+	case c.mode == keepUnsynced:
 		return d.ordinal
-	case c.outcome == lost:
+	case c.mode == dropUnsynced:
 		return d.synced
 	}
-	h := mix(mixString(c.seed, d.birth), d.synced)
+	h := mix(mixString(c.seed, d.originalName), d.synced)
 	for _, op := range d.undo {
 		for _, ch := range op.changes {
 			h = mixString(h, ch.name)
@@ -104,169 +104,169 @@ func (c *crash) keep(d *node) uint64 {
 	return d.synced + h%uint64(len(d.undo)+1)
 }
 
-// settle drops, with each half of a rename that is lost, its other half.
-func (c *crash) settle(d *node) {
+// dropPartialRenames drops, with each half of a rename that is lost, its other half.
+func (c *crashBuilder) dropPartialRenames(d *node) {
 	for _, op := range d.undo {
-		twin := op.twin
+		twin := op.otherHalf
 		if twin == nil {
 			continue
 		}
-		here := op.seq < d.keep
-		there := twin.seq < twin.dir.keep
+		here := op.seq < d.survivingOps
+		there := twin.seq < twin.dir.survivingOps
 		if here && !there {
-			d.keep = op.seq
-			c.settle(d)
+			d.survivingOps = op.seq
+			c.dropPartialRenames(d)
 			return
 		}
 		if there && !here {
-			twin.dir.keep = twin.seq
-			c.settle(twin.dir)
+			twin.dir.survivingOps = twin.seq
+			c.dropPartialRenames(twin.dir)
 		}
 	}
 }
 
-// survivor gives the node of the new file system for one of the old.
-func (c *crash) survivor(old *node) *node {
+// nodeAfterCrash gives the node of the new file system for one of the old.
+func (c *crashBuilder) nodeAfterCrash(old *node) *node {
 	n := c.nodes[old]
 	if n == nil {
-		n = &node{birth: old.birth, ordinal: old.ordinal, synced: old.ordinal}
+		n = &node{originalName: old.originalName, ordinal: old.ordinal, synced: old.ordinal}
 		c.nodes[old] = n
-		if old.dir() {
-			entries := old.survivors()
+		if old.isDir() {
+			entries := old.entriesAfterCrash()
 			n.entries = make(map[string]*node, len(entries))
 			for name, child := range entries {
-				n.entries[name] = c.survivor(child)
+				n.entries[name] = c.nodeAfterCrash(child)
 			}
 		} else {
-			n.disk = c.image(old)
-			n.now = n.disk.snapshot()
-			c.to.mu.used += n.now.blocks
+			n.disk = c.contentAfterCrash(old)
+			n.cached = n.disk.snapshot()
+			c.to.mu.used += n.cached.blocks
 		}
 	}
 	n.links++
 	return n
 }
 
-// image is the content of a file on the disk.
-func (c *crash) image(n *node) content {
+// contentAfterCrash is the content of a file on the disk.
+func (c *crashBuilder) contentAfterCrash(n *node) content {
 	disk := n.disk.snapshot()
-	if c.outcome == torn {
+	if c.mode == tearUnsynced {
 		for i := range n.failed {
-			c.land(&n.failed[i], n, &disk)
+			c.applyUnsyncedEdit(&n.failed[i], n, &disk)
 		}
 	}
 	for i := range n.pending {
-		switch c.outcome {
-		case torn:
-			c.land(&n.pending[i], n, &disk)
-		case kept:
+		switch c.mode {
+		case tearUnsynced:
+			c.applyUnsyncedEdit(&n.pending[i], n, &disk)
+		case keepUnsynced:
 			n.pending[i].apply(&disk)
 		}
 	}
 	return disk
 }
 
-// land lets an edit reach the disk, or not, or in part.
-func (c *crash) land(e *edit, n *node, disk *content) {
+// applyUnsyncedEdit lets an edit reach the disk, or not, or in part.
+func (c *crashBuilder) applyUnsyncedEdit(e *edit, n *node, disk *content) {
 	if e.sum == 0 {
 		e.sum = mixBytes(mix(mix(uint64(e.kind), uint64(e.off)), uint64(e.size)), e.data)
 	}
-	fate := stream(mix(mix(mixString(c.seed, n.birth), e.sum), e.ordinal))
+	rng := hashRand(mix(mix(mixString(c.seed, n.originalName), e.sum), e.ordinal))
 	if e.kind == editWrite {
-		wound := c.wound
-		if wound == whole {
-			wound = drawWound(&fate)
+		kind := c.tearKind
+		if kind == writeIntact {
+			kind = randomTearKind(&rng)
 		}
-		tear(e, wound, fate, disk)
-	} else if fate.below(2) == 0 {
+		applyTornWrite(e, kind, rng, disk)
+	} else if rng.int64N(2) == 0 {
 		e.apply(disk)
 	}
 }
 
-// A wound is what a power cut did to a write.
-type wound uint8
+// A tearKind is what a power cut did to a write.
+type tearKind uint8
 
 const (
-	whole          wound = iota // all of it is there
-	missing                     // nothing of it is there
-	cutByte                     // it ends at some byte
-	cutSector                   // it ends at a sector
-	zeroTail                    // the rest is zeroes: the size grew before the data came
-	garbageTail                 // the rest is what the blocks held before
-	staleTail                   // the rest is what another place of the file holds
-	headless                    // it begins at some sector
-	sectors                     // some of its sectors are there
-	garbageSectors              // some are there, the others are garbage
-	zeroes                      // all zeroes
-	garbage                     // all garbage
-	wounds
+	writeIntact    tearKind = iota // all of it is there
+	writeMissing                   // nothing of it is there
+	cutByte                        // it ends at some byte
+	cutSector                      // it ends at a sector
+	zeroTail                       // the rest is zeroes: the size grew before the data came
+	garbageTail                    // the rest is what the blocks held before
+	staleTail                      // the rest is what another place of the file holds
+	missingHead                    // it begins at some sector
+	someSectors                    // some of its sectors are there
+	garbageSectors                 // some are there, the others are garbage
+	allZeros                       // all zeroes
+	allGarbage                     // all garbage
+	numTearKinds
 )
 
-// likely is how many times as likely a write is there whole, or missing, as it
+// untornWeight is how many times as likely a write is there whole, or missing, as it
 // is to be torn in one given way: so that long sequences survive too.
-const likely = 4
+const untornWeight = 4
 
-func drawWound(fate *stream) wound {
-	w := fate.below(int64(wounds) + 2*(likely-1))
+func randomTearKind(rng *hashRand) tearKind {
+	w := rng.int64N(int64(numTearKinds) + 2*(untornWeight-1))
 	switch {
-	case w < likely:
-		return whole
-	case w < 2*likely:
-		return missing
+	case w < untornWeight:
+		return writeIntact
+	case w < 2*untornWeight:
+		return writeMissing
 	}
-	return wound(w - 2*(likely-1))
+	return tearKind(w - 2*(untornWeight-1))
 }
 
-// tear writes what the cut left of a write. It changes no byte outside of it.
-func tear(e *edit, wound wound, fate stream, disk *content) {
-	cut := int(fate.below(int64(len(e.data))))
-	if wound != cutByte {
-		cut = sectorBelow(e.off, cut)
+// applyTornWrite writes what the cut left of a write. It changes no byte outside of it.
+func applyTornWrite(e *edit, kind tearKind, rng hashRand, disk *content) {
+	cut := int(rng.int64N(int64(len(e.data))))
+	if kind != cutByte {
+		cut = roundDownToSector(e.off, cut)
 	}
-	switch wound {
-	case whole:
+	switch kind {
+	case writeIntact:
 		disk.writeAt(e.data, e.off)
-	case missing:
+	case writeMissing:
 	case cutByte, cutSector:
 		disk.writeAt(e.data[:cut], e.off)
-	case zeroTail, zeroes, garbageTail, garbage, staleTail:
-		disk.writeAt(substitute(wound, e.data, cut, &fate, disk), e.off)
-	case headless:
+	case zeroTail, allZeros, garbageTail, allGarbage, staleTail:
+		disk.writeAt(corruptTail(kind, e.data, cut, &rng, disk), e.off)
+	case missingHead:
 		disk.writeAt(e.data[cut:], e.off+int64(cut))
-	case sectors, garbageSectors:
+	case someSectors, garbageSectors:
 		eachSector(e.off, len(e.data), func(lo, hi int) {
 			part := e.data[lo:hi]
-			if fate.below(2) == 0 {
-				if wound == sectors {
+			if rng.int64N(2) == 0 {
+				if kind == someSectors {
 					return
 				}
 				part = make([]byte, hi-lo)
-				fate.fill(part)
+				rng.fill(part)
 			}
 			disk.writeAt(part, e.off+int64(lo))
 		})
 	}
 }
 
-// substitute gives a write whose rest, from cut, or whose whole is something else.
-func substitute(w wound, data []byte, cut int, fate *stream, disk *content) []byte {
-	if w == zeroes || w == garbage {
+// corruptTail gives a write whose rest, from cut, or whose whole is something else.
+func corruptTail(w tearKind, data []byte, cut int, rng *hashRand, disk *content) []byte {
+	if w == allZeros || w == allGarbage {
 		cut = 0
 	}
 	p := make([]byte, len(data))
 	copy(p, data[:cut])
 	switch w {
-	case garbageTail, garbage:
-		fate.fill(p[cut:])
+	case garbageTail, allGarbage:
+		rng.fill(p[cut:])
 	case staleTail:
-		disk.readAt(p[cut:], fate.below(disk.size/sectorBytes+1)*sectorBytes)
+		disk.readAt(p[cut:], rng.int64N(disk.size/sectorBytes+1)*sectorBytes)
 	}
 	return p
 }
 
-// sectorBelow moves cut, an index into a write at off, down to a sector of the
+// roundDownToSector moves cut, an index into a write at off, down to a sector of the
 // file, or to the start of the write.
-func sectorBelow(off int64, cut int) int {
+func roundDownToSector(off int64, cut int) int {
 	return max(0, cut-int((off+int64(cut))%sectorBytes))
 }
 
@@ -307,18 +307,18 @@ func mixString(h uint64, s string) uint64 {
 	return h
 }
 
-// A stream is a sequence of draws that a hash determines.
-type stream uint64
+// A hashRand is a sequence of draws that a hash determines.
+type hashRand uint64
 
-func (s *stream) next() uint64 {
-	*s = stream(mix(uint64(*s), 1))
+func (s *hashRand) next() uint64 {
+	*s = hashRand(mix(uint64(*s), 1))
 	return uint64(*s)
 }
 
-// below draws from [0, n); n must be positive.
-func (s *stream) below(n int64) int64 { return int64(s.next() % uint64(n)) }
+// int64N draws from [0, n); n must be positive.
+func (s *hashRand) int64N(n int64) int64 { return int64(s.next() % uint64(n)) }
 
-func (s *stream) fill(p []byte) {
+func (s *hashRand) fill(p []byte) {
 	for i := range p {
 		p[i] = byte(s.next())
 	}

@@ -27,16 +27,16 @@ func (f *memFile) failSync(p Pages) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
 	n := f.node
-	before := n.now.blocks
-	size := n.now.size
+	before := n.cached.blocks
+	size := n.cached.size
 	if p == PagesDropped {
-		n.now = n.disk.snapshot()
-		n.now.resize(size)
+		n.cached = n.disk.snapshot()
+		n.cached.resize(size)
 	}
-	n.now.freeze()
+	n.cached.freeze()
 	n.failed = append(n.failed, n.pending...)
 	n.pending = nil
-	f.fs.mu.used += n.now.blocks - before
+	f.fs.mu.used += n.cached.blocks - before
 }
 
 // failSyncDir leaves what is pending in a directory as it is, and lets every
@@ -45,7 +45,7 @@ func (m *Mem) failSyncDir(dir string, cause error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if n, err := m.findDirLocked("sync", dir); err == nil {
-		n.broken = cause
+		n.syncErr = cause
 	}
 }
 
@@ -53,7 +53,7 @@ func (m *Mem) failSyncDir(dir string, cause error) {
 // is synced, on the disk: every reader sees it, now and after any crash.
 func (m *Mem) Corrupt(name string, off int64, mask byte) error {
 	var b [1]byte
-	return m.damage("corrupt", name, off, 1, func(c *content) {
+	return m.corruptRange("corrupt", name, off, 1, func(c *content) {
 		c.readAt(b[:], off)
 		b[0] ^= mask
 		c.writeAt(b[:], off)
@@ -71,29 +71,29 @@ func (m *Mem) Stale(old *Mem, name string, off, n int64) error {
 	defer f.Close()
 	p := make([]byte, n)
 	f.ReadAt(p, off)
-	return m.damage("stale", name, off, n, func(c *content) {
+	return m.corruptRange("stale", name, off, n, func(c *content) {
 		if off < c.size {
 			c.writeAt(p[:min(n, c.size-off)], off)
 		}
 	})
 }
 
-// damage changes the n bytes at off of a file under everybody's feet.
-func (m *Mem) damage(op, name string, off, n int64, do func(*content)) error {
+// corruptRange changes the n bytes at off of a file under everybody's feet.
+func (m *Mem) corruptRange(op, name string, off, n int64, do func(*content)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	file, err := m.findLocked(op, name)
 	if err != nil {
 		return err
 	}
-	if file.dir() || off < 0 || n < 0 || off+n > file.now.size {
+	if file.isDir() || off < 0 || n < 0 || off+n > file.cached.size {
 		return pathError(op, name, fs.ErrInvalid)
 	}
-	before := file.now.blocks
-	do(&file.now)
+	before := file.cached.blocks
+	do(&file.cached)
 	if off+n <= file.disk.size {
 		do(&file.disk)
 	}
-	m.mu.used += file.now.blocks - before
+	m.mu.used += file.cached.blocks - before
 	return nil
 }

@@ -22,15 +22,15 @@ type faultyFS struct {
 	n    atomic.Uint64
 }
 
-// ask gives the hook's answer to an operation: that of the system, as OS would give it.
-func (f *faultyFS) ask(op Op) error {
+// callHook gives the hook's answer to an operation: that of the system, as OS would give it.
+func (f *faultyFS) callHook(op Op) error {
 	op.N = f.n.Add(1) - 1
 	return osError(f.hook(op))
 }
 
-// do asks, and does what returns nothing but an error.
-func (f *faultyFS) do(op Op, do func() error) error {
-	switch err := f.ask(op); err {
+// runOp asks, and does what returns nothing but an error.
+func (f *faultyFS) runOp(op Op, do func() error) error {
+	switch err := f.callHook(op); err {
 	case nil:
 		return do()
 	case ErrLost:
@@ -41,7 +41,7 @@ func (f *faultyFS) do(op Op, do func() error) error {
 }
 
 func (f *faultyFS) open(op Op, open func(string) (File, error)) (File, error) {
-	if err := f.ask(op); err != nil {
+	if err := f.callHook(op); err != nil {
 		return nil, err
 	}
 	file, err := open(op.Name)
@@ -64,23 +64,23 @@ func (f *faultyFS) OpenReadWrite(name string) (File, error) {
 }
 
 func (f *faultyFS) Remove(name string) error {
-	return f.do(Op{Kind: OpRemove, Name: name}, func() error { return f.fs.Remove(name) })
+	return f.runOp(Op{Kind: OpRemove, Name: name}, func() error { return f.fs.Remove(name) })
 }
 
 func (f *faultyFS) Rename(oldname, newname string) error {
-	return f.do(Op{Kind: OpRename, Name: oldname, To: newname}, func() error { return f.fs.Rename(oldname, newname) })
+	return f.runOp(Op{Kind: OpRename, Name: oldname, To: newname}, func() error { return f.fs.Rename(oldname, newname) })
 }
 
 func (f *faultyFS) Link(oldname, newname string) error {
-	return f.do(Op{Kind: OpLink, Name: oldname, To: newname}, func() error { return f.fs.Link(oldname, newname) })
+	return f.runOp(Op{Kind: OpLink, Name: oldname, To: newname}, func() error { return f.fs.Link(oldname, newname) })
 }
 
 func (f *faultyFS) MkdirAll(dir string) error {
-	return f.do(Op{Kind: OpMkdirAll, Name: dir}, func() error { return f.fs.MkdirAll(dir) })
+	return f.runOp(Op{Kind: OpMkdirAll, Name: dir}, func() error { return f.fs.MkdirAll(dir) })
 }
 
 func (f *faultyFS) SyncDir(dir string) error {
-	err := f.do(Op{Kind: OpSyncDir, Name: dir}, func() error { return f.fs.SyncDir(dir) })
+	err := f.runOp(Op{Kind: OpSyncDir, Name: dir}, func() error { return f.fs.SyncDir(dir) })
 	if fault := (*SyncError)(nil); errors.As(err, &fault) {
 		f.failSyncDir(dir, fault)
 	}
@@ -88,21 +88,21 @@ func (f *faultyFS) SyncDir(dir string) error {
 }
 
 func (f *faultyFS) List(dir string) ([]string, error) {
-	if err := f.ask(Op{Kind: OpList, Name: dir}); err != nil {
+	if err := f.callHook(Op{Kind: OpList, Name: dir}); err != nil {
 		return nil, err
 	}
 	return f.fs.List(dir)
 }
 
 func (f *faultyFS) Stat(name string) (Info, error) {
-	if err := f.ask(Op{Kind: OpStat, Name: name}); err != nil {
+	if err := f.callHook(Op{Kind: OpStat, Name: name}); err != nil {
 		return Info{}, err
 	}
 	return f.fs.Stat(name)
 }
 
 func (f *faultyFS) Lock(name string) (io.Closer, error) {
-	if err := f.ask(Op{Kind: OpLock, Name: name}); err != nil {
+	if err := f.callHook(Op{Kind: OpLock, Name: name}); err != nil {
 		return nil, err
 	}
 	return f.fs.Lock(name)
@@ -111,7 +111,7 @@ func (f *faultyFS) Lock(name string) (io.Closer, error) {
 func (f *faultyFS) Memory() int64 { return f.fs.Memory() }
 
 func (f *faultyFS) Free(dir string) (int64, error) {
-	if err := f.ask(Op{Kind: OpFree, Name: dir}); err != nil {
+	if err := f.callHook(Op{Kind: OpFree, Name: dir}); err != nil {
 		return 0, err
 	}
 	return f.fs.Free(dir)
@@ -137,30 +137,30 @@ func (f *faultyFile) failSync(p Pages) {
 }
 
 func (f *faultyFile) ReadAt(p []byte, off int64) (int, error) {
-	err := f.fs.ask(Op{Kind: OpRead, Name: f.name, Off: off, Len: int64(len(p))})
+	err := f.fs.callHook(Op{Kind: OpRead, Name: f.name, Off: off, Len: int64(len(p))})
 	if err != nil {
-		return f.part(err, p, off, f.file.ReadAt)
+		return f.runPartialIO(err, p, off, f.file.ReadAt)
 	}
 	return f.file.ReadAt(p, off)
 }
 
 func (f *faultyFile) WriteAt(p []byte, off int64) (int, error) {
-	err := f.fs.ask(Op{Kind: OpWrite, Name: f.name, Off: off, Len: int64(len(p))})
-	var astray *MisdirectedError
+	err := f.fs.callHook(Op{Kind: OpWrite, Name: f.name, Off: off, Len: int64(len(p))})
+	var misdirected *MisdirectedError
 	switch {
 	case err == nil:
 		return f.file.WriteAt(p, off)
 	case err == ErrLost:
 		return len(p), nil
-	case errors.As(err, &astray):
-		return f.file.WriteAt(p, astray.Off)
+	case errors.As(err, &misdirected):
+		return f.file.WriteAt(p, misdirected.Off)
 	}
-	return f.part(err, p, off, f.file.WriteAt)
+	return f.runPartialIO(err, p, off, f.file.WriteAt)
 }
 
-// part does the part of a read or write that err, if it is a *PartialError,
+// runPartialIO does the part of a read or write that err, if it is a *PartialError,
 // asks for.
-func (f *faultyFile) part(err error, p []byte, off int64, do func([]byte, int64) (int, error)) (int, error) {
+func (f *faultyFile) runPartialIO(err error, p []byte, off int64, do func([]byte, int64) (int, error)) (int, error) {
 	var partial *PartialError
 	if !errors.As(err, &partial) {
 		return 0, err
@@ -177,7 +177,7 @@ func (f *faultyFile) Sync() error { return f.sync(OpSync, f.file.Sync) }
 func (f *faultyFile) SyncData() error { return f.sync(OpSyncData, f.file.SyncData) }
 
 func (f *faultyFile) sync(k Kind, do func() error) error {
-	err := f.fs.do(Op{Kind: k, Name: f.name}, do)
+	err := f.fs.runOp(Op{Kind: k, Name: f.name}, do)
 	if fault := (*SyncError)(nil); errors.As(err, &fault) {
 		f.failSync(fault.Pages)
 	}
@@ -205,22 +205,22 @@ func (f *faultyFile) KeepInPlace() (inTime bool) {
 func (f *faultyFile) ReadAhead(off, n int64) { f.file.ReadAhead(off, n) }
 
 func (f *faultyFile) Truncate(size int64) error {
-	return f.fs.do(Op{Kind: OpTruncate, Name: f.name, Len: size}, func() error { return f.file.Truncate(size) })
+	return f.fs.runOp(Op{Kind: OpTruncate, Name: f.name, Len: size}, func() error { return f.file.Truncate(size) })
 }
 
 func (f *faultyFile) Allocate(off, n int64) error {
-	return f.fs.do(Op{Kind: OpAllocate, Name: f.name, Off: off, Len: n}, func() error { return f.file.Allocate(off, n) })
+	return f.fs.runOp(Op{Kind: OpAllocate, Name: f.name, Off: off, Len: n}, func() error { return f.file.Allocate(off, n) })
 }
 
 func (f *faultyFile) Size() (int64, error) {
-	if err := f.fs.ask(Op{Kind: OpSize, Name: f.name}); err != nil {
+	if err := f.fs.callHook(Op{Kind: OpSize, Name: f.name}); err != nil {
 		return 0, err
 	}
 	return f.file.Size()
 }
 
 func (f *faultyFile) Close() error {
-	err := f.fs.ask(Op{Kind: OpClose, Name: f.name})
+	err := f.fs.callHook(Op{Kind: OpClose, Name: f.name})
 	return errors.Join(err, f.file.Close())
 }
 
@@ -278,7 +278,7 @@ func CrashEach(m *Mem, seed uint64, visit func(Op, *Mem)) Hook {
 }
 
 // A Tally counts operations; its method Note is the hook.
-type Tally struct{ n [kinds]atomic.Int64 }
+type Tally struct{ n [numKinds]atomic.Int64 }
 
 // Note counts op.
 func (t *Tally) Note(op Op) error {
@@ -290,7 +290,7 @@ func (t *Tally) Note(op Op) error {
 // t.Count(vfs.Kind.Syncs).
 func (t *Tally) Count(match func(Kind) bool) int {
 	total := 0
-	for k := range kinds {
+	for k := range numKinds {
 		if match(k) {
 			total += int(t.n[k].Load())
 		}

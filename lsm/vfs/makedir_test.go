@@ -33,7 +33,7 @@ func TestKilledMakeDir(t *testing.T) {
 // TestOpenPatiently: whoever finds no descriptor waits for one.
 func TestOpenPatiently(t *testing.T) {
 	tries := 0
-	f, err := openPatiently(func() (*os.File, error) {
+	f, err := openWithRetry(func() (*os.File, error) {
 		if tries++; tries < 3 {
 			return nil, &os.PathError{Op: "open", Path: "name", Err: syscall.EMFILE}
 		}

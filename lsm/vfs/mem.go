@@ -88,7 +88,7 @@ func (m *Mem) Create(name string) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	if n.now.size > 0 || n.now.blocks > 0 {
+	if n.cached.size > 0 || n.cached.blocks > 0 {
 		m.editLocked(n, edit{kind: editResize})
 	}
 	return m.openLocked(n, name, true), nil
@@ -106,9 +106,9 @@ func (m *Mem) createLocked(op, name string) (*node, error) {
 		if m.freeLocked() == 0 {
 			return nil, noSpace(op, name)
 		}
-		n = &node{birth: clean(name), links: 1}
-		dir.apply(change{base, nil, n})
-	case n.dir():
+		n = &node{originalName: clean(name), links: 1}
+		dir.apply(entryChange{base, nil, n})
+	case n.isDir():
 		return nil, pathError(op, name, syscall.EISDIR)
 	}
 	return n, nil
@@ -125,7 +125,7 @@ func (m *Mem) openFile(name string, writable bool) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	if n.dir() {
+	if n.isDir() {
 		return nil, pathError("open", name, syscall.EISDIR)
 	}
 	return m.openLocked(n, name, writable), nil
@@ -171,7 +171,7 @@ func (m *Mem) Remove(name string) error {
 		return pathError("remove", name, syscall.ENOTEMPTY)
 	}
 	n.commit(n.ordinal)
-	dir.apply(change{base, n, nil})
+	dir.apply(entryChange{base, n, nil})
 	m.unlinkLocked(n)
 	return nil
 }
@@ -195,21 +195,21 @@ func (m *Mem) Rename(oldname, newname string) error {
 	switch {
 	case replaced == n:
 		return nil
-	case replaced != nil && replaced.dir():
+	case replaced != nil && replaced.isDir():
 		return pathError("rename", newname, fs.ErrExist)
-	case replaced != nil && n.dir():
+	case replaced != nil && n.isDir():
 		return pathError("rename", newname, syscall.ENOTDIR)
-	case n.dir() && strings.HasPrefix(clean(newname), clean(oldname)+"/"):
+	case n.isDir() && strings.HasPrefix(clean(newname), clean(oldname)+"/"):
 		return pathError("rename", newname, fs.ErrInvalid)
 	}
-	gone := change{oldbase, n, nil}
-	come := change{newbase, replaced, n}
+	gone := entryChange{oldbase, n, nil}
+	come := entryChange{newbase, replaced, n}
 	if from == to {
 		from.apply(gone, come)
 	} else {
 		a := from.apply(gone)
 		b := to.apply(come)
-		a.twin, b.twin = b, a
+		a.otherHalf, b.otherHalf = b, a
 	}
 	if replaced != nil {
 		m.unlinkLocked(replaced)
@@ -228,14 +228,14 @@ func (m *Mem) Link(oldname, newname string) error {
 	switch {
 	case err != nil:
 		return err
-	case n.dir():
+	case n.isDir():
 		return pathError("link", oldname, fs.ErrPermission)
 	case dir.entries[base] != nil:
 		return pathError("link", newname, fs.ErrExist)
 	case m.freeLocked() == 0:
 		return noSpace("link", newname)
 	}
-	dir.apply(change{base, nil, n})
+	dir.apply(entryChange{base, nil, n})
 	n.links++
 	return nil
 }
@@ -244,7 +244,7 @@ func (m *Mem) MkdirAll(dir string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	n, at := m.mu.root, ""
-	for _, base := range parts(dir) {
+	for _, base := range splitPath(dir) {
 		at = path.Join(at, base)
 		child := n.entries[base]
 		switch {
@@ -252,9 +252,9 @@ func (m *Mem) MkdirAll(dir string) error {
 			if m.freeLocked() == 0 {
 				return noSpace("mkdir", at)
 			}
-			child = &node{birth: at, links: 1, entries: map[string]*node{}}
-			n.apply(change{base, nil, child})
-		case !child.dir():
+			child = &node{originalName: at, links: 1, entries: map[string]*node{}}
+			n.apply(entryChange{base, nil, child})
+		case !child.isDir():
 			return pathError("mkdir", at, syscall.ENOTDIR)
 		}
 		n = child
@@ -269,8 +269,8 @@ func (m *Mem) SyncDir(dir string) error {
 	if err != nil {
 		return err
 	}
-	if n.broken != nil {
-		return pathError("sync", dir, n.broken)
+	if n.syncErr != nil {
+		return pathError("sync", dir, n.syncErr)
 	}
 	n.commit(n.ordinal)
 	return nil
@@ -298,7 +298,7 @@ func (m *Mem) Stat(name string) (Info, error) {
 	if err != nil {
 		return Info{}, err
 	}
-	return Info{Size: n.now.size, Dir: n.dir()}, nil
+	return Info{Size: n.cached.size, Dir: n.isDir()}, nil
 }
 
 // Lock takes a lock of this Mem only: after a crash nobody holds one.
@@ -340,14 +340,14 @@ func (m *Mem) unlinkLocked(n *node) {
 
 func (m *Mem) releaseLocked(n *node) {
 	if n.links == 0 && n.open == 0 {
-		m.mu.used -= n.now.blocks
+		m.mu.used -= n.cached.blocks
 	}
 }
 
 func (m *Mem) findLocked(op, name string) (*node, error) {
 	n := m.mu.root
-	for _, base := range parts(name) {
-		if !n.dir() {
+	for _, base := range splitPath(name) {
+		if !n.isDir() {
 			return nil, pathError(op, name, syscall.ENOTDIR)
 		}
 		n = n.entries[base]
@@ -360,7 +360,7 @@ func (m *Mem) findLocked(op, name string) (*node, error) {
 
 func (m *Mem) findDirLocked(op, name string) (*node, error) {
 	n, err := m.findLocked(op, name)
-	if err == nil && !n.dir() {
+	if err == nil && !n.isDir() {
 		err = pathError(op, name, syscall.ENOTDIR)
 	}
 	return n, err
@@ -380,7 +380,7 @@ func (m *Mem) parentLocked(op, name string) (*node, string, error) {
 // empty.
 func clean(name string) string { return path.Clean("/" + name)[1:] }
 
-func parts(name string) []string {
+func splitPath(name string) []string {
 	name = clean(name)
 	if name == "" {
 		return nil

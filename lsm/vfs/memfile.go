@@ -22,7 +22,7 @@ func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
 	if err := f.checkLocked("read", off, 0, false); err != nil {
 		return 0, err
 	}
-	n := f.node.now.readAt(p, off)
+	n := f.node.cached.readAt(p, off)
 	if n < len(p) {
 		return n, io.EOF
 	}
@@ -36,7 +36,7 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	if err := f.checkLocked("write", off, int64(len(p)), true); err != nil {
 		return 0, err
 	}
-	fits := f.node.now.room(off, int64(len(p)), f.fs.freeLocked())
+	fits := f.node.cached.writableBytes(off, int64(len(p)), f.fs.freeLocked())
 	if fits > 0 {
 		f.fs.editLocked(f.node, edit{kind: editWrite, off: off, data: slices.Clone(p[:fits])})
 	}
@@ -52,7 +52,7 @@ func (f *memFile) Truncate(size int64) error {
 	if err := f.checkLocked("truncate", size, 0, true); err != nil {
 		return err
 	}
-	if size != f.node.now.size || (size == 0 && f.node.now.blocks > 0) {
+	if size != f.node.cached.size || (size == 0 && f.node.cached.blocks > 0) {
 		f.fs.editLocked(f.node, edit{kind: editResize, off: size})
 	}
 	return nil
@@ -75,7 +75,7 @@ func (f *memFile) Allocate(off, n int64) error {
 	if n <= 0 {
 		return pathError("allocate", f.name, fs.ErrInvalid)
 	}
-	if f.node.now.room(off, n, f.fs.freeLocked()) < n {
+	if f.node.cached.writableBytes(off, n, f.fs.freeLocked()) < n {
 		return noSpace("allocate", f.name)
 	}
 	f.fs.editLocked(f.node, edit{kind: editAllocate, off: off, size: n})
@@ -85,7 +85,7 @@ func (f *memFile) Allocate(off, n int64) error {
 func (f *memFile) Size() (int64, error) {
 	f.fs.mu.RLock()
 	defer f.fs.mu.RUnlock()
-	return f.node.now.size, f.checkLocked("size", 0, 0, false)
+	return f.node.cached.size, f.checkLocked("size", 0, 0, false)
 }
 
 // Sync makes the content durable, not the entry: see SyncDir.
@@ -95,7 +95,7 @@ func (f *memFile) Sync() error {
 	if err := f.checkLocked("sync", 0, 0, false); err != nil {
 		return err
 	}
-	f.node.disk.adopt(&f.node.now)
+	f.node.disk.syncFrom(&f.node.cached)
 	f.node.pending = nil
 	f.node.failed = nil
 	return nil
@@ -134,12 +134,12 @@ func (f *memFile) checkLocked(op string, off, n int64, write bool) error {
 
 // editLocked changes the content of a file and notes the change as pending.
 func (m *Mem) editLocked(n *node, e edit) {
-	before := n.now.blocks
+	before := n.cached.blocks
 	e.ordinal = n.ordinal
 	n.ordinal++
-	e.apply(&n.now)
+	e.apply(&n.cached)
 	n.pending = append(n.pending, e)
-	m.mu.used += n.now.blocks - before
+	m.mu.used += n.cached.blocks - before
 }
 
 func (e *edit) apply(c *content) {

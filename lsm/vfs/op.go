@@ -56,15 +56,15 @@ const (
 	OpTruncate
 	OpAllocate
 	OpSize
-	kinds
+	numKinds
 )
 
-var kindNames = [kinds]string{"create", "open", "open read-write", "remove", "rename", "link", "mkdir",
+var kindNames = [numKinds]string{"create", "open", "open read-write", "remove", "rename", "link", "mkdir",
 	"sync directory", "list", "stat", "lock", "free", "read", "write", "close", "sync", "sync data", "truncate",
 	"allocate", "size"}
 
 func (k Kind) String() string {
-	if k < kinds {
+	if k < numKinds {
 		return kindNames[k]
 	}
 	return fmt.Sprintf("kind %d", uint8(k))

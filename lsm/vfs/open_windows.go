@@ -22,8 +22,8 @@ const (
 	removeTries = 10
 )
 
-// whileBusy repeats a call as long as another program may be the cause of its error.
-func whileBusy(tries int, isBusy func(error) bool, call func() error) error {
+// retryWhileBusy repeats a call as long as another program may be the cause of its error.
+func retryWhileBusy(tries int, isBusy func(error) bool, call func() error) error {
 	err := call()
 	for ; tries > 1 && isBusy(err); tries-- {
 		time.Sleep(busyPause)
@@ -76,7 +76,7 @@ func openHandle(name string, flag int) (handle windows.Handle, err error) {
 		return isInUse(err)
 	}
 	const share = windows.FILE_SHARE_READ | windows.FILE_SHARE_WRITE | windows.FILE_SHARE_DELETE
-	err = whileBusy(busyTries, isBusy, func() (err error) {
+	err = retryWhileBusy(busyTries, isBusy, func() (err error) {
 		handle, err = windows.CreateFile(wide, access, share, nil, disposition, windows.FILE_ATTRIBUTE_NORMAL, 0)
 		return err
 	})
@@ -84,18 +84,18 @@ func openHandle(name string, flag int) (handle windows.Handle, err error) {
 }
 
 func removeFile(name string) error {
-	return whileBusy(removeTries, isInUse, func() error { return os.Remove(name) })
+	return retryWhileBusy(removeTries, isInUse, func() error { return os.Remove(name) })
 }
 
 func renameFile(oldname, newname string) error {
-	if err := move(oldname, newname); err != nil {
+	if err := renameWriteThrough(oldname, newname); err != nil {
 		return &os.LinkError{Op: "rename", Old: oldname, New: newname, Err: err}
 	}
 	return nil
 }
 
-// move asks for the new name to be written through to the disk, since Windows cannot sync a directory.
-func move(oldname, newname string) error {
+// renameWriteThrough asks for the new name to be written through to the disk, since Windows cannot sync a directory.
+func renameWriteThrough(oldname, newname string) error {
 	if replacesOtherKind(oldname, newname) {
 		return syscall.EEXIST
 	}
@@ -107,7 +107,7 @@ func move(oldname, newname string) error {
 	if err != nil {
 		return err
 	}
-	return whileBusy(busyTries, isInUse, func() error {
+	return retryWhileBusy(busyTries, isInUse, func() error {
 		return windows.MoveFileEx(from, to, windows.MOVEFILE_REPLACE_EXISTING|windows.MOVEFILE_WRITE_THROUGH)
 	})
 }
@@ -123,14 +123,14 @@ func replacesOtherKind(oldname, newname string) bool {
 	return err == nil && source.IsDir() != target.IsDir()
 }
 
-// longName is the length from which Windows may refuse a name that lacks the prefix \\?\.
-const longName = 248
+// longNameLength is the length from which Windows may refuse a name that lacks the prefix \\?\.
+const longNameLength = 248
 
 // wideName gives a name as the calls of Windows take it, however long it is.
 func wideName(name string) (*uint16, error) {
 	full, err := windows.FullPath(name)
 	switch {
-	case err != nil || len(full) < longName || strings.HasPrefix(full, `\\?\`) || strings.HasPrefix(full, `\\.\`):
+	case err != nil || len(full) < longNameLength || strings.HasPrefix(full, `\\?\`) || strings.HasPrefix(full, `\\.\`):
 	case strings.HasPrefix(full, `\\`):
 		name = `\\?\UNC` + full[1:]
 	default:

@@ -35,22 +35,22 @@ func (osFS) Open(name string) (File, error) { return openOS(name, os.O_RDONLY) }
 
 func (osFS) OpenReadWrite(name string) (File, error) { return openOS(name, os.O_RDWR) }
 
-func (osFS) Remove(name string) error { return osError(removeFile(local(name))) }
+func (osFS) Remove(name string) error { return osError(removeFile(nativePath(name))) }
 
 func (osFS) Rename(oldname, newname string) error {
-	return osError(renameFile(local(oldname), local(newname)))
+	return osError(renameFile(nativePath(oldname), nativePath(newname)))
 }
 
 func (osFS) Link(oldname, newname string) error {
-	return osError(os.Link(local(oldname), local(newname)))
+	return osError(os.Link(nativePath(oldname), nativePath(newname)))
 }
 
-func (osFS) MkdirAll(dir string) error { return osError(os.MkdirAll(local(dir), dirMode)) }
+func (osFS) MkdirAll(dir string) error { return osError(os.MkdirAll(nativePath(dir), dirMode)) }
 
-func (osFS) SyncDir(dir string) error { return osError(syncDir(local(dir))) }
+func (osFS) SyncDir(dir string) error { return osError(syncDir(nativePath(dir))) }
 
 func (osFS) List(dir string) ([]string, error) {
-	d, err := os.Open(local(dir))
+	d, err := os.Open(nativePath(dir))
 	if err != nil {
 		return nil, osError(err)
 	}
@@ -61,7 +61,7 @@ func (osFS) List(dir string) ([]string, error) {
 }
 
 func (osFS) Stat(name string) (Info, error) {
-	fi, err := os.Stat(local(name))
+	fi, err := os.Stat(nativePath(name))
 	if err != nil {
 		return Info{}, err
 	}
@@ -69,15 +69,15 @@ func (osFS) Stat(name string) (Info, error) {
 }
 
 func (osFS) Memory() int64                  { return memoryBytes() }
-func (osFS) Free(dir string) (int64, error) { return freeBytes(local(dir)) }
+func (osFS) Free(dir string) (int64, error) { return freeBytes(nativePath(dir)) }
 
 // Lock leaves the file in place when it is released: removing it would let two
 // processes hold locks on two files of the same name.
 func (osFS) Lock(name string) (io.Closer, error) {
-	f, err := openMended(name, os.O_RDWR|os.O_CREATE)
+	f, err := openFixingMode(name, os.O_RDWR|os.O_CREATE)
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
 		// Somebody else's file, or a read-only volume: it can be locked all the same.
-		if reader, bad := os.Open(local(name)); bad == nil {
+		if reader, bad := os.Open(nativePath(name)); bad == nil {
 			f = reader
 			err = nil
 		}
@@ -86,16 +86,16 @@ func (osFS) Lock(name string) (io.Closer, error) {
 		return nil, osError(err)
 	}
 	l := &osLock{file: f}
-	if err := l.take(); err != nil {
+	if err := l.acquire(); err != nil {
 		f.Close()
 		return nil, fmt.Errorf("vfs: locking %s: %w", name, err)
 	}
 	return l, nil
 }
 
-// held lists the locks of this process: where advisory locks belong to the
+// processLocks lists the locks of this process: where advisory locks belong to the
 // process (some network file systems), the kernel would grant a second one.
-var held struct {
+var processLocks struct {
 	sync.Mutex
 	locks []os.FileInfo
 }
@@ -106,7 +106,7 @@ type osLock struct {
 	info os.FileInfo
 }
 
-func (l *osLock) take() error {
+func (l *osLock) acquire() error {
 	info, err := l.file.Stat()
 	if err != nil {
 		return err
@@ -122,22 +122,22 @@ func (l *osLock) take() error {
 }
 
 func (l *osLock) register(info os.FileInfo) bool {
-	held.Lock()
-	defer held.Unlock()
-	for _, other := range held.locks {
+	processLocks.Lock()
+	defer processLocks.Unlock()
+	for _, other := range processLocks.locks {
 		if os.SameFile(info, other) {
 			return false
 		}
 	}
-	held.locks = append(held.locks, info)
+	processLocks.locks = append(processLocks.locks, info)
 	l.info = info
 	return true
 }
 
 func (l *osLock) unregister() {
-	held.Lock()
-	defer held.Unlock()
-	held.locks = slices.DeleteFunc(held.locks, func(i os.FileInfo) bool { return i == l.info })
+	processLocks.Lock()
+	defer processLocks.Unlock()
+	processLocks.locks = slices.DeleteFunc(processLocks.locks, func(i os.FileInfo) bool { return i == l.info })
 }
 
 // Close releases the lock. A second Close returns fs.ErrClosed.
@@ -156,13 +156,13 @@ func (l *osLock) Close() error {
 type osFile struct {
 	file *os.File
 	raw  syscall.RawConn
-	// mustWait says that the page cache cannot be asked by itself: see readCached.
-	mustWait atomic.Bool
-	direct   directWriter
+	// noWaitUnsupported says that the page cache cannot be asked by itself: see readCached.
+	noWaitUnsupported atomic.Bool
+	direct            directWriter
 }
 
 func openOS(name string, flag int) (File, error) {
-	f, err := openMended(name, flag)
+	f, err := openFixingMode(name, flag)
 	if err != nil {
 		return nil, osError(err)
 	}
@@ -224,9 +224,9 @@ const (
 	descriptorTries = 100
 )
 
-// openPatiently waits for a descriptor for about a second. Whoever can wait longer tries
+// openWithRetry waits for a descriptor for about a second. Whoever can wait longer tries
 // again.
-func openPatiently(open func() (*os.File, error)) (f *os.File, err error) {
+func openWithRetry(open func() (*os.File, error)) (f *os.File, err error) {
 	for range descriptorTries {
 		if f, err = open(); !errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE) {
 			return f, err
@@ -236,22 +236,22 @@ func openPatiently(open func() (*os.File, error)) (f *os.File, err error) {
 	return f, err
 }
 
-// openMended opens a file of this user's whatever its mode says, and gives it the mode that
+// openFixingMode opens a file of this user's whatever its mode says, and gives it the mode that
 // it lacks. A copy from read-only media has none that may be written, and a backup tool that
 // changes the modes in a checkpoint changes those of the tables that it shares with the tree.
-func openMended(name string, flag int) (*os.File, error) {
-	name = local(name)
+func openFixingMode(name string, flag int) (*os.File, error) {
+	name = nativePath(name)
 	open := func() (*os.File, error) { return openFile(name, flag) }
-	f, err := openPatiently(open)
-	if errors.Is(err, fs.ErrPermission) && mend(name) {
-		f, err = openPatiently(open)
+	f, err := openWithRetry(open)
+	if errors.Is(err, fs.ErrPermission) && fixMode(name) {
+		f, err = openWithRetry(open)
 	}
 	return f, err
 }
 
-// mend lets the owner read and write a file, and reports whether that was missing. Who may
+// fixMode lets the owner read and write a file, and reports whether that was missing. Who may
 // not write to the directory is not meant to change what is in it.
-func mend(name string) bool {
+func fixMode(name string) bool {
 	dir, err := os.Stat(filepath.Dir(name))
 	if err != nil || dir.Mode()&0o200 == 0 {
 		return false
@@ -263,9 +263,9 @@ func mend(name string) bool {
 	return os.Chmod(name, file.Mode()|fileMode) == nil
 }
 
-// local turns a slash-separated name into one of this system. No name is the
+// nativePath turns a slash-separated name into one of this system. No name is the
 // working directory.
-func local(name string) string {
+func nativePath(name string) string {
 	if name == "" {
 		return "."
 	}

@@ -12,7 +12,7 @@ import (
 // be polled. A get may have to open its table.
 func openFile(name string, flag int) (*os.File, error) {
 	var fd int
-	err := again(func() (err error) {
+	err := retryOnEINTR(func() (err error) {
 		fd, err = unix.Open(name, flag|unix.O_CLOEXEC, fileMode)
 		return err
 	})
@@ -32,7 +32,7 @@ type dataSync struct {
 var dataSyncs = sync.Pool{New: func() any {
 	s := new(dataSync)
 	s.run = func(fd uintptr) {
-		s.err = again(func() error { return unix.Fdatasync(int(fd)) })
+		s.err = retryOnEINTR(func() error { return unix.Fdatasync(int(fd)) })
 	}
 	return s
 }}
@@ -44,9 +44,9 @@ func (f *osFile) syncData() error {
 	s := dataSyncs.Get().(*dataSync)
 	defer dataSyncs.Put(s)
 	if f.raw.Control(s.run) != nil {
-		return f.failed("fdatasync", os.ErrClosed)
+		return f.wrapError("fdatasync", os.ErrClosed)
 	}
-	return f.failed("fdatasync", s.err)
+	return f.wrapError("fdatasync", s.err)
 }
 
 func (f *osFile) writeBack(off, n int64) {
@@ -97,9 +97,9 @@ func (f *osFile) KeepInPlace() (inTime bool) {
 	return inTime
 }
 
-// freeIn gives the free bytes of a volume. They are counted in fragments; Bsize is the
+// availableBytes gives the free bytes of a volume. They are counted in fragments; Bsize is the
 // size that is best for reading, which on network file systems is much larger.
-func freeIn(s *unix.Statfs_t) int64 {
+func availableBytes(s *unix.Statfs_t) int64 {
 	unit := int64(s.Frsize)
 	if unit == 0 {
 		unit = int64(s.Bsize)
@@ -113,9 +113,9 @@ func (f *osFile) allocate(off, n int64) error {
 		return err
 	}
 	if f.raw.Control(func(fd uintptr) {
-		err = again(func() error { return unix.Fallocate(int(fd), 0, off, n) })
+		err = retryOnEINTR(func() error { return unix.Fallocate(int(fd), 0, off, n) })
 	}) != nil {
-		return f.failed("fallocate", os.ErrClosed)
+		return f.wrapError("fallocate", os.ErrClosed)
 	}
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) {
 		return f.writeZeros(off + n)
@@ -123,10 +123,10 @@ func (f *osFile) allocate(off, n int64) error {
 	if err != nil {
 		_ = f.file.Truncate(size) // it may have got some of it, which others need
 	}
-	return f.failed("fallocate", err)
+	return f.wrapError("fallocate", err)
 }
 
-func (f *osFile) failed(op string, err error) error {
+func (f *osFile) wrapError(op string, err error) error {
 	if err == nil {
 		return nil
 	}

@@ -10,8 +10,8 @@ import (
 )
 
 func TestFreeIsCountedInFragments(t *testing.T) {
-	require.EqualValues(t, 40<<10, freeIn(&unix.Statfs_t{Bavail: 10, Bsize: 1 << 20, Frsize: 4 << 10}))
-	require.EqualValues(t, 40<<10, freeIn(&unix.Statfs_t{Bavail: 10, Bsize: 4 << 10}))
+	require.EqualValues(t, 40<<10, availableBytes(&unix.Statfs_t{Bavail: 10, Bsize: 1 << 20, Frsize: 4 << 10}))
+	require.EqualValues(t, 40<<10, availableBytes(&unix.Statfs_t{Bavail: 10, Bsize: 4 << 10}))
 }
 
 // TestZerosReserve: where a volume cannot allocate, the space is there all the same, and

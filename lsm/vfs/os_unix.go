@@ -15,8 +15,8 @@ func isNoSpace(err error) bool {
 	return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG)
 }
 
-// again repeats a system call that a signal interrupted.
-func again(call func() error) error {
+// retryOnEINTR repeats a system call that a signal interrupted.
+func retryOnEINTR(call func() error) error {
 	for {
 		if err := call(); err != unix.EINTR {
 			return err
@@ -25,7 +25,7 @@ func again(call func() error) error {
 }
 
 func syncDir(dir string) error {
-	d, err := openPatiently(func() (*os.File, error) { return os.Open(dir) })
+	d, err := openWithRetry(func() (*os.File, error) { return os.Open(dir) })
 	if err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func syncDir(dir string) error {
 }
 
 func lockFile(f *os.File) error {
-	err := again(func() error { return unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) })
+	err := retryOnEINTR(func() error { return unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) })
 	if err == unix.EWOULDBLOCK {
 		return ErrLocked
 	}
@@ -45,18 +45,18 @@ func lockFile(f *os.File) error {
 }
 
 func unlockFile(f *os.File) error {
-	return again(func() error { return unix.Flock(int(f.Fd()), unix.LOCK_UN) })
+	return retryOnEINTR(func() error { return unix.Flock(int(f.Fd()), unix.LOCK_UN) })
 }
 
 func freeBytes(dir string) (int64, error) {
 	var s unix.Statfs_t
-	if err := again(func() error { return unix.Statfs(dir, &s) }); err != nil {
+	if err := retryOnEINTR(func() error { return unix.Statfs(dir, &s) }); err != nil {
 		return 0, &os.PathError{Op: "statfs", Path: dir, Err: err}
 	}
 	if s.Blocks == 0 {
 		return math.MaxInt64, nil // tmpfs without a limit, some network and FUSE volumes
 	}
-	return freeIn(&s), nil
+	return availableBytes(&s), nil
 }
 
 // MaxFiles is how many file descriptors this process may have, 0 where that is not limited

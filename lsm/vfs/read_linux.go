@@ -13,8 +13,8 @@ import (
 // goroutines would wait. A small read therefore asks the page cache first. If that lacks something, the
 // read is started, and other goroutines run, and start theirs, before this one waits.
 
-// smallRead bounds those reads. Larger ones are of scans, for which the system reads ahead.
-const smallRead = 12 << 10
+// maxSmallReadBytes bounds those reads. Larger ones are of scans, for which the system reads ahead.
+const maxSmallReadBytes = 12 << 10
 
 // missedReads keeps a read from waiting behind goroutines that compute.
 var missedReads run.Courtesy
@@ -30,12 +30,12 @@ type cachedRead struct {
 
 var cachedReads = sync.Pool{New: func() any {
 	r := new(cachedRead)
-	r.run = r.try
+	r.run = r.readNoWait
 	return r
 }}
 
-// try reads what the page cache has, and starts to fetch the rest.
-func (r *cachedRead) try(fd uintptr) {
+// readNoWait reads what the page cache has, and starts to fetch the rest.
+func (r *cachedRead) readNoWait(fd uintptr) {
 	r.n, r.err = unix.Preadv2(int(fd), r.into[:], r.off, unix.RWF_NOWAIT)
 	if r.err == unix.EAGAIN {
 		r.n = 0
@@ -49,7 +49,7 @@ func (r *cachedRead) try(fd uintptr) {
 // readCached reports whether it has filled p from the page cache. If not, an ordinary read has to follow,
 // which also meets any error.
 func (f *osFile) readCached(p []byte, off int64) bool {
-	if len(p) == 0 || len(p) > smallRead || off < 0 || f.mustWait.Load() {
+	if len(p) == 0 || len(p) > maxSmallReadBytes || off < 0 || f.noWaitUnsupported.Load() {
 		return false
 	}
 	r := cachedReads.Get().(*cachedRead)
@@ -65,7 +65,7 @@ func (f *osFile) readCached(p []byte, off int64) bool {
 	case err == nil:
 		missedReads.Yield()
 	default: // the kernel or the file system does not offer it
-		f.mustWait.Store(true)
+		f.noWaitUnsupported.Store(true)
 	}
 	return false
 }

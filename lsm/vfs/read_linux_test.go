@@ -23,10 +23,10 @@ func TestSmallReads(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.NoError(t, f.Sync())
-	got, random := make([]byte, smallRead), rand.New(rand.NewPCG(1, 2))
+	got, random := make([]byte, maxSmallReadBytes), rand.New(rand.NewPCG(1, 2))
 	for range 300 {
 		f.Uncache(random.Int64N(pages)*page, random.Int64N(3)*page)
-		off, size := random.IntN(len(content)+1), 1+random.IntN(smallRead)
+		off, size := random.IntN(len(content)+1), 1+random.IntN(maxSmallReadBytes)
 		n, err := f.ReadAt(got[:size], int64(off))
 		require.Equal(t, content[off:min(off+size, len(content))], got[:n])
 		if n < size {

@@ -32,8 +32,8 @@ func (w *windowsFS) handlesLocked(name string) *atomic.Int64 {
 	return n
 }
 
-// move does what takes files away from their names, the last of which gets the first one's.
-func (w *windowsFS) move(op string, do func() error, names ...string) error {
+// moveUnlessOpen does what takes files away from their names, the last of which gets the first one's.
+func (w *windowsFS) moveUnlessOpen(op string, do func() error, names ...string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, name := range names {
@@ -50,11 +50,11 @@ func (w *windowsFS) move(op string, do func() error, names ...string) error {
 }
 
 func (w *windowsFS) Remove(name string) error {
-	return w.move("remove", func() error { return w.FS.Remove(name) }, name)
+	return w.moveUnlessOpen("remove", func() error { return w.FS.Remove(name) }, name)
 }
 
 func (w *windowsFS) Rename(oldname, newname string) error {
-	return w.move("rename", func() error { return w.FS.Rename(oldname, newname) }, oldname, newname)
+	return w.moveUnlessOpen("rename", func() error { return w.FS.Rename(oldname, newname) }, oldname, newname)
 }
 
 func (w *windowsFS) Link(oldname, newname string) error {

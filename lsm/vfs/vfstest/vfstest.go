@@ -22,28 +22,28 @@ func Run(t *testing.T, open func(t testing.TB) vfs.FS) {
 		name string
 		test func(*suite)
 	}{
-		{"Create", (*suite).create},
-		{"Missing", (*suite).missing},
-		{"ReadWrite", (*suite).readWrite},
-		{"ReadOnly", (*suite).readOnly},
-		{"Holes", (*suite).holes},
-		{"Truncate", (*suite).truncate},
-		{"Allocate", (*suite).allocate},
-		{"BadRanges", (*suite).badRanges},
-		{"Remove", (*suite).remove},
-		{"RemoveOpen", (*suite).removeOpen},
-		{"Rename", (*suite).rename},
-		{"RenameOver", (*suite).renameOver},
-		{"RenameAcross", (*suite).renameAcross},
-		{"Link", (*suite).link},
-		{"Directories", (*suite).directories},
-		{"List", (*suite).list},
-		{"Sync", (*suite).sync},
-		{"Lock", (*suite).lock},
-		{"Free", (*suite).free},
-		{"Closed", (*suite).closed},
-		{"Handles", (*suite).handles},
-		{"Concurrent", (*suite).concurrent},
+		{"Create", (*suite).testCreate},
+		{"Missing", (*suite).testMissing},
+		{"ReadWrite", (*suite).testReadWrite},
+		{"ReadOnly", (*suite).testReadOnly},
+		{"Holes", (*suite).testHoles},
+		{"Truncate", (*suite).testTruncate},
+		{"Allocate", (*suite).testAllocate},
+		{"BadRanges", (*suite).testBadRanges},
+		{"Remove", (*suite).testRemove},
+		{"RemoveOpen", (*suite).testRemoveOpen},
+		{"Rename", (*suite).testRename},
+		{"RenameOver", (*suite).testRenameOver},
+		{"RenameAcross", (*suite).testRenameAcross},
+		{"Link", (*suite).testLink},
+		{"Directories", (*suite).testDirectories},
+		{"List", (*suite).testList},
+		{"Sync", (*suite).testSync},
+		{"Lock", (*suite).testLock},
+		{"Free", (*suite).testFree},
+		{"Closed", (*suite).testClosed},
+		{"Handles", (*suite).testHandles},
+		{"Concurrent", (*suite).testConcurrent},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := &suite{T: t, Assertions: require.New(t), fs: open(t), dir: vfs.Abs(vfs.OS, t.TempDir())}
@@ -63,22 +63,22 @@ type suite struct {
 
 func (s *suite) path(name string) string { return path.Join(s.dir, name) }
 
-// write makes a file with this content.
-func (s *suite) write(name, content string) {
+// writeFile makes a file with this content.
+func (s *suite) writeFile(name, content string) {
 	f, err := s.fs.Create(s.path(name))
 	s.NoError(err)
-	s.put(f, content, 0)
+	s.writeAt(f, content, 0)
 	s.NoError(f.Close())
 }
 
-func (s *suite) put(f vfs.File, p string, off int64) {
+func (s *suite) writeAt(f vfs.File, p string, off int64) {
 	n, err := f.WriteAt([]byte(p), off)
 	s.NoError(err)
 	s.Equal(len(p), n)
 }
 
-// want checks the whole content of an open file.
-func (s *suite) want(f vfs.File, content string) {
+// wantContent checks the whole content of an open file.
+func (s *suite) wantContent(f vfs.File, content string) {
 	s.Helper()
 	size, err := f.Size()
 	s.NoError(err)
@@ -96,7 +96,7 @@ func (s *suite) wantFile(name, content string) {
 	s.Helper()
 	f, err := s.fs.Open(s.path(name))
 	s.NoError(err)
-	s.want(f, content)
+	s.wantContent(f, content)
 	s.NoError(f.Close())
 	info, err := s.fs.Stat(s.path(name))
 	s.NoError(err)
@@ -111,18 +111,18 @@ func (s *suite) wantList(dir string, names ...string) {
 	s.IsNonDecreasing(append(got, "\xff"))
 }
 
-func (s *suite) create() {
+func (s *suite) testCreate() {
 	f, err := s.fs.Create(s.path("a"))
 	s.NoError(err)
-	s.want(f, "")
-	s.put(f, "hello", 0)
-	s.want(f, "hello")
+	s.wantContent(f, "")
+	s.writeAt(f, "hello", 0)
+	s.wantContent(f, "hello")
 	s.NoError(f.Close())
 	s.wantFile("a", "hello")
 
 	f, err = s.fs.Create(s.path("a"))
 	s.NoError(err)
-	s.want(f, "")
+	s.wantContent(f, "")
 	s.NoError(f.Close())
 	s.wantFile("a", "")
 
@@ -134,7 +134,7 @@ func (s *suite) create() {
 	s.Error(err)
 }
 
-func (s *suite) missing() {
+func (s *suite) testMissing() {
 	name := s.path("none")
 	for op, do := range map[string]func() error{
 		"open":            func() error { _, err := s.fs.Open(name); return err },
@@ -152,15 +152,15 @@ func (s *suite) missing() {
 	s.wantList("")
 }
 
-func (s *suite) readWrite() {
-	s.write("a", "0123456789")
+func (s *suite) testReadWrite() {
+	s.writeFile("a", "0123456789")
 	f, err := s.fs.OpenReadWrite(s.path("a"))
 	s.NoError(err)
 	defer f.Close()
-	s.put(f, "AB", 4)
-	s.put(f, "xyz", 9)
-	s.put(f, "", 3)
-	s.want(f, "0123AB678xyz")
+	s.writeAt(f, "AB", 4)
+	s.writeAt(f, "xyz", 9)
+	s.writeAt(f, "", 3)
+	s.wantContent(f, "0123AB678xyz")
 
 	p := make([]byte, 4)
 	n, err := f.ReadAt(p, 4)
@@ -177,57 +177,57 @@ func (s *suite) readWrite() {
 	s.Zero(n)
 }
 
-func (s *suite) readOnly() {
-	s.write("a", "abc")
+func (s *suite) testReadOnly() {
+	s.writeFile("a", "abc")
 	f, err := s.fs.Open(s.path("a"))
 	s.NoError(err)
 	defer f.Close()
 	_, err = f.WriteAt([]byte("x"), 0)
 	s.Error(err)
 	s.Error(f.Truncate(0))
-	s.want(f, "abc")
+	s.wantContent(f, "abc")
 }
 
-func (s *suite) holes() {
+func (s *suite) testHoles() {
 	f, err := s.fs.Create(s.path("a"))
 	s.NoError(err)
 	defer f.Close()
-	s.put(f, "end", 10_000)
+	s.writeAt(f, "end", 10_000)
 	want := make([]byte, 10_003)
 	copy(want[10_000:], "end")
-	s.want(f, string(want))
-	s.put(f, "mid", 4095)
+	s.wantContent(f, string(want))
+	s.writeAt(f, "mid", 4095)
 	copy(want[4095:], "mid")
-	s.want(f, string(want))
+	s.wantContent(f, string(want))
 }
 
-func (s *suite) truncate() {
+func (s *suite) testTruncate() {
 	f, err := s.fs.Create(s.path("a"))
 	s.NoError(err)
 	defer f.Close()
-	s.put(f, "0123456789", 0)
+	s.writeAt(f, "0123456789", 0)
 	s.NoError(f.Truncate(4))
-	s.want(f, "0123")
+	s.wantContent(f, "0123")
 	s.NoError(f.Truncate(6))
-	s.want(f, "0123\x00\x00")
+	s.wantContent(f, "0123\x00\x00")
 	s.NoError(f.Truncate(5000))
 	s.NoError(f.Truncate(2))
-	s.put(f, "x", 5)
-	s.want(f, "01\x00\x00\x00x")
+	s.writeAt(f, "x", 5)
+	s.wantContent(f, "01\x00\x00\x00x")
 	s.NoError(f.Truncate(0))
-	s.want(f, "")
+	s.wantContent(f, "")
 	s.Error(f.Truncate(-1))
 }
 
-func (s *suite) allocate() {
+func (s *suite) testAllocate() {
 	f, err := s.fs.Create(s.path("a"))
 	s.NoError(err)
 	defer f.Close()
-	s.put(f, "abc", 0)
+	s.writeAt(f, "abc", 0)
 	s.NoError(f.Allocate(0, 8))
-	s.want(f, "abc\x00\x00\x00\x00\x00")
+	s.wantContent(f, "abc\x00\x00\x00\x00\x00")
 	s.NoError(f.Allocate(1, 2))
-	s.want(f, "abc\x00\x00\x00\x00\x00")
+	s.wantContent(f, "abc\x00\x00\x00\x00\x00")
 	s.NoError(f.Allocate(8192, 4096))
 	f.WriteBack(0, 8)
 	f.WriteBack(1<<40, 1) // behind the end: a hint all the same
@@ -240,7 +240,7 @@ func (s *suite) allocate() {
 	s.Error(f.Allocate(0, 0))
 }
 
-func (s *suite) badRanges() {
+func (s *suite) testBadRanges() {
 	f, err := s.fs.Create(s.path("a"))
 	s.NoError(err)
 	defer f.Close()
@@ -249,18 +249,18 @@ func (s *suite) badRanges() {
 	_, err = f.ReadAt(make([]byte, 1), -1)
 	s.Error(err)
 	s.NotEqual(io.EOF, err)
-	s.want(f, "")
+	s.wantContent(f, "")
 }
 
-func (s *suite) remove() {
-	s.write("a", "x")
+func (s *suite) testRemove() {
+	s.writeFile("a", "x")
 	s.NoError(s.fs.Remove(s.path("a")))
 	_, err := s.fs.Stat(s.path("a"))
 	s.ErrorIs(err, fs.ErrNotExist)
 	s.ErrorIs(s.fs.Remove(s.path("a")), fs.ErrNotExist)
 
 	s.NoError(s.fs.MkdirAll(s.path("d")))
-	s.write("d/a", "x")
+	s.writeFile("d/a", "x")
 	s.Error(s.fs.Remove(s.path("d")))
 	s.wantFile("d/a", "x")
 	s.NoError(s.fs.Remove(s.path("d/a")))
@@ -268,10 +268,10 @@ func (s *suite) remove() {
 	s.wantList("")
 }
 
-// removeOpen: an open file outlives its name. Where the system does not allow
+// testRemoveOpen: an open file outlives its name. Where the system does not allow
 // it, the removal fails, or takes effect when the file is closed.
-func (s *suite) removeOpen() {
-	s.write("a", "old")
+func (s *suite) testRemoveOpen() {
+	s.writeFile("a", "old")
 	f, err := s.fs.OpenReadWrite(s.path("a"))
 	s.NoError(err)
 	defer f.Close()
@@ -281,15 +281,15 @@ func (s *suite) removeOpen() {
 	if names, _ := s.fs.List(s.dir); runtime.GOOS == "windows" && len(names) > 0 {
 		s.Skip("the volume keeps the name of an open file, as FAT, older versions of Windows and Wine do")
 	}
-	s.write("a", "new")
-	s.put(f, "O", 0)
+	s.writeFile("a", "new")
+	s.writeAt(f, "O", 0)
 	s.NoError(f.Sync())
-	s.want(f, "Old")
+	s.wantContent(f, "Old")
 	s.wantFile("a", "new")
 }
 
-func (s *suite) rename() {
-	s.write("a", "x")
+func (s *suite) testRename() {
+	s.writeFile("a", "x")
 	s.NoError(s.fs.Rename(s.path("a"), s.path("b")))
 	s.wantList("", "b")
 	s.wantFile("b", "x")
@@ -299,9 +299,9 @@ func (s *suite) rename() {
 	s.wantList("", "b")
 }
 
-func (s *suite) renameOver() {
-	s.write("a", "new")
-	s.write("b", "old")
+func (s *suite) testRenameOver() {
+	s.writeFile("a", "new")
+	s.writeFile("b", "old")
 	s.NoError(s.fs.Rename(s.path("a"), s.path("b")))
 	s.wantList("", "b")
 	s.wantFile("b", "new")
@@ -313,11 +313,11 @@ func (s *suite) renameOver() {
 	s.wantFile("b", "new")
 }
 
-func (s *suite) renameAcross() {
+func (s *suite) testRenameAcross() {
 	s.NoError(s.fs.MkdirAll(s.path("d")))
 	s.NoError(s.fs.MkdirAll(s.path("e/f")))
-	s.write("d/a", "x")
-	s.write("e/a", "y")
+	s.writeFile("d/a", "x")
+	s.writeFile("e/a", "y")
 	s.NoError(s.fs.Rename(s.path("d/a"), s.path("e/a")))
 	s.wantList("d")
 	s.wantList("e", "a", "f")
@@ -329,32 +329,32 @@ func (s *suite) renameAcross() {
 	s.Error(s.fs.Rename(s.path("d"), s.path("d/e/d")))
 }
 
-func (s *suite) link() {
+func (s *suite) testLink() {
 	s.NoError(s.fs.MkdirAll(s.path("d")))
-	s.write("a", "x")
+	s.writeFile("a", "x")
 	s.NoError(s.fs.Link(s.path("a"), s.path("d/b")))
 	s.wantFile("d/b", "x")
 	f, err := s.fs.OpenReadWrite(s.path("d/b"))
 	s.NoError(err)
-	s.put(f, "both", 0)
+	s.writeAt(f, "both", 0)
 	s.NoError(f.Close())
 	s.wantFile("a", "both")
 	s.NoError(s.fs.Remove(s.path("a")))
 	s.wantFile("d/b", "both")
 
-	s.write("c", "y")
+	s.writeFile("c", "y")
 	s.ErrorIs(s.fs.Link(s.path("c"), s.path("d/b")), fs.ErrExist)
 	s.wantFile("d/b", "both")
 	s.Error(s.fs.Link(s.path("d"), s.path("e")))
 }
 
-func (s *suite) directories() {
+func (s *suite) testDirectories() {
 	s.NoError(s.fs.MkdirAll(s.path("d/e/f")))
 	s.NoError(s.fs.MkdirAll(s.path("d/e/f")))
 	info, err := s.fs.Stat(s.path("d/e"))
 	s.NoError(err)
 	s.True(info.Dir)
-	s.write("file", "x")
+	s.writeFile("file", "x")
 	s.Error(s.fs.MkdirAll(s.path("file")))
 	s.Error(s.fs.MkdirAll(s.path("file/d")))
 	_, err = s.fs.List(s.path("file"))
@@ -363,30 +363,30 @@ func (s *suite) directories() {
 	s.Error(err)
 }
 
-func (s *suite) list() {
+func (s *suite) testList() {
 	s.wantList("")
 	for _, name := range []string{"b", "a", "c", "10", "9"} {
-		s.write(name, name)
+		s.writeFile(name, name)
 	}
 	s.NoError(s.fs.MkdirAll(s.path("d/inner")))
 	s.wantList("", "10", "9", "a", "b", "c", "d")
 }
 
-func (s *suite) sync() {
+func (s *suite) testSync() {
 	f, err := s.fs.Create(s.path("a"))
 	s.NoError(err)
 	defer f.Close()
 	s.NoError(f.Sync())
-	s.put(f, "x", 0)
+	s.writeAt(f, "x", 0)
 	s.NoError(f.SyncData())
-	s.put(f, "y", 1)
+	s.writeAt(f, "y", 1)
 	s.NoError(f.Sync())
 	s.NoError(f.Sync())
 	s.NoError(s.fs.SyncDir(s.dir))
-	s.want(f, "xy")
+	s.wantContent(f, "xy")
 }
 
-func (s *suite) lock() {
+func (s *suite) testLock() {
 	l, err := s.fs.Lock(s.path("lock"))
 	s.NoError(err)
 	_, err = s.fs.Lock(s.path("lock"))
@@ -404,7 +404,7 @@ func (s *suite) lock() {
 	s.NoError(again.Close())
 }
 
-func (s *suite) free() {
+func (s *suite) testFree() {
 	n, err := s.fs.Free(s.dir)
 	s.NoError(err)
 	s.Positive(n)
@@ -412,7 +412,7 @@ func (s *suite) free() {
 	s.Error(err)
 }
 
-func (s *suite) closed() {
+func (s *suite) testClosed() {
 	f, err := s.fs.Create(s.path("a"))
 	s.NoError(err)
 	s.NoError(f.Close())
@@ -430,25 +430,25 @@ func (s *suite) closed() {
 	}
 }
 
-// handles of one file see each other's writes at once.
-func (s *suite) handles() {
-	s.write("a", "one")
+// testHandles of one file see each other's writes at once.
+func (s *suite) testHandles() {
+	s.writeFile("a", "one")
 	r, err := s.fs.Open(s.path("a"))
 	s.NoError(err)
 	defer r.Close()
 	w, err := s.fs.OpenReadWrite(s.path("a"))
 	s.NoError(err)
 	defer w.Close()
-	s.put(w, "two more", 0)
-	s.want(r, "two more")
+	s.writeAt(w, "two more", 0)
+	s.wantContent(r, "two more")
 	s.NoError(s.fs.Rename(s.path("a"), s.path("b")))
-	s.put(w, "2", 0)
-	s.want(r, "2wo more")
+	s.writeAt(w, "2", 0)
+	s.wantContent(r, "2wo more")
 	s.wantFile("b", "2wo more")
 }
 
-// concurrent writers and readers of one file, each in its own range.
-func (s *suite) concurrent() {
+// testConcurrent writers and readers of one file, each in its own range.
+func (s *suite) testConcurrent() {
 	const writers, writes, size = 4, 50, 100
 	f, err := s.fs.Create(s.path("a"))
 	s.NoError(err)
@@ -464,21 +464,21 @@ func (s *suite) concurrent() {
 				}
 				off := int64(w * size)
 				_, err := f.WriteAt(p, off)
-				s.check(err)
+				s.reportError(err)
 				_, err = f.ReadAt(q, off)
-				s.check(err)
+				s.reportError(err)
 				if string(p) != string(q) {
 					s.T.Errorf("writer %d reads something else than it wrote", w)
 				}
 			}
-			s.check(f.SyncData())
+			s.reportError(f.SyncData())
 		})
 	}
 	wg.Wait()
 }
 
-// check reports an error without ending the goroutine.
-func (s *suite) check(err error) {
+// reportError reports an error without ending the goroutine.
+func (s *suite) reportError(err error) {
 	if err != nil {
 		s.T.Error(err)
 	}
