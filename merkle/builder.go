@@ -9,26 +9,29 @@ import (
 )
 
 const (
-	entryBytes = 8 + DigestBytes // a record's part of what its leaf hashes
+	entryBytes = 8 + DigestBytes // bytes hashed per record: token and digest
 	bufEntries = 32
 )
 
-// A Builder makes a [Tree] of a stream of records. Its memory is that of the tree,
-// however many records a leaf gets.
+// A Builder builds a [Tree] from a stream of records. Its memory use depends only on the tree's shape, not on the
+// number of records in a leaf.
 type Builder struct {
 	tree      *Tree
-	leaf      uint64 // being filled
-	leafEnd   uint64 // last token of that leaf
-	lastToken uint64 // token added last
+	leaf      uint64 // index of the current leaf
+	leafEnd   uint64 // last token in the current leaf's range
+	lastToken uint64
 	done      bool
 
-	buf          []byte    // what the leaf hashes: prefix, then (token 8 | digest 16) by record
-	overflowHash hash.Hash // has taken what did not fit buf
-	overflowed   bool      // long has taken some
+	// buf holds the hash input of the current leaf: leafPrefix, then each record's token and digest.
+	buf []byte
+	// overflowHash consumes the contents of buf whenever buf fills up.
+	overflowHash hash.Hash
+	// overflowed is set once part of the current leaf has been written to overflowHash.
+	overflowed bool
 }
 
-// NewBuilder returns a builder of a tree of this shape, which comes from [NewShape] or
-// [DecodeShape]. It panics for a shape that cannot be.
+// NewBuilder returns a builder for a tree of shape s, which should come from [NewShape] or [DecodeShape]. It panics
+// if the shape is invalid.
 func NewBuilder(s Shape) *Builder {
 	if !s.valid() {
 		panic(fmt.Sprintf("merkle: no shape: %+v", s))
@@ -44,9 +47,8 @@ func NewBuilder(s Shape) *Builder {
 	return b
 }
 
-// Add takes the next record. Records come in the order of (token, key), which must
-// be the same on all replicas for records that are equal; their digests tell keys
-// apart. It fails for a token outside the shape's range or before the last one.
+// Add adds the next record. Records must be added in (token, key) order, and all replicas must use the same order.
+// The digest must cover the key. Add fails if token is outside the shape's range or less than the previous token.
 func (b *Builder) Add(token uint64, d Digest) error {
 	if token < b.lastToken || token > b.tree.shape.Hi {
 		return fmt.Errorf("merkle: token %x after %x in a range that ends at %x: add records in token order", token, b.lastToken, b.tree.shape.Hi)
@@ -70,10 +72,10 @@ func (b *Builder) Add(token uint64, d Digest) error {
 	return nil
 }
 
-// finishLeaf ends the leaf being filled.
+// finishLeaf stores the digest of the current leaf in the tree.
 func (b *Builder) finishLeaf() {
 	if len(b.buf) == 1 && !b.overflowed {
-		return // no records: stays the zero Digest
+		return // An empty leaf keeps the zero Digest.
 	}
 	digest := &b.tree.nodes[nodesAbove(int(b.tree.shape.Depth))+b.leaf]
 	if b.overflowed {
@@ -88,7 +90,7 @@ func (b *Builder) finishLeaf() {
 	b.buf = append(b.buf[:0], leafPrefix)
 }
 
-// Tree ends the stream and returns the tree of all that was added.
+// Tree finishes the tree and returns it. No more records can be added.
 func (b *Builder) Tree() *Tree {
 	if !b.done {
 		b.finishLeaf()

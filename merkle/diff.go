@@ -8,48 +8,55 @@ import (
 	"slices"
 )
 
-// A Difference is a record that only one side has. A record of which the two sides
-// have different versions makes two.
+// A Difference is a record that only one side has. If the two sides have different versions of a record, each
+// version is reported as a Difference.
 type Difference struct {
 	Token uint64
-	Short uint64 // its digest under the salt, which tells it from others of its token
-	Here  bool   // the asker has it, the other side lacks it; else the reverse
+	// Short is the record's salted digest, which distinguishes it from other records with the same token.
+	Short uint64
+	// Here is true if only the requester has the record, and false if only the peer has it.
+	Here bool
 }
 
-// A Diff is one comparison of two trees of one shape, on the asker's side: it asks
-// for ever smaller parts of the other tree.
+// A Diff is the requester's state in a comparison of two trees of the same shape. It requests successively smaller
+// parts of the peer's tree.
 //
 //	NewDiff ──> children of differing nodes, level by level ──> records of the leaves ──> done
 //	   │ roots equal                                               │   ^
 //	   └──────────────────────────> done            oversized leaf └───┘ slices
 //
-// Send what Request gives to the other side, hand the bytes of its [Tree.Answer] to
-// Step, and go on until Done. Same replies, same requests. Not for concurrent use.
+// Send the output of Request to the peer, pass the result of its [Tree.Answer] to Step, and repeat until Done. The
+// same replies always lead to the same requests. A Diff is not safe for concurrent use.
 type Diff struct {
 	tree *Tree
 	salt Salt
 	read Reader
 
-	level       int         // of todo
-	todo        []uint32    // differing nodes not yet looked into, ascending
-	next        []uint32    // those found in the level below
-	splitLeaves []splitLeaf // oversized leaves being compared, the innermost part last
+	// level is the tree level of the nodes in todo.
+	level int
+	// todo lists the differing nodes that have not been examined yet, in ascending order.
+	todo []uint32
+	// next collects the differing nodes of the next level.
+	next []uint32
+	// splitLeaves is a stack of the oversized leaves being compared, with the innermost split last.
+	splitLeaves []splitLeaf
 
-	pending      diffRequest // the open one; no indexes: none
+	// pending is the request that awaits a reply. Its indexes are empty if there is none.
+	pending      diffRequest
 	ranges       []Range
 	contradicted []Range
 }
 
-// A splitLeaf is slices of a leaf that differ.
+// A splitLeaf is an oversized leaf that was split into slices. indexes lists the slices of span that differ.
 type splitLeaf struct {
 	leaf    uint32
 	span    Range
 	indexes []uint32
 }
 
-// NewDiff compares t with a tree of the same shape whose root is root. The records of
-// differing leaves are read with read; a nil read ends the comparison with the
-// [Diff.Ranges] of these leaves.
+// NewDiff starts comparing t with a peer's tree that has the same shape and the given root. It uses read to list
+// the records of differing leaves. If read is nil, the comparison ends once those leaves are known; see
+// [Diff.Ranges].
 func NewDiff(t *Tree, root Digest, salt Salt, read Reader) *Diff {
 	d := &Diff{tree: t, salt: salt, read: read}
 	if t.Root() != root {
@@ -59,7 +66,7 @@ func NewDiff(t *Tree, root Digest, salt Salt, read Reader) *Diff {
 	return d
 }
 
-// startLevel starts with a level.
+// startLevel advances the comparison to a tree level. At the leaf level, it records the token ranges that differ.
 func (d *Diff) startLevel(level int) {
 	d.level = level
 	if level < int(d.tree.shape.Depth) {
@@ -78,21 +85,20 @@ func (d *Diff) startLevel(level int) {
 	}
 }
 
-// Done says whether all differences were found.
+// Done reports whether all differences have been found.
 func (d *Diff) Done() bool { return len(d.todo) == 0 && len(d.splitLeaves) == 0 }
 
-// Ranges are the leaves that differ, in token order, adjacent ones joined. They are
-// complete as soon as the first request for records is made. Do not modify.
+// Ranges returns the token ranges of the differing leaves, sorted and with adjacent ranges merged. The list is
+// complete once the first request for records is made. The slice must not be modified.
 func (d *Diff) Ranges() []Range { return d.ranges }
 
-// Contradicted are ranges in which the digests differ and what they are made of does
-// not: one of the trees is damaged, or a Reader does not read what the tree was built
-// of. All true differences are found nevertheless. Build both trees anew, and compare
-// again. Do not modify.
+// Contradicted returns the ranges whose digests differ although their children or records are equal. Either a tree
+// is corrupt, or a Reader is not reading the snapshot that its tree was built from. All real differences are still
+// found. Rebuild both trees and compare again. The slice must not be modified.
 func (d *Diff) Contradicted() []Range { return d.contradicted }
 
-// Request appends the next request, at most [MaxRequestBytes], to dst, and nothing if
-// the comparison is done. Until Step it is the same again.
+// Request appends the next request, at most [MaxRequestBytes] long, to dst. It appends nothing if the comparison is
+// done. Until Step is called, it produces the same request each time.
 func (d *Diff) Request(dst []byte) []byte {
 	if d.Done() {
 		return dst
@@ -109,10 +115,11 @@ func (d *Diff) Request(dst []byte) []byte {
 	return d.pending.append(dst)
 }
 
-// Step takes the reply to the last request and calls found for each difference that
-// it shows, in no particular order, but always the same. found may be nil if the Diff
-// has no Reader. The reply is not kept. After an error (that of the Reader, or
-// [ErrMalformed]) the comparison cannot go on; what was found is true.
+// Step processes the reply to the last request and calls found for each difference, in an unspecified but
+// deterministic order. found may be nil if the Diff has no Reader. Step does not retain reply.
+//
+// After an error from the Reader or [ErrMalformed], the comparison cannot continue, but the differences already
+// reported are valid.
 func (d *Diff) Step(reply []byte, found func(Difference)) error {
 	asked := d.pending
 	d.pending = diffRequest{}
@@ -155,7 +162,7 @@ func (d *Diff) handleNodesReply(asked *diffRequest, reply []byte) error {
 func (d *Diff) handleLeavesReply(asked *diffRequest, reply []byte, found func(Difference)) error {
 	for k, i := range asked.indexes {
 		if len(reply) == 0 && k > 0 {
-			return nil // the rest is asked for again
+			return nil // The next request asks for the remaining leaves.
 		}
 		s := selectWholeLeaf(d.tree.shape.leafRange(i), d.salt)
 		entries, parts, rest, err := decodeListing(reply, &s)
@@ -202,7 +209,7 @@ func rejectTrailingBytes(reply []byte) error {
 	return nil
 }
 
-// compare compares the selected records with their listing by the other side.
+// compare compares the selected local records with the peer's record list or slice digests.
 func (d *Diff) compare(leaf uint32, s *selection, theirs []entry, theirParts []uint64, found func(Difference)) error {
 	var differ bool
 	var err error
@@ -238,7 +245,8 @@ func (d *Diff) compareSlices(leaf uint32, s *selection, theirs []uint64) (differ
 	return true, nil
 }
 
-// compareEntries sorts theirs. It needs memory for theirs only, which are few.
+// compareEntries calls found for each record that only one side has. It sorts theirs in place and streams the local
+// records, so its memory use depends only on len(theirs).
 func (d *Diff) compareEntries(s *selection, theirs []entry, found func(Difference)) (differ bool, err error) {
 	slices.SortFunc(theirs, entry.compare)
 	matched := make([]bool, len(theirs))
@@ -267,11 +275,10 @@ func (e entry) compare(f entry) int {
 }
 
 var (
-	// ErrMalformed says that bytes are not what this package made for their
-	// purpose: give up the comparison, or build the tree anew.
+	// ErrMalformed is returned for an invalid message or encoded tree. Abandon the comparison or rebuild the tree.
 	ErrMalformed = errors.New("merkle: malformed bytes")
 
-	// ErrShape says that a request is about a tree of another shape: agree on the
-	// shape, and build both trees anew.
+	// ErrShape is returned for a request about a tree of a different shape. Agree on a shape and rebuild both
+	// trees.
 	ErrShape = errors.New("merkle: the two trees differ in shape")
 )

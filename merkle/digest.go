@@ -8,27 +8,24 @@ import (
 // DigestBytes is the size of a [Digest].
 const DigestBytes = 16
 
-// A Digest is a SHA-256 hash cut to its first 128 bits. The zero Digest stands for
-// a part of a tree without records.
+// A Digest is a SHA-256 hash truncated to 128 bits. The zero Digest represents a subtree without records.
 type Digest [DigestBytes]byte
 
-// Sum is the digest of data: of a record, if data is an encoding of its key and its
-// logical content that is equal on all replicas that hold it.
+// Sum returns the digest of data. For a record, data must encode the key and the logical content identically on
+// every replica.
 func Sum(data []byte) Digest {
 	sum := sha256.Sum256(data)
 	return Digest(sum[:DigestBytes])
 }
 
-// A Salt is 16 random bytes, drawn anew by the asker of each comparison, once both
-// trees are built. Digests travel as 8 bytes of SHA-256(salt, digest): whoever wrote
-// the records could not know the salt, so whatever the records are, a difference
-// stays unseen with a chance of 2^-64. Without salt 2^32 trials would find two
-// records with equal 8 bytes.
+// A Salt is 16 random bytes that the requester chooses for each comparison, after both trees are built. Digests are
+// sent as 8 bytes of SHA-256(salt, digest). Writers cannot know the salt, so for any records a difference is missed
+// with probability 2^-64. Without a salt, 2^32 attempts would find two records that collide in 8 bytes.
 type Salt [16]byte
 
 const shortBytes = 8
 
-// Short is the short form of d under the salt, zero for the zero Digest.
+// Short returns the 8-byte salted hash of d, or zero for the zero Digest.
 func (s Salt) Short(d Digest) uint64 {
 	if d == (Digest{}) {
 		return 0
@@ -40,14 +37,14 @@ func (s Salt) Short(d Digest) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// First bytes of what is hashed for leaves and for inner nodes (RFC 6962, section
-// 2.1), so that neither can be taken for the other.
+// The hash inputs of leaves and inner nodes start with different prefixes, so that one cannot be mistaken for the
+// other (RFC 6962, section 2.1).
 const (
 	leafPrefix = 0
 	nodePrefix = 1
 )
 
-// nodeDigest is the digest of an inner node with these children.
+// nodeDigest returns the digest of an inner node with the given children.
 func nodeDigest(children []Digest) Digest {
 	var b [1 + Fanout*DigestBytes]byte
 	b[0] = nodePrefix

@@ -1,12 +1,10 @@
-// Package merkle finds what differs between two replicas of a range of tokens, moving
-// bytes in proportion to the difference.
+// Package merkle uses Merkle trees to find the records that differ between two replicas of a token range. The bytes
+// exchanged are proportional to the difference.
 //
-// Records are ordered by (token, key), and tokens, hashes of the keys, are spread
-// evenly. So the tree is fixed: the range is cut in four, each part in four, down to
-// leaves of 1 to 4 records on average, as deep as the larger replica needs
-// ([NewShape]). It is built in one pass over the records ([Builder]). A leaf is the
-// digest of its records in order, (token, digest) after (token, digest); a node is the
-// digest of its children.
+// Records are ordered by (token, key). Tokens are hashes of keys and evenly distributed, so the tree has a fixed
+// shape. The range is split into four parts recursively, until the leaves of the larger replica hold 1 to 4 records
+// on average ([NewShape]). A [Builder] builds the tree in one pass over the records. A leaf is the digest of its
+// records' (token, digest) pairs in order. An inner node is the digest of its children.
 //
 //	level 0                      root
 //	             ┌────────────┬───┴────────┬────────────┐
@@ -16,15 +14,14 @@
 //	tokens   lo ├──┬──┬──┬──┤──┬──┬──┬──┤──┬──╳──┬──┤──┬──┬──┬──┤ hi
 //	                                          └ leaf: (token, digest) (token, digest) ...
 //
-// A digest is 128 bits of SHA-256, of a record's logical content and not of its bytes
-// on a disk. Since a leaf hashes the concatenation, nobody can choose records that
-// cancel out, as they do when digests are added or xored. Equal roots mean equal
-// records.
+// A digest is 128 bits of SHA-256. It covers a record's logical content, not its bytes on disk. A leaf hashes the
+// concatenation of its records, so an attacker cannot choose records that cancel out, which is possible when
+// digests are added or XORed. Equal roots mean equal records.
 //
-// One side asks ([Diff]), the other answers ([Tree.Answer]); both are pure values, and
-// the messages are bytes. The asker goes down from the root into what differs, then
-// gets lists of the records in the leaves that differ, and names each [Difference].
-// In messages digests are 8 bytes long, under a [Salt].
+// One side sends requests ([Diff]) and the other answers them ([Tree.Answer]). Neither does any I/O; messages are
+// byte slices. The requester descends from the root into the nodes that differ, fetches the record lists of the
+// differing leaves, and reports each [Difference]. Messages carry short digests, which are 8 bytes long and depend
+// on a [Salt].
 //
 // Many keys with the same token, perhaps chosen by an attacker, make a leaf that cannot
 // be split by token. Above [MaxEntries] records it is split into [Slices] by the

@@ -7,34 +7,34 @@ import (
 	"math/bits"
 )
 
-// Bounds of messages. All but hostile replies stay far below.
+// These constants limit the size of messages. Typical replies are far smaller.
 const (
-	// MaxItems is the number of nodes, leaves or slices that one request names.
+	// MaxItems is the maximum number of nodes, leaves or slices in one request.
 	MaxItems = 4096
 
-	// MaxRequestBytes: a header, a range, and at most 4 bytes for each item.
+	// MaxRequestBytes is the maximum size of a request: a header, a range, and up to 4 bytes per item.
 	MaxRequestBytes = shapeBytes + 16 + 1 + 2*binary.MaxVarintLen32 + 16 + 4*MaxItems
 
-	// MaxReplyBytes bounds what Answer appends.
+	// MaxReplyBytes is the maximum size of a reply from [Tree.Answer].
 	MaxReplyBytes = 256 << 10
 
-	// MaxEntries is the number of records listed for one leaf, or for the slices of
-	// one leaf, in one reply. Where there are more, slices are compared first.
+	// MaxEntries is the maximum number of records that a reply lists for one leaf. A larger leaf is split into
+	// slices, whose digests are compared first.
 	MaxEntries = 12 << 10
 )
 
-// A diffRequest asks for the children of inner nodes, for the records of leaves, or
-// for the records in some slices of a leaf.
+// A diffRequest asks for the children of inner nodes, the records of leaves, or the records in some slices of a
+// leaf.
 //
 //	shape 17 | salt 16 | level 1 | indexes                     inner nodes, leaves
 //	shape 17 | salt 16 | 0xff    | leaf 4 | span 16 | indexes  slices of span
 //
-// Indexes are: uvarint count, from 1 to MaxItems, then as uvarints the first index
-// and for each later one the gap to the one before it, less one.
+// The indexes are encoded as uvarints: the count (1 to MaxItems), the first index, and for each later index its
+// distance from the previous index minus one.
 type diffRequest struct {
 	shape   Shape
 	salt    Salt
-	level   int // of the nodes; sliced: slices
+	level   int // tree level of the requested nodes, or sliceLevel
 	leaf    uint32
 	span    Range
 	indexes []uint32
@@ -92,7 +92,7 @@ func decodeRequest(data []byte) (q diffRequest, err error) {
 	return q, err
 }
 
-// decodeIndexes decodes all of data: ascending indexes below limit.
+// decodeIndexes decodes a list of ascending indexes below limit, which must fill all of data.
 func decodeIndexes(data []byte, limit uint64) ([]uint32, error) {
 	count, n := binary.Uvarint(data)
 	if n <= 0 || count == 0 || count > MaxItems || count > uint64(len(data)-n) {
@@ -116,8 +116,8 @@ func decodeIndexes(data []byte, limit uint64) ([]uint32, error) {
 	return indexes, nil
 }
 
-// Replies name nothing: they answer the items of the request in order, as many as
-// fit, at least one.
+// A reply contains no indexes. It answers the request's items in order, as many as fit but at least one. A "short"
+// is an 8-byte salted digest.
 //
 //	inner nodes  for each: shorts of its children, 4 × 8
 //	leaves       for each: listing
@@ -126,9 +126,9 @@ func decodeIndexes(data []byte, limit uint64) ([]uint32, error) {
 //	listing      uvarint 2·count   | count × (token - leaf.Lo, as wide as leaf.Hi - leaf.Lo needs | short 8)
 //	listing      uvarint 1         | shorts of the slices of all that was asked for, 4096 × 8
 
-// Answer appends the reply to a request to dst, at most [MaxReplyBytes]. Requests are
-// checked: [ErrMalformed], [ErrShape]. A request for records reads them with read; an
-// error of read is returned.
+// Answer appends the reply to request, at most [MaxReplyBytes] long, to dst. It returns [ErrMalformed] or
+// [ErrShape] for an invalid request. If the request asks for records, Answer calls read and returns any error from
+// it.
 func (t *Tree) Answer(dst, request []byte, read Reader) ([]byte, error) {
 	q, err := decodeRequest(request)
 	if err != nil {
@@ -204,11 +204,11 @@ func appendListing(dst []byte, s *selection, entries []entry, parts *sliceDigest
 	return dst
 }
 
-// tokenBytes is the width of the tokens in the listing of a leaf.
+// tokenBytes returns the number of bytes needed to encode a token as an offset into leaf.
 func tokenBytes(leaf Range) int { return (bits.Len64(leaf.Hi-leaf.Lo) + 7) / 8 }
 
-// decodeListing decodes the listing at the start of data: entries of the selection,
-// or the shorts of its slices.
+// decodeListing decodes the listing at the start of data. It returns either the selected records or the short
+// digests of their slices.
 func decodeListing(data []byte, s *selection) (entries []entry, parts []uint64, rest []byte, err error) {
 	head, n := binary.Uvarint(data)
 	data = data[max(n, 0):]

@@ -8,25 +8,24 @@ import (
 	"slices"
 )
 
-// A Reader hands the records of a range of tokens, both ends included, to each, in
-// the order of (token, key), and with the digests that the tree was built of: it
-// reads the same snapshot. It is never asked for tokens outside the tree's shape.
+// A Reader calls each for every record with a token in [lo, hi], in (token, key) order. It must read the snapshot
+// that the tree was built from and produce the same digests. It is never asked for tokens outside the tree's range.
 type Reader func(lo, hi uint64, each func(token uint64, d Digest)) error
 
-// Slices is the number of parts that the records of an oversized leaf are put into.
+// Slices is the number of parts into which an oversized leaf is split.
 const Slices = 4096
 
-// A selection is the records of a leaf whose shorts lie in span and, if indexes are
-// given, in one of these slices of span. Shorts are random to whoever wrote the
-// records, so slices cut evenly what tokens do not.
+// A selection identifies the records of a leaf whose short (salted) digests lie in span, optionally restricted to
+// some slices of span. Writers cannot predict short digests, so slices divide the records evenly even if their
+// tokens collide.
 type selection struct {
-	leaf    Range
-	salt    Salt
-	span    Range
-	indexes []uint32 // ascending; empty: all of span
+	leaf Range
+	salt Salt
+	span Range
+	// indexes lists the selected slices in ascending order. If it is empty, all of span is selected.
+	indexes []uint32
 }
 
-// selectWholeLeaf selects all records of a leaf.
 func selectWholeLeaf(leaf Range, salt Salt) selection {
 	return selection{leaf: leaf, salt: salt, span: Range{0, math.MaxUint64}}
 }
@@ -42,15 +41,14 @@ func (s *selection) contains(short uint64) bool {
 	return ok
 }
 
-// sliceCount is the number of slices of span that hold shorts: fewer than Slices where
-// the span is that small.
+// sliceCount returns the number of non-empty slices of span. It is less than Slices for a very small span.
 func sliceCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) + 1 }
 
-// An entry is a record as it is listed.
+// An entry identifies a record in a reply by its token and short digest.
 type entry struct{ token, short uint64 }
 
-// scan hands each selected record to each. Whether one is selected is judged when it
-// is read, so each may narrow the selection.
+// scan calls each for every selected record. It checks the selection as each record is read, so the callback may
+// narrow the selection.
 func (s *selection) scan(read Reader, each func(e entry, d Digest)) error {
 	var outside error
 	err := read(s.leaf.Lo, s.leaf.Hi, func(token uint64, d Digest) {
@@ -68,10 +66,10 @@ func (s *selection) scan(read Reader, each func(e entry, d Digest)) error {
 	return outside
 }
 
-// halveSlices drops the later half of the indexes.
+// halveSlices deselects the second half of the selected slices.
 func (s *selection) halveSlices() { s.indexes = s.indexes[:len(s.indexes)/2] }
 
-// singleSpan is the span of a selection that has one index or none.
+// singleSpan returns the range of short digests that s selects. s must have at most one index.
 func (s *selection) singleSpan() Range {
 	if len(s.indexes) == 0 {
 		return s.span
@@ -79,12 +77,12 @@ func (s *selection) singleSpan() Range {
 	return s.span.part(Slices, uint64(s.indexes[0]))
 }
 
-var maxEntries = MaxEntries // less in tests
+var maxEntries = MaxEntries // Tests lower this limit.
 
-// list reads at most MaxEntries records. If there are more it narrows the selection,
-// and if that does not help it gives their slices instead.
+// list returns up to MaxEntries selected records. If there are more, it narrows the selection. If that is not
+// enough, it splits the records into slices and returns the slices' digests instead.
 func (s *selection) list(read Reader) (entries []entry, parts *sliceDigests, err error) {
-	var digests []Digest // of entries
+	var digests []Digest // full digest of each entry
 	err = s.scan(read, func(e entry, d Digest) {
 		if parts != nil {
 			parts.add(e, d)
@@ -122,7 +120,8 @@ func (s *selection) list(read Reader) (entries []entry, parts *sliceDigests, err
 	return entries, parts, nil
 }
 
-// sliceDigests are digests of the slices of a span: each a chain over its records in order.
+// sliceDigests holds one digest for each slice of a span. Each digest is a hash chain over the slice's records in
+// order.
 type sliceDigests struct {
 	span   Range
 	chains []Digest

@@ -11,25 +11,27 @@ const (
 	// the fewest bytes, and 4 needs half the round trips.
 	Fanout = 4
 
-	// LeafRecords is the number of records that a leaf holds at most, on average.
+	// LeafRecords is the maximum average number of records per leaf.
 	LeafRecords = 4
 
-	// MaxDepth bounds a tree to 4^10 leaves, 22 MiB. Above 4 million records leaves
-	// hold more than LeafRecords: cut the range, and compare part by part.
+	// MaxDepth limits a tree to 4^10 leaves, or 22 MiB. With more than 4 million records, leaves exceed
+	// LeafRecords; split the range and compare each part separately.
 	MaxDepth = 10
 
 	shapeBytes = 17
 )
 
-// A Range is the tokens from Lo to Hi, both included.
+// A Range is an inclusive range of tokens.
 type Range struct{ Lo, Hi uint64 }
 
-// A Range is cut into n parts, n a power of two, of equal size but for the last one.
+// The following methods divide a Range into n parts, where n is a power of two. All parts except the last have the
+// same size.
 
-// maxPartOffset is the size of a part less one, which fits even if a part is everything.
+// maxPartOffset returns the size of each of the n parts minus one. The size itself would overflow for a part that
+// spans all tokens.
 func (r Range) maxPartOffset(n uint64) uint64 { return (r.Hi - r.Lo) / n }
 
-// partIndex says which of the n parts holds x.
+// partIndex returns the index of the part that contains x when r is divided into n parts.
 func (r Range) partIndex(n, x uint64) uint64 {
 	if n == 1 {
 		return 0
@@ -37,7 +39,7 @@ func (r Range) partIndex(n, x uint64) uint64 {
 	return (x - r.Lo) / (r.maxPartOffset(n) + 1)
 }
 
-// part is part i of n.
+// part divides r into n parts and returns part i.
 func (r Range) part(n, i uint64) Range {
 	size := r.maxPartOffset(n)
 	offset := i * (size + 1)
@@ -46,15 +48,15 @@ func (r Range) part(n, i uint64) Range {
 
 func (r Range) contains(x uint64) bool { return r.Lo <= x && x <= r.Hi }
 
-// A Shape says what a tree covers and where it is cut. Only trees of one shape can
-// be compared, so both sides agree on it before they build.
+// A Shape is the token range and depth of a tree. Only trees of the same shape can be compared, so both sides must
+// agree on it before building.
 type Shape struct {
 	Range
 	Depth uint8 // levels below the root; the tree has 4^Depth leaves
 }
 
-// NewShape is the shape for so many records between lo and hi, both included. Give
-// it the larger of the two sides' counts; an estimate will do.
+// NewShape returns a shape suitable for the given number of records with tokens in [lo, hi]. Pass the larger of the
+// two sides' record counts; an estimate is enough.
 func NewShape(lo, hi, records uint64) Shape {
 	s := Shape{Range: Range{lo, hi}}
 	for s.Depth < MaxDepth && records > LeafRecords*s.leafCount() {
@@ -66,7 +68,7 @@ func NewShape(lo, hi, records uint64) Shape {
 	return s
 }
 
-// valid says whether s is a shape all leaves of which cover tokens.
+// valid reports whether s is within the limits and every leaf covers at least one token.
 func (s Shape) valid() bool {
 	if s.Lo > s.Hi || s.Depth > MaxDepth {
 		return false
@@ -79,14 +81,16 @@ func (s Shape) leafCount() uint64 { return nodesAt(int(s.Depth)) }
 
 func (s Shape) leafRange(i uint32) Range { return s.part(s.leafCount(), uint64(i)) }
 
-// nodeRange is the range of a node.
+// nodeRange returns the token range of node i at the given level.
 func (s Shape) nodeRange(level int, i uint32) Range {
 	below := 2 * (int(s.Depth) - level)
 	return Range{s.leafRange(i << below).Lo, s.leafRange((i+1)<<below - 1).Hi}
 }
 
-// nodesAt is the number of nodes of a level, and before the number of nodes above it.
-func nodesAt(level int) uint64    { return 1 << (2 * level) }
+// nodesAt returns the number of nodes at a level.
+func nodesAt(level int) uint64 { return 1 << (2 * level) }
+
+// nodesAbove returns the total number of nodes in all levels above the given level.
 func nodesAbove(level int) uint64 { return (nodesAt(level) - 1) / (Fanout - 1) }
 
 // Append appends the encoding of s, 17 bytes, to dst.

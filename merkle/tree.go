@@ -2,8 +2,7 @@ package merkle
 
 import "fmt"
 
-// A Tree is the digests of the records in a range of tokens. It is never modified,
-// so any number of goroutines may use it.
+// A Tree is a Merkle tree over the records in a token range. It is immutable and safe for concurrent use.
 type Tree struct {
 	shape Shape
 	nodes []Digest // level by level, the root first
@@ -23,21 +22,21 @@ func (t *Tree) hashInnerNodes() {
 	}
 }
 
-// children are the digests below a node that is no leaf.
+// children returns the digests of an inner node's children.
 func (t *Tree) children(level int, i uint32) []Digest {
 	first := nodesAbove(level+1) + Fanout*uint64(i)
 	return t.nodes[first : first+Fanout]
 }
 
-// Shape is what the tree covers.
+// Shape returns the tree's token range and depth.
 func (t *Tree) Shape() Shape { return t.shape }
 
-// Root is the digest of everything: equal for two trees of one shape only if they
-// were built of the same records, zero if of none.
+// Root returns the root digest, which is zero for an empty tree. Two trees of the same shape have equal roots only
+// if they were built from the same records.
 func (t *Tree) Root() Digest { return t.nodes[0] }
 
-// Node is the digest of node i, counted from 0 in token order, of a level: the root
-// is level 0, the leaves are level Shape().Depth. It panics if there is none.
+// Node returns the digest of node i at the given level, counting from 0 in token order. The root is at level 0 and
+// the leaves are at level Shape().Depth. Node panics if there is no such node.
 func (t *Tree) Node(level, i int) Digest {
 	if level < 0 || level > int(t.shape.Depth) || i < 0 || uint64(i) >= nodesAt(level) {
 		panic(fmt.Sprintf("merkle: no node %d in level %d of a tree of depth %d", i, level, t.shape.Depth))
@@ -68,8 +67,8 @@ func (t *Tree) checksum() Digest {
 	return Sum(append(t.shape.Append(make([]byte, 0, shapeBytes+DigestBytes)), root[:]...))
 }
 
-// Decode decodes what [Tree.Append] made. It hashes the inner nodes anew, so that
-// damage anywhere shows: [ErrMalformed]. The tree needs 4/3 of the memory of data.
+// Decode decodes the output of [Tree.Append]. It recomputes the inner nodes, so corruption anywhere results in
+// [ErrMalformed]. The tree takes 4/3 as much memory as data.
 func Decode(data []byte) (*Tree, error) {
 	if len(data) == 0 || data[0] != treeFormat {
 		return nil, fmt.Errorf("%w: no tree of format %d", ErrMalformed, treeFormat)

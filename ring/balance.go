@@ -7,37 +7,36 @@ import (
 
 // balance moves replicas until every node holds its share, give or take one.
 //
-// It is a minimum-cost flow, solved by successive shortest paths (Ahuja, Magnanti,
-// Orlin: Network Flows, section 9.7), many equally short ones at a time. A path
-// x -> y -> z hands one partition of x to y and another of y to z. A step costs what
-// y's replica would cost less what x's did; one that a node held before costs
-// nothing, so a step may be negative: it undoes an earlier one.
+// It solves a minimum-cost flow problem by successive shortest paths (Ahuja, Magnanti, Orlin: Network Flows,
+// section 9.7), taking many equally short paths at a time. A path x -> y -> z transfers one partition from x to y
+// and another from y to z. The cost of an edge is the cost of y's replica minus the cost of x's. A replica that a
+// node held in the old ring is free, so an edge that undoes an earlier transfer can be negative.
 //
-// No placement that meets the rounded shares needs fewer moves, and one step further
-// off is left alone where only a move to an old node would help. After fill each row
-// costs the least it can, whatever the loads; so no cycle of steps has a negative cost,
-// and shortest paths keep it so. A solution exists because the shares themselves are a
-// fractional one and the bounds are nested (node, zone, data centre), for which a flow
-// can be made integral.
+// No placement that meets the rounded shares needs fewer moves. A node that is one replica further off is left
+// alone if only a move to an existing node would help. After fillEmptySlots, each partition's owners have minimal
+// cost regardless of load. So there are no negative cycles, and using shortest paths creates none. A solution
+// exists because the shares are a fractional solution, and a flow with nested limits (node, zone, data centre) can
+// be made integral.
 func (l *layout) balance() {
 	l.fillEmptySlots()
 	joiners := l.staggerOldNodes()
 	f := &minCostFlow{layout: l, joiners: joiners, dist: make([]int64, len(l.nodes)), next: make([]int, len(l.nodes)), candidates: make([][]int32, len(l.domains.dc))}
 	held := func(x int32) int { return len(l.held[x]) }
-	// To new nodes, and for what has to move anyway, until shares are met when rounded.
+	// First approach the rounded shares using only moves to new nodes and replicas that must move anyway.
 	f.moveReplicas(moveCost, func(x int32) bool { return held(x) > l.hi[x] }, func(x int32) bool { return held(x) < l.hi[x] })
 	f.moveReplicas(moveCost, func(x int32) bool { return held(x) > l.lo[x] }, func(x int32) bool { return held(x) < l.lo[x] })
-	// To old nodes only for what is off by more than 1.
+	// Then allow moves to existing nodes, but only to correct loads that are off by more than 1.
 	maxLoad := func(x int32) int { return int(math.Floor(l.share[x] + 1 + epsilon)) }
 	minLoad := func(x int32) int { return int(math.Ceil(l.share[x] - 1 - epsilon)) }
 	f.moveReplicas(unreached, func(x int32) bool { return held(x) > maxLoad(x) }, func(x int32) bool { return held(x) < l.hi[x] })
 	f.moveReplicas(unreached, func(x int32) bool { return held(x) > l.lo[x] }, func(x int32) bool { return held(x) < minLoad(x) })
 }
 
-// staggerOldNodes has each old node begin at another place of the ring with what it gives away, if several
-// nodes join. Otherwise all would give the same partitions, and the joiners would get every replica of those.
-// A shuffle would do that too, but neighbouring partitions are cheaper to move and to scan.
-// It returns the joiners if there is such a choice.
+// staggerOldNodes makes each existing node start giving away partitions at a different point of the ring when
+// several nodes join. Otherwise they would all give away the same partitions, and the joining nodes would get every
+// replica of them. Shuffling would also work, but adjacent partitions are cheaper to move and scan.
+//
+// It returns the joining nodes, or nil if fewer than two join or there are no existing nodes.
 func (l *layout) staggerOldNodes() (joiners []int32) {
 	var old [][]int32
 	for x, n := range l.nodes {
@@ -59,19 +58,28 @@ func (l *layout) staggerOldNodes() (joiners []int32) {
 	return joiners
 }
 
+// A minCostFlow holds the state of the shortest-path searches that balance a layout.
 type minCostFlow struct {
 	*layout
-	canGive, canTake func(x int32) bool // may end with one replica less, more
-	joiners          []int32            // see firstCandidate
-	dist             []int64            // cost of the cheapest path from a giver, in units with room for its length
-	takerDist        int64              // dist of the nearest taker
-	reachable        []int32            // nodes that a path may visit
-	next             []int              // per node, the first of its partitions not yet tried
-	candidates       [][]int32          // scratch: nodes that may come nearer, by zone
+	// canGive and canTake report whether node x may end up with one replica fewer or one more.
+	canGive, canTake func(x int32) bool
+	// joiners lists the joining nodes among which firstCandidate chooses.
+	joiners []int32
+	// dist is the length of the shortest path to each node from any node that can give. See edgeLength for the
+	// unit.
+	dist []int64
+	// takerDist is the distance to the nearest node that can take a replica.
+	takerDist int64
+	// reachable lists the nodes that a path may visit.
+	reachable []int32
+	// next holds, for each node, the index in held of its first untried partition.
+	next []int
+	// candidates is scratch space for relax. It lists, by zone, the nodes whose distance may decrease.
+	candidates [][]int32
 }
 
-// moveReplicas moves replicas from nodes that give to nodes that take, as long as none costs
-// more than limit.
+// moveReplicas moves replicas from nodes that can give to nodes that can take, until the cheapest move costs more
+// than limit.
 func (f *minCostFlow) moveReplicas(limit int64, gives, takes func(x int32) bool) {
 	f.canGive = gives
 	f.canTake = takes
@@ -88,7 +96,8 @@ func (f *minCostFlow) moveReplicas(limit int64, gives, takes func(x int32) bool)
 	}
 }
 
-// findShortestPaths computes dist by label correction. It reports whether a taker is reachable.
+// findShortestPaths computes dist with a label-correcting algorithm. It reports whether any node that can take a
+// replica is reachable.
 func (f *minCostFlow) findShortestPaths() bool {
 	var queue []int32
 	queued := make([]bool, len(f.nodes))
@@ -123,19 +132,20 @@ func (f *minCostFlow) findShortestPaths() bool {
 	}
 	f.reachable = f.reachable[:0]
 	for i, d := range f.dist {
-		if d < unreached { // further away than goal, too: steps may be negative
+		if d < unreached {
+			// Include nodes beyond takerDist, because edges may be negative.
 			f.reachable = append(f.reachable, int32(i))
 		}
 	}
 	return true
 }
 
-// edgeLength is the length of the step that costs cost.
+// edgeLength converts a cost to an edge length, such that paths compare by cost first and by number of hops second.
 func edgeLength(cost int64) int64 { return cost*hopsPerUnit + costPerHop }
 
-// relax calls nearer for each node that a step from x brings nearer.
+// relax calls update for each node whose distance an edge from x shortens.
 func (f *minCostFlow) relax(x int32, update func(y int32, dist int64)) {
-	// Steps back: y held the partition before.
+	// Backward edges return a partition to a node that owned it in the old ring.
 	for _, p := range f.held[x] {
 		for _, y := range f.oldOwners(int(p)) {
 			if y < 0 {
@@ -146,7 +156,8 @@ func (f *minCostFlow) relax(x int32, update func(y int32, dist int64)) {
 			}
 		}
 	}
-	// Steps ahead, from partitions that are new to x and from those that are not.
+	// Forward edges give a partition a new owner. Try the partitions that x has just gained, then those that it
+	// already had.
 	for _, loss := range [...]int64{f.newReplicaCost[x], 0} {
 		left := 0
 		for z := range f.candidates {
@@ -187,17 +198,17 @@ func (f *minCostFlow) relax(x int32, update func(y int32, dist int64)) {
 	}
 }
 
-// canTransfer reports whether x may hand p to y.
+// canTransfer reports whether node y may replace node x as an owner of partition p.
 func (f *minCostFlow) canTransfer(p int, x, y int32) bool {
 	row := f.ownersOf(p)
 	return !slices.Contains(row, y) && f.domains.canReplaceOwner(row, x, f.domains.zone[y])
 }
 
-// pushReplica moves one replica along a shortest path from x to a taker. A partition that
-// leads nowhere is not tried again before the next search.
+// pushReplica moves one replica along a shortest path from x to a node that can take it, and reports whether it
+// succeeded. A partition that leads to a dead end is not tried again until the next search.
 //
-// The steps of one path do not disturb each other: two of them inside one partition
-// that did could be replaced by one, and the path would be shorter.
+// The edges of one path cannot conflict. Two conflicting edges within a partition could be replaced by one edge, so
+// the path would not be the shortest.
 func (f *minCostFlow) pushReplica(x int32) bool {
 	if f.dist[x] == f.takerDist && f.canTake(x) {
 		return true
@@ -221,12 +232,13 @@ func (f *minCostFlow) pushReplica(x int32) bool {
 	return false
 }
 
-// ringSections is into how many parts the ring is cut for firstCandidate.
+// ringSections is the number of sections into which firstCandidate divides the ring.
 const ringSections = 256
 
-// firstCandidate gives the place in layer of the node to which x offers p first. Among several joiners it
-// changes with each stretch of the ring. If each old node filled one joiner, a cluster that keeps doubling
-// would consist of small groups that share data only with each other, and so bear a failure alone.
+// firstCandidate returns the index in reachable of the node to which x first offers partition p. When several nodes
+// join, the choice varies with each section of the ring. If each existing node filled only one new node, a cluster
+// that keeps doubling would split into small groups that share data only internally, and one group would bear the
+// whole load of a failure.
 func (f *minCostFlow) firstCandidate(p int, x int32) int {
 	if f.joiners == nil {
 		return 0
@@ -236,7 +248,7 @@ func (f *minCostFlow) firstCandidate(p int, x int32) int {
 	return place
 }
 
-// transfer replaces x, at its partition next[x], by y.
+// transfer replaces x with y as an owner of partition p, which must be held[x][next[x]].
 func (f *minCostFlow) transfer(p int, x, y int32) {
 	row := f.ownersOf(p)
 	row[slices.Index(row, x)] = y

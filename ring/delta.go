@@ -8,8 +8,8 @@ import (
 	"slices"
 )
 
-// AppendDelta appends how r differs from base, which must have as many partitions. Owners
-// are compared by id. Numbers are varints, nodes and partitions as in AppendBinary.
+// AppendDelta appends to b the difference between r and base, which must have the same number of partitions. Owners
+// are compared by ID. Numbers are varints. Nodes and partitions are encoded as in AppendBinary.
 //
 //	epoch | n 1 | owners of a partition 1
 //	| per node of base that is gone or changed: its index + 1 | 0
@@ -51,8 +51,8 @@ func (r *Ring) AppendDelta(b []byte, base *Ring) []byte {
 	return b
 }
 
-// DecodeDelta is the opposite of AppendDelta, and checks the result as Decode does. It cannot
-// tell whether base is the right one.
+// DecodeDelta applies the output of AppendDelta to base and validates the result as Decode does. It cannot detect
+// that the delta was made from a different ring.
 func DecodeDelta(b []byte, base *Ring) (*Ring, error) {
 	d := decoder{rest: b}
 	r := &Ring{epoch: d.uvarint(), n: int(d.byte()), r: int(d.byte()), shift: base.shift, changed: slices.Clone(base.changed)}
@@ -85,7 +85,8 @@ func DecodeDelta(b []byte, base *Ring) (*Ring, error) {
 	return Decode(whole)
 }
 
-// applyNodeChanges takes the two lists of nodes of a delta, and gives what they make of old.
+// applyNodeChanges decodes a delta's lists of removed and added nodes and returns the result of applying them to
+// old.
 func (d *decoder) applyNodeChanges(old []Node) (nodes []Node) {
 	gone := d.uvarint()
 	for i, n := range old {
@@ -103,7 +104,7 @@ func (d *decoder) applyNodeChanges(old []Node) (nodes []Node) {
 	return nodes
 }
 
-// mapNodeIndexes gives the Index of each node of base.
+// mapNodeIndexes returns the index in r of each node of base, or -1 for a node that r lacks.
 func (r *Ring) mapNodeIndexes(base *Ring) []int32 {
 	index := make([]int32, len(base.nodes))
 	for i, n := range base.nodes {

@@ -20,14 +20,13 @@ import (
 //	partitions q times: r owners, each a varint, an index into nodes;
 //	             epoch - changed, a varint
 //
-// r is the sum over the data centres of n, or of the number of nodes there with a weight if
-// that is smaller. A ring of several data centres from before n counted in each has fewer
-// owners, and is refused.
+// r is the sum, over all data centres, of n or the number of weighted nodes there, whichever is smaller. A ring
+// with several data centres that was encoded before n applied to each of them has fewer owners and is rejected.
 //
-// Equal rings have equal encodings. Checksums are left to what embeds a ring.
+// Equal rings have equal encodings. Checksums are left to the enclosing format.
 const magic = "kvr1"
 
-// MaxEncodedBytes bounds the encoding of the largest ring.
+// MaxEncodedBytes is an upper bound on the size of an encoded ring.
 const MaxEncodedBytes = 32 + MaxNodes*(3*(1+MaxNameBytes)+8) + MaxPartitions*(2*MaxOwners+binary.MaxVarintLen64)
 
 // ErrCorrupt is wrapped by the errors of Decode.
@@ -54,8 +53,8 @@ func (r *Ring) AppendBinary(b []byte) ([]byte, error) {
 	return b, nil
 }
 
-// Decode decodes a ring that fills all of b. It accepts exactly what AppendBinary
-// gives, checks every invariant of a ring, and does not keep b.
+// Decode decodes a ring that fills all of b. It accepts only what AppendBinary produces, checks every invariant of
+// a ring, and does not retain b.
 func Decode(b []byte) (*Ring, error) {
 	d := decoder{rest: b}
 	if string(d.bytes(len(magic))) != magic {
@@ -125,7 +124,7 @@ func Decode(b []byte) (*Ring, error) {
 	return r, nil
 }
 
-// A decoder takes fields off rest. After the first bad one all are zero.
+// A decoder consumes fields from rest. After the first malformed field, it sets bad and returns only zero values.
 type decoder struct {
 	rest []byte
 	bad  bool
@@ -158,7 +157,7 @@ func (d *decoder) uint64() uint64 {
 
 func (d *decoder) string() string { return string(d.bytes(int(d.byte()))) }
 
-// uvarint takes a varint in its shortest form.
+// uvarint reads a varint, which must be in its shortest form.
 func (d *decoder) uvarint() uint64 {
 	v, n := binary.Uvarint(d.rest)
 	if n <= 0 || (n > 1 && d.rest[n-1] == 0) {

@@ -9,35 +9,43 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// A layout is a placement in the making.
+// A layout is an assignment of partitions to nodes that is still being computed.
 type layout struct {
+	// q is the number of partitions, and r is the number of owners per partition.
 	q, r    int
 	nodes   []Node
 	domains *failureDomains
-	share   []float64 // replicas each node should hold
-	lo, hi  []int     // share, rounded down and up
+	// share is the number of replicas that each node should hold.
+	share []float64
+	// lo and hi are each node's share, rounded down and up.
+	lo, hi []int
 
-	owners     []int32   // q rows of r owners; filled from the left
-	ownerCount []int     // filled places of each row
-	held       [][]int32 // partitions of each node
+	// owners has one row of r slots for each partition. Rows are filled from the left.
+	owners []int32
+	// ownerCount is the number of filled slots in each row of owners.
+	ownerCount []int
+	// held lists the partitions that each node owns.
+	held [][]int32
 
-	oldRows        []int32 // rows of old owners, -1 for nodes that are gone
-	oldRowWidth    int     // of a row of before
-	newReplicaCost []int64 // cost of a replica the node did not hold before
+	// oldRows holds each partition's owners in the old ring, with -1 for nodes that no longer hold data.
+	oldRows     []int32
+	oldRowWidth int
+	// newReplicaCost is, for each node, the cost of giving it a replica that it did not hold before.
+	newReplicaCost []int64
 }
 
-// Cost of moving one replica. Moves to nodes that are not new cost a trifle more,
-// so that of two equally short ways the one that leaves old nodes alone is taken.
+// These constants define the cost of moving a replica. A move to an existing node costs slightly more, so ties are
+// broken in favour of leaving existing nodes alone.
 const (
 	moveCost    = 1 << 22
 	moveCostOld = moveCost + 1
 	costPerHop  = 1
-	hopsPerUnit = 1 << 13 // more than any path is long
+	hopsPerUnit = 1 << 13 // exceeds the number of hops in any path
 	unreached   = math.MaxInt64
 	epsilon     = 1e-6
 )
 
-// newLayout starts from the owners that old had, or from nothing.
+// newLayout returns a layout for r that starts with the owners of old, or with no owners if old is nil.
 func newLayout(r *Ring, old *Ring) *layout {
 	q := len(r.changed)
 	l := &layout{
@@ -61,7 +69,7 @@ func newLayout(r *Ring, old *Ring) *layout {
 	return l
 }
 
-// keepOldOwners takes over from old what the nodes and their domains still permit.
+// keepOldOwners copies the owners of old that the new nodes and failure domains still permit.
 func (l *layout) keepOldOwners(r, old *Ring) {
 	index := make([]int32, len(old.nodes))
 	for i, n := range old.nodes {
@@ -89,10 +97,9 @@ func (l *layout) keepOldOwners(r, old *Ring) {
 	}
 }
 
-// roundShares fixes how the shares are rounded in zones that hold all they may, or no more
-// than they must: there the loads have to add up to just that, or the next node to join
-// would find replicas on the wrong side. Nodes that have more keep it,
-// then new ones come first.
+// roundShares decides which shares are rounded up in zones that are at their minimum or maximum number of replicas.
+// The loads in such a zone must add up to exactly that limit, or the next node to join would find replicas in the
+// wrong zone. Nodes that already hold more are rounded up first, then new nodes.
 func (l *layout) roundShares() {
 	d := l.domains
 	for z := range d.dc {
@@ -126,10 +133,10 @@ func (l *layout) roundShares() {
 	}
 }
 
-// ownersOf returns the owners of p so far.
+// ownersOf returns the owners assigned to partition p so far.
 func (l *layout) ownersOf(p int) []int32 { return l.owners[p*l.r : p*l.r+l.ownerCount[p]] }
 
-// oldOwners returns the owners p had before.
+// oldOwners returns the owners of partition p in the old ring.
 func (l *layout) oldOwners(p int) []int32 { return l.oldRows[p*l.oldRowWidth : (p+1)*l.oldRowWidth] }
 
 func (l *layout) addOwner(p int, x int32) {
@@ -138,7 +145,7 @@ func (l *layout) addOwner(p int, x int32) {
 	l.held[x] = append(l.held[x], int32(p))
 }
 
-// cost of having x own p.
+// cost returns the cost of making node x an owner of partition p.
 func (l *layout) cost(p int, x int32) int64 {
 	if slices.Contains(l.oldOwners(p), x) {
 		return 0
@@ -146,9 +153,9 @@ func (l *layout) cost(p int, x int32) int64 {
 	return l.newReplicaCost[x]
 }
 
-// assignClockwise fills the rows: each node has virtual nodes in proportion to its share, evenly
-// strewn over the circle with a jitter taken from its id, and a partition is owned by
-// the first nodes met clockwise that its failure domains allow.
+// assignClockwise makes the initial assignment. Each node gets virtual nodes in proportion to its share, spaced
+// evenly around the circle with a jitter derived from its ID. A partition goes to the first nodes in clockwise
+// order that the failure domains allow.
 func (l *layout) assignClockwise() {
 	type virtual struct {
 		at   float64
@@ -180,13 +187,12 @@ func (l *layout) assignClockwise() {
 	}
 }
 
-// scaleIndex gives i * to / from. The product of two numbers of partitions may not fit into 32 bits.
+// scaleIndex returns i * to / from. It uses int64 because the product of two partition counts can overflow 32 bits.
 func scaleIndex(i, to, from int) int { return int(int64(i) * int64(to) / int64(from)) }
 
-// fillEmptySlots gives every open place to a node that its domains allow: one that is new, if
-// there is any, and of these the one that misses most of its share. So each row costs
-// as little as it can by itself (the greedy algorithm is exact for nested bounds, which
-// make a matroid), whatever that does to the loads.
+// fillEmptySlots assigns every empty owner slot to a node that the failure domains allow. It prefers new nodes, and
+// then the node furthest below its share. This minimizes the cost of each partition on its own, regardless of load.
+// (The greedy algorithm is exact because nested limits form a matroid.)
 func (l *layout) fillEmptySlots() {
 	fits := make([]bool, len(l.domains.dc))
 	for p := range l.q {
@@ -219,7 +225,6 @@ func (l *layout) fillEmptySlots() {
 	}
 }
 
-// hashPair is a hash of two numbers.
 func hashPair(a, b uint64) uint64 {
 	var w [16]byte
 	binary.LittleEndian.PutUint64(w[:8], a)

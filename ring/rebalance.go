@@ -6,36 +6,36 @@ import (
 	"slices"
 )
 
-// A Report says what a Rebalance changed.
+// A Report describes what Rebalance changed.
 type Report struct {
-	Moves []Move   // replicas that change place, by partition
-	Unmet []string // wishes that the nodes cannot meet, one sentence each
+	// Moves lists the replicas that move, ordered by partition.
+	Moves []Move
+	// Unmet has one sentence for each placement goal that the nodes cannot meet.
+	Unmet []string
 }
 
-// A Move is one replica of a partition that goes from one node to another. From is
-// empty for an additional replica, To for one that is given up.
+// A Move is the transfer of one replica of a partition between two nodes. From is empty if the replica is added,
+// and To is empty if it is removed.
 type Move struct {
 	Partition int
 	From, To  string
 }
 
-// Rebalance places the partitions of old on nodes, with the fewest possible moves:
-// every node ends up with its share of its data centre's replicas, give or take one, and
-// these are spread over zones as evenly as they allow. When a node joins, replicas move to
-// it only, as long as that suffices: it does unless there are more zones than replicas,
-// where a few may have to change places between old nodes.
+// Rebalance assigns the partitions of old to nodes with the fewest possible moves. Every node ends up with its
+// share of its data centre's replicas, give or take one, and replicas are spread over zones as evenly as possible.
+// When a node joins, replicas normally move only to that node. If there are more zones than replicas, a few may
+// also move between existing nodes.
 //
-// The share is in proportion to the weight, as far as the spread allows: a node never
-// holds a partition twice, and a zone never more of a partition than its due, even if
-// its nodes then hold less than their weight asks for. Report.Unmet names such nodes.
+// A node's share is proportional to its weight, with two limits: a node never holds a partition twice, and a zone
+// never holds more replicas of a partition than an even spread allows. Report.Unmet names the nodes whose share
+// does not match their weight as a result.
 //
-// Where the owners stay, so does their order: whoever asks the first one by either ring asks
-// the same node.
+// A partition that keeps its owners also keeps their order, so both rings agree on its first owner.
 //
-// The result is a function of old and the set of nodes. Its epoch is one higher.
+// The result depends only on old and the set of nodes. Its epoch is one higher.
 func Rebalance(old *Ring, nodes []Node) (*Ring, Report, error) { return Resize(old, nodes, old.n) }
 
-// Resize is Rebalance to n replicas in each data centre.
+// Resize is like Rebalance, but also sets the number of replicas per data centre to n.
 func Resize(old *Ring, nodes []Node, n int) (*Ring, Report, error) {
 	if err := checkShape(old.Partitions(), n); err != nil {
 		return nil, Report{}, err
@@ -68,9 +68,8 @@ func Resize(old *Ring, nodes []Node, n int) (*Ring, Report, error) {
 	return r, report, nil
 }
 
-// Renewed returns the ring of the next epoch with the same placement, in which the nodes
-// with these ids are others than before: all that they own has changed. Unknown ids are
-// ignored.
+// Renewed returns a ring with the same placement and the next epoch, in which the nodes with the given IDs count as
+// replaced: every partition that they own is marked as changed. Unknown IDs are ignored.
 func (r *Ring) Renewed(ids ...string) (*Ring, error) {
 	if r.epoch == math.MaxUint64 {
 		return nil, fmt.Errorf("ring: no epoch follows %d", r.epoch)
@@ -86,9 +85,9 @@ func (r *Ring) Renewed(ids ...string) (*Ring, error) {
 	return &next, nil
 }
 
-// Carry returns the same placement as a ring of another epoch, not an earlier one. Of nodes,
-// those with a weight must be the ones that have a weight in r; the others may differ.
-// changed gives the new Changed of each partition.
+// Carry returns a ring with r's placement and the given epoch, which must not be lower than r's. The nodes with a
+// positive weight must be the same as in r; the others may differ. The changed function supplies the value of
+// [Ring.Changed] for each partition.
 func (r *Ring) Carry(epoch uint64, nodes []Node, changed func(p int) uint64) (*Ring, error) {
 	nodes, err := sortNodes(nodes)
 	if err != nil {
@@ -115,8 +114,8 @@ func (r *Ring) Carry(epoch uint64, nodes []Node, changed func(p int) uint64) (*R
 	return next, nil
 }
 
-// keepOwnerOrder puts the owners that stay where they were in their row, so that first
-// owners change as little as balance permits.
+// keepOwnerOrder moves each remaining owner back to its old position in the owner list, so that first owners change
+// as little as possible.
 func (l *layout) keepOwnerOrder() {
 	for p := range l.q {
 		row := l.ownersOf(p)
@@ -129,7 +128,7 @@ func (l *layout) keepOwnerOrder() {
 	}
 }
 
-// partitionMoves pairs the owners that p lost with those it gained.
+// partitionMoves pairs the owners that partition p lost with the owners that it gained.
 func partitionMoves(old, r *Ring, p int) []Move {
 	has := func(r *Ring, p int, id string) bool {
 		return slices.ContainsFunc(r.Owners(p), func(x int32) bool { return r.nodes[x].ID == id })
@@ -155,12 +154,12 @@ func partitionMoves(old, r *Ring, p int) []Move {
 	return moves
 }
 
-// unmetConstraints lists what the nodes do not permit.
+// unmetConstraints describes the placement goals that the nodes cannot meet.
 func (l *layout) unmetConstraints(n int) []string {
 	var s []string
 	d := l.domains
 	names := make([]string, len(d.replicas))
-	weights := make([]float64, len(d.replicas)) // of the data centres
+	weights := make([]float64, len(d.replicas)) // total weight of each data centre
 	for i, n := range l.nodes {
 		c := d.dc[d.zone[i]]
 		names[c] = n.DataCenter
@@ -168,7 +167,7 @@ func (l *layout) unmetConstraints(n int) []string {
 	}
 	for c, r := range d.replicas {
 		if r == 0 {
-			continue // nobody there owns anything
+			continue // This data centre holds no data.
 		}
 		where := ""
 		if r < l.r {

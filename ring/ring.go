@@ -10,28 +10,30 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// A Ring says which nodes own each partition. It is immutable and safe for
-// concurrent use.
+// A Ring records which nodes own each partition. It is immutable and safe for concurrent use.
 type Ring struct {
 	epoch uint64
-	n     int    // wanted replicas in each data centre
-	r     int    // replicas there are: in each data centre n, or its number of nodes with a weight if that is smaller
+	// n is the configured number of replicas per data centre.
+	n int
+	// r is the actual number of owners per partition. Each data centre contributes n, or its number of weighted
+	// nodes if that is smaller.
+	r     int
 	shift uint   // a token's partition is token >> shift
 	nodes []Node // sorted by ID
 	zone  []int32
-	// owners holds r node indexes for each partition, the first owner first.
-	// Invariant: they are distinct and have a weight.
+	// owners holds r node indexes for each partition, in preference order. Invariant: a partition's owners are
+	// distinct and have a positive weight.
 	owners  []int32
 	changed []uint64
 }
 
-// Token is the position of a key: its 64-bit xxHash. The last 2^32 positions are
-// reserved, so a key that hashes to one of them moves down before them.
+// Token returns the position of a key on the ring, which is its 64-bit xxHash. The last 2^32 positions are
+// reserved, so hashes in that range are clamped to the position just below it.
 func Token(key string) uint64 { return min(xxhash.Sum64String(key), math.MaxUint64-1<<32) }
 
-// New lays out q partitions (a power of two, at most MaxPartitions) with n
-// replicas each in every data centre over nodes, at epoch 1. Where a data centre
-// has fewer than n nodes of positive weight every one of them owns everything.
+// New returns a ring at epoch 1 with q partitions and n replicas of each partition per data centre. q must be a
+// power of two, at most MaxPartitions. If a data centre has fewer than n nodes of positive weight, each of them
+// owns every partition.
 func New(q, n int, nodes []Node) (*Ring, error) {
 	if err := checkShape(q, n); err != nil {
 		return nil, err
@@ -65,7 +67,7 @@ func checkShape(q, n int) error {
 	return nil
 }
 
-// newRing returns a ring without owners. nodes are sorted and checked.
+// newRing returns a ring without owners. The nodes must already be sorted and validated.
 func newRing(epoch uint64, q, n int, nodes []Node) (*Ring, error) {
 	owners := countOwners(nodes, n)
 	if owners > MaxOwners {
@@ -82,7 +84,7 @@ func newRing(epoch uint64, q, n int, nodes []Node) (*Ring, error) {
 	}, nil
 }
 
-// numberZones numbers the zones and gives each node's.
+// numberZones numbers the zones and returns the zone number of each node.
 func numberZones(nodes []Node) []int32 {
 	type name struct{ dc, zone string }
 	number := make(map[name]int32)
@@ -97,18 +99,17 @@ func numberZones(nodes []Node) []int32 {
 	return zone
 }
 
-// Epoch is 1 for a new ring and one more after each Rebalance.
+// Epoch returns the ring's version, which starts at 1 and increases by one with each Rebalance.
 func (r *Ring) Epoch() uint64 { return r.epoch }
 
-// Partitions is Q, the number of partitions.
+// Partitions returns Q, the number of partitions.
 func (r *Ring) Partitions() int { return len(r.changed) }
 
-// N is the wanted number of replicas in each data centre; one with fewer nodes to
-// hold data has fewer. len(r.Owners(p)) counts them all, and is the same for every p.
+// N returns the configured number of replicas per data centre. A data centre with fewer weighted nodes has fewer
+// replicas. The total over all data centres is len(r.Owners(p)), which is the same for every p.
 func (r *Ring) N() int { return r.n }
 
-// Replicated reports whether partitions have more than one owner, or will have when there
-// are the nodes for it.
+// Replicated reports whether partitions have more than one owner, or will once enough nodes have joined.
 func (r *Ring) Replicated() bool { return r.n > 1 || r.r > 1 }
 
 // Nodes returns the nodes sorted by ID. The slice must not be modified.
@@ -123,8 +124,8 @@ func (r *Ring) Range(p int) (lo, hi uint64) {
 	return lo, lo + (uint64(1)<<r.shift - 1)
 }
 
-// Owners returns the owners of partition p as indexes into Nodes, the first
-// owner first. The slice must not be modified.
+// Owners returns the owners of partition p as indexes into Nodes, in preference order. The slice must not be
+// modified.
 func (r *Ring) Owners(p int) []int32 { return r.owners[p*r.r : (p+1)*r.r : (p+1)*r.r] }
 
 // Changed returns the epoch in which the owners of partition p last changed.
@@ -139,12 +140,12 @@ func (r *Ring) Index(id string) int {
 	return i
 }
 
-// AppendPreference appends the preference list of partition p: its owners, then
-// the fallbacks met on the clockwise walk over the owners of the partitions that
-// follow, those in zones not yet on the list first. Every node with a weight is
-// on it once. It does not allocate when dst has room.
+// AppendPreference appends the preference list of partition p to dst. The list starts with p's owners. The fallback
+// nodes follow in the order in which they own the next partitions clockwise, except that nodes from zones not yet
+// listed come first. Every node of positive weight appears once. It does not allocate if dst has enough capacity.
 func (r *Ring) AppendPreference(dst []int32, p int) []int32 {
-	var nodes, zones indexSet // that are not on the list yet
+	// These sets hold the nodes and zones that are not listed yet.
+	var nodes, zones indexSet
 	for x := range r.nodes {
 		if r.nodes[x].Weight > 0 {
 			nodes.add(int32(x))
@@ -171,7 +172,8 @@ func (r *Ring) AppendPreference(dst []int32, p int) []int32 {
 	for i := from; i < end && nodes.len > 0; i++ {
 		list(r.owners[i%len(r.owners)])
 	}
-	for x := 0; nodes.len > 0; x++ { // those without a partition
+	for x := 0; nodes.len > 0; x++ {
+		// The remaining nodes own no partition.
 		list(int32(x))
 	}
 	return dst
@@ -199,12 +201,13 @@ func (s *indexSet) remove(i int32) {
 	}
 }
 
-// balanceFirstOwners orders the owners of the partitions that have changed in this epoch so that
-// every node comes first in about its share, as far as these suffice: first owners take
-// most of the traffic. Which nodes own a partition does not change. Each swap lowers the
-// sum of squared differences from the share, so the loop ends.
+// balanceFirstOwners reorders the owners of the partitions that changed in this epoch, so that each node is the
+// first owner of as close to its share as possible. This matters because first owners take most of the traffic.
+// Each partition keeps its set of owners. The loop ends because every swap lowers the sum of squared differences
+// from the shares.
 func (r *Ring) balanceFirstOwners() {
-	over := make([]float64, len(r.nodes)) // firsts above the share
+	// over counts how many more partitions each node is the first owner of than its share.
+	over := make([]float64, len(r.nodes))
 	for i, x := range r.owners {
 		over[x] -= 1 / float64(r.r)
 		if i%r.r == 0 {
@@ -234,23 +237,27 @@ func (r *Ring) balanceFirstOwners() {
 	}
 }
 
-// Limits. New, Rebalance and Decode refuse what lies beyond them.
+// New, Rebalance and Decode reject rings that exceed these limits.
 const (
 	MaxPartitions = 1 << 16
-	MaxReplicas   = 16 // of a partition in one data centre
-	MaxOwners     = 64 // of a partition in all of them; sets of owners are bits of a uint64
+	MaxReplicas   = 16 // replicas of a partition in one data centre
+	MaxOwners     = 64 // replicas of a partition in total; owner sets are uint64 bitmaps
 	MaxNodes      = 4096
-	MaxNameBytes  = 255 // of an id, a zone, a data centre
+	MaxNameBytes  = 255 // length of a node ID, zone name or data centre name
 	MinWeight     = 0.001
 	MaxWeight     = 1000
 )
 
-// A Node is a member as placement sees it.
+// A Node holds the attributes of a cluster member that affect replica placement.
 type Node struct {
-	ID         string  // unique in a ring
-	Zone       string  // replicas prefer distinct zones; a zone belongs to its data centre
-	DataCenter string  // each has its own replicas
-	Weight     float64 // share of the data relative to the other nodes; 0 owns nothing
+	// ID must be unique within a ring.
+	ID string
+	// Zone is a failure domain within DataCenter. Replicas go to distinct zones where possible.
+	Zone string
+	// DataCenter names the node's data centre. Each data centre has its own replicas.
+	DataCenter string
+	// Weight is the node's share of the data relative to other nodes. A node of weight 0 owns nothing.
+	Weight float64
 }
 
 // sortNodes returns a sorted, checked copy of nodes.
@@ -283,8 +290,8 @@ func checkNodes(nodes []Node) error {
 	return nil
 }
 
-// countOwners counts the nodes that can own partitions, up to most in each data centre: with
-// N for most that is how many owners a partition has.
+// countOwners counts the nodes of positive weight, up to maxPerDC in each data centre. If maxPerDC is N, the result
+// is the number of owners per partition.
 func countOwners(nodes []Node, maxPerDC int) int {
 	h := 0
 	in := make(map[string]int)

@@ -10,7 +10,7 @@ import (
 // between nodes. The nil Set is empty.
 type Set []byte
 
-// NewSet returns a set with room for all partitions of r that holds the given ones.
+// NewSet returns a set of the given partitions that is large enough to hold any partition of r.
 func (r *Ring) NewSet(partitions ...uint32) Set {
 	s := make(Set, (r.Partitions()+7)/8)
 	for _, p := range partitions {
@@ -30,13 +30,13 @@ func (r *Ring) Select(keep func(p int) bool) Set {
 	return s
 }
 
-// Add adds p, a partition of the ring that made s.
+// Add adds p to s. It must be a partition of the ring that created s.
 func (s Set) Add(p int) { s[p/8] |= 1 << (p % 8) }
 
 // Has reports whether p is in s.
 func (s Set) Has(p int) bool { return p >= 0 && p/8 < len(s) && s[p/8]>>(p%8)&1 == 1 }
 
-// Len is the number of partitions in s.
+// Len returns the number of partitions in s.
 func (s Set) Len() (n int) {
 	for _, b := range s {
 		n += bits.OnesCount8(b)
@@ -44,7 +44,7 @@ func (s Set) Len() (n int) {
 	return n
 }
 
-// All gives the partitions in ascending order.
+// All returns an iterator over the partitions in ascending order.
 func (s Set) All() iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for i, b := range s {
@@ -57,7 +57,7 @@ func (s Set) All() iter.Seq[int] {
 	}
 }
 
-// List is All as a slice.
+// List returns the partitions in ascending order.
 func (s Set) List() (list []uint32) {
 	for p := range s.All() {
 		list = append(list, uint32(p))

@@ -2,22 +2,23 @@ package ring
 
 import "slices"
 
-// Failure domains. Every data centre holds n replicas of each partition, or as many as it
-// has nodes if these are fewer. Within it they are spread as evenly over the zones as the
-// number of nodes in each allows: a zone holds zoneLo or zoneHi of them, which differ by
+// failureDomains describes how replicas must be spread over data centres and zones. Each data centre holds n
+// replicas of every partition, or one per node if it has fewer nodes. Within a data centre, replicas are spread
+// over the zones as evenly as the zone sizes allow. A zone holds zoneLo or zoneHi replicas, and the two differ by
 // at most 1.
 type failureDomains struct {
-	zone           []int32 // of each node
-	dc             []int32 // of each zone
+	zone           []int32 // zone number of each node
+	dc             []int32 // data centre number of each zone
 	zoneLo, zoneHi []int
-	replicas       []int // of a partition in each data centre
-	extra          []int // zones of each data centre that hold one more than their zoneLo
+	replicas       []int // replicas per partition in each data centre
+	// extra is the number of zones in each data centre that hold zoneLo+1 replicas of a partition.
+	extra []int
 }
 
 func newFailureDomains(nodes []Node, zone []int32, n int) *failureDomains {
 	d := &failureDomains{zone: zone}
 	number := make(map[string]int32)
-	var zones [][]int32 // of each data centre
+	var zones [][]int32 // zone numbers, by data centre
 	for i, n := range nodes {
 		if int(zone[i]) == len(d.dc) {
 			c, ok := number[n.DataCenter]
@@ -44,8 +45,9 @@ func newFailureDomains(nodes []Node, zone []int32, n int) *failureDomains {
 	return d
 }
 
-// spreadOverZones spreads n replicas over the zones of the next data centre, which have size nodes:
-// one more to each zone with a node left, as long as that goes round.
+// spreadOverZones distributes n replicas over the zones of the next data centre. size[z] is the number of nodes in
+// zone z. Each round adds one replica to every zone that has an unused node, until too few replicas remain for a
+// full round.
 func (d *failureDomains) spreadOverZones(zones []int32, size []int, n int) {
 	left := n
 	for {
@@ -59,7 +61,8 @@ func (d *failureDomains) spreadOverZones(zones []int32, size []int, n int) {
 		}
 		left -= len(zones)
 	}
-	if len(zones) == 0 { // all nodes have one
+	if len(zones) == 0 {
+		// Every node already holds a replica, so the rest cannot be placed.
 		n = n - left
 		left = 0
 	}
@@ -72,7 +75,7 @@ func (d *failureDomains) spreadOverZones(zones []int32, size []int, n int) {
 	d.extra = append(d.extra, left)
 }
 
-// countInZone is the number of the owners that are in zone z.
+// countInZone returns the number of owners in zone z.
 func (d *failureDomains) countInZone(owners []int32, z int32) (n int) {
 	for _, x := range owners {
 		if d.zone[x] == z {
@@ -82,8 +85,8 @@ func (d *failureDomains) countInZone(owners []int32, z int32) (n int) {
 	return n
 }
 
-// canAddOwner reports whether a node of zone z can join the owners so that the whole can still
-// be completed within all bounds.
+// canAddOwner reports whether, after adding a node from zone z to owners, the list can still be completed within
+// all zone limits.
 func (d *failureDomains) canAddOwner(owners []int32, z int32) bool {
 	switch n := d.countInZone(owners, z); {
 	case n < d.zoneLo[z]:
@@ -100,15 +103,15 @@ func (d *failureDomains) canAddOwner(owners []int32, z int32) bool {
 	return extra < d.extra[d.dc[z]]
 }
 
-// canReplaceOwner reports whether x may give its place among the owners to a node of zone z.
+// canReplaceOwner reports whether a node from zone z may replace x in owners.
 func (d *failureDomains) canReplaceOwner(owners []int32, x, z int32) bool {
 	from := d.zone[x]
 	return from == z ||
 		(d.dc[from] == d.dc[z] && d.countInZone(owners, from) > d.zoneLo[from] && d.countInZone(owners, z) < d.zoneHi[z])
 }
 
-// A shareGroup takes between lo and hi replicas and hands them to its parts or, when it
-// has a weight itself, keeps them for one node.
+// A shareGroup is a data centre, zone or node in the computation of shares. It takes between lo and hi replicas and
+// divides them among its children. A group with a weight is a single node and keeps its replicas.
 type shareGroup struct {
 	lo, hi   float64
 	weight   float64
@@ -116,9 +119,8 @@ type shareGroup struct {
 	node     int
 }
 
-// replicasAt is what the pool takes when a weight of 1 is worth level replicas. The
-// conversion keeps the compiler from fusing operations, so that every machine
-// computes the same shares.
+// replicasAt returns the number of replicas that g takes if each unit of weight is worth replicasPerWeight. The
+// float64 conversion prevents fused multiply-add, so that every machine computes the same shares.
 func (g *shareGroup) replicasAt(replicasPerWeight float64) float64 {
 	sum := float64(g.weight * replicasPerWeight)
 	for _, part := range g.children {
@@ -127,8 +129,8 @@ func (g *shareGroup) replicasAt(replicasPerWeight float64) float64 {
 	return min(max(sum, g.lo), g.hi)
 }
 
-// distribute hands out total to the nodes below g: all parts at one level, except
-// those held back by a bound.
+// distribute divides total among the nodes below g and stores their shares in out. All children get the same number
+// of replicas per unit of weight, unless their limits prevent it.
 func (g *shareGroup) distribute(total float64, out []float64) {
 	if g.weight > 0 {
 		out[g.node] = total
@@ -153,8 +155,8 @@ func (g *shareGroup) distribute(total float64, out []float64) {
 	}
 }
 
-// shares returns how many replicas of the q partitions each node should hold: those of its
-// data centre in proportion to the weights, as far as the bounds of nodes (q) and zones allow.
+// shares returns the number of replicas that each node should hold. A data centre's replicas are divided in
+// proportion to weight, subject to the zone limits and a maximum of q per node.
 func (d *failureDomains) shares(nodes []Node, q int) []float64 {
 	centres := make([]shareGroup, len(d.replicas))
 	zones := make([]*shareGroup, len(d.dc))

@@ -12,17 +12,17 @@ var (
 	// ErrFuture is matched by every FutureError.
 	ErrFuture = errors.New("vclock: stamp too far ahead of the local clock")
 
-	// ErrCeiling says that the next stamp would be above the ceiling: persist a
-	// higher ceiling, call SetCeiling and retry.
+	// ErrCeiling is returned when the next timestamp would exceed the clock's upper bound. Persist a higher bound,
+	// call SetCeiling and retry.
 	ErrCeiling = errors.New("vclock: the next stamp is above the ceiling: persist a higher ceiling, set it and retry")
 )
 
-// A FutureError refuses a stamp that is further ahead of the local clock than
-// the clocks of two healthy nodes may be apart. One of them is wrong.
+// A FutureError is returned for a timestamp that is ahead of the local clock by more than the allowed clock skew.
+// One of the two nodes' clocks is wrong.
 type FutureError struct {
-	Stamp     time.Time     // the time in the refused stamp
-	Now       time.Time     // the local clock
-	MaxOffset time.Duration // how far ahead a stamp may be
+	Stamp     time.Time     // time of the rejected timestamp
+	Now       time.Time     // local time
+	MaxOffset time.Duration // maximum allowed clock skew
 }
 
 func (e *FutureError) Error() string {
@@ -33,14 +33,11 @@ func (e *FutureError) Error() string {
 // Is reports whether target is ErrFuture.
 func (e *FutureError) Is(target error) bool { return target == ErrFuture }
 
-// A Clock is a hybrid logical clock (Kulkarni et al. 2014, figure 5, with both
-// of its parts in one word): its stamps follow the time while that advances, and
-// count upwards from the last stamp while it stands still or runs backwards. When
-// the 65,536 stamps of a millisecond are used up, counting goes on into the next
-// millisecond.
+// A Clock is a hybrid logical clock (Kulkarni et al. 2014, figure 5), with both parts packed into one word. Its
+// timestamps follow the wall clock while it advances, and count up from the last timestamp while it stands still or
+// runs backwards. After the 65,536 timestamps of a millisecond, the counter carries into the next millisecond.
 //
-// All methods may be called concurrently; none takes a lock or allocates, except
-// for the error that refuses a stamp.
+// A Clock is safe for concurrent use. Its methods take no locks, and allocate only to return a FutureError.
 type Clock struct {
 	now       func() time.Time
 	maxOffset time.Duration
@@ -48,10 +45,9 @@ type Clock struct {
 	last      atomic.Uint64 // Invariant: never decreases.
 }
 
-// NewClock returns a clock that reads the time from now, refuses stamps more
-// than maxOffset ahead of it, and stamps strictly above floor. An owner that
-// persists ceilings passes the last one as the floor after a restart. There is no
-// ceiling until SetCeiling is called.
+// NewClock returns a clock that reads the time from now, rejects timestamps more than maxOffset ahead of that time,
+// and issues timestamps strictly above floor. After a restart, pass the last persisted upper bound as floor. The
+// clock has no upper bound until SetCeiling is called.
 func NewClock(now func() time.Time, maxOffset time.Duration, floor uint64) *Clock {
 	c := &Clock{now: now, maxOffset: maxOffset}
 	c.ceiling.Store(math.MaxUint64)
@@ -59,10 +55,9 @@ func NewClock(now func() time.Time, maxOffset time.Duration, floor uint64) *Cloc
 	return c
 }
 
-// Next returns a stamp above everything it returned before, everything that was
-// observed, and above. If above is too far ahead, and above all of these, it returns a
-// FutureError; if the stamp would be above the ceiling, ErrCeiling. The clock is then as
-// before.
+// Next returns a timestamp greater than its argument and than every timestamp issued or observed so far. It returns
+// a FutureError if the argument exceeds both Last and the allowed clock skew, and ErrCeiling if the result would
+// exceed the upper bound. On error, the clock is unchanged.
 func (c *Clock) Next(above uint64) (uint64, error) {
 	now := c.now()
 	if above > c.last.Load() {
@@ -74,7 +69,8 @@ func (c *Clock) Next(above uint64) (uint64, error) {
 		last := c.last.Load()
 		prev := max(last, above)
 		ceiling := c.ceiling.Load()
-		if prev >= ceiling { // also keeps prev+1 from wrapping around
+		if prev >= ceiling {
+			// This check also keeps prev+1 from overflowing.
 			return 0, ErrCeiling
 		}
 		next := max(NewStamp(now), prev+1)
@@ -87,8 +83,8 @@ func (c *Clock) Next(above uint64) (uint64, error) {
 	}
 }
 
-// Observe takes note of a stamp from elsewhere: later ones of Next are above it.
-// A stamp too far ahead is refused with a FutureError and changes nothing.
+// Observe records a timestamp from another clock, so that Next returns greater timestamps from now on. If the
+// timestamp is too far ahead, Observe returns a FutureError and changes nothing.
 func (c *Clock) Observe(stamp uint64) error {
 	last := c.last.Load()
 	if stamp <= last {
@@ -101,7 +97,7 @@ func (c *Clock) Observe(stamp uint64) error {
 	return nil
 }
 
-// Adopt is Observe for a stamp that the owner vouches for: it is never refused.
+// Adopt is like Observe, but trusts the timestamp and never rejects it.
 func (c *Clock) Adopt(stamp uint64) {
 	last := c.last.Load()
 	for stamp > last && !c.last.CompareAndSwap(last, stamp) {
@@ -109,20 +105,18 @@ func (c *Clock) Adopt(stamp uint64) {
 	}
 }
 
-// SetCeiling bounds the stamps of Next from now on. The owner has made the
-// ceiling durable before, and starts from it after a restart, so that the clock
-// never runs backwards over one. A few seconds above Now make a good ceiling.
+// SetCeiling sets an upper bound on the timestamps that Next returns. The caller must persist the bound first and
+// start from it after a restart, so that the clock never runs backwards. A few seconds above Now is a good value.
 func (c *Clock) SetCeiling(stamp uint64) { c.ceiling.Store(stamp) }
 
-// Now returns the current stamp, for messages: not unique, not bounded by the
-// ceiling, and not remembered, so that a clock that jumped ahead and was put
-// right leaves no trace here.
+// Now returns the current timestamp, for use in messages. It is not unique and may exceed the upper bound. The
+// clock does not record it, so a wall clock that jumps ahead and is corrected has no lasting effect.
 func (c *Clock) Now() uint64 { return max(NewStamp(c.now()), c.last.Load()) }
 
-// Last returns the highest stamp that was issued or observed.
+// Last returns the highest timestamp issued or observed.
 func (c *Clock) Last() uint64 { return c.last.Load() }
 
-// checkSkew refuses stamps in a millisecond after now + maxOffset.
+// checkSkew returns a FutureError if the millisecond of stamp is later than now + maxOffset.
 func (c *Clock) checkSkew(stamp uint64, now time.Time) error {
 	if stamp>>counterBits <= NewStamp(now.Add(c.maxOffset))>>counterBits {
 		return nil

@@ -2,9 +2,8 @@ package vclock
 
 import "fmt"
 
-// A Dot names one write event: the stamp it was given and the actor that gave
-// it. A dot is used by one write only, so two records with the same dot are the
-// same write (invariant I6).
+// A Dot identifies a write by its timestamp and the actor that issued the timestamp. Dots are never reused, so two
+// records with the same dot are the same write (invariant I6).
 type Dot struct{ Stamp, Actor uint64 }
 
 // Compare orders dots by stamp, then actor. It returns -1, 0 or +1.
@@ -27,15 +26,15 @@ func (d Dot) Compare(e Dot) int {
 // Less reports whether d orders before e.
 func (d Dot) Less(e Dot) bool { return d.Compare(e) < 0 }
 
-// StrongActor is the actor of all writes that owners have agreed on under a ballot, whichever node
-// proposed them. No node has it as its own.
+// StrongActor is the actor of every strong write (a write agreed through Paxos), regardless of which node proposed
+// it. No node uses it as its own actor.
 const StrongActor uint64 = 0xFFFFFFFE << 32
 
-// Strong reports whether d is the dot of such a write.
+// Strong reports whether d identifies a write that was agreed through Paxos.
 func (d Dot) Strong() bool { return d.Actor == StrongActor }
 
 // IsZero reports whether d is the zero dot, which no write carries.
 func (d Dot) IsZero() bool { return d == Dot{} }
 
-// String gives the dot as stamp@actor in hexadecimal.
+// String formats the dot as stamp@actor in hexadecimal.
 func (d Dot) String() string { return fmt.Sprintf("%x@%x", d.Stamp, d.Actor) }

@@ -9,15 +9,15 @@ import (
 	"slices"
 )
 
-// The encodings. Integers are big-endian unless they are uvarints, which are of
-// minimal length, so that equal values have equal bytes and only one encoding.
+// In the following encodings, fixed-size integers are big-endian and uvarints have minimal length, so each value
+// has exactly one encoding.
 //
 //	dot      stamp 8 | actor 8
 //	history  format 1 = 0x01 | uvarint len(V) | floor dot | V dots, by actor
 //	sibling  dot | flags 1 | [deadline 8] | uvarint len(value) | value
 //	set      history | uvarint len(siblings) | siblings, newest first
 //
-// Flags are bit 0, a tombstone, and bit 1, a deadline follows.
+// Flag bit 0 marks a tombstone. Bit 1 means that a deadline follows.
 const (
 	format = 1
 
@@ -29,20 +29,19 @@ const (
 	minSiblingBytes = dotBytes + 1 + 1
 )
 
-// Limits of one encoding, far above what coordinators let a key reach. With
-// them a decoder's own memory stays below 5 MiB, and below 4 times its input.
+// These limits on an encoded set are far above what coordinators allow for a key. They keep a decoder's allocations
+// below 5 MiB and below 4 times the size of its input.
 const (
-	MaxActors   = 1 << 16 // entries of V
+	MaxActors   = 1 << 16 // entries in a version vector
 	MaxSiblings = 1 << 16
 )
 
 var (
-	// ErrMalformed says that bytes are not what an Append function made: they
-	// were damaged, or made by something else.
+	// ErrMalformed is returned for input that is corrupt or was not produced by an Append function.
 	ErrMalformed = errors.New("vclock: malformed encoding")
 
-	// ErrLimit says that an encoding is or would be above MaxActors or
-	// MaxSiblings: merge the siblings with a causal write.
+	// ErrLimit is returned when an encoding exceeds, or would exceed, MaxActors or MaxSiblings. Merge the siblings
+	// with a causal write.
 	ErrLimit = errors.New("vclock: more actors or siblings than an encoding may hold")
 )
 
@@ -57,10 +56,8 @@ func AppendHistory(dst []byte, h History) []byte {
 	return dst
 }
 
-// encodedHistorySize is the size of a history's encoding.
 func encodedHistorySize(h History) int { return 1 + uvarintBytes(len(h.V)) + dotBytes*(1+len(h.V)) }
 
-// maxEncodedSetSize bounds the size of a set's encoding.
 func maxEncodedSetSize(s Set) int {
 	size := encodedHistorySize(s.History) + uvarintBytes(len(s.Siblings))
 	for i := range s.Siblings {
@@ -82,8 +79,7 @@ func AppendSet(dst []byte, s Set) []byte {
 	return dst
 }
 
-// DecodeHistory decodes what AppendHistory made, and nothing else. The result
-// does not refer to b.
+// DecodeHistory decodes the output of AppendHistory and rejects any other input. The result does not refer to b.
 func DecodeHistory(b []byte) (History, error) {
 	const floorAt = 2
 	if len(b) == floorAt+dotBytes && b[0] == format && b[1] == 0 { // The history of a plain write is only a floor.
@@ -98,8 +94,7 @@ func DecodeHistory(b []byte) (History, error) {
 	return h, nil
 }
 
-// DecodeSet decodes what AppendSet made, and nothing else. The values of the
-// result are slices of b.
+// DecodeSet decodes the output of AppendSet and rejects any other input. The values in the result are slices of b.
 func DecodeSet(b []byte) (Set, error) {
 	// This function is inlined, so the memory stays on the stack of a caller that does not keep the set.
 	return decodeSet(b, new(singleWriteSet))
@@ -112,7 +107,7 @@ func decodeSet(b []byte, one *singleWriteSet) (Set, error) {
 	return readSet(b)
 }
 
-// readSet decodes any set.
+// readSet is the slow path of DecodeSet, which handles any set.
 func readSet(b []byte) (Set, error) {
 	r := reader{b: b}
 	s := Set{History: r.readHistory()}
@@ -134,9 +129,9 @@ func readSet(b []byte) (Set, error) {
 	return s, nil
 }
 
-// JoinEncoded joins two encoded sets. It reads a and b only. If one of them is the
-// join already, that one is the result, and no value is copied. Two plain sets are joined without any
-// allocation, and so are two that each hold one write of the same actor.
+// JoinEncoded merges two encoded sets without modifying them. If a or b already equals the result, it is returned
+// without copying. JoinEncoded does not allocate if both sets are plain writes, or if each holds a single write by
+// the same actor.
 func JoinEncoded(a, b []byte) ([]byte, error) {
 	if x, y := new(singleWriteSet), new(singleWriteSet); x.decode(a) && y.decode(b) {
 		switch {
@@ -174,9 +169,8 @@ func JoinEncoded(a, b []byte) ([]byte, error) {
 	return AppendSet(make([]byte, 0, maxEncodedSetSize(j)), j), nil
 }
 
-// EncodedDots returns the bounds of an encoded set without decoding it whole:
-// Min and Max of the Set. It does not check that the history contains the
-// siblings, as DecodeSet does, and does not allocate.
+// EncodedDots returns the Min and Max of an encoded Set without allocating. Unlike DecodeSet, it does not check
+// that the history contains the siblings.
 func EncodedDots(b []byte) (lo, hi Dot, err error) {
 	if one := new(singleWriteSet); one.decode(b) {
 		return one.entry[0], one.entry[0], nil
@@ -204,10 +198,9 @@ func EncodedDots(b []byte) (lo, hi Dot, err error) {
 	return lo, hi, nil
 }
 
-// decodePlain decodes the set of a plain write without allocating, and reports
-// whether b is one.
+// decodePlain decodes the set of a plain write without allocating. It returns false if b is anything else.
 func decodePlain(b []byte) (Sibling, bool) {
-	const header = 2 + dotBytes // no actors, so one byte of length
+	const header = 2 + dotBytes // The version vector is empty, so its length takes one byte.
 	if len(b) < header+1+minSiblingBytes || b[0] != format || b[1] != 0 || b[header] != 1 {
 		return Sibling{}, false
 	}

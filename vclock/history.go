@@ -28,8 +28,7 @@ func (h History) Contains(d Dot) bool {
 	return ok && d.Stamp <= h.V[i].Stamp
 }
 
-// Covers reports whether h has seen all that g has: joining g into h would
-// change nothing.
+// Covers reports whether h contains every dot in g, so that merging g into h would change nothing.
 func (h History) Covers(g History) bool {
 	if h.Floor.Less(g.Floor) {
 		return false
@@ -42,22 +41,22 @@ func (h History) Covers(g History) bool {
 	return true
 }
 
-// Compare says how h relates to g. Histories of different writes that have not
-// seen each other are Concurrent.
+// Compare returns the causal order of h relative to g. The histories of two writes that have not seen each other
+// are Concurrent.
 func (h History) Compare(g History) Order { return orderOf(h.Covers(g), g.Covers(h)) }
 
-// After reports whether h has seen all that g has, and more.
+// After reports whether h is a strict superset of g.
 func (h History) After(g History) bool { return h.Compare(g) == After }
 
-// Concurrent reports whether each has seen something that the other has not.
+// Concurrent reports whether h and g each contain a dot that the other lacks.
 func (h History) Concurrent(g History) bool { return h.Compare(g) == Concurrent }
 
-// Equal reports whether both have seen the same.
+// Equal reports whether h and g contain the same dots.
 func (h History) Equal(g History) bool {
 	return h.Floor == g.Floor && slices.Equal(h.V, g.V)
 }
 
-// Join returns the history that has seen what either has.
+// Join returns the union of h and g.
 func (h History) Join(g History) History {
 	switch {
 	case h.Covers(g):
@@ -91,16 +90,16 @@ func (h History) Join(g History) History {
 	return j
 }
 
-// Add returns h with an entry for d: d and all earlier dots of its actor have
-// been seen.
+// Add returns h extended by d and all earlier dots of d's actor.
 func (h History) Add(d Dot) History {
 	return h.Join(History{V: []Dot{d}})
 }
 
-// Retire returns h without the entries at or below a horizon: the floor rises to the
-// highest of them and stands for all. The caller knows that nothing at or below the
-// horizon will be heard of for the first time any more, at any replica: so what this
-// claims beyond h was superseded, is alive beside h, or never was.
+// Retire returns h without the vector entries at or below horizon. The floor rises to the highest removed entry and
+// covers them all.
+//
+// The caller must ensure that no replica will ever learn of a new write at or below horizon. Every dot that the
+// higher floor adds is then either superseded, a live sibling stored with h, or was never issued.
 func (h History) Retire(horizon Dot) History {
 	floor := h.Floor
 	left := 0
@@ -138,7 +137,7 @@ func (h History) Max() Dot {
 	return m
 }
 
-// String gives the floor, then the entries of V in brackets.
+// String formats the history as its floor followed by the entries of V in brackets.
 func (h History) String() string {
 	var b strings.Builder
 	b.WriteString(h.Floor.String())
@@ -153,7 +152,7 @@ func (h History) String() string {
 	return b.String()
 }
 
-// findActor returns the index in V of an actor's entry, and whether it has one.
+// findActor returns the index of the actor's entry in V and reports whether it exists.
 func (h History) findActor(actor uint64) (int, bool) {
 	lo, hi := 0, len(h.V)
 	for lo < hi {

@@ -5,17 +5,17 @@ package vclock
 type Order uint8
 
 const (
-	Equal      Order = iota // both have seen the same
-	Before                  // the other has seen all this one has, and more
-	After                   // this one has seen all the other has, and more
-	Concurrent              // each has seen something that the other has not
+	Equal      Order = iota // Both sides have seen the same writes.
+	Before                  // The receiver has seen a strict subset of the argument's writes.
+	After                   // The receiver has seen a strict superset of the argument's writes.
+	Concurrent              // Each side has seen a write that the other has not.
 )
 
 func (o Order) String() string {
 	return [...]string{"equal", "before", "after", "concurrent"}[o]
 }
 
-// orderOf tells the four cases apart by whether each side covers the other.
+// orderOf returns the order of a relative to b, given whether a covers b and whether a is covered by b.
 func orderOf(covers, covered bool) Order {
 	switch {
 	case covers && covered:

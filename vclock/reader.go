@@ -5,11 +5,11 @@ import (
 	"fmt"
 )
 
-// A reader takes an encoding apart. After the first error every method gives
-// zero values, so callers check err once, at the end.
+// A reader decodes histories and sets. After the first error every method returns zero values, so callers check err
+// once, at the end.
 //
-// Invariant: off <= len(b), and no count is returned that the bytes left could
-// not hold (invariant I9).
+// Invariant: off <= len(b), and a decoded count never exceeds the number of items that the remaining bytes could
+// hold (invariant I9).
 type reader struct {
 	b   []byte
 	off int
@@ -30,7 +30,7 @@ func (r *reader) readHistory() History {
 	return h
 }
 
-// readHeader reads the history up to V, and returns the length of V and the floor.
+// readHeader reads the start of a history and returns the length of its version vector and its floor.
 func (r *reader) readHeader() (int, Dot) {
 	if f := r.take(1); f != nil && f[0] != format {
 		r.fail("unknown format")
@@ -43,7 +43,7 @@ func (r *reader) readHeader() (int, Dot) {
 	return n, floor
 }
 
-// readEntry reads one entry of V, which follows prev unless it is the first.
+// readEntry reads one version vector entry. Unless it is the first, its actor must sort after prev's.
 func (r *reader) readEntry(floor, prev Dot, first bool) Dot {
 	d := r.readDot()
 	switch {
@@ -56,7 +56,7 @@ func (r *reader) readEntry(floor, prev Dot, first bool) Dot {
 	return d
 }
 
-// readSibling reads one sibling, which is older than newer unless that is zero.
+// readSibling reads one sibling. If newer is not zero, the sibling's dot must be less than newer.
 func (r *reader) readSibling(newer Dot) Sibling {
 	s := Sibling{Dot: r.readDot()}
 	var flags byte
@@ -93,7 +93,7 @@ func (r *reader) readDot() Dot {
 	return dotAt(b)
 }
 
-// readCount reads the number of items to follow, each of at least size bytes.
+// readCount reads the number of items that follow, each of which takes at least size bytes.
 func (r *reader) readCount(limit, size int) int {
 	if r.err != nil {
 		return 0
@@ -128,7 +128,7 @@ func (r *reader) take(n int) []byte {
 	return b
 }
 
-// expectEnd refuses trailing bytes.
+// expectEnd records an error if any input remains.
 func (r *reader) expectEnd() {
 	if r.off != len(r.b) {
 		r.fail("trailing bytes")

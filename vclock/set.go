@@ -7,51 +7,49 @@ import (
 	"slices"
 )
 
-// A Sibling is one value of a key that no seen write has superseded.
+// A Sibling is a value of a key that no known write has superseded.
 type Sibling struct {
 	Dot       Dot
-	Tombstone bool  // the write was a delete
-	Deadline  int64 // when the value expires, in Unix milliseconds; 0 is never. See Expiry.
-	Value     []byte
+	Tombstone bool // the write was a delete
+	// Deadline is the expiry time in Unix milliseconds, or 0 if the value never expires. It may be negated; see
+	// Expiry.
+	Deadline int64
+	Value    []byte
 }
 
-// Expiry gives the time that a deadline stands for, in Unix milliseconds. A replica that has stripped
-// an expired value of its bytes negates the deadline. That has passed by every clock, and makes the
-// sibling lose the join with a whole copy of itself.
+// Expiry returns the expiry time that a deadline represents, in Unix milliseconds. A replica negates the deadline
+// when it discards the bytes of an expired value. A negative deadline is in the past on every clock, and makes the
+// sibling lose a merge against a complete copy of itself.
 func Expiry(deadline int64) int64 { return max(deadline, -deadline) }
 
-// A Set is all that a replica knows of one key: the siblings that are alive, and
-// the history that has seen them and everything they replaced. The zero Set is
-// a key never written; joining it changes nothing.
+// A Set is a replica's state for one key: the live siblings, and a history that contains them and every write they
+// replaced. The zero Set represents a key that was never written; merging it changes nothing.
 //
 // Invariant: Siblings are in strictly descending order of dots (newest first),
 // and the history contains each of them.
 //
-// Sets are values. No function changes one in place, results may share memory
-// with the sets they came from, and values are never copied. The text form of a
-// Set is that of its History.
+// Sets are values. No function changes one in place, results may share memory with their inputs, and sibling values
+// are never copied. MarshalText encodes only the History.
 type Set struct {
 	History
 	Siblings []Sibling
 }
 
-// Plain returns the set of a plain write: it has seen every smaller dot, so the
-// last writer wins.
+// Plain returns the set for a plain write. Its history contains every smaller dot, so the last writer wins.
 func Plain(s Sibling) Set {
 	return Set{History{Floor: s.Dot}, []Sibling{s}}
 }
 
-// IsPlain reports whether the set is what one plain write makes.
+// IsPlain reports whether s consists of a single last-writer-wins write, as returned by Plain.
 func (s Set) IsPlain() bool {
 	return len(s.Siblings) == 1 && len(s.V) == 0 && s.Floor == s.Siblings[0].Dot
 }
 
-// Join returns the set that knows what a and b know: the siblings that both
-// have, and those that the other has not seen. It is commutative, associative and
-// idempotent (invariant I2). It allocates nothing when both are plain.
+// Join merges a and b. It keeps the siblings that are in both, and the siblings of each that the other has not
+// seen. It is commutative, associative and idempotent (invariant I2). It does not allocate if both sets are plain.
 //
-// One dot is one write (I6). Where two siblings of a dot differ all the same,
-// the greater content stays, so that even then all replicas agree.
+// A dot identifies one write (invariant I6). If two siblings with the same dot differ anyway, the greater content
+// wins, so that replicas still agree.
 func Join(a, b Set) Set {
 	if a.IsPlain() && b.IsPlain() {
 		if a.Siblings[0].compare(&b.Siblings[0]) < 0 {
@@ -88,14 +86,13 @@ func Join(a, b Set) Set {
 	return j
 }
 
-// Write returns the set after a causal write w by an author who had seen seen:
-// the siblings in seen are superseded, the others stay beside w.
+// Write returns the set after the causal write w. The history seen is what w's author had read. Siblings in that
+// history are superseded, and the others remain alongside w.
 //
-// w.Dot must be above everything in s and in seen (stamp it with Clock.Next above
-// both Max); Write panics otherwise, because such a dot would already count as
-// seen and the write would be lost. The result is applied and durable here before
-// it is sent anywhere, so that a set with a dot of an actor reflects all earlier
-// causal dots of that actor.
+// w.Dot must be greater than s.Max() and seen.Max(); use Clock.Next to get such a timestamp. Otherwise Write
+// panics, because the dot would already count as seen and the write would be lost. The caller must store the result
+// durably before sending it anywhere, so that a set containing an actor's dot reflects all of that actor's earlier
+// causal writes.
 func (s Set) Write(seen History, w Sibling) Set {
 	j := Join(s, Set{History: seen})
 	if top := j.Max(); !top.Less(w.Dot) {
@@ -105,7 +102,7 @@ func (s Set) Write(seen History, w Sibling) Set {
 	return Set{j.History.Add(w.Dot), append(append(siblings, w), j.Siblings...)}
 }
 
-// Min returns the smallest dot of the siblings. Without siblings it is Max.
+// Min returns the smallest dot of the siblings, or Max if there are no siblings.
 func (s Set) Min() Dot {
 	if n := len(s.Siblings); n > 0 {
 		return s.Siblings[n-1].Dot
@@ -113,12 +110,12 @@ func (s Set) Min() Dot {
 	return s.Max()
 }
 
-// Compare says how s relates to t: it is After when joining t into s would
-// change nothing, and s into t would.
+// Compare returns the causal order of s relative to t. The result is After if merging t into s changes nothing, but
+// merging s into t changes t.
 func (s Set) Compare(t Set) Order { return orderOf(s.covers(t), t.covers(s)) }
 
-// covers reports whether Join(s, t) equals s, contents aside: s has seen all of
-// t, and keeps nothing that t saw superseded.
+// covers reports whether Join(s, t) equals s, ignoring sibling contents. That holds if s has seen every write in t
+// and keeps no sibling that t has superseded.
 func (s Set) covers(t Set) bool {
 	if !s.Covers(t.History) {
 		return false
@@ -131,20 +128,19 @@ func (s Set) covers(t Set) bool {
 	return true
 }
 
-// hasSibling reports whether the sibling of d is alive.
+// hasSibling reports whether s has a live sibling with dot d.
 func (s Set) hasSibling(d Dot) bool {
 	_, ok := slices.BinarySearchFunc(s.Siblings, d, func(s Sibling, d Dot) int { return d.Compare(s.Dot) })
 	return ok
 }
 
-// Equal reports whether both sets know the same, contents included.
+// Equal reports whether s and t have the same history and siblings, including their contents.
 func (s Set) Equal(t Set) bool {
 	return s.History.Equal(t.History) && slices.EqualFunc(s.Siblings, t.Siblings,
 		func(x, y Sibling) bool { return x.compare(&y) == 0 })
 }
 
-// String gives the history and the siblings' dots, deletes marked by a minus
-// sign, without any value.
+// String formats the history and the siblings' dots, with a minus sign before tombstones. It omits the values.
 func (s Set) String() string {
 	b := fmt.Appendf(nil, "%v {", s.History)
 	for i, w := range s.Siblings {

@@ -2,16 +2,17 @@ package vclock
 
 import "encoding/binary"
 
-// A singleWriteSet is the memory of a set with one actor and one sibling. Ballots make such sets, and so does a key with one
-// writer. They are decoded many times on the way of each write, so they are read without a reader.
+// A singleWriteSet is inline storage for a set with one actor and one sibling. Strong writes and keys with a single
+// writer produce such sets. Each write decodes them many times, so they have a fast path that avoids the general
+// reader.
 type singleWriteSet struct {
 	floor   Dot
 	entry   [1]Dot
 	sibling [1]Sibling
 }
 
-// decode reports whether b is the valid encoding of such a set, whose sibling has the entry's dot. Anything else is
-// left to a reader, which also tells what is wrong with it.
+// decode decodes b and reports whether it is a valid set with one vector entry and one sibling that have the same
+// dot. On false, the caller falls back to a reader, which also produces the error for malformed input.
 func (s *singleWriteSet) decode(b []byte) bool {
 	const (
 		floorAt   = 2
@@ -46,7 +47,7 @@ func (s *singleWriteSet) decode(b []byte) bool {
 
 func dotAt(b []byte) Dot { return Dot{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])} }
 
-// supersedes reports whether the join of s and t is s because its write is a later one of the same actor.
+// supersedes reports whether s is a later write than t by the same actor, so that merging the two yields s.
 func (s *singleWriteSet) supersedes(t *singleWriteSet) bool {
 	d := s.entry[0]
 	e := t.entry[0]

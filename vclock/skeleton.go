@@ -1,15 +1,16 @@
 package vclock
 
-// AppendSkeleton appends an encoded set to dst without the bytes of its values. What is left are the history, and the
-// dot, flags, deadline and length of each sibling. A dot names one write (I6), so two sets of a key are equal if their
-// skeletons are, and a hash of the skeleton does not cost more for large values.
+// AppendSkeleton appends an encoded set to dst without the bytes of its values. This skeleton consists of the
+// history and each sibling's dot, flags, deadline and length. A dot identifies one write (invariant I6), so two
+// sets of a key are equal if their skeletons are. The cost of hashing a skeleton does not depend on the size of the
+// values.
 //
-// From where the encoding is damaged, all of it is appended.
+// If the encoding is corrupt, everything from that point on is appended unchanged.
 func AppendSkeleton(dst, set []byte) []byte {
 	r := reader{b: set}
 	actors, _ := r.readHeader()
 	r.take(actors * dotBytes)
-	start := 0 // of what has yet to be appended
+	start := 0 // offset of the first byte not yet appended
 	for range r.readCount(MaxSiblings, minSiblingBytes) {
 		value := r.readSibling(Dot{}).Value
 		if r.err != nil {

@@ -7,8 +7,8 @@ const (
 	maxMillis   = 1<<(64-counterBits) - 1
 )
 
-// NewStamp returns the first stamp of t's millisecond. Times before 1970 and
-// after the year 10889 give the smallest and the greatest such stamp.
+// NewStamp returns the first timestamp in t's millisecond. Times before 1970 or after the year 10889 are clamped to
+// that range.
 func NewStamp(t time.Time) uint64 {
 	return uint64(min(max(t.UnixMilli(), 0), maxMillis)) << counterBits
 }

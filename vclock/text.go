@@ -5,19 +5,18 @@ import (
 	"fmt"
 )
 
-// textEncoding is strict: one text for one encoding. All of it are letters, digits,
-// minus and underscore, so that it may stand in a URL, or between quotes as an
-// HTTP entity tag.
+// textEncoding is strict, so each value has exactly one text form. It uses only letters, digits, '-' and '_', which
+// are safe in URLs and HTTP entity tags.
 var textEncoding = base64.RawURLEncoding.Strict()
 
-// MarshalText gives the history as letters, digits, minus and underscore: 24 of
-// them for a plain write, 64 more for every 3 entries of V. It is canonical.
+// MarshalText returns the canonical text form of h, which consists of letters, digits, '-' and '_'. It takes 24
+// characters for a plain write, and 64 more for every 3 entries of V.
 func (h History) MarshalText() ([]byte, error) {
 	return textEncoding.AppendEncode(nil, AppendHistory(nil, h)), nil
 }
 
-// UnmarshalText reads what MarshalText gave, and nothing else. On an error,
-// ErrMalformed or ErrLimit, it leaves h alone.
+// UnmarshalText decodes the output of MarshalText. For any other input it returns ErrMalformed or ErrLimit and
+// leaves h unchanged.
 func (h *History) UnmarshalText(b []byte) error {
 	r := textReader(b)
 	g := r.readHistory()
@@ -28,8 +27,7 @@ func (h *History) UnmarshalText(b []byte) error {
 	return r.err
 }
 
-// MarshalText gives the version in the same form: the text of its history, with
-// its own dot behind it if there is one.
+// MarshalText encodes v.Past, followed by v.Own if it is set, in the same text form as [History.MarshalText].
 func (v Version) MarshalText() ([]byte, error) {
 	b := AppendHistory(nil, v.Past)
 	if !v.Own.IsZero() {
@@ -38,8 +36,8 @@ func (v Version) MarshalText() ([]byte, error) {
 	return textEncoding.AppendEncode(nil, b), nil
 }
 
-// UnmarshalText reads what MarshalText gave, and nothing else. On an error,
-// ErrMalformed or ErrLimit, it leaves v alone.
+// UnmarshalText decodes the output of MarshalText. For any other input it returns ErrMalformed or ErrLimit and
+// leaves v unchanged.
 func (v *Version) UnmarshalText(b []byte) error {
 	r := textReader(b)
 	u := Version{Past: r.readHistory()}
@@ -58,7 +56,7 @@ func (v *Version) UnmarshalText(b []byte) error {
 
 func textReader(b []byte) reader {
 	raw, err := textEncoding.AppendDecode(nil, b)
-	// The decoder skips line ends, which the length gives away.
+	// The base64 decoder skips newlines, so compare the lengths to reject them.
 	if err != nil || textEncoding.EncodedLen(len(raw)) != len(b) {
 		return reader{err: fmt.Errorf("%w: not the text of a version", ErrMalformed)}
 	}

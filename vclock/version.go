@@ -1,13 +1,11 @@
 package vclock
 
-// A Version is what one author has seen of a key: the history of what it read
-// and, where it wrote without seeing everything that was there, the dot of its
-// own last write.
+// A Version records which writes to a key one author has seen. Past is the history that the author read. Own is the
+// dot of the author's last write, if that write was made without seeing every sibling.
 //
-// The dot stands apart because the history cannot always take it in. An entry
-// (n, a) of V claims all earlier dots of a, and among those may be a sibling that
-// another author wrote through the same actor. A version that claimed it would
-// supersede, with the author's next write, a value that nobody had seen.
+// Own is separate because it cannot always be added to the history. An entry (n, a) of V covers all earlier dots of
+// a, which may include a sibling that another author wrote through the same actor. If the version covered that
+// sibling, the author's next write would supersede a value that nobody had read.
 //
 // Invariant: Past does not contain Own, unless Own is zero (there is none).
 type Version struct {
@@ -20,18 +18,18 @@ func (v Version) Contains(d Dot) bool {
 	return d == v.Own || v.Past.Contains(d)
 }
 
-// Covers reports whether v's author has seen all that w's has.
+// Covers reports whether v contains every write that w contains.
 func (v Version) Covers(w Version) bool {
 	return v.Past.Covers(w.Past) && v.Contains(w.Own)
 }
 
-// Compare says how v relates to w.
+// Compare returns the causal order of v relative to w.
 func (v Version) Compare(w Version) Order { return orderOf(v.Covers(w), w.Covers(v)) }
 
-// Equal reports whether both have seen the same.
+// Equal reports whether v and w are the same version.
 func (v Version) Equal(w Version) bool { return v.Own == w.Own && v.Past.Equal(w.Past) }
 
-// Max returns the greatest dot seen: a causal write after v is stamped above it.
+// Max returns the greatest dot in v. A causal write based on v must have a greater dot.
 func (v Version) Max() Dot {
 	if top := v.Past.Max(); v.Own.Less(top) {
 		return top
@@ -39,7 +37,7 @@ func (v Version) Max() Dot {
 	return v.Own
 }
 
-// String gives the history, and the author's own dot after a plus sign.
+// String formats the history, followed by a plus sign and the author's own dot if there is one.
 func (v Version) String() string {
 	if v.Own.IsZero() {
 		return v.Past.String()
@@ -60,10 +58,10 @@ func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 		past = past.Add(v.Own)
 	}
 	s = s.Write(v.Past, w)
-	// What past claims beyond v is in the history of s. It is superseded there
-	// already, or a sibling: only then the author must not claim it.
+	// Every dot that past adds to v is in the history of s, either superseded or as a live sibling. The new version
+	// may include the superseded dots, but not a live sibling.
 	past = past.Add(w.Dot)
-	// With the floor of s it is shorter, where entries of actors were retired.
+	// If actors' entries have been retired, adopting the floor of s makes the version shorter.
 	if short := past.Join(History{Floor: s.Floor}); len(short.V) < len(past.V) && s.hasNoOlderSiblingIn(short) {
 		return s, Version{Past: short}
 	}
@@ -73,7 +71,7 @@ func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 	return s, Version{Past: past}
 }
 
-// hasNoOlderSiblingIn reports whether the newest sibling is the only one that past contains.
+// hasNoOlderSiblingIn reports whether past contains none of the siblings of s, apart from the newest.
 func (s Set) hasNoOlderSiblingIn(past History) bool {
 	for _, other := range s.Siblings[1:] {
 		if past.Contains(other.Dot) {
@@ -83,7 +81,7 @@ func (s Set) hasNoOlderSiblingIn(past History) bool {
 	return true
 }
 
-// withoutSibling returns s with the sibling of d superseded.
+// withoutSibling returns s without the sibling that has dot d. The history is unchanged.
 func (s Set) withoutSibling(d Dot) Set {
 	var kept []Sibling
 	for _, w := range s.Siblings {

@@ -8,12 +8,12 @@ import (
 	"example.com/kvstore/internal/base/filename"
 )
 
-// Abs gives a name that goes on meaning what name means now when the process changes its working
-// directory. Only names of OS depend on that, also behind Faulty and Windows. Those of other file
-// systems are given as they are, and so is "". A name whose full path the process may not follow stays relative.
+// Abs returns a path that keeps referring to the same file if the process changes its working directory. This only
+// affects [OS], including when it is wrapped by Faulty or Windows. Names in other file systems and the empty name
+// are returned unchanged. A name stays relative if the process may not traverse its full path.
 //
-// On Windows a name of OS is also spelled for FS and package path: with slashes, but for a network share,
-// as in N:/kv/data and \\server\share/kv/data.
+// On Windows, Abs also converts an OS path to the form that FS and package path expect. That form uses slashes
+// except in the name of a network share, as in N:/kv/data and \\server\share/kv/data.
 func Abs(fsys FS, name string) string {
 	if name == "" || !isOS(fsys) {
 		return name
@@ -30,13 +30,15 @@ func Abs(fsys FS, name string) string {
 
 func fullName(name string) (string, error) {
 	if filepath.VolumeName(name) != "" || strings.HasPrefix(filepath.ToSlash(name), "/") {
-		return filepath.Abs(name) // on Windows it lacks only a drive, or only a directory
+		// This is a Windows path that lacks only the drive or only the directory.
+		return filepath.Abs(name)
 	}
 	dir, err := os.Getwd()
 	if err != nil {
 		return "", err
 	}
-	// The shell's name of the directory may lead through a link, which has another parent and may be changed.
+	// The working directory's name may contain a symbolic link. Resolve it, because the link can be changed and has
+	// a different parent than its target.
 	dir, err = filepath.EvalSymlinks(dir)
 	return filepath.Join(dir, name), err
 }

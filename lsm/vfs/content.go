@@ -5,14 +5,14 @@ import "slices"
 const (
 	// pageBytes is the unit of allocation and of copying.
 	pageBytes = 4096
-	// sectorBytes is what a disk writes whole or not at all.
+	// sectorBytes is the unit that a disk writes atomically.
 	sectorBytes = 512
-	// maxFileBytes bounds a file in memory, and so its table of pages.
+	// maxFileBytes limits the size of an in-memory file, and therefore of its page table.
 	maxFileBytes = 1 << 34
 )
 
-// A page that is frozen never changes again, so that contents, also of
-// different file systems, can share it.
+// A page is one block of an in-memory file. A frozen page is immutable, so snapshots can share it, even across file
+// systems.
 type page struct {
 	frozen bool
 	data   [pageBytes]byte
@@ -21,19 +21,20 @@ type page struct {
 // zeroPage stands for space that is allocated and never written.
 var zeroPage = &page{frozen: true}
 
-// A content is the bytes of a file at one moment: copied on write, so that a
-// snapshot costs a table of pages at most, and that only at the next change.
+// A content holds the bytes of an in-memory file. It is copy-on-write: a snapshot costs at most one copy of the
+// page table, which is deferred until the next change.
 //
 // Invariant: bytes past size are zero, in every page.
 type content struct {
-	pages  []*page // nil: a hole
+	pages  []*page // A nil page is a hole.
 	size   int64
-	blocks int64 // pages that are not nil
-	shared bool  // another content has the same table: copy it before a change
-	lo, hi int   // pages [lo, hi) may have changed since the last freeze
+	blocks int64 // number of non-nil pages
+	// shared is set if another content uses the same page table, which must then be copied before a change.
+	shared bool
+	lo, hi int // pages [lo, hi) may have changed since the last freeze
 }
 
-// pagesFor is the number of pages that n bytes take.
+// pagesFor returns the number of pages needed for n bytes.
 func pagesFor(n int64) int { return int((n + pageBytes - 1) / pageBytes) }
 
 func (c *content) unshareTable() {
@@ -43,7 +44,7 @@ func (c *content) unshareTable() {
 	}
 }
 
-// markDirty notes a change of the pages [lo, hi).
+// markDirty records that pages [lo, hi) have changed.
 func (c *content) markDirty(lo, hi int) {
 	if c.lo == c.hi {
 		c.lo = lo
@@ -64,7 +65,7 @@ func (c *content) setPage(i int, p *page) {
 	c.pages[i] = p
 }
 
-// extend lengthens the table to n pages.
+// extend grows the page table to n pages.
 func (c *content) extend(n int) {
 	c.unshareTable()
 	for len(c.pages) < n {
@@ -72,7 +73,7 @@ func (c *content) extend(n int) {
 	}
 }
 
-// writablePage gives page i for writing.
+// writablePage returns page i, first allocating or copying it if necessary.
 func (c *content) writablePage(i int) *page {
 	c.unshareTable()
 	c.markDirty(i, i+1)
@@ -122,8 +123,7 @@ func (c *content) writeAt(p []byte, off int64) {
 	c.size = max(c.size, end)
 }
 
-// writableBytes tells how many of the n bytes at off can be written with at most free
-// new pages.
+// writableBytes returns how many of the n bytes at off can be written without allocating more than free pages.
 func (c *content) writableBytes(off, n, free int64) int64 {
 	for i := off / pageBytes; i*pageBytes < off+n; i++ {
 		if i < int64(len(c.pages)) && c.pages[i] != nil {
@@ -175,15 +175,15 @@ func (c *content) freeze() {
 	c.hi = 0
 }
 
-// snapshot gives a second content with the same bytes.
+// snapshot returns a copy-on-write copy of c.
 func (c *content) snapshot() content {
 	c.freeze()
 	c.shared = true
 	return *c
 }
 
-// syncFrom makes c, which lacks only what from changed since its last freeze, the
-// same as from.
+// syncFrom updates c with the size of from and the pages that changed since from was last frozen. The two are then
+// equal, provided that c lacked only those changes.
 func (c *content) syncFrom(from *content) {
 	lo := from.lo
 	hi := min(from.hi, len(from.pages))

@@ -5,39 +5,34 @@ import (
 	"math/bits"
 )
 
-// Crash gives the disk as a power cut at this instant may leave it: a file
-// system of its own, everything on it durable, nothing open or locked. What
-// goes on in m afterwards, also through open handles, does not change it.
+// Crash returns a state in which a power failure at this instant could leave the disk. The result is a separate
+// file system in which everything is durable and nothing is open or locked. Later changes to m, including through
+// open files, do not affect it.
 //
-// Content that was synced is there. Each change since may be there, missing or
-// torn (see tear), whatever became of the others. Of the operations in each
-// directory since its SyncDir a prefix is there; a rename between directories
-// happened in both or in neither.
+// Synced content survives. Each unsynced change is independently kept, lost or torn. In each directory, a prefix of
+// the operations since the last SyncDir survives. A rename between two directories survives in both or in neither.
 //
-// The fate of a change is a hash of both seeds, the name its file was created
-// with, its content and its number in that file: it does not depend on what
-// happens to other files, nor on the order in which goroutines came.
+// The outcome of a change is a hash of both seeds, the file's original name, and the change's content and sequence
+// number in that file. It does not depend on other files or on goroutine scheduling.
 //
-// It costs a few words for each file and directory; contents are shared.
+// Crash allocates a few words per file and directory; contents are shared.
 func (m *Mem) Crash(seed uint64) *Mem {
 	return m.crash(mix(m.seed, seed), tearUnsynced, writeIntact)
 }
 
-// Tears is how many ways there are to tear a write.
+// Tears is the number of ways in which CrashTorn can tear a write.
 const Tears = int(numTearKinds - cutByte)
 
-// CrashTorn is Crash, but that every write which is not durable is torn, in one of
-// Tears ways.
+// CrashTorn is like Crash, but tears every unsynced write in the given way, which must be in [0, Tears).
 func (m *Mem) CrashTorn(seed uint64, way int) *Mem {
 	return m.crash(mix(m.seed, seed), tearUnsynced, cutByte+tearKind(way))
 }
 
-// CrashSynced gives the kindest outcome of a power cut: everything is there,
-// as if all had been synced, but for what a failed sync lost.
+// CrashSynced returns the best-case result of a power failure. Everything survives, except data that a failed sync
+// lost.
 func (m *Mem) CrashSynced() *Mem { return m.crash(m.seed, keepUnsynced, writeIntact) }
 
-// Strict gives the harshest outcome of a power cut: nothing that was not
-// synced is there.
+// Strict returns the worst-case result of a power failure. Only synced data survives.
 func (m *Mem) Strict() *Mem { return m.crash(m.seed, dropUnsynced, writeIntact) }
 
 type crashMode uint8
@@ -48,15 +43,17 @@ const (
 	dropUnsynced
 )
 
-// A crashBuilder computes the disk after a power cut. It runs under the lock of the
-// old file system; the new one is not public yet.
+// A crashBuilder computes the state of the disk after a power failure. It runs with the old file system locked. The
+// new file system is not shared yet.
 type crashBuilder struct {
-	seed     uint64
-	mode     crashMode
-	tearKind tearKind // of each write that is torn; whole: drawn
+	seed uint64
+	mode crashMode
+	// tearKind is applied to every unsynced write. The value writeIntact means that a kind is chosen at random for
+	// each write.
+	tearKind tearKind
 	from     *Mem
 	to       *Mem
-	nodes    map[*node]*node // old to new
+	nodes    map[*node]*node // maps old nodes to their copies
 }
 
 func (m *Mem) crash(seed uint64, o crashMode, w tearKind) *Mem {
@@ -76,8 +73,8 @@ func (m *Mem) crash(seed uint64, o crashMode, w tearKind) *Mem {
 	return c.to
 }
 
-// collectUnsyncedDirs finds the directories that have operations pending. One that was
-// removed, and may come back, has none.
+// collectUnsyncedDirs appends the directories with unsynced operations to dirs. A removed directory may reappear in
+// the crash, but never has any such operations.
 func (c *crashBuilder) collectUnsyncedDirs(d *node, dirs *[]*node) {
 	if len(d.undo) > 0 {
 		*dirs = append(*dirs, d)
@@ -87,7 +84,7 @@ func (c *crashBuilder) collectUnsyncedDirs(d *node, dirs *[]*node) {
 	}
 }
 
-// chooseSurvivingOps chooses how many operations of a directory survive.
+// chooseSurvivingOps returns the number of a directory's operations that survive the crash.
 func (c *crashBuilder) chooseSurvivingOps(d *node) uint64 {
 	switch {
 	case c.mode == keepUnsynced:
@@ -104,7 +101,8 @@ func (c *crashBuilder) chooseSurvivingOps(d *node) uint64 {
 	return d.synced + h%uint64(len(d.undo)+1)
 }
 
-// dropPartialRenames drops, with each half of a rename that is lost, its other half.
+// dropPartialRenames keeps renames between directories atomic: if one half is lost in the crash, it drops the other
+// half too.
 func (c *crashBuilder) dropPartialRenames(d *node) {
 	for _, op := range d.undo {
 		twin := op.otherHalf
@@ -125,7 +123,7 @@ func (c *crashBuilder) dropPartialRenames(d *node) {
 	}
 }
 
-// nodeAfterCrash gives the node of the new file system for one of the old.
+// nodeAfterCrash returns the copy of old in the new file system, creating it if necessary.
 func (c *crashBuilder) nodeAfterCrash(old *node) *node {
 	n := c.nodes[old]
 	if n == nil {
@@ -147,7 +145,7 @@ func (c *crashBuilder) nodeAfterCrash(old *node) *node {
 	return n
 }
 
-// contentAfterCrash is the content of a file on the disk.
+// contentAfterCrash returns the content that file n has on disk after the crash.
 func (c *crashBuilder) contentAfterCrash(n *node) content {
 	disk := n.disk.snapshot()
 	if c.mode == tearUnsynced {
@@ -166,7 +164,7 @@ func (c *crashBuilder) contentAfterCrash(n *node) content {
 	return disk
 }
 
-// applyUnsyncedEdit lets an edit reach the disk, or not, or in part.
+// applyUnsyncedEdit pseudo-randomly applies all, part or none of e to disk.
 func (c *crashBuilder) applyUnsyncedEdit(e *edit, n *node, disk *content) {
 	if e.sum == 0 {
 		e.sum = mixBytes(mix(mix(uint64(e.kind), uint64(e.off)), uint64(e.size)), e.data)
@@ -183,27 +181,27 @@ func (c *crashBuilder) applyUnsyncedEdit(e *edit, n *node, disk *content) {
 	}
 }
 
-// A tearKind is what a power cut did to a write.
+// A tearKind describes what a power failure does to an unsynced write.
 type tearKind uint8
 
 const (
-	writeIntact    tearKind = iota // all of it is there
-	writeMissing                   // nothing of it is there
-	cutByte                        // it ends at some byte
-	cutSector                      // it ends at a sector
-	zeroTail                       // the rest is zeroes: the size grew before the data came
-	garbageTail                    // the rest is what the blocks held before
-	staleTail                      // the rest is what another place of the file holds
-	missingHead                    // it begins at some sector
-	someSectors                    // some of its sectors are there
-	garbageSectors                 // some are there, the others are garbage
-	allZeros                       // all zeroes
-	allGarbage                     // all garbage
+	writeIntact    tearKind = iota // The whole write survives.
+	writeMissing                   // The whole write is lost.
+	cutByte                        // The write is cut off at an arbitrary byte.
+	cutSector                      // The write is cut off at a sector boundary.
+	zeroTail                       // The write ends in zeros, because the file grew before the data arrived.
+	garbageTail                    // The write ends in garbage, standing for the blocks' previous contents.
+	staleTail                      // The write ends in data from elsewhere in the file.
+	missingHead                    // The write's leading sectors are lost.
+	someSectors                    // A random subset of the sectors survives.
+	garbageSectors                 // Some sectors survive, and the others contain garbage.
+	allZeros
+	allGarbage
 	numTearKinds
 )
 
-// untornWeight is how many times as likely a write is there whole, or missing, as it
-// is to be torn in one given way: so that long sequences survive too.
+// untornWeight is how many times more likely writeIntact and writeMissing are than each kind of torn write. The
+// bias lets long sequences of writes survive sometimes.
 const untornWeight = 4
 
 func randomTearKind(rng *hashRand) tearKind {
@@ -217,7 +215,7 @@ func randomTearKind(rng *hashRand) tearKind {
 	return tearKind(w - 2*(untornWeight-1))
 }
 
-// applyTornWrite writes what the cut left of a write. It changes no byte outside of it.
+// applyTornWrite writes the surviving part of e to disk. It changes no bytes outside the range of the write.
 func applyTornWrite(e *edit, kind tearKind, rng hashRand, disk *content) {
 	cut := int(rng.int64N(int64(len(e.data))))
 	if kind != cutByte {
@@ -248,7 +246,8 @@ func applyTornWrite(e *edit, kind tearKind, rng hashRand, disk *content) {
 	}
 }
 
-// corruptTail gives a write whose rest, from cut, or whose whole is something else.
+// corruptTail returns a copy of data in which the bytes from cut onwards are replaced according to w. For allZeros
+// and allGarbage, it replaces every byte.
 func corruptTail(w tearKind, data []byte, cut int, rng *hashRand, disk *content) []byte {
 	if w == allZeros || w == allGarbage {
 		cut = 0
@@ -264,13 +263,13 @@ func corruptTail(w tearKind, data []byte, cut int, rng *hashRand, disk *content)
 	return p
 }
 
-// roundDownToSector moves cut, an index into a write at off, down to a sector of the
-// file, or to the start of the write.
+// roundDownToSector rounds cut, an index into a write at file offset off, down to a sector boundary or to the start
+// of the write.
 func roundDownToSector(off int64, cut int) int {
 	return max(0, cut-int((off+int64(cut))%sectorBytes))
 }
 
-// eachSector calls do for each part of a write at off that is in one sector.
+// eachSector splits a write of n bytes at off at sector boundaries and calls do for each part.
 func eachSector(off int64, n int, do func(lo, hi int)) {
 	for lo := 0; lo < n; {
 		hi := min(n, lo+sectorBytes-int((off+int64(lo))%sectorBytes))
@@ -307,7 +306,7 @@ func mixString(h uint64, s string) uint64 {
 	return h
 }
 
-// A hashRand is a sequence of draws that a hash determines.
+// A hashRand is a deterministic random number generator seeded with a hash.
 type hashRand uint64
 
 func (s *hashRand) next() uint64 {
@@ -315,7 +314,7 @@ func (s *hashRand) next() uint64 {
 	return uint64(*s)
 }
 
-// int64N draws from [0, n); n must be positive.
+// int64N returns a number in [0, n). n must be positive.
 func (s *hashRand) int64N(n int64) int64 { return int64(s.next() % uint64(n)) }
 
 func (s *hashRand) fill(p []byte) {

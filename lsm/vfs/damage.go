@@ -2,16 +2,15 @@ package vfs
 
 import "io/fs"
 
-// Pages says what becomes of the unsynced pages of a file in the page cache
-// when their sync fails. Either way they are taken for clean, so that a later
-// sync succeeds without writing them (Rebello et al., Can Applications Recover
-// from fsync Failures?, USENIX ATC 2020).
+// Pages selects what happens to a file's unsynced pages in the page cache when a sync fails. In both cases they are
+// marked clean, so a later sync succeeds without writing them (Rebello et al., Can Applications Recover from fsync
+// Failures?, USENIX ATC 2020).
 type Pages uint8
 
 const (
-	// PagesKept are read back as they were written, until the power goes.
+	// PagesKept means that reads return the written data until the next crash.
 	PagesKept Pages = iota
-	// PagesDropped are read back as they are on the disk.
+	// PagesDropped means that reads return the old data from the disk.
 	PagesDropped
 )
 
@@ -22,7 +21,8 @@ func (p Pages) String() string {
 	return "kept"
 }
 
-// failSync loses what is pending. A crash may still show some of it.
+// failSync simulates a failed sync by dropping the file's pending writes. Some of them may still appear after a
+// crash.
 func (f *memFile) failSync(p Pages) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
@@ -39,8 +39,8 @@ func (f *memFile) failSync(p Pages) {
 	f.fs.mu.used += n.cached.blocks - before
 }
 
-// failSyncDir leaves what is pending in a directory as it is, and lets every
-// later SyncDir fail too, as a file system does whose journal failed.
+// failSyncDir makes every later SyncDir of dir fail, like a file system whose journal has failed. The directory's
+// unsynced operations stay pending.
 func (m *Mem) failSyncDir(dir string, cause error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -49,8 +49,8 @@ func (m *Mem) failSyncDir(dir string, cause error) {
 	}
 }
 
-// Corrupt flips the bits of mask in the byte at off, in the cache and, where it
-// is synced, on the disk: every reader sees it, now and after any crash.
+// Corrupt flips the bits of mask in the byte at off. It changes the cached copy and, if the byte was synced, the
+// durable copy, so readers see the corruption both now and after a crash.
 func (m *Mem) Corrupt(name string, off int64, mask byte) error {
 	var b [1]byte
 	return m.corruptRange("corrupt", name, off, 1, func(c *content) {
@@ -60,9 +60,8 @@ func (m *Mem) Corrupt(name string, off int64, mask byte) error {
 	})
 }
 
-// Stale puts back the n bytes at off as they are in old, a Mem that Crash,
-// CrashSynced or Strict gave earlier, in the cache and on the disk: later
-// writes to that place never reached it. Bytes that old lacks become zeroes.
+// Stale simulates lost writes by reverting the n bytes at off to their contents in old, both in the cache and on
+// disk. old should be an earlier result of Crash, CrashSynced or Strict. Bytes that old lacks become zeros.
 func (m *Mem) Stale(old *Mem, name string, off, n int64) error {
 	f, err := old.Open(name)
 	if err != nil {
@@ -78,7 +77,8 @@ func (m *Mem) Stale(old *Mem, name string, off, n int64) error {
 	})
 }
 
-// corruptRange changes the n bytes at off of a file under everybody's feet.
+// corruptRange applies do to a file's cached content, and to its durable content if that includes the n bytes at
+// off.
 func (m *Mem) corruptRange(op, name string, off, n int64, do func(*content)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -9,27 +9,31 @@ import (
 )
 
 const (
-	// directPage is the unit of direct writes, in the file and in memory.
+	// directPage is the alignment of direct writes, both in the file and in memory.
 	directPage = 4 << 10
-	// maxDirectBytes bounds a direct write, and so the memory for it.
+	// maxDirectBytes limits the size of a direct write, and therefore of its buffer.
 	maxDirectBytes = 1 << 20
 )
 
-// A directWriter appends to a file past the page cache (O_DIRECT). The device gets the same whole pages
-// as from a write and a sync through the cache, but the kernel need not allocate, write back and free them.
+// A directWriter appends to a file with O_DIRECT, bypassing the page cache. The device receives the same whole
+// pages as with a buffered write and a sync, but the kernel need not allocate, write back and free them.
 type directWriter struct {
-	tried bool     // The file is opened at most once.
-	file  *os.File // This second descriptor is nil where direct writes are not to be had.
-	// Invariant: pages begins with what the file holds from the last page boundary up to end.
+	// tried is set after the first and only attempt to open file.
+	tried bool
+	// file is a second descriptor opened with O_DIRECT, or nil if direct writes are unavailable.
+	file *os.File
+	// pages is the aligned write buffer. Invariant: it starts with the file's contents from the last page boundary
+	// up to end.
 	pages []byte
 	end   int64
 }
 
-// AppendDirect writes p at off, and zeros from there to the next multiple of 4 KiB. That is durable only
-// after a sync. If it is not taken, the caller must use WriteAt. The log looks for this method.
+// AppendDirect writes p at off, padded with zeros to the next multiple of 4 KiB. The data is durable only after a
+// sync. If taken is false, the caller must use WriteAt instead. The WAL detects this optional method by type
+// assertion.
 //
-// The caller must be the file's only writer, and must never again write before the end of p once that
-// has succeeded. AppendDirect must not run beside itself or Close.
+// The caller must be the file's only writer, and after a successful call must never write before the end of p.
+// AppendDirect must not run concurrently with itself or Close.
 func (f *osFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
 	d := &f.direct
 	if !d.tried {
@@ -51,13 +55,15 @@ func (f *osFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
 	copy(pages[head:], p)
 	clear(pages[used:])
 	_, err = d.file.WriteAt(pages, from)
-	if errors.Is(err, unix.EINVAL) { // The file system has refused the form of the write.
+	if errors.Is(err, unix.EINVAL) {
+		// The file system rejects this kind of direct write, so stop using them.
 		d.close()
 		d.file = nil
 		return false, nil
 	}
-	// A shortage may be the device's, after some pages were written, so the caller must not take it for
-	// a refusal. Through the cache, a refusal comes from the write and such a failure from the sync.
+	// The device may have run out of resources after writing some pages, so the caller must not assume that nothing
+	// was written. Fall back to buffered I/O, where the write reports a clean rejection and the sync reports a
+	// device failure.
 	if Lacking(osError(err)) {
 		return false, nil
 	}
@@ -68,7 +74,8 @@ func (f *osFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
 	return true, osError(err)
 }
 
-// reserve gives whole, aligned pages for n bytes. They keep what they held.
+// reserve returns a page-aligned buffer of n bytes, rounded up to whole pages. The buffer keeps its previous
+// contents.
 func (d *directWriter) reserve(n int) []byte {
 	n = (n + directPage - 1) / directPage * directPage
 	if n > len(d.pages) {
@@ -80,15 +87,16 @@ func (d *directWriter) reserve(n int) []byte {
 	return d.pages[:n]
 }
 
-// close has no error to tell, since each direct write has told its own.
+// close closes the O_DIRECT descriptor. It ignores the error, because each direct write has already reported its
+// own.
 func (d *directWriter) close() {
 	if d.file != nil {
 		_ = d.file.Close()
 	}
 }
 
-// openDirect opens f again for direct writes, or gives nil. The file system must say that it takes them in
-// pages (Linux 6.1), because some accept the flag and then imitate them slowly.
+// openDirect reopens f with O_DIRECT, or returns nil. It requires statx to report support for page-aligned direct
+// I/O (Linux 6.1), because some file systems accept the flag but emulate it slowly.
 func openDirect(f *os.File) *os.File {
 	var s unix.Statx_t
 	err := unix.Statx(unix.AT_FDCWD, f.Name(), 0, unix.STATX_DIOALIGN, &s)
@@ -101,7 +109,8 @@ func openDirect(f *os.File) *os.File {
 	}
 	first, errFirst := f.Stat()
 	second, errSecond := direct.Stat()
-	if errFirst != nil || errSecond != nil || !os.SameFile(first, second) { // The name may be another file's by now.
+	if errFirst != nil || errSecond != nil || !os.SameFile(first, second) {
+		// The name may now refer to a different file.
 		direct.Close()
 		return nil
 	}

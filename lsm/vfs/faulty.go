@@ -6,14 +6,13 @@ import (
 	"sync/atomic"
 )
 
-// A Hook sees every operation before it is done, on the goroutine that does it
-// and with no lock held: it may sleep, look at a Mem below, or note the
-// operation. An error that it returns becomes the result of the operation,
-// which is not done; the errors *PartialError, *MisdirectedError, *SyncError and
-// ErrLost say otherwise. A Close is done all the same.
+// A Hook is called before every operation, on the calling goroutine and with no lock held. It may sleep, inspect
+// the underlying Mem, or record the operation. If it returns an error, the operation is skipped and fails with that
+// error. *PartialError, *MisdirectedError, *SyncError and ErrLost have the special effects that they document.
+// Close is never skipped.
 type Hook = func(Op) error
 
-// Faulty returns fsys with hook before each operation.
+// Faulty returns a wrapper around fsys that calls hook before each operation.
 func Faulty(fsys FS, hook Hook) FS { return &faultyFS{fs: fsys, hook: hook} }
 
 type faultyFS struct {
@@ -22,13 +21,13 @@ type faultyFS struct {
 	n    atomic.Uint64
 }
 
-// callHook gives the hook's answer to an operation: that of the system, as OS would give it.
+// callHook numbers op and passes it to the hook. It wraps system errors in the same way as OS.
 func (f *faultyFS) callHook(op Op) error {
 	op.N = f.n.Add(1) - 1
 	return osError(f.hook(op))
 }
 
-// runOp asks, and does what returns nothing but an error.
+// runOp calls the hook and then, unless the hook injects a fault, calls do.
 func (f *faultyFS) runOp(op Op, do func() error) error {
 	switch err := f.callHook(op); err {
 	case nil:
@@ -117,7 +116,7 @@ func (f *faultyFS) Free(dir string) (int64, error) {
 	return f.fs.Free(dir)
 }
 
-// failSyncDir and failSync reach the Mem below, through other Faulty ones.
+// failSyncDir forwards an injected sync failure to the underlying Mem, through any nested Faulty wrappers.
 func (f *faultyFS) failSyncDir(dir string, cause error) {
 	if below, ok := f.fs.(interface{ failSyncDir(string, error) }); ok {
 		below.failSyncDir(dir, cause)
@@ -158,8 +157,8 @@ func (f *faultyFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.runPartialIO(err, p, off, f.file.WriteAt)
 }
 
-// runPartialIO does the part of a read or write that err, if it is a *PartialError,
-// asks for.
+// runPartialIO performs the first N bytes of a read or write if err is a *PartialError. It returns err unless the
+// I/O itself fails.
 func (f *faultyFile) runPartialIO(err error, p []byte, off int64, do func([]byte, int64) (int, error)) (int, error) {
 	var partial *PartialError
 	if !errors.As(err, &partial) {
@@ -184,24 +183,24 @@ func (f *faultyFile) sync(k Kind, do func() error) error {
 	return err
 }
 
-// WriteBack is no operation of its own: it changes nothing.
+// WriteBack bypasses the hook, because it does not change the file.
 func (f *faultyFile) WriteBack(off, n int64) { f.file.WriteBack(off, n) }
 
-// Uncache is no operation of its own either. Without it, Linux would count some 90 kB as written for each
-// group of a log on a real disk.
+// Uncache bypasses the hook. If it were not forwarded, Linux would count about 90 kB as written for each WAL group
+// commit on a real disk.
 func (f *faultyFile) Uncache(off, n int64) {
 	if cached, ok := f.file.(interface{ Uncache(off, n int64) }); ok {
 		cached.Uncache(off, n)
 	}
 }
 
-// KeepInPlace is no operation of its own: it changes nothing that the file holds.
+// KeepInPlace bypasses the hook, because it does not change the file's contents.
 func (f *faultyFile) KeepInPlace() (inTime bool) {
 	copied, ok := f.file.(interface{ KeepInPlace() bool })
 	return !ok || copied.KeepInPlace()
 }
 
-// ReadAhead is no operation of its own: it changes nothing.
+// ReadAhead bypasses the hook, because it does not change the file.
 func (f *faultyFile) ReadAhead(off, n int64) { f.file.ReadAhead(off, n) }
 
 func (f *faultyFile) Truncate(size int64) error {
@@ -224,7 +223,7 @@ func (f *faultyFile) Close() error {
 	return errors.Join(err, f.file.Close())
 }
 
-// Hooks asks each hook in turn; the first error is the answer.
+// Hooks returns a hook that calls each of hooks in turn and stops at the first error.
 func Hooks(hooks ...Hook) Hook {
 	return func(op Op) error {
 		for _, hook := range hooks {
@@ -236,7 +235,7 @@ func Hooks(hooks ...Hook) Hook {
 	}
 }
 
-// Nth asks hook about the i-th operation, from 0, of the kinds that match:
+// Nth returns a hook that calls hook only for the i-th operation whose kind matches, counting from 0:
 //
 //	vfs.Nth(i, vfs.Kind.Changes, func(vfs.Op) error { return vfs.ErrInjected })
 func Nth(i int, match func(Kind) bool, hook Hook) Hook {
@@ -249,14 +248,14 @@ func Nth(i int, match func(Kind) bool, hook Hook) Hook {
 	}
 }
 
-// FailSync fails the i-th sync, from 0, of files and directories together. On a
-// Mem what was to be synced is then lost, as pages says.
+// FailSync returns a hook that fails the i-th sync, counting both file and directory syncs from 0. On a Mem, the
+// unsynced data is then lost in the way that pages selects.
 func FailSync(i int, pages Pages) Hook {
 	return Nth(i, Kind.Syncs, func(Op) error { return &SyncError{Pages: pages, Err: ErrInjected} })
 }
 
-// CrashAt hands visit the disk after a power cut before the i-th operation, from
-// 0, that changes m, while the workload goes on.
+// CrashAt returns a hook that calls visit with the result of m.Crash just before the i-th operation that changes m,
+// counting from 0. The workload continues unaffected.
 func CrashAt(m *Mem, seed uint64, i int, visit func(*Mem)) Hook {
 	return Nth(i, Kind.Changes, func(Op) error {
 		visit(m.Crash(seed))
@@ -264,10 +263,10 @@ func CrashAt(m *Mem, seed uint64, i int, visit func(*Mem)) Hook {
 	})
 }
 
-// CrashEach hands visit the disk after a power cut before each operation that
-// changes m: so one run of a workload gives all its crashes. The cut during an
-// operation is among those before the next. visit runs on the goroutine of the
-// operation, before it is done; so beside a tree, which has several, it needs a lock.
+// CrashEach returns a hook that calls visit with the result of m.Crash before each operation that changes m, so one
+// run of a workload yields all its crash points. A crash during an operation is covered by the crash before the
+// next one. visit runs on the operation's goroutine, so it needs a lock if the workload is concurrent, as an LSM
+// tree is.
 func CrashEach(m *Mem, seed uint64, visit func(Op, *Mem)) Hook {
 	return func(op Op) error {
 		if op.Kind.Changes() {
@@ -277,7 +276,7 @@ func CrashEach(m *Mem, seed uint64, visit func(Op, *Mem)) Hook {
 	}
 }
 
-// A Tally counts operations; its method Note is the hook.
+// A Tally counts operations. Use its Note method as a Hook.
 type Tally struct{ n [numKinds]atomic.Int64 }
 
 // Note counts op.
@@ -286,8 +285,7 @@ func (t *Tally) Note(op Op) error {
 	return nil
 }
 
-// Count is the number of operations so far of the kinds that match:
-// t.Count(vfs.Kind.Syncs).
+// Count returns the number of operations so far whose kind matches, as in t.Count(vfs.Kind.Syncs).
 func (t *Tally) Count(match func(Kind) bool) int {
 	total := 0
 	for k := range numKinds {

@@ -7,11 +7,12 @@ import (
 	"syscall"
 )
 
-// MaxFiles is 0: not limited, or not known.
+// MaxFiles returns 0, because the file descriptor limit is absent or unknown on this platform.
 func MaxFiles() int { return 0 }
 
 func isNoMemory(err error) bool {
-	const notEnoughMemory, commitmentLimit, noSystemResources = syscall.Errno(8), syscall.Errno(1455), syscall.Errno(1450) // of Windows
+	// These are Windows error codes.
+	const notEnoughMemory, commitmentLimit, noSystemResources = syscall.Errno(8), syscall.Errno(1455), syscall.Errno(1450)
 	for _, e := range []error{syscall.ENOMEM, notEnoughMemory, commitmentLimit, noSystemResources} {
 		if errors.Is(err, e) {
 			return true

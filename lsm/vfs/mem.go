@@ -10,35 +10,31 @@ import (
 	"syscall"
 )
 
-// defaultCapacity is the size of a volume in memory: far beyond the memory.
+// defaultCapacity is the default size of an in-memory volume. It is effectively unlimited.
 const defaultCapacity = 1 << 40
 
-// A Mem is a file system in memory that keeps apart what is durable and what a
-// power cut may take:
+// A Mem is an in-memory file system that tracks which data is durable and which could be lost in a power failure:
 //
-//   - What was written to a file is durable after Sync or SyncData.
-//   - An entry (a creation, removal, rename or link) is durable after SyncDir of
-//     its directory, never before, and also then only as durable as the
-//     directory itself.
+//   - File contents are durable after Sync or SyncData.
+//   - A creation, removal, rename or link is durable only after SyncDir of its directory, and only if the directory
+//     itself is durable.
 //
-// Crash, CrashSynced and Strict give the disk as it would be found after a
-// power cut. A Mem is deterministic: the same operations and seeds give the
-// same disks. It holds no lock while anything waits, so it runs in a synctest
-// bubble. Names are cleaned and rooted: "a", "/a" and "./a" are one file.
+// Crash, CrashSynced and Strict return the state of the disk after a power failure. A Mem is deterministic: the
+// same operations and seeds produce the same state. It never blocks while holding a lock, so it works in a synctest
+// bubble. Names are cleaned and rooted: "a", "/a" and "./a" are the same file.
 type Mem struct {
 	seed uint64
 	mu   struct {
 		sync.RWMutex
 		root     *node
 		locked   map[string]bool
-		handles  map[*memFile]struct{} // that are open
+		handles  map[*memFile]struct{} // open files
 		capacity int64
-		used     int64 // blocks
+		used     int64 // in 4 KiB blocks, like capacity
 	}
 }
 
-// NewMem returns an empty file system. The seed takes part in the fate of
-// everything that is not durable when it crashes.
+// NewMem returns an empty file system. The seed influences which unsynced changes survive a crash.
 func NewMem(seed uint64) *Mem {
 	m := &Mem{seed: seed}
 	m.mu.root = &node{links: 1, entries: map[string]*node{}}
@@ -48,28 +44,27 @@ func NewMem(seed uint64) *Mem {
 	return m
 }
 
-// SetCapacity limits the volume to bytes, rounded down to blocks of 4 KiB.
-// Writes that need a new block, and new entries, then fail with ErrNoSpace
-// where there is none; changing what is allocated does not. A capacity below
-// what is in use is a full volume.
+// SetCapacity limits the volume to bytes, rounded down to 4 KiB blocks. When the volume is full, creating an entry
+// or writing to a new block fails with ErrNoSpace, but overwriting allocated blocks succeeds. A capacity below the
+// current usage makes the volume full.
 func (m *Mem) SetCapacity(bytes int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.mu.capacity = max(0, bytes) / pageBytes
 }
 
-// Used gives the bytes that files take, in whole blocks: also those of files
-// that were removed and are open still.
+// Used returns the number of bytes that files occupy, in whole blocks. It includes removed files that are still
+// open.
 func (m *Mem) Used() int64 {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.mu.used * pageBytes
 }
 
-// Memory is 0: the files are in no cache.
+// Memory returns 0, because a Mem does not use the OS page cache.
 func (m *Mem) Memory() int64 { return 0 }
 
-// Free gives the bytes left of the capacity.
+// Free returns the remaining capacity in bytes.
 func (m *Mem) Free(dir string) (int64, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -94,7 +89,7 @@ func (m *Mem) Create(name string) (File, error) {
 	return m.openLocked(n, name, true), nil
 }
 
-// createLocked gives the file of this name, made if need be.
+// createLocked returns the named file, creating it if necessary.
 func (m *Mem) createLocked(op, name string) (*node, error) {
 	dir, base, err := m.parentLocked(op, name)
 	if err != nil {
@@ -138,8 +133,8 @@ func (m *Mem) openLocked(n *node, name string, writable bool) File {
 	return f
 }
 
-// Handles gives the sorted names of the files that are open, each once for each
-// handle, and of the locks that are held: what has closed everything left none.
+// Handles returns the sorted names of all open files, once per handle, and of all held locks. Use it to detect
+// leaks.
 func (m *Mem) Handles() []string {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -154,8 +149,7 @@ func (m *Mem) Handles() []string {
 	return names
 }
 
-// Remove removes a file or an empty directory. What happened in a directory
-// before is durable when it is removed.
+// Remove removes a file or an empty directory. Removing a directory makes the earlier operations in it durable.
 func (m *Mem) Remove(name string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -301,7 +295,7 @@ func (m *Mem) Stat(name string) (Info, error) {
 	return Info{Size: n.cached.size, Dir: n.isDir()}, nil
 }
 
-// Lock takes a lock of this Mem only: after a crash nobody holds one.
+// Lock locks the named file in this Mem only. Locks do not carry over to the result of a crash.
 func (m *Mem) Lock(name string) (io.Closer, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -331,8 +325,8 @@ func (l *memLock) Close() error {
 	return nil
 }
 
-// unlinkLocked takes one of its names from n. The space is free when it has no
-// name and no handle, though a crash may bring the entry back.
+// unlinkLocked decrements n's link count. Its space is freed once it has no links and no open handles, although a
+// crash may bring the entry back.
 func (m *Mem) unlinkLocked(n *node) {
 	n.links--
 	m.releaseLocked(n)
@@ -366,7 +360,7 @@ func (m *Mem) findDirLocked(op, name string) (*node, error) {
 	return n, err
 }
 
-// parentLocked gives the directory of name, and the name in it.
+// parentLocked returns the directory that contains name, and the last element of name.
 func (m *Mem) parentLocked(op, name string) (*node, string, error) {
 	dir, base := path.Split(clean(name))
 	if base == "" {
@@ -376,8 +370,7 @@ func (m *Mem) parentLocked(op, name string) (*node, string, error) {
 	return n, base, err
 }
 
-// clean gives the one name of a file, without a slash in front; the root is
-// empty.
+// clean returns the canonical form of name, without a leading slash. The root is the empty string.
 func clean(name string) string { return path.Clean("/" + name)[1:] }
 
 func splitPath(name string) []string {

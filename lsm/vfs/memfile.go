@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// A memFile is a handle. Handles of one file share its node.
+// A memFile is an open file in a Mem. All handles to the same file share one node.
 type memFile struct {
 	fs       *Mem
 	node     *node
@@ -29,7 +29,7 @@ func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
 	return n, nil
 }
 
-// WriteAt on a full volume writes what fits.
+// WriteAt writes p at off. If the volume fills up, it writes the part that fits and returns ErrNoSpace.
 func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
@@ -58,14 +58,13 @@ func (f *memFile) Truncate(size int64) error {
 	return nil
 }
 
-// WriteBack does nothing: a crash may bring any unsynced write to the disk
-// anyhow.
+// WriteBack does nothing, because any unsynced write may already survive a simulated crash.
 func (f *memFile) WriteBack(int64, int64) {}
 
-// ReadAhead does nothing: all is in memory.
+// ReadAhead does nothing, because the file is already in memory.
 func (f *memFile) ReadAhead(int64, int64) {}
 
-// Allocate takes all the space or none.
+// Allocate reserves either all of the requested space or none of it.
 func (f *memFile) Allocate(off, n int64) error {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
@@ -88,7 +87,7 @@ func (f *memFile) Size() (int64, error) {
 	return f.node.cached.size, f.checkLocked("size", 0, 0, false)
 }
 
-// Sync makes the content durable, not the entry: see SyncDir.
+// Sync makes the file's content durable. Its directory entry needs a separate SyncDir.
 func (f *memFile) Sync() error {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()

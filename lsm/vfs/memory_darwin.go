@@ -2,7 +2,7 @@ package vfs
 
 import "golang.org/x/sys/unix"
 
-// memoryBytes is what the machine has.
+// memoryBytes returns the machine's physical memory, or 0 if it is unknown.
 func memoryBytes() int64 {
 	all, err := unix.SysctlUint64("hw.memsize")
 	if err != nil {

@@ -9,8 +9,7 @@ import (
 	"example.com/kvstore/internal/base/cgroup"
 )
 
-// memoryBytes is what the machine has, or what this process's container may take if that
-// is less.
+// memoryBytes returns the machine's physical memory or the container's memory limit, whichever is lower.
 func memoryBytes() int64 {
 	var s unix.Sysinfo_t
 	if unix.Sysinfo(&s) != nil {
@@ -23,8 +22,8 @@ func memoryBytes() int64 {
 	return all
 }
 
-// containerLimit is the lowest limit of the control groups that this process is in, 0 without any.
-// The system's files are below root.
+// containerLimit returns the lowest memory limit among this process's cgroups, or 0 if there is none. It reads the
+// system files relative to root.
 func containerLimit(root string) (lowest int64) {
 	read := func(name string) string {
 		text, _ := os.ReadFile(path.Join(root, name))

@@ -16,7 +16,7 @@ type memoryStatus struct {
 	_             [6]uint64
 }
 
-// memoryBytes is what the machine has.
+// memoryBytes returns the machine's physical memory, or 0 if it is unknown.
 func memoryBytes() int64 {
 	s := memoryStatus{length: uint32(unsafe.Sizeof(memoryStatus{}))}
 	succeeded, _, _ := globalMemoryStatus.Call(uintptr(unsafe.Pointer(&s)))

@@ -2,25 +2,25 @@ package vfs
 
 import "slices"
 
-// A node is a file or a directory, whatever its names are.
+// A node is an in-memory file or directory, like an inode.
 type node struct {
-	// originalName is the name under which it was created. With the ordinal of a
-	// change it names the change, and so decides its fate.
+	// originalName is the name under which the node was created. Together with a change's ordinal, it seeds the
+	// choice of whether the change survives a crash.
 	originalName string
-	ordinal      uint64 // changes so far
-	links        int    // entries that name it
-	open         int    // handles
-	// A file:
-	cached  content // what readers see
-	disk    content // what is durable
-	pending []edit  // what the next sync makes durable, oldest first
-	failed  []edit  // what a failed sync lost; some of it may be on disk
-	// A directory:
-	entries      map[string]*node // what readers see; nil for a file
-	undo         []*dirOp         // the way back to what is durable, oldest first
-	synced       uint64           // operations that are durable: ordinal - len(undo)
-	survivingOps uint64           // operations that survive the crash being computed
-	syncErr      error            // what every SyncDir answers since one failed
+	ordinal      uint64 // number of changes so far
+	links        int    // number of directory entries that refer to the node
+	open         int    // number of open handles
+	// The following fields are used only for files.
+	cached  content // content that readers see
+	disk    content // durable content
+	pending []edit  // unsynced edits, oldest first
+	failed  []edit  // edits dropped by a failed sync, which may be partly on disk
+	// The following fields are used only for directories.
+	entries      map[string]*node // entries that readers see; nil for a file
+	undo         []*dirOp         // unsynced operations, oldest first
+	synced       uint64           // number of durable operations: ordinal - len(undo)
+	survivingOps uint64           // number of operations that survive the crash being computed
+	syncErr      error            // sticky error from a failed SyncDir
 }
 
 func (n *node) isDir() bool { return n.entries != nil }
@@ -28,11 +28,11 @@ func (n *node) isDir() bool { return n.entries != nil }
 // An edit is a change of a file that is not durable yet.
 type edit struct {
 	kind    editKind
-	off     int64  // the new size, of a resize
-	size    int64  // of an allocation
-	data    []byte // of a write
+	off     int64  // file offset, or the new size for editResize
+	size    int64  // length for editAllocate
+	data    []byte // bytes for editWrite
 	ordinal uint64
-	sum     uint64 // hash of the edit, once needed
+	sum     uint64 // hash of the edit, computed lazily
 }
 
 type editKind uint8
@@ -43,19 +43,19 @@ const (
 	editAllocate
 )
 
-// A dirOp is one change of a directory, atomic on disk. A rename between
-// directories is a pair of them, which survives as a pair.
+// A dirOp is one atomic change to a directory. A rename between directories is a pair of dirOps that survive a
+// crash together or not at all.
 type dirOp struct {
 	dir       *node
-	seq       uint64 // its number in dir
+	seq       uint64 // sequence number within dir
 	changes   []entryChange
 	otherHalf *dirOp
 }
 
-// A entryChange of an entry, and how to undo it.
+// An entryChange records the old and new target of a directory entry, so that it can be undone.
 type entryChange struct {
 	name          string
-	before, after *node // nil: no entry
+	before, after *node // nil if the entry does not exist
 }
 
 func (n *node) apply(changes ...entryChange) *dirOp {
@@ -68,8 +68,8 @@ func (n *node) apply(changes ...entryChange) *dirOp {
 	return op
 }
 
-// commit makes the operations below seq durable. A directory operation takes
-// all earlier ones of its directory along, as a journal does.
+// commit makes the directory's operations with sequence numbers below seq durable. As in a journal, committing an
+// operation also commits all earlier operations in its directory.
 func (n *node) commit(seq uint64) {
 	if !n.isDir() || seq <= n.synced {
 		return
@@ -85,8 +85,7 @@ func (n *node) commit(seq uint64) {
 	}
 }
 
-// entriesAfterCrash are the entries after the crash that keeps the operations below
-// n.keep.
+// entriesAfterCrash returns the directory's entries with only its first survivingOps operations applied.
 func (n *node) entriesAfterCrash() map[string]*node {
 	if len(n.undo) == 0 {
 		return n.entries

@@ -8,14 +8,13 @@ import (
 // Op is one operation on a file system or on one of its files.
 type Op struct {
 	Kind Kind
-	// Name is that of the file or directory: the name it was opened with.
+	// Name is the path of the file or directory. For an open file, it is the path used to open it.
 	Name string
-	// To is the new name, of OpRename and OpLink.
+	// To is the new name for OpRename and OpLink.
 	To string
-	// Off and Len are those of OpRead, OpWrite and OpAllocate. OpTruncate has
-	// the new size in Len.
+	// Off and Len are the byte range for OpRead, OpWrite and OpAllocate. For OpTruncate, Len is the new size.
 	Off, Len int64
-	// N is the running number of the operation, from 0.
+	// N is the operation's sequence number, starting at 0.
 	N uint64
 }
 
@@ -32,7 +31,7 @@ func (o Op) String() string {
 	return s
 }
 
-// Kind says what an operation is.
+// Kind is the type of an operation.
 type Kind uint8
 
 const (
@@ -70,8 +69,7 @@ func (k Kind) String() string {
 	return fmt.Sprintf("kind %d", uint8(k))
 }
 
-// Changes reports whether an operation of this kind changes what a power cut
-// may leave.
+// Changes reports whether an operation of this kind can affect the state of the disk after a power failure.
 func (k Kind) Changes() bool {
 	switch k {
 	case OpCreate, OpRemove, OpRename, OpLink, OpMkdirAll, OpLock, OpWrite, OpTruncate, OpAllocate:
@@ -83,16 +81,14 @@ func (k Kind) Changes() bool {
 // Syncs reports whether an operation of this kind makes something durable.
 func (k Kind) Syncs() bool { return k == OpSync || k == OpSyncData || k == OpSyncDir }
 
-// ErrInjected is the cause of the faults that this package makes up itself.
+// ErrInjected is the underlying error of the faults that this package injects.
 var ErrInjected = errors.New("vfs: injected fault")
 
-// ErrLost, as the answer of a hook, lets an operation report success without being
-// done: a write that never reached the disk, a sync that lies. It has no such
-// effect on operations that return something else than an error: they fail.
+// ErrLost, when returned by a hook, skips the operation but reports success. It simulates a lost write or a sync
+// that does nothing. Operations that must produce a result, such as Open or ReadAt, fail with ErrLost instead.
 var ErrLost = errors.New("vfs: lost operation")
 
-// PartialError, as the answer of a hook, lets the first N bytes of a read or a
-// write be done before it fails with Err.
+// PartialError, when returned by a hook, makes a read or write transfer its first N bytes and then fail with Err.
 type PartialError struct {
 	N   int
 	Err error
@@ -103,16 +99,15 @@ func (e *PartialError) Error() string {
 }
 func (e *PartialError) Unwrap() error { return e.Err }
 
-// MisdirectedError, as the answer of a hook, lets a write go to Off, in the same
-// file, and report success.
+// MisdirectedError, when returned by a hook, redirects a write to offset Off in the same file. The write reports
+// success.
 type MisdirectedError struct{ Off int64 }
 
 func (e *MisdirectedError) Error() string { return fmt.Sprintf("vfs: write misdirected to %d", e.Off) }
 
-// SyncError, as the answer of a hook, lets a sync fail with Err, and a Mem below
-// lose what was to be synced: Pages says how. A SyncDir that failed so fails for
-// ever. On other file systems, or for another error, the sync is not done and
-// nothing is lost.
+// SyncError, when returned by a hook, makes a sync fail with Err. An underlying Mem loses the unsynced data in the
+// way that Pages selects, and a failed SyncDir keeps failing permanently. On other file systems, or with any other
+// error, the sync is skipped and nothing is lost.
 type SyncError struct {
 	Pages Pages
 	Err   error

@@ -17,12 +17,12 @@ const (
 	busyPause = 10 * time.Millisecond
 	// busyTries makes an open or a rename wait for about a second.
 	busyTries = 100
-	// removeTries is lower, since a program that copies a checkpoint may keep many tables open for
-	// long, and whoever removes files tries again later.
+	// removeTries is lower than busyTries, because a program that copies a checkpoint may keep many tables open for
+	// a long time, and callers retry failed removals later.
 	removeTries = 10
 )
 
-// retryWhileBusy repeats a call as long as another program may be the cause of its error.
+// retryWhileBusy runs call up to tries times, for as long as isBusy attributes its error to another program.
 func retryWhileBusy(tries int, isBusy func(error) bool, call func() error) error {
 	err := call()
 	for ; tries > 1 && isBusy(err); tries-- {
@@ -32,14 +32,14 @@ func retryWhileBusy(tries int, isBusy func(error) bool, call func() error) error
 	return err
 }
 
-// isInUse counts a denied access too. That is what Windows says of a file that is to be replaced
-// while it is open, and of a directory with an open file.
+// isInUse reports whether err may mean that another program has the file open. This includes "access denied", which
+// Windows returns for replacing an open file and for a directory that contains an open file.
 func isInUse(err error) bool {
 	return errors.Is(err, windows.ERROR_SHARING_VIOLATION) || errors.Is(err, windows.ERROR_ACCESS_DENIED)
 }
 
-// openFile lets others rename and remove the file, which os.OpenFile does not. Windows applies that
-// to all hard links, so a checkpoint could otherwise not be deleted while its node runs.
+// openFile opens a file in a mode that lets others rename and remove it, which os.OpenFile does not. Windows
+// applies the sharing mode to all hard links, so otherwise a checkpoint could not be deleted while its node runs.
 func openFile(name string, flag int) (*os.File, error) {
 	handle, err := openHandle(name, flag)
 	if err != nil {
@@ -68,7 +68,8 @@ func openHandle(name string, flag int) (handle windows.Handle, err error) {
 	if flag&os.O_CREATE != 0 {
 		disposition = windows.OPEN_ALWAYS // CREATE_ALWAYS would refuse a hidden file.
 	}
-	// A file that is read-only or somebody else's stays so. One whose removal is pending tells no attributes.
+	// Retrying does not help if the file is read-only or belongs to another user. A file whose deletion is pending
+	// can be told apart, because reading its attributes fails too.
 	isBusy := func(err error) bool {
 		if errors.Is(err, windows.ERROR_ACCESS_DENIED) {
 			_, err = windows.GetFileAttributes(wide)
@@ -94,7 +95,7 @@ func renameFile(oldname, newname string) error {
 	return nil
 }
 
-// renameWriteThrough asks for the new name to be written through to the disk, since Windows cannot sync a directory.
+// renameWriteThrough renames a file and writes the change through to disk, because Windows cannot sync a directory.
 func renameWriteThrough(oldname, newname string) error {
 	if replacesOtherKind(oldname, newname) {
 		return syscall.EEXIST
@@ -112,8 +113,8 @@ func renameWriteThrough(oldname, newname string) error {
 	})
 }
 
-// replacesOtherKind reports whether a directory would take the place of a file, which only Windows
-// allows, or a file that of a directory.
+// replacesOtherKind reports whether a rename would replace a file with a directory, which only Windows allows, or a
+// directory with a file.
 func replacesOtherKind(oldname, newname string) bool {
 	target, err := os.Lstat(newname)
 	if err != nil {
@@ -123,10 +124,10 @@ func replacesOtherKind(oldname, newname string) bool {
 	return err == nil && source.IsDir() != target.IsDir()
 }
 
-// longNameLength is the length from which Windows may refuse a name that lacks the prefix \\?\.
+// longNameLength is the length at which Windows may start rejecting names without the \\?\ prefix.
 const longNameLength = 248
 
-// wideName gives a name as the calls of Windows take it, however long it is.
+// wideName converts name to UTF-16 for Windows system calls, adding the long-path prefix if necessary.
 func wideName(name string) (*uint16, error) {
 	full, err := windows.FullPath(name)
 	switch {

@@ -16,8 +16,8 @@ import (
 	"example.com/kvstore/internal/base/filename"
 )
 
-// OS is the real file system. Files are created with mode 0600 and directories
-// with 0700: they hold other people's data.
+// OS is the real file system. It creates files with mode 0600 and directories with mode 0700, because they hold
+// user data.
 var OS FS = osFS{}
 
 const (
@@ -76,7 +76,8 @@ func (osFS) Free(dir string) (int64, error) { return freeBytes(nativePath(dir)) 
 func (osFS) Lock(name string) (io.Closer, error) {
 	f, err := openFixingMode(name, os.O_RDWR|os.O_CREATE)
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
-		// Somebody else's file, or a read-only volume: it can be locked all the same.
+		// A file that belongs to another user or is on a read-only volume can still be locked through a read-only
+		// descriptor.
 		if reader, bad := os.Open(nativePath(name)); bad == nil {
 			f = reader
 			err = nil
@@ -93,8 +94,8 @@ func (osFS) Lock(name string) (io.Closer, error) {
 	return l, nil
 }
 
-// processLocks lists the locks of this process: where advisory locks belong to the
-// process (some network file systems), the kernel would grant a second one.
+// processLocks lists the file locks that this process holds. On some network file systems advisory locks are per
+// process, so the kernel would grant the same lock twice.
 var processLocks struct {
 	sync.Mutex
 	locks []os.FileInfo
@@ -142,10 +143,11 @@ func (l *osLock) unregister() {
 
 // Close releases the lock. A second Close returns fs.ErrClosed.
 //
-// To close the file is not enough: a child that another goroutine is just starting has a
-// copy of the descriptor until it runs its program, and with it the lock.
+// Closing the file is not enough. A child process that is just starting holds a copy of the descriptor, and
+// therefore the lock, until it calls exec.
 func (l *osLock) Close() error {
-	_ = unlockFile(l.file) // if it fails the lock goes with the last copy
+	// If unlocking fails, the lock is released when the last copy of the descriptor is closed.
+	_ = unlockFile(l.file)
 	err := l.file.Close()
 	if err == nil {
 		l.unregister()
@@ -156,7 +158,8 @@ func (l *osLock) Close() error {
 type osFile struct {
 	file *os.File
 	raw  syscall.RawConn
-	// noWaitUnsupported says that the page cache cannot be asked by itself: see readCached.
+	// noWaitUnsupported is set once a non-blocking read from the page cache has failed as unsupported. See
+	// readCached.
 	noWaitUnsupported atomic.Bool
 	direct            directWriter
 }
@@ -207,7 +210,8 @@ func (f *osFile) Allocate(off, n int64) error {
 
 func (f *osFile) Size() (int64, error) {
 	fi, err := f.file.Stat()
-	if err != nil && f.isClosed() { // Windows tells only of a bad handle.
+	if err != nil && f.isClosed() {
+		// Windows reports only an invalid handle for a closed file.
 		return 0, &os.PathError{Op: "stat", Path: f.file.Name(), Err: fs.ErrClosed}
 	}
 	if err != nil {
@@ -218,14 +222,14 @@ func (f *osFile) Size() (int64, error) {
 
 func (f *osFile) isClosed() bool { return f.raw.Control(func(uintptr) {}) != nil }
 
-// A process may have no descriptor left for a moment, since its connections took them all.
+// Opening a file is retried, because network connections may briefly use up all file descriptors.
 const (
 	descriptorWait  = 10 * time.Millisecond
 	descriptorTries = 100
 )
 
-// openWithRetry waits for a descriptor for about a second. Whoever can wait longer tries
-// again.
+// openWithRetry calls open, retrying for about a second while no file descriptor is available. Callers that can
+// wait longer do their own retries.
 func openWithRetry(open func() (*os.File, error)) (f *os.File, err error) {
 	for range descriptorTries {
 		if f, err = open(); !errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE) {
@@ -236,9 +240,9 @@ func openWithRetry(open func() (*os.File, error)) (f *os.File, err error) {
 	return f, err
 }
 
-// openFixingMode opens a file of this user's whatever its mode says, and gives it the mode that
-// it lacks. A copy from read-only media has none that may be written, and a backup tool that
-// changes the modes in a checkpoint changes those of the tables that it shares with the tree.
+// openFixingMode opens a file. If permission is denied, it tries to add the owner's read and write bits and opens
+// the file again. Files copied from read-only media are not writable, and a backup tool that changes modes in a
+// checkpoint also changes the live tables that are hard-linked to it.
 func openFixingMode(name string, flag int) (*os.File, error) {
 	name = nativePath(name)
 	open := func() (*os.File, error) { return openFile(name, flag) }
@@ -249,8 +253,8 @@ func openFixingMode(name string, flag int) (*os.File, error) {
 	return f, err
 }
 
-// fixMode lets the owner read and write a file, and reports whether that was missing. Who may
-// not write to the directory is not meant to change what is in it.
+// fixMode gives a file's owner read and write permission, and reports whether it changed the mode. It leaves files
+// in a read-only directory alone, because they are not meant to be changed.
 func fixMode(name string) bool {
 	dir, err := os.Stat(filepath.Dir(name))
 	if err != nil || dir.Mode()&0o200 == 0 {
@@ -263,8 +267,7 @@ func fixMode(name string) bool {
 	return os.Chmod(name, file.Mode()|fileMode) == nil
 }
 
-// nativePath turns a slash-separated name into one of this system. No name is the
-// working directory.
+// nativePath converts a slash-separated name to an OS path. The empty name means the working directory.
 func nativePath(name string) string {
 	if name == "" {
 		return "."
@@ -274,11 +277,11 @@ func nativePath(name string) string {
 
 var zeros [256 << 10]byte
 
-// writeZeros keeps space up to end where the file system cannot allocate any: what was
-// written is there. What the file has stays as it is.
+// writeZeros reserves space by appending zeros up to offset end, for file systems that cannot preallocate. Existing
+// contents are unchanged.
 //
-// Network file systems tell of a full volume when they sync. So the zeros are synced, and
-// before them what was written earlier: that this fails is no want of space for zeros.
+// Network file systems report a full volume only on sync, so the zeros are synced. Earlier writes are synced first,
+// so that losing them is not mistaken for a lack of space for the zeros.
 func (f *osFile) writeZeros(end int64) error {
 	size, err := f.Size()
 	if err != nil || size >= end {
@@ -298,7 +301,7 @@ func (f *osFile) writeZeros(end int64) error {
 		err = f.file.Sync()
 	}
 	if err != nil {
-		err = errors.Join(err, f.file.Truncate(size)) // others need the space
+		err = errors.Join(err, f.file.Truncate(size)) // Release the partly reserved space.
 	}
 	return err
 }

@@ -4,5 +4,5 @@ package vfs
 
 import "golang.org/x/sys/unix"
 
-// availableBytes gives the free bytes of a volume, whose blocks here are of Bsize.
+// availableBytes returns the free space of a volume. On these systems, blocks are counted in units of Bsize.
 func availableBytes(s *unix.Statfs_t) int64 { return max(int64(s.Bavail), 0) * int64(s.Bsize) }

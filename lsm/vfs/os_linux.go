@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openFile is os.OpenFile without the five system calls by which that finds out that a file cannot
-// be polled. A get may have to open its table.
+// openFile is like os.OpenFile, but skips the five system calls that it spends on finding out that a file cannot be
+// polled. This matters because a Get may have to open a table.
 func openFile(name string, flag int) (*os.File, error) {
 	var fd int
 	err := retryOnEINTR(func() (err error) {
@@ -22,8 +22,8 @@ func openFile(name string, flag int) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-// A dataSync is one fdatasync. The calls are pooled, with their functions, so
-// that a sync allocates nothing.
+// A dataSync holds the state of one fdatasync call. Instances are pooled together with their closures, so that a
+// sync does not allocate.
 type dataSync struct {
 	err error
 	run func(fd uintptr)
@@ -37,9 +37,8 @@ var dataSyncs = sync.Pool{New: func() any {
 	return s
 }}
 
-// syncData goes through the RawConn, which keeps the descriptor from being
-// closed, and used again for another file, while it is synced. That the file is
-// closed already is all that Control complains of.
+// syncData calls fdatasync through the RawConn, which keeps the descriptor from being closed and reused during the
+// call. Control fails only if the file is already closed.
 func (f *osFile) syncData() error {
 	s := dataSyncs.Get().(*dataSync)
 	defer dataSyncs.Put(s)
@@ -62,8 +61,9 @@ func (f *osFile) readAhead(off, n int64) {
 	})
 }
 
-// Uncache drops the clean pages that lie wholly in n bytes from off, or with n = 0 behind off, from
-// the system's cache. The log looks for this method. What goes wrong changes nothing that the file holds.
+// Uncache drops the clean pages that lie entirely within [off, off+n) from the page cache. If n is 0, the range
+// extends to the end of the file. Errors are ignored, because they do not affect the file's contents. The WAL
+// detects this optional method by type assertion.
 func (f *osFile) Uncache(off, n int64) {
 	_ = f.raw.Control(func(fd uintptr) {
 		_ = unix.Fadvise(int(fd), off, n, unix.FADV_DONTNEED)
@@ -73,9 +73,10 @@ func (f *osFile) Uncache(off, n int64) {
 // noCopyOnWrite is FS_NOCOW_FL, the attribute of "chattr +C".
 const noCopyOnWrite = 0x00800000
 
-// KeepInPlace has btrfs overwrite the blocks of an empty file in place from now on, as ext4 and XFS always
-// do. Otherwise a write needs free space, even where the file has its own. The log looks for this method.
-// It reports false if that is too late, since the file has data. If it fails, the file is as good as any other.
+// KeepInPlace disables copy-on-write for an empty file on btrfs, so that its blocks are overwritten in place as on
+// ext4 and XFS. Otherwise even a write to preallocated blocks needs free space. It returns false if it is too late
+// because the file already has data. Other failures are ignored and leave the file usable. The WAL detects this
+// optional method by type assertion.
 func (f *osFile) KeepInPlace() (inTime bool) {
 	inTime = true
 	_ = f.raw.Control(func(fd uintptr) {
@@ -97,8 +98,8 @@ func (f *osFile) KeepInPlace() (inTime bool) {
 	return inTime
 }
 
-// availableBytes gives the free bytes of a volume. They are counted in fragments; Bsize is the
-// size that is best for reading, which on network file systems is much larger.
+// availableBytes returns the free space of a volume. Blocks are counted in units of Frsize. Bsize is the preferred
+// I/O size, which is much larger on network file systems.
 func availableBytes(s *unix.Statfs_t) int64 {
 	unit := int64(s.Frsize)
 	if unit == 0 {
@@ -121,7 +122,7 @@ func (f *osFile) allocate(off, n int64) error {
 		return f.writeZeros(off + n)
 	}
 	if err != nil {
-		_ = f.file.Truncate(size) // it may have got some of it, which others need
+		_ = f.file.Truncate(size) // Release any partly allocated space.
 	}
 	return f.wrapError("fallocate", err)
 }

@@ -2,13 +2,13 @@
 
 package vfs
 
-// syncData is a whole sync where there is no cheaper one that is as safe.
+// syncData does a full sync, because this platform has no cheaper call that is equally safe.
 func (f *osFile) syncData() error { return f.file.Sync() }
 
-// writeBack leaves it to the system when to write.
+// writeBack does nothing on this platform.
 func (f *osFile) writeBack(int64, int64) {}
 
-// readAhead leaves it to the system what to read.
+// readAhead does nothing on this platform.
 func (f *osFile) readAhead(int64, int64) {}
 
 func (f *osFile) allocate(off, n int64) error { return f.writeZeros(off + n) }

@@ -19,10 +19,10 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// lockFile refuses: a lock that other processes do not see is none.
+// lockFile always fails, because no lock that other processes respect is implemented for this platform.
 func lockFile(*os.File) error { return errors.ErrUnsupported }
 
 func unlockFile(*os.File) error { return nil }
 
-// freeBytes is unknown here: the volume tells by refusing a write.
+// freeBytes reports unlimited space on this platform. A full volume is detected only when a write fails.
 func freeBytes(string) (int64, error) { return math.MaxInt64, nil }

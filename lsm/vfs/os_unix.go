@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// isNoSpace counts limits as well: of a user's quota, and of the size of one file.
+// isNoSpace reports whether err means a full volume, an exceeded quota or an exceeded file size limit.
 func isNoSpace(err error) bool {
 	return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG)
 }
@@ -31,7 +31,7 @@ func syncDir(dir string) error {
 	}
 	err = d.Sync()
 	if errors.Is(err, unix.EINVAL) {
-		err = nil // a file system without directory syncs; it has no other way
+		err = nil // The file system cannot sync directories, and there is no alternative.
 	}
 	return errors.Join(err, d.Close())
 }
@@ -54,13 +54,13 @@ func freeBytes(dir string) (int64, error) {
 		return 0, &os.PathError{Op: "statfs", Path: dir, Err: err}
 	}
 	if s.Blocks == 0 {
-		return math.MaxInt64, nil // tmpfs without a limit, some network and FUSE volumes
+		// Unlimited tmpfs and some network and FUSE volumes report no size.
+		return math.MaxInt64, nil
 	}
 	return availableBytes(&s), nil
 }
 
-// MaxFiles is how many file descriptors this process may have, 0 where that is not limited
-// or not known.
+// MaxFiles returns this process's file descriptor limit, or 0 if there is none or it is unknown.
 func MaxFiles() int {
 	var l unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &l) != nil {

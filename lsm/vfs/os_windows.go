@@ -8,14 +8,15 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// isNoSpace counts ENOSPC as well, which Windows never gives, but Mem and injected faults do.
+// isNoSpace reports whether err means a full volume or an exceeded quota. Windows never returns ENOSPC, but Mem and
+// injected faults do.
 func isNoSpace(err error) bool {
 	return errors.Is(err, windows.ERROR_DISK_FULL) || errors.Is(err, windows.ERROR_HANDLE_DISK_FULL) ||
 		errors.Is(err, windows.ERROR_DISK_QUOTA_EXCEEDED) || errors.Is(err, syscall.ENOSPC)
 }
 
-// syncDir does nothing: Windows has no sync of a directory, NTFS logs its
-// changes in order, and a rename is written through.
+// syncDir only checks that dir exists. Windows cannot sync a directory, but NTFS journals its changes in order and
+// renames are written through.
 func syncDir(dir string) error {
 	_, err := os.Stat(dir)
 	return err

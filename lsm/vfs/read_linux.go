@@ -8,18 +8,20 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A thread that waits for a fast disk keeps its processor, as Go counts them: the read ends before the
-// runtime notices. So the disk would get only as many reads at a time as there are cores, and all other
-// goroutines would wait. A small read therefore asks the page cache first. If that lacks something, the
-// read is started, and other goroutines run, and start theirs, before this one waits.
+// A thread that waits for a fast disk keeps its Go processor (P), because the read ends before the runtime notices
+// that it blocks. The disk would then get only one concurrent read per core, and all other goroutines would wait.
+// So a small read first tries the page cache without blocking. On a miss, it starts the disk read and yields,
+// letting other goroutines start their reads before it blocks.
 
-// maxSmallReadBytes bounds those reads. Larger ones are of scans, for which the system reads ahead.
+// maxSmallReadBytes is the largest read that tries the page cache first. Larger reads come from scans, for which
+// the OS reads ahead.
 const maxSmallReadBytes = 12 << 10
 
-// missedReads keeps a read from waiting behind goroutines that compute.
+// missedReads limits yielding after a page cache miss, so that a read does not wait behind CPU-bound goroutines.
 var missedReads run.Courtesy
 
-// A cachedRead is one such attempt. They are pooled, with their functions, so that a read allocates nothing.
+// A cachedRead holds the state of one non-blocking read from the page cache. Instances are pooled together with
+// their closures, so that a read does not allocate.
 type cachedRead struct {
 	into [1][]byte
 	off  int64
@@ -34,7 +36,7 @@ var cachedReads = sync.Pool{New: func() any {
 	return r
 }}
 
-// readNoWait reads what the page cache has, and starts to fetch the rest.
+// readNoWait reads the bytes that are in the page cache and starts fetching the rest.
 func (r *cachedRead) readNoWait(fd uintptr) {
 	r.n, r.err = unix.Preadv2(int(fd), r.into[:], r.off, unix.RWF_NOWAIT)
 	if r.err == unix.EAGAIN {
@@ -42,12 +44,13 @@ func (r *cachedRead) readNoWait(fd uintptr) {
 		r.err = nil
 	}
 	if want := len(r.into[0]); r.err == nil && r.n < want {
-		_ = unix.Fadvise(int(fd), r.off, int64(want), unix.FADV_WILLNEED) // only some kernels have begun by now
+		// Only some kernels start the disk read by themselves.
+		_ = unix.Fadvise(int(fd), r.off, int64(want), unix.FADV_WILLNEED)
 	}
 }
 
-// readCached reports whether it has filled p from the page cache. If not, an ordinary read has to follow,
-// which also meets any error.
+// readCached tries to fill p from the page cache and reports whether it succeeded. If not, the caller must do an
+// ordinary read, which also reports any error.
 func (f *osFile) readCached(p []byte, off int64) bool {
 	if len(p) == 0 || len(p) > maxSmallReadBytes || off < 0 || f.noWaitUnsupported.Load() {
 		return false
@@ -64,7 +67,8 @@ func (f *osFile) readCached(p []byte, off int64) bool {
 		return true
 	case err == nil:
 		missedReads.Yield()
-	default: // the kernel or the file system does not offer it
+	default:
+		// The kernel or the file system does not support RWF_NOWAIT.
 		f.noWaitUnsupported.Store(true)
 	}
 	return false

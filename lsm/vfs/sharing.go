@@ -9,18 +9,18 @@ import (
 	"sync/atomic"
 )
 
-// ErrSharing is what Windows says of a file that is open.
+// ErrSharing is returned by the [Windows] wrapper for an attempt to rename, remove or replace an open file.
 var ErrSharing = errors.New("vfs: the file is open")
 
-// Windows returns fsys with a rule that Windows has and others lack: a file that is open can
-// be neither renamed nor removed nor replaced, under whatever name it was opened. It
-// has to have made all hard links itself.
+// Windows returns a wrapper around fsys that imitates Windows file sharing: an open file cannot be renamed, removed
+// or replaced through any of its names. All hard links must be created through the wrapper.
 func Windows(fsys FS) FS { return &windowsFS{FS: fsys, handles: map[string]*atomic.Int64{}} }
 
 type windowsFS struct {
 	FS
-	mu      sync.Mutex
-	handles map[string]*atomic.Int64 // that are open, by name; hard links share theirs
+	mu sync.Mutex
+	// handles counts the open handles for each name. Hard links share a counter.
+	handles map[string]*atomic.Int64
 }
 
 func (w *windowsFS) handlesLocked(name string) *atomic.Int64 {
@@ -32,7 +32,8 @@ func (w *windowsFS) handlesLocked(name string) *atomic.Int64 {
 	return n
 }
 
-// moveUnlessOpen does what takes files away from their names, the last of which gets the first one's.
+// moveUnlessOpen calls do, which removes or renames a file, unless one of the named files is open. For a rename,
+// the handle counter moves from the first name to the last.
 func (w *windowsFS) moveUnlessOpen(op string, do func() error, names ...string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -1,6 +1,6 @@
-// Package vfs is the file system as the storage engine sees it: an interface
-// small enough to model, the real one, one in memory that loses what a power
-// cut would lose, and one that injects faults.
+// Package vfs defines the small file system interface that the storage engine uses. It provides the real file
+// system ([OS]), an in-memory file system that simulates power failures ([Mem]), and a wrapper that injects faults
+// ([Faulty]).
 package vfs
 
 import (
@@ -15,9 +15,8 @@ import (
 	"example.com/kvstore/internal/base/filename"
 )
 
-// FS is a file system. Names are slash-separated paths; Abs makes one of a name
-// of Windows. Implementations are safe for concurrent use. Errors satisfy
-// errors.Is with fs.ErrNotExist, fs.ErrExist and, for a full volume, ErrNoSpace.
+// FS is a file system. Names are slash-separated paths; use Abs to convert a Windows path. Implementations are safe
+// for concurrent use. Errors satisfy errors.Is with fs.ErrNotExist, fs.ErrExist and, for a full volume, ErrNoSpace.
 type FS interface {
 	// Create opens a file for reading and writing, truncating an existing one.
 	// The directory entry is durable only after SyncDir.
@@ -27,24 +26,24 @@ type FS interface {
 	// OpenReadWrite opens an existing file for reading and writing.
 	OpenReadWrite(name string) (File, error)
 	Remove(name string) error
-	// Rename replaces newname atomically. Durable only after SyncDir.
+	// Rename replaces newname atomically. The change is durable only after SyncDir.
 	Rename(oldname, newname string) error
 	// Link makes newname another name of the file oldname (a hard link).
 	Link(oldname, newname string) error
 	MkdirAll(dir string) error
 	// SyncDir makes the entries of dir durable: creations, removals, renames.
 	SyncDir(dir string) error
-	// List gives the sorted base names of the entries of dir.
+	// List returns the sorted base names of the entries of dir.
 	List(dir string) ([]string, error)
 	Stat(name string) (Info, error)
 	// Lock takes an exclusive lock on the named file, creating it. It fails
 	// with ErrLocked while another holder, in any process, has it.
 	Lock(name string) (io.Closer, error)
-	// Free gives the bytes that an unprivileged writer may still use on the
-	// volume of dir, math.MaxInt64 where the volume does not say.
+	// Free returns the number of bytes available to an unprivileged writer on the volume of dir, or math.MaxInt64
+	// if the volume does not report it.
 	Free(dir string) (int64, error)
-	// Memory gives the bytes of memory that this process and the system's cache of
-	// files have together, 0 where that is not known or files are in no cache.
+	// Memory returns the number of bytes of memory available to this process and the OS page cache together. It
+	// returns 0 if that is unknown or files are not cached.
 	Memory() int64
 }
 
@@ -58,18 +57,15 @@ type File interface {
 	// SyncData makes data, and the metadata needed to read it back, durable
 	// (fdatasync).
 	SyncData() error
-	// WriteBack asks for [off, off+n) to be brought to the disk soon, so that a
-	// later sync finds little to do. It makes nothing durable, may do nothing, and
-	// may wait for a busy disk; what goes wrong is told by the sync.
+	// WriteBack hints that [off, off+n) should be written to disk soon, so that a later sync has little to do. It
+	// makes nothing durable, may do nothing, and may block if the disk is busy. The next sync reports any error.
 	WriteBack(off, n int64)
-	// ReadAhead asks for [off, off+n) to be brought from the disk into memory, since
-	// it is likely to be read soon. It may do nothing, and does not wait for the
-	// disk unless that is busy; what goes wrong is told by the read.
+	// ReadAhead hints that [off, off+n) will be read soon and should be loaded into memory. It may do nothing, and
+	// blocks only if the disk is busy. The later read reports any error.
 	ReadAhead(off, n int64)
 	Truncate(size int64) error
-	// Allocate reserves space for [off, off+n), all or none. The size of the file grows
-	// to off+n if it was smaller. Where the file system cannot allocate, zeros are
-	// written and synced behind the end of the file.
+	// Allocate reserves space for all of [off, off+n) or none of it. The file grows to off+n if it was smaller. If
+	// the file system cannot preallocate, Allocate appends zeros and syncs them.
 	Allocate(off, n int64) error
 	Size() (int64, error)
 }
@@ -81,16 +77,15 @@ type Info struct {
 }
 
 var (
-	// ErrNoSpace says that the volume is full (ENOSPC) or over quota (EDQUOT).
+	// ErrNoSpace means that the volume is full (ENOSPC) or over quota (EDQUOT).
 	ErrNoSpace = errors.New("vfs: no space left on the volume; free space or enlarge it")
-	// ErrLocked says that another holder has the lock.
+	// ErrLocked means that the lock is already held.
 	ErrLocked = errors.New("vfs: locked by another holder")
 )
 
-// MakeDir creates a directory and whatever is missing above it, so that a power
-// cut does not take it away again. The entry of dir itself is synced even when
-// dir is there, and so is that of the one above a new one: an earlier process may have
-// been killed before it did that.
+// MakeDir durably creates dir and any missing parents. It syncs the entry of dir even if dir already exists, and
+// likewise the entry of a new directory's existing parent, because an earlier process may have been killed before
+// syncing them.
 func MakeDir(fsys FS, dir string) error {
 	if isOS(fsys) {
 		dir = filename.Portable(dir)
@@ -108,8 +103,8 @@ func makeDir(fsys FS, dir string) error {
 	}
 	_, missing := fsys.Stat(dir)
 	if errors.Is(missing, fs.ErrNotExist) {
-		// The entry of one that is there may be above what this process may read: then
-		// another one has made it.
+		// An existing parent's entry may be in a directory that this process cannot read. Someone else created the
+		// parent in that case, so ignore permission errors.
 		if err := makeDir(fsys, parent); err != nil && !errors.Is(err, fs.ErrPermission) {
 			return err
 		}
@@ -122,22 +117,20 @@ func makeDir(fsys FS, dir string) error {
 	}
 	err := fsys.SyncDir(parent)
 	if errors.Is(err, fs.ErrPermission) {
-		// A directory that this process may enter but not list (mode 0711) cannot be opened
-		// to be synced. File systems with a journal write the entry of a new directory with
-		// the directory itself, and one that was there is somebody else's.
+		// A parent that this process may enter but not list (mode 0711) cannot be opened for syncing. Sync dir
+		// instead: journaling file systems write a new directory's entry together with the directory, and an
+		// existing dir was created by someone else.
 		err = fsys.SyncDir(dir)
 	}
 	return err
 }
 
-// ErrExhausted says that there was no file descriptor or no memory left for an
-// operation. It did nothing, and succeeds again once there is some; the text says which
-// limit was met and how to raise it.
+// ErrExhausted means that no file descriptor or memory was available for an operation. The operation had no effect
+// and can be retried. The error text names the limit and explains how to raise it.
 var ErrExhausted = errors.New("vfs: no file descriptor or memory left")
 
-// Lacking reports whether an operation failed for want of something that may be there
-// again soon: it is an ErrNoSpace or an ErrExhausted. What only writes, opens or creates
-// did nothing then, and may be tried again. What a sync says is final all the same.
+// Lacking reports whether err is ErrNoSpace or ErrExhausted, a resource shortage that may be temporary. A write,
+// open or create that fails this way may be retried. A failed sync is always final.
 func Lacking(err error) bool { return errors.Is(err, ErrNoSpace) || errors.Is(err, ErrExhausted) }
 
 // An exhaustedError is an ErrExhausted with its cause.
@@ -150,7 +143,8 @@ func (e *exhaustedError) Error() string        { return fmt.Sprintf("vfs: %s (%v
 func (e *exhaustedError) Is(target error) bool { return target == ErrExhausted }
 func (e *exhaustedError) Unwrap() error        { return e.cause }
 
-// osError adds ErrNoSpace or ErrExhausted to the errors that mean it, keeping the cause.
+// osError wraps err in ErrNoSpace or ErrExhausted if it indicates such a condition. Other errors are returned
+// unchanged.
 func osError(err error) error {
 	if err == nil || Lacking(err) {
 		return err

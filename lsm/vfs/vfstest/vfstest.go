@@ -1,5 +1,5 @@
-// Package vfstest is the conformance suite of vfs.FS: what the storage engine
-// relies on, and every implementation has to do.
+// Package vfstest is the conformance suite for vfs.FS implementations. It checks the behaviour that the storage
+// engine relies on.
 package vfstest
 
 import (
@@ -15,8 +15,8 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Run tests the file systems that open gives, each in a fresh directory of its
-// own. The directory exists on the real file system, so vfs.OS passes as it is.
+// Run runs each conformance test on a file system returned by open, in a fresh directory. The directory also exists
+// on the real file system, so vfs.OS needs no setup.
 func Run(t *testing.T, open func(t testing.TB) vfs.FS) {
 	for _, c := range []struct {
 		name string
@@ -53,7 +53,7 @@ func Run(t *testing.T, open func(t testing.TB) vfs.FS) {
 	}
 }
 
-// A suite is one case: a file system and a directory in it.
+// A suite holds the file system and directory of one test case.
 type suite struct {
 	*testing.T
 	*require.Assertions
@@ -63,7 +63,7 @@ type suite struct {
 
 func (s *suite) path(name string) string { return path.Join(s.dir, name) }
 
-// writeFile makes a file with this content.
+// writeFile creates a file with the given content.
 func (s *suite) writeFile(name, content string) {
 	f, err := s.fs.Create(s.path(name))
 	s.NoError(err)
@@ -230,7 +230,7 @@ func (s *suite) testAllocate() {
 	s.wantContent(f, "abc\x00\x00\x00\x00\x00")
 	s.NoError(f.Allocate(8192, 4096))
 	f.WriteBack(0, 8)
-	f.WriteBack(1<<40, 1) // behind the end: a hint all the same
+	f.WriteBack(1<<40, 1) // A hint may lie beyond the end of the file.
 	f.ReadAhead(0, 8)
 	f.ReadAhead(1<<40, 1)
 	size, err := f.Size()
@@ -268,8 +268,8 @@ func (s *suite) testRemove() {
 	s.wantList("")
 }
 
-// testRemoveOpen: an open file outlives its name. Where the system does not allow
-// it, the removal fails, or takes effect when the file is closed.
+// testRemoveOpen checks that an open file stays usable after it is removed. It is skipped on systems where the
+// removal fails or is deferred until the file is closed.
 func (s *suite) testRemoveOpen() {
 	s.writeFile("a", "old")
 	f, err := s.fs.OpenReadWrite(s.path("a"))
@@ -430,7 +430,7 @@ func (s *suite) testClosed() {
 	}
 }
 
-// testHandles of one file see each other's writes at once.
+// testHandles checks that handles to the same file see each other's writes immediately.
 func (s *suite) testHandles() {
 	s.writeFile("a", "one")
 	r, err := s.fs.Open(s.path("a"))
@@ -447,7 +447,7 @@ func (s *suite) testHandles() {
 	s.wantFile("b", "2wo more")
 }
 
-// testConcurrent writers and readers of one file, each in its own range.
+// testConcurrent writes and reads disjoint ranges of one file from several goroutines.
 func (s *suite) testConcurrent() {
 	const writers, writes, size = 4, 50, 100
 	f, err := s.fs.Create(s.path("a"))
@@ -477,7 +477,7 @@ func (s *suite) testConcurrent() {
 	wg.Wait()
 }
 
-// reportError reports an error without ending the goroutine.
+// reportError fails the test if err is not nil, without ending the goroutine.
 func (s *suite) reportError(err error) {
 	if err != nil {
 		s.T.Error(err)
