@@ -75,11 +75,11 @@ type handler struct {
 	// keyGuard is that of Options.Keys, or nil.
 	keyGuard *web.Guard
 
-	// reading has a token for each request that holds whole values, and so bounds their memory.
-	reading chan struct{}
+	// readSlots has a token for each request that holds whole values, and so bounds their memory.
+	readSlots chan struct{}
 
-	states shared[[]byte]
-	loads  shared[[]kvstore.Load]
+	states cachedResult[[]byte]
+	loads  cachedResult[[]kvstore.Load]
 }
 
 // Handler serves the state of db, and has it measure latencies from now on. Below a prefix it
@@ -87,44 +87,44 @@ type handler struct {
 func Handler(db *kvstore.DB, o *Options) http.Handler {
 	o = cmp.Or(o, &Options{})
 	db.MeasureLatencies()
-	h := &handler{db: db, opts: *o, reading: make(chan struct{}, maxReading), guard: web.Guard{Judge: bridge.JudgeOf(db), Token: o.Token, SecondToken: o.SecondToken, Authenticated: o.Authenticated, RequireCertificate: o.RequireCertificate}}
+	h := &handler{db: db, opts: *o, readSlots: make(chan struct{}, maxConcurrentReads), guard: web.Guard{Judge: bridge.JudgeOf(db), Token: o.Token, SecondToken: o.SecondToken, Authenticated: o.Authenticated, RequireCertificate: o.RequireCertificate}}
 	if k := o.Keys; k != nil {
 		h.keyGuard = &web.Guard{Judge: h.guard.Judge, Token: k.Token, SecondToken: k.SecondToken, Authenticated: k.Authenticated, RequireCertificate: k.RequireCertificate || o.RequireCertificate}
 	}
 	return h
 }
 
-// A route is what serves a path, and the right that it needs. One that shows keys asks callerOf about them.
+// A route is what serves a path, and the right that it needs. One that shows keys asks requestCaller about them.
 type route struct {
 	serve func(*handler, http.ResponseWriter, *http.Request)
 	class access.Class
 }
 
 var routes = map[string]route{
-	"/livez":             {(*handler).livez, access.Open},
-	"/readyz":            {(*handler).readyz, access.Open},
-	"/status":            {(*handler).status, access.Status},
-	"/metrics":           {(*handler).metrics, access.Status},
-	"/console":           {(*handler).toConsole, access.Open},
-	"/console/":          {(*handler).console, access.Open}, // it checks by itself, to ask for the token
-	"/console/api/state": {(*handler).state, access.Status},
-	"/console/api/loads": {(*handler).memberLoads, access.Status},
-	"/console/api/ring":  {(*handler).ring, access.Status},
-	"/console/api/place": {(*handler).place, access.Status},
-	"/console/api/key":   {(*handler).journey, access.Read},
-	"/console/api/keys":  {(*handler).browse, access.List},
+	"/livez":             {(*handler).serveLivez, access.Open},
+	"/readyz":            {(*handler).serveReadyz, access.Open},
+	"/status":            {(*handler).serveStatus, access.Status},
+	"/metrics":           {(*handler).serveMetrics, access.Status},
+	"/console":           {(*handler).redirectToConsole, access.Open},
+	"/console/":          {(*handler).serveConsole, access.Open}, // it checks by itself, to ask for the token
+	"/console/api/state": {(*handler).serveState, access.Status},
+	"/console/api/loads": {(*handler).serveMemberLoads, access.Status},
+	"/console/api/ring":  {(*handler).serveRing, access.Status},
+	"/console/api/place": {(*handler).serveKeyPlacement, access.Status},
+	"/console/api/key":   {(*handler).serveKeyDetails, access.Read},
+	"/console/api/keys":  {(*handler).serveKeyList, access.List},
 }
 
 func findRoute(path string) (route, bool) {
 	if _, ok := assets()[path]; ok {
-		return route{(*handler).asset, access.Open}, true
+		return route{(*handler).serveAsset, access.Open}, true
 	}
 	r, ok := routes[path]
 	return r, ok
 }
 
-// admit tells who has sent a request for a route of this class, or why it must not be served.
-func (h *handler) admit(r *http.Request, class access.Class) (access.Caller, *web.Problem) {
+// authorize tells who has sent a request for a route of this class, or why it must not be served.
+func (h *handler) authorize(r *http.Request, class access.Class) (access.Caller, *web.Problem) {
 	switch {
 	case class == access.Open:
 		return access.Caller{}, nil
@@ -138,16 +138,18 @@ func (h *handler) admit(r *http.Request, class access.Class) (access.Caller, *we
 	// Without a token for keys, a caller needs what Options asks for, and then a grant or what Options.Keys asks for.
 	caller, p := h.guard.Check(r)
 	if p == nil && (caller.Grant() == "" || h.keyGuard.RequireCertificate) {
-		byPlace := *h.keyGuard
-		byPlace.Judge = access.None()
-		_, p = byPlace.Check(r)
+		withoutGrants := *h.keyGuard
+		withoutGrants.Judge = access.None()
+		_, p = withoutGrants.Check(r)
 	}
 	return caller, p
 }
 
 type callerKey struct{}
 
-func callerOf(r *http.Request) *access.Caller { return r.Context().Value(callerKey{}).(*access.Caller) }
+func requestCaller(r *http.Request) *access.Caller {
+	return r.Context().Value(callerKey{}).(*access.Caller)
+}
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	route, ok := findRoute(r.URL.Path)
@@ -159,22 +161,22 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		web.WrongMethod(w, "GET, HEAD").Send(w)
 		return
 	}
-	caller, p := h.admit(r, route.class)
+	caller, p := h.authorize(r, route.class)
 	if p != nil {
 		h.guard.Refuse(w, r, p)
 		return
 	}
 	// Package http cancels the request of a caller who has only closed its sending side.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), answerTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), requestTimeout)
 	defer cancel()
 	route.serve(h, w, r.WithContext(context.WithValue(ctx, callerKey{}, &caller)))
 }
 
-// answerTime bounds the wait for members that do not answer.
-const answerTime = 30 * time.Second
+// requestTimeout bounds the wait for members that do not answer.
+const requestTimeout = 30 * time.Second
 
-// send answers with a body and its length, by which a caller notices if it is cut off.
-func send(w http.ResponseWriter, mediaType string, body []byte) {
+// writeBody answers with a body and its length, by which a caller notices if it is cut off.
+func writeBody(w http.ResponseWriter, mediaType string, body []byte) {
 	web.SetType(w, mediaType)
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	_, _ = w.Write(body) // it fails if the caller is gone
@@ -182,8 +184,8 @@ func send(w http.ResponseWriter, mediaType string, body []byte) {
 
 const plainText = "text/plain; charset=utf-8"
 
-// livez fails only for a node that has to be opened again. A restart cures neither a full disk nor a lost majority.
-func (h *handler) livez(w http.ResponseWriter, r *http.Request) {
+// serveLivez fails only for a node that has to be opened again. A restart cures neither a full disk nor a lost majority.
+func (h *handler) serveLivez(w http.ResponseWriter, r *http.Request) {
 	web.SetType(w, plainText)
 	now, cancel := context.WithCancel(r.Context())
 	cancel() // so that Ready does not wait
@@ -195,9 +197,9 @@ func (h *handler) livez(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-func (h *handler) readyz(w http.ResponseWriter, r *http.Request) {
+func (h *handler) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	web.SetType(w, plainText)
-	err := h.health(r.Context())
+	err := h.checkHealth(r.Context())
 	if err == nil {
 		fmt.Fprintln(w, "ok")
 		return
@@ -209,14 +211,14 @@ func (h *handler) readyz(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, err)
 }
 
-func (h *handler) health(ctx context.Context) error {
+func (h *handler) checkHealth(ctx context.Context) error {
 	if h.opts.Draining != nil && h.opts.Draining() {
 		return fmt.Errorf("%w: the service is draining", kvstore.ErrNotReady)
 	}
 	return h.db.Health(ctx)
 }
 
-func (h *handler) status(w http.ResponseWriter, r *http.Request) {
+func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
 	s, err := h.db.Status(r.Context())
 	if err != nil {
 		web.Refusal(http.StatusServiceUnavailable, "closed", err.Error()).Send(w)
@@ -227,5 +229,5 @@ func (h *handler) status(w http.ResponseWriter, r *http.Request) {
 		web.Refusal(http.StatusInternalServerError, "internal", err.Error()).Send(w)
 		return
 	}
-	send(w, web.JSON, append(body, '\n'))
+	writeBody(w, web.JSON, append(body, '\n'))
 }

@@ -42,14 +42,14 @@ var assets = sync.OnceValue(func() map[string][]byte {
 	return all
 })
 
-func (h *handler) asset(w http.ResponseWriter, r *http.Request) {
+func (h *handler) serveAsset(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Security-Policy", contentPolicy)
-	send(w, mediaTypes[path.Ext(r.URL.Path)], assets()[r.URL.Path])
+	writeBody(w, mediaTypes[path.Ext(r.URL.Path)], assets()[r.URL.Path])
 }
 
-// console serves the page. A browser cannot send a token before it has the page, so the refusal
+// serveConsole serves the page. A browser cannot send a token before it has the page, so the refusal
 // for a missing token has the page as its body, which then asks for the token.
-func (h *handler) console(w http.ResponseWriter, r *http.Request) {
+func (h *handler) serveConsole(w http.ResponseWriter, r *http.Request) {
 	status := http.StatusOK
 	body := assets()["/console/index.html"]
 	if _, p := h.guard.Check(r); p != nil {
@@ -67,30 +67,30 @@ func (h *handler) console(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(body) // it fails if the caller is gone
 }
 
-// toConsole adds the slash. The address is relative, so that it holds below any prefix.
-func (h *handler) toConsole(w http.ResponseWriter, _ *http.Request) {
+// redirectToConsole adds the slash. The address is relative, so that it holds below any prefix.
+func (h *handler) redirectToConsole(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Location", "console/")
 	w.WriteHeader(http.StatusFound)
 }
 
-// answer sends a value as JSON, or else the error.
-func answer(w http.ResponseWriter, value any, err error) {
+// writeJSON sends a value as JSON, or else the error.
+func writeJSON(w http.ResponseWriter, value any, err error) {
 	var body []byte
 	if err == nil {
 		body, err = json.Marshal(value)
 	}
-	answerJSON(w, body, err)
+	writeEncodedJSON(w, body, err)
 }
 
-// answerJSON sends what no cache may keep: it may have users' values.
-func answerJSON(w http.ResponseWriter, body []byte, err error) {
+// writeEncodedJSON sends what no cache may keep: it may have users' values.
+func writeEncodedJSON(w http.ResponseWriter, body []byte, err error) {
 	switch {
 	case errors.Is(err, access.ErrDenied):
 		web.Denied(err).Send(w)
 	case errors.Is(err, kvstore.ErrInvalid), errors.Is(err, kvstore.ErrKeyTooLarge):
-		web.Refusal(http.StatusBadRequest, "invalid", plain(err.Error())).Send(w)
+		web.Refusal(http.StatusBadRequest, "invalid", trimPackagePrefix(err.Error())).Send(w)
 	case err != nil:
-		web.Refusal(http.StatusServiceUnavailable, "unavailable", plain(err.Error())).Send(w)
+		web.Refusal(http.StatusServiceUnavailable, "unavailable", trimPackagePrefix(err.Error())).Send(w)
 	default:
 		web.SetType(w, web.JSON)
 		w.Header().Set("Cache-Control", "no-store")

@@ -95,7 +95,7 @@ func (c probed) awaitVerdict(words string) finding {
 	for began := c.Now(); ; time.Sleep(time.Second) {
 		c.Node(0).DB().Put(ctx, "k", nil, kvstore.One)
 		get(h, "/console/api/loads")
-		first := ask[state](c.T, h, "state").Verdict[0]
+		first := ask[consoleState](c.T, h, "state").Verdict[0]
 		if strings.Contains(first.Says, words) {
 			return first
 		}
@@ -105,9 +105,9 @@ func (c probed) awaitVerdict(words string) finding {
 
 func TestVerdicts(t *testing.T) {
 	withProbes(t, kvtest.Options{Nodes: 3}, func(c probed) {
-		require.Equal(c.T, good, c.awaitVerdict("All is well: all 3 members").Tone)
+		require.Equal(c.T, severityOK, c.awaitVerdict("All is well: all 3 members").Tone)
 		c.SlowDisk(1, 400*time.Millisecond)
-		require.Equal(c.T, warn, c.awaitVerdict("n1 is slow: its writes wait for its disk").Tone)
+		require.Equal(c.T, severityWarning, c.awaitVerdict("n1 is slow: its writes wait for its disk").Tone)
 		c.SlowDisk(1, 4*time.Second)
 		c.awaitVerdict("n1 takes no writes")
 		c.SlowDisk(1, 0)
@@ -116,7 +116,7 @@ func TestVerdicts(t *testing.T) {
 		c.Stop(2)
 		require.Contains(c.T, c.awaitVerdict("n2 does not answer; calls go on, but one more failure").Remedy, "kvctl remove")
 		c.Stop(1)
-		require.Equal(c.T, bad, c.awaitVerdict("Some keys have no quorum, because n1 and n2 do not answer").Tone)
+		require.Equal(c.T, severityError, c.awaitVerdict("Some keys have no quorum, because n1 and n2 do not answer").Tone)
 		c.Restart(1)
 		c.Restart(2)
 		c.awaitVerdict("All is well")
@@ -132,7 +132,7 @@ func TestANodeThatHasNotJoined(t *testing.T) {
 		c.Restart(0)
 		require.NotEmpty(c.T, c.awaitVerdict("n0 is not ready").Remedy)
 		h := Handler(c.Node(0).DB(), &Options{Keys: &Credentials{}})
-		require.Empty(c.T, ask[layout](c.T, h, "ring").Runs)
+		require.Empty(c.T, ask[ringLayout](c.T, h, "ring").Runs)
 		for _, path := range []string{"place?key=k", "key?key=k", "keys"} {
 			require.Equal(c.T, 503, get(h, "/console/api/"+path).Code, path)
 		}
@@ -143,7 +143,7 @@ func TestAFarDataCentreIsNotSlow(t *testing.T) {
 	s := &kvstore.Status{Members: []kvstore.MemberStatus{{ID: "a", Self: true}, {ID: "b"}, {ID: "c"}, {ID: "x", DataCenter: "far"}, {ID: "y", DataCenter: "far"}}}
 	const ms = time.Millisecond
 	loads := []kvstore.Load{{ID: "a"}, {ID: "b", RoundTrip: ms}, {ID: "c", RoundTrip: 150 * ms}, {ID: "x", RoundTrip: 150 * ms}, {ID: "y", RoundTrip: 170 * ms}}
-	require.Equal(t, names{"c"}, those(membersOf(s, loads), func(m *member) bool { return m.SlowAnswers }))
+	require.Equal(t, memberIDs{"c"}, selectMembers(buildMemberViews(s, loads), func(m *memberView) bool { return m.SlowAnswers }))
 }
 
 func TestFindingsComeWorstFirst(t *testing.T) {
@@ -155,7 +155,7 @@ func TestFindingsComeWorstFirst(t *testing.T) {
 		metrics = append(metrics, CertificateExpiry(use, &x509.Certificate{NotAfter: now.AddDate(1, 0, 0)}, &x509.Certificate{NotAfter: now.AddDate(0, 0, days)})...)
 	}
 	var said []string
-	for _, f := range judge(s, nil, metrics, now) {
+	for _, f := range diagnoseCluster(s, nil, metrics, now) {
 		said = append(said, f.Says)
 	}
 	require.Equal(t, []string{"The node certificate expired on 30 April 2030 at 00:00 UTC.", "a is at 90 % of its limit of memory.",
@@ -166,7 +166,7 @@ func TestAMetricThatIsNoNumberSpoilsNothing(t *testing.T) {
 	h := Handler(open(t, nil), &Options{Metrics: func() []Metric {
 		return []Metric{{Name: "b", Value: math.NaN()}, {Name: "a", Labels: map[string]string{"n": "1"}}, {Name: "b", Labels: map[string]string{"n": "2"}}}
 	}})
-	require.NotEmpty(t, ask[state](t, h, "state").Metrics)
+	require.NotEmpty(t, ask[consoleState](t, h, "state").Metrics)
 	require.Contains(t, get(h, "/metrics").Body.String(), "# TYPE b gauge\nb NaN\nb{n=\"2\"} 0\n")
 }
 
@@ -178,13 +178,13 @@ func TestJourneyFindsAStaleCopyAndLeavesIt(t *testing.T) {
 		require.NoError(c.T, err)
 		time.Sleep(time.Minute)
 		c.SlowDisk(2, 2*time.Second)
-		_, err = db.Put(ctx, key, []byte("x"+strings.Repeat("é", shownBytes)))
+		_, err = db.Put(ctx, key, []byte("x"+strings.Repeat("é", maxDetailValueBytes)))
 		require.NoError(c.T, err)
 
-		list := ask[listing](c.T, h, "keys?group=a%26b")
+		list := ask[keyListPage](c.T, h, "keys?group=a%26b")
 		require.Len(c.T, list.Items, 1)
 		repairs := db.Metrics().WriteBacks
-		j := ask[journey](c.T, h, "key?"+list.Items[0].Query)
+		j := ask[keyDetails](c.T, h, "key?"+list.Items[0].Query)
 		require.Len(c.T, j.Copies, 3)
 		for i, held := range j.Copies {
 			require.Equal(c.T, j.Place.Owners[i], held.Node)
@@ -192,14 +192,14 @@ func TestJourneyFindsAStaleCopyAndLeavesIt(t *testing.T) {
 				require.Equal(c.T, itemjson.Text("old"), *held.Item.Value)
 				require.InDelta(c.T, held.Clock[0].Time+60_000, held.BehindSince, 1000)
 			} else {
-				require.Len(c.T, *held.Item.Value, shownBytes-1, "it is cut between two characters")
+				require.Len(c.T, *held.Item.Value, maxDetailValueBytes-1, "it is cut between two characters")
 				require.Zero(c.T, held.BehindSince)
 			}
 		}
 		require.Equal(c.T, repairs, db.Metrics().WriteBacks)
 
 		// The needle points into a run that has the key's owners.
-		l, position := ask[layout](c.T, h, "ring"), j.Place.Position
+		l, position := ask[ringLayout](c.T, h, "ring"), j.Place.Position
 		for position >= l.Runs[0].Count {
 			position, l.Runs = position-l.Runs[0].Count, l.Runs[1:]
 		}
@@ -215,15 +215,15 @@ func TestBrowsingGivesEveryKeyOnce(t *testing.T) {
 	require.NoError(t, db.Ready(ctx))
 	h := Handler(db, &Options{Keys: &Credentials{}})
 	var want []string
-	for i := range 2*listedKeys + 3 {
+	for i := range 2*keysPerPage + 3 {
 		key := kvstore.Group("g").Key(strings.Repeat("n", i))
 		require.NoError(t, db.Counter(key).Add(ctx, 7))
-		want = append(want, queryFor(key))
+		want = append(want, queryForKey(key))
 	}
 	for _, next := range []string{"group=g", "browse="} {
 		var got []string
 		for next != "" {
-			page := ask[listing](t, h, "keys?"+next)
+			page := ask[keyListPage](t, h, "keys?"+next)
 			for _, it := range page.Items {
 				require.Equal(t, itemjson.Text("7"), *it.Value)
 				got = append(got, it.Query)
@@ -240,14 +240,14 @@ func TestBrowsingGivesEveryKeyOnce(t *testing.T) {
 func TestOnlyAFewRequestsReadValuesAtOnce(t *testing.T) {
 	withProbes(t, kvtest.Options{Nodes: 1}, func(c probed) {
 		h := Handler(c.Node(0).DB(), &Options{Keys: &Credentials{}}).(*handler)
-		for range maxReading {
-			h.reading <- struct{}{}
+		for range maxConcurrentReads {
+			h.readSlots <- struct{}{}
 		}
 		paths := []string{"/console/api/key?key=k", "/console/api/keys"}
 		for _, path := range paths {
 			require.Contains(c.T, get(h, path).Body.String(), "too many pages")
 		}
-		<-h.reading
+		<-h.readSlots
 		for _, path := range paths {
 			require.Equal(c.T, 200, get(h, path).Code)
 		}
@@ -257,7 +257,7 @@ func TestOnlyAFewRequestsReadValuesAtOnce(t *testing.T) {
 func TestEventsHaveRemediesAndNoKeys(t *testing.T) {
 	line := slog.NewRecord(time.Now(), slog.LevelWarn, "lsm: the volume is full; the reserve is used", 0)
 	line.Add("err", errors.New("put "+kvstore.QuoteKey(kvstore.Group("private").Key(`a"private`))+" failed"))
-	events := eventsOf([]slog.Record{line, line})
+	events := eventsFromLog([]slog.Record{line, line})
 	require.Len(t, events, 1)
 	require.Equal(t, 2, events[0].Count)
 	require.Equal(t, `err: put "…" of group "…" failed`, events[0].Detail)
@@ -267,7 +267,7 @@ func TestEventsHaveRemediesAndNoKeys(t *testing.T) {
 func TestPagesShareTheirQuestions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var (
-			s     shared[int]
+			s     cachedResult[int]
 			made  int
 			pages sync.WaitGroup
 		)

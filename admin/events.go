@@ -8,19 +8,19 @@ import (
 	"example.com/kvstore/internal/base/access"
 )
 
-// An event is a line of the node's log, or several alike that followed each other.
-type event struct {
+// An logEvent is a line of the node's log, or several alike that followed each other.
+type logEvent struct {
 	finding
 	Time   int64  `json:"time"`
 	Detail string `json:"detail"`
 	Count  int    `json:"count"`
 }
 
-// eventsOf gives the newest first.
-func eventsOf(lines []slog.Record) []event {
-	all := []event{}
+// eventsFromLog gives the newest first.
+func eventsFromLog(lines []slog.Record) []logEvent {
+	all := []logEvent{}
 	for _, line := range slices.Backward(lines) {
-		e := eventOf(line)
+		e := eventFromRecord(line)
 		if last := len(all) - 1; last >= 0 && all[last].finding == e.finding {
 			all[last].Count++
 		} else {
@@ -30,40 +30,40 @@ func eventsOf(lines []slog.Record) []event {
 	return all
 }
 
-// eventOf leaves out what may be a key, since who sees events need not be one who may see keys.
-func eventOf(line slog.Record) event {
-	e := event{finding: finding{Tone: good, Says: sentence(line.Message)}, Time: line.Time.UnixMilli(), Count: 1}
+// eventFromRecord leaves out what may be a key, since who sees events need not be one who may see keys.
+func eventFromRecord(line slog.Record) logEvent {
+	e := logEvent{finding: finding{Tone: severityOK, Says: toSentence(line.Message)}, Time: line.Time.UnixMilli(), Count: 1}
 	attrs := map[string]string{}
 	var details []string
 	for a := range line.Attrs {
 		attrs[a.Key] = a.Value.String()
-		details = append(details, a.Key+": "+access.WithoutKeys(plain(attrs[a.Key])))
+		details = append(details, a.Key+": "+access.WithoutKeys(trimPackagePrefix(attrs[a.Key])))
 	}
 	switch {
 	case line.Message == "kvstore: member":
-		e.finding = memberChanged(attrs["peer"], attrs["state"], attrs["before"])
+		e.finding = describeMemberChange(attrs["peer"], attrs["state"], attrs["before"])
 		return e
 	case line.Message == "kvstore: new epoch":
 		e.Says = "The members have agreed on who owns what."
 	case line.Level >= slog.LevelError:
-		e.Tone, e.Remedy = bad, remedyFor(line.Message)
+		e.Tone, e.Remedy = severityError, remedyFor(line.Message)
 	case line.Level >= slog.LevelWarn:
-		e.Tone, e.Remedy = warn, remedyFor(line.Message)
+		e.Tone, e.Remedy = severityWarning, remedyFor(line.Message)
 	}
 	e.Detail = strings.Join(details, "; ")
 	return e
 }
 
-func memberChanged(id, state, before string) finding {
+func describeMemberChange(id, state, before string) finding {
 	switch {
 	case state == "suspect":
-		return finding{warn, id + " has not been heard of for a while.", "If it does not come back, look at its process and its network."}
+		return finding{severityWarning, id + " has not been heard of for a while.", "If it does not come back, look at its process and its network."}
 	case state == "dead":
-		return finding{bad, id + " is taken for dead.", "Start it again. If it is gone for good, take it out with kvctl remove."}
+		return finding{severityError, id + " is taken for dead.", "Start it again. If it is gone for good, take it out with kvctl remove."}
 	case state == "alive" && (before == "suspect" || before == "dead"):
-		return finding{Tone: good, Says: id + " is back."}
+		return finding{Tone: severityOK, Says: id + " is back."}
 	}
-	return finding{Tone: good, Says: id + " is " + state + "."}
+	return finding{Tone: severityOK, Says: id + " is " + state + "."}
 }
 
 // remedies are found by words of a warning. The first that fits is taken.

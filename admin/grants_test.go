@@ -49,14 +49,14 @@ func TestEveryRouteHasAClassAndShowsOnlyGrantedKeys(t *testing.T) {
 }
 
 func TestTheVerdictNamesMembersWithOtherGrants(t *testing.T) {
-	require.Empty(t, judgeGrants(&kvstore.Status{NodeID: "a"}))
-	found := judge(&kvstore.Status{NodeID: "a", Ready: true, OtherGrants: []string{"b", "c"}}, nil, nil, time.Time{})
+	require.Empty(t, diagnoseGrants(&kvstore.Status{NodeID: "a"}))
+	found := diagnoseCluster(&kvstore.Status{NodeID: "a", Ready: true, OtherGrants: []string{"b", "c"}}, nil, nil, time.Time{})
 	require.Len(t, found, 1)
 	require.Equal(t, "The grants of b, c differ from those of a.", found[0].Says)
 }
 
 func TestTheVerdictTellsOfFaultyGrants(t *testing.T) {
-	found := judge(&kvstore.Status{NodeID: "a", Ready: true, GrantsFault: "grants.yaml: line 3",
+	found := diagnoseCluster(&kvstore.Status{NodeID: "a", Ready: true, GrantsFault: "grants.yaml: line 3",
 		Advice: "a keeps its earlier grants, and has revoked nothing: grants.yaml: line 3"}, nil, nil, time.Time{})
-	require.Equal(t, []finding{{warn, "a keeps its earlier grants, and has revoked nothing.", "Mend the new ones: grants.yaml: line 3"}}, found)
+	require.Equal(t, []finding{{severityWarning, "a keeps its earlier grants, and has revoked nothing.", "Mend the new ones: grants.yaml: line 3"}}, found)
 }

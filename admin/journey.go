@@ -22,50 +22,50 @@ import (
 // This file has all that the console tells of keys and values. Nothing in it repairs a replica, so
 // looking at a stale one does not hide it.
 
-// A journey is a key's place and what its owners hold.
-type journey struct {
-	Time   int64       `json:"time"`
-	Place  place       `json:"place"`
-	Copies []ownerCopy `json:"copies"`
+// A keyDetails is a key's place and what its owners hold.
+type keyDetails struct {
+	Time   int64        `json:"time"`
+	Place  keyPlacement `json:"place"`
+	Copies []ownerCopy  `json:"copies"`
 }
 
 // An ownerCopy is what one owner holds.
 type ownerCopy struct {
-	Node  string `json:"node"`
-	State string `json:"state"` // as in kvstore.ReplicaState
-	Error string `json:"error,omitempty"`
-	Item  item   `json:"item"`
-	Clock []tick `json:"clock"`
+	Node  string       `json:"node"`
+	State string       `json:"state"` // as in kvstore.ReplicaState
+	Error string       `json:"error,omitempty"`
+	Item  itemPreview  `json:"item"`
+	Clock []clockEntry `json:"clock"`
 	// BehindSince is the time of the oldest write that another owner holds and this one has not seen.
 	BehindSince int64    `json:"behindSince,omitempty"`
 	Hints       []string `json:"hints,omitempty"`
 	Marks       []string `json:"marks,omitempty"`
 }
 
-// A tick is an entry of a vector clock: the latest write of one writer that a copy has seen.
-type tick struct {
+// A clockEntry is an entry of a vector clock: the latest write of one writer that a copy has seen.
+type clockEntry struct {
 	Writer string `json:"writer"`
 	Time   int64  `json:"time"`
 }
 
-// An item is a kvstore.Item with no more than the beginning of its value.
-type item struct {
+// An itemPreview is a kvstore.Item with no more than the beginning of its value.
+type itemPreview struct {
 	itemjson.Item[itemjson.Text]
-	Size     int    `json:"size"`
-	Cut      bool   `json:"cut,omitempty"`
-	Query    string `json:"query,omitempty"` // that names its key
-	Siblings []item `json:"siblings,omitempty"`
+	Size     int           `json:"size"`
+	Cut      bool          `json:"cut,omitempty"`
+	Query    string        `json:"query,omitempty"` // that names its key
+	Siblings []itemPreview `json:"siblings,omitempty"`
 }
 
 const (
-	shownBytes  = 1024 // of the value of one key
-	listedBytes = 120  // of a value in a list, or of a sibling
-	listedKeys  = 25
+	maxDetailValueBytes = 1024 // of the value of one key
+	maxListedValueBytes = 120  // of a value in a list, or of a sibling
+	keysPerPage         = 25
 )
 
-// itemOf shows at most limit bytes of a value. A counter, set or map is shown as its content.
-func itemOf(it kvstore.Item, limit int) item {
-	out := item{Item: itemjson.Of[itemjson.Text](it), Size: len(it.Value)}
+// newItemPreview shows at most limit bytes of a value. A counter, set or map is shown as its content.
+func newItemPreview(it kvstore.Item, limit int) itemPreview {
+	out := itemPreview{Item: itemjson.Of[itemjson.Text](it), Size: len(it.Value)}
 	if !it.Found() {
 		return out
 	}
@@ -84,39 +84,39 @@ func itemOf(it kvstore.Item, limit int) item {
 	out.Value = new(itemjson.Text(value))
 	for _, sibling := range it.Siblings() {
 		sibling.Key = ""
-		out.Siblings = append(out.Siblings, itemOf(sibling, listedBytes))
+		out.Siblings = append(out.Siblings, newItemPreview(sibling, maxListedValueBytes))
 	}
 	return out
 }
 
-// maxReading is how many requests may read values at a time.
-const maxReading = 4
+// maxConcurrentReads is how many requests may read values at a time.
+const maxConcurrentReads = 4
 
-// inTurn calls read when there is room for the values that it reads.
-func inTurn[Answer any](h *handler, r *http.Request, read func(*http.Request) (Answer, error)) (none Answer, _ error) {
+// withReadSlot calls read when there is room for the values that it reads.
+func withReadSlot[Answer any](h *handler, r *http.Request, read func(*http.Request) (Answer, error)) (none Answer, _ error) {
 	select {
-	case h.reading <- struct{}{}:
-		defer func() { <-h.reading }()
+	case h.readSlots <- struct{}{}:
+		defer func() { <-h.readSlots }()
 		return read(r)
 	case <-r.Context().Done():
 		return none, fmt.Errorf("%w: too many pages ask for keys; try again", kvstore.ErrOverloaded)
 	}
 }
 
-func (h *handler) journey(w http.ResponseWriter, r *http.Request) {
-	j, err := inTurn(h, r, h.readJourney)
-	answer(w, j, err)
+func (h *handler) serveKeyDetails(w http.ResponseWriter, r *http.Request) {
+	j, err := withReadSlot(h, r, h.readKeyDetails)
+	writeJSON(w, j, err)
 }
 
-func (h *handler) readJourney(r *http.Request) (j journey, err error) {
-	key, err := keyIn(r)
+func (h *handler) readKeyDetails(r *http.Request) (j keyDetails, err error) {
+	key, err := keyFromQuery(r)
 	if err != nil {
 		return j, err
 	}
-	if err := callerOf(r).Check("console", access.Read, key); err != nil {
+	if err := requestCaller(r).Check("console", access.Read, key); err != nil {
 		return j, err
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), ownerWait)
+	ctx, cancel := context.WithTimeout(r.Context(), ownerTimeout)
 	defer cancel()
 	e, err := h.db.Explain(ctx, key)
 	if err != nil {
@@ -124,30 +124,30 @@ func (h *handler) readJourney(r *http.Request) (j journey, err error) {
 	}
 	j.Time = run.Now().UnixMilli()
 	for _, s := range e.Replicas {
-		c := ownerCopy{Node: s.Node, State: s.State, Item: itemOf(s.Item, shownBytes), Hints: s.Hints, Marks: s.Marks, BehindSince: behindSince(s, e.Replicas)}
+		c := ownerCopy{Node: s.Node, State: s.State, Item: newItemPreview(s.Item, maxDetailValueBytes), Hints: s.Hints, Marks: s.Marks, BehindSince: oldestMissedWriteMillis(s, e.Replicas)}
 		if s.Err != nil {
-			c.Error = plain(s.Err.Error())
+			c.Error = trimPackagePrefix(s.Err.Error())
 		}
-		for _, d := range dotsOf(clockOf(s.Version)) {
-			c.Clock = append(c.Clock, tick{writerOf(d), vclock.StampTime(d.Stamp).UnixMilli()})
+		for _, d := range dotsNewestFirst(toVectorClock(s.Version)) {
+			c.Clock = append(c.Clock, clockEntry{writerLabel(d), vclock.StampTime(d.Stamp).UnixMilli()})
 		}
 		j.Copies = append(j.Copies, c)
 	}
-	j.Place, err = placeOf(h.db.Ring(), key)
+	j.Place, err = locateKey(h.db.Ring(), key)
 	return j, err
 }
 
-// ownerWait is how long a frozen owner holds up the answers of the others.
-const ownerWait = 1500 * time.Millisecond
+// ownerTimeout is how long a frozen owner holds up the answers of the others.
+const ownerTimeout = 1500 * time.Millisecond
 
-// behindSince is 0 for an owner that has seen all that the others hold, or has not answered.
-func behindSince(s kvstore.ReplicaState, all []kvstore.ReplicaState) (since int64) {
+// oldestMissedWriteMillis is 0 for an owner that has seen all that the others hold, or has not answered.
+func oldestMissedWriteMillis(s kvstore.ReplicaState, all []kvstore.ReplicaState) (since int64) {
 	if s.Err != nil {
 		return 0
 	}
-	seen := clockOf(s.Version)
+	seen := toVectorClock(s.Version)
 	for _, other := range all {
-		for _, d := range dotsOf(clockOf(other.Version)) {
+		for _, d := range dotsNewestFirst(toVectorClock(other.Version)) {
 			written := vclock.StampTime(d.Stamp)
 			// An owner may already have dropped a tombstone that another still has.
 			purged := s.State == "absent" && !other.Item.Found() && !written.After(s.Horizon)
@@ -159,20 +159,20 @@ func behindSince(s kvstore.ReplicaState, all []kvstore.ReplicaState) (since int6
 	return since
 }
 
-func clockOf(v kvstore.Version) (clock vclock.Version) {
+func toVectorClock(v kvstore.Version) (clock vclock.Version) {
 	_ = clock.UnmarshalText([]byte(v.String())) // that is the text of a clock
 	return clock
 }
 
-// dotsOf gives the writes that a clock names, the newest first.
-func dotsOf(v vclock.Version) []vclock.Dot {
+// dotsNewestFirst gives the writes that a clock names, the newest first.
+func dotsNewestFirst(v vclock.Version) []vclock.Dot {
 	dots := slices.DeleteFunc(append([]vclock.Dot{v.Past.Floor, v.Own}, v.Past.V...), vclock.Dot.IsZero)
 	slices.SortFunc(dots, func(a, b vclock.Dot) int { return cmp.Compare(b.Stamp, a.Stamp) })
 	return dots
 }
 
-// writerOf names who made a write. Nodes draw such a number when they start.
-func writerOf(d vclock.Dot) string {
+// writerLabel names who made a write. Nodes draw such a number when they start.
+func writerLabel(d vclock.Dot) string {
 	switch d.Actor {
 	case vclock.StrongActor:
 		return "agreed"
@@ -182,28 +182,28 @@ func writerOf(d vclock.Dot) string {
 	return fmt.Sprintf("%04x", uint16(d.Actor>>32)^uint16(d.Actor>>1)) // the lowest bit tells the write's level
 }
 
-// A listing is one page of keys. Next is the query for the page after it.
-type listing struct {
-	Items []item `json:"items"`
-	Next  string `json:"next,omitempty"`
+// A keyListPage is one page of keys. Next is the query for the page after it.
+type keyListPage struct {
+	Items []itemPreview `json:"items"`
+	Next  string        `json:"next,omitempty"`
 	// Partial says that the grant of the caller may hide keys.
 	Partial bool `json:"partial,omitempty"`
 }
 
-func (h *handler) browse(w http.ResponseWriter, r *http.Request) {
-	l, err := inTurn(h, r, h.readListing)
-	answer(w, l, err)
+func (h *handler) serveKeyList(w http.ResponseWriter, r *http.Request) {
+	l, err := withReadSlot(h, r, h.readKeyList)
+	writeJSON(w, l, err)
 }
 
-// readListing lists the keys of ?group=, or all, from behind ?after=. It asks one owner of each.
-func (h *handler) readListing(r *http.Request) (listing, error) {
-	l := listing{Items: []item{}}
-	q, err := queryOf(r)
+// readKeyList lists the keys of ?group=, or all, from behind ?after=. It asks one owner of each.
+func (h *handler) readKeyList(r *http.Request) (keyListPage, error) {
+	l := keyListPage{Items: []itemPreview{}}
+	q, err := parseQuery(r)
 	if err != nil {
 		return l, err
 	}
 	opts := []kvstore.ScanOption{kvstore.One, kvstore.Cursor(q.Get("after"))}
-	caller := callerOf(r)
+	caller := requestCaller(r)
 	prefix := ""
 	if q.Has("group") {
 		opts = append(opts, kvstore.Group(q.Get("group")))
@@ -220,12 +220,12 @@ func (h *handler) readListing(r *http.Request) (listing, error) {
 		if !caller.Sees(it.Key) {
 			continue
 		}
-		if len(l.Items) == listedKeys {
+		if len(l.Items) == keysPerPage {
 			l.Next = q.Encode()
 			break
 		}
-		listed := itemOf(it, listedBytes)
-		listed.Query = queryFor(it.Key)
+		listed := newItemPreview(it, maxListedValueBytes)
+		listed.Query = queryForKey(it.Key)
 		listed.Siblings = nil
 		l.Items = append(l.Items, listed)
 		q.Set("after", it.Key)

@@ -7,12 +7,12 @@ import (
 	"example.com/kvstore"
 )
 
-// A member is what the console adds to a kvstore.MemberStatus.
-type member struct {
+// A memberView is what the console adds to a kvstore.MemberStatus.
+type memberView struct {
 	*kvstore.MemberStatus `json:"-"`
 	// Word is its state in one word, and Tone how much that matters.
-	Word string `json:"word"`
-	Tone tone   `json:"tone"`
+	Word string   `json:"word"`
+	Tone severity `json:"tone"`
 	// Load is nil while there are no figures.
 	Load        *kvstore.Load `json:"load"`
 	SlowDisk    bool          `json:"slowDisk"`
@@ -21,21 +21,21 @@ type member struct {
 }
 
 const (
-	// A member is slow if it takes slowAbove, and slowFactor times as long as is usual for the others.
-	slowAbove  = 100 * time.Millisecond
-	slowFactor = 4
-	// A volume is short of room below littleFree, or below a tenth of what the data takes.
-	littleFree = 256 << 20
+	// A member is slow if it takes minSlowLatency, and slowFactor times as long as is usual for the others.
+	minSlowLatency = 100 * time.Millisecond
+	slowFactor     = 4
+	// A volume is short of room below lowDiskBytes, or below a tenth of what the data takes.
+	lowDiskBytes = 256 << 20
 )
 
-func membersOf(s *kvstore.Status, loads []kvstore.Load) []member {
+func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
 	measured := map[string]*kvstore.Load{}
 	for i, l := range loads {
 		if l.Err == nil {
 			measured[l.ID] = &loads[i]
 		}
 	}
-	all := make([]member, len(s.Members))
+	all := make([]memberView, len(s.Members))
 	var delays []time.Duration
 	trips := map[string][]time.Duration{} // by data centre, since a far one is not slow
 	for i := range all {
@@ -54,50 +54,50 @@ func membersOf(s *kvstore.Status, loads []kvstore.Load) []member {
 		m := &all[i]
 		m.SlowDisk = m.Degraded && !m.Silent
 		if l := m.Load; l != nil {
-			m.SlowDisk = m.SlowDisk || standsOut(l.QueueDelay, delays)
-			m.SlowAnswers = standsOut(l.RoundTrip, trips[m.DataCenter])
-			m.ShortOfDisk = l.FreeBytes >= 0 && l.FreeBytes < max(littleFree, l.UsedBytes/10)
+			m.SlowDisk = m.SlowDisk || isSlowOutlier(l.QueueDelay, delays)
+			m.SlowAnswers = isSlowOutlier(l.RoundTrip, trips[m.DataCenter])
+			m.ShortOfDisk = l.FreeBytes >= 0 && l.FreeBytes < max(lowDiskBytes, l.UsedBytes/10)
 		}
-		m.Word, m.Tone = m.describe()
+		m.Word, m.Tone = m.stateLabel()
 	}
 	return all
 }
 
-// standsOut reports whether d is slow beside the lower median of all, which it sorts.
-func standsOut(d time.Duration, all []time.Duration) bool {
-	if d < slowAbove || len(all) == 0 {
+// isSlowOutlier reports whether d is slow beside the lower median of all, which it sorts.
+func isSlowOutlier(d time.Duration, all []time.Duration) bool {
+	if d < minSlowLatency || len(all) == 0 {
 		return false
 	}
 	slices.Sort(all)
 	return d >= slowFactor*all[(len(all)-1)/2]
 }
 
-func (m *member) describe() (string, tone) {
+func (m *memberView) stateLabel() (string, severity) {
 	switch {
 	case m.Silent && m.Standby:
-		return "standby away", busy
+		return "standby away", severityTransient
 	case m.Silent && m.State == "dead":
-		return "dead", bad
+		return "dead", severityError
 	case m.Silent:
-		return "silent", bad
+		return "silent", severityError
 	case m.RefusesWrites:
-		return "no writes", warn
+		return "no writes", severityWarning
 	case m.SlowDisk || m.SlowAnswers:
-		return "slow", warn
+		return "slow", severityWarning
 	case m.ShortOfDisk:
-		return "low on disk", warn
+		return "low on disk", severityWarning
 	case m.Leaving:
-		return "leaving", busy
+		return "leaving", severityTransient
 	case m.Stopping:
-		return "stopping", busy
+		return "stopping", severityTransient
 	case m.Standby && m.Partitions > 0:
-		return "taking over", busy
+		return "taking over", severityTransient
 	case m.Standby:
-		return "standby", good
+		return "standby", severityOK
 	case m.Joining:
-		return "joining", busy
+		return "joining", severityTransient
 	case m.Lacking > 0:
-		return "catching up", busy
+		return "catching up", severityTransient
 	}
-	return "alive", good
+	return "alive", severityOK
 }

@@ -17,15 +17,15 @@ type Metric struct {
 	Value      float64
 }
 
-func (h *handler) metrics(w http.ResponseWriter, r *http.Request) {
-	own, latencies := metrics.Read(r.Context(), h.db, h.health)
-	var p page
-	p.family(metrics.LatencyName, "histogram", metrics.LatencyHelp)
+func (h *handler) serveMetrics(w http.ResponseWriter, r *http.Request) {
+	own, latencies := metrics.Read(r.Context(), h.db, h.checkHealth)
+	var p prometheusWriter
+	p.startFamily(metrics.LatencyName, "histogram", metrics.LatencyHelp)
 	for _, l := range latencies {
-		p.histogram(l)
+		p.writeHistogram(l)
 	}
-	p.metrics(h.withServiceMetrics(own))
-	send(w, "text/plain; version=0.0.4; charset=utf-8", p.Bytes())
+	p.writeMetrics(h.withServiceMetrics(own))
+	writeBody(w, "text/plain; version=0.0.4; charset=utf-8", p.Bytes())
 }
 
 // withServiceMetrics gives the node's own samples, and then those of Options.Metrics by their names.

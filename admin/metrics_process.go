@@ -8,7 +8,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-const expiryName = "kvstore_certificate_expiry_timestamp_seconds"
+const certExpiryMetricName = "kvstore_certificate_expiry_timestamp_seconds"
 
 // CertificateExpiry is a metric for Options.Metrics that tells when the first of some certificates
 // expires, such as those of one chain. use is its label, such as "node". The console warns two weeks
@@ -18,11 +18,11 @@ func CertificateExpiry(use string, certificates ...*x509.Certificate) []Metric {
 		return nil
 	}
 	first := slices.MinFunc(certificates, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
-	return []Metric{{expiryName, "When a certificate expires, by its use.", map[string]string{"use": use}, float64(first.NotAfter.Unix())}}
+	return []Metric{{certExpiryMetricName, "When a certificate expires, by its use.", map[string]string{"use": use}, float64(first.NotAfter.Unix())}}
 }
 
-// runtimeRows have the names that Prometheus's own library for Go gives them.
-var runtimeRows = []struct{ name, help, source string }{
+// runtimeMetricDefs have the names that Prometheus's own library for Go gives them.
+var runtimeMetricDefs = []struct{ name, help, source string }{
 	{"go_goroutines", "Goroutines that exist now.", "/sched/goroutines:goroutines"},
 	{"go_sched_gomaxprocs_threads", "Threads that may run Go code at once.", "/sched/gomaxprocs:threads"},
 	{"go_memstats_heap_alloc_bytes", "Memory of the objects on the heap.", "/memory/classes/heap/objects:bytes"},
@@ -34,12 +34,12 @@ var runtimeRows = []struct{ name, help, source string }{
 // RuntimeMetrics are those of the Go runtime and the CPU time of the process, for Options.Metrics.
 // A service that exports them by itself has no use for it.
 func RuntimeMetrics() (all []Metric) {
-	samples := make([]metrics.Sample, len(runtimeRows))
-	for i, row := range runtimeRows {
+	samples := make([]metrics.Sample, len(runtimeMetricDefs))
+	for i, row := range runtimeMetricDefs {
 		samples[i].Name = row.source
 	}
 	metrics.Read(samples)
-	for i, row := range runtimeRows {
+	for i, row := range runtimeMetricDefs {
 		if v := samples[i].Value; v.Kind() == metrics.KindUint64 {
 			all = append(all, Metric{Name: row.name, Help: row.help, Value: float64(v.Uint64())})
 		}

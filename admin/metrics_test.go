@@ -56,8 +56,8 @@ func TestDashboardAlertsAndDocs(t *testing.T) {
 }
 
 func TestLabelsStayText(t *testing.T) {
-	p := page{name: "m"}
-	p.sample("", 1, "zone", "a\"} 1\n\\\xff")
+	p := prometheusWriter{name: "m"}
+	p.writeSample("", 1, "zone", "a\"} 1\n\\\xff")
 	require.Equal(t, `m{zone="a\"} 1\n\\`+"\uFFFD\"} 1\n", p.String())
 }
 

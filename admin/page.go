@@ -12,14 +12,14 @@ import (
 	"example.com/kvstore/internal/web/metrics"
 )
 
-// A page is written in the text format of Prometheus, version 0.0.4.
-type page struct {
+// A prometheusWriter is written in the text format of Prometheus, version 0.0.4.
+type prometheusWriter struct {
 	bytes.Buffer
 	name string // of the family that was begun last
 }
 
-// family begins the samples of one metric.
-func (p *page) family(name, kind, help string) {
+// startFamily begins the samples of one metric.
+func (p *prometheusWriter) startFamily(name, kind, help string) {
 	p.name = name
 	fmt.Fprintf(p, "# HELP %s %s\n# TYPE %[1]s %[3]s\n", name, helpEscapes.Replace(help), kind)
 }
@@ -28,8 +28,8 @@ var helpEscapes = strings.NewReplacer(`\`, `\\`, "\n", `\n`)
 
 var labelEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
-// sample adds a line to the family. labels are names and values in turn.
-func (p *page) sample(suffix string, value any, labels ...string) {
+// writeSample adds a line to the family. labels are names and values in turn.
+func (p *prometheusWriter) writeSample(suffix string, value any, labels ...string) {
 	var pairs []string
 	for i := 0; i < len(labels); i += 2 {
 		pairs = append(pairs, labels[i]+`="`+labelEscapes.Replace(strings.ToValidUTF8(labels[i+1], "\uFFFD"))+`"`)
@@ -40,21 +40,21 @@ func (p *page) sample(suffix string, value any, labels ...string) {
 	fmt.Fprintln(p, p.name+suffix, value)
 }
 
-// metrics adds counters and gauges. The samples of one name must follow each other.
-func (p *page) metrics(all []Metric) {
+// writeMetrics adds counters and gauges. The samples of one name must follow each other.
+func (p *prometheusWriter) writeMetrics(all []Metric) {
 	for _, m := range all {
 		switch {
 		case m.Name == p.name:
 		case metrics.IsCounter(m.Name):
-			p.family(m.Name, "counter", m.Help)
+			p.startFamily(m.Name, "counter", m.Help)
 		default:
-			p.family(m.Name, "gauge", m.Help)
+			p.startFamily(m.Name, "gauge", m.Help)
 		}
 		var labels []string
 		for _, name := range labelNames(m) {
 			labels = append(labels, name, m.Labels[name])
 		}
-		p.sample("", strconv.FormatFloat(m.Value, 'f', -1, 64), labels...)
+		p.writeSample("", strconv.FormatFloat(m.Value, 'f', -1, 64), labels...)
 	}
 }
 
@@ -67,12 +67,12 @@ func labelNames(m Metric) []string {
 	return slices.Sorted(maps.Keys(m.Labels))
 }
 
-func (p *page) histogram(h kvstore.Latency) {
+func (p *prometheusWriter) writeHistogram(h kvstore.Latency) {
 	labels := []string{"call", h.Call, "level", h.Level}
 	for i, bound := range h.Bounds {
-		p.sample("_bucket", h.Within[i], append(labels, "le", strconv.FormatFloat(bound.Seconds(), 'g', -1, 64))...)
+		p.writeSample("_bucket", h.Within[i], append(labels, "le", strconv.FormatFloat(bound.Seconds(), 'g', -1, 64))...)
 	}
-	p.sample("_bucket", h.Count, append(labels, "le", "+Inf")...)
-	p.sample("_sum", h.Sum, labels...)
-	p.sample("_count", h.Count, labels...)
+	p.writeSample("_bucket", h.Count, append(labels, "le", "+Inf")...)
+	p.writeSample("_sum", h.Sum, labels...)
+	p.writeSample("_count", h.Count, labels...)
 }

@@ -11,17 +11,17 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A layout is the ring as the console draws it. Neighbouring partitions have different owners, which
+// A ringLayout is the ring as the console draws it. Neighbouring partitions have different owners, which
 // would draw as noise, so those with the same owners are put together.
-type layout struct {
-	Epoch      uint64   `json:"epoch"`
-	Partitions int      `json:"partitions"`
-	Members    []string `json:"members"`
-	Runs       []span   `json:"runs"`
+type ringLayout struct {
+	Epoch      uint64        `json:"epoch"`
+	Partitions int           `json:"partitions"`
+	Members    []string      `json:"members"`
+	Runs       []ringSegment `json:"runs"`
 }
 
-// A span is the partitions that have the same owners, which are indexes into Members.
-type span struct {
+// A ringSegment is the partitions that have the same owners, which are indexes into Members.
+type ringSegment struct {
 	Owners []int32 `json:"owners"`
 	Count  int     `json:"count"`
 }
@@ -36,8 +36,8 @@ func drawingOrder(r *ring.Ring) []int {
 	return order
 }
 
-func (h *handler) ring(w http.ResponseWriter, _ *http.Request) {
-	l := layout{Members: []string{}, Runs: []span{}}
+func (h *handler) serveRing(w http.ResponseWriter, _ *http.Request) {
+	l := ringLayout{Members: []string{}, Runs: []ringSegment{}}
 	if r := h.db.Ring(); r != nil {
 		l.Epoch, l.Partitions = r.Epoch(), r.Partitions()
 		for _, n := range r.Nodes() {
@@ -45,16 +45,16 @@ func (h *handler) ring(w http.ResponseWriter, _ *http.Request) {
 		}
 		for _, p := range drawingOrder(r) {
 			if len(l.Runs) == 0 || !slices.Equal(l.Runs[len(l.Runs)-1].Owners, r.Owners(p)) {
-				l.Runs = append(l.Runs, span{Owners: r.Owners(p)})
+				l.Runs = append(l.Runs, ringSegment{Owners: r.Owners(p)})
 			}
 			l.Runs[len(l.Runs)-1].Count++
 		}
 	}
-	answer(w, l, nil)
+	writeJSON(w, l, nil)
 }
 
-// A place is where a key belongs. It follows from the key's hash, and tells nothing of what is stored.
-type place struct {
+// A keyPlacement is where a key belongs. It follows from the key's hash, and tells nothing of what is stored.
+type keyPlacement struct {
 	Token     string   `json:"token"`
 	Partition int      `json:"partition"`
 	Position  int      `json:"position"` // of the partition in drawingOrder
@@ -63,12 +63,12 @@ type place struct {
 
 var errNoRing = errors.New("this node has not joined a cluster yet")
 
-func placeOf(r *ring.Ring, key string) (place, error) {
+func locateKey(r *ring.Ring, key string) (keyPlacement, error) {
 	if r == nil {
-		return place{}, errNoRing
+		return keyPlacement{}, errNoRing
 	}
 	token := ring.Token(key)
-	at := place{Token: fmt.Sprintf("%016x", token), Partition: r.Partition(token)}
+	at := keyPlacement{Token: fmt.Sprintf("%016x", token), Partition: r.Partition(token)}
 	owners := r.Owners(at.Partition)
 	for _, i := range owners {
 		at.Owners = append(at.Owners, r.Nodes()[i].ID)
@@ -81,18 +81,18 @@ func placeOf(r *ring.Ring, key string) (place, error) {
 	return at, nil
 }
 
-func (h *handler) place(w http.ResponseWriter, r *http.Request) {
-	key, err := keyIn(r)
+func (h *handler) serveKeyPlacement(w http.ResponseWriter, r *http.Request) {
+	key, err := keyFromQuery(r)
 	if err != nil {
-		answer(w, nil, err)
+		writeJSON(w, nil, err)
 		return
 	}
-	at, err := placeOf(h.db.Ring(), key)
-	answer(w, journey{Place: at}, err)
+	at, err := locateKey(h.db.Ring(), key)
+	writeJSON(w, keyDetails{Place: at}, err)
 }
 
-// queryOf refuses a query of which a part cannot be read, since the rest may name another key.
-func queryOf(r *http.Request) (url.Values, error) {
+// parseQuery refuses a query of which a part cannot be read, since the rest may name another key.
+func parseQuery(r *http.Request) (url.Values, error) {
 	q, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", kvstore.ErrInvalid, err)
@@ -100,9 +100,9 @@ func queryOf(r *http.Request) (url.Values, error) {
 	return q, nil
 }
 
-// keyIn gives the key that a request names by ?key= and perhaps ?group=.
-func keyIn(r *http.Request) (string, error) {
-	q, err := queryOf(r)
+// keyFromQuery gives the key that a request names by ?key= and perhaps ?group=.
+func keyFromQuery(r *http.Request) (string, error) {
+	q, err := parseQuery(r)
 	if err != nil {
 		return "", err
 	}
@@ -112,8 +112,8 @@ func keyIn(r *http.Request) (string, error) {
 	return q.Get("key"), nil
 }
 
-// queryFor is the reverse of keyIn.
-func queryFor(key string) string {
+// queryForKey is the reverse of keyFromQuery.
+func queryForKey(key string) string {
 	if group, name, ok := kvstore.SplitKey(key); ok {
 		return url.Values{"group": {string(group)}, "key": {name}}.Encode()
 	}

@@ -11,52 +11,52 @@ import (
 // maxTries bounds the calls of the provisioner in one step.
 const maxTries = 5
 
-// mayCall reports whether no other member is in a call, and the pause after a failed one is over.
-func (s *scaler) mayCall(status kvstore.Status) bool {
+// mayCallProvisioner reports whether no other member is in a call, and the pause after a failed one is over.
+func (s *scaler) mayCallProvisioner(status kvstore.Status) bool {
 	in, age := s.intent, run.Since(s.intentSeen)
 	if in.Actor == "" {
 		return in.Tries == 0 || in.Tries >= maxTries || age >= s.Interval<<(in.Tries-1)
 	}
-	actor := member(status, in.Actor)
+	actor := findMember(status, in.Actor)
 	return actor == nil || actor.Self || actor.State == "dead" || age-2*s.Interval > s.Timeout
 }
 
-// call calls the provisioner for a node that is no member, if the members agree that this one does.
-func (s *scaler) call(ctx context.Context) error {
+// callProvisioner calls the provisioner for a node that is no member, if the members agree that this one does.
+func (s *scaler) callProvisioner(ctx context.Context) error {
 	do := s.provisioner.Stop
-	done := rest
-	failed := rest
+	onSuccess := stepIdle
+	onFailure := stepIdle
 	why := "Stop keeps failing; the node is no member, so stop it yourself"
-	if s.intent.Step == start {
+	if s.intent.Step == stepStart {
 		do = s.provisioner.Start
-		done = join
-		failed = cancel
+		onSuccess = stepJoin
+		onFailure = stepCancel
 		why = "Start keeps failing"
 	}
 	if s.intent.Tries >= maxTries {
-		return s.giveUp(ctx, failed, why)
+		return s.abandonStep(ctx, onFailure, why)
 	}
-	claimed, ok, err := s.claim(ctx)
+	claimed, ok, err := s.claimStep(ctx)
 	if !ok {
 		return err
 	}
-	again := claimed
-	again.Actor = ""
-	if err := s.within(ctx, do, claimed.Order); ctx.Err() != nil {
+	unclaimed := claimed
+	unclaimed.Actor = ""
+	if err := s.callWithTimeout(ctx, do, claimed.Order); ctx.Err() != nil {
 		return ctx.Err()
 	} else if err != nil {
 		s.Logger.Warn("autoscale: the provisioner failed", "step", claimed.Step, "order", claimed.ID, "node", claimed.NodeID, "try", claimed.Tries, "error", err)
-		return s.release(ctx, claimed, again)
+		return s.releaseClaim(ctx, claimed, unclaimed)
 	}
 	// A cancelled node may have asked to join just before its end, and must be removed then.
-	if claimed.Step == cancel && run.Pause(ctx, s.Interval) == nil && s.db.Ring().Index(claimed.NodeID) >= 0 {
-		return s.release(ctx, claimed, again)
+	if claimed.Step == stepCancel && run.Pause(ctx, s.Interval) == nil && s.db.Ring().Index(claimed.NodeID) >= 0 {
+		return s.releaseClaim(ctx, claimed, unclaimed)
 	}
-	return s.release(ctx, claimed, claimed.at(done))
+	return s.releaseClaim(ctx, claimed, claimed.withStep(onSuccess))
 }
 
-// within waits for a call no longer than Timeout, even if that ignores its context.
-func (s *scaler) within(ctx context.Context, do func(context.Context, Order) error, o Order) error {
+// callWithTimeout waits for a call no longer than Timeout, even if that ignores its context.
+func (s *scaler) callWithTimeout(ctx context.Context, do func(context.Context, Order) error, o Order) error {
 	ctx, done := context.WithTimeout(ctx, s.Timeout)
 	defer done()
 	result := make(chan error, 1) // never closed
@@ -65,22 +65,22 @@ func (s *scaler) within(ctx context.Context, do func(context.Context, Order) err
 	return cmp.Or(failure, err)
 }
 
-// claim makes this member the actor. That needs a majority, so one that is cut off begins no call.
-func (s *scaler) claim(ctx context.Context) (claimed intent, ok bool, err error) {
+// claimStep makes this member the actor. That needs a majority, so one that is cut off begins no call.
+func (s *scaler) claimStep(ctx context.Context) (claimed intent, ok bool, err error) {
 	claimed = s.intent
 	claimed.Actor = s.self
 	claimed.Tries = claimed.Tries + 1
-	ok, err = s.swap(ctx, claimed)
+	ok, err = s.swapIntent(ctx, claimed)
 	return claimed, ok, err
 }
 
-// release records what came of a claim, unless another member has taken over.
-func (s *scaler) release(ctx context.Context, claimed, next intent) error {
+// releaseClaim records what came of a claim, unless another member has taken over.
+func (s *scaler) releaseClaim(ctx context.Context, claimed, next intent) error {
 	for {
-		if err := s.read(ctx); err != nil || s.intent != claimed {
+		if err := s.refreshIntent(ctx); err != nil || s.intent != claimed {
 			return err
 		}
-		if _, err := s.swap(ctx, next); err != nil {
+		if _, err := s.swapIntent(ctx, next); err != nil {
 			return err
 		}
 	}

@@ -12,38 +12,38 @@ import (
 
 // This file has the rules. They do no I/O and read no clock.
 
-// A node is a member that holds data.
-type node struct {
+// A nodeLoad is a member that holds data.
+type nodeLoad struct {
 	ring.Node
 	load kvstore.Load
 }
 
-// judge tells what one measurement of a data centre with n replicas asks for: start, leave or rest.
-func (p Policy) judge(nodes []node, n int) (want step, reason string) {
-	least := max(p.Min, n)
+// recommendStep tells what one measurement of a data centre with n replicas asks for: start, leave or rest.
+func (p Policy) recommendStep(nodes []nodeLoad, replicas int) (want orderStep, reason string) {
+	minNodes := max(p.Min, replicas)
 	switch {
-	case len(nodes) < least:
-		return start, fmt.Sprintf("the minimum is %d nodes, not %d", least, len(nodes))
-	case len(nodes) > max(p.Max, n):
-		return leave, fmt.Sprintf("the maximum is %d nodes, not %d", p.Max, len(nodes))
+	case len(nodes) < minNodes:
+		return stepStart, fmt.Sprintf("the minimum is %d nodes, not %d", minNodes, len(nodes))
+	case len(nodes) > max(p.Max, replicas):
+		return stepLeave, fmt.Sprintf("the maximum is %d nodes, not %d", p.Max, len(nodes))
 	}
 	var low []string
-	for _, f := range p.figures() {
-		switch value, known := f.over(nodes); {
+	for _, f := range p.enabledMetrics() {
+		switch value, known := f.aggregate(nodes); {
 		case value > f.High && len(nodes) < p.Max:
-			return start, fmt.Sprintf("%s is %.4g, above %v", f.name, value, f.High)
+			return stepStart, fmt.Sprintf("%s is %.4g, above %v", f.name, value, f.High)
 		case value < f.Low && known:
 			low = append(low, fmt.Sprintf("%s is %.4g, below %v", f.name, value, f.Low))
 		}
 	}
-	if len(low) == len(p.figures()) && len(nodes) > least {
-		return leave, strings.Join(low, "; ")
+	if len(low) == len(p.enabledMetrics()) && len(nodes) > minNodes {
+		return stepLeave, strings.Join(low, "; ")
 	}
-	return rest, ""
+	return stepIdle, ""
 }
 
-// checkCalm fails if the cluster is in no state to take that step.
-func checkCalm(s kvstore.Status, want step) error {
+// checkClusterStable fails if the cluster is in no state to take that step.
+func checkClusterStable(s kvstore.Status, want orderStep) error {
 	if s.Change != nil {
 		return fmt.Errorf("the members are changing, in epoch %d", s.Epoch)
 	}
@@ -53,14 +53,14 @@ func checkCalm(s kvstore.Status, want step) error {
 		}
 	}
 	for _, m := range s.Members {
-		if want == leave && !m.SafeToStop {
+		if want == stepLeave && !m.SafeToStop {
 			return fmt.Errorf("some keys have no quorum without %s", m.ID)
 		}
 	}
 	return nil
 }
 
-func zoneSizes(nodes []node) map[string]int {
+func zoneSizes(nodes []nodeLoad) map[string]int {
 	sizes := map[string]int{}
 	for _, n := range nodes {
 		sizes[n.Zone]++
@@ -69,24 +69,24 @@ func zoneSizes(nodes []node) map[string]int {
 }
 
 // smallestZone is where a new node goes.
-func smallestZone(nodes []node) string {
+func smallestZone(nodes []nodeLoad) string {
 	sizes := zoneSizes(nodes)
-	return slices.MinFunc(nodes, func(a, b node) int {
+	return slices.MinFunc(nodes, func(a, b nodeLoad) int {
 		return cmp.Or(sizes[a.Zone]-sizes[b.Zone], cmp.Compare(a.Zone, b.Zone))
 	}).Zone
 }
 
-// nextToGo is a node of a largest zone; if possible one that was started here, since the others
+// pickNodeToRemove is a node of a largest zone; if possible one that was started here, since the others
 // may be seeds.
-func nextToGo(nodes []node) node {
+func pickNodeToRemove(nodes []nodeLoad) nodeLoad {
 	sizes := zoneSizes(nodes)
-	ordered := func(n node) int {
+	autoStarted := func(n nodeLoad) int {
 		if strings.HasPrefix(n.ID, namePrefix) {
 			return 1
 		}
 		return 0
 	}
-	return slices.MaxFunc(nodes, func(a, b node) int {
-		return cmp.Or(sizes[a.Zone]-sizes[b.Zone], ordered(a)-ordered(b), len(a.ID)-len(b.ID), cmp.Compare(a.ID, b.ID))
+	return slices.MaxFunc(nodes, func(a, b nodeLoad) int {
+		return cmp.Or(sizes[a.Zone]-sizes[b.Zone], autoStarted(a)-autoStarted(b), len(a.ID)-len(b.ID), cmp.Compare(a.ID, b.ID))
 	})
 }

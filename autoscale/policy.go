@@ -71,14 +71,14 @@ func (p Policy) Validate() error {
 		return invalidf("{Policy.Interval|interval} is %v; use at least %v", p.Interval, minInterval)
 	case p.Timeout/2 < p.Interval:
 		return invalidf("{Policy.Timeout|the timeout} is %v; {use at least twice Interval|use at most half of that as interval}, which is %v", p.Timeout, p.Interval)
-	case len(p.figures()) == 0:
+	case len(p.enabledMetrics()) == 0:
 		return invalidf("the {Policy has no Band; set Calls, Bytes, CPU, QueueDelay or Disk|policy has no band; set calls, bytes, cpu, queue-delay or disk}")
 	}
-	for _, f := range p.figures() {
+	for _, f := range p.enabledMetrics() {
 		if !(0 <= f.Low && f.Low < f.High) || math.IsInf(f.High, 0) {
 			return invalidf("{Policy.|}%s is from %v to %v; use finite numbers with 0 <= Low < High", f.name, f.Low, f.High)
 		}
-		if f.share && f.High >= 1 {
+		if f.isFraction && f.High >= 1 {
 			return invalidf("{Policy.|the high mark of }%s{.High|} is %v; it is a share, so use less than 1, such as 0.7", f.name, f.High)
 		}
 	}

@@ -49,39 +49,39 @@ func TestJudge(t *testing.T) {
 	for name, c := range map[string]struct {
 		nodes int
 		first kvstore.Load // the others are idle
-		want  step
+		want  orderStep
 	}{
-		"idle":             {4, kvstore.Load{FreeBytes: 1}, leave},
-		"idle at N":        {3, kvstore.Load{FreeBytes: 1}, rest},
-		"below N":          {2, kvstore.Load{FreeBytes: 1}, start},
-		"within the band":  {4, kvstore.Load{FreeBytes: 1, Calls: 60}, rest},
-		"calls":            {4, kvstore.Load{FreeBytes: 1, Calls: 81}, start},
-		"bytes":            {4, kvstore.Load{FreeBytes: 1, Bytes: 81}, start},
-		"CPU":              {4, kvstore.Load{FreeBytes: 1, CPU: 0.9}, start},
-		"delay":            {4, kvstore.Load{FreeBytes: 1, QueueDelay: time.Second}, start},
-		"one full disk":    {4, kvstore.Load{FreeBytes: 1, UsedBytes: 3}, start},
-		"busy at Max":      {5, kvstore.Load{FreeBytes: 1, Calls: 999}, rest},
-		"above Max":        {6, kvstore.Load{FreeBytes: 1, Calls: 90}, leave},
-		"CPU unknown":      {4, kvstore.Load{FreeBytes: 1, CPU: -1}, rest},
-		"disk unknown":     {4, kvstore.Load{FreeBytes: -1}, rest},
-		"unknown and busy": {4, kvstore.Load{FreeBytes: -1, Calls: 81}, start},
+		"idle":             {4, kvstore.Load{FreeBytes: 1}, stepLeave},
+		"idle at N":        {3, kvstore.Load{FreeBytes: 1}, stepIdle},
+		"below N":          {2, kvstore.Load{FreeBytes: 1}, stepStart},
+		"within the band":  {4, kvstore.Load{FreeBytes: 1, Calls: 60}, stepIdle},
+		"calls":            {4, kvstore.Load{FreeBytes: 1, Calls: 81}, stepStart},
+		"bytes":            {4, kvstore.Load{FreeBytes: 1, Bytes: 81}, stepStart},
+		"CPU":              {4, kvstore.Load{FreeBytes: 1, CPU: 0.9}, stepStart},
+		"delay":            {4, kvstore.Load{FreeBytes: 1, QueueDelay: time.Second}, stepStart},
+		"one full disk":    {4, kvstore.Load{FreeBytes: 1, UsedBytes: 3}, stepStart},
+		"busy at Max":      {5, kvstore.Load{FreeBytes: 1, Calls: 999}, stepIdle},
+		"above Max":        {6, kvstore.Load{FreeBytes: 1, Calls: 90}, stepLeave},
+		"CPU unknown":      {4, kvstore.Load{FreeBytes: 1, CPU: -1}, stepIdle},
+		"disk unknown":     {4, kvstore.Load{FreeBytes: -1}, stepIdle},
+		"unknown and busy": {4, kvstore.Load{FreeBytes: -1, Calls: 81}, stepStart},
 	} {
-		nodes := []node{{load: c.first}}
+		nodes := []nodeLoad{{load: c.first}}
 		for len(nodes) < c.nodes {
-			nodes = append(nodes, node{load: kvstore.Load{FreeBytes: 1}})
+			nodes = append(nodes, nodeLoad{load: kvstore.Load{FreeBytes: 1}})
 		}
-		got, _ := p.judge(nodes, 3)
+		got, _ := p.recommendStep(nodes, 3)
 		require.Equal(t, c.want, got, name)
 	}
 }
 
 func TestZonesStayBalanced(t *testing.T) {
-	in := func(zone, id string) node { return node{Node: ring.Node{ID: id, Zone: zone}} }
-	nodes := []node{in("a", "db-9"), in("a", "db-10"), in("b", "auto-1"), in("c", "the-first-seed")}
-	require.Equal(t, "db-10", nextToGo(nodes).ID)
+	in := func(zone, id string) nodeLoad { return nodeLoad{Node: ring.Node{ID: id, Zone: zone}} }
+	nodes := []nodeLoad{in("a", "db-9"), in("a", "db-10"), in("b", "auto-1"), in("c", "the-first-seed")}
+	require.Equal(t, "db-10", pickNodeToRemove(nodes).ID)
 	require.Equal(t, "b", smallestZone(nodes))
 	nodes = append(nodes, in("b", "the-second-seed"))
-	require.Equal(t, "auto-1", nextToGo(nodes).ID)
+	require.Equal(t, "auto-1", pickNodeToRemove(nodes).ID)
 	require.Equal(t, "c", smallestZone(nodes))
 }
 
@@ -89,10 +89,10 @@ func TestIntentFormat(t *testing.T) {
 	const stored = `autoscale 1 {"ID":"i","NodeID":"n","Zone":"z","DataCenter":"d","Reason":"r","Step":"stop","Actor":"a","Tries":2}`
 	in, err := decodeIntent([]byte(stored))
 	require.NoError(t, err)
-	require.Equal(t, intent{Order{"i", "n", "z", "d", "r"}, stop, "a", 2}, in)
+	require.Equal(t, intent{Order{"i", "n", "z", "d", "r"}, stepStop, "a", 2}, in)
 	require.Equal(t, stored, string(in.encode()))
-	for _, b := range []string{`{"Step":"stop"}`, magic + `{`, magic + `{"Step":"split"}`, magic + `{"Step":"stop","Tries":-1}`} {
+	for _, b := range []string{`{"Step":"stop"}`, intentPrefix + `{`, intentPrefix + `{"Step":"split"}`, intentPrefix + `{"Step":"stop","Tries":-1}`} {
 		_, err := decodeIntent([]byte(b))
-		require.ErrorIs(t, err, errForeign)
+		require.ErrorIs(t, err, errForeignIntent)
 	}
 }

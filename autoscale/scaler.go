@@ -13,9 +13,9 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// watchers is how many members measure, decide and carry intents on. If all did, a node's traffic
+// maxActiveScalers is how many members measure, decide and carry intents on. If all did, a node's traffic
 // would grow with the cluster.
-const watchers = 3
+const maxActiveScalers = 3
 
 // A scaler is one member's part. Run's goroutine owns it.
 type scaler struct {
@@ -32,8 +32,8 @@ type scaler struct {
 	// owners are those of that epoch. Standbys that come and go begin no new cool-down.
 	owners []ring.Node
 
-	headway time.Time         // when the intent was last seen to get on
-	trends  map[string]*trend // by data centre, within the epoch
+	lastProgress time.Time             // when the intent was last seen to get on
+	trends       map[string]*loadTrend // by data centre, within the epoch
 }
 
 // Run does this member's part until ctx ends or db is closed, and then returns nil. Call it once on
@@ -76,61 +76,61 @@ func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisi
 		}
 		if run.Pause(ctx, next.Sub(run.Now())) == nil {
 			next = run.Now().Add(s.Interval)
-			err = s.turn(ctx)
+			err = s.runOnce(ctx)
 		}
 	}
 	return nil
 }
 
-// turn does what is due. An error says why it has to wait.
-func (s *scaler) turn(ctx context.Context) error {
-	switch err := s.read(ctx); {
-	case err != nil || !s.watches():
-		s.trends, s.headway = nil, run.Now()
+// runOnce does what is due. An error says why it has to wait.
+func (s *scaler) runOnce(ctx context.Context) error {
+	switch err := s.refreshIntent(ctx); {
+	case err != nil || !s.isActive():
+		s.trends, s.lastProgress = nil, run.Now()
 		return err
-	case s.intent.Step == rest || s.promotes():
-		return s.decide(ctx)
+	case s.intent.Step == stepIdle || s.usesStandbys():
+		return s.evaluateLoad(ctx)
 	}
-	return s.carryOn(ctx)
+	return s.continueOrder(ctx)
 }
 
-// watches reports whether this member is one of the first by ID, or is named by an open intent.
-func (s *scaler) watches() bool {
+// isActive reports whether this member is one of the first by ID, or is named by an open intent.
+func (s *scaler) isActive() bool {
 	nodes := s.db.Ring().Nodes()
-	if s.promotes() { // standbys come and go
+	if s.usesStandbys() { // standbys come and go
 		nodes = s.owners
-	} else if s.intent.Step != rest {
+	} else if s.intent.Step != stepIdle {
 		if s.intent.NodeID == s.self {
-			return s.intent.Step == leave // it is for others to stop it
+			return s.intent.Step == stepLeave // it is for others to stop it
 		}
 		nodes = slices.DeleteFunc(slices.Clone(nodes), func(n ring.Node) bool { return n.ID == s.intent.NodeID })
 	}
-	return s.intent.Actor == s.self || slices.ContainsFunc(nodes[:min(watchers, len(nodes))], func(n ring.Node) bool { return n.ID == s.self })
+	return s.intent.Actor == s.self || slices.ContainsFunc(nodes[:min(maxActiveScalers, len(nodes))], func(n ring.Node) bool { return n.ID == s.self })
 }
 
-// read takes in the newest epoch. It asks nobody.
-func (s *scaler) read(ctx context.Context) error {
+// refreshIntent takes in the newest epoch. It asks nobody.
+func (s *scaler) refreshIntent(ctx context.Context) error {
 	b, epoch, err := bridge.MemberOf(s.db).Intent(ctx)
 	if err != nil {
 		return err
 	}
 	in, err := decodeIntent(b)
 	owners := s.currentOwners()
-	if epoch != s.epoch && (!s.promotes() || in != s.intent || !slices.Equal(owners, s.owners)) {
+	if epoch != s.epoch && (!s.usesStandbys() || in != s.intent || !slices.Equal(owners, s.owners)) {
 		s.epochSeen = run.Now()
 		s.trends = nil
 	}
 	s.epoch = epoch
 	s.owners = owners
 	if in != s.intent {
-		s.intent, s.intentSeen, s.headway = in, run.Now(), run.Now()
+		s.intent, s.intentSeen, s.lastProgress = in, run.Now(), run.Now()
 	}
 	return err
 }
 
-// swap agrees on the next intent, unless there was any epoch since the last read. So nothing comes
+// swapIntent agrees on the next intent, unless there was any epoch since the last read. So nothing comes
 // of a conclusion that was drawn from other members than the present ones.
-func (s *scaler) swap(ctx context.Context, next intent) (swapped bool, err error) {
+func (s *scaler) swapIntent(ctx context.Context, next intent) (swapped bool, err error) {
 	swapped, err = bridge.MemberOf(s.db).SwapIntent(ctx, s.epoch, next.encode())
 	if swapped && next.Step != s.intent.Step {
 		s.Logger.Info("autoscale: next step", "step", next.Step, "order", next.ID, "node", next.NodeID, "reason", next.Reason)

@@ -45,7 +45,7 @@ func TestFollowsTheLoad(t *testing.T) {
 
 		w.busy.Store(false)
 		time.Sleep(w.policy.ShrinkAfter - 2*w.policy.Interval)
-		require.Equal(w.T, rest, w.step())
+		require.Equal(w.T, stepIdle, w.step())
 		require.Len(w.T, w.calls(), 2)
 		w.awaitRest(3)
 		time.Sleep(25 * time.Second)
@@ -64,14 +64,14 @@ func TestAnotherMemberCarriesOn(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		from, to int
-		verb     step
+		verb     orderStep
 		harm     func(w *world, actor int)
 		lapses   bool // nobody can tell that the actor has stopped
 	}{
-		{"crash in Start", 3, 4, start, (*world).crash, false},
-		{"crash in Stop", 4, 3, stop, (*world).crash, false},
-		{"cut off", 3, 4, start, func(w *world, i int) { w.Partition([]int{i}) }, false},
-		{"Run ends", 3, 4, start, (*world).endRun, true},
+		{"crash in Start", 3, 4, stepStart, (*world).crash, false},
+		{"crash in Stop", 4, 3, stepStop, (*world).crash, false},
+		{"cut off", 3, 4, stepStart, func(w *world, i int) { w.Partition([]int{i}) }, false},
+		{"Run ends", 3, 4, stepStart, (*world).endRun, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			scenario(t, c.from, func(w *world) {
@@ -103,30 +103,30 @@ func TestAnotherMemberCarriesOn(t *testing.T) {
 // After each of these the order is given up, and the next one succeeds.
 func TestStartComesToNothing(t *testing.T) {
 	effort.Long(t)
-	allTries := append(slices.Repeat([]step{start}, maxTries), slices.Repeat([]step{stop}, maxTries)...)
+	allTries := append(slices.Repeat([]orderStep{stepStart}, maxTries), slices.Repeat([]orderStep{stepStop}, maxTries)...)
 	wrongly := func(tune func(*kvstore.Options)) func(*world, call, func()) error {
 		return func(w *world, _ call, do func()) error { w.tune.set(tune); do(); return nil }
 	}
 	for _, c := range []struct {
 		name  string
-		calls []step
+		calls []orderStep
 		fault func(w *world, c call, do func()) error
 	}{
 		{"errors", allTries, func(*world, call, func()) error { return errors.New("no quota") }},
 		{"hangs", allTries, func(w *world, _ call, _ func()) error { time.Sleep(4 * w.policy.Timeout); return nil }},
-		{"no node", []step{start, stop}, func(*world, call, func()) error { return nil }},
-		{"a proxy", []step{start, stop}, wrongly(func(o *kvstore.Options) { o.Proxy = true })},
-		{"elsewhere", []step{start, stop}, wrongly(func(o *kvstore.Options) { o.DataCenter = "far" })},
-		{"dies joining", []step{start, stop}, func(w *world, c call, do func()) error {
+		{"no node", []orderStep{stepStart, stepStop}, func(*world, call, func()) error { return nil }},
+		{"a proxy", []orderStep{stepStart, stepStop}, wrongly(func(o *kvstore.Options) { o.Proxy = true })},
+		{"elsewhere", []orderStep{stepStart, stepStop}, wrongly(func(o *kvstore.Options) { o.DataCenter = "far" })},
+		{"dies joining", []orderStep{stepStart, stepStop}, func(w *world, c call, do func()) error {
 			w.tune.set(slowMoves)
-			if do(); c.verb == start {
+			if do(); c.verb == stepStart {
 				time.Sleep(4 * time.Second)
 				w.crash(w.index(c.NodeID))
 			}
 			return nil
 		}},
-		{"joins while it is stopped", []step{start, stop, stop}, func(w *world, c call, do func()) error {
-			if c.verb == stop {
+		{"joins while it is stopped", []orderStep{stepStart, stepStop, stepStop}, func(w *world, c call, do func()) error {
+			if c.verb == stepStop {
 				w.launch(c.Order)
 				time.Sleep(4 * time.Second)
 				do()
@@ -162,7 +162,7 @@ func TestSlowJoinIsNotGivenUp(t *testing.T) {
 		w.tune.set(slowMoves)
 		w.scaleAll()
 		w.awaitRest(4)
-		w.requireCalls(start)
+		w.requireCalls(stepStart)
 		require.Greater(w.T, w.Now()-w.calls()[0].at, 2*w.policy.Timeout)
 	})
 }
@@ -176,7 +176,7 @@ func TestLeaveIsInterrupted(t *testing.T) {
 		w.Stop(0) // it shares its zone with n3, and gets that one's data
 		w.Restart(0)
 		w.scaleAll()
-		leaving := func() bool { return w.step() == leave && member(w.status(), "n3").Leaving }
+		leaving := func() bool { return w.step() == stepLeave && findMember(w.status(), "n3").Leaving }
 		w.until("n3 to leave", leaving)
 		require.NoError(w.T, w.db().AbortChange(ctx))
 		w.awaitRest(4)
@@ -187,7 +187,7 @@ func TestLeaveIsInterrupted(t *testing.T) {
 		w.requireCalls()
 		w.restart(3)
 		w.awaitRest(3)
-		w.requireCalls(stop)
+		w.requireCalls(stepStop)
 		w.check()
 	})
 }
@@ -195,11 +195,11 @@ func TestLeaveIsInterrupted(t *testing.T) {
 func TestLeaveIsGivenUp(t *testing.T) {
 	scenario(t, 4, func(w *world) {
 		w.scale(0)
-		w.awaitStep(leave)
+		w.awaitStep(stepLeave)
 		w.awaitRest(4)
 		require.Contains(w.T, w.log.get(), "does not call Run")
 
-		w.awaitStep(leave) // and an operator takes another node away
+		w.awaitStep(stepLeave) // and an operator takes another node away
 		require.NoError(w.T, w.Node(1).DB().Leave(ctx))
 		w.scale(3)
 		w.awaitRest(3)
@@ -219,7 +219,7 @@ func TestDecidesNothingInTrouble(t *testing.T) {
 			w.Cut(1, 2) // n0 reaches both, but n1 cannot deliver its hint
 			_, err := w.Node(1).Put(ctx, "missed", []byte("value"))
 			require.NoError(w.T, err)
-			w.until("a hint", func() bool { return member(w.status(), "n2").Lacking > 0 })
+			w.until("a hint", func() bool { return findMember(w.status(), "n2").Lacking > 0 })
 			return w.Heal
 		},
 		"the members are changing": func(w *world) func() {
@@ -298,7 +298,7 @@ func randomFaults(w *world) {
 	w.scaleAll()
 	w.load()
 	for _, members := range []int{4, 3} {
-		w.until("an order", func() bool { return w.step() != rest && w.step() != "" })
+		w.until("an order", func() bool { return w.step() != stepIdle && w.step() != "" })
 		for range 3 {
 			pause(3 * time.Second)
 			if i := draw.IntN(3); draw.IntN(2) == 0 {

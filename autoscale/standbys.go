@@ -9,8 +9,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// promotes reports whether the scaler changes the roles of members, instead of calling a provisioner.
-func (s *scaler) promotes() bool { return s.provisioner == nil }
+// usesStandbys reports whether the scaler changes the roles of members, instead of calling a provisioner.
+func (s *scaler) usesStandbys() bool { return s.provisioner == nil }
 
 func (s *scaler) currentOwners() []ring.Node {
 	return slices.DeleteFunc(slices.Clone(s.db.Ring().Nodes()), func(n ring.Node) bool { return n.Weight == 0 })
@@ -18,9 +18,9 @@ func (s *scaler) currentOwners() []ring.Node {
 
 // changeRole carries an order out by a change of one weight. The members finish that by themselves, and take
 // another standby if this one will not do. So the intent only sees to it that one member decides.
-func (s *scaler) changeRole(ctx context.Context, status kvstore.Status, owners []node, o Order, want step) error {
+func (s *scaler) changeRole(ctx context.Context, status kvstore.Status, owners []nodeLoad, o Order, want orderStep) error {
 	weight := 0.0
-	if want == start {
+	if want == stepStart {
 		standbys := slices.DeleteFunc(status.Members, func(m kvstore.MemberStatus) bool {
 			return !m.Standby || m.Silent || m.Stopping || m.DataCenter != o.DataCenter
 		})
@@ -33,11 +33,11 @@ func (s *scaler) changeRole(ctx context.Context, status kvstore.Status, owners [
 		o.Zone = best.Zone
 		weight = owners[0].Weight
 	}
-	swapped, err := s.swap(ctx, intent{Order: o, Step: rest})
+	swapped, err := s.swapIntent(ctx, intent{Order: o, Step: stepIdle})
 	if !swapped {
 		return err
 	}
-	s.Logger.Info("autoscale: another role", "node", o.NodeID, "owner", want == start, "reason", o.Reason)
+	s.Logger.Info("autoscale: another role", "node", o.NodeID, "owner", want == stepStart, "reason", o.Reason)
 	for _, err := range s.db.Change(ctx, kvstore.Change{Weights: map[string]float64{o.NodeID: weight}, KeepReplicas: true}) {
 		if err != nil {
 			return err

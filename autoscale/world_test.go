@@ -59,7 +59,7 @@ func (s *shared[T]) set(v T) { s.update(func(T) T { return v }) }
 // A call is one of the provisioner.
 type call struct {
 	Order
-	verb step
+	verb orderStep
 	by   int
 	at   time.Duration
 }
@@ -184,7 +184,7 @@ func (w *world) status() kvstore.Status {
 }
 
 // step is that of the intent, or "" if that is not known.
-func (w *world) step() step {
+func (w *world) step() orderStep {
 	b, _, err := bridge.MemberOf(w.db()).Intent(ctx)
 	if err != nil {
 		return ""
@@ -196,11 +196,11 @@ func (w *world) step() step {
 func (w *world) awaitRest(members int) {
 	w.T.Helper()
 	w.until(fmt.Sprint(members, " members at rest"), func() bool {
-		return w.step() == rest && len(w.db().Ring().Nodes()) == members && w.status().Change == nil
+		return w.step() == stepIdle && len(w.db().Ring().Nodes()) == members && w.status().Change == nil
 	})
 }
 
-func (w *world) awaitStep(s step) {
+func (w *world) awaitStep(s orderStep) {
 	w.T.Helper()
 	w.until(string(s), func() bool { return w.step() == s })
 }
@@ -211,7 +211,7 @@ func (w *world) awaitCalls(n int) {
 }
 
 // requireCalls checks that there were just these calls, all for one order.
-func (w *world) requireCalls(verbs ...step) {
+func (w *world) requireCalls(verbs ...orderStep) {
 	w.T.Helper()
 	require.Len(w.T, w.calls(), len(verbs))
 	for i, c := range w.calls() {
@@ -243,19 +243,19 @@ type provisioner struct {
 }
 
 func (p provisioner) Start(ctx context.Context, o Order) error {
-	return p.call(ctx, start, o, func() { p.launch(o) })
+	return p.call(ctx, stepStart, o, func() { p.launch(o) })
 }
 
 func (p provisioner) Stop(ctx context.Context, o Order) error {
 	assert.Negative(p.T, p.Node(p.by).DB().Ring().Index(o.NodeID), "a member is stopped")
-	return p.call(ctx, stop, o, func() {
+	return p.call(ctx, stepStop, o, func() {
 		if i := p.index(o.NodeID); i >= 0 && p.Node(i).Runs() {
 			p.Cluster.Stop(i)
 		}
 	})
 }
 
-func (p provisioner) call(ctx context.Context, verb step, o Order, do func()) error {
+func (p provisioner) call(ctx context.Context, verb orderStep, o Order, do func()) error {
 	c := call{o, verb, p.by, p.Now()}
 	p.made.update(func(made []call) []call { return append(made, c) })
 	if fault := p.fault.get(); fault != nil {

@@ -51,8 +51,8 @@ func (a *Archive) Of(clusterID string) *Archive {
 	return part
 }
 
-// view looks at the bucket again unless the time is known to be covered.
-func (a *Archive) view(ctx context.Context, t time.Time) (*archive.View, error) {
+// viewAt looks at the bucket again unless the time is known to be covered.
+func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.View, error) {
 	if ctx == nil {
 		return nil, errs.Invalidf("the context is nil")
 	}

@@ -98,7 +98,7 @@ func Check(dirs []string, o *Options) (Set, error) {
 	defer life.Stop()
 	var (
 		set    Set
-		sound  []*store.Contents
+		intact []*store.Contents
 		failed []error
 	)
 	for _, dir := range restore.Distinct(dirs) {
@@ -108,12 +108,12 @@ func Check(dirs []string, o *Options) (Set, error) {
 			failed = append(failed, err)
 			continue
 		}
-		sound = append(sound, c)
+		intact = append(intact, c)
 		set.Copies = append(set.Copies, Copy{Dir: dir, Files: files, NodeID: c.Node, Cluster: c.Place.Name, ClusterID: fmt.Sprintf("%x", c.Place.Cluster),
 			Epoch: c.Place.Number, Taken: c.Taken, Estimated: c.Estimated, Partitions: c.Place.Held.Len(), Lacking: c.Lacking})
 	}
-	if sound != nil {
-		v, err := restore.Judge(sound)
+	if intact != nil {
+		v, err := restore.Judge(intact)
 		set.AsOf = v.AsOf
 		set.Gaps = v.Gaps
 		set.Notes = v.Notes

@@ -61,19 +61,19 @@ func (a *Archive) Compare(ctx context.Context, kv kvstore.KV, o *CompareOptions)
 	c := &comparer{archive: a, CompareOptions: *cmp.Or(o, &CompareOptions{}), kv: kv}
 	err := c.run(ctx)
 	if err == nil && c.Differing > 0 {
-		err = differsError{c.Differing}
+		err = archiveMismatchError{c.Differing}
 	}
 	return c.Comparison, err
 }
 
-// A differsError is kvstore.ErrDataLoss without the text of that, which advises a restore. Here the cluster is sound.
-type differsError struct{ keys int }
+// A archiveMismatchError is kvstore.ErrDataLoss without the text of that, which advises a restore. Here the cluster is sound.
+type archiveMismatchError struct{ keys int }
 
-func (e differsError) Error() string {
+func (e archiveMismatchError) Error() string {
 	return fmt.Sprintf("kvstore: the archive differs from the cluster in %d keys; give the members an empty directory or prefix to archive to, and compare that", e.keys)
 }
 
-func (differsError) Unwrap() error { return kvstore.ErrDataLoss }
+func (archiveMismatchError) Unwrap() error { return kvstore.ErrDataLoss }
 
 type comparer struct {
 	archive *Archive
@@ -81,12 +81,12 @@ type comparer struct {
 	Comparison
 	kv kvstore.KV
 
-	suspects     []suspect // in the order of a scan
+	suspects     []suspectKey // in the order of a scan
 	suspectBytes int
-	// stalled says that the archive was waited for in vain, so it cannot tell of later deletes.
-	stalled bool
-	// lacksOwners says that a read from all owners has failed.
-	lacksOwners bool
+	// archiveStalled says that the archive was waited for in vain, so it cannot tell of later deletes.
+	archiveStalled bool
+	// readAllFailed says that a read from all owners has failed.
+	readAllFailed bool
 }
 
 func (c *comparer) run(ctx context.Context) error {
@@ -96,20 +96,20 @@ func (c *comparer) run(ctx context.Context) error {
 		return err
 	}
 	c.Comparison.At = reached
-	if s, known := c.status(ctx); known && s.Restored.IsZero() && c.archive.catalog.Load().History(s.ClusterID) == nil {
+	if s, known := c.archiveStatus(ctx); known && s.Restored.IsZero() && c.archive.catalog.Load().History(s.ClusterID) == nil {
 		return fmt.Errorf("%w: this is the archive of another cluster; name the one that this cluster writes to", kvstore.ErrInvalid)
 	}
-	err = pairs(latest.Scan(ctx), c.scanLive(ctx), func(pair *change) error {
+	err = joinScans(latest.Scan(ctx), c.scanLive(ctx), func(pair *keyChange) error {
 		archived := pair.before
 		live := pair.after
 		c.Keys++
 		switch {
-		case agree(archived, live):
-		case c.hasChanged(archived) || c.hasChanged(live):
+		case matchesLive(archived, live):
+		case c.mayHaveChanged(archived) || c.mayHaveChanged(live):
 			c.Changed++
 		default:
-			c.suspects = append(c.suspects, suspect{key: live.Key})
-			c.suspectBytes += len(live.Key) + suspectBytes
+			c.suspects = append(c.suspects, suspectKey{key: live.Key})
+			c.suspectBytes += len(live.Key) + suspectOverheadBytes
 		}
 		if c.Progress != nil && c.Keys%progressEvery == 0 {
 			c.Progress(c.Comparison, float64(ring.Token(live.Key))/math.MaxUint64)
@@ -117,17 +117,17 @@ func (c *comparer) run(ctx context.Context) error {
 		if c.suspectBytes < maxSuspectBytes {
 			return nil
 		}
-		return c.confirm(ctx)
+		return c.recheckSuspects(ctx)
 	})
 	if err != nil {
 		return err
 	}
-	return c.confirm(ctx)
+	return c.recheckSuspects(ctx)
 }
 
-// status gives what the cluster says of its archive, if kv can tell.
-func (c *comparer) status(ctx context.Context) (_ kvstore.ArchiveStatus, known bool) {
-	node, ok := c.kv.(statusTeller)
+// archiveStatus gives what the cluster says of its archive, if kv can tell.
+func (c *comparer) archiveStatus(ctx context.Context) (_ kvstore.ArchiveStatus, known bool) {
+	node, ok := c.kv.(statusProvider)
 	if !ok {
 		return kvstore.ArchiveStatus{}, false
 	}
@@ -138,30 +138,30 @@ func (c *comparer) status(ctx context.Context) (_ kvstore.ArchiveStatus, known b
 // expiryMargin is by how much this machine's clock may differ from the cluster's.
 const expiryMargin = time.Minute
 
-// hasChanged reports whether an item was written after the archive's time, or one side may judge it expired.
-func (c *comparer) hasChanged(it kvstore.Item) bool {
+// mayHaveChanged reports whether an item was written after the archive's time, or one side may judge it expired.
+func (c *comparer) mayHaveChanged(it kvstore.Item) bool {
 	return it.Modified.After(c.Comparison.At) || (it.Found() && !it.Expires.IsZero() && it.Expires.Before(run.Now().Add(expiryMargin)))
 }
 
-// agree is same, but for a cluster that merges siblings by a function which the archive does not know.
-func agree(archived, live kvstore.Item) bool {
+// matchesLive is same, but for a cluster that merges siblings by a function which the archive does not know.
+func matchesLive(archived, live kvstore.Item) bool {
 	ours := archived.Siblings()
 	theirs := live.Siblings()
 	switch {
 	case ours == nil && theirs == nil:
-		return same(archived, live)
+		return sameValueAndExpiry(archived, live)
 	case isMergeable(archived): // its siblings may be merged on one side only
 		return bytes.Equal(archived.Value, live.Value)
 	}
-	return slices.EqualFunc(ours, theirs, same)
+	return slices.EqualFunc(ours, theirs, sameValueAndExpiry)
 }
 
 // A read of the cluster is repeated so often, and so long apart, which outlasts the restart of a node.
-const liveTries, livePause = 60, 500 * time.Millisecond
+const maxLiveReadAttempts, liveReadRetryDelay = 60, 500 * time.Millisecond
 
-// retry pauses, and reports true, if a read that has failed so many times in a row is worth another try.
-func retry(ctx context.Context, err error, failures int) bool {
-	return kvstore.Retryable(err) && failures < liveTries && run.Pause(ctx, livePause) == nil
+// waitToRetry pauses, and reports true, if a read that has failed so many times in a row is worth another try.
+func waitToRetry(ctx context.Context, err error, failures int) bool {
+	return kvstore.Retryable(err) && failures < maxLiveReadAttempts && run.Pause(ctx, liveReadRetryDelay) == nil
 }
 
 // scanLive goes on behind the last key after a failure that passes.
@@ -184,7 +184,7 @@ func (c *comparer) scanLive(ctx context.Context) iter.Seq2[kvstore.Item, error] 
 			if failed == nil {
 				return
 			}
-			if !retry(ctx, failed, failures) {
+			if !waitToRetry(ctx, failed, failures) {
 				yield(kvstore.Item{}, failed)
 				return
 			}
@@ -194,16 +194,16 @@ func (c *comparer) scanLive(ctx context.Context) iter.Seq2[kvstore.Item, error] 
 
 // readLive gets keys from all their owners while it can, since the archive may have a write that only one of them has.
 func (c *comparer) readLive(ctx context.Context, keys []string) ([]kvstore.Item, error) {
-	if !c.lacksOwners {
+	if !c.readAllFailed {
 		items, err := c.kv.GetMany(ctx, keys, kvstore.All)
 		if err == nil {
 			return items, nil
 		}
-		c.lacksOwners = true
+		c.readAllFailed = true
 	}
 	for failures := 1; ; failures++ {
 		items, err := c.kv.GetMany(ctx, keys, kvstore.Quorum)
-		if !retry(ctx, err, failures) {
+		if !waitToRetry(ctx, err, failures) {
 			return items, err
 		}
 	}

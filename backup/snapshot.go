@@ -34,9 +34,9 @@ var _ kvstore.KV = (*Snapshot)(nil)
 // is not covered, the calls fail. For one that has only just passed they wait some seconds.
 func (a *Archive) At(t time.Time) *Snapshot { return &Snapshot{archive: a, at: t} }
 
-func (s *Snapshot) open(ctx context.Context) (*archive.View, error) {
+func (s *Snapshot) loadView(ctx context.Context) (*archive.View, error) {
 	if s.view.Load() == nil || ctx == nil {
-		v, err := s.archive.view(ctx, s.at)
+		v, err := s.archive.viewAt(ctx, s.at)
 		if err != nil {
 			return nil, err
 		}
@@ -48,23 +48,23 @@ func (s *Snapshot) open(ctx context.Context) (*archive.View, error) {
 // Reached is the time up to which the snapshot has every write that a quorum acknowledged. It is before the time
 // that was asked for only if the archive ends with nodes that were idle.
 func (s *Snapshot) Reached(ctx context.Context) (time.Time, error) {
-	v, err := s.open(ctx)
+	v, err := s.loadView(ctx)
 	if err != nil {
 		return time.Time{}, err
 	}
 	return archive.Time(v.Reached), nil
 }
 
-var errEnough = errors.New("the caller has ended the loop")
+var errStopIteration = errors.New("the caller has ended the loop")
 
-// items gives the keys from the token lo to hi that match, also those without a value.
-func (s *Snapshot) items(ctx context.Context, lo, hi uint64, matches func(key []byte) bool) iter.Seq2[kvstore.Item, error] {
+// scanTokenRange gives the keys from the token lo to hi that match, also those without a value.
+func (s *Snapshot) scanTokenRange(ctx context.Context, lo, hi uint64, matches func(key []byte) bool) iter.Seq2[kvstore.Item, error] {
 	return func(yield func(kvstore.Item, error) bool) {
 		at := s.at
 		if at.IsZero() {
 			at = run.Now()
 		}
-		v, err := s.open(ctx)
+		v, err := s.loadView(ctx)
 		if err == nil {
 			err = v.Scan(ctx, lo, hi, func(r *replica.KeyRecord) error {
 				if !matches(r.Key) {
@@ -72,26 +72,26 @@ func (s *Snapshot) items(ctx context.Context, lo, hi uint64, matches func(key []
 				}
 				it, err := bridge.ItemOf[kvstore.Item](r, at)
 				if err == nil && !yield(it, nil) {
-					return errEnough
+					return errStopIteration
 				}
 				return err
 			})
 		}
-		if err != nil && err != errEnough {
+		if err != nil && err != errStopIteration {
 			yield(kvstore.Item{}, err)
 		}
 	}
 }
 
-// under is items for the keys with a prefix, behind a cursor.
-func (s *Snapshot) under(ctx context.Context, call kvstore.Call) iter.Seq2[kvstore.Item, error] {
+// scanPrefix is items for the keys with a prefix, behind a cursor.
+func (s *Snapshot) scanPrefix(ctx context.Context, call kvstore.Call) iter.Seq2[kvstore.Item, error] {
 	prefix := []byte(call.Prefix)
 	after := []byte(call.Cursor)
 	lo, hi := group.Tokens(strings.TrimSuffix(call.Prefix, call.NamePrefix))
 	if call.Cursor != "" {
 		lo = max(lo, ring.Token(string(call.Cursor)))
 	}
-	return s.items(ctx, lo, hi, func(key []byte) bool {
+	return s.scanTokenRange(ctx, lo, hi, func(key []byte) bool {
 		selected := bytes.HasPrefix(key, prefix) && group.NameHasPrefix(string(key), call.NamePrefix)
 		return selected && (len(after) == 0 || store.CompareKeys(after, key) < 0)
 	})
@@ -102,7 +102,7 @@ func (s *Snapshot) Get(ctx context.Context, key string, _ ...kvstore.GetOption) 
 	if key == "" {
 		return kvstore.Item{}, errs.Invalidf("empty key")
 	}
-	for it, err := range s.items(ctx, ring.Token(key), ring.Token(key), func(k []byte) bool { return string(k) == key }) {
+	for it, err := range s.scanTokenRange(ctx, ring.Token(key), ring.Token(key), func(k []byte) bool { return string(k) == key }) {
 		if err == nil && !it.Found() {
 			err = kvstore.ErrNotFound
 		}
@@ -132,7 +132,7 @@ func (s *Snapshot) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Se
 			yield(kvstore.Item{}, bad)
 			return
 		}
-		for it, err := range s.under(ctx, call) {
+		for it, err := range s.scanPrefix(ctx, call) {
 			if call.KeysOnly {
 				it.Value = nil
 				for i := range it.Siblings() {

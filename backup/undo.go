@@ -17,8 +17,8 @@ import (
 	"example.com/kvstore/internal/store"
 )
 
-// undoAtOnce is how many keys are written concurrently.
-const undoAtOnce = 16
+// undoConcurrency is how many keys are written concurrently.
+const undoConcurrency = 16
 
 // An Action is what Undo does about a key.
 type Action string
@@ -47,33 +47,33 @@ type Undone struct {
 // It is not atomic. After an error it tells what it has done, and it is safe to repeat. The names of the keys are
 // held in memory.
 func (a *Archive) Undo(ctx context.Context, kv kvstore.KV, since, until time.Time, keys kvstore.ScanOption) ([]Undone, error) {
-	return (&undo{archive: a, kv: kv, since: since, until: until}).run(ctx, keys)
+	return (&undoOperation{archive: a, kv: kv, since: since, until: until}).run(ctx, keys)
 }
 
 // PlanUndo is the dry run of Undo: it reads the same, and writes nothing.
 func (a *Archive) PlanUndo(ctx context.Context, kv kvstore.KV, since, until time.Time, keys kvstore.ScanOption) ([]Undone, error) {
-	return (&undo{archive: a, kv: kv, since: since, until: until, dry: true}).run(ctx, keys)
+	return (&undoOperation{archive: a, kv: kv, since: since, until: until, dryRun: true}).run(ctx, keys)
 }
 
-type undo struct {
+type undoOperation struct {
 	archive      *Archive
 	kv           kvstore.KV
 	since, until time.Time
-	dry          bool
+	dryRun       bool
 
 	deleted map[string]time.Time // the keys that were deleted after until, and when
-	pending []*change
+	pending []*keyChange
 	done    []Undone
 }
 
-// A change is a key at both ends of the window.
-type change struct {
+// A keyChange is a key at both ends of the window.
+type keyChange struct {
 	before, after kvstore.Item
 	Undone
 	err error
 }
 
-func (u *undo) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, error) {
+func (u *undoOperation) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, error) {
 	call, err := kvstore.CallOf([]kvstore.ScanOption{keys})
 	u.until = run.Earlier(u.until, run.Now())
 	switch {
@@ -92,36 +92,36 @@ func (u *undo) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, erro
 	}
 	cluster, err := u.checkCluster(ctx, reached)
 	if err == nil {
-		err = u.findDeletes(ctx, before, cluster, call)
+		err = u.findLaterDeletes(ctx, before, cluster, call)
 	}
 	if err != nil {
 		return nil, err
 	}
-	err = pairs(before.under(ctx, call), after.under(ctx, call), func(c *change) error {
+	err = joinScans(before.scanPrefix(ctx, call), after.scanPrefix(ctx, call), func(c *keyChange) error {
 		expired := !c.after.Found() && !c.before.Expires.IsZero() && !c.before.Expires.After(u.until)
-		if !same(c.before, c.after) && !expired {
+		if !sameValueAndExpiry(c.before, c.after) && !expired {
 			u.pending = append(u.pending, c)
 		}
-		if len(u.pending) < undoAtOnce {
+		if len(u.pending) < undoConcurrency {
 			return nil
 		}
-		return u.flush(ctx)
+		return u.revertPending(ctx)
 	})
 	if err == nil {
-		err = u.flush(ctx)
+		err = u.revertPending(ctx)
 	}
 	return u.done, err
 }
 
-// A statusTeller is a KV that is a node or a client.
-type statusTeller interface {
+// A statusProvider is a KV that is a node or a client.
+type statusProvider interface {
 	Status(context.Context) (kvstore.Status, error)
 }
 
 // checkCluster refuses the archive of another cluster, and one that only looks idle, if kv has a status. It then
 // gives the id of the cluster.
-func (u *undo) checkCluster(ctx context.Context, reached time.Time) (string, error) {
-	node, ok := u.kv.(statusTeller)
+func (u *undoOperation) checkCluster(ctx context.Context, reached time.Time) (string, error) {
+	node, ok := u.kv.(statusProvider)
 	if !ok {
 		return "", nil
 	}
@@ -135,9 +135,9 @@ func (u *undo) checkCluster(ctx context.Context, reached time.Time) (string, err
 	return s.Archive.ClusterID, err
 }
 
-// findDeletes sets deleted. The cluster cannot tell, since it soon forgets a deleted key.
-func (u *undo) findDeletes(ctx context.Context, before *Snapshot, cluster string, call kvstore.Call) error {
-	since, err := before.open(ctx)
+// findLaterDeletes sets deleted. The cluster cannot tell, since it soon forgets a deleted key.
+func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, cluster string, call kvstore.Call) error {
+	since, err := before.loadView(ctx)
 	if err != nil {
 		return err
 	}
@@ -150,7 +150,7 @@ func (u *undo) findDeletes(ctx context.Context, before *Snapshot, cluster string
 	for _, v := range views {
 		onwards := u.archive.At(time.Time{})
 		onwards.view.Store(v)
-		for it, err := range onwards.under(ctx, call) {
+		for it, err := range onwards.scanPrefix(ctx, call) {
 			if err != nil {
 				return err
 			}
@@ -162,15 +162,15 @@ func (u *undo) findDeletes(ctx context.Context, before *Snapshot, cluster string
 	return err
 }
 
-// pairs visits each key of two scans once.
-func pairs(before, after iter.Seq2[kvstore.Item, error], visit func(*change) error) error {
+// joinScans visits each key of two scans once.
+func joinScans(before, after iter.Seq2[kvstore.Item, error], visit func(*keyChange) error) error {
 	next, stop := iter.Pull2(before)
 	defer stop()
 	old, err, more := next()
 	// pass visits the keys that only the first scan has, up to a key or else to its end.
-	pass := func(key string) error {
-		for ; err == nil && more && (key == "" || precedes(old.Key, []byte(key))); old, err, more = next() {
-			if err := visit(&change{before: old, after: kvstore.Item{Key: old.Key}}); err != nil {
+	visitUnmatched := func(key string) error {
+		for ; err == nil && more && (key == "" || precedesInScan(old.Key, []byte(key))); old, err, more = next() {
+			if err := visit(&keyChange{before: old, after: kvstore.Item{Key: old.Key}}); err != nil {
 				return err
 			}
 		}
@@ -180,10 +180,10 @@ func pairs(before, after iter.Seq2[kvstore.Item, error], visit func(*change) err
 		if failed != nil {
 			return failed
 		}
-		if err := pass(it.Key); err != nil {
+		if err := visitUnmatched(it.Key); err != nil {
 			return err
 		}
-		c := &change{after: it}
+		c := &keyChange{after: it}
 		if more && old.Key == it.Key {
 			c.before = old
 			old, err, more = next()
@@ -192,22 +192,22 @@ func pairs(before, after iter.Seq2[kvstore.Item, error], visit func(*change) err
 			return err
 		}
 	}
-	return pass("")
+	return visitUnmatched("")
 }
 
-// precedes reports whether a scan gives one key before another.
-func precedes(key string, other []byte) bool { return store.CompareKeys([]byte(key), other) < 0 }
+// precedesInScan reports whether a scan gives one key before another.
+func precedesInScan(key string, other []byte) bool { return store.CompareKeys([]byte(key), other) < 0 }
 
-// same reports whether two items have one value and expiry. An expiry that a client has set is late by its way.
-func same(a, b kvstore.Item) bool {
+// sameValueAndExpiry reports whether two items have one value and expiry. An expiry that a client has set is late by its way.
+func sameValueAndExpiry(a, b kvstore.Item) bool {
 	if !a.Found() || !b.Found() {
 		return a.Found() == b.Found()
 	}
 	return bytes.Equal(a.Value, b.Value) && a.Expires.Sub(b.Expires).Abs() < time.Second && len(a.Siblings()) == len(b.Siblings())
 }
 
-func (u *undo) flush(ctx context.Context) (err error) {
-	run.Each(undoAtOnce, u.pending, func(c *change) { c.Action, c.Why, c.err = u.revert(ctx, c.before, c.after) })
+func (u *undoOperation) revertPending(ctx context.Context) (err error) {
+	run.Each(undoConcurrency, u.pending, func(c *keyChange) { c.Action, c.Why, c.err = u.revert(ctx, c.before, c.after) })
 	for _, c := range u.pending {
 		c.Key = c.after.Key
 		if c.err != nil {
@@ -221,7 +221,7 @@ func (u *undo) flush(ctx context.Context) (err error) {
 }
 
 // revert takes one change back. It gives no action if there is nothing to do.
-func (u *undo) revert(ctx context.Context, before, after kvstore.Item) (_ Action, why string, err error) {
+func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) (_ Action, why string, err error) {
 	const changedSince = "it has changed since"
 	if isMergeable(before) || isMergeable(after) {
 		return Skipped, "it is a counter, a set or a map", nil
@@ -250,13 +250,13 @@ func (u *undo) revert(ctx context.Context, before, after kvstore.Item) (_ Action
 		action = Restored
 	}
 	switch {
-	case same(before, now):
+	case sameValueAndExpiry(before, now):
 		return "", "", nil
 	case !unchanged:
 		return Skipped, changedSince, nil
 	case before.Siblings() != nil:
 		return Skipped, "it had several values", nil
-	case u.dry:
+	case u.dryRun:
 		return action, "", nil
 	case action == Restored:
 		_, err = u.kv.Put(ctx, after.Key, before.Value, condition, kvstore.ExpiresAt(before.Expires))
