@@ -1,4 +1,4 @@
-// Package admin tells probes, Prometheus and people how a node is.
+// Package admin serves a node's health checks, status, Prometheus metrics and web console over HTTP.
 //
 //	mux.Handle("/", admin.Handler(db, nil))
 //
@@ -10,8 +10,8 @@
 //	/metrics  the text format of Prometheus
 //	/console/ a page for people: how the cluster is, and where a key lives
 //
-// The first two are open to all. Without credentials the others are served on loopback only.
-// docs/monitoring.md has more.
+// /livez and /readyz need no credentials. Unless credentials are configured, the other paths are served only on
+// loopback. See docs/monitoring.md for details.
 package admin
 
 import (
@@ -31,37 +31,37 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// Options are the settings of a Handler. nil works.
+// Options configures a Handler. A nil *Options selects the defaults.
 type Options struct {
-	// Token must come with requests for /status, /metrics and the console, as "Authorization: Bearer
-	// TOKEN". Without one they are served if they arrive on loopback or with a verified client certificate.
-	// If the node has grants, each of them is taken as well, and nobody is served without credentials.
+	// Token is required for /status, /metrics and the console, as "Authorization: Bearer TOKEN". If it is empty,
+	// these paths are served only on loopback or with a verified client certificate. If the node has grants, their
+	// credentials are accepted too, and every caller needs credentials.
 	Token string
-	// SecondToken is taken as well as Token, while one replaces the other.
+	// SecondToken is accepted in addition to Token, which allows the token to be rotated.
 	SecondToken string
-	// RequireCertificate serves those paths only with a verified client certificate, also
-	// on loopback. With tls.VerifyClientCertIfGiven at the server, probes then need none.
+	// RequireCertificate requires a verified client certificate for /status, /metrics and the console, even on
+	// loopback. If the server uses tls.VerifyClientCertIfGiven, health checks still need no certificate.
 	RequireCertificate bool
-	// Authenticated says that callers are checked before they get here, by the service or by a
-	// proxy. They are then served on any address without a Token.
+	// Authenticated declares that the service or a proxy has already authenticated every request. Requests are then
+	// served on any address without a Token.
 	Authenticated bool
-	// Draining makes /readyz fail while it returns true, so that load balancers turn away from a
-	// service before it stops. It is called from many goroutines.
+	// Draining makes /readyz fail while it returns true, so that load balancers stop sending traffic before the
+	// service shuts down. It must be safe for concurrent use.
 	Draining func() bool
-	// Keys lets the console show keys and values, to callers who have these credentials. Give it
-	// those of your gateway. With nil the console shows none, and does not tell whether a key exists.
-	// Otherwise it also shows the holder of a grant the keys which that may read.
+	// Keys lets the console show keys and values to callers with these credentials, which should be the same as
+	// your gateway's. The holder of a grant then also sees the keys that the grant may read. If Keys is nil, the
+	// console shows no keys, and does not reveal whether a key exists.
 	Keys *Credentials
-	// Metrics gives metrics of the service, for /metrics and the console. It is called from many
-	// goroutines. See RuntimeMetrics and CertificateExpiry.
+	// Metrics returns the service's own metrics, for /metrics and the console. It must be safe for concurrent use.
+	// See RuntimeMetrics and CertificateExpiry.
 	Metrics func() []Metric
-	// ConsoleModule is the path of a JavaScript module that you serve on the same origin, and that
-	// adds a panel of its own to the console. docs/monitoring.md tells what it is called with.
+	// ConsoleModule is the path of a JavaScript module that adds a custom panel to the console. You must serve it
+	// from the same origin. docs/monitoring.md describes its interface.
 	ConsoleModule string
 }
 
-// Credentials say who may see keys and values. The fields mean what those of Options do. Without a
-// token here, callers also need all that Options asks for.
+// Credentials controls who may see keys and values in the console. The fields have the same meaning as in Options.
+// If no token is set here, callers must also satisfy Options.
 type Credentials struct {
 	Token, SecondToken string
 	RequireCertificate bool
@@ -72,18 +72,18 @@ type handler struct {
 	db    *kvstore.DB
 	opts  Options
 	guard web.Guard
-	// keyGuard is that of Options.Keys, or nil.
+	// keyGuard checks the credentials in Options.Keys. It is nil if the console shows no keys.
 	keyGuard *web.Guard
 
-	// readSlots has a token for each request that holds whole values, and so bounds their memory.
+	// readSlots is a semaphore for the requests that read whole values, which limits their memory use.
 	readSlots chan struct{}
 
 	states cachedResult[[]byte]
 	loads  cachedResult[[]kvstore.Load]
 }
 
-// Handler serves the state of db, and has it measure latencies from now on. Below a prefix it
-// needs http.StripPrefix.
+// Handler returns an HTTP handler that serves the state of db, and turns on latency measurement in db. To mount it
+// under a path prefix, use http.StripPrefix.
 func Handler(db *kvstore.DB, o *Options) http.Handler {
 	o = cmp.Or(o, &Options{})
 	db.MeasureLatencies()
@@ -94,7 +94,8 @@ func Handler(db *kvstore.DB, o *Options) http.Handler {
 	return h
 }
 
-// A route is what serves a path, and the right that it needs. One that shows keys asks requestCaller about them.
+// A route is the handler for a path and the permission that it requires. A handler that shows keys must also check
+// each key against requestCaller.
 type route struct {
 	serve func(*handler, http.ResponseWriter, *http.Request)
 	class access.Class
@@ -106,7 +107,7 @@ var routes = map[string]route{
 	"/status":            {(*handler).serveStatus, access.Status},
 	"/metrics":           {(*handler).serveMetrics, access.Status},
 	"/console":           {(*handler).redirectToConsole, access.Open},
-	"/console/":          {(*handler).serveConsole, access.Open}, // it checks by itself, to ask for the token
+	"/console/":          {(*handler).serveConsole, access.Open}, // checks access itself, to prompt for the token
 	"/console/api/state": {(*handler).serveState, access.Status},
 	"/console/api/loads": {(*handler).serveMemberLoads, access.Status},
 	"/console/api/ring":  {(*handler).serveRing, access.Status},
@@ -123,7 +124,7 @@ func findRoute(path string) (route, bool) {
 	return r, ok
 }
 
-// authorize tells who has sent a request for a route of this class, or why it must not be served.
+// authorize returns the caller of a request that needs the given permission, or the reason to refuse the request.
 func (h *handler) authorize(r *http.Request, class access.Class) (access.Caller, *web.Problem) {
 	switch {
 	case class == access.Open:
@@ -135,7 +136,8 @@ func (h *handler) authorize(r *http.Request, class access.Class) (access.Caller,
 	case h.keyGuard.HasToken():
 		return h.keyGuard.Check(r)
 	}
-	// Without a token for keys, a caller needs what Options asks for, and then a grant or what Options.Keys asks for.
+	// Options.Keys has no token. The caller must satisfy Options, and must also hold a grant or satisfy
+	// Options.Keys.
 	caller, p := h.guard.Check(r)
 	if p == nil && (caller.Grant() == "" || h.keyGuard.RequireCertificate) {
 		withoutGrants := *h.keyGuard
@@ -166,25 +168,26 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.guard.Refuse(w, r, p)
 		return
 	}
-	// Package http cancels the request of a caller who has only closed its sending side.
+	// Ignore cancellation, because net/http also cancels the request if the client only closes its sending side.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), requestTimeout)
 	defer cancel()
 	route.serve(h, w, r.WithContext(context.WithValue(ctx, callerKey{}, &caller)))
 }
 
-// requestTimeout bounds the wait for members that do not answer.
+// requestTimeout limits how long a request waits for unresponsive members.
 const requestTimeout = 30 * time.Second
 
-// writeBody answers with a body and its length, by which a caller notices if it is cut off.
+// writeBody writes a response with a Content-Length, so that the client can detect truncation.
 func writeBody(w http.ResponseWriter, mediaType string, body []byte) {
 	web.SetType(w, mediaType)
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
-	_, _ = w.Write(body) // it fails if the caller is gone
+	_, _ = w.Write(body) // fails only if the client has disconnected
 }
 
 const plainText = "text/plain; charset=utf-8"
 
-// serveLivez fails only for a node that has to be opened again. A restart cures neither a full disk nor a lost majority.
+// serveLivez fails only if the node must be reopened. It ignores a full disk or a lost majority, because a restart
+// fixes neither.
 func (h *handler) serveLivez(w http.ResponseWriter, r *http.Request) {
 	web.SetType(w, plainText)
 	now, cancel := context.WithCancel(r.Context())
@@ -204,7 +207,8 @@ func (h *handler) serveReadyz(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintln(w, "ok")
 		return
 	}
-	if _, refusal := h.guard.Check(r); refusal != nil { // the reason may name members and files
+	if _, refusal := h.guard.Check(r); refusal != nil {
+		// Hide the reason from unauthenticated callers, because it may name members and files.
 		err = fmt.Errorf("%w; ask with credentials for the reason", kvstore.ErrNotReady)
 	}
 	w.WriteHeader(http.StatusServiceUnavailable)

@@ -15,13 +15,14 @@ import (
 	"example.com/kvstore/internal/web"
 )
 
-// This file serves the console's files. They are the same for everybody and tell nothing of the
-// node; all that does is under /console/api/, whose forms may change with any version.
+// This file serves the console's static files, which reveal nothing about the node. All data is served under
+// /console/api/, whose formats may change in any release.
 
 //go:embed console
 var consoleFiles embed.FS
 
-// contentPolicy lets the page load its own files and nothing else. No string can become markup.
+// contentPolicy is the console's Content-Security-Policy. It lets the page load only its own files, and forbids
+// turning strings into markup.
 const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
@@ -32,12 +33,12 @@ var mediaTypes = map[string]string{
 	".svg":  "image/svg+xml",
 }
 
-// assets are the files by their paths.
+// assets returns the console's static files, keyed by URL path.
 var assets = sync.OnceValue(func() map[string][]byte {
 	all := map[string][]byte{}
-	names, _ := fs.Glob(consoleFiles, "console/*") // the pattern is good
+	names, _ := fs.Glob(consoleFiles, "console/*") // the constant pattern is valid
 	for _, name := range names {
-		all["/"+name], _ = consoleFiles.ReadFile(name) // they are in memory
+		all["/"+name], _ = consoleFiles.ReadFile(name) // reading an embedded file cannot fail
 	}
 	return all
 })
@@ -47,8 +48,8 @@ func (h *handler) serveAsset(w http.ResponseWriter, r *http.Request) {
 	writeBody(w, mediaTypes[path.Ext(r.URL.Path)], assets()[r.URL.Path])
 }
 
-// serveConsole serves the page. A browser cannot send a token before it has the page, so the refusal
-// for a missing token has the page as its body, which then asks for the token.
+// serveConsole serves the console's HTML page. A browser cannot send a token before it has loaded the page, so a
+// 401 response also contains the page, which then prompts for the token.
 func (h *handler) serveConsole(w http.ResponseWriter, r *http.Request) {
 	status := http.StatusOK
 	body := assets()["/console/index.html"]
@@ -64,16 +65,16 @@ func (h *handler) serveConsole(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Security-Policy", contentPolicy)
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(status)
-	_, _ = w.Write(body) // it fails if the caller is gone
+	_, _ = w.Write(body) // fails only if the client has disconnected
 }
 
-// redirectToConsole adds the slash. The address is relative, so that it holds below any prefix.
+// redirectToConsole redirects /console to /console/. The location is relative, so it works under any path prefix.
 func (h *handler) redirectToConsole(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Location", "console/")
 	w.WriteHeader(http.StatusFound)
 }
 
-// writeJSON sends a value as JSON, or else the error.
+// writeJSON responds with value as JSON, or with err if that is not nil.
 func writeJSON(w http.ResponseWriter, value any, err error) {
 	var body []byte
 	if err == nil {
@@ -82,7 +83,8 @@ func writeJSON(w http.ResponseWriter, value any, err error) {
 	writeEncodedJSON(w, body, err)
 }
 
-// writeEncodedJSON sends what no cache may keep: it may have users' values.
+// writeEncodedJSON responds with the JSON in body, or with err if that is not nil. It forbids caching, because the
+// body may contain user data.
 func writeEncodedJSON(w http.ResponseWriter, body []byte, err error) {
 	switch {
 	case errors.Is(err, access.ErrDenied):
@@ -95,6 +97,6 @@ func writeEncodedJSON(w http.ResponseWriter, body []byte, err error) {
 		web.SetType(w, web.JSON)
 		w.Header().Set("Cache-Control", "no-store")
 		w.Header().Set("Content-Length", strconv.Itoa(len(body)))
-		_, _ = w.Write(body) // it fails if the caller is gone
+		_, _ = w.Write(body) // fails only if the client has disconnected
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"example.com/kvstore/internal/base/access"
 )
 
-// An logEvent is a line of the node's log, or several alike that followed each other.
+// A logEvent is a line of the node's log, or a run of consecutive lines with the same message.
 type logEvent struct {
 	finding
 	Time   int64  `json:"time"`
@@ -16,7 +16,7 @@ type logEvent struct {
 	Count  int    `json:"count"`
 }
 
-// eventsFromLog gives the newest first.
+// eventsFromLog converts log records to console events, newest first.
 func eventsFromLog(lines []slog.Record) []logEvent {
 	all := []logEvent{}
 	for _, line := range slices.Backward(lines) {
@@ -30,7 +30,8 @@ func eventsFromLog(lines []slog.Record) []logEvent {
 	return all
 }
 
-// eventFromRecord leaves out what may be a key, since who sees events need not be one who may see keys.
+// eventFromRecord converts a log record to a console event. It redacts keys, because a caller who may see events
+// may lack permission to see keys.
 func eventFromRecord(line slog.Record) logEvent {
 	e := logEvent{finding: finding{Tone: severityOK, Says: toSentence(line.Message)}, Time: line.Time.UnixMilli(), Count: 1}
 	attrs := map[string]string{}
@@ -66,7 +67,7 @@ func describeMemberChange(id, state, before string) finding {
 	return finding{Tone: severityOK, Says: id + " is " + state + "."}
 }
 
-// remedies are found by words of a warning. The first that fits is taken.
+// remedies maps phrases in a logged warning to advice for the operator. The first match is used.
 var remedies = []struct {
 	words  []string
 	remedy string

@@ -19,17 +19,17 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has all that the console tells of keys and values. Nothing in it repairs a replica, so
-// looking at a stale one does not hide it.
+// This file implements the console's views of keys and values. None of them triggers read repair, so inspecting a
+// stale replica leaves it stale.
 
-// A keyDetails is a key's place and what its owners hold.
+// keyDetails describes where a key is stored and what each of its owners holds.
 type keyDetails struct {
 	Time   int64        `json:"time"`
 	Place  keyPlacement `json:"place"`
 	Copies []ownerCopy  `json:"copies"`
 }
 
-// An ownerCopy is what one owner holds.
+// An ownerCopy describes one owner's replica of a key.
 type ownerCopy struct {
 	Node  string       `json:"node"`
 	State string       `json:"state"` // as in kvstore.ReplicaState
@@ -42,28 +42,31 @@ type ownerCopy struct {
 	Marks       []string `json:"marks,omitempty"`
 }
 
-// A clockEntry is an entry of a vector clock: the latest write of one writer that a copy has seen.
+// A clockEntry is one entry of a vector clock: the latest write by one writer that a replica has seen.
 type clockEntry struct {
 	Writer string `json:"writer"`
 	Time   int64  `json:"time"`
 }
 
-// An itemPreview is a kvstore.Item with no more than the beginning of its value.
+// An itemPreview is a kvstore.Item whose value may be truncated for display.
 type itemPreview struct {
 	itemjson.Item[itemjson.Text]
 	Size     int           `json:"size"`
 	Cut      bool          `json:"cut,omitempty"`
-	Query    string        `json:"query,omitempty"` // that names its key
+	Query    string        `json:"query,omitempty"` // the URL query that selects this key
 	Siblings []itemPreview `json:"siblings,omitempty"`
 }
 
 const (
-	maxDetailValueBytes = 1024 // of the value of one key
-	maxListedValueBytes = 120  // of a value in a list, or of a sibling
+	// maxDetailValueBytes is how much of a value is shown in the view of a single key.
+	maxDetailValueBytes = 1024
+	// maxListedValueBytes is how much of a value is shown in a list of keys or siblings.
+	maxListedValueBytes = 120
 	keysPerPage         = 25
 )
 
-// newItemPreview shows at most limit bytes of a value. A counter, set or map is shown as its content.
+// newItemPreview returns a preview with at most limit bytes of the value. A counter, set or map is decoded and
+// shown as JSON.
 func newItemPreview(it kvstore.Item, limit int) itemPreview {
 	out := itemPreview{Item: itemjson.Of[itemjson.Text](it), Size: len(it.Value)}
 	if !it.Found() {
@@ -71,7 +74,7 @@ func newItemPreview(it kvstore.Item, limit int) itemPreview {
 	}
 	value := it.Value
 	if s, ok := itemjson.State(value); ok {
-		value, _ = json.Marshal(itemjson.Content[itemjson.Text](s)) // it has numbers and texts only
+		value, _ = json.Marshal(itemjson.Content[itemjson.Text](s)) // cannot fail for numbers and strings
 	}
 	if len(value) > limit {
 		end := limit
@@ -89,10 +92,10 @@ func newItemPreview(it kvstore.Item, limit int) itemPreview {
 	return out
 }
 
-// maxConcurrentReads is how many requests may read values at a time.
+// maxConcurrentReads limits the number of requests that read values at the same time.
 const maxConcurrentReads = 4
 
-// withReadSlot calls read when there is room for the values that it reads.
+// withReadSlot calls read once fewer than maxConcurrentReads other requests are reading values.
 func withReadSlot[Answer any](h *handler, r *http.Request, read func(*http.Request) (Answer, error)) (none Answer, _ error) {
 	select {
 	case h.readSlots <- struct{}{}:
@@ -137,10 +140,11 @@ func (h *handler) readKeyDetails(r *http.Request) (j keyDetails, err error) {
 	return j, err
 }
 
-// ownerTimeout is how long a frozen owner holds up the answers of the others.
+// ownerTimeout limits how long an unresponsive owner can delay the view of a key.
 const ownerTimeout = 1500 * time.Millisecond
 
-// oldestMissedWriteMillis is 0 for an owner that has seen all that the others hold, or has not answered.
+// oldestMissedWriteMillis returns the Unix time in milliseconds of the oldest write that another replica holds and
+// s has not seen. It returns 0 if s is up to date or did not answer.
 func oldestMissedWriteMillis(s kvstore.ReplicaState, all []kvstore.ReplicaState) (since int64) {
 	if s.Err != nil {
 		return 0
@@ -160,18 +164,19 @@ func oldestMissedWriteMillis(s kvstore.ReplicaState, all []kvstore.ReplicaState)
 }
 
 func toVectorClock(v kvstore.Version) (clock vclock.Version) {
-	_ = clock.UnmarshalText([]byte(v.String())) // that is the text of a clock
+	_ = clock.UnmarshalText([]byte(v.String())) // a Version's text is always a valid clock
 	return clock
 }
 
-// dotsNewestFirst gives the writes that a clock names, the newest first.
+// dotsNewestFirst returns the writes that a vector clock lists, newest first.
 func dotsNewestFirst(v vclock.Version) []vclock.Dot {
 	dots := slices.DeleteFunc(append([]vclock.Dot{v.Past.Floor, v.Own}, v.Past.V...), vclock.Dot.IsZero)
 	slices.SortFunc(dots, func(a, b vclock.Dot) int { return cmp.Compare(b.Stamp, a.Stamp) })
 	return dots
 }
 
-// writerLabel names who made a write. Nodes draw such a number when they start.
+// writerLabel returns a short label for the actor that made a write. Each node picks a random actor ID when it
+// starts.
 func writerLabel(d vclock.Dot) string {
 	switch d.Actor {
 	case vclock.StrongActor:
@@ -179,14 +184,15 @@ func writerLabel(d vclock.Dot) string {
 	case math.MaxUint64:
 		return "all"
 	}
-	return fmt.Sprintf("%04x", uint16(d.Actor>>32)^uint16(d.Actor>>1)) // the lowest bit tells the write's level
+	// Drop the lowest bit of the actor, which encodes the write's consistency level.
+	return fmt.Sprintf("%04x", uint16(d.Actor>>32)^uint16(d.Actor>>1))
 }
 
-// A keyListPage is one page of keys. Next is the query for the page after it.
+// A keyListPage is one page of keys. Next is the URL query for the next page.
 type keyListPage struct {
 	Items []itemPreview `json:"items"`
 	Next  string        `json:"next,omitempty"`
-	// Partial says that the grant of the caller may hide keys.
+	// Partial is set if the caller's grant may hide some keys.
 	Partial bool `json:"partial,omitempty"`
 }
 
@@ -195,7 +201,8 @@ func (h *handler) serveKeyList(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, l, err)
 }
 
-// readKeyList lists the keys of ?group=, or all, from behind ?after=. It asks one owner of each.
+// readKeyList returns the page of keys that follows the "after" parameter, limited to the "group" parameter if
+// present. It reads each key from one owner.
 func (h *handler) readKeyList(r *http.Request) (keyListPage, error) {
 	l := keyListPage{Items: []itemPreview{}}
 	q, err := parseQuery(r)

@@ -7,13 +7,13 @@ import (
 	"example.com/kvstore"
 )
 
-// A memberView is what the console adds to a kvstore.MemberStatus.
+// A memberView extends a kvstore.MemberStatus with what the console derives from it.
 type memberView struct {
 	*kvstore.MemberStatus `json:"-"`
-	// Word is its state in one word, and Tone how much that matters.
+	// Word is a short label for the member's state, and Tone is the severity of that state.
 	Word string   `json:"word"`
 	Tone severity `json:"tone"`
-	// Load is nil while there are no figures.
+	// Load is nil if there is no recent measurement of the member.
 	Load        *kvstore.Load `json:"load"`
 	SlowDisk    bool          `json:"slowDisk"`
 	SlowAnswers bool          `json:"slowAnswers"`
@@ -21,10 +21,11 @@ type memberView struct {
 }
 
 const (
-	// A member is slow if it takes minSlowLatency, and slowFactor times as long as is usual for the others.
+	// A member is slow if its latency is at least minSlowLatency, and at least slowFactor times the members'
+	// median.
 	minSlowLatency = 100 * time.Millisecond
 	slowFactor     = 4
-	// A volume is short of room below lowDiskBytes, or below a tenth of what the data takes.
+	// A volume is low on disk space if it has less than lowDiskBytes free, or less than a tenth of the data's size.
 	lowDiskBytes = 256 << 20
 )
 
@@ -37,7 +38,8 @@ func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
 	}
 	all := make([]memberView, len(s.Members))
 	var delays []time.Duration
-	trips := map[string][]time.Duration{} // by data centre, since a far one is not slow
+	// Round trips are compared within each data centre, because a distant member is not a slow one.
+	trips := map[string][]time.Duration{}
 	for i := range all {
 		m := &all[i]
 		m.MemberStatus = &s.Members[i]
@@ -63,7 +65,7 @@ func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
 	return all
 }
 
-// isSlowOutlier reports whether d is slow beside the lower median of all, which it sorts.
+// isSlowOutlier reports whether d is much longer than the lower median of all. It sorts all in place.
 func isSlowOutlier(d time.Duration, all []time.Duration) bool {
 	if d < minSlowLatency || len(all) == 0 {
 		return false

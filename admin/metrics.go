@@ -8,10 +8,10 @@ import (
 	"example.com/kvstore/internal/web/metrics"
 )
 
-// A Metric is one sample for /metrics and the console: of a counter if its name ends in "_total",
-// else of a gauge. Samples of one name differ in their labels.
+// A Metric is one sample for /metrics and the console. It is a counter if its name ends in "_total", and a gauge
+// otherwise. Samples with the same name must have different labels.
 type Metric struct {
-	// Name is the whole name, such as "shop_orders_total", and Help a sentence about it.
+	// Name is the full metric name, such as "shop_orders_total". Help describes the metric in one sentence.
 	Name, Help string
 	Labels     map[string]string
 	Value      float64
@@ -28,7 +28,7 @@ func (h *handler) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	writeBody(w, "text/plain; version=0.0.4; charset=utf-8", p.Bytes())
 }
 
-// withServiceMetrics gives the node's own samples, and then those of Options.Metrics by their names.
+// withServiceMetrics returns the node's own samples, followed by the samples from Options.Metrics sorted by name.
 func (h *handler) withServiceMetrics(own []metrics.Sample) (all []Metric) {
 	for _, s := range own {
 		all = append(all, Metric(s))

@@ -10,9 +10,9 @@ import (
 
 const certExpiryMetricName = "kvstore_certificate_expiry_timestamp_seconds"
 
-// CertificateExpiry is a metric for Options.Metrics that tells when the first of some certificates
-// expires, such as those of one chain. use is its label, such as "node". The console warns two weeks
-// ahead, and so does an alert. Without certificates there is no metric.
+// CertificateExpiry returns a metric for Options.Metrics with the earliest expiry time of the given certificates,
+// such as a chain. use is the value of the metric's label, such as "node". The console and an alert rule warn two
+// weeks before the expiry. The result is nil if there are no certificates.
 func CertificateExpiry(use string, certificates ...*x509.Certificate) []Metric {
 	if len(certificates) == 0 {
 		return nil
@@ -21,7 +21,7 @@ func CertificateExpiry(use string, certificates ...*x509.Certificate) []Metric {
 	return []Metric{{certExpiryMetricName, "When a certificate expires, by its use.", map[string]string{"use": use}, float64(first.NotAfter.Unix())}}
 }
 
-// runtimeMetricDefs have the names that Prometheus's own library for Go gives them.
+// runtimeMetricDefs lists the exported Go runtime metrics, under the names that the Prometheus Go client uses.
 var runtimeMetricDefs = []struct{ name, help, source string }{
 	{"go_goroutines", "Goroutines that exist now.", "/sched/goroutines:goroutines"},
 	{"go_sched_gomaxprocs_threads", "Threads that may run Go code at once.", "/sched/gomaxprocs:threads"},
@@ -31,8 +31,8 @@ var runtimeMetricDefs = []struct{ name, help, source string }{
 	{"go_gc_cycles_total_gc_cycles_total", "Garbage collections.", "/gc/cycles/total:gc-cycles"},
 }
 
-// RuntimeMetrics are those of the Go runtime and the CPU time of the process, for Options.Metrics.
-// A service that exports them by itself has no use for it.
+// RuntimeMetrics returns Go runtime metrics and the process's CPU time, for use in Options.Metrics. A service that
+// already exports these metrics does not need it.
 func RuntimeMetrics() (all []Metric) {
 	samples := make([]metrics.Sample, len(runtimeMetricDefs))
 	for i, row := range runtimeMetricDefs {

@@ -12,13 +12,13 @@ import (
 	"example.com/kvstore/internal/web/metrics"
 )
 
-// A prometheusWriter is written in the text format of Prometheus, version 0.0.4.
+// A prometheusWriter formats metrics in the Prometheus text format, version 0.0.4.
 type prometheusWriter struct {
 	bytes.Buffer
-	name string // of the family that was begun last
+	name string // name of the current metric family
 }
 
-// startFamily begins the samples of one metric.
+// startFamily writes the HELP and TYPE lines of a metric.
 func (p *prometheusWriter) startFamily(name, kind, help string) {
 	p.name = name
 	fmt.Fprintf(p, "# HELP %s %s\n# TYPE %[1]s %[3]s\n", name, helpEscapes.Replace(help), kind)
@@ -28,7 +28,7 @@ var helpEscapes = strings.NewReplacer(`\`, `\\`, "\n", `\n`)
 
 var labelEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
-// writeSample adds a line to the family. labels are names and values in turn.
+// writeSample writes one sample of the current family. labels alternates between names and values.
 func (p *prometheusWriter) writeSample(suffix string, value any, labels ...string) {
 	var pairs []string
 	for i := 0; i < len(labels); i += 2 {
@@ -40,7 +40,7 @@ func (p *prometheusWriter) writeSample(suffix string, value any, labels ...strin
 	fmt.Fprintln(p, p.name+suffix, value)
 }
 
-// writeMetrics adds counters and gauges. The samples of one name must follow each other.
+// writeMetrics writes counters and gauges. Samples with the same name must be adjacent.
 func (p *prometheusWriter) writeMetrics(all []Metric) {
 	for _, m := range all {
 		switch {
@@ -58,8 +58,8 @@ func (p *prometheusWriter) writeMetrics(all []Metric) {
 	}
 }
 
-// labelNames gives them in the order of the page. That of the node's names is not the alphabet's, and
-// scripts may match it.
+// labelNames returns the label names of m in output order. The order is alphabetical, except for kvstore_node_info,
+// whose existing order scripts may depend on.
 func labelNames(m Metric) []string {
 	if m.Name == "kvstore_node_info" {
 		return []string{"cluster", "node", "zone", "data_center"}

@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A ringLayout is the ring as the console draws it. Neighbouring partitions have different owners, which
-// would draw as noise, so those with the same owners are put together.
+// A ringLayout is the ring as the console draws it. Partitions are grouped by their owners, because adjacent
+// partitions have different owners and would look like noise.
 type ringLayout struct {
 	Epoch      uint64        `json:"epoch"`
 	Partitions int           `json:"partitions"`
@@ -20,13 +20,13 @@ type ringLayout struct {
 	Runs       []ringSegment `json:"runs"`
 }
 
-// A ringSegment is the partitions that have the same owners, which are indexes into Members.
+// A ringSegment is a group of partitions with the same owners. Owners holds indexes into ringLayout.Members.
 type ringSegment struct {
 	Owners []int32 `json:"owners"`
 	Count  int     `json:"count"`
 }
 
-// drawingOrder gives the partitions sorted by their owners.
+// drawingOrder returns the partitions sorted by their owners.
 func drawingOrder(r *ring.Ring) []int {
 	order := make([]int, r.Partitions())
 	for p := range order {
@@ -53,11 +53,12 @@ func (h *handler) serveRing(w http.ResponseWriter, _ *http.Request) {
 	writeJSON(w, l, nil)
 }
 
-// A keyPlacement is where a key belongs. It follows from the key's hash, and tells nothing of what is stored.
+// A keyPlacement is a key's partition and owners. It is computed from the key's hash, and reveals nothing about
+// stored data.
 type keyPlacement struct {
 	Token     string   `json:"token"`
 	Partition int      `json:"partition"`
-	Position  int      `json:"position"` // of the partition in drawingOrder
+	Position  int      `json:"position"` // index of the partition in drawingOrder
 	Owners    []string `json:"owners"`
 }
 
@@ -91,7 +92,8 @@ func (h *handler) serveKeyPlacement(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, keyDetails{Place: at}, err)
 }
 
-// parseQuery refuses a query of which a part cannot be read, since the rest may name another key.
+// parseQuery parses the request's URL query. It rejects a partly malformed query, because the valid part alone
+// could name a different key.
 func parseQuery(r *http.Request) (url.Values, error) {
 	q, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
@@ -100,7 +102,7 @@ func parseQuery(r *http.Request) (url.Values, error) {
 	return q, nil
 }
 
-// keyFromQuery gives the key that a request names by ?key= and perhaps ?group=.
+// keyFromQuery returns the key that is named by the request's "key" and optional "group" parameters.
 func keyFromQuery(r *http.Request) (string, error) {
 	q, err := parseQuery(r)
 	if err != nil {
@@ -112,7 +114,7 @@ func keyFromQuery(r *http.Request) (string, error) {
 	return q.Get("key"), nil
 }
 
-// queryForKey is the reverse of keyFromQuery.
+// queryForKey returns the URL query that names key. It is the inverse of keyFromQuery.
 func queryForKey(key string) string {
 	if group, name, ok := kvstore.SplitKey(key); ok {
 		return url.Values{"group": {string(group)}, "key": {name}}.Encode()

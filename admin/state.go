@@ -16,11 +16,11 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// A consoleState is all that the console shows of the present. The page keeps the past, and makes rates
-// of counters, so a node does nothing for the console while no page is open.
+// A consoleState is the snapshot of the cluster that the console polls. The browser keeps the history and computes
+// rates, so the node does no work for the console while no page is open.
 type consoleState struct {
-	Time      int64             `json:"time"` // milliseconds since 1970, as all times of the console
-	Pace      int64             `json:"pace"` // milliseconds after which to ask again
+	Time      int64             `json:"time"` // Unix milliseconds, like all times in the console
+	Pace      int64             `json:"pace"` // milliseconds until the next poll
 	Verdict   []finding         `json:"verdict"`
 	Status    kvstore.Status    `json:"status"`
 	Members   []memberView      `json:"members"` // in the order of Status.Members
@@ -31,7 +31,8 @@ type consoleState struct {
 	Module    string            `json:"module,omitempty"`
 }
 
-// pollIntervalFor is how often a page asks. All members are asked each time, so it slows down with their number.
+// pollIntervalFor returns how often the console polls. Each poll contacts all members, so the interval grows with
+// the cluster.
 func pollIntervalFor(members int) time.Duration {
 	return max(2*time.Second, time.Duration(members)*60*time.Millisecond)
 }
@@ -54,18 +55,21 @@ func (h *handler) serveState(w http.ResponseWriter, r *http.Request) {
 	writeEncodedJSON(w, body, err)
 }
 
-// loadGracePeriod is how long after their pace the loads still count: a frozen member delays the next ones.
+// loadGracePeriod is how much longer than two poll intervals a load measurement stays valid. An unresponsive member
+// delays the next measurement.
 const loadGracePeriod = 8 * time.Second
 
 func (h *handler) readState(ctx context.Context) (*consoleState, error) {
-	status, err := h.db.Status(wording.Kvctl.Context(ctx)) // who reads a console has a shell, not a program
+	// Phrase the advice in terms of kvctl, because the console's reader is an operator with a shell.
+	status, err := h.db.Status(wording.Kvctl.Context(ctx))
 	if err != nil {
 		return nil, err
 	}
 	m := h.db.Metrics()
 	now := run.Now()
 	samples := h.withServiceMetrics(slices.Concat(metrics.OfCluster(&status), metrics.OfTraffic(h.db), metrics.OfNode(&m)))
-	samples = slices.DeleteFunc(samples, func(m Metric) bool { return math.IsNaN(m.Value) || math.IsInf(m.Value, 0) }) // JSON has none
+	// JSON cannot represent NaN or infinity.
+	samples = slices.DeleteFunc(samples, func(m Metric) bool { return math.IsNaN(m.Value) || math.IsInf(m.Value, 0) })
 	members := buildMemberViews(&status, h.loads.peek(2*h.pollInterval()+loadGracePeriod))
 	return &consoleState{
 		Time: now.UnixMilli(), Pace: h.pollInterval().Milliseconds(), Verdict: diagnoseCluster(&status, members, samples, now),
@@ -74,20 +78,21 @@ func (h *handler) readState(ctx context.Context) (*consoleState, error) {
 	}, nil
 }
 
-// loadSampleDuration is the time over which loads are measured.
+// loadSampleDuration is the time over which the members' loads are measured.
 const loadSampleDuration = time.Second
 
-// serveMemberLoads measures the members for the next states. It has a path of its own because it takes
-// seconds, and more with a frozen member, for which the rest of the page should not wait.
+// serveMemberLoads measures the members' loads and caches them for serveState. It is a separate endpoint because it
+// takes seconds, or longer if a member hangs, and should not delay the rest of the page.
 func (h *handler) serveMemberLoads(w http.ResponseWriter, r *http.Request) {
-	loads, _ := h.loads.get(h.pollInterval()/2, func() ([]kvstore.Load, error) { return h.db.Loads(r.Context(), loadSampleDuration) }) // the state tells why there are none
+	// Ignore the error, because the cluster's status already shows why loads are missing.
+	loads, _ := h.loads.get(h.pollInterval()/2, func() ([]kvstore.Load, error) { return h.db.Loads(r.Context(), loadSampleDuration) })
 	writeJSON(w, map[string]int{"measured": len(loads)}, nil)
 }
 
-// A cachedResult is a result that all open pages use, so that ten of them ask the members no more often
-// than two. The zero value works.
+// A cachedResult shares one result among all open console pages, so that ten pages query the members no more often
+// than two. The zero value is ready to use.
 type cachedResult[T any] struct {
-	computeMu sync.Mutex // held while a result is made
+	computeMu sync.Mutex // held while the result is computed
 
 	mu         sync.Mutex
 	value      T
@@ -95,7 +100,8 @@ type cachedResult[T any] struct {
 	computedAt time.Time
 }
 
-// get gives a result that was made at most maxAge before the call, or makes one.
+// get returns the cached result if it was at most maxAge old when get was called. Otherwise it computes a new
+// result.
 func (c *cachedResult[T]) get(maxAge time.Duration, compute func() (T, error)) (T, error) {
 	oldest := run.Now().Add(-maxAge)
 	c.computeMu.Lock()
@@ -109,7 +115,7 @@ func (c *cachedResult[T]) get(maxAge time.Duration, compute func() (T, error)) (
 	return c.value, c.err
 }
 
-// peek gives the latest result, or the zero value if it is older than maxAge. It never waits.
+// peek returns the cached result, or the zero value if that is older than maxAge. It never waits for a computation.
 func (c *cachedResult[T]) peek(maxAge time.Duration) (value T) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

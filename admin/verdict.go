@@ -13,13 +13,13 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// A severity is how much something matters.
+// A severity ranks how urgent a finding is.
 type severity string
 
 const (
-	severityError     severity = "bad"  // calls fail, or are about to
-	severityWarning   severity = "warn" // somebody should act
-	severityTransient severity = "busy" // it passes by itself
+	severityError     severity = "bad"  // calls are failing, or are about to fail
+	severityWarning   severity = "warn" // an operator should act
+	severityTransient severity = "busy" // the condition resolves itself
 	severityOK        severity = "good"
 )
 
@@ -32,10 +32,10 @@ type finding struct {
 	Remedy string   `json:"remedy"`
 }
 
-// certExpiryWarningPeriod is how long before a certificate expires the console tells of it.
+// certExpiryWarningPeriod is how long before a certificate expires the console starts to warn.
 const certExpiryWarningPeriod = 14 * 24 * time.Hour
 
-// diagnoseCluster answers "is it well?". There is at least one finding, and the worst is first.
+// diagnoseCluster returns at least one finding about the cluster's health, with the most severe first.
 func diagnoseCluster(s *kvstore.Status, members []memberView, metrics []Metric, now time.Time) []finding {
 	all := slices.Concat(diagnoseQuorums(s, members), diagnoseMembers(members), diagnoseLinks(s), diagnoseLimits(s), diagnoseGrants(s), diagnoseArchive(&s.Archive), diagnoseDataMovement(s, members), diagnoseCertificates(metrics, now))
 	if len(all) == 0 {
@@ -56,9 +56,10 @@ func healthyFinding(s *kvstore.Status, members []memberView) finding {
 	return f
 }
 
-// diagnoseQuorums tells of members that are away, and of what that means for calls.
+// diagnoseQuorums reports unreachable members and their effect on quorums.
 func diagnoseQuorums(s *kvstore.Status, members []memberView) []finding {
-	advice := toSentence(bridge.AdviceBeyondFields(s)) // The rest has findings of its own.
+	// Use only the part of the status advice that no other finding covers.
+	advice := toSentence(bridge.AdviceBeyondFields(s))
 	if !s.Ready {
 		return []finding{{severityError, s.NodeID + " is not ready, and takes no calls.", cmp.Or(advice, "Its recent events tell what it waits for.")}}
 	}
@@ -113,7 +114,7 @@ func diagnoseGrants(s *kvstore.Status) (all []finding) {
 	return all
 }
 
-// archiveLagWarningThreshold is how far the archive may be behind before the console warns.
+// archiveLagWarningThreshold is how far the archive may lag before the console warns.
 const archiveLagWarningThreshold = time.Minute
 
 func diagnoseArchive(a *kvstore.ArchiveStatus) []finding {
@@ -129,7 +130,8 @@ func diagnoseArchive(a *kvstore.ArchiveStatus) []finding {
 	return nil
 }
 
-// diagnoseLimits leaves the indexes out: a large node is at that limit for good, and only reads more.
+// diagnoseLimits reports resources that are near their limit. It ignores the limit on index memory, because a large
+// node is permanently at that limit, which only causes more reads.
 func diagnoseLimits(s *kvstore.Status) (all []finding) {
 	for _, l := range s.Limits {
 		if l.Resource != "indexes" {
@@ -140,7 +142,7 @@ func diagnoseLimits(s *kvstore.Status) (all []finding) {
 	return all
 }
 
-// diagnoseDataMovement tells of data that is on its way.
+// diagnoseDataMovement reports a membership change in progress, or members that are catching up.
 func diagnoseDataMovement(s *kvstore.Status, members []memberView) []finding {
 	switch behind := selectMembers(members, func(m *memberView) bool { return m.Lacking > 0 && m.Tone == severityTransient }); {
 	case s.Change != nil && s.Change.Waiting != "":
@@ -171,7 +173,7 @@ func diagnoseCertificates(metrics []Metric, now time.Time) (all []finding) {
 	return all
 }
 
-// memberIDs are those of some members.
+// memberIDs is a list of members to mention in a message.
 type memberIDs []string
 
 func selectMembers(members []memberView, match func(*memberView) bool) (ids memberIDs) {
@@ -190,7 +192,8 @@ func (n memberIDs) singularOrPlural(singular, plural string) string {
 	return plural
 }
 
-// formatSentence makes the members the subject of a sentence, and names at most three.
+// formatSentence returns the members' names followed by the singular or plural predicate. It names at most three
+// members.
 func (n memberIDs) formatSentence(singular, plural string) string {
 	subject := strings.Join(n, " and ")
 	if len(n) == 3 {
@@ -201,12 +204,12 @@ func (n memberIDs) formatSentence(singular, plural string) string {
 	return subject + " " + n.singularOrPlural(singular, plural)
 }
 
-// trimPackagePrefix drops the name of the package from the front of a message.
+// trimPackagePrefix removes a leading "kvstore: " or "lsm: " from a message.
 func trimPackagePrefix(message string) string {
 	return strings.TrimPrefix(strings.TrimPrefix(message, "kvstore: "), "lsm: ")
 }
 
-// toSentence gives a message a full stop, and a capital unless it begins with something like a name.
+// toSentence ends message with a period, and capitalizes it unless the first word looks like an identifier.
 func toSentence(message string) string {
 	if message == "" {
 		return ""

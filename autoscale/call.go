@@ -8,10 +8,11 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// maxTries bounds the calls of the provisioner in one step.
+// maxTries limits the number of provisioner calls for one step of an order.
 const maxTries = 5
 
-// mayCallProvisioner reports whether no other member is in a call, and the pause after a failed one is over.
+// mayCallProvisioner reports whether this member may call the provisioner now. The backoff after a failure must be
+// over, and any other member that has claimed the call must be gone or have timed out.
 func (s *scaler) mayCallProvisioner(status kvstore.Status) bool {
 	in, age := s.intent, run.Since(s.intentSeen)
 	if in.Actor == "" {
@@ -21,7 +22,8 @@ func (s *scaler) mayCallProvisioner(status kvstore.Status) bool {
 	return actor == nil || actor.Self || actor.State == "dead" || age-2*s.Interval > s.Timeout
 }
 
-// callProvisioner calls the provisioner for a node that is no member, if the members agree that this one does.
+// callProvisioner claims the current step, and then starts or stops the order's node. That node must not be a
+// member.
 func (s *scaler) callProvisioner(ctx context.Context) error {
 	do := s.provisioner.Stop
 	onSuccess := stepIdle
@@ -48,14 +50,14 @@ func (s *scaler) callProvisioner(ctx context.Context) error {
 		s.Logger.Warn("autoscale: the provisioner failed", "step", claimed.Step, "order", claimed.ID, "node", claimed.NodeID, "try", claimed.Tries, "error", err)
 		return s.releaseClaim(ctx, claimed, unclaimed)
 	}
-	// A cancelled node may have asked to join just before its end, and must be removed then.
+	// A cancelled node may have asked to join just before it was stopped. If so, repeat the step to remove it.
 	if claimed.Step == stepCancel && run.Pause(ctx, s.Interval) == nil && s.db.Ring().Index(claimed.NodeID) >= 0 {
 		return s.releaseClaim(ctx, claimed, unclaimed)
 	}
 	return s.releaseClaim(ctx, claimed, claimed.withStep(onSuccess))
 }
 
-// callWithTimeout waits for a call no longer than Timeout, even if that ignores its context.
+// callWithTimeout calls do and waits for at most Policy.Timeout, even if do ignores its context.
 func (s *scaler) callWithTimeout(ctx context.Context, do func(context.Context, Order) error, o Order) error {
 	ctx, done := context.WithTimeout(ctx, s.Timeout)
 	defer done()
@@ -65,7 +67,8 @@ func (s *scaler) callWithTimeout(ctx context.Context, do func(context.Context, O
 	return cmp.Or(failure, err)
 }
 
-// claimStep makes this member the actor. That needs a majority, so one that is cut off begins no call.
+// claimStep records in the intent that this member executes the current step. The update needs a majority, so a
+// partitioned member cannot start a call.
 func (s *scaler) claimStep(ctx context.Context) (claimed intent, ok bool, err error) {
 	claimed = s.intent
 	claimed.Actor = s.self
@@ -74,7 +77,7 @@ func (s *scaler) claimStep(ctx context.Context) (claimed intent, ok bool, err er
 	return claimed, ok, err
 }
 
-// releaseClaim records what came of a claim, unless another member has taken over.
+// releaseClaim replaces the claimed intent with next, unless another member has taken over.
 func (s *scaler) releaseClaim(ctx context.Context, claimed, next intent) error {
 	for {
 		if err := s.refreshIntent(ctx); err != nil || s.intent != claimed {

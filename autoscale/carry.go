@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// continueOrder takes the next step of an open intent, if it is due.
+// continueOrder executes the next step of the order in progress, if that step is due.
 func (s *scaler) continueOrder(ctx context.Context) error {
 	status, err := s.db.Status(ctx)
 	if err != nil || status.Epoch != s.epoch {
@@ -31,13 +31,13 @@ func (s *scaler) continueOrder(ctx context.Context) error {
 	case step == stepStop:
 		return s.abandonStep(ctx, stepIdle, "another node has joined under its name")
 	}
-	// The node was cancelled. If it is up it hands over what it has.
+	// The order was cancelled, but its node is a member. Remove it, which hands over its data if it is up.
 	ctx, done := context.WithTimeout(ctx, s.Timeout)
 	defer done()
 	return s.db.Remove(ctx, m.ID)
 }
 
-// findMember gives nil if there is none of that name.
+// findMember returns the member with the given ID, or nil.
 func findMember(s kvstore.Status, id string) *kvstore.MemberStatus {
 	if i := slices.IndexFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.ID == id }); i >= 0 {
 		return &s.Members[i]
@@ -49,7 +49,8 @@ func (s *scaler) awaitJoin(ctx context.Context, status kvstore.Status, m *kvstor
 	switch {
 	case m != nil && m.Leaving:
 		return s.abandonStep(ctx, stepCancel, "its join was aborted")
-	case m != nil && !m.Joining && m.Weight == 0: // else nodes would be added without end
+	case m != nil && !m.Joining && m.Weight == 0:
+		// A proxy adds no capacity, so accepting it would add nodes endlessly.
 		return s.abandonStep(ctx, stepCancel, "it has joined as a proxy")
 	case m != nil && m.DataCenter != s.intent.DataCenter:
 		return s.abandonStep(ctx, stepCancel, "it has joined another data centre")
@@ -77,8 +78,8 @@ func (s *scaler) awaitLeave(ctx context.Context, status kvstore.Status, m *kvsto
 	return nil
 }
 
-// leaveCluster is done by the node that goes. Another member might find it down for a moment, and do
-// without what only it has.
+// leaveCluster removes this node from the cluster. The departing node does this itself, because another member
+// might briefly see it as down and proceed without data that only this node holds.
 func (s *scaler) leaveCluster(ctx context.Context, status kvstore.Status) error {
 	stay := 0
 	for _, m := range status.Members {

@@ -12,10 +12,10 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// namePrefix begins the ids of new nodes.
+// namePrefix is the prefix of the IDs of nodes that this package starts.
 const namePrefix = "auto-"
 
-// evaluateLoad measures once, and proposes an order if one is due.
+// evaluateLoad takes one load measurement, and proposes adding or removing a node if the policy calls for it.
 func (s *scaler) evaluateLoad(ctx context.Context) error {
 	began := run.Now()
 	earlier := s.trends
@@ -30,7 +30,7 @@ func (s *scaler) evaluateLoad(ctx context.Context) error {
 	if run.Since(s.epochSeen) < s.CoolDown {
 		return nil
 	}
-	// Data centres take turns, so that one whose orders fail holds up no other.
+	// Rotate through the data centres, so that failing orders in one do not block the others.
 	names := slices.Sorted(maps.Keys(centres))
 	if i := slices.Index(names, s.intent.DataCenter); i >= 0 {
 		names = slices.Concat(names[i+1:], names[:i+1])
@@ -48,7 +48,7 @@ func (s *scaler) evaluateLoad(ctx context.Context) error {
 	return err
 }
 
-// measureLoads takes an Interval, and gives the nodes of each data centre.
+// measureLoads measures for one Policy.Interval, and returns the data-owning nodes with their loads by data centre.
 func (s *scaler) measureLoads(ctx context.Context) (map[string][]nodeLoad, error) {
 	loads, err := s.db.Loads(ctx, s.Interval)
 	centres := map[string][]nodeLoad{}
@@ -67,7 +67,8 @@ func (s *scaler) measureLoads(ctx context.Context) (map[string][]nodeLoad, error
 	return centres, err
 }
 
-// proposeOrder makes an order of a trend, unless something speaks against it.
+// proposeOrder proposes the order that t calls for. It fails if the cluster is unstable, or if removing a node
+// would overload the others.
 func (s *scaler) proposeOrder(ctx context.Context, nodes []nodeLoad, t *loadTrend) error {
 	status, err := s.db.Status(ctx)
 	if err == nil {
@@ -76,7 +77,7 @@ func (s *scaler) proposeOrder(ctx context.Context, nodes []nodeLoad, t *loadTren
 	if err != nil {
 		return err
 	}
-	// The time tells it from orders of an earlier cluster, whose epochs had the same numbers.
+	// The timestamp distinguishes the ID from orders of an earlier cluster with the same epoch numbers.
 	id := fmt.Sprintf("%d-%s", s.epoch+1, strconv.FormatInt(run.Now().UnixMilli(), 36))
 	o := Order{ID: id, NodeID: namePrefix + id, Zone: smallestZone(nodes), DataCenter: nodes[0].DataCenter, Reason: t.reason}
 	if t.want == stepLeave {
@@ -88,7 +89,8 @@ func (s *scaler) proposeOrder(ctx context.Context, nodes []nodeLoad, t *loadTren
 			err = s.checkRemainingCapacity(t, plan)
 		}
 		if err != nil {
-			delete(s.trends, o.DataCenter) // a new trend may have less load
+			// Restart the trend, because newer measurements may have a lower average.
+			delete(s.trends, o.DataCenter)
 			return err
 		}
 	}

@@ -6,16 +6,19 @@ import (
 	"example.com/kvstore"
 )
 
-// A loadMetric is one measure of load, with its band.
+// A loadMetric is one measure of load, such as CPU, together with its target range.
 type loadMetric struct {
 	Band
-	name       string
-	read       func(kvstore.Load) float64 // negative if it is not known
-	isFraction bool                       // it is at most 1
-	useMax     bool                       // the highest counts, not the mean
+	name string
+	// read extracts the metric from a node's load. The result is negative if it is unknown.
+	read func(kvstore.Load) float64
+	// isFraction is set if the metric ranges from 0 to 1.
+	isFraction bool
+	// useMax is set if the nodes' maximum is used instead of their mean.
+	useMax bool
 }
 
-// enabledMetrics are those that have a band.
+// enabledMetrics returns the metrics for which the policy sets a Band.
 func (p Policy) enabledMetrics() []loadMetric {
 	return slices.DeleteFunc([]loadMetric{
 		{Band: p.Calls, name: "Calls", read: func(l kvstore.Load) float64 { return l.Calls }},
@@ -33,7 +36,8 @@ func diskUsedFraction(l kvstore.Load) float64 {
 	return 1 - float64(l.FreeBytes)/max(float64(l.UsedBytes)+float64(l.FreeBytes), 1)
 }
 
-// aggregate gives the figure of several nodes. Unless it is known of all, that is a lower bound.
+// aggregate returns the mean or maximum of the metric over nodes. If any node's value is unknown, known is false
+// and value is a lower bound.
 func (f loadMetric) aggregate(nodes []nodeLoad) (value float64, known bool) {
 	var sum, lowest, highest float64
 	for _, n := range nodes {

@@ -8,24 +8,25 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// A orderStep is how far an order has come. The package comment draws them.
+// An orderStep is the state of a scaling order. The package comment shows the transitions.
 type orderStep string
 
 const (
-	stepIdle   orderStep = "rest"   // nothing is to be done
-	stepStart  orderStep = "start"  // Provisioner.Start is to be called
-	stepJoin   orderStep = "join"   // the new node is awaited, and gets its data
-	stepCancel orderStep = "cancel" // the new node is given up: it is to be removed, then stopped
-	stepLeave  orderStep = "leave"  // the node hands its data over
-	stepStop   orderStep = "stop"   // Provisioner.Stop is to be called
+	stepIdle   orderStep = "rest"   // no order is in progress
+	stepStart  orderStep = "start"  // Provisioner.Start must be called
+	stepJoin   orderStep = "join"   // waiting for the new node to join and receive its data
+	stepCancel orderStep = "cancel" // the new node was abandoned, and must be removed and then stopped
+	stepLeave  orderStep = "leave"  // the departing node is handing over its data
+	stepStop   orderStep = "stop"   // Provisioner.Stop must be called
 )
 
-// An intent is what the members have agreed. It is stored as magic and JSON, so the names of its
-// fields are fixed. It has no times: each member counts from when it saw it, so clocks may differ.
+// An intent is the scaling order and step that the members have agreed on. It is stored as intentPrefix followed by
+// JSON, so its field names must not change. It contains no timestamps: each member measures time from when it first
+// saw the intent, so clock skew does not matter.
 type intent struct {
 	Order
 	Step orderStep
-	// Actor is the member that makes the step's call just now, if any. Tries counts those calls.
+	// Actor is the member that is currently executing the step, if any. Tries counts the attempts.
 	Actor string
 	Tries int
 }
@@ -34,11 +35,11 @@ const intentPrefix = "autoscale 1 "
 
 var errForeignIntent = wording.Errorf("the cluster's intent is of another program or of a later version; {DB.SwapIntent|that program} can clear it")
 
-// withStep is the same order at the beginning of another step.
+// withStep returns an intent for the same order at the start of step s.
 func (in intent) withStep(s orderStep) intent { return intent{Order: in.Order, Step: s} }
 
 func (in intent) encode() []byte {
-	b, _ := json.Marshal(in) // strings and a number
+	b, _ := json.Marshal(in) // cannot fail for strings and a number
 	return append([]byte(intentPrefix), b...)
 }
 

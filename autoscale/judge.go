@@ -10,15 +10,16 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// This file has the rules. They do no I/O and read no clock.
+// This file contains the scaling rules. They do no I/O and read no clock.
 
-// A nodeLoad is a member that holds data.
+// A nodeLoad is a data-owning member together with its measured load.
 type nodeLoad struct {
 	ring.Node
 	load kvstore.Load
 }
 
-// recommendStep tells what one measurement of a data centre with n replicas asks for: start, leave or rest.
+// recommendStep returns the action that one measurement of a data centre calls for: stepStart, stepLeave or
+// stepIdle.
 func (p Policy) recommendStep(nodes []nodeLoad, replicas int) (want orderStep, reason string) {
 	minNodes := max(p.Min, replicas)
 	switch {
@@ -42,7 +43,7 @@ func (p Policy) recommendStep(nodes []nodeLoad, replicas int) (want orderStep, r
 	return stepIdle, ""
 }
 
-// checkClusterStable fails if the cluster is in no state to take that step.
+// checkClusterStable returns an error if a membership change or an unhealthy member makes the wanted step unsafe.
 func checkClusterStable(s kvstore.Status, want orderStep) error {
 	if s.Change != nil {
 		return fmt.Errorf("the members are changing, in epoch %d", s.Epoch)
@@ -68,7 +69,7 @@ func zoneSizes(nodes []nodeLoad) map[string]int {
 	return sizes
 }
 
-// smallestZone is where a new node goes.
+// smallestZone returns the zone with the fewest nodes, where the next node is added.
 func smallestZone(nodes []nodeLoad) string {
 	sizes := zoneSizes(nodes)
 	return slices.MinFunc(nodes, func(a, b nodeLoad) int {
@@ -76,8 +77,8 @@ func smallestZone(nodes []nodeLoad) string {
 	}).Zone
 }
 
-// pickNodeToRemove is a node of a largest zone; if possible one that was started here, since the others
-// may be seeds.
+// pickNodeToRemove returns a node from the largest zone. It prefers nodes that this package started, because the
+// others may be seeds.
 func pickNodeToRemove(nodes []nodeLoad) nodeLoad {
 	sizes := zoneSizes(nodes)
 	autoStarted := func(n nodeLoad) int {

@@ -12,38 +12,39 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// A Policy says when nodes come and go. It needs Max and at least one Band. Each data centre is
-// judged by itself, and proxies do not count.
+// A Policy determines when nodes are added and removed. It requires Max and at least one Band. Each data centre is
+// scaled separately, and proxies are not counted.
 type Policy struct {
-	// Min and Max bound the number of nodes. Min is at least the cluster's N, also by default.
+	// Min and Max limit the number of nodes. A Min below the cluster's replica count N is treated as N.
 	Min, Max int
 
-	// Calls, Bytes and CPU are for the nodes' mean of those fields of kvstore.Load, and QueueDelay
-	// for that field in seconds.
+	// Calls, Bytes, CPU and QueueDelay are target ranges for the corresponding fields of kvstore.Load, averaged
+	// over the nodes. QueueDelay is in seconds.
 	Calls, Bytes, CPU, QueueDelay Band
-	// Disk is for the fullest node's UsedBytes / (UsedBytes + FreeBytes).
+	// Disk is the target range for UsedBytes / (UsedBytes + FreeBytes) on the fullest node.
 	Disk Band
 
-	// GrowAfter is how long some figure must be above its band, without a break, before a node is
-	// added; default 1 minute.
+	// GrowAfter is how long at least one metric must stay above its band before a node is added. The default is 1
+	// minute.
 	GrowAfter time.Duration
-	// ShrinkAfter is how long all must be below before one is taken away; default 15 minutes.
+	// ShrinkAfter is how long all metrics must stay below their bands before a node is removed. The default is 15
+	// minutes.
 	ShrinkAfter time.Duration
-	// CoolDown is how long nothing is decided after Run began, an order ended, or the members
-	// changed, whoever asked for that; default 5 minutes.
+	// CoolDown is how long scaling pauses after Run starts, after an order ends, and after any membership change.
+	// The default is 5 minutes.
 	CoolDown time.Duration
-	// Interval is the length of one measurement, at least 100 ms; default 10 s.
+	// Interval is the duration of one measurement. The default is 10 s, and the minimum 100 ms.
 	Interval time.Duration
-	// Timeout bounds a call of the Provisioner, and how long a node may take to begin joining or
-	// leaving; default 10 minutes. It does not bound a move that makes headway.
+	// Timeout limits each Provisioner call, and the time that a node may take to start joining or leaving. It does
+	// not limit a data transfer that is making progress. The default is 10 minutes.
 	Timeout time.Duration
 
-	// Logger is told of every step, and why a decision is put off; nil is silent.
+	// Logger receives every step, and the reason whenever a decision is postponed. If it is nil, nothing is logged.
 	Logger *slog.Logger
 }
 
-// A Band is the range in which a figure is fine. The zero Band ignores the figure. With a Low of 0
-// the cluster never shrinks.
+// A Band is the target range of a load metric. The zero Band disables the metric. If Low is 0, low load never
+// shrinks the cluster.
 type Band struct{ Low, High float64 }
 
 const minInterval = 100 * time.Millisecond

@@ -2,25 +2,25 @@ package autoscale
 
 import "context"
 
-// A Provisioner starts and stops the application's nodes. A call that fails, or whose member dies,
-// is made again with the same Order, perhaps at another member, up to five times in all. So both
-// methods must be idempotent. They should return when ctx ends.
+// A Provisioner starts and stops the application's nodes. If a call fails or the calling member dies, the call is
+// retried with the same Order, possibly on another member, for up to five attempts. Both methods must therefore be
+// idempotent. They should return when ctx is done.
 type Provisioner interface {
 	// Start starts a node with an empty directory, with Options.Seeds, and with the order's NodeID,
 	// Zone and DataCenter. It need not wait until the node runs.
 	Start(ctx context.Context, o Order) error
-	// Stop ends a node that is no member, and may delete its directory. It also follows a Start that
-	// came to nothing, with the same Order: a node that does not exist is no error.
+	// Stop stops a node that is not a member of the cluster, and may delete its directory. It is also called with
+	// the same Order after an unsuccessful Start, so it must succeed if the node does not exist.
 	Stop(ctx context.Context, o Order) error
 }
 
-// An Order is one decision of the cluster.
+// An Order is the cluster's decision to add or remove one node.
 type Order struct {
-	// ID is the idempotency id: the same in all calls for this decision, and in no others.
+	// ID is the idempotency key. It is unique to this decision, and the same in all calls for it.
 	ID string
-	// NodeID names the node. That of a new one is "auto-" and the ID, and is a valid host name.
+	// NodeID identifies the node. For a new node it is "auto-" followed by ID, which is a valid host name.
 	NodeID           string
 	Zone, DataCenter string
-	// Reason is for people to read.
+	// Reason is a human-readable explanation of the decision.
 	Reason string
 }

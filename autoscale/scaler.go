@@ -13,33 +13,36 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// maxActiveScalers is how many members measure, decide and carry intents on. If all did, a node's traffic
-// would grow with the cluster.
+// maxActiveScalers is the number of members that measure load and execute orders. If all members did, each node's
+// traffic would grow with the size of the cluster.
 const maxActiveScalers = 3
 
-// A scaler is one member's part. Run's goroutine owns it.
+// A scaler holds one member's autoscaling state. It is owned by the goroutine that calls Run.
 type scaler struct {
 	Policy
 	db          *kvstore.DB
 	provisioner Provisioner
 	self        string
-	calls       sync.WaitGroup // of the provisioner
+	calls       sync.WaitGroup // running provisioner calls
 
-	// The newest epoch and intent, and when this member first saw them.
+	// epoch and intent are the latest that this member has read. epochSeen starts the cool-down, and intentSeen is
+	// when the intent last changed.
 	epoch                 uint64
 	intent                intent
 	epochSeen, intentSeen time.Time
-	// owners are those of that epoch. Standbys that come and go begin no new cool-down.
+	// owners lists the data-owning members in epoch. It keeps standbys that join or leave from restarting the
+	// cool-down.
 	owners []ring.Node
 
-	lastProgress time.Time             // when the intent was last seen to get on
-	trends       map[string]*loadTrend // by data centre, within the epoch
+	// lastProgress is when the current order was last seen to make progress.
+	lastProgress time.Time
+	// trends holds the load trend of each data centre. It is reset whenever the cool-down restarts.
+	trends map[string]*loadTrend
 }
 
-// Run does this member's part until ctx ends or db is closed, and then returns nil. Call it once on
-// every member, proxies too; the node need not be ready. It fails with kvstore.ErrInvalid if the
-// policy cannot work, or as soon as its Max is below the cluster's N. It logs and outlasts all other
-// trouble.
+// Run takes part in autoscaling until ctx is done or db is closed, and then returns nil. Call it once on every
+// member, including proxies. The node need not be ready. Run fails with kvstore.ErrInvalid if the policy is
+// invalid, or as soon as Policy.Max is below the cluster's N. It logs all other errors and continues.
 //
 // With kvstore.Options.Owners the provisioner must be nil. Run then promotes standbys and demotes
 // owners, and leaves it to the platform to start and stop instances.
@@ -61,7 +64,7 @@ func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisi
 	status, err := db.Status(ctx)
 	s := &scaler{Policy: policy.withDefaults(), db: db, provisioner: provisioner, self: status.NodeID}
 	defer s.calls.Wait()
-	// Members that start together should not propose at the same moments.
+	// Stagger the members, so that members that start together do not propose at the same time.
 	next := run.Now().Add(time.Duration(ring.Token(s.self) % uint64(s.Interval)))
 	logged := ""
 	for !errors.Is(err, kvstore.ErrClosed) && ctx.Err() == nil {
@@ -82,7 +85,7 @@ func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisi
 	return nil
 }
 
-// runOnce does what is due. An error says why it has to wait.
+// runOnce runs one iteration of the scaling loop. An error is the reason why scaling has to wait.
 func (s *scaler) runOnce(ctx context.Context) error {
 	switch err := s.refreshIntent(ctx); {
 	case err != nil || !s.isActive():
@@ -94,21 +97,24 @@ func (s *scaler) runOnce(ctx context.Context) error {
 	return s.continueOrder(ctx)
 }
 
-// isActive reports whether this member is one of the first by ID, or is named by an open intent.
+// isActive reports whether this member should drive scaling. That is true of the first maxActiveScalers members by
+// ID, of the member executing the current step, and of a node that has been ordered to leave.
 func (s *scaler) isActive() bool {
 	nodes := s.db.Ring().Nodes()
-	if s.usesStandbys() { // standbys come and go
+	if s.usesStandbys() {
+		// Consider only owners, because standbys may disappear at any time.
 		nodes = s.owners
 	} else if s.intent.Step != stepIdle {
 		if s.intent.NodeID == s.self {
-			return s.intent.Step == stepLeave // it is for others to stop it
+			// The order's node leaves by itself, but another member must stop it.
+			return s.intent.Step == stepLeave
 		}
 		nodes = slices.DeleteFunc(slices.Clone(nodes), func(n ring.Node) bool { return n.ID == s.intent.NodeID })
 	}
 	return s.intent.Actor == s.self || slices.ContainsFunc(nodes[:min(maxActiveScalers, len(nodes))], func(n ring.Node) bool { return n.ID == s.self })
 }
 
-// refreshIntent takes in the newest epoch. It asks nobody.
+// refreshIntent loads the latest epoch and intent from local state, without contacting other members.
 func (s *scaler) refreshIntent(ctx context.Context) error {
 	b, epoch, err := bridge.MemberOf(s.db).Intent(ctx)
 	if err != nil {
@@ -128,8 +134,8 @@ func (s *scaler) refreshIntent(ctx context.Context) error {
 	return err
 }
 
-// swapIntent agrees on the next intent, unless there was any epoch since the last read. So nothing comes
-// of a conclusion that was drawn from other members than the present ones.
+// swapIntent replaces the cluster's intent with next, unless the epoch has changed since refreshIntent. A decision
+// based on an outdated membership therefore has no effect.
 func (s *scaler) swapIntent(ctx context.Context, next intent) (swapped bool, err error) {
 	swapped, err = bridge.MemberOf(s.db).SwapIntent(ctx, s.epoch, next.encode())
 	if swapped && next.Step != s.intent.Step {

@@ -9,15 +9,15 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// usesStandbys reports whether the scaler changes the roles of members, instead of calling a provisioner.
+// usesStandbys reports whether the scaler promotes and demotes members instead of calling a provisioner.
 func (s *scaler) usesStandbys() bool { return s.provisioner == nil }
 
 func (s *scaler) currentOwners() []ring.Node {
 	return slices.DeleteFunc(slices.Clone(s.db.Ring().Nodes()), func(n ring.Node) bool { return n.Weight == 0 })
 }
 
-// changeRole carries an order out by a change of one weight. The members finish that by themselves, and take
-// another standby if this one will not do. So the intent only sees to it that one member decides.
+// changeRole executes an order by changing one member's weight. The cluster completes the change by itself, and
+// picks another standby if the chosen one fails. The intent only ensures that a single member makes the decision.
 func (s *scaler) changeRole(ctx context.Context, status kvstore.Status, owners []nodeLoad, o Order, want orderStep) error {
 	weight := 0.0
 	if want == stepStart {

@@ -7,17 +7,18 @@ import (
 	"example.com/kvstore"
 )
 
-// A loadTrend is what all measurements of a data centre have asked for since some time.
+// A loadTrend is a run of consecutive measurements of a data centre that all call for the same action.
 type loadTrend struct {
 	want   orderStep
 	reason string
 	since  time.Time
 
 	measurements int
-	sums         map[[2]string]float64 // by figure and node
+	sums         map[[2]string]float64 // keyed by metric name and node ID
 }
 
-// updateTrend gives the trend after a measurement that began at some time. t may be nil.
+// updateTrend adds a measurement to t and returns it. It starts a new trend if t is nil or called for a different
+// action.
 func (p Policy) updateTrend(t *loadTrend, began time.Time, nodes []nodeLoad, n int) *loadTrend {
 	want, reason := p.recommendStep(nodes, n)
 	if t == nil || t.want != want {
@@ -33,9 +34,9 @@ func (p Policy) updateTrend(t *loadTrend, began time.Time, nodes []nodeLoad, n i
 	return t
 }
 
-// checkRemainingCapacity fails if a plan would push a node above a band, so that the cluster would grow again.
-// It takes a node's load to be in proportion to its partitions. It goes by the whole trend, since
-// some single measurement would pass sooner or later.
+// checkRemainingCapacity returns an error if plan would push a node above a band, which would make the cluster grow
+// again. It assumes that a node's load is proportional to its partitions. It averages over the whole trend, because
+// some single measurement would eventually pass by chance.
 func (p Policy) checkRemainingCapacity(t *loadTrend, plan kvstore.Plan) error {
 	for _, f := range p.enabledMetrics() {
 		for _, m := range plan.Members {

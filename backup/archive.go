@@ -12,17 +12,20 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// An Archive reads what nodes with kvstore.Options.Archive have written, also while they go on. It needs no node,
-// never writes to the bucket, and has nothing to close. Its errors are those of kvstore.RestoreFrom, and
-// kvstore.ErrUnavailable for a bucket that cannot be read: it repeats a request for a minute, or the first one for
-// 5 s. It is safe for concurrent use.
+// An Archive reads the continuous backup that nodes write with kvstore.Options.Archive, even while they are
+// running. It needs no node, never writes to the bucket, and does not need to be closed. It is safe for concurrent
+// use.
+//
+// Its methods return the same errors as kvstore.RestoreFrom, and kvstore.ErrUnavailable if the bucket cannot be
+// read. Failed requests are retried for a minute, except for the first request, which is retried for 5 s.
 type Archive struct {
 	remote  *archive.Remote
 	cluster string
 	catalog atomic.Pointer[archive.Catalog]
 }
 
-// Open reads the list of an archive's contents. keys is nil only for one that is not encrypted.
+// Open reads the catalog of the archive in b. keys holds the encryption keys, and is nil for an unencrypted
+// archive.
 func Open(ctx context.Context, b kvstore.Bucket, keys [][]byte) (*Archive, error) {
 	if ctx == nil || b == nil {
 		return nil, errs.Invalidf("reading an archive needs a context and a bucket")
@@ -44,14 +47,14 @@ func Open(ctx context.Context, b kvstore.Bucket, keys [][]byte) (*Archive, error
 	return a, nil
 }
 
-// Of gives the part of one cluster: see kvstore.RestoreFrom.ClusterID.
+// Of returns the part of the archive that one cluster wrote. See kvstore.RestoreFrom.ClusterID.
 func (a *Archive) Of(clusterID string) *Archive {
 	part := &Archive{remote: a.remote, cluster: clusterID}
 	part.catalog.Store(a.catalog.Load())
 	return part
 }
 
-// viewAt looks at the bucket again unless the time is known to be covered.
+// viewAt returns the archive's state at time t. It lists the bucket again unless the cached catalog covers t.
 func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.View, error) {
 	if ctx == nil {
 		return nil, errs.Invalidf("the context is nil")
@@ -69,20 +72,20 @@ func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.View, error
 	return c.View(a.cluster, at, run.Now().UnixMilli())
 }
 
-// Contents are what Archive.Check has found.
+// Contents is the result of Archive.Check.
 type Contents struct {
-	// Every time from RestorableFrom to RestorableUntil can be restored, but for the Gaps. While the cluster is idle,
-	// RestorableUntil is up to 20 minutes old.
+	// Any time from RestorableFrom to RestorableUntil can be restored, except within Gaps. While the cluster is
+	// idle, RestorableUntil may be up to 20 minutes old.
 	RestorableFrom, RestorableUntil time.Time
 	Gaps                            []kvstore.Gap
-	// Clusters has the id of each one that has written there, the newest last.
+	// Clusters lists the IDs of the clusters that have written to the archive, oldest first.
 	Clusters []string
 	Objects  int
 	Bytes    int64
 }
 
-// Check reads and authenticates every object. The error is nil only if all are sound and the latest state can be
-// restored. The result is of use all the same.
+// Check reads and authenticates every object. The error is nil only if all objects are intact and the latest state
+// can be restored. The returned Contents is valid even if there is an error.
 func (a *Archive) Check(ctx context.Context) (Contents, error) {
 	c, objects, bytes, err := a.remote.Check(ctx, a.cluster)
 	found := Contents{Objects: objects, Bytes: bytes}
@@ -99,7 +102,7 @@ func (a *Archive) Check(ctx context.Context) (Contents, error) {
 	return found, err
 }
 
-// String has a line for the size, one for the times and one for each gap.
+// String formats the size, the restorable period and each gap on separate lines.
 func (c Contents) String() string {
 	format := func(t time.Time) string { return archive.Format(t.UnixMilli()) }
 	text := fmt.Sprintf("%d objects, %.1f MB\n", c.Objects, float64(c.Bytes)/1e6)

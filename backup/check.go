@@ -1,9 +1,9 @@
-// Package backup reads archives and copies of nodes, without a node.
+// Package backup reads archives and node backups without opening a node.
 //
-// Open gives an Archive, which shows the keys of any time, takes bad writes back, and checks itself.
+// Open returns an Archive, which can read keys as of any covered time, undo bad writes, and verify itself.
 //
-// kvstore.DB.Backup copies one node, which holds only its own partitions and may have missed writes.
-// Check tells whether some copies together hold a whole cluster, and kvstore.Restore makes one of them.
+// kvstore.DB.Backup copies one node, which holds only its own partitions and may have missed writes. Check reports
+// whether a set of such copies contains all of a cluster's data, and kvstore.Restore builds a cluster from them.
 package backup
 
 import (
@@ -25,57 +25,58 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Options are the settings of Check, which also works with nil.
+// Options configures Check. A nil *Options selects the defaults.
 type Options struct {
 	// ColdDir is the kvstore.Options.ColdDir of stopped nodes. Backups and checkpoints need none.
 	ColdDir string
-	// Before is as in kvstore.RestoreOptions: it chooses among incremental backups.
+	// Before selects among incremental backups, as in kvstore.RestoreOptions.
 	Before time.Time
-	// FS holds the directories; default the operating system's.
+	// FS is the file system that holds the directories. The default is the operating system's.
 	FS vfs.FS
 }
 
-// A Set is what Check found in some directories.
+// A Set is the result of Check for a set of backup directories.
 type Set struct {
-	// Copies has one for each directory, or two: see Check.
+	// Copies has one entry per directory. A directory of incremental backups may have two; see Check.
 	Copies []Copy
-	// AsOf is the moment before which they hold every write that a quorum acknowledged. It is zero
-	// if there are Gaps, or if nothing tells the time.
+	// AsOf is the time before which the copies contain every write that a quorum acknowledged. It is zero if there
+	// are Gaps, or if the time is unknown.
 	AsOf time.Time
-	// Gaps say, in sentences, why acknowledged writes may be missing; Notes, what else to know.
+	// Gaps lists human-readable reasons why acknowledged writes may be missing. Notes lists other remarks.
 	Gaps, Notes []string
 }
 
 // A Copy is a backup, a checkpoint or the directory of a stopped node.
 type Copy struct {
 	Dir string
-	// Err is why it cannot be restored. The fields below Files are then empty.
+	// Err is the reason why the copy cannot be restored. If it is set, the fields after Files are empty.
 	Err error
-	// Files is the result of verifying them; nil if that could not be done.
+	// Files is the result of verifying the copy's files, or nil if they could not be verified.
 	Files *lsm.Report
 
 	NodeID, Cluster string
-	// ClusterID tells clusters of the same name apart.
+	// ClusterID distinguishes clusters with the same name.
 	ClusterID string
 	Epoch     uint64
-	// Taken is when the copy began. For a stopped node, one that was not ready, or a copy made by
-	// version 0.2.0 or before it is Estimated: about the time of its last write.
+	// Taken is when the copy began. If Estimated is set, it is the approximate time of the last write instead. That
+	// applies to a stopped node, a node that was not ready, and a copy made by version 0.2.0 or earlier.
 	Taken     time.Time
 	Estimated bool
-	// Partitions and Lacking are as in kvstore.MemberStatus, at that time.
+	// Partitions and Lacking are the node's kvstore.MemberStatus values at the time of the copy.
 	Partitions, Lacking int
 }
 
-// Check verifies every byte of backups, checkpoints or directories of stopped nodes, and judges
-// whether together they hold a whole cluster. It starts no node and writes nothing. A directory of
-// kvstore.DB.BackupIncremental stands for its newest backup and, if that lacks data, also for its
-// newest complete one.
+// Check verifies every byte of the given backups, checkpoints or directories of stopped nodes, and determines
+// whether together they contain all of a cluster's data. It starts no node and writes nothing. For a directory
+// written by kvstore.DB.BackupIncremental, it checks the newest backup and, if that lacks data, also the newest
+// complete backup.
 //
-// They are whole if each partition has so many complete owners among them that no write at Quorum or
-// LocalQuorum can have missed all: two of three. With SloppyQuorum it takes every member.
+// The set is complete if it includes enough complete owners of each partition that every write at Quorum or
+// LocalQuorum reached one of them, such as two of three. With SloppyQuorum it must include every member.
 //
-// The error is nil if all are sound and the set is whole. Otherwise it is kvstore.ErrDataLoss
-// for Gaps, and what Restore would say of the directories. The result is of use all the same.
+// The error is nil if all copies are intact and the set is complete. Otherwise it wraps kvstore.ErrDataLoss if
+// there are Gaps, and the errors that Restore would return for the directories. The returned Set is valid even if
+// there is an error.
 func Check(dirs []string, o *Options) (Set, error) {
 	if len(dirs) == 0 {
 		return Set{}, errs.Invalidf("name at least one directory to check")
@@ -122,7 +123,7 @@ func Check(dirs []string, o *Options) (Set, error) {
 	return set, errors.Join(failed...)
 }
 
-// String is a table of the copies, and the moment up to which they are whole.
+// String formats the copies as a table, followed by the time up to which the set is complete.
 func (s Set) String() string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)

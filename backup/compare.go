@@ -17,43 +17,44 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// CompareOptions are the settings of Compare, which works with nil. The functions are called one at a time.
+// CompareOptions configures Compare, which also accepts nil. The callbacks are never called concurrently.
 type CompareOptions struct {
-	// Differs gets each key on which the two differ.
+	// Differs is called for each key on which the archive and the cluster differ.
 	Differs func(Difference)
-	// Progress gets the counts so far, now and then, and the share of all keys that they are of, from 0 to 1.
+	// Progress is called periodically with the counts so far and the fraction of keys compared, from 0 to 1.
 	Progress func(sofar Comparison, share float64)
 }
 
-// A Difference is a key of which the archive has another state than the cluster.
+// A Difference is a key whose state differs between the archive and the cluster.
 type Difference struct {
 	Key string
-	// Why says, for people, what each of them has.
+	// Why is a human-readable description of the difference.
 	Why string
 }
 
-// A Comparison is what Compare has found.
+// A Comparison is the result of Compare.
 type Comparison struct {
-	// At is the time up to which the archive claims every write.
+	// At is the time up to which the archive should contain every write.
 	At time.Time
-	// Keys are those with a value on either side. Of these, Changed are left out because they were written since At or
-	// expire about now, and Differing are the Differences.
+	// Keys counts the keys with a value in the archive or the cluster. Changed counts the keys that were skipped
+	// because they were written after At or expire around now. Differing counts the keys that differ.
 	Keys, Changed, Differing int
 }
 
-// String is one line.
+// String returns a one-line summary.
 func (c Comparison) String() string {
 	return fmt.Sprintf("compared %d keys with the cluster: %d differ, and %d have changed since %s", c.Keys, c.Differing, c.Changed, archive.Format(archive.MillisOf(c.At)))
 }
 
-// progressEvery is how many keys are passed between two calls of CompareOptions.Progress.
+// progressEvery is the number of keys compared between calls of CompareOptions.Progress.
 const progressEvery = 1024
 
-// Compare walks the archive's latest state and a running cluster side by side. It fails with kvstore.ErrDataLoss if they
-// differ on a key that has not changed since the archive's time. Unlike Check it so finds writes that never got there.
+// Compare compares the archive's latest state with a running cluster. It fails with kvstore.ErrDataLoss if they
+// differ on a key that has not changed since the archive's time. Unlike Check, it therefore detects writes that
+// never reached the archive.
 //
-// The cluster may be under load. Compare reads as much as a Scan of each, in bounded memory, and then looks once more at
-// the keys that seem to differ. kv must be allowed to read all keys.
+// The cluster may be under load. Compare scans both sides once, in bounded memory, and rechecks the keys that
+// appear to differ. kv must have permission to read all keys.
 func (a *Archive) Compare(ctx context.Context, kv kvstore.KV, o *CompareOptions) (Comparison, error) {
 	if ctx == nil || kv == nil {
 		return Comparison{}, errs.Invalidf("Compare needs a context and the cluster")
@@ -66,7 +67,8 @@ func (a *Archive) Compare(ctx context.Context, kv kvstore.KV, o *CompareOptions)
 	return c.Comparison, err
 }
 
-// A archiveMismatchError is kvstore.ErrDataLoss without the text of that, which advises a restore. Here the cluster is sound.
+// An archiveMismatchError wraps kvstore.ErrDataLoss but replaces its text. That text advises a restore, whereas
+// here the archive is at fault and the cluster is intact.
 type archiveMismatchError struct{ keys int }
 
 func (e archiveMismatchError) Error() string {
@@ -81,11 +83,11 @@ type comparer struct {
 	Comparison
 	kv kvstore.KV
 
-	suspects     []suspectKey // in the order of a scan
+	suspects     []suspectKey // keys that appear to differ, in scan order
 	suspectBytes int
-	// archiveStalled says that the archive was waited for in vain, so it cannot tell of later deletes.
+	// archiveStalled is set if the archive failed to catch up with the cluster, so it may lack recent deletes.
 	archiveStalled bool
-	// readAllFailed says that a read from all owners has failed.
+	// readAllFailed is set once a read at level All has failed. Later reads use Quorum.
 	readAllFailed bool
 }
 
@@ -125,7 +127,7 @@ func (c *comparer) run(ctx context.Context) error {
 	return c.recheckSuspects(ctx)
 }
 
-// archiveStatus gives what the cluster says of its archive, if kv can tell.
+// archiveStatus returns the cluster's archive status, if c.kv can report it.
 func (c *comparer) archiveStatus(ctx context.Context) (_ kvstore.ArchiveStatus, known bool) {
 	node, ok := c.kv.(statusProvider)
 	if !ok {
@@ -135,36 +137,39 @@ func (c *comparer) archiveStatus(ctx context.Context) (_ kvstore.ArchiveStatus, 
 	return s.Archive, err == nil && s.Archive.ClusterID != ""
 }
 
-// expiryMargin is by how much this machine's clock may differ from the cluster's.
+// expiryMargin is the clock skew allowed between this machine and the cluster when checking for expiry.
 const expiryMargin = time.Minute
 
-// mayHaveChanged reports whether an item was written after the archive's time, or one side may judge it expired.
+// mayHaveChanged reports whether an item was written after the archive's time, or may count as expired on one side.
 func (c *comparer) mayHaveChanged(it kvstore.Item) bool {
 	return it.Modified.After(c.Comparison.At) || (it.Found() && !it.Expires.IsZero() && it.Expires.Before(run.Now().Add(expiryMargin)))
 }
 
-// matchesLive is same, but for a cluster that merges siblings by a function which the archive does not know.
+// matchesLive reports whether an archived item matches the cluster's item. It compares siblings individually,
+// because the cluster may merge them with a function that the archive does not know.
 func matchesLive(archived, live kvstore.Item) bool {
 	ours := archived.Siblings()
 	theirs := live.Siblings()
 	switch {
 	case ours == nil && theirs == nil:
 		return sameValueAndExpiry(archived, live)
-	case isMergeable(archived): // its siblings may be merged on one side only
+	case isMergeable(archived):
+		// The siblings of a counter, set or map may have been merged on only one side.
 		return bytes.Equal(archived.Value, live.Value)
 	}
 	return slices.EqualFunc(ours, theirs, sameValueAndExpiry)
 }
 
-// A read of the cluster is repeated so often, and so long apart, which outlasts the restart of a node.
+// A failed read from the cluster is retried for long enough to outlast the restart of a node.
 const maxLiveReadAttempts, liveReadRetryDelay = 60, 500 * time.Millisecond
 
-// waitToRetry pauses, and reports true, if a read that has failed so many times in a row is worth another try.
+// waitToRetry reports whether to retry a read after the given number of consecutive failures. If so, it first
+// sleeps for liveReadRetryDelay.
 func waitToRetry(ctx context.Context, err error, failures int) bool {
 	return kvstore.Retryable(err) && failures < maxLiveReadAttempts && run.Pause(ctx, liveReadRetryDelay) == nil
 }
 
-// scanLive goes on behind the last key after a failure that passes.
+// scanLive scans the cluster. After a transient error it resumes from the last key.
 func (c *comparer) scanLive(ctx context.Context) iter.Seq2[kvstore.Item, error] {
 	return func(yield func(kvstore.Item, error) bool) {
 		var after kvstore.Cursor
@@ -192,7 +197,8 @@ func (c *comparer) scanLive(ctx context.Context) iter.Seq2[kvstore.Item, error] 
 	}
 }
 
-// readLive gets keys from all their owners while it can, since the archive may have a write that only one of them has.
+// readLive reads keys from the cluster. It reads all owners while that works, because the archive may contain a
+// write that only one owner has.
 func (c *comparer) readLive(ctx context.Context, keys []string) ([]kvstore.Item, error) {
 	if !c.readAllFailed {
 		items, err := c.kv.GetMany(ctx, keys, kvstore.All)

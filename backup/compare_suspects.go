@@ -14,28 +14,32 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A scan does not show when a key was deleted, and a write may be stored long after its stamp. So a key that seems to differ
-// is only a suspect. It is read from the cluster, then from the archive when that has caught up, and then from the cluster
-// again. If it has not changed in between, both must have the same.
+// A scan does not show when a key was deleted, and a write may be stored long after its timestamp. A key that
+// appears to differ is therefore only a suspect. It is read from the cluster, then from the archive once the
+// archive has caught up, and then from the cluster again. If the key did not change between the two cluster reads,
+// the archive must match.
 
 const (
-	// Suspects are gathered up to maxSuspectBytes, of which each takes its key and suspectBytes.
+	// Keys that appear to differ are rechecked once they use maxSuspectBytes of memory. Each counts as its length
+	// plus suspectOverheadBytes.
 	maxSuspectBytes, suspectOverheadBytes = 8 << 20, 128
-	// suspectBatchSize is how many are read by one call.
+	// suspectBatchSize is the number of keys that one GetMany call rechecks.
 	suspectBatchSize = 32
-	// catchUpTimeout is how long the archive may take to cover a time, beyond the usual pause between uploads.
+	// catchUpTimeout is how long to wait for the archive to catch up, in addition to the usual interval between
+	// uploads.
 	catchUpTimeout = 30 * time.Second
-	// clockMargin is by how much the times of an archive may be off.
+	// clockMargin is the error allowed in the archive's timestamps.
 	clockMargin = time.Second
 )
 
-// A suspectKey keeps no value, since those may be large.
+// A suspectKey is a key that appears to differ and must be rechecked. It omits the value, which may be large.
 type suspectKey struct {
-	key     string
-	version kvstore.Version // that the cluster had before the archive was waited for
+	key string
+	// version is the key's version in the cluster before the wait for the archive.
+	version kvstore.Version
 }
 
-// recheckSuspects judges the suspects, and forgets them.
+// recheckSuspects rereads the keys that appeared to differ, reports the real differences, and clears c.suspects.
 func (c *comparer) recheckSuspects(ctx context.Context) error {
 	suspects, err := c.filterUnchanged(ctx, c.suspects)
 	c.suspects = nil
@@ -51,7 +55,8 @@ func (c *comparer) recheckSuspects(ctx context.Context) error {
 	for i, s := range suspects {
 		tokens[i] = ring.Token(s.key)
 	}
-	// Both are in the order of a scan, so the archived items of the first suspects are complete when a later one comes.
+	// The suspects and the archive's records are both in scan order. A batch of suspects can therefore be compared
+	// as soon as the scan has passed its last key.
 	archived := map[string]kvstore.Item{}
 	reportNextBatch := func() error {
 		batch := suspects[:min(len(suspects), suspectBatchSize)]
@@ -75,7 +80,7 @@ func (c *comparer) recheckSuspects(ctx context.Context) error {
 	return err
 }
 
-// readSuspects gives what the cluster has of the suspects.
+// readSuspects reads the suspect keys from the cluster.
 func (c *comparer) readSuspects(ctx context.Context, suspects []suspectKey) ([]kvstore.Item, error) {
 	keys := make([]string, len(suspects))
 	for i, s := range suspects {
@@ -84,7 +89,8 @@ func (c *comparer) readSuspects(ctx context.Context, suspects []suspectKey) ([]k
 	return c.readLive(ctx, keys)
 }
 
-// filterUnchanged gives the suspects that the cluster does not know to have changed, with their versions.
+// filterUnchanged drops the suspects that have changed in the cluster, and returns the rest with their current
+// versions.
 func (c *comparer) filterUnchanged(ctx context.Context, suspects []suspectKey) (left []suspectKey, err error) {
 	for batch := range slices.Chunk(suspects, suspectBatchSize) {
 		items, err := c.readSuspects(ctx, batch)
@@ -102,31 +108,36 @@ func (c *comparer) filterUnchanged(ctx context.Context, suspects []suspectKey) (
 	return left, nil
 }
 
-// waitForArchive gives the archive's latest state, once that has all that the cluster has now or is known to stand still.
+// waitForArchive waits until the archive contains all current writes or is known to be stalled, and returns its
+// latest state.
 func (c *comparer) waitForArchive(ctx context.Context) (*archive.View, error) {
 	const poll = 200 * time.Millisecond
 	s, known := c.archiveStatus(ctx)
 	now := run.Now()
 	deadline := run.Now().Add(c.archive.catalog.Load().Silence() + catchUpTimeout)
 	if known && !s.RestorableUntil.IsZero() {
-		now = s.RestorableUntil.Add(s.Behind) // by the cluster's clock
+		// Use the cluster's clock instead of this machine's.
+		now = s.RestorableUntil.Add(s.Behind)
 	}
 	c.archiveStalled = c.archiveStalled || (known && !s.Enabled)
 	for known && !c.archiveStalled && !s.RestorableUntil.After(now.Add(clockMargin)) {
 		if err := run.Pause(ctx, poll); err != nil {
 			return nil, err
 		}
-		s, _ = c.archiveStatus(ctx) // one that fails tells no time
+		// After an error RestorableUntil is zero, so the loop continues.
+		s, _ = c.archiveStatus(ctx)
 		c.archiveStalled = run.Now().After(deadline)
 	}
-	if !known { // this waits as long as an upload may take, and fails if the nodes are neither idle nor current
+	if !known {
+		// Without a status, poll the bucket. viewAt waits as long as an upload may take, and fails if the nodes are
+		// neither idle nor up to date.
 		_, err := c.archive.viewAt(ctx, now.Add(clockMargin/2))
 		c.archiveStalled = err != nil
 	}
 	return c.archive.viewAt(ctx, time.Time{})
 }
 
-// reportDifferences reports the suspects that the cluster still has as before, and the archive otherwise.
+// reportDifferences reports the suspects that are still unchanged in the cluster but differ in the archive.
 func (c *comparer) reportDifferences(ctx context.Context, suspects []suspectKey, archivedItems map[string]kvstore.Item) error {
 	items, err := c.readSuspects(ctx, suspects)
 	if err != nil {
@@ -135,7 +146,8 @@ func (c *comparer) reportDifferences(ctx context.Context, suspects []suspectKey,
 	for i, live := range items {
 		archived := archivedItems[suspects[i].key]
 		wasInFlight := c.archiveStalled && live.Modified.After(archived.Modified) && live.Modified.After(c.Comparison.At.Add(-clockMargin))
-		wasPurged := live.Version.Equal(kvstore.Version{}) // since the first read, or before
+		// The key's tombstone may have been purged before or after the first read.
+		wasPurged := live.Version.Equal(kvstore.Version{})
 		switch {
 		case c.mayHaveChanged(archived) || c.mayHaveChanged(live) || wasInFlight || (!live.Version.Equal(suspects[i].version) && !wasPurged):
 			c.Changed++

@@ -20,18 +20,18 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A Snapshot is a read-only kvstore.KV with the keys of one time, by which it also judges expiries. Levels mean
-// nothing to it, and of siblings it shows the newest.
+// A Snapshot is a read-only kvstore.KV that shows an archive's keys as of one time. Expiry is evaluated at that
+// time too. Consistency levels are ignored, and a key with siblings shows the newest value.
 type Snapshot struct {
 	archive *Archive
 	at      time.Time
-	view    atomic.Pointer[archive.View] // from the first call on
+	view    atomic.Pointer[archive.View] // loaded on first use
 }
 
 var _ kvstore.KV = (*Snapshot)(nil)
 
-// At gives the keys as they were at a time. The zero time stands for what a restore would give now. If the time
-// is not covered, the calls fail. For one that has only just passed they wait some seconds.
+// At returns a snapshot of the keys at time t. The zero time selects the latest restorable state. If the archive
+// does not cover t, the snapshot's methods fail. If t is very recent, they first wait a few seconds for uploads.
 func (a *Archive) At(t time.Time) *Snapshot { return &Snapshot{archive: a, at: t} }
 
 func (s *Snapshot) loadView(ctx context.Context) (*archive.View, error) {
@@ -45,8 +45,8 @@ func (s *Snapshot) loadView(ctx context.Context) (*archive.View, error) {
 	return s.view.Load(), nil
 }
 
-// Reached is the time up to which the snapshot has every write that a quorum acknowledged. It is before the time
-// that was asked for only if the archive ends with nodes that were idle.
+// Reached returns the time up to which the snapshot contains every write that a quorum acknowledged. It is earlier
+// than the requested time only if the nodes were idle when the archive ended.
 func (s *Snapshot) Reached(ctx context.Context) (time.Time, error) {
 	v, err := s.loadView(ctx)
 	if err != nil {
@@ -57,7 +57,7 @@ func (s *Snapshot) Reached(ctx context.Context) (time.Time, error) {
 
 var errStopIteration = errors.New("the caller has ended the loop")
 
-// scanTokenRange gives the keys from the token lo to hi that match, also those without a value.
+// scanTokenRange iterates over the matching keys with tokens from lo to hi, including deleted and expired keys.
 func (s *Snapshot) scanTokenRange(ctx context.Context, lo, hi uint64, matches func(key []byte) bool) iter.Seq2[kvstore.Item, error] {
 	return func(yield func(kvstore.Item, error) bool) {
 		at := s.at
@@ -83,7 +83,8 @@ func (s *Snapshot) scanTokenRange(ctx context.Context, lo, hi uint64, matches fu
 	}
 }
 
-// scanPrefix is items for the keys with a prefix, behind a cursor.
+// scanPrefix iterates over the keys that match the prefix of call and follow its cursor, including deleted and
+// expired keys.
 func (s *Snapshot) scanPrefix(ctx context.Context, call kvstore.Call) iter.Seq2[kvstore.Item, error] {
 	prefix := []byte(call.Prefix)
 	after := []byte(call.Cursor)
@@ -97,7 +98,7 @@ func (s *Snapshot) scanPrefix(ctx context.Context, call kvstore.Call) iter.Seq2[
 	})
 }
 
-// Get is kvstore.DB.Get. It reads one page of each upload that may have the key.
+// Get is like kvstore.DB.Get. It reads one page of each upload that may contain the key.
 func (s *Snapshot) Get(ctx context.Context, key string, _ ...kvstore.GetOption) (kvstore.Item, error) {
 	if key == "" {
 		return kvstore.Item{}, errs.Invalidf("empty key")
@@ -111,7 +112,7 @@ func (s *Snapshot) Get(ctx context.Context, key string, _ ...kvstore.GetOption) 
 	return kvstore.Item{Key: key}, kvstore.ErrNotFound
 }
 
-// GetMany is kvstore.DB.GetMany, and costs as much as a Get of each key.
+// GetMany is like kvstore.DB.GetMany. It costs as much as one Get per key.
 func (s *Snapshot) GetMany(ctx context.Context, keys []string, _ ...kvstore.GetOption) ([]kvstore.Item, error) {
 	items := make([]kvstore.Item, len(keys))
 	failed := make([]error, len(keys))
@@ -124,7 +125,8 @@ func (s *Snapshot) GetMany(ctx context.Context, keys []string, _ ...kvstore.GetO
 	return items, kvstore.NewBatchError(keys, failed, true)
 }
 
-// Scan is kvstore.DB.Scan, but every error ends it. Unless it is of a Group it reads as much as a restore.
+// Scan is like kvstore.DB.Scan, but stops at the first error. Unless it is limited to a Group, it reads as much
+// data as a restore.
 func (s *Snapshot) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	call, bad := kvstore.CallOf(opts)
 	return func(yield func(kvstore.Item, error) bool) {

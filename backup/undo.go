@@ -17,40 +17,42 @@ import (
 	"example.com/kvstore/internal/store"
 )
 
-// undoConcurrency is how many keys are written concurrently.
+// undoConcurrency is the number of keys that are reverted concurrently.
 const undoConcurrency = 16
 
 // An Action is what Undo does about a key.
 type Action string
 
 const (
-	// Restored: the key gets its earlier value and expiry.
+	// Restored means that the key gets its earlier value and expiry back.
 	Restored Action = "restored"
-	// Deleted: the key had no value before, or that would have expired by now.
+	// Deleted means that the key is deleted, because it had no earlier value or that value would have expired by
+	// now.
 	Deleted Action = "deleted"
-	// Skipped: the key stays as it is.
+	// Skipped means that the key is left unchanged.
 	Skipped Action = "skipped"
 )
 
-// Undone tells of one key that has changed in the window.
+// Undone describes what Undo did with one key that changed in the given period.
 type Undone struct {
 	Key    string
 	Action Action
-	// Why says, for people, why it is Skipped.
+	// Why is the human-readable reason if Action is Skipped.
 	Why string
 }
 
-// Undo takes back what was written to a kvstore.Group or kvstore.Prefix after since and up to until, while the cluster
-// serves. Each key gets a new write on the condition that it has not changed since until. Others are skipped, and so
-// are counters, sets, maps and keys with siblings. Keys that have their earlier value are not listed.
+// Undo reverts the writes made to a kvstore.Group or kvstore.Prefix in the period (since, until], while the cluster
+// keeps running. Each key is reverted with a new conditional write. Keys that changed after until are skipped, as
+// are counters, sets, maps and keys with siblings. Keys that already have their earlier value are omitted from the
+// result.
 //
-// It is not atomic. After an error it tells what it has done, and it is safe to repeat. The names of the keys are
-// held in memory.
+// Undo is not atomic. After an error it returns what it has done so far, and it is safe to repeat. It holds the
+// names of the keys in memory.
 func (a *Archive) Undo(ctx context.Context, kv kvstore.KV, since, until time.Time, keys kvstore.ScanOption) ([]Undone, error) {
 	return (&undoOperation{archive: a, kv: kv, since: since, until: until}).run(ctx, keys)
 }
 
-// PlanUndo is the dry run of Undo: it reads the same, and writes nothing.
+// PlanUndo is a dry run of Undo. It makes the same reads, but writes nothing.
 func (a *Archive) PlanUndo(ctx context.Context, kv kvstore.KV, since, until time.Time, keys kvstore.ScanOption) ([]Undone, error) {
 	return (&undoOperation{archive: a, kv: kv, since: since, until: until, dryRun: true}).run(ctx, keys)
 }
@@ -61,12 +63,13 @@ type undoOperation struct {
 	since, until time.Time
 	dryRun       bool
 
-	deleted map[string]time.Time // the keys that were deleted after until, and when
+	// deleted maps each key that was deleted after until to the time of the delete.
+	deleted map[string]time.Time
 	pending []*keyChange
 	done    []Undone
 }
 
-// A keyChange is a key at both ends of the window.
+// A keyChange holds a key's item from each of two scans, and the result of reverting it.
 type keyChange struct {
 	before, after kvstore.Item
 	Undone
@@ -113,13 +116,13 @@ func (u *undoOperation) run(ctx context.Context, keys kvstore.ScanOption) ([]Und
 	return u.done, err
 }
 
-// A statusProvider is a KV that is a node or a client.
+// A statusProvider is a KV that can report the cluster's status, such as a node or a client.
 type statusProvider interface {
 	Status(context.Context) (kvstore.Status, error)
 }
 
-// checkCluster refuses the archive of another cluster, and one that only looks idle, if kv has a status. It then
-// gives the id of the cluster.
+// checkCluster returns the cluster's ID, or "" if u.kv cannot report a status. It fails if the archive belongs to
+// another cluster, or if the archive appears idle but is really lagging.
 func (u *undoOperation) checkCluster(ctx context.Context, reached time.Time) (string, error) {
 	node, ok := u.kv.(statusProvider)
 	if !ok {
@@ -135,7 +138,8 @@ func (u *undoOperation) checkCluster(ctx context.Context, reached time.Time) (st
 	return s.Archive.ClusterID, err
 }
 
-// findLaterDeletes sets deleted. The cluster cannot tell, since it soon forgets a deleted key.
+// findLaterDeletes fills u.deleted from the archive. The cluster cannot provide this, because it purges tombstones
+// quickly.
 func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, cluster string, call kvstore.Call) error {
 	since, err := before.loadView(ctx)
 	if err != nil {
@@ -162,12 +166,13 @@ func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, 
 	return err
 }
 
-// joinScans visits each key of two scans once.
+// joinScans performs a full outer join of two ordered scans, and calls visit once for each key.
 func joinScans(before, after iter.Seq2[kvstore.Item, error], visit func(*keyChange) error) error {
 	next, stop := iter.Pull2(before)
 	defer stop()
 	old, err, more := next()
-	// pass visits the keys that only the first scan has, up to a key or else to its end.
+	// visitUnmatched visits the keys before key that are only in the first scan. An empty key visits all that
+	// remain.
 	visitUnmatched := func(key string) error {
 		for ; err == nil && more && (key == "" || precedesInScan(old.Key, []byte(key))); old, err, more = next() {
 			if err := visit(&keyChange{before: old, after: kvstore.Item{Key: old.Key}}); err != nil {
@@ -195,10 +200,11 @@ func joinScans(before, after iter.Seq2[kvstore.Item, error], visit func(*keyChan
 	return visitUnmatched("")
 }
 
-// precedesInScan reports whether a scan gives one key before another.
+// precedesInScan reports whether key comes before other in scan order.
 func precedesInScan(key string, other []byte) bool { return store.CompareKeys([]byte(key), other) < 0 }
 
-// sameValueAndExpiry reports whether two items have one value and expiry. An expiry that a client has set is late by its way.
+// sameValueAndExpiry reports whether two items have the same value and expiry. Expiries may differ by less than a
+// second, because network latency delays an expiry that a client sets.
 func sameValueAndExpiry(a, b kvstore.Item) bool {
 	if !a.Found() || !b.Found() {
 		return a.Found() == b.Found()
@@ -220,7 +226,7 @@ func (u *undoOperation) revertPending(ctx context.Context) (err error) {
 	return err
 }
 
-// revert takes one change back. It gives no action if there is nothing to do.
+// revert undoes the change to one key. It returns an empty Action if there is nothing to do.
 func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) (_ Action, why string, err error) {
 	const changedSince = "it has changed since"
 	if isMergeable(before) || isMergeable(after) {
@@ -238,7 +244,8 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 	}
 	var condition kvstore.WriteOption = kvstore.IfAbsent
 	unchanged := !after.Found() && !now.Modified.After(u.until)
-	if hasExpired(after) { // a call that finds a value expired may delete it, so only an earlier delete is a change
+	if hasExpired(after) {
+		// A call that finds an expired value may delete it, so only a delete before the expiry counts as a change.
 		unchanged = !now.Modified.After(u.until) || !now.Modified.Before(after.Expires)
 	}
 	if now.Found() {
