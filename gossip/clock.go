@@ -2,12 +2,12 @@ package gossip
 
 import "time"
 
-// clock turns the caller's times into one that only moves forward, and only
+// runningClock turns the caller's times into one that only moves forward, and only
 // while this node runs. A backward jump counts as no time. An event that comes
 // long after the moment Next asked for means that the process was starved,
 // stopped, or that the clock jumped: answers may be lying unread, so the lost
 // time must not count against the other members.
-type clock struct {
+type runningClock struct {
 	last    time.Time     // the caller's time of the last event
 	elapsed time.Duration // time this node has been running
 	started bool
@@ -15,7 +15,7 @@ type clock struct {
 
 // advance moves the clock to now, but not beyond limit, and reports whether
 // time was lost.
-func (c *clock) advance(now time.Time, limit time.Duration) (lost bool) {
+func (c *runningClock) advance(now time.Time, limit time.Duration) (lost bool) {
 	if !c.started {
 		c.last = now
 		c.started = true
@@ -38,22 +38,22 @@ func (c *clock) advance(now time.Time, limit time.Duration) (lost bool) {
 // what it is for a healthy node.
 const maxHealth = 3
 
-// health is Lifeguard's local health multiplier (Dadgar et al. 2017, section
+// localHealth is Lifeguard's local health multiplier (Dadgar et al. 2017, section
 // IV.A): a node that has reason to doubt itself gives the others more time. The
 // score rises when time was lost, when neither a probed member nor any helper
 // answers, and when this node finds itself suspected; it falls with every probe
 // that is answered.
-type health struct {
-	score int
-	late  bool // time was lost since the last round
-	off   bool // for tests: shows what happens without it
+type localHealth struct {
+	score    int
+	lostTime bool // time was lost since the last round
+	off      bool // for tests: shows what happens without it
 }
 
-func (h *health) worse()  { h.score = min(h.score+1, maxHealth) }
-func (h *health) better() { h.score = max(h.score-1, 0) }
+func (h *localHealth) worsen()  { h.score = min(h.score+1, maxHealth) }
+func (h *localHealth) improve() { h.score = max(h.score-1, 0) }
 
-// patience stretches a time-out by the local health.
-func (h *health) patience(d time.Duration) time.Duration {
+// scaleTimeout stretches a time-out by the local health.
+func (h *localHealth) scaleTimeout(d time.Duration) time.Duration {
 	if h.off {
 		return d
 	}

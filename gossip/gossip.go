@@ -66,8 +66,8 @@ const MaxMembers = 4096
 // It is not safe for concurrent use: one goroutine owns it.
 type Gossip struct {
 	config Config
-	clock  clock
-	health health
+	clock  runningClock
+	health localHealth
 	random *rand.Rand
 	now    time.Time // the caller's time of the running event
 
@@ -77,14 +77,14 @@ type Gossip struct {
 	forgotten map[string]bool
 	allowed   func(id string) bool // see Restrict; nil allows all
 
-	round time.Duration // when the next round is due
-	check time.Duration // when unanswered probes go to helpers; 0: nothing to check
+	nextRoundAt     time.Duration // when the next round is due
+	indirectProbeAt time.Duration // when unanswered probes go to helpers; 0: nothing to check
 
-	order   []*member // who is probed next, a shuffled table; may hold gone ones
-	probing []*member // members with an unanswered probe
-	relays  []relay
+	probeOrder []*member // who is probed next, a shuffled table; may hold gone ones
+	probing    []*member // members with an unanswered probe
+	relays     []relayedProbe
 
-	news     []*member // what is told first, see news.go
+	updates  []*member // what is told first, see news.go
 	digestAt int       // where in sorted the next digest goes on
 	foundAt  int       // where in sorted the last entry was about
 	changed  []*member
@@ -114,7 +114,7 @@ func New(c Config) *Gossip {
 	}
 	g.self = &member{
 		id: c.ID, version: version{incarnation: max(c.Incarnation, 1), heartbeat: 1, state: Alive},
-		bodyAt: 1, body: body{c.Addr, slices.Clone(c.Meta)},
+		bodyAt: 1, memberBody: memberBody{c.Addr, slices.Clone(c.Meta)},
 	}
 	g.insert(g.self)
 	return g
@@ -123,15 +123,15 @@ func New(c Config) *Gossip {
 // Tick runs what is due at now and returns what to send. Calling it before Next
 // does no harm.
 func (g *Gossip) Tick(now time.Time) []Message {
-	g.observe(now)
-	if g.check > 0 && g.clock.elapsed >= g.check {
-		g.check = 0
-		g.askHelpers()
+	g.advanceClock(now)
+	if g.indirectProbeAt > 0 && g.clock.elapsed >= g.indirectProbeAt {
+		g.indirectProbeAt = 0
+		g.sendIndirectProbes()
 	}
-	if g.clock.elapsed >= g.round {
+	if g.clock.elapsed >= g.nextRoundAt {
 		g.runRound()
 	}
-	return g.take()
+	return g.takeOutgoing()
 }
 
 // Next returns when Tick wants to run, by the caller's clock. Any event may move
@@ -140,53 +140,53 @@ func (g *Gossip) Next() time.Time {
 	if !g.clock.started {
 		return time.Time{}
 	}
-	return g.clock.last.Add(max(0, g.due()-g.clock.elapsed))
+	return g.clock.last.Add(max(0, g.nextDeadline()-g.clock.elapsed))
 }
 
-func (g *Gossip) due() time.Duration {
-	if g.check > 0 {
-		return min(g.check, g.round)
+func (g *Gossip) nextDeadline() time.Duration {
+	if g.indirectProbeAt > 0 {
+		return min(g.indirectProbeAt, g.nextRoundAt)
 	}
-	return g.round
+	return g.nextRoundAt
 }
 
-// observe begins an event.
-func (g *Gossip) observe(now time.Time) {
+// advanceClock begins an event.
+func (g *Gossip) advanceClock(now time.Time) {
 	g.now = now
-	limit := max(g.clock.elapsed, g.due()+g.config.interval()/2)
+	limit := max(g.clock.elapsed, g.nextDeadline()+g.config.interval()/2)
 	if g.health.off {
 		limit = 1<<63 - 1
 	}
 	if g.clock.advance(now, limit) {
-		g.health.late = true
+		g.health.lostTime = true
 	}
 }
 
 func (g *Gossip) runRound() {
 	g.self.heartbeat++
 	g.self.seen = g.now
-	g.judgeProbes()
-	g.judgeSuspects()
+	g.evaluateProbes()
+	g.expireSuspects()
 
-	first := g.nextInOrder()
+	first := g.nextProbeTarget()
 	if first != nil {
 		g.ping(first, digestBytes)
 	}
 	if second := g.randomMember(first); second != nil {
-		g.ping(second, shortBytes)
+		g.ping(second, shortDigestBytes)
 	}
 	g.pingDead()
 	g.pingSeeds()
 	for _, m := range g.probing {
-		if m.asked != g.clock.elapsed {
+		if m.sentAt != g.clock.elapsed {
 			g.ping(m, 0)
 		}
 	}
 
 	interval := g.config.interval()
-	g.round = g.clock.elapsed + interval*9/10 + time.Duration(g.random.Int64N(int64(interval)/5+1))
+	g.nextRoundAt = g.clock.elapsed + interval*9/10 + time.Duration(g.random.Int64N(int64(interval)/5+1))
 	if len(g.probing) > 0 {
-		g.check = g.clock.elapsed + interval/2
+		g.indirectProbeAt = g.clock.elapsed + interval/2
 	}
 }
 
@@ -228,14 +228,14 @@ func (g *Gossip) pingSeeds() {
 		return
 	}
 	for i, at := 0, g.random.IntN(len(seeds)); i < n; i++ {
-		if addr := seeds[(at+i)%len(seeds)]; !g.livesAt(addr) {
-			g.send(addr, g.appendDigest(g.open(kindPing, 0, ""), digestBytes, nil))
+		if addr := seeds[(at+i)%len(seeds)]; !g.hasLiveMemberAt(addr) {
+			g.send(addr, g.appendDigest(g.newMessage(kindPing, 0, ""), digestBytes, nil))
 		}
 	}
 }
 
-// livesAt reports whether addr is this node's or that of a live member.
-func (g *Gossip) livesAt(addr string) bool {
+// hasLiveMemberAt reports whether addr is this node's or that of a live member.
+func (g *Gossip) hasLiveMemberAt(addr string) bool {
 	for _, m := range g.sorted {
 		if m.addr == addr && m.state == Alive {
 			return true
@@ -251,7 +251,7 @@ func (g *Gossip) SetMeta(meta []byte) error {
 	if len(meta) > MaxMetaBytes {
 		return errMeta
 	}
-	g.note(g.self)
+	g.markChanged(g.self)
 	g.self.meta = slices.Clone(meta)
 	g.self.heartbeat++
 	g.self.bodyAt = g.self.heartbeat
@@ -260,9 +260,9 @@ func (g *Gossip) SetMeta(meta []byte) error {
 
 // Greet returns what tells the node at addr of this one now, as if it were a seed.
 func (g *Gossip) Greet(now time.Time, addr string) []Message {
-	g.observe(now)
-	g.send(addr, g.appendDigest(g.open(kindPing, 0, ""), digestBytes, nil))
-	return g.take()
+	g.advanceClock(now)
+	g.send(addr, g.appendDigest(g.newMessage(kindPing, 0, ""), digestBytes, nil))
+	return g.takeOutgoing()
 }
 
 // SetSeeds replaces the addresses to meet the cluster through. The slice is kept.
@@ -309,7 +309,7 @@ func (g *Gossip) Members() []Member {
 func (g *Gossip) Changes() []Change {
 	var s []Change
 	for _, m := range g.changed {
-		if !m.gone {
+		if !m.removed {
 			s = append(s, Change{m.snapshot(), m.before})
 		}
 		m.changed = false
@@ -318,8 +318,8 @@ func (g *Gossip) Changes() []Change {
 	return s
 }
 
-// note remembers that m is about to change.
-func (g *Gossip) note(m *member) {
+// markChanged remembers that m is about to change.
+func (g *Gossip) markChanged(m *member) {
 	if !m.changed {
 		m.changed = true
 		m.before = m.state
@@ -369,16 +369,16 @@ func (g *Gossip) remove(m *member) {
 	i, _ := g.position([]byte(m.id))
 	g.sorted = slices.Delete(g.sorted, i, i+1)
 	g.count[m.state]--
-	m.gone = true
-	gone := func(m *member) bool { return m.gone }
-	g.order = slices.DeleteFunc(g.order, gone)
+	m.removed = true
+	gone := func(m *member) bool { return m.removed }
+	g.probeOrder = slices.DeleteFunc(g.probeOrder, gone)
 	g.probing = slices.DeleteFunc(g.probing, gone)
-	g.news = slices.DeleteFunc(g.news, gone)
+	g.updates = slices.DeleteFunc(g.updates, gone)
 	g.changed = slices.DeleteFunc(g.changed, gone)
 }
 
-// open begins a message.
-func (g *Gossip) open(k kind, nonce uint64, about string) []byte {
+// newMessage begins a message.
+func (g *Gossip) newMessage(k kind, nonce uint64, about string) []byte {
 	s := g.self
 	return appendHeader(make([]byte, 0, 256), &header{
 		kind: k, nonce: nonce, members: uint64(len(g.sorted)), about: []byte(about),
@@ -392,8 +392,8 @@ func (g *Gossip) send(addr string, body []byte) {
 	g.out = append(g.out, Message{addr, body})
 }
 
-// take ends an event.
-func (g *Gossip) take() []Message {
+// takeOutgoing ends an event.
+func (g *Gossip) takeOutgoing() []Message {
 	out := g.out
 	g.out = nil
 	return out

@@ -53,7 +53,7 @@ func TestLiar(t *testing.T) {
 func liar(t *testing.T, seed uint64, skew time.Duration) (alive, agreed time.Duration) {
 	random := rand.New(rand.NewPCG(seed, 1))
 	values := func(true uint64) uint64 {
-		v := []uint64{0, 1, true, true + 1, true + 1000, true + maxAhead, true + maxAhead + 1, true + maxLeap,
+		v := []uint64{0, 1, true, true + 1, true + 1000, true + maxIncarnationJump, true + maxIncarnationJump + 1, true + maxHeartbeatJump,
 			math.MaxInt32, 1 << 40, 1 << 62, 1<<62 + 1, math.MaxUint64}
 		return v[random.IntN(len(v))]
 	}
@@ -121,7 +121,7 @@ func TestForgedCounters(t *testing.T) {
 	for _, v := range []version{
 		{math.MaxUint64, math.MaxUint64, Dead},
 		{1 << 62, 1 << 40, Dead},
-		{uint64(epoch.UnixMilli()) + maxAhead, 1 << 40, Dead},
+		{uint64(epoch.UnixMilli()) + maxIncarnationJump, 1 << 40, Dead},
 		{uint64(epoch.UnixMilli()), math.MaxInt32, Dead},
 		{uint64(epoch.UnixMilli()), 100_000, Alive},
 	} {
@@ -144,7 +144,7 @@ func TestForgedCounters(t *testing.T) {
 // table is bounded.
 func TestAllocationBounded(t *testing.T) {
 	g := New(Config{ID: "a", Addr: "a:1", Incarnation: 5})
-	liar := &member{id: "liar", version: version{5, 5, Alive}, body: body{addr: "l:1"}, bodyAt: 5}
+	liar := &member{id: "liar", version: version{5, 5, Alive}, memberBody: memberBody{addr: "l:1"}, bodyAt: 5}
 	number := 0
 	ghosts := func() []byte {
 		msg := forge(kindDelta, liar)
@@ -175,7 +175,7 @@ func TestAllocationBounded(t *testing.T) {
 	require.Less(t, allocated(make([]byte, MaxMessageBytes+1)), uint64(4096))
 
 	// The dead make room for the new.
-	g.adopt(g.find([]byte("17")), version{6, 6, Dead})
+	g.setVersion(g.find([]byte("17")), version{6, 6, Dead})
 	m := *liar
 	m.id = "new"
 	g.Step(epoch, forge(kindDelta, liar, &m))
@@ -187,7 +187,7 @@ func TestAllocationBounded(t *testing.T) {
 // Fields added by later versions are skipped.
 func TestUnknownFieldsSkipped(t *testing.T) {
 	g := New(Config{ID: "a", Addr: "a:1"})
-	b := &member{id: "b", version: version{3, 4, Alive}, body: body{"b:1", []byte("meta")}, bodyAt: 2}
+	b := &member{id: "b", version: version{3, 4, Alive}, memberBody: memberBody{"b:1", []byte("meta")}, bodyAt: 2}
 	msg := forge(kindPing, b)
 	msg = append(msg[:len(msg)-1], 3, 'n', 'e', 'w') // an extension in the header
 	start := len(msg)
@@ -233,8 +233,8 @@ func TestMergeIsAJoin(t *testing.T) {
 				State(rapid.IntRange(1, 3).Draw(t, "state")),
 			}
 			at := rapid.Uint64Range(1, v.heartbeat).Draw(t, "bodyAt")
-			m := &member{id: "m", version: v, bodyAt: at, body: body{addr: fmt.Sprint(v.incarnation, ".", at)}}
-			entries = append(entries, forge(kindDelta, &member{id: "x", version: version{1, 1, Alive}, body: body{addr: "x"}, bodyAt: 1}, m))
+			m := &member{id: "m", version: v, bodyAt: at, memberBody: memberBody{addr: fmt.Sprint(v.incarnation, ".", at)}}
+			entries = append(entries, forge(kindDelta, &member{id: "x", version: version{1, 1, Alive}, memberBody: memberBody{addr: "x"}, bodyAt: 1}, m))
 		}
 		table := func(order [][]byte) member {
 			g := New(Config{ID: "a", Addr: "a:1"})
@@ -242,7 +242,7 @@ func TestMergeIsAJoin(t *testing.T) {
 				g.Step(epoch, e)
 			}
 			m := *g.find([]byte("m"))
-			return member{id: m.id, version: m.version, bodyAt: m.bodyAt, body: m.body}
+			return member{id: m.id, version: m.version, bodyAt: m.bodyAt, memberBody: m.memberBody}
 		}
 		want := table(entries)
 		shuffled := rapid.Permutation(append(entries, entries...)).Draw(t, "order")

@@ -62,9 +62,9 @@ func (v version) compare(w version) int {
 	return cmp.Or(cmp.Compare(v.incarnation, w.incarnation), cmp.Compare(v.heartbeat, w.heartbeat), cmp.Compare(v.state, w.state))
 }
 
-// A body is what changes rarely: it travels only when the other side lacks it.
+// A memberBody is what changes rarely: it travels only when the other side lacks it.
 // Within one incarnation it is named by the heartbeat at which it was set.
-type body struct {
+type memberBody struct {
 	addr string
 	meta []byte
 }
@@ -73,7 +73,7 @@ type body struct {
 // clock (see clock.go).
 type member struct {
 	version
-	body
+	memberBody
 	id     string
 	bodyAt uint64 // heartbeat at which body was set; 0: this incarnation's body is not known
 	seen   time.Time
@@ -81,15 +81,15 @@ type member struct {
 	probe // the question put to it, if any (probe.go)
 
 	suspectAt time.Duration // when this version became suspect here
-	sends     int           // how often this news still goes out (news.go)
+	sendsLeft int           // how often this news still goes out (news.go)
 	queued    bool          // in Gossip.news
 	changed   bool          // in Gossip.changed
 	before    State         // its state at the last call of Changes
-	gone      bool          // no longer in the table
+	removed   bool          // no longer in the table
 }
 
-// lacks reports whether a record known up to (incarnation, bodyAt) misses m's body.
-func (m *member) lacks(incarnation, bodyAt uint64) bool {
+// hasNewerBody reports whether a record known up to (incarnation, bodyAt) misses m's body.
+func (m *member) hasNewerBody(incarnation, bodyAt uint64) bool {
 	return incarnation < m.incarnation || (incarnation == m.incarnation && bodyAt < m.bodyAt)
 }
 

@@ -12,9 +12,9 @@ const (
 	MaxMetaBytes    = 512
 	MaxMessageBytes = 64 << 10 // no longer message is accepted
 
-	digestBytes = 1000     // a round's message: fits one packet
-	shortBytes  = 400      // its second message: news, and the whole table of a small cluster
-	replyBytes  = 32 << 10 // a reply that carries bodies
+	digestBytes      = 1000     // a round's message: fits one packet
+	shortDigestBytes = 400      // its second message: news, and the whole table of a small cluster
+	replyBytes       = 32 << 10 // a reply that carries bodies
 
 	formatVersion = 1
 )
@@ -29,11 +29,11 @@ const (
 type kind uint8
 
 const (
-	kindPing  kind = 1 + iota // a probe with a digest; answered by an ack with the same nonce
-	kindAck                   // what the digest lacked, what it had more of, and fresh news
-	kindDelta                 // bodies the other side asked for
-	kindAsk                   // please probe the member named in about
-	kindVouch                 // the member named in about has answered me
+	kindPing        kind = 1 + iota // a probe with a digest; answered by an ack with the same nonce
+	kindAck                         // what the digest lacked, what it had more of, and fresh news
+	kindDelta                       // bodies the other side asked for
+	kindPingRequest                 // please probe the member named in about
+	kindIndirectAck                 // the member named in about has answered me
 )
 
 // A header opens every message: who speaks, and its own version.
@@ -114,8 +114,8 @@ func appendEntry(b []byte, m *member, full bool) []byte {
 	return b
 }
 
-// appendWant appends an entry that asks for everything about id.
-func appendWant(b []byte, id []byte) []byte {
+// appendMemberRequest appends an entry that asks for everything about id.
+func appendMemberRequest(b []byte, id []byte) []byte {
 	b = append(b, 0, byte(1+1+len(id)+8+2), byte(Alive))
 	b = appendString(b, id)
 	return append(b, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
@@ -193,7 +193,7 @@ func (r *reader) header(h *header) {
 		r.bad = true
 	}
 	h.kind = kind(r.byte())
-	if h.kind < kindPing || h.kind > kindVouch {
+	if h.kind < kindPing || h.kind > kindIndirectAck {
 		r.bad = true
 	}
 	h.nonce = r.uint64()

@@ -11,33 +11,33 @@ import (
 // 2002, section 4.1); after that it is a line in the digest like any other.
 const sendsPerDoubling = 3
 
-func (g *Gossip) tell(m *member) {
+func (g *Gossip) queueUpdate(m *member) {
 	if m == g.self {
 		return // every header tells it
 	}
-	m.sends = sendsPerDoubling * bits.Len(uint(len(g.sorted)))
+	m.sendsLeft = sendsPerDoubling * bits.Len(uint(len(g.sorted)))
 	if !m.queued {
 		m.queued = true
-		g.news = slices.Insert(g.news, 0, m)
+		g.updates = slices.Insert(g.updates, 0, m)
 	}
 }
 
-// appendNews appends news, except about skip, until b reaches limit.
-func (g *Gossip) appendNews(b []byte, limit int, skip *member) []byte {
-	for range len(g.news) {
+// appendUpdates appends news, except about skip, until b reaches limit.
+func (g *Gossip) appendUpdates(b []byte, limit int, skip *member) []byte {
+	for range len(g.updates) {
 		mark := len(b)
-		m := g.news[0]
+		m := g.updates[0]
 		if m != skip {
 			b = appendEntry(b, m, false)
 			if len(b) > limit {
 				return b[:mark]
 			}
-			m.sends--
+			m.sendsLeft--
 		}
-		g.news = g.news[1:]
-		m.queued = m.sends > 0
+		g.updates = g.updates[1:]
+		m.queued = m.sendsLeft > 0
 		if m.queued {
-			g.news = append(g.news, m)
+			g.updates = append(g.updates, m)
 		}
 	}
 	return b
@@ -46,7 +46,7 @@ func (g *Gossip) appendNews(b []byte, limit int, skip *member) []byte {
 // appendDigest appends news, up to half of what is left, then the other members
 // in turn, so that many digests together show the whole table.
 func (g *Gossip) appendDigest(b []byte, limit int, skip *member) []byte {
-	b = g.appendNews(b, (len(b)+limit)/2, skip)
+	b = g.appendUpdates(b, (len(b)+limit)/2, skip)
 	for range len(g.sorted) {
 		if g.digestAt >= len(g.sorted) {
 			g.digestAt = 0

@@ -93,7 +93,7 @@ func (w *world) start(c Config) *node {
 	}
 	w.byAddr[c.Addr] = n
 	n.clock.advance(w.now, 0)
-	n.round = time.Duration(w.random.Int64N(int64(n.config.interval()))) // phases differ
+	n.nextRoundAt = time.Duration(w.random.Int64N(int64(n.config.interval()))) // phases differ
 	w.schedule(n)
 	return n
 }
@@ -120,7 +120,7 @@ func (g *Gossip) introduce(other *Gossip) {
 		return
 	}
 	o := other.self
-	m := &member{id: o.id, version: o.version, body: o.body, bodyAt: o.bodyAt, seen: g.clock.last}
+	m := &member{id: o.id, version: o.version, memberBody: o.memberBody, bodyAt: o.bodyAt, seen: g.clock.last}
 	g.sorted = append(g.sorted, m)
 	if len(g.sorted) > 1 && g.sorted[len(g.sorted)-2].id > m.id {
 		slices.SortFunc(g.sorted, func(a, b *member) int { return strings.Compare(a.id, b.id) })

@@ -83,36 +83,36 @@ type Message struct {
 // An Agent is one node's part in agreeing epochs. It does no I/O, reads no clock and is
 // not safe for concurrent use; what it returns depends on its inputs alone.
 type Agent struct {
-	cfg   Config
-	rng   *rand.Rand
-	now   time.Time
-	fx    Effects
-	chain []*Epoch
-	hash  [32]byte // of the newest epoch
-	me    int      // own place among its members, -1: not a member
-	news  news
+	cfg       Config
+	rng       *rand.Rand
+	now       time.Time
+	fx        Effects
+	chain     []*Epoch
+	hash      [32]byte // of the newest epoch
+	selfIndex int      // own place among its members, -1: not a member
+	encoded   encodedEpoch
 
 	// The epoch after the newest.
-	acceptor acceptor
-	dirty    bool      // acceptor or fenced changed and are not in fx yet
-	fenced   bool      // promised for a join; durable
-	patience time.Time // when a fenced member decides the epoch itself
-	hurried  bool      // a call has waited for that
-	attempt  *attempt  // nil: not proposing
-	round    uint64    // highest heard of
-	failures int       // attempts given up since the newest epoch
-	after    time.Time // no attempt for joiners starts before
+	acceptor      acceptor
+	dirty         bool          // acceptor or fenced changed and are not in fx yet
+	fenced        bool          // promised for a join; durable
+	fenceDeadline time.Time     // when a fenced member decides the epoch itself
+	fenceAwaited  bool          // a call has waited for that
+	attempt       *epochAttempt // nil: not proposing
+	round         uint64        // highest heard of
+	failures      int           // attempts given up since the newest epoch
+	nextAttemptAt time.Time     // no attempt for joiners starts before
 
 	joiners      []joiner // waiting to become members, through this one, if they are reached
 	replacements []joiner // waiting to take the places of members that are gone
 	hasData      bool     // some member has data, or a standby joins: either takes a Movable epoch
 	proposal     *Epoch   // see Propose; nil if there is none
-	proposed     time.Time
-	addr         map[uint64]string
-	fetch        fetch
-	join         join
+	proposedAt   time.Time
+	lastAddrs    map[uint64]string
+	fetch        epochFetch
+	join         joinState
 
-	founding founding
+	bootstrap bootstrapState
 }
 
 // NewAgent returns an agent that goes on where the one that left State and Chain stopped.
@@ -126,8 +126,8 @@ func NewAgent(cfg Config) (*Agent, error) {
 	if cfg.Terms.Expect > 0 && cfg.Survey == nil {
 		return nil, errors.New("topology: Terms.Expect needs a Survey")
 	}
-	a := &Agent{cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, cfg.Self.UID)), me: -1, addr: make(map[uint64]string)}
-	a.founding.roll = roll{told: map[string]time.Time{}, answers: map[string]presence{}}
+	a := &Agent{cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, cfg.Self.UID)), selfIndex: -1, lastAddrs: make(map[uint64]string)}
+	a.bootstrap.rollCall = rollCall{advertised: map[string]time.Time{}, answers: map[string]rollCallAnswer{}}
 	for _, e := range cfg.Chain {
 		if !e.supersedes(a.Current(), a.hash) {
 			return nil, fmt.Errorf("%w: epoch %d does not continue the chain", ErrCorrupt, e.Number)
@@ -135,10 +135,10 @@ func NewAgent(cfg Config) (*Agent, error) {
 		if e.Name != cfg.Name {
 			return nil, fmt.Errorf("%w: the data directory is of %q, not of %q", ErrWrongCluster, e.Name, cfg.Name)
 		}
-		a.extend(e)
+		a.extendChain(e)
 	}
 	if len(cfg.State) > 0 {
-		if err := a.restore(cfg.State); err != nil {
+		if err := a.restoreState(cfg.State); err != nil {
 			return nil, err
 		}
 	}
@@ -162,8 +162,8 @@ func (a *Agent) Chain(since uint64) []*Epoch {
 	return slices.DeleteFunc(slices.Clone(a.chain), func(e *Epoch) bool { return e.Number <= since })
 }
 
-// slot is the number of the epoch that is to be decided.
-func (a *Agent) slot() uint64 {
+// nextEpochNumber is the number of the epoch that is to be decided.
+func (a *Agent) nextEpochNumber() uint64 {
 	if cur := a.Current(); cur != nil {
 		return cur.Number + 1
 	}
@@ -176,14 +176,14 @@ func (a *Agent) Fenced() bool { return a.fenced }
 // Heard tells that the node at addr knows that epoch: if it is newer, it is fetched.
 func (a *Agent) Heard(now time.Time, addr string, epoch uint64) Effects {
 	a.now = now
-	a.hear(addr, epoch)
-	return a.effects()
+	a.notePeerEpoch(addr, epoch)
+	return a.takeEffects()
 }
 
 // Busy reports whether Tick may have something to do. Any other call may change that.
 func (a *Agent) Busy() bool {
-	wishes := len(a.joiners) > 0 || len(a.replacements) > 0 || a.proposal != nil
-	return a.Current() == nil || a.fetch.epoch != 0 || (a.me >= 0 && (a.fenced || a.attempt != nil || wishes))
+	hasProposals := len(a.joiners) > 0 || len(a.replacements) > 0 || a.proposal != nil
+	return a.Current() == nil || a.fetch.epoch != 0 || (a.selfIndex >= 0 && (a.fenced || a.attempt != nil || hasProposals))
 }
 
 // Tick repeats what may have been lost. Call it every 50 ms or so, at least while the
@@ -191,12 +191,12 @@ func (a *Agent) Busy() bool {
 func (a *Agent) Tick(now time.Time) Effects {
 	a.now = now
 	a.tickJoin()
-	a.tickFounding()
+	a.tickBootstrap()
 	a.tickFetch()
-	if a.me >= 0 {
+	if a.selfIndex >= 0 {
 		a.tickAttempt()
 	}
-	return a.effects()
+	return a.takeEffects()
 }
 
 // Step takes a message. It does not keep msg. What is not a message of a peer, or of
@@ -204,31 +204,31 @@ func (a *Agent) Tick(now time.Time) Effects {
 func (a *Agent) Step(now time.Time, msg []byte) Effects {
 	a.now = now
 	m, err := decodeMessage(msg)
-	if err == nil && m.kind == kindCall {
-		a.answerCall(m)
+	if err == nil && m.kind == kindRollCall {
+		a.answerRollCall(m)
 	}
 	if err != nil || m.from.Is(a.cfg.Self) {
-		return a.effects()
+		return a.takeEffects()
 	}
 	if a.Current() == nil {
-		a.stepFounding(m)
-		a.stepOutside(m)
+		a.stepBootstrap(m)
+		a.stepWhileJoining(m)
 	} else if m.cluster == a.Current().Cluster || m.cluster == [16]byte{} || m.kind == kindJoin {
-		a.stepInside(m)
+		a.stepAfterJoin(m)
 	}
-	return a.effects()
+	return a.takeEffects()
 }
 
-func (a *Agent) stepInside(m *message) {
+func (a *Agent) stepAfterJoin(m *message) {
 	cur := a.Current()
 	switch m.kind {
-	case kindCall, kindPresent:
+	case kindRollCall, kindPresent:
 		return
 	case kindJoin:
-		a.asked(m)
+		a.handleJoinRequest(m)
 		return
 	case kindFetch:
-		a.reached(m.from)
+		a.markReachable(m.from)
 		a.sendChain(m.from.Addr, m.slot)
 		return
 	case kindChain:
@@ -238,15 +238,15 @@ func (a *Agent) stepInside(m *message) {
 		a.learnDelta(m)
 		return
 	}
-	a.hear(m.from.Addr, m.epoch)
-	from := cur.index(m.from)
-	if from < 0 || a.me < 0 {
+	a.notePeerEpoch(m.from.Addr, m.epoch)
+	from := cur.memberIndex(m.from)
+	if from < 0 || a.selfIndex < 0 {
 		if cur.Movable() { // one of the two was dismissed, and the sender may not know
 			a.sendChain(m.from.Addr, m.epoch)
 		}
 		return
 	}
-	a.addr[m.from.UID] = m.from.Addr
+	a.lastAddrs[m.from.UID] = m.from.Addr
 	if m.slot <= cur.Number {
 		if m.epoch < cur.Number { // the sender missed its end
 			a.sendChain(m.from.Addr, m.epoch)
@@ -259,23 +259,23 @@ func (a *Agent) stepInside(m *message) {
 	a.round = max(a.round, m.ballot.round, m.other.round)
 	switch m.kind {
 	case kindProbe:
-		a.reply(m, &message{kind: kindProbed, flag: a.probe()})
+		a.reply(m, &message{kind: kindProbed, flag: a.checkHasData()})
 	case kindPrepare:
-		a.prepare(m)
+		a.handlePrepare(m)
 	case kindAccept:
-		a.accept(m)
+		a.handleAccept(m)
 	case kindAcceptDelta:
 		m.value = applyDelta(cur, m.value)
-		a.accept(m)
+		a.handleAccept(m)
 	default:
 		if a.attempt != nil && a.attempt.ballot == m.ballot && cur.Standing(from).Votes() {
-			a.answer(from, m)
+			a.handleAttemptReply(from, m)
 		}
 	}
 }
 
-// prepare answers phase 1.
-func (a *Agent) prepare(m *message) {
+// handlePrepare answers phase 1.
+func (a *Agent) handlePrepare(m *message) {
 	if formatOf(a.acceptor.value) > m.format() {
 		return // the sender would have to finish an epoch that it cannot read
 	}
@@ -283,37 +283,37 @@ func (a *Agent) prepare(m *message) {
 		a.reply(m, &message{kind: kindReject, other: a.acceptor.promised})
 		return
 	}
-	if m.flag && a.fence() {
+	if m.flag && a.fenceWrites() {
 		a.reply(m, &message{kind: kindReject, other: a.acceptor.promised, flag: true})
 		return
 	}
-	a.yield(m.ballot)
-	a.after = later(a.after, a.now.Add(a.backoff(2)))   // leave it time to finish
-	if a.fenced && a.acceptor.promised.less(m.ballot) { // not for a reminder: its sender may hear nobody
-		a.patience = later(a.patience, a.now.Add(a.fenceWait()))
+	a.abandonIfPreempted(m.ballot)
+	a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.backoff(2))) // leave it time to finish
+	if a.fenced && a.acceptor.promised.less(m.ballot) {                   // not for a reminder: its sender may hear nobody
+		a.fenceDeadline = laterTime(a.fenceDeadline, a.now.Add(a.fenceWait()))
 	}
 	a.dirty = a.dirty || a.acceptor.promised != m.ballot // A reminder costs no sync, or they would pile up on a slow disk.
 	a.acceptor.prepare(m.ballot)
 	a.reply(m, &message{kind: kindPromise, other: a.acceptor.accepted, value: a.acceptor.value})
 }
 
-// accept answers phase 2.
-func (a *Agent) accept(m *message) {
-	if _, err := a.child(m.value); err != nil {
+// handleAccept answers phase 2.
+func (a *Agent) handleAccept(m *message) {
+	if _, err := a.decodeNextEpoch(m.value); err != nil {
 		return
 	}
-	a.yield(m.ballot)
-	reminder := a.acceptor.accepted == m.ballot
+	a.abandonIfPreempted(m.ballot)
+	duplicate := a.acceptor.accepted == m.ballot
 	if !a.acceptor.accept(m.ballot, slices.Clone(m.value)) {
 		a.reply(m, &message{kind: kindReject, other: a.acceptor.promised})
 		return
 	}
-	a.dirty = a.dirty || !reminder
+	a.dirty = a.dirty || !duplicate
 	a.reply(m, &message{kind: kindAccepted})
 }
 
-// child decodes a proposed value: it must be the epoch that follows the newest.
-func (a *Agent) child(value []byte) (*Epoch, error) {
+// decodeNextEpoch decodes a proposed value: it must be the epoch that follows the newest.
+func (a *Agent) decodeNextEpoch(value []byte) (*Epoch, error) {
 	e, err := DecodeEpoch(value)
 	if err != nil {
 		return nil, err
@@ -324,9 +324,9 @@ func (a *Agent) child(value []byte) (*Epoch, error) {
 	return e, nil
 }
 
-// fence keeps writes out until the epoch is decided, or reports that it is too late:
+// fenceWrites keeps writes out until the epoch is decided, or reports that it is too late:
 // this node has data.
-func (a *Agent) fence() (hasData bool) {
+func (a *Agent) fenceWrites() (hasData bool) {
 	if a.fenced {
 		return false
 	}
@@ -337,12 +337,12 @@ func (a *Agent) fence() (hasData bool) {
 	}
 	a.fenced = true
 	a.dirty = true
-	a.patience = a.now.Add(a.fenceWait())
+	a.fenceDeadline = a.now.Add(a.fenceWait())
 	return false
 }
 
-// probe reports whether this node has data, without fencing it.
-func (a *Agent) probe() (hasData bool) {
+// checkHasData reports whether this node has data, without fencing it.
+func (a *Agent) checkHasData() (hasData bool) {
 	if a.fenced || a.cfg.Fence == nil {
 		return false
 	}
@@ -351,9 +351,9 @@ func (a *Agent) probe() (hasData bool) {
 	return a.hasData
 }
 
-// learn appends the agreed epoch e and ends all that concerned its agreement.
-func (a *Agent) learn(e *Epoch) {
-	a.extend(e)
+// learnEpoch appends the agreed epoch e and ends all that concerned its agreement.
+func (a *Agent) learnEpoch(e *Epoch) {
+	a.extendChain(e)
 	a.fx.Learned = append(a.fx.Learned, e)
 	a.acceptor = acceptor{}
 	a.attempt = nil
@@ -361,7 +361,7 @@ func (a *Agent) learn(e *Epoch) {
 	a.round = 0
 	a.failures = 0
 	a.proposal = nil
-	a.hurried = false
+	a.fenceAwaited = false
 	if a.fenced {
 		a.fenced = false
 		if a.cfg.Unfence != nil {
@@ -369,41 +369,41 @@ func (a *Agent) learn(e *Epoch) {
 		}
 	}
 	a.joiners = slices.DeleteFunc(a.joiners, func(j joiner) bool {
-		if e.index(j.Member) >= 0 {
+		if e.memberIndex(j.Member) >= 0 {
 			a.sendChain(j.Addr, 0)
 			return true
 		}
-		if taken(e, j.Member) {
-			a.refuse(j.Addr, ErrNameTaken, "")
+		if isIdentityTaken(e, j.Member) {
+			a.refuseJoin(j.Addr, ErrNameTaken, "")
 			return true
 		}
 		return j.format < e.Format() // it is told when it asks again
 	})
 	a.replacements = slices.DeleteFunc(a.replacements, func(j joiner) bool {
-		if e.index(j.Member) >= 0 {
+		if e.memberIndex(j.Member) >= 0 {
 			a.sendChain(j.Addr, 0)
 			return true
 		}
-		return !a.mayFollow(j.Member) || j.format < e.Format()
+		return !a.mayReplaceMember(j.Member) || j.format < e.Format()
 	})
 	if len(a.joiners) > 0 {
-		a.after = a.now.Add(a.batchWait())
+		a.nextAttemptAt = a.now.Add(a.batchWait())
 	} else {
-		a.after = a.now.Add(a.jitter(batchDelay))
+		a.nextAttemptAt = a.now.Add(a.jitter(batchDelay))
 	}
 }
 
-func (a *Agent) extend(e *Epoch) {
-	a.news = news{base: a.Current()}
+func (a *Agent) extendChain(e *Epoch) {
+	a.encoded = encodedEpoch{prev: a.Current()}
 	if e.Movable() {
 		a.chain = nil
 		a.hasData = true
-		clear(a.addr)
+		clear(a.lastAddrs)
 	}
 	a.chain, a.hash = append(a.chain, e), e.Hash()
-	a.me = e.index(a.cfg.Self)
-	if a.me >= 0 && e.Standing(a.me).Expelled {
-		a.me = -1
+	a.selfIndex = e.memberIndex(a.cfg.Self)
+	if a.selfIndex >= 0 && e.Standing(a.selfIndex).Expelled {
+		a.selfIndex = -1
 	}
 }
 
@@ -416,7 +416,7 @@ func (a *Agent) send(addr string, m *message) {
 		m.cluster = cur.Cluster
 		m.epoch = max(m.epoch, cur.Number)
 	}
-	m.setFormat(a.reads())
+	m.setFormat(a.maxReadableFormat())
 	a.fx.Send = append(a.fx.Send, Message{Addr: addr, Body: m.encode()})
 }
 
@@ -434,18 +434,18 @@ func (a *Agent) address(m Member) string {
 			return addr
 		}
 	}
-	if addr, ok := a.addr[m.UID]; ok {
+	if addr, ok := a.lastAddrs[m.UID]; ok {
 		return addr
 	}
 	return m.Addr
 }
 
-// effects hands out what has gathered.
-func (a *Agent) effects() Effects {
+// takeEffects hands out what has gathered.
+func (a *Agent) takeEffects() Effects {
 	fx := a.fx
 	a.fx = Effects{}
 	if a.dirty {
-		fx.State = a.state()
+		fx.State = a.encodeState()
 		a.dirty = false
 	}
 	return fx
@@ -454,24 +454,24 @@ func (a *Agent) effects() Effects {
 const stateMagic = "kva1"
 
 // State returns the last Effects.State, or what it would be.
-func (a *Agent) State() []byte { return a.state() }
+func (a *Agent) State() []byte { return a.encodeState() }
 
-// state encodes what must survive a restart.
+// encodeState encodes what must survive a restart.
 //
 //	"kva1" | epoch to be decided 8 | fenced 1 | promised 16 | accepted 16 | value blob | CRC32C
 //
 // An own attempt needs no record: it begins with a promise to itself, and a later one
 // has a higher ballot than that.
-func (a *Agent) state() []byte {
-	b := binary.LittleEndian.AppendUint64([]byte(stateMagic), a.slot())
+func (a *Agent) encodeState() []byte {
+	b := binary.LittleEndian.AppendUint64([]byte(stateMagic), a.nextEpochNumber())
 	b = appendFlag(b, a.fenced)
 	b = appendBallot(appendBallot(b, a.acceptor.promised), a.acceptor.accepted)
-	return seal(appendBlob(b, a.acceptor.value), 0)
+	return appendChecksum(appendBlob(b, a.acceptor.value), 0)
 }
 
-// restore is the opposite. The state of an epoch that is known by now is void.
-func (a *Agent) restore(b []byte) error {
-	r, err := unseal(b, stateMagic)
+// restoreState is the opposite. The state of an epoch that is known by now is void.
+func (a *Agent) restoreState(b []byte) error {
+	r, err := verifyMagicAndChecksum(b, stateMagic)
 	if err != nil {
 		return err
 	}
@@ -481,7 +481,7 @@ func (a *Agent) restore(b []byte) error {
 	if r.bad || len(r.rest) > 0 || acc.promised.less(acc.accepted) {
 		return fmt.Errorf("%w: an agent's state with wrong fields", ErrCorrupt)
 	}
-	switch next := a.slot(); {
+	switch next := a.nextEpochNumber(); {
 	case slot > next:
 		return fmt.Errorf("%w: the state is of epoch %d, the chain ends at %d", ErrCorrupt, slot, next-1)
 	case slot == next:
@@ -493,21 +493,21 @@ func (a *Agent) restore(b []byte) error {
 
 // Pace of an agent. Every wait is drawn between half and one and a half times these.
 const (
-	retryFirst   = 100 * time.Millisecond // before a message is repeated; doubles
-	retryMost    = 2 * time.Second        // up to here
-	batchDelay   = 20 * time.Millisecond  // a joiner waits this long for company
-	batchMost    = time.Second            // or up to here in a large cluster
-	fenceTimeout = 2 * time.Second        // then a fenced member decides the epoch itself
-	fenceMost    = 16 * time.Second       // or up to here in a large or slow cluster
-	hurriedMost  = 5 * time.Second        // and up to here while a call waits
-	askedTimeout = 15 * time.Second       // a joiner that stops asking is forgotten
-	fetchTries   = 8                      // then a newer epoch has to be heard of again
-	silentTries  = 3                      // then a fetch turns to the next peer that has a newer epoch
-	deltaTries   = 3                      // then an accept carries the whole epoch
+	initialRetryDelay      = 100 * time.Millisecond // before a message is repeated; doubles
+	maxRetryDelay          = 2 * time.Second        // up to here
+	batchDelay             = 20 * time.Millisecond  // a joiner waits this long for company
+	maxBatchDelay          = time.Second            // or up to here in a large cluster
+	fenceTimeout           = 2 * time.Second        // then a fenced member decides the epoch itself
+	maxFenceTimeout        = 16 * time.Second       // or up to here in a large or slow cluster
+	maxAwaitedFenceTimeout = 5 * time.Second        // and up to here while a call waits
+	joinerTimeout          = 15 * time.Second       // a joiner that stops asking is forgotten
+	maxFetchTries          = 8                      // then a newer epoch has to be heard of again
+	triesBeforePeerSwitch  = 3                      // then a fetch turns to the next peer that has a newer epoch
+	maxDeltaTries          = 3                      // then an accept carries the whole epoch
 )
 
-// failuresKept is for how many epochs a join that failed makes the members more patient.
-const failuresKept = 8
+// failedJoinWindow is for how many epochs a join that failed makes the members more patient.
+const failedJoinWindow = 8
 
 // jitter draws from d/2 to 3d/2.
 func (a *Agent) jitter(d time.Duration) time.Duration {
@@ -516,46 +516,46 @@ func (a *Agent) jitter(d time.Duration) time.Duration {
 
 // backoff draws the wait before try n.
 func (a *Agent) backoff(n int) time.Duration {
-	return a.jitter(min(retryFirst<<min(n, 10), retryMost))
+	return a.jitter(min(initialRetryDelay<<min(n, 10), maxRetryDelay))
 }
 
 // batchWait draws how long joiners wait for company. It grows with the members, each of which has to
 // store the epoch.
 func (a *Agent) batchWait() time.Duration {
-	return a.jitter(min(batchDelay*time.Duration(max(a.size()/3, 1)), batchMost))
+	return a.jitter(min(batchDelay*time.Duration(max(a.memberCount()/3, 1)), maxBatchDelay))
 }
 
 // fenceWait draws how long a fenced member waits for the epoch. That grows with the members, since the
 // slowest must promise before the first gives up. Each join that took too long doubles it, which all
 // members know by the epoch without a change that it left. So does each own attempt that was outbid.
 func (a *Agent) fenceWait() time.Duration {
-	wait := fenceTimeout * time.Duration(max(a.size()/8, 1))
-	most := fenceMost
-	if a.hurried {
+	wait := fenceTimeout * time.Duration(max(a.memberCount()/8, 1))
+	limit := maxFenceTimeout
+	if a.fenceAwaited {
 		wait = fenceTimeout
-		most = hurriedMost
+		limit = maxAwaitedFenceTimeout
 	}
-	for i := max(len(a.chain)-failuresKept, 1); i < len(a.chain); i++ {
+	for i := max(len(a.chain)-failedJoinWindow, 1); i < len(a.chain); i++ {
 		if slices.Equal(a.chain[i].Members, a.chain[i-1].Members) {
 			wait *= 2
 		}
 	}
-	return a.jitter(min(min(wait, most)<<min(a.failures, 3), fenceMost))
+	return a.jitter(min(min(wait, limit)<<min(a.failures, 3), maxFenceTimeout))
 }
 
-// hurry shortens the wait for the epoch when a call begins to wait too. The call goes before the joiners.
-func (a *Agent) hurry() {
-	if !a.fenced || a.hurried || a.cfg.Awaited == nil || !a.cfg.Awaited() {
+// shortenFenceIfAwaited shortens the wait for the epoch when a call begins to wait too. The call goes before the joiners.
+func (a *Agent) shortenFenceIfAwaited() {
+	if !a.fenced || a.fenceAwaited || a.cfg.Awaited == nil || !a.cfg.Awaited() {
 		return
 	}
-	a.hurried = true
-	if soon := a.now.Add(a.fenceWait()); soon.Before(a.patience) {
-		a.patience = soon
+	a.fenceAwaited = true
+	if soon := a.now.Add(a.fenceWait()); soon.Before(a.fenceDeadline) {
+		a.fenceDeadline = soon
 	}
 }
 
-// size is the number of members, 0 before the first epoch.
-func (a *Agent) size() int {
+// memberCount is the number of members, 0 before the first epoch.
+func (a *Agent) memberCount() int {
 	if cur := a.Current(); cur != nil {
 		return len(cur.Members)
 	}

@@ -397,8 +397,8 @@ func TestLongChain(t *testing.T) {
 	require.NoError(t, err)
 	n.chain, s.agreed[1] = []*Epoch{e}, e
 	size := 0
-	for size < 3*chainBytes {
-		e, err = e.next(nil)
+	for size < 3*maxChainBytes {
+		e, err = e.withNewOwners(nil)
 		require.NoError(t, err)
 		b, _ := e.AppendBinary(nil)
 		size += len(b)
@@ -442,7 +442,7 @@ func TestNewAgentChecks(t *testing.T) {
 	self := Member{Node: ring.Node{ID: "a", Weight: 1}, Addr: "a:1", UID: 1}
 	first, err := Bootstrap([16]byte{1}, simName, self, 16, 3, true)
 	require.NoError(t, err)
-	second, err := first.next([]Member{{Node: ring.Node{ID: "b", Weight: 1}, Addr: "b:1", UID: 2}})
+	second, err := first.withNewOwners([]Member{{Node: ring.Node{ID: "b", Weight: 1}, Addr: "b:1", UID: 2}})
 	require.NoError(t, err)
 	_, err = NewAgent(Config{Self: self, Name: simName, Chain: []*Epoch{second}})
 	require.ErrorIs(t, err, ErrCorrupt)
@@ -452,9 +452,9 @@ func TestNewAgentChecks(t *testing.T) {
 	require.Error(t, err)
 	a, err := NewAgent(Config{Self: self, Name: simName, Chain: []*Epoch{first, second}})
 	require.NoError(t, err)
-	_, err = NewAgent(Config{Self: self, Name: simName, Chain: []*Epoch{first}, State: a.state()})
+	_, err = NewAgent(Config{Self: self, Name: simName, Chain: []*Epoch{first}, State: a.encodeState()})
 	require.ErrorIs(t, err, ErrCorrupt, "the chain lost its end")
-	state := a.state()
+	state := a.encodeState()
 	for i := range state {
 		bad := append([]byte(nil), state...)
 		bad[i] ^= 1

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// An attempt is this member's way to the next epoch. For joiners while there is no data:
+// An epochAttempt is this member's way to the next epoch. For joiners while there is no data:
 //
 //	probing --all answered, no data--> preparing --all promised--> accepting --> learned
 //	   |                                  |  ^
@@ -16,77 +16,77 @@ import (
 // Any other epoch needs a majority of the voters and no fence, and begins at preparing.
 //
 // Probing keeps a dead member, or one with data, from costing a fence and an epoch.
-type attempt struct {
+type epochAttempt struct {
 	proposer
 	probing bool
-	probed  set
+	probed  bitSet
 	join    bool   // for joiners
 	delta   []byte // of value; nil if there is none
 	tries   int
-	again   time.Time // when to remind those that did not answer
+	retryAt time.Time // when to remind those that did not answer
 }
 
 // tickAttempt starts, repeats and gives up attempts.
 func (a *Agent) tickAttempt() {
-	silent := func(j joiner) bool { return a.now.After(j.asked.Add(askedTimeout)) }
+	silent := func(j joiner) bool { return a.now.After(j.lastRequestAt.Add(joinerTimeout)) }
 	a.joiners = slices.DeleteFunc(a.joiners, silent)
-	a.replacements = slices.DeleteFunc(a.replacements, func(j joiner) bool { return silent(j) || !a.mayFollow(j.Member) })
-	if a.now.Sub(a.proposed) > proposalFor {
+	a.replacements = slices.DeleteFunc(a.replacements, func(j joiner) bool { return silent(j) || !a.mayReplaceMember(j.Member) })
+	if a.now.Sub(a.proposedAt) > proposalTimeout {
 		a.proposal = nil
 	}
-	a.hurry()
-	wanted := a.proposal != nil || len(members(a.replacements)) > 0 || (a.hasData && len(members(a.joiners)) > 0)
+	a.shortenFenceIfAwaited()
+	wanted := a.proposal != nil || len(reachableJoiners(a.replacements)) > 0 || (a.hasData && len(reachableJoiners(a.joiners)) > 0)
 	t := a.attempt
 	switch {
-	case a.fenced && !a.now.Before(a.patience) && (t == nil || (t.value == nil && (t.join || t.probing))):
-		a.propose(false)
-	case (t == nil || t.probing) && wanted && !a.now.Before(a.after):
-		a.propose(false)
-	case t == nil && len(members(a.joiners)) > 0 && !a.now.Before(a.after):
+	case a.fenced && !a.now.Before(a.fenceDeadline) && (t == nil || (t.value == nil && (t.join || t.probing))):
+		a.startPrepare(false)
+	case (t == nil || t.probing) && wanted && !a.now.Before(a.nextAttemptAt):
+		a.startPrepare(false)
+	case t == nil && len(reachableJoiners(a.joiners)) > 0 && !a.now.Before(a.nextAttemptAt):
 		a.startProbe()
-	case t != nil && t.probing && len(members(a.joiners)) == 0:
+	case t != nil && t.probing && len(reachableJoiners(a.joiners)) == 0:
 		a.attempt = nil
-	case t != nil && !a.now.Before(t.again):
-		a.remind()
+	case t != nil && !a.now.Before(t.retryAt):
+		a.sendPendingRequests()
 	}
 }
 
 // startProbe asks all members whether they could promise for a join.
 func (a *Agent) startProbe() {
-	if a.probe() {
-		a.foundData()
+	if a.checkHasData() {
+		a.noteClusterHasData()
 		return
 	}
-	a.attempt = &attempt{probing: true, join: true, probed: set{}.with(a.me), proposer: proposer{n: len(a.Current().Members)}}
-	a.remind()
-	a.advance()
+	a.attempt = &epochAttempt{probing: true, join: true, probed: bitSet{}.with(a.selfIndex), proposer: proposer{n: len(a.Current().Members)}}
+	a.sendPendingRequests()
+	a.advanceAttempt()
 }
 
-// propose starts phase 1 with a ballot above all others.
-func (a *Agent) propose(join bool) {
-	if join && a.fence() {
+// startPrepare starts phase 1 with a ballot above all others.
+func (a *Agent) startPrepare(join bool) {
+	if join && a.fenceWrites() {
 		a.attempt = nil
-		a.foundData()
+		a.noteClusterHasData()
 		return
 	}
 	a.round = max(a.round, a.acceptor.promised.round) + 1
 	b := ballot{a.round, a.cfg.Self.UID}
 	a.acceptor.prepare(b)
 	a.dirty = true
-	t := &attempt{join: join, proposer: proposer{ballot: b, n: a.Current().Voters(), all: join}}
-	if a.votes() {
-		t.promise(a.me, a.acceptor.accepted, a.acceptor.value)
+	t := &epochAttempt{join: join, proposer: proposer{ballot: b, n: a.Current().Voters(), needsAllPromises: join}}
+	if a.isVoter() {
+		t.recordPromise(a.selfIndex, a.acceptor.accepted, a.acceptor.value)
 	}
 	a.attempt = t
-	a.patience = a.now.Add(a.fenceWait())
-	a.remind()
-	a.advance()
+	a.fenceDeadline = a.now.Add(a.fenceWait())
+	a.sendPendingRequests()
+	a.advanceAttempt()
 }
 
-func (a *Agent) votes() bool { return a.Current().Standing(a.me).Votes() }
+func (a *Agent) isVoter() bool { return a.Current().Standing(a.selfIndex).Votes() }
 
-// answer takes a member's answer to the attempt.
-func (a *Agent) answer(from int, m *message) {
+// handleAttemptReply takes a member's answer to the attempt.
+func (a *Agent) handleAttemptReply(from int, m *message) {
 	t := a.attempt
 	switch {
 	case t.probing:
@@ -95,121 +95,121 @@ func (a *Agent) answer(from int, m *message) {
 		}
 		if m.flag {
 			a.attempt = nil
-			a.foundData()
+			a.noteClusterHasData()
 			return
 		}
 		t.probed = t.probed.with(from)
 	case m.kind == kindPromise:
-		t.promise(from, m.other, slices.Clone(m.value))
+		t.recordPromise(from, m.other, slices.Clone(m.value))
 	case m.kind == kindAccepted:
-		if t.accept(from) {
-			a.chosen()
+		if t.recordAccepted(from) {
+			a.announceChosen()
 			return
 		}
 	case m.kind == kindReject && m.flag:
-		a.foundData()
-		a.propose(false) // ends the fences of those that promised
+		a.noteClusterHasData()
+		a.startPrepare(false) // ends the fences of those that promised
 	case m.kind == kindReject:
-		a.giveUp()
+		a.abandonAttempt()
 	}
-	a.advance()
+	a.advanceAttempt()
 }
 
-// advance goes to the next phase when the answers allow it.
-func (a *Agent) advance() {
+// advanceAttempt goes to the next phase when the answers allow it.
+func (a *Agent) advanceAttempt() {
 	t := a.attempt
 	if t == nil {
 		return
 	}
 	if t.probing {
 		if t.probed.len() == t.n {
-			a.propose(true)
+			a.startPrepare(true)
 		}
 		return
 	}
-	value, ok := t.ready()
+	value, ok := t.readyToPropose()
 	if !ok {
 		return
 	}
 	if value == nil {
-		value = a.wish(t.join)
+		value = a.buildProposal(t.join)
 	}
 	if value == nil || !a.acceptor.accept(t.ballot, value) {
-		a.giveUp()
+		a.abandonAttempt()
 		return
 	}
 	a.dirty = true
 	t.value, t.delta, t.tries = value, encodeDelta(a.Current(), value), 0
-	if a.votes() && t.accept(a.me) {
-		a.chosen()
+	if a.isVoter() && t.recordAccepted(a.selfIndex) {
+		a.announceChosen()
 		return
 	}
-	a.remind()
+	a.sendPendingRequests()
 }
 
-// wish is the own value, or nil if there is nothing to agree on any more.
-func (a *Agent) wish(join bool) []byte {
+// buildProposal is the own value, or nil if there is nothing to agree on any more.
+func (a *Agent) buildProposal(join bool) []byte {
 	var replacements []Member
-	for _, h := range members(a.replacements) {
-		if !a.tooMany(append(replacements, h)...) {
+	for _, h := range reachableJoiners(a.replacements) {
+		if !a.wouldLoseMajority(append(replacements, h)...) {
 			replacements = append(replacements, h)
 		}
 	}
 	if a.hasData {
-		a.foundData()
+		a.noteClusterHasData()
 	}
 	var e *Epoch
 	var err error
 	cur := a.Current()
-	joiners := members(a.joiners)
+	joiners := reachableJoiners(a.joiners)
 	switch {
 	case join:
-		e, err = cur.next(slices.DeleteFunc(joiners, cur.standsBy))
+		e, err = cur.withNewOwners(slices.DeleteFunc(joiners, cur.joinsAsStandby))
 	case len(replacements) > 0:
-		e, _ = cur.succeeded(replacements)
+		e, _ = cur.withReplacements(replacements)
 	case a.hasData && len(joiners) > 0:
 		e, err = cur.Admit(joiners...)
 	default:
 		e = a.proposal
 	}
 	if err != nil {
-		a.refuseAll(ErrIncompatible, err.Error())
+		a.refuseAllJoiners(ErrIncompatible, err.Error())
 	}
 	if e == nil && !cur.Movable() {
-		e, _ = cur.next(nil) // it ends the fences
+		e, _ = cur.withNewOwners(nil) // it ends the fences
 	}
 	if e == nil {
 		return nil
 	} else if e.Movable() {
-		e = a.withAddresses(a.withFormer(e))
+		e = a.withAddresses(a.withFormerUIDs(e))
 	}
 	b, _ := e.AppendBinary(nil)
 	return b
 }
 
-// members are those of the joiners that can become members now.
-func members(joiners []joiner) (all []Member) {
+// reachableJoiners are those of the joiners that can become members now.
+func reachableJoiners(joiners []joiner) (all []Member) {
 	for _, j := range joiners {
-		if j.reached {
+		if j.reachable {
 			all = append(all, j.Member)
 		}
 	}
 	return all
 }
 
-// chosen ends an attempt that a majority accepted: the epoch is agreed.
-func (a *Agent) chosen() {
-	e, err := a.child(a.attempt.value)
+// announceChosen ends an attempt that a majority accepted: the epoch is agreed.
+func (a *Agent) announceChosen() {
+	e, err := a.decodeNextEpoch(a.attempt.value)
 	if err != nil {
 		panic("topology: the chosen epoch cannot be decoded: " + err.Error())
 	}
-	a.announce(e)
+	a.announceEpoch(e)
 }
 
-// announce learns e and sends it to its members, and to those that it dismisses.
-func (a *Agent) announce(e *Epoch) {
+// announceEpoch learns e and sends it to its members, and to those that it dismisses.
+func (a *Agent) announceEpoch(e *Epoch) {
 	prev := a.Current()
-	a.learn(e)
+	a.learnEpoch(e)
 	for _, m := range prev.Members {
 		if e.Ring.Index(m.ID) < 0 && !m.Is(a.cfg.Self) {
 			a.sendChain(a.address(m), prev.Number)
@@ -217,8 +217,8 @@ func (a *Agent) announce(e *Epoch) {
 	}
 	for i, m := range e.Members {
 		switch {
-		case i == a.me:
-		case prev.index(m) >= 0:
+		case i == a.selfIndex:
+		case prev.memberIndex(m) >= 0:
 			a.sendChain(a.address(m), prev.Number)
 		default:
 			a.sendChain(m.Addr, 0)
@@ -226,24 +226,24 @@ func (a *Agent) announce(e *Epoch) {
 	}
 }
 
-// giveUp drops the attempt in favour of another member's, and waits for its end.
-func (a *Agent) giveUp() {
+// abandonAttempt drops the attempt in favour of another member's, and waits for its end.
+func (a *Agent) abandonAttempt() {
 	a.attempt = nil
 	a.failures++
 	wait := a.backoff(a.failures)
-	a.after = a.now.Add(wait)
-	a.patience = a.now.Add(a.fenceWait() + wait)
+	a.nextAttemptAt = a.now.Add(wait)
+	a.fenceDeadline = a.now.Add(a.fenceWait() + wait)
 }
 
-// yield gives up an attempt that b outbids at this member's own acceptor.
-func (a *Agent) yield(b ballot) {
+// abandonIfPreempted gives up an attempt that b outbids at this member's own acceptor.
+func (a *Agent) abandonIfPreempted(b ballot) {
 	if a.attempt != nil && !a.attempt.probing && a.attempt.ballot.less(b) {
-		a.giveUp()
+		a.abandonAttempt()
 	}
 }
 
-// remind sends the question of the phase to all who have not answered it.
-func (a *Agent) remind() {
+// sendPendingRequests sends the question of the phase to all who have not answered it.
+func (a *Agent) sendPendingRequests() {
 	t := a.attempt
 	for i, m := range a.Current().Members {
 		q := &message{slot: a.Current().Number + 1, ballot: t.ballot}
@@ -252,13 +252,13 @@ func (a *Agent) remind() {
 			continue
 		case t.probing && !t.probed.has(i):
 			q.kind = kindProbe
-		case !t.probing && t.value == nil && !t.answered(i):
+		case !t.probing && t.value == nil && !t.hasAnswered(i):
 			q.kind = kindPrepare
 			q.flag = t.join
-		case t.delta != nil && t.tries < deltaTries && !t.answered(i):
+		case t.delta != nil && t.tries < maxDeltaTries && !t.hasAnswered(i):
 			q.kind = kindAcceptDelta
 			q.value = t.delta
-		case !t.probing && t.value != nil && !t.answered(i):
+		case !t.probing && t.value != nil && !t.hasAnswered(i):
 			q.kind = kindAccept
 			q.value = t.value
 		default:
@@ -266,6 +266,6 @@ func (a *Agent) remind() {
 		}
 		a.send(a.address(m), q)
 	}
-	t.again = a.now.Add(a.backoff(t.tries))
+	t.retryAt = a.now.Add(a.backoff(t.tries))
 	t.tries++
 }

@@ -21,14 +21,14 @@ var ErrMajorityLost = errors.New("topology: most owners of some partitions would
 // Admit returns the epoch after e with more members, which are Joining and own nothing yet.
 // Under a Policy they are standbys at once.
 func (e *Epoch) Admit(joiners ...Member) (*Epoch, error) {
-	d := e.draft()
+	d := e.newBuilder()
 	for _, m := range joiners {
-		s := Standing{Goal: m.Node, Joining: true, Standby: e.standsBy(m)}
+		s := Standing{Goal: m.Node, Joining: true, Standby: e.joinsAsStandby(m)}
 		if e.Policy.Owners > 0 {
 			s.Goal.Weight = 0
 			s.Joining = false
 		}
-		d.seats = append(d.seats, seat{m, s})
+		d.entries = append(d.entries, memberEntry{m, s})
 	}
 	return d.finish()
 }
@@ -45,16 +45,16 @@ type Change struct {
 
 // WithChange returns the epoch after e with new goals. It fails if they cannot be reached.
 func (e *Epoch) WithChange(c Change) (*Epoch, error) {
-	d := e.draft()
+	d := e.newBuilder()
 	for _, id := range slices.Concat(c.Leave, c.Lose) {
-		s := d.seat(id)
+		s := d.findEntry(id)
 		if s == nil {
 			return nil, fmt.Errorf("topology: %q is no member", id)
 		}
 		s.Leaving, s.Lost = true, s.Lost || slices.Contains(c.Lose, id)
 	}
 	for _, goal := range c.Goals {
-		s := d.seat(goal.ID)
+		s := d.findEntry(goal.ID)
 		switch {
 		case s == nil || s.Leaving:
 			return nil, fmt.Errorf("topology: %q is no member that stays", goal.ID)
@@ -103,12 +103,12 @@ func (e *Epoch) Plan() (*ring.Ring, ring.Report, error) {
 
 // PlanMove is Plan with the epoch that would move there, which tells the Pullers. It is not for proposing.
 func (e *Epoch) PlanMove() (*Epoch, ring.Report, error) {
-	return e.begin(e.goals(func(int) bool { return true }), 0)
+	return e.beginMove(e.goalNodes(func(int) bool { return true }), 0)
 }
 
 // WithHolds returns the epoch after e in which the member by holds these nodes and no others.
 func (e *Epoch) WithHolds(by uint64, ids []string) (*Epoch, error) {
-	d := e.draft()
+	d := e.newBuilder()
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == by || slices.Contains(ids, h.ID) })
 	for _, id := range ids {
 		if err := checkMember(Member{Node: ring.Node{ID: id}, UID: by}); err != nil {
@@ -122,7 +122,7 @@ func (e *Epoch) WithHolds(by uint64, ids []string) (*Epoch, error) {
 // WithIntent returns the epoch after e with another Intent. Members can agree by it on
 // something that only one of them is to do.
 func (e *Epoch) WithIntent(intent []byte) (*Epoch, error) {
-	d := e.draft()
+	d := e.newBuilder()
 	d.Intent = bytes.Clone(intent)
 	return d.finish()
 }
@@ -130,7 +130,7 @@ func (e *Epoch) WithIntent(intent []byte) (*Epoch, error) {
 // WithBallots returns the epoch after e, which begins format 3. All partitions count as changed in it:
 // no request of a node that has not learned it is served any more.
 func (e *Epoch) WithBallots() (*Epoch, error) {
-	d := e.draft()
+	d := e.newBuilder()
 	d.Ballots, d.fenced = true, e.Ring.Select(func(int) bool { return true })
 	return d.finish()
 }
@@ -138,12 +138,12 @@ func (e *Epoch) WithBallots() (*Epoch, error) {
 // Abort returns the epoch after e in which all goals are given up. The data stays with its
 // old owners, and joiners leave. So do members that have handed everything over already.
 func (e *Epoch) Abort() (*Epoch, error) {
-	d := e.draft()
+	d := e.newBuilder()
 	d.endMove(e.Ring)
 	d.GoalN = e.Ring.N()
 	d.Holds = nil
-	for i := range d.seats {
-		s := &d.seats[i]
+	for i := range d.entries {
+		s := &d.entries[i]
 		if s.Expelled {
 			return nil, errors.New("topology: a recovery cannot be aborted; let it end, then add the expelled nodes again with empty directories")
 		}
@@ -154,8 +154,8 @@ func (e *Epoch) Abort() (*Epoch, error) {
 	return d.finish()
 }
 
-// forcedGap is more epochs than expelled members will agree on among themselves.
-const forcedGap = 1_000_000
+// forcedEpochGap is more epochs than expelled members will agree on among themselves.
+const forcedEpochGap = 1_000_000
 
 // Expel returns an epoch in which these members are Expelled, whatever is lost with them.
 //
@@ -163,11 +163,11 @@ const forcedGap = 1_000_000
 // Its number is then far ahead, so that it supersedes whatever the expelled members have
 // agreed or will. It is a function of e and ids: two members that force it do not diverge.
 func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
-	d := e.draft()
+	d := e.newBuilder()
 	votes := 0
 	holders := 0
-	for i := range d.seats {
-		switch s := &d.seats[i]; {
+	for i := range d.entries {
+		switch s := &d.entries[i]; {
 		case slices.Contains(ids, s.ID):
 			s.Leaving = true
 			s.Lost = true
@@ -177,8 +177,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 		}
 	}
 	forced = votes <= e.Voters()/2
-	for i := range d.seats {
-		if s := &d.seats[i]; s.Lost {
+	for i := range d.entries {
+		if s := &d.entries[i]; s.Lost {
 			s.Expelled = true
 		} else if s.Joining, s.Leaving = s.Joining && !forced, false; s.Goal.Weight > 0 {
 			s.Standby = s.Standby && !forced // it may be all that is left
@@ -190,23 +190,23 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 	}
 	d.Holds, d.fenced = nil, e.Ring.Select(func(int) bool { return true })
 	if forced {
-		d.Number = (e.Number/forcedGap + 2) * forcedGap
+		d.Number = (e.Number/forcedEpochGap + 2) * forcedEpochGap
 	}
 	next, err = d.finish()
 	return next, forced, err
 }
 
-// replace is succeeded for a Movable epoch. The member keeps its zone, weight and goal.
-func (e *Epoch) replace(replacements []Member) (*Epoch, error) {
-	d := e.draft()
+// withReplacementsMovable is succeeded for a Movable epoch. The member keeps its zone, weight and goal.
+func (e *Epoch) withReplacementsMovable(replacements []Member) (*Epoch, error) {
+	d := e.newBuilder()
 	for _, m := range replacements {
-		s := d.seat(m.ID)
+		s := d.findEntry(m.ID)
 		i := int32(e.Ring.Index(m.ID))
 		if s == nil {
 			return nil, fmt.Errorf("topology: %q is no member", m.ID)
 		}
 		d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == s.UID })
-		s.Former = lastFormer(append(slices.Clone(s.Former), s.UID))
+		s.Former = trimFormerUIDs(append(slices.Clone(s.Former), s.UID))
 		s.Addr = m.Addr
 		s.UID = m.UID
 		d.fenced = d.fenced.Union(e.Ring.Select(func(p int) bool { return slices.Contains(e.Holders(p), i) }))
@@ -214,7 +214,7 @@ func (e *Epoch) replace(replacements []Member) (*Epoch, error) {
 	return d.finish()
 }
 
-func lastFormer(uids []uint64) []uint64 { return uids[max(len(uids)-maxFormer, 0):] }
+func trimFormerUIDs(uids []uint64) []uint64 { return uids[max(len(uids)-maxFormer, 0):] }
 
 // Former gives the UIDs of the lost directories whose place m has taken, oldest first.
 func Former(chain []*Epoch, m Member) (uids []uint64) {

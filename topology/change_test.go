@@ -30,7 +30,7 @@ func chainOf(t testing.TB, letters string) []*Epoch {
 		all = append(all, member(string(id)))
 	}
 	first := made(t)(Bootstrap([16]byte{1}, simName, all[0], 16, 3, false))
-	return []*Epoch{first, made(t)(first.next(all[1:]))}
+	return []*Epoch{first, made(t)(first.withNewOwners(all[1:]))}
 }
 
 func allFit(e *Epoch) []Report { return slices.Repeat([]Report{{Answered: true}}, len(e.Members)) }
@@ -44,7 +44,7 @@ func TestMostHolders(t *testing.T) {
 			all[i].DataCenter = []string{"", "b", "c", "d"}[i/ring.MaxReplicas]
 		}
 		ok := made(t)
-		e := ok(ok(Bootstrap([16]byte{1}, simName, all[0], 1, ring.MaxReplicas, false)).next(all[1:]))
+		e := ok(ok(Bootstrap([16]byte{1}, simName, all[0], 1, ring.MaxReplicas, false)).withNewOwners(all[1:]))
 		return ok(e.Admit(member("new"))).WithChange(Change{Leave: []string{"n0"}})
 	}
 	e := made(t)(swap(ring.MaxOwners - 1))
@@ -62,7 +62,7 @@ func TestExpel(t *testing.T) {
 		one, forced, err := e.Expel(ids...)
 		require.NoError(t, err)
 		require.Equal(t, len(ids) > 2, forced)
-		require.Equal(t, forced, one.Number > e.Number+forcedGap)
+		require.Equal(t, forced, one.Number > e.Number+forcedEpochGap)
 		require.True(t, one.supersedes(e, e.Hash()))
 		require.Equal(t, e.Move.Since, one.Move.Since)
 		for i, m := range one.Members {

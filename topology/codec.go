@@ -12,13 +12,13 @@ var ErrCorrupt = errors.New("topology: encoding is corrupt")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// seal appends the CRC32C of b from start on.
-func seal(b []byte, start int) []byte {
+// appendChecksum appends the CRC32C of b from start on.
+func appendChecksum(b []byte, start int) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[start:], castagnoli))
 }
 
-// unseal checks magic and checksum and returns what lies between.
-func unseal(b []byte, magic string) (*reader, error) {
+// verifyMagicAndChecksum checks magic and checksum and returns what lies between.
+func verifyMagicAndChecksum(b []byte, magic string) (*reader, error) {
 	body := len(b) - 4
 	if body < len(magic) || string(b[:len(magic)]) != magic {
 		return nil, fmt.Errorf("%w: no %q at its start", ErrCorrupt, magic)

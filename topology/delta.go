@@ -42,7 +42,7 @@ func encodeDelta(base *Epoch, whole []byte) []byte {
 	}
 	b = appendFlag(b, false)
 	for i, m := range e.Members {
-		if s, old := e.encodeSeat(i), base.Ring.Index(m.ID); old < 0 || !bytes.Equal(s, base.encodeSeat(old)) {
+		if s, old := e.encodeMemberEntry(i), base.Ring.Index(m.ID); old < 0 || !bytes.Equal(s, base.encodeMemberEntry(old)) {
 			b = append(appendString(b, m.ID), s...)
 		}
 	}
@@ -75,13 +75,13 @@ func applyDelta(base *Epoch, delta []byte) []byte {
 	}
 	e.Number = e.Ring.Epoch()
 	for _, n := range e.Ring.Nodes() {
-		var s seat
+		var s memberEntry
 		var listed bool
 		r.rest, listed = bytes.CutPrefix(r.rest, appendString(nil, n.ID))
 		if listed {
-			s = r.seat(e.Roles)
+			s = r.memberEntry(e.Roles)
 		} else if old := base.Ring.Index(n.ID); old >= 0 {
-			s = seat{base.Members[old], base.Standings[old]}
+			s = memberEntry{base.Members[old], base.Standings[old]}
 		}
 		e.Members = append(e.Members, s.Member)
 		e.Standings = append(e.Standings, s.Standing)
@@ -112,13 +112,13 @@ func (r *reader) ringDelta(base *Epoch) *ring.Ring {
 	return to
 }
 
-// encodeSeat gives the fields that AppendBinary has for member i outside the rings.
-func (e *Epoch) encodeSeat(i int) []byte {
+// encodeMemberEntry gives the fields that AppendBinary has for member i outside the rings.
+func (e *Epoch) encodeMemberEntry(i int) []byte {
 	m := e.Members[i]
 	return e.appendStanding(binary.LittleEndian.AppendUint64(appendString(nil, m.Addr), m.UID), e.Standings[i])
 }
 
-func (r *reader) seat(roles bool) (s seat) {
+func (r *reader) memberEntry(roles bool) (s memberEntry) {
 	s.Addr, s.UID, s.Standing = r.string(), r.uint64(), r.standing("", roles)
 	return s
 }

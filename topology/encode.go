@@ -62,7 +62,7 @@ func (e *Epoch) AppendBinary(b []byte) ([]byte, error) {
 	if e.Movable() {
 		b = e.appendFormat2(b)
 	}
-	return seal(b, start), nil
+	return appendChecksum(b, start), nil
 }
 
 func appendRing(b []byte, r *ring.Ring) []byte {
@@ -139,7 +139,7 @@ func formatOf(encoded []byte) int {
 // DecodeEpoch decodes an epoch that fills all of b, which it does not keep.
 func DecodeEpoch(b []byte) (*Epoch, error) {
 	format := formatOf(b)
-	r, err := unseal(b, epochMagics[format])
+	r, err := verifyMagicAndChecksum(b, epochMagics[format])
 	if err != nil {
 		return nil, err
 	}
@@ -194,11 +194,11 @@ func (e *Epoch) decodeFormat2(r *reader) (err error) {
 	for len(r.rest) > 0 && len(e.Holds) <= MaxJoiners {
 		e.Holds = append(e.Holds, Hold{r.string(), r.uint64()})
 	}
-	return e.check()
+	return e.validate()
 }
 
-// check fails if a Movable epoch is beyond a limit or contradicts itself.
-func (e *Epoch) check() error {
+// validate fails if a Movable epoch is beyond a limit or contradicts itself.
+func (e *Epoch) validate() error {
 	switch sameID := func(a, b ring.Node) bool { return a.ID == b.ID }; {
 	case e.Voters() == 0:
 		return errors.New("topology: no member with a vote would be left")

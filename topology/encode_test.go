@@ -17,7 +17,7 @@ import (
 func testEpoch(t testing.TB) *Epoch {
 	first, err := Bootstrap([16]byte{1, 2, 3}, simName, Member{Node: ring.Node{ID: "a", Zone: "z1", Weight: 1}, Addr: "a:1", UID: 7}, 8, 3, true)
 	require.NoError(t, err)
-	second, err := first.next([]Member{{Node: ring.Node{ID: "b", DataCenter: "east", Weight: 0.5}, Addr: "b:1", UID: 8}, {Node: ring.Node{ID: "p"}, UID: 9}})
+	second, err := first.withNewOwners([]Member{{Node: ring.Node{ID: "b", DataCenter: "east", Weight: 0.5}, Addr: "b:1", UID: 8}, {Node: ring.Node{ID: "p"}, UID: 9}})
 	require.NoError(t, err)
 	return second
 }
@@ -28,10 +28,10 @@ func movingEpoch(t testing.TB) *Epoch {
 	e := ok(testEpoch(t).Admit(member("joiner"), member("held"), member("leaver"), member("lost")))
 	e, _, err := e.Expel("p")
 	e = ok(ok(e, err).WithChange(Change{Leave: []string{"leaver"}, Lose: []string{"lost"}, N: 2}))
-	e = ok(e.succeeded([]Member{member("a")}))
+	e = ok(e.withReplacements([]Member{member("a")}))
 	e = ok(e.WithHolds(8, []string{"held", "awaited"}))
 	e = ok(e.WithIntent([]byte("intent")))
-	e, _, err = e.begin(e.goals(func(int) bool { return true }), 77)
+	e, _, err = e.beginMove(e.goalNodes(func(int) bool { return true }), 77)
 	return ok(e, err)
 }
 
@@ -182,7 +182,7 @@ func FuzzDecodeEpoch(f *testing.F) {
 		if whole := applyDelta(base, body); whole != nil {
 			require.Equal(t, [32]byte(body), sha256.Sum256(whole))
 		}
-		b := seal(bytes.Clone(body), 0)
+		b := appendChecksum(bytes.Clone(body), 0)
 		e, err := DecodeEpoch(b)
 		if err != nil {
 			return

@@ -80,9 +80,9 @@ func checkMember(m Member) error {
 	return nil
 }
 
-// next returns the epoch after e, with more members: none leaves all as it is.
+// withNewOwners returns the epoch after e, with more members: none leaves all as it is.
 // It presumes that there is no data, and is not for an epoch that is Movable.
-func (e *Epoch) next(more []Member) (*Epoch, error) {
+func (e *Epoch) withNewOwners(more []Member) (*Epoch, error) {
 	members := append(slices.Clone(e.Members), more...)
 	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 	nodes := make([]ring.Node, len(members))
@@ -99,11 +99,11 @@ func (e *Epoch) next(more []Member) (*Epoch, error) {
 	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Roles: e.Roles, Policy: e.Policy, Origin: e.Origin, Ring: r}, nil
 }
 
-// succeeded returns the epoch after e in which other directories have taken the places of
+// withReplacements returns the epoch after e in which other directories have taken the places of
 // the members with their ids. They differ from these in nothing but address and UID.
-func (e *Epoch) succeeded(replacements []Member) (*Epoch, error) {
+func (e *Epoch) withReplacements(replacements []Member) (*Epoch, error) {
 	if e.Movable() {
-		return e.replace(replacements)
+		return e.withReplacementsMovable(replacements)
 	}
 	members := slices.Clone(e.Members)
 	var ids []string
@@ -134,8 +134,8 @@ func (e *Epoch) Member(id string) (Member, bool) {
 	return e.Members[i], true
 }
 
-// index returns the place of the member that is m, or -1.
-func (e *Epoch) index(m Member) int {
+// memberIndex returns the place of the member that is m, or -1.
+func (e *Epoch) memberIndex(m Member) int {
 	if i := e.Ring.Index(m.ID); i >= 0 && e.Members[i].Is(m) {
 		return i
 	}
@@ -167,66 +167,66 @@ func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
 	return prev == nil || (e.Cluster == prev.Cluster && e.Name == prev.Name && e.Ring.Partitions() == prev.Ring.Partitions())
 }
 
-// A draft is the next epoch in the making. Every Movable epoch is made from one, so none
+// A epochBuilder is the next epoch in the making. Every Movable epoch is made from one, so none
 // forgets a move that is under way.
-type draft struct {
-	Epoch // Ring and Move.To may lack members, or have others, until finish
-	prev  *Epoch
-	seats []seat
+type epochBuilder struct {
+	Epoch   // Ring and Move.To may lack members, or have others, until finish
+	prev    *Epoch
+	entries []memberEntry
 	// fenced are the partitions for which requests of earlier epochs will be refused.
 	fenced ring.Set
 }
 
-type seat struct {
+type memberEntry struct {
 	Member
 	Standing
 }
 
-func (e *Epoch) draft() *draft {
-	d := &draft{Epoch: *e, prev: e}
+func (e *Epoch) newBuilder() *epochBuilder {
+	d := &epochBuilder{Epoch: *e, prev: e}
 	d.Number, d.Prev, d.GoalN, d.Holds = e.Number+1, e.Hash(), cmp.Or(e.GoalN, e.Ring.N()), slices.Clone(e.Holds)
 	for i, m := range e.Members {
-		d.seats = append(d.seats, seat{m, e.Standing(i)})
+		d.entries = append(d.entries, memberEntry{m, e.Standing(i)})
 	}
 	return d
 }
 
-// seat is that of the member id, or nil.
-func (d *draft) seat(id string) *seat {
-	if i := slices.IndexFunc(d.seats, func(s seat) bool { return s.ID == id }); i >= 0 {
-		return &d.seats[i]
+// findEntry is that of the member id, or nil.
+func (d *epochBuilder) findEntry(id string) *memberEntry {
+	if i := slices.IndexFunc(d.entries, func(s memberEntry) bool { return s.ID == id }); i >= 0 {
+		return &d.entries[i]
 	}
 	return nil
 }
 
-// keep dismisses all members but these, and ends their holds.
-func (d *draft) keep(seats []seat) {
-	d.seats = seats
+// keepOnly dismisses all members but these, and ends their holds.
+func (d *epochBuilder) keepOnly(entries []memberEntry) {
+	d.entries = entries
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool {
-		return !slices.ContainsFunc(seats, func(s seat) bool { return s.UID == h.By })
+		return !slices.ContainsFunc(entries, func(s memberEntry) bool { return s.UID == h.By })
 	})
 }
 
 // endMove leaves the data with the owners of r, the old or the new ones.
-func (d *draft) endMove(r *ring.Ring) {
+func (d *epochBuilder) endMove(r *ring.Ring) {
 	d.Ring, d.Move, d.fenced = r, nil, r.Select(d.prev.Moving)
 }
 
-func (d *draft) finish() (_ *Epoch, err error) {
-	slices.SortFunc(d.seats, func(a, b seat) int { return cmp.Compare(a.ID, b.ID) })
+func (d *epochBuilder) finish() (_ *Epoch, err error) {
+	slices.SortFunc(d.entries, func(a, b memberEntry) int { return cmp.Compare(a.ID, b.ID) })
 	e := d.Epoch
-	if e.Ring, err = d.carry(d.Ring); err != nil {
+	if e.Ring, err = d.ringWithMembers(d.Ring); err != nil {
 		return nil, err
 	}
 	if d.Move != nil {
 		e.Move = &Move{Since: d.Move.Since, Stamp: d.Move.Stamp}
-		if e.Move.To, err = d.carry(d.Move.To); err != nil {
+		if e.Move.To, err = d.ringWithMembers(d.Move.To); err != nil {
 			return nil, err
 		}
 	}
 	e.Members = nil
 	e.Standings = nil
-	for i, s := range d.seats {
+	for i, s := range d.entries {
 		s.Node = e.Ring.Nodes()[i]
 		if err := cmp.Or(checkMember(s.Member), checkMember(Member{Node: s.Goal, UID: s.UID})); err != nil {
 			return nil, err
@@ -238,16 +238,16 @@ func (d *draft) finish() (_ *Epoch, err error) {
 	if b, _ := e.AppendBinary(nil); len(b) > maxEpochBytes {
 		return nil, fmt.Errorf("topology: the epoch would have %d bytes, at most %d are supported", len(b), maxEpochBytes)
 	}
-	if err := e.check(); err != nil {
+	if err := e.validate(); err != nil {
 		return nil, err
 	}
 	return &e, nil
 }
 
-// carry gives the placement r with the draft's members. Those that r lacks own nothing.
-func (d *draft) carry(r *ring.Ring) (*ring.Ring, error) {
-	nodes := make([]ring.Node, len(d.seats))
-	for i, s := range d.seats {
+// ringWithMembers gives the placement r with the draft's members. Those that r lacks own nothing.
+func (d *epochBuilder) ringWithMembers(r *ring.Ring) (*ring.Ring, error) {
+	nodes := make([]ring.Node, len(d.entries))
+	for i, s := range d.entries {
 		nodes[i] = ring.Node{ID: s.ID, Zone: s.Zone, DataCenter: s.DataCenter}
 		if j := r.Index(s.ID); j >= 0 {
 			nodes[i] = r.Nodes()[j]

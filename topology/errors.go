@@ -47,8 +47,8 @@ func refusalCode(err error) byte {
 	return 4
 }
 
-// refusal is the error for a code; unknown ones come from a later version.
-func refusal(code byte, text string) error {
+// refusalError is the error for a code; unknown ones come from a later version.
+func refusalError(code byte, text string) error {
 	err := ErrIncompatible
 	if int(code) < len(refusals) && refusals[code] != nil {
 		err = refusals[code]

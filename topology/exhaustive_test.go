@@ -84,8 +84,8 @@ func (w *paxosWorld) setAcceptor(i int, a *acceptor) {
 
 func (s *paxosSearch) proposer(w *paxosWorld, i int) *proposer {
 	p := w.pro[i]
-	return &proposer{ballot: toBallot(p.ballot), n: paxosAcceptors, all: s.all[i], best: toBallot(p.best), bestValue: toValue(p.bestValue),
-		value: toValue(p.value), promised: set{uint64(p.promised)}, accepted: set{uint64(p.accepted)}}
+	return &proposer{ballot: toBallot(p.ballot), n: paxosAcceptors, needsAllPromises: s.all[i], best: toBallot(p.best), bestValue: toValue(p.bestValue),
+		value: toValue(p.value), promised: bitSet{uint64(p.promised)}, accepted: bitSet{uint64(p.accepted)}}
 }
 
 func (w *paxosWorld) setProposer(i int, p *proposer) {
@@ -107,7 +107,7 @@ func (w *paxosWorld) vote(i int, b, v uint8) bool {
 
 // advance is what a proposer does after each promise.
 func (s *paxosSearch) advance(w *paxosWorld, i int, p *proposer) {
-	must, ok := p.ready()
+	must, ok := p.readyToPropose()
 	if ok {
 		v, b := fromValue(must), fromBallot(p.ballot)
 		if v == 0 {
@@ -118,7 +118,7 @@ func (s *paxosSearch) advance(w *paxosWorld, i int, p *proposer) {
 			return
 		}
 		p.value = toValue(v)
-		p.accept(i)
+		p.recordAccepted(i)
 		w.accept[b-1] |= 1 << v
 	}
 	w.setProposer(i, p)
@@ -180,10 +180,10 @@ func (s *paxosSearch) expand(w paxosWorld) {
 			continue
 		}
 		n, a := w, w.acceptor(i)
-		p := &proposer{ballot: ballot{uint64(round), uint64(i + 1)}, n: paxosAcceptors, all: s.all[i], promised: set{0}, accepted: set{0}}
+		p := &proposer{ballot: ballot{uint64(round), uint64(i + 1)}, n: paxosAcceptors, needsAllPromises: s.all[i], promised: bitSet{0}, accepted: bitSet{0}}
 		a.prepare(p.ballot)
 		n.setAcceptor(i, a)
-		p.promise(i, a.accepted, a.value)
+		p.recordPromise(i, a.accepted, a.value)
 		n.prepare |= 1 << fromBallot(p.ballot)
 		s.advance(&n, i, p)
 		s.reach(n)
@@ -233,7 +233,7 @@ func (s *paxosSearch) deliver(w paxosWorld, b uint8, owner, i int) {
 				if acc == 0 {
 					value = nil
 				}
-				p.promise(i, toBallot(acc), value)
+				p.recordPromise(i, toBallot(acc), value)
 				s.advance(&n, owner, p)
 				s.reach(n)
 			}
@@ -241,7 +241,7 @@ func (s *paxosSearch) deliver(w paxosWorld, b uint8, owner, i int) {
 	}
 	if w.accepted[b-1]>>i&1 == 1 && w.pro[owner].ballot == b {
 		n, p := w, s.proposer(&w, owner)
-		chosen := p.accept(i)
+		chosen := p.recordAccepted(i)
 		n.setProposer(owner, p)
 		if v := fromValue(p.value); chosen && w.votes[b-1][v]&(w.votes[b-1][v]-1) == 0 {
 			s.failure = "a proposer takes a value for chosen that no majority accepted"

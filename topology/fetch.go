@@ -4,35 +4,35 @@ import (
 	"time"
 )
 
-// A fetch asks one peer for epochs that this node lacks.
-type fetch struct {
-	addr  string
-	epoch uint64 // what the peer knows; 0: nothing to fetch
-	tries int
-	again time.Time
+// A epochFetch asks one peer for epochs that this node lacks.
+type epochFetch struct {
+	addr    string
+	epoch   uint64 // what the peer knows; 0: nothing to fetch
+	tries   int
+	retryAt time.Time
 }
 
-// hear notes that the peer at addr knows that epoch. It takes the place of a peer that keeps silent, since that
+// notePeerEpoch notes that the peer at addr knows that epoch. It takes the place of a peer that keeps silent, since that
 // one may have become unreachable, and calls in the newer epoch wait for this node meanwhile.
-func (a *Agent) hear(addr string, epoch uint64) {
+func (a *Agent) notePeerEpoch(addr string, epoch uint64) {
 	if cur := a.Current(); cur == nil || epoch <= cur.Number {
 		return
 	}
-	replacesSilent := addr != a.fetch.addr && a.fetch.tries >= silentTries
+	replacesSilent := addr != a.fetch.addr && a.fetch.tries >= triesBeforePeerSwitch
 	if epoch <= a.fetch.epoch && !replacesSilent {
 		return
 	}
-	a.fetch = fetch{addr: addr, epoch: epoch}
+	a.fetch = epochFetch{addr: addr, epoch: epoch}
 	a.tickFetch()
 }
 
 func (a *Agent) tickFetch() {
 	f := &a.fetch
-	if f.epoch == 0 || a.now.Before(f.again) {
+	if f.epoch == 0 || a.now.Before(f.retryAt) {
 		return
 	}
-	if f.epoch <= a.Current().Number || f.tries == fetchTries {
-		*f = fetch{}
+	if f.epoch <= a.Current().Number || f.tries == maxFetchTries {
+		*f = epochFetch{}
 		return
 	}
 	since := a.Current().Number
@@ -40,14 +40,14 @@ func (a *Agent) tickFetch() {
 		since = 0 // the whole epoch, in case a delta did not fit
 	}
 	a.send(f.addr, &message{kind: kindFetch, slot: since})
-	f.again = a.now.Add(a.backoff(f.tries))
+	f.retryAt = a.now.Add(a.backoff(f.tries))
 	f.tries++
 }
 
 // sendChain sends the epochs after since, or as many as fit; the receiver asks for more.
 func (a *Agent) sendChain(addr string, since uint64) {
 	if cur := a.Current(); cur != nil && cur.Movable() && cur.Number > since {
-		a.send(addr, a.news.message(cur, since))
+		a.send(addr, a.encoded.message(cur, since))
 		return
 	}
 	m := &message{kind: kindChain}
@@ -55,7 +55,7 @@ func (a *Agent) sendChain(addr string, since uint64) {
 	for _, e := range a.Chain(since) {
 		b, _ := e.AppendBinary(nil)
 		size += len(b)
-		if size > chainBytes && len(m.epochs) > 0 {
+		if size > maxChainBytes && len(m.epochs) > 0 {
 			break
 		}
 		m.epochs = append(m.epochs, b)
@@ -70,31 +70,31 @@ func (a *Agent) learnChain(m *message) {
 	before := a.Current().Number
 	for _, b := range m.epochs {
 		if e, err := DecodeEpoch(b); err == nil && e.supersedes(a.Current(), a.hash) {
-			a.learn(e)
+			a.learnEpoch(e)
 		}
 	}
 	if a.Current().Number > before || len(m.epochs) == 0 {
-		a.fetch = fetch{}
+		a.fetch = epochFetch{}
 	}
-	a.hear(m.from.Addr, m.epoch)
+	a.notePeerEpoch(m.from.Addr, m.epoch)
 }
 
-// news is the newest epoch as it is sent, if it is Movable. It is encoded once, for the
+// encodedEpoch is the newest epoch as it is sent, if it is Movable. It is encoded once, for the
 // first receiver.
-type news struct {
-	base         *Epoch // what this node had before; nil if nothing
+type encodedEpoch struct {
+	prev         *Epoch // what this node had before; nil if nothing
 	whole, delta []byte
 }
 
 // message brings the newest epoch e to a node that has epoch since.
-func (n *news) message(e *Epoch, since uint64) *message {
+func (n *encodedEpoch) message(e *Epoch, since uint64) *message {
 	if n.whole == nil {
 		n.whole, _ = e.AppendBinary(nil)
-		if n.base != nil {
-			n.delta = encodeDelta(n.base, n.whole)
+		if n.prev != nil {
+			n.delta = encodeDelta(n.prev, n.whole)
 		}
 	}
-	if n.delta != nil && since == n.base.Number {
+	if n.delta != nil && since == n.prev.Number {
 		return &message{kind: kindChainDelta, slot: since, value: n.delta}
 	}
 	return &message{kind: kindChain, epochs: [][]byte{n.whole}}

@@ -13,12 +13,12 @@ import (
 const (
 	// gatherDelay passes between enough nodes answering and the first proposal, so that
 	// nodes which are no seeds can make themselves known.
-	gatherDelay = 2 * callEvery
+	gatherDelay = 2 * rollCallInterval
 	// absentDelay takes its place while some seed does not answer: that one may be starting,
 	// or be a member of a cluster.
 	absentDelay = 5 * time.Second
-	// mostDoublings bounds foundingPatience.
-	mostDoublings = 6
+	// maxBootstrapDoublings bounds scaleBootstrapWait.
+	maxBootstrapDoublings = 6
 )
 
 // Terms are what nodes must have in common to found a cluster together.
@@ -41,20 +41,20 @@ type Survey struct {
 	Source uint64
 }
 
-// A founding is the state of a node that agrees on the first epoch with others. The votes
+// A bootstrapState is the state of a node that agrees on the first epoch with others. The votes
 // are in Agent.acceptor and Agent.attempt, as for any epoch.
 //
 //	calling the roll --Expect seeds answer--> gathering --> preparing --> accepting --> learned
 //	   ^     |                                    |             |             |
 //	   |     +--> a member answers: only joins    |             |             |
 //	   +---------------- the voters change -------+-------------+-------------+
-type founding struct {
-	roll
-	exists bool      // there is a cluster. It stays set: its members may be away in a moment
-	voters []Member  // nil while this node may neither propose nor vote
-	since  time.Time // there have been enough voters since
-	why    error     // there are none
-	failed error     // why the last attempt did not make this node a member
+type bootstrapState struct {
+	rollCall
+	clusterExists bool      // there is a cluster. It stays set: its members may be away in a moment
+	voters        []Member  // nil while this node may neither propose nor vote
+	quorumSince   time.Time // there have been enough voters since
+	waitReason    error     // there are none
+	attemptErr    error     // why the last attempt did not make this node a member
 }
 
 var (
@@ -65,62 +65,62 @@ var (
 // Waiting tells why a node with Terms.Expect is no member yet, as of the last Tick. It is
 // nil at other nodes.
 func (a *Agent) Waiting() error {
-	switch f := &a.founding; {
-	case !a.founds():
+	switch f := &a.bootstrap; {
+	case !a.isBootstrapping():
 		return nil
-	case f.exists:
+	case f.clusterExists:
 		return errExists
-	case f.why != nil:
-		return f.why
-	case f.failed != nil:
-		return f.failed
+	case f.waitReason != nil:
+		return f.waitReason
+	case f.attemptErr != nil:
+		return f.attemptErr
 	}
 	return errVoting
 }
 
-func (a *Agent) founds() bool { return a.cfg.Terms.Expect > 0 && a.join.wanted }
+func (a *Agent) isBootstrapping() bool { return a.cfg.Terms.Expect > 0 && a.join.wanted }
 
-func (a *Agent) tickFounding() {
-	f := &a.founding
-	if !a.founds() || f.exists {
+func (a *Agent) tickBootstrap() {
+	f := &a.bootstrap
+	if !a.isBootstrapping() || f.clusterExists {
 		return
 	}
-	a.callRoll()
-	f.exists = f.survey.Member
-	if f.exists {
+	a.tickRollCall()
+	f.clusterExists = f.survey.Member
+	if f.clusterExists {
 		return
 	}
 	before := f.voters
-	f.voters, f.why = a.electorate()
+	f.voters, f.waitReason = a.bootstrapVoters()
 	if !slices.Equal(before, f.voters) {
 		a.attempt = nil // it counts votes by their places
 	}
 	if before == nil {
-		f.since = a.now
+		f.quorumSince = a.now
 	}
 	delay := gatherDelay
-	if len(f.absent()) > 0 {
+	if len(f.absentSeeds()) > 0 {
 		delay = absentDelay
 	}
 	switch {
 	case a.attempt != nil:
-		if !a.now.Before(a.attempt.again) {
-			a.remindVoters()
+		if !a.now.Before(a.attempt.retryAt) {
+			a.sendBootstrapRequests()
 		}
-	case f.why == nil && a.now.Sub(f.since) >= delay && !a.now.Before(a.after):
-		a.proposeFirst()
+	case f.waitReason == nil && a.now.Sub(f.quorumSince) >= delay && !a.now.Before(a.nextAttemptAt):
+		a.proposeFirstEpoch()
 	}
 }
 
-// stepFounding takes a message at a node that is no member.
-func (a *Agent) stepFounding(m *message) {
-	f := &a.founding
-	f.exists = f.exists || m.cluster != [16]byte{}
-	if !a.founds() || f.exists {
+// stepBootstrap takes a message at a node that is no member.
+func (a *Agent) stepBootstrap(m *message) {
+	f := &a.bootstrap
+	f.clusterExists = f.clusterExists || m.cluster != [16]byte{}
+	if !a.isBootstrapping() || f.clusterExists {
 		return
 	}
-	if m.kind == kindJoin || m.kind == kindCall || m.kind == kindPresent {
-		a.noteCaller(m)
+	if m.kind == kindJoin || m.kind == kindRollCall || m.kind == kindPresent {
+		a.noteBootstrapPeer(m)
 		return
 	}
 	from := slices.IndexFunc(f.voters, m.from.Is)
@@ -130,81 +130,81 @@ func (a *Agent) stepFounding(m *message) {
 	a.round = max(a.round, m.ballot.round, m.other.round)
 	switch t := a.attempt; {
 	case m.kind == kindPrepare && !m.flag:
-		a.prepare(m)
+		a.handlePrepare(m)
 	case m.kind == kindAccept:
-		a.accept(m)
+		a.handleAccept(m)
 	case t == nil || t.ballot != m.ballot:
 	case m.kind == kindPromise:
-		t.promise(from, m.other, slices.Clone(m.value))
-		a.advanceFirst()
-	case m.kind == kindAccepted && t.accept(from):
-		a.chosenFirst()
+		t.recordPromise(from, m.other, slices.Clone(m.value))
+		a.advanceBootstrap()
+	case m.kind == kindAccepted && t.recordAccepted(from):
+		a.announceFirstEpoch()
 	case m.kind == kindReject:
-		a.giveUp()
+		a.abandonAttempt()
 	}
 	if m.kind == kindPrepare || m.kind == kindAccept || m.kind == kindReject { // Another voter's attempt needs time to finish.
-		a.after = later(a.after, a.now.Add(a.foundingPatience(a.backoff(2))))
+		a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.scaleBootstrapWait(a.backoff(2))))
 	}
 }
 
-// foundingPatience doubles a wait with every second round that has been tried. A founding may need every voter, and
+// scaleBootstrapWait doubles a wait with every second round that has been tried. A founding may need every voter, and
 // one with a slow disk answers nothing while it syncs. With fixed waits the quick ones would outbid each other, or
 // take it for absent, each time before it has voted.
-func (a *Agent) foundingPatience(wait time.Duration) time.Duration {
-	return wait << min(a.round/2, mostDoublings)
+func (a *Agent) scaleBootstrapWait(wait time.Duration) time.Duration {
+	return wait << min(a.round/2, maxBootstrapDoublings)
 }
 
-// proposeFirst starts phase 1. A quorum of q is the majority of 2q−1, and electorate has
+// proposeFirstEpoch starts phase 1. A quorum of q is the majority of 2q−1, and electorate has
 // seen to it that there are no more seeds than that.
-func (a *Agent) proposeFirst() {
+func (a *Agent) proposeFirstEpoch() {
 	a.round = max(a.round, a.acceptor.promised.round) + 1
 	quorum := a.cfg.Terms.Expect
 	if a.cfg.Terms.Policy.Owners > 0 {
-		quorum = len(a.founding.voters)
+		quorum = len(a.bootstrap.voters)
 	}
-	t := &attempt{proposer: proposer{ballot: ballot{a.round, a.cfg.Self.UID}, n: 2*quorum - 1}}
+	t := &epochAttempt{proposer: proposer{ballot: ballot{a.round, a.cfg.Self.UID}, n: 2*quorum - 1}}
 	a.acceptor.prepare(t.ballot)
 	a.attempt = t
 	a.dirty = true
-	t.promise(slices.IndexFunc(a.founding.voters, a.cfg.Self.Is), a.acceptor.accepted, a.acceptor.value)
-	a.remindVoters()
-	a.advanceFirst()
+	t.recordPromise(slices.IndexFunc(a.bootstrap.voters, a.cfg.Self.Is), a.acceptor.accepted, a.acceptor.value)
+	a.sendBootstrapRequests()
+	a.advanceBootstrap()
 }
 
-// advanceFirst starts phase 2 when the promises allow it.
-func (a *Agent) advanceFirst() {
-	f := &a.founding
+// advanceBootstrap starts phase 2 when the promises allow it.
+func (a *Agent) advanceBootstrap() {
+	f := &a.bootstrap
 	t := a.attempt
-	value, ok := t.ready()
+	value, ok := t.readyToPropose()
 	if !ok {
 		return
 	}
 	if value == nil {
-		value, f.failed = a.firstEpoch()
+		value, f.attemptErr = a.encodeFirstEpoch()
 	}
 	if value == nil || !a.acceptor.accept(t.ballot, value) {
-		a.giveUp()
+		a.abandonAttempt()
 		return
 	}
 	t.value = value
 	t.tries = 0
 	a.dirty = true
-	if t.accept(slices.IndexFunc(f.voters, a.cfg.Self.Is)) {
-		a.chosenFirst()
+	if t.recordAccepted(slices.IndexFunc(f.voters, a.cfg.Self.Is)) {
+		a.announceFirstEpoch()
 		return
 	}
-	a.remindVoters()
+	a.sendBootstrapRequests()
 }
 
-// firstEpoch encodes a new cluster of the voters and all other nodes that answer.
-func (a *Agent) firstEpoch() (_ []byte, err error) {
-	f := &a.founding
+// encodeFirstEpoch encodes a new cluster of the voters and all other nodes that answer.
+func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
+	f := &a.bootstrap
 	terms := a.cfg.Terms
-	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.everyone(f.voters)}
+	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.presentNodes(f.voters)}
 	if terms.Policy.Owners > 0 || terms.Source != 0 { // only the voters are known to have the same terms
 		e.Members = f.voters
 	}
-	e.Ballots, e.Roles = f.allRead(e.Members, 3), f.allRead(e.Members, 4)
+	e.Ballots, e.Roles = f.allReadFormat(e.Members, 3), f.allReadFormat(e.Members, 4)
 	e.Origin = f.survey.Origin
 	if e.Roles {
 		e.Policy, e.Members = terms.Policy, terms.Policy.firstOwners(e.Members)
@@ -221,21 +221,21 @@ func (a *Agent) firstEpoch() (_ []byte, err error) {
 	return e.AppendBinary(nil)
 }
 
-// chosenFirst tells the founders. The value may be of an earlier attempt and lack this
+// announceFirstEpoch tells the founders. The value may be of an earlier attempt and lack this
 // node, which then joins like any other.
-func (a *Agent) chosenFirst() {
+func (a *Agent) announceFirstEpoch() {
 	value := a.attempt.value
-	a.giveUp()
-	e, err := a.child(value)
+	a.abandonAttempt()
+	e, err := a.decodeNextEpoch(value)
 	if err != nil {
 		return
 	}
-	if e.index(a.cfg.Self) >= 0 {
-		a.learn(e)
-		a.join = join{}
+	if e.memberIndex(a.cfg.Self) >= 0 {
+		a.learnEpoch(e)
+		a.join = joinState{}
 		a.fx.Joined = true
 	} else {
-		a.founding.failed = errors.New("topology: a cluster was agreed on without this node, and none of its members answers; start them, or if they are gone for good, start all nodes with empty directories")
+		a.bootstrap.attemptErr = errors.New("topology: a cluster was agreed on without this node, and none of its members answers; start them, or if they are gone for good, start all nodes with empty directories")
 	}
 	for _, m := range e.Members {
 		if !m.Is(a.cfg.Self) {
@@ -244,19 +244,19 @@ func (a *Agent) chosenFirst() {
 	}
 }
 
-// remindVoters sends the question of the phase to all who have not answered it.
-func (a *Agent) remindVoters() {
+// sendBootstrapRequests sends the question of the phase to all who have not answered it.
+func (a *Agent) sendBootstrapRequests() {
 	t := a.attempt
 	q := &message{kind: kindPrepare, slot: 1, ballot: t.ballot}
 	if t.value != nil {
 		q.kind = kindAccept
 		q.value = t.value
 	}
-	for i, m := range a.founding.voters {
-		if !t.answered(i) {
+	for i, m := range a.bootstrap.voters {
+		if !t.hasAnswered(i) {
 			a.send(m.Addr, q)
 		}
 	}
-	t.again = a.now.Add(a.backoff(t.tries))
+	t.retryAt = a.now.Add(a.backoff(t.tries))
 	t.tries++
 }

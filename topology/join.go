@@ -8,26 +8,26 @@ import (
 	"time"
 )
 
-// A join is the state of a node that wants to become a member.
-type join struct {
-	wanted  bool
-	taken   struct{ since, last time.Time } // told that the id is, without a pause
-	denied  error
-	seeds   []string  // known at the last look
-	turn    int       // who of them is asked next
-	tries   int       // since there was a new one
-	last    time.Time // when one was asked
-	again   time.Time
-	pending []*Epoch // a chain that does not reach this node's own membership yet
+// A joinState is the state of a node that wants to become a member.
+type joinState struct {
+	wanted     bool
+	nameTaken  struct{ since, lastSentAt time.Time } // told that the id is, without a pause
+	denied     error
+	seeds      []string  // known at the last look
+	nextSeed   int       // who of them is asked next
+	tries      int       // since there was a new one
+	lastSentAt time.Time // when one was asked
+	retryAt    time.Time
+	pending    []*Epoch // a chain that does not reach this node's own membership yet
 }
 
 // A joiner is a node that has asked this member to admit it. It is proposed for an
 // epoch only after it has proven reachable at its address: see greet.
 type joiner struct {
 	Member
-	asked   time.Time // last
-	reached bool
-	format  int // the highest that it reads
+	lastRequestAt time.Time // last
+	reachable     bool
+	format        int // the highest that it reads
 }
 
 // Join starts to ask the seeds, one after the other, until this node is a member or is
@@ -35,10 +35,10 @@ type joiner struct {
 func (a *Agent) Join(now time.Time) Effects {
 	a.now = now
 	if a.Current() == nil {
-		a.join = join{wanted: true}
+		a.join = joinState{wanted: true}
 		a.tickJoin()
 	}
-	return a.effects()
+	return a.takeEffects()
 }
 
 // Found ends the join with a cluster of this node's own, whose first epoch Bootstrap made. It
@@ -46,11 +46,11 @@ func (a *Agent) Join(now time.Time) Effects {
 func (a *Agent) Found(now time.Time, first *Epoch) Effects {
 	a.now = now
 	if j := &a.join; j.wanted && j.pending == nil && j.denied == nil {
-		a.join = join{}
-		a.learn(first)
+		a.join = joinState{}
+		a.learnEpoch(first)
 		a.fx.Joined = true
 	}
-	return a.effects()
+	return a.takeEffects()
 }
 
 func (a *Agent) tickJoin() {
@@ -60,13 +60,13 @@ func (a *Agent) tickJoin() {
 	}
 	seeds := slices.DeleteFunc(slices.Clone(a.cfg.Seeds()), func(s string) bool { return s == a.cfg.Self.Addr })
 	if slices.ContainsFunc(seeds, func(s string) bool { return !slices.Contains(j.seeds, s) }) {
-		if soon := j.last.Add(a.jitter(2 * retryFirst)); soon.Before(j.again) { // who was asked last may be about to answer
-			j.again = soon
+		if soon := j.lastSentAt.Add(a.jitter(2 * initialRetryDelay)); soon.Before(j.retryAt) { // who was asked last may be about to answer
+			j.retryAt = soon
 		}
 		j.tries = 0
 	}
 	j.seeds = seeds
-	if len(seeds) == 0 || a.now.Before(j.again) {
+	if len(seeds) == 0 || a.now.Before(j.retryAt) {
 		return
 	}
 	ask := func(addr string) {
@@ -81,30 +81,30 @@ func (a *Agent) tickJoin() {
 		}
 	}
 	if len(members) > 0 {
-		ask(members[j.turn%len(members)])
-		j.turn++
+		ask(members[j.nextSeed%len(members)])
+		j.nextSeed++
 	}
-	j.last, j.again = a.now, a.now.Add(a.backoff(j.tries))
+	j.lastSentAt, j.retryAt = a.now, a.now.Add(a.backoff(j.tries))
 	j.tries++
 }
 
-// stepOutside takes a message at a node that is no member.
-func (a *Agent) stepOutside(m *message) {
+// stepWhileJoining takes a message at a node that is no member.
+func (a *Agent) stepWhileJoining(m *message) {
 	if !a.join.wanted {
 		return
 	}
 	switch m.kind {
 	case kindRefused:
-		why := refusal(m.code, m.text)
+		why := refusalError(m.code, m.text)
 		upgrading := errors.Is(why, ErrHasData) && a.cfg.Upgraded != nil
-		if upgrading || errors.Is(why, ErrTooManyLost) || (errors.Is(why, ErrNameTaken) && a.takenSince() < a.cfg.TakenFor) {
+		if upgrading || errors.Is(why, ErrTooManyLost) || (errors.Is(why, ErrNameTaken) && a.noteNameTaken() < a.cfg.TakenFor) {
 			a.join.denied = why
 			return // ask again
 		}
-		a.join = join{}
+		a.join = joinState{}
 		a.fx.Refused = why
 	case kindChain:
-		a.joinChain(m)
+		a.handleChainWhileJoining(m)
 	}
 }
 
@@ -112,19 +112,19 @@ func (a *Agent) stepOutside(m *message) {
 // is nil before any answer.
 func (a *Agent) Denied() error { return a.join.denied }
 
-// takenSince is for how long this node is told that its id is taken.
-func (a *Agent) takenSince() time.Duration {
-	t := &a.join.taken
-	if a.now.Sub(t.last) > 2*retryMost {
+// noteNameTaken is for how long this node is told that its id is taken.
+func (a *Agent) noteNameTaken() time.Duration {
+	t := &a.join.nameTaken
+	if a.now.Sub(t.lastSentAt) > 2*maxRetryDelay {
 		t.since = a.now
 	}
-	t.last = a.now
+	t.lastSentAt = a.now
 	return a.now.Sub(t.since)
 }
 
-// joinChain gathers a chain from its first epoch on. It is adopted, whole, when it
+// handleChainWhileJoining gathers a chain from its first epoch on. It is adopted, whole, when it
 // makes this node a member: until then the node may end up in another cluster.
-func (a *Agent) joinChain(m *message) {
+func (a *Agent) handleChainWhileJoining(m *message) {
 	j := &a.join
 	for _, b := range m.epochs {
 		e, err := DecodeEpoch(b)
@@ -143,97 +143,97 @@ func (a *Agent) joinChain(m *message) {
 	n := len(j.pending)
 	switch {
 	case n == 0:
-	case j.pending[n-1].index(a.cfg.Self) >= 0:
+	case j.pending[n-1].memberIndex(a.cfg.Self) >= 0:
 		for _, e := range j.pending {
-			a.learn(e)
+			a.learnEpoch(e)
 		}
-		a.join = join{}
+		a.join = joinState{}
 		a.fx.Joined = true
-		a.hear(m.from.Addr, m.epoch)
+		a.notePeerEpoch(m.from.Addr, m.epoch)
 	case m.epoch > j.pending[n-1].Number:
 		a.send(m.from.Addr, &message{kind: kindFetch, slot: j.pending[n-1].Number})
 	}
 }
 
-// asked takes a request to join.
-func (a *Agent) asked(m *message) {
+// handleJoinRequest takes a request to join.
+func (a *Agent) handleJoinRequest(m *message) {
 	cur := a.Current()
 	if (m.cluster != [16]byte{} && m.cluster != cur.Cluster) || m.name != cur.Name {
-		a.refuse(m.from.Addr, ErrWrongCluster, "it is named "+cur.Name)
+		a.refuseJoin(m.from.Addr, ErrWrongCluster, "it is named "+cur.Name)
 		return
 	}
 	if cur.Roles && !m.format4 {
-		a.refuse(m.from.Addr, ErrIncompatible, "it is in format 4, which versions up to 0.3.0 cannot read; upgrade this node")
+		a.refuseJoin(m.from.Addr, ErrIncompatible, "it is in format 4, which versions up to 0.3.0 cannot read; upgrade this node")
 		return
 	}
 	if cur.Ballots && !m.format3 {
-		a.refuse(m.from.Addr, ErrIncompatible, "it is in format 3, which versions up to 0.2.0 cannot read; upgrade this node")
+		a.refuseJoin(m.from.Addr, ErrIncompatible, "it is in format 3, which versions up to 0.2.0 cannot read; upgrade this node")
 		return
 	}
 	if cur.Movable() && !m.format2 {
-		a.refuse(m.from.Addr, ErrIncompatible, "its members have changed, which version 0.1.0 cannot follow; upgrade this node")
+		a.refuseJoin(m.from.Addr, ErrIncompatible, "its members have changed, which version 0.1.0 cannot follow; upgrade this node")
 		return
 	}
-	if cur.index(m.from) >= 0 {
+	if cur.memberIndex(m.from) >= 0 {
 		a.sendChain(m.from.Addr, 0)
 		return
 	}
-	if a.me < 0 {
+	if a.selfIndex < 0 {
 		return
 	}
-	if taken(cur, m.from) {
-		a.askedToFollow(m)
+	if isIdentityTaken(cur, m.from) {
+		a.handleReplaceRequest(m)
 		return
 	}
 	if i := slices.IndexFunc(a.joiners, func(j joiner) bool { return j.ID == m.from.ID || j.UID == m.from.UID }); i >= 0 {
-		if j := a.joiners[i]; j.reached && !j.Is(m.from) {
-			a.refuse(m.from.Addr, ErrNameTaken, "")
+		if j := a.joiners[i]; j.reachable && !j.Is(m.from) {
+			a.refuseJoin(m.from.Addr, ErrNameTaken, "")
 			return
 		}
-		a.joiners[i] = a.greet(a.joiners[i], m)
+		a.joiners[i] = a.recordJoinRequest(a.joiners[i], m)
 		return
 	}
-	a.hasData = a.hasData || cur.standsBy(m.from)
-	if a.hasData && a.refusesWithData(joiner{Member: m.from, format: m.format()}) {
+	a.hasData = a.hasData || cur.joinsAsStandby(m.from)
+	if a.hasData && a.refuseIfDataCannotMove(joiner{Member: m.from, format: m.format()}) {
 		return
 	}
 	if err := a.checkJoiner(m.from); err != nil {
-		a.refuse(m.from.Addr, ErrIncompatible, err.Error())
+		a.refuseJoin(m.from.Addr, ErrIncompatible, err.Error())
 		return
 	}
 	if len(a.joiners) == MaxJoiners {
 		return
 	}
 	if len(a.joiners) == 0 {
-		a.after = later(a.after, a.now.Add(a.batchWait()))
+		a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.batchWait()))
 	}
-	a.joiners = append(a.joiners, a.greet(joiner{}, m))
+	a.joiners = append(a.joiners, a.recordJoinRequest(joiner{}, m))
 }
 
 // checkJoiner fails if there is no placement with m.
 func (a *Agent) checkJoiner(m Member) error {
 	if !a.hasData {
-		_, err := a.Current().next([]Member{m})
+		_, err := a.Current().withNewOwners([]Member{m})
 		return err
 	}
 	e, err := a.Current().Admit(m)
 	// A standby changes no placement. There may be none without it either, as when all owners are stopping
 	// and wait for it.
-	if err != nil || e.OnHold(m.ID) || e.standsBy(m) {
+	if err != nil || e.OnHold(m.ID) || e.joinsAsStandby(m) {
 		return err
 	}
 	_, _, err = e.Plan()
 	return err
 }
 
-// foundData notes that the cluster has data, and refuses the joiners that it cannot move to.
-func (a *Agent) foundData() {
+// noteClusterHasData notes that the cluster has data, and refuses the joiners that it cannot move to.
+func (a *Agent) noteClusterHasData() {
 	a.hasData = true
-	a.joiners = slices.DeleteFunc(a.joiners, a.refusesWithData)
+	a.joiners = slices.DeleteFunc(a.joiners, a.refuseIfDataCannotMove)
 }
 
-func (a *Agent) refusesWithData(j joiner) bool {
-	older := a.older(a.Current(), 2)
+func (a *Agent) refuseIfDataCannotMove(j joiner) bool {
+	older := a.membersLackingFormat(a.Current(), 2)
 	if j.format < 2 {
 		older = append(older, j.ID)
 	}
@@ -241,98 +241,100 @@ func (a *Agent) refusesWithData(j joiner) bool {
 		older = []string{a.cfg.Self.ID}
 	}
 	if older != nil {
-		a.refuse(j.Addr, ErrHasData, strings.Join(older, ", "))
+		a.refuseJoin(j.Addr, ErrHasData, strings.Join(older, ", "))
 	}
 	return older != nil
 }
 
-// greet records a request to join; j is the previous entry of its sender, if any. Until that has
+// recordJoinRequest records a request to join; j is the previous entry of its sender, if any. Until that has
 // proven reachable, it is sent the first epoch with an overstated chain length. That
 // makes it ask for the rest, which is the proof.
-func (a *Agent) greet(j joiner, request *message) joiner {
+func (a *Agent) recordJoinRequest(j joiner, request *message) joiner {
 	m := request.from
-	j = joiner{m, a.now, j.reached && j.Is(m) && j.Addr == m.Addr, request.format()}
-	if !j.reached {
+	j = joiner{m, a.now, j.reachable && j.Is(m) && j.Addr == m.Addr, request.format()}
+	if !j.reachable {
 		first, _ := a.chain[0].AppendBinary(nil)
 		a.send(m.Addr, &message{kind: kindChain, epoch: a.Current().Number + 1, epochs: [][]byte{first}})
 	}
 	return j
 }
 
-// reached notes that m has answered, and so is where it says.
-func (a *Agent) reached(m Member) {
+// markReachable notes that m has answered, and so is where it says.
+func (a *Agent) markReachable(m Member) {
 	for _, all := range [][]joiner{a.joiners, a.replacements} {
 		for i := range all {
 			if all[i].Is(m) && all[i].Addr == m.Addr {
-				all[i].reached = true
+				all[i].reachable = true
 			}
 		}
 	}
 }
 
-// askedToFollow handles a node's request to replace the member with the same id. While
+// handleReplaceRequest handles a node's request to replace the member with the same id. While
 // it is unknown whether that member is gone there is no answer, and the node retries.
-func (a *Agent) askedToFollow(request *message) {
+func (a *Agent) handleReplaceRequest(request *message) {
 	m := request.from
 	i := slices.IndexFunc(a.replacements, func(j joiner) bool { return j.ID == m.ID })
-	old, ok := a.predecessor(m)
+	old, ok := a.memberToReplace(m)
 	gone := false
 	sure := true
-	if ok && (i < 0 || a.replacements[i].Is(m) || !a.replacements[i].reached) {
-		gone, sure = a.gone(old)
+	if ok && (i < 0 || a.replacements[i].Is(m) || !a.replacements[i].reachable) {
+		gone, sure = a.isGone(old)
 	}
 	switch cur := a.Current(); {
-	case old.UID != 0 && a.nameFreed(old): // then the node joins as a new one
+	case old.UID != 0 && a.isDeclaredLost(old): // then the node joins as a new one
 	case sure && !gone:
-		a.refuse(m.Addr, ErrNameTaken, "")
+		a.refuseJoin(m.Addr, ErrNameTaken, "")
 	case !gone:
-	case a.tooMany(m):
-		a.refuse(m.Addr, ErrTooManyLost, "")
+	case a.wouldLoseMajority(m):
+		a.refuseJoin(m.Addr, ErrTooManyLost, "")
 	case old.Node != m.Node && (!cur.Movable() || old.DataCenter != m.DataCenter):
-		a.refuse(m.Addr, ErrIncompatible, fmt.Sprintf("it is to take the place of a node with another zone, data centre or weight: %q, %q, %v", old.Zone, old.DataCenter, old.Weight))
+		a.refuseJoin(m.Addr, ErrIncompatible, fmt.Sprintf("it is to take the place of a node with another zone, data centre or weight: %q, %q, %v", old.Zone, old.DataCenter, old.Weight))
 	case i >= 0:
-		a.replacements[i] = a.greet(a.replacements[i], request)
+		a.replacements[i] = a.recordJoinRequest(a.replacements[i], request)
 	default:
-		a.replacements = append(a.replacements, a.greet(joiner{}, request))
+		a.replacements = append(a.replacements, a.recordJoinRequest(joiner{}, request))
 	}
 }
 
-// predecessor returns the member that m may replace once it is gone. That is never the
+// memberToReplace returns the member that m may replace once it is gone. That is never the
 // local node, nor the only owner of some data.
-func (a *Agent) predecessor(m Member) (old Member, ok bool) {
+func (a *Agent) memberToReplace(m Member) (old Member, ok bool) {
 	cur := a.Current()
 	known := slices.ContainsFunc(cur.Members, func(o Member) bool { return o.UID == m.UID })
 	old, ok = cur.Member(m.ID)
-	return old, ok && !known && (cur.Ring.Replicated() || old.Weight == 0) && !old.Is(a.cfg.Self) && !a.nameFreed(old)
+	return old, ok && !known && (cur.Ring.Replicated() || old.Weight == 0) && !old.Is(a.cfg.Self) && !a.isDeclaredLost(old)
 }
 
-// nameFreed reports whether a member is about to be dismissed without having to answer.
-func (a *Agent) nameFreed(m Member) bool { return a.Current().Standing(a.Current().index(m)).Lost }
+// isDeclaredLost reports whether a member is about to be dismissed without having to answer.
+func (a *Agent) isDeclaredLost(m Member) bool {
+	return a.Current().Standing(a.Current().memberIndex(m)).Lost
+}
 
-// gone is Config.Gone.
-func (a *Agent) gone(m Member) (gone, sure bool) {
+// isGone is Config.Gone.
+func (a *Agent) isGone(m Member) (gone, sure bool) {
 	if a.cfg.Gone == nil {
 		return false, true
 	}
 	return a.cfg.Gone(m)
 }
 
-// mayFollow reports whether a node may take the place of the member of its id now.
-func (a *Agent) mayFollow(m Member) bool {
-	old, ok := a.predecessor(m)
+// mayReplaceMember reports whether a node may take the place of the member of its id now.
+func (a *Agent) mayReplaceMember(m Member) bool {
+	old, ok := a.memberToReplace(m)
 	if !ok {
 		return false
 	}
-	gone, _ := a.gone(old)
-	return gone && !a.tooMany(m)
+	gone, _ := a.isGone(old)
+	return gone && !a.wouldLoseMajority(m)
 }
 
-// tooMany reports whether admitting these replacements would leave a majority of a
+// wouldLoseMajority reports whether admitting these replacements would leave a majority of a
 // partition's owners without data, overall or in one data centre. The replaced
 // directories may be merely unreachable, and would still form a quorum among
 // themselves. A data centre's only owner is exempt: it gets its data from the other
 // data centres.
-func (a *Agent) tooMany(replacements ...Member) bool {
+func (a *Agent) wouldLoseMajority(replacements ...Member) bool {
 	cur := a.Current()
 	empty := make([]bool, len(cur.Members))
 	for i, m := range cur.Members {
@@ -375,25 +377,25 @@ func (a *Agent) tooMany(replacements ...Member) bool {
 // Follows reports whether a member is the replacement of a lost directory.
 func (a *Agent) Follows(m Member) bool { return len(Former(a.chain, m)) > 0 }
 
-func later(a, b time.Time) time.Time {
+func laterTime(a, b time.Time) time.Time {
 	if a.After(b) {
 		return a
 	}
 	return b
 }
 
-// taken reports whether a member other than m has its id or its UID.
-func taken(e *Epoch, m Member) bool {
-	return slices.ContainsFunc(e.Members, func(o Member) bool { return o.ID == m.ID || o.UID == m.UID }) && e.index(m) < 0
+// isIdentityTaken reports whether a member other than m has its id or its UID.
+func isIdentityTaken(e *Epoch, m Member) bool {
+	return slices.ContainsFunc(e.Members, func(o Member) bool { return o.ID == m.ID || o.UID == m.UID }) && e.memberIndex(m) < 0
 }
 
-func (a *Agent) refuse(addr string, why error, text string) {
+func (a *Agent) refuseJoin(addr string, why error, text string) {
 	a.send(addr, &message{kind: kindRefused, code: refusalCode(why), text: text})
 }
 
-func (a *Agent) refuseAll(why error, text string) {
+func (a *Agent) refuseAllJoiners(why error, text string) {
 	for _, j := range a.joiners {
-		a.refuse(j.Addr, why, text)
+		a.refuseJoin(j.Addr, why, text)
 	}
 	a.joiners = nil
 }

@@ -9,8 +9,8 @@ import (
 // MaxMessageBytes bounds a message, and so an epoch.
 const MaxMessageBytes = 8 << 20
 
-// chainBytes is how much of the chain one message carries, but at least one epoch.
-const chainBytes = 512 << 10
+// maxChainBytes is how much of the chain one message carries, but at least one epoch.
+const maxChainBytes = 512 << 10
 
 const (
 	messageVersion = 1
@@ -30,7 +30,7 @@ const (
 	kindReject              // of either phase: a higher ballot, or data
 	kindAccept              // phase 2
 	kindAccepted            //
-	kindCall                // before the first epoch: who is at this address?
+	kindRollCall            // before the first epoch: who is at this address?
 	kindPresent             // the answer
 
 	kindAcceptDelta // an accept, with a delta from the epoch before slot
@@ -66,16 +66,16 @@ type message struct {
 	value  []byte   // promise, accept, deltas
 	terms  Terms    // present
 
-	format2, format3, format4 bool // see tellsFormat
+	format2, format3, format4 bool // see carriesFormat
 }
 
-func (m *message) tellsFormat() bool {
+func (m *message) carriesFormat() bool {
 	return m.kind == kindJoin || m.kind == kindPrepare || m.kind == kindPresent
 }
 
 // setFormat has the message say that its sender reads a format, if it is of a kind that tells.
 func (m *message) setFormat(format int) {
-	if m.tellsFormat() {
+	if m.carriesFormat() {
 		m.format2 = format >= 2
 		m.format3 = format >= 3
 		m.format4 = format >= 4
@@ -104,7 +104,7 @@ func (m *message) encode() []byte {
 	b = binary.LittleEndian.AppendUint64(b, m.slot)
 	b = appendBallot(b, m.ballot)
 	switch m.kind {
-	case kindCall:
+	case kindRollCall:
 		b = appendString(appendString(b, m.name), m.text)
 	case kindJoin, kindPresent:
 		b = appendString(b, m.name)
@@ -168,7 +168,7 @@ func decodeMessage(b []byte) (*message, error) {
 	m.slot = r.uint64()
 	m.ballot = r.ballot()
 	switch m.kind {
-	case kindCall:
+	case kindRollCall:
 		m.name, m.text = r.string(), r.string()
 	case kindJoin, kindPresent:
 		m.name = r.string()
@@ -199,7 +199,7 @@ func decodeMessage(b []byte) (*message, error) {
 	case kindAccept, kindAcceptDelta, kindChainDelta:
 		m.value = r.blob()
 	}
-	m.format2 = m.tellsFormat() && len(r.rest) > 0 && r.byte() == 1
+	m.format2 = m.carriesFormat() && len(r.rest) > 0 && r.byte() == 1
 	m.format3 = m.format2 && len(r.rest) > 0 && r.byte() == 1
 	m.format4 = m.format3 && len(r.rest) > 0 && r.byte() == 1
 	if m.format4 && m.kind == kindPresent {

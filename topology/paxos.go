@@ -47,18 +47,18 @@ func (a *acceptor) accept(b ballot, v []byte) bool {
 //
 //	preparing --enough promises--> accepting --majority accepted--> chosen
 type proposer struct {
-	ballot    ballot
-	n         int
-	all       bool // an own value needs the promise of every member, not of a majority
-	promised  set
-	accepted  set
-	best      ballot // highest ballot that a promise reported as accepted
-	bestValue []byte
-	value     []byte // what is proposed; nil while preparing
+	ballot           ballot
+	n                int
+	needsAllPromises bool // an own value needs the promise of every member, not of a majority
+	promised         bitSet
+	accepted         bitSet
+	best             ballot // highest ballot that a promise reported as accepted
+	bestValue        []byte
+	value            []byte // what is proposed; nil while preparing
 }
 
-// promise counts a promise and what it reports as accepted before.
-func (p *proposer) promise(from int, accepted ballot, value []byte) {
+// recordPromise counts a promise and what it reports as accepted before.
+func (p *proposer) recordPromise(from int, accepted ballot, value []byte) {
 	p.promised = p.promised.with(from)
 	if p.best.less(accepted) {
 		p.best = accepted
@@ -66,24 +66,24 @@ func (p *proposer) promise(from int, accepted ballot, value []byte) {
 	}
 }
 
-// ready reports whether a value may be proposed, and the value it has to be; nil
+// readyToPropose reports whether a value may be proposed, and the value it has to be; nil
 // leaves the choice to the proposer.
 //
 // An earlier value is never dropped, and needs a majority only: whoever proposed it
 // first had the promises it takes, and those hold until the epoch is known.
-func (p *proposer) ready() (must []byte, ok bool) {
+func (p *proposer) readyToPropose() (required []byte, ok bool) {
 	switch {
 	case p.value != nil || p.promised.len() <= p.n/2:
 		return nil, false
 	case p.best != ballot{}:
 		return p.bestValue, true
 	default:
-		return nil, !p.all || p.promised.len() == p.n
+		return nil, !p.needsAllPromises || p.promised.len() == p.n
 	}
 }
 
-// accept counts an acceptance and reports whether the value is chosen.
-func (p *proposer) accept(from int) bool {
+// recordAccepted counts an acceptance and reports whether the value is chosen.
+func (p *proposer) recordAccepted(from int) bool {
 	if p.value == nil {
 		return false
 	}
@@ -91,20 +91,20 @@ func (p *proposer) accept(from int) bool {
 	return p.accepted.len() > p.n/2
 }
 
-// answered reports whether the member needs no reminder in this phase.
-func (p *proposer) answered(i int) bool {
+// hasAnswered reports whether the member needs no reminder in this phase.
+func (p *proposer) hasAnswered(i int) bool {
 	if p.value == nil {
 		return p.promised.has(i)
 	}
 	return p.accepted.has(i)
 }
 
-// A set of small numbers.
-type set []uint64
+// A bitSet of small numbers.
+type bitSet []uint64
 
-func (s set) has(i int) bool { return i/64 < len(s) && s[i/64]>>(i%64)&1 == 1 }
+func (s bitSet) has(i int) bool { return i/64 < len(s) && s[i/64]>>(i%64)&1 == 1 }
 
-func (s set) with(i int) set {
+func (s bitSet) with(i int) bitSet {
 	for i/64 >= len(s) {
 		s = append(s, 0)
 	}
@@ -112,7 +112,7 @@ func (s set) with(i int) set {
 	return s
 }
 
-func (s set) len() (n int) {
+func (s bitSet) len() (n int) {
 	for _, w := range s {
 		n += bits.OnesCount64(w)
 	}

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// proposalFor is how long an agent tries to get a proposal agreed.
-const proposalFor = 5 * time.Second
+// proposalTimeout is how long an agent tries to get a proposal agreed.
+const proposalTimeout = 5 * time.Second
 
 // Propose tries for some seconds to get next agreed, which a method of the newest epoch has
 // made. Another epoch may be agreed instead; then the caller looks at that and decides anew.
@@ -17,30 +17,30 @@ const proposalFor = 5 * time.Second
 // read that, unless that one is Lost or named in despite.
 func (a *Agent) Propose(now time.Time, next *Epoch, despite ...string) (Effects, error) {
 	a.now = now
-	if a.me < 0 || !next.follows(a.Current(), a.hash) {
-		return a.effects(), nil
+	if a.selfIndex < 0 || !next.follows(a.Current(), a.hash) {
+		return a.takeEffects(), nil
 	}
 	if err := a.checkUpgraded(next, despite...); err != nil {
-		return a.effects(), err
+		return a.takeEffects(), err
 	}
 	a.proposal = next
-	a.proposed = now
+	a.proposedAt = now
 	a.tickAttempt()
-	return a.effects(), nil
+	return a.takeEffects(), nil
 }
 
 // Force puts an epoch in force without agreement, and tells the members. See Epoch.Expel. It
 // does nothing if next was not made of the newest epoch, and fails as Propose does.
 func (a *Agent) Force(now time.Time, next *Epoch) (Effects, error) {
 	a.now = now
-	if a.me < 0 || next.Prev != a.hash {
-		return a.effects(), nil
+	if a.selfIndex < 0 || next.Prev != a.hash {
+		return a.takeEffects(), nil
 	}
 	err := a.checkUpgraded(next)
 	if err == nil {
-		a.announce(a.withFormer(next))
+		a.announceEpoch(a.withFormerUIDs(next))
 	}
-	return a.effects(), err
+	return a.takeEffects(), err
 }
 
 // Format is the highest format among the agent's epochs and its State. Before the owner stores
@@ -52,8 +52,8 @@ func (a *Agent) Format() int {
 	return formatOf(a.acceptor.value)
 }
 
-// reads is the highest format that this node reads.
-func (a *Agent) reads() int {
+// maxReadableFormat is the highest format that this node reads.
+func (a *Agent) maxReadableFormat() int {
 	switch {
 	case a.cfg.Upgraded == nil:
 		return 1
@@ -67,7 +67,7 @@ func (a *Agent) reads() int {
 
 // checkUpgraded fails if a member that e does not declare lost may not read its format.
 func (a *Agent) checkUpgraded(e *Epoch, despite ...string) error {
-	older := a.older(e, e.Format(), despite...)
+	older := a.membersLackingFormat(e, e.Format(), despite...)
 	why := ErrOlderMembers
 	if older == nil {
 		return nil
@@ -79,8 +79,8 @@ func (a *Agent) checkUpgraded(e *Epoch, despite ...string) error {
 	return fmt.Errorf("%w: %s", why, strings.Join(older, ", "))
 }
 
-// older are the members of e that keep a format from beginning.
-func (a *Agent) older(e *Epoch, format int, despite ...string) (older []string) {
+// membersLackingFormat are the members of e that keep a format from beginning.
+func (a *Agent) membersLackingFormat(e *Epoch, format int, despite ...string) (older []string) {
 	if a.Current().Format() >= format {
 		return nil
 	}
@@ -94,15 +94,15 @@ func (a *Agent) older(e *Epoch, format int, despite ...string) (older []string) 
 	return older
 }
 
-// withFormer copies into the first Movable epoch what only the chain before it knows.
-func (a *Agent) withFormer(e *Epoch) *Epoch {
+// withFormerUIDs copies into the first Movable epoch what only the chain before it knows.
+func (a *Agent) withFormerUIDs(e *Epoch) *Epoch {
 	if a.Current().Movable() {
 		return e
 	}
 	next := *e
 	next.Standings = slices.Clone(e.Standings)
 	for i := range next.Standings {
-		next.Standings[i].Former = lastFormer(Former(a.chain, e.Members[i]))
+		next.Standings[i].Former = trimFormerUIDs(Former(a.chain, e.Members[i]))
 	}
 	return &next
 }
@@ -114,7 +114,7 @@ func (a *Agent) withAddresses(e *Epoch) *Epoch {
 	for i, m := range e.Members {
 		if m.Is(a.cfg.Self) {
 			next.Members[i].Addr = a.cfg.Self.Addr
-		} else if a.Current().index(m) >= 0 {
+		} else if a.Current().memberIndex(m) >= 0 {
 			next.Members[i].Addr = a.address(m)
 		}
 	}

@@ -99,9 +99,9 @@ func TestBallotsStay(t *testing.T) {
 	founded.Ballots = true
 	heir.UID++
 	for _, e := range []*Epoch{begun, &founded} {
-		later := []*Epoch{ok(e.Admit(member("d"))), ok(e.succeeded([]Member{heir})), ok(e.WithIntent([]byte{1}))}
+		later := []*Epoch{ok(e.Admit(member("d"))), ok(e.withReplacements([]Member{heir})), ok(e.WithIntent([]byte{1}))}
 		if !e.Movable() {
-			later = append(later, ok(e.next([]Member{member("d")})))
+			later = append(later, ok(e.withNewOwners([]Member{member("d")})))
 		}
 		for _, next := range later {
 			decoded := ok(DecodeEpoch(encoded(next)))

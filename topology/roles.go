@@ -23,10 +23,10 @@ type Policy struct {
 // WithRoles returns the epoch after e, which begins format 4 and takes the proxies' votes. As in
 // WithBallots, all partitions count as changed.
 func (e *Epoch) WithRoles() (*Epoch, error) {
-	d := e.draft()
+	d := e.newBuilder()
 	d.Ballots, d.Roles, d.fenced = true, true, e.Ring.Select(func(int) bool { return true })
-	for i := range d.seats {
-		s := &d.seats[i]
+	for i := range d.entries {
+		s := &d.entries[i]
 		s.Standby = s.Weight == 0 && (s.Goal.Weight == 0 || !s.Joining)
 	}
 	return d.finish()
@@ -39,18 +39,18 @@ func (e *Epoch) WithStandings(policy Policy, standings []Standing) (*Epoch, erro
 	if !e.Roles || len(standings) != len(e.Members) {
 		return nil, errors.New("topology: new standings need format 4, and one for each member")
 	}
-	var seats []seat
-	d := e.draft()
+	var entries []memberEntry
+	d := e.newBuilder()
 	for i, s := range standings {
 		if e.Standing(i).Lost && !s.Lost {
 			d.endMove(e.Ring)
 		}
 		if !s.Lost || s.Votes() || e.HoldsData(i) {
-			seats = append(seats, seat{e.Members[i], s})
+			entries = append(entries, memberEntry{e.Members[i], s})
 		}
 	}
 	d.Policy = policy
-	d.keep(seats)
+	d.keepOnly(entries)
 	next, err := d.finish()
 	if err == nil && next.Unsure().Len() > e.Unsure().Len() {
 		return nil, ErrMajorityLost
@@ -63,8 +63,10 @@ func (e *Epoch) HoldsData(i int) bool {
 	return e.Members[i].Weight > 0 || e.Target().Nodes()[i].Weight > 0
 }
 
-// standsBy reports whether a node joins as a standby. Only a Movable epoch can say that of it.
-func (e *Epoch) standsBy(m Member) bool { return e.Roles && (m.Weight == 0 || e.Policy.Owners > 0) }
+// joinsAsStandby reports whether a node joins as a standby. Only a Movable epoch can say that of it.
+func (e *Epoch) joinsAsStandby(m Member) bool {
+	return e.Roles && (m.Weight == 0 || e.Policy.Owners > 0)
+}
 
 // lacksSuccessor reports whether the policy forbids a move to these goals (rule: successor).
 func (e *Epoch) lacksSuccessor(goals []ring.Node) bool {

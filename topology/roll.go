@@ -12,92 +12,92 @@ import (
 )
 
 const (
-	callEvery   = 250 * time.Millisecond // between two roll calls
-	presentFor  = 3 * time.Second        // an answer counts for so long
-	presentMost = 30 * time.Second       // or up to so long after attempts that have failed
+	rollCallInterval     = 250 * time.Millisecond // between two roll calls
+	rollCallAnswerTTL    = 3 * time.Second        // an answer counts for so long
+	maxRollCallAnswerTTL = 30 * time.Second       // or up to so long after attempts that have failed
 )
 
-// A roll says who answers at which address before there is a cluster. An answer repeats
+// A rollCall says who answers at which address before there is a cluster. An answer repeats
 // the address that was called, so a node is recognised under any of its names.
-type roll struct {
-	survey  Survey
-	next    time.Time            // of the next call
-	told    map[string]time.Time // addresses that nodes gave as their own, and when; at most MaxJoiners
-	answers map[string]presence  // by the address that was called
+type rollCall struct {
+	survey     Survey
+	nextCallAt time.Time                 // of the next call
+	advertised map[string]time.Time      // addresses that nodes gave as their own, and when; at most MaxJoiners
+	answers    map[string]rollCallAnswer // by the address that was called
 }
 
-// A presence is an answer to a roll call.
-type presence struct {
+// A rollCallAnswer is an answer to a roll call.
+type rollCallAnswer struct {
 	Member
-	terms  Terms
-	exists bool // it knows of a cluster
-	at     time.Time
-	format int // the highest that it reads
+	terms         Terms
+	clusterExists bool // it knows of a cluster
+	at            time.Time
+	format        int // the highest that it reads
 }
 
-// callRoll calls the seeds, and every node that was heard from at the address that it gave.
-func (a *Agent) callRoll() {
-	r := &a.founding.roll
-	if a.now.Before(r.next) {
+// tickRollCall calls the seeds, and every node that was heard from at the address that it gave.
+func (a *Agent) tickRollCall() {
+	r := &a.bootstrap.rollCall
+	if a.now.Before(r.nextCallAt) {
 		return
 	}
-	r.next, r.survey = a.now.Add(callEvery), a.cfg.Survey()
+	r.nextCallAt, r.survey = a.now.Add(rollCallInterval), a.cfg.Survey()
 	a.cfg.Terms.Source = r.survey.Source
-	countsFor := min(a.foundingPatience(presentFor), presentMost)
-	maps.DeleteFunc(r.told, func(_ string, at time.Time) bool { return a.now.Sub(at) > countsFor })
-	maps.DeleteFunc(r.answers, func(_ string, p presence) bool { return a.now.Sub(p.at) > countsFor })
-	r.answers[a.cfg.Self.Addr] = presence{Member: a.cfg.Self, terms: a.cfg.Terms, at: a.now, format: a.reads()}
-	addrs := slices.AppendSeq(slices.Clone(r.survey.Addrs), maps.Keys(r.told))
+	countsFor := min(a.scaleBootstrapWait(rollCallAnswerTTL), maxRollCallAnswerTTL)
+	maps.DeleteFunc(r.advertised, func(_ string, at time.Time) bool { return a.now.Sub(at) > countsFor })
+	maps.DeleteFunc(r.answers, func(_ string, p rollCallAnswer) bool { return a.now.Sub(p.at) > countsFor })
+	r.answers[a.cfg.Self.Addr] = rollCallAnswer{Member: a.cfg.Self, terms: a.cfg.Terms, at: a.now, format: a.maxReadableFormat()}
+	addrs := slices.AppendSeq(slices.Clone(r.survey.Addrs), maps.Keys(r.advertised))
 	slices.Sort(addrs)
 	for _, addr := range slices.Compact(addrs) {
-		a.call(addr)
+		a.sendRollCall(addr)
 	}
 }
 
-func (a *Agent) call(addr string) {
+func (a *Agent) sendRollCall(addr string) {
 	if addr != a.cfg.Self.Addr && len(addr) <= 255 {
-		a.send(addr, &message{kind: kindCall, name: a.cfg.Name, text: addr})
+		a.send(addr, &message{kind: kindRollCall, name: a.cfg.Name, text: addr})
 	}
 }
 
-// answerCall answers a roll call, at any node. It may be this node's own, to another of
+// answerRollCall answers a roll call, at any node. It may be this node's own, to another of
 // its addresses.
-func (a *Agent) answerCall(m *message) {
-	answer := &message{kind: kindPresent, from: a.cfg.Self, name: a.cfg.Name, text: m.text, terms: a.cfg.Terms, flag: a.founding.exists}
+func (a *Agent) answerRollCall(m *message) {
+	answer := &message{kind: kindPresent, from: a.cfg.Self, name: a.cfg.Name, text: m.text, terms: a.cfg.Terms, flag: a.bootstrap.clusterExists}
 	switch cur := a.Current(); {
 	case m.name != a.cfg.Name:
 	case m.from.Is(a.cfg.Self):
-		answer.setFormat(a.reads())
-		a.noteCaller(answer)
-	case cur != nil && cur.index(m.from) >= 0: // a founder that missed the end
+		answer.setFormat(a.maxReadableFormat())
+		a.noteBootstrapPeer(answer)
+	case cur != nil && cur.memberIndex(m.from) >= 0: // a founder that missed the end
 		a.sendChain(m.from.Addr, 0)
 	default:
 		a.send(m.from.Addr, answer)
 	}
 }
 
-// noteCaller takes in a roll call, an answer to one, or a request to join.
-func (a *Agent) noteCaller(m *message) {
-	r := &a.founding.roll
+// noteBootstrapPeer takes in a roll call, an answer to one, or a request to join.
+func (a *Agent) noteBootstrapPeer(m *message) {
+	r := &a.bootstrap.rollCall
 	if m.name != a.cfg.Name || checkMember(m.from) != nil {
 		return
 	}
-	if _, known := r.told[m.from.Addr]; known || len(r.told) < MaxJoiners {
-		r.told[m.from.Addr] = a.now
+	if _, known := r.advertised[m.from.Addr]; known || len(r.advertised) < MaxJoiners {
+		r.advertised[m.from.Addr] = a.now
 		if !known {
-			a.call(m.from.Addr)
+			a.sendRollCall(m.from.Addr)
 		}
 	}
-	if _, told := r.told[m.text]; m.kind == kindPresent && (told || slices.Contains(r.survey.Addrs, m.text)) {
-		r.answers[m.text] = presence{m.from, m.terms, m.flag, a.now, m.format()}
+	if _, told := r.advertised[m.text]; m.kind == kindPresent && (told || slices.Contains(r.survey.Addrs, m.text)) {
+		r.answers[m.text] = rollCallAnswer{m.from, m.terms, m.flag, a.now, m.format()}
 	}
 }
 
-// electorate gives the seeds that answer, each node once, or why this node may not take
+// bootstrapVoters gives the seeds that answer, each node once, or why this node may not take
 // part in a vote. Any two sets of Expect of them have a node in common (rule: one-founding).
 // Under a Policy the number of instances is not known beforehand, so all seeds must vote.
-func (a *Agent) electorate() (voters []Member, err error) {
-	r := &a.founding.roll
+func (a *Agent) bootstrapVoters() (voters []Member, err error) {
+	r := &a.bootstrap.rollCall
 	terms := a.cfg.Terms
 	if r.survey.Wait != nil {
 		return nil, r.survey.Wait
@@ -105,9 +105,9 @@ func (a *Agent) electorate() (voters []Member, err error) {
 	for _, addr := range r.survey.Addrs {
 		p := r.answers[addr]
 		switch same := slices.IndexFunc(voters, func(m Member) bool { return m.ID == p.ID || m.UID == p.UID }); {
-		case p.exists:
+		case p.clusterExists:
 			return nil, fmt.Errorf("topology: the seed %s has met a member of a cluster; start the members, or if they are gone for good, restart that seed", addr)
-		case !r.present(addr):
+		case !r.isPresent(addr):
 		case p.terms.Expect == 0:
 			return nil, wording.Errorf("topology: the seed %s has no {Expect|--expect}, or was a member and has lost its data; set {Expect|--expect} at all seeds, or start the other members", addr)
 		case r.survey.Origin != "" && p.format < 4:
@@ -122,43 +122,45 @@ func (a *Agent) electorate() (voters []Member, err error) {
 			return nil, fmt.Errorf("topology: the nodes at %s and %s are both %q; give each its own node id and directory", voters[same].Addr, p.Addr, p.ID)
 		}
 	}
-	absent := r.absent()
-	switch most := len(voters) + len(absent); {
+	absent := r.absentSeeds()
+	switch maxNodes := len(voters) + len(absent); {
 	case terms.Policy.Owners > 0 && len(absent) > 0:
 		return nil, fmt.Errorf("topology: the seeds at %s do not answer, and may be members of a cluster; start them, or if they are gone for good, take them out of the seeds "+
 			"(Kubernetes lists the pod of a lost machine as Terminating: delete it by force, with 'kubectl delete pod')", strings.Join(absent, ", "))
-	case terms.Policy.Owners == 0 && terms.Expect <= most/2:
-		return nil, wording.Errorf("topology: {Expect|--expect} is %d and the seeds name up to %d nodes, which could form two clusters; set it to at least %d, or name fewer seeds", terms.Expect, most, most/2+1)
+	case terms.Policy.Owners == 0 && terms.Expect <= maxNodes/2:
+		return nil, wording.Errorf("topology: {Expect|--expect} is %d and the seeds name up to %d nodes, which could form two clusters; set it to at least %d, or name fewer seeds", terms.Expect, maxNodes, maxNodes/2+1)
 	case !slices.ContainsFunc(voters, a.cfg.Self.Is):
 		return nil, fmt.Errorf("topology: this node, at %s, is not among the seeds and does not count; it waits for %d of them to form the cluster", a.cfg.Self.Addr, terms.Expect)
-	case most < terms.Expect:
-		return nil, wording.Errorf("topology: {Expect|--expect} is %d and the seeds name only %d so far; start more nodes, and see that the seeds name them before they are ready", terms.Expect, most)
+	case maxNodes < terms.Expect:
+		return nil, wording.Errorf("topology: {Expect|--expect} is %d and the seeds name only %d so far; start more nodes, and see that the seeds name them before they are ready", terms.Expect, maxNodes)
 	case len(voters) < terms.Expect:
 		return nil, fmt.Errorf("topology: %d of the %d expected nodes answer; start those at %s, or check the addresses that they advertise", len(voters), terms.Expect, strings.Join(absent, ", "))
 	}
 	return voters, nil
 }
 
-// present reports whether a node answers at addr, and at the address that it gives too.
-func (r *roll) present(addr string) bool {
+// isPresent reports whether a node answers at addr, and at the address that it gives too.
+func (r *rollCall) isPresent(addr string) bool {
 	p, ok := r.answers[addr]
 	return ok && r.answers[p.Addr].Member == p.Member
 }
 
-// absent are the seeds that are not present.
-func (r *roll) absent() []string { return slices.DeleteFunc(slices.Clone(r.survey.Addrs), r.present) }
+// absentSeeds are the seeds that are not present.
+func (r *rollCall) absentSeeds() []string {
+	return slices.DeleteFunc(slices.Clone(r.survey.Addrs), r.isPresent)
+}
 
-// allRead reports whether all these nodes, which are present, read a format.
-func (r *roll) allRead(nodes []Member, format int) bool {
+// allReadFormat reports whether all these nodes, which are present, read a format.
+func (r *rollCall) allReadFormat(nodes []Member, format int) bool {
 	return !slices.ContainsFunc(nodes, func(m Member) bool { return r.answers[m.Addr].format < format })
 }
 
-// everyone gives the voters and all others who are present and whose ids are free, by id.
-func (r *roll) everyone(voters []Member) []Member {
+// presentNodes gives the voters and all others who are present and whose ids are free, by id.
+func (r *rollCall) presentNodes(voters []Member) []Member {
 	all := slices.Clone(voters)
 	for _, addr := range slices.Sorted(maps.Keys(r.answers)) {
 		p := r.answers[addr]
-		if r.present(addr) && !p.exists && !slices.ContainsFunc(all, func(m Member) bool { return m.ID == p.ID || m.UID == p.UID }) {
+		if r.isPresent(addr) && !p.clusterExists && !slices.ContainsFunc(all, func(m Member) bool { return m.ID == p.ID || m.UID == p.UID }) {
 			all = append(all, p.Member)
 		}
 	}

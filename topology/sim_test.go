@@ -260,7 +260,7 @@ func (s *sim) settled() bool {
 			continue
 		}
 		e := n.agent.Current()
-		if e == nil || len(e.Members) != members || e.index(n.self) < 0 || newest != 0 && e.Number != newest || n.agent.Fenced() {
+		if e == nil || len(e.Members) != members || e.memberIndex(n.self) < 0 || newest != 0 && e.Number != newest || n.agent.Fenced() {
 			return false
 		}
 		newest = e.Number

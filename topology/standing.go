@@ -134,10 +134,10 @@ func (e *Epoch) Holders(p int) []int32 {
 	if !e.Moving(p) {
 		return e.Ring.Owners(p)
 	}
-	return append(e.Ring.Owners(p), e.gainers(p)...)
+	return append(e.Ring.Owners(p), e.addedOwners(p)...)
 }
 
-func (e *Epoch) gainers(p int) []int32 { return without(e.Target().Owners(p), e.Ring.Owners(p)) }
+func (e *Epoch) addedOwners(p int) []int32 { return without(e.Target().Owners(p), e.Ring.Owners(p)) }
 
 // Pullers are the members that must copy partition p from all its old owners before the move
 // ends: those that gain it. If these are fewer than the owners that give it up, in some data
@@ -146,7 +146,7 @@ func (e *Epoch) Pullers(p int) []int32 {
 	if !e.Moving(p) {
 		return nil
 	}
-	gainers := e.gainers(p)
+	gainers := e.addedOwners(p)
 	spare := map[string]int{}
 	for _, i := range gainers {
 		if !e.Standings[i].Lost {
@@ -166,16 +166,16 @@ func (e *Epoch) Pullers(p int) []int32 {
 // Unsure are the partitions of which a majority of the old owners is lost, so that writes
 // which a quorum acknowledged may be.
 func (e *Epoch) Unsure() ring.Set {
-	return e.Ring.Select(func(p int) bool { return count(e.Ring.Owners(p), e.lost) > len(e.Ring.Owners(p))/2 })
+	return e.Ring.Select(func(p int) bool { return countMembers(e.Ring.Owners(p), e.isLost) > len(e.Ring.Owners(p))/2 })
 }
 
-func (e *Epoch) lost(i int32) bool { return e.Standing(int(i)).Lost }
+func (e *Epoch) isLost(i int32) bool { return e.Standing(int(i)).Lost }
 
 func without(all, some []int32) []int32 {
 	return slices.DeleteFunc(slices.Clone(all), func(i int32) bool { return slices.Contains(some, i) })
 }
 
-func count(members []int32, is func(int32) bool) (n int) {
+func countMembers(members []int32, is func(int32) bool) (n int) {
 	for _, i := range members {
 		if is(i) {
 			n++
