@@ -2,19 +2,19 @@ package gossip
 
 import "time"
 
-// runningClock turns the caller's times into one that only moves forward, and only
-// while this node runs. A backward jump counts as no time. An event that comes
-// long after the moment Next asked for means that the process was starved,
-// stopped, or that the clock jumped: answers may be lying unread, so the lost
-// time must not count against the other members.
+// A runningClock converts the caller's times into a monotonic time that advances only while this node runs. A
+// backward jump counts as no time. An event that arrives long after the time returned by Next means that the
+// process was starved or stopped, or that the clock jumped. Replies may then be waiting unread, so the lost time
+// must not count towards timeouts.
 type runningClock struct {
-	last    time.Time     // the caller's time of the last event
-	elapsed time.Duration // time this node has been running
+	// last is the time of the last event, by the caller's clock.
+	last time.Time
+	// elapsed is how long this node has been running.
+	elapsed time.Duration
 	started bool
 }
 
-// advance moves the clock to now, but not beyond limit, and reports whether
-// time was lost.
+// advance moves the clock to now, but not beyond limit. It reports whether time was discarded because of the limit.
 func (c *runningClock) advance(now time.Time, limit time.Duration) (lost bool) {
 	if !c.started {
 		c.last = now
@@ -34,25 +34,24 @@ func (c *runningClock) advance(now time.Time, limit time.Duration) (lost bool) {
 	return false
 }
 
-// maxHealth bounds the health score, so patience is at most 1 + maxHealth times
-// what it is for a healthy node.
+// maxHealth is the highest (worst) health score. Timeouts grow by a factor of at most 1 + maxHealth.
 const maxHealth = 3
 
-// localHealth is Lifeguard's local health multiplier (Dadgar et al. 2017, section
-// IV.A): a node that has reason to doubt itself gives the others more time. The
-// score rises when time was lost, when neither a probed member nor any helper
-// answers, and when this node finds itself suspected; it falls with every probe
-// that is answered.
+// localHealth is Lifeguard's local health multiplier (Dadgar et al. 2017, section IV.A): a node that may itself be
+// unhealthy gives the others more time. The score rises when the process stalls, when neither a probed member nor
+// any helper answers, and when this node is suspected. It falls with every answered probe.
 type localHealth struct {
-	score    int
-	lostTime bool // time was lost since the last round
-	off      bool // for tests: shows what happens without it
+	score int
+	// lostTime is set if the process has stalled or the clock has jumped since the last round.
+	lostTime bool
+	// off disables the mechanism, so that tests can show its effect.
+	off bool
 }
 
 func (h *localHealth) worsen()  { h.score = min(h.score+1, maxHealth) }
 func (h *localHealth) improve() { h.score = max(h.score-1, 0) }
 
-// scaleTimeout stretches a time-out by the local health.
+// scaleTimeout lengthens the timeout d according to the health score.
 func (h *localHealth) scaleTimeout(d time.Duration) time.Duration {
 	if h.off {
 		return d

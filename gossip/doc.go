@@ -1,8 +1,7 @@
-// Package gossip spreads liveness and small news among the members of a cluster:
-// heartbeats, failure detection and opaque metadata. It is a state machine
-// without I/O, clock, goroutine or global randomness: the caller hands in the
-// time, messages and a seed, and delivers what comes out. It decides nothing
-// about data or ownership; what it says about a member is an opinion.
+// Package gossip detects failures and spreads heartbeats and opaque metadata among the members of a cluster. It is
+// a state machine without I/O, clock, goroutines or global randomness: the caller supplies the time, the messages
+// and a random seed, and delivers the messages that are returned. Gossip decides nothing about data or ownership,
+// and its view of a member may be wrong.
 //
 //	g := gossip.New(gossip.Config{ID: "a", Addr: addr, Incarnation: boot, Seeds: seeds, Seed: seed})
 //	for {
@@ -18,11 +17,11 @@
 //
 // # Protocol
 //
-// Each member counts its own rounds: its heartbeat, within an incarnation that
-// grows at every start. Once per Interval it sends a digest, lines of (id, incarnation,
-// heartbeat, state), to the next member of a shuffled list, and a shorter one to a
-// random member; now and then to a dead member and to a seed, so that healed
-// partitions meet. Digests are bounded: news first, then the table in turn.
+// Each member has a heartbeat, which counts its rounds, and an incarnation, which grows at every start. Once per
+// Interval it sends a digest of (id, incarnation, heartbeat, state) entries to the next member of a shuffled list,
+// and a shorter digest to a random member. Occasionally it also pings a dead member and a seed, so that the sides
+// of a healed network partition find each other. Digests are limited in size. Recent updates go first, followed by
+// the next part of the member table.
 //
 //	A                         B
 //	| -- ping: digest ------> |   B keeps the newer lines, and answers
@@ -30,8 +29,8 @@
 //	|    what B wants         |   addresses and meta travel on demand only
 //	| -- delta: wanted -----> |
 //
-// A ping is also a probe (SWIM; Das, Gupta, Motivala 2002). Unanswered for half
-// an Interval it goes through three helpers too, and on like this every round:
+// A ping is also a probe (SWIM; Das, Gupta, Motivala 2002). If it is unanswered for half an Interval, three other
+// members, the helpers, are asked to probe indirectly. This repeats every round:
 //
 //	A -- ask about M --> H -- ping --> M
 //	A <-- vouch for M -- H <-- ack --- M
@@ -45,15 +44,13 @@
 //	      +-------------------------------------------------------------------+
 //	        newer heartbeat (it was cut off) or incarnation (it restarted)
 //
-// Invariant: news about a member is ordered by (incarnation, heartbeat, state),
-// and the greater wins. So an accusation is bound to the heartbeat it was made at, a
-// later heartbeat refutes it by itself, and a node that hears nothing accuses
-// with old heartbeats that nobody believes. Only a member raises its own
-// incarnation; it does so when it meets anything above its own version.
+// Updates about a member are ordered by (incarnation, heartbeat, state), and the greater wins. A suspicion is
+// therefore tied to one heartbeat, and any later heartbeat refutes it. A node that receives nothing suspects others
+// at old heartbeats, which everyone ignores. Only a member raises its own incarnation, which it does when it sees
+// an entry about itself above its own version.
 //
-// A node that has reason to doubt itself waits up to four times longer
-// (Lifeguard; Dadgar, Phillips, Currey 2017), and time in which it did not run,
-// or by which the clock jumped, does not count against the others.
+// A node that may itself be unhealthy waits up to four times longer (Lifeguard; Dadgar, Phillips, Currey 2017).
+// Time during which the node did not run, or by which the clock jumped, does not count towards timeouts.
 //
 // Dead members are remembered until Forget, and contacted occasionally.
 //
@@ -74,9 +71,9 @@
 //	    100        2.7 rounds       2,130 B/s             6.5 s            17.9 s
 //	  1,000        3.5 rounds       1,620 B/s             5.4 s            26.8 s
 //
-// (The crash among 1,000 was at 10 % loss, with heartbeats up to half a minute
-// old: each node took back one early suspicion first.) At 10 % loss: 100 members
-// for an hour, and 1,000 (KVSTORE_TORTURE), no suspicion and no death; news to 100 in 2.6 rounds, to 1,000 in
-// 4. 100 members from one seed know each other after 4 s; both sides of a healed
-// partition of 40 after 1.3 s.
+// The crash among 1,000 members was simulated at 10 % loss, with heartbeats up to half a minute old. Each node
+// first withdrew one early suspicion. At 10 % loss, no member was suspected or declared dead among 100 members in
+// an hour, nor among 1,000 (KVSTORE_TORTURE). At that loss an update reached 100 members in 2.6 rounds, and 1,000
+// in 4. Starting from one seed, 100 members know each other after 4 s. The two sides of a healed partition of 40
+// members do after 1.3 s.
 package gossip

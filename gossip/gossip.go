@@ -9,25 +9,31 @@ import (
 	"time"
 )
 
-// Config is what a node brings along. It is copied; slices must not be modified
-// afterwards.
+// Config configures a Gossip. New copies the struct, but its slices must not be modified afterwards.
 type Config struct {
-	ID          string   // 1 to MaxIDBytes bytes, unique in the cluster
-	Addr        string   // where the others reach this node; 1 to MaxAddrBytes bytes
-	Incarnation uint64   // greater at every start: Unix milliseconds of the start, or a persisted counter; 0 is taken as 1
-	Seeds       []string // addresses to meet the cluster through, tried for ever
-	Meta        []byte   // see SetMeta
+	// ID names this node. It must be unique in the cluster and have 1 to MaxIDBytes bytes.
+	ID string
+	// Addr is the address at which peers reach this node. It must have 1 to MaxAddrBytes bytes.
+	Addr string
+	// Incarnation must be greater at every start. Use the start time in Unix milliseconds, or a persisted counter.
+	// Zero is treated as 1.
+	Incarnation uint64
+	// Seeds are the addresses used to discover the cluster. They are retried indefinitely.
+	Seeds []string
+	// Meta is the node's initial metadata. See SetMeta.
+	Meta []byte
 
-	// Interval is the time between two rounds; default 1 s. News needs about
-	// 2 + log2(members)/2 rounds; bytes per second are inverse to Interval.
+	// Interval is the time between rounds. The default is 1 s. An update spreads in about 2 + log2(members)/2
+	// rounds. Bandwidth is inversely proportional to Interval.
 	Interval time.Duration
-	// SuspectAfter is how long a member's probes must stay unanswered until it is
-	// suspect; default 5 s, and never below 3 Intervals. A suspect that does not
-	// refute is dead after another SuspectAfter * max(1, log10(members)). Less finds
-	// failures sooner and accuses more often in bad networks.
+	// SuspectAfter is how long probes must go unanswered before a member is suspected. The default is 5 s, and the
+	// minimum is 3 Intervals. A suspect that does not refute the suspicion is declared dead after another
+	// SuspectAfter * max(1, log10(members)). A lower value detects failures sooner, but causes more false
+	// suspicions on bad networks.
 	SuspectAfter time.Duration
 
-	Seed uint64 // of the node's random choices; mixed with ID
+	// Seed is combined with ID to seed the node's random choices.
+	Seed uint64
 }
 
 const (
@@ -50,52 +56,62 @@ func (c *Config) suspectAfter() time.Duration {
 	return max(d, 3*c.interval())
 }
 
-// A Message is to be delivered to Addr, or lost: the protocol does not mind
-// loss, delay, duplication or reordering. Body belongs to the caller.
+// A Message is a packet that the caller should send to Addr. The protocol tolerates loss, delay, duplication and
+// reordering. Body belongs to the caller.
 type Message struct {
 	Addr string
 	Body []byte
 }
 
-// MaxMembers bounds the table. When it is full the longest-dead member makes
-// room for a new one; without a dead one the new one is not learned.
+// MaxMembers limits the size of the member table. When the table is full, a new member replaces the member that has
+// been dead longest. If no member is dead, the new member is ignored.
 const MaxMembers = 4096
 
-// Gossip is one node's part in the protocol: a state machine without I/O, time
-// or threads of its own. The same events in the same order give the same bytes.
-// It is not safe for concurrent use: one goroutine owns it.
+// Gossip runs the protocol for one node. It is a deterministic state machine without I/O, clock or goroutines: the
+// same events in the same order produce the same bytes. It is not safe for concurrent use.
 type Gossip struct {
 	config Config
 	clock  runningClock
 	health localHealth
 	random *rand.Rand
-	now    time.Time // the caller's time of the running event
+	// now is the time of the current event, by the caller's clock.
+	now time.Time
 
-	self      *member
-	sorted    []*member     // the table: all members by id, this node included
-	count     [Dead + 1]int // members by state
+	self *member
+	// sorted is the member table, sorted by ID. It includes this node.
+	sorted []*member
+	// count holds the number of members in each state.
+	count     [Dead + 1]int
 	forgotten map[string]bool
-	allowed   func(id string) bool // see Restrict; nil allows all
+	// allowed is the filter set by Restrict. If it is nil, all members are allowed.
+	allowed func(id string) bool
 
-	nextRoundAt     time.Duration // when the next round is due
-	indirectProbeAt time.Duration // when unanswered probes go to helpers; 0: nothing to check
+	nextRoundAt time.Duration
+	// indirectProbeAt is when unanswered probes are retried through helpers, or 0 if none is pending.
+	indirectProbeAt time.Duration
 
-	probeOrder []*member // who is probed next, a shuffled table; may hold gone ones
-	probing    []*member // members with an unanswered probe
-	relays     []relayedProbe
+	// probeOrder is the shuffled queue of members to probe next.
+	probeOrder []*member
+	// probing lists the members with an unanswered probe.
+	probing []*member
+	relays  []relayedProbe
 
-	updates  []*member // what is told first, see news.go
-	digestAt int       // where in sorted the next digest goes on
-	foundAt  int       // where in sorted the last entry was about
-	changed  []*member
-	accused  bool // since the last round somebody held this node for suspect or dead
+	// updates lists the recently changed members, which are gossiped first.
+	updates []*member
+	// digestAt is the index in sorted at which the next digest continues.
+	digestAt int
+	// foundAt is the index in sorted of the member that find returned last.
+	foundAt int
+	changed []*member
+	// accused is set if a peer has reported this node as suspect or dead since the last round.
+	accused bool
 
 	out     []Message
 	metrics Metrics
 }
 
-// New returns a node that knows itself only. It panics when ID, Addr or Meta
-// break the limits of Config: the caller checks what comes from outside.
+// New returns a node that knows only itself. It panics if ID, Addr or Meta violates the limits in Config, so the
+// caller must validate external input.
 func New(c Config) *Gossip {
 	switch {
 	case len(c.ID) == 0 || len(c.ID) > MaxIDBytes:
@@ -134,8 +150,8 @@ func (g *Gossip) Tick(now time.Time) []Message {
 	return g.takeOutgoing()
 }
 
-// Next returns when Tick wants to run, by the caller's clock. Any event may move
-// it; before the first event it is the zero time, that is: at once.
+// Next returns when Tick should be called, by the caller's clock. Any event may change the result. Before the first
+// event it is the zero time, which means immediately.
 func (g *Gossip) Next() time.Time {
 	if !g.clock.started {
 		return time.Time{}
@@ -150,7 +166,7 @@ func (g *Gossip) nextDeadline() time.Duration {
 	return g.nextRoundAt
 }
 
-// advanceClock begins an event.
+// advanceClock updates the time at the start of an event and detects stalls.
 func (g *Gossip) advanceClock(now time.Time) {
 	g.now = now
 	limit := max(g.clock.elapsed, g.nextDeadline()+g.config.interval()/2)
@@ -190,8 +206,8 @@ func (g *Gossip) runRound() {
 	}
 }
 
-// pingDead now and then greets a dead member, so that both sides of a healed
-// partition meet again: the rate grows with the share of the dead.
+// pingDead occasionally pings a dead member, so that the sides of a healed network partition find each other. The
+// rate grows with the fraction of dead members.
 func (g *Gossip) pingDead() {
 	dead := g.count[Dead]
 	if dead == 0 || g.random.IntN(len(g.sorted)) >= dead {
@@ -210,11 +226,11 @@ func (g *Gossip) pingDead() {
 	}
 }
 
-// seedsPerRound bounds how many seeds a lonely node asks in one round.
+// seedsPerRound limits how many seeds a node without live peers pings in one round.
 const seedsPerRound = 3
 
-// pingSeeds keeps asking the seeds: a node that knows no living peer every round,
-// others now and then, in case the seed belongs to a part never met.
+// pingSeeds pings seeds in every round while this node knows no live peer. Otherwise it pings a seed occasionally,
+// in case the seed belongs to an undiscovered part of the cluster.
 func (g *Gossip) pingSeeds() {
 	seeds := g.config.Seeds
 	n := min(seedsPerRound, len(seeds))
@@ -234,7 +250,7 @@ func (g *Gossip) pingSeeds() {
 	}
 }
 
-// hasLiveMemberAt reports whether addr is this node's or that of a live member.
+// hasLiveMemberAt reports whether addr belongs to this node or to another live member.
 func (g *Gossip) hasLiveMemberAt(addr string) bool {
 	for _, m := range g.sorted {
 		if m.addr == addr && m.state == Alive {
@@ -244,9 +260,9 @@ func (g *Gossip) hasLiveMemberAt(addr string) bool {
 	return false
 }
 
-// SetMeta replaces this node's meta, which the others learn like any news.
-// It is copied. It fails, changing nothing, when meta exceeds MaxMetaBytes. Every change costs
-// each member one message of this size, so leave seconds between changes.
+// SetMeta replaces this node's metadata with a copy of meta, which then spreads by gossip. It returns an error and
+// changes nothing if meta exceeds MaxMetaBytes. Every change costs each member one message of this size, so leave a
+// few seconds between changes.
 func (g *Gossip) SetMeta(meta []byte) error {
 	if len(meta) > MaxMetaBytes {
 		return errMeta
@@ -258,18 +274,18 @@ func (g *Gossip) SetMeta(meta []byte) error {
 	return nil
 }
 
-// Greet returns what tells the node at addr of this one now, as if it were a seed.
+// Greet returns the messages that introduce this node to the node at addr, as if that node were a seed.
 func (g *Gossip) Greet(now time.Time, addr string) []Message {
 	g.advanceClock(now)
 	g.send(addr, g.appendDigest(g.newMessage(kindPing, 0, ""), digestBytes, nil))
 	return g.takeOutgoing()
 }
 
-// SetSeeds replaces the addresses to meet the cluster through. The slice is kept.
+// SetSeeds replaces the addresses used to discover the cluster. It retains the slice.
 func (g *Gossip) SetSeeds(seeds []string) { g.config.Seeds = seeds }
 
-// Forget removes a member for good: what is still told about the id, and what it
-// tells itself, is ignored from now on. The node's own id cannot be forgotten.
+// Forget removes a member permanently. Messages from or about that ID are ignored from then on. The node's own ID
+// cannot be forgotten.
 func (g *Gossip) Forget(id string) {
 	if id == g.self.id {
 		return
@@ -280,8 +296,8 @@ func (g *Gossip) Forget(id string) {
 	}
 }
 
-// Restrict removes the members that allowed refuses, and ignores news of them until it is
-// called again. Unlike with Forget, their ids can be used again.
+// Restrict removes the members for which allowed returns false, and ignores updates about them until Restrict is
+// called again. Unlike with Forget, their IDs can be reused.
 func (g *Gossip) Restrict(allowed func(id string) bool) {
 	g.allowed = allowed
 	for _, m := range slices.Clone(g.sorted) {
@@ -295,7 +311,7 @@ func (g *Gossip) ignores(id []byte) bool {
 	return g.forgotten[string(id)] || (g.allowed != nil && !g.allowed(string(id)))
 }
 
-// Members returns all known members, this node included, by id.
+// Members returns all known members, including this node, sorted by ID.
 func (g *Gossip) Members() []Member {
 	s := make([]Member, len(g.sorted))
 	for i, m := range g.sorted {
@@ -318,7 +334,7 @@ func (g *Gossip) Changes() []Change {
 	return s
 }
 
-// markChanged remembers that m is about to change.
+// markChanged queues m for the next call of Changes. It must be called before m is modified.
 func (g *Gossip) markChanged(m *member) {
 	if !m.changed {
 		m.changed = true
@@ -364,7 +380,7 @@ func (g *Gossip) insert(m *member) {
 	g.count[m.state]++
 }
 
-// remove takes m out of the table; the lists drop it when they come to it.
+// remove deletes m from the member table and from all queues.
 func (g *Gossip) remove(m *member) {
 	i, _ := g.position([]byte(m.id))
 	g.sorted = slices.Delete(g.sorted, i, i+1)
@@ -377,7 +393,7 @@ func (g *Gossip) remove(m *member) {
 	g.changed = slices.DeleteFunc(g.changed, gone)
 }
 
-// newMessage begins a message.
+// newMessage returns a buffer that contains a message header.
 func (g *Gossip) newMessage(k kind, nonce uint64, about string) []byte {
 	s := g.self
 	return appendHeader(make([]byte, 0, 256), &header{
@@ -392,7 +408,7 @@ func (g *Gossip) send(addr string, body []byte) {
 	g.out = append(g.out, Message{addr, body})
 }
 
-// takeOutgoing ends an event.
+// takeOutgoing returns the queued messages and empties the queue.
 func (g *Gossip) takeOutgoing() []Message {
 	out := g.out
 	g.out = nil
@@ -403,10 +419,13 @@ func (g *Gossip) takeOutgoing() []Message {
 type Metrics struct {
 	MessagesIn, MessagesOut uint64
 	BytesIn, BytesOut       uint64
-	Rejected                uint64 // messages and entries refused: malformed, implausible, from forgotten members
-	Refutations             uint64 // how often this node took a new incarnation because it was accused
-	Health                  int    // 0: this node trusts itself; up to 3: it gives the others up to 4 times the time
-	Alive, Suspect, Dead    int
+	// Rejected counts the messages and entries that were malformed, implausible, or from forgotten members.
+	Rejected uint64
+	// Refutations counts how often this node has raised its incarnation to refute a claim about itself.
+	Refutations uint64
+	// Health is the local health score, from 0 (healthy) to 3. Timeouts are multiplied by 1 + Health.
+	Health               int
+	Alive, Suspect, Dead int
 }
 
 // Metrics returns the counters since New.

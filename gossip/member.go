@@ -10,12 +10,14 @@ type State uint8
 
 // The states of a member. The zero State stands for "not known".
 const (
-	Alive   State = 1 + iota
-	Suspect       // silent: probes, direct and through others, went unanswered
-	Dead          // suspected for long without a refutation
+	Alive State = 1 + iota
+	// Suspect means that both direct and indirect probes have gone unanswered.
+	Suspect
+	// Dead means that the member has been suspected for a long time without refuting it.
+	Dead
 )
 
-// String gives the state's word.
+// String returns the name of the state.
 func (s State) String() string {
 	switch s {
 	case Alive:
@@ -30,13 +32,17 @@ func (s State) String() string {
 
 // A Member is a snapshot of what this node knows about one member.
 type Member struct {
-	ID          string
-	Addr        string
-	State       State
-	Incarnation uint64    // grows with every restart and every refutation
-	Heartbeat   uint64    // grows by about one per Interval within an incarnation
-	Meta        []byte    // the member's own opaque bytes; shared, do not modify
-	Seen        time.Time // when news of its life last came in, by the caller's clock
+	ID    string
+	Addr  string
+	State State
+	// Incarnation grows with every restart and every refutation.
+	Incarnation uint64
+	// Heartbeat grows by about one per Interval within an incarnation.
+	Heartbeat uint64
+	// Meta is the member's opaque metadata. It is shared and must not be modified.
+	Meta []byte
+	// Seen is when this node last learned that the member was alive, by the caller's clock.
+	Seen time.Time
 }
 
 // A Change says that a member became known, changed its state, restarted, or
@@ -44,14 +50,13 @@ type Member struct {
 // [Gossip.Changes] are reported once: State is the newest, Before the oldest.
 type Change struct {
 	Member
-	Before State // zero for a member that was not known
+	// Before is the member's previous state, or zero if the member is new.
+	Before State
 }
 
-// A version places one piece of news about a member. Versions are totally
-// ordered by (incarnation, heartbeat, state) and merging keeps the greater one,
-// so merging is commutative, associative and idempotent. A suspicion or a death
-// is bound to the heartbeat it was seen at: it wins over that heartbeat, and any
-// later heartbeat refutes it.
+// A version orders the updates about one member. Versions are totally ordered by (incarnation, heartbeat, state),
+// and merging keeps the greater, so merging is commutative, associative and idempotent. Suspect or Dead wins over
+// Alive at the same heartbeat, and any later heartbeat refutes it.
 type version struct {
 	incarnation uint64
 	heartbeat   uint64
@@ -62,33 +67,40 @@ func (v version) compare(w version) int {
 	return cmp.Or(cmp.Compare(v.incarnation, w.incarnation), cmp.Compare(v.heartbeat, w.heartbeat), cmp.Compare(v.state, w.state))
 }
 
-// A memberBody is what changes rarely: it travels only when the other side lacks it.
-// Within one incarnation it is named by the heartbeat at which it was set.
+// A memberBody holds the fields of a member that rarely change. It is sent only to peers that lack it. Within an
+// incarnation, a body is identified by the heartbeat at which it was set.
 type memberBody struct {
 	addr string
 	meta []byte
 }
 
-// member is the record behind a Member. Times are on the node's own monotone
-// clock (see clock.go).
+// A member is the mutable record behind a Member. Its durations are readings of the node's runningClock.
 type member struct {
 	version
 	memberBody
-	id     string
-	bodyAt uint64 // heartbeat at which body was set; 0: this incarnation's body is not known
+	id string
+	// bodyAt is the heartbeat at which the address and metadata were set, or 0 if they are unknown for this
+	// incarnation.
+	bodyAt uint64
 	seen   time.Time
 
-	probe // the question put to it, if any (probe.go)
+	probe
 
-	suspectAt time.Duration // when this version became suspect here
-	sendsLeft int           // how often this news still goes out (news.go)
-	queued    bool          // in Gossip.news
-	changed   bool          // in Gossip.changed
-	before    State         // its state at the last call of Changes
-	removed   bool          // no longer in the table
+	// suspectAt is when this node recorded the current version as suspect.
+	suspectAt time.Duration
+	// sendsLeft is how many more times the member's latest update is sent with priority.
+	sendsLeft int
+	// queued is set while the member is in Gossip.updates.
+	queued bool
+	// changed is set while the member is in Gossip.changed.
+	changed bool
+	// before is the member's state at the last call of Changes.
+	before State
+	// removed is set once the member has been deleted from the table.
+	removed bool
 }
 
-// hasNewerBody reports whether a record known up to (incarnation, bodyAt) misses m's body.
+// hasNewerBody reports whether m's address and metadata are newer than those identified by (incarnation, bodyAt).
 func (m *member) hasNewerBody(incarnation, bodyAt uint64) bool {
 	return incarnation < m.incarnation || (incarnation == m.incarnation && bodyAt < m.bodyAt)
 }

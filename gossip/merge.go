@@ -6,27 +6,30 @@ import (
 	"time"
 )
 
-// Bounds on what is believed. Real news never exceeds them; a forged or wrapped
-// counter must not be able to outrun its owner.
+// These constants limit the counters that are accepted from peers. Genuine updates never exceed them. A forged or
+// wrapped counter must not get so high that its member cannot refute it.
 const (
-	// maxIncarnationJump is how far an incarnation may lie, in milliseconds, beyond both
-	// the known one and the present. Clocks may differ by as much.
+	// maxIncarnationJump is how far, in milliseconds, an incarnation may exceed both the known incarnation and the
+	// current time. Clocks may differ by this much.
 	maxIncarnationJump = uint64(24 * time.Hour / time.Millisecond)
-	// maxHeartbeatJump is how far a heartbeat may lie beyond the known one: 12 days of
-	// rounds at 1 s. A peer met again after a longer time is believed in person.
+	// maxHeartbeatJump is how far a heartbeat may exceed the known heartbeat: 12 days of rounds at 1 s. A larger
+	// jump is accepted only from the member itself.
 	maxHeartbeatJump = 1 << 20
 	// No counter of an honest member reaches these.
 	maxHeartbeat   = 1 << 40
 	maxIncarnation = 1 << 62
 )
 
-// mergeResult says how an entry stands to what this node knows.
+// A mergeResult describes how this node's knowledge compares with a received entry.
 type mergeResult uint8
 
 const (
-	equal  mergeResult = iota // or adopted, or not believed: nothing to say
-	behind                    // this node lacks a body the entry speaks of
-	ahead                     // this node knows more
+	// equal means that no reply is needed, because the entry was already known, was applied, or was rejected.
+	equal mergeResult = iota
+	// behind means that this node lacks the address and metadata to which the entry refers.
+	behind
+	// ahead means that this node has newer information than the entry.
+	ahead
 )
 
 // Step handles a message and returns what to send. A malformed message changes
@@ -48,8 +51,8 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 		answer = kindAck
 	}
 
-	// A refutation found on the way goes into the answer's header, so the answer
-	// is opened last.
+	// Merging may raise this node's incarnation, which must appear in the reply's header. The header is therefore
+	// written last.
 	found := g.mergeAndAppendReply(nil, &h.from, h.kind)
 	g.noteSenderAlive(&h)
 	var e entry
@@ -79,9 +82,9 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 	return g.takeOutgoing()
 }
 
-// trustDirectAck takes a member at its word when it answers this node's own probe. The
-// probe said what this node believed. An answer beyond the bounds is true all the
-// same, and one below denies the belief: it was forged too high to be refuted.
+// trustDirectAck accepts the version that a member reports in reply to this node's own probe, even if the version
+// exceeds the plausibility limits. The probe contained the version known here. A reply below that version shows
+// that it was forged, and was too high for the member to refute.
 func (g *Gossip) trustDirectAck(h *header) {
 	m := g.find(h.from.id)
 	v := h.from.version
@@ -92,14 +95,15 @@ func (g *Gossip) trustDirectAck(h *header) {
 	if denied || (m.addr != string(h.from.addr) && v.incarnation == m.incarnation) || !g.isPlausible(m, &h.from) {
 		g.markChanged(m)
 		m.addr = string(h.from.addr)
-		m.bodyAt = 0 // the merge that follows asks for it
+		// Mark the body as unknown, so that the merge that follows requests it.
+		m.bodyAt = 0
 		g.setVersion(m, v)
 	}
 }
 
-// noteSenderAlive counts what a member says itself as a sign of life, unless it is old. One
-// that speaks of another incarnation or address than is believed of it is asked:
-// the message is old, or the belief false.
+// noteSenderAlive counts a message as a sign that its sender is alive, unless the message is stale. If a ping has
+// an unexpected incarnation or address, the sender is probed, because either the message or the local record is
+// wrong.
 func (g *Gossip) noteSenderAlive(h *header) {
 	m := g.find(h.from.id)
 	switch {
@@ -111,9 +115,8 @@ func (g *Gossip) noteSenderAlive(h *header) {
 	}
 }
 
-// verifyDirectly asks m in person where the word of others is not enough, and tells it
-// what is said, so that it can refute. It asks at addr, as the address known may
-// be as wrong as the rest.
+// verifyDirectly probes m when second-hand information cannot be trusted. The probe contains the claimed version,
+// so that m can refute it. It goes to addr, because the recorded address may be wrong too.
 func (g *Gossip) verifyDirectly(m *member, addr string, claimed version) {
 	if g.clock.elapsed < m.nextVerifyAt {
 		return
@@ -124,9 +127,9 @@ func (g *Gossip) verifyDirectly(m *member, addr string, claimed version) {
 	g.send(addr, appendEntry(g.newMessage(kindPing, m.nonce, ""), &claim, false))
 }
 
-// mergeAndAppendReply learns e and appends to b what the sender should hear about that member.
-// A ping is answered with all that is newer or wanted, an ack or a vouch with
-// bodies and wants, a delta with bodies only: so every conversation ends.
+// mergeAndAppendReply merges e and appends to b what the sender should learn about that member. A ping is answered
+// with newer versions, bodies and requests, a direct or indirect ack with bodies and requests, and a delta with
+// bodies only. Every exchange therefore ends.
 func (g *Gossip) mergeAndAppendReply(b []byte, e *entry, k kind) []byte {
 	rel := g.mergeEntry(e)
 	if rel == equal || len(b) > replyBytes {
@@ -149,7 +152,7 @@ func (g *Gossip) mergeAndAppendReply(b []byte, e *entry, k kind) []byte {
 	return b
 }
 
-// mergeEntry takes e into the table, as far as it is news and believable.
+// mergeEntry applies e to the member table if e is new and plausible.
 func (g *Gossip) mergeEntry(e *entry) mergeResult {
 	m := g.find(e.id)
 	switch {
@@ -158,7 +161,8 @@ func (g *Gossip) mergeEntry(e *entry) mergeResult {
 	case g.ignores(e.id):
 		return equal
 	case m == nil && e.incarnation == 0:
-		return equal // wanted by one who heard of it elsewhere
+		// The sender is asking about a member that this node does not know either.
+		return equal
 	case !g.isPlausible(m, e):
 		g.metrics.Rejected++
 		if m != nil {
@@ -192,7 +196,7 @@ func (g *Gossip) mergeEntry(e *entry) mergeResult {
 	return equal
 }
 
-// isPlausible reports whether e keeps the bounds against m, which may be nil.
+// isPlausible reports whether e's counters are within the allowed distance of m's. The member m may be nil.
 func (g *Gossip) isPlausible(m *member, e *entry) bool {
 	known := uint64(max(0, g.now.UnixMilli()))
 	heartbeat := uint64(maxHeartbeat)
@@ -204,15 +208,15 @@ func (g *Gossip) isPlausible(m *member, e *entry) bool {
 	}
 	ahead := maxIncarnationJump
 	if m == g.self {
-		ahead *= 2 // this node refutes what others, by other clocks and counters, believed
+		// This node must be able to refute values that peers with other clocks and counters have accepted.
+		ahead *= 2
 	}
 	return e.incarnation <= known+ahead && e.heartbeat <= heartbeat
 }
 
-// mergeEntryAboutSelf handles what others say about this node. Only this node raises its
-// own incarnation: whatever stands above its own version, be it an accusation,
-// news of a life before a restart, or a forgery, is outdone by a new incarnation.
-// An accusation below is refuted by the heartbeat it lacks.
+// mergeEntryAboutSelf handles an entry about this node. An entry above the node's own version may be a suspicion, a
+// leftover from before a restart, or a forgery. The node refutes it by raising its incarnation, which no other node
+// may do. A suspicion below the node's version is already refuted by the newer heartbeat.
 func (g *Gossip) mergeEntryAboutSelf(e *entry) mergeResult {
 	s := g.self
 	if e.state != Alive {
@@ -233,7 +237,7 @@ func (g *Gossip) mergeEntryAboutSelf(e *entry) mergeResult {
 	return ahead
 }
 
-// addMember adds a member that was not known.
+// addMember adds a previously unknown member to the table.
 func (g *Gossip) addMember(e *entry) {
 	if len(g.sorted) >= MaxMembers && !g.evictOldestDead() {
 		return
@@ -246,7 +250,7 @@ func (g *Gossip) addMember(e *entry) {
 	g.setVersion(m, e.version)
 }
 
-// evictOldestDead removes the member that was suspected longest ago and is dead.
+// evictOldestDead removes the dead member that was suspected longest ago, and reports whether there was one.
 func (g *Gossip) evictOldestDead() bool {
 	var oldest *member
 	for _, m := range g.sorted {
@@ -260,7 +264,7 @@ func (g *Gossip) evictOldestDead() bool {
 	return oldest != nil
 }
 
-// setVersion gives m a new version.
+// setVersion updates m's version, and queues the change for gossip unless it is an ordinary heartbeat.
 func (g *Gossip) setVersion(m *member, v version) {
 	old := m.version
 	if v.state == Alive && v.compare(old) > 0 {

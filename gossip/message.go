@@ -5,21 +5,25 @@ import (
 	"errors"
 )
 
-// Limits of the encoding. Whatever exceeds them is refused unread.
+// These are the size limits of the encoding. A message that exceeds them is rejected.
 const (
 	MaxIDBytes      = 128
 	MaxAddrBytes    = 255
 	MaxMetaBytes    = 512
-	MaxMessageBytes = 64 << 10 // no longer message is accepted
+	MaxMessageBytes = 64 << 10
 
-	digestBytes      = 1000     // a round's message: fits one packet
-	shortDigestBytes = 400      // its second message: news, and the whole table of a small cluster
-	replyBytes       = 32 << 10 // a reply that carries bodies
+	// digestBytes limits the first ping of a round, so that it fits in one packet.
+	digestBytes = 1000
+	// shortDigestBytes limits the second ping of a round. It is enough for recent updates and the whole table of a
+	// small cluster.
+	shortDigestBytes = 400
+	// replyBytes limits a reply that carries addresses and metadata.
+	replyBytes = 32 << 10
 
 	formatVersion = 1
 )
 
-// A kind is the first word of a message. Numbers are append-only.
+// A kind identifies the type of a message. New kinds may only be appended.
 //
 //	A                     B        A          H          M
 //	| -- ping: digest --> |        | -- ask about M --> |          |
@@ -29,30 +33,37 @@ const (
 type kind uint8
 
 const (
-	kindPing        kind = 1 + iota // a probe with a digest; answered by an ack with the same nonce
-	kindAck                         // what the digest lacked, what it had more of, and fresh news
-	kindDelta                       // bodies the other side asked for
-	kindPingRequest                 // please probe the member named in about
-	kindIndirectAck                 // the member named in about has answered me
+	// kindPing is a probe with a digest. It is answered by an ack with the same nonce.
+	kindPing kind = 1 + iota
+	// kindAck answers a ping with newer entries, requests for missing entries, and recent updates.
+	kindAck
+	// kindDelta carries the addresses and metadata that the peer requested.
+	kindDelta
+	// kindPingRequest asks the receiver to probe the member named in header.about.
+	kindPingRequest
+	// kindIndirectAck reports that the member named in header.about has answered the sender.
+	kindIndirectAck
 )
 
-// A header opens every message: who speaks, and its own version.
+// A header starts every message. It identifies the sender and carries the sender's version.
 //
 //	format 1 | kind 1 | nonce 8 | id | addr | incarnation 8 | heartbeat | bodyAt | members | about | extension | entries
 //
-// Numbers after a name are sizes in bytes, integers of such a size big-endian;
-// id, addr and about are one length byte and that many bytes; extension is a
-// length (uvarint) and bytes that this version skips; the other fields are
-// uvarints; entries fill the rest. A header is news about its sender like any entry.
+// A number after a name is the field's size in bytes, and such integers are big-endian. The fields id, addr and
+// about have a one-byte length prefix. The extension has a uvarint length prefix, and this version skips it. The
+// other fields are uvarints, and entries fill the rest of the message. A header is merged like an entry about its
+// sender.
 type header struct {
-	kind    kind
-	nonce   uint64
-	from    entry  // id, addr, version and bodyAt of the sender
-	members uint64 // how many members the sender knows, itself included
+	kind  kind
+	nonce uint64
+	// from holds the sender's id, addr, version and bodyAt.
+	from entry
+	// members is the number of members that the sender knows, including itself.
+	members uint64
 	about   []byte
 }
 
-// An entry is news about one member:
+// An entry is an update about one member:
 //
 //	length 2 | flags 1 | id | incarnation 8 | heartbeat | bodyAt | addr | metaLength 2, meta
 //
@@ -64,9 +75,10 @@ type entry struct {
 	version
 	id     []byte
 	bodyAt uint64
-	full   bool // addr and meta are present
-	addr   []byte
-	meta   []byte
+	// full is set if addr and meta are present.
+	full bool
+	addr []byte
+	meta []byte
 }
 
 const flagBody = 1 << 2
@@ -90,7 +102,8 @@ func appendHeader(b []byte, h *header) []byte {
 	b = binary.AppendUvarint(b, h.from.bodyAt)
 	b = binary.AppendUvarint(b, h.members)
 	b = appendString(b, h.about)
-	return append(b, 0) // no extension
+	// The extension is empty.
+	return append(b, 0)
 }
 
 // appendEntry appends m's version and, if full, its body.
@@ -121,8 +134,7 @@ func appendMemberRequest(b []byte, id []byte) []byte {
 	return append(b, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
 }
 
-// A reader takes a message apart. It allocates nothing; after a mistake it
-// stays bad and yields zeroes.
+// A reader decodes a message without allocating. After an error, bad stays set and reads past the end return zero.
 type reader struct {
 	b   []byte
 	bad bool
@@ -240,8 +252,8 @@ func (r *reader) entry(e *entry) bool {
 	return !r.bad
 }
 
-// decode checks the whole of msg and returns its header and a reader that stands
-// at the first entry; reading them cannot fail any more.
+// decode validates all of msg and returns its header and a reader positioned at the first entry. Reading the
+// entries cannot fail.
 func decode(msg []byte) (h header, entries reader, err error) {
 	if len(msg) > MaxMessageBytes {
 		return h, entries, errMalformed

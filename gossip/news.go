@@ -5,15 +5,16 @@ import (
 	"slices"
 )
 
-// News is what the cluster should hear fast: a new member, a new incarnation, a
-// changed state or body. It goes out first, newest first and then in turn, and
-// each node tells a piece sendsPerDoubling * log2(members) times (Das et al.
-// 2002, section 4.1); after that it is a line in the digest like any other.
+// sendsPerDoubling controls how often an update is retransmitted. An update is a new member, a new incarnation, or
+// a changed state or body. Updates are sent before other entries, newest first and then round-robin. Each node
+// sends an update sendsPerDoubling * log2(members) times (Das et al. 2002, section 4.1). After that it is an
+// ordinary digest entry.
 const sendsPerDoubling = 3
 
 func (g *Gossip) queueUpdate(m *member) {
 	if m == g.self {
-		return // every header tells it
+		// Every message header already carries this node's version.
+		return
 	}
 	m.sendsLeft = sendsPerDoubling * bits.Len(uint(len(g.sorted)))
 	if !m.queued {
@@ -22,7 +23,7 @@ func (g *Gossip) queueUpdate(m *member) {
 	}
 }
 
-// appendUpdates appends news, except about skip, until b reaches limit.
+// appendUpdates appends the queued updates, except any about skip, until b reaches limit.
 func (g *Gossip) appendUpdates(b []byte, limit int, skip *member) []byte {
 	for range len(g.updates) {
 		mark := len(b)
@@ -43,8 +44,8 @@ func (g *Gossip) appendUpdates(b []byte, limit int, skip *member) []byte {
 	return b
 }
 
-// appendDigest appends news, up to half of what is left, then the other members
-// in turn, so that many digests together show the whole table.
+// appendDigest fills up to half of the remaining space with queued updates, and the rest with other members in
+// round-robin order. Successive digests thus cover the whole table.
 func (g *Gossip) appendDigest(b []byte, limit int, skip *member) []byte {
 	b = g.appendUpdates(b, (len(b)+limit)/2, skip)
 	for range len(g.sorted) {

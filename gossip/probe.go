@@ -6,35 +6,42 @@ import (
 	"time"
 )
 
-// A probe is the question "are you there?", put to one member. Any first-hand
-// news of the member answers it: its ack, anything else it says that is not old,
-// or a helper's vouch (Das et al. 2002, section 3.1).
+// A probe is a liveness check of one member. It is answered by the member's ack, by any other current message from
+// the member, or by a helper's indirect ack (Das et al. 2002, section 3.1).
 type probe struct {
-	waiting        bool
-	helperAnswered bool          // a helper answered, so this node's own link works
-	nonce          uint64        // names the question in acks and vouches; 0: none asked
-	sentAt         time.Duration // when it was last put
-	nextVerifyAt   time.Duration // until when it need not be verified again
-	silentSince    time.Duration // since when there is neither an answer nor news from others
+	waiting bool
+	// helperAnswered is set if a helper has replied, which shows that this node's own network works.
+	helperAnswered bool
+	// nonce identifies the probe in direct and indirect acks. It is 0 if no probe has been sent.
+	nonce uint64
+	// sentAt is when the probe was last sent.
+	sentAt time.Duration
+	// nextVerifyAt is the earliest time at which verifyDirectly probes the member again.
+	nextVerifyAt time.Duration
+	// silentSince is the time since which there has been no sign, direct or by gossip, that the member is alive.
+	silentSince time.Duration
 }
 
-// Limits of probing.
 const (
-	maxProbing        = 32 // unanswered probes pursued at a time
-	maxIndirectProbes = 8  // of them, how many go to helpers per round
-	helpersPerProbe   = 3  // asked per probe
-	maxRelays         = 64 // probes for others under way; the oldest is dropped
+	// maxProbing limits the number of unanswered probes that are tracked at once.
+	maxProbing = 32
+	// maxIndirectProbes limits how many unanswered probes are retried through helpers in one round.
+	maxIndirectProbes = 8
+	helpersPerProbe   = 3
+	// maxRelays limits the pending probes on behalf of other nodes. The oldest is dropped first.
+	maxRelays = 64
 )
 
-// A relayedProbe is a probe made for another node.
+// A relayedProbe is a probe sent on behalf of another node.
 type relayedProbe struct {
-	nonce          uint64 // of our ping
+	// nonce identifies this node's ping to the target.
+	nonce          uint64
 	target         string
-	requesterAddr  string // who asked: address, and
-	requesterNonce uint64 // the nonce of its question
+	requesterAddr  string
+	requesterNonce uint64
 }
 
-// markProbed notes that a question is put to m.
+// markProbed records that a probe is being sent to m.
 func (g *Gossip) markProbed(m *member) {
 	if !m.waiting {
 		m.nonce = g.random.Uint64() | 1
@@ -59,8 +66,8 @@ func (g *Gossip) ping(m *member, limit int) {
 	g.send(m.addr, b)
 }
 
-// nextProbeTarget returns the next member to probe: everybody's turn comes once per
-// shuffle, so the time until a failure is noticed is bounded (section 4.3).
+// nextProbeTarget returns the next member to probe. Each member is probed once per shuffle, which bounds the time
+// to detect a failure (Das et al. 2002, section 4.3).
 func (g *Gossip) nextProbeTarget() *member {
 	for range 2 {
 		for len(g.probeOrder) > 0 {
@@ -92,7 +99,7 @@ func (g *Gossip) randomMember(skip ...*member) *member {
 	return nil
 }
 
-// sendIndirectProbes lets others probe the members that have not answered in time.
+// sendIndirectProbes asks other members to probe the members that have not answered in time.
 func (g *Gossip) sendIndirectProbes() {
 	for _, m := range g.probing[:min(len(g.probing), maxIndirectProbes)] {
 		if !m.waiting {
@@ -107,12 +114,13 @@ func (g *Gossip) sendIndirectProbes() {
 			skip = append(skip, h)
 			g.send(h.addr, appendEntry(g.newMessage(kindPingRequest, m.nonce, m.id), m, false))
 		}
-		m.helperAnswered = m.helperAnswered || len(skip) == 1 // nobody to ask: no verdict on ourselves
+		// If there was no helper to ask, the silence must not count against this node's health.
+		m.helperAnswered = m.helperAnswered || len(skip) == 1
 	}
 }
 
-// evaluateProbes ends the round for the probes under way: the answered ones are
-// done, a member silent for too long becomes suspect, the others are asked again.
+// evaluateProbes processes the pending probes at the end of a round. It drops the answered probes, keeps the others
+// for retry, and suspects members that have been silent for too long.
 func (g *Gossip) evaluateProbes() {
 	worse := g.health.lostTime || g.accused
 	g.health.lostTime = false
@@ -139,8 +147,8 @@ func (g *Gossip) evaluateProbes() {
 	}
 }
 
-// expireSuspects declares dead who has been suspect for too long. The time grows
-// with the cluster, as does the time a refutation needs to come around.
+// expireSuspects declares members dead that have been suspected for too long. The timeout grows with the cluster
+// size, as does the time that a refutation needs to spread.
 func (g *Gossip) expireSuspects() {
 	if g.count[Suspect] == 0 {
 		return
@@ -154,7 +162,7 @@ func (g *Gossip) expireSuspects() {
 	}
 }
 
-// relayProbe probes the member named by an ask for the one who asked.
+// relayProbe probes the member named in a ping request on behalf of the requester.
 func (g *Gossip) relayProbe(h *header) {
 	m := g.find(h.about)
 	if m == nil || m == g.self {
@@ -168,7 +176,7 @@ func (g *Gossip) relayProbe(h *header) {
 	g.send(m.addr, appendEntry(g.newMessage(kindPing, nonce, ""), m, false))
 }
 
-// handleAck handles the answer to a probe of our own, of a helper, or for another.
+// handleAck forwards the ack of a relayed probe to its requester, or records that a helper has replied.
 func (g *Gossip) handleAck(h *header) {
 	for i, r := range g.relays {
 		if r.nonce == h.nonce && r.target == string(h.from.id) {
@@ -188,7 +196,7 @@ func (g *Gossip) handleAck(h *header) {
 	}
 }
 
-// handleIndirectAck handles a helper's word that a member has answered it.
+// handleIndirectAck handles a helper's report that a probed member has answered.
 func (g *Gossip) handleIndirectAck(h *header) {
 	if m := g.find(h.about); m != nil && m.waiting && m.nonce == h.nonce {
 		g.markAnswered(m)

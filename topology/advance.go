@@ -9,27 +9,28 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A Report is what is known of one member in one epoch.
+// A Report describes the state of one member during one epoch.
 type Report struct {
-	// Dead: the failure detector has given it up. Overdue: long ago.
+	// Dead is set if the failure detector has declared the member dead. Overdue is set if that happened long ago.
 	Dead, Overdue bool
-	// Answered says that the member itself has told the rest, and in this very epoch.
-	// Hearsay may be older than the move.
+	// Answered is set if the member itself reported the fields below, during this epoch. Second-hand information
+	// could predate the move.
 	Answered bool
-	// Unfit says why it cannot take data, or is "".
+	// Unfit is the reason why the member cannot take data. It is empty if the member can.
 	Unfit string
-	// Lacking is the number of moving partitions that it does not have completely and durably.
+	// Lacking is the number of moving partitions that the member has not yet stored completely and durably.
 	Lacking int
-	// Keeps: it has counted hints. Serving: calls that it coordinates may still be running.
+	// Keeps is set if the member stores sloppy-quorum hints. Serving is set if calls that it coordinates may still
+	// be running.
 	Keeps, Serving bool
 }
 
 // Fit reports whether the member has said that it can take data.
 func (r Report) Fit() bool { return r.Answered && r.Unfit == "" }
 
-// Advance returns the epoch that brings the members one step nearer to their goals, given a
-// report of each. If there is none now, waiting says why, unless e is Settled. stamp is for
-// the Move, if one begins. Any member may propose the result.
+// Advance returns the epoch that brings the members one step closer to their goals, given one report per member. If
+// no step is possible and e is not Settled, waiting explains why. If a move begins, stamp becomes its Move.Stamp.
+// Any member may propose the result.
 func (e *Epoch) Advance(reports []Report, stamp uint64) (next *Epoch, waiting string) {
 	if e.Settled() {
 		return nil, ""
@@ -53,8 +54,8 @@ func (e *Epoch) Advance(reports []Report, stamp uint64) (next *Epoch, waiting st
 	return nil, strings.Join(s.waitReasons[:min(len(s.waitReasons), maxWaitReasons)], "; ")
 }
 
-// Replan returns the epoch after e without its move, so that the next one serves the goals as they are now. It
-// returns nil unless these differ from the move's, and that next move could begin at once.
+// Replan returns the epoch after e with the move cancelled, so that a new move can pursue the current goals. It
+// returns nil unless the goals have changed since the move began and the new move could begin immediately.
 func (e *Epoch) Replan(reports []Report) *Epoch {
 	s := &stepPlanner{Epoch: e, reports: reports}
 	if e.Move == nil || s.moveRescuesData() {
@@ -78,12 +79,12 @@ func (e *Epoch) withoutMove() (*Epoch, error) {
 	return d.finish()
 }
 
-// maxWaitReasons bounds the reasons that are told.
+// maxWaitReasons limits how many reasons for waiting Advance returns.
 const maxWaitReasons = 8
 
 const tooFewStay = "too few of the members that stay answer: start the others, or remove them"
 
-// A stepPlanner is the input of one Advance, and the reasons to wait that were found so far.
+// A stepPlanner holds the input of one call of Advance and collects the reasons to wait.
 type stepPlanner struct {
 	*Epoch
 	reports     []Report
@@ -96,7 +97,8 @@ func (s *stepPlanner) addWaitReason(format string, a ...any) {
 	}
 }
 
-// checkAvailable reports whether member i answers and, if it is to take data, can. If not it notes why.
+// checkAvailable reports whether member i answers and, if takesData is set, can take data. If not, it records a
+// reason to wait.
 func (s *stepPlanner) checkAvailable(i int, takesData bool) bool {
 	switch id, r := s.Members[i].ID, s.reports[i]; {
 	case !r.Answered && r.Unfit != "":
@@ -111,7 +113,8 @@ func (s *stepPlanner) checkAvailable(i int, takesData bool) bool {
 	return false
 }
 
-// tryChangeWithoutMove makes the changes that move nothing: departing members go, and proxies end their join.
+// tryChangeWithoutMove returns an epoch with the changes that move no data: departing members are dismissed, and
+// members without data finish joining. It returns nil if no such change is possible.
 func (s *stepPlanner) tryChangeWithoutMove() (*Epoch, error) {
 	for _, h := range s.Holds {
 		if s.Ring.Index(h.ID) < 0 {
@@ -150,7 +153,8 @@ func (s *stepPlanner) tryChangeWithoutMove() (*Epoch, error) {
 	case !changed:
 	case answering <= voters/2:
 		s.addWaitReason(tooFewStay)
-	case len(entries) == 1 && holdsHints: // a node that is alone takes no care of hints
+	case len(entries) == 1 && holdsHints:
+		// A single node does not deliver hints, so they must be delivered first.
 		s.addWaitReason("%s has hints to deliver", entries[0].ID)
 	default:
 		d := s.newBuilder()
@@ -160,7 +164,8 @@ func (s *stepPlanner) tryChangeWithoutMove() (*Epoch, error) {
 	return nil, nil
 }
 
-// canDismiss reports whether nothing goes with a departing member. A joiner keeps no counted hints.
+// canDismiss reports whether departing member i can be removed without losing hints or running calls. A dead joiner
+// can, because joiners store no sloppy-quorum hints.
 func (s *stepPlanner) canDismiss(i int) bool {
 	switch st, r := s.Standings[i], s.reports[i]; {
 	case st.Lost, st.Joining && r.Dead:
@@ -176,7 +181,8 @@ func (s *stepPlanner) canDismiss(i int) bool {
 	return false
 }
 
-// goalNodes are the members that stay as they are to be; of the joiners only those that are ready.
+// goalNodes returns the target zone and weight of every member that is not leaving. A joiner is included only if it
+// is ready and not on hold.
 func (e *Epoch) goalNodes(ready func(i int) bool) (nodes []ring.Node) {
 	for i, m := range e.Members {
 		if s := e.Standing(i); !s.Leaving && (!s.Joining || (!e.OnHold(m.ID) && ready(i))) {
@@ -186,7 +192,7 @@ func (e *Epoch) goalNodes(ready func(i int) bool) (nodes []ring.Node) {
 	return nodes
 }
 
-// meetsGoals reports whether the placement r is one for these goals.
+// meetsGoals reports whether the ring r has the given nodes and the target replica count.
 func (e *Epoch) meetsGoals(r *ring.Ring, goals []ring.Node) bool {
 	for _, n := range r.Nodes() {
 		i, named := slices.BinarySearchFunc(goals, n.ID, func(g ring.Node, id string) int { return cmp.Compare(g.ID, id) })
@@ -197,7 +203,7 @@ func (e *Epoch) meetsGoals(r *ring.Ring, goals []ring.Node) bool {
 	return r.N() == e.GoalN
 }
 
-// beginMove returns the epoch after e in which data begins to move towards the goals.
+// beginMove returns the epoch after e in which data starts moving towards the goals.
 func (e *Epoch) beginMove(goals []ring.Node, stamp uint64) (*Epoch, ring.Report, error) {
 	d := e.newBuilder()
 	to, report, err := ring.Resize(e.Ring, goals, d.GoalN)
@@ -210,7 +216,7 @@ func (e *Epoch) beginMove(goals []ring.Node, stamp uint64) (*Epoch, ring.Report,
 	return next, report, err
 }
 
-// tryBeginMove begins a move if all members are there that it needs to end.
+// tryBeginMove begins a move if all members that are needed to finish it are available.
 func (s *stepPlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	absent := false
 	goals := s.goalNodes(func(i int) bool {
@@ -226,7 +232,8 @@ func (s *stepPlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	}
 	next, _, err := s.beginMove(goals, stamp)
 	if absent && (err != nil || s.hasTooFewReplicas(next.Move.To)) {
-		return nil, nil // rather than go on with fewer replicas than are planned
+		// Wait for the absent joiner instead of continuing with fewer replicas than planned.
+		return nil, nil
 	} else if err != nil {
 		return nil, err
 	}
@@ -242,7 +249,7 @@ func (s *stepPlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	return next, nil
 }
 
-// hasTooFewReplicas reports whether r has fewer replicas than there are now, and than are planned.
+// hasTooFewReplicas reports whether r has fewer replicas than both the current ring and the planned ring.
 func (e *Epoch) hasTooFewReplicas(r *ring.Ring) bool {
 	if len(r.Owners(0)) >= len(e.Ring.Owners(0)) {
 		return false
@@ -251,7 +258,7 @@ func (e *Epoch) hasTooFewReplicas(r *ring.Ring) bool {
 	return err != nil || len(r.Owners(0)) < len(planned.Owners(0))
 }
 
-// membersInMove are the members that have a role in any moving partition.
+// membersInMove returns the union of role(p) over all moving partitions p.
 func (e *Epoch) membersInMove(role func(p int) []int32) (members bitSet) {
 	for p := range e.Ring.Select(e.Moving).All() {
 		for _, i := range role(p) {
@@ -261,9 +268,11 @@ func (e *Epoch) membersInMove(role func(p int) []int32) (members bitSet) {
 	return members
 }
 
-// mustCancelMove reports whether the move had better be planned anew: it makes keys unavailable,
-// would leave them to lost members, gives data to a member that leaves or is no successor any more, takes it from an
-// owner that is to keep it after all, or waits for a dead joiner too long or at others' cost.
+// mustCancelMove reports whether the move must be cancelled and planned again. That is the case if the move:
+//   - makes keys unavailable, or would leave them with lost members
+//   - sends data to a member that is leaving or is no longer meant to become an owner
+//   - takes data from an owner that is now meant to keep it
+//   - waits for a dead joiner for too long, or while other changes are waiting
 func (s *stepPlanner) mustCancelMove() bool {
 	if s.moveRescuesData() {
 		return false
@@ -294,8 +303,8 @@ func (s *stepPlanner) mustCancelMove() bool {
 	}).Len() > 0
 }
 
-// moveRescuesData reports whether all that is left of some partitions is at their new owners, and that
-// of none is at old owners only.
+// moveRescuesData reports whether some partitions survive only at their new owners, while no partition survives
+// only at its old owners.
 func (s *stepPlanner) moveRescuesData() bool {
 	orphans := func(r *ring.Ring) ring.Set {
 		return r.Select(func(p int) bool { return countMembers(r.Owners(p), s.isLost) == len(r.Owners(p)) })
@@ -305,7 +314,7 @@ func (s *stepPlanner) moveRescuesData() bool {
 	return before.Len() > after.Len() && after.Without(before).Len() == 0
 }
 
-// tryCommitMove ends the move if all new owners have said that they have their data.
+// tryCommitMove finishes the move if all new owners have reported that they have their data.
 func (s *stepPlanner) tryCommitMove() (*Epoch, error) {
 	holders := s.membersInMove(s.Holders)
 	owners := s.membersInMove(s.Move.To.Owners)
@@ -337,7 +346,8 @@ func (s *stepPlanner) tryCommitMove() (*Epoch, error) {
 			answering++
 		}
 	}
-	if s.Roles && answering <= voters/2 { // the former owners' votes end here
+	if s.Roles && answering <= voters/2 {
+		// The former owners lose their votes with this commit, so a majority of the remaining voters must be up.
 		s.addWaitReason(tooFewStay)
 		return nil, nil
 	}

@@ -9,113 +9,142 @@ import (
 	"time"
 )
 
-// MaxJoiners bounds how many joiners a member keeps waiting. Further ones ask again.
+// MaxJoiners limits how many joining nodes a member queues. Further nodes must retry.
 const MaxJoiners = 1024
 
-// Config is what an Agent starts from.
+// Config configures an Agent.
 type Config struct {
-	Self  Member
-	Name  string          // of the cluster
-	State []byte          // the last Effects.State, nil at first
-	Chain []*Epoch        // as Agent.Chain(0) gave it; empty for a node that is to join
-	Seeds func() []string // addresses to ask for joining; may be nil for a member
-	// Outside reports that the node at a seed was no member when it was last heard of. Such
-	// seeds are asked all at once: only one that has become a member takes notice. Nil: none.
+	Self Member
+	// Name is the name of the cluster.
+	Name string
+	// State is the last persisted Effects.State, or nil on the first start.
+	State []byte
+	// Chain holds the persisted epochs, as returned by Agent.Chain(0). It is empty for a node that has yet to join.
+	Chain []*Epoch
+	// Seeds returns the addresses to which join requests are sent. It may be nil for a member.
+	Seeds func() []string
+	// Outside reports whether the seed at addr was last known not to be a member. Such seeds are all asked at once,
+	// because a seed ignores the request unless it has become a member. If Outside is nil, all seeds count as
+	// members.
 	Outside func(addr string) bool
-	Seed    uint64 // for jitter
+	// Seed seeds the random jitter of timeouts.
+	Seed uint64
 
-	// Fence stops the acceptance of writes at this node and reports whether it ever
-	// accepted one. It does not wait: every write that it does not report sees the
-	// fence. So must reads, for others may already write in the next epoch. Unfence
-	// ends that, when what was learned is published. Both may be nil for a node that
-	// never holds data. NewAgent itself calls Fence when the node was fenced before a
+	// Fence stops this node from accepting writes and reports whether it has ever accepted one. Fence does not
+	// block: every write that it does not report must see the fence. Reads must see the fence too, because other
+	// nodes may already be writing in the next epoch. Unfence lifts the fence once the learned epochs are
+	// published.
+	//
+	// Both may be nil for a node that never holds data. NewAgent calls Fence if the node was fenced before a
 	// restart.
 	Fence   func() (hasData bool)
 	Unfence func()
-	// Awaited reports whether a read or write waits for the fence to end. Nil: none does.
+	// Awaited reports whether a read or write is waiting for the fence to be lifted. It may be nil.
 	Awaited func() bool
 
-	// Address gives where a member answers now: it may have moved since the epoch, and so may
-	// all others. Empty, or nil: where it was last heard, or what the epoch says.
+	// Address returns a member's current address. Any or all members may have moved since the epoch was agreed. If
+	// Address is nil or returns "", the agent uses the address from the member's last message, or else the address
+	// in the epoch.
 	Address func(Member) string
-	// Gone reports whether a member is down, and whether that is sure: then another
-	// directory may take its place, which it never gets back. Nil: none is.
+	// Gone reports whether a member is down, and whether that answer is certain. A member that is gone may be
+	// replaced permanently by a node with a new data directory. If Gone is nil, no member is gone.
 	Gone func(Member) (gone, sure bool)
-	// Whole reports whether a member that took another directory's place has all of its
-	// data. It may be late to. Nil: at once.
+	// Whole reports whether a member that replaced a lost data directory has recovered all of its data. The answer
+	// may lag behind. If Whole is nil, a replacement counts as recovered immediately.
 	Whole func(Member) bool
-	// Upgraded reports whether a member has said that it reads epochs of format 2. If it is
-	// nil this node cannot move data, and nodes join only while there is none.
+	// Upgraded reports whether a member has announced that it reads epochs of format 2. If Upgraded is nil, this
+	// node cannot move data, and nodes can join only while the cluster is empty.
 	Upgraded func(Member) bool
-	// ReadsBallots is the same for format 3. If it is nil, or Upgraded is, this node does not say so itself.
+	// ReadsBallots reports whether a member has announced that it reads epochs of format 3. If ReadsBallots or
+	// Upgraded is nil, this node does not announce format 3 itself.
 	ReadsBallots func(Member) bool
-	// ReadsRoles is the same for format 4.
+	// ReadsRoles reports whether a member has announced that it reads epochs of format 4. If ReadsRoles is nil,
+	// this node does not announce format 4 itself.
 	ReadsRoles func(Member) bool
-	// TakenFor is how long a node that is to join asks on while it is told that its id is
-	// taken: the member that has it may be found to be gone.
+	// TakenFor is how long a joining node keeps retrying while its ID is reported as taken. The member with that ID
+	// may yet be declared gone.
 	TakenFor time.Duration
 
-	// Terms with Expect above 0 let a node that is to join found a cluster with its seeds
-	// if there is none. Survey is then called a few times a second until there is one.
+	// If Terms.Expect is above 0 and no cluster exists, a joining node bootstraps a cluster together with its
+	// seeds. Survey is then called a few times a second until a cluster exists.
 	Terms  Terms
 	Survey func() Survey
 }
 
-// Effects are what the owner of an Agent must do after each call, in this order:
-// persist Learned and State, synced and in one atomic batch (else Learned first: the
-// chain must not end before the epoch that State is of), then publish and Send.
-// Messages of an effect whose State is not durable must not go out: an acceptor that
-// forgets a promise can split the cluster.
+// Effects lists what the caller of an Agent must do after each call. First it persists and syncs Learned and State
+// in one atomic batch. (If that is not possible, Learned goes first, so that State is never ahead of the chain.)
+// Then it publishes the epochs and sends the messages.
+//
+// No message may be sent before State is durable: an acceptor that forgets a promise can split the cluster.
 type Effects struct {
-	Learned []*Epoch  // new epochs, in order
-	State   []byte    // nil: as before
-	Send    []Message // may be lost, repeated and reordered
-	Joined  bool      // this node is now a member
-	Refused error     // the join ended; wraps one of the errors of this package
+	// Learned holds the newly agreed epochs, in order.
+	Learned []*Epoch
+	// State is the agent's new durable state, or nil if it is unchanged.
+	State []byte
+	// Send holds the messages to send. They may be lost, duplicated and reordered.
+	Send []Message
+	// Joined is set if this node has just become a member.
+	Joined bool
+	// Refused is set if the join has failed permanently. It wraps one of this package's errors.
+	Refused error
 }
 
-// A Message is for the agent at Addr.
+// A Message is an encoded message that the caller must send to the agent at Addr.
 type Message struct {
 	Addr string
 	Body []byte
 }
 
-// An Agent is one node's part in agreeing epochs. It does no I/O, reads no clock and is
-// not safe for concurrent use; what it returns depends on its inputs alone.
+// An Agent runs the epoch agreement protocol for one node. It does no I/O and reads no clock, so its results depend
+// only on its inputs. It is not safe for concurrent use.
 type Agent struct {
-	cfg       Config
-	rng       *rand.Rand
-	now       time.Time
-	fx        Effects
-	chain     []*Epoch
-	hash      [32]byte // of the newest epoch
-	selfIndex int      // own place among its members, -1: not a member
+	cfg   Config
+	rng   *rand.Rand
+	now   time.Time
+	fx    Effects
+	chain []*Epoch
+	// hash is the hash of the newest epoch.
+	hash [32]byte
+	// selfIndex is this node's index among the newest epoch's members, or -1 if it is not a member.
+	selfIndex int
 	encoded   encodedEpoch
 
-	// The epoch after the newest.
-	acceptor      acceptor
-	dirty         bool          // acceptor or fenced changed and are not in fx yet
-	fenced        bool          // promised for a join; durable
-	fenceDeadline time.Time     // when a fenced member decides the epoch itself
-	fenceAwaited  bool          // a call has waited for that
-	attempt       *epochAttempt // nil: not proposing
-	round         uint64        // highest heard of
-	failures      int           // attempts given up since the newest epoch
-	nextAttemptAt time.Time     // no attempt for joiners starts before
+	// The following fields hold the Paxos state for deciding the next epoch.
+	acceptor acceptor
+	// dirty is set if acceptor or fenced has changed since the state was last returned for persisting.
+	dirty bool
+	// fenced is set while writes are blocked because this node has promised for a join. It is persisted.
+	fenced bool
+	// fenceDeadline is when a fenced member stops waiting and proposes the next epoch itself.
+	fenceDeadline time.Time
+	// fenceAwaited is set once a read or write has had to wait for the fence.
+	fenceAwaited bool
+	// attempt is this node's running proposal, or nil.
+	attempt *epochAttempt
+	// round is the highest ballot round seen.
+	round uint64
+	// failures counts the attempts abandoned since the newest epoch was learned.
+	failures int
+	// nextAttemptAt is the earliest time for a new attempt, unless the fence times out first.
+	nextAttemptAt time.Time
 
-	joiners      []joiner // waiting to become members, through this one, if they are reached
-	replacements []joiner // waiting to take the places of members that are gone
-	hasData      bool     // some member has data, or a standby joins: either takes a Movable epoch
-	proposal     *Epoch   // see Propose; nil if there is none
-	proposedAt   time.Time
-	lastAddrs    map[uint64]string
-	fetch        epochFetch
-	join         joinState
+	// joiners are the nodes that have asked this member to admit them.
+	joiners []joiner
+	// replacements are the nodes that have asked to replace members that are gone.
+	replacements []joiner
+	// hasData is set if some member has data or a standby is joining. Either requires a Movable epoch.
+	hasData bool
+	// proposal is the pending epoch that was passed to Propose, or nil.
+	proposal   *Epoch
+	proposedAt time.Time
+	lastAddrs  map[uint64]string
+	fetch      epochFetch
+	join       joinState
 
 	bootstrap bootstrapState
 }
 
-// NewAgent returns an agent that goes on where the one that left State and Chain stopped.
+// NewAgent returns an agent that resumes from cfg.State and cfg.Chain.
 func NewAgent(cfg Config) (*Agent, error) {
 	if err := checkMember(cfg.Self); err != nil {
 		return nil, err
@@ -156,13 +185,12 @@ func (a *Agent) Current() *Epoch {
 	return a.chain[len(a.chain)-1]
 }
 
-// Chain returns the epochs after number since. Once one is Movable, only the newest
-// is kept.
+// Chain returns the epochs with numbers above since. Once epochs are Movable, only the newest is kept.
 func (a *Agent) Chain(since uint64) []*Epoch {
 	return slices.DeleteFunc(slices.Clone(a.chain), func(e *Epoch) bool { return e.Number <= since })
 }
 
-// nextEpochNumber is the number of the epoch that is to be decided.
+// nextEpochNumber returns the number of the epoch to be decided next.
 func (a *Agent) nextEpochNumber() uint64 {
 	if cur := a.Current(); cur != nil {
 		return cur.Number + 1
@@ -173,7 +201,7 @@ func (a *Agent) nextEpochNumber() uint64 {
 // Fenced reports whether the agent keeps this node from accepting writes.
 func (a *Agent) Fenced() bool { return a.fenced }
 
-// Heard tells that the node at addr knows that epoch: if it is newer, it is fetched.
+// Heard records that the node at addr knows the given epoch. If that epoch is newer, the agent fetches it.
 func (a *Agent) Heard(now time.Time, addr string, epoch uint64) Effects {
 	a.now = now
 	a.notePeerEpoch(addr, epoch)
@@ -186,7 +214,7 @@ func (a *Agent) Busy() bool {
 	return a.Current() == nil || a.fetch.epoch != 0 || (a.selfIndex >= 0 && (a.fenced || a.attempt != nil || hasProposals))
 }
 
-// Tick repeats what may have been lost. Call it every 50 ms or so, at least while the
+// Tick handles timeouts and resends messages that may have been lost. Call it about every 50 ms, at least while the
 // agent is Busy.
 func (a *Agent) Tick(now time.Time) Effects {
 	a.now = now
@@ -199,8 +227,7 @@ func (a *Agent) Tick(now time.Time) Effects {
 	return a.takeEffects()
 }
 
-// Step takes a message. It does not keep msg. What is not a message of a peer, or of
-// no use, is ignored.
+// Step handles a message from a peer. It ignores malformed and irrelevant messages, and does not retain msg.
 func (a *Agent) Step(now time.Time, msg []byte) Effects {
 	a.now = now
 	m, err := decodeMessage(msg)
@@ -241,14 +268,16 @@ func (a *Agent) stepAfterJoin(m *message) {
 	a.notePeerEpoch(m.from.Addr, m.epoch)
 	from := cur.memberIndex(m.from)
 	if from < 0 || a.selfIndex < 0 {
-		if cur.Movable() { // one of the two was dismissed, and the sender may not know
+		if cur.Movable() {
+			// The sender or this node was removed from the cluster, and the sender may not know yet.
 			a.sendChain(m.from.Addr, m.epoch)
 		}
 		return
 	}
 	a.lastAddrs[m.from.UID] = m.from.Addr
 	if m.slot <= cur.Number {
-		if m.epoch < cur.Number { // the sender missed its end
+		if m.epoch < cur.Number {
+			// The sender has missed that this epoch was already decided.
 			a.sendChain(m.from.Addr, m.epoch)
 		}
 		return
@@ -274,10 +303,11 @@ func (a *Agent) stepAfterJoin(m *message) {
 	}
 }
 
-// handlePrepare answers phase 1.
+// handlePrepare answers a Paxos phase 1 request.
 func (a *Agent) handlePrepare(m *message) {
 	if formatOf(a.acceptor.value) > m.format() {
-		return // the sender would have to finish an epoch that it cannot read
+		// A promise would oblige the sender to propose an epoch that it cannot read.
+		return
 	}
 	if m.ballot.less(a.acceptor.promised) {
 		a.reply(m, &message{kind: kindReject, other: a.acceptor.promised})
@@ -288,16 +318,20 @@ func (a *Agent) handlePrepare(m *message) {
 		return
 	}
 	a.abandonIfPreempted(m.ballot)
-	a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.backoff(2))) // leave it time to finish
-	if a.fenced && a.acceptor.promised.less(m.ballot) {                   // not for a reminder: its sender may hear nobody
+	// Give the sender's attempt time to finish.
+	a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.backoff(2)))
+	if a.fenced && a.acceptor.promised.less(m.ballot) {
+		// Only a new ballot extends the fence. A sender that keeps repeating its request may be unable to receive
+		// replies.
 		a.fenceDeadline = laterTime(a.fenceDeadline, a.now.Add(a.fenceWait()))
 	}
-	a.dirty = a.dirty || a.acceptor.promised != m.ballot // A reminder costs no sync, or they would pile up on a slow disk.
+	// A repeated request must not cause a sync, or syncs would pile up on a slow disk.
+	a.dirty = a.dirty || a.acceptor.promised != m.ballot
 	a.acceptor.prepare(m.ballot)
 	a.reply(m, &message{kind: kindPromise, other: a.acceptor.accepted, value: a.acceptor.value})
 }
 
-// handleAccept answers phase 2.
+// handleAccept answers a Paxos phase 2 request.
 func (a *Agent) handleAccept(m *message) {
 	if _, err := a.decodeNextEpoch(m.value); err != nil {
 		return
@@ -312,7 +346,7 @@ func (a *Agent) handleAccept(m *message) {
 	a.reply(m, &message{kind: kindAccepted})
 }
 
-// decodeNextEpoch decodes a proposed value: it must be the epoch that follows the newest.
+// decodeNextEpoch decodes a proposed epoch and checks that it directly follows the newest epoch.
 func (a *Agent) decodeNextEpoch(value []byte) (*Epoch, error) {
 	e, err := DecodeEpoch(value)
 	if err != nil {
@@ -324,8 +358,8 @@ func (a *Agent) decodeNextEpoch(value []byte) (*Epoch, error) {
 	return e, nil
 }
 
-// fenceWrites keeps writes out until the epoch is decided, or reports that it is too late:
-// this node has data.
+// fenceWrites blocks writes until the next epoch is decided. If there is already data, it blocks nothing and
+// returns true.
 func (a *Agent) fenceWrites() (hasData bool) {
 	if a.fenced {
 		return false
@@ -341,7 +375,7 @@ func (a *Agent) fenceWrites() (hasData bool) {
 	return false
 }
 
-// checkHasData reports whether this node has data, without fencing it.
+// checkHasData reports whether this node has data, without leaving writes blocked.
 func (a *Agent) checkHasData() (hasData bool) {
 	if a.fenced || a.cfg.Fence == nil {
 		return false
@@ -351,7 +385,7 @@ func (a *Agent) checkHasData() (hasData bool) {
 	return a.hasData
 }
 
-// learnEpoch appends the agreed epoch e and ends all that concerned its agreement.
+// learnEpoch appends the agreed epoch e, resets the Paxos state, and lifts the fence.
 func (a *Agent) learnEpoch(e *Epoch) {
 	a.extendChain(e)
 	a.fx.Learned = append(a.fx.Learned, e)
@@ -377,7 +411,8 @@ func (a *Agent) learnEpoch(e *Epoch) {
 			a.refuseJoin(j.Addr, ErrNameTaken, "")
 			return true
 		}
-		return j.format < e.Format() // it is told when it asks again
+		// Drop a joiner that cannot read the new format. It is refused when it asks again.
+		return j.format < e.Format()
 	})
 	a.replacements = slices.DeleteFunc(a.replacements, func(j joiner) bool {
 		if e.memberIndex(j.Member) >= 0 {
@@ -427,7 +462,7 @@ func (a *Agent) reply(q, m *message) {
 	a.send(q.from.Addr, m)
 }
 
-// address is where member m answers, as far as this node knows.
+// address returns the best known address of member m.
 func (a *Agent) address(m Member) string {
 	if a.cfg.Address != nil {
 		if addr := a.cfg.Address(m); addr != "" {
@@ -440,7 +475,7 @@ func (a *Agent) address(m Member) string {
 	return m.Addr
 }
 
-// takeEffects hands out what has gathered.
+// takeEffects returns the accumulated effects and resets them.
 func (a *Agent) takeEffects() Effects {
 	fx := a.fx
 	a.fx = Effects{}
@@ -453,15 +488,15 @@ func (a *Agent) takeEffects() Effects {
 
 const stateMagic = "kva1"
 
-// State returns the last Effects.State, or what it would be.
+// State returns the agent's current durable state, encoded like Effects.State.
 func (a *Agent) State() []byte { return a.encodeState() }
 
-// encodeState encodes what must survive a restart.
+// encodeState encodes the state that must survive a restart.
 //
 //	"kva1" | epoch to be decided 8 | fenced 1 | promised 16 | accepted 16 | value blob | CRC32C
 //
-// An own attempt needs no record: it begins with a promise to itself, and a later one
-// has a higher ballot than that.
+// This node's own attempt need not be stored. An attempt begins with a promise by the local acceptor, so any later
+// attempt has a higher ballot.
 func (a *Agent) encodeState() []byte {
 	b := binary.LittleEndian.AppendUint64([]byte(stateMagic), a.nextEpochNumber())
 	b = appendFlag(b, a.fenced)
@@ -469,7 +504,7 @@ func (a *Agent) encodeState() []byte {
 	return appendChecksum(appendBlob(b, a.acceptor.value), 0)
 }
 
-// restoreState is the opposite. The state of an epoch that is known by now is void.
+// restoreState loads the output of encodeState. It ignores state for an epoch that has since been decided.
 func (a *Agent) restoreState(b []byte) error {
 	r, err := verifyMagicAndChecksum(b, stateMagic)
 	if err != nil {
@@ -491,43 +526,55 @@ func (a *Agent) restoreState(b []byte) error {
 	return nil
 }
 
-// Pace of an agent. Every wait is drawn between half and one and a half times these.
+// These constants set an agent's timing. Delays are randomized to between 0.5 and 1.5 times their value.
 const (
-	initialRetryDelay      = 100 * time.Millisecond // before a message is repeated; doubles
-	maxRetryDelay          = 2 * time.Second        // up to here
-	batchDelay             = 20 * time.Millisecond  // a joiner waits this long for company
-	maxBatchDelay          = time.Second            // or up to here in a large cluster
-	fenceTimeout           = 2 * time.Second        // then a fenced member decides the epoch itself
-	maxFenceTimeout        = 16 * time.Second       // or up to here in a large or slow cluster
-	maxAwaitedFenceTimeout = 5 * time.Second        // and up to here while a call waits
-	joinerTimeout          = 15 * time.Second       // a joiner that stops asking is forgotten
-	maxFetchTries          = 8                      // then a newer epoch has to be heard of again
-	triesBeforePeerSwitch  = 3                      // then a fetch turns to the next peer that has a newer epoch
-	maxDeltaTries          = 3                      // then an accept carries the whole epoch
+	// initialRetryDelay is the delay before a message is first resent. It doubles up to maxRetryDelay.
+	initialRetryDelay = 100 * time.Millisecond
+	maxRetryDelay     = 2 * time.Second
+	// batchDelay is how long a member collects joiners before it proposes an epoch. In a large cluster the delay
+	// grows up to maxBatchDelay.
+	batchDelay    = 20 * time.Millisecond
+	maxBatchDelay = time.Second
+	// fenceTimeout is how long a fenced member waits before it proposes the next epoch itself. In a large or slow
+	// cluster the timeout grows up to maxFenceTimeout.
+	fenceTimeout    = 2 * time.Second
+	maxFenceTimeout = 16 * time.Second
+	// maxAwaitedFenceTimeout limits the fence timeout while a read or write is waiting.
+	maxAwaitedFenceTimeout = 5 * time.Second
+	// joinerTimeout is how long a joiner is remembered after its last request.
+	joinerTimeout = 15 * time.Second
+	// maxFetchTries limits the requests for a newer epoch. Fetching restarts when a peer mentions the epoch again.
+	maxFetchTries = 8
+	// triesBeforePeerSwitch is the number of unanswered requests after which an epoch may be fetched from another
+	// peer.
+	triesBeforePeerSwitch = 3
+	// maxDeltaTries is how many times an accept request is sent as a delta before it carries the whole epoch.
+	maxDeltaTries = 3
 )
 
-// failedJoinWindow is for how many epochs a join that failed makes the members more patient.
+// failedJoinWindow is the number of epochs for which a failed join lengthens the fence timeout.
 const failedJoinWindow = 8
 
-// jitter draws from d/2 to 3d/2.
+// jitter returns a random duration between d/2 and 3d/2.
 func (a *Agent) jitter(d time.Duration) time.Duration {
 	return d/2 + time.Duration(a.rng.Int64N(int64(d)))
 }
 
-// backoff draws the wait before try n.
+// backoff returns the randomized delay before retry n.
 func (a *Agent) backoff(n int) time.Duration {
 	return a.jitter(min(initialRetryDelay<<min(n, 10), maxRetryDelay))
 }
 
-// batchWait draws how long joiners wait for company. It grows with the members, each of which has to
-// store the epoch.
+// batchWait returns how long to collect joiners for one epoch. The delay grows with the number of members, because
+// each member has to store the epoch.
 func (a *Agent) batchWait() time.Duration {
 	return a.jitter(min(batchDelay*time.Duration(max(a.memberCount()/3, 1)), maxBatchDelay))
 }
 
-// fenceWait draws how long a fenced member waits for the epoch. That grows with the members, since the
-// slowest must promise before the first gives up. Each join that took too long doubles it, which all
-// members know by the epoch without a change that it left. So does each own attempt that was outbid.
+// fenceWait returns how long a fenced member waits for the next epoch. The timeout grows with the number of
+// members, because the slowest must promise before the first gives up. It doubles for each recent join that timed
+// out, which every member can see as an epoch without changes. It also doubles for each preempted attempt of this
+// node.
 func (a *Agent) fenceWait() time.Duration {
 	wait := fenceTimeout * time.Duration(max(a.memberCount()/8, 1))
 	limit := maxFenceTimeout
@@ -543,7 +590,8 @@ func (a *Agent) fenceWait() time.Duration {
 	return a.jitter(min(min(wait, limit)<<min(a.failures, 3), maxFenceTimeout))
 }
 
-// shortenFenceIfAwaited shortens the wait for the epoch when a call begins to wait too. The call goes before the joiners.
+// shortenFenceIfAwaited shortens the fence timeout once a read or write is waiting. Calls have priority over
+// joiners.
 func (a *Agent) shortenFenceIfAwaited() {
 	if !a.fenced || a.fenceAwaited || a.cfg.Awaited == nil || !a.cfg.Awaited() {
 		return
@@ -554,7 +602,7 @@ func (a *Agent) shortenFenceIfAwaited() {
 	}
 }
 
-// memberCount is the number of members, 0 before the first epoch.
+// memberCount returns the number of members, or 0 before the first epoch.
 func (a *Agent) memberCount() int {
 	if cur := a.Current(); cur != nil {
 		return len(cur.Members)

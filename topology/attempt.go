@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// An epochAttempt is this member's way to the next epoch. For joiners while there is no data:
+// An epochAttempt is one attempt by this member to get the next epoch agreed. A join into a cluster without data
+// goes through these phases:
 //
 //	probing --all answered, no data--> preparing --all promised--> accepting --> learned
 //	   |                                  |  ^
@@ -15,15 +16,18 @@ import (
 //
 // Any other epoch needs a majority of the voters and no fence, and begins at preparing.
 //
-// Probing keeps a dead member, or one with data, from costing a fence and an epoch.
+// Probing avoids a useless fence and epoch when a member is dead or has data.
 type epochAttempt struct {
 	proposer
 	probing bool
 	probed  bitSet
-	join    bool   // for joiners
-	delta   []byte // of value; nil if there is none
-	tries   int
-	retryAt time.Time // when to remind those that did not answer
+	// join is set if the attempt adds joiners to a cluster without data.
+	join bool
+	// delta encodes the proposed epoch relative to the current epoch. It may be nil.
+	delta []byte
+	tries int
+	// retryAt is when the request is resent to the members that have not answered.
+	retryAt time.Time
 }
 
 // tickAttempt starts, repeats and gives up attempts.
@@ -62,7 +66,7 @@ func (a *Agent) startProbe() {
 	a.advanceAttempt()
 }
 
-// startPrepare starts phase 1 with a ballot above all others.
+// startPrepare starts Paxos phase 1 with a ballot above all ballots seen so far.
 func (a *Agent) startPrepare(join bool) {
 	if join && a.fenceWrites() {
 		a.attempt = nil
@@ -85,7 +89,7 @@ func (a *Agent) startPrepare(join bool) {
 
 func (a *Agent) isVoter() bool { return a.Current().Standing(a.selfIndex).Votes() }
 
-// handleAttemptReply takes a member's answer to the attempt.
+// handleAttemptReply handles a member's reply to the running attempt.
 func (a *Agent) handleAttemptReply(from int, m *message) {
 	t := a.attempt
 	switch {
@@ -108,14 +112,15 @@ func (a *Agent) handleAttemptReply(from int, m *message) {
 		}
 	case m.kind == kindReject && m.flag:
 		a.noteClusterHasData()
-		a.startPrepare(false) // ends the fences of those that promised
+		// Decide an epoch anyway, to lift the fences of the members that have already promised.
+		a.startPrepare(false)
 	case m.kind == kindReject:
 		a.abandonAttempt()
 	}
 	a.advanceAttempt()
 }
 
-// advanceAttempt goes to the next phase when the answers allow it.
+// advanceAttempt moves the attempt to its next phase if enough members have replied.
 func (a *Agent) advanceAttempt() {
 	t := a.attempt
 	if t == nil {
@@ -147,7 +152,8 @@ func (a *Agent) advanceAttempt() {
 	a.sendPendingRequests()
 }
 
-// buildProposal is the own value, or nil if there is nothing to agree on any more.
+// buildProposal encodes the epoch that this node wants to propose. It returns nil if there is nothing left to
+// propose.
 func (a *Agent) buildProposal(join bool) []byte {
 	var replacements []Member
 	for _, h := range reachableJoiners(a.replacements) {
@@ -176,7 +182,8 @@ func (a *Agent) buildProposal(join bool) []byte {
 		a.refuseAllJoiners(ErrIncompatible, err.Error())
 	}
 	if e == nil && !cur.Movable() {
-		e, _ = cur.withNewOwners(nil) // it ends the fences
+		// Propose an epoch without changes, which lifts the members' fences.
+		e, _ = cur.withNewOwners(nil)
 	}
 	if e == nil {
 		return nil
@@ -187,7 +194,7 @@ func (a *Agent) buildProposal(join bool) []byte {
 	return b
 }
 
-// reachableJoiners are those of the joiners that can become members now.
+// reachableJoiners returns the joiners that have answered at their advertised address.
 func reachableJoiners(joiners []joiner) (all []Member) {
 	for _, j := range joiners {
 		if j.reachable {
@@ -197,7 +204,7 @@ func reachableJoiners(joiners []joiner) (all []Member) {
 	return all
 }
 
-// announceChosen ends an attempt that a majority accepted: the epoch is agreed.
+// announceChosen learns and announces the epoch that a majority has accepted.
 func (a *Agent) announceChosen() {
 	e, err := a.decodeNextEpoch(a.attempt.value)
 	if err != nil {
@@ -206,7 +213,7 @@ func (a *Agent) announceChosen() {
 	a.announceEpoch(e)
 }
 
-// announceEpoch learns e and sends it to its members, and to those that it dismisses.
+// announceEpoch learns e and sends it to its members and to the members that it removes.
 func (a *Agent) announceEpoch(e *Epoch) {
 	prev := a.Current()
 	a.learnEpoch(e)
@@ -226,7 +233,7 @@ func (a *Agent) announceEpoch(e *Epoch) {
 	}
 }
 
-// abandonAttempt drops the attempt in favour of another member's, and waits for its end.
+// abandonAttempt drops the running attempt and backs off, so that another member's attempt can finish.
 func (a *Agent) abandonAttempt() {
 	a.attempt = nil
 	a.failures++
@@ -235,14 +242,14 @@ func (a *Agent) abandonAttempt() {
 	a.fenceDeadline = a.now.Add(a.fenceWait() + wait)
 }
 
-// abandonIfPreempted gives up an attempt that b outbids at this member's own acceptor.
+// abandonIfPreempted abandons the running attempt if its ballot is below b.
 func (a *Agent) abandonIfPreempted(b ballot) {
 	if a.attempt != nil && !a.attempt.probing && a.attempt.ballot.less(b) {
 		a.abandonAttempt()
 	}
 }
 
-// sendPendingRequests sends the question of the phase to all who have not answered it.
+// sendPendingRequests sends the current phase's request to every voter that has not answered it.
 func (a *Agent) sendPendingRequests() {
 	t := a.attempt
 	for i, m := range a.Current().Members {

@@ -10,12 +10,13 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// This file has the epochs that somebody asks for. They set goals; Advance reaches them.
+// This file builds the epochs that callers request. Such epochs only set goals, which Advance then pursues.
 
-// MaxIntentBytes bounds Epoch.Intent.
+// MaxIntentBytes is the maximum size of Epoch.Intent.
 const MaxIntentBytes = 4 << 10
 
-// ErrMajorityLost refuses to do without members that may be the only ones with some writes.
+// ErrMajorityLost is returned for a change that would declare a majority of a partition's owners lost. Those owners
+// may hold the only copies of some writes.
 var ErrMajorityLost = errors.New("topology: most owners of some partitions would be lost")
 
 // Admit returns the epoch after e with more members, which are Joining and own nothing yet.
@@ -33,13 +34,13 @@ func (e *Epoch) Admit(joiners ...Member) (*Epoch, error) {
 	return d.finish()
 }
 
-// A Change sets new goals.
+// A Change describes a requested change of the members or of the replica count.
 type Change struct {
-	// Goals are new zones and weights of members. They end a Hold.
+	// Goals holds new zones and weights for members. Setting a member's goal releases any Hold on it.
 	Goals []ring.Node
 	// Leave and Lose name members that become Leaving and Lost.
 	Leave, Lose []string
-	// N is the new number of replicas, or 0.
+	// N is the new number of replicas. Zero leaves it unchanged.
 	N int
 }
 
@@ -92,7 +93,7 @@ func (e *Epoch) Pursues(c Change) bool {
 		!slices.ContainsFunc(c.Lose, func(id string) bool { return !standing(id).Lost })
 }
 
-// Plan gives the placement in which all members are at their goals, and the way there.
+// Plan returns the ring in which all members have reached their goals, and a report of the data that must move.
 func (e *Epoch) Plan() (*ring.Ring, ring.Report, error) {
 	next, report, err := e.PlanMove()
 	if err != nil {
@@ -101,12 +102,13 @@ func (e *Epoch) Plan() (*ring.Ring, ring.Report, error) {
 	return next.Move.To, report, nil
 }
 
-// PlanMove is Plan with the epoch that would move there, which tells the Pullers. It is not for proposing.
+// PlanMove is like Plan but returns the epoch that would begin the move, so that the caller can inspect its
+// Pullers. The result must not be proposed.
 func (e *Epoch) PlanMove() (*Epoch, ring.Report, error) {
 	return e.beginMove(e.goalNodes(func(int) bool { return true }), 0)
 }
 
-// WithHolds returns the epoch after e in which the member by holds these nodes and no others.
+// WithHolds returns the epoch after e in which the member whose UID is by has a [Hold] on exactly the given nodes.
 func (e *Epoch) WithHolds(by uint64, ids []string) (*Epoch, error) {
 	d := e.newBuilder()
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == by || slices.Contains(ids, h.ID) })
@@ -119,24 +121,24 @@ func (e *Epoch) WithHolds(by uint64, ids []string) (*Epoch, error) {
 	return d.finish()
 }
 
-// WithIntent returns the epoch after e with another Intent. Members can agree by it on
-// something that only one of them is to do.
+// WithIntent returns the epoch after e with a new Intent. Members can use the intent to agree on a task that only
+// one of them should perform.
 func (e *Epoch) WithIntent(intent []byte) (*Epoch, error) {
 	d := e.newBuilder()
 	d.Intent = bytes.Clone(intent)
 	return d.finish()
 }
 
-// WithBallots returns the epoch after e, which begins format 3. All partitions count as changed in it:
-// no request of a node that has not learned it is served any more.
+// WithBallots returns the epoch after e, upgraded to format 3. All partitions count as changed in the new epoch, so
+// requests from nodes that have not learned it are refused.
 func (e *Epoch) WithBallots() (*Epoch, error) {
 	d := e.newBuilder()
 	d.Ballots, d.fenced = true, e.Ring.Select(func(int) bool { return true })
 	return d.finish()
 }
 
-// Abort returns the epoch after e in which all goals are given up. The data stays with its
-// old owners, and joiners leave. So do members that have handed everything over already.
+// Abort returns the epoch after e in which all pending changes are abandoned. The data stays with its old owners.
+// Joiners leave, as do leaving members that have already handed over all their data.
 func (e *Epoch) Abort() (*Epoch, error) {
 	d := e.newBuilder()
 	d.endMove(e.Ring)
@@ -154,14 +156,16 @@ func (e *Epoch) Abort() (*Epoch, error) {
 	return d.finish()
 }
 
-// forcedEpochGap is more epochs than expelled members will agree on among themselves.
+// forcedEpochGap is the minimum jump in the number of a forced epoch. Expelled members will never agree on that
+// many epochs among themselves.
 const forcedEpochGap = 1_000_000
 
-// Expel returns an epoch in which these members are Expelled, whatever is lost with them.
+// Expel returns an epoch in which the given members are Expelled, even if data is lost with them.
 //
-// If the others are no majority of the voters it cannot be agreed, and is for Agent.Force.
-// Its number is then far ahead, so that it supersedes whatever the expelled members have
-// agreed or will. It is a function of e and ids: two members that force it do not diverge.
+// If the remaining members are not a majority of the voters, the epoch cannot be agreed. Then forced is true, and
+// the epoch must be passed to Agent.Force. Its number is far ahead, so that it supersedes every epoch that the
+// expelled members have agreed or will agree. The result depends only on e and ids, so two members that force it do
+// not diverge.
 func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 	d := e.newBuilder()
 	votes := 0
@@ -181,7 +185,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 		if s := &d.entries[i]; s.Lost {
 			s.Expelled = true
 		} else if s.Joining, s.Leaving = s.Joining && !forced, false; s.Goal.Weight > 0 {
-			s.Standby = s.Standby && !forced // it may be all that is left
+			// A forced epoch gives this standby a vote, because it may be the only member left.
+			s.Standby = s.Standby && !forced
 			holders++
 		}
 	}
@@ -196,7 +201,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 	return next, forced, err
 }
 
-// withReplacementsMovable is succeeded for a Movable epoch. The member keeps its zone, weight and goal.
+// withReplacementsMovable implements withReplacements for a Movable epoch. Each replaced member keeps its zone,
+// weight and goal.
 func (e *Epoch) withReplacementsMovable(replacements []Member) (*Epoch, error) {
 	d := e.newBuilder()
 	for _, m := range replacements {
@@ -216,7 +222,7 @@ func (e *Epoch) withReplacementsMovable(replacements []Member) (*Epoch, error) {
 
 func trimFormerUIDs(uids []uint64) []uint64 { return uids[max(len(uids)-maxFormer, 0):] }
 
-// Former gives the UIDs of the lost directories whose place m has taken, oldest first.
+// Former returns the UIDs of the lost data directories that m has replaced, oldest first.
 func Former(chain []*Epoch, m Member) (uids []uint64) {
 	for _, e := range chain {
 		if i := e.Ring.Index(m.ID); i >= 0 {

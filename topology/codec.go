@@ -12,12 +12,12 @@ var ErrCorrupt = errors.New("topology: encoding is corrupt")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// appendChecksum appends the CRC32C of b from start on.
+// appendChecksum appends the CRC32C of b[start:].
 func appendChecksum(b []byte, start int) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[start:], castagnoli))
 }
 
-// verifyMagicAndChecksum checks magic and checksum and returns what lies between.
+// verifyMagicAndChecksum checks b and returns a reader for the bytes between the magic and the checksum.
 func verifyMagicAndChecksum(b []byte, magic string) (*reader, error) {
 	body := len(b) - 4
 	if body < len(magic) || string(b[:len(magic)]) != magic {
@@ -31,9 +31,8 @@ func verifyMagicAndChecksum(b []byte, magic string) (*reader, error) {
 	return &reader{rest: b[len(magic):body]}, nil
 }
 
-// A reader takes fields off rest. After the first missing byte bad is set and all
-// fields are zero. Integers are little endian; a string has its length in one byte
-// before it, a blob in four.
+// A reader decodes fields from the front of rest. Once the input runs out, bad is set and all reads return zero.
+// Integers are little-endian. A string has a one-byte length prefix, and a blob has a four-byte prefix.
 type reader struct {
 	rest []byte
 	bad  bool
@@ -72,7 +71,7 @@ func (r *reader) uint64() uint64 {
 
 func (r *reader) string() string { return string(r.bytes(uint64(r.byte()))) }
 
-// blob aliases the input.
+// blob reads a length-prefixed byte slice. The result aliases the input.
 func (r *reader) blob() []byte {
 	if b := r.bytes(4); b != nil {
 		return r.bytes(uint64(binary.LittleEndian.Uint32(b)))

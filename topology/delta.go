@@ -8,14 +8,15 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// encodeDelta tells a node that has base how to rebuild whole, the encoding of a later epoch. It
-// gives nil unless both are Movable, of one format and policy, and that is shorter. Deltas are sent, never stored.
+// encodeDelta returns a delta from which a node that has base can rebuild whole, the encoding of a later epoch. It
+// returns nil unless both epochs are Movable, they have the same format and policy, and the delta is shorter.
+// Deltas are sent but never stored.
 //
 //	hash 32 | prev 32 | ring | moving 1 [| since 8 | stamp 8 | ring] | goal N 1
 //	| new intent 1 [| intent blob] | (1, held id string, by 8)* 0 | (id string, seat)*
 //
-// A ring is a flag, set if it is compared with base's Move.To, and a blob of ring.AppendDelta.
-// Only seats that are new or changed are listed, in the order of the members.
+// A ring is encoded as a flag, set if it is relative to base's Move.To, and a blob from ring.AppendDelta. Only new
+// or changed member entries are listed, in member order.
 func encodeDelta(base *Epoch, whole []byte) []byte {
 	if !base.Movable() || formatOf(whole) != base.Format() {
 		return nil
@@ -52,8 +53,8 @@ func encodeDelta(base *Epoch, whole []byte) []byte {
 	return b
 }
 
-// applyDelta gives the encoding that delta was made of, or nil if it is damaged or does not
-// fit base. The result is to be decoded and checked like one that came whole.
+// applyDelta rebuilds an encoded epoch from base and delta. It returns nil if delta is corrupt or does not match
+// base. The caller must still decode and validate the result.
 func applyDelta(base *Epoch, delta []byte) []byte {
 	r := &reader{rest: delta}
 	e := &Epoch{Cluster: base.Cluster, Name: base.Name, Sloppy: base.Sloppy, Ballots: base.Ballots, Roles: base.Roles, Policy: base.Policy, Origin: base.Origin, Intent: base.Intent}
@@ -112,7 +113,7 @@ func (r *reader) ringDelta(base *Epoch) *ring.Ring {
 	return to
 }
 
-// encodeMemberEntry gives the fields that AppendBinary has for member i outside the rings.
+// encodeMemberEntry encodes the address, UID and standing of member i.
 func (e *Epoch) encodeMemberEntry(i int) []byte {
 	m := e.Members[i]
 	return e.appendStanding(binary.LittleEndian.AppendUint64(appendString(nil, m.Addr), m.UID), e.Standings[i])

@@ -1,39 +1,36 @@
-// Package topology agrees who the members of a cluster are and who owns what.
+// Package topology lets the nodes of a cluster agree on its members and on the owners of each partition.
 //
-// That is an [Epoch]: numbered, immutable, naming the hash of the one before, so that
-// the epochs of a cluster form one chain. Epoch e+1 is decided by single-decree Paxos
-// (Lamport, "Paxos Made Simple", 2001) among the voters of epoch e. Whatever is lost,
-// repeated or reordered on the network, and whoever restarts, no two nodes ever learn
-// different epochs of one number.
+// Each agreed state is an [Epoch]. Epochs are numbered and immutable, and each contains the hash of its
+// predecessor, so the epochs of a cluster form one chain. Epoch e+1 is decided by single-decree Paxos (Lamport,
+// "Paxos Made Simple", 2001) among the voters of epoch e. No two nodes ever learn different epochs with the same
+// number, even if messages are lost, duplicated or reordered and nodes restart.
 //
-// An [Agent] is one node's part in this: a state machine without I/O, clock or
-// goroutine. It is given messages and the time, and answers with [Effects]: what to
-// persist, then what to publish and send.
+// An [Agent] runs the protocol for one node. It is a state machine without I/O, clock or goroutines. It takes
+// messages and the time, and returns [Effects]: what to persist, and then what to publish and send.
 //
 //	fx := agent.Step(now, msg)
 //	store(fx.Learned, fx.State)   // synced, before anything is sent
 //	publish(fx.Learned)
 //	for _, m := range fx.Send { send(m.Addr, m.Body) }
 //
-// # Founding
+// # Bootstrapping
 //
-// The first epoch is made by one node ([Bootstrap]), or agreed by nodes with the same
-// seeds and [Terms]. These call the roll of the seeds, and run the same Paxos among those
-// that answer, with a quorum of Terms.Expect. A node votes only while that is more than
-// half of the nodes that the seeds may name, and never after it has heard from a member.
-// The value is an epoch with all nodes that answer, seeds or not. A vote is lost with its
-// directory, so two quorums must share a node that has kept its own.
+// The first epoch is created by one node ([Bootstrap]), or agreed by nodes with the same seeds and [Terms]. Such
+// nodes poll the seeds (the roll call) and run the same Paxos among the seeds that answer, with a quorum of
+// Terms.Expect. A node votes only while that quorum is more than half of the nodes that the seeds may name, and
+// never after it has heard from a member. The proposed epoch contains all nodes that answer, seeds or not. A vote
+// is lost with its data directory, so any two quorums must share a node that has kept its directory.
 //
 // # Joining
 //
-// A node asks its seeds until it is admitted or refused. The member that it reaches
-// first checks that the node answers at its advertised address. It collects joiners for
-// a moment and proposes one epoch with all of them.
+// A joining node (a joiner) asks its seeds until it is admitted or refused. The member that it reaches first checks
+// that the node answers at its advertised address. The member briefly collects joiners and then proposes one epoch
+// with all of them.
 //
-// Before the first write joiners become owners at once, in an epoch that is not Movable. A fence
-// makes that safe: a member that promises for a join accepts no write until it learns the
-// resulting epoch, and a member that has accepted a write refuses to promise. A join
-// needs every member's promise, so no member has data when it is agreed.
+// Before the first write, joiners become owners immediately, in an epoch that is not Movable. A fence makes that
+// safe: a member that promises for a join accepts no write until it learns the resulting epoch, and a member that
+// has accepted a write refuses to promise. A join needs every member's promise, so no member has data when the join
+// is agreed.
 //
 //	           promise for a join (durable)
 //	open ---------------------------------------> fenced
@@ -42,28 +39,29 @@
 //	  +---------------------------------------------+  itself, as joined if some member has
 //	                                                   accepted that, else without a change
 //
-// Too long is about 2 s. In a large cluster or after joins that failed it is up to 16 s, or 5 s while a
-// call waits.
+// The fence times out after about 2 s. In a large cluster or after failed joins the timeout grows to 16 s, or to 5
+// s while a read or write is waiting.
 //
 // # Changes while there is data
 //
-// These take epochs that are [Epoch.Movable], which begin with the first such change. Each member then
-// has a [Standing] with a goal. Joiners and callers only set goals; [Epoch.Advance] is a
-// function from an epoch and the members' reports to the next step towards them:
+// Once there is data, a change needs an epoch that is [Epoch.Movable]. All epochs are Movable from the first such
+// change on. Each member then has a [Standing] with a goal. Joiners and callers only set goals. [Epoch.Advance]
+// computes the next step towards the goals from an epoch and the members' reports:
 //
 //	Admit, WithChange      begin                 commit               dismiss
 //	-----------------> goals ----> old and new owners ----> new owners ----> without those
 //	                     ^                |                                  that left
 //	                     +---- cancel ----+
 //
-// A joiner has no vote until the commit, so one that vanishes blocks no agreement. A Movable
-// epoch has all that a member needs: only the newest is kept and sent.
+// A joiner has no vote until the commit, so a joiner that vanishes cannot block agreement. A Movable epoch is
+// self-contained, so only the newest is kept and sent.
 //
 // # Formats
 //
-// [Epoch.Format] says which versions can read an epoch. The first Movable one begins format 2,
-// [Epoch.WithBallots] format 3, and [Epoch.WithRoles] format 4. Each is proposed only when all members have
-// said that they read it. Founders that all read format 3 or 4 begin with it, in an epoch that is not Movable.
+// [Epoch.Format] determines which versions can read an epoch. The first Movable epoch starts format 2,
+// [Epoch.WithBallots] format 3, and [Epoch.WithRoles] format 4. A format is proposed only when all members have
+// announced that they can read it. If all bootstrapping nodes read format 3 or 4, the cluster starts in that
+// format, with an epoch that is not Movable.
 //
 // From format 4 on a member without data is a standby and has no vote, and an epoch may have a [Policy].
 //

@@ -13,12 +13,12 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// epochMagics are by format.
+// epochMagics maps each epoch format to its magic prefix.
 var epochMagics = [...]string{1: "kve1", 2: "kve2", 3: "kve3", 4: "kve4"}
 
 const hasOrigin = 2
 
-// maxEpochBytes leaves room in a message for all but the epoch.
+// maxEpochBytes limits an encoded epoch so that it fits in a message along with the other fields.
 const maxEpochBytes = MaxMessageBytes - 4<<10
 
 // AppendBinary appends the encoding of e: equal epochs have equal encodings. The error
@@ -126,7 +126,7 @@ func (r *reader) standing(id string, roles bool) Standing {
 	return s
 }
 
-// formatOf gives the format that an encoded epoch claims, or 1.
+// formatOf returns the format of an encoded epoch according to its magic prefix, or 1 if the prefix is unknown.
 func formatOf(encoded []byte) int {
 	for format := len(epochMagics) - 1; format > 1; format-- {
 		if bytes.HasPrefix(encoded, []byte(epochMagics[format])) {
@@ -136,7 +136,7 @@ func formatOf(encoded []byte) int {
 	return 1
 }
 
-// DecodeEpoch decodes an epoch that fills all of b, which it does not keep.
+// DecodeEpoch decodes b, which must contain exactly one epoch. It does not retain b.
 func DecodeEpoch(b []byte) (*Epoch, error) {
 	format := formatOf(b)
 	r, err := verifyMagicAndChecksum(b, epochMagics[format])
@@ -197,7 +197,7 @@ func (e *Epoch) decodeFormat2(r *reader) (err error) {
 	return e.validate()
 }
 
-// validate fails if a Movable epoch is beyond a limit or contradicts itself.
+// validate returns an error if a Movable epoch exceeds a limit or is inconsistent.
 func (e *Epoch) validate() error {
 	switch sameID := func(a, b ring.Node) bool { return a.ID == b.ID }; {
 	case e.Voters() == 0:

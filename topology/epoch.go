@@ -10,14 +10,16 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// Limits of an epoch's names; those of a ring come on top.
-const MaxNameBytes = ring.MaxNameBytes // of a cluster name, a node id, an address
+// MaxNameBytes is the maximum length of a cluster name, node ID or address. The limits of package ring also apply.
+const MaxNameBytes = ring.MaxNameBytes
 
 // A Member is a node of a cluster.
 type Member struct {
 	ring.Node
-	Addr string // where its peers reach it
-	UID  uint64 // random, the durable identity of its data directory
+	// Addr is the address at which peers reach the member.
+	Addr string
+	// UID is the random, durable identity of the member's data directory.
+	UID uint64
 }
 
 // Is reports whether m and o are the same node with the same data directory.
@@ -26,30 +28,47 @@ func (m Member) Is(o Member) bool { return m.ID == o.ID && m.UID == o.UID }
 // An Epoch is one agreed state of a cluster: its members and who owns what. It is
 // immutable. Epochs form a chain: each names the hash of the one before.
 type Epoch struct {
-	Cluster [16]byte   // random id of the cluster
-	Name    string     // and its name
-	Number  uint64     // 1 for the first
-	Prev    [32]byte   // Hash of the epoch before, zero for the first
-	Members []Member   // sorted by ID; Members[i].Node is Ring.Nodes()[i]
-	Sloppy  bool       // hints may count towards a write's level
-	Ballots bool       // owners keep promises for single keys. That is format 3, and stays
-	Roles   bool       // only members with data vote. That is format 4, needs Ballots, and stays
-	Policy  Policy     // zero without Roles
-	Origin  string     // what the cluster was restored from; not interpreted here. It needs Roles, and stays
-	Ring    *ring.Ring // who has the data; during a Move, the old owners
+	// Cluster is the random ID of the cluster.
+	Cluster [16]byte
+	// Name is the name of the cluster.
+	Name string
+	// Number is the epoch's sequence number, starting at 1.
+	Number uint64
+	// Prev is the Hash of the previous epoch. It is zero in the first epoch.
+	Prev [32]byte
+	// Members is sorted by ID. Members[i].Node equals Ring.Nodes()[i].
+	Members []Member
+	// Sloppy is set if hints may count towards a write's consistency level.
+	Sloppy bool
+	// Ballots is set if owners store Paxos promises for single keys. It marks format 3 and is never cleared.
+	Ballots bool
+	// Roles is set if only members with data vote. It marks format 4, requires Ballots, and is never cleared.
+	Roles bool
+	// Policy controls the automatic choice of owners. It is zero unless Roles is set.
+	Policy Policy
+	// Origin identifies the backup that the cluster was restored from. It is opaque to this package, requires
+	// Roles, and never changes.
+	Origin string
+	// Ring assigns partitions to owners. During a Move it holds the old owners.
+	Ring *ring.Ring
 
-	// The rest is zero until the epochs are Movable.
+	// The remaining fields are zero unless the epoch is Movable.
 
-	Standings []Standing // of each member
-	GoalN     int        // the N that is wanted
-	Move      *Move      // nil unless data is moving
-	Holds     []Hold     // sorted by ID
-	Intent    []byte     // not interpreted here: see WithIntent
+	// Standings holds the state of each member, in the order of Members.
+	Standings []Standing
+	// GoalN is the target number of replicas.
+	GoalN int
+	// Move is the rebalancing in progress, or nil.
+	Move *Move
+	// Holds lists the joiners that must not receive data yet, sorted by ID.
+	Holds []Hold
+	// Intent is opaque to this package. See WithIntent.
+	Intent []byte
 }
 
-// Bootstrap returns the first epoch of a new cluster with one member. q and n are as
-// in ring.New. self must have a weight above 0. It is of format 1, unless the caller sets
-// Ballots, and perhaps Roles, before it uses it.
+// Bootstrap returns the first epoch of a new cluster with one member. The arguments q and n are as in ring.New, and
+// self must have a weight above 0. The epoch has format 1, unless the caller sets Ballots, and optionally Roles,
+// before using it.
 func Bootstrap(cluster [16]byte, name string, self Member, q, n int, sloppy bool) (*Epoch, error) {
 	if cluster == [16]byte{} {
 		return nil, fmt.Errorf("topology: the cluster id is zero, draw a random one")
@@ -67,7 +86,8 @@ func Bootstrap(cluster [16]byte, name string, self Member, q, n int, sloppy bool
 	return &Epoch{Cluster: cluster, Name: name, Number: 1, Members: []Member{self}, Sloppy: sloppy, Ring: r}, nil
 }
 
-// checkMember checks what the ring does not, and that a message can carry m.
+// checkMember checks that m has an ID and a UID, and that its strings fit in a message. Package ring checks the
+// rest.
 func checkMember(m Member) error {
 	switch {
 	case m.ID == "":
@@ -80,8 +100,8 @@ func checkMember(m Member) error {
 	return nil
 }
 
-// withNewOwners returns the epoch after e, with more members: none leaves all as it is.
-// It presumes that there is no data, and is not for an epoch that is Movable.
+// withNewOwners returns the epoch after e with the given members added, if any, and the ring rebalanced. The
+// cluster must have no data, and e must not be Movable.
 func (e *Epoch) withNewOwners(more []Member) (*Epoch, error) {
 	members := append(slices.Clone(e.Members), more...)
 	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
@@ -99,8 +119,8 @@ func (e *Epoch) withNewOwners(more []Member) (*Epoch, error) {
 	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Roles: e.Roles, Policy: e.Policy, Origin: e.Origin, Ring: r}, nil
 }
 
-// withReplacements returns the epoch after e in which other directories have taken the places of
-// the members with their ids. They differ from these in nothing but address and UID.
+// withReplacements returns the epoch after e in which nodes with new data directories replace the members with the
+// same IDs. Only the addresses and UIDs change.
 func (e *Epoch) withReplacements(replacements []Member) (*Epoch, error) {
 	if e.Movable() {
 		return e.withReplacementsMovable(replacements)
@@ -125,7 +145,7 @@ func (e *Epoch) withReplacements(replacements []Member) (*Epoch, error) {
 	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Roles: e.Roles, Policy: e.Policy, Origin: e.Origin, Ring: r}, nil
 }
 
-// Member returns the member of that id.
+// Member returns the member with the given ID.
 func (e *Epoch) Member(id string) (Member, bool) {
 	i := e.Ring.Index(id)
 	if i < 0 {
@@ -134,7 +154,7 @@ func (e *Epoch) Member(id string) (Member, bool) {
 	return e.Members[i], true
 }
 
-// memberIndex returns the place of the member that is m, or -1.
+// memberIndex returns the index of the member with m's ID and UID, or -1.
 func (e *Epoch) memberIndex(m Member) int {
 	if i := e.Ring.Index(m.ID); i >= 0 && e.Members[i].Is(m) {
 		return i
@@ -142,14 +162,14 @@ func (e *Epoch) memberIndex(m Member) int {
 	return -1
 }
 
-// Hash is the SHA-256 of the encoding.
+// Hash returns the SHA-256 hash of the epoch's encoding.
 func (e *Epoch) Hash() [32]byte {
 	b, _ := e.AppendBinary(nil)
 	return sha256.Sum256(b)
 }
 
-// follows reports whether e is a link of the chain right after prev, whose hash is
-// given; prev is nil before the first.
+// follows reports whether e is the direct successor of prev, which has the given hash. If prev is nil, e must be
+// the first epoch.
 func (e *Epoch) follows(prev *Epoch, hash [32]byte) bool {
 	if prev == nil {
 		return e.Number == 1
@@ -158,8 +178,8 @@ func (e *Epoch) follows(prev *Epoch, hash [32]byte) bool {
 		e.Format() >= prev.Format() && (e.Movable() || !prev.Movable()) && e.Ring.Partitions() == prev.Ring.Partitions()
 }
 
-// supersedes is follows, or that e is a later epoch that is Movable. Such an epoch has all that
-// a node needs, so those in between may be skipped.
+// supersedes reports whether e directly follows prev or is a later Movable epoch. A Movable epoch is
+// self-contained, so the epochs in between may be skipped.
 func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
 	if !e.Movable() || (prev != nil && e.Number <= prev.Number+1) {
 		return e.follows(prev, hash)
@@ -167,10 +187,11 @@ func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
 	return prev == nil || (e.Cluster == prev.Cluster && e.Name == prev.Name && e.Ring.Partitions() == prev.Ring.Partitions())
 }
 
-// A epochBuilder is the next epoch in the making. Every Movable epoch is made from one, so none
-// forgets a move that is under way.
+// An epochBuilder builds the next epoch from a copy of the current epoch. Every Movable epoch is built this way, so
+// a move in progress is never dropped by accident.
 type epochBuilder struct {
-	Epoch   // Ring and Move.To may lack members, or have others, until finish
+	// The nodes of Ring and Move.To may differ from entries until finish is called.
+	Epoch
 	prev    *Epoch
 	entries []memberEntry
 	// fenced are the partitions for which requests of earlier epochs will be refused.
@@ -191,7 +212,7 @@ func (e *Epoch) newBuilder() *epochBuilder {
 	return d
 }
 
-// findEntry is that of the member id, or nil.
+// findEntry returns the entry of the member with the given ID, or nil.
 func (d *epochBuilder) findEntry(id string) *memberEntry {
 	if i := slices.IndexFunc(d.entries, func(s memberEntry) bool { return s.ID == id }); i >= 0 {
 		return &d.entries[i]
@@ -199,7 +220,7 @@ func (d *epochBuilder) findEntry(id string) *memberEntry {
 	return nil
 }
 
-// keepOnly dismisses all members but these, and ends their holds.
+// keepOnly removes all members except the given ones, and releases the holds that the removed members had placed.
 func (d *epochBuilder) keepOnly(entries []memberEntry) {
 	d.entries = entries
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool {
@@ -207,7 +228,7 @@ func (d *epochBuilder) keepOnly(entries []memberEntry) {
 	})
 }
 
-// endMove leaves the data with the owners of r, the old or the new ones.
+// endMove ends the move and makes r the ring. The old ring cancels the move, and the new ring commits it.
 func (d *epochBuilder) endMove(r *ring.Ring) {
 	d.Ring, d.Move, d.fenced = r, nil, r.Select(d.prev.Moving)
 }
@@ -244,7 +265,7 @@ func (d *epochBuilder) finish() (_ *Epoch, err error) {
 	return &e, nil
 }
 
-// ringWithMembers gives the placement r with the draft's members. Those that r lacks own nothing.
+// ringWithMembers returns a copy of r that lists the builder's members. Members that are not in r own nothing.
 func (d *epochBuilder) ringWithMembers(r *ring.Ring) (*ring.Ring, error) {
 	nodes := make([]ring.Node, len(d.entries))
 	for i, s := range d.entries {

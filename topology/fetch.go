@@ -4,16 +4,18 @@ import (
 	"time"
 )
 
-// A epochFetch asks one peer for epochs that this node lacks.
+// An epochFetch tracks the requests to one peer for epochs that this node lacks.
 type epochFetch struct {
-	addr    string
-	epoch   uint64 // what the peer knows; 0: nothing to fetch
+	addr string
+	// epoch is the newest epoch that the peer knows, or 0 if there is nothing to fetch.
+	epoch   uint64
 	tries   int
 	retryAt time.Time
 }
 
-// notePeerEpoch notes that the peer at addr knows that epoch. It takes the place of a peer that keeps silent, since that
-// one may have become unreachable, and calls in the newer epoch wait for this node meanwhile.
+// notePeerEpoch starts fetching from the peer at addr if it knows a newer epoch. It also switches away from a peer
+// that does not answer: that peer may have become unreachable, and calls in the newer epoch are waiting for this
+// node.
 func (a *Agent) notePeerEpoch(addr string, epoch uint64) {
 	if cur := a.Current(); cur == nil || epoch <= cur.Number {
 		return
@@ -37,7 +39,8 @@ func (a *Agent) tickFetch() {
 	}
 	since := a.Current().Number
 	if f.tries > 0 && a.Current().Movable() {
-		since = 0 // the whole epoch, in case a delta did not fit
+		// Ask for the whole epoch, in case a delta could not be applied.
+		since = 0
 	}
 	a.send(f.addr, &message{kind: kindFetch, slot: since})
 	f.retryAt = a.now.Add(a.backoff(f.tries))
@@ -79,14 +82,14 @@ func (a *Agent) learnChain(m *message) {
 	a.notePeerEpoch(m.from.Addr, m.epoch)
 }
 
-// encodedEpoch is the newest epoch as it is sent, if it is Movable. It is encoded once, for the
-// first receiver.
+// An encodedEpoch caches the wire encodings of the newest Movable epoch. They are computed on first use.
 type encodedEpoch struct {
-	prev         *Epoch // what this node had before; nil if nothing
+	// prev is the epoch that this node had before, or nil. The delta is relative to it.
+	prev         *Epoch
 	whole, delta []byte
 }
 
-// message brings the newest epoch e to a node that has epoch since.
+// message returns a message that carries the newest epoch e to a node whose epoch number is since.
 func (n *encodedEpoch) message(e *Epoch, since uint64) *message {
 	if n.whole == nil {
 		n.whole, _ = e.AppendBinary(nil)
@@ -100,7 +103,8 @@ func (n *encodedEpoch) message(e *Epoch, since uint64) *message {
 	return &message{kind: kindChain, epochs: [][]byte{n.whole}}
 }
 
-// learnDelta learns the epoch that m rebuilds, or else fetches it.
+// learnDelta applies the delta in m and learns the resulting epoch. If the delta does not apply, it fetches the
+// epoch.
 func (a *Agent) learnDelta(m *message) {
 	var whole []byte
 	if m.slot == a.Current().Number {
@@ -110,14 +114,14 @@ func (a *Agent) learnDelta(m *message) {
 	a.learnChain(m)
 }
 
-// Inquiry is a message that has an agent of any cluster send its epochs after number since to self,
-// which need not be a member. It changes nothing there.
+// Inquiry returns a message that asks an agent of any cluster to send self the epochs with numbers above since. The
+// sender need not be a member, and the message changes nothing at the receiver.
 func Inquiry(self Member, since uint64) []byte {
 	return (&message{kind: kindFetch, from: self, slot: since}).encode()
 }
 
-// Sender gives the address from which a message comes, and the cluster of the node there: zero if
-// it is no member, or msg is no message.
+// Sender returns the address and cluster ID of a message's sender. The cluster ID is zero if the sender is not a
+// member or msg is malformed.
 func Sender(msg []byte) (addr string, cluster [16]byte) {
 	m, err := decodeMessage(msg)
 	if err != nil {
@@ -126,8 +130,8 @@ func Sender(msg []byte) (addr string, cluster [16]byte) {
 	return m.from.Addr, m.cluster
 }
 
-// Answer gives the last epoch in the answer to an Inquiry, or nil if msg is none, and reports
-// whether that is the newest which the sender knows.
+// Answer returns the last epoch in a reply to an Inquiry, and reports whether it is the newest epoch that the
+// sender knows. It returns nil if msg is not such a reply.
 func Answer(msg []byte) (e *Epoch, newest bool) {
 	m, err := decodeMessage(msg)
 	if err != nil || m.kind != kindChain || len(m.epochs) == 0 {

@@ -11,38 +11,44 @@ import (
 )
 
 const (
-	// gatherDelay passes between enough nodes answering and the first proposal, so that
-	// nodes which are no seeds can make themselves known.
+	// gatherDelay is the delay between reaching a quorum and proposing the first epoch. It lets nodes that are not
+	// seeds announce themselves.
 	gatherDelay = 2 * rollCallInterval
-	// absentDelay takes its place while some seed does not answer: that one may be starting,
-	// or be a member of a cluster.
+	// absentDelay replaces gatherDelay while some seed does not answer. That seed may be starting, or may be a
+	// member of an existing cluster.
 	absentDelay = 5 * time.Second
-	// maxBootstrapDoublings bounds scaleBootstrapWait.
+	// maxBootstrapDoublings limits how often scaleBootstrapWait doubles a delay.
 	maxBootstrapDoublings = 6
 )
 
-// Terms are what nodes must have in common to found a cluster together.
+// Terms holds the settings that nodes must share to bootstrap a cluster together.
 type Terms struct {
-	Expect        int // votes that it takes; 0: this node only joins
-	Partitions, N int // as in ring.New
+	// Expect is the number of votes needed to bootstrap. If it is 0, this node only joins existing clusters.
+	Expect int
+	// Partitions and N are the partition count and replica count, as in ring.New.
+	Partitions, N int
 	Sloppy        bool
 	Policy        Policy
-	Source        uint64 // that of the latest Survey
+	// Source is copied from the latest Survey.
+	Source uint64
 }
 
-// A Survey is what the owner of an Agent knows about the seeds.
+// A Survey holds what the caller of an Agent knows about the seeds.
 type Survey struct {
-	Addrs  []string // all that the seeds name, each once, this node's too
-	Member bool     // one of them is a member of a cluster
-	Wait   error    // why nothing may be founded now, or nil
-	// Origin is that of the first epoch if this node proposes it. Source is the same at nodes that can load
-	// each other's Origin, and 0 without one.
+	// Addrs lists every seed address once, including this node's.
+	Addrs []string
+	// Member is set if one of the seeds is a member of a cluster.
+	Member bool
+	// Wait is the reason why no cluster may be bootstrapped now, or nil.
+	Wait error
+	// Origin becomes the first epoch's Origin if this node proposes the epoch. Source is equal on nodes that can
+	// load each other's Origin, and is 0 if there is no Origin.
 	Origin string
 	Source uint64
 }
 
-// A bootstrapState is the state of a node that agrees on the first epoch with others. The votes
-// are in Agent.acceptor and Agent.attempt, as for any epoch.
+// bootstrapState is the state of a node that is agreeing on the first epoch with other nodes. The votes are in
+// Agent.acceptor and Agent.attempt, as for any epoch.
 //
 //	calling the roll --Expect seeds answer--> gathering --> preparing --> accepting --> learned
 //	   ^     |                                    |             |             |
@@ -50,11 +56,17 @@ type Survey struct {
 //	   +---------------- the voters change -------+-------------+-------------+
 type bootstrapState struct {
 	rollCall
-	clusterExists bool      // there is a cluster. It stays set: its members may be away in a moment
-	voters        []Member  // nil while this node may neither propose nor vote
-	quorumSince   time.Time // there have been enough voters since
-	waitReason    error     // there are none
-	attemptErr    error     // why the last attempt did not make this node a member
+	// clusterExists is set once a cluster has been seen. It is never cleared, because the members may become
+	// unreachable at any time.
+	clusterExists bool
+	// voters is nil while this node may neither propose nor vote.
+	voters []Member
+	// quorumSince is the time since which there have been enough voters.
+	quorumSince time.Time
+	// waitReason explains why voters is nil.
+	waitReason error
+	// attemptErr explains why the last attempt did not make this node a member.
+	attemptErr error
 }
 
 var (
@@ -62,8 +74,8 @@ var (
 	errVoting = errors.New("topology: enough nodes answer, and are about to form the cluster")
 )
 
-// Waiting tells why a node with Terms.Expect is no member yet, as of the last Tick. It is
-// nil at other nodes.
+// Waiting returns the reason why a node with Terms.Expect is not yet a member, as of the last Tick. It returns nil
+// on other nodes.
 func (a *Agent) Waiting() error {
 	switch f := &a.bootstrap; {
 	case !a.isBootstrapping():
@@ -93,7 +105,8 @@ func (a *Agent) tickBootstrap() {
 	before := f.voters
 	f.voters, f.waitReason = a.bootstrapVoters()
 	if !slices.Equal(before, f.voters) {
-		a.attempt = nil // it counts votes by their places
+		// The attempt counts votes by voter index, so it is invalid once the voters change.
+		a.attempt = nil
 	}
 	if before == nil {
 		f.quorumSince = a.now
@@ -112,7 +125,7 @@ func (a *Agent) tickBootstrap() {
 	}
 }
 
-// stepBootstrap takes a message at a node that is no member.
+// stepBootstrap handles a bootstrap message on a node that is not yet a member.
 func (a *Agent) stepBootstrap(m *message) {
 	f := &a.bootstrap
 	f.clusterExists = f.clusterExists || m.cluster != [16]byte{}
@@ -147,15 +160,15 @@ func (a *Agent) stepBootstrap(m *message) {
 	}
 }
 
-// scaleBootstrapWait doubles a wait with every second round that has been tried. A founding may need every voter, and
-// one with a slow disk answers nothing while it syncs. With fixed waits the quick ones would outbid each other, or
-// take it for absent, each time before it has voted.
+// scaleBootstrapWait doubles wait for every two ballot rounds tried so far. Bootstrapping may need every voter, and
+// a voter with a slow disk does not answer while it syncs. With fixed delays, the fast voters would always preempt
+// each other, or consider the slow voter absent, before it has voted.
 func (a *Agent) scaleBootstrapWait(wait time.Duration) time.Duration {
 	return wait << min(a.round/2, maxBootstrapDoublings)
 }
 
-// proposeFirstEpoch starts phase 1. A quorum of q is the majority of 2q−1, and electorate has
-// seen to it that there are no more seeds than that.
+// proposeFirstEpoch starts Paxos phase 1 for the first epoch. A quorum of q is a majority of 2q−1 nodes, and
+// bootstrapVoters has checked that there are no more seeds than that.
 func (a *Agent) proposeFirstEpoch() {
 	a.round = max(a.round, a.acceptor.promised.round) + 1
 	quorum := a.cfg.Terms.Expect
@@ -171,7 +184,7 @@ func (a *Agent) proposeFirstEpoch() {
 	a.advanceBootstrap()
 }
 
-// advanceBootstrap starts phase 2 when the promises allow it.
+// advanceBootstrap starts Paxos phase 2 once there are enough promises.
 func (a *Agent) advanceBootstrap() {
 	f := &a.bootstrap
 	t := a.attempt
@@ -196,12 +209,13 @@ func (a *Agent) advanceBootstrap() {
 	a.sendBootstrapRequests()
 }
 
-// encodeFirstEpoch encodes a new cluster of the voters and all other nodes that answer.
+// encodeFirstEpoch encodes the first epoch of a new cluster, made of the voters and all other nodes that answer.
 func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 	f := &a.bootstrap
 	terms := a.cfg.Terms
 	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.presentNodes(f.voters)}
-	if terms.Policy.Owners > 0 || terms.Source != 0 { // only the voters are known to have the same terms
+	if terms.Policy.Owners > 0 || terms.Source != 0 {
+		// Only the voters are known to have the same policy and restore source.
 		e.Members = f.voters
 	}
 	e.Ballots, e.Roles = f.allReadFormat(e.Members, 3), f.allReadFormat(e.Members, 4)
@@ -210,7 +224,8 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 		e.Policy, e.Members = terms.Policy, terms.Policy.firstOwners(e.Members)
 	}
 	binary.LittleEndian.PutUint64(e.Cluster[:], a.rng.Uint64())
-	binary.LittleEndian.PutUint64(e.Cluster[8:], a.cfg.Self.UID) // never zero
+	// The UID ensures that the cluster ID is not zero.
+	binary.LittleEndian.PutUint64(e.Cluster[8:], a.cfg.Self.UID)
 	var nodes []ring.Node
 	for _, m := range e.Members {
 		nodes = append(nodes, m.Node)
@@ -221,8 +236,8 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 	return e.AppendBinary(nil)
 }
 
-// announceFirstEpoch tells the founders. The value may be of an earlier attempt and lack this
-// node, which then joins like any other.
+// announceFirstEpoch sends the chosen first epoch to its members. The epoch may come from an earlier attempt and
+// omit this node, which then joins in the usual way.
 func (a *Agent) announceFirstEpoch() {
 	value := a.attempt.value
 	a.abandonAttempt()
@@ -244,7 +259,7 @@ func (a *Agent) announceFirstEpoch() {
 	}
 }
 
-// sendBootstrapRequests sends the question of the phase to all who have not answered it.
+// sendBootstrapRequests sends the current phase's request to every voter that has not answered it.
 func (a *Agent) sendBootstrapRequests() {
 	t := a.attempt
 	q := &message{kind: kindPrepare, slot: 1, ballot: t.ballot}

@@ -6,10 +6,10 @@ import (
 	"math"
 )
 
-// MaxMessageBytes bounds a message, and so an epoch.
+// MaxMessageBytes is the maximum size of a message, and therefore of an epoch.
 const MaxMessageBytes = 8 << 20
 
-// maxChainBytes is how much of the chain one message carries, but at least one epoch.
+// maxChainBytes limits the total size of the epochs in one message. A message always carries at least one epoch.
 const maxChainBytes = 512 << 10
 
 const (
@@ -17,24 +17,37 @@ const (
 	minEpochBytes  = 64
 )
 
-// Kinds of messages. Append only; unknown ones are ignored.
+// These are the message kinds. New kinds may only be appended. Receivers ignore unknown kinds.
 const (
-	kindJoin     = iota + 1 // to a member: let me in
-	kindRefused             // to a joiner: no, and why
-	kindFetch               // send me the chain after epoch slot
-	kindChain               // epochs in order
-	kindProbe               // would you promise for a join?
-	kindProbed              // whether this member has data
-	kindPrepare             // phase 1
-	kindPromise             //
-	kindReject              // of either phase: a higher ballot, or data
-	kindAccept              // phase 2
-	kindAccepted            //
-	kindRollCall            // before the first epoch: who is at this address?
-	kindPresent             // the answer
+	// kindJoin asks a member to admit the sender.
+	kindJoin = iota + 1
+	// kindRefused refuses a join and gives the reason.
+	kindRefused
+	// kindFetch asks for the epochs after the epoch number in slot.
+	kindFetch
+	// kindChain carries agreed epochs, in order.
+	kindChain
+	// kindProbe asks whether a member has data, before a join is proposed.
+	kindProbe
+	// kindProbed is the reply to kindProbe.
+	kindProbed
+	// kindPrepare and kindPromise are the request and reply of Paxos phase 1.
+	kindPrepare
+	kindPromise
+	// kindReject rejects a request of either Paxos phase, because the member has seen a higher ballot or has data.
+	kindReject
+	// kindAccept and kindAccepted are the request and reply of Paxos phase 2.
+	kindAccept
+	kindAccepted
+	// kindRollCall asks, during bootstrap, which node listens at an address.
+	kindRollCall
+	// kindPresent is the reply to kindRollCall.
+	kindPresent
 
-	kindAcceptDelta // an accept, with a delta from the epoch before slot
-	kindChainDelta  // the newest epoch, as a delta from epoch slot
+	// kindAcceptDelta is like kindAccept, but encodes the epoch as a delta from its predecessor.
+	kindAcceptDelta
+	// kindChainDelta carries the newest epoch as a delta from the epoch whose number is in slot.
+	kindChainDelta
 )
 
 // A message is what agents send each other.
@@ -46,34 +59,48 @@ const (
 //	call: cluster name, address called: strings      deltas: blob, see encodeDelta
 //	present: as join; address called string, Expect 8, partitions 8, N 8, sloppy 1, knows of a cluster 1
 //
-// A join, a prepare and a present may go on with a byte 1 if the sender reads epochs of format 2,
-// with a second one for format 3, and a third for format 4. A present then ends with a policy, as in an epoch.
-// Bytes beyond these are left to later versions.
+// Join, prepare and present messages may continue with a byte 1 if the sender reads epochs of format 2, a second
+// such byte for format 3, and a third for format 4. A present message then ends with a policy, encoded as in an
+// epoch. Further bytes are reserved for later versions.
 type message struct {
-	kind    byte
-	cluster [16]byte // zero from a joiner
-	epoch   uint64   // newest epoch that the sender knows
-	from    Member   // Node beyond ID in join and present only
-	slot    uint64   // epoch to be decided; for a fetch the last one known
-	ballot  ballot
+	kind byte
+	// cluster is the sender's cluster ID, or zero if the sender has not joined yet.
+	cluster [16]byte
+	// epoch is the newest epoch that the sender knows.
+	epoch uint64
+	// from is the sender. Only kindJoin and kindPresent carry its zone, data centre and weight.
+	from Member
+	// slot is the number of the epoch being decided. In kindFetch it is the last epoch that the sender has.
+	slot   uint64
+	ballot ballot
 
-	name   string   // join, call, present
-	code   byte     // refused
-	text   string   // refused; call and present: the address called
-	epochs [][]byte // chain
-	flag   bool     // probed and reject: has data; prepare: for a join; present: knows of a cluster
-	other  ballot   // promise: accepted; reject: promised
-	value  []byte   // promise, accept, deltas
-	terms  Terms    // present
+	// name is the cluster name in kindJoin, kindRollCall and kindPresent.
+	name string
+	// code identifies the error in kindRefused.
+	code byte
+	// text holds the details in kindRefused, and the polled address in kindRollCall and kindPresent.
+	text string
+	// epochs holds the encoded epochs in kindChain.
+	epochs [][]byte
+	// flag means "has data" in kindProbed and kindReject, "for a join" in kindPrepare, and "knows of a cluster" in
+	// kindPresent.
+	flag bool
+	// other is the accepted ballot in kindPromise, and the promised ballot in kindReject.
+	other ballot
+	// value is the encoded epoch in kindPromise and kindAccept, or the delta in the delta kinds.
+	value []byte
+	// terms holds the sender's bootstrap settings in kindPresent.
+	terms Terms
 
-	format2, format3, format4 bool // see carriesFormat
+	// These flags record which epoch formats the sender reads. See carriesFormat.
+	format2, format3, format4 bool
 }
 
 func (m *message) carriesFormat() bool {
 	return m.kind == kindJoin || m.kind == kindPrepare || m.kind == kindPresent
 }
 
-// setFormat has the message say that its sender reads a format, if it is of a kind that tells.
+// setFormat records the highest epoch format that the sender reads, if this kind of message carries it.
 func (m *message) setFormat(format int) {
 	if m.carriesFormat() {
 		m.format2 = format >= 2
@@ -82,7 +109,7 @@ func (m *message) setFormat(format int) {
 	}
 }
 
-// format is the highest that the sender says it reads.
+// format returns the highest epoch format that the sender reads.
 func (m *message) format() int {
 	switch {
 	case m.format4:
@@ -145,15 +172,15 @@ func (m *message) encode() []byte {
 	return b
 }
 
-// OnlyLearns reports whether a message asks for agreed epochs or carries them, and so has no part
-// in agreeing one.
+// OnlyLearns reports whether msg only requests or carries agreed epochs, and so takes no part in agreeing on a new
+// epoch.
 func OnlyLearns(msg []byte) bool {
 	return len(msg) > 1 && msg[0] == messageVersion && (msg[1] == kindFetch || msg[1] == kindChain || msg[1] == kindChainDelta)
 }
 
 var errMessage = errors.New("topology: not a message of this version")
 
-// decodeMessage decodes b; epochs and value alias it.
+// decodeMessage decodes b. The epochs and value fields of the result alias b.
 func decodeMessage(b []byte) (*message, error) {
 	r := &reader{rest: b}
 	if len(b) > MaxMessageBytes || r.byte() != messageVersion {
@@ -185,7 +212,8 @@ func decodeMessage(b []byte) (*message, error) {
 	case kindChain:
 		for len(r.rest) > 0 {
 			e := r.blob()
-			if len(e) < minEpochBytes { // keeps memory in proportion to the message
+			if len(e) < minEpochBytes {
+				// Rejecting tiny epochs keeps memory use proportional to the message size.
 				return nil, errMessage
 			}
 			m.epochs = append(m.epochs, e)

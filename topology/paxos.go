@@ -16,12 +16,16 @@ func (b ballot) less(o ballot) bool {
 // section 2.2). All of it must be durable before an answer that reflects it is sent:
 // an acceptor that forgets can decide an epoch twice.
 type acceptor struct {
-	promised ballot // refuses what is below
-	accepted ballot // zero: nothing accepted. Invariant: accepted <= promised
-	value    []byte // what was accepted
+	// promised is the highest ballot promised. Lower ballots are rejected.
+	promised ballot
+	// accepted is the ballot of the accepted value, or zero. It never exceeds promised.
+	accepted ballot
+	// value is the accepted epoch, encoded.
+	value []byte
 }
 
-// prepare answers phase 1. After true, accepted and value are to be told to the proposer.
+// prepare handles phase 1 and reports whether b was promised. If so, the caller must send accepted and value to the
+// proposer.
 func (a *acceptor) prepare(b ballot) bool {
 	if b.less(a.promised) {
 		return false
@@ -30,7 +34,7 @@ func (a *acceptor) prepare(b ballot) bool {
 	return true
 }
 
-// accept answers phase 2. It keeps v.
+// accept handles phase 2 and reports whether v was accepted. It retains v.
 func (a *acceptor) accept(b ballot, v []byte) bool {
 	if b.less(a.promised) {
 		return false
@@ -41,23 +45,25 @@ func (a *acceptor) accept(b ballot, v []byte) bool {
 	return true
 }
 
-// A proposer is one attempt, under one ballot, to decide an epoch among n members.
-// It is volatile: after a restart the next attempt has a higher ballot, which follows
-// from the promise to oneself that precedes every attempt.
+// A proposer is one attempt, under one ballot, to decide an epoch among n members. It is not persisted. Every
+// attempt starts with a promise by the local acceptor, so the first attempt after a restart has a higher ballot.
 //
 //	preparing --enough promises--> accepting --majority accepted--> chosen
 type proposer struct {
-	ballot           ballot
-	n                int
-	needsAllPromises bool // an own value needs the promise of every member, not of a majority
+	ballot ballot
+	n      int
+	// needsAllPromises is set if proposing a new value requires a promise from every member, not just a majority.
+	needsAllPromises bool
 	promised         bitSet
 	accepted         bitSet
-	best             ballot // highest ballot that a promise reported as accepted
-	bestValue        []byte
-	value            []byte // what is proposed; nil while preparing
+	// best is the highest accepted ballot that any promise has reported.
+	best      ballot
+	bestValue []byte
+	// value is the proposed value. It is nil during phase 1.
+	value []byte
 }
 
-// recordPromise counts a promise and what it reports as accepted before.
+// recordPromise counts a member's promise, along with the ballot and value that the member last accepted.
 func (p *proposer) recordPromise(from int, accepted ballot, value []byte) {
 	p.promised = p.promised.with(from)
 	if p.best.less(accepted) {
@@ -66,11 +72,11 @@ func (p *proposer) recordPromise(from int, accepted ballot, value []byte) {
 	}
 }
 
-// readyToPropose reports whether a value may be proposed, and the value it has to be; nil
-// leaves the choice to the proposer.
+// readyToPropose reports whether phase 2 may start, and returns the value that must be proposed. A nil value leaves
+// the choice to the proposer.
 //
-// An earlier value is never dropped, and needs a majority only: whoever proposed it
-// first had the promises it takes, and those hold until the epoch is known.
+// A previously accepted value is never dropped, and needs only a majority. Its original proposer collected all the
+// required promises, and they hold until the epoch is decided.
 func (p *proposer) readyToPropose() (required []byte, ok bool) {
 	switch {
 	case p.value != nil || p.promised.len() <= p.n/2:
@@ -82,7 +88,7 @@ func (p *proposer) readyToPropose() (required []byte, ok bool) {
 	}
 }
 
-// recordAccepted counts an acceptance and reports whether the value is chosen.
+// recordAccepted counts a member's acceptance and reports whether the value is now chosen.
 func (p *proposer) recordAccepted(from int) bool {
 	if p.value == nil {
 		return false
@@ -91,7 +97,7 @@ func (p *proposer) recordAccepted(from int) bool {
 	return p.accepted.len() > p.n/2
 }
 
-// hasAnswered reports whether the member needs no reminder in this phase.
+// hasAnswered reports whether member i has answered in the current phase.
 func (p *proposer) hasAnswered(i int) bool {
 	if p.value == nil {
 		return p.promised.has(i)
@@ -99,7 +105,7 @@ func (p *proposer) hasAnswered(i int) bool {
 	return p.accepted.has(i)
 }
 
-// A bitSet of small numbers.
+// A bitSet is a set of small non-negative integers.
 type bitSet []uint64
 
 func (s bitSet) has(i int) bool { return i/64 < len(s) && s[i/64]>>(i%64)&1 == 1 }

@@ -10,11 +10,11 @@ import (
 // proposalTimeout is how long an agent tries to get a proposal agreed.
 const proposalTimeout = 5 * time.Second
 
-// Propose tries for some seconds to get next agreed, which a method of the newest epoch has
-// made. Another epoch may be agreed instead; then the caller looks at that and decides anew.
+// Propose tries for a few seconds to get next agreed. The epoch must have been derived from the newest epoch by one
+// of its methods. Another epoch may be agreed instead, in which case the caller should inspect it and decide again.
 //
-// It fails with ErrOlderMembers if next is the first epoch of its format and a member may not
-// read that, unless that one is Lost or named in despite.
+// Propose returns ErrOlderMembers if next upgrades the format and a member may be unable to read it, unless that
+// member is Lost or listed in despite.
 func (a *Agent) Propose(now time.Time, next *Epoch, despite ...string) (Effects, error) {
 	a.now = now
 	if a.selfIndex < 0 || !next.follows(a.Current(), a.hash) {
@@ -29,8 +29,8 @@ func (a *Agent) Propose(now time.Time, next *Epoch, despite ...string) (Effects,
 	return a.takeEffects(), nil
 }
 
-// Force puts an epoch in force without agreement, and tells the members. See Epoch.Expel. It
-// does nothing if next was not made of the newest epoch, and fails as Propose does.
+// Force installs an epoch without agreement and sends it to the members. See Epoch.Expel. It does nothing if next
+// was not derived from the newest epoch, and returns the same errors as Propose.
 func (a *Agent) Force(now time.Time, next *Epoch) (Effects, error) {
 	a.now = now
 	if a.selfIndex < 0 || next.Prev != a.hash {
@@ -43,8 +43,8 @@ func (a *Agent) Force(now time.Time, next *Epoch) (Effects, error) {
 	return a.takeEffects(), err
 }
 
-// Format is the highest format among the agent's epochs and its State. Before the owner stores
-// any of a format above 1 it must see to it that older versions refuse the directory.
+// Format returns the highest format among the agent's epochs and its State. Before storing a format above 1, the
+// caller must ensure that older versions refuse to open the directory.
 func (a *Agent) Format() int {
 	if cur := a.Current(); cur != nil {
 		return max(cur.Format(), formatOf(a.acceptor.value))
@@ -52,7 +52,7 @@ func (a *Agent) Format() int {
 	return formatOf(a.acceptor.value)
 }
 
-// maxReadableFormat is the highest format that this node reads.
+// maxReadableFormat returns the highest epoch format that this node reads.
 func (a *Agent) maxReadableFormat() int {
 	switch {
 	case a.cfg.Upgraded == nil:
@@ -65,7 +65,7 @@ func (a *Agent) maxReadableFormat() int {
 	return 4
 }
 
-// checkUpgraded fails if a member that e does not declare lost may not read its format.
+// checkUpgraded returns an error if a member may be unable to read e's format. Lost members are ignored.
 func (a *Agent) checkUpgraded(e *Epoch, despite ...string) error {
 	older := a.membersLackingFormat(e, e.Format(), despite...)
 	why := ErrOlderMembers
@@ -79,7 +79,7 @@ func (a *Agent) checkUpgraded(e *Epoch, despite ...string) error {
 	return fmt.Errorf("%w: %s", why, strings.Join(older, ", "))
 }
 
-// membersLackingFormat are the members of e that keep a format from beginning.
+// membersLackingFormat returns the IDs of the members of e that block an upgrade to the given format.
 func (a *Agent) membersLackingFormat(e *Epoch, format int, despite ...string) (older []string) {
 	if a.Current().Format() >= format {
 		return nil
@@ -94,7 +94,8 @@ func (a *Agent) membersLackingFormat(e *Epoch, format int, despite ...string) (o
 	return older
 }
 
-// withFormerUIDs copies into the first Movable epoch what only the chain before it knows.
+// withFormerUIDs copies the UIDs of replaced data directories into the first Movable epoch, because the earlier
+// epochs that record them will be discarded.
 func (a *Agent) withFormerUIDs(e *Epoch) *Epoch {
 	if a.Current().Movable() {
 		return e
@@ -107,7 +108,8 @@ func (a *Agent) withFormerUIDs(e *Epoch) *Epoch {
 	return &next
 }
 
-// withAddresses notes where the members are now: joiners have no other way to find them.
+// withAddresses returns a copy of e with the members' current addresses. Joiners have no other way to find the
+// members.
 func (a *Agent) withAddresses(e *Epoch) *Epoch {
 	next := *e
 	next.Members = slices.Clone(e.Members)

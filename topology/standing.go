@@ -6,28 +6,28 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A Standing says what is to become of a member.
+// A Standing holds a member's lifecycle state and its target zone and weight.
 type Standing struct {
-	// Goal is the zone and weight that it is to have. A move makes it the member's Node.
+	// Goal is the member's target zone and weight. When a move commits, Goal becomes the member's Node.
 	Goal ring.Node
-	// Joining: it learns epochs, but has no vote on them until it has its data.
+	// Joining is set until the member has received its data. A joining member learns epochs but does not vote.
 	Joining bool
-	// Leaving: it hands its data over and is then dismissed.
+	// Leaving is set if the member is to hand over its data and then be removed.
 	Leaving bool
-	// Lost: it is leaving, and nobody waits for it or for what only it has.
+	// Lost is set if the member is leaving and the cluster waits neither for it nor for data that only it holds.
 	Lost bool
-	// Expelled: it is lost, has no vote, and must not serve again. See Epoch.Expel.
+	// Expelled is set if the member is lost, has no vote, and must not serve again. See Epoch.Expel.
 	Expelled bool
-	// Former are the UIDs of the last directories that had its place, at most maxFormer.
+	// Former holds the UIDs of up to maxFormer data directories that the member most recently replaced.
 	Former []uint64
 
-	// The rest is zero before format 4.
+	// The remaining fields are zero before format 4.
 
-	// Standby says that it owns nothing and has no vote. The end of a move changes both at once.
+	// Standby is set if the member owns nothing and has no vote. Committing a move changes both at once.
 	Standby bool
-	// Stop names the process of the member that is shutting down, or is 0.
+	// Stop identifies the member's process if that process is shutting down. Otherwise it is 0.
 	Stop uint64
-	// Turn says that this process may close although the member holds data.
+	// Turn is set if the stopping process may exit even though the member still holds data.
 	Turn bool
 }
 
@@ -36,25 +36,26 @@ const maxFormer = 4
 // Votes reports whether the member counts in majorities of members.
 func (s Standing) Votes() bool { return !s.Joining && !s.Expelled && !s.Standby }
 
-// A Move is data on its way from the owners of Epoch.Ring to new ones. While it lasts, calls
-// need their level among both.
+// A Move is a transfer of data from the owners in Epoch.Ring to new owners. During a move, calls must reach their
+// consistency level among both the old and the new owners.
 type Move struct {
 	// To has the new owners. Its nodes have the same indexes as those of Epoch.Ring.
 	To *ring.Ring
-	// Since is the epoch in which the move began, and names it.
+	// Since is the number of the epoch in which the move began. It identifies the move.
 	Since uint64
-	// Stamp is what new owners promise before they take a write. It is not interpreted here.
+	// Stamp is the closed timestamp that new owners adopt before they accept a write. It is opaque to this package.
 	Stamp uint64
 }
 
-// A Hold keeps a joiner from getting data until the member with the UID By has gathered all
-// that are to be added together.
+// A Hold delays moving data to the joiner ID, so that several nodes can be added in one move. By is the UID of the
+// member that is collecting those nodes.
 type Hold struct {
 	ID string
 	By uint64
 }
 
-// Format is 1 for an epoch that version 0.1.0 can read, 2 if it takes 0.2.0, 3 with Ballots, and 4 with Roles.
+// Format returns the epoch's format: 1 if version 0.1.0 can read it, 2 if it needs 0.2.0, 3 with Ballots, and 4
+// with Roles.
 func (e *Epoch) Format() int {
 	switch {
 	case e.Roles:
@@ -67,11 +68,12 @@ func (e *Epoch) Format() int {
 	return 1
 }
 
-// Movable reports whether the members have Standings, and so change by moving data. They have in
-// format 2, and in a later one unless the cluster was founded in it and has had no such change.
+// Movable reports whether the epoch has Standings, which means that membership changes by moving data. Every epoch
+// of format 2 is Movable. So are epochs of later formats, unless the cluster was bootstrapped in that format and
+// has had no such change.
 func (e *Epoch) Movable() bool { return e.Standings != nil }
 
-// Standing is that of member i, in any format.
+// Standing returns the standing of member i. It works for every epoch format.
 func (e *Epoch) Standing(i int) Standing {
 	if e.Standings == nil {
 		return Standing{Goal: e.Members[i].Node}
@@ -79,7 +81,7 @@ func (e *Epoch) Standing(i int) Standing {
 	return e.Standings[i]
 }
 
-// Voters is the number of members that have a vote.
+// Voters returns the number of members that have a vote.
 func (e *Epoch) Voters() (n int) {
 	for i := range e.Members {
 		if e.Standing(i).Votes() {
@@ -94,7 +96,7 @@ func (e *Epoch) OnHold(id string) bool {
 	return slices.ContainsFunc(e.Holds, func(h Hold) bool { return h.ID == id })
 }
 
-// AtGoal reports whether member i is what it is to be.
+// AtGoal reports whether member i has its target zone and weight and is neither joining nor leaving.
 func (e *Epoch) AtGoal(i int) bool {
 	s := e.Standing(i)
 	return !s.Joining && !s.Leaving && s.Goal == e.Members[i].Node && s.Goal == e.Target().Nodes()[i]
@@ -115,7 +117,7 @@ func (e *Epoch) Departing(i int) bool {
 	return e.Standing(i).Leaving && e.Members[i].Weight == 0 && e.Target().Nodes()[i].Weight == 0
 }
 
-// Target is the placement after the move, or Ring if there is none.
+// Target returns the ring as it will be after the move, or Ring if there is no move.
 func (e *Epoch) Target() *ring.Ring {
 	if e.Move == nil {
 		return e.Ring
@@ -128,8 +130,8 @@ func (e *Epoch) Moving(p int) bool {
 	return e.Move != nil && !slices.Equal(e.Ring.Owners(p), e.Move.To.Owners(p))
 }
 
-// Holders are the old owners of partition p, followed by the members that gain it. The slice
-// must not be modified.
+// Holders returns the old owners of partition p, followed by the members that gain it. The slice must not be
+// modified.
 func (e *Epoch) Holders(p int) []int32 {
 	if !e.Moving(p) {
 		return e.Ring.Owners(p)
@@ -139,9 +141,9 @@ func (e *Epoch) Holders(p int) []int32 {
 
 func (e *Epoch) addedOwners(p int) []int32 { return without(e.Target().Owners(p), e.Ring.Owners(p)) }
 
-// Pullers are the members that must copy partition p from all its old owners before the move
-// ends: those that gain it. If these are fewer than the owners that give it up, in some data
-// centre, all new owners must; otherwise a write could end up at a minority of them.
+// Pullers returns the members that must stream partition p from all its old owners before the move ends. Normally
+// these are the members that gain p. If fewer members gain p than give it up in some data centre, all new owners
+// must stream it, because a write could otherwise end up on only a minority of them.
 func (e *Epoch) Pullers(p int) []int32 {
 	if !e.Moving(p) {
 		return nil
@@ -163,8 +165,8 @@ func (e *Epoch) Pullers(p int) []int32 {
 	return gainers
 }
 
-// Unsure are the partitions of which a majority of the old owners is lost, so that writes
-// which a quorum acknowledged may be.
+// Unsure returns the partitions that have lost a majority of their old owners, and so may have lost writes that a
+// quorum acknowledged.
 func (e *Epoch) Unsure() ring.Set {
 	return e.Ring.Select(func(p int) bool { return countMembers(e.Ring.Owners(p), e.isLost) > len(e.Ring.Owners(p))/2 })
 }
