@@ -6,12 +6,13 @@
 #
 # It comes from git's history. Where that is not complete the exit status is 3.
 set -euo pipefail
-case ${2:-0.5.0} in
+case ${2:-0.6.0} in
 0.1.0) commit=fd5693a ;;
 0.2.0) commit=e582d4f ;;
 0.3.0) commit=802ac3c ;;
 0.4.0) commit=1afa909e ;;
 0.5.0) commit=a66619e4 ;;
+0.6.0) commit=3152836e ;;
 *)
 	echo "there is no release $2" >&2
 	exit 2

@@ -4,4 +4,4 @@ package release
 
 // Version is what kvctl, the metrics and the console tell. It names the newest entry of the changelog.
 // While that entry is "Unreleased", it is the next number with the suffix "-dev".
-const Version = "v0.6.0"
+const Version = "v0.7.0-dev"

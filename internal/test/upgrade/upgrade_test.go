@@ -85,6 +85,15 @@ var releases = []struct {
 		{"conditions and locks", testExclusion, false},
 		{"keys only, and a prefix in a group", testScanWishes, false},
 	}},
+	{"0.6.0", allFiles, []scenario{
+		{"lone node", testLoneNode, false},
+		{"cluster", testGrownCluster, false},
+		{"checkpoints", testCheckpoints, false},
+		{"archive", testArchivedCluster, false},
+		{"hashes", testHashes, true},
+		{"busy key", testBusyKey, false},
+		{"conditions and locks", testExclusion, false},
+	}},
 }
 
 func TestUpgrade(t *testing.T) {
