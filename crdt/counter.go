@@ -33,38 +33,38 @@ const (
 // covers them, so they disappear from every state that merges with it. See
 // State.TakeOver.
 type counter struct {
-	totals   []total
-	requests []request
+	totals   []actorTotal
+	requests []countedRequest
 }
 
-// A total is what one actor has counted.
-type total struct {
+// A actorTotal is what one actor has counted.
+type actorTotal struct {
 	dot vclock.Dot
 	n   int64
 }
 
-func (t total) at() vclock.Dot      { return t.dot }
-func (t total) compare(u total) int { return cmp.Compare(t.n, u.n) }
+func (t actorTotal) itemDot() vclock.Dot      { return t.dot }
+func (t actorTotal) compare(u actorTotal) int { return cmp.Compare(t.n, u.n) }
 
-// A request is one that was counted.
-type request struct {
+// A countedRequest is one that was counted.
+type countedRequest struct {
 	dot   vclock.Dot
 	id    string
 	delta int64
 }
 
-func (r request) at() vclock.Dot { return r.dot }
-func (r request) compare(s request) int {
+func (r countedRequest) itemDot() vclock.Dot { return r.dot }
+func (r countedRequest) compare(s countedRequest) int {
 	return cmp.Or(cmp.Compare(r.id, s.id), cmp.Compare(r.delta, s.delta))
 }
 
-// joinCounters merges two counters. The request ids of ballots stay with the total that has counted them. The other side
+// mergeCounters merges two counters. The request ids of ballots stay with the total that has counted them. The other side
 // may claim their dots by a ballot that has lost, and without its id a request would count again.
-func joinCounters(a counter, seenA seen, b counter, seenB seen) counter {
-	totals := joinItems(a.totals, seenA, b.totals, seenB)
-	requests, lostA, lostB := joinByDots(a.requests, seenA, b.requests, seenB)
+func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext) counter {
+	totals := mergeItems(a.totals, seenA, b.totals, seenB)
+	requests, lostA, lostB := mergeByDots(a.requests, seenA, b.requests, seenB)
 	prevails := func(one, other counter) bool {
-		return slices.ContainsFunc(totals, func(t total) bool {
+		return slices.ContainsFunc(totals, func(t actorTotal) bool {
 			return t.dot.Strong() && slices.Contains(one.totals, t) && !slices.Contains(other.totals, t)
 		})
 	}
@@ -79,35 +79,35 @@ func joinCounters(a counter, seenA seen, b counter, seenB seen) counter {
 }
 
 // value is the count.
-func (c *counter) value() int128 { return c.valueLess(c.repeats()) }
+func (c *counter) value() int128 { return c.valueWithoutDuplicates(c.duplicates()) }
 
-// valueLess is value for a caller that has the counter's repeats.
-func (c *counter) valueLess(repeats []repeat) int128 {
+// valueWithoutDuplicates is value for a caller that has the counter's repeats.
+func (c *counter) valueWithoutDuplicates(duplicates []duplicateRequest) int128 {
 	var sum int128
 	for _, t := range c.totals {
 		sum.add(t.n)
 	}
-	for _, r := range repeats {
+	for _, r := range duplicates {
 		sum.sub(c.requests[r.again].delta)
 	}
 	return sum
 }
 
-// A repeat is the place of a request whose id an earlier one has, and the place of the first with that id.
-type repeat struct{ first, again int }
+// A duplicateRequest is the place of a request whose id an earlier one has, and the place of the first with that id.
+type duplicateRequest struct{ first, again int }
 
-// repeats gives them in the order of the requests. Only changes that were made apart leave any.
-func (c *counter) repeats() []repeat {
+// duplicates gives them in the order of the requests. Only changes that were made apart leave any.
+func (c *counter) duplicates() []duplicateRequest {
 	if len(c.requests) < 2 { // The search has a large frame, which would make the stack grow.
 		return nil
 	}
-	return c.searchRepeats()
+	return c.findDuplicates()
 }
 
 var idSeed = maphash.MakeSeed()
 
-// searchRepeats is part of each change, so it uses a table with linear probing on the stack instead of a map.
-func (c *counter) searchRepeats() (found []repeat) {
+// findDuplicates is part of each change, so it uses a table with linear probing on the stack instead of a map.
+func (c *counter) findDuplicates() (found []duplicateRequest) {
 	var usual [4 * MaxRequests]int32
 	table := usual[:] // It holds places plus one, and is at most half full.
 	if 2*len(c.requests) > len(table) {
@@ -122,7 +122,7 @@ func (c *counter) searchRepeats() (found []repeat) {
 		if table[slot] == 0 {
 			table[slot] = int32(i + 1)
 		} else {
-			found = append(found, repeat{int(table[slot] - 1), i})
+			found = append(found, duplicateRequest{int(table[slot] - 1), i})
 		}
 	}
 	return found
@@ -133,7 +133,7 @@ func (c *counter) searchRepeats() (found []repeat) {
 // over, unless it is nil or that would be too much for one actor.
 func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot) bool) (counter, error) {
 	var own int128
-	var totals []total
+	var totals []actorTotal
 	for _, t := range c.totals {
 		if t.dot.Actor == d.Actor || (ended != nil && ended(t.dot)) {
 			own.add(t.n)
@@ -141,13 +141,13 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 			totals = append(totals, t)
 		}
 	}
-	known := id != "" && slices.ContainsFunc(c.requests, func(r request) bool { return r.id == id })
+	known := id != "" && slices.ContainsFunc(c.requests, func(r countedRequest) bool { return r.id == id })
 	requests := c.requests
-	repeats := c.repeats()
-	if id != "" || len(repeats) > 0 {
-		requests = append(make([]request, 0, len(requests)+1), requests...)
+	duplicates := c.duplicates()
+	if id != "" || len(duplicates) > 0 {
+		requests = append(make([]countedRequest, 0, len(requests)+1), requests...)
 	}
-	for _, at := range slices.Backward(repeats) {
+	for _, at := range slices.Backward(duplicates) {
 		r := requests[at.again]
 		if r.dot.Actor == d.Actor || (ended != nil && ended(r.dot) && !hasTotal(totals, r.dot.Actor)) {
 			own.sub(r.delta) // it is in this actor's count, so nobody else does
@@ -157,33 +157,33 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 	if !known {
 		own.add(delta)
 		if id != "" {
-			requests = slices.Insert(requests, placeOf(requests, d), request{d, id, delta})
+			requests = slices.Insert(requests, insertionIndex(requests, d), countedRequest{d, id, delta})
 		}
 	}
 	n, err := own.int64()
-	next := counter{insert(totals, total{d, n}), requests}
+	next := counter{insert(totals, actorTotal{d, n}), requests}
 	switch {
 	case err != nil && ended != nil:
 		return c.add(d, delta, id, nil)
 	case err != nil && known:
-		next = c.spill(d, 0, "")
+		next = c.addInSeparateTotal(d, 0, "")
 	case err != nil:
-		next = c.spill(d, delta, id)
+		next = c.addInSeparateTotal(d, delta, id)
 	}
-	if len(repeats) > 0 { // Otherwise there are still none, since a known id is not added.
-		repeats = next.repeats()
+	if len(duplicates) > 0 { // Otherwise there are still none, since a known id is not added.
+		duplicates = next.duplicates()
 	}
-	sum := next.valueLess(repeats)
+	sum := next.valueWithoutDuplicates(duplicates)
 	if _, err := sum.int64(); err != nil && !known && sum.negative() == (delta < 0) {
 		return counter{}, err
 	}
-	return next.forget(repeats), nil
+	return next.trimRequests(duplicates), nil
 }
 
-// spill counts delta for an actor whose count is beyond an int64, as it can be while others count
+// addInSeparateTotal counts delta for an actor whose count is beyond an int64, as it can be while others count
 // the other way. The new total takes in those of the actor's totals that fit. Repeated requests
 // stay, and value goes on subtracting them.
-func (c counter) spill(d vclock.Dot, delta int64, id string) counter {
+func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, id string) counter {
 	next := counter{requests: c.requests}
 	n := delta
 	for _, t := range c.totals {
@@ -194,33 +194,33 @@ func (c counter) spill(d vclock.Dot, delta int64, id string) counter {
 			n = sum
 		}
 	}
-	next.totals = insert(next.totals, total{d, n})
+	next.totals = insert(next.totals, actorTotal{d, n})
 	if id != "" {
-		next.requests = insert(next.requests, request{d, id, delta})
+		next.requests = insert(next.requests, countedRequest{d, id, delta})
 	}
 	return next
 }
 
 // hasTotal reports whether an actor's count is among totals.
-func hasTotal(totals []total, actor uint64) bool {
-	return slices.ContainsFunc(totals, func(t total) bool { return t.dot.Actor == actor })
+func hasTotal(totals []actorTotal, actor uint64) bool {
+	return slices.ContainsFunc(totals, func(t actorTotal) bool { return t.dot.Actor == actor })
 }
 
-// forget drops the oldest requests beyond MaxRequests that were counted once.
-func (c counter) forget(repeats []repeat) counter {
+// trimRequests drops the oldest requests beyond MaxRequests that were counted once.
+func (c counter) trimRequests(duplicates []duplicateRequest) counter {
 	over := len(c.requests) - MaxRequests
 	if over <= 0 {
 		return c
 	}
-	if len(repeats) == 0 {
+	if len(duplicates) == 0 {
 		c.requests = c.requests[over:]
 		return c
 	}
 	countedTwice := make([]bool, len(c.requests))
-	for _, r := range repeats {
+	for _, r := range duplicates {
 		countedTwice[r.first], countedTwice[r.again] = true, true
 	}
-	kept := make([]request, 0, len(c.requests))
+	kept := make([]countedRequest, 0, len(c.requests))
 	for i, r := range c.requests {
 		if over > 0 && !countedTwice[i] {
 			over--

@@ -23,24 +23,24 @@ type EncodedCounter struct {
 // form that an EncodedCounter has. The result refers to b, which must not change.
 func ParseCounter(b []byte) (c EncodedCounter, ok bool) {
 	r := reader{b: b}
-	kind, context := r.head()
+	kind, context := r.readHeader()
 	if kind != CounterKind || len(r.actors) != 1 || r.uvarint() != 1 {
 		return EncodedCounter{}, false
 	}
-	c = EncodedCounter{b: b, context: context, actor: r.dot().Actor}
+	c = EncodedCounter{b: b, context: context, actor: r.readDot().Actor}
 	c.total = r.varint()
-	c.requests = r.count(minRequestBytes)
+	c.requests = r.readCount(minRequestBytes)
 	c.start = r.off
 	var previous vclock.Dot
 	for i := range c.requests {
-		d, _, _ := r.request()
+		d, _, _ := r.readRequest()
 		if i > 0 && !previous.Less(d) {
 			r.fail("dots out of order")
 		}
 		previous = d
 	}
 	r.checkActors(context)
-	if r.end() != nil {
+	if r.finish() != nil {
 		return EncodedCounter{}, false
 	}
 	return c, true
@@ -61,21 +61,21 @@ func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, ende
 	if err := checkApply(CounterKind, c.context, &m, d); err != nil {
 		return nil, err
 	}
-	if b, ok := c.splice(dst, m.Delta, m.Request, d); ok {
+	if b, ok := c.applyWithoutDecoding(dst, m.Delta, m.Request, d); ok {
 		return b, nil
 	}
 	return appendApplied(dst, c.b, c.context, m, d, ended)
 }
 
-// splice copies the encoding with a new total, and with the new request behind those that are remembered. It is
+// applyWithoutDecoding copies the encoding with a new total, and with the new request behind those that are remembered. It is
 // not ok if the counter gains an actor, has counted an id twice, or overflows.
-func (c EncodedCounter) splice(dst []byte, delta int64, id string, d vclock.Dot) (_ []byte, ok bool) {
+func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, id string, d vclock.Dot) (_ []byte, ok bool) {
 	if d.Actor != c.actor || c.requests > MaxRequests {
 		return nil, false
 	}
-	var known, repeats bool
+	var known, duplicates bool
 	if c.requests > 0 { // The search has a large frame, which would make the stack grow.
-		known, repeats = c.search(id)
+		known, duplicates = c.findRequestID(id)
 	}
 	var sum int128
 	sum.add(c.total)
@@ -83,7 +83,7 @@ func (c EncodedCounter) splice(dst []byte, delta int64, id string, d vclock.Dot)
 		sum.add(delta)
 	}
 	total, err := sum.int64()
-	if repeats || err != nil {
+	if duplicates || err != nil {
 		return nil, false
 	}
 
@@ -91,7 +91,7 @@ func (c EncodedCounter) splice(dst []byte, delta int64, id string, d vclock.Dot)
 	kept := c.b[c.start:]
 	requests := c.requests
 	if remembers && requests == MaxRequests {
-		_, end := idOf(kept, 0)
+		_, end := requestIDRange(kept, 0)
 		kept = kept[end:]
 	} else if remembers {
 		requests++
@@ -102,21 +102,21 @@ func (c EncodedCounter) splice(dst []byte, delta int64, id string, d vclock.Dot)
 	if remembers {
 		w.size += minDotBytes + binary.MaxVarintLen64 + 1 + len(id)
 	}
-	w.head(CounterKind, c.context.Add(d))
-	w.count(1)
-	w.dot(d)
+	w.writeHeader(CounterKind, c.context.Add(d))
+	w.writeCount(1)
+	w.writeDot(d)
 	w.b = binary.AppendVarint(w.b, total)
-	w.count(requests)
+	w.writeCount(requests)
 	w.b = append(w.b, kept...)
 	if remembers {
-		w.request(request{d, id, delta})
+		w.writeRequest(countedRequest{d, id, delta})
 	}
 	return w.b, true
 }
 
-// idOf gives the bytes of the id with which the request at an offset ends. The requests have been checked, so the
+// requestIDRange gives the bytes of the id with which the request at an offset ends. The requests have been checked, so the
 // place of their one actor and the length of an id take a byte each.
-func idOf(requests []byte, offset int) (from, to int) {
+func requestIDRange(requests []byte, offset int) (from, to int) {
 	offset += minDotBytes
 	for requests[offset] >= 0x80 { // The delta goes on.
 		offset++
@@ -125,21 +125,21 @@ func idOf(requests []byte, offset int) (from, to int) {
 	return from, from + int(requests[from-1])
 }
 
-// search reports whether an id is among at most MaxRequests, and whether any is there twice. Its table is like that
-// of counter.searchRepeats.
-func (c EncodedCounter) search(id string) (known, repeats bool) {
+// findRequestID reports whether an id is among at most MaxRequests, and whether any is there twice. Its table is like that
+// of counter.findDuplicates.
+func (c EncodedCounter) findRequestID(id string) (known, duplicates bool) {
 	type span struct{ from, to uint16 } // in requests, which are of fewer than 100 bytes each
 	var table [4 * MaxRequests]span
 	requests := c.b[c.start:]
 	for from, to := 0, 0; to < len(requests); {
-		from, to = idOf(requests, to)
+		from, to = requestIDRange(requests, to)
 		other := requests[from:to]
 		known = known || string(other) == id
 		slot := maphash.Bytes(idSeed, other) % uint64(len(table))
 		for ; table[slot].to != 0; slot = (slot + 1) % uint64(len(table)) {
-			repeats = repeats || bytes.Equal(requests[table[slot].from:table[slot].to], other)
+			duplicates = duplicates || bytes.Equal(requests[table[slot].from:table[slot].to], other)
 		}
 		table[slot] = span{uint16(from), uint16(to)}
 	}
-	return known, repeats
+	return known, duplicates
 }

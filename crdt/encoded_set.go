@@ -14,22 +14,22 @@ import (
 type EncodedSet struct {
 	b       []byte
 	context vclock.History
-	actors  []actor
+	actors  []actorEntry
 	count   int   // of its elements
-	starts  []int // in b, of each run of runLength elements
+	starts  []int // in b, of each run of elementsPerRun elements
 }
 
 // ParseSet checks b as Decode does, and fails with ErrKind if it is a counter or a map. The result refers
 // to b, which must not change.
 func ParseSet(b []byte) (EncodedSet, error) {
 	r := reader{b: b}
-	kind, context := r.head()
+	kind, context := r.readHeader()
 	if r.err == nil && kind != SetKind {
 		return EncodedSet{}, fmt.Errorf("%w: a %v, not a %v", ErrKind, kind, SetKind)
 	}
-	count, starts := r.elements()
+	count, starts := r.scanElements()
 	r.checkActors(context)
-	if err := r.end(); err != nil {
+	if err := r.finish(); err != nil {
 		return EncodedSet{}, err
 	}
 	return EncodedSet{b, context, r.actors, count, starts}, nil
@@ -56,7 +56,7 @@ func (s EncodedSet) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte,
 	if err := checkApply(SetKind, s.context, &m, d); err != nil {
 		return nil, err
 	}
-	if b, ok := s.splice(dst, changesOf(d, m.Add, m.Drop), d); ok {
+	if b, ok := s.applyWithoutDecoding(dst, sortedSetChanges(d, m.Add, m.Drop), d); ok {
 		return b, nil
 	}
 	return appendApplied(dst, s.b, s.context, m, d, nil)
@@ -74,9 +74,9 @@ func appendApplied(dst, encoded []byte, context vclock.History, m Mutation, d vc
 	return state.Append(dst), nil
 }
 
-// splice copies the encoding with the changed elements in their places. It is not ok if the set gains or
+// applyWithoutDecoding copies the encoding with the changed elements in their places. It is not ok if the set gains or
 // loses an actor, since the other elements name theirs by its place in the list.
-func (s EncodedSet) splice(dst []byte, changes []element, d vclock.Dot) (_ []byte, ok bool) {
+func (s EncodedSet) applyWithoutDecoding(dst []byte, changes []element, d vclock.Dot) (_ []byte, ok bool) {
 	w := writer{b: dst, actors: make([]uint64, len(s.actors))}
 	for i, a := range s.actors {
 		w.actors[i] = a.id
@@ -97,7 +97,7 @@ func (s EncodedSet) splice(dst []byte, changes []element, d vclock.Dot) (_ []byt
 		replaced[i].from = from
 		replaced[i].to = to
 		if from < to {
-			s.uncount(from, actors)
+			s.subtractElementDots(from, actors)
 			elements--
 		}
 		if len(e.dots) == 0 {
@@ -110,17 +110,17 @@ func (s EncodedSet) splice(dst []byte, changes []element, d vclock.Dot) (_ []byt
 		elements++
 		w.size += countBytes + len(e.name) + 1 + minDotBytes
 	}
-	if slices.ContainsFunc(actors, func(a actor) bool { return a.dots == 0 }) {
+	if slices.ContainsFunc(actors, func(a actorEntry) bool { return a.dots == 0 }) {
 		return nil, false
 	}
 
-	w.head(SetKind, s.context.Add(d))
-	w.count(elements)
+	w.writeHeader(SetKind, s.context.Add(d))
+	w.writeCount(elements)
 	for i, e := range changes {
 		w.b = append(w.b, s.b[copied:replaced[i].from]...)
 		copied = replaced[i].to
 		if len(e.dots) > 0 {
-			w.element(e)
+			w.writeElement(e)
 		}
 	}
 	return append(w.b, s.b[copied:]...), true
@@ -153,8 +153,8 @@ func (s EncodedSet) find(name string) (from, to int) {
 	return len(s.b), len(s.b)
 }
 
-// uncount takes the dots of the element that begins at an offset from the counts of their actors.
-func (s EncodedSet) uncount(offset int, actors []actor) {
+// subtractElementDots takes the dots of the element that begins at an offset from the counts of their actors.
+func (s EncodedSet) subtractElementDots(offset int, actors []actorEntry) {
 	r := reader{b: s.b, off: offset}
 	r.bytes()
 	for range r.uvarint() {

@@ -59,11 +59,11 @@ func Encoded(b []byte) bool { return len(b) > len(magic) && string(b[:len(magic)
 // changed has no encoding.
 func (s State) Append(dst []byte) []byte {
 	w := writer{b: dst}
-	w.survey(&s.store)
+	w.collectActorsAndSize(&s.store)
 	slices.Sort(w.actors)
 	w.actors = slices.Compact(w.actors)
-	w.head(s.kind, s.context)
-	w.store(s.kind, &s.store)
+	w.writeHeader(s.kind, s.context)
+	w.writeStore(s.kind, &s.store)
 	return w.b
 }
 
@@ -74,8 +74,8 @@ type writer struct {
 	size   int // an estimate for the store, so that b seldom has to grow
 }
 
-// survey notes the actors of all dots of a store, and its size.
-func (w *writer) survey(s *store) {
+// collectActorsAndSize notes the actors of all dots of a store, and its size.
+func (w *writer) collectActorsAndSize(s *store) {
 	w.size += 2 * countBytes
 	for _, t := range s.counter.totals {
 		w.noteDot(t.dot)
@@ -97,7 +97,7 @@ func (w *writer) survey(s *store) {
 	}
 	for i := range s.fields {
 		w.size += countBytes + len(s.fields[i].name) + 1
-		w.survey(&s.fields[i].store)
+		w.collectActorsAndSize(&s.fields[i].store)
 	}
 }
 
@@ -109,11 +109,11 @@ func (w *writer) noteDot(d vclock.Dot) {
 	}
 }
 
-// head writes all that comes before the store, and makes room for that.
-func (w *writer) head(k Kind, h vclock.History) {
+// writeHeader writes all that comes before the store, and makes room for that.
+func (w *writer) writeHeader(k Kind, h vclock.History) {
 	const headBytes = len(magic) + 2 + 2*countBytes
-	var room [128]byte
-	context := vclock.AppendHistory(room[:0], h)
+	var buf [128]byte
+	context := vclock.AppendHistory(buf[:0], h)
 	b := slices.Grow(w.b, headBytes+len(context)+8*len(w.actors)+w.size)
 	b = append(append(b, magic...), format, byte(k))
 	b = append(binary.AppendUvarint(b, uint64(len(context))), context...)
@@ -124,9 +124,9 @@ func (w *writer) head(k Kind, h vclock.History) {
 	w.b = b
 }
 
-func (w *writer) count(n int) { w.b = binary.AppendUvarint(w.b, uint64(n)) }
+func (w *writer) writeCount(n int) { w.b = binary.AppendUvarint(w.b, uint64(n)) }
 
-func (w *writer) dot(d vclock.Dot) {
+func (w *writer) writeDot(d vclock.Dot) {
 	i := 0
 	if len(w.actors) > 1 {
 		i, _ = slices.BinarySearch(w.actors, d.Actor)
@@ -134,54 +134,54 @@ func (w *writer) dot(d vclock.Dot) {
 	w.b = binary.BigEndian.AppendUint64(binary.AppendUvarint(w.b, uint64(i)), d.Stamp)
 }
 
-func (w *writer) request(r request) {
-	w.dot(r.dot)
+func (w *writer) writeRequest(r countedRequest) {
+	w.writeDot(r.dot)
 	w.b = binary.AppendVarint(w.b, r.delta)
-	w.text(r.id)
+	w.writeString(r.id)
 }
 
-func (w *writer) element(e element) {
-	w.text(e.name)
-	w.count(len(e.dots))
+func (w *writer) writeElement(e element) {
+	w.writeString(e.name)
+	w.writeCount(len(e.dots))
 	for _, d := range e.dots {
-		w.dot(vclock.Dot(d))
+		w.writeDot(vclock.Dot(d))
 	}
 }
 
-func (w *writer) text(s string) {
-	w.count(len(s))
+func (w *writer) writeString(s string) {
+	w.writeCount(len(s))
 	w.b = append(w.b, s...)
 }
 
-func (w *writer) store(k Kind, s *store) {
+func (w *writer) writeStore(k Kind, s *store) {
 	switch k {
 	case CounterKind:
-		w.count(len(s.counter.totals))
+		w.writeCount(len(s.counter.totals))
 		for _, t := range s.counter.totals {
-			w.dot(t.dot)
+			w.writeDot(t.dot)
 			w.b = binary.AppendVarint(w.b, t.n)
 		}
-		w.count(len(s.counter.requests))
+		w.writeCount(len(s.counter.requests))
 		for _, r := range s.counter.requests {
-			w.request(r)
+			w.writeRequest(r)
 		}
 	case SetKind:
-		w.count(len(s.set))
+		w.writeCount(len(s.set))
 		for _, e := range s.set {
-			w.element(e)
+			w.writeElement(e)
 		}
 	case RegisterKind:
-		w.count(len(s.register))
+		w.writeCount(len(s.register))
 		for _, v := range s.register {
-			w.dot(v.dot)
-			w.text(string(v.value))
+			w.writeDot(v.dot)
+			w.writeString(string(v.value))
 		}
 	case MapKind:
-		w.count(len(s.fields))
+		w.writeCount(len(s.fields))
 		for i := range s.fields {
-			w.text(s.fields[i].name)
+			w.writeString(s.fields[i].name)
 			w.b = append(w.b, byte(s.fields[i].kind))
-			w.store(s.fields[i].kind, &s.fields[i].store)
+			w.writeStore(s.fields[i].kind, &s.fields[i].store)
 		}
 	}
 }
@@ -191,10 +191,10 @@ func (w *writer) store(k Kind, s *store) {
 func Decode(b []byte) (State, error) {
 	r := reader{b: b}
 	var s State
-	s.kind, s.context = r.head()
-	s.store = r.store(s.kind)
+	s.kind, s.context = r.readHeader()
+	s.store = r.readStore(s.kind)
 	r.checkActors(s.context)
-	if err := r.end(); err != nil {
+	if err := r.finish(); err != nil {
 		return State{}, err
 	}
 	return s, nil
@@ -227,19 +227,19 @@ func (m *Mutation) Append(dst []byte) []byte {
 		dst = binary.AppendVarint(append(dst, formatTTL), int64(m.TTL))
 	}
 	w := writer{b: append(dst, format, byte(m.Kind), byte(m.Field.Kind))}
-	w.text(m.Field.Name)
+	w.writeString(m.Field.Name)
 	switch {
 	case m.Remove:
 		w.b = append(w.b, actionRemove)
-	case m.target() == CounterKind:
+	case m.targetKind() == CounterKind:
 		w.b = binary.AppendVarint(append(w.b, actionCount), m.Delta)
-		w.text(m.Request)
-	case m.target() == SetKind:
+		w.writeString(m.Request)
+	case m.targetKind() == SetKind:
 		w.b = append(w.b, actionChange)
 		for _, names := range [...][]string{m.Add, m.Drop} {
-			w.count(len(names))
+			w.writeCount(len(names))
 			for _, name := range names {
-				w.text(name)
+				w.writeString(name)
 			}
 		}
 	default:
@@ -267,27 +267,27 @@ func DecodeMutation(b []byte) (Mutation, error) {
 	}
 	m.Kind = Kind(r.byte())
 	m.Field.Kind = Kind(r.byte())
-	m.Field.Name = r.text()
+	m.Field.Name = r.readString()
 	if m.Kind != MapKind && m.Field.Kind != 0 {
 		r.fail("a field of what is not a map")
 	}
 	switch action := r.byte(); {
 	case action == actionRemove && m.Kind == MapKind:
 		m.Remove = true
-	case action == actionCount && m.target() == CounterKind:
-		m.Delta, m.Request = r.varint(), r.text()
-	case action == actionChange && m.target() == SetKind:
+	case action == actionCount && m.targetKind() == CounterKind:
+		m.Delta, m.Request = r.varint(), r.readString()
+	case action == actionChange && m.targetKind() == SetKind:
 		for _, names := range [...]*[]string{&m.Add, &m.Drop} {
-			for range r.count(1) {
-				*names = append(*names, r.text())
+			for range r.readCount(1) {
+				*names = append(*names, r.readString())
 			}
 		}
-	case action == actionAssign && m.target() == RegisterKind:
+	case action == actionAssign && m.targetKind() == RegisterKind:
 		m.Value = bytes.Clone(r.take(len(r.b) - r.off))
 	default:
 		r.fail("unknown action")
 	}
-	if err := r.end(); err != nil {
+	if err := r.finish(); err != nil {
 		return Mutation{}, err
 	}
 	if err := m.Check(); err != nil {

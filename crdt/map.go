@@ -39,12 +39,12 @@ func setField(fields []field, f field) []field {
 	return slices.Insert(out, i, f)
 }
 
-func joinFields(a []field, seenA seen, b []field, seenB seen) []field {
+func mergeFields(a []field, seenA mergeContext, b []field, seenB mergeContext) []field {
 	var j []field
 	for len(a) > 0 || len(b) > 0 {
 		var f field
 		var x, y store
-		switch order := compareFirst(len(a), len(b), func() int { return a[0].compare(&b[0]) }); {
+		switch order := compareListHeads(len(a), len(b), func() int { return a[0].compare(&b[0]) }); {
 		case order < 0:
 			f = a[0]
 			x = a[0].store
@@ -60,7 +60,7 @@ func joinFields(a []field, seenA seen, b []field, seenB seen) []field {
 			a = a[1:]
 			b = b[1:]
 		}
-		f.store = join(x, seenA, y, seenB)
+		f.store = mergeStores(x, seenA, y, seenB)
 		if !f.store.empty() {
 			j = append(j, f)
 		}

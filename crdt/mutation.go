@@ -31,8 +31,8 @@ type Mutation struct {
 	IfNone bool
 }
 
-// target is the kind of what changes.
-func (m *Mutation) target() Kind {
+// targetKind is the kind of what changes.
+func (m *Mutation) targetKind() Kind {
 	if m.Kind == MapKind {
 		return m.Field.Kind
 	}
@@ -128,11 +128,11 @@ func checkApply(kind Kind, context vclock.History, m *Mutation, d vclock.Dot) er
 // apply changes what m has for its target.
 func (s store) apply(m *Mutation, d vclock.Dot, ended func(vclock.Dot) bool) (store, error) {
 	var err error
-	switch m.target() {
+	switch m.targetKind() {
 	case CounterKind:
 		s.counter, err = s.counter.add(d, m.Delta, m.Request, ended)
 	case SetKind:
-		s.set = s.set.change(d, m.Add, m.Drop)
+		s.set = s.set.addAndRemove(d, m.Add, m.Drop)
 	case RegisterKind:
 		s.register = register{{d, m.Value}}
 	}

@@ -81,7 +81,7 @@ func (r *run) draw() Mutation {
 			return m
 		}
 	}
-	switch m.target() {
+	switch m.targetKind() {
 	case CounterKind:
 		m.Delta = r.Int64N(2001) - 1000
 		if r.kind == CounterKind && r.IntN(2) == 0 {
@@ -373,7 +373,7 @@ func TestOracle(t *testing.T) {
 func TestOracleSees(t *testing.T) {
 	require.ErrorContains(t, oracle(50, func(r *run) {
 		r.merge = func(a, b State) (State, error) {
-			return State{r.kind, a.context.Join(b.context), join(a.store, seen{}, b.store, seen{})}, nil
+			return State{r.kind, a.context.Join(b.context), mergeStores(a.store, mergeContext{}, b.store, mergeContext{})}, nil
 		}
 	}), "the history says")
 	for _, change := range []func(*run){

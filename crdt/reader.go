@@ -17,24 +17,24 @@ type reader struct {
 	b      []byte
 	off    int
 	err    error
-	actors []actor
+	actors []actorEntry
 	copied string // a copy of b, made for the first text, which all texts share
 }
 
-// An actor is an entry of a state's list of actors, with what has been read of its dots.
-type actor struct {
+// An actorEntry is an entry of a state's list of actors, with what has been read of its dots.
+type actorEntry struct {
 	id     uint64
 	dots   int
 	newest uint64 // the highest of their stamps
 }
 
-func (a *actor) note(stamp uint64) {
+func (a *actorEntry) recordDot(stamp uint64) {
 	a.dots++
 	a.newest = max(a.newest, stamp)
 }
 
-// head reads all of a state that comes before its store.
-func (r *reader) head() (kind Kind, context vclock.History) {
+// readHeader reads all of a state that comes before its store.
+func (r *reader) readHeader() (kind Kind, context vclock.History) {
 	if !Encoded(r.b) {
 		r.err = fmt.Errorf("%w: it does not begin as one", ErrMalformed)
 		return 0, context
@@ -69,36 +69,36 @@ func (r *reader) checkActors(context vclock.History) {
 	}
 }
 
-func (r *reader) store(k Kind) (s store) {
+func (r *reader) readStore(k Kind) (s store) {
 	switch k {
 	case CounterKind:
-		n := r.count(minDotBytes + 1)
-		s.counter.totals = make([]total, 0, n)
+		n := r.readCount(minDotBytes + 1)
+		s.counter.totals = make([]actorTotal, 0, n)
 		for range n {
-			s.counter.totals = append(s.counter.totals, total{r.dot(), r.varint()})
+			s.counter.totals = append(s.counter.totals, actorTotal{r.readDot(), r.varint()})
 		}
-		n = r.count(minRequestBytes)
-		s.counter.requests = make([]request, 0, n)
+		n = r.readCount(minRequestBytes)
+		s.counter.requests = make([]countedRequest, 0, n)
 		for range n {
-			d, delta, id := r.request()
-			s.counter.requests = append(s.counter.requests, request{d, r.lastText(len(id)), delta})
+			d, delta, id := r.readRequest()
+			s.counter.requests = append(s.counter.requests, countedRequest{d, r.lastBytesAsString(len(id)), delta})
 		}
-		ascending(r, s.counter.totals)
-		ascending(r, s.counter.requests)
+		checkDotOrder(r, s.counter.totals)
+		checkDotOrder(r, s.counter.requests)
 	case SetKind:
-		s.set = r.set()
+		s.set = r.readSet()
 	case RegisterKind:
-		n := r.count(minDotBytes + 1)
+		n := r.readCount(minDotBytes + 1)
 		s.register = make(register, 0, n)
 		for range n {
-			s.register = append(s.register, assigned{r.dot(), bytes.Clone(r.bytes())})
+			s.register = append(s.register, registerValue{r.readDot(), bytes.Clone(r.bytes())})
 		}
-		ascending(r, s.register)
+		checkDotOrder(r, s.register)
 	case MapKind:
-		n := r.count(minFieldBytes)
+		n := r.readCount(minFieldBytes)
 		s.fields = make([]field, 0, n)
 		for range n {
-			s.fields = append(s.fields, r.field())
+			s.fields = append(s.fields, r.readField())
 			if n := len(s.fields); n > 1 && s.fields[n-2].compare(&s.fields[n-1]) >= 0 {
 				r.fail("fields out of order")
 			}
@@ -107,19 +107,19 @@ func (r *reader) store(k Kind) (s store) {
 	return s
 }
 
-// request reads one request of a counter, and does not copy its id.
-func (r *reader) request() (d vclock.Dot, delta int64, id []byte) {
+// readRequest reads one request of a counter, and does not copy its id.
+func (r *reader) readRequest() (d vclock.Dot, delta int64, id []byte) {
 	// The usual request has numbers of one byte. A counter with many ids spends its time here.
 	const idAt = minDotBytes + 2
 	if b := r.b[r.off:]; len(b) > idAt && int(b[0]) < min(len(r.actors), 0x80) && b[minDotBytes] < 0x80 {
 		if size := int(b[idAt-1]); 0 < size && size <= min(MaxRequestBytes, len(b)-idAt) {
 			a, stamp := &r.actors[b[0]], binary.BigEndian.Uint64(b[1:])
-			a.note(stamp)
+			a.recordDot(stamp)
 			r.off += idAt + size
-			return vclock.Dot{Stamp: stamp, Actor: a.id}, signed(uint64(b[minDotBytes])), b[idAt : idAt+size]
+			return vclock.Dot{Stamp: stamp, Actor: a.id}, zigzagDecode(uint64(b[minDotBytes])), b[idAt : idAt+size]
 		}
 	}
-	d = r.dot()
+	d = r.readDot()
 	delta = r.varint()
 	id = r.bytes()
 	if len(id) == 0 || len(id) > MaxRequestBytes {
@@ -128,47 +128,47 @@ func (r *reader) request() (d vclock.Dot, delta int64, id []byte) {
 	return d, delta, id
 }
 
-func (r *reader) set() set {
-	n, starts := r.elements()
+func (r *reader) readSet() set {
+	n, starts := r.scanElements()
 	if r.err != nil || n == 0 {
 		return set{}
 	}
 	s := make(set, n)
-	firstDots := make([]mark, len(s)) // Most elements have one dot, and need no slice of their own.
+	firstDots := make([]elementDot, len(s)) // Most elements have one dot, and need no slice of their own.
 	r.off = starts[0]
 	for i := range s {
-		s[i] = element{r.text(), firstDots[i : i : i+1]}
+		s[i] = element{r.readString(), firstDots[i : i : i+1]}
 		for range r.uvarint() {
-			s[i].dots = append(s[i].dots, mark(r.dot()))
+			s[i].dots = append(s[i].dots, elementDot(r.readDot()))
 		}
 	}
 	return s
 }
 
-// runLength is how many elements of a set have one entry in its index.
-const runLength = 16
+// elementsPerRun is how many elements of a set have one entry in its index.
+const elementsPerRun = 16
 
-// elements checks the elements of a set. It gives their number, and where each run of runLength begins.
-func (r *reader) elements() (n int, starts []int) {
-	n = r.count(1 + 1 + minDotBytes)
-	starts = make([]int, 0, 1+n/runLength)
+// scanElements checks the elements of a set. It gives their number, and where each run of elementsPerRun begins.
+func (r *reader) scanElements() (n int, starts []int) {
+	n = r.readCount(1 + 1 + minDotBytes)
+	starts = make([]int, 0, 1+n/elementsPerRun)
 	var last []byte
-	for done := 0; done < n && r.err == nil; done += runLength {
+	for done := 0; done < n && r.err == nil; done += elementsPerRun {
 		starts = append(starts, r.off)
-		last = r.run(min(n-done, runLength), last)
+		last = r.scanRun(min(n-done, elementsPerRun), last)
 	}
 	return n, starts
 }
 
-// run checks n elements that follow the name previous, which is nil before the first of a set. It gives the last name.
-func (r *reader) run(n int, previous []byte) (last []byte) {
+// scanRun checks n elements that follow the name previous, which is nil before the first of a set. It gives the last name.
+func (r *reader) scanRun(n int, previous []byte) (last []byte) {
 	for {
-		n, previous = r.usualElements(n, previous)
+		n, previous = r.scanElementsFast(n, previous)
 		if n == 0 {
 			return previous
 		}
-		name := r.element()
-		if previous != nil && !before(previous, name) {
+		name := r.scanElement()
+		if previous != nil && !bytesLess(previous, name) {
 			r.fail("elements out of order")
 		}
 		n = n - 1
@@ -176,9 +176,9 @@ func (r *reader) run(n int, previous []byte) (last []byte) {
 	}
 }
 
-// usualElements checks up to n elements, for as long as they follow the name previous in order and have one dot and numbers
+// scanElementsFast checks up to n elements, for as long as they follow the name previous in order and have one dot and numbers
 // of one byte. It gives how many are left, and the last name. Large sets spend their time here.
-func (r *reader) usualElements(n int, previous []byte) (left int, last []byte) {
+func (r *reader) scanElementsFast(n int, previous []byte) (left int, last []byte) {
 	b := r.b[r.off:]
 	actors := r.actors[:min(len(r.actors), 0x80)]
 	for ; n > 0 && len(b) > 0; n-- {
@@ -189,10 +189,10 @@ func (r *reader) usualElements(n int, previous []byte) (left int, last []byte) {
 		}
 		name := b[1 : 1+size]
 		rest := (*[1 + minDotBytes]byte)(b[1+size : end])
-		if rest[0] != 1 || int(rest[1]) >= len(actors) || !before(previous, name) {
+		if rest[0] != 1 || int(rest[1]) >= len(actors) || !bytesLess(previous, name) {
 			break
 		}
-		actors[rest[1]].note(binary.BigEndian.Uint64(rest[2:]))
+		actors[rest[1]].recordDot(binary.BigEndian.Uint64(rest[2:]))
 		b = b[end:]
 		previous = name
 	}
@@ -200,8 +200,8 @@ func (r *reader) usualElements(n int, previous []byte) (left int, last []byte) {
 	return n, previous
 }
 
-// before reports whether a is below b. For short names it is quicker than a call of bytes.Compare.
-func before(a, b []byte) bool {
+// bytesLess reports whether a is below b. For short names it is quicker than a call of bytes.Compare.
+func bytesLess(a, b []byte) bool {
 	for len(a) >= 8 && len(b) >= 8 {
 		if x, y := binary.BigEndian.Uint64(a), binary.BigEndian.Uint64(b); x != y {
 			return x < y
@@ -212,19 +212,19 @@ func before(a, b []byte) bool {
 	return string(a) < string(b)
 }
 
-// element checks any element, and gives its name.
-func (r *reader) element() (name []byte) {
+// scanElement checks any element, and gives its name.
+func (r *reader) scanElement() (name []byte) {
 	name = r.bytes()
 	if len(name) > MaxNameBytes {
 		r.fail("a name that is too long")
 	}
-	dots := r.count(minDotBytes)
+	dots := r.readCount(minDotBytes)
 	if dots == 0 {
 		r.fail("an element without a dot")
 	}
 	var previous vclock.Dot
 	for i := range dots {
-		d := r.dot()
+		d := r.readDot()
 		if i > 0 && !previous.Less(d) {
 			r.fail("dots out of order")
 		}
@@ -233,29 +233,29 @@ func (r *reader) element() (name []byte) {
 	return name
 }
 
-func (r *reader) field() field {
-	f := field{name: r.name(), kind: Kind(r.byte())}
+func (r *reader) readField() field {
+	f := field{name: r.readFieldName(), kind: Kind(r.byte())}
 	if f.kind != CounterKind && f.kind != SetKind && f.kind != RegisterKind {
 		r.fail("unknown kind of a field")
 	}
-	f.store = r.store(f.kind)
+	f.store = r.readStore(f.kind)
 	if f.store.empty() {
 		r.fail("an empty field")
 	}
 	return f
 }
 
-// ascending wants items in strictly ascending order of dots.
-func ascending[T item[T]](r *reader, items []T) {
+// checkDotOrder wants items in strictly ascending order of dots.
+func checkDotOrder[T dottedItem[T]](r *reader, items []T) {
 	for i := 1; i < len(items); i++ {
-		if !items[i-1].at().Less(items[i].at()) {
+		if !items[i-1].itemDot().Less(items[i].itemDot()) {
 			r.fail("dots out of order")
 		}
 	}
 }
 
 func (r *reader) readActors() {
-	r.actors = make([]actor, r.count(8))
+	r.actors = make([]actorEntry, r.readCount(8))
 	for i := range r.actors {
 		r.actors[i].id = binary.BigEndian.Uint64(r.take(8)) // count has seen that they are there.
 		if i > 0 && r.actors[i].id <= r.actors[i-1].id {
@@ -265,7 +265,7 @@ func (r *reader) readActors() {
 	}
 }
 
-func (r *reader) dot() vclock.Dot {
+func (r *reader) readDot() vclock.Dot {
 	i := r.uvarint()
 	switch {
 	case len(r.b)-r.off < 8:
@@ -278,13 +278,13 @@ func (r *reader) dot() vclock.Dot {
 	}
 	stamp := binary.BigEndian.Uint64(r.b[r.off:])
 	r.off += 8
-	r.actors[i].note(stamp)
+	r.actors[i].recordDot(stamp)
 	return vclock.Dot{Stamp: stamp, Actor: r.actors[i].id}
 }
 
-// name reads the name of a field.
-func (r *reader) name() string {
-	s := r.text()
+// readFieldName reads the name of a field.
+func (r *reader) readFieldName() string {
+	s := r.readString()
 	if len(s) > MaxNameBytes {
 		r.fail("a name that is too long")
 	}
@@ -303,10 +303,10 @@ func (r *reader) bytes() []byte {
 	return r.b[start:r.off:r.off]
 }
 
-func (r *reader) text() string { return r.lastText(len(r.bytes())) }
+func (r *reader) readString() string { return r.lastBytesAsString(len(r.bytes())) }
 
-// lastText gives the n bytes that were read last as a string.
-func (r *reader) lastText(n int) string {
+// lastBytesAsString gives the n bytes that were read last as a string.
+func (r *reader) lastBytesAsString(n int) string {
 	if n == 0 {
 		return ""
 	}
@@ -323,8 +323,8 @@ func (r *reader) byte() byte {
 	return 0
 }
 
-// count reads the number of things to follow, each of at least size bytes.
-func (r *reader) count(size int) int {
+// readCount reads the number of things to follow, each of at least size bytes.
+func (r *reader) readCount(size int) int {
 	n := r.uvarint()
 	left := uint64(len(r.b) - r.off)
 	if n > left || n*uint64(size) > left { // The first test keeps the product from overflowing.
@@ -353,10 +353,10 @@ func (r *reader) uvarint() uint64 {
 	return v
 }
 
-func (r *reader) varint() int64 { return signed(r.uvarint()) }
+func (r *reader) varint() int64 { return zigzagDecode(r.uvarint()) }
 
-// signed undoes the zigzag encoding of a varint.
-func signed(u uint64) int64 { return int64(u>>1) ^ -int64(u&1) }
+// zigzagDecode undoes the zigzag encoding of a varint.
+func zigzagDecode(u uint64) int64 { return int64(u>>1) ^ -int64(u&1) }
 
 // take returns the next n bytes.
 func (r *reader) take(n int) []byte {
@@ -372,8 +372,8 @@ func (r *reader) take(n int) []byte {
 	return b
 }
 
-// end refuses trailing bytes, and gives the first error.
-func (r *reader) end() error {
+// finish refuses trailing bytes, and gives the first error.
+func (r *reader) finish() error {
 	if r.err == nil && r.off != len(r.b) {
 		r.fail("trailing bytes")
 	}

@@ -8,15 +8,15 @@ import (
 
 // A register is what was assigned and not seen by a later assignment: one value,
 // unless there were concurrent ones.
-type register []assigned
+type register []registerValue
 
-type assigned struct {
+type registerValue struct {
 	dot   vclock.Dot
 	value []byte
 }
 
-func (a assigned) at() vclock.Dot         { return a.dot }
-func (a assigned) compare(b assigned) int { return bytes.Compare(a.value, b.value) }
+func (a registerValue) itemDot() vclock.Dot         { return a.dot }
+func (a registerValue) compare(b registerValue) int { return bytes.Compare(a.value, b.value) }
 
 // Values are those of a register that were assigned concurrently, the one with the
 // highest stamp first; none for one that was never assigned. They must not be modified.

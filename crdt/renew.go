@@ -12,8 +12,8 @@ import (
 // A later mutation of the same actor may stand in for m: it has added to the same counter, or added the same element.
 // Its total or element gets the dot d too. found reports whether anything has had one of the old dots.
 func (s State) Renew(m Mutation, old []vclock.Dot, d vclock.Dot) (next State, found bool) {
-	r := renewal{m: m, old: slices.SortedFunc(slices.Values(old), vclock.Dot.Compare)}
-	next = State{s.kind, s.context.Add(d), r.store(s.store, Field{}, d)}
+	r := dotRenewal{m: m, old: slices.SortedFunc(slices.Values(old), vclock.Dot.Compare)}
+	next = State{s.kind, s.context.Add(d), r.renewStore(s.store, Field{}, d)}
 	return next, r.found
 }
 
@@ -33,7 +33,7 @@ func (s State) AddedByBallots(h vclock.History) (m Mutation, dots []vclock.Dot) 
 		}
 	}
 	for _, e := range s.store.set {
-		if newest := e.dots[len(e.dots)-1].at(); isNew(newest) {
+		if newest := e.dots[len(e.dots)-1].itemDot(); isNew(newest) {
 			m.Add = append(m.Add, e.name)
 			dots = append(dots, newest)
 		}
@@ -42,44 +42,44 @@ func (s State) AddedByBallots(h vclock.History) (m Mutation, dots []vclock.Dot) 
 	return m, slices.Compact(dots)
 }
 
-type renewal struct {
+type dotRenewal struct {
 	m     Mutation
 	old   []vclock.Dot // ascending
 	found bool
 }
 
-// store renews the store of a field, or with the zero Field that of the whole value.
-func (r *renewal) store(s store, of Field, d vclock.Dot) store {
-	changed := of == r.m.Field && !r.m.Remove
-	s.counter.totals = renew(r, s.counter.totals, changed, func(t total) total { return total{d, t.n} })
-	s.counter.requests = renew(r, s.counter.requests, false, func(q request) request { return request{d, q.id, q.delta} })
-	s.register = renew(r, s.register, false, func(a assigned) assigned { return assigned{d, a.value} })
+// renewStore renews the store of a field, or with the zero Field that of the whole value.
+func (r *dotRenewal) renewStore(s store, target Field, d vclock.Dot) store {
+	changed := target == r.m.Field && !r.m.Remove
+	s.counter.totals = renewItemDot(r, s.counter.totals, changed, func(t actorTotal) actorTotal { return actorTotal{d, t.n} })
+	s.counter.requests = renewItemDot(r, s.counter.requests, false, func(q countedRequest) countedRequest { return countedRequest{d, q.id, q.delta} })
+	s.register = renewItemDot(r, s.register, false, func(a registerValue) registerValue { return registerValue{d, a.value} })
 
 	added := slices.Sorted(slices.Values(r.m.Add))
 	s.set = slices.Clone(s.set)
 	for i, e := range s.set {
 		_, wasAdded := slices.BinarySearch(added, e.name)
-		s.set[i].dots = renew(r, e.dots, changed && wasAdded, func(mark) mark { return mark(d) })
+		s.set[i].dots = renewItemDot(r, e.dots, changed && wasAdded, func(elementDot) elementDot { return elementDot(d) })
 	}
 
 	s.fields = slices.Clone(s.fields)
 	for i, f := range s.fields {
-		s.fields[i].store = r.store(f.store, Field{Name: f.name, Kind: f.kind}, d)
+		s.fields[i].store = r.renewStore(f.store, Field{Name: f.name, Kind: f.kind}, d)
 	}
 	return s
 }
 
-// renew replaces the item that has one of the old dots. If there is none and orLater is set, it replaces a later
+// renewItemDot replaces the item that has one of the old dots. If there is none and orLater is set, it replaces a later
 // one of the same actor.
-func renew[T item[T]](r *renewal, items []T, orLater bool, renewed func(T) T) []T {
+func renewItemDot[T dottedItem[T]](r *dotRenewal, items []T, orLater bool, renewed func(T) T) []T {
 	i := slices.IndexFunc(items, func(it T) bool {
-		_, isOld := slices.BinarySearchFunc(r.old, it.at(), vclock.Dot.Compare)
+		_, isOld := slices.BinarySearchFunc(r.old, it.itemDot(), vclock.Dot.Compare)
 		return isOld
 	})
 	r.found = r.found || i >= 0
 	if i < 0 && orLater {
 		first := r.old[0]
-		i = slices.IndexFunc(items, func(it T) bool { return it.at().Actor == first.Actor && first.Less(it.at()) })
+		i = slices.IndexFunc(items, func(it T) bool { return it.itemDot().Actor == first.Actor && first.Less(it.itemDot()) })
 	}
 	if i < 0 {
 		return items

@@ -17,23 +17,23 @@ type set []element
 
 type element struct {
 	name string
-	dots []mark
+	dots []elementDot
 }
 
-// A mark is an item without content.
-type mark vclock.Dot
+// A elementDot is an item without content.
+type elementDot vclock.Dot
 
-func (m mark) at() vclock.Dot   { return vclock.Dot(m) }
-func (m mark) compare(mark) int { return 0 }
+func (m elementDot) itemDot() vclock.Dot    { return vclock.Dot(m) }
+func (m elementDot) compare(elementDot) int { return 0 }
 
 // find gives the place of an element, and whether it is there.
 func (s set) find(name string) (int, bool) {
 	return slices.BinarySearchFunc(s, name, func(e element, name string) int { return strings.Compare(e.name, name) })
 }
 
-// change removes elements, as far as they were seen, and adds others under dot d.
-func (s set) change(d vclock.Dot, add, remove []string) set {
-	changes := changesOf(d, add, remove)
+// addAndRemove removes elements, as far as they were seen, and adds others under dot d.
+func (s set) addAndRemove(d vclock.Dot, add, remove []string) set {
+	changes := sortedSetChanges(d, add, remove)
 	out := make(set, 0, len(s)+len(add))
 	for _, e := range changes {
 		i, found := s.find(e.name)
@@ -49,10 +49,10 @@ func (s set) change(d vclock.Dot, add, remove []string) set {
 	return append(out, s...)
 }
 
-// changesOf lists the elements that a change names, in their order and each once. Those that it only removes have no dot.
-func changesOf(d vclock.Dot, add, remove []string) []element {
+// sortedSetChanges lists the elements that a change names, in their order and each once. Those that it only removes have no dot.
+func sortedSetChanges(d vclock.Dot, add, remove []string) []element {
 	changes := make([]element, 0, len(add)+len(remove))
-	dots := []mark{mark(d)}
+	dots := []elementDot{elementDot(d)}
 	for _, name := range add {
 		changes = append(changes, element{name, dots})
 	}
@@ -65,12 +65,12 @@ func changesOf(d vclock.Dot, add, remove []string) []element {
 	return slices.CompactFunc(changes, func(x, y element) bool { return x.name == y.name })
 }
 
-func joinSets(a set, seenA seen, b set, seenB seen) set {
+func mergeSets(a set, seenA mergeContext, b set, seenB mergeContext) set {
 	var j set
 	for len(a) > 0 || len(b) > 0 {
 		var e element
-		var x, y []mark
-		switch order := compareFirst(len(a), len(b), func() int { return strings.Compare(a[0].name, b[0].name) }); {
+		var x, y []elementDot
+		switch order := compareListHeads(len(a), len(b), func() int { return strings.Compare(a[0].name, b[0].name) }); {
 		case order < 0:
 			e.name = a[0].name
 			x = a[0].dots
@@ -86,7 +86,7 @@ func joinSets(a set, seenA seen, b set, seenB seen) set {
 			a = a[1:]
 			b = b[1:]
 		}
-		e.dots = joinItems(x, seenA, y, seenB)
+		e.dots = mergeItems(x, seenA, y, seenB)
 		if len(e.dots) > 0 {
 			j = append(j, e)
 		}
@@ -94,13 +94,13 @@ func joinSets(a set, seenA seen, b set, seenB seen) set {
 	return j
 }
 
-// compareFirst says of which of two lists the first comes next: of both for 0. compare
+// compareListHeads says of which of two lists the first comes next: of both for 0. compare
 // is asked when neither is empty.
-func compareFirst(a, b int, compare func() int) int {
+func compareListHeads(lenA, lenB int, compare func() int) int {
 	switch {
-	case b == 0:
+	case lenB == 0:
 		return -1
-	case a == 0:
+	case lenA == 0:
 		return 1
 	}
 	return compare()

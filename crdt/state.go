@@ -94,7 +94,7 @@ func (s State) merge(t State, siblings bool) (State, error) {
 	case s.kind != t.kind:
 		return State{}, fmt.Errorf("%w: a %v and a %v", ErrKind, s.kind, t.kind)
 	}
-	return State{s.kind, s.context.Join(t.context), join(s.store, seen{s.context, siblings}, t.store, seen{t.context, siblings})}, nil
+	return State{s.kind, s.context.Join(t.context), mergeStores(s.store, mergeContext{s.context, siblings}, t.store, mergeContext{t.context, siblings})}, nil
 }
 
 // See returns s with a context that has seen h as well: what other states have of that
@@ -104,20 +104,20 @@ func (s State) See(h vclock.History) State {
 	return s
 }
 
-// seen is the context of one side of a merge.
-type seen struct {
+// mergeContext is the context of one side of a merge.
+type mergeContext struct {
 	vclock.History
 	// lostBallots says that the ballots in it need not be ancestors of the other side's.
 	lostBallots bool
 }
 
-// join merges two stores of one kind.
-func join(a store, seenA seen, b store, seenB seen) store {
+// mergeStores merges two stores of one kind.
+func mergeStores(a store, seenA mergeContext, b store, seenB mergeContext) store {
 	return store{
-		counter:  joinCounters(a.counter, seenA, b.counter, seenB),
-		set:      joinSets(a.set, seenA, b.set, seenB),
-		register: joinItems(a.register, seenA, b.register, seenB),
-		fields:   joinFields(a.fields, seenA, b.fields, seenB),
+		counter:  mergeCounters(a.counter, seenA, b.counter, seenB),
+		set:      mergeSets(a.set, seenA, b.set, seenB),
+		register: mergeItems(a.register, seenA, b.register, seenB),
+		fields:   mergeFields(a.fields, seenA, b.fields, seenB),
 	}
 }
 
@@ -126,36 +126,36 @@ func (s *store) empty() bool {
 	return len(s.counter.totals) == 0 && len(s.counter.requests) == 0 && len(s.set) == 0 && len(s.register) == 0 && len(s.fields) == 0
 }
 
-// An item is what one mutation left. A dot names one mutation; where two items of
+// An dottedItem is what one mutation left. A dot names one mutation; where two items of
 // a dot differ all the same, the greater content stays, so that even then all replicas
 // agree.
-type item[T any] interface {
-	at() vclock.Dot
+type dottedItem[T any] interface {
+	itemDot() vclock.Dot
 	compare(T) int // by content, of items with the same dot
 }
 
-// joinItems merges two lists in ascending order of dots.
-func joinItems[T item[T]](a []T, seenA seen, b []T, seenB seen) []T {
-	j, lostA, lostB := joinByDots(a, seenA, b, seenB)
-	return insertAll(j, ofLaterBallot(lostA, seenA, lostB, seenB))
+// mergeItems merges two lists in ascending order of dots.
+func mergeItems[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
+	j, lostA, lostB := mergeByDots(a, seenA, b, seenB)
+	return insertAll(j, itemsOfLaterBallot(lostA, seenA, lostB, seenB))
 }
 
-// joinByDots keeps the items that both sides have, or that one has not seen. It also gives the items of ballots
+// mergeByDots keeps the items that both sides have, or that one has not seen. It also gives the items of ballots
 // that the other side has seen and lacks.
-func joinByDots[T item[T]](a []T, seenA seen, b []T, seenB seen) (j, lostA, lostB []T) {
+func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) (j, lostA, lostB []T) {
 	for len(a) > 0 || len(b) > 0 {
 		switch {
-		case len(b) == 0 || (len(a) > 0 && a[0].at().Less(b[0].at())):
-			if !seenB.Contains(a[0].at()) {
+		case len(b) == 0 || (len(a) > 0 && a[0].itemDot().Less(b[0].itemDot())):
+			if !seenB.Contains(a[0].itemDot()) {
 				j = append(j, a[0])
-			} else if a[0].at().Strong() {
+			} else if a[0].itemDot().Strong() {
 				lostA = append(lostA, a[0])
 			}
 			a = a[1:]
-		case len(a) == 0 || b[0].at().Less(a[0].at()):
-			if !seenA.Contains(b[0].at()) {
+		case len(a) == 0 || b[0].itemDot().Less(a[0].itemDot()):
+			if !seenA.Contains(b[0].itemDot()) {
 				j = append(j, b[0])
-			} else if b[0].at().Strong() {
+			} else if b[0].itemDot().Strong() {
 				lostB = append(lostB, b[0])
 			}
 			b = b[1:]
@@ -172,23 +172,23 @@ func joinByDots[T item[T]](a []T, seenA seen, b []T, seenB seen) (j, lostA, lost
 	return j, lostA, lostB
 }
 
-// ofLaterBallot gives the items that stay although the other side has seen them.
+// itemsOfLaterBallot gives the items that stay although the other side has seen them.
 //
 // All ballots share one actor, but a ballot that loses is no ancestor of the later ones. A change at a low
 // level may have taken it in all the same. Each side then seems to have replaced the other's item, and nothing
 // would be left. Mutations in sequence never lead to that, and the later ballot has seen all that was chosen.
-func ofLaterBallot[T item[T]](a []T, seenA seen, b []T, seenB seen) []T {
+func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
 	if !seenA.lostBallots || len(a) == 0 || len(b) == 0 {
 		return nil
 	}
-	if cmp.Or(cmp.Compare(lastBallot(seenA), lastBallot(seenB)), a[len(a)-1].at().Compare(b[len(b)-1].at())) > 0 {
+	if cmp.Or(cmp.Compare(lastBallot(seenA), lastBallot(seenB)), a[len(a)-1].itemDot().Compare(b[len(b)-1].itemDot())) > 0 {
 		return a
 	}
 	return b
 }
 
 // lastBallot is the stamp up to which a context has seen ballots.
-func lastBallot(s seen) uint64 {
+func lastBallot(s mergeContext) uint64 {
 	for _, d := range s.V {
 		if d.Strong() {
 			return d.Stamp
@@ -198,26 +198,26 @@ func lastBallot(s seen) uint64 {
 }
 
 // insertAll returns items with more at their places.
-func insertAll[T item[T]](items, more []T) []T {
+func insertAll[T dottedItem[T]](items, more []T) []T {
 	if len(more) == 0 {
 		return items
 	}
 	all := slices.Concat(items, more)
-	slices.SortFunc(all, func(a, b T) int { return a.at().Compare(b.at()) })
+	slices.SortFunc(all, func(a, b T) int { return a.itemDot().Compare(b.itemDot()) })
 	return all
 }
 
 // insert returns items with i at its place.
-func insert[T item[T]](items []T, i T) []T {
-	n := placeOf(items, i.at())
+func insert[T dottedItem[T]](items []T, i T) []T {
+	n := insertionIndex(items, i.itemDot())
 	out := make([]T, 0, len(items)+1)
 	return append(append(append(out, items[:n]...), i), items[n:]...)
 }
 
-// placeOf gives the place for an item with the dot d, which is mostly the last.
-func placeOf[T item[T]](items []T, d vclock.Dot) int {
+// insertionIndex gives the place for an item with the dot d, which is mostly the last.
+func insertionIndex[T dottedItem[T]](items []T, d vclock.Dot) int {
 	n := len(items)
-	for n > 0 && d.Less(items[n-1].at()) {
+	for n > 0 && d.Less(items[n-1].itemDot()) {
 		n--
 	}
 	return n

@@ -24,8 +24,8 @@ const keyRecordHead = 2 + 4 + recordHead // key length, value length, record
 // Size is what the record takes in a batch.
 func (r *KeyRecord) Size() int { return keyRecordHead + len(r.Key) + len(r.Value) }
 
-// sizeOf is the Size of all records together.
-func sizeOf(records []KeyRecord) (size int) {
+// totalSize is the Size of all records together.
+func totalSize(records []KeyRecord) (size int) {
 	for i := range records {
 		size += records[i].Size()
 	}

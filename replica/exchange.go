@@ -262,8 +262,8 @@ func (r *KeyRecord) Version() Version {
 //
 //	key length 2 | key | flags 1 | stamp 8 | actor 8 | deadline 8 | causal: the set's encoding
 func (r *KeyRecord) Digest() merkle.Digest {
-	var room [256]byte
-	b := binary.LittleEndian.AppendUint16(room[:0], uint16(len(r.Key)))
+	var buf [256]byte
+	b := binary.LittleEndian.AppendUint16(buf[:0], uint16(len(r.Key)))
 	head := r.Record
 	head.Deadline = vclock.Expiry(head.Deadline)
 	b = appendRecordHead(append(b, r.Key...), head)

@@ -9,14 +9,14 @@ import (
 
 // Pace of a handoff.
 const (
-	// firstCredit is what is sent to a target before it has granted any.
-	firstCredit = 64 << 10
-	// retryHandoff is the wait after a first failure; it doubles up to retryHandoffMost.
-	retryHandoff     = 200 * time.Millisecond
-	retryHandoffMost = 5 * time.Second
-	// marksEvery is the minimum interval between mark messages to one target, since new
+	// initialCredit is what is sent to a target before it has granted any.
+	initialCredit = 64 << 10
+	// handoffRetryDelay is the wait after a first failure; it doubles up to maxHandoffRetryDelay.
+	handoffRetryDelay    = 200 * time.Millisecond
+	maxHandoffRetryDelay = 5 * time.Second
+	// markInterval is the minimum interval between mark messages to one target, since new
 	// writes may set the same marks continually.
-	marksEvery = time.Second
+	markInterval = time.Second
 )
 
 // A Handoff decides which hints this node may keep and when they are sent: batch
@@ -50,7 +50,7 @@ func NewHandoff(limit int64) *Handoff {
 func (h *Handoff) target(uid uint64) *handoffTarget {
 	t := h.targets[uid]
 	if t == nil {
-		t = &handoffTarget{credit: firstCredit}
+		t = &handoffTarget{credit: initialCredit}
 		h.targets[uid] = t
 	}
 	return t
@@ -92,10 +92,10 @@ func (h *Handoff) Targets() []uint64 {
 	return out
 }
 
-// next is when the target's next batch is due, if there is anything for one.
-func (t *handoffTarget) next() (at time.Time, ok bool) {
+// nextDue is when the target's next batch is due, if there is anything for one.
+func (t *handoffTarget) nextDue() (at time.Time, ok bool) {
 	if t.hints == 0 {
-		return later(t.due, t.marksDue), t.marks > 0
+		return laterTime(t.due, t.marksDue), t.marks > 0
 	}
 	return t.due, true
 }
@@ -107,7 +107,7 @@ func (h *Handoff) Due(now time.Time, alive func(target uint64) bool) (target uin
 	var since time.Time
 	for _, uid := range slices.Sorted(maps.Keys(h.targets)) {
 		t := h.targets[uid]
-		at, some := t.next()
+		at, some := t.nextDue()
 		if t.busy || !some || now.Before(at) || (best != nil && !at.Before(since)) || !alive(uid) {
 			continue
 		}
@@ -120,7 +120,7 @@ func (h *Handoff) Due(now time.Time, alive func(target uint64) bool) (target uin
 	}
 	best.busy = true
 	if best.marks > 0 && !now.Before(best.marksDue) {
-		best.marksDue = now.Add(marksEvery)
+		best.marksDue = now.Add(markInterval)
 		return target, 0, true
 	}
 	return target, max(best.credit, 1), true
@@ -142,8 +142,8 @@ func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {
 func (h *Handoff) Failed(now time.Time, target uint64) {
 	t := h.target(target)
 	t.busy = false
-	t.credit = firstCredit
-	t.due = now.Add(min(retryHandoff<<min(t.failures, 10), retryHandoffMost))
+	t.credit = initialCredit
+	t.due = now.Add(min(handoffRetryDelay<<min(t.failures, 10), maxHandoffRetryDelay))
 	t.marksDue = now
 	t.failures++
 }
@@ -152,7 +152,7 @@ func (h *Handoff) Failed(now time.Time, target uint64) {
 // to be sent. A target that comes back to life is due at once.
 func (h *Handoff) Next() (at time.Time, ok bool) {
 	for _, t := range h.targets {
-		if due, some := t.next(); !t.busy && some && (!ok || due.Before(at)) {
+		if due, some := t.nextDue(); !t.busy && some && (!ok || due.Before(at)) {
 			at = due
 			ok = true
 		}

@@ -19,16 +19,16 @@ type Horizon struct{ Promised, Recorded uint64 }
 // Forgotten returns a record that, joined with own, removes the values that a complete
 // owner has purged. there is that owner's record; values of own at or below the horizon
 // survive only if there has them too. It reports false if nothing needs removing.
-func Forgotten(own, there Record, horizon vclock.Dot) (Record, bool, error) {
-	joined, err := Join(own, there)
+func Forgotten(own, remote Record, horizon vclock.Dot) (Record, bool, error) {
+	merged, err := Join(own, remote)
 	if err != nil {
 		return Record{}, false, err
 	}
-	all, err := joined.Set()
+	all, err := merged.Set()
 	if err != nil {
 		return Record{}, false, err
 	}
-	theirs, err := there.Set()
+	theirs, err := remote.Set()
 	if err != nil {
 		return Record{}, false, err
 	}
@@ -48,7 +48,7 @@ func Forgotten(own, there Record, horizon vclock.Dot) (Record, bool, error) {
 
 // Heals reports whether whole complete owners, out of n, together hold every write that
 // a majority W acknowledged. That takes N-W+1 of them.
-func Heals(n, whole int) bool { return whole >= n-n/2 }
+func Heals(n, complete int) bool { return complete >= n-n/2 }
 
 // A Source says how a record comes to an owner.
 type Source uint8

@@ -60,7 +60,7 @@ func (q *ManyRequest) AppendRead(dst []byte) []byte {
 
 // AppendWrite encodes a request to write.
 func (q *ManyRequest) AppendWrite(dst []byte) []byte {
-	dst = q.appendHead(slices.Grow(dst, manyHead+sizeOf(q.Records)))
+	dst = q.appendHead(slices.Grow(dst, manyHead+totalSize(q.Records)))
 	for i := range q.Records {
 		dst = appendKeyRecord(dst, &q.Records[i])
 	}
@@ -254,7 +254,7 @@ type ScanReply struct {
 
 // Append encodes the page.
 func (p *ScanReply) Append(dst []byte) []byte {
-	dst = p.AppendHead(slices.Grow(dst, replyHead+5+len(p.Last)+sizeOf(p.Records)))
+	dst = p.AppendHead(slices.Grow(dst, replyHead+5+len(p.Last)+totalSize(p.Records)))
 	more := byte(0)
 	if p.More {
 		more = 1

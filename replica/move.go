@@ -44,20 +44,20 @@ const (
 
 // Append encodes the message.
 func (q *Pull) Append(dst []byte) []byte {
-	dst = append(appendWords(dst, q.To, q.Epoch, q.Stamp, q.Lo, q.Hi, q.Above, q.Promise, q.Bytes, q.Largest), q.Have...)
+	dst = append(appendUint64s(dst, q.To, q.Epoch, q.Stamp, q.Lo, q.Hi, q.Above, q.Promise, q.Bytes, q.Largest), q.Have...)
 	if q.Blocks {
-		dst = appendWords(dst, blocksToken, blocksFormat)
+		dst = appendUint64s(dst, blocksToken, blocksFormat)
 	}
 	return dst
 }
 
 // DecodePull decodes what Append made. Have aliases b.
 func DecodePull(b []byte) (Pull, error) {
-	if len(b) < pullHead || (len(b)-pullHead)%haveSize != 0 || word(b, 3) > word(b, 4) {
+	if len(b) < pullHead || (len(b)-pullHead)%haveSize != 0 || uint64At(b, 3) > uint64At(b, 4) {
 		return Pull{}, ErrMalformed
 	}
-	q := Pull{word(b, 0), word(b, 1), word(b, 2), word(b, 3), word(b, 4), word(b, 5), word(b, 6), word(b, 7), word(b, 8), b[pullHead:], false}
-	if n := len(q.Have) - haveSize; n >= 0 && word(q.Have[n:], 0) == blocksToken && word(q.Have[n:], 1) == blocksFormat {
+	q := Pull{uint64At(b, 0), uint64At(b, 1), uint64At(b, 2), uint64At(b, 3), uint64At(b, 4), uint64At(b, 5), uint64At(b, 6), uint64At(b, 7), uint64At(b, 8), b[pullHead:], false}
+	if n := len(q.Have) - haveSize; n >= 0 && uint64At(q.Have[n:], 0) == blocksToken && uint64At(q.Have[n:], 1) == blocksFormat {
 		q.Have = q.Have[:n]
 		q.Blocks = true
 	}
@@ -66,28 +66,28 @@ func DecodePull(b []byte) (Pull, error) {
 
 // AppendHave adds a record to Pull.Have.
 func AppendHave(dst []byte, token uint64, r *KeyRecord) []byte {
-	return appendWords(dst, token, r.sum())
+	return appendUint64s(dst, token, r.fingerprint())
 }
 
 // Has reports whether the asker has a record. Tokens must ascend from call to call, since what
 // lies before them is taken off Have.
 func (q *Pull) Has(token uint64, r *KeyRecord) bool {
-	for len(q.Have) > 0 && word(q.Have, 0) < token {
+	for len(q.Have) > 0 && uint64At(q.Have, 0) < token {
 		q.Have = q.Have[haveSize:]
 	}
-	for b := q.Have; len(b) > 0 && word(b, 0) == token; b = b[haveSize:] {
-		if word(b, 1) == r.sum() {
+	for b := q.Have; len(b) > 0 && uint64At(b, 0) == token; b = b[haveSize:] {
+		if uint64At(b, 1) == r.fingerprint() {
 			return true
 		}
 	}
 	return false
 }
 
-// sum tells the records of one token apart. A plain one is named by its dot, and actors are random.
-func (r *KeyRecord) sum() uint64 {
+// fingerprint tells the records of one token apart. A plain one is named by its dot, and actors are random.
+func (r *KeyRecord) fingerprint() uint64 {
 	if r.Causal {
 		d := r.Digest()
-		return word(d[:], 0)
+		return uint64At(d[:], 0)
 	}
 	return r.Dot.Stamp + r.Dot.Actor
 }
@@ -112,14 +112,16 @@ type Pulled struct {
 
 // AppendHead encodes all but the records, of which count follow.
 func (p *Pulled) AppendHead(dst []byte, count int) []byte {
-	return appendWords(p.Reply.AppendHead(dst), p.End, p.Horizon.Promised, p.Horizon.Recorded, uint64(p.Pause), uint64(count))
+	return appendUint64s(p.Reply.AppendHead(dst), p.End, p.Horizon.Promised, p.Horizon.Recorded, uint64(p.Pause), uint64(count))
 }
 
 // AppendPulled encodes one record of a Pulled.
 func AppendPulled(dst []byte, r *KeyRecord) []byte { return appendKeyRecord(dst, r) }
 
 // AppendBlocksHead encodes what stands between the records and Blocks, which is not empty.
-func (p *Pulled) AppendBlocksHead(dst []byte) []byte { return appendWords(dst, uint64(len(p.Blocks))) }
+func (p *Pulled) AppendBlocksHead(dst []byte) []byte {
+	return appendUint64s(dst, uint64(len(p.Blocks)))
+}
 
 // DecodePulled decodes a page. Keys and values alias b.
 func DecodePulled(b []byte) (Pulled, error) { return DecodePulledInto(nil, b) }
@@ -127,12 +129,12 @@ func DecodePulled(b []byte) (Pulled, error) { return DecodePulledInto(nil, b) }
 // DecodePulledInto is DecodePulled that uses the memory of records if they fit.
 func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 	head, b, err := CutReply(b)
-	if err != nil || len(b) < 5*8 || word(b, 4) > uint64(len(b)) {
+	if err != nil || len(b) < 5*8 || uint64At(b, 4) > uint64(len(b)) {
 		return Pulled{}, ErrMalformed
 	}
-	p := Pulled{Reply: head, End: word(b, 0), Horizon: Horizon{word(b, 1), word(b, 2)}, Pause: time.Duration(word(b, 3))}
-	p.Records, b, err = decodeKeyRecordsInto(records, b[5*8:], int(word(b, 4)))
-	if len(b) > 8 && word(b, 0) == uint64(len(b)-8) {
+	p := Pulled{Reply: head, End: uint64At(b, 0), Horizon: Horizon{uint64At(b, 1), uint64At(b, 2)}, Pause: time.Duration(uint64At(b, 3))}
+	p.Records, b, err = decodeKeyRecordsInto(records, b[5*8:], int(uint64At(b, 4)))
+	if len(b) > 8 && uint64At(b, 0) == uint64(len(b)-8) {
 		p.Blocks = b[8:]
 		b = nil
 	}
@@ -178,7 +180,7 @@ func (r *Report) Append(dst []byte) []byte {
 			flags |= 1 << i
 		}
 	}
-	dst = appendWords(r.AppendHead(dst), flags, r.Pulls, r.Pending, r.Lacking, r.Records, r.Bytes, r.Rate, uint64(r.Left), r.Move)
+	dst = appendUint64s(r.AppendHead(dst), flags, r.Pulls, r.Pending, r.Lacking, r.Records, r.Bytes, r.Rate, uint64(r.Left), r.Move)
 	for _, s := range []string{r.Unfit, r.Stuck, string(r.Incomplete)} {
 		dst = append(binary.LittleEndian.AppendUint32(dst, uint32(len(s))), s...)
 	}
@@ -194,8 +196,8 @@ func DecodeReport(b []byte) (Report, error) {
 	if err != nil || len(b) < 9*8 {
 		return Report{}, ErrMalformed
 	}
-	r := Report{Reply: head, Keeps: b[0]&1 != 0, Serving: b[0]&2 != 0, Pulls: word(b, 1), Pending: word(b, 2), Lacking: word(b, 3),
-		Records: word(b, 4), Bytes: word(b, 5), Rate: word(b, 6), Left: time.Duration(word(b, 7)), Move: word(b, 8)}
+	r := Report{Reply: head, Keeps: b[0]&1 != 0, Serving: b[0]&2 != 0, Pulls: uint64At(b, 1), Pending: uint64At(b, 2), Lacking: uint64At(b, 3),
+		Records: uint64At(b, 4), Bytes: uint64At(b, 5), Rate: uint64At(b, 6), Left: time.Duration(uint64At(b, 7)), Move: uint64At(b, 8)}
 	b = b[9*8:]
 	var parts [3][]byte
 	for i := range parts {
@@ -215,15 +217,15 @@ func DecodeReport(b []byte) (Report, error) {
 	return r, nil
 }
 
-func appendWords(dst []byte, words ...uint64) []byte {
+func appendUint64s(dst []byte, words ...uint64) []byte {
 	for _, w := range words {
 		dst = binary.LittleEndian.AppendUint64(dst, w)
 	}
 	return dst
 }
 
-// word is the i-th number of 8 bytes in b.
-func word(b []byte, i int) uint64 { return binary.LittleEndian.Uint64(b[8*i:]) }
+// uint64At is the i-th number of 8 bytes in b.
+func uint64At(b []byte, i int) uint64 { return binary.LittleEndian.Uint64(b[8*i:]) }
 
 // OpSizes asks how many bytes a move of some partitions would send. The request is a read request
 // whose key is the set of those partitions, a bit each; the answer is a SizesReply.
@@ -260,7 +262,7 @@ func DecodeSizesReply(b []byte) (SizesReply, error) {
 		return SizesReply{}, ErrMalformed
 	}
 	for ; len(rest) > 0; rest = rest[16:] {
-		p.Sizes = append(p.Sizes, Size{word(rest, 0), word(rest, 1)})
+		p.Sizes = append(p.Sizes, Size{uint64At(rest, 0), uint64At(rest, 1)})
 	}
 	return p, nil
 }

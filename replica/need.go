@@ -37,9 +37,9 @@ func (n Need) Prefix(owners int) int {
 // Rest is what is still needed after the answers of have, of the owners in others. These are
 // numbered anew, from 0.
 func (n Need) Rest(have, others uint64) Need {
-	rest := Need{Count: max(n.Count-count(have), 0)}
+	rest := Need{Count: max(n.Count-countOwners(have), 0)}
 	for _, g := range n.Groups {
-		left := Group{Count: g.Count - count(have&g.Of)}
+		left := Group{Count: g.Count - countOwners(have&g.Of)}
 		for i, o := 0, others; o != 0; i, o = i+1, o&(o-1) {
 			if g.Of&o&-o != 0 {
 				left.Of |= 1 << i
@@ -59,11 +59,11 @@ func (n Need) Possible(failed uint64, owners int) bool {
 
 // Met reports whether the answers of set are enough.
 func (n Need) Met(set uint64) bool {
-	if count(set) < n.Count {
+	if countOwners(set) < n.Count {
 		return false
 	}
 	for _, g := range n.Groups {
-		if count(set&g.Of) < g.Count {
+		if countOwners(set&g.Of) < g.Count {
 			return false
 		}
 	}

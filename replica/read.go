@@ -7,16 +7,16 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-func count(set uint64) int { return bits.OnesCount64(set) }
+func countOwners(set uint64) int { return bits.OnesCount64(set) }
 
-// readCounts is the part of a Read that says how much of the rest is in use.
-type readCounts struct {
+// readProgress is the part of a Read that says how much of the rest is in use.
+type readProgress struct {
 	need             Need
 	owners           int
 	answered, failed uint64
 	holders, damaged uint64
 	absent           uint64 // answered that they hold nothing
-	joined           Record
+	merged           Record
 	digests          uint64 // owners in answered that gave a digest; not in holders
 }
 
@@ -26,8 +26,8 @@ type readCounts struct {
 // Invariant: holders are the owners whose answer is the Same as joined; every
 // other owner in answered holds less.
 type Read struct {
-	readCounts
-	recorded [MaxOwners]uint64 // horizons of the absent
+	readProgress
+	horizons [MaxOwners]uint64 // horizons of the absent
 	digested [MaxDigests]struct {
 		owner int
 		Record
@@ -40,11 +40,13 @@ const MaxDigests = 16
 // NewRead returns the state of a read that needs the answers need of owners
 // replicas. There are at most MaxOwners, and enough for the need, which is not none.
 func NewRead(need Need, owners int) Read {
-	return Read{readCounts: readCounts{need: need, owners: owners}}
+	return Read{readProgress: readProgress{need: need, owners: owners}}
 }
 
 // Reset makes r a new read, at less cost than NewRead.
-func (r *Read) Reset(need Need, owners int) { r.readCounts = readCounts{need: need, owners: owners} }
+func (r *Read) Reset(need Need, owners int) {
+	r.readProgress = readProgress{need: need, owners: owners}
+}
 
 // Answer notes what owner i holds. The record's Value is kept by reference. An
 // answer that cannot be joined (damaged bytes) is a failure of that owner.
@@ -54,7 +56,7 @@ func (r *Read) Answer(i int, rec Record) {
 		return
 	}
 	if rec.Digest {
-		n := count(r.digests)
+		n := countOwners(r.digests)
 		if n == MaxDigests || rec.Causal != (len(rec.Value) == DigestBytes) {
 			r.Fail(i)
 			return
@@ -65,40 +67,40 @@ func (r *Read) Answer(i int, rec Record) {
 		r.answered |= bit
 		return
 	}
-	joined, err := r.joinedWith(rec)
+	merged, err := r.mergeAnswer(rec)
 	if err != nil {
 		r.Damaged(i)
 		return
 	}
 	r.answered |= bit
 	if r.answered&^r.digests == bit {
-		r.joined = joined
+		r.merged = merged
 		r.holders = bit
 		return
 	}
-	if !joined.Same(r.joined) {
+	if !merged.Same(r.merged) {
 		r.holders = 0
 	}
-	r.joined = joined
-	if joined.Same(rec) {
+	r.merged = merged
+	if merged.Same(rec) {
 		r.holders |= bit
 	}
 }
 
-// joinedWith is the join of an answer with those before it. Owners mostly agree, or one is behind
+// mergeAnswer is the join of an answer with those before it. Owners mostly agree, or one is behind
 // the other, and then nothing is copied.
-func (r *Read) joinedWith(rec Record) (Record, error) {
-	if !rec.Causal || !r.joined.Causal {
-		return Join(r.joined, rec)
+func (r *Read) mergeAnswer(rec Record) (Record, error) {
+	if !rec.Causal || !r.merged.Causal {
+		return Join(r.merged, rec)
 	}
-	value, err := vclock.JoinEncoded(r.joined.Value, rec.Value)
+	value, err := vclock.JoinEncoded(r.merged.Value, rec.Value)
 	switch {
-	case err == nil && bytes.Equal(value, r.joined.Value):
-		return r.joined, nil
+	case err == nil && bytes.Equal(value, r.merged.Value):
+		return r.merged, nil
 	case err == nil && bytes.Equal(value, rec.Value):
 		return rec, nil
 	}
-	return Join(r.joined, rec)
+	return Join(r.merged, rec)
 }
 
 // Absent notes that owner i holds nothing, and the horizon that it has recorded:
@@ -107,7 +109,7 @@ func (r *Read) Absent(i int, recorded uint64) {
 	r.Answer(i, Record{})
 	if r.answered>>i&1 == 1 {
 		r.absent |= 1 << i
-		r.recorded[i] = recorded
+		r.horizons[i] = recorded
 	}
 }
 
@@ -115,7 +117,7 @@ func (r *Read) Absent(i int, recorded uint64) {
 func (r *Read) Horizon() (top uint64) {
 	for i := range r.owners {
 		if r.absent>>i&1 == 1 {
-			top = max(top, r.recorded[i])
+			top = max(top, r.horizons[i])
 		}
 	}
 	return top
@@ -125,32 +127,32 @@ func (r *Read) Horizon() (top uint64) {
 // owner's horizon. Unless that owner has lost it, the value was deleted and the delete purged: the
 // answer with the value is older than that, or comes from an older copy of a directory.
 func (r *Read) Disputed() bool {
-	return r.absent != 0 && r.joined.Found() && r.joined.aliveBehind(r.Horizon())
+	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueBehind(r.Horizon())
 }
 
 // SpansRound reports whether the owners hold nothing, and have said so under different horizons. A
 // delete may then have been purged between their answers, so that they were never true at one time.
 func (r *Read) SpansRound() bool {
-	if r.joined.Found() {
+	if r.merged.Found() {
 		return false
 	}
 	top := r.Horizon()
 	for i := range r.owners {
-		if r.absent>>i&1 == 1 && r.recorded[i] < top {
+		if r.absent>>i&1 == 1 && r.horizons[i] < top {
 			return true
 		}
 	}
 	return false
 }
 
-// holding are the owners that hold the joined record, or have had it and forgotten it.
-func (r *Read) holding() uint64 {
+// upToDateOwners are the owners that hold the joined record, or have had it and forgotten it.
+func (r *Read) upToDateOwners() uint64 {
 	all := r.holders
-	if r.absent&^all == 0 || !r.joined.Found() {
+	if r.absent&^all == 0 || !r.merged.Found() {
 		return all
 	}
 	for i := range r.owners {
-		if r.absent>>i&1 == 1 && r.joined.Gone(r.recorded[i]) {
+		if r.absent>>i&1 == 1 && r.merged.Gone(r.horizons[i]) {
 			all |= 1 << i
 		}
 	}
@@ -200,13 +202,13 @@ func (r *Read) Settle() bool {
 	if r.digests == r.answered {
 		return false
 	}
-	sum := r.joined.AsSkeletonDigest()
-	for n := range count(r.digests) {
+	sum := r.merged.AsSkeletonDigest()
+	for n := range countOwners(r.digests) {
 		d := &r.digested[n]
 		switch {
-		case sum.strippedOf(d.Record):
+		case sum.isStrippedCopyOf(d.Record):
 			return false
-		case d.Same(sum), d.isWholeDigestOf(r.joined):
+		case d.Same(sum), d.isFullValueDigestOf(r.merged):
 			r.holders |= 1 << d.owner
 		case d.Causal || sum.Causal || sum.Dot.Less(d.Dot):
 			return false
@@ -215,28 +217,28 @@ func (r *Read) Settle() bool {
 	return true
 }
 
-// isWholeDigestOf reports whether r is what AsDigest makes of the causal record s, as owners up to version 0.5.0 answer.
-func (r Record) isWholeDigestOf(s Record) bool {
+// isFullValueDigestOf reports whether r is what AsDigest makes of the causal record s, as owners up to version 0.5.0 answer.
+func (r Record) isFullValueDigestOf(s Record) bool {
 	return s.Causal && r.Dot == s.Dot && r.Same(s.AsDigest())
 }
 
 // Joined is the join of all full answers.
-func (r *Read) Joined() Record { return r.joined }
+func (r *Read) Joined() Record { return r.merged }
 
 // Answered is the number of owners that answered.
-func (r *Read) Answered() int { return count(r.answered) }
+func (r *Read) Answered() int { return countOwners(r.answered) }
 
 // Holders is the number of owners known to hold the joined record.
-func (r *Read) Holders() int { return count(r.holding()) }
+func (r *Read) Holders() int { return countOwners(r.upToDateOwners()) }
 
 // HolderSet has a bit for each owner that Holds the joined record.
-func (r *Read) HolderSet() uint64 { return r.holding() }
+func (r *Read) HolderSet() uint64 { return r.upToDateOwners() }
 
 // Holds reports whether owner i is known to hold the joined record.
-func (r *Read) Holds(i int) bool { return r.holding()>>i&1 == 1 }
+func (r *Read) Holds(i int) bool { return r.upToDateOwners()>>i&1 == 1 }
 
 // AllDamaged reports whether every owner found its copy damaged.
-func (r *Read) AllDamaged() bool { return count(r.damaged) == r.owners }
+func (r *Read) AllDamaged() bool { return countOwners(r.damaged) == r.owners }
 
 // Agreed reports whether every owner that answered holds the same.
-func (r *Read) Agreed() bool { return r.holding() == r.answered }
+func (r *Read) Agreed() bool { return r.upToDateOwners() == r.answered }

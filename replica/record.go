@@ -46,8 +46,8 @@ func (r Record) AsDigest() Record {
 func (r Record) AsSkeletonDigest() Record {
 	d := Record{Dot: r.Dot, Causal: r.Causal, Tombstone: r.Tombstone, Deadline: r.Deadline, Digest: true}
 	if r.Causal {
-		var room [128]byte // The first byte stays zero, as that of no encoded set is.
-		sum := sha256.Sum256(vclock.AppendSkeleton(room[:1], r.Value))
+		var buf [128]byte // The first byte stays zero, as that of no encoded set is.
+		sum := sha256.Sum256(vclock.AppendSkeleton(buf[:1], r.Value))
 		d.Value = bytes.Clone(sum[:DigestBytes])
 	}
 	return d
@@ -73,29 +73,29 @@ func (r Record) Gone(horizon uint64) bool {
 		return false
 	}
 	if !r.Causal {
-		return r.Tombstone || expiredBehind(r.Deadline, horizon)
+		return r.Tombstone || expiredBeforeHorizon(r.Deadline, horizon)
 	}
 	s, err := vclock.DecodeSet(r.Value)
 	return err == nil && !slices.ContainsFunc(s.Siblings, func(b vclock.Sibling) bool {
-		return !b.Tombstone && !expiredBehind(b.Deadline, horizon)
+		return !b.Tombstone && !expiredBeforeHorizon(b.Deadline, horizon)
 	})
 }
 
-// expiredBehind reports whether a horizon has passed a deadline.
-func expiredBehind(deadline int64, horizon uint64) bool {
+// expiredBeforeHorizon reports whether a horizon has passed a deadline.
+func expiredBeforeHorizon(deadline int64, horizon uint64) bool {
 	at := vclock.Expiry(deadline)
 	return at > 0 && at < vclock.StampTime(horizon).UnixMilli()
 }
 
-// aliveBehind reports whether the record has a value that lies behind a horizon and is not Gone
+// hasLiveValueBehind reports whether the record has a value that lies behind a horizon and is not Gone
 // there. An owner with that horizon holds the value too, unless it has been deleted.
-func (r Record) aliveBehind(horizon uint64) bool {
+func (r Record) hasLiveValueBehind(horizon uint64) bool {
 	if !r.Causal {
 		return r.Found() && r.Dot.Stamp <= horizon && !r.Gone(horizon)
 	}
 	s, err := vclock.DecodeSet(r.Value)
 	return err == nil && slices.ContainsFunc(s.Siblings, func(b vclock.Sibling) bool {
-		return b.Dot.Stamp <= horizon && !b.Tombstone && !expiredBehind(b.Deadline, horizon)
+		return b.Dot.Stamp <= horizon && !b.Tombstone && !expiredBeforeHorizon(b.Deadline, horizon)
 	})
 }
 
@@ -114,8 +114,8 @@ func (r Record) Same(s Record) bool {
 	return r.Dot == s.Dot
 }
 
-// strippedOf reports whether r is a stripped copy of the plain write that s holds whole.
-func (r Record) strippedOf(s Record) bool {
+// isStrippedCopyOf reports whether r is a stripped copy of the plain write that s holds whole.
+func (r Record) isStrippedCopyOf(s Record) bool {
 	return r.Deadline < 0 && s.Deadline > 0 && r.Dot == s.Dot
 }
 
@@ -128,7 +128,7 @@ func Join(a, b Record) (Record, error) {
 	case !b.Found():
 		return a, nil
 	case !a.Causal && !b.Causal:
-		if a.Dot.Less(b.Dot) || a.strippedOf(b) {
+		if a.Dot.Less(b.Dot) || a.isStrippedCopyOf(b) {
 			return b, nil
 		}
 		return a, nil

@@ -9,26 +9,26 @@ import (
 
 // Pace of exchanges.
 const (
-	// exchangeEvery is the time between two exchanges of one node, whatever the
+	// exchangeInterval is the time between two exchanges of one node, whatever the
 	// number of its peers.
-	exchangeEvery = 5 * time.Second
-	// verifyEvery is the interval between full comparisons with each peer, which
+	exchangeInterval = 5 * time.Second
+	// verifyInterval is the interval between full comparisons with each peer, which
 	// include data behind the horizon. The time of the last one is not stored, so the
 	// first after a start is drawn from the whole interval. The average rate then holds
 	// even if the node restarts often.
-	verifyEvery = 24 * time.Hour
+	verifyInterval = 24 * time.Hour
 	// recordsPerSecond bounds what exchanges read, on average, unless they are in a Hurry.
 	recordsPerSecond = 50_000
-	// retryExchange is the wait after a failure with one peer.
-	retryExchange = 10 * time.Second
-	// retryNeed is the wait before partitions in need are retried with one peer. It
+	// exchangeRetryDelay is the wait after a failure with one peer.
+	exchangeRetryDelay = 10 * time.Second
+	// repairRetryDelay is the wait before partitions in need are retried with one peer. It
 	// leaves time for routine exchanges, which a failing need must not starve.
-	retryNeed = 20 * time.Second
-	// needsInRow limits consecutive turns for partitions in need, since new needs may
+	repairRetryDelay = 20 * time.Second
+	// maxConsecutiveRepairs limits consecutive turns for partitions in need, since new needs may
 	// keep arriving.
-	needsInRow = 4
-	// maxPutOff is how often in a row a routine exchange with one peer is put off.
-	maxPutOff = 12
+	maxConsecutiveRepairs = 4
+	// maxDeferrals is how often in a row a routine exchange with one peer is put off.
+	maxDeferrals = 12
 )
 
 // An ExchangeWork is the next piece for one peer: from token From on, as far as one
@@ -54,22 +54,22 @@ type ExchangeWork struct {
 //
 // Deprecated: Nodes do not use it. It stays for programs that were written against earlier versions.
 type Rota struct {
-	draw  *rand.Rand
-	turn  time.Time // the next exchange is not before
-	needs int       // turns in a row that partitions in need took
-	hurry int       // walks that follow each other without a pause: see Hurry
-	peers map[uint64]*rotaPeer
+	rng                *rand.Rand
+	nextExchangeAt     time.Time // the next exchange is not before
+	consecutiveRepairs int       // turns in a row that partitions in need took
+	urgentWalks        int       // walks that follow each other without a pause: see Hurry
+	peers              map[uint64]*rotaPeer
 }
 
 type rotaPeer struct {
-	uid    uint64
-	last   time.Time // the last routine exchange
-	verify time.Time // when everything is due
-	after  time.Time // not before, after a failure
-	tried  time.Time // the last exchange of any kind
-	from   uint64    // where a routine exchange that was cut goes on
-	balked time.Time // partitions in need are not compared before
-	putOff int       // turns in a row that a routine exchange was put off
+	uid           uint64
+	lastRoutineAt time.Time // the last routine exchange
+	nextVerifyAt  time.Time // when everything is due
+	retryAt       time.Time // not before, after a failure
+	lastAttemptAt time.Time // the last exchange of any kind
+	resumeToken   uint64    // where a routine exchange that was cut goes on
+	repairRetryAt time.Time // partitions in need are not compared before
+	deferrals     int       // turns in a row that a routine exchange was put off
 	// needs are the partitions to be compared in the next walk, true if whole, and walk
 	// those of this one that are left, ascending, from token walked on.
 	needs  map[uint32]bool
@@ -82,8 +82,8 @@ type rotaPeer struct {
 // at each start.
 //
 // Deprecated: See [Rota].
-func NewRota(now time.Time, draw *rand.Rand) *Rota {
-	return &Rota{draw: draw, turn: now.Add(exchangeEvery), peers: map[uint64]*rotaPeer{}}
+func NewRota(now time.Time, rng *rand.Rand) *Rota {
+	return &Rota{rng: rng, nextExchangeAt: now.Add(exchangeInterval), peers: map[uint64]*rotaPeer{}}
 }
 
 func (r *Rota) peer(uid uint64) *rotaPeer {
@@ -124,7 +124,7 @@ func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (partitions []uint3
 	for uid, p := range r.peers {
 		both := shared(uid)
 		apart := func(partition uint32) bool {
-			if has(both, partition) {
+			if containsPartition(both, partition) {
 				return false
 			}
 			partitions = append(partitions, partition)
@@ -143,69 +143,69 @@ func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (partitions []uint3
 // Hurry has the partitions in need compared with one peer right after another, from now on and
 // whatever has failed before. It is for a node that serves nobody until they are.
 func (r *Rota) Hurry(now time.Time, peers int) {
-	r.turn = now
-	r.hurry = peers
+	r.nextExchangeAt = now
+	r.urgentWalks = peers
 	for _, p := range r.peers {
-		p.after = time.Time{}
-		p.balked = time.Time{}
+		p.retryAt = time.Time{}
+		p.repairRetryAt = time.Time{}
 	}
 }
 
 // Hurries reports whether the walks that Hurry has asked for are still under way.
-func (r *Rota) Hurries() bool { return r.hurry > 0 }
+func (r *Rota) Hurries() bool { return r.urgentWalks > 0 }
 
 // Turn is when the next exchange may begin.
-func (r *Rota) Turn() time.Time { return r.turn }
+func (r *Rota) Turn() time.Time { return r.nextExchangeAt }
 
 // Next gives the next piece of work with one of the peers that are alive and share
 // partitions with this node. When everything is due to be verified with a peer,
 // shared gives the partitions.
 func (r *Rota) Next(now time.Time, alive []uint64, shared func(peer uint64) []uint32) (w ExchangeWork, ok bool) {
-	if now.Before(r.turn) {
+	if now.Before(r.nextExchangeAt) {
 		return w, false
 	}
-	r.turn = now.Add(exchangeEvery)
+	r.nextExchangeAt = now.Add(exchangeInterval)
 	alive = slices.Sorted(slices.Values(alive))
 	var best, inNeed *rotaPeer
 	for _, uid := range alive {
 		p := r.peer(uid)
-		if p.verify.IsZero() {
-			p.verify = now.Add(time.Duration(r.draw.Int64N(int64(verifyEvery))))
+		if p.nextVerifyAt.IsZero() {
+			p.nextVerifyAt = now.Add(time.Duration(r.rng.Int64N(int64(verifyInterval))))
 		}
-		if now.Before(p.after) {
+		if now.Before(p.retryAt) {
 			continue
 		}
-		if !now.Before(p.verify) {
-			p.verify = now.Add(verifyEvery)
+		if !now.Before(p.nextVerifyAt) {
+			p.nextVerifyAt = now.Add(verifyInterval)
 			for _, partition := range shared(uid) {
 				p.needs[partition] = true
 			}
 		}
-		if best == nil || p.last.Before(best.last) {
+		if best == nil || p.lastRoutineAt.Before(best.lastRoutineAt) {
 			best = p
-			w = ExchangeWork{Peer: uid, Routine: true, From: p.from}
+			w = ExchangeWork{Peer: uid, Routine: true, From: p.resumeToken}
 		}
-		if len(p.walk)+len(p.needs) > 0 && !now.Before(p.balked) && (inNeed == nil || p.tried.Before(inNeed.tried)) {
+		if len(p.walk)+len(p.needs) > 0 && !now.Before(p.repairRetryAt) && (inNeed == nil || p.lastAttemptAt.Before(inNeed.lastAttemptAt)) {
 			inNeed = p
 		}
 	}
 	switch {
 	case best == nil:
 		return w, false
-	case inNeed != nil && (r.needs < needsInRow || r.hurry > 0):
+	case inNeed != nil && (r.consecutiveRepairs < maxConsecutiveRepairs || r.urgentWalks > 0):
 		best = inNeed
-		w = inNeed.step()
-		r.needs++
+		w = inNeed.nextRepairWork()
+		r.consecutiveRepairs++
 	default:
-		r.needs = 0
-		r.hurry = 0
+		r.consecutiveRepairs = 0
+		r.urgentWalks = 0
 	}
-	best.tried = now
+	best.lastAttemptAt = now
 	return w, true
 }
 
-// step is the next step of the walk, or of a new one.
-func (p *rotaPeer) step() ExchangeWork {
+// nextRepairWork is the next step of the walk, or of a new one.
+func (p *rotaPeer) nextRepairWork() ExchangeWork {
 	if len(p.walk) == 0 {
 		p.walk = slices.Sorted(maps.Keys(p.needs))
 		p.walked = 0
@@ -218,10 +218,10 @@ func (p *rotaPeer) step() ExchangeWork {
 	return ExchangeWork{Peer: p.uid, From: p.walked, Partitions: slices.Clone(p.walk), Whole: p.whole}
 }
 
-// leave defers the partitions that were omitted from w to the next walk.
-func (p *rotaPeer) leave(w ExchangeWork) {
+// deferOmittedPartitions defers the partitions that were omitted from w to the next walk.
+func (p *rotaPeer) deferOmittedPartitions(w ExchangeWork) {
 	for _, partition := range p.walk {
-		if !has(w.Partitions, partition) {
+		if !containsPartition(w.Partitions, partition) {
 			p.needs[partition] = p.needs[partition] || w.Whole
 		}
 	}
@@ -236,43 +236,43 @@ func (p *rotaPeer) leave(w ExchangeWork) {
 func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool, end uint64, records int) (settled []uint32) {
 	p := r.peers[w.Peer]
 	reading := time.Duration(records) * time.Second / recordsPerSecond
-	if r.hurry > 0 && !w.Whole {
+	if r.urgentWalks > 0 && !w.Whole {
 		reading = 0
 	}
-	p.after = time.Time{}
-	r.turn = later(r.turn, now.Add(reading))
+	p.retryAt = time.Time{}
+	r.nextExchangeAt = laterTime(r.nextExchangeAt, now.Add(reading))
 	if w.Routine {
 		if !last {
-			p.from = end + 1
-			r.turn = now.Add(reading)
+			p.resumeToken = end + 1
+			r.nextExchangeAt = now.Add(reading)
 			return nil
 		}
-		p.last = now
-		p.from = 0
-		p.putOff = 0
+		p.lastRoutineAt = now
+		p.resumeToken = 0
+		p.deferrals = 0
 		return nil
 	}
-	p.leave(w)
-	p.walk = slices.DeleteFunc(p.walk, func(partition uint32) bool { return has(compared, partition) })
+	p.deferOmittedPartitions(w)
+	p.walk = slices.DeleteFunc(p.walk, func(partition uint32) bool { return containsPartition(compared, partition) })
 	p.walked = end + 1
 	if len(p.walk) > 0 {
-		r.turn = now.Add(reading) // there is more
-	} else if r.hurry > 0 {
-		r.turn = now.Add(reading)
-		r.hurry = r.hurry - 1
+		r.nextExchangeAt = now.Add(reading) // there is more
+	} else if r.urgentWalks > 0 {
+		r.nextExchangeAt = now.Add(reading)
+		r.urgentWalks = r.urgentWalks - 1
 	}
 	for _, partition := range compared {
-		if !r.inNeed(partition) {
+		if !r.needsRepair(partition) {
 			settled = append(settled, partition)
 		}
 	}
 	return settled
 }
 
-// inNeed reports whether a partition has to be compared with anybody still.
-func (r *Rota) inNeed(partition uint32) bool {
+// needsRepair reports whether a partition has to be compared with anybody still.
+func (r *Rota) needsRepair(partition uint32) bool {
 	for _, p := range r.peers {
-		if _, next := p.needs[partition]; next || has(p.walk, partition) {
+		if _, next := p.needs[partition]; next || containsPartition(p.walk, partition) {
 			return true
 		}
 	}
@@ -280,14 +280,14 @@ func (r *Rota) inNeed(partition uint32) bool {
 }
 
 // PutOff defers routine work with a peer until the other peers have had their turns.
-// After maxPutOff deferrals in a row it reports false: the work must be done now.
+// After maxDeferrals deferrals in a row it reports false: the work must be done now.
 func (r *Rota) PutOff(now time.Time, w ExchangeWork) bool {
 	p := r.peers[w.Peer]
-	if p.putOff == maxPutOff {
+	if p.deferrals == maxDeferrals {
 		return false
 	}
-	p.putOff++
-	p.last = now
+	p.deferrals++
+	p.lastRoutineAt = now
 	return true
 }
 
@@ -295,22 +295,22 @@ func (r *Rota) PutOff(now time.Time, w ExchangeWork) bool {
 // from it.
 func (r *Rota) Failed(now time.Time, w ExchangeWork) {
 	p := r.peers[w.Peer]
-	p.after = now.Add(retryExchange)
+	p.retryAt = now.Add(exchangeRetryDelay)
 	if !w.Routine {
-		p.leave(w)
-		p.balked = now.Add(retryNeed)
+		p.deferOmittedPartitions(w)
+		p.repairRetryAt = now.Add(repairRetryDelay)
 	}
 }
 
-func later(a, b time.Time) time.Time {
+func laterTime(a, b time.Time) time.Time {
 	if a.Before(b) {
 		return b
 	}
 	return a
 }
 
-// has reports whether an ascending list has a partition.
-func has(list []uint32, partition uint32) bool {
+// containsPartition reports whether an ascending list has a partition.
+func containsPartition(list []uint32, partition uint32) bool {
 	_, ok := slices.BinarySearch(list, partition)
 	return ok
 }

@@ -11,18 +11,18 @@ const (
 	throttleIdle   = 20
 	// The rate halves after a window whose latency exceeds throttleFactor times the
 	// baseline plus throttleSlack. Otherwise it doubles, by at most 1/throttleStep of
-	// the full rate. It never falls below 1/throttleLeast of the full rate, nor below
+	// the full rate. It never falls below 1/throttleMaxSlowdown of the full rate, nor below
 	// 1/throttleShare of what the requests wrote in the window.
-	throttleFactor = 2
-	throttleSlack  = time.Millisecond
-	throttleStep   = 16
-	throttleLeast  = 256
-	throttleShare  = 8
+	throttleFactor      = 2
+	throttleSlack       = time.Millisecond
+	throttleStep        = 16
+	throttleMaxSlowdown = 256
+	throttleShare       = 8
 	// The baseline latency grows by 1/throttleDrift in each slower window, so that a
 	// permanently slower disk becomes the baseline within a minute.
 	throttleDrift = 256
-	// throttleCalm is the baseline latency until one has been measured.
-	throttleCalm = 2 * time.Millisecond
+	// initialBaselineLatency is the baseline latency until one has been measured.
+	initialBaselineLatency = 2 * time.Millisecond
 )
 
 // A Throttle is a Bucket for background work whose rate adapts to the latency of client
@@ -31,14 +31,14 @@ const (
 // doubling and then additively. It reads no clock, and events of the same instant may
 // arrive in any order. It is not safe for concurrent use.
 type Throttle struct {
-	bucket Bucket
-	most   int64
-	last   time.Duration // the mean time of a request in the last window that had any, or how long none ended
-	calm   time.Duration // the mean time of a request when nothing disturbs it
-	// under counts the requests in flight; none has succeeded after the time in since.
-	under  int
-	since  time.Time
-	window struct {
+	bucket   Bucket
+	maxRate  int64
+	latency  time.Duration // the mean time of a request in the last window that had any, or how long none ended
+	baseline time.Duration // the mean time of a request when nothing disturbs it
+	// inFlight counts the requests in flight; none has succeeded after the time in since.
+	inFlight       int
+	lastProgressAt time.Time
+	window         struct {
 		index int64 // its beginning, in windows since 1970; 0: none yet
 		sum   time.Duration
 		n     int
@@ -47,25 +47,25 @@ type Throttle struct {
 	}
 }
 
-// NewThrottle returns a throttle at its full rate. rate is at least throttleLeast
+// NewThrottle returns a throttle at its full rate. rate is at least throttleMaxSlowdown
 // bytes a second, burst above zero.
 func NewThrottle(rate, burst int64) Throttle {
-	return Throttle{bucket: NewBucket(rate, burst), most: rate, calm: throttleCalm}
+	return Throttle{bucket: NewBucket(rate, burst), maxRate: rate, baseline: initialBaselineLatency}
 }
 
 // Began notes that a client's request was begun: Served or Failed follows.
 func (t *Throttle) Began(now time.Time) {
-	t.advance(now)
-	if t.under == 0 {
-		t.since = now
+	t.adjustRate(now)
+	if t.inFlight == 0 {
+		t.lastProgressAt = now
 	}
-	t.under++
+	t.inFlight++
 }
 
 // Served records that a request succeeded, and its latency.
 func (t *Throttle) Served(now time.Time, took time.Duration) {
 	t.Failed(now)
-	t.since = now
+	t.lastProgressAt = now
 	t.window.sum += took
 	t.window.n++
 }
@@ -76,37 +76,37 @@ func (t *Throttle) Wrote(n int64) { t.window.bytes += n }
 
 // Failed records that a request ended without a usable latency.
 func (t *Throttle) Failed(now time.Time) {
-	t.advance(now)
-	t.under--
+	t.adjustRate(now)
+	t.inFlight--
 }
 
 // Take is Bucket.Take at the current rate.
 func (t *Throttle) Take(now time.Time, n int64) (wait time.Duration) {
-	t.advance(now)
+	t.adjustRate(now)
 	return t.bucket.Take(now, n)
 }
 
 // Rate is the bytes a second that background work may use now.
 func (t *Throttle) Rate(now time.Time) int64 {
-	t.advance(now)
+	t.adjustRate(now)
 	return t.bucket.rate
 }
 
 // Busy reports whether there were requests in the last seconds.
 func (t *Throttle) Busy(now time.Time) bool {
-	t.advance(now)
+	t.adjustRate(now)
 	return t.window.n > 0 || (t.window.idle < throttleIdle && t.window.index != 0)
 }
 
 // Delay is the recent mean latency or, if requests are stalled, the time since one
 // completed. It is zero if there were no requests in the last seconds.
 func (t *Throttle) Delay(now time.Time) time.Duration {
-	t.advance(now)
-	return t.last
+	t.adjustRate(now)
+	return t.latency
 }
 
-// advance adjusts the rate if a window has ended.
-func (t *Throttle) advance(now time.Time) {
+// adjustRate adjusts the rate if a window has ended.
+func (t *Throttle) adjustRate(now time.Time) {
 	w := &t.window
 	index := now.UnixNano() / int64(throttleWindow)
 	if back := w.index - index; back >= 0 && back < throttleIdle {
@@ -114,51 +114,51 @@ func (t *Throttle) advance(now time.Time) {
 	}
 	rate := t.bucket.rate
 	windows := max(index-w.index, 1) // a clock that was set back is followed
-	slow := w.n > 0 && t.slow()
+	slow := w.n > 0 && t.evaluateWindow()
 	if w.n > 0 {
 		w.idle = windows - 1
 	} else {
 		w.idle += windows
 	}
-	switch standing := now.Sub(t.since); {
-	case t.under > 0 && t.tooLong(standing):
+	switch stalled := now.Sub(t.lastProgressAt); {
+	case t.inFlight > 0 && t.isHighLatency(stalled):
 		rate >>= min(windows, throttleIdle)
-		t.last = max(t.last, standing)
+		t.latency = max(t.latency, stalled)
 		w.idle = 0
 	case slow:
 		rate /= 2
 	case w.n > 0:
-		rate += min(rate, t.most/throttleStep)
+		rate += min(rate, t.maxRate/throttleStep)
 	}
 	if w.idle >= throttleIdle {
-		rate = t.most
-		t.last = 0
+		rate = t.maxRate
+		t.latency = 0
 	}
 	share := w.bytes * int64(time.Second/throttleWindow) / windows / throttleShare
-	t.bucket.setRate(now, min(max(rate, share, t.most/throttleLeast), t.most))
+	t.bucket.setRate(now, min(max(rate, share, t.maxRate/throttleMaxSlowdown), t.maxRate))
 	w.index = index
 	w.sum = 0
 	w.n = 0
 	w.bytes = 0
 }
 
-// slow reports whether the window's latency was high, and updates the baseline. The
+// evaluateWindow reports whether the window's latency was high, and updates the baseline. The
 // window must contain a request.
-func (t *Throttle) slow() bool {
+func (t *Throttle) evaluateWindow() bool {
 	mean := t.window.sum / time.Duration(t.window.n)
-	t.last = mean
-	slow := t.tooLong(mean)
-	if mean < t.calm {
-		t.calm = mean
+	t.latency = mean
+	slow := t.isHighLatency(mean)
+	if mean < t.baseline {
+		t.baseline = mean
 	} else {
-		t.calm = min(mean, t.calm+max(t.calm/throttleDrift, 1))
+		t.baseline = min(mean, t.baseline+max(t.baseline/throttleDrift, 1))
 	}
 	return slow
 }
 
-// tooLong reports whether a latency is far enough above the baseline to throttle.
-func (t *Throttle) tooLong(took time.Duration) bool {
-	return took > throttleFactor*t.calm+throttleSlack
+// isHighLatency reports whether a latency is far enough above the baseline to throttle.
+func (t *Throttle) isHighLatency(took time.Duration) bool {
+	return took > throttleFactor*t.baseline+throttleSlack
 }
 
 // A Bucket paces background work: rate bytes a second, of which up to burst may
@@ -175,7 +175,7 @@ func NewBucket(rate, burst int64) Bucket { return Bucket{rate: rate, burst: burs
 // Take reserves n bytes and returns how long to wait before using them. Reservations
 // cannot be cancelled, so callers are served in order.
 func (b *Bucket) Take(now time.Time, n int64) (wait time.Duration) {
-	b.fill(now)
+	b.refill(now)
 	b.tokens -= n
 	if b.tokens >= 0 {
 		return 0
@@ -185,12 +185,12 @@ func (b *Bucket) Take(now time.Time, n int64) (wait time.Duration) {
 
 // setRate changes the rate from now on.
 func (b *Bucket) setRate(now time.Time, rate int64) {
-	b.fill(now)
+	b.refill(now)
 	b.rate = rate
 }
 
-// fill adds what has come since the last time.
-func (b *Bucket) fill(now time.Time) {
+// refill adds what has come since the last time.
+func (b *Bucket) refill(now time.Time) {
 	if elapsed := now.Sub(b.at); elapsed > 0 {
 		if !b.at.IsZero() {
 			full := time.Duration(b.burst-b.tokens) * time.Second / time.Duration(b.rate)

@@ -93,16 +93,16 @@ var (
 )
 
 const (
-	requestHead = 8 + 8 + 8 + 1 + 2 // to, epoch, stamp, flags, key length
-	recordHead  = 1 + 8 + 8 + 8     // flags, stamp, actor, deadline
-	replyHead   = 1 + 8 + 8 + 8 + 8 // status, stamp, epoch, dot
-	flagRepair  = 1 << 0            // request: a write-back or repair
-	flagSum     = 1 << 1            // request: a digest will do
-	flagFirm    = 1 << 2            // request: tell whether the answer is open, whatever the record
-	flagOpen    = 1 << 3            // record of a reply
-	flagTomb    = 1 << 0            // record
-	flagCausal  = 1 << 1            // record
-	flagDigest  = 1 << 2            // record of a reply
+	requestHead    = 8 + 8 + 8 + 1 + 2 // to, epoch, stamp, flags, key length
+	recordHead     = 1 + 8 + 8 + 8     // flags, stamp, actor, deadline
+	replyHead      = 1 + 8 + 8 + 8 + 8 // status, stamp, epoch, dot
+	flagRepair     = 1 << 0            // request: a write-back or repair
+	flagWantDigest = 1 << 1            // request: a digest will do
+	flagFirm       = 1 << 2            // request: tell whether the answer is open, whatever the record
+	flagOpen       = 1 << 3            // record of a reply
+	flagTomb       = 1 << 0            // record
+	flagCausal     = 1 << 1            // record
+	flagDigest     = 1 << 2            // record of a reply
 )
 
 // A Request is what both kinds have in common.
@@ -142,7 +142,7 @@ func (q *Request) AppendRead(dst []byte) []byte {
 		flags |= flagRepair
 	}
 	if q.Digest {
-		flags |= flagSum
+		flags |= flagWantDigest
 	}
 	if q.Firm {
 		flags |= flagFirm
@@ -191,7 +191,7 @@ func decodeRequest(b []byte) (Request, []byte, error) {
 		return Request{}, nil, ErrMalformed
 	}
 	n := int(binary.LittleEndian.Uint16(b[25:]))
-	if n == 0 || len(b) < requestHead+n || b[24]&^(flagRepair|flagSum|flagFirm) != 0 {
+	if n == 0 || len(b) < requestHead+n || b[24]&^(flagRepair|flagWantDigest|flagFirm) != 0 {
 		return Request{}, nil, ErrMalformed
 	}
 	return Request{
@@ -199,7 +199,7 @@ func decodeRequest(b []byte) (Request, []byte, error) {
 		Epoch:  binary.LittleEndian.Uint64(b[8:]),
 		Stamp:  binary.LittleEndian.Uint64(b[16:]),
 		Repair: b[24]&flagRepair != 0,
-		Digest: b[24]&flagSum != 0,
+		Digest: b[24]&flagWantDigest != 0,
 		Firm:   b[24]&flagFirm != 0,
 		Key:    b[requestHead : requestHead+n : requestHead+n],
 	}, b[requestHead+n:], nil
@@ -223,15 +223,15 @@ func appendRecordHead(dst []byte, r Record) []byte {
 }
 
 func decodeRecord(b []byte) (Record, error) {
-	r, err := decodeAnswer(b)
+	r, err := decodeRecordOrDigest(b)
 	if err == nil && (r.Digest || b[0]&flagOpen != 0) {
 		return Record{}, ErrMalformed
 	}
 	return r, err
 }
 
-// decodeAnswer decodes a record that may be a digest.
-func decodeAnswer(b []byte) (Record, error) {
+// decodeRecordOrDigest decodes a record that may be a digest.
+func decodeRecordOrDigest(b []byte) (Record, error) {
 	if len(b) < recordHead || b[0]&^(flagTomb|flagCausal|flagDigest|flagOpen) != 0 {
 		return Record{}, ErrMalformed
 	}
@@ -311,7 +311,7 @@ func DecodeReply(b []byte) (Reply, error) {
 		return p, nil
 	}
 	var err error
-	p.Record, err = decodeAnswer(b[replyHead:])
+	p.Record, err = decodeRecordOrDigest(b[replyHead:])
 	p.Open = err == nil && b[replyHead]&flagOpen != 0
 	return p, err
 }

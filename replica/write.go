@@ -81,7 +81,7 @@ func (w *Write) Verdict() Verdict {
 }
 
 // Acked is the number of owners known to hold the write.
-func (w *Write) Acked() int { return count(w.acked) }
+func (w *Write) Acked() int { return countOwners(w.acked) }
 
 // Newer is the highest dot that an owner was found to hold instead.
 func (w *Write) Newer() vclock.Dot { return w.newer }
