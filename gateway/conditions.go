@@ -14,13 +14,13 @@ import (
 
 // An entityTag is one member of If-Match or If-None-Match.
 type entityTag struct {
-	text      string // without what expiriesOf has added
+	text      string // without what expiryETagSuffix has added
 	whole     string
 	weak, any bool
 }
 
-// tagsIn reads the lines of such a header. It also takes a tag whose quotes a shell has eaten.
-func tagsIn(lines []string) (tags []entityTag) {
+// parseETags reads the lines of such a header. It also takes a tag whose quotes a shell has eaten.
+func parseETags(lines []string) (tags []entityTag) {
 	for _, rest := range lines {
 		for rest = strings.TrimLeft(rest, ", \t"); rest != ""; rest = strings.TrimLeft(rest, ", \t") {
 			var tag entityTag
@@ -33,7 +33,7 @@ func tagsIn(lines []string) (tags []entityTag) {
 				tag.any = tag.text == "*"
 			}
 			tag.whole = tag.text
-			tag.text, _, _ = strings.Cut(tag.whole, expiriesMark)
+			tag.text, _, _ = strings.Cut(tag.whole, expiryHashSeparator)
 			tags = append(tags, tag)
 		}
 	}
@@ -49,8 +49,8 @@ func (t entityTag) version() (v kvstore.Version, ok bool) {
 	return v, err == nil
 }
 
-// names reports whether the tag stands for the item, as kvstore.IfUnchanged would judge it.
-func (t entityTag) names(it kvstore.Item) bool {
+// matchesItem reports whether the tag stands for the item, as kvstore.IfUnchanged would judge it.
+func (t entityTag) matchesItem(it kvstore.Item) bool {
 	v, isVersion := t.version()
 	switch {
 	case t.any:
@@ -58,62 +58,62 @@ func (t entityTag) names(it kvstore.Item) bool {
 	case !it.Found() && !it.Expires.IsZero():
 		return false
 	case !isVersion:
-		return t.text == tagOf(it)
+		return t.text == itemETag(it)
 	case len(it.Siblings()) > 0:
 		return v.Equal(it.Version)
 	}
 	return v.Clock().Max() == it.Version.Clock().Max() // a causal put answers with another version than the next get
 }
 
-// ifMatch reports whether the item passes If-Match, which no weak tag satisfies.
-func (c *call) ifMatch(it kvstore.Item) bool {
+// satisfiesIfMatch reports whether the item passes If-Match, which no weak tag satisfies.
+func (c *call) satisfiesIfMatch(it kvstore.Item) bool {
 	lines := c.r.Header["If-Match"]
-	return lines == nil || slices.ContainsFunc(tagsIn(lines), func(t entityTag) bool { return !t.weak && t.names(it) })
+	return lines == nil || slices.ContainsFunc(parseETags(lines), func(t entityTag) bool { return !t.weak && t.matchesItem(it) })
 }
 
-// ifNoneMatch reports whether the item passes the If-None-Match of a write.
-func (c *call) ifNoneMatch(it kvstore.Item) bool {
+// satisfiesIfNoneMatch reports whether the item passes the If-None-Match of a write.
+func (c *call) satisfiesIfNoneMatch(it kvstore.Item) bool {
 	lines := c.r.Header["If-None-Match"]
-	return lines == nil || !it.Found() || !slices.ContainsFunc(tagsIn(lines), func(t entityTag) bool { return t.names(it) })
+	return lines == nil || !it.Found() || !slices.ContainsFunc(parseETags(lines), func(t entityTag) bool { return t.matchesItem(it) })
 }
 
-// callerHas reports whether the If-None-Match of a read has this very tag. One of the same version
+// clientHasCached reports whether the If-None-Match of a read has this very tag. One of the same version
 // is not enough: the caller may have seen a sibling that has expired since.
-func (c *call) callerHas(tag string) bool {
-	return slices.ContainsFunc(tagsIn(c.r.Header["If-None-Match"]), func(t entityTag) bool { return t.any || t.whole == tag })
+func (c *call) clientHasCached(tag string) bool {
+	return slices.ContainsFunc(parseETags(c.r.Header["If-None-Match"]), func(t entityTag) bool { return t.any || t.whole == tag })
 }
 
-// conditional reports whether the request has a precondition.
-func (c *call) conditional() bool {
+// isConditional reports whether the request has a precondition.
+func (c *call) isConditional() bool {
 	return c.r.Header["If-Match"] != nil || c.r.Header["If-None-Match"] != nil
 }
 
-// checkPreconditions refuses those that would have to be ignored, and those that cannot be meant.
-func (c *call) checkPreconditions(r *route) error {
+// validatePreconditions refuses those that would have to be ignored, and those that cannot be meant.
+func (c *call) validatePreconditions(r *route) error {
 	h := c.r.Header
 	switch {
 	case h["If-Unmodified-Since"] != nil && h["If-Match"] == nil:
 		return notImplemented("a date cannot tell two writes of one second apart; send If-Match with the ETag, not If-Unmodified-Since")
-	case !c.conditional(), c.reads() && h["If-Match"] == nil:
+	case !c.isConditional(), c.isGetOrHead() && h["If-Match"] == nil:
 		return nil
 	case r.path != "/kv/":
 		return notImplemented("only /kv/{key} takes If-Match, and If-None-Match on a write")
-	case c.reads():
+	case c.isGetOrHead():
 		return nil
 	case c.replaces != nil || c.sloppy:
 		return invalidf("a write with If-Match or If-None-Match replaces all values and needs a majority; leave replaces and sloppy out")
 	}
-	none := tagsIn(h["If-None-Match"])
+	none := parseETags(h["If-None-Match"])
 	if (h["If-None-Match"] != nil && len(none) == 0) || slices.Contains(none, entityTag{text: "*", whole: "*"}) {
 		return invalidf("this If-None-Match would let any write pass; to create a key send If-None-Match: * without quotes")
 	}
 	return nil
 }
 
-// condition gives the option that says what the preconditions of a write say, or nil if there is none.
-func (c *call) condition() kvstore.WriteOption {
-	match := tagsIn(c.r.Header["If-Match"])
-	none := tagsIn(c.r.Header["If-None-Match"])
+// preconditionOption gives the option that says what the preconditions of a write say, or nil if there is none.
+func (c *call) preconditionOption() kvstore.WriteOption {
+	match := parseETags(c.r.Header["If-Match"])
+	none := parseETags(c.r.Header["If-None-Match"])
 	switch {
 	case c.r.Header["If-Match"] == nil && len(none) == 1 && none[0].any:
 		return kvstore.IfAbsent
@@ -128,10 +128,10 @@ func (c *call) condition() kvstore.WriteOption {
 
 var errPrecondition = errors.New("the precondition is false")
 
-// writeIf carries out a PUT or a DELETE with preconditions. Those that no option can say are judged
+// writeConditionally carries out a PUT or a DELETE with preconditions. Those that no option can say are judged
 // inside an Update, which is one step too.
-func (c *call) writeIf(value []byte) (version kvstore.Version, err error) {
-	deletes, condition := c.r.Method == http.MethodDelete, c.condition()
+func (c *call) writeConditionally(value []byte) (version kvstore.Version, err error) {
+	deletes, condition := c.r.Method == http.MethodDelete, c.preconditionOption()
 	putOptions := writeOptions[kvstore.PutOption](&c.params)
 	var it kvstore.Item
 	switch {
@@ -144,7 +144,7 @@ func (c *call) writeIf(value []byte) (version kvstore.Version, err error) {
 		wrote, err = c.handler.kv.Update(c.ctx, c.key, func(current kvstore.Item) ([]byte, error) {
 			it = current
 			switch {
-			case !c.ifMatch(it) || !c.ifNoneMatch(it):
+			case !c.satisfiesIfMatch(it) || !c.satisfiesIfNoneMatch(it):
 				return nil, errPrecondition
 			case deletes:
 				return nil, kvstore.DeleteKey
@@ -168,7 +168,7 @@ func (c *call) writeIf(value []byte) (version kvstore.Version, err error) {
 
 // preconditionFailed gives the problem, and tells the current ETag.
 func (c *call) preconditionFailed(it kvstore.Item) error {
-	c.setETag(tagOf(it))
+	c.setETag(itemETag(it))
 	message := "the key has a value that the request's precondition excludes; the header ETag has its version"
 	if !it.Found() {
 		message = "the key has no value, and If-Match asks for one; to create it send If-None-Match: *"

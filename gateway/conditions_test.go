@@ -54,7 +54,7 @@ func checkPreconditions(c caller) {
 			for deleted, status := range want {
 				c.want(204, "DELETE /kv/k", "")
 				old := etagOf(c.want(204, "PUT /kv/k", "old"))
-				now := etagOf(c.want(204, "PUT /kv/k?replaces="+tagIn(old), "now"))
+				now := etagOf(c.want(204, "PUT /kv/k?replaces="+unquoteETag(old), "now"))
 				before := 200
 				if deleted == 1 {
 					c.want(204, "DELETE /kv/k", "")
@@ -81,11 +81,11 @@ func checkPreconditions(c caller) {
 	}
 	tag := etagOf(c.want(204, "PUT /kv/k?level=strong", "v"))
 	c.want(412, "GET /kv/k", "", `If-Match: "x"`)
-	c.want(400, "PUT /kv/k?replaces="+tagIn(tag), "v", "If-Match: *")
+	c.want(400, "PUT /kv/k?replaces="+unquoteETag(tag), "v", "If-Match: *")
 	c.want(501, "POST /counters/n", `{"add":1}`, "If-None-Match: *")
 	c.want(501, "POST /batch", `{"writes":[]}`, "If-Match: *")
 	c.want(400, "GET /scan?level=strong", "")
-	c.want(204, "DELETE /kv/k", "", "If-Match: "+tagIn(tag))
+	c.want(204, "DELETE /kv/k", "", "If-Match: "+unquoteETag(tag))
 }
 
 func TestPreconditionsAndExpiry(t *testing.T) {
@@ -109,13 +109,13 @@ func TestPreconditionsAndExpiry(t *testing.T) {
 		caller{cl.T, Handler(struct{ kvstore.KV }{cl.Node(0)}, nil)}.want(501, "POST /touch/k?ttl=30", "")
 
 		withSiblings := func() string {
-			base := tagIn(etagOf(c.want(204, "PUT /kv/k", "base")))
+			base := unquoteETag(etagOf(c.want(204, "PUT /kv/k", "base")))
 			c.want(204, "PUT /kv/k?replaces="+base, "stays")
 			c.want(204, "PUT /kv/k?ttl=10&replaces="+base, "goes")
 			return etagOf(c.want(200, "GET /kv/k", ""))
 		}
 		tag = withSiblings()
-		require.Contains(cl.T, tag, expiringMark)
+		require.Contains(cl.T, tag, siblingCountSeparator)
 		c.want(204, "PUT /kv/k", "merged", "If-Match: "+tag)
 		tag = withSiblings()
 		time.Sleep(20 * time.Second)

@@ -8,108 +8,108 @@ import (
 	"sync"
 )
 
-// connections keeps a Server's connections within a limit. Only one that serves a request with
+// connLimiter keeps a Server's connections within a limit. Only one that serves a request with
 // credentials is sure of its place, so that neither strangers nor idle clients lock callers out.
-type connections struct {
+type connLimiter struct {
 	limit int
 	mu    struct {
 		sync.Mutex
 		// open has each connection's place in spare, or nil while it is in use.
 		open map[net.Conn]*linked.Element
-		// spare are those that may give way, in the order in which they came or were last in use.
-		spare linked.List
+		// evictable are those that may give way, in the order in which they came or were last in use.
+		evictable linked.List
 	}
 }
 
-// probeShare: one place in so many is never in use, so that a probe finds one.
-const probeShare = 16
+// probeReserveDivisor: one place in so many is never in use, so that a probe finds one.
+const probeReserveDivisor = 16
 
 // connKey is the key of a request's net.Conn in its context.
 type connKey struct{}
 
-func newConnections(limit int) *connections {
-	cs := &connections{limit: limit}
+func newConnLimiter(limit int) *connLimiter {
+	cs := &connLimiter{limit: limit}
 	cs.mu.open = map[net.Conn]*linked.Element{}
 	return cs
 }
 
 // add gives the connection that is one too many now, if any. It is c if all others are in use.
-func (cs *connections) add(c net.Conn) (excess net.Conn) {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	cs.mu.open[c] = cs.mu.spare.PushBack(c)
-	if len(cs.mu.open) > cs.limit {
-		excess = cs.mu.spare.Remove(cs.mu.spare.Front()).(net.Conn)
-		delete(cs.mu.open, excess)
+func (l *connLimiter) add(c net.Conn) (excess net.Conn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.open[c] = l.mu.evictable.PushBack(c)
+	if len(l.mu.open) > l.limit {
+		excess = l.mu.evictable.Remove(l.mu.evictable.Front()).(net.Conn)
+		delete(l.mu.open, excess)
 	}
 	return excess
 }
 
-// use keeps c from giving way, until release. It fails if c has given way already, or if the places
+// markInUse keeps c from giving way, until release. It fails if c has given way already, or if the places
 // that are left are those for probes.
-func (cs *connections) use(c net.Conn) bool {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	place, open := cs.mu.open[c]
-	if place == nil {
+func (l *connLimiter) markInUse(c net.Conn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	elem, open := l.mu.open[c]
+	if elem == nil {
 		return open
 	}
-	if inUse := len(cs.mu.open) - cs.mu.spare.Len(); inUse >= cs.limit-cs.limit/probeShare {
+	if inUse := len(l.mu.open) - l.mu.evictable.Len(); inUse >= l.limit-l.limit/probeReserveDivisor {
 		return false
 	}
-	cs.mu.spare.Remove(place)
-	cs.mu.open[c] = nil
+	l.mu.evictable.Remove(elem)
+	l.mu.open[c] = nil
 	return true
 }
 
-// release follows every request. One without credentials has not earned c a later place.
-func (cs *connections) release(c net.Conn) {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	if place, open := cs.mu.open[c]; open && place == nil {
-		cs.mu.open[c] = cs.mu.spare.PushBack(c)
+// markIdle follows every request. One without credentials has not earned c a later place.
+func (l *connLimiter) markIdle(c net.Conn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if elem, open := l.mu.open[c]; open && elem == nil {
+		l.mu.open[c] = l.mu.evictable.PushBack(c)
 	}
 }
 
-func (cs *connections) remove(c net.Conn) {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	if place := cs.mu.open[c]; place != nil {
-		cs.mu.spare.Remove(place)
+func (l *connLimiter) remove(c net.Conn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if elem := l.mu.open[c]; elem != nil {
+		l.mu.evictable.Remove(elem)
 	}
-	delete(cs.mu.open, c)
+	delete(l.mu.open, c)
 }
 
-// cutAll cuts every connection.
-func (cs *connections) cutAll() {
-	cs.mu.Lock()
-	all := slices.Collect(maps.Keys(cs.mu.open))
-	cs.mu.Unlock()
+// abortAll cuts every connection.
+func (l *connLimiter) abortAll() {
+	l.mu.Lock()
+	all := slices.Collect(maps.Keys(l.mu.open))
+	l.mu.Unlock()
 	for _, c := range all {
-		cut(c)
+		abortConn(c)
 	}
 }
 
-// cut closes c without the farewell of TLS, which waits for a caller that does not read, and would
+// abortConn closes c without the farewell of TLS, which waits for a caller that does not read, and would
 // make a part of an answer look whole.
-func cut(c net.Conn) {
-	_ = socketOf(c).Close() // the server notices, and reports StateClosed
+func abortConn(c net.Conn) {
+	_ = underlyingConn(c).Close() // the server notices, and reports StateClosed
 }
 
-// resetAtClose says whether the caller is to see an error when c is closed, also by the end of
+// setResetOnClose says whether the caller is to see an error when c is closed, also by the end of
 // the process.
-func resetAtClose(c net.Conn, reset bool) {
+func setResetOnClose(c net.Conn, reset bool) {
 	linger := -1
 	if reset {
 		linger = 0
 	}
-	if tcp, ok := socketOf(c).(*net.TCPConn); ok {
+	if tcp, ok := underlyingConn(c).(*net.TCPConn); ok {
 		_ = tcp.SetLinger(linger) // it fails if c is closed
 	}
 }
 
-// socketOf gives what is below TLS and other wrappers.
-func socketOf(c net.Conn) net.Conn {
+// underlyingConn gives what is below TLS and other wrappers.
+func underlyingConn(c net.Conn) net.Conn {
 	for {
 		wrapper, ok := c.(interface{ NetConn() net.Conn })
 		if !ok {

@@ -54,8 +54,8 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 	for _, name := range declared {
 		require.Contains(t, read(t, "errors.go"), name[1])
 	}
-	for _, s := range statuses {
-		p := problemOf(fmt.Errorf("wrapped: %w", s.err))
+	for _, s := range errorStatuses {
+		p := problemFromError(fmt.Errorf("wrapped: %w", s.err))
 		require.Equal(t, s.code, p.Code)
 		require.Regexp(t, fmt.Sprintf("\\| %d \\|.*`%s`", p.Status, p.Code), read(t, "../docs/http.md"))
 		require.Contains(t, string(openAPI), `"`+p.Code+`"`)

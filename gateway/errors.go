@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore/internal/web"
 )
 
-// statuses has every error of package kvstore. The first that matches counts.
-var statuses = []struct {
+// errorStatuses has every error of package kvstore. The first that matches counts.
+var errorStatuses = []struct {
 	err    error
 	status int
 	code   string
@@ -47,24 +47,24 @@ var statuses = []struct {
 
 // A keyProblem is the failure of one key of a batch.
 type keyProblem struct {
-	Index int   `json:"index"`
-	Group *text `json:"group,omitempty"`
-	Key   text  `json:"key"`
+	Index int        `json:"index"`
+	Group *jsonBytes `json:"group,omitempty"`
+	Key   jsonBytes  `json:"key"`
 	*web.Problem
 }
 
-func keyProblemOf(index int, key string, err error) keyProblem {
+func newKeyProblem(index int, key string, err error) keyProblem {
 	group, name := splitKey(key)
-	return keyProblem{index, group, name, problemOf(err)}
+	return keyProblem{index, group, name, problemFromError(err)}
 }
 
-// problemOf translates an error.
-func problemOf(err error) *web.Problem {
+// problemFromError translates an error.
+func problemFromError(err error) *web.Problem {
 	if p, ok := errors.AsType[*web.Problem](err); ok {
 		return p
 	}
-	_, ofBatch := errors.AsType[*kvstore.BatchError](err)
-	if errors.Is(err, access.ErrDenied) && !ofBatch {
+	_, isBatch := errors.AsType[*kvstore.BatchError](err)
+	if errors.Is(err, access.ErrDenied) && !isBatch {
 		return web.Denied(err)
 	}
 	p := &web.Problem{
@@ -72,7 +72,7 @@ func problemOf(err error) *web.Problem {
 		// A node that was closed comes back, or a load balancer picks another one.
 		Retryable: kvstore.Retryable(err) || errors.Is(err, kvstore.ErrClosed),
 	}
-	for _, s := range statuses {
+	for _, s := range errorStatuses {
 		if errors.Is(err, s.err) {
 			p.Status = s.status
 			p.Code = s.code
@@ -82,7 +82,7 @@ func problemOf(err error) *web.Problem {
 	if batch, ok := errors.AsType[*kvstore.BatchError](err); ok {
 		failed := make([]keyProblem, len(batch.Failed))
 		for i, f := range batch.Failed {
-			failed[i] = keyProblemOf(f.Index, f.Key, f.Err)
+			failed[i] = newKeyProblem(f.Index, f.Key, f.Err)
 		}
 		p.Failed = failed
 	}

@@ -86,12 +86,12 @@ type handler struct {
 	guard    web.Guard
 	buffered *room.Budget // of Options.MaxBufferedBytes
 	pauses   *pause.Watch
-	watches  watches
-	counts   counts
+	watches  watchRegistry
+	counts   requestCounters
 
 	// These are nil outside a Server.
-	conns *connections
-	life  context.Context // ends with Close
+	conns     *connLimiter
+	serverCtx context.Context // ends with Close
 }
 
 func newHandler(kv kvstore.KV, o Options) *handler {
@@ -121,7 +121,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	route, key := findRoute(r.URL.Path)
 	if route == nil && h.opts.Next != nil && !cleansToRoute(r.URL) {
 		if _, refusal := h.guard.Check(r); conn != nil && refusal == nil {
-			h.conns.use(conn) // it is served in any case
+			h.conns.markInUse(conn) // it is served in any case
 		}
 		h.opts.Next.ServeHTTP(w, r)
 		return
@@ -133,10 +133,10 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	c := &call{handler: h, w: w, r: r, conn: conn, caller: caller, params: params{key: key}}
-	defer c.releaseAll()
+	defer c.releaseAllMemory()
 	if err := c.serve(route); err != nil {
-		c.startWriting()
-		p := problemOf(err)
+		c.extendWriteDeadline()
+		p := problemFromError(err)
 		if p.Status >= http.StatusInternalServerError {
 			h.counts.failed.Add(1)
 		}

@@ -51,10 +51,10 @@ func (c caller) get(target string) string {
 	return c.want(200, "GET "+target, "").Body.String()
 }
 
-func (c caller) items(status int, request, body string) (all []item) {
+func (c caller) items(status int, request, body string) (all []jsonItem) {
 	c.t.Helper()
 	for line := range strings.Lines(c.want(status, request, body).Body.String()) {
-		var it item
+		var it jsonItem
 		require.NoError(c.t, json.Unmarshal([]byte(line), &it))
 		all = append(all, it)
 	}
@@ -77,7 +77,7 @@ func FuzzKeysAreBytes(f *testing.F) {
 		require.Equal(t, key, c.get("/kv/"+path))
 		require.Equal(t, key, c.get("/kv/?key="+url.QueryEscape(key)))
 
-		quoted, _ := json.Marshal(text(key))
+		quoted, _ := json.Marshal(jsonBytes(key))
 		got := c.items(200, "POST /batch/get", fmt.Sprintf(`{"keys":[%s]}`, quoted))
 		require.Equal(t, key+key, string(got[0].Key+*got[0].Value))
 		require.Equal(t, got, c.items(200, "GET /scan?prefix="+url.QueryEscape(key), ""))

@@ -12,19 +12,19 @@ import (
 
 // This file turns a group and a name, which is all that callers see, into a key, and back.
 
-// keyIn gives the key of a name in a group, which is nil for none.
-func keyIn(group *text, name string) string {
+// joinKey gives the key of a name in a group, which is nil for none.
+func joinKey(group *jsonBytes, name string) string {
 	if group == nil {
 		return name
 	}
 	return kvstore.Group(*group).Key(name)
 }
 
-// splitKey is the reverse of keyIn.
-func splitKey(key string) (group *text, name text) { return itemjson.Split[text](key) }
+// splitKey is the reverse of joinKey.
+func splitKey(key string) (group *jsonBytes, name jsonBytes) { return itemjson.Split[jsonBytes](key) }
 
-// pathOf is what follows a route such as /kv/ to name a key.
-func pathOf(key string) string {
+// urlPathForKey is what follows a route such as /kv/ to name a key.
+func urlPathForKey(key string) string {
 	group, name := splitKey(key)
 	if group == nil {
 		return url.PathEscape(key)
@@ -32,12 +32,12 @@ func pathOf(key string) string {
 	return url.PathEscape(string(name)) + "?group=" + url.QueryEscape(string(*group))
 }
 
-// placeInGroup makes a key of the name that a request for one key has given.
-func (p *params) placeInGroup() error {
+// applyGroupToKey makes a key of the name that a request for one key has given.
+func (p *params) applyGroupToKey() error {
 	if p.group != nil && p.key == "" && !p.keyInQuery {
 		return invalidf("give a name in the group, as in /kv/NAME?group=GROUP; /scan?group=GROUP lists them")
 	}
-	p.key = keyIn(p.group, p.key)
+	p.key = joinKey(p.group, p.key)
 	return nil
 }
 
@@ -54,20 +54,20 @@ func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 			cursorGroup = p.group
 		}
 	}
-	return append(opts, kvstore.Cursor(keyIn(cursorGroup, p.cursor))), nil
+	return append(opts, kvstore.Cursor(joinKey(cursorGroup, p.cursor))), nil
 }
 
 // A batchKey is a key to read: a text, or {"group":"...","key":"..."}.
 type batchKey struct {
-	group *text
-	name  text
+	group *jsonBytes
+	name  jsonBytes
 }
 
 func (k *batchKey) UnmarshalJSON(b []byte) error {
 	if !bytes.HasPrefix(b, []byte("{")) {
 		return k.name.UnmarshalJSON(b)
 	}
-	var named struct{ Group, Key *text }
+	var named struct{ Group, Key *jsonBytes }
 	if strictDecoder(b).Decode(&named) != nil {
 		return json.Unmarshal(b, &k.name)
 	}

@@ -11,48 +11,48 @@ import (
 	"example.com/kvstore/internal/web/itemjson"
 )
 
-// pieceBytes is how much of a value is encoded at a time. It is a multiple of 3, for base64.
-const pieceBytes = 12 << 10
+// encodeChunkBytes is how much of a value is encoded at a time. It is a multiple of 3, for base64.
+const encodeChunkBytes = 12 << 10
 
-// An item is a kvstore.Item in JSON.
-type item struct {
-	itemjson.Item[text]
-	Siblings []item `json:"siblings,omitempty"`
+// An jsonItem is a kvstore.Item in JSON.
+type jsonItem struct {
+	itemjson.Item[jsonBytes]
+	Siblings []jsonItem `json:"siblings,omitempty"`
 }
 
-// A line is JSON whose values are encoded while it is written, so that they are not copied.
-type line struct {
-	frame  []byte   // with null in their places
-	values [][]byte // in the order of those
+// A jsonTemplate is JSON whose values are encoded while it is written, so that they are not copied.
+type jsonTemplate struct {
+	skeleton []byte   // with null in their places
+	values   [][]byte // in the order of those
 }
 
-func lineOf(it kvstore.Item) (l line) {
-	frame, _ := json.Marshal(l.add(it)) // it fails only beyond the year 9999, which no TTL reaches
-	l.frame = append(frame, '\n')
+func itemTemplate(it kvstore.Item) (l jsonTemplate) {
+	frame, _ := json.Marshal(l.extractValues(it)) // it fails only beyond the year 9999, which no TTL reaches
+	l.skeleton = append(frame, '\n')
 	return l
 }
 
-// add gives the item without its values, which it keeps.
-func (l *line) add(it kvstore.Item) item {
-	out := item{Item: itemjson.Of[text](it)}
+// extractValues gives the item without its values, which it keeps.
+func (t *jsonTemplate) extractValues(it kvstore.Item) jsonItem {
+	out := jsonItem{Item: itemjson.Of[jsonBytes](it)}
 	if it.Found() {
-		l.values = append(l.values, it.Value)
+		t.values = append(t.values, it.Value)
 	}
 	for _, sibling := range it.Siblings() {
 		sibling.Key = ""
-		out.Siblings = append(out.Siblings, l.add(sibling))
+		out.Siblings = append(out.Siblings, t.extractValues(sibling))
 	}
 	return out
 }
 
-func (l line) write(w io.Writer) error {
+func (t jsonTemplate) write(w io.Writer) error {
 	const field, null = `"value":`, "null" // within a string the quotes would be escaped
 	var b []byte
-	rest := l.frame
-	for _, value := range l.values {
+	rest := t.skeleton
+	for _, value := range t.values {
 		at := bytes.Index(rest, []byte(field+null)) + len(field)
 		var err error
-		if b, err = writeText(w, append(b, rest[:at]...), value); err != nil {
+		if b, err = writeJSONBytes(w, append(b, rest[:at]...), value); err != nil {
 			return err
 		}
 		rest = rest[at+len(null):]
@@ -61,8 +61,8 @@ func (l line) write(w io.Writer) error {
 	return err
 }
 
-// writeText appends what text.MarshalJSON makes of value to b, which it empties into w as it grows.
-func writeText(w io.Writer, b, value []byte) ([]byte, error) {
+// writeJSONBytes appends what text.MarshalJSON makes of value to b, which it empties into w as it grows.
+func writeJSONBytes(w io.Writer, b, value []byte) ([]byte, error) {
 	readable := utf8.Valid(value)
 	begin := `{"base64":"`
 	end := `"}`
@@ -71,7 +71,7 @@ func writeText(w io.Writer, b, value []byte) ([]byte, error) {
 		end = `"`
 	}
 	for b = append(b, begin...); len(value) > 0; {
-		n := min(len(value), pieceBytes)
+		n := min(len(value), encodeChunkBytes)
 		if readable {
 			for n < len(value) && !utf8.RuneStart(value[n]) {
 				n--
@@ -82,7 +82,7 @@ func writeText(w io.Writer, b, value []byte) ([]byte, error) {
 			b = base64.StdEncoding.AppendEncode(b, value[:n])
 		}
 		value = value[n:]
-		if len(b) >= pieceBytes {
+		if len(b) >= encodeChunkBytes {
 			if _, err := w.Write(b); err != nil {
 				return nil, err
 			}
@@ -92,8 +92,8 @@ func writeText(w io.Writer, b, value []byte) ([]byte, error) {
 	return append(b, end...), nil
 }
 
-// sizeOf is the memory of the item's values.
-func sizeOf(it kvstore.Item) int {
+// totalValueBytes is the memory of the item's values.
+func totalValueBytes(it kvstore.Item) int {
 	size := len(it.Value)
 	for _, sibling := range it.Siblings() {
 		size += len(sibling.Value)

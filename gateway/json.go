@@ -16,27 +16,27 @@ import (
 	"example.com/kvstore/internal/web/itemjson"
 )
 
-// A text is any bytes. In JSON it is a string if it is UTF-8, and else {"base64": "..."}.
-type text string
+// A jsonBytes is any bytes. In JSON it is a string if it is UTF-8, and else {"base64": "..."}.
+type jsonBytes string
 
-type encodedText struct {
+type base64Object struct {
 	Base64 []byte `json:"base64"`
 }
 
-var errText = errors.New(`keys, values and elements are strings of valid Unicode, or {"base64":"..."}`)
+var errInvalidJSONBytes = errors.New(`keys, values and elements are strings of valid Unicode, or {"base64":"..."}`)
 
-func (t text) MarshalJSON() ([]byte, error) { return itemjson.Text(t).MarshalJSON() }
+func (t jsonBytes) MarshalJSON() ([]byte, error) { return itemjson.Text(t).MarshalJSON() }
 
 // UnmarshalJSON refuses what package json would turn into U+FFFD, and so into another key.
-func (t *text) UnmarshalJSON(b []byte) error {
+func (t *jsonBytes) UnmarshalJSON(b []byte) error {
 	if b[0] == '"' && utf8.Valid(b) && !hasLoneSurrogate(b) {
 		return json.Unmarshal(b, (*string)(t))
 	}
-	var e encodedText
+	var e base64Object
 	if strictDecoder(b).Decode(&e) != nil || e.Base64 == nil {
-		return errText
+		return errInvalidJSONBytes
 	}
-	*t = text(e.Base64)
+	*t = jsonBytes(e.Base64)
 	return nil
 }
 
@@ -64,10 +64,10 @@ func hasLoneSurrogate(b []byte) bool {
 	}
 }
 
-// A list is an array that is refused at its element kvstore.MaxBatch+1, before the rest takes memory.
-type list[T any] []T
+// A boundedList is an array that is refused at its element kvstore.MaxBatch+1, before the rest takes memory.
+type boundedList[T any] []T
 
-func (l *list[T]) UnmarshalJSON(b []byte) error {
+func (l *boundedList[T]) UnmarshalJSON(b []byte) error {
 	d := strictDecoder(b)
 	if first, _ := d.Token(); first != nil && first != json.Delim('[') {
 		return errors.New("an array is expected")
@@ -85,7 +85,7 @@ func (l *list[T]) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-func convert[To, From ~string](from []From) []To {
+func convertStrings[To, From ~string](from []From) []To {
 	to := make([]To, len(from))
 	for i, s := range from {
 		to[i] = To(s)
@@ -104,9 +104,9 @@ const decodingCopies = 4
 
 // readJSON decodes the body, whatever its Content-Type: curl -d calls everything a form.
 func (c *call) readJSON(into any, example string) error {
-	body, err := c.authorizedBody()
+	body, err := c.readBodyAndReauthorize()
 	if err == nil {
-		err = c.hold(decodingCopies * len(body))
+		err = c.reserveMemory(decodingCopies * len(body))
 	}
 	if err != nil {
 		return err
@@ -115,7 +115,7 @@ func (c *call) readJSON(into any, example string) error {
 	if err = d.Decode(into); err == nil {
 		if _, err = d.Token(); err != io.EOF {
 			err = errors.New("something follows the object")
-		} else if err = checkFields(body); err == nil {
+		} else if err = checkDuplicateFields(body); err == nil {
 			return nil
 		}
 	} else if e, ok := err.(*json.UnmarshalTypeError); ok { // its text speaks of Go's types
@@ -124,12 +124,12 @@ func (c *call) readJSON(into any, example string) error {
 	return invalidf("the body must be JSON like %s: %.200v", example, err)
 }
 
-// checkFields refuses an object that has a field twice, of which package json would drop one. b is
+// checkDuplicateFields refuses an object that has a field twice, of which package json would drop one. b is
 // well-formed.
-func checkFields(b []byte) error {
-	const mostFields = 16 // more than any object has that is taken
-	var names []string    // of all objects that are open
-	var starts []int      // in names, of each of them
+func checkDuplicateFields(b []byte) error {
+	const maxFields = 16 // more than any object has that is taken
+	var names []string   // of all objects that are open
+	var starts []int     // in names, of each of them
 	var lastString []byte
 	for i := 0; i < len(b); i++ {
 		switch b[i] {
@@ -150,7 +150,7 @@ func checkFields(b []byte) error {
 			var name string
 			_ = json.Unmarshal(lastString, &name) // it is a string
 			before := names[starts[len(starts)-1]:]
-			if len(before) == mostFields || slices.ContainsFunc(before, func(n string) bool { return strings.EqualFold(n, name) }) {
+			if len(before) == maxFields || slices.ContainsFunc(before, func(n string) bool { return strings.EqualFold(n, name) }) {
 				return fmt.Errorf("the field %q is one too many", name)
 			}
 			names = append(names, name)

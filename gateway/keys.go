@@ -11,17 +11,17 @@ import (
 	"example.com/kvstore"
 )
 
-func (c *call) get() error {
-	it, err := c.handler.kv.Get(&c.reading, c.key, c.level)
+func (c *call) handleGet() error {
+	it, err := c.handler.kv.Get(&c.readClaim, c.key, c.level)
 	if err != nil {
 		if errors.Is(err, kvstore.ErrNotFound) {
 			c.setETag(it.Version.String()) // of the tombstone, for ?replaces=
 		}
 		return err
 	}
-	tag := tagOf(it)
+	tag := itemETag(it)
 	if c.format == "json" || (c.format == "" && it.Conflicted()) {
-		tag += expiriesOf(it)
+		tag += expiryETagSuffix(it)
 	}
 	c.setETag(tag)
 	if !it.Expires.IsZero() {
@@ -30,11 +30,11 @@ func (c *call) get() error {
 	if n := len(it.Siblings()); n > 0 {
 		c.w.Header().Set("Siblings", strconv.Itoa(n))
 	}
-	c.setKind(it.Value)
+	c.setValueKindHeader(it.Value)
 	switch {
-	case !c.ifMatch(it):
+	case !c.satisfiesIfMatch(it):
 		return c.preconditionFailed(it)
-	case c.callerHas(tag):
+	case c.clientHasCached(tag):
 		c.w.Header().Set("Cache-Control", "no-cache")
 		c.w.WriteHeader(http.StatusNotModified)
 		return nil
@@ -46,38 +46,38 @@ func (c *call) get() error {
 	return c.send(http.StatusOK, "application/octet-stream", it.Value)
 }
 
-func (c *call) put() error {
-	value, err := c.authorizedBody()
+func (c *call) handlePut() error {
+	value, err := c.readBodyAndReauthorize()
 	if err == nil {
-		err = c.checkLate()
+		err = c.rejectIfDelayedByPause()
 	}
 	if err != nil {
 		return err
 	}
 	var version kvstore.Version
-	if c.conditional() {
-		version, err = c.writeIf(value)
+	if c.isConditional() {
+		version, err = c.writeConditionally(value)
 	} else {
 		version, err = c.handler.kv.Put(c.ctx, c.key, value, writeOptions[kvstore.PutOption](&c.params)...)
 	}
 	if err == nil {
 		c.setETag(version.String())
 	}
-	return c.acknowledge(err)
+	return c.acknowledgeWrite(err)
 }
 
-func (c *call) delete() error {
-	if err := c.checkLate(); err != nil {
+func (c *call) handleDelete() error {
+	if err := c.rejectIfDelayedByPause(); err != nil {
 		return err
 	}
-	if c.conditional() {
-		_, err := c.writeIf(nil)
-		return c.acknowledge(err)
+	if c.isConditional() {
+		_, err := c.writeConditionally(nil)
+		return c.acknowledgeWrite(err)
 	}
-	return c.acknowledge(c.handler.kv.Delete(c.ctx, c.key, writeOptions[kvstore.DeleteOption](&c.params)...))
+	return c.acknowledgeWrite(c.handler.kv.Delete(c.ctx, c.key, writeOptions[kvstore.DeleteOption](&c.params)...))
 }
 
-func (c *call) touch() error {
+func (c *call) handleTouch() error {
 	toucher, ok := c.handler.kv.(kvstore.Toucher)
 	switch {
 	case !ok:
@@ -85,15 +85,15 @@ func (c *call) touch() error {
 	case c.ttl == 0:
 		return invalidf("give the new time to live, such as ?ttl=30m")
 	}
-	if err := c.checkLate(); err != nil {
+	if err := c.rejectIfDelayedByPause(); err != nil {
 		return err
 	}
-	return c.acknowledge(toucher.Touch(c.ctx, c.key, c.ttl))
+	return c.acknowledgeWrite(toucher.Touch(c.ctx, c.key, c.ttl))
 }
 
-// tagOf gives the text of an item's ETag, which is its version. That stays the same when a sibling
+// itemETag gives the text of an item's ETag, which is its version. That stays the same when a sibling
 // expires, so the number of those that will is added.
-func tagOf(it kvstore.Item) string {
+func itemETag(it kvstore.Item) string {
 	expiring := 0
 	for _, sibling := range it.Siblings() {
 		if !sibling.Expires.IsZero() {
@@ -103,29 +103,29 @@ func tagOf(it kvstore.Item) string {
 	if expiring == 0 {
 		return it.Version.String()
 	}
-	return it.Version.String() + expiringMark + strconv.Itoa(expiring)
+	return it.Version.String() + siblingCountSeparator + strconv.Itoa(expiring)
 }
 
-// expiriesOf continues the ETag of an item's JSON, which shows expiries that a touch changes without
+// expiryETagSuffix continues the ETag of an item's JSON, which shows expiries that a touch changes without
 // changing the version. Only the If-None-Match of a read looks at this part.
-func expiriesOf(it kvstore.Item) string {
-	var moments []byte
+func expiryETagSuffix(it kvstore.Item) string {
+	var expiries []byte
 	for i, value := range append([]kvstore.Item{it}, it.Siblings()...) {
 		if !value.Expires.IsZero() {
-			moments = fmt.Appendf(moments, "%d:%d,", i, value.Expires.UnixMilli())
+			expiries = fmt.Appendf(expiries, "%d:%d,", i, value.Expires.UnixMilli())
 		}
 	}
-	if moments == nil {
+	if expiries == nil {
 		return ""
 	}
-	sum := sha256.Sum256(moments)
-	return fmt.Sprintf("%s%x", expiriesMark, sum[:8])
+	sum := sha256.Sum256(expiries)
+	return fmt.Sprintf("%s%x", expiryHashSeparator, sum[:8])
 }
 
 // The marks are in no version.
 const (
-	expiringMark = "~"
-	expiriesMark = expiringMark + "e"
+	siblingCountSeparator = "~"
+	expiryHashSeparator   = siblingCountSeparator + "e"
 )
 
 func (c *call) setETag(tag string) { c.w.Header()["Etag"] = []string{`"` + tag + `"`} }

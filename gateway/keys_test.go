@@ -32,7 +32,7 @@ func TestETagOfJSONChangesWithTheExpiry(t *testing.T) {
 			c.want(412, "PUT /kv/k", "x", "If-Match: "+after)
 		}
 		c.want(204, "PUT /kv/r?ttl=5m", "v")
-		c.want(204, "PUT /kv/r?replaces="+tagIn(etagOf(c.want(200, "GET /kv/r?format=json", ""))), "w")
+		c.want(204, "PUT /kv/r?replaces="+unquoteETag(etagOf(c.want(200, "GET /kv/r?format=json", ""))), "w")
 		require.Empty(cl.T, c.items(200, "GET /kv/r?format=json", "")[0].Siblings)
 	})
 }

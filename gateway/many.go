@@ -15,28 +15,30 @@ import (
 )
 
 const (
-	// keysAtOnce is how many keys of a batch are read together. All of them could have gigabytes.
-	keysAtOnce = 32
-	// A store that does not count what it reads is taken to need pageBytes for a scan, and
-	// valueBytes for each key of a batch.
-	pageBytes, valueBytes = 1 << 20, 512 << 10
+	// maxKeysPerRead is how many keys of a batch are read together. All of them could have gigabytes.
+	maxKeysPerRead = 32
+	// A store that does not count what it reads is taken to need assumedScanBytes for a scan, and
+	// assumedValueBytes for each key of a batch.
+	assumedScanBytes, assumedValueBytes = 1 << 20, 512 << 10
 )
 
-// A write is one put or delete of a batch.
-type write struct {
-	Group    *text            `json:"group"`
-	Key      text             `json:"key"`
-	Value    *text            `json:"value"`
+// A batchWrite is one put or delete of a batch.
+type batchWrite struct {
+	Group    *jsonBytes       `json:"group"`
+	Key      jsonBytes        `json:"key"`
+	Value    *jsonBytes       `json:"value"`
 	Delete   bool             `json:"delete"`
 	TTL      *json.RawMessage `json:"ttl"` // a number or a string
 	Replaces *string          `json:"replaces"`
 }
 
 // key is that of the write, in a request that may name a group for all.
-func (w write) key(group *text) string { return keyIn(cmp.Or(w.Group, group), string(w.Key)) }
+func (w batchWrite) key(group *jsonBytes) string {
+	return joinKey(cmp.Or(w.Group, group), string(w.Key))
+}
 
 // addTo adds the write to b, with its own parameters on top of p.
-func (w write) addTo(b *kvstore.Batch, p params) error {
+func (w batchWrite) addTo(b *kvstore.Batch, p params) error {
 	if w.TTL != nil {
 		if err := p.set("ttl", strings.Trim(string(*w.TTL), `"`)); err != nil {
 			return fmt.Errorf("ttl: %w", err)
@@ -63,8 +65,8 @@ func (w write) addTo(b *kvstore.Batch, p params) error {
 	return nil
 }
 
-func (c *call) apply() error {
-	var body struct{ Writes list[write] }
+func (c *call) handleBatchWrite() error {
+	var body struct{ Writes boundedList[batchWrite] }
 	if err := c.readJSON(&body, `{"writes":[{"key":"a","value":"1"},{"key":"b","delete":true}]}`); err != nil {
 		return err
 	}
@@ -77,28 +79,28 @@ func (c *call) apply() error {
 			return err
 		}
 	}
-	if err := c.checkLate(); err != nil {
+	if err := c.rejectIfDelayedByPause(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
-	return c.acknowledge(c.handler.kv.Apply(untilLate{ctx, cancel, c}, &b, c.level))
+	return c.acknowledgeWrite(c.handler.kv.Apply(pauseAwareContext{ctx, cancel, c}, &b, c.level))
 }
 
-func (c *call) getMany() error {
-	var body struct{ Keys list[batchKey] }
+func (c *call) handleBatchGet() error {
+	var body struct{ Keys boundedList[batchKey] }
 	if err := c.readJSON(&body, `{"keys":["a","b"]}`); err != nil {
 		return err
 	}
 	all := make([]string, len(body.Keys))
 	for i, k := range body.Keys {
-		all[i] = keyIn(cmp.Or(k.group, c.group), string(k.name))
+		all[i] = joinKey(cmp.Or(k.group, c.group), string(k.name))
 	}
 	if err := c.authorizeKeys(all...); err != nil {
 		return err
 	}
-	return c.stream(func(s *stream) error {
-		for keys := range c.reading.Windows(all, keysAtOnce) {
+	return c.streamResponse(func(s *ndjsonStream) error {
+		for keys := range c.readClaim.Windows(all, maxKeysPerRead) {
 			if err := c.authorizeKeys(keys...); err != nil { // a slow caller may outlast its grant
 				return err
 			}
@@ -112,9 +114,9 @@ func (c *call) getMany() error {
 
 // sendItems sends a line for each key, unless they are too large to be read together. If they are
 // the first and all fail, the status can tell.
-func (s *stream) sendItems(keys []string) error {
+func (s *ndjsonStream) sendItems(keys []string) error {
 	items, err := s.readItems(keys)
-	if s.reading.Short() {
+	if s.readClaim.Short() {
 		return nil
 	}
 	failed := make([]error, len(keys))
@@ -130,7 +132,7 @@ func (s *stream) sendItems(keys []string) error {
 	}
 	for i, key := range keys {
 		if failed[i] != nil {
-			err = s.sendJSON(keyProblemOf(s.lines, key, failed[i]))
+			err = s.sendJSON(newKeyProblem(s.lines, key, failed[i]))
 		} else {
 			err = s.sendItem(items[i])
 		}
@@ -141,24 +143,24 @@ func (s *stream) sendItems(keys []string) error {
 	return nil
 }
 
-func (s *stream) readItems(keys []string) ([]kvstore.Item, error) {
-	if s.countsReads() {
-		return s.handler.kv.GetMany(&s.reading, keys, s.level)
+func (s *ndjsonStream) readItems(keys []string) ([]kvstore.Item, error) {
+	if s.storeAccountsForReads() {
+		return s.handler.kv.GetMany(&s.readClaim, keys, s.level)
 	}
-	s.reading.Hurry(false)
-	if err := s.reading.Reserve(&s.reading, run.Now().Add(s.handler.opts.Patience), len(keys)*valueBytes); err != nil {
+	s.readClaim.Hurry(false)
+	if err := s.readClaim.Reserve(&s.readClaim, run.Now().Add(s.handler.opts.Patience), len(keys)*assumedValueBytes); err != nil {
 		return nil, err
 	}
-	items, err := s.handler.kv.GetMany(&s.reading, keys, s.level)
+	items, err := s.handler.kv.GetMany(&s.readClaim, keys, s.level)
 	size := 0
 	for _, it := range items {
-		size += sizeOf(it)
+		size += totalValueBytes(it)
 	}
-	s.reading.Keep(size)
+	s.readClaim.Keep(size)
 	return items, err
 }
 
-func (c *call) scan() error {
+func (c *call) handleScan() error {
 	if c.r.Method == http.MethodHead { // the first page tells the status
 		c.limit = 1
 		if c.caller.SeesAll() {
@@ -170,16 +172,16 @@ func (c *call) scan() error {
 	if err != nil {
 		return err
 	}
-	if c.crowdedOut() {
+	if c.isBudgetExhausted() {
 		return room.ErrFull
 	}
-	if !c.countsReads() {
-		if err := c.hold(pageBytes); err != nil {
+	if !c.storeAccountsForReads() {
+		if err := c.reserveMemory(assumedScanBytes); err != nil {
 			return err
 		}
 	}
-	return c.stream(func(s *stream) (failure error) {
-		for it, err := range c.handler.kv.Scan(&c.reading, opts...) {
+	return c.streamResponse(func(s *ndjsonStream) (failure error) {
+		for it, err := range c.handler.kv.Scan(&c.readClaim, opts...) {
 			if denied := c.authorize(); denied != nil { // a long scan may outlast its grant
 				return denied
 			}

@@ -13,21 +13,21 @@ import (
 // kindRoutes are the paths that decode a state. Maps have none.
 var kindRoutes = map[crdt.Kind]string{crdt.CounterKind: "/counters/", crdt.SetKind: "/sets/"}
 
-// setKind tells a caller who gets the state of a counter, set or map what it is, and where to read it.
-func (c *call) setKind(value []byte) {
+// setValueKindHeader tells a caller who gets the state of a counter, set or map what it is, and where to read it.
+func (c *call) setValueKindHeader(value []byte) {
 	state, ok := itemjson.State(value)
 	if !ok {
 		return
 	}
 	kind := state.Kind().String()
 	if path, ok := kindRoutes[state.Kind()]; ok {
-		kind += `; route="` + path + pathOf(c.key) + `"`
+		kind += `; route="` + path + urlPathForKey(c.key) + `"`
 	}
 	c.w.Header().Set("Value-Kind", kind)
 }
 
-// merging makes an operation of one that needs counters and sets.
-func merging(serve func(*call, kvstore.Mergeable) error) func(*call) error {
+// requireMergeable makes an operation of one that needs counters and sets.
+func requireMergeable(serve func(*call, kvstore.Mergeable) error) func(*call) error {
 	return func(c *call) error {
 		m, ok := c.handler.kv.(kvstore.Mergeable)
 		if !ok {
@@ -37,8 +37,8 @@ func merging(serve func(*call, kvstore.Mergeable) error) func(*call) error {
 	}
 }
 
-// expiry gives the option that lets a counter or a set expire, or nil.
-func (p *params) expiry() (kvstore.ChangeOption, error) {
+// expiryOption gives the option that lets a counter or a set expire, or nil.
+func (p *params) expiryOption() (kvstore.ChangeOption, error) {
 	switch {
 	case p.ttl != 0 && p.ttlIfNone != 0:
 		return nil, invalidf("give ttl, which counts from the last change, or ttl_if_none, which counts from the first")
@@ -51,7 +51,7 @@ func (p *params) expiry() (kvstore.ChangeOption, error) {
 }
 
 func (c *call) readCounter(m kvstore.Mergeable) error {
-	n, err := m.Counter(c.key).Value(&c.reading, c.level)
+	n, err := m.Counter(c.key).Value(&c.readClaim, c.level)
 	if err != nil {
 		return err
 	}
@@ -59,8 +59,8 @@ func (c *call) readCounter(m kvstore.Mergeable) error {
 }
 
 type counterChange struct {
-	Add *int64 `json:"add"`
-	ID  text   `json:"id"`
+	Add *int64    `json:"add"`
+	ID  jsonBytes `json:"id"`
 }
 
 func (c *call) changeCounter(m kvstore.Mergeable) error {
@@ -71,44 +71,44 @@ func (c *call) changeCounter(m kvstore.Mergeable) error {
 	if change.Add == nil {
 		return invalidf(`say how much to add, as in {"add":1}`)
 	}
-	expiry, err := c.expiry()
-	if err = cmp.Or(err, c.checkLate()); err != nil {
+	expiry, err := c.expiryOption()
+	if err = cmp.Or(err, c.rejectIfDelayedByPause()); err != nil {
 		return err
 	}
 	if change.ID == "" { // clients that send such a header repeat the request by themselves
-		change.ID = text(strings.Trim(cmp.Or(c.r.Header.Get("Idempotency-Key"), c.r.Header.Get("X-Idempotency-Key")), `"`))
+		change.ID = jsonBytes(strings.Trim(cmp.Or(c.r.Header.Get("Idempotency-Key"), c.r.Header.Get("X-Idempotency-Key")), `"`))
 	}
 	counter := m.Counter(c.key)
 	opts := []kvstore.CounterOption{c.level, expiry, kvstore.RequestID(change.ID)}
 	var count int64
-	if c.tellsCount {
+	if c.returnCount {
 		count, err = counter.AddAndGet(c.ctx, *change.Add, opts...)
 	} else {
 		err = counter.Add(c.ctx, *change.Add, opts...)
 	}
-	if err == nil && c.tellsCount {
+	if err == nil && c.returnCount {
 		return c.sendJSON(http.StatusOK, map[string]int64{"value": count})
 	}
 	if change.ID == "" && kvstore.OutcomeOf(err) == kvstore.Unknown {
-		p := problemOf(err)
+		p := problemFromError(err)
 		p.Retryable = false
 		p.Message += `; without an "id" a retry may count twice`
 		return p
 	}
-	return c.acknowledge(err)
+	return c.acknowledgeWrite(err)
 }
 
 func (c *call) readSet(m kvstore.Mergeable) error {
-	elements, err := m.Set(c.key).Elements(&c.reading, c.level)
+	elements, err := m.Set(c.key).Elements(&c.readClaim, c.level)
 	if err != nil {
 		return err
 	}
-	return c.sendJSON(http.StatusOK, map[string][]text{"elements": convert[text](elements)})
+	return c.sendJSON(http.StatusOK, map[string][]jsonBytes{"elements": convertStrings[jsonBytes](elements)})
 }
 
 type setChange struct {
-	Add    list[text] `json:"add"`
-	Remove list[text] `json:"remove"`
+	Add    boundedList[jsonBytes] `json:"add"`
+	Remove boundedList[jsonBytes] `json:"remove"`
 }
 
 func (c *call) changeSet(m kvstore.Mergeable) error {
@@ -116,9 +116,9 @@ func (c *call) changeSet(m kvstore.Mergeable) error {
 	if err := c.readJSON(&change, `{"add":["a"],"remove":["b"]}`); err != nil {
 		return err
 	}
-	expiry, err := c.expiry()
-	if err = cmp.Or(err, c.checkLate()); err != nil {
+	expiry, err := c.expiryOption()
+	if err = cmp.Or(err, c.rejectIfDelayedByPause()); err != nil {
 		return err
 	}
-	return c.acknowledge(m.Set(c.key).Update(c.ctx, convert[string](change.Add), convert[string](change.Remove), c.level, expiry))
+	return c.acknowledgeWrite(m.Set(c.key).Update(c.ctx, convertStrings[string](change.Add), convertStrings[string](change.Remove), c.level, expiry))
 }

@@ -14,9 +14,9 @@ import (
 // params are what the URL of a request says.
 type params struct {
 	key, format, prefix, cursor string
-	group, cursorGroup          *text // nil for none; "" is a group like any other
+	group, cursorGroup          *jsonBytes // nil for none; "" is a group like any other
 	ttlIfNone                   time.Duration
-	tellsCount                  bool
+	returnCount                 bool
 	keyInQuery, hasPrefix       bool
 	level                       kvstore.Consistency
 	ttl, timeout                time.Duration
@@ -62,9 +62,9 @@ func (p *params) set(name, value string) (err error) {
 		p.key = value
 		p.keyInQuery = true
 	case "group":
-		p.group = new(text(value))
+		p.group = new(jsonBytes(value))
 	case "cursor_group":
-		p.cursorGroup = new(text(value))
+		p.cursorGroup = new(jsonBytes(value))
 	case "format":
 		p.format = value
 		if value != "json" && value != "raw" {
@@ -84,14 +84,14 @@ func (p *params) set(name, value string) (err error) {
 	case "ttl_if_none":
 		p.ttlIfNone, err = parseDuration(value)
 	case "get":
-		if p.tellsCount, err = strconv.ParseBool(value); err != nil {
+		if p.returnCount, err = strconv.ParseBool(value); err != nil {
 			return errors.New("use true or false")
 		}
 	case "timeout":
 		p.timeout, err = parseDuration(value)
 	case "replaces":
 		var v kvstore.Version
-		if text, _, _ := strings.Cut(tagIn(value), expiringMark); text == "" || v.UnmarshalText([]byte(text)) != nil {
+		if text, _, _ := strings.Cut(unquoteETag(value), siblingCountSeparator); text == "" || v.UnmarshalText([]byte(text)) != nil {
 			return errors.New("use the ETag or the version of an earlier answer")
 		}
 		p.replaces = kvstore.Replaces(v)
@@ -125,8 +125,8 @@ func parseDuration(s string) (time.Duration, error) {
 	return 0, errors.New("use seconds, or a duration such as 500ms or 1h30m, of at least 1ms")
 }
 
-// tagIn gives the text in an ETag, which a proxy may have made weak.
-func tagIn(etag string) string {
+// unquoteETag gives the text in an ETag, which a proxy may have made weak.
+func unquoteETag(etag string) string {
 	return strings.Trim(strings.TrimPrefix(strings.TrimSpace(etag), "W/"), `"`)
 }
 

@@ -258,11 +258,11 @@ func TestWritesThatWaitedThroughAPauseAreRefused(t *testing.T) {
 
 func TestProbesGetInWhenAllIsInUse(t *testing.T) {
 	db := open(t, nil)
-	s := serve(t, db, &Options{MaxConnections: probeShare, Patience: time.Hour, Next: admin.Handler(db, nil)})
-	for range probeShare - 1 {
+	s := serve(t, db, &Options{MaxConnections: probeReserveDivisor, Patience: time.Hour, Next: admin.Handler(db, nil)})
+	for range probeReserveDivisor - 1 {
 		begin(t, s, "PUT /kv/k", "Content-Length: 1\r\n\r\n")
 	}
-	awaitConnections(t, s, probeShare-1, 0)
+	awaitConnections(t, s, probeReserveDivisor-1, 0)
 	require.Equal(t, 503, statusOn(begin(t, s, "GET /kv/k", "\r\n")))
 	require.Equal(t, 200, statusOn(begin(t, s, "GET /livez", "\r\n")))
 }
@@ -284,11 +284,11 @@ func TestProbesNeedNoCertificate(t *testing.T) {
 
 func TestValuesAreEncodedInPieces(t *testing.T) {
 	for _, unit := range []string{"a", "aя😀\x00\"<", "\xff\x00"} {
-		value := strings.Repeat(unit, pieceBytes+1)
-		want, err := json.Marshal(text(value))
+		value := strings.Repeat(unit, encodeChunkBytes+1)
+		want, err := json.Marshal(jsonBytes(value))
 		require.NoError(t, err)
 		var got bytes.Buffer
-		rest, err := writeText(&got, nil, []byte(value))
+		rest, err := writeJSONBytes(&got, nil, []byte(value))
 		require.NoError(t, err)
 		require.True(t, string(want) == got.String()+string(rest), "%q", unit)
 	}

@@ -35,25 +35,25 @@ func storeOperation(class access.Class, serve func(*call) error, params ...strin
 
 var routes = []route{
 	{"/kv/", map[string]operation{
-		"GET":    storeOperation(access.Read, (*call).get, "key", "group", "format"),
-		"HEAD":   storeOperation(access.Read, (*call).get, "key", "group", "format"),
-		"PUT":    storeOperation(access.Write, (*call).put, "key", "group", "ttl", "keep_ttl", "replaces", "sloppy"),
-		"DELETE": storeOperation(access.Write, (*call).delete, "key", "group", "replaces", "sloppy"),
+		"GET":    storeOperation(access.Read, (*call).handleGet, "key", "group", "format"),
+		"HEAD":   storeOperation(access.Read, (*call).handleGet, "key", "group", "format"),
+		"PUT":    storeOperation(access.Write, (*call).handlePut, "key", "group", "ttl", "keep_ttl", "replaces", "sloppy"),
+		"DELETE": storeOperation(access.Write, (*call).handleDelete, "key", "group", "replaces", "sloppy"),
 	}},
-	{"/touch/", map[string]operation{"POST": {access.ReadWrite, (*call).touch, []string{"key", "group", "ttl", "timeout"}}}},
+	{"/touch/", map[string]operation{"POST": {access.ReadWrite, (*call).handleTouch, []string{"key", "group", "ttl", "timeout"}}}},
 	{"/counters/", map[string]operation{
-		"GET":  storeOperation(access.Read, merging((*call).readCounter), "key", "group"),
-		"POST": storeOperation(access.Write, merging((*call).changeCounter), "key", "group", "ttl", "ttl_if_none", "get"),
+		"GET":  storeOperation(access.Read, requireMergeable((*call).readCounter), "key", "group"),
+		"POST": storeOperation(access.Write, requireMergeable((*call).changeCounter), "key", "group", "ttl", "ttl_if_none", "get"),
 	}},
 	{"/sets/", map[string]operation{
-		"GET":  storeOperation(access.Read, merging((*call).readSet), "key", "group"),
-		"POST": storeOperation(access.Write, merging((*call).changeSet), "key", "group", "ttl", "ttl_if_none"),
+		"GET":  storeOperation(access.Read, requireMergeable((*call).readSet), "key", "group"),
+		"POST": storeOperation(access.Write, requireMergeable((*call).changeSet), "key", "group", "ttl", "ttl_if_none"),
 	}},
-	{"/batch", map[string]operation{"POST": storeOperation(access.Write, (*call).apply, "group", "sloppy")}},
-	{"/batch/get", map[string]operation{"POST": storeOperation(access.Read, (*call).getMany, "group")}},
-	{"/scan", map[string]operation{"GET": storeOperation(access.List, (*call).scan, "group", "prefix", "cursor", "cursor_group", "limit")}},
-	{"/watch", map[string]operation{"GET": storeOperation(access.Follow, (*call).watch, "key", "group", "prefix", "cursor", "heartbeat")}},
-	{"/openapi.json", map[string]operation{"GET": {class: access.Status, serve: (*call).describe}}},
+	{"/batch", map[string]operation{"POST": storeOperation(access.Write, (*call).handleBatchWrite, "group", "sloppy")}},
+	{"/batch/get", map[string]operation{"POST": storeOperation(access.Read, (*call).handleBatchGet, "group")}},
+	{"/scan", map[string]operation{"GET": storeOperation(access.List, (*call).handleScan, "group", "prefix", "cursor", "cursor_group", "limit")}},
+	{"/watch", map[string]operation{"GET": storeOperation(access.Follow, (*call).handleWatch, "key", "group", "prefix", "cursor", "heartbeat")}},
+	{"/openapi.json", map[string]operation{"GET": {class: access.Status, serve: (*call).handleOpenAPI}}},
 }
 
 // findRoute takes the path as it is: cleaning it would name another key.
@@ -78,8 +78,8 @@ func cleansToRoute(u *url.URL) bool {
 	return r != nil
 }
 
-// allowed lists the methods.
-func (r *route) allowed() string {
+// allowedMethods lists the methods.
+func (r *route) allowedMethods() string {
 	methods := slices.Collect(maps.Keys(r.methods))
 	if slices.Contains(methods, http.MethodGet) {
 		methods = append(methods, http.MethodHead)
@@ -88,23 +88,23 @@ func (r *route) allowed() string {
 	return strings.Join(slices.Compact(methods), ", ")
 }
 
-var errCrowded = fmt.Errorf("%w: the gateway serves as many requests as it has connections for; try again", kvstore.ErrOverloaded)
+var errTooManyRequests = fmt.Errorf("%w: the gateway serves as many requests as it has connections for; try again", kvstore.ErrOverloaded)
 
 // serve answers the request, or returns an error and has sent nothing.
 func (c *call) serve(r *route) error {
-	if c.conn != nil && !c.handler.conns.use(c.conn) {
+	if c.conn != nil && !c.handler.conns.markInUse(c.conn) {
 		c.w.Header().Set("Connection", "close")
-		return errCrowded
+		return errTooManyRequests
 	}
 	if r == nil {
-		return c.noRoute()
+		return c.handleUnknownPath()
 	}
 	op, ok := r.methods[c.r.Method]
 	if c.r.Method == http.MethodHead {
 		op, ok = r.methods[http.MethodGet]
 	}
 	if !ok {
-		return web.WrongMethod(c.w, r.allowed())
+		return web.WrongMethod(c.w, r.allowedMethods())
 	}
 	if err := c.checkHeaders(); err != nil {
 		return err
@@ -112,11 +112,11 @@ func (c *call) serve(r *route) error {
 	if err := c.params.parse(c.r.URL.RawQuery, op.params); err != nil {
 		return err
 	}
-	if err := c.checkPreconditions(r); err != nil {
+	if err := c.validatePreconditions(r); err != nil {
 		return err
 	}
 	if strings.HasSuffix(r.path, "/") {
-		if err := c.placeInGroup(); err != nil {
+		if err := c.applyGroupToKey(); err != nil {
 			return err
 		}
 	}
@@ -125,13 +125,13 @@ func (c *call) serve(r *route) error {
 	if err := c.authorize(); err != nil {
 		return err
 	}
-	defer c.begin()()
+	defer c.initContexts()()
 	return op.serve(c)
 }
 
-// noRoute redirects a path that has only too many slashes in front, as from a base address that
+// handleUnknownPath redirects a path that has only too many slashes in front, as from a base address that
 // ends in one. It keeps the key as it is. Dots are refused, since the client would resolve them.
-func (c *call) noRoute() error {
+func (c *call) handleUnknownPath() error {
 	p := c.r.URL.Path
 	r, _ := findRoute("/" + strings.TrimLeft(p, "/"))
 	dots := strings.Contains(p+"/", "/./") || strings.Contains(p+"/", "/../")
@@ -146,7 +146,7 @@ func (c *call) noRoute() error {
 // checkHeaders refuses the headers that would cost the caller data if they were ignored.
 func (c *call) checkHeaders() error {
 	switch h := c.r.Header; {
-	case c.reads():
+	case c.isGetOrHead():
 	case h["Content-Range"] != nil:
 		return invalidf("a part of a value cannot be written; send all of it, without Content-Range")
 	case !c.r.ProtoAtLeast(1, 1) && h["Content-Length"] == nil && c.r.Method != http.MethodDelete:
@@ -158,9 +158,11 @@ func (c *call) checkHeaders() error {
 	return nil
 }
 
-func (c *call) reads() bool { return c.r.Method == http.MethodGet || c.r.Method == http.MethodHead }
+func (c *call) isGetOrHead() bool {
+	return c.r.Method == http.MethodGet || c.r.Method == http.MethodHead
+}
 
 //go:embed openapi.json
 var openAPI []byte
 
-func (c *call) describe() error { return c.send(http.StatusOK, web.JSON, openAPI) }
+func (c *call) handleOpenAPI() error { return c.send(http.StatusOK, web.JSON, openAPI) }

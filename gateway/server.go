@@ -19,12 +19,12 @@ import (
 )
 
 const (
-	maxHeaderBytes = 64 << 10 // with the URL
-	headerTime     = 10 * time.Second
-	// idleTime is above the minute for which load balancers usually keep a connection.
-	idleTime = 2 * time.Minute
-	// answerTime is how long a handler may work before it writes, unless it moves its deadline.
-	answerTime = time.Minute
+	maxHeaderBytes    = 64 << 10 // with the URL
+	readHeaderTimeout = 10 * time.Second
+	// idleTimeout is above the minute for which load balancers usually keep a connection.
+	idleTimeout = 2 * time.Minute
+	// handlerTimeout is how long a handler may work before it writes, unless it moves its deadline.
+	handlerTimeout = time.Minute
 )
 
 // A Server is a Handler on a port of its own, with limits on connections, headers and time. It
@@ -33,8 +33,8 @@ type Server struct {
 	http    http.Server
 	addr    string
 	cancel  context.CancelFunc // ends the contexts of all requests
-	conns   *connections
-	counts  *counts
+	conns   *connLimiter
+	counts  *requestCounters
 	pauses  *pause.Watch
 	running sync.WaitGroup // the loop that accepts, and each connection
 	err     error          // why that loop ended
@@ -53,25 +53,25 @@ func Listen(addr string, kv kvstore.KV, o *Options) (*Server, error) {
 	h := newHandler(kv, opts)
 	l = h.pauses.Listener(l)
 	if opts.TLS != nil {
-		l = tls.NewListener(l, &tls.Config{GetConfigForClient: tlsChooser(opts.TLS.Clone())})
+		l = tls.NewListener(l, &tls.Config{GetConfigForClient: perConnTLSConfig(opts.TLS.Clone())})
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &Server{addr: l.Addr().String(), cancel: cancel, conns: newConnections(opts.MaxConnections), counts: &h.counts, pauses: h.pauses}
+	s := &Server{addr: l.Addr().String(), cancel: cancel, conns: newConnLimiter(opts.MaxConnections), counts: &h.counts, pauses: h.pauses}
 	h.conns = s.conns
-	h.life = ctx
+	h.serverCtx = ctx
 	s.http = http.Server{
 		Handler:           h,
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		MaxHeaderBytes:    maxHeaderBytes,
-		ReadHeaderTimeout: min(headerTime, opts.Patience),
+		ReadHeaderTimeout: min(readHeaderTimeout, opts.Patience),
 		ReadTimeout:       opts.Patience,
-		WriteTimeout:      opts.Patience + answerTime,
-		IdleTimeout:       idleTime,
+		WriteTimeout:      opts.Patience + handlerTimeout,
+		IdleTimeout:       idleTimeout,
 		ErrorLog:          web.ErrorLog(opts.Logger),
-		ConnState:         s.track,
+		ConnState:         s.trackConnState,
 		ConnContext:       func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 	}
-	h.watches.shutdownOf(&s.http) // so that no watch begins too late to be told
+	h.watches.shutdownContext(&s.http) // so that no watch begins too late to be told
 	s.running.Go(func() { s.err = s.http.Serve(l) })
 	return s, nil
 }
@@ -81,7 +81,7 @@ func listen(addr string, o *Options, grants bool) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", kvstore.ErrListen, err)
 	}
-	if err := o.checkListening(at, grants); err != nil {
+	if err := o.validateListenSecurity(at, grants); err != nil {
 		return nil, err
 	}
 	l, err := net.ListenTCP("tcp", at)
@@ -93,9 +93,9 @@ func listen(addr string, o *Options, grants bool) (net.Listener, error) {
 
 var errPublicClients = invalidf("TLS for HTTP would accept the client certificates of every public authority; set ClientCAs")
 
-// tlsChooser gives the configuration for each connection. What the user's own GetConfigForClient
+// perConnTLSConfig gives the configuration for each connection. What the user's own GetConfigForClient
 // returns is held to the same rules as a fixed one.
-func tlsChooser(given *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, error) {
+func perConnTLSConfig(given *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, error) {
 	return func(hello *tls.ClientHelloInfo) (c *tls.Config, err error) {
 		if given.GetConfigForClient != nil {
 			if c, err = given.GetConfigForClient(hello); err != nil {
@@ -111,7 +111,7 @@ func tlsChooser(given *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, erro
 	}
 }
 
-func (o *Options) checkListening(at *net.TCPAddr, grants bool) error {
+func (o *Options) validateListenSecurity(at *net.TCPAddr, grants bool) error {
 	t := o.TLS
 	fixed := t != nil && t.GetConfigForClient == nil
 	verifies := t != nil && t.ClientAuth == tls.RequireAndVerifyClientCert
@@ -128,16 +128,16 @@ func (o *Options) checkListening(at *net.TCPAddr, grants bool) error {
 	return nil
 }
 
-// track follows the connections, and closes one when there are too many.
-func (s *Server) track(c net.Conn, state http.ConnState) {
+// trackConnState follows the connections, and closes one when there are too many.
+func (s *Server) trackConnState(c net.Conn, state http.ConnState) {
 	switch state {
 	case http.StateNew:
 		s.running.Add(1)
 		if excess := s.conns.add(c); excess != nil {
-			cut(excess)
+			abortConn(excess)
 		}
 	case http.StateIdle:
-		s.conns.release(c)
+		s.conns.markIdle(c)
 	case http.StateClosed, http.StateHijacked:
 		s.conns.remove(c)
 		s.running.Done()
@@ -157,7 +157,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 // close the store, and may be called again.
 func (s *Server) Close() error {
 	defer s.pauses.Stop()
-	s.conns.cutAll()
+	s.conns.abortAll()
 	_ = s.http.Close() // it fails if Shutdown has closed the listener
 	s.cancel()         // package http does not notice the end of a connection that has unread input
 	s.running.Wait()
@@ -176,7 +176,7 @@ type Metrics struct {
 	Connections int
 }
 
-type counts struct{ requests, unauthorized, failed atomic.Uint64 }
+type requestCounters struct{ requests, unauthorized, failed atomic.Uint64 }
 
 // Metrics gives a snapshot. admin.Options.Metrics can pass it on to Prometheus.
 func (s *Server) Metrics() Metrics {

@@ -70,7 +70,7 @@ func TestListeningBeyondLoopback(t *testing.T) {
 		withTLS(tls.RequireAndVerifyClientCert, nil):                false,
 		withTLS(tls.RequireAndVerifyClientCert, x509.NewCertPool()): true,
 	} {
-		require.Equal(t, allowed, o.checkListening(&net.TCPAddr{}, false) == nil, "%+v", o)
+		require.Equal(t, allowed, o.validateListenSecurity(&net.TCPAddr{}, false) == nil, "%+v", o)
 	}
 	_, err := Listen("127.0.0.1:0", nil, &Options{TLS: &tls.Config{}})
 	require.ErrorIs(t, err, kvstore.ErrInvalid)
@@ -119,7 +119,7 @@ func awaitConnections(t *testing.T, s *Server, open, spare int) {
 	eventually(t, func() bool {
 		s.conns.mu.Lock()
 		defer s.conns.mu.Unlock()
-		return len(s.conns.mu.open) == open && s.conns.mu.spare.Len() == spare
+		return len(s.conns.mu.open) == open && s.conns.mu.evictable.Len() == spare
 	})
 }
 
@@ -211,11 +211,11 @@ func TestCloseEndsRunningCalls(t *testing.T) {
 }
 
 func TestBodiesCountInFull(t *testing.T) {
-	const free = 3 * freeBytes // the small steps at the beginning, and one at the end
+	const free = 3 * unmeteredBytes // the small steps at the beginning, and one at the end
 	for size := 100_000; size < 16<<20; size += size / 3 {
 		c := &call{handler: Handler(nil, nil).(*handler), w: httptest.NewRecorder()}
 		c.r = httptest.NewRequest("PUT", "/kv/k", strings.NewReader(strings.Repeat("v", size)))
-		body, err := c.body()
+		body, err := c.readBody()
 		require.NoError(t, err)
 		require.Equal(t, size, len(body))
 		require.LessOrEqual(t, int64(cap(body)), c.handler.buffered.Load()+free, "of %d bytes", size)

@@ -16,24 +16,24 @@ import (
 	"example.com/kvstore/internal/web"
 )
 
-// commentEvery is how often a stream of events sends a comment, so that proxies keep it open and a
+// keepAliveInterval is how often a stream of events sends a comment, so that proxies keep it open and a
 // caller who has gone is noticed.
-const commentEvery = 15 * time.Second
+const keepAliveInterval = 15 * time.Second
 
 var errTooManyWatches = fmt.Errorf("%w: the gateway's other connections are kept for calls that end; watch groups instead of single keys, or allow more connections", kvstore.ErrOverloaded)
 
-// watches are the streams of events of a handler.
-type watches struct {
+// watchRegistry are the streams of events of a handler.
+type watchRegistry struct {
 	running atomic.Int64
 	// shutdowns has, for each server, a context that ends when it shuts down. It would else
 	// wait for the streams, which never end.
 	shutdowns sync.Map
 }
 
-// A stoppable is an http.Server.
-type stoppable interface{ RegisterOnShutdown(func()) }
+// A shutdownNotifier is an http.Server.
+type shutdownNotifier interface{ RegisterOnShutdown(func()) }
 
-func (ws *watches) shutdownOf(server stoppable) context.Context {
+func (ws *watchRegistry) shutdownContext(server shutdownNotifier) context.Context {
 	if server == nil {
 		return context.Background()
 	}
@@ -57,16 +57,16 @@ func (c *call) watchOptions() ([]kvstore.WatchOption, error) {
 	case c.hasPrefix == (c.keyInQuery || c.group != nil):
 		return nil, invalidf("give one of key=KEY, group=GROUP and prefix=PREFIX, or a group and a name in it as the key; prefix= alone is all keys")
 	case c.keyInQuery:
-		return append(opts, kvstore.Key(keyIn(c.group, c.key))), nil
+		return append(opts, kvstore.Key(joinKey(c.group, c.key))), nil
 	case c.group != nil:
 		return append(opts, kvstore.Group(*c.group)), nil
 	}
 	return append(opts, kvstore.Prefix(c.prefix)), nil
 }
 
-// watch answers with server-sent events. The first of them decides the status. A later error is
+// handleWatch answers with server-sent events. The first of them decides the status. A later error is
 // the last event, and the end of the timeout or of the server just ends the answer.
-func (c *call) watch() error {
+func (c *call) handleWatch() error {
 	watcher, ok := c.handler.kv.(kvstore.Watcher)
 	if !ok {
 		return notImplemented("the store behind this gateway has no watches")
@@ -76,13 +76,13 @@ func (c *call) watch() error {
 		return err
 	}
 	defer c.handler.watches.running.Add(-1)
-	if most := c.handler.opts.MaxConnections - c.handler.opts.MaxConnections*2/probeShare; c.handler.watches.running.Add(1) > int64(most) && c.conn != nil {
+	if limit := c.handler.opts.MaxConnections - c.handler.opts.MaxConnections*2/probeReserveDivisor; c.handler.watches.running.Add(1) > int64(limit) && c.conn != nil {
 		return errTooManyWatches
 	}
 	s := &eventStream{call: c}
-	ctx, end := s.attend()
+	ctx, end := s.startMonitors()
 	for e, failed := range watcher.Watch(ctx, opts...) {
-		e.Cause, err = c.caller.Conceal(e.Cause), cmp.Or(s.denied(), c.caller.Conceal(failed))
+		e.Cause, err = c.caller.Conceal(e.Cause), cmp.Or(s.recheckAccess(), c.caller.Conceal(failed))
 		if err == nil {
 			err = s.send(e)
 		}
@@ -92,19 +92,19 @@ func (c *call) watch() error {
 	}
 	over := ctx.Err() != nil
 	end()
-	if denied := s.denied(); denied != nil {
+	if denied := s.recheckAccess(); denied != nil {
 		err = denied
 		over = false
 	}
 	switch {
-	case err != nil && !over && !s.mu.begun:
+	case err != nil && !over && !s.mu.headerSent:
 		return err
 	case err != nil && !over:
-		_ = s.write("event: error\ndata: ", jsonLine(problemOf(err))) // the error may be that the caller is gone
-	case !s.mu.begun:
+		_ = s.write("event: error\ndata: ", jsonLine(problemFromError(err))) // the error may be that the caller is gone
+	case !s.mu.headerSent:
 		_ = s.write(":", jsonLine(nil)) // for the status
 	}
-	c.setWriteDeadline(run.Now().Add(min(probeEvery, c.handler.opts.Patience))) // for the end of the answer
+	c.setWriteDeadline(run.Now().Add(min(disconnectProbeInterval, c.handler.opts.Patience))) // for the end of the answer
 	return nil
 }
 
@@ -119,7 +119,7 @@ type eventStream struct {
 	}
 	mu struct {
 		sync.Mutex      // held while writing
-		begun      bool // the status was sent
+		headerSent bool // the status was sent
 	}
 	deadline struct {
 		sync.Mutex
@@ -127,9 +127,9 @@ type eventStream struct {
 	}
 }
 
-// moveDeadline sets the deadline for writing, unless the final one is set. A write that put that off
+// updateWriteDeadline sets the deadline for writing, unless the final one is set. A write that put that off
 // would hold up the shutdown for as long as its caller does not read.
-func (s *eventStream) moveDeadline(t time.Time, final bool) {
+func (s *eventStream) updateWriteDeadline(t time.Time, final bool) {
 	s.deadline.Lock()
 	defer s.deadline.Unlock()
 	if !s.deadline.final {
@@ -138,8 +138,8 @@ func (s *eventStream) moveDeadline(t time.Time, final bool) {
 	}
 }
 
-// denied tells why the caller may watch no longer, or returns nil.
-func (s *eventStream) denied() error {
+// recheckAccess tells why the caller may watch no longer, or returns nil.
+func (s *eventStream) recheckAccess() error {
 	s.refusal.Lock()
 	defer s.refusal.Unlock()
 	if s.refusal.err == nil {
@@ -148,9 +148,9 @@ func (s *eventStream) denied() error {
 	return s.refusal.err
 }
 
-// awaitDenial returns when the caller has lost the right to watch, or ctx has ended.
-func (s *eventStream) awaitDenial(ctx context.Context) {
-	for changed := s.handler.guard.Judge.Changed(); s.denied() == nil; {
+// waitForRevocation returns when the caller has lost the right to watch, or ctx has ended.
+func (s *eventStream) waitForRevocation(ctx context.Context) {
+	for changed := s.handler.guard.Judge.Changed(); s.recheckAccess() == nil; {
 		select {
 		case <-ctx.Done():
 			return
@@ -158,62 +158,62 @@ func (s *eventStream) awaitDenial(ctx context.Context) {
 			changed = s.handler.guard.Judge.Changed()
 		}
 	}
-	s.moveDeadline(run.Now().Add(probeEvery), true) // a caller may have stopped reading
+	s.updateWriteDeadline(run.Now().Add(disconnectProbeInterval), true) // a caller may have stopped reading
 }
 
-// attend sends comments, and gives a context that ends with the call, the caller, its right or the server.
-func (s *eventStream) attend() (ctx context.Context, end func()) {
+// startMonitors sends comments, and gives a context that ends with the call, the caller, its right or the server.
+func (s *eventStream) startMonitors() (ctx context.Context, end func()) {
 	ctx, cancel := context.WithCancel(s.ctx)
-	server, _ := s.r.Context().Value(http.ServerContextKey).(stoppable)
+	server, _ := s.r.Context().Value(http.ServerContextKey).(shutdownNotifier)
 	s.setWriteDeadline(time.Time{}) // waiting for changes is not the caller's fault
-	var attending sync.WaitGroup
-	attending.Go(func() {
+	var monitors sync.WaitGroup
+	monitors.Go(func() {
 		defer cancel()
-		s.comment(ctx)
+		s.sendKeepAlives(ctx)
 	})
-	attending.Go(func() {
+	monitors.Go(func() {
 		defer cancel()
-		s.awaitDenial(ctx)
+		s.waitForRevocation(ctx)
 	})
-	attending.Add(1)
-	stop := context.AfterFunc(s.handler.watches.shutdownOf(server), func() {
-		defer attending.Done()
+	monitors.Add(1)
+	stop := context.AfterFunc(s.handler.watches.shutdownContext(server), func() {
+		defer monitors.Done()
 		cancel()
-		s.moveDeadline(run.Now().Add(probeEvery), true) // a caller may have stopped reading
+		s.updateWriteDeadline(run.Now().Add(disconnectProbeInterval), true) // a caller may have stopped reading
 	})
 	return ctx, func() {
 		cancel()
 		if stop() {
-			attending.Done()
+			monitors.Done()
 		}
-		attending.Wait()
+		monitors.Wait()
 	}
 }
 
-// comment goes on until a write fails. When the caller's input ends it writes sooner: one who has
+// sendKeepAlives goes on until a write fails. When the caller's input ends it writes sooner: one who has
 // gone looks like one who has only closed the sending side.
-func (s *eventStream) comment(ctx context.Context) {
-	for pause, input := commentEvery, s.r.Context().Done(); ; {
+func (s *eventStream) sendKeepAlives(ctx context.Context) {
+	for pause, input := keepAliveInterval, s.r.Context().Done(); ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-input:
-			pause = probeEvery / 4
+			pause = disconnectProbeInterval / 4
 			input = nil
 		case <-time.After(pause):
-			pause = min(2*pause, commentEvery)
+			pause = min(2*pause, keepAliveInterval)
 			s.mu.Lock()
-			begun := s.mu.begun
+			begun := s.mu.headerSent
 			s.mu.Unlock()
-			if begun && s.write(":", line{frame: []byte("\n")}) != nil {
+			if begun && s.write(":", jsonTemplate{skeleton: []byte("\n")}) != nil {
 				return
 			}
 		}
 	}
 }
 
-// A proof is the data of caught_up and of stale. Callers have other clocks, so it tells an age.
-type proof struct {
+// A freshnessEvent is the data of caught_up and of stale. Callers have other clocks, so it tells an age.
+type freshnessEvent struct {
 	AgeMillis *int64 `json:"age_ms,omitempty"`
 	Error     string `json:"error,omitempty"`
 	Message   string `json:"message,omitempty"`
@@ -222,47 +222,49 @@ type proof struct {
 func (s *eventStream) send(e kvstore.Event) error {
 	head := "event: " + e.Kind.String() + "\nid: " + string(e.Cursor()) + "\ndata: "
 	if e.Kind == kvstore.Stored || e.Kind == kvstore.Deleted || e.Kind == kvstore.Expired {
-		if err := s.hold(sizeOf(e.Item)); err != nil {
+		if err := s.reserveMemory(totalValueBytes(e.Item)); err != nil {
 			return err
 		}
-		defer s.release(sizeOf(e.Item))
+		defer s.releaseMemory(totalValueBytes(e.Item))
 		// The first state comes in one go, and the caught_up behind it flushes what is left.
-		return s.writeEvent(head, lineOf(e.Item), s.caughtUp)
+		return s.writeEvent(head, itemTemplate(e.Item), s.caughtUp)
 	}
 	s.caughtUp = s.caughtUp || e.Kind == kvstore.CaughtUp
-	var p proof
+	var p freshnessEvent
 	if !e.AsOf.IsZero() {
 		p.AgeMillis = new((run.Since(e.AsOf) + time.Millisecond - 1).Milliseconds())
 	}
 	if e.Cause != nil {
-		problem := problemOf(e.Cause)
+		problem := problemFromError(e.Cause)
 		p.Error = problem.Code
 		p.Message = problem.Message
 	}
 	return s.write(head, jsonLine(p))
 }
 
-func jsonLine(v any) line {
+func jsonLine(v any) jsonTemplate {
 	b, _ := json.Marshal(v) // the types of this package can be
-	return line{frame: append(b, '\n')}
+	return jsonTemplate{skeleton: append(b, '\n')}
 }
 
 // write sends one event or comment at once, and gives the caller Options.Patience to take it.
-func (s *eventStream) write(head string, data line) error { return s.writeEvent(head, data, true) }
+func (s *eventStream) write(head string, data jsonTemplate) error {
+	return s.writeEvent(head, data, true)
+}
 
-func (s *eventStream) writeEvent(head string, data line, flush bool) error {
+func (s *eventStream) writeEvent(head string, data jsonTemplate, flush bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.mu.begun {
-		s.mu.begun = true
+	if !s.mu.headerSent {
+		s.mu.headerSent = true
 		web.SetType(s.w, "text/event-stream")
 		s.w.Header().Set("X-Accel-Buffering", "no") // else nginx holds events back
 	}
 	if s.r.Method == http.MethodHead {
 		return nil
 	}
-	s.moveDeadline(run.Now().Add(s.handler.opts.Patience), false)
-	defer s.moveDeadline(time.Time{}, false)
+	s.updateWriteDeadline(run.Now().Add(s.handler.opts.Patience), false)
+	defer s.updateWriteDeadline(time.Time{}, false)
 	if _, err := io.WriteString(s.w, head); err != nil {
 		return err
 	}

@@ -187,7 +187,7 @@ func TestEventsDoNotPutOffAShutdown(t *testing.T) {
 		ctx := context.WithValue(t.Context(), http.ServerContextKey, w)
 		Handler(endlessEvents{}, &Options{Patience: time.Hour}).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "http://localhost/watch?prefix=", nil))
 		require.Greater(t, len(w.allowed), 4)
-		require.LessOrEqual(t, slices.Max(w.allowed), probeEvery)
+		require.LessOrEqual(t, slices.Max(w.allowed), disconnectProbeInterval)
 	})
 }
 

@@ -23,8 +23,8 @@ type Bucket struct {
 	faults  BucketFaults
 	traffic BucketTraffic
 
-	second time.Time // in which it has served so many requests
-	served int
+	rateWindowStart  time.Time // in which it has served so many requests
+	requestsInWindow int
 }
 
 // BucketFaults are what is wrong with a Bucket.
@@ -44,8 +44,8 @@ type BucketFaults struct {
 // BucketTraffic is what a Bucket has been asked so far.
 type BucketTraffic struct{ Requests, Deletes, BytesRead, BytesWritten int64 }
 
-// bucketPage is how many names a List gives, as in S3.
-const bucketPage = 1000
+// listPageSize is how many names a List gives, as in S3.
+const listPageSize = 1000
 
 // SetFaults replaces the faults. The zero value mends the bucket.
 func (b *Bucket) SetFaults(f BucketFaults) {
@@ -71,8 +71,8 @@ func (b *Bucket) Objects() map[string][]byte {
 // Clone gives a sound bucket with the present contents.
 func (b *Bucket) Clone() *Bucket { return &Bucket{objects: b.Objects()} }
 
-// serve carries a request that sends size bytes out under the lock.
-func (b *Bucket) serve(ctx context.Context, changes bool, size int, do func() error) error {
+// runRequest carries a request that sends size bytes out under the lock.
+func (b *Bucket) runRequest(ctx context.Context, mutates bool, size int, do func() error) error {
 	b.mu.Lock()
 	delay := b.faults.Delay
 	if rate := b.faults.BytesPerSecond; rate > 0 {
@@ -92,16 +92,16 @@ func (b *Bucket) serve(ctx context.Context, changes bool, size int, do func() er
 	if b.faults.Away {
 		return errors.New("kvtest: the bucket is away")
 	}
-	if time.Since(b.second) >= time.Second {
-		b.second = time.Now()
-		b.served = 0
+	if time.Since(b.rateWindowStart) >= time.Second {
+		b.rateWindowStart = time.Now()
+		b.requestsInWindow = 0
 	}
-	b.served++
-	if limit := b.faults.RequestsPerSecond; limit > 0 && b.served > limit {
+	b.requestsInWindow++
+	if limit := b.faults.RequestsPerSecond; limit > 0 && b.requestsInWindow > limit {
 		return errors.New("kvtest: the bucket asks to slow down")
 	}
 	err := do()
-	if changes && b.faults.LosesAnswers {
+	if mutates && b.faults.LosesAnswers {
 		return errors.New("kvtest: the bucket's answer is lost")
 	}
 	return err
@@ -109,7 +109,7 @@ func (b *Bucket) serve(ctx context.Context, changes bool, size int, do func() er
 
 // Put is that of kvstore.Bucket.
 func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
-	return b.serve(ctx, true, len(data), func() error {
+	return b.runRequest(ctx, true, len(data), func() error {
 		if b.faults.Full {
 			return errors.New("kvtest: the bucket is full")
 		}
@@ -124,7 +124,7 @@ func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
 
 // Get is that of kvstore.Bucket.
 func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int) (data []byte, err error) {
-	err = b.serve(ctx, false, 0, func() error {
+	err = b.runRequest(ctx, false, 0, func() error {
 		object, ok := b.objects[name]
 		if !ok {
 			return fmt.Errorf("kvtest: %s: %w", name, fs.ErrNotExist)
@@ -139,17 +139,17 @@ func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int)
 
 // List is that of kvstore.Bucket.
 func (b *Bucket) List(ctx context.Context, after string) (names []string, err error) {
-	err = b.serve(ctx, false, 0, func() error {
+	err = b.runRequest(ctx, false, 0, func() error {
 		names = slices.DeleteFunc(slices.Collect(maps.Keys(b.objects)), func(name string) bool { return name <= after })
 		return nil
 	})
 	slices.Sort(names)
-	return names[:min(len(names), bucketPage)], err
+	return names[:min(len(names), listPageSize)], err
 }
 
 // Delete is that of kvstore.Bucket.
 func (b *Bucket) Delete(ctx context.Context, name string) error {
-	return b.serve(ctx, true, 0, func() error {
+	return b.runRequest(ctx, true, 0, func() error {
 		if b.faults.Locked {
 			return errors.New("kvtest: the bucket is locked")
 		}
@@ -159,29 +159,29 @@ func (b *Bucket) Delete(ctx context.Context, name string) error {
 	})
 }
 
-// A poweredBucket is an archive's bucket as one start of a node reaches it: late while the node is frozen, and
+// A nodeBucket is an archive's bucket as one start of a node reaches it: late while the node is frozen, and
 // not at all once it has crashed.
-type poweredBucket struct {
+type nodeBucket struct {
 	kvstore.Bucket
 	node *Node
-	boot *boot
+	boot *nodeProcess
 }
 
-func (b poweredBucket) change(do func() error) error {
-	b.boot.step()
-	time.Sleep(b.node.thaw())
+func (b nodeBucket) runIfAlive(do func() error) error {
+	b.boot.countCrashPoint()
+	time.Sleep(b.node.remainingFreeze())
 	if b.boot.dead.Load() {
 		return errPowerOff
 	}
 	return do()
 }
 
-func (b poweredBucket) Put(ctx context.Context, name string, data []byte) error {
-	return b.change(func() error { return b.Bucket.Put(ctx, name, data) })
+func (b nodeBucket) Put(ctx context.Context, name string, data []byte) error {
+	return b.runIfAlive(func() error { return b.Bucket.Put(ctx, name, data) })
 }
 
-func (b poweredBucket) Delete(ctx context.Context, name string) error {
-	return b.change(func() error { return b.Bucket.Delete(ctx, name) })
+func (b nodeBucket) Delete(ctx context.Context, name string) error {
+	return b.runIfAlive(func() error { return b.Bucket.Delete(ctx, name) })
 }
 
 // CheckBucket fails the test unless an empty bucket does what an archive needs of it. It lists so many objects,

@@ -66,8 +66,8 @@ func (n *Node) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[k
 
 func (n *Node) recorder() recorder { return recorder{c: n.c, node: n} }
 
-// causal reports whether all writes through the node are causal.
-func (n *Node) causal() bool {
+// writesAreCausal reports whether all writes through the node are causal.
+func (n *Node) writesAreCausal() bool {
 	r := n.conflicts.Load()
 	return r != nil && r.String() != kvstore.LastWriterWins.String()
 }
@@ -87,10 +87,10 @@ func WithSession(ctx context.Context) context.Context {
 	return context.WithValue(kvstore.WithSession(ctx), sessionKey{}, true)
 }
 
-// reach carries a call to the node's DB, and its answer back.
-func (n *Node) reach(ctx context.Context, op *recorded, do func(context.Context, kvstore.KV) error) error {
-	time.Sleep(n.thaw())
-	n.hop(op, "there")
+// callDB carries a call to the node's DB, and its answer back.
+func (n *Node) callDB(ctx context.Context, op *pendingOp, do func(context.Context, kvstore.KV) error) error {
+	time.Sleep(n.remainingFreeze())
+	n.sleepClientLatency(op, "there")
 	err := ErrDown
 	if b := n.boot.Load(); b != nil {
 		ctx, cancel := context.WithCancel(ctx)
@@ -102,14 +102,14 @@ func (n *Node) reach(ctx context.Context, op *recorded, do func(context.Context,
 		stop()
 		cancel()
 	}
-	n.hop(op, "back")
+	n.sleepClientLatency(op, "back")
 	return err
 }
 
-// hop is the way between client and node.
-func (n *Node) hop(op *recorded, way string) {
-	h := hashString(n.c.Seed, n.name, op.Key, way, fmt.Sprint(op.Client, op.Kind, n.c.Now()))
-	time.Sleep(between(h, time.Microsecond, 100*time.Microsecond))
+// sleepClientLatency is the way between client and node.
+func (n *Node) sleepClientLatency(op *pendingOp, direction string) {
+	h := hashString(n.c.Seed, n.name, op.Key, direction, fmt.Sprint(op.Client, op.Kind, n.c.Now()))
+	time.Sleep(durationFromHash(h, time.Microsecond, 100*time.Microsecond))
 }
 
 // Watch is that of the node's DB. It ends with ErrDown if the node does not run or is stopped, and
@@ -128,7 +128,7 @@ func (n *Node) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2
 			defer context.AfterFunc(b.crashed, cancel)()
 		}
 		for e, err := range b.db.Watch(ctx, opts...) {
-			time.Sleep(n.thaw())
+			time.Sleep(n.remainingFreeze())
 			if b.dead.Load() {
 				e = kvstore.Event{}
 				err = ErrCrashed

@@ -40,7 +40,7 @@ func (c *Cluster) History() []Op {
 func (c *Cluster) Check() {
 	c.T.Helper()
 	c.history.Lock()
-	calls := len(c.history.ops) + len(c.history.changes)
+	calls := len(c.history.ops) + len(c.history.recordedMutations)
 	c.history.Unlock()
 	if calls == 0 {
 		c.T.Errorf("kvtest: Check has nothing to check: no call was made through a Node, which is a kvstore.KV, or a Client; those through Node.DB are not recorded")
@@ -66,35 +66,35 @@ func (c *Cluster) Violations() []Violation {
 	slices.Sort(keys)
 	runs := c.Running()
 	for i, key := range slices.Compact(keys) {
-		c.readAtAll(runs[i%len(runs)], key)
+		c.readFromAllOwners(runs[i%len(runs)], key)
 	}
 	final := c.History()[len(history):]
 	for i := range history {
-		history[i].Skew = c.skew()
+		history[i].Skew = c.maxClockSkew()
 	}
 	// What is read of a counter, set or map is no value that somebody has put.
-	changes, mergeable := c.changes()
+	changes, mergeable := c.recordedMutations()
 	plain := func(ops []Op) []Op {
 		return slices.DeleteFunc(slices.Clone(ops), func(o Op) bool { return mergeable[o.Key] })
 	}
-	return append(check.All(plain(history), plain(final)), c.merged(runs, changes, history)...)
+	return append(check.All(plain(history), plain(final)), c.checkMergeables(runs, changes, history)...)
 }
 
-// readAtAll reads until all owners have answered.
-func (c *Cluster) readAtAll(n *Node, key string) {
-	_ = c.patiently(func() error {
+// readFromAllOwners reads until all owners have answered.
+func (c *Cluster) readFromAllOwners(n *Node, key string) {
+	_ = c.retryTransient(func() error {
 		_, err := n.Get(context.Background(), key, kvstore.All)
 		return err
 	})
 }
 
-// patiently calls again while the error says that this may help, and not for ever.
-func (c *Cluster) patiently(call func() error) error {
-	for deadline := c.Now() + settleWithin; ; {
+// retryTransient calls again while the error says that this may help, and not for ever.
+func (c *Cluster) retryTransient(call func() error) error {
+	for deadline := c.Now() + settleTimeout; ; {
 		err := call()
 		if err == nil || !kvstore.Retryable(err) || c.Now() >= deadline {
 			return err
 		}
-		time.Sleep(settleEvery)
+		time.Sleep(settlePollInterval)
 	}
 }

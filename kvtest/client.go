@@ -34,7 +34,7 @@ func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
 		addrs = append(addrs, c.nodes[i].addr)
 	}
 	opts, name := *cmp.Or(o, &client.Options{}), fmt.Sprint(clientPrefix, len(c.clients))
-	opts.Transport, opts.Seed = recording{c.net.Outside(name), c, opts.Read, opts.Write}, cmp.Or(opts.Seed, hashString(c.Seed, name))
+	opts.Transport, opts.Seed = recordingTransport{c.net.Outside(name), c, opts.Read, opts.Write}, cmp.Or(opts.Seed, hashString(c.Seed, name))
 	cl, err := client.Dial(context.Background(), addrs, &opts)
 	for dials := 1; dials < maxDials && errors.Is(err, kvstore.ErrUnavailable); dials++ {
 		cl, err = client.Dial(context.Background(), addrs, &opts)
@@ -46,33 +46,33 @@ func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
 	return cl
 }
 
-// A recording is the transport of a client, by which that knows to have its calls recorded.
-type recording struct {
+// A recordingTransport is the transport of a client, by which that knows to have its calls recorded.
+type recordingTransport struct {
 	transport.Transport
 	c           *Cluster
 	read, write kvstore.Consistency
 }
 
 // Recorders gives what is to make the call in the client's place, or nil if it comes from there.
-func (t recording) Recorders(ctx context.Context, cl *client.Client) (kvstore.KV, kvstore.Mutator) {
+func (t recordingTransport) Recorders(ctx context.Context, cl *client.Client) (kvstore.KV, kvstore.Mutator) {
 	if ctx == nil || ctx.Value(recordingKey{}) != nil {
 		return nil, nil
 	}
 	r := recorder{c: t.c, kv: cl, read: t.read, write: t.write}
-	return r, mutator{r}
+	return r, recordingMutator{r}
 }
 
 // CutClients loses every message between node i and any client, until Heal.
-func (c *Cluster) CutClients(i int) { c.nodes[i].hidden.Store(true) }
+func (c *Cluster) CutClients(i int) { c.nodes[i].cutFromClients.Store(true) }
 
-// ends gives the nodes of a link. That of a client has its node at both ends.
-func (c *Cluster) ends(l transport.Link) (from, to *Node, ofClient bool) {
+// linkEndpoints gives the nodes of a link. That of a client has its node at both ends.
+func (c *Cluster) linkEndpoints(l transport.Link) (from, to *Node, isClientLink bool) {
 	if strings.HasPrefix(l.From, clientPrefix) {
 		l.From = l.To
-		ofClient = true
+		isClientLink = true
 	} else if strings.HasPrefix(l.To, clientPrefix) {
 		l.To = l.From
-		ofClient = true
+		isClientLink = true
 	}
-	return c.named(l.From), c.named(l.To), ofClient
+	return c.nodeByName(l.From), c.nodeByName(l.To), isClientLink
 }

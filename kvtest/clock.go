@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// A clock is a node's wall clock: wrong by an offset, and fast by a share.
-type clock struct {
+// A skewedClock is a node's wall clock: wrong by an offset, and fast by a share.
+type skewedClock struct {
 	offset atomic.Int64 // nanoseconds
 	drift  atomic.Int64 // parts per million
 	since  atomic.Int64 // virtual nanoseconds when drift was set
@@ -22,34 +22,34 @@ func (c *Cluster) Skew(i int, d time.Duration) {
 // Drift lets node i's clock run fast by ppm parts in a million from now on.
 func (c *Cluster) Drift(i int, ppm int64) {
 	k, now := &c.nodes[i].clock, c.Now()
-	k.offset.Store(int64(k.off(now)))
+	k.offset.Store(int64(k.offsetAt(now)))
 	k.since.Store(int64(now))
 	k.drift.Store(ppm)
 }
 
-// off is how wrong the clock is.
-func (k *clock) off(now time.Duration) time.Duration {
+// offsetAt is how wrong the clock is.
+func (k *skewedClock) offsetAt(now time.Duration) time.Duration {
 	drift := int64(now-time.Duration(k.since.Load())) / 1e6 * k.drift.Load()
 	return time.Duration(k.offset.Load() + drift)
 }
 
 // now is the node's wall clock.
-func (n *Node) now() time.Time { return time.Now().Add(n.clock.off(n.c.Now())) }
+func (n *Node) now() time.Time { return time.Now().Add(n.clock.offsetAt(n.c.Now())) }
 
-// measured notes how wrong a wall clock is whenever it is read.
-func (c *Cluster) measured(clock func() time.Time) func() time.Time {
+// trackClockError notes how wrong a wall clock is whenever it is read.
+func (c *Cluster) trackClockError(clock func() time.Time) func() time.Time {
 	return func() time.Time {
 		t := clock()
-		wrong := int64(time.Until(t).Abs())
-		for most := c.clockError.Load(); wrong > most; most = c.clockError.Load() {
-			c.clockError.CompareAndSwap(most, wrong)
+		clockErr := int64(time.Until(t).Abs())
+		for largest := c.clockError.Load(); clockErr > largest; largest = c.clockError.Load() {
+			c.clockError.CompareAndSwap(largest, clockErr)
 		}
 		return t
 	}
 }
 
-// skew bounds how far two nodes have disagreed about the time: each by the largest error, and one
+// maxClockSkew bounds how far two nodes have disagreed about the time: each by the largest error, and one
 // that corrects its clock by the others has measured theirs with an error of its own.
-func (c *Cluster) skew() time.Duration {
+func (c *Cluster) maxClockSkew() time.Duration {
 	return 3 * min(time.Duration(c.clockError.Load()), 50*365*24*time.Hour)
 }

@@ -17,8 +17,8 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// settleWithin bounds every wait of Ready, Settle and Check, in virtual time.
-const settleWithin = 2 * time.Minute
+// settleTimeout bounds every wait of Ready, Settle and Check, in virtual time.
+const settleTimeout = 2 * time.Minute
 
 // A Cluster is a set of nodes under one simulated world. Its methods belong to
 // the scenario's goroutine, but for Node, Now and Restart.
@@ -30,7 +30,7 @@ type Cluster struct {
 	net    *transport.Network
 	nodes  []*Node
 	trace  trace
-	queues queues
+	queues linkQueues
 
 	clients []*client.Client
 	storms  uint64 // so far
@@ -40,8 +40,8 @@ type Cluster struct {
 
 	history struct {
 		sync.Mutex
-		ops     []Op
-		changes []check.Change // of counters, sets and maps
+		ops               []Op
+		recordedMutations []check.Change // of counters, sets and maps
 	}
 }
 
@@ -58,15 +58,15 @@ func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 	t.Helper()
 	c := &Cluster{Seed: seed, o: o.withDefaults(), faults: map[string]uint64{}}
 	c.trace.keep = c.o.keepTrace
-	c.queues.free = map[string]time.Duration{}
-	defer oneThread()()
-	defer holdCollector()()
-	defer c.watch(t.Name())()
-	defer c.reportBrokenRules()()
+	c.queues.busyUntil = map[string]time.Duration{}
+	defer limitToOneThread()()
+	defer pauseGC()()
+	defer c.startWatchdog(t.Name())()
+	defer c.reportInvariantViolations()()
 	synctest.Test(t, func(t *testing.T) {
 		c.T = t
 		c.start = time.Now()
-		c.net = transport.NewNetwork(&transport.NetworkOptions{Fate: c.fate, Queue: c.queue, Schedule: c.schedule})
+		c.net = transport.NewNetwork(&transport.NetworkOptions{Fate: c.decideMessageFate, Queue: c.queueingDelay, Schedule: c.schedule})
 		for i := range c.o.Nodes + c.o.Spares {
 			c.nodes = append(c.nodes, newNode(c, i))
 			c.nodes[i].spare = i >= c.o.Nodes
@@ -91,7 +91,7 @@ func (c *Cluster) stop() {
 			_ = b.db.Close()
 			close(b.ended)
 		}
-		<-n.last.Load().ended
+		<-n.lastBoot.Load().ended
 	}
 	if c.T.Failed() {
 		c.T.Logf("seed %d; replay: %s", c.Seed, replayCommand(c.T.Name(), c.Seed))
@@ -113,7 +113,7 @@ func (c *Cluster) Running() []*Node {
 // takes minutes.
 func (c *Cluster) Ready() {
 	c.T.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), settleTimeout)
 	defer cancel()
 	for _, n := range c.nodes {
 		if db := n.DB(); db != nil {
@@ -129,22 +129,22 @@ func (c *Cluster) Ready() {
 func (c *Cluster) Settle() {
 	c.T.Helper()
 	c.Ready()
-	for waited := time.Duration(0); ; waited += settleEvery {
-		trouble := c.unsettled()
+	for waited := time.Duration(0); ; waited += settlePollInterval {
+		trouble := c.whyNotSettled()
 		if trouble == "" {
 			return
 		}
-		if waited > settleWithin {
+		if waited > settleTimeout {
 			c.T.Fatalf("after %v: %s", waited, trouble)
 		}
-		time.Sleep(settleEvery)
+		time.Sleep(settlePollInterval)
 	}
 }
 
-const settleEvery = 100*time.Millisecond + 17*time.Nanosecond
+const settlePollInterval = 100*time.Millisecond + 17*time.Nanosecond
 
-// unsettled tells of a node that takes another one for dead.
-func (c *Cluster) unsettled() string {
+// whyNotSettled tells of a node that takes another one for dead.
+func (c *Cluster) whyNotSettled() string {
 	runs := map[string]bool{}
 	for _, n := range c.nodes {
 		runs[n.name] = n.DB() != nil
@@ -237,31 +237,31 @@ func (o *Options) withDefaults() Options {
 	return c
 }
 
-// threads counts the bubbles that need one thread.
-var threads struct {
+// singleThreadState counts the bubbles that need one thread.
+var singleThreadState struct {
 	sync.Mutex
 	users, before int
 }
 
-// oneThread lets goroutines take turns on one thread until the function it
+// limitToOneThread lets goroutines take turns on one thread until the function it
 // returns is called: those that one event wakes then run in one order. With
 // several threads about one trace in a thousand would vary.
-func oneThread() (restore func()) {
-	if parallel {
+func limitToOneThread() (restore func()) {
+	if raceEnabled {
 		return func() {}
 	}
-	threads.Lock()
-	defer threads.Unlock()
-	threads.users++
-	if threads.users == 1 {
-		threads.before = runtime.GOMAXPROCS(1)
+	singleThreadState.Lock()
+	defer singleThreadState.Unlock()
+	singleThreadState.users++
+	if singleThreadState.users == 1 {
+		singleThreadState.before = runtime.GOMAXPROCS(1)
 	}
 	return func() {
-		threads.Lock()
-		defer threads.Unlock()
-		threads.users--
-		if threads.users == 0 {
-			runtime.GOMAXPROCS(threads.before)
+		singleThreadState.Lock()
+		defer singleThreadState.Unlock()
+		singleThreadState.users--
+		if singleThreadState.users == 0 {
+			runtime.GOMAXPROCS(singleThreadState.before)
 		}
 	}
 }

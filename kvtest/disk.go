@@ -11,24 +11,24 @@ import (
 // dead it can have its place again.
 func (c *Cluster) LoseDisk(i int) {
 	c.T.Helper()
-	c.nodes[i].lost = true
+	c.nodes[i].lostDisk = true
 	c.PutDisk(i, vfs.NewMem(hashString(c.Seed, fmt.Sprint("disk", i, c.nodes[i].boots))))
 }
 
 // SlowDisk lets every sync of node i's disk take d longer, until the next call;
 // zero is a healthy disk.
-func (c *Cluster) SlowDisk(i int, d time.Duration) { c.nodes[i].slow.Store(int64(d)) }
+func (c *Cluster) SlowDisk(i int, d time.Duration) { c.nodes[i].extraSyncDelay.Store(int64(d)) }
 
-// operate lets a disk operation take its time, or fail when the power is off.
-func (n *Node) operate(op vfs.Op, b *boot) error {
+// simulateDiskOp lets a disk operation take its time, or fail when the power is off.
+func (n *Node) simulateDiskOp(op vfs.Op, b *nodeProcess) error {
 	if op.Kind.Changes() {
-		b.step()
+		b.countCrashPoint()
 	}
 	if op.Kind.Changes() && !b.dead.Load() {
 		n.c.trace.add(n.c.Now(), "disk %s %v %s %s %d %d", n.name, op.Kind, op.Name, op.To, op.Off, op.Len)
 		if op.Kind.Syncs() {
 			h := hashString(n.c.Seed, n.name, op.Name, fmt.Sprint(op.Kind, n.c.Now()))
-			time.Sleep(between(h, n.c.o.MinSync, n.c.o.MaxSync) + time.Duration(n.slow.Load()) + n.thaw())
+			time.Sleep(durationFromHash(h, n.c.o.MinSync, n.c.o.MaxSync) + time.Duration(n.extraSyncDelay.Load()) + n.remainingFreeze())
 		}
 	}
 	if b.dead.Load() && op.Kind != vfs.OpClose {
@@ -47,6 +47,6 @@ func (c *Cluster) PutDisk(i int, disk *vfs.Mem) {
 	if n.Runs() {
 		c.T.Fatalf("node %d runs: stop or crash it before its disk is replaced", i)
 	}
-	<-n.last.Load().ended
+	<-n.lastBoot.Load().ended
 	n.disk = disk
 }

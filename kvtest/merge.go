@@ -27,7 +27,7 @@ func CheckMerge(t testing.TB, merge func(a, b []byte) []byte, draw func(r *rand.
 
 // mergeCounterExample describes the shortest broken law, or nothing.
 func mergeCounterExample(merge func(a, b []byte) []byte, draw func(r *rand.Rand) []byte) string {
-	m := merging{merge: merge}
+	m := mergeChecker{merge: merge}
 	r := rand.New(rand.NewPCG(1, 2))
 	pool := [][]byte{}
 	for range mergeCases {
@@ -41,7 +41,7 @@ func mergeCounterExample(merge func(a, b []byte) []byte, draw func(r *rand.Rand)
 				v[i] = bytes.Clone(draw(r))
 			}
 		}
-		m.try(v[0], v[1], v[2])
+		m.checkLaws(v[0], v[1], v[2])
 		for _, x := range [][]byte{v[0], merge(bytes.Clone(v[0]), bytes.Clone(v[1]))} {
 			if len(pool) < 64 {
 				pool = append(pool, bytes.Clone(x))
@@ -53,34 +53,34 @@ func mergeCounterExample(merge func(a, b []byte) []byte, draw func(r *rand.Rand)
 	return m.shortest
 }
 
-// A merging tries a merge function and keeps the shortest counter-example.
-type merging struct {
+// A mergeChecker tries a merge function and keeps the shortest counter-example.
+type mergeChecker struct {
 	merge    func(a, b []byte) []byte
 	shortest string
 	size     int
 }
 
-func (m *merging) try(a, b, c []byte) {
-	ab := m.call(a, b)
-	ba := m.call(b, a)
-	m.equal("not commutative", "merge(a, b)", ab, "merge(b, a)", ba, a, b, nil)
-	m.equal("not idempotent", "merge(a, a)", m.call(a, a), "a", a, a, nil, nil)
-	m.equal("not idempotent", "merge(merge(a, b), b)", m.call(ab, b), "merge(a, b)", ab, a, b, nil)
-	m.equal("not associative", "merge(merge(a, b), c)", m.call(ab, c), "merge(a, merge(b, c))", m.call(a, m.call(b, c)), a, b, c)
+func (m *mergeChecker) checkLaws(a, b, c []byte) {
+	ab := m.mergeCopies(a, b)
+	ba := m.mergeCopies(b, a)
+	m.expectEqual("not commutative", "merge(a, b)", ab, "merge(b, a)", ba, a, b, nil)
+	m.expectEqual("not idempotent", "merge(a, a)", m.mergeCopies(a, a), "a", a, a, nil, nil)
+	m.expectEqual("not idempotent", "merge(merge(a, b), b)", m.mergeCopies(ab, b), "merge(a, b)", ab, a, b, nil)
+	m.expectEqual("not associative", "merge(merge(a, b), c)", m.mergeCopies(ab, c), "merge(a, merge(b, c))", m.mergeCopies(a, m.mergeCopies(b, c)), a, b, c)
 }
 
-// call merges copies, and gives a copy.
-func (m *merging) call(a, b []byte) []byte {
+// mergeCopies merges copies, and gives a copy.
+func (m *mergeChecker) mergeCopies(a, b []byte) []byte {
 	x := bytes.Clone(a)
 	y := bytes.Clone(b)
 	out := bytes.Clone(m.merge(x, y))
 	if !bytes.Equal(a, x) || !bytes.Equal(b, y) {
-		m.note(len(a)+len(b), fmt.Sprintf("it modifies its arguments\n  a = %q\n  b = %q", a, b))
+		m.recordCounterExample(len(a)+len(b), fmt.Sprintf("it modifies its arguments\n  a = %q\n  b = %q", a, b))
 	}
 	return out
 }
 
-func (m *merging) equal(law, left string, x []byte, right string, y []byte, values ...[]byte) {
+func (m *mergeChecker) expectEqual(law, left string, x []byte, right string, y []byte, values ...[]byte) {
 	if bytes.Equal(x, y) {
 		return
 	}
@@ -92,10 +92,10 @@ func (m *merging) equal(law, left string, x []byte, right string, y []byte, valu
 		}
 		size += len(v)
 	}
-	m.note(size, fmt.Sprintf("%s\n  %s = %q\n  %s = %q", text, left, x, right, y))
+	m.recordCounterExample(size, fmt.Sprintf("%s\n  %s = %q\n  %s = %q", text, left, x, right, y))
 }
 
-func (m *merging) note(size int, text string) {
+func (m *mergeChecker) recordCounterExample(size int, text string) {
 	if m.shortest == "" || size < m.size {
 		m.shortest = text
 		m.size = size

@@ -21,28 +21,30 @@ func (n *Node) Map(key string) kvstore.Map         { return n.mergeable().Map(ke
 
 var _ kvstore.Mergeable = (*Node)(nil)
 
-func (n *Node) mergeable() kvstore.Mergeable { return kvstore.MergeableBy(mutator{n.recorder()}) }
+func (n *Node) mergeable() kvstore.Mergeable {
+	return kvstore.MergeableBy(recordingMutator{n.recorder()})
+}
 
-// A mutator makes the calls of counters, sets and maps, through a node or a client. Reads are not
+// A recordingMutator makes the calls of counters, sets and maps, through a node or a client. Reads are not
 // recorded: to Check they would be values that nobody put.
-type mutator struct{ r recorder }
+type recordingMutator struct{ r recorder }
 
-func (m mutator) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (it kvstore.Item, err error) {
-	op := m.r.begin(ctx, check.Get, key, kvstore.Call{})
-	err = m.r.make(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
+func (m recordingMutator) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (it kvstore.Item, err error) {
+	op := m.r.newOp(ctx, check.Get, key, kvstore.Call{})
+	err = m.r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
 		it, err = kv.Get(ctx, key, opts...)
 		return err
 	})
 	return it, err
 }
 
-func (m mutator) Mutate(ctx context.Context, key string, change crdt.Mutation, level kvstore.Consistency) error {
+func (m recordingMutator) Mutate(ctx context.Context, key string, change crdt.Mutation, level kvstore.Consistency) error {
 	return m.record(ctx, key, change, func(ctx context.Context, kv kvstore.KV) error {
 		return kv.(kvstore.Mutator).Mutate(ctx, key, change, level)
 	})
 }
 
-func (m mutator) MutateAndGet(ctx context.Context, key string, change crdt.Mutation, level kvstore.Consistency) (it kvstore.Item, err error) {
+func (m recordingMutator) MutateAndGet(ctx context.Context, key string, change crdt.Mutation, level kvstore.Consistency) (it kvstore.Item, err error) {
 	err = m.record(ctx, key, change, func(ctx context.Context, kv kvstore.KV) (err error) {
 		it, err = kv.(kvstore.MutateGetter).MutateAndGet(ctx, key, change, level)
 		return err
@@ -54,30 +56,30 @@ func (m mutator) MutateAndGet(ctx context.Context, key string, change crdt.Mutat
 }
 
 // record makes the call of a change, and enters it into the history.
-func (m mutator) record(ctx context.Context, key string, change crdt.Mutation, call func(context.Context, kvstore.KV) error) error {
-	op := m.r.begin(ctx, check.Put, key, kvstore.Call{})
-	err := m.r.make(ctx, &op, call)
+func (m recordingMutator) record(ctx context.Context, key string, change crdt.Mutation, call func(context.Context, kvstore.KV) error) error {
+	op := m.r.newOp(ctx, check.Put, key, kvstore.Call{})
+	err := m.r.runOp(ctx, &op, call)
 	c := m.r.c
 	c.history.Lock()
 	defer c.history.Unlock()
-	c.history.changes = append(c.history.changes, check.Change{Key: key, Mutation: change, Start: op.Start, End: op.End, Outcome: op.Outcome, Err: op.Err})
+	c.history.recordedMutations = append(c.history.recordedMutations, check.Change{Key: key, Mutation: change, Start: op.Start, End: op.End, Outcome: op.Outcome, Err: op.Err})
 	return err
 }
 
-// changes gives those of counters, sets and maps, and the keys at which one may have been applied.
-func (c *Cluster) changes() (all []check.Change, keys map[string]bool) {
+// recordedMutations gives those of counters, sets and maps, and the keys at which one may have been applied.
+func (c *Cluster) recordedMutations() (all []check.Change, keys map[string]bool) {
 	c.history.Lock()
 	defer c.history.Unlock()
 	keys = map[string]bool{}
-	for _, change := range c.history.changes {
+	for _, change := range c.history.recordedMutations {
 		keys[change.Key] = keys[change.Key] || change.Outcome != check.NotApplied
 	}
-	return slices.Clone(c.history.changes), keys
+	return slices.Clone(c.history.recordedMutations), keys
 }
 
-// undoes reports whether a call may by now have taken away what changes have made of its key.
+// mayDiscardMutations reports whether a call may by now have taken away what changes have made of its key.
 // Writing a value back does not, before it expires.
-func undoes(o *Op, now time.Duration) bool {
+func mayDiscardMutations(o *Op, now time.Duration) bool {
 	if o.Kind == check.Get || o.Outcome == check.NotApplied {
 		return false
 	}
@@ -88,8 +90,8 @@ func undoes(o *Op, now time.Duration) bool {
 	return !writtenBack || o.MayBeExpired(now)
 }
 
-// merged gives what the checker of counters, sets and maps finds. others are all other calls.
-func (c *Cluster) merged(runs []*Node, changes []check.Change, others []Op) []Violation {
+// checkMergeables gives what the checker of counters, sets and maps finds. others are all other calls.
+func (c *Cluster) checkMergeables(runs []*Node, changes []check.Change, others []Op) []Violation {
 	final := map[string]crdt.State{}
 	unread := map[string]error{}
 	for i, change := range changes {
@@ -100,10 +102,10 @@ func (c *Cluster) merged(runs []*Node, changes []check.Change, others []Op) []Vi
 	undone := map[string]bool{}
 	for i := range others {
 		o := &others[i]
-		undone[o.Key] = undone[o.Key] || undoes(o, c.Now())
+		undone[o.Key] = undone[o.Key] || mayDiscardMutations(o, c.Now())
 	}
 	for _, change := range changes {
-		asPut := Op{Kind: check.Put, Start: change.Start, Outcome: change.Outcome, TTL: change.Mutation.TTL, Skew: c.skew()}
+		asPut := Op{Kind: check.Put, Start: change.Start, Outcome: change.Outcome, TTL: change.Mutation.TTL, Skew: c.maxClockSkew()}
 		undone[change.Key] = undone[change.Key] || asPut.MayBeExpired(c.Now())
 	}
 	var violations []Violation
@@ -119,8 +121,8 @@ func (c *Cluster) merged(runs []*Node, changes []check.Change, others []Op) []Vi
 // finalState reads a counter, set or map from all its owners.
 func (c *Cluster) finalState(n *Node, key string) (crdt.State, error) {
 	var it kvstore.Item
-	err := c.patiently(func() (err error) {
-		it, err = mutator{n.recorder()}.Get(context.Background(), key, kvstore.All)
+	err := c.retryTransient(func() (err error) {
+		it, err = recordingMutator{n.recorder()}.Get(context.Background(), key, kvstore.All)
 		return err
 	})
 	switch {

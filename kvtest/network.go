@@ -26,45 +26,45 @@ func (c *Cluster) Cut(from, to int) { c.net.Cut(c.nodes[from].name, c.nodes[to].
 func (c *Cluster) Heal() {
 	c.net.Heal()
 	for _, n := range c.nodes {
-		n.hidden.Store(false)
+		n.cutFromClients.Store(false)
 	}
 }
 
-// fate decides about the n-th message of a link.
-func (c *Cluster) fate(l transport.Link, n uint64) transport.Fate {
-	from, to, ofClient := c.ends(l)
-	b := from.last.Load()
+// decideMessageFate decides about the n-th message of a link.
+func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
+	from, to, isClientLink := c.linkEndpoints(l)
+	b := from.lastBoot.Load()
 	if l.From == from.name {
-		b.step()
+		b.countCrashPoint()
 	}
 	if b.dead.Load() { // nobody hears what is left of the process
 		return transport.Fate{Drop: true}
 	}
-	link := c.linkOf(l)
+	link := c.linkSettings(l)
 	f := transport.Chances{Seed: c.Seed, Drop: c.o.Loss + link.Loss, Duplicate: c.o.Duplicate, MinDelay: c.o.MinDelay, MaxDelay: c.o.MaxDelay}.Fate(l, n)
-	f.Delay += link.Delay + max(from.thaw(), to.thaw())
-	if c.o.Distance != nil && !ofClient {
+	f.Delay += link.Delay + max(from.remainingFreeze(), to.remainingFreeze())
+	if c.o.Distance != nil && !isClientLink {
 		f.Delay += c.o.Distance(from.Index, to.Index)
 	}
-	f.Delay += c.align(from.Index*len(c.nodes)+to.Index, f.Delay)
-	if to.last.Load().dead.Load() || (ofClient && to.hidden.Load()) {
+	f.Delay += c.paddingToLinkSlot(from.Index*len(c.nodes)+to.Index, f.Delay)
+	if to.lastBoot.Load().dead.Load() || (isClientLink && to.cutFromClients.Load()) {
 		f.Drop = true
 	}
 	c.trace.add(c.Now(), "message %s>%s #%d lost %v copies %d delay %d", l.From, l.To, n, f.Drop, f.Copies, f.Delay)
 	return f
 }
 
-// align gives what to add to a delay so that the event falls on an instant that
+// paddingToLinkSlot gives what to add to a delay so that the event falls on an instant that
 // belongs to this link alone: the virtual nanoseconds modulo the number of
 // links. Events that came at one instant would run at the same time, in any
 // order.
-func (c *Cluster) align(link int, delay time.Duration) time.Duration {
+func (c *Cluster) paddingToLinkSlot(link int, delay time.Duration) time.Duration {
 	links := time.Duration(len(c.nodes) * len(c.nodes))
 	at := c.Now() + delay
 	return (time.Duration(link) - at%links + links) % links
 }
 
-func (c *Cluster) named(name string) *Node {
+func (c *Cluster) nodeByName(name string) *Node {
 	for _, n := range c.nodes {
 		if n.name == name {
 			return n
@@ -76,7 +76,7 @@ func (c *Cluster) named(name string) *Node {
 // schedule runs one delivery at its time.
 func (c *Cluster) schedule(at time.Time, run func()) {
 	wait := time.Until(at)
-	if parallel && wait <= 0 { // Timers that are due at once crash the race detector in synctest: go.dev/issue/78156.
+	if raceEnabled && wait <= 0 { // Timers that are due at once crash the race detector in synctest: go.dev/issue/78156.
 		go run()
 		return
 	}
@@ -107,32 +107,32 @@ type Link struct {
 	Loss float64
 }
 
-// queues tell when each link has sent what waits for it.
-type queues struct {
+// linkQueues tell when each link has sent what waits for it.
+type linkQueues struct {
 	sync.Mutex
-	free map[string]time.Duration
+	busyUntil map[string]time.Duration
 }
 
-func (c *Cluster) linkOf(l transport.Link) Link {
+func (c *Cluster) linkSettings(l transport.Link) Link {
 	if c.o.Link == nil {
 		return Link{}
 	}
-	from, to, ofClient := c.ends(l)
-	if ofClient {
+	from, to, isClientLink := c.linkEndpoints(l)
+	if isClientLink {
 		return Link{}
 	}
 	return c.o.Link(from.Index, to.Index)
 }
 
-// queue is how long a message waits for its link, and takes to get on it.
-func (c *Cluster) queue(l transport.Link, bytes int) time.Duration {
-	link := c.linkOf(l)
+// queueingDelay is how long a message waits for its link, and takes to get on it.
+func (c *Cluster) queueingDelay(l transport.Link, bytes int) time.Duration {
+	link := c.linkSettings(l)
 	if link.BytesPerSecond <= 0 {
 		return 0
 	}
 	c.queues.Lock()
 	defer c.queues.Unlock()
-	free := max(c.queues.free[link.Name], c.Now()) + time.Duration(bytes)*time.Second/time.Duration(link.BytesPerSecond)
-	c.queues.free[link.Name] = free
+	free := max(c.queues.busyUntil[link.Name], c.Now()) + time.Duration(bytes)*time.Second/time.Duration(link.BytesPerSecond)
+	c.queues.busyUntil[link.Name] = free
 	return (free - c.Now()).Truncate(time.Duration(len(c.nodes) * len(c.nodes))) // which keeps what align has done
 }

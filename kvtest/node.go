@@ -27,64 +27,64 @@ var (
 // A Node is one place in the cluster: a disk that outlives crashes, a clock, and
 // while it runs a kvstore.DB.
 type Node struct {
-	Index int
-	c     *Cluster
-	name  string
-	addr  string
-	disk  *vfs.Mem
-	boots int
-	lost  bool // the disk that it began with
-	spare bool // see Options.Spares
-	clock clock
+	Index    int
+	c        *Cluster
+	name     string
+	addr     string
+	disk     *vfs.Mem
+	boots    int
+	lostDisk bool // the disk that it began with
+	spare    bool // see Options.Spares
+	clock    skewedClock
 
-	slow   atomic.Int64 // nanoseconds that a sync takes longer
-	frozen atomic.Int64 // until this virtual time
-	hidden atomic.Bool  // from clients
+	extraSyncDelay atomic.Int64 // nanoseconds that a sync takes longer
+	frozenUntil    atomic.Int64 // until this virtual time
+	cutFromClients atomic.Bool  // from clients
 
 	conflicts atomic.Pointer[kvstore.Resolver] // of the latest boot
 
-	boot atomic.Pointer[boot] // nil while it is down
-	last atomic.Pointer[boot] // the latest one, never nil
+	boot     atomic.Pointer[nodeProcess] // nil while it is down
+	lastBoot atomic.Pointer[nodeProcess] // the latest one, never nil
 }
 
-// A boot is one start of a node.
-type boot struct {
+// A nodeProcess is one start of a node.
+type nodeProcess struct {
 	db      *kvstore.DB
 	dead    atomic.Bool // the power went off
 	crashed context.Context
 	crash   context.CancelFunc
 	ended   chan struct{} // closed when nothing of it is left
-	net     endpoint
+	net     trackingTransport
 
-	left atomic.Int64  // steps before CrashAt cuts the power, this one included; 0 is never
-	off  chan struct{} // closed then
+	stepsUntilCrash atomic.Int64  // steps before CrashAt cuts the power, this one included; 0 is never
+	powerCut        chan struct{} // closed then
 }
 
-// step counts a message, or a change of the disk, that is about to happen.
-func (b *boot) step() {
-	if b.left.Load() > 0 && b.left.Add(-1) == 0 {
+// countCrashPoint counts a message, or a change of the disk, that is about to happen.
+func (b *nodeProcess) countCrashPoint() {
+	if b.stepsUntilCrash.Load() > 0 && b.stepsUntilCrash.Add(-1) == 0 {
 		b.dead.Store(true)
-		close(b.off)
+		close(b.powerCut)
 	}
 }
 
-// An endpoint is a transport that keeps hold of what it opened.
-type endpoint struct {
+// An trackingTransport is a transport that keeps hold of what it opened.
+type trackingTransport struct {
 	transport.Transport
 	opened transport.Endpoint
 }
 
-func (e *endpoint) Open(c transport.Config) (transport.Endpoint, error) {
+func (e *trackingTransport) Open(c transport.Config) (transport.Endpoint, error) {
 	var err error
 	e.opened, err = e.Transport.Open(c)
 	return e.opened, err
 }
 
 func newNode(c *Cluster, i int) *Node {
-	none := &boot{ended: make(chan struct{})}
+	none := &nodeProcess{ended: make(chan struct{})}
 	close(none.ended)
 	n := &Node{Index: i, c: c, name: fmt.Sprint("n", i), addr: fmt.Sprintf("n%d:1", i), disk: vfs.NewMem(hashString(c.Seed, fmt.Sprint("disk", i)))}
-	n.last.Store(none)
+	n.lastBoot.Store(none)
 	return n
 }
 
@@ -110,15 +110,15 @@ func (c *Cluster) Restart(i int) {
 		c.T.Errorf("node %d runs already", i)
 		return
 	}
-	<-n.last.Load().ended
+	<-n.lastBoot.Load().ended
 	n.boots++
 	n.spare = false
-	b := &boot{ended: make(chan struct{}), net: endpoint{Transport: c.net.Transport(n.name)}}
+	b := &nodeProcess{ended: make(chan struct{}), net: trackingTransport{Transport: c.net.Transport(n.name)}}
 	b.crashed, b.crash = context.WithCancel(context.Background())
-	n.last.Store(b)
+	n.lastBoot.Store(b)
 	o := &kvstore.Options{
 		NodeID: n.name, Listen: n.addr, Transport: &b.net, Clock: n.now,
-		FS:          vfs.Faulty(n.disk, func(op vfs.Op) error { return n.operate(op, b) }),
+		FS:          vfs.Faulty(n.disk, func(op vfs.Op) error { return n.simulateDiskOp(op, b) }),
 		MemoryBytes: 8 << 20, Partitions: 64, Seed: hashString(c.Seed, n.name),
 	}
 	switch {
@@ -128,18 +128,18 @@ func (c *Cluster) Restart(i int) {
 		}
 	case i > 0:
 		o.Seeds = []string{c.nodes[0].addr}
-	case n.lost && len(c.nodes) > 1: // it must not form another cluster
+	case n.lostDisk && len(c.nodes) > 1: // it must not form another cluster
 		o.Seeds = []string{c.nodes[1].addr}
 	}
 	if c.o.Configure != nil {
 		c.o.Configure(i, o)
 	}
 	if o.Clock != nil {
-		o.Clock = c.measured(o.Clock)
+		o.Clock = c.trackClockError(o.Clock)
 	}
 	if o.Archive != nil && o.Archive.Bucket != nil {
 		o.Archive = new(*o.Archive)
-		o.Archive.Bucket = poweredBucket{o.Archive.Bucket, n, b}
+		o.Archive.Bucket = nodeBucket{o.Archive.Bucket, n, b}
 	}
 	n.conflicts.Store(&o.Conflicts)
 	db, err := kvstore.Open("/node", o)
@@ -155,7 +155,7 @@ func (c *Cluster) Restart(i int) {
 // Stop closes node i, as a service that restarts does, and waits for it.
 func (c *Cluster) Stop(i int) {
 	c.T.Helper()
-	b := c.running(i)
+	b := c.mustBeRunning(i)
 	c.nodes[i].boot.Store(nil)
 	if err := b.db.Close(); err != nil {
 		c.T.Errorf("node %d does not close cleanly: %v", i, err)
@@ -169,7 +169,7 @@ func (c *Cluster) Stop(i int) {
 func (c *Cluster) Crash(i int) {
 	c.T.Helper()
 	synctest.Wait()
-	n, b := c.nodes[i], c.running(i)
+	n, b := c.nodes[i], c.mustBeRunning(i)
 	b.dead.Store(true)
 	n.disk = n.disk.Crash(hashString(c.Seed, n.name, fmt.Sprint("crash", n.boots)))
 	n.boot.Store(nil)
@@ -200,14 +200,14 @@ func (c *Cluster) Retire(i int) {
 // change or sync of its disk. Call Crash next, which does the rest.
 func (c *Cluster) CrashAt(i, n int) (off <-chan struct{}) {
 	c.T.Helper()
-	b := c.running(i)
-	b.off = make(chan struct{})
-	b.left.Store(int64(n))
-	return b.off
+	b := c.mustBeRunning(i)
+	b.powerCut = make(chan struct{})
+	b.stepsUntilCrash.Store(int64(n))
+	return b.powerCut
 }
 
-// running gives node i's present boot.
-func (c *Cluster) running(i int) *boot {
+// mustBeRunning gives node i's present boot.
+func (c *Cluster) mustBeRunning(i int) *nodeProcess {
 	c.T.Helper()
 	b := c.nodes[i].boot.Load()
 	if b == nil {
@@ -221,9 +221,9 @@ func (n *Node) Runs() bool { return n.boot.Load() != nil }
 
 // Freeze stops node i for d, as a long pause of its process would: what it sends,
 // what is sent to it, its disk and new calls wait. Its timers do not.
-func (c *Cluster) Freeze(i int, d time.Duration) { c.nodes[i].frozen.Store(int64(c.Now() + d)) }
+func (c *Cluster) Freeze(i int, d time.Duration) { c.nodes[i].frozenUntil.Store(int64(c.Now() + d)) }
 
-// thaw is how long the node is frozen still.
-func (n *Node) thaw() time.Duration {
-	return max(0, time.Duration(n.frozen.Load())-n.c.Now())
+// remainingFreeze is how long the node is frozen still.
+func (n *Node) remainingFreeze() time.Duration {
+	return max(0, time.Duration(n.frozenUntil.Load())-n.c.Now())
 }

@@ -2,4 +2,4 @@
 
 package kvtest
 
-const parallel = false
+const raceEnabled = false

@@ -16,5 +16,5 @@ func testCommand() string {
 	return "go test"
 }
 
-// holdCollector does nothing, since the usual runtime preempts goroutines in any case.
-func holdCollector() (release func()) { return func() {} }
+// pauseGC does nothing, since the usual runtime preempts goroutines in any case.
+func pauseGC() (release func()) { return func() {} }

@@ -37,67 +37,67 @@ const noNode = -1
 type recordingKey struct{}
 
 func (r recorder) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
-	op := r.begin(ctx, check.Get, key, callOf(opts))
+	op := r.newOp(ctx, check.Get, key, parseCallOptions(opts))
 	var it kvstore.Item
 	var absent error
-	err := r.make(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
+	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
 		it, err = kv.Get(ctx, key, opts...)
-		op.read(it)
+		op.setReadResult(it)
 		if errors.Is(err, kvstore.ErrNotFound) {
 			absent = err
 			err = nil
 		}
 		return err
 	})
-	r.file(op, err)
+	r.addToHistory(op, err)
 	it.Key = key
 	return it, cmp.Or(err, absent)
 }
 
 func (r recorder) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (kvstore.Version, error) {
-	op := r.begin(ctx, check.Put, key, callOf(opts))
+	op := r.newOp(ctx, check.Put, key, parseCallOptions(opts))
 	op.Value = append([]byte(nil), value...)
-	if op.Replaces == nil && !op.Strong && r.causal() {
+	if op.Replaces == nil && !op.Strong && r.writesAreCausal() {
 		op.Replaces = &vclock.Version{}
 	}
 	var v kvstore.Version
-	err := r.make(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
+	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
 		v, err = kv.Put(ctx, key, value, opts...)
-		op.saw(v)
+		op.setVersion(v)
 		return err
 	})
-	r.fileWrite(op, err)
+	r.addWriteToHistory(op, err)
 	return v, err
 }
 
 func (r recorder) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
-	op := r.begin(ctx, check.Delete, key, callOf(opts))
-	if op.Replaces == nil && !op.Strong && r.causal() { // it replaces what it reads, and does not tell what that was
+	op := r.newOp(ctx, check.Delete, key, parseCallOptions(opts))
+	if op.Replaces == nil && !op.Strong && r.writesAreCausal() { // it replaces what it reads, and does not tell what that was
 		op.Strict = false
 		op.Session = false
 	}
-	err := r.make(ctx, &op, func(ctx context.Context, kv kvstore.KV) error { return kv.Delete(ctx, key, opts...) })
-	r.fileWrite(op, err)
+	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) error { return kv.Delete(ctx, key, opts...) })
+	r.addWriteToHistory(op, err)
 	return err
 }
 
 func (r recorder) Touch(ctx context.Context, key string, ttl time.Duration) error {
-	op := r.begin(ctx, check.Touch, key, kvstore.Call{Level: kvstore.Strong, TTL: ttl})
-	err := r.make(ctx, &op, func(ctx context.Context, kv kvstore.KV) error {
+	op := r.newOp(ctx, check.Touch, key, kvstore.Call{Level: kvstore.Strong, TTL: ttl})
+	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) error {
 		toucher, ok := kv.(kvstore.Toucher)
 		if !ok {
 			return fmt.Errorf("%w: a %T is no kvstore.Toucher", kvstore.ErrInvalid, kv)
 		}
 		return toucher.Touch(ctx, key, ttl)
 	})
-	r.file(op, err)
+	r.addToHistory(op, err)
 	return err
 }
 
 func (r recorder) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (kvstore.Item, error) {
-	op := r.begin(ctx, check.Put, key, callOf(opts))
-	op.Strong = op.Strong || (op.Strict && !r.causal())
-	var attempts []recorded
+	op := r.newOp(ctx, check.Put, key, parseCallOptions(opts))
+	op.Strong = op.Strong || (op.Strict && !r.writesAreCausal())
+	var attempts []pendingOp
 	noting := func(it kvstore.Item) ([]byte, error) {
 		value, err := fn(it)
 		seen := it.Version.Clock()
@@ -120,58 +120,58 @@ func (r recorder) Update(ctx context.Context, key string, fn func(kvstore.Item) 
 		noting = nil // to be refused
 	}
 	var it kvstore.Item
-	err := r.make(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
+	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
 		it, err = kv.Update(ctx, key, noting, opts...)
-		op.saw(it.Version)
+		op.setVersion(it.Version)
 		return err
 	})
-	r.file(op, err)
+	r.addToHistory(op, err)
 	for _, a := range attempts[:max(len(attempts)-1, 0)] {
 		a.Start = op.Start
 		a.End = op.End
 		a.Outcome = check.Unknown
 		a.Session = false
-		r.file(a, err)
+		r.addToHistory(a, err)
 	}
 	return it, err
 }
 
 func (r recorder) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
-	op := r.begin(ctx, check.Get, "many", callOf(opts))
+	op := r.newOp(ctx, check.Get, "many", parseCallOptions(opts))
 	var items []kvstore.Item
-	err := r.make(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
+	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
 		items, err = kv.GetMany(ctx, keys, opts...)
 		return err
 	})
 	for i, key := range keys {
-		one, failed := op, errorOf(err, i)
+		one, failed := op, batchErrorAt(err, i)
 		one.Key = key
-		one.ended(failed)
+		one.setOutcome(failed)
 		if failed == nil && items != nil {
-			one.read(items[i])
+			one.setReadResult(items[i])
 		}
-		r.file(one, failed)
+		r.addToHistory(one, failed)
 	}
 	return items, err
 }
 
 func (r recorder) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) error {
-	op := r.begin(ctx, check.Put, "many", kvstore.Call{})
+	op := r.newOp(ctx, check.Put, "many", kvstore.Call{})
 	op.Strict = false
 	op.Session = false
-	err := r.make(ctx, &op, func(ctx context.Context, kv kvstore.KV) error { return kv.Apply(ctx, b, opts...) })
+	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) error { return kv.Apply(ctx, b, opts...) })
 	i := 0
 	for w := range cmp.Or(b, &kvstore.Batch{}).Writes() {
-		one, failed := op, errorOf(err, i)
+		one, failed := op, batchErrorAt(err, i)
 		one.Key, one.Value, one.TTL = w.Key, bytes.Clone(w.Value), w.TTL
 		if w.Value == nil {
 			one.Kind = check.Delete
 		}
-		one.ended(failed)
+		one.setOutcome(failed)
 		if failed == nil {
 			one.Outcome = check.Unknown
 		}
-		r.file(one, failed)
+		r.addToHistory(one, failed)
 		i++
 	}
 	return err
@@ -184,28 +184,28 @@ func (r recorder) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq
 	return r.kv.Scan(ctx, opts...)
 }
 
-// callOf reads options. Those that are wrong are left for the call to refuse.
-func callOf[Option any](opts []Option) kvstore.Call {
+// parseCallOptions reads options. Those that are wrong are left for the call to refuse.
+func parseCallOptions[Option any](opts []Option) kvstore.Call {
 	call, _ := kvstore.CallOf(opts)
 	return call
 }
 
-// begin notes what is known of a call before it is made.
-func (r recorder) begin(ctx context.Context, kind check.Kind, key string, call kvstore.Call) recorded {
-	op := recorded{Op: Op{Node: noNode, Kind: kind, Key: key, TTL: call.TTL, KeepTTL: call.KeepTTL, IfAbsent: call.IfAbsent}}
+// newOp notes what is known of a call before it is made.
+func (r recorder) newOp(ctx context.Context, kind check.Kind, key string, call kvstore.Call) pendingOp {
+	op := pendingOp{Op: Op{Node: noNode, Kind: kind, Key: key, TTL: call.TTL, KeepTTL: call.KeepTTL, IfAbsent: call.IfAbsent}}
 	if r.node != nil {
 		op.Node = r.node.Index
 	}
 	if ctx != nil {
 		op.Client, _ = ctx.Value(clientKey{}).(int)
 		op.Session, _ = ctx.Value(sessionKey{}).(bool)
-		op.inner = ctx.Value(recordingKey{}) != nil
+		op.nested = ctx.Value(recordingKey{}) != nil
 	}
 	level := cmp.Or(call.Level, r.write)
 	if kind == check.Get {
 		level = cmp.Or(call.Level, r.read)
 	}
-	op.Strict = intersects(level) && !call.Sloppy
+	op.Strict = quorumsIntersect(level) && !call.Sloppy
 	op.Strong = level == kvstore.Strong && call.Replaces == nil && !call.Sloppy
 	if call.IfUnchanged != nil {
 		seen := call.IfUnchanged.Clock()
@@ -218,28 +218,28 @@ func (r recorder) begin(ctx context.Context, kind check.Kind, key string, call k
 	return op
 }
 
-// make makes a call, and notes its times and its outcome.
-func (r recorder) make(ctx context.Context, op *recorded, do func(context.Context, kvstore.KV) error) (err error) {
+// runOp makes a call, and notes its times and its outcome.
+func (r recorder) runOp(ctx context.Context, op *pendingOp, do func(context.Context, kvstore.KV) error) (err error) {
 	op.Start = r.c.Now()
 	switch {
 	case r.node != nil:
-		err = r.node.reach(ctx, op, do)
+		err = r.node.callDB(ctx, op, do)
 	case ctx == nil:
 		err = do(ctx, r.kv)
 	default:
 		err = do(context.WithValue(ctx, recordingKey{}, true), r.kv)
 	}
 	op.End = r.c.Now()
-	op.ended(err)
+	op.setOutcome(err)
 	traced := op.Op
 	traced.Err = ""
 	r.c.trace.add(op.End, "call %v", traced)
 	return err
 }
 
-// file adds a call to the history, unless its key is one that nobody can read.
-func (r recorder) file(op recorded, err error) {
-	if op.inner || op.Key == "" || errors.Is(err, kvstore.ErrKeyTooLarge) {
+// addToHistory adds a call to the history, unless its key is one that nobody can read.
+func (r recorder) addToHistory(op pendingOp, err error) {
+	if op.nested || op.Key == "" || errors.Is(err, kvstore.ErrKeyTooLarge) {
 		return
 	}
 	r.c.history.Lock()
@@ -247,27 +247,27 @@ func (r recorder) file(op recorded, err error) {
 	r.c.history.ops = append(r.c.history.ops, op.Op)
 }
 
-// fileWrite is file, and adds what a write has found whose condition did not hold, as a Get.
-func (r recorder) fileWrite(op recorded, err error) {
-	r.file(op, err)
+// addWriteToHistory is file, and adds what a write has found whose condition did not hold, as a Get.
+func (r recorder) addWriteToHistory(op pendingOp, err error) {
+	r.addToHistory(op, err)
 	var conflict *kvstore.ConflictError
 	if (op.IfAbsent || op.IfUnchanged != nil) && errors.As(err, &conflict) {
-		get := recorded{Op{Client: op.Client, Node: op.Node, Key: op.Key, Start: op.Start, End: op.End, Strict: true, Strong: true}, op.inner}
-		get.read(conflict.Item)
-		r.file(get, nil)
+		get := pendingOp{Op{Client: op.Client, Node: op.Node, Key: op.Key, Start: op.Start, End: op.End, Strict: true, Strong: true}, op.nested}
+		get.setReadResult(conflict.Item)
+		r.addToHistory(get, nil)
 	}
 }
 
-// causal reports whether all writes are causal.
-func (r recorder) causal() bool {
+// writesAreCausal reports whether all writes are causal.
+func (r recorder) writesAreCausal() bool {
 	if r.node != nil {
-		return r.node.causal()
+		return r.node.writesAreCausal()
 	}
-	return slices.ContainsFunc(r.c.nodes, (*Node).causal)
+	return slices.ContainsFunc(r.c.nodes, (*Node).writesAreCausal)
 }
 
-// errorOf is the error of the i-th key of a call for many.
-func errorOf(err error, i int) error {
+// batchErrorAt is the error of the i-th key of a call for many.
+func batchErrorAt(err error, i int) error {
 	var b *kvstore.BatchError
 	if !errors.As(err, &b) {
 		return err
@@ -285,20 +285,20 @@ func outcomeOf(err error) check.Outcome {
 	return [...]check.Outcome{kvstore.Applied: check.Applied, kvstore.NotApplied: check.NotApplied, kvstore.Unknown: check.Unknown}[kvstore.OutcomeOf(err)]
 }
 
-// intersects reports whether quorums of this level meet those of the same level.
+// quorumsIntersect reports whether quorums of this level meet those of the same level.
 // Default is taken for a quorum.
-func intersects(l kvstore.Consistency) bool {
+func quorumsIntersect(l kvstore.Consistency) bool {
 	return l == kvstore.Default || l == kvstore.Quorum || l == kvstore.All || l == kvstore.EachQuorum || l == kvstore.Strong
 }
 
-// A recorded is a call on its way into the history.
-type recorded struct {
+// A pendingOp is a call on its way into the history.
+type pendingOp struct {
 	Op
-	inner bool // it is part of another call, which is recorded in its place
+	nested bool // it is part of another call, which is recorded in its place
 }
 
-// ended notes what the caller was told.
-func (r *recorded) ended(err error) {
+// setOutcome notes what the caller was told.
+func (r *pendingOp) setOutcome(err error) {
 	r.Outcome = outcomeOf(err)
 	r.Err = ""
 	if err != nil {
@@ -306,16 +306,16 @@ func (r *recorded) ended(err error) {
 	}
 }
 
-// saw notes the version that the call returned.
-func (r *recorded) saw(v kvstore.Version) {
+// setVersion notes the version that the call returned.
+func (r *pendingOp) setVersion(v kvstore.Version) {
 	r.Seen = v.Clock()
 	r.Version = r.Seen.Max()
 }
 
-// read notes what a Get gave. The values are the caller's, who may change them.
-func (r *recorded) read(it kvstore.Item) {
+// setReadResult notes what a Get gave. The values are the caller's, who may change them.
+func (r *pendingOp) setReadResult(it kvstore.Item) {
 	r.Value, r.Found = bytes.Clone(it.Value), it.Found()
-	r.saw(it.Version)
+	r.setVersion(it.Version)
 	for _, s := range it.Siblings() {
 		r.Siblings = append(r.Siblings, check.Sibling{Dot: s.Version.Clock().Max(), Value: bytes.Clone(s.Value)})
 	}

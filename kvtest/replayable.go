@@ -10,14 +10,14 @@ import (
 // testCommand is what has built this test.
 func testCommand() string { return "tools/replayable.sh" }
 
-// collectAbove is the memory at which a run has its garbage collected after all, at the cost of its replay.
-const collectAbove = 4 << 30
+// gcMemoryLimit is the memory at which a run has its garbage collected after all, at the cost of its replay.
+const gcMemoryLimit = 4 << 30
 
-// holdCollector keeps the garbage collector from preempting goroutines until the function it returns is
+// pauseGC keeps the garbage collector from preempting goroutines until the function it returns is
 // called. Every run begins with empty pools.
-func holdCollector() (release func()) {
+func pauseGC() (release func()) {
 	percent := debug.SetGCPercent(-1)
-	limit := debug.SetMemoryLimit(collectAbove)
+	limit := debug.SetMemoryLimit(gcMemoryLimit)
 	runtime.GC()
 	runtime.GC() // A pool keeps its items through one collection.
 	return func() {

@@ -85,8 +85,8 @@ func testedPackage() string {
 	return "."
 }
 
-// die ends a process whose bubble is stuck.
-func die(test string, seed uint64, stall time.Duration, stacks []byte) {
+// exitStalled ends a process whose bubble is stuck.
+func exitStalled(test string, seed uint64, stall time.Duration, stacks []byte) {
 	fmt.Fprintf(os.Stderr, "%s\nkvtest: %s: nothing happened for %v of real time; seed %d; replay: %s\n", stacks, test, stall, seed, replayCommand(test, seed))
 	os.Exit(2)
 }

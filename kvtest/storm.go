@@ -11,14 +11,14 @@ import (
 // Options.MaxClockOffset of each other.
 const stormSkew = 240 * time.Millisecond
 
-// A storm is what Storm knows of the damage done.
-type storm struct {
+// A faultInjector is what Storm knows of the damage done.
+type faultInjector struct {
 	*rand.Rand
 	c *Cluster
-	// apart are the nodes behind a partition or a cut.
-	apart map[int]bool
+	// isolated are the nodes behind a partition or a cut.
+	isolated map[int]bool
 	// flapping is the node whose links go down and come back, for so many flaps more.
-	flapping, flaps int
+	flapping, flapsLeft int
 }
 
 // Storm lets faults happen for d: nodes crash, stop and come back, partitions
@@ -32,7 +32,7 @@ type storm struct {
 // The seed of the cluster, and how many storms there were, decide everything.
 func (c *Cluster) Storm(d time.Duration) {
 	c.T.Helper()
-	s := &storm{Rand: rand.New(rand.NewPCG(c.Seed, 0x5702+c.storms)), c: c, apart: map[int]bool{}}
+	s := &faultInjector{Rand: rand.New(rand.NewPCG(c.Seed, 0x5702+c.storms)), c: c, isolated: map[int]bool{}}
 	c.storms++
 	for end := c.Now() + d; ; {
 		pause := time.Duration(s.ExpFloat64() * float64(400*time.Millisecond))
@@ -41,8 +41,8 @@ func (c *Cluster) Storm(d time.Duration) {
 			break
 		}
 		time.Sleep(pause)
-		s.flap()
-		if fault := s.strike(); fault != "" {
+		s.toggleFlappingNode()
+		if fault := s.injectRandomFault(); fault != "" {
 			c.faults[fault]++
 		}
 	}
@@ -50,7 +50,7 @@ func (c *Cluster) Storm(d time.Duration) {
 	for i := range c.nodes {
 		c.Skew(i, 0)
 		c.SlowDisk(i, 0)
-		if c.nodes[i].down() {
+		if c.nodes[i].needsRestart() {
 			c.Restart(i)
 		}
 	}
@@ -59,49 +59,49 @@ func (c *Cluster) Storm(d time.Duration) {
 // Faults counts the faults of all storms so far, by their names.
 func (c *Cluster) Faults() map[string]uint64 { return maps.Clone(c.faults) }
 
-// strike makes one fault and gives its name, or heals.
-func (s *storm) strike() (fault string) {
+// injectRandomFault makes one fault and gives its name, or heals.
+func (s *faultInjector) injectRandomFault() (fault string) {
 	c, i := s.c, s.IntN(len(s.c.nodes))
-	if c.o.LoseDisks && s.IntN(20) == 0 && c.nodes[i].Runs() && s.whole() {
+	if c.o.LoseDisks && s.IntN(20) == 0 && c.nodes[i].Runs() && s.allNodesComplete() {
 		c.Crash(i)
 		c.LoseDisk(i)
 		return "lost disk"
 	}
 	switch p := s.IntN(100); {
 	case p < 15:
-		if c.nodes[i].Runs() && s.spares(i) {
+		if c.nodes[i].Runs() && s.mayDisrupt(i) {
 			c.Crash(i)
 			return "crash"
 		}
 	case p < 17:
-		if s.flaps == 0 && s.spares(i) {
-			s.flapping, s.flaps = i, 2*(2+s.IntN(6))
+		if s.flapsLeft == 0 && s.mayDisrupt(i) {
+			s.flapping, s.flapsLeft = i, 2*(2+s.IntN(6))
 			return "flapping"
 		}
 	case p < 22:
-		if c.nodes[i].Runs() && s.spares(i) {
+		if c.nodes[i].Runs() && s.mayDisrupt(i) {
 			c.Stop(i)
 			return "stop"
 		}
 	case p < 45:
 		for j := range c.nodes {
-			if k := (i + j) % len(c.nodes); c.nodes[k].down() {
+			if k := (i + j) % len(c.nodes); c.nodes[k].needsRestart() {
 				c.Restart(k)
 				break
 			}
 		}
 	case p < 55:
-		if s.partition() {
+		if s.partitionMinority() {
 			return "partition"
 		}
 	case p < 62:
-		if j := s.IntN(len(c.nodes)); j != i && s.spares(i) {
-			s.apart[i] = true
+		if j := s.IntN(len(c.nodes)); j != i && s.mayDisrupt(i) {
+			s.isolated[i] = true
 			c.Cut(i, j)
 			return "one-way cut"
 		}
 	case p < 75:
-		clear(s.apart)
+		clear(s.isolated)
 		c.Heal()
 	case p < 82:
 		c.Skew(i, time.Duration(s.Int64N(int64(2*stormSkew)))-stormSkew)
@@ -116,7 +116,7 @@ func (s *storm) strike() (fault string) {
 	case p < 96:
 		c.SlowDisk(i, 0)
 	case p < 97:
-		s.blackout()
+		s.powerCycleAllNodes()
 		return "blackout"
 	default:
 		c.Freeze(i, time.Duration(s.Int64N(int64(3*time.Second))))
@@ -125,23 +125,23 @@ func (s *storm) strike() (fault string) {
 	return ""
 }
 
-// flap takes the node that flaps away from the others, or back to them.
-func (s *storm) flap() {
-	if s.flaps == 0 {
+// toggleFlappingNode takes the node that flaps away from the others, or back to them.
+func (s *faultInjector) toggleFlappingNode() {
+	if s.flapsLeft == 0 {
 		return
 	}
-	s.flaps--
-	clear(s.apart)
-	if s.flaps%2 == 0 {
+	s.flapsLeft--
+	clear(s.isolated)
+	if s.flapsLeft%2 == 0 {
 		s.c.Heal()
 		return
 	}
-	s.apart[s.flapping] = true
+	s.isolated[s.flapping] = true
 	s.c.Partition([]int{s.flapping})
 }
 
-// whole reports whether all nodes run and have all of their data.
-func (s *storm) whole() bool {
+// allNodesComplete reports whether all nodes run and have all of their data.
+func (s *faultInjector) allNodesComplete() bool {
 	for _, n := range s.c.nodes {
 		if n.spare {
 			continue
@@ -157,8 +157,8 @@ func (s *storm) whole() bool {
 	return true
 }
 
-// blackout cuts the power of all nodes at once, for a moment.
-func (s *storm) blackout() {
+// powerCycleAllNodes cuts the power of all nodes at once, for a moment.
+func (s *faultInjector) powerCycleAllNodes() {
 	for i, n := range s.c.nodes {
 		if n.Runs() {
 			s.c.Crash(i)
@@ -166,44 +166,44 @@ func (s *storm) blackout() {
 	}
 	time.Sleep(time.Duration(s.Int64N(int64(time.Second))))
 	for i, n := range s.c.nodes {
-		if n.down() {
+		if n.needsRestart() {
 			s.c.Restart(i)
 		}
 	}
 }
 
-// partition separates some nodes from the others, if a majority stays.
-func (s *storm) partition() bool {
+// partitionMinority separates some nodes from the others, if a majority stays.
+func (s *faultInjector) partitionMinority() bool {
 	order := s.Perm(len(s.c.nodes))
 	minority := order[:1+s.IntN((len(order)-1)/2)]
 	for _, i := range minority {
-		if !s.spares(i) {
+		if !s.mayDisrupt(i) {
 			return false
 		}
 	}
-	clear(s.apart)
+	clear(s.isolated)
 	for _, i := range minority {
-		s.apart[i] = true
+		s.isolated[i] = true
 	}
 	s.c.Partition(minority)
 	return true
 }
 
-// spares reports whether a majority stays unharmed when node i is not. Now and
+// mayDisrupt reports whether a majority stays unharmed when node i is not. Now and
 // then it does not matter.
-func (s *storm) spares(i int) bool {
+func (s *faultInjector) mayDisrupt(i int) bool {
 	harmed, all := 1, 0
 	for j, n := range s.c.nodes {
 		if n.spare {
 			continue
 		}
 		all++
-		if j != i && (!n.Runs() || s.apart[j]) {
+		if j != i && (!n.Runs() || s.isolated[j]) {
 			harmed++
 		}
 	}
 	return harmed <= (all-1)/2 || s.IntN(20) == 0
 }
 
-// down reports whether the node should run and does not.
-func (n *Node) down() bool { return !n.Runs() && !n.spare }
+// needsRestart reports whether the node should run and does not.
+func (n *Node) needsRestart() bool { return !n.Runs() && !n.spare }

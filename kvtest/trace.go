@@ -32,17 +32,17 @@ func (t *trace) add(at time.Duration, format string, args ...any) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if at != t.mu.at {
-		t.foldLocked()
+		t.hashPendingLocked()
 		t.mu.at = at
 	}
 	t.mu.instant = append(t.mu.instant, event)
 }
 
-// foldLocked takes the events of a past instant into the hash.
-func (t *trace) foldLocked() {
+// hashPendingLocked takes the events of a past instant into the hash.
+func (t *trace) hashPendingLocked() {
 	slices.Sort(t.mu.instant)
 	for _, e := range t.mu.instant {
-		t.mu.hash = mix(t.mu.hash ^ hashString(uint64(t.mu.at), e))
+		t.mu.hash = splitMix64(t.mu.hash ^ hashString(uint64(t.mu.at), e))
 		if t.keep {
 			t.mu.lines = append(t.mu.lines, fmt.Sprint(t.mu.at, " ", e))
 		}
@@ -53,7 +53,7 @@ func (t *trace) foldLocked() {
 func (t *trace) sum() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.foldLocked()
+	t.hashPendingLocked()
 	return t.mu.hash
 }
 
@@ -67,18 +67,18 @@ func hashString(seed uint64, parts ...string) uint64 {
 		h.Write([]byte(p))
 		h.Write([]byte{0})
 	}
-	return mix(h.Sum64())
+	return splitMix64(h.Sum64())
 }
 
-// mix spreads a hash over all bits (the finalizer of SplitMix64).
-func mix(x uint64) uint64 {
+// splitMix64 spreads a hash over all bits (the finalizer of SplitMix64).
+func splitMix64(x uint64) uint64 {
 	x += 0x9e3779b97f4a7c15
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
 	x = (x ^ x>>27) * 0x94d049bb133111eb
 	return x ^ x>>31
 }
 
-// between draws from [lo, hi) by a hash.
-func between(h uint64, lo, hi time.Duration) time.Duration {
+// durationFromHash draws from [lo, hi) by a hash.
+func durationFromHash(h uint64, lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(h%uint64(hi-lo))
 }

@@ -72,7 +72,7 @@ func TestTrace(t *testing.T) {
 		var lines [runs][]string
 		for i := range traces {
 			traces[i], lines[i] = runChaos(t, seed)
-			if parallel {
+			if raceEnabled {
 				return
 			}
 		}

@@ -8,11 +8,11 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// watch guards the run until the function it returns is called. It lives outside
+// startWatchdog guards the run until the function it returns is called. It lives outside
 // the bubble, where time is real. A bubble without an event is stuck: somebody waits,
 // in a way that stops virtual time, for what only virtual time can bring, or runs in
 // circles.
-func (c *Cluster) watch(name string) (stop func()) {
+func (c *Cluster) startWatchdog(name string) (stop func()) {
 	done := make(chan struct{})
 	gone := make(chan struct{})
 	go func() {
@@ -34,7 +34,7 @@ func (c *Cluster) watch(name string) (stop func()) {
 			switch {
 			case events != seen:
 				stalled = 0
-			case cpuKnown && othersWantToRun(): // On a busy machine a long step is not stuck, but waits for a core.
+			case cpuKnown && otherGoroutinesRunnable(): // On a busy machine a long step is not stuck, but waits for a core.
 				stalled += min(cpu-cpuBefore, interval)
 			default:
 				stalled += interval
@@ -44,13 +44,13 @@ func (c *Cluster) watch(name string) (stop func()) {
 		}
 		stacks := make([]byte, 16<<20)
 		stacks = stacks[:runtime.Stack(stacks, true)]
-		die(name, c.Seed, c.o.Stall, stacks) // After t.Fatal the bubble would never end.
+		exitStalled(name, c.Seed, c.o.Stall, stacks) // After t.Fatal the bubble would never end.
 	}()
 	return func() { close(done); <-gone }
 }
 
-// othersWantToRun reports whether any goroutine but the caller runs, or waits for a thread.
-func othersWantToRun() bool {
+// otherGoroutinesRunnable reports whether any goroutine but the caller runs, or waits for a thread.
+func otherGoroutinesRunnable() bool {
 	counts := []metrics.Sample{{Name: "/sched/goroutines/running:goroutines"}, {Name: "/sched/goroutines/runnable:goroutines"}}
 	metrics.Read(counts)
 	return counts[0].Value.Uint64()+counts[1].Value.Uint64() > 1
