@@ -12,17 +12,16 @@ import (
 
 // Limits of request ids.
 const (
-	// MaxRequests is how many request ids a counter remembers, the newest.
+	// MaxRequests is the number of most recent request IDs that a counter remembers.
 	MaxRequests = 256
-	// MaxRequestBytes bounds one id.
+	// MaxRequestBytes is the maximum length of a request ID.
 	MaxRequestBytes = 64
 )
 
 // A counter holds one total per actor, and the newest request ids.
 //
-// An actor's next total replaces its previous one, so a counter grows with the number
-// of actors and not of increments. Only a total that has no room for an increment stays, beside
-// a new one.
+// An actor's next total replaces its previous total, so a counter grows with the number of actors and not of
+// increments. The exception is a total that an increment would overflow: it stays beside a new total.
 //
 // A request is included in its actor's total, and its id is kept to detect retries. If
 // two actors counted the same id concurrently, the smallest dot wins: value subtracts
@@ -37,7 +36,7 @@ type counter struct {
 	requests []countedRequest
 }
 
-// A actorTotal is what one actor has counted.
+// An actorTotal is the sum of one actor's increments.
 type actorTotal struct {
 	dot vclock.Dot
 	n   int64
@@ -46,7 +45,7 @@ type actorTotal struct {
 func (t actorTotal) itemDot() vclock.Dot      { return t.dot }
 func (t actorTotal) compare(u actorTotal) int { return cmp.Compare(t.n, u.n) }
 
-// A countedRequest is one that was counted.
+// A countedRequest records an increment with a request ID, so that a retry can be detected.
 type countedRequest struct {
 	dot   vclock.Dot
 	id    string
@@ -58,8 +57,9 @@ func (r countedRequest) compare(s countedRequest) int {
 	return cmp.Or(cmp.Compare(r.id, s.id), cmp.Compare(r.delta, s.delta))
 }
 
-// mergeCounters merges two counters. The request ids of ballots stay with the total that has counted them. The other side
-// may claim their dots by a ballot that has lost, and without its id a request would count again.
+// mergeCounters merges two counters. Request IDs that were written under Paxos ballots stay with the total that
+// includes them. The other side's context may cover their dots only because of a ballot that lost, and a retry
+// would count again if its ID were dropped.
 func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext) counter {
 	totals := mergeItems(a.totals, seenA, b.totals, seenB)
 	requests, lostA, lostB := mergeByDots(a.requests, seenA, b.requests, seenB)
@@ -78,10 +78,10 @@ func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext)
 	return counter{totals, requests}
 }
 
-// value is the count.
+// value returns the counter's value.
 func (c *counter) value() int128 { return c.valueWithoutDuplicates(c.duplicates()) }
 
-// valueWithoutDuplicates is value for a caller that has the counter's repeats.
+// valueWithoutDuplicates returns the sum of the totals minus the deltas of the given duplicate requests.
 func (c *counter) valueWithoutDuplicates(duplicates []duplicateRequest) int128 {
 	var sum int128
 	for _, t := range c.totals {
@@ -93,12 +93,14 @@ func (c *counter) valueWithoutDuplicates(duplicates []duplicateRequest) int128 {
 	return sum
 }
 
-// A duplicateRequest is the place of a request whose id an earlier one has, and the place of the first with that id.
+// A duplicateRequest holds the indexes of two requests with the same ID: the first such request and a later one.
 type duplicateRequest struct{ first, again int }
 
-// duplicates gives them in the order of the requests. Only changes that were made apart leave any.
+// duplicates returns the requests that were counted more than once, in order. Only concurrent mutations create
+// duplicates.
 func (c *counter) duplicates() []duplicateRequest {
-	if len(c.requests) < 2 { // The search has a large frame, which would make the stack grow.
+	if len(c.requests) < 2 {
+		// Skip findDuplicates, whose large frame would grow the stack.
 		return nil
 	}
 	return c.findDuplicates()
@@ -106,10 +108,12 @@ func (c *counter) duplicates() []duplicateRequest {
 
 var idSeed = maphash.MakeSeed()
 
-// findDuplicates is part of each change, so it uses a table with linear probing on the stack instead of a map.
+// findDuplicates finds the requests that share an ID. It runs on every mutation, so it uses a linear-probing hash
+// table on the stack instead of a map.
 func (c *counter) findDuplicates() (found []duplicateRequest) {
 	var usual [4 * MaxRequests]int32
-	table := usual[:] // It holds places plus one, and is at most half full.
+	// Each used slot holds a request's index plus one. The table is at most half full.
+	table := usual[:]
 	if 2*len(c.requests) > len(table) {
 		table = make([]int32, 2<<bits.Len(uint(len(c.requests))))
 	}
@@ -128,9 +132,9 @@ func (c *counter) findDuplicates() (found []duplicateRequest) {
 	return found
 }
 
-// add counts delta under dot d, unless the request was counted before; "" is none.
-// A count that is beyond an int64 already may be brought back. What ended reports it takes
-// over, unless it is nil or that would be too much for one actor.
+// add returns the counter with delta added under dot d, unless the request id was already counted. An empty id
+// disables that check. A count that is already outside the int64 range may be moved back towards it. If ended is
+// not nil, the totals of ended actors are folded into this actor's total, unless that would overflow.
 func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot) bool) (counter, error) {
 	var own int128
 	var totals []actorTotal
@@ -150,7 +154,8 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 	for _, at := range slices.Backward(duplicates) {
 		r := requests[at.again]
 		if r.dot.Actor == d.Actor || (ended != nil && ended(r.dot) && !hasTotal(totals, r.dot.Actor)) {
-			own.sub(r.delta) // it is in this actor's count, so nobody else does
+			// The duplicate is part of this actor's total, so no other actor will remove it.
+			own.sub(r.delta)
 			requests = slices.Delete(requests, at.again, at.again+1)
 		}
 	}
@@ -170,7 +175,8 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 	case err != nil:
 		next = c.addInSeparateTotal(d, delta, id)
 	}
-	if len(duplicates) > 0 { // Otherwise there are still none, since a known id is not added.
+	if len(duplicates) > 0 {
+		// A known ID is never added again, so a counter without duplicates still has none.
 		duplicates = next.duplicates()
 	}
 	sum := next.valueWithoutDuplicates(duplicates)
@@ -180,9 +186,9 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 	return next.trimRequests(duplicates), nil
 }
 
-// addInSeparateTotal counts delta for an actor whose count is beyond an int64, as it can be while others count
-// the other way. The new total takes in those of the actor's totals that fit. Repeated requests
-// stay, and value goes on subtracting them.
+// addInSeparateTotal adds delta for an actor whose total would overflow an int64, which can happen while other
+// actors count the other way. The new total absorbs as many of the actor's totals as fit. Duplicate requests are
+// kept, and value continues to subtract them.
 func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, id string) counter {
 	next := counter{requests: c.requests}
 	n := delta
@@ -206,7 +212,7 @@ func hasTotal(totals []actorTotal, actor uint64) bool {
 	return slices.ContainsFunc(totals, func(t actorTotal) bool { return t.dot.Actor == actor })
 }
 
-// trimRequests drops the oldest requests beyond MaxRequests that were counted once.
+// trimRequests drops the oldest request IDs beyond MaxRequests. It keeps IDs that were counted more than once.
 func (c counter) trimRequests(duplicates []duplicateRequest) counter {
 	over := len(c.requests) - MaxRequests
 	if over <= 0 {
@@ -232,7 +238,7 @@ func (c counter) trimRequests(duplicates []duplicateRequest) counter {
 	return c
 }
 
-// int128 is a sum that does not overflow: hi and lo in two's complement.
+// int128 is a 128-bit two's complement integer, used to sum int64 values without overflow.
 type int128 struct{ hi, lo uint64 }
 
 func (x *int128) add(n int64) {
@@ -257,9 +263,8 @@ func (x *int128) int64() (int64, error) {
 	return 0, ErrOverflow
 }
 
-// Count is the value of a counter; 0 for a state that was never changed. It fails
-// with ErrOverflow when what was counted apart is together beyond an int64, until enough
-// is counted down.
+// Count returns the value of a counter, or 0 for the zero State. It returns ErrOverflow while concurrent increments
+// add up to a value outside the int64 range. Counting the other way clears the error.
 func (s State) Count() (int64, error) {
 	sum := s.store.counter.value()
 	return sum.int64()

@@ -2,13 +2,11 @@
 // and registers. Replicas may be changed independently and merge without conflicts. The
 // package has states, mutations, merging and encoding, and does no I/O.
 //
-// A state is a store and a context (the causal form of state-based types: Almeida,
-// Shoker and Baquero, "Delta state replicated data types", 2018; without tombstones as in
-// Bieniusa et al., "An optimized conflict-free replicated set", 2012). What a
-// mutation leaves in the store carries its dot, and the context has seen the dots of all
-// mutations that the state reflects. Of two states, what both have stays, and
-// what only one has stays if the other's context has not seen its dot: else the other
-// had it, and removed it.
+// A state consists of a store and a causal context (Almeida, Shoker and Baquero, "Delta state replicated data
+// types", 2018; without tombstones as in Bieniusa et al., "An optimized conflict-free replicated set", 2012). Each
+// item in the store carries the dot, or unique ID, of the mutation that created it. The context contains the dots
+// of all mutations that the state reflects. A merge keeps the items that both states have. It keeps an item of only
+// one state unless the other state's context contains its dot, which means that the other state has removed it.
 //
 //	left   {a: 3@L}     seen L to 3, R to 7     has removed b, which was added by 7@R
 //	right  {b: 7@R}     seen R to 7             has not seen a
@@ -18,8 +16,8 @@
 // actors and not of mutations. Actors that have ended are removed from contexts by
 // vclock.History.Retire, and from counters by [State.TakeOver].
 //
-// Merge is commutative, associative and idempotent, and equal states have equal
-// encodings, so replicas that have seen the same are the same, byte for byte.
+// Merge is commutative, associative and idempotent, and equal states have equal encodings. Replicas that have seen
+// the same mutations are therefore identical, byte for byte.
 //
 // The caller must ensure that an actor applies its mutations of a key sequentially,
 // each to a state that includes the previous one. In kvstore the coordinator of a

@@ -8,19 +8,20 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An EncodedCounter is a counter that is changed in its encoding. Unlike a State it needs no memory for its
-// request ids, and most of a change is one copy of the bytes. It has one total, and all its dots are of one actor.
+// An EncodedCounter is a counter that can be updated without decoding it. Unlike a State it allocates nothing for
+// its request IDs, and an update is little more than one copy of the bytes. It has a single total, and all its dots
+// belong to one actor.
 type EncodedCounter struct {
 	b       []byte
 	context vclock.History
 	actor   uint64
 	total   int64
-	// The requests take up the end of b, from the offset start on.
+	// requests is the number of request IDs. They are encoded in b[start:].
 	requests, start int
 }
 
-// ParseCounter checks b as Decode does. It is not ok if that would fail, or if b is no counter of the
-// form that an EncodedCounter has. The result refers to b, which must not change.
+// ParseCounter validates b like Decode. It returns false if b is malformed, or is not a counter with one actor and
+// one total. The result aliases b, which must not change.
 func ParseCounter(b []byte) (c EncodedCounter, ok bool) {
 	r := reader{b: b}
 	kind, context := r.readHeader()
@@ -46,17 +47,17 @@ func ParseCounter(b []byte) (c EncodedCounter, ok bool) {
 	return c, true
 }
 
-// Context is what the counter has seen.
+// Context returns the counter's causal context.
 func (c EncodedCounter) Context() vclock.History { return c.context }
 
-// See is like State.See.
+// See returns c with h merged into its causal context, like State.See.
 func (c EncodedCounter) See(h vclock.History) EncodedCounter {
 	c.context = c.context.Join(h)
 	return c
 }
 
-// AppendApplied appends the encoding of what State.TakeOver would make of the counter to dst, and fails or panics as
-// that would. The counter must be one that ParseCounter has given.
+// AppendApplied applies m like State.TakeOver and appends the encoded result to dst. It fails or panics in the same
+// cases as TakeOver. The counter must come from ParseCounter.
 func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) ([]byte, error) {
 	if err := checkApply(CounterKind, c.context, &m, d); err != nil {
 		return nil, err
@@ -67,14 +68,15 @@ func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, ende
 	return appendApplied(dst, c.b, c.context, m, d, ended)
 }
 
-// applyWithoutDecoding copies the encoding with a new total, and with the new request behind those that are remembered. It is
-// not ok if the counter gains an actor, has counted an id twice, or overflows.
+// applyWithoutDecoding copies the encoding with a new total and with the new request appended. It returns false if
+// the counter gains an actor, has counted an ID twice, or overflows.
 func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, id string, d vclock.Dot) (_ []byte, ok bool) {
 	if d.Actor != c.actor || c.requests > MaxRequests {
 		return nil, false
 	}
 	var known, duplicates bool
-	if c.requests > 0 { // The search has a large frame, which would make the stack grow.
+	if c.requests > 0 {
+		// Call findRequestID only if necessary, because its large frame would grow the stack.
 		known, duplicates = c.findRequestID(id)
 	}
 	var sum int128
@@ -114,21 +116,23 @@ func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, id string,
 	return w.b, true
 }
 
-// requestIDRange gives the bytes of the id with which the request at an offset ends. The requests have been checked, so the
-// place of their one actor and the length of an id take a byte each.
+// requestIDRange returns the byte range of the ID of the request at offset. The ID is the request's last field. The
+// requests have been validated, so the actor index and the ID length take one byte each.
 func requestIDRange(requests []byte, offset int) (from, to int) {
 	offset += minDotBytes
-	for requests[offset] >= 0x80 { // The delta goes on.
+	for requests[offset] >= 0x80 {
+		// Skip the continuation bytes of the delta's varint.
 		offset++
 	}
 	from = offset + 2
 	return from, from + int(requests[from-1])
 }
 
-// findRequestID reports whether an id is among at most MaxRequests, and whether any is there twice. Its table is like that
-// of counter.findDuplicates.
+// findRequestID reports whether the counter contains id, and whether it contains any ID twice. There must be at
+// most MaxRequests IDs. It uses a hash table on the stack, like counter.findDuplicates.
 func (c EncodedCounter) findRequestID(id string) (known, duplicates bool) {
-	type span struct{ from, to uint16 } // in requests, which are of fewer than 100 bytes each
+	// A span is a byte range in requests. Each request is under 100 bytes, so offsets fit in 16 bits.
+	type span struct{ from, to uint16 }
 	var table [4 * MaxRequests]span
 	requests := c.b[c.start:]
 	for from, to := 0, 0; to < len(requests); {

@@ -9,14 +9,16 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An EncodedSet is a set that is searched and changed in its encoding. Unlike a State it needs no
-// memory for each element's name and dots, and most of a change is one copy of the bytes.
+// An EncodedSet is a set that can be searched and updated without decoding it. Unlike a State it allocates nothing
+// per element, and an update is little more than one copy of the bytes.
 type EncodedSet struct {
 	b       []byte
 	context vclock.History
 	actors  []actorEntry
-	count   int   // of its elements
-	starts  []int // in b, of each run of elementsPerRun elements
+	// count is the number of elements.
+	count int
+	// starts is a sparse index. It holds the offset in b of each run of elementsPerRun elements.
+	starts []int
 }
 
 // ParseSet checks b as Decode does, and fails with ErrKind if it is a counter or a map. The result refers
@@ -35,10 +37,10 @@ func ParseSet(b []byte) (EncodedSet, error) {
 	return EncodedSet{b, context, r.actors, count, starts}, nil
 }
 
-// Context is what the set has seen.
+// Context returns the set's causal context.
 func (s EncodedSet) Context() vclock.History { return s.context }
 
-// See is like State.See.
+// See returns s with h merged into its causal context, like State.See.
 func (s EncodedSet) See(h vclock.History) EncodedSet {
 	s.context = s.context.Join(h)
 	return s
@@ -50,8 +52,8 @@ func (s EncodedSet) Contains(element string) bool {
 	return from < to
 }
 
-// AppendApplied appends the encoding of what State.Apply would make of the set to dst, and fails or panics as that
-// would. The set must be one that ParseSet has given.
+// AppendApplied applies m like State.Apply and appends the encoded result to dst. It fails or panics in the same
+// cases as Apply. The set must come from ParseSet.
 func (s EncodedSet) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte, error) {
 	if err := checkApply(SetKind, s.context, &m, d); err != nil {
 		return nil, err
@@ -62,7 +64,8 @@ func (s EncodedSet) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte,
 	return appendApplied(dst, s.b, s.context, m, d, nil)
 }
 
-// appendApplied changes an encoded state, which has seen a context, by decoding it.
+// appendApplied is the slow path of AppendApplied. It decodes the state, merges context into it, applies m, and
+// encodes the result.
 func appendApplied(dst, encoded []byte, context vclock.History, m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) ([]byte, error) {
 	state, err := Decode(encoded)
 	if err == nil {
@@ -74,8 +77,8 @@ func appendApplied(dst, encoded []byte, context vclock.History, m Mutation, d vc
 	return state.Append(dst), nil
 }
 
-// applyWithoutDecoding copies the encoding with the changed elements in their places. It is not ok if the set gains or
-// loses an actor, since the other elements name theirs by its place in the list.
+// applyWithoutDecoding copies the encoding and splices in the changed elements. It returns false if the set gains
+// or loses an actor, because the other elements refer to actors by index.
 func (s EncodedSet) applyWithoutDecoding(dst []byte, changes []element, d vclock.Dot) (_ []byte, ok bool) {
 	w := writer{b: dst, actors: make([]uint64, len(s.actors))}
 	for i, a := range s.actors {
@@ -83,7 +86,7 @@ func (s EncodedSet) applyWithoutDecoding(dst []byte, changes []element, d vclock
 	}
 	own, known := slices.BinarySearch(w.actors, d.Actor)
 
-	// replaced has, for each change, the bytes that make way for it. They are none for a new element.
+	// replaced holds the byte range that each change replaces. The range is empty for a new element.
 	replaced := make([]struct{ from, to int }, len(changes))
 	actors := slices.Clone(s.actors)
 	elements := s.count
@@ -126,7 +129,8 @@ func (s EncodedSet) applyWithoutDecoding(dst []byte, changes []element, d vclock
 	return append(w.b, s.b[copied:]...), true
 }
 
-// find gives the bytes of an element in b. If it is not there they are none, at its place.
+// find returns the byte range of an element in s.b. If the element is absent, it returns an empty range at the
+// insertion point.
 func (s EncodedSet) find(name string) (from, to int) {
 	if s.count == 0 {
 		return len(s.b), len(s.b)
@@ -153,7 +157,7 @@ func (s EncodedSet) find(name string) (from, to int) {
 	return len(s.b), len(s.b)
 }
 
-// subtractElementDots takes the dots of the element that begins at an offset from the counts of their actors.
+// subtractElementDots decrements the per-actor dot counts for the element at offset.
 func (s EncodedSet) subtractElementDots(offset int, actors []actorEntry) {
 	r := reader{b: s.b, off: offset}
 	r.bytes()

@@ -9,9 +9,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// The encodings. Integers are big-endian unless they are varints, which are of minimal
-// length; lists are in strictly ascending order. So equal values have equal bytes, and
-// only one encoding.
+// These constants define the encodings. Integers are big-endian, except varints, which have minimal length. Lists
+// are in strictly ascending order. Each value therefore has exactly one encoding.
 //
 //	state     0xf5 "crdt" | format 1 = 0x01 | kind 1 | uvarint length | context | actors | store
 //	context   as vclock writes a history
@@ -30,12 +29,12 @@ import (
 //	          action 4, remove the field
 //	expiring  0x02, or 0x03 with IfNone | varint TTL in nanoseconds | mutation
 //
-// The first byte of a state is in no UTF-8 text.
+// The first byte of a state never occurs in UTF-8 text.
 const (
 	magic  = "\xf5crdt"
 	format = 1
-	// A mutation with a TTL begins with a byte of its own, so that a version which would drop the TTL
-	// refuses all of it.
+	// A mutation with a TTL starts with its own format byte, so that an older version rejects the mutation instead
+	// of dropping the TTL.
 	formatTTL, formatTTLIfNone = 2, 3
 
 	actionCount  = 1
@@ -43,20 +42,24 @@ const (
 	actionAssign = 3
 	actionRemove = 4
 
-	countBytes      = 2 // are enough for most counts and lengths
+	// countBytes is the estimated size of an encoded count or length.
+	countBytes      = 2
 	minDotBytes     = 1 + 8
 	minRequestBytes = minDotBytes + 1 + 1 + 1
-	minFieldBytes   = 1 + 1 + 1 + minDotBytes + 1 // of a register
+	// minFieldBytes is the size of the smallest map field, which is a register.
+	minFieldBytes = 1 + 1 + 1 + minDotBytes + 1
 )
 
-// Encoded reports whether b begins as the encoding of a state does, of whatever format.
+// Encoded reports whether b starts with the magic prefix of an encoded state, in any format.
 func Encoded(b []byte) bool { return len(b) > len(magic) && string(b[:len(magic)]) == magic }
 
-// Append appends the encoding of s to dst. Its size is some 30 bytes, 16 for each actor in
-// the context and 8 for each in the store, and in the store 10 to 19 for each actor that
-// counted, 11 and the id for each request remembered, 11 and its bytes for each element,
-// 10 and its bytes for each value, 2 and its name for each field. A state that was never
-// changed has no encoding.
+// Append appends the encoding of s to dst. The zero State has no encoding. The size is about 30 bytes, plus:
+//   - 16 per actor in the context, and 8 per actor in the store
+//   - 10 to 19 per actor that has added to a counter
+//   - 11 plus the ID per remembered request
+//   - 11 plus the element per set element
+//   - 10 plus the value per register value
+//   - 2 plus the name per map field
 func (s State) Append(dst []byte) []byte {
 	w := writer{b: dst}
 	w.collectActorsAndSize(&s.store)
@@ -67,14 +70,15 @@ func (s State) Append(dst []byte) []byte {
 	return w.b
 }
 
-// A writer appends an encoding.
+// A writer encodes a state or mutation by appending to b.
 type writer struct {
 	b      []byte
 	actors []uint64
-	size   int // an estimate for the store, so that b seldom has to grow
+	// size estimates the encoded size of the store, so that b rarely has to grow.
+	size int
 }
 
-// collectActorsAndSize notes the actors of all dots of a store, and its size.
+// collectActorsAndSize records the actors of all dots in s and estimates the encoded size of s.
 func (w *writer) collectActorsAndSize(s *store) {
 	w.size += 2 * countBytes
 	for _, t := range s.counter.totals {
@@ -101,7 +105,8 @@ func (w *writer) collectActorsAndSize(s *store) {
 	}
 }
 
-// noteDot leaves out an actor that repeats the last one. All ballots are one actor, so mostly nothing is left to sort.
+// noteDot records d's actor, unless it equals the previous actor. All Paxos ballots share one actor, so there is
+// usually nothing left to sort.
 func (w *writer) noteDot(d vclock.Dot) {
 	w.size += minDotBytes
 	if n := len(w.actors); n == 0 || w.actors[n-1] != d.Actor {
@@ -109,7 +114,7 @@ func (w *writer) noteDot(d vclock.Dot) {
 	}
 }
 
-// writeHeader writes all that comes before the store, and makes room for that.
+// writeHeader writes everything that precedes the store, and reserves capacity for the store.
 func (w *writer) writeHeader(k Kind, h vclock.History) {
 	const headBytes = len(magic) + 2 + 2*countBytes
 	var buf [128]byte
@@ -186,8 +191,8 @@ func (w *writer) writeStore(k Kind, s *store) {
 	}
 }
 
-// Decode decodes what Append made, and nothing else. The result does not refer to
-// b, and takes at most some 15 times its size.
+// Decode decodes the output of Append and rejects any other input. The result does not alias b, and uses at most
+// about 15 times as much memory as b.
 func Decode(b []byte) (State, error) {
 	r := reader{b: b}
 	var s State
@@ -200,7 +205,7 @@ func Decode(b []byte) (State, error) {
 	return s, nil
 }
 
-// MergeEncoded is Merge of encoded states: what replicas may do that know values as
+// MergeEncoded merges two encoded states and returns the encoded result. It is for replicas that handle values as
 // bytes.
 func MergeEncoded(a, b []byte) ([]byte, error) {
 	x, err := Decode(a)
@@ -218,7 +223,7 @@ func MergeEncoded(a, b []byte) ([]byte, error) {
 	return m.Append(make([]byte, 0, len(a)+len(b))), nil
 }
 
-// Append appends the encoding of m, which passes Check, to dst.
+// Append appends the encoding of m to dst. The mutation must pass Check.
 func (m *Mutation) Append(dst []byte) []byte {
 	switch {
 	case m.IfNone:
@@ -248,8 +253,8 @@ func (m *Mutation) Append(dst []byte) []byte {
 	return w.b
 }
 
-// DecodeMutation decodes what Append made of a mutation that passes Check, and nothing
-// else. The result does not refer to b.
+// DecodeMutation decodes the output of Mutation.Append. It rejects any other input, and mutations that fail Check.
+// The result does not alias b.
 func DecodeMutation(b []byte) (Mutation, error) {
 	r := reader{b: b}
 	var m Mutation

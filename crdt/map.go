@@ -6,9 +6,8 @@ import (
 	"strings"
 )
 
-// A field is one entry of a map. Its name and its kind name it, so that fields of
-// one name and different kinds stand beside each other and never have to merge. A field
-// in which nothing is left is not there.
+// A field is one entry of a map. It is identified by both name and kind, so fields with the same name and different
+// kinds coexist and never have to merge. An empty field is removed from the map.
 type field struct {
 	name  string
 	kind  Kind
@@ -23,7 +22,7 @@ func findField(fields []field, name string, kind Kind) (int, bool) {
 	return slices.BinarySearchFunc(fields, field{name: name, kind: kind}, func(f, g field) int { return f.compare(&g) })
 }
 
-// setField returns fields with one changed.
+// setField returns a copy of fields with f inserted or replaced. If f is empty, it is removed instead.
 func setField(fields []field, f field) []field {
 	i, ok := findField(fields, f.name, f.kind)
 	out := slices.Clone(fields)
@@ -75,16 +74,17 @@ type Field struct {
 	Kind Kind
 }
 
-// Fields are those of a map, by name, then kind.
+// Fields returns the fields of a map, sorted by name and then by kind.
 func (s State) Fields() []Field {
 	out := make([]Field, len(s.store.fields))
 	for i, f := range s.store.fields {
-		out[i] = Field{strings.Clone(f.name), f.kind} // The name would keep all of a decoded value in memory.
+		// Clone the name, or it would keep the whole decoded value in memory.
+		out[i] = Field{strings.Clone(f.name), f.kind}
 	}
 	return out
 }
 
-// Field gives an entry of a map, to be read, and whether it is there.
+// Field returns a read-only view of a map entry, and reports whether the entry exists.
 func (s State) Field(f Field) (State, bool) {
 	i, ok := findField(s.store.fields, f.Name, f.Kind)
 	if !ok {

@@ -7,31 +7,31 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Mutation is a change of a value, to be applied where the value is.
+// A Mutation describes a change to a value. It is sent to a replica and applied there.
 type Mutation struct {
-	// Kind is the value's: CounterKind, SetKind or MapKind.
+	// Kind is the kind of the value: CounterKind, SetKind or MapKind.
 	Kind Kind
-	// Field of a map is what changes.
+	// Field is the field to change if the value is a map.
 	Field Field
-	// Remove removes the field, as far as it was seen.
+	// Remove removes the field. Concurrent changes to the field survive.
 	Remove bool
 
-	// Delta is counted, once for each Request but "".
+	// Delta is added to a counter. If Request is not empty, retries with the same Request count only once.
 	Delta   int64
 	Request string
-	// Add and Drop are elements of a set. What is in both is in the set afterwards.
+	// Add and Drop list the elements to add to and remove from a set. An element in both lists is added.
 	Add, Drop []string
 	// Value is assigned to a register.
 	Value []byte
 
-	// TTL, unless it is zero, lets the whole value expire that long after the change, in whole
-	// milliseconds. With IfNone it does so only if the value has no expiry yet. Both are for whoever
-	// stores the state: Apply ignores them.
+	// TTL, if not zero, makes the whole value expire that long after the change, in whole milliseconds. If IfNone
+	// is set, TTL applies only to a value without an expiry. Apply ignores both fields, which the code that stores
+	// the state must implement.
 	TTL    time.Duration
 	IfNone bool
 }
 
-// targetKind is the kind of what changes.
+// targetKind returns the kind of the value or map field that m changes.
 func (m *Mutation) targetKind() Kind {
 	if m.Kind == MapKind {
 		return m.Field.Kind
@@ -39,8 +39,8 @@ func (m *Mutation) targetKind() Kind {
 	return m.Kind
 }
 
-// Check reports what is wrong with a mutation: ErrLimit for what is too long or too short, and
-// ErrKind for a kind that the place cannot have.
+// Check validates the mutation. It returns ErrLimit if a name or request ID is too long or the TTL is too short,
+// and ErrKind if the value or field has an invalid kind.
 func (m *Mutation) Check() error {
 	switch m.Kind {
 	case CounterKind, SetKind:
@@ -70,13 +70,11 @@ func (m *Mutation) Check() error {
 	return nil
 }
 
-// Apply returns the state after m, under dot d, which no mutation has had: it must be
-// above all earlier ones of its actor, which s must reflect. It takes time in
-// proportion to the size of the state. It fails with ErrKind for a state of another
-// kind, with ErrOverflow, and with what Check says.
+// Apply returns the state after applying m under dot d. The dot must be unused and above all earlier dots of its
+// actor, which s must reflect. Apply takes time proportional to the size of the state. It returns ErrKind for a
+// state of another kind, ErrOverflow, or an error from Check.
 //
-// Apply panics if the context of s contains d: what it does would count as seen, and
-// be lost.
+// Apply panics if the context of s contains d, because the mutation would count as already seen and be lost.
 func (s State) Apply(m Mutation, d vclock.Dot) (State, error) { return s.TakeOver(m, d, nil) }
 
 // TakeOver is like Apply, but also folds the totals of ended actors into the applying
@@ -111,7 +109,8 @@ func (s State) TakeOver(m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) (
 	return next, nil
 }
 
-// checkApply fails or panics as Apply says, for a state of a kind and a context.
+// checkApply checks the preconditions of Apply for a state with the given kind and context. It panics if context
+// contains d.
 func checkApply(kind Kind, context vclock.History, m *Mutation, d vclock.Dot) error {
 	if err := m.Check(); err != nil {
 		return err
@@ -125,7 +124,7 @@ func checkApply(kind Kind, context vclock.History, m *Mutation, d vclock.Dot) er
 	return nil
 }
 
-// apply changes what m has for its target.
+// apply returns s with m applied to its counter, set or register.
 func (s store) apply(m *Mutation, d vclock.Dot, ended func(vclock.Dot) bool) (store, error) {
 	var err error
 	switch m.targetKind() {

@@ -8,24 +8,25 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A reader takes an encoding apart. It keeps its first error, and what it reads after that
-// means nothing. So callers check err once, at the end.
+// A reader decodes a state or mutation. It keeps its first error, and later reads return meaningless values, so
+// callers check err once at the end.
 //
-// Invariant: off <= len(b), and no count is returned that the bytes left could not
-// hold (I9).
+// Invariant: off <= len(b), and readCount never returns more items than the remaining bytes could hold (I9).
 type reader struct {
 	b      []byte
 	off    int
 	err    error
 	actors []actorEntry
-	copied string // a copy of b, made for the first text, which all texts share
+	// copied is a copy of b, made on first use, that all decoded strings share.
+	copied string
 }
 
-// An actorEntry is an entry of a state's list of actors, with what has been read of its dots.
+// An actorEntry is an entry in a state's actor list, with statistics about the actor's dots read so far.
 type actorEntry struct {
-	id     uint64
-	dots   int
-	newest uint64 // the highest of their stamps
+	id   uint64
+	dots int
+	// newest is the highest timestamp among the actor's dots.
+	newest uint64
 }
 
 func (a *actorEntry) recordDot(stamp uint64) {
@@ -33,7 +34,7 @@ func (a *actorEntry) recordDot(stamp uint64) {
 	a.newest = max(a.newest, stamp)
 }
 
-// readHeader reads all of a state that comes before its store.
+// readHeader reads everything in a state that precedes the store.
 func (r *reader) readHeader() (kind Kind, context vclock.History) {
 	if !Encoded(r.b) {
 		r.err = fmt.Errorf("%w: it does not begin as one", ErrMalformed)
@@ -57,7 +58,8 @@ func (r *reader) readHeader() (kind Kind, context vclock.History) {
 	return kind, context
 }
 
-// checkActors must follow the store. A context that contains an actor's newest dot contains all of them.
+// checkActors verifies that every listed actor has dots and that the context contains them. Checking each actor's
+// newest dot is enough. It must be called after the store has been read.
 func (r *reader) checkActors(context vclock.History) {
 	for _, a := range r.actors {
 		switch {
@@ -107,9 +109,10 @@ func (r *reader) readStore(k Kind) (s store) {
 	return s
 }
 
-// readRequest reads one request of a counter, and does not copy its id.
+// readRequest reads one request of a counter. The returned id aliases the input.
 func (r *reader) readRequest() (d vclock.Dot, delta int64, id []byte) {
-	// The usual request has numbers of one byte. A counter with many ids spends its time here.
+	// This is the fast path for requests whose varints are one byte each. It dominates the cost of a counter with
+	// many IDs.
 	const idAt = minDotBytes + 2
 	if b := r.b[r.off:]; len(b) > idAt && int(b[0]) < min(len(r.actors), 0x80) && b[minDotBytes] < 0x80 {
 		if size := int(b[idAt-1]); 0 < size && size <= min(MaxRequestBytes, len(b)-idAt) {
@@ -145,10 +148,11 @@ func (r *reader) readSet() set {
 	return s
 }
 
-// elementsPerRun is how many elements of a set have one entry in its index.
+// elementsPerRun is the number of set elements per entry of the sparse index.
 const elementsPerRun = 16
 
-// scanElements checks the elements of a set. It gives their number, and where each run of elementsPerRun begins.
+// scanElements validates the elements of a set. It returns their number and the offset of each run of
+// elementsPerRun elements.
 func (r *reader) scanElements() (n int, starts []int) {
 	n = r.readCount(1 + 1 + minDotBytes)
 	starts = make([]int, 0, 1+n/elementsPerRun)
@@ -160,7 +164,8 @@ func (r *reader) scanElements() (n int, starts []int) {
 	return n, starts
 }
 
-// scanRun checks n elements that follow the name previous, which is nil before the first of a set. It gives the last name.
+// scanRun validates the next n elements and returns the last name. They must sort after previous, which is nil at
+// the start of the set.
 func (r *reader) scanRun(n int, previous []byte) (last []byte) {
 	for {
 		n, previous = r.scanElementsFast(n, previous)
@@ -176,8 +181,9 @@ func (r *reader) scanRun(n int, previous []byte) (last []byte) {
 	}
 }
 
-// scanElementsFast checks up to n elements, for as long as they follow the name previous in order and have one dot and numbers
-// of one byte. It gives how many are left, and the last name. Large sets spend their time here.
+// scanElementsFast is the fast path of scanRun, and dominates the cost of large sets. It validates up to n
+// elements, as long as they are in order and have one dot and one-byte varints. It returns the number of elements
+// left and the last name.
 func (r *reader) scanElementsFast(n int, previous []byte) (left int, last []byte) {
 	b := r.b[r.off:]
 	actors := r.actors[:min(len(r.actors), 0x80)]
@@ -200,7 +206,7 @@ func (r *reader) scanElementsFast(n int, previous []byte) (left int, last []byte
 	return n, previous
 }
 
-// bytesLess reports whether a is below b. For short names it is quicker than a call of bytes.Compare.
+// bytesLess reports whether a sorts before b. For short names it is faster than bytes.Compare.
 func bytesLess(a, b []byte) bool {
 	for len(a) >= 8 && len(b) >= 8 {
 		if x, y := binary.BigEndian.Uint64(a), binary.BigEndian.Uint64(b); x != y {
@@ -212,7 +218,7 @@ func bytesLess(a, b []byte) bool {
 	return string(a) < string(b)
 }
 
-// scanElement checks any element, and gives its name.
+// scanElement validates one set element and returns its name.
 func (r *reader) scanElement() (name []byte) {
 	name = r.bytes()
 	if len(name) > MaxNameBytes {
@@ -245,7 +251,7 @@ func (r *reader) readField() field {
 	return f
 }
 
-// checkDotOrder wants items in strictly ascending order of dots.
+// checkDotOrder records an error unless the items' dots are strictly ascending.
 func checkDotOrder[T dottedItem[T]](r *reader, items []T) {
 	for i := 1; i < len(items); i++ {
 		if !items[i-1].itemDot().Less(items[i].itemDot()) {
@@ -257,7 +263,8 @@ func checkDotOrder[T dottedItem[T]](r *reader, items []T) {
 func (r *reader) readActors() {
 	r.actors = make([]actorEntry, r.readCount(8))
 	for i := range r.actors {
-		r.actors[i].id = binary.BigEndian.Uint64(r.take(8)) // count has seen that they are there.
+		// readCount has checked that enough bytes remain.
+		r.actors[i].id = binary.BigEndian.Uint64(r.take(8))
 		if i > 0 && r.actors[i].id <= r.actors[i-1].id {
 			r.fail("actors out of order")
 			return
@@ -282,7 +289,6 @@ func (r *reader) readDot() vclock.Dot {
 	return vclock.Dot{Stamp: stamp, Actor: r.actors[i].id}
 }
 
-// readFieldName reads the name of a field.
 func (r *reader) readFieldName() string {
 	s := r.readString()
 	if len(s) > MaxNameBytes {
@@ -291,7 +297,7 @@ func (r *reader) readFieldName() string {
 	return s
 }
 
-// bytes reads a text, and does not copy it.
+// bytes reads a length-prefixed byte string. The result aliases the input.
 func (r *reader) bytes() []byte {
 	n := r.uvarint()
 	if n > uint64(len(r.b)-r.off) {
@@ -305,7 +311,7 @@ func (r *reader) bytes() []byte {
 
 func (r *reader) readString() string { return r.lastBytesAsString(len(r.bytes())) }
 
-// lastBytesAsString gives the n bytes that were read last as a string.
+// lastBytesAsString returns the last n bytes read as a string.
 func (r *reader) lastBytesAsString(n int) string {
 	if n == 0 {
 		return ""
@@ -323,7 +329,7 @@ func (r *reader) byte() byte {
 	return 0
 }
 
-// readCount reads the number of things to follow, each of at least size bytes.
+// readCount reads the length of a list, and checks that the input can hold that many items of at least size bytes.
 func (r *reader) readCount(size int) int {
 	n := r.uvarint()
 	left := uint64(len(r.b) - r.off)
@@ -372,7 +378,7 @@ func (r *reader) take(n int) []byte {
 	return b
 }
 
-// finish refuses trailing bytes, and gives the first error.
+// finish returns the first error. Trailing bytes are an error.
 func (r *reader) finish() error {
 	if r.err == nil && r.off != len(r.b) {
 		r.fail("trailing bytes")

@@ -6,8 +6,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A register is what was assigned and not seen by a later assignment: one value,
-// unless there were concurrent ones.
+// A register holds the values that no later assignment has overwritten. There is more than one only after
+// concurrent assignments.
 type register []registerValue
 
 type registerValue struct {
@@ -18,8 +18,8 @@ type registerValue struct {
 func (a registerValue) itemDot() vclock.Dot         { return a.dot }
 func (a registerValue) compare(b registerValue) int { return bytes.Compare(a.value, b.value) }
 
-// Values are those of a register that were assigned concurrently, the one with the
-// highest stamp first; none for one that was never assigned. They must not be modified.
+// Values returns the concurrently assigned values of a register, highest timestamp first. The result is empty if
+// the register was never assigned. The values must not be modified.
 func (s State) Values() [][]byte {
 	out := make([][]byte, 0, len(s.store.register))
 	for i := len(s.store.register) - 1; i >= 0; i-- {

@@ -6,19 +6,20 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Renew returns the state in which what is left of m has the dot d, as if m had been made just now. The value stays
-// the same, but no state that has yet to see d can remove it. m has had one of the old dots.
+// Renew returns the state in which the surviving effects of m carry the dot d, as if m had just been applied. The
+// mutation must have been applied under one of the dots in old. The value stays the same, but a state that has not
+// seen d can no longer remove those effects.
 //
-// A later mutation of the same actor may stand in for m: it has added to the same counter, or added the same element.
-// Its total or element gets the dot d too. found reports whether anything has had one of the old dots.
+// A later mutation by the same actor may have absorbed m, by adding to the same counter or adding the same element.
+// Its total or element then gets the dot d. The result found reports whether any item had one of the old dots.
 func (s State) Renew(m Mutation, old []vclock.Dot, d vclock.Dot) (next State, found bool) {
 	r := dotRenewal{m: m, old: slices.SortedFunc(slices.Values(old), vclock.Dot.Compare)}
 	next = State{s.kind, s.context.Add(d), r.renewStore(s.store, Field{}, d)}
 	return next, r.found
 }
 
-// AddedByBallots returns the dots of vclock.StrongActor under which a counter or set has gained what h has not seen.
-// The mutation stands for all these additions in Renew.
+// AddedByBallots returns the dots of the additions to a counter or set that were made by vclock.StrongActor and are
+// not in h. The returned mutation represents all these additions in a call of Renew.
 func (s State) AddedByBallots(h vclock.History) (m Mutation, dots []vclock.Dot) {
 	isNew := func(d vclock.Dot) bool { return d.Strong() && !h.Contains(d) }
 	m.Kind = s.kind
@@ -42,13 +43,16 @@ func (s State) AddedByBallots(h vclock.History) (m Mutation, dots []vclock.Dot) 
 	return m, slices.Compact(dots)
 }
 
+// A dotRenewal holds the state of one call of Renew.
 type dotRenewal struct {
-	m     Mutation
-	old   []vclock.Dot // ascending
+	m Mutation
+	// old holds the dots to replace, in ascending order.
+	old   []vclock.Dot
 	found bool
 }
 
-// renewStore renews the store of a field, or with the zero Field that of the whole value.
+// renewStore replaces the old dots in s with d. The store belongs to the map field target, or to the whole value if
+// target is zero.
 func (r *dotRenewal) renewStore(s store, target Field, d vclock.Dot) store {
 	changed := target == r.m.Field && !r.m.Remove
 	s.counter.totals = renewItemDot(r, s.counter.totals, changed, func(t actorTotal) actorTotal { return actorTotal{d, t.n} })
@@ -69,8 +73,8 @@ func (r *dotRenewal) renewStore(s store, target Field, d vclock.Dot) store {
 	return s
 }
 
-// renewItemDot replaces the item that has one of the old dots. If there is none and orLater is set, it replaces a later
-// one of the same actor.
+// renewItemDot applies renewed to the item that has one of the old dots. If there is no such item and orLater is
+// set, it renews a later item of the same actor.
 func renewItemDot[T dottedItem[T]](r *dotRenewal, items []T, orLater bool, renewed func(T) T) []T {
 	i := slices.IndexFunc(items, func(it T) bool {
 		_, isOld := slices.BinarySearchFunc(r.old, it.itemDot(), vclock.Dot.Compare)

@@ -8,7 +8,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// MaxNameBytes bounds an element of a set, and the name of a map's field.
+// MaxNameBytes is the maximum length of a set element and of a map field's name.
 const MaxNameBytes = 4 << 10
 
 // A set is a sorted list of elements. Each carries the dots of the additions that no
@@ -20,18 +20,18 @@ type element struct {
 	dots []elementDot
 }
 
-// A elementDot is an item without content.
+// An elementDot is the dot of one addition of a set element. It implements dottedItem and has no content.
 type elementDot vclock.Dot
 
 func (m elementDot) itemDot() vclock.Dot    { return vclock.Dot(m) }
 func (m elementDot) compare(elementDot) int { return 0 }
 
-// find gives the place of an element, and whether it is there.
+// find returns the index of an element, or its insertion point, and reports whether it is present.
 func (s set) find(name string) (int, bool) {
 	return slices.BinarySearchFunc(s, name, func(e element, name string) int { return strings.Compare(e.name, name) })
 }
 
-// addAndRemove removes elements, as far as they were seen, and adds others under dot d.
+// addAndRemove returns a copy of s with the given elements removed, or added under dot d.
 func (s set) addAndRemove(d vclock.Dot, add, remove []string) set {
 	changes := sortedSetChanges(d, add, remove)
 	out := make(set, 0, len(s)+len(add))
@@ -49,7 +49,8 @@ func (s set) addAndRemove(d vclock.Dot, add, remove []string) set {
 	return append(out, s...)
 }
 
-// sortedSetChanges lists the elements that a change names, in their order and each once. Those that it only removes have no dot.
+// sortedSetChanges returns the added and removed elements, sorted and without duplicates. An element that is only
+// removed has no dot.
 func sortedSetChanges(d vclock.Dot, add, remove []string) []element {
 	changes := make([]element, 0, len(add)+len(remove))
 	dots := []elementDot{elementDot(d)}
@@ -60,7 +61,8 @@ func sortedSetChanges(d vclock.Dot, add, remove []string) []element {
 		changes = append(changes, element{name: name})
 	}
 	slices.SortFunc(changes, func(x, y element) int {
-		return cmp.Or(strings.Compare(x.name, y.name), len(y.dots)-len(x.dots)) // An addition comes first, and so stays.
+		// An addition sorts before a removal of the same element, so CompactFunc keeps the addition.
+		return cmp.Or(strings.Compare(x.name, y.name), len(y.dots)-len(x.dots))
 	})
 	return slices.CompactFunc(changes, func(x, y element) bool { return x.name == y.name })
 }
@@ -94,8 +96,8 @@ func mergeSets(a set, seenA mergeContext, b set, seenB mergeContext) set {
 	return j
 }
 
-// compareListHeads says of which of two lists the first comes next: of both for 0. compare
-// is asked when neither is empty.
+// compareListHeads orders the first items of two lists during a merge, given the lists' lengths. An empty list
+// sorts last. It calls compare only if neither list is empty.
 func compareListHeads(lenA, lenB int, compare func() int) int {
 	switch {
 	case lenB == 0:
@@ -106,11 +108,12 @@ func compareListHeads(lenA, lenB int, compare func() int) int {
 	return compare()
 }
 
-// Elements are what is in a set, in ascending order.
+// Elements returns the elements of a set in ascending order.
 func (s State) Elements() []string {
 	out := make([]string, len(s.store.set))
 	for i, e := range s.store.set {
-		out[i] = strings.Clone(e.name) // It would keep all of a decoded value in memory.
+		// Clone the name, or it would keep the whole decoded value in memory.
+		out[i] = strings.Clone(e.name)
 	}
 	return out
 }
@@ -121,5 +124,5 @@ func (s State) Contains(element string) bool {
 	return ok
 }
 
-// Len is the number of elements of a set, or of fields of a map.
+// Len returns the number of elements in a set, or of fields in a map.
 func (s State) Len() int { return len(s.store.set) + len(s.store.fields) }

@@ -9,11 +9,11 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Kind says what a state, or a field of a map, is.
+// A Kind is the data type of a state or of a map field.
 type Kind uint8
 
-// The kinds. Numbers are part of the encoding. A register is found in maps only,
-// and a map is never in another.
+// The numeric values of the kinds are part of the encoding. Registers occur only in maps, and maps cannot be
+// nested.
 const (
 	CounterKind  Kind = 1
 	SetKind      Kind = 2
@@ -21,7 +21,7 @@ const (
 	RegisterKind Kind = 4
 )
 
-// String names the kind.
+// String returns the name of the kind.
 func (k Kind) String() string {
 	switch k {
 	case CounterKind:
@@ -38,22 +38,20 @@ func (k Kind) String() string {
 
 // Errors of this package, for errors.Is.
 var (
-	// ErrMalformed says that bytes are not what this package wrote.
+	// ErrMalformed means that the input is not a valid encoding.
 	ErrMalformed = errors.New("crdt: malformed encoding")
-	// ErrKind says that a state is of another kind than the one it is to merge with,
-	// or to be changed as.
+	// ErrKind means that a state's kind does not match the mutation, or the state that it is merged with.
 	ErrKind = errors.New("crdt: another kind of value")
-	// ErrOverflow says that a count is, or would be, beyond an int64.
+	// ErrOverflow means that a count is, or would be, outside the int64 range.
 	ErrOverflow = errors.New("crdt: the count does not fit into 64 bits")
-	// ErrLimit says that an element, a name or a request id is too long.
+	// ErrLimit means that an element, a name or a request ID is too long.
 	ErrLimit = errors.New("crdt: too long")
 )
 
-// A State is all that a replica knows of one value. The zero State is one that was
-// never changed, of no kind yet; merging it changes nothing.
+// A State is one replica's copy of a value. The zero State has never been changed and has no kind yet. Merging with
+// it changes nothing.
 //
-// States are values: no method changes one, and results may share memory with the
-// states they came from.
+// States are immutable. A result may share memory with the states that it was computed from.
 //
 // Invariant: the context contains every dot of the store.
 type State struct {
@@ -62,7 +60,7 @@ type State struct {
 	store   store
 }
 
-// A store holds what is there, in the part that its kind uses.
+// A store holds the content of a state or map field. Only the struct field for its kind is used.
 type store struct {
 	counter  counter
 	set      set
@@ -70,19 +68,19 @@ type store struct {
 	fields   []field
 }
 
-// Kind is what the state is, 0 if it was never changed.
+// Kind returns the state's kind, or 0 if the state has never been changed.
 func (s State) Kind() Kind { return s.kind }
 
-// Context is what the state has seen.
+// Context returns the causal context, which covers all mutations that the state has seen.
 func (s State) Context() vclock.History { return s.context }
 
-// Merge returns the state that knows what s and t know. It fails with ErrKind when
-// they are of different kinds. It takes time in proportion to the size of both.
+// Merge returns the state that reflects all mutations of s and t. It returns ErrKind if their kinds differ. It
+// takes time proportional to their combined size.
 func (s State) Merge(t State) (State, error) { return s.merge(t, false) }
 
-// MergeSibling is Merge for the values that one key of a store holds side by side. One of them may
-// have taken in a ballot that has lost, which Merge must not be given: the two could seem to have
-// replaced each other's count. The result may depend on the order in which several are merged.
+// MergeSibling is like Merge, for the sibling values of one key. A sibling may include the effects of a Paxos
+// ballot that lost. Merge cannot handle that, because each state could appear to have replaced the other's count.
+// With more than two siblings the result may depend on the merge order.
 func (s State) MergeSibling(t State) (State, error) { return s.merge(t, true) }
 
 func (s State) merge(t State, siblings bool) (State, error) {
@@ -97,17 +95,18 @@ func (s State) merge(t State, siblings bool) (State, error) {
 	return State{s.kind, s.context.Join(t.context), mergeStores(s.store, mergeContext{s.context, siblings}, t.store, mergeContext{t.context, siblings})}, nil
 }
 
-// See returns s with a context that has seen h as well: what other states have of that
-// beyond s counts as removed.
+// See returns s with h merged into its causal context. In later merges, items that h covers and s lacks count as
+// removed.
 func (s State) See(h vclock.History) State {
 	s.context = s.context.Join(h)
 	return s
 }
 
-// mergeContext is the context of one side of a merge.
+// A mergeContext is the causal context of one side of a merge.
 type mergeContext struct {
 	vclock.History
-	// lostBallots says that the ballots in it need not be ancestors of the other side's.
+	// lostBallots is set if the context may contain Paxos ballots that lost, and so are not ancestors of the other
+	// side's ballots.
 	lostBallots bool
 }
 
@@ -121,17 +120,17 @@ func mergeStores(a store, seenA mergeContext, b store, seenB mergeContext) store
 	}
 }
 
-// empty reports whether there is nothing in it.
+// empty reports whether the store has no content.
 func (s *store) empty() bool {
 	return len(s.counter.totals) == 0 && len(s.counter.requests) == 0 && len(s.set) == 0 && len(s.register) == 0 && len(s.fields) == 0
 }
 
-// An dottedItem is what one mutation left. A dot names one mutation; where two items of
-// a dot differ all the same, the greater content stays, so that even then all replicas
-// agree.
+// A dottedItem is a piece of state tagged with the dot of the mutation that created it. If two items with the same
+// dot ever differ, the greater content wins, so that replicas still converge.
 type dottedItem[T any] interface {
 	itemDot() vclock.Dot
-	compare(T) int // by content, of items with the same dot
+	// compare orders two items with the same dot by their content.
+	compare(T) int
 }
 
 // mergeItems merges two lists in ascending order of dots.
@@ -140,8 +139,8 @@ func mergeItems[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeCo
 	return insertAll(j, itemsOfLaterBallot(lostA, seenA, lostB, seenB))
 }
 
-// mergeByDots keeps the items that both sides have, or that one has not seen. It also gives the items of ballots
-// that the other side has seen and lacks.
+// mergeByDots keeps the items that both sides have, and the items that the other side has not seen. In lostA and
+// lostB it returns the dropped items that were written under Paxos ballots.
 func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) (j, lostA, lostB []T) {
 	for len(a) > 0 || len(b) > 0 {
 		switch {
@@ -172,11 +171,12 @@ func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeC
 	return j, lostA, lostB
 }
 
-// itemsOfLaterBallot gives the items that stay although the other side has seen them.
+// itemsOfLaterBallot returns the items that must survive a merge even though the other side's context covers them.
 //
-// All ballots share one actor, but a ballot that loses is no ancestor of the later ones. A change at a low
-// level may have taken it in all the same. Each side then seems to have replaced the other's item, and nothing
-// would be left. Mutations in sequence never lead to that, and the later ballot has seen all that was chosen.
+// All Paxos ballots share one actor, but a ballot that loses is not an ancestor of later ballots. A mutation at a
+// weak consistency level may still have built on it. Each side then appears to have replaced the other's item, and
+// nothing would remain. Sequential mutations never cause this. The later ballot wins, because it has seen
+// everything that was chosen.
 func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
 	if !seenA.lostBallots || len(a) == 0 || len(b) == 0 {
 		return nil
@@ -187,7 +187,7 @@ func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB
 	return b
 }
 
-// lastBallot is the stamp up to which a context has seen ballots.
+// lastBallot returns the timestamp up to which a context has seen Paxos ballots.
 func lastBallot(s mergeContext) uint64 {
 	for _, d := range s.V {
 		if d.Strong() {
@@ -197,7 +197,7 @@ func lastBallot(s mergeContext) uint64 {
 	return s.Floor.Stamp
 }
 
-// insertAll returns items with more at their places.
+// insertAll returns items with more added, sorted by dot.
 func insertAll[T dottedItem[T]](items, more []T) []T {
 	if len(more) == 0 {
 		return items
@@ -207,14 +207,15 @@ func insertAll[T dottedItem[T]](items, more []T) []T {
 	return all
 }
 
-// insert returns items with i at its place.
+// insert returns a copy of items with i inserted in dot order.
 func insert[T dottedItem[T]](items []T, i T) []T {
 	n := insertionIndex(items, i.itemDot())
 	out := make([]T, 0, len(items)+1)
 	return append(append(append(out, items[:n]...), i), items[n:]...)
 }
 
-// insertionIndex gives the place for an item with the dot d, which is mostly the last.
+// insertionIndex returns the index at which an item with dot d belongs. It searches backwards, because new items
+// usually go last.
 func insertionIndex[T dottedItem[T]](items []T, d vclock.Dot) int {
 	n := len(items)
 	for n > 0 && d.Less(items[n-1].itemDot()) {

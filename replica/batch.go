@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Limits of one batch: a sender closes it before the record that would take it
-// above BatchBytes, so only a record that is larger by itself makes a larger one.
+// These constants limit the size of one batch. A batch exceeds BatchBytes only if it consists of a single larger
+// record.
 const (
 	BatchBytes   = 256 << 10
 	BatchRecords = 4096
@@ -19,12 +19,13 @@ type KeyRecord struct {
 	Record
 }
 
-const keyRecordHead = 2 + 4 + recordHead // key length, value length, record
+// keyRecordHead is the encoded size of the key length, the value length and the record header.
+const keyRecordHead = 2 + 4 + recordHead
 
-// Size is what the record takes in a batch.
+// Size returns the encoded size of the record in a batch.
 func (r *KeyRecord) Size() int { return keyRecordHead + len(r.Key) + len(r.Value) }
 
-// totalSize is the Size of all records together.
+// totalSize returns the combined encoded size of the records.
 func totalSize(records []KeyRecord) (size int) {
 	for i := range records {
 		size += records[i].Size()
@@ -32,17 +33,18 @@ func totalSize(records []KeyRecord) (size int) {
 	return size
 }
 
-// A Batch is records on their way to one owner, for it to join with its own: hints
-// that are replayed, or what an exchange found missing.
+// A Batch carries records for one owner to merge with its own. The records are replayed hints, or were found
+// missing by anti-entropy.
 //
 //	to 8 | epoch 8 | stamp 8 | session 8 | flags 1 | count 2 | record*
 //	record = key length 2 | value length 4 | flags 1 | stamp 8 | actor 8 | deadline 8 | key | value
 type Batch struct {
-	To, Epoch, Stamp uint64 // as in a Request
-	// Exchanged records were asked for in the receiver's Session, by an owner that
-	// holds them; others are hints.
+	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
+	To, Epoch, Stamp uint64
+	// Exchanged is set if the receiver requested the records from another owner in the anti-entropy session
+	// Session. Otherwise the records are hints.
 	Exchanged bool
-	// Counted hints were counted towards their writes' levels.
+	// Counted is set for sloppy-quorum hints, which counted towards the consistency level of their writes.
 	Counted bool
 	Session uint64
 	Records []KeyRecord
@@ -111,9 +113,10 @@ func decodeKeyRecords(b []byte, n int) ([]KeyRecord, []byte, error) {
 	return decodeKeyRecordsInto(nil, b, n)
 }
 
-// decodeKeyRecordsInto is decodeKeyRecords that uses the memory of records if they fit.
+// decodeKeyRecordsInto is like decodeKeyRecords but reuses the records slice if it is large enough.
 func decodeKeyRecordsInto(records []KeyRecord, b []byte, n int) ([]KeyRecord, []byte, error) {
-	if n < 0 || n > len(b)/(keyRecordHead+1) { // On 32 bits a large count is negative.
+	if n < 0 || n > len(b)/(keyRecordHead+1) {
+		// On 32-bit platforms a large count becomes negative.
 		return nil, nil, ErrMalformed
 	}
 	if records == nil {
@@ -142,11 +145,11 @@ func decodeKeyRecordsInto(records []KeyRecord, b []byte, n int) ([]KeyRecord, []
 	return records, b, nil
 }
 
-// A Credit is how much more a node takes of the sender: Bytes, and those not before
-// After has passed.
+// A Credit is a flow-control grant: the sender may send Bytes more bytes once After has passed.
 type Credit struct {
 	Bytes uint32
-	After time.Duration // to the millisecond
+	// After is transmitted with millisecond precision.
+	After time.Duration
 }
 
 // A BatchReply answers a batch. Unless its Status is OK, nothing of the batch was
@@ -170,8 +173,8 @@ func (p *BatchReply) Append(dst []byte) []byte {
 	return dst
 }
 
-// DecodeBatchReply decodes the reply to a batch of n records. A refusal of the
-// whole may be a plain Reply.
+// DecodeBatchReply decodes the reply to a batch of n records. If the whole batch was refused, b may hold just a
+// Reply.
 func DecodeBatchReply(b []byte, n int) (BatchReply, error) {
 	if len(b) < replyHead {
 		return BatchReply{}, ErrMalformed
@@ -193,10 +196,12 @@ func DecodeBatchReply(b []byte, n int) (BatchReply, error) {
 	return p, nil
 }
 
-// OpSharedBatch carries a SharedBatch. Its BatchReply has the statuses of the receiver, and then those of each share.
+// OpSharedBatch carries a SharedBatch. Its BatchReply lists the receiver's record statuses, followed by the
+// statuses for each share.
 const OpSharedBatch Op = 36
 
-// A SharedBatch is a batch of hints, of which the receiver passes shares on to other owners in its data centre.
+// A SharedBatch is a batch of hints, parts of which (the shares) the receiver forwards to other owners in its data
+// centre.
 //
 //	shares 2 | (to 8 | length 2 | bits)* | batch
 type SharedBatch struct {
@@ -204,19 +209,20 @@ type SharedBatch struct {
 	Batch
 }
 
-// A BatchShare names the records of a batch that one more owner gets.
+// A BatchShare selects the records of a batch that are forwarded to the owner with the UID To.
 type BatchShare struct {
-	To   uint64
-	bits []byte // one for each record
+	To uint64
+	// bits has one bit per record of the batch.
+	bits []byte
 }
 
-// Add adds the record with this index.
+// Add adds the record with the given index to the share.
 func (s *BatchShare) Add(record int) {
 	s.bits = append(s.bits, make([]byte, max(record/8+1-len(s.bits), 0))...)
 	s.bits[record/8] |= 1 << (record % 8)
 }
 
-// Of gives the share as a batch of its own.
+// Of returns a batch with the records of whole that belong to the share.
 func (s *BatchShare) Of(whole *Batch) Batch {
 	b := Batch{To: s.To, Epoch: whole.Epoch, Stamp: whole.Stamp}
 	for i, r := range whole.Records[:min(len(whole.Records), 8*len(s.bits))] {
@@ -238,7 +244,8 @@ func (b *SharedBatch) Append(dst []byte) []byte {
 	return b.Batch.Append(dst)
 }
 
-// DecodeSharedBatch decodes a batch whose shares are for different owners. It aliases b.
+// DecodeSharedBatch decodes a SharedBatch, and rejects it if two shares are for the same owner. The result aliases
+// b.
 func DecodeSharedBatch(b []byte) (d SharedBatch, err error) {
 	const shareHead = 8 + 2
 	if len(b) < 2 || binary.LittleEndian.Uint16(b) > BatchRecords {

@@ -1,10 +1,9 @@
-// Package replica holds the cores of the data path: what a coordinator and a
-// replica say to each other, and what a coordinator concludes from the answers.
+// Package replica defines the messages between a coordinator and the replicas of a key, and the quorum logic that
+// evaluates the replies.
 //
-// Everything here is a value. A [Write] or a [Read] is told each answer as it
-// arrives and says whether that is enough, what the result is, and who needs
-// repair; it sends nothing, waits for nothing and reads no clock. Fan-out,
-// deadlines and storage are the caller's.
+// The package does no I/O, never blocks and reads no clock. The caller passes each reply to a [Write] or a [Read],
+// which reports whether the quorum is met, what the result is, and which replicas need repair. Fan-out, deadlines
+// and storage are left to the caller.
 //
 //	coordinator                          replica
 //	  Request       ───────────────────▶   joins the record into its log,
@@ -12,9 +11,8 @@
 //	  Write.Ack / Superseded / Fail  ◀──   Reply
 //	  Write.Verdict: pending, done, restamp, impossible
 //
-// A causal write takes two steps: any node hands it to an owner, which stores it
-// first and then sends what it has become. A node whose clock is wrong hands every call
-// to another member in the same way.
+// A causal write takes two steps. Any node forwards it to an owner, which stores it and then sends the resulting
+// record to the other owners. A node whose clock is wrong forwards every call to another member in the same way.
 //
 //	any node                  owner, coordinating             other owners
 //	  ForwardRequest ───────▶   reads, joins, syncs
@@ -22,7 +20,6 @@
 //	                            Reply: what they hold      ◀──
 //	  ForwardReply    ◀──────
 //
-// The quorum rules come from Gifford, "Weighted Voting for Replicated Data"
-// (SOSP 1979); the write-back of a read from Attiya, Bar-Noy and Dolev,
-// "Sharing Memory Robustly in Message-Passing Systems" (JACM 1995).
+// The quorum rules come from Gifford, "Weighted Voting for Replicated Data" (SOSP 1979). Read repair follows
+// Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in Message-Passing Systems" (JACM 1995).
 package replica

@@ -9,64 +9,68 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An exchange compares what two owners hold of the partitions that both own, and
-// brings each what it lacks. The asker drives it, the other side answers:
+// An anti-entropy exchange compares the partitions that two owners share, and sends each owner the records that it
+// lacks. The initiator drives the exchange:
 //
-//	asker                                 answerer
+//	initiator                             responder
 //	ExchangeOpen: range, cut, floors  ─>  builds its tree of the same range
 //	          <─ ExchangeOpened: shape, root; or lower floors, with which to open again
 //	merkle requests, while they differ ─>
 //	          <─ merkle replies
-//	ExchangeVersions: what the asker holds at the tokens that differ ─>
-//	          <─ ExchangeMissing: records that the asker lacks, keys that the answerer lacks
+//	ExchangeVersions: what the initiator holds at the tokens that differ ─>
+//	          <─ ExchangeMissing: records that the initiator lacks, keys that the responder lacks
 //	Batch: the records wanted ─>
 //
-// Either side may lower the end of the range to what it can compare in one go; the rest
-// is another exchange.
+// Either side may shorten the range to what it can compare at once. The remainder needs another exchange.
 //
-// Records stamped after the cut are left out on both sides, and so are deletes at or
-// below the floor of their partition, which one side may have purged; one of what is
-// above the floors leaves out everything there. Each record is read anew when it is sent.
+// Both sides ignore records after the cutoff timestamp (the cut). They also ignore tombstones at or below their
+// partition's horizon (the floor), which one side may have purged. With OpenExchange.Above they ignore all records
+// at or below the floor. Each record is read again when it is sent.
 
-// What an exchange message is for: its first byte.
+// The first byte of an anti-entropy message is one of these kinds.
 const (
-	ExchangeOpen     = 1
-	ExchangeAsk      = 2 // session 8 | merkle request
+	ExchangeOpen = 1
+	// ExchangeAsk is followed by an 8-byte session ID and a Merkle tree request.
+	ExchangeAsk      = 2
 	ExchangeVersions = 3
-	ExchangeEnd      = 4 // session 8
-	ExchangeSums     = 5 // belongs to no session: see AskSums
+	// ExchangeEnd is followed by the 8-byte ID of the session to close.
+	ExchangeEnd = 4
+	// ExchangeSums requests checksums and needs no session. See AskSums.
+	ExchangeSums = 5
 )
 
-// MaxFloors bounds the runs of floors in one message.
+// MaxFloors is the maximum number of FloorRuns in one message.
 const MaxFloors = 1 << 16
 
-// A FloorRun is a number of adjacent partitions with one horizon.
+// A FloorRun is a run of Count adjacent partitions that have the same horizon, Floor.
 type FloorRun struct {
 	Count uint32
 	Floor vclock.Dot
 }
 
-// An OpenExchange begins an exchange.
+// An OpenExchange is the request that starts an anti-entropy exchange.
 //
 //	kind 1 | to 8 | epoch 8 | stamp 8 | from 8 | flags 1 | lo 8 | hi 8 | cut 8 | count 8 | runs 4 | (count 4 | floor 8+8)* | partitions, a bit each
 type OpenExchange struct {
-	To, Epoch, Stamp uint64 // as in a Request
-	From             uint64 // UID of the asker
-	// Above leaves out all that is at or below the floors.
+	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
+	To, Epoch, Stamp uint64
+	// From is the UID of the initiator.
+	From uint64
+	// Above restricts the comparison to records above the horizons in Floors.
 	Above bool
-	// Rest asks for what is left of partitions that the answerer lost data of, too.
+	// Rest also requests the surviving records of partitions in which the responder has lost data.
 	Rest bool
-	// Patient says that nobody waits for it: both sides work on it with what clients
-	// leave.
+	// Patient marks background work that no caller waits for. Both sides give client requests priority over it.
 	Patient bool
 	merkle.Range
+	// Cut is the cutoff timestamp. Newer records are not compared.
 	Cut uint64
-	// Count is the number of records that the asker has.
+	// Count is the number of records that the initiator has.
 	Count uint64
-	// Floors are the asker's horizons, for all partitions from 0 on. Only those of the partitions to
-	// compare have a meaning.
+	// Floors holds the initiator's horizons for all partitions, starting at 0. Only the entries for the compared
+	// partitions are meaningful.
 	Floors []FloorRun
-	// Partitions has a bit for each partition to compare; empty: all that both own.
+	// Partitions is a bitmap of the partitions to compare. If it is empty, all shared partitions are compared.
 	Partitions []byte
 }
 
@@ -138,7 +142,7 @@ func decodeFloors(b []byte) ([]FloorRun, []byte, error) {
 	return floors, b, nil
 }
 
-// FloorRuns gives the runs of a list of floors, one for each partition.
+// FloorRuns run-length encodes a list with one horizon per partition.
 func FloorRuns(floors []vclock.Dot) []FloorRun {
 	var runs []FloorRun
 	for _, f := range floors {
@@ -151,8 +155,7 @@ func FloorRuns(floors []vclock.Dot) []FloorRun {
 	return runs
 }
 
-// Floors gives the floors of so many partitions; those that the runs do not reach have
-// none.
+// Floors expands runs into one horizon per partition. Partitions beyond the last run get the zero Dot.
 func Floors(runs []FloorRun, partitions int) []vclock.Dot {
 	floors := make([]vclock.Dot, 0, partitions)
 	for _, r := range runs {
@@ -163,8 +166,8 @@ func Floors(runs []FloorRun, partitions int) []vclock.Dot {
 	return floors[:partitions]
 }
 
-// LowerFloors lowers each floor to that of the other side; what the runs do not
-// reach is lowered to nothing.
+// LowerFloors lowers each horizon in floors to the peer's horizon in runs, if that is lower. Entries beyond the
+// last run become zero.
 func LowerFloors(floors []vclock.Dot, runs []FloorRun) {
 	p := 0
 	for _, r := range runs {
@@ -183,13 +186,16 @@ func LowerFloors(floors []vclock.Dot, runs []FloorRun) {
 //	reply head | session 8 | root 16 | shape 17 | runs 4 | (count 4 | floor 8+8)* | partitions, a bit each, or nothing
 type ExchangeOpened struct {
 	Reply
-	Session uint64 // 0: the floors are lower than the asker's, who opens again
+	// Session identifies the exchange. It is 0 if the responder's horizons are lower, in which case the initiator
+	// must reopen with those horizons.
+	Session uint64
 	Root    merkle.Digest
-	Shape   merkle.Shape // ends where the answerer's records do, at Hi or below
-	// Floors are the answerer's horizons, as in an OpenExchange.
+	// Shape describes the responder's Merkle tree. Its range may end before the requested Hi.
+	Shape merkle.Shape
+	// Floors holds the responder's horizons, as in OpenExchange.
 	Floors []FloorRun
-	// Lost, a bit for each partition, are those that the answerer leaves out, since it
-	// lost data of them. Empty: none.
+	// Lost is a bitmap of the partitions that the responder excludes because it has lost data in them. It may be
+	// empty.
 	Lost []byte
 }
 
@@ -200,7 +206,7 @@ func (o *ExchangeOpened) Append(dst []byte) []byte {
 	return append(appendFloors(o.Shape.Append(dst), o.Floors), o.Lost...)
 }
 
-// DecodeExchangeOpened decodes it; a refusal has no more than a Reply.
+// DecodeExchangeOpened decodes an ExchangeOpened. If the status is not OK, only Reply is set.
 func DecodeExchangeOpened(b []byte) (ExchangeOpened, error) {
 	var o ExchangeOpened
 	var err error
@@ -218,7 +224,7 @@ func DecodeExchangeOpened(b []byte) (ExchangeOpened, error) {
 	return o, err
 }
 
-// CutReply takes the head of a reply off and gives what follows it.
+// CutReply decodes the reply header at the start of b and returns the remaining bytes.
 func CutReply(b []byte) (Reply, []byte, error) {
 	if len(b) < replyHead {
 		return Reply{}, nil, ErrMalformed
@@ -227,12 +233,12 @@ func CutReply(b []byte) (Reply, []byte, error) {
 	return p, b[replyHead:], err
 }
 
-// AppendAsk encodes the head of an ExchangeAsk or ExchangeEnd.
+// AppendAsk encodes the header of an ExchangeAsk or ExchangeEnd message.
 func AppendAsk(dst []byte, kind byte, session uint64) []byte {
 	return binary.LittleEndian.AppendUint64(append(dst, kind), session)
 }
 
-// DecodeAsk decodes it and gives what follows.
+// DecodeAsk decodes the header written by AppendAsk and returns the remaining bytes.
 func DecodeAsk(b []byte) (kind byte, session uint64, rest []byte, err error) {
 	if len(b) < 9 {
 		return 0, 0, nil, ErrMalformed
@@ -240,14 +246,15 @@ func DecodeAsk(b []byte) (kind byte, session uint64, rest []byte, err error) {
 	return b[0], binary.LittleEndian.Uint64(b[1:]), b[9:], nil
 }
 
-// A Version tells two replicas of one key apart: the dot of a plain record; for a
-// causal one also the digest, since sets of one highest dot may differ.
+// A Version identifies the content of one replica of a key. The dot is enough for a plain record. A causal record
+// also needs a digest, because sibling sets with the same highest dot may differ.
 type Version struct {
-	Dot    vclock.Dot
-	Causal merkle.Digest // zero for a plain record
+	Dot vclock.Dot
+	// Causal is the digest of a causal record, and zero for a plain record.
+	Causal merkle.Digest
 }
 
-// Version gives the record's.
+// Version returns the Version that identifies the record's content.
 func (r *KeyRecord) Version() Version {
 	v := Version{Dot: r.Dot}
 	if r.Causal {
@@ -256,9 +263,9 @@ func (r *KeyRecord) Version() Version {
 	return v
 }
 
-// Digest is that of the record's logical content: equal on all replicas that hold it,
-// whatever their files look like. A dot names one write, so the value of a plain
-// record is not read, and it does not matter whether that has been stripped.
+// Digest returns a hash of the record's logical content, which is the same on all replicas regardless of how they
+// store it. A dot identifies one write, so the value of a plain record is not hashed, and stripping an expired
+// value does not change the digest.
 //
 //	key length 2 | key | flags 1 | stamp 8 | actor 8 | deadline 8 | causal: the set's encoding
 func (r *KeyRecord) Digest() merkle.Digest {
@@ -273,16 +280,16 @@ func (r *KeyRecord) Digest() merkle.Digest {
 	return merkle.Sum(b)
 }
 
-// A TokenVersions is what one side holds at one token now: usually one key, none
-// where it lacks the record.
+// A TokenVersions lists the keys and versions that one owner currently stores at a token. There is usually one key,
+// or none if the owner lacks the record.
 type TokenVersions struct {
 	Token    uint64
 	Keys     [][]byte
 	Versions []Version
 }
 
-// AppendTokenVersions encodes one item of an ExchangeVersions, which is session 8 and
-// items.
+// AppendTokenVersions encodes one item of an ExchangeVersions message, which consists of an 8-byte session ID and a
+// list of items.
 //
 //	token 8 | keys 2 | (key length 2 | key | stamp 8 | actor 8 | causal 1 | [digest 16])*
 func AppendTokenVersions(dst []byte, t *TokenVersions) []byte {
@@ -340,9 +347,9 @@ func DecodeTokenVersions(b []byte) ([]TokenVersions, error) {
 	return items, nil
 }
 
-// Compare finds what has to move so that both sides hold the join at one token: the
-// indexes of own records that the other lacks, and the keys of those that this side
-// lacks. Of two causal records each may lack something of the other.
+// Compare compares the peer's versions in t with the local records at the same token. It returns the indexes of the
+// local records to send, and the keys to request. Causal records that differ go both ways, because each may lack
+// siblings of the other.
 func (t *TokenVersions) Compare(own []KeyRecord) (send []int, want [][]byte) {
 	for i := range own {
 		at := slices.IndexFunc(t.Keys, func(k []byte) bool { return bytes.Equal(k, own[i].Key) })
@@ -372,11 +379,12 @@ func (t *TokenVersions) Compare(own []KeyRecord) (send []int, want [][]byte) {
 //	reply head | answered 4 | records 4 | record* | wanted 4 | (key length 2 | key)*
 type ExchangeMissing struct {
 	Reply
-	// Answered is how many of the items were dealt with; the others have to be sent
-	// again.
+	// Answered is the number of request items that were processed. The remaining items must be sent again.
 	Answered uint32
-	Records  []KeyRecord // that the asker lacks
-	Wanted   [][]byte    // keys of what the answerer lacks
+	// Records holds the records that the initiator lacks.
+	Records []KeyRecord
+	// Wanted holds the keys of the records that the responder lacks.
+	Wanted [][]byte
 }
 
 // Append encodes the message.
@@ -393,7 +401,7 @@ func (m *ExchangeMissing) Append(dst []byte) []byte {
 	return dst
 }
 
-// DecodeExchangeMissing decodes it; a refusal has no more than a Reply.
+// DecodeExchangeMissing decodes an ExchangeMissing. If the status is not OK, only Reply is set.
 func DecodeExchangeMissing(b []byte) (ExchangeMissing, error) {
 	var m ExchangeMissing
 	var err error
@@ -429,12 +437,13 @@ func DecodeExchangeMissing(b []byte) (ExchangeMissing, error) {
 	return m, nil
 }
 
-// AskSums asks an owner for its sums up to a stamp. The answer is a reply head, and 16 bytes
-// for each Chunk of the partitions, in their order. Versions up to 0.3.0 refuse.
+// AskSums requests an owner's partition checksums up to the timestamp UpTo. The reply is a reply header followed by
+// 16 bytes for each group of Chunk partitions, in order. Versions up to 0.3.0 refuse the request.
 //
 //	kind 1 | to 8 | epoch 8 | stamp 8 | up to 8 | chunk 4 | partitions, a bit each
 type AskSums struct {
-	To, Epoch, Stamp uint64 // as in a Request
+	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
+	To, Epoch, Stamp uint64
 	UpTo             uint64
 	Chunk            uint32
 	Partitions       []byte

@@ -7,18 +7,18 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Ops between coordinators. Numbers are append-only.
+// These ops are used for forwarded calls and causal writes. Their numbers must never change.
 const (
 	// OpForward asks a member to coordinate a call: a ForwardRequest, answered by a
 	// ForwardReply.
 	OpForward Op = 20
-	// OpCausal is OpWrite for a causal write that its coordinator has synced: a
-	// WriteRequest, answered like a read, with what this owner then holds, or with
-	// an empty record where that is the record that was sent.
+	// OpCausal replicates a causal write that its coordinator has already synced. The request is the same as for
+	// OpWrite. The reply is a read reply with the owner's resulting record, or with an empty record if the result
+	// equals the record sent.
 	OpCausal Op = 21
 )
 
-// Fault is why a coordinator failed. Numbers are append-only.
+// A Fault is the error code of a forwarded call. New codes may only be appended.
 type Fault uint8
 
 const (
@@ -37,7 +37,8 @@ const (
 	FaultDamaged
 	FaultNotOwner
 	FaultStale
-	FaultBehind // nothing so old may follow any more
+	// FaultBehind means that the write is too old for the owners to accept.
+	FaultBehind
 	FaultWrongType
 	FaultOverflow
 	FaultValueTooLarge
@@ -45,56 +46,57 @@ const (
 )
 
 const (
-	forwardHead      = 1 + 1 + 8 + 2 // level, flags, time to live, length of the version
+	// forwardHead is the encoded size of the level, flags, TTL and version length.
+	forwardHead      = 1 + 1 + 8 + 2
 	forwardReplyHead = 1 + 1 + 1 + 1 + 1 + 2
-	flagSole         = 1 << 1 // of a forwarded call, beside flagTomb
-	flagMutation     = 1 << 2 // likewise
-	flagSloppy       = 1 << 3 // likewise
-	flagPlain        = 1 << 4 // likewise
-	flagGet          = 1 << 5 // likewise
-	mutationHead     = 4      // its length
+	// These flags, along with flagTomb, describe a forwarded call.
+	flagSole     = 1 << 1
+	flagMutation = 1 << 2
+	flagSloppy   = 1 << 3
+	flagPlain    = 1 << 4
+	flagGet      = 1 << 5
+	// mutationHead is the size of a mutation's length prefix.
+	mutationHead = 4
 
-	// MaxVersionBytes bounds the text of the version that a forwarded write names:
-	// that of some 3,000 writers of one key.
+	// MaxVersionBytes limits the text form of the version in a forwarded write. It is enough for about 3,000
+	// writers of one key.
 	MaxVersionBytes = 1<<16 - 1
 )
 
-// A ForwardRequest asks a member to coordinate a call: a causal write, for which it must
-// be an owner of the key, a plain one, or a read.
+// A ForwardRequest asks a member to coordinate a read, a plain write or a causal write. For a causal write the
+// member must own the key.
 //
 //	request head and key | level 1 | flags 1 | time to live 8 | length 2 | version | value (the rest)
 //
-// The version is in its text form. Of a mutation the rest is
+// The version is in its text form. For a mutation, the value is replaced by:
 //
 //	length 4 | mutation | record
 type ForwardRequest struct {
-	// Request has no record and is no repair. Its Stamp is zero if the sender's clock is
-	// wrong, or if it has none.
+	// Request must not have Record or Repair set. Its Stamp is zero if the sender has no clock or a wrong one.
 	Request
 	Level uint8
-	// Get: read the key. Nothing below has a meaning then.
+	// Get marks the call as a read. The fields below are then unused.
 	Get bool
-	// Plain: the write supersedes whatever was stamped before it.
+	// Plain marks a last-writer-wins write, which supersedes all writes with earlier timestamps.
 	Plain     bool
 	Tombstone bool
-	// Sole: refuse the write if it would leave another value beside it.
+	// Sole makes the write fail if it would leave the key with sibling values.
 	Sole bool
-	// Sloppy: hints may stand in for owners that are down.
+	// Sloppy lets hints count towards the quorum in place of owners that are down.
 	Sloppy bool
-	// TTL is how long after the write the value expires, by the clock of its coordinator;
-	// zero is never.
+	// TTL is how long after the write the value expires, by the coordinator's clock. Zero means no expiry.
 	TTL time.Duration
-	// Seen is what a causal write supersedes; a plain one is stamped above it.
+	// Seen is the version that a causal write supersedes. A plain write gets a timestamp above it.
 	Seen  vclock.Version
 	Value []byte
-	// Mutation is what the coordinator does to what it holds, instead of a value; nil
-	// if there is a value. It supersedes all that the coordinator holds joined with
-	// Base, which is what its author has read.
+	// Mutation, if not nil, is an encoded CRDT mutation that is sent instead of Value. Base is the record that the
+	// caller has read. The coordinator applies the mutation to the merge of Base and its own record, and the result
+	// supersedes both.
 	Mutation []byte
 	Base     Record
 }
 
-// Body is what follows the head.
+// Body returns the bytes that must be sent after the output of AppendHead.
 func (q *ForwardRequest) Body() []byte {
 	if q.Mutation != nil {
 		return q.Base.Value
@@ -179,7 +181,7 @@ func DecodeForward(b []byte) (ForwardRequest, error) {
 	return q, nil
 }
 
-// decodeMutation reads a mutation and what its author has read.
+// decodeMutation decodes the Mutation and Base fields from b.
 func (q *ForwardRequest) decodeMutation(b []byte) (err error) {
 	if len(b) < mutationHead || q.Tombstone || q.Sole {
 		return ErrMalformed
@@ -194,25 +196,25 @@ func (q *ForwardRequest) decodeMutation(b []byte) (err error) {
 	return err
 }
 
-// A ForwardReply is how a forwarded call ended.
+// A ForwardReply is the result of a forwarded call.
 //
 //	reply head | when that is OK:
 //	fault 1 | unknown 1 | required 1 | received 1 | alive 1 | length 2 | version | record or text
 //
-// Another status than OK refuses the request before anything was done. A record
-// follows NoFault and FaultConflict: what the owners that answered hold together, or
-// none after a plain write. What follows another fault says it in words.
+// A status other than OK means that the request was refused without effect. NoFault and FaultConflict are followed
+// by the merged record of the owners that answered, which is empty after a plain write. Any other fault is followed
+// by an error message.
 type ForwardReply struct {
-	// Reply has no record. Its Dot is that of a read which found nothing.
+	// Reply carries no record. Its Dot is used only by a read that found nothing.
 	Reply
 	Fault Fault
-	// Unknown: the write may have been applied, though it failed.
+	// Unknown is set if the write failed but may still have been applied.
 	Unknown bool
-	// Required answers were needed, Received came, of Alive live owners.
+	// Required and Received count the replies needed and received. Alive counts the live owners.
 	Required, Received, Alive uint8
-	// Version is what the writer has seen when there was no fault.
+	// Version is the writer's version of the key after a successful call.
 	Version vclock.Version
-	// Held is the record.
+	// Held is the record that the owners hold. It is set for NoFault and FaultConflict.
 	Held Record
 	Text string
 }

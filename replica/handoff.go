@@ -7,21 +7,21 @@ import (
 	"time"
 )
 
-// Pace of a handoff.
+// These constants pace hinted handoff.
 const (
-	// initialCredit is what is sent to a target before it has granted any.
+	// initialCredit is the number of bytes that may be sent to a target before it has granted credit.
 	initialCredit = 64 << 10
-	// handoffRetryDelay is the wait after a first failure; it doubles up to maxHandoffRetryDelay.
+	// handoffRetryDelay is the delay after the first failure. It doubles up to maxHandoffRetryDelay.
 	handoffRetryDelay    = 200 * time.Millisecond
 	maxHandoffRetryDelay = 5 * time.Second
-	// markInterval is the minimum interval between mark messages to one target, since new
-	// writes may set the same marks continually.
+	// markInterval is the minimum interval between sending dirty marks to one target, because new writes may set
+	// the same marks continually.
 	markInterval = time.Second
 )
 
-// A Handoff decides which hints this node may keep and when they are sent: batch
-// after batch to each target that is alive, as large and as soon as the
-// target's credit allows. It holds counts only; the hints themselves are on disk.
+// A Handoff schedules hinted handoff. It decides which hints this node may store, and when they are sent. Each live
+// target gets batches as large and as often as its Credit allows. A Handoff holds only counts. The hints themselves
+// are on disk.
 //
 //	Admit ── Kept ──> pending ── Due ──> busy ── Answered ──> pending, or nothing left
 //	  │ no room                            └──── Failed ────> pending, later
@@ -37,12 +37,12 @@ type handoffTarget struct {
 	busy         bool
 	credit       int
 	due          time.Time
-	marksDue     time.Time // not before due
-	failures     int
+	// marksDue is the earliest time to send dirty marks. They also wait for due.
+	marksDue time.Time
+	failures int
 }
 
-// NewHandoff returns the state of a node that keeps nothing yet, and at most limit
-// bytes for each target.
+// NewHandoff returns an empty Handoff that admits at most limit bytes of hints per target.
 func NewHandoff(limit int64) *Handoff {
 	return &Handoff{limit: limit, targets: map[uint64]*handoffTarget{}}
 }
@@ -56,23 +56,23 @@ func (h *Handoff) target(uid uint64) *handoffTarget {
 	return t
 }
 
-// Admit reports whether there is room for so many more bytes of hints.
+// Admit reports whether the given number of hint bytes fits within the target's limit.
 func (h *Handoff) Admit(target uint64, bytes int64) bool {
 	t := h.targets[target]
 	return (t == nil && bytes <= h.limit) || (t != nil && t.bytes+bytes <= h.limit)
 }
 
-// Kept notes that hints were stored, or deleted where the numbers are negative.
+// Kept records that hints were stored for target. Negative numbers record deletions.
 func (h *Handoff) Kept(target uint64, hints int, bytes int64) {
 	t := h.target(target)
 	t.hints += hints
 	t.bytes += bytes
 }
 
-// Marked notes that marks were stored or deleted.
+// Marked records that dirty marks were stored for target. A negative number records deletions.
 func (h *Handoff) Marked(target uint64, marks int) { h.target(target).marks += marks }
 
-// Pending is what is kept for a target.
+// Pending returns the number of hints, dirty marks and hint bytes stored for target.
 func (h *Handoff) Pending(target uint64) (hints, marks int, bytes int64) {
 	if t := h.targets[target]; t != nil {
 		return t.hints, t.marks, t.bytes
@@ -80,7 +80,7 @@ func (h *Handoff) Pending(target uint64) (hints, marks int, bytes int64) {
 	return 0, 0, 0
 }
 
-// Targets are those that something is kept for, in order.
+// Targets returns the sorted UIDs of the nodes for which hints or dirty marks are stored.
 func (h *Handoff) Targets() []uint64 {
 	var out []uint64
 	for uid, t := range h.targets {
@@ -92,7 +92,7 @@ func (h *Handoff) Targets() []uint64 {
 	return out
 }
 
-// nextDue is when the target's next batch is due, if there is anything for one.
+// nextDue returns when the target's next batch is due, and reports whether there is anything to send.
 func (t *handoffTarget) nextDue() (at time.Time, ok bool) {
 	if t.hints == 0 {
 		return laterTime(t.due, t.marksDue), t.marks > 0
@@ -100,8 +100,8 @@ func (t *handoffTarget) nextDue() (at time.Time, ok bool) {
 	return t.due, true
 }
 
-// Due returns the target that has waited longest and the byte limit of its next batch;
-// zero means that marks are to be sent. The target is busy until Sent, Answered or Failed.
+// Due returns the target that has waited longest and the byte limit of its next batch. A limit of zero means that
+// dirty marks should be sent instead. The target is busy until Sent, Answered or Failed is called.
 func (h *Handoff) Due(now time.Time, alive func(target uint64) bool) (target uint64, bytes int, ok bool) {
 	var best *handoffTarget
 	var since time.Time
@@ -126,10 +126,11 @@ func (h *Handoff) Due(now time.Time, alive func(target uint64) bool) (target uin
 	return target, max(best.credit, 1), true
 }
 
-// Sent notes that a batch is on its way, and that the next one need not wait for its answer.
+// Sent records that a batch is in flight, and lets the next batch start without waiting for the reply.
 func (h *Handoff) Sent(target uint64) { h.target(target).busy = false }
 
-// Answered notes the target's credit, if it gives any: it does not for marks.
+// Answered records a successful reply and the credit that it grants. A reply to dirty marks grants none, so the
+// previous credit stays.
 func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {
 	t := h.target(target)
 	t.busy = false
@@ -138,7 +139,7 @@ func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {
 	t.due = now.Add(c.After)
 }
 
-// Failed notes that a batch was refused, or may not have arrived.
+// Failed records that a batch was refused or may not have arrived, and schedules a retry with backoff.
 func (h *Handoff) Failed(now time.Time, target uint64) {
 	t := h.target(target)
 	t.busy = false
@@ -148,8 +149,8 @@ func (h *Handoff) Failed(now time.Time, target uint64) {
 	t.failures++
 }
 
-// Next is the latest time at which to call Due again; ok is false if nothing is waiting
-// to be sent. A target that comes back to life is due at once.
+// Next returns the latest time at which to call Due again, or false if nothing is waiting to be sent. A target that
+// comes back up is due immediately.
 func (h *Handoff) Next() (at time.Time, ok bool) {
 	for _, t := range h.targets {
 		if due, some := t.nextDue(); !t.busy && some && (!ok || due.Before(at)) {

@@ -13,14 +13,15 @@ import (
 type Hint struct {
 	// Target is the UID of the owner.
 	Target uint64
-	// Epoch is the one in which the write was acknowledged.
+	// Epoch is the epoch in which the write was acknowledged.
 	Epoch uint64
-	// Counted: it was counted towards the write's level, in the place of the owner.
+	// Counted is set for a sloppy-quorum hint, which counted towards the write's consistency level in place of the
+	// owner.
 	Counted bool
 	KeyRecord
 }
 
-// Keys of hints and marks in a node's system key space.
+// These are the key prefixes of hints and dirty marks in a node's system key space.
 const (
 	HintPrefix = "hint/"
 	MarkPrefix = "mark/"
@@ -29,8 +30,8 @@ const (
 	hintHead    = 8 + 1
 )
 
-// StoreKey is the hint's key in the system key space: one for each target and key,
-// so that the writes of one key become one hint.
+// StoreKey returns the hint's key in the system key space. There is one key per target and user key, so repeated
+// writes to a key collapse into one hint.
 //
 //	"hint/" | target, 16 hexadecimal digits | "/" | key
 func (h *Hint) StoreKey() []byte {
@@ -40,7 +41,7 @@ func (h *Hint) StoreKey() []byte {
 	return append(append(hex.AppendEncode(b, target[:]), '/'), h.Key...)
 }
 
-// StoreValue is the hint's value there.
+// StoreValue returns the encoded hint that is stored under StoreKey.
 //
 //	epoch 8 | counted 1 | flags 1 | stamp 8 | actor 8 | deadline 8 | value (the rest)
 func (h *Hint) StoreValue() []byte {
@@ -52,7 +53,7 @@ func (h *Hint) StoreValue() []byte {
 	return append(appendRecordHead(append(b, counted), h.Record), h.Value...)
 }
 
-// DecodeHint is the reverse of StoreKey and StoreValue. The hint aliases both.
+// DecodeHint decodes the results of StoreKey and StoreValue. The hint aliases both arguments.
 func DecodeHint(key, value []byte) (Hint, error) {
 	target, rest, ok := cutTarget(key, HintPrefix)
 	if !ok || len(rest) == 0 || len(value) < hintHead || value[8] > 1 {
@@ -67,14 +68,14 @@ func DecodeHint(key, value []byte) (Hint, error) {
 	return h, err
 }
 
-// A Mark says that there was no room for hints of a partition: the target has to
-// exchange it with the other owners.
+// A Mark, or dirty mark, records that hints for a partition were dropped for lack of space. The target must repair
+// that partition by anti-entropy.
 type Mark struct {
 	Target    uint64
 	Partition uint32
 }
 
-// StoreKey is the mark's key in the system key space; its value is empty.
+// StoreKey returns the mark's key in the system key space. The stored value is empty.
 //
 //	"mark/" | target, 16 hexadecimal digits | "/" | partition, 5 decimal digits
 func (m Mark) StoreKey() []byte {
@@ -91,7 +92,7 @@ func DecodeMark(key []byte) (Mark, error) {
 	return Mark{target, uint32(p)}, nil
 }
 
-// cutTarget takes prefix and target off a key.
+// cutTarget parses the prefix and target UID at the start of key, and returns the rest of the key.
 func cutTarget(key []byte, prefix string) (target uint64, rest []byte, ok bool) {
 	if len(key) < hintKeyHead || !strings.HasPrefix(string(key[:len(prefix)]), prefix) || key[hintKeyHead-1] != '/' {
 		return 0, nil, false
@@ -100,12 +101,12 @@ func cutTarget(key []byte, prefix string) (target uint64, rest []byte, ok bool) 
 	return target, key[hintKeyHead:], err == nil
 }
 
-// A HintRequest asks a fallback to keep hints of one write.
+// A HintRequest asks a fallback node to store one write as a hint for each of Targets.
 //
 //	count 1, and 128 if they are counted | target 8 … | write request
 type HintRequest struct {
 	Targets []uint64
-	// Counted: the write's level counts them, each in the place of its target.
+	// Counted is set if each hint counts towards the write's consistency level in place of its target.
 	Counted bool
 	Request
 }
@@ -143,11 +144,13 @@ func DecodeHintRequest(b []byte) (HintRequest, error) {
 	return q, err
 }
 
-// A Needs tells an owner of partitions for which there was no room for hints.
+// A Needs is a repair request. It tells an owner which partitions need anti-entropy because their hints were
+// dropped.
 //
 //	to 8 | epoch 8 | stamp 8 | partition 4 …
 type Needs struct {
-	To, Epoch, Stamp uint64 // as in a Request
+	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
+	To, Epoch, Stamp uint64
 	Partitions       []uint32
 }
 

@@ -6,9 +6,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Horizon is what one owner has promised and recorded of one partition. Both are
-// stamps and stand for every dot of that stamp and below. They are durable before
-// they are acted on, and only rise, except that lost data or a new owner resets Recorded.
+// A Horizon holds one owner's closed timestamp (Promised) and tombstone purge horizon (Recorded) for a partition.
+// Each covers all dots at or below it. Both are made durable before they take effect. They only rise, except that
+// data loss or a new owner resets Recorded.
 //
 // The owner accepts no new write at or below Promised. All owners hold every write at
 // or below Recorded, so tombstones there may be purged.
@@ -16,9 +16,9 @@ import (
 // Invariant: Recorded <= Promised.
 type Horizon struct{ Promised, Recorded uint64 }
 
-// Forgotten returns a record that, joined with own, removes the values that a complete
-// owner has purged. there is that owner's record; values of own at or below the horizon
-// survive only if there has them too. It reports false if nothing needs removing.
+// Forgotten returns a record that, merged with own, removes the values whose tombstones a complete owner has
+// purged. The record remote comes from that owner. Values in own at or below the horizon survive only if remote
+// also has them. Forgotten returns false if nothing needs removing.
 func Forgotten(own, remote Record, horizon vclock.Dot) (Record, bool, error) {
 	merged, err := Join(own, remote)
 	if err != nil {
@@ -41,52 +41,54 @@ func Forgotten(own, remote Record, horizon vclock.Dot) (Record, bool, error) {
 	if len(theirs.Siblings) == 0 {
 		return Record{Dot: horizon, Tombstone: true}, true, nil
 	}
-	// All writes behind the horizon are settled, so the history may claim them all.
+	// No new write can appear at or below the horizon, so the history may cover that whole range.
 	theirs.History = theirs.History.Join(vclock.History{Floor: horizon})
 	return FromSet(theirs), true, nil
 }
 
-// Heals reports whether whole complete owners, out of n, together hold every write that
-// a majority W acknowledged. That takes N-W+1 of them.
+// Heals reports whether the given number of complete owners, out of n, together hold every write that a majority W
+// acknowledged. That takes n-W+1 owners.
 func Heals(n, complete int) bool { return complete >= n-n/2 }
 
-// A Source says how a record comes to an owner.
+// A Source describes how a record reached an owner.
 type Source uint8
 
 const (
-	// Fresh: from the coordinator of the write, or as a hint that was not counted.
+	// Fresh means that the record comes from the write's coordinator, or from a hint that did not count towards the
+	// quorum.
 	Fresh Source = iota
-	// WrittenBack: from the coordinator of a read that joined it.
+	// WrittenBack means that the record comes from read repair.
 	WrittenBack
-	// Exchanged: from an owner that held it when it was asked.
+	// Exchanged means that the record comes from another owner, which held it when it was requested.
 	Exchanged
-	// Counted: a hint that counted towards a sloppy write. No horizon passes such a
-	// hint before it is delivered, even if a promise does.
+	// Counted means that the record is a sloppy-quorum hint. The horizon never passes such a hint before it is
+	// delivered, although the closed timestamp may.
 	Counted
 )
 
-// A Judgement is what an owner does with a record.
+// A Judgement is an owner's decision about an incoming record.
 type Judgement uint8
 
 const (
-	// Take it: join it with one's own.
+	// Take means that the owner merges the record with its own.
 	Take Judgement = iota
-	// Refuse it: it came too late.
+	// Refuse means that the owner rejects the record because it arrived too late.
 	Refuse
-	// Reread: it, or a sibling in it, may have been deleted and purged meanwhile. Read
-	// the key's current state from complete owners.
+	// Reread means that the record, or one of its siblings, may since have been deleted and purged. The owner must
+	// read the key's current state from complete owners.
 	Reread
-	// Ignore it: it is dead and behind the local horizon, where absence means the same.
-	// A Fresh record is never ignored.
+	// Ignore means that the record is deleted or expired and lies behind the local horizon, so it is equivalent to
+	// no record. A Fresh record is never ignored.
 	Ignore
 )
 
-// Judge decides about a record whose dots lie between lo and hi. gone says that it is
-// Gone at h.Recorded.
+// Judge decides what to do with an incoming record whose dots lie between lo and hi. The argument gone is the
+// result of Record.Gone(h.Recorded).
 func (h Horizon) Judge(from Source, lo, hi vclock.Dot, gone bool) Judgement {
 	switch {
 	case from == Fresh && hi.Stamp <= h.Promised:
-		return Refuse // deletes too: ignored, they would be acknowledged and stored nowhere
+		// Late deletes are refused too. If they were ignored, they would be acknowledged but stored nowhere.
+		return Refuse
 	case gone && hi.Stamp <= h.Recorded:
 		return Ignore
 	case from == Counted && lo.Stamp > h.Recorded:
@@ -97,25 +99,23 @@ func (h Horizon) Judge(from Source, lo, hi vclock.Dot, gone bool) Judgement {
 	return Reread
 }
 
-// An Ended identifies the causal actors that a round has proven to be retired. Each
-// owner reports its current actor with its promise, so any other actor with a dot at or
-// below the horizon has ended. An owner that recorded the horizon has all of that
-// actor's writes.
+// An Ended identifies the causal actors that a horizon round has proven to be retired. Each owner reports its
+// current actor when it raises its closed timestamp, so any other actor with a dot at or below the horizon has
+// ended. An owner that recorded the horizon has all of that actor's writes.
 type Ended struct {
 	Horizon uint64
 	Current []uint64
 }
 
-// Has reports whether the actor of a dot has ended. The dot is the last one of its actor
-// that this owner knows.
+// Has reports whether d's actor has ended. The dot must be the actor's newest dot known to this owner.
 func (e *Ended) Has(d vclock.Dot) bool {
-	if d.Strong() { // that actor never ends
+	if d.Strong() {
+		// The actor that all strong writes share never ends.
 		return false
 	}
 	return d.Stamp <= e.Horizon && !slices.Contains(e.Current, d.Actor)
 }
 
-// Open reports whether an owner may still take over the counts of ended actors, which
-// it may until its next promise. The next owner to do so will have merged this one's
-// changes.
+// Open reports whether an owner may still fold the counter totals of ended actors into its own. It may until it
+// next raises its closed timestamp. The next owner to fold totals will have merged this owner's changes by then.
 func (e *Ended) Open(h Horizon) bool { return h.Recorded == e.Horizon && h.Promised == e.Horizon }

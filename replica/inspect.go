@@ -8,34 +8,35 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// OpCondition asks which data a member lacks and which hints it keeps. The request is a
-// read request, and the answer a ConditionReply. If the key is "g", the sum of the member's grants follows it.
+// OpCondition asks which data a member lacks and which hints it stores. The request is a read request, and the
+// reply is a ConditionReply. If the key is "g", a checksum of the member's access grants follows the reply.
 const OpCondition Op = 46
 
-// A ConditionReply tells how complete the data of the members is, as far as one of them
-// knows.
+// A ConditionReply reports which data a member lacks and which hints it stores for other members.
 //
 //	reply head | refuses 1 | length 4 | incomplete, a bit each | needed, a bit each | (UID 8 | hints 4 | partitions 4)*
 //
-// Length is that of each of the two sets; it is 0 where both are empty. The dot of the head holds
-// Keys and 1, if they are Counted: older versions refuse anything behind the list.
+// The length is the size of each bitmap, or 0 if both are empty. If Counted is set, the dot in the header holds
+// Keys and 1, because older versions reject extra bytes after the list.
 type ConditionReply struct {
 	Reply
-	// Refuses says that it takes no writes now: its volume is full, or its disk fails or hangs.
+	// Refuses is set if the member currently rejects writes because its volume is full or its disk is failing or
+	// hanging.
 	Refuses bool
-	// Incomplete are the partitions of which the member lost data and does not count as
-	// an owner until it has it back; Needed are those that it has to compare with the other
-	// owners, since it missed writes. A bit each, of the same length, or both nil.
+	// Incomplete is a bitmap of the partitions in which the member has lost data. It does not count as their owner
+	// until it has recovered. Needed is a bitmap of the partitions that need anti-entropy because the member missed
+	// writes. The two have the same length, or are both nil.
 	Incomplete, Needed []byte
-	// Kept is what it keeps for other members.
+	// Kept counts the hints that the member stores for each other member.
 	Kept []Kept
-	// Keys is about how many keys with a value it holds, if Counted. Versions up to 0.3.0 do not tell.
+	// Keys estimates the number of live keys on the member. It is valid only if Counted is set. Versions up to
+	// 0.3.0 do not report it.
 	Keys    int64
 	Counted bool
 }
 
-// Kept is what a member keeps for the one with that UID: hints, and partitions for whose
-// hints there was no room.
+// Kept counts the hints stored for the member with the UID Target, and the partitions whose hints were dropped for
+// lack of space.
 type Kept struct {
 	Target            uint64
 	Hints, Partitions uint32
@@ -62,8 +63,7 @@ func (p *ConditionReply) Append(dst []byte) []byte {
 	return dst
 }
 
-// DecodeConditionReply decodes what Append made, or a reply that is not OK. The sets
-// alias b.
+// DecodeConditionReply decodes a ConditionReply. If the status is not OK, only Reply is set. The bitmaps alias b.
 func DecodeConditionReply(b []byte) (ConditionReply, error) {
 	head, rest, err := CutReply(b)
 	p := ConditionReply{Reply: head}
@@ -95,8 +95,8 @@ func DecodeConditionReply(b []byte) (ConditionReply, error) {
 	return p, nil
 }
 
-// OpExplain is a read request, answered by an ExplainReply: what a member knows about a
-// key, for people.
+// OpExplain asks a member for diagnostics about a key. The request is a read request, and the reply is an
+// ExplainReply.
 const OpExplain Op = 45
 
 // OpReach asks whether the receiver can connect to the sender's advertised address. The
@@ -106,29 +106,31 @@ const OpReach Op = 47
 
 // Answers to OpReach.
 const (
-	Reached   = 1 + iota
-	Unreached // for now
-	Reaching  // it tries: ask again
+	Reached = 1 + iota
+	// Unreached means that the address is currently unreachable.
+	Unreached
+	// Reaching means that the receiver is still connecting, and the sender should ask again.
+	Reaching
 )
 
-// An ExplainReply tells what one member knows about a key, besides its copy.
+// An ExplainReply holds one member's diagnostics for a key. It does not include the record.
 //
 //	reply head | owner 1 | promised 8 | recorded 8 | (UID 8 | flags 1)*
 type ExplainReply struct {
 	Reply
-	// Owner says that the member owns the key; Horizon is its.
+	// Owner is set if the member owns the key. Horizon is then the member's horizon for the key's partition.
 	Owner bool
 	Horizon
-	// Missed are owners of the key, at most MaxOwners, that it keeps something for.
+	// Missed lists up to MaxOwners owners of the key for which the member stores a hint or a dirty mark.
 	Missed []Missed
 }
 
-// A Missed is what a member keeps for an owner that missed writes of a key, or of its
-// partition.
+// A Missed describes an owner that has missed writes to a key or its partition.
 type Missed struct {
-	Owner uint64 // its UID
-	// Hint: a write of the key. Mark: the owner is to exchange the partition, because
-	// there was no room for hints, or is the member itself and has not done so yet.
+	// Owner is the UID of the owner.
+	Owner uint64
+	// Hint is set if a hint for the key is stored. Mark is set if the partition needs anti-entropy: either hints
+	// were dropped, or the owner is the replying member and has a repair pending.
 	Hint, Mark bool
 }
 
@@ -161,7 +163,7 @@ func (p *ExplainReply) Append(dst []byte) []byte {
 	return dst
 }
 
-// DecodeExplainReply decodes what Append made, or a reply that is not OK.
+// DecodeExplainReply decodes an ExplainReply. If the status is not OK, only Reply is set.
 func DecodeExplainReply(b []byte) (ExplainReply, error) {
 	head, rest, err := CutReply(b)
 	p := ExplainReply{Reply: head}
@@ -186,7 +188,7 @@ func DecodeExplainReply(b []byte) (ExplainReply, error) {
 // ignored; the answer is a LoadReply.
 const OpLoad Op = 50
 
-// A LoadReply has a member's counters. Two replies with the same Start give rates.
+// A LoadReply holds a member's load counters. Rates can be computed from two replies with the same Start.
 //
 //	reply head | start 8 | uptime 8 | calls 8 | bytes 8 | CPU 8 | cores 8 | delay 8 | used 8 | free 8
 type LoadReply struct {
@@ -196,27 +198,28 @@ type LoadReply struct {
 
 // Usage is the body of a LoadReply. All numbers are signed.
 type Usage struct {
-	// Start differs between the member's starts, from which Uptime, Calls and Bytes count.
+	// Start changes each time the member restarts. Uptime, Calls and Bytes count from that restart.
 	Start        int64
 	Uptime       time.Duration
 	Calls, Bytes int64
-	// CPU is what its process has used, on all its Cores together. Cores is 0 if that is not known.
-	// Both may be multiplied by the same number, so that Cores is whole, and CPU may wrap around.
+	// CPU is the processor time that the process has used across all Cores. Cores is 0 if it is unknown. Both may
+	// be scaled by the same factor to make Cores an integer, and CPU may wrap around.
 	CPU   time.Duration
 	Cores int64
-	// Delay is how long writes have lately taken in its log.
+	// Delay is the recent latency of writes to the member's write-ahead log.
 	Delay time.Duration
-	// UsedBytes and FreeBytes are of its volume; the latter is −1 if it is not known.
+	// UsedBytes and FreeBytes describe the member's volume. FreeBytes is −1 if it is unknown.
 	UsedBytes, FreeBytes int64
 }
 
 // Append encodes the reply.
 func (p *LoadReply) Append(dst []byte) []byte {
-	dst, _ = binary.Append(p.AppendHead(dst), binary.LittleEndian, p.Usage) // it has a fixed size
+	// Usage has a fixed size, so encoding cannot fail.
+	dst, _ = binary.Append(p.AppendHead(dst), binary.LittleEndian, p.Usage)
 	return dst
 }
 
-// DecodeLoadReply decodes what Append made, or a reply that is not OK.
+// DecodeLoadReply decodes a LoadReply. If the status is not OK, only Reply is set.
 func DecodeLoadReply(b []byte) (LoadReply, error) {
 	head, rest, err := CutReply(b)
 	p := LoadReply{Reply: head}

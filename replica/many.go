@@ -7,10 +7,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Ops of many keys at a time. Numbers are append-only.
+// These ops handle many keys in one message. Their numbers must never change.
 const (
-	// OpReadMany is a ManyRequest without records, answered by a ManyReply with one
-	// for each key.
+	// OpReadMany carries a ManyRequest with keys only. The reply is a ManyReply with one answer per key.
 	OpReadMany Op = 22
 	// OpWriteMany is a ManyRequest with records, answered by a ManyReply when they
 	// are durable.
@@ -19,13 +18,15 @@ const (
 	OpScan Op = 24
 )
 
-// Limits of one message of many keys.
+// These constants limit the size of a multi-key message.
 const (
-	ManyKeys  = 4096
-	ManyBytes = 8 << 20 // of keys and values; one record alone may be larger
+	ManyKeys = 4096
+	// ManyBytes limits the total size of the keys and values. A single record may exceed it.
+	ManyBytes = 8 << 20
 )
 
-const manyHead = 8 + 8 + 8 + 2 // to, epoch, stamp, count
+// manyHead is the encoded size of To, Epoch, Stamp and the record count.
+const manyHead = 8 + 8 + 8 + 2
 
 // A ManyRequest reads or writes several keys of one owner.
 //
@@ -33,7 +34,7 @@ const manyHead = 8 + 8 + 8 + 2 // to, epoch, stamp, count
 //	to 8 | epoch 8 | stamp 8 | count 2 | record* as in a Batch          to write
 type ManyRequest struct {
 	To, Epoch, Stamp uint64
-	// Records have nothing but their keys in a read.
+	// Records holds the records to write. In a read, only their keys are set.
 	Records []KeyRecord
 }
 
@@ -82,7 +83,7 @@ func decodeManyHead(b []byte) (q ManyRequest, n int, rest []byte, err error) {
 // DecodeReadMany decodes a request to read. Keys alias b.
 func DecodeReadMany(b []byte) (ManyRequest, error) { return DecodeReadManyInto(nil, b) }
 
-// DecodeReadManyInto is DecodeReadMany that uses the memory of records if they fit.
+// DecodeReadManyInto is like DecodeReadMany but reuses the records slice if it is large enough.
 func DecodeReadManyInto(records []KeyRecord, b []byte) (ManyRequest, error) {
 	q, n, b, err := decodeManyHead(b)
 	if err != nil || n > len(b)/3 {
@@ -103,7 +104,7 @@ func DecodeReadManyInto(records []KeyRecord, b []byte) (ManyRequest, error) {
 // DecodeWriteMany decodes a request to write. Keys and values alias b.
 func DecodeWriteMany(b []byte) (ManyRequest, error) { return DecodeWriteManyInto(nil, b) }
 
-// DecodeWriteManyInto is DecodeWriteMany that uses the memory of records if they fit.
+// DecodeWriteManyInto is like DecodeWriteMany but reuses the records slice if it is large enough.
 func DecodeWriteManyInto(records []KeyRecord, b []byte) (ManyRequest, error) {
 	q, n, b, err := decodeManyHead(b)
 	if err != nil {
@@ -130,13 +131,13 @@ func decodeKey(b []byte) (key, rest []byte, err error) {
 //
 //	reply head | when that is OK: for each key: status 1 | dot 8+8 | record length 4, 0 for none | record
 type ManyReply struct {
-	// Reply has no record and no dot.
+	// The Record and Dot fields of Reply are unused.
 	Reply
 	Answers []ManyAnswer
 }
 
-// A ManyAnswer is a reply for one key: Dot is set for Superseded, Record for an OK
-// read of a key that is there.
+// A ManyAnswer is the result for one key. Dot is set if the status is Superseded. Record is set if a read found the
+// key.
 type ManyAnswer struct {
 	Status Status
 	Dot    vclock.Dot
@@ -154,7 +155,8 @@ func (p *ManyReply) Append(dst []byte) []byte {
 	return dst
 }
 
-// Append encodes one answer, for an owner that makes its reply key by key. The answers follow Reply.AppendHead.
+// Append encodes one answer, so that an owner can build its reply key by key. The answers must follow the output of
+// Reply.AppendHead.
 func (a *ManyAnswer) Append(dst []byte) []byte {
 	dst = append(dst, byte(a.Status))
 	dst = binary.LittleEndian.AppendUint64(dst, a.Dot.Stamp)
@@ -169,7 +171,7 @@ func (a *ManyAnswer) Append(dst []byte) []byte {
 // DecodeManyReply decodes the reply to a request of n keys. Values alias b.
 func DecodeManyReply(b []byte, n int) (ManyReply, error) { return DecodeManyReplyInto(nil, b, n) }
 
-// DecodeManyReplyInto is DecodeManyReply that uses the memory of answers if they fit.
+// DecodeManyReplyInto is like DecodeManyReply but reuses the answers slice if it is large enough.
 func DecodeManyReplyInto(answers []ManyAnswer, b []byte, n int) (ManyReply, error) {
 	if len(b) < replyHead {
 		return ManyReply{}, ErrMalformed
@@ -208,8 +210,8 @@ func DecodeManyReplyInto(answers []ManyAnswer, b []byte, n int) (ManyReply, erro
 	return p, nil
 }
 
-// A ScanRequest asks an owner for a page of its records in the order of (token,
-// key): those with tokens Lo to Hi, behind the key After, with the prefix.
+// A ScanRequest asks an owner for a page of records in (token, key) order. It selects the keys that have tokens
+// from Lo to Hi, come after the key After, and start with Prefix.
 //
 //	to 8 | epoch 8 | stamp 8 | lo 8 | hi 8 | after length 2 | after | prefix (the rest)
 type ScanRequest struct {
@@ -241,8 +243,7 @@ func DecodeScan(b []byte) (ScanRequest, error) {
 	return q, nil
 }
 
-// A ScanReply is a page. More says that there may be more records behind Last, the
-// last key that was looked at.
+// A ScanReply is one page of a scan. More is set if there may be more records after Last, the last key examined.
 //
 //	reply head | when that is OK: more 1 | last length 2 | last | count 2 | record* as in a Batch
 type ScanReply struct {
@@ -272,7 +273,7 @@ func (p *ScanReply) Append(dst []byte) []byte {
 // DecodeScanReply decodes a page. Its slices alias b.
 func DecodeScanReply(b []byte) (ScanReply, error) { return DecodeScanReplyInto(nil, b) }
 
-// DecodeScanReplyInto is DecodeScanReply that uses the memory of records if they fit.
+// DecodeScanReplyInto is like DecodeScanReply but reuses the records slice if it is large enough.
 func DecodeScanReplyInto(records []KeyRecord, b []byte) (ScanReply, error) {
 	if len(b) < replyHead {
 		return ScanReply{}, ErrMalformed

@@ -7,10 +7,11 @@ import (
 )
 
 const (
-	// OpPull asks an old owner for a page of a moving partition: a Pull, answered by a Pulled.
+	// OpPull asks an old owner for one page of a partition that is being rebalanced. The request is a Pull, and the
+	// reply is a Pulled.
 	OpPull Op = 48
-	// OpReport asks a member how far it is with a change. The request is a read request whose
-	// key is ignored; the answer is a Report.
+	// OpReport asks a member for its rebalancing progress. The request is a read request whose key is ignored, and
+	// the reply is a Report.
 	OpReport Op = 49
 )
 
@@ -18,27 +19,29 @@ const (
 //
 //	to 8 | epoch 8 | stamp 8 | lo 8 | hi 8 | above 8 | promise 8 | bytes 8 | largest 8 | (token 8 | sum 8)*
 type Pull struct {
-	To, Epoch, Stamp uint64 // as in a Request
+	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
+	To, Epoch, Stamp uint64
 	Lo, Hi           uint64
 	// Above is a horizon; records at or below it are left out.
 	Above uint64
-	// Promise is what the owner must promise first, since the asker lost data; or 0.
+	// Promise, if not 0, is a closed timestamp that the owner must adopt first, because the requester has lost
+	// data.
 	Promise uint64
-	// Bytes is the size of the page that is wanted.
+	// Bytes is the requested page size.
 	Bytes uint64
-	// Largest bounds a record that is larger than Bytes, and so has a page of its own. If the first
-	// is above it, the answer is Overloaded. 0 is no bound.
+	// Largest limits the size of a record that exceeds Bytes and so gets a page of its own. If the first record
+	// exceeds Largest, the reply is Overloaded. Zero means no limit.
 	Largest uint64
-	// Have lists, by ascending tokens, records to leave out. See AppendHave.
+	// Have lists the records that the requester already has, in token order. See AppendHave.
 	Have []byte
-	// Blocks says that the page may have some. It travels as a last entry of Have that names no
-	// record, which older versions pass over.
+	// Blocks allows the reply to contain raw table blocks. It is encoded as a final entry of Have that matches no
+	// record, so older versions ignore it.
 	Blocks bool
 }
 
 const (
 	pullHead, haveSize = 9 * 8, 16
-	// blocksToken and blocksFormat are the entry that asks for blocks.
+	// blocksToken and blocksFormat form the special entry of Pull.Have that encodes Pull.Blocks.
 	blocksToken, blocksFormat = math.MaxUint64, 1
 )
 
@@ -69,8 +72,8 @@ func AppendHave(dst []byte, token uint64, r *KeyRecord) []byte {
 	return appendUint64s(dst, token, r.fingerprint())
 }
 
-// Has reports whether the asker has a record. Tokens must ascend from call to call, since what
-// lies before them is taken off Have.
+// Has reports whether the requester already has r. Successive calls must have ascending tokens, because Has drops
+// the earlier entries of Have.
 func (q *Pull) Has(token uint64, r *KeyRecord) bool {
 	for len(q.Have) > 0 && uint64At(q.Have, 0) < token {
 		q.Have = q.Have[haveSize:]
@@ -83,7 +86,8 @@ func (q *Pull) Has(token uint64, r *KeyRecord) bool {
 	return false
 }
 
-// fingerprint tells the records of one token apart. A plain one is named by its dot, and actors are random.
+// fingerprint distinguishes records with the same token. For a plain record the dot is enough, because it
+// identifies the write and actor IDs are random.
 func (r *KeyRecord) fingerprint() uint64 {
 	if r.Causal {
 		d := r.Digest()
@@ -92,7 +96,7 @@ func (r *KeyRecord) fingerprint() uint64 {
 	return r.Dot.Stamp + r.Dot.Actor
 }
 
-// A Pulled is one page.
+// A Pulled is the reply to a Pull. It holds one page of records.
 //
 //	reply head | end 8 | promised 8 | recorded 8 | pause 8, nanoseconds | count 8 | record*, as in a Batch
 //	| [length 8 | blocks]
@@ -100,17 +104,17 @@ type Pulled struct {
 	Reply
 	// End is the last token that the page covers.
 	End uint64
-	// Horizon is the owner's.
+	// Horizon is the sending owner's horizon for the partition.
 	Horizon Horizon
-	// Pause is how long the asker should wait, for the sake of the owner's clients.
+	// Pause is how long the requester should wait before the next page, to leave capacity for the owner's clients.
 	Pause   time.Duration
 	Records []KeyRecord
-	// Blocks, if the Pull allowed some, are the encoding of an lsm.Blocks without a dot above the horizon.
-	// The owner's content is their join with the records.
+	// Blocks is an encoded lsm.Blocks, sent only if the Pull allowed it. It contains no dot above the horizon. The
+	// owner's data is the merge of Blocks and Records.
 	Blocks []byte
 }
 
-// AppendHead encodes all but the records, of which count follow.
+// AppendHead encodes the header of the page. The caller must append count records after it.
 func (p *Pulled) AppendHead(dst []byte, count int) []byte {
 	return appendUint64s(p.Reply.AppendHead(dst), p.End, p.Horizon.Promised, p.Horizon.Recorded, uint64(p.Pause), uint64(count))
 }
@@ -118,7 +122,7 @@ func (p *Pulled) AppendHead(dst []byte, count int) []byte {
 // AppendPulled encodes one record of a Pulled.
 func AppendPulled(dst []byte, r *KeyRecord) []byte { return appendKeyRecord(dst, r) }
 
-// AppendBlocksHead encodes what stands between the records and Blocks, which is not empty.
+// AppendBlocksHead encodes the length prefix of Blocks, which follows the records. Blocks must not be empty.
 func (p *Pulled) AppendBlocksHead(dst []byte) []byte {
 	return appendUint64s(dst, uint64(len(p.Blocks)))
 }
@@ -126,7 +130,7 @@ func (p *Pulled) AppendBlocksHead(dst []byte) []byte {
 // DecodePulled decodes a page. Keys and values alias b.
 func DecodePulled(b []byte) (Pulled, error) { return DecodePulledInto(nil, b) }
 
-// DecodePulledInto is DecodePulled that uses the memory of records if they fit.
+// DecodePulledInto is like DecodePulled but reuses the records slice if it is large enough.
 func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 	head, b, err := CutReply(b)
 	if err != nil || len(b) < 5*8 || uint64At(b, 4) > uint64(len(b)) {
@@ -144,7 +148,7 @@ func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 	return p, nil
 }
 
-// A Report is a member's word on its part in a change, in the epoch that its head names.
+// A Report describes a member's rebalancing progress in the epoch given by Reply.Epoch.
 //
 //	reply head | flags 8 | pulls 8 | pending 8 | lacking 8 | records 8 | bytes 8 | rate 8 | left 8 | move 8
 //	| (length 4 | bytes) of unfit, stuck and incomplete [| length 4 | instance]
@@ -156,19 +160,20 @@ type Report struct {
 	Keeps, Serving bool
 	Lacking        uint64
 	Unfit          string
-	// Move names the move that the following is about: the present one, or else its last.
+	// Move identifies the move that the following fields describe: the current move, or else the member's last.
 	Move uint64
-	// Of the Pulls, the partitions that it must copy, Pending are not done.
+	// Pulls is the number of partitions that the member must stream, and Pending is the number not yet finished.
 	Pulls, Pending uint64
-	// It has got Records in so many Bytes since its start, at Rate bytes a second.
+	// Records and Bytes count what the member has received since it started. Rate is in bytes per second.
 	Records, Bytes, Rate uint64
-	// Left is how long it expects the rest to take, or 0.
+	// Left is the estimated remaining time, or 0.
 	Left time.Duration
-	// Stuck is why its last pull failed, or "".
+	// Stuck is the error of the member's last streaming request, or "".
 	Stuck string
-	// Incomplete has a bit for each partition of which it lost data.
+	// Incomplete is a bitmap of the partitions in which the member has lost data.
 	Incomplete []byte
-	// Instance is JSON about its process, by which roles are chosen. Versions up to 0.3.0 tell none.
+	// Instance is a JSON description of the member's process, used to choose owners and standbys. Versions up to
+	// 0.3.0 omit it.
 	Instance string
 }
 
@@ -224,14 +229,14 @@ func appendUint64s(dst []byte, words ...uint64) []byte {
 	return dst
 }
 
-// uint64At is the i-th number of 8 bytes in b.
+// uint64At returns the i-th little-endian uint64 in b.
 func uint64At(b []byte, i int) uint64 { return binary.LittleEndian.Uint64(b[8*i:]) }
 
-// OpSizes asks how many bytes a move of some partitions would send. The request is a read request
-// whose key is the set of those partitions, a bit each; the answer is a SizesReply.
+// OpSizes asks how many bytes it would take to stream some partitions. The request is a read request whose key is a
+// bitmap of those partitions. The reply is a SizesReply.
 const OpSizes Op = 60
 
-// A SizesReply tells the sizes of the partitions that the member has measured.
+// A SizesReply holds the sizes of the partitions that the member has measured.
 //
 //	reply head | (partition 8 | bytes 8)*
 type SizesReply struct {
@@ -239,7 +244,7 @@ type SizesReply struct {
 	Sizes []Size
 }
 
-// A Size is what the records of a partition take in the answers to pulls.
+// A Size is the number of bytes needed to stream one partition.
 type Size struct{ Partition, Bytes uint64 }
 
 // Append encodes the reply.
@@ -251,7 +256,7 @@ func (p *SizesReply) Append(dst []byte) []byte {
 	return dst
 }
 
-// DecodeSizesReply decodes what Append made, or a reply that is not OK.
+// DecodeSizesReply decodes a SizesReply. If the status is not OK, only Reply is set.
 func DecodeSizesReply(b []byte) (SizesReply, error) {
 	head, rest, err := CutReply(b)
 	p := SizesReply{Reply: head}

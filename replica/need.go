@@ -7,7 +7,7 @@ type Need struct {
 	Groups []Group
 }
 
-// A Group is a set of owners, a bit each, of which Count must answer.
+// A Group requires Count answers from the owners in the bit set Of.
 type Group struct {
 	Of    uint64
 	Count int
@@ -16,7 +16,7 @@ type Group struct {
 // None reports whether no answer is needed.
 func (n Need) None() bool { return n.Count == 0 && len(n.Groups) == 0 }
 
-// Total is the least number of answers that can be enough, if no groups overlap.
+// Total returns the minimum number of answers that can meet the quorum, assuming that no groups overlap.
 func (n Need) Total() int {
 	sum := 0
 	for _, g := range n.Groups {
@@ -25,7 +25,7 @@ func (n Need) Total() int {
 	return max(sum, n.Count)
 }
 
-// Prefix is how many owners are enough if they are asked in order, at most all of them.
+// Prefix returns how many owners must be asked, in order, to meet the quorum. The result is at most owners.
 func (n Need) Prefix(owners int) int {
 	first := n.Count
 	for first < owners && !n.Met(1<<first-1) {
@@ -34,8 +34,8 @@ func (n Need) Prefix(owners int) int {
 	return first
 }
 
-// Rest is what is still needed after the answers of have, of the owners in others. These are
-// numbered anew, from 0.
+// Rest returns the quorum that the owners in the bit set others must still meet after the answers in the bit set
+// have. In the result, the owners in others are renumbered from 0.
 func (n Need) Rest(have, others uint64) Need {
 	rest := Need{Count: max(n.Count-countOwners(have), 0)}
 	for _, g := range n.Groups {
@@ -52,12 +52,12 @@ func (n Need) Rest(have, others uint64) Need {
 	return rest
 }
 
-// Possible reports whether owners without those in failed can meet the need.
+// Possible reports whether the quorum can still be met without the owners in the bit set failed.
 func (n Need) Possible(failed uint64, owners int) bool {
 	return n.Met((1<<owners - 1) &^ failed)
 }
 
-// Met reports whether the answers of set are enough.
+// Met reports whether answers from the owners in the bit set meet the quorum.
 func (n Need) Met(set uint64) bool {
 	if countOwners(set) < n.Count {
 		return false
@@ -70,5 +70,5 @@ func (n Need) Met(set uint64) bool {
 	return true
 }
 
-// Majority is the least number of n nodes such that any two such groups intersect.
+// Majority returns the smallest size for which any two subsets of n nodes intersect.
 func Majority(n int) int { return n/2 + 1 }

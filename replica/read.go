@@ -9,47 +9,51 @@ import (
 
 func countOwners(set uint64) int { return bits.OnesCount64(set) }
 
-// readProgress is the part of a Read that says how much of the rest is in use.
+// readProgress is the part of a Read that Reset must clear. Its bit sets determine which entries of the Read's
+// arrays are valid.
 type readProgress struct {
 	need             Need
 	owners           int
 	answered, failed uint64
 	holders, damaged uint64
-	absent           uint64 // answered that they hold nothing
-	merged           Record
-	digests          uint64 // owners in answered that gave a digest; not in holders
+	// absent is the set of owners that answered that they have no record.
+	absent uint64
+	merged Record
+	// digests is the set of owners that answered with a digest. They are not in holders until Settle is called.
+	digests uint64
 }
 
-// A Read is the quorum state of one read: a pure value that is told each
-// owner's answer once and keeps their join.
+// A Read is the quorum state of one read. The caller passes it each owner's answer once, and it merges the answers.
+// It does no I/O.
 //
-// Invariant: holders are the owners whose answer is the Same as joined; every
-// other owner in answered holds less.
+// Invariant: holders is the set of owners whose answer is the Same as the merged record. Every other owner that
+// answered counts as stale.
 type Read struct {
 	readProgress
-	horizons [MaxOwners]uint64 // horizons of the absent
+	// horizons holds the horizon reported by each owner that has no record.
+	horizons [MaxOwners]uint64
 	digested [MaxDigests]struct {
 		owner int
 		Record
 	}
 }
 
-// MaxDigests bounds the digests of one read: a further one is a failure.
+// MaxDigests limits the digest answers in one read. A further digest counts as a failure of that owner.
 const MaxDigests = 16
 
-// NewRead returns the state of a read that needs the answers need of owners
-// replicas. There are at most MaxOwners, and enough for the need, which is not none.
+// NewRead returns the state of a read from the given number of owners. That number must be at most MaxOwners and
+// enough to meet need, and need must require at least one answer.
 func NewRead(need Need, owners int) Read {
 	return Read{readProgress: readProgress{need: need, owners: owners}}
 }
 
-// Reset makes r a new read, at less cost than NewRead.
+// Reset reinitializes r for a new read. It is cheaper than NewRead.
 func (r *Read) Reset(need Need, owners int) {
 	r.readProgress = readProgress{need: need, owners: owners}
 }
 
-// Answer notes what owner i holds. The record's Value is kept by reference. An
-// answer that cannot be joined (damaged bytes) is a failure of that owner.
+// Answer records the reply of owner i. It retains rec.Value. A corrupt record that cannot be merged counts as a
+// failure of that owner.
 func (r *Read) Answer(i int, rec Record) {
 	bit := uint64(1) << i
 	if (r.answered|r.failed)&bit != 0 {
@@ -87,8 +91,8 @@ func (r *Read) Answer(i int, rec Record) {
 	}
 }
 
-// mergeAnswer is the join of an answer with those before it. Owners mostly agree, or one is behind
-// the other, and then nothing is copied.
+// mergeAnswer returns the merge of rec and the earlier answers. It avoids a copy in the common cases, where the
+// owners agree or one is simply stale.
 func (r *Read) mergeAnswer(rec Record) (Record, error) {
 	if !rec.Causal || !r.merged.Causal {
 		return Join(r.merged, rec)
@@ -103,8 +107,8 @@ func (r *Read) mergeAnswer(rec Record) (Record, error) {
 	return Join(r.merged, rec)
 }
 
-// Absent notes that owner i holds nothing, and the horizon that it has recorded:
-// behind that, absent is as good as what says "nothing". See Record.Gone.
+// Absent records that owner i has no record and has the given horizon. Behind that horizon, a missing record is
+// equivalent to a tombstone or an expired value. See Record.Gone.
 func (r *Read) Absent(i int, recorded uint64) {
 	r.Answer(i, Record{})
 	if r.answered>>i&1 == 1 {
@@ -113,7 +117,7 @@ func (r *Read) Absent(i int, recorded uint64) {
 	}
 }
 
-// Horizon is the highest horizon of the owners that hold nothing, 0 when none does.
+// Horizon returns the highest horizon among the owners that have no record, or 0 if there are no such owners.
 func (r *Read) Horizon() (top uint64) {
 	for i := range r.owners {
 		if r.absent>>i&1 == 1 {
@@ -123,15 +127,15 @@ func (r *Read) Horizon() (top uint64) {
 	return top
 }
 
-// Disputed reports whether the join has a value that an owner lacks although it lies behind that
-// owner's horizon. Unless that owner has lost it, the value was deleted and the delete purged: the
-// answer with the value is older than that, or comes from an older copy of a directory.
+// Disputed reports whether the merged record has a value that an owner lacks even though it lies behind that
+// owner's horizon. Unless that owner has lost data, the value was deleted and its tombstone purged. The answer with
+// the value then predates the delete, or comes from a stale data directory.
 func (r *Read) Disputed() bool {
 	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueBehind(r.Horizon())
 }
 
-// SpansRound reports whether the owners hold nothing, and have said so under different horizons. A
-// delete may then have been purged between their answers, so that they were never true at one time.
+// SpansRound reports whether all answers were "no record" but had different horizons. A tombstone may then have
+// been purged between the answers, so they may never have been true at the same time.
 func (r *Read) SpansRound() bool {
 	if r.merged.Found() {
 		return false
@@ -145,7 +149,7 @@ func (r *Read) SpansRound() bool {
 	return false
 }
 
-// upToDateOwners are the owners that hold the joined record, or have had it and forgotten it.
+// upToDateOwners returns the set of owners that hold the merged record or have already purged it.
 func (r *Read) upToDateOwners() uint64 {
 	all := r.holders
 	if r.absent&^all == 0 || !r.merged.Found() {
@@ -166,19 +170,18 @@ func (r *Read) Fail(i int) {
 	}
 }
 
-// Damaged notes that owner i found its copy damaged: that is neither a value
-// nor "absent" and counts for no quorum (I8).
+// Damaged records that owner i found its copy corrupt. Such an answer is neither a value nor "absent", and does not
+// count towards the quorum (I8).
 func (r *Read) Damaged(i int) {
 	r.Fail(i)
 	r.damaged |= 1 << i & r.failed
 }
 
-// Possible reports whether the owners that have not failed are enough.
+// Possible reports whether the owners that have not failed can still meet the quorum.
 func (r *Read) Possible() bool { return r.need.Possible(r.failed, r.owners) }
 
-// Verdict says what the answers so far amount to: Pending, Done or Impossible. As long
-// as every owner that spoke found its copy damaged the others are waited for: whether
-// any has a good one is part of the answer.
+// Verdict returns the outcome so far: Pending, Done or Impossible. While every reply has reported corruption, the
+// read stays Pending until all owners have replied, because the caller needs to know whether an intact copy exists.
 func (r *Read) Verdict() Verdict {
 	switch {
 	case r.need.Met(r.answered):
@@ -191,10 +194,9 @@ func (r *Read) Verdict() Verdict {
 	return Pending
 }
 
-// Settle compares the digests with the join of the full answers. It reports false
-// when some owner may hold what the join lacks: then the read must be made again
-// without digests. Until it is called, owners that gave a digest count as holding
-// less. A plain digest below a plain join is just a stale owner.
+// Settle compares the digests with the merge of the full answers. It returns false if some owner may have data that
+// the merge lacks, in which case the read must be repeated without digests. Until Settle is called, owners that
+// sent a digest count as stale. If both records are plain, an older digest only means that its owner is stale.
 func (r *Read) Settle() bool {
 	if r.digests == 0 {
 		return true
@@ -217,28 +219,29 @@ func (r *Read) Settle() bool {
 	return true
 }
 
-// isFullValueDigestOf reports whether r is what AsDigest makes of the causal record s, as owners up to version 0.5.0 answer.
+// isFullValueDigestOf reports whether r equals s.AsDigest() for a causal record s. Owners up to version 0.5.0 send
+// this kind of digest.
 func (r Record) isFullValueDigestOf(s Record) bool {
 	return s.Causal && r.Dot == s.Dot && r.Same(s.AsDigest())
 }
 
-// Joined is the join of all full answers.
+// Joined returns the merge of all answers that were not digests.
 func (r *Read) Joined() Record { return r.merged }
 
-// Answered is the number of owners that answered.
+// Answered returns the number of owners that answered.
 func (r *Read) Answered() int { return countOwners(r.answered) }
 
-// Holders is the number of owners known to hold the joined record.
+// Holders returns the number of owners known to hold the merged record.
 func (r *Read) Holders() int { return countOwners(r.upToDateOwners()) }
 
-// HolderSet has a bit for each owner that Holds the joined record.
+// HolderSet returns the bit set of owners known to hold the merged record.
 func (r *Read) HolderSet() uint64 { return r.upToDateOwners() }
 
-// Holds reports whether owner i is known to hold the joined record.
+// Holds reports whether owner i is known to hold the merged record.
 func (r *Read) Holds(i int) bool { return r.upToDateOwners()>>i&1 == 1 }
 
-// AllDamaged reports whether every owner found its copy damaged.
+// AllDamaged reports whether every owner found its copy corrupt.
 func (r *Read) AllDamaged() bool { return countOwners(r.damaged) == r.owners }
 
-// Agreed reports whether every owner that answered holds the same.
+// Agreed reports whether all owners that answered hold the same record.
 func (r *Read) Agreed() bool { return r.upToDateOwners() == r.answered }

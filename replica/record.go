@@ -9,29 +9,27 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Record is what one replica holds of one key, without the key. The zero
-// Record is a key never written.
+// A Record is one replica's data for a key, without the key itself. The zero Record represents a key that was never
+// written.
 type Record struct {
-	// Dot is the write event of a plain record; for a causal one, the highest
-	// dot of its history.
+	// Dot identifies the write of a plain record. For a causal record it is the highest dot in the history.
 	Dot vclock.Dot
-	// Causal says that Value is an encoded vclock.Set.
+	// Causal is set if Value is an encoded vclock.Set.
 	Causal    bool
 	Tombstone bool
-	// Deadline is when the value expires, in Unix milliseconds; 0 is never. It is
-	// negative if the value has been stripped: see vclock.Expiry.
+	// Deadline is when the value expires, in Unix milliseconds, or 0 for no expiry. It is negative if the value has
+	// expired and its bytes were stripped. See vclock.Expiry.
 	Deadline int64
 	Value    []byte
-	// Digest says that the value was left out: Value is a hash of what a
-	// causal record holds, and empty for a plain one, whose dot says it all. Only an
-	// answer to a read that asked for it is a digest.
+	// Digest is set if the value was omitted, which happens only in the reply to a digest read. Value is then a
+	// hash for a causal record. It is empty for a plain record, whose dot identifies the value.
 	Digest bool
 }
 
-// DigestBytes is the size of the value that a causal record's digest has.
+// DigestBytes is the size of the hash in a causal record's digest.
 const DigestBytes = 16
 
-// AsDigest gives the record's digest. The result does not share memory with r.
+// AsDigest returns the record's digest. The result does not share memory with r.
 func (r Record) AsDigest() Record {
 	d := Record{Dot: r.Dot, Causal: r.Causal, Tombstone: r.Tombstone, Deadline: r.Deadline, Digest: true}
 	if r.Causal {
@@ -41,12 +39,14 @@ func (r Record) AsDigest() Record {
 	return d
 }
 
-// AsSkeletonDigest is AsDigest at a cost that does not grow with the values: see vclock.AppendSkeleton. A Read
-// takes either kind. One of a version up to 0.5.0 takes this kind for the digest of another record.
+// AsSkeletonDigest is like AsDigest but does not hash the sibling values, so its cost is independent of their size.
+// See vclock.AppendSkeleton. A Read accepts both kinds of digest, but versions up to 0.5.0 treat this kind as a
+// mismatch.
 func (r Record) AsSkeletonDigest() Record {
 	d := Record{Dot: r.Dot, Causal: r.Causal, Tombstone: r.Tombstone, Deadline: r.Deadline, Digest: true}
 	if r.Causal {
-		var buf [128]byte // The first byte stays zero, as that of no encoded set is.
+		// The hashed bytes start with a zero. No encoded set does, so the two kinds of digest cannot collide.
+		var buf [128]byte
 		sum := sha256.Sum256(vclock.AppendSkeleton(buf[:1], r.Value))
 		d.Value = bytes.Clone(sum[:DigestBytes])
 	}
@@ -56,7 +56,7 @@ func (r Record) AsSkeletonDigest() Record {
 // Found reports whether the replica holds anything, a tombstone included.
 func (r Record) Found() bool { return !r.Dot.IsZero() }
 
-// Deleted reports whether the record holds nothing but deletes.
+// Deleted reports whether the record contains only tombstones.
 func (r Record) Deleted() bool {
 	if !r.Causal {
 		return r.Tombstone
@@ -65,9 +65,9 @@ func (r Record) Deleted() bool {
 	return err == nil && !slices.ContainsFunc(s.Siblings, func(b vclock.Sibling) bool { return !b.Tombstone })
 }
 
-// Gone reports whether the record says "nothing" at a horizon and lies behind it, so
-// that it may have been forgotten: all that it holds are deletes, and values whose
-// deadline the horizon has passed. The engine forgets by the same rule.
+// Gone reports whether the record may be purged at the given horizon. That requires that it lies at or below the
+// horizon, and contains only tombstones and values that expired before the horizon. The storage engine purges by
+// the same rule.
 func (r Record) Gone(horizon uint64) bool {
 	if horizon == 0 || r.Dot.Stamp > horizon {
 		return false
@@ -81,14 +81,14 @@ func (r Record) Gone(horizon uint64) bool {
 	})
 }
 
-// expiredBeforeHorizon reports whether a horizon has passed a deadline.
+// expiredBeforeHorizon reports whether a value with the given deadline expired before the horizon's time.
 func expiredBeforeHorizon(deadline int64, horizon uint64) bool {
 	at := vclock.Expiry(deadline)
 	return at > 0 && at < vclock.StampTime(horizon).UnixMilli()
 }
 
-// hasLiveValueBehind reports whether the record has a value that lies behind a horizon and is not Gone
-// there. An owner with that horizon holds the value too, unless it has been deleted.
+// hasLiveValueBehind reports whether the record has a value that was written at or below the horizon and had not
+// expired by then. An owner with that horizon must also hold the value, unless it has been deleted.
 func (r Record) hasLiveValueBehind(horizon uint64) bool {
 	if !r.Causal {
 		return r.Found() && r.Dot.Stamp <= horizon && !r.Gone(horizon)
@@ -105,8 +105,8 @@ func (r Record) Expired(nowMillis int64) bool {
 	return r.Deadline != 0 && r.Deadline <= nowMillis
 }
 
-// Same reports whether two replicas hold the same: a dot names one write only
-// (I6), so plain records are compared by dot alone.
+// Same reports whether two records have the same content. A dot identifies exactly one write (I6), so plain records
+// are compared by dot alone.
 func (r Record) Same(s Record) bool {
 	if r.Causal || s.Causal {
 		return r.Causal == s.Causal && bytes.Equal(r.Value, s.Value)
@@ -114,7 +114,7 @@ func (r Record) Same(s Record) bool {
 	return r.Dot == s.Dot
 }
 
-// isStrippedCopyOf reports whether r is a stripped copy of the plain write that s holds whole.
+// isStrippedCopyOf reports whether r and s are the same plain write, and only r has had its expired value removed.
 func (r Record) isStrippedCopyOf(s Record) bool {
 	return r.Deadline < 0 && s.Deadline > 0 && r.Dot == s.Dot
 }
@@ -144,7 +144,7 @@ func Join(a, b Record) (Record, error) {
 	return FromSet(vclock.Join(x, y)), nil
 }
 
-// Set gives the record's causal form. The zero Record is the zero Set.
+// Set returns the record as a set of siblings. The zero Record yields the zero Set.
 func (r Record) Set() (vclock.Set, error) {
 	if r.Causal {
 		s, err := vclock.DecodeSet(r.Value)
@@ -159,8 +159,8 @@ func (r Record) Set() (vclock.Set, error) {
 	return vclock.Plain(vclock.Sibling{Dot: r.Dot, Tombstone: r.Tombstone, Deadline: r.Deadline, Value: r.Value}), nil
 }
 
-// FromSet gives the record of a set: a plain one where the set has no more to
-// say, so that equal sets are equal records.
+// FromSet converts a set of siblings to a record. It uses the plain form whenever possible, so that equal sets
+// yield equal records.
 func FromSet(s vclock.Set) Record {
 	if s.IsPlain() {
 		v := s.Siblings[0]

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Pace of exchanges.
+// These constants pace anti-entropy exchanges.
 const (
 	// exchangeInterval is the time between two exchanges of one node, whatever the
 	// number of its peers.
@@ -17,69 +17,75 @@ const (
 	// first after a start is drawn from the whole interval. The average rate then holds
 	// even if the node restarts often.
 	verifyInterval = 24 * time.Hour
-	// recordsPerSecond bounds what exchanges read, on average, unless they are in a Hurry.
+	// recordsPerSecond limits the average read rate of exchanges, except after a call of Hurry.
 	recordsPerSecond = 50_000
 	// exchangeRetryDelay is the wait after a failure with one peer.
 	exchangeRetryDelay = 10 * time.Second
-	// repairRetryDelay is the wait before partitions in need are retried with one peer. It
-	// leaves time for routine exchanges, which a failing need must not starve.
+	// repairRetryDelay is the delay before a failed repair is retried with the same peer. It keeps a failing repair
+	// from starving routine exchanges.
 	repairRetryDelay = 20 * time.Second
-	// maxConsecutiveRepairs limits consecutive turns for partitions in need, since new needs may
-	// keep arriving.
+	// maxConsecutiveRepairs limits how many turns in a row go to repair requests, because new requests may keep
+	// arriving.
 	maxConsecutiveRepairs = 4
-	// maxDeferrals is how often in a row a routine exchange with one peer is put off.
+	// maxDeferrals is how many times in a row a routine exchange with one peer may be deferred.
 	maxDeferrals = 12
 )
 
-// An ExchangeWork is the next piece for one peer: from token From on, as far as one
-// comparison reaches.
+// An ExchangeWork describes the next anti-entropy exchange with a peer. It starts at token From and extends as far
+// as one comparison can.
 type ExchangeWork struct {
 	Peer uint64
-	// Routine takes all partitions that both own; else Partitions are in need.
-	Routine    bool
-	From       uint64
-	Partitions []uint32 // ascending
+	// Routine is set if all shared partitions are compared. Otherwise only Partitions are.
+	Routine bool
+	From    uint64
+	// Partitions lists the partitions that need repair, in ascending order.
+	Partitions []uint32
 	// Whole also compares data behind the horizon, to verify it. Missed writes do not
 	// need this: an owner merges with all others before it records a horizon.
 	Whole bool
 }
 
-// A Rota schedules anti-entropy: it picks the next peer and what to compare. Partitions
-// in need, which are known to have missed writes, get most turns. The other turns
-// compare data above the horizon with the least recently visited peer. It reads no
-// clock and holds no data.
+// A Rota schedules anti-entropy: it picks the next peer and what to compare. Most turns go to partitions that need
+// repair because they are known to have missed writes. The other turns compare data above the horizon with the
+// least recently visited peer. A Rota reads no clock and holds no data.
 //
-// Partitions in need are compared in ascending passes, called walks. A need that
-// arrives during a walk waits for the next, so every walk finishes.
+// Partitions that need repair are compared in ascending passes, called walks. A repair request that arrives during
+// a walk waits for the next walk, so every walk finishes.
 //
 // Deprecated: Nodes do not use it. It stays for programs that were written against earlier versions.
 type Rota struct {
 	rng                *rand.Rand
-	nextExchangeAt     time.Time // the next exchange is not before
-	consecutiveRepairs int       // turns in a row that partitions in need took
-	urgentWalks        int       // walks that follow each other without a pause: see Hurry
-	peers              map[uint64]*rotaPeer
+	nextExchangeAt     time.Time
+	consecutiveRepairs int
+	// urgentWalks is the number of remaining walks that run without pauses. See Hurry.
+	urgentWalks int
+	peers       map[uint64]*rotaPeer
 }
 
 type rotaPeer struct {
 	uid           uint64
-	lastRoutineAt time.Time // the last routine exchange
-	nextVerifyAt  time.Time // when everything is due
-	retryAt       time.Time // not before, after a failure
-	lastAttemptAt time.Time // the last exchange of any kind
-	resumeToken   uint64    // where a routine exchange that was cut goes on
-	repairRetryAt time.Time // partitions in need are not compared before
-	deferrals     int       // turns in a row that a routine exchange was put off
-	// needs are the partitions to be compared in the next walk, true if whole, and walk
-	// those of this one that are left, ascending, from token walked on.
+	lastRoutineAt time.Time
+	// nextVerifyAt is when the next full comparison is due.
+	nextVerifyAt time.Time
+	// retryAt is the earliest time for another exchange after a failure.
+	retryAt       time.Time
+	lastAttemptAt time.Time
+	// resumeToken is where an unfinished routine exchange continues.
+	resumeToken uint64
+	// repairRetryAt is the earliest time for another repair after a failed repair.
+	repairRetryAt time.Time
+	// deferrals counts how many times in a row the routine exchange was deferred.
+	deferrals int
+	// needs holds the partitions for the next walk, mapped to true if they need a full comparison. walk holds the
+	// remaining partitions of the current walk in ascending order, and walked is the token at which it continues.
 	needs  map[uint32]bool
 	walk   []uint32
 	whole  bool
 	walked uint64
 }
 
-// NewRota returns the rota of a node that starts now. draw must be seeded differently
-// at each start.
+// NewRota returns the schedule for a node that starts now. The generator rng must be seeded differently at each
+// start.
 //
 // Deprecated: See [Rota].
 func NewRota(now time.Time, rng *rand.Rand) *Rota {
@@ -95,7 +101,7 @@ func (r *Rota) peer(uid uint64) *rotaPeer {
 	return p
 }
 
-// Need has a partition compared with each of these peers, its other owners.
+// Need schedules a repair of the partition with each of the given peers, which are its other owners.
 func (r *Rota) Need(partition uint32, peers []uint64) {
 	for _, uid := range peers {
 		if p := r.peer(uid); !p.needs[partition] {
@@ -104,8 +110,8 @@ func (r *Rota) Need(partition uint32, peers []uint64) {
 	}
 }
 
-// Keep forgets the peers that own nothing with this node any more. It gives the
-// partitions that were to be compared with them.
+// Keep forgets the peers that no longer share a partition with this node. It returns the partitions that were
+// waiting to be compared with them.
 func (r *Rota) Keep(owners func(peer uint64) bool) (partitions []uint32) {
 	for uid, p := range r.peers {
 		if !owners(uid) {
@@ -140,8 +146,8 @@ func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (partitions []uint3
 	return slices.Compact(partitions)
 }
 
-// Hurry has the partitions in need compared with one peer right after another, from now on and
-// whatever has failed before. It is for a node that serves nobody until they are.
+// Hurry makes pending repairs start now and run back to back, ignoring earlier failures. It is for a node that
+// cannot serve until the repairs finish.
 func (r *Rota) Hurry(now time.Time, peers int) {
 	r.nextExchangeAt = now
 	r.urgentWalks = peers
@@ -154,12 +160,11 @@ func (r *Rota) Hurry(now time.Time, peers int) {
 // Hurries reports whether the walks that Hurry has asked for are still under way.
 func (r *Rota) Hurries() bool { return r.urgentWalks > 0 }
 
-// Turn is when the next exchange may begin.
+// Turn returns the earliest time for the next exchange.
 func (r *Rota) Turn() time.Time { return r.nextExchangeAt }
 
-// Next gives the next piece of work with one of the peers that are alive and share
-// partitions with this node. When everything is due to be verified with a peer,
-// shared gives the partitions.
+// Next returns the next exchange to run with one of the peers in alive, which must share partitions with this node.
+// When a full comparison with a peer is due, it calls shared to list the partitions.
 func (r *Rota) Next(now time.Time, alive []uint64, shared func(peer uint64) []uint32) (w ExchangeWork, ok bool) {
 	if now.Before(r.nextExchangeAt) {
 		return w, false
@@ -204,7 +209,7 @@ func (r *Rota) Next(now time.Time, alive []uint64, shared func(peer uint64) []ui
 	return w, true
 }
 
-// nextRepairWork is the next step of the walk, or of a new one.
+// nextRepairWork returns the next step of the current walk, starting a new walk if necessary.
 func (p *rotaPeer) nextRepairWork() ExchangeWork {
 	if len(p.walk) == 0 {
 		p.walk = slices.Sorted(maps.Keys(p.needs))
@@ -228,11 +233,10 @@ func (p *rotaPeer) deferOmittedPartitions(w ExchangeWork) {
 	p.walk = slices.Clone(w.Partitions)
 }
 
-// Done records that w was completed up to token end, reading that many records; last
-// says that end is the highest token. compared lists the partitions of w that lie
-// wholly at or below end, ascending; the caller may have removed some to defer them to
-// the next walk. Done returns the partitions that need no further comparison with any
-// peer.
+// Done records that w was completed up to token end and read the given number of records. The flag last means that
+// end is the highest token. The ascending list compared holds the partitions of w that lie wholly at or below end.
+// The caller may have removed partitions from w to defer them to the next walk. Done returns the partitions that
+// need no further comparison with any peer.
 func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool, end uint64, records int) (settled []uint32) {
 	p := r.peers[w.Peer]
 	reading := time.Duration(records) * time.Second / recordsPerSecond
@@ -256,7 +260,8 @@ func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool,
 	p.walk = slices.DeleteFunc(p.walk, func(partition uint32) bool { return containsPartition(compared, partition) })
 	p.walked = end + 1
 	if len(p.walk) > 0 {
-		r.nextExchangeAt = now.Add(reading) // there is more
+		// The walk is unfinished, so continue as soon as the read rate allows.
+		r.nextExchangeAt = now.Add(reading)
 	} else if r.urgentWalks > 0 {
 		r.nextExchangeAt = now.Add(reading)
 		r.urgentWalks = r.urgentWalks - 1
@@ -269,7 +274,7 @@ func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool,
 	return settled
 }
 
-// needsRepair reports whether a partition has to be compared with anybody still.
+// needsRepair reports whether the partition still has to be compared with some peer.
 func (r *Rota) needsRepair(partition uint32) bool {
 	for _, p := range r.peers {
 		if _, next := p.needs[partition]; next || containsPartition(p.walk, partition) {
@@ -279,8 +284,8 @@ func (r *Rota) needsRepair(partition uint32) bool {
 	return false
 }
 
-// PutOff defers routine work with a peer until the other peers have had their turns.
-// After maxDeferrals deferrals in a row it reports false: the work must be done now.
+// PutOff defers routine work with a peer until the other peers have had their turns. After maxDeferrals deferrals
+// in a row it returns false, and the work must be done now.
 func (r *Rota) PutOff(now time.Time, w ExchangeWork) bool {
 	p := r.peers[w.Peer]
 	if p.deferrals == maxDeferrals {
@@ -309,7 +314,7 @@ func laterTime(a, b time.Time) time.Time {
 	return a
 }
 
-// containsPartition reports whether an ascending list has a partition.
+// containsPartition reports whether the sorted list contains partition.
 func containsPartition(list []uint32, partition uint32) bool {
 	_, ok := slices.BinarySearch(list, partition)
 	return ok

@@ -5,23 +5,22 @@ import (
 	"slices"
 )
 
-// Steps of a round, by which the owners of some partitions come to have a new
-// horizon. One of them drives it:
+// These are the steps of a horizon round, in which the owners of some partitions agree on a new horizon for purging
+// tombstones. One owner drives the round. To promise a timestamp means to accept no new write at or below it.
 //
 //	RoundPromise to all   each promises the horizon
 //	RoundMerge to each    each merges a snapshot of every other, taken after that one's promise
 //	RoundRecord to all    each records it
 //
-// A step is taken when the one before was answered with OK by all.
+// A step starts once all owners have answered the previous step with OK.
 //
-// RoundHeal belongs to no round: an owner that lost data asks the others to promise, up
-// to what it may have acknowledged, before it exchanges with them. Each does; the answer
-// is Damaged if it lacks data of these partitions itself.
+// RoundHeal is not part of a round. Before an owner that has lost data recovers from the others, it asks them to
+// promise a timestamp that covers all writes it may have acknowledged. Each owner does so, and replies Damaged if
+// it also lacks data in these partitions.
 //
-// With sloppy quorums, RoundFloor goes to every member before a round. The member
-// replies with a floor in Dot, and from then on accepts no counted hint at or below it.
-// The floor is the proposed horizon, lowered if needed to lie below all its undelivered
-// counted hints. The round's horizon is the lowest floor.
+// With sloppy quorums, RoundFloor goes to every member before a round. The member replies with a floor in Dot, and
+// from then on accepts no sloppy-quorum hint at or below it. The floor is the proposed horizon, lowered if needed
+// to lie below all of the member's undelivered sloppy-quorum hints. The round's horizon is the lowest floor.
 const (
 	RoundPromise = 1
 	RoundMerge   = 2
@@ -30,22 +29,26 @@ const (
 	RoundFloor   = 5
 )
 
-// A RoundStep asks one owner to do one step.
+// A RoundStep asks an owner to perform one step of a horizon round.
 //
 //	step 1 | to 8 | epoch 8 | stamp 8 | round 8 | horizon 8 | owners 1 | UID 8 … | partitions, a bit each | actors 8 …
 //
 // The actors are the owners' causal actors, as reported in the Dot of their promises.
 // Only a RoundRecord carries them, and only if every owner reported one.
 type RoundStep struct {
-	Step             byte
-	To, Epoch, Stamp uint64 // as in a Request
-	Round            uint64 // drawn by who drives it
-	Horizon          uint64
-	Owners           []uint64 // UIDs, ascending
-	Partitions       []byte   // and the actors behind
+	Step byte
+	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
+	To, Epoch, Stamp uint64
+	// Round is a random ID chosen by the owner that drives the round.
+	Round   uint64
+	Horizon uint64
+	// Owners holds the owners' UIDs in ascending order.
+	Owners []uint64
+	// Partitions is a bitmap of partitions, optionally followed by the actors. See SetActors.
+	Partitions []byte
 }
 
-// SetActors puts the owners' actors behind the partitions, unless one of them is zero.
+// SetActors appends the owners' actor IDs to Partitions. It does nothing if any ID is zero.
 func (r *RoundStep) SetActors(actors []uint64) {
 	if slices.Contains(actors, 0) {
 		return
@@ -56,7 +59,8 @@ func (r *RoundStep) SetActors(actors []uint64) {
 	}
 }
 
-// Actors gives the owners' actors, of a ring of so many partitions; nil if they are not told.
+// Actors returns the actor IDs stored by SetActors, or nil if there are none. The argument is the number of
+// partitions in the ring.
 func (r *RoundStep) Actors(partitions int) (actors []uint64) {
 	bits := (partitions + 7) / 8
 	if len(r.Partitions) != bits+8*len(r.Owners) {

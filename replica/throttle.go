@@ -9,10 +9,9 @@ const (
 	// throttleIdle windows without requests the full rate is restored.
 	throttleWindow = 100 * time.Millisecond
 	throttleIdle   = 20
-	// The rate halves after a window whose latency exceeds throttleFactor times the
-	// baseline plus throttleSlack. Otherwise it doubles, by at most 1/throttleStep of
-	// the full rate. It never falls below 1/throttleMaxSlowdown of the full rate, nor below
-	// 1/throttleShare of what the requests wrote in the window.
+	// The rate halves after a window whose latency exceeds throttleFactor times the baseline plus throttleSlack.
+	// Otherwise it doubles, by at most 1/throttleStep of the full rate. It never falls below 1/throttleMaxSlowdown
+	// of the full rate, nor below 1/throttleShare of the clients' write rate in the window.
 	throttleFactor      = 2
 	throttleSlack       = time.Millisecond
 	throttleStep        = 16
@@ -31,29 +30,33 @@ const (
 // doubling and then additively. It reads no clock, and events of the same instant may
 // arrive in any order. It is not safe for concurrent use.
 type Throttle struct {
-	bucket   Bucket
-	maxRate  int64
-	latency  time.Duration // the mean time of a request in the last window that had any, or how long none ended
-	baseline time.Duration // the mean time of a request when nothing disturbs it
-	// inFlight counts the requests in flight; none has succeeded after the time in since.
+	bucket  Bucket
+	maxRate int64
+	// latency is the mean request latency in the last window with requests, or the length of a stall.
+	latency time.Duration
+	// baseline is the mean request latency without interference from background work.
+	baseline time.Duration
+	// inFlight counts the running requests. No request has succeeded since lastProgressAt.
 	inFlight       int
 	lastProgressAt time.Time
 	window         struct {
-		index int64 // its beginning, in windows since 1970; 0: none yet
+		// index is the window's number, counted from the Unix epoch. It is 0 before the first window.
+		index int64
 		sum   time.Duration
 		n     int
 		bytes int64
-		idle  int64 // windows without a request before it
+		// idle counts the consecutive windows without requests before this window.
+		idle int64
 	}
 }
 
-// NewThrottle returns a throttle at its full rate. rate is at least throttleMaxSlowdown
-// bytes a second, burst above zero.
+// NewThrottle returns a throttle that starts at its full rate. The rate must be at least 256 bytes per second, and
+// burst must be positive.
 func NewThrottle(rate, burst int64) Throttle {
 	return Throttle{bucket: NewBucket(rate, burst), maxRate: rate, baseline: initialBaselineLatency}
 }
 
-// Began notes that a client's request was begun: Served or Failed follows.
+// Began records the start of a client request. It must be followed by a call of Served or Failed.
 func (t *Throttle) Began(now time.Time) {
 	t.adjustRate(now)
 	if t.inFlight == 0 {
@@ -70,8 +73,8 @@ func (t *Throttle) Served(now time.Time, took time.Duration) {
 	t.window.n++
 }
 
-// Wrote adds n to the bytes of the requests that were served. However slow these are,
-// background work may write an eighth as much, so that it ends under a lasting load.
+// Wrote records that client requests have written n bytes. However slow they are, background work may write an
+// eighth as much, so that it finishes even under sustained load.
 func (t *Throttle) Wrote(n int64) { t.window.bytes += n }
 
 // Failed records that a request ended without a usable latency.
@@ -80,13 +83,13 @@ func (t *Throttle) Failed(now time.Time) {
 	t.inFlight--
 }
 
-// Take is Bucket.Take at the current rate.
+// Take reserves n bytes at the current rate and returns how long to wait before using them.
 func (t *Throttle) Take(now time.Time, n int64) (wait time.Duration) {
 	t.adjustRate(now)
 	return t.bucket.Take(now, n)
 }
 
-// Rate is the bytes a second that background work may use now.
+// Rate returns the current limit for background work, in bytes per second.
 func (t *Throttle) Rate(now time.Time) int64 {
 	t.adjustRate(now)
 	return t.bucket.rate
@@ -98,8 +101,8 @@ func (t *Throttle) Busy(now time.Time) bool {
 	return t.window.n > 0 || (t.window.idle < throttleIdle && t.window.index != 0)
 }
 
-// Delay is the recent mean latency or, if requests are stalled, the time since one
-// completed. It is zero if there were no requests in the last seconds.
+// Delay returns the recent mean latency or, if requests are stalled, the time since a request last completed. It
+// returns zero if there were no requests in the last few seconds.
 func (t *Throttle) Delay(now time.Time) time.Duration {
 	t.adjustRate(now)
 	return t.latency
@@ -113,7 +116,8 @@ func (t *Throttle) adjustRate(now time.Time) {
 		return
 	}
 	rate := t.bucket.rate
-	windows := max(index-w.index, 1) // a clock that was set back is followed
+	// If the clock was set back, count that as one window and continue from the new time.
+	windows := max(index-w.index, 1)
 	slow := w.n > 0 && t.evaluateWindow()
 	if w.n > 0 {
 		w.idle = windows - 1
@@ -161,15 +165,16 @@ func (t *Throttle) isHighLatency(took time.Duration) bool {
 	return took > throttleFactor*t.baseline+throttleSlack
 }
 
-// A Bucket paces background work: rate bytes a second, of which up to burst may
-// come at once. It is not safe for concurrent use.
+// A Bucket is a token bucket that limits background work to rate bytes per second, with bursts of up to burst
+// bytes. It is not safe for concurrent use.
 type Bucket struct {
 	rate, burst int64
-	tokens      int64 // below zero: promised ahead
-	at          time.Time
+	// tokens is negative while callers are waiting for bytes that they have reserved.
+	tokens int64
+	at     time.Time
 }
 
-// NewBucket returns a full bucket. rate and burst are above zero.
+// NewBucket returns a full bucket. Both rate and burst must be positive.
 func NewBucket(rate, burst int64) Bucket { return Bucket{rate: rate, burst: burst, tokens: burst} }
 
 // Take reserves n bytes and returns how long to wait before using them. Reservations
@@ -189,7 +194,7 @@ func (b *Bucket) setRate(now time.Time, rate int64) {
 	b.rate = rate
 }
 
-// refill adds what has come since the last time.
+// refill adds the tokens that have accrued since the last call.
 func (b *Bucket) refill(now time.Time) {
 	if elapsed := now.Sub(b.at); elapsed > 0 {
 		if !b.at.IsZero() {

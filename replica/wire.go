@@ -7,62 +7,71 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Op says what a message asks for. Numbers are append-only.
+// An Op identifies the type of a request. Op numbers must never change.
 type Op = uint8
 
 const (
-	OpGossip   Op = 1 // one way; package gossip's encoding
-	OpTopology Op = 2 // one way; package topology's encoding
-	OpWrite    Op = 3 // WriteRequest, answered by a Reply
-	OpRead     Op = 4 // ReadRequest, answered by a Reply that carries a record
-	OpClock    Op = 5 // answered at once, with the wall clock: see PROTOCOL.md
+	// OpGossip is a one-way message encoded by package gossip.
+	OpGossip Op = 1
+	// OpTopology is a one-way message encoded by package topology.
+	OpTopology Op = 2
+	// OpWrite carries a Request with a record, and is answered by a Reply.
+	OpWrite Op = 3
+	// OpRead carries a Request, and is answered by a Reply with a record.
+	OpRead Op = 4
+	// OpClock is answered immediately with the receiver's wall clock. See PROTOCOL.md.
+	OpClock Op = 5
 
-	OpHint  Op = 40 // HintRequest, answered by a Reply when the hints are durable
-	OpBatch Op = 41 // Batch, answered by a BatchReply when its records are durable
-	OpNeeds Op = 42 // Needs, answered by a Reply when they are noted durably
+	// OpHint carries a HintRequest, and is answered by a Reply once the hints are durable.
+	OpHint Op = 40
+	// OpBatch carries a Batch, and is answered by a BatchReply once the records are durable.
+	OpBatch Op = 41
+	// OpNeeds carries a Needs, and is answered by a Reply once the repair request is durable.
+	OpNeeds Op = 42
 
-	OpExchange Op = 43 // see OpenExchange
-	OpRound    Op = 44 // RoundStep, answered by a RoundReply when it is done
+	// OpExchange carries an anti-entropy message. See OpenExchange.
+	OpExchange Op = 43
+	// OpRound carries a RoundStep, and is answered by a RoundReply once the step is done.
+	OpRound Op = 44
 )
 
 // Status is the first byte of a reply. Numbers are append-only.
 type Status uint8
 
 const (
-	// OK: the write is durable here, or the record follows.
+	// OK means that the write is durable on the replica, or that the requested record follows.
 	OK Status = iota
-	// Superseded: a newer write of the key is, or may be, here; Reply.Dot is a
-	// dot at or above it. The record was joined all the same.
+	// Superseded means that the replica has, or may have, a newer write of the key. Reply.Dot is at or above that
+	// write's dot. The record was still merged.
 	Superseded
-	// Stale: the request's epoch is older than the partition's last change;
-	// Reply.Epoch is the replica's.
-	Stale
-	// NotOwner: this node owns no copy of the key's partition.
-	NotOwner
-	// NotReady: the node cannot serve now: starting, closing, or agreeing an
+	// Stale means that the request's epoch is older than the partition's last change. Reply.Epoch is the replica's
 	// epoch.
+	Stale
+	// NotOwner means that the node is not an owner of the key's partition.
+	NotOwner
+	// NotReady means that the node cannot serve because it is starting, closing, or agreeing on an epoch.
 	NotReady
-	// Overloaded: a queue is full; nothing was done.
+	// Overloaded means that a queue is full. The request had no effect.
 	Overloaded
-	// NoSpace: the volume is full; nothing was stored.
+	// NoSpace means that the volume is full. Nothing was stored.
 	NoSpace
-	// ReadOnly: a sync failed once, so the store takes no writes.
+	// ReadOnly means that the store accepts no writes because a sync has failed.
 	ReadOnly
-	// Damaged: the replica's copy of the key cannot be read.
+	// Damaged means that the replica's copy of the key cannot be read.
 	Damaged
-	// ClockSkew: a stamp in the request is too far ahead of this node's clock.
+	// ClockSkew means that a timestamp in the request is too far ahead of the node's clock.
 	ClockSkew
-	// Invalid: the request could not be parsed or breaks a limit.
+	// Invalid means that the request is malformed or exceeds a limit.
 	Invalid
-	// Uncertain: the write may or may not have reached the log.
+	// Uncertain means that the write may or may not have reached the write-ahead log.
 	Uncertain
 )
 
-// Behind: the record's dot is not above what the replica promised to the other
-// owners: it came too late, and is not stored.
+// Behind means that the record arrived too late and was not stored. Its timestamp is at or below the replica's
+// closed timestamp.
 const Behind Status = 40
 
-// String names the status as it appears in errors.
+// String returns the text used for the status in error messages.
 func (s Status) String() string {
 	names := [...]string{"ok", "superseded", "stale epoch", "not an owner", "not ready", "overloaded", "no space",
 		"read-only after a failed sync", "copy damaged", "clock skew", "invalid request", "outcome unknown"}
@@ -77,58 +86,63 @@ func (s Status) String() string {
 	return "unknown status"
 }
 
-// Duplicate is the code with which a call fails whose sender has the name of a member that runs
-// at another address. The failure's text is that address.
+// Duplicate is the error code for a call whose sender has the name of a member that is running at another address.
+// The error text is that address.
 const Duplicate Status = 41
 
-// OpReadStranded and OpScanStranded are OpRead and OpScan at level One between members that have
-// found no majority since their start.
+// OpReadStranded and OpScanStranded are the variants of OpRead and OpScan that members use at level One if they
+// have not reached a majority since they started.
 const OpReadStranded, OpScanStranded Op = 25, 26
 
 var (
-	// ErrMalformed says that a message is not of the form its op requires.
+	// ErrMalformed means that a message does not have the format that its op requires.
 	ErrMalformed = errors.New("replica: malformed message")
-	// ErrTooLarge says that a message would not fit its form.
+	// ErrTooLarge means that a message exceeds a size limit of its encoding.
 	ErrTooLarge = errors.New("replica: message too large")
 )
 
 const (
-	requestHead    = 8 + 8 + 8 + 1 + 2 // to, epoch, stamp, flags, key length
-	recordHead     = 1 + 8 + 8 + 8     // flags, stamp, actor, deadline
-	replyHead      = 1 + 8 + 8 + 8 + 8 // status, stamp, epoch, dot
-	flagRepair     = 1 << 0            // request: a write-back or repair
-	flagWantDigest = 1 << 1            // request: a digest will do
-	flagFirm       = 1 << 2            // request: tell whether the answer is open, whatever the record
-	flagOpen       = 1 << 3            // record of a reply
-	flagTomb       = 1 << 0            // record
-	flagCausal     = 1 << 1            // record
-	flagDigest     = 1 << 2            // record of a reply
+	// These are the encoded sizes of the fixed headers. See Request and Reply for the layouts.
+	requestHead = 8 + 8 + 8 + 1 + 2
+	recordHead  = 1 + 8 + 8 + 8
+	replyHead   = 1 + 8 + 8 + 8 + 8
+	// These flags encode Request.Repair, Request.Digest and Request.Firm.
+	flagRepair     = 1 << 0
+	flagWantDigest = 1 << 1
+	flagFirm       = 1 << 2
+	// These flags are in a record's header. Only a reply may have flagOpen or flagDigest.
+	flagOpen   = 1 << 3
+	flagTomb   = 1 << 0
+	flagCausal = 1 << 1
+	flagDigest = 1 << 2
 )
 
-// A Request is what both kinds have in common.
+// A Request reads or writes one key on one replica.
 //
 //	to 8 | epoch 8 | stamp 8 | flags 1 | key length 2 | key | for writes: record
 //	record = flags 1 | stamp 8 | actor 8 | deadline 8 | value (the rest)
 //
 // All integers are little-endian.
 type Request struct {
-	// To is the UID of the member that is asked: addresses change hands, and no
-	// node answers in the place of another.
+	// To is the UID of the intended receiver. Addresses can be reassigned, and a node must not answer for another
+	// node.
 	To uint64
-	// Epoch is the coordinator's when it chose the owners.
+	// Epoch is the epoch in which the coordinator chose the owners.
 	Epoch uint64
 	// Stamp is the sender's hybrid clock.
 	Stamp uint64
-	// Repair marks a write-back: the record is older than the request, so a
-	// replica that holds a newer one has nothing to object to. In a read it asks
-	// for Reply.Open only where a promise is known, and not for a mere floor, as a local level does.
+	// Repair marks a write as read repair. The record is then older than the request, so a replica with a newer
+	// record need not reject it.
+	//
+	// In a read, Repair asks for Reply.Open only if the replica knows of a Paxos promise for the key, not merely a
+	// range promise. Reads at a local consistency level set it.
 	Repair bool
 	// Digest asks for the digest of a record with a large value.
 	Digest bool
-	// Firm asks for Reply.Open with any record, not only with one that was sent under a ballot.
+	// Firm asks the replica to report Reply.Open for any record, not only for records written under a Paxos ballot.
 	Firm bool
 	Key  []byte
-	// Record is the write's; unused in reads.
+	// Record is the record to write. Reads do not use it.
 	Record Record
 }
 
@@ -180,7 +194,7 @@ func DecodeWrite(b []byte) (Request, error) {
 	return q, err
 }
 
-// KeyOf gives the key of an encoded read or write request, or nil. It aliases b.
+// KeyOf returns the key of an encoded read or write request, or nil if b is malformed. The result aliases b.
 func KeyOf(b []byte) []byte {
 	q, _, _ := decodeRequest(b)
 	return q.Key
@@ -254,14 +268,14 @@ type Reply struct {
 	Status Status
 	// Stamp is the replica's hybrid clock.
 	Stamp uint64
-	// Epoch is the replica's.
+	// Epoch is the replica's current epoch.
 	Epoch uint64
-	// Dot is set for Superseded, for an OK read without a record, where it is the
-	// replica's horizon, and for an OK RoundFloor.
+	// Dot is the newer dot if the status is Superseded, the replica's horizon if a read found no record, and the
+	// floor in the reply to a RoundFloor.
 	Dot vclock.Dot
 	// Record is set for an OK read.
 	Record Record
-	// Open says that the replica has promised a ballot which may be chosen without Record.
+	// Open is set if the replica has promised a Paxos ballot that may still be chosen without including Record.
 	Open bool
 }
 
@@ -284,10 +298,10 @@ func (p *Reply) AppendReadHead(dst []byte) []byte {
 	return dst
 }
 
-// Redirect writes another To into the encoding of a request.
+// Redirect overwrites the To field of an encoded request.
 func Redirect(request []byte, to uint64) { binary.LittleEndian.PutUint64(request, to) }
 
-// DecodeReadReply decodes the reply to a read: if it is OK it has a record.
+// DecodeReadReply decodes the reply to a read. It rejects an OK reply that has no record.
 func DecodeReadReply(b []byte) (Reply, error) {
 	p, err := DecodeReply(b)
 	if err == nil && p.Status == OK && len(b) == replyHead {

@@ -5,28 +5,26 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// MaxOwners bounds the owners that one request may have: the width of the bit
-// sets below.
+// MaxOwners is the maximum number of owners for one request. Sets of owners must fit in a 64-bit mask.
 const MaxOwners = ring.MaxOwners
 
-// Verdict is what a quorum state says about the answers so far.
+// A Verdict is the outcome of a quorum read or write, given the answers so far.
 type Verdict uint8
 
 const (
-	// Pending: the answers so far decide nothing.
+	// Pending means that more answers are needed.
 	Pending Verdict = iota
-	// Done: the level is met.
+	// Done means that the consistency level is met.
 	Done
-	// Restamp: an owner holds a newer write of the key. The coordinator must
-	// stamp above Write.Newer and send again before it acknowledges, or a write
-	// acknowledged earlier would shadow this later one.
+	// Restamp means that an owner has a newer write of the key. The coordinator must retry with a timestamp above
+	// Write.Newer before it acknowledges. Otherwise a write that was acknowledged earlier would hide this write.
 	Restamp
-	// Impossible: too few owners are left for the level.
+	// Impossible means that too few owners remain to meet the consistency level.
 	Impossible
 )
 
-// A Write is the quorum state of one write under one dot and one epoch: a pure
-// value that is told each owner's answer once.
+// A Write is the quorum state of one write with one dot in one epoch. The caller passes it each owner's answer
+// once. It does no I/O.
 //
 // Invariant: acked and failed are disjoint, so acked + failed + outstanding is
 // the number of owners.
@@ -38,25 +36,25 @@ type Write struct {
 	newer         vclock.Dot
 }
 
-// NewWrite returns the state of a write to owners replicas of which need must
-// acknowledge. There are at most MaxOwners, and enough for the need.
+// NewWrite returns the state of a write to the given number of owners. That number must be at most MaxOwners and
+// enough to meet need.
 func NewWrite(need Need, owners int) Write { return Write{need: need, owners: owners} }
 
-// Ack notes that owner i holds the write, synced.
+// Ack records that owner i has stored and synced the write.
 func (w *Write) Ack(i int) {
 	if w.failed>>i&1 == 0 {
 		w.acked |= 1 << i
 	}
 }
 
-// Fail notes that owner i will not acknowledge: it refused, or nobody knows.
+// Fail records that owner i refused the write, or that the outcome there is unknown.
 func (w *Write) Fail(i int) {
 	if w.acked>>i&1 == 0 {
 		w.failed |= 1 << i
 	}
 }
 
-// Superseded notes that owner i holds a newer write, with dot by.
+// Superseded records that owner i holds a newer write with the given dot.
 func (w *Write) Superseded(i int, by vclock.Dot) {
 	w.Fail(i)
 	w.superseded = true
@@ -65,9 +63,8 @@ func (w *Write) Superseded(i int, by vclock.Dot) {
 	}
 }
 
-// Verdict says what the answers so far amount to. A write that has its acks is
-// done whatever else was heard: the owners that acknowledged intersect with
-// those of every write acknowledged before it.
+// Verdict returns the outcome so far. A write with enough acknowledgements is Done regardless of other replies,
+// because its quorum intersects the quorum of every previously acknowledged write.
 func (w *Write) Verdict() Verdict {
 	switch {
 	case w.need.Met(w.acked):
@@ -80,8 +77,8 @@ func (w *Write) Verdict() Verdict {
 	return Pending
 }
 
-// Acked is the number of owners known to hold the write.
+// Acked returns the number of owners known to hold the write.
 func (w *Write) Acked() int { return countOwners(w.acked) }
 
-// Newer is the highest dot that an owner was found to hold instead.
+// Newer returns the highest dot passed to Superseded.
 func (w *Write) Newer() vclock.Dot { return w.newer }

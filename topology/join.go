@@ -8,30 +8,36 @@ import (
 	"time"
 )
 
-// A joinState is the state of a node that wants to become a member.
+// joinState is the state of a node that is trying to become a member.
 type joinState struct {
-	wanted     bool
-	nameTaken  struct{ since, lastSentAt time.Time } // told that the id is, without a pause
-	denied     error
-	seeds      []string  // known at the last look
-	nextSeed   int       // who of them is asked next
-	tries      int       // since there was a new one
-	lastSentAt time.Time // when one was asked
+	wanted bool
+	// nameTaken holds the times of the first and last refusal in an unbroken series of ErrNameTaken refusals.
+	nameTaken struct{ since, lastSentAt time.Time }
+	denied    error
+	// seeds holds the seed addresses as of the last tick.
+	seeds []string
+	// nextSeed selects the seed to ask next, in round-robin order.
+	nextSeed int
+	// tries counts the requests since a new seed last appeared.
+	tries      int
+	lastSentAt time.Time
 	retryAt    time.Time
-	pending    []*Epoch // a chain that does not reach this node's own membership yet
+	// pending holds the epochs received so far, until one of them includes this node.
+	pending []*Epoch
 }
 
-// A joiner is a node that has asked this member to admit it. It is proposed for an
-// epoch only after it has proven reachable at its address: see greet.
+// A joiner is a node that has asked this member to admit it. It is proposed for an epoch only after it has proven
+// reachable at its address. See recordJoinRequest.
 type joiner struct {
 	Member
-	lastRequestAt time.Time // last
+	lastRequestAt time.Time
 	reachable     bool
-	format        int // the highest that it reads
+	// format is the highest epoch format that the joiner reads.
+	format int
 }
 
-// Join starts to ask the seeds, one after the other, until this node is a member or is
-// refused. It does nothing at a member.
+// Join starts asking the seeds in turn, until this node is admitted or refused. It does nothing if the node is
+// already a member.
 func (a *Agent) Join(now time.Time) Effects {
 	a.now = now
 	if a.Current() == nil {
@@ -41,8 +47,8 @@ func (a *Agent) Join(now time.Time) Effects {
 	return a.takeEffects()
 }
 
-// Found ends the join with a cluster of this node's own, whose first epoch Bootstrap made. It
-// does nothing when a member has answered: there is a cluster to join.
+// Found stops joining and starts a new cluster with the given first epoch, which comes from Bootstrap. It does
+// nothing if a member has answered, because there is then a cluster to join.
 func (a *Agent) Found(now time.Time, first *Epoch) Effects {
 	a.now = now
 	if j := &a.join; j.wanted && j.pending == nil && j.denied == nil {
@@ -60,7 +66,8 @@ func (a *Agent) tickJoin() {
 	}
 	seeds := slices.DeleteFunc(slices.Clone(a.cfg.Seeds()), func(s string) bool { return s == a.cfg.Self.Addr })
 	if slices.ContainsFunc(seeds, func(s string) bool { return !slices.Contains(j.seeds, s) }) {
-		if soon := j.lastSentAt.Add(a.jitter(2 * initialRetryDelay)); soon.Before(j.retryAt) { // who was asked last may be about to answer
+		if soon := j.lastSentAt.Add(a.jitter(2 * initialRetryDelay)); soon.Before(j.retryAt) {
+			// Retry soon but not immediately, because the seed that was asked last may be about to answer.
 			j.retryAt = soon
 		}
 		j.tries = 0
@@ -88,7 +95,7 @@ func (a *Agent) tickJoin() {
 	j.tries++
 }
 
-// stepWhileJoining takes a message at a node that is no member.
+// stepWhileJoining handles a reply to this node's join request.
 func (a *Agent) stepWhileJoining(m *message) {
 	if !a.join.wanted {
 		return
@@ -99,7 +106,8 @@ func (a *Agent) stepWhileJoining(m *message) {
 		upgrading := errors.Is(why, ErrHasData) && a.cfg.Upgraded != nil
 		if upgrading || errors.Is(why, ErrTooManyLost) || (errors.Is(why, ErrNameTaken) && a.noteNameTaken() < a.cfg.TakenFor) {
 			a.join.denied = why
-			return // ask again
+			// The refusal may be temporary, so keep asking.
+			return
 		}
 		a.join = joinState{}
 		a.fx.Refused = why
@@ -108,11 +116,11 @@ func (a *Agent) stepWhileJoining(m *message) {
 	}
 }
 
-// Denied is the reason why this node has not been admitted yet; it keeps retrying. It
-// is nil before any answer.
+// Denied returns the reason why this node has not been admitted yet, while it keeps retrying. It returns nil before
+// the first answer.
 func (a *Agent) Denied() error { return a.join.denied }
 
-// noteNameTaken is for how long this node is told that its id is taken.
+// noteNameTaken records an ErrNameTaken refusal and returns how long such refusals have continued.
 func (a *Agent) noteNameTaken() time.Duration {
 	t := &a.join.nameTaken
 	if a.now.Sub(t.lastSentAt) > 2*maxRetryDelay {
@@ -122,8 +130,8 @@ func (a *Agent) noteNameTaken() time.Duration {
 	return a.now.Sub(t.since)
 }
 
-// handleChainWhileJoining gathers a chain from its first epoch on. It is adopted, whole, when it
-// makes this node a member: until then the node may end up in another cluster.
+// handleChainWhileJoining collects a chain of epochs from its start. The chain is adopted only once it makes this
+// node a member, because until then the node could still end up in another cluster.
 func (a *Agent) handleChainWhileJoining(m *message) {
 	j := &a.join
 	for _, b := range m.epochs {
@@ -155,7 +163,7 @@ func (a *Agent) handleChainWhileJoining(m *message) {
 	}
 }
 
-// handleJoinRequest takes a request to join.
+// handleJoinRequest queues or refuses a node that asks to join.
 func (a *Agent) handleJoinRequest(m *message) {
 	cur := a.Current()
 	if (m.cluster != [16]byte{} && m.cluster != cur.Cluster) || m.name != cur.Name {
@@ -210,15 +218,15 @@ func (a *Agent) handleJoinRequest(m *message) {
 	a.joiners = append(a.joiners, a.recordJoinRequest(joiner{}, m))
 }
 
-// checkJoiner fails if there is no placement with m.
+// checkJoiner returns an error if no valid ring can be built that includes m.
 func (a *Agent) checkJoiner(m Member) error {
 	if !a.hasData {
 		_, err := a.Current().withNewOwners([]Member{m})
 		return err
 	}
 	e, err := a.Current().Admit(m)
-	// A standby changes no placement. There may be none without it either, as when all owners are stopping
-	// and wait for it.
+	// A standby does not change the ring, so skip planning. Planning could fail regardless of the standby, for
+	// example when all owners are stopping and waiting for it.
 	if err != nil || e.OnHold(m.ID) || e.joinsAsStandby(m) {
 		return err
 	}
@@ -226,7 +234,7 @@ func (a *Agent) checkJoiner(m Member) error {
 	return err
 }
 
-// noteClusterHasData notes that the cluster has data, and refuses the joiners that it cannot move to.
+// noteClusterHasData records that the cluster has data, and refuses the joiners to which data cannot be moved.
 func (a *Agent) noteClusterHasData() {
 	a.hasData = true
 	a.joiners = slices.DeleteFunc(a.joiners, a.refuseIfDataCannotMove)
@@ -246,9 +254,9 @@ func (a *Agent) refuseIfDataCannotMove(j joiner) bool {
 	return older != nil
 }
 
-// recordJoinRequest records a request to join; j is the previous entry of its sender, if any. Until that has
-// proven reachable, it is sent the first epoch with an overstated chain length. That
-// makes it ask for the rest, which is the proof.
+// recordJoinRequest returns the updated entry for the sender of a join request, given its previous entry j, if any.
+// Until the sender has proven reachable, it is sent the first epoch with an overstated chain length. It then asks
+// for the remaining epochs, which proves that its address works.
 func (a *Agent) recordJoinRequest(j joiner, request *message) joiner {
 	m := request.from
 	j = joiner{m, a.now, j.reachable && j.Is(m) && j.Addr == m.Addr, request.format()}
@@ -259,7 +267,7 @@ func (a *Agent) recordJoinRequest(j joiner, request *message) joiner {
 	return j
 }
 
-// markReachable notes that m has answered, and so is where it says.
+// markReachable records that the joiner m has answered at its advertised address.
 func (a *Agent) markReachable(m Member) {
 	for _, all := range [][]joiner{a.joiners, a.replacements} {
 		for i := range all {
@@ -270,8 +278,8 @@ func (a *Agent) markReachable(m Member) {
 	}
 }
 
-// handleReplaceRequest handles a node's request to replace the member with the same id. While
-// it is unknown whether that member is gone there is no answer, and the node retries.
+// handleReplaceRequest handles a node's request to replace the member with the same ID. While it is unknown whether
+// that member is gone, there is no reply and the node retries.
 func (a *Agent) handleReplaceRequest(request *message) {
 	m := request.from
 	i := slices.IndexFunc(a.replacements, func(j joiner) bool { return j.ID == m.ID })
@@ -282,7 +290,8 @@ func (a *Agent) handleReplaceRequest(request *message) {
 		gone, sure = a.isGone(old)
 	}
 	switch cur := a.Current(); {
-	case old.UID != 0 && a.isDeclaredLost(old): // then the node joins as a new one
+	case old.UID != 0 && a.isDeclaredLost(old):
+		// The old member is about to be removed. The node can then join as a new member.
 	case sure && !gone:
 		a.refuseJoin(m.Addr, ErrNameTaken, "")
 	case !gone:
@@ -297,8 +306,8 @@ func (a *Agent) handleReplaceRequest(request *message) {
 	}
 }
 
-// memberToReplace returns the member that m may replace once it is gone. That is never the
-// local node, nor the only owner of some data.
+// memberToReplace returns the member that m may replace once that member is gone. Neither the local node nor the
+// only owner of some data can be replaced.
 func (a *Agent) memberToReplace(m Member) (old Member, ok bool) {
 	cur := a.Current()
 	known := slices.ContainsFunc(cur.Members, func(o Member) bool { return o.UID == m.UID })
@@ -306,12 +315,12 @@ func (a *Agent) memberToReplace(m Member) (old Member, ok bool) {
 	return old, ok && !known && (cur.Ring.Replicated() || old.Weight == 0) && !old.Is(a.cfg.Self) && !a.isDeclaredLost(old)
 }
 
-// isDeclaredLost reports whether a member is about to be dismissed without having to answer.
+// isDeclaredLost reports whether m is marked Lost, and so will be removed without having to answer.
 func (a *Agent) isDeclaredLost(m Member) bool {
 	return a.Current().Standing(a.Current().memberIndex(m)).Lost
 }
 
-// isGone is Config.Gone.
+// isGone calls Config.Gone, if it is set.
 func (a *Agent) isGone(m Member) (gone, sure bool) {
 	if a.cfg.Gone == nil {
 		return false, true
@@ -319,7 +328,7 @@ func (a *Agent) isGone(m Member) (gone, sure bool) {
 	return a.cfg.Gone(m)
 }
 
-// mayReplaceMember reports whether a node may take the place of the member of its id now.
+// mayReplaceMember reports whether m may now replace the member with the same ID.
 func (a *Agent) mayReplaceMember(m Member) bool {
 	old, ok := a.memberToReplace(m)
 	if !ok {
@@ -384,7 +393,7 @@ func laterTime(a, b time.Time) time.Time {
 	return b
 }
 
-// isIdentityTaken reports whether a member other than m has its id or its UID.
+// isIdentityTaken reports whether another member has m's ID or UID.
 func isIdentityTaken(e *Epoch, m Member) bool {
 	return slices.ContainsFunc(e.Members, func(o Member) bool { return o.ID == m.ID || o.UID == m.UID }) && e.memberIndex(m) < 0
 }

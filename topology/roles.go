@@ -9,18 +9,19 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A Policy has the members choose their owners by themselves. Under one, nodes join as standbys, and no move
-// but a recovery's leaves a data centre short of replicas. The caller makes the choices, by WithStandings.
+// A Policy makes the cluster choose its owners automatically. Under a policy, nodes join as standbys, and only a
+// recovery may leave a data centre short of replicas. The caller makes the choices and applies them with
+// WithStandings.
 type Policy struct {
-	// Owners is the least number of members with data in each data centre. With 0 there is no policy.
+	// Owners is the minimum number of members with data in each data centre. Zero disables the policy.
 	Owners int
-	// Persistent says that directories outlive their processes.
+	// Persistent is set if data directories outlive their processes.
 	Persistent bool
-	// ReplaceAfter is how long a dead member keeps its place.
+	// ReplaceAfter is how long a member must be dead before it is replaced.
 	ReplaceAfter time.Duration
 }
 
-// WithRoles returns the epoch after e, which begins format 4 and takes the proxies' votes. As in
+// WithRoles returns the epoch after e, upgraded to format 4, in which members without data no longer vote. As in
 // WithBallots, all partitions count as changed.
 func (e *Epoch) WithRoles() (*Epoch, error) {
 	d := e.newBuilder()
@@ -32,9 +33,9 @@ func (e *Epoch) WithRoles() (*Epoch, error) {
 	return d.finish()
 }
 
-// WithStandings returns the epoch after e with this policy, and a new standing for each member. It
-// dismisses the Lost ones that have neither data nor a vote. If a member is Lost no more, a move
-// is cancelled: its sources must not change back while it copies.
+// WithStandings returns the epoch after e with the given policy and a new standing for each member. It removes Lost
+// members that have neither data nor a vote. If a member is no longer Lost, any move is cancelled, because a move
+// must not regain sources while it is copying.
 func (e *Epoch) WithStandings(policy Policy, standings []Standing) (*Epoch, error) {
 	if !e.Roles || len(standings) != len(e.Members) {
 		return nil, errors.New("topology: new standings need format 4, and one for each member")
@@ -63,12 +64,13 @@ func (e *Epoch) HoldsData(i int) bool {
 	return e.Members[i].Weight > 0 || e.Target().Nodes()[i].Weight > 0
 }
 
-// joinsAsStandby reports whether a node joins as a standby. Only a Movable epoch can say that of it.
+// joinsAsStandby reports whether m would join as a standby. Only a Movable epoch can record a standby.
 func (e *Epoch) joinsAsStandby(m Member) bool {
 	return e.Roles && (m.Weight == 0 || e.Policy.Owners > 0)
 }
 
-// lacksSuccessor reports whether the policy forbids a move to these goals (rule: successor).
+// lacksSuccessor reports whether the policy forbids a move to these goals because a data centre would be left with
+// too few owners (rule: successor).
 func (e *Epoch) lacksSuccessor(goals []ring.Node) bool {
 	if e.Policy.Owners == 0 || slices.ContainsFunc(e.Standings, func(s Standing) bool { return s.Expelled }) {
 		return false
@@ -92,8 +94,8 @@ func ownersByCentre(nodes []ring.Node) map[string]int {
 	return owners
 }
 
-// firstOwners are those founders that begin with data: under a policy the lowest ordinals, spread over
-// the zones. The others join afterwards, as standbys.
+// firstOwners selects the bootstrapping nodes that start as owners. Under a policy it picks the lowest-numbered
+// IDs, spread over the zones. The other nodes join afterwards as standbys.
 func (p Policy) firstOwners(founders []Member) (owners []Member) {
 	rest := slices.DeleteFunc(slices.Clone(founders), func(m Member) bool { return m.Weight == 0 })
 	inCentre := map[string]int{}

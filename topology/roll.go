@@ -12,30 +12,37 @@ import (
 )
 
 const (
-	rollCallInterval     = 250 * time.Millisecond // between two roll calls
-	rollCallAnswerTTL    = 3 * time.Second        // an answer counts for so long
-	maxRollCallAnswerTTL = 30 * time.Second       // or up to so long after attempts that have failed
+	rollCallInterval = 250 * time.Millisecond
+	// rollCallAnswerTTL is how long an answer to a roll call stays valid. After failed attempts the time grows up
+	// to maxRollCallAnswerTTL.
+	rollCallAnswerTTL    = 3 * time.Second
+	maxRollCallAnswerTTL = 30 * time.Second
 )
 
-// A rollCall says who answers at which address before there is a cluster. An answer repeats
-// the address that was called, so a node is recognised under any of its names.
+// A rollCall tracks which node answers at which address before a cluster exists. An answer echoes the address that
+// was polled, so a node is recognised under any of its names.
 type rollCall struct {
 	survey     Survey
-	nextCallAt time.Time                 // of the next call
-	advertised map[string]time.Time      // addresses that nodes gave as their own, and when; at most MaxJoiners
-	answers    map[string]rollCallAnswer // by the address that was called
+	nextCallAt time.Time
+	// advertised maps each address that a node has advertised to the time of its last message. It holds at most
+	// MaxJoiners entries.
+	advertised map[string]time.Time
+	// answers maps each polled address to its latest answer.
+	answers map[string]rollCallAnswer
 }
 
-// A rollCallAnswer is an answer to a roll call.
+// A rollCallAnswer describes a node that has answered a roll call.
 type rollCallAnswer struct {
 	Member
-	terms         Terms
-	clusterExists bool // it knows of a cluster
+	terms Terms
+	// clusterExists is set if the node knows of an existing cluster.
+	clusterExists bool
 	at            time.Time
-	format        int // the highest that it reads
+	// format is the highest epoch format that the node reads.
+	format int
 }
 
-// tickRollCall calls the seeds, and every node that was heard from at the address that it gave.
+// tickRollCall periodically polls the seeds and the advertised address of every node that has been heard from.
 func (a *Agent) tickRollCall() {
 	r := &a.bootstrap.rollCall
 	if a.now.Before(r.nextCallAt) {
@@ -60,8 +67,8 @@ func (a *Agent) sendRollCall(addr string) {
 	}
 }
 
-// answerRollCall answers a roll call, at any node. It may be this node's own, to another of
-// its addresses.
+// answerRollCall answers a roll call, whether or not this node is a member. The request may come from this node
+// itself, through another of its addresses.
 func (a *Agent) answerRollCall(m *message) {
 	answer := &message{kind: kindPresent, from: a.cfg.Self, name: a.cfg.Name, text: m.text, terms: a.cfg.Terms, flag: a.bootstrap.clusterExists}
 	switch cur := a.Current(); {
@@ -69,14 +76,15 @@ func (a *Agent) answerRollCall(m *message) {
 	case m.from.Is(a.cfg.Self):
 		answer.setFormat(a.maxReadableFormat())
 		a.noteBootstrapPeer(answer)
-	case cur != nil && cur.memberIndex(m.from) >= 0: // a founder that missed the end
+	case cur != nil && cur.memberIndex(m.from) >= 0:
+		// The sender is a member, but has missed the announcement of the first epoch.
 		a.sendChain(m.from.Addr, 0)
 	default:
 		a.send(m.from.Addr, answer)
 	}
 }
 
-// noteBootstrapPeer takes in a roll call, an answer to one, or a request to join.
+// noteBootstrapPeer records the sender of a roll call, a roll call answer or a join request.
 func (a *Agent) noteBootstrapPeer(m *message) {
 	r := &a.bootstrap.rollCall
 	if m.name != a.cfg.Name || checkMember(m.from) != nil {
@@ -93,9 +101,9 @@ func (a *Agent) noteBootstrapPeer(m *message) {
 	}
 }
 
-// bootstrapVoters gives the seeds that answer, each node once, or why this node may not take
-// part in a vote. Any two sets of Expect of them have a node in common (rule: one-founding).
-// Under a Policy the number of instances is not known beforehand, so all seeds must vote.
+// bootstrapVoters returns the distinct seeds that answer, or an error that explains why this node may not vote. Any
+// two sets of Expect voters have a node in common (rule: one-founding). Under a Policy the number of instances is
+// not known in advance, so all seeds must vote.
 func (a *Agent) bootstrapVoters() (voters []Member, err error) {
 	r := &a.bootstrap.rollCall
 	terms := a.cfg.Terms
@@ -139,23 +147,24 @@ func (a *Agent) bootstrapVoters() (voters []Member, err error) {
 	return voters, nil
 }
 
-// isPresent reports whether a node answers at addr, and at the address that it gives too.
+// isPresent reports whether a node answers both at addr and at the address that it advertises.
 func (r *rollCall) isPresent(addr string) bool {
 	p, ok := r.answers[addr]
 	return ok && r.answers[p.Addr].Member == p.Member
 }
 
-// absentSeeds are the seeds that are not present.
+// absentSeeds returns the addresses of the seeds that do not answer.
 func (r *rollCall) absentSeeds() []string {
 	return slices.DeleteFunc(slices.Clone(r.survey.Addrs), r.isPresent)
 }
 
-// allReadFormat reports whether all these nodes, which are present, read a format.
+// allReadFormat reports whether all the given nodes read the given epoch format. The nodes must have answered the
+// roll call.
 func (r *rollCall) allReadFormat(nodes []Member, format int) bool {
 	return !slices.ContainsFunc(nodes, func(m Member) bool { return r.answers[m.Addr].format < format })
 }
 
-// presentNodes gives the voters and all others who are present and whose ids are free, by id.
+// presentNodes returns the voters and all other answering nodes whose IDs do not conflict, sorted by ID.
 func (r *rollCall) presentNodes(voters []Member) []Member {
 	all := slices.Clone(voters)
 	for _, addr := range slices.Sorted(maps.Keys(r.answers)) {
