@@ -23,32 +23,38 @@ import (
 )
 
 const (
-	// unmeteredBytes is what a request may hold without counting, so that large ones can't starve
-	// small ones.
+	// unmeteredBytes is the largest allocation that does not count against the memory budget, so that large
+	// requests cannot starve small ones.
 	unmeteredBytes = room.FreeBytes
-	// httpBufferBytes is what net/http buffers: writing so much does not wait for the caller.
+	// httpBufferBytes is the size of net/http's response buffer. A write of up to this size does not block on the
+	// client.
 	httpBufferBytes = 2 << 10
 )
 
-// A call is one request. This file bounds the memory and the time that its caller can take.
+// A call holds the state of one HTTP request. The methods in this file limit the memory and time that a client can
+// consume.
 type call struct {
 	handler *handler
 	params
-	w              http.ResponseWriter
-	r              *http.Request
-	conn           net.Conn // nil outside a Server
-	delayedByPause bool     // see rejectIfDelayedByPause
+	w    http.ResponseWriter
+	r    *http.Request
+	conn net.Conn // nil outside a Server
+	// delayedByPause is set if the write may have waited through a process pause. See rejectIfDelayedByPause.
+	delayedByPause bool
 
 	caller access.Caller
 	route  *route
-	class  access.Class // of the operation
+	class  access.Class // the permission that the operation requires
 
-	ctx           context.Context // of writes
-	readClaim     room.Claim      // the context of reads, which counts their values
-	reservedBytes int64           // what it has of handler.buffered beside that
+	// ctx is the context for writes to the store.
+	ctx context.Context
+	// readClaim is the context for reads from the store. It charges the values read to the memory budget.
+	readClaim room.Claim
+	// reservedBytes is the part of handler.buffered that this request holds, excluding readClaim.
+	reservedBytes int64
 }
 
-// reserveMemory counts n more bytes against Options.MaxBufferedBytes, until release or the end of the call.
+// reserveMemory charges n bytes to Options.MaxBufferedBytes, until releaseMemory is called or the request ends.
 func (c *call) reserveMemory(n int) error {
 	if n <= unmeteredBytes {
 		return nil
@@ -61,7 +67,7 @@ func (c *call) reserveMemory(n int) error {
 	return nil
 }
 
-// releaseMemory undoes hold(n).
+// releaseMemory undoes reserveMemory(n).
 func (c *call) releaseMemory(n int) {
 	if n > unmeteredBytes {
 		c.reservedBytes -= int64(n)
@@ -74,7 +80,8 @@ func (c *call) releaseAllMemory() {
 	c.readClaim.Release()
 }
 
-// accountForRead sees to it that n bytes which were read are counted. A node has done that while it read them.
+// accountForRead ensures that n bytes read from the store are charged to the memory budget. A local node has
+// already charged them while reading.
 func (c *call) accountForRead(n int) error {
 	if n > unmeteredBytes && (c.isBudgetExhausted() || !c.readClaim.Cover(n)) {
 		return room.ErrFull
@@ -82,18 +89,19 @@ func (c *call) accountForRead(n int) error {
 	return nil
 }
 
-// isBudgetExhausted reports whether the bodies of other requests have left no room at all.
+// isBudgetExhausted reports whether the bodies of other requests use up the whole memory budget.
 func (c *call) isBudgetExhausted() bool {
 	return c.handler.buffered.Beside()-c.reservedBytes > c.handler.opts.MaxBufferedBytes
 }
 
-// storeAccountsForReads reports whether the store is known to count values before it reads them.
+// storeAccountsForReads reports whether the store is a local node, which charges values to the memory budget before
+// it reads them.
 func (c *call) storeAccountsForReads() bool {
 	_, node := bridge.Observed(c.handler.kv).(*kvstore.DB)
 	return node
 }
 
-// readBody reads the request's body. Memory is taken as bytes arrive, not when they are announced.
+// readBody reads the request body. It reserves memory as bytes arrive, instead of trusting Content-Length.
 func (c *call) readBody() ([]byte, error) {
 	limit := c.handler.opts.MaxBodyBytes
 	switch n := c.r.ContentLength; {
@@ -104,19 +112,22 @@ func (c *call) readBody() ([]byte, error) {
 	case n > 0:
 		limit = n
 	}
-	_ = http.NewResponseController(c.w).SetReadDeadline(run.Now().Add(c.handler.opts.Patience)) // not every writer has deadlines
+	// Not every ResponseWriter supports deadlines.
+	_ = http.NewResponseController(c.w).SetReadDeadline(run.Now().Add(c.handler.opts.Patience))
 	from := http.MaxBytesReader(c.w, c.r.Body, c.handler.opts.MaxBodyBytes)
 	var b []byte
 	for {
 		if len(b) == cap(b) {
 			more := max(len(b), httpBufferBytes)
 			if left := limit - int64(len(b)); left >= 0 && left < int64(more) {
-				more = int(left) + 1 // room to meet the end
+				// The extra byte lets the last read detect EOF.
+				more = int(left) + 1
 			}
 			if err := c.reserveMemory(more); err != nil {
 				return nil, err
 			}
-			b = append(make([]byte, 0, len(b)+more), b...) // slices.Grow would take more than is counted
+			// slices.Grow would allocate more than was reserved.
+			b = append(make([]byte, 0, len(b)+more), b...)
 		}
 		n, err := from.Read(b[len(b):cap(b)])
 		b = b[:len(b)+n]
@@ -138,25 +149,26 @@ func (c *call) bodyError(err error) error {
 	return invalidf("the body is incomplete: %v", err)
 }
 
-// extendWriteDeadline gives the caller Options.Patience to take what is written next.
+// extendWriteDeadline allows the client Options.Patience to receive the next write.
 func (c *call) extendWriteDeadline() { c.setWriteDeadline(run.Now().Add(c.handler.opts.Patience)) }
 
 func (c *call) setWriteDeadline(t time.Time) {
-	_ = http.NewResponseController(c.w).SetWriteDeadline(t) // not every writer has deadlines
+	// Not every ResponseWriter supports deadlines.
+	_ = http.NewResponseController(c.w).SetWriteDeadline(t)
 }
 
-// send answers with a whole body.
+// send writes a complete response.
 func (c *call) send(status int, mediaType string, body []byte) error {
 	if err := c.accountForRead(len(body)); err != nil {
 		return err
 	}
 	if c.sendHeader(status, mediaType, len(body)) {
-		_, _ = c.w.Write(body) // it fails if the caller is gone
+		_, _ = c.w.Write(body) // fails only if the client has disconnected
 	}
 	return nil
 }
 
-// sendHeader begins an answer of n bytes, and reports whether they are to follow.
+// sendHeader writes the header for a body of n bytes. It reports whether to send the body, which is false for HEAD.
 func (c *call) sendHeader(status int, mediaType string, n int) bool {
 	if n > httpBufferBytes || c.r.Method == http.MethodHead {
 		c.w.Header().Set("Content-Length", strconv.Itoa(n))
@@ -167,27 +179,28 @@ func (c *call) sendHeader(status int, mediaType string, n int) bool {
 	return c.r.Method != http.MethodHead
 }
 
-// sendItem answers with an item in JSON. A large one is encoded twice rather than kept.
+// sendItem responds with an item as JSON. To avoid buffering a large item, it encodes it twice: once to get the
+// length and once to send it.
 func (c *call) sendItem(status int, it kvstore.Item) error {
 	size := totalValueBytes(it)
 	line := itemTemplate(it)
 	if size <= httpBufferBytes {
 		var b bytes.Buffer
-		_ = line.write(&b) // a buffer takes all
+		_ = line.write(&b) // writing to a bytes.Buffer cannot fail
 		return c.send(status, web.JSON, b.Bytes())
 	}
 	if err := c.accountForRead(size); err != nil {
 		return err
 	}
 	var n countingWriter
-	_ = line.write(&n) // it cannot fail
+	_ = line.write(&n) // writing to a countingWriter cannot fail
 	if c.sendHeader(status, web.JSON, int(n)) {
-		_ = line.write(c.w) // it fails if the caller is gone
+		_ = line.write(c.w) // fails only if the client has disconnected
 	}
 	return nil
 }
 
-// A countingWriter counts what is written to it.
+// A countingWriter counts and discards the bytes written to it.
 type countingWriter int
 
 func (n *countingWriter) Write(b []byte) (int, error) {
@@ -203,7 +216,7 @@ func (c *call) sendJSON(status int, v any) error {
 	return c.send(status, web.JSON, append(body, '\n'))
 }
 
-// acknowledgeWrite answers a write, unless it has failed with err.
+// acknowledgeWrite responds with 204 No Content if err is nil, and returns err.
 func (c *call) acknowledgeWrite(err error) error {
 	if err == nil {
 		c.w.WriteHeader(http.StatusNoContent)
@@ -211,14 +224,15 @@ func (c *call) acknowledgeWrite(err error) error {
 	return err
 }
 
-// authorize refuses a request whose caller lacks a right to what its URL names. The keys in the body of a
-// batch are left to authorizeKeys.
+// authorize checks that the caller has permission for the key, group or prefix in the URL. authorizeKeys checks the
+// keys in the body of a batch.
 func (c *call) authorize() error {
 	class := c.class
 	target := c.key
 	switch {
 	case strings.HasSuffix(c.route.path, "/"):
 		if class == access.Write && (c.isConditional() || c.keepTTL || c.returnCount) {
+			// These writes depend on or reveal the current value, so they also need permission to read.
 			class = access.ReadWrite
 		}
 	case class == access.Follow && c.keyInQuery:
@@ -229,12 +243,14 @@ func (c *call) authorize() error {
 	case class == access.Follow || class == access.List:
 		target = c.prefix
 	case class == access.Read || class == access.Write:
+		// A batch names no key in its URL. Its keys are checked once the body has been read.
 		class = access.Status
 	}
 	return c.checkPermission(class, target)
 }
 
-// readBodyAndReauthorize reads the body, and judges the request again: the grants may have changed while it arrived.
+// readBodyAndReauthorize reads the body and checks permissions again, because the grants may have changed during
+// the upload.
 func (c *call) readBodyAndReauthorize() ([]byte, error) {
 	body, err := c.readBody()
 	if err != nil {
@@ -243,7 +259,7 @@ func (c *call) readBodyAndReauthorize() ([]byte, error) {
 	return body, c.authorize()
 }
 
-// authorizeKeys refuses a whole batch if its caller lacks the right to one of the keys.
+// authorizeKeys returns an error if the caller lacks permission for any of the keys.
 func (c *call) authorizeKeys(keys ...string) error {
 	for _, key := range keys {
 		if err := c.checkPermission(c.class, key); err != nil {
@@ -254,7 +270,8 @@ func (c *call) authorizeKeys(keys ...string) error {
 }
 
 func (c *call) checkPermission(class access.Class, target string) error {
-	if c.caller.May(class, target) { // which spares the name its allocation
+	if c.caller.May(class, target) {
+		// This fast path avoids allocating the operation's name.
 		return nil
 	}
 	return c.caller.Check(c.r.Method+" "+c.route.path, class, target)

@@ -10,16 +10,17 @@ import (
 	"example.com/kvstore/internal/web"
 )
 
-// This file has the preconditions of RFC 9110, section 13.
+// This file implements the preconditions of RFC 9110, section 13.
 
 // An entityTag is one member of If-Match or If-None-Match.
 type entityTag struct {
-	text      string // without what expiryETagSuffix has added
+	text      string // the tag without its expiryETagSuffix
 	whole     string
 	weak, any bool
 }
 
-// parseETags reads the lines of such a header. It also takes a tag whose quotes a shell has eaten.
+// parseETags parses the values of an If-Match or If-None-Match header. It also accepts unquoted tags, because
+// shells often strip the quotes.
 func parseETags(lines []string) (tags []entityTag) {
 	for _, rest := range lines {
 		for rest = strings.TrimLeft(rest, ", \t"); rest != ""; rest = strings.TrimLeft(rest, ", \t") {
@@ -40,7 +41,7 @@ func parseETags(lines []string) (tags []entityTag) {
 	return tags
 }
 
-// version gives the version that the tag is, if it is just that.
+// version parses the tag as a kvstore.Version. ok is false if the tag is anything else.
 func (t entityTag) version() (v kvstore.Version, ok bool) {
 	if t.text == "" {
 		return v, false
@@ -49,7 +50,7 @@ func (t entityTag) version() (v kvstore.Version, ok bool) {
 	return v, err == nil
 }
 
-// matchesItem reports whether the tag stands for the item, as kvstore.IfUnchanged would judge it.
+// matchesItem reports whether the tag matches the item, by the rules of kvstore.IfUnchanged.
 func (t entityTag) matchesItem(it kvstore.Item) bool {
 	v, isVersion := t.version()
 	switch {
@@ -62,33 +63,34 @@ func (t entityTag) matchesItem(it kvstore.Item) bool {
 	case len(it.Siblings()) > 0:
 		return v.Equal(it.Version)
 	}
-	return v.Clock().Max() == it.Version.Clock().Max() // a causal put answers with another version than the next get
+	// Compare only the newest write, because a causal Put returns a different version than the next Get.
+	return v.Clock().Max() == it.Version.Clock().Max()
 }
 
-// satisfiesIfMatch reports whether the item passes If-Match, which no weak tag satisfies.
+// satisfiesIfMatch reports whether the item satisfies the request's If-Match header. A weak tag never matches.
 func (c *call) satisfiesIfMatch(it kvstore.Item) bool {
 	lines := c.r.Header["If-Match"]
 	return lines == nil || slices.ContainsFunc(parseETags(lines), func(t entityTag) bool { return !t.weak && t.matchesItem(it) })
 }
 
-// satisfiesIfNoneMatch reports whether the item passes the If-None-Match of a write.
+// satisfiesIfNoneMatch reports whether the item satisfies the If-None-Match header of a write.
 func (c *call) satisfiesIfNoneMatch(it kvstore.Item) bool {
 	lines := c.r.Header["If-None-Match"]
 	return lines == nil || !it.Found() || !slices.ContainsFunc(parseETags(lines), func(t entityTag) bool { return t.matchesItem(it) })
 }
 
-// clientHasCached reports whether the If-None-Match of a read has this very tag. One of the same version
-// is not enough: the caller may have seen a sibling that has expired since.
+// clientHasCached reports whether the If-None-Match header of a read contains exactly this tag. An equal version is
+// not enough, because the client may have cached a sibling that has since expired.
 func (c *call) clientHasCached(tag string) bool {
 	return slices.ContainsFunc(parseETags(c.r.Header["If-None-Match"]), func(t entityTag) bool { return t.any || t.whole == tag })
 }
 
-// isConditional reports whether the request has a precondition.
+// isConditional reports whether the request has an If-Match or If-None-Match header.
 func (c *call) isConditional() bool {
 	return c.r.Header["If-Match"] != nil || c.r.Header["If-None-Match"] != nil
 }
 
-// validatePreconditions refuses those that would have to be ignored, and those that cannot be meant.
+// validatePreconditions rejects preconditions that the gateway cannot enforce, or that are clearly mistakes.
 func (c *call) validatePreconditions(r *route) error {
 	h := c.r.Header
 	switch {
@@ -110,7 +112,8 @@ func (c *call) validatePreconditions(r *route) error {
 	return nil
 }
 
-// preconditionOption gives the option that says what the preconditions of a write say, or nil if there is none.
+// preconditionOption returns the write option that is equivalent to the request's preconditions, or nil if no
+// option can express them.
 func (c *call) preconditionOption() kvstore.WriteOption {
 	match := parseETags(c.r.Header["If-Match"])
 	none := parseETags(c.r.Header["If-None-Match"])
@@ -128,8 +131,8 @@ func (c *call) preconditionOption() kvstore.WriteOption {
 
 var errPrecondition = errors.New("the precondition is false")
 
-// writeConditionally carries out a PUT or a DELETE with preconditions. Those that no option can say are judged
-// inside an Update, which is one step too.
+// writeConditionally executes a PUT or DELETE with preconditions. If no write option expresses them, it evaluates
+// them inside an Update, which is also atomic.
 func (c *call) writeConditionally(value []byte) (version kvstore.Version, err error) {
 	deletes, condition := c.r.Method == http.MethodDelete, c.preconditionOption()
 	putOptions := writeOptions[kvstore.PutOption](&c.params)
@@ -163,10 +166,12 @@ func (c *call) writeConditionally(value []byte) (version kvstore.Version, err er
 	case certain:
 		return version, c.preconditionFailed(it)
 	}
-	return version, kvstore.NewConflictError(it, kvstore.Unknown) // it held at first, and another write overtook this one
+	// The precondition held on an earlier attempt, which another write superseded. That attempt may have taken
+	// effect.
+	return version, kvstore.NewConflictError(it, kvstore.Unknown)
 }
 
-// preconditionFailed gives the problem, and tells the current ETag.
+// preconditionFailed sets the ETag header to the item's current tag, and returns a 412 error.
 func (c *call) preconditionFailed(it kvstore.Item) error {
 	c.setETag(itemETag(it))
 	message := "the key has a value that the request's precondition excludes; the header ETag has its version"

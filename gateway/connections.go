@@ -8,20 +8,20 @@ import (
 	"sync"
 )
 
-// connLimiter keeps a Server's connections within a limit. Only one that serves a request with
-// credentials is sure of its place, so that neither strangers nor idle clients lock callers out.
+// A connLimiter limits the number of a Server's connections. Any connection may be evicted unless it is serving an
+// authenticated request, so that neither unauthenticated nor idle clients can lock others out.
 type connLimiter struct {
 	limit int
 	mu    struct {
 		sync.Mutex
-		// open has each connection's place in spare, or nil while it is in use.
+		// open maps each connection to its element in evictable, or to nil while it is in use.
 		open map[net.Conn]*linked.Element
-		// evictable are those that may give way, in the order in which they came or were last in use.
+		// evictable lists the connections that may be closed to admit new ones, least recently used first.
 		evictable linked.List
 	}
 }
 
-// probeReserveDivisor: one place in so many is never in use, so that a probe finds one.
+// probeReserveDivisor reserves one in this many connection slots for health probes.
 const probeReserveDivisor = 16
 
 // connKey is the key of a request's net.Conn in its context.
@@ -33,7 +33,8 @@ func newConnLimiter(limit int) *connLimiter {
 	return cs
 }
 
-// add gives the connection that is one too many now, if any. It is c if all others are in use.
+// add registers c. If that exceeds the limit, it returns the connection to close, which is c itself if all others
+// are in use.
 func (l *connLimiter) add(c net.Conn) (excess net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -45,8 +46,8 @@ func (l *connLimiter) add(c net.Conn) (excess net.Conn) {
 	return excess
 }
 
-// markInUse keeps c from giving way, until release. It fails if c has given way already, or if the places
-// that are left are those for probes.
+// markInUse protects c from eviction until markIdle. It returns false if c was already evicted, or if only the
+// slots for health probes remain.
 func (l *connLimiter) markInUse(c net.Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -62,7 +63,8 @@ func (l *connLimiter) markInUse(c net.Conn) bool {
 	return true
 }
 
-// markIdle follows every request. One without credentials has not earned c a later place.
+// markIdle makes c evictable again after a request. An unauthenticated request does not change c's position in the
+// eviction order.
 func (l *connLimiter) markIdle(c net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -80,7 +82,7 @@ func (l *connLimiter) remove(c net.Conn) {
 	delete(l.mu.open, c)
 }
 
-// abortAll cuts every connection.
+// abortAll closes every connection immediately.
 func (l *connLimiter) abortAll() {
 	l.mu.Lock()
 	all := slices.Collect(maps.Keys(l.mu.open))
@@ -90,25 +92,26 @@ func (l *connLimiter) abortAll() {
 	}
 }
 
-// abortConn closes c without the farewell of TLS, which waits for a caller that does not read, and would
-// make a part of an answer look whole.
+// abortConn closes c without a TLS close_notify alert. The alert would block on a client that is not reading, and
+// would make a truncated response look complete.
 func abortConn(c net.Conn) {
-	_ = underlyingConn(c).Close() // the server notices, and reports StateClosed
+	// The http.Server notices the close and reports StateClosed.
+	_ = underlyingConn(c).Close()
 }
 
-// setResetOnClose says whether the caller is to see an error when c is closed, also by the end of
-// the process.
+// setResetOnClose sets whether closing c sends a TCP reset, which the client sees as an error. It also applies if
+// the process exits.
 func setResetOnClose(c net.Conn, reset bool) {
 	linger := -1
 	if reset {
 		linger = 0
 	}
 	if tcp, ok := underlyingConn(c).(*net.TCPConn); ok {
-		_ = tcp.SetLinger(linger) // it fails if c is closed
+		_ = tcp.SetLinger(linger) // fails only if c is closed
 	}
 }
 
-// underlyingConn gives what is below TLS and other wrappers.
+// underlyingConn returns the connection beneath TLS and any other wrappers.
 func underlyingConn(c net.Conn) net.Conn {
 	for {
 		wrapper, ok := c.(interface{ NetConn() net.Conn })

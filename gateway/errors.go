@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/internal/web"
 )
 
-// errorStatuses has every error of package kvstore. The first that matches counts.
+// errorStatuses maps every error of package kvstore to an HTTP status and an error code. The first match is used.
 var errorStatuses = []struct {
 	err    error
 	status int
@@ -34,8 +34,8 @@ var errorStatuses = []struct {
 	{kvstore.ErrClockSkew, http.StatusServiceUnavailable, "clock_skew"},
 	{kvstore.ErrClosed, http.StatusServiceUnavailable, "closed"},
 	{kvstore.ErrReadOnly, http.StatusServiceUnavailable, "read_only"},
-	{context.DeadlineExceeded, http.StatusGatewayTimeout, "timeout"}, // ErrTimeout is one
-	{kvstore.ErrPartial, http.StatusGatewayTimeout, "partial"},       // like a timeout, only known sooner
+	{context.DeadlineExceeded, http.StatusGatewayTimeout, "timeout"}, // includes kvstore.ErrTimeout
+	{kvstore.ErrPartial, http.StatusGatewayTimeout, "partial"},       // like a timeout, but detected sooner
 	{context.Canceled, http.StatusGatewayTimeout, "canceled"},
 	{kvstore.ErrNoSpace, http.StatusInsufficientStorage, "no_space"},
 	{kvstore.ErrDataLoss, http.StatusInternalServerError, "data_loss"},
@@ -58,7 +58,7 @@ func newKeyProblem(index int, key string, err error) keyProblem {
 	return keyProblem{index, group, name, problemFromError(err)}
 }
 
-// problemFromError translates an error.
+// problemFromError converts an error to an HTTP error response.
 func problemFromError(err error) *web.Problem {
 	if p, ok := errors.AsType[*web.Problem](err); ok {
 		return p
@@ -69,7 +69,7 @@ func problemFromError(err error) *web.Problem {
 	}
 	p := &web.Problem{
 		Status: http.StatusInternalServerError, Code: "internal", Message: err.Error(), Outcome: kvstore.OutcomeOf(err).String(),
-		// A node that was closed comes back, or a load balancer picks another one.
+		// ErrClosed is retryable over HTTP, because the node may restart or a load balancer may pick another node.
 		Retryable: kvstore.Retryable(err) || errors.Is(err, kvstore.ErrClosed),
 	}
 	for _, s := range errorStatuses {

@@ -1,11 +1,11 @@
-// Package gateway serves a kvstore.KV over HTTP: a node, a client, or anything else.
+// Package gateway serves any kvstore.KV, such as a node or a client, over HTTP.
 //
 //	server, err := gateway.Listen("127.0.0.1:8080", db, nil)
 //
 //	curl -X PUT -d hello localhost:8080/kv/greeting
 //	curl localhost:8080/kv/greeting
 //
-// Handler is the same for a server of your own. Without credentials both serve loopback only.
+// Use Handler to add the same API to your own server. Unless credentials are configured, both serve only loopback.
 // The routes are explained in docs/http.md, and specified at /openapi.json.
 package gateway
 
@@ -27,46 +27,46 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Options are the settings of a gateway. nil works, and a number of zero or less is its default.
+// Options configures a gateway. A nil *Options is valid, and a zero or negative number selects the default.
 type Options struct {
-	// Token must come with every request, as "Authorization: Bearer TOKEN". Without one, requests
-	// are served if they arrive on loopback or with a verified client certificate.
+	// Token is required with every request, as "Authorization: Bearer TOKEN". If it is empty, requests are served
+	// only on loopback or with a verified client certificate.
 	//
-	// If the store is a *kvstore.DB that has grants, their tokens and certificates are taken as well, with
-	// their rights, and no request is served without credentials. Token has all keys.
+	// If the store is a *kvstore.DB with grants, their tokens and certificates are also accepted, with their
+	// permissions, and every request needs credentials. Token allows access to all keys.
 	Token string
-	// SecondToken is taken as well as Token, while one replaces the other.
+	// SecondToken is accepted in addition to Token, which allows the token to be rotated.
 	SecondToken string
-	// RequireCertificate serves only requests with a verified client certificate, also on loopback.
-	// With tls.VerifyClientCertIfGiven, what Next leaves open, such as probes, then needs none.
+	// RequireCertificate requires a verified client certificate, even on loopback. If the server uses
+	// tls.VerifyClientCertIfGiven, the public paths of Next, such as health probes, still need no certificate.
 	RequireCertificate bool
-	// Authenticated says that callers are checked before they get here, by the service or by a
-	// proxy. They are then served on any address without a Token, and have all keys whatever the grants say.
+	// Authenticated declares that the service or a proxy has already authenticated every request. Requests are then
+	// served on any address without a Token, and may access all keys regardless of grants.
 	Authenticated bool
-	// MaxBodyBytes bounds the body of a request; default 16 MiB, which holds the largest batch in
+	// MaxBodyBytes limits the size of a request body. The default is 16 MiB, which fits the largest batch in
 	// base64. The store has its own limit for values.
 	MaxBodyBytes int64
-	// MaxBufferedBytes bounds the bodies and values that all requests hold together; default
-	// an eighth of the process's memory, from 16 to 128 MiB. Beyond it reads of more than 32 KiB
-	// wait for their turn, and such bodies get 503. One request alone may have more.
+	// MaxBufferedBytes limits the total memory for the bodies and values of all requests. The default is an eighth
+	// of the process's memory, between 16 and 128 MiB. At the limit, reads of more than 32 KiB wait, and bodies of
+	// that size get a 503 response. A request that runs alone may exceed the limit.
 	MaxBufferedBytes int64
-	// Patience is how long a caller may take to send a body, or to receive one value; default 30 s.
+	// Patience is the timeout for a client to send a body or to receive one value. The default is 30 s.
 	Patience time.Duration
-	// Next gets the requests for all other paths, such as those of admin.Handler. It has to check
-	// credentials itself. Default: 404.
+	// Next handles all paths that are not the gateway's, for example with admin.Handler. It must check credentials
+	// itself. If Next is nil, these paths return 404.
 	Next http.Handler
 
-	// The rest is for Listen only.
+	// The remaining fields apply only to Listen.
 
-	// TLS makes it serve HTTPS. Client certificates count as credentials with ClientCAs of your
-	// own, and RequireCertificate or tls.RequireAndVerifyClientCert.
+	// TLS enables HTTPS. Client certificates count as credentials if you set your own ClientCAs, and also
+	// RequireCertificate or tls.RequireAndVerifyClientCert.
 	TLS *tls.Config
-	// MaxConnections bounds the connections; default 2,048, or an eighth of the files that the
-	// process may open if that is less. Beyond it the one that has longest been idle or without
-	// credentials is closed. One place in 16 is kept for Next, so that probes get in, and
-	// one more for calls other than watches.
+	// MaxConnections limits the open connections. The default is 2,048, or an eighth of the process's open-file
+	// limit if that is less. At the limit, the connection that has been idle or unauthenticated for longest is
+	// closed. One sixteenth of the slots is reserved for Next, so that health probes get through, and another
+	// sixteenth for requests other than watches.
 	MaxConnections int
-	// Logger gets the errors of connections; nil is silent.
+	// Logger receives connection errors. If it is nil, nothing is logged.
 	Logger *slog.Logger
 }
 
@@ -84,14 +84,14 @@ type handler struct {
 	kv       kvstore.KV
 	opts     Options
 	guard    web.Guard
-	buffered *room.Budget // of Options.MaxBufferedBytes
+	buffered *room.Budget // enforces Options.MaxBufferedBytes
 	pauses   *pause.Watch
 	watches  watchRegistry
 	counts   requestCounters
 
-	// These are nil outside a Server.
+	// conns and serverCtx are nil unless the handler belongs to a Server.
 	conns     *connLimiter
-	serverCtx context.Context // ends with Close
+	serverCtx context.Context // cancelled by Server.Close
 }
 
 func newHandler(kv kvstore.KV, o Options) *handler {
@@ -101,11 +101,11 @@ func newHandler(kv kvstore.KV, o Options) *handler {
 	}
 }
 
-// Handler serves kv. Counters and sets need it to be a kvstore.Mergeable too, and watches a
-// kvstore.Watcher. They end when their http.Server shuts down.
+// Handler returns an HTTP handler that serves kv. Counters and sets require kv to implement kvstore.Mergeable, and
+// watches require kvstore.Watcher. Watches end when their http.Server shuts down.
 //
-// An http.ServeMux in front of it redirects paths such as /kv/a//b to those of other keys. Give
-// the mux as Options.Next instead, or have callers escape the slashes in keys.
+// An http.ServeMux in front of the handler redirects a path such as /kv/a//b to a different key. Pass the mux as
+// Options.Next instead, or have clients escape the slashes in keys.
 func Handler(kv kvstore.KV, o *Options) http.Handler {
 	return newHandler(kv, o.withDefaults())
 }
@@ -116,12 +116,14 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		conn, _ = r.Context().Value(connKey{}).(net.Conn)
 	}
 	if pause.Late(conn) {
-		w.Header().Set("Connection", "close") // it would stay late
+		// The connection had input waiting during a process pause, so all further writes on it would be refused.
+		w.Header().Set("Connection", "close")
 	}
 	route, key := findRoute(r.URL.Path)
 	if route == nil && h.opts.Next != nil && !cleansToRoute(r.URL) {
 		if _, refusal := h.guard.Check(r); conn != nil && refusal == nil {
-			h.conns.markInUse(conn) // it is served in any case
+			// Try to protect the connection from eviction, but serve the request either way.
+			h.conns.markInUse(conn)
 		}
 		h.opts.Next.ServeHTTP(w, r)
 		return

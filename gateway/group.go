@@ -10,9 +10,9 @@ import (
 	"example.com/kvstore/internal/web/itemjson"
 )
 
-// This file turns a group and a name, which is all that callers see, into a key, and back.
+// This file converts between store keys and the pairs of group and name that HTTP clients use.
 
-// joinKey gives the key of a name in a group, which is nil for none.
+// joinKey returns the store key for name within group. A nil group means that the key has no group.
 func joinKey(group *jsonBytes, name string) string {
 	if group == nil {
 		return name
@@ -20,10 +20,10 @@ func joinKey(group *jsonBytes, name string) string {
 	return kvstore.Group(*group).Key(name)
 }
 
-// splitKey is the reverse of joinKey.
+// splitKey is the inverse of joinKey.
 func splitKey(key string) (group *jsonBytes, name jsonBytes) { return itemjson.Split[jsonBytes](key) }
 
-// urlPathForKey is what follows a route such as /kv/ to name a key.
+// urlPathForKey returns the URL suffix that names key after a route such as /kv/.
 func urlPathForKey(key string) string {
 	group, name := splitKey(key)
 	if group == nil {
@@ -32,7 +32,7 @@ func urlPathForKey(key string) string {
 	return url.PathEscape(string(name)) + "?group=" + url.QueryEscape(string(*group))
 }
 
-// applyGroupToKey makes a key of the name that a request for one key has given.
+// applyGroupToKey replaces the name in p.key with the full store key, which includes p.group.
 func (p *params) applyGroupToKey() error {
 	if p.group != nil && p.key == "" && !p.keyInQuery {
 		return invalidf("give a name in the group, as in /kv/NAME?group=GROUP; /scan?group=GROUP lists them")
@@ -41,7 +41,7 @@ func (p *params) applyGroupToKey() error {
 	return nil
 }
 
-// scanOptions say what a scan lists, and behind which key it begins.
+// scanOptions returns the options for a scan: its level, its group or prefix, and its cursor.
 func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 	opts := []kvstore.ScanOption{p.level, kvstore.Prefix(p.prefix)}
 	cursorGroup := p.cursorGroup
@@ -57,7 +57,7 @@ func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 	return append(opts, kvstore.Cursor(joinKey(cursorGroup, p.cursor))), nil
 }
 
-// A batchKey is a key to read: a text, or {"group":"...","key":"..."}.
+// A batchKey is one key of a batch read. In JSON it is either a plain key or {"group":"...","key":"..."}.
 type batchKey struct {
 	group *jsonBytes
 	name  jsonBytes

@@ -11,28 +11,32 @@ import (
 	"example.com/kvstore/internal/web/itemjson"
 )
 
-// encodeChunkBytes is how much of a value is encoded at a time. It is a multiple of 3, for base64.
+// encodeChunkBytes is how much of a value is encoded at a time. It is a multiple of 3, so base64 chunks need no
+// padding.
 const encodeChunkBytes = 12 << 10
 
-// An jsonItem is a kvstore.Item in JSON.
+// A jsonItem is the JSON form of a kvstore.Item.
 type jsonItem struct {
 	itemjson.Item[jsonBytes]
 	Siblings []jsonItem `json:"siblings,omitempty"`
 }
 
-// A jsonTemplate is JSON whose values are encoded while it is written, so that they are not copied.
+// A jsonTemplate is a line of JSON whose values are encoded only while it is written, which avoids copying them.
 type jsonTemplate struct {
-	skeleton []byte   // with null in their places
-	values   [][]byte // in the order of those
+	// skeleton is the encoded JSON, with null in place of each value.
+	skeleton []byte
+	// values holds the values in the order of their placeholders.
+	values [][]byte
 }
 
 func itemTemplate(it kvstore.Item) (l jsonTemplate) {
-	frame, _ := json.Marshal(l.extractValues(it)) // it fails only beyond the year 9999, which no TTL reaches
+	// Marshal fails only for times after the year 9999, which no TTL reaches.
+	frame, _ := json.Marshal(l.extractValues(it))
 	l.skeleton = append(frame, '\n')
 	return l
 }
 
-// extractValues gives the item without its values, which it keeps.
+// extractValues appends the item's values to t.values, and returns its JSON form without them.
 func (t *jsonTemplate) extractValues(it kvstore.Item) jsonItem {
 	out := jsonItem{Item: itemjson.Of[jsonBytes](it)}
 	if it.Found() {
@@ -46,7 +50,8 @@ func (t *jsonTemplate) extractValues(it kvstore.Item) jsonItem {
 }
 
 func (t jsonTemplate) write(w io.Writer) error {
-	const field, null = `"value":`, "null" // within a string the quotes would be escaped
+	// This pattern cannot occur inside a JSON string, where its quotes would be escaped.
+	const field, null = `"value":`, "null"
 	var b []byte
 	rest := t.skeleton
 	for _, value := range t.values {
@@ -61,7 +66,8 @@ func (t jsonTemplate) write(w io.Writer) error {
 	return err
 }
 
-// writeJSONBytes appends what text.MarshalJSON makes of value to b, which it empties into w as it grows.
+// writeJSONBytes appends value to b in the encoding of jsonBytes, and flushes b to w whenever it grows large. It
+// returns the unflushed bytes.
 func writeJSONBytes(w io.Writer, b, value []byte) ([]byte, error) {
 	readable := utf8.Valid(value)
 	begin := `{"base64":"`
@@ -76,7 +82,7 @@ func writeJSONBytes(w io.Writer, b, value []byte) ([]byte, error) {
 			for n < len(value) && !utf8.RuneStart(value[n]) {
 				n--
 			}
-			quoted, _ := json.Marshal(string(value[:n])) // any string can be
+			quoted, _ := json.Marshal(string(value[:n])) // cannot fail for a string
 			b = append(b, quoted[1:len(quoted)-1]...)
 		} else {
 			b = base64.StdEncoding.AppendEncode(b, value[:n])
@@ -92,7 +98,7 @@ func writeJSONBytes(w io.Writer, b, value []byte) ([]byte, error) {
 	return append(b, end...), nil
 }
 
-// totalValueBytes is the memory of the item's values.
+// totalValueBytes returns the total size of the item's value and its siblings' values.
 func totalValueBytes(it kvstore.Item) int {
 	size := len(it.Value)
 	for _, sibling := range it.Siblings() {

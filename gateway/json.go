@@ -16,7 +16,8 @@ import (
 	"example.com/kvstore/internal/web/itemjson"
 )
 
-// A jsonBytes is any bytes. In JSON it is a string if it is UTF-8, and else {"base64": "..."}.
+// jsonBytes holds arbitrary bytes. Its JSON form is a string if the bytes are valid UTF-8, and {"base64": "..."}
+// otherwise.
 type jsonBytes string
 
 type base64Object struct {
@@ -27,7 +28,8 @@ var errInvalidJSONBytes = errors.New(`keys, values and elements are strings of v
 
 func (t jsonBytes) MarshalJSON() ([]byte, error) { return itemjson.Text(t).MarshalJSON() }
 
-// UnmarshalJSON refuses what package json would turn into U+FFFD, and so into another key.
+// UnmarshalJSON rejects invalid Unicode. Package json would replace it with U+FFFD, which would name a different
+// key.
 func (t *jsonBytes) UnmarshalJSON(b []byte) error {
 	if b[0] == '"' && utf8.Valid(b) && !hasLoneSurrogate(b) {
 		return json.Unmarshal(b, (*string)(t))
@@ -40,9 +42,10 @@ func (t *jsonBytes) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// hasLoneSurrogate reports whether a well-formed JSON string has an escape for half a character.
+// hasLoneSurrogate reports whether a well-formed JSON string contains an escape for an unpaired UTF-16 surrogate.
 func hasLoneSurrogate(b []byte) bool {
-	next := func() rune { // takes uXXXX
+	// Consume the "uXXXX" part of an escape.
+	next := func() rune {
 		n, _ := strconv.ParseUint(string(b[1:5]), 16, 16)
 		b = b[5:]
 		return rune(n)
@@ -64,7 +67,8 @@ func hasLoneSurrogate(b []byte) bool {
 	}
 }
 
-// A boundedList is an array that is refused at its element kvstore.MaxBatch+1, before the rest takes memory.
+// A boundedList is a JSON array of at most kvstore.MaxBatch elements. Decoding fails at the first excess element,
+// before the rest can use memory.
 type boundedList[T any] []T
 
 func (l *boundedList[T]) UnmarshalJSON(b []byte) error {
@@ -102,7 +106,7 @@ func strictDecoder(b []byte) *json.Decoder {
 // decodingCopies is about how many copies of a body are made while it is decoded.
 const decodingCopies = 4
 
-// readJSON decodes the body, whatever its Content-Type: curl -d calls everything a form.
+// readJSON decodes the request body as JSON. It ignores Content-Type, because curl -d labels every body as a form.
 func (c *call) readJSON(into any, example string) error {
 	body, err := c.readBodyAndReauthorize()
 	if err == nil {
@@ -118,18 +122,19 @@ func (c *call) readJSON(into any, example string) error {
 		} else if err = checkDuplicateFields(body); err == nil {
 			return nil
 		}
-	} else if e, ok := err.(*json.UnmarshalTypeError); ok { // its text speaks of Go's types
+	} else if e, ok := err.(*json.UnmarshalTypeError); ok {
+		// Replace the message, which mentions Go types.
 		err = fmt.Errorf("unexpected %s before byte %d", e.Value, e.Offset)
 	}
 	return invalidf("the body must be JSON like %s: %.200v", example, err)
 }
 
-// checkDuplicateFields refuses an object that has a field twice, of which package json would drop one. b is
-// well-formed.
+// checkDuplicateFields rejects JSON in which an object has the same field twice, because package json would
+// silently drop one. b must be well-formed.
 func checkDuplicateFields(b []byte) error {
-	const maxFields = 16 // more than any object has that is taken
-	var names []string   // of all objects that are open
-	var starts []int     // in names, of each of them
+	const maxFields = 16 // more than any valid request object has
+	var names []string   // field names of all objects that are still open
+	var starts []int     // index in names at which each open object starts
 	var lastString []byte
 	for i := 0; i < len(b); i++ {
 		switch b[i] {
@@ -148,7 +153,7 @@ func checkDuplicateFields(b []byte) error {
 			lastString = b[start : i+1]
 		case ':':
 			var name string
-			_ = json.Unmarshal(lastString, &name) // it is a string
+			_ = json.Unmarshal(lastString, &name) // cannot fail for a well-formed string
 			before := names[starts[len(starts)-1]:]
 			if len(before) == maxFields || slices.ContainsFunc(before, func(n string) bool { return strings.EqualFold(n, name) }) {
 				return fmt.Errorf("the field %q is one too many", name)

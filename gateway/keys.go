@@ -15,7 +15,8 @@ func (c *call) handleGet() error {
 	it, err := c.handler.kv.Get(&c.readClaim, c.key, c.level)
 	if err != nil {
 		if errors.Is(err, kvstore.ErrNotFound) {
-			c.setETag(it.Version.String()) // of the tombstone, for ?replaces=
+			// Send the tombstone's version, which the client can pass as the "replaces" parameter.
+			c.setETag(it.Version.String())
 		}
 		return err
 	}
@@ -91,8 +92,8 @@ func (c *call) handleTouch() error {
 	return c.acknowledgeWrite(toucher.Touch(c.ctx, c.key, c.ttl))
 }
 
-// itemETag gives the text of an item's ETag, which is its version. That stays the same when a sibling
-// expires, so the number of those that will is added.
+// itemETag returns the item's ETag without quotes. The tag is the version, plus the number of siblings with a TTL,
+// because the version alone does not change when a sibling expires.
 func itemETag(it kvstore.Item) string {
 	expiring := 0
 	for _, sibling := range it.Siblings() {
@@ -106,8 +107,9 @@ func itemETag(it kvstore.Item) string {
 	return it.Version.String() + siblingCountSeparator + strconv.Itoa(expiring)
 }
 
-// expiryETagSuffix continues the ETag of an item's JSON, which shows expiries that a touch changes without
-// changing the version. Only the If-None-Match of a read looks at this part.
+// expiryETagSuffix returns a hash of the item's expiry times, to append to the ETag of a JSON response. The JSON
+// shows these times, and Touch changes them without changing the version. Only If-None-Match on a read compares the
+// suffix.
 func expiryETagSuffix(it kvstore.Item) string {
 	var expiries []byte
 	for i, value := range append([]kvstore.Item{it}, it.Siblings()...) {
@@ -122,7 +124,7 @@ func expiryETagSuffix(it kvstore.Item) string {
 	return fmt.Sprintf("%s%x", expiryHashSeparator, sum[:8])
 }
 
-// The marks are in no version.
+// These ETag separators never occur in the text of a version.
 const (
 	siblingCountSeparator = "~"
 	expiryHashSeparator   = siblingCountSeparator + "e"

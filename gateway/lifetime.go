@@ -7,13 +7,14 @@ import (
 	"example.com/kvstore/internal/pause"
 )
 
-// This file says when a request is no longer carried out.
+// This file decides when a request is cancelled, or is too late to be executed.
 
-// initContexts makes the contexts of the call. The function that it returns ends them.
+// initContexts creates the request's contexts, and returns a function that cancels them.
 //
-// Package http cancels a request when the connection's input ends. But a caller may close its
-// sending side and wait for the answer (RFC 9112, 9.6), so that is not heeded. The store bounds the
-// time of a single call, and a stream finds out by writing: see stream.watch.
+// Package http cancels a request at the end of the connection's input. That cancellation is ignored, because a
+// client may half-close the connection and still wait for the response (RFC 9112, 9.6). The store limits the
+// duration of a single call, and a streaming response detects a disconnect by writing. See
+// ndjsonStream.runUntilDisconnect.
 func (c *call) initContexts() (end context.CancelFunc) {
 	c.ctx = c.r.Context()
 	end = func() {}
@@ -42,13 +43,14 @@ func (c *call) isFromHTTPServer() bool { return c.r.Context().Value(http.ServerC
 
 func (c *call) mayHalfClose() bool { return c.r.ProtoMajor == 1 && c.isFromHTTPServer() }
 
-// rejectIfDelayedByPause refuses a write that may have waited while the process stood still (rule: not-late).
-// It is the last thing before the store is called.
+// rejectIfDelayedByPause refuses a write that may have been waiting while the process was paused (rule: not-late).
+// It must be the last step before the store is called.
 func (c *call) rejectIfDelayedByPause() error {
 	if !c.delayedByPause && !c.mayBeDelayedByPause() {
 		return nil
 	}
-	c.w.Header().Set("Connection", "close") // more of the same may follow on it
+	// More delayed requests may be queued on the same connection.
+	c.w.Header().Set("Connection", "close")
 	return pause.ErrLate
 }
 
@@ -59,8 +61,8 @@ func (c *call) mayBeDelayedByPause() bool {
 	return c.isFromHTTPServer() && c.handler.pauses.Lately()
 }
 
-// pauseAwareContext is a context that ends when it is found that the process has stood still. It is for a
-// batch, whose writes may go one by one, each with a deadline that counts from its own beginning.
+// A pauseAwareContext is cancelled once a process pause is detected. Batches need it, because their writes may run
+// one at a time, each with a fresh deadline.
 type pauseAwareContext struct {
 	context.Context
 	cancel context.CancelFunc

@@ -15,14 +15,15 @@ import (
 )
 
 const (
-	// maxKeysPerRead is how many keys of a batch are read together. All of them could have gigabytes.
+	// maxKeysPerRead is the number of keys of a batch that are read together. A whole batch could hold gigabytes of
+	// values.
 	maxKeysPerRead = 32
-	// A store that does not count what it reads is taken to need assumedScanBytes for a scan, and
-	// assumedValueBytes for each key of a batch.
+	// If the store does not account for the memory of its reads, the gateway reserves assumedScanBytes for a scan
+	// and assumedValueBytes for each key of a batch.
 	assumedScanBytes, assumedValueBytes = 1 << 20, 512 << 10
 )
 
-// A batchWrite is one put or delete of a batch.
+// A batchWrite is one put or delete in a batch request.
 type batchWrite struct {
 	Group    *jsonBytes       `json:"group"`
 	Key      jsonBytes        `json:"key"`
@@ -32,12 +33,12 @@ type batchWrite struct {
 	Replaces *string          `json:"replaces"`
 }
 
-// key is that of the write, in a request that may name a group for all.
+// key returns the store key of the write. group is the request's default group, or nil.
 func (w batchWrite) key(group *jsonBytes) string {
 	return joinKey(cmp.Or(w.Group, group), string(w.Key))
 }
 
-// addTo adds the write to b, with its own parameters on top of p.
+// addTo adds the write to b. The write's own parameters override the request's parameters p.
 func (w batchWrite) addTo(b *kvstore.Batch, p params) error {
 	if w.TTL != nil {
 		if err := p.set("ttl", strings.Trim(string(*w.TTL), `"`)); err != nil {
@@ -101,7 +102,8 @@ func (c *call) handleBatchGet() error {
 	}
 	return c.streamResponse(func(s *ndjsonStream) error {
 		for keys := range c.readClaim.Windows(all, maxKeysPerRead) {
-			if err := c.authorizeKeys(keys...); err != nil { // a slow caller may outlast its grant
+			if err := c.authorizeKeys(keys...); err != nil {
+				// The grant was revoked while the client was reading the response.
 				return err
 			}
 			if err := s.sendItems(keys); err != nil {
@@ -112,8 +114,9 @@ func (c *call) handleBatchGet() error {
 	})
 }
 
-// sendItems sends a line for each key, unless they are too large to be read together. If they are
-// the first and all fail, the status can tell.
+// sendItems reads keys and sends one line for each. It sends nothing if the values are too large to read together,
+// and the caller then retries with fewer keys. If every key fails before any line was sent, it returns the error so
+// that it becomes the HTTP status.
 func (s *ndjsonStream) sendItems(keys []string) error {
 	items, err := s.readItems(keys)
 	if s.readClaim.Short() {
@@ -122,7 +125,8 @@ func (s *ndjsonStream) sendItems(keys []string) error {
 	failed := make([]error, len(keys))
 	if batch, ok := errors.AsType[*kvstore.BatchError](err); ok {
 		for _, f := range batch.Failed {
-			if (s.lines == 0 && len(batch.Failed) == len(keys)) || errors.Is(f.Err, room.ErrFull) { // the next would wait as long
+			if (s.lines == 0 && len(batch.Failed) == len(keys)) || errors.Is(f.Err, room.ErrFull) {
+				// ErrFull also ends the response, because the remaining keys would wait for memory just as long.
 				return f.Err
 			}
 			failed[f.Index] = f.Err
@@ -161,7 +165,8 @@ func (s *ndjsonStream) readItems(keys []string) ([]kvstore.Item, error) {
 }
 
 func (c *call) handleScan() error {
-	if c.r.Method == http.MethodHead { // the first page tells the status
+	if c.r.Method == http.MethodHead {
+		// One item is enough to determine the status code.
 		c.limit = 1
 		if c.caller.SeesAll() {
 			c.prefix = ""
@@ -182,14 +187,16 @@ func (c *call) handleScan() error {
 	}
 	return c.streamResponse(func(s *ndjsonStream) (failure error) {
 		for it, err := range c.handler.kv.Scan(&c.readClaim, opts...) {
-			if denied := c.authorize(); denied != nil { // a long scan may outlast its grant
+			if denied := c.authorize(); denied != nil {
+				// The grant was revoked during the scan.
 				return denied
 			}
 			if err == nil && !c.caller.Sees(it.Key) {
 				continue
 			}
 			err = c.caller.Conceal(err)
-			if errors.Is(err, kvstore.ErrDataLoss) { // what lies behind it can still be read
+			if errors.Is(err, kvstore.ErrDataLoss) {
+				// Keep scanning, because the keys after the lost range are still readable.
 				failure = cmp.Or(failure, err)
 				continue
 			}

@@ -10,10 +10,11 @@ import (
 	"example.com/kvstore/internal/web/itemjson"
 )
 
-// kindRoutes are the paths that decode a state. Maps have none.
+// kindRoutes maps each kind of CRDT to the route that returns its decoded value. Maps have no route.
 var kindRoutes = map[crdt.Kind]string{crdt.CounterKind: "/counters/", crdt.SetKind: "/sets/"}
 
-// setValueKindHeader tells a caller who gets the state of a counter, set or map what it is, and where to read it.
+// setValueKindHeader sets the Value-Kind header if value is an encoded counter, set or map. The header names the
+// kind and the route that decodes it.
 func (c *call) setValueKindHeader(value []byte) {
 	state, ok := itemjson.State(value)
 	if !ok {
@@ -26,7 +27,8 @@ func (c *call) setValueKindHeader(value []byte) {
 	c.w.Header().Set("Value-Kind", kind)
 }
 
-// requireMergeable makes an operation of one that needs counters and sets.
+// requireMergeable adapts a handler that needs a kvstore.Mergeable. The result responds with 501 if the store is
+// not one.
 func requireMergeable(serve func(*call, kvstore.Mergeable) error) func(*call) error {
 	return func(c *call) error {
 		m, ok := c.handler.kv.(kvstore.Mergeable)
@@ -37,7 +39,7 @@ func requireMergeable(serve func(*call, kvstore.Mergeable) error) func(*call) er
 	}
 }
 
-// expiryOption gives the option that lets a counter or a set expire, or nil.
+// expiryOption returns the TTL option for a change to a counter or set, or nil if the request has no TTL.
 func (p *params) expiryOption() (kvstore.ChangeOption, error) {
 	switch {
 	case p.ttl != 0 && p.ttlIfNone != 0:
@@ -75,7 +77,8 @@ func (c *call) changeCounter(m kvstore.Mergeable) error {
 	if err = cmp.Or(err, c.rejectIfDelayedByPause()); err != nil {
 		return err
 	}
-	if change.ID == "" { // clients that send such a header repeat the request by themselves
+	if change.ID == "" {
+		// Use the idempotency header as the request ID, because clients that send it retry automatically.
 		change.ID = jsonBytes(strings.Trim(cmp.Or(c.r.Header.Get("Idempotency-Key"), c.r.Header.Get("X-Idempotency-Key")), `"`))
 	}
 	counter := m.Counter(c.key)

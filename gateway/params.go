@@ -11,10 +11,10 @@ import (
 	"example.com/kvstore"
 )
 
-// params are what the URL of a request says.
+// params holds the parameters from a request's URL.
 type params struct {
 	key, format, prefix, cursor string
-	group, cursorGroup          *jsonBytes // nil for none; "" is a group like any other
+	group, cursorGroup          *jsonBytes // nil if absent; "" is a valid group
 	ttlIfNone                   time.Duration
 	returnCount                 bool
 	keyInQuery, hasPrefix       bool
@@ -25,7 +25,7 @@ type params struct {
 	limit                       int
 }
 
-// parse reads a query. It refuses unknown names: a misspelt ttl would keep a value for ever.
+// parse parses a URL query. It rejects unknown parameters, because a misspelt ttl would keep a value forever.
 func (p *params) parse(query string, allowed []string) error {
 	var seen uint
 	for pair := range strings.SplitSeq(query, "&") {
@@ -52,7 +52,7 @@ func (p *params) parse(query string, allowed []string) error {
 	return nil
 }
 
-// set takes one parameter. Its error is advice.
+// set parses and stores one parameter. Its error tells the client what to send instead.
 func (p *params) set(name, value string) (err error) {
 	switch name {
 	case "key":
@@ -125,12 +125,12 @@ func parseDuration(s string) (time.Duration, error) {
 	return 0, errors.New("use seconds, or a duration such as 500ms or 1h30m, of at least 1ms")
 }
 
-// unquoteETag gives the text in an ETag, which a proxy may have made weak.
+// unquoteETag strips the quotes from an ETag, and the W/ prefix that a proxy may have added.
 func unquoteETag(etag string) string {
 	return strings.Trim(strings.TrimPrefix(strings.TrimSpace(etag), "W/"), `"`)
 }
 
-// writeOptions gives the options of a put or of a delete, which has no TTL.
+// writeOptions converts p to the options of a Put or a Delete. For a Delete, p must not have a TTL.
 func writeOptions[Option any](p *params) (opts []Option) {
 	add := func(o any) { opts = append(opts, o.(Option)) }
 	add(p.level)

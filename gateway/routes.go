@@ -15,8 +15,8 @@ import (
 	"example.com/kvstore/internal/web"
 )
 
-// A route is a path and its methods, where GET stands for HEAD too. If the path ends in a slash,
-// all that follows is a key.
+// A route is a path and its handlers by HTTP method. The GET handler also serves HEAD. If the path ends in a slash,
+// the rest of the request's path is the key.
 type route struct {
 	path    string
 	methods map[string]operation
@@ -25,10 +25,11 @@ type route struct {
 type operation struct {
 	class  access.Class
 	serve  func(*call) error
-	params []string // that the query may have
+	params []string // the allowed query parameters
 }
 
-// storeOperation is one that calls the store, and so has a level and a timeout.
+// storeOperation returns an operation that calls the store, and so also accepts the "level" and "timeout"
+// parameters.
 func storeOperation(class access.Class, serve func(*call) error, params ...string) operation {
 	return operation{class, serve, append(params, "level", "timeout")}
 }
@@ -56,7 +57,8 @@ var routes = []route{
 	{"/openapi.json", map[string]operation{"GET": {class: access.Status, serve: (*call).handleOpenAPI}}},
 }
 
-// findRoute takes the path as it is: cleaning it would name another key.
+// findRoute returns the route and key for path, or a nil route. It does not clean the path, because that could
+// change the key.
 func findRoute(path string) (_ *route, key string) {
 	for i, r := range routes {
 		if key, ok := strings.CutPrefix(path, r.path); ok && (key == "" || strings.HasSuffix(r.path, "/")) {
@@ -73,12 +75,12 @@ func cleansToRoute(u *url.URL) bool {
 	if strings.HasSuffix(u.EscapedPath(), "/") {
 		clean += "/"
 	}
-	clean, _ = url.PathUnescape(clean) // it was escaped well
+	clean, _ = url.PathUnescape(clean) // cannot fail for the result of EscapedPath
 	r, _ := findRoute(clean)
 	return r != nil
 }
 
-// allowedMethods lists the methods.
+// allowedMethods returns the route's methods, formatted for the Allow header.
 func (r *route) allowedMethods() string {
 	methods := slices.Collect(maps.Keys(r.methods))
 	if slices.Contains(methods, http.MethodGet) {
@@ -90,7 +92,7 @@ func (r *route) allowedMethods() string {
 
 var errTooManyRequests = fmt.Errorf("%w: the gateway serves as many requests as it has connections for; try again", kvstore.ErrOverloaded)
 
-// serve answers the request, or returns an error and has sent nothing.
+// serve handles the request. If it returns an error, it has not written a response.
 func (c *call) serve(r *route) error {
 	if c.conn != nil && !c.handler.conns.markInUse(c.conn) {
 		c.w.Header().Set("Connection", "close")
@@ -129,8 +131,9 @@ func (c *call) serve(r *route) error {
 	return op.serve(c)
 }
 
-// handleUnknownPath redirects a path that has only too many slashes in front, as from a base address that
-// ends in one. It keeps the key as it is. Dots are refused, since the client would resolve them.
+// handleUnknownPath returns 404, or redirects if the path only has extra leading slashes, as happens when a base
+// URL ends in a slash. The redirect preserves the key. Paths with dot segments are not redirected, because the
+// client would resolve them.
 func (c *call) handleUnknownPath() error {
 	p := c.r.URL.Path
 	r, _ := findRoute("/" + strings.TrimLeft(p, "/"))
@@ -143,7 +146,7 @@ func (c *call) handleUnknownPath() error {
 	return nil
 }
 
-// checkHeaders refuses the headers that would cost the caller data if they were ignored.
+// checkHeaders rejects writes with unsupported headers, because ignoring them would store the wrong data.
 func (c *call) checkHeaders() error {
 	switch h := c.r.Header; {
 	case c.isGetOrHead():

@@ -19,31 +19,31 @@ import (
 )
 
 const (
-	maxHeaderBytes    = 64 << 10 // with the URL
+	maxHeaderBytes    = 64 << 10 // includes the URL
 	readHeaderTimeout = 10 * time.Second
-	// idleTimeout is above the minute for which load balancers usually keep a connection.
+	// idleTimeout exceeds the one minute for which load balancers usually keep an idle connection.
 	idleTimeout = 2 * time.Minute
-	// handlerTimeout is how long a handler may work before it writes, unless it moves its deadline.
+	// handlerTimeout is how long a handler may run before it writes, unless it extends its deadline.
 	handlerTimeout = time.Minute
 )
 
-// A Server is a Handler on a port of its own, with limits on connections, headers and time. It
-// speaks HTTP/1.1, so it works on one request of each connection at a time.
+// A Server serves the gateway on its own port, with limits on connections, header sizes and time. It uses HTTP/1.1,
+// so it handles one request at a time per connection.
 type Server struct {
 	http    http.Server
 	addr    string
-	cancel  context.CancelFunc // ends the contexts of all requests
+	cancel  context.CancelFunc // cancels the contexts of all requests
 	conns   *connLimiter
 	counts  *requestCounters
 	pauses  *pause.Watch
-	running sync.WaitGroup // the loop that accepts, and each connection
-	err     error          // why that loop ended
+	running sync.WaitGroup // counts the accept loop and each connection
+	err     error          // why the accept loop ended
 }
 
-// Listen serves kv at addr, "host:port", in the background. Port 0 picks one.
+// Listen serves kv in the background at addr, which has the form "host:port". Port 0 picks a free port.
 //
-// An address beyond loopback is kvstore.ErrInvalid without Options.Token, grants, verified client
-// certificates or Options.Authenticated. One that cannot be used is kvstore.ErrListen.
+// A non-loopback address fails with kvstore.ErrInvalid unless it is protected by Options.Token, grants, verified
+// client certificates or Options.Authenticated. An address that cannot be bound fails with kvstore.ErrListen.
 func Listen(addr string, kv kvstore.KV, o *Options) (*Server, error) {
 	opts := o.withDefaults()
 	l, err := listen(addr, &opts, bridge.JudgeOf(kv).HasGrants())
@@ -71,7 +71,8 @@ func Listen(addr string, kv kvstore.KV, o *Options) (*Server, error) {
 		ConnState:         s.trackConnState,
 		ConnContext:       func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 	}
-	h.watches.shutdownContext(&s.http) // so that no watch begins too late to be told
+	// Register the shutdown hook before serving, so that no watch can miss the shutdown.
+	h.watches.shutdownContext(&s.http)
 	s.running.Go(func() { s.err = s.http.Serve(l) })
 	return s, nil
 }
@@ -93,8 +94,8 @@ func listen(addr string, o *Options, grants bool) (net.Listener, error) {
 
 var errPublicClients = invalidf("TLS for HTTP would accept the client certificates of every public authority; set ClientCAs")
 
-// perConnTLSConfig gives the configuration for each connection. What the user's own GetConfigForClient
-// returns is held to the same rules as a fixed one.
+// perConnTLSConfig returns a callback that selects the TLS configuration for each connection. A result of the
+// user's GetConfigForClient must follow the same rules as a static configuration.
 func perConnTLSConfig(given *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, error) {
 	return func(hello *tls.ClientHelloInfo) (c *tls.Config, err error) {
 		if given.GetConfigForClient != nil {
@@ -128,7 +129,7 @@ func (o *Options) validateListenSecurity(at *net.TCPAddr, grants bool) error {
 	return nil
 }
 
-// trackConnState follows the connections, and closes one when there are too many.
+// trackConnState is the http.Server.ConnState hook. It evicts a connection when there are too many.
 func (s *Server) trackConnState(c net.Conn, state http.ConnState) {
 	switch state {
 	case http.StateNew:
@@ -144,22 +145,23 @@ func (s *Server) trackConnState(c net.Conn, state http.ConnState) {
 	}
 }
 
-// Addr is the address listened on.
+// Addr returns the address that the server listens on.
 func (s *Server) Addr() string { return s.addr }
 
-// Shutdown takes no more requests, ends the watches, lets the other running ones finish until ctx
-// ends, and calls Close.
+// Shutdown stops accepting requests, ends all watches, waits for other requests until ctx is done, and then calls
+// Close.
 func (s *Server) Shutdown(ctx context.Context) error {
 	return errors.Join(s.http.Shutdown(ctx), s.Close())
 }
 
-// Close breaks off all connections, cancels their requests and waits for the handlers. It does not
-// close the store, and may be called again.
+// Close aborts all connections, cancels their requests and waits for the handlers. It does not close the store, and
+// may be called more than once.
 func (s *Server) Close() error {
 	defer s.pauses.Stop()
 	s.conns.abortAll()
-	_ = s.http.Close() // it fails if Shutdown has closed the listener
-	s.cancel()         // package http does not notice the end of a connection that has unread input
+	_ = s.http.Close() // fails if Shutdown has already closed the listener
+	// Cancel explicitly, because package http does not notice that a connection with unread input has closed.
+	s.cancel()
 	s.running.Wait()
 	if s.err != http.ErrServerClosed {
 		return s.err
@@ -167,18 +169,18 @@ func (s *Server) Close() error {
 	return nil
 }
 
-// Metrics tell what a Server has done since Listen.
+// Metrics holds a Server's counters since Listen.
 type Metrics struct {
-	// Requests have come, not counting those for Options.Next. Unauthorized of them lacked
-	// credentials, and Failed got a status of 500 or above.
+	// Requests counts all requests except those passed to Options.Next. Unauthorized counts the requests without
+	// valid credentials, and Failed the responses with status 500 or above.
 	Requests, Unauthorized, Failed uint64
-	// Connections are open now.
+	// Connections is the number of open connections.
 	Connections int
 }
 
 type requestCounters struct{ requests, unauthorized, failed atomic.Uint64 }
 
-// Metrics gives a snapshot. admin.Options.Metrics can pass it on to Prometheus.
+// Metrics returns a snapshot of the counters. Use admin.Options.Metrics to export them to Prometheus.
 func (s *Server) Metrics() Metrics {
 	s.conns.mu.Lock()
 	defer s.conns.mu.Unlock()

@@ -12,28 +12,30 @@ import (
 	"example.com/kvstore/internal/web"
 )
 
-// disconnectProbeInterval is how often a stream without lines asks whether a caller who sends no more is still there.
+// disconnectProbeInterval is how often an idle streaming response checks whether a half-closed client is still
+// connected.
 const disconnectProbeInterval = 250 * time.Millisecond
 
-// A ndjsonStream is an answer of one JSON value a line.
+// An ndjsonStream is a streaming response with one JSON value per line.
 type ndjsonStream struct {
 	*call
-	lines int // sent so far
+	lines int // number of lines sent so far
 
 	mu struct {
-		sync.Mutex           // held while writing
-		headerSent      bool // the status was sent
-		wroteSinceProbe bool // since watch has looked
+		sync.Mutex      // held while writing
+		headerSent      bool
+		wroteSinceProbe bool
 	}
 }
 
-// streamResponse answers with the lines that produce sends. An error after the first line is too late for
-// the status. It becomes the last line, and the connection is broken off, so that no client takes a
-// part for the whole.
+// streamResponse responds with the lines that produce sends. An error after the first line cannot change the status
+// code. It is sent as the last line and the connection is aborted, so that no client mistakes a partial response
+// for a complete one.
 func (c *call) streamResponse(produce func(*ndjsonStream) error) error {
 	s := &ndjsonStream{call: c}
 	web.SetType(c.w, "application/x-ndjson")
-	c.setWriteDeadline(time.Time{}) // waiting for the store is not the caller's fault
+	// Time spent waiting for the store must not count against the client.
+	c.setWriteDeadline(time.Time{})
 	err := s.runUntilDisconnect(produce)
 	c.extendWriteDeadline()
 	if !s.mu.headerSent {
@@ -43,7 +45,7 @@ func (c *call) streamResponse(produce func(*ndjsonStream) error) error {
 		err = s.flush()
 	}
 	if err != nil {
-		_ = s.sendJSON(problemFromError(err)) // the error may be that the caller is gone
+		_ = s.sendJSON(problemFromError(err)) // fails if the client has disconnected
 		s.abortResponse()
 	} else if s.isCloseDelimited() {
 		setResetOnClose(c.conn, false)
@@ -51,10 +53,11 @@ func (c *call) streamResponse(produce func(*ndjsonStream) error) error {
 	return nil
 }
 
-// isCloseDelimited reports whether only the end of the connection tells that of the answer, as in HTTP/1.0.
+// isCloseDelimited reports whether the end of the response is signalled only by closing the connection, as in
+// HTTP/1.0.
 func (s *ndjsonStream) isCloseDelimited() bool { return !s.r.ProtoAtLeast(1, 1) }
 
-// abortResponse ends the answer so that the caller sees an error.
+// abortResponse ends the response so that the client sees an error.
 func (s *ndjsonStream) abortResponse() {
 	s.extendWriteDeadline()
 	_ = s.flush()
@@ -65,14 +68,15 @@ func (s *ndjsonStream) abortResponse() {
 			return
 		}
 	}
-	if s.isFromHTTPServer() { // only a server recovers from it
+	if s.isFromHTTPServer() {
+		// Only an http.Server recovers from this panic.
 		panic(http.ErrAbortHandler)
 	}
 }
 
-// runUntilDisconnect runs produce, and ends its reads when the caller has gone. One who has closed only the
-// sending side looks the same until something is written. So after the end of the input a stream
-// that has no lines to send sends blanks, which JSON ignores.
+// runUntilDisconnect runs produce, and cancels its reads if the client disconnects. A disconnect looks like a
+// half-close until something is written. So once the client's input has ended, an idle stream sends spaces, which
+// JSON ignores.
 func (s *ndjsonStream) runUntilDisconnect(produce func(*ndjsonStream) error) error {
 	if !s.mayHalfClose() {
 		return produce(s)
@@ -126,7 +130,7 @@ func (s *ndjsonStream) send(l jsonTemplate) error {
 	err := s.writeLocked(l, false)
 	if s.lines == 1 {
 		s.extendWriteDeadline()
-		_ = s.flush() // the next write tells of a failure
+		_ = s.flush() // the next write reports any failure
 		s.setWriteDeadline(time.Time{})
 	}
 	return err

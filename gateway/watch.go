@@ -16,21 +16,21 @@ import (
 	"example.com/kvstore/internal/web"
 )
 
-// keepAliveInterval is how often a stream of events sends a comment, so that proxies keep it open and a
-// caller who has gone is noticed.
+// keepAliveInterval is how often an event stream sends a comment, so that proxies keep it open and a disconnected
+// client is detected.
 const keepAliveInterval = 15 * time.Second
 
 var errTooManyWatches = fmt.Errorf("%w: the gateway's other connections are kept for calls that end; watch groups instead of single keys, or allow more connections", kvstore.ErrOverloaded)
 
-// watchRegistry are the streams of events of a handler.
+// A watchRegistry counts a handler's running watches, and ends them at shutdown.
 type watchRegistry struct {
 	running atomic.Int64
-	// shutdowns has, for each server, a context that ends when it shuts down. It would else
-	// wait for the streams, which never end.
+	// shutdowns maps each http.Server to a context that is cancelled when it shuts down. Otherwise Shutdown would
+	// wait forever for the event streams.
 	shutdowns sync.Map
 }
 
-// A shutdownNotifier is an http.Server.
+// shutdownNotifier is the part of http.Server that watches need.
 type shutdownNotifier interface{ RegisterOnShutdown(func()) }
 
 func (ws *watchRegistry) shutdownContext(server shutdownNotifier) context.Context {
@@ -46,8 +46,8 @@ func (ws *watchRegistry) shutdownContext(server shutdownNotifier) context.Contex
 	return ctx
 }
 
-// watchOptions say what a watch follows, and from where. A browser that connects again sends the
-// same URL, so its header counts over the parameter.
+// watchOptions returns the options that select a watch's keys and cursor. The Last-Event-ID header overrides the
+// cursor parameter, because a reconnecting browser reuses the original URL.
 func (c *call) watchOptions() ([]kvstore.WatchOption, error) {
 	opts := []kvstore.WatchOption{c.level, kvstore.WatchCursor(cmp.Or(c.r.Header.Get("Last-Event-ID"), c.cursor))}
 	if c.heartbeat {
@@ -64,8 +64,8 @@ func (c *call) watchOptions() ([]kvstore.WatchOption, error) {
 	return append(opts, kvstore.Prefix(c.prefix)), nil
 }
 
-// handleWatch answers with server-sent events. The first of them decides the status. A later error is
-// the last event, and the end of the timeout or of the server just ends the answer.
+// handleWatch responds with server-sent events. An error before the first event sets the status code, and a later
+// error is sent as the last event. A timeout or a server shutdown ends the response normally.
 func (c *call) handleWatch() error {
 	watcher, ok := c.handler.kv.(kvstore.Watcher)
 	if !ok {
@@ -100,35 +100,39 @@ func (c *call) handleWatch() error {
 	case err != nil && !over && !s.mu.headerSent:
 		return err
 	case err != nil && !over:
-		_ = s.write("event: error\ndata: ", jsonLine(problemFromError(err))) // the error may be that the caller is gone
+		_ = s.write("event: error\ndata: ", jsonLine(problemFromError(err))) // fails if the client has disconnected
 	case !s.mu.headerSent:
-		_ = s.write(":", jsonLine(nil)) // for the status
+		// Write a comment so that the response header is sent.
+		_ = s.write(":", jsonLine(nil))
 	}
-	c.setWriteDeadline(run.Now().Add(min(disconnectProbeInterval, c.handler.opts.Patience))) // for the end of the answer
+	// Limit the time that net/http spends writing the end of the response.
+	c.setWriteDeadline(run.Now().Add(min(disconnectProbeInterval, c.handler.opts.Patience)))
 	return nil
 }
 
-// An eventStream is an answer of server-sent events.
+// An eventStream is a response that consists of server-sent events.
 type eventStream struct {
 	*call
-	caughtUp bool // the first state has been sent
-	// refusal is set for good when the caller has lost the right to watch.
+	// caughtUp is set once the initial state of the watched keys has been sent.
+	caughtUp bool
+	// refusal holds a permanent error once the caller has lost permission to watch.
 	refusal struct {
 		sync.Mutex
 		err error
 	}
 	mu struct {
-		sync.Mutex      // held while writing
-		headerSent bool // the status was sent
+		sync.Mutex // held while writing
+		headerSent bool
 	}
 	deadline struct {
 		sync.Mutex
-		final bool // the server shuts down, or the caller is denied
+		// final freezes the write deadline once the server shuts down or the caller loses permission.
+		final bool
 	}
 }
 
-// updateWriteDeadline sets the deadline for writing, unless the final one is set. A write that put that off
-// would hold up the shutdown for as long as its caller does not read.
+// updateWriteDeadline sets the write deadline, unless a final deadline is already set. Extending a final deadline
+// would let a client that is not reading delay the shutdown.
 func (s *eventStream) updateWriteDeadline(t time.Time, final bool) {
 	s.deadline.Lock()
 	defer s.deadline.Unlock()
@@ -138,7 +142,7 @@ func (s *eventStream) updateWriteDeadline(t time.Time, final bool) {
 	}
 }
 
-// recheckAccess tells why the caller may watch no longer, or returns nil.
+// recheckAccess returns an error if the caller has lost permission to watch.
 func (s *eventStream) recheckAccess() error {
 	s.refusal.Lock()
 	defer s.refusal.Unlock()
@@ -148,7 +152,7 @@ func (s *eventStream) recheckAccess() error {
 	return s.refusal.err
 }
 
-// waitForRevocation returns when the caller has lost the right to watch, or ctx has ended.
+// waitForRevocation blocks until the caller loses permission to watch or ctx is done.
 func (s *eventStream) waitForRevocation(ctx context.Context) {
 	for changed := s.handler.guard.Judge.Changed(); s.recheckAccess() == nil; {
 		select {
@@ -158,14 +162,17 @@ func (s *eventStream) waitForRevocation(ctx context.Context) {
 			changed = s.handler.guard.Judge.Changed()
 		}
 	}
-	s.updateWriteDeadline(run.Now().Add(disconnectProbeInterval), true) // a caller may have stopped reading
+	// Interrupt any write that is blocked on a client that has stopped reading.
+	s.updateWriteDeadline(run.Now().Add(disconnectProbeInterval), true)
 }
 
-// startMonitors sends comments, and gives a context that ends with the call, the caller, its right or the server.
+// startMonitors starts sending keep-alive comments. It returns a context that is cancelled when the request ends,
+// the client disconnects or loses permission, or the server shuts down.
 func (s *eventStream) startMonitors() (ctx context.Context, end func()) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	server, _ := s.r.Context().Value(http.ServerContextKey).(shutdownNotifier)
-	s.setWriteDeadline(time.Time{}) // waiting for changes is not the caller's fault
+	// Time spent waiting for changes must not count against the client.
+	s.setWriteDeadline(time.Time{})
 	var monitors sync.WaitGroup
 	monitors.Go(func() {
 		defer cancel()
@@ -179,7 +186,8 @@ func (s *eventStream) startMonitors() (ctx context.Context, end func()) {
 	stop := context.AfterFunc(s.handler.watches.shutdownContext(server), func() {
 		defer monitors.Done()
 		cancel()
-		s.updateWriteDeadline(run.Now().Add(disconnectProbeInterval), true) // a caller may have stopped reading
+		// Interrupt any write that is blocked on a client that has stopped reading.
+		s.updateWriteDeadline(run.Now().Add(disconnectProbeInterval), true)
 	})
 	return ctx, func() {
 		cancel()
@@ -190,8 +198,8 @@ func (s *eventStream) startMonitors() (ctx context.Context, end func()) {
 	}
 }
 
-// sendKeepAlives goes on until a write fails. When the caller's input ends it writes sooner: one who has
-// gone looks like one who has only closed the sending side.
+// sendKeepAlives sends comments until a write fails or ctx is done. When the client's input ends it writes sooner,
+// because only a write distinguishes a disconnect from a half-close.
 func (s *eventStream) sendKeepAlives(ctx context.Context) {
 	for pause, input := keepAliveInterval, s.r.Context().Done(); ; {
 		select {
@@ -212,7 +220,8 @@ func (s *eventStream) sendKeepAlives(ctx context.Context) {
 	}
 }
 
-// A freshnessEvent is the data of caught_up and of stale. Callers have other clocks, so it tells an age.
+// A freshnessEvent is the payload of the caught_up and stale events. It carries an age instead of a time, because
+// the client's clock may differ.
 type freshnessEvent struct {
 	AgeMillis *int64 `json:"age_ms,omitempty"`
 	Error     string `json:"error,omitempty"`
@@ -226,7 +235,7 @@ func (s *eventStream) send(e kvstore.Event) error {
 			return err
 		}
 		defer s.releaseMemory(totalValueBytes(e.Item))
-		// The first state comes in one go, and the caught_up behind it flushes what is left.
+		// The initial state is not flushed event by event. The caught_up event that follows it flushes the rest.
 		return s.writeEvent(head, itemTemplate(e.Item), s.caughtUp)
 	}
 	s.caughtUp = s.caughtUp || e.Kind == kvstore.CaughtUp
@@ -243,11 +252,11 @@ func (s *eventStream) send(e kvstore.Event) error {
 }
 
 func jsonLine(v any) jsonTemplate {
-	b, _ := json.Marshal(v) // the types of this package can be
+	b, _ := json.Marshal(v) // cannot fail for this package's types
 	return jsonTemplate{skeleton: append(b, '\n')}
 }
 
-// write sends one event or comment at once, and gives the caller Options.Patience to take it.
+// write sends and flushes one event or comment, with a timeout of Options.Patience.
 func (s *eventStream) write(head string, data jsonTemplate) error {
 	return s.writeEvent(head, data, true)
 }
@@ -258,7 +267,8 @@ func (s *eventStream) writeEvent(head string, data jsonTemplate, flush bool) err
 	if !s.mu.headerSent {
 		s.mu.headerSent = true
 		web.SetType(s.w, "text/event-stream")
-		s.w.Header().Set("X-Accel-Buffering", "no") // else nginx holds events back
+		// Without this header, nginx buffers the events.
+		s.w.Header().Set("X-Accel-Buffering", "no")
 	}
 	if s.r.Method == http.MethodHead {
 		return nil

@@ -16,62 +16,63 @@ import (
 	"example.com/kvstore"
 )
 
-// A Bucket is a kvstore.Bucket in memory that can fail. The zero value is empty and sound.
+// A Bucket is an in-memory kvstore.Bucket with fault injection. The zero value is empty and has no faults.
 type Bucket struct {
 	mu      sync.Mutex
 	objects map[string][]byte
 	faults  BucketFaults
 	traffic BucketTraffic
 
-	rateWindowStart  time.Time // in which it has served so many requests
+	// rateWindowStart is the start of the current one-second window for BucketFaults.RequestsPerSecond.
+	rateWindowStart  time.Time
 	requestsInWindow int
 }
 
-// BucketFaults are what is wrong with a Bucket.
+// BucketFaults describes the faults that a Bucket injects.
 type BucketFaults struct {
 	// Delay is how long each request takes.
 	Delay time.Duration
-	// Away fails all requests, Full fails puts, and Locked deletes.
+	// Away makes all requests fail, Full makes Put fail, and Locked makes Delete fail.
 	Away, Full, Locked bool
-	// LosesAnswers carries puts and deletes out, and fails them all the same.
+	// LosesAnswers makes Put and Delete take effect but return an error, as if the response were lost.
 	LosesAnswers bool
-	// BytesPerSecond slows each put down by its size; 0 is no limit.
+	// BytesPerSecond limits the upload speed of each Put. Zero means no limit.
 	BytesPerSecond int
-	// RequestsPerSecond refuses the requests of each second beyond so many; 0 is no limit.
+	// RequestsPerSecond is the rate limit above which requests are refused. Zero means no limit.
 	RequestsPerSecond int
 }
 
-// BucketTraffic is what a Bucket has been asked so far.
+// BucketTraffic counts the requests and bytes that a Bucket has handled.
 type BucketTraffic struct{ Requests, Deletes, BytesRead, BytesWritten int64 }
 
-// listPageSize is how many names a List gives, as in S3.
+// listPageSize is the maximum number of names that one List call returns, as in S3.
 const listPageSize = 1000
 
-// SetFaults replaces the faults. The zero value mends the bucket.
+// SetFaults replaces the injected faults. The zero value removes them all.
 func (b *Bucket) SetFaults(f BucketFaults) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.faults = f
 }
 
-// Traffic gives the counts.
+// Traffic returns the bucket's request and byte counters.
 func (b *Bucket) Traffic() BucketTraffic {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.traffic
 }
 
-// Objects gives the present contents by name, whatever the faults. They must not be modified.
+// Objects returns the current objects by name, ignoring any faults. The caller must not modify their data.
 func (b *Bucket) Objects() map[string][]byte {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return maps.Clone(b.objects)
 }
 
-// Clone gives a sound bucket with the present contents.
+// Clone returns a bucket with the same contents and no faults.
 func (b *Bucket) Clone() *Bucket { return &Bucket{objects: b.Objects()} }
 
-// runRequest carries a request that sends size bytes out under the lock.
+// runRequest applies the injected faults to a request that uploads size bytes, and calls do with b.mu held.
 func (b *Bucket) runRequest(ctx context.Context, mutates bool, size int, do func() error) error {
 	b.mu.Lock()
 	delay := b.faults.Delay
@@ -107,7 +108,7 @@ func (b *Bucket) runRequest(ctx context.Context, mutates bool, size int, do func
 	return err
 }
 
-// Put is that of kvstore.Bucket.
+// Put implements kvstore.Bucket.
 func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
 	return b.runRequest(ctx, true, len(data), func() error {
 		if b.faults.Full {
@@ -122,7 +123,7 @@ func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
 	})
 }
 
-// Get is that of kvstore.Bucket.
+// Get implements kvstore.Bucket.
 func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int) (data []byte, err error) {
 	err = b.runRequest(ctx, false, 0, func() error {
 		object, ok := b.objects[name]
@@ -137,7 +138,7 @@ func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int)
 	return data, err
 }
 
-// List is that of kvstore.Bucket.
+// List implements kvstore.Bucket.
 func (b *Bucket) List(ctx context.Context, after string) (names []string, err error) {
 	err = b.runRequest(ctx, false, 0, func() error {
 		names = slices.DeleteFunc(slices.Collect(maps.Keys(b.objects)), func(name string) bool { return name <= after })
@@ -147,7 +148,7 @@ func (b *Bucket) List(ctx context.Context, after string) (names []string, err er
 	return names[:min(len(names), listPageSize)], err
 }
 
-// Delete is that of kvstore.Bucket.
+// Delete implements kvstore.Bucket.
 func (b *Bucket) Delete(ctx context.Context, name string) error {
 	return b.runRequest(ctx, true, 0, func() error {
 		if b.faults.Locked {
@@ -159,8 +160,8 @@ func (b *Bucket) Delete(ctx context.Context, name string) error {
 	})
 }
 
-// A nodeBucket is an archive's bucket as one start of a node reaches it: late while the node is frozen, and
-// not at all once it has crashed.
+// A nodeBucket wraps the archive's bucket for one run of a node. Its writes are delayed while the node is frozen,
+// and fail once the node has crashed.
 type nodeBucket struct {
 	kvstore.Bucket
 	node *Node
@@ -184,8 +185,8 @@ func (b nodeBucket) Delete(ctx context.Context, name string) error {
 	return b.runIfAlive(func() error { return b.Bucket.Delete(ctx, name) })
 }
 
-// CheckBucket fails the test unless an empty bucket does what an archive needs of it. It lists so many objects,
-// which should be more than fit into one page, and leaves the bucket empty.
+// CheckBucket tests that b, which must be empty, behaves as an archive requires. It creates and lists the given
+// number of objects, which should exceed one page of List. It leaves the bucket empty.
 func CheckBucket(t testing.TB, b kvstore.Bucket, objects int) {
 	t.Helper()
 	ctx := t.Context()
@@ -212,7 +213,8 @@ func CheckBucket(t testing.TB, b kvstore.Bucket, objects int) {
 	names := []string{"a-large.kva"}
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
 	sent := bytes.Clone(data)
-	err := errors.Join(b.Put(ctx, names[0], sent), b.Put(ctx, names[0], sent)) // a lost answer has a put repeated
+	// Put must be idempotent, because it is retried after a lost response.
+	err := errors.Join(b.Put(ctx, names[0], sent), b.Put(ctx, names[0], sent))
 	expect(err == nil, "Put: %v", err)
 	clear(sent)
 	for _, r := range [][2]int{{0, len(data)}, {0, 1}, {5000, 4096}, {len(data) - 10, 100}, {len(data), 1}, {len(data) + 7, 9}} {

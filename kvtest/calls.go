@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore"
 )
 
-// The calls of a Node are those of its DB, from a client nearby: a call takes a moment to reach
-// the node, and its answer one to come back. They enter the trace and the history that Check judges.
+// A Node forwards calls to its DB as if they came from a nearby client, with a short delay in each direction. The
+// calls are recorded in the trace and in the history that Check verifies.
 
 var (
 	_ kvstore.KV      = (*Node)(nil)
@@ -23,8 +23,8 @@ func (n *Node) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (
 	return n.recorder().Get(ctx, key, opts...)
 }
 
-// Put stores value. The values that are put under one key should differ: Check
-// tells writes by their values.
+// Put stores value under key. Use a distinct value for each write to a key, because Check identifies writes by
+// their values.
 func (n *Node) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (kvstore.Version, error) {
 	return n.recorder().Put(ctx, key, value, opts...)
 }
@@ -39,24 +39,24 @@ func (n *Node) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	return n.recorder().Touch(ctx, key, ttl)
 }
 
-// Update lets fn make a new value of the present one. Each value that fn returns
-// is taken for a write; only the last may have been acknowledged.
+// Update replaces the key's value with the result of fn. Every value that fn returns is recorded as a write, but
+// only the last can count as acknowledged.
 func (n *Node) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (kvstore.Item, error) {
 	return n.recorder().Update(ctx, key, fn, opts...)
 }
 
-// GetMany reads several keys. Each enters the history as a Get of its own.
+// GetMany reads several keys. Each is recorded in the history as a separate Get.
 func (n *Node) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
 	return n.recorder().GetMany(ctx, keys, opts...)
 }
 
-// Apply carries out the writes of b. They do not tell their versions, so Check takes
-// one that was acknowledged for one that may have been applied.
+// Apply executes the writes of b. A batch returns no versions, so Check treats even an acknowledged write as having
+// an unknown outcome.
 func (n *Node) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) error {
 	return n.recorder().Apply(ctx, b, opts...)
 }
 
-// Scan reads all keys. It does not enter the history.
+// Scan iterates over the keys. It is not recorded in the history.
 func (n *Node) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	if db := n.DB(); db != nil {
 		return db.Scan(ctx, opts...)
@@ -66,7 +66,8 @@ func (n *Node) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[k
 
 func (n *Node) recorder() recorder { return recorder{c: n.c, node: n} }
 
-// writesAreCausal reports whether all writes through the node are causal.
+// writesAreCausal reports whether all writes through the node are causal, because its conflict resolver is not
+// LastWriterWins.
 func (n *Node) writesAreCausal() bool {
 	r := n.conflicts.Load()
 	return r != nil && r.String() != kvstore.LastWriterWins.String()
@@ -74,20 +75,20 @@ func (n *Node) writesAreCausal() bool {
 
 type clientKey struct{}
 
-// WithClient tells the history who makes the calls with this context.
+// WithClient returns a context whose calls are attributed to the given client in the history.
 func WithClient(ctx context.Context, client int) context.Context {
 	return context.WithValue(ctx, clientKey{}, client)
 }
 
 type sessionKey struct{}
 
-// WithSession is kvstore.WithSession, and lets Check judge that the client's calls
-// with this context never go back. A client should have one session.
+// WithSession is like kvstore.WithSession, and also makes Check verify that the client's calls with this context
+// never observe an older state. Each client should use only one session.
 func WithSession(ctx context.Context) context.Context {
 	return context.WithValue(kvstore.WithSession(ctx), sessionKey{}, true)
 }
 
-// callDB carries a call to the node's DB, and its answer back.
+// callDB runs do on the node's DB, simulating the client's latency and the node's freezes and crashes.
 func (n *Node) callDB(ctx context.Context, op *pendingOp, do func(context.Context, kvstore.KV) error) error {
 	time.Sleep(n.remainingFreeze())
 	n.sleepClientLatency(op, "there")
@@ -106,14 +107,14 @@ func (n *Node) callDB(ctx context.Context, op *pendingOp, do func(context.Contex
 	return err
 }
 
-// sleepClientLatency is the way between client and node.
+// sleepClientLatency sleeps for the simulated one-way latency between a client and the node.
 func (n *Node) sleepClientLatency(op *pendingOp, direction string) {
 	h := hashString(n.c.Seed, n.name, op.Key, direction, fmt.Sprint(op.Client, op.Kind, n.c.Now()))
 	time.Sleep(durationFromHash(h, time.Microsecond, 100*time.Microsecond))
 }
 
-// Watch is that of the node's DB. It ends with ErrDown if the node does not run or is stopped, and
-// with ErrCrashed. Events wait while the node is frozen. They do not enter the history.
+// Watch calls Watch on the node's DB. It ends with ErrDown if the node is down or is stopped, and with ErrCrashed
+// if the node crashes. Events are delayed while the node is frozen, and are not recorded in the history.
 func (n *Node) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
 	return func(yield func(kvstore.Event, error) bool) {
 		ctx, b := ctx, n.boot.Load()
@@ -121,7 +122,8 @@ func (n *Node) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2
 			yield(kvstore.Event{}, ErrDown)
 			return
 		}
-		if ctx != nil { // else the node refuses it
+		if ctx != nil {
+			// A nil context is passed on unchanged, so that the DB rejects it.
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithCancel(ctx)
 			defer cancel()

@@ -9,34 +9,35 @@ import (
 	"example.com/kvstore/internal/check"
 )
 
-// An Op is one call as its caller saw it; a Violation is one that
-// contradicts the promises.
+// An Op is one call as its caller observed it. A Violation is a call that contradicts kvstore's guarantees.
 type (
 	Op        = check.Op
 	Violation = check.Violation
 )
 
-// maxReported bounds the violations that Check prints.
+// maxReported is the maximum number of violations that Check prints.
 const maxReported = 10
 
-// History gives the calls that have ended so far.
+// History returns the calls that have completed so far.
 func (c *Cluster) History() []Op {
 	c.history.Lock()
 	defer c.history.Unlock()
 	return slices.Clone(c.history.ops)
 }
 
-// Check reads every key that the calls so far named, at All and from one node
-// after the other, and fails the test when the history contradicts what kvstore
-// promises: an acknowledged write is lost, a read or write went back in time, a
-// value was never written, a write that was not applied was seen, a counter does not add up, a
-// condition that cannot have held let a write pass, a value ended before its TTL or outlived it. How
-// exactly that end is judged depends on the largest error that a node's clock has had.
+// Check verifies the recorded history against kvstore's guarantees. It first reads every key in the history at
+// level All, rotating through the nodes. It fails the test if:
+//   - an acknowledged write was lost
+//   - a read or write went back in time
+//   - a read returned a value that was never written, or whose write was reported as not applied
+//   - a counter has the wrong total
+//   - a conditional write succeeded although its condition cannot have held
+//   - a value expired too early or too late, allowing for the largest clock error of any node
 //
-// It knows the calls that were made through a Node, a Client or Record, and not those through
-// Node.DB; if there are none it fails, since it has checked nothing.
+// The history contains the calls made through a Node, a Client or Record, but not calls through Node.DB. Check
+// fails if the history is empty.
 //
-// All calls must have ended, all nodes run, and the faults be healed.
+// Before Check is called, all calls must have completed, all nodes must be running, and all faults must be healed.
 func (c *Cluster) Check() {
 	c.T.Helper()
 	c.history.Lock()
@@ -54,7 +55,7 @@ func (c *Cluster) Check() {
 	}
 }
 
-// Violations gives what Check would report.
+// Violations returns the violations that Check would report.
 func (c *Cluster) Violations() []Violation {
 	c.T.Helper()
 	c.Settle()
@@ -72,7 +73,7 @@ func (c *Cluster) Violations() []Violation {
 	for i := range history {
 		history[i].Skew = c.maxClockSkew()
 	}
-	// What is read of a counter, set or map is no value that somebody has put.
+	// Counters, sets and maps are checked separately, because their merged values match no single Put.
 	changes, mergeable := c.recordedMutations()
 	plain := func(ops []Op) []Op {
 		return slices.DeleteFunc(slices.Clone(ops), func(o Op) bool { return mergeable[o.Key] })
@@ -80,7 +81,7 @@ func (c *Cluster) Violations() []Violation {
 	return append(check.All(plain(history), plain(final)), c.checkMergeables(runs, changes, history)...)
 }
 
-// readFromAllOwners reads until all owners have answered.
+// readFromAllOwners reads key at level All, retrying until every owner has answered or settleTimeout has passed.
 func (c *Cluster) readFromAllOwners(n *Node, key string) {
 	_ = c.retryTransient(func() error {
 		_, err := n.Get(context.Background(), key, kvstore.All)
@@ -88,7 +89,7 @@ func (c *Cluster) readFromAllOwners(n *Node, key string) {
 	})
 }
 
-// retryTransient calls again while the error says that this may help, and not for ever.
+// retryTransient repeats call while it returns a retryable error, for at most settleTimeout.
 func (c *Cluster) retryTransient(call func() error) error {
 	for deadline := c.Now() + settleTimeout; ; {
 		err := call()

@@ -12,18 +12,18 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// clientPrefix begins the names of clients in the network.
+// clientPrefix is the prefix of clients' names in the simulated network.
 const clientPrefix = "client"
 
-// maxDials is how often a client dials. Dial asks each seed once, since TCP repeats what gets lost, but the
-// simulated network loses a message for good.
+// maxDials is the number of attempts to connect a client. client.Dial asks each seed only once because TCP
+// retransmits, but the simulated network loses messages permanently.
 const maxDials = 10
 
-// Client dials the cluster over the simulated network, with the given nodes as seeds, or else all.
-// o may be nil. The client is closed when the scenario ends.
+// Client returns a client that connects over the simulated network. It uses the given nodes as seeds, or all nodes
+// if none are given. o may be nil. The client is closed when the scenario ends.
 //
-// It reaches all sides of a Partition; see CutClients. Its calls enter the history that Check
-// judges, like those of a Node.
+// The client can reach all sides of a Partition; see CutClients. Its calls are recorded in the history that Check
+// verifies.
 func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
 	c.T.Helper()
 	var addrs []string
@@ -46,14 +46,16 @@ func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
 	return cl
 }
 
-// A recordingTransport is the transport of a client, by which that knows to have its calls recorded.
+// A recordingTransport is the transport of a simulated client. The client detects its Recorders method, and uses it
+// to record calls in the history.
 type recordingTransport struct {
 	transport.Transport
 	c           *Cluster
 	read, write kvstore.Consistency
 }
 
-// Recorders gives what is to make the call in the client's place, or nil if it comes from there.
+// Recorders returns wrappers of cl that record a call in the history. It returns nil if the call already comes from
+// such a wrapper.
 func (t recordingTransport) Recorders(ctx context.Context, cl *client.Client) (kvstore.KV, kvstore.Mutator) {
 	if ctx == nil || ctx.Value(recordingKey{}) != nil {
 		return nil, nil
@@ -62,10 +64,11 @@ func (t recordingTransport) Recorders(ctx context.Context, cl *client.Client) (k
 	return r, recordingMutator{r}
 }
 
-// CutClients loses every message between node i and any client, until Heal.
+// CutClients drops every message between node i and any client, until Heal is called.
 func (c *Cluster) CutClients(i int) { c.nodes[i].cutFromClients.Store(true) }
 
-// linkEndpoints gives the nodes of a link. That of a client has its node at both ends.
+// linkEndpoints returns the nodes at the two ends of l. For a link between a client and a node, both results are
+// that node.
 func (c *Cluster) linkEndpoints(l transport.Link) (from, to *Node, isClientLink bool) {
 	if strings.HasPrefix(l.From, clientPrefix) {
 		l.From = l.To

@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// A skewedClock is a node's wall clock: wrong by an offset, and fast by a share.
+// A skewedClock is a node's simulated wall clock, with an offset and a drift rate.
 type skewedClock struct {
 	offset atomic.Int64 // nanoseconds
 	drift  atomic.Int64 // parts per million
 	since  atomic.Int64 // virtual nanoseconds when drift was set
 }
 
-// Skew sets node i's clock wrong by d, and ends its drift.
+// Skew sets the clock of node i to the true time plus d, and stops its drift.
 func (c *Cluster) Skew(i int, d time.Duration) {
 	k := &c.nodes[i].clock
 	k.drift.Store(0)
 	k.offset.Store(int64(d))
 }
 
-// Drift lets node i's clock run fast by ppm parts in a million from now on.
+// Drift makes the clock of node i run fast by ppm parts per million from now on.
 func (c *Cluster) Drift(i int, ppm int64) {
 	k, now := &c.nodes[i].clock, c.Now()
 	k.offset.Store(int64(k.offsetAt(now)))
@@ -27,16 +27,16 @@ func (c *Cluster) Drift(i int, ppm int64) {
 	k.drift.Store(ppm)
 }
 
-// offsetAt is how wrong the clock is.
+// offsetAt returns the clock's error at the given virtual time.
 func (k *skewedClock) offsetAt(now time.Duration) time.Duration {
 	drift := int64(now-time.Duration(k.since.Load())) / 1e6 * k.drift.Load()
 	return time.Duration(k.offset.Load() + drift)
 }
 
-// now is the node's wall clock.
+// now returns the time on the node's wall clock.
 func (n *Node) now() time.Time { return time.Now().Add(n.clock.offsetAt(n.c.Now())) }
 
-// trackClockError notes how wrong a wall clock is whenever it is read.
+// trackClockError wraps clock so that every reading updates the largest observed error, c.clockError.
 func (c *Cluster) trackClockError(clock func() time.Time) func() time.Time {
 	return func() time.Time {
 		t := clock()
@@ -48,8 +48,9 @@ func (c *Cluster) trackClockError(clock func() time.Time) func() time.Time {
 	}
 }
 
-// maxClockSkew bounds how far two nodes have disagreed about the time: each by the largest error, and one
-// that corrects its clock by the others has measured theirs with an error of its own.
+// maxClockSkew returns an upper bound on how far two nodes' clocks have differed. The bound is three times the
+// largest clock error: once for each node, and once for the measurement error of a node that corrects its clock
+// from its peers.
 func (c *Cluster) maxClockSkew() time.Duration {
 	return 3 * min(time.Duration(c.clockError.Load()), 50*365*24*time.Hour)
 }

@@ -17,11 +17,11 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// settleTimeout bounds every wait of Ready, Settle and Check, in virtual time.
+// settleTimeout limits each wait in Ready, Settle and Check, in virtual time.
 const settleTimeout = 2 * time.Minute
 
-// A Cluster is a set of nodes under one simulated world. Its methods belong to
-// the scenario's goroutine, but for Node, Now and Restart.
+// A Cluster is a set of nodes in one simulation. Except for Node, Now and Restart, its methods must be called from
+// the scenario's goroutine.
 type Cluster struct {
 	T      testing.TB
 	Seed   uint64
@@ -33,27 +33,27 @@ type Cluster struct {
 	queues linkQueues
 
 	clients []*client.Client
-	storms  uint64 // so far
+	storms  uint64 // number of Storm calls so far
 	faults  map[string]uint64
 
-	clockError atomic.Int64 // the largest that a node has seen, in nanoseconds
+	// clockError is the largest error of any clock reading by a node, in nanoseconds.
+	clockError atomic.Int64
 
 	history struct {
 		sync.Mutex
 		ops               []Op
-		recordedMutations []check.Change // of counters, sets and maps
+		recordedMutations []check.Change // mutations of counters, sets and maps
 	}
 }
 
-// Run runs scenario on a new cluster and stops the nodes afterwards. It fails
-// the test when a goroutine of a node is left, and tells how to replay a
-// scenario that failed. When nothing happens for Options.Stall of real time it prints
-// all stacks and ends the process.
+// Run runs scenario on a new cluster and then stops the nodes. It fails the test if a node leaks a goroutine, and
+// logs the replay command if the scenario fails. If no event occurs for Options.Stall of real time, it prints all
+// stacks and exits the process.
 //
-// The scenario runs in a synctest bubble: it must not wait for anything outside,
-// contexts that are cancelled outside and real connections included.
+// The scenario runs in a synctest bubble. It must not wait for anything outside the bubble, including real
+// connections and contexts that are cancelled from outside.
 //
-// Inside the scenario use c.T, not t: it belongs to the bubble.
+// Inside the scenario, use c.T instead of t, because c.T belongs to the bubble.
 func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 	t.Helper()
 	c := &Cluster{Seed: seed, o: o.withDefaults(), faults: map[string]uint64{}}
@@ -81,7 +81,7 @@ func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 	})
 }
 
-// stop ends all nodes and tells how to replay a failed run.
+// stop closes all clients and nodes, and logs the replay command if the test has failed.
 func (c *Cluster) stop() {
 	for _, cl := range c.clients {
 		_ = cl.Close()
@@ -98,19 +98,18 @@ func (c *Cluster) stop() {
 	}
 }
 
-// Node gives node i.
+// Node returns node i.
 func (c *Cluster) Node(i int) *Node { return c.nodes[i] }
 
-// Nodes gives all nodes, also those that are down.
+// Nodes returns all nodes, including nodes that are down.
 func (c *Cluster) Nodes() []*Node { return c.nodes }
 
-// Running gives the nodes that run.
+// Running returns the nodes that are running.
 func (c *Cluster) Running() []*Node {
 	return slices.DeleteFunc(slices.Clone(c.nodes), func(n *Node) bool { return !n.Runs() })
 }
 
-// Ready waits until all nodes that run are ready, and fails the test when that
-// takes minutes.
+// Ready waits until all running nodes are ready. It fails the test after two minutes of virtual time.
 func (c *Cluster) Ready() {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), settleTimeout)
@@ -124,8 +123,7 @@ func (c *Cluster) Ready() {
 	}
 }
 
-// Settle is Ready, and waits until all nodes that run believe of each other that
-// they are alive. Heal first.
+// Settle calls Ready, and then waits until all running nodes consider each other alive. Call Heal first.
 func (c *Cluster) Settle() {
 	c.T.Helper()
 	c.Ready()
@@ -143,7 +141,7 @@ func (c *Cluster) Settle() {
 
 const settlePollInterval = 100*time.Millisecond + 17*time.Nanosecond
 
-// whyNotSettled tells of a node that takes another one for dead.
+// whyNotSettled describes a running node that another node does not consider alive. It returns "" if there is none.
 func (c *Cluster) whyNotSettled() string {
 	runs := map[string]bool{}
 	for _, n := range c.nodes {
@@ -167,50 +165,50 @@ func (c *Cluster) whyNotSettled() string {
 	return ""
 }
 
-// Now is the virtual time since the cluster began.
+// Now returns the virtual time since the cluster started.
 func (c *Cluster) Now() time.Duration { return time.Since(c.start) }
 
-// Trace is a hash over all events so far: the fates of messages, writes and
-// syncs of disks, and the results of the nodes' calls.
+// Trace returns a hash of all events so far: message deliveries and losses, disk writes and syncs, and the results
+// of calls.
 func (c *Cluster) Trace() uint64 {
 	synctest.Wait()
 	return c.trace.sum()
 }
 
-// Options are the settings of a simulated cluster. The zero value of every
-// field is its default.
+// Options configures a simulated cluster. A zero field selects the default.
 type Options struct {
-	// Nodes is the number of nodes; default 3. Node 0 is its own first member,
-	// the others have it as their seed.
+	// Nodes is the number of nodes. The default is 3. Node 0 bootstraps the cluster, and the others use it as their
+	// seed.
 	Nodes int
-	// Stopped leaves the nodes to be started by Restart. By default Run starts
-	// them, one after the other.
+	// Stopped leaves all nodes stopped until the scenario calls Restart. By default, Run starts them in order.
 	Stopped bool
-	// Spares is the number of further nodes, behind those, which Run and Storm leave alone until
-	// Restart starts them: they then join. With spares, nodes have all others as their seeds.
+	// Spares is the number of additional nodes, numbered from Nodes up, that Run and Storm do not start. A spare
+	// joins the cluster when Restart starts it. If there are spares, spares and restarted nodes use all nodes as
+	// seeds.
 	Spares int
 	// Configure changes a node's options before each of its starts.
 	Configure func(i int, o *kvstore.Options)
-	// Loss and Duplicate are the shares of messages lost and doubled.
+	// Loss and Duplicate are the probabilities that a message is dropped or duplicated.
 	Loss, Duplicate float64
-	// MinDelay and MaxDelay bound the time of a message; default 200 µs to 2 ms.
-	// Messages overtake each other.
+	// MinDelay and MaxDelay are the range of message latencies. The default is 200 µs to 2 ms. Messages can be
+	// reordered.
 	MinDelay, MaxDelay time.Duration
-	// Distance is what a message between two nodes takes on top of that, the same
-	// both ways, for data centres that are far apart. Nil is none.
+	// Distance, if not nil, returns the additional latency between two nodes, to simulate distant data centres. It
+	// should be the same in both directions.
 	Distance func(from, to int) time.Duration
-	// Link gives the latency, bandwidth and loss between two nodes. Nil, or the zero Link, adds none.
+	// Link, if not nil, returns the latency, bandwidth and loss between two nodes. The zero Link has no effect.
 	Link func(from, to int) Link
-	// MinSync and MaxSync bound the time of a sync of a disk; default 100 µs to
-	// 1 ms. Other operations take no time.
+	// MinSync and MaxSync are the range of disk sync latencies. The default is 100 µs to 1 ms. Other disk
+	// operations take no time.
 	MinSync, MaxSync time.Duration
-	// LoseDisks has a Storm destroy disks.
+	// LoseDisks allows Storm to destroy disks.
 	LoseDisks bool
-	// Stall is the real time without an event after which the process ends, with all
-	// stacks; default 20 s. A scenario over millions of keys computes longer than that.
+	// Stall is how much real time may pass without an event before the process prints all stacks and exits. The
+	// default is 20 s, which is too short for a scenario with millions of keys.
 	Stall time.Duration
 
-	keepTrace bool // as text, for this package's own tests
+	// keepTrace also keeps the trace as text, for this package's tests.
+	keepTrace bool
 }
 
 func (o *Options) withDefaults() Options {
@@ -237,15 +235,14 @@ func (o *Options) withDefaults() Options {
 	return c
 }
 
-// singleThreadState counts the bubbles that need one thread.
+// singleThreadState counts the running simulations that need GOMAXPROCS=1, and remembers the previous setting.
 var singleThreadState struct {
 	sync.Mutex
 	users, before int
 }
 
-// limitToOneThread lets goroutines take turns on one thread until the function it
-// returns is called: those that one event wakes then run in one order. With
-// several threads about one trace in a thousand would vary.
+// limitToOneThread sets GOMAXPROCS to 1 until restore is called, so that the goroutines woken by one event run in a
+// deterministic order. With several threads, about one trace in a thousand would vary.
 func limitToOneThread() (restore func()) {
 	if raceEnabled {
 		return func() {}

@@ -7,19 +7,18 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// LoseDisk gives node i, which must not run, an empty disk. When the others take it for
-// dead it can have its place again.
+// LoseDisk replaces the disk of node i, which must be down, with an empty disk. The node can rejoin under its old
+// ID once the others consider it dead.
 func (c *Cluster) LoseDisk(i int) {
 	c.T.Helper()
 	c.nodes[i].lostDisk = true
 	c.PutDisk(i, vfs.NewMem(hashString(c.Seed, fmt.Sprint("disk", i, c.nodes[i].boots))))
 }
 
-// SlowDisk lets every sync of node i's disk take d longer, until the next call;
-// zero is a healthy disk.
+// SlowDisk adds d to every disk sync of node i, replacing any earlier setting. Zero restores a healthy disk.
 func (c *Cluster) SlowDisk(i int, d time.Duration) { c.nodes[i].extraSyncDelay.Store(int64(d)) }
 
-// simulateDiskOp lets a disk operation take its time, or fail when the power is off.
+// simulateDiskOp traces and delays a disk operation. It fails the operation if the node has crashed.
 func (n *Node) simulateDiskOp(op vfs.Op, b *nodeProcess) error {
 	if op.Kind.Changes() {
 		b.countCrashPoint()
@@ -37,10 +36,10 @@ func (n *Node) simulateDiskOp(op vfs.Op, b *nodeProcess) error {
 	return nil
 }
 
-// Disk gives the node's disk, to be damaged. A crash and LoseDisk replace it.
+// Disk returns the node's disk, for example to corrupt it. Crash and LoseDisk replace the disk.
 func (n *Node) Disk() *vfs.Mem { return n.disk }
 
-// PutDisk gives node i, which must not run, another disk: an older copy of its own, say.
+// PutDisk replaces the disk of node i, which must be down, for example with an older copy.
 func (c *Cluster) PutDisk(i int, disk *vfs.Mem) {
 	c.T.Helper()
 	n := c.nodes[i]

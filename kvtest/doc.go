@@ -1,6 +1,5 @@
-// Package kvtest runs clusters of whole kvstore nodes in one process under
-// simulated time, network and disks: for this project's own tests and for those
-// of services that embed kvstore.
+// Package kvtest runs a cluster of kvstore nodes in one process, with simulated time, network and disks. It is used
+// by this project's tests, and by the tests of services that embed kvstore.
 //
 //	kvtest.Run(t, seed, nil, func(c *kvtest.Cluster) {
 //		c.Ready()
@@ -12,20 +11,18 @@
 //		c.Check()
 //	})
 //
-// The nodes are the real ones: real goroutines in a testing/synctest bubble. Only
-// what they touch is made up: an in-memory network that delays, loses and
-// doubles messages, disks that lose what a power cut would, and for each node a
-// wall clock of its own, which may be wrong.
+// The nodes run the production code, on real goroutines in a testing/synctest bubble. Only their environment is
+// simulated: an in-memory network that delays, drops and duplicates messages, disks that lose unsynced data in a
+// power failure, and a separate wall clock for each node, which may be wrong.
 //
 // # Seeds
 //
-// A seed decides the fate of every message and the time of every disk operation,
-// each by a hash of the seed and of its place, so that a draw more here does not
-// change what happens there. Every event has a virtual instant of its own, and
-// the next one comes only when all goroutines have come to rest; goroutines that
-// one event wakes take turns on one thread. So one seed has one trace, of which
-// Cluster.Trace is a hash. A garbage collection can change those turns, so replay a
-// rare failure with GOGC=off. (Under the race detector they run side by side.)
+// A seed determines what happens to every message and how long every disk operation takes. Each decision is a hash
+// of the seed and the event's identity, so an additional random draw in one place does not affect other events.
+// Every event has its own virtual instant, and the next event starts only when all goroutines are blocked.
+// Goroutines that one event wakes take turns on one thread. A seed therefore always produces the same trace, whose
+// hash Cluster.Trace returns. Garbage collection can change the order of goroutines, so replay a rare failure with
+// GOGC=off. Under the race detector, goroutines run in parallel.
 //
 // Seeds runs a test for many seeds. A failure prints the command that runs the
 // seed again:
@@ -34,9 +31,9 @@
 //
 // # Faults and checks
 //
-// Faults are called by name (Crash, Partition, Cut, Skew, SlowDisk, Freeze …) or
-// come by themselves in a Storm. Calls through a Node, which is a kvstore.KV,
-// or through a Client make a history; Check judges it at the end:
+// Inject faults explicitly (Crash, Partition, Cut, Skew, SlowDisk, Freeze and others), or randomly with Storm.
+// Calls through a Node, which is a kvstore.KV, or through a Client are recorded in a history, which Check verifies
+// at the end:
 //
 //	kvtest.Seeds(t, 20, func(t *testing.T, seed uint64) {
 //		kvtest.Run(t, seed, &kvtest.Options{Nodes: 5, Loss: 0.01}, func(c *kvtest.Cluster) {
@@ -49,9 +46,9 @@
 //		})
 //	})
 //
-// In a Storm nodes crash: a call on one that is down gives ErrDown, and one that a crash
-// interrupts ErrCrashed. A client of your service would go to another node then, and so
-// should the workload. Cluster.Client gives a client that does so by itself.
+// Nodes crash during a Storm. A call on a node that is down returns ErrDown, and a call that a crash interrupts
+// returns ErrCrashed. The workload should then fail over to another node, as a client of your service would.
+// Cluster.Client returns a client that does so automatically.
 //
-// A Bucket is one for kvstore.Archive that can be slow, away or full, or lose its answers.
+// Bucket is an in-memory bucket for kvstore.Archive that can be slow, unreachable or full, or lose its responses.
 package kvtest

@@ -6,8 +6,9 @@ import (
 	"example.com/kvstore/internal/base/invariants"
 )
 
-// reportInvariantViolations has a failed check of package invariants fail the test, so that the run tells its seed and replay,
-// which a panic would not. Only the first failure of each rule is told, since the others tend to follow from it.
+// reportInvariantViolations makes a failed invariant check fail the test instead of panicking, so that the seed and
+// replay command are printed. Only the first violation of each rule is reported, because later ones usually follow
+// from it.
 func (c *Cluster) reportInvariantViolations() (restore func()) {
 	var reported sync.Map
 	return invariants.InsteadOfPanic(func(v invariants.Violation) {

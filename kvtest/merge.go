@@ -10,14 +10,12 @@ import (
 // mergeCases is how many triples of values CheckMerge tries.
 const mergeCases = 20_000
 
-// CheckMerge looks for values with which a merge function, as kvstore.MergeFunc
-// takes it, is not commutative, associative and idempotent, or modifies its
-// arguments, and fails the test with the shortest counter-example found. draw gives
-// random values of the application, small ones often: laws are broken by values
-// that have something in common.
+// CheckMerge tests that a function for kvstore.MergeFunc is commutative, associative and idempotent, and does not
+// modify its arguments. It fails the test with the shortest counter-example that it finds. draw returns random
+// application values. It should often return small ones, because violations tend to need values that overlap.
 //
-// Replicas merge what they have in any order and any number of times, so a
-// function that breaks a law gives different values on different nodes.
+// Replicas merge values in any order and any number of times, so a function that lacks these properties produces
+// different values on different nodes.
 func CheckMerge(t testing.TB, merge func(a, b []byte) []byte, draw func(r *rand.Rand) []byte) {
 	t.Helper()
 	if found := mergeCounterExample(merge, draw); found != "" {
@@ -25,14 +23,14 @@ func CheckMerge(t testing.TB, merge func(a, b []byte) []byte, draw func(r *rand.
 	}
 }
 
-// mergeCounterExample describes the shortest broken law, or nothing.
+// mergeCounterExample describes the shortest input found for which merge violates a required property, or returns
+// "".
 func mergeCounterExample(merge func(a, b []byte) []byte, draw func(r *rand.Rand) []byte) string {
 	m := mergeChecker{merge: merge}
 	r := rand.New(rand.NewPCG(1, 2))
 	pool := [][]byte{}
 	for range mergeCases {
-		// Old values come again, and so does what came of merging: both are what
-		// replicas meet.
+		// Reuse earlier values and merge results, because replicas encounter both.
 		var v [3][]byte
 		for i := range v {
 			if len(pool) > 0 && r.IntN(2) == 0 {
@@ -53,7 +51,7 @@ func mergeCounterExample(merge func(a, b []byte) []byte, draw func(r *rand.Rand)
 	return m.shortest
 }
 
-// A mergeChecker tries a merge function and keeps the shortest counter-example.
+// A mergeChecker tests a merge function and keeps the shortest counter-example.
 type mergeChecker struct {
 	merge    func(a, b []byte) []byte
 	shortest string
@@ -69,7 +67,8 @@ func (m *mergeChecker) checkLaws(a, b, c []byte) {
 	m.expectEqual("not associative", "merge(merge(a, b), c)", m.mergeCopies(ab, c), "merge(a, merge(b, c))", m.mergeCopies(a, m.mergeCopies(b, c)), a, b, c)
 }
 
-// mergeCopies merges copies, and gives a copy.
+// mergeCopies merges copies of a and b, and returns a copy of the result. It records a counter-example if the
+// function modifies its arguments.
 func (m *mergeChecker) mergeCopies(a, b []byte) []byte {
 	x := bytes.Clone(a)
 	y := bytes.Clone(b)

@@ -12,9 +12,8 @@ import (
 	"example.com/kvstore/internal/check"
 )
 
-// Counter, Set and Map are those of the node's DB. Their changes enter the history, and Check
-// judges what they leave, but for fields that were removed and keys that were deleted,
-// overwritten or have expired.
+// Counter, Set and Map are like the methods of the node's DB, but record their mutations in the history. Check
+// verifies the final states, except for removed fields and for keys that were deleted, overwritten or expired.
 func (n *Node) Counter(key string) kvstore.Counter { return n.mergeable().Counter(key) }
 func (n *Node) Set(key string) kvstore.Set         { return n.mergeable().Set(key) }
 func (n *Node) Map(key string) kvstore.Map         { return n.mergeable().Map(key) }
@@ -25,8 +24,8 @@ func (n *Node) mergeable() kvstore.Mergeable {
 	return kvstore.MergeableBy(recordingMutator{n.recorder()})
 }
 
-// A recordingMutator makes the calls of counters, sets and maps, through a node or a client. Reads are not
-// recorded: to Check they would be values that nobody put.
+// A recordingMutator executes calls on counters, sets and maps through a node or client, and records the mutations.
+// Reads are not recorded, because Check would see merged values that nobody wrote.
 type recordingMutator struct{ r recorder }
 
 func (m recordingMutator) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (it kvstore.Item, err error) {
@@ -55,7 +54,7 @@ func (m recordingMutator) MutateAndGet(ctx context.Context, key string, change c
 	return it, nil
 }
 
-// record makes the call of a change, and enters it into the history.
+// record executes a mutation and adds it to the history.
 func (m recordingMutator) record(ctx context.Context, key string, change crdt.Mutation, call func(context.Context, kvstore.KV) error) error {
 	op := m.r.newOp(ctx, check.Put, key, kvstore.Call{})
 	err := m.r.runOp(ctx, &op, call)
@@ -66,7 +65,8 @@ func (m recordingMutator) record(ctx context.Context, key string, change crdt.Mu
 	return err
 }
 
-// recordedMutations gives those of counters, sets and maps, and the keys at which one may have been applied.
+// recordedMutations returns all mutations of counters, sets and maps, and the keys to which a mutation may have
+// been applied.
 func (c *Cluster) recordedMutations() (all []check.Change, keys map[string]bool) {
 	c.history.Lock()
 	defer c.history.Unlock()
@@ -77,8 +77,8 @@ func (c *Cluster) recordedMutations() (all []check.Change, keys map[string]bool)
 	return slices.Clone(c.history.recordedMutations), keys
 }
 
-// mayDiscardMutations reports whether a call may by now have taken away what changes have made of its key.
-// Writing a value back does not, before it expires.
+// mayDiscardMutations reports whether o may by now have erased the counter, set or map at its key. Writing back a
+// state that was read erases nothing until it expires.
 func mayDiscardMutations(o *Op, now time.Duration) bool {
 	if o.Kind == check.Get || o.Outcome == check.NotApplied {
 		return false
@@ -90,7 +90,8 @@ func mayDiscardMutations(o *Op, now time.Duration) bool {
 	return !writtenBack || o.MayBeExpired(now)
 }
 
-// checkMergeables gives what the checker of counters, sets and maps finds. others are all other calls.
+// checkMergeables verifies the final states of counters, sets and maps against their mutations. others is the rest
+// of the history.
 func (c *Cluster) checkMergeables(runs []*Node, changes []check.Change, others []Op) []Violation {
 	final := map[string]crdt.State{}
 	unread := map[string]error{}

@@ -7,8 +7,8 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// Partition separates groups of nodes; nodes in no group form one of their own.
-// It replaces an earlier partition. What is on its way across is lost.
+// Partition isolates groups of nodes from each other. Unlisted nodes form one more group. It replaces any earlier
+// partition, and drops messages in flight between groups.
 func (c *Cluster) Partition(groups ...[]int) {
 	names := make([][]string, len(groups))
 	for i, g := range groups {
@@ -19,7 +19,7 @@ func (c *Cluster) Partition(groups ...[]int) {
 	c.net.Partition(names...)
 }
 
-// Cut loses every message from one node to another, one way.
+// Cut drops every message from one node to another, in that direction only.
 func (c *Cluster) Cut(from, to int) { c.net.Cut(c.nodes[from].name, c.nodes[to].name) }
 
 // Heal ends the partition and all cuts.
@@ -30,14 +30,15 @@ func (c *Cluster) Heal() {
 	}
 }
 
-// decideMessageFate decides about the n-th message of a link.
+// decideMessageFate decides whether the n-th message on a link is dropped, delayed or duplicated.
 func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 	from, to, isClientLink := c.linkEndpoints(l)
 	b := from.lastBoot.Load()
 	if l.From == from.name {
 		b.countCrashPoint()
 	}
-	if b.dead.Load() { // nobody hears what is left of the process
+	if b.dead.Load() {
+		// A crashed node's goroutines may still be running, but their messages must not arrive.
 		return transport.Fate{Drop: true}
 	}
 	link := c.linkSettings(l)
@@ -54,10 +55,9 @@ func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 	return f
 }
 
-// paddingToLinkSlot gives what to add to a delay so that the event falls on an instant that
-// belongs to this link alone: the virtual nanoseconds modulo the number of
-// links. Events that came at one instant would run at the same time, in any
-// order.
+// paddingToLinkSlot returns the extra delay that moves a delivery to an instant reserved for its link. An instant
+// belongs to the link whose index is the virtual time in nanoseconds modulo the number of links. Events at the same
+// instant would run in an unpredictable order.
 func (c *Cluster) paddingToLinkSlot(link int, delay time.Duration) time.Duration {
 	links := time.Duration(len(c.nodes) * len(c.nodes))
 	at := c.Now() + delay
@@ -86,8 +86,8 @@ func (c *Cluster) schedule(at time.Time, run func()) {
 	})
 }
 
-// growStack makes room for a delivery while the goroutine's stack is still short. Growing it
-// step by step, deep in a handler, takes a tenth of a simulation's time.
+// growStack grows the goroutine's stack in one step, while it is still cheap to copy. Growing it repeatedly, deep
+// in a handler, takes a tenth of a simulation's time.
 //
 //go:noinline
 func growStack(i int) byte {
@@ -97,17 +97,18 @@ func growStack(i int) byte {
 
 // A Link is one direction of the network between two zones or data centres.
 type Link struct {
-	// Name tells links apart: all messages on links of one name share its bandwidth.
+	// Name identifies the link. All links with the same name share their bandwidth.
 	Name string
-	// Delay is what a message takes on it, on top of all other delays.
+	// Delay is the link's latency, which is added to all other delays.
 	Delay time.Duration
-	// BytesPerSecond is its bandwidth; 0 is any. Messages wait for it in the order in which they were sent.
+	// BytesPerSecond is the link's bandwidth. Zero means no limit. Messages queue for it in the order in which they
+	// were sent.
 	BytesPerSecond int64
-	// Loss is the share of messages that it loses, on top of Options.Loss.
+	// Loss is the probability that the link drops a message, in addition to Options.Loss.
 	Loss float64
 }
 
-// linkQueues tell when each link has sent what waits for it.
+// linkQueues records, by link name, the virtual time at which all queued messages will have been sent.
 type linkQueues struct {
 	sync.Mutex
 	busyUntil map[string]time.Duration
@@ -124,7 +125,7 @@ func (c *Cluster) linkSettings(l transport.Link) Link {
 	return c.o.Link(from.Index, to.Index)
 }
 
-// queueingDelay is how long a message waits for its link, and takes to get on it.
+// queueingDelay reserves bandwidth for a message, and returns its queueing and transmission time.
 func (c *Cluster) queueingDelay(l transport.Link, bytes int) time.Duration {
 	link := c.linkSettings(l)
 	if link.BytesPerSecond <= 0 {
@@ -134,5 +135,6 @@ func (c *Cluster) queueingDelay(l transport.Link, bytes int) time.Duration {
 	defer c.queues.Unlock()
 	free := max(c.queues.busyUntil[link.Name], c.Now()) + time.Duration(bytes)*time.Second/time.Duration(link.BytesPerSecond)
 	c.queues.busyUntil[link.Name] = free
-	return (free - c.Now()).Truncate(time.Duration(len(c.nodes) * len(c.nodes))) // which keeps what align has done
+	// Round to a multiple of the number of links, to preserve the alignment from paddingToLinkSlot.
+	return (free - c.Now()).Truncate(time.Duration(len(c.nodes) * len(c.nodes)))
 }

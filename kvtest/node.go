@@ -14,53 +14,60 @@ import (
 )
 
 var (
-	// ErrDown is what calls on a node that does not run give. Nothing was done.
+	// ErrDown is returned by calls on a node that is not running. The call had no effect.
 	ErrDown = fmt.Errorf("kvtest: the node is down: %w", kvstore.ErrClosed)
-	// ErrCrashed is what calls give whose node crashed under them. The outcome
-	// is unknown.
+	// ErrCrashed is returned by a call whose node crashed while it ran. The outcome is unknown.
 	ErrCrashed = fmt.Errorf("kvtest: the node crashed during the call: %w", context.Canceled)
 
-	// errPowerOff is what the disk of a crashed node answers.
+	// errPowerOff is returned by the disk of a crashed node.
 	errPowerOff = errors.New("kvtest: the power is off")
 )
 
-// A Node is one place in the cluster: a disk that outlives crashes, a clock, and
-// while it runs a kvstore.DB.
+// A Node is one simulated machine. It has a disk that survives crashes, a clock and, while it is running, a
+// kvstore.DB.
 type Node struct {
-	Index    int
-	c        *Cluster
-	name     string
-	addr     string
-	disk     *vfs.Mem
-	boots    int
-	lostDisk bool // the disk that it began with
+	Index int
+	c     *Cluster
+	name  string
+	addr  string
+	disk  *vfs.Mem
+	boots int
+	// lostDisk is set once LoseDisk has replaced the node's original disk.
+	lostDisk bool
 	spare    bool // see Options.Spares
 	clock    skewedClock
 
-	extraSyncDelay atomic.Int64 // nanoseconds that a sync takes longer
-	frozenUntil    atomic.Int64 // until this virtual time
-	cutFromClients atomic.Bool  // from clients
+	extraSyncDelay atomic.Int64 // in nanoseconds
+	frozenUntil    atomic.Int64 // virtual time in nanoseconds
+	cutFromClients atomic.Bool
 
-	conflicts atomic.Pointer[kvstore.Resolver] // of the latest boot
+	// conflicts is the conflict resolver that the node was last started with.
+	conflicts atomic.Pointer[kvstore.Resolver]
 
-	boot     atomic.Pointer[nodeProcess] // nil while it is down
-	lastBoot atomic.Pointer[nodeProcess] // the latest one, never nil
+	// boot is the running process, or nil while the node is down.
+	boot atomic.Pointer[nodeProcess]
+	// lastBoot is the most recent process, whether or not it is running. It is never nil.
+	lastBoot atomic.Pointer[nodeProcess]
 }
 
-// A nodeProcess is one start of a node.
+// A nodeProcess is one run of a node, from its start until it stops or crashes.
 type nodeProcess struct {
 	db      *kvstore.DB
-	dead    atomic.Bool // the power went off
+	dead    atomic.Bool // set once the node has crashed
 	crashed context.Context
 	crash   context.CancelFunc
-	ended   chan struct{} // closed when nothing of it is left
+	ended   chan struct{} // closed once the process has shut down completely
 	net     trackingTransport
 
-	stepsUntilCrash atomic.Int64  // steps before CrashAt cuts the power, this one included; 0 is never
-	powerCut        chan struct{} // closed then
+	// stepsUntilCrash counts down to the power failure that CrashAt has scheduled. Zero means that none is
+	// scheduled.
+	stepsUntilCrash atomic.Int64
+	// powerCut is closed when stepsUntilCrash reaches zero.
+	powerCut chan struct{}
 }
 
-// countCrashPoint counts a message, or a change of the disk, that is about to happen.
+// countCrashPoint is called before each message or storage change, and cuts the power at the step chosen by
+// CrashAt.
 func (b *nodeProcess) countCrashPoint() {
 	if b.stepsUntilCrash.Load() > 0 && b.stepsUntilCrash.Add(-1) == 0 {
 		b.dead.Store(true)
@@ -68,7 +75,7 @@ func (b *nodeProcess) countCrashPoint() {
 	}
 }
 
-// An trackingTransport is a transport that keeps hold of what it opened.
+// A trackingTransport remembers the endpoint that it opened, so that Crash can close it.
 type trackingTransport struct {
 	transport.Transport
 	opened transport.Endpoint
@@ -88,12 +95,12 @@ func newNode(c *Cluster, i int) *Node {
 	return n
 }
 
-// ID is the node's id in the cluster, Addr its address.
+// ID returns the node's ID in the cluster, and Addr returns its address.
 func (n *Node) ID() string   { return n.name }
 func (n *Node) Addr() string { return n.addr }
 
-// DB gives the running node, or nil. Calls on it do not enter the history that Check judges:
-// give the Node itself to what wants a kvstore.KV, or a kvstore.Mergeable.
+// DB returns the node's database, or nil if the node is down. Calls on it are not recorded for Check, so pass the
+// Node itself to code that needs a kvstore.KV or kvstore.Mergeable.
 func (n *Node) DB() *kvstore.DB {
 	if b := n.boot.Load(); b != nil {
 		return b.db
@@ -101,8 +108,7 @@ func (n *Node) DB() *kvstore.DB {
 	return nil
 }
 
-// Restart starts node i, which must not run, with the disk it has. Different
-// nodes may be started at the same time.
+// Restart starts node i, which must be down, with its current disk. Different nodes may be started concurrently.
 func (c *Cluster) Restart(i int) {
 	c.T.Helper()
 	n := c.nodes[i]
@@ -128,7 +134,8 @@ func (c *Cluster) Restart(i int) {
 		}
 	case i > 0:
 		o.Seeds = []string{c.nodes[0].addr}
-	case n.lostDisk && len(c.nodes) > 1: // it must not form another cluster
+	case n.lostDisk && len(c.nodes) > 1:
+		// Node 0 has lost its disk, and would bootstrap a second cluster without a seed.
 		o.Seeds = []string{c.nodes[1].addr}
 	}
 	if c.o.Configure != nil {
@@ -152,7 +159,7 @@ func (c *Cluster) Restart(i int) {
 	n.boot.Store(b)
 }
 
-// Stop closes node i, as a service that restarts does, and waits for it.
+// Stop shuts node i down cleanly and waits until it has closed.
 func (c *Cluster) Stop(i int) {
 	c.T.Helper()
 	b := c.mustBeRunning(i)
@@ -163,9 +170,8 @@ func (c *Cluster) Stop(i int) {
 	close(b.ended)
 }
 
-// Crash cuts the power of node i: what was not synced may be lost, partly or
-// whole, and the node says nothing more. Calls that it coordinates fail with
-// ErrCrashed.
+// Crash simulates a power failure of node i. Some or all unsynced data may be lost, and the node sends no more
+// messages. Calls that it is coordinating fail with ErrCrashed.
 func (c *Cluster) Crash(i int) {
 	c.T.Helper()
 	synctest.Wait()
@@ -175,17 +181,19 @@ func (c *Cluster) Crash(i int) {
 	n.boot.Store(nil)
 	b.crash()
 	c.trace.add(c.Now(), "crash %s", n.name)
-	go func() { // what is left of the process winds up, unheard
+	// Shut down the crashed node's goroutines in the background. Their messages and disk writes are dropped.
+	go func() {
 		defer close(b.ended)
 		if b.net.opened != nil {
-			_ = b.net.opened.Close() // nobody says goodbye
+			// Close the network first, so that the node cannot announce a graceful shutdown.
+			_ = b.net.opened.Close()
 		}
 		_ = b.db.Close()
 	}()
 }
 
-// Retire cuts the power of node i, if it runs, destroys its disk and makes it a spare. That is
-// the end of a node that has left the cluster, or is to be removed as dead.
+// Retire crashes node i if it is running, destroys its disk and makes it a spare. Use it for a node that has left
+// the cluster, or that will be removed as dead.
 func (c *Cluster) Retire(i int) {
 	c.T.Helper()
 	if c.nodes[i].Runs() {
@@ -195,9 +203,9 @@ func (c *Cluster) Retire(i int) {
 	c.nodes[i].spare = true
 }
 
-// CrashAt cuts the power of node i in the place of its n-th step from now on, the first
-// being 1, and closes off then. Each message that it sends is a step, and so is each
-// change or sync of its disk. Call Crash next, which does the rest.
+// CrashAt schedules a power failure of node i just before its n-th step from now, counted from 1. A step is a
+// message sent, or a disk change or sync. The returned channel is closed when the power fails. The caller must then
+// call Crash to complete the crash.
 func (c *Cluster) CrashAt(i, n int) (off <-chan struct{}) {
 	c.T.Helper()
 	b := c.mustBeRunning(i)
@@ -206,7 +214,7 @@ func (c *Cluster) CrashAt(i, n int) (off <-chan struct{}) {
 	return b.powerCut
 }
 
-// mustBeRunning gives node i's present boot.
+// mustBeRunning returns the process of node i, and fails the test if the node is down.
 func (c *Cluster) mustBeRunning(i int) *nodeProcess {
 	c.T.Helper()
 	b := c.nodes[i].boot.Load()
@@ -219,11 +227,11 @@ func (c *Cluster) mustBeRunning(i int) *nodeProcess {
 // Runs reports whether the node is up.
 func (n *Node) Runs() bool { return n.boot.Load() != nil }
 
-// Freeze stops node i for d, as a long pause of its process would: what it sends,
-// what is sent to it, its disk and new calls wait. Its timers do not.
+// Freeze simulates a process pause of length d on node i. Its messages in both directions, its disk syncs and new
+// calls are delayed, but its timers still fire.
 func (c *Cluster) Freeze(i int, d time.Duration) { c.nodes[i].frozenUntil.Store(int64(c.Now() + d)) }
 
-// remainingFreeze is how long the node is frozen still.
+// remainingFreeze returns how much longer the node stays frozen.
 func (n *Node) remainingFreeze() time.Duration {
 	return max(0, time.Duration(n.frozenUntil.Load())-n.c.Now())
 }

@@ -4,7 +4,7 @@ package kvtest
 
 import "runtime/debug"
 
-// testCommand is what has built this test, as far as the binary tells.
+// testCommand returns the command that built this test, as far as the build information shows.
 func testCommand() string {
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, s := range info.Settings {
@@ -16,5 +16,5 @@ func testCommand() string {
 	return "go test"
 }
 
-// pauseGC does nothing, since the usual runtime preempts goroutines in any case.
+// pauseGC does nothing in this build, because the standard runtime preempts goroutines anyway.
 func pauseGC() (release func()) { return func() {} }

@@ -2,6 +2,6 @@
 
 package kvtest
 
-// parallel: under the race detector goroutines run side by side, to be watched,
-// and one seed has many traces.
+// raceEnabled is set under the race detector. Goroutines then run in parallel to expose races, so a seed is not
+// reproducible.
 const raceEnabled = true

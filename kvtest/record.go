@@ -15,25 +15,25 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Record gives a KV whose calls go to kv and enter the history that Check judges. kv may be
-// anything in front of the cluster that passes keys, values and versions on, such as a cache.
-// The result is a kvstore.Toucher, whose Touch is ErrInvalid unless kv is one too.
-// A call that kv makes with the same context is part of the first, and is not recorded again.
+// Record returns a KV that forwards calls to kv and records them in the history that Check verifies. kv may be any
+// layer in front of the cluster that preserves keys, values and versions, such as a cache. The result implements
+// kvstore.Toucher, but Touch fails with ErrInvalid unless kv does too. Nested calls that kv makes with the same
+// context are not recorded again.
 func (c *Cluster) Record(kv kvstore.KV) kvstore.KV { return recorder{c: c, kv: kv} }
 
-// A recorder makes calls, through a node or else through kv, and files what came of them.
+// A recorder executes calls and adds them to the history. It calls node, or kv if node is nil.
 type recorder struct {
 	c    *Cluster
 	node *Node
 	kv   kvstore.KV
-	// read and write are the levels of calls that name none.
+	// read and write are the default consistency levels.
 	read, write kvstore.Consistency
 }
 
 // noNode is the Op.Node of a call that was not made through a Node.
 const noNode = -1
 
-// recordingKey is in the context of a call that is being recorded.
+// recordingKey is the context key that marks a call as already being recorded.
 type recordingKey struct{}
 
 func (r recorder) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
@@ -72,7 +72,8 @@ func (r recorder) Put(ctx context.Context, key string, value []byte, opts ...kvs
 
 func (r recorder) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
 	op := r.newOp(ctx, check.Delete, key, parseCallOptions(opts))
-	if op.Replaces == nil && !op.Strong && r.writesAreCausal() { // it replaces what it reads, and does not tell what that was
+	if op.Replaces == nil && !op.Strong && r.writesAreCausal() {
+		// A causal delete replaces the versions that it reads but does not report them, so its order cannot be checked.
 		op.Strict = false
 		op.Session = false
 	}
@@ -117,7 +118,8 @@ func (r recorder) Update(ctx context.Context, key string, fn func(kvstore.Item) 
 		return value, err
 	}
 	if fn == nil {
-		noting = nil // to be refused
+		// Pass the nil function on, so that the store rejects it.
+		noting = nil
 	}
 	var it kvstore.Item
 	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) (err error) {
@@ -184,13 +186,13 @@ func (r recorder) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq
 	return r.kv.Scan(ctx, opts...)
 }
 
-// parseCallOptions reads options. Those that are wrong are left for the call to refuse.
+// parseCallOptions decodes opts. It ignores errors, because the call itself will reject invalid options.
 func parseCallOptions[Option any](opts []Option) kvstore.Call {
 	call, _ := kvstore.CallOf(opts)
 	return call
 }
 
-// newOp notes what is known of a call before it is made.
+// newOp returns the history entry for a call, filled in with what is known before the call runs.
 func (r recorder) newOp(ctx context.Context, kind check.Kind, key string, call kvstore.Call) pendingOp {
 	op := pendingOp{Op: Op{Node: noNode, Kind: kind, Key: key, TTL: call.TTL, KeepTTL: call.KeepTTL, IfAbsent: call.IfAbsent}}
 	if r.node != nil {
@@ -218,7 +220,7 @@ func (r recorder) newOp(ctx context.Context, kind check.Kind, key string, call k
 	return op
 }
 
-// runOp makes a call, and notes its times and its outcome.
+// runOp executes a call, and stores its start time, end time and outcome in op.
 func (r recorder) runOp(ctx context.Context, op *pendingOp, do func(context.Context, kvstore.KV) error) (err error) {
 	op.Start = r.c.Now()
 	switch {
@@ -237,7 +239,7 @@ func (r recorder) runOp(ctx context.Context, op *pendingOp, do func(context.Cont
 	return err
 }
 
-// addToHistory adds a call to the history, unless its key is one that nobody can read.
+// addToHistory records op, unless it is nested in another call or its key is invalid.
 func (r recorder) addToHistory(op pendingOp, err error) {
 	if op.nested || op.Key == "" || errors.Is(err, kvstore.ErrKeyTooLarge) {
 		return
@@ -247,7 +249,8 @@ func (r recorder) addToHistory(op pendingOp, err error) {
 	r.c.history.ops = append(r.c.history.ops, op.Op)
 }
 
-// addWriteToHistory is file, and adds what a write has found whose condition did not hold, as a Get.
+// addWriteToHistory records a write. If the write's condition failed, it also records the item that the write
+// found, as a Get.
 func (r recorder) addWriteToHistory(op pendingOp, err error) {
 	r.addToHistory(op, err)
 	var conflict *kvstore.ConflictError
@@ -258,7 +261,7 @@ func (r recorder) addWriteToHistory(op pendingOp, err error) {
 	}
 }
 
-// writesAreCausal reports whether all writes are causal.
+// writesAreCausal reports whether the configured conflict resolver makes all writes causal.
 func (r recorder) writesAreCausal() bool {
 	if r.node != nil {
 		return r.node.writesAreCausal()
@@ -266,7 +269,7 @@ func (r recorder) writesAreCausal() bool {
 	return slices.ContainsFunc(r.c.nodes, (*Node).writesAreCausal)
 }
 
-// batchErrorAt is the error of the i-th key of a call for many.
+// batchErrorAt returns the error for the i-th key of a batch call.
 func batchErrorAt(err error, i int) error {
 	var b *kvstore.BatchError
 	if !errors.As(err, &b) {
@@ -280,24 +283,24 @@ func batchErrorAt(err error, i int) error {
 	return nil
 }
 
-// outcomeOf is what the history says of an error.
+// outcomeOf converts a call's error to the outcome that the history records.
 func outcomeOf(err error) check.Outcome {
 	return [...]check.Outcome{kvstore.Applied: check.Applied, kvstore.NotApplied: check.NotApplied, kvstore.Unknown: check.Unknown}[kvstore.OutcomeOf(err)]
 }
 
-// quorumsIntersect reports whether quorums of this level meet those of the same level.
-// Default is taken for a quorum.
+// quorumsIntersect reports whether any two quorums of level l overlap. It treats Default as Quorum.
 func quorumsIntersect(l kvstore.Consistency) bool {
 	return l == kvstore.Default || l == kvstore.Quorum || l == kvstore.All || l == kvstore.EachQuorum || l == kvstore.Strong
 }
 
-// A pendingOp is a call on its way into the history.
+// A pendingOp is a call that has not been added to the history yet.
 type pendingOp struct {
 	Op
-	nested bool // it is part of another call, which is recorded in its place
+	// nested is set if the call is part of another recorded call, and must not be recorded itself.
+	nested bool
 }
 
-// setOutcome notes what the caller was told.
+// setOutcome stores the outcome and error that the caller received.
 func (r *pendingOp) setOutcome(err error) {
 	r.Outcome = outcomeOf(err)
 	r.Err = ""
@@ -306,13 +309,13 @@ func (r *pendingOp) setOutcome(err error) {
 	}
 }
 
-// setVersion notes the version that the call returned.
+// setVersion stores the version that the call returned.
 func (r *pendingOp) setVersion(v kvstore.Version) {
 	r.Seen = v.Clock()
 	r.Version = r.Seen.Max()
 }
 
-// setReadResult notes what a Get gave. The values are the caller's, who may change them.
+// setReadResult stores the result of a Get. It copies the values, because the caller may modify them.
 func (r *pendingOp) setReadResult(it kvstore.Item) {
 	r.Value, r.Found = bytes.Clone(it.Value), it.Found()
 	r.setVersion(it.Version)

@@ -7,14 +7,15 @@ import (
 	"runtime/debug"
 )
 
-// testCommand is what has built this test.
+// testCommand returns the command that built this test.
 func testCommand() string { return "tools/replayable.sh" }
 
-// gcMemoryLimit is the memory at which a run has its garbage collected after all, at the cost of its replay.
+// gcMemoryLimit is the memory use at which garbage collection runs despite pauseGC. Such a run may not be
+// reproducible.
 const gcMemoryLimit = 4 << 30
 
-// pauseGC keeps the garbage collector from preempting goroutines until the function it returns is
-// called. Every run begins with empty pools.
+// pauseGC disables garbage collection until release is called, so that it cannot preempt goroutines. It also
+// empties all sync.Pools, so that every run starts from the same state.
 func pauseGC() (release func()) {
 	percent := debug.SetGCPercent(-1)
 	limit := debug.SetMemoryLimit(gcMemoryLimit)

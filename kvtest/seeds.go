@@ -17,11 +17,12 @@ var (
 	seedsFlag = flag.Int("kvtest.seeds", 0, "how many seeds kvtest.Seeds runs, instead of its default; also -seeds, unless the program has such a flag")
 )
 
-// shortNamesFlag defines -seed and -seeds when the command line is parsed. That cannot be done on import,
-// because the program may define these names later, and package flag has no other hook in between.
+// shortNamesFlag is an internal flag that defines the aliases -seed and -seeds while the command line is parsed.
+// They cannot be defined in init, because the program may define the same names later, and package flag has no
+// other hook.
 const shortNamesFlag = "kvtest.short-names"
 
-// shortName matches a short name with its number, in a command line whose arguments are on one line each.
+// shortName matches -seed or -seeds followed by a number, in arguments that are joined by newlines.
 var shortName = regexp.MustCompile(`(?m)^--?seeds?[=\n]\d`)
 
 func init() {
@@ -41,12 +42,12 @@ func init() {
 	})
 }
 
-// tortureSeeds is how many times more seeds run under KVSTORE_TORTURE=1.
+// tortureSeeds multiplies the number of seeds if KVSTORE_TORTURE is set.
 const tortureSeeds = 100
 
-// Seeds runs a test for seeds 1 to n, each as a subtest. The flag -kvtest.seeds changes
-// n, KVSTORE_TORTURE=1 multiplies it, and -kvtest.seed runs one seed alone. The flags are also
-// called -seeds and -seed, unless the program has its own of these names.
+// Seeds runs test as a subtest for each seed from 1 to n. The flag -kvtest.seeds overrides n, KVSTORE_TORTURE=1
+// multiplies it, and -kvtest.seed runs a single seed. The flags are also available as -seeds and -seed, unless the
+// program defines these names itself.
 func Seeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	t.Helper()
 	if *seedFlag != 0 {
@@ -64,7 +65,7 @@ func Seeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	}
 }
 
-// replayCommand is what runs one test with one seed again.
+// replayCommand returns the shell command that reruns one test with one seed.
 func replayCommand(test string, seed uint64) string {
 	test, _, _ = strings.Cut(test, "/seed=")
 	parts := strings.Split(test, "/")
@@ -74,8 +75,7 @@ func replayCommand(test string, seed uint64) string {
 	return fmt.Sprintf("%s %s -count=1 -run '%s' -kvtest.seed %d", testCommand(), testedPackage(), strings.Join(parts, "/"), seed)
 }
 
-// testedPackage is the import path of the package under test, as far as the
-// binary tells.
+// testedPackage returns the import path of the package under test, or "." if the build information lacks it.
 func testedPackage() string {
 	if info, ok := debug.ReadBuildInfo(); ok {
 		if path, ok := strings.CutSuffix(info.Path, ".test"); ok {
@@ -85,7 +85,7 @@ func testedPackage() string {
 	return "."
 }
 
-// exitStalled ends a process whose bubble is stuck.
+// exitStalled prints the stacks and the replay command of a stuck simulation, and exits the process.
 func exitStalled(test string, seed uint64, stall time.Duration, stacks []byte) {
 	fmt.Fprintf(os.Stderr, "%s\nkvtest: %s: nothing happened for %v of real time; seed %d; replay: %s\n", stacks, test, stall, seed, replayCommand(test, seed))
 	os.Exit(2)

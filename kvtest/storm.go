@@ -7,29 +7,33 @@ import (
 	"time"
 )
 
-// Clocks stay within this of the true time in a Storm, so within the default
+// stormSkew is the largest clock offset that Storm sets. It keeps any two clocks within the default
 // Options.MaxClockOffset of each other.
 const stormSkew = 240 * time.Millisecond
 
-// A faultInjector is what Storm knows of the damage done.
+// A faultInjector holds the state of one Storm call.
 type faultInjector struct {
 	*rand.Rand
 	c *Cluster
-	// isolated are the nodes behind a partition or a cut.
+	// isolated is the set of nodes that a partition or a cut link currently affects.
 	isolated map[int]bool
-	// flapping is the node whose links go down and come back, for so many flaps more.
+	// flapping is the node whose links repeatedly go down and up, and flapsLeft the number of transitions that
+	// remain.
 	flapping, flapsLeft int
 }
 
-// Storm lets faults happen for d: nodes crash, stop and come back, partitions
-// and one-way cuts come and go, the links of a node flap, clocks are set and drift
-// within what Options.MaxClockOffset allows, disks are slow, nodes freeze, and now and
-// then the power fails everywhere at once. With Options.LoseDisks nodes come back without their
-// disks, too, each not before the last one is whole again. Most of the time a majority of the nodes is
-// unharmed. Afterwards all faults are healed and all nodes run, though they may
-// not be Settled yet.
+// Storm injects random faults for the duration d:
+//   - nodes crash, stop, freeze and restart
+//   - partitions and one-way cuts appear and heal, and a node's links flap
+//   - clocks jump and drift within Options.MaxClockOffset
+//   - disks become slow
+//   - occasionally all nodes lose power at once
+//   - with Options.LoseDisks, a node loses its disk, but only while all nodes have all their data
 //
-// The seed of the cluster, and how many storms there were, decide everything.
+// Most of the time, a majority of the nodes is unaffected. When Storm returns, all faults are healed and all nodes
+// are running, but the cluster may still need Settle.
+//
+// The faults are determined by the cluster's seed and the number of earlier Storm calls.
 func (c *Cluster) Storm(d time.Duration) {
 	c.T.Helper()
 	s := &faultInjector{Rand: rand.New(rand.NewPCG(c.Seed, 0x5702+c.storms)), c: c, isolated: map[int]bool{}}
@@ -56,10 +60,11 @@ func (c *Cluster) Storm(d time.Duration) {
 	}
 }
 
-// Faults counts the faults of all storms so far, by their names.
+// Faults returns how many faults of each kind Storm has injected so far.
 func (c *Cluster) Faults() map[string]uint64 { return maps.Clone(c.faults) }
 
-// injectRandomFault makes one fault and gives its name, or heals.
+// injectRandomFault injects or heals one random fault. It returns the name of the injected fault, or "" if there is
+// none.
 func (s *faultInjector) injectRandomFault() (fault string) {
 	c, i := s.c, s.IntN(len(s.c.nodes))
 	if c.o.LoseDisks && s.IntN(20) == 0 && c.nodes[i].Runs() && s.allNodesComplete() {
@@ -108,7 +113,8 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 		return "skew"
 	case p < 86:
 		c.Skew(i, 0)
-		c.Drift(i, int64(s.IntN(2001)-1000)) // 240 s to reach the bound
+		// At 1,000 ppm, a clock takes 240 s to drift by stormSkew.
+		c.Drift(i, int64(s.IntN(2001)-1000))
 		return "drift"
 	case p < 92:
 		c.SlowDisk(i, time.Duration(s.Int64N(int64(50*time.Millisecond))))
@@ -125,7 +131,7 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 	return ""
 }
 
-// toggleFlappingNode takes the node that flaps away from the others, or back to them.
+// toggleFlappingNode disconnects or reconnects the flapping node, if there is one.
 func (s *faultInjector) toggleFlappingNode() {
 	if s.flapsLeft == 0 {
 		return
@@ -140,7 +146,7 @@ func (s *faultInjector) toggleFlappingNode() {
 	s.c.Partition([]int{s.flapping})
 }
 
-// allNodesComplete reports whether all nodes run and have all of their data.
+// allNodesComplete reports whether all nodes are running and have all of their data.
 func (s *faultInjector) allNodesComplete() bool {
 	for _, n := range s.c.nodes {
 		if n.spare {
@@ -157,7 +163,7 @@ func (s *faultInjector) allNodesComplete() bool {
 	return true
 }
 
-// powerCycleAllNodes cuts the power of all nodes at once, for a moment.
+// powerCycleAllNodes crashes all nodes at once, and restarts them within a second.
 func (s *faultInjector) powerCycleAllNodes() {
 	for i, n := range s.c.nodes {
 		if n.Runs() {
@@ -172,7 +178,7 @@ func (s *faultInjector) powerCycleAllNodes() {
 	}
 }
 
-// partitionMinority separates some nodes from the others, if a majority stays.
+// partitionMinority isolates a random minority of the nodes if mayDisrupt allows it, and reports whether it did.
 func (s *faultInjector) partitionMinority() bool {
 	order := s.Perm(len(s.c.nodes))
 	minority := order[:1+s.IntN((len(order)-1)/2)]
@@ -189,8 +195,7 @@ func (s *faultInjector) partitionMinority() bool {
 	return true
 }
 
-// mayDisrupt reports whether a majority stays unharmed when node i is not. Now and
-// then it does not matter.
+// mayDisrupt reports whether a majority stays healthy if node i fails. One time in 20, it returns true regardless.
 func (s *faultInjector) mayDisrupt(i int) bool {
 	harmed, all := 1, 0
 	for j, n := range s.c.nodes {
@@ -205,5 +210,5 @@ func (s *faultInjector) mayDisrupt(i int) bool {
 	return harmed <= (all-1)/2 || s.IntN(20) == 0
 }
 
-// needsRestart reports whether the node should run and does not.
+// needsRestart reports whether the node is down and is not a spare.
 func (n *Node) needsRestart() bool { return !n.Runs() && !n.spare }

@@ -14,9 +14,11 @@ import (
 // of one instant are sorted first, since goroutines that are woken together run
 // in any order.
 type trace struct {
-	events atomic.Uint64 // so far; the watchdog looks at it
-	keep   bool          // lines are kept
-	mu     struct {
+	// events counts the events so far. The watchdog reads it to detect progress.
+	events atomic.Uint64
+	// keep causes the events to be stored as text in mu.lines.
+	keep bool
+	mu   struct {
 		sync.Mutex
 		at      time.Duration
 		instant []string
@@ -25,7 +27,7 @@ type trace struct {
 	}
 }
 
-// add takes in an event that happens now.
+// add records an event at the current virtual time, at.
 func (t *trace) add(at time.Duration, format string, args ...any) {
 	event := fmt.Sprintf(format, args...)
 	t.events.Add(1)
@@ -38,7 +40,7 @@ func (t *trace) add(at time.Duration, format string, args ...any) {
 	t.mu.instant = append(t.mu.instant, event)
 }
 
-// hashPendingLocked takes the events of a past instant into the hash.
+// hashPendingLocked sorts the buffered events of one instant and adds them to the hash.
 func (t *trace) hashPendingLocked() {
 	slices.Sort(t.mu.instant)
 	for _, e := range t.mu.instant {
@@ -70,7 +72,7 @@ func hashString(seed uint64, parts ...string) uint64 {
 	return splitMix64(h.Sum64())
 }
 
-// splitMix64 spreads a hash over all bits (the finalizer of SplitMix64).
+// splitMix64 mixes the bits of x with the finalizer of SplitMix64.
 func splitMix64(x uint64) uint64 {
 	x += 0x9e3779b97f4a7c15
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
@@ -78,7 +80,7 @@ func splitMix64(x uint64) uint64 {
 	return x ^ x>>31
 }
 
-// durationFromHash draws from [lo, hi) by a hash.
+// durationFromHash maps the hash h to a duration in [lo, hi).
 func durationFromHash(h uint64, lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(h%uint64(hi-lo))
 }

@@ -8,10 +8,9 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// startWatchdog guards the run until the function it returns is called. It lives outside
-// the bubble, where time is real. A bubble without an event is stuck: somebody waits,
-// in a way that stops virtual time, for what only virtual time can bring, or runs in
-// circles.
+// startWatchdog starts a goroutine that exits the process if the simulation stalls before stop is called. It runs
+// outside the synctest bubble, in real time. A simulation stalls if a goroutine loops forever, or blocks in a way
+// that keeps virtual time from advancing.
 func (c *Cluster) startWatchdog(name string) (stop func()) {
 	done := make(chan struct{})
 	gone := make(chan struct{})
@@ -34,7 +33,8 @@ func (c *Cluster) startWatchdog(name string) (stop func()) {
 			switch {
 			case events != seen:
 				stalled = 0
-			case cpuKnown && otherGoroutinesRunnable(): // On a busy machine a long step is not stuck, but waits for a core.
+			case cpuKnown && otherGoroutinesRunnable():
+				// Count only CPU time, because on a busy machine the simulation may just be waiting for a core.
 				stalled += min(cpu-cpuBefore, interval)
 			default:
 				stalled += interval
@@ -44,12 +44,13 @@ func (c *Cluster) startWatchdog(name string) (stop func()) {
 		}
 		stacks := make([]byte, 16<<20)
 		stacks = stacks[:runtime.Stack(stacks, true)]
-		exitStalled(name, c.Seed, c.o.Stall, stacks) // After t.Fatal the bubble would never end.
+		// Exit instead of calling t.Fatal, after which the stuck bubble would never end.
+		exitStalled(name, c.Seed, c.o.Stall, stacks)
 	}()
 	return func() { close(done); <-gone }
 }
 
-// otherGoroutinesRunnable reports whether any goroutine but the caller runs, or waits for a thread.
+// otherGoroutinesRunnable reports whether any goroutine except the caller is running or runnable.
 func otherGoroutinesRunnable() bool {
 	counts := []metrics.Sample{{Name: "/sched/goroutines/running:goroutines"}, {Name: "/sched/goroutines/runnable:goroutines"}}
 	metrics.Read(counts)
