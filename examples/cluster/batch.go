@@ -17,8 +17,8 @@ const batchKeys, batchCallers = 1000, 4
 const smallValueBytes = 1 << 10
 
 // smallKeys makes a collection without files.
-func smallKeys(n int) *collection {
-	c := &collection{entries: make([]entry, n)}
+func smallKeys(n int) *dataset {
+	c := &dataset{entries: make([]ledgerEntry, n)}
 	for i := range c.entries {
 		c.entries[i].key = fmt.Sprintf("key-%07d", i)
 	}
@@ -28,23 +28,23 @@ func smallKeys(n int) *collection {
 // storeKeys puts every key.
 func (t *tour) storeKeys(ctx context.Context) (string, error) {
 	began := time.Now()
-	err := t.eachBatch(ctx, func(entries []entry) error {
+	err := t.forEachBatch(ctx, func(entries []ledgerEntry) error {
 		var b kvstore.Batch
 		for i := range entries {
-			value, _ := entries[i].next() // there is no file to read
+			value, _ := entries[i].nextVersion() // there is no file to read
 			b.Put(entries[i].key, value)
 		}
-		if err := t.insist(ctx, func() error { return t.kv.Apply(ctx, &b, t.everywhere()) }); err != nil {
+		if err := t.callWithRetries(ctx, func() error { return t.kv.Apply(ctx, &b, t.globalConsistency()) }); err != nil {
 			return err
 		}
 		for i := range entries {
-			entries[i].acknowledged()
+			entries[i].markAcknowledged()
 		}
 		t.score.acked.Add(int64(len(entries)))
 		return nil
 	})
 	t.stored = t.files.entries
-	return fmt.Sprintf("%s small keys put at %v: %s/s", count(t.keys), t.everywhere(), count(int(float64(t.keys)/time.Since(began).Seconds()))), err
+	return fmt.Sprintf("%s small keys put at %v: %s/s", formatCount(t.keys), t.globalConsistency(), formatCount(int(float64(t.keys)/time.Since(began).Seconds()))), err
 }
 
 // verifyKeys ends the load and reads every key.
@@ -53,32 +53,32 @@ func (t *tour) verifyKeys(ctx context.Context) (string, error) {
 		t.load.stop()
 	}
 	before := t.score.read.Load()
-	err := t.eachBatch(ctx, func(entries []entry) error {
+	err := t.forEachBatch(ctx, func(entries []ledgerEntry) error {
 		keys := make([]string, len(entries))
 		for i := range entries {
 			keys[i] = entries[i].key
 		}
 		var items []kvstore.Item
-		err := t.insist(ctx, func() (err error) {
-			items, err = t.kv.GetMany(ctx, keys, t.everywhere())
+		err := t.callWithRetries(ctx, func() (err error) {
+			items, err = t.kv.GetMany(ctx, keys, t.globalConsistency())
 			return err
 		})
 		if err != nil {
 			return err
 		}
 		for i := range entries {
-			t.compare(&entries[i], items[i].Value, items[i].Found(), t.everywhere(), true)
+			t.verifyRead(&entries[i], items[i].Value, items[i].Found(), t.globalConsistency(), true)
 		}
 		return nil
 	})
-	return fmt.Sprintf("%s keys compared with their last acknowledged version", count(int(t.score.read.Load()-before))), err
+	return fmt.Sprintf("%s keys compared with their last acknowledged version", formatCount(int(t.score.read.Load()-before))), err
 }
 
-// eachBatch calls do for all entries, a batch at a time, until it fails.
-func (t *tour) eachBatch(ctx context.Context, do func([]entry) error) error {
+// forEachBatch calls do for all entries, a batch at a time, until it fails.
+func (t *tour) forEachBatch(ctx context.Context, do func([]ledgerEntry) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	t.progress.expect(len(t.files.entries))
+	t.progress.setTotal(len(t.files.entries))
 	batches := slices.Collect(slices.Chunk(t.files.entries, batchKeys))
 	var wg sync.WaitGroup
 	for c := range batchCallers {

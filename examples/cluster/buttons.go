@@ -14,29 +14,29 @@ import (
 const (
 	// panelModule is the path of the script that puts the buttons into the console.
 	panelModule = "/play/panel.js"
-	// panelAlone is a page with only the buttons, for when no node serves a console.
-	panelAlone = "/play/alone.html"
+	// standalonePanel is a page with only the buttons, for when no node serves a console.
+	standalonePanel = "/play/alone.html"
 )
 
 //go:embed play
 var panelFiles embed.FS
 
-// A board is what the panel shows.
-type board struct {
+// A panelState is what the panel shows.
+type panelState struct {
 	Acknowledged, Compared, Lost, Wrong, Failed, Refused int64
 	// Rate is the requests a second that were asked for; 0 while the play is not on.
 	Rate   int64
 	News   string
-	Nodes  []boardNode
-	NoMore refusal // why no node can be added
-	Link   string  // with -regions: "up" or "cut"
+	Nodes  []panelNode
+	NoMore refusalReason // why no node can be added
+	Link   string        // with -regions: "up" or "cut"
 }
 
-type boardNode struct {
+type panelNode struct {
 	ID, State, Region string
 	Filling           bool
 	// Moves has all moves by their names, each with why it cannot be made or with "".
-	Moves map[string]refusal
+	Moves map[string]refusalReason
 }
 
 // routes are the panel's. The parent serves them, so they work whichever nodes are down:
@@ -51,13 +51,13 @@ type boardNode struct {
 func (g *game) routes() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /play/{file}", http.FileServerFS(panelFiles))
-	mux.HandleFunc("GET /play/board", func(w http.ResponseWriter, _ *http.Request) { g.answer(w, nil) })
-	mux.HandleFunc("POST /play/nodes", func(w http.ResponseWriter, _ *http.Request) { g.answer(w, g.inTurn(g.add)) })
-	mux.HandleFunc("POST /play/nodes/{id}/{move}", g.serveMove)
+	mux.HandleFunc("GET /play/board", func(w http.ResponseWriter, _ *http.Request) { g.writePanelState(w, nil) })
+	mux.HandleFunc("POST /play/nodes", func(w http.ResponseWriter, _ *http.Request) { g.writePanelState(w, g.runExclusive(g.addNode)) })
+	mux.HandleFunc("POST /play/nodes/{id}/{move}", g.serveNodeAction)
 	mux.HandleFunc("POST /play/load", g.serveLoad)
 	if g.regions {
 		mux.HandleFunc("POST /play/link/cut", g.serveCutLink)
-		mux.HandleFunc("POST /play/link/mend", g.serveMendLink)
+		mux.HandleFunc("POST /play/link/mend", g.serveRestoreLink)
 	}
 	var sameOrigin http.CrossOriginProtection
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -72,18 +72,18 @@ func (g *game) routes() http.Handler {
 	})
 }
 
-func (g *game) serveMove(w http.ResponseWriter, r *http.Request) {
-	i := slices.IndexFunc(moves, func(m move) bool { return m.name == r.PathValue("move") })
+func (g *game) serveNodeAction(w http.ResponseWriter, r *http.Request) {
+	i := slices.IndexFunc(nodeActions, func(m nodeAction) bool { return m.name == r.PathValue("move") })
 	if i < 0 {
 		http.Error(w, "no such move; GET /play/board lists them", http.StatusNotFound)
 		return
 	}
-	m, id := moves[i], r.PathValue("id")
-	g.answer(w, g.inTurn(func(ctx context.Context) error {
+	m, id := nodeActions[i], r.PathValue("id")
+	g.writePanelState(w, g.runExclusive(func(ctx context.Context) error {
 		nodes := g.progress.nodes()
 		i := slices.IndexFunc(nodes, func(n *node) bool { return n.config.ID == id })
 		if i < 0 {
-			return refusal(fmt.Sprintf("There is no node %q.", id))
+			return refusalReason(fmt.Sprintf("There is no node %q.", id))
 		}
 		if why := m.check(nodes[i], nodes); why != "" {
 			return why
@@ -91,7 +91,7 @@ func (g *game) serveMove(w http.ResponseWriter, r *http.Request) {
 		if err := m.do(g, ctx, nodes[i]); err != nil {
 			return err
 		}
-		g.tell("%v %s", nodes[i], m.news)
+		g.announce("%v %s", nodes[i], m.announcement)
 		return nil
 	}))
 }
@@ -102,45 +102,45 @@ func (g *game) serveLoad(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, fmt.Sprintf("rate is %q; use %d to %d requests a second", r.FormValue("rate"), minRate, maxRate), http.StatusBadRequest)
 		return
 	}
-	g.answer(w, g.inTurn(func(context.Context) error {
-		g.on.Load().rate.Store(int64(rate))
-		g.tell("The load is now up to %s requests a second.", count(rate))
+	g.writePanelState(w, g.runExclusive(func(context.Context) error {
+		g.activeLoad.Load().rate.Store(int64(rate))
+		g.announce("The load is now up to %s requests a second.", formatCount(rate))
 		return nil
 	}))
 }
 
-// answer sends the board, or the error.
-func (g *game) answer(w http.ResponseWriter, err error) {
+// writePanelState sends the board, or the error.
+func (g *game) writePanelState(w http.ResponseWriter, err error) {
 	switch {
-	case errors.As(err, new(refusal)):
+	case errors.As(err, new(refusalReason)):
 		http.Error(w, err.Error(), http.StatusConflict)
 	case err != nil:
-		fail(w, err)
+		writeError(w, err)
 	default:
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(g.board())
+		_ = json.NewEncoder(w).Encode(g.panelState())
 	}
 }
 
-func (g *game) board() board {
+func (g *game) panelState() panelState {
 	s, nodes := &g.score, g.progress.nodes()
-	b := board{
+	b := panelState{
 		Acknowledged: s.acked.Load(), Compared: s.read.Load(), Lost: s.lost.Load(), Wrong: s.wrong.Load(),
-		Failed: s.errors.Load(), Refused: s.refused.Load(), Nodes: []boardNode{}, NoMore: whyNoMore(nodes),
+		Failed: s.errors.Load(), Refused: s.refused.Load(), Nodes: []panelNode{}, NoMore: checkCanAddNode(nodes),
 	}
-	l := g.on.Load()
+	l := g.activeLoad.Load()
 	if l == nil {
-		b.NoMore = notOn
+		b.NoMore = notRunning
 		return b
 	}
 	b.Rate, b.Link = l.rate.Load(), g.linkState()
-	if news := g.news.Load(); news != nil {
+	if news := g.lastEvent.Load(); news != nil {
 		b.News = *news
 	}
 	for _, n := range nodes {
 		state, _ := n.state()
-		row := boardNode{ID: n.config.ID, State: state, Region: n.config.Region, Filling: n.filling.Load(), Moves: map[string]refusal{}}
-		for _, m := range moves {
+		row := panelNode{ID: n.config.ID, State: state, Region: n.config.Region, Filling: n.filling.Load(), Moves: map[string]refusalReason{}}
+		for _, m := range nodeActions {
 			row.Moves[m.name] = m.check(n, nodes)
 		}
 		b.Nodes = append(b.Nodes, row)

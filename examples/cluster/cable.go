@@ -11,12 +11,12 @@ import (
 
 var errCablePulled = errors.New("the demo has cut this node off")
 
-// A cable joins a node to the other nodes and to clients. While it is pulled the node runs on,
+// A virtualCable joins a node to the other nodes and to clients. While it is pulled the node runs on,
 // and all that it sends or is sent vanishes without an error, as in a network that is divided.
-type cable struct{ pulled atomic.Bool }
+type virtualCable struct{ pulled atomic.Bool }
 
 // transport is TCP over the cable.
-func (c *cable) transport() transport.Stream {
+func (c *virtualCable) transport() transport.Stream {
 	return transport.Stream{
 		Listen: func(addr string) (net.Listener, error) {
 			l, err := net.Listen("tcp", addr)
@@ -29,13 +29,13 @@ func (c *cable) transport() transport.Stream {
 			if c.pulled.Load() {
 				return nil, errCablePulled
 			}
-			return c.carry(new(net.Dialer).DialContext(ctx, "tcp", addr))
+			return c.wrapConn(new(net.Dialer).DialContext(ctx, "tcp", addr))
 		},
 	}
 }
 
-// carry leads a new connection through the cable.
-func (c *cable) carry(conn net.Conn, err error) (net.Conn, error) {
+// wrapConn leads a new connection through the cable.
+func (c *virtualCable) wrapConn(conn net.Conn, err error) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -44,16 +44,16 @@ func (c *cable) carry(conn net.Conn, err error) (net.Conn, error) {
 
 type cableListener struct {
 	net.Listener
-	cable *cable
+	cable *virtualCable
 }
 
-func (l cableListener) Accept() (net.Conn, error) { return l.cable.carry(l.Listener.Accept()) }
+func (l cableListener) Accept() (net.Conn, error) { return l.cable.wrapConn(l.Listener.Accept()) }
 
 // A cableConn that has lost bytes fails once the cable is back, so nobody reads a stream with a gap.
 type cableConn struct {
 	net.Conn
-	cable *cable
-	gap   atomic.Bool
+	cable        *virtualCable
+	droppedBytes atomic.Bool
 }
 
 func (c *cableConn) Read(b []byte) (int, error) {
@@ -61,11 +61,11 @@ func (c *cableConn) Read(b []byte) (int, error) {
 		n, err := c.Conn.Read(b)
 		switch {
 		case c.cable.pulled.Load():
-			c.gap.Store(true)
+			c.droppedBytes.Store(true)
 			if err != nil {
 				return 0, err
 			}
-		case c.gap.Load():
+		case c.droppedBytes.Load():
 			return 0, errCablePulled
 		default:
 			return n, err
@@ -76,9 +76,9 @@ func (c *cableConn) Read(b []byte) (int, error) {
 func (c *cableConn) Write(b []byte) (int, error) {
 	switch {
 	case c.cable.pulled.Load():
-		c.gap.Store(true)
+		c.droppedBytes.Store(true)
 		return len(b), nil
-	case c.gap.Load():
+	case c.droppedBytes.Load():
 		return 0, errCablePulled
 	}
 	return c.Conn.Write(b)

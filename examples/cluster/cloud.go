@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore/autoscale"
 )
 
-// A cloud starts and stops processes when the nodes ask it to. It decides nothing.
-type cloud struct {
+// A fakeCloud starts and stops processes when the nodes ask it to. It decides nothing.
+type fakeCloud struct {
 	tour   *tour
 	server *localServer
 	mu     struct {
@@ -22,12 +22,12 @@ type cloud struct {
 	}
 }
 
-func openCloud(t *tour) (c *cloud, err error) {
-	c = &cloud{tour: t}
+func openCloud(t *tour) (c *fakeCloud, err error) {
+	c = &fakeCloud{tour: t}
 	c.mu.seen = map[string]bool{}
 	mux := http.NewServeMux()
-	mux.Handle("POST /start", c.inTurn(c.startLocked))
-	mux.Handle("POST /stop", c.inTurn(c.stopLocked))
+	mux.Handle("POST /start", c.orderHandler(c.startLocked))
+	mux.Handle("POST /stop", c.orderHandler(c.stopLocked))
 	c.server, err = serveLocally(0, mux)
 	if err != nil {
 		return nil, err
@@ -36,15 +36,15 @@ func openCloud(t *tour) (c *cloud, err error) {
 }
 
 // close waits for the order that is being carried out. None follows.
-func (c *cloud) close() {
+func (c *fakeCloud) close() {
 	c.server.close()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.closed = true
 }
 
-func (c *cloud) inTurn(do func(context.Context, autoscale.Order) error) http.Handler {
-	return taking(func(ctx context.Context, o autoscale.Order) error {
+func (c *fakeCloud) orderHandler(do func(context.Context, autoscale.Order) error) http.Handler {
+	return jsonHandler(func(ctx context.Context, o autoscale.Order) error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.mu.closed {
@@ -54,19 +54,19 @@ func (c *cloud) inTurn(do func(context.Context, autoscale.Order) error) http.Han
 	})
 }
 
-// running counts the processes, between orders.
-func (c *cloud) running() int {
+// runningNodes counts the processes, between orders.
+func (c *fakeCloud) runningNodes() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(slices.DeleteFunc(slices.Clone(c.tour.nodes), (*node).down))
+	return len(slices.DeleteFunc(slices.Clone(c.tour.nodes), (*node).isDown))
 }
 
-func (c *cloud) startLocked(ctx context.Context, o autoscale.Order) error {
+func (c *fakeCloud) startLocked(ctx context.Context, o autoscale.Order) error {
 	if c.mu.seen[o.ID] {
 		return nil
 	}
 	nodes := c.tour.progress.nodes()
-	i := slices.IndexFunc(nodes, (*node).down)
+	i := slices.IndexFunc(nodes, (*node).isDown)
 	if i < 0 {
 		return errors.New("there is no place for another node")
 	}
@@ -76,15 +76,15 @@ func (c *cloud) startLocked(ctx context.Context, o autoscale.Order) error {
 	}
 	c.mu.seen[o.ID] = true
 	c.tour.note("started %v as %s: %s", n, o.NodeID, o.Reason)
-	return n.ready(ctx)
+	return n.awaitReady(ctx)
 }
 
-func (c *cloud) stopLocked(_ context.Context, o autoscale.Order) error {
+func (c *fakeCloud) stopLocked(_ context.Context, o autoscale.Order) error {
 	c.mu.seen[o.ID] = true
 	for _, n := range c.tour.progress.nodes() {
-		if n.member() == o.NodeID && !n.down() {
+		if n.memberID() == o.NodeID && !n.isDown() {
 			if err := errors.Join(n.stop(), os.RemoveAll(n.config.Dir)); err != nil {
-				c.tour.problem("stop: %v", err)
+				c.tour.recordError("stop: %v", err)
 			}
 			c.tour.note("stopped %v, which had handed its data over: %s", n, o.Reason)
 		}

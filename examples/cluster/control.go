@@ -10,14 +10,14 @@ import (
 	"example.com/kvstore"
 )
 
-// A report is the answer to GET /status.
-type report struct {
+// A statusReport is the answer to GET /status.
+type statusReport struct {
 	Status  kvstore.Status
 	Metrics kvstore.Metrics
 }
 
 // member gives the member with this id, as the reporting node sees it.
-func (r *report) member(id string) (m kvstore.MemberStatus, ok bool) {
+func (r *statusReport) member(id string) (m kvstore.MemberStatus, ok bool) {
 	i := slices.IndexFunc(r.Status.Members, func(m kvstore.MemberStatus) bool { return m.ID == id })
 	if i < 0 {
 		return m, false
@@ -25,8 +25,8 @@ func (r *report) member(id string) (m kvstore.MemberStatus, ok bool) {
 	return r.Status.Members[i], true
 }
 
-// complete reports whether the reporting node is a member that lacks nothing.
-func (r *report) complete() bool {
+// hasAllData reports whether the reporting node is a member that lacks nothing.
+func (r *statusReport) hasAllData() bool {
 	self, ok := r.member(r.Status.NodeID)
 	return ok && r.Status.Ready && r.Status.Change == nil && !self.Joining && self.Lacking == 0
 }
@@ -37,30 +37,30 @@ func (r *report) complete() bool {
 //	GET /status   a report
 //	GET /loads    those of all members, over a second
 //	POST /cable   true pulls the node's cable, false plugs it in
-func controlRoutes(db *kvstore.DB, plug *cable) http.Handler {
+func controlRoutes(db *kvstore.DB, plug *virtualCable) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /ready", func(w http.ResponseWriter, r *http.Request) {
 		if err := db.Ready(r.Context()); err != nil {
-			fail(w, err)
+			writeError(w, err)
 		}
 	})
 	mux.HandleFunc("GET /status", func(w http.ResponseWriter, r *http.Request) {
 		status, err := db.Status(r.Context())
 		if err != nil {
-			fail(w, err)
+			writeError(w, err)
 			return
 		}
-		_ = json.NewEncoder(w).Encode(report{status, db.Metrics()})
+		_ = json.NewEncoder(w).Encode(statusReport{status, db.Metrics()})
 	})
 	mux.HandleFunc("GET /loads", func(w http.ResponseWriter, r *http.Request) {
 		loads, err := db.Loads(r.Context(), time.Second)
 		if err != nil {
-			fail(w, err)
+			writeError(w, err)
 			return
 		}
 		_ = json.NewEncoder(w).Encode(slices.DeleteFunc(loads, func(l kvstore.Load) bool { return l.Err != nil }))
 	})
-	mux.Handle("POST /cable", taking(func(_ context.Context, pulled bool) error {
+	mux.Handle("POST /cable", jsonHandler(func(_ context.Context, pulled bool) error {
 		plug.pulled.Store(pulled)
 		return nil
 	}))

@@ -7,28 +7,28 @@ import (
 	"path/filepath"
 )
 
-// A collection is the data of the demo: the files below a directory.
-type collection struct {
-	entries []entry
+// A dataset is the data of the demo: the files below a directory.
+type dataset struct {
+	entries []ledgerEntry
 	skipped int // files over the limit
 }
 
-// bytesOf adds up the sizes of the entries' files.
-func bytesOf(entries []entry) (sum int64) {
+// totalBytes adds up the sizes of the entries' files.
+func totalBytes(entries []ledgerEntry) (sum int64) {
 	for i := range entries {
 		sum += entries[i].bytes
 	}
 	return sum
 }
 
-// collect lists the files below root, at most limit (0: all) of at most maxFile
+// collectFiles lists the files below root, at most limit (0: all) of at most maxFile
 // bytes each. Symbolic links are resolved, those to directories only at root.
-func collect(root string, maxFile int64, limit int) (*collection, error) {
+func collectFiles(root string, maxFile int64, limit int) (*dataset, error) {
 	root, err := filepath.EvalSymlinks(root)
 	if err != nil {
 		return nil, err
 	}
-	c := &collection{}
+	c := &dataset{}
 	err = filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
@@ -47,7 +47,7 @@ func collect(root string, maxFile int64, limit int) (*collection, error) {
 		if err != nil {
 			return err
 		}
-		c.entries = append(c.entries, entry{key: filepath.ToSlash(key), path: path, bytes: info.Size()})
+		c.entries = append(c.entries, ledgerEntry{key: filepath.ToSlash(key), path: path, bytes: info.Size()})
 		if limit > 0 && len(c.entries) == limit {
 			return fs.SkipAll
 		}

@@ -24,23 +24,23 @@ func TestCollect(t *testing.T) {
 	}
 	require.NoError(t, os.Symlink(filepath.Join(src, "a"), filepath.Join(src, "sub", "d")))
 
-	c, err := collect(link, 9, 0)
+	c, err := collectFiles(link, 9, 0)
 	require.NoError(t, err)
 	var keys []string
 	for _, e := range c.entries {
 		keys = append(keys, e.key)
 	}
 	require.Equal(t, []string{"a", "b", "sub/c", "sub/d"}, keys)
-	require.EqualValues(t, 7, bytesOf(c.entries))
+	require.EqualValues(t, 7, totalBytes(c.entries))
 	require.Equal(t, 1, c.skipped)
 
-	c, err = collect(link, 9, 2)
+	c, err = collectFiles(link, 9, 2)
 	require.NoError(t, err)
 	require.Len(t, c.entries, 2)
 
-	_, err = collect(filepath.Join(root, "none"), 9, 0)
+	_, err = collectFiles(filepath.Join(root, "none"), 9, 0)
 	require.ErrorIs(t, err, os.ErrNotExist)
 	require.NoError(t, os.Mkdir(filepath.Join(root, "empty"), 0o755))
-	_, err = collect(filepath.Join(root, "empty"), 9, 0)
+	_, err = collectFiles(filepath.Join(root, "empty"), 9, 0)
 	require.ErrorContains(t, err, "no files")
 }

@@ -67,10 +67,10 @@ func tryStart(ctx context.Context, dir string, n int, common nodeConfig) ([]*nod
 }
 
 // stopNodes ends all nodes.
-func stopNodes(nodes []*node) error { return together(nodes, (*node).stop) }
+func stopNodes(nodes []*node) error { return forEachNodeInParallel(nodes, (*node).stop) }
 
-// together calls do for all nodes at the same time.
-func together(nodes []*node, do func(*node) error) error {
+// forEachNodeInParallel calls do for all nodes at the same time.
+func forEachNodeInParallel(nodes []*node, do func(*node) error) error {
 	errs := make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {

@@ -19,32 +19,32 @@ import (
 
 var errNoNode = errors.New("no node is serving")
 
-// A front is the one address of the demo. Like a load balancer it hands each request to a node
+// A frontProxy is the one address of the demo. Like a load balancer it hands each request to a node
 // that serves, so the console outlives the node that it came from.
-type front struct {
+type frontProxy struct {
 	server *localServer
 	nodes  func() []*node // nil until they have started
 	// last is asked for as long as it serves, since the console's rates are those of one node.
 	last atomic.Pointer[node]
-	// files has the console's scripts and styles by their paths, as keptFile. panelAlone needs them while
+	// files has the console's scripts and styles by their paths, as cachedFile. standalonePanel needs them while
 	// all nodes are down.
 	files sync.Map
 }
 
-type keptFile struct {
+type cachedFile struct {
 	header http.Header
 	body   []byte
 }
 
-func openFront(t *tour) (f *front, err error) {
-	f = &front{nodes: t.progress.nodes}
+func startFrontProxy(t *tour) (f *frontProxy, err error) {
+	f = &frontProxy{nodes: t.progress.nodes}
 	proxy := &httputil.ReverseProxy{
 		Rewrite:   func(r *httputil.ProxyRequest) { r.Out.URL.Scheme = "http" },
 		Transport: f,
 		ErrorLog:  log.New(io.Discard, "", 0), // a line would spoil the screen
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			if t.game != nil && r.URL.Path == "/console/" { // the player needs the buttons to start one
-				http.Redirect(w, r, panelAlone, http.StatusFound)
+				http.Redirect(w, r, standalonePanel, http.StatusFound)
 				return
 			}
 			w.Header().Set("Content-Type", "application/json")
@@ -73,22 +73,22 @@ func openFront(t *tour) (f *front, err error) {
 	return f, nil
 }
 
-// console is the address of the page.
-func (f *front) console() string { return "http://" + f.server.addr + "/console/" }
+// consoleURL is the address of the page.
+func (f *frontProxy) consoleURL() string { return "http://" + f.server.addr + "/console/" }
 
-func (f *front) close() {
+func (f *frontProxy) close() {
 	f.server.close()
-	local.CloseIdleConnections()
+	localTransport.CloseIdleConnections()
 }
 
 // RoundTrip has a node answer. A request that only reads goes to the next node if one fails.
-func (f *front) RoundTrip(r *http.Request) (*http.Response, error) {
+func (f *frontProxy) RoundTrip(r *http.Request) (*http.Response, error) {
 	reads := (r.Method == http.MethodGet || r.Method == http.MethodHead) && r.Body == nil
 	f.awaitStart(r.Context())
 	nodes := f.nodes()
 	first := max(slices.Index(nodes, f.last.Load()), 0)
 	for _, n := range slices.Concat(nodes[first:], nodes[:first]) {
-		res, err := f.ask(n, r)
+		res, err := f.forwardTo(n, r)
 		if err == nil {
 			f.last.Store(n)
 			return res, nil
@@ -98,30 +98,30 @@ func (f *front) RoundTrip(r *http.Request) (*http.Response, error) {
 		}
 	}
 	if kept, ok := f.files.Load(r.URL.Path); ok && r.Method == http.MethodGet {
-		file := kept.(keptFile)
+		file := kept.(cachedFile)
 		return &http.Response{StatusCode: http.StatusOK, Header: file.header.Clone(), Body: io.NopCloser(bytes.NewReader(file.body))}, nil
 	}
 	return nil, errNoNode
 }
 
 // awaitStart holds up a browser that is quicker than the nodes.
-func (f *front) awaitStart(ctx context.Context) {
-	serves := func(n *node) bool { p, _ := n.serving(); return p != nil }
+func (f *frontProxy) awaitStart(ctx context.Context) {
+	serves := func(n *node) bool { p, _ := n.servingProcess(); return p != nil }
 	starts := func(n *node) bool { state, _ := n.state(); return state == stateJoining }
-	ctx, cancel := context.WithTimeout(ctx, maxReady)
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	for f.last.Load() == nil {
 		nodes := f.nodes()
 		starting := nodes == nil || slices.ContainsFunc(nodes, starts)
-		if !starting || slices.ContainsFunc(nodes, serves) || wait(ctx, probeEvery) != nil {
+		if !starting || slices.ContainsFunc(nodes, serves) || sleep(ctx, retryInterval) != nil {
 			return
 		}
 	}
 }
 
-// ask sends the request to one node, and gives up as soon as that no longer serves.
-func (f *front) ask(n *node, r *http.Request) (*http.Response, error) {
-	p, serves := n.serving()
+// forwardTo sends the request to one node, and gives up as soon as that no longer serves.
+func (f *frontProxy) forwardTo(n *node, r *http.Request) (*http.Response, error) {
+	p, serves := n.servingProcess()
 	if p == nil {
 		return nil, errNoNode
 	}
@@ -132,7 +132,7 @@ func (f *front) ask(n *node, r *http.Request) (*http.Response, error) {
 	r.URL.Host = p.HTTP
 	console := strings.HasPrefix(r.URL.Path, "/console/")
 	file := console && r.Method == http.MethodGet && path.Ext(r.URL.Path) != ""
-	res, err := local.RoundTrip(r)
+	res, err := localTransport.RoundTrip(r)
 	if err != nil || !console {
 		return res, err
 	}
@@ -143,7 +143,7 @@ func (f *front) ask(n *node, r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	if file && res.StatusCode == http.StatusOK {
-		f.files.Store(r.URL.Path, keptFile{res.Header.Clone(), body})
+		f.files.Store(r.URL.Path, cachedFile{res.Header.Clone(), body})
 	}
 	whole := *res
 	whole.Body = io.NopCloser(bytes.NewReader(body))

@@ -18,16 +18,16 @@ func service(t *testing.T, h http.HandlerFunc) *node {
 	t.Cleanup(server.Close)
 	addr := strings.TrimPrefix(server.URL, "http://")
 	n := &node{config: nodeConfig{ID: "n1"}}
-	n.set(stateServing, &process{greeting: greeting{HTTP: addr, API: addr}})
+	n.set(stateServing, &process{startupMessage: startupMessage{HTTP: addr, API: addr}})
 	return n
 }
 
 // frontOf is a tour of which only the front is open.
 func frontOf(t *testing.T, s settings, nodes ...*node) *tour {
 	tr := newTour(s)
-	tr.progress.started(nodes)
+	tr.progress.setNodes(nodes)
 	var err error
-	tr.front, err = openFront(tr)
+	tr.front, err = startFrontProxy(tr)
 	require.NoError(t, err)
 	t.Cleanup(tr.front.close)
 	return tr
@@ -44,7 +44,7 @@ func send(t *testing.T, method, to, body string, headers ...string) (status int,
 		r.Header.Set(headers[i], headers[i+1])
 	}
 	r.Host, r.Close = r.Header.Get("Host"), true
-	res, err := local.RoundTrip(r)
+	res, err := localTransport.RoundTrip(r)
 	require.NoError(t, err)
 	defer res.Body.Close()
 	b, err := io.ReadAll(res.Body)
@@ -55,8 +55,8 @@ func send(t *testing.T, method, to, body string, headers ...string) (status int,
 func TestFrontOutlivesNodes(t *testing.T) {
 	var freezes *node
 	freezes = service(t, func(_ http.ResponseWriter, r *http.Request) {
-		freezes.become(stateFrozen)
-		_ = wait(r.Context(), time.Minute)
+		freezes.setState(stateFrozen)
+		_ = sleep(r.Context(), time.Minute)
 	})
 	dies := service(t, func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, "half an")
@@ -70,8 +70,8 @@ func TestFrontOutlivesNodes(t *testing.T) {
 		require.Equal(t, path, answer)
 	}
 
-	good.become(stateKilled)
-	dies.become(stateKilled)
+	good.setState(stateKilled)
+	dies.setState(stateKilled)
 	_, answer := send(t, "GET", addr+"/console/main.js", "")
 	require.Equal(t, "/console/main.js", answer, "its files can be loaded without a node")
 	status, answer := send(t, "GET", addr+"/console/api/state", "")
@@ -101,7 +101,7 @@ func TestButtonsAreForTheOwnPage(t *testing.T) {
 	}
 	status, answer := send(t, "POST", addr+"/play/nodes/n1/kill", "", "Origin", "http://"+addr, "Sec-Fetch-Site", "same-origin")
 	require.Equal(t, http.StatusConflict, status)
-	require.Contains(t, answer, notOn)
+	require.Contains(t, answer, notRunning)
 	status, _ = send(t, "GET", addr+"/play/nodes/n1/kill", "")
 	require.Equal(t, http.StatusMethodNotAllowed, status)
 	status, _ = send(t, "POST", addr+"/play/load?rate=0", "")

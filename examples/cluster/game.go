@@ -13,109 +13,109 @@ import (
 
 const (
 	// Requests a second in a play: at its beginning, and the least and most that may be asked for.
-	firstRate, minRate, maxRate = 200, 10, 100_000
-	// maxLastCheck bounds the wait for a quorum when a play ends.
-	maxLastCheck = 30 * time.Second
+	initialRate, minRate, maxRate = 200, 10, 100_000
+	// finalCheckTimeout bounds the wait for a quorum when a play ends.
+	finalCheckTimeout = 30 * time.Second
 )
 
 // A game is the tour of -play: a load runs, and a player does to the nodes what moves.go offers.
 type game struct {
 	*tour
-	// on has the load from when moves are taken until they no longer are.
-	on   atomic.Pointer[load]
-	news atomic.Pointer[string] // what happened last
-	// followers are the goroutines that wait for what a move has begun. They end with life.
-	followers sync.WaitGroup
-	life      context.Context
+	// activeLoad has the load from when moves are taken until they no longer are.
+	activeLoad atomic.Pointer[loadGenerator]
+	lastEvent  atomic.Pointer[string] // what happened last
+	// monitors are the goroutines that wait for what a move has begun. They end with life.
+	monitors sync.WaitGroup
+	ctx      context.Context
 
-	turn struct {
-		sync.Mutex     // held during a move
-		named      int // nodes so far; no name is used twice
+	mu struct {
+		sync.Mutex       // held during a move
+		nodesCreated int // nodes so far; no name is used twice
 	}
 }
 
-// A refusal tells the player why a move is not possible now.
-type refusal string
+// A refusalReason tells the player why a move is not possible now.
+type refusalReason string
 
-func (r refusal) Error() string { return string(r) }
+func (r refusalReason) Error() string { return string(r) }
 
-const notOn refusal = "The demo is starting or ending."
+const notRunning refusalReason = "The demo is starting or ending."
 
 // run takes moves until ctx is over.
 func (g *game) run(ctx context.Context) (string, error) {
-	g.life = ctx
-	g.turn.named = len(g.nodes)
+	g.ctx = ctx
+	g.mu.nodesCreated = len(g.nodes)
 	for _, n := range g.nodes {
-		g.follow(n)
+		g.monitorNode(n)
 	}
 	// The calls outlive ctx: one that is cancelled could still be applied during the last check.
-	g.load = g.startLoad(context.WithoutCancel(ctx), firstRate)
-	g.on.Store(g.load)
+	g.load = g.startLoad(context.WithoutCancel(ctx), initialRate)
+	g.activeLoad.Store(g.load)
 	g.note("Open the console and break something. Ctrl-C checks all keys and ends the demo.")
 	<-ctx.Done()
-	g.turn.Lock()
-	g.on.Store(nil)
-	g.turn.Unlock()
-	g.followers.Wait()
+	g.mu.Lock()
+	g.activeLoad.Store(nil)
+	g.mu.Unlock()
+	g.monitors.Wait()
 	return fmt.Sprintf("ended with %d nodes", len(g.progress.nodes())), nil
 }
 
 // verify mends what the player left broken, and reads every key.
 func (g *game) verify(ctx context.Context) (string, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxLastCheck)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalCheckTimeout)
 	defer cancel()
-	if err := g.mendLink(); err != nil {
+	if err := g.restoreLink(); err != nil {
 		return "", err
 	}
 	for _, n := range g.progress.nodes() {
 		state, _ := n.state()
-		for _, m := range moves {
-			if m.mends && slices.Contains(m.from, state) {
+		for _, m := range nodeActions {
+			if m.restores && slices.Contains(m.from, state) {
 				if err := m.do(g, ctx, n); err != nil {
 					return "", err
 				}
 			}
 		}
 	}
-	defer g.followers.Wait()
+	defer g.monitors.Wait()
 	for {
 		result, err := g.verifyKeys(ctx)
-		if err == nil || wait(ctx, probeEvery) != nil {
+		if err == nil || sleep(ctx, retryInterval) != nil {
 			return result, err
 		}
 	}
 }
 
-// inTurn calls do while the play is on, and no other move is made.
-func (g *game) inTurn(do func(context.Context) error) error {
-	g.turn.Lock()
-	defer g.turn.Unlock()
-	if g.on.Load() == nil {
-		return notOn
+// runExclusive calls do while the play is on, and no other move is made.
+func (g *game) runExclusive(do func(context.Context) error) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.activeLoad.Load() == nil {
+		return notRunning
 	}
-	ctx, cancel := context.WithTimeout(g.life, maxReady)
+	ctx, cancel := context.WithTimeout(g.ctx, readyTimeout)
 	defer cancel()
 	return do(ctx)
 }
 
-// ifStill calls do between two moves, unless one has killed the process meanwhile.
-func (g *game) ifStill(p *process, do func()) {
-	g.turn.Lock()
-	defer g.turn.Unlock()
+// runUnlessKilled calls do between two moves, unless one has killed the process meanwhile.
+func (g *game) runUnlessKilled(p *process, do func()) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
 	if !p.killed.Load() {
 		do()
 	}
 }
 
-// tell shows news on the page and in the terminal.
-func (g *game) tell(format string, a ...any) {
+// announce shows news on the page and in the terminal.
+func (g *game) announce(format string, a ...any) {
 	news := fmt.Sprintf(format, a...)
-	g.news.Store(&news)
+	g.lastEvent.Store(&news)
 	g.note("%s", news)
 }
 
-// start starts a node that joins the present ones, whichever these are by now.
-func (g *game) start(ctx context.Context, n *node) error {
+// startNode starts a node that joins the present ones, whichever these are by now.
+func (g *game) startNode(ctx context.Context, n *node) error {
 	c := n.config
 	c.Seeds = nil
 	c.Expect = 0
@@ -124,40 +124,40 @@ func (g *game) start(ctx context.Context, n *node) error {
 	}
 	p, err := startProcess(ctx, c, n.log)
 	if err != nil {
-		return n.explain(err)
+		return n.withLogTail(err)
 	}
 	n.set(stateJoining, p)
-	g.follow(n)
+	g.monitorNode(n)
 	return nil
 }
 
-// follow keeps the state of a node up to date for as long as its present process runs.
-func (g *game) follow(n *node) {
+// monitorNode keeps the state of a node up to date for as long as its present process runs.
+func (g *game) monitorNode(n *node) {
 	state, p := n.state()
-	ctx, cancel := context.WithCancel(g.life)
-	g.followers.Go(func() {
+	ctx, cancel := context.WithCancel(g.ctx)
+	g.monitors.Go(func() {
 		defer cancel()
 		select {
 		case <-ctx.Done():
 		case <-p.exited:
-			g.exited(n, p)
+			g.handleProcessExit(n, p)
 		}
 	})
 	if state != stateJoining {
 		return
 	}
-	g.followers.Go(func() {
-		for n.ready(ctx) != nil {
-			if wait(ctx, time.Second) != nil {
+	g.monitors.Go(func() {
+		for n.awaitReady(ctx) != nil {
+			if sleep(ctx, time.Second) != nil {
 				return
 			}
 		}
-		for wait(ctx, paintEvery) == nil {
-			r, err := n.report(ctx)
-			if err == nil && r.complete() {
-				g.ifStill(p, func() {
+		for sleep(ctx, paintInterval) == nil {
+			r, err := n.fetchStatus(ctx)
+			if err == nil && r.hasAllData() {
+				g.runUnlessKilled(p, func() {
 					n.filling.Store(false)
-					g.tell("%s serves, and has all its data.", n.config.ID)
+					g.announce("%s serves, and has all its data.", n.config.ID)
 				})
 				return
 			}
@@ -165,24 +165,24 @@ func (g *game) follow(n *node) {
 	})
 }
 
-// exited notes the end of a process that the demo did not bring about, such as a kill from a shell.
-func (g *game) exited(n *node, p *process) {
+// handleProcessExit notes the end of a process that the demo did not bring about, such as a kill from a shell.
+func (g *game) handleProcessExit(n *node, p *process) {
 	if p.killed.Load() || p.stopped.Load() {
 		return
 	}
-	g.ifStill(p, func() {
+	g.runUnlessKilled(p, func() {
 		n.kill()
-		g.tell("%s has ended: %v.", n.config.ID, p.err)
+		g.announce("%s has ended: %v.", n.config.ID, p.err)
 	})
 	if p.cmd.ProcessState.Exited() { // by itself, not by a signal
-		g.problem("%v", n.explain(fmt.Errorf("it ended with %v", p.cmd.ProcessState)))
+		g.recordError("%v", n.withLogTail(fmt.Errorf("it ended with %v", p.cmd.ProcessState)))
 	}
 }
 
-// add starts a new node.
-func (g *game) add(ctx context.Context) error {
+// addNode starts a new node.
+func (g *game) addNode(ctx context.Context) error {
 	nodes := g.progress.nodes()
-	if why := whyNoMore(nodes); why != "" {
+	if why := checkCanAddNode(nodes); why != "" {
 		return why
 	}
 	c := nodes[0].config
@@ -197,46 +197,46 @@ func (g *game) add(ctx context.Context) error {
 			break
 		}
 	}
-	n := newNode(g.dir, g.turn.named, c)
-	g.turn.named++
+	n := newNode(g.dir, g.mu.nodesCreated, c)
+	g.mu.nodesCreated++
 	n.filling.Store(true)
-	if err := g.start(ctx, n); err != nil {
+	if err := g.startNode(ctx, n); err != nil {
 		return err
 	}
-	g.progress.started(append(slices.Clone(nodes), n))
-	g.tell("%v is new, and joins to get its share of the data.", n)
+	g.progress.setNodes(append(slices.Clone(nodes), n))
+	g.announce("%v is new, and joins to get its share of the data.", n)
 	return nil
 }
 
-// remove has a node hand its data over, and then ends it. That waits for members that are down.
-func (g *game) remove(_ context.Context, n *node) error {
-	n.become(stateLeaving)
-	g.followers.Go(func() {
-		for !g.removed(n) {
-			if wait(g.life, time.Second) != nil {
+// removeNode has a node hand its data over, and then ends it. That waits for members that are down.
+func (g *game) removeNode(_ context.Context, n *node) error {
+	n.setState(stateLeaving)
+	g.monitors.Go(func() {
+		for !g.tryRemoveMember(n) {
+			if sleep(g.ctx, time.Second) != nil {
 				return
 			}
 		}
-		_ = g.inTurn(func(context.Context) error {
+		_ = g.runExclusive(func(context.Context) error {
 			if err := errors.Join(n.stop(), os.RemoveAll(n.config.Dir)); err != nil {
-				g.problem("stop: %v", err)
+				g.recordError("stop: %v", err)
 			}
-			g.progress.started(slices.DeleteFunc(slices.Clone(g.progress.nodes()), func(other *node) bool { return other == n }))
-			g.tell("%s has handed its data over, and is gone.", n.config.ID)
+			g.progress.setNodes(slices.DeleteFunc(slices.Clone(g.progress.nodes()), func(other *node) bool { return other == n }))
+			g.announce("%s has handed its data over, and is gone.", n.config.ID)
 			return nil
 		})
 	})
 	return nil
 }
 
-// removed asks for the removal of a node, and reports whether it is a member no longer.
-func (g *game) removed(gone *node) bool {
-	if g.client.Remove(g.life, gone.config.ID) == nil {
+// tryRemoveMember asks for the removal of a node, and reports whether it is a member no longer.
+func (g *game) tryRemoveMember(gone *node) bool {
+	if g.client.Remove(g.ctx, gone.config.ID) == nil {
 		return true
 	}
 	// The removal may have gone on without the member that told of it.
 	return slices.ContainsFunc(g.progress.nodes(), func(n *node) bool {
-		r, err := n.report(g.life)
+		r, err := n.fetchStatus(g.ctx)
 		_, member := r.member(gone.config.ID)
 		return err == nil && r.Status.Ready && r.Status.Change == nil && !member
 	})

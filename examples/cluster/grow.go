@@ -15,12 +15,12 @@ const (
 	extraNodes = 3
 	// growRate is the requests a second during -grow.
 	growRate = 1000
-	// maxChange bounds a step that moves data.
-	maxChange = 20 * time.Minute
+	// changeTimeout bounds a step that moves data.
+	changeTimeout = 20 * time.Minute
 )
 
-func (t *tour) growScript() []action {
-	return []action{{"start", t.start}, {"store", t.storeKeys}, {"grow", t.addNodes}, {"lose a disk", t.loseDisk}, {"shrink", t.removeNodes}, {"verify", t.verifyKeys}}
+func (t *tour) growScript() []scriptStep {
+	return []scriptStep{{"start", t.start}, {"store", t.storeKeys}, {"grow", t.addNodes}, {"lose a disk", t.loseDisk}, {"shrink", t.removeNodes}, {"verify", t.verifyKeys}}
 }
 
 // addNodes begins the load, and adds the extra nodes in one change.
@@ -31,26 +31,26 @@ func (t *tour) addNodes(ctx context.Context) (string, error) {
 	for _, n := range added {
 		c.Add = append(c.Add, ring.Node{ID: n.config.ID, Weight: 1})
 	}
-	progress, err := t.change(ctx, t.nodes[0], c, added)
+	progress, err := t.changeMembers(ctx, t.nodes[0], c, added)
 	return fmt.Sprintf("%d nodes, with %v: %v", len(t.nodes), added, progress), err
 }
 
 // loseDisk kills a node, starts it with an empty directory, and waits until it lacks nothing.
 func (t *tour) loseDisk(ctx context.Context) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, maxChange)
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	n := t.nodes[victim]
-	if err := n.empty(); err != nil {
+	if err := n.killAndWipe(); err != nil {
 		return "", err
 	}
 	t.note("%v got SIGKILL, and its directory is deleted", n)
-	if err := t.join(ctx, n); err != nil {
+	if err := t.startAndAwaitReady(ctx, n); err != nil {
 		return "", err
 	}
 	admitted := time.Now()
 	t.note("%v is admitted in its place", n)
 	for {
-		r, err := n.report(ctx)
+		r, err := n.fetchStatus(ctx)
 		if err != nil {
 			return "", err
 		}
@@ -60,12 +60,12 @@ func (t *tour) loseDisk(ctx context.Context) (string, error) {
 		}
 		if lacking == 0 {
 			healed := time.Since(admitted)
-			grown := t.progress.took("grow")
+			grown := t.progress.stepDuration("grow")
 			return fmt.Sprintf("%v has its data back: %s records from the other owners, %s after its admission; that is %.2f times the %s of grow",
-				n, count(int(r.Metrics.ExchangedReceived)), seconds(healed), healed.Seconds()/grown.Seconds(), seconds(grown)), nil
+				n, formatCount(int(r.Metrics.ExchangedReceived)), formatSeconds(healed), healed.Seconds()/grown.Seconds(), formatSeconds(grown)), nil
 		}
-		t.noteAtTimes("%s replicas lack data, %s partitions are at risk", count(lacking), count(r.Status.AtRisk))
-		if err := wait(ctx, paintEvery); err != nil {
+		t.noteRateLimited("%s replicas lack data, %s partitions are at risk", formatCount(lacking), formatCount(r.Status.AtRisk))
+		if err := sleep(ctx, paintInterval); err != nil {
 			return "", err
 		}
 	}
@@ -77,27 +77,27 @@ func (t *tour) removeNodes(ctx context.Context) (string, error) {
 	removed := t.nodes[:extraNodes]
 	for _, n := range removed {
 		c.Remove = append(c.Remove, n.config.ID)
-		n.become(stateLeaving)
+		n.setState(stateLeaving)
 	}
-	progress, err := t.change(ctx, t.nodes[extraNodes], c, nil)
+	progress, err := t.changeMembers(ctx, t.nodes[extraNodes], c, nil)
 	if err != nil {
 		return "", err
 	}
 	return fmt.Sprintf("%d nodes, without %v: %v", t.settings.nodes, c.Remove, progress), stopNodes(removed)
 }
 
-// join starts a node with an empty directory, and waits until it serves.
-func (t *tour) join(ctx context.Context, n *node) error {
+// startAndAwaitReady starts a node with an empty directory, and waits until it serves.
+func (t *tour) startAndAwaitReady(ctx context.Context, n *node) error {
 	if err := n.start(ctx); err != nil {
 		return err
 	}
-	return n.ready(ctx)
+	return n.awaitReady(ctx)
 }
 
-// change shows the plan of a change and has a node carry it out. It starts the added nodes once
+// changeMembers shows the plan of a change and has a node carry it out. It starts the added nodes once
 // the change has begun.
-func (t *tour) change(ctx context.Context, at *node, c kvstore.Change, added []*node) (last kvstore.Progress, err error) {
-	ctx, cancel := context.WithTimeout(ctx, maxChange)
+func (t *tour) changeMembers(ctx context.Context, at *node, c kvstore.Change, added []*node) (last kvstore.Progress, err error) {
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	plan, err := t.client.Plan(ctx, c)
 	if err != nil {
@@ -108,15 +108,15 @@ func (t *tour) change(ctx context.Context, at *node, c kvstore.Change, added []*
 	}
 	for progress, err := range t.client.Node(at.config.ID).Change(ctx, c) {
 		if err != nil {
-			return last, at.explain(err)
+			return last, at.withLogTail(err)
 		}
-		if err := together(added, func(n *node) error { return t.join(ctx, n) }); err != nil {
+		if err := forEachNodeInParallel(added, func(n *node) error { return t.startAndAwaitReady(ctx, n) }); err != nil {
 			return last, err
 		}
 		added = nil
 		last = progress
 		if last.Total > 0 {
-			t.noteAtTimes("%v", last)
+			t.noteRateLimited("%v", last)
 		}
 	}
 	return last, nil

@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore"
 )
 
-// A kind of call is a verb at a level.
-type kind struct {
+// A callKind of call is a verb at a level.
+type callKind struct {
 	verb  string
 	level kvstore.Consistency
 }
@@ -20,8 +20,8 @@ type kind struct {
 // maxSamples bounds the durations that are kept of one kind, since a play may go on for days.
 const maxSamples = 100_000
 
-// A sample has the durations of calls, or beyond maxSamples an even choice of them.
-type sample struct {
+// A latencySample has the durations of calls, or beyond maxSamples an even choice of them.
+type latencySample struct {
 	took  []time.Duration
 	count int
 	max   time.Duration
@@ -31,17 +31,17 @@ type sample struct {
 type latencies struct {
 	mu struct {
 		sync.Mutex
-		took map[kind]sample
+		took map[callKind]latencySample
 	}
 }
 
 func newLatencies() *latencies {
 	l := &latencies{}
-	l.mu.took = map[kind]sample{}
+	l.mu.took = map[callKind]latencySample{}
 	return l
 }
 
-func (l *latencies) add(k kind, d time.Duration) {
+func (l *latencies) add(k callKind, d time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := l.mu.took[k]
@@ -55,26 +55,26 @@ func (l *latencies) add(k kind, d time.Duration) {
 	l.mu.took[k] = s
 }
 
-// A distribution sums up the calls of one kind.
-type distribution struct {
-	kind
+// A latencySummary sums up the calls of one kind.
+type latencySummary struct {
+	callKind
 	count         int
 	p50, p99, max time.Duration
 }
 
-// distributions are sorted by verb and level.
-func (l *latencies) distributions() []distribution {
+// summaries are sorted by verb and level.
+func (l *latencies) summaries() []latencySummary {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	kinds := slices.SortedFunc(maps.Keys(l.mu.took), func(a, b kind) int {
+	kinds := slices.SortedFunc(maps.Keys(l.mu.took), func(a, b callKind) int {
 		return cmp.Or(cmp.Compare(b.verb, a.verb), cmp.Compare(a.level, b.level))
 	})
-	var all []distribution
+	var all []latencySummary
 	for _, k := range kinds {
 		s := l.mu.took[k]
 		took := slices.Sorted(slices.Values(s.took))
 		at := func(q float64) time.Duration { return took[int(q*float64(len(took)-1))] }
-		all = append(all, distribution{k, s.count, at(0.50), at(0.99), s.max})
+		all = append(all, latencySummary{k, s.count, at(0.50), at(0.99), s.max})
 	}
 	return all
 }

@@ -12,28 +12,28 @@ import (
 // tagBytes is room for the line that makes the versions of a file differ.
 const tagBytes = 32
 
-type sum = [sha256.Size]byte
+type checksum = [sha256.Size]byte
 
-// An entry is what the parent knows of one key. It is used by one caller at a
+// An ledgerEntry is what the parent knows of one key. It is used by one caller at a
 // time: so there is always one value that must be read.
-type entry struct {
+type ledgerEntry struct {
 	key   string // path below the source directory
 	path  string // the file; "" for a small key
 	bytes int64  // of the file
 	// first is the checksum of the first version, which all later ones contain.
-	first sum
+	first checksum
 	// Versions count from 1. puts is the last one that was handed out, and acked the last
 	// one that was acknowledged, or 0.
 	puts, acked int
-	// maybe are versions put after acked whose outcome is unknown.
-	maybe []int
+	// unknownOutcome are versions put after acked whose outcome is unknown.
+	unknownOutcome []int
 	// lost: an acknowledged version was not read when it had to be.
 	lost bool
 }
 
-// next makes the key's next version: the file, and from the second version on a
+// nextVersion makes the key's next version: the file, and from the second version on a
 // line before it with the version's number.
-func (e *entry) next() ([]byte, error) {
+func (e *ledgerEntry) nextVersion() ([]byte, error) {
 	content, err := e.content()
 	if err != nil {
 		return nil, err
@@ -46,24 +46,24 @@ func (e *entry) next() ([]byte, error) {
 	return append(fmt.Appendf(make([]byte, 0, tagBytes+len(content)), "version %d\n", e.puts), content...), nil
 }
 
-func (e *entry) content() ([]byte, error) {
+func (e *ledgerEntry) content() ([]byte, error) {
 	if e.path == "" {
 		return []byte("the value of " + e.key), nil
 	}
 	return os.ReadFile(e.path)
 }
 
-// acknowledged notes that the version that was handed out last is stored.
-func (e *entry) acknowledged() {
+// markAcknowledged notes that the version that was handed out last is stored.
+func (e *ledgerEntry) markAcknowledged() {
 	e.acked = e.puts
-	e.maybe = nil
+	e.unknownOutcome = nil
 }
 
-// unsure notes that nobody knows whether it is.
-func (e *entry) unsure() { e.maybe = append(e.maybe, e.puts) }
+// markOutcomeUnknown notes that nobody knows whether it is.
+func (e *ledgerEntry) markOutcomeUnknown() { e.unknownOutcome = append(e.unknownOutcome, e.puts) }
 
-// version tells which version value is; 0 is none that was handed out.
-func (e *entry) version(value []byte) int {
+// parseVersion tells which version value is; 0 is none that was handed out.
+func (e *ledgerEntry) parseVersion(value []byte) int {
 	if sha256.Sum256(value) == e.first {
 		return 1
 	}
@@ -75,33 +75,33 @@ func (e *entry) version(value []byte) int {
 	return v
 }
 
-// A verdict judges what a read returned.
-type verdict int
+// A readVerdict judges what a read returned.
+type readVerdict int
 
 const (
-	right verdict = iota
+	readCorrect readVerdict = iota
 	// stale: an older version, or none though one was acknowledged.
-	stale
+	readStale
 	// wrong: bytes that nobody wrote under this key.
-	wrong
+	readWrong
 )
 
-// judge tells whether value is what a read must return now: the last acknowledged
+// checkRead tells whether value is what a read must return now: the last acknowledged
 // version, or a later one of which nobody knows whether it was stored.
-func (e *entry) judge(value []byte, found bool) verdict {
+func (e *ledgerEntry) checkRead(value []byte, found bool) readVerdict {
 	if !found {
 		if e.acked > 0 {
-			return stale
+			return readStale
 		}
-		return right
+		return readCorrect
 	}
-	switch v := e.version(value); {
+	switch v := e.parseVersion(value); {
 	case v == 0:
-		return wrong
-	case v == e.acked, slices.Contains(e.maybe, v):
-		return right
+		return readWrong
+	case v == e.acked, slices.Contains(e.unknownOutcome, v):
+		return readCorrect
 	case v < e.acked:
-		return stale
+		return readStale
 	}
-	return wrong // its put was refused as not applied
+	return readWrong // its put was refused as not applied
 }

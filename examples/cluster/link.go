@@ -12,21 +12,21 @@ import (
 )
 
 const (
-	// regionTrip is the round trip between the regions.
-	regionTrip = 80 * time.Millisecond
-	// cutNoticed is how often a node looks whether the link is cut.
-	cutNoticed = 50 * time.Millisecond
-	// maxDelayed bounds the writes that are on their way over one connection.
-	maxDelayed = 1024
+	// regionRoundTrip is the round trip between the regions.
+	regionRoundTrip = 80 * time.Millisecond
+	// linkPollInterval is how often a node looks whether the link is cut.
+	linkPollInterval = 50 * time.Millisecond
+	// maxDelayedWrites bounds the writes that are on their way over one connection.
+	maxDelayedWrites = 1024
 )
 
-// overLink leads the connections that a node dials to the other region over a long cable.
-func overLink(s transport.Stream, c nodeConfig) transport.Stream {
-	link := new(cable)
+// withRegionLink leads the connections that a node dials to the other region over a long cable.
+func withRegionLink(s transport.Stream, c nodeConfig) transport.Stream {
+	link := new(virtualCable)
 	dial := s.Dial
 	link.pulled.Store(exists(c.CutFile))
 	go func() {
-		for range time.Tick(cutNoticed) {
+		for range time.Tick(linkPollInterval) {
 			link.pulled.Store(exists(c.CutFile))
 		}
 	}()
@@ -35,7 +35,7 @@ func overLink(s transport.Stream, c nodeConfig) transport.Stream {
 		if err != nil || !slices.Contains(c.Far, addr) {
 			return conn, err
 		}
-		return link.carry(delay(conn), nil)
+		return link.wrapConn(newDelayedConn(conn), nil)
 	}
 	return s
 }
@@ -58,8 +58,8 @@ type delayedWrite struct {
 	bytes []byte
 }
 
-func delay(conn net.Conn) net.Conn {
-	c := &delayedConn{Conn: conn, writes: make(chan delayedWrite, maxDelayed)}
+func newDelayedConn(conn net.Conn) net.Conn {
+	c := &delayedConn{Conn: conn, writes: make(chan delayedWrite, maxDelayedWrites)}
 	c.open, c.end = context.WithCancel(context.Background())
 	go c.deliver()
 	return c
@@ -80,7 +80,7 @@ func (c *delayedConn) deliver() {
 
 func (c *delayedConn) Write(b []byte) (int, error) {
 	select {
-	case c.writes <- delayedWrite{time.Now().Add(regionTrip), bytes.Clone(b)}:
+	case c.writes <- delayedWrite{time.Now().Add(regionRoundTrip), bytes.Clone(b)}:
 		return len(b), nil
 	case <-c.open.Done():
 		return 0, net.ErrClosed

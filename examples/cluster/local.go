@@ -15,8 +15,8 @@ import (
 	"example.com/kvstore"
 )
 
-// local carries the requests between the demo's processes. It knows no proxy.
-var local = &http.Transport{MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute, DisableCompression: true}
+// localTransport carries the requests between the demo's processes. It knows no proxy.
+var localTransport = &http.Transport{MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute, DisableCompression: true}
 
 // A localServer serves programs on this machine, and pages that it has served itself.
 type localServer struct {
@@ -32,8 +32,8 @@ func serveLocally(port int, h http.Handler) (*localServer, error) {
 		return nil, err
 	}
 	s := &localServer{addr: listener.Addr().String()}
-	s.http.Handler = ownOrigin(h)
-	s.http.ReadHeaderTimeout = maxReady
+	s.http.Handler = requireLocalOrigin(h)
+	s.http.ReadHeaderTimeout = readyTimeout
 	s.serving.Go(func() { _ = s.http.Serve(listener) })
 	return s, nil
 }
@@ -44,9 +44,9 @@ func (s *localServer) close() {
 	s.serving.Wait()
 }
 
-// ownOrigin keeps the pages of other sites from changing anything through the user's browser,
+// requireLocalOrigin keeps the pages of other sites from changing anything through the user's browser,
 // also those of a site whose name was made to stand for 127.0.0.1.
-func ownOrigin(h http.Handler) http.Handler {
+func requireLocalOrigin(h http.Handler) http.Handler {
 	h = http.NewCrossOriginProtection().Handler(h)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if name := (&url.URL{Host: r.Host}).Hostname(); name != "127.0.0.1" && name != "localhost" {
@@ -57,20 +57,20 @@ func ownOrigin(h http.Handler) http.Handler {
 	})
 }
 
-// taking makes a handler of a function that takes the decoded body.
-func taking[T any](serve func(context.Context, T) error) http.HandlerFunc {
+// jsonHandler makes a handler of a function that takes the decoded body.
+func jsonHandler[T any](serve func(context.Context, T) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var body T
 		if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxValueBytes)).Decode(&body); err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 		} else if err := serve(r.Context(), body); err != nil {
-			fail(w, err)
+			writeError(w, err)
 		}
 	}
 }
 
-// fail answers with an error.
-func fail(w http.ResponseWriter, err error) {
+// writeError answers with an error.
+func writeError(w http.ResponseWriter, err error) {
 	status := http.StatusInternalServerError
 	if kvstore.Retryable(err) {
 		status = http.StatusServiceUnavailable
@@ -78,31 +78,31 @@ func fail(w http.ResponseWriter, err error) {
 	http.Error(w, err.Error(), status)
 }
 
-// fetch gets a host and path, and decodes the answer if v is not nil.
-func fetch(ctx context.Context, from string, v any) error {
-	body, err := exchange(ctx, http.MethodGet, from, nil)
+// getJSON gets a host and path, and decodes the answer if v is not nil.
+func getJSON(ctx context.Context, from string, v any) error {
+	body, err := doRequest(ctx, http.MethodGet, from, nil)
 	if err != nil || v == nil {
 		return err
 	}
 	return json.Unmarshal(body, v)
 }
 
-// post sends v to a host and path.
-func post(ctx context.Context, to string, v any) error {
+// postJSON sends v to a host and path.
+func postJSON(ctx context.Context, to string, v any) error {
 	body, err := json.Marshal(v)
 	if err == nil {
-		_, err = exchange(ctx, http.MethodPost, to, body)
+		_, err = doRequest(ctx, http.MethodPost, to, body)
 	}
 	return err
 }
 
-// exchange makes a request, and gives the body of an answer that tells of success.
-func exchange(ctx context.Context, method, to string, body []byte) ([]byte, error) {
+// doRequest makes a request, and gives the body of an answer that tells of success.
+func doRequest(ctx context.Context, method, to string, body []byte) ([]byte, error) {
 	r, err := http.NewRequestWithContext(ctx, method, "http://"+to, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
-	res, err := local.RoundTrip(r)
+	res, err := localTransport.RoundTrip(r)
 	if err != nil {
 		return nil, err
 	}

@@ -64,8 +64,8 @@ type settings struct {
 	keys                           int
 }
 
-// resizes reports whether the tour is one in which the members change.
-func (s settings) resizes() bool { return s.grow || s.autoscale || s.play }
+// changesMembers reports whether the tour is one in which the members change.
+func (s settings) changesMembers() bool { return s.grow || s.autoscale || s.play }
 
 func main() {
 	if c, ok := childConfig(); ok {
@@ -80,7 +80,7 @@ func main() {
 
 // run is the parent. It returns the exit status.
 func run(args []string, out, errs *os.File) int {
-	s, err := parse(args, errs)
+	s, err := parseFlags(args, errs)
 	if errors.Is(err, flag.ErrHelp) {
 		return 0
 	}
@@ -92,27 +92,27 @@ func run(args []string, out, errs *os.File) int {
 	defer restore()
 	context.AfterFunc(ctx, restore) // a second Ctrl-C ends the parent at once, and with it its children
 	t := newTour(s)
-	t.front, err = openFront(t)
+	t.front, err = startFrontProxy(t)
 	if err != nil {
 		fmt.Fprintln(errs, "cluster:", err)
 		return exitFailed
 	}
 	defer t.front.close()
-	fmt.Fprintln(out, "Console:", t.front.console())
+	fmt.Fprintln(out, "Console:", t.front.consoleURL())
 	if err := t.prepare(); err != nil {
 		fmt.Fprintln(errs, "cluster:", err)
 		return exitFailed
 	}
-	var show display = headless{out}
+	var show display = headlessDisplay{out}
 	width := math.MaxInt
-	if !s.headless && terminal(out) {
-		show = screenOn(out, t)
+	if !s.headless && isTerminal(out) {
+		show = newTerminalDisplay(out, t)
 	}
 	err = t.run(ctx, show)
-	if terminal(out) {
+	if isTerminal(out) {
 		width, _ = terminalSize(out)
 	}
-	t.summarize(out, width)
+	t.printSummary(out, width)
 	status := 0
 	switch {
 	case ctx.Err() != nil && (err != nil || !s.play): // Ctrl-C is how a play ends
@@ -122,15 +122,15 @@ func run(args []string, out, errs *os.File) int {
 	case err != nil:
 		status = exitFailed
 		fmt.Fprintln(errs, "cluster:", err)
-	case !t.score.clean():
+	case !t.score.passed():
 		status = exitFailed
 		fmt.Fprintln(errs, "cluster: not everything went as promised; see above")
 	}
-	fmt.Fprintln(out, strings.Join(wrap("Verdict: ", t.score.verdict(err), width), "\n"))
+	fmt.Fprintln(out, strings.Join(wrapText("Verdict: ", t.score.verdict(err), width), "\n"))
 	return status
 }
 
-func parse(args []string, errs io.Writer) (settings, error) {
+func parseFlags(args []string, errs io.Writer) (settings, error) {
 	var s settings
 	f := flag.NewFlagSet("cluster", flag.ContinueOnError)
 	f.SetOutput(errs)
@@ -167,7 +167,7 @@ func parse(args []string, errs io.Writer) (settings, error) {
 		return s, errors.New("-grow, -autoscale and -play are different tours; choose one")
 	case s.port < 0 || s.port > math.MaxUint16:
 		return s, fmt.Errorf("-port is %d; use 1 to %d, or leave it out for a free one", s.port, math.MaxUint16)
-	case s.keys < 0 || s.keys > maxKeys || (s.keys > 0 && !s.resizes()):
+	case s.keys < 0 || s.keys > maxKeys || (s.keys > 0 && !s.changesMembers()):
 		return s, fmt.Errorf("-keys is %d; use 1 to %d, with -grow, -autoscale or -play", s.keys, maxKeys)
 	}
 	if s.regions {
@@ -190,17 +190,17 @@ func parse(args []string, errs io.Writer) (settings, error) {
 	return s, nil
 }
 
-// screenOn gives a screen that repaints the terminal f, or plain lines if f does not take escape sequences.
-func screenOn(f *os.File, t *tour) display {
+// newTerminalDisplay gives a screen that repaints the terminal f, or plain lines if f does not take escape sequences.
+func newTerminalDisplay(f *os.File, t *tour) display {
 	enabled := enableEscapes(f)
 	if !enabled {
-		return headless{f}
+		return headlessDisplay{f}
 	}
 	return newScreen(f, t, func() (int, int) { return terminalSize(f) })
 }
 
-// terminal reports whether f is a terminal that can repaint, rather than a file or a pipe.
-func terminal(f *os.File) bool {
+// isTerminal reports whether f is a terminal that can repaint, rather than a file or a pipe.
+func isTerminal(f *os.File) bool {
 	info, err := f.Stat()
 	return err == nil && info.Mode()&os.ModeCharDevice != 0 && os.Getenv("TERM") != "dumb"
 }

@@ -159,10 +159,10 @@ func TestFlags(t *testing.T) {
 		{"-nodes", "2"}, {"-nodes", "17"}, {"-callers", "0"}, {"-files", "-1"}, {"-outage", "-1s"}, {"-max-file", "8388608"}, {"extra"}, {"-unknown"},
 		{"-grow", "-autoscale"}, {"-keys", "5"}, {"-grow", "-keys", "-1"}, {"-play", "-grow"}, {"-port", "65536"},
 	} {
-		_, err := parse(args, io.Discard)
+		_, err := parseFlags(args, io.Discard)
 		require.Error(t, err, args)
 	}
-	s, err := parse([]string{"-src", "x", "-nodes", "5"}, io.Discard)
+	s, err := parseFlags([]string{"-src", "x", "-nodes", "5"}, io.Discard)
 	require.NoError(t, err)
 	require.Equal(t, 5, s.nodes)
 	require.Equal(t, "x", s.source)

@@ -6,69 +6,69 @@ import (
 	"slices"
 )
 
-// A move is something that a player can do to a node.
-type move struct {
+// A nodeAction is something that a player can do to a node.
+type nodeAction struct {
 	name string
 	from []string // the states in which it is offered
-	// mends says that it undoes another move.
-	mends bool
+	// restores says that it undoes another move.
+	restores bool
 	// whyNot, if there is one, may refuse it for the sake of the other nodes.
-	whyNot func(nodes []*node) refusal
-	do     func(*game, context.Context, *node) error
-	news   string // follows the node's name
+	whyNot       func(nodes []*node) refusalReason
+	do           func(*game, context.Context, *node) error
+	announcement string // follows the node's name
 }
 
-var moves = []move{
+var nodeActions = []nodeAction{
 	{
 		name: "kill", from: []string{stateServing, stateJoining, stateFrozen, stateCutOff},
-		do:   func(_ *game, _ context.Context, n *node) error { n.kill(); return nil },
-		news: "got SIGKILL. Its directory stays.",
+		do:           func(_ *game, _ context.Context, n *node) error { n.kill(); return nil },
+		announcement: "got SIGKILL. Its directory stays.",
 	},
 	{
-		name: "start", from: []string{stateKilled, stateEmptied}, mends: true,
-		do:   (*game).start,
-		news: "starts, and gets what it lacks from the others.",
+		name: "start", from: []string{stateKilled, stateEmptied}, restores: true,
+		do:           (*game).startNode,
+		announcement: "starts, and gets what it lacks from the others.",
 	},
 	{
-		name: "freeze", from: []string{stateServing}, whyNot: whyNoFreeze,
-		do:   func(_ *game, _ context.Context, n *node) error { return n.become(stateFrozen).freeze() },
-		news: "got SIGSTOP. Its connections stay open, and it answers nothing.",
+		name: "freeze", from: []string{stateServing}, whyNot: checkCanFreeze,
+		do:           func(_ *game, _ context.Context, n *node) error { return n.setState(stateFrozen).freeze() },
+		announcement: "got SIGSTOP. Its connections stay open, and it answers nothing.",
 	},
 	{
-		name: "thaw", from: []string{stateFrozen}, mends: true,
-		do:   func(_ *game, _ context.Context, n *node) error { return n.become(stateServing).thaw() },
-		news: "goes on where it stood.",
+		name: "thaw", from: []string{stateFrozen}, restores: true,
+		do:           func(_ *game, _ context.Context, n *node) error { return n.setState(stateServing).thaw() },
+		announcement: "goes on where it stood.",
 	},
 	{
 		name: "cut", from: []string{stateServing},
 		do: func(_ *game, ctx context.Context, n *node) error {
-			return post(ctx, n.become(stateCutOff).API+"/cable", true)
+			return postJSON(ctx, n.setState(stateCutOff).API+"/cable", true)
 		},
-		news: "is cut off. It runs, but all that it sends or is sent vanishes.",
+		announcement: "is cut off. It runs, but all that it sends or is sent vanishes.",
 	},
 	{
-		name: "reconnect", from: []string{stateCutOff}, mends: true,
+		name: "reconnect", from: []string{stateCutOff}, restores: true,
 		do: func(_ *game, ctx context.Context, n *node) error {
-			return post(ctx, n.become(stateServing).API+"/cable", false)
+			return postJSON(ctx, n.setState(stateServing).API+"/cable", false)
 		},
-		news: "has its network back.",
+		announcement: "has its network back.",
 	},
 	{
-		name: "empty", from: []string{stateServing, stateFrozen, stateCutOff, stateKilled}, whyNot: whyNoCopyToSpare,
-		do:   func(_ *game, _ context.Context, n *node) error { n.filling.Store(true); return n.empty() },
-		news: "got SIGKILL, and its directory is deleted. Start it to see it fill again.",
+		name: "empty", from: []string{stateServing, stateFrozen, stateCutOff, stateKilled}, whyNot: checkCanLoseDisk,
+		do:           func(_ *game, _ context.Context, n *node) error { n.filling.Store(true); return n.killAndWipe() },
+		announcement: "got SIGKILL, and its directory is deleted. Start it to see it fill again.",
 	},
 	{
-		name: "remove", from: []string{stateServing}, whyNot: whyNoFewer,
-		do:   (*game).remove,
-		news: "hands its data over to the others.",
+		name: "remove", from: []string{stateServing}, whyNot: checkCanRemoveNode,
+		do:           (*game).removeNode,
+		announcement: "hands its data over to the others.",
 	},
 }
 
 // check tells why the move cannot be made now; "" says that it can.
-func (m move) check(n *node, nodes []*node) refusal {
+func (m nodeAction) check(n *node, nodes []*node) refusalReason {
 	if state, _ := n.state(); !slices.Contains(m.from, state) {
-		return refusal(fmt.Sprintf("That is not possible while %s is %s.", n.config.ID, state))
+		return refusalReason(fmt.Sprintf("That is not possible while %s is %s.", n.config.ID, state))
 	}
 	if m.whyNot == nil {
 		return ""
@@ -76,43 +76,43 @@ func (m move) check(n *node, nodes []*node) refusal {
 	return m.whyNot(nodes)
 }
 
-func whyNoFreeze([]*node) refusal {
+func checkCanFreeze([]*node) refusalReason {
 	if !canFreeze {
 		return "The demo can freeze a process only on Linux and macOS. Cut the node off instead."
 	}
 	return ""
 }
 
-// whyNoCopyToSpare keeps a player within the promise, which is for the loss of a minority of a key's disks.
-func whyNoCopyToSpare(nodes []*node) refusal {
+// checkCanLoseDisk keeps a player within the promise, which is for the loss of a minority of a key's disks.
+func checkCanLoseDisk(nodes []*node) refusalReason {
 	for _, n := range nodes {
 		state, _ := n.state()
 		switch {
 		case state == stateLeaving:
-			return refusal(fmt.Sprintf("Wait until %s has handed its data over.", n.config.ID))
+			return refusalReason(fmt.Sprintf("Wait until %s has handed its data over.", n.config.ID))
 		case n.filling.Load():
-			return refusal(fmt.Sprintf("First let %s run until it has its data. A write is acknowledged once two disks have it, so it survives the loss of one at a time.", n.config.ID))
+			return refusalReason(fmt.Sprintf("First let %s run until it has its data. A write is acknowledged once two disks have it, so it survives the loss of one at a time.", n.config.ID))
 		}
 	}
 	return ""
 }
 
-func whyNoFewer(nodes []*node) refusal {
+func checkCanRemoveNode(nodes []*node) refusalReason {
 	if nodes[0].config.Region != "" {
 		return fixedRegions
 	}
 	if len(nodes) <= minNodes {
-		return refusal(fmt.Sprintf("Add a node first: the demo keeps %d, one for each copy of a key.", minNodes))
+		return refusalReason(fmt.Sprintf("Add a node first: the demo keeps %d, one for each copy of a key.", minNodes))
 	}
-	return whyNoCopyToSpare(nodes)
+	return checkCanLoseDisk(nodes)
 }
 
-func whyNoMore(nodes []*node) refusal {
+func checkCanAddNode(nodes []*node) refusalReason {
 	if len(nodes) > 0 && nodes[0].config.Region != "" {
 		return fixedRegions
 	}
 	if len(nodes) >= maxNodes {
-		return refusal(fmt.Sprintf("Remove a node first: %d are enough for one machine.", maxNodes))
+		return refusalReason(fmt.Sprintf("Remove a node first: %d are enough for one machine.", maxNodes))
 	}
 	return ""
 }

@@ -25,8 +25,8 @@ const (
 	stateCutOff  = "cut off"
 )
 
-// maxLogged bounds how many bytes of a node's log go into an error.
-const maxLogged = 2 << 10
+// maxLogTailBytes bounds how many bytes of a node's log go into an error.
+const maxLogTailBytes = 2 << 10
 
 // A node is one place in the cluster: a directory and a port, and the process
 // that has them now.
@@ -35,12 +35,12 @@ type node struct {
 	log    string // file
 	mu     struct {
 		sync.Mutex
-		process *process // the last one started; nil before that
-		state   string
-		member  string // its name in the cluster, if that is not config.ID
-		// serves ends when the state is no longer stateServing.
-		serves context.Context
-		cease  context.CancelFunc
+		process  *process // the last one started; nil before that
+		state    string
+		memberID string // its name in the cluster, if that is not config.ID
+		// servingCtx ends when the state is no longer stateServing.
+		servingCtx    context.Context
+		cancelServing context.CancelFunc
 	}
 	// filling says that it was added or emptied in a play, and has yet to get its data.
 	filling atomic.Bool
@@ -63,13 +63,13 @@ func (n *node) String() string {
 	return n.config.ID
 }
 
-func (n *node) member() string {
+func (n *node) memberID() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return cmp.Or(n.mu.member, n.config.ID)
+	return cmp.Or(n.mu.memberID, n.config.ID)
 }
 
-func (n *node) down() bool {
+func (n *node) isDown() bool {
 	state, _ := n.state()
 	return state == stateDown
 }
@@ -80,15 +80,15 @@ func (n *node) state() (string, *process) {
 	return n.mu.state, n.mu.process
 }
 
-// serving gives the node's process if it takes requests, else nil. The context ends when it
+// servingProcess gives the node's process if it takes requests, else nil. The context ends when it
 // no longer does.
-func (n *node) serving() (*process, context.Context) {
+func (n *node) servingProcess() (*process, context.Context) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.mu.state != stateServing {
 		return nil, nil
 	}
-	return n.mu.process, n.mu.serves
+	return n.mu.process, n.mu.servingCtx
 }
 
 func (n *node) set(state string, p *process) {
@@ -99,17 +99,17 @@ func (n *node) set(state string, p *process) {
 
 func (n *node) setLocked(state string, p *process) {
 	if n.mu.state == stateServing {
-		n.mu.cease()
+		n.mu.cancelServing()
 	}
 	if state == stateServing {
-		n.mu.serves, n.mu.cease = context.WithCancel(context.Background())
+		n.mu.servingCtx, n.mu.cancelServing = context.WithCancel(context.Background())
 	}
 	n.mu.state = state
 	n.mu.process = p
 }
 
-// become sets the state, and keeps the process.
-func (n *node) become(state string) *process {
+// setState sets the state, and keeps the process.
+func (n *node) setState(state string) *process {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.setLocked(state, n.mu.process)
@@ -122,23 +122,23 @@ func (n *node) start(ctx context.Context) error { return n.startAs(ctx, n.config
 // startAs is start with a name in the cluster.
 func (n *node) startAs(ctx context.Context, member string) error {
 	n.mu.Lock()
-	n.mu.member = member
+	n.mu.memberID = member
 	n.mu.Unlock()
 	c := n.config
 	c.ID = member
 	p, err := startProcess(ctx, c, n.log)
 	if err != nil {
-		return n.explain(err)
+		return n.withLogTail(err)
 	}
 	n.set(stateJoining, p)
 	return nil
 }
 
-// ready waits until the node is a member of the cluster and can serve.
-func (n *node) ready(ctx context.Context) error {
+// awaitReady waits until the node is a member of the cluster and can serve.
+func (n *node) awaitReady(ctx context.Context) error {
 	_, p := n.state()
-	if err := fetch(ctx, p.API+"/ready", nil); err != nil {
-		return n.explain(err)
+	if err := getJSON(ctx, p.API+"/ready", nil); err != nil {
+		return n.withLogTail(err)
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -148,15 +148,15 @@ func (n *node) ready(ctx context.Context) error {
 	return nil
 }
 
-// report asks the node how it sees the cluster and what it did.
-func (n *node) report(ctx context.Context) (r report, err error) {
-	p, _ := n.serving()
+// fetchStatus asks the node how it sees the cluster and what it did.
+func (n *node) fetchStatus(ctx context.Context) (r statusReport, err error) {
+	p, _ := n.servingProcess()
 	if p == nil {
 		return r, fmt.Errorf("node %s is not serving", n.config.ID)
 	}
-	ctx, cancel := context.WithTimeout(ctx, maxReady)
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	err = fetch(ctx, p.API+"/status", &r)
+	err = getJSON(ctx, p.API+"/status", &r)
 	return r, err
 }
 
@@ -166,11 +166,11 @@ func (n *node) dial(ctx context.Context) (*client.Client, error) {
 }
 
 // kill ends the node's process with SIGKILL.
-func (n *node) kill() { n.become(stateKilled).kill() }
+func (n *node) kill() { n.setState(stateKilled).kill() }
 
-// empty kills the node and deletes its directory.
-func (n *node) empty() error {
-	n.become(stateEmptied).kill()
+// killAndWipe kills the node and deletes its directory.
+func (n *node) killAndWipe() error {
+	n.setState(stateEmptied).kill()
 	return os.RemoveAll(n.config.Dir)
 }
 
@@ -179,16 +179,16 @@ func (n *node) stop() error {
 	if _, p := n.state(); p == nil || p.killed.Load() {
 		return nil
 	}
-	return n.explain(n.become(stateDown).stop())
+	return n.withLogTail(n.setState(stateDown).stop())
 }
 
-// explain adds to an error what the node logged last, for the file may be gone
+// withLogTail adds to an error what the node logged last, for the file may be gone
 // when somebody wants to read it.
-func (n *node) explain(err error) error {
+func (n *node) withLogTail(err error) error {
 	if err == nil {
 		return nil
 	}
 	logged, _ := os.ReadFile(n.log)
-	logged = logged[max(0, len(logged)-maxLogged):]
+	logged = logged[max(0, len(logged)-maxLogTailBytes):]
 	return fmt.Errorf("node %s: %w; it logged:\n%s", n.config.ID, err, logged)
 }

@@ -20,7 +20,7 @@ var errPortTaken = errors.New("the port is taken")
 type process struct {
 	cmd *exec.Cmd
 	in  io.Closer // closing it asks the child to end
-	greeting
+	startupMessage
 	killed  atomic.Bool
 	stopped atomic.Bool
 	exited  chan struct{} // closed when the child is gone and err is set
@@ -30,7 +30,7 @@ type process struct {
 // startProcess starts a child with the configuration and waits for its greeting.
 // What the child logs is appended to the file named log.
 func startProcess(ctx context.Context, c nodeConfig, log string) (*process, error) {
-	ctx, cancel := context.WithTimeout(ctx, maxReady)
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	self, err := os.Executable()
 	if err != nil {
@@ -61,7 +61,7 @@ func startProcess(ctx context.Context, c nodeConfig, log string) (*process, erro
 	}
 	p := &process{cmd: cmd, in: in, exited: make(chan struct{})}
 	giveUp := context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() })
-	var hello greeting
+	var hello startupMessage
 	line, err := bufio.NewReader(out).ReadBytes('\n')
 	if err == nil {
 		err = json.Unmarshal(line, &hello)
@@ -85,7 +85,7 @@ func startProcess(ctx context.Context, c nodeConfig, log string) (*process, erro
 		p.kill()
 		return nil, err
 	}
-	p.greeting = hello
+	p.startupMessage = hello
 	return p, nil
 }
 
@@ -108,7 +108,7 @@ func (p *process) stop() error {
 	_ = p.thaw() // it may be frozen
 	_ = p.in.Close()
 	// The child has a limit of its own; this one is for a child that is stuck.
-	stuck := time.AfterFunc(2*maxClosing, func() { _ = p.cmd.Process.Kill() })
+	stuck := time.AfterFunc(2*shutdownTimeout, func() { _ = p.cmd.Process.Kill() })
 	defer stuck.Stop()
 	<-p.exited
 	return p.err

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// A step is a part of the tour that is over.
-type step struct {
+// A stepResult is a part of the tour that is over.
+type stepResult struct {
 	name, result string
 	took         time.Duration
 }
@@ -18,44 +18,44 @@ type progress struct {
 	done, total atomic.Int64 // entries of the running step; total 0: not counted
 	mu          struct {
 		sync.Mutex
-		nodes []*node // nil until they have started
-		over  []step
-		name  string // of the running step, "" if none
-		began time.Time
+		nodes    []*node // nil until they have started
+		finished []stepResult
+		name     string // of the running step, "" if none
+		began    time.Time
 	}
 }
 
-func (p *progress) begin(name string) {
-	p.expect(0)
+func (p *progress) beginStep(name string) {
+	p.setTotal(0)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.name = name
 	p.mu.began = time.Now()
 }
 
-// expect starts to count, up to n.
-func (p *progress) expect(n int) {
+// setTotal starts to count, up to n.
+func (p *progress) setTotal(n int) {
 	p.done.Store(0)
 	p.total.Store(int64(n))
 }
 
-func (p *progress) end(result string) step {
+func (p *progress) endStep(result string) stepResult {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := step{p.mu.name, result, time.Since(p.mu.began)}
-	p.mu.over = append(p.mu.over, s)
+	s := stepResult{p.mu.name, result, time.Since(p.mu.began)}
+	p.mu.finished = append(p.mu.finished, s)
 	p.mu.name = ""
 	return s
 }
 
-// took tells how long the step with this name took.
-func (p *progress) took(name string) time.Duration {
+// stepDuration tells how long the step with this name took.
+func (p *progress) stepDuration(name string) time.Duration {
 	over, _ := p.steps()
-	return over[slices.IndexFunc(over, func(s step) bool { return s.name == name })].took
+	return over[slices.IndexFunc(over, func(s stepResult) bool { return s.name == name })].took
 }
 
-// started tells whoever shows the tour which nodes there are.
-func (p *progress) started(nodes []*node) {
+// setNodes tells whoever shows the tour which nodes there are.
+func (p *progress) setNodes(nodes []*node) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.nodes = nodes
@@ -69,8 +69,8 @@ func (p *progress) nodes() []*node {
 
 // steps gives the steps that are over and the running one, whose name is "" if
 // there is none.
-func (p *progress) steps() (over []step, running step) {
+func (p *progress) steps() (over []stepResult, running stepResult) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.mu.over[:len(p.mu.over):len(p.mu.over)], step{name: p.mu.name, took: time.Since(p.mu.began)}
+	return p.mu.finished[:len(p.mu.finished):len(p.mu.finished)], stepResult{name: p.mu.name, took: time.Since(p.mu.began)}
 }

@@ -18,7 +18,7 @@ import (
 // session is. In the end all copies in both are read.
 var regionNames = [2]string{"east", "west"}
 
-const fixedRegions refusal = "With -regions the demo keeps its nodes. Use -play alone to add and remove some."
+const fixedRegions refusalReason = "With -regions the demo keeps its nodes. Use -play alone to add and remove some."
 
 // placeInRegion puts the node with the i-th of the seeds into its half of them.
 func (c *nodeConfig) placeInRegion(i int) {
@@ -31,7 +31,7 @@ func (c *nodeConfig) placeInRegion(i int) {
 // dialRegions gives each region a client.
 func (t *tour) dialRegions(ctx context.Context) error {
 	for _, name := range regionNames {
-		c, err := client.Dial(ctx, t.nodes[0].config.Seeds, &client.Options{DataCenter: name, Timeout: maxPlayCall})
+		c, err := client.Dial(ctx, t.nodes[0].config.Seeds, &client.Options{DataCenter: name, Timeout: playCallTimeout})
 		if err != nil {
 			return err
 		}
@@ -40,16 +40,16 @@ func (t *tour) dialRegions(ctx context.Context) error {
 	return nil
 }
 
-// home gives where the load reads and writes an entry, and at which level.
-func (t *tour) home(e *entry) (kvstore.KV, kvstore.Consistency) {
+// clientFor gives where the load reads and writes an entry, and at which level.
+func (t *tour) clientFor(e *ledgerEntry) (kvstore.KV, kvstore.Consistency) {
 	if !t.regions {
 		return t.kv, kvstore.Quorum
 	}
 	return t.regional[crc32.ChecksumIEEE([]byte(e.key))%2], kvstore.LocalQuorum
 }
 
-// everywhere is the level that overlaps with the calls at every home.
-func (t *tour) everywhere() kvstore.Consistency {
+// globalConsistency is the level that overlaps with the calls at every home.
+func (t *tour) globalConsistency() kvstore.Consistency {
 	if t.regions {
 		return kvstore.All
 	}
@@ -59,7 +59,7 @@ func (t *tour) everywhere() kvstore.Consistency {
 // cutFile exists while the link is cut. Unlike a message, it also reaches nodes that are frozen or start later.
 func (t *tour) cutFile() string { return filepath.Join(t.dir, "link-is-cut") }
 
-func (g *game) mendLink() error {
+func (g *game) restoreLink() error {
 	err := os.Remove(g.cutFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -79,15 +79,15 @@ func (g *game) linkState() string {
 }
 
 func (g *game) serveCutLink(w http.ResponseWriter, _ *http.Request) {
-	g.answer(w, g.inTurn(func(context.Context) error {
-		g.tell("The link is cut. Each region goes on alone, and keeps what the other misses.")
+	g.writePanelState(w, g.runExclusive(func(context.Context) error {
+		g.announce("The link is cut. Each region goes on alone, and keeps what the other misses.")
 		return os.WriteFile(g.cutFile(), nil, 0o644)
 	}))
 }
 
-func (g *game) serveMendLink(w http.ResponseWriter, _ *http.Request) {
-	g.answer(w, g.inTurn(func(context.Context) error {
-		g.tell("The link is back, and the regions catch up.")
-		return g.mendLink()
+func (g *game) serveRestoreLink(w http.ResponseWriter, _ *http.Request) {
+	g.writePanelState(w, g.runExclusive(func(context.Context) error {
+		g.announce("The link is back, and the regions catch up.")
+		return g.restoreLink()
 	}))
 }

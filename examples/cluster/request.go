@@ -12,104 +12,104 @@ import (
 )
 
 const (
-	// maxInsisting bounds how long a call is repeated while the members change.
-	maxInsisting = 20 * time.Second
+	// retryTimeout bounds how long a call is repeated while the members change.
+	retryTimeout = 20 * time.Second
 	// In a play a call has so many attempts of such length. A write that went to a frozen node
 	// holds its caller up for the whole of one.
-	maxPlayAttempts, maxPlayCall = 3, 2 * time.Second
+	maxPlayAttempts, playCallTimeout = 3, 2 * time.Second
 )
 
 // put writes the next version of the entry at its home and keeps account of it.
-func (t *tour) put(ctx context.Context, e *entry) {
-	value, err := e.next()
+func (t *tour) put(ctx context.Context, e *ledgerEntry) {
+	value, err := e.nextVersion()
 	if err != nil {
-		t.problem("read a file: %v", err)
+		t.recordError("read a file: %v", err)
 		return
 	}
-	kv, level := t.home(e)
+	kv, level := t.clientFor(e)
 	began := time.Now()
 	unsure := false
-	err = t.insist(ctx, func() error {
+	err = t.callWithRetries(ctx, func() error {
 		_, err := kv.Put(ctx, e.key, value, level)
 		unsure = unsure || (err != nil && kvstore.OutcomeOf(err) != kvstore.NotApplied)
 		return err
 	})
 	if err == nil {
-		t.latencies.add(kind{"put", level}, time.Since(began))
+		t.latencies.add(callKind{"put", level}, time.Since(began))
 		t.score.acked.Add(1)
-		e.acknowledged()
+		e.markAcknowledged()
 		return
 	}
 	if unsure {
-		e.unsure()
+		e.markOutcomeUnknown()
 	}
-	t.failed(ctx, "put "+e.key, err)
+	t.recordFailedCall(ctx, "put "+e.key, err)
 }
 
 // get reads the entry and judges the answer. mustSee says that an older version
 // than the last acknowledged one is a loss.
-func (t *tour) get(ctx context.Context, from kvstore.KV, e *entry, level kvstore.Consistency, mustSee bool) {
+func (t *tour) get(ctx context.Context, from kvstore.KV, e *ledgerEntry, level kvstore.Consistency, mustSee bool) {
 	began := time.Now()
 	var item kvstore.Item
-	err := t.insist(ctx, func() (err error) {
+	err := t.callWithRetries(ctx, func() (err error) {
 		item, err = from.Get(ctx, e.key, level)
 		return err
 	})
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
-		t.failed(ctx, fmt.Sprintf("get %s at %v", e.key, level), err)
+		t.recordFailedCall(ctx, fmt.Sprintf("get %s at %v", e.key, level), err)
 		return
 	}
-	t.latencies.add(kind{"get", level}, time.Since(began))
-	t.compare(e, item.Value, err == nil, level, mustSee)
+	t.latencies.add(callKind{"get", level}, time.Since(began))
+	t.verifyRead(e, item.Value, err == nil, level, mustSee)
 }
 
-// insist makes a call, and repeats it after a retryable error as far as the tour allows. The
+// callWithRetries makes a call, and repeats it after a retryable error as far as the tour allows. The
 // client never repeats a write that may have been applied. The demo can, since it sends the same
 // value again and nobody else writes the key.
-func (t *tour) insist(ctx context.Context, call func() error) error {
+func (t *tour) callWithRetries(ctx context.Context, call func() error) error {
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
 		err := call()
-		if err == nil || !kvstore.Retryable(err) || !t.mayRepeat(began, attempt) || wait(ctx, probeEvery) != nil {
+		if err == nil || !kvstore.Retryable(err) || !t.mayRetry(began, attempt) || sleep(ctx, retryInterval) != nil {
 			return err
 		}
-		t.score.repeated.Add(1)
+		t.score.retries.Add(1)
 	}
 }
 
-// mayRepeat reports whether a call that has failed so many times gets another attempt.
-func (t *tour) mayRepeat(began time.Time, attempts int) bool {
+// mayRetry reports whether a call that has failed so many times gets another attempt.
+func (t *tour) mayRetry(began time.Time, attempts int) bool {
 	switch {
 	case t.play:
 		return attempts < maxPlayAttempts
-	case t.resizes():
-		return time.Since(began) < maxInsisting
+	case t.changesMembers():
+		return time.Since(began) < retryTimeout
 	}
 	// A call that was under way when the node was killed may have had it as its coordinator.
 	// Nothing excuses any other.
 	killed := t.killed.Load()
-	return attempts == 1 && killed != nil && began.Before(killed.Add(killNoticed))
+	return attempts == 1 && killed != nil && began.Before(killed.Add(killDetectionTime))
 }
 
-// failed counts a call that did not succeed.
-func (t *tour) failed(ctx context.Context, call string, err error) {
+// recordFailedCall counts a call that did not succeed.
+func (t *tour) recordFailedCall(ctx context.Context, call string, err error) {
 	switch {
 	case ctx.Err() != nil:
 	case t.play && kvstore.Retryable(err): // a player may take the quorum away
 		t.score.refused.Add(1)
 	default:
-		t.problem("%s: %v", call, err)
+		t.recordError("%s: %v", call, err)
 	}
 }
 
-// compare keeps account of what a read returned.
-func (t *tour) compare(e *entry, value []byte, found bool, level kvstore.Consistency, mustSee bool) {
+// verifyRead keeps account of what a read returned.
+func (t *tour) verifyRead(e *ledgerEntry, value []byte, found bool, level kvstore.Consistency, mustSee bool) {
 	t.score.read.Add(1)
-	switch e.judge(value, found) {
-	case wrong:
+	switch e.checkRead(value, found) {
+	case readWrong:
 		t.score.wrong.Add(1)
-		t.score.note(fmt.Sprintf("get %s at %v: %d bytes that nobody wrote", e.key, level, len(value)))
-	case stale:
+		t.score.addProblem(fmt.Sprintf("get %s at %v: %d bytes that nobody wrote", e.key, level, len(value)))
+	case readStale:
 		if !mustSee {
 			t.score.staleAtOne.Add(1)
 			return
@@ -118,22 +118,22 @@ func (t *tour) compare(e *entry, value []byte, found bool, level kvstore.Consist
 			e.lost = true
 			t.score.lost.Add(1)
 		}
-		t.score.note(fmt.Sprintf("get %s at %v: version %d, but %d was acknowledged (found %v)", e.key, level, e.version(value), e.acked, found))
+		t.score.addProblem(fmt.Sprintf("get %s at %v: version %d, but %d was acknowledged (found %v)", e.key, level, e.parseVersion(value), e.acked, found))
 	}
 }
 
-// problem counts a request that failed.
-func (t *tour) problem(format string, a ...any) {
+// recordError counts a request that failed.
+func (t *tour) recordError(format string, a ...any) {
 	t.score.errors.Add(1)
-	t.score.note(fmt.Sprintf(format, a...))
+	t.score.addProblem(fmt.Sprintf(format, a...))
 }
 
-// each calls do for the entries in order, many at a time, until ctx is over or too many
+// forEachEntry calls do for the entries in order, many at a time, until ctx is over or too many
 // requests have failed. It tells how many it got to.
-func (t *tour) each(ctx context.Context, entries []entry, do func(*entry)) int {
+func (t *tour) forEachEntry(ctx context.Context, entries []ledgerEntry, do func(*ledgerEntry)) int {
 	var next atomic.Int64
 	var wg sync.WaitGroup
-	t.progress.expect(len(entries))
+	t.progress.setTotal(len(entries))
 	for range t.callers {
 		wg.Go(func() {
 			for ctx.Err() == nil && t.score.errors.Load() < maxErrors {

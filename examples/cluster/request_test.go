@@ -57,12 +57,12 @@ func TestLossIsNoticed(t *testing.T) {
 	plant("the value of " + e.key)
 	get(kvstore.One, false)
 	require.EqualValues(t, 1, tr.score.staleAtOne.Load())
-	require.True(t, tr.score.clean())
+	require.True(t, tr.score.passed())
 	get(kvstore.Quorum, true)
 	require.NoError(t, store.Delete(t.Context(), e.key))
 	get(kvstore.Quorum, true)
 	require.EqualValues(t, 1, tr.score.lost.Load(), "one key, seen lost twice")
-	require.EqualValues(t, 1, tr.game.board().Lost)
+	require.EqualValues(t, 1, tr.game.panelState().Lost)
 	require.Contains(t, tr.score.verdict(nil), "FAILED")
 	require.Contains(t, tr.score.verdict(errInterrupted), "FAILED")
 
@@ -86,7 +86,7 @@ func TestFailover(t *testing.T) {
 	killed := time.Now().Add(time.Hour) // so while the calls are under way
 	tr.killed.Store(&killed)
 	require.Zero(t, put(errCutShort))
-	require.EqualValues(t, 1, tr.score.repeated.Load())
+	require.EqualValues(t, 1, tr.score.retries.Load())
 	require.Equal(t, e.puts, e.acked)
 	require.EqualValues(t, 1, put(errCutShort, errCutShort))
 
@@ -99,12 +99,12 @@ func TestOnlyRetryableErrorsAreRetried(t *testing.T) {
 	e := &tr.stored[0]
 	store.failures = []error{errCutShort, errCutShort}
 	tr.put(t.Context(), e)
-	require.True(t, tr.score.clean())
+	require.True(t, tr.score.passed())
 
 	store.failures = []error{errCutShort, errors.New("for good")}
 	tr.put(t.Context(), e)
 	require.EqualValues(t, 1, tr.score.errors.Load())
-	require.Equal(t, []int{e.puts}, e.maybe, "the first attempt may have been applied")
+	require.Equal(t, []int{e.puts}, e.unknownOutcome, "the first attempt may have been applied")
 }
 
 func TestVerifyNoticesLoss(t *testing.T) {
@@ -123,20 +123,20 @@ func TestVerifyNoticesLoss(t *testing.T) {
 func TestLatencies(t *testing.T) {
 	l := newLatencies()
 	for i := range 101 {
-		l.add(kind{"put", kvstore.Quorum}, time.Duration(i))
+		l.add(callKind{"put", kvstore.Quorum}, time.Duration(i))
 	}
-	l.add(kind{"get", kvstore.All}, 7)
-	require.Equal(t, []distribution{{kind{"put", kvstore.Quorum}, 101, 50, 99, 100}, {kind{"get", kvstore.All}, 1, 7, 7, 7}}, l.distributions())
+	l.add(callKind{"get", kvstore.All}, 7)
+	require.Equal(t, []latencySummary{{callKind{"put", kvstore.Quorum}, 101, 50, 99, 100}, {callKind{"get", kvstore.All}, 1, 7, 7, 7}}, l.summaries())
 
 	for range 2 * maxSamples {
-		l.add(kind{"get", kvstore.All}, 3)
+		l.add(callKind{"get", kvstore.All}, 3)
 	}
-	require.Len(t, l.mu.took[kind{"get", kvstore.All}].took, maxSamples)
-	require.Equal(t, distribution{kind{"get", kvstore.All}, 2*maxSamples + 1, 3, 3, 7}, l.distributions()[1])
+	require.Len(t, l.mu.took[callKind{"get", kvstore.All}].took, maxSamples)
+	require.Equal(t, latencySummary{callKind{"get", kvstore.All}, 2*maxSamples + 1, 3, 3, 7}, l.summaries()[1])
 }
 
 func TestCount(t *testing.T) {
 	for n, want := range map[int]string{0: "0", 999: "999", 1000: "1,000", 1234567: "1,234,567"} {
-		require.Equal(t, want, count(n))
+		require.Equal(t, want, formatCount(n))
 	}
 }

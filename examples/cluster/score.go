@@ -22,8 +22,8 @@ type score struct {
 	// errors are requests that failed and should not have; refused are those that found no
 	// quorum in a play.
 	errors, refused atomic.Int64
-	// repeated counts the attempts after a call's first.
-	repeated atomic.Int64
+	// retries counts the attempts after a call's first.
+	retries atomic.Int64
 
 	mu struct {
 		sync.Mutex
@@ -31,16 +31,16 @@ type score struct {
 	}
 }
 
-// clean reports whether everything went as promised.
-func (s *score) clean() bool {
+// passed reports whether everything went as promised.
+func (s *score) passed() bool {
 	return s.lost.Load() == 0 && s.wrong.Load() == 0 && s.errors.Load() == 0
 }
 
 // verdict sums up a tour that ended with err.
 func (s *score) verdict(err error) string {
-	acked := count(int(s.acked.Load()))
+	acked := formatCount(int(s.acked.Load()))
 	switch {
-	case !s.clean():
+	case !s.passed():
 		return fmt.Sprintf("FAILED. Of %s acknowledged writes it lost %d; %d reads gave wrong bytes, and %d requests failed.",
 			acked, s.lost.Load(), s.wrong.Load(), s.errors.Load())
 	case errors.Is(err, errInterrupted):
@@ -51,8 +51,8 @@ func (s *score) verdict(err error) string {
 	return fmt.Sprintf("PASSED. None of %s acknowledged writes was lost.", acked)
 }
 
-// note keeps a problem's text.
-func (s *score) note(problem string) {
+// addProblem keeps a problem's text.
+func (s *score) addProblem(problem string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.mu.problems) < maxProblems {

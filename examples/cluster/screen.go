@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// paintEvery is also how often the nodes are asked for their status.
-	paintEvery = 250 * time.Millisecond
+	// paintInterval is also how often the nodes are asked for their status.
+	paintInterval = 250 * time.Millisecond
 	// A terminal that does not tell its size is taken to have this one.
-	usualWidth, usualHeight = 80, 24
+	defaultWidth, defaultHeight = 80, 24
 	// maxNotes is how many lines are shown below the running step.
 	maxNotes = 9
 
@@ -49,25 +49,25 @@ type screen struct {
 	printed int // steps
 	lines   int // painted last, and painted over next
 	painted time.Time
-	rows    map[string]row
+	rows    map[string]nodeRow
 }
 
-// A row is what was last heard of a node, and about it.
-type row struct {
-	report    report
+// A nodeRow is what was last heard of a node, and about it.
+type nodeRow struct {
+	report    statusReport
 	calls     uint64 // coordinated
 	perSecond float64
 	seen      kvstore.MemberStatus // by another node
 }
 
 func newScreen(out io.Writer, t *tour, size func() (width, height int)) *screen {
-	return &screen{out: out, size: size, tour: t, stop: make(chan struct{}), rows: map[string]row{}}
+	return &screen{out: out, size: size, tour: t, stop: make(chan struct{}), rows: map[string]nodeRow{}}
 }
 
 func (s *screen) open() {
 	fmt.Fprint(s.out, hideCursor)
 	s.loop.Go(func() {
-		tick := time.NewTicker(paintEvery)
+		tick := time.NewTicker(paintInterval)
 		defer tick.Stop()
 		for {
 			s.paint(false)
@@ -88,7 +88,7 @@ func (s *screen) note(line string) {
 }
 
 // stepDone drops the step's notes. The next painting shows its result.
-func (s *screen) stepDone(step) {
+func (s *screen) stepDone(stepResult) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.notes = nil
@@ -103,7 +103,7 @@ func (s *screen) close() {
 // paint draws over what was drawn before. The last painting leaves only the steps.
 func (s *screen) paint(last bool) {
 	if !last {
-		s.ask(s.tour.progress.nodes())
+		s.pollNodes(s.tour.progress.nodes())
 	}
 	width, height := s.size()
 	var b strings.Builder
@@ -113,10 +113,10 @@ func (s *screen) paint(last bool) {
 	over, running := s.tour.progress.steps()
 	var lines, live []string
 	for _, step := range over[s.printed:] {
-		lines = append(lines, wrap(step.head(), step.result, width)...)
+		lines = append(lines, wrapText(step.linePrefix(), step.result, width)...)
 	}
 	if !last {
-		live = s.live(running, width, height)
+		live = s.liveLines(running, width, height)
 	}
 	for _, l := range append(lines, live...) {
 		b.WriteString(clearLine + l + "\n")
@@ -127,16 +127,16 @@ func (s *screen) paint(last bool) {
 	_, _ = io.WriteString(s.out, b.String())
 }
 
-// live gives the lines that are painted over. They fit the terminal, since the cursor cannot go
+// liveLines gives the lines that are painted over. They fit the terminal, since the cursor cannot go
 // back to what has scrolled away: the notes give way first, and then the table.
-func (s *screen) live(running step, width, height int) []string {
+func (s *screen) liveLines(running stepResult, width, height int) []string {
 	var top, notes, table []string
 	if running.name != "" {
-		top = wrap(running.head(), s.tour.progress.bar(), width)
+		top = wrapText(running.linePrefix(), s.tour.progress.bar(), width)
 	}
 	s.mu.Lock()
 	for _, note := range s.mu.notes {
-		notes = append(notes, wrap("  ", note, width)...)
+		notes = append(notes, wrapText("  ", note, width)...)
 	}
 	s.mu.Unlock()
 	clip := func(l string) string { return l[:min(len(l), width-1)] } // columns go, from the right
@@ -144,33 +144,33 @@ func (s *screen) live(running step, width, height int) []string {
 		table = []string{"", bold + clip(fmt.Sprintf(heading, "node", "pid", "state", "seen as",
 			"heartbeat", "calls", "calls/s", "repairs", "records")) + plain}
 		for _, n := range nodes {
-			table = append(table, clip(s.line(n)))
+			table = append(table, clip(s.formatRow(n)))
 		}
 	}
 	sc := &s.tour.score
 	bottom := slices.Concat([]string{""},
-		wrap("", fmt.Sprintf("%s writes acknowledged, %s reads compared, %d lost, %d wrong, %d failed",
-			count(int(sc.acked.Load())), count(int(sc.read.Load())), sc.lost.Load(), sc.wrong.Load(), sc.errors.Load()), width),
-		wrap("Console: ", s.tour.front.console(), width))
-	room := max(height-1-len(top)-len(bottom), 0)
-	table = table[:min(len(table), room)]
-	notes = notes[max(len(notes)+len(table)-room, 0):]
+		wrapText("", fmt.Sprintf("%s writes acknowledged, %s reads compared, %d lost, %d wrong, %d failed",
+			formatCount(int(sc.acked.Load())), formatCount(int(sc.read.Load())), sc.lost.Load(), sc.wrong.Load(), sc.errors.Load()), width),
+		wrapText("Console: ", s.tour.front.consoleURL(), width))
+	available := max(height-1-len(top)-len(bottom), 0)
+	table = table[:min(len(table), available)]
+	notes = notes[max(len(notes)+len(table)-available, 0):]
 	lines := slices.Concat(top, notes, table, bottom)
 	return lines[:min(len(lines), height-1)]
 }
 
-// ask gets the status of all nodes that serve.
-func (s *screen) ask(nodes []*node) {
+// pollNodes gets the status of all nodes that serve.
+func (s *screen) pollNodes(nodes []*node) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	var mu sync.Mutex
-	reports := map[string]report{}
-	_ = together(nodes, func(n *node) error {
-		r, err := n.report(ctx)
+	reports := map[string]statusReport{}
+	_ = forEachNodeInParallel(nodes, func(n *node) error {
+		r, err := n.fetchStatus(ctx)
 		if err == nil {
 			mu.Lock()
 			defer mu.Unlock()
-			reports[n.member()] = r
+			reports[n.memberID()] = r
 		}
 		return nil
 	})
@@ -198,10 +198,10 @@ func (s *screen) ask(nodes []*node) {
 	s.painted = now
 }
 
-// line is one node's row of the table.
-func (s *screen) line(n *node) string {
+// formatRow is one node's row of the table.
+func (s *screen) formatRow(n *node) string {
 	state, p := n.state()
-	r := s.rows[n.member()]
+	r := s.rows[n.memberID()]
 	pid := 0
 	if p != nil {
 		pid = p.pid()
@@ -214,8 +214,8 @@ func (s *screen) line(n *node) string {
 	}
 	m := r.report.Metrics
 	records := int(m.Engine.MemtableRecords + m.Engine.Records) // a key may have one in memory and some in tables
-	return fmt.Sprintf(rowFormat, n.config.ID, pid, state, r.seen.State, seconds(r.seen.HeartbeatAge),
-		count(int(r.calls)), count(int(r.perSecond)), count(int(m.WriteBacks)), count(records))
+	return fmt.Sprintf(rowFormat, n.config.ID, pid, state, r.seen.State, formatSeconds(r.seen.HeartbeatAge),
+		formatCount(int(r.calls)), formatCount(int(r.perSecond)), formatCount(int(m.WriteBacks)), formatCount(records))
 }
 
 // bar shows how far the running step is.
@@ -227,5 +227,5 @@ func (p *progress) bar() string {
 		return "…"
 	}
 	full := int(cells * done / total)
-	return fmt.Sprintf("[%s%s] %s of %s", strings.Repeat("=", full), strings.Repeat(" ", cells-full), count(int(done)), count(int(total)))
+	return fmt.Sprintf("[%s%s] %s of %s", strings.Repeat("=", full), strings.Repeat(" ", cells-full), formatCount(int(done)), formatCount(int(total)))
 }

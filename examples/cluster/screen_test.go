@@ -24,10 +24,10 @@ func TestScreen(t *testing.T) {
 		var out bytes.Buffer
 		s := newScreen(&out, tr, func() (int, int) { return width, height })
 		result := strings.Repeat("long ", 30) + "end"
-		tr.progress.begin("store")
-		tr.progress.end(result)
-		tr.progress.begin("read")
-		tr.progress.expect(10)
+		tr.progress.beginStep("store")
+		tr.progress.endStep(result)
+		tr.progress.beginStep("read")
+		tr.progress.setTotal(10)
 		tr.progress.done.Store(5)
 		for range maxNotes {
 			s.note(result)
@@ -40,13 +40,13 @@ func TestScreen(t *testing.T) {
 		require.Less(t, s.lines, height)
 		require.Contains(t, strings.Join(strings.Fields(painted), " "), " s "+result+" read ")
 		require.Contains(t, out.String(), "4711")
-		require.Contains(t, out.String(), tr.front.console())
-		if width >= usualWidth {
+		require.Contains(t, out.String(), tr.front.consoleURL())
+		if width >= defaultWidth {
 			require.Contains(t, out.String(), "[===============               ] 5 of 10")
 		}
 
 		out.Reset()
-		tr.progress.end("all read")
+		tr.progress.endStep("all read")
 		s.open()
 		s.close()
 		require.True(t, strings.HasPrefix(out.String(), hideCursor+"\x1b["), "it moves up first")
@@ -57,7 +57,7 @@ func TestScreen(t *testing.T) {
 }
 
 func TestWrap(t *testing.T) {
-	require.Equal(t, []string{"a: one two", "   three"}, wrap("a: ", "one two three", 11))
-	require.Equal(t, []string{"a: äöüäöüä", "   öü"}, wrap("a: ", "äöüäöüäöü", 11))
-	require.Equal(t, []string{"long head", "one"}, wrap("long head ", "one", 11))
+	require.Equal(t, []string{"a: one two", "   three"}, wrapText("a: ", "one two three", 11))
+	require.Equal(t, []string{"a: äöüäöüä", "   öü"}, wrapText("a: ", "äöüäöüäöü", 11))
+	require.Equal(t, []string{"long head", "one"}, wrapText("long head ", "one", 11))
 }

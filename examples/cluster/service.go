@@ -18,8 +18,8 @@ import (
 const (
 	// maxValueBytes is the most that Options.MaxValueBytes may be.
 	maxValueBytes = 8 << 20
-	// maxClosing bounds how long a child outlives its parent.
-	maxClosing = 5 * time.Second
+	// shutdownTimeout bounds how long a child outlives its parent.
+	shutdownTimeout = 5 * time.Second
 )
 
 // A nodeConfig is what a child needs to know. It comes in the environment.
@@ -39,8 +39,8 @@ type nodeConfig struct {
 	Far             []string
 }
 
-// A greeting is a child's first and only line on its standard output.
-type greeting struct {
+// A startupMessage is a child's first and only line on its standard output.
+type startupMessage struct {
 	HTTP  string // address of the gateway and the console
 	API   string // address of the routes of control.go
 	Error string // why there are none
@@ -70,7 +70,7 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 	parentGone := make(chan struct{})
 	go func() {
 		_, _ = io.Copy(io.Discard, in)
-		time.AfterFunc(maxClosing, func() { os.Exit(exitFailed) })
+		time.AfterFunc(shutdownTimeout, func() { os.Exit(exitFailed) })
 		close(parentGone)
 	}()
 
@@ -84,7 +84,7 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	}
 	console := admin.Options{Keys: &admin.Credentials{}, Metrics: admin.RuntimeMetrics} // no tokens, so loopback only
-	var plug cable
+	var plug virtualCable
 	if c.Play {
 		options.Transport = plug.transport()
 		console.ConsoleModule = panelModule
@@ -93,10 +93,10 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 		options.DataCenter = c.Region
 		options.Read = kvstore.LocalQuorum
 		options.Write = kvstore.LocalQuorum
-		options.Transport = overLink(plug.transport(), c)
+		options.Transport = withRegionLink(plug.transport(), c)
 	}
 	refuse := func(err error) error {
-		_ = json.NewEncoder(out).Encode(greeting{Error: err.Error(), Taken: errors.Is(err, kvstore.ErrListen)})
+		_ = json.NewEncoder(out).Encode(startupMessage{Error: err.Error(), Taken: errors.Is(err, kvstore.ErrListen)})
 		return err
 	}
 
@@ -111,7 +111,7 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 	}
 	defer server.Close()
 	if c.Cloud != "" {
-		go scale(db, c)
+		go runAutoscaler(db, c)
 	}
 	control, err := serveLocally(0, controlRoutes(db, &plug))
 	if err != nil {
@@ -119,7 +119,7 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 	}
 	defer control.close()
 
-	if err := json.NewEncoder(out).Encode(greeting{HTTP: server.Addr(), API: control.addr}); err != nil {
+	if err := json.NewEncoder(out).Encode(startupMessage{HTTP: server.Addr(), API: control.addr}); err != nil {
 		return err
 	}
 	<-parentGone

@@ -15,4 +15,4 @@ func (p *process) thaw() error   { return errors.ErrUnsupported }
 
 func childAttributes() *syscall.SysProcAttr { return nil }
 
-func terminalSize(*os.File) (width, height int) { return usualWidth, usualHeight }
+func terminalSize(*os.File) (width, height int) { return defaultWidth, defaultHeight }

@@ -22,7 +22,7 @@ func terminalSize(f *os.File) (width, height int) {
 	var size struct{ lines, columns, _, _ uint16 }
 	_, _, errno := syscall.Syscall(syscall.SYS_IOCTL, f.Fd(), syscall.TIOCGWINSZ, uintptr(unsafe.Pointer(&size)))
 	if errno != 0 || size.columns == 0 || size.lines == 0 {
-		return usualWidth, usualHeight
+		return defaultWidth, defaultHeight
 	}
 	return int(size.columns), int(size.lines)
 }

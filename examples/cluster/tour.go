@@ -20,39 +20,39 @@ const (
 	maxErrors = 200
 	// maxPasses bounds the reads at All after which no replica may be stale.
 	maxPasses = 5
-	// maxReady bounds how long a node may take until it serves and is known to.
-	maxReady = time.Minute
-	// probes is how many keys tell whether all owners can be reached, probeEvery
+	// readyTimeout bounds how long a node may take until it serves and is known to.
+	readyTimeout = time.Minute
+	// probeKeys is how many keys tell whether all owners can be reached, retryInterval
 	// the pause between attempts.
-	probes     = 16
-	probeEvery = 20 * time.Millisecond
-	// firstStoring and maxWarmUp bound the storing and the load before the kill, which a
+	probeKeys     = 16
+	retryInterval = 20 * time.Millisecond
+	// initialStoreTime and maxWarmUp bound the storing and the load before the kill, which a
 	// newcomer should not have to wait for. The other files are stored afterwards.
-	firstStoring, maxWarmUp = 2 * time.Second, 2 * time.Second
-	// killNoticed is how long the client may take to see the connection to a killed node end.
-	killNoticed = 2 * time.Second
+	initialStoreTime, maxWarmUp = 2 * time.Second, 2 * time.Second
+	// killDetectionTime is how long the client may take to see the connection to a killed node end.
+	killDetectionTime = 2 * time.Second
 )
 
 // A tour is one run of the demo: a script of steps, and the account of it.
 type tour struct {
 	settings
-	dir       string
-	files     *collection
-	stored    []entry // the first of files.entries
-	nodes     []*node
-	client    *client.Client
-	kv        kvstore.KV       // the client, or in tests a store that misbehaves
-	regional  []*client.Client // with -regions
-	killed    atomic.Pointer[time.Time]
-	front     *front
-	game      *game  // with -play
-	load      *load  // while it runs
-	cloud     *cloud // with -autoscale
-	show      display
-	noted     time.Time // by noteAtTimes
-	progress  progress
-	score     score
-	latencies *latencies
+	dir        string
+	files      *dataset
+	stored     []ledgerEntry // the first of files.entries
+	nodes      []*node
+	client     *client.Client
+	kv         kvstore.KV       // the client, or in tests a store that misbehaves
+	regional   []*client.Client // with -regions
+	killed     atomic.Pointer[time.Time]
+	front      *frontProxy
+	game       *game          // with -play
+	load       *loadGenerator // while it runs
+	cloud      *fakeCloud     // with -autoscale
+	show       display
+	lastNoteAt time.Time // by noteRateLimited
+	progress   progress
+	score      score
+	latencies  *latencies
 }
 
 func newTour(s settings) *tour {
@@ -65,10 +65,10 @@ func newTour(s settings) *tour {
 
 // prepare finds the data, and makes the directory of the nodes.
 func (t *tour) prepare() (err error) {
-	if t.resizes() {
+	if t.changesMembers() {
 		t.files = smallKeys(t.keys)
 	} else {
-		t.files, err = collect(t.source, int64(t.maxFile), t.settings.files)
+		t.files, err = collectFiles(t.source, int64(t.maxFile), t.settings.files)
 	}
 	if err != nil {
 		return err
@@ -86,35 +86,35 @@ func (t *tour) prepare() (err error) {
 	return nil
 }
 
-// An action is a step of a script.
-type action struct {
+// An scriptStep is a step of a script.
+type scriptStep struct {
 	name string
 	do   func(context.Context) (result string, err error)
 }
 
-func (t *tour) script() []action {
+func (t *tour) script() []scriptStep {
 	switch {
 	case t.grow:
 		return t.growScript()
 	case t.autoscale:
 		return t.autoscaleScript()
 	case t.play:
-		return []action{{"start", t.start}, {"store", t.storeKeys}, {"play", t.game.run}, {"verify", t.game.verify}}
+		return []scriptStep{{"start", t.start}, {"store", t.storeKeys}, {"play", t.game.run}, {"verify", t.game.verify}}
 	}
-	script := []action{
+	script := []scriptStep{
 		{"start", t.start},
-		{"store", t.store},
+		{"store", t.storeFiles},
 		{"read one", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.One) }},
 		{"read quorum", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.Quorum) }},
 		{"read all", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.All) }},
 		{"kill", t.kill},
 		{"restart", t.restart},
-		{"converge", t.converge},
+		{"converge", t.readUntilConverged},
 		{"restarted", t.readRestarted},
 	}
 	if t.settings.files == 0 {
-		script = append(script, action{"store more", t.storeRest},
-			action{"verify", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.Quorum) }})
+		script = append(script, scriptStep{"store more", t.storeRest},
+			scriptStep{"verify", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.Quorum) }})
 	}
 	return script
 }
@@ -128,12 +128,12 @@ func (t *tour) run(ctx context.Context, show display) (err error) {
 		show.close()
 	}()
 	for _, s := range t.script() {
-		t.progress.begin(s.name)
+		t.progress.beginStep(s.name)
 		result, err := s.do(ctx)
 		if err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
-		show.stepDone(t.progress.end(result))
+		show.stepDone(t.progress.endStep(result))
 		if n := t.score.errors.Load(); n >= maxErrors {
 			return fmt.Errorf("%s: gave up after %d failed requests", s.name, n)
 		}
@@ -166,7 +166,7 @@ func (t *tour) close() error {
 // start brings the cluster up.
 func (t *tour) start(ctx context.Context) (_ string, err error) {
 	common := nodeConfig{MaxValueBytes: t.maxFile + tagBytes, Play: t.play}
-	if t.resizes() {
+	if t.changesMembers() {
 		common.MaxValueBytes = smallValueBytes
 	}
 	if t.autoscale {
@@ -194,15 +194,15 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 			t.nodes = append(t.nodes, newNode(t.dir, len(t.nodes), common))
 		}
 	}
-	t.progress.started(t.nodes)
-	ctx, cancel := context.WithTimeout(ctx, maxReady)
+	t.progress.setNodes(t.nodes)
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	if err := together(nodes, func(n *node) error { return n.ready(ctx) }); err != nil {
+	if err := forEachNodeInParallel(nodes, func(n *node) error { return n.awaitReady(ctx) }); err != nil {
 		return "", err
 	}
 	var options client.Options
 	if t.play {
-		options.Timeout = maxPlayCall
+		options.Timeout = playCallTimeout
 	}
 	err = retry(ctx, func() (err error) {
 		t.client, err = client.Dial(ctx, nodes[0].config.Seeds, &options)
@@ -215,7 +215,7 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 		return "", err
 	}
 	t.kv = t.client
-	r, err := nodes[0].report(ctx)
+	r, err := nodes[0].fetchStatus(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -227,16 +227,16 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 	return result, nil
 }
 
-// store puts files at Quorum: those that -files asks for, or else as many as it can in firstStoring.
-func (t *tour) store(ctx context.Context) (string, error) {
+// storeFiles puts files at Quorum: those that -files asks for, or else as many as it can in initialStoreTime.
+func (t *tour) storeFiles(ctx context.Context) (string, error) {
 	more := ctx
 	if t.settings.files == 0 {
 		var cancel context.CancelFunc
-		more, cancel = context.WithTimeout(ctx, firstStoring)
+		more, cancel = context.WithTimeout(ctx, initialStoreTime)
 		defer cancel()
 	}
 	result := t.storeWhile(ctx, more)
-	return fmt.Sprintf("%s (%d callers; from %s, %d files over %s skipped)", result, t.callers, t.source, t.files.skipped, size(int64(t.maxFile))), ctx.Err()
+	return fmt.Sprintf("%s (%d callers; from %s, %d files over %s skipped)", result, t.callers, t.source, t.files.skipped, formatSize(int64(t.maxFile))), ctx.Err()
 }
 
 // storeRest puts the files that store had no time for.
@@ -249,19 +249,19 @@ func (t *tour) storeRest(ctx context.Context) (string, error) {
 func (t *tour) storeWhile(ctx, more context.Context) string {
 	began := time.Now()
 	rest := t.files.entries[len(t.stored):]
-	n := t.each(more, rest, func(e *entry) { t.put(ctx, e) })
+	n := t.forEachEntry(more, rest, func(e *ledgerEntry) { t.put(ctx, e) })
 	t.stored = t.files.entries[:len(t.stored)+n]
-	return fmt.Sprintf("%s files, %s, put at quorum: %s/s", count(n), size(bytesOf(rest[:n])), count(int(float64(n)/time.Since(began).Seconds())))
+	return fmt.Sprintf("%s files, %s, put at quorum: %s/s", formatCount(n), formatSize(totalBytes(rest[:n])), formatCount(int(float64(n)/time.Since(began).Seconds())))
 }
 
 // readBack reads every file that is stored.
 func (t *tour) readBack(ctx context.Context, level kvstore.Consistency) (string, error) {
 	began := time.Now()
 	before := t.score.read.Load()
-	t.each(ctx, t.stored, func(e *entry) { t.get(ctx, t.kv, e, level, level != kvstore.One) })
+	t.forEachEntry(ctx, t.stored, func(e *ledgerEntry) { t.get(ctx, t.kv, e, level, level != kvstore.One) })
 	read := t.score.read.Load() - before
 	rate := float64(read) / time.Since(began).Seconds()
-	result := fmt.Sprintf("%s checksums compared: %s/s", count(int(read)), count(int(rate)))
+	result := fmt.Sprintf("%s checksums compared: %s/s", formatCount(int(read)), formatCount(int(rate)))
 	if level == kvstore.One {
 		result += fmt.Sprintf("; %d stale, as may be at one", t.score.staleAtOne.Load())
 	}
@@ -272,7 +272,7 @@ func (t *tour) readBack(ctx context.Context, level kvstore.Consistency) (string,
 func (t *tour) kill(ctx context.Context) (string, error) {
 	t.load = t.startLoad(ctx, 0)
 	warmUp := min(t.outage/4, maxWarmUp)
-	if err := wait(ctx, warmUp); err != nil {
+	if err := sleep(ctx, warmUp); err != nil {
 		return "", err
 	}
 	n := t.nodes[victim]
@@ -284,12 +284,12 @@ func (t *tour) kill(ctx context.Context) (string, error) {
 	acked := t.score.acked.Load()
 	read := t.score.read.Load()
 	errs := t.score.errors.Load()
-	if err := wait(ctx, t.outage-warmUp); err != nil {
+	if err := sleep(ctx, t.outage-warmUp); err != nil {
 		return "", err
 	}
 	return fmt.Sprintf("%s killed: %d errors in %s puts, %s gets (at quorum, in %v without it; pid %d got SIGKILL under load, %d requests to it failed over)",
-		n.config.ID, t.score.errors.Load()-errs, count(int(t.score.acked.Load()-acked)), count(int(t.score.read.Load()-read)),
-		time.Since(killed).Round(100*time.Millisecond), p.pid(), t.score.repeated.Load()), nil
+		n.config.ID, t.score.errors.Load()-errs, formatCount(int(t.score.acked.Load()-acked)), formatCount(int(t.score.read.Load()-read)),
+		time.Since(killed).Round(100*time.Millisecond), p.pid(), t.score.retries.Load()), nil
 }
 
 // restart starts the node again in its directory, still under load.
@@ -300,13 +300,13 @@ func (t *tour) restart(ctx context.Context) (string, error) {
 		return "", err
 	}
 	opened := time.Since(began)
-	readyCtx, cancel := context.WithTimeout(ctx, maxReady)
+	readyCtx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	if err := n.ready(readyCtx); err != nil {
+	if err := n.awaitReady(readyCtx); err != nil {
 		return "", err
 	}
 	ready := time.Since(began)
-	if err := t.reunited(readyCtx); err != nil {
+	if err := t.awaitFullConnectivity(readyCtx); err != nil {
 		return "", err
 	}
 	known := time.Since(began)
@@ -317,16 +317,16 @@ func (t *tour) restart(ctx context.Context) (string, error) {
 		n.config.ID, p.pid(), ready.Round(time.Millisecond), known.Round(time.Millisecond), opened.Round(time.Millisecond)), ctx.Err()
 }
 
-// reunited waits until every node reaches every other again: a node knows at once
+// awaitFullConnectivity waits until every node reaches every other again: a node knows at once
 // when it is ready, the others hear of it by gossip and connect to it.
-func (t *tour) reunited(ctx context.Context) error {
-	return together(t.nodes, func(n *node) error {
+func (t *tour) awaitFullConnectivity(ctx context.Context) error {
+	return forEachNodeInParallel(t.nodes, func(n *node) error {
 		via, err := n.dial(ctx)
 		if err != nil {
 			return err
 		}
 		defer via.Close()
-		for i := range min(probes, len(t.stored)) {
+		for i := range min(probeKeys, len(t.stored)) {
 			err := retry(ctx, func() error {
 				_, err := via.Get(ctx, t.files.entries[i].key, kvstore.All)
 				return err
@@ -339,33 +339,33 @@ func (t *tour) reunited(ctx context.Context) error {
 	})
 }
 
-// converge reads everything at All until no read finds an owner that has less
+// readUntilConverged reads everything at All until no read finds an owner that has less
 // than the others: each such read repairs it.
-func (t *tour) converge(ctx context.Context) (string, error) {
+func (t *tour) readUntilConverged(ctx context.Context) (string, error) {
 	repaired := uint64(0)
 	for range maxPasses {
-		before, err := t.repairs(ctx)
+		before, err := t.countReadRepairs(ctx)
 		if err != nil {
 			return "", err
 		}
-		t.each(ctx, t.stored, func(e *entry) { t.get(ctx, t.kv, e, kvstore.All, true) })
-		after, err := t.repairs(ctx)
+		t.forEachEntry(ctx, t.stored, func(e *ledgerEntry) { t.get(ctx, t.kv, e, kvstore.All, true) })
+		after, err := t.countReadRepairs(ctx)
 		if err != nil {
 			return "", err
 		}
 		if after == before {
-			return fmt.Sprintf("%s keys missed by %s repaired by reading them, 0 stale keys left", count(int(repaired)), t.nodes[victim].config.ID), nil
+			return fmt.Sprintf("%s keys missed by %s repaired by reading them, 0 stale keys left", formatCount(int(repaired)), t.nodes[victim].config.ID), nil
 		}
 		repaired += after - before
 	}
-	return "", fmt.Errorf("the replicas still differ after %d passes, in which %s keys were repaired", maxPasses, count(int(repaired)))
+	return "", fmt.Errorf("the replicas still differ after %d passes, in which %s keys were repaired", maxPasses, formatCount(int(repaired)))
 }
 
-// repairs counts the reads so far that repaired an owner.
-func (t *tour) repairs(ctx context.Context) (uint64, error) {
+// countReadRepairs counts the reads so far that repaired an owner.
+func (t *tour) countReadRepairs(ctx context.Context) (uint64, error) {
 	var sum uint64
 	for _, n := range t.nodes {
-		r, err := n.report(ctx)
+		r, err := n.fetchStatus(ctx)
 		if err != nil {
 			return 0, err
 		}
@@ -384,22 +384,22 @@ func (t *tour) readRestarted(ctx context.Context) (string, error) {
 	}
 	defer alone.Close()
 	before := t.score.read.Load()
-	t.each(ctx, t.stored, func(e *entry) { t.get(ctx, alone, e, kvstore.One, true) })
-	return fmt.Sprintf("%s keys read at one through %s alone", count(int(t.score.read.Load()-before)), n.config.ID), ctx.Err()
+	t.forEachEntry(ctx, t.stored, func(e *ledgerEntry) { t.get(ctx, alone, e, kvstore.One, true) })
+	return fmt.Sprintf("%s keys read at one through %s alone", formatCount(int(t.score.read.Load()-before)), n.config.ID), ctx.Err()
 }
 
 // retry calls do until it succeeds, fails for good, or ctx is over.
 func retry(ctx context.Context, do func() error) error {
 	for {
 		err := do()
-		if err == nil || !kvstore.Retryable(err) || wait(ctx, probeEvery) != nil {
+		if err == nil || !kvstore.Retryable(err) || sleep(ctx, retryInterval) != nil {
 			return err
 		}
 	}
 }
 
-// wait lets d pass.
-func wait(ctx context.Context, d time.Duration) error {
+// sleep lets d pass.
+func sleep(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()
 	}

@@ -34,7 +34,7 @@ func handler(db *kvstore.DB) http.Handler {
 			return
 		}
 		do := map[string]func(*kvstore.DB, http.ResponseWriter, *http.Request, string, kvstore.Consistency) error{
-			http.MethodGet: get, http.MethodHead: get, http.MethodPut: put, http.MethodDelete: remove,
+			http.MethodGet: handleGet, http.MethodHead: handleGet, http.MethodPut: handlePut, http.MethodDelete: handleDelete,
 		}[r.Method]
 		if do == nil {
 			w.Header().Set("Allow", "GET, HEAD, PUT, DELETE")
@@ -55,12 +55,12 @@ func handler(db *kvstore.DB) http.Handler {
 			err = do(db, w, r.WithContext(context.WithoutCancel(r.Context())), key, level)
 		}
 		if err != nil {
-			fail(w, err)
+			writeError(w, err)
 		}
 	})
 }
 
-func get(db *kvstore.DB, w http.ResponseWriter, r *http.Request, key string, level kvstore.Consistency) error {
+func handleGet(db *kvstore.DB, w http.ResponseWriter, r *http.Request, key string, level kvstore.Consistency) error {
 	item, err := db.Get(r.Context(), key, level)
 	if err != nil {
 		return err
@@ -73,7 +73,7 @@ func get(db *kvstore.DB, w http.ResponseWriter, r *http.Request, key string, lev
 	return nil
 }
 
-func put(db *kvstore.DB, w http.ResponseWriter, r *http.Request, key string, level kvstore.Consistency) error {
+func handlePut(db *kvstore.DB, w http.ResponseWriter, r *http.Request, key string, level kvstore.Consistency) error {
 	value, err := io.ReadAll(io.LimitReader(r.Body, maxBody))
 	if err != nil {
 		return fmt.Errorf("%w: body: %w", kvstore.ErrInvalid, err)
@@ -87,7 +87,7 @@ func put(db *kvstore.DB, w http.ResponseWriter, r *http.Request, key string, lev
 	return nil
 }
 
-func remove(db *kvstore.DB, w http.ResponseWriter, r *http.Request, key string, level kvstore.Consistency) error {
+func handleDelete(db *kvstore.DB, w http.ResponseWriter, r *http.Request, key string, level kvstore.Consistency) error {
 	if err := db.Delete(r.Context(), key, level); err != nil {
 		return err
 	}
@@ -135,10 +135,10 @@ var statuses = []struct {
 	{kvstore.ErrClosed, http.StatusServiceUnavailable},
 }
 
-// fail answers with the error. A client sees from the status what to do, and
+// writeError answers with the error. A client sees from the status what to do, and
 // from Outcome whether a failed write may still be seen: HTTP's PUT and DELETE
 // are idempotent, so that it may send them again in any case.
-func fail(w http.ResponseWriter, err error) {
+func writeError(w http.ResponseWriter, err error) {
 	status := http.StatusInternalServerError
 	for _, s := range statuses {
 		if errors.Is(err, s.err) {

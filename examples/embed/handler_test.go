@@ -124,7 +124,7 @@ func TestFail(t *testing.T) {
 		{errors.New("another"), http.StatusInternalServerError, "", kvstore.Unknown},
 	} {
 		w := httptest.NewRecorder()
-		fail(w, fmt.Errorf("wrapped: %w", c.err))
+		writeError(w, fmt.Errorf("wrapped: %w", c.err))
 		require.Equal(t, c.status, w.Code, c.err)
 		require.Equal(t, c.retryAfter, w.Header().Get("Retry-After"), c.err)
 		require.Equal(t, c.outcome.String(), w.Header().Get("Outcome"), c.err)

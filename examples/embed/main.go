@@ -63,8 +63,8 @@ func run(ctx context.Context, dir string, o *kvstore.Options, api net.Listener) 
 	return errors.Join(serve(ctx, db, api), db.Close())
 }
 
-// patience is how long a slow client may take, and may hold up the end.
-const patience = 10 * time.Second
+// clientTimeout is how long a slow client may take, and may hold up the end.
+const clientTimeout = 10 * time.Second
 
 // serve answers from the start: until the node is ready, calls get ErrNotReady, which
 // tells clients to come back, instead of nothing. It ends with ctx, or when the cluster
@@ -79,10 +79,10 @@ func serve(ctx context.Context, db *kvstore.DB, api net.Listener) error {
 			slog.Info("ready")
 		}
 	}()
-	server := &http.Server{Handler: handler(db), ReadHeaderTimeout: patience, ReadTimeout: 3 * patience}
+	server := &http.Server{Handler: handler(db), ReadHeaderTimeout: clientTimeout, ReadTimeout: 3 * clientTimeout}
 	down := make(chan error, 1)
 	context.AfterFunc(ctx, func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), clientTimeout)
 		defer cancel()
 		down <- errors.Join(server.Shutdown(ctx), server.Close())
 	})

@@ -14,33 +14,33 @@ func (s *shop) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST /login/{user}", func(w http.ResponseWriter, r *http.Request) {
 		token, err := s.logIn(r.Context(), r.PathValue("user"))
-		answer(w, token, err)
+		writeResult(w, token, err)
 	})
-	mux.HandleFunc("POST /logout", s.forUser(func(r *http.Request, user string) (any, error) {
+	mux.HandleFunc("POST /logout", s.requireLogin(func(r *http.Request, user string) (any, error) {
 		return "ok", s.logOutEverywhere(r.Context(), user)
 	}))
-	mux.HandleFunc("GET /cart", s.forUser(func(r *http.Request, user string) (any, error) {
+	mux.HandleFunc("GET /cart", s.requireLogin(func(r *http.Request, user string) (any, error) {
 		return s.cart(r.Context(), user)
 	}))
-	mux.HandleFunc("POST /cart/{product}", s.forUser(func(r *http.Request, user string) (any, error) {
+	mux.HandleFunc("POST /cart/{product}", s.requireLogin(func(r *http.Request, user string) (any, error) {
 		return "ok", s.addToCart(r.Context(), user, r.PathValue("product"), kvstore.RequestID(r.Header.Get("Idempotency-Key")))
 	}))
-	mux.HandleFunc("DELETE /cart/{product}", s.forUser(func(r *http.Request, user string) (any, error) {
+	mux.HandleFunc("DELETE /cart/{product}", s.requireLogin(func(r *http.Request, user string) (any, error) {
 		return "ok", s.removeFromCart(r.Context(), user, r.PathValue("product"))
 	}))
-	mux.HandleFunc("PUT /names/{name}", s.forUser(func(r *http.Request, user string) (any, error) {
+	mux.HandleFunc("PUT /names/{name}", s.requireLogin(func(r *http.Request, user string) (any, error) {
 		return "ok", s.claimName(r.Context(), user, r.PathValue("name"))
 	}))
 	for method, on := range map[string]bool{"PUT": true, "DELETE": false} {
 		mux.HandleFunc(method+" /flags/{name}", func(w http.ResponseWriter, r *http.Request) {
-			answer(w, "ok", s.setFlag(r.Context(), r.PathValue("name"), on))
+			writeResult(w, "ok", s.setFlag(r.Context(), r.PathValue("name"), on))
 		})
 	}
 	return mux
 }
 
-// forUser serves those who give their name and a token as basic authentication.
-func (s *shop) forUser(serve func(r *http.Request, user string) (any, error)) http.HandlerFunc {
+// requireLogin serves those who give their name and a token as basic authentication.
+func (s *shop) requireLogin(serve func(r *http.Request, user string) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if s.enabled("closed") {
 			http.Error(w, "the shop is closed", http.StatusServiceUnavailable)
@@ -56,17 +56,17 @@ func (s *shop) forUser(serve func(r *http.Request, user string) (any, error)) ht
 		case errors.Is(err, kvstore.ErrNotFound):
 			http.Error(w, "log in first", http.StatusUnauthorized)
 		case err != nil:
-			answer(w, nil, err)
+			writeResult(w, nil, err)
 		case !allowed:
 			http.Error(w, "too many requests; wait a minute", http.StatusTooManyRequests)
 		default:
 			result, err := serve(r, user)
-			answer(w, result, err)
+			writeResult(w, result, err)
 		}
 	}
 }
 
-func answer(w http.ResponseWriter, result any, err error) {
+func writeResult(w http.ResponseWriter, result any, err error) {
 	switch {
 	case err == nil:
 		w.Header().Set("Content-Type", "application/json")

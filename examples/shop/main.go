@@ -90,8 +90,8 @@ func run(ctx context.Context, dir string, o *kvstore.Options, api net.Listener, 
 	return errors.Join(err, db.Shutdown(grace))
 }
 
-// patience is how long a slow client may take, and may hold up the end.
-const patience = 5 * time.Second
+// clientTimeout is how long a slow client may take, and may hold up the end.
+const clientTimeout = 5 * time.Second
 
 // serve returns when the last request and the nightly job have ended. The probes answer from the start, so
 // that the platform does not restart an instance which waits for the others, and the status says what it waits for.
@@ -107,7 +107,7 @@ func serve(ctx context.Context, db *kvstore.DB, adminToken string, api net.Liste
 	for _, path := range []string{"/livez", "/readyz", "/status", "/metrics", "/console/"} {
 		mux.Handle(path, state)
 	}
-	server := &http.Server{Handler: mux, ReadTimeout: patience}
+	server := &http.Server{Handler: mux, ReadTimeout: clientTimeout}
 	defer server.Close()
 	background.Go(func() { fail(server.Serve(api)) })
 
@@ -121,7 +121,7 @@ func serve(ctx context.Context, db *kvstore.DB, adminToken string, api net.Liste
 	defer s.flags.Close()
 	mux.Handle("/", s.handler())
 	open.Store(true)
-	background.Go(func() { s.everyNight(running) })
+	background.Go(func() { s.runNightlyJobLoop(running) })
 	slog.Info("serving", "http", api.Addr())
 
 	<-running.Done()
@@ -130,14 +130,14 @@ func serve(ctx context.Context, db *kvstore.DB, adminToken string, api net.Liste
 	}
 	open.Store(false)
 	time.Sleep(drain)
-	ending, stop := context.WithTimeout(context.Background(), patience)
+	ending, stop := context.WithTimeout(context.Background(), clientTimeout)
 	defer stop()
 	return server.Shutdown(ending)
 }
 
-// everyNight looks once a minute whether the job of the day is done. So it is done soon after
+// runNightlyJobLoop looks once a minute whether the job of the day is done. So it is done soon after
 // midnight in UTC, and made up for if it has failed or nobody was running.
-func (s *shop) everyNight(ctx context.Context) {
+func (s *shop) runNightlyJobLoop(ctx context.Context) {
 	for done := ""; ctx.Err() == nil; {
 		if day := time.Now().UTC().Format(time.DateOnly); day != done {
 			err := s.nightly(ctx, day, func(context.Context) error {
