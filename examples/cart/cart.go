@@ -1,8 +1,8 @@
-// Package cart is a shopping cart whose items survive a network that is cut in two:
-// both sides go on, and what they added comes together when the network heals.
+// Package cart implements a shopping cart that survives a network partition. Both sides keep accepting changes,
+// which are merged when the network heals.
 //
-// A cart is its lines, sorted. Two carts merge to the union of their lines; a line
-// that is taken out is marked, or the other side would bring it back.
+// A cart is a sorted list of lines, and two carts merge to the union of their lines. A removed line is marked
+// instead of deleted, because the other side would otherwise bring it back.
 package cart
 
 import (
@@ -15,11 +15,11 @@ import (
 	"example.com/kvstore"
 )
 
-// Options are those of a node that keeps carts: one owner's word is enough, so that
-// both sides of a cut go on, and what they wrote is merged.
+// Options configures a node that stores carts. Reads and writes need only one replica, so both sides of a network
+// partition stay available. Conflicting writes are merged.
 var Options = kvstore.Options{Read: kvstore.One, Write: kvstore.One, Conflicts: kvstore.MergeFunc(Merge)}
 
-// Merge is the union of two carts.
+// Merge returns the union of two carts.
 func Merge(a, b []byte) []byte {
 	lines := append(bytes.Split(a, []byte("\n")), bytes.Split(b, []byte("\n"))...)
 	slices.SortFunc(lines, bytes.Compare)
@@ -32,12 +32,12 @@ func Add(ctx context.Context, db *kvstore.DB, cart, line string) error {
 	return err
 }
 
-// Remove takes a line out of a cart, for good.
+// Remove removes a line from a cart permanently.
 func Remove(ctx context.Context, db *kvstore.DB, cart, line string) error {
 	return Add(ctx, db, cart, "-"+line)
 }
 
-// Lines gives what is in a cart, as far as the owners that level asks know.
+// Lines returns the contents of a cart, read at the given consistency level.
 func Lines(ctx context.Context, db *kvstore.DB, cart string, level kvstore.Consistency) ([]string, error) {
 	it, err := db.Get(ctx, cart, level)
 	if errors.Is(err, kvstore.ErrNotFound) {

@@ -9,14 +9,15 @@ import (
 	"example.com/kvstore"
 )
 
-// Requests a second for each node that there should be. A request makes about three calls, so
-// these are well outside the band.
+// quietRate and busyRate are the requests per second for each desired node. A request makes about three calls, so
+// both rates are well outside targetCallRate.
 const quietRate, busyRate = 4, 60
 
-// scalingTimeout bounds how long the cluster may take to follow the load.
+// scalingTimeout limits how long the cluster may take to adapt to the load.
 const scalingTimeout = 5 * time.Minute
 
-// autoscaleScript only sets the load. The nodes do the rest: see service_autoscale.go.
+// autoscaleScript returns the steps of the -autoscale demo. They only set the load, and the nodes scale themselves.
+// See service_autoscale.go.
 func (t *tour) autoscaleScript() []scriptStep {
 	few := t.settings.nodes
 	many := t.settings.nodes + extraNodes
@@ -29,7 +30,7 @@ func (t *tour) autoscaleScript() []scriptStep {
 	}
 }
 
-// runLoadUntilScaled sends so many requests a second until the cluster has so many nodes.
+// runLoadUntilScaled sends rate requests per second until the cluster has the given number of nodes.
 func (t *tour) runLoadUntilScaled(ctx context.Context, rate, nodes int) (string, error) {
 	t.load = t.startLoad(ctx, rate)
 	defer t.load.stop()

@@ -13,10 +13,10 @@ import (
 // Small keys are stored and verified in batches of batchKeys, batchCallers at a time.
 const batchKeys, batchCallers = 1000, 4
 
-// smallValueBytes bounds their values.
+// smallValueBytes limits the value size in the demos that use generated keys.
 const smallValueBytes = 1 << 10
 
-// smallKeys makes a collection without files.
+// smallKeys returns a dataset of n generated keys with short values.
 func smallKeys(n int) *dataset {
 	c := &dataset{entries: make([]ledgerEntry, n)}
 	for i := range c.entries {
@@ -31,7 +31,8 @@ func (t *tour) storeKeys(ctx context.Context) (string, error) {
 	err := t.forEachBatch(ctx, func(entries []ledgerEntry) error {
 		var b kvstore.Batch
 		for i := range entries {
-			value, _ := entries[i].nextVersion() // there is no file to read
+			// A generated key has no file to read, so this cannot fail.
+			value, _ := entries[i].nextVersion()
 			b.Put(entries[i].key, value)
 		}
 		if err := t.callWithRetries(ctx, func() error { return t.kv.Apply(ctx, &b, t.globalConsistency()) }); err != nil {
@@ -74,7 +75,7 @@ func (t *tour) verifyKeys(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%s keys compared with their last acknowledged version", formatCount(int(t.score.read.Load()-before))), err
 }
 
-// forEachBatch calls do for all entries, a batch at a time, until it fails.
+// forEachBatch calls do concurrently for batches of all entries. It stops at the first error.
 func (t *tour) forEachBatch(ctx context.Context, do func([]ledgerEntry) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

@@ -21,33 +21,36 @@ const (
 //go:embed play
 var panelFiles embed.FS
 
-// A panelState is what the panel shows.
+// A panelState is the data that the button panel displays. It is sent as JSON.
 type panelState struct {
 	Acknowledged, Compared, Lost, Wrong, Failed, Refused int64
-	// Rate is the requests a second that were asked for; 0 while the play is not on.
-	Rate   int64
-	News   string
-	Nodes  []panelNode
-	NoMore refusalReason // why no node can be added
-	Link   string        // with -regions: "up" or "cut"
+	// Rate is the requested load in requests per second, or 0 while the demo is starting or ending.
+	Rate  int64
+	News  string
+	Nodes []panelNode
+	// NoMore is the reason why no node can be added, or "".
+	NoMore refusalReason
+	// Link is the state of the link between the regions, "up" or "cut". It is empty without -regions.
+	Link string
 }
 
 type panelNode struct {
 	ID, State, Region string
 	Filling           bool
-	// Moves has all moves by their names, each with why it cannot be made or with "".
+	// Moves maps the name of each action to the reason why it is unavailable, or to "" if it is available.
 	Moves map[string]refusalReason
 }
 
-// routes are the panel's. The parent serves them, so they work whichever nodes are down:
+// routes returns the handler for the button panel. The parent process serves it, so it works even if all nodes are
+// down:
 //
-//	GET /play/board               a board
+//	GET /play/board               returns a panelState
 //	POST /play/nodes              adds a node
-//	POST /play/nodes/ID/MOVE      makes one of the moves
-//	POST /play/load?rate=N        sets the requests a second
-//	POST /play/link/cut, /mend    with -regions
+//	POST /play/nodes/ID/MOVE      performs one of nodeActions
+//	POST /play/load?rate=N        sets the requests per second
+//	POST /play/link/cut, /mend    cuts or restores the link, with -regions
 //
-// A POST answers with the board, or with 409 and why it is not possible now.
+// A POST returns the panelState, or status 409 and the reason why the action is not possible now.
 func (g *game) routes() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /play/{file}", http.FileServerFS(panelFiles))
@@ -61,7 +64,7 @@ func (g *game) routes() http.Handler {
 	}
 	var sameOrigin http.CrossOriginProtection
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// The check lets all that only reads pass, but other origins have no business here at all.
+		// Check allows every GET, so treat each request as a POST to reject cross-origin reads too.
 		if err := sameOrigin.Check(&http.Request{Method: http.MethodPost, URL: r.URL, Host: r.Host, Header: r.Header}); err != nil {
 			http.Error(w, err.Error(), http.StatusForbidden)
 			return
@@ -109,7 +112,7 @@ func (g *game) serveLoad(w http.ResponseWriter, r *http.Request) {
 	}))
 }
 
-// writePanelState sends the board, or the error.
+// writePanelState responds with err if it is not nil, and otherwise with the panel's state.
 func (g *game) writePanelState(w http.ResponseWriter, err error) {
 	switch {
 	case errors.As(err, new(refusalReason)):

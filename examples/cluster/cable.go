@@ -11,11 +11,11 @@ import (
 
 var errCablePulled = errors.New("the demo has cut this node off")
 
-// A virtualCable joins a node to the other nodes and to clients. While it is pulled the node runs on,
-// and all that it sends or is sent vanishes without an error, as in a network that is divided.
+// A virtualCable simulates a node's network cable. While it is pulled, the node keeps running, but all its traffic
+// is silently dropped, as in a network partition.
 type virtualCable struct{ pulled atomic.Bool }
 
-// transport is TCP over the cable.
+// transport returns a TCP transport whose connections go through the cable.
 func (c *virtualCable) transport() transport.Stream {
 	return transport.Stream{
 		Listen: func(addr string) (net.Listener, error) {
@@ -34,7 +34,7 @@ func (c *virtualCable) transport() transport.Stream {
 	}
 }
 
-// wrapConn leads a new connection through the cable.
+// wrapConn wraps a new connection so that it drops traffic while the cable is pulled.
 func (c *virtualCable) wrapConn(conn net.Conn, err error) (net.Conn, error) {
 	if err != nil {
 		return nil, err
@@ -49,7 +49,8 @@ type cableListener struct {
 
 func (l cableListener) Accept() (net.Conn, error) { return l.cable.wrapConn(l.Listener.Accept()) }
 
-// A cableConn that has lost bytes fails once the cable is back, so nobody reads a stream with a gap.
+// A cableConn is a connection through a virtualCable. If it has dropped bytes, it fails once the cable is plugged
+// in again, so that nobody reads a stream with a gap.
 type cableConn struct {
 	net.Conn
 	cable        *virtualCable

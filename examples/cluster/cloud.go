@@ -11,14 +11,16 @@ import (
 	"example.com/kvstore/autoscale"
 )
 
-// A fakeCloud starts and stops processes when the nodes ask it to. It decides nothing.
+// A fakeCloud stands in for a cloud provider. It starts and stops processes when the autoscaler orders it to.
 type fakeCloud struct {
 	tour   *tour
 	server *localServer
 	mu     struct {
-		sync.Mutex                 // held while an order is carried out
-		seen       map[string]bool // the ids of orders that need no start any more
-		closed     bool
+		// The mutex is held while a start or stop order runs.
+		sync.Mutex
+		// seen holds the IDs of the orders already handled, so that a repeated order starts no second node.
+		seen   map[string]bool
+		closed bool
 	}
 }
 
@@ -35,7 +37,7 @@ func openCloud(t *tour) (c *fakeCloud, err error) {
 	return c, nil
 }
 
-// close waits for the order that is being carried out. None follows.
+// close waits for the running order to finish and rejects later orders.
 func (c *fakeCloud) close() {
 	c.server.close()
 	c.mu.Lock()
@@ -54,7 +56,7 @@ func (c *fakeCloud) orderHandler(do func(context.Context, autoscale.Order) error
 	})
 }
 
-// runningNodes counts the processes, between orders.
+// runningNodes returns the number of running node processes. It waits for any order in progress.
 func (c *fakeCloud) runningNodes() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

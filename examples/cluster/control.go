@@ -16,7 +16,7 @@ type statusReport struct {
 	Metrics kvstore.Metrics
 }
 
-// member gives the member with this id, as the reporting node sees it.
+// member returns the member with the given ID, as the reporting node sees it.
 func (r *statusReport) member(id string) (m kvstore.MemberStatus, ok bool) {
 	i := slices.IndexFunc(r.Status.Members, func(m kvstore.MemberStatus) bool { return m.ID == id })
 	if i < 0 {
@@ -25,17 +25,17 @@ func (r *statusReport) member(id string) (m kvstore.MemberStatus, ok bool) {
 	return r.Status.Members[i], true
 }
 
-// hasAllData reports whether the reporting node is a member that lacks nothing.
+// hasAllData reports whether the reporting node is ready, has finished joining, and lacks no data.
 func (r *statusReport) hasAllData() bool {
 	self, ok := r.member(r.Status.NodeID)
 	return ok && r.Status.Ready && r.Status.Change == nil && !self.Joining && self.Lacking == 0
 }
 
-// controlRoutes are what a child offers its parent beyond what a client can ask:
+// controlRoutes returns the HTTP API through which the parent process controls a child:
 //
-//	GET /ready    answers when the node can serve
-//	GET /status   a report
-//	GET /loads    those of all members, over a second
+//	GET /ready    responds once the node can serve
+//	GET /status   returns a statusReport
+//	GET /loads    returns the load of all members, measured over a second
 //	POST /cable   true pulls the node's cable, false plugs it in
 func controlRoutes(db *kvstore.DB, plug *virtualCable) http.Handler {
 	mux := http.NewServeMux()

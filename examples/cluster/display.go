@@ -9,10 +9,11 @@ import (
 	"time"
 )
 
-// A display shows the tour while it runs.
+// A display shows the progress of the demo.
 type display interface {
 	open()
-	note(line string) // about the running step
+	// note shows a message about the running step.
+	note(line string)
 	stepDone(stepResult)
 	close()
 }
@@ -25,12 +26,12 @@ func (h headlessDisplay) close()                {}
 func (h headlessDisplay) note(line string)      { fmt.Fprintln(h.out, " ", line) }
 func (h headlessDisplay) stepDone(s stepResult) { fmt.Fprintln(h.out, s) }
 
-// noteInterval is the least time between two notes of progress.
+// noteInterval is the minimum time between two progress messages.
 const noteInterval = 3 * time.Second
 
 func (t *tour) note(format string, a ...any) { t.show.note(fmt.Sprintf(format, a...)) }
 
-// noteRateLimited is note for what the script hears too often to print it all.
+// noteRateLimited shows a progress message, unless it has shown one within the last noteInterval.
 func (t *tour) noteRateLimited(format string, a ...any) {
 	if time.Since(t.lastNoteAt) >= noteInterval {
 		t.lastNoteAt = time.Now()
@@ -38,15 +39,15 @@ func (t *tour) noteRateLimited(format string, a ...any) {
 	}
 }
 
-// String is one line.
+// String formats the step's name, duration and result as one line.
 func (s stepResult) String() string { return s.linePrefix() + s.result }
 
-// linePrefix is what stands before the result.
+// linePrefix formats the step's name and duration.
 func (s stepResult) linePrefix() string {
 	return fmt.Sprintf("%-12s %7s  ", s.name, formatSeconds(s.took))
 }
 
-// printSummary prints the account of the whole tour, in lines narrower than width.
+// printSummary prints the latencies and totals of the whole demo, in lines narrower than width.
 func (t *tour) printSummary(w io.Writer, width int) {
 	s := &t.score
 	fmt.Fprintf(w, "\n%-21s %11s %10s %10s %10s\n", "latency at the client", "calls", "p50", "p99", "max")
@@ -80,10 +81,11 @@ func (t *tour) printSummary(w io.Writer, width int) {
 	fmt.Fprintln(w)
 }
 
-// wrapText breaks text into lines that are narrower than width. The first begins with head, and the
-// others are indented as far. Only a word that is longer than a line is divided.
+// wrapText breaks text into lines narrower than width. The first line starts with head, and the others are indented
+// to match. A word is split only if it is longer than a line.
 func wrapText(head, text string, width int) (lines []string) {
-	if len(head) > width/2 { // too little room would be left beside it
+	if len(head) > width/2 {
+		// Indenting by such a long prefix would leave too little space for the text.
 		head, text = "", head+text
 	}
 	available := max(width-1-len(head), 1)
@@ -110,7 +112,7 @@ func formatMillis(d time.Duration) string {
 	return fmt.Sprintf("%.1f ms", float64(d.Microseconds())/1000)
 }
 
-// formatSize gives a size in MB or KB, powers of ten.
+// formatSize formats a byte count in decimal MB or KB.
 func formatSize(n int64) string {
 	if n >= 1e6 {
 		return fmt.Sprintf("%.1f MB", float64(n)/1e6)
@@ -118,7 +120,7 @@ func formatSize(n int64) string {
 	return fmt.Sprintf("%.1f KB", float64(n)/1e3)
 }
 
-// formatCount groups the digits of n.
+// formatCount formats n with thousands separators.
 func formatCount(n int) string {
 	s := strconv.Itoa(n)
 	for i := len(s) - 3; i > 0; i -= 3 {

@@ -7,10 +7,11 @@ import (
 	"path/filepath"
 )
 
-// A dataset is the data of the demo: the files below a directory.
+// A dataset is the data that the demo stores: the files below a directory, or generated keys.
 type dataset struct {
 	entries []ledgerEntry
-	skipped int // files over the limit
+	// skipped counts the files that exceed the size limit.
+	skipped int
 }
 
 // totalBytes adds up the sizes of the entries' files.
@@ -21,8 +22,8 @@ func totalBytes(entries []ledgerEntry) (sum int64) {
 	return sum
 }
 
-// collectFiles lists the files below root, at most limit (0: all) of at most maxFile
-// bytes each. Symbolic links are resolved, those to directories only at root.
+// collectFiles lists up to limit files below root, or all if limit is 0. It skips files larger than maxFile bytes.
+// It follows symbolic links to files, but a link to a directory only if it is root itself.
 func collectFiles(root string, maxFile int64, limit int) (*dataset, error) {
 	root, err := filepath.EvalSymlinks(root)
 	if err != nil {

@@ -11,18 +11,17 @@ import (
 )
 
 const (
-	// Ports are drawn from a range that no common system hands out to outgoing
-	// connections, so that a killed node finds its own free when it comes back.
+	// Ports are chosen outside the ephemeral ranges of common systems, so that a killed node's port is still free
+	// when the node restarts.
 	minPort, maxPort = 20000, 30000
-	// maxPortTries bounds the search for free ports.
+	// maxPortTries limits the attempts to find free ports.
 	maxPortTries = 100
-	// maxStartTries bounds how often all nodes are started because of a port that
-	// was free when it was chosen and taken when it was used.
+	// maxStartTries limits the attempts to start the cluster. An attempt is repeated if another process took a port
+	// after it was chosen.
 	maxStartTries = 5
 )
 
-// startNodes starts n nodes below dir that form a cluster. When it fails, none is
-// left.
+// startNodes starts a cluster of n nodes with data directories below dir. If it fails, no node is left running.
 func startNodes(ctx context.Context, dir string, n int, common nodeConfig) ([]*node, error) {
 	for try := 1; ; try++ {
 		nodes, err := tryStart(ctx, dir, n, common)
@@ -33,7 +32,8 @@ func startNodes(ctx context.Context, dir string, n int, common nodeConfig) ([]*n
 		if !errors.Is(err, errPortTaken) || try == maxStartTries {
 			return nil, err
 		}
-		for _, node := range nodes { // they hold addresses that will not be used
+		for _, node := range nodes {
+			// The data directories record addresses that the next attempt will not use.
 			if err := os.RemoveAll(node.config.Dir); err != nil {
 				return nil, err
 			}
@@ -48,8 +48,7 @@ func tryStart(ctx context.Context, dir string, n int, common nodeConfig) ([]*nod
 	}
 	nodes := make([]*node, n)
 	for i := range nodes {
-		// All know all, so that each may be started again, in any order and
-		// without its disk.
+		// Every node has all nodes as seeds, so that they can restart in any order, even with an empty disk.
 		common.Listen = addrs[i]
 		common.Seeds = addrs
 		common.Expect = n
@@ -66,10 +65,10 @@ func tryStart(ctx context.Context, dir string, n int, common nodeConfig) ([]*nod
 	return nodes, nil
 }
 
-// stopNodes ends all nodes.
+// stopNodes stops all nodes in parallel.
 func stopNodes(nodes []*node) error { return forEachNodeInParallel(nodes, (*node).stop) }
 
-// forEachNodeInParallel calls do for all nodes at the same time.
+// forEachNodeInParallel calls do for all nodes concurrently and joins the errors.
 func forEachNodeInParallel(nodes []*node, do func(*node) error) error {
 	errs := make([]error, len(nodes))
 	var wg sync.WaitGroup
@@ -92,7 +91,8 @@ func freeAddrs(n int) ([]string, error) {
 		if err != nil {
 			continue
 		}
-		defer l.Close() // at the end, so that all differ
+		// Keep the port open until the function returns, so that it is not chosen twice.
+		defer l.Close()
 		addrs = append(addrs, addr)
 	}
 	return nil, fmt.Errorf("found %d free ports of %d between %d and %d", len(addrs), n, minPort, maxPort)

@@ -19,15 +19,17 @@ import (
 
 var errNoNode = errors.New("no node is serving")
 
-// A frontProxy is the one address of the demo. Like a load balancer it hands each request to a node
-// that serves, so the console outlives the node that it came from.
+// A frontProxy gives the demo a single HTTP address. Like a load balancer it forwards each request to a serving
+// node, so the console keeps working when a node dies.
 type frontProxy struct {
 	server *localServer
-	nodes  func() []*node // nil until they have started
-	// last is asked for as long as it serves, since the console's rates are those of one node.
+	// nodes returns the current nodes, or nil before they have started.
+	nodes func() []*node
+	// last is the node that answered the last request. The proxy sticks to it while it serves, because the console
+	// shows the rates of one node.
 	last atomic.Pointer[node]
-	// files has the console's scripts and styles by their paths, as cachedFile. standalonePanel needs them while
-	// all nodes are down.
+	// files maps the paths of the console's scripts and styles to cachedFile values. The standalone panel needs
+	// them while all nodes are down.
 	files sync.Map
 }
 
@@ -41,9 +43,11 @@ func startFrontProxy(t *tour) (f *frontProxy, err error) {
 	proxy := &httputil.ReverseProxy{
 		Rewrite:   func(r *httputil.ProxyRequest) { r.Out.URL.Scheme = "http" },
 		Transport: f,
-		ErrorLog:  log.New(io.Discard, "", 0), // a line would spoil the screen
+		// Log output would garble the terminal display.
+		ErrorLog: log.New(io.Discard, "", 0),
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
-			if t.game != nil && r.URL.Path == "/console/" { // the player needs the buttons to start one
+			if t.game != nil && r.URL.Path == "/console/" {
+				// No node is serving, so show the buttons with which the user can start one.
 				http.Redirect(w, r, standalonePanel, http.StatusFound)
 				return
 			}
@@ -56,7 +60,7 @@ func startFrontProxy(t *tour) (f *frontProxy, err error) {
 	if t.game != nil {
 		buttons = t.game.routes()
 	}
-	// A ServeMux would redirect paths such as /kv/a//b to those of other keys.
+	// Avoid ServeMux, which would redirect a path such as /kv/a//b to a different key.
 	f.server, err = serveLocally(t.port, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.URL.Path == "/":
@@ -73,7 +77,7 @@ func startFrontProxy(t *tour) (f *frontProxy, err error) {
 	return f, nil
 }
 
-// consoleURL is the address of the page.
+// consoleURL returns the URL of the web console.
 func (f *frontProxy) consoleURL() string { return "http://" + f.server.addr + "/console/" }
 
 func (f *frontProxy) close() {
@@ -81,7 +85,7 @@ func (f *frontProxy) close() {
 	localTransport.CloseIdleConnections()
 }
 
-// RoundTrip has a node answer. A request that only reads goes to the next node if one fails.
+// RoundTrip forwards r to a serving node. If that node fails, a read-only request is retried on the next node.
 func (f *frontProxy) RoundTrip(r *http.Request) (*http.Response, error) {
 	reads := (r.Method == http.MethodGet || r.Method == http.MethodHead) && r.Body == nil
 	f.awaitStart(r.Context())
@@ -104,7 +108,7 @@ func (f *frontProxy) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, errNoNode
 }
 
-// awaitStart holds up a browser that is quicker than the nodes.
+// awaitStart blocks a request that arrives while the nodes are still starting.
 func (f *frontProxy) awaitStart(ctx context.Context) {
 	serves := func(n *node) bool { p, _ := n.servingProcess(); return p != nil }
 	starts := func(n *node) bool { state, _ := n.state(); return state == stateJoining }
@@ -119,7 +123,7 @@ func (f *frontProxy) awaitStart(ctx context.Context) {
 	}
 }
 
-// forwardTo sends the request to one node, and gives up as soon as that no longer serves.
+// forwardTo sends r to the node n, and cancels the request as soon as n stops serving.
 func (f *frontProxy) forwardTo(n *node, r *http.Request) (*http.Response, error) {
 	p, serves := n.servingProcess()
 	if p == nil {
@@ -136,7 +140,7 @@ func (f *frontProxy) forwardTo(n *node, r *http.Request) (*http.Response, error)
 	if err != nil || !console {
 		return res, err
 	}
-	// The console has no streams, and its answers are passed on only when they are complete.
+	// The console does not stream, so buffer the response and forward it only if it is complete.
 	defer res.Body.Close()
 	body, err := io.ReadAll(res.Body)
 	if err != nil {

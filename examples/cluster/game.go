@@ -12,43 +12,47 @@ import (
 )
 
 const (
-	// Requests a second in a play: at its beginning, and the least and most that may be asked for.
+	// These are the initial, minimum and maximum requests per second with -play.
 	initialRate, minRate, maxRate = 200, 10, 100_000
-	// finalCheckTimeout bounds the wait for a quorum when a play ends.
+	// finalCheckTimeout limits the wait for a quorum during the final verification of -play.
 	finalCheckTimeout = 30 * time.Second
 )
 
-// A game is the tour of -play: a load runs, and a player does to the nodes what moves.go offers.
+// A game is the interactive demo of -play. A load runs while the user applies nodeActions to the nodes.
 type game struct {
 	*tour
-	// activeLoad has the load from when moves are taken until they no longer are.
+	// activeLoad is the running load while user actions are accepted, and nil otherwise.
 	activeLoad atomic.Pointer[loadGenerator]
-	lastEvent  atomic.Pointer[string] // what happened last
-	// monitors are the goroutines that wait for what a move has begun. They end with life.
+	// lastEvent is the latest message for the user.
+	lastEvent atomic.Pointer[string]
+	// monitors tracks the goroutines that wait for nodes to join, leave or exit. They stop when ctx is done.
 	monitors sync.WaitGroup
 	ctx      context.Context
 
 	mu struct {
-		sync.Mutex       // held during a move
-		nodesCreated int // nodes so far; no name is used twice
+		// The mutex is held during each user action.
+		sync.Mutex
+		// nodesCreated numbers the nodes, so that no name is used twice.
+		nodesCreated int
 	}
 }
 
-// A refusalReason tells the player why a move is not possible now.
+// A refusalReason tells the user why an action is not possible now.
 type refusalReason string
 
 func (r refusalReason) Error() string { return string(r) }
 
 const notRunning refusalReason = "The demo is starting or ending."
 
-// run takes moves until ctx is over.
+// run accepts user actions until ctx is done.
 func (g *game) run(ctx context.Context) (string, error) {
 	g.ctx = ctx
 	g.mu.nodesCreated = len(g.nodes)
 	for _, n := range g.nodes {
 		g.monitorNode(n)
 	}
-	// The calls outlive ctx: one that is cancelled could still be applied during the last check.
+	// The load's calls are not cancelled with ctx, because a cancelled write could still be applied during the
+	// final verification.
 	g.load = g.startLoad(context.WithoutCancel(ctx), initialRate)
 	g.activeLoad.Store(g.load)
 	g.note("Open the console and break something. Ctrl-C checks all keys and ends the demo.")
@@ -60,7 +64,7 @@ func (g *game) run(ctx context.Context) (string, error) {
 	return fmt.Sprintf("ended with %d nodes", len(g.progress.nodes())), nil
 }
 
-// verify mends what the player left broken, and reads every key.
+// verify restores everything that the user left broken, and then checks every key.
 func (g *game) verify(ctx context.Context) (string, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalCheckTimeout)
 	defer cancel()
@@ -86,7 +90,7 @@ func (g *game) verify(ctx context.Context) (string, error) {
 	}
 }
 
-// runExclusive calls do while the play is on, and no other move is made.
+// runExclusive calls do while no other user action runs. It fails if the demo is starting or ending.
 func (g *game) runExclusive(do func(context.Context) error) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -98,7 +102,7 @@ func (g *game) runExclusive(do func(context.Context) error) error {
 	return do(ctx)
 }
 
-// runUnlessKilled calls do between two moves, unless one has killed the process meanwhile.
+// runUnlessKilled calls do while no user action runs, unless p has been killed.
 func (g *game) runUnlessKilled(p *process, do func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -107,14 +111,14 @@ func (g *game) runUnlessKilled(p *process, do func()) {
 	}
 }
 
-// announce shows news on the page and in the terminal.
+// announce shows a message in the browser and in the terminal.
 func (g *game) announce(format string, a ...any) {
 	news := fmt.Sprintf(format, a...)
 	g.lastEvent.Store(&news)
 	g.note("%s", news)
 }
 
-// startNode starts a node that joins the present ones, whichever these are by now.
+// startNode starts n with the current nodes as its seeds.
 func (g *game) startNode(ctx context.Context, n *node) error {
 	c := n.config
 	c.Seeds = nil
@@ -131,7 +135,7 @@ func (g *game) startNode(ctx context.Context, n *node) error {
 	return nil
 }
 
-// monitorNode keeps the state of a node up to date for as long as its present process runs.
+// monitorNode keeps n's state up to date for as long as its current process runs.
 func (g *game) monitorNode(n *node) {
 	state, p := n.state()
 	ctx, cancel := context.WithCancel(g.ctx)
@@ -165,7 +169,7 @@ func (g *game) monitorNode(n *node) {
 	})
 }
 
-// handleProcessExit notes the end of a process that the demo did not bring about, such as a kill from a shell.
+// handleProcessExit handles an exit that the demo did not cause, such as a kill from a shell.
 func (g *game) handleProcessExit(n *node, p *process) {
 	if p.killed.Load() || p.stopped.Load() {
 		return
@@ -174,7 +178,8 @@ func (g *game) handleProcessExit(n *node, p *process) {
 		n.kill()
 		g.announce("%s has ended: %v.", n.config.ID, p.err)
 	})
-	if p.cmd.ProcessState.Exited() { // by itself, not by a signal
+	if p.cmd.ProcessState.Exited() {
+		// The process exited by itself and not because of a signal, which is an error.
 		g.recordError("%v", n.withLogTail(fmt.Errorf("it ended with %v", p.cmd.ProcessState)))
 	}
 }
@@ -192,7 +197,7 @@ func (g *game) addNode(ctx context.Context) error {
 			return err
 		}
 		c.Listen = addrs[0]
-		// The port of a node that is down seems free.
+		// The port of a node that is down looks free, but must not be reused.
 		if !slices.ContainsFunc(nodes, func(n *node) bool { return n.config.Listen == c.Listen }) {
 			break
 		}
@@ -208,7 +213,7 @@ func (g *game) addNode(ctx context.Context) error {
 	return nil
 }
 
-// removeNode has a node hand its data over, and then ends it. That waits for members that are down.
+// removeNode decommissions n in the background and then stops it. The handover waits for members that are down.
 func (g *game) removeNode(_ context.Context, n *node) error {
 	n.setState(stateLeaving)
 	g.monitors.Go(func() {
@@ -229,12 +234,12 @@ func (g *game) removeNode(_ context.Context, n *node) error {
 	return nil
 }
 
-// tryRemoveMember asks for the removal of a node, and reports whether it is a member no longer.
+// tryRemoveMember requests the removal of a node, and reports whether it has left the cluster.
 func (g *game) tryRemoveMember(gone *node) bool {
 	if g.client.Remove(g.ctx, gone.config.ID) == nil {
 		return true
 	}
-	// The removal may have gone on without the member that told of it.
+	// The removal may have finished even though the member that reported its progress failed.
 	return slices.ContainsFunc(g.progress.nodes(), func(n *node) bool {
 		r, err := n.fetchStatus(g.ctx)
 		_, member := r.member(gone.config.ID)

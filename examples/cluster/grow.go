@@ -11,11 +11,11 @@ import (
 )
 
 const (
-	// extraNodes come and go with -grow and -autoscale.
+	// extraNodes is the number of nodes that -grow and -autoscale add and then remove.
 	extraNodes = 3
 	// growRate is the requests a second during -grow.
 	growRate = 1000
-	// changeTimeout bounds a step that moves data.
+	// changeTimeout limits a demo step that moves data.
 	changeTimeout = 20 * time.Minute
 )
 
@@ -35,7 +35,7 @@ func (t *tour) addNodes(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%d nodes, with %v: %v", len(t.nodes), added, progress), err
 }
 
-// loseDisk kills a node, starts it with an empty directory, and waits until it lacks nothing.
+// loseDisk kills a node, restarts it with an empty directory, and waits until it has recovered its data.
 func (t *tour) loseDisk(ctx context.Context) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
@@ -71,7 +71,7 @@ func (t *tour) loseDisk(ctx context.Context) (string, error) {
 	}
 }
 
-// removeNodes removes the oldest nodes. Of three, none is left that the keys were stored on.
+// removeNodes removes the oldest nodes. If the demo started with three nodes, none of the original nodes remains.
 func (t *tour) removeNodes(ctx context.Context) (string, error) {
 	var c kvstore.Change
 	removed := t.nodes[:extraNodes]
@@ -94,8 +94,8 @@ func (t *tour) startAndAwaitReady(ctx context.Context, n *node) error {
 	return n.awaitReady(ctx)
 }
 
-// changeMembers shows the plan of a change and has a node carry it out. It starts the added nodes once
-// the change has begun.
+// changeMembers shows the plan for a membership change and runs the change through the node at. It starts the added
+// nodes once the change has begun.
 func (t *tour) changeMembers(ctx context.Context, at *node, c kvstore.Change, added []*node) (last kvstore.Progress, err error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()

@@ -11,23 +11,23 @@ import (
 	"example.com/kvstore"
 )
 
-// A callKind of call is a verb at a level.
+// A callKind groups calls by operation and consistency level.
 type callKind struct {
 	verb  string
 	level kvstore.Consistency
 }
 
-// maxSamples bounds the durations that are kept of one kind, since a play may go on for days.
+// maxSamples limits the latencies kept per callKind, because -play may run for days.
 const maxSamples = 100_000
 
-// A latencySample has the durations of calls, or beyond maxSamples an even choice of them.
+// A latencySample holds call latencies. Beyond maxSamples calls it keeps a uniform random sample.
 type latencySample struct {
 	took  []time.Duration
 	count int
 	max   time.Duration
 }
 
-// latencies are how long each call took, seen by its caller.
+// latencies records the latency of calls as the client sees it.
 type latencies struct {
 	mu struct {
 		sync.Mutex
@@ -55,14 +55,14 @@ func (l *latencies) add(k callKind, d time.Duration) {
 	l.mu.took[k] = s
 }
 
-// A latencySummary sums up the calls of one kind.
+// A latencySummary holds the count and latency percentiles for one callKind.
 type latencySummary struct {
 	callKind
 	count         int
 	p50, p99, max time.Duration
 }
 
-// summaries are sorted by verb and level.
+// summaries returns one summary per callKind, sorted by operation and consistency level.
 func (l *latencies) summaries() []latencySummary {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -9,30 +9,32 @@ import (
 	"strconv"
 )
 
-// tagBytes is room for the line that makes the versions of a file differ.
+// tagBytes is the space reserved for the "version N" line that precedes a file's content.
 const tagBytes = 32
 
 type checksum = [sha256.Size]byte
 
-// An ledgerEntry is what the parent knows of one key. It is used by one caller at a
-// time: so there is always one value that must be read.
+// A ledgerEntry tracks the expected value of one key. Only one caller uses it at a time, so the result of each read
+// can be checked.
 type ledgerEntry struct {
-	key   string // path below the source directory
-	path  string // the file; "" for a small key
-	bytes int64  // of the file
+	// key is the file's path relative to the source directory, or a generated name.
+	key string
+	// path is the file to store, or "" for a generated key.
+	path string
+	// bytes is the size of the file.
+	bytes int64
 	// first is the checksum of the first version, which all later ones contain.
 	first checksum
-	// Versions count from 1. puts is the last one that was handed out, and acked the last
-	// one that was acknowledged, or 0.
+	// puts is the last version generated, and acked is the last version acknowledged, or 0. Versions start at 1.
 	puts, acked int
-	// unknownOutcome are versions put after acked whose outcome is unknown.
+	// unknownOutcome lists the versions after acked that may or may not have been stored.
 	unknownOutcome []int
-	// lost: an acknowledged version was not read when it had to be.
+	// lost is set once a read has missed an acknowledged version that it was required to see.
 	lost bool
 }
 
-// nextVersion makes the key's next version: the file, and from the second version on a
-// line before it with the version's number.
+// nextVersion returns the key's next value. The first version is the file's content, and later versions prepend a
+// line with the version number.
 func (e *ledgerEntry) nextVersion() ([]byte, error) {
 	content, err := e.content()
 	if err != nil {
@@ -53,16 +55,16 @@ func (e *ledgerEntry) content() ([]byte, error) {
 	return os.ReadFile(e.path)
 }
 
-// markAcknowledged notes that the version that was handed out last is stored.
+// markAcknowledged records that the write of the latest version succeeded.
 func (e *ledgerEntry) markAcknowledged() {
 	e.acked = e.puts
 	e.unknownOutcome = nil
 }
 
-// markOutcomeUnknown notes that nobody knows whether it is.
+// markOutcomeUnknown records that the latest version may or may not have been stored.
 func (e *ledgerEntry) markOutcomeUnknown() { e.unknownOutcome = append(e.unknownOutcome, e.puts) }
 
-// parseVersion tells which version value is; 0 is none that was handed out.
+// parseVersion returns the version number of value, or 0 if value was never generated for this key.
 func (e *ledgerEntry) parseVersion(value []byte) int {
 	if sha256.Sum256(value) == e.first {
 		return 1
@@ -75,19 +77,19 @@ func (e *ledgerEntry) parseVersion(value []byte) int {
 	return v
 }
 
-// A readVerdict judges what a read returned.
+// A readVerdict classifies the result of a read.
 type readVerdict int
 
 const (
 	readCorrect readVerdict = iota
-	// stale: an older version, or none though one was acknowledged.
+	// readStale means that the read returned an older version, or nothing despite an acknowledged write.
 	readStale
-	// wrong: bytes that nobody wrote under this key.
+	// readWrong means that the read returned bytes that were never stored under this key.
 	readWrong
 )
 
-// checkRead tells whether value is what a read must return now: the last acknowledged
-// version, or a later one of which nobody knows whether it was stored.
+// checkRead classifies the result of a read. The correct result is the last acknowledged version, or a later
+// version whose outcome is unknown.
 func (e *ledgerEntry) checkRead(value []byte, found bool) readVerdict {
 	if !found {
 		if e.acked > 0 {
@@ -103,5 +105,6 @@ func (e *ledgerEntry) checkRead(value []byte, found bool) readVerdict {
 	case v < e.acked:
 		return readStale
 	}
-	return readWrong // its put was refused as not applied
+	// The write of this version was reported as not applied.
+	return readWrong
 }

@@ -14,13 +14,13 @@ import (
 const (
 	// regionRoundTrip is the round trip between the regions.
 	regionRoundTrip = 80 * time.Millisecond
-	// linkPollInterval is how often a node looks whether the link is cut.
+	// linkPollInterval is how often a node checks whether the link between the regions is cut.
 	linkPollInterval = 50 * time.Millisecond
-	// maxDelayedWrites bounds the writes that are on their way over one connection.
+	// maxDelayedWrites limits the writes in flight on one connection.
 	maxDelayedWrites = 1024
 )
 
-// withRegionLink leads the connections that a node dials to the other region over a long cable.
+// withRegionLink wraps s so that connections to the other region have added latency and can be cut.
 func withRegionLink(s transport.Stream, c nodeConfig) transport.Stream {
 	link := new(virtualCable)
 	dial := s.Dial
@@ -45,7 +45,7 @@ func exists(file string) bool {
 	return err == nil
 }
 
-// A delayedConn holds each write back for a whole round trip, so the other end has nothing to add.
+// A delayedConn delays each write by a whole round trip, so the other end does not need to add latency.
 type delayedConn struct {
 	net.Conn
 	writes chan delayedWrite

@@ -8,19 +8,19 @@ import (
 	"time"
 )
 
-// A loadGenerator reads and writes random entries at their homes until it is stopped, or too
-// many requests have failed. Every caller has entries of its own, so it knows
-// what each read must return.
+// A loadGenerator reads and writes random keys until it is stopped or too many requests have failed. Each caller
+// has its own keys, so it knows what each read must return.
 type loadGenerator struct {
 	stopping   context.Context
 	end        context.CancelFunc
 	entries    []ledgerEntry
-	numCallers int          // the number of callers
-	rate       atomic.Int64 // requests a second; 0 is as many as it can
-	callers    sync.WaitGroup
+	numCallers int
+	// rate is the target number of requests per second. Zero means unlimited.
+	rate    atomic.Int64
+	callers sync.WaitGroup
 }
 
-// startLoad sends up to rate requests a second, for the entries that are stored.
+// startLoad starts sending up to rate requests per second for the keys that have been stored.
 func (t *tour) startLoad(ctx context.Context, rate int) *loadGenerator {
 	l := &loadGenerator{entries: t.stored, numCallers: min(t.callers, len(t.stored))}
 	l.stopping, l.end = context.WithCancel(ctx)
@@ -31,7 +31,7 @@ func (t *tour) startLoad(ctx context.Context, rate int) *loadGenerator {
 	return l
 }
 
-// requestInterval is the time between the beginnings of one caller's requests.
+// requestInterval returns the time between the starts of one caller's requests.
 func (l *loadGenerator) requestInterval() time.Duration {
 	rate := l.rate.Load()
 	if rate == 0 {
@@ -40,7 +40,7 @@ func (l *loadGenerator) requestInterval() time.Duration {
 	return time.Duration(l.numCallers) * time.Second / time.Duration(rate)
 }
 
-// runCaller is the caller with number c.
+// runCaller runs the request loop of caller number c.
 func (l *loadGenerator) runCaller(ctx context.Context, t *tour, c int) {
 	rng := rand.New(rand.NewPCG(1, uint64(c)))
 	own := (len(l.entries) - c + l.numCallers - 1) / l.numCallers
@@ -57,7 +57,7 @@ func (l *loadGenerator) runCaller(ctx context.Context, t *tour, c int) {
 	}
 }
 
-// stop waits for the requests in flight.
+// stop stops the load and waits for the requests in flight.
 func (l *loadGenerator) stop() {
 	l.end()
 	l.callers.Wait()

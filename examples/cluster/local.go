@@ -15,17 +15,17 @@ import (
 	"example.com/kvstore"
 )
 
-// localTransport carries the requests between the demo's processes. It knows no proxy.
+// localTransport carries HTTP requests between the demo's processes. It ignores proxy settings.
 var localTransport = &http.Transport{MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute, DisableCompression: true}
 
-// A localServer serves programs on this machine, and pages that it has served itself.
+// A localServer is an HTTP server on loopback, for local programs and for its own pages.
 type localServer struct {
 	addr    string
 	http    http.Server
 	serving sync.WaitGroup
 }
 
-// serveLocally serves h on loopback. Port 0 picks one.
+// serveLocally serves h on loopback. If port is 0, it picks a free port.
 func serveLocally(port int, h http.Handler) (*localServer, error) {
 	listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
 	if err != nil {
@@ -38,14 +38,14 @@ func serveLocally(port int, h http.Handler) (*localServer, error) {
 	return s, nil
 }
 
-// close breaks off all requests.
+// close stops the server and aborts all running requests.
 func (s *localServer) close() {
 	_ = s.http.Close()
 	s.serving.Wait()
 }
 
-// requireLocalOrigin keeps the pages of other sites from changing anything through the user's browser,
-// also those of a site whose name was made to stand for 127.0.0.1.
+// requireLocalOrigin stops other sites from making changes through the user's browser, whether by cross-site
+// requests or by DNS rebinding.
 func requireLocalOrigin(h http.Handler) http.Handler {
 	h = http.NewCrossOriginProtection().Handler(h)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -57,7 +57,7 @@ func requireLocalOrigin(h http.Handler) http.Handler {
 	})
 }
 
-// jsonHandler makes a handler of a function that takes the decoded body.
+// jsonHandler returns a handler that decodes the JSON request body and passes it to serve.
 func jsonHandler[T any](serve func(context.Context, T) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var body T
@@ -69,7 +69,7 @@ func jsonHandler[T any](serve func(context.Context, T) error) http.HandlerFunc {
 	}
 }
 
-// writeError answers with an error.
+// writeError responds with err, using status 503 if it is retryable and 500 otherwise.
 func writeError(w http.ResponseWriter, err error) {
 	status := http.StatusInternalServerError
 	if kvstore.Retryable(err) {
@@ -78,7 +78,7 @@ func writeError(w http.ResponseWriter, err error) {
 	http.Error(w, err.Error(), status)
 }
 
-// getJSON gets a host and path, and decodes the answer if v is not nil.
+// getJSON sends a GET request to a host and path, and decodes the response into v unless v is nil.
 func getJSON(ctx context.Context, from string, v any) error {
 	body, err := doRequest(ctx, http.MethodGet, from, nil)
 	if err != nil || v == nil {
@@ -87,7 +87,7 @@ func getJSON(ctx context.Context, from string, v any) error {
 	return json.Unmarshal(body, v)
 }
 
-// postJSON sends v to a host and path.
+// postJSON posts v as JSON to a host and path.
 func postJSON(ctx context.Context, to string, v any) error {
 	body, err := json.Marshal(v)
 	if err == nil {
@@ -96,7 +96,7 @@ func postJSON(ctx context.Context, to string, v any) error {
 	return err
 }
 
-// doRequest makes a request, and gives the body of an answer that tells of success.
+// doRequest sends an HTTP request and returns the response body. A status of 300 or above is an error.
 func doRequest(ctx context.Context, method, to string, body []byte) ([]byte, error) {
 	r, err := http.NewRequestWithContext(ctx, method, "http://"+to, bytes.NewReader(body))
 	if err != nil {

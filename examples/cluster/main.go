@@ -1,22 +1,20 @@
-// Command cluster shows kvstore at work: it runs a cluster of processes on this
-// machine, stores the source tree of Go in it, kills one node under load,
-// restarts it, and accounts for every write. It prints where its console is.
+// Command cluster demonstrates kvstore. It runs a cluster of processes on this machine, stores the Go source tree
+// in it, kills one node under load, restarts it, and verifies every write. It prints the URL of its web console.
 //
 //	go run ./examples/cluster             # a table that repaints itself
 //	go run ./examples/cluster -headless   # one line per step
 //	go run ./examples/cluster -play       # it stays up, and the console has buttons to break it
 //	go run ./examples/cluster -regions    # the same with two data centres, whose link can be cut
 //
-// Two other tours change the members under load, over small keys:
+// Two other demos change the membership under load, using small generated keys:
 //
 //	go run ./examples/cluster -grow       # 3 to 6 nodes, a disk is lost, back to 3
 //	go run ./examples/cluster -autoscale  # the nodes follow a load that rises and falls
 //
-// The program starts itself once per node. Each child is a service as anyone
-// would write it (service.go): it embeds a node, and serves packages gateway and
-// admin. The parent uses the cluster through package client, and knows what it
-// was promised: it exits with 1 when an acknowledged write was lost, when other
-// bytes came back than went in, or when a request failed that should not have.
+// The program starts a copy of itself for each node. Each child is an ordinary service (service.go) that embeds a
+// node and serves packages gateway and admin. The parent uses the cluster through package client and tracks every
+// acknowledged write. It exits with status 1 if such a write was lost, if a read returned wrong bytes, or if a
+// request failed unexpectedly.
 package main
 
 import (
@@ -37,18 +35,21 @@ import (
 )
 
 const (
-	exitFailed      = 1
-	exitUsage       = 2
-	exitInterrupted = 130 // as a shell reports a program that SIGINT ended
+	exitFailed = 1
+	exitUsage  = 2
+	// exitInterrupted is the status that shells report for a program killed by SIGINT.
+	exitInterrupted = 130
 
-	minNodes = 3 // with fewer, a quorum does not survive the loss of one
+	// minNodes is the smallest cluster that still has a quorum after losing one node.
+	minNodes = 3
 	maxNodes = 16
-	maxKeys  = 10_000_000 // the parent keeps some 150 bytes for each
+	// maxKeys limits memory use. The parent process needs about 150 bytes per key.
+	maxKeys = 10_000_000
 )
 
 var errInterrupted = errors.New("interrupted")
 
-// settings are the flags.
+// settings holds the command-line flags.
 type settings struct {
 	nodes    int
 	headless bool
@@ -64,7 +65,7 @@ type settings struct {
 	keys                           int
 }
 
-// changesMembers reports whether the tour is one in which the members change.
+// changesMembers reports whether the selected demo adds or removes nodes.
 func (s settings) changesMembers() bool { return s.grow || s.autoscale || s.play }
 
 func main() {
@@ -78,7 +79,7 @@ func main() {
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// run is the parent. It returns the exit status.
+// run is the main function of the parent process. It returns the exit status.
 func run(args []string, out, errs *os.File) int {
 	s, err := parseFlags(args, errs)
 	if errors.Is(err, flag.ErrHelp) {
@@ -90,7 +91,8 @@ func run(args []string, out, errs *os.File) int {
 	}
 	ctx, restore := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer restore()
-	context.AfterFunc(ctx, restore) // a second Ctrl-C ends the parent at once, and with it its children
+	// Let a second Ctrl-C kill the parent immediately, which also ends its children.
+	context.AfterFunc(ctx, restore)
 	t := newTour(s)
 	t.front, err = startFrontProxy(t)
 	if err != nil {
@@ -115,7 +117,8 @@ func run(args []string, out, errs *os.File) int {
 	t.printSummary(out, width)
 	status := 0
 	switch {
-	case ctx.Err() != nil && (err != nil || !s.play): // Ctrl-C is how a play ends
+	case ctx.Err() != nil && (err != nil || !s.play):
+		// With -play, Ctrl-C is the normal way to finish, so it is an interruption only if a step failed.
 		err = errInterrupted
 		status = exitInterrupted
 		fmt.Fprintln(errs, "cluster:", err)
@@ -190,7 +193,8 @@ func parseFlags(args []string, errs io.Writer) (settings, error) {
 	return s, nil
 }
 
-// newTerminalDisplay gives a screen that repaints the terminal f, or plain lines if f does not take escape sequences.
+// newTerminalDisplay returns a display that repaints the terminal f, or that prints plain lines if f does not
+// support escape sequences.
 func newTerminalDisplay(f *os.File, t *tour) display {
 	enabled := enableEscapes(f)
 	if !enabled {

@@ -6,16 +6,18 @@ import (
 	"slices"
 )
 
-// A nodeAction is something that a player can do to a node.
+// A nodeAction is something that the user can do to a node with -play, such as killing it.
 type nodeAction struct {
 	name string
-	from []string // the states in which it is offered
-	// restores says that it undoes another move.
+	// from lists the node states in which the action is offered.
+	from []string
+	// restores is set if the action undoes another action.
 	restores bool
-	// whyNot, if there is one, may refuse it for the sake of the other nodes.
-	whyNot       func(nodes []*node) refusalReason
-	do           func(*game, context.Context, *node) error
-	announcement string // follows the node's name
+	// whyNot, if not nil, may refuse the action because of the state of the cluster.
+	whyNot func(nodes []*node) refusalReason
+	do     func(*game, context.Context, *node) error
+	// announcement is shown after the node's name once the action has run.
+	announcement string
 }
 
 var nodeActions = []nodeAction{
@@ -65,7 +67,7 @@ var nodeActions = []nodeAction{
 	},
 }
 
-// check tells why the move cannot be made now; "" says that it can.
+// check returns the reason why the action is not possible now, or "" if it is possible.
 func (m nodeAction) check(n *node, nodes []*node) refusalReason {
 	if state, _ := n.state(); !slices.Contains(m.from, state) {
 		return refusalReason(fmt.Sprintf("That is not possible while %s is %s.", n.config.ID, state))
@@ -83,7 +85,8 @@ func checkCanFreeze([]*node) refusalReason {
 	return ""
 }
 
-// checkCanLoseDisk keeps a player within the promise, which is for the loss of a minority of a key's disks.
+// checkCanLoseDisk refuses while a node is still receiving or handing over data. The store guarantees durability
+// only if a minority of a key's disks is lost.
 func checkCanLoseDisk(nodes []*node) refusalReason {
 	for _, n := range nodes {
 		state, _ := n.state()

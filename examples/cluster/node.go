@@ -12,41 +12,43 @@ import (
 	"example.com/kvstore/client"
 )
 
-// The states of a node, as its user knows them. What the members of the cluster
-// think of it is in their Status.
+// These are the states of a node as the demo tracks them. The cluster's own view is in kvstore.Status.
 const (
 	stateDown    = "down"
 	stateJoining = "joining"
 	stateServing = "serving"
 	stateLeaving = "leaving"
 	stateKilled  = "killed"
-	stateEmptied = "emptied" // killed, and its directory deleted
+	// stateEmptied means that the node was killed and its data directory deleted.
+	stateEmptied = "emptied"
 	stateFrozen  = "frozen"
 	stateCutOff  = "cut off"
 )
 
-// maxLogTailBytes bounds how many bytes of a node's log go into an error.
+// maxLogTailBytes limits how much of a node's log is included in an error.
 const maxLogTailBytes = 2 << 10
 
-// A node is one place in the cluster: a directory and a port, and the process
-// that has them now.
+// A node is a data directory and a port, along with the process that currently uses them.
 type node struct {
 	config nodeConfig
-	log    string // file
-	mu     struct {
+	// log is the path of the node's log file.
+	log string
+	mu  struct {
 		sync.Mutex
-		process  *process // the last one started; nil before that
-		state    string
-		memberID string // its name in the cluster, if that is not config.ID
-		// servingCtx ends when the state is no longer stateServing.
+		// process is the most recently started process, or nil.
+		process *process
+		state   string
+		// memberID is the node's ID in the cluster, which may differ from config.ID.
+		memberID string
+		// servingCtx is cancelled when the node leaves stateServing.
 		servingCtx    context.Context
 		cancelServing context.CancelFunc
 	}
-	// filling says that it was added or emptied in a play, and has yet to get its data.
+	// filling is set while a node that the user added or wiped is still receiving its data.
 	filling atomic.Bool
 }
 
-// newNode makes place i below dir.
+// newNode returns node number i, with its data directory below dir. It does not start the node.
 func newNode(dir string, i int, c nodeConfig) *node {
 	c.ID = fmt.Sprintf("n%d", i+1)
 	c.Dir = filepath.Join(dir, c.ID)
@@ -55,7 +57,7 @@ func newNode(dir string, i int, c nodeConfig) *node {
 	return n
 }
 
-// String names the node and its last process.
+// String returns the node's name and the PID of its latest process.
 func (n *node) String() string {
 	if _, p := n.state(); p != nil {
 		return fmt.Sprintf("%s (pid %d)", n.config.ID, p.pid())
@@ -80,8 +82,8 @@ func (n *node) state() (string, *process) {
 	return n.mu.state, n.mu.process
 }
 
-// servingProcess gives the node's process if it takes requests, else nil. The context ends when it
-// no longer does.
+// servingProcess returns the node's process if it is serving, and otherwise nil. The context is cancelled when the
+// node stops serving.
 func (n *node) servingProcess() (*process, context.Context) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -108,7 +110,7 @@ func (n *node) setLocked(state string, p *process) {
 	n.mu.process = p
 }
 
-// setState sets the state, and keeps the process.
+// setState sets the node's state and returns its current process.
 func (n *node) setState(state string) *process {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -119,7 +121,7 @@ func (n *node) setState(state string) *process {
 // start starts the node's process.
 func (n *node) start(ctx context.Context) error { return n.startAs(ctx, n.config.ID) }
 
-// startAs is start with a name in the cluster.
+// startAs starts the node's process with the given member ID.
 func (n *node) startAs(ctx context.Context, member string) error {
 	n.mu.Lock()
 	n.mu.memberID = member
@@ -142,13 +144,14 @@ func (n *node) awaitReady(ctx context.Context) error {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.mu.state == stateJoining && n.mu.process == p { // it may have been killed meanwhile
+	if n.mu.state == stateJoining && n.mu.process == p {
+		// The process may have been killed while this call was waiting.
 		n.setLocked(stateServing, p)
 	}
 	return nil
 }
 
-// fetchStatus asks the node how it sees the cluster and what it did.
+// fetchStatus asks the node for its view of the cluster and its metrics.
 func (n *node) fetchStatus(ctx context.Context) (r statusReport, err error) {
 	p, _ := n.servingProcess()
 	if p == nil {
@@ -160,7 +163,7 @@ func (n *node) fetchStatus(ctx context.Context) (r statusReport, err error) {
 	return r, err
 }
 
-// dial gives a client all of whose calls this node coordinates.
+// dial returns a client that sends all calls through this node.
 func (n *node) dial(ctx context.Context) (*client.Client, error) {
 	return client.Dial(ctx, []string{n.config.Listen}, &client.Options{SeedsOnly: true})
 }
@@ -174,7 +177,7 @@ func (n *node) killAndWipe() error {
 	return os.RemoveAll(n.config.Dir)
 }
 
-// stop ends the node's process in good order.
+// stop shuts the node's process down gracefully.
 func (n *node) stop() error {
 	if _, p := n.state(); p == nil || p.killed.Load() {
 		return nil
@@ -182,8 +185,7 @@ func (n *node) stop() error {
 	return n.withLogTail(n.setState(stateDown).stop())
 }
 
-// withLogTail adds to an error what the node logged last, for the file may be gone
-// when somebody wants to read it.
+// withLogTail adds the end of the node's log to err, because the log file may be deleted before anyone reads it.
 func (n *node) withLogTail(err error) error {
 	if err == nil {
 		return nil

@@ -13,22 +13,24 @@ import (
 	"time"
 )
 
-// errPortTaken: another process has the node's port.
+// errPortTaken means that another process is using the node's port.
 var errPortTaken = errors.New("the port is taken")
 
-// A process is one run of a child.
+// A process is a child process that runs one node.
 type process struct {
 	cmd *exec.Cmd
-	in  io.Closer // closing it asks the child to end
+	// in is the child's standard input. Closing it asks the child to exit.
+	in io.Closer
 	startupMessage
 	killed  atomic.Bool
 	stopped atomic.Bool
-	exited  chan struct{} // closed when the child is gone and err is set
-	err     error
+	// exited is closed once the child has exited and err is set.
+	exited chan struct{}
+	err    error
 }
 
-// startProcess starts a child with the configuration and waits for its greeting.
-// What the child logs is appended to the file named log.
+// startProcess starts a child with the configuration c and waits for its startup message. The child's log output is
+// appended to the file named log.
 func startProcess(ctx context.Context, c nodeConfig, log string) (*process, error) {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
@@ -44,7 +46,8 @@ func startProcess(ctx context.Context, c nodeConfig, log string) (*process, erro
 	if err != nil {
 		return nil, err
 	}
-	defer logFile.Close() // the child has its own handle
+	// The child has its own handle for the log file.
+	defer logFile.Close()
 	cmd := exec.Command(self)
 	cmd.Env = append(os.Environ(), configVariable+"="+string(config))
 	cmd.Stderr, cmd.SysProcAttr = logFile, childAttributes()
@@ -91,9 +94,10 @@ func startProcess(ctx context.Context, c nodeConfig, log string) (*process, erro
 
 func (p *process) pid() int { return p.cmd.Process.Pid }
 
-// kill ends the child with SIGKILL: it has no chance to do anything about it.
+// kill ends the child with SIGKILL, so that it cannot clean up, and waits for it to exit.
 func (p *process) kill() {
-	p.killed.Store(true) // first, so that whoever sees its effects knows the cause
+	// Set the flag first, so that any goroutine that sees the exit knows the cause.
+	p.killed.Store(true)
 	_ = p.cmd.Process.Kill()
 	<-p.exited
 	_ = p.in.Close()
@@ -105,9 +109,10 @@ func (p *process) stop() error {
 		return nil
 	}
 	p.stopped.Store(true)
-	_ = p.thaw() // it may be frozen
+	// A frozen child must be resumed before it can exit.
+	_ = p.thaw()
 	_ = p.in.Close()
-	// The child has a limit of its own; this one is for a child that is stuck.
+	// The child has its own shutdown timeout. This timer kills a child that is stuck anyway.
 	stuck := time.AfterFunc(2*shutdownTimeout, func() { _ = p.cmd.Process.Kill() })
 	defer stuck.Stop()
 	<-p.exited

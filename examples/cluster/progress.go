@@ -7,21 +7,24 @@ import (
 	"time"
 )
 
-// A stepResult is a part of the tour that is over.
+// A stepResult holds the name, outcome and duration of one step of the demo.
 type stepResult struct {
 	name, result string
 	took         time.Duration
 }
 
-// progress is where the tour stands, for whoever shows it.
+// progress tracks the state of the demo for the display.
 type progress struct {
-	done, total atomic.Int64 // entries of the running step; total 0: not counted
+	// done and total count the keys of the running step. If total is 0, the step has no progress bar.
+	done, total atomic.Int64
 	mu          struct {
 		sync.Mutex
-		nodes    []*node // nil until they have started
+		// nodes is nil until the nodes have started.
+		nodes    []*node
 		finished []stepResult
-		name     string // of the running step, "" if none
-		began    time.Time
+		// name is the name of the running step, or "".
+		name  string
+		began time.Time
 	}
 }
 
@@ -33,7 +36,7 @@ func (p *progress) beginStep(name string) {
 	p.mu.began = time.Now()
 }
 
-// setTotal starts to count, up to n.
+// setTotal resets the progress bar to 0 of n.
 func (p *progress) setTotal(n int) {
 	p.done.Store(0)
 	p.total.Store(int64(n))
@@ -48,13 +51,13 @@ func (p *progress) endStep(result string) stepResult {
 	return s
 }
 
-// stepDuration tells how long the step with this name took.
+// stepDuration returns how long the named step took. The step must have finished.
 func (p *progress) stepDuration(name string) time.Duration {
 	over, _ := p.steps()
 	return over[slices.IndexFunc(over, func(s stepResult) bool { return s.name == name })].took
 }
 
-// setNodes tells whoever shows the tour which nodes there are.
+// setNodes publishes the current list of nodes.
 func (p *progress) setNodes(nodes []*node) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -67,8 +70,7 @@ func (p *progress) nodes() []*node {
 	return p.mu.nodes
 }
 
-// steps gives the steps that are over and the running one, whose name is "" if
-// there is none.
+// steps returns the finished steps and the running step. If no step is running, its name is "".
 func (p *progress) steps() (over []stepResult, running stepResult) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -14,13 +14,14 @@ import (
 	"example.com/kvstore/client"
 )
 
-// With -regions the nodes are two data centres. Each key is used in one of them, at LocalQuorum, as a user's
-// session is. In the end all copies in both are read.
+// regionNames names the two data centres of -regions. Like a user session, each key is used in only one of them, at
+// LocalQuorum. The final verification reads all replicas in both.
 var regionNames = [2]string{"east", "west"}
 
 const fixedRegions refusalReason = "With -regions the demo keeps its nodes. Use -play alone to add and remove some."
 
-// placeInRegion puts the node with the i-th of the seeds into its half of them.
+// placeInRegion assigns node i to a region. The first half of the seeds forms one region, and the second half the
+// other.
 func (c *nodeConfig) placeInRegion(i int) {
 	halves := slices.Collect(slices.Chunk(c.Seeds, len(c.Seeds)/2))
 	own := i / len(halves[0])
@@ -28,7 +29,7 @@ func (c *nodeConfig) placeInRegion(i int) {
 	c.Far = halves[1-own]
 }
 
-// dialRegions gives each region a client.
+// dialRegions creates one client per region.
 func (t *tour) dialRegions(ctx context.Context) error {
 	for _, name := range regionNames {
 		c, err := client.Dial(ctx, t.nodes[0].config.Seeds, &client.Options{DataCenter: name, Timeout: playCallTimeout})
@@ -40,7 +41,7 @@ func (t *tour) dialRegions(ctx context.Context) error {
 	return nil
 }
 
-// clientFor gives where the load reads and writes an entry, and at which level.
+// clientFor returns the client and consistency level that the load uses for e.
 func (t *tour) clientFor(e *ledgerEntry) (kvstore.KV, kvstore.Consistency) {
 	if !t.regions {
 		return t.kv, kvstore.Quorum
@@ -48,7 +49,7 @@ func (t *tour) clientFor(e *ledgerEntry) (kvstore.KV, kvstore.Consistency) {
 	return t.regional[crc32.ChecksumIEEE([]byte(e.key))%2], kvstore.LocalQuorum
 }
 
-// globalConsistency is the level that overlaps with the calls at every home.
+// globalConsistency returns a consistency level whose quorum overlaps the load's quorums in every region.
 func (t *tour) globalConsistency() kvstore.Consistency {
 	if t.regions {
 		return kvstore.All
@@ -56,7 +57,8 @@ func (t *tour) globalConsistency() kvstore.Consistency {
 	return kvstore.Quorum
 }
 
-// cutFile exists while the link is cut. Unlike a message, it also reaches nodes that are frozen or start later.
+// cutFile returns the path of a file that exists while the link between the regions is cut. Unlike a message, a
+// file also reaches nodes that are frozen or start later.
 func (t *tour) cutFile() string { return filepath.Join(t.dir, "link-is-cut") }
 
 func (g *game) restoreLink() error {
@@ -67,7 +69,7 @@ func (g *game) restoreLink() error {
 	return err
 }
 
-// linkState is Link of a board.
+// linkState returns the state of the link between the regions: "up", "cut", or "" without -regions.
 func (g *game) linkState() string {
 	switch {
 	case !g.regions:

@@ -12,14 +12,14 @@ import (
 )
 
 const (
-	// retryTimeout bounds how long a call is repeated while the members change.
+	// retryTimeout limits how long a call is retried while the membership changes.
 	retryTimeout = 20 * time.Second
-	// In a play a call has so many attempts of such length. A write that went to a frozen node
-	// holds its caller up for the whole of one.
+	// With -play, a call gets maxPlayAttempts attempts of up to playCallTimeout each. A write to a frozen node
+	// blocks its caller for one whole timeout.
 	maxPlayAttempts, playCallTimeout = 3, 2 * time.Second
 )
 
-// put writes the next version of the entry at its home and keeps account of it.
+// put writes the next version of e and records the outcome.
 func (t *tour) put(ctx context.Context, e *ledgerEntry) {
 	value, err := e.nextVersion()
 	if err != nil {
@@ -46,8 +46,8 @@ func (t *tour) put(ctx context.Context, e *ledgerEntry) {
 	t.recordFailedCall(ctx, "put "+e.key, err)
 }
 
-// get reads the entry and judges the answer. mustSee says that an older version
-// than the last acknowledged one is a loss.
+// get reads e and verifies the result. If mustSee is set, a version older than the last acknowledged version counts
+// as a lost write.
 func (t *tour) get(ctx context.Context, from kvstore.KV, e *ledgerEntry, level kvstore.Consistency, mustSee bool) {
 	began := time.Now()
 	var item kvstore.Item
@@ -63,9 +63,9 @@ func (t *tour) get(ctx context.Context, from kvstore.KV, e *ledgerEntry, level k
 	t.verifyRead(e, item.Value, err == nil, level, mustSee)
 }
 
-// callWithRetries makes a call, and repeats it after a retryable error as far as the tour allows. The
-// client never repeats a write that may have been applied. The demo can, since it sends the same
-// value again and nobody else writes the key.
+// callWithRetries makes a call and retries it after retryable errors, as long as mayRetry allows. Package client
+// never retries a write that may have been applied. The demo can, because it resends the same value and is the
+// key's only writer.
 func (t *tour) callWithRetries(ctx context.Context, call func() error) error {
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
@@ -77,7 +77,7 @@ func (t *tour) callWithRetries(ctx context.Context, call func() error) error {
 	}
 }
 
-// mayRetry reports whether a call that has failed so many times gets another attempt.
+// mayRetry reports whether a call gets another try after the given number of failed attempts.
 func (t *tour) mayRetry(began time.Time, attempts int) bool {
 	switch {
 	case t.play:
@@ -85,8 +85,8 @@ func (t *tour) mayRetry(began time.Time, attempts int) bool {
 	case t.changesMembers():
 		return time.Since(began) < retryTimeout
 	}
-	// A call that was under way when the node was killed may have had it as its coordinator.
-	// Nothing excuses any other.
+	// Only a call that was running when the node was killed may be retried, because that node may have been its
+	// coordinator.
 	killed := t.killed.Load()
 	return attempts == 1 && killed != nil && began.Before(killed.Add(killDetectionTime))
 }
@@ -95,14 +95,15 @@ func (t *tour) mayRetry(began time.Time, attempts int) bool {
 func (t *tour) recordFailedCall(ctx context.Context, call string, err error) {
 	switch {
 	case ctx.Err() != nil:
-	case t.play && kvstore.Retryable(err): // a player may take the quorum away
+	case t.play && kvstore.Retryable(err):
+		// This failure is expected, because the user may take down a quorum.
 		t.score.refused.Add(1)
 	default:
 		t.recordError("%s: %v", call, err)
 	}
 }
 
-// verifyRead keeps account of what a read returned.
+// verifyRead checks the result of a read and updates the score.
 func (t *tour) verifyRead(e *ledgerEntry, value []byte, found bool, level kvstore.Consistency, mustSee bool) {
 	t.score.read.Add(1)
 	switch e.checkRead(value, found) {
@@ -122,14 +123,14 @@ func (t *tour) verifyRead(e *ledgerEntry, value []byte, found bool, level kvstor
 	}
 }
 
-// recordError counts a request that failed.
+// recordError counts an unexpected failure and keeps its message.
 func (t *tour) recordError(format string, a ...any) {
 	t.score.errors.Add(1)
 	t.score.addProblem(fmt.Sprintf(format, a...))
 }
 
-// forEachEntry calls do for the entries in order, many at a time, until ctx is over or too many
-// requests have failed. It tells how many it got to.
+// forEachEntry calls do for the entries in order, from several goroutines, until ctx is done or too many requests
+// have failed. It returns the number of entries processed.
 func (t *tour) forEachEntry(ctx context.Context, entries []ledgerEntry, do func(*ledgerEntry)) int {
 	var next atomic.Int64
 	var wg sync.WaitGroup

@@ -7,36 +7,37 @@ import (
 	"sync/atomic"
 )
 
-// maxProblems bounds how many errors are kept to be shown; all are counted.
+// maxProblems limits how many error messages are kept for display. All errors are counted.
 const maxProblems = 10
 
-// A score counts what the promises are about.
+// A score counts the demo's requests and any violations of the store's guarantees.
 type score struct {
-	acked, read atomic.Int64 // writes acknowledged; reads answered
-	// lost keys did not give their last acknowledged version to a read that had
-	// to see it; wrong reads gave bytes that nobody wrote.
+	// acked counts acknowledged writes, and read counts answered reads.
+	acked, read atomic.Int64
+	// lost counts the keys for which a read missed an acknowledged write that it had to see. wrong counts the reads
+	// that returned bytes that were never written.
 	lost, wrong atomic.Int64
-	// staleAtOne reads at One gave an older version. They may: a quorum of owners
-	// had acknowledged the newer one, and this was another owner.
+	// staleAtOne counts the reads at level One that returned an older version. That is allowed, because the replica
+	// may be outside the write's quorum.
 	staleAtOne atomic.Int64
-	// errors are requests that failed and should not have; refused are those that found no
-	// quorum in a play.
+	// errors counts unexpected failures. refused counts the requests that found no quorum with -play.
 	errors, refused atomic.Int64
-	// retries counts the attempts after a call's first.
+	// retries counts all attempts except the first of each call.
 	retries atomic.Int64
 
 	mu struct {
 		sync.Mutex
-		problems []string // the first ones
+		// problems holds the first maxProblems error messages.
+		problems []string
 	}
 }
 
-// passed reports whether everything went as promised.
+// passed reports whether there were no lost writes, wrong reads or unexpected failures.
 func (s *score) passed() bool {
 	return s.lost.Load() == 0 && s.wrong.Load() == 0 && s.errors.Load() == 0
 }
 
-// verdict sums up a tour that ended with err.
+// verdict returns the final message for a demo that ended with err.
 func (s *score) verdict(err error) string {
 	acked := formatCount(int(s.acked.Load()))
 	switch {
@@ -51,7 +52,7 @@ func (s *score) verdict(err error) string {
 	return fmt.Sprintf("PASSED. None of %s acknowledged writes was lost.", acked)
 }
 
-// addProblem keeps a problem's text.
+// addProblem keeps an error message for the summary.
 func (s *score) addProblem(problem string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// paintInterval is also how often the nodes are asked for their status.
+	// paintInterval is how often the screen is repainted and the nodes are polled for their status.
 	paintInterval = 250 * time.Millisecond
-	// A terminal that does not tell its size is taken to have this one.
+	// defaultWidth and defaultHeight are used if the terminal does not report its size.
 	defaultWidth, defaultHeight = 80, 24
 	// maxNotes is how many lines are shown below the running step.
 	maxNotes = 9
@@ -32,8 +32,8 @@ const (
 	plain       = "\x1b[0m"
 )
 
-// A screen prints the steps that are over, which stay. Below them it repaints the running step
-// and a table of the nodes.
+// A screen is the display for a terminal. It prints each finished step once. Below those it repaints the running
+// step and a table of the nodes.
 type screen struct {
 	out  io.Writer
 	size func() (width, height int)
@@ -42,22 +42,25 @@ type screen struct {
 	loop sync.WaitGroup
 	mu   struct {
 		sync.Mutex
-		notes []string // the last ones of the running step
+		// notes holds the latest messages of the running step.
+		notes []string
 	}
 
-	// Owned by the painting goroutine.
-	printed int // steps
-	lines   int // painted last, and painted over next
+	// The remaining fields are owned by the painting goroutine.
+	printed int // number of finished steps already printed
+	lines   int // number of lines that the next repaint overwrites
 	painted time.Time
 	rows    map[string]nodeRow
 }
 
-// A nodeRow is what was last heard of a node, and about it.
+// A nodeRow holds the latest data for one node's row of the table.
 type nodeRow struct {
-	report    statusReport
-	calls     uint64 // coordinated
+	report statusReport
+	// calls is the number of gets and puts that the node has coordinated.
+	calls     uint64
 	perSecond float64
-	seen      kvstore.MemberStatus // by another node
+	// seen is the node's status as another node sees it.
+	seen kvstore.MemberStatus
 }
 
 func newScreen(out io.Writer, t *tour, size func() (width, height int)) *screen {
@@ -87,7 +90,7 @@ func (s *screen) note(line string) {
 	s.mu.notes = append(s.mu.notes[max(len(s.mu.notes)+1-maxNotes, 0):], line)
 }
 
-// stepDone drops the step's notes. The next painting shows its result.
+// stepDone clears the step's messages. The next repaint shows its result.
 func (s *screen) stepDone(stepResult) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -100,7 +103,7 @@ func (s *screen) close() {
 	fmt.Fprint(s.out, showCursor)
 }
 
-// paint draws over what was drawn before. The last painting leaves only the steps.
+// paint redraws the screen. If last is set, it leaves only the finished steps.
 func (s *screen) paint(last bool) {
 	if !last {
 		s.pollNodes(s.tour.progress.nodes())
@@ -121,14 +124,15 @@ func (s *screen) paint(last bool) {
 	for _, l := range append(lines, live...) {
 		b.WriteString(clearLine + l + "\n")
 	}
-	b.WriteString(clearBelow) // not first: a terminal may keep a screen that is cleared whole in its history
+	// Clear after drawing, because some terminals copy a fully cleared screen into their scrollback.
+	b.WriteString(clearBelow)
 	s.printed = len(over)
 	s.lines = len(live)
 	_, _ = io.WriteString(s.out, b.String())
 }
 
-// liveLines gives the lines that are painted over. They fit the terminal, since the cursor cannot go
-// back to what has scrolled away: the notes give way first, and then the table.
+// liveLines returns the lines that are redrawn on every repaint. They must fit in the terminal, because the cursor
+// cannot return to lines that have scrolled away. Messages are dropped first, and then table rows.
 func (s *screen) liveLines(running stepResult, width, height int) []string {
 	var top, notes, table []string
 	if running.name != "" {
@@ -139,7 +143,8 @@ func (s *screen) liveLines(running stepResult, width, height int) []string {
 		notes = append(notes, wrapText("  ", note, width)...)
 	}
 	s.mu.Unlock()
-	clip := func(l string) string { return l[:min(len(l), width-1)] } // columns go, from the right
+	// A narrow terminal loses the rightmost columns.
+	clip := func(l string) string { return l[:min(len(l), width-1)] }
 	if nodes := s.tour.progress.nodes(); nodes != nil {
 		table = []string{"", bold + clip(fmt.Sprintf(heading, "node", "pid", "state", "seen as",
 			"heartbeat", "calls", "calls/s", "repairs", "records")) + plain}
@@ -159,7 +164,7 @@ func (s *screen) liveLines(running stepResult, width, height int) []string {
 	return lines[:min(len(lines), height-1)]
 }
 
-// pollNodes gets the status of all nodes that serve.
+// pollNodes fetches the status of all serving nodes and updates their rows.
 func (s *screen) pollNodes(nodes []*node) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
@@ -179,7 +184,8 @@ func (s *screen) pollNodes(nodes []*node) {
 		row := s.rows[id]
 		calls := r.Metrics.Gets + r.Metrics.Puts
 		row.perSecond = 0
-		if calls >= row.calls { // it starts again at 0 with the node
+		if calls >= row.calls {
+			// The counter restarts at 0 when the node restarts.
 			row.perSecond = float64(calls-row.calls) / now.Sub(s.painted).Seconds()
 		}
 		row.report = r
@@ -198,7 +204,7 @@ func (s *screen) pollNodes(nodes []*node) {
 	s.painted = now
 }
 
-// formatRow is one node's row of the table.
+// formatRow formats one node's row of the table.
 func (s *screen) formatRow(n *node) string {
 	state, p := n.state()
 	r := s.rows[n.memberID()]
@@ -213,12 +219,13 @@ func (s *screen) formatRow(n *node) string {
 		r.seen = kvstore.MemberStatus{}
 	}
 	m := r.report.Metrics
-	records := int(m.Engine.MemtableRecords + m.Engine.Records) // a key may have one in memory and some in tables
+	// This may count a key several times, because it can be in the memtable and in several tables.
+	records := int(m.Engine.MemtableRecords + m.Engine.Records)
 	return fmt.Sprintf(rowFormat, n.config.ID, pid, state, r.seen.State, formatSeconds(r.seen.HeartbeatAge),
 		formatCount(int(r.calls)), formatCount(int(r.perSecond)), formatCount(int(m.WriteBacks)), formatCount(records))
 }
 
-// bar shows how far the running step is.
+// bar returns the progress bar of the running step.
 func (p *progress) bar() string {
 	const cells = 30
 	done := p.done.Load()

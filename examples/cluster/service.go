@@ -16,38 +16,43 @@ import (
 )
 
 const (
-	// maxValueBytes is the most that Options.MaxValueBytes may be.
+	// maxValueBytes is the highest allowed value of Options.MaxValueBytes.
 	maxValueBytes = 8 << 20
-	// shutdownTimeout bounds how long a child outlives its parent.
+	// shutdownTimeout limits how long a child process outlives its parent.
 	shutdownTimeout = 5 * time.Second
 )
 
-// A nodeConfig is what a child needs to know. It comes in the environment.
+// A nodeConfig configures a child process. It is passed as JSON in an environment variable.
 type nodeConfig struct {
 	ID, Dir, Listen string
 	Seeds           []string
 	Expect          int
 	MaxValueBytes   int
 	Partitions      int
-	// Cloud is where nodes can be ordered, with -autoscale; MinNodes then stay.
+	// Cloud is the address of the fakeCloud with -autoscale. MinNodes is then the minimum cluster size.
 	Cloud    string
 	MinNodes int
-	// Play gives the node a cable that can be pulled, and its console the buttons.
+	// Play routes the node's traffic through a virtualCable and adds the buttons to its console.
 	Play bool
-	// With -regions, Far are the addresses in the other region, and the link to them is cut while CutFile exists.
+	// These fields are set with -regions. Far lists the addresses in the other region, and the link to them is cut
+	// while CutFile exists.
 	Region, CutFile string
 	Far             []string
 }
 
-// A startupMessage is a child's first and only line on its standard output.
+// A startupMessage is the only line that a child writes to its standard output.
 type startupMessage struct {
-	HTTP  string // address of the gateway and the console
-	API   string // address of the routes of control.go
-	Error string // why there are none
-	Taken bool   // it is because another process has the node's port
+	// HTTP is the address of the gateway and the console.
+	HTTP string
+	// API is the address that serves controlRoutes.
+	API string
+	// Error is the reason why the node failed to start, or "".
+	Error string
+	// Taken is set if the start failed because the node's port is in use.
+	Taken bool
 }
 
-// configVariable in the environment makes the process a child.
+// configVariable is the environment variable that holds a nodeConfig. If it is set, the process runs as a child.
 const configVariable = "KVSTORE_CLUSTER_NODE"
 
 // childConfig reads the configuration of a child; ok is false in the parent.
@@ -62,11 +67,11 @@ func childConfig() (c nodeConfig, ok bool) {
 	return c, true
 }
 
-// serveNode opens a node and serves it until in ends. The parent never
-// writes there: it ends when the parent says so by closing it, and also when the
-// parent dies, however that may happen. So no child is ever left behind.
+// serveNode opens a node and serves it until in reaches EOF. The parent never writes to that pipe. EOF arrives when
+// the parent closes the pipe or dies for any reason, so no child is left behind.
 func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
-	signal.Ignore(os.Interrupt) // a Ctrl-C in the terminal goes to all; the parent decides
+	// Ctrl-C in the terminal may reach every process, but only the parent should handle it.
+	signal.Ignore(os.Interrupt)
 	parentGone := make(chan struct{})
 	go func() {
 		_, _ = io.Copy(io.Discard, in)
@@ -77,13 +82,15 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 	options := kvstore.Options{
 		NodeID: c.ID, Cluster: "demo", Listen: c.Listen, Seeds: c.Seeds, Expect: c.Expect,
 		MaxValueBytes: c.MaxValueBytes, Partitions: c.Partitions,
-		MemoryBytes: 128 << 20, // all nodes share this machine
+		// Keep the memory budget small, because all nodes share one machine.
+		MemoryBytes: 128 << 20,
 		// Quicker than the defaults, so that a short demo shows how a member
 		// becomes suspect, then dead.
 		GossipInterval: 250 * time.Millisecond, SuspectAfter: 2 * time.Second,
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	}
-	console := admin.Options{Keys: &admin.Credentials{}, Metrics: admin.RuntimeMetrics} // no tokens, so loopback only
+	// The console has no access tokens, so it is for loopback only.
+	console := admin.Options{Keys: &admin.Credentials{}, Metrics: admin.RuntimeMetrics}
 	var plug virtualCable
 	if c.Play {
 		options.Transport = plug.transport()

@@ -9,11 +9,11 @@ import (
 	"example.com/kvstore/autoscale"
 )
 
-// targetCallRate is the calls a second that one node should have. It is far below what a node can take, and
-// the times are far shorter than the defaults, so that a small machine shows it soon.
+// targetCallRate is the desired range of calls per second for one node. It is far below a node's capacity, and the
+// policy's delays are far shorter than the defaults, so that scaling shows quickly on a small machine.
 var targetCallRate = autoscale.Band{Low: 30, High: 70}
 
-// runAutoscaler is all that a service does for -autoscale. It returns when db is closed.
+// runAutoscaler is all the code that a service needs for autoscaling. It returns when db is closed.
 func runAutoscaler(db *kvstore.DB, c nodeConfig) {
 	policy := autoscale.Policy{
 		Min: c.MinNodes, Max: c.MinNodes + extraNodes, Calls: targetCallRate,
@@ -25,7 +25,7 @@ func runAutoscaler(db *kvstore.DB, c nodeConfig) {
 	}
 }
 
-// A provisioner is the address of the parent's cloud.
+// A provisioner starts and stops nodes through the parent's fakeCloud. Its value is the fakeCloud's address.
 type provisioner string
 
 func (p provisioner) Start(ctx context.Context, o autoscale.Order) error {

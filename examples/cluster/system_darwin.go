@@ -2,6 +2,6 @@ package main
 
 import "syscall"
 
-// childAttributes give a child a process group of its own. When the parent dies, the system ends
-// such a group if it is frozen.
+// childAttributes puts a child in its own process group. If the parent dies while the child is frozen, the system
+// terminates that group.
 func childAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

@@ -2,8 +2,8 @@ package main
 
 import "syscall"
 
-// childAttributes keep the signals of the terminal from a child, and thaw it when the parent dies:
-// a frozen child would never see that.
+// childAttributes shields a child from terminal signals, and resumes it when the parent dies. A frozen child would
+// otherwise never notice the parent's death.
 func childAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGCONT}
 }

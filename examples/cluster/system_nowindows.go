@@ -4,5 +4,5 @@ package main
 
 import "os"
 
-// enableEscapes reports that the terminal obeys escape sequences, which it does unasked here.
+// enableEscapes returns true, because terminals outside Windows support escape sequences without setup.
 func enableEscapes(*os.File) bool { return true }

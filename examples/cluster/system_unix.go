@@ -8,16 +8,16 @@ import (
 	"unsafe"
 )
 
-// canFreeze says that freeze works on this system.
+// canFreeze is true on systems that can suspend a child process.
 const canFreeze = true
 
-// freeze stops the child where it is, as a long pause of its machine would.
+// freeze suspends the child, which simulates a long pause of its machine.
 func (p *process) freeze() error { return p.cmd.Process.Signal(syscall.SIGSTOP) }
 
-// thaw lets a frozen child go on. It does nothing to one that runs.
+// thaw resumes a frozen child. It has no effect on a running child.
 func (p *process) thaw() error { return p.cmd.Process.Signal(syscall.SIGCONT) }
 
-// terminalSize gives the columns and lines of the terminal f.
+// terminalSize returns the number of columns and lines of the terminal f.
 func terminalSize(f *os.File) (width, height int) {
 	var size struct{ lines, columns, _, _ uint16 }
 	_, _, errno := syscall.Syscall(syscall.SYS_IOCTL, f.Fd(), syscall.TIOCGWINSZ, uintptr(unsafe.Pointer(&size)))

@@ -7,8 +7,8 @@ import (
 
 var setConsoleMode = syscall.NewLazyDLL("kernel32.dll").NewProc("SetConsoleMode")
 
-// enableEscapes asks the console f to obey escape sequences, and reports whether it does. The old
-// console of Windows shows them as text otherwise.
+// enableEscapes turns on escape sequences for the console f and reports whether it succeeded. The legacy Windows
+// console would otherwise print them as text.
 func enableEscapes(f *os.File) bool {
 	const virtualTerminalProcessing = 0x4
 	var mode uint32

@@ -15,41 +15,47 @@ import (
 const (
 	// victim is the index of the node that is killed.
 	victim = 1
-	// maxErrors failed requests end the tour: more would tell nothing new, and each
-	// may take its time.
+	// maxErrors is the number of failed requests that aborts the demo. More failures would show nothing new, and
+	// each may be slow.
 	maxErrors = 200
-	// maxPasses bounds the reads at All after which no replica may be stale.
+	// maxPasses limits how many passes of read repair the replicas may need to converge.
 	maxPasses = 5
-	// readyTimeout bounds how long a node may take until it serves and is known to.
+	// readyTimeout limits how long a node may take to become ready and reachable by its peers.
 	readyTimeout = time.Minute
-	// probeKeys is how many keys tell whether all owners can be reached, retryInterval
-	// the pause between attempts.
+	// probeKeys is the number of keys read to check that all owners are reachable.
 	probeKeys     = 16
 	retryInterval = 20 * time.Millisecond
-	// initialStoreTime and maxWarmUp bound the storing and the load before the kill, which a
-	// newcomer should not have to wait for. The other files are stored afterwards.
+	// initialStoreTime and maxWarmUp limit the time spent storing files and running load before the kill, so that
+	// the user does not wait long for it. The remaining files are stored afterwards.
 	initialStoreTime, maxWarmUp = 2 * time.Second, 2 * time.Second
-	// killDetectionTime is how long the client may take to see the connection to a killed node end.
+	// killDetectionTime is how long the client may take to notice that its connection to a killed node has closed.
 	killDetectionTime = 2 * time.Second
 )
 
-// A tour is one run of the demo: a script of steps, and the account of it.
+// A tour is one run of the demo. It executes a script of steps and records the results.
 type tour struct {
 	settings
-	dir        string
-	files      *dataset
-	stored     []ledgerEntry // the first of files.entries
-	nodes      []*node
-	client     *client.Client
-	kv         kvstore.KV       // the client, or in tests a store that misbehaves
-	regional   []*client.Client // with -regions
-	killed     atomic.Pointer[time.Time]
-	front      *frontProxy
-	game       *game          // with -play
-	load       *loadGenerator // while it runs
-	cloud      *fakeCloud     // with -autoscale
-	show       display
-	lastNoteAt time.Time // by noteRateLimited
+	dir   string
+	files *dataset
+	// stored is the prefix of files.entries that has been written so far.
+	stored []ledgerEntry
+	nodes  []*node
+	client *client.Client
+	// kv is the client. Tests replace it with a store that misbehaves.
+	kv kvstore.KV
+	// regional holds one client per region with -regions.
+	regional []*client.Client
+	killed   atomic.Pointer[time.Time]
+	front    *frontProxy
+	// game is nil without -play.
+	game *game
+	// load is the background load, or nil.
+	load *loadGenerator
+	// cloud is nil without -autoscale.
+	cloud *fakeCloud
+	show  display
+	// lastNoteAt is when noteRateLimited last showed a message.
+	lastNoteAt time.Time
 	progress   progress
 	score      score
 	latencies  *latencies
@@ -63,7 +69,7 @@ func newTour(s settings) *tour {
 	return t
 }
 
-// prepare finds the data, and makes the directory of the nodes.
+// prepare builds the dataset and creates the directory for the nodes.
 func (t *tour) prepare() (err error) {
 	if t.changesMembers() {
 		t.files = smallKeys(t.keys)
@@ -86,7 +92,7 @@ func (t *tour) prepare() (err error) {
 	return nil
 }
 
-// An scriptStep is a step of a script.
+// A scriptStep is one named step of the demo.
 type scriptStep struct {
 	name string
 	do   func(context.Context) (result string, err error)
@@ -119,7 +125,7 @@ func (t *tour) script() []scriptStep {
 	return script
 }
 
-// run goes through the script. Whatever happens, it leaves no process behind.
+// run executes the script. It always stops all child processes before it returns.
 func (t *tour) run(ctx context.Context, show display) (err error) {
 	t.show = show
 	show.open()
@@ -141,7 +147,7 @@ func (t *tour) run(ctx context.Context, show display) (err error) {
 	return nil
 }
 
-// close ends the load and the nodes, and removes what nobody asked to keep.
+// close stops the load and the nodes, and deletes their directory unless -dir was given.
 func (t *tour) close() error {
 	if t.load != nil {
 		t.load.stop()
@@ -150,7 +156,7 @@ func (t *tour) close() error {
 		t.cloud.close()
 	}
 	if t.client != nil {
-		// It waits for calls that nodes are working on, and these end with the nodes.
+		// Close the client last. Close waits for running calls, which end when the nodes stop.
 		defer t.client.Close()
 	}
 	for _, c := range t.regional {
@@ -177,7 +183,8 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 		common.MinNodes = t.settings.nodes
 	}
 	if t.autoscale || t.play {
-		common.Partitions = 256 // with so few keys, a move takes its time by the partition
+		// With so few keys, the time to rebalance depends on the number of partitions, so use fewer.
+		common.Partitions = 256
 	}
 	if t.regions {
 		common.CutFile = t.cutFile()
@@ -187,7 +194,8 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 		return "", err
 	}
 	t.nodes = nodes
-	if t.grow || t.autoscale { // places for those that come later
+	if t.grow || t.autoscale {
+		// Prepare the nodes that will be started later.
 		common.Listen = "127.0.0.1:0"
 		common.Seeds = nodes[0].config.Seeds
 		for range extraNodes {
@@ -227,7 +235,7 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 	return result, nil
 }
 
-// storeFiles puts files at Quorum: those that -files asks for, or else as many as it can in initialStoreTime.
+// storeFiles writes files at Quorum: the number given by -files, or else as many as it can within initialStoreTime.
 func (t *tour) storeFiles(ctx context.Context) (string, error) {
 	more := ctx
 	if t.settings.files == 0 {
@@ -239,13 +247,13 @@ func (t *tour) storeFiles(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%s (%d callers; from %s, %d files over %s skipped)", result, t.callers, t.source, t.files.skipped, formatSize(int64(t.maxFile))), ctx.Err()
 }
 
-// storeRest puts the files that store had no time for.
+// storeRest writes the files that storeFiles had no time for.
 func (t *tour) storeRest(ctx context.Context) (string, error) {
 	result := t.storeWhile(ctx, ctx)
 	return result, ctx.Err()
 }
 
-// storeWhile puts the next files, and begins with none once more is over.
+// storeWhile writes the remaining files. It starts no new write once the context more is done.
 func (t *tour) storeWhile(ctx, more context.Context) string {
 	began := time.Now()
 	rest := t.files.entries[len(t.stored):]
@@ -268,7 +276,7 @@ func (t *tour) readBack(ctx context.Context, level kvstore.Consistency) (string,
 	return result, ctx.Err()
 }
 
-// kill ends one node with SIGKILL under load, which goes on through the others.
+// kill sends SIGKILL to one node while the load continues on the other nodes.
 func (t *tour) kill(ctx context.Context) (string, error) {
 	t.load = t.startLoad(ctx, 0)
 	warmUp := min(t.outage/4, maxWarmUp)
@@ -317,8 +325,8 @@ func (t *tour) restart(ctx context.Context) (string, error) {
 		n.config.ID, p.pid(), ready.Round(time.Millisecond), known.Round(time.Millisecond), opened.Round(time.Millisecond)), ctx.Err()
 }
 
-// awaitFullConnectivity waits until every node reaches every other again: a node knows at once
-// when it is ready, the others hear of it by gossip and connect to it.
+// awaitFullConnectivity waits until every node can reach every other node. A restarted node is ready before its
+// peers have learned of it by gossip and reconnected.
 func (t *tour) awaitFullConnectivity(ctx context.Context) error {
 	return forEachNodeInParallel(t.nodes, func(n *node) error {
 		via, err := n.dial(ctx)
@@ -339,8 +347,7 @@ func (t *tour) awaitFullConnectivity(ctx context.Context) error {
 	})
 }
 
-// readUntilConverged reads everything at All until no read finds an owner that has less
-// than the others: each such read repairs it.
+// readUntilConverged reads all keys at level All, repeating until a pass triggers no read repair.
 func (t *tour) readUntilConverged(ctx context.Context) (string, error) {
 	repaired := uint64(0)
 	for range maxPasses {
@@ -361,7 +368,7 @@ func (t *tour) readUntilConverged(ctx context.Context) (string, error) {
 	return "", fmt.Errorf("the replicas still differ after %d passes, in which %s keys were repaired", maxPasses, formatCount(int(repaired)))
 }
 
-// countReadRepairs counts the reads so far that repaired an owner.
+// countReadRepairs returns the total number of read repairs on all nodes.
 func (t *tour) countReadRepairs(ctx context.Context) (uint64, error) {
 	var sum uint64
 	for _, n := range t.nodes {
@@ -374,8 +381,8 @@ func (t *tour) countReadRepairs(ctx context.Context) (uint64, error) {
 	return sum, nil
 }
 
-// readRestarted reads everything from the restarted node alone: at One a node
-// asks itself first, so with as many replicas as nodes it asks nobody else.
+// readRestarted reads all keys from the restarted node alone. At level One a node reads its own replica first, so
+// it contacts no peer if every node holds every key.
 func (t *tour) readRestarted(ctx context.Context) (string, error) {
 	n := t.nodes[victim]
 	alone, err := n.dial(ctx)
@@ -388,7 +395,7 @@ func (t *tour) readRestarted(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%s keys read at one through %s alone", formatCount(int(t.score.read.Load()-before)), n.config.ID), ctx.Err()
 }
 
-// retry calls do until it succeeds, fails for good, or ctx is over.
+// retry calls do until it succeeds, it fails permanently, or ctx is done.
 func retry(ctx context.Context, do func() error) error {
 	for {
 		err := do()
@@ -398,7 +405,7 @@ func retry(ctx context.Context, do func() error) error {
 	}
 }
 
-// sleep lets d pass.
+// sleep waits for d, or until ctx is done.
 func sleep(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()

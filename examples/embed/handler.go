@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore"
 )
 
-// maxBody is the default of Options.MaxValueBytes, and one byte more is read to
-// let Put refuse what is larger.
+// maxBody is one byte more than the default Options.MaxValueBytes, so that Put rejects an oversized body instead of
+// storing it truncated.
 const maxBody = 1<<20 + 1
 
 // handler serves GET, PUT and DELETE of /kv/{key}. ?level= is one, quorum, all,
@@ -24,8 +24,8 @@ const maxBody = 1<<20 + 1
 // cannot have. http.ServeMux would redirect "a//b" and "a/../b" to other keys, so it
 // is not used.
 //
-// It applies a write however long that has waited in a socket, as while the process was stopped, and
-// may so overwrite a newer one. Package gateway refuses such writes.
+// The handler applies a write no matter how long it has waited in a socket, for example while the process was
+// suspended, and so may overwrite a newer write. Package gateway refuses such writes.
 func handler(db *kvstore.DB) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		escaped, ok := strings.CutPrefix(r.URL.EscapedPath(), "/kv/")
@@ -50,8 +50,8 @@ func handler(db *kvstore.DB) http.Handler {
 			level, err = parseLevel(r.URL.Query().Get("level"))
 		}
 		if err == nil {
-			// Package http cancels the request of a caller who has only closed its sending side.
-			// Options.MaxRequest still bounds the call.
+			// Package http cancels a request even if the client has only closed its sending side, so ignore
+			// cancellation. Options.MaxRequest still limits the call.
 			err = do(db, w, r.WithContext(context.WithoutCancel(r.Context())), key, level)
 		}
 		if err != nil {
@@ -69,7 +69,8 @@ func handleGet(db *kvstore.DB, w http.ResponseWriter, r *http.Request, key strin
 	w.Header().Set("Last-Modified", item.Modified.UTC().Format(http.TimeFormat))
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Length", strconv.Itoa(len(item.Value)))
-	_, _ = w.Write(item.Value) // an error here means that the client is gone
+	// An error here means that the client has disconnected.
+	_, _ = w.Write(item.Value)
 	return nil
 }
 
@@ -115,8 +116,7 @@ func parseLevel(s string) (kvstore.Consistency, error) {
 	return kvstore.AtLeast(n), nil
 }
 
-// statuses maps the errors that a caller can meet, most of all those that tell
-// it what to do next, to HTTP.
+// statuses maps kvstore errors to HTTP statuses that tell the client what to do next.
 var statuses = []struct {
 	err    error
 	status int
@@ -126,7 +126,8 @@ var statuses = []struct {
 	{kvstore.ErrKeyTooLarge, http.StatusRequestURITooLong},
 	{kvstore.ErrValueTooLarge, http.StatusRequestEntityTooLarge},
 	{kvstore.ErrTimeout, http.StatusGatewayTimeout},
-	{kvstore.ErrPartial, http.StatusGatewayTimeout}, // like a timeout, only known sooner
+	// ErrPartial leaves the outcome unknown, like a timeout, but is reported sooner.
+	{kvstore.ErrPartial, http.StatusGatewayTimeout},
 	{kvstore.ErrNoSpace, http.StatusInsufficientStorage},
 	{kvstore.ErrUnavailable, http.StatusServiceUnavailable},
 	{kvstore.ErrOverloaded, http.StatusServiceUnavailable},
@@ -135,9 +136,8 @@ var statuses = []struct {
 	{kvstore.ErrClosed, http.StatusServiceUnavailable},
 }
 
-// writeError answers with the error. A client sees from the status what to do, and
-// from Outcome whether a failed write may still be seen: HTTP's PUT and DELETE
-// are idempotent, so that it may send them again in any case.
+// writeError responds with err. The status tells the client what to do, and the Outcome header tells it whether a
+// failed write may still become visible. PUT and DELETE are idempotent, so the client may retry them either way.
 func writeError(w http.ResponseWriter, err error) {
 	status := http.StatusInternalServerError
 	for _, s := range statuses {

@@ -1,5 +1,4 @@
-// Command embed is the quick start as a service: a key-value store over HTTP
-// whose storage is the process itself.
+// Command embed is the quick start as a service: an HTTP key-value server that embeds its own storage node.
 //
 //	go run ./examples/embed -dir /tmp/a
 //	curl -X PUT --data-binary hello localhost:8080/kv/greeting
@@ -52,23 +51,22 @@ func main() {
 	}
 }
 
-// run is a node and its API, until ctx is over.
+// run opens a node and serves its API until ctx is done.
 func run(ctx context.Context, dir string, o *kvstore.Options, api net.Listener) error {
 	defer api.Close()
 	db, err := kvstore.Open(dir, o)
 	if err != nil {
 		return err
 	}
-	// The node is closed after the last request, and its error is not lost.
+	// Close the node after the last request, and report any error from closing it.
 	return errors.Join(serve(ctx, db, api), db.Close())
 }
 
-// clientTimeout is how long a slow client may take, and may hold up the end.
+// clientTimeout limits how long a slow client may take to send its headers, and how long it may delay shutdown.
 const clientTimeout = 10 * time.Second
 
-// serve answers from the start: until the node is ready, calls get ErrNotReady, which
-// tells clients to come back, instead of nothing. It ends with ctx, or when the cluster
-// refuses the node for good.
+// serve serves HTTP until ctx is done or the cluster permanently refuses the node. It starts before the node is
+// ready, so that early clients get ErrNotReady and retry instead of getting no response.
 func serve(ctx context.Context, db *kvstore.DB, api net.Listener) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -90,7 +88,8 @@ func serve(ctx context.Context, db *kvstore.DB, api net.Listener) error {
 	if err := server.Serve(api); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
-	err := <-down // until then requests are running
+	// Wait for the running requests to finish.
+	err := <-down
 	if cause := context.Cause(ctx); errors.Is(cause, kvstore.ErrJoinRefused) {
 		return cause
 	}

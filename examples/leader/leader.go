@@ -1,4 +1,4 @@
-// Package leader elects one of several instances of a service, tells the others where it is, and keeps a
+// Package leader elects one instance of a service as the leader and publishes its address. Fencing tokens stop a
 // leader that was deposed without noticing from doing harm.
 package leader
 
@@ -24,7 +24,7 @@ func Run(ctx context.Context, kv kvstore.KV, lead func(ctx context.Context, toke
 	return RunAt(ctx, kv, "", lead)
 }
 
-// RunAt is Run for an instance that the others have to reach. Find gives them its address while it leads.
+// RunAt is like Run, but also publishes addr. Find returns that address while this instance is the leader.
 func RunAt(ctx context.Context, kv kvstore.KV, addr string, lead func(ctx context.Context, token uint64) error) error {
 	for {
 		l, err := lock.AcquireWithNote(ctx, kv, lockName, TTL, []byte(addr))
@@ -42,14 +42,14 @@ func RunAt(ctx context.Context, kv kvstore.KV, addr string, lead func(ctx contex
 	}
 }
 
-// Find gives the leader's address, or kvstore.ErrNotFound between two leaders. A follower can keep the
-// address until a request to it fails, and then ask again.
+// Find returns the leader's address, or kvstore.ErrNotFound if there is currently no leader. A follower can cache
+// the address until a request to it fails.
 func Find(ctx context.Context, kv kvstore.KV) (addr string, err error) {
 	note, _, err := lock.Holder(ctx, kv, lockName)
 	return string(note), err
 }
 
-// ErrDeposed is what a Ledger answers to a leader who has had a successor.
+// ErrDeposed is returned by Ledger.Append if a later leader has already written.
 var ErrDeposed = errors.New("a later leader has written")
 
 // A Ledger stands for what the leader writes to: a database, a file server, another service.
@@ -59,7 +59,8 @@ type Ledger struct {
 	lines   []string
 }
 
-// Append checks the token and writes in one step. In SQL that is an UPDATE with WHERE token <= $1.
+// Append checks the fencing token and writes in one atomic step. The SQL equivalent is an UPDATE with WHERE token
+// <= $1.
 func (l *Ledger) Append(token uint64, line string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -71,7 +72,7 @@ func (l *Ledger) Append(token uint64, line string) error {
 	return nil
 }
 
-// Lines gives what was written.
+// Lines returns a copy of the lines written so far.
 func (l *Ledger) Lines() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

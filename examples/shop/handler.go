@@ -8,8 +8,8 @@ import (
 	"example.com/kvstore"
 )
 
-// handler is the shop's API. It leaves out what is no matter of the store: anybody may log in under
-// any name, and set flags.
+// handler returns the shop's HTTP API. It omits checks that have nothing to do with the store: anybody may log in
+// under any name and set flags.
 func (s *shop) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST /login/{user}", func(w http.ResponseWriter, r *http.Request) {
@@ -39,7 +39,8 @@ func (s *shop) handler() http.Handler {
 	return mux
 }
 
-// requireLogin serves those who give their name and a token as basic authentication.
+// requireLogin wraps serve with a session check and a rate limit. Clients send their user name and session token by
+// basic authentication.
 func (s *shop) requireLogin(serve func(r *http.Request, user string) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if s.enabled("closed") {
@@ -70,12 +71,14 @@ func writeResult(w http.ResponseWriter, result any, err error) {
 	switch {
 	case err == nil:
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(result) // it fails if the caller has gone
+		// Encoding fails if the client has disconnected.
+		_ = json.NewEncoder(w).Encode(result)
 	case errors.Is(err, errTaken):
 		http.Error(w, err.Error(), http.StatusConflict)
 	case errors.Is(err, kvstore.ErrInvalid), errors.Is(err, kvstore.ErrKeyTooLarge), errors.Is(err, kvstore.ErrValueTooLarge):
 		http.Error(w, "that is too long", http.StatusBadRequest)
-	default: // its text may name a key, and so a token
+	default:
+		// Hide the error text, which may contain a key and therefore a session token.
 		http.Error(w, "try again", http.StatusServiceUnavailable)
 	}
 }

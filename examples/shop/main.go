@@ -1,5 +1,5 @@
-// Command shop is a service to copy from: sessions with "log out everywhere", live flags, a cart,
-// unique names, a rate limit, and a nightly job on one instance. shop.go has the six of them.
+// Command shop is an example service to copy from. It has sessions with "log out everywhere", live feature flags, a
+// cart, unique names, a rate limit, and a nightly job that runs on one instance. All six are in shop.go.
 //
 //	go run ./examples/shop -dir /tmp/shop
 //	token=$(curl -s -X POST localhost:8080/login/ann | tr -d '"')
@@ -55,7 +55,7 @@ func main() {
 	}
 }
 
-// overrideByFlags is for trying several instances on one machine.
+// overrideByFlags defines flags that override the environment, for running several instances on one machine.
 func overrideByFlags(dir *string, o *kvstore.Options) {
 	flag.StringVar(dir, "dir", *dir, "`directory` of this node; \"\" keeps everything in memory")
 	flag.StringVar(&o.NodeID, "id", o.NodeID, "`name` of this node")
@@ -67,18 +67,20 @@ func overrideByFlags(dir *string, o *kvstore.Options) {
 	})
 }
 
-// run is a node and its shop, until ctx is over.
+// run opens a node and serves the shop until ctx is done.
 func run(ctx context.Context, dir string, o *kvstore.Options, api net.Listener, drain time.Duration) error {
 	defer api.Close()
 	db, err := kvstore.Open(dir, o)
 	if err != nil {
 		return err
 	}
-	// The grace period runs from the signal on, so what the last requests do not use is left for the handover.
+	// The grace period starts at the signal. Whatever time the last requests leave is used to hand over the node's
+	// data.
 	signalled := make(chan time.Time, 1)
 	defer context.AfterFunc(ctx, func() { signalled <- time.Now() })()
 	err = serve(ctx, db, o.AdminToken, api, drain)
-	if errors.Is(err, context.Canceled) { // it was told to stop before it was ready
+	if errors.Is(err, context.Canceled) {
+		// The service was told to stop before it was ready, which is not an error.
 		err = nil
 	}
 	began := time.Now()
@@ -90,11 +92,12 @@ func run(ctx context.Context, dir string, o *kvstore.Options, api net.Listener, 
 	return errors.Join(err, db.Shutdown(grace))
 }
 
-// clientTimeout is how long a slow client may take, and may hold up the end.
+// clientTimeout limits how long a slow client may take to send a request, and how long it may delay shutdown.
 const clientTimeout = 5 * time.Second
 
-// serve returns when the last request and the nightly job have ended. The probes answer from the start, so
-// that the platform does not restart an instance which waits for the others, and the status says what it waits for.
+// serve runs the shop, and returns once the last request and the nightly job have finished. The health probes work
+// from the start, so that the platform does not restart an instance that is waiting for its peers. The status page
+// shows what it is waiting for.
 func serve(ctx context.Context, db *kvstore.DB, adminToken string, api net.Listener, drain time.Duration) error {
 	var background sync.WaitGroup
 	defer background.Wait()
@@ -135,8 +138,8 @@ func serve(ctx context.Context, db *kvstore.DB, adminToken string, api net.Liste
 	return server.Shutdown(ending)
 }
 
-// runNightlyJobLoop looks once a minute whether the job of the day is done. So it is done soon after
-// midnight in UTC, and made up for if it has failed or nobody was running.
+// runNightlyJobLoop checks once a minute whether today's job is done. The job thus runs soon after midnight UTC,
+// and runs later if it failed or no instance was up.
 func (s *shop) runNightlyJobLoop(ctx context.Context) {
 	for done := ""; ctx.Err() == nil; {
 		if day := time.Now().UTC().Format(time.DateOnly); day != done {

@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/typed"
 )
 
-// This file has all that the shop asks of the store.
+// This file contains all of the shop's calls to the store.
 
 const (
 	sessionIdle       = 30 * time.Minute
@@ -44,7 +44,7 @@ func (s *shop) enabled(name string) bool {
 	return on
 }
 
-// Sessions: each use puts off the end of one, but never brings back one that has ended.
+// Sessions: each use extends a session, but never revives a session that has ended.
 
 func sessionsOf(user string) kvstore.Group { return kvstore.Group("sessions/" + user) }
 
@@ -76,7 +76,7 @@ func (s *shop) cart(ctx context.Context, user string) (map[string]int64, error) 
 	return s.db.Map("carts/" + user).Counters(ctx)
 }
 
-// Unique names: one user gets a name, and all others errTaken.
+// Unique names: one user gets the name, and all others get errTaken.
 
 var errTaken = errors.New("that name is taken")
 
@@ -92,15 +92,16 @@ func (s *shop) claimName(ctx context.Context, user, name string) error {
 	return errTaken
 }
 
-// A rate limit: the minute begins with the first request, and all instances count together.
+// A rate limit: the one-minute window starts with the first request, and all instances share the counter.
 
 func (s *shop) allow(ctx context.Context, user string) (bool, error) {
 	n, err := s.db.Counter("requests/"+user).AddAndGet(ctx, 1, kvstore.TTLIfNone(time.Minute))
 	return err == nil && n <= requestsPerMinute, err
 }
 
-// A nightly job: all instances call this, and one does it. If that one dies, the next starts over.
-// The job must stop when its context ends: the lock is then lost, or the service is shutting down.
+// A nightly job: all instances call nightly, and one of them runs the job. If that instance dies, the next starts
+// over. The job must stop when its context is done, which means that the lock is lost or the service is shutting
+// down.
 
 func (s *shop) nightly(ctx context.Context, day string, job func(context.Context) error) error {
 	held, err := lock.Acquire(ctx, s.db, "jobs/nightly", 30*time.Second)
