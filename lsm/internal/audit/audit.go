@@ -16,20 +16,20 @@ import (
 // An FS is a file system that remembers which writes and names are not synced.
 type FS struct {
 	vfs.FS
-	destroying func(name string)
+	beforeDestroy func(name string)
 
 	mu struct {
 		sync.Mutex
-		files   map[string]*history
-		namings uint64            // counts the files that were created or renamed
+		files   map[string]*fileHistory
+		nameSeq uint64            // counts the files that were created or renamed
 		synced  map[string]uint64 // by directory: how many namings there were when its last sync began
 	}
 }
 
-// A history is what has happened to one file. It is guarded by FS.mu.
-type history struct {
+// A fileHistory is what has happened to one file. It is guarded by FS.mu.
+type fileHistory struct {
 	dir      string
-	naming   uint64 // its number among the namings; 0 for a name that was there before
+	nameSeq  uint64 // its number among the namings; 0 for a name that was there before
 	unsynced Extent // what was written since the last sync
 	lost     Extent // what was written before a sync that failed, which no later one brings to the disk
 	synced   bool   // something was written and then synced
@@ -44,8 +44,8 @@ func (e Extent) Len() int64 { return e.To - e.From }
 // Before reports whether some of the bytes lie before off.
 func (e Extent) Before(off int64) bool { return e.Len() > 0 && e.From < off }
 
-// with gives the smallest extent that has both.
-func (e Extent) with(other Extent) Extent {
+// union gives the smallest extent that has both.
+func (e Extent) union(other Extent) Extent {
 	switch {
 	case e.Len() == 0:
 		return other
@@ -63,9 +63,9 @@ type State struct {
 }
 
 // New audits fsys. It calls destroying before a name is removed, renamed or given to another file.
-func New(fsys vfs.FS, destroying func(name string)) *FS {
-	a := &FS{FS: fsys, destroying: destroying}
-	a.mu.files = map[string]*history{}
+func New(fsys vfs.FS, beforeDestroy func(name string)) *FS {
+	a := &FS{FS: fsys, beforeDestroy: beforeDestroy}
+	a.mu.files = map[string]*fileHistory{}
 	a.mu.synced = map[string]uint64{}
 	return a
 }
@@ -83,7 +83,7 @@ func (a *FS) State(name string) State {
 
 // StateOf gives the state of an open file, if an FS has opened it for writing.
 func StateOf(f vfs.File) (s State, audited bool) {
-	open, audited := f.(*file)
+	open, audited := f.(*auditedFile)
 	if !audited {
 		return State{}, false
 	}
@@ -92,37 +92,37 @@ func StateOf(f vfs.File) (s State, audited bool) {
 	return open.fs.stateLocked(open.history), true
 }
 
-func (a *FS) stateLocked(h *history) State {
-	return State{AtRisk: h.unsynced.with(h.lost), Named: h.naming <= a.mu.synced[h.dir], Synced: h.synced}
+func (a *FS) stateLocked(h *fileHistory) State {
+	return State{AtRisk: h.unsynced.union(h.lost), Named: h.nameSeq <= a.mu.synced[h.dir], Synced: h.synced}
 }
 
-// nameLocked notes that the file with the history h has got a name.
-func (a *FS) nameLocked(name string, h *history) {
-	a.mu.namings++
+// recordNameLocked notes that the file with the history h has got a name.
+func (a *FS) recordNameLocked(name string, h *fileHistory) {
+	a.mu.nameSeq++
 	h.dir = path.Dir(name)
-	h.naming = a.mu.namings
+	h.nameSeq = a.mu.nameSeq
 	a.mu.files[name] = h
 }
 
 // historyLocked gives the history of a file, which begins now if the file was there before.
-func (a *FS) historyLocked(name string) *history {
+func (a *FS) historyLocked(name string) *fileHistory {
 	if a.mu.files[name] == nil {
-		a.mu.files[name] = &history{}
+		a.mu.files[name] = &fileHistory{}
 	}
 	return a.mu.files[name]
 }
 
 func (a *FS) Create(name string) (vfs.File, error) {
-	a.destroying(name)
+	a.beforeDestroy(name)
 	f, err := a.FS.Create(name)
 	if err != nil {
 		return nil, err
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	h := &history{}
-	a.nameLocked(name, h)
-	return &file{File: f, fs: a, history: h}, nil
+	h := &fileHistory{}
+	a.recordNameLocked(name, h)
+	return &auditedFile{File: f, fs: a, history: h}, nil
 }
 
 func (a *FS) OpenReadWrite(name string) (vfs.File, error) {
@@ -132,11 +132,11 @@ func (a *FS) OpenReadWrite(name string) (vfs.File, error) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return &file{File: f, fs: a, history: a.historyLocked(name)}, nil
+	return &auditedFile{File: f, fs: a, history: a.historyLocked(name)}, nil
 }
 
 func (a *FS) Remove(name string) error {
-	a.destroying(name)
+	a.beforeDestroy(name)
 	if err := a.FS.Remove(name); err != nil {
 		return err
 	}
@@ -147,8 +147,8 @@ func (a *FS) Remove(name string) error {
 }
 
 func (a *FS) Rename(oldname, newname string) error {
-	a.destroying(oldname)
-	a.destroying(newname)
+	a.beforeDestroy(oldname)
+	a.beforeDestroy(newname)
 	if err := a.FS.Rename(oldname, newname); err != nil {
 		return err
 	}
@@ -156,13 +156,13 @@ func (a *FS) Rename(oldname, newname string) error {
 	defer a.mu.Unlock()
 	h := a.historyLocked(oldname)
 	delete(a.mu.files, oldname)
-	a.nameLocked(newname, h)
+	a.recordNameLocked(newname, h)
 	return nil
 }
 
 func (a *FS) SyncDir(dir string) error {
 	a.mu.Lock()
-	before := a.mu.namings
+	before := a.mu.nameSeq
 	a.mu.Unlock()
 	if err := a.FS.SyncDir(dir); err != nil {
 		return err
@@ -174,59 +174,59 @@ func (a *FS) SyncDir(dir string) error {
 	return nil
 }
 
-// A file is open for writing. The engine writes and syncs a file on one goroutine at a time.
-type file struct {
+// A auditedFile is open for writing. The engine writes and syncs a file on one goroutine at a time.
+type auditedFile struct {
 	vfs.File
 	fs      *FS
-	history *history
+	history *fileHistory
 }
 
-func (f *file) WriteAt(p []byte, off int64) (int, error) {
-	f.writing(off, len(p))
+func (f *auditedFile) WriteAt(p []byte, off int64) (int, error) {
+	f.noteWrite(off, len(p))
 	return f.File.WriteAt(p, off)
 }
 
 // AppendDirect passes on the log's way of writing past the system's cache, if the file has it.
-func (f *file) AppendDirect(p []byte, off int64) (taken bool, err error) {
+func (f *auditedFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
 	direct, ok := f.File.(interface {
 		AppendDirect(p []byte, off int64) (bool, error)
 	})
 	if !ok {
 		return false, nil
 	}
-	f.writing(off, len(p))
+	f.noteWrite(off, len(p))
 	return direct.AppendDirect(p, off)
 }
 
 // Uncache passes on the log's advice to the system's cache, if the file takes it.
-func (f *file) Uncache(off, n int64) {
+func (f *auditedFile) Uncache(off, n int64) {
 	if cached, ok := f.File.(interface{ Uncache(off, n int64) }); ok {
 		cached.Uncache(off, n)
 	}
 }
 
 // KeepInPlace passes on the log's request, if the file takes it.
-func (f *file) KeepInPlace() (inTime bool) {
+func (f *auditedFile) KeepInPlace() (inTime bool) {
 	copied, ok := f.File.(interface{ KeepInPlace() bool })
 	return !ok || copied.KeepInPlace()
 }
 
-func (f *file) Sync() error     { return f.noteSync(f.File.Sync()) }
-func (f *file) SyncData() error { return f.noteSync(f.File.SyncData()) }
+func (f *auditedFile) Sync() error     { return f.noteSync(f.File.Sync()) }
+func (f *auditedFile) SyncData() error { return f.noteSync(f.File.SyncData()) }
 
-func (f *file) writing(off int64, n int) {
+func (f *auditedFile) noteWrite(off int64, n int) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	f.history.unsynced = f.history.unsynced.with(Extent{off, off + int64(n)})
+	f.history.unsynced = f.history.unsynced.union(Extent{off, off + int64(n)})
 }
 
 // noteSync notes a sync that has ended with err, and returns err.
-func (f *file) noteSync(err error) error {
+func (f *auditedFile) noteSync(err error) error {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
 	h := f.history
 	if err != nil {
-		h.lost = h.lost.with(h.unsynced)
+		h.lost = h.lost.union(h.unsynced)
 	} else if h.unsynced.Len() > 0 {
 		h.synced = true
 	}

@@ -6,7 +6,7 @@ import "sync/atomic"
 type Bits []atomic.Uint64
 
 // NewBits makes an empty set for the numbers from 0 to most.
-func NewBits(most uint64) Bits { return make(Bits, most/64+1) }
+func NewBits(maxValue uint64) Bits { return make(Bits, maxValue/64+1) }
 
 // Word is where i is kept.
 func (b Bits) Word(i uint64) *atomic.Uint64 { return &b[i/64] }

@@ -113,12 +113,16 @@ func TableName(number uint64) string { return fmt.Sprintf("%08d%s", number, tabl
 func LogName(number uint64) string { return fmt.Sprintf("%08d%s", number, logSuffix) }
 
 // ParseTableName gives the number in a name made by TableName.
-func ParseTableName(name string) (number uint64, ok bool) { return parse(name, tableSuffix, TableName) }
+func ParseTableName(name string) (number uint64, ok bool) {
+	return parseFileName(name, tableSuffix, TableName)
+}
 
 // ParseLogName gives the number in a name made by LogName.
-func ParseLogName(name string) (number uint64, ok bool) { return parse(name, logSuffix, LogName) }
+func ParseLogName(name string) (number uint64, ok bool) {
+	return parseFileName(name, logSuffix, LogName)
+}
 
-func parse(name, suffix string, format func(uint64) string) (uint64, bool) {
+func parseFileName(name, suffix string, format func(uint64) string) (uint64, bool) {
 	digits, ok := strings.CutSuffix(name, suffix)
 	if !ok {
 		return 0, false

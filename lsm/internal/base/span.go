@@ -56,8 +56,8 @@ func (s Spans) With(more ...Span) Spans {
 }
 
 // Without gives the set less those spans, in any order; nil when nothing is left.
-func (s Spans) Without(less ...Span) Spans {
-	holes := Spans(nil).With(less...)
+func (s Spans) Without(remove ...Span) Spans {
+	holes := Spans(nil).With(remove...)
 	var out Spans
 next:
 	for _, y := range s {

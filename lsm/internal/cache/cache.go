@@ -15,9 +15,9 @@ type Cache struct {
 	shift        uint
 	segmentBytes int
 	capacity     atomic.Int64
-	holds        atomic.Int32  // Hold without Release
+	fillBlockers atomic.Int32  // Hold without Release
 	changes      atomic.Uint32 // one up at Hold and at Release
-	supply       supply
+	allocator    segmentAllocator
 }
 
 const (
@@ -25,9 +25,9 @@ const (
 	// minShardBytes is what a shard has before there are several.
 	minShardBytes = 256 << 10
 	// A segment is at most this large, and the largest record with it.
-	maxSegmentBytes = 64 << 10
-	minSegmentBytes = 4 << 10 // a page
-	shardSegments   = 16      // that a shard has at least, if pages allow
+	maxSegmentBytes      = 64 << 10
+	minSegmentBytes      = 4 << 10 // a page
+	minSegmentsForSizing = 16      // that a shard has at least, if pages allow
 )
 
 // New makes a cache of at most so many bytes, all of its memory included. The
@@ -38,14 +38,14 @@ func New(capacity int64) *Cache {
 	for n < maxShards && capacity/int64(2*n) >= minShardBytes {
 		n *= 2
 	}
-	segment := capacity / int64(n) / shardSegments &^ (minSegmentBytes - 1)
+	segment := capacity / int64(n) / minSegmentsForSizing &^ (minSegmentBytes - 1)
 	c := &Cache{
 		shards: make([]shard, n), shift: uint(64 - bits.TrailingZeros(uint(n))),
 		segmentBytes: int(min(max(segment, minSegmentBytes), maxSegmentBytes)),
 	}
-	c.supply.size = c.segmentBytes
+	c.allocator.size = c.segmentBytes
 	for i := range c.shards {
-		c.shards[i].mu.segments = segments{size: c.segmentBytes, supply: &c.supply}
+		c.shards[i].mu.segments = segmentPool{size: c.segmentBytes, allocator: &c.allocator}
 	}
 	c.SetCapacity(capacity)
 	return c
@@ -53,7 +53,7 @@ func New(capacity int64) *Cache {
 
 // Inherit has the cache grow into the idle memory of a pool before it takes fresh memory.
 // It is called before the first Fill.
-func (c *Cache) Inherit(p *offheap.Pool) { c.supply.pool = p }
+func (c *Cache) Inherit(p *offheap.Pool) { c.allocator.pool = p }
 
 func (c *Cache) shard(hash uint64) *shard { return &c.shards[hash>>c.shift] }
 
@@ -64,14 +64,14 @@ func (c *Cache) SetCapacity(capacity int64) {
 		return
 	}
 	c.capacity.Store(capacity)
-	memory, limit := shape(int(max(capacity, 0)/int64(len(c.shards))), c.segmentBytes)
+	memory, limit := splitShardBudget(int(max(capacity, 0)/int64(len(c.shards))), c.segmentBytes)
 	for i := range c.shards {
 		s := &c.shards[i]
 		s.mu.Lock()
 		s.resizeLocked(memory, limit)
 		s.mu.Unlock()
 	}
-	c.supply.setLimit(limit * len(c.shards))
+	c.allocator.setLimit(limit * len(c.shards))
 }
 
 // Capacity is what SetCapacity was given last.
@@ -85,7 +85,7 @@ func (c *Cache) Capacity() int64 {
 // Fits reports whether the cache could hold so many records, with so many bytes of keys and
 // values in all.
 func (c *Cache) Fits(records, bytes uint64) bool {
-	need := max(bytes+records*(headerBytes+unit), records*segmentShare)
+	need := max(bytes+records*(headerBytes+recordAlign), records*segmentBytesPerWord)
 	return int64(need+need/4) < c.Capacity() // with the index, and the ends of segments
 }
 
@@ -160,7 +160,7 @@ func (c *Cache) Fill(t Ticket, r *base.Record) {
 	if !s.filled.Load() { // before the generation is looked at: see Update
 		s.filled.Store(true)
 	}
-	fresh := c.holds.Load() == 0 && c.changes.Load() == t.changes && s.generation(hash).Load() == t.generation
+	fresh := c.fillBlockers.Load() == 0 && c.changes.Load() == t.changes && s.generation(hash).Load() == t.generation
 	if fresh {
 		s.fillLocked(hash, r)
 	}
@@ -168,14 +168,14 @@ func (c *Cache) Fill(t Ticket, r *base.Record) {
 	if !fresh {
 		s.dropped.Add(1)
 	}
-	c.supply.stock()
+	c.allocator.refill()
 }
 
 // Hold makes every fill be dropped whose read has begun or begins before Release.
 // Holds may overlap.
 func (c *Cache) Hold() {
 	if c != nil {
-		c.holds.Add(1)
+		c.fillBlockers.Add(1)
 		c.changes.Add(1)
 	}
 }
@@ -184,7 +184,7 @@ func (c *Cache) Hold() {
 func (c *Cache) Release() {
 	if c != nil {
 		c.changes.Add(1)
-		c.holds.Add(-1)
+		c.fillBlockers.Add(-1)
 	}
 }
 
@@ -204,8 +204,8 @@ func (c *Cache) Forget(token uint64) {
 // included. It visits every copy. The caller holds.
 func (c *Cache) ForgetRange(lo, hi uint64) { c.ForgetSpans(base.Spans{{Lo: lo, Hi: hi}}) }
 
-// forgetTags is how many tags ForgetSpans looks through in one hold of a lock.
-const forgetTags = 1 << tagBits / 64
+// tagsPerLockHold is how many tags ForgetSpans looks through in one hold of a lock.
+const tagsPerLockHold = 1 << tagBits / 64
 
 // ForgetSpans is ForgetRange for many ranges, in one pass. Writers need the locks too, so it
 // goes round the shards in small steps. Words may move between these, but keep their tags.
@@ -213,11 +213,11 @@ func (c *Cache) ForgetSpans(spans base.Spans) {
 	if c == nil {
 		return
 	}
-	for lo := uint64(0); lo < 1<<tagBits; lo += forgetTags {
+	for lo := uint64(0); lo < 1<<tagBits; lo += tagsPerLockHold {
 		for i := range c.shards {
 			s := &c.shards[i]
 			s.mu.Lock()
-			s.forgetSpansLocked(spans, lo, lo+forgetTags-1)
+			s.forgetSpansLocked(spans, lo, lo+tagsPerLockHold-1)
 			s.mu.Unlock()
 		}
 	}
@@ -262,7 +262,7 @@ func (c *Cache) PrefetchSlot(token uint64) {
 		return
 	}
 	if x := &s.mu.index; x.used > 0 {
-		prefetch.Word(&x.words[x.home(tag(hash))])
+		prefetch.Word(&x.words[x.homeSlot(hashTag(hash))])
 	}
 	s.mu.RUnlock()
 }
@@ -279,12 +279,12 @@ func (c *Cache) PrefetchRecord(token uint64) {
 	}
 	defer s.mu.RUnlock()
 	x := &s.mu.index
-	for i := x.home(tag(hash)); x.used > 0; i = x.after(i) {
+	for i := x.homeSlot(hashTag(hash)); x.used > 0; i = x.nextSlot(i) {
 		switch w := atomic.LoadUint64(&x.words[i]); {
 		case w == 0:
 			return
-		case w>>tagShift == tag(hash):
-			prefetch.Head(s.mu.segments.at(ref(w)))
+		case w>>tagShift == hashTag(hash):
+			prefetch.Head(s.mu.segments.bytesAt(recordRef(w)))
 			return
 		}
 	}

@@ -129,7 +129,7 @@ func TestAgainstMap(t *testing.T) {
 }
 
 // requireChunks: every segment that is held has a place of its own.
-func requireChunks(t *testing.T, g *segments) {
+func requireChunks(t *testing.T, g *segmentPool) {
 	places := map[*byte]bool{}
 	for _, one := range g.all {
 		if one.b != nil {
@@ -141,7 +141,7 @@ func requireChunks(t *testing.T, g *segments) {
 }
 
 // resident counts the parts that take memory.
-func (s *supply) resident() int {
+func (s *segmentAllocator) resident() int {
 	n := s.mu.parts
 	for _, p := range s.mu.free {
 		if p.discarded {
@@ -168,7 +168,7 @@ func TestTakesWhatItHolds(t *testing.T) {
 	require.Equal(t, 30_000, c.Stats().Records)
 	require.Zero(t, pool.Bytes())
 	c.SetCapacity(16 << 20)
-	require.LessOrEqual(t, c.supply.resident()*c.segmentBytes, 16<<20)
+	require.LessOrEqual(t, c.allocator.resident()*c.segmentBytes, 16<<20)
 }
 
 // TestChunks takes segments and gives them back under a limit that moves. What is held keeps
@@ -177,20 +177,20 @@ func TestChunks(t *testing.T) {
 	before := offheap.Live()
 	draw := rand.New(rand.NewPCG(1, 2))
 	const size = offheap.HugeBytes / 4
-	for _, most := range []int{20, 2 * minChunked / size} { // without huge pages, and with
-		g := segments{size: size, supply: &supply{size: size}}
+	for _, most := range []int{20, 2 * minHugePageCacheBytes / size} { // without huge pages, and with
+		g := segmentPool{size: size, allocator: &segmentAllocator{size: size}}
 		taken := map[int]byte{}
 		for range 1000 {
 			switch draw.IntN(10) {
 			case 0:
 				g.limit = max(len(taken), draw.IntN(most+1))
 				g.trim()
-				g.supply.setLimit(g.limit)
+				g.allocator.setLimit(g.limit)
 				requireChunks(t, &g)
 			case 1, 2, 3, 4, 5:
-				if g.left() > 0 {
+				if g.available() > 0 {
 					i := g.take()
-					g.supply.stock()
+					g.allocator.refill()
 					require.NotContains(t, taken, i)
 					taken[i] = byte(draw.Int())
 					g.all[i].b[0], g.all[i].b[g.size-1] = taken[i], taken[i]
@@ -205,7 +205,7 @@ func TestChunks(t *testing.T) {
 				}
 			}
 			require.LessOrEqual(t, g.held, g.limit)
-			require.LessOrEqual(t, g.supply.resident(), g.limit)
+			require.LessOrEqual(t, g.allocator.resident(), g.limit)
 			require.Equal(t, g.held, len(g.free)+len(taken))
 		}
 		require.LessOrEqual(t, len(g.all), 2*most, "places are used again")
@@ -214,7 +214,7 @@ func TestChunks(t *testing.T) {
 		}
 		g.limit = 0
 		g.trim()
-		g.supply.setLimit(0)
+		g.allocator.setLimit(0)
 		requireChunks(t, &g)
 		require.Equal(t, before, offheap.Live())
 	}
@@ -223,16 +223,16 @@ func TestChunks(t *testing.T) {
 // requireShape checks a shard's invariants.
 func requireShape(t *testing.T, s *shard) {
 	x, g := &s.mu.index, &s.mu.segments
-	seen, used := map[ref]bool{}, 0
+	seen, used := map[recordRef]bool{}, 0
 	for i, w := range x.words {
 		if w == 0 {
 			continue
 		}
 		used++
-		require.False(t, seen[ref(w)])
-		seen[ref(w)] = true
-		r := record(g.at(ref(w)))
-		require.Equal(t, tag(base.Mix(r.Token)), w>>tagShift)
+		require.False(t, seen[recordRef(w)])
+		seen[recordRef(w)] = true
+		r := decodeRecord(g.bytesAt(recordRef(w)))
+		require.Equal(t, hashTag(base.Mix(r.Token)), w>>tagShift)
 		at, _, ok := s.find(base.Mix(r.Token), r.Token, r.Key)
 		require.True(t, ok)
 		require.Equal(t, i, at)
@@ -242,13 +242,13 @@ func requireShape(t *testing.T, s *shard) {
 	require.LessOrEqual(t, g.held, g.limit)
 	requireChunks(t, g)
 	if g.limit > 0 {
-		require.Positive(t, g.left())
+		require.Positive(t, g.available())
 	}
 	for _, q := range []queue{s.mu.small, s.mu.main} {
 		for _, n := range q.order {
 			off := 0
 			for off < g.all[n].used {
-				off += space(g.all[n].b[off:])
+				off += allocatedBytes(g.all[n].b[off:])
 			}
 			require.Equal(t, g.all[n].used, off)
 		}
@@ -560,8 +560,8 @@ func TestTwins(t *testing.T) {
 			c.Fill(c.Begin(token), &r)
 		}
 	}
-	require.Equal(t, 1000+maxTwins, c.Stats().Records)
-	last := numbered(maxTwins-1, 0)
+	require.Equal(t, 1000+maxTagCollisions, c.Stats().Records)
+	last := numbered(maxTagCollisions-1, 0)
 	_, ok := c.Get(1<<64-1, last.Key, nil)
 	require.True(t, ok)
 	c.Forget(1<<64 - 1)

@@ -13,12 +13,14 @@ const (
 	maxUses   = 3
 )
 
-// tag gives bits of the hash that neither choose the shard nor the generation.
-func tag(hash uint64) uint64 { return hash >> 16 & (1<<tagBits - 1) }
+// hashTag gives bits of the hash that neither choose the shard nor the generation.
+func hashTag(hash uint64) uint64 { return hash >> 16 & (1<<tagBits - 1) }
 
-func word(tag, uses uint64, r ref) uint64 { return tag<<tagShift | uses<<usesShift | uint64(r) }
+func makeIndexWord(tag, uses uint64, r recordRef) uint64 {
+	return tag<<tagShift | uses<<usesShift | uint64(r)
+}
 
-func usesOf(w uint64) uint64 { return w >> usesShift & maxUses }
+func useCount(w uint64) uint64 { return w >> usesShift & maxUses }
 
 // index is a hash table of words with linear probing. Whoever changes it has the
 // shard's lock for itself, but for use.
@@ -27,16 +29,16 @@ type index struct {
 	used  int
 }
 
-// full reports whether no word may be added: searches would take too long.
-func (x *index) full() bool { return x.used >= len(x.words)-len(x.words)/8 }
+// isFull reports whether no word may be added: searches would take too long.
+func (x *index) isFull() bool { return x.used >= len(x.words)-len(x.words)/8 }
 
-// crowded reports whether the index should grow, if it may.
-func (x *index) crowded() bool { return x.used >= len(x.words)/8*5 }
+// shouldGrow reports whether the index should grow, if it may.
+func (x *index) shouldGrow() bool { return x.used >= len(x.words)/8*5 }
 
-// home is where a search for a tag begins.
-func (x *index) home(tag uint64) int { return int(tag * uint64(len(x.words)) >> tagBits) }
+// homeSlot is where a search for a tag begins.
+func (x *index) homeSlot(tag uint64) int { return int(tag * uint64(len(x.words)) >> tagBits) }
 
-func (x *index) after(i int) int {
+func (x *index) nextSlot(i int) int {
 	i++
 	if i == len(x.words) {
 		return 0
@@ -46,18 +48,18 @@ func (x *index) after(i int) int {
 
 // add adds a word. There is room.
 func (x *index) add(w uint64) {
-	i := x.home(w >> tagShift)
+	i := x.homeSlot(w >> tagShift)
 	for x.words[i] != 0 {
-		i = x.after(i)
+		i = x.nextSlot(i)
 	}
 	x.words[i] = w
 	x.used++
 }
 
-// at finds the word of a record in place.
-func (x *index) at(tag uint64, r ref) (i int, ok bool) {
-	for i = x.home(tag); x.words[i] != 0; i = x.after(i) {
-		if w := x.words[i]; w>>tagShift == tag && ref(w) == r {
+// findRef finds the word of a record in place.
+func (x *index) findRef(tag uint64, r recordRef) (i int, ok bool) {
+	for i = x.homeSlot(tag); x.words[i] != 0; i = x.nextSlot(i) {
+		if w := x.words[i]; w>>tagShift == tag && recordRef(w) == r {
 			return i, true
 		}
 	}
@@ -67,9 +69,9 @@ func (x *index) at(tag uint64, r ref) (i int, ok bool) {
 // remove frees a word and moves those behind it up, so that no search ends early.
 func (x *index) remove(i int) {
 	n := len(x.words)
-	for j := x.after(i); x.words[j] != 0; j = x.after(j) {
+	for j := x.nextSlot(i); x.words[j] != 0; j = x.nextSlot(j) {
 		// The word at j may move to i if its search passes i on the way to j.
-		if home := x.home(x.words[j] >> tagShift); (j-home+n)%n >= (j-i+n)%n {
+		if home := x.homeSlot(x.words[j] >> tagShift); (j-home+n)%n >= (j-i+n)%n {
 			x.words[i] = x.words[j]
 			i = j
 		}
@@ -78,9 +80,9 @@ func (x *index) remove(i int) {
 	x.used--
 }
 
-// use notes a use of the word at i, which was w. Other readers may do so too.
-func (x *index) use(i int, w uint64) {
-	if usesOf(w) < maxUses {
+// noteUse notes a use of the word at i, which was w. Other readers may do so too.
+func (x *index) noteUse(i int, w uint64) {
+	if useCount(w) < maxUses {
 		atomic.CompareAndSwapUint64(&x.words[i], w, w+1<<usesShift)
 	}
 }

@@ -6,11 +6,11 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// A ref is the place of a record: segment number × segment size + offset, in
+// A recordRef is the place of a record: segment number × segment size + offset, in
 // units of 8 bytes, and 1.
-type ref uint32
+type recordRef uint32
 
-const unit = 8
+const recordAlign = 8
 
 // A record in a segment:
 //
@@ -32,12 +32,12 @@ func recordBytes(r *base.Record) int {
 	return n
 }
 
-// put writes r into b, all of which is the record's from now on.
-func put(b []byte, r *base.Record) {
+// encodeRecord writes r into b, all of which is the record's from now on.
+func encodeRecord(b []byte, r *base.Record) {
 	binary.LittleEndian.PutUint64(b, r.Token)
 	binary.LittleEndian.PutUint64(b[8:], r.Max.Stamp)
 	binary.LittleEndian.PutUint64(b[16:], r.Max.Actor)
-	binary.LittleEndian.PutUint16(b[24:], uint16(len(b)/unit))
+	binary.LittleEndian.PutUint16(b[24:], uint16(len(b)/recordAlign))
 	binary.LittleEndian.PutUint16(b[26:], uint16(len(r.Key)))
 	binary.LittleEndian.PutUint16(b[28:], uint16(len(r.Value)))
 	b[30] = r.Flags()
@@ -54,8 +54,8 @@ func put(b []byte, r *base.Record) {
 	copy(b[copy(b, r.Key):], r.Value)
 }
 
-// record gives the record at the start of b, which it aliases.
-func record(b []byte) base.Record {
+// decodeRecord gives the record at the start of b, which it aliases.
+func decodeRecord(b []byte) base.Record {
 	flags := b[30]
 	r := base.Record{Token: binary.LittleEndian.Uint64(b), Max: base.Dot(b[8:]), Kind: base.Kind(flags & base.FlagKind)}
 	klen := int(binary.LittleEndian.Uint16(b[26:]))
@@ -77,8 +77,8 @@ func record(b []byte) base.Record {
 
 func tokenOf(b []byte) uint64 { return binary.LittleEndian.Uint64(b) }
 
-// space is how many bytes the record at the start of b takes.
-func space(b []byte) int { return unit * int(binary.LittleEndian.Uint16(b[24:])) }
+// allocatedBytes is how many bytes the record at the start of b takes.
+func allocatedBytes(b []byte) int { return recordAlign * int(binary.LittleEndian.Uint16(b[24:])) }
 
 // A segment holds records one after another.
 type segment struct {
@@ -87,26 +87,26 @@ type segment struct {
 	records int // also those that have left the index
 }
 
-// segments are the memory of a shard's records.
+// segmentPool are the memory of a shard's records.
 //
 // Invariant: at least one is free, so that what survives in one that is drained
 // has a place.
-type segments struct {
-	all     []segment
-	supply  *supply
-	size    int   // of each
-	limit   int   // how many may be held
-	held    int   // how many are
-	records int   // of all
-	free    []int // held, and in no queue
-	vacant  []int // not held
+type segmentPool struct {
+	all       []segment
+	allocator *segmentAllocator
+	size      int   // of each
+	limit     int   // how many may be held
+	held      int   // how many are
+	records   int   // of all
+	free      []int // held, and in no queue
+	vacant    []int // not held
 }
 
-// left is how many may be taken.
-func (g *segments) left() int { return len(g.free) + g.limit - g.held }
+// available is how many may be taken.
+func (g *segmentPool) available() int { return len(g.free) + g.limit - g.held }
 
 // take gives a free one.
-func (g *segments) take() int {
+func (g *segmentPool) take() int {
 	if len(g.free) == 0 {
 		g.grow()
 	}
@@ -117,7 +117,7 @@ func (g *segments) take() int {
 }
 
 // grow holds one more.
-func (g *segments) grow() {
+func (g *segmentPool) grow() {
 	i := len(g.all)
 	if n := len(g.vacant); n > 0 {
 		i = g.vacant[n-1]
@@ -125,13 +125,13 @@ func (g *segments) grow() {
 	} else {
 		g.all = append(g.all, segment{})
 	}
-	g.all[i].part = g.supply.take()
+	g.all[i].part = g.allocator.take()
 	g.held++
 	g.free = append(g.free, i)
 }
 
 // put gives one back that is in no queue any more.
-func (g *segments) put(i int) {
+func (g *segmentPool) put(i int) {
 	g.records -= g.all[i].records
 	g.all[i].used = 0
 	g.all[i].records = 0
@@ -139,18 +139,18 @@ func (g *segments) put(i int) {
 }
 
 // trim gives those above the limit back to the supply. There are as many free.
-func (g *segments) trim() {
+func (g *segmentPool) trim() {
 	for ; g.held > g.limit; g.held-- {
 		i := g.take()
-		g.supply.put(g.all[i].part)
+		g.allocator.put(g.all[i].part)
 		g.all[i] = segment{}
 		g.vacant = append(g.vacant, i)
 	}
 }
 
-// at gives the bytes from a record on.
-func (g *segments) at(r ref) []byte {
-	off := (int(r) - 1) * unit
+// bytesAt gives the bytes from a record on.
+func (g *segmentPool) bytesAt(r recordRef) []byte {
+	off := (int(r) - 1) * recordAlign
 	return g.all[off/g.size].b[off%g.size:]
 }
 
@@ -163,8 +163,8 @@ func (q *queue) pop() int {
 	return i
 }
 
-// room gives n bytes at the end of the queue, nil when its last segment has none.
-func (g *segments) room(q *queue, n int) ([]byte, ref) {
+// allocInQueue gives n bytes at the end of the queue, nil when its last segment has none.
+func (g *segmentPool) allocInQueue(q *queue, n int) ([]byte, recordRef) {
 	if len(q.order) == 0 {
 		return nil, 0
 	}
@@ -175,5 +175,5 @@ func (g *segments) room(q *queue, n int) ([]byte, ref) {
 	}
 	off := s.used
 	s.used, s.records, g.records = s.used+n, s.records+1, g.records+1
-	return s.b[off:s.used:s.used], ref((i*g.size+off)/unit + 1)
+	return s.b[off:s.used:s.used], recordRef((i*g.size+off)/recordAlign + 1)
 }

@@ -17,18 +17,18 @@ const (
 	generations = 512
 	// For each indexed word of 8 bytes there are this many bytes of segments, and
 	// of ghosts: records that are smaller on average leave segments unused.
-	wordBytes, ghostBytes, segmentShare = 8, 2, 80
+	wordBytes, ghostBytes, segmentBytesPerWord = 8, 2, 80
 	// minSegments is what a shard needs: one in each queue, and a free one.
 	minSegments = 3
-	// smallShare is the part of the segments that small is cut down to.
-	smallShare = 10
-	// spared is how many segments in a row one call drains without a gain before
+	// smallQueueDivisor is the part of the segments that small is cut down to.
+	smallQueueDivisor = 10
+	// maxRetainingEvictions is how many segments in a row one call drains without a gain before
 	// it drops records that were used.
-	spared = 3
-	// maxTwins is how many records there may be with one tag. With tokens that are hashes
+	maxRetainingEvictions = 3
+	// maxTagCollisions is how many records there may be with one tag. With tokens that are hashes
 	// more of them mean that keys were chosen to collide: a search would visit them all.
-	maxTwins = 8
-	maxRef   = 1<<32 - 1
+	maxTagCollisions = 8
+	maxRef           = 1<<32 - 1
 )
 
 type shard struct {
@@ -40,13 +40,13 @@ type shard struct {
 	// Readers share the lock; they change the uses in the index and nothing else.
 	mu struct {
 		sync.RWMutex
-		most     int    // bytes to which memory may grow
-		memory   []byte // of index and ghosts; nil before the first record
-		index    index
-		ghosts   []uint32
-		segments segments
-		small    queue
-		main     queue
+		maxIndexBytes int    // bytes to which memory may grow
+		memory        []byte // of index and ghosts; nil before the first record
+		index         index
+		ghosts        []uint32
+		segments      segmentPool
+		small         queue
+		main          queue
 	}
 }
 
@@ -61,22 +61,22 @@ func (s *shard) bytesLocked() int64 {
 
 // find gives the index's word for a key, or else how many other words have its tag. The
 // lock is held, perhaps shared.
-func (s *shard) find(hash, token uint64, key []byte) (i, twins int, ok bool) {
+func (s *shard) find(hash, token uint64, key []byte) (i, collisions int, ok bool) {
 	x := &s.mu.index
 	if x.used == 0 {
 		return 0, 0, false
 	}
-	tag := tag(hash)
-	for i = x.home(tag); ; i = x.after(i) {
+	tag := hashTag(hash)
+	for i = x.homeSlot(tag); ; i = x.nextSlot(i) {
 		w := atomic.LoadUint64(&x.words[i])
 		if w == 0 {
-			return 0, twins, false
+			return 0, collisions, false
 		}
 		if w>>tagShift == tag {
-			if r := record(s.mu.segments.at(ref(w))); r.Token == token && bytes.Equal(r.Key, key) {
+			if r := decodeRecord(s.mu.segments.bytesAt(recordRef(w))); r.Token == token && bytes.Equal(r.Key, key) {
 				return i, 0, true
 			}
-			twins++
+			collisions++
 		}
 	}
 }
@@ -88,8 +88,8 @@ func (s *shard) get(hash, token uint64, key, dst, known []byte) (base.Record, bo
 		return base.Record{}, false
 	}
 	w := atomic.LoadUint64(&s.mu.index.words[i])
-	s.mu.index.use(i, w)
-	r := record(s.mu.segments.at(ref(w)))
+	s.mu.index.noteUse(i, w)
+	r := decodeRecord(s.mu.segments.bytesAt(recordRef(w)))
 	r.Key = key
 	if len(known) > 0 && bytes.Equal(r.Value, known) {
 		r.Value = known
@@ -105,14 +105,14 @@ func (s *shard) fillLocked(hash uint64, r *base.Record) {
 	if s.mu.segments.limit == 0 {
 		return
 	}
-	if n := len(s.mu.memory); n < s.mu.most && s.mu.index.crowded() {
-		s.reindexLocked(min(max(2*n, minSegmentBytes), s.mu.most))
+	if n := len(s.mu.memory); n < s.mu.maxIndexBytes && s.mu.index.shouldGrow() {
+		s.reindexLocked(min(max(2*n, minSegmentBytes), s.mu.maxIndexBytes))
 	}
-	if _, twins, held := s.find(hash, r.Token, r.Key); held || twins >= maxTwins {
+	if _, collisions, held := s.find(hash, r.Token, r.Key); held || collisions >= maxTagCollisions {
 		return
 	}
 	q := &s.mu.small
-	if g := s.ghost(hash); *g == fingerprint(hash) {
+	if g := s.ghostSlot(hash); *g == fingerprint(hash) {
 		*g = 0
 		q = &s.mu.main
 	}
@@ -129,22 +129,22 @@ func (s *shard) updateLocked(hash uint64, r *base.Record) {
 		return
 	}
 	w := s.mu.index.words[i]
-	b := s.mu.segments.at(ref(w))
-	switch old := record(b); {
+	b := s.mu.segments.bytesAt(recordRef(w))
+	switch old := decodeRecord(b); {
 	case old.Kind == base.Causal && r.Kind == base.Causal && supersedes(r, &old):
-	case old.Kind == base.Causal || r.Kind == base.Causal, r.Max == old.Max && !same(r, &old):
+	case old.Kind == base.Causal || r.Kind == base.Causal, r.Max == old.Max && !sameContent(r, &old):
 		s.mu.index.remove(i)
 		return
 	case !old.Max.Less(r.Max):
 		return
 	}
-	if recordBytes(r) <= space(b) {
-		put(b[:space(b)], r)
+	if recordBytes(r) <= allocatedBytes(b) {
+		encodeRecord(b[:allocatedBytes(b)], r)
 		return
 	}
 	s.mu.index.remove(i)
 	if recordBytes(r) <= s.mu.segments.size {
-		s.addLocked(&s.mu.small, hash, usesOf(w), r)
+		s.addLocked(&s.mu.small, hash, useCount(w), r)
 	}
 }
 
@@ -155,46 +155,46 @@ func supersedes(r, old *base.Record) bool {
 	return err == nil && bytes.Equal(joined, r.Value)
 }
 
-func same(a, b *base.Record) bool {
+func sameContent(a, b *base.Record) bool {
 	return a.Kind == b.Kind && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 }
 
 // addLocked appends a record, which fits into a segment, to a queue.
 func (s *shard) addLocked(q *queue, hash, uses uint64, r *base.Record) {
 	drained := 0
-	for ; s.mu.index.full(); drained++ {
-		s.drainLocked(drained >= spared)
+	for ; s.mu.index.isFull(); drained++ {
+		s.evictSegmentLocked(drained >= maxRetainingEvictions)
 	}
-	n := (recordBytes(r) + unit - 1) &^ (unit - 1)
-	b, at := s.mu.segments.room(q, n)
+	n := (recordBytes(r) + recordAlign - 1) &^ (recordAlign - 1)
+	b, at := s.mu.segments.allocInQueue(q, n)
 	for packed := 0; b == nil; {
-		if packed < spared && s.sparseLocked() {
-			s.packLocked()
+		if packed < maxRetainingEvictions && s.isSparseLocked() {
+			s.compactOldestSegmentLocked()
 			packed++
-		} else if s.mu.segments.left() > 1 {
+		} else if s.mu.segments.available() > 1 {
 			q.order = append(q.order, s.mu.segments.take())
 		} else {
-			s.drainLocked(drained >= spared)
+			s.evictSegmentLocked(drained >= maxRetainingEvictions)
 			drained++
 		}
-		b, at = s.mu.segments.room(q, n)
+		b, at = s.mu.segments.allocInQueue(q, n)
 	}
-	put(b, r)
-	s.mu.index.add(word(tag(hash), uses, at))
+	encodeRecord(b, r)
+	s.mu.index.add(makeIndexWord(hashTag(hash), uses, at))
 }
 
-// sparseLocked reports whether the shard would take fresh memory although most of its records were removed, as
+// isSparseLocked reports whether the shard would take fresh memory although most of its records were removed, as
 // those of expired sessions are.
-func (s *shard) sparseLocked() bool {
+func (s *shard) isSparseLocked() bool {
 	g := &s.mu.segments
-	return len(g.free) == 0 && g.left() > 1 && len(s.mu.small.order) > 1 && g.records > 2*s.mu.index.used
+	return len(g.free) == 0 && g.available() > 1 && len(s.mu.small.order) > 1 && g.records > 2*s.mu.index.used
 }
 
-// packLocked frees the oldest segment of small, and evicts nothing.
-func (s *shard) packLocked() {
+// compactOldestSegmentLocked frees the oldest segment of small, and evicts nothing.
+func (s *shard) compactOldestSegmentLocked() {
 	x, number := &s.mu.index, s.mu.small.pop()
 	s.eachLiveLocked(number, func(i int, hash uint64, b []byte) {
-		x.words[i] = word(tag(hash), usesOf(x.words[i]), s.keepLocked(&s.mu.small, b))
+		x.words[i] = makeIndexWord(hashTag(hash), useCount(x.words[i]), s.requeueLocked(&s.mu.small, b))
 	})
 	s.mu.segments.put(number)
 }
@@ -203,35 +203,35 @@ func (s *shard) packLocked() {
 func (s *shard) eachLiveLocked(number int, visit func(i int, hash uint64, b []byte)) {
 	g := s.mu.segments.all[number]
 	for off := 0; off < g.used; {
-		b := g.b[off : off+space(g.b[off:])]
+		b := g.b[off : off+allocatedBytes(g.b[off:])]
 		hash := base.Mix(tokenOf(b))
-		if i, live := s.mu.index.at(tag(hash), ref((number*s.mu.segments.size+off)/unit+1)); live {
+		if i, live := s.mu.index.findRef(hashTag(hash), recordRef((number*s.mu.segments.size+off)/recordAlign+1)); live {
 			visit(i, hash, b)
 		}
 		off += len(b)
 	}
 }
 
-// drainLocked frees the oldest segment of the queue that has too many, and with
+// evictSegmentLocked frees the oldest segment of the queue that has too many, and with
 // all everything in it; else what was used enough stays. There is a segment in
 // a queue.
-func (s *shard) drainLocked(all bool) {
+func (s *shard) evictSegmentLocked(evictAll bool) {
 	x := &s.mu.index
 	g := &s.mu.segments
 	q := &s.mu.main
 	small := false
-	if len(q.order) == 0 || len(s.mu.small.order) > g.limit/smallShare {
+	if len(q.order) == 0 || len(s.mu.small.order) > g.limit/smallQueueDivisor {
 		q = &s.mu.small
 		small = true
 	}
 	number := q.pop()
 	s.eachLiveLocked(number, func(i int, hash uint64, b []byte) {
-		uses := usesOf(x.words[i])
+		uses := useCount(x.words[i])
 		switch {
-		case all, uses == 0:
+		case evictAll, uses == 0:
 			x.remove(i)
 			if small {
-				*s.ghost(hash) = fingerprint(hash)
+				*s.ghostSlot(hash) = fingerprint(hash)
 			}
 			return
 		case small:
@@ -239,26 +239,26 @@ func (s *shard) drainLocked(all bool) {
 		default:
 			uses--
 		}
-		x.words[i] = word(tag(hash), uses, s.keepLocked(&s.mu.main, b))
+		x.words[i] = makeIndexWord(hashTag(hash), uses, s.requeueLocked(&s.mu.main, b))
 	})
 	g.put(number)
 }
 
-// keepLocked appends a record of a segment that is being drained to a queue. What
+// requeueLocked appends a record of a segment that is being drained to a queue. What
 // survives of one segment fits into another, and one is free.
-func (s *shard) keepLocked(q *queue, b []byte) ref {
-	to, at := s.mu.segments.room(q, len(b))
+func (s *shard) requeueLocked(q *queue, b []byte) recordRef {
+	to, at := s.mu.segments.allocInQueue(q, len(b))
 	if to == nil {
 		q.order = append(q.order, s.mu.segments.take())
-		to, at = s.mu.segments.room(q, len(b))
+		to, at = s.mu.segments.allocInQueue(q, len(b))
 	}
 	copy(to, b)
 	return at
 }
 
-// ghost gives the place of a hash among the ghosts.
-func (s *shard) ghost(hash uint64) *uint32 {
-	return &s.mu.ghosts[tag(hash)*uint64(len(s.mu.ghosts))>>tagBits]
+// ghostSlot gives the place of a hash among the ghosts.
+func (s *shard) ghostSlot(hash uint64) *uint32 {
+	return &s.mu.ghosts[hashTag(hash)*uint64(len(s.mu.ghosts))>>tagBits]
 }
 
 func fingerprint(hash uint64) uint32 { return uint32(hash) | 1 }
@@ -269,12 +269,12 @@ func (s *shard) forgetLocked(hash, token uint64) {
 	if x.used == 0 {
 		return
 	}
-	tag := tag(hash)
-	for i := x.home(tag); x.words[i] != 0; {
-		if w := x.words[i]; w>>tagShift == tag && tokenOf(s.mu.segments.at(ref(w))) == token {
+	tag := hashTag(hash)
+	for i := x.homeSlot(tag); x.words[i] != 0; {
+		if w := x.words[i]; w>>tagShift == tag && tokenOf(s.mu.segments.bytesAt(recordRef(w))) == token {
 			x.remove(i) // another word is at i now
 		} else {
-			i = x.after(i)
+			i = x.nextSlot(i)
 		}
 	}
 }
@@ -286,12 +286,12 @@ func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
 	if x.used == 0 {
 		return
 	}
-	i := x.home(lo)
-	for left := x.home(hi) - i; left > 0 || x.words[i] != 0; {
-		if w := x.words[i]; w != 0 && spans.Contains(tokenOf(s.mu.segments.at(ref(w)))) {
+	i := x.homeSlot(lo)
+	for left := x.homeSlot(hi) - i; left > 0 || x.words[i] != 0; {
+		if w := x.words[i]; w != 0 && spans.Contains(tokenOf(s.mu.segments.bytesAt(recordRef(w)))) {
 			x.remove(i) // another word is at i now
 		} else {
-			i = x.after(i)
+			i = x.nextSlot(i)
 			left = left - 1
 		}
 	}
@@ -299,8 +299,8 @@ func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
 
 // resizeLocked gives the shard a shape. It takes the memory as records come.
 func (s *shard) resizeLocked(memory, limit int) {
-	x, g, words := &s.mu.index, &s.mu.segments, wordsIn(memory)
-	s.mu.most = memory
+	x, g, words := &s.mu.index, &s.mu.segments, indexWordsIn(memory)
+	s.mu.maxIndexBytes = memory
 	g.limit = limit
 	if limit == 0 {
 		// Nothing stays, so nothing need be looked up.
@@ -308,7 +308,7 @@ func (s *shard) resizeLocked(memory, limit int) {
 		s.mu.small, s.mu.main, *x, g.records = queue{}, queue{}, index{}, 0
 	}
 	for n := len(s.mu.small.order) + len(s.mu.main.order); n > max(limit-1, 0) || x.used > words-words/8; n-- {
-		s.drainLocked(true)
+		s.evictSegmentLocked(true)
 	}
 	g.trim()
 	if memory < len(s.mu.memory) {
@@ -318,7 +318,7 @@ func (s *shard) resizeLocked(memory, limit int) {
 
 // reindexLocked moves the index to so many bytes of memory. The ghosts are forgotten.
 func (s *shard) reindexLocked(memory int) {
-	x, words := &s.mu.index, wordsIn(memory)
+	x, words := &s.mu.index, indexWordsIn(memory)
 	old := s.mu.memory
 	oldWords := x.words
 	s.mu.memory = offheap.Alloc(memory)
@@ -337,18 +337,18 @@ func (s *shard) reindexLocked(memory int) {
 	offheap.Free(old)
 }
 
-// shape divides the bytes of a shard into the memory of index and ghosts, and
+// splitShardBudget divides the bytes of a shard into the memory of index and ghosts, and
 // segments: both 0 when that makes too few segments.
-func shape(bytes, segmentBytes int) (memory, limit int) {
+func splitShardBudget(bytes, segmentBytes int) (memory, limit int) {
 	const each = wordBytes + ghostBytes
 	bytes -= int(unsafe.Sizeof(shard{}))
-	memory = max(int(int64(bytes)*each/(each+segmentShare))&^(minSegmentBytes-1), minSegmentBytes)
-	limit = int(min(int64((bytes-memory)/segmentBytes), maxRef/int64(segmentBytes/unit)))
+	memory = max(int(int64(bytes)*each/(each+segmentBytesPerWord))&^(minSegmentBytes-1), minSegmentBytes)
+	limit = int(min(int64((bytes-memory)/segmentBytes), maxRef/int64(segmentBytes/recordAlign)))
 	if limit < minSegments {
 		return 0, 0
 	}
 	return memory, limit
 }
 
-// wordsIn is the size of an index that shares so many bytes with its ghosts.
-func wordsIn(memory int) int { return memory / (wordBytes + ghostBytes) &^ 1 }
+// indexWordsIn is the size of an index that shares so many bytes with its ghosts.
+func indexWordsIn(memory int) int { return memory / (wordBytes + ghostBytes) &^ 1 }

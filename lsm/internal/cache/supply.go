@@ -8,15 +8,15 @@ import (
 	"example.com/kvstore/lsm/internal/offheap"
 )
 
-// minChunked is the size from which a cache takes its memory in huge pages.
-const minChunked = 32 * offheap.HugeBytes
+// minHugePageCacheBytes is the size from which a cache takes its memory in huge pages.
+const minHugePageCacheBytes = 32 * offheap.HugeBytes
 
-// A supply has the memory for the segments of all shards. With huge pages of its own in
+// A segmentAllocator has the memory for the segments of all shards. With huge pages of its own in
 // each shard, a few hundred records would make 128 MiB resident.
-type supply struct {
-	size int           // of a segment
-	pool *offheap.Pool // whose idle memory is taken before fresh memory; may be nil
-	low  atomic.Bool   // stock has something to do
+type segmentAllocator struct {
+	size        int           // of a segment
+	pool        *offheap.Pool // whose idle memory is taken before fresh memory; may be nil
+	needsRefill atomic.Bool   // stock has something to do
 
 	mu struct {
 		sync.Mutex     // comes after a shard's
@@ -40,47 +40,47 @@ type part struct {
 }
 
 // take gives a part, with any content.
-func (s *supply) take() part {
+func (s *segmentAllocator) take() part {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.mu.free) == 0 {
-		s.growLocked(max(s.nextLocked(), 1))
+		s.growLocked(max(s.nextChunkPartsLocked(), 1))
 	}
 	n := len(s.mu.free) - 1
 	p := s.mu.free[n]
 	s.mu.free = slices.Delete(s.mu.free, n, n+1)
 	p.discarded = false
 	p.chunk.taken++
-	if n > 0 && n == s.nextLocked()-1 {
-		s.low.Store(true)
+	if n > 0 && n == s.nextChunkPartsLocked()-1 {
+		s.needsRefill.Store(true)
 	}
 	return p
 }
 
-// stock adds a chunk if the last one was begun. Its caller holds no shard: a huge page
+// refill adds a chunk if the last one was begun. Its caller holds no shard: a huge page
 // may take milliseconds to come, and every reader would soon wait for that shard.
-func (s *supply) stock() {
-	if !s.low.Load() || !s.low.Swap(false) {
+func (s *segmentAllocator) refill() {
+	if !s.needsRefill.Load() || !s.needsRefill.Swap(false) {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if n := s.nextLocked(); n > 0 {
+	if n := s.nextChunkPartsLocked(); n > 0 {
 		s.growLocked(n)
 	}
 }
 
-// nextLocked is how many parts the next chunk has: none, or less, at the limit.
-func (s *supply) nextLocked() int {
+// nextChunkPartsLocked is how many parts the next chunk has: none, or less, at the limit.
+func (s *segmentAllocator) nextChunkPartsLocked() int {
 	n := 1
-	if s.mu.limit >= minChunked/s.size {
+	if s.mu.limit >= minHugePageCacheBytes/s.size {
 		n = offheap.HugeBytes / s.size
 	}
 	return min(n, s.mu.limit-s.mu.parts)
 }
 
 // growLocked adds a chunk of n parts. It gives up the lock meanwhile.
-func (s *supply) growLocked(n int) {
+func (s *segmentAllocator) growLocked(n int) {
 	s.mu.parts += n
 	s.mu.Unlock()
 	c := &chunk{memory: s.pool.Cede(n * s.size)}
@@ -95,7 +95,7 @@ func (s *supply) growLocked(n int) {
 }
 
 // put takes a part back.
-func (s *supply) put(p part) {
+func (s *segmentAllocator) put(p part) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p.chunk.taken--
@@ -104,7 +104,7 @@ func (s *supply) put(p part) {
 
 // setLimit says how many segments all shards may hold. Beyond that, what is free goes back
 // to the system. Whole chunks go first: a part of one costs the huge page that it is in.
-func (s *supply) setLimit(limit int) {
+func (s *segmentAllocator) setLimit(limit int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.limit = limit

@@ -42,7 +42,7 @@ func decodeCheckpoint(b []byte) (*State, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := d.publish()
+	s := d.snapshot()
 	if !bytes.Equal(b, AppendCheckpoint(nil, s)) {
 		return nil, base.Corrupt(base.CheckpointName, base.HeaderBytes, "one frame with its seal", "something else")
 	}
@@ -55,13 +55,13 @@ func CreateFrom(fs vfs.FS, dir string, s *State) (*Manifest, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &Manifest{fs: fs, dir: dir, draft: newDraft(*p)}
-	if err := m.draft.check(e); err != nil {
+	m := &Manifest{fs: fs, dir: dir, builder: newStateBuilder(*p)}
+	if err := m.builder.validateEdit(e); err != nil {
 		return nil, err
 	}
-	m.draft.apply(e)
-	m.draft.Raised = s.Raised
-	m.state.Store(m.draft.publish())
+	m.builder.apply(e)
+	m.builder.Raised = s.Raised
+	m.state.Store(m.builder.snapshot())
 	if err := m.rewrite(); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}

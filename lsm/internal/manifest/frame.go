@@ -35,19 +35,19 @@ type position struct {
 	last       uint32 // the frame's checksum
 }
 
-// behind is the position after a frame at p with the given payload and sum.
-func (p position) behind(payload []byte, sum uint32) position {
+// afterFrame is the position after a frame at p with the given payload and sum.
+func (p position) afterFrame(payload []byte, sum uint32) position {
 	return position{p.generation, p.end + int64(frameHeadBytes+len(payload)+SealBytes), sum}
 }
 
-// seal gives the seal of the last frame and where it goes.
-func (p position) seal() (seal []byte, off int64) {
+// syncMarker gives the seal of the last frame and where it goes.
+func (p position) syncMarker() (marker []byte, off int64) {
 	p.end -= SealBytes
 	return appendFrame(nil, p, nil), p.end
 }
 
-// frameSum is the checksum that a frame carries.
-func frameSum(frame []byte) uint32 { return binary.LittleEndian.Uint32(frame[8:]) }
+// frameChecksum is the checksum that a frame carries.
+func frameChecksum(frame []byte) uint32 { return binary.LittleEndian.Uint32(frame[8:]) }
 
 // appendFrame appends the frame that goes to the position.
 func appendFrame(dst []byte, at position, payload []byte) []byte {
@@ -71,23 +71,23 @@ func frameAt(b []byte, generation uint64, off int) (payload []byte, previous, su
 	}
 	payload = head[frameHeadBytes : frameHeadBytes+int(n)]
 	previous = binary.LittleEndian.Uint32(head[4:])
-	sum = frameSum(head)
+	sum = frameChecksum(head)
 	return payload, previous, sum, base.Extend(base.Checksum(generation, int64(off), head[:8]), payload) == sum
 }
 
 // decode reads a whole manifest. What follows the position, if anything, is torn.
-func decode(b []byte) (*draft, position, error) {
+func decode(b []byte) (*stateBuilder, position, error) {
 	return decodeAs(b, base.ManifestMagic, base.ManifestName)
 }
 
-func decodeAs(b []byte, magic base.Magic, name string) (*draft, position, error) {
+func decodeAs(b []byte, magic base.Magic, name string) (*stateBuilder, position, error) {
 	h, err := base.DecodeHeader(b, magic, formatVersion, name)
 	if err != nil {
 		return nil, position{}, err
 	}
-	var d *draft
+	var d *stateBuilder
 	at := position{h.Number, base.HeaderBytes, binary.LittleEndian.Uint32(b[base.HeaderBytes-4:])}
-	corrupt := func(expected, found any) (*draft, position, error) {
+	corrupt := func(expected, found any) (*stateBuilder, position, error) {
 		return nil, position{}, base.Corrupt(name, at.end, expected, found)
 	}
 	for d == nil || int(at.end) < len(b) {
@@ -96,7 +96,7 @@ func decodeAs(b []byte, magic base.Magic, name string) (*draft, position, error)
 			if d == nil {
 				return corrupt("the first frame", "none that verifies")
 			}
-			switch next, found, done := nextFrame(b, at.generation, int(at.end)+1); {
+			switch next, found, done := findValidFrame(b, at.generation, int(at.end)+1); {
 			case found:
 				return corrupt(fmt.Sprintf("a frame before the good one at %d", next), "none that verifies")
 			case !done:
@@ -107,20 +107,20 @@ func decodeAs(b []byte, magic base.Magic, name string) (*draft, position, error)
 		if previous != at.last {
 			return corrupt(fmt.Sprintf("a frame after %08x", at.last), fmt.Sprintf("one after %08x", previous))
 		}
-		if d, err = replay(d, payload); err != nil {
+		if d, err = applyFrame(d, payload); err != nil {
 			return corrupt("an edit of the state before", err)
 		}
 		if h.Version > firstVersion {
 			d.Raised = h.Version
 		}
-		at = at.behind(payload, sum)
+		at = at.afterFrame(payload, sum)
 	}
 	return d, at, nil
 }
 
-// replay applies the payload of the next frame to d, which is nil before the
+// applyFrame applies the payload of the next frame to d, which is nil before the
 // first.
-func replay(d *draft, payload []byte) (*draft, error) {
+func applyFrame(d *stateBuilder, payload []byte) (*stateBuilder, error) {
 	p, e, err := decodeEdit(payload)
 	switch {
 	case err != nil || len(payload) == 0:
@@ -128,23 +128,23 @@ func replay(d *draft, payload []byte) (*draft, error) {
 	case (p != nil) != (d == nil):
 		return nil, errEdit // parameters are in the first frame and only there
 	case p != nil:
-		d = newDraft(*p)
+		d = newStateBuilder(*p)
 	}
-	if err := d.check(e); err != nil {
+	if err := d.validateEdit(e); err != nil {
 		return nil, err
 	}
 	d.apply(e)
 	return d, nil
 }
 
-// searchBytes bounds the work of nextFrame: candidates are verified for as many
+// maxSearchBytes bounds the work of findValidFrame: candidates are verified for as many
 // bytes in all. Only bytes made to look like frames reach it.
-const searchBytes = 1 << 30
+const maxSearchBytes = 1 << 30
 
-// nextFrame looks for a good frame at off or behind. Not done means that it has
+// findValidFrame looks for a good frame at off or behind. Not done means that it has
 // given up.
-func nextFrame(b []byte, generation uint64, off int) (at int, found, done bool) {
-	for budget := searchBytes; off+frameHeadBytes <= len(b); off++ {
+func findValidFrame(b []byte, generation uint64, off int) (at int, found, done bool) {
+	for budget := maxSearchBytes; off+frameHeadBytes <= len(b); off++ {
 		payload, _, _, ok := frameAt(b, generation, off)
 		if ok {
 			return off, true, true

@@ -32,14 +32,14 @@ func FuzzManifest(f *testing.F) {
 			return
 		}
 		require.LessOrEqual(t, at.end, int64(len(b)+SealBytes))
-		s := d.publish()
+		s := d.snapshot()
 		p, e, err := decodeEdit(s.append(nil))
 		require.NoError(t, err)
-		again := newDraft(*p)
-		require.NoError(t, again.check(e))
+		again := newStateBuilder(*p)
+		require.NoError(t, again.validateEdit(e))
 		again.apply(e)
 		again.Raised = s.Raised // it is in the file's header, not in an edit
-		require.Equal(t, s, again.publish())
+		require.Equal(t, s, again.snapshot())
 	})
 }
 

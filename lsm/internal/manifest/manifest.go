@@ -37,18 +37,18 @@ var ErrClosed = errors.New("manifest: closed")
 // Manifest is the open manifest of a directory. Only State may be called while
 // another call runs. The caller holds the lock of the directory.
 type Manifest struct {
-	fs    vfs.FS
-	dir   string
-	f     vfs.File
-	draft *draft
-	state atomic.Pointer[State] // the draft as published
+	fs      vfs.FS
+	dir     string
+	f       vfs.File
+	builder *stateBuilder
+	state   atomic.Pointer[State] // the draft as published
 
 	at        position // where the next frame goes
 	rewriteAt int64    // length beyond which the file is rewritten
 
-	// unnamed says that the file's name is not known to be durable: no edit is made
+	// nameUnsynced says that the file's name is not known to be durable: no edit is made
 	// before it is.
-	unnamed bool
+	nameUnsynced bool
 
 	// err is final. After a failed sync nobody knows what the disk holds, so
 	// no edit is acknowledged any more.
@@ -61,8 +61,8 @@ func Create(fs vfs.FS, dir string, p Params) (*Manifest, error) {
 	if p.Slices == 0 || p.Slices > MaxSlices {
 		return nil, fmt.Errorf("manifest: %d slices; choose 1 to %d", p.Slices, MaxSlices)
 	}
-	m := &Manifest{fs: fs, dir: dir, draft: newDraft(p)}
-	m.state.Store(m.draft.publish())
+	m := &Manifest{fs: fs, dir: dir, builder: newStateBuilder(p)}
+	m.state.Store(m.builder.snapshot())
 	if err := m.rewrite(); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
@@ -78,23 +78,23 @@ func Open(fs vfs.FS, dir string) (*Manifest, error) {
 	if err != nil {
 		return nil, fmt.Errorf("manifest: open: %w", err)
 	}
-	d, at, size, err := read(f)
+	d, at, size, err := readManifest(f)
 	if err == nil {
-		err = settle(fs, dir, f, min(at.end, size))
+		err = truncateAndSyncDir(fs, dir, f, min(at.end, size))
 	}
 	if err != nil {
 		f.Close()
 		return nil, err
 	}
-	m := &Manifest{fs: fs, dir: dir, f: f, draft: d, at: at}
-	m.state.Store(d.publish())
+	m := &Manifest{fs: fs, dir: dir, f: f, builder: d, at: at}
+	m.state.Store(d.snapshot())
 	m.rewriteAt = max(MinRewriteBytes, rewriteFactor*int64(len(m.State().append(nil))))
-	if !m.sealed() && defences.ManifestSeal {
+	if !m.hasSyncMarker() && defences.ManifestSeal {
 		// The sync of the last edit may have failed and the kernel may show it
 		// all the same, as clean pages that no sync brings to the disk.
 		err := m.rewrite()
 		if errors.Is(err, vfs.ErrNoSpace) && m.err == nil && m.f != nil {
-			err = m.again()
+			err = m.rewriteInPlace()
 		}
 		if err != nil {
 			return nil, errors.Join(err, m.Close())
@@ -103,13 +103,13 @@ func Open(fs vfs.FS, dir string) (*Manifest, error) {
 	return m, nil
 }
 
-// sealed reports whether the last edit is known to have been synced when it was
+// hasSyncMarker reports whether the last edit is known to have been synced when it was
 // written.
-func (m *Manifest) sealed() bool {
-	seal, off := m.at.seal()
-	found := make([]byte, len(seal))
+func (m *Manifest) hasSyncMarker() bool {
+	marker, off := m.at.syncMarker()
+	found := make([]byte, len(marker))
 	_, _ = m.f.ReadAt(found, off) // too short is not sealed
-	return bytes.Equal(found, seal)
+	return bytes.Equal(found, marker)
 }
 
 // Read gives the state that Open would find, and changes nothing.
@@ -119,14 +119,14 @@ func Read(fs vfs.FS, dir string) (*State, error) {
 		return nil, fmt.Errorf("manifest: open: %w", err)
 	}
 	defer f.Close()
-	d, _, _, err := read(f)
+	d, _, _, err := readManifest(f)
 	if err != nil {
 		return nil, err
 	}
-	return d.publish(), nil
+	return d.snapshot(), nil
 }
 
-func read(f vfs.File) (d *draft, at position, size int64, err error) {
+func readManifest(f vfs.File) (d *stateBuilder, at position, size int64, err error) {
 	b, err := readAll(f, base.ManifestName)
 	if err != nil {
 		return nil, position{}, 0, err
@@ -150,11 +150,11 @@ func readAll(f vfs.File, name string) ([]byte, error) {
 	return b, nil
 }
 
-// settle cuts the file and makes what was read durable: a process that was
+// truncateAndSyncDir cuts the file and makes what was read durable: a process that was
 // killed may have left an edit or a rename unsynced, and what is built on them
 // must not outlive them.
-func settle(fs vfs.FS, dir string, f vfs.File, end int64) error {
-	if err := cut(f, end); err != nil {
+func truncateAndSyncDir(fs vfs.FS, dir string, f vfs.File, end int64) error {
+	if err := truncateAndSync(f, end); err != nil {
 		return err
 	}
 	if err := fs.SyncDir(dir); err != nil {
@@ -163,8 +163,8 @@ func settle(fs vfs.FS, dir string, f vfs.File, end int64) error {
 	return nil
 }
 
-// cut ends the file at the given length and syncs it.
-func cut(f vfs.File, end int64) error {
+// truncateAndSync ends the file at the given length and syncs it.
+func truncateAndSync(f vfs.File, end int64) error {
 	if err := f.Truncate(end); err != nil {
 		return fmt.Errorf("manifest: cut the torn tail: %w", err)
 	}
@@ -189,7 +189,7 @@ func (m *Manifest) Apply(e Edit) error {
 	if m.err != nil {
 		return m.err
 	}
-	if err := m.draft.check(e); err != nil {
+	if err := m.builder.validateEdit(e); err != nil {
 		return err
 	}
 	payload := appendEdit(nil, nil, e)
@@ -202,14 +202,14 @@ func (m *Manifest) Apply(e Edit) error {
 	if err := m.reopen(); err != nil {
 		return err
 	}
-	if m.unnamed {
+	if m.nameUnsynced {
 		if err := m.syncName(); err != nil {
 			return err
 		}
 	}
 	frame := appendFrame(nil, m.at, payload)
 	if _, err := m.f.WriteAt(frame, m.at.end); err != nil {
-		if err := cut(m.f, m.at.end); err != nil {
+		if err := truncateAndSync(m.f, m.at.end); err != nil {
 			m.err = err // some of the edit may be on disk
 		}
 		return fmt.Errorf("manifest: write: %w", err)
@@ -220,14 +220,14 @@ func (m *Manifest) Apply(e Edit) error {
 			return m.err
 		}
 	}
-	m.at = m.at.behind(payload, frameSum(frame))
-	m.draft.apply(e)
-	m.state.Store(m.draft.publish())
+	m.at = m.at.afterFrame(payload, frameChecksum(frame))
+	m.builder.apply(e)
+	m.state.Store(m.builder.snapshot())
 
-	seal, off := m.at.seal()
-	_, _ = m.f.WriteAt(seal, off) // the edit is good without it
+	marker, off := m.at.syncMarker()
+	_, _ = m.f.WriteAt(marker, off) // the edit is good without it
 	if m.at.end > m.rewriteAt {
-		m.shorten()
+		m.compact()
 	}
 	return nil
 }
@@ -244,28 +244,28 @@ func (m *Manifest) Raise(version uint16) error {
 	if m.err != nil {
 		return m.err
 	}
-	if before := m.draft.Raised; before < version {
+	if before := m.builder.Raised; before < version {
 		if err := m.reopen(); err != nil {
 			return err
 		}
-		m.draft.Raised = version
+		m.builder.Raised = version
 		if err := m.rewrite(); err != nil {
-			m.draft.Raised = before // the old file stays, or the error is final
+			m.builder.Raised = before // the old file stays, or the error is final
 			return err
 		}
 	}
-	if m.unnamed {
+	if m.nameUnsynced {
 		if err := m.syncName(); err != nil {
 			return err
 		}
 	}
-	m.state.Store(m.draft.publish())
+	m.state.Store(m.builder.snapshot())
 	return nil
 }
 
-// shorten rewrites a long manifest. Where that fails, the long one goes on
+// compact rewrites a long manifest. Where that fails, the long one goes on
 // until it has doubled, unless a sync failed.
-func (m *Manifest) shorten() {
+func (m *Manifest) compact() {
 	if err := m.rewrite(); err != nil {
 		m.rewriteAt = 2 * m.at.end
 	}
@@ -275,12 +275,12 @@ func (m *Manifest) shorten() {
 // the old one, if any, atomically. Both are closed meanwhile: Windows does not move a file
 // that is open, nor put another in its place.
 func (m *Manifest) rewrite() error {
-	b, at := appendSnapshot(nil, base.ManifestMagic, m.at.generation+1, m.draft.publish())
-	if m.draft.EndedBeforeFrom { // Only an edit of its own tells that.
-		b, at = appendSealed(b, at, appendEdit(nil, nil, Edit{LogEnd: m.draft.LogEnd}))
+	b, at := appendSnapshot(nil, base.ManifestMagic, m.at.generation+1, m.builder.snapshot())
+	if m.builder.EndedBeforeFrom { // Only an edit of its own tells that.
+		b, at = appendFrameAndMarker(b, at, appendEdit(nil, nil, Edit{LogEnd: m.builder.LogEnd}))
 	}
 	tmp := path.Join(m.dir, base.ManifestTmpName)
-	if err := m.prepare(tmp, b); err != nil {
+	if err := m.writeTempFile(tmp, b); err != nil {
 		return err
 	}
 	first := m.f == nil
@@ -294,7 +294,7 @@ func (m *Manifest) rewrite() error {
 		}
 		return fmt.Errorf("manifest: rewrite: %w", err)
 	}
-	m.at, m.rewriteAt, m.unnamed = at, max(MinRewriteBytes, rewriteFactor*at.end), true
+	m.at, m.rewriteAt, m.nameUnsynced = at, max(MinRewriteBytes, rewriteFactor*at.end), true
 	if err := m.syncName(); err != nil && !errors.Is(err, vfs.ErrExhausted) {
 		return err
 	}
@@ -304,9 +304,9 @@ func (m *Manifest) rewrite() error {
 	return nil
 }
 
-// prepare makes the file that is to be the manifest. It is read back, so that a write that
+// writeTempFile makes the file that is to be the manifest. It is read back, so that a write that
 // went astray does not cost the good one.
-func (m *Manifest) prepare(tmp string, b []byte) error {
+func (m *Manifest) writeTempFile(tmp string, b []byte) error {
 	f, err := m.fs.Create(tmp)
 	if err != nil {
 		return fmt.Errorf("manifest: rewrite: %w", err)
@@ -344,7 +344,7 @@ func (m *Manifest) reopen() error {
 		return err
 	}
 	m.f = f
-	if !m.sealed() {
+	if !m.hasSyncMarker() {
 		// Over a network a rename may be done and fail all the same.
 		m.err = errors.New("manifest: the file is not the one that was written")
 	}
@@ -356,15 +356,15 @@ func appendSnapshot(dst []byte, magic base.Magic, generation uint64, s *State) (
 	h := base.Header{Version: s.Version(), Number: generation}
 	b := base.AppendHeader(dst, magic, h)
 	at := position{generation, base.HeaderBytes, binary.LittleEndian.Uint32(b[len(b)-4:])}
-	return appendSealed(b, at, s.append(nil))
+	return appendFrameAndMarker(b, at, s.append(nil))
 }
 
-// appendSealed appends a frame that goes to a position, and its seal. It returns the position behind them.
-func appendSealed(dst []byte, at position, payload []byte) ([]byte, position) {
+// appendFrameAndMarker appends a frame that goes to a position, and its seal. It returns the position behind them.
+func appendFrameAndMarker(dst []byte, at position, payload []byte) ([]byte, position) {
 	b := appendFrame(dst, at, payload)
-	at = at.behind(payload, frameSum(b[len(dst):]))
-	seal, _ := at.seal()
-	return append(b, seal...), at
+	at = at.afterFrame(payload, frameChecksum(b[len(dst):]))
+	marker, _ := at.syncMarker()
+	return append(b, marker...), at
 }
 
 // syncName makes the file's name durable. For want of a file descriptor nothing was
@@ -372,7 +372,7 @@ func appendSealed(dst []byte, at position, payload []byte) ([]byte, position) {
 func (m *Manifest) syncName() error {
 	err := m.fs.SyncDir(m.dir)
 	if err == nil {
-		m.unnamed = false
+		m.nameUnsynced = false
 		return nil
 	}
 	err = fmt.Errorf("manifest: sync the directory: %w", err)
@@ -395,14 +395,14 @@ func (m *Manifest) Close() error {
 	return err
 }
 
-// again writes the file once more, in its place, and syncs it: for a volume that has no room for
+// rewriteInPlace writes the file once more, in its place, and syncs it: for a volume that has no room for
 // another file. Each byte stays what it is, whatever interrupts it.
-func (m *Manifest) again() error {
+func (m *Manifest) rewriteInPlace() error {
 	if err := WriteAgain(m.f, base.ManifestName); err != nil {
 		return err
 	}
-	seal, off := m.at.seal()
-	_, _ = m.f.WriteAt(seal, off)
+	marker, off := m.at.syncMarker()
+	_, _ = m.f.WriteAt(marker, off)
 	return nil
 }
 

@@ -286,7 +286,7 @@ func TestEveryBit(t *testing.T) {
 		d, _, err := decode(bad)
 		if err == nil {
 			harmless++
-			require.Equal(t, state, d.publish(), "bit %d", bit)
+			require.Equal(t, state, d.snapshot(), "bit %d", bit)
 			continue
 		}
 		require.ErrorIs(t, err, base.ErrCorrupt)
@@ -320,7 +320,7 @@ func TestTornTail(t *testing.T) {
 				whole++
 			}
 			require.NoError(t, err)
-			require.Equal(t, states[whole], d.publish(), "cut at %d", n)
+			require.Equal(t, states[whole], d.snapshot(), "cut at %d", n)
 			require.Equal(t, ends[whole], at.end)
 		}
 	}
@@ -329,7 +329,7 @@ func TestTornTail(t *testing.T) {
 	torn[len(torn)-1] ^= 1
 	d, _, err := decode(torn)
 	require.NoError(t, err)
-	require.Equal(t, states[3], d.publish())
+	require.Equal(t, states[3], d.snapshot())
 	sealed := bytes.Clone(good)
 	sealed[len(torn)-1] ^= 1
 	_, _, err = decode(sealed)

@@ -87,29 +87,29 @@ func (s *State) Places() map[uint64]bool {
 	return cold
 }
 
-// draft is a State under construction: its tables are in live, not in Tables.
-type draft struct {
+// stateBuilder is a State under construction: its tables are in live, not in Tables.
+type stateBuilder struct {
 	State
-	live map[uint64]Table
-	lost map[uint64]loss // in Damaged once published
-	gone map[uint64]base.Spans
+	live    map[uint64]Table
+	lost    map[uint64]fileLoss // in Damaged once published
+	dropped map[uint64]base.Spans
 }
 
-// A loss is the damage of one file.
-type loss struct {
+// A fileLoss is the damage of one file.
+type fileLoss struct {
 	spans  base.Spans
 	maxDot vclock.Dot
 }
 
-func newDraft(p Params) *draft {
-	return &draft{
+func newStateBuilder(p Params) *stateBuilder {
+	return &stateBuilder{
 		State: State{Params: p, NextFile: 1},
-		live:  make(map[uint64]Table), lost: make(map[uint64]loss), gone: make(map[uint64]base.Spans),
+		live:  make(map[uint64]Table), lost: make(map[uint64]fileLoss), dropped: make(map[uint64]base.Spans),
 	}
 }
 
-// check says why e cannot be applied, if so.
-func (d *draft) check(e Edit) error {
+// validateEdit says why e cannot be applied, if so.
+func (d *stateBuilder) validateEdit(e Edit) error {
 	removed := make(map[uint64]bool, len(e.Remove))
 	for _, id := range e.Remove {
 		if _, ok := d.live[id]; !ok || removed[id] {
@@ -147,7 +147,7 @@ func (d *draft) check(e Edit) error {
 
 // apply applies an edit that passed check: removals, then additions, then what
 // is about their parts.
-func (d *draft) apply(e Edit) {
+func (d *stateBuilder) apply(e Edit) {
 	d.NextFile = max(d.NextFile, e.NextFile)
 	if e.LogEnd.Segment >= d.LogEnd.Segment && e.LogEnd.Segment != 0 {
 		d.LogEnd, d.EndedBeforeFrom = e.LogEnd, e.LogEnd.Segment < d.LogFrom
@@ -158,13 +158,13 @@ func (d *draft) apply(e Edit) {
 	}
 	for _, id := range e.Remove {
 		delete(d.live, id)
-		delete(d.gone, id)
+		delete(d.dropped, id)
 	}
 	for _, t := range e.Add {
 		d.live[t.ID] = t
 		d.NextFile = max(d.NextFile, t.ID+1)
 	}
-	for id, spans := range byFile(e.Heal) {
+	for id, spans := range spansByFile(e.Heal) {
 		l := d.lost[id]
 		l.spans = l.spans.Without(spans...)
 		if len(l.spans) == 0 {
@@ -177,20 +177,20 @@ func (d *draft) apply(e Edit) {
 	for _, x := range e.Damage {
 		lost = append(lost, x.Part)
 		if l := d.lost[x.File]; l.maxDot.Less(x.MaxDot) {
-			d.lost[x.File] = loss{l.spans, x.MaxDot}
+			d.lost[x.File] = fileLoss{l.spans, x.MaxDot}
 		}
 	}
-	for id, spans := range byFile(lost) {
+	for id, spans := range spansByFile(lost) {
 		l := d.lost[id]
-		d.lost[id] = loss{l.spans.With(spans...), l.maxDot}
+		d.lost[id] = fileLoss{l.spans.With(spans...), l.maxDot}
 	}
-	for id, spans := range byFile(e.Drop) {
-		d.gone[id] = d.gone[id].With(spans...)
+	for id, spans := range spansByFile(e.Drop) {
+		d.dropped[id] = d.dropped[id].With(spans...)
 	}
 }
 
-// byFile groups parts, so that an edit builds each file's set once.
-func byFile(parts []Part) map[uint64][]base.Span {
+// spansByFile groups parts, so that an edit builds each file's set once.
+func spansByFile(parts []Part) map[uint64][]base.Span {
 	spans := map[uint64][]base.Span{}
 	for _, p := range parts {
 		spans[p.File] = append(spans[p.File], p.Span)
@@ -198,8 +198,8 @@ func byFile(parts []Part) map[uint64][]base.Span {
 	return spans
 }
 
-// publish gives the State, which shares nothing that changes with the draft.
-func (d *draft) publish() *State {
+// snapshot gives the State, which shares nothing that changes with the draft.
+func (d *stateBuilder) snapshot() *State {
 	s := d.State
 	s.Tables = slices.SortedFunc(maps.Values(d.live), compareTables)
 	for _, id := range slices.Sorted(maps.Keys(d.lost)) {
@@ -207,8 +207,8 @@ func (d *draft) publish() *State {
 			s.Damaged = append(s.Damaged, Damage{Part{id, span}, d.lost[id].maxDot})
 		}
 	}
-	if len(d.gone) > 0 {
-		s.Dropped = maps.Clone(d.gone)
+	if len(d.dropped) > 0 {
+		s.Dropped = maps.Clone(d.dropped)
 	}
 	return &s
 }

@@ -46,8 +46,8 @@ func (a *arena) alloc(n int) []byte {
 	return b[:n:n]
 }
 
-// note counts bytes that lie elsewhere.
-func (a *arena) note(n int) { a.bytes.Add(int64(n)) }
+// addHeapBytes counts bytes that lie elsewhere.
+func (a *arena) addHeapBytes(n int) { a.bytes.Add(int64(n)) }
 
 func (a *arena) free() {
 	a.mu.Lock()
@@ -61,17 +61,17 @@ func (a *arena) free() {
 	}
 }
 
-// A ref is the place of a record in the slabs of a shard: slab number << 16 |
+// A recordRef is the place of a record in the slabs of a shard: slab number << 16 |
 // offset / 8 + 1; 0 is none.
-type ref uint64
+type recordRef uint64
 
 // refBits is the size of a ref: enough for 2 GiB of the smallest slabs.
 const refBits = 38
 
-func makeRef(slab, off int) ref { return ref(slab)<<16 | ref(off/8+1) }
+func makeRef(slab, off int) recordRef { return recordRef(slab)<<16 | recordRef(off/8+1) }
 
-func (r ref) slab() int { return int(r >> 16) }
-func (r ref) off() int  { return 8 * (int(uint16(r)) - 1) }
+func (r recordRef) slab() int { return int(r >> 16) }
+func (r recordRef) off() int  { return 8 * (int(uint16(r)) - 1) }
 
 // A record in a slab:
 //
@@ -96,8 +96,8 @@ func recordBytes(r *base.Record) int {
 	return n
 }
 
-// put writes r into b, which has recordBytes(r) bytes.
-func put(b []byte, r *base.Record) {
+// encodeRecord writes r into b, which has recordBytes(r) bytes.
+func encodeRecord(b []byte, r *base.Record) {
 	binary.LittleEndian.PutUint64(b, r.Token)
 	binary.LittleEndian.PutUint64(b[8:], r.Max.Stamp)
 	binary.LittleEndian.PutUint64(b[16:], r.Max.Actor)
@@ -117,8 +117,8 @@ func put(b []byte, r *base.Record) {
 	copy(b[copy(b, r.Key):], r.Value)
 }
 
-// at gives the record at p; it aliases the slab.
-func (s slabs) at(p ref) base.Record {
+// recordAt gives the record at p; it aliases the slab.
+func (s slabs) recordAt(p recordRef) base.Record {
 	b := s[p.slab()][p.off():]
 	flags := b[30]
 	r := base.Record{
@@ -143,8 +143,8 @@ func (s slabs) at(p ref) base.Record {
 	return r
 }
 
-// key gives the token and key of the record at p.
-func (s slabs) key(p ref) (token uint64, key []byte) {
+// keyAt gives the token and key of the record at p.
+func (s slabs) keyAt(p recordRef) (token uint64, key []byte) {
 	b := s[p.slab()][p.off():]
 	n := headerBytes
 	if b[30]&base.FlagRange != 0 {

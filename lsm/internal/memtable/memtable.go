@@ -22,9 +22,9 @@ const (
 // smallSlabs is how many slabs of a shard come before the first of maxSlabBytes.
 const smallSlabs = 6
 
-// indexShare bounds what an index takes before anything is in it: this part of
+// initialIndexDivisor bounds what an index takes before anything is in it: this part of
 // the memtable.
-const indexShare = 4
+const initialIndexDivisor = 4
 
 // Options shape a memtable.
 type Options struct {
@@ -47,17 +47,17 @@ type Options struct {
 // Its records lie outside the Go heap. Invariant: whoever calls Get, Apply, View or
 // Cursor, or holds what they gave, sees to it that Free was not called yet.
 type Table struct {
-	o      Options
-	shift  uint
-	shards []shard
-	some   atomic.Bool // there may be a record; set before the first is published
-	arena  arena
+	o        Options
+	shift    uint
+	shards   []shard
+	nonEmpty atomic.Bool // there may be a record; set before the first is published
+	arena    arena
 
-	order atomic.Pointer[order] // nil unless cursors need one; it changes under a shard's lock
-	vain  atomic.Int64          // items that cursors have sorted and not read, since it was made
+	sortCache      atomic.Pointer[sortCache] // nil unless cursors need one; it changes under a shard's lock
+	wastedSortWork atomic.Int64              // items that cursors have sorted and not read, since it was made
 
 	writers atomic.Int64
-	sealed  atomic.Bool
+	frozen  atomic.Bool
 }
 
 // New returns an empty memtable.
@@ -70,7 +70,7 @@ func New(o Options) *Table {
 	slab := int(min(max(o.Bytes/256, minSlabBytes), maxSlabBytes)) &^ 7
 	slots := firstSlots
 	keys := (o.Keys + o.Keys/8) / o.Shards // some shards get more than others
-	for most := int(o.Bytes) / indexShare / o.Shards / slotBytes; crowded(keys, slots) && 2*slots <= most; {
+	for slotLimit := int(o.Bytes) / initialIndexDivisor / o.Shards / slotBytes; shouldGrowIndex(keys, slots) && 2*slots <= slotLimit; {
 		slots *= 2
 	}
 	for i := range t.shards {
@@ -85,7 +85,7 @@ func (t *Table) Free() {
 		t.shards[i].free()
 	}
 	t.arena.free()
-	t.order.Store(nil)
+	t.sortCache.Store(nil)
 }
 
 func (t *Table) shard(token uint64) *shard { return &t.shards[t.shardOf(token)] }
@@ -95,52 +95,52 @@ func (t *Table) shardOf(token uint64) uint64 { return base.Mix(token) >> t.shift
 // Get gives the record of a key; its slices point into the memtable, and do not
 // change until Free.
 func (t *Table) Get(token uint64, key []byte) (base.Record, bool) {
-	if !t.some.Load() {
+	if !t.nonEmpty.Load() {
 		return base.Record{}, false // and no line of an index that is empty
 	}
 	m, p := t.shard(token).find(token, key)
 	if p == 0 {
 		return base.Record{}, false
 	}
-	return m.at(p), true
+	return m.recordAt(p), true
 }
 
 // Apply joins a copy of r into the memtable. It returns the highest dot held
 // for the key before, if that is above r's own.
 func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
-	if !t.some.Load() {
-		t.some.Store(true)
+	if !t.nonEmpty.Load() {
+		t.nonEmpty.Store(true)
 	}
 	s := t.shard(r.Token)
 	x := s.index.Load()
 	prefetch.ToWrite(&x.chains[x.chain(r.Token)])
 	base.Lock(&s.mu.Mutex)
-	if s.mu.top.Less(r.Max) {
-		s.mu.top = r.Max
+	if s.mu.maxDot.Less(r.Max) {
+		s.mu.maxDot = r.Max
 	}
-	for drafted := s.draftLocked(r); ; drafted = false {
+	for precopied := s.precopyLocked(r); ; precopied = false {
 		m, p := s.find(r.Token, r.Key)
 		if p == 0 {
-			t.putLocked(s, r, drafted)
+			t.putLocked(s, r, precopied)
 			s.mu.count++
-			s.mu.system += 1 - users(r)
-			s.mu.balance += 2*values(r) - users(r)
+			s.mu.systemKeys += 1 - countIfUserKey(r)
+			s.mu.liveKeyDelta += 2*countIfUserValue(r) - countIfUserKey(r)
 			break
 		}
-		old := m.at(p)
+		old := m.recordAt(p)
 		if r.Max.Less(old.Max) {
 			newer = old.Max
 		}
 		if old.Kind != base.Causal && r.Kind != base.Causal && old.Max != r.Max {
 			if newer.IsZero() {
-				s.mu.balance += values(r) - values(&old)
-				t.putLocked(s, r, drafted)
+				s.mu.liveKeyDelta += countIfUserValue(r) - countIfUserValue(&old)
+				t.putLocked(s, r, precopied)
 			}
 			break
 		}
 		s.mu.Unlock()
 		j := t.o.Join(old, *r)
-		if same(&j, &old) {
+		if sameRecord(&j, &old) {
 			return newer
 		}
 		s.mu.Lock()
@@ -154,13 +154,13 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 }
 
 // putLocked makes a copy of r the record of its key in a shard, whose lock is held.
-func (t *Table) putLocked(s *shard, r *base.Record, drafted bool) {
-	p := s.writeLocked(r, drafted)
+func (t *Table) putLocked(s *shard, r *base.Record, precopied bool) {
+	p := s.writeLocked(r, precopied)
 	s.setLocked(p)
-	t.noteLocked(r.Token, p)
+	t.addToSortCacheLocked(r.Token, p)
 }
 
-func same(a, b *base.Record) bool {
+func sameRecord(a, b *base.Record) bool {
 	return a.Kind == b.Kind && a.Max == b.Max && a.Min == b.Min && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 }
 
@@ -190,25 +190,25 @@ func (t *Table) Balance() int {
 	for i := range t.shards {
 		s := &t.shards[i]
 		s.mu.Lock()
-		n += s.mu.balance
+		n += s.mu.liveKeyDelta
 		s.mu.Unlock()
 	}
 	return n
 }
 
-// users is 1 for the record of a user's key, and values is if that is no tombstone; else 0.
-func users(r *base.Record) int {
+// countIfUserKey is 1 for the record of a user's key, and values is if that is no tombstone; else 0.
+func countIfUserKey(r *base.Record) int {
 	if r.Token >= base.FirstSystemToken {
 		return 0
 	}
 	return 1
 }
 
-func values(r *base.Record) int {
+func countIfUserValue(r *base.Record) int {
 	if r.Kind == base.Tombstone {
 		return 0
 	}
-	return users(r)
+	return countIfUserKey(r)
 }
 
 // Top is the highest dot of any record that was applied: no record here has one
@@ -217,8 +217,8 @@ func (t *Table) Top() (top vclock.Dot) {
 	for i := range t.shards {
 		s := &t.shards[i]
 		s.mu.Lock()
-		if top.Less(s.mu.top) {
-			top = s.mu.top
+		if top.Less(s.mu.maxDot) {
+			top = s.mu.maxDot
 		}
 		s.mu.Unlock()
 	}
@@ -229,23 +229,23 @@ func (t *Table) Top() (top vclock.Dot) {
 // once the memtable is sealed: the writer goes to the next one.
 func (t *Table) Enter() bool {
 	t.writers.Add(1)
-	return !t.sealed.Load()
+	return !t.frozen.Load()
 }
 
 // Leave ends what Enter began, whatever that reported. It reports whether the
 // memtable is sealed and this was the last writer.
-func (t *Table) Leave() bool { return t.writers.Add(-1) == 0 && t.sealed.Load() }
+func (t *Table) Leave() bool { return t.writers.Add(-1) == 0 && t.frozen.Load() }
 
 // Seal keeps further writers out.
-func (t *Table) Seal() { t.sealed.Store(true) }
+func (t *Table) Seal() { t.frozen.Store(true) }
 
 // Quiet reports whether the memtable is sealed and all writers have left, so
 // that it never changes again.
-func (t *Table) Quiet() bool { return t.sealed.Load() && t.writers.Load() == 0 }
+func (t *Table) Quiet() bool { return t.frozen.Load() && t.writers.Load() == 0 }
 
 // PrefetchSlot asks the processor for the part of the index where a token is looked for.
 func (t *Table) PrefetchSlot(token uint64) {
-	if t.some.Load() {
+	if t.nonEmpty.Load() {
 		x := t.shard(token).index.Load()
 		prefetch.Word(&x.slots[base.Mix(token)&uint64(len(x.slots)-1)])
 	}
@@ -253,7 +253,7 @@ func (t *Table) PrefetchSlot(token uint64) {
 
 // PrefetchRecord waits for that part, and asks for the record.
 func (t *Table) PrefetchRecord(token uint64) {
-	if !t.some.Load() {
+	if !t.nonEmpty.Load() {
 		return
 	}
 	s := t.shard(token)

@@ -14,33 +14,33 @@ import (
 // done once and kept. Later cursors search in it, and sort only what was written since.
 
 const (
-	// An order is made when one part in orderShare of the records was sorted in vain.
-	orderShare = 2
-	// An order is dropped when a shard has had manyItems writes since, and one for each sinceShare keys.
-	sinceShare = 4
+	// An order is made when one part in sortCacheBuildDivisor of the records was sorted in vain.
+	sortCacheBuildDivisor = 2
+	// An order is dropped when a shard has had manyItems writes since, and one for each sortCacheDropDivisor keys.
+	sortCacheDropDivisor = 4
 	// skipCost is how many items are passed over in the time that it takes to sort one.
 	skipCost = 16
 )
 
-// An order has all records of a memtable at one instant, sorted, and those that were written since.
+// An sortCache has all records of a memtable at one instant, sorted, and those that were written since.
 // It takes itemBytes of the Go heap for each.
-type order struct {
-	items atomic.Pointer[[]item] // immutable; nil while they are being sorted
-	since [][]item               // by shard, under whose lock they are, in the order of writing
+type sortCache struct {
+	items     atomic.Pointer[[]item] // immutable; nil while they are being sorted
+	newWrites [][]item               // by shard, under whose lock they are, in the order of writing
 }
 
-// noteLocked keeps the table's order up to date with a record that a shard, whose lock is held, has published.
-func (t *Table) noteLocked(token uint64, p ref) {
-	o := t.order.Load()
+// addToSortCacheLocked keeps the table's order up to date with a record that a shard, whose lock is held, has published.
+func (t *Table) addToSortCacheLocked(token uint64, p recordRef) {
+	o := t.sortCache.Load()
 	if o == nil {
 		return
 	}
 	i := t.shardOf(token)
-	if len(o.since[i]) > max(manyItems, t.shards[i].mu.count/sinceShare) {
-		t.order.Store(nil)
+	if len(o.newWrites[i]) > max(manyItems, t.shards[i].mu.count/sortCacheDropDivisor) {
+		t.sortCache.Store(nil)
 		return
 	}
-	o.since[i] = append(o.since[i], item{token, i<<shardShift | uint64(p)})
+	o.newWrites[i] = append(o.newWrites[i], item{token, i<<shardShift | uint64(p)})
 }
 
 func (t *Table) lockAll() {
@@ -49,11 +49,11 @@ func (t *Table) lockAll() {
 	}
 }
 
-// makeOrder replaces the table's order. Writers wait as they do for a View.
-func (t *Table) makeOrder() {
-	o, v := &order{since: make([][]item, len(t.shards))}, &View{t: t, items: make([]item, 0, t.Count()+narrowItems)}
+// buildSortCache replaces the table's order. Writers wait as they do for a View.
+func (t *Table) buildSortCache() {
+	o, v := &sortCache{newWrites: make([][]item, len(t.shards))}, &View{t: t, items: make([]item, 0, t.Count()+narrowItems)}
 	t.lockAll()
-	t.order.Store(o)
+	t.sortCache.Store(o)
 	for i := range t.shards {
 		v.collectLocked(i, 0, math.MaxUint64)
 		t.shards[i].mu.Unlock()
@@ -66,10 +66,10 @@ func (t *Table) makeOrder() {
 type Cursor struct {
 	// fresh was sorted for this cursor. Its records replace those of their keys in kept, which is a
 	// part of the table's order.
-	fresh               *View
-	kept                View
-	nextFresh, nextKept int
-	skipped             int // the items of other ranges that it has passed over
+	fresh                 *View
+	cached                View
+	nextFresh, nextCached int
+	skipped               int // the items of other ranges that it has passed over
 }
 
 // Cursor is View for a caller who may stop early. Close it.
@@ -77,38 +77,38 @@ func (t *Table) Cursor(lo, hi uint64) Cursor {
 	if lo >= hi {
 		return Cursor{fresh: t.View(lo, hi)}
 	}
-	if vain := t.vain.Load(); vain >= manyItems && vain >= int64(t.Count()/orderShare) && t.vain.CompareAndSwap(vain, 0) {
-		t.makeOrder()
+	if wasted := t.wastedSortWork.Load(); wasted >= manyItems && wasted >= int64(t.Count()/sortCacheBuildDivisor) && t.wastedSortWork.CompareAndSwap(wasted, 0) {
+		t.buildSortCache()
 	}
-	if c, ok := t.cursorInOrder(lo, hi); ok {
+	if c, ok := t.cursorFromSortCache(lo, hi); ok {
 		return c
 	}
 	return Cursor{fresh: t.View(lo, hi)}
 }
 
-// cursorInOrder is not ok if the table has no order, or if a View costs less.
-func (t *Table) cursorInOrder(lo, hi uint64) (c Cursor, ok bool) {
-	o := t.order.Load()
+// cursorFromSortCache is not ok if the table has no order, or if a View costs less.
+func (t *Table) cursorFromSortCache(lo, hi uint64) (c Cursor, ok bool) {
+	o := t.sortCache.Load()
 	if o == nil || o.items.Load() == nil {
 		return c, false
 	}
-	kept := between(*o.items.Load(), lo, hi)
+	kept := itemsInRange(*o.items.Load(), lo, hi)
 	if len(kept) < manyItems {
 		return c, false
 	}
 	// The lists are only appended to, so writers need not wait while they are read.
 	var since [MaxShards][]item
 	t.lockAll()
-	current := t.order.Load() == o
+	current := t.sortCache.Load() == o
 	for i := range t.shards {
-		since[i], c.skipped = o.since[i], c.skipped+len(o.since[i])
+		since[i], c.skipped = o.newWrites[i], c.skipped+len(o.newWrites[i])
 		t.shards[i].mu.Unlock()
 	}
 	if !current || c.skipped > skipCost*len(kept) {
 		return c, false
 	}
 	c.fresh = &View{t: t}
-	c.kept = View{t: t, items: kept}
+	c.cached = View{t: t, items: kept}
 	for _, items := range since {
 		for _, it := range items {
 			if it.token-lo <= hi-lo {
@@ -121,8 +121,8 @@ func (t *Table) cursorInOrder(lo, hi uint64) (c Cursor, ok bool) {
 	return c, true
 }
 
-// between gives those of some sorted items whose tokens are from lo to hi.
-func between(items []item, lo, hi uint64) []item {
+// itemsInRange gives those of some sorted items whose tokens are from lo to hi.
+func itemsInRange(items []item, lo, hi uint64) []item {
 	byToken := func(it item, token uint64) int { return cmp.Compare(it.token, token) }
 	if hi < math.MaxUint64 {
 		end, _ := slices.BinarySearchFunc(items, hi+1, byToken)
@@ -154,11 +154,11 @@ func (v *View) compare(a, b item) int {
 
 // Next sets r to the next record, whose slices point into the memtable, and reports whether there was one.
 func (c *Cursor) Next(r *base.Record) bool {
-	hasFresh, hasKept := c.nextFresh < c.fresh.Len(), c.nextKept < c.kept.Len()
-	if hasFresh && hasKept {
-		sign := c.fresh.compare(c.fresh.items[c.nextFresh], c.kept.items[c.nextKept])
+	hasFresh, hasCached := c.nextFresh < c.fresh.Len(), c.nextCached < c.cached.Len()
+	if hasFresh && hasCached {
+		sign := c.fresh.compare(c.fresh.items[c.nextFresh], c.cached.items[c.nextCached])
 		if sign == 0 {
-			c.nextKept++
+			c.nextCached++
 		}
 		hasFresh = sign <= 0
 	}
@@ -166,17 +166,17 @@ func (c *Cursor) Next(r *base.Record) bool {
 	case hasFresh:
 		*r = c.fresh.At(c.nextFresh)
 		c.nextFresh++
-	case hasKept:
-		*r = c.kept.At(c.nextKept)
-		c.nextKept++
+	case hasCached:
+		*r = c.cached.At(c.nextCached)
+		c.nextCached++
 	}
-	return hasFresh || hasKept
+	return hasFresh || hasCached
 }
 
 // Close ends the use of the cursor, and counts the work that it did in vain.
 func (c *Cursor) Close() {
-	if vain := c.fresh.Len() - c.nextFresh + c.skipped/skipCost; vain >= manyItems {
-		c.fresh.t.vain.Add(int64(vain))
+	if wasted := c.fresh.Len() - c.nextFresh + c.skipped/skipCost; wasted >= manyItems {
+		c.fresh.t.wastedSortWork.Add(int64(wasted))
 	}
 	c.fresh.Close()
 }

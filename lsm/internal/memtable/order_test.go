@@ -39,12 +39,12 @@ func TestCursorAgainstView(t *testing.T) {
 				n := min(v.Len(), []int{10, math.MaxInt}[round%2])
 				for i := range n {
 					require.True(t, c.Next(&got))
-					if want := v.At(i); !same(&want, &got) || string(want.Key) != string(got.Key) {
+					if want := v.At(i); !sameRecord(&want, &got) || string(want.Key) != string(got.Key) {
 						require.Equal(t, want, got)
 					}
 				}
 				require.Equal(t, n < v.Len(), c.Next(&got))
-				inOrder += min(c.kept.Len(), 1)
+				inOrder += min(c.cached.Len(), 1)
 				c.Close()
 				v.Close()
 			}
@@ -64,8 +64,8 @@ func TestPagesSortLittle(t *testing.T) {
 				m.Apply(record(r.Uint64N(width), fmt.Sprint(i), 1, ""))
 			}
 			for lo, more := uint64(0), true; more; {
-				before, c := m.order.Load(), m.Cursor(lo, width)
-				if sorted += c.fresh.Len(); m.order.Load() != before {
+				before, c := m.sortCache.Load(), m.Cursor(lo, width)
+				if sorted += c.fresh.Len(); m.sortCache.Load() != before {
 					sorted += m.Count()
 				}
 				var got base.Record

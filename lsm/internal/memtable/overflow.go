@@ -16,10 +16,10 @@ const (
 	nodeBytes = 80
 )
 
-// overflow is a skip list of refs in (token, key) order. One writer at a time;
+// overflowList is a skip list of refs in (token, key) order. One writer at a time;
 // readers need no lock: a node is linked from the bottom up after it is
 // complete, and never removed.
-type overflow struct {
+type overflowList struct {
 	head node
 	n    uint64
 }
@@ -31,8 +31,8 @@ type node struct {
 	next  []atomic.Pointer[node]
 }
 
-func newOverflow() *overflow {
-	o := &overflow{}
+func newOverflow() *overflowList {
+	o := &overflowList{}
 	o.head.next = make([]atomic.Pointer[node], maxHeight)
 	return o
 }
@@ -46,7 +46,7 @@ func (n *node) compare(token uint64, key []byte) int {
 
 // find gives the node of a key, or nil. With before not nil it fills in the
 // last node before the key on each level.
-func (o *overflow) find(token uint64, key []byte, before *[maxHeight]*node) *node {
+func (o *overflowList) find(token uint64, key []byte, before *[maxHeight]*node) *node {
 	at := &o.head
 	var found *node
 	for level := maxHeight - 1; level >= 0; level-- {
@@ -74,7 +74,7 @@ func (o *overflow) find(token uint64, key []byte, before *[maxHeight]*node) *nod
 }
 
 // set points the key to p.
-func (o *overflow) set(token uint64, key []byte, p ref) {
+func (o *overflowList) set(token uint64, key []byte, p recordRef) {
 	var before [maxHeight]*node
 	if n := o.find(token, key, &before); n != nil {
 		n.ref.Store(uint64(p))
@@ -92,14 +92,14 @@ func (o *overflow) set(token uint64, key []byte, p ref) {
 	}
 }
 
-// between calls f, in order, for each ref with a token from lo to hi.
-func (o *overflow) between(lo, hi uint64, f func(token uint64, key []byte, p ref)) {
+// visitRange calls f, in order, for each ref with a token from lo to hi.
+func (o *overflowList) visitRange(lo, hi uint64, f func(token uint64, key []byte, p recordRef)) {
 	if o.n == 0 {
 		return
 	}
 	var before [maxHeight]*node
 	o.find(lo, nil, &before)
 	for n := before[0].next[0].Load(); n != nil && n.token <= hi; n = n.next[0].Load() {
-		f(n.token, n.key, ref(n.ref.Load()))
+		f(n.token, n.key, recordRef(n.ref.Load()))
 	}
 }

@@ -30,12 +30,12 @@ type slot struct {
 	word  atomic.Uint64 // next << refBits | ref
 }
 
-// A link is the number of a slot plus 1; 0 is none.
-type link uint32
+// A slotLink is the number of a slot plus 1; 0 is none.
+type slotLink uint32
 
-func (t *slot) ref() ref             { return ref(t.word.Load() & (1<<refBits - 1)) }
-func (t *slot) next() link           { return link(t.word.Load() >> refBits) }
-func (t *slot) set(p ref, next link) { t.word.Store(uint64(next)<<refBits | uint64(p)) }
+func (t *slot) ref() recordRef                 { return recordRef(t.word.Load() & (1<<refBits - 1)) }
+func (t *slot) next() slotLink                 { return slotLink(t.word.Load() >> refBits) }
+func (t *slot) set(p recordRef, next slotLink) { t.word.Store(uint64(next)<<refBits | uint64(p)) }
 
 // An index finds refs. It is replaced as a whole when it grows. The memory of
 // the slots is the arena's: readers may be in those of an index that was replaced.
@@ -44,9 +44,9 @@ func (t *slot) set(p ref, next link) { t.word.Store(uint64(next)<<refBits | uint
 // slots it could use are taken. So a free slot ends a search.
 type index struct {
 	slots []slot // a power of two
-	over  *overflow
+	over  *overflowList
 	// chains link the taken slots of equal ranges of tokens. The shard's lock guards them.
-	chains []link
+	chains []slotLink
 }
 
 // chain is the number of the chain that a token belongs to.
@@ -60,12 +60,12 @@ type shard struct {
 
 	mu struct {
 		sync.Mutex
-		used    int        // slots taken
-		room    int        // bytes free in the last slab
-		count   int        // keys
-		system  int        // those of them with system tokens
-		balance int        // see Table.Balance
-		top     vclock.Dot // the highest ever applied
+		used         int        // slots taken
+		slabFree     int        // bytes free in the last slab
+		count        int        // keys
+		systemKeys   int        // those of them with system tokens
+		liveKeyDelta int        // see Table.Balance
+		maxDot       vclock.Dot // the highest ever applied
 	}
 	slabBytes int
 	arena     *arena   // of the whole memtable
@@ -89,16 +89,16 @@ func newIndex(a *arena, slots int) *index {
 	b := a.alloc(slots * slotBytes)
 	clear(b)
 	x := &index{slots: unsafe.Slice((*slot)(unsafe.Pointer(unsafe.SliceData(b))), slots), over: newOverflow()}
-	x.chains = make([]link, slots/chainSlots) // in the arena they would break up its pieces
-	a.note(4 * len(x.chains))
+	x.chains = make([]slotLink, slots/chainSlots) // in the arena they would break up its pieces
+	a.addHeapBytes(4 * len(x.chains))
 	return x
 }
 
-// crowded reports whether a key more is too many for so many slots.
-func crowded(used, slots int) bool { return 5*used >= 3*slots }
+// shouldGrowIndex reports whether a key more is too many for so many slots.
+func shouldGrowIndex(used, slots int) bool { return 5*used >= 3*slots }
 
 // find gives the ref of a key, 0 when there is none.
-func (s *shard) find(token uint64, key []byte) (slabs, ref) {
+func (s *shard) find(token uint64, key []byte) (slabs, recordRef) {
 	x := s.index.Load()
 	mask := uint64(len(x.slots) - 1)
 	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
@@ -111,47 +111,47 @@ func (s *shard) find(token uint64, key []byte) (slabs, ref) {
 			continue
 		}
 		m := *s.slabs.Load()
-		if _, k := m.key(p); bytes.Equal(k, key) {
+		if _, k := m.keyAt(p); bytes.Equal(k, key) {
 			return m, p
 		}
 	}
 	if n := x.over.find(token, key, nil); n != nil {
-		p := ref(n.ref.Load())
+		p := recordRef(n.ref.Load())
 		return *s.slabs.Load(), p
 	}
 	return nil, 0
 }
 
-// draftLocked copies a plain record to where writeLocked would, if the slab has room, and
+// precopyLocked copies a plain record to where writeLocked would, if the slab has room, and
 // does not take that room yet. The processor then fetches the lines of the slab while it waits
 // for that of the index, not afterwards.
-func (s *shard) draftLocked(r *base.Record) bool {
-	if r.Kind == base.Causal || s.mu.room < recordBytes(r) {
+func (s *shard) precopyLocked(r *base.Record) bool {
+	if r.Kind == base.Causal || s.mu.slabFree < recordBytes(r) {
 		return false
 	}
 	all := *s.slabs.Load()
 	last := all[len(all)-1]
-	put(last[len(last)-s.mu.room:], r)
+	encodeRecord(last[len(last)-s.mu.slabFree:], r)
 	return true
 }
 
 // writeLocked copies r into a slab, unless it was just drafted.
-func (s *shard) writeLocked(r *base.Record, drafted bool) ref {
+func (s *shard) writeLocked(r *base.Record, precopied bool) recordRef {
 	n := recordBytes(r)
 	all := *s.slabs.Load()
-	if s.mu.room < n {
+	if s.mu.slabFree < n {
 		// A record that is larger than a slab gets one of its own.
 		grown := append(all[:len(all):len(all)], s.arena.alloc(max(n, s.nextSlabBytes(len(all)))))
-		s.mu.room = len(grown[len(grown)-1])
+		s.mu.slabFree = len(grown[len(grown)-1])
 		s.slabs.Store(&grown)
 		all = grown
 	}
 	last := len(all) - 1
-	off := len(all[last]) - s.mu.room
-	if !drafted {
-		put(all[last][off:off+n], r)
+	off := len(all[last]) - s.mu.slabFree
+	if !precopied {
+		encodeRecord(all[last][off:off+n], r)
 	}
-	s.mu.room -= min((n+7)&^7, s.mu.room)
+	s.mu.slabFree -= min((n+7)&^7, s.mu.slabFree)
 	prefetch.ToAppend(all[last][:off+n], n)
 	return makeRef(last, off)
 }
@@ -166,24 +166,24 @@ func (s *shard) nextSlabBytes(slabs int) int {
 }
 
 // setLocked points the key of the record at p to it.
-func (s *shard) setLocked(p ref) {
+func (s *shard) setLocked(p recordRef) {
 	x := s.index.Load()
-	if crowded(s.mu.used, len(x.slots)) && len(x.slots) < maxSlots {
+	if shouldGrowIndex(s.mu.used, len(x.slots)) && len(x.slots) < maxSlots {
 		x = s.growLocked(x)
 	}
 	m := *s.slabs.Load()
-	token, _ := m.key(p)
+	token, _ := m.keyAt(p)
 	nodes := x.over.n
 	if x.set(m, token, p) {
 		s.mu.used++
 	} else if x.over.n > nodes {
-		s.arena.note(nodeBytes)
+		s.arena.addHeapBytes(nodeBytes)
 	}
 }
 
 // set points the key of the record at p to it and reports whether that took a free slot.
 // For a new token it need not look at the record.
-func (x *index) set(m slabs, token uint64, p ref) bool {
+func (x *index) set(m slabs, token uint64, p recordRef) bool {
 	mask := uint64(len(x.slots) - 1)
 	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
 		t := &x.slots[i&mask]
@@ -192,19 +192,19 @@ func (x *index) set(m slabs, token uint64, p ref) bool {
 			t.token.Store(token)
 			first := &x.chains[x.chain(token)]
 			t.set(p, *first)
-			*first = link(i&mask + 1)
+			*first = slotLink(i&mask + 1)
 			return true
 		}
 		if t.token.Load() != token {
 			continue
 		}
-		_, key := m.key(p)
-		if _, k := m.key(old); bytes.Equal(k, key) {
+		_, key := m.keyAt(p)
+		if _, k := m.keyAt(old); bytes.Equal(k, key) {
 			t.set(p, t.next())
 			return false
 		}
 	}
-	_, key := m.key(p)
+	_, key := m.keyAt(p)
 	x.over.set(token, key, p)
 	return false
 }
@@ -214,7 +214,7 @@ func (s *shard) growLocked(old *index) *index {
 	x := newIndex(s.arena, 2*len(old.slots))
 	m := *s.slabs.Load()
 	s.mu.used = 0
-	move := func(token uint64, _ []byte, p ref) {
+	move := func(token uint64, _ []byte, p recordRef) {
 		if x.set(m, token, p) {
 			s.mu.used++
 		}
@@ -224,7 +224,7 @@ func (s *shard) growLocked(old *index) *index {
 			move(old.slots[i].token.Load(), nil, p)
 		}
 	}
-	old.over.between(0, math.MaxUint64, move)
+	old.over.visitRange(0, math.MaxUint64, move)
 	s.index.Store(x)
 	return x
 }

@@ -19,20 +19,20 @@ const (
 func (v *View) sort() {
 	switch n := len(v.items); {
 	case n <= fewItems:
-		v.sortFew(v.items)
+		v.insertionSort(v.items)
 	case n < manyItems:
 		var spare [manyItems]item
-		v.sortPart(v.items, spare[:])
+		v.radixSort(v.items, spare[:])
 	default:
-		block, spare := v.t.items(n)
+		block, spare := v.t.allocItems(n)
 		defer v.t.o.Pool.Put(block)
-		v.sortPart(v.items, spare)
+		v.radixSort(v.items, spare)
 	}
 }
 
-// sortPart is a radix sort from the highest bit in which the tokens differ. So narrow ranges, and
+// radixSort is a radix sort from the highest bit in which the tokens differ. So narrow ranges, and
 // the tokens of a group, cost no more than others. spare is at least as long as items.
-func (v *View) sortPart(items, spare []item) {
+func (v *View) radixSort(items, spare []item) {
 	var differing uint64
 	for _, it := range items {
 		differing |= it.token ^ items[0].token
@@ -65,15 +65,15 @@ func (v *View) sortPart(items, spare []item) {
 	from := 0
 	for _, end := range next[:1<<width] {
 		if end-from > fewItems {
-			v.sortPart(items[from:end], spare)
+			v.radixSort(items[from:end], spare)
 		} else if end-from > 1 {
-			v.sortFew(items[from:end])
+			v.insertionSort(items[from:end])
 		}
 		from = end
 	}
 }
 
-func (v *View) sortFew(items []item) {
+func (v *View) insertionSort(items []item) {
 	for i, it := range items {
 		for ; i > 0; i-- {
 			before := items[i-1]
@@ -87,9 +87,9 @@ func (v *View) sortFew(items []item) {
 }
 
 func (v *View) compareKeys(a, b item) int {
-	s, p := v.place(a)
-	_, x := s.key(p)
-	s, p = v.place(b)
-	_, y := s.key(p)
+	s, p := v.locate(a)
+	_, x := s.keyAt(p)
+	s, p = v.locate(b)
+	_, y := s.keyAt(p)
 	return bytes.Compare(x, y)
 }

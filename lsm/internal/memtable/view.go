@@ -37,7 +37,7 @@ const itemBytes = 16
 // does not look at the others. Close it.
 func (t *Table) View(lo, hi uint64) *View {
 	if lo == hi {
-		return t.viewOne(lo)
+		return t.viewToken(lo)
 	}
 	v := &View{t: t}
 	if lo < hi && hi-lo >= wideTokens { // before writers have to wait
@@ -47,7 +47,7 @@ func (t *Table) View(lo, hi uint64) *View {
 	system := 0
 	for i := range t.shards {
 		t.shards[i].mu.Lock()
-		system += t.shards[i].mu.system
+		system += t.shards[i].mu.systemKeys
 	}
 	if lo >= base.FirstSystemToken && system >= manyItems {
 		v.reserve(system)
@@ -85,14 +85,14 @@ func (t *Table) QuietView(pause func()) *View {
 // reserve makes room for n items, if those are many.
 func (v *View) reserve(n int) {
 	if n >= manyItems {
-		v.block, v.items = v.t.items(n)
+		v.block, v.items = v.t.allocItems(n)
 		v.items = v.items[:0]
 	}
 }
 
 // collectLocked adds the records of one shard.
 func (v *View) collectLocked(shard int, lo, hi uint64) {
-	v.t.shards[shard].collectLocked(lo, hi, func(token uint64, p ref) {
+	v.t.shards[shard].collectLocked(lo, hi, func(token uint64, p recordRef) {
 		v.items = append(v.items, item{token, uint64(shard)<<shardShift | uint64(p)})
 	})
 }
@@ -103,14 +103,16 @@ func (v *View) collectNarrowLocked(lo, hi uint64) {
 	type walk struct {
 		x     *index
 		shard uint64
-		at    link
+		at    slotLink
 	}
-	var room [MaxShards]walk
-	walks := room[:0]
+	var buf [MaxShards]walk
+	walks := buf[:0]
 	v.items = make([]item, 0, narrowItems)
 	for i := range uint64(len(v.t.shards)) {
 		x := v.t.shards[i].index.Load()
-		x.over.between(lo, hi, func(token uint64, _ []byte, p ref) { v.items = append(v.items, item{token, i<<shardShift | uint64(p)}) })
+		x.over.visitRange(lo, hi, func(token uint64, _ []byte, p recordRef) {
+			v.items = append(v.items, item{token, i<<shardShift | uint64(p)})
+		})
 		if first := x.chains[x.chain(lo)]; first != 0 {
 			prefetch.Word(&x.slots[first-1])
 			walks = append(walks, walk{x, i, first})
@@ -133,13 +135,13 @@ func (v *View) collectNarrowLocked(lo, hi uint64) {
 	}
 }
 
-// viewOne is View for one token.
-func (t *Table) viewOne(token uint64) *View {
+// viewToken is View for one token.
+func (t *Table) viewToken(token uint64) *View {
 	v := &View{t: t}
 	i := t.shardOf(token)
 	s := &t.shards[i]
 	s.mu.Lock()
-	s.collectTokenLocked(token, func(p ref) {
+	s.collectTokenLocked(token, func(p recordRef) {
 		v.items = append(v.items, item{token, uint64(i)<<shardShift | uint64(p)})
 	})
 	s.mu.Unlock()
@@ -149,18 +151,18 @@ func (t *Table) viewOne(token uint64) *View {
 
 // At visits all records of a token, in any order.
 func (t *Table) At(token uint64, visit func(r base.Record)) {
-	if !t.some.Load() {
+	if !t.nonEmpty.Load() {
 		return
 	}
 	s := t.shard(token)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	slabs := *s.slabs.Load()
-	s.collectTokenLocked(token, func(p ref) { visit(slabs.at(p)) })
+	s.collectTokenLocked(token, func(p recordRef) { visit(slabs.recordAt(p)) })
 }
 
-// items gives room for n items, and the block from the pool that it is in.
-func (t *Table) items(n int) ([]byte, []item) {
+// allocItems gives room for n items, and the block from the pool that it is in.
+func (t *Table) allocItems(n int) ([]byte, []item) {
 	size := t.o.Pool.PieceBytes()
 	for size < n*itemBytes {
 		size *= 2
@@ -182,16 +184,16 @@ func (v *View) Close() {
 // linkCost is how many slots in a row are read in the time that it takes to follow a link.
 const linkCost = 12
 
-func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p ref)) {
+func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) {
 	if s.mu.count == 0 || lo > hi {
 		return
 	}
 	x := s.index.Load()
-	x.over.between(lo, hi, func(token uint64, _ []byte, p ref) { f(token, p) })
+	x.over.visitRange(lo, hi, func(token uint64, _ []byte, p recordRef) { f(token, p) })
 	slots, chains := x.slots, x.chains[x.chain(lo):x.chain(hi)+1]
 	links := int64(s.mu.used) * int64(len(chains)) / int64(len(x.chains))
 	if x.chain(hi) == len(x.chains)-1 { // which has all system tokens
-		links += int64(s.mu.system)
+		links += int64(s.mu.systemKeys)
 	}
 	if links*linkCost < int64(len(slots)) {
 		for _, at := range chains {
@@ -214,7 +216,7 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p ref)) {
 }
 
 // collectTokenLocked is collectLocked for one token. It probes as find does.
-func (s *shard) collectTokenLocked(token uint64, f func(p ref)) {
+func (s *shard) collectTokenLocked(token uint64, f func(p recordRef)) {
 	x := s.index.Load()
 	mask := uint64(len(x.slots) - 1)
 	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
@@ -227,7 +229,7 @@ func (s *shard) collectTokenLocked(token uint64, f func(p ref)) {
 			f(p)
 		}
 	}
-	x.over.between(token, token, func(_ uint64, _ []byte, p ref) { f(p) })
+	x.over.visitRange(token, token, func(_ uint64, _ []byte, p recordRef) { f(p) })
 }
 
 // Len is the number of records.
@@ -246,26 +248,26 @@ func (v *View) Token(i int) uint64 { return v.items[i].token }
 // At gives the i-th record; its slices point into the memtable.
 func (v *View) At(i int) base.Record {
 	if i == 0 {
-		for _, it := range v.items[:min(aheadItems, len(v.items))] {
+		for _, it := range v.items[:min(prefetchDistance, len(v.items))] {
 			v.prefetch(it)
 		}
 	}
-	if i+aheadItems < len(v.items) {
-		v.prefetch(v.items[i+aheadItems])
+	if i+prefetchDistance < len(v.items) {
+		v.prefetch(v.items[i+prefetchDistance])
 	}
-	s, p := v.place(v.items[i])
-	return s.at(p)
+	s, p := v.locate(v.items[i])
+	return s.recordAt(p)
 }
 
-// aheadItems is how far ahead of At the records are asked for. They lie all over the memory, and
+// prefetchDistance is how far ahead of At the records are asked for. They lie all over the memory, and
 // the processor fetches them while the caller works on those before.
-const aheadItems = 8
+const prefetchDistance = 8
 
 func (v *View) prefetch(it item) {
-	s, p := v.place(it)
+	s, p := v.locate(it)
 	prefetch.Head(s[p.slab()][p.off():])
 }
 
-func (v *View) place(it item) (slabs, ref) {
-	return *v.t.shards[it.at>>shardShift].slabs.Load(), ref(it.at & (1<<shardShift - 1))
+func (v *View) locate(it item) (slabs, recordRef) {
+	return *v.t.shards[it.at>>shardShift].slabs.Load(), recordRef(it.at & (1<<shardShift - 1))
 }

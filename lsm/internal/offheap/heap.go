@@ -3,7 +3,7 @@
 package offheap
 
 // The race detector sees accesses to the Go heap only.
-func alloc(n int, _ bool) []byte { return onHeap(n) }
+func alloc(n int, _ bool) []byte { return allocOnHeap(n) }
 
 func free(b []byte) { poison(b) }
 

@@ -2,8 +2,8 @@
 
 package offheap
 
-func preferHuge([]byte, bool) {}
+func preferHugePages([]byte, bool) {}
 
-func preferSmall([]byte) {}
+func preferSmallPages([]byte) {}
 
 func populate([]byte) {}

@@ -9,13 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func alloc(n int, hasty bool) []byte {
+func alloc(n int, lowLatency bool) []byte {
 	b, err := unix.Mmap(-1, 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil {
-		return onHeap(n)
+		return allocOnHeap(n)
 	}
 	if n >= HugeBytes {
-		preferHuge(b, hasty)
+		preferHugePages(b, lowLatency)
 	}
 	return b
 }
@@ -42,7 +42,7 @@ func discard(part []byte) {
 	poison(part)
 	page := uintptr(unix.Getpagesize())
 	if uintptr(unsafe.Pointer(unsafe.SliceData(part)))%page == 0 && uintptr(len(part))%page == 0 {
-		preferSmall(part)
+		preferSmallPages(part)
 		_ = unix.Madvise(part, unix.MADV_DONTNEED)
 	}
 }

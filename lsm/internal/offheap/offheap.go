@@ -35,7 +35,7 @@ func Live() int64 { return live.Load() }
 
 // AllocHasty is Alloc for memory that somebody waits to write: it does without huge
 // pages while they are slow to come. What is read at random for long is worth the wait.
-func AllocHasty(n int) []byte { return take(n, true) }
+func AllocHasty(n int) []byte { return allocTracked(n, true) }
 
 // Discard gives the memory of a part of what Alloc gave, whole pages, back to the operating
 // system. The part stays the caller's, and is zero or as it was.
@@ -53,7 +53,7 @@ func Populate(b []byte) {
 // and may be used. A few pages, and what the operating system refuses (a limit on
 // mappings or on memory), come from the Go heap. n must not be negative; Alloc(0)
 // is nil.
-func Alloc(n int) []byte { return take(n, false) }
+func Alloc(n int) []byte { return allocTracked(n, false) }
 
 // Size is the memory that Alloc takes for n bytes.
 func Size(n int) int {
@@ -65,7 +65,7 @@ func Size(n int) int {
 
 func roundUp(n, unit int) int { return (n + unit - 1) &^ (unit - 1) }
 
-func take(n int, hasty bool) []byte {
+func allocTracked(n int, lowLatency bool) []byte {
 	if n < 0 {
 		panic(fmt.Sprintf("offheap: Alloc(%d)", n))
 	}
@@ -75,9 +75,9 @@ func take(n int, hasty bool) []byte {
 	size := Size(n)
 	var b []byte
 	if size < minMapped && !Traps {
-		b = onHeap(size)
+		b = allocOnHeap(size)
 	} else {
-		b = alloc(roundUp(n, pageBytes), hasty)
+		b = alloc(roundUp(n, pageBytes), lowLatency)
 	}
 	live.Add(int64(cap(b)) &^ (pageBytes - 1))
 	return b[:n]
@@ -94,10 +94,10 @@ func Free(b []byte) {
 	free(b[:cap(b)])
 }
 
-// onHeap gives n bytes of the Go heap.
+// allocOnHeap gives n bytes of the Go heap.
 //
 // Invariant: their capacity is not a whole number of pages, that of a mapping
 // is. So free knows the two apart.
-func onHeap(n int) []byte { return make([]byte, n, n+1) }
+func allocOnHeap(n int) []byte { return make([]byte, n, n+1) }
 
 func isOnHeap(b []byte) bool { return cap(b)%pageBytes != 0 }

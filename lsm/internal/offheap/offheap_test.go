@@ -57,7 +57,7 @@ func TestFreshIsZero(t *testing.T) {
 
 // TestOnHeap frees what Alloc gives when the operating system refuses.
 func TestOnHeap(t *testing.T) {
-	b := onHeap(pageBytes)
+	b := allocOnHeap(pageBytes)
 	require.True(t, isOnHeap(b))
 	live.Add(pageBytes)
 	before := Live()

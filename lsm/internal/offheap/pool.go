@@ -20,10 +20,10 @@ type Pool struct {
 
 	mu struct {
 		sync.Mutex
-		idle  [maxClasses][][]byte // by size: class c has piece << c bytes
-		bytes int                  // in idle
-		most  int                  // that may lie idle
-		used  int                  // given out
+		idle    [maxClasses][][]byte // by size: class c has piece << c bytes
+		bytes   int                  // in idle
+		maxIdle int                  // that may lie idle
+		used    int                  // given out
 		// closed keeps nothing: a reader may end after the tree.
 		closed bool
 	}
@@ -36,13 +36,13 @@ const maxClasses = 16
 // pieceBytes, of a huge page at most, and what has twice the size of another.
 func NewPool(pieceBytes, limit int64) *Pool {
 	piece := min(max(pieceBytes, minPiece), HugeBytes)
-	p := &Pool{piece: 1 << (bits.Len64(uint64(piece)) - 1), limit: toInt(limit)}
-	p.mu.most = p.limit
+	p := &Pool{piece: 1 << (bits.Len64(uint64(piece)) - 1), limit: clampToInt(limit)}
+	p.mu.maxIdle = p.limit
 	return p
 }
 
-// toInt is n, or the highest int there is where that is less: on 32-bit systems.
-func toInt(n int64) int { return int(min(n, math.MaxInt)) }
+// clampToInt is n, or the highest int there is where that is less: on 32-bit systems.
+func clampToInt(n int64) int { return int(min(n, math.MaxInt)) }
 
 // PieceBytes is the smallest size that is kept, a power of two.
 func (p *Pool) PieceBytes() int {
@@ -52,8 +52,8 @@ func (p *Pool) PieceBytes() int {
 	return p.piece
 }
 
-// class gives the class of a size, or -1 if it has none.
-func (p *Pool) class(n int) int {
+// sizeClass gives the class of a size, or -1 if it has none.
+func (p *Pool) sizeClass(n int) int {
 	c := bits.TrailingZeros(uint(n)) - bits.TrailingZeros(uint(p.piece))
 	if n != p.piece<<max(c, 0) || c >= maxClasses {
 		return -1
@@ -70,7 +70,7 @@ func (p *Pool) Get(n int) []byte {
 	}
 	var b []byte
 	var free [][]byte
-	c := p.class(n)
+	c := p.sizeClass(n)
 	p.mu.Lock()
 	p.mu.used += n
 	if c >= 0 && len(p.mu.idle[c]) > 0 {
@@ -110,9 +110,9 @@ func (p *Pool) takeLocked(class int) []byte {
 }
 
 // trimLocked takes out what lies idle beyond so many bytes, the largest first.
-func (p *Pool) trimLocked(most int) (free [][]byte) {
+func (p *Pool) trimLocked(maxIdle int) (free [][]byte) {
 	for c := maxClasses - 1; c >= 0; c-- {
-		for len(p.mu.idle[c]) > 0 && p.mu.bytes > most {
+		for len(p.mu.idle[c]) > 0 && p.mu.bytes > maxIdle {
 			free = append(free, p.takeLocked(c))
 		}
 	}
@@ -125,10 +125,10 @@ func (p *Pool) Put(b []byte) {
 		Free(b)
 		return
 	}
-	c := p.class(len(b))
+	c := p.sizeClass(len(b))
 	p.mu.Lock()
 	p.mu.used -= len(b)
-	if c >= 0 && p.mu.bytes+len(b) <= min(p.mu.most, p.limit-p.mu.used) && !p.mu.closed && !Traps {
+	if c >= 0 && p.mu.bytes+len(b) <= min(p.mu.maxIdle, p.limit-p.mu.used) && !p.mu.closed && !Traps {
 		p.mu.idle[c] = append(p.mu.idle[c], b)
 		p.mu.bytes += len(b)
 		b = nil
@@ -145,10 +145,10 @@ func (p *Pool) Bytes() int64 {
 }
 
 // Keep says how many bytes may lie idle from now on, and frees what is beyond.
-func (p *Pool) Keep(most int64) {
+func (p *Pool) Keep(maxIdle int64) {
 	p.mu.Lock()
-	p.mu.most = toInt(most)
-	free := p.trimLocked(p.mu.most)
+	p.mu.maxIdle = clampToInt(maxIdle)
+	free := p.trimLocked(p.mu.maxIdle)
 	p.mu.Unlock()
 	freeAll(free)
 }

@@ -29,13 +29,13 @@ func TestReadAround(t *testing.T) {
 	}
 	sortRecords(recs)
 	f, m := build(t, WriterOptions{Compression: None}, recs)
-	stretches := (m.Bytes + aroundBytes - 1) / aroundBytes
+	stretches := (m.Bytes + readAroundBytes - 1) / readAroundBytes
 	require.Greater(t, stretches, uint64(4))
 
 	file, allowed := &aheadFile{File: f}, false
 	r, err := Open(file, m)
 	require.NoError(t, err)
-	r.around = newAround(r.meta.Bytes, func() bool { return allowed })
+	r.readAround = newReadAroundTracker(r.meta.Bytes, func() bool { return allowed })
 	var s Scratch
 	get := func(r0 *base.Record) {
 		_, ok, err := r.Get(r0.Token, r0.Key, &s)
@@ -55,7 +55,7 @@ func TestReadAround(t *testing.T) {
 	}
 	seen := map[int64]bool{}
 	for _, off := range file.asked {
-		require.Zero(t, off%aroundBytes)
+		require.Zero(t, off%readAroundBytes)
 		require.Less(t, uint64(off), m.Bytes)
 		require.False(t, seen[off], "asked for twice")
 		seen[off] = true

@@ -25,11 +25,11 @@ const (
 	columnBytes = 7  // of one record
 	tailBytes   = 11 // of one block
 
-	flagToken   = 0x10 // the token is stored; else it is that of the key
-	actorShift  = 5    // bits of the flags with the actor's code
-	actorIndex  = 6    // code: an index into the dictionary follows
-	actorRaw    = 7    // code: the actor itself follows
-	maxBodyFrom = 1 << 16
+	flagToken       = 0x10 // the token is stored; else it is that of the key
+	actorShift      = 5    // bits of the flags with the actor's code
+	actorIndex      = 6    // code: an index into the dictionary follows
+	actorRaw        = 7    // code: the actor itself follows
+	bodyOffsetLimit = 1 << 16
 
 	// maxBlockBytes is the content of the largest block: one record with the
 	// largest key and value.
@@ -59,7 +59,7 @@ func (b *blockWriter) reset() {
 	b.flags = b.flags[:0]
 }
 
-func (b *blockWriter) add(r *base.Record, actors *dictionary) {
+func (b *blockWriter) add(r *base.Record, actors *actorDictionary) {
 	start := len(b.body)
 	millis := r.Max.Stamp >> 16
 	if len(b.tokens) == 0 {
@@ -160,8 +160,8 @@ func parseBlock(content []byte, first uint64) (b block, ok bool) {
 
 func (b *block) slot(i int) uint64 { return uint64(binary.LittleEndian.Uint16(b.slots[2*i:])) }
 
-// start gives where body i begins: the sum of the sizes before it, four at a time.
-func (b *block) start(i int) int {
+// bodyOffset gives where body i begins: the sum of the sizes before it, four at a time.
+func (b *block) bodyOffset(i int) int {
 	const even = 0x0000ffff0000ffff
 	sizes := b.sizes[:2*i]
 	sums := uint64(0)
@@ -176,20 +176,20 @@ func (b *block) start(i int) int {
 	return sum + int(sums>>32) + int(uint32(sums))
 }
 
-// A place is where a record is: its number and where its body begins.
-type place struct{ i, from int }
+// A recordPos is where a record is: its number and where its body begins.
+type recordPos struct{ i, from int }
 
-func (b *block) place(i int) place { return place{i, b.start(i)} }
+func (b *block) posOf(i int) recordPos { return recordPos{i, b.bodyOffset(i)} }
 
 // next gives the place after p.
-func (b *block) next(p place) place {
-	return place{p.i + 1, p.from + int(binary.LittleEndian.Uint16(b.sizes[2*p.i:]))}
+func (b *block) next(p recordPos) recordPos {
+	return recordPos{p.i + 1, p.from + int(binary.LittleEndian.Uint16(b.sizes[2*p.i:]))}
 }
 
-// identity gives the token and the key of a record, and what follows them. False
+// decodeKey gives the token and the key of a record, and what follows them. False
 // means that the record does not lie within the bodies, is too short, or is not
 // one of its slot.
-func (b *block) identity(p place) (token uint64, key, rest []byte, ok bool) {
+func (b *block) decodeKey(p recordPos) (token uint64, key, rest []byte, ok bool) {
 	size := int(binary.LittleEndian.Uint16(b.sizes[2*p.i:]))
 	k := int(binary.LittleEndian.Uint16(b.keys[2*p.i:]))
 	if p.i == b.n-1 {
@@ -202,7 +202,7 @@ func (b *block) identity(p place) (token uint64, key, rest []byte, ok bool) {
 	if b.flags[p.i]&flagToken != 0 {
 		need += 8
 	}
-	if p.from >= maxBodyFrom || need > size || size > len(b.bodies)-p.from {
+	if p.from >= bodyOffsetLimit || need > size || size > len(b.bodies)-p.from {
 		return 0, nil, nil, false
 	}
 	body := b.bodies[p.from : p.from+size : p.from+size]
@@ -218,8 +218,8 @@ func (b *block) identity(p place) (token uint64, key, rest []byte, ok bool) {
 }
 
 // compare orders the record at p against (token, key).
-func (b *block) compare(p place, token uint64, key []byte) (c int, ok bool) {
-	t, k, _, ok := b.identity(p)
+func (b *block) compare(p recordPos, token uint64, key []byte) (c int, ok bool) {
+	t, k, _, ok := b.decodeKey(p)
 	if t != token {
 		return cmp.Compare(t, token), ok
 	}
@@ -229,9 +229,9 @@ func (b *block) compare(p place, token uint64, key []byte) (c int, ok bool) {
 // search gives the place of the first record at or above (token, key), with i = n
 // if there is none, and whether it is that one. False for ok means that a record
 // which was compared is malformed.
-func (b *block) search(token uint64, key []byte) (p place, found, ok bool) {
+func (b *block) search(token uint64, key []byte) (p recordPos, found, ok bool) {
 	if token < b.first {
-		return place{}, false, true
+		return recordPos{}, false, true
 	}
 	want := (token - b.first) >> b.shift
 	lo, hi := 0, b.n
@@ -239,9 +239,9 @@ func (b *block) search(token uint64, key []byte) (p place, found, ok bool) {
 		mid := int(uint(lo+hi) >> 1)
 		c := cmp.Compare(b.slot(mid), want)
 		if c == 0 {
-			p = b.place(mid)
+			p = b.posOf(mid)
 			if c, ok = b.compare(p, token, key); !ok {
-				return place{}, false, false
+				return recordPos{}, false, false
 			}
 		}
 		switch {
@@ -253,13 +253,13 @@ func (b *block) search(token uint64, key []byte) (p place, found, ok bool) {
 			hi = mid
 		}
 	}
-	return b.place(lo), false, true
+	return b.posOf(lo), false, true
 }
 
-// record decodes the record at p. Key and Value alias the block. False means that
+// decodeRecord decodes the record at p. Key and Value alias the block. False means that
 // the bytes are no record, or not one of its slot.
-func (b *block) record(p place, actors []uint64, r *base.Record) bool {
-	token, key, rest, ok := b.identity(p)
+func (b *block) decodeRecord(p recordPos, actors []uint64, r *base.Record) bool {
+	token, key, rest, ok := b.decodeKey(p)
 	flags := b.flags[p.i]
 	kind := base.Kind(flags & base.FlagKind)
 	if !ok || kind == 0 {

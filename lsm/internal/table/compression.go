@@ -120,8 +120,8 @@ func decompress(stored []byte, kind byte, memory []byte) (content, next []byte, 
 // the records themselves.
 const maxActors = 1 << 16
 
-// dictionary numbers the actors of a table in order of appearance.
-type dictionary struct {
+// actorDictionary numbers the actors of a table in order of appearance.
+type actorDictionary struct {
 	actors []uint64
 	byID   map[uint64]uint64
 	recent [256]uint16 // numbers by the low byte of the actor; cheaper than the map
@@ -129,7 +129,7 @@ type dictionary struct {
 
 // index gives the number of an actor; false when the dictionary is full and
 // does not have it.
-func (d *dictionary) index(actor uint64) (uint64, bool) {
+func (d *actorDictionary) index(actor uint64) (uint64, bool) {
 	guess := &d.recent[uint8(actor)]
 	if i := uint64(*guess); i < uint64(len(d.actors)) && d.actors[i] == actor {
 		return i, true
@@ -150,8 +150,8 @@ func (d *dictionary) index(actor uint64) (uint64, bool) {
 	return i, true
 }
 
-// adopt reports whether the actors have their places in the list as numbers. It adds those that are new.
-func (d *dictionary) adopt(actors []uint64) bool {
+// adoptNumbering reports whether the actors have their places in the list as numbers. It adds those that are new.
+func (d *actorDictionary) adoptNumbering(actors []uint64) bool {
 	for place, actor := range actors {
 		if i, ok := d.index(actor); !ok || i != uint64(place) {
 			return false

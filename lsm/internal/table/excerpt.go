@@ -19,9 +19,9 @@ const (
 	excerptHeadBytes  = 24
 	excerptEntryBytes = 12
 
-	// leastExcerpt is the fewest blocks that are worth an excerpt. The first and the last mostly have
+	// minExcerptBlocks is the fewest blocks that are worth an excerpt. The first and the last mostly have
 	// other tokens too, and are then coded anew.
-	leastExcerpt = 4
+	minExcerptBlocks = 4
 )
 
 // ErrExcerpt says that bytes are no excerpt, or a damaged one.
@@ -59,7 +59,7 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 	}
 	blocks := len(entries) / excerptEntryBytes
 	size := int(to - from)
-	if it.err != nil || blocks < leastExcerpt || 8*len(r.actors) > size/4 {
+	if it.err != nil || blocks < minExcerptBlocks || 8*len(r.actors) > size/4 {
 		return dst, hi, it.err
 	}
 
@@ -135,10 +135,10 @@ type Block struct {
 	// Records ascend by token and key. A caller may cut some off at either end, but changes none.
 	Records []base.Record
 
-	of     *Excerpt
-	all    []base.Record
-	stored []byte // without its checksum
-	memory []byte // for decompression
+	excerpt *Excerpt
+	all     []base.Record
+	stored  []byte // without its checksum
+	memory  []byte // for decompression
 }
 
 // Blocks decodes one block after the other into b.
@@ -149,7 +149,7 @@ func (e *Excerpt) Blocks(b *Block) iter.Seq2[*Block, error] {
 		for entry := range slices.Chunk(e.entries, excerptEntryBytes) {
 			first := binary.LittleEndian.Uint64(entry)
 			n := binary.LittleEndian.Uint32(entry[8:])
-			b.of = e
+			b.excerpt = e
 			b.stored = stored[:n-4]
 			if want, found := checksums(e.file, offset, stored[:n]); want != found || !b.decode(first) {
 				yield(nil, ErrExcerpt)
@@ -177,9 +177,9 @@ func (b *Block) decode(first uint64) bool {
 		return false
 	}
 	b.all = slices.Grow(b.all[:0], parsed.n)[:parsed.n]
-	for p := (place{}); p.i < parsed.n; p = parsed.next(p) {
+	for p := (recordPos{}); p.i < parsed.n; p = parsed.next(p) {
 		r := &b.all[p.i]
-		if !parsed.record(p, b.of.actors, r) || (p.i > 0 && r.Compare(b.all[p.i-1].Token, b.all[p.i-1].Key) <= 0) {
+		if !parsed.decodeRecord(p, b.excerpt.actors, r) || (p.i > 0 && r.Compare(b.all[p.i-1].Token, b.all[p.i-1].Key) <= 0) {
 			return false
 		}
 	}
@@ -190,8 +190,8 @@ func (b *Block) decode(first uint64) bool {
 // Adopts reports whether the table can take the blocks of e as they are. They name actors by their
 // numbers, which the table must give to the same actors. It does so as far as it still can.
 func (w *Writer) Adopts(e *Excerpt) bool {
-	if w.asked != e {
-		w.asked, w.adopted = e, w.actors.adopt(e.actors)
+	if w.lastExcerpt != e {
+		w.lastExcerpt, w.adopted = e, w.actors.adoptNumbering(e.actors)
 	}
 	return w.adopted
 }
@@ -199,7 +199,7 @@ func (w *Writer) Adopts(e *Excerpt) bool {
 // AddBlock is Add for each record of b, of which there is at least one. If that is all of the block,
 // it is stored as it is.
 func (w *Writer) AddBlock(b *Block) error {
-	if !w.Adopts(b.of) || len(b.Records) < len(b.all) {
+	if !w.Adopts(b.excerpt) || len(b.Records) < len(b.all) {
 		for i := range b.Records {
 			if err := w.Add(&b.Records[i]); err != nil {
 				return err
@@ -207,17 +207,17 @@ func (w *Writer) AddBlock(b *Block) error {
 		}
 		return nil
 	}
-	if err := w.admit(&b.all[0]); err != nil {
+	if err := w.validateNext(&b.all[0]); err != nil {
 		return err
 	}
 	if w.block.len() > 0 {
 		w.endBlock()
 	}
 	for i := range b.all {
-		w.count(&b.all[i])
+		w.noteRecord(&b.all[i])
 	}
 	w.lastKey = append(w.lastKey[:0], b.all[len(b.all)-1].Key...)
 	n := len(b.stored) - 1
-	w.store(b.all[0].Token, b.stored[:n], b.stored[n])
+	w.appendBlock(b.all[0].Token, b.stored[:n], b.stored[n])
 	return w.err
 }

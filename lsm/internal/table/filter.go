@@ -23,8 +23,8 @@ const (
 // WholeFilter is the number of shares of a filter, of which any may be kept in memory.
 const WholeFilter = 16
 
-// keptWords is how many words are in so many shares.
-func keptWords(words, shares int) int { return int(int64(words) * int64(shares) / WholeFilter) }
+// residentWords is how many words are in so many shares.
+func residentWords(words, shares int) int { return int(int64(words) * int64(shares) / WholeFilter) }
 
 // A Filter is a Bloom filter of bits-and-blooms over tokens. Tokens are hashes already, so their
 // locations are found by double hashing (Kirsch and Mitzenmacher, "Less Hashing, Same Performance",
@@ -45,9 +45,9 @@ func (f *Filter) Free() {
 	*f = Filter{}
 }
 
-// stride is the distance between the locations of a token's bits, of which the token itself is the
+// probeStride is the distance between the locations of a token's bits, of which the token itself is the
 // first, before the reduction modulo the size of the filter. The files depend on it: see FORMAT.md.
-func stride(token uint64) uint64 { return base.Mix(token) | 1 }
+func probeStride(token uint64) uint64 { return base.Mix(token) | 1 }
 
 // A modulus gives remainders by multiplying (Barrett). On some processors the divisions would be
 // nearly all the cost of a filter.
@@ -82,7 +82,7 @@ func newFilter(lists [][]uint64, bitsPerKey float64) Filter {
 // setBits writes to the words of a BitSet, because its Set is not inlined and doubles the time of a build.
 func setBits(words []uint64, size modulus, k int, tokens []uint64) {
 	for _, at := range tokens {
-		step := stride(at)
+		step := probeStride(at)
 		for range k {
 			bit := size.reduce(at)
 			words[bit/64] |= 1 << (bit % 64)
@@ -98,7 +98,7 @@ func setBits(words []uint64, size modulus, k int, tokens []uint64) {
 func (f *Filter) MayContain(token uint64) bool {
 	set := f.bloom.BitSet()
 	at := token
-	step := stride(token)
+	step := probeStride(token)
 	for range f.bloom.K() {
 		if bit := uint(f.size.reduce(at)); !set.Test(bit) && bit < set.Len() {
 			return false
@@ -143,7 +143,7 @@ func decodeFilter(b []byte, shares int) (f Filter, known, ok bool) {
 	if len(b)%8 != 0 || k < 1 || k > maxLocations || words == 0 || m > 64*words || m <= 64*(words-1) {
 		return Filter{}, true, false
 	}
-	kept := keptWords(int(words), shares)
+	kept := residentWords(int(words), shares)
 	if kept == 0 {
 		return Filter{}, true, true
 	}
@@ -155,16 +155,16 @@ func decodeFilter(b []byte, shares int) (f Filter, known, ok bool) {
 	return Filter{bloom: *bloom.FromWithM(set, uint(m), uint(k)), size: newModulus(m), memory: memory}, true, true
 }
 
-// tokens are those of a table that is being written, for its filter. They lie
+// tokenBuffer are those of a table that is being written, for its filter. They lie
 // off the Go heap: a large table has millions, which are garbage right after.
-type tokens struct {
+type tokenBuffer struct {
 	pool   *offheap.Pool
 	memory [][]byte
 	blocks [][]uint64 // in memory, full but for the last
 	n      int
 }
 
-func (t *tokens) add(token uint64) {
+func (t *tokenBuffer) add(token uint64) {
 	last := len(t.blocks) - 1
 	if last < 0 || len(t.blocks[last]) == cap(t.blocks[last]) {
 		b := t.pool.Get(t.pool.PieceBytes())
@@ -176,7 +176,7 @@ func (t *tokens) add(token uint64) {
 	t.n++
 }
 
-func (t *tokens) free() {
+func (t *tokenBuffer) free() {
 	for _, b := range t.memory {
 		t.pool.Put(b)
 	}

@@ -20,7 +20,7 @@ func TestFilterLocationsVector(t *testing.T) {
 	} {
 		var got [4]uint64
 		for i := range got {
-			got[i] = token + uint64(i)*stride(token)
+			got[i] = token + uint64(i)*probeStride(token)
 		}
 		require.Equal(t, want, got, "%#x", got)
 	}

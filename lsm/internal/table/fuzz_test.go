@@ -58,7 +58,7 @@ func requireDamage(t *testing.T, err error) {
 
 func FuzzBlock(f *testing.F) {
 	var b blockWriter
-	var d dictionary
+	var d actorDictionary
 	for _, r := range everyFeature()[2:24] {
 		b.add(&r, &d)
 	}
@@ -70,10 +70,10 @@ func FuzzBlock(f *testing.F) {
 			return
 		}
 		var r base.Record
-		p := place{}
+		p := recordPos{}
 		for i := range b.n {
-			require.Equal(t, p, b.place(i))
-			if b.record(p, []uint64{1, 2, 3}, &r) {
+			require.Equal(t, p, b.posOf(i))
+			if b.decodeRecord(p, []uint64{1, 2, 3}, &r) {
 				b.search(r.Token, r.Key)
 			}
 			p = b.next(p)
@@ -91,7 +91,7 @@ func FuzzIndex(f *testing.F) {
 			return
 		}
 		defer x.Free()
-		lo, hi := x.blocks(token)
+		lo, hi := x.candidateBlocks(token)
 		if hi < lo {
 			require.True(t, len(x.first) == 0 || token < x.first[0])
 			return

@@ -30,7 +30,7 @@ func reseal(t *testing.T, b []byte) Meta {
 // smallBlock gives the content of a block, its first token and its records.
 func smallBlock() (content []byte, first uint64, n int) {
 	var b blockWriter
-	var d dictionary
+	var d actorDictionary
 	recs := everyFeature()[2:20]
 	for i := range recs {
 		b.add(&recs[i], &d)
@@ -52,7 +52,7 @@ func TestHostileColumns(t *testing.T) {
 			}
 			var r base.Record
 			for i := range b.n {
-				b.record(b.place(i), []uint64{1, 2, 3}, &r)
+				b.decodeRecord(b.posOf(i), []uint64{1, 2, 3}, &r)
 				b.search(r.Token, r.Key)
 			}
 		}
@@ -62,15 +62,15 @@ func TestHostileColumns(t *testing.T) {
 // Bodies may not start where their column cannot say it.
 func TestBlockTooLong(t *testing.T) {
 	var b blockWriter
-	var d dictionary
+	var d actorDictionary
 	for i := range 4 {
 		b.add(&base.Record{Token: uint64(i), Kind: base.Value, Value: make([]byte, 30_000)}, &d)
 	}
 	long, ok := parseBlock(b.finish(), 0)
 	require.True(t, ok)
 	var r base.Record
-	require.True(t, long.record(long.place(2), []uint64{0}, &r))
-	require.False(t, long.record(long.place(3), []uint64{0}, &r))
+	require.True(t, long.decodeRecord(long.posOf(2), []uint64{0}, &r))
+	require.False(t, long.decodeRecord(long.posOf(3), []uint64{0}, &r))
 }
 
 func TestSlotOfAnotherToken(t *testing.T) {

@@ -18,12 +18,12 @@ import (
 // bits, are cut into len(first) equal pieces. hint[p] is the first block whose
 // first token lies in piece p or above. A part of an index, or a list of pages, has no hints.
 type Index struct {
-	first  []uint64 // first token of each block
-	offset []uint64 // of each block, and the end of the last
-	hint   []uint32
-	scale  uint      // leading zero bits of the span of first
-	memory []byte    // off the Go heap, where all three are
-	given  base.Bits // by Stretch
+	first       []uint64 // first token of each block
+	offset      []uint64 // of each block, and the end of the last
+	hint        []uint32
+	scale       uint      // leading zero bits of the span of first
+	memory      []byte    // off the Go heap, where all three are
+	visitedRuns base.Bits // by Stretch
 }
 
 // indexBytes is the memory of the index of n blocks.
@@ -46,8 +46,8 @@ func (x *Index) Free() {
 	*x = Index{}
 }
 
-// orient sets hint and scale.
-func (x *Index) orient() {
+// buildHints sets hint and scale.
+func (x *Index) buildHints() {
 	first := x.first
 	n := len(first)
 	if n == 0 {
@@ -56,7 +56,7 @@ func (x *Index) orient() {
 	x.scale = uint(bits.LeadingZeros64(first[n-1] - first[0]))
 	p := 0
 	for i, t := range first {
-		for last := x.piece(t); p <= last; p++ {
+		for last := x.hintBucket(t); p <= last; p++ {
 			x.hint[p] = uint32(i)
 		}
 	}
@@ -65,26 +65,26 @@ func (x *Index) orient() {
 	}
 }
 
-// piece gives the piece of a token at or above the first; tokens above the last
+// hintBucket gives the piece of a token at or above the first; tokens above the last
 // first token share its piece. It is monotone.
-func (x *Index) piece(token uint64) int {
+func (x *Index) hintBucket(token uint64) int {
 	n := len(x.first)
 	token = min(token, x.first[n-1])
 	p, _ := bits.Mul64((token-x.first[0])<<x.scale, uint64(n))
 	return int(p)
 }
 
-// blocks gives the blocks that may hold the token, both bounds included. More
+// candidateBlocks gives the blocks that may hold the token, both bounds included. More
 // than one only when the token is the first of a block. hi < lo when every
 // record is above the token.
-func (x *Index) blocks(token uint64) (lo, hi int) {
+func (x *Index) candidateBlocks(token uint64) (lo, hi int) {
 	if len(x.first) == 0 || token < x.first[0] {
 		return 0, -1
 	}
 	from := 0
 	to := len(x.first)
 	if x.hint != nil {
-		p := x.piece(token)
+		p := x.hintBucket(token)
 		from = int(x.hint[p])
 		to = int(x.hint[p+1])
 	}
@@ -103,8 +103,8 @@ func appendIndexEntry(dst []byte, delta, length uint64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, delta), length)
 }
 
-// cutCount divides an index section into the number of blocks and their entries.
-func cutCount(b []byte) (blocks int, entries []byte, ok bool) {
+// decodeBlockCount divides an index section into the number of blocks and their entries.
+func decodeBlockCount(b []byte) (blocks int, entries []byte, ok bool) {
 	n, k := binary.Uvarint(b)
 	if k <= 0 || n > uint64(len(b)-k)/2 {
 		return 0, nil, false
@@ -156,7 +156,7 @@ func decodeEntry(b []byte) (delta, length uint64, n int) {
 // decodeIndex reads the number of blocks and their entries. The blocks must
 // fill the file from its header to end. The index is the caller's, to be freed.
 func decodeIndex(b []byte, end uint64) (Index, bool) {
-	n, b, ok := cutCount(b)
+	n, b, ok := decodeBlockCount(b)
 	if !ok {
 		return Index{}, false
 	}
@@ -171,6 +171,6 @@ func decodeIndex(b []byte, end uint64) (Index, bool) {
 		return Index{}, false
 	}
 	x.offset[n] = end
-	x.orient()
+	x.buildHints()
 	return x, true
 }

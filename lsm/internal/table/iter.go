@@ -12,9 +12,9 @@ const (
 	largestReadBytes = 256 << 10 // reads double up to this
 )
 
-// iterMemory has the memory of closed iterators. For a short range, new memory costs more than
+// scratchPool has the memory of closed iterators. For a short range, new memory costs more than
 // the reading.
-var iterMemory = sync.Pool{New: func() any { return new(Scratch) }}
+var scratchPool = sync.Pool{New: func() any { return new(Scratch) }}
 
 // Iter gives the records of a range of tokens in (token, key) order. It reads
 // several blocks at once, more the longer it runs. It is not safe for
@@ -30,16 +30,16 @@ type Iter struct {
 
 	next, end int // blocks: the one after the current, the one after the last
 	block     block
-	at        place // of the record of the block that comes next
+	at        recordPos // of the record of the block that comes next
 
-	window  []byte // stored bytes of the blocks up to ahead
-	from    uint64 // offset of the window
-	ahead   int
-	read    int      // size of the next read
-	scratch *Scratch // from iterMemory, with the window in it; nil before the first read
+	window    []byte // stored bytes of the blocks up to ahead
+	from      uint64 // offset of the window
+	windowEnd int
+	readSize  int      // size of the next read
+	scratch   *Scratch // from scratchPool, with the window in it; nil before the first read
 
 	// fill, if not nil, reads the windows in the place of ReadAt.
-	fill func(window []byte, off int64) error
+	readWindow func(window []byte, off int64) error
 }
 
 // A blockEnd is the last token of a block, which the index does not have. Without it a large
@@ -50,33 +50,33 @@ type blockEnd struct {
 
 // Iter iterates over the tokens from lo to hi, both included.
 func (r *Reader) Iter(lo, hi uint64) *Iter {
-	it := &Iter{r: *r, lo: lo, hi: hi, read: firstReadBytes}
+	it := &Iter{r: *r, lo: lo, hi: hi, readSize: firstReadBytes}
 	switch {
 	case lo > hi || lo > r.meta.MaxToken:
 	case r.index != nil:
-		it.enter(r.index)
+		it.selectBlocks(r.index)
 	default:
-		first, _ := r.pages.blocks(lo)
-		_, last := r.pages.blocks(hi)
+		first, _ := r.pages.candidateBlocks(lo)
+		_, last := r.pages.candidateBlocks(hi)
 		it.page = first
 		it.endPage = last + 1
 	}
 	return it
 }
 
-// enter selects the blocks of an index that are to be read.
-func (it *Iter) enter(x *Index) {
-	first, _ := x.blocks(it.lo)
-	if end := it.r.large.Load(); end != nil && end.offset == x.offset[first] && end.token < it.lo {
+// selectBlocks selects the blocks of an index that are to be read.
+func (it *Iter) selectBlocks(x *Index) {
+	first, _ := x.candidateBlocks(it.lo)
+	if end := it.r.lastLargeBlock.Load(); end != nil && end.offset == x.offset[first] && end.token < it.lo {
 		first++
 	}
-	_, last := x.blocks(it.hi)
+	_, last := x.candidateBlocks(it.hi)
 	it.x = x
 	it.next = first
-	it.ahead = first
+	it.windowEnd = first
 	it.end = last + 1
 	if it.next < it.end && x.offset[it.end]-x.offset[first] <= 4*firstReadBytes {
-		it.read = 4 * firstReadBytes // all at once
+		it.readSize = 4 * firstReadBytes // all at once
 	}
 }
 
@@ -84,8 +84,8 @@ func (it *Iter) enter(x *Index) {
 func (it *Iter) Next() bool {
 	for it.err == nil {
 		if it.at.i < it.block.n {
-			if !it.block.record(it.at, it.r.actors, &it.rec) {
-				it.err = it.r.malformed(it.x, it.next-1)
+			if !it.block.decodeRecord(it.at, it.r.actors, &it.rec) {
+				it.err = it.r.malformedBlockError(it.x, it.next-1)
 				return false
 			}
 			it.at = it.block.next(it.at)
@@ -99,7 +99,7 @@ func (it *Iter) Next() bool {
 		}
 		switch {
 		case it.next < it.end:
-			it.load()
+			it.loadNextBlock()
 		case it.page < it.endPage:
 			it.loadPage()
 		default:
@@ -111,7 +111,7 @@ func (it *Iter) Next() bool {
 
 func (it *Iter) takeScratch() {
 	if it.scratch == nil {
-		it.scratch = iterMemory.Get().(*Scratch)
+		it.scratch = scratchPool.Get().(*Scratch)
 	}
 }
 
@@ -122,25 +122,25 @@ func (it *Iter) loadPage() {
 	x, it.err = it.r.readPages(it.page, it.page, it.hi, it.scratch)
 	if it.err == nil {
 		it.page++
-		it.enter(x)
+		it.selectBlocks(x)
 	}
 }
 
-// load makes block next the current one.
-func (it *Iter) load() {
+// loadNextBlock makes block next the current one.
+func (it *Iter) loadNextBlock() {
 	x := it.x
-	if it.next >= it.ahead {
+	if it.next >= it.windowEnd {
 		it.from = x.offset[it.next]
-		it.ahead = it.next + 1
-		for it.ahead < it.end && x.offset[it.ahead+1]-it.from <= uint64(it.read) {
-			it.ahead++
+		it.windowEnd = it.next + 1
+		for it.windowEnd < it.end && x.offset[it.windowEnd+1]-it.from <= uint64(it.readSize) {
+			it.windowEnd++
 		}
-		it.read = min(2*it.read, largestReadBytes)
+		it.readSize = min(2*it.readSize, largestReadBytes)
 		it.takeScratch()
-		it.scratch.stored = resize(it.scratch.stored, int(x.offset[it.ahead]-it.from))
+		it.scratch.stored = resize(it.scratch.stored, int(x.offset[it.windowEnd]-it.from))
 		it.window = it.scratch.stored
-		if it.fill != nil {
-			it.err = it.fill(it.window, int64(it.from))
+		if it.readWindow != nil {
+			it.err = it.readWindow(it.window, int64(it.from))
 		} else {
 			it.err = ReadAt(it.r.f, it.r.name, it.window, int64(it.from))
 		}
@@ -149,19 +149,19 @@ func (it *Iter) load() {
 		}
 	}
 	stored := it.window[x.offset[it.next]-it.from : x.offset[it.next+1]-it.from]
-	it.block, it.err = it.r.unpack(x, it.next, stored, it.scratch)
+	it.block, it.err = it.r.decodeBlock(x, it.next, stored, it.scratch)
 	if it.err != nil {
 		return
 	}
 	if it.block.n == 1 && len(it.block.bodies) > largestBlockBytes {
-		it.r.large.Store(&blockEnd{x.offset[it.next], it.block.first})
+		it.r.lastLargeBlock.Store(&blockEnd{x.offset[it.next], it.block.first})
 	}
 	it.next++
-	it.at = place{}
+	it.at = recordPos{}
 	if it.block.first < it.lo {
 		var ok bool
 		if it.at, _, ok = it.block.search(it.lo, nil); !ok {
-			it.err = it.r.malformed(it.x, it.next-1)
+			it.err = it.r.malformedBlockError(it.x, it.next-1)
 		}
 	}
 }
@@ -180,7 +180,7 @@ func (it *Iter) Close() error {
 			clear(s.stored)
 			clear(s.content)
 		}
-		iterMemory.Put(s)
+		scratchPool.Put(s)
 	}
 	it.end = 0
 	it.block = block{}

@@ -13,15 +13,15 @@ import (
 // An Outline is the least that has to be in memory to read a table: where its sections are, and
 // the pages of its index. It holds no file. It is safe for concurrent use.
 type Outline struct {
-	name   string
-	meta   Meta
-	foot   footer
-	actors []uint64
-	blocks int
-	pages  pages
-	shared *Shared                  // nil: none
-	around *around                  // nil: nothing is read around blocks
-	large  atomic.Pointer[blockEnd] // of the last large block that an iterator read
+	name           string
+	meta           Meta
+	foot           footer
+	actors         []uint64
+	blocks         int
+	pages          indexPages
+	shared         *Shared                  // nil: none
+	readAround     *readAroundTracker       // nil: nothing is read around blocks
+	lastLargeBlock atomic.Pointer[blockEnd] // of the last large block that an iterator read
 }
 
 // Shared is what the tables of a tree have in common.
@@ -52,11 +52,11 @@ func ReadOutline(f vfs.File, m Meta, shared *Shared) (*Outline, error) {
 	}
 	defer offheap.Free(b)
 	var ok bool
-	if o.pages, o.blocks, ok = cutPages(b, m.ID, foot); !ok || (m.Count == 0) != (o.blocks == 0) {
-		return nil, o.malformedIndex()
+	if o.pages, o.blocks, ok = splitIndexIntoPages(b, m.ID, foot); !ok || (m.Count == 0) != (o.blocks == 0) {
+		return nil, o.malformedIndexError()
 	}
 	if shared != nil && shared.Around != nil {
-		o.around = newAround(m.Bytes, shared.Around)
+		o.readAround = newReadAroundTracker(m.Bytes, shared.Around)
 	}
 	return o, nil
 }
@@ -108,13 +108,13 @@ func (o *Outline) ReadIndex(f vfs.File) (*Index, error) {
 	defer offheap.Free(b)
 	x, ok := decodeIndex(b, o.foot.filter)
 	if !ok {
-		return nil, o.malformedIndex()
+		return nil, o.malformedIndexError()
 	}
-	x.given = base.NewBits(uint64(len(x.first) / stretchBlocks))
+	x.visitedRuns = base.NewBits(uint64(len(x.first) / blocksPerRun))
 	return &x, nil
 }
 
-func (o *Outline) malformedIndex() error {
+func (o *Outline) malformedIndexError() error {
 	return base.Corrupt(o.name, int64(o.foot.index), "an index of blocks that end at the filter", "something else")
 }
 
@@ -132,12 +132,12 @@ func (o *Outline) Bytes() int64 {
 // FilterBytes is the memory of what ReadFilter gives.
 func (o *Outline) FilterBytes(shares int) int64 {
 	words := max(int(o.foot.index-o.foot.filter)-filterHeadBytes-4, 0) / 8
-	return int64(offheap.Size(8 * keptWords(words, shares)))
+	return int64(offheap.Size(8 * residentWords(words, shares)))
 }
 
 // IndexBytes is the memory of what ReadIndex gives.
 func (o *Outline) IndexBytes() int64 {
-	return int64(offheap.Size(indexBytes(o.blocks)) + o.blocks/stretchBlocks/8)
+	return int64(offheap.Size(indexBytes(o.blocks)) + o.blocks/blocksPerRun/8)
 }
 
 // An index that is not in memory is read by the page. Pages are not in the file's format: they
@@ -151,16 +151,16 @@ const (
 	pageEntryBytes = 24
 )
 
-// pages lists the pages of an index. Its Index takes each for one block.
-type pages struct {
+// indexPages lists the pages of an index. Its Index takes each for one block.
+type indexPages struct {
 	Index
 	at  []uint32 // where each begins in the index section, and where the last ends
 	sum []uint32
 }
 
-// cutPages makes the list for an index section, and counts its blocks.
-func cutPages(section []byte, id uint64, foot footer) (p pages, blocks int, ok bool) {
-	blocks, entries, ok := cutCount(section)
+// splitIndexIntoPages makes the list for an index section, and counts its blocks.
+func splitIndexIntoPages(section []byte, id uint64, foot footer) (p indexPages, blocks int, ok bool) {
+	blocks, entries, ok := decodeBlockCount(section)
 	if !ok {
 		return p, 0, false
 	}
@@ -209,7 +209,7 @@ func (r *Reader) readPages(lo, hi int, upTo uint64, s *Scratch) (*Index, error) 
 		e := indexEntry{first: p.first[i] - delta, end: p.offset[i]}
 		for b, ok := s.stored, true; len(b) > 0; {
 			if b, ok = e.next(b); !ok {
-				return nil, r.malformedIndex()
+				return nil, r.malformedIndexError()
 			}
 			if e.first > upTo {
 				return x, nil

@@ -62,21 +62,21 @@ type Scratch struct {
 	// KeepsPlace has a Get keep its place in Shared.Large until Leave, for a caller that goes on to
 	// copy the value. Many of those could else be held up at once, each with a large block.
 	KeepsPlace bool
-	place      chan struct{} // the one that it has, or nil
+	heldSlot   chan struct{} // the one that it has, or nil
 }
 
 // Leave gives up the place that a Get has kept, if any. It must precede anything that may wait. While
 // others wait for places, the next Get does not find a large buffer here.
 func (s *Scratch) Leave() {
-	if s.place == nil {
+	if s.heldSlot == nil {
 		return
 	}
-	if len(s.place) == cap(s.place) {
+	if len(s.heldSlot) == cap(s.heldSlot) {
 		s.stored = nil
 		s.content = nil
 	}
-	<-s.place
-	s.place = nil
+	<-s.heldSlot
+	s.heldSlot = nil
 }
 
 func resize(b []byte, n int) []byte {
@@ -95,13 +95,13 @@ func (r *Reader) Get(token uint64, key []byte, s *Scratch) (base.Record, bool, e
 	}
 	x := r.index
 	if x == nil {
-		lo, hi := r.pages.blocks(token)
+		lo, hi := r.pages.candidateBlocks(token)
 		var err error
 		if x, err = r.readPages(lo, hi, token, s); err != nil {
 			return base.Record{}, false, err
 		}
 	}
-	lo, hi := x.blocks(token)
+	lo, hi := x.candidateBlocks(token)
 	if hi < lo {
 		return base.Record{}, false, nil
 	}
@@ -110,14 +110,14 @@ func (r *Reader) Get(token uint64, key []byte, s *Scratch) (base.Record, bool, e
 	for lo < hi { // chosen keys only: a token that goes on over blocks
 		mid := int(uint(lo+hi+1) >> 1)
 		var err error
-		if b, err = r.load(x, mid, s); err != nil {
+		if b, err = r.loadBlock(x, mid, s); err != nil {
 			return base.Record{}, false, err
 		}
 		loaded = mid
-		c, ok := b.compare(place{}, token, key)
+		c, ok := b.compare(recordPos{}, token, key)
 		switch {
 		case !ok:
-			return base.Record{}, false, r.malformed(x, mid)
+			return base.Record{}, false, r.malformedBlockError(x, mid)
 		case c <= 0:
 			lo = mid
 		default:
@@ -126,47 +126,47 @@ func (r *Reader) Get(token uint64, key []byte, s *Scratch) (base.Record, bool, e
 	}
 	if loaded != lo {
 		var err error
-		if b, err = r.load(x, lo, s); err != nil {
+		if b, err = r.loadBlock(x, lo, s); err != nil {
 			return base.Record{}, false, err
 		}
 	}
 	var rec base.Record
 	p, found, ok := b.search(token, key)
-	if !ok || (found && !b.record(p, r.actors, &rec)) {
-		return base.Record{}, false, r.malformed(x, lo)
+	if !ok || (found && !b.decodeRecord(p, r.actors, &rec)) {
+		return base.Record{}, false, r.malformedBlockError(x, lo)
 	}
 	return rec, found, nil
 }
 
-// largeBytes is the stored size from which a block needs a place in Shared.Large.
-const largeBytes = 64 << 10
+// largeReadBytes is the stored size from which a block needs a place in Shared.Large.
+const largeReadBytes = 64 << 10
 
-// load reads block i into the Scratch.
-func (r *Reader) load(x *Index, i int, s *Scratch) (block, error) {
+// loadBlock reads block i into the Scratch.
+func (r *Reader) loadBlock(x *Index, i int, s *Scratch) (block, error) {
 	from := x.offset[i]
 	to := x.offset[i+1]
-	if to-from >= largeBytes && r.shared != nil && r.shared.Large != nil {
+	if to-from >= largeReadBytes && r.shared != nil && r.shared.Large != nil {
 		s.Leave()
-		places := r.shared.Large
-		places <- struct{}{}
+		slots := r.shared.Large
+		slots <- struct{}{}
 		if s.KeepsPlace {
-			s.place = places
+			s.heldSlot = slots
 		} else {
-			defer func() { <-places }()
+			defer func() { <-slots }()
 		}
 	}
 	s.stored = resize(s.stored, int(to-from)) // at most maxStoredBytes, and within the file
-	if r.around != nil {
-		r.around.touch(r.f, from)
+	if r.readAround != nil {
+		r.readAround.maybeReadAround(r.f, from)
 	}
 	if err := ReadAt(r.f, r.name, s.stored, int64(from)); err != nil {
 		return block{}, err
 	}
-	return r.unpack(x, i, s.stored, s)
+	return r.decodeBlock(x, i, s.stored, s)
 }
 
-// unpack verifies, decompresses and parses block i.
-func (r *Reader) unpack(x *Index, i int, stored []byte, s *Scratch) (block, error) {
+// decodeBlock verifies, decompresses and parses block i.
+func (r *Reader) decodeBlock(x *Index, i int, stored []byte, s *Scratch) (block, error) {
 	off := int64(x.offset[i])
 	n := len(stored) - 4
 	if want, found := checksums(r.meta.ID, x.offset[i], stored); want != found && defences.BlockChecksum {
@@ -179,52 +179,52 @@ func (r *Reader) unpack(x *Index, i int, stored []byte, s *Scratch) (block, erro
 	case !known:
 		return block{}, fmt.Errorf("%w: %s has compression %d at offset %d", base.ErrIncompatible, r.name, kind, off)
 	case !ok:
-		return block{}, r.malformed(x, i)
+		return block{}, r.malformedBlockError(x, i)
 	}
 	b, ok := parseBlock(content, x.first[i])
 	if !ok || b.slot(0) != 0 {
-		return block{}, r.malformed(x, i)
+		return block{}, r.malformedBlockError(x, i)
 	}
 	return b, nil
 }
 
-// malformed says that block i passes its checksum and still is no block of
+// malformedBlockError says that block i passes its checksum and still is no block of
 // records.
-func (r *Reader) malformed(x *Index, i int) error {
+func (r *Reader) malformedBlockError(x *Index, i int) error {
 	return base.Corrupt(r.name, int64(x.offset[i]), "a block of records", "something else")
 }
 
-// aroundBytes is the size of what is read around a block, and its alignment.
-const aroundBytes = 512 << 10
+// readAroundBytes is the size of what is read around a block, and its alignment.
+const readAroundBytes = 512 << 10
 
-// around brings what surrounds a block into the page cache when the block is the
+// readAroundTracker brings what surrounds a block into the page cache when the block is the
 // first that is read there: a set of tables that fits in memory then warms up at the
 // rate at which the disk reads in sequence, instead of that of single blocks. Nothing
 // is asked for twice, so that it costs no more than to read the file once.
-type around struct {
-	allowed func() bool
-	asked   base.Bits // a bit for each aroundBytes of the file
+type readAroundTracker struct {
+	allowed   func() bool
+	requested base.Bits // a bit for each readAroundBytes of the file
 }
 
-func newAround(bytes uint64, allowed func() bool) *around {
-	return &around{allowed, base.NewBits(bytes / aroundBytes)}
+func newReadAroundTracker(bytes uint64, allowed func() bool) *readAroundTracker {
+	return &readAroundTracker{allowed, base.NewBits(bytes / readAroundBytes)}
 }
 
-// touch is called before what lies at off is read.
-func (a *around) touch(f vfs.File, off uint64) {
-	chunk := off / aroundBytes
-	if a.asked.Has(chunk) || !a.allowed() || !a.asked.Add(chunk) {
+// maybeReadAround is called before what lies at off is read.
+func (a *readAroundTracker) maybeReadAround(f vfs.File, off uint64) {
+	chunk := off / readAroundBytes
+	if a.requested.Has(chunk) || !a.allowed() || !a.requested.Add(chunk) {
 		return
 	}
-	f.ReadAhead(int64(chunk*aroundBytes), aroundBytes)
+	f.ReadAhead(int64(chunk*readAroundBytes), readAroundBytes)
 }
 
 const (
 	// A stretch is so many blocks in a row.
-	stretchBlocks = 8
-	// maxStretchBytes keeps out stretches with large records, which gain nothing by being
+	blocksPerRun = 8
+	// maxRunBytes keeps out stretches with large records, which gain nothing by being
 	// read together.
-	maxStretchBytes = 64 << 10
+	maxRunBytes = 64 << 10
 )
 
 // Stretch iterates over the few blocks around a token, with one read. It gives each stretch
@@ -233,14 +233,14 @@ func (r *Reader) Stretch(token uint64) *Iter {
 	if r.index == nil {
 		return nil
 	}
-	_, i := r.index.blocks(token)
-	if i < 0 || !r.index.given.Add(uint64(i/stretchBlocks)) {
+	_, i := r.index.candidateBlocks(token)
+	if i < 0 || !r.index.visitedRuns.Add(uint64(i/blocksPerRun)) {
 		return nil
 	}
-	first := i - i%stretchBlocks
-	end := min(first+stretchBlocks, len(r.index.first))
-	if r.index.offset[end]-r.index.offset[first] > maxStretchBytes {
+	first := i - i%blocksPerRun
+	end := min(first+blocksPerRun, len(r.index.first))
+	if r.index.offset[end]-r.index.offset[first] > maxRunBytes {
 		return nil
 	}
-	return &Iter{r: *r, x: r.index, hi: r.meta.MaxToken, next: first, ahead: first, end: end, read: maxStretchBytes}
+	return &Iter{r: *r, x: r.index, hi: r.meta.MaxToken, next: first, windowEnd: first, end: end, readSize: maxRunBytes}
 }

@@ -68,7 +68,7 @@ func BenchmarkLocate(b *testing.B) {
 	recs := halfRandom(benchRecords, 1)
 	r := open(b, WriterOptions{}, recs)
 	for i := 0; b.Loop(); i += 7919 {
-		r.index.blocks(recs[i%len(recs)].Token)
+		r.index.candidateBlocks(recs[i%len(recs)].Token)
 	}
 }
 

@@ -476,7 +476,7 @@ func TestIndexAgainstLinearSearch(t *testing.T) {
 		x := newIndex(len(first))
 		defer x.Free()
 		copy(x.first, first)
-		x.orient()
+		x.buildHints()
 		asked := append([]uint64{0, math.MaxUint64, rapid.Uint64().Draw(t, "ask")}, first...)
 		for _, f := range first {
 			asked = append(asked, f-1, f+1)
@@ -493,7 +493,7 @@ func TestIndexAgainstLinearSearch(t *testing.T) {
 			for lo < hi && first[lo+1] < ask {
 				lo++
 			}
-			gotLo, gotHi := x.blocks(ask)
+			gotLo, gotHi := x.candidateBlocks(ask)
 			require.Equal(t, hi, gotHi)
 			if hi >= 0 {
 				require.Equal(t, lo, gotLo)

@@ -6,8 +6,8 @@ import "example.com/kvstore/lsm/vfs"
 // up to a few thousand records also its index and filter.
 const tailReadBytes = 16 << 10
 
-// A tailed is a file whose end is in memory.
-type tailed struct {
+// A tailCachedFile is a file whose end is in memory.
+type tailCachedFile struct {
 	vfs.File
 	from int64
 	tail []byte
@@ -19,7 +19,7 @@ type tailed struct {
 // If the end cannot be read it gives f itself, since the fault may lie in a block that loading does not need.
 func WithTail(f vfs.File, m Meta) vfs.File {
 	size := min(m.Bytes, tailReadBytes)
-	t := &tailed{File: f, from: int64(m.Bytes - size), tail: make([]byte, size)}
+	t := &tailCachedFile{File: f, from: int64(m.Bytes - size), tail: make([]byte, size)}
 	if n, _ := f.ReadAt(t.tail, t.from); n < len(t.tail) {
 		return f
 	}
@@ -27,7 +27,7 @@ func WithTail(f vfs.File, m Meta) vfs.File {
 }
 
 // ReadAt goes to the file unless all of b lies in the tail.
-func (t *tailed) ReadAt(b []byte, off int64) (int, error) {
+func (t *tailCachedFile) ReadAt(b []byte, off int64) (int, error) {
 	start := off - t.from
 	if start < 0 || start+int64(len(b)) > int64(len(t.tail)) {
 		return t.File.ReadAt(b, off)

@@ -14,10 +14,10 @@ const verifyBytes = 256 << 10
 
 // A verifier reads a file from its beginning, and hashes it.
 type verifier struct {
-	reader *Reader
-	pace   func(bytes int) error
-	hash   *xxhash.Digest
-	done   uint64 // bytes
+	reader    *Reader
+	pace      func(bytes int) error
+	hash      *xxhash.Digest
+	bytesRead uint64 // bytes
 }
 
 // Verify reads the whole file once and checks everything: the hash of the file,
@@ -41,17 +41,17 @@ func (r *Reader) Verify(pace func(bytes int) error) error {
 	if err := v.readUpTo(base.HeaderBytes); err != nil {
 		return err
 	}
-	if err := v.records(filter); err != nil {
+	if err := v.verifyRecords(filter); err != nil {
 		return err
 	}
-	return v.rest()
+	return v.verifyHashAndFooter()
 }
 
 // VerifyHash is Verify without a look into the blocks: every byte is the one that
 // was written, if those were right.
 func (r *Reader) VerifyHash(pace func(bytes int) error) error {
 	v := verifier{reader: r, pace: pace, hash: xxhash.New()}
-	return v.rest()
+	return v.verifyHashAndFooter()
 }
 
 func (v *verifier) wait(bytes int) error {
@@ -70,21 +70,21 @@ func (v *verifier) read(b []byte, off int64) error {
 		return err
 	}
 	v.hash.Write(b)
-	v.done += uint64(len(b))
+	v.bytesRead += uint64(len(b))
 	return nil
 }
 
 func (v *verifier) readUpTo(end uint64) error {
-	for buf := make([]byte, min(verifyBytes, end-v.done)); v.done < end; {
-		if err := v.read(buf[:min(uint64(len(buf)), end-v.done)], int64(v.done)); err != nil {
+	for buf := make([]byte, min(verifyBytes, end-v.bytesRead)); v.bytesRead < end; {
+		if err := v.read(buf[:min(uint64(len(buf)), end-v.bytesRead)], int64(v.bytesRead)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// rest reads what is left of the file, and compares the hash and the footer.
-func (v *verifier) rest() error {
+// verifyHashAndFooter reads what is left of the file, and compares the hash and the footer.
+func (v *verifier) verifyHashAndFooter() error {
 	if err := v.readUpTo(v.reader.foot.at); err != nil {
 		return err
 	}
@@ -98,14 +98,14 @@ func (v *verifier) rest() error {
 	return err
 }
 
-// records counts all records again, in the order of the file.
-func (v *verifier) records(filter *Filter) error {
+// verifyRecords counts all records again, in the order of the file.
+func (v *verifier) verifyRecords(filter *Filter) error {
 	r := v.reader
 	found := Meta{ID: r.meta.ID, Bytes: r.meta.Bytes, Hash: r.meta.Hash}
 	var lastKey []byte
 	it := r.Iter(0, math.MaxUint64)
 	defer it.Close()
-	it.fill = v.read
+	it.readWindow = v.read
 	for it.Next() {
 		rec := it.Record()
 		if found.Count > 0 && rec.Compare(found.MaxToken, lastKey) <= 0 {

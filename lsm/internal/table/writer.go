@@ -70,22 +70,22 @@ type Writer struct {
 	meta Meta
 	err  error
 
-	buf     []byte // not yet written
-	off     uint64 // where buf goes
-	started uint64 // up to which write-back was begun
-	hash    *xxhash.Digest
+	buf          []byte // not yet written
+	off          uint64 // where buf goes
+	writeBackOff uint64 // up to which write-back was begun
+	hash         *xxhash.Digest
 
-	block    blockWriter
-	packer   compressor
-	lastKey  []byte // of the last record; its token is meta.MaxToken
-	tokens   tokens
-	blocks   uint64
-	first    uint64 // first token of the last block
-	index    []byte // entries
-	actors   dictionary
-	asked    *Excerpt // the last one that Adopts was asked of
-	adopted  bool     // its answer
-	finished bool
+	block       blockWriter
+	compressor  compressor
+	lastKey     []byte // of the last record; its token is meta.MaxToken
+	tokens      tokenBuffer
+	blocks      uint64
+	first       uint64 // first token of the last block
+	index       []byte // entries
+	actors      actorDictionary
+	lastExcerpt *Excerpt // the last one that Adopts was asked of
+	adopted     bool     // its answer
+	finished    bool
 }
 
 var errFinished = errors.New("table: the writer is finished")
@@ -93,7 +93,7 @@ var errFinished = errors.New("table: the writer is finished")
 // NewWriter starts a table in f, which is empty and stays the caller's to
 // close. id is the file number.
 func NewWriter(f vfs.File, id uint64, o WriterOptions) *Writer {
-	w := &Writer{f: f, name: base.TableName(id), o: o, meta: Meta{ID: id}, hash: xxhash.New(), tokens: tokens{pool: o.Memory}}
+	w := &Writer{f: f, name: base.TableName(id), o: o, meta: Meta{ID: id}, hash: xxhash.New(), tokens: tokenBuffer{pool: o.Memory}}
 	w.buf = base.AppendHeader(make([]byte, 0, writeBytes+2*o.blockBytes()), base.TableMagic, base.Header{Version: formatVersion, Number: id})
 	return w
 }
@@ -101,20 +101,20 @@ func NewWriter(f vfs.File, id uint64, o WriterOptions) *Writer {
 // Add appends a record, which must be strictly above the last one by (token,
 // key). It copies what it needs.
 func (w *Writer) Add(r *base.Record) error {
-	if err := w.admit(r); err != nil {
+	if err := w.validateNext(r); err != nil {
 		return err
 	}
 	if w.block.len() > 0 && w.block.size()+len(r.Key)+len(r.Value)+recordExtraBytes > w.o.blockBytes() {
 		w.endBlock()
 	}
 	w.block.add(r, &w.actors)
-	w.count(r)
+	w.noteRecord(r)
 	w.lastKey = append(w.lastKey[:0], r.Key...)
 	return w.err
 }
 
-// admit fails unless r may be the next record.
-func (w *Writer) admit(r *base.Record) error {
+// validateNext fails unless r may be the next record.
+func (w *Writer) validateNext(r *base.Record) error {
 	switch {
 	case w.err != nil:
 		return w.err
@@ -130,8 +130,8 @@ func (w *Writer) admit(r *base.Record) error {
 	return nil
 }
 
-// count notes a record in the properties, and for the filter.
-func (w *Writer) count(r *base.Record) {
+// noteRecord notes a record in the properties, and for the filter.
+func (w *Writer) noteRecord(r *base.Record) {
 	w.meta.add(r)
 	if w.o.BitsPerKey >= 0 {
 		w.tokens.add(r.Token)
@@ -145,28 +145,28 @@ func (w *Writer) fail(err error) error {
 
 // endBlock stores the block.
 func (w *Writer) endBlock() {
-	stored, kind := w.packer.compress(w.o.Compression, w.block.finish())
-	w.store(w.block.tokens[0], stored, kind)
+	stored, kind := w.compressor.compress(w.o.Compression, w.block.finish())
+	w.appendBlock(w.block.tokens[0], stored, kind)
 	w.block.reset()
 }
 
-// store appends a block that is compressed as kind says.
-func (w *Writer) store(first uint64, stored []byte, kind byte) {
-	start, off := len(w.buf), w.at()
+// appendBlock appends a block that is compressed as kind says.
+func (w *Writer) appendBlock(first uint64, stored []byte, kind byte) {
+	start, off := len(w.buf), w.nextOffset()
 	w.buf = append(w.buf, stored...)
 	w.buf = append(w.buf, kind)
-	w.sum(start, off)
-	w.index = appendIndexEntry(w.index, first-w.first, w.at()-off)
+	w.appendChecksum(start, off)
+	w.index = appendIndexEntry(w.index, first-w.first, w.nextOffset()-off)
 	w.first = first
 	w.blocks++
 	w.flush(writeBytes)
 }
 
-// at is the offset of what is appended to buf next.
-func (w *Writer) at() uint64 { return w.off + uint64(len(w.buf)) }
+// nextOffset is the offset of what is appended to buf next.
+func (w *Writer) nextOffset() uint64 { return w.off + uint64(len(w.buf)) }
 
-// sum appends the checksum of buf[start:], which lies at off in the file.
-func (w *Writer) sum(start int, off uint64) {
+// appendChecksum appends the checksum of buf[start:], which lies at off in the file.
+func (w *Writer) appendChecksum(start int, off uint64) {
 	w.buf = binary.LittleEndian.AppendUint32(w.buf, base.Checksum(w.meta.ID, int64(off), w.buf[start:]))
 }
 
@@ -181,11 +181,11 @@ func (w *Writer) flush(n int) {
 	}
 	w.hash.Write(w.buf)
 	w.off += uint64(len(w.buf))
-	if n := w.off - w.started; n >= writeBackBytes {
+	if n := w.off - w.writeBackOff; n >= writeBackBytes {
 		// The sync at the end would otherwise bring all of it to the disk at once,
 		// and the log would wait behind that.
-		w.f.WriteBack(int64(w.started), int64(n))
-		w.started = w.off
+		w.f.WriteBack(int64(w.writeBackOff), int64(n))
+		w.writeBackOff = w.off
 	}
 	w.buf = w.buf[:0]
 }
@@ -194,7 +194,7 @@ func (w *Writer) flush(n int) {
 // now.
 func (w *Writer) EstimatedSize() uint64 {
 	sections := float64(w.tokens.n)*w.o.bitsPerKey()/8 + float64(len(w.index)+8*len(w.actors.actors))
-	return w.at() + uint64(w.block.size()) + uint64(sections) + footerBytes + metaBytes + filterHeadBytes
+	return w.nextOffset() + uint64(w.block.size()) + uint64(sections) + footerBytes + metaBytes + filterHeadBytes
 }
 
 // Close gives the writer's memory back, also when the table is not finished. The
@@ -223,9 +223,9 @@ func (w *Writer) Finish() (Meta, error) {
 		w.tokens.free()
 	}
 	var foot footer
-	foot.filter = w.section(func(b []byte) []byte { return appendFilter(b, f) })
-	foot.index = w.section(func(b []byte) []byte { return append(binary.AppendUvarint(b, w.blocks), w.index...) })
-	foot.properties = w.section(func(b []byte) []byte { return appendProperties(b, w.meta, w.actors.actors) })
+	foot.filter = w.appendSection(func(b []byte) []byte { return appendFilter(b, f) })
+	foot.index = w.appendSection(func(b []byte) []byte { return append(binary.AppendUvarint(b, w.blocks), w.index...) })
+	foot.properties = w.appendSection(func(b []byte) []byte { return appendProperties(b, w.meta, w.actors.actors) })
 	w.flush(1)
 	foot.at, foot.hash = w.off, w.hash.Sum64()
 	w.buf = appendFooter(w.buf, w.meta.ID, foot)
@@ -246,11 +246,11 @@ func (w *Writer) Finish() (Meta, error) {
 	return w.meta, nil
 }
 
-// section appends a section with its checksum and gives its offset.
-func (w *Writer) section(content func([]byte) []byte) uint64 {
-	start, off := len(w.buf), w.at()
+// appendSection appends a section with its checksum and gives its offset.
+func (w *Writer) appendSection(content func([]byte) []byte) uint64 {
+	start, off := len(w.buf), w.nextOffset()
 	w.buf = content(w.buf)
-	w.sum(start, off)
+	w.appendChecksum(start, off)
 	w.flush(writeBytes)
 	return off
 }

@@ -28,11 +28,11 @@ const (
 
 var zeros [aheadBytes]byte
 
-// pageOf gives the offset of the page that holds the byte at off.
-func pageOf(off int64) int64 { return off - off%pageBytes }
+// roundDownToPage gives the offset of the page that holds the byte at off.
+func roundDownToPage(off int64) int64 { return off - off%pageBytes }
 
-// pageAfter gives the offset of the first page that holds no byte before off.
-func pageAfter(off int64) int64 { return pageOf(off + pageBytes - 1) }
+// roundUpToPage gives the offset of the first page that holds no byte before off.
+func roundUpToPage(off int64) int64 { return roundDownToPage(off + pageBytes - 1) }
 
 // A directFile can append in whole pages, past the system's cache.
 type directFile interface {
@@ -42,43 +42,43 @@ type directFile interface {
 // writeGroup writes a sealed group behind the last one.
 func (w *Writer) writeGroup(b []byte) error {
 	end := w.off + int64(len(b))
-	if f, ok := w.file.(directFile); ok && w.o.Ahead && pageAfter(end) <= w.size {
+	if f, ok := w.file.(directFile); ok && w.o.Ahead && roundUpToPage(end) <= w.size {
 		taken, err := f.AppendDirect(b, w.off)
 		if taken {
 			return err
 		}
 	}
-	if err := w.clearPage(end); err != nil {
+	if err := w.zeroLastPage(end); err != nil {
 		return err
 	}
 	_, err := w.file.WriteAt(b, w.off)
 	return err
 }
 
-// clearPage zeroes the last page of the next group, which ends at end, unless the last group
+// zeroLastPage zeroes the last page of the next group, which ends at end, unless the last group
 // reaches into that page.
-func (w *Writer) clearPage(end int64) error {
-	page := pageOf(end - 1)
+func (w *Writer) zeroLastPage(end int64) error {
+	page := roundDownToPage(end - 1)
 	if !w.o.Ahead || page < w.off {
 		return nil
 	}
-	return w.zero(page, page+pageBytes)
+	return w.writeZeros(page, page+pageBytes)
 }
 
-// fill writes zeros behind the last group, which are synced with it, when that
+// zeroFillAhead writes zeros behind the last group, which are synced with it, when that
 // has come to blocks that were never written.
-func (w *Writer) fill() error {
+func (w *Writer) zeroFillAhead() error {
 	if !w.o.Ahead || w.off <= w.filled || w.off >= w.size {
 		return nil
 	}
 	ahead := min(max(w.off, firstAheadBytes), aheadBytes) // a short run writes few zeros
-	w.filled = min(pageOf(w.off+ahead), w.size)
+	w.filled = min(roundDownToPage(w.off+ahead), w.size)
 	w.zeroed = true
-	return w.zero(pageAfter(w.off), w.filled)
+	return w.writeZeros(roundUpToPage(w.off), w.filled)
 }
 
-// zero writes zeros to [from, to). Without room the groups do without.
-func (w *Writer) zero(from, to int64) error {
+// writeZeros writes zeros to [from, to). Without room the groups do without.
+func (w *Writer) writeZeros(from, to int64) error {
 	if from >= to || to > w.size {
 		return nil
 	}
@@ -94,9 +94,9 @@ func (w *Writer) uncacheSynced() {
 		uncache(w.file, w.off, 0)
 		w.zeroed = false
 	}
-	if behind := w.off - w.off%aheadBytes - aheadBytes; w.o.Ahead && behind > w.cached {
-		uncache(w.file, w.cached, behind-w.cached)
-		w.cached = behind
+	if behind := w.off - w.off%aheadBytes - aheadBytes; w.o.Ahead && behind > w.cachedFrom {
+		uncache(w.file, w.cachedFrom, behind-w.cachedFrom)
+		w.cachedFrom = behind
 	}
 }
 

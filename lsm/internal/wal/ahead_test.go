@@ -34,7 +34,7 @@ func TestZerosStayAhead(t *testing.T) {
 	}), "log", aheadBytes+pageBytes+100)
 	want := []string{""}
 	for i := int64(0); w.Bytes() < 2*aheadBytes; i++ {
-		end := pageOf(w.Bytes()+GroupHeaderBytes+pageBytes) + (1+i%2)*pageBytes + i%3 - 1
+		end := roundDownToPage(w.Bytes()+GroupHeaderBytes+pageBytes) + (1+i%2)*pageBytes + i%3 - 1
 		p := strings.Repeat("v", int(end-w.Bytes()-GroupHeaderBytes))
 		require.NoError(t, w.Write(group1(p)))
 		size, err := w.file.Size()
@@ -62,11 +62,11 @@ type pagedFile struct {
 
 func (f *pagedFile) AppendDirect(p []byte, off int64) (bool, error) {
 	f.appends++
-	pages := make([]byte, pageAfter(off+int64(len(p)))-pageOf(off))
-	_, err := f.ReadAt(pages[:off%pageBytes], pageOf(off))
+	pages := make([]byte, roundUpToPage(off+int64(len(p)))-roundDownToPage(off))
+	_, err := f.ReadAt(pages[:off%pageBytes], roundDownToPage(off))
 	if err == nil {
 		copy(pages[off%pageBytes:], p)
-		_, err = f.WriteAt(pages, pageOf(off))
+		_, err = f.WriteAt(pages, roundDownToPage(off))
 	}
 	return true, err
 }

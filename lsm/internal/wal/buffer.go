@@ -85,15 +85,15 @@ type Buffer struct {
 
 	mu struct {
 		sync.Mutex
-		group   Group
-		allowed int       // batches are accepted while group has fewer bytes; at most limit
-		parked  []*Parker // writers waiting for room
-		asleep  bool      // the log's goroutine waits for wake
-		alone   bool      // and a writer may stand in for it
-		dozing  bool      // it sleeps on until the group is urgent
-		urgent  bool      // somebody waits for the group, or it is large enough
-		kicked  bool      // it has something else to look at
-		err     error     // why nothing is accepted any more
+		group         Group
+		softLimit     int       // batches are accepted while group has fewer bytes; at most limit
+		parked        []*Parker // writers waiting for room
+		asleep        bool      // the log's goroutine waits for wake
+		writerMayLead bool      // and a writer may stand in for it
+		batching      bool      // it sleeps on until the group is urgent
+		urgent        bool      // somebody waits for the group, or it is large enough
+		signaled      bool      // it has something else to look at
+		err           error     // why nothing is accepted any more
 	}
 	spare  Group // the half that is not filled now; owned by the log's goroutine, or who stands in
 	memory atomic.Int64
@@ -103,25 +103,25 @@ type Buffer struct {
 // than limit bytes. Free it.
 func NewBuffer(limit int) *Buffer {
 	b := &Buffer{limit: limit, wake: make(chan struct{}, 1)}
-	b.mu.allowed = limit
+	b.mu.softLimit = limit
 	b.reset(&b.mu.group)
 	b.reset(&b.spare)
 	return b
 }
 
-// firstBytes is how much room a half has at first. It doubles as it fills.
-const firstBytes = 64 << 10
+// initialBufferBytes is how much room a half has at first. It doubles as it fills.
+const initialBufferBytes = 64 << 10
 
 // reset empties a half. One that a large batch has made twice as large as the
 // limit is given up.
 func (b *Buffer) reset(g *Group) {
-	if cap(g.Bytes) > max(2*b.limit, firstBytes) {
+	if cap(g.Bytes) > max(2*b.limit, initialBufferBytes) {
 		b.memory.Add(-int64(cap(g.Bytes)))
 		offheap.Free(g.Bytes)
 		g.Bytes = nil
 	}
 	if g.Bytes == nil {
-		g.Bytes = offheap.AllocHasty(firstBytes)
+		g.Bytes = offheap.AllocHasty(initialBufferBytes)
 		b.memory.Add(int64(cap(g.Bytes)))
 	}
 	clear(g.Entries)
@@ -134,7 +134,7 @@ func (b *Buffer) reserve(g *Group, n int) {
 	if n <= cap(g.Bytes)-len(g.Bytes) {
 		return
 	}
-	more := offheap.AllocHasty(max(len(g.Bytes)+n, min(2*cap(g.Bytes), b.limit+firstBytes)))
+	more := offheap.AllocHasty(max(len(g.Bytes)+n, min(2*cap(g.Bytes), b.limit+initialBufferBytes)))
 	b.memory.Add(int64(cap(more)) - int64(cap(g.Bytes)))
 	copied := copy(more, g.Bytes)
 	offheap.Free(g.Bytes)
@@ -169,7 +169,7 @@ func (b *Buffer) Append(e Entry) error {
 // there and back, must Take, and then HandBack.
 func (b *Buffer) Lead(e Entry) (bool, error) { return b.append(e, true) }
 
-func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
+func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
 	size := 0
 	for i := range e.Batch {
 		size += base.EncodedLen(&e.Batch[i])
@@ -180,7 +180,7 @@ func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
 		return false, err
 	}
 	g := &b.mu.group
-	if len(g.Bytes) >= b.mu.allowed {
+	if len(g.Bytes) >= b.mu.softLimit {
 		b.mu.Unlock()
 		return false, ErrFull
 	}
@@ -191,14 +191,14 @@ func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
 	prefetch.ToAppend(g.Bytes, size)
 	g.Entries = append(g.Entries, e)
 	awaited := !e.Applied
-	worthWriting := len(g.Bytes) >= min(dozeBytes, b.mu.allowed/4)
+	worthWriting := len(g.Bytes) >= min(batchTargetBytes, b.mu.softLimit/4)
 	if awaited || worthWriting {
 		b.mu.urgent = true
 	}
-	wake := b.mu.asleep && (b.mu.urgent || !b.mu.dozing)
+	wake := b.mu.asleep && (b.mu.urgent || !b.mu.batching)
 	if wake {
 		b.mu.asleep = false
-		leads = willing && b.mu.alone
+		leads = canLead && b.mu.writerMayLead
 	}
 	b.mu.Unlock()
 	if wake && !leads {
@@ -211,7 +211,7 @@ func (b *Buffer) append(e Entry, willing bool) (leads bool, err error) {
 // have filled it again by then.
 func (b *Buffer) WaitNotFull(p *Parker) {
 	b.mu.Lock()
-	if b.mu.err != nil || len(b.mu.group.Bytes) < b.mu.allowed {
+	if b.mu.err != nil || len(b.mu.group.Bytes) < b.mu.softLimit {
 		b.mu.Unlock()
 		return
 	}
@@ -224,14 +224,14 @@ func (b *Buffer) WaitNotFull(p *Parker) {
 func (b *Buffer) Spare() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return len(b.mu.group.Bytes) < b.mu.allowed/2
+	return len(b.mu.group.Bytes) < b.mu.softLimit/2
 }
 
 // Allow makes the buffer count as full from n bytes on, or from its limit if that is lower.
 func (b *Buffer) Allow(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.mu.allowed = min(n, b.limit)
+	b.mu.softLimit = min(n, b.limit)
 }
 
 // Bytes is the size of the records that wait to be taken.
@@ -254,13 +254,13 @@ func (b *Buffer) Unpark() {
 	parked := b.mu.parked
 	b.mu.parked = nil
 	b.mu.Unlock()
-	release(parked)
+	wakeParked(parked)
 }
 
 // Kick makes the running or next Wait return.
 func (b *Buffer) Kick() {
 	b.mu.Lock()
-	b.mu.kicked = true
+	b.mu.signaled = true
 	wake := b.mu.asleep
 	b.mu.asleep = false
 	b.mu.Unlock()
@@ -283,30 +283,30 @@ func (b *Buffer) Close(err error) {
 
 // Wait blocks the log's goroutine until there is something to take or it was
 // kicked. With alone, the next writer may stand in for it.
-func (b *Buffer) Wait(alone bool) { b.wait(alone, false) }
+func (b *Buffer) Wait(writerMayLead bool) { b.wait(writerMayLead, false) }
 
-// dozeBytes are worth a write of their own.
-const dozeBytes = 128 << 10
+// batchTargetBytes are worth a write of their own.
+const batchTargetBytes = 128 << 10
 
 // Doze is Wait, but lets a few entries pile up that are Applied. A Kick must follow in time.
 func (b *Buffer) Doze() { b.wait(false, true) }
 
-func (b *Buffer) wait(alone, doze bool) {
-	asleep := b.sleepIfIdle(alone, doze)
+func (b *Buffer) wait(writerMayLead, batching bool) {
+	asleep := b.sleepIfIdle(writerMayLead, batching)
 	if asleep {
 		// Invariant: who clears asleep sends exactly one wake, or leads and hands
 		// back, so that the channel is empty whenever asleep is set.
 		<-b.wake
 		b.mu.Lock()
-		b.mu.kicked = false
+		b.mu.signaled = false
 		b.mu.Unlock()
 	}
 }
 
 // HandBack ends what Lead began. The log's goroutine sleeps on unless there is
 // something for it.
-func (b *Buffer) HandBack(alone bool) {
-	asleep := b.sleepIfIdle(alone, false)
+func (b *Buffer) HandBack(writerMayLead bool) {
+	asleep := b.sleepIfIdle(writerMayLead, false)
 	if !asleep {
 		b.wake <- struct{}{}
 	}
@@ -314,16 +314,16 @@ func (b *Buffer) HandBack(alone bool) {
 
 // sleepIfIdle has the next writer wake the log's goroutine, unless there is something
 // for it already. It reports whether that goroutine is to sleep.
-func (b *Buffer) sleepIfIdle(alone, doze bool) bool {
+func (b *Buffer) sleepIfIdle(writerMayLead, batching bool) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	empty := len(b.mu.group.Entries) == 0
-	canWait := doze && !b.mu.urgent
-	idle := (empty || canWait) && !b.mu.kicked
+	canWait := batching && !b.mu.urgent
+	idle := (empty || canWait) && !b.mu.signaled
 	b.mu.asleep = idle
-	b.mu.alone = alone
-	b.mu.dozing = doze
-	b.mu.kicked = false
+	b.mu.writerMayLead = writerMayLead
+	b.mu.batching = batching
+	b.mu.signaled = false
 	return idle
 }
 
@@ -337,16 +337,16 @@ func (b *Buffer) Take() Group {
 	parked := b.mu.parked
 	b.mu.parked = nil
 	b.mu.Unlock()
-	release(parked)
+	wakeParked(parked)
 	return b.spare
 }
 
 // Taken is what the last Take gave.
 func (b *Buffer) Taken() Group { return b.spare }
 
-// release wakes parked writers. Each is in the list once, so that its channel
+// wakeParked wakes parked writers. Each is in the list once, so that its channel
 // is empty.
-func release(parked []*Parker) {
+func wakeParked(parked []*Parker) {
 	for _, p := range parked {
 		p.wake <- struct{}{}
 	}

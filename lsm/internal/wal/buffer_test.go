@@ -72,11 +72,11 @@ func TestDoze(t *testing.T) {
 		return Entry{Applied: applied, Batch: []base.Record{{Kind: base.Value, Key: []byte("k"), Value: make([]byte, bytes)}}}
 	}
 	synctest.Test(t, func(t *testing.T) {
-		b := NewBuffer(8 * dozeBytes)
+		b := NewBuffer(8 * batchTargetBytes)
 		defer b.Free()
 		for name, wake := range map[string]func(){
 			"a writer waits": func() { require.NoError(t, b.Append(entry(false, 1))) },
-			"many bytes":     func() { require.NoError(t, b.Append(entry(true, dozeBytes))) },
+			"many bytes":     func() { require.NoError(t, b.Append(entry(true, batchTargetBytes))) },
 			"a kick":         b.Kick,
 		} {
 			var awake atomic.Bool

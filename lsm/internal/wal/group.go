@@ -75,9 +75,9 @@ type group struct {
 
 func (g *group) bytes() int64 { return GroupHeaderBytes + int64(g.length) }
 
-// seal fills in the header of b, whose records are in place already, for a place
+// encodeHeader fills in the header of b, whose records are in place already, for a place
 // in a segment.
-func (g *group) seal(b []byte, segment uint64, off int64) {
+func (g *group) encodeHeader(b []byte, segment uint64, off int64) {
 	binary.LittleEndian.PutUint32(b[4:], g.length)
 	binary.LittleEndian.PutUint64(b[8:], g.salt)
 	binary.LittleEndian.PutUint64(b[16:], g.sequence)

@@ -18,9 +18,9 @@ func (w *Writer) CheckDurable(b []byte) {
 	checkDurable(w.file, w.number, w.off, "a group counts as durable")
 }
 
-// checkSuccession checks what recovery assumes when it finds the first group of s. That group calls all
+// checkDurableBeforeRotate checks what recovery assumes when it finds the first group of s. That group calls all
 // earlier ones durable, so that a torn one would be taken for damage. And a bad head before it is damage too.
-func (w *Writer) checkSuccession(s *segment) {
+func (w *Writer) checkDurableBeforeRotate(s *segment) {
 	checkDurable(w.file, w.number, w.off, "the next segment begins")
 	checkDurable(s.file, s.number, headBytes, "its first group is written")
 }
@@ -33,10 +33,10 @@ func checkDurable(f vfs.File, number uint64, end int64, when string) {
 	}
 }
 
-// checkProven checks that the log goes on behind a group that is on the disk for certain. A later one
+// checkResumesAtDurableGroup checks that the log goes on behind a group that is on the disk for certain. A later one
 // may have been read from pages that a failed sync has left in the system's cache.
-func (r *replayer) checkProven(at Position) {
-	proven := max(r.proven, r.closed.Sequence)
+func (r *replayer) checkResumesAtDurableGroup(at Position) {
+	proven := max(r.maxSynced, r.closed.Sequence)
 	inSegment := at.Segment != 0 // Otherwise the log goes on where the chain began.
 	invariants.Check(!inSegment || at.Sequence <= proven, "torn-or-damaged",
 		"the log goes on behind group %d, but only those up to %d are known to be durable", at.Sequence, proven)

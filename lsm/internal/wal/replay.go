@@ -58,9 +58,9 @@ type Visitor func(segment uint64, off int64, records []byte) error
 // chain was longer once: see the package comment. All good groups before the
 // damage were visited then, and nothing behind it.
 func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visitor) (Recovered, error) {
-	r := replayer{visit: visit, extent: extent, again: rereader{fs: fs, dir: dir}}
+	r := replayer{visit: visit, extent: extent, rereader: rereader{fs: fs, dir: dir}}
 	from := extent.From
-	defer r.again.close()
+	defer r.rereader.close()
 	if extent.Closed.Segment >= from {
 		r.closed = extent.Closed
 	}
@@ -69,9 +69,9 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 	}
 	var damage error
 	for _, n := range numbers {
-		err := r.missing(dir, n)
+		err := r.checkClosedEndReached(dir, n)
 		if err == nil {
-			err = r.segment(fs, dir, n, n == from)
+			err = r.replaySegment(fs, dir, n, n == from)
 		}
 		if errors.Is(err, base.ErrCorrupt) {
 			r.out.Damaged = n
@@ -85,26 +85,26 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 			return Recovered{}, err
 		}
 	}
-	if r.refused {
+	if r.visitFailed {
 		return r.out, damage // nothing follows a group that was not taken
 	}
-	if r.unbegun != nil {
-		return r.endUnbegun(damage != nil)
+	if r.emptyFirst != nil {
+		return r.finishWithEmptyLog(damage != nil)
 	}
 	if damage == nil {
-		damage = r.missing(dir, math.MaxUint64)
+		damage = r.checkClosedEndReached(dir, math.MaxUint64)
 		if damage != nil {
 			r.out.Damaged = r.closed.Segment
 		}
 	}
-	if damage == nil && r.cut != nil && defences.LogEnd {
-		damage = r.cut
+	if damage == nil && r.truncationErr != nil && defences.LogEnd {
+		damage = r.truncationErr
 		r.out.Damaged = r.last.Segment
 	}
-	r.out.At = r.shown
-	tail := Tail{fs: fs, dir: dir, stretches: slices.Clone(r.waiting)}
+	r.out.At = r.delivered
+	tail := Tail{fs: fs, dir: dir, ranges: slices.Clone(r.waiting)}
 	durable := r.out.Bytes
-	if err := r.showUpTo(r.last.Sequence); err != nil {
+	if err := r.deliverUpTo(r.last.Sequence); err != nil {
 		r.out.Damaged = r.waiting[0].segment
 		return r.out, err
 	}
@@ -115,39 +115,39 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 		r.out.Tail = Tail{}
 	}
 	if invariants.Enabled {
-		r.checkProven(r.out.At)
+		r.checkResumesAtDurableGroup(r.out.At)
 	}
 	return r.out, damage
 }
 
 type replayer struct {
-	visit  Visitor
-	extent Extent
-	closed base.LogEnd
-	whole  bool // that was reached
-	out    Recovered
+	visit            Visitor
+	extent           Extent
+	closed           base.LogEnd
+	reachedClosedEnd bool // that was reached
+	out              Recovered
 	// last is the end of the last valid group, and shown that of the last one that is known to be
 	// durable. Before there is such a group they are the beginning of the chain, with no segment.
-	last, shown Position
-	begun       bool // there is a valid group
+	last, delivered Position
+	begun           bool // there is a valid group
 	// waiting are the groups between the two. The next segment may replace them.
-	waiting []stretch
-	again   rereader
-	// cut says that the last segment is shorter than it was made, and may have had more
+	waiting  []groupRange
+	rereader rereader
+	// truncationErr says that the last segment is shorter than it was made, and may have had more
 	// groups. What another one follows was all there.
-	cut error
-	// refused says that a visit failed.
-	refused bool
-	// unbegun is the first segment while it is open whether another stands in for it.
-	unbegun *unbegun
-	// proven is the highest sequence that any group calls durable. Only checkProven needs it.
-	proven uint64
+	truncationErr error
+	// visitFailed says that a visit failed.
+	visitFailed bool
+	// emptyFirst is the first segment while it is open whether another stands in for it.
+	emptyFirst *emptyFirstSegment
+	// maxSynced is the highest sequence that any group calls durable. Only checkResumesAtDurableGroup needs it.
+	maxSynced uint64
 }
 
-// missing says that the log was longer when it was closed, if so. Next is the segment
+// checkClosedEndReached says that the log was longer when it was closed, if so. Next is the segment
 // to be read now: what an Open that was cut short began to write is no part of it.
-func (r *replayer) missing(dir string, next uint64) error {
-	if next <= r.closed.Segment || r.closed.Segment == 0 || r.whole || !defences.LogEnd {
+func (r *replayer) checkClosedEndReached(dir string, next uint64) error {
+	if next <= r.closed.Segment || r.closed.Segment == 0 || r.reachedClosedEnd || !defences.LogEnd {
 		return nil
 	}
 	var end int64
@@ -170,8 +170,8 @@ func (s *segmentFile) readError(err error) error {
 	return fmt.Errorf("lsm: reading %s: %w", s.name, err)
 }
 
-// segment replays one segment. One without any valid group was never used, unless it is required.
-func (r *replayer) segment(fs vfs.FS, dir string, number uint64, required bool) error {
+// replaySegment replays one segment. One without any valid group was never used, unless it is required.
+func (r *replayer) replaySegment(fs vfs.FS, dir string, number uint64, required bool) error {
 	s, err := openSegment(fs, dir, number)
 	if err != nil {
 		return err
@@ -183,25 +183,25 @@ func (r *replayer) segment(fs vfs.FS, dir string, number uint64, required bool) 
 	}
 	salt, length, badHead := decodeHead(head, number, s.name)
 	if badHead != nil {
-		return s.judgeHead(badHead, required)
+		return s.classifyBadHead(badHead, required)
 	}
 	s.salt = salt
 	s.length = length
-	end, err := r.groups(s)
+	end, err := r.replayGroups(s)
 	if err != nil {
 		return err
 	}
-	return r.judgeEnd(s, end, required)
+	return r.checkSegmentEnd(s, end, required)
 }
 
-// judgeHead returns badHead, the error of a head that does not verify, unless the segment was never used.
-func (s *segmentFile) judgeHead(badHead error, required bool) error {
+// classifyBadHead returns badHead, the error of a head that does not verify, unless the segment was never used.
+func (s *segmentFile) classifyBadHead(badHead error, required bool) error {
 	if required || errors.Is(badHead, base.ErrIncompatible) {
 		return badHead
 	}
 	// A segment gets its head before anything else, also when it is recycled. So any
 	// byte behind the head shows that it was whole once.
-	written, err := s.written(headBytes)
+	written, err := s.hasNonZeroBytes(headBytes)
 	if err != nil {
 		return s.readError(err)
 	}
@@ -218,11 +218,11 @@ type chainEnd struct {
 	damage error
 }
 
-// groups takes in the groups of s for as long as they continue the chain.
-func (r *replayer) groups(s *segmentFile) (chainEnd, error) {
+// replayGroups takes in the groups of s for as long as they continue the chain.
+func (r *replayer) replayGroups(s *segmentFile) (chainEnd, error) {
 	off := int64(headBytes)
 	for {
-		g, ok, err := s.group(s.number, s.salt, off)
+		g, ok, err := s.verifyGroup(s.number, s.salt, off)
 		if err != nil {
 			return chainEnd{}, s.readError(err)
 		}
@@ -233,13 +233,13 @@ func (r *replayer) groups(s *segmentFile) (chainEnd, error) {
 			found := fmt.Sprintf("group %d with %d durable", g.sequence, g.synced)
 			return chainEnd{}, base.Corrupt(s.name, off, "a group that was not durable when it was written", found)
 		}
-		if r.unbegun != nil {
-			if err := r.standIn(g, s.number); err != nil {
+		if r.emptyFirst != nil {
+			if err := r.skipEmptyFirstSegment(g, s.number); err != nil {
 				return chainEnd{}, err
 			}
 		}
 		if off == headBytes {
-			if err := r.follow(g, s.name, off); err != nil {
+			if err := r.linkFirstGroup(g, s.name, off); err != nil {
 				return chainEnd{}, err
 			}
 			r.out.Live = append(r.out.Live, s.number)
@@ -247,7 +247,7 @@ func (r *replayer) groups(s *segmentFile) (chainEnd, error) {
 			wanted := fmt.Sprintf("group %d", r.last.Sequence+1)
 			return chainEnd{off, base.Corrupt(s.name, off, wanted, fmt.Sprintf("group %d", g.sequence))}, nil
 		}
-		if err := r.add(g, s.number, off); err != nil {
+		if err := r.addGroup(g, s.number, off); err != nil {
 			return chainEnd{}, err
 		}
 		off += g.bytes()
@@ -259,21 +259,21 @@ func (p Position) precedes(g group) bool {
 	return g.sequence == p.Sequence+1 && int64(g.previous) == p.End
 }
 
-// judgeEnd tells the natural end of a segment from damage. The bytes behind the end are old or torn,
+// checkSegmentEnd tells the natural end of a segment from damage. The bytes behind the end are old or torn,
 // unless a group among them says that the one which is missing was durable.
-func (r *replayer) judgeEnd(s *segmentFile, end chainEnd, required bool) error {
+func (r *replayer) checkSegmentEnd(s *segmentFile, end chainEnd, required bool) error {
 	used := end.off > headBytes
 	if !used && required {
-		return r.judgeUnbegun(s, end.damage)
+		return r.checkEmptyFirstSegment(s, end.damage)
 	}
 	missing := uint64(1)
 	if used {
-		if err := r.noteCut(s, end.off); err != nil {
+		if err := r.noteTruncation(s, end.off); err != nil {
 			return err
 		}
 		missing = r.last.Sequence + 1
 	}
-	wasDurable, err := s.search(s.number, s.salt, end.off, missing)
+	wasDurable, err := s.findProofOfSync(s.number, s.salt, end.off, missing)
 	if err != nil {
 		return s.readError(err)
 	}
@@ -283,59 +283,59 @@ func (r *replayer) judgeEnd(s *segmentFile, end chainEnd, required bool) error {
 	return nil
 }
 
-// noteCut notes whether s, whose groups end at off, has lost its end. That is damage only if no
+// noteTruncation notes whether s, whose groups end at off, has lost its end. That is damage only if no
 // other segment continues the chain, so each one that is used replaces the note.
-func (r *replayer) noteCut(s *segmentFile, off int64) error {
-	r.cut = nil
-	trimmedByClose := r.whole && s.number == r.closed.Segment
+func (r *replayer) noteTruncation(s *segmentFile, off int64) error {
+	r.truncationErr = nil
+	trimmedByClose := r.reachedClosedEnd && s.number == r.closed.Segment
 	if s.size >= s.length || trimmedByClose {
 		return nil
 	}
-	cut, err := s.cut(s.salt, off)
+	cut, err := s.mayHaveTruncatedGroup(s.salt, off)
 	if err != nil {
 		return s.readError(err)
 	}
 	if cut {
-		r.cut = base.Corrupt(s.name, off, fmt.Sprintf("a segment of %d bytes", s.length), fmt.Sprintf("one that was cut to %d", s.size))
+		r.truncationErr = base.Corrupt(s.name, off, fmt.Sprintf("a segment of %d bytes", s.length), fmt.Sprintf("one that was cut to %d", s.size))
 	}
 	return nil
 }
 
-// follow checks that g, the first group of a segment, continues the chain, and
+// linkFirstGroup checks that g, the first group of a segment, continues the chain, and
 // drops the groups that it replaces: a segment made by recovery begins with the
 // unproven groups of the one before.
-func (r *replayer) follow(g group, name string, off int64) error {
+func (r *replayer) linkFirstGroup(g group, name string, off int64) error {
 	if !r.begun {
-		r.shown = Position{Sequence: g.sequence - 1, End: int64(g.previous)}
+		r.delivered = Position{Sequence: g.sequence - 1, End: int64(g.previous)}
 		r.begun = true
 		return nil
 	}
-	if g.sequence <= r.shown.Sequence {
-		return base.Corrupt(name, off, fmt.Sprintf("a group above %d", r.shown.Sequence), fmt.Sprintf("group %d", g.sequence))
+	if g.sequence <= r.delivered.Sequence {
+		return base.Corrupt(name, off, fmt.Sprintf("a group above %d", r.delivered.Sequence), fmt.Sprintf("group %d", g.sequence))
 	}
-	before, err := r.endOf(g.sequence - 1)
+	before, err := r.endOfGroup(g.sequence - 1)
 	if err != nil {
 		return err
 	}
 	if !before.precedes(g) {
 		return base.Corrupt(name, off, fmt.Sprintf("group %d", r.last.Sequence+1), fmt.Sprintf("group %d after offset %d", g.sequence, g.previous))
 	}
-	r.waiting = slices.DeleteFunc(r.waiting, func(s stretch) bool { return s.first > before.Sequence })
+	r.waiting = slices.DeleteFunc(r.waiting, func(s groupRange) bool { return s.first > before.Sequence })
 	if n := len(r.waiting); n > 0 {
 		r.waiting[n-1].last = before.Sequence
 	}
 	return nil
 }
 
-// endOf gives the end of the group with a sequence from the shown one on, or that of the last group if there is none.
-func (r *replayer) endOf(sequence uint64) (Position, error) {
+// endOfGroup gives the end of the group with a sequence from the shown one on, or that of the last group if there is none.
+func (r *replayer) endOfGroup(sequence uint64) (Position, error) {
 	if sequence >= r.last.Sequence {
 		return r.last, nil
 	}
-	at := r.shown
+	at := r.delivered
 	for _, s := range r.waiting {
 		for s.first <= min(s.last, sequence) {
-			if err := r.again.take(&s, func(uint64, int64, []byte) error { return nil }); err != nil {
+			if err := r.rereader.readNextGroup(&s, func(uint64, int64, []byte) error { return nil }); err != nil {
 				return Position{}, err
 			}
 			at = s.start()
@@ -344,36 +344,36 @@ func (r *replayer) endOf(sequence uint64) (Position, error) {
 	return at, nil
 }
 
-// add takes in a valid group, and shows those that it calls durable. The others
+// addGroup takes in a valid group, and shows those that it calls durable. The others
 // wait: a sync of them may have failed, a recovery may have found them missing
 // and gone on without them, and yet the disk may show them now.
-func (r *replayer) add(g group, segment uint64, off int64) error {
+func (r *replayer) addGroup(g group, segment uint64, off int64) error {
 	r.last = Position{Segment: segment, Sequence: g.sequence, End: off + g.bytes()}
 	if n := len(r.waiting); n > 0 && r.waiting[n-1].segment == segment {
 		r.waiting[n-1].last = g.sequence
 	} else {
-		r.waiting = append(r.waiting, stretch{segment: segment, salt: g.salt, off: off, first: g.sequence, last: g.sequence})
+		r.waiting = append(r.waiting, groupRange{segment: segment, salt: g.salt, off: off, first: g.sequence, last: g.sequence})
 	}
 	if invariants.Enabled {
-		r.proven = max(r.proven, g.synced)
+		r.maxSynced = max(r.maxSynced, g.synced)
 	}
 	durable := g.synced
 	if segment == r.closed.Segment {
 		durable = max(durable, min(g.sequence, r.closed.Sequence))
-		r.whole = r.whole || g.sequence >= r.closed.Sequence
+		r.reachedClosedEnd = r.reachedClosedEnd || g.sequence >= r.closed.Sequence
 	}
-	return r.showUpTo(durable)
+	return r.deliverUpTo(durable)
 }
 
-// showUpTo shows the waiting groups up to a sequence.
-func (r *replayer) showUpTo(sequence uint64) error {
-	for r.shown.Sequence < sequence {
+// deliverUpTo shows the waiting groups up to a sequence.
+func (r *replayer) deliverUpTo(sequence uint64) error {
+	for r.delivered.Sequence < sequence {
 		s := &r.waiting[0]
-		if err := r.again.take(s, r.show); err != nil {
+		if err := r.rereader.readNextGroup(s, r.deliver); err != nil {
 			return err
 		}
 		r.out.Groups++
-		r.shown = s.start()
+		r.delivered = s.start()
 		if s.first > s.last {
 			r.waiting = slices.Delete(r.waiting, 0, 1)
 		}
@@ -381,10 +381,10 @@ func (r *replayer) showUpTo(sequence uint64) error {
 	return nil
 }
 
-func (r *replayer) show(segment uint64, off int64, records []byte) error {
+func (r *replayer) deliver(segment uint64, off int64, records []byte) error {
 	r.out.Bytes += uint64(len(records))
 	err := r.visit(segment, off, records)
-	r.refused = err != nil
+	r.visitFailed = err != nil
 	return err
 }
 
@@ -427,8 +427,8 @@ type header struct {
 	sum  uint32 // that of what was read so far
 }
 
-// header reads the header of the group of a segment at off. Not ok means that there is none.
-func (w *window) header(segment, salt uint64, off int64) (h header, ok bool, err error) {
+// readGroupHeader reads the header of the group of a segment at off. Not ok means that there is none.
+func (w *window) readGroupHeader(segment, salt uint64, off int64) (h header, ok bool, err error) {
 	b, err := w.bytes(off, GroupHeaderBytes)
 	if err != nil || len(b) < GroupHeaderBytes {
 		return header{}, false, err
@@ -438,9 +438,9 @@ func (w *window) header(segment, salt uint64, off int64) (h header, ok bool, err
 	return h, h.salt == salt && h.bytes() <= w.size-off, nil
 }
 
-// group verifies the group of a segment at off. Not ok means that there is none.
-func (w *window) group(segment, salt uint64, off int64) (g group, ok bool, err error) {
-	h, ok, err := w.header(segment, salt, off)
+// verifyGroup verifies the group of a segment at off. Not ok means that there is none.
+func (w *window) verifyGroup(segment, salt uint64, off int64) (g group, ok bool, err error) {
+	h, ok, err := w.readGroupHeader(segment, salt, off)
 	if !ok {
 		return group{}, false, err
 	}
@@ -454,9 +454,9 @@ func (w *window) group(segment, salt uint64, off int64) (g group, ok bool, err e
 	return h.group, h.sum == h.want, nil
 }
 
-// cut reports whether a group may have been at off before the file was cut. Where there
+// mayHaveTruncatedGroup reports whether a group may have been at off before the file was cut. Where there
 // are other bytes than those of a group, none ever was.
-func (w *window) cut(salt uint64, off int64) (bool, error) {
+func (w *window) mayHaveTruncatedGroup(salt uint64, off int64) (bool, error) {
 	b, err := w.bytes(off, GroupHeaderBytes)
 	if err != nil || len(b) < GroupHeaderBytes {
 		return true, err
@@ -465,8 +465,8 @@ func (w *window) cut(salt uint64, off int64) (bool, error) {
 	return g.salt == salt, nil
 }
 
-// written reports whether anything but zeros follows off.
-func (w *window) written(off int64) (bool, error) {
+// hasNonZeroBytes reports whether anything but zeros follows off.
+func (w *window) hasNonZeroBytes(off int64) (bool, error) {
 	for ; off < w.size; off += windowBytes {
 		b, err := w.bytes(off, windowBytes)
 		if err != nil {
@@ -484,9 +484,9 @@ func (w *window) written(off int64) (bool, error) {
 // very segment reach it, and they count as damage.
 const searchFactor = 16
 
-// search reports whether a valid group of the segment after off calls the
+// findProofOfSync reports whether a valid group of the segment after off calls the
 // sequence next durable.
-func (w *window) search(segment, salt uint64, off int64, next uint64) (bool, error) {
+func (w *window) findProofOfSync(segment, salt uint64, off int64, next uint64) (bool, error) {
 	const saltAt = 8 // in a group's header
 	mark := binary.LittleEndian.AppendUint64(nil, salt)
 	budget := searchFactor * w.size
@@ -507,7 +507,7 @@ func (w *window) search(segment, salt uint64, off int64, next uint64) (bool, err
 		}
 		if g, _ := decodeGroup(h); g.synced >= next && g.sequence > next && g.bytes() <= w.size-off {
 			budget -= g.bytes()
-			_, ok, err := w.group(segment, salt, off)
+			_, ok, err := w.verifyGroup(segment, salt, off)
 			if ok || err != nil || budget < 0 {
 				return true, err
 			}

@@ -109,7 +109,7 @@ func TestDamage(t *testing.T) {
 		require.NoError(t, err)
 		off := int64(headBytes)
 		for {
-			g, ok, err := w.group(s, s<<32, off)
+			g, ok, err := w.verifyGroup(s, s<<32, off)
 			require.NoError(t, err)
 			if !ok {
 				break
@@ -225,7 +225,7 @@ func TestLazyTail(t *testing.T) {
 func forged(segment, salt uint64, off int64) string {
 	b := group1("")
 	g := group{salt: salt, sequence: 900, previous: 0, synced: 899}
-	g.seal(b, segment, off)
+	g.encodeHeader(b, segment, off)
 	return string(b)
 }
 
@@ -285,7 +285,7 @@ func TestSegmentInValue(t *testing.T) {
 	require.NoError(t, w.Rotate(group1("")))
 	head := group1("")
 	g := group{length: 8000, salt: 1 << 32, sequence: 9, previous: 9, synced: 9}
-	g.seal(head, 1, 0)
+	g.encodeHeader(head, 1, 0)
 	require.NoError(t, w.Write(group1(string(bytes.Repeat(head, 1000)))))
 	require.NoError(t, w.Sync())
 	require.NoError(t, fs.Corrupt("log/"+base.LogName(1), headBytes+GroupHeaderBytes+1, 1))
@@ -360,7 +360,7 @@ func FuzzReplay(f *testing.F) {
 		if off == headBytes {
 			g.previous = uint64(last)
 		}
-		g.seal(again[off:off+g.bytes()], 2, off)
+		g.encodeHeader(again[off:off+g.bytes()], 2, off)
 	})
 	f.Add(segments[0], again, false)
 	f.Add(segments[0], again, true)
@@ -450,7 +450,7 @@ func repair(b []byte, segment uint64) {
 			return
 		}
 		g.salt = salt
-		g.seal(b[off:off+g.bytes()], segment, off)
+		g.encodeHeader(b[off:off+g.bytes()], segment, off)
 		off += g.bytes()
 	}
 }

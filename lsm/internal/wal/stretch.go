@@ -13,15 +13,15 @@ import (
 // A group is shown only when a later one calls it durable, and under a lazy policy that is a whole segment
 // later. So Replay keeps just the places of the groups that wait, and reads them a second time.
 
-// A stretch is a series of valid groups in one segment.
-type stretch struct {
+// A groupRange is a series of valid groups in one segment.
+type groupRange struct {
 	segment, salt uint64
 	off           int64  // of the first group
 	first, last   uint64 // sequences
 }
 
 // start is the end of the group before s, once one has been taken from it.
-func (s *stretch) start() Position {
+func (s *groupRange) start() Position {
 	return Position{Segment: s.segment, Sequence: s.first - 1, End: s.off}
 }
 
@@ -32,9 +32,9 @@ type Tail struct {
 	// Bytes is the size of the records.
 	Bytes int64
 
-	fs        vfs.FS
-	dir       string
-	stretches []stretch
+	fs     vfs.FS
+	dir    string
+	ranges []groupRange
 }
 
 // Append reads the records, and appends them to dst.
@@ -49,9 +49,9 @@ func (t Tail) Append(dst []byte) ([]byte, error) {
 		dst = append(dst, records...)
 		return nil
 	}
-	for _, s := range t.stretches {
+	for _, s := range t.ranges {
 		for s.first <= s.last {
-			if err := r.take(&s, collect); err != nil {
+			if err := r.readNextGroup(&s, collect); err != nil {
 				return nil, err
 			}
 		}
@@ -73,8 +73,8 @@ func (r *rereader) close() {
 	}
 }
 
-// take gives visit the records of the first group of s, and removes that group from s.
-func (r *rereader) take(s *stretch, visit Visitor) error {
+// readNextGroup gives visit the records of the first group of s, and removes that group from s.
+func (r *rereader) readNextGroup(s *groupRange, visit Visitor) error {
 	if r.file == nil || r.file.number != s.segment {
 		r.close()
 		file, err := openSegment(r.fs, r.dir, s.segment)
@@ -114,7 +114,7 @@ func (s *segmentFile) reread(salt uint64, off int64, visit Visitor) (size int64,
 	changed := func() error {
 		return fmt.Errorf("lsm: %s has changed at offset %d while it was read; check the disk and try again", s.name, off)
 	}
-	h, ok, err := s.header(s.number, salt, off)
+	h, ok, err := s.readGroupHeader(s.number, salt, off)
 	if err != nil {
 		return 0, s.readError(err)
 	}
@@ -137,7 +137,7 @@ func (s *segmentFile) reread(salt uint64, off int64, visit Visitor) (size int64,
 			}
 			return h.bytes(), visit(s.number, start, records)
 		}
-		if n := wholeRecords(records); n > 0 {
+		if n := completeRecordsLen(records); n > 0 {
 			if err := visit(s.number, start, records[:n]); err != nil {
 				return 0, err
 			}
@@ -146,8 +146,8 @@ func (s *segmentFile) reread(salt uint64, off int64, visit Visitor) (size int64,
 	}
 }
 
-// wholeRecords is how many bytes at the beginning of b are whole records.
-func wholeRecords(b []byte) (n int) {
+// completeRecordsLen is how many bytes at the beginning of b are whole records.
+func completeRecordsLen(b []byte) (n int) {
 	for {
 		_, size, err := base.DecodeRecord(b[n:])
 		if err != nil {

@@ -32,28 +32,28 @@ import (
 // Without any evidence the directory is just what lost writes would leave. Only the operator knows whether a
 // sync has failed, and says so with an empty file beside the segment.
 
-// An unbegun segment is the log's first, and has no valid group.
-type unbegun struct {
+// An emptyFirstSegment segment is the log's first, and has no valid group.
+type emptyFirstSegment struct {
 	name   string
 	damage error // what it is, unless there is evidence against that
 	header group // the bytes in the place of its first group; not verified
 	torn   bool  // they have the segment's salt
 }
 
-// doubt is the error for an unbegun segment that shows no trace of a group, when there is no evidence either way.
-func (u *unbegun) doubt() error {
+// errorWithAdvice is the error for an unbegun segment that shows no trace of a group, when there is no evidence either way.
+func (u *emptyFirstSegment) errorWithAdvice() error {
 	return fmt.Errorf("%w. But if release 0.5.0 or an earlier one reported a failed sync here and was restarted on a full volume, "+
 		"nothing is lost: create the empty file %s, and start again", u.damage, u.name+base.EmptySuffix)
 }
 
-// judgeUnbegun returns damage if s, the log's first segment, shows that it had groups. Otherwise
-// it leaves the verdict to standIn, or to endUnbegun if no segment has any.
-func (r *replayer) judgeUnbegun(s *segmentFile, damage error) error {
+// checkEmptyFirstSegment returns damage if s, the log's first segment, shows that it had groups. Otherwise
+// it leaves the verdict to skipEmptyFirstSegment, or to finishWithEmptyLog if no segment has any.
+func (r *replayer) checkEmptyFirstSegment(s *segmentFile, damage error) error {
 	closedWithGroups := r.closed.Segment == s.number
 	if s.size < s.length || closedWithGroups {
 		return damage
 	}
-	u := &unbegun{name: s.name, damage: damage}
+	u := &emptyFirstSegment{name: s.name, damage: damage}
 	b, err := s.bytes(headBytes, GroupHeaderBytes)
 	if err != nil {
 		return s.readError(err)
@@ -62,74 +62,74 @@ func (r *replayer) judgeUnbegun(s *segmentFile, damage error) error {
 		u.header, _ = decodeGroup(b)
 		u.torn = u.header.salt == s.salt
 	}
-	salted, err := s.holds(s.salt, headBytes+GroupHeaderBytes)
+	salted, err := s.containsSalt(s.salt, headBytes+GroupHeaderBytes)
 	if err != nil {
 		return s.readError(err)
 	}
 	if salted {
 		return damage
 	}
-	r.unbegun = u
+	r.emptyFirst = u
 	r.out.Live = append(r.out.Live, s.number)
 	return nil
 }
 
-// standIn lets the chain begin with g, the first group of a segment, in place of the unbegun segment.
+// skipEmptyFirstSegment lets the chain begin with g, the first group of a segment, in place of the unbegun segment.
 // It returns damage if g may follow groups that are lost.
-func (r *replayer) standIn(g group, segment uint64) error {
-	u := r.unbegun
+func (r *replayer) skipEmptyFirstSegment(g group, segment uint64) error {
+	u := r.emptyFirst
 	if u.torn {
 		replaces := u.header.sequence == g.sequence && u.header.previous == g.previous
 		if !replaces {
 			return u.damage
 		}
 	} else {
-		evident, err := r.nothingBefore(g, segment)
+		evident, err := r.noGroupMissingBefore(g, segment)
 		if err != nil {
 			return err
 		}
 		if !evident && !r.extent.DeclaredEmpty {
-			u.damage = u.doubt()
+			u.damage = u.errorWithAdvice()
 			return u.damage
 		}
 	}
-	r.unbegun = nil
+	r.emptyFirst = nil
 	r.out.Unbegun = true
 	return nil
 }
 
-// nothingBefore reports whether there is evidence that no group is missing before g, the first of a segment.
-func (r *replayer) nothingBefore(g group, segment uint64) (bool, error) {
+// noGroupMissingBefore reports whether there is evidence that no group is missing before g, the first of a segment.
+func (r *replayer) noGroupMissingBefore(g group, segment uint64) (bool, error) {
 	closed := r.extent.Closed
 	if closed.Segment != 0 && closed.Segment < r.extent.From && closed.Sequence+1 == g.sequence {
 		return true, nil
 	}
-	mayFollowRottenGroup := r.unbegun.header.sequence+1 == g.sequence
-	if r.extent.NewestTable > segment && !mayFollowRottenGroup {
+	mayFollowCorruptGroup := r.emptyFirst.header.sequence+1 == g.sequence
+	if r.extent.NewestTable > segment && !mayFollowCorruptGroup {
 		return true, nil
 	}
-	return followsReleased(r.again.fs, r.again.dir, r.extent.From, g)
+	return followsReleasedSegment(r.rereader.fs, r.rereader.dir, r.extent.From, g)
 }
 
-// endUnbegun gives the result of a Replay in which no segment has stood in for the unbegun one. With
+// finishWithEmptyLog gives the result of a Replay in which no segment has stood in for the unbegun one. With
 // damaged, a later segment was refused.
-func (r *replayer) endUnbegun(damaged bool) (Recovered, error) {
-	u := r.unbegun
+func (r *replayer) finishWithEmptyLog(damaged bool) (Recovered, error) {
+	u := r.emptyFirst
 	from := r.extent.From
 	closedWithGroups := r.closed.Segment != 0
 	if damaged || u.torn || closedWithGroups {
 		return Recovered{Damaged: from}, u.damage
 	}
 	if !r.extent.ClosedBeforeFrom && !r.extent.DeclaredEmpty {
-		return Recovered{Damaged: from}, u.doubt()
+		return Recovered{Damaged: from}, u.errorWithAdvice()
 	}
 	// The next group follows the recorded end. So it is evidence by itself, if a crash leaves the unbegun segment the first.
 	return Recovered{At: Position{Sequence: r.extent.Closed.Sequence}, Live: r.out.Live, Unbegun: true}, nil
 }
 
-// followsReleased reports whether g was written directly after a group of a segment below from. That segment
+// followsReleasedSegment reports whether g was written directly after a group of a segment below from. That segment
 // may still wait to be recycled, or show behind the groups of its file's next use.
-func followsReleased(fs vfs.FS, dir string, from uint64, g group) (bool, error) {
+func followsReleasedSegment(fs vfs.FS, dir string, from uint64, g group) (bool, error) {
 	names, err := fs.List(dir)
 	if err != nil {
 		return false, fmt.Errorf("lsm: listing the directory: %w", err)
@@ -143,7 +143,7 @@ func followsReleased(fs vfs.FS, dir string, from uint64, g group) (bool, error) 
 		if err != nil {
 			return false, err
 		}
-		found, err := s.hasReleasedBefore(g, from)
+		found, err := s.hasReleasedPredecessor(g, from)
 		if err = errors.Join(err, s.f.Close()); err != nil {
 			return false, s.readError(err)
 		}
@@ -154,11 +154,11 @@ func followsReleased(fs vfs.FS, dir string, from uint64, g group) (bool, error) 
 	return false, nil
 }
 
-// hasReleasedBefore reports whether the file has the header of the group before g, from its use as a segment below from.
+// hasReleasedPredecessor reports whether the file has the header of the group before g, from its use as a segment below from.
 //
 // The checksum cannot be verified, since a recycled file does not tell its former number. A first group does
 // not count: recovery may have written it again in the segment that is now empty, where it ended at the same offset.
-func (s *segmentFile) hasReleasedBefore(g group, from uint64) (bool, error) {
+func (s *segmentFile) hasReleasedPredecessor(g group, from uint64) (bool, error) {
 	head, err := s.bytes(0, headBytes)
 	if err != nil {
 		return false, err
@@ -183,8 +183,8 @@ func (s *segmentFile) hasReleasedBefore(g group, from uint64) (bool, error) {
 	return false, nil
 }
 
-// holds reports whether a salt stands anywhere from off on.
-func (w *window) holds(salt uint64, off int64) (bool, error) {
+// containsSalt reports whether a salt stands anywhere from off on.
+func (w *window) containsSalt(salt uint64, off int64) (bool, error) {
 	mark := binary.LittleEndian.AppendUint64(nil, salt)
 	for ; off < w.size; off += windowBytes - int64(len(mark)) {
 		b, err := w.bytes(off, windowBytes)

@@ -60,31 +60,31 @@ type Position struct {
 // from Sync, and after one from Rotate that is not undone, nothing more is written:
 // the kernel may have dropped the dirty pages, and a retry would call durable what is not.
 type Writer struct {
-	o        WriterOptions
-	file     vfs.File // nil before the first Rotate
-	at       Position // of the last group
-	number   uint64   // of the segment that file is
-	salt     uint64   // and its salt
-	off      int64    // where its next group goes
-	capacity int64    // how long it may become before the log goes on in a larger one
-	size     int64    // how long it was before its first group
-	started  int64    // up to which write-back was begun
-	filled   int64    // up to which the segment's blocks were written, ever
-	zeroed   bool     // they were filled further since the last sync
-	cached   int64    // from where on its groups may be in the system's cache
-	synced   uint64   // highest sequence known to be durable
-	err      error
+	o            WriterOptions
+	file         vfs.File // nil before the first Rotate
+	at           Position // of the last group
+	number       uint64   // of the segment that file is
+	salt         uint64   // and its salt
+	off          int64    // where its next group goes
+	capacity     int64    // how long it may become before the log goes on in a larger one
+	size         int64    // how long it was before its first group
+	writeBackOff int64    // up to which write-back was begun
+	filled       int64    // up to which the segment's blocks were written, ever
+	zeroed       bool     // they were filled further since the last sync
+	cachedFrom   int64    // from where on its groups may be in the system's cache
+	synced       uint64   // highest sequence known to be durable
+	err          error
 
-	making chan struct{} // capacity 1: a semaphore around making a segment
-	next   *segment      // made ahead by Prepare, nil if there is none; owned by who holds making
-	free   struct {
+	createSem chan struct{} // capacity 1: a semaphore around making a segment
+	next      *segment      // made ahead by Prepare, nil if there is none; owned by who holds making
+	free      struct {
 		sync.Mutex
-		live     []uint64 // segments in use, ascending
-		idle     []uint64 // released, to be recycled
-		ahead    int      // 1 while there is a next one
-		capacity int64    // for the next segments
-		most     int64    // see Limit
-		largest  int64    // see Largest
+		live          []uint64 // segments in use, ascending
+		idle          []uint64 // released, to be recycled
+		ahead         int      // 1 while there is a next one
+		capacity      int64    // for the next segments
+		preallocLimit int64    // see Limit
+		largest       int64    // see Largest
 
 		// filled has, of segments that this Writer has filled and are not in use
 		// now, how far.
@@ -108,9 +108,9 @@ type segment struct {
 // NewWriter continues the chain after at. Live are the numbers of the segments
 // that hold groups, ascending; idle those that hold none that matter.
 func NewWriter(o WriterOptions, at Position, live, idle []uint64) *Writer {
-	w := &Writer{o: o, at: at, synced: at.Sequence, making: make(chan struct{}, 1)}
+	w := &Writer{o: o, at: at, synced: at.Sequence, createSem: make(chan struct{}, 1)}
 	w.free.filled = map[uint64]int64{}
-	w.free.most = o.SegmentBytes
+	w.free.preallocLimit = o.SegmentBytes
 	w.free.live = append(w.free.live, live...)
 	w.free.idle = append(w.free.idle, idle...)
 	return w
@@ -155,16 +155,16 @@ func (w *Writer) rotate(b []byte, allocate bool) error {
 		w.free.capacity = max(w.free.capacity, min(growthFactor*w.capacity, w.o.SegmentBytes))
 	}
 	w.free.Unlock()
-	s, err := w.take(headBytes+int64(len(b)), allocate)
+	s, err := w.takeNextSegment(headBytes+int64(len(b)), allocate)
 	if err != nil {
 		if !vfs.Lacking(err) {
 			w.err = err
 		}
 		return err
 	}
-	sequence, err := w.begin(s, b)
+	sequence, err := w.writeFirstGroup(s, b)
 	if err != nil {
-		return w.abandon(s, fmt.Errorf("lsm: beginning log segment %d: %w", s.number, err))
+		return w.abandonSegment(s, fmt.Errorf("lsm: beginning log segment %d: %w", s.number, err))
 	}
 	if w.file != nil {
 		if err := w.file.Close(); err != nil {
@@ -176,31 +176,31 @@ func (w *Writer) rotate(b []byte, allocate bool) error {
 	return nil
 }
 
-// begin makes b the first group of s, durably, and gives its sequence.
-func (w *Writer) begin(s *segment, b []byte) (sequence uint64, err error) {
-	g, err := w.follow(b, s.salt)
+// writeFirstGroup makes b the first group of s, durably, and gives its sequence.
+func (w *Writer) writeFirstGroup(s *segment, b []byte) (sequence uint64, err error) {
+	g, err := w.nextGroupHeader(b, s.salt)
 	if err != nil {
 		return 0, err
 	}
 	if invariants.Enabled {
-		w.checkSuccession(s)
+		w.checkDurableBeforeRotate(s)
 	}
-	g.seal(b, s.number, headBytes)
+	g.encodeHeader(b, s.number, headBytes)
 	if _, err := s.file.WriteAt(b, headBytes); err != nil {
 		return 0, err
 	}
 	return g.sequence, s.file.SyncData()
 }
 
-// abandon gives up a segment whose first group has failed with err, and returns err. The present
+// abandonSegment gives up a segment whose first group has failed with err, and returns err. The present
 // segment goes on only after a shortage, and only if the new one is gone for good.
-func (w *Writer) abandon(s *segment, err error) error {
+func (w *Writer) abandonSegment(s *segment, err error) error {
 	if !vfs.Lacking(err) {
 		s.file.Close()
 		w.err = err
 		return err
 	}
-	undone := w.undo(s)
+	undone := w.removeDurably(s)
 	if !undone {
 		w.err = err
 	}
@@ -220,11 +220,11 @@ func (w *Writer) switchTo(s *segment, at Position) {
 	w.capacity = s.capacity
 	w.size = s.size
 	w.filled = s.filled
-	w.cached = 0
+	w.cachedFrom = 0
 
 	w.at = at
 	w.off = at.End
-	w.started = at.End
+	w.writeBackOff = at.End
 	w.synced = at.Sequence
 }
 
@@ -232,22 +232,22 @@ func (w *Writer) switchTo(s *segment, at Position) {
 // It may be called by any one goroutine at a time. After an error other than
 // vfs.ErrNoSpace the log must not go on.
 func (w *Writer) Prepare() error {
-	w.making <- struct{}{}
-	defer func() { <-w.making }()
+	w.createSem <- struct{}{}
+	defer func() { <-w.createSem }()
 	if w.next != nil {
 		return nil
 	}
-	s, err := w.create(0, true)
+	s, err := w.createSegment(0, true)
 	if err == nil {
 		w.setNext(s)
 	}
 	return err
 }
 
-// take gives the segment that was made ahead, or makes one, with room for some bytes.
-func (w *Writer) take(capacity int64, allocate bool) (*segment, error) {
-	w.making <- struct{}{}
-	defer func() { <-w.making }()
+// takeNextSegment gives the segment that was made ahead, or makes one, with room for some bytes.
+func (w *Writer) takeNextSegment(capacity int64, allocate bool) (*segment, error) {
+	w.createSem <- struct{}{}
+	defer func() { <-w.createSem }()
 	if s := w.next; s != nil {
 		w.setNext(nil)
 		if s.capacity >= min(capacity, w.o.SegmentBytes) {
@@ -256,7 +256,7 @@ func (w *Writer) take(capacity int64, allocate bool) (*segment, error) {
 		s.file.Close()
 		w.o.Remove(w.name(s.number)) // it was never used, and does no harm
 	}
-	return w.create(capacity, allocate)
+	return w.createSegment(capacity, allocate)
 }
 
 // setNext is called by who holds making.
@@ -270,10 +270,10 @@ func (w *Writer) setNext(s *segment) {
 	w.free.Unlock()
 }
 
-// create makes a segment, from a released one if there is any.
-func (w *Writer) create(capacity int64, allocate bool) (*segment, error) {
+// createSegment makes a segment, from a released one if there is any.
+func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) {
 	w.free.Lock()
-	capacity = max(capacity, min(max(min(w.free.capacity, w.free.most), FirstCapacity), w.o.SegmentBytes))
+	capacity = max(capacity, min(max(min(w.free.capacity, w.free.preallocLimit), FirstCapacity), w.o.SegmentBytes))
 	w.free.Unlock()
 	s := &segment{number: w.o.Number(), salt: w.o.Salt(), capacity: capacity}
 	name := w.name(s.number)
@@ -281,7 +281,7 @@ func (w *Writer) create(capacity int64, allocate bool) (*segment, error) {
 	if err == nil && s.file == nil {
 		if s.file, err = w.o.FS.Create(name); err == nil {
 			keepInPlace(s.file)
-			err = w.prepare(s.file, s, allocate)
+			err = w.initSegmentFile(s.file, s, allocate)
 		}
 	}
 	if err == nil {
@@ -308,8 +308,8 @@ func keepInPlace(f vfs.File) (inTime bool) {
 	return !ok || copied.KeepInPlace()
 }
 
-// prepare gives the file of a segment its head and, with allocate, its capacity.
-func (w *Writer) prepare(f vfs.File, s *segment, allocate bool) error {
+// initSegmentFile gives the file of a segment its head and, with allocate, its capacity.
+func (w *Writer) initSegmentFile(f vfs.File, s *segment, allocate bool) error {
 	size, err := f.Size()
 	if err != nil {
 		return err
@@ -330,10 +330,10 @@ func (w *Writer) prepare(f vfs.File, s *segment, allocate bool) error {
 	return f.Sync()
 }
 
-// undo removes a segment that may hold its first group, for good, and reports
+// removeDurably removes a segment that may hold its first group, for good, and reports
 // whether it has. Did it come back after a crash, the chain would go on in both
 // segments.
-func (w *Writer) undo(s *segment) bool {
+func (w *Writer) removeDurably(s *segment) bool {
 	s.file.Close()
 	return w.o.FS.Remove(w.name(s.number)) == nil && w.o.FS.SyncDir(w.o.Dir) == nil
 }
@@ -367,24 +367,24 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 		return err
 	}
 	if err != nil {
-		w.forgo(s, old)
+		w.abandonRecycling(s, old)
 		return nil
 	}
 	inPlace := keepInPlace(f)
 	if !inPlace { // Versions up to 0.5.0 have not asked for that.
 		f.Close()
-		w.forgo(s, old)
+		w.abandonRecycling(s, old)
 		return nil
 	}
 	if w.o.Ahead {
 		uncache(f, 0, 0)
 	}
-	if err := errors.Join(w.cut(f, s), w.prepare(f, s, allocate), f.Close()); err != nil {
+	if err := errors.Join(w.truncateOversized(f, s), w.initSegmentFile(f, s, allocate), f.Close()); err != nil {
 		w.o.Remove(old)
 		return err
 	}
 	if err := w.o.FS.Rename(old, name); err != nil {
-		w.forgo(s, old)
+		w.abandonRecycling(s, old)
 		return nil
 	}
 	if s.file, err = w.o.FS.OpenReadWrite(name); err != nil {
@@ -394,8 +394,8 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 	return err
 }
 
-// forgo gives up a released segment that was to become s.
-func (w *Writer) forgo(s *segment, old string) {
+// abandonRecycling gives up a released segment that was to become s.
+func (w *Writer) abandonRecycling(s *segment, old string) {
 	s.filled = 0
 	w.o.Remove(old)
 }
@@ -409,11 +409,11 @@ func (w *Writer) Write(b []byte) error {
 	if w.file == nil {
 		return fmt.Errorf("lsm: writing the log: there is no room for a segment: %w", vfs.ErrNoSpace)
 	}
-	g, err := w.follow(b, w.salt)
+	g, err := w.nextGroupHeader(b, w.salt)
 	if err != nil {
 		return err
 	}
-	g.seal(b, w.number, w.off)
+	g.encodeHeader(b, w.number, w.off)
 	if err := w.writeGroup(b); err != nil {
 		err = fmt.Errorf("lsm: writing the log: %w", err)
 		if !vfs.Lacking(err) {
@@ -424,14 +424,14 @@ func (w *Writer) Write(b []byte) error {
 		return err
 	}
 	w.off += int64(len(b))
-	if err := w.fill(); err != nil {
+	if err := w.zeroFillAhead(); err != nil {
 		w.err = err
 		return err
 	}
-	if n := w.off - w.started; n >= writeBackBytes {
+	if n := w.off - w.writeBackOff; n >= writeBackBytes {
 		// A lazy log is synced seldom: then there must not be much to do.
-		w.file.WriteBack(w.started, n)
-		w.started = w.off
+		w.file.WriteBack(w.writeBackOff, n)
+		w.writeBackOff = w.off
 	}
 	w.at = Position{Segment: w.number, Sequence: g.sequence, End: w.off}
 	return nil
@@ -445,16 +445,16 @@ func (w *Writer) Fits(n int) bool {
 
 // NextHasSpace reports whether a segment was made ahead that needs no further space for a group of n bytes.
 func (w *Writer) NextHasSpace(n int) bool {
-	w.making <- struct{}{}
-	defer func() { <-w.making }()
+	w.createSem <- struct{}{}
+	defer func() { <-w.createSem }()
 	return w.next != nil && w.next.size >= headBytes+int64(n)
 }
 
 // Outgrow gives the segment more capacity, since there is no other one now.
 func (w *Writer) Outgrow() { w.capacity = max(w.capacity, w.off) + FirstCapacity }
 
-// follow gives the header of the group that follows the last one.
-func (w *Writer) follow(b []byte, salt uint64) (group, error) {
+// nextGroupHeader gives the header of the group that follows the last one.
+func (w *Writer) nextGroupHeader(b []byte, salt uint64) (group, error) {
 	n := len(b) - GroupHeaderBytes
 	if n > MaxGroupBytes {
 		return group{}, fmt.Errorf("lsm: a log group of %d bytes is above the limit of %d: submit smaller batches", n, MaxGroupBytes)
@@ -486,7 +486,7 @@ func (w *Writer) Sync() error {
 		}
 	}
 	w.synced = w.at.Sequence
-	w.started = w.off
+	w.writeBackOff = w.off
 	w.uncacheSynced()
 	return nil
 }
@@ -523,8 +523,8 @@ func (w *Writer) Segments() (live, idle int) {
 
 // DropNext removes the segment that was made ahead.
 func (w *Writer) DropNext() error {
-	w.making <- struct{}{}
-	defer func() { <-w.making }()
+	w.createSem <- struct{}{}
+	defer func() { <-w.createSem }()
 	s := w.next
 	if s == nil {
 		return nil
@@ -595,7 +595,7 @@ func (w *Writer) Shrink() error {
 func (w *Writer) Limit(n int64) {
 	w.free.Lock()
 	defer w.free.Unlock()
-	w.free.most = n
+	w.free.preallocLimit = n
 }
 
 // Largest is the size of the largest segment that was made since the last Shrink. It may be called by
@@ -606,8 +606,8 @@ func (w *Writer) Largest() int64 {
 	return w.free.largest
 }
 
-// cut gives back what a segment that is used again had outgrown, for a large group.
-func (w *Writer) cut(f vfs.File, s *segment) error {
+// truncateOversized gives back what a segment that is used again had outgrown, for a large group.
+func (w *Writer) truncateOversized(f vfs.File, s *segment) error {
 	size, err := f.Size()
 	if err != nil || size <= w.o.SegmentBytes {
 		return err
