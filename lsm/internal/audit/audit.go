@@ -1,9 +1,9 @@
-// Package audit follows what the engine does to its files, and so knows what a power cut could take at any
-// moment. The checks under the build tag "invariants" compare that with what the engine believes. They thus
-// notice a missing sync the first time that it is relied on, and need no crash at the right moment.
+// Package audit tracks the engine's file operations to determine which data a power failure could lose at any
+// moment. Checks under the "invariants" build tag compare this with what the engine believes is durable. They catch
+// a missing sync the first time it matters, without needing a well-timed crash.
 //
-// An FS passes each call on and makes none of its own. It knows only what was done through it. Like the
-// engine, it takes what it finds on the disk for durable.
+// An FS forwards every call and makes none of its own, so it knows only about operations done through it. Like the
+// engine, it assumes that existing files are durable.
 package audit
 
 import (
@@ -13,38 +13,44 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// An FS is a file system that remembers which writes and names are not synced.
+// An FS wraps a file system and tracks unsynced writes and directory entries.
 type FS struct {
 	vfs.FS
 	beforeDestroy func(name string)
 
 	mu struct {
 		sync.Mutex
-		files   map[string]*fileHistory
-		nameSeq uint64            // counts the files that were created or renamed
-		synced  map[string]uint64 // by directory: how many namings there were when its last sync began
+		files map[string]*fileHistory
+		// nameSeq counts file creations and renames.
+		nameSeq uint64
+		// synced holds, for each directory, the value of nameSeq when its last successful sync began.
+		synced map[string]uint64
 	}
 }
 
-// A fileHistory is what has happened to one file. It is guarded by FS.mu.
+// A fileHistory is the sync state of one file. It is guarded by FS.mu.
 type fileHistory struct {
-	dir      string
-	nameSeq  uint64 // its number among the namings; 0 for a name that was there before
-	unsynced Extent // what was written since the last sync
-	lost     Extent // what was written before a sync that failed, which no later one brings to the disk
-	synced   bool   // something was written and then synced
+	dir string
+	// nameSeq is the FS's nameSeq when the file got its name, or 0 if the file already existed.
+	nameSeq uint64
+	// unsynced covers the bytes written since the last sync.
+	unsynced Extent
+	// lost covers the bytes whose sync failed. No later sync makes them durable.
+	lost Extent
+	// synced is set once some data has been written and synced.
+	synced bool
 }
 
-// An Extent is the bytes of a file from From up to To. The zero value has none.
+// An Extent is the byte range [From, To) of a file. The zero value is empty.
 type Extent struct{ From, To int64 }
 
-// Len is the number of bytes.
+// Len returns the number of bytes in e.
 func (e Extent) Len() int64 { return e.To - e.From }
 
-// Before reports whether some of the bytes lie before off.
+// Before reports whether any byte of e lies before off.
 func (e Extent) Before(off int64) bool { return e.Len() > 0 && e.From < off }
 
-// union gives the smallest extent that has both.
+// union returns the smallest extent that contains both e and other.
 func (e Extent) union(other Extent) Extent {
 	switch {
 	case e.Len() == 0:
@@ -55,14 +61,14 @@ func (e Extent) union(other Extent) Extent {
 	return Extent{min(e.From, other.From), max(e.To, other.To)}
 }
 
-// A State says how much of a file is durable.
+// A State describes how much of a file is durable.
 type State struct {
-	AtRisk Extent // A power cut may take these bytes.
+	AtRisk Extent // A power failure may lose these bytes.
 	Named  bool   // The directory entry is durable.
 	Synced bool   // Something was written and then synced.
 }
 
-// New audits fsys. It calls destroying before a name is removed, renamed or given to another file.
+// New returns an FS that wraps fsys. It calls beforeDestroy before a file is removed, renamed or replaced.
 func New(fsys vfs.FS, beforeDestroy func(name string)) *FS {
 	a := &FS{FS: fsys, beforeDestroy: beforeDestroy}
 	a.mu.files = map[string]*fileHistory{}
@@ -70,7 +76,7 @@ func New(fsys vfs.FS, beforeDestroy func(name string)) *FS {
 	return a
 }
 
-// State gives the state of the file with that name.
+// State returns the durability state of the named file.
 func (a *FS) State(name string) State {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -81,7 +87,7 @@ func (a *FS) State(name string) State {
 	return a.stateLocked(h)
 }
 
-// StateOf gives the state of an open file, if an FS has opened it for writing.
+// StateOf returns the durability state of an open file. audited is false unless an FS opened f for writing.
 func StateOf(f vfs.File) (s State, audited bool) {
 	open, audited := f.(*auditedFile)
 	if !audited {
@@ -96,7 +102,7 @@ func (a *FS) stateLocked(h *fileHistory) State {
 	return State{AtRisk: h.unsynced.union(h.lost), Named: h.nameSeq <= a.mu.synced[h.dir], Synced: h.synced}
 }
 
-// recordNameLocked notes that the file with the history h has got a name.
+// recordNameLocked records that the file with history h has a new, unsynced directory entry.
 func (a *FS) recordNameLocked(name string, h *fileHistory) {
 	a.mu.nameSeq++
 	h.dir = path.Dir(name)
@@ -104,7 +110,7 @@ func (a *FS) recordNameLocked(name string, h *fileHistory) {
 	a.mu.files[name] = h
 }
 
-// historyLocked gives the history of a file, which begins now if the file was there before.
+// historyLocked returns the history of the named file, starting an empty one if the file is not tracked yet.
 func (a *FS) historyLocked(name string) *fileHistory {
 	if a.mu.files[name] == nil {
 		a.mu.files[name] = &fileHistory{}
@@ -174,7 +180,7 @@ func (a *FS) SyncDir(dir string) error {
 	return nil
 }
 
-// A auditedFile is open for writing. The engine writes and syncs a file on one goroutine at a time.
+// An auditedFile is a file open for writing. The engine writes and syncs each file from one goroutine at a time.
 type auditedFile struct {
 	vfs.File
 	fs      *FS
@@ -186,7 +192,7 @@ func (f *auditedFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.File.WriteAt(p, off)
 }
 
-// AppendDirect passes on the log's way of writing past the system's cache, if the file has it.
+// AppendDirect records and forwards an O_DIRECT write, if the wrapped file supports it.
 func (f *auditedFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
 	direct, ok := f.File.(interface {
 		AppendDirect(p []byte, off int64) (bool, error)
@@ -198,14 +204,14 @@ func (f *auditedFile) AppendDirect(p []byte, off int64) (taken bool, err error) 
 	return direct.AppendDirect(p, off)
 }
 
-// Uncache passes on the log's advice to the system's cache, if the file takes it.
+// Uncache forwards the page cache hint, if the wrapped file supports it.
 func (f *auditedFile) Uncache(off, n int64) {
 	if cached, ok := f.File.(interface{ Uncache(off, n int64) }); ok {
 		cached.Uncache(off, n)
 	}
 }
 
-// KeepInPlace passes on the log's request, if the file takes it.
+// KeepInPlace forwards the request to disable copy-on-write, if the wrapped file supports it.
 func (f *auditedFile) KeepInPlace() (inTime bool) {
 	copied, ok := f.File.(interface{ KeepInPlace() bool })
 	return !ok || copied.KeepInPlace()
@@ -220,7 +226,7 @@ func (f *auditedFile) noteWrite(off int64, n int) {
 	f.history.unsynced = f.history.unsynced.union(Extent{off, off + int64(n)})
 }
 
-// noteSync notes a sync that has ended with err, and returns err.
+// noteSync records the result of a sync and returns err.
 func (f *auditedFile) noteSync(err error) error {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()

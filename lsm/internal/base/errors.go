@@ -8,16 +8,14 @@ import (
 var (
 	// ErrCorrupt is matched by every *CorruptError.
 	ErrCorrupt = errors.New("lsm: damaged file; use another copy of the data")
-	// ErrUnreadable says that a file could not be read, twice in a row. The bytes may
-	// be there or not.
+	// ErrUnreadable means that reading a file failed twice in a row. The data may still be intact.
 	ErrUnreadable = errors.New("lsm: file cannot be read; look for errors of its device")
-	// ErrIncompatible says that a file needs a newer version of this library,
-	// or a key that it was not given.
+	// ErrIncompatible means that a file needs a newer version of this library, or an encryption key that was not
+	// provided.
 	ErrIncompatible = errors.New("lsm: the file needs a newer version of this library")
 )
 
-// A CorruptError says which bytes are damaged and why they cannot be right.
-// Offset is where the damaged unit (block, group, section) starts.
+// A CorruptError describes corrupt data in a file. Offset is the start of the corrupt block, WAL group or section.
 type CorruptError struct {
 	File            string
 	Offset          int64
@@ -32,8 +30,8 @@ func (e *CorruptError) Error() string {
 // Is makes every CorruptError match ErrCorrupt.
 func (e *CorruptError) Is(target error) bool { return target == ErrCorrupt }
 
-// Corrupt builds a *CorruptError. Expected and found are printed with %v, a
-// uint32 as the hexadecimal checksum it is.
+// Corrupt returns a *CorruptError. It formats expected and found with %v, except that a uint32 is printed as a
+// hexadecimal checksum.
 func Corrupt(file string, off int64, expected, found any) error {
 	return &CorruptError{File: file, Offset: off, Expected: describe(expected), Found: describe(found)}
 }
@@ -45,7 +43,7 @@ func describe(v any) string {
 	return fmt.Sprint(v)
 }
 
-// incompatible wraps ErrIncompatible with the file and what it needs.
+// incompatible wraps ErrIncompatible with the file name and the unsupported feature.
 func incompatible(file, format string, args ...any) error {
 	return fmt.Errorf("%w: %s has %s", ErrIncompatible, file, fmt.Sprintf(format, args...))
 }

@@ -2,12 +2,13 @@ package base
 
 import "sync"
 
-// spins is how often Lock tries before it parks. That takes about as long as a writer holds a lock.
+// spins is the number of attempts that Lock makes before blocking. They take about as long as a writer holds the
+// lock.
 const spins = 1000
 
-// Lock locks a mutex that is held only while a record is copied. A sync.Mutex does not spin while
-// other goroutines can run, so a writer that met another would queue behind all of them, for a
-// thousand times as long as the lock was held.
+// Lock locks mu, spinning first. Use it for mutexes that are held only while a record is copied. A sync.Mutex does
+// not spin while other goroutines are runnable, so a contending writer would queue behind all of them, for a
+// thousand times longer than the lock is held.
 func Lock(mu *sync.Mutex) {
 	for range spins {
 		if mu.TryLock() {

@@ -1,6 +1,5 @@
-// Package base holds what every part of the engine shares: the record with its
-// order and its encoding, the header that starts each file, checksums, file
-// names, and the errors of damaged and of newer files.
+// Package base defines what all parts of the storage engine share: records and their ordering and encoding, file
+// headers, checksums, file names, and the errors for corrupt and incompatible files.
 package base
 
 import (
@@ -15,42 +14,42 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Kind says what a record is.
+// Kind is the type of a record.
 type Kind uint8
 
 const (
-	// Value is a plain value: one dot, the last writer wins.
+	// Value is a last-writer-wins value with a single dot.
 	Value Kind = 1
-	// Tombstone is a plain delete.
+	// Tombstone is a last-writer-wins delete.
 	Tombstone Kind = 2
 	// Causal is an encoded vclock.Set: siblings under a version vector.
 	Causal Kind = 3
 )
 
-// Limits of one record. Whoever writes checks them; a decoder takes anything
-// beyond as damage.
+// Writers must enforce these limits on a record. Decoders treat anything larger as corruption.
 const (
 	MaxKeyBytes   = 1<<16 - 1
 	MaxValueBytes = 64 << 20
 )
 
-// A Record is one version of one key. Min and Max are equal for plain records;
-// for causal ones they bound the dots inside.
+// A Record is one version of one key. Min and Max are equal for plain records. For causal records they are the
+// lowest and highest dots in the sibling set.
 type Record struct {
 	Token    uint64
 	Key      []byte
 	Min, Max vclock.Dot
 	Kind     Kind
-	// Exact asks that Newer be zero unless the key really has such a dot. It is not stored.
+	// Exact requests that Newer be set only if the key really has a newer version, with no false positives. It is
+	// not stored.
 	Exact bool
-	// Owed says that Options.Horizon cannot rise until the record is stored. A volume that is too full for other
-	// values takes a limited amount of these. It is not stored.
+	// Owed marks a record that must be stored before Options.Horizon can advance. A volume that is too full for
+	// other values still accepts a limited amount of such records. The flag is not stored.
 	Owed bool
 	// Deadline is when the value expires, in Unix milliseconds; 0 is never.
 	Deadline int64
 	Value    []byte
-	// Newer is set by Apply and Submit where the tree may hold a dot above the
-	// record's own for this key; zero otherwise. It is not stored.
+	// Newer is set by Apply and Submit if the tree may hold a higher dot for this key, and is zero otherwise. It is
+	// not stored.
 	Newer vclock.Dot
 }
 
@@ -72,8 +71,8 @@ const (
 	SystemToken      = math.MaxUint64
 )
 
-// Token gives the position of a key in the order of everything: its xxHash64
-// with seed 0, lowered to stay below FirstSystemToken.
+// Token returns the hash by which keys are ordered: the key's xxHash64 with seed 0, clamped to below
+// FirstSystemToken.
 func Token(key []byte) uint64 {
 	return min(xxhash.Sum64(key), FirstSystemToken-1)
 }
@@ -93,13 +92,13 @@ func Mix(token uint64) uint64 {
 // the kind.
 const (
 	FlagKind     = 0x03
-	FlagDeadline = 0x04 // a deadline is stored; else it is 0
-	FlagRange    = 0x08 // the lowest dot is stored; else it equals the highest
+	FlagDeadline = 0x04 // A deadline is stored. Otherwise it is 0.
+	FlagRange    = 0x08 // Record.Min is stored. Otherwise it equals Max.
 )
 
 var errRecord = errors.New("lsm: malformed record")
 
-// Flags gives the kind and which optional fields of r are stored.
+// Flags returns the flags byte for r, which encodes its kind and the optional fields that are present.
 func (r *Record) Flags() uint8 {
 	f := uint8(r.Kind) & FlagKind
 	if r.Deadline != 0 {
@@ -111,7 +110,7 @@ func (r *Record) Flags() uint8 {
 	return f
 }
 
-// EncodedLen is the number of bytes that AppendRecord appends.
+// EncodedLen returns the number of bytes that AppendRecord appends.
 func EncodedLen(r *Record) int {
 	n := 1 + 8 + 16 + uvarintLen(uint64(len(r.Key))) + uvarintLen(uint64(len(r.Value))) + len(r.Key) + len(r.Value)
 	if r.Deadline != 0 {
@@ -125,13 +124,12 @@ func EncodedLen(r *Record) int {
 
 func uvarintLen(v uint64) int { return (bits.Len64(v|1) + 6) / 7 }
 
-// AppendRecord appends the self-contained form of a record, as the commit log
-// and streams between nodes carry it:
+// AppendRecord appends the self-contained encoding of r, which is used in the WAL and for streaming between nodes:
 //
 //	flags u8 | token u64 | max dot 16 | [min dot 16] | [deadline i64] | key length uvarint | value length uvarint | key | value
 //
-// Fixed numbers are little-endian; a dot is stamp u64, actor u64. Newer is not
-// stored. The record keeps within MaxKeyBytes and MaxValueBytes.
+// Fixed-size numbers are little-endian, and a dot is stamp u64, actor u64. Newer is not stored. The record must be
+// within MaxKeyBytes and MaxValueBytes.
 func AppendRecord(dst []byte, r *Record) []byte {
 	flags := r.Flags()
 	dst = append(dst, flags)
@@ -149,9 +147,9 @@ func AppendRecord(dst []byte, r *Record) []byte {
 	return append(dst, r.Value...)
 }
 
-// DecodeRecord reads the record at the start of b and says how many bytes it
-// took. Key and Value alias b. It never panics and allocates nothing; its
-// error matches ErrCorrupt only once the caller has named file and offset.
+// DecodeRecord decodes the record at the start of b and returns its encoded length. Key and Value alias b. It never
+// panics or allocates. Its error does not match ErrCorrupt; the caller should build a CorruptError with the file
+// and offset.
 func DecodeRecord(b []byte) (r Record, n int, err error) {
 	in := b
 	if len(b) < 25 {
@@ -201,7 +199,7 @@ func AppendDot(dst []byte, d vclock.Dot) []byte {
 	return binary.LittleEndian.AppendUint64(dst, d.Actor)
 }
 
-// Dot reads the dot in the first 16 bytes of b, which holds at least as many.
+// Dot decodes the dot in the first 16 bytes of b.
 func Dot(b []byte) vclock.Dot {
 	return vclock.Dot{Stamp: binary.LittleEndian.Uint64(b), Actor: binary.LittleEndian.Uint64(b[8:])}
 }

@@ -7,17 +7,16 @@ import (
 	"sort"
 )
 
-// A Span is a range of tokens, both bounds included.
+// A Span is an inclusive range of tokens.
 type Span struct{ Lo, Hi uint64 }
 
 // Contains reports whether the token is in the span.
 func (s Span) Contains(token uint64) bool { return s.Lo <= token && token <= s.Hi }
 
-// Meets reports whether the two have a token in common.
+// Overlaps reports whether s and x have a token in common.
 func (s Span) Meets(x Span) bool { return s.Lo <= x.Hi && x.Lo <= s.Hi }
 
-// Spans is a set of tokens: ascending spans with a gap between each two. It is
-// never changed once made.
+// Spans is an immutable set of tokens, stored as sorted spans that neither overlap nor touch.
 type Spans []Span
 
 // Contains reports whether the token is in the set.
@@ -34,13 +33,13 @@ func (s Spans) Contains(token uint64) bool {
 	return found
 }
 
-// Meeting gives the spans that have a token in common with x, uncut.
+// Overlapping returns the spans of s that overlap x, without clipping them.
 func (s Spans) Meeting(x Span) Spans {
 	s = s[sort.Search(len(s), func(i int) bool { return s[i].Hi >= x.Lo }):]
 	return s[:sort.Search(len(s), func(i int) bool { return s[i].Lo > x.Hi })]
 }
 
-// With gives the set and all of more, which may overlap and be in any order.
+// With returns the union of s and the given spans, which may overlap and be in any order.
 func (s Spans) With(more ...Span) Spans {
 	all := slices.Concat(s, more)
 	slices.SortFunc(all, func(a, b Span) int { return cmp.Compare(a.Lo, b.Lo) })
@@ -55,7 +54,7 @@ func (s Spans) With(more ...Span) Spans {
 	return out
 }
 
-// Without gives the set less those spans, in any order; nil when nothing is left.
+// Without returns s minus the given spans, which may be in any order. It returns nil if nothing is left.
 func (s Spans) Without(remove ...Span) Spans {
 	holes := Spans(nil).With(remove...)
 	var out Spans
@@ -75,5 +74,5 @@ next:
 	return out
 }
 
-// AllTokens is every token there is.
+// AllTokens spans the whole token space.
 var AllTokens = Span{0, math.MaxUint64}

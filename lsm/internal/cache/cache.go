@@ -9,30 +9,35 @@ import (
 	"example.com/kvstore/lsm/internal/offheap"
 )
 
-// A Cache is for any goroutine, except for Close. A nil *Cache holds nothing.
+// A Cache is a sharded record cache. All methods except Close are safe for concurrent use. A nil *Cache is valid
+// and always empty.
 type Cache struct {
 	shards       []shard
 	shift        uint
 	segmentBytes int
 	capacity     atomic.Int64
-	fillBlockers atomic.Int32  // Hold without Release
-	changes      atomic.Uint32 // one up at Hold and at Release
-	allocator    segmentAllocator
+	// fillBlockers counts the BlockFills calls that have no matching UnblockFills yet.
+	fillBlockers atomic.Int32
+	// changes is incremented by both BlockFills and UnblockFills, which invalidates older tickets.
+	changes   atomic.Uint32
+	allocator segmentAllocator
 }
 
 const (
 	maxShards = 64
-	// minShardBytes is what a shard has before there are several.
+	// minShardBytes is the minimum size of a shard in a cache with more than one.
 	minShardBytes = 256 << 10
-	// A segment is at most this large, and the largest record with it.
-	maxSegmentBytes      = 64 << 10
-	minSegmentBytes      = 4 << 10 // a page
-	minSegmentsForSizing = 16      // that a shard has at least, if pages allow
+	// maxSegmentBytes limits the size of a segment, and therefore of a cached record.
+	maxSegmentBytes = 64 << 10
+	minSegmentBytes = 4 << 10 // a page
+	// minSegmentsForSizing is the number of segments that New aims to fit into a shard when it chooses the segment
+	// size.
+	minSegmentsForSizing = 16
 )
 
-// New makes a cache of at most so many bytes, all of its memory included. The
-// shards and the largest record (a segment: a sixteenth of a shard, from 4 KiB to
-// 64 KiB) follow from the capacity and stay as they are when that is changed.
+// New returns a cache that uses at most capacity bytes, including overhead. The initial capacity fixes the number
+// of shards and the segment size, which is also the maximum record size. A segment is a sixteenth of a shard,
+// between 4 KiB and 64 KiB.
 func New(capacity int64) *Cache {
 	n := 1
 	for n < maxShards && capacity/int64(2*n) >= minShardBytes {
@@ -51,14 +56,14 @@ func New(capacity int64) *Cache {
 	return c
 }
 
-// Inherit has the cache grow into the idle memory of a pool before it takes fresh memory.
-// It is called before the first Fill.
+// UseIdleMemoryOf makes the cache take idle memory from p before it allocates more. It must be called before the
+// first Fill.
 func (c *Cache) Inherit(p *offheap.Pool) { c.allocator.pool = p }
 
 func (c *Cache) shard(hash uint64) *shard { return &c.shards[hash>>c.shift] }
 
-// SetCapacity changes how many bytes the cache may take. On return it takes no
-// more. Too few for a few segments: it is empty until there are more.
+// SetCapacity changes the memory limit and evicts records as needed before returning. While the capacity is too
+// small for a few segments per shard, the cache stays empty.
 func (c *Cache) SetCapacity(capacity int64) {
 	if c == nil {
 		return
@@ -74,7 +79,7 @@ func (c *Cache) SetCapacity(capacity int64) {
 	c.allocator.setLimit(limit * len(c.shards))
 }
 
-// Capacity is what SetCapacity was given last.
+// Capacity returns the current memory limit in bytes.
 func (c *Cache) Capacity() int64 {
 	if c == nil {
 		return 0
@@ -82,24 +87,24 @@ func (c *Cache) Capacity() int64 {
 	return c.capacity.Load()
 }
 
-// Fits reports whether the cache could hold so many records, with so many bytes of keys and
-// values in all.
+// Fits reports whether the cache could hold the given number of records, whose keys and values total the given
+// number of bytes.
 func (c *Cache) Fits(records, bytes uint64) bool {
 	need := max(bytes+records*(headerBytes+recordAlign), records*segmentBytesPerWord)
-	return int64(need+need/4) < c.Capacity() // with the index, and the ends of segments
+	// Add a quarter for the index and the unused ends of segments.
+	return int64(need+need/4) < c.Capacity()
 }
 
-// Close gives the memory back. Nothing else may be running, nor follow.
+// Close frees the cache's memory. No other call may run during or after it.
 func (c *Cache) Close() { c.SetCapacity(0) }
 
-// Get gives the copy of a key. Its value is appended to dst, so that it is dst's
-// memory where that suffices; its key is the argument.
+// Get returns the cached record for a key. The record's Value is appended to dst, and its Key aliases the argument.
 func (c *Cache) Get(token uint64, key, dst []byte) (base.Record, bool) {
 	return c.GetBeside(token, key, dst, nil)
 }
 
-// GetBeside is Get for a reader who knows a value of the key. If the copy has the same bytes, its value is
-// known itself, and nothing is copied.
+// GetWithKnownValue is like Get, but avoids a copy if the cached value equals known. The record's Value then
+// aliases known.
 func (c *Cache) GetBeside(token uint64, key, dst, known []byte) (base.Record, bool) {
 	if c == nil {
 		return base.Record{}, false
@@ -117,16 +122,16 @@ func (c *Cache) GetBeside(token uint64, key, dst, known []byte) (base.Record, bo
 	return r, ok
 }
 
-// Update takes in a record that the tree shows from now on: it brings the copy of
-// its key up to date or removes it. r is copied.
+// Update notifies the cache of a newly visible write. It updates or removes the cached record for r's key. It does
+// not retain r.
 func (c *Cache) Update(r *base.Record) {
 	if c == nil {
 		return
 	}
 	hash := base.Mix(r.Token)
 	s := c.shard(hash)
-	// Before the copy is looked for: a fill that comes later then sees it, one
-	// that came before left the copy.
+	// Increment the generation before the lookup. A later Fill then sees the new generation, and the lookup finds
+	// the record of an earlier Fill.
 	s.generation(hash).Add(1)
 	if !s.filled.Load() {
 		return
@@ -136,10 +141,10 @@ func (c *Cache) Update(r *base.Record) {
 	s.mu.Unlock()
 }
 
-// A Ticket says when a read began.
+// A FillTicket records the cache's counters at the start of a read, so that Fill can detect concurrent changes.
 type Ticket struct{ generation, changes uint32 }
 
-// Begin gives the ticket of a read of the token that begins now.
+// BeginRead returns the ticket to pass to Fill for a read of token that starts now.
 func (c *Cache) Begin(token uint64) Ticket {
 	if c == nil {
 		return Ticket{}
@@ -148,8 +153,8 @@ func (c *Cache) Begin(token uint64) Ticket {
 	return Ticket{changes: c.changes.Load(), generation: c.shard(hash).generation(hash).Load()}
 }
 
-// Fill takes in a copy of what a read found, unless that may be out of date: see
-// the package comment. r is copied.
+// Fill caches a copy of r, the result of a read, unless it may have become stale since the ticket was issued. See
+// the package comment.
 func (c *Cache) Fill(t Ticket, r *base.Record) {
 	if c == nil || recordBytes(r) > c.segmentBytes {
 		return
@@ -157,7 +162,8 @@ func (c *Cache) Fill(t Ticket, r *base.Record) {
 	hash := base.Mix(r.Token)
 	s := c.shard(hash)
 	s.mu.Lock()
-	if !s.filled.Load() { // before the generation is looked at: see Update
+	if !s.filled.Load() {
+		// Set filled before checking the generation. Update accesses them in the opposite order.
 		s.filled.Store(true)
 	}
 	fresh := c.fillBlockers.Load() == 0 && c.changes.Load() == t.changes && s.generation(hash).Load() == t.generation
@@ -171,8 +177,8 @@ func (c *Cache) Fill(t Ticket, r *base.Record) {
 	c.allocator.refill()
 }
 
-// Hold makes every fill be dropped whose read has begun or begins before Release.
-// Holds may overlap.
+// BlockFills makes Fill drop the result of every read that starts before the matching UnblockFills. Calls may
+// overlap.
 func (c *Cache) Hold() {
 	if c != nil {
 		c.fillBlockers.Add(1)
@@ -180,7 +186,7 @@ func (c *Cache) Hold() {
 	}
 }
 
-// Release ends a Hold.
+// UnblockFills undoes one call to BlockFills.
 func (c *Cache) Release() {
 	if c != nil {
 		c.changes.Add(1)
@@ -188,7 +194,7 @@ func (c *Cache) Release() {
 	}
 }
 
-// Forget removes the copies of all keys with the token. The caller holds.
+// Forget removes all cached records with the given token. The caller must have called BlockFills.
 func (c *Cache) Forget(token uint64) {
 	if c == nil {
 		return
@@ -200,15 +206,16 @@ func (c *Cache) Forget(token uint64) {
 	s.mu.Unlock()
 }
 
-// ForgetRange removes the copies of all keys with tokens from lo to hi, both
-// included. It visits every copy. The caller holds.
+// ForgetRange removes all cached records with tokens in [lo, hi] by scanning the whole cache. The caller must have
+// called BlockFills.
 func (c *Cache) ForgetRange(lo, hi uint64) { c.ForgetSpans(base.Spans{{Lo: lo, Hi: hi}}) }
 
-// tagsPerLockHold is how many tags ForgetSpans looks through in one hold of a lock.
+// tagsPerLockHold is the number of hash tags that ForgetSpans scans each time it holds a shard's lock.
 const tagsPerLockHold = 1 << tagBits / 64
 
-// ForgetSpans is ForgetRange for many ranges, in one pass. Writers need the locks too, so it
-// goes round the shards in small steps. Words may move between these, but keep their tags.
+// ForgetSpans is like ForgetRange, but handles many ranges in one pass. It cycles through the shards in small
+// steps, so that writers are not blocked for long. Each step covers a range of hash tags, because index entries may
+// move between steps but keep their tags.
 func (c *Cache) ForgetSpans(spans base.Spans) {
 	if c == nil {
 		return
@@ -223,15 +230,15 @@ func (c *Cache) ForgetSpans(spans base.Spans) {
 	}
 }
 
-// Stats are counts since New, and what is held now.
+// Stats holds the cache's cumulative counters and current size.
 type Stats struct {
 	Hits, Misses uint64
-	Dropped      uint64 // fills that may have been out of date
+	Dropped      uint64 // fills rejected as possibly stale
 	Records      int
-	Bytes        int64 // of all memory, at most the capacity
+	Bytes        int64 // total memory in use, at most the capacity
 }
 
-// Stats gives a snapshot.
+// Stats returns a snapshot of the cache's statistics.
 func (c *Cache) Stats() Stats {
 	var t Stats
 	if c == nil {
@@ -250,7 +257,7 @@ func (c *Cache) Stats() Stats {
 	return t
 }
 
-// PrefetchSlot asks the processor for what Get and Update of a token look at first.
+// PrefetchSlot issues CPU prefetches for the token's generation counter and index slot.
 func (c *Cache) PrefetchSlot(token uint64) {
 	if c == nil {
 		return
@@ -267,7 +274,8 @@ func (c *Cache) PrefetchSlot(token uint64) {
 	s.mu.RUnlock()
 }
 
-// PrefetchRecord waits for that, and asks for the copy.
+// PrefetchRecord issues a CPU prefetch for the token's cached record. It reads the index, so call PrefetchSlot
+// first.
 func (c *Cache) PrefetchRecord(token uint64) {
 	if c == nil {
 		return

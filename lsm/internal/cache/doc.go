@@ -1,6 +1,5 @@
-// Package cache keeps copies of hot records in a bounded number of bytes: an
-// S3-FIFO (Yang et al., "FIFO Queues are All You Need for Cache Eviction", SOSP
-// 2023) over bytes instead of objects.
+// Package cache is the engine's record cache. It uses S3-FIFO eviction (Yang et al., "FIFO Queues are All You Need
+// for Cache Eviction", SOSP 2023), with capacity measured in bytes instead of objects.
 //
 //	shard (by the top bits of mix(token)):
 //	    index     word word word ...             open addressing; a word is tag 30 | uses 2 | ref 32
@@ -8,36 +7,32 @@
 //	    main      [record|record|..] [..] ->     records that were used again
 //	    ghosts    fingerprints of what small let go
 //
-// A queue is a ring of segments. Records are appended to its last one and leave
-// it, a segment at a time, at its first: from small to main when they were used,
-// else to the ghosts; in main they go around again as often as they were used,
-// three times at most. A record whose fingerprint is among the
-// ghosts goes to main at once. Until all segments are taken nothing is evicted
-// and small has as many as it needs, once the room of removed records is used up.
+// Each queue is a FIFO of fixed-size memory segments. Records are appended to the newest segment and evicted a
+// whole segment at a time from the oldest. A record evicted from the small queue moves to the main queue if it was
+// read, and otherwise leaves a fingerprint in the ghost table. A record in the main queue is requeued once for each
+// read, up to three times. A new record whose fingerprint is in the ghost table goes straight to the main queue.
+// Nothing is evicted until all segments are in use. Until then the small queue grows freely, after reusing the
+// space of removed records.
 //
-// Nothing is an object of its own: index, ghosts and segments lie outside the
-// Go heap, and records are copied in and out under the shard's lock.
+// The index, ghost table and segments live outside the Go heap. Records are copied in and out under the shard's
+// lock.
 //
-// # What makes a copy right
+// # Consistency
 //
-// The cache knows nothing of the tree but what it is told, and its owner holds
-// to this:
+// The cache relies on its caller to maintain the following invariant.
 //
-// Invariant: a copy is the join of all that the tree shows of its key, except for
-// what is in a memtable and still on its way to Update.
+// Invariant: a cached record is the merge of all visible versions of its key, except for those that are in a
+// memtable and have not reached Update yet.
 //
-// So a reader joins a copy with the memtables of its version and needs no table.
-// Four rules keep it, each of them needed:
+// A reader can therefore merge a cached record with the memtables of its version and skip the tables. The invariant
+// needs all four of these rules:
 //
-//   - write-through: what is shown goes to Update once it is in the memtable and
-//     before that memtable can be flushed.
-//   - fill-generation: Fill takes a Ticket that was drawn before the reader took
-//     hold of its version. It drops the record when Update was called meanwhile
-//     for a token of the same generation counter.
-//   - forget: whoever changes what lies below the memtables by any other way than
-//     flushing and joining (purging, ingest, dropping a range, setting a table
-//     aside) calls Hold before the change is visible, Forget or ForgetRange after
-//     it, and then Release. Fills that overlap with that are dropped.
-//   - positive: there are copies of records only, never of absence. A key that the
-//     tree does not have may come from anywhere.
+//   - write-through: every visible write is passed to Update after it is in the memtable and before that memtable
+//     can be flushed.
+//   - fill-generation: Fill takes a FillTicket obtained before the reader acquired its version. Fill drops the
+//     record if Update has since been called for a token that shares its generation counter.
+//   - forget: any change to the tables other than flushing and merging records (purging, ingesting, dropping a
+//     range, quarantining a table) calls BlockFills before the change is visible, Forget or ForgetRange after it,
+//     and then UnblockFills. Fills that overlap with the change are dropped.
+//   - positive: the cache never records that a key is absent, because a new key can enter the tree by any path.
 package cache

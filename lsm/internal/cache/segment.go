@@ -6,19 +6,18 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// A recordRef is the place of a record: segment number × segment size + offset, in
-// units of 8 bytes, and 1.
+// A recordRef locates a record in a shard. It is (segment number × segment size + offset) / 8 + 1.
 type recordRef uint32
 
 const recordAlign = 8
 
-// A record in a segment:
+// headerBytes is the size of the fixed part of a cached record, whose layout is:
 //
 //	token u64 | max dot | units u16 | key length u16 | value length u16 | flags u8 | 0 u8 |
 //	[min dot] | [deadline i64] | key | value | unused
 //
-// The flags, and which optional parts there are, are those of base.Record.Flags.
-// The units say where the next record begins.
+// The flags come from base.Record.Flags and select the optional fields. The units field is the distance to the next
+// record, in multiples of recordAlign.
 const headerBytes = 32
 
 func recordBytes(r *base.Record) int {
@@ -32,7 +31,7 @@ func recordBytes(r *base.Record) int {
 	return n
 }
 
-// encodeRecord writes r into b, all of which is the record's from now on.
+// encodeRecord writes r into b and stores len(b) as the record's allocated size.
 func encodeRecord(b []byte, r *base.Record) {
 	binary.LittleEndian.PutUint64(b, r.Token)
 	binary.LittleEndian.PutUint64(b[8:], r.Max.Stamp)
@@ -54,7 +53,7 @@ func encodeRecord(b []byte, r *base.Record) {
 	copy(b[copy(b, r.Key):], r.Value)
 }
 
-// decodeRecord gives the record at the start of b, which it aliases.
+// decodeRecord returns the record at the start of b. Its key and value alias b.
 func decodeRecord(b []byte) base.Record {
 	flags := b[30]
 	r := base.Record{Token: binary.LittleEndian.Uint64(b), Max: base.Dot(b[8:]), Kind: base.Kind(flags & base.FlagKind)}
@@ -77,35 +76,34 @@ func decodeRecord(b []byte) base.Record {
 
 func tokenOf(b []byte) uint64 { return binary.LittleEndian.Uint64(b) }
 
-// allocatedBytes is how many bytes the record at the start of b takes.
+// allocatedBytes returns the size of the record at the start of b, including unused space.
 func allocatedBytes(b []byte) int { return recordAlign * int(binary.LittleEndian.Uint16(b[24:])) }
 
 // A segment holds records one after another.
 type segment struct {
-	part    // zero: not held
+	part    // zero if the segment has no memory
 	used    int
-	records int // also those that have left the index
+	records int // includes records already removed from the index
 }
 
-// segmentPool are the memory of a shard's records.
+// A segmentPool manages the memory segments that hold a shard's records.
 //
-// Invariant: at least one is free, so that what survives in one that is drained
-// has a place.
+// Invariant: at least one segment is available, to receive the surviving records of a segment being evicted.
 type segmentPool struct {
 	all       []segment
 	allocator *segmentAllocator
-	size      int   // of each
-	limit     int   // how many may be held
-	held      int   // how many are
-	records   int   // of all
-	free      []int // held, and in no queue
-	vacant    []int // not held
+	size      int   // bytes per segment
+	limit     int   // maximum value of held
+	held      int   // number of segments that have memory
+	records   int   // total records in all segments
+	free      []int // segments that have memory but are in no queue
+	vacant    []int // segments without memory
 }
 
-// available is how many may be taken.
+// available returns the number of segments that can still be taken within the limit.
 func (g *segmentPool) available() int { return len(g.free) + g.limit - g.held }
 
-// take gives a free one.
+// take returns the number of a free segment, allocating one if necessary.
 func (g *segmentPool) take() int {
 	if len(g.free) == 0 {
 		g.grow()
@@ -116,7 +114,7 @@ func (g *segmentPool) take() int {
 	return i
 }
 
-// grow holds one more.
+// grow allocates memory for one more segment and adds it to the free list.
 func (g *segmentPool) grow() {
 	i := len(g.all)
 	if n := len(g.vacant); n > 0 {
@@ -130,7 +128,7 @@ func (g *segmentPool) grow() {
 	g.free = append(g.free, i)
 }
 
-// put gives one back that is in no queue any more.
+// put returns segment i, which must not be in a queue, to the free list.
 func (g *segmentPool) put(i int) {
 	g.records -= g.all[i].records
 	g.all[i].used = 0
@@ -138,7 +136,7 @@ func (g *segmentPool) put(i int) {
 	g.free = append(g.free, i)
 }
 
-// trim gives those above the limit back to the supply. There are as many free.
+// trim returns the segments above the limit to the allocator. At least that many must be free.
 func (g *segmentPool) trim() {
 	for ; g.held > g.limit; g.held-- {
 		i := g.take()
@@ -148,13 +146,13 @@ func (g *segmentPool) trim() {
 	}
 }
 
-// bytesAt gives the bytes from a record on.
+// bytesAt returns the bytes from the start of record r to the end of its segment.
 func (g *segmentPool) bytesAt(r recordRef) []byte {
 	off := (int(r) - 1) * recordAlign
 	return g.all[off/g.size].b[off%g.size:]
 }
 
-// A queue is a ring of segments, oldest first.
+// A queue is a FIFO of segment numbers, oldest first.
 type queue struct{ order []int }
 
 func (q *queue) pop() int {
@@ -163,7 +161,7 @@ func (q *queue) pop() int {
 	return i
 }
 
-// allocInQueue gives n bytes at the end of the queue, nil when its last segment has none.
+// allocInQueue allocates n bytes in q's newest segment. It returns nil if they do not fit.
 func (g *segmentPool) allocInQueue(q *queue, n int) ([]byte, recordRef) {
 	if len(q.order) == 0 {
 		return nil, 0

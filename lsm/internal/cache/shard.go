@@ -12,21 +12,21 @@ import (
 )
 
 const (
-	// generations is how many counters of updates a shard has. A fill is dropped
-	// in vain when one of the other tokens of its counter is written meanwhile.
+	// generations is the number of update counters per shard. Tokens share counters, so a write to one token can
+	// needlessly drop a concurrent fill for another.
 	generations = 512
-	// For each indexed word of 8 bytes there are this many bytes of segments, and
-	// of ghosts: records that are smaller on average leave segments unused.
+	// A shard's memory is divided in these proportions between the index, the ghost table and the segments. If
+	// records average less than segmentBytesPerWord, the index fills up first and some segments stay unused.
 	wordBytes, ghostBytes, segmentBytesPerWord = 8, 2, 80
-	// minSegments is what a shard needs: one in each queue, and a free one.
+	// minSegments is the minimum for a working shard: one segment in each queue and one free.
 	minSegments = 3
-	// smallQueueDivisor is the part of the segments that small is cut down to.
+	// Eviction shrinks the small queue to 1/smallQueueDivisor of the segments.
 	smallQueueDivisor = 10
-	// maxRetainingEvictions is how many segments in a row one call drains without a gain before
-	// it drops records that were used.
+	// maxRetainingEvictions is the number of segments that one insert may evict while retaining their recently read
+	// records. After that, those records are dropped too.
 	maxRetainingEvictions = 3
-	// maxTagCollisions is how many records there may be with one tag. With tokens that are hashes
-	// more of them mean that keys were chosen to collide: a search would visit them all.
+	// maxTagCollisions limits the number of records with the same hash tag, because a lookup visits them all. Only
+	// keys chosen to collide reach the limit.
 	maxTagCollisions = 8
 	maxRef           = 1<<32 - 1
 )
@@ -34,14 +34,14 @@ const (
 type shard struct {
 	counters              [generations]atomic.Uint32
 	hits, misses, dropped atomic.Uint64
-	// filled says that there may be a copy: without one, writers need no lock.
+	// filled is set by the first Fill. Until then the shard is empty, and writers skip the lock.
 	filled atomic.Bool
 
-	// Readers share the lock; they change the uses in the index and nothing else.
+	// Readers hold mu in shared mode and modify only the use counts in the index.
 	mu struct {
 		sync.RWMutex
-		maxIndexBytes int    // bytes to which memory may grow
-		memory        []byte // of index and ghosts; nil before the first record
+		maxIndexBytes int    // limit on len(memory)
+		memory        []byte // backs index and ghosts; nil before the first record
 		index         index
 		ghosts        []uint32
 		segments      segmentPool
@@ -59,8 +59,8 @@ func (s *shard) bytesLocked() int64 {
 	return int64(unsafe.Sizeof(*s)) + int64(len(s.mu.memory)) + int64(s.mu.segments.held*s.mu.segments.size)
 }
 
-// find gives the index's word for a key, or else how many other words have its tag. The
-// lock is held, perhaps shared.
+// find returns the index slot of a key. If the key is absent, it returns the number of other entries with the same
+// tag. s.mu must be held at least for reading.
 func (s *shard) find(hash, token uint64, key []byte) (i, collisions int, ok bool) {
 	x := &s.mu.index
 	if x.used == 0 {
@@ -81,7 +81,7 @@ func (s *shard) find(hash, token uint64, key []byte) (i, collisions int, ok bool
 	}
 }
 
-// get copies the record of a key. The lock is held, perhaps shared.
+// get returns a copy of the key's record. s.mu must be held at least for reading.
 func (s *shard) get(hash, token uint64, key, dst, known []byte) (base.Record, bool) {
 	i, _, ok := s.find(hash, token, key)
 	if !ok {
@@ -99,8 +99,8 @@ func (s *shard) get(hash, token uint64, key, dst, known []byte) (base.Record, bo
 	return r, true
 }
 
-// fillLocked adds a record unless its key is there, which it then is as new, or too many
-// are with its tag.
+// fillLocked adds r to the shard. It does nothing if too many entries share r's tag, or if the key is already
+// cached and therefore up to date.
 func (s *shard) fillLocked(hash uint64, r *base.Record) {
 	if s.mu.segments.limit == 0 {
 		return
@@ -119,10 +119,9 @@ func (s *shard) fillLocked(hash uint64, r *base.Record) {
 	s.addLocked(q, hash, 0, r)
 }
 
-// updateLocked brings the copy of r's key up to date. A plain record above the
-// copy's dot takes its place; one below is in the copy already. A causal record takes
-// the place of a causal copy that it supersedes. Of anything else the join is not known
-// here: the next read makes a new copy.
+// updateLocked applies the write r to the cached record for its key. A plain record replaces an older cached record
+// and is otherwise ignored. A causal record replaces a cached causal record that it supersedes. In all other cases
+// the merged result is unknown here, so the entry is removed and the next read refills it.
 func (s *shard) updateLocked(hash uint64, r *base.Record) {
 	i, _, held := s.find(hash, r.Token, r.Key)
 	if !held {
@@ -148,8 +147,8 @@ func (s *shard) updateLocked(hash uint64, r *base.Record) {
 	}
 }
 
-// supersedes reports whether the causal record r is its own join with old. Each change of a counter or a set
-// makes such a record, and the next change reads it.
+// supersedes reports whether merging the causal record r with old yields r. That is the case for each update of a
+// counter or set, which is worth keeping cached because the next update reads it.
 func supersedes(r, old *base.Record) bool {
 	joined, err := vclock.JoinEncoded(r.Value, old.Value)
 	return err == nil && bytes.Equal(joined, r.Value)
@@ -159,7 +158,7 @@ func sameContent(a, b *base.Record) bool {
 	return a.Kind == b.Kind && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 }
 
-// addLocked appends a record, which fits into a segment, to a queue.
+// addLocked appends r to q, evicting other records as needed. r must fit in a segment.
 func (s *shard) addLocked(q *queue, hash, uses uint64, r *base.Record) {
 	drained := 0
 	for ; s.mu.index.isFull(); drained++ {
@@ -183,14 +182,15 @@ func (s *shard) addLocked(q *queue, hash, uses uint64, r *base.Record) {
 	s.mu.index.add(makeIndexWord(hashTag(hash), uses, at))
 }
 
-// isSparseLocked reports whether the shard would take fresh memory although most of its records were removed, as
-// those of expired sessions are.
+// isSparseLocked reports whether the shard is about to allocate more memory although most of its records have been
+// removed. This happens with expired sessions, for example.
 func (s *shard) isSparseLocked() bool {
 	g := &s.mu.segments
 	return len(g.free) == 0 && g.available() > 1 && len(s.mu.small.order) > 1 && g.records > 2*s.mu.index.used
 }
 
-// compactOldestSegmentLocked frees the oldest segment of small, and evicts nothing.
+// compactOldestSegmentLocked frees the oldest segment of the small queue by moving its live records to the end of
+// that queue.
 func (s *shard) compactOldestSegmentLocked() {
 	x, number := &s.mu.index, s.mu.small.pop()
 	s.eachLiveLocked(number, func(i int, hash uint64, b []byte) {
@@ -199,7 +199,7 @@ func (s *shard) compactOldestSegmentLocked() {
 	s.mu.segments.put(number)
 }
 
-// eachLiveLocked visits those records of a segment that are in the index, where they have the word i.
+// eachLiveLocked calls visit for each record of a segment that is still in the index, passing its index slot as i.
 func (s *shard) eachLiveLocked(number int, visit func(i int, hash uint64, b []byte)) {
 	g := s.mu.segments.all[number]
 	for off := 0; off < g.used; {
@@ -212,9 +212,9 @@ func (s *shard) eachLiveLocked(number int, visit func(i int, hash uint64, b []by
 	}
 }
 
-// evictSegmentLocked frees the oldest segment of the queue that has too many, and with
-// all everything in it; else what was used enough stays. There is a segment in
-// a queue.
+// evictSegmentLocked frees the oldest segment of the small queue if that queue is over its share, and otherwise of
+// the main queue. Recently read records move to the main queue unless evictAll is set. At least one queue must be
+// non-empty.
 func (s *shard) evictSegmentLocked(evictAll bool) {
 	x := &s.mu.index
 	g := &s.mu.segments
@@ -244,8 +244,8 @@ func (s *shard) evictSegmentLocked(evictAll bool) {
 	g.put(number)
 }
 
-// requeueLocked appends a record of a segment that is being drained to a queue. What
-// survives of one segment fits into another, and one is free.
+// requeueLocked copies a record from a segment being evicted to the end of q. It cannot run out of space, because
+// one segment is always available and the survivors of a segment fit into it.
 func (s *shard) requeueLocked(q *queue, b []byte) recordRef {
 	to, at := s.mu.segments.allocInQueue(q, len(b))
 	if to == nil {
@@ -256,7 +256,7 @@ func (s *shard) requeueLocked(q *queue, b []byte) recordRef {
 	return at
 }
 
-// ghostSlot gives the place of a hash among the ghosts.
+// ghostSlot returns the slot for hash in the S3-FIFO ghost table.
 func (s *shard) ghostSlot(hash uint64) *uint32 {
 	return &s.mu.ghosts[hashTag(hash)*uint64(len(s.mu.ghosts))>>tagBits]
 }
@@ -272,15 +272,15 @@ func (s *shard) forgetLocked(hash, token uint64) {
 	tag := hashTag(hash)
 	for i := x.homeSlot(tag); x.words[i] != 0; {
 		if w := x.words[i]; w>>tagShift == tag && tokenOf(s.mu.segments.bytesAt(recordRef(w))) == token {
-			x.remove(i) // another word is at i now
+			x.remove(i) // Another entry may have moved to i, so do not advance.
 		} else {
 			i = x.nextSlot(i)
 		}
 	}
 }
 
-// forgetSpansLocked removes the records within spans whose tags are from lo to hi, and perhaps
-// others within spans. Their words lie between the home of lo and the first free one from that of hi on.
+// forgetSpansLocked removes the records in spans whose tags are in [lo, hi], and possibly other records in spans.
+// It scans from lo's home slot to the first empty slot at or after hi's home slot.
 func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
 	x := &s.mu.index
 	if x.used == 0 {
@@ -289,7 +289,7 @@ func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
 	i := x.homeSlot(lo)
 	for left := x.homeSlot(hi) - i; left > 0 || x.words[i] != 0; {
 		if w := x.words[i]; w != 0 && spans.Contains(tokenOf(s.mu.segments.bytesAt(recordRef(w)))) {
-			x.remove(i) // another word is at i now
+			x.remove(i) // Another entry may have moved to i, so do not advance.
 		} else {
 			i = x.nextSlot(i)
 			left = left - 1
@@ -297,13 +297,14 @@ func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
 	}
 }
 
-// resizeLocked gives the shard a shape. It takes the memory as records come.
+// resizeLocked limits the shard to memory bytes of index and to limit segments, evicting records as needed.
+// Additional memory is allocated only as records arrive.
 func (s *shard) resizeLocked(memory, limit int) {
 	x, g, words := &s.mu.index, &s.mu.segments, indexWordsIn(memory)
 	s.mu.maxIndexBytes = memory
 	g.limit = limit
 	if limit == 0 {
-		// Nothing stays, so nothing need be looked up.
+		// Everything is evicted, so there is no need to look up each record.
 		g.free = append(g.free, append(s.mu.small.order, s.mu.main.order...)...)
 		s.mu.small, s.mu.main, *x, g.records = queue{}, queue{}, index{}, 0
 	}
@@ -316,7 +317,7 @@ func (s *shard) resizeLocked(memory, limit int) {
 	}
 }
 
-// reindexLocked moves the index to so many bytes of memory. The ghosts are forgotten.
+// reindexLocked rehashes the index into a new allocation of the given size and clears the ghost table.
 func (s *shard) reindexLocked(memory int) {
 	x, words := &s.mu.index, indexWordsIn(memory)
 	old := s.mu.memory
@@ -337,8 +338,8 @@ func (s *shard) reindexLocked(memory int) {
 	offheap.Free(old)
 }
 
-// splitShardBudget divides the bytes of a shard into the memory of index and ghosts, and
-// segments: both 0 when that makes too few segments.
+// splitShardBudget divides a shard's memory budget. It returns the bytes for the index and ghost table, and the
+// number of segments. Both are 0 if fewer than minSegments would fit.
 func splitShardBudget(bytes, segmentBytes int) (memory, limit int) {
 	const each = wordBytes + ghostBytes
 	bytes -= int(unsafe.Sizeof(shard{}))
@@ -350,5 +351,5 @@ func splitShardBudget(bytes, segmentBytes int) (memory, limit int) {
 	return memory, limit
 }
 
-// indexWordsIn is the size of an index that shares so many bytes with its ghosts.
+// indexWordsIn returns the number of index slots that fit in memory bytes, together with their ghost table.
 func indexWordsIn(memory int) int { return memory / (wordBytes + ghostBytes) &^ 1 }

@@ -8,38 +8,38 @@ import (
 	"example.com/kvstore/lsm/internal/offheap"
 )
 
-// minHugePageCacheBytes is the size from which a cache takes its memory in huge pages.
+// minHugePageCacheBytes is the smallest cache size that allocates its memory in huge pages.
 const minHugePageCacheBytes = 32 * offheap.HugeBytes
 
-// A segmentAllocator has the memory for the segments of all shards. With huge pages of its own in
-// each shard, a few hundred records would make 128 MiB resident.
+// A segmentAllocator provides segment memory for all shards. If each shard had its own huge pages, a few hundred
+// records would make 128 MiB resident.
 type segmentAllocator struct {
-	size        int           // of a segment
-	pool        *offheap.Pool // whose idle memory is taken before fresh memory; may be nil
-	needsRefill atomic.Bool   // stock has something to do
+	size        int           // bytes per segment
+	pool        *offheap.Pool // optional source of idle memory, tried before allocating
+	needsRefill atomic.Bool
 
 	mu struct {
-		sync.Mutex     // comes after a shard's
-		limit      int // of the segments of all shards
-		parts      int // in all chunks
+		sync.Mutex     // acquired after a shard's lock
+		limit      int // maximum number of segments in all shards
+		parts      int // total number of parts in all chunks
 		free       []part
 	}
 }
 
-// A chunk is one allocation.
+// A chunk is one off-heap allocation, divided into segment-sized parts.
 type chunk struct {
-	memory []byte // nil: freed
-	taken  int    // parts
+	memory []byte // nil once freed
+	taken  int    // number of parts in use
 }
 
-// A part of a chunk is the memory of one segment.
+// A part is the piece of a chunk that backs one segment.
 type part struct {
 	b         []byte
 	chunk     *chunk
-	discarded bool // it is free, and not resident
+	discarded bool // set if the part is free and its pages were returned to the OS
 }
 
-// take gives a part, with any content.
+// take returns uninitialized memory for one segment.
 func (s *segmentAllocator) take() part {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -57,8 +57,8 @@ func (s *segmentAllocator) take() part {
 	return p
 }
 
-// refill adds a chunk if the last one was begun. Its caller holds no shard: a huge page
-// may take milliseconds to come, and every reader would soon wait for that shard.
+// refill allocates the next chunk once the last free chunk is in use. The caller must not hold a shard lock:
+// faulting in a huge page can take milliseconds, and readers would pile up on that shard.
 func (s *segmentAllocator) refill() {
 	if !s.needsRefill.Load() || !s.needsRefill.Swap(false) {
 		return
@@ -70,7 +70,8 @@ func (s *segmentAllocator) refill() {
 	}
 }
 
-// nextChunkPartsLocked is how many parts the next chunk has: none, or less, at the limit.
+// nextChunkPartsLocked returns the number of parts that the next chunk should have. At the limit, the result is
+// zero or negative.
 func (s *segmentAllocator) nextChunkPartsLocked() int {
 	n := 1
 	if s.mu.limit >= minHugePageCacheBytes/s.size {
@@ -79,7 +80,7 @@ func (s *segmentAllocator) nextChunkPartsLocked() int {
 	return min(n, s.mu.limit-s.mu.parts)
 }
 
-// growLocked adds a chunk of n parts. It gives up the lock meanwhile.
+// growLocked adds a chunk of n parts. It releases s.mu while it allocates.
 func (s *segmentAllocator) growLocked(n int) {
 	s.mu.parts += n
 	s.mu.Unlock()
@@ -94,7 +95,7 @@ func (s *segmentAllocator) growLocked(n int) {
 	}
 }
 
-// put takes a part back.
+// put returns p to the free list.
 func (s *segmentAllocator) put(p part) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,8 +103,8 @@ func (s *segmentAllocator) put(p part) {
 	s.mu.free = append(s.mu.free, p)
 }
 
-// setLimit says how many segments all shards may hold. Beyond that, what is free goes back
-// to the system. Whole chunks go first: a part of one costs the huge page that it is in.
+// setLimit sets the maximum number of segments in all shards and returns free memory above it to the OS. It frees
+// whole chunks first, because discarding part of a chunk splits its huge page.
 func (s *segmentAllocator) setLimit(limit int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,7 +118,8 @@ func (s *segmentAllocator) setLimit(limit int) {
 		}
 		return c.memory == nil
 	})
-	for i := range min(s.mu.parts-limit, len(s.mu.free)) { // these are taken last
+	for i := range min(s.mu.parts-limit, len(s.mu.free)) {
+		// Discard from the front of the free list, which is reused last.
 		if p := &s.mu.free[i]; !p.discarded {
 			offheap.Discard(p.b)
 			p.discarded = true

@@ -1,6 +1,5 @@
-// Package defences holds the engine's rules that a test may switch off, one at a time, to prove that
-// the tests notice.
+// Package defences holds a switch for each of the storage engine's safety rules. Tests disable one rule at a time
+// to prove that they detect its absence.
 //
-// In every program they are constants. With the build tag "invariants" they are variables, for tests:
-// see Switch.
+// In normal builds the switches are constants. Under the "invariants" build tag they are variables; see Switch.
 package defences

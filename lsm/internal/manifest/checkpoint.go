@@ -10,19 +10,17 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A checkpoint file is a manifest that is written once, as one frame and its
-// seal, under a magic and a name of its own: it says which files belong to a copy
-// of a directory, with size and hash of each.
+// A checkpoint file is a write-once manifest with its own magic and file name. It consists of one frame and its
+// sync marker, and lists the size and hash of each file in a copy of a directory.
 
-// AppendCheckpoint appends the content of the checkpoint file of a state.
+// AppendCheckpoint appends the checkpoint file encoding of s to dst.
 func AppendCheckpoint(dst []byte, s *State) []byte {
 	b, _ := appendSnapshot(dst, base.CheckpointMagic, 1, s)
 	return b
 }
 
-// ReadCheckpoint reads the checkpoint file of a directory. Without one the error
-// satisfies errors.Is(err, fs.ErrNotExist); one that is not whole is a
-// *base.CorruptError.
+// ReadCheckpoint reads the checkpoint file in dir. If there is none, the error matches fs.ErrNotExist. An
+// incomplete or corrupt file results in a *base.CorruptError.
 func ReadCheckpoint(fs vfs.FS, dir string) (*State, error) {
 	f, err := fs.Open(path.Join(dir, base.CheckpointName))
 	if err != nil {
@@ -49,7 +47,7 @@ func decodeCheckpoint(b []byte) (*State, error) {
 	return s, nil
 }
 
-// CreateFrom is Create with a state to begin with.
+// CreateFrom is like Create, but starts from the state s.
 func CreateFrom(fs vfs.FS, dir string, s *State) (*Manifest, error) {
 	p, e, err := decodeEdit(s.append(nil))
 	if err != nil {

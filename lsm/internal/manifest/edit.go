@@ -12,7 +12,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Tags of the fields of an edit. Append-only.
+// These tags identify the fields of an encoded edit. They are stored on disk, so existing values must not change.
 const (
 	tagParams   = 1
 	tagNextFile = 2
@@ -32,7 +32,7 @@ const (
 
 var errEdit = errors.New("a malformed edit")
 
-// appendEdit appends the fields of e, after the parameters unless p is nil.
+// appendEdit appends the encoding of e to dst, preceded by p if p is not nil.
 func appendEdit(dst []byte, p *Params, e Edit) []byte {
 	if p != nil {
 		dst = binary.AppendUvarint(dst, tagParams)
@@ -80,7 +80,7 @@ func appendPart(dst []byte, tag uint64, p Part) []byte {
 	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(dst, p.Lo), p.Hi)
 }
 
-// append appends the edit that makes s out of nothing.
+// append encodes s as an edit that recreates it from an empty state.
 func (s *State) append(dst []byte) []byte {
 	e := Edit{Add: s.Tables, Damage: s.Damaged, NextFile: s.NextFile, LogFrom: s.LogFrom, LogEnd: s.LogEnd}
 	for _, id := range slices.Sorted(maps.Keys(s.Dropped)) {
@@ -127,7 +127,8 @@ func decodeEdit(b []byte) (p *Params, e Edit, err error) {
 	return p, e, nil
 }
 
-// decoder takes fields off the front of b. Once bad it gives zeros.
+// A decoder consumes fields from the front of b. After the first malformed field, it sets bad and returns only zero
+// values.
 type decoder struct {
 	b   []byte
 	bad bool

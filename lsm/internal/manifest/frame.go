@@ -11,45 +11,44 @@ import (
 //
 //	length u32 | previous u32 | checksum u32 | payload
 //
-// where the checksum covers the rest at the frame's offset, and previous is the
-// checksum of the frame before (of the header, for the first). Every frame can
-// be verified on its own, wherever it starts: so a torn write, with no good
-// frame behind it, is told from damage.
+// The checksum covers the other fields and the frame's offset. The previous field is the checksum of the preceding
+// frame, or of the header for the first frame. Each frame can be verified on its own. That distinguishes a torn
+// write, which no valid frame follows, from corruption.
 //
-// Behind each frame is room for its seal, an empty frame whose previous is that
-// frame's checksum. It is written once the frame is synced and proves that the
-// frame was whole then, so that damage to the last edit is not taken for a torn
-// write. It may be missing or torn itself, and says nothing then.
+// Each frame is followed by a sync marker, an empty frame whose previous field is that frame's checksum. The marker
+// is written after the frame is synced and proves that the frame was complete, so corruption of the last edit is
+// not mistaken for a torn write. A missing or torn marker proves nothing.
 const (
 	frameHeadBytes = 12
 	maxEditBytes   = 64 << 20
 )
 
-// SealBytes is the size of a seal, which is all that an edit leaves unsynced.
+// SyncMarkerBytes is the size of the marker written after each synced frame. It is the only data that an edit
+// leaves unsynced.
 const SealBytes = frameHeadBytes
 
-// position is where a manifest goes on.
+// A position identifies where the next frame of a manifest is appended.
 type position struct {
 	generation uint64
-	end        int64  // after the last good frame and its seal
-	last       uint32 // the frame's checksum
+	end        int64  // offset after the last valid frame and its sync marker
+	last       uint32 // checksum of the last valid frame
 }
 
-// afterFrame is the position after a frame at p with the given payload and sum.
+// afterFrame returns the position that follows a frame written at p with the given payload and checksum.
 func (p position) afterFrame(payload []byte, sum uint32) position {
 	return position{p.generation, p.end + int64(frameHeadBytes+len(payload)+SealBytes), sum}
 }
 
-// syncMarker gives the seal of the last frame and where it goes.
+// syncMarker returns the sync marker for the frame before p, and the marker's file offset.
 func (p position) syncMarker() (marker []byte, off int64) {
 	p.end -= SealBytes
 	return appendFrame(nil, p, nil), p.end
 }
 
-// frameChecksum is the checksum that a frame carries.
+// frameChecksum returns the checksum stored in a frame.
 func frameChecksum(frame []byte) uint32 { return binary.LittleEndian.Uint32(frame[8:]) }
 
-// appendFrame appends the frame that goes to the position.
+// appendFrame appends a frame for payload to dst. The frame is valid only at the given position.
 func appendFrame(dst []byte, at position, payload []byte) []byte {
 	start := len(dst)
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(payload)))
@@ -59,7 +58,7 @@ func appendFrame(dst []byte, at position, payload []byte) []byte {
 	return append(dst, payload...)
 }
 
-// frameAt gives the payload of the frame at b[off:], if there is a good one.
+// frameAt decodes the frame at b[off:] and reports whether it is valid.
 func frameAt(b []byte, generation uint64, off int) (payload []byte, previous, sum uint32, ok bool) {
 	head := b[off:]
 	if len(head) < frameHeadBytes {
@@ -75,7 +74,7 @@ func frameAt(b []byte, generation uint64, off int) (payload []byte, previous, su
 	return payload, previous, sum, base.Extend(base.Checksum(generation, int64(off), head[:8]), payload) == sum
 }
 
-// decode reads a whole manifest. What follows the position, if anything, is torn.
+// decode decodes a whole manifest. Any bytes after the returned position are a torn write.
 func decode(b []byte) (*stateBuilder, position, error) {
 	return decodeAs(b, base.ManifestMagic, base.ManifestName)
 }
@@ -118,15 +117,14 @@ func decodeAs(b []byte, magic base.Magic, name string) (*stateBuilder, position,
 	return d, at, nil
 }
 
-// applyFrame applies the payload of the next frame to d, which is nil before the
-// first.
+// applyFrame applies the edit in payload to d. For the first frame, d is nil and a new builder is returned.
 func applyFrame(d *stateBuilder, payload []byte) (*stateBuilder, error) {
 	p, e, err := decodeEdit(payload)
 	switch {
 	case err != nil || len(payload) == 0:
 		return nil, errEdit
 	case (p != nil) != (d == nil):
-		return nil, errEdit // parameters are in the first frame and only there
+		return nil, errEdit // Parameters must appear in the first frame and nowhere else.
 	case p != nil:
 		d = newStateBuilder(*p)
 	}
@@ -137,12 +135,11 @@ func applyFrame(d *stateBuilder, payload []byte) (*stateBuilder, error) {
 	return d, nil
 }
 
-// maxSearchBytes bounds the work of findValidFrame: candidates are verified for as many
-// bytes in all. Only bytes made to look like frames reach it.
+// maxSearchBytes limits the total number of bytes that findValidFrame checksums. Only input crafted to look like
+// frames reaches the limit.
 const maxSearchBytes = 1 << 30
 
-// findValidFrame looks for a good frame at off or behind. Not done means that it has
-// given up.
+// findValidFrame searches for a valid frame at or after off. done is false if it gave up after maxSearchBytes.
 func findValidFrame(b []byte, generation uint64, off int) (at int, found, done bool) {
 	for budget := maxSearchBytes; off+frameHeadBytes <= len(b); off++ {
 		payload, _, _, ok := frameAt(b, generation, off)

@@ -1,6 +1,6 @@
-// Package manifest keeps what recovery needs to know of a directory: the live
-// tables and where the commit log begins. It is an append-only log of edits,
-// each atomic and synced before it counts. FORMAT.md describes the bytes.
+// Package manifest stores the state that recovery needs: the live tables and the start of the write-ahead log. The
+// manifest is an append-only log of edits. Each edit is atomic and is synced before it takes effect. See
+// lsm/FORMAT.md for the encoding.
 package manifest
 
 import (
@@ -17,21 +17,21 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A manifest is rewritten when it is longer than MinRewriteBytes, which tests lower,
-// and rewriteFactor times as long as after the last rewrite.
+// MinRewriteBytes is the size above which a manifest is compacted, provided that it has also grown by rewriteFactor
+// since the last rewrite. Tests lower it.
 var MinRewriteBytes int64 = 256 << 10
 
 const (
-	// A manifest has firstVersion until Raise gives it another, up to formatVersion.
+	// A manifest starts at firstVersion. RaiseVersion can raise it up to formatVersion.
 	firstVersion, formatVersion = 1, 4
 
 	rewriteFactor = 4
 
-	// maxBytes bounds the file that Open reads.
+	// maxBytes is the size of the largest manifest that Open accepts.
 	maxBytes = 1 << 30
 )
 
-// ErrClosed says that the manifest was closed.
+// ErrClosed is returned for edits after Close.
 var ErrClosed = errors.New("manifest: closed")
 
 // Manifest is the open manifest of a directory. Only State may be called while
@@ -41,22 +41,21 @@ type Manifest struct {
 	dir     string
 	f       vfs.File
 	builder *stateBuilder
-	state   atomic.Pointer[State] // the draft as published
+	state   atomic.Pointer[State] // latest snapshot of builder
 
 	at        position // where the next frame goes
 	rewriteAt int64    // length beyond which the file is rewritten
 
-	// nameUnsynced says that the file's name is not known to be durable: no edit is made
-	// before it is.
+	// nameUnsynced is set while the file's directory entry may not be durable. The directory must be synced before
+	// the next edit.
 	nameUnsynced bool
 
-	// err is final. After a failed sync nobody knows what the disk holds, so
-	// no edit is acknowledged any more.
+	// err is a permanent error. After a failed sync the contents of the disk are unknown, so no more edits are
+	// accepted.
 	err error
 }
 
-// Create makes the manifest of a new directory, durably: after a crash there is
-// none or this one. An existing one is replaced.
+// Create atomically and durably creates an empty manifest in dir, replacing any existing manifest.
 func Create(fs vfs.FS, dir string, p Params) (*Manifest, error) {
 	if p.Slices == 0 || p.Slices > MaxSlices {
 		return nil, fmt.Errorf("manifest: %d slices; choose 1 to %d", p.Slices, MaxSlices)
@@ -69,10 +68,9 @@ func Create(fs vfs.FS, dir string, p Params) (*Manifest, error) {
 	return m, nil
 }
 
-// Open opens the manifest of dir. An edit that was being written when the
-// machine stopped, and so was never acknowledged, is cut off. Without a
-// manifest the error satisfies errors.Is(err, fs.ErrNotExist); damage is a
-// *base.CorruptError, a newer version base.ErrIncompatible.
+// Open opens the manifest in dir. It truncates a torn final edit, which was never acknowledged. The error matches
+// fs.ErrNotExist if there is no manifest and base.ErrIncompatible if its version is too new. Corruption results in
+// a *base.CorruptError.
 func Open(fs vfs.FS, dir string) (*Manifest, error) {
 	f, err := fs.OpenReadWrite(path.Join(dir, base.ManifestName))
 	if err != nil {
@@ -90,8 +88,8 @@ func Open(fs vfs.FS, dir string) (*Manifest, error) {
 	m.state.Store(d.snapshot())
 	m.rewriteAt = max(MinRewriteBytes, rewriteFactor*int64(len(m.State().append(nil))))
 	if !m.hasSyncMarker() && defences.ManifestSeal {
-		// The sync of the last edit may have failed and the kernel may show it
-		// all the same, as clean pages that no sync brings to the disk.
+		// The last edit's sync may have failed, leaving it only in clean cache pages that no later sync will write.
+		// Write the manifest again.
 		err := m.rewrite()
 		if errors.Is(err, vfs.ErrNoSpace) && m.err == nil && m.f != nil {
 			err = m.rewriteInPlace()
@@ -103,16 +101,15 @@ func Open(fs vfs.FS, dir string) (*Manifest, error) {
 	return m, nil
 }
 
-// hasSyncMarker reports whether the last edit is known to have been synced when it was
-// written.
+// hasSyncMarker reports whether the last edit is followed by the marker that proves it was synced.
 func (m *Manifest) hasSyncMarker() bool {
 	marker, off := m.at.syncMarker()
 	found := make([]byte, len(marker))
-	_, _ = m.f.ReadAt(found, off) // too short is not sealed
+	_, _ = m.f.ReadAt(found, off) // A short read fails the comparison.
 	return bytes.Equal(found, marker)
 }
 
-// Read gives the state that Open would find, and changes nothing.
+// Read returns the state that Open would find, without modifying any file.
 func Read(fs vfs.FS, dir string) (*State, error) {
 	f, err := fs.Open(path.Join(dir, base.ManifestName))
 	if err != nil {
@@ -150,9 +147,8 @@ func readAll(f vfs.File, name string) ([]byte, error) {
 	return b, nil
 }
 
-// truncateAndSyncDir cuts the file and makes what was read durable: a process that was
-// killed may have left an edit or a rename unsynced, and what is built on them
-// must not outlive them.
+// truncateAndSyncDir truncates f to end, and syncs both f and its directory. A killed process may have left an edit
+// or rename unsynced, which must be durable before anything depends on it.
 func truncateAndSyncDir(fs vfs.FS, dir string, f vfs.File, end int64) error {
 	if err := truncateAndSync(f, end); err != nil {
 		return err
@@ -163,7 +159,6 @@ func truncateAndSyncDir(fs vfs.FS, dir string, f vfs.File, end int64) error {
 	return nil
 }
 
-// truncateAndSync ends the file at the given length and syncs it.
 func truncateAndSync(f vfs.File, end int64) error {
 	if err := f.Truncate(end); err != nil {
 		return fmt.Errorf("manifest: cut the torn tail: %w", err)
@@ -174,17 +169,15 @@ func truncateAndSync(f vfs.File, end int64) error {
 	return nil
 }
 
-// State is the current state. It is never changed; any goroutine may call State
-// at any time.
+// State returns an immutable snapshot of the current state. It is safe to call concurrently with any method.
 func (m *Manifest) State() *State { return m.state.Load() }
 
-// Err is the error after which no edit is made any more, or nil.
+// Err returns the permanent error that prevents further edits, or nil.
 func (m *Manifest) Err() error { return m.err }
 
-// Apply makes an edit durable and then current. When writing fails, for want of
-// space for instance, the edit did not happen and Apply may be called again. A
-// failed sync is final: the next Open may or may not find that edit, so every
-// file that either state names must stay, and this Manifest refuses all others.
+// Apply makes an edit durable and then updates the current state. If the write fails, for example on a full volume,
+// the edit has no effect and can be retried. A failed sync is permanent, and m rejects all further edits. The next
+// Open may or may not find that edit, so the caller must keep the files of both states.
 func (m *Manifest) Apply(e Edit) error {
 	if m.err != nil {
 		return m.err
@@ -210,7 +203,7 @@ func (m *Manifest) Apply(e Edit) error {
 	frame := appendFrame(nil, m.at, payload)
 	if _, err := m.f.WriteAt(frame, m.at.end); err != nil {
 		if err := truncateAndSync(m.f, m.at.end); err != nil {
-			m.err = err // some of the edit may be on disk
+			m.err = err // Part of the edit may remain on disk.
 		}
 		return fmt.Errorf("manifest: write: %w", err)
 	}
@@ -225,21 +218,22 @@ func (m *Manifest) Apply(e Edit) error {
 	m.state.Store(m.builder.snapshot())
 
 	marker, off := m.at.syncMarker()
-	_, _ = m.f.WriteAt(marker, off) // the edit is good without it
+	_, _ = m.f.WriteAt(marker, off) // The edit is durable even without its marker.
 	if m.at.end > m.rewriteAt {
 		m.compact()
 	}
 	return nil
 }
 
-// NewestVersion is the highest that Raise may be given.
+// NewestVersion is the highest format version that RaiseVersion accepts.
 const NewestVersion = formatVersion
 
-// Version is the format version of the directory.
+// Version returns the format version of the directory.
 func (s *State) Version() uint16 { return max(s.Raised, firstVersion) }
 
-// Raise rewrites the manifest with a higher version. State says so only once that is durable.
-// After an error the file has either version, and Raise may be called again like Apply.
+// RaiseVersion rewrites the manifest with a higher format version. State reports the new version only once it is
+// durable. After an error the file may have either version, and the call can be retried under the same conditions
+// as Apply.
 func (m *Manifest) Raise(version uint16) error {
 	if m.err != nil {
 		return m.err
@@ -250,7 +244,7 @@ func (m *Manifest) Raise(version uint16) error {
 		}
 		m.builder.Raised = version
 		if err := m.rewrite(); err != nil {
-			m.builder.Raised = before // the old file stays, or the error is final
+			m.builder.Raised = before // Either the old file is still in place or the error is permanent.
 			return err
 		}
 	}
@@ -263,20 +257,20 @@ func (m *Manifest) Raise(version uint16) error {
 	return nil
 }
 
-// compact rewrites a long manifest. Where that fails, the long one goes on
-// until it has doubled, unless a sync failed.
+// compact rewrites a manifest that has grown too long. If that fails, the old file stays in use and the next
+// attempt is made when it has doubled in size. A failed sync is still permanent.
 func (m *Manifest) compact() {
 	if err := m.rewrite(); err != nil {
 		m.rewriteAt = 2 * m.at.end
 	}
 }
 
-// rewrite writes the current state into a fresh file, which takes the place of
-// the old one, if any, atomically. Both are closed meanwhile: Windows does not move a file
-// that is open, nor put another in its place.
+// rewrite atomically replaces the manifest with a new file that holds the current state. Both files are closed
+// during the rename, because Windows cannot rename or replace an open file.
 func (m *Manifest) rewrite() error {
 	b, at := appendSnapshot(nil, base.ManifestMagic, m.at.generation+1, m.builder.snapshot())
-	if m.builder.EndedBeforeFrom { // Only an edit of its own tells that.
+	if m.builder.EndedBeforeFrom {
+		// EndedBeforeFrom is derived from the order of edits, so preserving it takes a separate edit.
 		b, at = appendFrameAndMarker(b, at, appendEdit(nil, nil, Edit{LogEnd: m.builder.LogEnd}))
 	}
 	tmp := path.Join(m.dir, base.ManifestTmpName)
@@ -285,12 +279,12 @@ func (m *Manifest) rewrite() error {
 	}
 	first := m.f == nil
 	if !first {
-		m.f.Close() // its bytes were synced
+		m.f.Close() // The contents are already synced.
 		m.f = nil
 	}
 	if err := m.fs.Rename(tmp, path.Join(m.dir, base.ManifestName)); err != nil {
 		if !first {
-			_ = m.reopen() // or the next edit does
+			_ = m.reopen() // If this fails, the next edit retries.
 		}
 		return fmt.Errorf("manifest: rewrite: %w", err)
 	}
@@ -304,8 +298,8 @@ func (m *Manifest) rewrite() error {
 	return nil
 }
 
-// writeTempFile makes the file that is to be the manifest. It is read back, so that a write that
-// went astray does not cost the good one.
+// writeTempFile writes and syncs the new manifest. It reads the file back, so that a misdirected write cannot
+// replace a good manifest with a bad one.
 func (m *Manifest) writeTempFile(tmp string, b []byte) error {
 	f, err := m.fs.Create(tmp)
 	if err != nil {
@@ -329,8 +323,7 @@ func (m *Manifest) writeTempFile(tmp string, b []byte) error {
 	return nil
 }
 
-// reopen opens the file after a rewrite. For want of a file descriptor the next edit tries
-// again.
+// reopen opens the manifest file after a rewrite. If no file descriptor is available, the next edit retries.
 func (m *Manifest) reopen() error {
 	if m.f != nil {
 		return nil
@@ -345,13 +338,13 @@ func (m *Manifest) reopen() error {
 	}
 	m.f = f
 	if !m.hasSyncMarker() {
-		// Over a network a rename may be done and fail all the same.
+		// On a network file system, a rename can take effect and still report an error.
 		m.err = errors.New("manifest: the file is not the one that was written")
 	}
 	return m.err
 }
 
-// appendSnapshot appends a whole file: header, a frame with the state, its seal.
+// appendSnapshot appends a complete manifest file: the header, one frame that holds s, and its sync marker.
 func appendSnapshot(dst []byte, magic base.Magic, generation uint64, s *State) ([]byte, position) {
 	h := base.Header{Version: s.Version(), Number: generation}
 	b := base.AppendHeader(dst, magic, h)
@@ -359,7 +352,8 @@ func appendSnapshot(dst []byte, magic base.Magic, generation uint64, s *State) (
 	return appendFrameAndMarker(b, at, s.append(nil))
 }
 
-// appendFrameAndMarker appends a frame that goes to a position, and its seal. It returns the position behind them.
+// appendFrameAndMarker appends a frame for the given position and its sync marker. It returns the position after
+// them.
 func appendFrameAndMarker(dst []byte, at position, payload []byte) ([]byte, position) {
 	b := appendFrame(dst, at, payload)
 	at = at.afterFrame(payload, frameChecksum(b[len(dst):]))
@@ -367,8 +361,8 @@ func appendFrameAndMarker(dst []byte, at position, payload []byte) ([]byte, posi
 	return append(b, marker...), at
 }
 
-// syncName makes the file's name durable. For want of a file descriptor nothing was
-// synced, and the next edit tries again.
+// syncName makes the manifest's directory entry durable. If no file descriptor is available, no sync was attempted
+// and the next edit retries. Other errors are permanent.
 func (m *Manifest) syncName() error {
 	err := m.fs.SyncDir(m.dir)
 	if err == nil {
@@ -395,8 +389,8 @@ func (m *Manifest) Close() error {
 	return err
 }
 
-// rewriteInPlace writes the file once more, in its place, and syncs it: for a volume that has no room for
-// another file. Each byte stays what it is, whatever interrupts it.
+// rewriteInPlace overwrites the manifest with its own contents and syncs it. It is the fallback for a volume too
+// full for a second file. No byte changes, so an interruption is harmless.
 func (m *Manifest) rewriteInPlace() error {
 	if err := WriteAgain(m.f, base.ManifestName); err != nil {
 		return err
@@ -406,8 +400,8 @@ func (m *Manifest) rewriteInPlace() error {
 	return nil
 }
 
-// WriteAgain writes what a file holds over itself, and syncs it. So what a failed sync left in
-// memory alone comes to the disk, and no new space is needed where a file system writes in place.
+// RewriteInPlace overwrites f with its own contents and syncs it. This persists data that a failed sync left only
+// in the page cache. It needs no free space unless the file system is copy-on-write.
 func WriteAgain(f vfs.File, name string) error {
 	b := make([]byte, 1<<20)
 	size, err := f.Size()

@@ -21,64 +21,67 @@ type Table struct {
 	Slice uint32 // token slice, below Params.Slices
 	Level uint8  // 0 holds flushed tables
 	Run   uint64 // tables of one slice, level and run do not overlap
-	Cold  bool   // the file is in the second directory
+	Cold  bool   // set if the file is in the cold storage directory
 }
 
-// A Part is what a file holds of a range of tokens.
+// A Part is a token range within one file.
 type Part struct {
-	File uint64 // number of a table, or of a log segment
+	File uint64 // file number of a table or WAL segment
 	base.Span
 }
 
-// Damage is a part that is lost: the file was set aside.
+// Damage records a token range that was lost when a corrupt file was quarantined.
 type Damage struct {
 	Part
-	MaxDot vclock.Dot // no record that was lost had a dot above it
+	MaxDot vclock.Dot // upper bound on the dots of the lost records
 }
 
 // Params are fixed when a directory is created.
 type Params struct {
-	Directory [16]byte // random; tells copies of different directories apart
-	Slices    uint32   // token slices, 1 to MaxSlices
+	Directory [16]byte // random ID that distinguishes this directory from others
+	Slices    uint32   // number of token slices, 1 to MaxSlices
 }
 
-// MaxSlices bounds Params.Slices.
+// MaxSlices is the maximum value of Params.Slices.
 const MaxSlices = 1 << 16
 
-// State is what a manifest says. A State is never changed once published:
-// treat it as read-only.
+// State is the result of applying all edits in a manifest. It is shared and must not be modified.
 type State struct {
 	Params
-	Raised   uint16      // the format version that Raise has given the directory, or 0
-	NextFile uint64      // above the number of every table
-	LogFrom  uint64      // first commit log segment whose records may be missing from the tables; 0 before the first
-	LogEnd   base.LogEnd // counts unless it is below LogFrom
-	// EndedBeforeFrom says that LogEnd was recorded under the present LogFrom, and below it. It is
-	// no field of the format, but follows from the order of the edits.
+	// Raised is the format version set by RaiseVersion, or 0.
+	Raised uint16
+	// NextFile is greater than the file number of every table.
+	NextFile uint64
+	// LogFrom is the first WAL segment whose records may be missing from the tables, or 0 if there is no segment
+	// yet.
+	LogFrom uint64
+	// LogEnd is where the WAL ended at the last Close. It applies unless its segment is below LogFrom.
+	LogEnd base.LogEnd
+	// EndedBeforeFrom is set if LogEnd was already below the current LogFrom when it was recorded. It is not
+	// stored, but derived from the order of the edits.
 	EndedBeforeFrom bool
 	// Tables are ordered by slice, level, run (newest first) and first token.
 	Tables []Table
-	// Damaged is what was lost and has not been healed, by file and token.
+	// Damaged lists the lost token ranges that have not been recovered, ordered by file and token.
 	Damaged []Damage
-	// Dropped are the ranges of live tables, by file number, whose records are
-	// no more. They go with the table.
+	// Dropped maps a live table's file number to the token ranges deleted from it. The entry is removed with the
+	// table.
 	Dropped map[uint64]base.Spans
 }
 
-// An Edit changes a State, as a whole or not at all.
+// An Edit is an atomic change to a State.
 type Edit struct {
 	Add      []Table
 	Remove   []uint64    // file numbers
-	Heal     []Part      // what is damage no longer, whether it was or not
-	Damage   []Damage    // after Heal
-	Drop     []Part      // of tables that are live after the edit
-	NextFile uint64      // 0 or lower than before: unchanged
-	LogFrom  uint64      // 0 or lower than before: unchanged
-	LogEnd   base.LogEnd // segment 0 or lower than before: unchanged
+	Heal     []Part      // ranges to remove from State.Damaged, if present
+	Damage   []Damage    // ranges to add to State.Damaged, applied after Heal
+	Drop     []Part      // ranges to delete from tables that are live after the edit
+	NextFile uint64      // ignored if 0 or below the current value
+	LogFrom  uint64      // ignored if 0 or below the current value
+	LogEnd   base.LogEnd // ignored if its segment is 0 or below the current one
 }
 
-// Places says of each table, by file number, whether it is cold. The map is made by
-// the call.
+// ColdByFile returns a new map from each live table's file number to whether it is in cold storage.
 func (s *State) Places() map[uint64]bool {
 	cold := make(map[uint64]bool, len(s.Tables))
 	for i := range s.Tables {
@@ -87,15 +90,15 @@ func (s *State) Places() map[uint64]bool {
 	return cold
 }
 
-// stateBuilder is a State under construction: its tables are in live, not in Tables.
+// A stateBuilder accumulates edits. It keeps the tables in live instead of State.Tables.
 type stateBuilder struct {
 	State
 	live    map[uint64]Table
-	lost    map[uint64]fileLoss // in Damaged once published
+	lost    map[uint64]fileLoss // becomes State.Damaged in a snapshot
 	dropped map[uint64]base.Spans
 }
 
-// A fileLoss is the damage of one file.
+// A fileLoss describes the data lost from one file.
 type fileLoss struct {
 	spans  base.Spans
 	maxDot vclock.Dot
@@ -108,7 +111,7 @@ func newStateBuilder(p Params) *stateBuilder {
 	}
 }
 
-// validateEdit says why e cannot be applied, if so.
+// validateEdit returns an error if e cannot be applied to the current state.
 func (d *stateBuilder) validateEdit(e Edit) error {
 	removed := make(map[uint64]bool, len(e.Remove))
 	for _, id := range e.Remove {
@@ -145,8 +148,8 @@ func (d *stateBuilder) validateEdit(e Edit) error {
 	return nil
 }
 
-// apply applies an edit that passed check: removals, then additions, then what
-// is about their parts.
+// apply applies a validated edit. It handles removals first, then additions, then the recovered, lost and dropped
+// ranges.
 func (d *stateBuilder) apply(e Edit) {
 	d.NextFile = max(d.NextFile, e.NextFile)
 	if e.LogEnd.Segment >= d.LogEnd.Segment && e.LogEnd.Segment != 0 {
@@ -189,7 +192,7 @@ func (d *stateBuilder) apply(e Edit) {
 	}
 }
 
-// spansByFile groups parts, so that an edit builds each file's set once.
+// spansByFile groups token ranges by file, so that an edit rebuilds each file's set only once.
 func spansByFile(parts []Part) map[uint64][]base.Span {
 	spans := map[uint64][]base.Span{}
 	for _, p := range parts {
@@ -198,7 +201,7 @@ func spansByFile(parts []Part) map[uint64][]base.Span {
 	return spans
 }
 
-// snapshot gives the State, which shares nothing that changes with the draft.
+// snapshot returns the current State, which shares no mutable memory with the builder.
 func (d *stateBuilder) snapshot() *State {
 	s := d.State
 	s.Tables = slices.SortedFunc(maps.Values(d.live), compareTables)

@@ -11,20 +11,20 @@ import (
 
 const firstBlockBytes = 128 << 10
 
-// An arena is the memory of one memtable. It only grows, until all of it is
-// freed at once: readers without locks may be in any part of it.
+// An arena allocates the memory of one memtable. Nothing is freed until the whole arena is, because lock-free
+// readers may be using any part of it.
 type arena struct {
 	pool  *offheap.Pool
-	bytes atomic.Int64 // of all blocks, and of what is noted
+	bytes atomic.Int64 // total size of the blocks, plus addHeapBytes
 
 	mu struct {
 		sync.Mutex
-		blocks [][]byte // from the pool
-		rest   []byte   // of the last block
+		blocks [][]byte // allocated from pool
+		rest   []byte   // unused space available for the next allocation
 	}
 }
 
-// alloc gives n bytes with any content, aligned to 8.
+// alloc returns n uninitialized bytes, aligned to 8.
 func (a *arena) alloc(n int) []byte {
 	n = (n + 7) &^ 7
 	a.mu.Lock()
@@ -34,7 +34,7 @@ func (a *arena) alloc(n int) []byte {
 		a.mu.rest = a.mu.rest[n:]
 		return b
 	}
-	// The first blocks double the arena, since a whole piece would be most of a small tree's memory.
+	// Start small and double, because one full-size pool buffer would be most of a small tree's memory.
 	block := min(max(a.bytes.Load(), firstBlockBytes), int64(a.pool.PieceBytes()))
 	b := a.pool.Get(max(n, int(block)))
 	offheap.Populate(b)
@@ -46,7 +46,7 @@ func (a *arena) alloc(n int) []byte {
 	return b[:n:n]
 }
 
-// addHeapBytes counts bytes that lie elsewhere.
+// addHeapBytes counts n bytes of Go heap memory towards the arena's size.
 func (a *arena) addHeapBytes(n int) { a.bytes.Add(int64(n)) }
 
 func (a *arena) free() {
@@ -61,11 +61,10 @@ func (a *arena) free() {
 	}
 }
 
-// A recordRef is the place of a record in the slabs of a shard: slab number << 16 |
-// offset / 8 + 1; 0 is none.
+// A recordRef locates a record in a shard's slabs. It is slab<<16 | (offset/8 + 1), so 0 means no record.
 type recordRef uint64
 
-// refBits is the size of a ref: enough for 2 GiB of the smallest slabs.
+// refBits is the width of a recordRef, enough to address 2 GiB of the smallest slabs.
 const refBits = 38
 
 func makeRef(slab, off int) recordRef { return recordRef(slab)<<16 | recordRef(off/8+1) }
@@ -73,16 +72,16 @@ func makeRef(slab, off int) recordRef { return recordRef(slab)<<16 | recordRef(o
 func (r recordRef) slab() int { return int(r >> 16) }
 func (r recordRef) off() int  { return 8 * (int(uint16(r)) - 1) }
 
-// A record in a slab:
+// headerBytes is the size of the fixed part of a record in a slab, whose layout is:
 //
 //	token u64 | stamp u64 | actor u64 | value length u32 | key length u16 | flags u8 | 0 u8 |
 //	[min stamp u64 | min actor u64] | [deadline i64] | key | value
 //
-// The flags, and which optional parts there are, are those of base.Record.Flags.
+// The flags come from base.Record.Flags and select the optional fields.
 const headerBytes = 32
 
-// slabs is what readers see of a shard's memory. The list only grows; a copy is
-// published for each new slab.
+// slabs lists the buffers that hold a shard's records. Adding a slab publishes a new copy of the list, so readers
+// need no lock.
 type slabs [][]byte
 
 func recordBytes(r *base.Record) int {
@@ -96,7 +95,7 @@ func recordBytes(r *base.Record) int {
 	return n
 }
 
-// encodeRecord writes r into b, which has recordBytes(r) bytes.
+// encodeRecord writes r into b, which must have at least recordBytes(r) bytes.
 func encodeRecord(b []byte, r *base.Record) {
 	binary.LittleEndian.PutUint64(b, r.Token)
 	binary.LittleEndian.PutUint64(b[8:], r.Max.Stamp)
@@ -117,7 +116,7 @@ func encodeRecord(b []byte, r *base.Record) {
 	copy(b[copy(b, r.Key):], r.Value)
 }
 
-// recordAt gives the record at p; it aliases the slab.
+// recordAt returns the record at p. Its key and value alias the slab.
 func (s slabs) recordAt(p recordRef) base.Record {
 	b := s[p.slab()][p.off():]
 	flags := b[30]
@@ -143,7 +142,7 @@ func (s slabs) recordAt(p recordRef) base.Record {
 	return r
 }
 
-// keyAt gives the token and key of the record at p.
+// keyAt returns the token and key of the record at p.
 func (s slabs) keyAt(p recordRef) (token uint64, key []byte) {
 	b := s[p.slab()][p.off():]
 	n := headerBytes

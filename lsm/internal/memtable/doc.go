@@ -1,4 +1,4 @@
-// Package memtable keeps recent records in memory, found by (token, key).
+// Package memtable keeps recent records in a sharded in-memory hash table, keyed by (token, key).
 //
 //	shard (by the top bits of mix(token)):
 //	    slots   {token, ref} {token, ref} ...    open addressing, at most 60 % full
@@ -6,17 +6,15 @@
 //	    overflow                                 ordered list of what found no slot
 //	    slabs   [record|record|...] [...]        256 KiB
 //
-// A ref says where a record lies in the slabs. Records never change once a ref
-// to them is published; a newer record of a key replaces the ref. So readers
-// take no lock, writers lock one shard.
+// A ref is the location of a record in the slabs. A record never changes once its ref is published; a newer record
+// for the key replaces the ref. So readers take no lock, and writers lock one shard.
 //
-// Slots and slabs hold no pointers and lie outside the Go heap. They live until
-// Free, which the last one who may read the memtable calls.
+// Slots and slabs hold no pointers and live outside the Go heap. They stay valid until the memtable's last user
+// calls Free.
 //
-// A probe looks at a bounded number of slots. A token whose slots are all taken
-// goes to the overflow, a skip list (Pugh 1990), so that keys with chosen or
-// equal tokens cost O(log n), not O(n).
+// A lookup probes a limited number of slots. If they are all taken, the key goes to the overflow skip list (Pugh
+// 1990), so that colliding keys cost O(log n) instead of O(n).
 //
-// A scan sorts what it collects. For scans that go a page at a time the memtable
-// keeps the sorted order: see order.go.
+// A scan sorts the records in its range. For paginated scans, the memtable caches the sorted order; see
+// sortcache.go.
 package memtable

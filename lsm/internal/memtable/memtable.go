@@ -10,51 +10,53 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// MaxShards bounds Options.Shards.
+// MaxShards is the maximum value of Options.Shards.
 const MaxShards = 64
 
-// Slabs are this large unless the memtable itself is small.
+// The slab size is proportional to the memtable's size, within these limits.
 const (
 	maxSlabBytes = 256 << 10
 	minSlabBytes = 512
 )
 
-// smallSlabs is how many slabs of a shard come before the first of maxSlabBytes.
+// smallSlabs is the number of smaller slabs that a shard allocates before it reaches maxSlabBytes.
 const smallSlabs = 6
 
-// initialIndexDivisor bounds what an index takes before anything is in it: this part of
-// the memtable.
+// The index of a new memtable takes at most 1/initialIndexDivisor of Options.Bytes.
 const initialIndexDivisor = 4
 
-// Options shape a memtable.
+// Options configures a memtable.
 type Options struct {
 	// Shards is the number of locks, a power of two up to MaxShards.
 	Shards int
-	// Bytes is when Full begins to say so.
+	// Bytes is the size at which Full returns true.
 	Bytes int64
-	// Keys is how many there may be, say those of the memtable before: then the
-	// index need not grow. 0: unknown.
+	// Keys is the expected number of keys, such as the previous memtable's count, or 0 if it is unknown. It is used
+	// to presize the index.
 	Keys int
-	// Pool is where the memory comes from.
+	// Pool provides the memtable's memory.
 	Pool *offheap.Pool
-	// Join joins two records of one key of which one is causal or whose dots
-	// are equal. It is called without a lock and must not keep its arguments.
+	// Join merges two records for the same key when either is causal or their dots are equal. It is called without
+	// a lock and must not retain its arguments.
 	Join func(a, b base.Record) base.Record
 }
 
-// A Table is a memtable. All methods are for any goroutine.
+// A Table is a memtable. It is safe for concurrent use.
 //
-// Its records lie outside the Go heap. Invariant: whoever calls Get, Apply, View or
-// Cursor, or holds what they gave, sees to it that Free was not called yet.
+// Its records live outside the Go heap. Invariant: callers ensure that Free is not called while Get, Apply, View or
+// Cursor is running, or while their results are in use.
 type Table struct {
-	o        Options
-	shift    uint
-	shards   []shard
-	nonEmpty atomic.Bool // there may be a record; set before the first is published
+	o      Options
+	shift  uint
+	shards []shard
+	// nonEmpty is set just before the first record is published.
+	nonEmpty atomic.Bool
 	arena    arena
 
-	sortCache      atomic.Pointer[sortCache] // nil unless cursors need one; it changes under a shard's lock
-	wastedSortWork atomic.Int64              // items that cursors have sorted and not read, since it was made
+	// sortCache is nil until cursors need it. It changes only while a shard's lock is held.
+	sortCache atomic.Pointer[sortCache]
+	// wastedSortWork counts the items that cursors sorted but never read since sortCache was last built.
+	wastedSortWork atomic.Int64
 
 	writers atomic.Int64
 	frozen  atomic.Bool
@@ -79,7 +81,7 @@ func New(o Options) *Table {
 	return t
 }
 
-// Free gives the memory back.
+// Free releases the memtable's memory.
 func (t *Table) Free() {
 	for i := range t.shards {
 		t.shards[i].free()
@@ -92,11 +94,10 @@ func (t *Table) shard(token uint64) *shard { return &t.shards[t.shardOf(token)] 
 
 func (t *Table) shardOf(token uint64) uint64 { return base.Mix(token) >> t.shift }
 
-// Get gives the record of a key; its slices point into the memtable, and do not
-// change until Free.
+// Get returns the record for a key. Its slices point into the memtable and stay unchanged until Free.
 func (t *Table) Get(token uint64, key []byte) (base.Record, bool) {
 	if !t.nonEmpty.Load() {
-		return base.Record{}, false // and no line of an index that is empty
+		return base.Record{}, false // Avoid a CPU cache miss on an empty index.
 	}
 	m, p := t.shard(token).find(token, key)
 	if p == 0 {
@@ -105,8 +106,8 @@ func (t *Table) Get(token uint64, key []byte) (base.Record, bool) {
 	return m.recordAt(p), true
 }
 
-// Apply joins a copy of r into the memtable. It returns the highest dot held
-// for the key before, if that is above r's own.
+// Apply merges a copy of r into the memtable. If the memtable already held a higher dot for the key, Apply returns
+// that dot.
 func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 	if !t.nonEmpty.Load() {
 		t.nonEmpty.Store(true)
@@ -138,6 +139,7 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 			}
 			break
 		}
+		// Merge without the lock, and retry if another writer replaces the record meanwhile.
 		s.mu.Unlock()
 		j := t.o.Join(old, *r)
 		if sameRecord(&j, &old) {
@@ -153,7 +155,7 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 	return newer
 }
 
-// putLocked makes a copy of r the record of its key in a shard, whose lock is held.
+// putLocked copies r into s and makes it the current record for its key. s.mu must be held.
 func (t *Table) putLocked(s *shard, r *base.Record, precopied bool) {
 	p := s.writeLocked(r, precopied)
 	s.setLocked(p)
@@ -164,13 +166,13 @@ func sameRecord(a, b *base.Record) bool {
 	return a.Kind == b.Kind && a.Max == b.Max && a.Min == b.Min && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 }
 
-// Bytes is the memory held.
+// Bytes returns the memtable's memory usage.
 func (t *Table) Bytes() int64 { return t.arena.bytes.Load() }
 
-// Full reports whether the memtable has reached its size.
+// Full reports whether the memtable has reached Options.Bytes.
 func (t *Table) Full() bool { return t.arena.bytes.Load() >= t.o.Bytes }
 
-// Count is the number of keys.
+// Count returns the number of keys.
 func (t *Table) Count() int {
 	n := 0
 	for i := range t.shards {
@@ -182,9 +184,8 @@ func (t *Table) Count() int {
 	return n
 }
 
-// Balance is by about how much the memtable changes the number of keys that have a value, those
-// of system tokens aside. The first record of a key counts as its beginning, or if it is a
-// tombstone as its end.
+// LiveKeyDelta estimates how much the memtable changes the number of user keys that have a value. A key's first
+// record counts as creating the key, or as deleting it if the record is a tombstone.
 func (t *Table) Balance() int {
 	n := 0
 	for i := range t.shards {
@@ -196,7 +197,7 @@ func (t *Table) Balance() int {
 	return n
 }
 
-// countIfUserKey is 1 for the record of a user's key, and values is if that is no tombstone; else 0.
+// countIfUserKey returns 1 if r has a user key, and 0 if it has a system key.
 func countIfUserKey(r *base.Record) int {
 	if r.Token >= base.FirstSystemToken {
 		return 0
@@ -204,6 +205,7 @@ func countIfUserKey(r *base.Record) int {
 	return 1
 }
 
+// countIfUserValue returns 1 if r has a user key and is not a tombstone, and otherwise 0.
 func countIfUserValue(r *base.Record) int {
 	if r.Kind == base.Tombstone {
 		return 0
@@ -211,8 +213,7 @@ func countIfUserValue(r *base.Record) int {
 	return countIfUserKey(r)
 }
 
-// Top is the highest dot of any record that was applied: no record here has one
-// above it.
+// MaxDot returns the highest dot of any record applied to the memtable.
 func (t *Table) Top() (top vclock.Dot) {
 	for i := range t.shards {
 		s := &t.shards[i]
@@ -225,25 +226,24 @@ func (t *Table) Top() (top vclock.Dot) {
 	return top
 }
 
-// Enter announces a writer that will call Apply and then Leave. It reports false
-// once the memtable is sealed: the writer goes to the next one.
+// BeginWrite registers a writer before it calls Apply. It returns false if the memtable is frozen, in which case
+// the writer must use the next memtable.
 func (t *Table) Enter() bool {
 	t.writers.Add(1)
 	return !t.frozen.Load()
 }
 
-// Leave ends what Enter began, whatever that reported. It reports whether the
-// memtable is sealed and this was the last writer.
+// EndWrite must follow every BeginWrite, even one that returned false. It reports whether the memtable is frozen
+// and this was its last writer.
 func (t *Table) Leave() bool { return t.writers.Add(-1) == 0 && t.frozen.Load() }
 
-// Seal keeps further writers out.
+// Freeze makes all later calls to BeginWrite return false.
 func (t *Table) Seal() { t.frozen.Store(true) }
 
-// Quiet reports whether the memtable is sealed and all writers have left, so
-// that it never changes again.
+// IsImmutable reports whether the memtable is frozen and all its writers have finished.
 func (t *Table) Quiet() bool { return t.frozen.Load() && t.writers.Load() == 0 }
 
-// PrefetchSlot asks the processor for the part of the index where a token is looked for.
+// PrefetchSlot issues a CPU prefetch for the token's first index slot.
 func (t *Table) PrefetchSlot(token uint64) {
 	if t.nonEmpty.Load() {
 		x := t.shard(token).index.Load()
@@ -251,7 +251,7 @@ func (t *Table) PrefetchSlot(token uint64) {
 	}
 }
 
-// PrefetchRecord waits for that part, and asks for the record.
+// PrefetchRecord issues a CPU prefetch for the token's record. It reads the index, so call PrefetchSlot first.
 func (t *Table) PrefetchRecord(token uint64) {
 	if !t.nonEmpty.Load() {
 		return

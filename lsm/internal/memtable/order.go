@@ -9,27 +9,31 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// A view sorts all records of its range, so a caller who reads a page and begins anew would pay for all the
-// rest each time. When cursors have left as much unread as it costs to sort the whole memtable, that is
-// done once and kept. Later cursors search in it, and sort only what was written since.
+// A View sorts all records in its range, so a paginated scan would sort the whole remainder for every page. Once
+// cursors have wasted about as much work as sorting the whole memtable costs, it is sorted once and the result is
+// cached. Later cursors search the cache and sort only the records written since.
 
 const (
-	// An order is made when one part in sortCacheBuildDivisor of the records was sorted in vain.
+	// The sort cache is built once cursors have sorted 1/sortCacheBuildDivisor of the records without reading them.
 	sortCacheBuildDivisor = 2
-	// An order is dropped when a shard has had manyItems writes since, and one for each sortCacheDropDivisor keys.
+	// The sort cache is dropped once the new writes to a shard exceed both manyItems and 1/sortCacheDropDivisor of
+	// its keys.
 	sortCacheDropDivisor = 4
-	// skipCost is how many items are passed over in the time that it takes to sort one.
+	// skipCost is the number of items that can be skipped in the time it takes to sort one.
 	skipCost = 16
 )
 
-// An sortCache has all records of a memtable at one instant, sorted, and those that were written since.
-// It takes itemBytes of the Go heap for each.
+// A sortCache holds a sorted snapshot of a memtable's records, and lists of the records written since. It uses
+// itemBytes of Go heap per record.
 type sortCache struct {
-	items     atomic.Pointer[[]item] // immutable; nil while they are being sorted
-	newWrites [][]item               // by shard, under whose lock they are, in the order of writing
+	items atomic.Pointer[[]item] // immutable; nil until sorting finishes
+	// newWrites lists each shard's writes since the snapshot, in write order. Each list is guarded by its shard's
+	// lock.
+	newWrites [][]item
 }
 
-// addToSortCacheLocked keeps the table's order up to date with a record that a shard, whose lock is held, has published.
+// addToSortCacheLocked adds a newly published record to the sort cache, or drops the cache if it is too stale. The
+// lock of the record's shard must be held.
 func (t *Table) addToSortCacheLocked(token uint64, p recordRef) {
 	o := t.sortCache.Load()
 	if o == nil {
@@ -49,7 +53,7 @@ func (t *Table) lockAll() {
 	}
 }
 
-// buildSortCache replaces the table's order. Writers wait as they do for a View.
+// buildSortCache replaces the sort cache. Like View, it blocks writers while it collects the records.
 func (t *Table) buildSortCache() {
 	o, v := &sortCache{newWrites: make([][]item, len(t.shards))}, &View{t: t, items: make([]item, 0, t.Count()+narrowItems)}
 	t.lockAll()
@@ -62,17 +66,17 @@ func (t *Table) buildSortCache() {
 	o.items.Store(&v.items)
 }
 
-// A Cursor gives the records of a range at one instant, in (token, key) order.
+// A Cursor iterates over a snapshot of a token range in (token, key) order.
 type Cursor struct {
-	// fresh was sorted for this cursor. Its records replace those of their keys in kept, which is a
-	// part of the table's order.
+	// fresh holds the records sorted for this cursor. They override records with the same key in cached, which is
+	// part of the memtable's sort cache.
 	fresh                 *View
 	cached                View
 	nextFresh, nextCached int
-	skipped               int // the items of other ranges that it has passed over
+	skipped               int // number of recent writes scanned to build fresh
 }
 
-// Cursor is View for a caller who may stop early. Close it.
+// Cursor is like View, but cheaper for callers that often stop early. The cursor must be closed.
 func (t *Table) Cursor(lo, hi uint64) Cursor {
 	if lo >= hi {
 		return Cursor{fresh: t.View(lo, hi)}
@@ -86,7 +90,8 @@ func (t *Table) Cursor(lo, hi uint64) Cursor {
 	return Cursor{fresh: t.View(lo, hi)}
 }
 
-// cursorFromSortCache is not ok if the table has no order, or if a View costs less.
+// cursorFromSortCache returns a cursor that uses the sort cache. ok is false if there is no cache or a View would
+// be cheaper.
 func (t *Table) cursorFromSortCache(lo, hi uint64) (c Cursor, ok bool) {
 	o := t.sortCache.Load()
 	if o == nil || o.items.Load() == nil {
@@ -121,7 +126,7 @@ func (t *Table) cursorFromSortCache(lo, hi uint64) (c Cursor, ok bool) {
 	return c, true
 }
 
-// itemsInRange gives those of some sorted items whose tokens are from lo to hi.
+// itemsInRange returns the subslice of the sorted items whose tokens are in [lo, hi].
 func itemsInRange(items []item, lo, hi uint64) []item {
 	byToken := func(it item, token uint64) int { return cmp.Compare(it.token, token) }
 	if hi < math.MaxUint64 {
@@ -132,7 +137,8 @@ func itemsInRange(items []item, lo, hi uint64) []item {
 	return items[first:]
 }
 
-// keepNewest leaves one item of each key in a sorted view: the last in its shard's slabs.
+// keepNewest removes duplicate keys from a sorted view. It keeps the item with the highest slab position, which was
+// written last.
 func (v *View) keepNewest() {
 	newest := v.items[:0]
 	for _, it := range v.items {
@@ -173,7 +179,7 @@ func (c *Cursor) Next(r *base.Record) bool {
 	return hasFresh || hasCached
 }
 
-// Close ends the use of the cursor, and counts the work that it did in vain.
+// Close releases the cursor and records how much of its sorting was wasted.
 func (c *Cursor) Close() {
 	if wasted := c.fresh.Len() - c.nextFresh + c.skipped/skipCost; wasted >= manyItems {
 		c.fresh.t.wastedSortWork.Add(int64(wasted))

@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// maxHeight bounds the levels of the list: enough for 4^12 nodes.
+	// maxHeight is the maximum height of the skip list, enough for 4^12 nodes.
 	maxHeight = 12
-	// nodeBytes is about what a node takes.
+	// nodeBytes is the approximate memory usage of a skip list node.
 	nodeBytes = 80
 )
 
-// overflowList is a skip list of refs in (token, key) order. One writer at a time;
-// readers need no lock: a node is linked from the bottom up after it is
-// complete, and never removed.
+// An overflowList is a skip list, in (token, key) order, for keys that found no hash slot. It allows one writer at
+// a time. Readers need no lock, because a node is initialized before it is linked from the bottom up, and is never
+// removed.
 type overflowList struct {
 	head node
 	n    uint64
@@ -26,7 +26,7 @@ type overflowList struct {
 
 type node struct {
 	token uint64
-	key   []byte // in a slab
+	key   []byte // points into a slab
 	ref   atomic.Uint64
 	next  []atomic.Pointer[node]
 }
@@ -44,8 +44,8 @@ func (n *node) compare(token uint64, key []byte) int {
 	return bytes.Compare(n.key, key)
 }
 
-// find gives the node of a key, or nil. With before not nil it fills in the
-// last node before the key on each level.
+// find returns the node for a key, or nil. If before is not nil, find fills it with the key's predecessor on each
+// level.
 func (o *overflowList) find(token uint64, key []byte, before *[maxHeight]*node) *node {
 	at := &o.head
 	var found *node
@@ -73,7 +73,7 @@ func (o *overflowList) find(token uint64, key []byte, before *[maxHeight]*node) 
 	return found
 }
 
-// set points the key to p.
+// set inserts or updates the key so that it refers to the record at p.
 func (o *overflowList) set(token uint64, key []byte, p recordRef) {
 	var before [maxHeight]*node
 	if n := o.find(token, key, &before); n != nil {
@@ -81,8 +81,7 @@ func (o *overflowList) set(token uint64, key []byte, p recordRef) {
 		return
 	}
 	o.n++
-	// Every fourth node is one level higher, at a place that does not depend on
-	// the keys.
+	// A quarter of the nodes reach each next level. The height does not depend on the key.
 	height := min(1+bits.TrailingZeros64(base.Mix(o.n))/2, maxHeight)
 	n := &node{token: token, key: key, next: make([]atomic.Pointer[node], height)}
 	n.ref.Store(uint64(p))
@@ -92,7 +91,7 @@ func (o *overflowList) set(token uint64, key []byte, p recordRef) {
 	}
 }
 
-// visitRange calls f, in order, for each ref with a token from lo to hi.
+// visitRange calls f, in order, for each entry with a token in [lo, hi].
 func (o *overflowList) visitRange(lo, hi uint64, f func(token uint64, key []byte, p recordRef)) {
 	if o.n == 0 {
 		return

@@ -15,61 +15,63 @@ import (
 const (
 	firstSlots = 16
 	slotBytes  = 16
-	// maxProbe bounds the slots that one lookup looks at. At 60 % full most find
-	// theirs among the first four; 32 are rarely all taken.
+	// maxProbe limits the number of slots that a lookup examines. At a load factor of 60%, most lookups need at
+	// most four, and 32 consecutive slots are rarely all taken.
 	maxProbe = 32
-	// chainSlots is the number of slots for which there is one chain.
+	// chainSlots is the number of slots per entry of index.chains.
 	chainSlots = 16
-	// maxSlots is the largest index whose links fit beside a ref. It takes 512 MiB.
+	// maxSlots is the largest index size for which a slotLink and a recordRef fit in one word. Such an index takes
+	// 512 MiB.
 	maxSlots = 1 << (63 - refBits)
 )
 
-// A slot is free while its ref is 0. Its token is set before its ref.
+// A slot is a hash table entry. It is empty while its ref is 0. Writers set the token before the ref.
 type slot struct {
 	token atomic.Uint64
 	word  atomic.Uint64 // next << refBits | ref
 }
 
-// A slotLink is the number of a slot plus 1; 0 is none.
+// A slotLink is a slot index plus 1. Zero ends a chain.
 type slotLink uint32
 
 func (t *slot) ref() recordRef                 { return recordRef(t.word.Load() & (1<<refBits - 1)) }
 func (t *slot) next() slotLink                 { return slotLink(t.word.Load() >> refBits) }
 func (t *slot) set(p recordRef, next slotLink) { t.word.Store(uint64(next)<<refBits | uint64(p)) }
 
-// An index finds refs. It is replaced as a whole when it grows. The memory of
-// the slots is the arena's: readers may be in those of an index that was replaced.
+// An index is a shard's hash table from keys to records. Growing replaces the whole index. The slots are allocated
+// from the arena, because readers may still be using a replaced index.
 //
-// Invariant: slots are never freed, and a key is in the overflow only if all
-// slots it could use are taken. So a free slot ends a search.
+// Invariant: slots are never emptied, and a key is in the overflow list only if all its candidate slots are taken.
+// So an empty slot ends a search.
 type index struct {
-	slots []slot // a power of two
+	slots []slot // The length is a power of two.
 	over  *overflowList
-	// chains link the taken slots of equal ranges of tokens. The shard's lock guards them.
+	// chains divides the token space into equal ranges and holds a linked list of the occupied slots in each, for
+	// range scans. It is guarded by the shard's lock.
 	chains []slotLink
 }
 
-// chain is the number of the chain that a token belongs to.
+// chain returns the index in chains for token.
 func (x *index) chain(token uint64) int { return int(token >> 32 * uint64(len(x.chains)) >> 32) }
 
 type shard struct {
-	// What readers use. Invariant: slabs hold what index refers to; so readers
-	// load index first, writers store slabs first.
+	// Readers access index and slabs without the lock. Invariant: slabs contains every record that index refers to.
+	// So writers store slabs first, and readers load index first.
 	index atomic.Pointer[index]
 	slabs atomic.Pointer[slabs]
 
 	mu struct {
 		sync.Mutex
-		used         int        // slots taken
+		used         int        // number of occupied slots
 		slabFree     int        // bytes free in the last slab
-		count        int        // keys
-		systemKeys   int        // those of them with system tokens
-		liveKeyDelta int        // see Table.Balance
-		maxDot       vclock.Dot // the highest ever applied
+		count        int        // number of keys
+		systemKeys   int        // number of keys with system tokens
+		liveKeyDelta int        // this shard's part of Table.LiveKeyDelta
+		maxDot       vclock.Dot // highest dot ever applied
 	}
 	slabBytes int
-	arena     *arena   // of the whole memtable
-	_         [64]byte // shards are locked by different cores
+	arena     *arena   // shared by all shards
+	_         [64]byte // prevents false sharing between shards
 }
 
 func (s *shard) init(slabBytes, slots int, a *arena) {
@@ -79,7 +81,7 @@ func (s *shard) init(slabBytes, slots int, a *arena) {
 	s.slabs.Store(&slabs{})
 }
 
-// free makes a use of the shard after it panic.
+// free clears the shard's pointers, so that any later use panics.
 func (s *shard) free() {
 	s.index.Store(nil)
 	s.slabs.Store(nil)
@@ -89,15 +91,16 @@ func newIndex(a *arena, slots int) *index {
 	b := a.alloc(slots * slotBytes)
 	clear(b)
 	x := &index{slots: unsafe.Slice((*slot)(unsafe.Pointer(unsafe.SliceData(b))), slots), over: newOverflow()}
-	x.chains = make([]slotLink, slots/chainSlots) // in the arena they would break up its pieces
+	// The chains are on the Go heap, because their size would fragment the arena's blocks.
+	x.chains = make([]slotLink, slots/chainSlots)
 	a.addHeapBytes(4 * len(x.chains))
 	return x
 }
 
-// shouldGrowIndex reports whether a key more is too many for so many slots.
+// shouldGrowIndex reports whether the load factor has reached 60%.
 func shouldGrowIndex(used, slots int) bool { return 5*used >= 3*slots }
 
-// find gives the ref of a key, 0 when there is none.
+// find returns the location of the key's record, or a zero ref if the key is absent.
 func (s *shard) find(token uint64, key []byte) (slabs, recordRef) {
 	x := s.index.Load()
 	mask := uint64(len(x.slots) - 1)
@@ -122,9 +125,8 @@ func (s *shard) find(token uint64, key []byte) (slabs, recordRef) {
 	return nil, 0
 }
 
-// precopyLocked copies a plain record to where writeLocked would, if the slab has room, and
-// does not take that room yet. The processor then fetches the lines of the slab while it waits
-// for that of the index, not afterwards.
+// precopyLocked copies a plain record into the current slab's free space without reserving it, and reports whether
+// it did. Copying before the index lookup lets the CPU overlap the cache misses on the slab and the index.
 func (s *shard) precopyLocked(r *base.Record) bool {
 	if r.Kind == base.Causal || s.mu.slabFree < recordBytes(r) {
 		return false
@@ -135,7 +137,7 @@ func (s *shard) precopyLocked(r *base.Record) bool {
 	return true
 }
 
-// writeLocked copies r into a slab, unless it was just drafted.
+// writeLocked reserves slab space for r and copies r there, unless precopyLocked has just done so.
 func (s *shard) writeLocked(r *base.Record, precopied bool) recordRef {
 	n := recordBytes(r)
 	all := *s.slabs.Load()
@@ -156,8 +158,8 @@ func (s *shard) writeLocked(r *base.Record, precopied bool) recordRef {
 	return makeRef(last, off)
 }
 
-// nextSlabBytes is the size of the slab that follows so many. The first ones double, or a few keys
-// would take a whole slab in each shard.
+// nextSlabBytes returns the size of the next slab, given the number of existing slabs. Sizes start small and
+// double, so that a few keys do not take a full slab in every shard.
 func (s *shard) nextSlabBytes(slabs int) int {
 	if slabs >= smallSlabs {
 		return s.slabBytes
@@ -165,7 +167,7 @@ func (s *shard) nextSlabBytes(slabs int) int {
 	return min(maxSlabBytes>>(smallSlabs-slabs), s.slabBytes)
 }
 
-// setLocked points the key of the record at p to it.
+// setLocked makes the record at p the current record for its key, growing the index if necessary.
 func (s *shard) setLocked(p recordRef) {
 	x := s.index.Load()
 	if shouldGrowIndex(s.mu.used, len(x.slots)) && len(x.slots) < maxSlots {
@@ -181,8 +183,8 @@ func (s *shard) setLocked(p recordRef) {
 	}
 }
 
-// set points the key of the record at p to it and reports whether that took a free slot.
-// For a new token it need not look at the record.
+// set makes the record at p the current record for its key, and reports whether that used an empty slot. It need
+// not read the record if the token is new.
 func (x *index) set(m slabs, token uint64, p recordRef) bool {
 	mask := uint64(len(x.slots) - 1)
 	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {

@@ -7,11 +7,12 @@ import (
 )
 
 const (
-	// radixBits bounds the bits of the tokens by which one step of the sort divides its items.
+	// radixBits is the maximum number of token bits that one pass of the radix sort uses.
 	radixBits = 8
-	// Up to fewItems are sorted by insertion.
+	// fewItems is the largest number of items sorted by insertion sort.
 	fewItems = 12
-	// From manyItems on, a list takes its memory from the pool, and a step is followed by a call of pause.
+	// manyItems is the length at which item lists are allocated from the pool and the sort calls View.pause after
+	// each pass.
 	manyItems = 256
 )
 
@@ -30,8 +31,8 @@ func (v *View) sort() {
 	}
 }
 
-// radixSort is a radix sort from the highest bit in which the tokens differ. So narrow ranges, and
-// the tokens of a group, cost no more than others. spare is at least as long as items.
+// radixSort is an MSD radix sort that starts at the highest bit in which the tokens differ, so narrow token ranges
+// cost no extra passes. spare must be at least as long as items.
 func (v *View) radixSort(items, spare []item) {
 	var differing uint64
 	for _, it := range items {

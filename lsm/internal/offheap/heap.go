@@ -2,7 +2,8 @@
 
 package offheap
 
-// The race detector sees accesses to the Go heap only.
+// alloc uses the Go heap where mmap is unavailable, and under the race detector, which does not see accesses to
+// mapped memory.
 func alloc(n int, _ bool) []byte { return allocOnHeap(n) }
 
 func free(b []byte) { poison(b) }

@@ -12,28 +12,30 @@ import (
 )
 
 const (
-	// slowHugePageFault is longer than it takes to clear a huge page that is at hand.
+	// slowHugePageFault exceeds the time that the kernel needs to zero a readily available huge page.
 	slowHugePageFault = 500 * time.Microsecond
-	// hugePageBackoff is how many hasty allocations do without huge pages when one was slow.
+	// hugePageBackoff is the number of low-latency allocations that avoid huge pages after slow faults.
 	hugePageBackoff = 63
 
-	smallPagesPerHuge = HugeBytes / pageBytes // that a huge one stands for
-	probePages        = 16                    // that are touched to see how long small ones take
+	smallPagesPerHuge = HugeBytes / pageBytes
+	probePages        = 16 // number of small pages touched in each timing probe
 	probes            = 4
 )
 
 var (
-	backoffRemaining atomic.Int64 // that many still; below zero: none
-	lastFaultWasSlow atomic.Bool  // the last one was
+	// backoffRemaining is the number of low-latency allocations that will still avoid huge pages. It can go
+	// negative.
+	backoffRemaining atomic.Int64
+	lastFaultWasSlow atomic.Bool
 )
 
-// preferHugePages asks for huge pages: one fault and one entry of the TLB for 2 MiB. The
-// kernel may refuse, and nothing is lost then. In a virtual machine that gives free memory
-// back to its host (free page reporting, a balloon) it is the huge pages that are not
-// there, and to get one may take longer than the small ones that it stands for; in one
-// whose faults the host handles, the small ones take longer. So the first of the hasty is
-// touched, and where that takes longer than small ones, twice running (others may have had
-// the processor), the next of them do without.
+// preferHugePages asks the kernel to back b with huge pages, which need one fault and one TLB entry per 2 MiB. It
+// is harmless if the kernel declines.
+//
+// In a virtual machine that returns free memory to its host (free page reporting, ballooning), faulting in a huge
+// page can be slower than faulting in the equivalent small pages. Where the host handles every fault, the opposite
+// is true. So a low-latency allocation times its first fault. If huge pages are slower twice in a row (once could
+// be preemption), the next such allocations use small pages.
 func preferHugePages(b []byte, lowLatency bool) {
 	if lowLatency && backoffRemaining.Add(-1) >= 0 {
 		return
@@ -48,7 +50,7 @@ func preferHugePages(b []byte, lowLatency bool) {
 	}
 }
 
-// timePageFaults tells how long it takes to have all pages of b.
+// timePageFaults touches every page of b and returns the elapsed time.
 func timePageFaults(b []byte) time.Duration {
 	began := time.Now()
 	for at := 0; at < len(b); at += pageBytes {
@@ -57,8 +59,8 @@ func timePageFaults(b []byte) time.Duration {
 	return time.Since(began)
 }
 
-// smallPageFaultTime is how long the small pages take that a huge one stands for: the best of
-// a few tries, since others may have the processor meanwhile.
+// smallPageFaultTime estimates the time to fault in HugeBytes as small pages. It takes the best of a few tries,
+// because the thread may be preempted.
 var smallPageFaultTime = sync.OnceValue(func() time.Duration {
 	best := time.Duration(math.MaxInt64)
 	for range probes {
@@ -72,8 +74,8 @@ var smallPageFaultTime = sync.OnceValue(func() time.Duration {
 	return best * (smallPagesPerHuge / probePages)
 })
 
-// preferSmallPages keeps the kernel from making a huge page of b again, all of it resident.
+// preferSmallPages keeps the kernel from merging b back into a huge page, which would make all of it resident.
 func preferSmallPages(b []byte) { _ = unix.Madvise(b, unix.MADV_NOHUGEPAGE) }
 
-// populate does nothing before Linux 5.14.
+// populate prefaults b. It has no effect before Linux 5.14.
 func populate(b []byte) { _ = unix.Madvise(b, unix.MADV_POPULATE_WRITE) }

@@ -2,11 +2,11 @@
 
 package offheap
 
-// Traps says that freed memory is never used again, so that a stale access
-// faults. Who recycles memory does not, then.
+// TrapsUseAfterFree is true if freed memory is never reused, so that a stale access faults. Pools must not recycle
+// memory in this build.
 const Traps = true
 
-// poison makes stale readers of b meet nonsense.
+// poison overwrites b with garbage to expose use after free.
 func poison(b []byte) {
 	b[0] = 0xdb
 	for n := 1; n < len(b); n *= 2 {

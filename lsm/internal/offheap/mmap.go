@@ -26,7 +26,7 @@ func free(b []byte) {
 		return
 	}
 	if Traps {
-		// Nobody gets these addresses again, so that every later access faults.
+		// Keep the addresses reserved but inaccessible, so that every later access faults.
 		if unix.Madvise(b, unix.MADV_DONTNEED) == nil && unix.Mprotect(b, unix.PROT_NONE) == nil {
 			return
 		}
@@ -36,8 +36,8 @@ func free(b []byte) {
 	}
 }
 
-// discard keeps the memory where the system's pages are larger than ours, and the part is
-// not made of them.
+// discard returns part's pages to the OS. It keeps them if part is not aligned to the system page size, which may
+// exceed pageBytes.
 func discard(part []byte) {
 	poison(part)
 	page := uintptr(unix.Getpagesize())

@@ -2,7 +2,7 @@
 
 package offheap
 
-// Traps is for the tag invariants.
+// TrapsUseAfterFree is true only under the "invariants" build tag.
 const Traps = false
 
 func poison([]byte) {}

@@ -1,10 +1,8 @@
-// Package offheap gives memory that the garbage collector neither scans nor
-// counts: large slabs in it do not raise the heap's goal, and go back to the
-// operating system the moment they are freed.
+// Package offheap allocates memory that the garbage collector neither scans nor counts. Large allocations do not
+// raise the heap goal, and return to the operating system as soon as they are freed.
 //
-// Whoever calls Alloc owns the memory and frees it once, when nobody holds a
-// slice into it any more: an access after that may fault, which ends the
-// process. It must hold no Go pointers, since the collector does not see them.
+// The caller of Alloc must free the memory exactly once, after all slices into it are out of use. A later access
+// may crash the process. The memory must not hold Go pointers, because the collector cannot see them.
 package offheap
 
 import (
@@ -12,50 +10,48 @@ import (
 	"sync/atomic"
 )
 
-// pageBytes is the unit of sizes: that of most systems, and a part of the
-// page of the others.
+// pageBytes is the allocation granularity. It is the page size of most systems and divides the page size of the
+// others.
 const pageBytes = 4 << 10
 
-// grainBytes is the unit of sizes up to half a page. The filter and the index of a small table take a few
-// dozen bytes, and a page for each would keep most of them out of a small budget.
+// grainBytes is the granularity of allocations up to half a page. A small table's filter and index take a few dozen
+// bytes, and rounding each up to a page would quickly exhaust a small memory budget.
 const grainBytes = 64
 
-// minMapped is the size from which memory is mapped. To unmap it interrupts all
-// processors, which for a few pages costs more than the collector does.
+// minMapped is the smallest allocation that uses mmap. Unmapping interrupts all CPUs, which for a few pages costs
+// more than garbage collection.
 const minMapped = 4 * pageBytes
 
-// HugeBytes is the size from which memory lies in huge pages where the operating
-// system has them: touching a byte may then make that much resident.
+// HugeBytes is the smallest allocation that uses huge pages, if the OS has them. Touching one byte may then make
+// this much memory resident.
 const HugeBytes = 2 << 20
 
 var live atomic.Int64
 
-// Live is how many bytes are allocated and not yet freed, whole pages.
+// Live returns the number of bytes allocated and not yet freed, counting only whole pages.
 func Live() int64 { return live.Load() }
 
-// AllocHasty is Alloc for memory that somebody waits to write: it does without huge
-// pages while they are slow to come. What is read at random for long is worth the wait.
+// AllocLowLatency is like Alloc, but avoids huge pages while they are slow to fault in. Use it for memory that a
+// writer is waiting for. Use Alloc for long-lived, randomly accessed memory, where huge pages are worth the wait.
 func AllocHasty(n int) []byte { return allocTracked(n, true) }
 
-// Discard gives the memory of a part of what Alloc gave, whole pages, back to the operating
-// system. The part stays the caller's, and is zero or as it was.
+// Discard returns the physical memory of part, a page-aligned piece of an allocation, to the OS. The part remains
+// usable, but its contents are undefined.
 func Discard(part []byte) { discard(part) }
 
-// Populate makes what Alloc gave resident, where the system can do that in one call: at
-// half the cost of a fault for each page.
+// Populate makes an allocation resident in one system call, where supported. That costs half as much as faulting in
+// each page.
 func Populate(b []byte) {
 	if len(b) > 0 && !isOnHeap(b) {
 		populate(b)
 	}
 }
 
-// Alloc gives n bytes, all zero. Its capacity is at least Size(n),
-// and may be used. A few pages, and what the operating system refuses (a limit on
-// mappings or on memory), come from the Go heap. n must not be negative; Alloc(0)
-// is nil.
+// Alloc returns n zeroed bytes with a usable capacity of at least Size(n). It uses the Go heap for small sizes, and
+// when the OS refuses a mapping because of a resource limit. n must not be negative. Alloc(0) returns nil.
 func Alloc(n int) []byte { return allocTracked(n, false) }
 
-// Size is the memory that Alloc takes for n bytes.
+// Size returns the number of bytes that Alloc(n) actually uses.
 func Size(n int) int {
 	if n <= pageBytes/2 {
 		return roundUp(n, grainBytes)
@@ -83,9 +79,8 @@ func allocTracked(n int, lowLatency bool) []byte {
 	return b[:n]
 }
 
-// Free gives back what Alloc gave: a slice that begins where that one began, and
-// has its capacity. Anything else is a bug, and panics where it can be told.
-// Free(nil) does nothing.
+// Free releases memory from Alloc. b must have the same start and capacity as the original slice; Free panics if it
+// detects otherwise. Free(nil) does nothing.
 func Free(b []byte) {
 	if cap(b) == 0 {
 		return
@@ -94,10 +89,9 @@ func Free(b []byte) {
 	free(b[:cap(b)])
 }
 
-// allocOnHeap gives n bytes of the Go heap.
+// allocOnHeap returns n bytes from the Go heap.
 //
-// Invariant: their capacity is not a whole number of pages, that of a mapping
-// is. So free knows the two apart.
+// Invariant: the capacity is never a whole number of pages, which is how free distinguishes it from a mapping.
 func allocOnHeap(n int) []byte { return make([]byte, n, n+1) }
 
 func isOnHeap(b []byte) bool { return cap(b)%pageBytes != 0 }

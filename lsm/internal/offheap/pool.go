@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// minPiece bounds how small a tree of little memory makes the pieces of its pool.
+// minPiece is the lower limit for a pool's smallest size class.
 const minPiece = pageBytes
 
 // A Pool reuses off-heap memory. A fresh mapping costs a page fault for every 4 KiB, or
@@ -15,25 +15,25 @@ const minPiece = pageBytes
 // Idle memory is kept only while idle and used memory together are within limit.
 // Callers must bound their own use. A nil Pool keeps nothing.
 type Pool struct {
-	piece int // bytes, a power of two
+	piece int // size of the smallest class in bytes, a power of two
 	limit int
 
 	mu struct {
 		sync.Mutex
-		idle    [maxClasses][][]byte // by size: class c has piece << c bytes
-		bytes   int                  // in idle
-		maxIdle int                  // that may lie idle
-		used    int                  // given out
-		// closed keeps nothing: a reader may end after the tree.
+		idle    [maxClasses][][]byte // free lists; class c holds buffers of piece << c bytes
+		bytes   int                  // total size of the idle buffers
+		maxIdle int                  // limit on bytes
+		used    int                  // total size of the buffers in use
+		// closed makes Put free buffers immediately. A reader may return its buffers after the tree is closed.
 		closed bool
 	}
 }
 
-// maxClasses bounds the sizes that are kept: the largest are piece << 15.
+// maxClasses is the number of size classes. The largest pooled buffers have piece << 15 bytes.
 const maxClasses = 16
 
-// NewPool makes a pool that holds up to limit bytes. It keeps pieces of up to
-// pieceBytes, of a huge page at most, and what has twice the size of another.
+// NewPool returns a pool that holds up to limit bytes. Its smallest size class is pieceBytes, clamped to between a
+// page and a huge page and rounded down to a power of two. Each further class doubles the size.
 func NewPool(pieceBytes, limit int64) *Pool {
 	piece := min(max(pieceBytes, minPiece), HugeBytes)
 	p := &Pool{piece: 1 << (bits.Len64(uint64(piece)) - 1), limit: clampToInt(limit)}
@@ -41,10 +41,10 @@ func NewPool(pieceBytes, limit int64) *Pool {
 	return p
 }
 
-// clampToInt is n, or the highest int there is where that is less: on 32-bit systems.
+// clampToInt converts n to an int without overflowing on 32-bit systems.
 func clampToInt(n int64) int { return int(min(n, math.MaxInt)) }
 
-// PieceBytes is the smallest size that is kept, a power of two.
+// PieceBytes returns the smallest pooled buffer size, a power of two.
 func (p *Pool) PieceBytes() int {
 	if p == nil {
 		return minPiece
@@ -52,7 +52,7 @@ func (p *Pool) PieceBytes() int {
 	return p.piece
 }
 
-// sizeClass gives the class of a size, or -1 if it has none.
+// sizeClass returns the class whose buffers have exactly n bytes, or -1.
 func (p *Pool) sizeClass(n int) int {
 	c := bits.TrailingZeros(uint(n)) - bits.TrailingZeros(uint(p.piece))
 	if n != p.piece<<max(c, 0) || c >= maxClasses {
@@ -61,8 +61,8 @@ func (p *Pool) sizeClass(n int) int {
 	return c
 }
 
-// Get gives at least n bytes with any content, whole pages. Sizes that are kept come
-// from there.
+// Get returns an uninitialized buffer of n bytes, rounded up to whole pages. It reuses an idle buffer of that size
+// if there is one.
 func (p *Pool) Get(n int) []byte {
 	n = (n + pageBytes - 1) &^ (pageBytes - 1)
 	if p == nil {
@@ -76,7 +76,7 @@ func (p *Pool) Get(n int) []byte {
 	if c >= 0 && len(p.mu.idle[c]) > 0 {
 		b = p.takeLocked(c)
 	} else {
-		// Nothing idle fits: it makes room.
+		// No idle buffer has the right size. Free others to stay within the limit.
 		free = p.trimLocked(p.limit - p.mu.used)
 	}
 	p.mu.Unlock()
@@ -87,7 +87,8 @@ func (p *Pool) Get(n int) []byte {
 	return b
 }
 
-// Cede gives n idle bytes away for good, to be freed with Free; nil if there is no such piece.
+// DetachIdle permanently removes an idle buffer of n bytes from the pool. The caller must release it with Free. It
+// returns nil if n is not PieceBytes or no such buffer is idle.
 func (p *Pool) Cede(n int) []byte {
 	if p == nil || n != p.piece {
 		return nil
@@ -109,7 +110,8 @@ func (p *Pool) takeLocked(class int) []byte {
 	return b
 }
 
-// trimLocked takes out what lies idle beyond so many bytes, the largest first.
+// trimLocked removes idle buffers, largest first, until at most maxIdle bytes remain. The caller must free the
+// returned buffers.
 func (p *Pool) trimLocked(maxIdle int) (free [][]byte) {
 	for c := maxClasses - 1; c >= 0; c-- {
 		for len(p.mu.idle[c]) > 0 && p.mu.bytes > maxIdle {
@@ -119,7 +121,7 @@ func (p *Pool) trimLocked(maxIdle int) (free [][]byte) {
 	return free
 }
 
-// Put takes back what Get gave.
+// Put returns a buffer from Get to the pool.
 func (p *Pool) Put(b []byte) {
 	if p == nil {
 		Free(b)
@@ -137,14 +139,14 @@ func (p *Pool) Put(b []byte) {
 	Free(b)
 }
 
-// Bytes is the memory that lies idle.
+// Bytes returns the total size of the idle buffers.
 func (p *Pool) Bytes() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return int64(p.mu.bytes)
 }
 
-// Keep says how many bytes may lie idle from now on, and frees what is beyond.
+// SetMaxIdle limits the total size of the idle buffers and frees any excess.
 func (p *Pool) Keep(maxIdle int64) {
 	p.mu.Lock()
 	p.mu.maxIdle = clampToInt(maxIdle)
@@ -153,8 +155,7 @@ func (p *Pool) Keep(maxIdle int64) {
 	freeAll(free)
 }
 
-// Close frees what lies idle, and makes the pool keep nothing any more. What is
-// still in use is freed when it is given back.
+// Close frees the idle buffers. Buffers still in use are freed when they are passed to Put.
 func (p *Pool) Close() {
 	p.mu.Lock()
 	p.mu.closed = true

@@ -18,21 +18,20 @@ import (
 //
 //	key | [token u64] | [actor] | millis varint | counter uvarint | [min dot] | [deadline varint] | value
 //
-// A slot holds the 16 bits of a token that tell records of one block apart:
-// (token - first) >> shift. Columns of equal sizes, key lengths and flags
-// compress to almost nothing, which bodies that carry them would not.
+// A slot holds the 16 bits of a token that distinguish the records of a block: (token - first) >> shift. Sizes, key
+// lengths and flags are stored in columns, because runs of equal values compress to almost nothing.
 const (
-	columnBytes = 7  // of one record
-	tailBytes   = 11 // of one block
+	columnBytes = 7  // column bytes per record
+	tailBytes   = 11 // size of the fields after the columns
 
-	flagToken       = 0x10 // the token is stored; else it is that of the key
-	actorShift      = 5    // bits of the flags with the actor's code
-	actorIndex      = 6    // code: an index into the dictionary follows
-	actorRaw        = 7    // code: the actor itself follows
+	flagToken       = 0x10 // The token is stored instead of derived from the key.
+	actorShift      = 5    // position of the actor code in the flags
+	actorIndex      = 6    // actor code: the body holds a dictionary index
+	actorRaw        = 7    // actor code: the body holds the full actor ID
 	bodyOffsetLimit = 1 << 16
 
-	// maxBlockBytes is the content of the largest block: one record with the
-	// largest key and value.
+	// maxBlockBytes is the maximum uncompressed size of a block, reached by one record with the largest key and
+	// value.
 	maxBlockBytes = base.MaxKeyBytes + base.MaxValueBytes + 128
 )
 
@@ -48,7 +47,7 @@ type blockWriter struct {
 
 func (b *blockWriter) len() int { return len(b.tokens) }
 
-// size is the size of the content if the block ended now.
+// size returns the uncompressed size that the block would have if it were finished now.
 func (b *blockWriter) size() int { return len(b.body) + columnBytes*len(b.tokens) + tailBytes }
 
 func (b *blockWriter) reset() {
@@ -96,7 +95,8 @@ func (b *blockWriter) add(r *base.Record, actors *actorDictionary) {
 	b.flags = append(b.flags, flags)
 }
 
-// finish gives the content. It is valid until reset, which must follow.
+// finish returns the encoded, uncompressed block. The result is valid until reset, which must be called before the
+// next add.
 func (b *blockWriter) finish() []byte {
 	n := len(b.tokens)
 	first := b.tokens[0]
@@ -121,10 +121,10 @@ func (b *blockWriter) finish() []byte {
 	return out
 }
 
-// block reads a block. Its slices alias the content.
+// A block is a parsed data block. Its slices alias the uncompressed content.
 //
-// Only what is asked for is looked at, and verified then: a search bisects the
-// slots, and sums up the sizes before the record that it finds.
+// Records are decoded and validated on demand. A lookup does a binary search of the slots and sums the preceding
+// sizes to locate the record.
 type block struct {
 	bodies                    []byte
 	slots, sizes, keys, flags []byte // columns
@@ -134,8 +134,8 @@ type block struct {
 	shift                     uint8
 }
 
-// parseBlock finds the parts of a block whose first token is given. A false result
-// means that content is no block.
+// parseBlock locates the columns of an uncompressed block whose first token is given. It returns false if the block
+// is malformed.
 func parseBlock(content []byte, first uint64) (b block, ok bool) {
 	end := len(content) - tailBytes
 	if end < 0 {
@@ -160,7 +160,7 @@ func parseBlock(content []byte, first uint64) (b block, ok bool) {
 
 func (b *block) slot(i int) uint64 { return uint64(binary.LittleEndian.Uint16(b.slots[2*i:])) }
 
-// bodyOffset gives where body i begins: the sum of the sizes before it, four at a time.
+// bodyOffset returns the offset of record i by summing the preceding sizes, four at a time.
 func (b *block) bodyOffset(i int) int {
 	const even = 0x0000ffff0000ffff
 	sizes := b.sizes[:2*i]
@@ -168,7 +168,7 @@ func (b *block) bodyOffset(i int) int {
 	sum := 0
 	for ; len(sizes) >= 8; sizes = sizes[8:] {
 		v := binary.LittleEndian.Uint64(sizes)
-		sums += v&even + v>>16&even // two sums, below 2^32 with n below 2^16
+		sums += v&even + v>>16&even // two 32-bit sums, which cannot overflow because n < 2^16
 	}
 	for ; len(sizes) > 0; sizes = sizes[2:] {
 		sum += int(binary.LittleEndian.Uint16(sizes))
@@ -176,19 +176,18 @@ func (b *block) bodyOffset(i int) int {
 	return sum + int(sums>>32) + int(uint32(sums))
 }
 
-// A recordPos is where a record is: its number and where its body begins.
+// A recordPos is a record's index and byte offset within a block.
 type recordPos struct{ i, from int }
 
 func (b *block) posOf(i int) recordPos { return recordPos{i, b.bodyOffset(i)} }
 
-// next gives the place after p.
+// next returns the position of the record after p.
 func (b *block) next(p recordPos) recordPos {
 	return recordPos{p.i + 1, p.from + int(binary.LittleEndian.Uint16(b.sizes[2*p.i:]))}
 }
 
-// decodeKey gives the token and the key of a record, and what follows them. False
-// means that the record does not lie within the bodies, is too short, or is not
-// one of its slot.
+// decodeKey returns the token and key of the record at p, and the rest of its body. ok is false if the record is
+// out of bounds or too short, or if its token does not match its slot.
 func (b *block) decodeKey(p recordPos) (token uint64, key, rest []byte, ok bool) {
 	size := int(binary.LittleEndian.Uint16(b.sizes[2*p.i:]))
 	k := int(binary.LittleEndian.Uint16(b.keys[2*p.i:]))
@@ -226,9 +225,8 @@ func (b *block) compare(p recordPos, token uint64, key []byte) (c int, ok bool) 
 	return bytes.Compare(k, key), ok
 }
 
-// search gives the place of the first record at or above (token, key), with i = n
-// if there is none, and whether it is that one. False for ok means that a record
-// which was compared is malformed.
+// search returns the position of the first record at or after (token, key) and reports whether it is an exact
+// match. If there is no such record, p.i is b.n. ok is false if the search met a malformed record.
 func (b *block) search(token uint64, key []byte) (p recordPos, found, ok bool) {
 	if token < b.first {
 		return recordPos{}, false, true
@@ -256,8 +254,8 @@ func (b *block) search(token uint64, key []byte) (p recordPos, found, ok bool) {
 	return b.posOf(lo), false, true
 }
 
-// decodeRecord decodes the record at p. Key and Value alias the block. False means that
-// the bytes are no record, or not one of its slot.
+// decodeRecord decodes the record at p into r. Key and Value alias the block. It returns false if the record is
+// malformed or its token does not match its slot.
 func (b *block) decodeRecord(p recordPos, actors []uint64, r *base.Record) bool {
 	token, key, rest, ok := b.decodeKey(p)
 	flags := b.flags[p.i]
@@ -320,7 +318,8 @@ func (b *block) decodeRecord(p recordPos, actors []uint64, r *base.Record) bool 
 	if len(rest) > base.MaxValueBytes {
 		return false
 	}
-	// Field by field: a literal is built on the stack first, and copying that stalls the processor.
+	// Assign the fields one by one. A struct literal would be built on the stack and then copied, which stalls the
+	// CPU.
 	r.Token = token
 	r.Key = key
 	r.Value = rest

@@ -5,7 +5,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Compression says how blocks are stored.
+// Compression selects the block compression algorithm.
 type Compression uint8
 
 const (
@@ -13,26 +13,26 @@ const (
 	S2 Compression = iota
 	// None makes reads cheaper by about 0.3 us and files larger.
 	None
-	// Zstd makes text and the like smaller than S2 does, reads dearer by about a
-	// microsecond, and building several times slower.
+	// Zstd compresses text-like data better than S2, but adds about a microsecond to reads and makes writing tables
+	// several times slower.
 	Zstd
 )
 
-// The compression byte of a stored block.
+// These values identify the compression algorithm in a block's trailer.
 const (
 	storedRaw  = 0
 	storedS2   = 1
 	storedZstd = 2
 )
 
-// maxZstdWindow is a power of two above maxBlockBytes: a block is one segment.
+// maxZstdWindow is a power of two above maxBlockBytes, because each block is a single-segment zstd frame.
 const maxZstdWindow = 128 << 20
 
-// zstdDecoder is shared by all tables. It starts no goroutine, and keeps the memory of as many calls as
-// run at once. It is not made at its first use: it has a channel, which would then belong to the
-// bubble of a test in virtual time, and end the process in the next one.
+// zstdDecoder is shared by all tables. It starts no goroutines and keeps buffers for as many calls as run
+// concurrently. It is not created lazily because it contains a channel. A channel created in one synctest bubble
+// would crash the process when used from the next.
 var zstdDecoder = func() *zstd.Decoder {
-	// What is decoded goes to memory of the declared size and no other.
+	// The capacity limit keeps DecodeAll from growing its output beyond the declared size.
 	d, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderLowmem(true), zstd.WithDecodeAllCapLimit(true),
 		zstd.WithDecoderMaxMemory(maxBlockBytes), zstd.WithDecoderMaxWindow(maxZstdWindow))
 	if err != nil {
@@ -42,7 +42,7 @@ var zstdDecoder = func() *zstd.Decoder {
 }()
 
 func newZstdEncoder() *zstd.Encoder {
-	// A single segment declares its size, however small.
+	// A single-segment frame always declares its content size, even if it is small.
 	e, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithSingleSegment(true),
 		zstd.WithWindowSize(largestBlockBytes), zstd.WithLowerEncoderMem(true))
 	if err != nil {
@@ -54,11 +54,11 @@ func newZstdEncoder() *zstd.Encoder {
 // A compressor compresses the blocks of one table. The zero value is ready.
 type compressor struct {
 	memory []byte
-	zstd   *zstd.Encoder // not shared, since it has a channel too
+	zstd   *zstd.Encoder // not shared, because its channel must not cross synctest bubbles
 }
 
-// compress gives what is stored of a block. That may be the content itself, and is valid until the
-// next call.
+// compress returns the compressed block, or content itself if compression saves less than 1/16. The result is valid
+// until the next call.
 func (p *compressor) compress(c Compression, content []byte) (stored []byte, kind byte) {
 	stored = content
 	kind = storedRaw
@@ -83,10 +83,9 @@ func (p *compressor) compress(c Compression, content []byte) (stored []byte, kin
 	return stored, kind
 }
 
-// decompress undoes compress; what it gives may be stored itself or lie in memory.
-// It allocates no more than a block may be large, whatever stored is. known is
-// false for a kind of a newer version, ok is false for bytes that are none of
-// their kind.
+// decompress reverses compress. The content aliases either stored or memory, and next is the buffer to pass to the
+// next call. No input makes it allocate more than maxBlockBytes. known is false for an unknown compression type,
+// and ok is false for malformed data.
 func decompress(stored []byte, kind byte, memory []byte) (content, next []byte, known, ok bool) {
 	var size int
 	var err error
@@ -116,19 +115,18 @@ func decompress(stored []byte, kind byte, memory []byte) (content, next []byte, 
 	return content, memory, true, err == nil && len(content) == size
 }
 
-// maxActors bounds the dictionary of a table. Actors beyond it are stored in
-// the records themselves.
+// maxActors limits the size of a table's actor dictionary. Further actors are stored inline in their records.
 const maxActors = 1 << 16
 
-// actorDictionary numbers the actors of a table in order of appearance.
+// An actorDictionary numbers the actors of a table in order of appearance.
 type actorDictionary struct {
 	actors []uint64
 	byID   map[uint64]uint64
-	recent [256]uint16 // numbers by the low byte of the actor; cheaper than the map
+	recent [256]uint16 // caches indexes by the actor's low byte, to avoid map lookups
 }
 
-// index gives the number of an actor; false when the dictionary is full and
-// does not have it.
+// index returns the actor's number, adding the actor if necessary. It returns false if the actor is new and the
+// dictionary is full.
 func (d *actorDictionary) index(actor uint64) (uint64, bool) {
 	guess := &d.recent[uint8(actor)]
 	if i := uint64(*guess); i < uint64(len(d.actors)) && d.actors[i] == actor {
@@ -150,7 +148,8 @@ func (d *actorDictionary) index(actor uint64) (uint64, bool) {
 	return i, true
 }
 
-// adoptNumbering reports whether the actors have their places in the list as numbers. It adds those that are new.
+// adoptNumbering adds actors in order, and reports whether each actor's number equals its index in the list. It
+// stops at the first mismatch.
 func (d *actorDictionary) adoptNumbering(actors []uint64) bool {
 	for place, actor := range actors {
 		if i, ok := d.index(actor); !ok || i != uint64(place) {

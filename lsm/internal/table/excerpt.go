@@ -9,26 +9,26 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// An excerpt is a stretch of a table's blocks as they are stored, with what it takes to read them
-// elsewhere:
+// An excerpt is a run of a table's blocks in their on-disk form, with the metadata that another node needs to read
+// them:
 //
 //	file u64 | offset u64 | actors u32 | blocks u32 | actor u64[] | (first token u64 | size u32)[] | stored blocks
 //
-// File and offset are those that the checksums of the blocks cover.
+// The file number and offset are needed to verify the blocks' checksums.
 const (
 	excerptHeadBytes  = 24
 	excerptEntryBytes = 12
 
-	// minExcerptBlocks is the fewest blocks that are worth an excerpt. The first and the last mostly have
-	// other tokens too, and are then coded anew.
+	// minExcerptBlocks is the smallest number of blocks worth sending in on-disk form. The first and last blocks
+	// usually contain tokens outside the range and must be re-encoded anyway.
 	minExcerptBlocks = 4
 )
 
-// ErrExcerpt says that bytes are no excerpt, or a damaged one.
+// ErrExcerpt is returned for a malformed or corrupt Excerpt.
 var ErrExcerpt = errors.New("table: malformed blocks")
 
-// AppendExcerpt appends the blocks with the tokens from lo to end. That is hi, or less if the blocks
-// would else take more than limit bytes. If too few blocks fit, it appends nothing.
+// AppendExcerpt appends the on-disk blocks that cover the tokens in [lo, end]. The returned end is hi, or lower if
+// the blocks would exceed limit bytes. If too few blocks fit, it appends nothing.
 func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, end uint64, err error) {
 	it := r.Iter(lo, hi)
 	defer it.Close()
@@ -73,7 +73,8 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 	if err := ReadAt(r.f, r.name, stored, int64(from)); err != nil {
 		return dst, hi, err
 	}
-	for ; len(entries) > 0; entries = entries[excerptEntryBytes:] { // damage is to be noticed where it is
+	for ; len(entries) > 0; entries = entries[excerptEntryBytes:] {
+		// Verify before sending, so that corruption is detected on the node that has it.
 		n := binary.LittleEndian.Uint32(entries[8:])
 		if want, found := checksums(r.meta.ID, from, stored[:n]); want != found {
 			return dst, hi, base.Corrupt(r.name, int64(from), want, found)
@@ -84,20 +85,21 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 	return b[:len(b)+size], end, nil
 }
 
-// checksums gives the checksum that a stored block should have, and the one that it has.
+// checksums returns the computed and the stored checksum of an on-disk block.
 func checksums(file, offset uint64, stored []byte) (want, found uint32) {
 	n := len(stored) - 4
 	return base.Checksum(file, int64(offset), stored[:n]), binary.LittleEndian.Uint32(stored[n:])
 }
 
-// An Excerpt is what AppendExcerpt made. It aliases those bytes.
+// An Excerpt is a run of on-disk blocks copied from another table by AppendExcerpt. It aliases the bytes it was
+// decoded from.
 type Excerpt struct {
 	file, offset    uint64
 	actors          []uint64
 	entries, stored []byte
 }
 
-// CutExcerpt decodes the excerpt at the beginning of b, and gives the rest.
+// CutExcerpt decodes the Excerpt at the start of b and returns the remaining bytes.
 func CutExcerpt(b []byte) (e *Excerpt, rest []byte, err error) {
 	if len(b) < excerptHeadBytes {
 		return nil, nil, ErrExcerpt
@@ -130,18 +132,19 @@ func CutExcerpt(b []byte) (e *Excerpt, rest []byte, err error) {
 	return e, b[size:], nil
 }
 
-// A Block is one of an excerpt, verified and decoded.
+// A Block is a verified and decoded block of an Excerpt.
 type Block struct {
-	// Records ascend by token and key. A caller may cut some off at either end, but changes none.
+	// Records is sorted by token and key. The caller may trim the slice at either end, but must not modify the
+	// records.
 	Records []base.Record
 
 	excerpt *Excerpt
 	all     []base.Record
-	stored  []byte // without its checksum
-	memory  []byte // for decompression
+	stored  []byte // on-disk bytes, without the checksum
+	memory  []byte // decompression buffer
 }
 
-// Blocks decodes one block after the other into b.
+// Blocks returns an iterator that decodes each block in turn, reusing b.
 func (e *Excerpt) Blocks(b *Block) iter.Seq2[*Block, error] {
 	return func(yield func(*Block, error) bool) {
 		stored := e.stored
@@ -164,7 +167,7 @@ func (e *Excerpt) Blocks(b *Block) iter.Seq2[*Block, error] {
 	}
 }
 
-// decode reports whether the stored bytes are a block that begins with the token first.
+// decode decodes b.stored and reports whether it is a valid block that starts with the token first.
 func (b *Block) decode(first uint64) bool {
 	n := len(b.stored) - 1
 	content, memory, _, ok := decompress(b.stored[:n], b.stored[n], b.memory)
@@ -187,8 +190,9 @@ func (b *Block) decode(first uint64) bool {
 	return b.all[0].Token == first
 }
 
-// Adopts reports whether the table can take the blocks of e as they are. They name actors by their
-// numbers, which the table must give to the same actors. It does so as far as it still can.
+// TryAdoptActors reports whether the blocks of e can be copied into the table without re-encoding. Blocks refer to
+// actors by dictionary index, so the table must number them as e does. TryAdoptActors extends the table's
+// dictionary to match where possible.
 func (w *Writer) Adopts(e *Excerpt) bool {
 	if w.lastExcerpt != e {
 		w.lastExcerpt, w.adopted = e, w.actors.adoptNumbering(e.actors)
@@ -196,8 +200,8 @@ func (w *Writer) Adopts(e *Excerpt) bool {
 	return w.adopted
 }
 
-// AddBlock is Add for each record of b, of which there is at least one. If that is all of the block,
-// it is stored as it is.
+// AddBlock adds the records of b, which must not be empty. If b is untrimmed and its actor numbering matches, the
+// block is copied without re-encoding.
 func (w *Writer) AddBlock(b *Block) error {
 	if !w.Adopts(b.excerpt) || len(b.Records) < len(b.all) {
 		for i := range b.Records {

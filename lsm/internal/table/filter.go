@@ -13,58 +13,58 @@ import (
 )
 
 const (
-	filterNone  = 0 // no filter: everything may be contained
-	filterBloom = 1 // Bloom filter with the locations below
+	filterNone  = 0 // no filter; every token may be present
+	filterBloom = 1 // Bloom filter, probed as probeStride describes
 
 	filterHeadBytes = 16
 	maxLocations    = 16
 )
 
-// WholeFilter is the number of shares of a filter, of which any may be kept in memory.
+// WholeFilter is the number of equal shares into which a filter is divided. Any number of leading shares can be
+// kept in memory.
 const WholeFilter = 16
 
-// residentWords is how many words are in so many shares.
+// residentWords returns the number of words that make up shares/WholeFilter of a filter.
 func residentWords(words, shares int) int { return int(int64(words) * int64(shares) / WholeFilter) }
 
-// A Filter is a Bloom filter of bits-and-blooms over tokens. Tokens are hashes already, so their
-// locations are found by double hashing (Kirsch and Mitzenmacher, "Less Hashing, Same Performance",
-// 2006). The library's Add and Test would hash them again, to other locations than the files have,
-// and must not be used. The zero filter admits every token.
+// A Filter is a Bloom filter over tokens, built on the bits-and-blooms library. Tokens are already hashes, so bit
+// positions come from double hashing (Kirsch and Mitzenmacher, "Less Hashing, Same Performance", 2006). Do not use
+// the library's Add and Test, which hash again and would not match the file format. The zero Filter matches every
+// token.
 //
-// Only the first of its words may be in memory. The other bits then count as set, so a share s of a
-// filter with k locations has about (1 - s/2)^k false positives: with k = 8 a half has a tenth.
+// A filter may have only a prefix of its bits in memory, in which case the other bits count as set. With k probes
+// and a fraction s in memory, the false positive rate is about (1 - s/2)^k. For k = 8, half a filter gives 10%.
 type Filter struct {
 	bloom  bloom.BloomFilter // by value, which saves a lookup one load from memory
 	size   modulus           // the number of bits
-	memory []byte            // off the Go heap, where the bits are; nil while the filter is built
+	memory []byte            // off-heap storage for the bits; nil in a filter that is being built
 }
 
-// Free gives the memory of the bits back.
+// Free releases the filter's memory.
 func (f *Filter) Free() {
 	offheap.Free(f.memory)
 	*f = Filter{}
 }
 
-// probeStride is the distance between the locations of a token's bits, of which the token itself is the
-// first, before the reduction modulo the size of the filter. The files depend on it: see FORMAT.md.
+// probeStride returns the distance between a token's filter probes. Probe i is at token + i*stride, modulo the
+// filter size. This is part of the file format; see FORMAT.md.
 func probeStride(token uint64) uint64 { return base.Mix(token) | 1 }
 
-// A modulus gives remainders by multiplying (Barrett). On some processors the divisions would be
-// nearly all the cost of a filter.
+// A modulus computes remainders by multiplication (Barrett reduction). On some CPUs, division would be nearly the
+// whole cost of a filter lookup.
 type modulus struct{ m, inverse uint64 }
 
-// newModulus takes m from 1 to 2^63.
+// newModulus returns a modulus for m, which must be between 1 and 2^63.
 func newModulus(m uint64) modulus { return modulus{m, math.MaxUint64 / m} }
 
-// reduce is v % m.
+// reduce returns v % m.
 func (x modulus) reduce(v uint64) uint64 {
-	quotient, _ := bits.Mul64(v, x.inverse) // or one less
+	quotient, _ := bits.Mul64(v, x.inverse) // may be one too low
 	rest := v - quotient*x.m
-	return min(rest, rest-x.m) // which wraps around unless rest is m or more
+	return min(rest, rest-x.m) // The subtraction wraps around unless rest >= m.
 }
 
-// newFilter builds the filter of the tokens, which come in several lists. With b bits a
-// token the rate of false positives is about 0.62^b.
+// newFilter builds a filter over all tokens in lists. The false positive rate is about 0.62^bitsPerKey.
 func newFilter(lists [][]uint64, bitsPerKey float64) Filter {
 	n := 0
 	for _, tokens := range lists {
@@ -79,7 +79,8 @@ func newFilter(lists [][]uint64, bitsPerKey float64) Filter {
 	return f
 }
 
-// setBits writes to the words of a BitSet, because its Set is not inlined and doubles the time of a build.
+// setBits sets the k filter bits of each token. It writes the words directly, because BitSet.Set is not inlined and
+// would double the build time.
 func setBits(words []uint64, size modulus, k int, tokens []uint64) {
 	for _, at := range tokens {
 		step := probeStride(at)
@@ -91,10 +92,10 @@ func setBits(words []uint64, size modulus, k int, tokens []uint64) {
 	}
 }
 
-// MayContain is false only for a token that was not put in. It does not allocate.
+// MayContain returns false only if token was not added to the filter. It does not allocate.
 //
-// It asks the filter's BitSet, because TestLocations divides for each location, and takes the bits
-// that are not in memory for clear.
+// It tests the BitSet directly, because the library's TestLocations divides for each probe and treats bits that are
+// not in memory as clear.
 func (f *Filter) MayContain(token uint64) bool {
 	set := f.bloom.BitSet()
 	at := token
@@ -123,9 +124,8 @@ func appendFilter(dst []byte, f Filter) []byte {
 	return dst
 }
 
-// decodeFilter reads some shares of what appendFilter wrote. known is false for a scheme of a
-// newer version, ok is false for bytes that are no filter. The filter is the
-// caller's, to be freed.
+// decodeFilter decodes the output of appendFilter, keeping shares/WholeFilter of its bits. known is false for an
+// unknown filter scheme, and ok is false for malformed input. The caller must free the filter.
 func decodeFilter(b []byte, shares int) (f Filter, known, ok bool) {
 	if len(b) < filterHeadBytes {
 		return Filter{}, true, false
@@ -155,12 +155,12 @@ func decodeFilter(b []byte, shares int) (f Filter, known, ok bool) {
 	return Filter{bloom: *bloom.FromWithM(set, uint(m), uint(k)), size: newModulus(m), memory: memory}, true, true
 }
 
-// tokenBuffer are those of a table that is being written, for its filter. They lie
-// off the Go heap: a large table has millions, which are garbage right after.
+// A tokenBuffer collects the tokens of a table being written, to build its filter. It uses off-heap memory, because
+// a large table has millions of tokens that would soon be garbage.
 type tokenBuffer struct {
 	pool   *offheap.Pool
 	memory [][]byte
-	blocks [][]uint64 // in memory, full but for the last
+	blocks [][]uint64 // views of memory; all but the last are full
 	n      int
 }
 

@@ -16,7 +16,7 @@ const (
 	footerBytes   = 40
 	footerMagic   = "kvse"
 
-	// maxSectionBytes bounds the filter, the index and the properties.
+	// maxSectionBytes is the maximum size of the filter, index or properties section.
 	maxSectionBytes = 1 << 30
 )
 
@@ -24,9 +24,9 @@ const (
 //
 //	filter offset u64 | index offset u64 | properties offset u64 | hash u64 | checksum u32 | magic 4
 type footer struct {
-	filter, index, properties uint64 // offsets
-	at                        uint64 // its own
-	hash                      uint64 // of everything before it
+	filter, index, properties uint64 // section offsets
+	at                        uint64 // offset of the footer itself
+	hash                      uint64 // hash of all bytes before the footer
 }
 
 func appendFooter(dst []byte, id uint64, f footer) []byte {
@@ -38,7 +38,7 @@ func appendFooter(dst []byte, id uint64, f footer) []byte {
 	return append(dst, footerMagic...)
 }
 
-// readFooter reads header and footer of the table with number id.
+// readFooter verifies the header of the table with file number id and returns its footer.
 func readFooter(f vfs.File, id uint64) (footer, error) {
 	name := base.TableName(id)
 	size, err := f.Size()
@@ -79,11 +79,10 @@ func readFooter(f vfs.File, id uint64) (footer, error) {
 	return foot, nil
 }
 
-// readSection reads the checksummed section in [from, to). It is off the Go heap,
-// for the caller to free.
+// readSection reads and verifies the section in [from, to). The caller must release the result with offheap.Free.
 func readSection(f vfs.File, id, from, to uint64) ([]byte, error) {
 	name := base.TableName(id)
-	// Invariant: to is within the file, so the length is no larger than it.
+	// Invariant: to is within the file, so n is at most the file size.
 	n := to - from
 	if n < 4 || n > maxSectionBytes {
 		return nil, base.Corrupt(name, int64(from), "a section of 4 bytes to 1 GiB", fmt.Sprintf("%d bytes", n))
@@ -101,8 +100,8 @@ func readSection(f vfs.File, id, from, to uint64) ([]byte, error) {
 	return b, nil
 }
 
-// ReadAt reads all of b at off. A file that ends before is damage; one that cannot be
-// read at the second attempt either is base.ErrUnreadable.
+// ReadAt fills b from offset off, retrying once after an error. It reports a short file as corruption and a second
+// I/O error as base.ErrUnreadable.
 func ReadAt(f vfs.File, name string, b []byte, off int64) error {
 	var err error
 	for range 2 {

@@ -10,27 +10,24 @@ import (
 	"example.com/kvstore/lsm/internal/offheap"
 )
 
-// An Index finds the block of a token. Tokens are hashes, so a position computed
-// from the token is close; but a node owns pieces of the token space and keys
-// can be chosen, so the position only narrows a bisection.
+// An Index maps a token to its block. Tokens are hashes, so interpolation usually comes close. But a node owns only
+// parts of the token space and keys can be adversarial, so interpolation is used only to narrow a binary search.
 //
-// The tokens between the first and the last block's first token, scaled to 64
-// bits, are cut into len(first) equal pieces. hint[p] is the first block whose
-// first token lies in piece p or above. A part of an index, or a list of pages, has no hints.
+// The range of the blocks' first tokens is scaled to 64 bits and divided into len(first) equal buckets. hint[p] is
+// the first block whose first token is in bucket p or later. Partial indexes and indexPages have no hints.
 type Index struct {
 	first       []uint64 // first token of each block
-	offset      []uint64 // of each block, and the end of the last
+	offset      []uint64 // file offset of each block, then the end of the last block
 	hint        []uint32
-	scale       uint      // leading zero bits of the span of first
-	memory      []byte    // off the Go heap, where all three are
-	visitedRuns base.Bits // by Stretch
+	scale       uint      // shift that scales the range of first tokens to 64 bits
+	memory      []byte    // off-heap storage for first, offset and hint
+	visitedRuns base.Bits // runs of blocks that NearbyBlocksOnce has already returned
 }
 
-// indexBytes is the memory of the index of n blocks.
+// indexBytes returns the memory needed for an index of n blocks.
 func indexBytes(n int) int { return 8*n + 8*(n+1) + 4*(n+1) }
 
-// newIndex makes room for n blocks. The caller fills first and offset, and then
-// calls orient.
+// newIndex allocates an index for n blocks. The caller must fill in first and offset, and then call buildHints.
 func newIndex(n int) Index {
 	x := Index{memory: offheap.Alloc(indexBytes(n))}
 	words := unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(x.memory))), 2*n+1)
@@ -40,13 +37,13 @@ func newIndex(n int) Index {
 	return x
 }
 
-// Free gives the memory back.
+// Free releases the index's memory.
 func (x *Index) Free() {
 	offheap.Free(x.memory)
 	*x = Index{}
 }
 
-// buildHints sets hint and scale.
+// buildHints computes hint and scale from the blocks' first tokens.
 func (x *Index) buildHints() {
 	first := x.first
 	n := len(first)
@@ -65,8 +62,8 @@ func (x *Index) buildHints() {
 	}
 }
 
-// hintBucket gives the piece of a token at or above the first; tokens above the last
-// first token share its piece. It is monotone.
+// hintBucket returns the index in hint for a token, which must be at least first[0]. It is monotonic. Tokens beyond
+// the start of the last block share that block's bucket.
 func (x *Index) hintBucket(token uint64) int {
 	n := len(x.first)
 	token = min(token, x.first[n-1])
@@ -74,9 +71,8 @@ func (x *Index) hintBucket(token uint64) int {
 	return int(p)
 }
 
-// candidateBlocks gives the blocks that may hold the token, both bounds included. More
-// than one only when the token is the first of a block. hi < lo when every
-// record is above the token.
+// candidateBlocks returns the inclusive range of blocks that may contain token. The range has several blocks only
+// if token is the first token of a block. If every record is above token, hi is less than lo.
 func (x *Index) candidateBlocks(token uint64) (lo, hi int) {
 	if len(x.first) == 0 || token < x.first[0] {
 		return 0, -1
@@ -88,8 +84,7 @@ func (x *Index) candidateBlocks(token uint64) (lo, hi int) {
 		from = int(x.hint[p])
 		to = int(x.hint[p+1])
 	}
-	// Invariant: blocks before from start below the token, blocks from to on
-	// above it.
+	// Invariant: the blocks in first[:from] start below token, and those in first[to:] start above it.
 	hi = from + sort.Search(to-from, func(i int) bool { return x.first[from+i] > token }) - 1
 	lo = hi
 	if x.first[hi] == token {
@@ -98,12 +93,13 @@ func (x *Index) candidateBlocks(token uint64) (lo, hi int) {
 	return lo, hi
 }
 
-// appendIndexEntry appends first token - previous first token, stored length.
+// appendIndexEntry appends a block's index entry: the delta from the previous block's first token, and the block's
+// on-disk length.
 func appendIndexEntry(dst []byte, delta, length uint64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, delta), length)
 }
 
-// decodeBlockCount divides an index section into the number of blocks and their entries.
+// decodeBlockCount splits an index section into its block count and its encoded entries.
 func decodeBlockCount(b []byte) (blocks int, entries []byte, ok bool) {
 	n, k := binary.Uvarint(b)
 	if k <= 0 || n > uint64(len(b)-k)/2 {
@@ -112,10 +108,10 @@ func decodeBlockCount(b []byte) (blocks int, entries []byte, ok bool) {
 	return int(n), b[k:], true
 }
 
-// An indexEntry is a block: its first token, and where it begins and ends in the file.
+// An indexEntry holds a block's first token and its start and end offsets in the file.
 type indexEntry struct{ first, offset, end uint64 }
 
-// next moves on to the entry at the beginning of b, and gives the rest.
+// next advances e by decoding the entry at the start of b, and returns the remaining bytes.
 func (e *indexEntry) next(b []byte) (rest []byte, ok bool) {
 	delta, length, n := decodeEntry(b)
 	if n <= 0 || e.first+delta < e.first || length < blockTrailerBytes || length > maxStoredBytes {
@@ -127,12 +123,13 @@ func (e *indexEntry) next(b []byte) (rest []byte, ok bool) {
 	return b[n:], true
 }
 
-// decodeEntry reads two uvarints, and gives their size, or 0 if b does not begin with two. A get without
-// its index passes a hundred entries, so the usual sizes, up to 8 bytes and 2, are read without a loop.
+// decodeEntry decodes two uvarints and returns their total size, or 0 if they are malformed. A Get without an
+// in-memory index decodes about a hundred entries, so the common case (a delta of up to 8 bytes and a 2-byte
+// length) avoids loops.
 func decodeEntry(b []byte) (delta, length uint64, n int) {
 	if len(b) >= 10 {
 		word := binary.LittleEndian.Uint64(b)
-		ends := ^word & 0x8080808080808080 // a bit in each byte that could be the last
+		ends := ^word & 0x8080808080808080 // marks each byte that has no continuation bit
 		k := bits.TrailingZeros64(ends)/8 + 1
 		if k <= 8 && b[k] >= 0x80 && b[k+1] < 0x80 {
 			word &= ends ^ (ends - 1)
@@ -153,8 +150,8 @@ func decodeEntry(b []byte) (delta, length uint64, n int) {
 	return delta, length, k + l
 }
 
-// decodeIndex reads the number of blocks and their entries. The blocks must
-// fill the file from its header to end. The index is the caller's, to be freed.
+// decodeIndex decodes an index section. The blocks must exactly fill the file from its header to end. The caller
+// must free the index.
 func decodeIndex(b []byte, end uint64) (Index, bool) {
 	n, b, ok := decodeBlockCount(b)
 	if !ok {

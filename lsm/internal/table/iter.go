@@ -8,47 +8,45 @@ import (
 )
 
 const (
-	firstReadBytes   = 16 << 10  // of an iterator's first read
-	largestReadBytes = 256 << 10 // reads double up to this
+	firstReadBytes   = 16 << 10  // size of an iterator's first read
+	largestReadBytes = 256 << 10 // The read size doubles up to this limit.
 )
 
-// scratchPool has the memory of closed iterators. For a short range, new memory costs more than
-// the reading.
+// scratchPool recycles the buffers of closed iterators. For a short range, allocating would cost more than reading.
 var scratchPool = sync.Pool{New: func() any { return new(Scratch) }}
 
-// Iter gives the records of a range of tokens in (token, key) order. It reads
-// several blocks at once, more the longer it runs. It is not safe for
-// concurrent use.
+// Iter iterates over a token range in (token, key) order. It reads several blocks at a time, and its reads grow as
+// it advances. It is not safe for concurrent use.
 type Iter struct {
 	r      Reader
 	lo, hi uint64
 	rec    base.Record
 	err    error
 
-	x             *Index // all of it, or one page
-	page, endPage int    // pages to read after that one
+	x             *Index // the whole index, or its current page
+	page, endPage int    // The index pages [page, endPage) remain to be read.
 
-	next, end int // blocks: the one after the current, the one after the last
+	next, end int // The blocks [next, end) of x remain to be read.
 	block     block
-	at        recordPos // of the record of the block that comes next
+	at        recordPos // position of the next record in block
 
-	window    []byte // stored bytes of the blocks up to ahead
-	from      uint64 // offset of the window
+	window    []byte // on-disk bytes of the buffered blocks, up to block windowEnd
+	from      uint64 // file offset of window
 	windowEnd int
 	readSize  int      // size of the next read
-	scratch   *Scratch // from scratchPool, with the window in it; nil before the first read
+	scratch   *Scratch // pooled storage for window; nil before the first read
 
-	// fill, if not nil, reads the windows in the place of ReadAt.
+	// readWindow, if not nil, is used instead of ReadAt to read blocks.
 	readWindow func(window []byte, off int64) error
 }
 
-// A blockEnd is the last token of a block, which the index does not have. Without it a large
-// record would be read for each of the empty ranges behind it.
+// A blockEnd caches the last token of a block, which the index does not record. Without it, a scan of each empty
+// range after a large record would read that record again.
 type blockEnd struct {
 	offset, token uint64
 }
 
-// Iter iterates over the tokens from lo to hi, both included.
+// Iter returns an iterator over the records with tokens in [lo, hi].
 func (r *Reader) Iter(lo, hi uint64) *Iter {
 	it := &Iter{r: *r, lo: lo, hi: hi, readSize: firstReadBytes}
 	switch {
@@ -64,7 +62,7 @@ func (r *Reader) Iter(lo, hi uint64) *Iter {
 	return it
 }
 
-// selectBlocks selects the blocks of an index that are to be read.
+// selectBlocks positions the iterator on the blocks of x that overlap its token range.
 func (it *Iter) selectBlocks(x *Index) {
 	first, _ := x.candidateBlocks(it.lo)
 	if end := it.r.lastLargeBlock.Load(); end != nil && end.offset == x.offset[first] && end.token < it.lo {
@@ -76,11 +74,11 @@ func (it *Iter) selectBlocks(x *Index) {
 	it.windowEnd = first
 	it.end = last + 1
 	if it.next < it.end && x.offset[it.end]-x.offset[first] <= 4*firstReadBytes {
-		it.readSize = 4 * firstReadBytes // all at once
+		it.readSize = 4 * firstReadBytes // Fetch a short range in one read.
 	}
 }
 
-// Next moves to the next record. False: there is none, or Err tells why.
+// Next advances to the next record. It returns false at the end of the range or after an error; see Err.
 func (it *Iter) Next() bool {
 	for it.err == nil {
 		if it.at.i < it.block.n {
@@ -115,7 +113,7 @@ func (it *Iter) takeScratch() {
 	}
 }
 
-// loadPage goes on with the next page of the index.
+// loadPage reads the next page of the index.
 func (it *Iter) loadPage() {
 	it.takeScratch()
 	var x *Index
@@ -126,7 +124,7 @@ func (it *Iter) loadPage() {
 	}
 }
 
-// loadNextBlock makes block next the current one.
+// loadNextBlock decodes the next block, reading from the file if it is not buffered.
 func (it *Iter) loadNextBlock() {
 	x := it.x
 	if it.next >= it.windowEnd {
@@ -166,17 +164,17 @@ func (it *Iter) loadNextBlock() {
 	}
 }
 
-// Record is the current record. It, and what its slices point to, is valid
-// until Next.
+// Record returns the current record. The record and its slices are valid until the next call to Next.
 func (it *Iter) Record() *base.Record { return &it.rec }
 
-// Err is the error that ended the iteration, nil at its natural end.
+// Err returns the error that ended the iteration, if any.
 func (it *Iter) Err() error { return it.err }
 
-// Close ends the iteration and lets its memory go. It gives Err.
+// Close releases the iterator's buffers and returns Err.
 func (it *Iter) Close() error {
 	if s := it.scratch; s != nil && max(cap(s.stored), cap(s.content)) <= largestReadBytes {
-		if offheap.Traps { // for whoever has kept a record
+		if offheap.Traps {
+			// Clear the buffers to expose callers that retain a record.
 			clear(s.stored)
 			clear(s.content)
 		}

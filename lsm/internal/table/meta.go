@@ -14,13 +14,12 @@ import (
 type Meta struct {
 	ID         uint64 // file number, part of every checksum in the file
 	Bytes      uint64 // size of the file
-	Count      uint64 // records
+	Count      uint64 // number of records
 	Tombstones uint64
-	Expiring   uint64 // records with a deadline
-	RawBytes   uint64 // keys and values before compression
+	Expiring   uint64 // number of records with a deadline
+	RawBytes   uint64 // size of the keys and values before compression
 
-	// MinToken and MaxToken are those of the first and last record, both 0 in
-	// an empty table.
+	// MinToken and MaxToken are the tokens of the first and last records. Both are 0 in an empty table.
 	MinToken, MaxToken uint64
 	// MinDot is the lowest Min and MaxDot the highest Max of any record, so
 	// they cover all siblings.
@@ -36,7 +35,7 @@ const metaBytes = 14 * 8
 
 var errMeta = errors.New("table: malformed properties")
 
-// add counts one record in.
+// add updates m's counts and bounds to include r.
 func (m *Meta) add(r *base.Record) {
 	if m.Count == 0 {
 		m.MinToken = r.Token
@@ -74,7 +73,7 @@ func AppendMeta(dst []byte, m Meta) []byte {
 	return binary.LittleEndian.AppendUint64(dst, m.Hash)
 }
 
-// DecodeMeta reads what AppendMeta wrote and gives the rest of b.
+// DecodeMeta decodes the output of AppendMeta and returns the rest of b.
 func DecodeMeta(b []byte) (m Meta, rest []byte, err error) {
 	if len(b) < metaBytes {
 		return Meta{}, nil, errMeta
@@ -92,8 +91,8 @@ func DecodeMeta(b []byte) (m Meta, rest []byte, err error) {
 	return m, b[metaBytes:], nil
 }
 
-// appendProperties appends the properties section: the Meta, whose size and
-// hash only the footer knows and which are 0 here, and the actors.
+// appendProperties appends the properties section, which holds m and the actor dictionary. The file's size and hash
+// are not known yet and are stored as 0.
 func appendProperties(dst []byte, m Meta, actors []uint64) []byte {
 	m.Bytes = 0
 	m.Hash = 0

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// An Outline is the least that has to be in memory to read a table: where its sections are, and
-// the pages of its index. It holds no file. It is safe for concurrent use.
+// An Outline is the minimum that must be in memory to read a table: its section offsets and a top-level index over
+// the pages of its block index. It holds no open file and is safe for concurrent use.
 type Outline struct {
 	name           string
 	meta           Meta
@@ -19,24 +19,24 @@ type Outline struct {
 	actors         []uint64
 	blocks         int
 	pages          indexPages
-	shared         *Shared                  // nil: none
-	readAround     *readAroundTracker       // nil: nothing is read around blocks
-	lastLargeBlock atomic.Pointer[blockEnd] // of the last large block that an iterator read
+	shared         *Shared                  // may be nil
+	readAround     *readAroundTracker       // nil if read-around is disabled
+	lastLargeBlock atomic.Pointer[blockEnd] // most recent large block that an iterator read
 }
 
-// Shared is what the tables of a tree have in common.
+// Shared holds the settings and counters that all tables of a tree share.
 type Shared struct {
-	// Around says whether the first Get that reads in a stretch of a file is to bring all of
-	// that into the page cache. Nil is never.
+	// Around reports whether the first Get in a region of a file should load the whole region into the page cache.
+	// If Around is nil, that never happens.
 	Around func() bool
-	// Large has a place for each Get that may read a large block at one time. Nil is no bound.
+	// Large is a semaphore that limits the number of Gets reading large blocks at once. Nil means no limit.
 	Large chan struct{}
-	// PageReads counts the pages of indexes that were read.
+	// PageReads counts the index pages read from files.
 	PageReads atomic.Uint64
 }
 
-// ReadOutline reads the outline of the table that m describes, with which the file must agree.
-// That takes one pass over the index. shared may be nil.
+// ReadOutline loads a table's section offsets and top-level index, and checks that the file matches m. It makes one
+// pass over the block index. shared may be nil.
 func ReadOutline(f vfs.File, m Meta, shared *Shared) (*Outline, error) {
 	found, actors, foot, err := readMeta(f, m.ID)
 	if err != nil {
@@ -61,8 +61,8 @@ func ReadOutline(f vfs.File, m Meta, shared *Shared) (*Outline, error) {
 	return o, nil
 }
 
-// readMeta gives the Meta of the table with file number id from the file alone.
-// It reads only the properties; Verify checks the rest.
+// readMeta reads a table's Meta, actor dictionary and footer from its file. It does not check the other sections;
+// Verify does.
 func readMeta(f vfs.File, id uint64) (Meta, []uint64, footer, error) {
 	foot, err := readFooter(f, id)
 	if err != nil {
@@ -82,7 +82,8 @@ func readMeta(f vfs.File, id uint64) (Meta, []uint64, footer, error) {
 	return m, actors, foot, nil
 }
 
-// ReadFilter reads and verifies the whole filter, and gives some shares of it, for the caller to free.
+// ReadFilter reads and verifies the whole filter, but keeps only shares/WholeFilter of it in memory. The caller
+// must free the result.
 func (o *Outline) ReadFilter(f vfs.File, shares int) (*Filter, error) {
 	b, err := readSection(f, o.meta.ID, o.foot.filter, o.foot.index)
 	if err != nil {
@@ -99,7 +100,7 @@ func (o *Outline) ReadFilter(f vfs.File, shares int) (*Filter, error) {
 	}
 }
 
-// ReadIndex reads the whole index, for the caller to free.
+// ReadIndex reads the whole block index. The caller must free the result.
 func (o *Outline) ReadIndex(f vfs.File) (*Index, error) {
 	b, err := readSection(f, o.meta.ID, o.foot.index, o.foot.properties)
 	if err != nil {
@@ -118,47 +119,47 @@ func (o *Outline) malformedIndexError() error {
 	return base.Corrupt(o.name, int64(o.foot.index), "an index of blocks that end at the filter", "something else")
 }
 
-// Meta describes the table.
+// Meta returns the table's metadata.
 func (o *Outline) Meta() Meta { return o.meta }
 
-// outlineBytes is about what an Outline takes on the Go heap beside its lists.
+// outlineBytes is the approximate heap size of an Outline, excluding its slices.
 const outlineBytes = 512
 
-// Bytes is the memory of the outline itself.
+// Bytes returns the approximate memory usage of o.
 func (o *Outline) Bytes() int64 {
 	return int64(outlineBytes + 8*len(o.actors) + pageEntryBytes*len(o.pages.offset))
 }
 
-// FilterBytes is the memory of what ReadFilter gives.
+// FilterBytes returns the memory needed for the result of ReadFilter.
 func (o *Outline) FilterBytes(shares int) int64 {
 	words := max(int(o.foot.index-o.foot.filter)-filterHeadBytes-4, 0) / 8
 	return int64(offheap.Size(8 * residentWords(words, shares)))
 }
 
-// IndexBytes is the memory of what ReadIndex gives.
+// IndexBytes returns the memory needed for the result of ReadIndex.
 func (o *Outline) IndexBytes() int64 {
 	return int64(offheap.Size(indexBytes(o.blocks)) + o.blocks/blocksPerRun/8)
 }
 
-// An index that is not in memory is read by the page. Pages are not in the file's format: they
-// are cut when the outline is read. The whole index is verified then, and each page gets a
-// checksum of its own, which stays in memory.
+// A block index that is not in memory is read one page at a time. Pages are not part of the file format.
+// ReadOutline verifies the whole index, splits it into pages, and keeps a checksum for each page in memory.
 
 const (
-	// pageBlocks is how many blocks a page has the entries of, in about 2 KiB.
+	// pageBlocks is the number of block entries in an index page, which takes about 2 KiB.
 	pageBlocks = 256
-	// pageEntryBytes is the memory that a page takes in the outline.
+	// pageEntryBytes is the memory that the top-level index uses per page.
 	pageEntryBytes = 24
 )
 
-// indexPages lists the pages of an index. Its Index takes each for one block.
+// indexPages is the top-level index over the pages of a block index. The embedded Index treats each page as one
+// block.
 type indexPages struct {
 	Index
-	at  []uint32 // where each begins in the index section, and where the last ends
+	at  []uint32 // offset of each page in the index section, then the end of the last page
 	sum []uint32
 }
 
-// splitIndexIntoPages makes the list for an index section, and counts its blocks.
+// splitIndexIntoPages builds the top-level index for an index section and returns the number of blocks.
 func splitIndexIntoPages(section []byte, id uint64, foot footer) (p indexPages, blocks int, ok bool) {
 	blocks, entries, ok := decodeBlockCount(section)
 	if !ok {
@@ -186,8 +187,8 @@ func splitIndexIntoPages(section []byte, id uint64, foot footer) (p indexPages, 
 	return p, blocks, len(entries) == 0 && e.end == foot.filter
 }
 
-// readPages gives the index of pages lo to hi, both included, without the blocks that begin
-// above a token. It lies in the Scratch.
+// readPages reads the index pages lo through hi, omitting blocks that start above the token upTo. The returned
+// index is stored in s.
 func (r *Reader) readPages(lo, hi int, upTo uint64, s *Scratch) (*Index, error) {
 	p := &r.pages
 	x := &s.index

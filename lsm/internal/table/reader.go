@@ -8,17 +8,16 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A Reader reads the blocks of a table with ReadAt; nothing it gives out is
-// unverified. It is safe for concurrent use.
+// A Reader reads records from a table, verifying the checksum of every block. It is safe for concurrent use.
 type Reader struct {
 	*Outline
 	f      vfs.File
-	index  *Index  // nil: it is read by the page
-	filter *Filter // of Open; else nil
+	index  *Index  // nil if index pages are read on demand
+	filter *Filter // set only by Open
 }
 
-// Reader reads the table from a file, with its index if that is in memory, else nil. Both stay
-// the caller's, who does not close the Reader.
+// Reader returns a Reader for the table in f. If index is nil, index pages are read on demand. The caller keeps
+// ownership of f and index, and must not close the Reader.
 func (o *Outline) Reader(f vfs.File, index *Index) Reader {
 	return Reader{Outline: o, f: f, index: index}
 }
@@ -41,32 +40,33 @@ func Open(f vfs.File, m Meta) (*Reader, error) {
 	return r, nil
 }
 
-// Close closes the file of a Reader that Open gave, and frees its memory. Nobody may use
-// it any more, nor an Iter of it.
+// Close closes the file and frees the memory of a Reader returned by Open. The Reader and its iterators must not be
+// used afterwards.
 func (r *Reader) Close() error {
 	r.filter.Free()
 	r.index.Free()
 	return r.f.Close()
 }
 
-// scratchBytes is what a Scratch keeps; memory of a larger block is let go when
-// the next smaller one is read.
+// scratchBytes is the largest buffer that a Scratch retains. A larger buffer is released when a smaller block is
+// read.
 const scratchBytes = 256 << 10
 
-// Scratch is the memory of a Get. The zero value is ready; one Get uses it at a
-// time. Once it has grown to the size of a block, Get does not allocate.
+// Scratch holds reusable buffers for one Get at a time. The zero value is ready to use. Once the buffers have grown
+// to the size of a block, Get does not allocate.
 type Scratch struct {
 	stored, content []byte
-	index           Index // the pages that were read last
+	index           Index // most recently read index pages
 
-	// KeepsPlace has a Get keep its place in Shared.Large until Leave, for a caller that goes on to
-	// copy the value. Many of those could else be held up at once, each with a large block.
+	// HoldLargeReadSlot makes Get keep its slot in the Shared.Large semaphore until ReleaseLargeReadSlot. It is for
+	// callers that copy the value afterwards. Otherwise many of them could be delayed at once, each holding a large
+	// buffer.
 	KeepsPlace bool
-	heldSlot   chan struct{} // the one that it has, or nil
+	heldSlot   chan struct{} // semaphore in which a slot is held, or nil
 }
 
-// Leave gives up the place that a Get has kept, if any. It must precede anything that may wait. While
-// others wait for places, the next Get does not find a large buffer here.
+// ReleaseLargeReadSlot releases the semaphore slot that Get kept, if any. Call it before anything that may block.
+// If the semaphore is full, it also drops the large buffers, so that waiting readers do not retain them.
 func (s *Scratch) Leave() {
 	if s.heldSlot == nil {
 		return
@@ -86,9 +86,8 @@ func resize(b []byte, n int) []byte {
 	return b[:n]
 }
 
-// Get gives the record of (token, key). Its slices lie in the Scratch and are
-// valid until that is used again. It does not ask the filter.
-// Damage is a *base.CorruptError, never an absent record.
+// Get returns the record for (token, key). Its slices point into s and are valid until s is reused. Get does not
+// consult the filter. Corruption is reported as a *base.CorruptError, never as a missing record.
 func (r *Reader) Get(token uint64, key []byte, s *Scratch) (base.Record, bool, error) {
 	if token < r.meta.MinToken || token > r.meta.MaxToken {
 		return base.Record{}, false, nil
@@ -107,7 +106,8 @@ func (r *Reader) Get(token uint64, key []byte, s *Scratch) (base.Record, bool, e
 	}
 	var b block
 	loaded := -1
-	for lo < hi { // chosen keys only: a token that goes on over blocks
+	for lo < hi {
+		// Colliding keys can spread one token over several blocks. Search the blocks by their first records.
 		mid := int(uint(lo+hi+1) >> 1)
 		var err error
 		if b, err = r.loadBlock(x, mid, s); err != nil {
@@ -138,10 +138,10 @@ func (r *Reader) Get(token uint64, key []byte, s *Scratch) (base.Record, bool, e
 	return rec, found, nil
 }
 
-// largeReadBytes is the stored size from which a block needs a place in Shared.Large.
+// largeReadBytes is the on-disk block size at which a read must acquire the Shared.Large semaphore.
 const largeReadBytes = 64 << 10
 
-// loadBlock reads block i into the Scratch.
+// loadBlock reads and decodes block i, using the buffers in s.
 func (r *Reader) loadBlock(x *Index, i int, s *Scratch) (block, error) {
 	from := x.offset[i]
 	to := x.offset[i+1]
@@ -188,29 +188,27 @@ func (r *Reader) decodeBlock(x *Index, i int, stored []byte, s *Scratch) (block,
 	return b, nil
 }
 
-// malformedBlockError says that block i passes its checksum and still is no block of
-// records.
+// malformedBlockError returns the error for a block that has a valid checksum but cannot be decoded.
 func (r *Reader) malformedBlockError(x *Index, i int) error {
 	return base.Corrupt(r.name, int64(x.offset[i]), "a block of records", "something else")
 }
 
-// readAroundBytes is the size of what is read around a block, and its alignment.
+// readAroundBytes is the size and alignment of the region that is prefetched around a block.
 const readAroundBytes = 512 << 10
 
-// readAroundTracker brings what surrounds a block into the page cache when the block is the
-// first that is read there: a set of tables that fits in memory then warms up at the
-// rate at which the disk reads in sequence, instead of that of single blocks. Nothing
-// is asked for twice, so that it costs no more than to read the file once.
+// A readAroundTracker loads a whole region of a file into the page cache when a block in it is first read. Tables
+// that fit in memory then warm up at the disk's sequential speed instead of block by block. No region is requested
+// twice, so the total cost is at most one read of the file.
 type readAroundTracker struct {
 	allowed   func() bool
-	requested base.Bits // a bit for each readAroundBytes of the file
+	requested base.Bits // one bit per readAroundBytes of the file
 }
 
 func newReadAroundTracker(bytes uint64, allowed func() bool) *readAroundTracker {
 	return &readAroundTracker{allowed, base.NewBits(bytes / readAroundBytes)}
 }
 
-// maybeReadAround is called before what lies at off is read.
+// maybeReadAround prefetches the region that contains off, if that is allowed and has not been done yet.
 func (a *readAroundTracker) maybeReadAround(f vfs.File, off uint64) {
 	chunk := off / readAroundBytes
 	if a.requested.Has(chunk) || !a.allowed() || !a.requested.Add(chunk) {
@@ -220,15 +218,14 @@ func (a *readAroundTracker) maybeReadAround(f vfs.File, off uint64) {
 }
 
 const (
-	// A stretch is so many blocks in a row.
+	// blocksPerRun is the number of consecutive blocks that NearbyBlocksOnce reads.
 	blocksPerRun = 8
-	// maxRunBytes keeps out stretches with large records, which gain nothing by being
-	// read together.
+	// maxRunBytes excludes runs of blocks with large records, which gain nothing from being read together.
 	maxRunBytes = 64 << 10
 )
 
-// Stretch iterates over the few blocks around a token, with one read. It gives each stretch
-// once, and nil after that, or if the index is not in memory.
+// NearbyBlocksOnce returns an iterator over the short run of blocks around token, fetched in one read. It returns
+// nil if the run was returned before or is too large, or if the index is not in memory.
 func (r *Reader) Stretch(token uint64) *Iter {
 	if r.index == nil {
 		return nil

@@ -3,16 +3,15 @@
 //
 //	header | block block ... | filter | index | properties | footer
 //
-// Tokens are hashes, so they are spread evenly, and both searches start from
-// that: the index computes about which block holds a token and bisects from
-// there; a block has 16 bits of each token in a column of slots, and keys are
-// compared only among equal slots. Both are bisections in the end, so that gaps,
-// runs and chosen keys cost a few more steps and no more.
+// Tokens are hashes and evenly distributed, which speeds up both steps of a lookup. The index interpolates a
+// token's approximate block. Each block stores 16 bits of every token in a column of slots, so keys are compared
+// only when slots are equal. Both steps end in a binary search, so gaps, clusters and adversarial keys cost only a
+// few more comparisons.
 //
-// A Get of a key that is there reads one block, one that is not there asks the
-// filter. Without the index in memory it reads one page of that first; without the filter
-// it reads both for an absent key too. Every byte of a file is under a checksum that also covers the file's
-// number and the place, so that what is given out is what was written, or the
-// error says which file is damaged and where (invariant I8). FORMAT.md describes
-// the bytes.
+// Looking up an existing key reads one block, and the Bloom filter rules out most absent keys. If the index is not
+// in memory, one index page is read first. If the filter is not in memory, absent keys need these reads too.
+//
+// Every byte of a file is covered by a checksum that includes the file number and offset. A read therefore returns
+// either what was written, or an error that names the corrupt file and offset (invariant I8). See lsm/FORMAT.md for
+// the encoding.
 package table

@@ -6,17 +6,17 @@ import "example.com/kvstore/lsm/vfs"
 // up to a few thousand records also its index and filter.
 const tailReadBytes = 16 << 10
 
-// A tailCachedFile is a file whose end is in memory.
+// A tailCachedFile is a file whose last bytes are cached in memory.
 type tailCachedFile struct {
 	vfs.File
 	from int64
 	tail []byte
 }
 
-// WithTail reads the end of a table, and gives a file that answers the reads within it from memory. To load a table takes
-// six small reads otherwise, and on a volume with few IOPS each of them waits behind those of the callers.
+// WithTail reads the end of a table and returns a file that serves reads of that part from memory. Otherwise
+// loading a table takes six small reads, and on a volume with few IOPS each of them queues behind foreground reads.
 //
-// If the end cannot be read it gives f itself, since the fault may lie in a block that loading does not need.
+// If the read fails, WithTail returns f itself, because the error may be in a block that loading does not need.
 func WithTail(f vfs.File, m Meta) vfs.File {
 	size := min(m.Bytes, tailReadBytes)
 	t := &tailCachedFile{File: f, from: int64(m.Bytes - size), tail: make([]byte, size)}

@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// verifyBytes is what is read for the hash alone between two calls of pace.
+// verifyBytes is the read size for data that is only hashed and not decoded. pace is called before each read.
 const verifyBytes = 256 << 10
 
 // A verifier reads a file from its beginning, and hashes it.
@@ -17,14 +17,12 @@ type verifier struct {
 	reader    *Reader
 	pace      func(bytes int) error
 	hash      *xxhash.Digest
-	bytesRead uint64 // bytes
+	bytesRead uint64
 }
 
-// Verify reads the whole file once and checks everything: the hash of the file,
-// every block, the order of the records, the properties, and that the filter
-// admits every record. It calls pace, if not nil, with the bytes that it is
-// about to read, and ends with the error that pace returns. Damage is a
-// *base.CorruptError.
+// Verify reads the whole file once. It checks the file hash, every block, the order of the records, the properties,
+// and that the filter matches every record. If pace is not nil, Verify calls it with the size of each read
+// beforehand and stops if it returns an error. Corruption is reported as a *base.CorruptError.
 func (r *Reader) Verify(pace func(bytes int) error) error {
 	v := verifier{reader: r, pace: pace, hash: xxhash.New()}
 	filter := r.filter
@@ -47,8 +45,8 @@ func (r *Reader) Verify(pace func(bytes int) error) error {
 	return v.verifyHashAndFooter()
 }
 
-// VerifyHash is Verify without a look into the blocks: every byte is the one that
-// was written, if those were right.
+// VerifyHash is like Verify, but does not decode the blocks. It checks only that the file has not changed since it
+// was written.
 func (r *Reader) VerifyHash(pace func(bytes int) error) error {
 	v := verifier{reader: r, pace: pace, hash: xxhash.New()}
 	return v.verifyHashAndFooter()
@@ -61,7 +59,7 @@ func (v *verifier) wait(bytes int) error {
 	return v.pace(bytes)
 }
 
-// read reads the bytes that come next.
+// read reads the next len(b) bytes of the file and adds them to the hash.
 func (v *verifier) read(b []byte, off int64) error {
 	if err := v.wait(len(b)); err != nil {
 		return err
@@ -83,7 +81,7 @@ func (v *verifier) readUpTo(end uint64) error {
 	return nil
 }
 
-// verifyHashAndFooter reads what is left of the file, and compares the hash and the footer.
+// verifyHashAndFooter reads the rest of the file and checks its hash and footer.
 func (v *verifier) verifyHashAndFooter() error {
 	if err := v.readUpTo(v.reader.foot.at); err != nil {
 		return err
@@ -98,7 +96,8 @@ func (v *verifier) verifyHashAndFooter() error {
 	return err
 }
 
-// verifyRecords counts all records again, in the order of the file.
+// verifyRecords decodes all records and checks them against the sort order, the index, the filter and the table's
+// Meta.
 func (v *verifier) verifyRecords(filter *Filter) error {
 	r := v.reader
 	found := Meta{ID: r.meta.ID, Bytes: r.meta.Bytes, Hash: r.meta.Hash}

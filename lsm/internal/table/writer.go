@@ -25,22 +25,21 @@ const (
 	defaultBitsPerKey = 10
 	maxBitsPerKey     = 64
 
-	writeBytes       = 256 << 10 // of one write
-	writeBackBytes   = 1 << 20   // of what is on its way to the disk at a time
-	recordExtraBytes = 16        // that a plain record takes beyond key and value
+	writeBytes       = 256 << 10 // size of each write to the file
+	writeBackBytes   = 1 << 20   // bytes written between writeback requests
+	recordExtraBytes = 16        // approximate overhead of a plain record beyond its key and value
 )
 
-// WriterOptions are settings; the zero value is the default.
+// WriterOptions configures a Writer. The zero value selects the defaults.
 type WriterOptions struct {
 	Compression Compression
-	// BlockBytes is the size that a block is filled up to before compression,
-	// 256 B to 32 KiB; 0: 4 KiB. Doubling it costs a read 0.2 to 0.7 us and saves
-	// little space.
+	// BlockBytes is the target uncompressed block size, from 256 B to 32 KiB. The default is 4 KiB. Doubling it
+	// adds 0.2 to 0.7 us to a read and saves little space.
 	BlockBytes int
-	// BitsPerKey of the filter, at most 64; the rate of false positives is about
-	// 0.62 to its power. 0: 10 bits, 0.8 %. Negative: no filter.
+	// BitsPerKey sets the size of the Bloom filter, up to 64. The false positive rate is about 0.62^BitsPerKey. The
+	// default is 10 (0.8%). A negative value disables the filter.
 	BitsPerKey float64
-	// Memory is where tokens are gathered for the filter; nil: anywhere.
+	// Memory is an optional pool for the buffers that collect the filter's tokens.
 	Memory *offheap.Pool
 }
 
@@ -58,11 +57,9 @@ func (o WriterOptions) bitsPerKey() float64 {
 	return min(max(o.BitsPerKey, 0), maxBitsPerKey)
 }
 
-// A Writer builds a table in one pass. Between writes it holds one block, a
-// write buffer, 8 bytes a record for the filter and about 10 bytes a block for
-// the index. It is not safe for concurrent use. After an error it gives that
-// error for ever, and the file is to be removed. Finish gives its memory back, or
-// else Close does.
+// A Writer builds a table in one pass. It holds one block, a write buffer, 8 bytes per record for the filter and
+// about 10 bytes per block for the index. It is not safe for concurrent use. Errors are permanent, and the caller
+// must then remove the file. Call Finish or Close to release its memory.
 type Writer struct {
 	f    vfs.File
 	name string
@@ -70,28 +67,27 @@ type Writer struct {
 	meta Meta
 	err  error
 
-	buf          []byte // not yet written
-	off          uint64 // where buf goes
-	writeBackOff uint64 // up to which write-back was begun
+	buf          []byte // bytes not yet written to the file
+	off          uint64 // file offset of buf
+	writeBackOff uint64 // offset up to which writeback has been started
 	hash         *xxhash.Digest
 
 	block       blockWriter
 	compressor  compressor
-	lastKey     []byte // of the last record; its token is meta.MaxToken
+	lastKey     []byte // key of the last record, whose token is meta.MaxToken
 	tokens      tokenBuffer
 	blocks      uint64
 	first       uint64 // first token of the last block
-	index       []byte // entries
+	index       []byte // encoded index entries
 	actors      actorDictionary
-	lastExcerpt *Excerpt // the last one that Adopts was asked of
-	adopted     bool     // its answer
+	lastExcerpt *Excerpt // most recent argument of TryAdoptActors
+	adopted     bool     // cached result of TryAdoptActors for lastExcerpt
 	finished    bool
 }
 
 var errFinished = errors.New("table: the writer is finished")
 
-// NewWriter starts a table in f, which is empty and stays the caller's to
-// close. id is the file number.
+// NewWriter starts a table with file number id in the empty file f. The caller must close f.
 func NewWriter(f vfs.File, id uint64, o WriterOptions) *Writer {
 	w := &Writer{f: f, name: base.TableName(id), o: o, meta: Meta{ID: id}, hash: xxhash.New(), tokens: tokenBuffer{pool: o.Memory}}
 	w.buf = base.AppendHeader(make([]byte, 0, writeBytes+2*o.blockBytes()), base.TableMagic, base.Header{Version: formatVersion, Number: id})
@@ -113,7 +109,7 @@ func (w *Writer) Add(r *base.Record) error {
 	return w.err
 }
 
-// validateNext fails unless r may be the next record.
+// validateNext returns an error if r cannot be added as the next record.
 func (w *Writer) validateNext(r *base.Record) error {
 	switch {
 	case w.err != nil:
@@ -130,7 +126,7 @@ func (w *Writer) validateNext(r *base.Record) error {
 	return nil
 }
 
-// noteRecord notes a record in the properties, and for the filter.
+// noteRecord adds r to the table's statistics and to the filter's tokens.
 func (w *Writer) noteRecord(r *base.Record) {
 	w.meta.add(r)
 	if w.o.BitsPerKey >= 0 {
@@ -143,14 +139,14 @@ func (w *Writer) fail(err error) error {
 	return err
 }
 
-// endBlock stores the block.
+// endBlock compresses the current block and appends it to the table.
 func (w *Writer) endBlock() {
 	stored, kind := w.compressor.compress(w.o.Compression, w.block.finish())
 	w.appendBlock(w.block.tokens[0], stored, kind)
 	w.block.reset()
 }
 
-// appendBlock appends a block that is compressed as kind says.
+// appendBlock appends an already compressed block with its trailer, and adds its index entry.
 func (w *Writer) appendBlock(first uint64, stored []byte, kind byte) {
 	start, off := len(w.buf), w.nextOffset()
 	w.buf = append(w.buf, stored...)
@@ -162,10 +158,10 @@ func (w *Writer) appendBlock(first uint64, stored []byte, kind byte) {
 	w.flush(writeBytes)
 }
 
-// nextOffset is the offset of what is appended to buf next.
+// nextOffset returns the file offset of the next byte appended to buf.
 func (w *Writer) nextOffset() uint64 { return w.off + uint64(len(w.buf)) }
 
-// appendChecksum appends the checksum of buf[start:], which lies at off in the file.
+// appendChecksum appends the checksum of buf[start:], whose file offset is off.
 func (w *Writer) appendChecksum(start int, off uint64) {
 	w.buf = binary.LittleEndian.AppendUint32(w.buf, base.Checksum(w.meta.ID, int64(off), w.buf[start:]))
 }
@@ -182,30 +178,27 @@ func (w *Writer) flush(n int) {
 	w.hash.Write(w.buf)
 	w.off += uint64(len(w.buf))
 	if n := w.off - w.writeBackOff; n >= writeBackBytes {
-		// The sync at the end would otherwise bring all of it to the disk at once,
-		// and the log would wait behind that.
+		// Start writeback early. Otherwise the final sync would write the whole table at once and delay the WAL.
 		w.f.WriteBack(int64(w.writeBackOff), int64(n))
 		w.writeBackOff = w.off
 	}
 	w.buf = w.buf[:0]
 }
 
-// EstimatedSize is about the size that the file would have if it were finished
-// now.
+// EstimatedSize returns the approximate size that the file would have if it were finished now.
 func (w *Writer) EstimatedSize() uint64 {
 	sections := float64(w.tokens.n)*w.o.bitsPerKey()/8 + float64(len(w.index)+8*len(w.actors.actors))
 	return w.nextOffset() + uint64(w.block.size()) + uint64(sections) + footerBytes + metaBytes + filterHeadBytes
 }
 
-// Close gives the writer's memory back, also when the table is not finished. The
-// writer must not be used any more.
+// Close releases the writer's memory, whether or not the table is finished. The writer must not be used afterwards.
 func (w *Writer) Close() {
 	w.tokens.free()
 	w.finished = true
 }
 
-// Finish writes what is left and syncs the file. The caller syncs the directory
-// and then names the table in the manifest.
+// Finish writes the rest of the table and syncs the file. The caller must then sync the directory before adding the
+// table to the manifest.
 func (w *Writer) Finish() (Meta, error) {
 	switch {
 	case w.err != nil:
@@ -238,15 +231,15 @@ func (w *Writer) Finish() (Meta, error) {
 			return Meta{}, w.fail(fmt.Errorf("table: sync %s: %w", w.name, err))
 		}
 	}
-	// XFS sets space aside behind a growing file, up to as much again, and keeps it while the file
-	// is open. A truncation gives it back. If that fails, the table is as good.
+	// XFS speculatively preallocates up to a growing file's size again, and keeps that space while the file is
+	// open. Truncating releases it. A failure does not affect the table.
 	_ = w.f.Truncate(int64(w.off))
 	w.meta.Bytes = w.off
 	w.meta.Hash = foot.hash
 	return w.meta, nil
 }
 
-// appendSection appends a section with its checksum and gives its offset.
+// appendSection appends a section with its checksum and returns its offset.
 func (w *Writer) appendSection(content func([]byte) []byte) uint64 {
 	start, off := len(w.buf), w.nextOffset()
 	w.buf = content(w.buf)

@@ -6,40 +6,38 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A log with WriterOptions.Ahead prepares the place of its groups, so that a small one costs a
-// write of the pages that it touches and nothing else.
+// With WriterOptions.Ahead, the Writer prepares the file so that syncing a small group writes only the pages that
+// it touches.
 //
-//   - Blocks that were never written are filled with zeros, many at a time. Otherwise each sync
-//     has the file system note that they are written now, which costs half as much again.
-//   - What lies ahead is dropped from the system's cache. Linux keeps a large read or write in
-//     large folios, and each group would make a whole one dirty.
-//   - So is what lies behind, a little at a time. To drop a whole segment when it is recycled would
-//     take a core for 10 ms.
-//   - A group goes past that cache where the file allows it. Elsewhere a page is written whole before
-//     a group ends in it, or it would be read from the disk first.
+//   - Blocks that were never written are zero-filled in bulk. Otherwise each sync would also update the file
+//     system's metadata, which costs 50% more.
+//   - Pages after the write offset are dropped from the page cache. Linux caches large reads and writes in large
+//     folios, and each group would dirty a whole folio.
+//   - Pages before the write offset are dropped too, a few at a time. Dropping a whole segment when it is recycled
+//     would take 10 ms of CPU.
+//   - Groups use direct I/O where possible. Otherwise the page in which a group ends is first written in full, so
+//     that the kernel need not read it from disk.
 //
-// Invariant: zeros go only behind the last group, and only to space that the segment has.
+// Invariant: zeros are written only after the last group, and only within the segment's allocated size.
 
 const (
 	pageBytes = 4 << 10
-	// As much is filled at a time as the segment holds, within these bounds.
+	// Each zero-fill is as large as the used part of the segment, clamped to these limits.
 	firstAheadBytes, aheadBytes = 16 << 10, 256 << 10
 )
 
 var zeros [aheadBytes]byte
 
-// roundDownToPage gives the offset of the page that holds the byte at off.
 func roundDownToPage(off int64) int64 { return off - off%pageBytes }
 
-// roundUpToPage gives the offset of the first page that holds no byte before off.
 func roundUpToPage(off int64) int64 { return roundDownToPage(off + pageBytes - 1) }
 
-// A directFile can append in whole pages, past the system's cache.
+// A directFile can append whole pages, bypassing the page cache.
 type directFile interface {
 	AppendDirect(p []byte, off int64) (taken bool, err error)
 }
 
-// writeGroup writes a sealed group behind the last one.
+// writeGroup writes the encoded group b at the current offset.
 func (w *Writer) writeGroup(b []byte) error {
 	end := w.off + int64(len(b))
 	if f, ok := w.file.(directFile); ok && w.o.Ahead && roundUpToPage(end) <= w.size {
@@ -55,8 +53,8 @@ func (w *Writer) writeGroup(b []byte) error {
 	return err
 }
 
-// zeroLastPage zeroes the last page of the next group, which ends at end, unless the last group
-// reaches into that page.
+// zeroLastPage zeroes the page in which the next group will end, unless the previous group extends into it. This
+// saves the kernel from reading the page.
 func (w *Writer) zeroLastPage(end int64) error {
 	page := roundDownToPage(end - 1)
 	if !w.o.Ahead || page < w.off {
@@ -65,19 +63,19 @@ func (w *Writer) zeroLastPage(end int64) error {
 	return w.writeZeros(page, page+pageBytes)
 }
 
-// zeroFillAhead writes zeros behind the last group, which are synced with it, when that
-// has come to blocks that were never written.
+// zeroFillAhead writes zeros after the last group once the log reaches blocks that were never written. The zeros
+// are synced together with that group.
 func (w *Writer) zeroFillAhead() error {
 	if !w.o.Ahead || w.off <= w.filled || w.off >= w.size {
 		return nil
 	}
-	ahead := min(max(w.off, firstAheadBytes), aheadBytes) // a short run writes few zeros
+	ahead := min(max(w.off, firstAheadBytes), aheadBytes) // A short-lived log writes few zeros.
 	w.filled = min(roundDownToPage(w.off+ahead), w.size)
 	w.zeroed = true
 	return w.writeZeros(roundUpToPage(w.off), w.filled)
 }
 
-// writeZeros writes zeros to [from, to). Without room the groups do without.
+// writeZeros zeroes [from, to). It ignores a lack of space or memory, because the zeros are only an optimization.
 func (w *Writer) writeZeros(from, to int64) error {
 	if from >= to || to > w.size {
 		return nil
@@ -88,7 +86,8 @@ func (w *Writer) writeZeros(from, to int64) error {
 	return nil
 }
 
-// uncacheSynced follows a sync. It drops the zeros ahead, and groups that lie well behind.
+// uncacheSynced runs after a sync. It drops newly zero-filled pages, and groups well before the write offset, from
+// the page cache.
 func (w *Writer) uncacheSynced() {
 	if w.zeroed {
 		uncache(w.file, w.off, 0)
@@ -100,7 +99,8 @@ func (w *Writer) uncacheSynced() {
 	}
 }
 
-// uncache drops n synced bytes of f from the system's cache, where that can be done; 0 is all behind off.
+// uncache drops n synced bytes at off from the page cache, if f supports that. If n is 0, the range extends to the
+// end of the file.
 func uncache(f vfs.File, off, n int64) {
 	if cached, ok := f.(interface{ Uncache(off, n int64) }); ok {
 		cached.Uncache(off, n)

@@ -11,34 +11,34 @@ import (
 	"example.com/kvstore/lsm/internal/offheap"
 )
 
-// ErrFull says that the buffer is at its limit: the log is slower than its
-// writers. Nothing was appended.
+// ErrFull is returned when the buffer is at its limit because the log cannot keep up with writers. Nothing was
+// appended.
 var ErrFull = errors.New("lsm: too many writes are waiting for the log or for compaction; try again later")
 
-// An Entry is one batch on its way through the log.
+// An Entry is a batch of records waiting to be logged.
 type Entry struct {
-	// Batch is what was appended. Keys and values are in the buffer and must be
-	// read from there; the other fields stay valid until Done was called.
+	// Batch holds the appended records. Their keys and values must be read from the buffer's copy. The other fields
+	// stay valid until Done is called.
 	Batch []base.Record
 	// Done is called once with the outcome.
 	Done func(error)
-	// Sync says that the batch waits for a sync whatever the policy.
+	// Sync makes the batch wait for a sync regardless of the sync policy.
 	Sync bool
-	// Applied says that the records are in the memtable already.
+	// Applied is set if the records are already in the memtable.
 	Applied bool
 }
 
-// A Group is what one Take returns. It belongs to the log's goroutine until its
-// next Take.
+// A Group is the set of batches in one group commit, as returned by Take. The log goroutine owns it until the next
+// Take.
 type Group struct {
-	// Bytes is room for a header, then the encoded records of the entries. It
-	// lies off the Go heap.
+	// Bytes holds space for the group header, followed by the entries' encoded records. It is allocated off the Go
+	// heap.
 	Bytes   []byte
 	Entries []Entry
 }
 
-// Drop takes the entries out of a group whose Done was not called yet, with their records,
-// and gives them.
+// DropUnacknowledged removes the entries whose Done has not been called yet, along with their encoded records, and
+// returns them.
 func (g *Group) Drop() (dropped []Entry) {
 	if len(g.Entries) == 0 {
 		return nil
@@ -69,38 +69,49 @@ func (g *Group) Drop() (dropped []Entry) {
 	return dropped
 }
 
-// A Parker is what a writer waits on while the buffer is full. It is reused, by
-// one writer at a time.
+// A Parker is what a writer waits on while the buffer is full. It can be reused, but only by one writer at a time.
 type Parker struct{ wake chan struct{} } // capacity 1, never closed
 
 // NewParker returns a parker.
 func NewParker() *Parker { return &Parker{wake: make(chan struct{}, 1)} }
 
-// A Buffer collects batches for the log's goroutine, which takes them whole. A
-// writer who finds it asleep may stand in for it: see Lead. All methods but Wait, Doze,
-// Take, Taken and HandBack are for any goroutine; nothing blocks under the lock.
+// A Buffer is a double buffer that collects batches for the log goroutine. If that goroutine is asleep, a writer
+// may lead the commit itself; see AppendAndTryLead.
+//
+// Wait, WaitForBatch, Take, LastTaken and EndLead are reserved for the log goroutine or the leading writer. The
+// other methods are safe for concurrent use. Nothing blocks while holding the lock.
 type Buffer struct {
 	limit int
 	wake  chan struct{} // capacity 1; never closed
 
 	mu struct {
 		sync.Mutex
-		group         Group
-		softLimit     int       // batches are accepted while group has fewer bytes; at most limit
-		parked        []*Parker // writers waiting for room
-		asleep        bool      // the log's goroutine waits for wake
-		writerMayLead bool      // and a writer may stand in for it
-		batching      bool      // it sleeps on until the group is urgent
-		urgent        bool      // somebody waits for the group, or it is large enough
-		signaled      bool      // it has something else to look at
-		err           error     // why nothing is accepted any more
+		group Group
+		// softLimit is the size of group at which appends start to fail. It is at most limit.
+		softLimit int
+		// parked lists the writers waiting for buffer space.
+		parked []*Parker
+		// asleep is set while the log goroutine waits on wake.
+		asleep bool
+		// writerMayLead lets a writer commit the group instead of waking the log goroutine.
+		writerMayLead bool
+		// batching keeps the log goroutine asleep until urgent is set.
+		batching bool
+		// urgent is set once a writer waits for the group, or the group is large enough to write.
+		urgent bool
+		// signaled is set by Signal when the log goroutine has other work.
+		signaled bool
+		// err is the error passed to Close. Once it is set, all appends fail.
+		err error
 	}
-	spare  Group // the half that is not filled now; owned by the log's goroutine, or who stands in
+	// spare is the half of the double buffer that writers are not filling. The log goroutine or the leading writer
+	// owns it.
+	spare  Group
 	memory atomic.Int64
 }
 
-// NewBuffer returns an empty buffer that accepts batches while it holds less
-// than limit bytes. Free it.
+// NewBuffer returns an empty buffer that accepts batches while it holds fewer than limit bytes. The caller must
+// call Free.
 func NewBuffer(limit int) *Buffer {
 	b := &Buffer{limit: limit, wake: make(chan struct{}, 1)}
 	b.mu.softLimit = limit
@@ -109,11 +120,10 @@ func NewBuffer(limit int) *Buffer {
 	return b
 }
 
-// initialBufferBytes is how much room a half has at first. It doubles as it fills.
+// initialBufferBytes is the initial capacity of each half of the double buffer. The capacity doubles as needed.
 const initialBufferBytes = 64 << 10
 
-// reset empties a half. One that a large batch has made twice as large as the
-// limit is given up.
+// reset empties g. If a large batch grew g to more than twice the limit, its memory is released.
 func (b *Buffer) reset(g *Group) {
 	if cap(g.Bytes) > max(2*b.limit, initialBufferBytes) {
 		b.memory.Add(-int64(cap(g.Bytes)))
@@ -129,7 +139,7 @@ func (b *Buffer) reset(g *Group) {
 	g.Entries = g.Entries[:0]
 }
 
-// reserve makes room for n bytes more.
+// reserve grows g so that n more bytes fit.
 func (b *Buffer) reserve(g *Group, n int) {
 	if n <= cap(g.Bytes)-len(g.Bytes) {
 		return
@@ -141,11 +151,11 @@ func (b *Buffer) reserve(g *Group, n int) {
 	g.Bytes = more[:copied]
 }
 
-// MemoryBytes is what both halves hold, filled or not.
+// MemoryBytes returns the allocated capacity of both halves of the double buffer.
 func (b *Buffer) MemoryBytes() int64 { return b.memory.Load() }
 
-// Free gives the memory back. The buffer is closed, nobody takes from it any
-// more, and nobody holds a group.
+// Free releases the buffer's memory. The buffer must be closed, and neither it nor any group taken from it may
+// still be in use.
 func (b *Buffer) Free() {
 	b.mu.Lock()
 	first := b.mu.group.Bytes
@@ -164,9 +174,9 @@ func (b *Buffer) Append(e Entry) error {
 	return err
 }
 
-// Lead is Append for a writer that waits for its batch anyway. With true the
-// caller stands in for the log's goroutine, which sleeps on: it saves the way
-// there and back, must Take, and then HandBack.
+// AppendAndTryLead is like Append, for a writer that will wait for its batch anyway. If it returns true, the log
+// goroutine stays asleep and the caller must do its job: call Take, commit the group, and call EndLead. This saves
+// two goroutine switches.
 func (b *Buffer) Lead(e Entry) (bool, error) { return b.append(e, true) }
 
 func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
@@ -207,8 +217,8 @@ func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
 	return leads, nil
 }
 
-// WaitNotFull blocks on p until the buffer has been emptied or closed, or Unpark. Others may
-// have filled it again by then.
+// WaitNotFull blocks on p until the buffer is emptied or closed, or Unpark is called. Other writers may have filled
+// it again by the time it returns.
 func (b *Buffer) WaitNotFull(p *Parker) {
 	b.mu.Lock()
 	if b.mu.err != nil || len(b.mu.group.Bytes) < b.mu.softLimit {
@@ -220,35 +230,35 @@ func (b *Buffer) WaitNotFull(p *Parker) {
 	<-p.wake
 }
 
-// Spare reports whether less than half of the buffer is filled.
+// IsUnderHalfFull reports whether the buffer holds less than half of its soft limit.
 func (b *Buffer) Spare() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.mu.group.Bytes) < b.mu.softLimit/2
 }
 
-// Allow makes the buffer count as full from n bytes on, or from its limit if that is lower.
+// SetSoftLimit makes the buffer count as full at n bytes, or at the limit passed to NewBuffer if that is lower.
 func (b *Buffer) Allow(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.mu.softLimit = min(n, b.limit)
 }
 
-// Bytes is the size of the records that wait to be taken.
+// Bytes returns the encoded size of the buffered records.
 func (b *Buffer) Bytes() int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return int64(len(b.mu.group.Bytes) - GroupHeaderBytes)
 }
 
-// Drop is Group.Drop for what is to be taken next.
+// DropUnacknowledged removes and returns the buffered entries whose Done has not been called yet.
 func (b *Buffer) Drop() []Entry {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.mu.group.Drop()
 }
 
-// Unpark has the writers that wait for room look again.
+// Unpark wakes all writers that are blocked in WaitNotFull.
 func (b *Buffer) Unpark() {
 	b.mu.Lock()
 	parked := b.mu.parked
@@ -257,7 +267,7 @@ func (b *Buffer) Unpark() {
 	wakeParked(parked)
 }
 
-// Kick makes the running or next Wait return.
+// Signal makes the current or next call to Wait return.
 func (b *Buffer) Kick() {
 	b.mu.Lock()
 	b.mu.signaled = true
@@ -269,8 +279,8 @@ func (b *Buffer) Kick() {
 	}
 }
 
-// Close makes every later Append, and every waiting one, fail with err. What was
-// appended before stays to be taken. The first err counts.
+// Close makes all waiting and future appends fail with err. Batches already appended can still be taken. If Close
+// is called again, the first error is kept.
 func (b *Buffer) Close(err error) {
 	b.mu.Lock()
 	if b.mu.err == nil {
@@ -281,21 +291,22 @@ func (b *Buffer) Close(err error) {
 	b.Kick()
 }
 
-// Wait blocks the log's goroutine until there is something to take or it was
-// kicked. With alone, the next writer may stand in for it.
+// Wait blocks the log goroutine until the buffer is non-empty or Signal is called. If writerMayLead is set, the
+// next writer may commit its own group instead of waking the log goroutine.
 func (b *Buffer) Wait(writerMayLead bool) { b.wait(writerMayLead, false) }
 
-// batchTargetBytes are worth a write of their own.
+// batchTargetBytes is the amount of buffered data at which WaitForBatch stops waiting for more.
 const batchTargetBytes = 128 << 10
 
-// Doze is Wait, but lets a few entries pile up that are Applied. A Kick must follow in time.
+// WaitForBatch is like Wait, but lets entries accumulate as long as they are all Applied, so no writer is waiting
+// for them. The caller must arrange a Signal to limit the delay.
 func (b *Buffer) Doze() { b.wait(false, true) }
 
 func (b *Buffer) wait(writerMayLead, batching bool) {
 	asleep := b.sleepIfIdle(writerMayLead, batching)
 	if asleep {
-		// Invariant: who clears asleep sends exactly one wake, or leads and hands
-		// back, so that the channel is empty whenever asleep is set.
+		// Invariant: whoever clears asleep either sends on wake exactly once, or leads the commit and calls
+		// EndLead. So the channel is empty whenever asleep is set.
 		<-b.wake
 		b.mu.Lock()
 		b.mu.signaled = false
@@ -303,8 +314,8 @@ func (b *Buffer) wait(writerMayLead, batching bool) {
 	}
 }
 
-// HandBack ends what Lead began. The log's goroutine sleeps on unless there is
-// something for it.
+// EndLead returns control to the log goroutine after AppendAndTryLead returned true. It wakes that goroutine only
+// if there is work for it.
 func (b *Buffer) HandBack(writerMayLead bool) {
 	asleep := b.sleepIfIdle(writerMayLead, false)
 	if !asleep {
@@ -312,8 +323,8 @@ func (b *Buffer) HandBack(writerMayLead bool) {
 	}
 }
 
-// sleepIfIdle has the next writer wake the log's goroutine, unless there is something
-// for it already. It reports whether that goroutine is to sleep.
+// sleepIfIdle marks the log goroutine as asleep if it has no work, so that the next writer wakes it. It reports
+// whether it did so.
 func (b *Buffer) sleepIfIdle(writerMayLead, batching bool) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -327,8 +338,8 @@ func (b *Buffer) sleepIfIdle(writerMayLead, batching bool) bool {
 	return idle
 }
 
-// Take gives all that was appended since the last Take and makes room for more.
-// The group returned before is reused.
+// Take returns everything appended since the last Take and empties the buffer. It reuses the memory of the
+// previously returned group.
 func (b *Buffer) Take() Group {
 	b.reset(&b.spare)
 	b.mu.Lock()
@@ -341,11 +352,10 @@ func (b *Buffer) Take() Group {
 	return b.spare
 }
 
-// Taken is what the last Take gave.
+// LastTaken returns the result of the most recent Take.
 func (b *Buffer) Taken() Group { return b.spare }
 
-// wakeParked wakes parked writers. Each is in the list once, so that its channel
-// is empty.
+// wakeParked wakes the parked writers. Each appears in the list only once, so the sends cannot block.
 func wakeParked(parked []*Parker) {
 	for _, p := range parked {
 		p.wake <- struct{}{}

@@ -1,24 +1,21 @@
-// Package wal is the commit log: a buffer that writers fill, and a chain of
-// segments that one goroutine fills from it.
+// Package wal implements the write-ahead log. Writers append to a buffer, and a single log goroutine writes the
+// buffer to a chain of segment files.
 //
 //	writers --Append--> Buffer --Take--> Writer: one write, one sync --> segment
 //	                    (two halves, swapped whole)      |
 //	                                                 completions
 //
-// The unit on disk is the group: whatever was in the buffer when the log's
-// goroutine came for it. A group is all there or not there at all. It names its
-// place in the chain (salt, sequence, end of the group before it) and the
-// last group that was known to be durable when it was written. Two rules follow.
+// The unit on disk is the group, which holds everything that was in the buffer when the log goroutine took it
+// (group commit). A group is atomic. Its header records its position in the chain (salt, sequence number, end of
+// the previous group) and the last group known to be durable when it was written. That leads to two rules:
 //
-//   - A group that does not verify and that no later group calls durable was
-//     torn by a crash: the log ends before it (Replay cuts it off).
-//   - A group that does not verify and that a later one calls durable was
-//     acknowledged and has been damaged since: Replay fails, it skips nothing.
+//   - An invalid group that no later group records as durable was torn by a crash. The log ends before it.
+//   - An invalid group that a later group records as durable was acknowledged and then corrupted. Replay fails; it
+//     never skips a group.
 //
-// Segments are recycled: a new one is an old file under a new name, whose blocks
-// are already allocated and written, so that a sync is only a sync of data. Each
-// use of a file has a random salt, which its groups carry: neither the old content nor
-// a value that was made to look like a group ever verifies.
+// Segments are recycled by renaming old files. Their blocks are already allocated and written, so a sync need not
+// write metadata. Each use of a file has a random salt, which its groups repeat. Therefore neither old contents nor
+// a value crafted to look like a group can pass verification.
 //
-// FORMAT.md of package lsm specifies the bytes.
+// See lsm/FORMAT.md for the encoding.
 package wal

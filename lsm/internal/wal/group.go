@@ -11,12 +11,12 @@ import (
 // that it writes.
 const Version = 1
 
-// headBytes is the size of what a segment begins with:
+// headBytes is the size of the head, with which every segment starts:
 //
 //	header | salt u64 | checksum u32
 //
-// The salt is random and drawn anew for each use of a file: whatever else comes
-// into the file, be it from an earlier use or out of a value, cannot have it.
+// A new random salt is chosen for each use of a file, so neither leftovers from an earlier use nor user values can
+// contain it.
 const headBytes = base.HeaderBytes + 12
 
 // appendHeader appends the header of a segment that has at least length bytes.
@@ -24,15 +24,14 @@ func appendHeader(dst []byte, number uint64, length int64) []byte {
 	return base.AppendHeader(dst, base.LogMagic, base.Header{Version: Version, Number: number, Length: uint32(length / base.LengthUnit)})
 }
 
-// appendHead appends the head of a segment.
+// appendHead appends the start of a segment: the file header, the salt and the salt's checksum.
 func appendHead(dst []byte, number, salt uint64, length int64) []byte {
 	dst = appendHeader(dst, number, length)
 	dst = binary.LittleEndian.AppendUint64(dst, salt)
 	return binary.LittleEndian.AppendUint32(dst, base.Checksum(number, base.HeaderBytes, dst[len(dst)-8:]))
 }
 
-// decodeHead reads the head of the segment number and gives its salt, and how long the
-// file is at least.
+// decodeHead verifies the head of the given segment and returns its salt and the file's minimum length.
 func decodeHead(b []byte, number uint64, name string) (salt uint64, length int64, err error) {
 	h, err := base.DecodeHeader(b, base.LogMagic, Version, name)
 	switch {
@@ -59,10 +58,10 @@ func decodeHead(b []byte, number uint64, name string) (salt uint64, length int64
 // records' bytes.
 const GroupHeaderBytes = 40
 
-// A group is the decoded header.
+// A group is the decoded header of one group commit.
 type group struct {
 	length uint32
-	salt   uint64 // of the segment
+	salt   uint64 // must match the segment's salt
 	// sequence numbers the groups of the whole log from 1, without gaps.
 	sequence uint64
 	// previous is the offset where the group before this one ends, in the same
@@ -75,8 +74,8 @@ type group struct {
 
 func (g *group) bytes() int64 { return GroupHeaderBytes + int64(g.length) }
 
-// encodeHeader fills in the header of b, whose records are in place already, for a place
-// in a segment.
+// encodeHeader writes g and the checksum to the start of b, which must already contain the records. The checksum is
+// valid only for the given segment and offset.
 func (g *group) encodeHeader(b []byte, segment uint64, off int64) {
 	binary.LittleEndian.PutUint32(b[4:], g.length)
 	binary.LittleEndian.PutUint64(b[8:], g.salt)

@@ -6,8 +6,8 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// CheckDurable checks that the group b, which is about to be shown or acknowledged, is the last one
-// of the log, and that no power cut can take it or an earlier one. It is for the build tag "invariants".
+// CheckDurable asserts that group b, which is about to become visible or be acknowledged, is the last in the log,
+// and that it and all earlier groups would survive a power failure. It is used under the "invariants" build tag.
 func (w *Writer) CheckDurable(b []byte) {
 	if len(b) > GroupHeaderBytes {
 		g, _ := decodeGroup(b)
@@ -18,8 +18,8 @@ func (w *Writer) CheckDurable(b []byte) {
 	checkDurable(w.file, w.number, w.off, "a group counts as durable")
 }
 
-// checkDurableBeforeRotate checks what recovery assumes when it finds the first group of s. That group calls all
-// earlier ones durable, so that a torn one would be taken for damage. And a bad head before it is damage too.
+// checkDurableBeforeRotate asserts that the current segment and the head of s are durable before the first group of
+// s is written. Once recovery finds that group, it treats a torn earlier group or a torn head as corruption.
 func (w *Writer) checkDurableBeforeRotate(s *segment) {
 	checkDurable(w.file, w.number, w.off, "the next segment begins")
 	checkDurable(s.file, s.number, headBytes, "its first group is written")
@@ -33,11 +33,11 @@ func checkDurable(f vfs.File, number uint64, end int64, when string) {
 	}
 }
 
-// checkResumesAtDurableGroup checks that the log goes on behind a group that is on the disk for certain. A later one
-// may have been read from pages that a failed sync has left in the system's cache.
+// checkResumesAtDurableGroup asserts that the log resumes after a group that is known to be on disk. Later groups
+// may have been read from pages that a failed sync left in the page cache.
 func (r *replayer) checkResumesAtDurableGroup(at Position) {
 	proven := max(r.maxSynced, r.closed.Sequence)
-	inSegment := at.Segment != 0 // Otherwise the log goes on where the chain began.
+	inSegment := at.Segment != 0 // Otherwise the log resumes at the start of the chain.
 	invariants.Check(!inSegment || at.Sequence <= proven, "torn-or-damaged",
 		"the log goes on behind group %d, but only those up to %d are known to be durable", at.Sequence, proven)
 }

@@ -15,48 +15,45 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Recovered is what Replay found.
+// Recovered is the result of Replay.
 type Recovered struct {
-	// At is the durable end of the chain: the last group that a later one calls
-	// synced. The next group to be written follows it.
+	// At is the end of the last group known to be durable. Writing resumes from there.
 	At Position
-	// Tail is the groups after At.
+	// Tail holds the groups after At, which may never have been synced.
 	Tail Tail
 	// Live are the numbers of the segments that hold groups.
 	Live []uint64
 	// Groups and Bytes count what was replayed.
 	Groups, Bytes uint64
-	// Damaged is, with an error that is damage, the first segment that may hold
-	// some of it: that of the last good group.
+	// Damaged is set when Replay reports corruption. It is the first segment that may be affected, normally the
+	// segment of the last valid group.
 	Damaged uint64
-	// Unbegun says that the log's first segment has no group, and was passed over. That is very
-	// likely no loss, but cannot always be proven: see unbegun.go.
+	// SkippedEmptyFirst is set if the log's first segment had no group and was skipped. Data loss is very unlikely
+	// but cannot always be ruled out; see emptyfirst.go.
 	Unbegun bool
 }
 
-// An Extent is what is known of the log from outside its segments.
+// An Extent holds what the manifest and the directory record about the start and end of the log.
 type Extent struct {
-	// From is the segment where the chain must begin, 0 when there may be none.
+	// From is the segment in which the log must begin, or 0 if the log may be absent.
 	From uint64
-	// Closed is where the log ended when it was closed. It counts unless it lies before From.
+	// Closed is where the log ended when it was closed. It applies unless it lies before From.
 	Closed base.LogEnd
 	// NewestTable is the highest file number of a table.
 	NewestTable uint64
-	// ClosedBeforeFrom says that Closed lay before From even when it was recorded.
+	// ClosedBeforeFrom is set if Closed was already before From when it was recorded.
 	ClosedBeforeFrom bool
-	// DeclaredEmpty says that an operator has declared that the segment From never had a group.
+	// DeclaredEmpty is set if an operator has declared that segment From never held a group.
 	DeclaredEmpty bool
 }
 
-// A Visitor gets the records of each group in turn, encoded one behind the
-// other, with the place of the first one. Those of a group of more than a megabyte
-// come in several calls. They are never written to again, so that it may keep them for later.
+// A Visitor receives the concatenated encoded records of each group, with the segment and offset of the first
+// record. A group larger than a megabyte is split over several calls. The visitor may retain records.
 type Visitor func(segment uint64, off int64, records []byte) error
 
-// Replay reads the chain of groups through the given segments, ascending, and
-// stops at its end. It writes nothing. It fails with a *base.CorruptError when the
-// chain was longer once: see the package comment. All good groups before the
-// damage were visited then, and nothing behind it.
+// Replay reads the given segments, which must be in ascending order, and calls visit for each group up to the end
+// of the log. It writes nothing. If durable groups are missing or corrupt (see the package comment), it returns a
+// *base.CorruptError after visiting all valid groups before that point and none after it.
 func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visitor) (Recovered, error) {
 	r := replayer{visit: visit, extent: extent, rereader: rereader{fs: fs, dir: dir}}
 	from := extent.From
@@ -86,7 +83,7 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 		}
 	}
 	if r.visitFailed {
-		return r.out, damage // nothing follows a group that was not taken
+		return r.out, damage // Deliver nothing after a group that the visitor rejected.
 	}
 	if r.emptyFirst != nil {
 		return r.finishWithEmptyLog(damage != nil)
@@ -121,31 +118,33 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 }
 
 type replayer struct {
-	visit            Visitor
-	extent           Extent
-	closed           base.LogEnd
-	reachedClosedEnd bool // that was reached
+	visit  Visitor
+	extent Extent
+	closed base.LogEnd
+	// reachedClosedEnd is set once replay reaches the end of the log that Close recorded.
+	reachedClosedEnd bool
 	out              Recovered
-	// last is the end of the last valid group, and shown that of the last one that is known to be
-	// durable. Before there is such a group they are the beginning of the chain, with no segment.
+	// last is the end of the last valid group. delivered is the end of the last group passed to the visitor. Until
+	// there is such a group, they refer to the start of the chain and have no segment.
 	last, delivered Position
-	begun           bool // there is a valid group
-	// waiting are the groups between the two. The next segment may replace them.
+	// begun is set once a valid group has been found.
+	begun bool
+	// waiting holds the valid groups that are not yet known to be durable. The next segment may replace them.
 	waiting  []groupRange
 	rereader rereader
-	// truncationErr says that the last segment is shorter than it was made, and may have had more
-	// groups. What another one follows was all there.
+	// truncationErr is set if the latest segment is shorter than its recorded length and may have lost groups. It
+	// is cleared if a later segment continues the chain, which proves that nothing was lost.
 	truncationErr error
-	// visitFailed says that a visit failed.
-	visitFailed bool
-	// emptyFirst is the first segment while it is open whether another stands in for it.
+	visitFailed   bool
+	// emptyFirst is set while the first segment has no group and it is undecided whether it may be skipped.
 	emptyFirst *emptyFirstSegment
-	// maxSynced is the highest sequence that any group calls durable. Only checkResumesAtDurableGroup needs it.
+	// maxSynced is the highest sequence number that any group records as durable. Only the invariant checks use it.
 	maxSynced uint64
 }
 
-// checkClosedEndReached says that the log was longer when it was closed, if so. Next is the segment
-// to be read now: what an Open that was cut short began to write is no part of it.
+// checkClosedEndReached returns a corruption error if replay is about to move past the segment in which the log was
+// closed without having reached the recorded end. next is the segment to be read next. Groups that an interrupted
+// Open wrote to later segments do not count towards that end.
 func (r *replayer) checkClosedEndReached(dir string, next uint64) error {
 	if next <= r.closed.Segment || r.closed.Segment == 0 || r.reachedClosedEnd || !defences.LogEnd {
 		return nil
@@ -163,14 +162,14 @@ type segmentFile struct {
 	name   string
 	number uint64
 	salt   uint64
-	length int64 // that its head says it was made with
+	length int64 // preallocated length recorded in the file header
 }
 
 func (s *segmentFile) readError(err error) error {
 	return fmt.Errorf("lsm: reading %s: %w", s.name, err)
 }
 
-// replaySegment replays one segment. One without any valid group was never used, unless it is required.
+// replaySegment replays one segment. A segment without a valid group is treated as unused, unless required is set.
 func (r *replayer) replaySegment(fs vfs.FS, dir string, number uint64, required bool) error {
 	s, err := openSegment(fs, dir, number)
 	if err != nil {
@@ -194,13 +193,14 @@ func (r *replayer) replaySegment(fs vfs.FS, dir string, number uint64, required 
 	return r.checkSegmentEnd(s, end, required)
 }
 
-// classifyBadHead returns badHead, the error of a head that does not verify, unless the segment was never used.
+// classifyBadHead handles a segment whose head failed to decode. It returns nil if the segment was never used, and
+// otherwise badHead.
 func (s *segmentFile) classifyBadHead(badHead error, required bool) error {
 	if required || errors.Is(badHead, base.ErrIncompatible) {
 		return badHead
 	}
-	// A segment gets its head before anything else, also when it is recycled. So any
-	// byte behind the head shows that it was whole once.
+	// The head is made durable before anything else is written, even in a recycled file. So any non-zero byte after
+	// the head proves that it was once intact.
 	written, err := s.hasNonZeroBytes(headBytes)
 	if err != nil {
 		return s.readError(err)
@@ -214,11 +214,11 @@ func (s *segmentFile) classifyBadHead(badHead error, required bool) error {
 // A chainEnd is where the valid groups of a segment end.
 type chainEnd struct {
 	off int64
-	// damage describes what lies there. It is the error to return if the chain was longer once.
+	// damage describes the invalid bytes at off. It is returned if a durable group turns out to be missing.
 	damage error
 }
 
-// replayGroups takes in the groups of s for as long as they continue the chain.
+// replayGroups reads the groups of s for as long as they are valid and consecutive.
 func (r *replayer) replayGroups(s *segmentFile) (chainEnd, error) {
 	off := int64(headBytes)
 	for {
@@ -259,8 +259,8 @@ func (p Position) precedes(g group) bool {
 	return g.sequence == p.Sequence+1 && int64(g.previous) == p.End
 }
 
-// checkSegmentEnd tells the natural end of a segment from damage. The bytes behind the end are old or torn,
-// unless a group among them says that the one which is missing was durable.
+// checkSegmentEnd distinguishes the normal end of a segment from corruption. The bytes after the last valid group
+// are stale or torn, unless they contain a valid group that records the missing group as durable.
 func (r *replayer) checkSegmentEnd(s *segmentFile, end chainEnd, required bool) error {
 	used := end.off > headBytes
 	if !used && required {
@@ -283,8 +283,8 @@ func (r *replayer) checkSegmentEnd(s *segmentFile, end chainEnd, required bool) 
 	return nil
 }
 
-// noteTruncation notes whether s, whose groups end at off, has lost its end. That is damage only if no
-// other segment continues the chain, so each one that is used replaces the note.
+// noteTruncation records whether s, whose valid groups end at off, has been truncated. That counts as corruption
+// only if no later segment continues the chain, so each call overwrites the previous result.
 func (r *replayer) noteTruncation(s *segmentFile, off int64) error {
 	r.truncationErr = nil
 	trimmedByClose := r.reachedClosedEnd && s.number == r.closed.Segment
@@ -301,9 +301,9 @@ func (r *replayer) noteTruncation(s *segmentFile, off int64) error {
 	return nil
 }
 
-// linkFirstGroup checks that g, the first group of a segment, continues the chain, and
-// drops the groups that it replaces: a segment made by recovery begins with the
-// unproven groups of the one before.
+// linkFirstGroup checks that g, the first group of a segment, continues the chain, and drops any waiting groups
+// that g replaces. A segment written by recovery starts with a copy of the previous segment's possibly unsynced
+// records.
 func (r *replayer) linkFirstGroup(g group, name string, off int64) error {
 	if !r.begun {
 		r.delivered = Position{Sequence: g.sequence - 1, End: int64(g.previous)}
@@ -327,7 +327,8 @@ func (r *replayer) linkFirstGroup(g group, name string, off int64) error {
 	return nil
 }
 
-// endOfGroup gives the end of the group with a sequence from the shown one on, or that of the last group if there is none.
+// endOfGroup returns the end of the group with the given sequence number, which must be at least
+// r.delivered.Sequence. If there is no such group, it returns the end of the last group.
 func (r *replayer) endOfGroup(sequence uint64) (Position, error) {
 	if sequence >= r.last.Sequence {
 		return r.last, nil
@@ -344,9 +345,9 @@ func (r *replayer) endOfGroup(sequence uint64) (Position, error) {
 	return at, nil
 }
 
-// addGroup takes in a valid group, and shows those that it calls durable. The others
-// wait: a sync of them may have failed, a recovery may have found them missing
-// and gone on without them, and yet the disk may show them now.
+// addGroup queues the valid group g and delivers the groups that g records as durable. The others must wait. Their
+// sync may have failed, and an earlier recovery may have found them missing and continued without them, even though
+// they are readable now.
 func (r *replayer) addGroup(g group, segment uint64, off int64) error {
 	r.last = Position{Segment: segment, Sequence: g.sequence, End: off + g.bytes()}
 	if n := len(r.waiting); n > 0 && r.waiting[n-1].segment == segment {
@@ -365,7 +366,7 @@ func (r *replayer) addGroup(g group, segment uint64, off int64) error {
 	return r.deliverUpTo(durable)
 }
 
-// deliverUpTo shows the waiting groups up to a sequence.
+// deliverUpTo passes the waiting groups up to the given sequence number to the visitor.
 func (r *replayer) deliverUpTo(sequence uint64) error {
 	for r.delivered.Sequence < sequence {
 		s := &r.waiting[0]
@@ -391,7 +392,7 @@ func (r *replayer) deliver(segment uint64, off int64, records []byte) error {
 // windowBytes is how much of a segment is read at once.
 const windowBytes = 1 << 20
 
-// A window is the part of a segment that is in memory.
+// A window is a sliding read buffer over a segment file.
 type window struct {
 	f     vfs.File
 	size  int64
@@ -404,8 +405,7 @@ func newWindow(f vfs.File) (*window, error) {
 	return &window{f: f, size: size}, err
 }
 
-// bytes gives n bytes at off, or fewer at the end of the file, until its next
-// call.
+// bytes returns the n bytes at off, or fewer at the end of the file. The result is valid until the next call.
 func (w *window) bytes(off, n int64) ([]byte, error) {
 	n = max(min(n, w.size-off), 0)
 	if off < w.start || off+n > w.start+int64(len(w.buf)) {
@@ -420,14 +420,15 @@ func (w *window) bytes(off, n int64) ([]byte, error) {
 	return w.buf[off-w.start:][:n], nil
 }
 
-// A header is that of a group which is being verified.
+// A header is a group header together with the state of its checksum verification.
 type header struct {
 	group
-	want uint32 // the group's checksum
-	sum  uint32 // that of what was read so far
+	want uint32 // stored checksum
+	sum  uint32 // checksum of the bytes read so far
 }
 
-// readGroupHeader reads the header of the group of a segment at off. Not ok means that there is none.
+// readGroupHeader reads the group header at off. ok is false if the salt does not match or the group would extend
+// past the end of the file.
 func (w *window) readGroupHeader(segment, salt uint64, off int64) (h header, ok bool, err error) {
 	b, err := w.bytes(off, GroupHeaderBytes)
 	if err != nil || len(b) < GroupHeaderBytes {
@@ -438,7 +439,7 @@ func (w *window) readGroupHeader(segment, salt uint64, off int64) (h header, ok 
 	return h, h.salt == salt && h.bytes() <= w.size-off, nil
 }
 
-// verifyGroup verifies the group of a segment at off. Not ok means that there is none.
+// verifyGroup reads the group at off and verifies its checksum. ok is false if there is no valid group.
 func (w *window) verifyGroup(segment, salt uint64, off int64) (g group, ok bool, err error) {
 	h, ok, err := w.readGroupHeader(segment, salt, off)
 	if !ok {
@@ -454,8 +455,8 @@ func (w *window) verifyGroup(segment, salt uint64, off int64) (g group, ok bool,
 	return h.group, h.sum == h.want, nil
 }
 
-// mayHaveTruncatedGroup reports whether a group may have been at off before the file was cut. Where there
-// are other bytes than those of a group, none ever was.
+// mayHaveTruncatedGroup reports whether a group may have started at off before the file was truncated. A complete
+// header without the segment's salt rules that out.
 func (w *window) mayHaveTruncatedGroup(salt uint64, off int64) (bool, error) {
 	b, err := w.bytes(off, GroupHeaderBytes)
 	if err != nil || len(b) < GroupHeaderBytes {
@@ -465,7 +466,7 @@ func (w *window) mayHaveTruncatedGroup(salt uint64, off int64) (bool, error) {
 	return g.salt == salt, nil
 }
 
-// hasNonZeroBytes reports whether anything but zeros follows off.
+// hasNonZeroBytes reports whether the file has any non-zero byte at or after off.
 func (w *window) hasNonZeroBytes(off int64) (bool, error) {
 	for ; off < w.size; off += windowBytes {
 		b, err := w.bytes(off, windowBytes)
@@ -479,22 +480,20 @@ func (w *window) hasNonZeroBytes(off int64) (bool, error) {
 	return false, nil
 }
 
-// searchFactor bounds the work of search: candidates are verified for as many
-// bytes in all as this multiple of the segment. Only values that are copies of the
-// very segment reach it, and they count as damage.
+// searchFactor limits the bytes that findProofOfSync checksums to this multiple of the segment size. Only values
+// that contain copies of the segment itself can reach the limit, which is then treated as corruption.
 const searchFactor = 16
 
-// findProofOfSync reports whether a valid group of the segment after off calls the
-// sequence next durable.
+// findProofOfSync reports whether any valid group at or after off records the sequence number next as durable.
 func (w *window) findProofOfSync(segment, salt uint64, off int64, next uint64) (bool, error) {
-	const saltAt = 8 // in a group's header
+	const saltAt = 8 // offset of the salt in a group header
 	mark := binary.LittleEndian.AppendUint64(nil, salt)
 	budget := searchFactor * w.size
 	for off+GroupHeaderBytes <= w.size {
 		if _, err := w.bytes(off, GroupHeaderBytes); err != nil {
 			return false, err
 		}
-		b := w.buf[off-w.start:] // all that is in memory
+		b := w.buf[off-w.start:] // rest of the buffered window
 		i := bytes.Index(b[saltAt:], mark)
 		if i < 0 {
 			off += max(int64(len(b)-saltAt-len(mark)), 0) + 1

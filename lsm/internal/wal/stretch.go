@@ -10,24 +10,24 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A group is shown only when a later one calls it durable, and under a lazy policy that is a whole segment
-// later. So Replay keeps just the places of the groups that wait, and reads them a second time.
+// Replay delivers a group only once a later group records it as durable. With an asynchronous sync policy, that can
+// be a whole segment later. To limit memory use, Replay keeps only the positions of the waiting groups and reads
+// them a second time.
 
-// A groupRange is a series of valid groups in one segment.
+// A groupRange is a run of consecutive valid groups in one segment.
 type groupRange struct {
 	segment, salt uint64
-	off           int64  // of the first group
-	first, last   uint64 // sequences
+	off           int64  // offset of the first group
+	first, last   uint64 // sequence numbers, inclusive
 }
 
-// start is the end of the group before s, once one has been taken from it.
+// start returns the end of the group before s. It is valid only after a group has been consumed from s.
 func (s *groupRange) start() Position {
 	return Position{Segment: s.segment, Sequence: s.first - 1, End: s.off}
 }
 
-// A Tail is the groups at the end of the log that may never have been synced. The caller shows
-// their records only after it has written them again: the kernel may keep pages in memory that a
-// failed sync never brought to the disk.
+// A Tail refers to the groups at the end of the log that may never have been synced. The caller must write their
+// records again before making them visible, because after a failed sync they may exist only in the page cache.
 type Tail struct {
 	// Bytes is the size of the records.
 	Bytes int64
@@ -59,7 +59,7 @@ func (t Tail) Append(dst []byte) ([]byte, error) {
 	return dst, nil
 }
 
-// A rereader reads groups that have verified before. It has one segment open at a time.
+// A rereader reads already verified groups a second time. It keeps one segment open at a time.
 type rereader struct {
 	fs   vfs.FS
 	dir  string
@@ -73,7 +73,7 @@ func (r *rereader) close() {
 	}
 }
 
-// readNextGroup gives visit the records of the first group of s, and removes that group from s.
+// readNextGroup passes the records of the first group of s to visit and removes that group from s.
 func (r *rereader) readNextGroup(s *groupRange, visit Visitor) error {
 	if r.file == nil || r.file.number != s.segment {
 		r.close()
@@ -92,7 +92,7 @@ func (r *rereader) readNextGroup(s *groupRange, visit Visitor) error {
 	return nil
 }
 
-// openSegment opens a segment, and reads nothing yet.
+// openSegment opens a segment file without reading from it.
 func openSegment(fs vfs.FS, dir string, number uint64) (*segmentFile, error) {
 	s := &segmentFile{name: path.Join(dir, base.LogName(number)), number: number}
 	f, err := fs.Open(s.name)
@@ -107,9 +107,10 @@ func openSegment(fs vfs.FS, dir string, number uint64) (*segmentFile, error) {
 	return s, nil
 }
 
-// reread gives visit the records of the group at off, those of a large group in pieces, and returns the
-// group's size. It verifies the group once more, since the kernel may have dropped the pages of a failed
-// sync meanwhile. That is no damage: the next Replay finds the log's true end.
+// reread passes the records of the group at off to visit, in several calls if the group is large, and returns the
+// group's size. It verifies the checksum again, because the kernel may have evicted the pages of a failed sync
+// since the first read. A mismatch is not reported as corruption: the next Replay will find the true end of the
+// log.
 func (s *segmentFile) reread(salt uint64, off int64, visit Visitor) (size int64, err error) {
 	changed := func() error {
 		return fmt.Errorf("lsm: %s has changed at offset %d while it was read; check the disk and try again", s.name, off)
@@ -146,7 +147,7 @@ func (s *segmentFile) reread(salt uint64, off int64, visit Visitor) (size int64,
 	}
 }
 
-// completeRecordsLen is how many bytes at the beginning of b are whole records.
+// completeRecordsLen returns the length of the longest prefix of b that consists of complete records.
 func completeRecordsLen(b []byte) (n int) {
 	for {
 		_, size, err := base.DecodeRecord(b[n:])

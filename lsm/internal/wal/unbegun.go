@@ -10,44 +10,48 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Releases up to 0.5.0 could make a segment the log's first although the sync of its first group had
-// failed: the page cache still showed the group to the next Open. After a reboot that segment has a head
-// and no group. Nothing is lost. Either that Open wrote the group again as the first of a later segment,
-// or the volume was full and the group had no records.
+// Releases up to 0.5.0 could record a segment as the log's first even though the sync of its first group had
+// failed, because the next Open still found the group in the page cache. After a reboot, such a segment has a head
+// but no group. Nothing is lost: either that Open rewrote the group at the start of a later segment, or the volume
+// was full and the group had no records.
 //
-// A segment whose groups were lost must not pass for such a one. So its head must verify, it must be as
-// long as the head says, and its salt may stand only in the header of the very group that was written again.
-// Beyond that it takes evidence. If a later segment has groups, the first of them leaves no room for lost ones when
+// A segment that has lost its groups must not be mistaken for this case. So the head must be valid, the file must
+// have its recorded length, and the salt may appear only in the header of the group that was rewritten. Further
+// evidence is also required. If a later segment has groups, nothing can be missing before its first group if:
 //
-//   - the unbegun segment still has the header of that same group,
-//   - it follows the end that Close has recorded in a released segment, or
-//   - it follows the last group of a released segment, whose bytes are still there.
+//   - the empty segment still contains that group's header,
+//   - the group follows the end that Close recorded in a released segment, or
+//   - the group follows the last group of a released segment whose bytes still exist.
 //
-// A table that is newer than the later segment counts too, since that is what a restart with room has left.
-// If no segment has a group, the evidence is a Close that found the log's end before its first segment.
+// A table newer than the later segment also counts, because a restart with free space leaves such a table. If no
+// segment has a group, the evidence is a Close that recorded the log's end before its first segment.
 //
-// That table and that Close are no proof against a disk that has lost writes although it confirmed their syncs. Replay
-// therefore tells its caller, who must not keep quiet about it.
+// The last two kinds of evidence do not rule out a disk that lost writes after confirming their syncs. Replay
+// therefore reports the skipped segment, and its caller must warn about it.
 //
-// Without any evidence the directory is just what lost writes would leave. Only the operator knows whether a
-// sync has failed, and says so with an empty file beside the segment.
+// Without evidence, the directory looks exactly as it would after lost writes. Only the operator knows whether a
+// sync failed, and confirms that by creating an empty marker file next to the segment.
 
-// An emptyFirstSegment segment is the log's first, and has no valid group.
+// An emptyFirstSegment describes the log's first segment when it has no valid group.
 type emptyFirstSegment struct {
-	name   string
-	damage error // what it is, unless there is evidence against that
-	header group // the bytes in the place of its first group; not verified
-	torn   bool  // they have the segment's salt
+	name string
+	// damage is the corruption error to return unless there is evidence that nothing was lost.
+	damage error
+	// header holds the unverified bytes where the first group header should be.
+	header group
+	// torn is set if header contains the segment's salt.
+	torn bool
 }
 
-// errorWithAdvice is the error for an unbegun segment that shows no trace of a group, when there is no evidence either way.
+// errorWithAdvice returns the corruption error with instructions for the operator. It is used when there is no
+// evidence for or against data loss.
 func (u *emptyFirstSegment) errorWithAdvice() error {
 	return fmt.Errorf("%w. But if release 0.5.0 or an earlier one reported a failed sync here and was restarted on a full volume, "+
 		"nothing is lost: create the empty file %s, and start again", u.damage, u.name+base.EmptySuffix)
 }
 
-// checkEmptyFirstSegment returns damage if s, the log's first segment, shows that it had groups. Otherwise
-// it leaves the verdict to skipEmptyFirstSegment, or to finishWithEmptyLog if no segment has any.
+// checkEmptyFirstSegment returns damage if s, the log's first segment, shows signs of having had groups. Otherwise
+// it defers the decision to skipEmptyFirstSegment, or to finishWithEmptyLog if no segment has a group.
 func (r *replayer) checkEmptyFirstSegment(s *segmentFile, damage error) error {
 	closedWithGroups := r.closed.Segment == s.number
 	if s.size < s.length || closedWithGroups {
@@ -74,8 +78,8 @@ func (r *replayer) checkEmptyFirstSegment(s *segmentFile, damage error) error {
 	return nil
 }
 
-// skipEmptyFirstSegment lets the chain begin with g, the first group of a segment, in place of the unbegun segment.
-// It returns damage if g may follow groups that are lost.
+// skipEmptyFirstSegment lets the log begin with g, the first group of a later segment. It returns a corruption
+// error if groups before g may have been lost.
 func (r *replayer) skipEmptyFirstSegment(g group, segment uint64) error {
 	u := r.emptyFirst
 	if u.torn {
@@ -98,7 +102,8 @@ func (r *replayer) skipEmptyFirstSegment(g group, segment uint64) error {
 	return nil
 }
 
-// noGroupMissingBefore reports whether there is evidence that no group is missing before g, the first of a segment.
+// noGroupMissingBefore reports whether there is evidence that no group was lost before g, the first group of the
+// given segment.
 func (r *replayer) noGroupMissingBefore(g group, segment uint64) (bool, error) {
 	closed := r.extent.Closed
 	if closed.Segment != 0 && closed.Segment < r.extent.From && closed.Sequence+1 == g.sequence {
@@ -111,8 +116,8 @@ func (r *replayer) noGroupMissingBefore(g group, segment uint64) (bool, error) {
 	return followsReleasedSegment(r.rereader.fs, r.rereader.dir, r.extent.From, g)
 }
 
-// finishWithEmptyLog gives the result of a Replay in which no segment has stood in for the unbegun one. With
-// damaged, a later segment was refused.
+// finishWithEmptyLog returns Replay's result when the first segment is empty and no later segment was accepted as
+// the start of the log. damaged is true if a later segment was rejected as corrupt.
 func (r *replayer) finishWithEmptyLog(damaged bool) (Recovered, error) {
 	u := r.emptyFirst
 	from := r.extent.From
@@ -123,12 +128,13 @@ func (r *replayer) finishWithEmptyLog(damaged bool) (Recovered, error) {
 	if !r.extent.ClosedBeforeFrom && !r.extent.DeclaredEmpty {
 		return Recovered{Damaged: from}, u.errorWithAdvice()
 	}
-	// The next group follows the recorded end. So it is evidence by itself, if a crash leaves the unbegun segment the first.
+	// Continue from the sequence number that Close recorded. If a crash leaves the empty segment first, the next
+	// group then proves that nothing is missing.
 	return Recovered{At: Position{Sequence: r.extent.Closed.Sequence}, Live: r.out.Live, Unbegun: true}, nil
 }
 
-// followsReleasedSegment reports whether g was written directly after a group of a segment below from. That segment
-// may still wait to be recycled, or show behind the groups of its file's next use.
+// followsReleasedSegment reports whether g was written directly after a group in a segment numbered below from.
+// That segment may still be waiting to be recycled, or its bytes may remain at the end of a recycled file.
 func followsReleasedSegment(fs vfs.FS, dir string, from uint64, g group) (bool, error) {
 	names, err := fs.List(dir)
 	if err != nil {
@@ -154,10 +160,11 @@ func followsReleasedSegment(fs vfs.FS, dir string, from uint64, g group) (bool, 
 	return false, nil
 }
 
-// hasReleasedPredecessor reports whether the file has the header of the group before g, from its use as a segment below from.
+// hasReleasedPredecessor reports whether the file contains the header of the group before g, written while the file
+// was a segment numbered below from.
 //
-// The checksum cannot be verified, since a recycled file does not tell its former number. A first group does
-// not count: recovery may have written it again in the segment that is now empty, where it ended at the same offset.
+// The checksum cannot be verified, because a recycled file's former number is unknown. A segment's first group does
+// not count: recovery may have rewritten it in the now empty segment, where it ended at the same offset.
 func (s *segmentFile) hasReleasedPredecessor(g group, from uint64) (bool, error) {
 	head, err := s.bytes(0, headBytes)
 	if err != nil {
@@ -167,7 +174,7 @@ func (s *segmentFile) hasReleasedPredecessor(g group, from uint64) (bool, error)
 	if badHead != nil {
 		return false, nil
 	}
-	end := int64(g.previous) // Recycling may have cut the file before that.
+	end := int64(g.previous) // Recycling may have truncated the file before this offset.
 	for off := int64(headBytes + GroupHeaderBytes); off+GroupHeaderBytes <= min(end, s.size); off++ {
 		b, err := s.bytes(off, GroupHeaderBytes)
 		if err != nil {
@@ -183,7 +190,7 @@ func (s *segmentFile) hasReleasedPredecessor(g group, from uint64) (bool, error)
 	return false, nil
 }
 
-// containsSalt reports whether a salt stands anywhere from off on.
+// containsSalt reports whether salt appears anywhere at or after off.
 func (w *window) containsSalt(salt uint64, off int64) (bool, error) {
 	mark := binary.LittleEndian.AppendUint64(nil, salt)
 	for ; off < w.size; off += windowBytes - int64(len(mark)) {

@@ -12,101 +12,102 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// MaxGroupBytes bounds the records of one group.
+// MaxGroupBytes is the maximum total size of the records in one group commit.
 const MaxGroupBytes = 1 << 30
 
-// The first segments have FirstCapacity bytes, which tests lower. After one was filled the next
-// ones are growthFactor times as large, up to SegmentBytes.
+// FirstCapacity is the initial segment size in bytes. Each time a segment fills up, the size grows by growthFactor,
+// up to SegmentBytes. Tests lower it.
 var FirstCapacity int64 = 1 << 20
 
 const growthFactor = 8
 
-// writeBackBytes is how much is written before the disk is asked to begin with it.
+// writeBackBytes is the amount of unsynced data at which the OS is asked to start writeback.
 const writeBackBytes = 1 << 20
 
-// WriterOptions says where and how large segments are.
+// WriterOptions configures the location and size of log segments.
 type WriterOptions struct {
 	FS  vfs.FS
 	Dir string
-	// SegmentBytes is the size of a segment, which may outgrow it, but for the first ones,
-	// which are smaller.
+	// SegmentBytes is the target size of a segment. The first segments are smaller, and a segment may grow beyond
+	// it.
 	SegmentBytes int64
-	// Number gives the number of the next file: above every number ever used
-	// in the directory.
+	// Number returns the next file number, which must exceed every number ever used in the directory.
 	Number func() uint64
-	// Salt draws the salt of a segment, which nobody can foresee.
+	// Salt returns an unpredictable salt for a new segment.
 	Salt func() uint64
-	// Remove removes a segment that nobody needs. What it cannot remove does no harm to the log.
+	// Remove deletes an obsolete segment. A failure to delete it does not harm the log.
 	Remove func(name string)
-	// Ahead is for a log whose groups are synced one by one, because their writers wait:
-	// zeros are written ahead of the groups. See ahead.go.
+	// Ahead enables zero-filling ahead of the write offset. It speeds up a log that syncs every group. See
+	// zerofill.go.
 	Ahead bool
-	// Segments is the log's allotment: released segments are kept for recycling
-	// while there are no more than that in all. More may be in use.
+	// Segments limits recycling: released segments are kept only while the total number of segments is at most
+	// this. More may be in use.
 	Segments int
 }
 
-// A Position is a place in the chain of groups.
+// A Position is a point in the log, directly after a group.
 type Position struct {
 	Segment  uint64 // 0 before the first segment
-	Sequence uint64 // of the last group before the place
-	End      int64  // offset where that group ends
+	Sequence uint64 // sequence number of the preceding group
+	End      int64  // offset at which the preceding group ends
 }
 
-// A Writer appends groups to the chain. Prepare, Release, Segments and DropNext may
-// be called by another goroutine; all other methods belong to the log's.
+// A Writer appends groups to the log. Prepare, Release, Segments and DropNext may be called from another goroutine.
+// Other methods are reserved for the log goroutine unless they state otherwise.
 //
-// Invariant: after an error from Write that is not vfs.Lacking, after any error
-// from Sync, and after one from Rotate that is not undone, nothing more is written:
-// the kernel may have dropped the dirty pages, and a retry would call durable what is not.
+// Invariant: nothing more is written after a Write error other than a resource shortage (vfs.Lacking), after any
+// Sync error, or after a Rotate error that could not be rolled back. The kernel may have dropped the dirty pages,
+// so a retry would report lost data as durable.
 type Writer struct {
 	o            WriterOptions
 	file         vfs.File // nil before the first Rotate
-	at           Position // of the last group
-	number       uint64   // of the segment that file is
-	salt         uint64   // and its salt
-	off          int64    // where its next group goes
-	capacity     int64    // how long it may become before the log goes on in a larger one
-	size         int64    // how long it was before its first group
-	writeBackOff int64    // up to which write-back was begun
-	filled       int64    // up to which the segment's blocks were written, ever
-	zeroed       bool     // they were filled further since the last sync
-	cachedFrom   int64    // from where on its groups may be in the system's cache
+	at           Position // end of the last group
+	number       uint64   // file number of the current segment
+	salt         uint64   // salt of the current segment
+	off          int64    // offset of the next group
+	capacity     int64    // length at which the log should move to a larger segment
+	size         int64    // file size before the first group was written
+	writeBackOff int64    // offset up to which writeback has been started
+	filled       int64    // offset up to which the file's blocks have ever been written
+	zeroed       bool     // set if zeros were written ahead since the last sync
+	cachedFrom   int64    // offset from which groups may still be in the page cache
 	synced       uint64   // highest sequence known to be durable
 	err          error
 
-	createSem chan struct{} // capacity 1: a semaphore around making a segment
-	next      *segment      // made ahead by Prepare, nil if there is none; owned by who holds making
-	free      struct {
+	// createSem is a semaphore of capacity 1 that serializes the creation of segments.
+	createSem chan struct{}
+	// next is the segment that Prepare created in advance, or nil. It is guarded by createSem.
+	next *segment
+	free struct {
 		sync.Mutex
 		live          []uint64 // segments in use, ascending
-		idle          []uint64 // released, to be recycled
-		ahead         int      // 1 while there is a next one
-		capacity      int64    // for the next segments
-		preallocLimit int64    // see Limit
-		largest       int64    // see Largest
+		idle          []uint64 // released segments waiting to be recycled
+		ahead         int      // 1 if Writer.next is set, otherwise 0
+		capacity      int64    // target size of new segments
+		preallocLimit int64    // set by SetPreallocLimit
+		largest       int64    // size of the largest segment since the last Shrink
 
-		// filled has, of segments that this Writer has filled and are not in use
-		// now, how far.
+		// filled records how much of each earlier segment this Writer has written, so that a recycled file is not
+		// zero-filled again.
 		filled map[uint64]int64
 	}
 }
 
-// A segment is a file with its head, durable under its name, and no group.
+// A segment is a log file that is ready for use. Its head and name are durable, and it has no groups yet.
 //
-// Invariant: its number is above that of the segment in use, which is why one is
-// made at a time, and used before another is made.
+// Invariant: its number is greater than the current segment's. That is why only one is created at a time, and used
+// before the next is created.
 type segment struct {
 	file     vfs.File
 	number   uint64
 	salt     uint64
-	capacity int64 // as in Writer
+	capacity int64 // initial value of Writer.capacity
 	size     int64
 	filled   int64
 }
 
-// NewWriter continues the chain after at. Live are the numbers of the segments
-// that hold groups, ascending; idle those that hold none that matter.
+// NewWriter returns a Writer that continues the log at the given position. live lists the segments that hold
+// groups, in ascending order. idle lists the segments that may be recycled.
 func NewWriter(o WriterOptions, at Position, live, idle []uint64) *Writer {
 	w := &Writer{o: o, at: at, synced: at.Sequence, createSem: make(chan struct{}, 1)}
 	w.free.filled = map[uint64]int64{}
@@ -116,32 +117,32 @@ func NewWriter(o WriterOptions, at Position, live, idle []uint64) *Writer {
 	return w
 }
 
-// Segment is the number of the segment that is written now.
+// Segment returns the file number of the current segment.
 func (w *Writer) Segment() uint64 { return w.number }
 
-// Bytes is the size of its used part.
+// Bytes returns the number of bytes used in the current segment.
 func (w *Writer) Bytes() int64 { return w.off }
 
-// Err is the error after which nothing more is written, or nil.
+// Err returns the permanent error that stopped the Writer, or nil.
 func (w *Writer) Err() error { return w.err }
 
-// At is where the last group that was written ends.
+// At returns the end of the last group written.
 func (w *Writer) At() Position { return w.at }
 
 // Unsynced reports whether the last group is not known to be durable.
 func (w *Writer) Unsynced() bool { return w.synced < w.at.Sequence }
 
-// Rotate syncs the current segment and begins the next one with the group b
-// (see Write), which may be without records. On return that is durable, and so
-// is the segment's name. When Rotate fails for what is vfs.Lacking and Err is nil, the
-// current segment goes on. After a Prepare it costs one small write and its sync.
+// Rotate syncs the current segment and starts a new one with the group b (see Write), which may have no records. On
+// success, the group and the new segment's name are durable. If Rotate fails with a resource shortage (vfs.Lacking)
+// and Err is nil, the current segment remains usable. After Prepare, starting the segment costs one small write and
+// a sync.
 //
 // Invariant: a segment in use begins with a valid group, so that recovery knows
 // the sequence from there.
 func (w *Writer) Rotate(b []byte) error { return w.rotate(b, true) }
 
-// RotateSparing is Rotate for a volume whose free space is meant for something else. A segment
-// that it has to make takes space only as groups come.
+// RotateWithoutPrealloc is like Rotate, but does not preallocate space if it has to create a segment. Use it when
+// the volume's free space is needed for something else.
 func (w *Writer) RotateSparing(b []byte) error { return w.rotate(b, false) }
 
 func (w *Writer) rotate(b []byte, allocate bool) error {
@@ -176,7 +177,7 @@ func (w *Writer) rotate(b []byte, allocate bool) error {
 	return nil
 }
 
-// writeFirstGroup makes b the first group of s, durably, and gives its sequence.
+// writeFirstGroup writes and syncs b as the first group of s, and returns its sequence number.
 func (w *Writer) writeFirstGroup(s *segment, b []byte) (sequence uint64, err error) {
 	g, err := w.nextGroupHeader(b, s.salt)
 	if err != nil {
@@ -192,8 +193,8 @@ func (w *Writer) writeFirstGroup(s *segment, b []byte) (sequence uint64, err err
 	return g.sequence, s.file.SyncData()
 }
 
-// abandonSegment gives up a segment whose first group has failed with err, and returns err. The present
-// segment goes on only after a shortage, and only if the new one is gone for good.
+// abandonSegment discards s after writing its first group failed, and returns err. The current segment remains
+// usable only if err is a resource shortage and s is durably removed.
 func (w *Writer) abandonSegment(s *segment, err error) error {
 	if !vfs.Lacking(err) {
 		s.file.Close()
@@ -207,7 +208,7 @@ func (w *Writer) abandonSegment(s *segment, err error) error {
 	return err
 }
 
-// switchTo makes s the segment in use. Its first group is durable, and ends at at.
+// switchTo makes s the current segment. Its first group must be durable and end at the given position.
 func (w *Writer) switchTo(s *segment, at Position) {
 	w.free.Lock()
 	w.free.live = append(w.free.live, s.number)
@@ -228,9 +229,8 @@ func (w *Writer) switchTo(s *segment, at Position) {
 	w.synced = at.Sequence
 }
 
-// Prepare makes the next segment, unless there is one, so that Rotate need not.
-// It may be called by any one goroutine at a time. After an error other than
-// vfs.ErrNoSpace the log must not go on.
+// Prepare creates the next segment in advance, if there is none yet, so that Rotate does not have to. It may be
+// called by any one goroutine at a time. After an error other than vfs.ErrNoSpace, the log must not be used.
 func (w *Writer) Prepare() error {
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
@@ -244,7 +244,8 @@ func (w *Writer) Prepare() error {
 	return err
 }
 
-// takeNextSegment gives the segment that was made ahead, or makes one, with room for some bytes.
+// takeNextSegment returns the prepared segment if it is large enough for capacity bytes, and otherwise creates a
+// segment.
 func (w *Writer) takeNextSegment(capacity int64, allocate bool) (*segment, error) {
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
@@ -254,12 +255,12 @@ func (w *Writer) takeNextSegment(capacity int64, allocate bool) (*segment, error
 			return s, nil
 		}
 		s.file.Close()
-		w.o.Remove(w.name(s.number)) // it was never used, and does no harm
+		w.o.Remove(w.name(s.number)) // The segment was never used, so a leftover file is harmless.
 	}
 	return w.createSegment(capacity, allocate)
 }
 
-// setNext is called by who holds making.
+// setNext sets or clears the prepared segment. The caller must hold createSem.
 func (w *Writer) setNext(s *segment) {
 	w.next = s
 	w.free.Lock()
@@ -270,7 +271,7 @@ func (w *Writer) setNext(s *segment) {
 	w.free.Unlock()
 }
 
-// createSegment makes a segment, from a released one if there is any.
+// createSegment creates a segment, recycling a released file if there is one.
 func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) {
 	w.free.Lock()
 	capacity = max(capacity, min(max(min(w.free.capacity, w.free.preallocLimit), FirstCapacity), w.o.SegmentBytes))
@@ -291,7 +292,7 @@ func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) 
 	if err != nil {
 		if s.file != nil {
 			s.file.Close()
-			w.o.Remove(name) // an empty leftover; recovery removes it too
+			w.o.Remove(name) // If this fails, recovery removes the empty file.
 		}
 		return nil, fmt.Errorf("lsm: creating log segment %s: %w", name, err)
 	}
@@ -301,14 +302,14 @@ func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) 
 	return s, nil
 }
 
-// keepInPlace asks that a new file's blocks be overwritten in place, where that is not the rule. Only so does
-// a segment's space last for its groups when the volume is full. It reports false if the file is too old for that.
+// keepInPlace disables copy-on-write for f, so that its preallocated space stays writable when the volume is full.
+// It returns false if that is no longer possible because the file has data.
 func keepInPlace(f vfs.File) (inTime bool) {
 	copied, ok := f.(interface{ KeepInPlace() bool })
 	return !ok || copied.KeepInPlace()
 }
 
-// initSegmentFile gives the file of a segment its head and, with allocate, its capacity.
+// initSegmentFile writes and syncs the head of s. If allocate is set, it first preallocates the segment's capacity.
 func (w *Writer) initSegmentFile(f vfs.File, s *segment, allocate bool) error {
 	size, err := f.Size()
 	if err != nil {
@@ -319,7 +320,7 @@ func (w *Writer) initSegmentFile(f vfs.File, s *segment, allocate bool) error {
 		switch err := f.Allocate(0, s.capacity); {
 		case err == nil:
 			size = s.capacity
-		case !vfs.Lacking(err): // else one that grows will do
+		case !vfs.Lacking(err): // After a resource shortage, let the file grow on demand.
 			return err
 		}
 	}
@@ -330,9 +331,8 @@ func (w *Writer) initSegmentFile(f vfs.File, s *segment, allocate bool) error {
 	return f.Sync()
 }
 
-// removeDurably removes a segment that may hold its first group, for good, and reports
-// whether it has. Did it come back after a crash, the chain would go on in both
-// segments.
+// removeDurably removes a segment that may already hold its first group, and reports whether the removal is
+// durable. If the file reappeared after a crash, the log would continue in two segments.
 func (w *Writer) removeDurably(s *segment) bool {
 	s.file.Close()
 	return w.o.FS.Remove(w.name(s.number)) == nil && w.o.FS.SyncDir(w.o.Dir) == nil
@@ -340,11 +340,11 @@ func (w *Writer) removeDurably(s *segment) bool {
 
 func (w *Writer) name(number uint64) string { return path.Join(w.o.Dir, base.LogName(number)) }
 
-// recycle makes a released segment to s, under its name. Without one s gets no file. Neither
-// does it if the old one cannot be opened or renamed, as on Windows while another program has it open.
+// recycle reuses a released file for s and renames it to name. It leaves s.file nil if there is no such file, or if
+// the file cannot be opened or renamed, as on Windows while another program has it open.
 //
-// Invariant: the head is durable before the file has the name; so behind a head that
-// does not verify nothing is from an earlier use.
+// Invariant: the new head is durable before the rename. So data after an invalid head never comes from an earlier
+// use of the file.
 func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 	w.free.Lock()
 	n := len(w.free.idle)
@@ -371,7 +371,8 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 		return nil
 	}
 	inPlace := keepInPlace(f)
-	if !inPlace { // Versions up to 0.5.0 have not asked for that.
+	if !inPlace {
+		// Releases up to 0.5.0 created segments without disabling copy-on-write.
 		f.Close()
 		w.abandonRecycling(s, old)
 		return nil
@@ -394,14 +395,14 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 	return err
 }
 
-// abandonRecycling gives up a released segment that was to become s.
+// abandonRecycling removes the released file old, which could not be reused for s.
 func (w *Writer) abandonRecycling(s *segment, old string) {
 	s.filled = 0
 	w.o.Remove(old)
 }
 
-// Write appends the group in b, which is GroupHeaderBytes of room and then the
-// records. It is durable after Sync.
+// Write appends the group in b, which consists of GroupHeaderBytes of space for the header followed by the records.
+// The group is durable after Sync.
 func (w *Writer) Write(b []byte) error {
 	if w.err != nil {
 		return w.err
@@ -419,8 +420,7 @@ func (w *Writer) Write(b []byte) error {
 		if !vfs.Lacking(err) {
 			w.err = err
 		}
-		// On a full volume nothing was acknowledged and nothing follows: the
-		// next group takes the same place.
+		// A full volume is not fatal. Nothing was acknowledged, and the next group overwrites the same offset.
 		return err
 	}
 	w.off += int64(len(b))
@@ -429,7 +429,7 @@ func (w *Writer) Write(b []byte) error {
 		return err
 	}
 	if n := w.off - w.writeBackOff; n >= writeBackBytes {
-		// A lazy log is synced seldom: then there must not be much to do.
+		// An asynchronous WAL is rarely synced. Start writeback early to keep those syncs short.
 		w.file.WriteBack(w.writeBackOff, n)
 		w.writeBackOff = w.off
 	}
@@ -437,23 +437,23 @@ func (w *Writer) Write(b []byte) error {
 	return nil
 }
 
-// Fits reports whether a group of n bytes has its place in the segment. Otherwise the log
-// should go on in another one, which is larger. One of SegmentBytes may be outgrown.
+// Fits reports whether a group of n bytes fits in the current segment. If not, the caller should rotate to a larger
+// segment. A full-size segment always accepts the group, because it may grow beyond SegmentBytes.
 func (w *Writer) Fits(n int) bool {
 	return w.off+int64(n) <= w.capacity || w.capacity >= w.o.SegmentBytes
 }
 
-// NextHasSpace reports whether a segment was made ahead that needs no further space for a group of n bytes.
+// NextHasSpace reports whether there is a prepared segment with enough preallocated space for a group of n bytes.
 func (w *Writer) NextHasSpace(n int) bool {
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
 	return w.next != nil && w.next.size >= headBytes+int64(n)
 }
 
-// Outgrow gives the segment more capacity, since there is no other one now.
+// ExtendCapacity lets the current segment grow further, for when no new segment is available.
 func (w *Writer) Outgrow() { w.capacity = max(w.capacity, w.off) + FirstCapacity }
 
-// nextGroupHeader gives the header of the group that follows the last one.
+// nextGroupHeader returns the header that makes b the next group in the log.
 func (w *Writer) nextGroupHeader(b []byte, salt uint64) (group, error) {
 	n := len(b) - GroupHeaderBytes
 	if n > MaxGroupBytes {
@@ -491,8 +491,8 @@ func (w *Writer) Sync() error {
 	return nil
 }
 
-// Release gives up all segments below number: their records are in tables, by a
-// durable edit of the manifest. It may be called by any one goroutine at a time.
+// Release recycles or removes all segments below number. Their records must be in tables that the manifest durably
+// lists. It may be called by any one goroutine at a time.
 func (w *Writer) Release(number uint64) {
 	var remove []uint64
 	w.free.Lock()
@@ -514,14 +514,14 @@ func (w *Writer) Release(number uint64) {
 	}
 }
 
-// Segments says how many segments are in use and how many wait to be recycled.
+// Segments returns the number of segments in use, and the number that are prepared or waiting to be recycled.
 func (w *Writer) Segments() (live, idle int) {
 	w.free.Lock()
 	defer w.free.Unlock()
 	return len(w.free.live), len(w.free.idle) + w.free.ahead
 }
 
-// DropNext removes the segment that was made ahead.
+// DropNext removes the segment that Prepare created, if any.
 func (w *Writer) DropNext() error {
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
@@ -547,15 +547,15 @@ func (w *Writer) Close() error {
 	return err
 }
 
-// Trim gives back the space behind the last group, after Close. Whoever reads the log must
-// know by then where it ends: the file is not taken for one that was cut.
+// Trim truncates the current segment after its last group. Call it after Close, and only once the end of the log
+// has been recorded, so that recovery does not mistake the truncation for data loss.
 func (w *Writer) Trim() error {
 	if w.number == 0 {
 		return nil
 	}
 	f, err := w.o.FS.OpenReadWrite(w.name(w.number))
 	if err != nil {
-		return nil // It stays as long as it is.
+		return nil // Trimming is optional, so leave the file as it is.
 	}
 	err = errors.Join(f.Truncate(w.off), f.Close())
 	if err != nil {
@@ -564,8 +564,8 @@ func (w *Writer) Trim() error {
 	return nil
 }
 
-// Shed removes the segments that wait to be recycled, for a log that is not written to. It
-// may be called by any goroutine.
+// RemoveIdleSegments removes the segments waiting to be recycled, to free space while the log is idle. It may be
+// called by any goroutine.
 func (w *Writer) Shed() {
 	w.free.Lock()
 	remove := w.free.idle
@@ -579,8 +579,8 @@ func (w *Writer) Shed() {
 	}
 }
 
-// Shrink removes all segments that are not in use, and lets the next ones be as small as the first.
-// It may be called by any goroutine.
+// Shrink removes all unused segments and resets the size of new segments to FirstCapacity. It may be called by any
+// goroutine.
 func (w *Writer) Shrink() error {
 	w.free.Lock()
 	w.free.capacity = 0
@@ -590,15 +590,15 @@ func (w *Writer) Shrink() error {
 	return w.DropNext()
 }
 
-// Limit keeps the next segments from taking more than n bytes ahead of their groups, or FirstCapacity if
-// that is more. It may be called by any goroutine.
+// SetPreallocLimit limits the preallocation of new segments to n bytes, or FirstCapacity if that is more. It may be
+// called by any goroutine.
 func (w *Writer) Limit(n int64) {
 	w.free.Lock()
 	defer w.free.Unlock()
 	w.free.preallocLimit = n
 }
 
-// Largest is the size of the largest segment that was made since the last Shrink. It may be called by
+// LargestSegmentBytes returns the size of the largest segment created since the last Shrink. It may be called by
 // any goroutine.
 func (w *Writer) Largest() int64 {
 	w.free.Lock()
@@ -606,7 +606,7 @@ func (w *Writer) Largest() int64 {
 	return w.free.largest
 }
 
-// truncateOversized gives back what a segment that is used again had outgrown, for a large group.
+// truncateOversized truncates a recycled file to SegmentBytes if a large group made it grow beyond that.
 func (w *Writer) truncateOversized(f vfs.File, s *segment) error {
 	size, err := f.Size()
 	if err != nil || size <= w.o.SegmentBytes {
