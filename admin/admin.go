@@ -87,9 +87,22 @@ type handler struct {
 func Handler(db *kvstore.DB, o *Options) http.Handler {
 	o = cmp.Or(o, &Options{})
 	db.MeasureLatencies()
-	h := &handler{db: db, opts: *o, readSlots: make(chan struct{}, maxConcurrentReads), guard: web.Guard{Judge: bridge.JudgeOf(db), Token: o.Token, SecondToken: o.SecondToken, Authenticated: o.Authenticated, RequireCertificate: o.RequireCertificate}}
+	h := &handler{db: db, opts: *o, readSlots: make(chan struct{}, maxConcurrentReads)}
+	h.guard = web.Guard{
+		Judge:              bridge.JudgeOf(db),
+		Token:              o.Token,
+		SecondToken:        o.SecondToken,
+		Authenticated:      o.Authenticated,
+		RequireCertificate: o.RequireCertificate,
+	}
 	if k := o.Keys; k != nil {
-		h.keyGuard = &web.Guard{Judge: h.guard.Judge, Token: k.Token, SecondToken: k.SecondToken, Authenticated: k.Authenticated, RequireCertificate: k.RequireCertificate || o.RequireCertificate}
+		h.keyGuard = &web.Guard{
+			Judge:              h.guard.Judge,
+			Token:              k.Token,
+			SecondToken:        k.SecondToken,
+			Authenticated:      k.Authenticated,
+			RequireCertificate: k.RequireCertificate || o.RequireCertificate,
+		}
 	}
 	return h
 }
@@ -132,7 +145,8 @@ func (h *handler) authorize(r *http.Request, class access.Class) (access.Caller,
 	case class == access.Status:
 		return h.guard.Check(r)
 	case h.keyGuard == nil || (class != access.Read && class != access.List):
-		return access.Caller{}, web.Refusal(http.StatusForbidden, "forbidden", wording.Of("this console shows no keys and values{; set admin.Options.Keys|}"))
+		return access.Caller{}, web.Refusal(http.StatusForbidden, "forbidden",
+			wording.Of("this console shows no keys and values{; set admin.Options.Keys|}"))
 	case h.keyGuard.HasToken():
 		return h.keyGuard.Check(r)
 	}
@@ -156,7 +170,8 @@ func requestCaller(r *http.Request) *access.Caller {
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	route, ok := findRoute(r.URL.Path)
 	if !ok {
-		web.Refusal(http.StatusNotFound, "no_route", "no such path; there are /livez, /readyz, /status, /metrics and /console/, and with a gateway /kv/{key} and /openapi.json").Send(w)
+		web.Refusal(http.StatusNotFound, "no_route",
+			"no such path; there are /livez, /readyz, /status, /metrics and /console/, and with a gateway /kv/{key} and /openapi.json").Send(w)
 		return
 	}
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {

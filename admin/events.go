@@ -47,9 +47,11 @@ func eventFromRecord(line slog.Record) logEvent {
 	case line.Message == "kvstore: new epoch":
 		e.Says = "The members have agreed on who owns what."
 	case line.Level >= slog.LevelError:
-		e.Tone, e.Remedy = severityError, remedyFor(line.Message)
+		e.Tone = severityError
+		e.Remedy = remedyFor(line.Message)
 	case line.Level >= slog.LevelWarn:
-		e.Tone, e.Remedy = severityWarning, remedyFor(line.Message)
+		e.Tone = severityWarning
+		e.Remedy = remedyFor(line.Message)
 	}
 	e.Detail = strings.Join(details, "; ")
 	return e
@@ -58,7 +60,8 @@ func eventFromRecord(line slog.Record) logEvent {
 func describeMemberChange(id, state, before string) finding {
 	switch {
 	case state == "suspect":
-		return finding{severityWarning, id + " has not been heard of for a while.", "If it does not come back, look at its process and its network."}
+		return finding{severityWarning, id + " has not been heard of for a while.",
+			"If it does not come back, look at its process and its network."}
 	case state == "dead":
 		return finding{severityError, id + " is taken for dead.", "Start it again. If it is gone for good, take it out with kvctl remove."}
 	case state == "alive" && (before == "suspect" || before == "dead"):
@@ -77,8 +80,10 @@ var remedies = []struct {
 	{[]string{"no more writes"}, "Check the disk, then restart the node. The other owners have its keys meanwhile."},
 	{[]string{"may be lost", "had synced are lost"}, "Compare what matters with a backup, and write again what is missing."},
 	{[]string{"is not back yet", "healing of lost data"}, "Start all other owners. The data then comes back by itself."},
-	{[]string{"data of this node is gone", "older copy of itself", "does not remember a move", "as an empty one"}, "Keep the other members up until this one lacks nothing."},
-	{[]string{"damage", "is lost", "cannot be read"}, "The other owners bring the data back by themselves. Check this disk, and replace it if that happens again."},
+	{[]string{"data of this node is gone", "older copy of itself", "does not remember a move", "as an empty one"},
+		"Keep the other members up until this one lacks nothing."},
+	{[]string{"damage", "is lost", "cannot be read"},
+		"The other owners bring the data back by themselves. Check this disk, and replace it if that happens again."},
 	{[]string{"clock of this node"}, "Have NTP set the clock of this machine."},
 	{[]string{"seed's name"}, "Correct the seed, or its entry in the DNS. It is usual while the other nodes are starting."},
 	{[]string{"another cluster"}, "Check the seeds, and which directory each node was started with."},

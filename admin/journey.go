@@ -127,7 +127,14 @@ func (h *handler) readKeyDetails(r *http.Request) (j keyDetails, err error) {
 	}
 	j.Time = run.Now().UnixMilli()
 	for _, s := range e.Replicas {
-		c := ownerCopy{Node: s.Node, State: s.State, Item: newItemPreview(s.Item, maxDetailValueBytes), Hints: s.Hints, Marks: s.Marks, BehindSince: oldestMissedWriteMillis(s, e.Replicas)}
+		c := ownerCopy{
+			Node:        s.Node,
+			State:       s.State,
+			Item:        newItemPreview(s.Item, maxDetailValueBytes),
+			Hints:       s.Hints,
+			Marks:       s.Marks,
+			BehindSince: oldestMissedWriteMillis(s, e.Replicas),
+		}
 		if s.Err != nil {
 			c.Error = trimPackagePrefix(s.Err.Error())
 		}

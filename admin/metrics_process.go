@@ -18,7 +18,8 @@ func CertificateExpiry(use string, certificates ...*x509.Certificate) []Metric {
 		return nil
 	}
 	first := slices.MinFunc(certificates, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
-	return []Metric{{certExpiryMetricName, "When a certificate expires, by its use.", map[string]string{"use": use}, float64(first.NotAfter.Unix())}}
+	return []Metric{{certExpiryMetricName, "When a certificate expires, by its use.",
+		map[string]string{"use": use}, float64(first.NotAfter.Unix())}}
 }
 
 // runtimeMetricDefs lists the exported Go runtime metrics, under the names that the Prometheus Go client uses.

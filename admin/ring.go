@@ -39,7 +39,8 @@ func drawingOrder(r *ring.Ring) []int {
 func (h *handler) serveRing(w http.ResponseWriter, _ *http.Request) {
 	l := ringLayout{Members: []string{}, Runs: []ringSegment{}}
 	if r := h.db.Ring(); r != nil {
-		l.Epoch, l.Partitions = r.Epoch(), r.Partitions()
+		l.Epoch = r.Epoch()
+		l.Partitions = r.Partitions()
 		for _, n := range r.Nodes() {
 			l.Members = append(l.Members, n.ID)
 		}

@@ -73,7 +73,8 @@ func (h *handler) readState(ctx context.Context) (*consoleState, error) {
 	members := buildMemberViews(&status, h.loads.peek(2*h.pollInterval()+loadGracePeriod))
 	return &consoleState{
 		Time: now.UnixMilli(), Pace: h.pollInterval().Milliseconds(), Verdict: diagnoseCluster(&status, members, samples, now),
-		Status: status, Members: members, Metrics: samples, Latencies: m.Latencies, Events: eventsFromLog(bridge.MemberOf(h.db).RecentLog()),
+		Status: status, Members: members, Metrics: samples, Latencies: m.Latencies,
+		Events:    eventsFromLog(bridge.MemberOf(h.db).RecentLog()),
 		ShowsKeys: h.keyGuard != nil, Module: h.opts.ConsoleModule,
 	}, nil
 }
@@ -109,7 +110,9 @@ func (c *cachedResult[T]) get(maxAge time.Duration, compute func() (T, error)) (
 	if c.computedAt.Before(oldest) {
 		value, err := compute()
 		c.mu.Lock()
-		c.value, c.err, c.computedAt = value, err, run.Now()
+		c.value = value
+		c.err = err
+		c.computedAt = run.Now()
 		c.mu.Unlock()
 	}
 	return c.value, c.err

@@ -37,7 +37,16 @@ const certExpiryWarningPeriod = 14 * 24 * time.Hour
 
 // diagnoseCluster returns at least one finding about the cluster's health, with the most severe first.
 func diagnoseCluster(s *kvstore.Status, members []memberView, metrics []Metric, now time.Time) []finding {
-	all := slices.Concat(diagnoseQuorums(s, members), diagnoseMembers(members), diagnoseLinks(s), diagnoseLimits(s), diagnoseGrants(s), diagnoseArchive(&s.Archive), diagnoseDataMovement(s, members), diagnoseCertificates(metrics, now))
+	all := slices.Concat(
+		diagnoseQuorums(s, members),
+		diagnoseMembers(members),
+		diagnoseLinks(s),
+		diagnoseLimits(s),
+		diagnoseGrants(s),
+		diagnoseArchive(&s.Archive),
+		diagnoseDataMovement(s, members),
+		diagnoseCertificates(metrics, now),
+	)
 	if len(all) == 0 {
 		return []finding{healthyFinding(s, members)}
 	}
@@ -47,9 +56,11 @@ func diagnoseCluster(s *kvstore.Status, members []memberView, metrics []Metric, 
 
 func healthyFinding(s *kvstore.Status, members []memberView) finding {
 	if len(members) == 1 {
-		return finding{severityOK, "All is well: the only member answers.", "Each key has one copy. With three members the cluster would outlast the loss of one."}
+		return finding{severityOK, "All is well: the only member answers.",
+			"Each key has one copy. With three members the cluster would outlast the loss of one."}
 	}
-	f := finding{severityOK, fmt.Sprintf("All is well: all %d members answer and have their data.", len(members)), "Any one member can stop, and calls go on."}
+	f := finding{severityOK, fmt.Sprintf("All is well: all %d members answer and have their data.", len(members)),
+		"Any one member can stop, and calls go on."}
 	if s.AtRisk > 0 {
 		f.Remedy = "Each key has fewer than three copies, so calls at quorum fail while one of its owners is stopped."
 	}
@@ -61,7 +72,8 @@ func diagnoseQuorums(s *kvstore.Status, members []memberView) []finding {
 	// Use only the part of the status advice that no other finding covers.
 	advice := toSentence(bridge.AdviceBeyondFields(s))
 	if !s.Ready {
-		return []finding{{severityError, s.NodeID + " is not ready, and takes no calls.", cmp.Or(advice, "Its recent events tell what it waits for.")}}
+		return []finding{{severityError, s.NodeID + " is not ready, and takes no calls.",
+			cmp.Or(advice, "Its recent events tell what it waits for.")}}
 	}
 	away := selectMembers(members, func(m *memberView) bool { return m.Silent })
 	silence := away.formatSentence("does not answer", "do not answer")
@@ -70,9 +82,11 @@ func diagnoseQuorums(s *kvstore.Status, members []memberView) []finding {
 	case s.NoQuorum > 0 && len(away) > 0:
 		return []finding{{severityError, "Some keys have no quorum, because " + silence + ".", bringBack}}
 	case s.NoQuorum > 0:
-		return []finding{{severityError, "Some keys have no quorum: too many of their owners lack data or take no writes.", cmp.Or(advice, "Look for disks that are full or hang.")}}
+		return []finding{{severityError, "Some keys have no quorum: too many of their owners lack data or take no writes.",
+			cmp.Or(advice, "Look for disks that are full or hang.")}}
 	case len(away) > 0 && s.AtRisk > 0:
-		return []finding{{severityWarning, silence + "; calls go on, but one more failure could stop them.", bringBack + " Until then, stop only members that are safe to stop."}}
+		return []finding{{severityWarning, silence + "; calls go on, but one more failure could stop them.",
+			bringBack + " Until then, stop only members that are safe to stop."}}
 	case len(away) > 0 && advice == "" && !slices.ContainsFunc(members, func(m memberView) bool { return m.Silent && !m.Standby }):
 		return []finding{{severityTransient, silence + "; calls go on.", "Standbys hold no data, and are dropped when they stay away."}}
 	case len(away) > 0:
@@ -85,15 +99,18 @@ func diagnoseQuorums(s *kvstore.Status, members []memberView) []finding {
 
 func diagnoseMembers(members []memberView) (all []finding) {
 	if stuck := selectMembers(members, func(m *memberView) bool { return m.RefusesWrites }); len(stuck) > 0 {
-		all = append(all, finding{severityWarning, stuck.formatSentence("takes no writes: its disk is full, hangs or has failed.", "take no writes: their disks are full, hang or have failed."),
+		all = append(all, finding{severityWarning,
+			stuck.formatSentence("takes no writes: its disk is full, hangs or has failed.", "take no writes: their disks are full, hang or have failed."),
 			"Make room on the volume; after a failure, check the disk and restart the node. Its own console tells which it is."})
 	}
 	if slow := selectMembers(members, func(m *memberView) bool { return m.SlowDisk && !m.RefusesWrites }); len(slow) > 0 {
-		all = append(all, finding{severityWarning, slow.formatSentence("is slow: its writes wait for its disk.", "are slow: their writes wait for their disks."),
+		all = append(all, finding{severityWarning,
+			slow.formatSentence("is slow: its writes wait for its disk.", "are slow: their writes wait for their disks."),
 			"Look for other work on that disk, or for a failing one. Calls at quorum do not wait for one slow owner."})
 	}
 	if slow := selectMembers(members, func(m *memberView) bool { return m.SlowAnswers }); len(slow) > 0 {
-		all = append(all, finding{severityWarning, slow.formatSentence("is slow: it answers much later than the others.", "are slow: they answer much later than the others."),
+		all = append(all, finding{severityWarning,
+			slow.formatSentence("is slow: it answers much later than the others.", "are slow: they answer much later than the others."),
 			"Check the CPU and memory of that machine, and the network to it."})
 	}
 	if short := selectMembers(members, func(m *memberView) bool { return m.ShortOfDisk }); len(short) > 0 {
@@ -105,11 +122,13 @@ func diagnoseMembers(members []memberView) (all []finding) {
 
 func diagnoseGrants(s *kvstore.Status) (all []finding) {
 	if s.GrantsFault != "" {
-		all = append(all, finding{severityWarning, s.NodeID + " keeps its earlier grants, and has revoked nothing.", "Mend the new ones: " + s.GrantsFault})
+		all = append(all, finding{severityWarning, s.NodeID + " keeps its earlier grants, and has revoked nothing.",
+			"Mend the new ones: " + s.GrantsFault})
 	}
 	if len(s.OtherGrants) > 0 {
 		says := fmt.Sprintf("The grants of %s differ from those of %s.", strings.Join(s.OtherGrants, ", "), s.NodeID)
-		all = append(all, finding{severityWarning, says, "Give all members the same. Until then a token that one has revoked may work at another."})
+		all = append(all, finding{severityWarning, says,
+			"Give all members the same. Until then a token that one has revoked may work at another."})
 	}
 	return all
 }
@@ -148,9 +167,11 @@ func diagnoseDataMovement(s *kvstore.Status, members []memberView) []finding {
 	case s.Change != nil && s.Change.Waiting != "":
 		return []finding{{severityWarning, "A change of the members is held up.", toSentence(s.Change.Waiting)}}
 	case s.Change != nil:
-		return []finding{{severityTransient, "The members are changing, and data is moving to its new owners.", "There is nothing to do. Calls go on meanwhile."}}
+		return []finding{{severityTransient, "The members are changing, and data is moving to its new owners.",
+			"There is nothing to do. Calls go on meanwhile."}}
 	case len(behind) > 0:
-		return []finding{{severityTransient, behind.formatSentence("is catching up on writes that it lacks.", "are catching up on writes that they lack."),
+		return []finding{{severityTransient,
+			behind.formatSentence("is catching up on writes that it lacks.", "are catching up on writes that they lack."),
 			"That ends by itself. Until then, stop only members that are safe to stop."}}
 	}
 	return nil
@@ -163,7 +184,8 @@ func diagnoseCertificates(metrics []Metric, now time.Time) (all []finding) {
 			continue
 		}
 		end := time.Unix(int64(m.Value), 0).UTC()
-		subject, day := "The "+m.Labels["use"]+" certificate", end.Format("2 January 2006 at 15:04 MST")
+		subject := "The " + m.Labels["use"] + " certificate"
+		day := end.Format("2 January 2006 at 15:04 MST")
 		if end.Before(now) {
 			all = append(all, finding{severityError, subject + " expired on " + day + ".", renew})
 		} else if end.Sub(now) < certExpiryWarningPeriod {
@@ -231,5 +253,6 @@ func diagnoseLinks(s *kvstore.Status) []finding {
 	if len(broken) > 1 {
 		says += fmt.Sprintf(" In all, %d links are down.", len(broken))
 	}
-	return []finding{{severityWarning, says, "If that lasts, check the routes and firewalls between them. Until then, stop only members that are safe to stop."}}
+	return []finding{{severityWarning, says,
+		"If that lasts, check the routes and firewalls between them. Until then, stop only members that are safe to stop."}}
 }

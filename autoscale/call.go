@@ -14,7 +14,8 @@ const maxTries = 5
 // mayCallProvisioner reports whether this member may call the provisioner now. The backoff after a failure must be
 // over, and any other member that has claimed the call must be gone or have timed out.
 func (s *scaler) mayCallProvisioner(status kvstore.Status) bool {
-	in, age := s.intent, run.Since(s.intentSeen)
+	in := s.intent
+	age := run.Since(s.intentSeen)
 	if in.Actor == "" {
 		return in.Tries == 0 || in.Tries >= maxTries || age >= s.Interval<<(in.Tries-1)
 	}
@@ -47,7 +48,8 @@ func (s *scaler) callProvisioner(ctx context.Context) error {
 	if err := s.callWithTimeout(ctx, do, claimed.Order); ctx.Err() != nil {
 		return ctx.Err()
 	} else if err != nil {
-		s.Logger.Warn("autoscale: the provisioner failed", "step", claimed.Step, "order", claimed.ID, "node", claimed.NodeID, "try", claimed.Tries, "error", err)
+		s.Logger.Warn("autoscale: the provisioner failed",
+			"step", claimed.Step, "order", claimed.ID, "node", claimed.NodeID, "try", claimed.Tries, "error", err)
 		return s.releaseClaim(ctx, claimed, unclaimed)
 	}
 	// A cancelled node may have asked to join just before it was stopped. If so, repeat the step to remove it.

@@ -33,7 +33,8 @@ type intent struct {
 
 const intentPrefix = "autoscale 1 "
 
-var errForeignIntent = wording.Errorf("the cluster's intent is of another program or of a later version; {DB.SwapIntent|that program} can clear it")
+var errForeignIntent = wording.Errorf("the cluster's intent is of another program or of a later version; " +
+	"{DB.SwapIntent|that program} can clear it")
 
 // withStep returns an intent for the same order at the start of step s.
 func (in intent) withStep(s orderStep) intent { return intent{Order: in.Order, Step: s} }
@@ -48,7 +49,12 @@ func decodeIntent(b []byte) (in intent, err error) {
 		return intent{Step: stepIdle}, nil
 	}
 	b, ok := bytes.CutPrefix(b, []byte(intentPrefix))
-	if !ok || json.Unmarshal(b, &in) != nil || in.Tries < 0 || !slices.Contains([]orderStep{stepIdle, stepStart, stepJoin, stepCancel, stepLeave, stepStop}, in.Step) {
+	if !ok {
+		return intent{}, errForeignIntent
+	}
+	err = json.Unmarshal(b, &in)
+	knownStep := slices.Contains([]orderStep{stepIdle, stepStart, stepJoin, stepCancel, stepLeave, stepStop}, in.Step)
+	if err != nil || in.Tries < 0 || !knownStep {
 		return intent{}, errForeignIntent
 	}
 	return in, nil

@@ -67,11 +67,13 @@ func (p Policy) Validate() error {
 	case p.Min < 0 || p.Min > p.Max:
 		return invalidf("{Policy.Min|--owners} is %d; use 0 to Max, which is %d", p.Min, p.Max)
 	case min(p.GrowAfter, p.ShrinkAfter, p.CoolDown) < 0:
-		return invalidf("{Policy.GrowAfter, ShrinkAfter and CoolDown|grow-after, shrink-after and cool-down} are %v, %v and %v; none may be negative", p.GrowAfter, p.ShrinkAfter, p.CoolDown)
+		return invalidf("{Policy.GrowAfter, ShrinkAfter and CoolDown|grow-after, shrink-after and cool-down} are %v, %v and %v; "+
+			"none may be negative", p.GrowAfter, p.ShrinkAfter, p.CoolDown)
 	case p.Interval < minInterval:
 		return invalidf("{Policy.Interval|interval} is %v; use at least %v", p.Interval, minInterval)
 	case p.Timeout/2 < p.Interval:
-		return invalidf("{Policy.Timeout|the timeout} is %v; {use at least twice Interval|use at most half of that as interval}, which is %v", p.Timeout, p.Interval)
+		return invalidf("{Policy.Timeout|the timeout} is %v; "+
+			"{use at least twice Interval|use at most half of that as interval}, which is %v", p.Timeout, p.Interval)
 	case len(p.enabledMetrics()) == 0:
 		return invalidf("the {Policy has no Band; set Calls, Bytes, CPU, QueueDelay or Disk|policy has no band; set calls, bytes, cpu, queue-delay or disk}")
 	}
@@ -84,7 +86,8 @@ func (p Policy) Validate() error {
 		}
 	}
 	if p.QueueDelay.High > time.Minute.Seconds() {
-		return invalidf("{Policy.QueueDelay.High|the high mark of queue-delay} is %v; it is in seconds, so use 0.02 for 20ms", p.QueueDelay.High)
+		return invalidf("{Policy.QueueDelay.High|the high mark of queue-delay} is %v; it is in seconds, so use 0.02 for 20ms",
+			p.QueueDelay.High)
 	}
 	return nil
 }

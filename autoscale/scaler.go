@@ -89,7 +89,8 @@ func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisi
 func (s *scaler) runOnce(ctx context.Context) error {
 	switch err := s.refreshIntent(ctx); {
 	case err != nil || !s.isActive():
-		s.trends, s.lastProgress = nil, run.Now()
+		s.trends = nil
+		s.lastProgress = run.Now()
 		return err
 	case s.intent.Step == stepIdle || s.usesStandbys():
 		return s.evaluateLoad(ctx)
@@ -111,7 +112,8 @@ func (s *scaler) isActive() bool {
 		}
 		nodes = slices.DeleteFunc(slices.Clone(nodes), func(n ring.Node) bool { return n.ID == s.intent.NodeID })
 	}
-	return s.intent.Actor == s.self || slices.ContainsFunc(nodes[:min(maxActiveScalers, len(nodes))], func(n ring.Node) bool { return n.ID == s.self })
+	isSelf := func(n ring.Node) bool { return n.ID == s.self }
+	return s.intent.Actor == s.self || slices.ContainsFunc(nodes[:min(maxActiveScalers, len(nodes))], isSelf)
 }
 
 // refreshIntent loads the latest epoch and intent from local state, without contacting other members.
@@ -129,7 +131,9 @@ func (s *scaler) refreshIntent(ctx context.Context) error {
 	s.epoch = epoch
 	s.owners = owners
 	if in != s.intent {
-		s.intent, s.intentSeen, s.lastProgress = in, run.Now(), run.Now()
+		s.intent = in
+		s.intentSeen = run.Now()
+		s.lastProgress = run.Now()
 	}
 	return err
 }

@@ -91,7 +91,8 @@ func (a *Archive) Check(ctx context.Context) (Contents, error) {
 	found := Contents{Objects: objects, Bytes: bytes}
 	covered := c.Covered(a.cluster)
 	if covered != nil {
-		found.RestorableFrom, found.RestorableUntil = archive.Time(covered[0].From), archive.Time(covered.Last())
+		found.RestorableFrom = archive.Time(covered[0].From)
+		found.RestorableUntil = archive.Time(covered.Last())
 	}
 	for _, g := range covered.Gaps() {
 		found.Gaps = append(found.Gaps, kvstore.Gap{After: archive.Time(g.From), Before: archive.Time(g.Through)})

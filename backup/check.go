@@ -110,7 +110,8 @@ func Check(dirs []string, o *Options) (Set, error) {
 			continue
 		}
 		intact = append(intact, c)
-		set.Copies = append(set.Copies, Copy{Dir: dir, Files: files, NodeID: c.Node, Cluster: c.Place.Name, ClusterID: fmt.Sprintf("%x", c.Place.Cluster),
+		set.Copies = append(set.Copies, Copy{Dir: dir, Files: files, NodeID: c.Node,
+			Cluster: c.Place.Name, ClusterID: fmt.Sprintf("%x", c.Place.Cluster),
 			Epoch: c.Place.Number, Taken: c.Taken, Estimated: c.Estimated, Partitions: c.Place.Held.Len(), Lacking: c.Lacking})
 	}
 	if intact != nil {
@@ -139,7 +140,8 @@ func (s Set) String() string {
 		} else if c.Estimated {
 			taken = "about " + taken
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s (%.8s)\t%d\t%s\t%d\t%d\n", c.Dir, c.NodeID, c.Cluster, c.ClusterID, c.Epoch, taken, c.Partitions, c.Lacking)
+		fmt.Fprintf(w, "%s\t%s\t%s (%.8s)\t%d\t%s\t%d\t%d\n",
+			c.Dir, c.NodeID, c.Cluster, c.ClusterID, c.Epoch, taken, c.Partitions, c.Lacking)
 	}
 	w.Flush()
 	if !s.AsOf.IsZero() {

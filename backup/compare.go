@@ -43,7 +43,8 @@ type Comparison struct {
 
 // String returns a one-line summary.
 func (c Comparison) String() string {
-	return fmt.Sprintf("compared %d keys with the cluster: %d differ, and %d have changed since %s", c.Keys, c.Differing, c.Changed, archive.Format(archive.MillisOf(c.At)))
+	return fmt.Sprintf("compared %d keys with the cluster: %d differ, and %d have changed since %s",
+		c.Keys, c.Differing, c.Changed, archive.Format(archive.MillisOf(c.At)))
 }
 
 // progressEvery is the number of keys compared between calls of CompareOptions.Progress.
@@ -72,7 +73,8 @@ func (a *Archive) Compare(ctx context.Context, kv kvstore.KV, o *CompareOptions)
 type archiveMismatchError struct{ keys int }
 
 func (e archiveMismatchError) Error() string {
-	return fmt.Sprintf("kvstore: the archive differs from the cluster in %d keys; give the members an empty directory or prefix to archive to, and compare that", e.keys)
+	return fmt.Sprintf("kvstore: the archive differs from the cluster in %d keys; "+
+		"give the members an empty directory or prefix to archive to, and compare that", e.keys)
 }
 
 func (archiveMismatchError) Unwrap() error { return kvstore.ErrDataLoss }
@@ -161,7 +163,10 @@ func matchesLive(archived, live kvstore.Item) bool {
 }
 
 // A failed read from the cluster is retried for long enough to outlast the restart of a node.
-const maxLiveReadAttempts, liveReadRetryDelay = 60, 500 * time.Millisecond
+const (
+	maxLiveReadAttempts = 60
+	liveReadRetryDelay  = 500 * time.Millisecond
+)
 
 // waitToRetry reports whether to retry a read after the given number of consecutive failures. If so, it first
 // sleeps for liveReadRetryDelay.

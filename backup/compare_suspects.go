@@ -22,7 +22,8 @@ import (
 const (
 	// Keys that appear to differ are rechecked once they use maxSuspectBytes of memory. Each counts as its length
 	// plus suspectOverheadBytes.
-	maxSuspectBytes, suspectOverheadBytes = 8 << 20, 128
+	maxSuspectBytes      = 8 << 20
+	suspectOverheadBytes = 128
 	// suspectBatchSize is the number of keys that one GetMany call rechecks.
 	suspectBatchSize = 32
 	// catchUpTimeout is how long to wait for the archive to catch up, in addition to the usual interval between
@@ -148,8 +149,9 @@ func (c *comparer) reportDifferences(ctx context.Context, suspects []suspectKey,
 		wasInFlight := c.archiveStalled && live.Modified.After(archived.Modified) && live.Modified.After(c.Comparison.At.Add(-clockMargin))
 		// The key's tombstone may have been purged before or after the first read.
 		wasPurged := live.Version.Equal(kvstore.Version{})
+		wasRewritten := !live.Version.Equal(suspects[i].version) && !wasPurged
 		switch {
-		case c.mayHaveChanged(archived) || c.mayHaveChanged(live) || wasInFlight || (!live.Version.Equal(suspects[i].version) && !wasPurged):
+		case c.mayHaveChanged(archived) || c.mayHaveChanged(live) || wasInFlight || wasRewritten:
 			c.Changed++
 		case !matchesLive(archived, live):
 			c.Differing++

@@ -83,7 +83,8 @@ func (u *undoOperation) run(ctx context.Context, keys kvstore.ScanOption) ([]Und
 	case ctx == nil || u.kv == nil:
 		return nil, errs.Invalidf("Undo needs a context and the cluster")
 	case err != nil || call.Prefix == "":
-		return nil, errs.Invalidf("an undo needs {a Group or a Prefix|--group or a --prefix} that is not empty, so that locks and other data stay as they are")
+		return nil, errs.Invalidf("an undo needs {a Group or a Prefix|--group or a --prefix} that is not empty, " +
+			"so that locks and other data stay as they are")
 	case u.since.IsZero() || !u.since.Before(u.until):
 		return nil, errs.Invalidf("an undo needs two times; {since|--since} must be in the past, and before {until|--until}")
 	}
@@ -130,10 +131,12 @@ func (u *undoOperation) checkCluster(ctx context.Context, reached time.Time) (st
 	}
 	s, err := node.Status(ctx)
 	if err == nil && u.archive.catalog.Load().History(s.Archive.ClusterID) == nil {
-		return "", fmt.Errorf("%w: this is the archive of another cluster than that of %s; name the one that this cluster writes to", kvstore.ErrInvalid, s.NodeID)
+		return "", fmt.Errorf("%w: this is the archive of another cluster than that of %s; name the one that this cluster writes to",
+			kvstore.ErrInvalid, s.NodeID)
 	}
 	if err == nil && max(reached.UnixMilli(), s.Archive.RestorableUntil.Add(time.Second).UnixMilli()) < u.until.UnixMilli() {
-		return "", fmt.Errorf("%w: the archive is behind the cluster, whose status says why; the nearest time that works is %s", kvstore.ErrNotReady, archive.Format(reached.UnixMilli()))
+		return "", fmt.Errorf("%w: the archive is behind the cluster, whose status says why; the nearest time that works is %s",
+			kvstore.ErrNotReady, archive.Format(reached.UnixMilli()))
 	}
 	return s.Archive.ClusterID, err
 }

@@ -62,7 +62,8 @@ func (c *call) reserveMemory(n int) error {
 	c.reservedBytes += int64(n)
 	if all := c.handler.buffered.Add(int64(n)); all > c.handler.opts.MaxBufferedBytes && all > c.reservedBytes {
 		c.releaseMemory(n)
-		return fmt.Errorf("%w: other requests hold the gateway's %d bytes of buffers; try again", kvstore.ErrOverloaded, c.handler.opts.MaxBufferedBytes)
+		return fmt.Errorf("%w: other requests hold the gateway's %d bytes of buffers; try again",
+			kvstore.ErrOverloaded, c.handler.opts.MaxBufferedBytes)
 	}
 	return nil
 }
@@ -144,7 +145,8 @@ func (c *call) bodyError(err error) error {
 		return fmt.Errorf("%w: a body may have %d bytes", kvstore.ErrValueTooLarge, c.handler.opts.MaxBodyBytes)
 	}
 	if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
-		return web.Refusal(http.StatusRequestTimeout, "slow_body", fmt.Sprintf("the body did not arrive within %v", c.handler.opts.Patience))
+		return web.Refusal(http.StatusRequestTimeout, "slow_body",
+			fmt.Sprintf("the body did not arrive within %v", c.handler.opts.Patience))
 	}
 	return invalidf("the body is incomplete: %v", err)
 }

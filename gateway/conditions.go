@@ -134,7 +134,8 @@ var errPrecondition = errors.New("the precondition is false")
 // writeConditionally executes a PUT or DELETE with preconditions. If no write option expresses them, it evaluates
 // them inside an Update, which is also atomic.
 func (c *call) writeConditionally(value []byte) (version kvstore.Version, err error) {
-	deletes, condition := c.r.Method == http.MethodDelete, c.preconditionOption()
+	deletes := c.r.Method == http.MethodDelete
+	condition := c.preconditionOption()
 	putOptions := writeOptions[kvstore.PutOption](&c.params)
 	var it kvstore.Item
 	switch {

@@ -97,7 +97,13 @@ type handler struct {
 func newHandler(kv kvstore.KV, o Options) *handler {
 	return &handler{
 		kv: kv, opts: o, buffered: room.NewBudget(o.MaxBufferedBytes), pauses: pause.NewWatch(),
-		guard: web.Guard{Judge: bridge.JudgeOf(kv), Token: o.Token, SecondToken: o.SecondToken, Authenticated: o.Authenticated, RequireCertificate: o.RequireCertificate},
+		guard: web.Guard{
+			Judge:              bridge.JudgeOf(kv),
+			Token:              o.Token,
+			SecondToken:        o.SecondToken,
+			Authenticated:      o.Authenticated,
+			RequireCertificate: o.RequireCertificate,
+		},
 	}
 }
 

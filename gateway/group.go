@@ -74,6 +74,7 @@ func (k *batchKey) UnmarshalJSON(b []byte) error {
 	if named.Key == nil {
 		return errors.New(`give a "key"`)
 	}
-	k.group, k.name = named.Group, *named.Key
+	k.group = named.Group
+	k.name = *named.Key
 	return nil
 }

@@ -51,7 +51,10 @@ func (t *jsonTemplate) extractValues(it kvstore.Item) jsonItem {
 
 func (t jsonTemplate) write(w io.Writer) error {
 	// This pattern cannot occur inside a JSON string, where its quotes would be escaped.
-	const field, null = `"value":`, "null"
+	const (
+		field = `"value":`
+		null  = "null"
+	)
 	var b []byte
 	rest := t.skeleton
 	for _, value := range t.values {

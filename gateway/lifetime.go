@@ -31,7 +31,11 @@ func (c *call) initContexts() (end context.CancelFunc) {
 	if c.timeout > 0 {
 		timed, cancel := context.WithTimeout(c.ctx, c.timeout)
 		outer := end
-		c.ctx, end = timed, func() { cancel(); outer() }
+		c.ctx = timed
+		end = func() {
+			cancel()
+			outer()
+		}
 	}
 	c.readClaim.Begin(c.ctx, c.handler.buffered)
 	c.delayedByPause = !c.isGetOrHead() && c.mayBeDelayedByPause()

@@ -20,7 +20,8 @@ const (
 	maxKeysPerRead = 32
 	// If the store does not account for the memory of its reads, the gateway reserves assumedScanBytes for a scan
 	// and assumedValueBytes for each key of a batch.
-	assumedScanBytes, assumedValueBytes = 1 << 20, 512 << 10
+	assumedScanBytes  = 1 << 20
+	assumedValueBytes = 512 << 10
 )
 
 // A batchWrite is one put or delete in a batch request.

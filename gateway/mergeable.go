@@ -123,5 +123,6 @@ func (c *call) changeSet(m kvstore.Mergeable) error {
 	if err = cmp.Or(err, c.rejectIfDelayedByPause()); err != nil {
 		return err
 	}
-	return c.acknowledgeWrite(m.Set(c.key).Update(c.ctx, convertStrings[string](change.Add), convertStrings[string](change.Remove), c.level, expiry))
+	err = m.Set(c.key).Update(c.ctx, convertStrings[string](change.Add), convertStrings[string](change.Remove), c.level, expiry)
+	return c.acknowledgeWrite(err)
 }

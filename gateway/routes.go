@@ -52,8 +52,12 @@ var routes = []route{
 	}},
 	{"/batch", map[string]operation{"POST": storeOperation(access.Write, (*call).handleBatchWrite, "group", "sloppy")}},
 	{"/batch/get", map[string]operation{"POST": storeOperation(access.Read, (*call).handleBatchGet, "group")}},
-	{"/scan", map[string]operation{"GET": storeOperation(access.List, (*call).handleScan, "group", "prefix", "cursor", "cursor_group", "limit")}},
-	{"/watch", map[string]operation{"GET": storeOperation(access.Follow, (*call).handleWatch, "key", "group", "prefix", "cursor", "heartbeat")}},
+	{"/scan", map[string]operation{
+		"GET": storeOperation(access.List, (*call).handleScan, "group", "prefix", "cursor", "cursor_group", "limit"),
+	}},
+	{"/watch", map[string]operation{
+		"GET": storeOperation(access.Follow, (*call).handleWatch, "key", "group", "prefix", "cursor", "heartbeat"),
+	}},
 	{"/openapi.json", map[string]operation{"GET": {class: access.Status, serve: (*call).handleOpenAPI}}},
 }
 
@@ -139,7 +143,8 @@ func (c *call) handleUnknownPath() error {
 	r, _ := findRoute("/" + strings.TrimLeft(p, "/"))
 	dots := strings.Contains(p+"/", "/./") || strings.Contains(p+"/", "/../")
 	if mounted := !strings.HasPrefix(c.r.RequestURI, "//"); r == nil || dots || mounted {
-		return web.Refusal(http.StatusNotFound, "no_route", "no such path; keys are at /kv/{key}, or at /kv/?key={key} if they have . or .. between slashes, and /openapi.json lists the rest")
+		return web.Refusal(http.StatusNotFound, "no_route", "no such path; keys are at /kv/{key}, "+
+			"or at /kv/?key={key} if they have . or .. between slashes, and /openapi.json lists the rest")
 	}
 	c.w.Header().Set("Location", "/"+strings.TrimLeft(c.r.RequestURI, "/"))
 	c.w.WriteHeader(http.StatusTemporaryRedirect)
@@ -156,7 +161,8 @@ func (c *call) checkHeaders() error {
 		return web.Refusal(http.StatusLengthRequired, "length_required", "HTTP/1.0 has no body without Content-Length; send that header")
 	case slices.ContainsFunc(h["Content-Encoding"], func(e string) bool { return !strings.EqualFold(e, "identity") }):
 		c.w.Header().Set("Accept-Encoding", "identity")
-		return web.Refusal(http.StatusUnsupportedMediaType, "unsupported_encoding", "bodies are taken as they are; leave Content-Encoding out")
+		return web.Refusal(http.StatusUnsupportedMediaType, "unsupported_encoding",
+			"bodies are taken as they are; leave Content-Encoding out")
 	}
 	return nil
 }

@@ -116,6 +116,8 @@ func (o *Options) validateListenSecurity(at *net.TCPAddr, grants bool) error {
 	t := o.TLS
 	fixed := t != nil && t.GetConfigForClient == nil
 	verifies := t != nil && t.ClientAuth == tls.RequireAndVerifyClientCert
+	hasToken := o.Token != "" || o.SecondToken != ""
+	authenticates := grants || hasToken || verifies || o.RequireCertificate || o.Authenticated
 	switch {
 	case o.RequireCertificate && (t == nil || (fixed && t.ClientAuth < tls.VerifyClientCertIfGiven)):
 		return invalidf("RequireCertificate would let nobody in; set TLS, with ClientCAs and tls.VerifyClientCertIfGiven")
@@ -123,8 +125,9 @@ func (o *Options) validateListenSecurity(at *net.TCPAddr, grants bool) error {
 		return invalidf("TLS for HTTP has no certificate")
 	case fixed && web.TrustsPublic(t):
 		return errPublicClients
-	case !at.IP.IsLoopback() && !grants && o.Token == "" && o.SecondToken == "" && !verifies && !o.RequireCertificate && !o.Authenticated:
-		return invalidf("HTTP at %s would be open to other machines; set a token, require verified client certificates, or listen on loopback (127.0.0.1)", at)
+	case !at.IP.IsLoopback() && !authenticates:
+		return invalidf("HTTP at %s would be open to other machines; "+
+			"set a token, require verified client certificates, or listen on loopback (127.0.0.1)", at)
 	}
 	return nil
 }

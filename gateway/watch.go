@@ -20,7 +20,8 @@ import (
 // client is detected.
 const keepAliveInterval = 15 * time.Second
 
-var errTooManyWatches = fmt.Errorf("%w: the gateway's other connections are kept for calls that end; watch groups instead of single keys, or allow more connections", kvstore.ErrOverloaded)
+var errTooManyWatches = fmt.Errorf("%w: the gateway's other connections are kept for calls that end; "+
+	"watch groups instead of single keys, or allow more connections", kvstore.ErrOverloaded)
 
 // A watchRegistry counts a handler's running watches, and ends them at shutdown.
 type watchRegistry struct {
@@ -55,7 +56,8 @@ func (c *call) watchOptions() ([]kvstore.WatchOption, error) {
 	}
 	switch {
 	case c.hasPrefix == (c.keyInQuery || c.group != nil):
-		return nil, invalidf("give one of key=KEY, group=GROUP and prefix=PREFIX, or a group and a name in it as the key; prefix= alone is all keys")
+		return nil, invalidf("give one of key=KEY, group=GROUP and prefix=PREFIX, or a group and a name in it as the key; " +
+			"prefix= alone is all keys")
 	case c.keyInQuery:
 		return append(opts, kvstore.Key(joinKey(c.group, c.key))), nil
 	case c.group != nil:
@@ -76,13 +78,16 @@ func (c *call) handleWatch() error {
 		return err
 	}
 	defer c.handler.watches.running.Add(-1)
-	if limit := c.handler.opts.MaxConnections - c.handler.opts.MaxConnections*2/probeReserveDivisor; c.handler.watches.running.Add(1) > int64(limit) && c.conn != nil {
+	limit := c.handler.opts.MaxConnections - c.handler.opts.MaxConnections*2/probeReserveDivisor
+	running := c.handler.watches.running.Add(1)
+	if running > int64(limit) && c.conn != nil {
 		return errTooManyWatches
 	}
 	s := &eventStream{call: c}
 	ctx, end := s.startMonitors()
 	for e, failed := range watcher.Watch(ctx, opts...) {
-		e.Cause, err = c.caller.Conceal(e.Cause), cmp.Or(s.recheckAccess(), c.caller.Conceal(failed))
+		e.Cause = c.caller.Conceal(e.Cause)
+		err = cmp.Or(s.recheckAccess(), c.caller.Conceal(failed))
 		if err == nil {
 			err = s.send(e)
 		}

@@ -41,7 +41,9 @@ func (n *Node) Touch(ctx context.Context, key string, ttl time.Duration) error {
 
 // Update replaces the key's value with the result of fn. Every value that fn returns is recorded as a write, but
 // only the last can count as acknowledged.
-func (n *Node) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (kvstore.Item, error) {
+func (n *Node) Update(
+	ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption,
+) (kvstore.Item, error) {
 	return n.recorder().Update(ctx, key, fn, opts...)
 }
 
@@ -117,7 +119,8 @@ func (n *Node) sleepClientLatency(op *pendingOp, direction string) {
 // if the node crashes. Events are delayed while the node is frozen, and are not recorded in the history.
 func (n *Node) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
 	return func(yield func(kvstore.Event, error) bool) {
-		ctx, b := ctx, n.boot.Load()
+		ctx := ctx
+		b := n.boot.Load()
 		if b == nil {
 			yield(kvstore.Event{}, ErrDown)
 			return

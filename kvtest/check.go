@@ -44,7 +44,8 @@ func (c *Cluster) Check() {
 	calls := len(c.history.ops) + len(c.history.recordedMutations)
 	c.history.Unlock()
 	if calls == 0 {
-		c.T.Errorf("kvtest: Check has nothing to check: no call was made through a Node, which is a kvstore.KV, or a Client; those through Node.DB are not recorded")
+		c.T.Errorf("kvtest: Check has nothing to check: no call was made through a Node, which is a kvstore.KV, or a Client; " +
+			"those through Node.DB are not recorded")
 	}
 	violations := c.Violations()
 	for _, v := range violations[:min(len(violations), maxReported)] {

@@ -33,8 +33,10 @@ func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
 	for i := 0; len(seeds) == 0 && i < len(c.nodes); i++ {
 		addrs = append(addrs, c.nodes[i].addr)
 	}
-	opts, name := *cmp.Or(o, &client.Options{}), fmt.Sprint(clientPrefix, len(c.clients))
-	opts.Transport, opts.Seed = recordingTransport{c.net.Outside(name), c, opts.Read, opts.Write}, cmp.Or(opts.Seed, hashString(c.Seed, name))
+	opts := *cmp.Or(o, &client.Options{})
+	name := fmt.Sprint(clientPrefix, len(c.clients))
+	opts.Transport = recordingTransport{c.net.Outside(name), c, opts.Read, opts.Write}
+	opts.Seed = cmp.Or(opts.Seed, hashString(c.Seed, name))
 	cl, err := client.Dial(context.Background(), addrs, &opts)
 	for dials := 1; dials < maxDials && errors.Is(err, kvstore.ErrUnavailable); dials++ {
 		cl, err = client.Dial(context.Background(), addrs, &opts)

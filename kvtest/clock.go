@@ -21,7 +21,8 @@ func (c *Cluster) Skew(i int, d time.Duration) {
 
 // Drift makes the clock of node i run fast by ppm parts per million from now on.
 func (c *Cluster) Drift(i int, ppm int64) {
-	k, now := &c.nodes[i].clock, c.Now()
+	k := &c.nodes[i].clock
+	now := c.Now()
 	k.offset.Store(int64(k.offsetAt(now)))
 	k.since.Store(int64(now))
 	k.drift.Store(ppm)

@@ -219,7 +219,12 @@ func (o *Options) withDefaults() Options {
 	for _, d := range []struct {
 		v *time.Duration
 		d time.Duration
-	}{{&c.MinDelay, 200 * time.Microsecond}, {&c.MaxDelay, 2 * time.Millisecond}, {&c.MinSync, 100 * time.Microsecond}, {&c.MaxSync, time.Millisecond}} {
+	}{
+		{&c.MinDelay, 200 * time.Microsecond},
+		{&c.MaxDelay, 2 * time.Millisecond},
+		{&c.MinSync, 100 * time.Microsecond},
+		{&c.MaxSync, time.Millisecond},
+	} {
 		if *d.v == 0 {
 			*d.v = d.d
 		}

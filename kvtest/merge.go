@@ -64,7 +64,8 @@ func (m *mergeChecker) checkLaws(a, b, c []byte) {
 	m.expectEqual("not commutative", "merge(a, b)", ab, "merge(b, a)", ba, a, b, nil)
 	m.expectEqual("not idempotent", "merge(a, a)", m.mergeCopies(a, a), "a", a, a, nil, nil)
 	m.expectEqual("not idempotent", "merge(merge(a, b), b)", m.mergeCopies(ab, b), "merge(a, b)", ab, a, b, nil)
-	m.expectEqual("not associative", "merge(merge(a, b), c)", m.mergeCopies(ab, c), "merge(a, merge(b, c))", m.mergeCopies(a, m.mergeCopies(b, c)), a, b, c)
+	m.expectEqual("not associative", "merge(merge(a, b), c)", m.mergeCopies(ab, c),
+		"merge(a, merge(b, c))", m.mergeCopies(a, m.mergeCopies(b, c)), a, b, c)
 }
 
 // mergeCopies merges copies of a and b, and returns a copy of the result. It records a counter-example if the

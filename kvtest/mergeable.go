@@ -43,7 +43,9 @@ func (m recordingMutator) Mutate(ctx context.Context, key string, change crdt.Mu
 	})
 }
 
-func (m recordingMutator) MutateAndGet(ctx context.Context, key string, change crdt.Mutation, level kvstore.Consistency) (it kvstore.Item, err error) {
+func (m recordingMutator) MutateAndGet(
+	ctx context.Context, key string, change crdt.Mutation, level kvstore.Consistency,
+) (it kvstore.Item, err error) {
 	err = m.record(ctx, key, change, func(ctx context.Context, kv kvstore.KV) (err error) {
 		it, err = kv.(kvstore.MutateGetter).MutateAndGet(ctx, key, change, level)
 		return err
@@ -55,13 +57,16 @@ func (m recordingMutator) MutateAndGet(ctx context.Context, key string, change c
 }
 
 // record executes a mutation and adds it to the history.
-func (m recordingMutator) record(ctx context.Context, key string, change crdt.Mutation, call func(context.Context, kvstore.KV) error) error {
+func (m recordingMutator) record(
+	ctx context.Context, key string, change crdt.Mutation, call func(context.Context, kvstore.KV) error,
+) error {
 	op := m.r.newOp(ctx, check.Put, key, kvstore.Call{})
 	err := m.r.runOp(ctx, &op, call)
 	c := m.r.c
 	c.history.Lock()
 	defer c.history.Unlock()
-	c.history.recordedMutations = append(c.history.recordedMutations, check.Change{Key: key, Mutation: change, Start: op.Start, End: op.End, Outcome: op.Outcome, Err: op.Err})
+	c.history.recordedMutations = append(c.history.recordedMutations,
+		check.Change{Key: key, Mutation: change, Start: op.Start, End: op.End, Outcome: op.Outcome, Err: op.Err})
 	return err
 }
 
@@ -86,7 +91,8 @@ func mayDiscardMutations(o *Op, now time.Duration) bool {
 	if o.Kind == check.Touch {
 		return o.Start-o.Skew+o.TTL-time.Millisecond <= now
 	}
-	writtenBack := o.Kind == check.Put && o.Replaces != nil && (crdt.Encoded(o.Value) || (len(o.Value) == 0 && o.Replaces.Max().IsZero()))
+	writtenBack := o.Kind == check.Put && o.Replaces != nil &&
+		(crdt.Encoded(o.Value) || (len(o.Value) == 0 && o.Replaces.Max().IsZero()))
 	return !writtenBack || o.MayBeExpired(now)
 }
 
@@ -113,7 +119,8 @@ func (c *Cluster) checkMergeables(runs []*Node, changes []check.Change, others [
 	for _, key := range slices.Sorted(maps.Keys(unread)) {
 		err := unread[key]
 		if err != nil && !(undone[key] && errors.Is(err, crdt.ErrMalformed)) {
-			violations = append(violations, Violation{Rule: "K9", Op: Op{Key: key}, Why: "it cannot be read after everything was healed: " + err.Error()})
+			violations = append(violations,
+				Violation{Rule: "K9", Op: Op{Key: key}, Why: "it cannot be read after everything was healed: " + err.Error()})
 		}
 	}
 	return append(violations, check.Merged(changes, final, func(key string) bool { return undone[key] || unread[key] != nil })...)

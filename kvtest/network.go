@@ -42,7 +42,13 @@ func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 		return transport.Fate{Drop: true}
 	}
 	link := c.linkSettings(l)
-	f := transport.Chances{Seed: c.Seed, Drop: c.o.Loss + link.Loss, Duplicate: c.o.Duplicate, MinDelay: c.o.MinDelay, MaxDelay: c.o.MaxDelay}.Fate(l, n)
+	f := transport.Chances{
+		Seed:      c.Seed,
+		Drop:      c.o.Loss + link.Loss,
+		Duplicate: c.o.Duplicate,
+		MinDelay:  c.o.MinDelay,
+		MaxDelay:  c.o.MaxDelay,
+	}.Fate(l, n)
 	f.Delay += link.Delay + max(from.remainingFreeze(), to.remainingFreeze())
 	if c.o.Distance != nil && !isClientLink {
 		f.Delay += c.o.Distance(from.Index, to.Index)

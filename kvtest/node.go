@@ -90,7 +90,13 @@ func (e *trackingTransport) Open(c transport.Config) (transport.Endpoint, error)
 func newNode(c *Cluster, i int) *Node {
 	none := &nodeProcess{ended: make(chan struct{})}
 	close(none.ended)
-	n := &Node{Index: i, c: c, name: fmt.Sprint("n", i), addr: fmt.Sprintf("n%d:1", i), disk: vfs.NewMem(hashString(c.Seed, fmt.Sprint("disk", i)))}
+	n := &Node{
+		Index: i,
+		c:     c,
+		name:  fmt.Sprint("n", i),
+		addr:  fmt.Sprintf("n%d:1", i),
+		disk:  vfs.NewMem(hashString(c.Seed, fmt.Sprint("disk", i))),
+	}
 	n.lastBoot.Store(none)
 	return n
 }
@@ -175,7 +181,8 @@ func (c *Cluster) Stop(i int) {
 func (c *Cluster) Crash(i int) {
 	c.T.Helper()
 	synctest.Wait()
-	n, b := c.nodes[i], c.mustBeRunning(i)
+	n := c.nodes[i]
+	b := c.mustBeRunning(i)
 	b.dead.Store(true)
 	n.disk = n.disk.Crash(hashString(c.Seed, n.name, fmt.Sprint("crash", n.boots)))
 	n.boot.Store(nil)

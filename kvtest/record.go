@@ -95,7 +95,9 @@ func (r recorder) Touch(ctx context.Context, key string, ttl time.Duration) erro
 	return err
 }
 
-func (r recorder) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (kvstore.Item, error) {
+func (r recorder) Update(
+	ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption,
+) (kvstore.Item, error) {
 	op := r.newOp(ctx, check.Put, key, parseCallOptions(opts))
 	op.Strong = op.Strong || (op.Strict && !r.writesAreCausal())
 	var attempts []pendingOp
@@ -146,7 +148,8 @@ func (r recorder) GetMany(ctx context.Context, keys []string, opts ...kvstore.Ge
 		return err
 	})
 	for i, key := range keys {
-		one, failed := op, batchErrorAt(err, i)
+		one := op
+		failed := batchErrorAt(err, i)
 		one.Key = key
 		one.setOutcome(failed)
 		if failed == nil && items != nil {
@@ -164,8 +167,11 @@ func (r recorder) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.B
 	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) error { return kv.Apply(ctx, b, opts...) })
 	i := 0
 	for w := range cmp.Or(b, &kvstore.Batch{}).Writes() {
-		one, failed := op, batchErrorAt(err, i)
-		one.Key, one.Value, one.TTL = w.Key, bytes.Clone(w.Value), w.TTL
+		one := op
+		failed := batchErrorAt(err, i)
+		one.Key = w.Key
+		one.Value = bytes.Clone(w.Value)
+		one.TTL = w.TTL
 		if w.Value == nil {
 			one.Kind = check.Delete
 		}
@@ -255,7 +261,8 @@ func (r recorder) addWriteToHistory(op pendingOp, err error) {
 	r.addToHistory(op, err)
 	var conflict *kvstore.ConflictError
 	if (op.IfAbsent || op.IfUnchanged != nil) && errors.As(err, &conflict) {
-		get := pendingOp{Op{Client: op.Client, Node: op.Node, Key: op.Key, Start: op.Start, End: op.End, Strict: true, Strong: true}, op.nested}
+		get := pendingOp{Op{Client: op.Client, Node: op.Node, Key: op.Key, Start: op.Start, End: op.End,
+			Strict: true, Strong: true}, op.nested}
 		get.setReadResult(conflict.Item)
 		r.addToHistory(get, nil)
 	}
@@ -285,7 +292,11 @@ func batchErrorAt(err error, i int) error {
 
 // outcomeOf converts a call's error to the outcome that the history records.
 func outcomeOf(err error) check.Outcome {
-	return [...]check.Outcome{kvstore.Applied: check.Applied, kvstore.NotApplied: check.NotApplied, kvstore.Unknown: check.Unknown}[kvstore.OutcomeOf(err)]
+	return [...]check.Outcome{
+		kvstore.Applied:    check.Applied,
+		kvstore.NotApplied: check.NotApplied,
+		kvstore.Unknown:    check.Unknown,
+	}[kvstore.OutcomeOf(err)]
 }
 
 // quorumsIntersect reports whether any two quorums of level l overlap. It treats Default as Quorum.
@@ -317,7 +328,8 @@ func (r *pendingOp) setVersion(v kvstore.Version) {
 
 // setReadResult stores the result of a Get. It copies the values, because the caller may modify them.
 func (r *pendingOp) setReadResult(it kvstore.Item) {
-	r.Value, r.Found = bytes.Clone(it.Value), it.Found()
+	r.Value = bytes.Clone(it.Value)
+	r.Found = it.Found()
 	r.setVersion(it.Version)
 	for _, s := range it.Siblings() {
 		r.Siblings = append(r.Siblings, check.Sibling{Dot: s.Version.Clock().Max(), Value: bytes.Clone(s.Value)})

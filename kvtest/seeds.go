@@ -14,7 +14,8 @@ import (
 
 var (
 	seedFlag  = flag.Uint64("kvtest.seed", 0, "the only seed that kvtest.Seeds runs; also -seed, unless the program has such a flag")
-	seedsFlag = flag.Int("kvtest.seeds", 0, "how many seeds kvtest.Seeds runs, instead of its default; also -seeds, unless the program has such a flag")
+	seedsFlag = flag.Int("kvtest.seeds", 0,
+		"how many seeds kvtest.Seeds runs, instead of its default; also -seeds, unless the program has such a flag")
 )
 
 // shortNamesFlag is an internal flag that defines the aliases -seed and -seeds while the command line is parsed.
@@ -87,6 +88,7 @@ func testedPackage() string {
 
 // exitStalled prints the stacks and the replay command of a stuck simulation, and exits the process.
 func exitStalled(test string, seed uint64, stall time.Duration, stacks []byte) {
-	fmt.Fprintf(os.Stderr, "%s\nkvtest: %s: nothing happened for %v of real time; seed %d; replay: %s\n", stacks, test, stall, seed, replayCommand(test, seed))
+	fmt.Fprintf(os.Stderr, "%s\nkvtest: %s: nothing happened for %v of real time; seed %d; replay: %s\n",
+		stacks, test, stall, seed, replayCommand(test, seed))
 	os.Exit(2)
 }

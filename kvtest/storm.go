@@ -66,7 +66,8 @@ func (c *Cluster) Faults() map[string]uint64 { return maps.Clone(c.faults) }
 // injectRandomFault injects or heals one random fault. It returns the name of the injected fault, or "" if there is
 // none.
 func (s *faultInjector) injectRandomFault() (fault string) {
-	c, i := s.c, s.IntN(len(s.c.nodes))
+	c := s.c
+	i := s.IntN(len(s.c.nodes))
 	if c.o.LoseDisks && s.IntN(20) == 0 && c.nodes[i].Runs() && s.allNodesComplete() {
 		c.Crash(i)
 		c.LoseDisk(i)
@@ -80,7 +81,8 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 		}
 	case p < 17:
 		if s.flapsLeft == 0 && s.mayDisrupt(i) {
-			s.flapping, s.flapsLeft = i, 2*(2+s.IntN(6))
+			s.flapping = i
+			s.flapsLeft = 2 * (2 + s.IntN(6))
 			return "flapping"
 		}
 	case p < 22:
@@ -197,7 +199,8 @@ func (s *faultInjector) partitionMinority() bool {
 
 // mayDisrupt reports whether a majority stays healthy if node i fails. One time in 20, it returns true regardless.
 func (s *faultInjector) mayDisrupt(i int) bool {
-	harmed, all := 1, 0
+	harmed := 1
+	all := 0
 	for j, n := range s.c.nodes {
 		if n.spare {
 			continue

@@ -12,7 +12,8 @@ const (
 	// this, with or without TLS.
 	maxPrefixBytes = 4 << 10
 	// A TLS record starts with one byte of type, two bytes of version and two bytes of length.
-	tlsRecordHeaderBytes, tlsHandshakeRecord = 5, 0x16
+	tlsRecordHeaderBytes = 5
+	tlsHandshakeRecord   = 0x16
 	// nodeALPNExtension is the ClientHello extension that offers only the node protocol (RFC 7301). It consists of
 	// the extension's type and length, the list's length, the name's length and the name.
 	nodeALPNExtension = "\x00\x10\x00\x0a\x00\x08\x07" + alpn

@@ -36,7 +36,8 @@ func candidateCertificates(c *tls.Config, hello *tls.ClientHelloInfo) ([]tls.Cer
 // candidate qualifies, it returns the first one, so that the peer reports what is wrong with it.
 func chooseCertificate(candidates []tls.Certificate, supports func(*tls.Certificate) error, usage x509.ExtKeyUsage) *tls.Certificate {
 	for i := range candidates {
-		if leaf := leafCertificate(&candidates[i]); leaf != nil && isValidAt(leaf, now()) && allowsKeyUsage(leaf, usage) && supports(&candidates[i]) == nil {
+		leaf := leafCertificate(&candidates[i])
+		if leaf != nil && isValidAt(leaf, now()) && allowsKeyUsage(leaf, usage) && supports(&candidates[i]) == nil {
 			return &candidates[i]
 		}
 	}
@@ -86,7 +87,9 @@ func (s *tlsSettings) advertisedAddr(listen string, bound net.Addr) string {
 	addr := bound.String()
 	ip, port, err := net.SplitHostPort(addr)
 	name := hostOf(listen)
-	if _, notName := netip.ParseAddr(name); s == nil || err != nil || name == "" || notName == nil ||
+	_, ipErr := netip.ParseAddr(name)
+	isHostName := name != "" && ipErr != nil
+	if s == nil || err != nil || !isHostName ||
 		s.userConfig.ServerName != "" || s.hardenConfig(s.userConfig).InsecureSkipVerify {
 		return addr
 	}

@@ -71,9 +71,12 @@ type Visitor struct {
 // These errors report why a client was refused.
 var (
 	// ErrNoClients means that the node has no client credentials configured, and does not allow anonymous clients.
-	ErrNoClients = wording.Errorf("transport: the node takes no clients; set {Options.ClientToken|--token} there, and the same {as the client's Token|here}")
+	ErrNoClients = wording.Errorf("transport: the node takes no clients; " +
+		"set {Options.ClientToken|--token} there, and the same {as the client's Token|here}")
 	// ErrBadToken means that the client presented no credential that the node accepts.
-	ErrBadToken = wording.Errorf("transport: the token is wrong or missing; give the node's {ClientToken or AdminToken|--token or --admin-token} or a token of its grants, and none if it has none{|; in its place may stand a --tls-cert that the node's --client-ca has signed}")
+	ErrBadToken = wording.Errorf("transport: the token is wrong or missing; " +
+		"give the node's {ClientToken or AdminToken|--token or --admin-token} or a token of its grants, and none if it has none" +
+		"{|; in its place may stand a --tls-cert that the node's --client-ca has signed}")
 
 	errNodeTooOld = fmt.Errorf("%w: it runs a version that serves no clients", ErrVersion)
 )
@@ -86,7 +89,8 @@ const (
 	clientQueueBytes = 2 << 20
 	// allClientsQueueBytes limits the total size of the replies queued for all clients. The first
 	// perClientReservedBytes of each client do not count.
-	allClientsQueueBytes, perClientReservedBytes = 64 << 20, 64 << 10
+	allClientsQueueBytes   = 64 << 20
+	perClientReservedBytes = 64 << 10
 )
 
 // admit decides whether to accept a client. It sets v.Token and v.Role, and returns the client's Identity.Pass.
@@ -186,7 +190,8 @@ func (c *Clients) authenticateClient(nc net.Conn, mine, theirs hello, transcript
 	if err := checkClientVersion(theirs.identity, mine.identity); err != nil {
 		refusal = err
 	}
-	return Identity{Role: v.Role, Pass: pass, Features: theirs.identity.Features}, sendProof(nc, refusal, transcript.withKey(v.Token).proof(serverRole))
+	id := Identity{Role: v.Role, Pass: pass, Features: theirs.identity.Features}
+	return id, sendProof(nc, refusal, transcript.withKey(v.Token).proof(serverRole))
 }
 
 // tlsState returns the TLS state of nc, or the zero value if nc does not use TLS.
@@ -214,7 +219,8 @@ func (s *tlsSettings) alsoAcceptClients(nodes *tls.Config) *tls.Config {
 		c.NextProtos = []string{clientALPN}
 		c.VerifyPeerCertificate = nil
 		c.VerifyConnection = nil
-		c.ClientAuth, c.ClientCAs = tls.NoClientCert, s.clientCAs()
+		c.ClientAuth = tls.NoClientCert
+		c.ClientCAs = s.clientCAs()
 		if c.ClientCAs != nil {
 			c.ClientAuth = tls.VerifyClientCertIfGiven
 		}

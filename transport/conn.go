@@ -190,7 +190,10 @@ func (c *streamConn) closeAndNotify(err error) {
 
 // A read buffer starts at initialReadBufferBytes and grows to readBufferBytes the first time that it fills up. A
 // larger frame gets its own buffer, after reserving the memory from Limits.LargeBytes.
-const initialReadBufferBytes, readBufferBytes = 4 << 10, 64 << 10
+const (
+	initialReadBufferBytes = 4 << 10
+	readBufferBytes        = 64 << 10
+)
 
 // A frameReader reads frames from a connection and passes them to the handler. The frames from one read form a
 // batch.
@@ -250,7 +253,8 @@ func (r *frameReader) run() error {
 // front. It returns the number of frames delivered and the size of the next, incomplete frame, or 0 if that is not
 // known yet.
 func (r *frameReader) deliverFrames() (frames, size int, err error) {
-	c, from := r.c, 0
+	c := r.c
+	from := 0
 	for err == nil {
 		var msg []byte
 		msg, size, err = parseFrame(r.buf[from:r.n], c.e.cfg.Limits.frameBytes())
@@ -418,7 +422,10 @@ func (b *memoryBudget) release(bytes int) {
 
 // Messages from minCompressed to maxCompressed bytes are compressed. Smaller ones gain nothing, and the upper
 // limit bounds what a receiver has to allocate.
-const minCompressed, maxCompressed = 256, 1 << 20
+const (
+	minCompressed = 256
+	maxCompressed = 1 << 20
+)
 
 // compressionBuffers holds one message in uncompressed and compressed form.
 type compressionBuffers struct{ plain, compressed []byte }

@@ -13,7 +13,9 @@ const dialFallbackDelay = 250 * time.Millisecond
 // dial resolves addr and returns a connection to the first address that answers. The handshake timeout applies to
 // connecting, but not to the name lookup.
 func (c *streamConn) dial(addr string) (net.Conn, error) {
-	s, timeout, addrs := c.e.stream, c.e.cfg.Limits.handshakeTimeout(), []string{addr}
+	s := c.e.stream
+	timeout := c.e.cfg.Limits.handshakeTimeout()
+	addrs := []string{addr}
 	if s.Lookup != nil {
 		var err error
 		if addrs, err = s.Lookup(c.ctx, addr); err != nil {
@@ -30,7 +32,9 @@ func (c *streamConn) dial(addr string) (net.Conn, error) {
 
 // dialParallel dials addrs with staggered starts, returns the first connection and closes the others. Each dial
 // starts pause after the previous one, or as soon as all earlier dials have failed.
-func dialParallel(ctx context.Context, dial func(context.Context, string) (net.Conn, error), addrs []string, pause time.Duration) (net.Conn, error) {
+func dialParallel(
+	ctx context.Context, dial func(context.Context, string) (net.Conn, error), addrs []string, pause time.Duration,
+) (net.Conn, error) {
 	type result struct {
 		nc  net.Conn
 		err error

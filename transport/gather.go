@@ -30,7 +30,10 @@ type writeCoalescer struct {
 
 // On a machine with many cores, some Mux.Hold may always be outstanding. A write is therefore delayed for at most
 // maxCoalesceReleases releases, and only until maxCoalesceBytes are queued.
-const maxCoalesceReleases, maxCoalesceBytes = 64, 32 << 10
+const (
+	maxCoalesceReleases = 64
+	maxCoalesceBytes    = 32 << 10
+)
 
 // maxHoldCredit is the number of reads and writes after a Mux.Hold that skip yielding the processor.
 const maxHoldCredit = 16

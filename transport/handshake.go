@@ -262,7 +262,8 @@ func answerProof(nc net.Conn, cfg *Config, refusal error, transcript handshakeTr
 	return sendProof(nc, refusal, transcript.proof(acceptorRole))
 }
 
-var errHungUp = wording.Errorf("the peer hung up instead of answering: perhaps it has TLS and this {node has not|side has not (see --tls-ca)}, or it is not a kvstore node: %w", io.EOF)
+var errHungUp = wording.Errorf("the peer hung up instead of answering: "+
+	"perhaps it has TLS and this {node has not|side has not (see --tls-ca)}, or it is not a kvstore node: %w", io.EOF)
 
 // isClosedByPeer reports whether err means that the peer closed or reset the connection.
 func isClosedByPeer(err error) bool {

@@ -126,7 +126,9 @@ func DecodeIdentity(b []byte) (Identity, error) {
 		if len(b) == 0 || len(b) < 1+int(b[0]) {
 			return Identity{}, fmt.Errorf("%w: identity cut short", ErrCorrupt)
 		}
-		*s, b = string(b[1:1+int(b[0])]), b[1+int(b[0]):]
+		end := 1 + int(b[0])
+		*s = string(b[1:end])
+		b = b[end:]
 	}
 	return id, nil
 }

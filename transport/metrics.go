@@ -36,8 +36,12 @@ func (m *Mux) Metrics() Metrics {
 		s = e.Metrics()
 	}
 	c := &m.count
-	s.Dials, s.Lost, s.Busy = c.dials.Load(), c.lost.Load(), c.busy.Load()
-	s.Expired, s.Late, s.Malformed = c.expired.Load(), c.late.Load(), c.malformed.Load()
+	s.Dials = c.dials.Load()
+	s.Lost = c.lost.Load()
+	s.Busy = c.busy.Load()
+	s.Expired = c.expired.Load()
+	s.Late = c.late.Load()
+	s.Malformed = c.malformed.Load()
 	return s
 }
 

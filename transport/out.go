@@ -60,7 +60,6 @@ type frameWriter struct {
 	direct *socket.Writer
 	cur    []byte // the buffer being written
 	off    int    // bytes of cur already written
-
 }
 
 const (
@@ -90,7 +89,8 @@ func (w *frameWriter) applyClientLimits(l *Limits, shared *atomic.Int64) {
 // start attaches the open connection and schedules the frames that were queued before it opened. The caller must
 // then start the writer goroutine. start returns false if the connection is already closed.
 func (w *frameWriter) start(nc net.Conn) bool {
-	w.nc, w.direct = nc, socket.NewWriter(nc)
+	w.nc = nc
+	w.direct = socket.NewWriter(nc)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.mu.closed {
@@ -132,7 +132,8 @@ func (w *frameWriter) trySend(head, body []byte) error {
 // isQueueFullLocked reports whether a frame of the given size must be refused. Senders that can retry leave a
 // quarter of the queue free for senders that cannot.
 func (w *frameWriter) isQueueFullLocked(size int, canRetry bool) bool {
-	waiting, limit := len(w.mu.buf)+w.mu.inFlightBytes, w.limits.queueBytes()
+	waiting := len(w.mu.buf) + w.mu.inFlightBytes
+	limit := w.limits.queueBytes()
 	if canRetry {
 		limit -= limit / 4
 		if w.allClientsQueued != nil && waiting+size > perClientReservedBytes && w.exceedsAllClientsLimit(size) {
@@ -195,7 +196,11 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	prefetch.ToAppend(w.mu.buf, size)
 	w.mu.frames++
 	w.updateSharedUsageLocked()
-	if queueOnly || w.mu.writing || w.mu.nc == nil || w.readerWillFlush.Load() || w.deferWriteLocked() {
+	if queueOnly || w.mu.writing || w.mu.nc == nil || w.readerWillFlush.Load() {
+		return false, nil
+	}
+	deferred := w.deferWriteLocked()
+	if deferred {
 		return false, nil
 	}
 	// Let the caller write the frame itself. The writer goroutine would have to wait for a processor, which takes

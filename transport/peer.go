@@ -256,7 +256,9 @@ func (pc *peerConn) Opened(Conn) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	pc.attempts, pc.openedAt, p.mu.attempt = p.mu.attempt, now(), 0
+	pc.attempts = p.mu.attempt
+	pc.openedAt = now()
+	p.mu.attempt = 0
 	if !p.mu.closed {
 		p.mu.err = nil
 		p.down.Store(false)

@@ -208,7 +208,8 @@ func (r *callRing) isIdle() bool {
 const (
 	// A peer gets an additional ring of pending calls for each roundTripPerRing of latency, up to 1<<ringBits
 	// rings. Latency thus does not reduce throughput, while a hung nearby peer ties up only one ring of calls.
-	roundTripPerRing, ringBits = 20 * time.Millisecond, 2
+	roundTripPerRing = 20 * time.Millisecond
+	ringBits         = 2
 	// ringShift is the bit position of the ring's index within a call ID.
 	ringShift = 64 - ringBits
 )

@@ -132,7 +132,8 @@ func (in *inboundHandler) Receive(c Conn, msg []byte) {
 		if in.batchStart.IsZero() {
 			in.batchStart = now()
 		}
-		r.Arrived, r.Deadline = in.batchStart, in.batchStart.Add(m.remaining)
+		r.Arrived = in.batchStart
+		r.Deadline = in.batchStart.Add(m.remaining)
 		r.Responder = Responder{m: in.m, c: c, id: m.id}
 	}
 	in.m.cfg.Handle(r)

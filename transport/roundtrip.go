@@ -43,7 +43,8 @@ func (p *Peer) UsualRoundTrip() time.Duration { return time.Duration(p.trips.med
 // it only for calls that the peer answers immediately. Of overlapping calls only the first is recorded, because one
 // pause on either node delays them all and would look like a longer route.
 func (p *Peer) NoteAnswer(sent time.Time) {
-	t, answered := &p.trips, now()
+	t := &p.trips
+	answered := now()
 	t.mu.Lock()
 	overlaps := sent.Before(t.mu.answered)
 	if !overlaps {

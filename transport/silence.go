@@ -16,7 +16,8 @@ const (
 	pingAfterSilence = 1100 * time.Millisecond
 	// Further probing steps are probeInterval plus probeRoundTrips round trips apart. The interval exceeds TCP's
 	// first retransmission timeout.
-	probeInterval, probeRoundTrips = 250 * time.Millisecond, 2
+	probeInterval   = 250 * time.Millisecond
+	probeRoundTrips = 2
 	// pingsAfterProbe is the number of pings that may go unanswered after the probe connection has opened, before
 	// the silent connection is closed.
 	pingsAfterProbe = 2

@@ -30,7 +30,13 @@ func (s Stream) Open(cfg Config) (Endpoint, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	e := &streamEndpoint{stream: s, cfg: cfg, addr: cfg.Advertise, security: newTLSSettings(&cfg), budget: newMemoryBudget(cfg.Limits.largeBytes())}
+	e := &streamEndpoint{
+		stream:   s,
+		cfg:      cfg,
+		addr:     cfg.Advertise,
+		security: newTLSSettings(&cfg),
+		budget:   newMemoryBudget(cfg.Limits.largeBytes()),
+	}
 	e.mu.open = make(map[*streamConn]bool)
 	e.mu.perHost = make(map[string]int)
 	e.ctx, e.cancel = context.WithCancel(context.Background())

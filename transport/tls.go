@@ -48,7 +48,8 @@ func newTLSSettings(cfg *Config) *tlsSettings {
 		fixed := cfg.Clients.CAs
 		clientCAs = func() *x509.CertPool { return fixed }
 	}
-	return &tlsSettings{userConfig: given, hasClusterKey: len(cfg.ClusterKey) > 0, ownHost: hostOf(cmp.Or(cfg.Advertise, cfg.Listen)), nameOf: cfg.NameOf,
+	return &tlsSettings{userConfig: given, hasClusterKey: len(cfg.ClusterKey) > 0,
+		ownHost: hostOf(cmp.Or(cfg.Advertise, cfg.Listen)), nameOf: cfg.NameOf,
 		asClient: cfg.AsClient, clientCAs: clientCAs}
 }
 
@@ -153,7 +154,8 @@ func (hs *tlsHandshake) explainLateError(err error) error {
 // serverConfig derives the TLS configuration for an inbound connection from c.
 func (hs *tlsHandshake) serverConfig(c *tls.Config) *tls.Config {
 	h := hs.s.hardenConfig(c)
-	h.Certificates, h.GetCertificate = nil, func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	h.Certificates = nil
+	h.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		mine, err := candidateCertificates(c, hello)
 		hs.presented = chooseCertificate(mine, hello.SupportsCertificate, x509.ExtKeyUsageServerAuth)
 		if hs.presented == nil {
@@ -192,14 +194,16 @@ func (hs *tlsHandshake) clientConfig(ctx context.Context, nc net.Conn, addr stri
 			}
 			c.RootCAs = cmp.Or(fresh.RootCAs, hs.s.userConfig.RootCAs, fresh.ClientCAs, hs.s.userConfig.ClientCAs)
 			more, err := candidateCertificates(fresh, hello)
-			mine, failed = slices.Concat(mine, more), cmp.Or(failed, err)
+			mine = slices.Concat(mine, more)
+			failed = cmp.Or(failed, err)
 		})
 	}
 	switch {
 	case failed != nil && len(mine) == 0 && c.GetClientCertificate == nil:
 		return nil, failed
 	case c.GetConfigForClient != nil && c.RootCAs == nil && !hasVerifyCallback(c) && !hs.s.hasClusterKey:
-		return nil, cmp.Or(failed, wording.Errorf("{GetConfigForClient gives no RootCAs|there is no --tls-ca}, so that nobody can be trusted"))
+		return nil, cmp.Or(failed,
+			wording.Errorf("{GetConfigForClient gives no RootCAs|there is no --tls-ca}, so that nobody can be trusted"))
 	}
 	own := c.GetClientCertificate
 	c.GetClientCertificate = func(info *tls.CertificateRequestInfo) (cert *tls.Certificate, err error) {

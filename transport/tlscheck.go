@@ -24,9 +24,11 @@ func CheckTLS(c *tls.Config, keyed bool) error {
 	}
 	if len(c.Certificates) == 0 && c.GetCertificate == nil && c.GetConfigForClient == nil {
 		if c.GetClientCertificate != nil {
-			return errors.New("GetClientCertificate gives a certificate to dial with, and there is none for accepted connections; add GetCertificate, which does for both")
+			return errors.New("GetClientCertificate gives a certificate to dial with, and there is none for accepted connections; " +
+				"add GetCertificate, which does for both")
 		}
-		return errors.New("there is no certificate, and the others demand one; add Certificates: []tls.Certificate{cert}, or GetCertificate if it is renewed")
+		return errors.New("there is no certificate, and the others demand one; " +
+			"add Certificates: []tls.Certificate{cert}, or GetCertificate if it is renewed")
 	}
 	for _, pool := range []struct {
 		name string
@@ -44,7 +46,8 @@ func CheckTLS(c *tls.Config, keyed bool) error {
 	case c.InsecureSkipVerify:
 		return errors.New("InsecureSkipVerify lets this node talk to anybody; leave it out, or add VerifyPeerCertificate" + whom)
 	case c.RootCAs == nil && c.ClientCAs == nil && c.GetConfigForClient == nil:
-		return errors.New("there is no authority of your own, so anybody with a certificate of a public one could join; add RootCAs: pool, with the authority that signs the certificates of the nodes," + whom)
+		return errors.New("there is no authority of your own, so anybody with a certificate of a public one could join; " +
+			"add RootCAs: pool, with the authority that signs the certificates of the nodes," + whom)
 	}
 	return nil
 }

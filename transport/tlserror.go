@@ -41,7 +41,8 @@ func (hs *tlsHandshake) adviceForError(err error, dialer bool) string {
 	case errors.As(err, &invalid) && len(invalid.UnverifiedCertificates) > 0:
 		return adviceForPeerCertificate(invalid.Err, invalid.UnverifiedCertificates[0])
 	case !dialer && errors.As(err, &name):
-		return "TLS.VerifyConnection wants the name of this node in the certificate of another: on accepted connections ServerName is the own one, so leave names out of that check"
+		return "TLS.VerifyConnection wants the name of this node in the certificate of another: " +
+			"on accepted connections ServerName is the own one, so leave names out of that check"
 	case errors.As(err, &record):
 		return "the other side speaks no TLS: " + hs.adviceNoTLS()
 	case errors.As(err, &op) && op.Op == "remote error":
@@ -79,9 +80,12 @@ func adviceForPeerCertificate(err error, c *x509.Certificate) string {
 	theirs := "its certificate is " + describeCertificate(c)
 	switch {
 	case errors.As(err, &name):
-		return fmt.Sprintf(wording.Of("%s, and it was dialed as %q: let its {Advertise|--advertise}, or the {seed|address given here}, be a name that the certificate is for, or {set TLS.ServerName at all nodes to one that all certificates have|issue one for that name}"), theirs, name.Host)
+		return fmt.Sprintf(wording.Of("%s, and it was dialed as %q: "+
+			"let its {Advertise|--advertise}, or the {seed|address given here}, be a name that the certificate is for, "+
+			"or {set TLS.ServerName at all nodes to one that all certificates have|issue one for that name}"), theirs, name.Host)
 	case errors.As(err, &authority):
-		return theirs + wording.Of(": if the node is yours, add that authority to {TLS.RootCAs (and to TLS.ClientCAs, if you set it)|--tls-ca}")
+		return theirs + wording.Of(": if the node is yours, "+
+			"add that authority to {TLS.RootCAs (and to TLS.ClientCAs, if you set it)|--tls-ca}")
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		return theirs + ": renew it, or set the clock of this machine right, which says " + now().UTC().Format(time.RFC3339)
 	case errors.As(err, &invalid) && invalid.Reason == x509.IncompatibleUsage:
@@ -112,7 +116,8 @@ func (hs *tlsHandshake) adviceForOwnCertificate(dialer bool) string {
 	if hs.s.asClient {
 		return ours + wording.Of(": the node's {Options.ClientCAs|--client-ca} must have that authority")
 	}
-	return ours + wording.Of(": the log over there says why; its {TLS.RootCAs|--tls-ca} must have that authority, and its clock must be right")
+	return ours + wording.Of(": the log over there says why; "+
+		"its {TLS.RootCAs|--tls-ca} must have that authority, and its clock must be right")
 }
 
 // describeCertificate formats the names, issuer and validity period of c for an error message.
