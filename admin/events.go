@@ -91,7 +91,7 @@ var remedies = []struct {
 	{[]string{"still not ready", "does not take part"}, "Follow the advice above. Usually more members have to be started."},
 	{[]string{"add nodes"}, "Add members, or lower the number of replicas with kvctl change --replicas."},
 	{[]string{"do not fit the cluster", "not in effect yet"}, "Compare this node's options with those of the other members."},
-	{[]string{"hints could not be stored"}, "Check the room on this disk. kvctl repair brings the owners together at once."},
+	{[]string{"hints could not be stored"}, "Check the free space on this disk. kvctl repair brings the owners together at once."},
 	{[]string{"copy may lack data"}, "Make another backup when this node lacks nothing."},
 	{[]string{"lsm: "}, "Check this node's disk, and its limits of open files and memory."},
 }

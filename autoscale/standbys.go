@@ -37,7 +37,7 @@ func (s *scaler) changeRole(ctx context.Context, status kvstore.Status, owners [
 	if !swapped {
 		return err
 	}
-	s.Logger.Info("autoscale: another role", "node", o.NodeID, "owner", want == stepStart, "reason", o.Reason)
+	s.Logger.Info("autoscale: changing the role of a member", "node", o.NodeID, "owner", want == stepStart, "reason", o.Reason)
 	for _, err := range s.db.Change(ctx, kvstore.Change{Weights: map[string]float64{o.NodeID: weight}, KeepReplicas: true}) {
 		if err != nil {
 			return err

@@ -158,7 +158,7 @@ func (c *Cluster) whyNotSettled() string {
 		}
 		for _, m := range s.Members {
 			if runs[m.ID] && m.State != "alive" {
-				return fmt.Sprintf("node %d takes %s for %s", n.Index, m.ID, m.State)
+				return fmt.Sprintf("node %d considers %s %s", n.Index, m.ID, m.State)
 			}
 		}
 	}

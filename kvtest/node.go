@@ -119,7 +119,7 @@ func (c *Cluster) Restart(i int) {
 	c.T.Helper()
 	n := c.nodes[i]
 	if n.boot.Load() != nil {
-		c.T.Errorf("node %d runs already", i)
+		c.T.Errorf("node %d is already running", i)
 		return
 	}
 	<-n.lastBoot.Load().ended

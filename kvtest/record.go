@@ -87,7 +87,7 @@ func (r recorder) Touch(ctx context.Context, key string, ttl time.Duration) erro
 	err := r.runOp(ctx, &op, func(ctx context.Context, kv kvstore.KV) error {
 		toucher, ok := kv.(kvstore.Toucher)
 		if !ok {
-			return fmt.Errorf("%w: a %T is no kvstore.Toucher", kvstore.ErrInvalid, kv)
+			return fmt.Errorf("%w: a %T is not a kvstore.Toucher", kvstore.ErrInvalid, kv)
 		}
 		return toucher.Touch(ctx, key, ttl)
 	})

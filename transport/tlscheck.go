@@ -25,7 +25,7 @@ func CheckTLS(c *tls.Config, keyed bool) error {
 	if len(c.Certificates) == 0 && c.GetCertificate == nil && c.GetConfigForClient == nil {
 		if c.GetClientCertificate != nil {
 			return errors.New("GetClientCertificate gives a certificate to dial with, and there is none for accepted connections; " +
-				"add GetCertificate, which does for both")
+				"add GetCertificate, which serves both directions")
 		}
 		return errors.New("there is no certificate, and the others demand one; " +
 			"add Certificates: []tls.Certificate{cert}, or GetCertificate if it is renewed")

@@ -41,8 +41,8 @@ func (hs *tlsHandshake) adviceForError(err error, dialer bool) string {
 	case errors.As(err, &invalid) && len(invalid.UnverifiedCertificates) > 0:
 		return adviceForPeerCertificate(invalid.Err, invalid.UnverifiedCertificates[0])
 	case !dialer && errors.As(err, &name):
-		return "TLS.VerifyConnection wants the name of this node in the certificate of another: " +
-			"on accepted connections ServerName is the own one, so leave names out of that check"
+		return "TLS.VerifyConnection wants the name of this node in the certificate of another: on accepted connections ServerName " +
+			"is the local node's name, so leave names out of that check"
 	case errors.As(err, &record):
 		return "the other side speaks no TLS: " + hs.adviceNoTLS()
 	case errors.As(err, &op) && op.Op == "remote error":
@@ -116,7 +116,7 @@ func (hs *tlsHandshake) adviceForOwnCertificate(dialer bool) string {
 	if hs.s.asClient {
 		return ours + wording.Of(": the node's {Options.ClientCAs|--client-ca} must have that authority")
 	}
-	return ours + wording.Of(": the log over there says why; "+
+	return ours + wording.Of(": the peer's log says why; "+
 		"its {TLS.RootCAs|--tls-ca} must have that authority, and its clock must be right")
 }
 
