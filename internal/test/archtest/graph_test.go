@@ -128,7 +128,7 @@ var graph = map[string]edges{
 
 	// The root wires the above.
 	".": {imports: part("internal/base/filename", "internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
-		"internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport"), tests: []string{"internal/test/launch"}},
+		"internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},
@@ -160,7 +160,7 @@ var graph = map[string]edges{
 	"internal/test/effort":         {},
 	"internal/test/launch":         {imports: []string{".", "client"}, modules: []string{testify}},
 	"internal/test/sim":            {imports: part(".", "internal/check", "internal/test/nodetest/probe", "internal/test/effort", "kvtest", "lsm/vfs"), modules: []string{goleak, testify}},
-	"internal/test/nodetest":       {tests: wholeNodes},
+	"internal/test/nodetest":       {tests: append([]string{"internal/web/itemjson"}, wholeNodes...)},
 	"internal/test/nodetest/probe": {imports: part(".", "crdt", "internal/coord/keylock", "internal/coord/owner", "internal/check", "internal/cluster", "internal/coord", "internal/repair/hints", "internal/base/pace", "internal/repair", "internal/repair/move", "internal/store", "lsm", "merkle", "topology")},
 }
 

@@ -13,7 +13,10 @@ import (
 	"example.com/kvstore/internal/test/sim"
 )
 
-func TestMain(m *testing.M) { sim.Main(m) }
+func TestMain(m *testing.M) {
+	launch.ServeIfNode(nil)
+	sim.Main(m)
+}
 
 var ctx = context.Background()
 

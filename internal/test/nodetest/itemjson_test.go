@@ -1,4 +1,4 @@
-package itemjson
+package nodetest
 
 import (
 	"encoding/json"
@@ -7,9 +7,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/web/itemjson"
 )
 
-func TestForm(t *testing.T) {
+func TestItemJSONForm(t *testing.T) {
 	db, err := kvstore.Open("", nil)
 	require.NoError(t, err)
 	defer db.Close()
@@ -18,12 +19,12 @@ func TestForm(t *testing.T) {
 	it, err := db.Get(t.Context(), key)
 	require.NoError(t, err)
 
-	text, err := json.Marshal(Of[Text](it))
+	text, err := json.Marshal(itemjson.Of[itemjson.Text](it))
 	require.NoError(t, err)
 	require.Regexp(t, `^{"group":"carts","key":{"base64":"/w=="},"value":null,"kind":"set","version":"[^"]+","modified":"[^"]+Z"}$`, string(text))
-	state, ok := State(it.Value)
+	state, ok := itemjson.State(it.Value)
 	require.True(t, ok)
-	require.Equal(t, []Text{"tea"}, Content[Text](state))
-	_, ok = State([]byte("plain"))
+	require.Equal(t, []itemjson.Text{"tea"}, itemjson.Content[itemjson.Text](state))
+	_, ok = itemjson.State([]byte("plain"))
 	require.False(t, ok)
 }

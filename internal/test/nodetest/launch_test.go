@@ -1,26 +1,23 @@
-package launch
+package nodetest
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/test/launch"
 )
 
-func TestMain(m *testing.M) {
-	ServeIfNode(nil)
-	m.Run()
-}
-
 func TestNodeKeepsItsPlaceAndEndsWithItsInput(t *testing.T) {
-	n := Nodes(t, 1)[0]
+	n := launch.Nodes(t, 1)[0]
 	n.Start(t)
-	_, err := Dial(t, nil, n).Put(t.Context(), "key", []byte("value"))
+	_, err := launch.Dial(t, nil, n).Put(t.Context(), "key", []byte("value"))
 	require.NoError(t, err)
 	n.Kill()
 	require.Error(t, n.Wait())
 
 	n.Start(t)
-	item, err := Dial(t, nil, n).Get(t.Context(), "key")
+	item, err := launch.Dial(t, nil, n).Get(t.Context(), "key")
 	require.NoError(t, err)
 	require.Equal(t, "value", string(item.Value))
 	require.NoError(t, n.In.Close())
