@@ -28,11 +28,11 @@ type world struct {
 	policy  Policy
 	running sync.WaitGroup
 	busy    atomic.Bool
-	ended   atomic.Bool // a node that a provisioner starts after that gets no scaler
+	ended   atomic.Bool // once set, newly started nodes run no scaler
 	cancels [maxNodes]shared[context.CancelFunc]
-	orders  shared[[]Order] // that the spares got, the last spare first
+	orders  shared[[]Order] // the orders assigned to spares, starting with the last spare
 	tune    shared[func(*kvstore.Options)]
-	// fault stands in for each call of the provisioner; do would carry it out.
+	// fault intercepts each provisioner call. Calling do executes the real call.
 	fault shared[func(ctx context.Context, c call, do func()) error]
 	made  shared[[]call]
 	log   shared[string]
@@ -56,7 +56,7 @@ func (s *shared[T]) update(f func(T) T) T {
 func (s *shared[T]) get() T  { return s.update(func(v T) T { return v }) }
 func (s *shared[T]) set(v T) { s.update(func(T) T { return v }) }
 
-// A call is one of the provisioner.
+// A call records one call of the provisioner.
 type call struct {
 	Order
 	verb orderStep
@@ -96,7 +96,7 @@ func inWorld(t *testing.T, seed uint64, nodes int, scenario func(w *world)) {
 	})
 }
 
-// Write takes what the scalers log.
+// Write collects the scalers' log output.
 func (w *world) Write(b []byte) (int, error) {
 	w.log.update(func(s string) string { return s + string(b) })
 	return len(b), nil
@@ -183,7 +183,7 @@ func (w *world) status() kvstore.Status {
 	return s
 }
 
-// step is that of the intent, or "" if that is not known.
+// step returns the current intent's step, or "" if it is unknown.
 func (w *world) step() orderStep {
 	b, _, err := bridge.MemberOf(w.db()).Intent(ctx)
 	if err != nil {
@@ -220,7 +220,7 @@ func (w *world) requireCalls(verbs ...orderStep) {
 	}
 }
 
-// index is that of the node with this id, or -1.
+// index returns the index of the node with this id, or -1.
 func (w *world) index(id string) int {
 	if n := slices.IndexFunc(w.orders.get(), func(o Order) bool { return o.NodeID == id }); n >= 0 {
 		return len(w.Nodes()) - 1 - n
@@ -236,7 +236,7 @@ func (w *world) launch(o Order) {
 	}
 }
 
-// A provisioner is that of one member.
+// A provisioner is one member's fake Provisioner.
 type provisioner struct {
 	*world
 	by int

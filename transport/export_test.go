@@ -1,6 +1,6 @@
 package transport
 
-// For the tests in package transport_test, which need transporttest.
+// This file exports internals for the tests in package transport_test, which need transporttest.
 
 const (
 	SweepInterval = sweepInterval
@@ -8,7 +8,7 @@ const (
 	RaceEnabled   = raceEnabled
 )
 
-// Held gives the bytes that a peer's connection holds for writing.
+// Held returns the bytes that a peer's connection holds for writing.
 func (p *Peer) Held() int {
 	l := p.link.Load()
 	if l == nil {

@@ -1,4 +1,4 @@
-// The tests put their own authority in the place of the system's, which only this setting allows on all systems.
+// The tests replace the system's root CAs with their own. Only this setting allows that on every system.
 //
 //go:debug x509usefallbackroots=1
 
@@ -11,7 +11,7 @@ import (
 	"go.uber.org/goleak"
 )
 
-// public is an authority that this machine trusts, as it does those of the web.
+// public is a CA among the system roots, like a public web CA.
 var public *authority
 
 func TestMain(m *testing.M) {

@@ -85,7 +85,7 @@ func NewNetwork(o *NetworkOptions) *Network {
 // Addresses are arbitrary strings, and Config.Listen is used unchanged.
 func (n *Network) Transport(name string) Transport { return memTransport{n, name} }
 
-// Outside is like Transport, but for a client that can reach all groups of a Partition.
+// Outside is like Transport, but returns a client's transport, which can reach all groups of a Partition.
 func (n *Network) Outside(name string) Transport {
 	n.mu.Lock()
 	defer n.mu.Unlock()
