@@ -1,5 +1,5 @@
-// Package transporttest says whether a transport.Transport does what the
-// interface promises, and has a faulty wire to test what is built on streams.
+// Package transporttest provides a conformance suite for implementations of transport.Transport, and an in-memory
+// network of byte streams with fault injection.
 package transporttest
 
 import (
@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// Nodes gives, at each call, the transport of another node and an address that
-// it can listen on. All nodes of one test must be able to reach each other.
+// Nodes returns the transport and listen address for a new node on each call. All nodes of one test must be able to
+// reach each other.
 type Nodes func() (t transport.Transport, listen string)
 
 // Run runs the conformance suite. start is called once per test.
@@ -23,29 +23,29 @@ func Run(t *testing.T, start func(t *testing.T) Nodes) {
 		name string
 		run  func(*suite)
 	}{
-		{"Exchange", exchange},
-		{"Sizes", sizes},
-		{"SendCopies", sendCopies},
-		{"Identities", identities},
-		{"IdentityAtHandshake", identityAtHandshake},
-		{"OneHandlerAtATime", oneAtATime},
-		{"NoReentry", noReentry},
-		{"Bounded", bounded},
-		{"TooLarge", tooLarge},
-		{"NobodyThere", nobodyThere},
-		{"Refusals", refusals},
-		{"CloseConn", closeConn},
-		{"CloseAccepted", closeAccepted},
-		{"CloseEndpoint", closeEndpoint},
-		{"Mux", mux},
+		{"Exchange", testExchange},
+		{"Sizes", testMessageSizes},
+		{"SendCopies", testSendCopiesBuffers},
+		{"Identities", testIdentities},
+		{"IdentityAtHandshake", testIdentityAtHandshake},
+		{"OneHandlerAtATime", testOneHandlerAtATime},
+		{"NoReentry", testNoReentry},
+		{"Bounded", testQueueIsBounded},
+		{"TooLarge", testMessageTooLarge},
+		{"NobodyThere", testDialWithoutListener},
+		{"Refusals", testHandshakeRefusals},
+		{"CloseConn", testCloseConn},
+		{"CloseAccepted", testCloseAccepted},
+		{"CloseEndpoint", testCloseEndpoint},
+		{"Mux", testMuxCalls},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) { tt.run(&suite{T: t, nodes: start(t)}) })
 	}
 }
 
-// patience is how long a test waits for what must happen.
-const patience = 20 * time.Second
+// waitTimeout is how long a test waits for an expected event.
+const waitTimeout = 20 * time.Second
 
 type suite struct {
 	*testing.T
@@ -70,100 +70,103 @@ func (s *suite) open(node string, accept func() transport.Handler, change func(*
 	return e
 }
 
-// pair connects a new node "a" to a new node "b", whose side is the acceptor.
-func (s *suite) pair(dialer, acceptor transport.Handler) (a, b transport.Endpoint, c transport.Conn) {
+// connectPair opens two new nodes, "a" and "b", and dials from a to b.
+func (s *suite) connectPair(dialer, acceptor transport.Handler) (a, b transport.Endpoint, c transport.Conn) {
 	s.Helper()
 	b = s.open("b", func() transport.Handler { return acceptor }, nil)
-	a = s.open("a", func() transport.Handler { return newLog() }, nil)
+	a = s.open("a", func() transport.Handler { return newRecordingHandler() }, nil)
 	return a, b, a.Dial(b.Addr(), dialer)
 }
 
-// log is a Handler that keeps what it is told, and checks the order of it.
-type log struct {
+// A recordingHandler is a transport.Handler that records its events and checks their order.
+type recordingHandler struct {
 	opened chan transport.Conn
 	got    chan []byte
 	closed chan error
-	answer bool          // send every message back
-	block  chan struct{} // if not nil, Receive waits for it
+	// echo makes Receive send every message back.
+	echo bool
+	// block, if not nil, stalls Receive until it is closed.
+	block chan struct{}
 
-	mu     sync.Mutex // guards what follows
-	state  string
-	inside int
-	faults []string
+	mu          sync.Mutex // guards the fields below
+	state       string
+	activeCalls int
+	violations  []string
 }
 
-func newLog() *log {
-	return &log{opened: make(chan transport.Conn, 1), got: make(chan []byte, 1<<16), closed: make(chan error, 1)}
+func newRecordingHandler() *recordingHandler {
+	return &recordingHandler{opened: make(chan transport.Conn, 1), got: make(chan []byte, 1<<16), closed: make(chan error, 1)}
 }
 
-// enter notes a call of the handler; the result notes its return.
-func (l *log) enter(method string) func() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.inside++
-	if l.inside > 1 {
-		l.faults = append(l.faults, method+" was called while another method ran")
+// recordCall records the start of a handler method, and returns a function that records its end.
+func (h *recordingHandler) recordCall(method string) func() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.activeCalls++
+	if h.activeCalls > 1 {
+		h.violations = append(h.violations, method+" was called while another method ran")
 	}
 	switch {
-	case l.state == "Closed":
-		l.faults = append(l.faults, method+" was called after Closed")
-	case method == "Opened" && l.state != "":
-		l.faults = append(l.faults, "Opened was called after "+l.state)
-	case (method == "Receive" || method == "BatchEnd") && l.state == "":
-		l.faults = append(l.faults, method+" was called before Opened")
+	case h.state == "Closed":
+		h.violations = append(h.violations, method+" was called after Closed")
+	case method == "Opened" && h.state != "":
+		h.violations = append(h.violations, "Opened was called after "+h.state)
+	case (method == "Receive" || method == "BatchEnd") && h.state == "":
+		h.violations = append(h.violations, method+" was called before Opened")
 	}
-	l.state = method
+	h.state = method
 	return func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.inside--
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.activeCalls--
 	}
 }
 
-func (l *log) Opened(c transport.Conn) {
-	defer l.enter("Opened")()
-	l.opened <- c
+func (h *recordingHandler) Opened(c transport.Conn) {
+	defer h.recordCall("Opened")()
+	h.opened <- c
 }
 
-func (l *log) Receive(c transport.Conn, msg []byte) {
-	defer l.enter("Receive")()
-	if l.block != nil {
-		<-l.block
+func (h *recordingHandler) Receive(c transport.Conn, msg []byte) {
+	defer h.recordCall("Receive")()
+	if h.block != nil {
+		<-h.block
 	}
-	l.got <- bytes.Clone(msg)
-	if l.answer {
+	h.got <- bytes.Clone(msg)
+	if h.echo {
 		c.Send([]byte("re: "), msg)
 	}
-	clear(msg) // it is ours until we return
+	// A handler may modify msg until it returns.
+	clear(msg)
 }
 
-func (l *log) BatchEnd(c transport.Conn) {
-	defer l.enter("BatchEnd")()
+func (h *recordingHandler) BatchEnd(c transport.Conn) {
+	defer h.recordCall("BatchEnd")()
 	c.Flush()
 }
 
-func (l *log) Closed(_ transport.Conn, err error) {
-	defer l.enter("Closed")()
-	l.closed <- err
+func (h *recordingHandler) Closed(_ transport.Conn, err error) {
+	defer h.recordCall("Closed")()
+	h.closed <- err
 }
 
-// check reports calls that came in a wrong order.
-func (l *log) check(s *suite) {
+// reportViolations fails the test if handler methods were called concurrently or out of order.
+func (h *recordingHandler) reportViolations(s *suite) {
 	s.Helper()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, f := range l.faults {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, f := range h.violations {
 		s.Error(f)
 	}
 }
 
-// acceptor opens the endpoint of a new node that gives every connection a log of
-// its own.
-func (s *suite) acceptor(node string) (transport.Endpoint, <-chan *log) {
+// openAcceptor opens a new node that creates a recordingHandler for each inbound connection, and sends it on the
+// returned channel.
+func (s *suite) openAcceptor(node string) (transport.Endpoint, <-chan *recordingHandler) {
 	s.Helper()
-	logs := make(chan *log, 16)
+	logs := make(chan *recordingHandler, 16)
 	e := s.open(node, func() transport.Handler {
-		l := newLog()
+		l := newRecordingHandler()
 		logs <- l
 		return l
 	}, nil)
@@ -172,13 +175,13 @@ func (s *suite) acceptor(node string) (transport.Endpoint, <-chan *log) {
 
 func wait[T any](s *suite, ch <-chan T, what string) T {
 	s.Helper()
-	timer := time.NewTimer(patience)
+	timer := time.NewTimer(waitTimeout)
 	defer timer.Stop()
 	select {
 	case v := <-ch:
 		return v
 	case <-timer.C:
-		s.Fatalf("waited %v for %s", patience, what)
+		s.Fatalf("waited %v for %s", waitTimeout, what)
 		panic("unreachable")
 	}
 }
@@ -190,12 +193,13 @@ func (s *suite) send(c transport.Conn, msg string) {
 	}
 }
 
-// Messages go both ways, sent before the connection is open or later.
-func exchange(s *suite) {
-	here := newLog()
-	there := newLog()
-	there.answer = true
-	_, _, c := s.pair(here, there)
+// testExchange checks that messages arrive in both directions, whether they are sent before or after the connection
+// opens.
+func testExchange(s *suite) {
+	here := newRecordingHandler()
+	there := newRecordingHandler()
+	there.echo = true
+	_, _, c := s.connectPair(here, there)
 	for i := range 100 {
 		if i == 50 {
 			wait(s, here.opened, "the connection")
@@ -216,14 +220,14 @@ func exchange(s *suite) {
 			s.Errorf("message %d was altered or lost", i)
 		}
 	}
-	here.check(s)
-	there.check(s)
+	here.reportViolations(s)
+	there.reportViolations(s)
 }
 
-func sizes(s *suite) {
-	here := newLog()
-	there := newLog()
-	_, _, c := s.pair(here, there)
+func testMessageSizes(s *suite) {
+	here := newRecordingHandler()
+	there := newRecordingHandler()
+	_, _, c := s.connectPair(here, there)
 	for _, n := range []int{1, 2, 100, 4<<10 - 1, 64<<10 - 8, 64 << 10, 64<<10 + 1, 1 << 20, 3 << 20} {
 		msg := make([]byte, n)
 		for i := range msg {
@@ -231,7 +235,8 @@ func sizes(s *suite) {
 		}
 		var err error
 		for first := true; first || errors.Is(err, transport.ErrBusy); first = false {
-			err = c.Send(msg[:n/3], msg[n/3:]) // the one before may still be on its way
+			// The previous message may still fill the queue, so retry on ErrBusy.
+			err = c.Send(msg[:n/3], msg[n/3:])
 		}
 		if err != nil {
 			s.Fatalf("Send of %d bytes: %v", n, err)
@@ -240,13 +245,13 @@ func sizes(s *suite) {
 			s.Errorf("a message of %d bytes arrived as another one, of %d bytes", n, len(got))
 		}
 	}
-	there.check(s)
+	there.reportViolations(s)
 }
 
-func sendCopies(s *suite) {
-	here := newLog()
-	there := newLog()
-	_, _, c := s.pair(here, there)
+func testSendCopiesBuffers(s *suite) {
+	here := newRecordingHandler()
+	there := newRecordingHandler()
+	_, _, c := s.connectPair(here, there)
 	head := []byte("head")
 	body := []byte("body")
 	if err := c.Send(head, body); err != nil {
@@ -259,10 +264,10 @@ func sendCopies(s *suite) {
 	}
 }
 
-func identities(s *suite) {
-	here := newLog()
-	there := newLog()
-	_, b, c := s.pair(here, there)
+func testIdentities(s *suite) {
+	here := newRecordingHandler()
+	there := newRecordingHandler()
+	_, b, c := s.connectPair(here, there)
 	if id := c.Remote(); id != (transport.Identity{}) && id.Node != "b" {
 		s.Errorf("Remote before the connection was open: %+v", id)
 	}
@@ -278,9 +283,10 @@ func identities(s *suite) {
 	}
 }
 
-// A node that joins changes its identity; the next handshake says so.
-func identityAtHandshake(s *suite) {
-	b, accepted := s.acceptor("b")
+// testIdentityAtHandshake checks that each handshake uses the node's current identity, which changes when it joins
+// a cluster.
+func testIdentityAtHandshake(s *suite) {
+	b, accepted := s.openAcceptor("b")
 	var mu sync.Mutex
 	node := "before"
 	a := s.open("", nil, func(c *transport.Config) {
@@ -295,7 +301,7 @@ func identityAtHandshake(s *suite) {
 		mu.Lock()
 		node = want
 		mu.Unlock()
-		here := newLog()
+		here := newRecordingHandler()
 		c := a.Dial(b.Addr(), here)
 		there := wait(s, accepted, "the accepted connection")
 		if id := wait(s, there.opened, "the accepted connection").Remote(); id.Node != want {
@@ -307,11 +313,11 @@ func identityAtHandshake(s *suite) {
 	}
 }
 
-func oneAtATime(s *suite) {
-	here := newLog()
-	there := newLog()
-	there.answer = true
-	_, _, c := s.pair(here, there)
+func testOneHandlerAtATime(s *suite) {
+	here := newRecordingHandler()
+	there := newRecordingHandler()
+	there.echo = true
+	_, _, c := s.connectPair(here, there)
 	var senders sync.WaitGroup
 	for range 8 {
 		senders.Go(func() {
@@ -325,24 +331,24 @@ func oneAtATime(s *suite) {
 	for range 8 * 200 {
 		wait(s, here.got, "a reply")
 	}
-	here.check(s)
-	there.check(s)
+	here.reportViolations(s)
+	there.reportViolations(s)
 }
 
-// No method of a Conn or Endpoint calls a handler, so all of them may be called
-// under a lock that the handlers take as well.
-func noReentry(s *suite) {
+// testNoReentry checks that no method of Conn or Endpoint calls a handler, so that callers may hold a lock that the
+// handlers also take.
+func testNoReentry(s *suite) {
 	var mu sync.Mutex
 	locked := func(f func()) {
 		mu.Lock()
 		defer mu.Unlock()
 		f()
 	}
-	b, _ := s.acceptor("b")
-	a, _ := s.acceptor("a")
+	b, _ := s.openAcceptor("b")
+	a, _ := s.openAcceptor("a")
 	_, free := s.nodes()
 	for _, addr := range []string{b.Addr(), free} {
-		h := &locker{log: newLog(), mu: &mu}
+		h := &lockingHandler{recordingHandler: newRecordingHandler(), mu: &mu}
 		var c transport.Conn
 		locked(func() { c = a.Dial(addr, h) })
 		locked(func() { c.Send([]byte("x"), nil) })
@@ -352,35 +358,36 @@ func noReentry(s *suite) {
 	}
 }
 
-type locker struct {
-	*log
+type lockingHandler struct {
+	*recordingHandler
 	mu *sync.Mutex
 }
 
-func (l *locker) Opened(c transport.Conn) {
+func (l *lockingHandler) Opened(c transport.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.log.Opened(c)
+	l.recordingHandler.Opened(c)
 }
 
-func (l *locker) Closed(c transport.Conn, err error) {
+func (l *lockingHandler) Closed(c transport.Conn, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.log.Closed(c, err)
+	l.recordingHandler.Closed(c, err)
 }
 
-// A peer that does not read costs bounded memory and nobody's time.
-func bounded(s *suite) {
-	here := newLog()
-	there := newLog()
+// testQueueIsBounded checks that a peer that does not read neither blocks the sender nor uses unlimited memory.
+func testQueueIsBounded(s *suite) {
+	here := newRecordingHandler()
+	there := newRecordingHandler()
 	there.block = make(chan struct{})
 	b := s.open("b", func() transport.Handler { return there }, nil)
 	const limit = 64 << 10
-	a := s.open("a", func() transport.Handler { return newLog() }, func(c *transport.Config) { c.Limits.QueueBytes = limit })
+	a := s.open("a", func() transport.Handler { return newRecordingHandler() }, func(c *transport.Config) { c.Limits.QueueBytes = limit })
 	c := a.Dial(b.Addr(), here)
 	wait(s, here.opened, "the connection")
 	msg := make([]byte, 4<<10)
-	const tries = 16 << 10 // 64 MiB: more than any buffer below
+	// This makes 64 MiB, which is more than any underlying buffer holds.
+	const tries = 16 << 10
 	sent := 0
 	var err error
 	for err == nil && sent < tries {
@@ -402,13 +409,13 @@ func bounded(s *suite) {
 	}
 }
 
-// What exceeds Limits.FrameBytes is refused, or arrives, if the transport knows
-// no frames; it never does harm.
-func tooLarge(s *suite) {
-	here := newLog()
-	there := newLog()
+// testMessageTooLarge checks that a message over Limits.FrameBytes is refused without harming the connection. A
+// transport without frames may deliver it instead.
+func testMessageTooLarge(s *suite) {
+	here := newRecordingHandler()
+	there := newRecordingHandler()
 	b := s.open("b", func() transport.Handler { return there }, nil)
-	a := s.open("a", func() transport.Handler { return newLog() }, func(c *transport.Config) { c.Limits.FrameBytes = 8 << 10 })
+	a := s.open("a", func() transport.Handler { return newRecordingHandler() }, func(c *transport.Config) { c.Limits.FrameBytes = 8 << 10 })
 	c := a.Dial(b.Addr(), here)
 	for _, n := range []int{8<<10 + 1, 8 << 10} {
 		switch err := c.Send(make([]byte, 4<<10), make([]byte, n-4<<10)); {
@@ -422,12 +429,12 @@ func tooLarge(s *suite) {
 	}
 }
 
-func nobodyThere(s *suite) {
-	a := s.open("a", func() transport.Handler { return newLog() }, nil)
-	b := s.open("b", func() transport.Handler { return newLog() }, nil)
+func testDialWithoutListener(s *suite) {
+	a := s.open("a", func() transport.Handler { return newRecordingHandler() }, nil)
+	b := s.open("b", func() transport.Handler { return newRecordingHandler() }, nil)
 	addr := b.Addr()
 	b.Close()
-	h := newLog()
+	h := newRecordingHandler()
 	c := a.Dial(addr, h)
 	if err := wait(s, h.closed, "the failure"); !errors.Is(err, transport.ErrDown) {
 		s.Errorf("the reason is %v", err)
@@ -438,10 +445,10 @@ func nobodyThere(s *suite) {
 	if c.Remote() != (transport.Identity{}) {
 		s.Error("nobody has an identity")
 	}
-	h.check(s)
+	h.reportViolations(s)
 }
 
-func refusals(s *suite) {
+func testHandshakeRefusals(s *suite) {
 	identity := func(change func(*transport.Identity)) func(*transport.Config) {
 		id := transport.Identity{Name: "suite", Cluster: [16]byte{1}, MinVersion: 2, MaxVersion: 3}
 		change(&id)
@@ -471,10 +478,10 @@ func refusals(s *suite) {
 		}), transport.ErrVersion},
 		{"a required feature", identity(func(id *transport.Identity) { id.Features = 1 << 40 }), transport.ErrVersion},
 	} {
-		there := newLog()
+		there := newRecordingHandler()
 		b := s.open("b", func() transport.Handler { return there }, identity(func(*transport.Identity) {}))
-		a := s.open("a", func() transport.Handler { return newLog() }, tt.change)
-		here := newLog()
+		a := s.open("a", func() transport.Handler { return newRecordingHandler() }, tt.change)
+		here := newRecordingHandler()
 		c := a.Dial(b.Addr(), here)
 		if tt.want == nil {
 			s.send(c, "hello")
@@ -483,7 +490,8 @@ func refusals(s *suite) {
 			}
 			continue
 		}
-		c.Send([]byte("nobody may see this"), nil) // the refusal may be faster
+		// Send may fail, because the connection may already have been refused.
+		c.Send([]byte("nobody may see this"), nil)
 		if err := wait(s, here.closed, "the refusal of "+tt.name); !errors.Is(err, tt.want) {
 			s.Errorf("%s: refused with %v instead of %v", tt.name, err, tt.want)
 		}
@@ -491,15 +499,15 @@ func refusals(s *suite) {
 		if len(there.got) > 0 {
 			s.Errorf("%s: a message passed", tt.name)
 		}
-		here.check(s)
-		there.check(s)
+		here.reportViolations(s)
+		there.reportViolations(s)
 	}
 }
 
-func closeConn(s *suite) {
-	here := newLog()
-	there := newLog()
-	_, _, c := s.pair(here, there)
+func testCloseConn(s *suite) {
+	here := newRecordingHandler()
+	there := newRecordingHandler()
+	_, _, c := s.connectPair(here, there)
 	wait(s, there.opened, "the connection")
 	c.Close()
 	c.Close()
@@ -510,28 +518,28 @@ func closeConn(s *suite) {
 		s.Error("Closed was called without a reason")
 	}
 	c.Flush()
-	here.check(s)
-	there.check(s)
+	here.reportViolations(s)
+	there.reportViolations(s)
 }
 
-func closeAccepted(s *suite) {
-	here := newLog()
-	there := newLog()
-	_, _, c := s.pair(here, there)
+func testCloseAccepted(s *suite) {
+	here := newRecordingHandler()
+	there := newRecordingHandler()
+	_, _, c := s.connectPair(here, there)
 	wait(s, there.opened, "the connection").Close()
 	wait(s, here.closed, "the end at the dialer")
 	wait(s, there.closed, "the end at the acceptor")
 	if err := c.Send([]byte("x"), nil); !errors.Is(err, transport.ErrDown) {
 		s.Errorf("Send after Closed: %v", err)
 	}
-	here.check(s)
-	there.check(s)
+	here.reportViolations(s)
+	there.reportViolations(s)
 }
 
-func closeEndpoint(s *suite) {
-	b, accepted := s.acceptor("b")
-	a, _ := s.acceptor("a")
-	logs := []*log{newLog(), newLog(), newLog()}
+func testCloseEndpoint(s *suite) {
+	b, accepted := s.openAcceptor("b")
+	a, _ := s.openAcceptor("a")
+	logs := []*recordingHandler{newRecordingHandler(), newRecordingHandler(), newRecordingHandler()}
 	for _, l := range logs {
 		a.Dial(b.Addr(), l)
 		wait(s, l.opened, "the connection")
@@ -547,15 +555,15 @@ func closeEndpoint(s *suite) {
 		default:
 			s.Error("Close returned before all handlers were told")
 		}
-		l.check(s)
+		l.reportViolations(s)
 		there := wait(s, accepted, "the accepted connection")
 		wait(s, there.closed, "the end at the other node")
-		there.check(s)
+		there.reportViolations(s)
 	}
 }
 
-// mux makes calls over the transport.
-func mux(s *suite) {
+// testMuxCalls checks that a Mux can make calls over the transport.
+func testMuxCalls(s *suite) {
 	identity := func() transport.Identity { return transport.Identity{Name: "suite"} }
 	tr, listen := s.nodes()
 	srv, err := transport.NewMux(tr, transport.MuxConfig{Listen: listen, Identity: identity, Handle: func(r *transport.Request) {
@@ -579,7 +587,7 @@ func mux(s *suite) {
 	var callers sync.WaitGroup
 	for i := range 16 {
 		callers.Go(func() {
-			done := make(completed, 1)
+			done := make(completionChan, 1)
 			for j := range 100 {
 				body := fmt.Appendf(nil, "%d/%d", i, j)
 				if err := p.Call(1, time.Time{}, nil, body, done, 0); err != nil {
@@ -593,7 +601,7 @@ func mux(s *suite) {
 		})
 	}
 	callers.Wait()
-	done := make(completed, 1)
+	done := make(completionChan, 1)
 	if err := p.Call(2, time.Time{}, nil, nil, done, 0); err != nil {
 		s.Fatal(err)
 	}
@@ -602,9 +610,9 @@ func mux(s *suite) {
 	}
 }
 
-type completed chan string
+type completionChan chan string
 
-func (c completed) Complete(_ uint64, reply []byte, err error) {
+func (c completionChan) Complete(_ uint64, reply []byte, err error) {
 	if err != nil {
 		c <- err.Error()
 		return

@@ -12,30 +12,33 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// Wire is a network of byte streams in memory, for what lies below the frames:
-// bytes that come late, in pieces, altered, or not at all. It works in a
-// synctest bubble. The zero value is a perfect wire.
+// Wire is an in-memory network of byte streams that can delay, fragment, corrupt or lose bytes. It works in a
+// synctest bubble. The zero value injects no faults.
 type Wire struct {
-	// Faults decides about one direction of the n-th connection, counted from
-	// 0. Nil: nothing happens to any.
+	// Faults returns the faults for one direction of the n-th connection, counted from 0. If it is nil, no faults
+	// are injected.
 	Faults func(n int, toListener bool) StreamFaults
 
-	mu        sync.Mutex // guards what follows
+	mu        sync.Mutex // guards the fields below
 	listeners map[string]*wireListener
 	conns     []*stream
 	number    int
 	stalled   bool
 }
 
-// StreamFaults happen to the bytes of one direction of one connection.
+// StreamFaults describes the faults to inject into one direction of a connection.
 type StreamFaults struct {
-	Delay   time.Duration // of every byte
-	Piece   int           // a read gives at most so many bytes; 0: as many as there are
-	Cut     int           // so many bytes arrive, then both directions break; 0: all
-	Corrupt int           // this byte, counted from 1, arrives with a flipped bit; 0: none
+	// Delay is the latency of every byte.
+	Delay time.Duration
+	// Piece is the maximum number of bytes that one read returns. Zero means no limit.
+	Piece int
+	// Cut is the number of bytes that are delivered before the connection is reset. Zero means never.
+	Cut int
+	// Corrupt is the position, counted from 1, of a byte that arrives with a flipped bit. Zero means none.
+	Corrupt int
 }
 
-// Transport is a transport.Stream over the wire. Addresses are any strings.
+// Transport returns a transport.Stream that uses w. Addresses are arbitrary strings.
 func (w *Wire) Transport() transport.Transport {
 	return transport.Stream{Listen: w.Listen, Dial: w.Dial}
 }
@@ -74,8 +77,10 @@ func (w *Wire) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	w.number++
 	up := newStream(there)
 	down := newStream(back)
-	up.stalled, down.stalled = w.stalled, w.stalled
-	up.twin, down.twin = down, up
+	up.stalled = w.stalled
+	down.stalled = w.stalled
+	up.reverse = down
+	down.reverse = up
 	w.conns = append(w.conns, up)
 	select {
 	case l.queue <- &wireConn{in: up, out: down, local: l.addr, remote: "dialer"}:
@@ -87,24 +92,23 @@ func (w *Wire) Dial(ctx context.Context, addr string) (net.Conn, error) {
 
 // Break resets all connections.
 func (w *Wire) Break() {
-	for _, s := range w.all() {
-		s.breakBoth()
+	for _, s := range w.allStreams() {
+		s.resetBothDirections()
 	}
 }
 
-// Stall stops, or continues, the delivery of bytes on all connections: writers
-// get stuck when about 64 KiB wait.
+// Stall pauses or resumes delivery on all connections. Writers block once about 64 KiB are buffered.
 func (w *Wire) Stall(on bool) {
 	w.mu.Lock()
 	w.stalled = on
 	w.mu.Unlock()
-	for _, s := range w.all() {
-		s.stall(on)
-		s.twin.stall(on)
+	for _, s := range w.allStreams() {
+		s.setStalled(on)
+		s.reverse.setStalled(on)
 	}
 }
 
-func (w *Wire) all() []*stream {
+func (w *Wire) allStreams() []*stream {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return append([]*stream(nil), w.conns...)
@@ -151,7 +155,7 @@ type wireAddr string
 func (a wireAddr) Network() string { return "wire" }
 func (a wireAddr) String() string  { return string(a) }
 
-// wireConn is one end: it reads from in and writes to out.
+// A wireConn is one end of a connection. It reads from in and writes to out.
 type wireConn struct {
 	in, out       *stream
 	local, remote wireAddr
@@ -164,24 +168,24 @@ func (c *wireConn) RemoteAddr() net.Addr        { return c.remote }
 
 func (c *wireConn) Close() error {
 	c.SetDeadline(time.Time{})
-	c.in.change(func() { c.in.noRead = true })
-	c.out.change(func() { c.out.noWrite = true })
+	c.in.updateAndBroadcast(func() { c.in.readerClosed = true })
+	c.out.updateAndBroadcast(func() { c.out.writerClosed = true })
 	return nil
 }
 
 func (c *wireConn) SetDeadline(t time.Time) error {
-	c.in.setDeadline(&c.in.readBy, t)
-	c.out.setDeadline(&c.out.writeBy, t)
+	c.in.setDeadline(&c.in.readDeadline, t)
+	c.out.setDeadline(&c.out.writeDeadline, t)
 	return nil
 }
 
 func (c *wireConn) SetReadDeadline(t time.Time) error {
-	c.in.setDeadline(&c.in.readBy, t)
+	c.in.setDeadline(&c.in.readDeadline, t)
 	return nil
 }
 
 func (c *wireConn) SetWriteDeadline(t time.Time) error {
-	c.out.setDeadline(&c.out.writeBy, t)
+	c.out.setDeadline(&c.out.writeDeadline, t)
 	return nil
 }
 
@@ -190,26 +194,26 @@ const streamBuffer = 64 << 10
 
 var errReset = errors.New("connection reset")
 
-// stream is one direction. Waiting is on cond, so no lock is held meanwhile.
+// A stream is one direction of a connection. Blocked readers and writers wait on cond, so they hold no lock.
 type stream struct {
-	f    StreamFaults
-	twin *stream // the other direction
+	f       StreamFaults
+	reverse *stream // the other direction
 
-	mu      sync.Mutex // guards what follows
-	cond    *sync.Cond
-	chunks  [][]byte
-	arrived int // how many of them may be read
-	held    int // bytes in chunks
-	written int
-	stalled bool
-	broken  bool
-	noRead  bool // the reader has closed
-	noWrite bool // the writer has closed
-	readBy  deadline
-	writeBy deadline
+	mu            sync.Mutex // guards the fields below
+	cond          *sync.Cond
+	chunks        [][]byte
+	arrived       int // number of chunks that are ready to be read
+	bufferedBytes int // bytes in chunks
+	written       int
+	stalled       bool
+	broken        bool
+	readerClosed  bool
+	writerClosed  bool
+	readDeadline  deadline
+	writeDeadline deadline
 }
 
-// deadline is a context that ends at a time, or nothing.
+// A deadline holds a context that expires at an I/O deadline. The zero value means no deadline.
 type deadline struct {
 	ctx    context.Context
 	cancel func()
@@ -217,7 +221,7 @@ type deadline struct {
 
 func (d deadline) passed() bool { return d.ctx != nil && d.ctx.Err() != nil }
 
-// errTimeout is what a passed deadline gives; a net.Error.
+// errTimeout is the net.Error that is returned after a deadline has passed.
 type errTimeout struct{}
 
 func (errTimeout) Error() string   { return "deadline exceeded" }
@@ -235,9 +239,9 @@ func (s *stream) read(b []byte) (int, error) {
 	defer s.mu.Unlock()
 	for {
 		switch {
-		case s.noRead:
+		case s.readerClosed:
 			return 0, net.ErrClosed
-		case s.readBy.passed():
+		case s.readDeadline.passed():
 			return 0, errTimeout{}
 		case s.arrived > 0 && !s.stalled:
 			if s.f.Piece > 0 {
@@ -249,13 +253,14 @@ func (s *stream) read(b []byte) (int, error) {
 				s.chunks = s.chunks[1:]
 				s.arrived--
 			}
-			s.held -= n
+			s.bufferedBytes -= n
 			s.cond.Broadcast()
 			return n, nil
-		case len(s.chunks) > 0: // later
+		case len(s.chunks) > 0:
+			// Wait for the delayed data before reporting a reset or EOF.
 		case s.broken:
 			return 0, errReset
-		case s.noWrite && !s.stalled:
+		case s.writerClosed && !s.stalled:
 			return 0, io.EOF
 		}
 		s.cond.Wait()
@@ -267,17 +272,17 @@ func (s *stream) write(b []byte) (n int, err error) {
 	defer s.mu.Unlock()
 	for n < len(b) {
 		switch {
-		case s.noWrite:
+		case s.writerClosed:
 			return n, net.ErrClosed
-		case s.broken || s.noRead:
+		case s.broken || s.readerClosed:
 			return n, errReset
-		case s.writeBy.passed():
+		case s.writeDeadline.passed():
 			return n, errTimeout{}
-		case s.held >= streamBuffer:
+		case s.bufferedBytes >= streamBuffer:
 			s.cond.Wait()
 			continue
 		}
-		part := append([]byte(nil), b[n:min(len(b), n+streamBuffer-s.held)]...)
+		part := append([]byte(nil), b[n:min(len(b), n+streamBuffer-s.bufferedBytes)]...)
 		if at := s.f.Corrupt - 1 - s.written; at >= 0 && at < len(part) {
 			part[at] ^= 0x10
 		}
@@ -288,10 +293,10 @@ func (s *stream) write(b []byte) (n int, err error) {
 		n += len(part)
 		s.written += len(part)
 		if len(part) > 0 {
-			s.held += len(part)
+			s.bufferedBytes += len(part)
 			s.chunks = append(s.chunks, part)
 			if s.f.Delay > 0 {
-				time.AfterFunc(s.f.Delay, s.arrive)
+				time.AfterFunc(s.f.Delay, s.deliverNextChunk)
 			} else {
 				s.arrived++
 				s.cond.Broadcast()
@@ -299,32 +304,32 @@ func (s *stream) write(b []byte) (n int, err error) {
 		}
 		if cut {
 			s.mu.Unlock()
-			s.breakBoth()
+			s.resetBothDirections()
 			s.mu.Lock()
 		}
 	}
 	return n, nil
 }
 
-// arrive makes one more chunk readable.
-func (s *stream) arrive() { s.change(func() { s.arrived++ }) }
+// deliverNextChunk makes one more chunk readable.
+func (s *stream) deliverNextChunk() { s.updateAndBroadcast(func() { s.arrived++ }) }
 
-func (s *stream) change(f func()) {
+func (s *stream) updateAndBroadcast(f func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f()
 	s.cond.Broadcast()
 }
 
-func (s *stream) breakBoth() {
-	s.change(func() { s.broken = true })
-	s.twin.change(func() { s.twin.broken = true })
+func (s *stream) resetBothDirections() {
+	s.updateAndBroadcast(func() { s.broken = true })
+	s.reverse.updateAndBroadcast(func() { s.reverse.broken = true })
 }
 
-func (s *stream) stall(on bool) { s.change(func() { s.stalled = on }) }
+func (s *stream) setStalled(on bool) { s.updateAndBroadcast(func() { s.stalled = on }) }
 
 func (s *stream) setDeadline(d *deadline, t time.Time) {
-	s.change(func() {
+	s.updateAndBroadcast(func() {
 		if d.cancel != nil {
 			d.cancel()
 		}
@@ -333,7 +338,7 @@ func (s *stream) setDeadline(d *deadline, t time.Time) {
 			return
 		}
 		ctx, cancel := context.WithDeadline(context.Background(), t)
-		stop := context.AfterFunc(ctx, func() { s.change(func() {}) })
+		stop := context.AfterFunc(ctx, func() { s.updateAndBroadcast(func() {}) })
 		*d = deadline{ctx, func() { stop(); cancel() }}
 	})
 }
