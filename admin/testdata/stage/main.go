@@ -1,5 +1,5 @@
-// Stage runs a cluster in one process for the console's tests in a browser. It prints the address of
-// the first node's console, and then obeys lines of JSON on its input, such as ["stop","n3"].
+// Stage runs a cluster in one process for the console's browser tests. It prints the address of the first node's
+// console, and then executes JSON commands from standard input, one per line, such as ["stop","n3"].
 package main
 
 import (
@@ -29,7 +29,7 @@ var (
 var (
 	ctx   = context.Background()
 	nodes = map[string]*kvstore.DB{}
-	// syncTimes and lags are how long each node's disk and messages take.
+	// syncTimes and lags hold each node's injected disk and network latency.
 	syncTimes, lags sync.Map
 	network         = transport.NewNetwork(&transport.NetworkOptions{Fate: func(l transport.Link, _ uint64) transport.Fate {
 		return transport.Fate{Delay: timeIn(&lags, l.From)}
@@ -92,7 +92,7 @@ func main() {
 	}
 }
 
-// work makes some calls of several kinds, for ever. They fail while a test breaks the cluster.
+// work makes calls of several kinds in an endless loop. The calls may fail while a test disrupts the cluster.
 func work(db *kvstore.DB) {
 	for i := 0; ; i++ {
 		key := kvstore.Group("sessions").Key(fmt.Sprint("user-", i%60))
@@ -105,7 +105,7 @@ func work(db *kvstore.DB) {
 	}
 }
 
-// retry repeats a write until the cluster takes it.
+// retry repeats a write until it succeeds.
 func retry(write func() (kvstore.Version, error)) {
 	for {
 		_, err := write()
