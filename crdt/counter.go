@@ -224,7 +224,8 @@ func (c counter) trimRequests(duplicates []duplicateRequest) counter {
 	}
 	countedTwice := make([]bool, len(c.requests))
 	for _, r := range duplicates {
-		countedTwice[r.first], countedTwice[r.again] = true, true
+		countedTwice[r.first] = true
+		countedTwice[r.again] = true
 	}
 	kept := make([]countedRequest, 0, len(c.requests))
 	for i, r := range c.requests {

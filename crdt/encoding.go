@@ -35,7 +35,8 @@ const (
 	format = 1
 	// A mutation with a TTL starts with its own format byte, so that an older version rejects the mutation instead
 	// of dropping the TTL.
-	formatTTL, formatTTLIfNone = 2, 3
+	formatTTL       = 2
+	formatTTLIfNone = 3
 
 	actionCount  = 1
 	actionChange = 2
@@ -280,7 +281,8 @@ func DecodeMutation(b []byte) (Mutation, error) {
 	case action == actionRemove && m.Kind == MapKind:
 		m.Remove = true
 	case action == actionCount && m.targetKind() == CounterKind:
-		m.Delta, m.Request = r.varint(), r.readString()
+		m.Delta = r.varint()
+		m.Request = r.readString()
 	case action == actionChange && m.targetKind() == SetKind:
 		for _, names := range [...]*[]string{&m.Add, &m.Drop} {
 			for range r.readCount(1) {

@@ -116,7 +116,8 @@ func (r *reader) readRequest() (d vclock.Dot, delta int64, id []byte) {
 	const idAt = minDotBytes + 2
 	if b := r.b[r.off:]; len(b) > idAt && int(b[0]) < min(len(r.actors), 0x80) && b[minDotBytes] < 0x80 {
 		if size := int(b[idAt-1]); 0 < size && size <= min(MaxRequestBytes, len(b)-idAt) {
-			a, stamp := &r.actors[b[0]], binary.BigEndian.Uint64(b[1:])
+			a := &r.actors[b[0]]
+			stamp := binary.BigEndian.Uint64(b[1:])
 			a.recordDot(stamp)
 			r.off += idAt + size
 			return vclock.Dot{Stamp: stamp, Actor: a.id}, zigzagDecode(uint64(b[minDotBytes])), b[idAt : idAt+size]

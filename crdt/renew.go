@@ -56,7 +56,9 @@ type dotRenewal struct {
 func (r *dotRenewal) renewStore(s store, target Field, d vclock.Dot) store {
 	changed := target == r.m.Field && !r.m.Remove
 	s.counter.totals = renewItemDot(r, s.counter.totals, changed, func(t actorTotal) actorTotal { return actorTotal{d, t.n} })
-	s.counter.requests = renewItemDot(r, s.counter.requests, false, func(q countedRequest) countedRequest { return countedRequest{d, q.id, q.delta} })
+	s.counter.requests = renewItemDot(r, s.counter.requests, false, func(q countedRequest) countedRequest {
+		return countedRequest{d, q.id, q.delta}
+	})
 	s.register = renewItemDot(r, s.register, false, func(a registerValue) registerValue { return registerValue{d, a.value} })
 
 	added := slices.Sorted(slices.Values(r.m.Add))

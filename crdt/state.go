@@ -92,7 +92,9 @@ func (s State) merge(t State, siblings bool) (State, error) {
 	case s.kind != t.kind:
 		return State{}, fmt.Errorf("%w: a %v and a %v", ErrKind, s.kind, t.kind)
 	}
-	return State{s.kind, s.context.Join(t.context), mergeStores(s.store, mergeContext{s.context, siblings}, t.store, mergeContext{t.context, siblings})}, nil
+	context := s.context.Join(t.context)
+	merged := mergeStores(s.store, mergeContext{s.context, siblings}, t.store, mergeContext{t.context, siblings})
+	return State{s.kind, context, merged}, nil
 }
 
 // See returns s with h merged into its causal context. In later merges, items that h covers and s lacks count as

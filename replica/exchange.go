@@ -50,7 +50,8 @@ type FloorRun struct {
 
 // An OpenExchange is the request that starts an anti-entropy exchange.
 //
-//	kind 1 | to 8 | epoch 8 | stamp 8 | from 8 | flags 1 | lo 8 | hi 8 | cut 8 | count 8 | runs 4 | (count 4 | floor 8+8)* | partitions, a bit each
+//	kind 1 | to 8 | epoch 8 | stamp 8 | from 8 | flags 1 | lo 8 | hi 8 | cut 8 | count 8
+//	| runs 4 | (count 4 | floor 8+8)* | partitions, a bit each
 type OpenExchange struct {
 	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
 	To, Epoch, Stamp uint64
@@ -136,7 +137,8 @@ func decodeFloors(b []byte) ([]FloorRun, []byte, error) {
 	b = b[4:]
 	var floors []FloorRun
 	for range n {
-		floors = append(floors, FloorRun{binary.LittleEndian.Uint32(b), vclock.Dot{Stamp: binary.LittleEndian.Uint64(b[4:]), Actor: binary.LittleEndian.Uint64(b[12:])}})
+		floor := vclock.Dot{Stamp: binary.LittleEndian.Uint64(b[4:]), Actor: binary.LittleEndian.Uint64(b[12:])}
+		floors = append(floors, FloorRun{binary.LittleEndian.Uint32(b), floor})
 		b = b[20:]
 	}
 	return floors, b, nil
@@ -357,7 +359,8 @@ func (t *TokenVersions) Compare(own []KeyRecord) (send []int, want [][]byte) {
 			send = append(send, i)
 			continue
 		}
-		theirs, ours := t.Versions[at], own[i].Version()
+		theirs := t.Versions[at]
+		ours := own[i].Version()
 		causal := theirs.Causal != ours.Causal
 		if theirs.Dot.Less(ours.Dot) || causal {
 			send = append(send, i)

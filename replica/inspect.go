@@ -90,7 +90,11 @@ func DecodeConditionReply(b []byte) (ConditionReply, error) {
 		p.Needed = rest[n : 2*n]
 	}
 	for rest = rest[2*n:]; len(rest) > 0; rest = rest[keptSize:] {
-		p.Kept = append(p.Kept, Kept{binary.LittleEndian.Uint64(rest), binary.LittleEndian.Uint32(rest[8:]), binary.LittleEndian.Uint32(rest[12:])})
+		p.Kept = append(p.Kept, Kept{
+			Target:     binary.LittleEndian.Uint64(rest),
+			Hints:      binary.LittleEndian.Uint32(rest[8:]),
+			Partitions: binary.LittleEndian.Uint32(rest[12:]),
+		})
 	}
 	return p, nil
 }
@@ -174,12 +178,17 @@ func DecodeExplainReply(b []byte) (ExplainReply, error) {
 		return ExplainReply{}, ErrMalformed
 	}
 	p.Owner = rest[0] == 1
-	p.Promised, p.Recorded = binary.LittleEndian.Uint64(rest[1:]), binary.LittleEndian.Uint64(rest[9:])
+	p.Promised = binary.LittleEndian.Uint64(rest[1:])
+	p.Recorded = binary.LittleEndian.Uint64(rest[9:])
 	for rest = rest[17:]; len(rest) > 0; rest = rest[9:] {
 		if rest[8]&^(missedHint|missedMark) != 0 {
 			return ExplainReply{}, ErrMalformed
 		}
-		p.Missed = append(p.Missed, Missed{Owner: binary.LittleEndian.Uint64(rest), Hint: rest[8]&missedHint != 0, Mark: rest[8]&missedMark != 0})
+		p.Missed = append(p.Missed, Missed{
+			Owner: binary.LittleEndian.Uint64(rest),
+			Hint:  rest[8]&missedHint != 0,
+			Mark:  rest[8]&missedMark != 0,
+		})
 	}
 	return p, nil
 }

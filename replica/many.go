@@ -191,7 +191,8 @@ func DecodeManyReplyInto(answers []ManyAnswer, b []byte, n int) (ManyReply, erro
 			return ManyReply{}, ErrMalformed
 		}
 		a := &p.Answers[i]
-		a.Status, a.Dot = Status(b[0]), vclock.Dot{Stamp: binary.LittleEndian.Uint64(b[1:]), Actor: binary.LittleEndian.Uint64(b[9:])}
+		a.Status = Status(b[0])
+		a.Dot = vclock.Dot{Stamp: binary.LittleEndian.Uint64(b[1:]), Actor: binary.LittleEndian.Uint64(b[9:])}
 		size := int64(binary.LittleEndian.Uint32(b[17:]))
 		b = b[manyAnswerHead:]
 		if size > int64(len(b)) {

@@ -40,9 +40,11 @@ type Pull struct {
 }
 
 const (
-	pullHead, haveSize = 9 * 8, 16
+	pullHead = 9 * 8
+	haveSize = 16
 	// blocksToken and blocksFormat form the special entry of Pull.Have that encodes Pull.Blocks.
-	blocksToken, blocksFormat = math.MaxUint64, 1
+	blocksToken  = math.MaxUint64
+	blocksFormat = 1
 )
 
 // Append encodes the message.
@@ -59,7 +61,18 @@ func DecodePull(b []byte) (Pull, error) {
 	if len(b) < pullHead || (len(b)-pullHead)%haveSize != 0 || uint64At(b, 3) > uint64At(b, 4) {
 		return Pull{}, ErrMalformed
 	}
-	q := Pull{uint64At(b, 0), uint64At(b, 1), uint64At(b, 2), uint64At(b, 3), uint64At(b, 4), uint64At(b, 5), uint64At(b, 6), uint64At(b, 7), uint64At(b, 8), b[pullHead:], false}
+	q := Pull{
+		To:      uint64At(b, 0),
+		Epoch:   uint64At(b, 1),
+		Stamp:   uint64At(b, 2),
+		Lo:      uint64At(b, 3),
+		Hi:      uint64At(b, 4),
+		Above:   uint64At(b, 5),
+		Promise: uint64At(b, 6),
+		Bytes:   uint64At(b, 7),
+		Largest: uint64At(b, 8),
+		Have:    b[pullHead:],
+	}
 	if n := len(q.Have) - haveSize; n >= 0 && uint64At(q.Have[n:], 0) == blocksToken && uint64At(q.Have[n:], 1) == blocksFormat {
 		q.Have = q.Have[:n]
 		q.Blocks = true
@@ -201,7 +214,8 @@ func DecodeReport(b []byte) (Report, error) {
 	if err != nil || len(b) < 9*8 {
 		return Report{}, ErrMalformed
 	}
-	r := Report{Reply: head, Keeps: b[0]&1 != 0, Serving: b[0]&2 != 0, Pulls: uint64At(b, 1), Pending: uint64At(b, 2), Lacking: uint64At(b, 3),
+	r := Report{Reply: head, Keeps: b[0]&1 != 0, Serving: b[0]&2 != 0,
+		Pulls: uint64At(b, 1), Pending: uint64At(b, 2), Lacking: uint64At(b, 3),
 		Records: uint64At(b, 4), Bytes: uint64At(b, 5), Rate: uint64At(b, 6), Left: time.Duration(uint64At(b, 7)), Move: uint64At(b, 8)}
 	b = b[9*8:]
 	var parts [3][]byte

@@ -135,7 +135,8 @@ func (s *stepPlanner) tryChangeWithoutMove() (*Epoch, error) {
 			changed = true
 			continue
 		}
-		if st.Joining && !st.Leaving && st.Goal == m.Node && s.Target().Nodes()[i] == m.Node && !s.OnHold(m.ID) && s.checkAvailable(i, true) {
+		needsNoData := st.Joining && !st.Leaving && st.Goal == m.Node && s.Target().Nodes()[i] == m.Node
+		if needsNoData && !s.OnHold(m.ID) && s.checkAvailable(i, true) {
 			st.Joining = false
 			st.Standby = s.Roles
 			changed = true
@@ -241,7 +242,11 @@ func (s *stepPlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	pullers := next.membersInMove(next.Pullers)
 	ready := true
 	for i := range s.Members {
-		ready = (!holders.has(i) || s.Standings[i].Lost || s.checkAvailable(i, pullers.has(i))) && ready
+		needed := holders.has(i) && !s.Standings[i].Lost
+		if needed && !s.checkAvailable(i, pullers.has(i)) {
+			// Keep going, to collect every reason to wait.
+			ready = false
+		}
 	}
 	if !ready {
 		return nil, nil
@@ -281,11 +286,16 @@ func (s *stepPlanner) mustCancelMove() bool {
 	othersWait := !s.meetsGoals(s.Move.To, s.goalNodes(func(i int) bool { return gainers.has(i) || s.reports[i].Fit() })) ||
 		slices.ContainsFunc(s.Standings, func(st Standing) bool { return st.Stop != 0 && !st.Joining })
 	for i, st := range s.Standings {
-		if s.Policy.Owners > 0 && s.Members[i].Weight > 0 && s.Move.To.Nodes()[i].Weight == 0 && st.Goal.Weight > 0 && !st.Leaving && st.Stop == 0 {
+		losesData := s.Members[i].Weight > 0 && s.Move.To.Nodes()[i].Weight == 0
+		shouldKeepData := st.Goal.Weight > 0 && !st.Leaving && st.Stop == 0
+		if s.Policy.Owners > 0 && losesData && shouldKeepData {
 			return true
 		}
 		revoked := s.Policy.Owners > 0 && s.Members[i].Weight == 0 && st.Goal.Weight == 0
-		if r := s.reports[i]; gainers.has(i) && (st.Leaving || revoked || (st.Joining && (r.Overdue || (othersWait && (r.Dead || r.Unfit != ""))))) {
+		r := s.reports[i]
+		blocksOthers := othersWait && (r.Dead || r.Unfit != "")
+		stuckJoining := st.Joining && (r.Overdue || blocksOthers)
+		if gainers.has(i) && (st.Leaving || revoked || stuckJoining) {
 			return true
 		}
 	}

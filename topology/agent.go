@@ -435,7 +435,8 @@ func (a *Agent) extendChain(e *Epoch) {
 		a.hasData = true
 		clear(a.lastAddrs)
 	}
-	a.chain, a.hash = append(a.chain, e), e.Hash()
+	a.chain = append(a.chain, e)
+	a.hash = e.Hash()
 	a.selfIndex = e.memberIndex(a.cfg.Self)
 	if a.selfIndex >= 0 && e.Standing(a.selfIndex).Expelled {
 		a.selfIndex = -1

@@ -61,7 +61,12 @@ func (a *Agent) startProbe() {
 		a.noteClusterHasData()
 		return
 	}
-	a.attempt = &epochAttempt{probing: true, join: true, probed: bitSet{}.with(a.selfIndex), proposer: proposer{n: len(a.Current().Members)}}
+	a.attempt = &epochAttempt{
+		probing:  true,
+		join:     true,
+		probed:   bitSet{}.with(a.selfIndex),
+		proposer: proposer{n: len(a.Current().Members)},
+	}
 	a.sendPendingRequests()
 	a.advanceAttempt()
 }
@@ -144,7 +149,9 @@ func (a *Agent) advanceAttempt() {
 		return
 	}
 	a.dirty = true
-	t.value, t.delta, t.tries = value, encodeDelta(a.Current(), value), 0
+	t.value = value
+	t.delta = encodeDelta(a.Current(), value)
+	t.tries = 0
 	if a.isVoter() && t.recordAccepted(a.selfIndex) {
 		a.announceChosen()
 		return

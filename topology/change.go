@@ -52,7 +52,8 @@ func (e *Epoch) WithChange(c Change) (*Epoch, error) {
 		if s == nil {
 			return nil, fmt.Errorf("topology: %q is no member", id)
 		}
-		s.Leaving, s.Lost = true, s.Lost || slices.Contains(c.Lose, id)
+		s.Leaving = true
+		s.Lost = s.Lost || slices.Contains(c.Lose, id)
 	}
 	for _, goal := range c.Goals {
 		s := d.findEntry(goal.ID)
@@ -60,7 +61,8 @@ func (e *Epoch) WithChange(c Change) (*Epoch, error) {
 		case s == nil || s.Leaving:
 			return nil, fmt.Errorf("topology: %q is no member that stays", goal.ID)
 		case goal.DataCenter != s.Goal.DataCenter && (!s.Votes() || e.Voters() > 1):
-			return nil, fmt.Errorf("topology: %q is in data centre %q, which cannot change; add a new node in the other one", goal.ID, s.DataCenter)
+			return nil, fmt.Errorf("topology: %q is in data centre %q, which cannot change; add a new node in the other one",
+				goal.ID, s.DataCenter)
 		}
 		s.Goal = goal
 		d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.ID == goal.ID })
@@ -88,7 +90,9 @@ func (e *Epoch) Pursues(c Change) bool {
 		return s
 	}
 	return (c.N == 0 || c.N == cmp.Or(e.GoalN, e.Ring.N())) &&
-		!slices.ContainsFunc(c.Goals, func(g ring.Node) bool { return standing(g.ID).Goal != g || standing(g.ID).Leaving || e.OnHold(g.ID) }) &&
+		!slices.ContainsFunc(c.Goals, func(g ring.Node) bool {
+			return standing(g.ID).Goal != g || standing(g.ID).Leaving || e.OnHold(g.ID)
+		}) &&
 		!slices.ContainsFunc(c.Leave, func(id string) bool { return !standing(id).Leaving }) &&
 		!slices.ContainsFunc(c.Lose, func(id string) bool { return !standing(id).Lost })
 }
@@ -133,7 +137,8 @@ func (e *Epoch) WithIntent(intent []byte) (*Epoch, error) {
 // requests from nodes that have not learned it are refused.
 func (e *Epoch) WithBallots() (*Epoch, error) {
 	d := e.newBuilder()
-	d.Ballots, d.fenced = true, e.Ring.Select(func(int) bool { return true })
+	d.Ballots = true
+	d.fenced = e.Ring.Select(func(int) bool { return true })
 	return d.finish()
 }
 
@@ -147,7 +152,8 @@ func (e *Epoch) Abort() (*Epoch, error) {
 	for i := range d.entries {
 		s := &d.entries[i]
 		if s.Expelled {
-			return nil, errors.New("topology: a recovery cannot be aborted; let it end, then add the expelled nodes again with empty directories")
+			return nil, errors.New("topology: a recovery cannot be aborted; " +
+				"let it end, then add the expelled nodes again with empty directories")
 		}
 		s.Goal = s.Node
 		s.Leaving = s.Joining || (s.Leaving && s.Weight == 0)
@@ -182,9 +188,14 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 	}
 	forced = votes <= e.Voters()/2
 	for i := range d.entries {
-		if s := &d.entries[i]; s.Lost {
+		s := &d.entries[i]
+		if s.Lost {
 			s.Expelled = true
-		} else if s.Joining, s.Leaving = s.Joining && !forced, false; s.Goal.Weight > 0 {
+			continue
+		}
+		s.Joining = s.Joining && !forced
+		s.Leaving = false
+		if s.Goal.Weight > 0 {
 			// A forced epoch gives this standby a vote, because it may be the only member left.
 			s.Standby = s.Standby && !forced
 			holders++
@@ -193,7 +204,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 	if holders == 0 {
 		return nil, false, errors.New("topology: no member that can hold data would be left; restore from backups")
 	}
-	d.Holds, d.fenced = nil, e.Ring.Select(func(int) bool { return true })
+	d.Holds = nil
+	d.fenced = e.Ring.Select(func(int) bool { return true })
 	if forced {
 		d.Number = (e.Number/forcedEpochGap + 2) * forcedEpochGap
 	}

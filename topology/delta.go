@@ -43,7 +43,9 @@ func encodeDelta(base *Epoch, whole []byte) []byte {
 	}
 	b = appendFlag(b, false)
 	for i, m := range e.Members {
-		if s, old := e.encodeMemberEntry(i), base.Ring.Index(m.ID); old < 0 || !bytes.Equal(s, base.encodeMemberEntry(old)) {
+		s := e.encodeMemberEntry(i)
+		old := base.Ring.Index(m.ID)
+		if old < 0 || !bytes.Equal(s, base.encodeMemberEntry(old)) {
 			b = append(appendString(b, m.ID), s...)
 		}
 	}
@@ -57,7 +59,16 @@ func encodeDelta(base *Epoch, whole []byte) []byte {
 // base. The caller must still decode and validate the result.
 func applyDelta(base *Epoch, delta []byte) []byte {
 	r := &reader{rest: delta}
-	e := &Epoch{Cluster: base.Cluster, Name: base.Name, Sloppy: base.Sloppy, Ballots: base.Ballots, Roles: base.Roles, Policy: base.Policy, Origin: base.Origin, Intent: base.Intent}
+	e := &Epoch{
+		Cluster: base.Cluster,
+		Name:    base.Name,
+		Sloppy:  base.Sloppy,
+		Ballots: base.Ballots,
+		Roles:   base.Roles,
+		Policy:  base.Policy,
+		Origin:  base.Origin,
+		Intent:  base.Intent,
+	}
 	hash := r.bytes(sha256.Size)
 	copy(e.Prev[:], r.bytes(sha256.Size))
 	e.Ring = r.ringDelta(base)
@@ -120,6 +131,8 @@ func (e *Epoch) encodeMemberEntry(i int) []byte {
 }
 
 func (r *reader) memberEntry(roles bool) (s memberEntry) {
-	s.Addr, s.UID, s.Standing = r.string(), r.uint64(), r.standing("", roles)
+	s.Addr = r.string()
+	s.UID = r.uint64()
+	s.Standing = r.standing("", roles)
 	return s
 }

@@ -121,7 +121,9 @@ func (r *reader) standing(id string, roles bool) Standing {
 		s.Former = append(s.Former, r.uint64())
 	}
 	if roles {
-		s.Standby, s.Stop, s.Turn = r.flag(), r.uint64(), r.flag()
+		s.Standby = r.flag()
+		s.Stop = r.uint64()
+		s.Turn = r.flag()
 	}
 	return s
 }
@@ -154,7 +156,8 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 		r.bad = r.bad || e.Origin == ""
 	}
 	r.bad = r.bad || flags > 1
-	e.Sloppy, e.Name = flags == 1, r.string()
+	e.Sloppy = flags == 1
+	e.Name = r.string()
 	if e.Ring, err = ring.Decode(r.blob()); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
@@ -184,7 +187,8 @@ func (e *Epoch) decodeFormat2(r *reader) (err error) {
 	for _, m := range e.Members {
 		e.Standings = append(e.Standings, r.standing(m.ID, e.Roles))
 	}
-	e.GoalN, e.Intent = int(r.byte()), append([]byte(nil), r.blob()...)
+	e.GoalN = int(r.byte())
+	e.Intent = append([]byte(nil), r.blob()...)
 	if r.flag() {
 		e.Move = &Move{Since: r.uint64(), Stamp: r.uint64()}
 		if e.Move.To, err = ring.Decode(r.blob()); err != nil {
@@ -214,7 +218,8 @@ func (e *Epoch) validate() error {
 	}
 	for p := range e.Ring.Partitions() {
 		if n := len(e.Holders(p)); n > ring.MaxOwners {
-			return wording.Errorf("topology: a partition would have %d old and new owners, at most %d are supported; change fewer members at a time, or lower {N|--replicas} first", n, ring.MaxOwners)
+			return wording.Errorf("topology: a partition would have %d old and new owners, at most %d are supported; "+
+				"change fewer members at a time, or lower {N|--replicas} first", n, ring.MaxOwners)
 		}
 	}
 	return nil

@@ -116,7 +116,19 @@ func (e *Epoch) withNewOwners(more []Member) (*Epoch, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Roles: e.Roles, Policy: e.Policy, Origin: e.Origin, Ring: r}, nil
+	return &Epoch{
+		Cluster: e.Cluster,
+		Name:    e.Name,
+		Number:  e.Number + 1,
+		Prev:    e.Hash(),
+		Members: members,
+		Sloppy:  e.Sloppy,
+		Ballots: e.Ballots,
+		Roles:   e.Roles,
+		Policy:  e.Policy,
+		Origin:  e.Origin,
+		Ring:    r,
+	}, nil
 }
 
 // withReplacements returns the epoch after e in which nodes with new data directories replace the members with the
@@ -142,7 +154,19 @@ func (e *Epoch) withReplacements(replacements []Member) (*Epoch, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Epoch{Cluster: e.Cluster, Name: e.Name, Number: e.Number + 1, Prev: e.Hash(), Members: members, Sloppy: e.Sloppy, Ballots: e.Ballots, Roles: e.Roles, Policy: e.Policy, Origin: e.Origin, Ring: r}, nil
+	return &Epoch{
+		Cluster: e.Cluster,
+		Name:    e.Name,
+		Number:  e.Number + 1,
+		Prev:    e.Hash(),
+		Members: members,
+		Sloppy:  e.Sloppy,
+		Ballots: e.Ballots,
+		Roles:   e.Roles,
+		Policy:  e.Policy,
+		Origin:  e.Origin,
+		Ring:    r,
+	}, nil
 }
 
 // Member returns the member with the given ID.
@@ -205,7 +229,10 @@ type memberEntry struct {
 
 func (e *Epoch) newBuilder() *epochBuilder {
 	d := &epochBuilder{Epoch: *e, prev: e}
-	d.Number, d.Prev, d.GoalN, d.Holds = e.Number+1, e.Hash(), cmp.Or(e.GoalN, e.Ring.N()), slices.Clone(e.Holds)
+	d.Number = e.Number + 1
+	d.Prev = e.Hash()
+	d.GoalN = cmp.Or(e.GoalN, e.Ring.N())
+	d.Holds = slices.Clone(e.Holds)
 	for i, m := range e.Members {
 		d.entries = append(d.entries, memberEntry{m, e.Standing(i)})
 	}
@@ -230,7 +257,9 @@ func (d *epochBuilder) keepOnly(entries []memberEntry) {
 
 // endMove ends the move and makes r the ring. The old ring cancels the move, and the new ring commits it.
 func (d *epochBuilder) endMove(r *ring.Ring) {
-	d.Ring, d.Move, d.fenced = r, nil, r.Select(d.prev.Moving)
+	d.Ring = r
+	d.Move = nil
+	d.fenced = r.Select(d.prev.Moving)
 }
 
 func (d *epochBuilder) finish() (_ *Epoch, err error) {

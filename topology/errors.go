@@ -8,13 +8,16 @@ import (
 // These errors are the reasons for refusing a join. Effects.Refused wraps one of them.
 var (
 	// ErrHasData means that the cluster has accepted a write, and the joiner or a member cannot move data.
-	ErrHasData = errors.New("topology: the cluster already holds data, and takes a new node only when that node and all members run a version later than 0.1.0; upgrade, start or remove those that are older or down")
+	ErrHasData = errors.New("topology: the cluster already holds data, " +
+		"and takes a new node only when that node and all members run a version later than 0.1.0; " +
+		"upgrade, start or remove those that are older or down")
 	// ErrNameTaken means that a member with another data directory has this node ID, and is alive or cannot be
 	// replaced. Choose another ID, or stop that member first.
 	ErrNameTaken = errors.New("topology: the node id is that of another data directory")
 	// ErrTooManyLost means that, counting this node, a majority of a partition's owners have lost their data
 	// directories. The node is admitted once another of them has recovered its data or has returned.
-	ErrTooManyLost = errors.New("topology: too many owners of one partition have lost their directories; if one of the old directories is still there, start its node with it")
+	ErrTooManyLost = errors.New("topology: too many owners of one partition have lost their directories; " +
+		"if one of the old directories is still there, start its node with it")
 	// ErrWrongCluster means that the seed belongs to a cluster with another name. Correct the seeds or the name.
 	ErrWrongCluster = errors.New("topology: the seed belongs to another cluster, check the seeds and the cluster name")
 	// ErrIncompatible means that the cluster cannot admit this node as it is. The error text gives the reason.
@@ -23,7 +26,8 @@ var (
 
 // ErrOlderMembers is returned for a format upgrade if some members may be unable to read the new format. Its text
 // is followed by their IDs.
-var ErrOlderMembers = errors.New("topology: members can change only when all run a version later than 0.1.0; upgrade, start or remove these")
+var ErrOlderMembers = errors.New("topology: members can change only when all run a version later than 0.1.0; " +
+	"upgrade, start or remove these")
 
 // An olderMembersError matches ErrOlderMembers but has a message specific to a later format.
 type olderMembersError string
@@ -32,8 +36,10 @@ func (olderMembersError) Is(target error) bool { return target == ErrOlderMember
 func (e olderMembersError) Error() string      { return string(e) }
 
 const (
-	errNoBallots olderMembersError = "conditions, locks and the level strong need format 3, which can begin only when all members are known to run a version later than 0.2.0; upgrade, start or remove these"
-	errNoRoles   olderMembersError = "standbys need format 4, which can begin only when all members are known to run a version later than 0.3.0; upgrade, start or remove these"
+	errNoBallots olderMembersError = "conditions, locks and the level strong need format 3, " +
+		"which can begin only when all members are known to run a version later than 0.2.0; upgrade, start or remove these"
+	errNoRoles olderMembersError = "standbys need format 4, " +
+		"which can begin only when all members are known to run a version later than 0.3.0; upgrade, start or remove these"
 )
 
 // refusals maps wire codes to errors. New codes may only be appended.

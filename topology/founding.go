@@ -70,7 +70,9 @@ type bootstrapState struct {
 }
 
 var (
-	errExists = errors.New("topology: there is a cluster already; it lets a new node in when most members are up, and one that lost its directory when they take the old one for dead; so wait, and only if that whole cluster is gone for good, restart this node to form a new one")
+	errExists = errors.New("topology: there is a cluster already; it lets a new node in when most members are up, " +
+		"and one that lost its directory when they take the old one for dead; " +
+		"so wait, and only if that whole cluster is gone for good, restart this node to form a new one")
 	errVoting = errors.New("topology: enough nodes answer, and are about to form the cluster")
 )
 
@@ -218,10 +220,12 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 		// Only the voters are known to have the same policy and restore source.
 		e.Members = f.voters
 	}
-	e.Ballots, e.Roles = f.allReadFormat(e.Members, 3), f.allReadFormat(e.Members, 4)
+	e.Ballots = f.allReadFormat(e.Members, 3)
+	e.Roles = f.allReadFormat(e.Members, 4)
 	e.Origin = f.survey.Origin
 	if e.Roles {
-		e.Policy, e.Members = terms.Policy, terms.Policy.firstOwners(e.Members)
+		e.Policy = terms.Policy
+		e.Members = terms.Policy.firstOwners(e.Members)
 	}
 	binary.LittleEndian.PutUint64(e.Cluster[:], a.rng.Uint64())
 	// The UID ensures that the cluster ID is not zero.
@@ -231,7 +235,8 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 		nodes = append(nodes, m.Node)
 	}
 	if e.Ring, err = ring.New(terms.Partitions, terms.N, nodes); err != nil {
-		return nil, fmt.Errorf("topology: the nodes that answer make no cluster; see that not all are proxies, and check their data centres: %w", err)
+		return nil, fmt.Errorf("topology: the nodes that answer make no cluster; "+
+			"see that not all are proxies, and check their data centres: %w", err)
 	}
 	return e.AppendBinary(nil)
 }
@@ -250,7 +255,8 @@ func (a *Agent) announceFirstEpoch() {
 		a.join = joinState{}
 		a.fx.Joined = true
 	} else {
-		a.bootstrap.attemptErr = errors.New("topology: a cluster was agreed on without this node, and none of its members answers; start them, or if they are gone for good, start all nodes with empty directories")
+		a.bootstrap.attemptErr = errors.New("topology: a cluster was agreed on without this node, and none of its members answers; " +
+			"start them, or if they are gone for good, start all nodes with empty directories")
 	}
 	for _, m := range e.Members {
 		if !m.Is(a.cfg.Self) {

@@ -91,7 +91,8 @@ func (a *Agent) tickJoin() {
 		ask(members[j.nextSeed%len(members)])
 		j.nextSeed++
 	}
-	j.lastSentAt, j.retryAt = a.now, a.now.Add(a.backoff(j.tries))
+	j.lastSentAt = a.now
+	j.retryAt = a.now.Add(a.backoff(j.tries))
 	j.tries++
 }
 
@@ -298,7 +299,9 @@ func (a *Agent) handleReplaceRequest(request *message) {
 	case a.wouldLoseMajority(m):
 		a.refuseJoin(m.Addr, ErrTooManyLost, "")
 	case old.Node != m.Node && (!cur.Movable() || old.DataCenter != m.DataCenter):
-		a.refuseJoin(m.Addr, ErrIncompatible, fmt.Sprintf("it is to take the place of a node with another zone, data centre or weight: %q, %q, %v", old.Zone, old.DataCenter, old.Weight))
+		a.refuseJoin(m.Addr, ErrIncompatible,
+			fmt.Sprintf("it is to take the place of a node with another zone, data centre or weight: %q, %q, %v",
+				old.Zone, old.DataCenter, old.Weight))
 	case i >= 0:
 		a.replacements[i] = a.recordJoinRequest(a.replacements[i], request)
 	default:

@@ -196,7 +196,8 @@ func decodeMessage(b []byte) (*message, error) {
 	m.ballot = r.ballot()
 	switch m.kind {
 	case kindRollCall:
-		m.name, m.text = r.string(), r.string()
+		m.name = r.string()
+		m.text = r.string()
 	case kindJoin, kindPresent:
 		m.name = r.string()
 		m.from.Zone = r.string()
@@ -208,7 +209,8 @@ func decodeMessage(b []byte) (*message, error) {
 			m.flag = r.byte() == 1
 		}
 	case kindRefused:
-		m.code, m.text = r.byte(), r.string()
+		m.code = r.byte()
+		m.text = r.string()
 	case kindChain:
 		for len(r.rest) > 0 {
 			e := r.blob()
@@ -221,9 +223,11 @@ func decodeMessage(b []byte) (*message, error) {
 	case kindProbed, kindPrepare:
 		m.flag = r.byte() == 1
 	case kindPromise:
-		m.other, m.value = r.ballot(), r.blob()
+		m.other = r.ballot()
+		m.value = r.blob()
 	case kindReject:
-		m.other, m.flag = r.ballot(), r.byte() == 1
+		m.other = r.ballot()
+		m.flag = r.byte() == 1
 	case kindAccept, kindAcceptDelta, kindChainDelta:
 		m.value = r.blob()
 	}

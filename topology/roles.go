@@ -25,7 +25,9 @@ type Policy struct {
 // WithBallots, all partitions count as changed.
 func (e *Epoch) WithRoles() (*Epoch, error) {
 	d := e.newBuilder()
-	d.Ballots, d.Roles, d.fenced = true, true, e.Ring.Select(func(int) bool { return true })
+	d.Ballots = true
+	d.Roles = true
+	d.fenced = e.Ring.Select(func(int) bool { return true })
 	for i := range d.entries {
 		s := &d.entries[i]
 		s.Standby = s.Weight == 0 && (s.Goal.Weight == 0 || !s.Joining)

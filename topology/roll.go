@@ -48,7 +48,8 @@ func (a *Agent) tickRollCall() {
 	if a.now.Before(r.nextCallAt) {
 		return
 	}
-	r.nextCallAt, r.survey = a.now.Add(rollCallInterval), a.cfg.Survey()
+	r.nextCallAt = a.now.Add(rollCallInterval)
+	r.survey = a.cfg.Survey()
 	a.cfg.Terms.Source = r.survey.Source
 	countsFor := min(a.scaleBootstrapWait(rollCallAnswerTTL), maxRollCallAnswerTTL)
 	maps.DeleteFunc(r.advertised, func(_ string, at time.Time) bool { return a.now.Sub(at) > countsFor })
@@ -70,7 +71,14 @@ func (a *Agent) sendRollCall(addr string) {
 // answerRollCall answers a roll call, whether or not this node is a member. The request may come from this node
 // itself, through another of its addresses.
 func (a *Agent) answerRollCall(m *message) {
-	answer := &message{kind: kindPresent, from: a.cfg.Self, name: a.cfg.Name, text: m.text, terms: a.cfg.Terms, flag: a.bootstrap.clusterExists}
+	answer := &message{
+		kind:  kindPresent,
+		from:  a.cfg.Self,
+		name:  a.cfg.Name,
+		text:  m.text,
+		terms: a.cfg.Terms,
+		flag:  a.bootstrap.clusterExists,
+	}
 	switch cur := a.Current(); {
 	case m.name != a.cfg.Name:
 	case m.from.Is(a.cfg.Self):
@@ -114,35 +122,47 @@ func (a *Agent) bootstrapVoters() (voters []Member, err error) {
 		p := r.answers[addr]
 		switch same := slices.IndexFunc(voters, func(m Member) bool { return m.ID == p.ID || m.UID == p.UID }); {
 		case p.clusterExists:
-			return nil, fmt.Errorf("topology: the seed %s has met a member of a cluster; start the members, or if they are gone for good, restart that seed", addr)
+			return nil, fmt.Errorf("topology: the seed %s has met a member of a cluster; "+
+				"start the members, or if they are gone for good, restart that seed", addr)
 		case !r.isPresent(addr):
 		case p.terms.Expect == 0:
-			return nil, wording.Errorf("topology: the seed %s has no {Expect|--expect}, or was a member and has lost its data; set {Expect|--expect} at all seeds, or start the other members", addr)
+			return nil, wording.Errorf("topology: the seed %s has no {Expect|--expect}, or was a member and has lost its data; "+
+				"set {Expect|--expect} at all seeds, or start the other members", addr)
 		case r.survey.Origin != "" && p.format < 4:
 			return nil, fmt.Errorf("topology: the seed %s cannot read format 4, which a restore needs; upgrade it", addr)
 		case p.terms.Source != terms.Source:
-			return nil, wording.Errorf("topology: the seed %s does not restore the same as this node, so far; if that lasts, see its log, and give all nodes the same {RestoreFrom and Archive|--restore-from, --at and --archive}", addr)
+			return nil, wording.Errorf("topology: the seed %s does not restore the same as this node, so far; "+
+				"if that lasts, see its log, "+
+				"and give all nodes the same {RestoreFrom and Archive|--restore-from, --at and --archive}", addr)
 		case p.terms != terms:
 			return nil, fmt.Errorf("topology: the seed %s has %+v and this node %+v; give all nodes the same", addr, p.terms, terms)
 		case same < 0:
 			voters = append(voters, p.Member)
 		case voters[same] != p.Member:
-			return nil, fmt.Errorf("topology: the nodes at %s and %s are both %q; give each its own node id and directory", voters[same].Addr, p.Addr, p.ID)
+			return nil, fmt.Errorf("topology: the nodes at %s and %s are both %q; give each its own node id and directory",
+				voters[same].Addr, p.Addr, p.ID)
 		}
 	}
 	absent := r.absentSeeds()
 	switch maxNodes := len(voters) + len(absent); {
 	case terms.Policy.Owners > 0 && len(absent) > 0:
-		return nil, fmt.Errorf("topology: the seeds at %s do not answer, and may be members of a cluster; start them, or if they are gone for good, take them out of the seeds "+
-			"(Kubernetes lists the pod of a lost machine as Terminating: delete it by force, with 'kubectl delete pod')", strings.Join(absent, ", "))
+		return nil, fmt.Errorf("topology: the seeds at %s do not answer, and may be members of a cluster; "+
+			"start them, or if they are gone for good, take them out of the seeds "+
+			"(Kubernetes lists the pod of a lost machine as Terminating: delete it by force, with 'kubectl delete pod')",
+			strings.Join(absent, ", "))
 	case terms.Policy.Owners == 0 && terms.Expect <= maxNodes/2:
-		return nil, wording.Errorf("topology: {Expect|--expect} is %d and the seeds name up to %d nodes, which could form two clusters; set it to at least %d, or name fewer seeds", terms.Expect, maxNodes, maxNodes/2+1)
+		return nil, wording.Errorf("topology: {Expect|--expect} is %d and the seeds name up to %d nodes, which could form two clusters; "+
+			"set it to at least %d, or name fewer seeds", terms.Expect, maxNodes, maxNodes/2+1)
 	case !slices.ContainsFunc(voters, a.cfg.Self.Is):
-		return nil, fmt.Errorf("topology: this node, at %s, is not among the seeds and does not count; it waits for %d of them to form the cluster", a.cfg.Self.Addr, terms.Expect)
+		return nil, fmt.Errorf("topology: this node, at %s, is not among the seeds and does not count; "+
+			"it waits for %d of them to form the cluster", a.cfg.Self.Addr, terms.Expect)
 	case maxNodes < terms.Expect:
-		return nil, wording.Errorf("topology: {Expect|--expect} is %d and the seeds name only %d so far; start more nodes, and see that the seeds name them before they are ready", terms.Expect, maxNodes)
+		return nil, wording.Errorf("topology: {Expect|--expect} is %d and the seeds name only %d so far; "+
+			"start more nodes, and see that the seeds name them before they are ready", terms.Expect, maxNodes)
 	case len(voters) < terms.Expect:
-		return nil, fmt.Errorf("topology: %d of the %d expected nodes answer; start those at %s, or check the addresses that they advertise", len(voters), terms.Expect, strings.Join(absent, ", "))
+		return nil, fmt.Errorf("topology: %d of the %d expected nodes answer; "+
+			"start those at %s, or check the addresses that they advertise",
+			len(voters), terms.Expect, strings.Join(absent, ", "))
 	}
 	return voters, nil
 }
@@ -169,7 +189,8 @@ func (r *rollCall) presentNodes(voters []Member) []Member {
 	all := slices.Clone(voters)
 	for _, addr := range slices.Sorted(maps.Keys(r.answers)) {
 		p := r.answers[addr]
-		if r.isPresent(addr) && !p.clusterExists && !slices.ContainsFunc(all, func(m Member) bool { return m.ID == p.ID || m.UID == p.UID }) {
+		conflicts := func(m Member) bool { return m.ID == p.ID || m.UID == p.UID }
+		if r.isPresent(addr) && !p.clusterExists && !slices.ContainsFunc(all, conflicts) {
 			all = append(all, p.Member)
 		}
 	}

@@ -46,5 +46,6 @@ func Lines(ctx context.Context, db *kvstore.DB, cart string, level kvstore.Consi
 		return nil, err
 	}
 	all := strings.Split(string(it.Value), "\n")
-	return slices.DeleteFunc(slices.Clone(all), func(l string) bool { return strings.HasPrefix(l, "-") || slices.Contains(all, "-"+l) }), nil
+	removed := func(l string) bool { return strings.HasPrefix(l, "-") || slices.Contains(all, "-"+l) }
+	return slices.DeleteFunc(slices.Clone(all), removed), nil
 }

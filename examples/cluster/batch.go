@@ -45,7 +45,8 @@ func (t *tour) storeKeys(ctx context.Context) (string, error) {
 		return nil
 	})
 	t.stored = t.files.entries
-	return fmt.Sprintf("%s small keys put at %v: %s/s", formatCount(t.keys), t.globalConsistency(), formatCount(int(float64(t.keys)/time.Since(began).Seconds()))), err
+	rate := int(float64(t.keys) / time.Since(began).Seconds())
+	return fmt.Sprintf("%s small keys put at %v: %s/s", formatCount(t.keys), t.globalConsistency(), formatCount(rate)), err
 }
 
 // verifyKeys ends the load and reads every key.

@@ -81,7 +81,8 @@ func (g *game) serveNodeAction(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "no such move; GET /play/board lists them", http.StatusNotFound)
 		return
 	}
-	m, id := nodeActions[i], r.PathValue("id")
+	m := nodeActions[i]
+	id := r.PathValue("id")
 	g.writePanelState(w, g.runExclusive(func(ctx context.Context) error {
 		nodes := g.progress.nodes()
 		i := slices.IndexFunc(nodes, func(n *node) bool { return n.config.ID == id })
@@ -102,7 +103,8 @@ func (g *game) serveNodeAction(w http.ResponseWriter, r *http.Request) {
 func (g *game) serveLoad(w http.ResponseWriter, r *http.Request) {
 	rate, err := strconv.Atoi(r.FormValue("rate"))
 	if err != nil || rate < minRate || rate > maxRate {
-		http.Error(w, fmt.Sprintf("rate is %q; use %d to %d requests a second", r.FormValue("rate"), minRate, maxRate), http.StatusBadRequest)
+		http.Error(w, fmt.Sprintf("rate is %q; use %d to %d requests a second", r.FormValue("rate"), minRate, maxRate),
+			http.StatusBadRequest)
 		return
 	}
 	g.writePanelState(w, g.runExclusive(func(context.Context) error {
@@ -126,7 +128,8 @@ func (g *game) writePanelState(w http.ResponseWriter, err error) {
 }
 
 func (g *game) panelState() panelState {
-	s, nodes := &g.score, g.progress.nodes()
+	s := &g.score
+	nodes := g.progress.nodes()
 	b := panelState{
 		Acknowledged: s.acked.Load(), Compared: s.read.Load(), Lost: s.lost.Load(), Wrong: s.wrong.Load(),
 		Failed: s.errors.Load(), Refused: s.refused.Load(), Nodes: []panelNode{}, NoMore: checkCanAddNode(nodes),
@@ -136,13 +139,20 @@ func (g *game) panelState() panelState {
 		b.NoMore = notRunning
 		return b
 	}
-	b.Rate, b.Link = l.rate.Load(), g.linkState()
+	b.Rate = l.rate.Load()
+	b.Link = g.linkState()
 	if news := g.lastEvent.Load(); news != nil {
 		b.News = *news
 	}
 	for _, n := range nodes {
 		state, _ := n.state()
-		row := panelNode{ID: n.config.ID, State: state, Region: n.config.Region, Filling: n.filling.Load(), Moves: map[string]refusalReason{}}
+		row := panelNode{
+			ID:      n.config.ID,
+			State:   state,
+			Region:  n.config.Region,
+			Filling: n.filling.Load(),
+			Moves:   map[string]refusalReason{},
+		}
 		for _, m := range nodeActions {
 			row.Moves[m.name] = m.check(n, nodes)
 		}

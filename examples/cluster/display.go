@@ -52,7 +52,8 @@ func (t *tour) printSummary(w io.Writer, width int) {
 	s := &t.score
 	fmt.Fprintf(w, "\n%-21s %11s %10s %10s %10s\n", "latency at the client", "calls", "p50", "p99", "max")
 	for _, d := range t.latencies.summaries() {
-		fmt.Fprintf(w, "%-21s %11s %10s %10s %10s\n", d.verb+" "+d.level.String(), formatCount(d.count), formatMillis(d.p50), formatMillis(d.p99), formatMillis(d.max))
+		fmt.Fprintf(w, "%-21s %11s %10s %10s %10s\n",
+			d.verb+" "+d.level.String(), formatCount(d.count), formatMillis(d.p50), formatMillis(d.p99), formatMillis(d.max))
 	}
 	fmt.Fprintln(w)
 	say := func(head, text string) {
@@ -86,7 +87,8 @@ func (t *tour) printSummary(w io.Writer, width int) {
 func wrapText(head, text string, width int) (lines []string) {
 	if len(head) > width/2 {
 		// Indenting by such a long prefix would leave too little space for the text.
-		head, text = "", head+text
+		text = head + text
+		head = ""
 	}
 	available := max(width-1-len(head), 1)
 	rest := []rune(strings.ReplaceAll(text, "\n", " "))

@@ -13,7 +13,9 @@ import (
 
 const (
 	// These are the initial, minimum and maximum requests per second with -play.
-	initialRate, minRate, maxRate = 200, 10, 100_000
+	initialRate = 200
+	minRate     = 10
+	maxRate     = 100_000
 	// finalCheckTimeout limits the wait for a quorum during the final verification of -play.
 	finalCheckTimeout = 30 * time.Second
 )

@@ -20,7 +20,14 @@ const (
 )
 
 func (t *tour) growScript() []scriptStep {
-	return []scriptStep{{"start", t.start}, {"store", t.storeKeys}, {"grow", t.addNodes}, {"lose a disk", t.loseDisk}, {"shrink", t.removeNodes}, {"verify", t.verifyKeys}}
+	return []scriptStep{
+		{"start", t.start},
+		{"store", t.storeKeys},
+		{"grow", t.addNodes},
+		{"lose a disk", t.loseDisk},
+		{"shrink", t.removeNodes},
+		{"verify", t.verifyKeys},
+	}
 }
 
 // addNodes begins the load, and adds the extra nodes in one change.
@@ -61,8 +68,10 @@ func (t *tour) loseDisk(ctx context.Context) (string, error) {
 		if lacking == 0 {
 			healed := time.Since(admitted)
 			grown := t.progress.stepDuration("grow")
-			return fmt.Sprintf("%v has its data back: %s records from the other owners, %s after its admission; that is %.2f times the %s of grow",
-				n, formatCount(int(r.Metrics.ExchangedReceived)), formatSeconds(healed), healed.Seconds()/grown.Seconds(), formatSeconds(grown)), nil
+			return fmt.Sprintf("%v has its data back: %s records from the other owners, %s after its admission; "+
+				"that is %.2f times the %s of grow",
+				n, formatCount(int(r.Metrics.ExchangedReceived)), formatSeconds(healed),
+				healed.Seconds()/grown.Seconds(), formatSeconds(grown)), nil
 		}
 		t.noteRateLimited("%s replicas lack data, %s partitions are at risk", formatCount(lacking), formatCount(r.Status.AtRisk))
 		if err := sleep(ctx, paintInterval); err != nil {

@@ -147,10 +147,12 @@ func parseFlags(args []string, errs io.Writer) (settings, error) {
 	f.DurationVar(&s.outage, "outage", 8*time.Second, "how `long` reads and writes go on around the kill, before the restart")
 	f.BoolVar(&s.grow, "grow", false, "another tour: add three nodes, lose a disk, remove three nodes")
 	f.BoolVar(&s.autoscale, "autoscale", false, "another tour: the cluster starts and stops nodes as a load rises and falls")
-	f.BoolVar(&s.play, "play", false, "no tour: stay up until Ctrl-C, with buttons in the console to kill, freeze, cut off, empty and add nodes")
+	f.BoolVar(&s.play, "play", false,
+		"no tour: stay up until Ctrl-C, with buttons in the console to kill, freeze, cut off, empty and add nodes")
 	f.BoolVar(&s.regions, "regions", false, "-play with two data centres of -nodes each, 80 ms apart, and a button that cuts their link")
 	f.IntVar(&s.port, "port", 0, "`port` of the console and the HTTP API, on 127.0.0.1 (default a free one)")
-	f.IntVar(&s.keys, "keys", 0, "`number` of small keys that those store in place of files (default 1000000 with -grow, 10000 with -autoscale, 2000 with -play)")
+	f.IntVar(&s.keys, "keys", 0, "`number` of small keys that those store in place of files "+
+		"(default 1000000 with -grow, 10000 with -autoscale, 2000 with -play)")
 	if err := f.Parse(args); err != nil {
 		return s, err
 	}

@@ -94,7 +94,8 @@ func checkCanLoseDisk(nodes []*node) refusalReason {
 		case state == stateLeaving:
 			return refusalReason(fmt.Sprintf("Wait until %s has handed its data over.", n.config.ID))
 		case n.filling.Load():
-			return refusalReason(fmt.Sprintf("First let %s run until it has its data. A write is acknowledged once two disks have it, so it survives the loss of one at a time.", n.config.ID))
+			return refusalReason(fmt.Sprintf("First let %s run until it has its data. "+
+				"A write is acknowledged once two disks have it, so it survives the loss of one at a time.", n.config.ID))
 		}
 	}
 	return ""

@@ -50,7 +50,8 @@ func startProcess(ctx context.Context, c nodeConfig, log string) (*process, erro
 	defer logFile.Close()
 	cmd := exec.Command(self)
 	cmd.Env = append(os.Environ(), configVariable+"="+string(config))
-	cmd.Stderr, cmd.SysProcAttr = logFile, childAttributes()
+	cmd.Stderr = logFile
+	cmd.SysProcAttr = childAttributes()
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err

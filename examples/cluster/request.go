@@ -16,7 +16,8 @@ const (
 	retryTimeout = 20 * time.Second
 	// With -play, a call gets maxPlayAttempts attempts of up to playCallTimeout each. A write to a frozen node
 	// blocks its caller for one whole timeout.
-	maxPlayAttempts, playCallTimeout = 3, 2 * time.Second
+	maxPlayAttempts = 3
+	playCallTimeout = 2 * time.Second
 )
 
 // put writes the next version of e and records the outcome.
@@ -119,7 +120,8 @@ func (t *tour) verifyRead(e *ledgerEntry, value []byte, found bool, level kvstor
 			e.lost = true
 			t.score.lost.Add(1)
 		}
-		t.score.addProblem(fmt.Sprintf("get %s at %v: version %d, but %d was acknowledged (found %v)", e.key, level, e.parseVersion(value), e.acked, found))
+		t.score.addProblem(fmt.Sprintf("get %s at %v: version %d, but %d was acknowledged (found %v)",
+			e.key, level, e.parseVersion(value), e.acked, found))
 	}
 }
 

@@ -234,5 +234,6 @@ func (p *progress) bar() string {
 		return "…"
 	}
 	full := int(cells * done / total)
-	return fmt.Sprintf("[%s%s] %s of %s", strings.Repeat("=", full), strings.Repeat(" ", cells-full), formatCount(int(done)), formatCount(int(total)))
+	return fmt.Sprintf("[%s%s] %s of %s",
+		strings.Repeat("=", full), strings.Repeat(" ", cells-full), formatCount(int(done)), formatCount(int(total)))
 }

@@ -27,7 +27,8 @@ const (
 	retryInterval = 20 * time.Millisecond
 	// initialStoreTime and maxWarmUp limit the time spent storing files and running load before the kill, so that
 	// the user does not wait long for it. The remaining files are stored afterwards.
-	initialStoreTime, maxWarmUp = 2 * time.Second, 2 * time.Second
+	initialStoreTime = 2 * time.Second
+	maxWarmUp        = 2 * time.Second
 	// killDetectionTime is how long the client may take to notice that its connection to a killed node has closed.
 	killDetectionTime = 2 * time.Second
 )
@@ -244,7 +245,8 @@ func (t *tour) storeFiles(ctx context.Context) (string, error) {
 		defer cancel()
 	}
 	result := t.storeWhile(ctx, more)
-	return fmt.Sprintf("%s (%d callers; from %s, %d files over %s skipped)", result, t.callers, t.source, t.files.skipped, formatSize(int64(t.maxFile))), ctx.Err()
+	return fmt.Sprintf("%s (%d callers; from %s, %d files over %s skipped)",
+		result, t.callers, t.source, t.files.skipped, formatSize(int64(t.maxFile))), ctx.Err()
 }
 
 // storeRest writes the files that storeFiles had no time for.
@@ -259,7 +261,8 @@ func (t *tour) storeWhile(ctx, more context.Context) string {
 	rest := t.files.entries[len(t.stored):]
 	n := t.forEachEntry(more, rest, func(e *ledgerEntry) { t.put(ctx, e) })
 	t.stored = t.files.entries[:len(t.stored)+n]
-	return fmt.Sprintf("%s files, %s, put at quorum: %s/s", formatCount(n), formatSize(totalBytes(rest[:n])), formatCount(int(float64(n)/time.Since(began).Seconds())))
+	rate := int(float64(n) / time.Since(began).Seconds())
+	return fmt.Sprintf("%s files, %s, put at quorum: %s/s", formatCount(n), formatSize(totalBytes(rest[:n])), formatCount(rate))
 }
 
 // readBack reads every file that is stored.
@@ -295,7 +298,8 @@ func (t *tour) kill(ctx context.Context) (string, error) {
 	if err := sleep(ctx, t.outage-warmUp); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("%s killed: %d errors in %s puts, %s gets (at quorum, in %v without it; pid %d got SIGKILL under load, %d requests to it failed over)",
+	return fmt.Sprintf("%s killed: %d errors in %s puts, %s gets "+
+		"(at quorum, in %v without it; pid %d got SIGKILL under load, %d requests to it failed over)",
 		n.config.ID, t.score.errors.Load()-errs, formatCount(int(t.score.acked.Load()-acked)), formatCount(int(t.score.read.Load()-read)),
 		time.Since(killed).Round(100*time.Millisecond), p.pid(), t.score.retries.Load()), nil
 }
@@ -361,11 +365,13 @@ func (t *tour) readUntilConverged(ctx context.Context) (string, error) {
 			return "", err
 		}
 		if after == before {
-			return fmt.Sprintf("%s keys missed by %s repaired by reading them, 0 stale keys left", formatCount(int(repaired)), t.nodes[victim].config.ID), nil
+			return fmt.Sprintf("%s keys missed by %s repaired by reading them, 0 stale keys left",
+				formatCount(int(repaired)), t.nodes[victim].config.ID), nil
 		}
 		repaired += after - before
 	}
-	return "", fmt.Errorf("the replicas still differ after %d passes, in which %s keys were repaired", maxPasses, formatCount(int(repaired)))
+	return "", fmt.Errorf("the replicas still differ after %d passes, in which %s keys were repaired",
+		maxPasses, formatCount(int(repaired)))
 }
 
 // countReadRepairs returns the total number of read repairs on all nodes.
