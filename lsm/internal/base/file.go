@@ -13,7 +13,7 @@ import (
 // HeaderBytes is the size of the header that starts every file.
 const HeaderBytes = 32
 
-// LengthUnit is that of Header.Length.
+// LengthUnit is the unit of Header.Length, in bytes.
 const LengthUnit = 4096
 
 // A Magic names a kind of file.
@@ -23,7 +23,7 @@ const (
 	TableMagic    Magic = "kvstable"
 	LogMagic      Magic = "kvs-log\n"
 	ManifestMagic Magic = "kvsmanif"
-	// CheckpointMagic is that of a manifest that was made once, for a copy.
+	// CheckpointMagic identifies the write-once manifest of a checkpoint.
 	CheckpointMagic Magic = "kvscheck"
 )
 
@@ -31,15 +31,14 @@ const (
 //
 //	magic 8 | version u16 | cipher u8 | 0 u8 | key id u32 | file number u64 | length u32 | CRC32C u32
 //
-// The checksum is Checksum(number, 0, the 28 bytes before it). The layout and
-// the checksum stay the same in all versions, so that a newer file is told
-// from a damaged one.
+// The checksum is Checksum(number, 0, the 28 bytes before it). The layout and the checksum are the same in all
+// versions, so that a newer file can be distinguished from a corrupt one.
 type Header struct {
 	Version uint16
-	Cipher  uint8  // 0: not encrypted; the only one of version 1
-	KeyID   uint32 // the key of the cipher, 0 without
-	Number  uint64 // part of every checksum in the file
-	// Length is how long the file is at least, in units of LengthUnit; 0: it does not say.
+	Cipher  uint8  // 0 means unencrypted, the only value in version 1
+	KeyID   uint32 // ID of the encryption key, or 0
+	Number  uint64 // file number, included in every checksum in the file
+	// Length is the minimum length of the file in units of LengthUnit, or 0 if it is unknown.
 	Length uint32
 }
 
@@ -55,9 +54,8 @@ func AppendHeader(dst []byte, m Magic, h Header) []byte {
 	return binary.LittleEndian.AppendUint32(dst, Checksum(h.Number, 0, dst[start:]))
 }
 
-// DecodeHeader reads the header at the start of b. It fails with a
-// *CorruptError when the bytes are no header of kind m, and with
-// ErrIncompatible when the version is above newest or the file is encrypted.
+// DecodeHeader decodes the header at the start of b. It returns a *CorruptError if b does not start with a valid
+// header of kind m, and ErrIncompatible if the version is above newest or the file is encrypted.
 func DecodeHeader(b []byte, m Magic, newest uint16, file string) (Header, error) {
 	if len(b) < HeaderBytes {
 		return Header{}, Corrupt(file, 0, "a header of 32 bytes", len(b))
@@ -86,7 +84,7 @@ func DecodeHeader(b []byte, m Magic, newest uint16, file string) (Header, error)
 	return h, nil
 }
 
-// Base names of the files in a directory of the engine.
+// These are the names of the files in an engine directory.
 const (
 	ManifestName    = "manifest"
 	ManifestTmpName = "manifest.tmp"
@@ -100,24 +98,25 @@ const (
 	tableSuffix       = ".table"
 	logSuffix         = ".log"
 
-	// DamagedSuffix follows the name of a file that was set aside.
+	// DamagedSuffix is appended to the name of a quarantined corrupt file.
 	DamagedSuffix = ".damaged"
-	// EmptySuffix follows the name of a segment, in that of a file by which an operator declares it empty.
+	// EmptySuffix is appended to a WAL segment's name to form the marker file with which an operator declares the
+	// segment empty.
 	EmptySuffix = ".empty"
 )
 
-// TableName gives the base name of a table file.
+// TableName returns the file name of a table.
 func TableName(number uint64) string { return fmt.Sprintf("%08d%s", number, tableSuffix) }
 
-// LogName gives the base name of a segment of the commit log.
+// LogName returns the file name of a WAL segment.
 func LogName(number uint64) string { return fmt.Sprintf("%08d%s", number, logSuffix) }
 
-// ParseTableName gives the number in a name made by TableName.
+// ParseTableName returns the file number in a name produced by TableName.
 func ParseTableName(name string) (number uint64, ok bool) {
 	return parseFileName(name, tableSuffix, TableName)
 }
 
-// ParseLogName gives the number in a name made by LogName.
+// ParseLogName returns the file number in a name produced by LogName.
 func ParseLogName(name string) (number uint64, ok bool) {
 	return parseFileName(name, logSuffix, LogName)
 }
@@ -128,25 +127,24 @@ func parseFileName(name, suffix string, format func(uint64) string) (uint64, boo
 		return 0, false
 	}
 	n, err := strconv.ParseUint(digits, 10, 64)
-	return n, err == nil && format(n) == name // the one spelling only
+	return n, err == nil && format(n) == name // Accept only the canonical form.
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Checksum is the CRC32C of the place, then the parts: the file's number and
-// the offset of the content within it, 8 bytes each, little-endian. Content
-// that was written to another place, or to another file, does not verify.
+// Checksum returns the CRC32C of the file number and offset (8 bytes each, little-endian) followed by content. Data
+// written to the wrong offset or the wrong file therefore fails verification.
 func Checksum(file uint64, off int64, content []byte) uint32 {
 	if !defences.ChecksumPlace {
 		file = 0
 		off = 0
 	}
-	// Byte by byte and not from a slice, which hash/crc32 would let escape.
+	// Hash the integers byte by byte, because a slice passed to hash/crc32 would escape to the heap.
 	sum := extend64(extend64(0xffffffff, file), uint64(off))
 	return Extend(^sum, content)
 }
 
-// extend64 takes the 8 bytes of v, lowest first, into an inverted checksum.
+// extend64 updates the inverted CRC state sum with the little-endian bytes of v.
 func extend64(sum uint32, v uint64) uint32 {
 	for range 8 {
 		sum = castagnoli[byte(sum)^byte(v)] ^ sum>>8
@@ -160,6 +158,6 @@ func Extend(sum uint32, content []byte) uint32 {
 	return crc32.Update(sum, castagnoli, content)
 }
 
-// A LogEnd is the last group that a log had, durably, when it was closed. The zero
-// value is that of none.
+// A LogEnd identifies the last durable group in the WAL when it was closed. The zero value means that no end is
+// recorded.
 type LogEnd struct{ Segment, Sequence uint64 }

@@ -3,9 +3,9 @@
 //
 //	shard (by the top bits of mix(token)):
 //	    index     word word word ...             open addressing; a word is tag 30 | uses 2 | ref 32
-//	    small     [record|record|..] [..] ->     new records; a tenth, or all that nobody else needs
+//	    small     [record|record|..] [..] ->     new records; a tenth of the segments, plus any unused ones
 //	    main      [record|record|..] [..] ->     records that were used again
-//	    ghosts    fingerprints of what small let go
+//	    ghosts    fingerprints of records evicted from small
 //
 // Each queue is a FIFO of fixed-size memory segments. Records are appended to the newest segment and evicted a
 // whole segment at a time from the oldest. A record evicted from the small queue moves to the main queue if it was

@@ -2,10 +2,10 @@ package cache
 
 import "sync/atomic"
 
-// A word of the index: tag 30 | uses 2 | ref 32. A free one is 0.
+// Each index entry is one 64-bit word: a 30-bit hash tag, a 2-bit use count and a 32-bit recordRef. An empty slot
+// is 0.
 //
-// The tag is a part of the hash that also says where a search for it begins, so
-// that words move without a look at their records.
+// The tag also determines where probing starts, so entries can be moved without reading their records.
 const (
 	tagBits   = 30
 	tagShift  = 34
@@ -13,7 +13,7 @@ const (
 	maxUses   = 3
 )
 
-// hashTag gives bits of the hash that neither choose the shard nor the generation.
+// hashTag returns 30 bits of hash that are not used to select the shard or the generation counter.
 func hashTag(hash uint64) uint64 { return hash >> 16 & (1<<tagBits - 1) }
 
 func makeIndexWord(tag, uses uint64, r recordRef) uint64 {
@@ -22,20 +22,19 @@ func makeIndexWord(tag, uses uint64, r recordRef) uint64 {
 
 func useCount(w uint64) uint64 { return w >> usesShift & maxUses }
 
-// index is a hash table of words with linear probing. Whoever changes it has the
-// shard's lock for itself, but for use.
+// An index is a hash table with linear probing. All changes except noteUse require the shard's exclusive lock.
 type index struct {
 	words []uint64
 	used  int
 }
 
-// isFull reports whether no word may be added: searches would take too long.
+// isFull reports whether the load factor has reached 7/8, beyond which probing would be too slow.
 func (x *index) isFull() bool { return x.used >= len(x.words)-len(x.words)/8 }
 
-// shouldGrow reports whether the index should grow, if it may.
+// shouldGrow reports whether the load factor has reached 5/8.
 func (x *index) shouldGrow() bool { return x.used >= len(x.words)/8*5 }
 
-// homeSlot is where a search for a tag begins.
+// homeSlot returns the slot at which probing for tag starts.
 func (x *index) homeSlot(tag uint64) int { return int(tag * uint64(len(x.words)) >> tagBits) }
 
 func (x *index) nextSlot(i int) int {
@@ -46,7 +45,7 @@ func (x *index) nextSlot(i int) int {
 	return i
 }
 
-// add adds a word. There is room.
+// add inserts the entry w. The index must have an empty slot.
 func (x *index) add(w uint64) {
 	i := x.homeSlot(w >> tagShift)
 	for x.words[i] != 0 {
@@ -56,7 +55,7 @@ func (x *index) add(w uint64) {
 	x.used++
 }
 
-// findRef finds the word of a record in place.
+// findRef returns the slot of the entry that has the given tag and points to r.
 func (x *index) findRef(tag uint64, r recordRef) (i int, ok bool) {
 	for i = x.homeSlot(tag); x.words[i] != 0; i = x.nextSlot(i) {
 		if w := x.words[i]; w>>tagShift == tag && recordRef(w) == r {
@@ -66,11 +65,11 @@ func (x *index) findRef(tag uint64, r recordRef) (i int, ok bool) {
 	return 0, false
 }
 
-// remove frees a word and moves those behind it up, so that no search ends early.
+// remove empties slot i and shifts later entries back, so that the gap does not end a probe early.
 func (x *index) remove(i int) {
 	n := len(x.words)
 	for j := x.nextSlot(i); x.words[j] != 0; j = x.nextSlot(j) {
-		// The word at j may move to i if its search passes i on the way to j.
+		// The entry at j may move to i if its probe sequence passes i before reaching j.
 		if home := x.homeSlot(x.words[j] >> tagShift); (j-home+n)%n >= (j-i+n)%n {
 			x.words[i] = x.words[j]
 			i = j
@@ -80,7 +79,7 @@ func (x *index) remove(i int) {
 	x.used--
 }
 
-// noteUse notes a use of the word at i, which was w. Other readers may do so too.
+// noteUse increments the use count of slot i if it still holds w. Readers may call it concurrently.
 func (x *index) noteUse(i int, w uint64) {
 	if useCount(w) < maxUses {
 		atomic.CompareAndSwapUint64(&x.words[i], w, w+1<<usesShift)

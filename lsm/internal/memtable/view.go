@@ -10,37 +10,37 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// A View lists the records of a memtable at one instant, in (token, key) order.
+// A View is a snapshot of a memtable's records, sorted by (token, key).
 type View struct {
 	t     *Table
 	items []item
-	block []byte // where items are, from the pool; nil when they are on the Go heap
-	pause func() // see QuietView; else nil
+	block []byte // pool buffer that backs items, or nil if they are on the Go heap
+	pause func() // pacing callback from ImmutableView, or nil
 }
 
-// An item is a record's token and place: shard << 58 | ref.
+// An item holds a record's token and its location, encoded as shard<<58 | ref.
 type item struct{ token, at uint64 }
 
 const shardShift = 58
 
-// narrowItems is the room with which the view of a narrow range begins.
+// narrowItems is the initial capacity of a view over a narrow token range.
 const narrowItems = 64
 
-// wideTokens is the width of a range from which its view begins with room for all that it is likely to have.
+// wideTokens is the range width at which a view preallocates for its estimated number of records.
 const wideTokens = 1 << 59
 
 // itemBytes is the size of an item.
 const itemBytes = 16
 
-// View lists the records with tokens from lo to hi, both included. All writers
-// wait while it collects them; for one token only those of its shard do, and it
-// does not look at the others. Close it.
+// View returns a sorted snapshot of the records with tokens in [lo, hi]. It blocks all writers while it collects
+// them, or only one shard's writers if lo equals hi. The view must be closed.
 func (t *Table) View(lo, hi uint64) *View {
 	if lo == hi {
 		return t.viewToken(lo)
 	}
 	v := &View{t: t}
-	if lo < hi && hi-lo >= wideTokens { // before writers have to wait
+	if lo < hi && hi-lo >= wideTokens {
+		// Allocate before taking the locks, so that writers do not wait for it.
 		n := t.Count()
 		v.reserve(min(int(1.125*float64(n)*float64(hi-lo)/math.MaxUint64), n) + narrowItems)
 	}
@@ -67,8 +67,8 @@ func (t *Table) View(lo, hi uint64) *View {
 	return v
 }
 
-// QuietView is the View of all tokens, for a memtable that no longer changes. It locks one shard at a
-// time, and calls pause between the steps of its work.
+// ImmutableView returns a View of all records in a memtable that no longer changes. It locks one shard at a time
+// and calls pause between steps.
 func (t *Table) QuietView(pause func()) *View {
 	v := &View{t: t, pause: pause}
 	v.reserve(t.Count())
@@ -82,7 +82,7 @@ func (t *Table) QuietView(pause func()) *View {
 	return v
 }
 
-// reserve makes room for n items, if those are many.
+// reserve preallocates n items from the pool. It does nothing if n is below manyItems.
 func (v *View) reserve(n int) {
 	if n >= manyItems {
 		v.block, v.items = v.t.allocItems(n)
@@ -97,8 +97,8 @@ func (v *View) collectLocked(shard int, lo, hi uint64) {
 	})
 }
 
-// collectNarrowLocked collects a range that lies in one chain of each shard, as a group does. It follows
-// all the chains side by side, so that the processor waits for their slots at once.
+// collectNarrowLocked collects a token range that lies within one chain of each shard, such as a key group. It
+// walks all the chains in lockstep, so that their CPU cache misses overlap.
 func (v *View) collectNarrowLocked(lo, hi uint64) {
 	type walk struct {
 		x     *index
@@ -135,7 +135,7 @@ func (v *View) collectNarrowLocked(lo, hi uint64) {
 	}
 }
 
-// viewToken is View for one token.
+// viewToken returns a View of the records with a single token.
 func (t *Table) viewToken(token uint64) *View {
 	v := &View{t: t}
 	i := t.shardOf(token)
@@ -149,7 +149,7 @@ func (t *Table) viewToken(token uint64) *View {
 	return v
 }
 
-// At visits all records of a token, in any order.
+// VisitToken calls visit for each record with the given token, in no particular order.
 func (t *Table) At(token uint64, visit func(r base.Record)) {
 	if !t.nonEmpty.Load() {
 		return
@@ -161,7 +161,8 @@ func (t *Table) At(token uint64, visit func(r base.Record)) {
 	s.collectTokenLocked(token, func(p recordRef) { visit(slabs.recordAt(p)) })
 }
 
-// allocItems gives room for n items, and the block from the pool that it is in.
+// allocItems allocates n items from the pool. It also returns the backing buffer, which must be returned to the
+// pool.
 func (t *Table) allocItems(n int) ([]byte, []item) {
 	size := t.o.Pool.PieceBytes()
 	for size < n*itemBytes {
@@ -171,8 +172,8 @@ func (t *Table) allocItems(n int) ([]byte, []item) {
 	return block, unsafe.Slice((*item)(unsafe.Pointer(unsafe.SliceData(block))), n)
 }
 
-// Close gives the view's memory back. The view must not be used any more; what
-// At gave is the memtable's.
+// Close releases the view's memory, after which the view must not be used. Records returned by At belong to the
+// memtable and stay valid.
 func (v *View) Close() {
 	v.items = nil
 	if v.block != nil {
@@ -181,7 +182,7 @@ func (v *View) Close() {
 	}
 }
 
-// linkCost is how many slots in a row are read in the time that it takes to follow a link.
+// linkCost is the number of slots that can be scanned sequentially in the time it takes to follow one link.
 const linkCost = 12
 
 func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) {
@@ -192,7 +193,8 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) 
 	x.over.visitRange(lo, hi, func(token uint64, _ []byte, p recordRef) { f(token, p) })
 	slots, chains := x.slots, x.chains[x.chain(lo):x.chain(hi)+1]
 	links := int64(s.mu.used) * int64(len(chains)) / int64(len(x.chains))
-	if x.chain(hi) == len(x.chains)-1 { // which has all system tokens
+	if x.chain(hi) == len(x.chains)-1 {
+		// The last chain also holds all system tokens.
 		links += int64(s.mu.systemKeys)
 	}
 	if links*linkCost < int64(len(slots)) {
@@ -206,7 +208,7 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) 
 		return
 	}
 	for i := range slots {
-		// One comparison, and first: for a narrow range the processor predicts it.
+		// Test the range first, with a single comparison, because that branch is predictable for narrow ranges.
 		if token := slots[i].token.Load(); token-lo <= hi-lo {
 			if p := slots[i].ref(); p != 0 {
 				f(token, p)
@@ -215,7 +217,7 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) 
 	}
 }
 
-// collectTokenLocked is collectLocked for one token. It probes as find does.
+// collectTokenLocked calls f for each record with the given token. It uses the same probe sequence as find.
 func (s *shard) collectTokenLocked(token uint64, f func(p recordRef)) {
 	x := s.index.Load()
 	mask := uint64(len(x.slots) - 1)
@@ -232,20 +234,20 @@ func (s *shard) collectTokenLocked(token uint64, f func(p recordRef)) {
 	x.over.visitRange(token, token, func(_ uint64, _ []byte, p recordRef) { f(p) })
 }
 
-// Len is the number of records.
+// Len returns the number of records.
 func (v *View) Len() int { return len(v.items) }
 
-// Split gives two views that share v's records: those below token, and the others. Each
-// is for one goroutine, and must not be used once v is closed.
+// Split returns two views that share v's records: those below token, and the rest. Each may be used by one
+// goroutine until v is closed.
 func (v *View) Split(token uint64) (below, rest *View) {
 	i, _ := slices.BinarySearchFunc(v.items, token, func(it item, token uint64) int { return cmp.Compare(it.token, token) })
 	return &View{t: v.t, items: v.items[:i:i]}, &View{t: v.t, items: v.items[i:]}
 }
 
-// Token gives that of the i-th record, without a look at it.
+// Token returns the token of the i-th record without reading the record.
 func (v *View) Token(i int) uint64 { return v.items[i].token }
 
-// At gives the i-th record; its slices point into the memtable.
+// At returns the i-th record. Its slices point into the memtable.
 func (v *View) At(i int) base.Record {
 	if i == 0 {
 		for _, it := range v.items[:min(prefetchDistance, len(v.items))] {
@@ -259,8 +261,8 @@ func (v *View) At(i int) base.Record {
 	return s.recordAt(p)
 }
 
-// prefetchDistance is how far ahead of At the records are asked for. They lie all over the memory, and
-// the processor fetches them while the caller works on those before.
+// prefetchDistance is the number of records that At prefetches ahead. Records are scattered in memory, so this
+// overlaps cache misses with the caller's work.
 const prefetchDistance = 8
 
 func (v *View) prefetch(it item) {
