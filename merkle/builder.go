@@ -51,7 +51,8 @@ func NewBuilder(s Shape) *Builder {
 // The digest must cover the key. Add fails if token is outside the shape's range or less than the previous token.
 func (b *Builder) Add(token uint64, d Digest) error {
 	if token < b.lastToken || token > b.tree.shape.Hi {
-		return fmt.Errorf("merkle: token %x after %x in a range that ends at %x: add records in token order", token, b.lastToken, b.tree.shape.Hi)
+		return fmt.Errorf("merkle: token %x after %x in a range that ends at %x: add records in token order",
+			token, b.lastToken, b.tree.shape.Hi)
 	}
 	if b.done {
 		return errors.New("merkle: the tree is finished: start another Builder")

@@ -70,7 +70,8 @@ func decodeRequest(data []byte) (q diffRequest, err error) {
 	if len(data) <= len(q.salt) {
 		return q, fmt.Errorf("%w: request ends in its salt", ErrMalformed)
 	}
-	q.salt, data = Salt(data), data[len(q.salt):]
+	q.salt = Salt(data)
+	data = data[len(q.salt):]
 	q.level = int(data[0])
 	data = data[1:]
 	var nodes uint64
@@ -219,7 +220,9 @@ func decodeListing(data []byte, s *selection) (entries []entry, parts []uint64, 
 		count = Slices
 		each = shortBytes
 	}
-	if n <= 0 || (head&1 == 1 && head != 1) || count > max(MaxEntries, Slices) || count*uint64(each) > uint64(len(data)) {
+	badHead := n <= 0 || (head&1 == 1 && head != 1)
+	tooLong := count > max(MaxEntries, Slices) || count*uint64(each) > uint64(len(data))
+	if badHead || tooLong {
 		return nil, nil, nil, fmt.Errorf("%w: listing of %d in %d bytes", ErrMalformed, count, len(data))
 	}
 	body := data[:count*uint64(each)]
@@ -238,7 +241,8 @@ func decodeListing(data []byte, s *selection) (entries []entry, parts []uint64, 
 		offset := binary.BigEndian.Uint64(b[:])
 		e := entry{s.leaf.Lo + offset, binary.BigEndian.Uint64(body[i*each+width:])}
 		if offset > s.leaf.Hi-s.leaf.Lo || !s.contains(e.short) {
-			return nil, nil, nil, fmt.Errorf("%w: listing of tokens %x to %x has %x, short %x", ErrMalformed, s.leaf.Lo, s.leaf.Hi, e.token, e.short)
+			return nil, nil, nil, fmt.Errorf("%w: listing of tokens %x to %x has %x, short %x",
+				ErrMalformed, s.leaf.Lo, s.leaf.Hi, e.token, e.short)
 		}
 		entries[i] = e
 	}

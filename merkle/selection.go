@@ -95,7 +95,8 @@ func (s *selection) list(read Reader) (entries []entry, parts *sliceDigests, err
 			kept := 0
 			for i, e := range entries {
 				if s.contains(e.short) {
-					entries[kept], digests[kept] = e, digests[i]
+					entries[kept] = e
+					digests[kept] = digests[i]
 					kept++
 				}
 			}
@@ -115,7 +116,8 @@ func (s *selection) list(read Reader) (entries []entry, parts *sliceDigests, err
 		return nil, nil, err
 	}
 	if parts != nil && parts.span.Lo == parts.span.Hi {
-		return nil, nil, fmt.Errorf("merkle: more than %d records between tokens %x and %x have one digest: digests must cover the key", maxEntries, s.leaf.Lo, s.leaf.Hi)
+		return nil, nil, fmt.Errorf("merkle: more than %d records between tokens %x and %x have one digest: digests must cover the key",
+			maxEntries, s.leaf.Lo, s.leaf.Hi)
 	}
 	return entries, parts, nil
 }

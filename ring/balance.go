@@ -20,7 +20,13 @@ import (
 func (l *layout) balance() {
 	l.fillEmptySlots()
 	joiners := l.staggerOldNodes()
-	f := &minCostFlow{layout: l, joiners: joiners, dist: make([]int64, len(l.nodes)), next: make([]int, len(l.nodes)), candidates: make([][]int32, len(l.domains.dc))}
+	f := &minCostFlow{
+		layout:     l,
+		joiners:    joiners,
+		dist:       make([]int64, len(l.nodes)),
+		next:       make([]int, len(l.nodes)),
+		candidates: make([][]int32, len(l.domains.dc)),
+	}
 	held := func(x int32) int { return len(l.held[x]) }
 	// First approach the rounded shares using only moves to new nodes and replicas that must move anyway.
 	f.moveReplicas(moveCost, func(x int32) bool { return held(x) > l.hi[x] }, func(x int32) bool { return held(x) < l.hi[x] })
@@ -102,7 +108,8 @@ func (f *minCostFlow) findShortestPaths() bool {
 	var queue []int32
 	queued := make([]bool, len(f.nodes))
 	for i := range f.dist {
-		f.dist[i], f.next[i] = unreached, 0
+		f.dist[i] = unreached
+		f.next[i] = 0
 		if f.canGive(int32(i)) {
 			f.dist[i] = 0
 			queue = append(queue, int32(i))

@@ -64,7 +64,9 @@ func Decode(b []byte) (*Ring, error) {
 	log := int(d.byte())
 	n := int(d.byte())
 	count := d.uvarint()
-	if d.bad || epoch == 0 || log > 16 || checkShape(1<<log, n) != nil || count > MaxNodes || count > uint64(len(d.rest)) {
+	badShape := log > 16 || checkShape(1<<log, n) != nil
+	tooManyNodes := count > MaxNodes || count > uint64(len(d.rest))
+	if d.bad || epoch == 0 || badShape || tooManyNodes {
 		return nil, fmt.Errorf("%w: bad header", ErrCorrupt)
 	}
 	nodes := make([]Node, count)

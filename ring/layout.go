@@ -121,7 +121,8 @@ func (l *layout) roundShares() {
 			continue
 		}
 		slices.SortStableFunc(fractional, func(x, y int32) int {
-			return cmp.Or(cmp.Compare(len(l.held[y])-l.lo[y], len(l.held[x])-l.lo[x]), cmp.Compare(l.newReplicaCost[x], l.newReplicaCost[y]))
+			return cmp.Or(cmp.Compare(len(l.held[y])-l.lo[y], len(l.held[x])-l.lo[x]),
+				cmp.Compare(l.newReplicaCost[x], l.newReplicaCost[y]))
 		})
 		for i, x := range fractional {
 			if i < int(math.Round(sum))-floor {
@@ -208,7 +209,8 @@ func (l *layout) fillEmptySlots() {
 				if n.Weight == 0 || !fits[l.domains.zone[x]] || slices.Contains(l.ownersOf(p), x) {
 					continue
 				}
-				missing, draw := (l.share[x]-float64(len(l.held[x])))/l.share[x], hashPair(uint64(p), uint64(x))
+				missing := (l.share[x] - float64(len(l.held[x]))) / l.share[x]
+				draw := hashPair(uint64(p), uint64(x))
 				switch {
 				case best < 0 || l.newReplicaCost[x] < l.newReplicaCost[best]:
 				case l.newReplicaCost[x] > l.newReplicaCost[best]:

@@ -179,7 +179,7 @@ func (l *layout) unmetConstraints(n int) []string {
 		zones, maxPerZone := 0, 0
 		for z, dc := range d.dc {
 			if int(dc) == c {
-				zones = zones + 1
+				zones++
 				maxPerZone = max(maxPerZone, d.zoneHi[z])
 			}
 		}

@@ -71,7 +71,8 @@ func checkShape(q, n int) error {
 func newRing(epoch uint64, q, n int, nodes []Node) (*Ring, error) {
 	owners := countOwners(nodes, n)
 	if owners > MaxOwners {
-		return nil, fmt.Errorf("ring: with %d replicas in each data centre a partition has %d owners, at most %d are supported", n, owners, MaxOwners)
+		return nil, fmt.Errorf("ring: with %d replicas in each data centre a partition has %d owners, at most %d are supported",
+			n, owners, MaxOwners)
 	}
 	return &Ring{
 		epoch:   epoch,

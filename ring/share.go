@@ -63,7 +63,7 @@ func (d *failureDomains) spreadOverZones(zones []int32, size []int, n int) {
 	}
 	if len(zones) == 0 {
 		// Every node already holds a replica, so the rest cannot be placed.
-		n = n - left
+		n -= left
 		left = 0
 	}
 	if left > 0 {

@@ -24,7 +24,8 @@ func (s *singleWriteSet) decode(b []byte) bool {
 	if len(b) < siblingAt+minSiblingBytes || b[0] != format || b[1] != 1 || b[countAt] != 1 {
 		return false
 	}
-	s.floor, s.entry[0] = dotAt(b[floorAt:]), dotAt(b[entryAt:])
+	s.floor = dotAt(b[floorAt:])
+	s.entry[0] = dotAt(b[entryAt:])
 	sibling := Sibling{Dot: dotAt(b[siblingAt:])}
 	flags := b[flagsAt]
 	rest := b[flagsAt+1:]

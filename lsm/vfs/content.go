@@ -118,7 +118,7 @@ func (c *content) writeAt(p []byte, off int64) {
 	for len(p) > 0 {
 		n := copy(c.writablePage(int(off / pageBytes)).data[off%pageBytes:], p)
 		p = p[n:]
-		off = off + int64(n)
+		off += int64(n)
 	}
 	c.size = max(c.size, end)
 }

@@ -37,7 +37,8 @@ type directWriter struct {
 func (f *osFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
 	d := &f.direct
 	if !d.tried {
-		d.tried, d.file = true, openDirect(f.file)
+		d.tried = true
+		d.file = openDirect(f.file)
 	}
 	head := int(off % directPage)
 	from := off - int64(head)

@@ -12,7 +12,11 @@ func MaxFiles() int { return 0 }
 
 func isNoMemory(err error) bool {
 	// These are Windows error codes.
-	const notEnoughMemory, commitmentLimit, noSystemResources = syscall.Errno(8), syscall.Errno(1455), syscall.Errno(1450)
+	const (
+		notEnoughMemory   = syscall.Errno(8)
+		commitmentLimit   = syscall.Errno(1455)
+		noSystemResources = syscall.Errno(1450)
+	)
 	for _, e := range []error{syscall.ENOMEM, notEnoughMemory, commitmentLimit, noSystemResources} {
 		if errors.Is(err, e) {
 			return true

@@ -237,7 +237,8 @@ func (m *Mem) Link(oldname, newname string) error {
 func (m *Mem) MkdirAll(dir string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	n, at := m.mu.root, ""
+	n := m.mu.root
+	at := ""
 	for _, base := range splitPath(dir) {
 		at = path.Join(at, base)
 		child := n.entries[base]

@@ -61,7 +61,8 @@ func openHandle(name string, flag int) (handle windows.Handle, err error) {
 	if err != nil {
 		return windows.InvalidHandle, err
 	}
-	var access, disposition uint32 = windows.GENERIC_READ, windows.OPEN_EXISTING
+	var access uint32 = windows.GENERIC_READ
+	var disposition uint32 = windows.OPEN_EXISTING
 	if flag&os.O_RDWR != 0 {
 		access |= windows.GENERIC_WRITE
 	}

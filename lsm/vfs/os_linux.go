@@ -113,9 +113,10 @@ func (f *osFile) allocate(off, n int64) error {
 	if err != nil {
 		return err
 	}
-	if f.raw.Control(func(fd uintptr) {
+	controlErr := f.raw.Control(func(fd uintptr) {
 		err = retryOnEINTR(func() error { return unix.Fallocate(int(fd), 0, off, n) })
-	}) != nil {
+	})
+	if controlErr != nil {
 		return f.wrapError("fallocate", os.ErrClosed)
 	}
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) {

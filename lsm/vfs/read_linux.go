@@ -56,7 +56,8 @@ func (f *osFile) readCached(p []byte, off int64) bool {
 		return false
 	}
 	r := cachedReads.Get().(*cachedRead)
-	r.into[0], r.off = p, off
+	r.into[0] = p
+	r.off = off
 	closed := f.raw.Control(r.run)
 	n, err := r.n, r.err
 	r.into[0] = nil

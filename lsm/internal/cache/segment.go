@@ -172,6 +172,8 @@ func (g *segmentPool) allocInQueue(q *queue, n int) ([]byte, recordRef) {
 		return nil, 0
 	}
 	off := s.used
-	s.used, s.records, g.records = s.used+n, s.records+1, g.records+1
+	s.used += n
+	s.records++
+	g.records++
 	return s.b[off:s.used:s.used], recordRef((i*g.size+off)/recordAlign + 1)
 }

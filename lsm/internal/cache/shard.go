@@ -17,7 +17,9 @@ const (
 	generations = 512
 	// A shard's memory is divided in these proportions between the index, the ghost table and the segments. If
 	// records average less than segmentBytesPerWord, the index fills up first and some segments stay unused.
-	wordBytes, ghostBytes, segmentBytesPerWord = 8, 2, 80
+	wordBytes           = 8
+	ghostBytes          = 2
+	segmentBytesPerWord = 80
 	// minSegments is the minimum for a working shard: one segment in each queue and one free.
 	minSegments = 3
 	// Eviction shrinks the small queue to 1/smallQueueDivisor of the segments.
@@ -192,7 +194,8 @@ func (s *shard) isSparseLocked() bool {
 // compactOldestSegmentLocked frees the oldest segment of the small queue by moving its live records to the end of
 // that queue.
 func (s *shard) compactOldestSegmentLocked() {
-	x, number := &s.mu.index, s.mu.small.pop()
+	x := &s.mu.index
+	number := s.mu.small.pop()
 	s.eachLiveLocked(number, func(i int, hash uint64, b []byte) {
 		x.words[i] = makeIndexWord(hashTag(hash), useCount(x.words[i]), s.requeueLocked(&s.mu.small, b))
 	})
@@ -292,7 +295,7 @@ func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
 			x.remove(i) // Another entry may have moved to i, so do not advance.
 		} else {
 			i = x.nextSlot(i)
-			left = left - 1
+			left--
 		}
 	}
 }
@@ -300,13 +303,18 @@ func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
 // resizeLocked limits the shard to memory bytes of index and to limit segments, evicting records as needed.
 // Additional memory is allocated only as records arrive.
 func (s *shard) resizeLocked(memory, limit int) {
-	x, g, words := &s.mu.index, &s.mu.segments, indexWordsIn(memory)
+	x := &s.mu.index
+	g := &s.mu.segments
+	words := indexWordsIn(memory)
 	s.mu.maxIndexBytes = memory
 	g.limit = limit
 	if limit == 0 {
 		// Everything is evicted, so there is no need to look up each record.
 		g.free = append(g.free, append(s.mu.small.order, s.mu.main.order...)...)
-		s.mu.small, s.mu.main, *x, g.records = queue{}, queue{}, index{}, 0
+		s.mu.small = queue{}
+		s.mu.main = queue{}
+		*x = index{}
+		g.records = 0
 	}
 	for n := len(s.mu.small.order) + len(s.mu.main.order); n > max(limit-1, 0) || x.used > words-words/8; n-- {
 		s.evictSegmentLocked(true)
@@ -319,7 +327,8 @@ func (s *shard) resizeLocked(memory, limit int) {
 
 // reindexLocked rehashes the index into a new allocation of the given size and clears the ghost table.
 func (s *shard) reindexLocked(memory int) {
-	x, words := &s.mu.index, indexWordsIn(memory)
+	x := &s.mu.index
+	words := indexWordsIn(memory)
 	old := s.mu.memory
 	oldWords := x.words
 	s.mu.memory = offheap.Alloc(memory)

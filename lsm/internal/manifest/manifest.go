@@ -23,7 +23,8 @@ var MinRewriteBytes int64 = 256 << 10
 
 const (
 	// A manifest starts at firstVersion. RaiseVersion can raise it up to formatVersion.
-	firstVersion, formatVersion = 1, 4
+	firstVersion  = 1
+	formatVersion = 4
 
 	rewriteFactor = 4
 
@@ -288,7 +289,9 @@ func (m *Manifest) rewrite() error {
 		}
 		return fmt.Errorf("manifest: rewrite: %w", err)
 	}
-	m.at, m.rewriteAt, m.nameUnsynced = at, max(MinRewriteBytes, rewriteFactor*at.end), true
+	m.at = at
+	m.rewriteAt = max(MinRewriteBytes, rewriteFactor*at.end)
+	m.nameUnsynced = true
 	if err := m.syncName(); err != nil && !errors.Is(err, vfs.ErrExhausted) {
 		return err
 	}

@@ -153,7 +153,8 @@ func (d *stateBuilder) validateEdit(e Edit) error {
 func (d *stateBuilder) apply(e Edit) {
 	d.NextFile = max(d.NextFile, e.NextFile)
 	if e.LogEnd.Segment >= d.LogEnd.Segment && e.LogEnd.Segment != 0 {
-		d.LogEnd, d.EndedBeforeFrom = e.LogEnd, e.LogEnd.Segment < d.LogFrom
+		d.LogEnd = e.LogEnd
+		d.EndedBeforeFrom = e.LogEnd.Segment < d.LogFrom
 	}
 	if e.LogFrom > d.LogFrom {
 		d.LogFrom = e.LogFrom

@@ -52,7 +52,7 @@ func (v *View) radixSort(items, spare []item) {
 	sum := 0
 	for i, n := range next[:1<<width] {
 		next[i] = sum
-		sum = sum + n
+		sum += n
 	}
 	for _, it := range items {
 		bucket := uint8(it.token>>shift) & mask

@@ -55,7 +55,8 @@ func (t *Table) lockAll() {
 
 // buildSortCache replaces the sort cache. Like View, it blocks writers while it collects the records.
 func (t *Table) buildSortCache() {
-	o, v := &sortCache{newWrites: make([][]item, len(t.shards))}, &View{t: t, items: make([]item, 0, t.Count()+narrowItems)}
+	o := &sortCache{newWrites: make([][]item, len(t.shards))}
+	v := &View{t: t, items: make([]item, 0, t.Count()+narrowItems)}
 	t.lockAll()
 	t.sortCache.Store(o)
 	for i := range t.shards {
@@ -81,7 +82,10 @@ func (t *Table) Cursor(lo, hi uint64) Cursor {
 	if lo >= hi {
 		return Cursor{fresh: t.View(lo, hi)}
 	}
-	if wasted := t.wastedSortWork.Load(); wasted >= manyItems && wasted >= int64(t.Count()/sortCacheBuildDivisor) && t.wastedSortWork.CompareAndSwap(wasted, 0) {
+	wasted := t.wastedSortWork.Load()
+	worthCaching := wasted >= manyItems && wasted >= int64(t.Count()/sortCacheBuildDivisor)
+	// Only the cursor that resets the counter builds the cache.
+	if worthCaching && t.wastedSortWork.CompareAndSwap(wasted, 0) {
 		t.buildSortCache()
 	}
 	if c, ok := t.cursorFromSortCache(lo, hi); ok {
@@ -106,7 +110,8 @@ func (t *Table) cursorFromSortCache(lo, hi uint64) (c Cursor, ok bool) {
 	t.lockAll()
 	current := t.sortCache.Load() == o
 	for i := range t.shards {
-		since[i], c.skipped = o.newWrites[i], c.skipped+len(o.newWrites[i])
+		since[i] = o.newWrites[i]
+		c.skipped += len(o.newWrites[i])
 		t.shards[i].mu.Unlock()
 	}
 	if !current || c.skipped > skipCost*len(kept) {
@@ -160,7 +165,8 @@ func (v *View) compare(a, b item) int {
 
 // Next sets r to the next record, whose slices point into the memtable, and reports whether there was one.
 func (c *Cursor) Next(r *base.Record) bool {
-	hasFresh, hasCached := c.nextFresh < c.fresh.Len(), c.nextCached < c.cached.Len()
+	hasFresh := c.nextFresh < c.fresh.Len()
+	hasCached := c.nextCached < c.cached.Len()
 	if hasFresh && hasCached {
 		sign := c.fresh.compare(c.fresh.items[c.nextFresh], c.cached.items[c.nextCached])
 		if sign == 0 {

@@ -191,7 +191,8 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) 
 	}
 	x := s.index.Load()
 	x.over.visitRange(lo, hi, func(token uint64, _ []byte, p recordRef) { f(token, p) })
-	slots, chains := x.slots, x.chains[x.chain(lo):x.chain(hi)+1]
+	slots := x.slots
+	chains := x.chains[x.chain(lo) : x.chain(hi)+1]
 	links := int64(s.mu.used) * int64(len(chains)) / int64(len(x.chains))
 	if x.chain(hi) == len(x.chains)-1 {
 		// The last chain also holds all system tokens.

@@ -45,7 +45,9 @@ func preferHugePages(b []byte, lowLatency bool) {
 		return
 	}
 	took := timePageFaults(b[:1])
-	if late := took > slowHugePageFault && took > smallPageFaultTime(); lastFaultWasSlow.Swap(late) && late {
+	slow := took > slowHugePageFault && took > smallPageFaultTime()
+	wasSlow := lastFaultWasSlow.Swap(slow)
+	if wasSlow && slow {
 		backoffRemaining.Store(hugePageBackoff)
 	}
 }

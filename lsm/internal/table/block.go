@@ -142,13 +142,16 @@ func parseBlock(content []byte, first uint64) (b block, ok bool) {
 		return block{}, false
 	}
 	tail := content[end:]
-	b.first, b.millis, b.shift = first, binary.LittleEndian.Uint64(tail), tail[8]
+	b.first = first
+	b.millis = binary.LittleEndian.Uint64(tail)
+	b.shift = tail[8]
 	b.n = int(binary.LittleEndian.Uint16(tail[9:]))
 	bodies := end - columnBytes*b.n
 	if b.n == 0 || bodies < 0 || b.shift > 48 || b.millis >= 1<<48 {
 		return block{}, false
 	}
-	b.bodies, content = content[:bodies:bodies], content[bodies:end]
+	b.bodies = content[:bodies:bodies]
+	content = content[bodies:end]
 	b.slots = content[:2*b.n]
 	content = content[2*b.n:]
 	b.sizes = content[:2*b.n]

@@ -41,7 +41,9 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 			it.loadPage()
 			continue
 		}
-		first, offset, after := it.x.first[it.next], it.x.offset[it.next], it.x.offset[it.next+1]
+		first := it.x.first[it.next]
+		offset := it.x.offset[it.next]
+		after := it.x.offset[it.next+1]
 		if len(entries) == 0 {
 			from = offset
 			to = offset
@@ -80,7 +82,7 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 			return dst, hi, base.Corrupt(r.name, int64(from), want, found)
 		}
 		stored = stored[n:]
-		from = from + uint64(n)
+		from += uint64(n)
 	}
 	return b[:len(b)+size], end, nil
 }
@@ -113,7 +115,8 @@ func CutExcerpt(b []byte) (e *Excerpt, rest []byte, err error) {
 	}
 	e.actors = make([]uint64, actors)
 	for i := range e.actors {
-		e.actors[i], b = binary.LittleEndian.Uint64(b), b[8:]
+		e.actors[i] = binary.LittleEndian.Uint64(b)
+		b = b[8:]
 	}
 	e.entries = b[:excerptEntryBytes*blocks]
 	b = b[excerptEntryBytes*blocks:]
@@ -162,7 +165,7 @@ func (e *Excerpt) Blocks(b *Block) iter.Seq2[*Block, error] {
 				return
 			}
 			stored = stored[n:]
-			offset = offset + uint64(n)
+			offset += uint64(n)
 		}
 	}
 }
@@ -195,7 +198,8 @@ func (b *Block) decode(first uint64) bool {
 // dictionary to match where possible.
 func (w *Writer) Adopts(e *Excerpt) bool {
 	if w.lastExcerpt != e {
-		w.lastExcerpt, w.adopted = e, w.actors.adoptNumbering(e.actors)
+		w.lastExcerpt = e
+		w.adopted = w.actors.adoptNumbering(e.actors)
 	}
 	return w.adopted
 }

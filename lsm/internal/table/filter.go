@@ -130,7 +130,9 @@ func decodeFilter(b []byte, shares int) (f Filter, known, ok bool) {
 	if len(b) < filterHeadBytes {
 		return Filter{}, true, false
 	}
-	scheme, k, m := b[0], int(b[1]), binary.LittleEndian.Uint64(b[8:])
+	scheme := b[0]
+	k := int(b[1])
+	m := binary.LittleEndian.Uint64(b[8:])
 	b = b[filterHeadBytes:]
 	switch scheme {
 	case filterNone:
@@ -140,7 +142,8 @@ func decodeFilter(b []byte, shares int) (f Filter, known, ok bool) {
 		return Filter{}, false, false
 	}
 	words := uint64(len(b) / 8)
-	if len(b)%8 != 0 || k < 1 || k > maxLocations || words == 0 || m > 64*words || m <= 64*(words-1) {
+	badSize := len(b)%8 != 0 || words == 0 || m > 64*words || m <= 64*(words-1)
+	if badSize || k < 1 || k > maxLocations {
 		return Filter{}, true, false
 	}
 	kept := residentWords(int(words), shares)

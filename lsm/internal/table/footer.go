@@ -92,7 +92,8 @@ func readSection(f vfs.File, id, from, to uint64) ([]byte, error) {
 		offheap.Free(b)
 		return nil, err
 	}
-	b, sum := b[:n-4], binary.LittleEndian.Uint32(b[n-4:])
+	sum := binary.LittleEndian.Uint32(b[n-4:])
+	b = b[:n-4]
 	if want := base.Checksum(id, int64(from), b); want != sum {
 		offheap.Free(b)
 		return nil, base.Corrupt(name, int64(from), want, sum)

@@ -117,9 +117,9 @@ func (e *indexEntry) next(b []byte) (rest []byte, ok bool) {
 	if n <= 0 || e.first+delta < e.first || length < blockTrailerBytes || length > maxStoredBytes {
 		return nil, false
 	}
-	e.first = e.first + delta
+	e.first += delta
 	e.offset = e.end
-	e.end = e.end + length
+	e.end += length
 	return b[n:], true
 }
 
@@ -161,7 +161,8 @@ func decodeIndex(b []byte, end uint64) (Index, bool) {
 	e := indexEntry{end: base.HeaderBytes}
 	for i := 0; i < n && ok; i++ {
 		b, ok = e.next(b)
-		x.first[i], x.offset[i] = e.first, e.offset
+		x.first[i] = e.first
+		x.offset[i] = e.offset
 	}
 	if !ok || len(b) != 0 || e.end != end {
 		x.Free()

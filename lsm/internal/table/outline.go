@@ -44,7 +44,8 @@ func ReadOutline(f vfs.File, m Meta, shared *Shared) (*Outline, error) {
 	}
 	o := &Outline{name: base.TableName(m.ID), meta: m, foot: foot, actors: actors, shared: shared}
 	if found != m {
-		return nil, base.Corrupt(o.name, int64(foot.properties), fmt.Sprintf("the table of the manifest, %+v", m), fmt.Sprintf("%+v", found))
+		return nil, base.Corrupt(o.name, int64(foot.properties),
+			fmt.Sprintf("the table of the manifest, %+v", m), fmt.Sprintf("%+v", found))
 	}
 	b, err := readSection(f, m.ID, foot.index, foot.properties)
 	if err != nil {
@@ -75,7 +76,8 @@ func readMeta(f vfs.File, id uint64) (Meta, []uint64, footer, error) {
 	defer offheap.Free(b)
 	m, actors, ok := decodeProperties(b)
 	if !ok || m.ID != id {
-		return Meta{}, nil, footer{}, base.Corrupt(base.TableName(id), int64(foot.properties), fmt.Sprintf("properties of table %d", id), "something else")
+		return Meta{}, nil, footer{}, base.Corrupt(base.TableName(id), int64(foot.properties),
+			fmt.Sprintf("properties of table %d", id), "something else")
 	}
 	m.Bytes = foot.at + footerBytes
 	m.Hash = foot.hash
@@ -177,10 +179,13 @@ func splitIndexIntoPages(section []byte, id uint64, foot footer) (p indexPages, 
 			return p, 0, false
 		}
 		if page := i / pageBlocks; i%pageBlocks == 0 {
-			p.first[page], p.offset[page], p.at[page] = e.first, e.offset, uint32(at)
+			p.first[page] = e.first
+			p.offset[page] = e.offset
+			p.at[page] = uint32(at)
 		}
 	}
-	p.offset[n], p.at[n] = e.end, uint32(len(section))
+	p.offset[n] = e.end
+	p.at[n] = uint32(len(section))
 	for i := range p.sum {
 		p.sum[i] = base.Checksum(id, int64(foot.index)+int64(p.at[i]), section[p.at[i]:p.at[i+1]])
 	}

@@ -90,7 +90,8 @@ var errFinished = errors.New("table: the writer is finished")
 // NewWriter starts a table with file number id in the empty file f. The caller must close f.
 func NewWriter(f vfs.File, id uint64, o WriterOptions) *Writer {
 	w := &Writer{f: f, name: base.TableName(id), o: o, meta: Meta{ID: id}, hash: xxhash.New(), tokens: tokenBuffer{pool: o.Memory}}
-	w.buf = base.AppendHeader(make([]byte, 0, writeBytes+2*o.blockBytes()), base.TableMagic, base.Header{Version: formatVersion, Number: id})
+	w.buf = base.AppendHeader(make([]byte, 0, writeBytes+2*o.blockBytes()),
+		base.TableMagic, base.Header{Version: formatVersion, Number: id})
 	return w
 }
 
@@ -148,7 +149,8 @@ func (w *Writer) endBlock() {
 
 // appendBlock appends an already compressed block with its trailer, and adds its index entry.
 func (w *Writer) appendBlock(first uint64, stored []byte, kind byte) {
-	start, off := len(w.buf), w.nextOffset()
+	start := len(w.buf)
+	off := w.nextOffset()
 	w.buf = append(w.buf, stored...)
 	w.buf = append(w.buf, kind)
 	w.appendChecksum(start, off)
@@ -220,7 +222,8 @@ func (w *Writer) Finish() (Meta, error) {
 	foot.index = w.appendSection(func(b []byte) []byte { return append(binary.AppendUvarint(b, w.blocks), w.index...) })
 	foot.properties = w.appendSection(func(b []byte) []byte { return appendProperties(b, w.meta, w.actors.actors) })
 	w.flush(1)
-	foot.at, foot.hash = w.off, w.hash.Sum64()
+	foot.at = w.off
+	foot.hash = w.hash.Sum64()
 	w.buf = appendFooter(w.buf, w.meta.ID, foot)
 	w.flush(1)
 	if w.err != nil {
@@ -241,7 +244,8 @@ func (w *Writer) Finish() (Meta, error) {
 
 // appendSection appends a section with its checksum and returns its offset.
 func (w *Writer) appendSection(content func([]byte) []byte) uint64 {
-	start, off := len(w.buf), w.nextOffset()
+	start := len(w.buf)
+	off := w.nextOffset()
 	w.buf = content(w.buf)
 	w.appendChecksum(start, off)
 	w.flush(writeBytes)

@@ -44,7 +44,8 @@ func decodeHead(b []byte, number uint64, name string) (salt uint64, length int64
 	}
 	b = b[base.HeaderBytes:headBytes]
 	if sum := base.Checksum(number, base.HeaderBytes, b[:8]); sum != binary.LittleEndian.Uint32(b[8:]) {
-		return 0, 0, base.Corrupt(name, base.HeaderBytes, fmt.Sprintf("checksum %08x", sum), fmt.Sprintf("%08x", binary.LittleEndian.Uint32(b[8:])))
+		return 0, 0, base.Corrupt(name, base.HeaderBytes,
+			fmt.Sprintf("checksum %08x", sum), fmt.Sprintf("%08x", binary.LittleEndian.Uint32(b[8:])))
 	}
 	return binary.LittleEndian.Uint64(b), int64(h.Length) * base.LengthUnit, nil
 }

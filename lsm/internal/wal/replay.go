@@ -153,7 +153,8 @@ func (r *replayer) checkClosedEndReached(dir string, next uint64) error {
 	if r.last.Segment == r.closed.Segment {
 		end = r.last.End
 	}
-	return base.Corrupt(path.Join(dir, base.LogName(r.closed.Segment)), end, fmt.Sprintf("groups up to %d", r.closed.Sequence), "the end of the log")
+	return base.Corrupt(path.Join(dir, base.LogName(r.closed.Segment)), end,
+		fmt.Sprintf("groups up to %d", r.closed.Sequence), "the end of the log")
 }
 
 // A segmentFile is a segment that is being replayed.
@@ -296,7 +297,8 @@ func (r *replayer) noteTruncation(s *segmentFile, off int64) error {
 		return s.readError(err)
 	}
 	if cut {
-		r.truncationErr = base.Corrupt(s.name, off, fmt.Sprintf("a segment of %d bytes", s.length), fmt.Sprintf("one that was cut to %d", s.size))
+		r.truncationErr = base.Corrupt(s.name, off,
+			fmt.Sprintf("a segment of %d bytes", s.length), fmt.Sprintf("one that was cut to %d", s.size))
 	}
 	return nil
 }
@@ -318,7 +320,8 @@ func (r *replayer) linkFirstGroup(g group, name string, off int64) error {
 		return err
 	}
 	if !before.precedes(g) {
-		return base.Corrupt(name, off, fmt.Sprintf("group %d", r.last.Sequence+1), fmt.Sprintf("group %d after offset %d", g.sequence, g.previous))
+		return base.Corrupt(name, off,
+			fmt.Sprintf("group %d", r.last.Sequence+1), fmt.Sprintf("group %d after offset %d", g.sequence, g.previous))
 	}
 	r.waiting = slices.DeleteFunc(r.waiting, func(s groupRange) bool { return s.first > before.Sequence })
 	if n := len(r.waiting); n > 0 {

@@ -23,7 +23,8 @@ import (
 const (
 	pageBytes = 4 << 10
 	// Each zero-fill is as large as the used part of the segment, clamped to these limits.
-	firstAheadBytes, aheadBytes = 16 << 10, 256 << 10
+	firstAheadBytes = 16 << 10
+	aheadBytes      = 256 << 10
 )
 
 var zeros [aheadBytes]byte

@@ -449,7 +449,11 @@ func (s *suite) testHandles() {
 
 // testConcurrent writes and reads disjoint ranges of one file from several goroutines.
 func (s *suite) testConcurrent() {
-	const writers, writes, size = 4, 50, 100
+	const (
+		writers = 4
+		writes  = 50
+		size    = 100
+	)
 	f, err := s.fs.Create(s.path("a"))
 	s.NoError(err)
 	defer f.Close()
