@@ -2,41 +2,81 @@
 
 package defences
 
+// These rules protect tables and the manifest.
 const (
-	// What is on the disk.
-	ChecksumPlace = true // a checksum covers file and offset
-	BlockChecksum = true // a block is verified before it is used
-	TableSync     = true // a table is synced before the manifest names it
-	TableDirSync  = true // and so is its name
-	ManifestSync  = true // an edit is synced before it counts
-	ManifestSeal  = true // an edit whose sync may have failed is written again by Open
-	// The commit log.
-	GroupSync     = true // a group is synced before it is acknowledged
-	GroupVisible  = true // and before it is shown
-	FailedSync    = true // the first failed sync is final
-	SegmentSync   = true // a segment is synced before the next one begins
-	TornOrDamaged = true // a bad group before one that calls it durable is damage
-	LogEnd        = true // a log that was closed is all there
-	RewriteTail   = true // Open writes groups again that may never have been synced
-	ReleaseLast   = true // a segment is released after the edit that replaces it
-	SealWaits     = true // a memtable is flushed when its last writer has left
-	// Reads.
-	EndPlain  = true // only a plain record ends a read early
-	EndStrict = true // and only strictly above what is below
-	HoldFiles = true // a file stays while a reader's version has it
-	Restamp   = true // a put that may be superseded is stamped again
-	// Purges.
-	PurgeHorizon   = true // only behind the horizon
-	PurgeInOrder   = true // which is read before what else holds the key
-	PurgeTables    = true // not while another table may hold something older
-	PurgeMemtables = true // nor a memtable
-	PurgeStrays    = true // nor the log
-	// Copies in the cache.
-	WriteThrough   = true // of what is shown, to the copies in the cache
-	FillGeneration = true // a fill is dropped if its key was written meanwhile
-	FillHold       = true // a fill is dropped if tables were changed meanwhile
-	ForgetPurged   = true // copies of what a compaction purges are dropped
+	// ChecksumPlace includes the file number and offset in every checksum, to detect misdirected writes.
+	ChecksumPlace = true
+	// BlockChecksum verifies a table block's checksum before the block is used.
+	BlockChecksum = true
+	// TableSync syncs a new table before the manifest refers to it.
+	TableSync = true
+	// TableDirSync syncs a new table's directory entry before the manifest refers to the table.
+	TableDirSync = true
+	// ManifestSync syncs a manifest edit before the edit takes effect.
+	ManifestSync = true
+	// ManifestSeal makes Open rewrite the manifest if the sync of its last edit may have failed.
+	ManifestSeal = true
 )
 
-// Switch gives nil: in this build no rule can be switched off.
+// These rules protect the write-ahead log and memtable flushes.
+const (
+	// GroupSync syncs a WAL group commit before it is acknowledged as durable.
+	GroupSync = true
+	// GroupVisible hides synchronous writes from readers until their group commit is durable.
+	GroupVisible = true
+	// FailedSync stops all writes permanently after the first failed WAL sync.
+	FailedSync = true
+	// SegmentSync syncs a WAL segment before the next segment is started.
+	SegmentSync = true
+	// TornOrDamaged treats invalid WAL data as corruption if later data proves that it was once durable.
+	TornOrDamaged = true
+	// LogEnd treats a WAL as corrupt if it was truncated or stops before the end that Close recorded.
+	LogEnd = true
+	// RewriteTail makes Open rewrite the groups at the end of the WAL that may never have been synced.
+	RewriteTail = true
+	// ReleaseLast releases WAL segments only after the manifest lists the tables that replace them.
+	ReleaseLast = true
+	// SealWaits delays the flush of a frozen memtable until its last writer has finished.
+	SealWaits = true
+)
+
+// These rules ensure that reads see the latest write.
+const (
+	// EndPlain keeps a read going after it finds a causal record, because other tables may hold siblings.
+	EndPlain = true
+	// EndStrict ends a read early only if the record found is strictly newer than all data not yet searched.
+	EndStrict = true
+	// HoldFiles keeps a compacted table's file until no reader's version refers to it.
+	HoldFiles = true
+	// Restamp retries a write with a higher timestamp if an existing record may supersede it.
+	Restamp = true
+)
+
+// These rules keep compactions from purging tombstones and expired values too early.
+const (
+	// PurgeHorizon purges only records at or below the horizon, up to which all replicas have every write.
+	PurgeHorizon = true
+	// PurgeInOrder reads the horizon before checking whether other tables or memtables hold the key.
+	PurgeInOrder = true
+	// PurgeTables keeps a record while another table may hold an older version of its key.
+	PurgeTables = true
+	// PurgeMemtables keeps a record while a memtable holds an older version of its key.
+	PurgeMemtables = true
+	// PurgeStrays keeps a record while replaying an asynchronous WAL could restore an older version of its key.
+	PurgeStrays = true
+)
+
+// These rules keep the record cache consistent.
+const (
+	// WriteThrough updates the cache with every write that becomes visible.
+	WriteThrough = true
+	// FillGeneration keeps a read's result out of the cache if the key was written during the read.
+	FillGeneration = true
+	// FillHold keeps a read's result out of the cache if the contents of the tables changed during the read.
+	FillHold = true
+	// ForgetPurged removes the records that a compaction purges from the cache.
+	ForgetPurged = true
+)
+
+// Switch returns nil, because rules cannot be disabled in this build.
 func Switch(string) *bool { return nil }

@@ -2,29 +2,71 @@
 
 package defences
 
-// The rules, as in rules.go.
+// Each variable enables the safety rule of the same name, which rules.go documents.
 var (
-	ChecksumPlace, BlockChecksum, TableSync, TableDirSync  = true, true, true, true
-	ManifestSync, ManifestSeal, GroupSync, GroupVisible    = true, true, true, true
-	FailedSync, SegmentSync, TornOrDamaged, LogEnd         = true, true, true, true
-	RewriteTail, ReleaseLast, SealWaits, EndPlain          = true, true, true, true
-	EndStrict, HoldFiles, Restamp, PurgeHorizon            = true, true, true, true
-	PurgeInOrder, PurgeTables, PurgeMemtables, PurgeStrays = true, true, true, true
-	WriteThrough, FillGeneration, FillHold, ForgetPurged   = true, true, true, true
+	ChecksumPlace  = true
+	BlockChecksum  = true
+	TableSync      = true
+	TableDirSync   = true
+	ManifestSync   = true
+	ManifestSeal   = true
+	GroupSync      = true
+	GroupVisible   = true
+	FailedSync     = true
+	SegmentSync    = true
+	TornOrDamaged  = true
+	LogEnd         = true
+	RewriteTail    = true
+	ReleaseLast    = true
+	SealWaits      = true
+	EndPlain       = true
+	EndStrict      = true
+	HoldFiles      = true
+	Restamp        = true
+	PurgeHorizon   = true
+	PurgeInOrder   = true
+	PurgeTables    = true
+	PurgeMemtables = true
+	PurgeStrays    = true
+	WriteThrough   = true
+	FillGeneration = true
+	FillHold       = true
+	ForgetPurged   = true
 )
 
 var switches = map[string]*bool{
-	"ChecksumPlace": &ChecksumPlace, "BlockChecksum": &BlockChecksum, "TableSync": &TableSync, "TableDirSync": &TableDirSync,
-	"ManifestSync": &ManifestSync, "ManifestSeal": &ManifestSeal, "GroupSync": &GroupSync, "GroupVisible": &GroupVisible,
-	"FailedSync": &FailedSync, "SegmentSync": &SegmentSync, "TornOrDamaged": &TornOrDamaged, "LogEnd": &LogEnd,
-	"RewriteTail": &RewriteTail, "ReleaseLast": &ReleaseLast, "SealWaits": &SealWaits, "EndPlain": &EndPlain,
-	"EndStrict": &EndStrict, "HoldFiles": &HoldFiles, "Restamp": &Restamp, "PurgeHorizon": &PurgeHorizon,
-	"PurgeInOrder": &PurgeInOrder, "PurgeTables": &PurgeTables, "PurgeMemtables": &PurgeMemtables, "PurgeStrays": &PurgeStrays,
-	"WriteThrough": &WriteThrough, "FillGeneration": &FillGeneration, "FillHold": &FillHold, "ForgetPurged": &ForgetPurged,
+	"ChecksumPlace":  &ChecksumPlace,
+	"BlockChecksum":  &BlockChecksum,
+	"TableSync":      &TableSync,
+	"TableDirSync":   &TableDirSync,
+	"ManifestSync":   &ManifestSync,
+	"ManifestSeal":   &ManifestSeal,
+	"GroupSync":      &GroupSync,
+	"GroupVisible":   &GroupVisible,
+	"FailedSync":     &FailedSync,
+	"SegmentSync":    &SegmentSync,
+	"TornOrDamaged":  &TornOrDamaged,
+	"LogEnd":         &LogEnd,
+	"RewriteTail":    &RewriteTail,
+	"ReleaseLast":    &ReleaseLast,
+	"SealWaits":      &SealWaits,
+	"EndPlain":       &EndPlain,
+	"EndStrict":      &EndStrict,
+	"HoldFiles":      &HoldFiles,
+	"Restamp":        &Restamp,
+	"PurgeHorizon":   &PurgeHorizon,
+	"PurgeInOrder":   &PurgeInOrder,
+	"PurgeTables":    &PurgeTables,
+	"PurgeMemtables": &PurgeMemtables,
+	"PurgeStrays":    &PurgeStrays,
+	"WriteThrough":   &WriteThrough,
+	"FillGeneration": &FillGeneration,
+	"FillHold":       &FillHold,
+	"ForgetPurged":   &ForgetPurged,
 }
 
-// Switch gives the rule of that name, for a test to switch it off before any node or tree is opened.
-// It panics if there is none.
+// Switch returns the switch for the named rule, and panics if there is none.
+// A test must set the switch before it opens any node or tree.
 func Switch(name string) *bool {
 	rule := switches[name]
 	if rule == nil {
