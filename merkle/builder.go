@@ -34,7 +34,7 @@ type Builder struct {
 // if the shape is invalid.
 func NewBuilder(s Shape) *Builder {
 	if !s.valid() {
-		panic(fmt.Sprintf("merkle: no shape: %+v", s))
+		panic(fmt.Sprintf("merkle: invalid shape: %+v", s))
 	}
 	b := &Builder{
 		tree:         newTree(s),

@@ -42,7 +42,7 @@ func decodeCheckpoint(b []byte) (*State, error) {
 	}
 	s := d.snapshot()
 	if !bytes.Equal(b, AppendCheckpoint(nil, s)) {
-		return nil, base.Corrupt(base.CheckpointName, base.HeaderBytes, "one frame with its seal", "something else")
+		return nil, base.Corrupt(base.CheckpointName, base.HeaderBytes, "one frame with its sync marker", "something else")
 	}
 	return s, nil
 }

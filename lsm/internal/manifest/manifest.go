@@ -162,7 +162,7 @@ func truncateAndSyncDir(fs vfs.FS, dir string, f vfs.File, end int64) error {
 
 func truncateAndSync(f vfs.File, end int64) error {
 	if err := f.Truncate(end); err != nil {
-		return fmt.Errorf("manifest: cut the torn tail: %w", err)
+		return fmt.Errorf("manifest: truncate the torn tail: %w", err)
 	}
 	if err := f.Sync(); err != nil {
 		return fmt.Errorf("manifest: sync: %w", err)
@@ -333,7 +333,7 @@ func (m *Manifest) reopen() error {
 	}
 	f, err := m.fs.OpenReadWrite(path.Join(m.dir, base.ManifestName))
 	if err != nil {
-		err = fmt.Errorf("manifest: open again: %w", err)
+		err = fmt.Errorf("manifest: reopen: %w", err)
 		if !errors.Is(err, vfs.ErrExhausted) {
 			m.err = err
 		}

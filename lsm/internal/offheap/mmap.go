@@ -32,7 +32,7 @@ func free(b []byte) {
 		}
 	}
 	if err := unix.Munmap(b); err != nil {
-		panic(fmt.Sprintf("offheap: freeing %d bytes that Alloc did not give, or freed before: %v", len(b), err))
+		panic(fmt.Sprintf("offheap: freeing %d bytes that were never allocated or were already freed: %v", len(b), err))
 	}
 }
 

@@ -82,7 +82,7 @@ func (w *Writer) writeZeros(from, to int64) error {
 		return nil
 	}
 	if _, err := w.file.WriteAt(zeros[:to-from], from); err != nil && !vfs.Lacking(err) {
-		return fmt.Errorf("lsm: filling the log: %w", err)
+		return fmt.Errorf("lsm: zero-filling the log: %w", err)
 	}
 	return nil
 }
