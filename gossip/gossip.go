@@ -136,7 +136,7 @@ func New(c Config) *Gossip {
 	return g
 }
 
-// Tick runs what is due at now and returns what to send. Calling it before Next
+// Tick runs the timers that are due and returns the messages to send. Calling it before Next
 // does no harm.
 func (g *Gossip) Tick(now time.Time) []Message {
 	g.advanceClock(now)

@@ -45,7 +45,7 @@ type Member struct {
 	Seen time.Time
 }
 
-// A Change says that a member became known, changed its state, restarted, or
+// A Change reports that a member became known, changed its state, restarted, or
 // changed its address or meta. Changes to one member between two calls of
 // [Gossip.Changes] are reported once: State is the newest, Before the oldest.
 type Change struct {

@@ -22,8 +22,8 @@ type world struct {
 
 	loss  float64
 	delay func() time.Duration
-	cut   func(from, to *node) bool              // nil: everybody reaches everybody
-	late  func(to *node, at time.Time) time.Time // nil: delay is all
+	cut   func(from, to *node) bool              // reports blocked links; may be nil
+	late  func(to *node, at time.Time) time.Time // postpones a delivery further; may be nil
 
 	onChange func(n *node, c Change)
 	trace    func(to *node, body []byte)
@@ -33,8 +33,8 @@ type node struct {
 	*Gossip
 	index  int
 	down   bool
-	skew   time.Duration             // of the clock it is handed
-	wake   time.Time                 // of the queued wake-up
+	skew   time.Duration             // offset of the node's clock
+	wake   time.Time                 // time of the queued wake-up
 	frozen func(time.Time) time.Time // when an event due now is handled; nil: at once
 }
 
@@ -42,7 +42,7 @@ type event struct {
 	at     time.Time
 	number uint64
 	to     *node
-	body   []byte // nil: a wake-up
+	body   []byte // nil for a wake-up
 }
 
 type events []event
@@ -93,7 +93,7 @@ func (w *world) start(c Config) *node {
 	}
 	w.byAddr[c.Addr] = n
 	n.clock.advance(w.now, 0)
-	n.nextRoundAt = time.Duration(w.random.Int64N(int64(n.config.interval()))) // phases differ
+	n.nextRoundAt = time.Duration(w.random.Int64N(int64(n.config.interval()))) // Stagger the rounds.
 	w.schedule(n)
 	return n
 }
@@ -114,7 +114,7 @@ func (w *world) cluster(count int, adjust ...func(*Config)) {
 	}
 }
 
-// introduce makes g know other as if for long.
+// introduce adds other to g's table as a long-known member.
 func (g *Gossip) introduce(other *Gossip) {
 	if g == other {
 		return
@@ -182,7 +182,7 @@ func (w *world) run(d time.Duration) {
 		var out []Message
 		if e.body == nil {
 			if !e.at.Equal(n.wake) && n.frozen == nil {
-				continue // moved since
+				continue // The wake-up was rescheduled.
 			}
 			n.wake = time.Time{}
 			out = n.Tick(w.now.Add(n.skew))

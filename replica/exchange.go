@@ -100,7 +100,7 @@ func (o *OpenExchange) Append(dst []byte) []byte {
 	return append(appendFloors(dst, o.Floors), o.Partitions...)
 }
 
-// DecodeOpenExchange decodes what Append made.
+// DecodeOpenExchange decodes the output of OpenExchange.Append.
 func DecodeOpenExchange(b []byte) (OpenExchange, error) {
 	if len(b) < openHead || b[0] != ExchangeOpen || b[33] > 7 {
 		return OpenExchange{}, ErrMalformed
@@ -463,7 +463,7 @@ func (a *AskSums) Append(dst []byte) []byte {
 	return append(binary.LittleEndian.AppendUint32(dst, a.Chunk), a.Partitions...)
 }
 
-// DecodeAskSums decodes what Append made. Partitions alias b.
+// DecodeAskSums decodes the output of AskSums.Append. Partitions alias b.
 func DecodeAskSums(b []byte) (AskSums, error) {
 	if len(b) < askSumsHead || b[0] != ExchangeSums {
 		return AskSums{}, ErrMalformed

@@ -165,7 +165,7 @@ func (n *Needs) Append(dst []byte) []byte {
 	return dst
 }
 
-// DecodeNeeds decodes what Append made.
+// DecodeNeeds decodes the output of Needs.Append.
 func DecodeNeeds(b []byte) (Needs, error) {
 	if len(b) < 28 || len(b)%4 != 0 {
 		return Needs{}, ErrMalformed

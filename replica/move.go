@@ -56,7 +56,7 @@ func (q *Pull) Append(dst []byte) []byte {
 	return dst
 }
 
-// DecodePull decodes what Append made. Have aliases b.
+// DecodePull decodes the output of Pull.Append. Have aliases b.
 func DecodePull(b []byte) (Pull, error) {
 	if len(b) < pullHead || (len(b)-pullHead)%haveSize != 0 || uint64At(b, 3) > uint64At(b, 4) {
 		return Pull{}, ErrMalformed
@@ -208,7 +208,7 @@ func (r *Report) Append(dst []byte) []byte {
 	return dst
 }
 
-// DecodeReport decodes what Append made. Incomplete aliases b.
+// DecodeReport decodes the output of Report.Append. Incomplete aliases b.
 func DecodeReport(b []byte) (Report, error) {
 	head, b, err := CutReply(b)
 	if err != nil || len(b) < 9*8 {

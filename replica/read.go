@@ -163,7 +163,7 @@ func (r *Read) upToDateOwners() uint64 {
 	return all
 }
 
-// Fail notes that owner i will not answer.
+// Fail records that owner i will not answer.
 func (r *Read) Fail(i int) {
 	if r.answered>>i&1 == 0 {
 		r.failed |= 1 << i

@@ -85,7 +85,7 @@ func (r *RoundStep) Append(dst []byte) []byte {
 	return append(dst, r.Partitions...)
 }
 
-// DecodeRoundStep decodes what Append made. Partitions alias b.
+// DecodeRoundStep decodes the output of RoundStep.Append. Partitions alias b.
 func DecodeRoundStep(b []byte) (RoundStep, error) {
 	if len(b) < 42 || b[0] < RoundPromise || b[0] > RoundFloor {
 		return RoundStep{}, ErrMalformed
@@ -118,7 +118,7 @@ type RoundReply struct {
 // Append encodes the message.
 func (r *RoundReply) Append(dst []byte) []byte { return append(r.AppendHead(dst), r.Lost...) }
 
-// DecodeRoundReply decodes what Append made. Lost aliases b.
+// DecodeRoundReply decodes the output of RoundReply.Append. Lost aliases b.
 func DecodeRoundReply(b []byte) (RoundReply, error) {
 	if len(b) < replyHead {
 		return RoundReply{}, ErrMalformed

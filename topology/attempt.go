@@ -30,7 +30,7 @@ type epochAttempt struct {
 	retryAt time.Time
 }
 
-// tickAttempt starts, repeats and gives up attempts.
+// tickAttempt starts, retries or abandons an attempt to decide the next epoch.
 func (a *Agent) tickAttempt() {
 	silent := func(j joiner) bool { return a.now.After(j.lastRequestAt.Add(joinerTimeout)) }
 	a.joiners = slices.DeleteFunc(a.joiners, silent)
@@ -55,7 +55,7 @@ func (a *Agent) tickAttempt() {
 	}
 }
 
-// startProbe asks all members whether they could promise for a join.
+// startProbe asks all members whether they are still empty, which a fenced join requires.
 func (a *Agent) startProbe() {
 	if a.checkHasData() {
 		a.noteClusterHasData()

@@ -50,7 +50,7 @@ const (
 	kindChainDelta
 )
 
-// A message is what agents send each other.
+// A message is the decoded form of a request or reply between agents.
 //
 //	version 1 | kind 1 | cluster 16 | epoch 8 | id string | address string | UID 8 | slot 8 | ballot 16 | by kind:
 //	join: cluster name, zone, data centre: strings; weight 8    refused: code 1, text string

@@ -18,7 +18,7 @@ import (
 // A sim runs agents in one event loop with virtual time: messages are lost,
 // repeated and reordered, agents crash between the steps of applying an effect.
 type sim struct {
-	empty  bool // nodes in the places of others have no data yet
+	empty  bool // replacement nodes have no data yet
 	t      testing.TB
 	rng    *rand.Rand
 	now    time.Time
@@ -26,15 +26,15 @@ type sim struct {
 	byAddr map[string]*simNode
 	queue  events
 	serial int
-	loss   float64       // of messages; as many are repeated
-	crash  float64       // of steps
-	slow   time.Duration // messages take up to so much longer
+	loss   float64       // fraction of messages lost; as many are duplicated
+	crash  float64       // fraction of steps that crash
+	slow   time.Duration // maximum extra message delay
 	agreed map[uint64]*Epoch
 	writes []uint64 // for each node that accepted a first write, its epoch then
 	split  bool     // an epoch was agreed twice
 	trace  hash.Hash64
 
-	terms  Terms // of nodes that start from now on
+	terms  Terms // terms for nodes that start from now on
 	forget bool  // a planted bug: votes do not survive a restart
 }
 
@@ -45,9 +45,9 @@ type simNode struct {
 	seeds []string
 	agent *Agent
 	down  bool
-	lost  bool // for good, and its directory with it
+	lost  bool // the node and its directory are permanently gone
 
-	// Durable.
+	// These fields survive a crash.
 	chain []*Epoch
 	state []byte
 
@@ -129,8 +129,7 @@ func (n *simNode) start() {
 	}
 }
 
-// gone says that a lost node is gone, now and then that it is not sure of that, and never
-// that another one is.
+// gone implements Config.Gone. It reports only lost nodes as gone, and is sometimes unsure.
 func (s *sim) gone(m Member) (gone, sure bool) {
 	for _, n := range s.nodes {
 		if n.self.Is(m) {
@@ -140,7 +139,7 @@ func (s *sim) gone(m Member) (gone, sure bool) {
 	return false, true
 }
 
-// lose ends n for good, and starts a node with its name, address and an empty directory.
+// lose stops n permanently, and starts a node with its name, address and an empty directory.
 func (s *sim) lose(n *simNode) *simNode {
 	n.lost, n.down = true, true
 	var seeds []string
@@ -154,7 +153,7 @@ func (s *sim) lose(n *simNode) *simNode {
 
 func (n *simNode) crashes() bool { return n.crash > 0 && n.rng.Float64() < n.crash }
 
-// persist keeps what an effect says and checks that no epoch is agreed twice.
+// persist stores the durable part of an effect and checks that no epoch is agreed twice.
 func (n *simNode) persist(learned []*Epoch, state []byte) {
 	for _, e := range learned {
 		if o, ok := n.agreed[e.Number]; ok && o.Hash() != e.Hash() {
@@ -280,7 +279,7 @@ func (s *sim) settle() bool {
 	return false
 }
 
-// hears stands for gossip: it tells every node the newest epoch.
+// hears simulates gossip: it tells every node the newest epoch.
 func (s *sim) hears() {
 	for _, n := range s.nodes {
 		for _, o := range s.nodes {
@@ -295,7 +294,7 @@ func (s *sim) hears() {
 func (s *sim) check() {
 	require.False(s.t, s.split, "an epoch is agreed twice")
 	for _, n := range s.nodes {
-		if n.lost { // in the middle of something, perhaps
+		if n.lost { // It may have been lost in the middle of an agreement.
 			continue
 		}
 		require.Equal(s.t, len(n.chain), len(n.agent.Chain(0)))

@@ -1,4 +1,4 @@
-// The buttons without the console, which returns as soon as a node serves.
+// This page shows only the buttons. It switches back to the console as soon as a node is serving.
 
 import { showPanel } from "./panel.js";
 

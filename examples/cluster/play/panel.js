@@ -10,14 +10,14 @@
  * @typedef {(path: string, whyNot?: string) => void} Press
  */
 
-/** How often the board is asked for, and how long an answer may take, in milliseconds. */
+/** The polling interval and the request timeout, in milliseconds. */
 const pace = 500, patience = 60_000;
 
 /** The stops of the slider, in requests a second. */
 const rates = [50, 200, 1000, 5000, 20_000];
 
 /**
- * The buttons of a node. In the states that are named, a button undoes its move.
+ * The buttons of a node. In the listed states, a button undoes its action.
  * @type {{ move: string, label: string, undo?: { move: string, label: string, states: string[] } }[]}
  */
 const buttons = [
@@ -89,7 +89,7 @@ function makeLoad(h, press) {
   let rate = -1;
   /** @param {Board} board */
   function update(board) {
-    if (board.Rate === rate) return; // a hand may be on the slider
+    if (board.Rate === rate) return; // The user may be dragging the slider.
     rate = board.Rate;
     slider.valueAsNumber = Math.max(0, rates.findLastIndex((r) => r <= rate));
     label();
@@ -133,7 +133,7 @@ export function showPanel(panel, h, onBoard) {
   const news = h("p", { class: "news", role: "status" });
   /** @type {Map<string, ReturnType<makeRow>>} */
   const rows = new Map();
-  /** The news that was shown last; an objection stays until there is other news. */
+  /** The last event shown. An error message stays visible until there is a new event. */
   let told = /** @type {string | undefined} */ (undefined);
   /** Requests go one at a time, so that no older board replaces a newer one. */
   let queue = Promise.resolve();
@@ -163,7 +163,7 @@ export function showPanel(panel, h, onBoard) {
       rows.set(node.ID, row);
       row.update(node);
     }
-    // Regions keep their nodes, so there the button is that of their link.
+    // With regions no nodes can be added, so the button controls the link between them instead.
     const [label, path] = { up: ["Cut the link", "link/cut"], cut: ["Mend the link", "link/mend"] }[board.Link] ?? ["Add a node", "nodes"];
     write(add, label);
     add.classList.toggle("primary", board.Link === "cut");
@@ -213,7 +213,7 @@ export function showPanel(panel, h, onBoard) {
 
 /** @param {Extension} extension */
 export default function ({ panel, h }) {
-  // The verdict grows and shrinks. Below it, the buttons would move away under the pointer.
+  // The verdict changes in height, so buttons placed below it would move under the pointer.
   panel.closest("main")?.prepend(panel);
   showPanel(panel, h);
 }
