@@ -275,7 +275,7 @@ func DecodeMutation(b []byte) (Mutation, error) {
 	m.Field.Kind = Kind(r.byte())
 	m.Field.Name = r.readString()
 	if m.Kind != MapKind && m.Field.Kind != 0 {
-		r.fail("a field of what is not a map")
+		r.fail("a field in a value that is not a map")
 	}
 	switch action := r.byte(); {
 	case action == actionRemove && m.Kind == MapKind:

@@ -37,7 +37,7 @@ func (a *actorEntry) recordDot(stamp uint64) {
 // readHeader reads everything in a state that precedes the store.
 func (r *reader) readHeader() (kind Kind, context vclock.History) {
 	if !Encoded(r.b) {
-		r.err = fmt.Errorf("%w: it does not begin as one", ErrMalformed)
+		r.err = fmt.Errorf("%w: missing magic prefix", ErrMalformed)
 		return 0, context
 	}
 	r.off = len(magic)

@@ -515,11 +515,11 @@ func (a *Agent) restoreState(b []byte) error {
 	fenced := r.byte() == 1
 	acc := acceptor{promised: r.ballot(), accepted: r.ballot(), value: slices.Clone(r.blob())}
 	if r.bad || len(r.rest) > 0 || acc.promised.less(acc.accepted) {
-		return fmt.Errorf("%w: an agent's state with wrong fields", ErrCorrupt)
+		return fmt.Errorf("%w: an agent's state with invalid fields", ErrCorrupt)
 	}
 	switch next := a.nextEpochNumber(); {
 	case slot > next:
-		return fmt.Errorf("%w: the state is of epoch %d, the chain ends at %d", ErrCorrupt, slot, next-1)
+		return fmt.Errorf("%w: the state is for epoch %d, but the chain ends at %d", ErrCorrupt, slot, next-1)
 	case slot == next:
 		a.acceptor = acc
 		a.fenced = fenced

@@ -178,7 +178,7 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 	}
 	first := e.Number == 1
 	if r.bad || len(r.rest) > 0 || e.Cluster == [16]byte{} || e.Ring.Epoch() != e.Number || first != (e.Prev == [32]byte{}) {
-		return nil, fmt.Errorf("%w: an epoch with wrong fields", ErrCorrupt)
+		return nil, fmt.Errorf("%w: an epoch with invalid fields", ErrCorrupt)
 	}
 	return e, nil
 }

@@ -145,7 +145,7 @@ func (e *Epoch) withReplacements(replacements []Member) (*Epoch, error) {
 		}
 		i := e.Ring.Index(h.ID)
 		if i < 0 || members[i].Node != h.Node {
-			return nil, fmt.Errorf("topology: %q takes the place of no member like it", h.ID)
+			return nil, fmt.Errorf("topology: %q matches no member that it could replace", h.ID)
 		}
 		members[i] = h
 		ids = append(ids, h.ID)

@@ -70,7 +70,7 @@ func (c *fakeCloud) startLocked(ctx context.Context, o autoscale.Order) error {
 	nodes := c.tour.progress.nodes()
 	i := slices.IndexFunc(nodes, (*node).isDown)
 	if i < 0 {
-		return errors.New("there is no place for another node")
+		return errors.New("the demo has reached its maximum number of nodes")
 	}
 	n := nodes[i]
 	if err := n.startAs(ctx, o.NodeID); err != nil {

@@ -151,7 +151,7 @@ func parseFlags(args []string, errs io.Writer) (settings, error) {
 		"no tour: stay up until Ctrl-C, with buttons in the console to kill, freeze, cut off, empty and add nodes")
 	f.BoolVar(&s.regions, "regions", false, "-play with two data centres of -nodes each, 80 ms apart, and a button that cuts their link")
 	f.IntVar(&s.port, "port", 0, "`port` of the console and the HTTP API, on 127.0.0.1 (default a free one)")
-	f.IntVar(&s.keys, "keys", 0, "`number` of small keys that those store in place of files "+
+	f.IntVar(&s.keys, "keys", 0, "`number` of small keys to store instead of files "+
 		"(default 1000000 with -grow, 10000 with -autoscale, 2000 with -play)")
 	if err := f.Parse(args); err != nil {
 		return s, err

@@ -39,7 +39,7 @@ var nodeActions = []nodeAction{
 	{
 		name: "thaw", from: []string{stateFrozen}, restores: true,
 		do:           func(_ *game, _ context.Context, n *node) error { return n.setState(stateServing).thaw() },
-		announcement: "goes on where it stood.",
+		announcement: "resumes where it stopped.",
 	},
 	{
 		name: "cut", from: []string{stateServing},
