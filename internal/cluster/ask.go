@@ -31,11 +31,11 @@ func (n *Node) Replacement(a Answer) bool {
 	return !n.Local() && a.Body != nil && a.Epoch == 0 && n.Peer.Remote().Node == n.ID
 }
 
-// completion makes a function a transport.Completion.
-type completion func(body []byte, err error)
+// completionFunc makes a function a transport.Completion.
+type completionFunc func(body []byte, err error)
 
 // Complete calls f.
-func (f completion) Complete(_ uint64, body []byte, err error) { f(body, err) }
+func (f completionFunc) Complete(_ uint64, body []byte, err error) { f(body, err) }
 
 // Send sends head and body to another node. Unless it fails, in which case nothing was
 // sent, done is called once, soon after the deadline at the latest. done must not block.
@@ -50,7 +50,7 @@ func (c *Cluster) SendBulk(to *Node, op replica.Op, msg []byte, deadline time.Ti
 
 // SendInto is Send that appends the answer's body to buf. via is to.Peer or its Bulk.
 func (c *Cluster) SendInto(buf []byte, to *Node, via *transport.Peer, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
-	err := via.Call(op, deadline, head, body, completion(func(body []byte, err error) { done(c.AnswerOf(buf, to, body, err)) }), 0)
+	err := via.Call(op, deadline, head, body, completionFunc(func(body []byte, err error) { done(c.AnswerOf(buf, to, body, err)) }), 0)
 	if err != nil {
 		return errs.FromSend(err)
 	}
@@ -84,7 +84,7 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 func (c *Cluster) AskStep(ctx context.Context, step pace.Step, uid, epoch uint64, op replica.Op, msg []byte) Answer {
 	began := run.Now()
 	deadline := began.Add(step.Time(c.life.MaxRequest))
-	a := c.whileUp(ctx, uid, epoch, func(to *Node, done func(Answer)) error {
+	a := c.sendAndWaitWhileUp(ctx, uid, epoch, func(to *Node, done func(Answer)) error {
 		if step > 0 {
 			return c.SendBulk(to, op, msg, deadline, done)
 		}
@@ -109,7 +109,7 @@ func (c *Cluster) NoteStep(allowance *pace.Allowance, step pace.Step, a Answer) 
 // AskWhileUp asks the member uid and waits for its answer, but only as long as the member
 // is up and the epoch lasts.
 func (c *Cluster) AskWhileUp(uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
-	return c.whileUp(c.life.Context(), uid, epoch, func(to *Node, done func(Answer)) error {
+	return c.sendAndWaitWhileUp(c.life.Context(), uid, epoch, func(to *Node, done func(Answer)) error {
 		return c.Send(to, op, msg, nil, deadline, done)
 	})
 }
@@ -117,12 +117,12 @@ func (c *Cluster) AskWhileUp(uid, epoch uint64, op replica.Op, msg []byte, deadl
 // AskBulk is AskWhileUp on the connection for large messages. It appends the answer's body to buf. After
 // an error buf must not be used again, since the answer may still come.
 func (c *Cluster) AskBulk(buf []byte, uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
-	return c.whileUp(c.life.Context(), uid, epoch, func(to *Node, done func(Answer)) error {
+	return c.sendAndWaitWhileUp(c.life.Context(), uid, epoch, func(to *Node, done func(Answer)) error {
 		return c.SendInto(buf, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
 	})
 }
 
-func (c *Cluster) whileUp(ctx context.Context, uid, epoch uint64, send func(to *Node, done func(Answer)) error) Answer {
+func (c *Cluster) sendAndWaitWhileUp(ctx context.Context, uid, epoch uint64, send func(to *Node, done func(Answer)) error) Answer {
 	var answer chan Answer
 	for {
 		v := c.View()
@@ -206,7 +206,7 @@ func Decode[T any](a Answer, decode func([]byte) (T, error)) (reply T, err error
 func (c *Cluster) Heard(p *replica.Reply, from *Node) {
 	_ = c.store.Clock.Observe(p.Stamp) // one that is too far ahead is ignored
 	if p.Epoch > c.View().Number {
-		c.members.hear(from.Addr, p.Epoch)
+		c.members.notePeerEpoch(from.Addr, p.Epoch)
 	}
 }
 

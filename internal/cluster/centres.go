@@ -38,8 +38,8 @@ func (v *View) SpansCentres() bool {
 	return slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Near })
 }
 
-// nearVoters is the number of voters in this node's data centre.
-func (v *View) nearVoters() (n int) {
+// votersInCentre is the number of voters in this node's data centre.
+func (v *View) votersInCentre() (n int) {
 	for i := range v.Nodes {
 		if v.Nodes[i].Near && v.Standing(i).Votes() {
 			n++
@@ -48,40 +48,40 @@ func (v *View) nearVoters() (n int) {
 	return n
 }
 
-// checkConfined confines a node that has looked for the other centres in vain, and frees one that a majority
+// updateConfinement confines a node that has looked for the other centres in vain, and frees one that a majority
 // has admitted or that is disputed. A backup is never confined: its whole centre may have been put back.
-func (m *members) checkConfined() {
+func (m *membership) updateConfinement() {
 	v := m.cluster.View()
 	if v == nil || (!m.cluster.Confined() && m.admitted) {
 		return
 	}
-	confined := !m.admitted && m.undisputed() && !m.cluster.loading() && m.fatal.Load() == nil && !m.cluster.departing()
+	confined := !m.admitted && m.isCurrentMember() && !m.cluster.isLoadingRestore() && m.fatal.Load() == nil && !m.cluster.isDeparting()
 	if !m.cluster.Confined() {
-		confined = confined && run.Since(m.cluster.opened) > m.cluster.cfg.SuspectAfter && v.SpansCentres() && !m.cluster.store.Self.FromCopy &&
-			m.cluster.clocks.knowsCentre(v) && m.cluster.clocks.uncompared() == nil // in this order: readings arrive meanwhile
+		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter && v.SpansCentres() && !m.cluster.store.Self.FromCopy &&
+			m.cluster.clocks.hasCentreQuorum(v) && m.cluster.clocks.uncomparedReadings() == nil // in this order: readings arrive meanwhile
 	}
 	switch {
 	case confined != m.cluster.Confined():
 		m.cluster.ready.Store(m.cluster.Ready() && m.admitted)
 		m.cluster.confined.Store(confined)
 		m.confinedAt = run.Now()
-		m.publish()
+		m.publishView()
 	case confined && !m.cluster.Ready() && run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartsIn() == 0:
 		// By now it shares a time with its centre, and the nodes that started along with it are confined too.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)
 	}
 	if m.cluster.ReadyAtDefaults() {
-		m.settle.Do(func() {
-			m.settledAt = run.Now()
-			close(m.settled)
+		m.startupOnce.Do(func() {
+			m.readyAt = run.Now()
+			close(m.startupDone)
 		})
 	}
 }
 
-// knowsCentre reports whether the clocks that were read lately are a majority of the voters in this node's
+// hasCentreQuorum reports whether the clocks that were read lately are a majority of the voters in this node's
 // data centre, and not just its own. Unless one of them has kept the shared time, they must all agree.
-func (c *clocks) knowsCentre(v *View) bool {
+func (c *clockMonitor) hasCentreQuorum(v *View) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.expireLocked()
@@ -92,20 +92,20 @@ func (c *clocks) knowsCentre(v *View) bool {
 		if r, read := c.mu.readings[v.Nodes[i].ID]; read && v.Nodes[i].Near {
 			others = others + 1
 			kept = kept || r.shared
-			agree = agree && r.apart <= c.cluster.life.MaxClockOffset
+			agree = agree && r.minSkew <= c.cluster.life.MaxClockOffset
 		}
 	}
-	return (kept || agree) && vouchedByCentre(others, int(bit(v.votes(c.cluster.store.Self.ID))), v.nearVoters())
+	return (kept || agree) && isCentreQuorum(others, int(boolToUint64(v.isVoter(c.cluster.store.Self.ID))), v.votersInCentre())
 }
 
-// vouchedByCentre reports whether so many other voters of a data centre are enough for a node with 0 or 1 votes of its own.
-func vouchedByCentre(others, own, voters int) bool {
+// isCentreQuorum reports whether so many other voters of a data centre are enough for a node with 0 or 1 votes of its own.
+func isCentreQuorum(others, own, voters int) bool {
 	return others > 0 && others+own >= replica.Majority(voters)
 }
 
-// awaitsOwners reports whether this node's calls are at local levels, and its data centre is still getting
+// centreAwaitsData reports whether this node's calls are at local levels, and its data centre is still getting
 // its first copy of the data.
-func (c *Cluster) awaitsOwners(v *View) bool {
+func (c *Cluster) centreAwaitsData(v *View) bool {
 	near := func(i int32) bool { return v.Nodes[i].Near }
 	return c.cfg.LocalLevels && !v.Settled() && c.cfg.Weight > 0 && !slices.ContainsFunc(v.Ring.Owners(0), near)
 }

@@ -20,88 +20,88 @@ import (
 //	request: UID | actor | stamp reached [| form]
 //	reply:   wall time | highest stamp reached by the asker's other starts [| stamp | shared | epoch]
 //
-// With the form withHorizons the reply goes on as oldercopy.go says, unless it is from 0.2.0. A node that
+// With the form formWithHorizons the reply goes on as oldercopy.go says, unless it is from 0.2.0. A node that
 // is starting ends a long reply with one more byte, which versions up to 0.3.0 neither send nor read.
 
-const longForm, withHorizons = 1, 2
+const formLong, formWithHorizons = 1, 2
 
-// A start is one run of a member, and the highest store.Clock.Reached that it has told.
-type start struct{ actor, reached uint64 }
+// A memberRun is one run of a member, and the highest store.Clock.Reached that it has told.
+type memberRun struct{ actor, reached uint64 }
 
-// maxStarts bounds the starts that are remembered of one member. The highest ones stay.
-const maxStarts = 8
+// maxRunsPerMember bounds the starts that are remembered of one member. The highest ones stay.
+const maxRunsPerMember = 8
 
-// ask asks a member for its time, in the long form or the short one.
-func (c *clocks) ask(n *Node, long bool) {
+// requestTime asks a member for its time, in the long form or the short one.
+func (c *clockMonitor) requestTime(n *Node, long bool) {
 	sent := run.Now()
-	request := words(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.Reached())
+	request := encodeUint64s(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.Reached())
 	switch {
 	case long && c.wantsHorizons(n.ID):
-		request = append(request, words(withHorizons)...)
+		request = append(request, encodeUint64s(formWithHorizons)...)
 	case long:
-		request = append(request, words(longForm)...)
+		request = append(request, encodeUint64s(formLong)...)
 	}
-	_ = n.Peer.Call(replica.OpClock, sent.Add(c.cluster.life.MaxRequest), request, nil, completion(func(body []byte, err error) {
+	_ = n.Peer.Call(replica.OpClock, sent.Add(c.cluster.life.MaxRequest), request, nil, completionFunc(func(body []byte, err error) {
 		switch refusal, _ := errors.AsType[*transport.RemoteError](err); {
 		case refusal != nil && replica.Status(refusal.Code) == replica.Duplicate:
-			c.cluster.members.noteRival(n, refusal.Text)
+			c.cluster.members.noteDuplicateRefusal(n, refusal.Text)
 		case err != nil:
 		case long && len(body) < 32:
-			c.ask(n, false)
+			c.requestTime(n, false)
 		case len(body) >= 16:
-			if epoch := word(body, 4); epoch > c.cluster.View().Number {
-				c.cluster.members.hear(n.Addr, epoch)
+			if epoch := uint64At(body, 4); epoch > c.cluster.View().Number {
+				c.cluster.members.notePeerEpoch(n.Addr, epoch)
 			}
 			n.Peer.NoteAnswer(sent)
 			if n.Peer.UsualRoundTrip() == 0 { // A pause may have held up the only answer so far.
 				n.Peer.Ping()
 			}
-			c.answered(n.ID, body, run.Since(sent))
+			c.handleTimeReply(n.ID, body, run.Since(sent))
 		}
 	}), 0)
 }
 
-func (c *clocks) answered(id string, body []byte, took time.Duration) {
-	theirs := time.Unix(0, int64(word(body, 0)))
-	r := reading{at: run.Now(), wall: theirs.Add(took / 2), within: took / 2, epoch: word(body, 4), starting: len(body)%8 == 1}
-	r.apart = max(r.wall.Sub(c.cluster.life.Clock()).Abs()-r.within, 0)
+func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duration) {
+	theirs := time.Unix(0, int64(uint64At(body, 0)))
+	r := clockReading{at: run.Now(), wall: theirs.Add(took / 2), uncertainty: took / 2, epoch: uint64At(body, 4), starting: len(body)%8 == 1}
+	r.minSkew = max(r.wall.Sub(c.cluster.life.Clock()).Abs()-r.uncertainty, 0)
 	// Stamps must not follow a time that no member has reached. If either node was frozen the
 	// round trip was long, and nobody knows in which direction.
 	wayBack := min(took, c.cluster.life.MaxClockOffset) / 2
 	if len(body) >= 32 {
-		r.stamps, r.shared = sharedTime(word(body, 2), wayBack), word(body, 3) != 0
+		r.stamps, r.shared = sharedTimeFromStamp(uint64At(body, 2), wayBack), uint64At(body, 3) != 0
 	} else { // an older version, whose stamps follow its wall clock
 		r.stamps = clock.SharedTime{Time: theirs.Add(wayBack), At: r.at}
 		r.shared = true
 	}
 	r.horizons, r.fromCopy = decodeHorizons(body[min(len(body), 40):])
-	if !defences.OldCopy || !c.cluster.store.Clock.RolledBack(word(body, 1)) {
-		c.note(id, r)
+	if !defences.OldCopy || !c.cluster.store.Clock.RolledBack(uint64At(body, 1)) {
+		c.recordReading(id, r)
 		return
 	}
 	c.cluster.life.Workers.Run(func() { // the reading may make the node Trusted, so it comes second
 		if c.cluster.store.Damage.MarkOlderCopy("another member knows of later writes") == nil {
-			c.note(id, r)
+			c.recordReading(id, r)
 		}
 	})
 }
 
-func (c *clocks) answer(request []byte) []byte {
+func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	wall := uint64(c.cluster.life.Clock().UnixNano())
 	reached := uint64(0)
-	if uid := word(request, 0); len(request) >= 24 && c.cluster.View().Node(uid) != nil {
-		reached = c.noteStart(uid, start{word(request, 1), word(request, 2)})
+	if uid := uint64At(request, 0); len(request) >= 24 && c.cluster.View().Node(uid) != nil {
+		reached = c.recordMemberRun(uid, memberRun{uint64At(request, 1), uint64At(request, 2)})
 	}
 	switch {
-	case len(request) == 1 && request[0] == askLogDelay:
-		return words(wall, reached, uint64(c.cluster.store.Throttle.Delay()))
+	case len(request) == 1 && request[0] == probeRequest:
+		return encodeUint64s(wall, reached, uint64(c.cluster.store.Throttle.Delay()))
 	case len(request) < 32:
-		return words(wall, reached)
+		return encodeUint64s(wall, reached)
 	}
 	stamp, shared := c.cluster.store.Clock.Position(c.cluster.Ready())
-	reply := words(wall, reached, stamp, bit(shared), c.cluster.store.Head(replica.OK).Epoch)
-	if word(request, 3) == withHorizons {
-		reply = c.appendHorizons(reply, word(request, 0))
+	reply := encodeUint64s(wall, reached, stamp, boolToUint64(shared), c.cluster.store.Head(replica.OK).Epoch)
+	if uint64At(request, 3) == formWithHorizons {
+		reply = c.appendHorizons(reply, uint64At(request, 0))
 	}
 	if !c.cluster.Trusted() || c.cluster.store.Clock.StartsIn() > 0 {
 		reply = append(reply, 1)
@@ -109,13 +109,13 @@ func (c *clocks) answer(request []byte) []byte {
 	return reply
 }
 
-// noteStart remembers what a member has reached in its present start, and gives the highest
+// recordMemberRun remembers what a member has reached in its present start, and gives the highest
 // that its other starts had.
-func (c *clocks) noteStart(uid uint64, present start) (before uint64) {
+func (c *clockMonitor) recordMemberRun(uid uint64, present memberRun) (before uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	starts := c.mu.starts[uid]
-	i := slices.IndexFunc(starts, func(l start) bool { return l.actor == present.actor })
+	starts := c.mu.runs[uid]
+	i := slices.IndexFunc(starts, func(l memberRun) bool { return l.actor == present.actor })
 	if i < 0 {
 		i = len(starts)
 		starts = append(starts, present)
@@ -126,31 +126,31 @@ func (c *clocks) noteStart(uid uint64, present start) (before uint64) {
 			before = max(before, l.reached)
 		}
 	}
-	if len(starts) > maxStarts {
-		slices.SortFunc(starts, func(a, b start) int { return cmp.Compare(b.reached, a.reached) })
-		starts = starts[:maxStarts]
+	if len(starts) > maxRunsPerMember {
+		slices.SortFunc(starts, func(a, b memberRun) int { return cmp.Compare(b.reached, a.reached) })
+		starts = starts[:maxRunsPerMember]
 	}
-	c.mu.starts[uid] = starts
+	c.mu.runs[uid] = starts
 	return before
 }
 
-// words encodes numbers of 8 bytes.
-func words(all ...uint64) (b []byte) {
+// encodeUint64s encodes numbers of 8 bytes.
+func encodeUint64s(all ...uint64) (b []byte) {
 	for _, n := range all {
 		b = binary.LittleEndian.AppendUint64(b, n)
 	}
 	return b
 }
 
-func bit(set bool) uint64 {
+func boolToUint64(set bool) uint64 {
 	if set {
 		return 1
 	}
 	return 0
 }
 
-// word decodes the i-th of them, or gives 0 if b is too short.
-func word(b []byte, i int) uint64 {
+// uint64At decodes the i-th of them, or gives 0 if b is too short.
+func uint64At(b []byte, i int) uint64 {
 	if len(b) < 8*(i+1) {
 		return 0
 	}
@@ -162,23 +162,23 @@ func word(b []byte, i int) uint64 {
 // has its clock confirmed by no majority of those whose turn it was.
 const sampleAbove, sampleSize = 16, 4
 
-// A sample is whose turn it was, and is next. clocks.mu guards it.
-type sample struct {
+// A voterSample is whose turn it was, and is next. clocks.mu guards it.
+type voterSample struct {
 	// order has the indexes of the members, shuffled, since neighbours often share a zone and
 	// a time server.
-	order []int
-	next  int
-	taken time.Time // when voters were last left out
+	order         []int
+	next          int
+	lastSampledAt time.Time // when voters were last left out
 	// When each voter last had its turn, dead or not, and last refused this node; by ID. They
 	// expire like readings.
 	turns, refusals map[string]time.Time
 }
 
-// takeTurnsLocked gives the voters to ask now, by index, or nil for all.
-func (c *clocks) takeTurnsLocked(v *View, confirmed bool) map[int]bool {
+// pickVotersLocked gives the voters to ask now, by index, or nil for all.
+func (c *clockMonitor) pickVotersLocked(v *View, confirmed bool) map[int]bool {
 	s := &c.mu.sample
 	if v.Voters() <= sampleAbove {
-		*s = sample{}
+		*s = voterSample{}
 		return nil
 	}
 	if s.turns == nil {
@@ -190,9 +190,9 @@ func (c *clocks) takeTurnsLocked(v *View, confirmed bool) map[int]bool {
 	}
 	size := len(v.Nodes)
 	due := map[int]bool{}
-	if confirmed && c.cluster.Ready() && !c.cluster.Confined() && c.cluster.members.currentRival() == nil {
+	if confirmed && c.cluster.Ready() && !c.cluster.Confined() && c.cluster.members.currentDuplicate() == nil {
 		size = sampleSize
-		s.taken = run.Now()
+		s.lastSampledAt = run.Now()
 	}
 	for n := 0; n < len(s.order) && len(due) < size; n++ {
 		s.next = (s.next + 1) % len(s.order)
@@ -203,15 +203,17 @@ func (c *clocks) takeTurnsLocked(v *View, confirmed bool) map[int]bool {
 	return due
 }
 
-// samplesLocked reports whether readings may be missing only because they were not asked for.
-func (c *clocks) samplesLocked() bool { return c.cluster.Ready() && !c.expired(c.mu.sample.taken) }
+// isSamplingLocked reports whether readings may be missing only because they were not asked for.
+func (c *clockMonitor) isSamplingLocked() bool {
+	return c.cluster.Ready() && !c.isExpired(c.mu.sample.lastSampledAt)
+}
 
 // quorumLocked is how many clocks stand for a majority of the voters.
-func (c *clocks) quorumLocked() int {
+func (c *clockMonitor) quorumLocked() int {
 	if c.cluster.Confined() {
-		return replica.Majority(c.cluster.View().nearVoters())
+		return replica.Majority(c.cluster.View().votersInCentre())
 	}
-	if c.samplesLocked() {
+	if c.isSamplingLocked() {
 		return replica.Majority(max(len(c.mu.sample.turns), sampleAbove) + 1)
 	}
 	return replica.Majority(c.cluster.View().Voters())

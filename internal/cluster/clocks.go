@@ -18,12 +18,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// readingsKept is for how many gossip intervals a reading of another clock counts.
-const readingsKept = 5
+// readingLifetimeIntervals is for how many gossip intervals a reading of another clock counts.
+const readingLifetimeIntervals = 5
 
-// clocks compares this node's wall clock, and the time that its stamps follow, with those of
+// clockMonitor compares this node's wall clock, and the time that its stamps follow, with those of
 // the live voters (rule: clock-bound).
-type clocks struct {
+type clockMonitor struct {
 	cluster *Cluster
 	// wrong says that the wall clock is not within MaxClockOffset of more than half of all
 	// clocks, its own included. Of two that disagree both are wrong.
@@ -39,22 +39,22 @@ type clocks struct {
 	agreed atomic.Pointer[clock.SharedTime]
 	mu     struct {
 		sync.Mutex
-		readings map[string]reading // by node ID
-		starts   map[uint64][]start // by UID
-		compared map[string]bool    // by node ID: see compareHorizons
-		sample   sample
+		readings         map[string]clockReading // by node ID
+		runs             map[uint64][]memberRun  // by UID
+		horizonsCompared map[string]bool         // by node ID: see compareHorizons
+		sample           voterSample
 	}
 }
 
-// A reading is another member's clock as it was seen at one time.
-type reading struct {
-	at     time.Time        // by run.Now
-	wall   time.Time        // what it showed then
-	within time.Duration    // the error of wall, either way: half the round trip
-	apart  time.Duration    // the least by which it differed from the local one
-	stamps clock.SharedTime // what its stamps follow; zero if it does not know
-	shared bool             // it shares that time with others
-	epoch  uint64           // the newest that it knew; 0 from an older version
+// A clockReading is another member's clock as it was seen at one time.
+type clockReading struct {
+	at          time.Time        // by run.Now
+	wall        time.Time        // what it showed then
+	uncertainty time.Duration    // the error of wall, either way: half the round trip
+	minSkew     time.Duration    // the least by which it differed from the local one
+	stamps      clock.SharedTime // what its stamps follow; zero if it does not know
+	shared      bool             // it shares that time with others
+	epoch       uint64           // the newest that it knew; 0 from an older version
 	// starting says that the member refuses reads or ballots so far: it is not Trusted, or the time has not
 	// passed the stamps of its last run.
 	starting bool
@@ -63,30 +63,30 @@ type reading struct {
 	fromCopy bool               // told with them: it runs on a backup
 }
 
-// An estimate says how far a clock is ahead of the local one, give or take within.
-type estimate struct{ offset, within time.Duration }
+// An offsetEstimate says how far a clock is ahead of the local one, give or take within.
+type offsetEstimate struct{ offset, uncertainty time.Duration }
 
-func (e estimate) compare(other estimate) int {
-	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.within, other.within))
+func (e offsetEstimate) compare(other offsetEstimate) int {
+	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.uncertainty, other.uncertainty))
 }
 
 // refinedBy gives the most precise of the estimates that may be of the same time as e. A distant member tells
 // that time only to within half a round trip.
-func (e estimate) refinedBy(others []estimate) estimate {
+func (e offsetEstimate) refinedBy(others []offsetEstimate) offsetEstimate {
 	best := e
 	for _, other := range others {
-		overlaps := (other.offset - e.offset).Abs() <= other.within+e.within
-		if overlaps && other.within < best.within {
+		overlaps := (other.offset - e.offset).Abs() <= other.uncertainty+e.uncertainty
+		if overlaps && other.uncertainty < best.uncertainty {
 			best = other
 		}
 	}
 	return best
 }
 
-// nearestTo moves an offset that was agreed before only as far as the estimate demands. A reading that
+// clamp moves an offset that was agreed before only as far as the estimate demands. A reading that
 // spans a pause is off by up to half of it, and would otherwise take the place of a precise one.
-func (e estimate) nearestTo(agreed time.Duration) time.Duration {
-	return min(max(agreed, e.offset-e.within), e.offset+e.within)
+func (e offsetEstimate) clamp(agreed time.Duration) time.Duration {
+	return min(max(agreed, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
 
 // ClockCompared reports whether the time may be read for a loss, a need or a ceiling. A clock that is fast at boot would
@@ -153,13 +153,13 @@ func (c *Cluster) CheckStamps() error {
 	return nil
 }
 
-// compare judges the local clock anew and asks the live voters whose turn it is for their time.
+// pollClocks judges the local clock anew and asks the live voters whose turn it is for their time.
 // One that seems dead but is connected is asked too: it may be refusing this node's gossip as a
-// duplicate's. A live one without a connection is asked out of turn, since holderOf needs one.
-func (c *clocks) compare() {
+// duplicate's. A live one without a connection is asked out of turn, since duplicateAddr needs one.
+func (c *clockMonitor) pollClocks() {
 	v := c.cluster.View()
 	c.mu.Lock()
-	due := c.takeTurnsLocked(v, c.judgeLocked())
+	due := c.pickVotersLocked(v, c.evaluateClockLocked())
 	c.mu.Unlock()
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
@@ -167,13 +167,13 @@ func (c *clocks) compare() {
 			continue
 		}
 		if connected := n.Peer.Remote().Node != ""; (connected && (due == nil || due[i])) || (!connected && !n.Dead) {
-			c.ask(n, true)
+			c.requestTime(n, true)
 		}
 	}
 }
 
-// answering gives the voters that have lately told their time, by whether they are starting.
-func (c *clocks) answering() (serving, starting []string) {
+// respondingVoters gives the voters that have lately told their time, by whether they are starting.
+func (c *clockMonitor) respondingVoters() (serving, starting []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, r := range c.mu.readings {
@@ -186,87 +186,87 @@ func (c *clocks) answering() (serving, starting []string) {
 	return serving, starting
 }
 
-// askStarters asks the voters out of turn that were starting at their last answer.
-func (c *clocks) askStarters() {
-	_, starting := c.answering()
+// pollStartingVoters asks the voters out of turn that were starting at their last answer.
+func (c *clockMonitor) pollStartingVoters() {
+	_, starting := c.respondingVoters()
 	v := c.cluster.View()
 	for i := range v.Nodes {
 		if slices.Contains(starting, v.Nodes[i].ID) {
-			c.ask(&v.Nodes[i], true)
+			c.requestTime(&v.Nodes[i], true)
 		}
 	}
 }
 
-// note files a reading and judges the own clock again.
-func (c *clocks) note(id string, r reading) {
+// recordReading files a reading and judges the own clock again.
+func (c *clockMonitor) recordReading(id string, r clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.readings[id] = r
-	c.judgeLocked()
+	c.evaluateClockLocked()
 }
 
-// forget drops the reading of a member that has refused this node.
-func (c *clocks) forget(id string) {
+// dropReading drops the reading of a member that has refused this node.
+func (c *clockMonitor) dropReading(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.mu.readings, id)
-	if c.samplesLocked() {
+	if c.isSamplingLocked() {
 		c.mu.sample.refusals[id] = run.Now()
 	}
 }
 
-// dismiss drops what is known of a directory that is no member any more.
-func (c *clocks) dismiss(n *Node) {
+// forgetMember drops what is known of a directory that is no member any more.
+func (c *clockMonitor) forgetMember(n *Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.mu.starts, n.UID)
+	delete(c.mu.runs, n.UID)
 	if c.cluster.View().Ring.Index(n.ID) < 0 {
-		delete(c.mu.compared, n.ID)
+		delete(c.mu.horizonsCompared, n.ID)
 	}
 }
 
-func (c *clocks) expired(at time.Time) bool {
-	return run.Since(at) > readingsKept*c.cluster.cfg.GossipInterval
+func (c *clockMonitor) isExpired(at time.Time) bool {
+	return run.Since(at) > readingLifetimeIntervals*c.cluster.cfg.GossipInterval
 }
 
-func (c *clocks) expireLocked() {
+func (c *clockMonitor) expireLocked() {
 	v := c.cluster.View()
-	oldest := run.Now().Add(-readingsKept * c.cluster.cfg.GossipInterval)
-	void := func(id string, at time.Time) bool { return at.Before(oldest) || !v.votes(id) }
-	maps.DeleteFunc(c.mu.readings, func(id string, r reading) bool { return void(id, r.at) })
-	maps.DeleteFunc(c.mu.sample.turns, void)
-	maps.DeleteFunc(c.mu.sample.refusals, void)
+	oldest := run.Now().Add(-readingLifetimeIntervals * c.cluster.cfg.GossipInterval)
+	isStale := func(id string, at time.Time) bool { return at.Before(oldest) || !v.isVoter(id) }
+	maps.DeleteFunc(c.mu.readings, func(id string, r clockReading) bool { return isStale(id, r.at) })
+	maps.DeleteFunc(c.mu.sample.turns, isStale)
+	maps.DeleteFunc(c.mu.sample.refusals, isStale)
 }
 
-// judgeLocked reports whether a quorum confirms the local clock, as it was when they were read and
+// evaluateClockLocked reports whether a quorum confirms the local clock, as it was when they were read and
 // as it is now.
-func (c *clocks) judgeLocked() (confirmed bool) {
+func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	c.expireLocked()
 	wall := c.cluster.life.Clock()
 	now := run.Now()
 	bound := c.cluster.life.MaxClockOffset
-	offsets := make([]estimate, 1, len(c.mu.readings)+1) // The local clock counts too.
+	offsets := make([]offsetEstimate, 1, len(c.mu.readings)+1) // The local clock counts too.
 	closeThen := 1
 	closeNow := 1
 	for _, r := range c.mu.readings {
 		offset := r.wall.Add(now.Sub(r.at)).Sub(wall)
-		offsets = append(offsets, estimate{offset, r.within})
-		if r.apart <= bound {
+		offsets = append(offsets, offsetEstimate{offset, r.uncertainty})
+		if r.minSkew <= bound {
 			closeThen++
 		}
-		if offset.Abs() <= bound+r.within {
+		if offset.Abs() <= bound+r.uncertainty {
 			closeNow++
 		}
 	}
-	slices.SortFunc(offsets, estimate.compare)
+	slices.SortFunc(offsets, offsetEstimate.compare)
 	slowest, median, majority := offsets[0], offsets[len(offsets)/2], replica.Majority(len(offsets))
-	agree := slices.DeleteFunc(offsets, func(e estimate) bool { return (e.offset - median.offset).Abs() > bound })
+	agree := slices.DeleteFunc(offsets, func(e offsetEstimate) bool { return (e.offset - median.offset).Abs() > bound })
 	best := median.refinedBy(agree)
 	offset := best.offset
 	if agreed := c.agreed.Load(); agreed != nil {
 		offset = agreed.Time.Add(now.Sub(agreed.At)).Sub(wall)
 		if len(agree) >= majority {
-			offset = best.nearestTo(offset)
+			offset = best.clamp(offset)
 		}
 	} else if len(agree) < majority {
 		offset = slowest.offset
@@ -285,14 +285,14 @@ func (c *clocks) judgeLocked() (confirmed bool) {
 	case len(agree) >= enough:
 		c.agreed.Store(&clock.SharedTime{Time: wall.Add(offset).Round(0), At: now})
 	}
-	c.shareLocked(wall, closeNow >= majority)
+	c.updateSharedTimeLocked(wall, closeNow >= majority)
 	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumLocked())
 }
 
-// shareLocked works out the time that the members share: the median of where their stamps
+// updateSharedTimeLocked works out the time that the members share: the median of where their stamps
 // stand, or the wall clock if that is later and most clocks confirm it.
-func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
-	if len(c.mu.readings) == 0 || c.countLocked() < c.quorumLocked() {
+func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
+	if len(c.mu.readings) == 0 || c.countClocksLocked() < c.quorumLocked() {
 		return // what is known runs on
 	}
 	stamp, shared := c.cluster.store.Clock.Position(c.cluster.Ready())
@@ -302,7 +302,7 @@ func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
 			byShared[shared] = append(byShared[shared], stamps.Now(wall))
 		}
 	}
-	add(sharedTime(stamp, 0), shared)
+	add(sharedTimeFromStamp(stamp, 0), shared)
 	for _, r := range c.mu.readings {
 		add(r.stamps, r.shared)
 	}
@@ -323,7 +323,7 @@ func (c *clocks) shareLocked(wall time.Time, confirmed bool) {
 
 // beginSharedTime has a cluster in which nobody has stamped anything begin at the median clock. Otherwise the
 // member that is ready first would set the time, however wrong its own clock is (rule: compared-first).
-func (c *clocks) beginSharedTime() {
+func (c *clockMonitor) beginSharedTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	_, shared := c.cluster.store.Clock.Position(false)
@@ -333,56 +333,56 @@ func (c *clocks) beginSharedTime() {
 	c.cluster.store.Clock.Share(c.cluster.life.Clock().Add(time.Duration(c.offset.Load())))
 }
 
-// sharedTime is where stamps stand now that stood at stamp so long ago. It is zero for 0.
-func sharedTime(stamp uint64, ago time.Duration) clock.SharedTime {
+// sharedTimeFromStamp is where stamps stand now that stood at stamp so long ago. It is zero for 0.
+func sharedTimeFromStamp(stamp uint64, ago time.Duration) clock.SharedTime {
 	if stamp == 0 {
 		return clock.SharedTime{}
 	}
 	return clock.SharedTime{Time: vclock.StampTime(stamp).Add(ago), At: run.Now()}
 }
 
-// known is the number of clocks that were read lately, the local one included. A new node
+// knownClockCount is the number of clocks that were read lately, the local one included. A new node
 // knows none until all live members have answered: perhaps only one of them has stamped
 // anything yet, and all have to follow that one. One that samples counts all voters that have
 // not refused it.
-func (c *clocks) known() int {
+func (c *clockMonitor) knownClockCount() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.expireLocked()
-	if c.samplesLocked() {
+	if c.isSamplingLocked() {
 		return c.cluster.View().Voters() - len(c.mu.sample.refusals)
 	}
 	unheard := func(n Node) bool {
-		return !n.Local() && !n.Dead && c.cluster.View().votes(n.ID) && c.mu.readings[n.ID].at.IsZero() && !c.neverHeardOf(n.ID)
+		return !n.Local() && !n.Dead && c.cluster.View().isVoter(n.ID) && c.mu.readings[n.ID].at.IsZero() && !c.neverHeardOf(n.ID)
 	}
 	if stamp, _ := c.cluster.store.Clock.Position(c.cluster.Ready()); stamp == 0 && slices.ContainsFunc(c.cluster.View().Nodes, unheard) {
 		return 0
 	}
-	return c.countLocked()
+	return c.countClocksLocked()
 }
 
 // neverHeardOf reports whether there has been no news of a member for as long as it takes to give one up.
 // Gossip never calls a member dead that died before all others started.
-func (c *clocks) neverHeardOf(id string) bool {
+func (c *clockMonitor) neverHeardOf(id string) bool {
 	_, heard := c.cluster.Gossip()[id]
-	return !heard && c.cluster.started.Load() && run.Since(c.cluster.opened) > c.cluster.cfg.deadAfter()
+	return !heard && c.cluster.started.Load() && run.Since(c.cluster.startedAt) > c.cluster.cfg.deadAfter()
 }
 
-func (c *clocks) countLocked() int {
-	if c.cluster.View().votes(c.cluster.store.Self.ID) {
+func (c *clockMonitor) countClocksLocked() int {
+	if c.cluster.View().isVoter(c.cluster.store.Self.ID) {
 		return len(c.mu.readings) + 1
 	}
 	return len(c.mu.readings)
 }
 
-// votes reports whether id names a voter.
-func (v *View) votes(id string) bool {
+// isVoter reports whether id names a voter.
+func (v *View) isVoter(id string) bool {
 	i := v.Ring.Index(id)
 	return i >= 0 && v.Standing(i).Votes()
 }
 
 // newestEpoch is the highest that a member has lately named along with its time.
-func (c *clocks) newestEpoch() (newest uint64) {
+func (c *clockMonitor) newestEpoch() (newest uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range c.mu.readings {

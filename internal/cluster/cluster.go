@@ -19,8 +19,8 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// leaveTime bounds how long Close waits for the other members to hang up.
-const leaveTime = time.Second
+// leaveTimeout bounds how long Close waits for the other members to hang up.
+const leaveTimeout = time.Second
 
 // FrameBytes is the largest message to or from a node.
 const FrameBytes = store.MaxRecordBytes + 2*store.MaxKeyBytes
@@ -79,9 +79,9 @@ type Cluster struct {
 	mux      *transport.Mux     // nil without a listener
 	handlers [256]func(Request) // by operation
 	clients  ClientServer
-	members  *members
-	clocks   clocks
-	relays   relays
+	members  *membership
+	clocks   clockMonitor
+	relays   relayMatcher
 
 	view     atomic.Pointer[View]
 	started  atomic.Bool // connections arrive as soon as the listener is open
@@ -90,25 +90,25 @@ type Cluster struct {
 	ready    atomic.Bool
 	retired  atomic.Bool // it is a duplicate, and answers nobody any more
 
-	// present ends with Goodbye, by withdraw.
-	present  context.Context
-	withdraw context.CancelFunc
+	// presenceCtx ends with Goodbye, by withdraw.
+	presenceCtx context.Context
+	endPresence context.CancelFunc
 
 	// Set by Start.
-	opened   time.Time
-	mayFound bool
+	startedAt       time.Time
+	awaitsBootstrap bool
 }
 
 // New returns a cluster that does nothing before Listen and Start.
 func New(life *run.Life, st *store.Store, cfg Config) *Cluster {
 	c := &Cluster{life: life, store: st, cfg: cfg}
-	c.members = &members{cluster: c, inbox: make(chan inbound, inboxLen), lastUse: map[string]time.Time{},
-		settled: make(chan struct{}), learned: run.Now(), rejected: rejected{log: life.Logger}}
-	c.present, c.withdraw = context.WithCancel(context.Background())
+	c.members = &membership{cluster: c, inbox: make(chan loopEvent, inboxLen), lastUse: map[string]time.Time{},
+		startupDone: make(chan struct{}), epochLearnedAt: run.Now(), rejected: rejectionLog{log: life.Logger}}
+	c.presenceCtx, c.endPresence = context.WithCancel(context.Background())
 	c.clocks.cluster = c
-	c.clocks.mu.readings = map[string]reading{}
-	c.clocks.mu.starts = map[uint64][]start{}
-	c.clocks.mu.compared = map[string]bool{}
+	c.clocks.mu.readings = map[string]clockReading{}
+	c.clocks.mu.runs = map[uint64][]memberRun{}
+	c.clocks.mu.horizonsCompared = map[string]bool{}
 	return c
 }
 
@@ -147,10 +147,10 @@ func (c *Cluster) openMux() (err error) {
 	c.relays.init(c)
 	c.mux, err = transport.NewMux(t, transport.MuxConfig{
 		Listen: c.cfg.Listen, Advertise: c.cfg.Advertise, ClusterKey: c.cfg.ClusterKey, TLS: c.cfg.TLS,
-		Identity: c.identity, Handle: c.dispatch, Preview: c.preview, Refused: m.rejected.note, Seed: c.seed(),
-		Clients: c.cfg.admission(c.clients.Keeper()), GetClientCAs: c.cfg.GetClientCAs, Departed: c.clients.Departed, Arrived: m.arrived, Incognito: m.incognito,
-		NameOf: func(addr string) string { return m.seeds.nameOf(addr, c.cfg.Policy.Owners > 0) },
-		Pings:  true, Compress: c.cfg.compresses,
+		Identity: c.identity, Handle: c.dispatch, Preview: c.prefetchKeys, Refused: m.rejected.record, Seed: c.randomSeed(),
+		Clients: c.cfg.clientAdmission(c.clients.Keeper()), GetClientCAs: c.cfg.GetClientCAs, Departed: c.clients.Departed, Arrived: m.queueInboundConn, Incognito: m.shouldHideClusterID,
+		NameOf: func(addr string) string { return m.seeds.hostnameFor(addr, c.cfg.Policy.Owners > 0) },
+		Pings:  true, Compress: c.cfg.shouldCompress,
 		Limits: transport.Limits{
 			FrameBytes: FrameBytes,
 			Handshakes: min(256, max(cmp.Or(vfs.MaxFiles(), 4096)/16, 16)), // strangers must not take the descriptors
@@ -163,8 +163,8 @@ func (c *Cluster) openMux() (err error) {
 // Reads reports whether this node says that it reads a format.
 func (c *Cluster) Reads(format int) bool { return c.cfg.UpToFormat == 0 || format <= c.cfg.UpToFormat }
 
-// seed is for the random choices of the protocols in this start.
-func (c *Cluster) seed() uint64 { return c.store.Self.Rand(c.store.Self.Starts).Uint64() }
+// randomSeed is for the random choices of the protocols in this start.
+func (c *Cluster) randomSeed() uint64 { return c.store.Self.Rand(c.store.Self.Starts).Uint64() }
 
 // identity is what this node says of itself when a connection opens.
 func (c *Cluster) identity() transport.Identity {
@@ -180,19 +180,19 @@ func (c *Cluster) identity() transport.Identity {
 
 // Start has the node take part.
 func (c *Cluster) Start() {
-	c.opened, c.mayFound = run.Now(), c.members.first != nil || c.loading() || !c.members.askUntil.IsZero() || (c.cfg.Rejoin && c.View() != nil)
+	c.startedAt, c.awaitsBootstrap = run.Now(), c.members.firstEpoch != nil || c.isLoadingRestore() || !c.members.growthCheckUntil.IsZero() || (c.cfg.Rejoin && c.View() != nil)
 	c.started.Store(true)
 	c.life.Go(c.members.loop)
-	c.members.seeds.watch(c.life)
+	c.members.seeds.startResolvers(c.life)
 }
 
 // Goodbye tells the connected members that this node is closing, and waits briefly until
 // they have their answers and hang up.
 func (c *Cluster) Goodbye() {
 	if c.mux != nil {
-		c.mux.Leave(leaveTime)
+		c.mux.Leave(leaveTimeout)
 	}
-	c.withdraw()
+	c.endPresence()
 }
 
 // Close closes the listener and all connections.
@@ -255,12 +255,12 @@ func (v *View) Replaced() <-chan struct{} {
 	return v.replaced
 }
 
-// admission says which clients are taken. A port that is protected from strange nodes is not
+// clientAdmission says which clients are taken. A port that is protected from strange nodes is not
 // open to strange clients, even on loopback: a tunnel may end there.
-func (c *Config) admission(keeper transport.Keeper) transport.Clients {
+func (c *Config) clientAdmission(keeper transport.Keeper) transport.Clients {
 	protected := len(c.ClusterKey) > 0 || c.TLS != nil
-	local := loopback(c.Listen) && (!protected || loopback(cmp.Or(c.Advertise, c.Listen)))
-	if host, _, _ := net.SplitHostPort(c.Listen); c.Transport != nil && !protected && !isIP(host) && !unspecified(c.Listen) {
+	local := isLoopbackAddr(c.Listen) && (!protected || isLoopbackAddr(cmp.Or(c.Advertise, c.Listen)))
+	if host, _, _ := net.SplitHostPort(c.Listen); c.Transport != nil && !protected && !isIP(host) && !isWildcardAddr(c.Listen) {
 		local = true // in memory, or a Unix socket
 	}
 	return transport.Clients{Token: c.ClientToken, AdminToken: c.AdminToken, CAs: c.ClientCAs, Keeper: keeper,

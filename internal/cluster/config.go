@@ -26,7 +26,7 @@ func Advertised(advertise, listen string) (string, error) {
 	switch {
 	case advertise != "auto":
 		return advertise, nil
-	case !unspecified(listen):
+	case !isWildcardAddr(listen):
 		return "", nil
 	}
 	host, err := names.Own()
@@ -40,7 +40,7 @@ func Advertised(advertise, listen string) (string, error) {
 // for is judged when they are looked up.
 func (c *Config) validateExpect() error {
 	isName := func(seed string) bool { return strings.Contains(seed, "://") }
-	switch fixed := len(slices.DeleteFunc(distinct(c.Seeds), isName)); {
+	switch fixed := len(slices.DeleteFunc(sortedUnique(c.Seeds), isName)); {
 	case c.Expect == 0:
 	case c.Expect < 0:
 		return errs.Invalidf("{Options.Expect|--expect} is %d; use the number of nodes that form the cluster, or leave it out", c.Expect)
@@ -95,7 +95,7 @@ func (c *Config) validateProtection() error {
 			return errs.Invalidf("{Options.TLS|--tls-cert}: %v", err)
 		}
 	}
-	if c.Listen != "" && c.Transport == nil && len(c.ClusterKey) == 0 && c.TLS == nil && !loopback(c.Listen) {
+	if c.Listen != "" && c.Transport == nil && len(c.ClusterKey) == 0 && c.TLS == nil && !isLoopbackAddr(c.Listen) {
 		return errs.Invalidf("{Options.Listen|--listen} is %q, which is not a loopback address, without {ClusterKey|--cluster-key} or {TLS|--tls-cert}: anyone who reaches it could read and write; set {ClusterKey|--cluster-key} (a shared secret) or {TLS|--tls-cert}", c.Listen)
 	}
 	return nil
@@ -103,10 +103,10 @@ func (c *Config) validateProtection() error {
 
 // validateAdvertised refuses an address that tells the others nothing.
 func (c *Config) validateAdvertised() error {
-	if c.Transport == nil && c.Advertise != "" && unspecified(c.Advertise) {
+	if c.Transport == nil && c.Advertise != "" && isWildcardAddr(c.Advertise) {
 		return errs.Invalidf("{Options.Advertise|--advertise} is %q, which names no host: peers would look for this node on their own machine; set it to this machine's name or address", c.Advertise)
 	}
-	if c.Transport == nil && c.Advertise == "" && unspecified(c.Listen) {
+	if c.Transport == nil && c.Advertise == "" && isWildcardAddr(c.Listen) {
 		return errs.Invalidf("{Options.Listen|--listen} is %q, every address of this machine: set {Advertise|--advertise} to the one that peers can reach", c.Listen)
 	}
 	return nil
@@ -150,15 +150,15 @@ func ValidateSeed(seed string) error {
 	return fmt.Errorf("%q: use host:port, dns://name:port or srv://name", seed)
 }
 
-// unspecified reports whether addr stands for every address of the machine.
-func unspecified(addr string) bool {
+// isWildcardAddr reports whether addr stands for every address of the machine.
+func isWildcardAddr(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	ip, _ := netip.ParseAddr(host)
 	return err == nil && (host == "" || ip.IsUnspecified())
 }
 
-// loopback reports whether addr can only be reached from this machine.
-func loopback(addr string) bool {
+// isLoopbackAddr reports whether addr can only be reached from this machine.
+func isLoopbackAddr(addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
 	ip, _ := netip.ParseAddr(host)
 	return host == "localhost" || ip.IsLoopback()
@@ -179,9 +179,9 @@ func (c *Config) features() uint64 {
 	return featureSkeletons | featureLinks | ring.Token(c.DataCenter+"\x00"+c.Zone)&siteBits
 }
 
-// compresses reports whether the connection with another node leaves the zone, so that its bytes cost money.
+// shouldCompress reports whether the connection with another node leaves the zone, so that its bytes cost money.
 // Both ends find the same.
-func (c *Config) compresses(other transport.Identity) bool {
+func (c *Config) shouldCompress(other transport.Identity) bool {
 	return other.Role == transport.RoleNode && other.Features&featureLinks != 0 && (other.Features^c.features())&siteBits != 0
 }
 

@@ -21,15 +21,15 @@ import (
 // A node that is no member finds out here which cluster its seeds mean. It deals with that one
 // alone, and with none if they mean several (rule: one-cluster).
 
-// meetWithin is how long silent seeds may take to tell their cluster before others are asked.
-const meetWithin = 2 * time.Second
+// seedDiscoveryTimeout is how long silent seeds may take to tell their cluster before others are asked.
+const seedDiscoveryTimeout = 2 * time.Second
 
-// A meeting is what a node that is no member knows of its seeds. The loop owns it.
-type meeting struct {
+// A seedDiscovery is what a node that is no member knows of its seeds. The loop owns it.
+type seedDiscovery struct {
 	// clusters has what each seed last was a member of, by the address that it gives. One that
 	// falls silent stays: its cluster may yet admit this node.
 	clusters map[string][16]byte
-	until    time.Time // of the wait for silent seeds
+	deadline time.Time // of the wait for silent seeds
 	heardAll bool      // each seed has answered or failed, or that wait is over
 	chosen   [16]byte  // the cluster that this node has answered
 	// metMember says that some member has been heard of, after which the agent forms no cluster.
@@ -38,30 +38,30 @@ type meeting struct {
 	memberBoots map[uint64]bool
 }
 
-// meetSeeds takes in what the handshakes with the seeds have told.
-func (m *members) meetSeeds(now time.Time) {
+// discoverSeedClusters takes in what the handshakes with the seeds have told.
+func (m *membership) discoverSeedClusters(now time.Time) {
 	if m.cluster.View() != nil {
 		return
 	}
-	meet := &m.meeting
-	if meet.until.IsZero() {
-		meet.until = now.Add(meetWithin)
+	d := &m.discovery
+	if d.deadline.IsZero() {
+		d.deadline = now.Add(seedDiscoveryTimeout)
 	}
-	silent := m.seeds.unanswered()
+	silent := m.seeds.hasPendingLookup()
 	for _, addr := range m.seeds.addrs() {
 		p := m.cluster.mux.Peer(addr)
 		id := p.Remote()
 		silent = silent || (id.Node == "" && p.Err() == nil)
-		if id.Cluster != [16]byte{} && m.seeds.vouch(addr, id.Cluster) {
-			meet.clusters[id.Addr] = id.Cluster
+		if id.Cluster != [16]byte{} && m.seeds.mayJoinThrough(addr, id.Cluster) {
+			d.clusters[id.Addr] = id.Cluster
 		}
 	}
-	meet.heardAll = meet.heardAll || !silent || !now.Before(meet.until)
+	d.heardAll = d.heardAll || !silent || !now.Before(d.deadline)
 }
 
-// sole gives the cluster of the seeds, zero if none is a member, and reports false if there are several.
-func (meet *meeting) sole() (cluster [16]byte, ok bool) {
-	for _, c := range meet.clusters {
+// soleCluster gives the cluster of the seeds, zero if none is a member, and reports false if there are several.
+func (d *seedDiscovery) soleCluster() (cluster [16]byte, ok bool) {
+	for _, c := range d.clusters {
 		if cluster != [16]byte{} && c != cluster {
 			return [16]byte{}, false
 		}
@@ -70,55 +70,55 @@ func (meet *meeting) sole() (cluster [16]byte, ok bool) {
 	return cluster, true
 }
 
-// answering are the seeds with a connection, through which this node may join now.
-func (m *members) answering() (all []string) {
-	sole, _ := m.meeting.sole()
+// joinableSeeds are the seeds with a connection, through which this node may join now.
+func (m *membership) joinableSeeds() (all []string) {
+	sole, _ := m.discovery.soleCluster()
 	for _, addr := range m.seeds.addrs() {
 		id := m.cluster.mux.Peer(addr).Remote()
-		wanted := id.Cluster == [16]byte{} || (id.Cluster == sole && m.meeting.heardAll)
-		if wanted && id.Node != "" && id.Boot != m.cluster.store.Self.Actor && m.seeds.vouch(addr, id.Cluster) {
+		wanted := id.Cluster == [16]byte{} || (id.Cluster == sole && m.discovery.heardAll)
+		if wanted && id.Node != "" && id.Boot != m.cluster.store.Self.Actor && m.seeds.mayJoinThrough(addr, id.Cluster) {
 			all = append(all, addr)
 		}
 	}
 	return all
 }
 
-// heeds reports whether the agent is to get a message. No cluster admits a node that does not
+// acceptsTopologyMessage reports whether the agent is to get a message. No cluster admits a node that does not
 // answer it, so this also holds back one that a seed has joined since its handshake.
-func (m *members) heeds(msg []byte) bool {
+func (m *membership) acceptsTopologyMessage(msg []byte) bool {
 	if m.cluster.View() != nil {
 		return true
 	}
-	meet := &m.meeting
+	d := &m.discovery
 	from, cluster := topology.Sender(msg)
 	if cluster == [16]byte{} {
 		return true
 	}
-	m.meetSeeds(run.Now())
-	meet.metMember = true
+	m.discoverSeedClusters(run.Now())
+	d.metMember = true
 	isSender := func(addr string) bool {
-		return m.cluster.mux.Peer(addr).Remote().Addr == from && m.seeds.vouch(addr, cluster)
+		return m.cluster.mux.Peer(addr).Remote().Addr == from && m.seeds.mayJoinThrough(addr, cluster)
 	}
 	for _, addr := range m.seeds.addrs() {
 		if isSender(addr) {
-			meet.clusters[from] = cluster
-			meet.memberBoots[m.cluster.mux.Peer(addr).Remote().Boot] = true
+			d.clusters[from] = cluster
+			d.memberBoots[m.cluster.mux.Peer(addr).Remote().Boot] = true
 		}
 	}
-	if sole, ok := meet.sole(); ok {
-		meet.chosen = sole
+	if sole, ok := d.soleCluster(); ok {
+		d.chosen = sole
 	}
-	return len(meet.clusters) == 0 || cluster == meet.chosen
+	return len(d.clusters) == 0 || cluster == d.chosen
 }
 
-// conflict names the seeds of each cluster, if there are several.
-func (meet *meeting) conflict() error {
-	if _, ok := meet.sole(); ok {
+// conflictError names the seeds of each cluster, if there are several.
+func (d *seedDiscovery) conflictError() error {
+	if _, ok := d.soleCluster(); ok {
 		return nil
 	}
 	byCluster := map[[16]byte][]string{}
-	for _, addr := range slices.Sorted(maps.Keys(meet.clusters)) {
-		byCluster[meet.clusters[addr]] = append(byCluster[meet.clusters[addr]], addr)
+	for _, addr := range slices.Sorted(maps.Keys(d.clusters)) {
+		byCluster[d.clusters[addr]] = append(byCluster[d.clusters[addr]], addr)
 	}
 	var groups []string
 	for cluster, addrs := range byCluster {
@@ -128,23 +128,23 @@ func (meet *meeting) conflict() error {
 	return wording.Errorf("the seeds belong to %d different clusters, so this node joins none: %s; start it with the {Options.Seeds|--seeds} of one", len(groups), strings.Join(groups, ", "))
 }
 
-var errBelongs = wording.Errorf("this node belongs to a cluster and forms no other; start the members, or name one in {Options.Seeds|--seeds}, or if all are gone for good, start with an empty directory")
+var errAlreadyInCluster = wording.Errorf("this node belongs to a cluster and forms no other; start the members, or name one in {Options.Seeds|--seeds}, or if all are gone for good, start with an empty directory")
 
-// noteWhyOutside leaves for NotReady why the node is no member.
-func (m *members) noteWhyOutside() {
+// recordWhyNotMember leaves for NotReady why the node is no member.
+func (m *membership) recordWhyNotMember() {
 	denied := m.agent.Denied()
 	waiting := m.agent.Waiting()
-	if err := m.meeting.conflict(); err != nil {
+	if err := m.discovery.conflictError(); err != nil {
 		denied = nil
 		waiting = err
-	} else if m.seeds.home.Load() != nil && len(m.meeting.clusters) == 0 {
-		waiting = errBelongs
+	} else if m.seeds.homeEpoch.Load() != nil && len(m.discovery.clusters) == 0 {
+		waiting = errAlreadyInCluster
 	}
-	m.denied.Store(orNil(denied))
-	m.waiting.Store(orNil(waiting))
+	m.denied.Store(errorPtrOrNil(denied))
+	m.waiting.Store(errorPtrOrNil(waiting))
 }
 
-func orNil(err error) *error {
+func errorPtrOrNil(err error) *error {
 	if err == nil {
 		return nil
 	}
@@ -157,147 +157,147 @@ func orNil(err error) *error {
 // leaves its own cluster out of the handshakes with that node; the other side needs nothing new.
 
 const (
-	// An inquiry is repeated every inquireEvery, for inquireFor at most. The same address is
-	// then left alone for inquiryRest.
-	inquireEvery, inquireFor, inquiryRest = 250 * time.Millisecond, 10 * time.Second, time.Minute
+	// An inquiry is repeated every inquireEvery, for inquiryTimeout at most. The same address is
+	// then left alone for inquiryCooldown.
+	inquireEvery, inquiryTimeout, inquiryCooldown = 250 * time.Millisecond, 10 * time.Second, time.Minute
 	// maxInquiries bounds those that are open or at rest. Further nodes are refused unasked.
 	maxInquiries = 64
 )
 
-// An inquiry asks the node at one address for its epoch.
-type inquiry struct {
+// An epochInquiry asks the node at one address for its epoch.
+type epochInquiry struct {
 	open  bool
 	until time.Time // it is open, or at rest
 	next  time.Time // of the question
 	since uint64    // the epochs that have come so far
 }
 
-// inquiries are by address. Only the loop changes them.
-type inquiries struct {
+// epochInquiries are by address. Only the loop changes them.
+type epochInquiries struct {
 	sync.Mutex
-	all map[string]inquiry
+	byAddr map[string]epochInquiry
 }
 
 // state reports whether an inquiry at addr is open, and whether a new one may be.
-func (q *inquiries) state(addr string) (open, free bool) {
+func (q *epochInquiries) state(addr string) (open, free bool) {
 	q.Lock()
 	defer q.Unlock()
-	in, known := q.all[addr]
-	return in.open, !known && len(q.all) < maxInquiries
+	in, known := q.byAddr[addr]
+	return in.open, !known && len(q.byAddr) < maxInquiries
 }
 
-func (q *inquiries) set(addr string, in inquiry) {
+func (q *epochInquiries) set(addr string, in epochInquiry) {
 	q.Lock()
 	defer q.Unlock()
-	q.all[addr] = in
+	q.byAddr[addr] = in
 }
 
-func (q *inquiries) forget(addr string) {
+func (q *epochInquiries) forget(addr string) {
 	q.Lock()
 	defer q.Unlock()
-	delete(q.all, addr)
+	delete(q.byAddr, addr)
 }
 
-func (q *inquiries) reset() {
+func (q *epochInquiries) reset() {
 	q.Lock()
 	defer q.Unlock()
-	q.all = map[string]inquiry{}
+	q.byAddr = map[string]epochInquiry{}
 }
 
 // anyOpen is for the loop.
-func (q *inquiries) anyOpen() bool {
-	return len(q.all) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.all)), func(in inquiry) bool { return in.open })
+func (q *epochInquiries) anyOpen() bool {
+	return len(q.byAddr) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.byAddr)), func(in epochInquiry) bool { return in.open })
 }
 
-// foundedAlone reports whether this node has formed a cluster of itself while it listened, and
+// bootstrappedAlone reports whether this node has formed a cluster of itself while it listened, and
 // nothing has changed since. What Restore makes is meant to be another cluster, and has no address.
-func (v *View) foundedAlone() bool {
+func (v *View) bootstrappedAlone() bool {
 	return v != nil && v.Number == 1 && v.Alone() && v.Members[0].Addr != ""
 }
 
-// foreign reports whether a node is a member of another cluster. v may be nil.
-func (v *View) foreign(id *transport.Identity) bool {
+// isOtherCluster reports whether a node is a member of another cluster. v may be nil.
+func (v *View) isOtherCluster(id *transport.Identity) bool {
 	return v != nil && id.Cluster != v.Cluster && id.Cluster != [16]byte{}
 }
 
-// incognito is transport.Config.Incognito.
-func (m *members) incognito(other transport.Identity) bool {
+// shouldHideClusterID is transport.Config.Incognito.
+func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	v := m.cluster.View()
-	if !v.foundedAlone() || m.fatal.Load() != nil {
+	if !v.bootstrappedAlone() || m.fatal.Load() != nil {
 		return false
 	}
 	open, free := m.inquiries.state(other.Addr)
-	return open || (free && other.Addr != "" && v.foreign(&other))
+	return open || (free && other.Addr != "" && v.isOtherCluster(&other))
 }
 
-// inquiring reports whether the connection to addr is only for an inquiry. The node there takes
+// isInquiryOnly reports whether the connection to addr is only for an inquiry. The node there takes
 // this one for no member, and would believe its gossip.
-func (m *members) inquiring(addr string) bool {
-	return m.inquiries.all[addr].open && m.cluster.View() != nil
+func (m *membership) isInquiryOnly(addr string) bool {
+	return m.inquiries.byAddr[addr].open && m.cluster.View() != nil
 }
 
-// arrived tells the loop of a member that has dialed this node, unless it is one of its own.
-func (m *members) arrived(c transport.Conn) {
+// queueInboundConn tells the loop of a member that has dialed this node, unless it is one of its own.
+func (m *membership) queueInboundConn(c transport.Conn) {
 	id := c.Remote()
 	v := m.cluster.View()
-	if id.Role == transport.RoleNode && id.Cluster != [16]byte{} && id.Addr != "" && (v == nil || v.Voters() == 1 || v.foreign(&id)) {
-		m.queue(inbound{knock: &id})
+	if id.Role == transport.RoleNode && id.Cluster != [16]byte{} && id.Addr != "" && (v == nil || v.Voters() == 1 || v.isOtherCluster(&id)) {
+		m.enqueue(loopEvent{dialedBy: &id})
 	}
 }
 
-// knocked deals with what arrived has told.
-func (m *members) knocked(now time.Time, id *transport.Identity) {
-	m.meetSeeds(now)
+// handleInboundConn deals with what arrived has told.
+func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
+	m.discoverSeedClusters(now)
 	switch v := m.cluster.View(); {
-	case v == nil && len(m.meeting.clusters) == 0 && m.seeds.home.Load() == nil, v.foundedAlone() && v.foreign(id):
+	case v == nil && len(m.discovery.clusters) == 0 && m.seeds.homeEpoch.Load() == nil, v.bootstrappedAlone() && v.isOtherCluster(id):
 		m.openInquiry(now, id.Addr)
-		m.inquire(now)
+		m.tickInquiries(now)
 	case v != nil && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0:
-		m.hear(id.Addr, v.Number+1) // see mayHaveGrown
+		m.notePeerEpoch(id.Addr, v.Number+1) // see mayHaveGrown
 	}
-	m.hangUpOnStrangers()
+	m.disconnectOtherClusters()
 }
 
-func (m *members) openInquiry(now time.Time, addr string) {
+func (m *membership) openInquiry(now time.Time, addr string) {
 	if _, free := m.inquiries.state(addr); !free || addr == m.cluster.mux.Addr() {
 		return
 	}
 	if m.cluster.View() != nil {
 		m.cluster.mux.Peer(addr).Close() // it was refused, and would wait before it dials again
 	}
-	m.inquiries.set(addr, inquiry{open: true, until: now.Add(inquireFor)})
+	m.inquiries.set(addr, epochInquiry{open: true, until: now.Add(inquiryTimeout)})
 }
 
-func (m *members) closeInquiry(now time.Time, addr string) {
-	wasIncognito := m.inquiring(addr)
-	m.inquiries.set(addr, inquiry{until: now.Add(inquiryRest)})
+func (m *membership) closeInquiry(now time.Time, addr string) {
+	wasIncognito := m.isInquiryOnly(addr)
+	m.inquiries.set(addr, epochInquiry{until: now.Add(inquiryCooldown)})
 	if wasIncognito {
 		m.cluster.mux.Peer(addr).Close()
 	}
-	m.hangUpOnStrangers()
+	m.disconnectOtherClusters()
 }
 
-// hangUpOnStrangers closes the connections from other clusters that no inquiry needs, so that the
+// disconnectOtherClusters closes the connections from other clusters that no inquiry needs, so that the
 // next handshake tells them what this node is.
-func (m *members) hangUpOnStrangers() {
+func (m *membership) disconnectOtherClusters() {
 	v := m.cluster.View()
 	m.cluster.mux.HangUp(func(id transport.Identity) bool {
-		return id.Role == transport.RoleNode && v.foreign(&id) && !m.inquiries.all[id.Addr].open
+		return id.Role == transport.RoleNode && v.isOtherCluster(&id) && !m.inquiries.byAddr[id.Addr].open
 	})
 }
 
-// inquire lets time pass for the inquiries. Seeds of another cluster need not knock: they may not
+// tickInquiries lets time pass for the inquiries. Seeds of another cluster need not knock: they may not
 // know where this node is now.
-func (m *members) inquire(now time.Time) {
-	if m.cluster.View().foundedAlone() {
+func (m *membership) tickInquiries(now time.Time) {
+	if m.cluster.View().bootstrappedAlone() {
 		for _, addr := range m.seeds.addrs() {
 			if errors.Is(m.cluster.mux.Peer(addr).Err(), transport.ErrWrongCluster) {
 				m.openInquiry(now, addr)
 			}
 		}
 	}
-	for _, addr := range slices.Sorted(maps.Keys(m.inquiries.all)) {
-		switch in := m.inquiries.all[addr]; {
+	for _, addr := range slices.Sorted(maps.Keys(m.inquiries.byAddr)) {
+		switch in := m.inquiries.byAddr[addr]; {
 		case now.After(in.until) && in.open:
 			m.closeInquiry(now, addr)
 		case now.After(in.until):
@@ -313,14 +313,14 @@ func (m *members) inquire(now time.Time) {
 	}
 }
 
-// stepInquiry takes a message of the agreement if it may be the answer to an inquiry, and reports
+// handleInquiryReply takes a message of the agreement if it may be the answer to an inquiry, and reports
 // whether the agent is to be spared it. An error takes the node out of service.
-func (m *members) stepInquiry(now time.Time, msg []byte) (taken bool, err error) {
+func (m *membership) handleInquiryReply(now time.Time, msg []byte) (taken bool, err error) {
 	if !m.inquiries.anyOpen() {
 		return false, nil
 	}
 	from, _ := topology.Sender(msg)
-	in := m.inquiries.all[from]
+	in := m.inquiries.byAddr[from]
 	e, newest := topology.Answer(msg)
 	switch {
 	case !in.open || e == nil:
@@ -329,39 +329,39 @@ func (m *members) stepInquiry(now time.Time, msg []byte) (taken bool, err error)
 		in.since = e.Number
 		in.next = now
 		m.inquiries.set(from, in)
-		m.inquire(now)
+		m.tickInquiries(now)
 		return true, nil
 	case !newest: // a greeting: this node has asked to join meanwhile
 		return false, nil
 	}
 	m.closeInquiry(now, from)
 	switch v := m.cluster.View(); {
-	case v == nil && m.listedExactly(e):
-		m.first = nil
-		m.meeting.metMember = true
-		m.seeds.home.Store(e)
+	case v == nil && m.isListedByNameAndAddr(e):
+		m.firstEpoch = nil
+		m.discovery.metMember = true
+		m.seeds.homeEpoch.Store(e)
 		return false, nil
 	case v == nil:
-		return len(m.meeting.clusters) == 0, nil
-	case !v.foundedAlone() || e.Cluster == v.Cluster:
+		return len(m.discovery.clusters) == 0, nil
+	case !v.bootstrappedAlone() || e.Cluster == v.Cluster:
 		return false, nil
 	}
-	if id, ok := m.placeIn(e, from); ok {
-		return true, m.yield(store.Claim{ID: id, Epoch: e})
+	if id, ok := m.findOwnMemberID(e, from); ok {
+		return true, m.retireForClaim(store.Claim{ID: id, Epoch: e})
 	}
 	return true, nil
 }
 
-// listedExactly reports whether e has a member with this node's name and address.
-func (m *members) listedExactly(e *topology.Epoch) bool {
+// isListedByNameAndAddr reports whether e has a member with this node's name and address.
+func (m *membership) isListedByNameAndAddr(e *topology.Epoch) bool {
 	member, ok := e.Member(m.cluster.store.Self.ID)
 	return ok && member.Addr == m.cluster.mux.Addr()
 }
 
-// placeIn reports whether this node, which has founded a cluster, was started in the place of a
+// findOwnMemberID reports whether this node, which has founded a cluster, was started in the place of a
 // member of e, and gives the name under which it belongs there. Names and addresses are used
 // again, so one of them alone counts only together with another sign.
-func (m *members) placeIn(e *topology.Epoch, from string) (id string, ok bool) {
+func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string, ok bool) {
 	self, seeds, unwritten := &m.cluster.store.Self, m.seeds.addrs(), m.cluster.store.Unwritten()
 	isSeed := slices.Contains(seeds, from) || slices.ContainsFunc(e.Members, func(o topology.Member) bool { return slices.Contains(seeds, o.Addr) })
 	for i, member := range e.Members {
@@ -371,7 +371,7 @@ func (m *members) placeIn(e *topology.Epoch, from string) (id string, ok bool) {
 		case e.Standing(i).Lost, len(e.Members) == 1:
 		case sameName && sameAddr,
 			(sameName || sameAddr) && isSeed && (unwritten || self.Starts == 1),
-			sameName && !m.seeds.others() && unwritten:
+			sameName && !m.seeds.mayHaveOtherNodes() && unwritten:
 			return self.ID, true
 		case sameAddr && !self.Named:
 			id = member.ID
@@ -381,21 +381,21 @@ func (m *members) placeIn(e *topology.Epoch, from string) (id string, ok bool) {
 	return id, ok
 }
 
-// yield takes the node out of service, over restarts too, and gives the reason.
-func (m *members) yield(c store.Claim) error {
+// retireForClaim takes the node out of service, over restarts too, and gives the reason.
+func (m *membership) retireForClaim(c store.Claim) error {
 	m.cluster.ready.Store(false)
 	m.cluster.trusted.Store(false)
 	if err := m.cluster.store.SaveClaim(c); err != nil {
 		m.cluster.life.Logger.Warn("kvstore: the directory does not remember that another cluster has claimed this node", "err", err)
 	} else if c.ID == m.cluster.store.Self.ID && m.cluster.store.Unwritten() {
 		return wording.Errorf("%w: this node was started empty and has formed a cluster, but the members at %s know it as one of theirs; %w",
-			errs.JoinRefused, strings.Join(m.othersIn(c.Epoch), ","), ErrReopen)
+			errs.JoinRefused, strings.Join(m.someMemberAddrs(c.Epoch), ","), ErrReopen)
 	}
-	return m.claimed(c)
+	return m.claimError(c)
 }
 
-// claimed tells what to do about a claim that the node cannot follow by itself.
-func (m *members) claimed(c store.Claim) error {
+// claimError tells what to do about a claim that the node cannot follow by itself.
+func (m *membership) claimError(c store.Claim) error {
 	writes := ""
 	if !m.cluster.store.Unwritten() {
 		writes = wording.Of(" The writes that it has taken are only in this directory: move it away, and {Restore|'kvctl restore'} makes a node of it to export them from.")
@@ -403,19 +403,19 @@ func (m *members) claimed(c store.Claim) error {
 	return wording.Errorf("%w: this node was started empty and has formed a second cluster, where another one expects its member %q. "+
 		"To join that one, start it with an empty directory, {Options.NodeID|--node-id} %s and {Options.Seeds|--seeds} %s.%s "+
 		"To keep it apart instead, stop that cluster or remove the member there, delete %s, and start it again",
-		errs.JoinRefused, c.ID, c.ID, strings.Join(m.othersIn(c.Epoch), ","), writes, m.cluster.store.ClaimPath())
+		errs.JoinRefused, c.ID, c.ID, strings.Join(m.someMemberAddrs(c.Epoch), ","), writes, m.cluster.store.ClaimPath())
 }
 
-// othersIn are the addresses of a few members of e.
-func (m *members) othersIn(e *topology.Epoch) []string {
-	addrs := m.seeds.addrsIn(e)
+// someMemberAddrs are the addresses of a few members of e.
+func (m *membership) someMemberAddrs(e *topology.Epoch) []string {
+	addrs := m.seeds.memberAddrs(e)
 	return addrs[:min(len(addrs), 3)]
 }
 
-// standingClaim is the reason for which an earlier start has taken the node out of service, or nil.
-func (m *members) standingClaim() error {
-	if c, ok := m.cluster.store.Claim(); ok && m.cluster.mux != nil && m.cluster.View().foundedAlone() {
-		return m.claimed(c)
+// savedClaimError is the reason for which an earlier start has taken the node out of service, or nil.
+func (m *membership) savedClaimError() error {
+	if c, ok := m.cluster.store.Claim(); ok && m.cluster.mux != nil && m.cluster.View().bootstrappedAlone() {
+		return m.claimError(c)
 	}
 	return nil
 }
@@ -423,78 +423,78 @@ func (m *members) standingClaim() error {
 // A seed or a member's address may lead to a node with which this one can never work. Both go on serving,
 // since neither can tell which is the one to keep, and so no call shows that they are separate stores.
 
-// A misfit is what is wrong with the node at an address.
-type misfit int
+// A peerConflict is what is wrong with the node at an address.
+type peerConflict int
 
 const (
-	foreignSeed   misfit = iota + 1 // a seed is of another cluster
-	foreignMember                   // so is the node at a member's address
-	twin                            // a seed runs on a copy of this node's directory
+	foreignSeed   peerConflict = iota + 1 // a seed is of another cluster
+	foreignMember                         // so is the node at a member's address
+	duplicateSeed                         // a seed runs on a copy of this node's directory
 )
 
-// misfitAdvice has the choices of package wording.
-var misfitAdvice = map[misfit]string{
+// peerConflictAdvice has the choices of package wording.
+var peerConflictAdvice = map[peerConflict]string{
 	foreignSeed: "a seed belongs to another cluster than this directory does: correct {Options.Seeds|--seeds}. " +
 		"To leave this cluster and join that one, start with an empty directory",
 	foreignMember: "at a member's address answers a node of another cluster. If that member has lost its directory, and was started without seeds, " +
 		"it is a cluster of its own: stop it, and start it with an empty directory, its {NodeID|--node-id} and the other nodes as {Seeds|--seeds}",
-	twin: "a seed runs under this node's name, on a copy of the same directory, and the two share no writes. " +
+	duplicateSeed: "a seed runs under this node's name, on a copy of the same directory, and the two share no writes. " +
 		"Keep one, and start the other with an empty directory and a {NodeID|--node-id} of its own",
 }
 
-// A sighting is the last handshake that showed a misfit.
-type sighting struct {
-	misfit misfit
-	at     time.Time
+// A observedConflict is the last handshake that showed a misfit.
+type observedConflict struct {
+	kind peerConflict
+	at   time.Time
 }
 
-// A sighting is renewed after askAgainAfter, and forgotten after misfitLasts. Handshakes in between may
+// A sighting is renewed after conflictRecheckAfter, and forgotten after conflictExpiresAfter. Handshakes in between may
 // tell nothing, since a node hides its cluster during an inquiry.
-const askAgainAfter, misfitLasts = 5 * time.Second, 30 * time.Second
+const conflictRecheckAfter, conflictExpiresAfter = 5 * time.Second, 30 * time.Second
 
-// findMisfits looks at the connections to seeds and members, and logs each misfit when it appears.
-func (m *members) findMisfits(v *View, now time.Time) {
-	var before map[string]sighting
-	if p := m.reported.misfits.Load(); p != nil {
+// findPeerConflicts looks at the connections to seeds and members, and logs each misfit when it appears.
+func (m *membership) findPeerConflicts(v *View, now time.Time) {
+	var before map[string]observedConflict
+	if p := m.reported.conflicts.Load(); p != nil {
 		before = *p
 	}
-	found := map[string]sighting{}
-	look := func(addr string, ifForeign misfit, attrs ...any) {
-		if found[addr].misfit != 0 {
+	found := map[string]observedConflict{}
+	check := func(addr string, ifForeign peerConflict, attrs ...any) {
+		if found[addr].kind != 0 {
 			return
 		}
-		s := m.sight(v, addr, ifForeign, before[addr], now)
-		if s.misfit == 0 {
+		s := m.checkPeerConflict(v, addr, ifForeign, before[addr], now)
+		if s.kind == 0 {
 			return
 		}
 		found[addr] = s
-		if s.misfit != before[addr].misfit {
-			m.cluster.life.Logger.Error("kvstore: "+wording.Of(misfitAdvice[s.misfit]), attrs...)
+		if s.kind != before[addr].kind {
+			m.cluster.life.Logger.Error("kvstore: "+wording.Of(peerConflictAdvice[s.kind]), attrs...)
 		}
 	}
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; n.Peer != nil {
-			look(n.Addr, foreignMember, "peer", n.ID, "addr", n.Addr)
+			check(n.Addr, foreignMember, "peer", n.ID, "addr", n.Addr)
 		}
 	}
 	for _, addr := range m.seeds.addrs() {
-		look(addr, foreignSeed, "seed", addr)
+		check(addr, foreignSeed, "seed", addr)
 	}
-	m.reported.misfits.Store(&found)
+	m.reported.conflicts.Store(&found)
 }
 
-// sight judges the node at an address by its last handshake, and gives the zero sighting if it fits.
-func (m *members) sight(v *View, addr string, ifForeign misfit, before sighting, now time.Time) sighting {
+// checkPeerConflict judges the node at an address by its last handshake, and gives the zero sighting if it fits.
+func (m *membership) checkPeerConflict(v *View, addr string, ifForeign peerConflict, before observedConflict, now time.Time) observedConflict {
 	p := m.cluster.mux.Peer(addr)
 	id := p.Remote()
 	switch {
-	case errors.Is(p.Err(), transport.ErrWrongCluster), v.foreign(&id):
-		return sighting{ifForeign, now}
+	case errors.Is(p.Err(), transport.ErrWrongCluster), v.isOtherCluster(&id):
+		return observedConflict{ifForeign, now}
 	case id.Cluster == v.Cluster && id.Node == m.cluster.store.Self.ID && id.Boot != m.cluster.store.Self.Actor:
-		return sighting{twin, now}
-	case id.Cluster == v.Cluster, now.Sub(before.at) > misfitLasts:
-		return sighting{}
-	case id.Node == "" && now.Sub(before.at) > askAgainAfter:
+		return observedConflict{duplicateSeed, now}
+	case id.Cluster == v.Cluster, now.Sub(before.at) > conflictExpiresAfter:
+		return observedConflict{}
+	case id.Node == "" && now.Sub(before.at) > conflictRecheckAfter:
 		p.Dial()
 	}
 	return before
@@ -503,32 +503,32 @@ func (m *members) sight(v *View, addr string, ifForeign misfit, before sighting,
 // Faults tells what is wrong with this node's set-up although it serves, and what helps.
 func (c *Cluster) Faults() (faults []error) {
 	if c.clocks.wrong.Load() {
-		faults = append(faults, errors.New(wrongClock))
+		faults = append(faults, errors.New(wrongClockMessage))
 	}
-	if unfit := c.members.unfit.Load(); unfit != nil {
+	if unfit := c.members.optionsErr.Load(); unfit != nil {
 		faults = append(faults, fmt.Errorf("this node has joined, but will not start again with its options: %w", *unfit))
 	}
 	if c.Ready() { // Otherwise NotReady has these.
-		faults = append(faults, c.members.seeds.notFound()...)
+		faults = append(faults, c.members.seeds.lookupErrors()...)
 		if c.members.reported.seedsGone.Load() {
 			faults = append(faults, wording.Errorf("no seed of this node leads to a member (%s), so a new node with these seeds cannot join; "+
 				"set {Options.Seeds|--seeds} to addresses of present members", strings.Join(c.members.seeds.fixed, ", ")))
 		}
-		if err := c.members.rejected.lately(); err != nil {
+		if err := c.members.rejected.recentError(); err != nil {
 			faults = append(faults, wording.Errorf("%w; give all nodes the same {ClusterKey and authorities in TLS|--cluster-key and --tls-ca}, or stop that one", err))
 		}
 	}
-	found := c.members.reported.misfits.Load()
+	found := c.members.reported.conflicts.Load()
 	if found == nil {
 		return faults
 	}
-	addrs := map[misfit][]string{}
+	addrs := map[peerConflict][]string{}
 	for _, addr := range slices.Sorted(maps.Keys(*found)) {
-		kind := (*found)[addr].misfit
+		kind := (*found)[addr].kind
 		addrs[kind] = append(addrs[kind], addr)
 	}
 	for _, kind := range slices.Sorted(maps.Keys(addrs)) {
-		faults = append(faults, wording.Errorf("%s: "+misfitAdvice[kind], strings.Join(addrs[kind], ", ")))
+		faults = append(faults, wording.Errorf("%s: "+peerConflictAdvice[kind], strings.Join(addrs[kind], ", ")))
 	}
 	return faults
 }

@@ -15,10 +15,10 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// meta is what a node says of itself in gossip. Later versions may append to it.
+// gossipMeta is what a node says of itself in gossip. Later versions may append to it.
 //
 //	epoch 8 | UID 8 | flags 1
-type meta []byte
+type gossipMeta []byte
 
 const metaLen = 17
 
@@ -33,12 +33,12 @@ const (
 	flagSlowSyncs             // see pace.SyncTime; unlike flagDegraded it needs no writes of callers
 )
 
-func (b meta) has(flag byte) bool { return len(b) >= metaLen && b[metaLen-1]&flag != 0 }
+func (b gossipMeta) hasFlag(flag byte) bool { return len(b) >= metaLen && b[metaLen-1]&flag != 0 }
 
-// isOf reports whether b is of the directory uid, and not of another under the same name.
-func (b meta) isOf(uid uint64) bool { return len(b) < 16 || word(b, 1) == uid }
+// matchesUID reports whether b is of the directory uid, and not of another under the same name.
+func (b gossipMeta) matchesUID(uid uint64) bool { return len(b) < 16 || uint64At(b, 1) == uid }
 
-func (m *members) ownMeta() meta {
+func (m *membership) ownMeta() gossipMeta {
 	var epoch uint64
 	if place := m.cluster.store.Place(); place != nil {
 		epoch = place.Number
@@ -56,45 +56,45 @@ func (m *members) ownMeta() meta {
 	if m.cluster.store.Damage.Replacing() {
 		flags |= flagReplacing
 	}
-	if m.logSpeed.degraded {
+	if m.slowWAL.degraded {
 		flags |= flagDegraded
 	}
 	flags |= m.volumeFlags
-	return append(words(epoch, m.cluster.store.Self.UID), flags)
+	return append(encodeUint64s(epoch, m.cluster.store.Self.UID), flags)
 }
 
-// advertise has gossip spread this node's meta if it has changed.
-func (m *members) advertise() {
+// advertiseMeta has gossip spread this node's meta if it has changed.
+func (m *membership) advertiseMeta() {
 	if b := m.ownMeta(); !bytes.Equal(b, m.sentMeta) {
 		m.sentMeta = b
 		_ = m.gossip.SetMeta(b) // metaLen is within its limit
 	}
 }
 
-// gossips reports whether this node takes part in gossip. Only members do: a node that was
+// isGossiping reports whether this node takes part in gossip. Only members do: a node that was
 // refused must not be taken for the member whose name it has.
-func (m *members) gossips() bool {
+func (m *membership) isGossiping() bool {
 	v := m.cluster.View()
 	return m.gossip != nil && v != nil && v.Self >= 0
 }
 
-func (m *members) tickGossip(now time.Time) {
+func (m *membership) tickGossip(now time.Time) {
 	before := m.volumeFlags
-	m.volumeFlags = m.judgeVolume()
-	speedChanged := m.logSpeed.sample(m.cluster.store.Throttle.Delay())
+	m.volumeFlags = m.currentVolumeFlags()
+	speedChanged := m.slowWAL.addSample(m.cluster.store.Throttle.Delay())
 	if speedChanged || m.volumeFlags != before {
-		m.publish()
+		m.publishView()
 	}
-	m.advertise()
-	if m.seeds.fresh.Swap(false) {
-		m.gossip.SetSeeds(m.contacts())
+	m.advertiseMeta()
+	if m.seeds.changed.Swap(false) {
+		m.gossip.SetSeeds(m.contactAddrs())
 	}
 	m.sendGossip(m.gossip.Tick(now))
 	m.snapshotGossip()
 }
 
-// judgeVolume gives flagFull and flagSlowSyncs, as far as they hold now.
-func (m *members) judgeVolume() (flags byte) {
+// currentVolumeFlags gives flagFull and flagSlowSyncs, as far as they hold now.
+func (m *membership) currentVolumeFlags() (flags byte) {
 	if m.cluster.store.Engine().Full() != nil {
 		flags |= flagFull
 	}
@@ -104,21 +104,21 @@ func (m *members) judgeVolume() (flags byte) {
 	return flags
 }
 
-func (m *members) sendGossip(msgs []gossip.Message) {
+func (m *membership) sendGossip(msgs []gossip.Message) {
 	for _, msg := range msgs {
 		m.send(msg.Addr, replica.OpGossip, msg.Body)
 	}
 }
 
-func (m *members) snapshotGossip() {
+func (m *membership) snapshotGossip() {
 	all := m.gossip.Members()
-	m.states.Store(&all)
+	m.gossipSnapshot.Store(&all)
 }
 
 // Gossip is what gossip has lately said of each node, by ID.
 func (c *Cluster) Gossip() map[string]gossip.Member {
 	states := map[string]gossip.Member{}
-	if all := c.members.states.Load(); all != nil {
+	if all := c.members.gossipSnapshot.Load(); all != nil {
 		for _, g := range *all {
 			states[g.ID] = g
 		}
@@ -126,11 +126,11 @@ func (c *Cluster) Gossip() map[string]gossip.Member {
 	return states
 }
 
-// gossipOf is what gossip says of a member now.
-func (m *members) gossipOf(member topology.Member) (gossip.Member, bool) {
+// gossipState is what gossip says of a member now.
+func (m *membership) gossipState(member topology.Member) (gossip.Member, bool) {
 	if m.gossip != nil {
 		for _, g := range m.gossip.Members() {
-			if g.ID == member.ID && meta(g.Meta).isOf(member.UID) {
+			if g.ID == member.ID && gossipMeta(g.Meta).matchesUID(member.UID) {
 				return g, true
 			}
 		}
@@ -138,8 +138,8 @@ func (m *members) gossipOf(member topology.Member) (gossip.Member, bool) {
 	return gossip.Member{}, false
 }
 
-// noteChanges takes in what gossip found out: liveness, addresses, epochs.
-func (m *members) noteChanges() {
+// applyGossipChanges takes in what gossip found out: liveness, addresses, epochs.
+func (m *membership) applyGossipChanges() {
 	if m.gossip == nil {
 		return
 	}
@@ -159,32 +159,32 @@ func (m *members) noteChanges() {
 			if p := m.cluster.mux.Peer(c.Addr); !p.Up() && !errors.Is(p.Err(), transport.ErrLeaving) {
 				p.Close()
 			}
-			m.greet(c.Addr)
+			m.announceRestart(c.Addr)
 		}
-		if n := word(c.Meta, 0); known != nil && n > known.Number {
-			m.hear(c.Addr, n)
+		if n := uint64At(c.Meta, 0); known != nil && n > known.Number {
+			m.notePeerEpoch(c.Addr, n)
 		}
 	}
-	m.publish()
+	m.publishView()
 	if known != nil {
 		m.saveAddresses()
 	}
 }
 
-// A node is degraded once its log has taken more than slowLog in slowSamples gossip
+// A node is degraded once its log has taken more than slowWALDelay in slowSamples gossip
 // intervals in a row, and until it has taken at most half of that in as many.
-const slowLog, slowSamples = 100 * time.Millisecond, 3
+const slowWALDelay, slowSamples = 100 * time.Millisecond, 3
 
-// logSpeed is a node's judgement of its own log. It tells the others, so that all of them
+// slowWALDetector is a node's judgement of its own log. It tells the others, so that all of them
 // choose the same owner to coordinate the causal writes of a key.
-type logSpeed struct {
+type slowWALDetector struct {
 	degraded bool
 	contrary int // samples in a row that say otherwise
 }
 
-// sample takes in the log's present delay and reports whether the judgement has changed.
-func (s *logSpeed) sample(delay time.Duration) (changed bool) {
-	limit := slowLog
+// addSample takes in the log's present delay and reports whether the judgement has changed.
+func (s *slowWALDetector) addSample(delay time.Duration) (changed bool) {
+	limit := slowWALDelay
 	if s.degraded {
 		limit /= 2
 	}
@@ -206,13 +206,13 @@ func (s *logSpeed) sample(delay time.Duration) (changed bool) {
 // keyAddresses has the addresses, one a line, of the members that are no longer where they joined.
 const keyAddresses = "cluster/addresses"
 
-func (m *members) savedAddresses() []string {
+func (m *membership) savedAddresses() []string {
 	return strings.FieldsFunc(string(m.cluster.store.Keys.Get(keyAddresses)), func(r rune) bool { return r == '\n' })
 }
 
 // saveAddresses keeps them for the next start, when all seeds may have moved too. After a failure
 // the next change tries again.
-func (m *members) saveAddresses() {
+func (m *membership) saveAddresses() {
 	v := m.cluster.View()
 	var moved []string
 	for i, n := range v.Nodes {
@@ -225,11 +225,11 @@ func (m *members) saveAddresses() {
 	}
 }
 
-// greet tells a member directly that this node has restarted. Gossip takes some rounds to reach
+// announceRestart tells a member directly that this node has restarted. Gossip takes some rounds to reach
 // all, and by then the next node may have been stopped.
-func (m *members) greet(addr string) {
-	if m.cluster.store.Self.Starts > 1 && !m.cluster.Ready() && m.gossips() && !slices.Contains(m.greeted, addr) {
-		m.greeted = append(m.greeted, addr)
+func (m *membership) announceRestart(addr string) {
+	if m.cluster.store.Self.Starts > 1 && !m.cluster.Ready() && m.isGossiping() && !slices.Contains(m.restartAnnouncedTo, addr) {
+		m.restartAnnouncedTo = append(m.restartAnnouncedTo, addr)
 		m.sendGossip(m.gossip.Greet(run.Now(), addr))
 	}
 }

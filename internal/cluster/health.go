@@ -20,15 +20,15 @@ const (
 	// sampleEvery is the least time between two reads that count for it.
 	sampleEvery = 100 * time.Microsecond
 	// HangsAfter is how long a member may take over a probe, or over a write to its log,
-	// before it counts as hanging. A distant one gets more time, up to maxProbeWait.
-	HangsAfter, maxProbeWait = 200 * time.Millisecond, time.Second
-	// shakyFor is how long a member that has stalled a read is asked after others that are as near. Lost
+	// before it counts as hanging. A distant one gets more time, up to maxProbeTimeout.
+	HangsAfter, maxProbeTimeout = 200 * time.Millisecond, time.Second
+	// stallPenaltyDuration is how long a member that has stalled a read is asked after others that are as near. Lost
 	// packets stall too few reads to move the mean, but enough to make the 99th percentile.
-	shakyFor = time.Minute
-	// wellFor is how long a good answer spares the next probe.
-	wellFor = 10 * time.Millisecond
-	// askLogDelay is the body of an OpClock request that is a probe.
-	askLogDelay = 1
+	stallPenaltyDuration = time.Minute
+	// probeValidFor is how long a good answer spares the next probe.
+	probeValidFor = 10 * time.Millisecond
+	// probeRequest is the body of an OpClock request that is a probe.
+	probeRequest = 1
 )
 
 // Health is what this node has seen of a member: how long it takes over reads, and
@@ -40,20 +40,20 @@ type Health struct {
 
 	// latency is a mean over time of what single reads take beyond the round trip, in nanoseconds: an answer weighs as much
 	// as the time since the one before. It is 0 before the first.
-	latency   atomic.Int64
-	answered  atomic.Int64 // the last answer, in Unix nanoseconds
-	retried   atomic.Int64 // the last time that RetryDue was true
-	connected atomic.Int64 // when it was last seen to have a connection
-	silent    atomic.Bool  // it ignored a probe and has not answered a read quickly since
-	stalled   atomic.Bool  // a read took SpareAfter, and it has been degraded since
-	stalledAt atomic.Int64 // when a read last did, if that is within shakyFor
-	far       farWrites
+	latency     atomic.Int64
+	answeredAt  atomic.Int64 // the last answer, in Unix nanoseconds
+	retriedAt   atomic.Int64 // the last time that RetryDue was true
+	connectedAt atomic.Int64 // when it was last seen to have a connection
+	silent      atomic.Bool  // it ignored a probe and has not answered a read quickly since
+	stalled     atomic.Bool  // a read took SpareAfter, and it has been degraded since
+	stalledAt   atomic.Int64 // when a read last did, if that is within stallPenaltyDuration
+	far         crossCentreWrites
 
 	mu struct {
 		sync.Mutex
-		well  time.Time // when it was last known not to hang
-		hangs bool
-		probe *probe // the one under way, or nil
+		healthyAt time.Time // when it was last known not to hang
+		hangs     bool
+		probe     *probe // the one under way, or nil
 	}
 }
 
@@ -72,10 +72,10 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	} else if took >= SpareAfter {
 		h.noteStall(now)
 	}
-	if time.Duration(now.UnixNano()-h.answered.Load()).Abs() < sampleEvery {
+	if time.Duration(now.UnixNano()-h.answeredAt.Load()).Abs() < sampleEvery {
 		return
 	}
-	last := h.answered.Swap(now.UnixNano())
+	last := h.answeredAt.Swap(now.UnixNano())
 	mean := h.latency.Load()
 	if last == 0 {
 		h.latency.Store(int64(took))
@@ -98,10 +98,10 @@ func (h *Health) noteStall(now time.Time) {
 	h.stalledAt.Store(now.UnixNano())
 }
 
-// forgive forgets a stall that is long past, or that a slow disk explains: of that the member tells when it is over.
-func (n *Node) forgive(now time.Time) {
+// expireStall forgets a stall that is long past, or that a slow disk explains: of that the member tells when it is over.
+func (n *Node) expireStall(now time.Time) {
 	h := n.Health
-	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > shakyFor || n.Degraded {
+	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > stallPenaltyDuration || n.Degraded {
 		h.stalledAt.CompareAndSwap(at, 0)
 	}
 }
@@ -131,15 +131,15 @@ func (n *Node) diskIsSlow() bool {
 func (h *Health) NoteWrite() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.mu.well = run.Now()
+	h.mu.healthyAt = run.Now()
 	h.mu.hangs = false
 }
 
 // RetryDue is true once a latencyWindow. A slow member is then asked as well, or nobody
 // would learn that it is quick again.
 func (h *Health) RetryDue(now time.Time) bool {
-	last := h.retried.Load()
-	return now.UnixNano()-last > int64(latencyWindow) && h.retried.CompareAndSwap(last, now.UnixNano())
+	last := h.retriedAt.Load()
+	return now.UnixNano()-last > int64(latencyWindow) && h.retriedAt.CompareAndSwap(last, now.UnixNano())
 }
 
 // Hangs reports whether a member hangs, and probes it unless that is known. One that was
@@ -176,7 +176,7 @@ func (c *Cluster) IgnoresProbe(ctx context.Context, n *Node) bool {
 	if p == nil {
 		return false
 	}
-	_, err := run.Wait(ctx, p.sent.Add(probeWait(n.Peer)), p.done)
+	_, err := run.Wait(ctx, p.sent.Add(probeTimeout(n.Peer)), p.done)
 	return err != nil && ctx.Err() == nil
 }
 
@@ -186,12 +186,12 @@ func (n *Node) ProbeOverdue() bool {
 		return false
 	}
 	p, _ := n.Health.startProbe(n.Peer)
-	return p != nil && run.Since(p.sent) > probeWait(n.Peer)
+	return p != nil && run.Since(p.sent) > probeTimeout(n.Peer)
 }
 
-// probeWait is how long a healthy member may take over a probe.
-func probeWait(peer *transport.Peer) time.Duration {
-	return min(HangsAfter+2*peer.RoundTrip(), maxProbeWait)
+// probeTimeout is how long a healthy member may take over a probe.
+func probeTimeout(peer *transport.Peer) time.Duration {
+	return min(HangsAfter+2*peer.RoundTrip(), maxProbeTimeout)
 }
 
 // Probe sends the probe of a later call of Hangs now, and does not wait.
@@ -206,12 +206,12 @@ func (n *Node) Probe() {
 func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration) {
 	h.mu.Lock()
 	now := run.Now()
-	if now.Sub(h.mu.well) < wellFor {
+	if now.Sub(h.mu.healthyAt) < probeValidFor {
 		h.mu.Unlock()
 		return nil, 0
 	}
 	if !h.mu.hangs {
-		wait = probeWait(peer)
+		wait = probeTimeout(peer)
 	}
 	first := h.mu.probe == nil
 	if first {
@@ -220,7 +220,7 @@ func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration)
 	p = h.mu.probe
 	h.mu.Unlock()
 	if first {
-		if err := peer.Call(replica.OpClock, now.Add(maxProbeWait), []byte{askLogDelay}, nil, completion(h.endProbe), 0); err != nil {
+		if err := peer.Call(replica.OpClock, now.Add(maxProbeTimeout), []byte{probeRequest}, nil, completionFunc(h.endProbe), 0); err != nil {
 			h.endProbe(nil, err)
 		}
 	}
@@ -240,8 +240,8 @@ func (h *Health) endProbe(body []byte, err error) {
 		return
 	}
 	// An older version does not tell the delay of its log.
-	h.mu.hangs = len(body) == 24 && time.Duration(word(body, 2)) > HangsAfter
+	h.mu.hangs = len(body) == 24 && time.Duration(uint64At(body, 2)) > HangsAfter
 	if !h.mu.hangs {
-		h.mu.well = run.Now()
+		h.mu.healthyAt = run.Now()
 	}
 }

@@ -16,7 +16,7 @@ import (
 
 // appendHorizons adds to a reply whether this node runs on a backup, and the horizons of the
 // partitions that it shares with the member uid, as pairs of a number of partitions and their stamp.
-func (c *clocks) appendHorizons(reply []byte, uid uint64) []byte {
+func (c *clockMonitor) appendHorizons(reply []byte, uid uint64) []byte {
 	v := c.cluster.View()
 	if v.Node(uid) == nil {
 		return reply
@@ -27,37 +27,37 @@ func (c *clocks) appendHorizons(reply []byte, uid uint64) []byte {
 	for p := range v.Shared(uid).All() {
 		horizons[p] = proven[p]
 	}
-	reply = append(reply, words(bit(c.cluster.store.Self.FromCopy))...)
+	reply = append(reply, encodeUint64s(boolToUint64(c.cluster.store.Self.FromCopy))...)
 	for _, run := range replica.FloorRuns(horizons) {
-		reply = append(reply, words(uint64(run.Count), run.Floor.Stamp)...)
+		reply = append(reply, encodeUint64s(uint64(run.Count), run.Floor.Stamp)...)
 	}
 	return reply
 }
 
 // decodeHorizons is the reverse. It gives no runs if b is empty.
 func decodeHorizons(b []byte) (runs []replica.FloorRun, fromCopy bool) {
-	fromCopy = word(b, 0) != 0
+	fromCopy = uint64At(b, 0) != 0
 	for b = b[min(len(b), 8):]; len(b) >= 16 && len(runs) < replica.MaxFloors; b = b[16:] {
-		runs = append(runs, replica.FloorRun{Count: uint32(min(word(b, 0), replica.MaxFloors)), Floor: vclock.Dot{Stamp: word(b, 1)}})
+		runs = append(runs, replica.FloorRun{Count: uint32(min(uint64At(b, 0), replica.MaxFloors)), Floor: vclock.Dot{Stamp: uint64At(b, 1)}})
 	}
 	return runs, fromCopy
 }
 
 // wantsHorizons reports whether this start has yet to compare the horizons of a member.
-func (c *clocks) wantsHorizons(id string) bool {
+func (c *clockMonitor) wantsHorizons(id string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return !c.mu.compared[id]
+	return !c.mu.horizonsCompared[id]
 }
 
-// uncompared gives the readings whose horizons wait for compareHorizons, by node ID.
-func (c *clocks) uncompared() (waiting map[string]reading) {
+// uncomparedReadings gives the readings whose horizons wait for compareHorizons, by node ID.
+func (c *clockMonitor) uncomparedReadings() (waiting map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, r := range c.mu.readings {
-		if r.horizons != nil && !c.mu.compared[id] {
+		if r.horizons != nil && !c.mu.horizonsCompared[id] {
 			if waiting == nil {
-				waiting = map[string]reading{}
+				waiting = map[string]clockReading{}
 			}
 			waiting[id] = r
 		}
@@ -67,25 +67,25 @@ func (c *clocks) uncompared() (waiting map[string]reading) {
 
 // compareHorizons holds the horizons that members have told against this node's closed timestamps. Those of
 // a newer epoch wait until it is in force here: this node may have given the partitions up.
-func (c *clocks) compareHorizons() {
-	for id, r := range c.uncompared() {
+func (c *clockMonitor) compareHorizons() {
+	for id, r := range c.uncomparedReadings() {
 		v := c.cluster.View()
 		i := v.Ring.Index(id)
 		if i < 0 || r.epoch > v.Number {
 			continue
 		}
-		if why := c.whyOlder(v, v.Nodes[i].UID, &r); why != "" && c.cluster.store.Damage.MarkOlderCopy(why) != nil {
-			c.forget(id) // the next reading tries again
+		if why := c.staleDirReason(v, v.Nodes[i].UID, &r); why != "" && c.cluster.store.Damage.MarkOlderCopy(why) != nil {
+			c.dropReading(id) // the next reading tries again
 			continue
 		}
 		c.mu.Lock()
-		c.mu.compared[id] = true
+		c.mu.horizonsCompared[id] = true
 		c.mu.Unlock()
 	}
 }
 
-// whyOlder tells how a reading of the member uid shows that this directory is an older copy, or "".
-func (c *clocks) whyOlder(v *View, uid uint64, r *reading) string {
+// staleDirReason tells how a reading of the member uid shows that this directory is an older copy, or "".
+func (c *clockMonitor) staleDirReason(v *View, uid uint64, r *clockReading) string {
 	unchanged := v.Ring.Select(func(p int) bool { return v.Ring.Changed(p) <= r.epoch })
 	partitions := v.Shared(uid).Intersect(unchanged).Without(c.cluster.store.Damage.Incomplete())
 	switch {

@@ -29,7 +29,7 @@ type SignOfLife struct {
 
 // FindMember calls the members of another cluster, and gives one that answers in time, or nil. A node that refuses the
 // handshake counts too, since a cluster for a test seldom has the key, the certificates and the name of the real one.
-func (c *Cluster) FindMember(ctx context.Context, of *topology.Epoch, within time.Duration) (*SignOfLife, error) {
+func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout time.Duration) (*SignOfLife, error) {
 	mux := c.mux
 	if mux == nil { // Without a listener a node has neither a key nor TLS.
 		dialer, err := c.openDialer(nil)
@@ -39,22 +39,22 @@ func (c *Cluster) FindMember(ctx context.Context, of *topology.Epoch, within tim
 		defer dialer.Close()
 		mux = dialer
 	}
-	deadline := run.Now().Add(within)
-	var calls []*greeting
-	for _, m := range of.Members {
+	deadline := run.Now().Add(timeout)
+	var calls []*pingCall
+	for _, m := range epoch.Members {
 		if m.Addr == "" || (c.mux != nil && m.Addr == c.mux.Addr()) {
 			continue
 		}
 		if c.mux != nil {
-			c.members.hear(m.Addr, 0) // so that the connection is closed some day, unless this node joins there
+			c.members.notePeerEpoch(m.Addr, 0) // so that the connection is closed some day, unless this node joins there
 		}
-		calls = append(calls, greet(mux.Peer(m.Addr), deadline))
+		calls = append(calls, startPing(mux.Peer(m.Addr), deadline))
 	}
 	var hungUp []SignOfLife
 	for _, call := range calls {
 		addr := call.peer.Addr()
 		switch err := call.wait(ctx); {
-		case err == nil && call.peer.Remote().Cluster == of.Cluster && !c.isSeed(addr): // this node joins the cluster of a seed
+		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr): // this node joins the cluster of a seed
 			return &SignOfLife{Addr: addr}, nil
 		case isRefusal(err):
 			return &SignOfLife{addr, err}, nil
@@ -62,7 +62,7 @@ func (c *Cluster) FindMember(ctx context.Context, of *topology.Epoch, within tim
 			hungUp = append(hungUp, SignOfLife{addr, err})
 		}
 	}
-	return c.findWithOtherTLS(ctx, hungUp, within)
+	return c.findWithOtherTLS(ctx, hungUp, timeout)
 }
 
 func (c *Cluster) isSeed(addr string) bool { return slices.Contains(c.members.seeds.addrs(), addr) }
@@ -70,7 +70,7 @@ func (c *Cluster) isSeed(addr string) bool { return slices.Contains(c.members.se
 // findWithOtherTLS gives the first of those that have hung up which turns out to be a node. A node hangs up if only
 // one side has TLS, but so does a proxy in front of a node that is gone. So they are called again the other way,
 // without any secret.
-func (c *Cluster) findWithOtherTLS(ctx context.Context, hungUp []SignOfLife, within time.Duration) (*SignOfLife, error) {
+func (c *Cluster) findWithOtherTLS(ctx context.Context, hungUp []SignOfLife, timeout time.Duration) (*SignOfLife, error) {
 	if len(hungUp) == 0 {
 		return nil, nil
 	}
@@ -83,10 +83,10 @@ func (c *Cluster) findWithOtherTLS(ctx context.Context, hungUp []SignOfLife, wit
 		return nil, err
 	}
 	defer dialer.Close()
-	deadline := run.Now().Add(within)
-	var calls []*greeting
+	deadline := run.Now().Add(timeout)
+	var calls []*pingCall
 	for _, sign := range hungUp {
-		calls = append(calls, greet(dialer.Peer(sign.Addr), deadline))
+		calls = append(calls, startPing(dialer.Peer(sign.Addr), deadline))
 	}
 	for i, call := range calls {
 		if err := call.wait(ctx); err == nil || isRefusal(err) {
@@ -104,16 +104,16 @@ func (c *Cluster) openDialer(security *tls.Config) (*transport.Mux, error) {
 	})
 }
 
-// A greeting is a call that every node answers.
-type greeting struct {
+// A pingCall is a call that every node answers.
+type pingCall struct {
 	peer     *transport.Peer
 	deadline time.Time
 	ended    chan error // gets one value, and is never closed
 }
 
-func greet(p *transport.Peer, deadline time.Time) *greeting {
-	g := &greeting{p, deadline, make(chan error, 1)}
-	err := p.Call(replica.OpClock, deadline, []byte{askLogDelay}, nil, completion(func(_ []byte, err error) { g.ended <- err }), 0)
+func startPing(p *transport.Peer, deadline time.Time) *pingCall {
+	g := &pingCall{p, deadline, make(chan error, 1)}
+	err := p.Call(replica.OpClock, deadline, []byte{probeRequest}, nil, completionFunc(func(_ []byte, err error) { g.ended <- err }), 0)
 	if err != nil {
 		g.ended <- err
 	}
@@ -121,7 +121,7 @@ func greet(p *transport.Peer, deadline time.Time) *greeting {
 }
 
 // wait returns nil if the node has answered, if only with a failure.
-func (g *greeting) wait(ctx context.Context) error {
+func (g *pingCall) wait(ctx context.Context) error {
 	err, late := run.Wait(ctx, g.deadline, g.ended)
 	if errors.As(err, new(*transport.RemoteError)) {
 		return nil

@@ -33,20 +33,20 @@ func (c *Cluster) Trusted() bool { return c.trusted.Load() }
 // long as it takes to give a node up. It then serves reads at level One, which may be stale
 // anyway, so that what is left of a cluster can be got out (rule: stranded).
 func (c *Cluster) Stranded() bool {
-	return !c.Ready() && !c.loading() && run.Since(c.opened) > c.cfg.deadAfter() && c.members.fatal.Load() == nil && c.members.undisputed() && !c.departing()
+	return !c.Ready() && !c.isLoadingRestore() && run.Since(c.startedAt) > c.cfg.deadAfter() && c.members.fatal.Load() == nil && c.members.isCurrentMember() && !c.isDeparting()
 }
 
-// departing reports whether this node has handed its data over and waits to be dismissed.
-func (c *Cluster) departing() bool {
+// isDeparting reports whether this node has handed its data over and waits to be dismissed.
+func (c *Cluster) isDeparting() bool {
 	v := c.View()
 	return v != nil && v.Self >= 0 && v.Departing(int(v.Self))
 }
 
-// undisputed reports whether this node is a member, and nobody says that its epoch is over or
+// isCurrentMember reports whether this node is a member, and nobody says that its epoch is over or
 // that another process has its place (rules: current-epoch, one-holder).
-func (m *members) undisputed() bool {
+func (m *membership) isCurrentMember() bool {
 	v := m.cluster.View()
-	return v != nil && v.Self >= 0 && m.cluster.clocks.newestEpoch() <= v.Number && m.currentRival() == nil
+	return v != nil && v.Self >= 0 && m.cluster.clocks.newestEpoch() <= v.Number && m.currentDuplicate() == nil
 }
 
 // Serving gives the view to coordinate a call in, or why there is none.
@@ -60,20 +60,20 @@ func (c *Cluster) Serving() (*View, error) {
 // Finishing is Serving for a call that is under way. A departing node takes no new calls, but
 // is not dismissed before it has finished the old ones, which may have stored something.
 func (c *Cluster) Finishing() (*View, error) {
-	if c.departing() && c.Trusted() && c.members.fatal.Load() == nil {
+	if c.isDeparting() && c.Trusted() && c.members.fatal.Load() == nil {
 		return c.View(), nil
 	}
 	return c.Serving()
 }
 
-// joinWithin is how long AwaitReady waits for a joiner, which serves already, to get its data.
-const joinWithin = 5 * time.Second
+// joinWait is how long AwaitReady waits for a joiner, which serves already, to get its data.
+const joinWait = 5 * time.Second
 
 // awaitJoined waits a little for the end of this node's join, so that a cluster with little
 // data is complete when all its nodes are ready.
 func (c *Cluster) awaitJoined(ctx context.Context) {
 	for v := c.View(); c.Ready() && v.Self >= 0 && c.awaitsData(v) && !v.OnHold(c.store.Self.ID); v = c.View() {
-		if c.AwaitEpoch(ctx, v.Number+1, c.members.settledAt.Add(joinWithin)) != nil {
+		if c.AwaitEpoch(ctx, v.Number+1, c.members.readyAt.Add(joinWait)) != nil {
 			return
 		}
 	}
@@ -88,11 +88,11 @@ func (c *Cluster) awaitsData(v *View) bool {
 // AwaitReady waits until the node is ready, or never will be, or ctx ends.
 func (c *Cluster) AwaitReady(ctx context.Context) error {
 	err := c.life.Background(ctx, func(ctx context.Context) error {
-		_, err := run.Wait(ctx, run.Forever, c.members.settled)
+		_, err := run.Wait(ctx, run.Forever, c.members.startupDone)
 		if err == nil {
 			c.awaitJoined(ctx)
 		}
-		for v := c.View(); err == nil && c.Ready() && c.awaitsOwners(v); v = c.View() {
+		for v := c.View(); err == nil && c.Ready() && c.centreAwaitsData(v); v = c.View() {
 			err = c.AwaitEpoch(ctx, v.Number+1, run.Forever)
 		}
 		return err
@@ -100,7 +100,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 	switch fatal := c.members.fatal.Load(); {
 	case err == errs.Closed:
 		return err
-	case c.Ready() && c.awaitsOwners(c.View()) && err != nil:
+	case c.Ready() && c.centreAwaitsData(c.View()) && err != nil:
 		return fmt.Errorf("%w: this node's data centre has not got the data yet: %w", errs.NotReady, ctx.Err())
 	case c.ReadyAtDefaults():
 		return nil
@@ -115,28 +115,28 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 // checkReady declares the node ready once it is a member, hears from a majority of the
 // voters, has compared clocks, epochs and horizons with them, and the time has passed its earlier stamps.
 // Voters that are still starting do not count, since they would refuse the first calls.
-func (m *members) checkReady() {
+func (m *membership) checkReady() {
 	m.cluster.clocks.compareHorizons() // also those of members that answer later
 	v := m.cluster.View()
-	if (m.cluster.Ready() && !m.cluster.Confined()) || v == nil || v.Self < 0 || m.cluster.loading() || m.mayHaveGrown(v) {
+	if (m.cluster.Ready() && !m.cluster.Confined()) || v == nil || v.Self < 0 || m.cluster.isLoadingRestore() || m.mayHaveGrown(v) {
 		return
 	}
 	majority := replica.Majority(v.Voters())
-	if m.cluster.clocks.known() < majority || m.cluster.clocks.uncompared() != nil || !m.undisputed() { // in this order: readings arrive meanwhile
+	if m.cluster.clocks.knownClockCount() < majority || m.cluster.clocks.uncomparedReadings() != nil || !m.isCurrentMember() { // in this order: readings arrive meanwhile
 		return
 	}
 	if !m.cluster.Trusted() {
 		m.cluster.clocks.beginSharedTime()
-		m.cluster.store.Ballots.DateStart(run.Since(m.cluster.opened))
+		m.cluster.store.Ballots.DateStart(run.Since(m.cluster.startedAt))
 		m.cluster.trusted.Store(true)
 		m.trustedAt = run.Now()
 		if m.cluster.store.Self.FromCopy {
 			_ = m.cluster.store.ConfirmCopy() // else the next start doubts its data without need
 		}
 	}
-	serving, starting := m.cluster.clocks.answering()
+	serving, starting := m.cluster.clocks.respondingVoters()
 	// In a larger cluster a majority of the voters need not be one of each key's owners.
-	if len(starting) > 0 && m.awaitsStarters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
+	if len(starting) > 0 && m.awaitsStartingVoters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
 		return
 	}
 	if len(starting) > 0 && m.hasLoaded { // the other founders are still loading
@@ -147,7 +147,7 @@ func (m *members) checkReady() {
 		return
 	}
 	alive := 0
-	if v.votes(m.cluster.store.Self.ID) {
+	if v.isVoter(m.cluster.store.Self.ID) {
 		alive++
 	}
 	if len(v.Nodes) > 1 {
@@ -157,30 +157,30 @@ func (m *members) checkReady() {
 			}
 		}
 	}
-	if alive >= majority && !m.cluster.departing() {
+	if alive >= majority && !m.cluster.isDeparting() {
 		m.admitted = true
 		m.cluster.ready.Store(true)
-		m.settle.Do(func() {
-			m.settledAt = run.Now()
-			close(m.settled)
+		m.startupOnce.Do(func() {
+			m.readyAt = run.Now()
+			close(m.startupDone)
 		})
 	}
 }
 
-// awaitsStarters reports whether this node expects voters that have started along with it in a moment.
-func (m *members) awaitsStarters() bool {
+// awaitsStartingVoters reports whether this node expects voters that have started along with it in a moment.
+func (m *membership) awaitsStartingVoters() bool {
 	return !m.cluster.Ready() && m.cluster.Trusted() && run.Since(m.trustedAt) < m.cluster.cfg.SuspectAfter
 }
 
-// fail notes the first reason why this node can't take its place.
-func (m *members) fail(err error) {
+// setFatalError notes the first reason why this node can't take its place.
+func (m *membership) setFatalError(err error) {
 	if m.fatal.CompareAndSwap(nil, &err) {
 		level := slog.LevelError
 		if err == errDismissed || err == ErrDeserted {
 			level = slog.LevelWarn
 		}
 		m.cluster.life.Logger.Log(m.cluster.life.Context(), level, "kvstore: this node does not take part in the cluster", "err", err)
-		m.settle.Do(func() { close(m.settled) })
+		m.startupOnce.Do(func() { close(m.startupDone) })
 	}
 }
 
@@ -191,7 +191,7 @@ func (c *Cluster) NotReady() error {
 	}
 	m := c.members
 	// For a while after a node has left, callers that were on their way to it may try again.
-	if at := m.departed.Load(); c.departing() || (at != nil && run.Since(*at) < c.life.MaxRequest) {
+	if at := m.departedAt.Load(); c.isDeparting() || (at != nil && run.Since(*at) < c.life.MaxRequest) {
 		return fmt.Errorf("%w: this node is leaving the cluster, or has left; call another one", errs.NotReady)
 	}
 	if p := m.fatal.Load(); p != nil {
@@ -199,16 +199,16 @@ func (c *Cluster) NotReady() error {
 	}
 	v := c.View()
 	if v == nil {
-		return fmt.Errorf("%w: not a member yet: %w", errs.NotReady, m.notMember())
+		return fmt.Errorf("%w: not a member yet: %w", errs.NotReady, m.notMemberError())
 	}
-	if c.loading() {
+	if c.isLoadingRestore() {
 		return fmt.Errorf("%w: %w", errs.NotReady, c.cfg.Origin.Progress())
 	}
-	if _, starting := c.clocks.answering(); v.Origin != "" && c.Trusted() && len(starting) > 0 {
+	if _, starting := c.clocks.respondingVoters(); v.Origin != "" && c.Trusted() && len(starting) > 0 {
 		slices.Sort(starting)
 		return fmt.Errorf("%w: waiting for members that are starting or restoring: %s", errs.NotReady, strings.Join(starting, ", "))
 	}
-	if r := m.currentRival(); r != nil {
+	if r := m.currentDuplicate(); r != nil {
 		return fmt.Errorf("%w: %w", errs.NotReady, r)
 	}
 	if newest := c.clocks.newestEpoch(); newest > v.Number {
@@ -217,8 +217,8 @@ func (c *Cluster) NotReady() error {
 	if wait := c.store.Clock.StartsIn(); wait > 0 {
 		return fmt.Errorf("%w: the clock must first pass stamps that this node issued before it was last stopped, in %v", errs.NotReady, wait)
 	}
-	var why reasons
-	if err := m.unreached(); err != nil {
+	var why errorList
+	if err := m.unreachableError(); err != nil {
 		why = append(why, err)
 	}
 	for i := range v.Nodes {
@@ -228,30 +228,30 @@ func (c *Cluster) NotReady() error {
 			}
 		}
 	}
-	if err := m.rejected.lately(); err != nil {
+	if err := m.rejected.recentError(); err != nil {
 		why = append(why, err)
 	}
 	waiting := fmt.Errorf("%w: waiting to hear from a majority of the %d members", errs.NotReady, v.Voters())
 	if c.Stranded() {
-		waiting = wording.Errorf("%w (meanwhile reads at level One are served; if the others are gone for good, %w)", waiting, c.lastResort())
+		waiting = wording.Errorf("%w (meanwhile reads at level One are served; if the others are gone for good, %w)", waiting, c.lostMajorityAdvice())
 	}
-	why = append(why, m.seeds.trouble()...)
+	why = append(why, m.seeds.unresolvedErrors()...)
 	if why != nil {
 		return fmt.Errorf("%w: %w", waiting, why)
 	}
 	return waiting
 }
 
-// lastResort is the advice for a lost majority. An archive has the writes that a recovery would give up.
-func (c *Cluster) lastResort() error {
+// lostMajorityAdvice is the advice for a lost majority. An archive has the writes that a recovery would give up.
+func (c *Cluster) lostMajorityAdvice() error {
 	if c.cfg.Archives {
 		return wording.Errorf("restore the archive, which loses less than {DB.ForceRecoverWithDataLoss|'kvctl recover'}; {Status|'kvctl status'} tells how")
 	}
 	return wording.Errorf("see {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
 }
 
-// notMember tells why a node that is to join is no member yet.
-func (m *members) notMember() error {
+// notMemberError tells why a node that is to join is no member yet.
+func (m *membership) notMemberError() error {
 	if p := m.denied.Load(); p != nil {
 		if errors.Is(*p, topology.ErrNameTaken) {
 			return wording.Errorf("%w; if that directory is lost, wait: this node takes its place when the members take the old one for dead and most of them are up (if they never will be, as with one of two, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor); else choose another {Options.NodeID|--node-id} and a new directory", *p)
@@ -262,19 +262,19 @@ func (m *members) notMember() error {
 		}
 		return fmt.Errorf("%w; this node asks on", *p)
 	}
-	if err := m.unreached(); err != nil {
+	if err := m.unreachableError(); err != nil {
 		return err
 	}
 	if p := m.waiting.Load(); p != nil {
-		return m.notFormed(*p)
+		return m.notFormedError(*p)
 	}
-	why := m.seeds.trouble()
+	why := m.seeds.unresolvedErrors()
 	addrs := m.seeds.addrs()
-	if err := m.rejected.lately(); err != nil {
+	if err := m.rejected.recentError(); err != nil {
 		why = append(why, err)
 	}
 	if len(addrs) == 0 && why == nil && len(m.seeds.names) == 0 {
-		return wording.Errorf("{Options.Seeds|--seeds} has no other address than %s, which is what this node tells as its own; correct {Advertise or Listen|--advertise or --listen} if another node is there, else add a seed, or leave {Seeds|--seeds} out to form a new cluster", m.seeds.own)
+		return wording.Errorf("{Options.Seeds|--seeds} has no other address than %s, which is what this node tells as its own; correct {Advertise or Listen|--advertise or --listen} if another node is there, else add a seed, or leave {Seeds|--seeds} out to form a new cluster", m.seeds.ownAddr)
 	}
 	outside := 0
 	for _, addr := range addrs {
@@ -283,7 +283,7 @@ func (m *members) notMember() error {
 		case err != nil:
 			why = append(why, fmt.Errorf("%s: %w", addr, err))
 		case p.Remote().Node == "" || p.Remote().Boot == m.cluster.store.Self.Actor: // silent, or this node
-		case m.outside(addr):
+		case m.isNonMember(addr):
 			outside++
 		default:
 			return wording.Errorf("%s is asked; it lets a new node in when most members are up (all, before the first write), and one that lost its directory when they take the old one for dead; if half of them or more are gone for good, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor", addr)
@@ -302,10 +302,10 @@ func (m *members) notMember() error {
 	return errors.New("waiting for an answer of the seeds")
 }
 
-// reasons are errors on one line.
-type reasons []error
+// errorList are errors on one line.
+type errorList []error
 
-func (r reasons) Error() string {
+func (r errorList) Error() string {
 	var all []string
 	for _, err := range r {
 		all = append(all, err.Error())
@@ -313,94 +313,94 @@ func (r reasons) Error() string {
 	return strings.Join(all, "; ")
 }
 
-func (r reasons) Unwrap() []error { return r }
+func (r errorList) Unwrap() []error { return r }
 
 const (
-	// The log names a rejected machine once in sayEvery, and at most maxRejected of them.
-	sayEvery, maxRejected = time.Minute, 16
-	// rejectedFor is how long the error of Ready mentions one.
-	rejectedFor = 10 * time.Second
+	// The log names a rejected machine once in rejectionLogInterval, and at most maxLoggedRejections of them.
+	rejectionLogInterval, maxLoggedRejections = time.Minute, 16
+	// rejectionReportedFor is how long the error of Ready mentions one.
+	rejectionReportedFor = 10 * time.Second
 )
 
-// rejected are the nodes that connected and did not agree with this one on TLS or on the
+// rejectionLog are the nodes that connected and did not agree with this one on TLS or on the
 // cluster's key. They are logged here since only one side may know the reason, and the
 // first node of a cluster, which waits for nobody, would never tell it otherwise.
-type rejected struct {
+type rejectionLog struct {
 	log *slog.Logger
 
 	mu struct {
 		sync.Mutex
-		last  error // the newest, and when
-		at    time.Time
-		said  map[visitor]bool // since the given time
-		since time.Time
+		last   error // the newest, and when
+		at     time.Time
+		logged map[rejectedSource]bool // since the given time
+		since  time.Time
 	}
 }
 
-// A visitor is a machine's nodes, or its other programs.
-type visitor struct {
+// A rejectedSource is a machine's nodes, or its other programs.
+type rejectedSource struct {
 	host   string
 	isNode bool
 }
 
-// note is told of every connection that was turned away.
-func (a *rejected) note(remote string, err error) {
+// record is told of every connection that was turned away.
+func (l *rejectionLog) record(remote string, err error) {
 	if !errors.Is(err, transport.ErrTLS) && !errors.Is(err, transport.ErrBadKey) {
 		return // a port scan, a health check, a node that says itself what is wrong
 	}
 	host, _, _ := net.SplitHostPort(remote)
 	t := run.Now()
 	isNode := !errors.As(err, new(interface{ NoNode() }))
-	a.mu.Lock()
+	l.mu.Lock()
 	if isNode {
-		a.mu.last = fmt.Errorf("turned away a node at %s: %w", host, err)
-		a.mu.at = t
+		l.mu.last = fmt.Errorf("turned away a node at %s: %w", host, err)
+		l.mu.at = t
 	}
-	if a.mu.said == nil || t.Sub(a.mu.since) > sayEvery {
-		a.mu.said = map[visitor]bool{}
-		a.mu.since = t
+	if l.mu.logged == nil || t.Sub(l.mu.since) > rejectionLogInterval {
+		l.mu.logged = map[rejectedSource]bool{}
+		l.mu.since = t
 	}
-	who := visitor{host, isNode}
-	say := !a.mu.said[who] && len(a.mu.said) < maxRejected
-	if say {
-		a.mu.said[who] = true
+	who := rejectedSource{host, isNode}
+	shouldLog := !l.mu.logged[who] && len(l.mu.logged) < maxLoggedRejections
+	if shouldLog {
+		l.mu.logged[who] = true
 	}
-	a.mu.Unlock()
+	l.mu.Unlock()
 	switch {
-	case say && isNode:
-		a.log.Warn("kvstore: turned away a node that wanted to connect", "remote", remote, "err", err)
-	case say:
-		a.log.Warn("kvstore: turned away a client or a health check, whose TLS does not fit", "remote", remote, "err", err)
+	case shouldLog && isNode:
+		l.log.Warn("kvstore: turned away a node that wanted to connect", "remote", remote, "err", err)
+	case shouldLog:
+		l.log.Warn("kvstore: turned away a client or a health check, whose TLS does not fit", "remote", remote, "err", err)
 	}
 }
 
-// lately is the newest, if it was a moment ago.
-func (a *rejected) lately() error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.mu.last == nil || run.Now().Sub(a.mu.at) > rejectedFor {
+// recentError is the newest, if it was a moment ago.
+func (l *rejectionLog) recentError() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.mu.last == nil || run.Now().Sub(l.mu.at) > rejectionReportedFor {
 		return nil
 	}
-	return a.mu.last
+	return l.mu.last
 }
 
 // reportEvery is the time between two checks for what an operator should know. A node that
 // is not ready says why every notReadyEvery.
 const reportEvery, notReadyEvery = time.Second, 10 * time.Second
 
-const wrongClock = "the clock of this node is far from most others'; set it right: until then other members coordinate its calls"
+const wrongClockMessage = "the clock of this node is far from most others'; set it right: until then other members coordinate its calls"
 
-// reported is what the log has been told, so that it is told once.
-type reported struct {
+// reportedProblems is what the log has been told, so that it is told once.
+type reportedProblems struct {
 	next, notReady time.Time
-	misfits        atomic.Pointer[map[string]sighting] // by address; any goroutine reads it
-	clock          bool                                // that the own clock is wrong
-	seedExisted    time.Time                           // when a fixed seed last did
-	seedsGone      atomic.Bool                         // any goroutine reads it
+	conflicts      atomic.Pointer[map[string]observedConflict] // by address; any goroutine reads it
+	clockWrong     bool                                        // that the own clock is wrong
+	seedExisted    time.Time                                   // when a fixed seed last did
+	seedsGone      atomic.Bool                                 // any goroutine reads it
 }
 
-// report logs trouble that no call would show to somebody who can mend it.
-func (m *members) report(t time.Time) {
+// logProblems logs trouble that no call would show to somebody who can mend it.
+func (m *membership) logProblems(t time.Time) {
 	r := &m.reported
 	log := m.cluster.life.Logger
 	if t.Before(r.next) {
@@ -410,10 +410,10 @@ func (m *members) report(t time.Time) {
 		r.notReady = t.Add(notReadyEvery)
 	}
 	r.next = t.Add(reportEvery)
-	if wrong := m.cluster.clocks.wrong.Load(); wrong != r.clock {
-		r.clock = wrong
+	if wrong := m.cluster.clocks.wrong.Load(); wrong != r.clockWrong {
+		r.clockWrong = wrong
 		if wrong {
-			log.Error("kvstore: " + wrongClock)
+			log.Error("kvstore: " + wrongClockMessage)
 		} else {
 			log.Info("kvstore: the clock of this node is right again")
 		}
@@ -426,10 +426,10 @@ func (m *members) report(t time.Time) {
 	if v == nil {
 		return
 	}
-	m.findMisfits(v, t)
+	m.findPeerConflicts(v, t)
 	m.checkFixedSeeds(v, t)
 	for _, addr := range m.seeds.addrs() {
-		if p := m.cluster.mux.Peer(addr); v.Alone() && t.Sub(m.learned) < foundAfter && p.Remote().Node != "" && m.outside(addr) {
+		if p := m.cluster.mux.Peer(addr); v.Alone() && t.Sub(m.epochLearnedAt) < bootstrapSeedTimeout && p.Remote().Node != "" && m.isNonMember(addr) {
 			p.Close() // it may have formed a cluster too: the next connection tells
 		}
 	}

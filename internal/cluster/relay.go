@@ -30,38 +30,38 @@ const (
 	// have to be repeated. The odd rest avoids ties with other timers in a simulation.
 	claimWait   = 250*time.Millisecond + 43*time.Nanosecond
 	requestWait = 8 * claimWait
-	// maxWaitingBytes bounds both, where each counts as waitingBytes more.
-	maxWaitingBytes, waitingBytes = 32 << 20, 512
+	// maxWaitingBytes bounds both, where each counts as partOverheadBytes more.
+	maxWaitingBytes, partOverheadBytes = 32 << 20, 512
 )
 
-// relays has the claims and the requests that wait for each other.
-type relays struct {
+// relayMatcher has the claims and the requests that wait for each other.
+type relayMatcher struct {
 	cluster *Cluster
 	lastID  atomic.Uint64
 	mu      struct {
 		sync.Mutex
-		waiting map[uint64]*half // by id
+		waiting map[uint64]*pendingRelayPart // by id
 		bytes   int
 	}
 }
 
-// A half is a claim, or else a request with its op in front.
-type half struct {
+// A pendingRelayPart is a claim, or else a request with its op in front.
+type pendingRelayPart struct {
 	claim   Request
 	request []byte
 	expiry  *time.Timer
 }
 
-func (rs *relays) init(c *Cluster) {
+func (rs *relayMatcher) init(c *Cluster) {
 	rs.cluster = c
-	rs.mu.waiting = map[uint64]*half{}
+	rs.mu.waiting = map[uint64]*pendingRelayPart{}
 	c.Handle(opRelay, rs.serveRelay)
 	c.Handle(opPassOn, rs.servePassOn)
 	c.Handle(opClaim, rs.serveClaim)
 }
 
-// relayable reports whether op is that of a write, and its request long enough to have a target.
-func relayable(op replica.Op, request []byte) bool {
+// isRelayable reports whether op is that of a write, and its request long enough to have a target.
+func isRelayable(op replica.Op, request []byte) bool {
 	return len(request) >= 8 && (op == replica.OpWrite || op == replica.OpCausal || op == replica.OpWriteMany)
 }
 
@@ -71,17 +71,17 @@ func decodeRelay(b []byte) (label, owners, request []byte, ok bool) {
 		return nil, nil, nil, false
 	}
 	end := 10 + 8*int(b[9])
-	return b[:9], b[10:end], b[end:], relayable(b[8], b[end:])
+	return b[:9], b[10:end], b[end:], isRelayable(b[8], b[end:])
 }
 
-func (rs *relays) serveRelay(r Request) {
+func (rs *relayMatcher) serveRelay(r Request) {
 	label, owners, request, ok := decodeRelay(r.Body)
 	if !ok {
 		r.Answer(replica.Invalid)
 		return
 	}
 	for uid := range slices.Chunk(owners, 8) {
-		if n := rs.cluster.View().Reach(word(uid, 0)); n != nil {
+		if n := rs.cluster.View().Reach(uint64At(uid, 0)); n != nil {
 			_ = n.Peer.Send(opPassOn, slices.Concat(label, uid), request[8:]) // else its claim fails
 		}
 	}
@@ -90,20 +90,22 @@ func (rs *relays) serveRelay(r Request) {
 	rs.cluster.handlers[r.Op](r)
 }
 
-func (rs *relays) servePassOn(r Request) {
-	if len(r.Body) > 8 && relayable(r.Body[8], r.Body[9:]) {
-		rs.meet(word(r.Body, 0), &half{request: bytes.Clone(r.Body[8:])})
+func (rs *relayMatcher) servePassOn(r Request) {
+	if len(r.Body) > 8 && isRelayable(r.Body[8], r.Body[9:]) {
+		rs.serveOrWait(uint64At(r.Body, 0), &pendingRelayPart{request: bytes.Clone(r.Body[8:])})
 	}
 }
 
-func (rs *relays) serveClaim(r Request) { rs.meet(word(r.Body, 0), &half{claim: r}) }
+func (rs *relayMatcher) serveClaim(r Request) {
+	rs.serveOrWait(uint64At(r.Body, 0), &pendingRelayPart{claim: r})
+}
 
-// meet serves a request if h completes it, and otherwise has h wait for a while.
-func (rs *relays) meet(id uint64, h *half) {
-	other, waits := rs.pair(id, h)
+// serveOrWait serves a request if h completes it, and otherwise has h wait for a while.
+func (rs *relayMatcher) serveOrWait(id uint64, h *pendingRelayPart) {
+	other, waits := rs.matchOrStore(id, h)
 	if other == nil {
 		if !waits {
-			h.giveUp()
+			h.failClaim()
 		}
 		return
 	}
@@ -115,8 +117,8 @@ func (rs *relays) meet(id uint64, h *half) {
 	rs.cluster.handlers[r.Op](r)
 }
 
-// pair takes out the half that completes h, or else puts h in if it is no duplicate and there is room.
-func (rs *relays) pair(id uint64, h *half) (other *half, waits bool) {
+// matchOrStore takes out the half that completes h, or else puts h in if it is no duplicate and there is room.
+func (rs *relayMatcher) matchOrStore(id uint64, h *pendingRelayPart) (other *pendingRelayPart, waits bool) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	switch other := rs.mu.waiting[id]; {
@@ -135,7 +137,7 @@ func (rs *relays) pair(id uint64, h *half) (other *half, waits bool) {
 	return nil, true
 }
 
-func (rs *relays) expire(id uint64, h *half) {
+func (rs *relayMatcher) expire(id uint64, h *pendingRelayPart) {
 	rs.mu.Lock()
 	waits := rs.mu.waiting[id] == h
 	if waits {
@@ -143,36 +145,36 @@ func (rs *relays) expire(id uint64, h *half) {
 	}
 	rs.mu.Unlock()
 	if waits {
-		h.giveUp()
+		h.failClaim()
 	}
 }
 
-func (rs *relays) removeLocked(id uint64) {
+func (rs *relayMatcher) removeLocked(id uint64) {
 	h := rs.mu.waiting[id]
 	h.expiry.Stop()
 	rs.mu.bytes -= h.size()
 	delete(rs.mu.waiting, id)
 }
 
-func (h *half) size() int { return waitingBytes + len(h.request) }
+func (h *pendingRelayPart) size() int { return partOverheadBytes + len(h.request) }
 
-// giveUp fails a claim. Of a request nobody has to be told.
-func (h *half) giveUp() { h.claim.Fail(codeNotPassedOn, "") }
+// failClaim fails a claim. Of a request nobody has to be told.
+func (h *pendingRelayPart) failClaim() { h.claim.Fail(codeNotPassedOn, "") }
 
 // What follows is the coordinator's end of a relay.
 
 const (
 	// relayPause is how long a member is no relay after it has failed as one.
 	relayPause = 10 * time.Second
-	// thinLink is the bytes a second at which a request is still expected to reach its relay.
-	thinLink = 256 << 10
-	// maxUnanswered bounds the bytes of the writes that are kept until one far member answers. Its send queue
+	// slowLinkBytesPerSecond is the bytes a second at which a request is still expected to reach its relay.
+	slowLinkBytesPerSecond = 256 << 10
+	// maxUnansweredBytes bounds the bytes of the writes that are kept until one far member answers. Its send queue
 	// does not, since a claim is small.
-	maxUnanswered = 32 << 20
+	maxUnansweredBytes = 32 << 20
 )
 
-// farWrites is how the writes to a member of another data centre fare. Times are in Unix nanoseconds.
-type farWrites struct {
+// crossCentreWrites is how the writes to a member of another data centre fare. Times are in Unix nanoseconds.
+type crossCentreWrites struct {
 	unanswered atomic.Int64 // bytes
 	answeredAt atomic.Int64
 	relaysFrom atomic.Int64 // it is no relay before
@@ -206,8 +208,8 @@ func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline 
 	var left []int
 	for i, n := range to {
 		kept := n.Health.far.unanswered.Add(int64(len(request)))
-		if kept > maxUnanswered {
-			m.unsent(i, transport.ErrBusy)
+		if kept > maxUnansweredBytes {
+			m.failUnsent(i, transport.ErrBusy)
 		} else {
 			left = append(left, i)
 		}
@@ -217,7 +219,7 @@ func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline 
 		if m.relay == nil {
 			m.sendDirectly(i)
 		} else {
-			m.claim(i)
+			m.sendClaim(i)
 		}
 	}
 }
@@ -230,12 +232,12 @@ func (m *multicast) sendToRelay(targets []int) (left []int) {
 	}
 	relay, now := m.to[targets[at]], run.Now()
 	left = slices.Concat(targets[:at], targets[at+1:])
-	head := append(words(m.id), m.op, byte(len(left)))
+	head := append(encodeUint64s(m.id), m.op, byte(len(left)))
 	for _, i := range left {
-		head = append(head, words(m.to[i].UID)...)
+		head = append(head, encodeUint64s(m.to[i].UID)...)
 	}
-	queued := time.Duration(relay.Health.far.unanswered.Load()) * time.Second / thinLink
-	err := relay.Peer.Call(opRelay, m.deadline, append(head, words(relay.UID)...), m.request[8:], completion(func(reply []byte, err error) {
+	queued := time.Duration(relay.Health.far.unanswered.Load()) * time.Second / slowLinkBytesPerSecond
+	err := relay.Peer.Call(opRelay, m.deadline, append(head, encodeUint64s(relay.UID)...), m.request[8:], completionFunc(func(reply []byte, err error) {
 		m.answered.Store(true)
 		m.finish(targets[at], reply, err)
 	}), 0)
@@ -246,18 +248,18 @@ func (m *multicast) sendToRelay(targets []int) (left []int) {
 	return left
 }
 
-// claim asks target i for its answer to what the relay passes on. A claim overtakes a large request, so it is
+// sendClaim asks target i for its answer to what the relay passes on. A claim overtakes a large request, so it is
 // repeated while that may be on its way. Further copies would only make a thin link slower.
-func (m *multicast) claim(i int) {
+func (m *multicast) sendClaim(i int) {
 	sent := run.Now()
 	pending := !m.answered.Load()
 	relay := &m.relay.Health.far
-	m.call(i, opClaim, words(m.id), nil, func(reply []byte, err error) {
+	m.call(i, opClaim, encodeUint64s(m.id), nil, func(reply []byte, err error) {
 		switch refusal, _ := errors.AsType[*transport.RemoteError](err); {
 		case refusal == nil || refusal.Code != codeNotPassedOn:
 			m.finish(i, reply, err)
 		case pending && m.relay.mayRelay() && (run.Now().Before(m.due) || relay.answeredAt.Load() > sent.UnixNano()):
-			m.claim(i)
+			m.sendClaim(i)
 		default:
 			relay.relaysFrom.Store(run.Now().Add(relayPause).UnixNano())
 			m.sendDirectly(i)
@@ -266,18 +268,18 @@ func (m *multicast) claim(i int) {
 }
 
 func (m *multicast) sendDirectly(i int) {
-	m.call(i, m.op, words(m.to[i].UID), m.request[8:], func(reply []byte, err error) { m.finish(i, reply, err) })
+	m.call(i, m.op, encodeUint64s(m.to[i].UID), m.request[8:], func(reply []byte, err error) { m.finish(i, reply, err) })
 }
 
-func (m *multicast) call(i int, op replica.Op, head, body []byte, answered completion) {
+func (m *multicast) call(i int, op replica.Op, head, body []byte, answered completionFunc) {
 	err := m.to[i].Peer.Call(op, m.deadline, head, body, answered, 0)
 	if err != nil {
-		m.unsent(i, err)
+		m.failUnsent(i, err)
 	}
 }
 
-// unsent ends the write to target i with an error which says that it has had no effect there.
-func (m *multicast) unsent(i int, why error) {
+// failUnsent ends the write to target i with an error which says that it has had no effect there.
+func (m *multicast) failUnsent(i int, why error) {
 	if errors.Is(why, transport.ErrBusy) {
 		m.finish(i, nil, &transport.RemoteError{Code: uint8(replica.Overloaded)})
 	} else {

@@ -11,8 +11,8 @@ import (
 
 // FuzzDecodeRelay: what decodes is a write with a target, and all of the message.
 func FuzzDecodeRelay(f *testing.F) {
-	f.Add(slices.Concat(words(7), []byte{replica.OpWrite, 2}, words(1, 3, 2)))
-	f.Add(slices.Concat(words(7), []byte{opRelay, 0}, words(1)))
+	f.Add(slices.Concat(encodeUint64s(7), []byte{replica.OpWrite, 2}, encodeUint64s(1, 3, 2)))
+	f.Add(slices.Concat(encodeUint64s(7), []byte{opRelay, 0}, encodeUint64s(1)))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if label, owners, request, ok := decodeRelay(b); ok {
 			require.NotEqual(t, opRelay, label[8])

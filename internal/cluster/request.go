@@ -50,7 +50,7 @@ func (c *Cluster) HandleLater(op replica.Op, serve func(Request)) {
 // turn. They do not take the workers that reads need.
 func (c *Cluster) HandleQueued(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) {
-		r.later(serve, func(fn func()) bool { return c.life.Workers.RunWaiting(len(r.Body), fn) })
+		r.runOnWorker(serve, func(fn func()) bool { return c.life.Workers.RunWaiting(len(r.Body), fn) })
 	})
 }
 
@@ -63,8 +63,8 @@ func (c *Cluster) dispatch(r *transport.Request) {
 		c.clients.Handle(r)
 		return
 	}
-	switch serve, holder := c.handlers[r.Op], c.holderOf(r); {
-	case r.Op != replica.OpTopology && c.View().foreign(&r.From): // see foreign.go
+	switch serve, holder := c.handlers[r.Op], c.duplicateAddr(r); {
+	case r.Op != replica.OpTopology && c.View().isOtherCluster(&r.From): // see foreign.go
 		r.Fail(uint8(replica.NotReady), "this node is of another cluster")
 	case holder != "":
 		r.Fail(uint8(replica.Duplicate), holder)
@@ -76,7 +76,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 		}
 		serve(q)
 	case r.Op == replica.OpClock:
-		r.Reply(c.clocks.answer(r.Body), nil)
+		r.Reply(c.clocks.buildTimeReply(r.Body), nil)
 	case r.Op == replica.OpReach:
 		c.members.answerReach(r)
 	case r.Op == replica.OpGossip, r.Op == replica.OpTopology:
@@ -86,8 +86,8 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	}
 }
 
-// preview prefetches the keys of the requests that will be served from memory at once.
-func (c *Cluster) preview(calls []transport.Preview) {
+// prefetchKeys prefetches the keys of the requests that will be served from memory at once.
+func (c *Cluster) prefetchKeys(calls []transport.Preview) {
 	tokens := make([]uint64, 0, lsm.PrefetchTokens)
 	for _, call := range calls {
 		reads := call.Op == replica.OpRead || call.Op == paxos.OpPrepare
@@ -107,12 +107,12 @@ func (r Request) Answer(s replica.Status) {
 
 // Later calls serve on a worker, with a request that has its own copy of the body. If all
 // workers are busy it answers Overloaded.
-func (r Request) Later(serve func(Request)) { r.later(serve, r.cluster.life.Workers.Run) }
+func (r Request) Later(serve func(Request)) { r.runOnWorker(serve, r.cluster.life.Workers.Run) }
 
 // ReadLater is Later for a read of a caller, which may have to wait for its turn at the disk.
-func (r Request) ReadLater(serve func(Request)) { r.later(serve, r.cluster.store.GoForPeer) }
+func (r Request) ReadLater(serve func(Request)) { r.runOnWorker(serve, r.cluster.store.GoForPeer) }
 
-func (r Request) later(serve func(Request), start func(func()) bool) {
+func (r Request) runOnWorker(serve func(Request), start func(func()) bool) {
 	if r.onWorker {
 		serve(r)
 		return
@@ -130,7 +130,7 @@ func (r Request) Waited() bool { return r.onWorker }
 
 // RetryAfter waits on a worker and then handles the request again.
 func (r Request) RetryAfter(wait func(context.Context, time.Time) error) {
-	r.later(func(r Request) {
+	r.runOnWorker(func(r Request) {
 		if wait(r.cluster.life.Context(), r.Deadline) != nil {
 			r.Answer(replica.NotReady)
 			return
@@ -158,7 +158,7 @@ func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
 	case epoch < v.Number && r.Op != replica.OpReport && v.Ring.Index(r.sender) < 0:
 		r.Answer(replica.Stale) // it was removed, which version 0.1.0 never learns
 	case epoch > v.Number:
-		c.members.hear(r.From, epoch)
+		c.members.notePeerEpoch(r.From, epoch)
 		r.RetryAfter(func(ctx context.Context, deadline time.Time) error { return c.AwaitEpoch(ctx, epoch, deadline) })
 	default:
 		return v

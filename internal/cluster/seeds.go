@@ -26,34 +26,34 @@ import (
 )
 
 const (
-	// lookupEvery is the time between two look-ups of a seed's name, and lookupSoon that
+	// lookupEvery is the time between two look-ups of a seed's name, and lookupEveryUnready that
 	// while the node is not ready: what it waits for may be an address.
-	lookupEvery = 30 * time.Second
-	lookupSoon  = time.Second
+	lookupEvery        = 30 * time.Second
+	lookupEveryUnready = time.Second
 	// lookupSlow is how long a look-up may take until it is given as a reason.
 	lookupSlow = 2 * time.Second
 	// maxAddrs bounds the addresses of one name; what is beyond is left out.
 	maxAddrs = 256
 )
 
-// seeds are the addresses to meet the cluster through. Names behind dns:// and
+// seedList are the addresses to meet the cluster through. Names behind dns:// and
 // srv:// are looked up again and again, since what they stand for moves.
-type seeds struct {
-	own   string // this node's address, left out
-	fixed []string
-	names []*seedName
-	ready func() bool // whether there is no hurry
-	fresh atomic.Bool // an address is new, and gossip does not know yet
-	// home is an epoch of the cluster that this node is known to belong to, until it has joined.
+type seedList struct {
+	ownAddr string // this node's address, left out
+	fixed   []string
+	names   []*dnsSeed
+	ready   func() bool // whether there is no hurry
+	changed atomic.Bool // an address is new, and gossip does not know yet
+	// homeEpoch is an epoch of the cluster that this node is known to belong to, until it has joined.
 	// Its members count as seeds.
-	home atomic.Pointer[topology.Epoch]
+	homeEpoch atomic.Pointer[topology.Epoch]
 }
 
-func newSeeds(list []string, own string, ready func() bool) *seeds {
-	s := &seeds{own: own, ready: ready}
+func newSeeds(list []string, own string, ready func() bool) *seedList {
+	s := &seedList{ownAddr: own, ready: ready}
 	for _, seed := range list {
 		if strings.Contains(seed, "://") {
-			s.names = append(s.names, &seedName{seed: seed})
+			s.names = append(s.names, &dnsSeed{seed: seed})
 		} else {
 			s.fixed = append(s.fixed, seed)
 		}
@@ -62,74 +62,74 @@ func newSeeds(list []string, own string, ready func() bool) *seeds {
 }
 
 // addrs gives the addresses known now, each once.
-func (s *seeds) addrs() []string {
+func (s *seedList) addrs() []string {
 	var out []string
 	add := func(list []string) {
 		for _, a := range list {
-			if a != s.own && !slices.Contains(out, a) {
+			if a != s.ownAddr && !slices.Contains(out, a) {
 				out = append(out, a)
 			}
 		}
 	}
 	add(s.fixed)
 	for _, n := range s.names {
-		add(n.known())
+		add(n.cachedAddrs())
 	}
-	if home := s.home.Load(); home != nil {
-		add(s.addrsIn(home))
+	if home := s.homeEpoch.Load(); home != nil {
+		add(s.memberAddrs(home))
 	}
 	return out
 }
 
-// listed gives what the options name now, each address once and this node's too.
-func (s *seeds) listed() []string {
+// configuredAddrs gives what the options name now, each address once and this node's too.
+func (s *seedList) configuredAddrs() []string {
 	addrs := slices.Clone(s.fixed)
 	for _, n := range s.names {
-		addrs = append(addrs, n.known()...)
+		addrs = append(addrs, n.cachedAddrs()...)
 	}
-	return distinct(addrs)
+	return sortedUnique(addrs)
 }
 
-// addrsIn gives the addresses at which the members of e joined, but for this node's.
-func (s *seeds) addrsIn(e *topology.Epoch) (addrs []string) {
+// memberAddrs gives the addresses at which the members of e joined, but for this node's.
+func (s *seedList) memberAddrs(e *topology.Epoch) (addrs []string) {
 	for i, member := range e.Members {
-		if member.Addr != "" && member.Addr != s.own && !e.Standing(i).Lost {
+		if member.Addr != "" && member.Addr != s.ownAddr && !e.Standing(i).Lost {
 			addrs = append(addrs, member.Addr)
 		}
 	}
 	return addrs
 }
 
-// vouch reports whether this node may join a cluster through addr. One that only home names may
+// mayJoinThrough reports whether this node may join a cluster through addr. One that only home names may
 // be another cluster's by now.
-func (s *seeds) vouch(addr string, cluster [16]byte) bool {
-	home := s.home.Load()
+func (s *seedList) mayJoinThrough(addr string, cluster [16]byte) bool {
+	home := s.homeEpoch.Load()
 	return home == nil || home.Cluster == cluster || slices.Contains(s.fixed, addr) ||
-		slices.ContainsFunc(s.names, func(n *seedName) bool { return slices.Contains(n.known(), addr) })
+		slices.ContainsFunc(s.names, func(n *dnsSeed) bool { return slices.Contains(n.cachedAddrs(), addr) })
 }
 
-// others reports whether there may be seeds beside this node.
-func (s *seeds) others() bool { return len(s.names) > 0 || len(s.addrs()) > 0 }
+// mayHaveOtherNodes reports whether there may be seeds beside this node.
+func (s *seedList) mayHaveOtherNodes() bool { return len(s.names) > 0 || len(s.addrs()) > 0 }
 
-// missing reports whether a name has no address so far.
-func (s *seeds) missing() bool {
-	return slices.ContainsFunc(s.names, func(n *seedName) bool { return len(n.known()) == 0 })
+// hasUnresolvedName reports whether a name has no address so far.
+func (s *seedList) hasUnresolvedName() bool {
+	return slices.ContainsFunc(s.names, func(n *dnsSeed) bool { return len(n.cachedAddrs()) == 0 })
 }
 
-// unanswered reports whether the first look-up of a name has not ended.
-func (s *seeds) unanswered() bool {
-	return slices.ContainsFunc(s.names, func(n *seedName) bool { return len(n.known()) == 0 && n.trouble() == nil })
+// hasPendingLookup reports whether the first look-up of a name has not ended.
+func (s *seedList) hasPendingLookup() bool {
+	return slices.ContainsFunc(s.names, func(n *dnsSeed) bool { return len(n.cachedAddrs()) == 0 && n.unresolvedError() == nil })
 }
 
-// watch starts a loop for each name that looks it up again and again.
-func (s *seeds) watch(life *run.Life) {
+// startResolvers starts a loop for each name that looks it up again and again.
+func (s *seedList) startResolvers(life *run.Life) {
 	for _, n := range s.names {
 		life.Go(func() {
 			for pause := time.Duration(0); life.Pause(pause); {
-				if n.look(life.Context(), life.Logger) {
-					s.fresh.Store(true)
+				if n.resolve(life.Context(), life.Logger) {
+					s.changed.Store(true)
 				}
-				pause = lookupSoon
+				pause = lookupEveryUnready
 				if s.ready() {
 					pause = lookupEvery
 				}
@@ -138,15 +138,15 @@ func (s *seeds) watch(life *run.Life) {
 	}
 }
 
-// nameOf gives the name of the seed behind which the DNS has addr, or "". The certificate
+// hostnameFor gives the name of the seed behind which the DNS has addr, or "". The certificate
 // of the node there may be for either. Where instances come and go, the last look-up may lack a newcomer:
 // with newcomers, the first such seed stands for all other addresses.
-func (s *seeds) nameOf(addr string, newcomers bool) (fallback string) {
+func (s *seedList) hostnameFor(addr string, newcomers bool) (fallback string) {
 	for _, n := range s.names {
 		name, ok := strings.CutPrefix(n.seed, "dns://")
 		switch host, _, err := net.SplitHostPort(name); {
 		case !ok || err != nil:
-		case slices.Contains(n.known(), addr):
+		case slices.Contains(n.cachedAddrs(), addr):
 			return host
 		case newcomers && fallback == "":
 			fallback = host
@@ -155,18 +155,18 @@ func (s *seeds) nameOf(addr string, newcomers bool) (fallback string) {
 	return fallback
 }
 
-// trouble tells which names have no address, and why.
-func (s *seeds) trouble() (all reasons) {
+// unresolvedErrors tells which names have no address, and why.
+func (s *seedList) unresolvedErrors() (all errorList) {
 	for _, n := range s.names {
-		if err := n.trouble(); err != nil {
+		if err := n.unresolvedError(); err != nil {
 			all = append(all, fmt.Errorf("%s: %w", n.seed, err))
 		}
 	}
 	return all
 }
 
-// notFound tells of the names whose last look-up has failed, also if they have addresses from an earlier one.
-func (s *seeds) notFound() (all []error) {
+// lookupErrors tells of the names whose last look-up has failed, also if they have addresses from an earlier one.
+func (s *seedList) lookupErrors() (all []error) {
 	for _, n := range s.names {
 		n.mu.Lock()
 		err := n.mu.err
@@ -183,14 +183,14 @@ func (s *seeds) notFound() (all []error) {
 const RollPause = 5 * time.Minute
 
 // checkFixedSeeds notes whether all seeds are addresses that have led to no member for RollPause. The members then find
-// each other only by the addresses that they remember, and a new node with the same seeds finds nobody. It follows findMisfits.
-func (m *members) checkFixedSeeds(v *View, now time.Time) {
+// each other only by the addresses that they remember, and a new node with the same seeds finds nobody. It follows findPeerConflicts.
+func (m *membership) checkFixedSeeds(v *View, now time.Time) {
 	r := &m.reported
 	exists := func(addr string) bool {
-		if addr == m.seeds.own || slices.ContainsFunc(v.Nodes, func(n Node) bool { return n.Addr == addr }) {
+		if addr == m.seeds.ownAddr || slices.ContainsFunc(v.Nodes, func(n Node) bool { return n.Addr == addr }) {
 			return true
 		}
-		hasOtherAdvice := (*r.misfits.Load())[addr].misfit != 0
+		hasOtherAdvice := (*r.conflicts.Load())[addr].kind != 0
 		return hasOtherAdvice || v.Ring.Index(m.cluster.mux.Peer(addr).Remote().Node) >= 0
 	}
 	needsFixed := len(m.seeds.fixed) > 0 && len(m.seeds.names) == 0 && !v.Alone()
@@ -210,8 +210,8 @@ func (m *members) checkFixedSeeds(v *View, now time.Time) {
 	}
 }
 
-// A seedName is a seed whose addresses the DNS has.
-type seedName struct {
+// A dnsSeed is a seed whose addresses the DNS has.
+type dnsSeed struct {
 	seed string
 	mu   struct {
 		sync.Mutex
@@ -221,15 +221,15 @@ type seedName struct {
 	}
 }
 
-func (n *seedName) known() []string {
+func (n *dnsSeed) cachedAddrs() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.mu.addrs
 }
 
-// look looks the name up, once, and reports whether it stands for something new. When it
+// resolve looks the name up, once, and reports whether it stands for something new. When it
 // is not found the addresses of the last success stay.
-func (n *seedName) look(ctx context.Context, log *slog.Logger) (news bool) {
+func (n *dnsSeed) resolve(ctx context.Context, log *slog.Logger) (changed bool) {
 	n.mu.Lock()
 	n.mu.began = run.Now()
 	n.mu.Unlock()
@@ -252,13 +252,13 @@ func (n *seedName) look(ctx context.Context, log *slog.Logger) (news bool) {
 	}
 	slices.Sort(found) // the order says nothing
 	found = found[:min(len(found), maxAddrs)]
-	news = !slices.Equal(found, n.mu.addrs)
+	changed = !slices.Equal(found, n.mu.addrs)
 	n.mu.addrs = found
-	return news
+	return changed
 }
 
-// trouble tells why there is no address; nil when there is one, or may be in a moment.
-func (n *seedName) trouble() error {
+// unresolvedError tells why there is no address; nil when there is one, or may be in a moment.
+func (n *dnsSeed) unresolvedError() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
@@ -314,14 +314,14 @@ func isIP(host string) bool {
 // sender dials its own connections, so a node with a wrong address is heard but hears nobody.
 
 const (
-	// seekEvery is the time between two looks for other nodes.
-	seekEvery = time.Second
-	// mostAsked bounds the nodes that are asked whether they reach this one.
-	mostAsked = 8
+	// reachCheckInterval is the time between two looks for other nodes.
+	reachCheckInterval = time.Second
+	// maxReachQueries bounds the nodes that are asked whether they reach this one.
+	maxReachQueries = 8
 )
 
-// reach is what other nodes say about reaching this one.
-type reach struct {
+// reachability is what other nodes say about reaching this one.
+type reachability struct {
 	next time.Time // owned by the loop
 	mu   struct {
 		sync.Mutex
@@ -329,16 +329,16 @@ type reach struct {
 	}
 }
 
-// seek connects to the seeds and the members, without backoff, and asks
+// checkReachability connects to the seeds and the members, without backoff, and asks
 // those that answer whether they reach this node.
-func (m *members) seek(t time.Time) {
+func (m *membership) checkReachability(t time.Time) {
 	if m.cluster.mux == nil || m.cluster.ready.Load() || t.Before(m.reach.next) {
 		return
 	}
-	m.reach.next = t.Add(seekEvery)
+	m.reach.next = t.Add(reachCheckInterval)
 	v := m.cluster.View()
 	asked := 0
-	for _, addr := range m.contacts() {
+	for _, addr := range m.contactAddrs() {
 		p := m.cluster.mux.Peer(addr)
 		id := p.Remote()
 		switch {
@@ -346,11 +346,11 @@ func (m *members) seek(t time.Time) {
 			p.Dial()
 		case id.Boot != m.cluster.store.Self.Actor:
 			asked++
-			if asked <= mostAsked {
-				answered := func(body []byte, err error) { m.reach.note(addr, body, err) }
-				_ = p.Call(replica.OpReach, t.Add(m.cluster.life.MaxRequest), nil, nil, completion(answered), 0)
+			if asked <= maxReachQueries {
+				answered := func(body []byte, err error) { m.reach.recordReply(addr, body, err) }
+				_ = p.Call(replica.OpReach, t.Add(m.cluster.life.MaxRequest), nil, nil, completionFunc(answered), 0)
 				if v != nil && v.Self >= 0 && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0 {
-					m.hear(addr, v.Number+1) // the members that this node knows may all be gone
+					m.notePeerEpoch(addr, v.Number+1) // the members that this node knows may all be gone
 				}
 			}
 		case v == nil || !slices.ContainsFunc(v.Nodes, func(n Node) bool { return n.Addr == addr }):
@@ -359,19 +359,19 @@ func (m *members) seek(t time.Time) {
 	}
 }
 
-// outside reports whether the node at a seed was no member when it was connected to.
-func (m *members) outside(addr string) bool {
+// isNonMember reports whether the node at a seed was no member when it was connected to.
+func (m *membership) isNonMember(addr string) bool {
 	return m.cluster.mux.Peer(addr).Remote().Cluster == [16]byte{}
 }
 
 // answerReach answers a node that asks whether it is reached. It runs in the connection's
 // reader: what is not known yet the other one asks for again.
-func (m *members) answerReach(r *transport.Request) {
+func (m *membership) answerReach(r *transport.Request) {
 	if r.From.Addr == "" {
 		r.Reply([]byte{replica.Reaching}, nil)
 		return
 	}
-	m.hear(r.From.Addr, 0) // so that the connection is closed some day
+	m.notePeerEpoch(r.From.Addr, 0) // so that the connection is closed some day
 	p := m.cluster.mux.Peer(r.From.Addr)
 	id := p.Remote()
 	err := p.Err()
@@ -381,15 +381,15 @@ func (m *members) answerReach(r *transport.Request) {
 	case id.Node != "":
 		r.Reply([]byte{replica.Unreached}, fmt.Appendf(nil, "node %q answers there", id.Node))
 	case err != nil:
-		r.Reply([]byte{replica.Unreached}, []byte(reason(err)))
+		r.Reply([]byte{replica.Unreached}, []byte(disconnectReason(err)))
 	default:
 		p.Dial()
 		r.Reply([]byte{replica.Reaching}, nil)
 	}
 }
 
-// note takes the answer of the node at addr. Older versions give none.
-func (r *reach) note(addr string, body []byte, err error) {
+// recordReply takes the answer of the node at addr. Older versions give none.
+func (r *reachability) recordReply(addr string, body []byte, err error) {
 	if err != nil || len(body) == 0 || body[0] == replica.Reaching {
 		return
 	}
@@ -405,9 +405,9 @@ func (r *reach) note(addr string, body []byte, err error) {
 	r.mu.why[addr] = why
 }
 
-// unreached tells which nodes do not reach this one, and why; nil when one does, or none
+// unreachableError tells which nodes do not reach this one, and why; nil when one does, or none
 // has said.
-func (m *members) unreached() error {
+func (m *membership) unreachableError() error {
 	m.reach.mu.Lock()
 	defer m.reach.mu.Unlock()
 	var all []string
@@ -424,8 +424,8 @@ func (m *members) unreached() error {
 	return wording.Errorf("others cannot reach this node at %s, the address that it tells them; set {Options.Advertise|--advertise} to one at which they can (%s)", m.cluster.mux.Addr(), strings.Join(all, "; "))
 }
 
-// reason is the cause of a connection's end in words, without what every such error says.
-func reason(err error) string {
+// disconnectReason is the cause of a connection's end in words, without what every such error says.
+func disconnectReason(err error) string {
 	return strings.TrimPrefix(err.Error(), transport.ErrDown.Error()+": ")
 }
 
@@ -433,5 +433,5 @@ func reason(err error) string {
 // system has an error of this number.
 const winsockRefused syscall.Errno = 10061
 
-// nobodyListens reports whether a dial has reached the machine, and no process there has the port.
-func nobodyListens(err error) bool { return errs.Is(err, syscall.ECONNREFUSED, winsockRefused) }
+// isConnRefused reports whether a dial has reached the machine, and no process there has the port.
+func isConnRefused(err error) bool { return errs.Is(err, syscall.ECONNREFUSED, winsockRefused) }

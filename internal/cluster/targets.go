@@ -32,7 +32,7 @@ func LongestRoundTrip(targets []Target) (longest time.Duration) {
 			longest = max(longest, targets[i].RoundTrip())
 		}
 	}
-	return min(longest, maxDistance)
+	return min(longest, maxNetworkDelay)
 }
 
 // A Target is a member as one call sees it.
@@ -80,7 +80,7 @@ func (v *View) Targets(dst []Target, p int) []Target {
 		if worst.Latency {
 			dst[i].Slow = run.Mix(uint64(run.Now().UnixNano())+dst[i].UID)%2 == 0
 		}
-		for j := i; j > 0 && dst[j].before(&dst[j-1]); j-- {
+		for j := i; j > 0 && dst[j].isPreferredTo(&dst[j-1]); j-- {
 			dst[j], dst[j-1] = dst[j-1], dst[j]
 		}
 	}
@@ -102,14 +102,14 @@ func (t *Target) Rank() int {
 	return 2
 }
 
-// CompareStalls is negative if t has stalled a read longer ago than u, or not within shakyFor.
+// CompareStalls is negative if t has stalled a read longer ago than u, or not within stallPenaltyDuration.
 func (t *Target) CompareStalls(u *Target) int {
 	return cmp.Compare(t.Health.stalledAt.Load(), u.Health.stalledAt.Load())
 }
 
-// before reports whether a read asks t rather than u: by Rank, by distance, by how long ago each has stalled,
+// isPreferredTo reports whether a read asks t rather than u: by Rank, by distance, by how long ago each has stalled,
 // and by zone.
-func (t *Target) before(u *Target) bool {
+func (t *Target) isPreferredTo(u *Target) bool {
 	if t.Rank() != u.Rank() {
 		return t.Rank() < u.Rank()
 	}
@@ -131,30 +131,32 @@ func (t *Target) nearerThan(u *Target) bool {
 	return !t.Local() && Distant(u.RoundTrip(), cmp.Or(t.Peer.UsualRoundTrip(), 3*t.RoundTrip()))
 }
 
-// maxDistance bounds Distance and Patience, and with them how long a member that hangs holds up a question to all.
-const maxDistance = 2 * time.Second
+// maxNetworkDelay bounds Distance and Patience, and with them how long a member that hangs holds up a question to all.
+const maxNetworkDelay = 2 * time.Second
 
-// usualDistance is the round trip that every wait for an answer allows for.
-const usualDistance = 250 * time.Millisecond
+// assumedRoundTrip is the round trip that every wait for an answer allows for.
+const assumedRoundTrip = 250 * time.Millisecond
 
 // Distance is how much longer than usual the slowest live member may take to answer. It is 0 unless the
 // network is very slow.
 func (c *Cluster) Distance(v *View) time.Duration {
-	return min(2*max(c.longestRoundTrip(v)-usualDistance, 0), maxDistance)
+	return min(2*max(c.longestRoundTrip(v)-assumedRoundTrip, 0), maxNetworkDelay)
 }
 
 // Patience is how long the network may take for the answer of the slowest live member. It is for a wait
 // that is too short to allow for the usual distance.
-func (c *Cluster) Patience(v *View) time.Duration { return min(2*c.longestRoundTrip(v), maxDistance) }
+func (c *Cluster) Patience(v *View) time.Duration {
+	return min(2*c.longestRoundTrip(v), maxNetworkDelay)
+}
 
 // longestRoundTrip goes by the last comparison of clocks with each live member.
-func (c *Cluster) longestRoundTrip(v *View) (most time.Duration) {
+func (c *Cluster) longestRoundTrip(v *View) (longest time.Duration) {
 	c.clocks.mu.Lock()
 	defer c.clocks.mu.Unlock()
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; !n.Dead {
-			most = max(most, 2*c.clocks.mu.readings[n.ID].within)
+			longest = max(longest, 2*c.clocks.mu.readings[n.ID].uncertainty)
 		}
 	}
-	return most
+	return longest
 }

@@ -75,10 +75,10 @@ func (c *Cluster) AwaitEpoch(ctx context.Context, n uint64, deadline time.Time) 
 func (c *Cluster) FollowEpoch(ctx context.Context, n uint64, deadline time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stop := context.AfterFunc(c.present, cancel)
+	stop := context.AfterFunc(c.presenceCtx, cancel)
 	defer stop()
 	err := c.AwaitEpoch(ctx, n, deadline)
-	if err != nil && c.present.Err() != nil {
+	if err != nil && c.presenceCtx.Err() != nil {
 		return errs.Closed
 	}
 	return err
@@ -167,7 +167,7 @@ func (v *View) sharedByUID() map[uint64]ring.Set {
 	return shared
 }
 
-func (v *View) groups() (groups []Group) {
+func (v *View) computeGroups() (groups []Group) {
 	index := map[string]int{} // in groups, by owners
 	for p := range v.Owned.All() {
 		owners := v.Owners(p)
@@ -180,8 +180,8 @@ func (v *View) groups() (groups []Group) {
 	return groups
 }
 
-// publish makes a new view of the epoch in force and of what gossip knows of its members.
-func (m *members) publish() {
+// publishView makes a new view of the epoch in force and of what gossip knows of its members.
+func (m *membership) publishView() {
 	place := m.cluster.store.Place()
 	old := m.cluster.View()
 	if place == nil {
@@ -190,15 +190,15 @@ func (m *members) publish() {
 	v := &View{Place: place, replaced: make(chan struct{})}
 	newEpoch := old == nil || old.Place != place
 	if newEpoch {
-		v.Groups, v.shared = sync.OnceValue(v.groups), sync.OnceValue(v.sharedByUID)
+		v.Groups, v.shared = sync.OnceValue(v.computeGroups), sync.OnceValue(v.sharedByUID)
 	} else {
 		v.Groups = old.Groups
 		v.shared = old.shared
 	}
 	if m.gossip != nil {
-		m.advertise()
+		m.advertiseMeta()
 		if newEpoch {
-			m.gossip.SetSeeds(m.contacts())
+			m.gossip.SetSeeds(m.contactAddrs())
 		}
 		if newEpoch && place.Movable() {
 			m.gossip.Restrict(func(id string) bool { return place.Ring.Index(id) >= 0 })
@@ -212,9 +212,9 @@ func (m *members) publish() {
 		if before := old.Node(n.UID); before != nil {
 			n.Health = before.Health
 		}
-		if g, ok := states[n.ID]; ok && meta(g.Meta).isOf(n.UID) {
-			n.Addr, n.Dead, n.Degraded = g.Addr, g.State == gossip.Dead, meta(g.Meta).has(flagDegraded)
-			n.Full, n.SlowSyncs = meta(g.Meta).has(flagFull), meta(g.Meta).has(flagSlowSyncs)
+		if g, ok := states[n.ID]; ok && gossipMeta(g.Meta).matchesUID(n.UID) {
+			n.Addr, n.Dead, n.Degraded = g.Addr, g.State == gossip.Dead, gossipMeta(g.Meta).hasFlag(flagDegraded)
+			n.Full, n.SlowSyncs = gossipMeta(g.Meta).hasFlag(flagFull), gossipMeta(g.Meta).hasFlag(flagSlowSyncs)
 		}
 		n.Dead = n.Dead || place.Standing(i).Expelled
 		n.OffLimits = !n.Near && m.cluster.Confined()

@@ -11,18 +11,18 @@ import (
 // A StatefulSet scales down from its highest ordinal, ends those pods together, and does not wait for their data. So
 // persistent owners belong on the lowest ordinals, and return there after a replacement.
 
-// steadyAfter is how long a standby must have run before it takes a place back. Pods that return together then share
+// minStandbyUptime is how long a standby must have run before it takes a place back. Pods that return together then share
 // one move, and one that crashes soon after each start causes none.
-const steadyAfter = 30 * time.Second
+const minStandbyUptime = 30 * time.Second
 
 // compareOrdinals orders the members a and b by the numbers at the end of their names.
 func compareOrdinals(e *topology.Epoch, a, b int) int {
 	return cmp.Or(len(e.Members[a].ID)-len(e.Members[b].ID), a-b)
 }
 
-// displaces reports whether member i should have the place of one of the owners, and of which. That is the highest
+// ownerToDisplace reports whether member i should have the place of one of the owners, and of which. That is the highest
 // one above it that is in the same zone, or in a zone with more owners.
-func displaces(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
+func ownerToDisplace(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
 	zone := func(j int) string { return e.Standing(j).Goal.Zone }
 	inZone := map[string]int{}
 	for _, j := range owners {
@@ -38,11 +38,11 @@ func displaces(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
 	return slices.MaxFunc(higher, func(a, b int) int { return compareOrdinals(e, a, b) }), true
 }
 
-// towardsLowOrdinals gives the owners of a data centre after the candidates have taken the places that are due to them.
-func towardsLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
+// preferLowOrdinals gives the owners of a data centre after the candidates have taken the places that are due to them.
+func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
 	slices.SortFunc(candidates, func(a, b int) int { return compareOrdinals(e, a, b) })
 	for _, i := range candidates {
-		owner, ok := displaces(e, i, owners)
+		owner, ok := ownerToDisplace(e, i, owners)
 		if ok {
 			owners[slices.Index(owners, owner)] = i
 		}
@@ -55,10 +55,10 @@ func Displaced(e *topology.Epoch) bool {
 	if !e.Policy.Persistent || e.Policy.Owners == 0 {
 		return false
 	}
-	for _, centre := range centres(e) {
+	for _, centre := range membersByCentre(e) {
 		owners := slices.DeleteFunc(slices.Clone(centre), func(i int) bool { return e.Members[i].Weight == 0 })
 		for _, i := range centre {
-			_, ok := displaces(e, i, owners)
+			_, ok := ownerToDisplace(e, i, owners)
 			if ok {
 				return true
 			}
@@ -67,10 +67,10 @@ func Displaced(e *topology.Epoch) bool {
 	return false
 }
 
-// isCalm reports whether all owners of a data centre answer and stay. Until then more urgent moves come first.
-func (s *steering) isCalm(centre []int) bool {
+// ownersAreStable reports whether all owners of a data centre answer and stay. Until then more urgent moves come first.
+func (p *rolePlanner) ownersAreStable(centre []int) bool {
 	return !slices.ContainsFunc(centre, func(i int) bool {
-		return s.owns(i) && (!s.members[i].Answered || s.next[i].Stop != 0 || s.next[i].Leaving)
+		return p.isOwner(i) && (!p.members[i].Answered || p.next[i].Stop != 0 || p.next[i].Leaving)
 	})
 }
 
@@ -85,9 +85,9 @@ func AwaitsFullStop(e, next *topology.Epoch, members []Member) bool {
 	for i, m := range e.Members {
 		after, _ := next.Member(m.ID)
 		switch {
-		case handsOver(e, i) && !members[i].Patient:
+		case isHandingOver(e, i) && !members[i].Patient:
 			return false
-		case handsOver(e, i) && after.Weight == 0:
+		case isHandingOver(e, i) && after.Weight == 0:
 			relieved = append(relieved, i)
 		case m.Weight == 0 && after.Weight > 0:
 			successors = append(successors, i)

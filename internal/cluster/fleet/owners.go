@@ -6,64 +6,64 @@ import (
 	"slices"
 )
 
-// A claim says how good a choice a member is as an owner. The best comes first.
-type claim int
+// A ownerRank says how good a choice a member is as an owner. The best comes first.
+type ownerRank int
 
 const (
-	staying   claim = iota // an owner or successor with nothing against it
-	available              // a standby that can take data
-	demoted                // an owner that was to give its data up, and could keep it
-	going                  // an owner that is shutting down
-	gone                   // an owner that may be given up
-	none
+	rankStaying   ownerRank = iota // an owner or successor with nothing against it
+	rankAvailable                  // a standby that can take data
+	rankDemoted                    // an owner that was to give its data up, and could keep it
+	rankStopping                   // an owner that is shutting down
+	rankGone                       // an owner that may be given up
+	rankIneligible
 )
 
 // chooseOwners sets the goals of the members of one data centre. It fills the places with the best claims, so an
 // owner loses its place only to a successor, if there are more than the policy asks for, or if it goes and N others
 // remain (rule: successor).
-func (s *steering) chooseOwners(centre []int) {
+func (p *rolePlanner) chooseOwners(centre []int) {
 	owners := 0
 	wanted := 0
-	share := int64(0)
+	ownerBytes := int64(0)
 	for _, i := range centre {
-		if s.owns(i) {
+		if p.isOwner(i) {
 			owners = owners + 1
-			share = max(share, s.members[i].UsedBytes)
+			ownerBytes = max(ownerBytes, p.members[i].UsedBytes)
 		}
 		// A number that somebody has raised by a change of weights lasts until the policy names another.
-		if s.next[i].Goal.Weight > 0 && !s.next[i].Leaving && s.policy.Owners == s.Policy.Owners {
+		if p.next[i].Goal.Weight > 0 && !p.next[i].Leaving && p.policy.Owners == p.Policy.Owners {
 			wanted++
 		}
 	}
-	replicas := cmp.Or(s.GoalN, s.Ring.N())
-	least := max(s.policy.Owners, replicas)
-	claims := map[int]claim{}
-	kept := least // if all are going, a move among them saves nothing
+	replicas := cmp.Or(p.GoalN, p.Ring.N())
+	minOwners := max(p.policy.Owners, replicas)
+	ranks := map[int]ownerRank{}
+	kept := minOwners // if all are going, a move among them saves nothing
 	for _, i := range centre {
-		claims[i] = s.claimOf(i, share)
-		if claims[i] < going {
+		ranks[i] = p.rankMember(i, ownerBytes)
+		if ranks[i] < rankStopping {
 			kept = replicas
 		}
 	}
-	chosen := s.best(centre, claims, [none + 1]int{
-		staying: max(wanted, least), available: max(wanted, least), demoted: least, going: min(owners, kept), gone: min(owners, kept)})
-	if owners == 0 && len(chosen) < least { // one stray instance must not become a data centre's only replica
+	chosen := p.pickBestRanked(centre, ranks, [rankIneligible + 1]int{
+		rankStaying: max(wanted, minOwners), rankAvailable: max(wanted, minOwners), rankDemoted: minOwners, rankStopping: min(owners, kept), rankGone: min(owners, kept)})
+	if owners == 0 && len(chosen) < minOwners { // one stray instance must not become a data centre's only replica
 		chosen = nil
 	}
-	if s.policy.Persistent && s.isCalm(centre) {
-		chosen = towardsLowOrdinals(s.Epoch, chosen, slices.DeleteFunc(slices.Clone(centre), func(i int) bool {
-			youngStandby := !s.owns(i) && s.members[i].Uptime < steadyAfter
-			return claims[i] > demoted || s.next[i].Leaving || youngStandby
+	if p.policy.Persistent && p.ownersAreStable(centre) {
+		chosen = preferLowOrdinals(p.Epoch, chosen, slices.DeleteFunc(slices.Clone(centre), func(i int) bool {
+			youngStandby := !p.isOwner(i) && p.members[i].Uptime < minStandbyUptime
+			return ranks[i] > rankDemoted || p.next[i].Leaving || youngStandby
 		}))
 	}
 	for _, i := range centre {
-		switch st := &s.next[i]; {
+		switch st := &p.next[i]; {
 		case slices.Contains(chosen, i):
-			st.Goal.Weight = cmp.Or(st.Goal.Weight, s.Members[i].Weight, s.members[i].Weight)
-			if claims[i] >= going {
-				s.waiting = fmt.Errorf("no standby can take the place of %s; start another instance, with room for %d MB", s.Members[i].ID, 2*share/1e6+1)
+			st.Goal.Weight = cmp.Or(st.Goal.Weight, p.Members[i].Weight, p.members[i].Weight)
+			if ranks[i] >= rankStopping {
+				p.waiting = fmt.Errorf("no standby can take the place of %s; start another instance, with room for %d MB", p.Members[i].ID, 2*ownerBytes/1e6+1)
 			}
-		case claims[i] == gone:
+		case ranks[i] == rankGone:
 			st.Goal.Weight = 0
 			st.Leaving = true
 			st.Lost = true
@@ -73,77 +73,77 @@ func (s *steering) chooseOwners(centre []int) {
 	}
 }
 
-// best picks members one by one. Each is taken if fewer have been than there are places for its claim.
-func (s *steering) best(centre []int, claims map[int]claim, places [none + 1]int) (chosen []int) {
+// pickBestRanked picks members one by one. Each is taken if fewer have been than there are places for its claim.
+func (p *rolePlanner) pickBestRanked(centre []int, ranks map[int]ownerRank, slots [rankIneligible + 1]int) (chosen []int) {
 	inZone := map[string]int{}
-	rest := slices.DeleteFunc(slices.Clone(centre), func(i int) bool { return s.next[i].Leaving })
+	rest := slices.DeleteFunc(slices.Clone(centre), func(i int) bool { return p.next[i].Leaving })
 	for len(rest) > 0 {
 		i := slices.MinFunc(rest, func(a, b int) int {
-			x := s.next[a].Goal
-			y := s.next[b].Goal
-			return cmp.Or(cmp.Compare(claims[a], claims[b]), cmp.Compare(y.Weight, x.Weight), inZone[x.Zone]-inZone[y.Zone], s.outlives(a, b))
+			x := p.next[a].Goal
+			y := p.next[b].Goal
+			return cmp.Or(cmp.Compare(ranks[a], ranks[b]), cmp.Compare(y.Weight, x.Weight), inZone[x.Zone]-inZone[y.Zone], p.compareExpectedLifetime(a, b))
 		})
-		if len(chosen) >= places[claims[i]] {
+		if len(chosen) >= slots[ranks[i]] {
 			break
 		}
 		chosen, rest = append(chosen, i), slices.DeleteFunc(rest, func(j int) bool { return j == i })
-		inZone[s.next[i].Goal.Zone]++
+		inZone[p.next[i].Goal.Zone]++
 	}
 	return chosen
 }
 
-// outlives is negative if member a is likely to run longer than b. A deploy ends the oldest instances
+// compareExpectedLifetime is negative if member a is likely to run longer than b. A deploy ends the oldest instances
 // first, and a StatefulSet scales down from its highest ordinal.
-func (s *steering) outlives(a, b int) int {
-	if s.policy.Persistent {
-		return compareOrdinals(s.Epoch, a, b)
+func (p *rolePlanner) compareExpectedLifetime(a, b int) int {
+	if p.policy.Persistent {
+		return compareOrdinals(p.Epoch, a, b)
 	}
-	return cmp.Compare(s.members[a].Uptime, s.members[b].Uptime)
+	return cmp.Compare(p.members[a].Uptime, p.members[b].Uptime)
 }
 
-// claimOf judges member i, where an owner's data takes share bytes.
-func (s *steering) claimOf(i int, share int64) claim {
-	m := s.members[i]
-	st := s.next[i]
+// rankMember judges member i, where an owner's data takes share bytes.
+func (p *rolePlanner) rankMember(i int, ownerBytes int64) ownerRank {
+	m := p.members[i]
+	st := p.next[i]
 	switch {
 	case st.Lost:
-		return none
-	case s.owns(i):
-		return s.claimOfOwner(i)
+		return rankIneligible
+	case p.isOwner(i):
+		return p.rankOwner(i)
 	case st.Stop != 0, m.Dead, m.Unfit != "":
-		return none
+		return rankIneligible
 	case !m.Answered: // a successor keeps what it has copied, unless a handover cannot wait for it
-		if st.Goal.Weight > 0 && !(s.missed(i, stallFor) && s.anyMember(s.waitsToStop)) {
-			return staying
+		if st.Goal.Weight > 0 && !(p.missedByMajority(i, successorTimeout) && p.anyMember(p.waitsToStop)) {
+			return rankStaying
 		}
-		return none
-	case m.Weight == 0, !s.HoldsData(i) && m.FreeBytes >= 0 && m.FreeBytes < 2*share:
-		return none
+		return rankIneligible
+	case m.Weight == 0, !p.HoldsData(i) && m.FreeBytes >= 0 && m.FreeBytes < 2*ownerBytes:
+		return rankIneligible
 	case st.Goal.Weight > 0:
-		return staying
+		return rankStaying
 	}
-	return available
+	return rankAvailable
 }
 
-func (s *steering) claimOfOwner(i int) claim {
-	m := s.members[i]
+func (p *rolePlanner) rankOwner(i int) ownerRank {
+	m := p.members[i]
 	if m.Silent {
-		why := s.whyKept(i)
+		why := p.checkReplaceable(i)
 		if why == nil {
-			return gone
+			return rankGone
 		}
-		s.waiting = why
+		p.waiting = why
 	}
 	// A persistent owner hands over only if the turn will not come in time.
 	blocksTurn := func(j int) bool {
-		missingOwner := s.owns(j) && s.missed(j, hurriedAfter)
-		return j != i && (s.waitsToStop(j) || missingOwner)
+		missingOwner := p.isOwner(j) && p.missedByMajority(j, urgentReplaceAfter)
+		return j != i && (p.waitsToStop(j) || missingOwner)
 	}
 	switch {
-	case s.tookDiskAlong(i), s.waitsToStop(i) && s.anyMember(blocksTurn), m.Answered && m.Weight == 0:
-		return going
-	case s.next[i].Goal.Weight == 0:
-		return demoted
+	case p.stopsWithEphemeralDisk(i), p.waitsToStop(i) && p.anyMember(blocksTurn), m.Answered && m.Weight == 0:
+		return rankStopping
+	case p.next[i].Goal.Weight == 0:
+		return rankDemoted
 	}
-	return staying
+	return rankStaying
 }

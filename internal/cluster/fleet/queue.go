@@ -21,7 +21,7 @@ func (q *Queue) Note(now time.Time, e *topology.Epoch) {
 	}
 	stops := map[uint64]time.Time{}
 	for i, m := range e.Members {
-		if !handsOver(e, i) {
+		if !isHandingOver(e, i) {
 			continue
 		}
 		since, known := q.stops[m.UID]
@@ -43,7 +43,7 @@ func (q *Queue) BeginsAgain(now time.Time, e *topology.Epoch, grace time.Duratio
 	}
 	queued := false
 	for i := range e.Members {
-		awaitsNextMove := handsOver(e, i) && e.Standing(i).Goal.Weight == 0 && e.Move.To.Nodes()[i].Weight > 0
+		awaitsNextMove := isHandingOver(e, i) && e.Standing(i).Goal.Weight == 0 && e.Move.To.Nodes()[i].Weight > 0
 		queued = queued || awaitsNextMove
 	}
 	moved := now.Sub(q.began)

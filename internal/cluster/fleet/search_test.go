@@ -80,7 +80,7 @@ func (s *state) survey() (members []Member, reports []topology.Report) {
 	for i := range s.Members {
 		m := Member{Silent: true, Report: topology.Report{Dead: s.of(i).missed > replaceAfter}}
 		if s.up(i) {
-			m = Member{Report: topology.Report{Answered: true}, Instance: Instance{Policy: s.Policy, Weight: 1, Stop: s.of(i).stop, Ready: true, Uptime: steadyAfter, Missed: missed}}
+			m = Member{Report: topology.Report{Answered: true}, Instance: Instance{Policy: s.Policy, Weight: 1, Stop: s.of(i).stop, Ready: true, Uptime: minStandbyUptime, Missed: missed}}
 		}
 		if s.lacks(i) {
 			m.Lacking = 1
@@ -124,7 +124,7 @@ func (s state) ownSteps(t *testing.T) (all []state) {
 	for i := range s.Members {
 		p := s.of(i)
 		if p.down && p.missed == 0 {
-			all = append(all, s.after(i, "is missed", func(_ *state, p *process) { p.missed = hurriedAfter + 1 }))
+			all = append(all, s.after(i, "is missed", func(_ *state, p *process) { p.missed = urgentReplaceAfter + 1 }))
 		} else if p.down && p.missed < replaceAfter {
 			all = append(all, s.after(i, "is long missed", func(_ *state, p *process) { p.missed = replaceAfter + 1 }))
 		}

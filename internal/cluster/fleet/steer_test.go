@@ -116,7 +116,7 @@ func chosenIn(e *topology.Epoch) (owners string) {
 
 // The owner a stops, and d is its successor.
 func TestASuccessorOutlastsAStall(t *testing.T) {
-	for missed, owners := range map[time.Duration]string{0: "bcd", 2 * stallFor: "bce"} {
+	for missed, owners := range map[time.Duration]string{0: "bcd", 2 * successorTimeout: "bce"} {
 		s := founded(t, 2, false)
 		s.processes[0].stop = 1
 		for range 2 {

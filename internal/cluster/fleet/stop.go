@@ -48,7 +48,7 @@ func NextStep(e *topology.Epoch, self int, stop uint64, up func(i int) bool) Ste
 
 // WithTurn gives the epoch after e in which the member self has the turn (rule: one-turn).
 func WithTurn(e *topology.Epoch, self int) (*topology.Epoch, error) {
-	next := standings(e)
+	next := copyStandings(e)
 	next[self].Turn = true
 	return e.WithStandings(e.Policy, next)
 }
@@ -57,15 +57,15 @@ func WithTurn(e *topology.Epoch, self int) (*topology.Epoch, error) {
 // It looks only at the members that matter to the caller.
 func Stopping(e *topology.Epoch, matters func(i int) bool) string {
 	for i, m := range e.Members {
-		if handsOver(e, i) && matters(i) {
+		if isHandingOver(e, i) && matters(i) {
 			return m.ID
 		}
 	}
 	return ""
 }
 
-// handsOver reports whether member i is an owner under a policy that has stopped, or is about to, without the turn.
-func handsOver(e *topology.Epoch, i int) bool {
+// isHandingOver reports whether member i is an owner under a policy that has stopped, or is about to, without the turn.
+func isHandingOver(e *topology.Epoch, i int) bool {
 	s := e.Standing(i)
 	return e.Policy.Owners > 0 && s.Stop != 0 && !s.Turn && e.Members[i].Weight > 0
 }
