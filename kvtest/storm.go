@@ -182,6 +182,9 @@ func (s *faultInjector) powerCycleAllNodes() {
 
 // partitionMinority isolates a random minority of the nodes if mayDisrupt allows it, and reports whether it did.
 func (s *faultInjector) partitionMinority() bool {
+	if len(s.c.nodes) < 3 {
+		return false // There is no minority.
+	}
 	order := s.Perm(len(s.c.nodes))
 	minority := order[:1+s.IntN((len(order)-1)/2)]
 	for _, i := range minority {
