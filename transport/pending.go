@@ -163,15 +163,20 @@ func (r *callRing) take(id uint64) (c Completion, tag uint64, ok bool) {
 }
 
 // expire fails every call whose deadline is at or before now with err. It returns the number of these calls, and
-// whether any call remains. One sweep runs at a time.
+// whether any call remains.
 func (r *callRing) expire(now int64, err error) (expired int, remain bool) {
+	// failAll cannot trust the used flags, because the sweeper may have cleared one and still be scanning its block.
+	failingAll := now == math.MaxInt64
 	for b := range r.used {
-		if !r.used[b].Load() {
+		if !r.used[b].Load() && !failingAll {
+			continue
+		}
+		slots := r.blocks[b].Load()
+		if slots == nil {
 			continue
 		}
 		r.used[b].Store(false)
 		var live bool
-		slots := r.blocks[b].Load()
 		for i := range slots {
 			s := &slots[i]
 			id := s.id.Load()

@@ -196,3 +196,19 @@ func TestInFlightGrowsWithDistance(t *testing.T) {
 		require.True(t, f.isIdle())
 	}
 }
+
+// onCompletion is a Completion that passes the call's error to a function.
+type onCompletion func(error)
+
+func (f onCompletion) Complete(_ uint64, _ []byte, err error) { f(err) }
+
+// A connection may close while the sweeper is in the middle of a block.
+func TestFailAllDuringSweep(t *testing.T) {
+	calls := newPendingCalls(4096)
+	var result error
+	calls.claim(onCompletion(func(error) { calls.failAll(ErrDown) }), 0, 1, 0)
+	calls.claim(onCompletion(func(err error) { result = err }), 0, int64(time.Hour), 0)
+
+	calls.expire(1, ErrDeadline)
+	require.ErrorIs(t, result, ErrDown)
+}

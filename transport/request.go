@@ -198,7 +198,7 @@ func (in *inboundHandler) previewCalls(b []byte) {
 	}
 }
 
-// dedupWindowSize is the number of recent call IDs that a dedupWindow remembers. It exceeds the largest ring of
+// dedupWindowSize is the number of recent call IDs that a dedupWindow remembers. It exceeds the default ring of
 // pending calls, so only a long-stalled call falls outside the window, and is dropped as too old.
 const dedupWindowSize = 1 << 16
 
