@@ -30,7 +30,7 @@ const (
 	// maxGets leaves some of them to the tails.
 	maxGets = maxRequests * 3 / 4
 	// The pause between two tries of a request doubles within these bounds.
-	firstRetry, lastRetry = 50 * time.Millisecond, 2 * time.Second
+	minRetryDelay, maxRetryDelay = 50 * time.Millisecond, 2 * time.Second
 )
 
 // These say how often a request is made before its caller gets the error.
@@ -41,8 +41,8 @@ const (
 	someTries = 8
 	// manyTries take a minute. They are for a reader that would have to begin anew, once the bucket has answered it.
 	manyTries = 36
-	// silentTries is how many a try counts for that gets no answer.
-	silentTries = 4
+	// triesPerTimeout is how many a try counts for that gets no answer.
+	triesPerTimeout = 4
 )
 
 // A Remote is a bucket with its keys. Its requests end with their context, even if the bucket ignores that.
@@ -52,20 +52,20 @@ type Remote struct {
 	requests run.Semaphore
 	// gets queues the reads before their time begins to run.
 	gets run.Semaphore
-	// shares has maxGets places, of which a read on a thin link takes several. sharing is held meanwhile.
-	shares, sharing run.Semaphore
+	// readSlots has maxGets places, of which a read on a thin link takes several. sharing is held meanwhile.
+	readSlots, readSlotsLock run.Semaphore
 	// Patient has reads make manyTries. It is set before the first request.
-	Patient  bool
-	answered atomic.Bool
-	// up and down are the two directions of the link, which other requests and other nodes share.
-	up, down pace.Allowance
+	Patient     bool
+	hasAnswered atomic.Bool
+	// uplink and down are the two directions of the link, which other requests and other nodes share.
+	uplink, downlink pace.Allowance
 }
 
 // NewRemote returns one that seals with the first of the keys. Without keys it reads and writes plain text.
 func NewRemote(b Bucket, keys Keys) *Remote {
 	return &Remote{
 		bucket: b, keys: keys, requests: run.NewSemaphore(maxRequests),
-		gets: run.NewSemaphore(maxGets), shares: run.NewSemaphore(maxGets), sharing: run.NewSemaphore(1),
+		gets: run.NewSemaphore(maxGets), readSlots: run.NewSemaphore(maxGets), readSlotsLock: run.NewSemaphore(1),
 	}
 }
 
@@ -76,7 +76,7 @@ type BucketError struct {
 }
 
 func (e *BucketError) Error() string {
-	if e.cause == errThinLink {
+	if e.cause == errSlowLink {
 		return fmt.Sprintf("kvstore: the archive cannot be %s yet: %v; the next try gets more time; if this lasts, check the link's bandwidth", e.verb, e.cause)
 	}
 	return fmt.Sprintf("kvstore: the archive cannot be %s: %v; check its address, its credentials and its free space", e.verb, e.cause)
@@ -86,49 +86,49 @@ func (e *BucketError) Unwrap() error { return errs.Unavailable }
 
 var (
 	errNoAnswer = errors.New("the bucket does not answer")
-	errThinLink = errors.New("the bucket answers, but a large request has run out of time")
+	errSlowLink = errors.New("the bucket answers, but a large request has run out of time")
 )
 
-// request makes a call until it succeeds, or has used up its tries. One that a thin link has cut short does not count.
-func request[T any](ctx context.Context, r *Remote, t transfer, call func(context.Context) (T, error)) (T, error) {
-	var refusal error
-	for pause, tries := firstRetry, t.tries; ; pause = min(2*pause, lastRetry) {
-		value, err := attemptOnLink(ctx, r, &t, call)
+// requestWithRetries makes a call until it succeeds, or has used up its tries. One that a thin link has cut short does not count.
+func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, call func(context.Context) (T, error)) (T, error) {
+	var lastErr error
+	for pause, tries := minRetryDelay, t.tries; ; pause = min(2*pause, maxRetryDelay) {
+		value, err := callWithAdaptiveTimeout(ctx, r, &t, call)
 		switch {
-		case err == errThinLink && !t.borrowed:
-		case err == errThinLink, err == errNoAnswer:
-			tries -= silentTries
+		case err == errSlowLink && !t.borrowsBuffer:
+		case err == errSlowLink, err == errNoAnswer:
+			tries -= triesPerTimeout
 		default:
 			tries--
 		}
 		_, isFinal := errors.AsType[dirError](err)
 		switch {
 		case err == nil:
-			r.answered.Store(true)
+			r.hasAnswered.Store(true)
 			return value, nil
-		case ctx.Err() != nil && refusal != nil:
-			return value, fmt.Errorf("%w, while the archive could not be %s: %v", run.Ended(ctx), t.verb, refusal)
+		case ctx.Err() != nil && lastErr != nil:
+			return value, fmt.Errorf("%w, while the archive could not be %s: %v", run.Ended(ctx), t.verb, lastErr)
 		case ctx.Err() != nil:
 			return value, run.Ended(ctx)
 		case tries <= 0 || isFinal || errors.Is(err, fs.ErrNotExist):
 			return value, &BucketError{t.verb, err}
 		}
-		refusal = err
+		lastErr = err
 		_ = run.Pause(ctx, pause)
 	}
 }
 
 // readTries is fewer until the bucket has answered, so that a wrong address or credential is told soon.
 func (r *Remote) readTries() int {
-	if r.Patient && r.answered.Load() {
+	if r.Patient && r.hasAnswered.Load() {
 		return manyTries
 	}
 	return someTries
 }
 
-// attempt makes a call, and gives it up after some time.
-func attempt[T any](ctx context.Context, r *Remote, within time.Duration, call func(context.Context) (T, error)) (none T, err error) {
-	ctx, cancel := context.WithTimeout(ctx, within)
+// callWithTimeout makes a call, and gives it up after some time.
+func callWithTimeout[T any](ctx context.Context, r *Remote, timeout time.Duration, call func(context.Context) (T, error)) (none T, err error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if ctx.Err() != nil {
 		return none, errNoAnswer
@@ -153,23 +153,23 @@ func attempt[T any](ctx context.Context, r *Remote, within time.Duration, call f
 
 // put makes no further try after one without an answer, which may still read the data. Nor may the caller reuse that after an error.
 func (r *Remote) put(ctx context.Context, name string, data []byte) error {
-	t := transfer{verb: "written", link: &r.up, bytes: len(data), tries: fewTries, borrowed: true}
-	_, err := request(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
+	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: fewTries, borrowsBuffer: true}
+	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
 	return err
 }
 
-// putStep is put for an object whose failure would spoil a longer job. A call that is given up may still read its
+// putWithMoreRetries is put for an object whose failure would spoil a longer job. A call that is given up may still read its
 // data when a later try has succeeded, so the calls share a copy.
-func (r *Remote) putStep(ctx context.Context, name string, data []byte) error {
+func (r *Remote) putWithMoreRetries(ctx context.Context, name string, data []byte) error {
 	data = bytes.Clone(data)
-	t := transfer{verb: "written", link: &r.up, bytes: len(data), tries: someTries}
-	_, err := request(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
+	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: someTries}
+	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
 	return err
 }
 
 func (r *Remote) delete(ctx context.Context, name string) error {
-	t := transfer{verb: "pruned", link: &r.up, tries: fewTries}
-	_, err := request(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Delete(ctx, name) })
+	t := bucketRequest{verb: "pruned", link: &r.uplink, tries: fewTries}
+	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Delete(ctx, name) })
 	return err
 }
 
@@ -179,8 +179,8 @@ func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte
 		return nil, err
 	}
 	defer r.gets.Unlock()
-	t := transfer{verb: "read", link: &r.down, bytes: length, tries: r.readTries()}
-	data, err := request(ctx, r, t, func(ctx context.Context) ([]byte, error) {
+	t := bucketRequest{verb: "read", link: &r.downlink, bytes: length, tries: r.readTries()}
+	data, err := requestWithRetries(ctx, r, t, func(ctx context.Context) ([]byte, error) {
 		data, err := r.bucket.Get(ctx, name.String(), int64(offset), length)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, cmp.Or(r.checkUnlisted(ctx, name.String()), err)
@@ -190,9 +190,9 @@ func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte
 	failed, _ := errors.AsType[*BucketError](err)
 	switch {
 	case failed != nil && (errors.Is(failed.cause, fs.ErrNotExist) || failed.cause == errStillListed):
-		return nil, flawOf(name, isMissing)
+		return nil, newDefect(name, isMissing)
 	case err == nil && len(data) != length:
-		return nil, flawOf(name, "is cut short")
+		return nil, newDefect(name, "is cut short")
 	}
 	return data, err
 }
@@ -228,7 +228,7 @@ func (r *Remote) list(ctx context.Context, through string) (all []string, err er
 		after = page[len(page)-1]
 		if pages == nextProbe && through == "" {
 			nextProbe *= 2
-			through, err = r.probeEnd(ctx, after, run.Since(began))
+			through, err = r.probeListingEnd(ctx, after, run.Since(began))
 		}
 		if err != nil {
 			return nil, err
@@ -237,9 +237,9 @@ func (r *Remote) list(ctx context.Context, through string) (all []string, err er
 	return all, nil
 }
 
-// probeEnd looks whether the bucket ends within some time after a tail, and then gives a name beyond that end. If tails
+// probeListingEnd looks whether the bucket ends within some time after a tail, and then gives a name beyond that end. If tails
 // arrive faster than the bucket answers, a listing never gets the empty page that would end it.
-func (r *Remote) probeEnd(ctx context.Context, last string, within time.Duration) (string, error) {
+func (r *Remote) probeListingEnd(ctx context.Context, last string, within time.Duration) (string, error) {
 	n, ok := ParseName(last)
 	if !ok || n.Kind != Tail {
 		return "", nil
@@ -253,6 +253,6 @@ func (r *Remote) probeEnd(ctx context.Context, last string, within time.Duration
 }
 
 func (r *Remote) listPage(ctx context.Context, after string) ([]string, error) {
-	t := transfer{verb: "listed", link: &r.down, bytes: listBytes, tries: r.readTries(), guessed: true}
-	return request(ctx, r, t, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, after) })
+	t := bucketRequest{verb: "listed", link: &r.downlink, bytes: listPageBytes, tries: r.readTries(), sizeIsEstimate: true}
+	return requestWithRetries(ctx, r, t, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, after) })
 }

@@ -22,14 +22,14 @@ type Catalog struct {
 	// Flaws are the objects that are known to be missing or of no use, the newest last.
 	Flaws []*Flaw
 
-	remote     *Remote
-	listed     map[Name]bool
-	unfinished map[string]Name // files that a Dir has begun
-	heads      map[Name]*Upload
-	uploads    []*Upload           // those of heads that are intact, from which Histories are built
-	unreadable map[Name]*Flaw      // by part(0) of the upload whose pages have failed
-	lost       map[Name]lostTokens // likewise, if a partial view has looked for them
-	folded     []Name              // tails that an intact fold includes
+	remote         *Remote
+	listed         map[Name]bool
+	unfinished     map[string]Name // files that a Dir has begun
+	heads          map[Name]*Upload
+	uploads        []*Upload           // those of heads that are intact, from which Histories are built
+	unreadable     map[Name]*Flaw      // by part(0) of the upload whose pages have failed
+	lost           map[Name]lostTokens // likewise, if a partial view has looked for them
+	compactedTails []Name              // tails that an intact fold includes
 }
 
 // Empty is the catalog from which to Refresh for the first time.
@@ -74,7 +74,7 @@ func (c *Catalog) Silence() time.Duration {
 // Without is Refresh after the pages of an upload have shown a flaw. A fold or pruning may also have deleted it.
 func (c *Catalog) Without(ctx context.Context, f *Flaw) (*Catalog, error) {
 	next := *c
-	next.unreadable = map[Name]*Flaw{f.name.part(0): f}
+	next.unreadable = map[Name]*Flaw{f.name.partName(0): f}
 	maps.Copy(next.unreadable, c.unreadable)
 	return next.Refresh(ctx)
 }
@@ -89,7 +89,7 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 	var uploads []*Upload
 	for names := next.headNames(); len(names) > 0; {
 		var first []Name
-		first, names = withoutCopies(names)
+		first, names = splitRedundantHeads(names)
 		read, err := next.readHeads(ctx, first, c.heads)
 		if err != nil {
 			return nil, err
@@ -98,7 +98,7 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 		names = slices.DeleteFunc(names, func(n Name) bool {
 			obsolete := slices.ContainsFunc(read, func(u *Upload) bool { return u.includes(n) })
 			if obsolete && n.Kind == Tail {
-				next.folded = append(next.folded, n)
+				next.compactedTails = append(next.compactedTails, n)
 			}
 			return obsolete
 		})
@@ -121,7 +121,7 @@ func (r *Remote) listThrough(ctx context.Context, name string) (*Catalog, error)
 		return nil, err
 	}
 	c := &Catalog{remote: r, listed: map[Name]bool{}, unfinished: map[string]Name{}, heads: map[Name]*Upload{}}
-	stranger := ""
+	misnamed := ""
 	for _, text := range texts {
 		stem, rest, ours := strings.Cut(text, suffix)
 		switch n, ok := ParseName(stem + suffix); {
@@ -130,11 +130,11 @@ func (r *Remote) listThrough(ctx context.Context, name string) (*Catalog, error)
 		case ok && strings.HasSuffix(rest, unfinishedSuffix):
 			c.unfinished[text] = n
 		case ours:
-			stranger = text
+			misnamed = text
 		}
 	}
-	if len(c.listed) == 0 && stranger != "" {
-		return nil, refusef(errs.Incompatible, "there is no archive here, but the object %q looks like part of one; name the directory or prefix that has the objects as they were written", stranger)
+	if len(c.listed) == 0 && misnamed != "" {
+		return nil, classifiedErrorf(errs.Incompatible, "there is no archive here, but the object %q looks like part of one; name the directory or prefix that has the objects as they were written", misnamed)
 	}
 	return c, nil
 }
@@ -179,8 +179,8 @@ func (n Name) includes(other Name) bool {
 		(n.Kind == Placement || (n.Kind == Tail && n.From <= other.From && other.Through <= n.Through))
 }
 
-// withoutCopies sets the heads aside that are needed only if one of the others is flawed.
-func withoutCopies(names []Name) (first, copies []Name) {
+// splitRedundantHeads sets the heads aside that are needed only if one of the others is flawed.
+func splitRedundantHeads(names []Name) (first, copies []Name) {
 	for _, n := range names {
 		if len(first) > 0 && first[len(first)-1].includes(n) {
 			copies = append(copies, n)
@@ -201,8 +201,8 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 		mu.Lock()
 		defer mu.Unlock()
 		c.heads[n] = u
-		if flaw, ok := errors.AsType[*Flaw](failed); ok {
-			c.Flaws = append(c.Flaws, flaw)
+		if defect, ok := errors.AsType[*Flaw](failed); ok {
+			c.Flaws = append(c.Flaws, defect)
 		} else if failed != nil {
 			err = cmp.Or(err, failed)
 			cancel()
@@ -214,14 +214,14 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 			continue
 		}
 		c.heads[n] = u
-		flaw := c.unreadable[n.part(0)]
+		defect := c.unreadable[n.partName(0)]
 		for i := range u.Parts {
-			if !c.listed[n.part(i)] {
-				flaw = flawOf(n.part(i), isMissing)
+			if !c.listed[n.partName(i)] {
+				defect = newDefect(n.partName(i), isMissing)
 			}
 		}
-		if flaw != nil {
-			c.Flaws = append(c.Flaws, flaw.of(n))
+		if defect != nil {
+			c.Flaws = append(c.Flaws, defect.attributedTo(n))
 		} else {
 			intact = append(intact, u)
 		}
@@ -238,30 +238,30 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 	for _, u := range uploads {
 		byCluster[u.Cluster], latest = append(byCluster[u.Cluster], u), u.Through
 	}
-	for _, of := range byCluster {
-		if h := newHistory(of); len(h.Tails) > 0 {
+	for _, clusterUploads := range byCluster {
+		if h := newHistory(clusterUploads); len(h.Tails) > 0 {
 			c.Histories = append(c.Histories, h)
 		} else {
-			c.noteAbsent(h.absent(latest))
+			c.addMissingUploads(h.findMissingUploads(latest))
 		}
 	}
 	slices.SortFunc(c.Histories, func(a, b *History) int {
 		return cmp.Or(a.Origin.Generation-b.Origin.Generation, cmp.Compare(a.Cluster, b.Cluster))
 	})
 	for _, h := range c.Histories { // parents come first
-		if parent := c.History(h.Origin.Cluster); parent != nil && h.Origin.Generation > 0 && parent.Covered.upTo(h.Origin.At) >= h.Origin.Reached && parent.Covered.has(h.Origin.Reached) {
+		if parent := c.History(h.Origin.Cluster); parent != nil && h.Origin.Generation > 0 && parent.Covered.latestUpTo(h.Origin.At) >= h.Origin.Reached && parent.Covered.contains(h.Origin.Reached) {
 			h.parent = parent
 		}
 		h.computeCoverage()
-		c.noteAbsent(h.absent(latest))
+		c.addMissingUploads(h.findMissingUploads(latest))
 	}
 	slices.SortFunc(c.Flaws, func(a, b *Flaw) int {
 		return cmp.Or(cmp.Compare(a.name.Through, b.name.Through), cmp.Compare(a.text, b.text))
 	})
 }
 
-// noteAbsent adds flaws for uploads that should exist. If one does, and cannot be used, it names that cause.
-func (c *Catalog) noteAbsent(absent []*Flaw) {
+// addMissingUploads adds flaws for uploads that should exist. If one does, and cannot be used, it names that cause.
+func (c *Catalog) addMissingUploads(absent []*Flaw) {
 	known := c.Flaws
 	for _, a := range absent {
 		for _, f := range known {
@@ -287,7 +287,7 @@ func (c *Catalog) IsHarmless(f *Flaw) bool {
 		from = max(f.name.From, h.Covered[0].From)
 		through = f.name.Through
 	}
-	return from < through && h.Covered.includes(between(from, through))
+	return from < through && h.Covered.includes(spanBetween(from, through))
 }
 
 // History gives that of a cluster, or nil.
@@ -303,12 +303,12 @@ func (c *Catalog) Forked() error {
 	for i := 0; i < len(c.Histories)-1; i++ {
 		h := c.Histories[i]
 		newest := c.Histories[len(c.Histories)-1]
-		if h.Origin.Generation == newest.Origin.Generation || h.highest > newest.Origin.Ceiling {
-			tell := func(h *History) string {
-				return fmt.Sprintf("%s (with node %s, until %s)", h.Cluster, h.Epoch.Members[0].ID, Format(h.end()))
+		if h.Origin.Generation == newest.Origin.Generation || h.highestStamp > newest.Origin.Ceiling {
+			describe := func(h *History) string {
+				return fmt.Sprintf("%s (with node %s, until %s)", h.Cluster, h.Epoch.Members[0].ID, Format(h.endTime()))
 			}
-			return refusef(errs.Incompatible, "two clusters have written to this archive side by side, %s and %s; give each that still runs an archive of its own, "+
-				"and to read or restore one, name it {as ClusterID|with --cluster-id}", tell(h), tell(newest))
+			return classifiedErrorf(errs.Incompatible, "two clusters have written to this archive side by side, %s and %s; give each that still runs an archive of its own, "+
+				"and to read or restore one, name it {as ClusterID|with --cluster-id}", describe(h), describe(newest))
 		}
 	}
 	return nil
@@ -321,7 +321,7 @@ func (c *Catalog) Admits(ctx context.Context, cluster string, origin Origin) err
 	})
 	if own.Cluster == "" {
 		if other := c.Newest(func(Name) bool { return true }); other.Cluster != "" {
-			return refusef(errs.Incompatible, "the archive belongs to another cluster, %s; to go on with its data, start empty nodes that also have it as "+
+			return classifiedErrorf(errs.Incompatible, "the archive belongs to another cluster, %s; to go on with its data, start empty nodes that also have it as "+
 				"{Options.RestoreFrom|--restore-from}, or else name an empty directory or prefix", other.Cluster)
 		}
 		return nil

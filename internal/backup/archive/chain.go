@@ -7,45 +7,45 @@ import (
 
 // This file tells what the archive has of one owner. coverage.go has the model, and adds the owners up.
 
-// A chain is a sequence of one node's tails without a gap. It has all that the node logged from first.From through
+// A tailChain is a sequence of one node's tails without a gap. It has all that the node logged from first.From through
 // last.Through. A crash, a full buffer or a lost object ends a chain, and pruning shortens it at the front.
-type chain struct {
+type tailChain struct {
 	first, last *Upload
-	// marks are the epochs that the node was in, ascending. There is at least one.
-	marks []Mark
+	// markers are the epochs that the node was in, ascending. There is at least one.
+	markers []Mark
 }
 
-// entered is when the node was first in that epoch or a later one, or never.
-func (c *chain) entered(epoch uint64) int64 {
-	if i := slices.IndexFunc(c.marks, func(m Mark) bool { return m.Epoch >= epoch }); i >= 0 {
-		return c.marks[i].Time
+// epochEntryTime is when the node was first in that epoch or a later one, or never.
+func (c *tailChain) epochEntryTime(epoch uint64) int64 {
+	if i := slices.IndexFunc(c.markers, func(m Mark) bool { return m.Epoch >= epoch }); i >= 0 {
+		return c.markers[i].Time
 	}
 	return never
 }
 
-// continues reports whether the node read a base or a patch during the chain and in the term. The chain then has
+// spansUpload reports whether the node read a base or a patch during the chain and in the term. The chain then has
 // whatever the node has logged too late for that scan.
-func (c *chain) continues(scan *Upload, t *term) bool {
-	duringChain := scan.Stream == c.first.Stream && c.first.From <= scan.From && scan.Through <= c.last.Through
-	return duringChain && t.first <= scan.Epoch && scan.Epoch < t.next
+func (c *tailChain) spansUpload(upload *Upload, t *ownershipInterval) bool {
+	duringChain := upload.Stream == c.first.Stream && c.first.From <= upload.From && upload.Through <= c.last.Through
+	return duringChain && t.first <= upload.Epoch && upload.Epoch < t.next
 }
 
 // reachesGapOf reports whether the chain has the moment from which a patch bridges.
-func (c *chain) reachesGapOf(patch *Upload) bool {
+func (c *tailChain) reachesGapOf(patch *Upload) bool {
 	return c.first.Stream == patch.GapStream && c.first.From <= patch.GapFrom && patch.GapFrom <= c.last.Through
 }
 
-// An assumption is how far the last tail of a node is taken to reach.
-type assumption int
+// An tailAssumption is how far the last tail of a node is taken to reach.
+type tailAssumption int
 
 const (
-	asUploaded assumption = iota // It reaches to its end.
-	asIdle                       // An idle node stays so until its next heartbeat.
-	asClosed                     // That too, and a closed node stays closed.
+	asUploaded tailAssumption = iota // It reaches to its end.
+	asIdle                           // An idle node stays so until its next heartbeat.
+	asClosed                         // That too, and a closed node stays closed.
 )
 
-// reach is the last time of a chain.
-func (h *History) reach(ch *chain, assumed assumption) int64 {
+// chainEndTime is the last time of a chain.
+func (h *History) chainEndTime(ch *tailChain, assumed tailAssumption) int64 {
 	last := ch.last
 	switch {
 	case last.Closed && assumed == asClosed && last == h.LastTail(last.UID):
@@ -56,17 +56,17 @@ func (h *History) reach(ch *chain, assumed assumption) int64 {
 	return last.Through
 }
 
-// A start has the times from which a chain gives all that its node held, and all that it logged in a term. Each
+// A chainStartTimes has the times from which a chain gives all that its node held, and all that it logged in a term. Each
 // may be never.
-type start struct{ held, logged int64 }
+type chainStartTimes struct{ held, logged int64 }
 
-// archivedBy gives the times at which the archive has all that an owner held above the base's horizon, and those
+// timesArchivedBy gives the times at which the archive has all that an owner held above the base's horizon, and those
 // at which it has at least all that the owner had logged in the term. The second include the first.
-func (c *class) archivedBy(uid uint64, t *term, b *base, assumed assumption) (held, logged Spans) {
-	var starts []start // of the chains so far
-	wasInTerm := false
+func (c *partitionClass) timesArchivedBy(uid uint64, t *ownershipInterval, b *baseBackup, assumed tailAssumption) (held, logged Spans) {
+	var starts []chainStartTimes // of the chains so far
+	wasInInterval := false
 	for _, ch := range c.history.chains[uid] {
-		from := start{held: c.heldSince(ch, t, b), logged: never}
+		from := chainStartTimes{held: c.heldDataArchivedSince(ch, t, b), logged: never}
 
 		// A chain that began before the term has all that was logged in it, unless the node enters it a second time:
 		//
@@ -75,33 +75,33 @@ func (c *class) archivedBy(uid uint64, t *term, b *base, assumed assumption) (he
 		//  3. A enters the term again. The new chain seems to have all of it, and lacks the write.
 		//
 		// TestAnOwnerThatEntersATermTwiceDoesNotCountByItsSecondChain stages this.
-		if ch.marks[0].Epoch < t.first && !wasInTerm {
+		if ch.markers[0].Epoch < t.first && !wasInInterval {
 			from.logged = 0
 		}
-		wasInTerm = wasInTerm || ch.entered(t.first) < never
+		wasInInterval = wasInInterval || ch.epochEntryTime(t.first) < never
 
-		from = c.withBridges(from, ch, t, starts)
+		from = c.applyBridgingPatches(from, ch, t, starts)
 		starts = append(starts, from)
 
-		through := c.history.reach(ch, assumed)
-		if ch.entered(t.next) < never { // The owner has left the term, and logs nothing more of it.
+		through := c.history.chainEndTime(ch, assumed)
+		if ch.epochEntryTime(t.next) < never { // The owner has left the term, and logs nothing more of it.
 			through = never
 		}
-		held = union(held, between(from.held, through))
-		logged = union(logged, between(min(from.held, from.logged), through))
+		held = union(held, spanBetween(from.held, through))
+		logged = union(logged, spanBetween(min(from.held, from.logged), through))
 	}
 	return held, logged
 }
 
-// heldSince is the time from which a chain, with the scans during it, has all that its node held above the base's
+// heldDataArchivedSince is the time from which a chain, with the scans during it, has all that its node held above the base's
 // horizon. It is never if there is no such time.
-func (c *class) heldSince(ch *chain, t *term, b *base) int64 {
+func (c *partitionClass) heldDataArchivedSince(ch *tailChain, t *ownershipInterval, b *baseBackup) int64 {
 	since := int64(never)
 	// No record is logged before its stamp. So a chain that was in the term before the horizon has all above it.
-	if ch.entered(t.first) < Millis(b.horizon) {
+	if ch.epochEntryTime(t.first) < Millis(b.horizon) {
 		since = ch.first.From
 	}
-	if b.upload != nil && ch.continues(b.upload, t) {
+	if b.upload != nil && ch.spansUpload(b.upload, t) {
 		since = min(since, b.ended)
 	}
 	// A patch must reach down to the horizon of the base:
@@ -112,14 +112,14 @@ func (c *class) heldSince(ch *chain, t *term, b *base) int64 {
 	//
 	// TestAPatchCountsOnlyForABaseWhoseHorizonItReaches stages this.
 	for _, patch := range c.patches {
-		if ch.continues(patch, t) && patch.extent(c.partition).Horizon <= b.horizon {
+		if ch.spansUpload(patch, t) && patch.extentOf(c.partition).Horizon <= b.horizon {
 			since = min(since, patch.Through)
 		}
 	}
 	return since
 }
 
-// withBridges lets a chain take over the start of an earlier one, from the end of a patch that bridges the gap
+// applyBridgingPatches lets a chain take over the start of an earlier one, from the end of a patch that bridges the gap
 // between them. earlier are the starts of the node's chains before ch. The times in the gap stay lost:
 //
 //  1. A's tails reach to 20. A logs a write at 25, overwrites it at 28, and crashes.
@@ -127,10 +127,10 @@ func (c *class) heldSince(ch *chain, t *term, b *base) int64 {
 //  3. The patch has the second write and not the first, and does not tell when either was logged.
 //
 // TestAPatchBridgesAGapFromItsEndOn stages this.
-func (c *class) withBridges(from start, ch *chain, t *term, earlier []start) start {
+func (c *partitionClass) applyBridgingPatches(from chainStartTimes, ch *tailChain, t *ownershipInterval, earlier []chainStartTimes) chainStartTimes {
 	chains := c.history.chains[ch.first.UID]
 	for _, patch := range c.patches {
-		if !ch.continues(patch, t) || !patch.extent(c.partition).Bridges {
+		if !ch.spansUpload(patch, t) || !patch.extentOf(c.partition).Bridges {
 			continue
 		}
 		for i, before := range earlier {

@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// verify reads every page of an upload from a part on, the head being the last. After each page it calls read with
+// verifyPages reads every page of an upload from a part on, the head being the last. After each page it calls read with
 // the number of that page's part.
-func (r *Remote) verify(ctx context.Context, u *Upload, firstPart int, read func(part int) error) error {
-	f := r.newFetchers(ctx)
+func (r *Remote) verifyPages(ctx context.Context, u *Upload, firstPart int, read func(part int) error) error {
+	f := r.newFetchGroup(ctx)
 	defer f.Close()
-	for c := f.openAt(u, firstPart, everything, partBytes); ; {
+	for c := f.openAt(u, firstPart, allTokens, partBytes); ; {
 		if err := c.next(0); err != nil || c.done {
 			return err
 		}
@@ -28,7 +28,7 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 	if err != nil {
 		return r.Empty(), 0, 0, err
 	}
-	flaws := map[Name]*Flaw{}
+	defects := map[Name]*Flaw{}
 	for _, n := range c.headNames() {
 		u := c.heads[n]
 		err := error(nil)
@@ -38,16 +38,16 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 		if err == nil {
 			objects = objects + 1 + len(u.Parts)
 			bytes = bytes + u.Bytes + int64(preambleBytes+n.N)
-			err = r.verify(ctx, u, 0, func(int) error { return ctx.Err() })
+			err = r.verifyPages(ctx, u, 0, func(int) error { return ctx.Err() })
 		}
-		if flaw, ok := errors.AsType[*Flaw](err); ok {
-			flaws[n.part(0)] = flaw
+		if defect, ok := errors.AsType[*Flaw](err); ok {
+			defects[n.partName(0)] = defect
 		} else if err != nil {
 			return c, objects, bytes, err
 		}
 	}
-	if len(flaws) > 0 {
-		c.unreadable = flaws
+	if len(defects) > 0 {
+		c.unreadable = defects
 		refreshed, err := c.Refresh(ctx)
 		if err != nil {
 			return c, objects, bytes, err
@@ -62,15 +62,15 @@ func (c *Catalog) checkResult(cluster string) error {
 	if err != nil {
 		return err
 	}
-	flaws := c.Flaws
+	defects := c.Flaws
 	for _, n := range c.headNames() { // the catalog reads no copy whose original is intact
-		if f := c.unreadable[n.part(0)]; f != nil {
-			flaws = append(flaws, f.of(n))
+		if f := c.unreadable[n.partName(0)]; f != nil {
+			defects = append(defects, f.attributedTo(n))
 		}
 	}
-	for _, f := range flaws {
+	for _, f := range defects {
 		if strings.HasPrefix(f.name.Cluster, cluster) && !c.IsHarmless(f) {
-			return refusef(f.kind, "in the archive, %s; the latest time that works without it is %s", f.text, Format(v.Reached))
+			return classifiedErrorf(f.kind, "in the archive, %s; the latest time that works without it is %s", f.text, Format(v.Reached))
 		}
 	}
 	return nil

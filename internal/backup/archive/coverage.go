@@ -26,10 +26,10 @@ import (
 //
 // One function decides what an owner has archived, and all else follows from its answer:
 //
-//	archivedBy ─┬─ byQuorum ── cover ── base.covered    what a restore and pruning go by
+//	timesArchivedBy ─┬─ timesWithReadQuorum ── cover ── base.covered    what a restore and pruning go by
 //	            └─ countingOwners ── base.counting      what the status goes by
 //
-// So a change of which owners count belongs into archivedBy. If it reads more of a partition, History.signature must hash
+// So a change of which owners count belongs into timesArchivedBy. If it reads more of a partition, History.signature must hash
 // that. checkLastPartition fails if it does not, and checkCountingOwners if the two branches disagree. No check can see
 // what a gap has lost, so the tests that the races name stage those, and TestSimArchive compares restores with the writes.
 //
@@ -45,21 +45,21 @@ import (
 //
 // invariants.go checks the first and the last two. The races in these files have the owners A, B and C.
 
-// A class is the partitions that have had the same owners, bases and patches, and so have the same coverage.
-type class struct {
+// A partitionClass is the partitions that have had the same owners, bases and patches, and so have the same coverage.
+type partitionClass struct {
 	history *History
 	// partition is the first of the class, and stands for all.
 	partition int
 	// terms, bases and patches have the newest last.
-	terms   []term
-	bases   []base
-	patches []*Upload
+	intervals []ownershipInterval
+	bases     []baseBackup
+	patches   []*Upload
 	// covered are the times that some base covers. coveredIfIdle has those too that follow if idle nodes have stayed idle.
 	covered, coveredIfIdle Spans
 }
 
-// A base is a state of a class that tails can be joined with.
-type base struct {
+// A baseBackup is a state of a class that tails can be joined with.
+type baseBackup struct {
 	// upload is nil for the state that the cluster began with, which is its parent's, or empty.
 	upload *Upload
 	// horizon is the stamp up to which the base has every write.
@@ -68,72 +68,72 @@ type base struct {
 	epoch uint64
 	ended int64
 	// complete are the times at which no acknowledged write is missing from the base and the uploads above its horizon.
-	// covered are those of them that can be restored from it: see sinceRead.
+	// covered are those of them that can be restored from it: see timesSinceRead.
 	complete, covered Spans
-	// counting are the UIDs of the newest term's owners whose next tails will extend complete.
-	counting []uint64
+	// countingOwners are the UIDs of the newest term's owners whose next tails will extend complete.
+	countingOwners []uint64
 }
 
 // newClass computes the coverage of partition p. placements are the numbers of those that tails refer to, ascending.
-func (h *History) newClass(p int, placements []uint64) *class {
-	c := &class{history: h, partition: p}
+func (h *History) newClass(p int, placements []uint64) *partitionClass {
+	c := &partitionClass{history: h, partition: p}
 	for _, number := range placements {
-		c.addTerm(h.placements[number])
+		c.addInterval(h.placements[number])
 	}
-	c.addScans()
+	c.addBasesAndPatches()
 	for i := range c.bases {
 		b := &c.bases[i]
-		b.complete, b.counting = c.cover(b, asUploaded)
-		b.covered = b.sinceRead(b.complete)
+		b.complete, b.countingOwners = c.computeCompleteTimes(b, asUploaded)
+		b.covered = b.timesSinceRead(b.complete)
 		c.covered = union(c.covered, b.covered)
 
-		completeIfIdle, _ := c.cover(b, asIdle)
-		c.coveredIfIdle = union(c.coveredIfIdle, b.sinceRead(completeIfIdle))
+		completeIfIdle, _ := c.computeCompleteTimes(b, asIdle)
+		c.coveredIfIdle = union(c.coveredIfIdle, b.timesSinceRead(completeIfIdle))
 	}
 	return c
 }
 
-// addScans sets the bases and patches that have the class's partitions.
-func (c *class) addScans() {
+// addBasesAndPatches sets the bases and patches that have the class's partitions.
+func (c *partitionClass) addBasesAndPatches() {
 	beganEmpty := c.history.Origin.Cluster == ""
 	if beganEmpty || c.history.parent != nil {
-		c.bases = append(c.bases, base{ended: c.history.Tails[0].Began})
+		c.bases = append(c.bases, baseBackup{ended: c.history.Tails[0].Began})
 	}
-	for _, u := range c.history.scans {
-		switch x := u.extent(c.partition); {
+	for _, u := range c.history.basesAndPatches {
+		switch x := u.extentOf(c.partition); {
 		case x == nil:
 		case u.Kind == Base:
-			c.bases = append(c.bases, base{upload: u, horizon: x.Horizon, epoch: u.Epoch, ended: u.Through})
+			c.bases = append(c.bases, baseBackup{upload: u, horizon: x.Horizon, epoch: u.Epoch, ended: u.Through})
 		default:
 			c.patches = append(c.patches, u)
 		}
 	}
 }
 
-// sinceRead leaves out the times before an uploaded base was read, since it may have writes from after them:
+// timesSinceRead leaves out the times before an uploaded base was read, since it may have writes from after them:
 //
 //  1. At 20 a key has the value x.
 //  2. At 25 the owners overwrite it with y.
 //  3. At 30 A reads a base. It lacks no write of the time 20, but it has y, and a reader cannot take that out.
 //
 // TestABaseCoversNoTimeBeforeItWasRead stages this.
-func (b *base) sinceRead(times Spans) Spans {
+func (b *baseBackup) timesSinceRead(times Spans) Spans {
 	if b.upload == nil {
 		return times
 	}
 	return times.Since(b.ended)
 }
 
-// cover gives the times at which b is complete under an assumption, and the owners that count for it.
-func (c *class) cover(b *base, assumed assumption) (complete Spans, counting []uint64) {
+// computeCompleteTimes gives the times at which b is complete under an assumption, and the owners that count for it.
+func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed tailAssumption) (complete Spans, counting []uint64) {
 	if b.upload == nil { // Nothing was written before the cluster was founded, so that moment needs no quorum.
-		complete = between(max(c.history.founded, 1), c.history.founded)
+		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
 	}
 	// noneMissing are the times at which no write of the terms so far is missing.
-	noneMissing := between(0, never)
-	for i := range c.terms {
-		t := &c.terms[i]
-		if t.voids(b) {
+	noneMissing := spanBetween(0, never)
+	for i := range c.intervals {
+		t := &c.intervals[i]
+		if t.invalidatesBase(b) {
 			return complete, nil
 		}
 
@@ -144,7 +144,7 @@ func (c *class) cover(b *base, assumed assumption) (complete Spans, counting []u
 		//  3. The tails of A, B and C have all that they log as owners. The write is in none of them.
 		//
 		// TestATermWithoutTailsBreaksTheSequence stages this.
-		if !t.follows {
+		if !t.followsPrevious {
 			noneMissing = nil
 		}
 
@@ -155,46 +155,46 @@ func (c *class) cover(b *base, assumed assumption) (complete Spans, counting []u
 		//  3. Their new tails have the whole new term. Only a patch or a base brings the write.
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore stages this.
-		held, logged := c.archivedByOwners(t, b, assumed)
+		held, logged := c.timesArchivedByOwners(t, b, assumed)
 		// The earlier terms are whole once a quorum's chains reach past their end, and noneMissing then has no end.
 		// Only the last term's owners are returned.
-		hasEarlierTerms := noneMissing.has(never)
-		counting = c.countingOwners(t, held, logged, hasEarlierTerms)
-		noneMissing = union(c.byQuorum(t.epoch.Ring, held), intersection(c.byQuorum(t.epoch.Ring, logged), noneMissing))
+		hasEarlierIntervals := noneMissing.contains(never)
+		counting = c.countingOwners(t, held, logged, hasEarlierIntervals)
+		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held), intersection(c.timesWithReadQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced { // See term.voids.
 			noneMissing = nil
 		}
-		complete = union(complete, intersection(noneMissing, c.inForce(i, assumed)))
+		complete = union(complete, intersection(noneMissing, c.timesInForce(i, assumed)))
 	}
 	return complete, counting
 }
 
-// archivedByOwners is archivedBy for each owner of a term, by its index among the members.
-func (c *class) archivedByOwners(t *term, b *base, assumed assumption) (held, logged map[int32]Spans) {
+// timesArchivedByOwners is timesArchivedBy for each owner of a term, by its index among the members.
+func (c *partitionClass) timesArchivedByOwners(t *ownershipInterval, b *baseBackup, assumed tailAssumption) (held, logged map[int32]Spans) {
 	held = map[int32]Spans{}
 	logged = map[int32]Spans{}
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
-		held[owner], logged[owner] = c.archivedBy(t.epoch.Members[owner].UID, t, b, assumed)
+		held[owner], logged[owner] = c.timesArchivedBy(t.epoch.Members[owner].UID, t, b, assumed)
 	}
 	return held, logged
 }
 
 // countingOwners gives the UIDs of a term's owners whose share the archive has up to their newest tails.
 // hasEarlierTerms says that it has all writes of the terms before.
-func (c *class) countingOwners(t *term, held, logged map[int32]Spans, hasEarlierTerms bool) (uids []uint64) {
+func (c *partitionClass) countingOwners(t *ownershipInterval, held, logged map[int32]Spans, hasEarlierIntervals bool) (uids []uint64) {
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
 		last := c.history.LastTail(t.epoch.Members[owner].UID)
 		if last == nil {
 			continue
 		}
-		if held[owner].has(last.Through) || (hasEarlierTerms && logged[owner].has(last.Through)) {
+		if held[owner].contains(last.Through) || (hasEarlierIntervals && logged[owner].contains(last.Through)) {
 			uids = append(uids, last.UID)
 		}
 	}
 	return uids
 }
 
-// byQuorum gives the times that a read quorum of the owners in r has, among all of them and in each data centre.
+// timesWithReadQuorum gives the times that a read quorum of the owners in r has, among all of them and in each data centre.
 // Fewer owners may all have missed a write:
 //
 //  1. A and B acknowledge a write, which C misses.
@@ -202,14 +202,14 @@ func (c *class) countingOwners(t *term, held, logged map[int32]Spans, hasEarlier
 //  3. A and B are lost before they upload theirs.
 //
 // TestATimeIsCoveredOnceAReadQuorumHasArchivedIt stages this.
-func (c *class) byQuorum(r *ring.Ring, ofOwner map[int32]Spans) Spans {
+func (c *partitionClass) timesWithReadQuorum(r *ring.Ring, ofOwner map[int32]Spans) Spans {
 	var ofGroups []Spans
 	for _, owners := range restore.Quorums(r, c.partition) {
 		var each []Spans
 		for _, owner := range owners {
 			each = append(each, ofOwner[owner])
 		}
-		ofGroups = append(ofGroups, atLeast(ReadQuorum(len(owners)), each...))
+		ofGroups = append(ofGroups, timesInAtLeast(ReadQuorum(len(owners)), each...))
 	}
 	return intersection(ofGroups...)
 }

@@ -16,10 +16,10 @@ func TestATimeIsCoveredOnceAReadQuorumHasArchivedIt(t *testing.T) {
 	r.tail(ownerB, 10, 20)
 	r.tail(ownerC, 10, 40)
 	r.scan(ownerC, Base, 15, 11)
-	require.Equal(t, between(15, 20), r.covered())
+	require.Equal(t, spanBetween(15, 20), r.covered())
 
 	r.tail(ownerB, 20, 30, plain("missed by C", 25, nil))
-	require.Equal(t, between(15, 30), r.covered())
+	require.Equal(t, spanBetween(15, 30), r.covered())
 	require.Equal(t, []string{"missed by C"}, r.keysAt(30))
 }
 
@@ -28,7 +28,7 @@ func TestABaseCoversNoTimeBeforeItWasRead(t *testing.T) {
 	r.tail(ownerA, 10, 40)
 	r.tail(ownerB, 10, 40)
 	r.scan(ownerA, Base, 30, 11, plain("k", 25, []byte("y")))
-	require.Equal(t, between(30, 40), r.covered())
+	require.Equal(t, spanBetween(30, 40), r.covered())
 }
 
 func TestAPatchCountsOnlyForABaseWhoseHorizonItReaches(t *testing.T) {
@@ -43,7 +43,7 @@ func TestAPatchCountsOnlyForABaseWhoseHorizonItReaches(t *testing.T) {
 
 	r.scan(ownerB, Patch, 30, 10, plain("k", 15, nil))
 	r.scan(ownerC, Patch, 31, 10, plain("k", 15, nil))
-	require.Equal(t, between(31, 40), r.covered())
+	require.Equal(t, spanBetween(31, 40), r.covered())
 }
 
 func TestAPatchBridgesAGapFromItsEndOn(t *testing.T) {
@@ -86,12 +86,12 @@ func TestANewTermDoesNotMakeUpForAGapInTheOneBefore(t *testing.T) {
 	for _, uid := range []uint64{ownerA, ownerB} {
 		r.tailOf(uid, 10+uid, []Mark{back, r.mark(35)}, 50)
 	}
-	require.Equal(t, between(15, 20), r.covered())
+	require.Equal(t, spanBetween(15, 20), r.covered())
 	require.Empty(t, r.catalog().Histories[0].Counting(0), "the owners have to upload a patch or a base")
 }
 
 func TestATermWithoutTailsBreaksTheSequence(t *testing.T) {
-	for isKnown, want := range map[bool]Spans{true: between(15, 50), false: between(15, 30)} {
+	for isKnown, want := range map[bool]Spans{true: spanBetween(15, 50), false: spanBetween(15, 30)} {
 		r := newTrio(t)
 		r.scan(ownerA, Base, 15, 11)
 		marks := []Mark{r.mark(10)}
@@ -116,7 +116,7 @@ func TestAnOwnerThatEntersATermTwiceDoesNotCountByItsSecondChain(t *testing.T) {
 	r.tailOf(ownerB, ownerB, []Mark{began, r.mark(20)}, 50)
 	r.tailOf(ownerA, ownerA, []Mark{began, r.mark(20)}, 25)
 	r.tailOf(ownerA, onTheCopy, []Mark{putBack, r.mark(35)}, 50)
-	require.Equal(t, between(15, 25), r.covered())
+	require.Equal(t, spanBetween(15, 25), r.covered())
 }
 
 // Owners 1 and 3 have acknowledged a write before any archived. Only the base of owner 1 has it, since owner 2 has missed it.
@@ -135,7 +135,7 @@ func TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, 20, v.Reached)
 		var keys []string
-		require.NoError(t, v.Scan(t.Context(), 0, end, func(r *replica.KeyRecord) error {
+		require.NoError(t, v.Scan(t.Context(), 0, endToken, func(r *replica.KeyRecord) error {
 			keys = append(keys, string(r.Key))
 			return nil
 		}))
@@ -159,36 +159,36 @@ func TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt(t *testing.T) {
 	moved := &topology.Epoch{Ring: moving.Target(), Members: moving.Members}
 
 	const next, oldOwnersLearn, newOwnersLearn = 100, 50, 30
-	c := class{history: &History{chains: map[uint64][]*chain{}}, terms: []term{
-		{first: 1, next: next, epoch: moving, began: 10, follows: true},
-		{first: next, next: never, epoch: moved, began: oldOwnersLearn, follows: true},
+	c := partitionClass{history: &History{chains: map[uint64][]*tailChain{}}, intervals: []ownershipInterval{
+		{first: 1, next: next, epoch: moving, began: 10, followsPrevious: true},
+		{first: next, next: never, epoch: moved, began: oldOwnersLearn, followsPrevious: true},
 	}}
 	archives := func(uid uint64, learns int64) {
 		tail := &Upload{Name: Name{From: 5, Through: 60, UID: uid}}
-		c.history.chains[uid] = []*chain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
+		c.history.chains[uid] = []*tailChain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
 	}
 	for uid := uint64(1); uid <= 3; uid++ {
 		archives(uid, oldOwnersLearn)
 	}
-	complete, _ := c.cover(&base{}, asUploaded)
-	require.False(t, complete.has(40))
+	complete, _ := c.computeCompleteTimes(&baseBackup{}, asUploaded)
+	require.False(t, complete.contains(40))
 
-	c.terms[1].epoch = e
-	complete, _ = c.cover(&base{}, asUploaded)
-	require.True(t, complete.has(40), "the move was given up")
-	c.terms[1].epoch = moving
-	complete, _ = c.cover(&base{}, asUploaded)
-	require.False(t, complete.has(40), "the move has gone on behind a fence")
-	c.terms = append(c.terms, term{first: next + 1, next: never, epoch: e, began: 55, follows: true})
-	complete, _ = c.cover(&base{}, asUploaded)
-	require.True(t, complete.has(40), "and was given up then")
-	c.terms = c.terms[:2]
-	c.terms[1].epoch = moved
+	c.intervals[1].epoch = e
+	complete, _ = c.computeCompleteTimes(&baseBackup{}, asUploaded)
+	require.True(t, complete.contains(40), "the move was given up")
+	c.intervals[1].epoch = moving
+	complete, _ = c.computeCompleteTimes(&baseBackup{}, asUploaded)
+	require.False(t, complete.contains(40), "the move has gone on behind a fence")
+	c.intervals = append(c.intervals, ownershipInterval{first: next + 1, next: never, epoch: e, began: 55, followsPrevious: true})
+	complete, _ = c.computeCompleteTimes(&baseBackup{}, asUploaded)
+	require.True(t, complete.contains(40), "and was given up then")
+	c.intervals = c.intervals[:2]
+	c.intervals[1].epoch = moved
 
 	archives(4, newOwnersLearn)
-	complete, _ = c.cover(&base{}, asUploaded)
-	require.True(t, complete.has(newOwnersLearn-1))
-	require.False(t, complete.has(40))
+	complete, _ = c.computeCompleteTimes(&baseBackup{}, asUploaded)
+	require.True(t, complete.contains(newOwnersLearn-1))
+	require.False(t, complete.contains(40))
 }
 
 // The owners of one data centre may acknowledge writes at LocalQuorum while those of another have yet to learn that the
@@ -204,13 +204,13 @@ func TestAMoveIsCoveredOnlyWhileEachCentreWasInIt(t *testing.T) {
 	require.NoError(t, err)
 
 	const next = 100
-	c := class{history: &History{chains: map[uint64][]*chain{}}}
+	c := partitionClass{history: &History{chains: map[uint64][]*tailChain{}}}
 	for _, m := range members {
 		learns := map[string]int64{"a": 50, "b": 30}[m.DataCenter]
 		tail := &Upload{Name: Name{From: 5, Through: 60, UID: m.UID}}
-		c.history.chains[m.UID] = []*chain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
+		c.history.chains[m.UID] = []*tailChain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
 	}
-	in := c.stillIn(&term{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, asUploaded)
-	require.True(t, in.has(29))
-	require.False(t, in.has(40))
+	in := c.timesNewOwnersInInterval(&ownershipInterval{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, asUploaded)
+	require.True(t, in.contains(29))
+	require.False(t, in.contains(40))
 }

@@ -13,8 +13,8 @@ import (
 const (
 	// FoldTails is how many tails of one level become one of the next.
 	FoldTails = 16
-	// A fold has at most foldBytes, and fetches foldMemory ahead.
-	foldBytes, foldMemory = 1 << 30, 4 << 20
+	// A fold has at most maxCompactionBytes, and fetches compactionReadAheadBytes ahead.
+	maxCompactionBytes, compactionReadAheadBytes = 1 << 30, 4 << 20
 )
 
 // Grace is how much longer than keep the archive covers. Folds span no more, so that they can be pruned in time.
@@ -34,7 +34,7 @@ func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 				break
 			}
 			bytes += u.Bytes
-			full = bytes > foldBytes || (bytes > 0 && u.Through-tails[first].From > max(Grace(keep), time.Minute).Milliseconds())
+			full = bytes > maxCompactionBytes || (bytes > 0 && u.Through-tails[first].From > max(Grace(keep), time.Minute).Milliseconds())
 			if full || n == FoldTails {
 				break
 			}
@@ -48,9 +48,9 @@ func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 }
 
 // Fold uploads one tail with all records of several, and reads it back. It deletes nothing.
-func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, rest func() error) (*Upload, error) {
+func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, pause func() error) (*Upload, error) {
 	if invariants.Enabled {
-		checkFoldable(tails)
+		checkTailsContiguous(tails)
 	}
 	last := tails[len(tails)-1]
 	name := last.Name
@@ -58,21 +58,21 @@ func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, rest 
 	name.Random = random
 	name.N = 0
 	w := r.NewWriter(ctx, name)
-	f := r.newFetchers(ctx)
+	f := r.newFetchGroup(ctx)
 	defer w.Abandon()
 	defer f.Close()
 	w.ReadBack = true
-	w.Rest = rest
+	w.Rest = pause
 	w.Header = Header{Began: last.Began, Idle: last.Idle, Closed: last.Closed, Every: last.Every, Scanned: last.Scanned, Start: last.Start, Reached: last.Reached}
 	w.Level = 1 + slices.MaxFunc(tails, func(a, b *Upload) int { return cmp.Compare(a.Level, b.Level) }).Level
 	var cursors []*cursor
 	for _, u := range tails {
-		w.Marks = appendMarks(w.Marks, u.Marks)
+		w.Marks = appendMarkers(w.Marks, u.Marks)
 		w.Clock = max(w.Clock, u.Clock)
 		w.Keep = max(w.Keep, u.Keep)
-		cursors = append(cursors, f.open(u, everything, foldMemory/FoldTails))
+		cursors = append(cursors, f.open(u, allTokens, compactionReadAheadBytes/FoldTails))
 	}
-	if err := merge(cursors, 0, store.LastToken, func(c *cursor) error { return w.addEncoded(c.token, c.encoded) }); err != nil {
+	if err := mergeCursors(cursors, 0, store.LastToken, func(c *cursor) error { return w.addEncoded(c.token, c.encoded) }); err != nil {
 		return nil, err
 	}
 	return w.Finish()
@@ -82,7 +82,7 @@ func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, rest 
 func (r *Remote) Delete(ctx context.Context, u *Upload) error {
 	err := r.delete(ctx, u.String())
 	for i := 0; i < len(u.Parts) && err == nil; i++ {
-		err = r.delete(ctx, u.part(i).String())
+		err = r.delete(ctx, u.partName(i).String())
 	}
 	return err
 }

@@ -73,7 +73,7 @@ func (l *lone) read(at int64) (map[string]replica.Record, error) {
 		return nil, err
 	}
 	found := map[string]replica.Record{}
-	return found, v.Scan(l.t.Context(), 0, end, func(r *replica.KeyRecord) error {
+	return found, v.Scan(l.t.Context(), 0, endToken, func(r *replica.KeyRecord) error {
 		rec := r.Record
 		rec.Value = slices.Clone(r.Value)
 		found[string(r.Key)] = rec
@@ -99,14 +99,14 @@ func TestPartsAreBoundToTheirPlace(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, dotAt(3), found["hot"].Dot, "the versions of one key span parts")
 
-	first, err := l.bucket.Get(t.Context(), u.part(0).String(), 0, partBytes)
+	first, err := l.bucket.Get(t.Context(), u.partName(0).String(), 0, partBytes)
 	require.NoError(t, err)
-	require.NoError(t, l.put(t.Context(), u.part(1).String(), first))
+	require.NoError(t, l.put(t.Context(), u.partName(1).String(), first))
 	_, err = l.read(3)
 	require.ErrorIs(t, err, errs.Corrupt)
-	require.NoError(t, l.delete(t.Context(), u.part(1).String()))
+	require.NoError(t, l.delete(t.Context(), u.partName(1).String()))
 	_, err = l.read(3)
-	require.ErrorContains(t, err, u.part(1).String()+" is missing")
+	require.ErrorContains(t, err, u.partName(1).String()+" is missing")
 }
 
 func TestAReaderWithKeysRefusesPlainText(t *testing.T) {
@@ -189,12 +189,12 @@ func TestAFoldMayArriveAfterTheNextTailsWerePruned(t *testing.T) {
 
 func TestSortSlots(t *testing.T) {
 	dice := rand.New(rand.NewPCG(1, 2))
-	for _, mask := range []uint64{end, 1<<32 - 1, 3, 0} {
-		slots := make([]slot, 5000)
+	for _, mask := range []uint64{endToken, 1<<32 - 1, 3, 0} {
+		slots := make([]recordSlot, 5000)
 		for i := range slots {
 			slots[i].token = dice.Uint64() & mask
 		}
-		want := slices.SortedFunc(slices.Values(slots), func(a, b slot) int { return cmp.Compare(a.token, b.token) })
+		want := slices.SortedFunc(slices.Values(slots), func(a, b recordSlot) int { return cmp.Compare(a.token, b.token) })
 		sortSlots(slots, 56)
 		require.Equal(t, want, slots)
 	}
@@ -207,13 +207,13 @@ func TestAtLeastCountsEachTime(t *testing.T) {
 		for i := range sets {
 			for at := int64(1); at < 12; at++ {
 				if dice.IntN(2) == 0 {
-					sets[i] = union(sets[i], between(at, at))
+					sets[i] = union(sets[i], spanBetween(at, at))
 					count[at]++
 				}
 			}
 		}
 		for at, n := range count {
-			require.Equal(t, n >= 2, atLeast(2, sets...).has(int64(at)))
+			require.Equal(t, n >= 2, timesInAtLeast(2, sets...).contains(int64(at)))
 		}
 	}
 }
@@ -242,7 +242,7 @@ func FuzzArchive(f *testing.F) {
 			require.True(t, errs.Is(err, errs.Corrupt, errs.DataLoss), err)
 		}
 		c, _, _, _ := l.Check(t.Context(), "")
-		c.obsolete(5, 1)
+		c.findObsolete(5, 1)
 	})
 }
 

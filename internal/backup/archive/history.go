@@ -29,20 +29,20 @@ type History struct {
 
 	coveredIfIdle     Spans     // Covered, if the nodes that were idle have stayed so
 	parent            *History  // whose state it began with, if the archive still has that
-	scans             []*Upload // bases and patches
+	basesAndPatches   []*Upload // bases and patches
 	placements        map[uint64]*topology.Epoch
-	epochs            map[uint64]uint64   // the placement of each epoch that a tail has marked
-	chains            map[uint64][]*chain // by UID, in order
+	placementByEpoch  map[uint64]uint64       // the placement of each epoch that a tail has marked
+	chains            map[uint64][]*tailChain // by UID, in order
 	missingPlacements []missingPlacement
-	classes           []*class
-	classOf           []*class // by partition
-	highest           uint64   // of the stamps in tails and patches
-	founded           int64    // when it was founded, or 0 if no tail tells
-	holesUntil        int64    // the end of the last tail that MayHaveHoles, or 0
+	classes           []*partitionClass
+	classOf           []*partitionClass // by partition
+	highestStamp      uint64            // of the stamps in tails and patches
+	bootstrappedAt    int64             // when it was founded, or 0 if no tail tells
+	holesUntil        int64             // the end of the last tail that MayHaveHoles, or 0
 }
 
-// appendMarks adds those of the next tail, but for repetitions.
-func appendMarks(marks, next []Mark) []Mark {
+// appendMarkers adds those of the next tail, but for repetitions.
+func appendMarkers(marks, next []Mark) []Mark {
 	for _, m := range next {
 		if len(marks) == 0 || m.Epoch > marks[len(marks)-1].Epoch {
 			marks = append(marks, m)
@@ -60,7 +60,7 @@ type missingPlacement struct {
 
 // newHistory sorts the uploads of a cluster.
 func newHistory(uploads []*Upload) *History {
-	h := &History{Cluster: uploads[0].Cluster, placements: map[uint64]*topology.Epoch{}, epochs: map[uint64]uint64{}, chains: map[uint64][]*chain{}}
+	h := &History{Cluster: uploads[0].Cluster, placements: map[uint64]*topology.Epoch{}, placementByEpoch: map[uint64]uint64{}, chains: map[uint64][]*tailChain{}}
 	for _, u := range uploads {
 		if u.Kind != Placement || (h.Epoch != nil && h.Epoch.Ring.Partitions() != u.epoch.Ring.Partitions()) {
 			continue
@@ -76,15 +76,15 @@ func newHistory(uploads []*Upload) *History {
 		case u.Kind == Tail:
 			h.addTail(u)
 		case u.Kind == Base || u.Kind == Patch:
-			h.scans = append(h.scans, u)
+			h.basesAndPatches = append(h.basesAndPatches, u)
 		}
-		h.highest = max(h.highest, u.Highest)
+		h.highestStamp = max(h.highestStamp, u.Highest)
 	}
 	return h
 }
 
-// placedMarks gives those of a tail after the last one whose placement is missing, and notes that one.
-func (h *History) placedMarks(u *Upload) []Mark {
+// markersWithPlacement gives those of a tail after the last one whose placement is missing, and notes that one.
+func (h *History) markersWithPlacement(u *Upload) []Mark {
 	for i, m := range slices.Backward(u.Marks) {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {
 			continue
@@ -95,8 +95,8 @@ func (h *History) placedMarks(u *Upload) []Mark {
 			until = rest[0].Time
 		}
 		n := Name{Cluster: h.Cluster, Kind: Placement, Stream: m.Placement, Through: u.Through}
-		flaw := &Flaw{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt, true}
-		h.missingPlacements = append(h.missingPlacements, missingPlacement{flaw, until, u.Keep})
+		defect := &Flaw{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt, true}
+		h.missingPlacements = append(h.missingPlacements, missingPlacement{defect, until, u.Keep})
 		return rest
 	}
 	return u.Marks
@@ -104,7 +104,7 @@ func (h *History) placedMarks(u *Upload) []Mark {
 
 // addTail adds one to the chains of its node, as far as its placements are known.
 func (h *History) addTail(u *Upload) {
-	marks := h.placedMarks(u)
+	marks := h.markersWithPlacement(u)
 	if len(marks) == 0 || h.Epoch == nil {
 		return
 	}
@@ -112,30 +112,30 @@ func (h *History) addTail(u *Upload) {
 	if u.MayHaveHoles() {
 		h.holesUntil = u.Through
 	}
-	i := slices.IndexFunc(h.chains[u.UID], func(c *chain) bool { return c.last.Stream == u.Stream && c.last.Through >= u.From })
+	i := slices.IndexFunc(h.chains[u.UID], func(c *tailChain) bool { return c.last.Stream == u.Stream && c.last.Through >= u.From })
 	if i < 0 || len(marks) < len(u.Marks) {
 		i = len(h.chains[u.UID])
-		h.chains[u.UID] = append(h.chains[u.UID], &chain{first: u})
+		h.chains[u.UID] = append(h.chains[u.UID], &tailChain{first: u})
 	}
 	c := h.chains[u.UID][i]
-	c.last, c.marks = u, appendMarks(c.marks, marks)
+	c.last, c.markers = u, appendMarkers(c.markers, marks)
 	for _, m := range marks {
 		if m.Epoch > 0 {
-			h.epochs[m.Epoch] = m.Placement
+			h.placementByEpoch[m.Epoch] = m.Placement
 		}
-		if m.Epoch > 0 && m.Placement == 1 && c.marks[0].Epoch == 0 {
-			h.founded = min(cmp.Or(h.founded, never), m.Time)
+		if m.Epoch > 0 && m.Placement == 1 && c.markers[0].Epoch == 0 {
+			h.bootstrappedAt = min(cmp.Or(h.bootstrappedAt, never), m.Time)
 		}
 	}
 }
 
 // computeCoverage sets the classes and the times that are covered.
 func (h *History) computeCoverage() {
-	placements := slices.Compact(slices.Sorted(maps.Values(h.epochs)))
-	bySignature := map[uint64]*class{}
-	h.Covered, h.coveredIfIdle = between(1, never), between(1, never)
+	placements := slices.Compact(slices.Sorted(maps.Values(h.placementByEpoch)))
+	bySignature := map[uint64]*partitionClass{}
+	h.Covered, h.coveredIfIdle = spanBetween(1, never), spanBetween(1, never)
 	for p := range h.Epoch.Ring.Partitions() {
-		signature := h.signature(p, placements)
+		signature := h.partitionSignature(p, placements)
 		c := bySignature[signature]
 		if c == nil {
 			c = h.newClass(p, placements)
@@ -149,8 +149,8 @@ func (h *History) computeCoverage() {
 	}
 }
 
-// signature is a hash of all that the coverage of a partition depends on.
-func (h *History) signature(p int, placements []uint64) (sum uint64) {
+// partitionSignature is a hash of all that the coverage of a partition depends on.
+func (h *History) partitionSignature(p int, placements []uint64) (sum uint64) {
 	for _, number := range placements {
 		e := h.placements[number]
 		sum = run.Mix(sum ^ e.Ring.Changed(p))
@@ -161,8 +161,8 @@ func (h *History) signature(p int, placements []uint64) (sum uint64) {
 			sum = run.Mix(sum)
 		}
 	}
-	for _, u := range h.scans {
-		if x := u.extent(p); x != nil {
+	for _, u := range h.basesAndPatches {
+		if x := u.extentOf(p); x != nil {
 			sum = run.Mix(run.Mix(sum^u.Random) ^ x.Horizon)
 			if x.Bridges {
 				sum++
@@ -172,8 +172,8 @@ func (h *History) signature(p int, placements []uint64) (sum uint64) {
 	return sum
 }
 
-// absent names the uploads that others refer to, and that pruning cannot have deleted by the time now.
-func (h *History) absent(now int64) (flaws []*Flaw) {
+// findMissingUploads names the uploads that others refer to, and that pruning cannot have deleted by the time now.
+func (h *History) findMissingUploads(now int64) (defects []*Flaw) {
 	prunable := int64(never)
 	for _, c := range h.classes {
 		var highest uint64
@@ -184,7 +184,7 @@ func (h *History) absent(now int64) (flaws []*Flaw) {
 	}
 	for _, u := range h.missingPlacements {
 		if h.classes == nil || u.until >= min(prunable, now-u.keep) {
-			flaws = append(flaws, u.Flaw)
+			defects = append(defects, u.Flaw)
 		}
 	}
 	for uid, chains := range h.chains {
@@ -197,17 +197,17 @@ func (h *History) absent(now int64) (flaws []*Flaw) {
 				prunedUntil = min(prunable, now-chains[i-1].last.Keep)
 			}
 			if n.From < n.Through && n.Through >= prunedUntil {
-				flaws = append(flaws, &Flaw{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
+				defects = append(defects, &Flaw{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
 					n.Cluster, uid, h.nodeID(uid), Format(n.From), Format(n.Through)), errs.Corrupt, true})
 			}
 		}
 		scanned := chains[len(chains)-1].last.Scanned
-		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.scans, func(u *Upload) bool { return u.UID == uid && u.Through == scanned }) {
+		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.basesAndPatches, func(u *Upload) bool { return u.UID == uid && u.Through == scanned }) {
 			n := Name{Cluster: h.Cluster, Kind: Base, UID: uid, Through: scanned}
-			flaws = append(flaws, &Flaw{n, fmt.Sprintf("the object with the data that node %s had at %s is missing", h.nodeID(uid), Format(scanned)), errs.Corrupt, true})
+			defects = append(defects, &Flaw{n, fmt.Sprintf("the object with the data that node %s had at %s is missing", h.nodeID(uid), Format(scanned)), errs.Corrupt, true})
 		}
 	}
-	return flaws
+	return defects
 }
 
 // LeadsTo reports whether an epoch can have come from all placements of the history.
@@ -239,18 +239,18 @@ func (h *History) nodeID(uid uint64) string {
 	return fmt.Sprintf("%016x", uid)
 }
 
-// end is the latest time that any node has archived.
-func (h *History) end() int64 { return h.Tails[len(h.Tails)-1].Through }
+// endTime is the latest time that any node has archived.
+func (h *History) endTime() int64 { return h.Tails[len(h.Tails)-1].Through }
 
 // LastChange is the latest time at which a chain began, a node entered an epoch, or a base or patch ended. From
 // then on a time is covered if the tails of enough owners that count have reached it.
 func (h *History) LastChange() (last int64) {
 	for _, chains := range h.chains {
 		for _, c := range chains {
-			last = max(last, c.marks[len(c.marks)-1].Time)
+			last = max(last, c.markers[len(c.markers)-1].Time)
 		}
 	}
-	for _, u := range h.scans {
+	for _, u := range h.basesAndPatches {
 		last = max(last, u.Through)
 	}
 	return last

@@ -24,7 +24,7 @@ func (h *History) checkCoverage(placements []uint64) {
 }
 
 // checkLastPartition wants the class's last partition to have, by itself, the coverage that was computed for the first.
-func (c *class) checkLastPartition(placements []uint64) {
+func (c *partitionClass) checkLastPartition(placements []uint64) {
 	p := len(c.history.classOf) - 1
 	for c.history.classOf[p] != c {
 		p--
@@ -36,16 +36,16 @@ func (c *class) checkLastPartition(placements []uint64) {
 
 // checkReadQuorum wants a covered time to have a term in which the owners whose tails end before it are no majority.
 // They could otherwise have acknowledged a write that the archive lacks.
-func (c *class) checkReadQuorum(at int64) {
-	hasQuorum := at == c.history.founded
-	for i, t := range c.terms {
-		isOver := i+1 < len(c.terms) && c.terms[i+1].follows && c.terms[i+1].began <= at
+func (c *partitionClass) checkReadQuorum(at int64) {
+	hasQuorum := at == c.history.bootstrappedAt
+	for i, t := range c.intervals {
+		isOver := i+1 < len(c.intervals) && c.intervals[i+1].followsPrevious && c.intervals[i+1].began <= at
 		if at < t.began || isOver {
 			continue
 		}
 		isSilent := func(owner int32) bool {
-			return !slices.ContainsFunc(c.history.chains[t.epoch.Members[owner].UID], func(ch *chain) bool {
-				return ch.last.Through >= at || ch.entered(t.next) < never
+			return !slices.ContainsFunc(c.history.chains[t.epoch.Members[owner].UID], func(ch *tailChain) bool {
+				return ch.last.Through >= at || ch.epochEntryTime(t.next) < never
 			})
 		}
 		hasQuorum = hasQuorum || !hasMajority(restore.Quorums(t.epoch.Ring, c.partition), isSilent)
@@ -54,11 +54,11 @@ func (c *class) checkReadQuorum(at int64) {
 }
 
 // checkCountingOwners wants each time to be covered that a status may derive from the owners that count.
-func (c *class) checkCountingOwners() {
-	if len(c.terms) == 0 {
+func (c *partitionClass) checkCountingOwners() {
+	if len(c.intervals) == 0 {
 		return
 	}
-	e, counting, lastChange := c.terms[len(c.terms)-1].epoch, c.history.Counting(c.partition), c.history.LastChange()
+	e, counting, lastChange := c.intervals[len(c.intervals)-1].epoch, c.history.Counting(c.partition), c.history.LastChange()
 	groups := slices.Concat(restore.Quorums(e.Ring, c.partition), restore.Quorums(e.Target(), c.partition))
 	for _, uid := range counting {
 		at := c.history.LastTail(uid).Through
@@ -67,7 +67,7 @@ func (c *class) checkCountingOwners() {
 			return !slices.Contains(counting, other) || c.history.LastTail(other).Through < at
 		}
 		if at >= lastChange && !hasMajority(groups, isBehind) {
-			invariants.Check(c.covered.has(at), "archive-covers",
+			invariants.Check(c.covered.contains(at), "archive-covers",
 				"the owners %x count for partition %d and have reached %d, but it is covered at %v", counting, c.partition, at, c.covered)
 		}
 	}
@@ -86,48 +86,48 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	if len(objects) == 0 {
 		return
 	}
-	goes := map[string]bool{}
+	toDelete := map[string]bool{}
 	for _, name := range objects {
-		goes[name] = true
+		toDelete[name] = true
 	}
-	isDeleted := func(u *Upload) bool { return goes[u.String()] }
+	isDeleted := func(u *Upload) bool { return toDelete[u.String()] }
 	for _, u := range c.uploads {
 		for i := range u.Parts {
-			invariants.Check(isDeleted(u) || !goes[u.part(i).String()], "archive-keeps", "part %d of %v goes, and its head stays", i, u.Name)
+			invariants.Check(isDeleted(u) || !toDelete[u.partName(i).String()], "archive-keeps", "part %d of %v goes, and its head stays", i, u.Name)
 		}
 	}
-	for _, n := range c.folded {
+	for _, n := range c.compactedTails {
 		isReplaced := slices.ContainsFunc(c.uploads, func(fold *Upload) bool { return fold.includes(n) && p.verified[fold.Name] != 0 })
-		invariants.Check(isReplaced || !goes[n.String()], "archive-keeps", "%v goes, and no fold of it was read", n)
+		invariants.Check(isReplaced || !toDelete[n.String()], "archive-keeps", "%v goes, and no fold of it was read", n)
 	}
 	if !slices.ContainsFunc(c.uploads, isDeleted) {
 		return
 	}
 
-	left := c.without(isDeleted)
+	left := c.withoutUploads(isDeleted)
 	for _, f := range left.Flaws {
 		invariants.Check(len(c.Flaws) > 0 || left.IsHarmless(f), "archive-keeps", "after pruning, %s", f.text)
 	}
 	// A base that was not read may be damaged, so the kept times must do without it.
-	proven := c.without(func(u *Upload) bool { return isDeleted(u) || (u.Kind == Base && p.verified[u.Name] == 0) })
+	proven := c.withoutUploads(func(u *Upload) bool { return isDeleted(u) || (u.Kind == Base && p.verified[u.Name] == 0) })
 	for i, h := range c.Histories {
 		from := keepFrom
 		if i == len(c.Histories)-1 {
 			from = min(from, h.Covered.Last())
 		}
-		h.checkKept(proven.History(h.Cluster), from, isDeleted)
+		h.checkRetainedCoverage(proven.History(h.Cluster), from, isDeleted)
 	}
 }
 
-// without gives the histories and flaws that the catalog would have without some uploads.
-func (c *Catalog) without(isGone func(*Upload) bool) *Catalog {
+// withoutUploads gives the histories and flaws that the catalog would have without some uploads.
+func (c *Catalog) withoutUploads(isGone func(*Upload) bool) *Catalog {
 	left := new(Catalog)
 	left.buildHistories(slices.DeleteFunc(slices.Clone(c.uploads), isGone))
 	return left
 }
 
-// checkKept wants what is left of a history, which may be nil, to cover the same times since from, with the same records.
-func (h *History) checkKept(left *History, from int64, isDeleted func(*Upload) bool) {
+// checkRetainedCoverage wants what is left of a history, which may be nil, to cover the same times since from, with the same records.
+func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted func(*Upload) bool) {
 	kept := h.Covered.Since(from)
 	if kept == nil {
 		return
@@ -149,16 +149,16 @@ func (h *History) checkKept(left *History, from int64, isDeleted func(*Upload) b
 				continue
 			}
 			byNewer = union(byNewer, times)
-			for _, s := range h.classOf[c.partition].sources(&b, times.Last()) {
+			for _, s := range h.classOf[c.partition].sourcesAboveBase(&b, times.Last()) {
 				invariants.Check(!isDeleted(s.Upload), "archive-keeps", "%v goes, but has records above the horizon %d of a base that readers take", s.Name, Millis(b.horizon))
 			}
 		}
 	}
 }
 
-// checkFoldable wants the tails of a fold to be of one stream and without a gap, since the fold's name claims all times
+// checkTailsContiguous wants the tails of a fold to be of one stream and without a gap, since the fold's name claims all times
 // from the first to the last.
-func checkFoldable(tails []*Upload) {
+func checkTailsContiguous(tails []*Upload) {
 	for i, next := range tails[1:] {
 		invariants.Check(next.Stream == tails[i].Stream && next.From <= tails[i].Through, "archive-covers", "a fold hides the gap between %v and %v", tails[i].Name, next.Name)
 	}

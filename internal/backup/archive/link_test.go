@@ -36,14 +36,14 @@ func (b *slowBucket) List(ctx context.Context, _ string) ([]string, error) {
 
 func TestFrozenBucketGetsOnlyTheUsualTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, data := &slowBucket{putTakes: time.Minute}, make([]byte, 2*usualRate)
+		b, data := &slowBucket{putTakes: time.Minute}, make([]byte, 2*expectedBytesPerSecond)
 		r := NewRemote(b, nil)
-		require.NoError(t, r.putStep(t.Context(), "slow", data))
+		require.NoError(t, r.putWithMoreRetries(t.Context(), "slow", data))
 
 		b.frozen.Store(true)
 		began := time.Now()
 		require.ErrorContains(t, r.put(t.Context(), "frozen", data), "does not answer")
-		require.Equal(t, requestTime+2*time.Second, time.Since(began))
+		require.Equal(t, baseRequestTimeout+2*time.Second, time.Since(began))
 	})
 }
 
@@ -52,11 +52,11 @@ func TestRequestThatHangsBesideQuickOnesEnds(t *testing.T) {
 		r := NewRemote(&slowBucket{}, nil)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		large := transfer{verb: "written", link: &r.up, bytes: usualRate, tries: fewTries}
+		large := bucketRequest{verb: "written", link: &r.uplink, bytes: expectedBytesPerSecond, tries: fewTries}
 		tries := atomic.Int32{}
-		_, err := request(ctx, r, large, func(ctx context.Context) (any, error) {
+		_, err := requestWithRetries(ctx, r, large, func(ctx context.Context) (any, error) {
 			tries.Add(1)
-			r.up.Answered(r.up.Next(), 0, time.Second)
+			r.uplink.Answered(r.uplink.Next(), 0, time.Second)
 			return nil, run.Pause(ctx, 24*time.Hour)
 		})
 		require.ErrorContains(t, err, "does not answer")

@@ -11,9 +11,9 @@ type lostTokens []tokenRange
 
 type tokenRange struct{ lo, hi uint64 }
 
-// at tells whether a token is lost, and up to which token that stays so at least.
-func (l lostTokens) at(token uint64) (isLost bool, through uint64) {
-	through = end
+// lookup tells whether a token is lost, and up to which token that stays so at least.
+func (l lostTokens) lookup(token uint64) (isLost bool, through uint64) {
+	through = endToken
 	for _, r := range l {
 		if r.lo <= token && token <= r.hi {
 			return true, r.hi
@@ -24,49 +24,49 @@ func (l lostTokens) at(token uint64) (isLost bool, through uint64) {
 	return false, through
 }
 
-func (l lostTokens) overlap(lo, hi uint64) bool {
+func (l lostTokens) overlaps(lo, hi uint64) bool {
 	return slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= hi && lo <= r.hi })
 }
 
-// skipped wants no page or part that is lost.
-func (l lostTokens) skipped(wanted Wanted) Wanted {
+// excludeFrom wants no page or part that is lost.
+func (l lostTokens) excludeFrom(wanted Wanted) Wanted {
 	return func(lo, hi uint64) bool {
 		return wanted(lo, hi) && !slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= lo && hi <= r.hi })
 	}
 }
 
-// lostOf gives what was found lost of an upload, and its parts that are not listed.
-func (c *Catalog) lostOf(u *Upload) lostTokens {
-	lost := slices.Clone(c.lost[u.part(0)])
+// lostTokensOf gives what was found lost of an upload, and its parts that are not listed.
+func (c *Catalog) lostTokensOf(u *Upload) lostTokens {
+	lost := slices.Clone(c.lost[u.partName(0)])
 	for i, p := range u.Parts {
-		if !c.listed[u.part(i)] {
+		if !c.listed[u.partName(i)] {
 			lost = append(lost, tokenRange{p.Lo, p.Hi})
 		}
 	}
 	return lost
 }
 
-// findLost reads each page of an upload by itself.
-func (r *Remote) findLost(ctx context.Context, u *Upload) (lost lostTokens, err error) {
+// findUnreadablePages reads each page of an upload by itself.
+func (r *Remote) findUnreadablePages(ctx context.Context, u *Upload) (lost lostTokens, err error) {
 	note := func(err error, tokens tokenRange) error {
-		if _, flawed := errors.AsType[*Flaw](err); !flawed {
+		if _, isDefect := errors.AsType[*Flaw](err); !isDefect {
 			return err
 		}
 		lost = append(lost, tokens)
 		return nil
 	}
 	for i := range len(u.Parts) + 1 {
-		all := tokenRange{0, end}
+		all := tokenRange{0, endToken}
 		if i < len(u.Parts) {
 			all = tokenRange{u.Parts[i].Lo, u.Parts[i].Hi}
 		}
-		name, start, entries, err := r.index(ctx, u, i)
+		name, start, entries, err := r.readIndex(ctx, u, i)
 		if err := note(err, all); err != nil {
 			return nil, err
 		}
 		for _, e := range entries {
 			read := func() ([]byte, error) { return r.get(ctx, name, start+e.offset, e.size) }
-			page := pages{upload: u, entry: e, window: window{name: name, part: i, offset: e.offset, late: read}}
+			page := pageReader{upload: u, indexEntry: e, window: fetchWindow{name: name, part: i, offset: e.offset, fetchData: read}}
 			if err := note(page.open(), tokenRange{e.lo, e.hi}); err != nil {
 				return nil, err
 			}

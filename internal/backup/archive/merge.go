@@ -6,38 +6,38 @@ import (
 	"sync"
 )
 
-// end is the token of a cursor that has no more records. No key has it.
-const end = math.MaxUint64
+// endToken is the token of a cursor that has no more records. No key has it.
+const endToken = math.MaxUint64
 
-// fetchers are the goroutines that fetch pages for one reader.
-type fetchers struct {
+// fetchGroup are the goroutines that fetch pages for one reader.
+type fetchGroup struct {
 	remote  *Remote
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
 
-func (r *Remote) newFetchers(ctx context.Context) *fetchers {
-	f := &fetchers{remote: r}
+func (r *Remote) newFetchGroup(ctx context.Context) *fetchGroup {
+	f := &fetchGroup{remote: r}
 	f.ctx, f.cancel = context.WithCancel(ctx)
 	return f
 }
 
 // open begins to fetch an upload. The cursor holds two windows, and stands before its first record.
-func (f *fetchers) open(u *Upload, wanted Wanted, windowBytes int) *cursor {
+func (f *fetchGroup) open(u *Upload, wanted Wanted, windowBytes int) *cursor {
 	return f.openAt(u, 0, wanted, windowBytes)
 }
 
 // openAt is open that leaves out the parts before firstPart.
-func (f *fetchers) openAt(u *Upload, firstPart int, wanted Wanted, windowBytes int) *cursor {
+func (f *fetchGroup) openAt(u *Upload, firstPart int, wanted Wanted, windowBytes int) *cursor {
 	ctx, cancel := context.WithCancel(f.ctx)
-	c := &cursor{pages: pages{ctx: ctx, upload: u, windows: make(chan window)}, close: cancel}
-	f.running.Go(func() { f.remote.fetch(ctx, u, firstPart, wanted, windowBytes, c.windows) })
+	c := &cursor{pageReader: pageReader{ctx: ctx, upload: u, windows: make(chan fetchWindow)}, close: cancel}
+	f.running.Go(func() { f.remote.fetchPages(ctx, u, firstPart, wanted, windowBytes, c.windows) })
 	return c
 }
 
 // Close ends all requests.
-func (f *fetchers) Close() {
+func (f *fetchGroup) Close() {
 	f.cancel()
 	f.running.Wait()
 }
@@ -45,29 +45,29 @@ func (f *fetchers) Close() {
 // A cursor reads the records of an upload in the order of their tokens.
 type cursor struct {
 	record
-	pages
-	rest  []byte // of the page, behind the record
-	shut  bool   // the page is not open, and token is not above its first one that counts
-	close func()
-	// cut is the time after which records do not count.
-	cut int64
+	pageReader
+	rest         []byte // of the page, behind the record
+	pageUnopened bool   // the page is not open, and token is not above its first one that counts
+	close        func()
+	// cutoff is the time after which records do not count.
+	cutoff int64
 }
 
 // advance goes to the next record with a token at or above from. It does not leave the page of a base, whose
 // blocks the caller has to deal with. At a new page it stops before the first record, so that only the pages at the
 // present token take memory.
 func (c *cursor) advance(from uint64) error {
-	if c.shut && c.hi >= from {
+	if c.pageUnopened && c.hi >= from {
 		if err := c.open(); err != nil {
 			return err
 		}
 		c.rest = c.records
 		c.token = 0
 	}
-	for c.shut = false; ; {
+	for c.pageUnopened = false; ; {
 		for len(c.rest) == 0 || c.hi < from {
 			if c.done || c.upload.Kind == Base {
-				c.token = end
+				c.token = endToken
 				return nil
 			}
 			c.rest = nil
@@ -77,14 +77,14 @@ func (c *cursor) advance(from uint64) error {
 			}
 			if !c.done {
 				c.token = max(c.lo, from)
-				c.shut = true
+				c.pageUnopened = true
 				return nil
 			}
 		}
 		before := c.token
 		decoded := c.decode(c.rest)
 		if !decoded || c.token < max(before, c.lo) || c.token > c.hi {
-			return c.damaged()
+			return c.corruptionError()
 		}
 		c.rest = c.rest[len(c.encoded):]
 		if c.token >= from {
@@ -93,11 +93,11 @@ func (c *cursor) advance(from uint64) error {
 	}
 }
 
-// merge calls visit with the cursor of each record from lo to hi, in the order of the tokens.
-func merge(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) error {
-	h := make(heap, 0, len(cursors))
+// mergeCursors calls visit with the cursor of each record from lo to hi, in the order of the tokens.
+func mergeCursors(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) error {
+	h := make(cursorHeap, 0, len(cursors))
 	for i, c := range cursors {
-		if (c.encoded == nil && !c.shut) || c.token < lo {
+		if (c.encoded == nil && !c.pageUnopened) || c.token < lo {
 			if err := c.advance(lo); err != nil {
 				return err
 			}
@@ -107,11 +107,11 @@ func merge(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) error {
 		}
 	}
 	for i := len(h)/2 - 1; i >= 0; i-- {
-		h.sink(i)
+		h.siftDown(i)
 	}
 	for len(h) > 0 && h[0].token <= hi {
 		c := cursors[h[0].cursor]
-		if !c.shut {
+		if !c.pageUnopened {
 			if err := visit(c); err != nil {
 				return err
 			}
@@ -120,21 +120,21 @@ func merge(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) error {
 			return err
 		}
 		h[0].token = c.token
-		h.sink(0)
+		h.siftDown(0)
 	}
 	return nil
 }
 
-// A heap has the cursor with the lowest token first. It does without container/heap, whose calls through an
+// A cursorHeap has the cursor with the lowest token first. It does without container/heap, whose calls through an
 // interface would cost as much as decoding a record.
-type heap []heapEntry
+type cursorHeap []heapEntry
 
 type heapEntry struct {
 	token  uint64
 	cursor int
 }
 
-func (h heap) sink(i int) {
+func (h cursorHeap) siftDown(i int) {
 	for child := 2*i + 1; child < len(h); i, child = child, 2*child+1 {
 		if child+1 < len(h) && h[child+1].token < h[child].token {
 			child++

@@ -62,8 +62,8 @@ func ParseName(s string) (n Name, ok bool) {
 	return n, n.From >= 0 && n.String() == s
 }
 
-// part is the name of an upload's i-th part. It has nothing that is known only when the upload ends.
-func (n Name) part(i int) Name {
+// partName is the name of an upload's i-th part. It has nothing that is known only when the upload ends.
+func (n Name) partName(i int) Name {
 	n.Kind = part
 	n.Through = n.From
 	n.N = i
@@ -81,12 +81,12 @@ type Flaw struct {
 
 const isMissing, isDamaged = "is missing", "is damaged, or was swapped with another"
 
-func flawOf(n Name, what string) *Flaw {
+func newDefect(n Name, what string) *Flaw {
 	return &Flaw{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}
 }
 
-// of gives the flaw of a part as that of its upload.
-func (f *Flaw) of(head Name) *Flaw { return &Flaw{head, f.text, f.kind, f.missing} }
+// attributedTo gives the flaw of a part as that of its upload.
+func (f *Flaw) attributedTo(head Name) *Flaw { return &Flaw{head, f.text, f.kind, f.missing} }
 
 func (f *Flaw) Error() string { return "kvstore: in the archive, " + f.text }
 func (f *Flaw) Unwrap() error { return f.kind }

@@ -32,24 +32,24 @@ type Need struct {
 // Needs gives a function that tells the Need of a partition, at an owner with that horizon.
 func (c *Catalog) Needs(h *History, now int64, keep time.Duration) func(p int, horizon uint64) Need {
 	type question struct {
-		*class
+		*partitionClass
 		horizon uint64
 	}
 	answers := map[question]Need{}
 	return func(p int, horizon uint64) Need {
 		q := question{h.classOf[p], horizon}
 		if _, known := answers[q]; !known {
-			answers[q] = q.need(horizon, now-keep.Milliseconds(), c.remote.keys[0])
+			answers[q] = q.backupStatus(horizon, now-keep.Milliseconds(), c.remote.keys[0])
 		}
 		return answers[q]
 	}
 }
 
-func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
-	if len(c.terms) == 0 {
+func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest key) Need {
+	if len(c.intervals) == 0 {
 		return Need{}
 	}
-	last := c.terms[len(c.terms)-1]
+	last := c.intervals[len(c.intervals)-1]
 	n := Need{Term: last.first}
 	if len(c.bases) == 0 {
 		return n
@@ -58,7 +58,7 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 	n.Horizon = b.horizon
 	n.Uploaded = b.upload != nil
 	n.Recovering = last.forced
-	n.Based = !slices.ContainsFunc(c.terms, func(t term) bool { return t.voids(b) })
+	n.Based = !slices.ContainsFunc(c.intervals, func(t ownershipInterval) bool { return t.invalidatesBase(b) })
 
 	if b.upload == nil {
 		n.Suspect = c.history.holesUntil > 0 || c.history.Origin.Partial
@@ -69,7 +69,7 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 	// Sizes are scaled to a node's share of the partitions, which is what a tail has.
 	r := c.history.Epoch.Ring
 	token, _ := r.Range(c.partition)
-	p := c.planWith(b, token, never)
+	p := c.planFromBase(b, token, never)
 	owners := 0
 	for _, m := range c.history.Epoch.Members {
 		if m.Weight > 0 {
@@ -79,7 +79,7 @@ func (c *class) need(horizon uint64, keepFrom int64, newest key) Need {
 	share := int64(r.Partitions() * len(r.Owners(0)) / max(owners, 1))
 	var cost, spared int64
 	if p.base != nil {
-		cost = p.base.Bytes * share / p.base.partitions()
+		cost = p.base.Bytes * share / p.base.partitionCount()
 	}
 	rekey := p.base != nil && p.base.key.id != newest.id
 	for _, s := range p.sources {
@@ -100,11 +100,11 @@ func (h *History) Counting(p int) []uint64 {
 	if len(bases) == 0 {
 		return nil
 	}
-	return bases[len(bases)-1].counting
+	return bases[len(bases)-1].countingOwners
 }
 
-// partitions is how many a base has, and at least 1.
-func (h *Header) partitions() (n int64) {
+// partitionCount is how many a base has, and at least 1.
+func (h *Header) partitionCount() (n int64) {
 	for _, x := range h.Extents {
 		n += int64(x.Last - x.First + 1)
 	}

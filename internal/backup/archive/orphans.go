@@ -7,18 +7,18 @@ import (
 	"time"
 )
 
-// orphanPatience is how long parts may be seen without a head before their upload is taken to have failed.
-const orphanPatience = 24 * time.Hour
+// orphanTimeout is how long parts may be seen without a head before their upload is taken to have failed.
+const orphanTimeout = 24 * time.Hour
 
-// orphans gives the parts that have no head, and the files that a Dir has not finished, by their names in the bucket.
-func (c *Catalog) orphans() map[string]Name {
+// findOrphans gives the parts that have no head, and the files that a Dir has not finished, by their names in the bucket.
+func (c *Catalog) findOrphans() map[string]Name {
 	hasHead := map[Name]bool{}
 	for _, n := range c.headNames() {
-		hasHead[n.part(0)] = true
+		hasHead[n.partName(0)] = true
 	}
 	orphans := maps.Clone(c.unfinished)
 	for n := range c.listed {
-		if !hasHead[n.part(0)] {
+		if !hasHead[n.partName(0)] {
 			orphans[n.String()] = n
 		}
 	}
@@ -34,16 +34,16 @@ func (c *Catalog) orphans() map[string]Name {
 //
 // TestOnlyPartsThatStayWithoutAHeadAreDeleted stages this.
 func (p *Pruner) expiredOrphans(c *Catalog, now int64) (names []string) {
-	orphans := c.orphans()
+	orphans := c.findOrphans()
 	seenSince := map[string]int64{}
 	for _, name := range slices.Sorted(maps.Keys(orphans)) {
 		seenSince[name] = cmp.Or(p.orphans[name], now)
-		patience := orphanPatience
+		timeout := orphanTimeout
 		// Nodes may never run for a whole day, so a part that is far older than all that is kept goes sooner.
-		if now-orphans[name].From > (3*p.Keep + orphanPatience).Milliseconds() {
-			patience = time.Hour
+		if now-orphans[name].From > (3*p.Keep + orphanTimeout).Milliseconds() {
+			timeout = time.Hour
 		}
-		if now-seenSince[name] > patience.Milliseconds() {
+		if now-seenSince[name] > timeout.Milliseconds() {
 			names = append(names, name)
 		}
 	}

@@ -6,49 +6,49 @@ import (
 	"slices"
 )
 
-// maxSkipped is the most that a request fetches in vain to spare another one.
-const maxSkipped = 256 << 10
+// maxSkippedBytes is the most that a request fetches in vain to spare another one.
+const maxSkippedBytes = 256 << 10
 
 // A Wanted reports whether any token from lo to hi is to be read.
 type Wanted func(lo, hi uint64) bool
 
-func everything(_, _ uint64) bool { return true }
+func allTokens(_, _ uint64) bool { return true }
 
 // Between wants one range of tokens.
 func Between(first, last uint64) Wanted {
 	return func(lo, hi uint64) bool { return lo <= last && hi >= first }
 }
 
-// A window is what one request has fetched: some pages of one object, or an error.
-type window struct {
+// A fetchWindow is what one request has fetched: some pages of one object, or an error.
+type fetchWindow struct {
 	name    Name
 	part    int
-	entries []entry
+	entries []indexEntry
 	offset  int // of data among the pages
 	data    []byte
 	err     error
-	// late fetches data, if that is too large to be held ahead.
-	late func() ([]byte, error)
+	// fetchData fetches data, if that is too large to be held ahead.
+	fetchData func() ([]byte, error)
 }
 
-// fetch sends the wanted pages of an upload from a part on, in windows of about size bytes, until ctx ends.
-func (r *Remote) fetch(ctx context.Context, u *Upload, firstPart int, wanted Wanted, size int, windows chan<- window) {
+// fetchPages sends the wanted pages of an upload from a part on, in windows of about size bytes, until ctx ends.
+func (r *Remote) fetchPages(ctx context.Context, u *Upload, firstPart int, wanted Wanted, size int, windows chan<- fetchWindow) {
 	defer close(windows)
 	for i := firstPart; i <= len(u.Parts); i++ {
 		if i < len(u.Parts) && !wanted(u.Parts[i].Lo, u.Parts[i].Hi) {
 			continue
 		}
-		name, start, entries, err := r.index(ctx, u, i)
-		entries = slices.DeleteFunc(entries, func(e entry) bool { return !wanted(e.lo, e.hi) })
+		name, start, entries, err := r.readIndex(ctx, u, i)
+		entries = slices.DeleteFunc(entries, func(e indexEntry) bool { return !wanted(e.lo, e.hi) })
 		for len(entries) > 0 || err != nil {
-			w := window{name: name, part: i, err: err}
+			w := fetchWindow{name: name, part: i, err: err}
 			if err == nil {
-				n, end := fitting(entries, size)
+				n, end := countPagesInWindow(entries, size)
 				w.offset, w.entries, entries = entries[0].offset, entries[:n], entries[n:]
 				offset, length := start+w.offset, end-w.offset
-				w.late = func() ([]byte, error) { return r.get(ctx, name, offset, length) }
+				w.fetchData = func() ([]byte, error) { return r.get(ctx, name, offset, length) }
 				if length <= max(size, 2*PageBytes) {
-					w.data, w.err = w.late()
+					w.data, w.err = w.fetchData()
 				}
 			}
 			select {
@@ -63,10 +63,10 @@ func (r *Remote) fetch(ctx context.Context, u *Upload, firstPart int, wanted Wan
 	}
 }
 
-// fitting tells how many of the pages go into one window, and where they end.
-func fitting(entries []entry, size int) (n, end int) {
+// countPagesInWindow tells how many of the pages go into one window, and where they end.
+func countPagesInWindow(entries []indexEntry, size int) (n, end int) {
 	for _, e := range entries {
-		if n > 0 && (e.offset+e.size-entries[0].offset > size || e.offset-end > maxSkipped) {
+		if n > 0 && (e.offset+e.size-entries[0].offset > size || e.offset-end > maxSkippedBytes) {
 			break
 		}
 		n = n + 1
@@ -75,44 +75,44 @@ func fitting(entries []entry, size int) (n, end int) {
 	return n, end
 }
 
-// index gives the pages of an upload's i-th part, the head being the last, and where they start in its object.
-func (r *Remote) index(ctx context.Context, u *Upload, i int) (name Name, start int, entries []entry, err error) {
+// readIndex gives the pages of an upload's i-th part, the head being the last, and where they start in its object.
+func (r *Remote) readIndex(ctx context.Context, u *Upload, i int) (name Name, start int, entries []indexEntry, err error) {
 	name = u.Name
 	start = preambleBytes + u.N
 	index := u.Index
 	opened := true
 	if i < len(u.Parts) {
-		name = u.part(i)
+		name = u.partName(i)
 		start = 0
 		sealed, err := r.get(ctx, name, u.Parts[i].Bytes, u.Parts[i].IndexBytes)
 		if err != nil {
 			return name, 0, nil, err
 		}
-		index, opened = u.sealer.open(nil, sealed, placeOf(i, u.Parts[i].Bytes))
+		index, opened = u.sealer.open(nil, sealed, encodePosition(i, u.Parts[i].Bytes))
 	}
 	entries, decoded := decodeIndex(index)
 	if !opened || !decoded {
-		return name, 0, nil, flawOf(name, isDamaged)
+		return name, 0, nil, newDefect(name, isDamaged)
 	}
 	return name, start, entries, nil
 }
 
-// pages reads the pages of one upload in order, while a goroutine fetches the next window.
-type pages struct {
+// pageReader reads the pages of one upload in order, while a goroutine fetches the next window.
+type pageReader struct {
 	ctx     context.Context
 	upload  *Upload
-	windows chan window // unbuffered; fetch closes it
-	window  window
+	windows chan fetchWindow // unbuffered; fetch closes it
+	window  fetchWindow
 	plain   []byte
 
 	// The present page. After the last one, done is set.
-	entry
+	indexEntry
 	blocks, records []byte
 	done            bool
 }
 
 // next reads the next page that has a token at or above from.
-func (p *pages) next(from uint64) error {
+func (p *pageReader) next(from uint64) error {
 	if err := p.seek(from); err != nil || p.done {
 		return err
 	}
@@ -120,7 +120,7 @@ func (p *pages) next(from uint64) error {
 }
 
 // seek goes to that page without opening it.
-func (p *pages) seek(from uint64) error {
+func (p *pageReader) seek(from uint64) error {
 	if cap(p.records) > 4*PageBytes && p.upload.Kind != Base {
 		p.plain = nil
 		p.blocks = nil
@@ -140,33 +140,33 @@ func (p *pages) seek(from uint64) error {
 			p.records = nil
 			return p.ctx.Err()
 		}
-		p.entry = p.window.entries[0]
+		p.indexEntry = p.window.entries[0]
 		p.window.entries = p.window.entries[1:]
 		found = p.hi >= from
 	}
 	return nil
 }
 
-func (p *pages) open() (err error) {
+func (p *pageReader) open() (err error) {
 	if p.window.data == nil {
-		p.window.data, err = p.window.late()
+		p.window.data, err = p.window.fetchData()
 	}
 	if err != nil {
 		return err
 	}
 	var ok bool
 	sealed := p.window.data[p.offset-p.window.offset:][:p.size]
-	p.plain, ok = p.upload.sealer.open(slices.Grow(p.plain[:0], p.size), sealed, placeOf(p.window.part, p.offset))
+	p.plain, ok = p.upload.sealer.open(slices.Grow(p.plain[:0], p.size), sealed, encodePosition(p.window.part, p.offset))
 	if ok {
 		p.blocks, p.records, ok = decodePage(p.plain, p.records)
 	}
 	if !ok {
-		return p.damaged()
+		return p.corruptionError()
 	}
 	return nil
 }
 
-func (p *pages) damaged() error { return flawOf(p.window.name, isDamaged) }
+func (p *pageReader) corruptionError() error { return newDefect(p.window.name, isDamaged) }
 
 // decodePage splits a page, and decompresses its records into memory.
 func decodePage(page, memory []byte) (blocks, records []byte, ok bool) {
@@ -174,6 +174,6 @@ func decodePage(page, memory []byte) (blocks, records []byte, ok bool) {
 		return nil, nil, false
 	}
 	end := 4 + int(binary.LittleEndian.Uint32(page))
-	records, ok = unpack(memory, page[end:], maxPageBytes)
+	records, ok = decompress(memory, page[end:], maxPageBytes)
 	return page[4:end], records, ok
 }

@@ -40,14 +40,14 @@ type Pruner struct {
 	// Rest is called between pages and between deletes, and ends the work if it fails.
 	Rest func() error
 
-	// first is the time that the first call was given, and firstAt that moment by the monotonic clock.
-	first   int64
-	firstAt time.Time
+	// firstCallMillis is the time that the first call was given, and firstCallAt that moment by the monotonic clock.
+	firstCallMillis int64
+	firstCallAt     time.Time
 	// verified tells when each replacement was read, and begun how far the reading of others has come.
-	verified map[Name]int64
-	begun    map[Name]verification
-	// readFor is how long the calls since the last one that came to its end have spent on reading replacements.
-	readFor time.Duration
+	verified       map[Name]int64
+	partlyVerified map[Name]verifyProgress
+	// verifyDuration is how long the calls since the last one that came to its end have spent on reading replacements.
+	verifyDuration time.Duration
 	// orphans tells since when each was seen without a head.
 	orphans map[string]int64
 	// placementCopies has the keys of the copies that stay, so that each is read only once.
@@ -56,8 +56,8 @@ type Pruner struct {
 	deleted map[Name]bool
 }
 
-// A verification says that the first parts of an upload have been read, from a time on.
-type verification struct {
+// A verifyProgress says that the first parts of an upload have been read, from a time on.
+type verifyProgress struct {
 	since int64
 	parts int
 }
@@ -70,7 +70,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 		return nil
 	}
 	keepFrom := p.KeepFrom(c, now)
-	obsolete, replacements := c.obsolete(keepFrom, Grace(p.Keep).Milliseconds())
+	obsolete, replacements := c.findObsolete(keepFrom, Grace(p.Keep).Milliseconds())
 	obsolete, err := p.withoutPlacementCopies(ctx, c, obsolete, replacements)
 	if err != nil {
 		return err
@@ -86,12 +86,12 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	//  3. If B deleted those, the only readable copy of their records would be gone.
 	//
 	// TestNothingGoesBeforeItsReplacementWasRead stages this.
-	if err := p.verify(ctx, c, slices.Concat(replacements, c.folds()), now); err != nil {
+	if err := p.verifyReplacements(ctx, c, slices.Concat(replacements, c.compactionOutputs()), now); err != nil {
 		return err
 	}
 
 	objects := p.expiredOrphans(c, now)
-	for _, head := range slices.Concat(obsolete, c.folded) {
+	for _, head := range slices.Concat(obsolete, c.compactedTails) {
 		p.deleted[head] = true
 		objects = append(objects, c.objectsOf(head)...)
 	}
@@ -103,7 +103,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 			return err
 		}
 	}
-	p.readFor = 0
+	p.verifyDuration = 0
 	return nil
 }
 
@@ -131,10 +131,10 @@ func (c *Catalog) mayBePrunedBy(cluster string) bool {
 //
 // TestAShorterKeepOrALeapOfTheClockPrunesNoHistory in package archiver stages both.
 func (p *Pruner) KeepFrom(c *Catalog, now int64) int64 {
-	if p.first == 0 {
-		p.first, p.firstAt = now, run.Now()
+	if p.firstCallMillis == 0 {
+		p.firstCallMillis, p.firstCallAt = now, run.Now()
 	}
-	now = min(now, p.first+run.Since(p.firstAt).Milliseconds())
+	now = min(now, p.firstCallMillis+run.Since(p.firstCallAt).Milliseconds())
 	before := func(keep time.Duration) int64 { return now - (keep + Grace(keep)).Milliseconds() }
 	from := before(p.Keep)
 	for _, h := range c.Histories {
@@ -180,7 +180,7 @@ func (p *Pruner) keyOfCopy(ctx context.Context, c *Catalog, n Name) (k key, isIn
 		return known, true, nil
 	}
 	u, err := c.remote.Head(ctx, n)
-	if _, flawed := errors.AsType[*Flaw](err); flawed {
+	if _, isDefect := errors.AsType[*Flaw](err); isDefect {
 		return key{}, false, nil
 	}
 	if err != nil {
@@ -189,23 +189,23 @@ func (p *Pruner) keyOfCopy(ctx context.Context, c *Catalog, n Name) (k key, isIn
 	return u.key, true, nil
 }
 
-// verify reads the header and all pages of each upload that it has not read lately. It goes on where an interrupted
+// verifyReplacements reads the header and all pages of each upload that it has not read lately. It goes on where an interrupted
 // call has stopped, or replacements that take longer to read than the time between two interruptions would replace nothing.
-func (p *Pruner) verify(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
+func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
 	if p.verified == nil {
 		p.verified = map[Name]int64{}
-		p.begun = map[Name]verification{}
+		p.partlyVerified = map[Name]verifyProgress{}
 	}
-	oldest := now - (Grace(p.Keep) + p.readFor).Milliseconds()
+	oldest := now - (Grace(p.Keep) + p.verifyDuration).Milliseconds()
 	maps.DeleteFunc(p.verified, func(_ Name, at int64) bool { return at < oldest })
-	maps.DeleteFunc(p.begun, func(_ Name, v verification) bool { return v.since < oldest })
+	maps.DeleteFunc(p.partlyVerified, func(_ Name, v verifyProgress) bool { return v.since < oldest })
 	for _, u := range uploads {
 		if p.verified[u.Name] != 0 {
 			continue
 		}
-		err := p.verifyRest(ctx, c, u, now)
-		if _, flawed := errors.AsType[*Flaw](err); flawed {
-			delete(p.begun, u.Name)
+		err := p.verifyRemainingParts(ctx, c, u, now)
+		if _, isDefect := errors.AsType[*Flaw](err); isDefect {
+			delete(p.partlyVerified, u.Name)
 		}
 		if err != nil {
 			return err
@@ -214,24 +214,24 @@ func (p *Pruner) verify(ctx context.Context, c *Catalog, uploads []*Upload, now 
 	return nil
 }
 
-// verifyRest reads the header of an upload, and the parts that earlier calls have not read. Only the time up to
-// the end of a part is added to readFor, so that tries which come no further prolong nothing.
-func (p *Pruner) verifyRest(ctx context.Context, c *Catalog, u *Upload, now int64) error {
-	v, isBegun := p.begun[u.Name]
+// verifyRemainingParts reads the header of an upload, and the parts that earlier calls have not read. Only the time up to
+// the end of a part is added to verifyDuration, so that tries which come no further prolong nothing.
+func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload, now int64) error {
+	v, isBegun := p.partlyVerified[u.Name]
 	if !isBegun {
 		v.since = now
 	}
 	advancedAt := run.Now()
 	advanceTo := func(parts int) {
 		v.parts = parts
-		p.begun[u.Name] = v
-		p.readFor += run.Since(advancedAt)
+		p.partlyVerified[u.Name] = v
+		p.verifyDuration += run.Since(advancedAt)
 		advancedAt = run.Now()
 	}
 	if _, err := c.remote.Head(ctx, u.Name); err != nil { // The catalog may have had the header for a long time.
 		return err
 	}
-	err := c.remote.verify(ctx, u, v.parts, func(part int) error {
+	err := c.remote.verifyPages(ctx, u, v.parts, func(part int) error {
 		if part > v.parts {
 			advanceTo(part)
 		}
@@ -240,17 +240,17 @@ func (p *Pruner) verifyRest(ctx context.Context, c *Catalog, u *Upload, now int6
 	if err != nil {
 		return err
 	}
-	p.readFor += run.Since(advancedAt)
+	p.verifyDuration += run.Since(advancedAt)
 	p.verified[u.Name] = v.since
-	delete(p.begun, u.Name)
+	delete(p.partlyVerified, u.Name)
 	return nil
 }
 
-// folds gives the tails that replace the folded ones.
-func (c *Catalog) folds() (found []*Upload) {
+// compactionOutputs gives the tails that replace the folded ones.
+func (c *Catalog) compactionOutputs() (found []*Upload) {
 	for _, h := range c.Histories {
 		for _, u := range h.Tails {
-			if slices.ContainsFunc(c.folded, u.includes) {
+			if slices.ContainsFunc(c.compactedTails, u.includes) {
 				found = append(found, u)
 			}
 		}
@@ -262,8 +262,8 @@ func (c *Catalog) folds() (found []*Upload) {
 // without a head are only orphans, while a head without its parts is a flaw.
 func (c *Catalog) objectsOf(head Name) []string {
 	names := []string{head.String()}
-	for i := 0; c.listed[head.part(i)]; i++ {
-		names = append(names, head.part(i).String())
+	for i := 0; c.listed[head.partName(i)]; i++ {
+		names = append(names, head.partName(i).String())
 	}
 	return names
 }

@@ -131,7 +131,7 @@ func TestInterruptedVerificationMissesNoDamage(t *testing.T) {
 				require.ErrorIs(t, r.pruneForTwoPages(p, began), errs.Stale)
 				time.Sleep(c.pause)
 
-				name := base.part(c.part).String()
+				name := base.partName(c.part).String()
 				object, err := r.bucket.Get(t.Context(), name, 0, partBytes)
 				require.NoError(t, err)
 				object[0] ^= 1
@@ -281,12 +281,12 @@ func TestOnlyPartsThatStayWithoutAHeadAreDeleted(t *testing.T) {
 		}
 		slow, failed := storePart(), storePart()
 		pruneAfter(0)
-		pruneAfter(orphanPatience - time.Minute)
-		require.Contains(t, l.objects(), failed.Name.part(0).String())
+		pruneAfter(orphanTimeout - time.Minute)
+		require.Contains(t, l.objects(), failed.Name.partName(0).String())
 
 		l.finish(slow)
 		pruneAfter(2 * time.Minute)
-		require.NotContains(t, l.objects(), failed.Name.part(0).String())
+		require.NotContains(t, l.objects(), failed.Name.partName(0).String())
 		require.Equal(t, []string{"k"}, l.keysAt(0))
 	})
 }
@@ -302,11 +302,11 @@ func TestTheLastBaseOfANodeStaysUntilAllIsCovered(t *testing.T) {
 	c, err := r.Empty().Refresh(t.Context())
 	require.NoError(t, err)
 	pruned := func() bool {
-		names, _ := c.obsolete(10, 8)
+		names, _ := c.findObsolete(10, 8)
 		return slices.ContainsFunc(names, func(n Name) bool { return n.Kind == Base && n.UID == 2 })
 	}
 	require.True(t, pruned())
-	c.Histories[0].Covered = between(15, 18)
+	c.Histories[0].Covered = spanBetween(15, 18)
 	require.False(t, pruned())
 }
 
@@ -322,11 +322,11 @@ func TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn(t *testing.T) {
 		}
 		listed, late := r.catalog(), early+spacing
 		for _, keepFrom := range []int64{early, late} {
-			obsolete, _ := listed.obsolete(keepFrom, spacing)
+			obsolete, _ := listed.findObsolete(keepFrom, spacing)
 			for _, n := range obsolete {
 				require.NoError(t, r.delete(t.Context(), n.String()))
 			}
 		}
-		require.Equal(t, between(late, 100), r.covered().Since(late), "they keep the times since %d and %d", early, late)
+		require.Equal(t, spanBetween(late, 100), r.covered().Since(late), "they keep the times since %d and %d", early, late)
 	}
 }

@@ -25,37 +25,37 @@ type Sink struct {
 
 // A Reader reads ascending ranges of a view. It must be closed, and is of no use after an error.
 type Reader struct {
-	*fetchers
+	*fetchGroup
 	view    *View
 	wanted  Wanted
 	cursors map[*Upload]*cursor
 
-	sink    Sink
-	horizon uint64
-	blocks  lsm.Blocks                // that the sink has got of the present page
-	inside  map[string]replica.Record // their records; nil until one is needed
-	sorter  Buffer
-	token   uint64
-	keys    []versions // of that token
+	sink         Sink
+	horizon      uint64
+	blocks       lsm.Blocks                // that the sink has got of the present page
+	blockRecords map[string]replica.Record // their records; nil until one is needed
+	sorter       Buffer
+	token        uint64
+	keys         []keyVersions // of that token
 }
 
-// versions are the records of one key so far, joined. Until flush, all lacks those of the base.
-type versions struct {
+// keyVersions are the records of one key so far, joined. Until flush, all lacks those of the base.
+type keyVersions struct {
 	all  replica.KeyRecord
 	base replica.Record
 }
 
 // NewReader returns one that fetches ahead what is wanted, and can read nothing else.
 func (v *View) NewReader(ctx context.Context, wanted Wanted) *Reader {
-	return &Reader{fetchers: v.catalog.remote.newFetchers(ctx), view: v, wanted: wanted, cursors: map[*Upload]*cursor{}}
+	return &Reader{fetchGroup: v.catalog.remote.newFetchGroup(ctx), view: v, wanted: wanted, cursors: map[*Upload]*cursor{}}
 }
 
 // Read gives the sink the keys with tokens from lo to hi.
 func (r *Reader) Read(lo, hi uint64, sink Sink) error {
 	r.sink = sink
 	for hi = min(hi, store.LastToken); lo <= hi; {
-		plan := r.view.plan(lo)
-		if err := r.readPlan(&plan, lo, min(hi, plan.hi)); err != nil {
+		plan := r.view.planRead(lo)
+		if err := r.executePlan(&plan, lo, min(hi, plan.hi)); err != nil {
 			return err
 		}
 		lo = min(hi, plan.hi) + 1
@@ -69,27 +69,27 @@ func (r *Reader) Read(lo, hi uint64, sink Sink) error {
 	return nil
 }
 
-func (r *Reader) cursor(u *Upload, among int) *cursor {
+func (r *Reader) cursorFor(u *Upload, cursorCount int) *cursor {
 	if r.cursors[u] == nil {
-		r.cursors[u] = r.open(u, r.view.catalog.lostOf(u).skipped(r.wanted), readAheadBytes/2/among)
+		r.cursors[u] = r.open(u, r.view.catalog.lostTokensOf(u).excludeFrom(r.wanted), readAheadBytes/2/cursorCount)
 	}
 	return r.cursors[u]
 }
 
-func (r *Reader) readPlan(p *plan, lo, hi uint64) error {
+func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 	var tails []*cursor
 	for _, s := range p.sources {
-		c := r.cursor(s.Upload, len(p.sources))
-		c.cut, tails = s.cut, append(tails, c)
+		c := r.cursorFor(s.Upload, len(p.sources))
+		c.cutoff, tails = s.cutoff, append(tails, c)
 	}
 	for r.horizon = p.horizon; lo <= hi; {
 		cursors := tails
 		last := hi
 		r.blocks = lsm.Blocks{}
-		r.inside = nil
+		r.blockRecords = nil
 		if p.base != nil && p.base.lastToken() >= lo {
-			base := r.cursor(p.base, max(r.view.members(), 2))
-			if err := r.turnPage(base, lo); err != nil {
+			base := r.cursorFor(p.base, max(r.view.memberCount(), 2))
+			if err := r.seekBasePage(base, lo); err != nil {
 				return err
 			}
 			if !base.done && base.lo <= hi {
@@ -103,7 +103,7 @@ func (r *Reader) readPlan(p *plan, lo, hi uint64) error {
 				return err
 			}
 		}
-		if err := merge(cursors, lo, last, r.join); err != nil {
+		if err := mergeCursors(cursors, lo, last, r.mergeRecord); err != nil {
 			return err
 		}
 		if err := r.flush(); err != nil {
@@ -114,9 +114,9 @@ func (r *Reader) readPlan(p *plan, lo, hi uint64) error {
 	return nil
 }
 
-// turnPage brings a base to the first page that reaches the token. For a sink that takes no blocks it sorts
+// seekBasePage brings a base to the first page that reaches the token. For a sink that takes no blocks it sorts
 // their records in among the others.
-func (r *Reader) turnPage(c *cursor, token uint64) error {
+func (r *Reader) seekBasePage(c *cursor, token uint64) error {
 	if c.done || (c.size > 0 && c.hi >= token) {
 		return nil
 	}
@@ -131,14 +131,14 @@ func (r *Reader) turnPage(c *cursor, token uint64) error {
 	r.sorter.Reset()
 	for rec, err := range (lsm.Blocks{Lo: c.lo, Hi: c.hi, Encoded: c.blocks}).Records() {
 		if err != nil {
-			return c.damaged()
+			return c.corruptionError()
 		}
 		r.sorter.Add(&rec, 0)
 	}
-	err := merge([]*cursor{c}, 0, store.LastToken, func(c *cursor) error {
+	err := mergeCursors([]*cursor{c}, 0, store.LastToken, func(c *cursor) error {
 		rec, err := store.EngineRecord(&c.KeyRecord)
 		if err != nil {
-			return c.damaged()
+			return c.corruptionError()
 		}
 		r.sorter.Add(&rec, 0)
 		return nil
@@ -151,11 +151,11 @@ func (r *Reader) turnPage(c *cursor, token uint64) error {
 	return err
 }
 
-// join takes in the record of a cursor, if it counts. One at or below the base's horizon does not: the base has
+// mergeRecord takes in the record of a cursor, if it counts. One at or below the base's horizon does not: the base has
 // it, or has purged the delete that followed.
-func (r *Reader) join(c *cursor) error {
+func (r *Reader) mergeRecord(c *cursor) error {
 	inBase := c.upload.Kind == Base
-	if !inBase && (c.Dot.Stamp <= r.horizon || Millis(c.Dot.Stamp)+c.lag > c.cut) {
+	if !inBase && (c.Dot.Stamp <= r.horizon || Millis(c.Dot.Stamp)+c.lag > c.cutoff) {
 		return nil
 	}
 	if c.token != r.token {
@@ -166,7 +166,7 @@ func (r *Reader) join(c *cursor) error {
 	}
 	if c.Causal { // flush would no longer know which object has the fault
 		if _, err := store.LowestStamp(&c.KeyRecord); err != nil {
-			return c.damaged()
+			return c.corruptionError()
 		}
 	}
 	k := r.versionsOf(c.Key)
@@ -174,14 +174,14 @@ func (r *Reader) join(c *cursor) error {
 	if inBase {
 		sum = &k.base
 	}
-	if err := joinInto(sum, &c.Record); err != nil {
-		return c.damaged()
+	if err := mergeInto(sum, &c.Record); err != nil {
+		return c.corruptionError()
 	}
 	return nil
 }
 
 // versionsOf finds or adds a key of the present token. It reuses the memory of earlier keys.
-func (r *Reader) versionsOf(key []byte) *versions {
+func (r *Reader) versionsOf(key []byte) *keyVersions {
 	for i := range r.keys {
 		if bytes.Equal(r.keys[i].all.Key, key) {
 			return &r.keys[i]
@@ -194,32 +194,32 @@ func (r *Reader) versionsOf(key []byte) *versions {
 	return k
 }
 
-// joinInto joins a record into one that owns its value. Most records are copies from other owners, and cost nothing.
-func joinInto(sum, r *replica.Record) error {
-	if !r.Found() || (sum.Dot == r.Dot && sum.Deadline == r.Deadline && sum.Same(*r)) {
+// mergeInto joins a record into one that owns its value. Most records are copies from other owners, and cost nothing.
+func mergeInto(dst, r *replica.Record) error {
+	if !r.Found() || (dst.Dot == r.Dot && dst.Deadline == r.Deadline && dst.Same(*r)) {
 		return nil
 	}
-	joined, err := replica.Join(*sum, *r)
-	joined.Value = append(sum.Value[:0], joined.Value...)
-	*sum = joined
+	joined, err := replica.Join(*dst, *r)
+	joined.Value = append(dst.Value[:0], joined.Value...)
+	*dst = joined
 	return err
 }
 
 // flush gives the sink the keys of the present token.
 func (r *Reader) flush() error {
 	if len(r.keys) > 1 {
-		slices.SortFunc(r.keys, func(a, b versions) int { return bytes.Compare(a.all.Key, b.all.Key) })
+		slices.SortFunc(r.keys, func(a, b keyVersions) int { return bytes.Compare(a.all.Key, b.all.Key) })
 	}
 	for i := range r.keys {
 		k := &r.keys[i]
 		tailed := k.all.Found()
 		if !tailed {
 			k.all.Record, k.base = k.base, k.all.Record
-		} else if err := joinInto(&k.all.Record, &k.base); err != nil {
+		} else if err := mergeInto(&k.all.Record, &k.base); err != nil {
 			return errors.Join(errs.Corrupt, err)
 		}
 		if tailed && k.all.Causal {
-			if err := r.forget(k); err != nil {
+			if err := r.removePurgedSiblings(k); err != nil {
 				return err
 			}
 		}
@@ -231,25 +231,25 @@ func (r *Reader) flush() error {
 	return nil
 }
 
-// forget removes the siblings that a tail has carried along although the base has purged them (I5).
-func (r *Reader) forget(k *versions) error {
+// removePurgedSiblings removes the siblings that a tail has carried along although the base has purged them (I5).
+func (r *Reader) removePurgedSiblings(k *keyVersions) error {
 	if lowest, err := store.LowestStamp(&k.all); err != nil {
 		return errors.Join(errs.Corrupt, err)
 	} else if lowest > r.horizon {
 		return nil
 	}
-	if r.inside == nil {
-		r.inside = map[string]replica.Record{}
+	if r.blockRecords == nil {
+		r.blockRecords = map[string]replica.Record{}
 		for rec, err := range r.blocks.Records() {
-			sum := r.inside[string(rec.Key)]
-			err = errors.Join(err, joinInto(&sum, new(store.Record(rec))))
+			sum := r.blockRecords[string(rec.Key)]
+			err = errors.Join(err, mergeInto(&sum, new(store.Record(rec))))
 			if err != nil {
 				return err
 			}
-			r.inside[string(rec.Key)] = sum
+			r.blockRecords[string(rec.Key)] = sum
 		}
 	}
-	base, err := replica.Join(k.base, r.inside[string(k.all.Key)])
+	base, err := replica.Join(k.base, r.blockRecords[string(k.all.Key)])
 	if err != nil {
 		return err
 	}
@@ -257,5 +257,5 @@ func (r *Reader) forget(k *versions) error {
 	if !purged {
 		return err
 	}
-	return joinInto(&k.all.Record, &deletes)
+	return mergeInto(&k.all.Record, &deletes)
 }

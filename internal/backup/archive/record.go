@@ -79,11 +79,11 @@ func (r *record) decode(b []byte) bool {
 // A Buffer takes records in any order. Its memory is in chunks, so that it grows without copying.
 type Buffer struct {
 	chunks [][]byte // behind its length are those of earlier uses
-	slots  []slot
+	slots  []recordSlot
 	bytes  int
 }
 
-type slot struct {
+type recordSlot struct {
 	token         uint64
 	size          uint32
 	chunk, offset uint16
@@ -93,17 +93,17 @@ const chunkBytes, slotBytes = 64 << 10, 16
 
 // Add copies a record that was logged at the given time.
 func (b *Buffer) Add(r *lsm.Record, logged int64) {
-	most := fixedBytes + 4*binary.MaxVarintLen64 + len(r.Key) + len(r.Value)
+	maxSize := fixedBytes + 4*binary.MaxVarintLen64 + len(r.Key) + len(r.Value)
 	n := len(b.chunks)
-	if n == 0 || len(b.chunks[n-1])+most > chunkBytes {
+	if n == 0 || len(b.chunks[n-1])+maxSize > chunkBytes {
 		b.chunks = slices.Grow(b.chunks, 1)[:n+1]
-		b.chunks[n] = slices.Grow(b.chunks[n][:0], max(most, chunkBytes))
+		b.chunks[n] = slices.Grow(b.chunks[n][:0], max(maxSize, chunkBytes))
 		b.bytes += cap(b.chunks[n])
 		n++
 	}
 	offset := len(b.chunks[n-1])
 	b.chunks[n-1] = appendRecord(b.chunks[n-1], r, logged)
-	b.slots = append(b.slots, slot{r.Token, uint32(len(b.chunks[n-1]) - offset), uint16(n - 1), uint16(offset)})
+	b.slots = append(b.slots, recordSlot{r.Token, uint32(len(b.chunks[n-1]) - offset), uint16(n - 1), uint16(offset)})
 	b.bytes += slotBytes
 }
 
@@ -134,9 +134,9 @@ func (b *Buffer) sorted(yield func(uint64, []byte) bool) {
 
 // sortSlots is a radix sort in place, from the byte at shift downwards. Every write pays for this sort, and
 // hashes need only two passes.
-func sortSlots(slots []slot, shift int) {
+func sortSlots(slots []recordSlot, shift int) {
 	if len(slots) < 48 || shift < 0 {
-		slices.SortFunc(slots, func(a, b slot) int { return cmp.Compare(a.token, b.token) })
+		slices.SortFunc(slots, func(a, b recordSlot) int { return cmp.Compare(a.token, b.token) })
 		return
 	}
 	var next, end [256]int

@@ -12,9 +12,9 @@ import (
 //	base        '----------'        the newest one that covers keepFrom stays, and some later ones
 //	tails  go   | stay
 
-// obsolete gives the heads without which all times since keepFrom stay covered, in the order in which to delete
+// findObsolete gives the heads without which all times since keepFrom stay covered, in the order in which to delete
 // them, and the bases and placements that replace them. spacing is as in basesToKeep.
-func (c *Catalog) obsolete(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
+func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
 	heads := c.headNames()
 	inherited := map[*History]int64{}                // the earliest time of a cluster that a later one builds on
 	for i, h := range slices.Backward(c.Histories) { // Children come before their parents.
@@ -25,7 +25,7 @@ func (c *Catalog) obsolete(keepFrom, spacing int64) (names []Name, replacements 
 		if from <= 0 { // Nothing can be restored, so every object may be the last of its kind.
 			return nil, nil
 		}
-		r := h.retain(from, spacing)
+		r := h.planRetention(from, spacing)
 
 		// A restored cluster has no base of its own at first:
 		//
@@ -34,7 +34,7 @@ func (c *Catalog) obsolete(keepFrom, spacing int64) (names []Name, replacements 
 		//  3. D's tails still give a state only together with A's at 20.
 		//
 		// TestAParentStaysWhileItsChildBuildsOnIt stages this.
-		if r.firstState && h.parent != nil {
+		if r.keepsInitialState && h.parent != nil {
 			inherited[h.parent] = min(cmp.Or(inherited[h.parent], never), h.Origin.Reached)
 		}
 
@@ -62,23 +62,23 @@ func sortForDeleting(names []Name) {
 	})
 }
 
-// A retention is what stays of one cluster.
-type retention struct {
+// A retentionPlan is what stays of one cluster.
+type retentionPlan struct {
 	history *History
-	// bases are the uploads that some class keeps. firstState says that one keeps the state that the cluster began with.
-	bases      map[*Upload]bool
-	firstState bool
+	// bases are the uploads that some class keeps. keepsInitialState says that one keeps the state that the cluster began with.
+	bases             map[*Upload]bool
+	keepsInitialState bool
 	// tailsFrom is the time from which tails and patches stay.
 	tailsFrom int64
 }
 
-// retain chooses what the times since from need.
-func (h *History) retain(from, spacing int64) *retention {
-	r := &retention{history: h, bases: map[*Upload]bool{}, tailsFrom: from}
+// planRetention chooses what the times since from need.
+func (h *History) planRetention(from, spacing int64) *retentionPlan {
+	r := &retentionPlan{history: h, bases: map[*Upload]bool{}, tailsFrom: from}
 	for _, c := range h.classes {
 		for _, b := range c.basesToKeep(from, spacing) {
 			if b.upload == nil {
-				r.firstState = true
+				r.keepsInitialState = true
 			} else {
 				r.bases[b.upload] = true
 			}
@@ -96,7 +96,7 @@ func (h *History) retain(from, spacing int64) *retention {
 }
 
 // reliesOn reports whether an upload is a base that stays, or a placement that a tail which stays may need.
-func (r *retention) reliesOn(u *Upload) bool {
+func (r *retentionPlan) reliesOn(u *Upload) bool {
 	if u.Kind != Placement {
 		return r.bases[u]
 	}
@@ -108,23 +108,23 @@ func (r *retention) reliesOn(u *Upload) bool {
 
 // isObsolete reports whether a head can go on which the retention does not rely. u is its upload, or nil if the
 // header was not read or is flawed. A flawed base goes only by its age, since nobody knows what it would cover.
-func (r *retention) isObsolete(n Name, u *Upload) bool {
+func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	isOld := n.Through < r.tailsFrom
 	if n.Kind != Base {
 		return isOld
 	}
-	isIntact := slices.Contains(r.history.scans, u)
-	return (isOld || isIntact) && !r.wouldBeMissed(n)
+	isIntact := slices.Contains(r.history.basesAndPatches, u)
+	return (isOld || isIntact) && !r.wouldBeReportedMissing(n)
 }
 
-// wouldBeMissed reports whether a check would take a base for lost if it were deleted:
+// wouldBeReportedMissing reports whether a check would take a base for lost if it were deleted:
 //
 //  1. B uploads a base at 20. Its tails name that as its last scan.
 //  2. A uploads one of the same partitions at 30, which makes B's obsolete.
 //  3. Another partition is covered only until 18. For all that History.absent can tell, B's base would have covered it.
 //
 // TestTheLastBaseOfANodeStaysUntilAllIsCovered stages this. If the node's tails go too, nothing names the base any more.
-func (r *retention) wouldBeMissed(base Name) bool {
+func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 	last := r.history.LastTail(base.UID)
 	isNamed := last != nil && last.Through >= r.tailsFrom && base.Through >= last.Scanned
 	return isNamed && base.Through > r.history.Covered.Last()
@@ -133,8 +133,8 @@ func (r *retention) wouldBeMissed(base Name) bool {
 // basesToKeep chooses the bases that cover all that is covered since a time. Of those that only make a restore
 // faster it keeps the newest, and one for each spacing. For each time that two pruners keep, both keep
 // one same base that covers it, if their times differ by no more than spacing.
-func (c *class) basesToKeep(since, spacing int64) (kept []base) {
-	if len(c.bases) == 0 || c.history.end() < since {
+func (c *partitionClass) basesToKeep(since, spacing int64) (kept []baseBackup) {
+	if len(c.bases) == 0 || c.history.endTime() < since {
 		return nil
 	}
 
@@ -145,8 +145,8 @@ func (c *class) basesToKeep(since, spacing int64) (kept []base) {
 	//  3. B keeps the times since 21, relies on the base of 20, and deletes that of 15. No time before 90 would be left.
 	//
 	// TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn stages this.
-	first := c.oldestNeeded(since)
-	soonFirst := c.oldestNeeded(since + spacing)
+	first := c.oldestNeededBase(since)
+	soonFirst := c.oldestNeededBase(since + spacing)
 	kept = slices.Clone(c.bases[first : soonFirst+1])
 	covered := c.bases[soonFirst].covered
 	for i := soonFirst + 1; i < len(c.bases); i++ {
@@ -158,7 +158,7 @@ func (c *class) basesToKeep(since, spacing int64) (kept []base) {
 		//  3. If A's base went, readers would be left with an older one and all tails since.
 		//
 		// TestABaseThatCoversNothingReplacesNoOther stages this.
-		isNewest := !slices.ContainsFunc(c.bases[i+1:], func(next base) bool { return next.covered != nil })
+		isNewest := !slices.ContainsFunc(c.bases[i+1:], func(next baseBackup) bool { return next.covered != nil })
 		coversMore := !covered.includes(b.covered.Since(since))
 		isSpaced := b.ended-kept[len(kept)-1].ended >= spacing
 		if isNewest || coversMore || isSpaced {
@@ -169,8 +169,8 @@ func (c *class) basesToKeep(since, spacing int64) (kept []base) {
 	return kept
 }
 
-// oldestNeeded is the highest index from which on the bases cover all that the class covers since a time.
-func (c *class) oldestNeeded(since int64) int {
+// oldestNeededBase is the highest index from which on the bases cover all that the class covers since a time.
+func (c *partitionClass) oldestNeededBase(since int64) int {
 	needed := c.covered.Since(since)
 	i := len(c.bases) - 1
 	for covered := c.bases[i].covered; !covered.includes(needed); covered = union(covered, c.bases[i].covered) {

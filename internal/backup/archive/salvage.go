@@ -16,56 +16,56 @@ import (
 // This file reads an archive without regard to coverage, for AllowPartial. Each token comes from the newest base
 // that still has its page, joined with every page of tails and patches that can be read.
 
-// A salvage is the uploads of one cluster whose headers can be read, whatever else is wrong with them.
-type salvage struct {
+// A salvageSet is the uploads of one cluster whose headers can be read, whatever else is wrong with them.
+type salvageSet struct {
 	cluster    string
 	origin     Origin
-	parent     *salvage
+	parent     *salvageSet
 	begin, end int64
-	// placed says that a placement is left. Else origin, partitions and members are guesses.
-	placed              bool
-	partitions, members int
-	bases, logs         []*Upload         // in the order of their Through
-	expelled            map[uint64]uint64 // the first placement in which a UID was
+	// hasPlacement says that a placement is left. Else origin, partitions and members are guesses.
+	hasPlacement           bool
+	partitions, members    int
+	bases, tailsAndPatches []*Upload         // in the order of their Through
+	expelled               map[uint64]uint64 // the first placement in which a UID was
 }
 
-// salvage gives that of each cluster that has data, the newest last.
-func (c *Catalog) salvage() (all []*salvage) {
-	byCluster := map[string]*salvage{}
+// salvageClusters gives that of each cluster that has data, the newest last.
+func (c *Catalog) salvageClusters() (all []*salvageSet) {
+	byCluster := map[string]*salvageSet{}
 	uploads := slices.DeleteFunc(slices.Collect(maps.Values(c.heads)), func(u *Upload) bool { return u == nil })
 	slices.SortFunc(uploads, func(a, b *Upload) int {
 		return cmp.Or(cmp.Compare(a.Through, b.Through), cmp.Compare(a.Random, b.Random))
 	})
 	for _, u := range uploads {
 		if byCluster[u.Cluster] == nil {
-			byCluster[u.Cluster] = &salvage{cluster: u.Cluster, begin: u.From, partitions: 1, expelled: map[uint64]uint64{}}
+			byCluster[u.Cluster] = &salvageSet{cluster: u.Cluster, begin: u.From, partitions: 1, expelled: map[uint64]uint64{}}
 			all = append(all, byCluster[u.Cluster])
 		}
 		byCluster[u.Cluster].add(u)
 	}
-	all = slices.DeleteFunc(all, func(r *salvage) bool { return r.end == 0 })
+	all = slices.DeleteFunc(all, func(r *salvageSet) bool { return r.end == 0 })
 	for i, r := range all {
-		if !r.placed && i > 0 { // a cluster is admitted to an archive only if it was restored from there
+		if !r.hasPlacement && i > 0 { // a cluster is admitted to an archive only if it was restored from there
 			r.origin = Origin{Cluster: all[i-1].cluster, At: all[i-1].end, Generation: all[i-1].origin.Generation + 1}
 		}
 	}
-	slices.SortStableFunc(all, func(a, b *salvage) int { return a.origin.Generation - b.origin.Generation })
+	slices.SortStableFunc(all, func(a, b *salvageSet) int { return a.origin.Generation - b.origin.Generation })
 	for i, r := range all {
-		r.parent = salvageOf(all[:i], r.origin.Cluster)
+		r.parent = findSalvageSet(all[:i], r.origin.Cluster)
 	}
 	return all
 }
 
-func salvageOf(all []*salvage, cluster string) *salvage {
-	if i := slices.IndexFunc(all, func(r *salvage) bool { return r.cluster == cluster }); i >= 0 {
+func findSalvageSet(all []*salvageSet, cluster string) *salvageSet {
+	if i := slices.IndexFunc(all, func(r *salvageSet) bool { return r.cluster == cluster }); i >= 0 {
 		return all[i]
 	}
 	return nil
 }
 
-func (r *salvage) add(u *Upload) {
+func (r *salvageSet) add(u *Upload) {
 	if u.Kind == Placement {
-		r.placed, r.partitions, r.members = true, u.epoch.Ring.Partitions(), len(u.epoch.Members)
+		r.hasPlacement, r.partitions, r.members = true, u.epoch.Ring.Partitions(), len(u.epoch.Members)
 		r.origin, _ = ParseOrigin(u.epoch.Origin) // decode has checked it
 		for i, m := range u.epoch.Members {
 			if u.epoch.Standing(i).Expelled {
@@ -79,33 +79,33 @@ func (r *salvage) add(u *Upload) {
 	if u.Kind == Base {
 		r.bases = append(r.bases, u)
 	} else {
-		r.logs = append(r.logs, u)
+		r.tailsAndPatches = append(r.tailsAndPatches, u)
 	}
-	if n := len(u.Extents); n > 0 && !r.placed { // the number of partitions is a power of two
+	if n := len(u.Extents); n > 0 && !r.hasPlacement { // the number of partitions is a power of two
 		r.partitions = max(r.partitions, 1<<bits.Len16(uint16(u.Extents[n-1].Last)))
 	}
 }
 
 // partition gives that of a token, and its last token.
-func (r *salvage) partition(token uint64) (p int, hi uint64) {
+func (r *salvageSet) partition(token uint64) (p int, hi uint64) {
 	shift := 64 - bits.Len(uint(r.partitions-1))
 	return int(token >> shift), min(token|(1<<shift-1), store.LastToken)
 }
 
-func (r *salvage) plan(c *Catalog, token uint64, reached, at int64) plan {
+func (r *salvageSet) planRead(c *Catalog, token uint64, reached, at int64) readPlan {
 	partition, hi := r.partition(token)
-	p := plan{hi: hi}
+	p := readPlan{hi: hi}
 	epoch := uint64(0)
 	var incomplete []*Upload
 	if h := c.History(r.cluster); h != nil {
 		incomplete = h.classOf[h.Epoch.Ring.Partition(token)].incompleteBases(reached, at)
 	}
 	for _, u := range slices.Backward(r.bases) {
-		x := u.extent(partition)
+		x := u.extentOf(partition)
 		if x == nil || u.Through > at || slices.Contains(incomplete, u) {
 			continue
 		}
-		isLost, through := c.lostOf(u).at(token)
+		isLost, through := c.lostTokensOf(u).lookup(token)
 		p.hi = min(p.hi, through)
 		if !isLost {
 			p.base = u
@@ -116,13 +116,13 @@ func (r *salvage) plan(c *Catalog, token uint64, reached, at int64) plan {
 	}
 	if p.base == nil && r.parent != nil {
 		hi := p.hi
-		p = r.parent.plan(c, token, r.origin.Reached, r.origin.At)
+		p = r.parent.planRead(c, token, r.origin.Reached, r.origin.At)
 		p.hi = min(p.hi, hi)
 	}
-	for _, u := range r.logs {
+	for _, u := range r.tailsAndPatches {
 		givenUp := cmp.Or(r.expelled[u.UID], never) < epoch
-		if u.mayCount(p.horizon, at) && !givenUp {
-			p.sources = append(p.sources, source{u, at})
+		if u.mayHaveRecordsAbove(p.horizon, at) && !givenUp {
+			p.sources = append(p.sources, recordSource{u, at})
 		}
 	}
 	return p
@@ -137,28 +137,28 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	}
 	isBeyondHelp := errors.Is(err, errs.Incompatible) || (at != 0 && !errors.Is(err, errs.Corrupt))
 	upTo := cmp.Or(at, never)
-	all := slices.DeleteFunc(c.salvage(), func(r *salvage) bool { return !strings.HasPrefix(r.cluster, cluster) || r.begin > upTo })
+	all := slices.DeleteFunc(c.salvageClusters(), func(r *salvageSet) bool { return !strings.HasPrefix(r.cluster, cluster) || r.begin > upTo })
 	if isBeyondHelp || len(all) == 0 {
 		return nil, err
 	}
 	r := all[len(all)-1]
 	v := &View{At: min(upTo, r.end), catalog: c, history: c.History(r.cluster), salvage: r, partial: true}
 	if v.history != nil {
-		v.Reached = v.history.Covered.upTo(upTo)
+		v.Reached = v.history.Covered.latestUpTo(upTo)
 	}
 	return v, nil
 }
 
 // withoutLostPages is Despite for a view of a salvage. It reads all of the flawed upload, so that each costs one more try at most.
-func (v *View) withoutLostPages(ctx context.Context, flaw *Flaw) (*Catalog, error) {
-	next, upload := *v.catalog, flaw.name.part(0)
-	next.lost = map[Name]lostTokens{upload: {{0, end}}}
+func (v *View) withoutLostPages(ctx context.Context, defect *Flaw) (*Catalog, error) {
+	next, upload := *v.catalog, defect.name.partName(0)
+	next.lost = map[Name]lostTokens{upload: {{0, endToken}}}
 	_, wasRead := v.catalog.lost[upload]
 	for _, u := range v.catalog.heads {
-		if u == nil || u.part(0) != upload || wasRead {
+		if u == nil || u.partName(0) != upload || wasRead {
 			continue
 		}
-		lost, err := next.remote.findLost(ctx, u)
+		lost, err := next.remote.findUnreadablePages(ctx, u)
 		if err != nil {
 			return nil, err
 		}
@@ -169,7 +169,7 @@ func (v *View) withoutLostPages(ctx context.Context, flaw *Flaw) (*Catalog, erro
 			next.lost[name] = lost
 		}
 	}
-	return next.Without(ctx, flaw)
+	return next.Without(ctx, defect)
 }
 
 // Lacks reports whether a partial view may lack writes from before the time reached, to keys from the token lo to hi.
@@ -177,7 +177,7 @@ func (v *View) Lacks(lo, hi uint64) bool {
 	isCovered := v.history != nil
 	for token := lo; isCovered && token <= min(hi, store.LastToken); {
 		p, last := v.salvage.partition(token)
-		isCovered = v.history.classOf[p].covered.upTo(v.At) >= max(v.Reached, 1)
+		isCovered = v.history.classOf[p].covered.latestUpTo(v.At) >= max(v.Reached, 1)
 		token = last + 1
 	}
 	if isCovered {
@@ -189,7 +189,7 @@ func (v *View) Lacks(lo, hi uint64) bool {
 	isHit := false
 	for _, f := range c.Flaws {
 		if u := c.heads[f.name]; u != nil {
-			known[f.text], isHit = true, isHit || c.lostOf(u).overlap(lo, hi)
+			known[f.text], isHit = true, isHit || c.lostTokensOf(u).overlaps(lo, hi)
 		}
 	}
 	return isHit || len(known) == 0 || slices.ContainsFunc(c.Flaws, func(f *Flaw) bool { return !known[f.text] })

@@ -70,7 +70,7 @@ func (keys Keys) find(n Name, preamble []byte) (key, error) {
 	why := "was sealed with another key; give the key that the archive was written with {in Keys|as --archive-key-file}"
 	switch {
 	case crc32.Checksum(preamble[:12], castagnoli) != binary.LittleEndian.Uint32(preamble[12:]):
-		return key{}, flawOf(n, isDamaged)
+		return key{}, newDefect(n, isDamaged)
 	case string(preamble[:4]) != magic:
 		why = "is of a newer format; use a newer version"
 	case keys[0].secret == nil:
@@ -78,29 +78,29 @@ func (keys Keys) find(n Name, preamble []byte) (key, error) {
 	case [8]byte(preamble[4:]) == [8]byte{}:
 		why = "is not encrypted; give no key for this archive"
 	}
-	flaw := flawOf(n, wording.Of(why))
-	flaw.kind = errs.Incompatible
-	return key{}, flaw
+	defect := newDefect(n, wording.Of(why))
+	defect.kind = errs.Incompatible
+	return key{}, defect
 }
 
 // A sealer seals the pieces of one upload, each for the place at which it is stored.
 type sealer struct {
-	aead   cipher.AEAD // nil for plain text, which gets a checksum
-	upload uint32      // where that checksum starts
+	aead         cipher.AEAD // nil for plain text, which gets a checksum
+	checksumSeed uint32      // where that checksum starts
 }
 
 func (k key) sealer(n Name) sealer {
-	upload := n.part(0).String()
+	upload := n.partName(0).String()
 	if k.secret == nil {
-		return sealer{upload: crc32.Checksum([]byte(upload), castagnoli)}
+		return sealer{checksumSeed: crc32.Checksum([]byte(upload), castagnoli)}
 	}
 	block, _ := aes.NewCipher(k.derive(upload)) // neither call fails with a key of 32 bytes
 	aead, _ := cipher.NewGCMWithRandomNonce(block)
 	return sealer{aead: aead}
 }
 
-// placeOf names the piece at an offset among the pages of a part.
-func placeOf(part, offset int) []byte {
+// encodePosition names the piece at an offset among the pages of a part.
+func encodePosition(part, offset int) []byte {
 	return binary.LittleEndian.AppendUint64(nil, uint64(part)<<32|uint64(offset))
 }
 
@@ -111,24 +111,24 @@ func (s sealer) overhead() int {
 	return s.aead.Overhead()
 }
 
-func (s sealer) checksum(plain, place []byte) uint32 {
-	return crc32.Update(crc32.Update(s.upload, castagnoli, place), castagnoli, plain)
+func (s sealer) checksum(plain, position []byte) uint32 {
+	return crc32.Update(crc32.Update(s.checksumSeed, castagnoli, position), castagnoli, plain)
 }
 
-func (s sealer) seal(dst, plain, place []byte) []byte {
+func (s sealer) seal(dst, plain, position []byte) []byte {
 	if s.aead == nil {
-		return binary.LittleEndian.AppendUint32(append(dst, plain...), s.checksum(plain, place))
+		return binary.LittleEndian.AppendUint32(append(dst, plain...), s.checksum(plain, position))
 	}
-	return s.aead.Seal(dst, nil, plain, place)
+	return s.aead.Seal(dst, nil, plain, position)
 }
 
-func (s sealer) open(dst, sealed, place []byte) (plain []byte, ok bool) {
+func (s sealer) open(dst, sealed, position []byte) (plain []byte, ok bool) {
 	if s.aead != nil {
-		plain, err := s.aead.Open(dst, nil, sealed, place)
+		plain, err := s.aead.Open(dst, nil, sealed, position)
 		return plain, err == nil
 	}
 	n := len(sealed) - crc32.Size
-	if n < 0 || s.checksum(sealed[:n], place) != binary.LittleEndian.Uint32(sealed[n:]) {
+	if n < 0 || s.checksum(sealed[:n], position) != binary.LittleEndian.Uint32(sealed[n:]) {
 		return nil, false
 	}
 	return append(dst, sealed[:n]...), true

@@ -14,15 +14,15 @@ type Span struct{ From, Through int64 }
 // Spans ascend, and neither overlap nor touch.
 type Spans []Span
 
-func between(from, through int64) Spans {
+func spanBetween(from, through int64) Spans {
 	if from > through || from >= never {
 		return nil
 	}
 	return Spans{{from, through}}
 }
 
-// atLeast gives the times that n of the sets have, n being 1 or more.
-func atLeast(n int, sets ...Spans) (found Spans) {
+// timesInAtLeast gives the times that n of the sets have, n being 1 or more.
+func timesInAtLeast(n int, sets ...Spans) (found Spans) {
 	type edge struct {
 		at   int64
 		step int
@@ -47,15 +47,15 @@ func atLeast(n int, sets ...Spans) (found Spans) {
 	return found
 }
 
-func union(sets ...Spans) Spans        { return atLeast(1, sets...) }
-func intersection(sets ...Spans) Spans { return atLeast(len(sets), sets...) }
+func union(sets ...Spans) Spans        { return timesInAtLeast(1, sets...) }
+func intersection(sets ...Spans) Spans { return timesInAtLeast(len(sets), sets...) }
 
-func (s Spans) has(t int64) bool { return t > 0 && s.upTo(t) == t }
+func (s Spans) contains(t int64) bool { return t > 0 && s.latestUpTo(t) == t }
 
 func (s Spans) includes(other Spans) bool { return slices.Equal(intersection(s, other), other) }
 
-// upTo is the latest of the times that is not after t, or 0.
-func (s Spans) upTo(t int64) (latest int64) {
+// latestUpTo is the latest of the times that is not after t, or 0.
+func (s Spans) latestUpTo(t int64) (latest int64) {
 	for _, span := range s {
 		if span.From <= t {
 			latest = min(span.Through, t)
@@ -65,13 +65,13 @@ func (s Spans) upTo(t int64) (latest int64) {
 }
 
 // Through gives the times that are not after t.
-func (s Spans) Through(t int64) Spans { return intersection(s, between(0, t)) }
+func (s Spans) Through(t int64) Spans { return intersection(s, spanBetween(0, t)) }
 
 // Since gives the times that are not before t.
-func (s Spans) Since(t int64) Spans { return intersection(s, between(t, never)) }
+func (s Spans) Since(t int64) Spans { return intersection(s, spanBetween(t, never)) }
 
 // Last is the latest of the times, or 0.
-func (s Spans) Last() int64 { return s.upTo(never) }
+func (s Spans) Last() int64 { return s.latestUpTo(never) }
 
 // Gaps are the times between the spans, each with the covered time at either end.
 func (s Spans) Gaps() (gaps Spans) {

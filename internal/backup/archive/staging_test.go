@@ -81,7 +81,7 @@ func (l *lone) covered() Spans { return l.catalog().Covered("") }
 func (l *lone) keysAt(at int64) (keys []string) {
 	v, err := l.catalog().View("", at, 0)
 	require.NoError(l.t, err)
-	require.NoError(l.t, v.Scan(l.t.Context(), 0, end, func(r *replica.KeyRecord) error {
+	require.NoError(l.t, v.Scan(l.t.Context(), 0, endToken, func(r *replica.KeyRecord) error {
 		keys = append(keys, string(r.Key))
 		return nil
 	}))

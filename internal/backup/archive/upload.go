@@ -121,8 +121,8 @@ func (h *Header) Extend(p int, horizon uint64, bridges bool) {
 	h.Extents = append(h.Extents, Extent{p, p, horizon, bridges})
 }
 
-// extent gives the one with partition p, or nil.
-func (h *Header) extent(p int) *Extent {
+// extentOf gives the one with partition p, or nil.
+func (h *Header) extentOf(p int) *Extent {
 	i := sort.Search(len(h.Extents), func(i int) bool { return h.Extents[i].Last >= p })
 	if i == len(h.Extents) || h.Extents[i].First > p {
 		return nil
@@ -142,10 +142,10 @@ func (r *Remote) Head(ctx context.Context, n Name) (*Upload, error) {
 	}
 	u := &Upload{Name: n, key: k, sealer: k.sealer(n)}
 	packed, opened := u.sealer.open(nil, b[preambleBytes:], []byte(n.String()))
-	text, unpacked := unpack(nil, packed, maxHeaderBytes)
+	text, unpacked := decompress(nil, packed, maxHeaderBytes)
 	decoded := u.decode(text)
 	if !opened || !unpacked || !decoded {
-		return nil, flawOf(n, isDamaged)
+		return nil, newDefect(n, isDamaged)
 	}
 	return u, nil
 }
@@ -166,8 +166,8 @@ func (u *Upload) decode(text []byte) bool {
 	return err == nil && !slices.ContainsFunc(u.Parts, unreadable) && (u.Kind != Tail || len(u.Marks) > 0)
 }
 
-// unpack decompresses at most limit bytes into the memory of dst.
-func unpack(dst, packed []byte, limit int) ([]byte, bool) {
+// decompress decompresses at most limit bytes into the memory of dst.
+func decompress(dst, packed []byte, limit int) ([]byte, bool) {
 	if n, err := s2.DecodedLen(packed); err != nil || n > limit {
 		return nil, false
 	}
@@ -175,21 +175,21 @@ func unpack(dst, packed []byte, limit int) ([]byte, bool) {
 	return plain, err == nil
 }
 
-// An entry of an index locates the page with the tokens from lo to hi.
-type entry struct {
+// An indexEntry of an index locates the page with the tokens from lo to hi.
+type indexEntry struct {
 	lo, hi       uint64
 	offset, size int
 }
 
-func (e entry) append(index []byte) []byte {
+func (e indexEntry) append(index []byte) []byte {
 	index = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(index, e.lo), e.hi)
 	return binary.LittleEndian.AppendUint32(index, uint32(e.size))
 }
 
-func decodeIndex(index []byte) (entries []entry, ok bool) {
-	var last entry
+func decodeIndex(index []byte) (entries []indexEntry, ok bool) {
+	var last indexEntry
 	for ; len(index) >= entryBytes; index = index[entryBytes:] {
-		e := entry{binary.LittleEndian.Uint64(index), binary.LittleEndian.Uint64(index[8:]), last.offset + last.size, int(binary.LittleEndian.Uint32(index[16:]))}
+		e := indexEntry{binary.LittleEndian.Uint64(index), binary.LittleEndian.Uint64(index[8:]), last.offset + last.size, int(binary.LittleEndian.Uint32(index[16:]))}
 		if e.lo < last.hi || e.hi < e.lo || e.size <= 0 || e.size > maxPageBytes || e.offset > maxObjectBytes {
 			return nil, false
 		}

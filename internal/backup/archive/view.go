@@ -19,22 +19,22 @@ type View struct {
 	// At is the time up to which records count. Up to Reached no write that a quorum acknowledged is missing.
 	At, Reached int64
 
-	catalog *Catalog
-	history *History // nil only beside salvage
-	salvage *salvage // what is read in the place of history, or nil
-	exact   bool     // At was asked for, and is covered
-	partial bool     // flaws after Reached are put up with
-	onwards bool     // see Onwards
+	catalog          *Catalog
+	history          *History    // nil only beside salvage
+	salvage          *salvageSet // what is read in the place of history, or nil
+	exact            bool        // At was asked for, and is covered
+	partial          bool        // flaws after Reached are put up with
+	usesEarliestBase bool        // see Onwards
 }
 
-// A refusal is an error of a kind, in words of its own.
-type refusal struct{ error, kind error }
+// A classifiedError is an error of a kind, in words of its own.
+type classifiedError struct{ error, kind error }
 
-func (r refusal) Error() string   { return r.error.Error() }
-func (r refusal) Unwrap() []error { return []error{r.error, r.kind} }
+func (r classifiedError) Error() string   { return r.error.Error() }
+func (r classifiedError) Unwrap() []error { return []error{r.error, r.kind} }
 
-func refusef(kind error, format string, a ...any) error {
-	return refusal{wording.Errorf("kvstore: "+format, a...), kind}
+func classifiedErrorf(kind error, format string, a ...any) error {
+	return classifiedError{wording.Errorf("kvstore: "+format, a...), kind}
 }
 
 // View gives the state at a time, or for 0 all that the archive has. cluster is the beginning of an id, and is
@@ -44,7 +44,7 @@ func (c *Catalog) View(cluster string, at, now int64) (*View, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := v.checkFlaws(cluster); err != nil || at != 0 {
+	if err := v.checkDefects(cluster); err != nil || at != 0 {
 		return v, err
 	}
 	return v, v.checkLag()
@@ -52,48 +52,48 @@ func (c *Catalog) View(cluster string, at, now int64) (*View, error) {
 
 // coveredView is View that does not ask what is missing after the time reached.
 func (c *Catalog) coveredView(cluster string, at, now int64) (*View, error) {
-	histories, err := c.lineage(cluster)
+	histories, err := c.matchingHistories(cluster)
 	if err != nil {
 		return nil, err
 	}
 	for _, h := range slices.Backward(histories) {
-		if h.Covered.has(at) {
+		if h.Covered.contains(at) {
 			return &View{At: at, Reached: at, catalog: c, history: h, exact: true}, nil
 		}
 	}
 	h, upTo := histories[len(histories)-1], cmp.Or(at, never)
-	v := &View{At: min(upTo, h.end()), Reached: h.Covered.upTo(upTo), catalog: c, history: h}
-	if v.Reached == 0 || (at != 0 && (at > now || !h.coveredIfIdle.has(at))) {
-		return nil, c.uncovered(histories, at)
+	v := &View{At: min(upTo, h.endTime()), Reached: h.Covered.latestUpTo(upTo), catalog: c, history: h}
+	if v.Reached == 0 || (at != 0 && (at > now || !h.coveredIfIdle.contains(at))) {
+		return nil, c.notCoveredError(histories, at)
 	}
 	return v, nil
 }
 
-// longestLag is by how much, beyond Catalog.Silence, the writes of some node may be ahead of what is covered.
-const longestLag = 10 * time.Second
+// maxCoverageLag is by how much, beyond Catalog.Silence, the writes of some node may be ahead of what is covered.
+const maxCoverageLag = 10 * time.Second
 
-// lacks is the error for a state that may lack writes after the time nearest.
-func lacks(kind error, cause string, nearest int64) error {
-	return refusef(kind, "in the archive, %s; the nearest time that works is %s, which gives up all later writes; "+
+// missingWritesError is the error for a state that may lack writes after the time nearest.
+func missingWritesError(kind error, cause string, nearest int64) error {
+	return classifiedErrorf(kind, "in the archive, %s; the nearest time that works is %s, which gives up all later writes; "+
 		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, Format(nearest))
 }
 
-// checkFlaws fails if an object is flawed whose records have no proven copy: those after the time reached, of this
+// checkDefects fails if an object is flawed whose records have no proven copy: those after the time reached, of this
 // cluster or of one whose state it still builds on.
-func (v *View) checkFlaws(cluster string) error {
+func (v *View) checkDefects(cluster string) error {
 	for _, f := range v.catalog.Flaws {
 		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
-			return lacks(f.kind, f.text, v.Reached)
+			return missingWritesError(f.kind, f.text, v.Reached)
 		}
 	}
 	h := v.history
 	o := v.history.Origin
-	inherits := slices.ContainsFunc(h.classes, func(c *class) bool { return c.baseFor(v.Reached, v.At).upload == nil })
+	inherits := slices.ContainsFunc(h.classes, func(c *partitionClass) bool { return c.baseFor(v.Reached, v.At).upload == nil })
 	switch {
 	case h.parent == nil || !inherits || o.Partial:
 		return nil
-	case h.parent.end() < o.At && len(v.catalog.Flaws) == 0:
-		return lacks(errs.Corrupt, "the last objects of cluster "+o.Cluster+" are missing", o.Reached)
+	case h.parent.endTime() < o.At && len(v.catalog.Flaws) == 0:
+		return missingWritesError(errs.Corrupt, "the last objects of cluster "+o.Cluster+" are missing", o.Reached)
 	}
 	_, err := v.catalog.ViewOf(o)
 	return err
@@ -101,15 +101,15 @@ func (v *View) checkFlaws(cluster string) error {
 
 // checkLag fails if some nodes have gone on writing long after others, which have not closed, fell silent.
 func (v *View) checkLag() error {
-	written := Millis(v.history.highest)
-	enough := written - (longestLag + v.catalog.Silence()).Milliseconds()
+	written := Millis(v.history.highestStamp)
+	enough := written - (maxCoverageLag + v.catalog.Silence()).Milliseconds()
 	for _, c := range v.history.classes {
-		reachesEnough := func(b base) bool {
-			complete, _ := c.cover(&b, asClosed)
-			return b.sinceRead(complete).Last() >= enough
+		reachesEnough := func(b baseBackup) bool {
+			complete, _ := c.computeCompleteTimes(&b, asClosed)
+			return b.timesSinceRead(complete).Last() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
-			return refusef(errs.DataLoss, "in the archive, there are writes until %s, but too few owners have archived theirs; if the others are lost, "+
+			return classifiedErrorf(errs.DataLoss, "in the archive, there are writes until %s, but too few owners have archived theirs; if the others are lost, "+
 				"restore {with AllowPartial|with --allow-partial}, which keeps these writes; without it the nearest time that works is %s, which gives them up",
 				Format(written), Format(v.Reached))
 		}
@@ -117,27 +117,27 @@ func (v *View) checkLag() error {
 	return nil
 }
 
-// lineage gives the histories that a reader may choose from, of which there is at least one.
-func (c *Catalog) lineage(cluster string) ([]*History, error) {
+// matchingHistories gives the histories that a reader may choose from, of which there is at least one.
+func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 	named := slices.DeleteFunc(slices.Clone(c.Histories), func(h *History) bool { return !strings.HasPrefix(h.Cluster, cluster) })
 	switch {
 	case c.IsEmpty():
-		return nil, refusef(errs.Invalid, "the archive is empty, or not there; check its address")
+		return nil, classifiedErrorf(errs.Invalid, "the archive is empty, or not there; check its address")
 	case len(c.Flaws) == 0 && c.Newest(func(n Name) bool { return n.Kind != Placement }).Cluster == "":
-		return nil, refusef(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; if its cluster has just started, try again in a few seconds; if the cluster has ended in its first second, empty the archive")
+		return nil, classifiedErrorf(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; if its cluster has just started, try again in a few seconds; if the cluster has ended in its first second, empty the archive")
 	case len(c.Histories) == 0:
-		return nil, c.uncovered(nil, 0)
+		return nil, c.notCoveredError(nil, 0)
 	case cluster == "":
 		return c.Histories, c.Forked()
 	case len(named) != 1:
-		return nil, refusef(errs.Incompatible, "the archive has %d clusters with the id %s; its newest is another cluster, %s", len(named), cluster, c.Histories[len(c.Histories)-1].Cluster)
+		return nil, classifiedErrorf(errs.Incompatible, "the archive has %d clusters with the id %s; its newest is another cluster, %s", len(named), cluster, c.Histories[len(c.Histories)-1].Cluster)
 	}
 	return named, nil
 }
 
 // Covered are the times that the named cluster, or any, can be restored to.
 func (c *Catalog) Covered(cluster string) Spans {
-	histories, _ := c.lineage(cluster)
+	histories, _ := c.matchingHistories(cluster)
 	return coveredBy(histories)
 }
 
@@ -148,16 +148,16 @@ func coveredBy(histories []*History) (all Spans) {
 	return all
 }
 
-// uncovered explains why a time cannot be restored, and names the nearest ones that can.
-func (c *Catalog) uncovered(histories []*History, at int64) error {
+// notCoveredError explains why a time cannot be restored, and names the nearest ones that can.
+func (c *Catalog) notCoveredError(histories []*History, at int64) error {
 	what := "its latest state"
 	if at != 0 {
 		what = Format(at)
 	}
 	all := coveredBy(histories)
 	at = cmp.Or(at, never)
-	before := all.upTo(at)
-	after := intersection(all, between(at, never))
+	before := all.latestUpTo(at)
+	after := intersection(all, spanBetween(at, never))
 	kind := errs.DataLoss
 	cause := "too few owners have archived their data, or objects are missing"
 	nearest := "no time can be restored"
@@ -181,10 +181,10 @@ func (c *Catalog) uncovered(histories []*History, at int64) error {
 	if kind == errs.Incompatible {
 		nearest += " with this key"
 	}
-	if kind == errs.Corrupt && len(c.salvage()) > 0 {
-		return refusef(kind, "the archive cannot give %s: %s; %s, or restore all that is left {with AllowPartial|with --allow-partial}", what, cause, nearest)
+	if kind == errs.Corrupt && len(c.salvageClusters()) > 0 {
+		return classifiedErrorf(kind, "the archive cannot give %s: %s; %s, or restore all that is left {with AllowPartial|with --allow-partial}", what, cause, nearest)
 	}
-	return refusef(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
+	return classifiedErrorf(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
 }
 
 // Origin describes the view for a cluster that begins with it.
@@ -217,26 +217,26 @@ func (c *Catalog) ViewOf(o Origin) (*View, error) {
 	if !o.Partial {
 		return c.coveredViewOf(o)
 	}
-	r := salvageOf(c.salvage(), o.Cluster)
+	r := findSalvageSet(c.salvageClusters(), o.Cluster)
 	if r == nil {
-		return nil, c.uncovered(c.Histories, o.At)
+		return nil, c.notCoveredError(c.Histories, o.At)
 	}
 	return &View{At: o.At, Reached: o.Reached, catalog: c, history: c.History(o.Cluster), salvage: r, partial: true}, nil
 }
 
 func (c *Catalog) coveredViewOf(o Origin) (*View, error) {
-	histories, err := c.lineage(o.Cluster)
+	histories, err := c.matchingHistories(o.Cluster)
 	if err != nil {
 		return nil, err
 	}
 	v := &View{At: o.At, Reached: o.Reached, catalog: c, history: histories[0], partial: o.Partial, exact: o.At == o.Reached}
 	switch {
-	case !v.history.Covered.has(o.Reached):
-		return nil, c.uncovered(c.Histories, o.At)
+	case !v.history.Covered.contains(o.Reached):
+		return nil, c.notCoveredError(c.Histories, o.At)
 	case o.Partial:
 		return v, nil
 	}
-	return v, v.checkFlaws(o.Cluster)
+	return v, v.checkDefects(o.Cluster)
 }
 
 // Onwards gives views that together have all records since v's time which the named cluster builds on, with the
@@ -244,15 +244,15 @@ func (c *Catalog) coveredViewOf(o Origin) (*View, error) {
 func (c *Catalog) Onwards(v *View, cluster string) (views []*View, err error) {
 	at := int64(never)
 	for h := c.History(cmp.Or(cluster, v.history.Cluster)); h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
-		if since := intersection(h.Covered, between(v.Reached, at)); since != nil {
-			views = append(views, &View{At: at, Reached: since[0].From, catalog: c, history: h, partial: true, onwards: true})
+		if since := intersection(h.Covered, spanBetween(v.Reached, at)); since != nil {
+			views = append(views, &View{At: at, Reached: since[0].From, catalog: c, history: h, partial: true, usesEarliestBase: true})
 		}
 		if h.Cluster == v.history.Cluster {
 			return views, nil
 		}
 		at = h.Origin.At
 	}
-	return nil, refusef(errs.Invalid, "the state of %s is not one that this cluster had, since a restore has gone back before it; name another time", Format(v.At))
+	return nil, classifiedErrorf(errs.Invalid, "the state of %s is not one that this cluster had, since a restore has gone back before it; name another time", Format(v.At))
 }
 
 // Flaws are those that the view does without.
@@ -261,31 +261,31 @@ func (v *View) Flaws() []*Flaw { return v.catalog.Flaws }
 // Despite gives the same state after a read has failed, if the error is a Flaw and other objects make up for it.
 // A partial view does without what is lost.
 func (v *View) Despite(ctx context.Context, failed error) (*View, error) {
-	flaw, ok := errors.AsType[*Flaw](failed)
+	defect, ok := errors.AsType[*Flaw](failed)
 	if !ok {
 		return nil, failed
 	}
 	if v.salvage != nil {
-		c, err := v.withoutLostPages(ctx, flaw)
+		c, err := v.withoutLostPages(ctx, defect)
 		if err != nil {
 			return nil, err
 		}
 		return c.ViewOf(v.Origin(false))
 	}
-	c, err := v.catalog.Without(ctx, flaw)
+	c, err := v.catalog.Without(ctx, defect)
 	if err != nil {
 		return nil, err
 	}
 	next, err := c.coveredViewOf(v.Origin(false))
 	if err == nil {
-		next.onwards = v.onwards
+		next.usesEarliestBase = v.usesEarliestBase
 	}
 	return next, err
 }
 
 // Scan visits each key from the token lo to hi once, in order, also if objects are folded meanwhile.
 func (v *View) Scan(ctx context.Context, lo, hi uint64, visit func(*replica.KeyRecord) error) error {
-	return v.scan(ctx, lo, hi, everything, visit)
+	return v.scan(ctx, lo, hi, allTokens, visit)
 }
 
 // ScanTokens is Scan for the keys with some tokens, which ascend. It reads only the pages that may have them.
@@ -323,7 +323,7 @@ func (v *View) scan(ctx context.Context, lo, hi uint64, wanted Wanted, visit fun
 	}
 }
 
-func (v *View) members() int {
+func (v *View) memberCount() int {
 	if v.salvage != nil {
 		return v.salvage.members
 	}

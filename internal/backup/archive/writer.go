@@ -28,30 +28,30 @@ type Writer struct {
 	// Rest is called after each page, and ends the upload if it fails.
 	Rest func() error
 
-	*writerMemory
+	*writerBuffers
 	ctx    context.Context
 	remote *Remote
-	page   entry // the tokens of records
-	part   Part  // the tokens of object
+	page   indexEntry // the tokens of records
+	part   Part       // the tokens of object
 }
 
-type writerMemory struct{ records, plain, object []byte }
+type writerBuffers struct{ records, plain, object []byte }
 
-var writerMemories = sync.Pool{New: func() any { return new(writerMemory) }}
+var writerBufferPool = sync.Pool{New: func() any { return new(writerBuffers) }}
 
 // NewWriter begins an upload.
 func (r *Remote) NewWriter(ctx context.Context, n Name) *Writer {
 	return &Writer{Upload: Upload{Name: n, key: r.keys[0], sealer: r.keys[0].sealer(n)}, Rest: func() error { return nil },
-		writerMemory: writerMemories.Get().(*writerMemory), ctx: ctx, remote: r}
+		writerBuffers: writerBufferPool.Get().(*writerBuffers), ctx: ctx, remote: r}
 }
 
 // Add puts a record into the open page, in the order of tokens. It never waits, so a scan may call it.
 func (w *Writer) Add(r *lsm.Record) {
-	w.note(r.Token, r.Max.Stamp)
+	w.trackRecord(r.Token, r.Max.Stamp)
 	w.records = appendRecord(w.records, r, 0)
 }
 
-func (w *Writer) note(token, stamp uint64) {
+func (w *Writer) trackRecord(token, stamp uint64) {
 	if len(w.records) == 0 {
 		w.page.lo = token
 	}
@@ -78,7 +78,7 @@ func (w *Writer) addEncoded(token uint64, encoded []byte) error {
 			return err
 		}
 	}
-	w.note(token, stampOf(encoded))
+	w.trackRecord(token, stampOf(encoded))
 	w.records = append(w.records, encoded...)
 	if w.Pending() < PageBytes {
 		return nil
@@ -110,7 +110,7 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 	if len(w.object) == 0 {
 		w.part.Lo = w.page.lo
 	}
-	w.object = w.sealer.seal(slices.Grow(w.object, w.page.size), w.plain, placeOf(len(w.Parts), len(w.object)))
+	w.object = w.sealer.seal(slices.Grow(w.object, w.page.size), w.plain, encodePosition(len(w.Parts), len(w.object)))
 	w.part.Hi, w.Index = w.page.hi, w.page.append(w.Index)
 	w.Bytes += int64(w.page.size)
 	w.records = w.records[:0]
@@ -120,11 +120,11 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 func (w *Writer) endPart() error {
 	number := len(w.Parts)
 	w.part.Bytes, w.part.IndexBytes = len(w.object), len(w.Index)+w.sealer.overhead()
-	object := w.sealer.seal(w.object, w.Index, placeOf(number, len(w.object)))
+	object := w.sealer.seal(w.object, w.Index, encodePosition(number, len(w.object)))
 	w.Parts = append(w.Parts, w.part)
 	w.Index = nil
 	w.object = object[:0]
-	return w.store(w.Name.part(number), object)
+	return w.store(w.Name.partName(number), object)
 }
 
 // Finish stores the head. After an error the upload may exist all the same.
@@ -143,7 +143,7 @@ func (w *Writer) Finish() (*Upload, error) {
 		return nil, err
 	}
 	w.object = w.object[:0]
-	writerMemories.Put(w.writerMemory)
+	writerBufferPool.Put(w.writerBuffers)
 	return new(w.Upload), nil
 }
 
@@ -151,7 +151,7 @@ func (w *Writer) Finish() (*Upload, error) {
 func (w *Writer) Abandon() {
 	var err error
 	for i := 0; i < len(w.Parts) && w.N == 0 && err == nil; i++ {
-		err = w.remote.delete(w.ctx, w.Name.part(i).String())
+		err = w.remote.delete(w.ctx, w.Name.partName(i).String())
 	}
 }
 
@@ -159,11 +159,11 @@ func (w *Writer) store(n Name, object []byte) error {
 	if !w.ReadBack {
 		return w.remote.put(w.ctx, n.String(), object)
 	}
-	if err := w.remote.putStep(w.ctx, n.String(), object); err != nil {
+	if err := w.remote.putWithMoreRetries(w.ctx, n.String(), object); err != nil {
 		return err
 	}
 	stored, err := w.remote.get(w.ctx, n, 0, len(object))
-	if _, flawed := errors.AsType[*Flaw](err); flawed || (err == nil && !bytes.Equal(stored, object)) {
+	if _, isDefect := errors.AsType[*Flaw](err); isDefect || (err == nil && !bytes.Equal(stored, object)) {
 		_ = w.remote.delete(w.ctx, n.String()) // else readers report it as damaged
 		return &BucketError{"written", errors.New("the bucket gives back other bytes than it was sent")}
 	}

@@ -36,47 +36,47 @@ type Archiver struct {
 	store   *store.Store
 	cluster *cluster.Cluster
 
-	collector   collector
-	tails       tails
+	collector   recordCollector
+	tails       tailUploader
 	maintenance maintenance
-	draws       atomic.Uint64
+	idCounter   atomic.Uint64
 	opened      time.Time
 	noRetries   atomic.Bool // see StopRetrying
 
 	mu struct {
 		sync.Mutex
-		last        *archive.Upload   // the newest tail of this start
-		fresh       []*archive.Upload // the tails that maintenance has not taken yet
-		auditResult auditResult       // of the last audit
-		faults      [stages]error
-		told        int64    // the highest Status.Until since that audit
-		uploaded    int64    // the same, without the time for which nodes were idle
-		streams     []uint64 // of the members that have answered the last Status
+		last          *archive.Upload   // the newest tail of this start
+		newTails      []*archive.Upload // the tails that maintenance has not taken yet
+		auditResult   auditResult       // of the last audit
+		stageErrors   [numStages]error
+		reportedUntil int64    // the highest Status.Until since that audit
+		uploadedUntil int64    // the same, without the time for which nodes were idle
+		streams       []uint64 // of the members that have answered the last Status
 	}
 }
 
-// A stage is a part of the work that can fail by itself.
-type stage int
+// A workStage is a part of the work that can fail by itself.
+type workStage int
 
 const (
-	sending stage = iota
-	backfilling
-	auditing
-	finding   // the node's earlier objects
-	returning // from the archive, after a stop of all nodes
-	cleaning
-	stages
+	stageSend workStage = iota
+	stageBackfill
+	stageAudit
+	stageFindEarlierUploads // the node's earlier objects
+	stageCheckRestoreSource // from the archive, after a stop of all nodes
+	stageCleanup
+	numStages
 )
 
 // New begins to collect what the node logs. It must precede cluster.Listen.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
 	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
-	a.tails = tails{archiver: a, busy: run.NewSemaphore(1), wake: run.NewSignal(), left: st.Hold.Resume(), free: new(batch)}
+	a.tails = tailUploader{archiver: a, busy: run.NewSemaphore(1), wake: run.NewSignal(), previousRun: st.Hold.Resume(), free: new(tailBatch)}
 	a.maintenance = maintenance{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.Empty(), pruner: archive.Pruner{Keep: cfg.Keep}}
 	cfg.Remote.KnowsDirectory(cfg.LocalState.get().Directory)
-	a.collector.init(a, a.tails.left.Through)
-	st.Tap(a.collector.see)
-	cl.HandleAll(opArchive, a.answer)
+	a.collector.init(a, a.tails.previousRun.Through)
+	st.Tap(a.collector.addRecord)
+	cl.HandleAll(opArchive, a.handleReportRequest)
 	return a
 }
 
@@ -84,52 +84,52 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Arch
 func (a *Archiver) Start() {
 	a.life.Go(a.tails.loop)
 	a.life.Go(a.maintenance.loop)
-	a.life.Go(a.releaseHoldOnShortDisk)
+	a.life.Go(a.releasePinOnLowDisk)
 }
 
 // Close uploads what is left, once the node has stopped and logs nothing more. It tries until ctx ends, and then
 // tells what the bucket has said last.
 func (a *Archiver) Close(ctx context.Context) error {
 	a.store.AwaitLogged()
-	if !a.collector.hasHeld() || a.store.Loading.Pending() != nil {
+	if !a.collector.hasEverStoredPartitions() || a.store.Loading.Pending() != nil {
 		return nil
 	}
-	var refusal error
+	var lastErr error
 	for {
-		err := a.tails.flush(ctx, ifWritten)
+		err := a.tails.flush(ctx, flushIfDue)
 		if err == nil {
 			err = a.maintenance.backfillAtClose(ctx)
 		}
 		if err == nil {
-			err = a.tails.flush(ctx, closing)
+			err = a.tails.flush(ctx, flushAtClose)
 		}
 		isOwner := a.store.Place().Owned.Len() > 0 // else its successors make up for it
-		if err == nil && isOwner && a.tails.overflowed.Load() != 0 {
-			return errDropped
+		if err == nil && isOwner && a.tails.overflowStream.Load() != 0 {
+			return errWritesDropped
 		}
 		switch {
 		case err != nil && ctx.Err() != nil:
-			return cmp.Or(refusal, err)
+			return cmp.Or(lastErr, err)
 		case a.noRetries.Load() || !errors.Is(err, errs.Unavailable):
 			return err
 		}
-		refusal = err
-		_ = run.Pause(ctx, firstRetry)
+		lastErr = err
+		_ = run.Pause(ctx, minRetryDelay)
 	}
 }
 
-var errDropped = errors.New("kvstore: the bucket has not kept up with the writes, and this node could not make up for them before it stopped")
+var errWritesDropped = errors.New("kvstore: the bucket has not kept up with the writes, and this node could not make up for them before it stopped")
 
 // StopRetrying has Close give up at its next error.
 func (a *Archiver) StopRetrying() { a.noRetries.Store(true) }
 
-// releaseHoldOnShortDisk lets go of the deletes that the archive lacks when the disk runs short. New bases make up for them.
-func (a *Archiver) releaseHoldOnShortDisk() {
+// releasePinOnLowDisk lets go of the deletes that the archive lacks when the disk runs short. New bases make up for them.
+func (a *Archiver) releasePinOnLowDisk() {
 	const every = 10 * time.Second
 	var before *store.HoldPoint
 	for a.life.Pause(every + a.store.Self.Jitter()) {
 		held := a.store.Hold.Point()
-		stuck := held != nil && held == before && (a.fault(sending) != nil || held.Stream != a.lastTail().Stream)
+		stuck := held != nil && held == before && (a.stageError(stageSend) != nil || held.Stream != a.lastTail().Stream)
 		if stuck && a.DiskIsShort() {
 			err := a.store.Hold.Release()
 			a.life.Logger.Warn("kvstore: the disk runs short while the archive is behind; deleted keys are purged, and the archive will need new bases", "err", err)
@@ -138,8 +138,8 @@ func (a *Archiver) releaseHoldOnShortDisk() {
 	}
 }
 
-// pacer gives what a job calls between its steps, to pause as the scheduler says.
-func (a *Archiver) pacer(ctx context.Context) func(pace.Job) error {
+// newPacer gives what a job calls between its steps, to pause as the scheduler says.
+func (a *Archiver) newPacer(ctx context.Context) func(pace.Job) error {
 	// A step that has taken longer was waiting for the bucket, and a shorter one is not worth a timer.
 	const shortestStep, longestStep = 250 * time.Microsecond, 4 * time.Millisecond
 	since := run.Now()
@@ -152,11 +152,11 @@ func (a *Archiver) pacer(ctx context.Context) func(pace.Job) error {
 	}
 }
 
-// draw gives a number for a name, which no other call on any node is likely to give.
-func (a *Archiver) draw() uint64 { return run.Mix(a.store.Self.Actor + a.draws.Add(1)) }
+// newRandomID gives a number for a name, which no other call on any node is likely to give.
+func (a *Archiver) newRandomID() uint64 { return run.Mix(a.store.Self.Actor + a.idCounter.Add(1)) }
 
-func (a *Archiver) name(kind archive.Kind, stream uint64, from int64) archive.Name {
-	return archive.Name{Cluster: archive.ClusterOf(a.store.Place().Epoch), Kind: kind, From: from, Through: from, UID: a.store.Self.UID, Stream: stream, Random: a.draw()}
+func (a *Archiver) newUploadName(kind archive.Kind, stream uint64, from int64) archive.Name {
+	return archive.Name{Cluster: archive.ClusterOf(a.store.Place().Epoch), Kind: kind, From: from, Through: from, UID: a.store.Self.UID, Stream: stream, Random: a.newRandomID()}
 }
 
 // lastTail is the newest one of this start, or an empty one.
@@ -169,26 +169,26 @@ func (a *Archiver) lastTail() *archive.Upload {
 	return a.mu.last
 }
 
-func (a *Archiver) fault(s stage) error {
+func (a *Archiver) stageError(s workStage) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.mu.faults[s]
+	return a.mu.stageErrors[s]
 }
 
-// note records how a stage has ended, and logs when it begins or ceases to fail.
-func (a *Archiver) note(s stage, err error) {
+// recordStageResult records how a stage has ended, and logs when it begins or ceases to fail.
+func (a *Archiver) recordStageResult(s workStage, err error) {
 	if a.life.Stopped() || errs.Is(err, errInterrupted, errs.Stale) {
 		return
 	}
 	a.mu.Lock()
-	before := a.mu.faults[s]
-	a.mu.faults[s] = err
+	before := a.mu.stageErrors[s]
+	a.mu.stageErrors[s] = err
 	a.mu.Unlock()
 	switch log := a.life.Logger; {
 	case (err == nil) == (before == nil):
 	case err == nil:
 		log.Info("kvstore: a trouble of the archive is over", "was", before)
-	case s == cleaning:
+	case s == stageCleanup:
 		log.Warn("kvstore: the archive keeps more objects than it needs", "err", err)
 	default:
 		log.Error("kvstore: the archive is in trouble", "err", err)

@@ -18,24 +18,24 @@ type streamEnd struct {
 	point  atomic.Pointer[store.HoldPoint] // nil before the first
 }
 
-// A bridge is the last patch of a partition that has bridged a gap.
-type bridge struct {
+// A gapBridge is the last patch of a partition that has bridged a gap.
+type gapBridge struct {
 	from    *store.HoldPoint
 	into    *streamEnd
 	through int64 // when the patch ended
 }
 
-// bridges are those that this start has made behind one point of the hold.
-type bridges struct {
+// gapBridges are those that this start has made behind one point of the hold.
+type gapBridges struct {
 	held        *store.HoldPoint
-	byPartition map[int]bridge
+	byPartition map[int]gapBridge
 }
 
-// note takes in a patch of some partitions that was made while a point was held.
-func (bs *bridges) note(held *store.HoldPoint, partitions ring.Set, b bridge) {
+// recordPatch takes in a patch of some partitions that was made while a point was held.
+func (bs *gapBridges) recordPatch(held *store.HoldPoint, partitions ring.Set, b gapBridge) {
 	if bs.held != held {
 		bs.held = held
-		bs.byPartition = map[int]bridge{}
+		bs.byPartition = map[int]gapBridge{}
 	}
 	for p := range partitions.All() {
 		bs.byPartition[p] = b
@@ -43,7 +43,7 @@ func (bs *bridges) note(held *store.HoldPoint, partitions ring.Set, b bridge) {
 }
 
 // gapOf gives the point from which the next patch of partition p has to bridge.
-func (bs *bridges) gapOf(s *audit, p int) *store.HoldPoint {
+func (bs *gapBridges) gapOf(s *auditSnapshot, p int) *store.HoldPoint {
 	b, isBridged := bs.byPartition[p]
 	if !isBridged || bs.held != s.gap {
 		return s.gap
@@ -52,14 +52,14 @@ func (bs *bridges) gapOf(s *audit, p int) *store.HoldPoint {
 	if end == nil || end.Stream == s.history.LastTail(s.self).Stream {
 		return b.from
 	}
-	if !s.has(end.Stream, max(end.Through, b.through)) { // A patch counts only if its stream has outlasted it.
+	if !s.streamReaches(end.Stream, max(end.Through, b.through)) { // A patch counts only if its stream has outlasted it.
 		return b.from
 	}
 	return end
 }
 
-// oldest gives the earliest gap of some partitions, and those that have it. It gives nil if there are none.
-func (bs *bridges) oldest(s *audit, partitions ring.Set) (gap *store.HoldPoint, behind ring.Set) {
+// oldestGap gives the earliest gap of some partitions, and those that have it. It gives nil if there are none.
+func (bs *gapBridges) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.HoldPoint, behind ring.Set) {
 	behind = s.Ring.NewSet()
 	for p := range partitions.All() {
 		own := bs.gapOf(s, p)

@@ -25,7 +25,7 @@ import (
 const (
 	// Partitions are stored together until they have chunkBytes or have taken chunkTime. A crash costs one chunk.
 	chunkBytes, chunkTime = 256 << 20, 2 * time.Second
-	loadRetry             = time.Second
+	loadRetryDelay        = time.Second
 	// loaderBytes is the memory that is reckoned for each share of a restore. Caches and memtables are empty meanwhile.
 	loaderBytes = 64 << 20
 )
@@ -39,14 +39,14 @@ func (r *Restorer) Entered(e *topology.Epoch) {
 	if r.Archiver != nil {
 		r.Archiver.Entered()
 	}
-	r.member.Set()
+	r.becameMember.Set()
 }
 
 // Progress is part of cluster.Origin.
 func (r *Restorer) Progress() error {
 	owned := r.Store.Place().Owned.Len()
 	err := fmt.Errorf("restoring: %d of this node's %d partitions are loaded", owned-r.Store.Loading.Pending().Len(), owned)
-	if trouble := r.progress.Load(); trouble != nil {
+	if trouble := r.lastLoadError.Load(); trouble != nil {
 		return fmt.Errorf("%w; it tries again after: %v", err, *trouble)
 	}
 	return err
@@ -56,11 +56,11 @@ func (r *Restorer) Progress() error {
 func (r *Restorer) Start() {
 	r.Life.Go(func() {
 		ctx := r.Life.Context()
-		if _, err := run.Wait(ctx, run.Forever, r.member); err != nil {
+		if _, err := run.Wait(ctx, run.Forever, r.becameMember); err != nil {
 			return
 		}
 		if r.Store.Loading.Pending() == nil {
-			r.tellWhyNot()
+			r.warnIfNotRestoring()
 			return
 		}
 		if err := r.load(ctx); err != nil && !r.Life.Stopped() {
@@ -69,8 +69,8 @@ func (r *Restorer) Start() {
 	})
 }
 
-// tellWhyNot warns if a node with a source does not get its data.
-func (r *Restorer) tellWhyNot() {
+// warnIfNotRestoring warns if a node with a source does not get its data.
+func (r *Restorer) warnIfNotRestoring() {
 	switch place := r.Store.Place(); {
 	case r.Source == nil || (place.Origin != "" && r.Store.Self.Newcomer):
 	case !r.Source.IfArchived:
@@ -111,15 +111,15 @@ func (r *Restorer) load(ctx context.Context) error {
 	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.Format(origin.Reached), "partitions", r.Store.Loading.Pending().Len(), "of", l.place.Owned.Len())
 	for {
 		if r.Source.Remote == nil {
-			err = r.withBackups(func(c *restore.Copies) error { return l.fromBackups(ctx, c) })
+			err = r.withBackups(func(c *restore.Copies) error { return l.loadFromBackups(ctx, c) })
 		} else {
-			err = l.fromArchive(ctx)
+			err = l.loadFromArchive(ctx)
 		}
 		if !errs.Is(err, errs.NotReady, errs.Unavailable, errs.Overloaded, errs.NoSpace) {
 			break
 		}
-		r.progress.Store(new(err))
-		if err := run.Pause(ctx, loadRetry); err != nil {
+		r.lastLoadError.Store(new(err))
+		if err := run.Pause(ctx, loadRetryDelay); err != nil {
 			return err
 		}
 	}
@@ -150,18 +150,18 @@ type loader struct {
 // A readFunc gives an intake the records from the token lo to hi, and tells their size.
 type readFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
-// inShares divides the pending partitions into ranges, and loads these side by side.
-func (l *loader) inShares(ctx context.Context, load func(context.Context, ring.Set) error) error {
+// splitAndLoad divides the pending partitions into ranges, and loads these side by side.
+func (l *loader) splitAndLoad(ctx context.Context, load func(context.Context, ring.Set) error) error {
 	pending := l.restorer.Store.Loading.Pending().List()
 	shares := slices.Collect(slices.Chunk(pending, len(pending)/l.restorer.loaders+1))
-	return sideBySide(ctx, shares, func(ctx context.Context, share []uint32) error {
+	return loadConcurrently(ctx, shares, func(ctx context.Context, share []uint32) error {
 		return load(ctx, l.place.Ring.NewSet(share...))
 	})
 }
 
-// sideBySide loads all shares at once. The first error ends them all, unless it is only a request that has failed:
+// loadConcurrently loads all shares at once. The first error ends them all, unless it is only a request that has failed:
 // on a thin link the others may have spent minutes on their partitions.
-func sideBySide(ctx context.Context, shares [][]uint32, load func(context.Context, []uint32) error) error {
+func loadConcurrently(ctx context.Context, shares [][]uint32, load func(context.Context, []uint32) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var failedRequest atomic.Pointer[archive.BucketError]
@@ -179,7 +179,7 @@ func sideBySide(ctx context.Context, shares [][]uint32, load func(context.Contex
 	return context.Cause(ctx)
 }
 
-func (l *loader) fromBackups(ctx context.Context, copies *restore.Copies) error {
+func (l *loader) loadFromBackups(ctx context.Context, copies *restore.Copies) error {
 	if l.restorer.originOf(copies) != l.origin {
 		return fmt.Errorf("%w: these are other backups than the restore began with; give all nodes the same", errs.Incompatible)
 	}
@@ -193,10 +193,10 @@ func (l *loader) fromBackups(ctx context.Context, copies *restore.Copies) error 
 		l.restorer.Store.Clock.Adopt(highest)
 		return bytes, err
 	}
-	return l.inShares(ctx, func(ctx context.Context, share ring.Set) error { return l.ingest(ctx, share, read) })
+	return l.splitAndLoad(ctx, func(ctx context.Context, share ring.Set) error { return l.ingest(ctx, share, read) })
 }
 
-func (l *loader) fromArchive(ctx context.Context) error {
+func (l *loader) loadFromArchive(ctx context.Context) error {
 	if l.view == nil {
 		catalog, err := l.restorer.Source.Remote.Empty().Refresh(ctx)
 		if err == nil {
@@ -206,7 +206,7 @@ func (l *loader) fromArchive(ctx context.Context) error {
 			return err
 		}
 	}
-	for err := l.inShares(ctx, l.fromView); err != nil; err = l.inShares(ctx, l.fromView) {
+	for err := l.splitAndLoad(ctx, l.loadFromView); err != nil; err = l.splitAndLoad(ctx, l.loadFromView) {
 		view, err := l.view.Despite(ctx, err)
 		if err != nil {
 			return err
@@ -214,19 +214,19 @@ func (l *loader) fromArchive(ctx context.Context) error {
 		l.view = view
 	}
 	if l.origin.Partial {
-		l.tellLosses()
+		l.logPartialRestore()
 		return nil
 	}
-	for _, flaw := range l.view.Flaws() {
-		l.restorer.Life.Logger.Error("kvstore: the archive has a flaw; other objects had all that the restore needed", "err", flaw)
+	for _, defect := range l.view.Flaws() {
+		l.restorer.Life.Logger.Error("kvstore: the archive has a flaw; other objects had all that the restore needed", "err", defect)
 	}
 	return nil
 }
 
-// tellLosses names the objects that a partial restore has done without, and this node's partitions that are the worse for it.
-func (l *loader) tellLosses() {
-	for _, flaw := range l.view.Flaws() {
-		l.restorer.Life.Logger.Error("kvstore: the restore has done without a flawed object, or some pages of it", "err", flaw)
+// logPartialRestore names the objects that a partial restore has done without, and this node's partitions that are the worse for it.
+func (l *loader) logPartialRestore() {
+	for _, defect := range l.view.Flaws() {
+		l.restorer.Life.Logger.Error("kvstore: the restore has done without a flawed object, or some pages of it", "err", defect)
 	}
 	var lacking []int
 	for p := range l.place.Owned.All() {
@@ -238,13 +238,13 @@ func (l *loader) tellLosses() {
 		return
 	}
 	text := fmt.Sprintf("the restore was partial: keys of any age may be missing or outdated in %d of %d partitions (%s); the log names the objects",
-		len(lacking), l.place.Ring.Partitions(), runs(lacking))
-	l.restorer.lacks.Store(&text)
+		len(lacking), l.place.Ring.Partitions(), formatRanges(lacking))
+	l.restorer.partialWarning.Store(&text)
 	l.restorer.Life.Logger.Error("kvstore: " + text)
 }
 
-// runs words ascending numbers like "3, 7-9".
-func runs(numbers []int) string {
+// formatRanges words ascending numbers like "3, 7-9".
+func formatRanges(numbers []int) string {
 	var all []string
 	for first, i := 0, 0; i < len(numbers); i++ {
 		switch {
@@ -261,9 +261,9 @@ func runs(numbers []int) string {
 }
 
 // Lacks tells what a partial restore has left out at this node, in this start. It is empty if nothing from before the time reached.
-func (r *Restorer) Lacks() string { return *cmp.Or(r.lacks.Load(), new("")) }
+func (r *Restorer) Lacks() string { return *cmp.Or(r.partialWarning.Load(), new("")) }
 
-func (l *loader) fromView(ctx context.Context, share ring.Set) error {
+func (l *loader) loadFromView(ctx context.Context, share ring.Set) error {
 	partitions := l.place.Ring
 	reader := l.view.NewReader(ctx, func(lo, hi uint64) bool {
 		p := partitions.Partition(lo)
@@ -318,7 +318,7 @@ func (l *loader) ingest(ctx context.Context, share ring.Set, read readFunc) erro
 			return err
 		}
 		share = share.Without(done)
-		l.restorer.progress.Store(nil)
+		l.restorer.lastLoadError.Store(nil)
 		l.restorer.Life.Logger.Info("kvstore: "+l.restorer.Progress().Error(), "bytes", l.bytes.Add(int64(bytes)))
 	}
 	return run.Ended(ctx)

@@ -17,7 +17,7 @@ func TestAFailedRequestEndsOnlyItsOwnShare(t *testing.T) {
 	for failure, othersGoOn := range map[error]bool{new(archive.BucketError): true, errs.Corrupt: false} {
 		synctest.Test(t, func(t *testing.T) {
 			loaded := false
-			err := sideBySide(t.Context(), [][]uint32{{0}, {1}}, func(ctx context.Context, share []uint32) error {
+			err := loadConcurrently(t.Context(), [][]uint32{{0}, {1}}, func(ctx context.Context, share []uint32) error {
 				if share[0] == 0 {
 					return failure
 				}

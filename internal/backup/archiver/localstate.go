@@ -53,7 +53,7 @@ func OpenLocalState(st *store.Store) *LocalState {
 	_ = json.Unmarshal(st.Keys.Get(keyLocalState), &l.mu.savedState) // without one the node has never archived
 	// Versions up to 0.5.0 have saved the name as the user wrote it.
 	l.mu.Directory = filename.Portable(l.mu.Directory)
-	l.change(func(r *savedState) {
+	l.update(func(r *savedState) {
 		r.IsBackup = r.IsBackup || st.Self.FromCopy
 		if r.Start != 0 && r.Ceiling == 0 {
 			r.Ceiling = max(st.Clock.OldCeiling(), 1)
@@ -64,7 +64,7 @@ func OpenLocalState(st *store.Store) *LocalState {
 
 // MissArchive is for a start without an archive. It reports whether that is the first one since the node has archived.
 func (l *LocalState) MissArchive() (first bool) {
-	l.change(func(r *savedState) {
+	l.update(func(r *savedState) {
 		first = r.Stored && !r.Missed
 		r.Missed = r.Stored
 	})
@@ -77,8 +77,8 @@ func (l *LocalState) get() savedState {
 	return l.mu.savedState
 }
 
-// change also saves. A full disk must not stop the archive, so after a failure the change holds for this start only.
-func (l *LocalState) change(edit func(*savedState)) {
+// update also saves. A full disk must not stop the archive, so after a failure the change holds for this start only.
+func (l *LocalState) update(edit func(*savedState)) {
 	l.mu.Lock()
 	before := l.mu.savedState
 	edit(&l.mu.savedState)
@@ -90,8 +90,8 @@ func (l *LocalState) change(edit func(*savedState)) {
 	}
 }
 
-// isBehind reports whether a tail of this node comes from a later state of the directory than the present one.
-func (r savedState) isBehind(tail *archive.Upload) bool {
+// isOlderThan reports whether a tail of this node comes from a later state of the directory than the present one.
+func (r savedState) isOlderThan(tail *archive.Upload) bool {
 	switch tail.Start {
 	case 0: // A tail of version 0.4.0 does not tell which state it comes from.
 		return false
@@ -101,11 +101,11 @@ func (r savedState) isBehind(tail *archive.Upload) bool {
 	return tail.Through >= r.Since
 }
 
-var errPutBack = errors.New("kvstore: this node runs on an older copy of its directory, so its uploads count only after new bases; " +
+var errStaleDirectory = errors.New("kvstore: this node runs on an older copy of its directory, so its uploads count only after new bases; " +
 	"these follow within minutes if all owners are up")
 
-// compareDirectory finds out, once in a start, whether the directory was put back. last is the node's newest tail, if it has any.
-func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
+// detectStaleDirectory finds out, once in a start, whether the directory was put back. last is the node's newest tail, if it has any.
+func (t *tailUploader) detectStaleDirectory(ctx context.Context, last archive.Name) error {
 	known := t.archiver.LocalState.get()
 	if known.Start == t.archiver.store.Self.Actor {
 		return nil
@@ -113,13 +113,13 @@ func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
 	isOlder := last.Cluster != "" && known.IsBackup
 	if last.Cluster != "" && !isOlder {
 		tail, err := t.archiver.Remote.Head(ctx, last)
-		if _, flawed := errors.AsType[*archive.Flaw](err); err != nil && !flawed {
+		if _, isDefect := errors.AsType[*archive.Flaw](err); err != nil && !isDefect {
 			return err
 		}
-		isOlder = err == nil && known.isBehind(tail)
+		isOlder = err == nil && known.isOlderThan(tail)
 	}
 	if isOlder || known.IsBackup || known.PutBack != 0 {
-		if err := t.compareMembers(ctx); err != nil {
+		if err := t.checkMembershipNotRolledBack(ctx); err != nil {
 			return err
 		}
 	}
@@ -127,11 +127,11 @@ func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
 		if err := t.archiver.store.Hold.Release(); err != nil { // no patch may bridge from the tails that were given up
 			return err
 		}
-		t.left = store.HoldTail{}
+		t.previousRun = store.HoldTail{}
 		t.archiver.life.Logger.Warn("kvstore: the archive is ahead of this node's directory, which is an older copy; it gets new bases")
 	}
 	now := max(t.archiver.collector.now(), last.Through+1)
-	t.archiver.LocalState.change(func(r *savedState) {
+	t.archiver.LocalState.update(func(r *savedState) {
 		r.Start = t.archiver.store.Self.Actor
 		r.Since = now
 		r.Ceiling = 0
@@ -144,9 +144,9 @@ func (t *tails) compareDirectory(ctx context.Context, last archive.Name) error {
 	return nil
 }
 
-// compareMembers fails if the whole cluster has gone back behind a change of its members. No base can make up for that,
+// checkMembershipNotRolledBack fails if the whole cluster has gone back behind a change of its members. No base can make up for that,
 // since the archive would go on expecting the tails of the later owners.
-func (t *tails) compareMembers(ctx context.Context) error {
+func (t *tailUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 	catalog, err := t.archiver.Remote.Empty().Refresh(ctx)
 	if err != nil {
 		return err
@@ -159,32 +159,32 @@ func (t *tails) compareMembers(ctx context.Context) error {
 	return nil
 }
 
-// compareBucket tells if the archive has nothing of the cluster, although this node has archived before. Another bucket is
+// warnIfArchiveVanished tells if the archive has nothing of the cluster, although this node has archived before. Another bucket is
 // taken for the operator's choice. The same directory is more likely the mount point of a volume that is missing.
-func (t *tails) compareBucket(listing *archive.Catalog, cluster string) {
+func (t *tailUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster string) {
 	known := t.archiver.LocalState.get()
 	dir := t.archiver.Remote.Directory()
 	switch {
-	case listing.HasCluster(cluster) || (!known.Stored && t.left.Stream == 0):
+	case listing.HasCluster(cluster) || (!known.Stored && t.previousRun.Stream == 0):
 	case dir != "" && dir == known.Directory:
-		t.archiver.note(finding, fmt.Errorf("kvstore: all that was archived to %s has gone, and is written there anew; "+
+		t.archiver.recordStageResult(stageFindEarlierUploads, fmt.Errorf("kvstore: all that was archived to %s has gone, and is written there anew; "+
 			"if its volume is not mounted, stop this node, move the new files onto the volume, mount it, and start the node; if it is lost, restart this node", dir))
 	default:
 		t.archiver.life.Logger.Warn("kvstore: the archive has nothing of what this node has archived before, and begins anew; unless that is meant, check its address and volume")
 	}
 }
 
-// compareSource tells if a service that is to come back by itself would look for another archive than this one.
-func (u *maintenance) compareSource(ctx context.Context, last *archive.Upload) {
-	if u.archiver.ComesBackFrom == nil || u.sourceCompared {
+// checkRestoreSource tells if a service that is to come back by itself would look for another archive than this one.
+func (m *maintenance) checkRestoreSource(ctx context.Context, last *archive.Upload) {
+	if m.archiver.ComesBackFrom == nil || m.sourceCompared {
 		return
 	}
-	_, err := u.archiver.ComesBackFrom.Head(ctx, last.Name)
+	_, err := m.archiver.ComesBackFrom.Head(ctx, last.Name)
 	if err == nil {
-		u.sourceCompared = true
-		u.archiver.note(returning, nil)
-	} else if _, flawed := errors.AsType[*archive.Flaw](err); flawed {
-		u.archiver.note(returning, wording.Errorf("kvstore: {Options.RestoreFrom|--restore-from} cannot read what this node archives, so the cluster would not come back "+
+		m.sourceCompared = true
+		m.archiver.recordStageResult(stageCheckRestoreSource, nil)
+	} else if _, isDefect := errors.AsType[*archive.Flaw](err); isDefect {
+		m.archiver.recordStageResult(stageCheckRestoreSource, wording.Errorf("kvstore: {Options.RestoreFrom|--restore-from} cannot read what this node archives, so the cluster would not come back "+
 			"after a stop of all instances; give it the same bucket and keys as {Options.Archive|--archive}"))
 	}
 }

@@ -18,10 +18,10 @@ import (
 
 const (
 	// An audit reads the new heads of all owners, so the pause between two is one of these times the number of owners.
-	busyAudit, idleAudit = 15 * time.Second, 8 * time.Hour
+	busyAuditInterval, idleAuditInterval = 15 * time.Second, 8 * time.Hour
 	// A node whose tails do not count, or that waits for a member's, pauses for a quarter of the time that this has
 	// lasted, within these bounds.
-	soonestLook, latestLook = 250 * time.Millisecond, time.Minute
+	minRecheckDelay, maxRecheckDelay = 250 * time.Millisecond, time.Minute
 	// A node counts as busy for so long after a write, by when the horizon has passed that.
 	busyFor = 2 * time.Minute
 )
@@ -48,153 +48,155 @@ type maintenance struct {
 	wroteAt        time.Time
 	unfinished     bool              // the last audit has left work
 	patched        ring.Set          // the partitions of which it has made a patch within the scope of that audit
-	own            []*archive.Upload // the tails of that stream
+	ownTails       []*archive.Upload // the tails of that stream
 
-	bridges bridges
+	bridges gapBridges
 	uploads pace.Allowance // for the size of bases and patches
 
 	madeBase bool      // since the last audit that has left nothing to do
 	toNotify []uint64  // the members that may not know yet that their tails do not count for it
 	remindAt time.Time // or zero
 
-	polledAt       time.Time
-	sourceCompared bool
-	toldFlaw       string // the last harmless one that the log has got
+	polledAt         time.Time
+	sourceCompared   bool
+	lastLoggedDefect string // the last harmless one that the log has got
 }
 
 func (a *Archiver) auditScope() auditScope {
 	return auditScope{a.lastTail().Stream, a.collector.placement()}
 }
 
-func (u *maintenance) loop() {
-	ctx := u.archiver.life.Context()
-	for next := run.Forever; ; next = u.nextAudit() {
+func (m *maintenance) loop() {
+	ctx := m.archiver.life.Context()
+	for next := run.Forever; ; next = m.nextAuditTime() {
 		wakeAt := next
-		if !u.remindAt.IsZero() && u.remindAt.Before(next) {
-			wakeAt = u.remindAt
+		if !m.remindAt.IsZero() && m.remindAt.Before(next) {
+			wakeAt = m.remindAt
 		}
-		_, _ = run.Wait(ctx, wakeAt, u.wake)
-		if u.archiver.life.Stopped() {
+		_, _ = run.Wait(ctx, wakeAt, m.wake)
+		if m.archiver.life.Stopped() {
 			return
 		}
-		wanted := u.auditWanted.Swap(false)
-		isDue := wanted || u.archiver.auditScope() != u.audited || !run.Now().Before(next)
+		wanted := m.auditWanted.Swap(false)
+		isDue := wanted || m.archiver.auditScope() != m.audited || !run.Now().Before(next)
 		if !isDue {
-			isDue = u.poll(ctx)
+			isDue = m.pollForBucketChanges(ctx)
 		}
 		if isDue {
-			u.maintain(ctx)
-		} else if !u.remindAt.IsZero() && !run.Now().Before(u.remindAt) {
-			u.remind(ctx, u.archiver.cluster.View(), run.Since(u.auditedAt))
+			m.auditAndRepair(ctx)
+		} else if !m.remindAt.IsZero() && !run.Now().Before(m.remindAt) {
+			m.remindMembers(ctx, m.archiver.cluster.View(), run.Since(m.auditedAt))
 		}
-		u.takeFresh()
-		if archive.NextFold(u.own, false, u.archiver.Keep) != nil {
+		m.takeNewTails()
+		if archive.NextFold(m.ownTails, false, m.archiver.Keep) != nil {
 			var err error
-			u.own, err = u.fold(ctx, u.own, false)
-			u.noteCleaning(ctx, err)
+			m.ownTails, err = m.compactTails(ctx, m.ownTails, false)
+			m.handleCleanupResult(ctx, err)
 		}
 	}
 }
 
-// poll lists the bucket after the heartbeat of an idle node, whose audits are hours apart. It reports
+// pollForBucketChanges lists the bucket after the heartbeat of an idle node, whose audits are hours apart. It reports
 // whether another cluster has written there, or an upload has gone that no other node may have folded.
-func (u *maintenance) poll(ctx context.Context) (changed bool) {
-	last := u.archiver.lastTail()
-	if !last.Idle || min(run.Since(u.auditedAt), run.Since(u.polledAt)) < archive.Heartbeat/2 {
+func (m *maintenance) pollForBucketChanges(ctx context.Context) (changed bool) {
+	last := m.archiver.lastTail()
+	if !last.Idle || min(run.Since(m.auditedAt), run.Since(m.polledAt)) < archive.Heartbeat/2 {
 		return false
 	}
-	u.polledAt = run.Now()
-	listing, err := u.archiver.Remote.ListUpTo(ctx, last.Name)
+	m.polledAt = run.Now()
+	listing, err := m.archiver.Remote.ListUpTo(ctx, last.Name)
 	if err != nil {
 		return false // the next heartbeat shows whether the bucket is in trouble
 	}
-	foreign := listing.Newest(func(n archive.Name) bool { return n.Cluster != last.Cluster && !u.catalog.Has(n) })
-	gone := u.catalog.Newest(func(n archive.Name) bool {
+	foreign := listing.Newest(func(n archive.Name) bool { return n.Cluster != last.Cluster && !m.catalog.Has(n) })
+	gone := m.catalog.Newest(func(n archive.Name) bool {
 		return n.Cluster == last.Cluster && n.Kind != archive.Tail && !listing.Has(n)
 	})
-	return foreign.Cluster != "" || gone.Cluster != "" || slices.ContainsFunc(u.own, func(t *archive.Upload) bool { return !listing.Has(t.Name) })
+	return foreign.Cluster != "" || gone.Cluster != "" || slices.ContainsFunc(m.ownTails, func(t *archive.Upload) bool { return !listing.Has(t.Name) })
 }
 
-func (u *maintenance) nextAudit() time.Time {
-	owners := time.Duration(u.archiver.store.Place().Voters())
-	pause := idleAudit * owners
+func (m *maintenance) nextAuditTime() time.Time {
+	owners := time.Duration(m.archiver.store.Place().Voters())
+	pause := idleAuditInterval * owners
 	switch {
-	case u.unfinished:
+	case m.unfinished:
 		pause = 0
-	case !u.uncountedSince.IsZero():
-		pause = backOff(u.auditedAt.Sub(u.uncountedSince))
-	case u.auditedAt.Sub(u.wroteAt) < busyFor:
-		pause = busyAudit * owners
+	case !m.uncountedSince.IsZero():
+		pause = backOff(m.auditedAt.Sub(m.uncountedSince))
+	case m.auditedAt.Sub(m.wroteAt) < busyFor:
+		pause = busyAuditInterval * owners
 	}
-	return u.auditedAt.Add(min(pause, max(archive.Grace(u.archiver.Keep), time.Second)) + u.archiver.store.Self.Jitter())
+	return m.auditedAt.Add(min(pause, max(archive.Grace(m.archiver.Keep), time.Second)) + m.archiver.store.Self.Jitter())
 }
 
 // backOff is the pause before another look at something that has been amiss for so long.
-func backOff(lasted time.Duration) time.Duration { return min(max(lasted/4, soonestLook), latestLook) }
+func backOff(lasted time.Duration) time.Duration {
+	return min(max(lasted/4, minRecheckDelay), maxRecheckDelay)
+}
 
-// maintain audits the archive and does a bounded part of what it needs.
-func (u *maintenance) maintain(ctx context.Context) {
-	defer func() { u.auditedAt = run.Now() }()
-	v := u.archiver.cluster.View()
-	reports := u.archiver.ask(ctx, v, u.archiver.collector.now())
-	s, err := u.audit(ctx, v, reports)
+// auditAndRepair audits the archive and does a bounded part of what it needs.
+func (m *maintenance) auditAndRepair(ctx context.Context) {
+	defer func() { m.auditedAt = run.Now() }()
+	v := m.archiver.cluster.View()
+	reports := m.archiver.collectReports(ctx, v, m.archiver.collector.now())
+	s, err := m.auditBucket(ctx, v, reports)
 	if err == nil {
-		err = u.backfill(ctx, s)
+		err = m.backfill(ctx, s)
 	}
-	u.archiver.note(backfilling, err)
+	m.archiver.recordStageResult(stageBackfill, err)
 	if err != nil {
-		u.uncountedSince = cmp.Or(u.uncountedSince, run.Now())
+		m.uncountedSince = cmp.Or(m.uncountedSince, run.Now())
 		return
 	}
-	if u.unfinished || !u.uncountedSince.IsZero() {
+	if m.unfinished || !m.uncountedSince.IsZero() {
 		return
 	}
-	if u.madeBase {
-		_, u.toNotify = s.countingStreams()
-		u.madeBase = false
+	if m.madeBase {
+		_, m.toNotify = s.countingStreams()
+		m.madeBase = false
 	}
-	u.remind(ctx, v, 0)
+	m.remindMembers(ctx, v, 0)
 	if s.isPruner() {
-		u.noteCleaning(ctx, u.clean(ctx, v, s.history))
+		m.handleCleanupResult(ctx, m.pruneAndCompact(ctx, v, s.history))
 	}
 }
 
-// remind asks the members for what this node's last audit needs of them: idle ones have yet to upload a tail for its time, and
+// remindMembers asks the members for what this node's last audit needs of them: idle ones have yet to upload a tail for its time, and
 // those whose tails a new base has left out have to audit. Neither would do so for a long time by itself, so
 // a member that is out of reach is asked again. waited is how long that has gone on.
-func (u *maintenance) remind(ctx context.Context, v *cluster.View, waited time.Duration) {
-	since := u.archiver.auditResult().since
+func (m *maintenance) remindMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
+	since := m.archiver.auditResult().since
 	isOwed := false
 	var unheard []uint64
-	for i, r := range u.archiver.ask(ctx, v, since, u.toNotify...) {
+	for i, r := range m.archiver.collectReports(ctx, v, since, m.toNotify...) {
 		isOwed = isOwed || (v.HoldsData(i) && r.Through < since)
-		if uid := v.Nodes[i].UID; r.Through == 0 && slices.Contains(u.toNotify, uid) {
+		if uid := v.Nodes[i].UID; r.Through == 0 && slices.Contains(m.toNotify, uid) {
 			unheard = append(unheard, uid)
 		}
 	}
-	u.toNotify = unheard
-	u.remindAt = time.Time{}
+	m.toNotify = unheard
+	m.remindAt = time.Time{}
 	if isOwed {
-		u.remindAt = run.Now().Add(backOff(waited) + u.archiver.store.Self.Jitter())
+		m.remindAt = run.Now().Add(backOff(waited) + m.archiver.store.Self.Jitter())
 	}
 }
 
-// noteCleaning has the next audit make up for an object that a fold or pruning has found flawed.
-func (u *maintenance) noteCleaning(ctx context.Context, err error) {
-	if flaw, ok := errors.AsType[*archive.Flaw](err); ok {
+// handleCleanupResult has the next audit make up for an object that a fold or pruning has found flawed.
+func (m *maintenance) handleCleanupResult(ctx context.Context, err error) {
+	if defect, ok := errors.AsType[*archive.Flaw](err); ok {
 		var without *archive.Catalog
-		without, err = u.catalog.Without(ctx, flaw)
-		u.catalog = cmp.Or(without, u.catalog)
-		u.own = nil
-		u.unfinished = err == nil
+		without, err = m.catalog.Without(ctx, defect)
+		m.catalog = cmp.Or(without, m.catalog)
+		m.ownTails = nil
+		m.unfinished = err == nil
 	}
-	u.archiver.note(cleaning, err)
+	m.archiver.recordStageResult(stageCleanup, err)
 }
 
-// clean prunes the archive, and folds the tails of streams that have ended, also those of earlier clusters.
-func (u *maintenance) clean(ctx context.Context, v *cluster.View, h *archive.History) error {
-	u.pruner.Rest = u.rest(ctx, pace.Routine)
-	if err := u.pruner.Prune(ctx, u.catalog, h.Cluster, u.archiver.auditResult().at); err != nil {
+// pruneAndCompact prunes the archive, and folds the tails of streams that have ended, also those of earlier clusters.
+func (m *maintenance) pruneAndCompact(ctx context.Context, v *cluster.View, h *archive.History) error {
+	m.pruner.Rest = m.newInterruptiblePacer(ctx, pace.Routine)
+	if err := m.pruner.Prune(ctx, m.catalog, h.Cluster, m.archiver.auditResult().at); err != nil {
 		return err
 	}
 	ended := map[uint64][]*archive.Upload{}
@@ -203,7 +205,7 @@ func (u *maintenance) clean(ctx context.Context, v *cluster.View, h *archive.His
 			ended[t.Stream] = append(ended[t.Stream], t)
 		}
 	}
-	if all := u.catalog.Histories; all[len(all)-1] == h && u.catalog.Forked() == nil {
+	if all := m.catalog.Histories; all[len(all)-1] == h && m.catalog.Forked() == nil {
 		for _, earlier := range all[:len(all)-1] {
 			for _, t := range earlier.Tails {
 				ended[t.Stream] = append(ended[t.Stream], t)
@@ -211,61 +213,61 @@ func (u *maintenance) clean(ctx context.Context, v *cluster.View, h *archive.His
 		}
 	}
 	for _, stream := range slices.Sorted(maps.Keys(ended)) {
-		left := slices.DeleteFunc(ended[stream], func(t *archive.Upload) bool { return u.pruner.Deleted(t.Name) })
-		if _, err := u.fold(ctx, left, true); err != nil {
+		left := slices.DeleteFunc(ended[stream], func(t *archive.Upload) bool { return m.pruner.Deleted(t.Name) })
+		if _, err := m.compactTails(ctx, left, true); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// takeFresh adds the tails since the last audit to own.
-func (u *maintenance) takeFresh() {
-	u.archiver.mu.Lock()
-	defer u.archiver.mu.Unlock()
-	for _, t := range u.archiver.mu.fresh {
-		if t.Stream == u.audited.stream && (len(u.own) == 0 || t.From >= u.own[len(u.own)-1].Through) {
-			u.own = append(u.own, t)
+// takeNewTails adds the tails since the last audit to own.
+func (m *maintenance) takeNewTails() {
+	m.archiver.mu.Lock()
+	defer m.archiver.mu.Unlock()
+	for _, t := range m.archiver.mu.newTails {
+		if t.Stream == m.audited.stream && (len(m.ownTails) == 0 || t.From >= m.ownTails[len(m.ownTails)-1].Through) {
+			m.ownTails = append(m.ownTails, t)
 		}
 		if t.Bytes > 0 {
-			u.wroteAt = run.Now()
+			m.wroteAt = run.Now()
 		}
 	}
-	u.archiver.mu.fresh = nil
+	m.archiver.mu.newTails = nil
 }
 
-// fold makes fewer of the tails of one stream, and gives those.
-func (u *maintenance) fold(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
+// compactTails makes fewer of the tails of one stream, and gives those.
+func (m *maintenance) compactTails(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
 	for {
-		some := archive.NextFold(tails, ended, u.archiver.Keep)
-		if some == nil {
+		inputs := archive.NextFold(tails, ended, m.archiver.Keep)
+		if inputs == nil {
 			return tails, nil
 		}
-		folded, err := u.archiver.Remote.Fold(ctx, some, u.archiver.draw(), u.rest(ctx, pace.Routine))
+		compacted, err := m.archiver.Remote.Fold(ctx, inputs, m.archiver.newRandomID(), m.newInterruptiblePacer(ctx, pace.Routine))
 		if err != nil {
 			return tails, err
 		}
-		for i := 0; i < len(some) && err == nil; i++ {
-			err = u.archiver.Remote.Delete(ctx, some[i])
+		for i := 0; i < len(inputs) && err == nil; i++ {
+			err = m.archiver.Remote.Delete(ctx, inputs[i])
 		}
-		first := slices.Index(tails, some[0])
-		tails = slices.Replace(tails, first, first+len(some), folded)
-		if err != nil || (!ended && !u.unfinished && run.Now().After(u.nextAudit())) {
+		first := slices.Index(tails, inputs[0])
+		tails = slices.Replace(tails, first, first+len(inputs), compacted)
+		if err != nil || (!ended && !m.unfinished && run.Now().After(m.nextAuditTime())) {
 			return tails, err
 		}
 	}
 }
 
-// rest is a pacer that also ends the job when an audit is more urgent, and hurries it while tails wait to be folded.
-func (u *maintenance) rest(ctx context.Context, job pace.Job) func() error {
-	pause := u.archiver.pacer(ctx)
+// newInterruptiblePacer is a pacer that also ends the job when an audit is more urgent, and hurries it while tails wait to be folded.
+func (m *maintenance) newInterruptiblePacer(ctx context.Context, job pace.Job) func() error {
+	pause := m.archiver.newPacer(ctx)
 	return func() error {
-		if u.archiver.auditScope() != u.audited {
+		if m.archiver.auditScope() != m.audited {
 			return errInterrupted
 		}
-		u.archiver.mu.Lock()
-		waiting := len(u.archiver.mu.fresh)
-		u.archiver.mu.Unlock()
+		m.archiver.mu.Lock()
+		waiting := len(m.archiver.mu.newTails)
+		m.archiver.mu.Unlock()
 		if waiting > archive.FoldTails {
 			return pause(pace.Archive)
 		}

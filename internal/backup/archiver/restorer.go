@@ -26,10 +26,10 @@ import (
 const (
 	// chooseEvery is the time between two looks at the archive while no cluster is formed.
 	chooseEvery = 2 * time.Second
-	// lookWithin is how long a cluster that restores nothing waits for a bucket to say that it is in use.
-	lookWithin = 2 * time.Second
-	// dialFor is how long the members of the archived cluster get to answer.
-	dialFor = time.Second
+	// targetCheckTimeout is how long a cluster that restores nothing waits for a bucket to say that it is in use.
+	targetCheckTimeout = 2 * time.Second
+	// memberDialTimeout is how long the members of the archived cluster get to answer.
+	memberDialTimeout = time.Second
 )
 
 // A Source has the settings of kvstore.RestoreFrom.
@@ -50,32 +50,32 @@ type Restorer struct {
 	Source   *Source   // or nil
 	Archiver *Archiver // or nil
 
-	loaders  int // how many shares of the partitions are loaded at once
-	choosing sync.Once
-	choice   atomic.Pointer[choice]
-	catalog  *archive.Catalog // owned by whoever chooses
-	quiet    *archive.Catalog // the last one after which no tail was seen to arrive
-	progress atomic.Pointer[error]
-	lacks    atomic.Pointer[string]
-	backups  run.Semaphore // held while they are open, since they have one working directory
-	member   run.Signal
+	loaders        int // how many shares of the partitions are loaded at once
+	choosing       sync.Once
+	choice         atomic.Pointer[originChoice]
+	catalog        *archive.Catalog // owned by whoever chooses
+	quietCatalog   *archive.Catalog // the last one after which no tail was seen to arrive
+	lastLoadError  atomic.Pointer[error]
+	partialWarning atomic.Pointer[string]
+	backups        run.Semaphore // held while they are open, since they have one working directory
+	becameMember   run.Signal
 }
 
 // NewRestorer returns one without a source.
 func NewRestorer(life *run.Life, st *store.Store, memoryBytes int64) *Restorer {
 	loaders := max(min(runtime.GOMAXPROCS(0), int(memoryBytes/loaderBytes)), 2) // one computes while another waits
-	return &Restorer{Life: life, Store: st, loaders: loaders, backups: run.NewSemaphore(1), member: run.NewSignal()}
+	return &Restorer{Life: life, Store: st, loaders: loaders, backups: run.NewSemaphore(1), becameMember: run.NewSignal()}
 }
 
-type choice struct {
+type originChoice struct {
 	origin archive.Origin
 	err    error
 }
 
-// A delay is a reason to wait, and so errs.NotReady.
-type delay struct{ error }
+// A notReadyError is a reason to wait, and so errs.NotReady.
+type notReadyError struct{ error }
 
-func (d delay) Unwrap() []error { return []error{d.error, errs.NotReady} }
+func (d notReadyError) Unwrap() []error { return []error{d.error, errs.NotReady} }
 
 // Choose is part of cluster.Origin.
 func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error) {
@@ -83,11 +83,11 @@ func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error
 		return "", 0, nil
 	}
 	r.choosing.Do(func() {
-		r.choice.Store(&choice{err: delay{errors.New("it is looking at the archive or the backups")}})
+		r.choice.Store(&originChoice{err: notReadyError{errors.New("it is looking at the archive or the backups")}})
 		if mayWait {
-			r.choose()
+			r.chooseOrigin()
 		} else {
-			r.Life.Go(r.chooseLoop)
+			r.Life.Go(r.chooseOriginLoop)
 		}
 	})
 	c := r.choice.Load()
@@ -97,10 +97,10 @@ func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error
 	return c.origin.String(), ring.Token(fmt.Sprint(c.origin.Cluster, " ", c.origin.Asked, c.origin.Generation)) | 1, nil
 }
 
-// chooseLoop keeps the choice current, since the other founders may come much later. Backups do not change.
-func (r *Restorer) chooseLoop() {
+// chooseOriginLoop keeps the choice current, since the other founders may come much later. Backups do not change.
+func (r *Restorer) chooseOriginLoop() {
 	for r.Store.Place() == nil && !r.Life.Stopped() {
-		r.choose()
+		r.chooseOrigin()
 		if r.choice.Load().err == nil && (r.Source == nil || r.Source.Remote == nil) {
 			return
 		}
@@ -108,15 +108,15 @@ func (r *Restorer) chooseLoop() {
 	}
 }
 
-func (r *Restorer) choose() {
-	var c choice
+func (r *Restorer) chooseOrigin() {
+	var c originChoice
 	ctx := r.Life.Context()
 	switch {
 	case r.Source == nil:
 	case r.Source.Remote == nil:
-		c.origin, c.err = r.ofBackups()
+		c.origin, c.err = r.originFromBackups()
 	default:
-		c.origin, c.err = r.ofArchive(ctx)
+		c.origin, c.err = r.originFromArchive(ctx)
 	}
 	if c.err == nil && r.Archiver != nil {
 		c.err = r.checkTarget(ctx, c.origin)
@@ -128,7 +128,7 @@ func (r *Restorer) choose() {
 func (r *Restorer) checkTarget(ctx context.Context, origin archive.Origin) error {
 	if r.Source == nil {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, lookWithin)
+		ctx, cancel = context.WithTimeout(ctx, targetCheckTimeout)
 		defer cancel()
 	}
 	listing, err := r.Archiver.Remote.List(ctx)
@@ -146,7 +146,7 @@ func (r *Restorer) withBackups(use func(*restore.Copies) error) error {
 	defer r.backups.Unlock()
 	copies, err := restore.OpenWhole(r.Life, r.Source.FS, r.Source.Backups, archive.Time(r.Source.At), path.Join(r.Store.Dir(), "sources.tmp"))
 	if errors.Is(err, errs.Locked) { // another founder may be reading a stopped node
-		return delay{err}
+		return notReadyError{err}
 	} else if err != nil {
 		return err
 	}
@@ -154,7 +154,7 @@ func (r *Restorer) withBackups(use func(*restore.Copies) error) error {
 	return use(copies)
 }
 
-func (r *Restorer) ofBackups() (o archive.Origin, err error) {
+func (r *Restorer) originFromBackups() (o archive.Origin, err error) {
 	err = r.withBackups(func(c *restore.Copies) error {
 		o = r.originOf(c)
 		return nil
@@ -166,7 +166,7 @@ func (r *Restorer) originOf(c *restore.Copies) archive.Origin {
 	return archive.Origin{Cluster: archive.ClusterOf(c.Epoch), Asked: r.Source.At, Reached: max(c.AsOf.UnixMilli(), 0), Ceiling: c.Ceiling()}
 }
 
-func (r *Restorer) ofArchive(ctx context.Context) (o archive.Origin, err error) {
+func (r *Restorer) originFromArchive(ctx context.Context) (o archive.Origin, err error) {
 	if r.catalog == nil {
 		r.catalog = r.Source.Remote.Empty()
 	}
@@ -191,7 +191,7 @@ func (r *Restorer) ofArchive(ctx context.Context) (o archive.Origin, err error) 
 		}
 		o = view.Origin(target.HasCluster(o.Cluster))
 		if o.Generation > 0 {
-			err = r.checkNotOlder(ctx, target)
+			err = r.checkSourceIsCurrent(ctx, target)
 		}
 		if err != nil {
 			return o, err
@@ -199,14 +199,14 @@ func (r *Restorer) ofArchive(ctx context.Context) (o archive.Origin, err error) 
 	}
 	o.Asked = r.Source.At
 	if o.Generation > 0 {
-		err = r.checkEnded(ctx)
+		err = r.checkOldClusterStopped(ctx)
 	}
 	return o, err
 }
 
-// checkNotOlder fails if the archive that the new cluster is to continue has later tails than the source, which is then
+// checkSourceIsCurrent fails if the archive that the new cluster is to continue has later tails than the source, which is then
 // a bucket that the old cluster has left. The source is listed last, so one bucket that grows is never taken for two.
-func (r *Restorer) checkNotOlder(ctx context.Context, target *archive.Catalog) error {
+func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Catalog) error {
 	end := func(c *archive.Catalog) int64 {
 		return c.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail }).Through
 	}
@@ -221,8 +221,8 @@ func (r *Restorer) checkNotOlder(ctx context.Context, target *archive.Catalog) e
 		"or else archive to an empty directory or prefix", errs.Incompatible, archive.Format(end(source)), archive.Format(end(target)))
 }
 
-// checkEnded fails if a cluster of the archive still runs: if one of its members answers, or a tail arrives.
-func (r *Restorer) checkEnded(ctx context.Context) error {
+// checkOldClusterStopped fails if a cluster of the archive still runs: if one of its members answers, or a tail arrives.
+func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 	const advice = "it is not restored a second time: stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}, " +
 		"or none if this is a rehearsal"
 	if len(r.catalog.Histories) == 0 { // a partial restore has found no placement, which a cluster that runs would send again
@@ -236,21 +236,21 @@ func (r *Restorer) checkEnded(ctx context.Context) error {
 		return nil
 	}
 	began := run.Now()
-	wasQuiet := r.quiet != nil && !hasNewTails(r.catalog, r.quiet)
+	wasQuiet := r.quietCatalog != nil && !hasNewTails(r.catalog, r.quietCatalog)
 	if !wasQuiet && r.choice.Load().err == nil {
-		r.choice.Store(&choice{err: delay{errors.New("it is looking whether a cluster still writes to the archive")}})
+		r.choice.Store(&originChoice{err: notReadyError{errors.New("it is looking whether a cluster still writes to the archive")}})
 	}
 	if !wasQuiet && r.Store.Place() == nil {
 		r.Life.Logger.Info("kvstore: watching whether a cluster still writes to the archive", "for", r.catalog.Silence())
 	}
-	switch sign, err := r.Cluster.FindMember(ctx, h.Epoch, dialFor); {
+	switch sign, err := r.Cluster.FindMember(ctx, h.Epoch, memberDialTimeout); {
 	case err != nil:
-		return delay{fmt.Errorf("the members of the archived cluster cannot be called: %v", err)}
+		return notReadyError{fmt.Errorf("the members of the archived cluster cannot be called: %v", err)}
 	case sign != nil && sign.Refusal != nil:
-		return delay{wording.Errorf("a node that answers at %s, the address of a member, does not tell this one its cluster (%v); "+
+		return notReadyError{wording.Errorf("a node that answers at %s, the address of a member, does not tell this one its cluster (%v); "+
 			"so that cluster probably still writes to the archive, and "+advice, sign.Addr, sign.Refusal)}
 	case sign != nil:
-		return delay{wording.Errorf("a cluster that answers at %s still writes to the archive, and "+advice, sign.Addr)}
+		return notReadyError{wording.Errorf("a cluster that answers at %s still writes to the archive, and "+advice, sign.Addr)}
 	case wasQuiet:
 		return nil
 	}
@@ -260,9 +260,9 @@ func (r *Restorer) checkEnded(ctx context.Context) error {
 		return err
 	}
 	if hasNewTails(listing, r.catalog) {
-		return delay{wording.Errorf("a cluster still writes to the archive, and " + advice)}
+		return notReadyError{wording.Errorf("a cluster still writes to the archive, and " + advice)}
 	}
-	r.quiet = r.catalog
+	r.quietCatalog = r.catalog
 	return nil
 }
 

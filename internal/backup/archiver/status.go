@@ -25,13 +25,13 @@ import (
 const opArchive replica.Op = 52
 
 const (
-	reportWait = 500 * time.Millisecond
+	reportTimeout = 500 * time.Millisecond
 	// maxSpans bounds the covered times in a report. The oldest ones are left out.
 	maxSpans = 32
 )
 
-// A report is what a member says of its part. Its times are those of package archive.
-type report struct {
+// A memberReport is what a member says of its part. Its times are those of package archive.
+type memberReport struct {
 	// Through is the end of its last tail. Current is that, or the present time if it has been idle since.
 	Through, Current int64
 	// Stream is that of the tail. Version 0.4.0 tells neither that nor Counting.
@@ -48,14 +48,14 @@ type report struct {
 	Fault   string
 }
 
-func (a *Archiver) report() report {
+func (a *Archiver) localReport() memberReport {
 	last := a.lastTail()
 	known := a.auditResult()
-	r := report{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Audited: known.at,
+	r := memberReport{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Audited: known.at,
 		Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
 	if last.Idle {
 		now := a.collector.now() // first, so that no write before it is overlooked
-		if !a.collector.hasNews() && a.lastTail() == last {
+		if !a.collector.hasUnarchivedChanges() && a.lastTail() == last {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
 		}
 	}
@@ -63,20 +63,20 @@ func (a *Archiver) report() report {
 		r.Since = known.since
 		r.Counting = known.countingStreams
 	}
-	failed := cmp.Or(a.fault(sending), a.fault(backfilling))
+	failed := cmp.Or(a.stageError(stageSend), a.stageError(stageBackfill))
 	r.Able = failed == nil && !a.store.Damage.Any()
 	if failed == nil && a.LocalState.get().PutBack != 0 {
-		failed = errPutBack
+		failed = errStaleDirectory
 	}
-	if fault := cmp.Or(failed, a.fault(finding), a.fault(auditing), a.fault(returning), a.fault(cleaning)); fault != nil {
+	if fault := cmp.Or(failed, a.stageError(stageFindEarlierUploads), a.stageError(stageAudit), a.stageError(stageCheckRestoreSource), a.stageError(stageCleanup)); fault != nil {
 		r.Fault = strings.TrimPrefix(fault.Error(), "kvstore: ")
 	}
 	return r
 }
 
-func (a *Archiver) answer(_ *cluster.View, key []byte) []byte {
+func (a *Archiver) handleReportRequest(_ *cluster.View, key []byte) []byte {
 	if len(key) >= 8 {
-		a.want(int64(binary.LittleEndian.Uint64(key)))
+		a.requestTailThrough(int64(binary.LittleEndian.Uint64(key)))
 	}
 	for i := 8; i+8 <= len(key); i += 8 {
 		if binary.LittleEndian.Uint64(key[i:]) == a.store.Self.UID && a.lastTail().Through != 0 {
@@ -85,28 +85,28 @@ func (a *Archiver) answer(_ *cluster.View, key []byte) []byte {
 		}
 	}
 	head := a.store.Head(replica.OK)
-	text, _ := json.Marshal(a.report()) // it never fails
+	text, _ := json.Marshal(a.localReport()) // it never fails
 	return append(head.AppendHead(nil), text...)
 }
 
-// want has this node upload a tail through a time, unless that is ahead of all clocks.
-func (a *Archiver) want(through int64) {
-	if last := a.lastTail().Through; last != 0 && through > max(last, a.tails.wanted.Load()) {
-		a.tails.wanted.Store(min(through, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
+// requestTailThrough has this node upload a tail through a time, unless that is ahead of all clocks.
+func (a *Archiver) requestTailThrough(through int64) {
+	if last := a.lastTail().Through; last != 0 && through > max(last, a.tails.requestedThrough.Load()) {
+		a.tails.requestedThrough.Store(min(through, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
 		a.tails.wake.Set()
 	}
 }
 
-// ask gives the reports in the order of v.Nodes. That of a member which does not answer is empty.
-func (a *Archiver) ask(ctx context.Context, v *cluster.View, wanted int64, toAudit ...uint64) []report {
+// collectReports gives the reports in the order of v.Nodes. That of a member which does not answer is empty.
+func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, wanted int64, toAudit ...uint64) []memberReport {
 	key := binary.LittleEndian.AppendUint64(nil, uint64(wanted))
 	own := make(chan cluster.Answer, 1)
 	for _, uid := range toAudit {
 		key = binary.LittleEndian.AppendUint64(key, uid)
 	}
-	own <- cluster.Answer{Body: a.answer(v, key)}
-	reports := make([]report, len(v.Nodes))
-	for i, answer := range a.cluster.AskAll(v, opArchive, key, own, run.Now().Add(reportWait+a.cluster.Distance(v)))(ctx) {
+	own <- cluster.Answer{Body: a.handleReportRequest(v, key)}
+	reports := make([]memberReport, len(v.Nodes))
+	for i, answer := range a.cluster.AskAll(v, opArchive, key, own, run.Now().Add(reportTimeout+a.cluster.Distance(v)))(ctx) {
 		_, text, err := replica.CutReply(answer.Body)
 		if answer.Err == errs.Older && v.HoldsData(i) {
 			reports[i].Fault = wording.For(ctx).Of("it keeps no archive; give all members the same {Options.Archive|--archive}")
@@ -127,8 +127,8 @@ type Status struct {
 
 // Status asks the members. It makes no request to the bucket.
 func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
-	reports := a.ask(ctx, v, 0)
-	covered := slices.MaxFunc(reports, func(x, y report) int { return cmp.Compare(x.Audited, y.Audited) }).Covered
+	reports := a.collectReports(ctx, v, 0)
+	covered := slices.MaxFunc(reports, func(x, y memberReport) int { return cmp.Compare(x.Audited, y.Audited) }).Covered
 	placement := archive.PlacementOf(v.Epoch)
 	since := int64(1)
 	var streams []uint64
@@ -145,22 +145,22 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 			s.Fault = fmt.Sprintf("%s: %s", v.Nodes[i].ID, r.Fault)
 		}
 	}
-	until := restorableUntil(v, reports, func(r *report) int64 { return r.Current })
-	uploaded := restorableUntil(v, reports, func(r *report) int64 { return r.Through })
+	until := restorableUntil(v, reports, func(r *memberReport) int64 { return r.Current })
+	uploaded := restorableUntil(v, reports, func(r *memberReport) int64 { return r.Through })
 	a.mu.Lock()
-	if covered == nil && a.store.Clock.Time().Sub(archive.Time(a.mu.told)) > a.Keep {
-		a.mu.told = 0
-		a.mu.uploaded = 0 // members that have left since may have pruned that time
+	if covered == nil && a.store.Clock.Time().Sub(archive.Time(a.mu.reportedUntil)) > a.Keep {
+		a.mu.reportedUntil = 0
+		a.mu.uploadedUntil = 0 // members that have left since may have pruned that time
 	}
-	a.mu.uploaded = max(a.mu.uploaded, uploaded)
+	a.mu.uploadedUntil = max(a.mu.uploadedUntil, uploaded)
 	// A node that was idle no longer counts as having been so if its stream breaks off, by a crash or a bucket that fails.
 	hasEnded := func(stream uint64) bool { return !slices.Contains(streams, stream) }
 	if s.Fault != "" || slices.ContainsFunc(a.mu.streams, hasEnded) {
-		a.mu.told = a.mu.uploaded
+		a.mu.reportedUntil = a.mu.uploadedUntil
 	}
-	a.mu.told = max(a.mu.told, until)
+	a.mu.reportedUntil = max(a.mu.reportedUntil, until)
 	a.mu.streams = streams
-	s.Until, s.Gaps = max(a.mu.told, covered.Last()), covered.Gaps()
+	s.Until, s.Gaps = max(a.mu.reportedUntil, covered.Last()), covered.Gaps()
 	a.mu.Unlock()
 	s.From, s.Behind = min(since, s.Until), max(a.store.Clock.Time().Sub(archive.Time(s.Until)), 0)
 	if len(covered) > 0 {
@@ -177,7 +177,7 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 
 // restorableUntil is the latest time that the owners which count in some member's audit have reached. Those of two
 // audits do not add up, since they may count for different bases. reach gives the time of one owner.
-func restorableUntil(v *cluster.View, reports []report, reach func(*report) int64) (until int64) {
+func restorableUntil(v *cluster.View, reports []memberReport, reach func(*memberReport) int64) (until int64) {
 	var sinceOfOlder int64 // no audit can name a member of version 0.4.0, so that one speaks for itself
 	for _, r := range reports {
 		if r.Stream == 0 {
@@ -185,7 +185,7 @@ func restorableUntil(v *cluster.View, reports []report, reach func(*report) int6
 		}
 	}
 	for i, audit := range reports {
-		agrees := func(r report) bool { return r.Since == audit.Since && slices.Equal(r.Counting, audit.Counting) }
+		agrees := func(r memberReport) bool { return r.Since == audit.Since && slices.Equal(r.Counting, audit.Counting) }
 		if audit.Since == 0 || slices.ContainsFunc(reports[:i], agrees) {
 			continue
 		}

@@ -14,79 +14,79 @@ import (
 )
 
 const (
-	firstRetry, lastRetry = 100 * time.Millisecond, 2 * time.Second
-	// refusedRetry follows an error that needs an operator, such as a wrong key.
-	refusedRetry = time.Minute
-	// After the last write come emptyTails without records, each twice as late as the one before. The last one
+	minRetryDelay, maxRetryDelay = 100 * time.Millisecond, 2 * time.Second
+	// refusedRetryDelay follows an error that needs an operator, such as a wrong key.
+	refusedRetryDelay = time.Minute
+	// After the last write come emptyTailsUntilIdle without records, each twice as late as the one before. The last one
 	// says that the node is idle.
-	emptyTails = 3
-	// holdEvery is the least time between two moves of the hold, each of which writes a file.
-	holdEvery = 10 * time.Second
+	emptyTailsUntilIdle = 3
+	// minPinInterval is the least time between two moves of the hold, each of which writes a file.
+	minPinInterval = 10 * time.Second
 )
 
-// An occasion says when flush makes a tail.
-type occasion int
+// An flushMode says when flush makes a tail.
+type flushMode int
 
 const (
-	ifWritten occasion = iota
-	always
-	closing
+	flushIfDue flushMode = iota
+	flushAlways
+	flushAtClose
 )
 
-// tails uploads the collector's batches, one at a time.
-type tails struct {
-	archiver *Archiver
-	wake     run.Signal
-	wanted   atomic.Int64  // a member waits for a tail through this time
-	scanned  atomic.Int64  // see archive.Header
-	bridged  atomic.Uint64 // the stream before which no gap is left to bridge
-	// overflowed is the stream that has begun after records were dropped, until the archive has made up for them.
-	overflowed atomic.Uint64
+// tailUploader uploads the collector's batches, one at a time.
+type tailUploader struct {
+	archiver         *Archiver
+	wake             run.Signal
+	requestedThrough atomic.Int64  // a member waits for a tail through this time
+	scanned          atomic.Int64  // see archive.Header
+	bridgedStream    atomic.Uint64 // the stream before which no gap is left to bridge
+	// overflowStream is the stream that has begun after records were dropped, until the archive has made up for them.
+	overflowStream atomic.Uint64
 	// end is that of the present stream.
 	end atomic.Pointer[streamEnd]
 	// connected says that the bucket has admitted this node, and has the placement called placed.
 	connected atomic.Bool
 
 	// busy is held across an upload, and guards what follows.
-	busy           run.Semaphore
-	left           store.HoldTail // by the last start
-	stream         store.HoldTail // as far as it is stored
-	placed         uint64
-	sending, free  *batch
-	empty          int // tails in a row
-	sentAt, heldAt time.Time
+	busy                 run.Semaphore
+	previousRun          store.HoldTail // by the last start
+	stream               store.HoldTail // as far as it is stored
+	lastPlacement        uint64
+	sending, free        *tailBatch
+	emptyTailCount       int // tails in a row
+	sentAt, pinSampledAt time.Time
 }
 
-func (t *tails) loop() {
+func (t *tailUploader) loop() {
 	ctx := t.archiver.life.Context()
-	retry := firstRetry
+	retry := minRetryDelay
 	for !t.archiver.life.Stopped() {
 		next := run.Now().Add(t.archiver.Every + t.archiver.store.Self.Jitter())
 		var err error
 		switch {
-		case !t.archiver.collector.hasHeld():
+		case !t.archiver.collector.hasEverStoredPartitions():
 		case t.archiver.cluster.Ready() || t.archiver.lastTail().Through != 0:
-			err = t.flush(ctx, ifWritten)
-			t.archiver.note(sending, err)
+			err = t.flush(ctx, flushIfDue)
+			t.archiver.recordStageResult(stageSend, err)
 		default:
-			next = run.Now().Add(firstRetry + t.archiver.store.Self.Jitter())
+			next = run.Now().Add(minRetryDelay + t.archiver.store.Self.Jitter())
 		}
 		switch {
 		case err == nil:
-			retry = firstRetry
+			retry = minRetryDelay
 			_, _ = run.Wait(ctx, next, t.wake)
 		case errs.Is(err, errs.Incompatible):
-			t.archiver.life.Pause(refusedRetry)
+			t.archiver.life.Pause(refusedRetryDelay)
 		default:
 			t.archiver.maintenance.auditWanted.Store(true)
 			t.archiver.life.Pause(retry)
-			retry = min(2*retry, lastRetry)
+			retry = min(2*retry, maxRetryDelay)
 		}
 	}
 }
 
 // flush stores all that the node has logged so far.
-func (t *tails) flush(ctx context.Context, when occasion) error {
+func (t *tailUploader) flush(ctx context.Context, when flushMode) error {
 	if err := t.busy.LockBefore(ctx, run.Forever); err != nil {
 		return err
 	}
@@ -94,8 +94,8 @@ func (t *tails) flush(ctx context.Context, when occasion) error {
 	if err := t.connect(ctx); err != nil {
 		return err
 	}
-	if when == closing {
-		t.archiver.LocalState.change(func(r *savedState) { r.Closing = true })
+	if when == flushAtClose {
+		t.archiver.LocalState.update(func(r *savedState) { r.Closing = true })
 	}
 	if t.sending != nil {
 		if err := t.send(ctx, false); err != nil {
@@ -103,35 +103,35 @@ func (t *tails) flush(ctx context.Context, when occasion) error {
 		}
 	}
 	var hold *store.HoldPoint
-	if when == closing || run.Since(t.heldAt) >= holdEvery {
+	if when == flushAtClose || run.Since(t.pinSampledAt) >= minPinInterval {
 		hold = t.archiver.store.Hold.Now()
-		t.heldAt = run.Now()
+		t.pinSampledAt = run.Now()
 	}
-	if when == ifWritten && !t.isDue() {
-		t.moveHold(hold)
+	if when == flushIfDue && !t.isDue() {
+		t.advanceRetentionPin(hold)
 		return nil
 	}
-	t.sending = t.archiver.collector.cut(t.free)
+	t.sending = t.archiver.collector.swapBatch(t.free)
 	if !t.sending.full { // else the horizons may have passed records that were dropped, and a patch from there would lack them
-		t.sending.hold = hold
+		t.sending.pinPoint = hold
 	}
 	t.wake.Clear()
 	if !t.sending.follows {
 		t.beginStream(t.sending)
 	}
-	return t.send(ctx, when == closing)
+	return t.send(ctx, when == flushAtClose)
 }
 
-func (t *tails) isDue() bool {
-	pause := t.archiver.Every<<t.empty - t.archiver.Every/2
-	if t.empty == emptyTails {
+func (t *tailUploader) isDue() bool {
+	pause := t.archiver.Every<<t.emptyTailCount - t.archiver.Every/2
+	if t.emptyTailCount == emptyTailsUntilIdle {
 		pause = archive.Heartbeat
 	}
-	return t.archiver.collector.hasNews() || run.Since(t.sentAt) >= pause || t.stream.Through < t.wanted.Load()
+	return t.archiver.collector.hasUnarchivedChanges() || run.Since(t.sentAt) >= pause || t.stream.Through < t.requestedThrough.Load()
 }
 
 // connect makes sure that the bucket is this cluster's.
-func (t *tails) connect(ctx context.Context) error {
+func (t *tailUploader) connect(ctx context.Context) error {
 	if t.connected.Load() {
 		return nil
 	}
@@ -149,49 +149,49 @@ func (t *tails) connect(ctx context.Context) error {
 	}
 	// The directory may be an older copy, or the bucket another one than last time.
 	last := listing.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == t.archiver.store.Self.UID })
-	t.compareBucket(listing, archive.ClusterOf(epoch))
-	if err := t.compareDirectory(ctx, last); err != nil {
+	t.warnIfArchiveVanished(listing, archive.ClusterOf(epoch))
+	if err := t.detectStaleDirectory(ctx, last); err != nil {
 		return err
 	}
-	t.left.Closed = t.left.Closed && last.Stream == t.left.Stream && last.Through == t.left.Through
-	t.placed = 0
+	t.previousRun.Closed = t.previousRun.Closed && last.Stream == t.previousRun.Stream && last.Through == t.previousRun.Through
+	t.lastPlacement = 0
 	t.connected.Store(true)
 	return nil
 }
 
 // beginStream begins one with the batch, or goes on with the one that the last start has closed.
-func (t *tails) beginStream(b *batch) {
-	stream := t.archiver.draw()
+func (t *tailUploader) beginStream(b *tailBatch) {
+	stream := t.archiver.newRandomID()
 	if t.stream.Stream != 0 {
-		t.overflowed.Store(stream)
+		t.overflowStream.Store(stream)
 		t.archiver.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
-			"from", archive.Format(t.stream.Through), "until", archive.Format(b.marks[0].Time))
+			"from", archive.Format(t.stream.Through), "until", archive.Format(b.markers[0].Time))
 	}
-	t.stream = store.HoldTail{Stream: stream, Began: b.marks[0].Time}
-	if t.left.Closed {
-		t.stream = t.left
-		b.marks[0].Time = t.left.Through
+	t.stream = store.HoldTail{Stream: stream, Began: b.markers[0].Time}
+	if t.previousRun.Closed {
+		t.stream = t.previousRun
+		b.markers[0].Time = t.previousRun.Through
 	}
-	t.left = store.HoldTail{}
+	t.previousRun = store.HoldTail{}
 	t.end.Store(&streamEnd{stream: t.stream.Stream})
 }
 
-func (t *tails) send(ctx context.Context, closed bool) error {
+func (t *tailUploader) send(ctx context.Context, closed bool) error {
 	b := t.sending
 	if err := t.sendPlacements(ctx, b); err != nil {
 		return err
 	}
-	empty := min(t.empty+1, emptyTails)
-	if b.hasNews() {
+	empty := min(t.emptyTailCount+1, emptyTailsUntilIdle)
+	if b.hasUnarchivedChanges() {
 		empty = 0
 	}
-	w := t.archiver.Remote.NewWriter(ctx, t.archiver.name(archive.Tail, t.stream.Stream, b.marks[0].Time))
+	w := t.archiver.Remote.NewWriter(ctx, t.archiver.newUploadName(archive.Tail, t.stream.Stream, b.markers[0].Time))
 	defer w.Abandon()
 	w.Through = b.through
-	w.Header = archive.Header{Began: t.stream.Began, Marks: b.marks, Idle: empty == emptyTails && !closed, Closed: closed,
+	w.Header = archive.Header{Began: t.stream.Began, Marks: b.markers, Idle: empty == emptyTailsUntilIdle && !closed, Closed: closed,
 		Every: t.archiver.Every.Milliseconds(), Keep: t.archiver.Keep.Milliseconds(), Scanned: t.scanned.Load(), Clock: t.archiver.store.Clock.Last(),
 		Start: t.archiver.store.Self.Actor, Reached: t.archiver.store.Clock.Reached()}
-	pause := t.archiver.pacer(ctx)
+	pause := t.archiver.newPacer(ctx)
 	w.Rest = func() error {
 		if t.archiver.collector.isFilling() { // an overflow would cost the writers more
 			return nil
@@ -207,47 +207,47 @@ func (t *tails) send(ctx context.Context, closed bool) error {
 	}
 	t.stream.Through = b.through
 	t.stream.Closed = closed
-	t.sending, t.free, t.empty, t.sentAt = nil, b, empty, run.Now()
+	t.sending, t.free, t.emptyTailCount, t.sentAt = nil, b, empty, run.Now()
 	if u.Idle {
-		t.free = new(batch)
+		t.free = new(tailBatch)
 	}
 	t.archiver.mu.Lock()
 	t.archiver.mu.last = u
-	t.archiver.mu.fresh = append(t.archiver.mu.fresh, u)
+	t.archiver.mu.newTails = append(t.archiver.mu.newTails, u)
 	t.archiver.mu.Unlock()
-	t.archiver.collector.sent(u.Idle)
+	t.archiver.collector.markBatchSent(u.Idle)
 	t.archiver.maintenance.wake.Set()
-	t.moveHold(b.hold)
-	t.archiver.LocalState.change(func(r *savedState) { r.Stored, r.Missed, r.Directory = true, false, t.archiver.Remote.Directory() })
+	t.advanceRetentionPin(b.pinPoint)
+	t.archiver.LocalState.update(func(r *savedState) { r.Stored, r.Missed, r.Directory = true, false, t.archiver.Remote.Directory() })
 	return nil
 }
 
 // sendPlacements uploads those that the batch refers to. Reading them back shows at each start whether the bucket
 // keeps what it gets.
-func (t *tails) sendPlacements(ctx context.Context, b *batch) error {
-	for i, m := range b.marks {
-		if m.Placement <= t.placed {
+func (t *tailUploader) sendPlacements(ctx context.Context, b *tailBatch) error {
+	for i, m := range b.markers {
+		if m.Placement <= t.lastPlacement {
 			continue
 		}
-		w := t.archiver.Remote.NewWriter(ctx, t.archiver.name(archive.Placement, m.Placement, b.through))
+		w := t.archiver.Remote.NewWriter(ctx, t.archiver.newUploadName(archive.Placement, m.Placement, b.through))
 		w.ReadBack = true
 		w.Topology, _ = b.epochs[i].AppendBinary(nil) // it never fails
 		if _, err := w.Finish(); err != nil {
 			return err
 		}
-		t.placed = m.Placement
+		t.lastPlacement = m.Placement
 	}
 	return nil
 }
 
-// moveHold lets compactions purge up to a point before which all is stored, unless a gap has yet to be bridged.
-func (t *tails) moveHold(to *store.HoldPoint) {
+// advanceRetentionPin lets compactions purge up to a point before which all is stored, unless a gap has yet to be bridged.
+func (t *tailUploader) advanceRetentionPin(to *store.HoldPoint) {
 	old := t.archiver.store.Hold.Point()
 	switch {
 	case to == nil:
 		return
 	case old == nil:
-	case old.Stream != t.stream.Stream && t.bridged.Load() != t.stream.Stream:
+	case old.Stream != t.stream.Stream && t.bridgedStream.Load() != t.stream.Stream:
 		to.Stream = t.stream.Stream
 		to.Began = t.stream.Began
 		to.Through = t.stream.Through

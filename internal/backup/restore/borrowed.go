@@ -11,15 +11,15 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A borrowedFS has empty files that stand for tables elsewhere. Reads go to the table;
+// A tableOverlayFS has empty files that stand for tables elsewhere. Reads go to the table;
 // all else, such as removal after a compaction, happens to the empty file.
-type borrowedFS struct {
+type tableOverlayFS struct {
 	vfs.FS
 	tables map[string]string
 }
 
 // add makes a file appear under another name, if the engine needs it.
-func (b borrowedFS) add(from, to string) error {
+func (b tableOverlayFS) add(from, to string) error {
 	table := path.Ext(from) == ".table"
 	ofLog := strings.HasSuffix(from, ".log") || strings.HasSuffix(from, ".log.empty")
 	if !table && !ofLog && !slices.Contains([]string{"manifest", "checkpoint", "checkpoint.tmp"}, path.Base(from)) {
@@ -45,7 +45,7 @@ func (b borrowedFS) add(from, to string) error {
 }
 
 // addCold adds the tables of a cold directory, in which each engine has a directory of its own.
-func (b borrowedFS) addCold(from, to string) error {
+func (b tableOverlayFS) addCold(from, to string) error {
 	engines, err := b.List(from)
 	for _, engine := range engines {
 		names, _ := b.List(path.Join(from, engine)) // an engine misses what it needs
@@ -57,7 +57,7 @@ func (b borrowedFS) addCold(from, to string) error {
 	return err
 }
 
-func (b borrowedFS) Open(name string) (vfs.File, error) {
+func (b tableOverlayFS) Open(name string) (vfs.File, error) {
 	table, ok := b.tables[name]
 	if !ok {
 		return b.FS.Open(name)

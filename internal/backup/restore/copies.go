@@ -60,7 +60,7 @@ func OpenWhole(life *run.Life, fsys vfs.FS, from []string, before time.Time, wor
 
 // open opens the sources with working directories under work, if admit finds them enough. Hints are not stored in
 // the order of their keys. An empty engine sorts them, and is then one more source, so that horizons apply to them too.
-func (c *Copies) open(life *run.Life, fsys vfs.FS, hints *store.Idle, from []string, work, cold string, admit func([]*store.Contents) error) error {
+func (c *Copies) open(life *run.Life, fsys vfs.FS, hints *store.Idle, from []string, work, cold string, checkSources func([]*store.Contents) error) error {
 	var contents []*store.Contents
 	for i, dir := range Distinct(from) {
 		src := &source{dir: dir}
@@ -71,18 +71,18 @@ func (c *Copies) open(life *run.Life, fsys vfs.FS, hints *store.Idle, from []str
 		contents = append(contents, src.contents)
 		life.Logger.Info("kvstore: restoring", "source", dir, "node", src.contents.Node, "taken", src.contents.Taken)
 	}
-	if err := admit(contents); err != nil {
+	if err := checkSources(contents); err != nil {
 		return err
 	}
 	newest := store.Newest(contents)
 	c.Epoch = newest.Place.Epoch
 	for _, src := range c.sources {
-		src.proven = src.contents.Owned(newest)
+		src.horizonValid = src.contents.Owned(newest)
 		if err := src.copyHints(hints); err != nil {
 			return store.ExplainSource(src.dir, err)
 		}
 	}
-	c.sources = append(c.sources, &source{dir: hints.Store.Dir(), store: hints, borrowed: true, proven: c.Epoch.Ring.NewSet()})
+	c.sources = append(c.sources, &source{dir: hints.Store.Dir(), store: hints, borrowed: true, horizonValid: c.Epoch.Ring.NewSet()})
 	return hints.Compact()
 }
 
@@ -98,7 +98,7 @@ func (c *Copies) Ceiling() (ceiling uint64) {
 // may run at once.
 func (c *Copies) Read(lo, hi uint64, add func(lsm.Record) error) error {
 	var refused error
-	err := joinSources(c.sources, c.Epoch.Ring, lo, hi, func(rec lsm.Record) bool {
+	err := mergeSources(c.sources, c.Epoch.Ring, lo, hi, func(rec lsm.Record) bool {
 		refused = add(rec)
 		return refused == nil
 	})

@@ -50,16 +50,16 @@ func Judge(copies []*store.Contents) (Verdict, error) {
 		if i := slices.IndexFunc(v.newest.Place.Members, func(m topology.Member) bool { return m.UID == uid }); i >= 0 {
 			byMember[i] = append(byMember[i], c)
 		} else {
-			v.notef("%s is of %s, which is no member in epoch %d", c.Dir, c.Node, v.newest.Place.Number)
+			v.addNotef("%s is of %s, which is no member in epoch %d", c.Dir, c.Node, v.newest.Place.Number)
 		}
 	}
-	v.count(copies, byMember)
-	v.explain(copies, byMember)
+	v.countIncompletePartitions(copies, byMember)
+	v.describeGaps(copies, byMember)
 	return v, nil
 }
 
-// count sets Missing, Short and AsOf.
-func (v *Verdict) count(copies []*store.Contents, byMember [][]*store.Contents) {
+// countIncompletePartitions sets Missing, Short and AsOf.
+func (v *Verdict) countIncompletePartitions(copies []*store.Contents, byMember [][]*store.Contents) {
 	r := v.newest.Place.Ring
 	missing := r.Select(func(int) bool { return true })
 	complete := map[*store.Contents]ring.Set{}
@@ -117,59 +117,61 @@ func Quorums(r *ring.Ring, p int) [][]int32 {
 	return all
 }
 
-// explain sets Gaps and the rest of the Notes.
-func (v *Verdict) explain(copies []*store.Contents, byMember [][]*store.Contents) {
+// describeGaps sets Gaps and the rest of the Notes.
+func (v *Verdict) describeGaps(copies []*store.Contents, byMember [][]*store.Contents) {
 	var absent []string
-	for i, of := range byMember {
+	for i, memberCopies := range byMember {
 		switch id := v.newest.Place.Members[i].ID; {
-		case len(of) > 1:
-			v.notef("%s and %s are both of %s, which counts once", of[0].Dir, of[1].Dir, id)
-		case len(of) == 0 && !v.newest.Place.Standing(i).Lost:
+		case len(memberCopies) > 1:
+			v.addNotef("%s and %s are both of %s, which counts once", memberCopies[0].Dir, memberCopies[1].Dir, id)
+		case len(memberCopies) == 0 && !v.newest.Place.Standing(i).Lost:
 			absent = append(absent, id)
 		}
 	}
 	total := v.newest.Place.Ring.Partitions()
 	names := strings.Join(absent, ", ")
 	if v.Missing > 0 {
-		v.gapf("%d of %d partitions have no complete owner among the sources, so their keys may be missing", v.Missing, total)
+		v.addGapf("%d of %d partitions have no complete owner among the sources, so their keys may be missing", v.Missing, total)
 	}
 	if v.Short > 0 {
-		v.gapf("%d of %d partitions have only a minority of their owners complete among the sources, so acknowledged writes may be missing, and deleted keys back", v.Short, total)
+		v.addGapf("%d of %d partitions have only a minority of their owners complete among the sources, so acknowledged writes may be missing, and deleted keys back", v.Short, total)
 	}
 	switch {
 	case absent == nil:
 	case v.Gaps != nil:
-		v.gapf("there is no copy of %s", names)
+		v.addGapf("there is no copy of %s", names)
 	case v.newest.Place.Sloppy:
-		v.gapf("there is no copy of %s, whose hints may be all that there is of a sloppy write", names)
+		v.addGapf("there is no copy of %s, whose hints may be all that there is of a sloppy write", names)
 	default:
-		v.notef("there is no copy of %s; only writes below a quorum can be missing for that", names)
+		v.addNotef("there is no copy of %s; only writes below a quorum can be missing for that", names)
 	}
 	if v.Gaps != nil {
 		v.AsOf = time.Time{}
 	}
 	for _, c := range copies {
 		if c.Lacking > 0 {
-			v.notef("%s lacks data of %d of its %d partitions", c.Dir, c.Lacking, max(c.Lacking, c.Place.Held.Len()))
+			v.addNotef("%s lacks data of %d of its %d partitions", c.Dir, c.Lacking, max(c.Lacking, c.Place.Held.Len()))
 		}
 		if c.Place.Number < v.newest.Place.Number {
-			v.notef("%s is of epoch %d, not %d; it counts for the partitions that %s owned in both", c.Dir, c.Place.Number, v.newest.Place.Number, c.Node)
+			v.addNotef("%s is of epoch %d, not %d; it counts for the partitions that %s owned in both", c.Dir, c.Place.Number, v.newest.Place.Number, c.Node)
 		}
 	}
 	if v.newest.Place.Move != nil {
-		v.notef("a move of %d partitions was under way; their old owners count", v.newest.Place.InMove.Len())
+		v.addNotef("a move of %d partitions was under way; their old owners count", v.newest.Place.InMove.Len())
 	}
 }
 
-func (v *Verdict) gapf(format string, a ...any) { v.Gaps = append(v.Gaps, fmt.Sprintf(format, a...)) }
+func (v *Verdict) addGapf(format string, a ...any) {
+	v.Gaps = append(v.Gaps, fmt.Sprintf(format, a...))
+}
 
-func (v *Verdict) notef(format string, a ...any) {
+func (v *Verdict) addNotef(format string, a ...any) {
 	v.Notes = append(v.Notes, fmt.Sprintf(format, a...))
 }
 
-// admit decides whether the copies are enough for a restore with these options, and logs what it
+// checkSourcesSuffice decides whether the copies are enough for a restore with these options, and logs what it
 // may lack.
-func admit(copies []*store.Contents, o Options, log *slog.Logger) error {
+func checkSourcesSuffice(copies []*store.Contents, o Options, log *slog.Logger) error {
 	v, err := Judge(copies)
 	switch {
 	case err != nil:

@@ -72,7 +72,7 @@ func Run(life *run.Life, cfg store.Config, from []string, o Options) error {
 		return errs.FromOpen(dir, err)
 	}
 	copies := path.Join(work, "sources")
-	err = fill(life, fsys, s, from, copies, o)
+	err = populateStore(life, fsys, s, from, copies, o)
 	if err = cmp.Or(err, errs.FromEngine(s.Close())); err != nil {
 		return err
 	}
@@ -90,11 +90,11 @@ func Run(life *run.Life, cfg store.Config, from []string, o Options) error {
 	return nil
 }
 
-// fill fills an empty store. The sources get working directories under copies.
-func fill(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies string, o Options) error {
+// populateStore fills an empty store. The sources get working directories under copies.
+func populateStore(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies string, o Options) error {
 	var c Copies
 	defer c.Close()
-	err := c.open(life, fsys, s, from, copies, o.ColdDir, func(contents []*store.Contents) error { return admit(contents, o, life.Logger) })
+	err := c.open(life, fsys, s, from, copies, o.ColdDir, func(contents []*store.Contents) error { return checkSourcesSuffice(contents, o, life.Logger) })
 	if err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func fill(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies stri
 	const width = 1 << 64 / store.IdleSlices
 	for i := range uint64(store.IdleSlices) {
 		written := s.Ingest(func(yield func(lsm.Record) bool) {
-			err = joinSources(sources, old.Ring, i*width, min(i*width+width-1, store.LastToken), func(rec lsm.Record) bool {
+			err = mergeSources(sources, old.Ring, i*width, min(i*width+width-1, store.LastToken), func(rec lsm.Record) bool {
 				ceiling = max(ceiling, rec.Max.Stamp)
 				return yield(rec)
 			})
@@ -125,23 +125,23 @@ func fill(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies stri
 	return s.FoundLike(old, format, ceiling)
 }
 
-// joinSources yields one record for each key with a token from lo to hi, in the engine's order.
-func joinSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Record) bool) error {
+// mergeSources yields one record for each key with a token from lo to hi, in the engine's order.
+func mergeSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Record) bool) error {
 	var sources []*cursor
 	for _, src := range all {
 		next, stop := iter.Pull2(src.store.Store.Engine().Salvage(lo, hi))
 		defer stop()
-		sources = append(sources, &cursor{source: src, next: next, used: true})
+		sources = append(sources, &cursor{source: src, next: next, atCurrentKey: true})
 	}
 	for {
 		var first *lsm.Record
 		for _, src := range sources {
-			if src.used {
+			if src.atCurrentKey {
 				if err := src.advance(); err != nil {
 					return store.ExplainSource(src.dir, err)
 				}
 			}
-			if src.more && (first == nil || src.head.Compare(first.Token, first.Key) < 0) {
+			if src.hasHead && (first == nil || src.head.Compare(first.Token, first.Key) < 0) {
 				first = &src.head
 			}
 		}
@@ -149,9 +149,9 @@ func joinSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Reco
 			return nil
 		}
 		for _, src := range sources {
-			src.used = src.more && src.head.Compare(first.Token, first.Key) == 0
+			src.atCurrentKey = src.hasHead && src.head.Compare(first.Token, first.Key) == 0
 		}
-		rec, err := joinKey(sources, first.Key, r.Partition(first.Token))
+		rec, err := mergeKey(sources, first.Key, r.Partition(first.Token))
 		if err != nil {
 			return fmt.Errorf("%w: key %s: %w", errs.Corrupt, group.Quote(string(first.Key)), err)
 		}
@@ -161,9 +161,9 @@ func joinSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Reco
 	}
 }
 
-// joinKey joins the sources' records of a key in partition p, and deletes what a complete
+// mergeKey joins the sources' records of a key in partition p, and deletes what a complete
 // owner lacks behind its horizon (I5).
-func joinKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
+func mergeKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
 	var all replica.Record
 	for _, src := range sources {
 		if all, err = replica.Join(all, src.record()); err != nil {
@@ -171,7 +171,7 @@ func joinKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
 		}
 	}
 	for _, src := range sources {
-		if !src.proven.Has(p) || src.contents.Horizons[p] == 0 || all.Same(src.record()) {
+		if !src.horizonValid.Has(p) || src.contents.Horizons[p] == 0 || all.Same(src.record()) {
 			continue
 		}
 		deletes, purged, err := replica.Forgotten(all, src.record(), store.HorizonDot(src.contents.Horizons[p]))

@@ -26,22 +26,22 @@ const hintBatchBytes = 256 << 10
 // A source is a directory that Run reads. An engine writes when it opens, so it runs
 // in a working directory: manifest and log are copied there, tables are read in place.
 type source struct {
-	dir      string
-	lock     io.Closer
-	store    *store.Idle
-	borrowed bool // somebody else closes the store
-	contents *store.Contents
-	proven   ring.Set // the partitions in which its horizon counts
-	outdated ring.Set // those that it has handed over and not yet dropped
+	dir          string
+	lock         io.Closer
+	store        *store.Idle
+	borrowed     bool // somebody else closes the store
+	contents     *store.Contents
+	horizonValid ring.Set // the partitions in which its horizon counts
+	handedOver   ring.Set // those that it has handed over and not yet dropped
 }
 
 // A cursor is one scan of a source.
 type cursor struct {
 	*source
-	next func() (lsm.Record, error, bool)
-	head lsm.Record
-	more bool // there is a head
-	used bool // it belongs to the key that is being joined
+	next         func() (lsm.Record, error, bool)
+	head         lsm.Record
+	hasHead      bool // there is a head
+	atCurrentKey bool // it belongs to the key that is being joined
 }
 
 func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
@@ -62,7 +62,7 @@ func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
 	if err = cmp.Or(err, fsys.MkdirAll(work)); err != nil {
 		return err
 	}
-	view := borrowedFS{fsys, map[string]string{}}
+	view := tableOverlayFS{fsys, map[string]string{}}
 	for _, name := range names {
 		if err := view.add(path.Join(data, name), path.Join(work, name)); err != nil {
 			return err
@@ -85,7 +85,7 @@ func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
 		return err
 	}
 	if s.Store.Place().Self >= 0 {
-		src.outdated = s.Store.Moves.Leftover()
+		src.handedOver = s.Store.Moves.Leftover()
 	}
 	return nil
 }
@@ -102,8 +102,8 @@ func (src *source) close() {
 // advance reads the next record into head.
 func (src *cursor) advance() (err error) {
 	for {
-		src.head, err, src.more = src.next()
-		if err != nil || !src.more || src.outdated == nil || !src.outdated.Has(src.store.Store.Place().Ring.Partition(src.head.Token)) {
+		src.head, err, src.hasHead = src.next()
+		if err != nil || !src.hasHead || src.handedOver == nil || !src.handedOver.Has(src.store.Store.Place().Ring.Partition(src.head.Token)) {
 			return err
 		}
 	}
@@ -111,7 +111,7 @@ func (src *cursor) advance() (err error) {
 
 // record is what the source holds of the key that is being joined.
 func (src *cursor) record() replica.Record {
-	if !src.used {
+	if !src.atCurrentKey {
 		return replica.Record{}
 	}
 	return store.Record(src.head)
