@@ -12,43 +12,44 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// An Answer is what came of a request to another node.
+// An Answer is the outcome of a request to another node.
 type Answer struct {
-	// Body is the whole reply, if one came, and Epoch the epoch that it names.
-	Body  []byte
+	// Body is the whole reply, or nil if none arrived.
+	Body []byte
+	// Epoch is the epoch number in the reply's header.
 	Epoch uint64
-	// Err is why no reply came, or what its status means.
+	// Err is the transport error, or the error that corresponds to the reply's status.
 	Err error
-	// Unsure says that the node may have carried the request out in spite of Err.
+	// Unsure is set if the node may have executed the request despite Err.
 	Unsure bool
-	// Took is how long the answer took to come. Only AskAll and AskStep measure that.
+	// Took is the latency of the request. Only AskAll and AskStep set it.
 	Took time.Duration
 }
 
-// Replacement reports whether an answer from the address of member n came from a node that has its
-// name and knows no epoch: one that was started with an empty directory, and waits for n's place.
+// Replacement reports whether a came from a node that is waiting to replace member n. Such a node has n's name and
+// address, but was started with an empty directory and so knows no epoch.
 func (n *Node) Replacement(a Answer) bool {
 	return !n.Local() && a.Body != nil && a.Epoch == 0 && n.Peer.Remote().Node == n.ID
 }
 
-// completionFunc makes a function a transport.Completion.
+// completionFunc adapts a function to the transport.Completion interface.
 type completionFunc func(body []byte, err error)
 
 // Complete calls f.
 func (f completionFunc) Complete(_ uint64, body []byte, err error) { f(body, err) }
 
-// Send sends head and body to another node. Unless it fails, in which case nothing was
-// sent, done is called once, soon after the deadline at the latest. done must not block.
+// Send sends a request consisting of head and body to another node. If Send returns an error, nothing was sent.
+// Otherwise done is called exactly once, at the latest shortly after the deadline. done must not block.
 func (c *Cluster) Send(to *Node, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
 	return c.SendInto(nil, to, to.Peer, op, head, body, deadline, done)
 }
 
-// SendBulk is Send on the connection for large messages, so that calls do not queue behind this one.
+// SendBulk is like Send but uses the connection for large messages, so that other requests do not queue behind msg.
 func (c *Cluster) SendBulk(to *Node, op replica.Op, msg []byte, deadline time.Time, done func(Answer)) error {
 	return c.SendInto(nil, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
 }
 
-// SendInto is Send that appends the answer's body to buf. via is to.Peer or its Bulk.
+// SendInto is like Send but appends the reply's body to buf. via must be to.Peer or to.Peer.Bulk().
 func (c *Cluster) SendInto(buf []byte, to *Node, via *transport.Peer, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
 	err := via.Call(op, deadline, head, body, completionFunc(func(body []byte, err error) { done(c.AnswerOf(buf, to, body, err)) }), 0)
 	if err != nil {
@@ -57,7 +58,8 @@ func (c *Cluster) SendInto(buf []byte, to *Node, via *transport.Peer, op replica
 	return nil
 }
 
-// AnswerOf takes in how a call to a member has completed. It appends the answer's body to buf.
+// ParseAnswer converts the result of a transport call to an Answer, appending the reply's body to buf. It also
+// passes the reply's header to ObserveReply.
 func (c *Cluster) AnswerOf(buf []byte, from *Node, body []byte, err error) Answer {
 	if err != nil {
 		return Answer{Err: errs.FromCall(err), Unsure: errs.MayHaveActed(err)}
@@ -70,7 +72,7 @@ func (c *Cluster) AnswerOf(buf []byte, from *Node, body []byte, err error) Answe
 	return Answer{append(buf, body...), p.Epoch, errs.FromStatus(p.Status), p.Status == replica.Uncertain, 0}
 }
 
-// Ask is Send for a caller that waits. Exactly one answer comes on the channel.
+// Ask is like Send but returns a channel that receives exactly one answer.
 func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.Time) <-chan Answer {
 	answer := make(chan Answer, 1)
 	if err := c.Send(to, op, head, body, deadline, func(a Answer) { answer <- a }); err != nil {
@@ -79,8 +81,9 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 	return answer
 }
 
-// AskStep asks for a step of background work that may carry large records, and waits for as long as the step may take.
-// It is AskWhileUp for a usual step, and AskBulk for one after a time-out, so that no call waits behind that.
+// AskStep sends one request of a background job, which may carry large records, and waits for the timeout that step
+// allows. It normally behaves like AskWhileUp. If an earlier timeout has raised step, it uses the bulk connection
+// so that it does not delay foreground requests.
 func (c *Cluster) AskStep(ctx context.Context, step pace.Step, uid, epoch uint64, op replica.Op, msg []byte) Answer {
 	began := run.Now()
 	deadline := began.Add(step.Time(c.life.MaxRequest))
@@ -94,8 +97,9 @@ func (c *Cluster) AskStep(ctx context.Context, step pace.Step, uid, epoch uint64
 	return a
 }
 
-// NoteStep tells an allowance how a step has ended. A connection that one message has blocked for long is given up, maybe
-// before the step's time is over, so its loss then counts as a time-out too.
+// NoteStep updates a job's adaptive timeout with the result of AskStep. The transport closes a connection that one
+// message has blocked for a long time, possibly before the request times out. A late disconnect therefore also
+// counts as a timeout.
 func (c *Cluster) NoteStep(allowance *pace.Allowance, step pace.Step, a Answer) {
 	blocked := errs.Is(a.Err, errs.Disconnected, errs.Down) && a.Took > c.life.MaxRequest/4
 	switch {
@@ -106,16 +110,16 @@ func (c *Cluster) NoteStep(allowance *pace.Allowance, step pace.Step, a Answer) 
 	}
 }
 
-// AskWhileUp asks the member uid and waits for its answer, but only as long as the member
-// is up and the epoch lasts.
+// AskWhileUp sends a request to the member uid and waits for the answer. It fails early if the member goes down or
+// the epoch changes.
 func (c *Cluster) AskWhileUp(uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
 	return c.sendAndWaitWhileUp(c.life.Context(), uid, epoch, func(to *Node, done func(Answer)) error {
 		return c.Send(to, op, msg, nil, deadline, done)
 	})
 }
 
-// AskBulk is AskWhileUp on the connection for large messages. It appends the answer's body to buf. After
-// an error buf must not be used again, since the answer may still come.
+// AskBulk is like AskWhileUp but uses the connection for large messages, and appends the reply's body to buf. After
+// an error, buf must not be reused, because the reply may still arrive.
 func (c *Cluster) AskBulk(buf []byte, uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
 	return c.sendAndWaitWhileUp(c.life.Context(), uid, epoch, func(to *Node, done func(Answer)) error {
 		return c.SendInto(buf, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
@@ -147,8 +151,8 @@ func (c *Cluster) sendAndWaitWhileUp(ctx context.Context, uid, epoch uint64, sen
 	}
 }
 
-// AskAll asks all other members at once, with a request in the form of a read; own has this node's
-// answer. It gives a function that waits for the answers, which are in the order of v.Nodes.
+// AskAll sends a request, encoded like a read, to all other members concurrently. The caller supplies this node's
+// answer through own. The returned function waits for the answers and returns them in the order of v.Nodes.
 func (c *Cluster) AskAll(v *View, op replica.Op, key []byte, own <-chan Answer, deadline time.Time) func(context.Context) []Answer {
 	asked := make([]<-chan Answer, len(v.Nodes))
 	for i := range v.Nodes {
@@ -174,7 +178,8 @@ func (c *Cluster) AskAll(v *View, op replica.Op, key []byte, own <-chan Answer, 
 				a, err = run.Wait(ctx, deadline, answer)
 			}
 			a.Err = cmp.Or(err, a.Err)
-			if a.Err == errs.Invalid && a.Body == nil { // it has no handler
+			if a.Err == errs.Invalid && a.Body == nil {
+				// The member runs a version that has no handler for op.
 				a.Err = errs.Older
 			}
 			answers[i] = a
@@ -183,7 +188,7 @@ func (c *Cluster) AskAll(v *View, op replica.Op, key []byte, own <-chan Answer, 
 	}
 }
 
-// HandleAll has a worker give this node's answer to another one's AskAll.
+// HandleAll registers the handler for requests that other nodes send with AskAll. answer runs on a worker.
 func (c *Cluster) HandleAll(op replica.Op, answer func(v *View, key []byte) []byte) {
 	c.HandleLater(op, func(r Request) {
 		q, err := replica.DecodeRead(r.Body)
@@ -193,7 +198,7 @@ func (c *Cluster) HandleAll(op replica.Op, answer func(v *View, key []byte) []by
 	})
 }
 
-// Decode decodes the reply in a, or gives its error.
+// Decode decodes the reply in a, or returns a.Err if the request failed.
 func Decode[T any](a Answer, decode func([]byte) (T, error)) (reply T, err error) {
 	if a.Err != nil {
 		return reply, a.Err
@@ -201,16 +206,20 @@ func Decode[T any](a Answer, decode func([]byte) (T, error)) (reply T, err error
 	return decode(a.Body)
 }
 
-// Heard takes in the stamp and the epoch of a reply. Send does that itself; the calls of
-// single reads and writes, which must not allocate, use Node.Peer and Heard instead.
+// ObserveReply advances the clock to the reply's timestamp, and fetches the reply's epoch if it is newer. Send
+// calls it automatically. Single reads and writes must not allocate, so they use Node.Peer directly and call
+// ObserveReply themselves.
 func (c *Cluster) Heard(p *replica.Reply, from *Node) {
-	_ = c.store.Clock.Observe(p.Stamp) // one that is too far ahead is ignored
+	// A timestamp that is too far ahead is ignored.
+	_ = c.store.Clock.Observe(p.Stamp)
 	if p.Epoch > c.View().Number {
 		c.members.notePeerEpoch(from.Addr, p.Epoch)
 	}
 }
 
-// Hold and Release let the requests of callers that wake together share a write: see
+// Hold buffers outgoing requests until Release, so that callers that wake up together share one network write. See
 // transport.Mux.Hold.
-func (c *Cluster) Hold()    { c.mux.Hold() }
+func (c *Cluster) Hold() { c.mux.Hold() }
+
+// Release ends the buffering that Hold started.
 func (c *Cluster) Release() { c.mux.Release() }

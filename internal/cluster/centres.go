@@ -7,21 +7,24 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A member that starts while the other data centres are out of reach finds no majority of the voters. If it
-// finds one of those in its own centre, it is confined to that: its calls count on no far member, it is read only by
-// near ones, and it has no part in ballots, rounds or epochs. So it serves the local levels as if it had never stopped,
-// and nothing that all centres agree on rests on it (rule: confined).
+// A member that starts while the other data centres are unreachable may find no majority of the voters. If it finds
+// a majority of the voters in its own centre, it becomes confined to that centre. Its calls use no remote member,
+// only members of its centre read from it, and it takes no part in ballots, horizon rounds or epoch changes. It
+// therefore serves the local consistency levels as if it had never stopped, and no cluster-wide decision depends on
+// it (rule: confined).
 
-// Confined reports whether only this node's data centre has vouched for it.
+// Confined reports whether this node is restricted to its own data centre, because since starting it has reached a
+// majority of the voters there but not of the whole cluster.
 func (c *Cluster) Confined() bool { return c.confined.Load() }
 
-// ReadyAtDefaults is Ready, unless this node is confined and its default levels need other data centres.
+// ReadyAtDefaults reports whether this node can serve its default consistency levels. Unlike Ready, it returns
+// false if the node is confined to its data centre and those levels need other centres.
 func (c *Cluster) ReadyAtDefaults() bool { return c.Ready() && (!c.Confined() || c.cfg.LocalLevels) }
 
-// TrustedHere reports whether the members of this node's data centre may read it.
+// TrustedInCentre reports whether members in the same data centre may read from this node.
 func (c *Cluster) TrustedHere() bool { return c.Confined() || c.Trusted() }
 
-// Trusts reports whether the sender of a request may read this node.
+// SenderMayRead reports whether the sender of the request may read from this node.
 func (r Request) Trusts() bool {
 	return (r.cluster.Confined() && r.Near()) || r.cluster.Trusted()
 }
@@ -38,7 +41,6 @@ func (v *View) SpansCentres() bool {
 	return slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Near })
 }
 
-// votersInCentre is the number of voters in this node's data centre.
 func (v *View) votersInCentre() (n int) {
 	for i := range v.Nodes {
 		if v.Nodes[i].Near && v.Standing(i).Votes() {
@@ -48,8 +50,9 @@ func (v *View) votersInCentre() (n int) {
 	return n
 }
 
-// updateConfinement confines a node that has looked for the other centres in vain, and frees one that a majority
-// has admitted or that is disputed. A backup is never confined: its whole centre may have been put back.
+// updateConfinement confines this node to its data centre if it has failed to reach the other centres. It lifts the
+// confinement once a cluster-wide majority has admitted the node, or the node's membership is in doubt. A node that
+// runs on a backup is never confined, because its whole centre may have been restored.
 func (m *membership) updateConfinement() {
 	v := m.cluster.View()
 	if v == nil || (!m.cluster.Confined() && m.admitted) {
@@ -58,7 +61,7 @@ func (m *membership) updateConfinement() {
 	confined := !m.admitted && m.isCurrentMember() && !m.cluster.isLoadingRestore() && m.fatal.Load() == nil && !m.cluster.isDeparting()
 	if !m.cluster.Confined() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter && v.SpansCentres() && !m.cluster.store.Self.FromCopy &&
-			m.cluster.clocks.hasCentreQuorum(v) && m.cluster.clocks.uncomparedReadings() == nil // in this order: readings arrive meanwhile
+			m.cluster.clocks.hasCentreQuorum(v) && m.cluster.clocks.uncomparedReadings() == nil // check last: new clock readings arrive concurrently
 	}
 	switch {
 	case confined != m.cluster.Confined():
@@ -67,7 +70,8 @@ func (m *membership) updateConfinement() {
 		m.confinedAt = run.Now()
 		m.publishView()
 	case confined && !m.cluster.Ready() && run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartsIn() == 0:
-		// By now it shares a time with its centre, and the nodes that started along with it are confined too.
+		// After two gossip intervals, this node has agreed on a time with its data centre, and the nodes that
+		// started at the same time are confined too.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)
 	}
@@ -79,8 +83,9 @@ func (m *membership) updateConfinement() {
 	}
 }
 
-// hasCentreQuorum reports whether the clocks that were read lately are a majority of the voters in this node's
-// data centre, and not just its own. Unless one of them has kept the shared time, they must all agree.
+// hasCentreQuorum reports whether recent clock readings cover a majority of the voters in this node's data centre,
+// including at least one other node. Unless one of those nodes still knows the cluster's shared time, all their
+// wall clocks must also agree with the local clock.
 func (c *clockMonitor) hasCentreQuorum(v *View) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -98,13 +103,14 @@ func (c *clockMonitor) hasCentreQuorum(v *View) bool {
 	return (kept || agree) && isCentreQuorum(others, int(boolToUint64(v.isVoter(c.cluster.store.Self.ID))), v.votersInCentre())
 }
 
-// isCentreQuorum reports whether so many other voters of a data centre are enough for a node with 0 or 1 votes of its own.
+// isCentreQuorum reports whether the votes of other nodes, plus this node's own vote (0 or 1), are a majority of a
+// data centre's voters. At least one other node is required.
 func isCentreQuorum(others, own, voters int) bool {
 	return others > 0 && others+own >= replica.Majority(voters)
 }
 
-// centreAwaitsData reports whether this node's calls are at local levels, and its data centre is still getting
-// its first copy of the data.
+// centreAwaitsData reports whether this node defaults to local consistency levels while its data centre is still
+// receiving its first copy of the data.
 func (c *Cluster) centreAwaitsData(v *View) bool {
 	near := func(i int32) bool { return v.Nodes[i].Near }
 	return c.cfg.LocalLevels && !v.Settled() && c.cfg.Weight > 0 && !slices.ContainsFunc(v.Ring.Owners(0), near)

@@ -14,24 +14,27 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// This file is both ends of OpClock. Each field has 8 bytes; version 0.1.0 knows only the
-// forms without the brackets. A request of one byte is a probe: see health.go.
+// This file implements the client and server sides of OpClock. Each field is 8 bytes long. Version 0.1.0 does not
+// know the fields in brackets. A one-byte request is a health probe (see health.go).
 //
 //	request: UID | actor | stamp reached [| form]
 //	reply:   wall time | highest stamp reached by the asker's other starts [| stamp | shared | epoch]
 //
-// With the form formWithHorizons the reply goes on as oldercopy.go says, unless it is from 0.2.0. A node that
-// is starting ends a long reply with one more byte, which versions up to 0.3.0 neither send nor read.
+// With formWithHorizons, the reply continues with the fields that appendHorizons adds, unless it comes from version
+// 0.2.0. A node that is still starting appends one more byte to a long reply. Versions up to 0.3.0 neither send nor
+// read that byte.
 
 const formLong, formWithHorizons = 1, 2
 
-// A memberRun is one run of a member, and the highest store.Clock.Reached that it has told.
+// A memberRun identifies one run of a member's process, and records the highest timestamp (store.Clock.Reached)
+// that the run has reported.
 type memberRun struct{ actor, reached uint64 }
 
-// maxRunsPerMember bounds the starts that are remembered of one member. The highest ones stay.
+// maxRunsPerMember limits how many process runs are remembered per member. The runs with the highest timestamps are
+// kept.
 const maxRunsPerMember = 8
 
-// requestTime asks a member for its time, in the long form or the short one.
+// requestTime asks a member for its time, using the long or the short form of the OpClock request.
 func (c *clockMonitor) requestTime(n *Node, long bool) {
 	sent := run.Now()
 	request := encodeUint64s(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.Reached())
@@ -47,13 +50,15 @@ func (c *clockMonitor) requestTime(n *Node, long bool) {
 			c.cluster.members.noteDuplicateRefusal(n, refusal.Text)
 		case err != nil:
 		case long && len(body) < 32:
+			// The member runs a version that knows only the short form.
 			c.requestTime(n, false)
 		case len(body) >= 16:
 			if epoch := uint64At(body, 4); epoch > c.cluster.View().Number {
 				c.cluster.members.notePeerEpoch(n.Addr, epoch)
 			}
 			n.Peer.NoteAnswer(sent)
-			if n.Peer.UsualRoundTrip() == 0 { // A pause may have held up the only answer so far.
+			if n.Peer.UsualRoundTrip() == 0 {
+				// Measure again, because a process pause may have delayed the only reply so far.
 				n.Peer.Ping()
 			}
 			c.handleTimeReply(n.ID, body, run.Since(sent))
@@ -65,12 +70,13 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duratio
 	theirs := time.Unix(0, int64(uint64At(body, 0)))
 	r := clockReading{at: run.Now(), wall: theirs.Add(took / 2), uncertainty: took / 2, epoch: uint64At(body, 4), starting: len(body)%8 == 1}
 	r.minSkew = max(r.wall.Sub(c.cluster.life.Clock()).Abs()-r.uncertainty, 0)
-	// Stamps must not follow a time that no member has reached. If either node was frozen the
-	// round trip was long, and nobody knows in which direction.
+	// Cap the estimated return latency, so that timestamps never follow a time that no member has reached. If
+	// either node was paused, the round trip was long, but it is unknown which direction was delayed.
 	wayBack := min(took, c.cluster.life.MaxClockOffset) / 2
 	if len(body) >= 32 {
 		r.stamps, r.shared = sharedTimeFromStamp(uint64At(body, 2), wayBack), uint64At(body, 3) != 0
-	} else { // an older version, whose stamps follow its wall clock
+	} else {
+		// The member runs an older version, whose timestamps follow its wall clock.
 		r.stamps = clock.SharedTime{Time: theirs.Add(wayBack), At: r.at}
 		r.shared = true
 	}
@@ -79,7 +85,8 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duratio
 		c.recordReading(id, r)
 		return
 	}
-	c.cluster.life.Workers.Run(func() { // the reading may make the node Trusted, so it comes second
+	// Mark the directory as stale first, because recording the reading may make this node Trusted.
+	c.cluster.life.Workers.Run(func() {
 		if c.cluster.store.Damage.MarkOlderCopy("another member knows of later writes") == nil {
 			c.recordReading(id, r)
 		}
@@ -109,8 +116,8 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	return reply
 }
 
-// recordMemberRun remembers what a member has reached in its present start, and gives the highest
-// that its other starts had.
+// recordMemberRun records the timestamp that a member has reached in its current run. It returns the highest
+// timestamp of the member's other runs.
 func (c *clockMonitor) recordMemberRun(uid uint64, present memberRun) (before uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -134,7 +141,7 @@ func (c *clockMonitor) recordMemberRun(uid uint64, present memberRun) (before ui
 	return before
 }
 
-// encodeUint64s encodes numbers of 8 bytes.
+// encodeUint64s encodes each number as 8 little-endian bytes.
 func encodeUint64s(all ...uint64) (b []byte) {
 	for _, n := range all {
 		b = binary.LittleEndian.AppendUint64(b, n)
@@ -149,7 +156,7 @@ func boolToUint64(set bool) uint64 {
 	return 0
 }
 
-// uint64At decodes the i-th of them, or gives 0 if b is too short.
+// uint64At returns the i-th little-endian uint64 in b, or 0 if b is too short.
 func uint64At(b []byte, i int) uint64 {
 	if len(b) < 8*(i+1) {
 		return 0
@@ -157,24 +164,24 @@ func uint64At(b []byte, i int) uint64 {
 	return binary.LittleEndian.Uint64(b[8*i:])
 }
 
-// With more than sampleAbove voters, a node asks only sampleSize of them for their time at once,
-// in turns. In any doubt it asks all again: while it is not ready, is refused as a duplicate, or
-// has its clock confirmed by no majority of those whose turn it was.
+// In a cluster with more than sampleAbove voters, a node polls the clocks of only sampleSize voters at a time, in
+// rotation. It polls all voters while it is not ready, is rejected as a duplicate, or has no majority of the
+// sampled voters confirming its clock.
 const sampleAbove, sampleSize = 16, 4
 
-// A voterSample is whose turn it was, and is next. clocks.mu guards it.
+// A voterSample tracks the rotation in which the voters' clocks are polled. It is guarded by clockMonitor.mu.
 type voterSample struct {
-	// order has the indexes of the members, shuffled, since neighbours often share a zone and
-	// a time server.
-	order         []int
-	next          int
-	lastSampledAt time.Time // when voters were last left out
-	// When each voter last had its turn, dead or not, and last refused this node; by ID. They
-	// expire like readings.
+	// order holds the member indexes. It is shuffled because adjacent members often share a zone and a time server.
+	order []int
+	next  int
+	// lastSampledAt is the last time that only a subset of the voters was polled.
+	lastSampledAt time.Time
+	// turns records when each voter, dead or alive, was last picked for polling. refusals records when it last
+	// rejected this node as a duplicate. Both are keyed by node ID and expire like clock readings.
 	turns, refusals map[string]time.Time
 }
 
-// pickVotersLocked gives the voters to ask now, by index, or nil for all.
+// pickVotersLocked returns the indexes of the voters to poll now. A nil result means all voters.
 func (c *clockMonitor) pickVotersLocked(v *View, confirmed bool) map[int]bool {
 	s := &c.mu.sample
 	if v.Voters() <= sampleAbove {
@@ -203,12 +210,13 @@ func (c *clockMonitor) pickVotersLocked(v *View, confirmed bool) map[int]bool {
 	return due
 }
 
-// isSamplingLocked reports whether readings may be missing only because they were not asked for.
+// isSamplingLocked reports whether only a subset of the voters was polled recently, so that a missing clock reading
+// does not imply a failure.
 func (c *clockMonitor) isSamplingLocked() bool {
 	return c.cluster.Ready() && !c.isExpired(c.mu.sample.lastSampledAt)
 }
 
-// quorumLocked is how many clocks stand for a majority of the voters.
+// quorumLocked returns the number of clock readings that counts as a majority of the voters.
 func (c *clockMonitor) quorumLocked() int {
 	if c.cluster.Confined() {
 		return replica.Majority(c.cluster.View().votersInCentre())

@@ -18,60 +18,71 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// readingLifetimeIntervals is for how many gossip intervals a reading of another clock counts.
+// readingLifetimeIntervals is the number of gossip intervals for which a reading of another member's clock stays
+// valid.
 const readingLifetimeIntervals = 5
 
-// clockMonitor compares this node's wall clock, and the time that its stamps follow, with those of
-// the live voters (rule: clock-bound).
+// A clockMonitor compares this node's clocks with the clocks of the live voters (rule: clock-bound). It checks both
+// the wall clock and the shared time, which is the cluster-wide time that timestamps follow.
 type clockMonitor struct {
 	cluster *Cluster
-	// wrong says that the wall clock is not within MaxClockOffset of more than half of all
-	// clocks, its own included. Of two that disagree both are wrong.
+	// wrong is set if the local wall clock is not within MaxClockOffset of a majority of the clocks, counting
+	// itself. If there are only two clocks and they disagree, both are wrong.
 	wrong atomic.Bool
-	// offset is how far the median clock is ahead of this one, in nanoseconds. While the clocks are split
-	// the time that was last agreed stands in for the median, which may be one wrong clock of two. If none
-	// was, the slowest clock does. By that no value expires early, and the shared time follows at once when it is put
-	// forward, while it needs hours to fall back.
+	// offset is how far the median clock is ahead of the local clock, in nanoseconds.
+	//
+	// While no majority agrees, the median may be the wrong one of two clocks, so the last agreed time is used
+	// instead. If there never was an agreed time, the slowest clock is used. That is the safe choice: no value
+	// expires early, and the shared time can jump forward immediately but needs hours to fall back.
 	offset atomic.Int64
-	// split says that no majority of the clocks agrees on any time.
+	// split is set while no majority of the clocks agrees on the time.
 	split atomic.Bool
 	// agreed is the time that most wall clocks showed when a quorum of them last agreed, or nil.
 	agreed atomic.Pointer[clock.SharedTime]
 	mu     struct {
 		sync.Mutex
-		readings         map[string]clockReading // by node ID
-		runs             map[uint64][]memberRun  // by UID
-		horizonsCompared map[string]bool         // by node ID: see compareHorizons
+		readings         map[string]clockReading // keyed by node ID
+		runs             map[uint64][]memberRun  // keyed by member UID
+		horizonsCompared map[string]bool         // keyed by node ID
 		sample           voterSample
 	}
 }
 
-// A clockReading is another member's clock as it was seen at one time.
+// A clockReading is one observation of another member's clock.
 type clockReading struct {
-	at          time.Time        // by run.Now
-	wall        time.Time        // what it showed then
-	uncertainty time.Duration    // the error of wall, either way: half the round trip
-	minSkew     time.Duration    // the least by which it differed from the local one
-	stamps      clock.SharedTime // what its stamps follow; zero if it does not know
-	shared      bool             // it shares that time with others
-	epoch       uint64           // the newest that it knew; 0 from an older version
-	// starting says that the member refuses reads or ballots so far: it is not Trusted, or the time has not
-	// passed the stamps of its last run.
+	// at is the local time (run.Now) at which the reading was taken.
+	at time.Time
+	// wall is the member's estimated wall time when the reading was taken.
+	wall time.Time
+	// uncertainty is the maximum error of wall in either direction, which is half the round-trip time.
+	uncertainty time.Duration
+	// minSkew is a lower bound on the difference between the member's wall clock and the local wall clock.
+	minSkew time.Duration
+	// stamps is the time that the member's timestamps follow, or zero if the member has no such time yet.
+	stamps clock.SharedTime
+	// shared is set if the member has synchronized its timestamps with other members.
+	shared bool
+	// epoch is the newest epoch that the member knew. Older versions report 0.
+	epoch uint64
+	// starting is set if the member still refuses reads or ballots, because it is not Trusted yet or its clock has
+	// not passed the timestamps of its previous run.
 	starting bool
 
-	horizons []replica.FloorRun // nil unless they were asked for, and told
-	fromCopy bool               // told with them: it runs on a backup
+	// horizons holds the member's horizons. It is nil unless they were requested and the member sent them.
+	horizons []replica.FloorRun
+	// fromCopy is set if the member was started from a backup. It is sent only together with horizons.
+	fromCopy bool
 }
 
-// An offsetEstimate says how far a clock is ahead of the local one, give or take within.
+// An offsetEstimate is how far another clock is ahead of the local clock, plus or minus an uncertainty.
 type offsetEstimate struct{ offset, uncertainty time.Duration }
 
 func (e offsetEstimate) compare(other offsetEstimate) int {
 	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.uncertainty, other.uncertainty))
 }
 
-// refinedBy gives the most precise of the estimates that may be of the same time as e. A distant member tells
-// that time only to within half a round trip.
+// refinedBy returns the most precise estimate whose error interval overlaps e's, which may be e itself. The
+// estimate from a distant member is only accurate to half a round trip.
 func (e offsetEstimate) refinedBy(others []offsetEstimate) offsetEstimate {
 	best := e
 	for _, other := range others {
@@ -83,14 +94,15 @@ func (e offsetEstimate) refinedBy(others []offsetEstimate) offsetEstimate {
 	return best
 }
 
-// clamp moves an offset that was agreed before only as far as the estimate demands. A reading that
-// spans a pause is off by up to half of it, and would otherwise take the place of a precise one.
+// clamp returns the offset within e's error interval that is closest to the previously agreed offset. A reading
+// taken across a process pause is wrong by up to half the pause, and must not replace a precise offset.
 func (e offsetEstimate) clamp(agreed time.Duration) time.Duration {
 	return min(max(agreed, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
 
-// ClockCompared reports whether the time may be read for a loss, a need or a ceiling. A clock that is fast at boot would
-// else have the node wait for that long, and a slow one would have it overlook writes (rule: compared-first).
+// ClockCompared reports whether the local clock has been checked against other members. Until then it must not be
+// used to date a data loss or a repair request, or to set the clock's upper bound. A clock that is fast at boot
+// would make the node wait out the error, and a slow clock would make it miss writes (rule: compared-first).
 func (c *Cluster) ClockCompared() bool {
 	if c.Trusted() || !defences.ComparedClock {
 		return true
@@ -102,7 +114,7 @@ func (c *Cluster) ClockCompared() bool {
 // ClockWrong reports whether this node's wall clock is far from most others.
 func (c *Cluster) ClockWrong() bool { return c.clocks.wrong.Load() }
 
-// Time is the wall time by which TTLs are judged, corrected if the local clock is wrong.
+// Time returns the wall time used to evaluate TTLs. It is corrected if the local clock is known to be wrong.
 func (c *Cluster) Time() time.Time {
 	if c.ClockWrong() {
 		return c.life.Clock().Add(time.Duration(c.clocks.offset.Load()))
@@ -110,9 +122,9 @@ func (c *Cluster) Time() time.Time {
 	return c.life.Clock()
 }
 
-// AgreedTime is the time by which watches, and calls that write, judge and set expiries. It is Time, unless
-// the wall clock has stepped and most other clocks have not confirmed that yet. So no single clock ends a
-// value early, or keeps it late, by more than MaxClockOffset (rule: agreed-expiry).
+// AgreedTime returns the time that watches and writes use to check and set expiry times. It equals Time, unless the
+// wall clock has jumped and a majority has not confirmed the jump yet. No single clock can therefore make a value
+// expire more than MaxClockOffset early or late (rule: agreed-expiry).
 func (c *Cluster) AgreedTime() time.Time {
 	wall := c.Time()
 	agreed := c.clocks.agreed.Load()
@@ -125,7 +137,7 @@ func (c *Cluster) AgreedTime() time.Time {
 	return wall
 }
 
-// CheckTime fails if even Time cannot be relied on, because the clocks have no majority.
+// CheckTime returns an error if even the corrected Time is unreliable, because no majority of the clocks agrees.
 func (c *Cluster) CheckTime() error {
 	if !c.clocks.split.Load() {
 		return nil
@@ -133,7 +145,8 @@ func (c *Cluster) CheckTime() error {
 	return c.CheckWallClock()
 }
 
-// CheckWallClock fails if this node would misjudge TTLs, and so may not coordinate reads.
+// CheckWallClock returns an error if this node's wall clock is too inaccurate to evaluate TTLs. The node must not
+// coordinate reads then.
 func (c *Cluster) CheckWallClock() error {
 	if !c.ClockWrong() || c.View().Alone() {
 		return nil
@@ -141,8 +154,8 @@ func (c *Cluster) CheckWallClock() error {
 	return wording.Errorf("%w: this node's wall clock is more than {Options.MaxClockOffset|--max-clock-offset} (%v) from most of the other live members' clocks; set it right", errs.ClockSkew, c.life.MaxClockOffset)
 }
 
-// CheckStamps fails if this node may not coordinate writes: its wall clock is wrong, or the
-// others would refuse its stamps.
+// CheckStamps returns an error if this node must not coordinate writes, because its wall clock is wrong or other
+// members would reject its timestamps.
 func (c *Cluster) CheckStamps() error {
 	if v := c.View(); v == nil || len(v.Nodes) == 1 || c.ClockWrong() {
 		return c.CheckWallClock()
@@ -153,9 +166,9 @@ func (c *Cluster) CheckStamps() error {
 	return nil
 }
 
-// pollClocks judges the local clock anew and asks the live voters whose turn it is for their time.
-// One that seems dead but is connected is asked too: it may be refusing this node's gossip as a
-// duplicate's. A live one without a connection is asked out of turn, since duplicateAddr needs one.
+// pollClocks re-evaluates the local clock and requests the time from the voters that are due for polling. That
+// includes a voter that seems dead but is connected, because it may be rejecting this node's gossip as coming from
+// a duplicate. A live voter without a connection is always polled, because duplicateAddr needs a connection.
 func (c *clockMonitor) pollClocks() {
 	v := c.cluster.View()
 	c.mu.Lock()
@@ -172,7 +185,8 @@ func (c *clockMonitor) pollClocks() {
 	}
 }
 
-// respondingVoters gives the voters that have lately told their time, by whether they are starting.
+// respondingVoters returns the IDs of the voters that recently reported their time, split into serving and starting
+// nodes.
 func (c *clockMonitor) respondingVoters() (serving, starting []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -186,7 +200,7 @@ func (c *clockMonitor) respondingVoters() (serving, starting []string) {
 	return serving, starting
 }
 
-// pollStartingVoters asks the voters out of turn that were starting at their last answer.
+// pollStartingVoters requests the time again from the voters whose last reply said that they were starting.
 func (c *clockMonitor) pollStartingVoters() {
 	_, starting := c.respondingVoters()
 	v := c.cluster.View()
@@ -197,7 +211,7 @@ func (c *clockMonitor) pollStartingVoters() {
 	}
 }
 
-// recordReading files a reading and judges the own clock again.
+// recordReading stores a member's clock reading and re-evaluates the local clock.
 func (c *clockMonitor) recordReading(id string, r clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -205,7 +219,7 @@ func (c *clockMonitor) recordReading(id string, r clockReading) {
 	c.evaluateClockLocked()
 }
 
-// dropReading drops the reading of a member that has refused this node.
+// dropReading discards the clock reading of a member, usually because the member rejected this node.
 func (c *clockMonitor) dropReading(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -215,7 +229,7 @@ func (c *clockMonitor) dropReading(id string) {
 	}
 }
 
-// forgetMember drops what is known of a directory that is no member any more.
+// forgetMember discards the state kept for a node that is no longer a member.
 func (c *clockMonitor) forgetMember(n *Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -238,8 +252,8 @@ func (c *clockMonitor) expireLocked() {
 	maps.DeleteFunc(c.mu.sample.refusals, isStale)
 }
 
-// evaluateClockLocked reports whether a quorum confirms the local clock, as it was when they were read and
-// as it is now.
+// evaluateClockLocked recomputes the clock offset and the agreed time from the readings. It reports whether a
+// quorum confirms the local clock, both at the time of each reading and now.
 func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	c.expireLocked()
 	wall := c.cluster.life.Clock()
@@ -271,14 +285,16 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	} else if len(agree) < majority {
 		offset = slowest.offset
 	}
-	c.split.Store(len(agree) < majority) // first, since writes check it after they have read the time
+	// Store split before offset, because writes check split after they have read the time.
+	c.split.Store(len(agree) < majority)
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
 	if c.cluster.Confined() {
-		majority = len(offsets) // most clocks of a centre may still be a minority of all
+		// Require all clocks to agree, because a majority in one data centre may be a minority of the cluster.
+		majority = len(offsets)
 	}
-	// A reading that spans a pause is off by up to half of it, so the median only counts against a
-	// wall clock that the readings rule out.
+	// Prefer the local wall clock to the median unless the readings rule it out. A reading taken across a process
+	// pause is wrong by up to half the pause.
 	switch enough := max(majority, c.quorumLocked()); {
 	case closeNow >= enough:
 		c.agreed.Store(&clock.SharedTime{Time: wall.Round(0), At: now})
@@ -289,11 +305,12 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumLocked())
 }
 
-// updateSharedTimeLocked works out the time that the members share: the median of where their stamps
-// stand, or the wall clock if that is later and most clocks confirm it.
+// updateSharedTimeLocked recomputes the shared time, which all members' timestamps follow. It uses the median of
+// the members' current timestamps, or the wall clock if that is later and a majority confirms it.
 func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 	if len(c.mu.readings) == 0 || c.countClocksLocked() < c.quorumLocked() {
-		return // what is known runs on
+		// Without a quorum, keep extrapolating the previous shared time.
+		return
 	}
 	stamp, shared := c.cluster.store.Clock.Position(c.cluster.Ready())
 	byShared := map[bool][]time.Time{}
@@ -311,7 +328,8 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 		times = byShared[false]
 	}
 	if times == nil {
-		return // all that answered are as new as this node
+		// Neither this node nor any member that replied has issued a timestamp yet.
+		return
 	}
 	slices.SortFunc(times, time.Time.Compare)
 	t := times[(len(times)-1)/2]
@@ -321,8 +339,8 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 	c.cluster.store.Clock.Share(t)
 }
 
-// beginSharedTime has a cluster in which nobody has stamped anything begin at the median clock. Otherwise the
-// member that is ready first would set the time, however wrong its own clock is (rule: compared-first).
+// beginSharedTime initializes the shared time to the median wall clock if no member has issued a timestamp yet.
+// Otherwise the first member to become ready would set the time, however wrong its clock is (rule: compared-first).
 func (c *clockMonitor) beginSharedTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -333,7 +351,8 @@ func (c *clockMonitor) beginSharedTime() {
 	c.cluster.store.Clock.Share(c.cluster.life.Clock().Add(time.Duration(c.offset.Load())))
 }
 
-// sharedTimeFromStamp is where stamps stand now that stood at stamp so long ago. It is zero for 0.
+// sharedTimeFromStamp extrapolates a timestamp that was current the given duration ago to the present. It returns
+// the zero value if stamp is 0.
 func sharedTimeFromStamp(stamp uint64, ago time.Duration) clock.SharedTime {
 	if stamp == 0 {
 		return clock.SharedTime{}
@@ -341,10 +360,11 @@ func sharedTimeFromStamp(stamp uint64, ago time.Duration) clock.SharedTime {
 	return clock.SharedTime{Time: vclock.StampTime(stamp).Add(ago), At: run.Now()}
 }
 
-// knownClockCount is the number of clocks that were read lately, the local one included. A new node
-// knows none until all live members have answered: perhaps only one of them has stamped
-// anything yet, and all have to follow that one. One that samples counts all voters that have
-// not refused it.
+// knownClockCount returns the number of voters' clocks that were read recently, including the local clock.
+//
+// On a new node it returns 0 until all live voters have replied, because only one of them may have issued
+// timestamps, and all nodes must follow that member. While only a sample is polled, it counts every voter that has
+// not rejected this node.
 func (c *clockMonitor) knownClockCount() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -361,8 +381,8 @@ func (c *clockMonitor) knownClockCount() int {
 	return c.countClocksLocked()
 }
 
-// neverHeardOf reports whether there has been no news of a member for as long as it takes to give one up.
-// Gossip never calls a member dead that died before all others started.
+// neverHeardOf reports whether gossip has not mentioned a member since this node started, and the failure detection
+// timeout has passed. Gossip never marks a member as dead if it died before all the others started.
 func (c *clockMonitor) neverHeardOf(id string) bool {
 	_, heard := c.cluster.Gossip()[id]
 	return !heard && c.cluster.started.Load() && run.Since(c.cluster.startedAt) > c.cluster.cfg.deadAfter()
@@ -375,13 +395,12 @@ func (c *clockMonitor) countClocksLocked() int {
 	return len(c.mu.readings)
 }
 
-// isVoter reports whether id names a voter.
 func (v *View) isVoter(id string) bool {
 	i := v.Ring.Index(id)
 	return i >= 0 && v.Standing(i).Votes()
 }
 
-// newestEpoch is the highest that a member has lately named along with its time.
+// newestEpoch returns the highest epoch number in the recent clock readings.
 func (c *clockMonitor) newestEpoch() (newest uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

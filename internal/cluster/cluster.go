@@ -19,14 +19,13 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// leaveTimeout bounds how long Close waits for the other members to hang up.
+// leaveTimeout limits how long a closing node waits for the other members to disconnect.
 const leaveTimeout = time.Second
 
-// FrameBytes is the largest message to or from a node.
+// FrameBytes is the maximum size of a message to or from a node.
 const FrameBytes = store.MaxRecordBytes + 2*store.MaxKeyBytes
 
-// A Config has the options that concern the cluster. Fields without a comment are those
-// of kvstore.Options.
+// A Config holds the cluster options. Fields without a comment are documented in kvstore.Options.
 type Config struct {
 	Cluster, Listen, Advertise   string
 	Zone, DataCenter             string
@@ -46,60 +45,66 @@ type Config struct {
 	GetClientCAs                 func() *x509.CertPool
 	Transport                    transport.Transport
 
-	// Policy is that of a cluster which this node forms.
+	// Policy is the ownership policy to use if this node bootstraps a cluster.
 	Policy topology.Policy
-	// Origin says which data that cluster begins with.
+	// Origin chooses the initial data if this node bootstraps a cluster.
 	Origin Origin
-	// Archives says that the node keeps an archive.
+	// Archives is set if the node uploads to an archive.
 	Archives bool
-	// ComesBack says that the nodes have no volumes, and that empty ones restore that archive by themselves.
+	// RestoresAutomatically is set if the nodes have no persistent volumes, and empty nodes restore the archive
+	// automatically.
 	ComesBack bool
-	// LocalLevels says that the default levels of reads and writes need only this data centre.
+	// LocalLevels is set if the default read and write consistency levels need only the local data centre.
 	LocalLevels bool
-	// UpToFormat is 0 except in tests: see package older.
+	// UpToFormat lets tests imitate an older version by limiting the epoch formats that the node supports (see
+	// package older). Zero means no limit.
 	UpToFormat int
-	// CheckOptions fails if the options contradict how the cluster was formed.
+	// CheckOptions returns an error if the node's options conflict with the settings that the cluster was created
+	// with.
 	CheckOptions func(*View) error
-	// MemberChanged and EpochLearned are events. They must not block.
+	// MemberChanged and EpochLearned are event callbacks. They must not block.
 	MemberChanged func(id, addr, before, state string)
 	EpochLearned  func(number uint64, members int)
 }
 
-// deadAfter is how long it takes, with a margin, until a silent member counts as dead.
+// deadAfter returns how long it takes to declare an unresponsive member dead, including a safety margin.
 func (c *Config) deadAfter() time.Duration { return 2*c.SuspectAfter + 5*c.GossipInterval }
 
-// A Cluster is one node's membership.
+// A Cluster manages one node's membership and its connections to other nodes.
 type Cluster struct {
-	// ExpiredRequests counts requests whose senders had given up when their turn came.
+	// ExpiredRequests counts requests whose deadline passed before they could be served.
 	ExpiredRequests atomic.Uint64
 
 	life     *run.Life
 	store    *store.Store
 	cfg      Config
 	mux      *transport.Mux     // nil without a listener
-	handlers [256]func(Request) // by operation
+	handlers [256]func(Request) // indexed by operation code
 	clients  ClientServer
 	members  *membership
 	clocks   clockMonitor
 	relays   relayMatcher
 
-	view     atomic.Pointer[View]
-	started  atomic.Bool // connections arrive as soon as the listener is open
+	view atomic.Pointer[View]
+	// started is set by Start. Requests can arrive earlier, as soon as the listener is open.
+	started  atomic.Bool
 	trusted  atomic.Bool
 	confined atomic.Bool
 	ready    atomic.Bool
-	retired  atomic.Bool // it is a duplicate, and answers nobody any more
+	// retired is set once this node has turned out to be a duplicate of another process. It then rejects all
+	// requests.
+	retired atomic.Bool
 
-	// presenceCtx ends with Goodbye, by withdraw.
+	// presenceCtx is canceled by AnnounceClose, which calls endPresence.
 	presenceCtx context.Context
 	endPresence context.CancelFunc
 
-	// Set by Start.
+	// The following fields are set by Start.
 	startedAt       time.Time
 	awaitsBootstrap bool
 }
 
-// New returns a cluster that does nothing before Listen and Start.
+// New returns a Cluster that is inactive until Listen and Start are called.
 func New(life *run.Life, st *store.Store, cfg Config) *Cluster {
 	c := &Cluster{life: life, store: st, cfg: cfg}
 	c.members = &membership{cluster: c, inbox: make(chan loopEvent, inboxLen), lastUse: map[string]time.Time{},
@@ -112,8 +117,7 @@ func New(life *run.Life, st *store.Store, cfg Config) *Cluster {
 	return c
 }
 
-// Listen opens the listener, if there is to be one, and takes up the epoch that the
-// directory knows.
+// Listen opens the listener, if one is configured, and loads the epoch stored in the data directory.
 func (c *Cluster) Listen() error {
 	chain, state, err := c.store.LoadEpochs()
 	if err != nil {
@@ -123,7 +127,9 @@ func (c *Cluster) Listen() error {
 	if c.cfg.Listen != "" {
 		alone := len(chain) > 0 && len(chain[len(chain)-1].Members) == 1
 		if lead := c.store.Clock.CrashLead(); lead > 0 && alone && c.cfg.Archives {
-			c.life.Pause(lead) // a node that joined earlier would share the lead, and the archive would date writes by it
+			// After a crash, timestamps run ahead of the wall clock. Wait for it to catch up. Otherwise a joining
+			// node would adopt the skew, and the archive would record wrong times for writes.
+			c.life.Pause(lead)
 		}
 		if err := c.openMux(); err != nil {
 			return fmt.Errorf("%w on %q: %w; choose an address of this machine on which no other process listens", errs.Listen, c.cfg.Listen, err)
@@ -153,20 +159,20 @@ func (c *Cluster) openMux() (err error) {
 		Pings:  true, Compress: c.cfg.shouldCompress,
 		Limits: transport.Limits{
 			FrameBytes: FrameBytes,
-			Handshakes: min(256, max(cmp.Or(vfs.MaxFiles(), 4096)/16, 16)), // strangers must not take the descriptors
+			Handshakes: min(256, max(cmp.Or(vfs.MaxFiles(), 4096)/16, 16)), // unauthenticated peers must not exhaust file descriptors
 			QueueBytes: int(max(c.cfg.MemoryBytes/64, 2*store.MaxValueBytes)),
 		},
 	})
 	return err
 }
 
-// Reads reports whether this node says that it reads a format.
+// ReadsFormat reports whether this node advertises support for the given epoch format.
 func (c *Cluster) Reads(format int) bool { return c.cfg.UpToFormat == 0 || format <= c.cfg.UpToFormat }
 
-// randomSeed is for the random choices of the protocols in this start.
+// randomSeed returns the seed for the protocols' random choices. It differs for each start of the node.
 func (c *Cluster) randomSeed() uint64 { return c.store.Self.Rand(c.store.Self.Starts).Uint64() }
 
-// identity is what this node says of itself when a connection opens.
+// identity returns the identity that this node presents in a handshake.
 func (c *Cluster) identity() transport.Identity {
 	id := transport.Identity{Name: c.cfg.Cluster, Node: c.store.Self.ID, Boot: c.store.Self.Actor, Features: c.cfg.features()}
 	if c.started.Load() {
@@ -178,7 +184,7 @@ func (c *Cluster) identity() transport.Identity {
 	return id
 }
 
-// Start has the node take part.
+// Start starts the membership loop and begins serving requests.
 func (c *Cluster) Start() {
 	c.startedAt, c.awaitsBootstrap = run.Now(), c.members.firstEpoch != nil || c.isLoadingRestore() || !c.members.growthCheckUntil.IsZero() || (c.cfg.Rejoin && c.View() != nil)
 	c.started.Store(true)
@@ -186,8 +192,8 @@ func (c *Cluster) Start() {
 	c.members.seeds.startResolvers(c.life)
 }
 
-// Goodbye tells the connected members that this node is closing, and waits briefly until
-// they have their answers and hang up.
+// AnnounceClose tells the connected members that this node is closing. It waits briefly for them to receive
+// outstanding replies and disconnect.
 func (c *Cluster) Goodbye() {
 	if c.mux != nil {
 		c.mux.Leave(leaveTimeout)
@@ -209,7 +215,7 @@ func (c *Cluster) Listens() bool { return c.mux != nil }
 // Archives reports whether the node keeps an archive.
 func (c *Cluster) Archives() bool { return c.cfg.Archives }
 
-// Metrics are those of the connections.
+// Metrics returns the transport's metrics.
 func (c *Cluster) Metrics() transport.Metrics {
 	if c.mux == nil {
 		return transport.Metrics{}
@@ -217,25 +223,25 @@ func (c *Cluster) Metrics() transport.Metrics {
 	return c.mux.Metrics()
 }
 
-// A ClientServer gets all that comes from clients, who never reach the handlers for nodes.
+// A ClientServer handles all requests from clients. Client requests never reach the node-to-node handlers.
 type ClientServer interface {
 	Handle(*transport.Request)
 	Departed(transport.Conn)
-	// Keeper decides who they are.
+	// Keeper returns the authenticator for client connections.
 	Keeper() transport.Keeper
 }
 
-// ServeClients must be called before Listen.
+// ServeClients sets the server for client requests. It must be called before Listen.
 func (c *Cluster) ServeClients(s ClientServer) { c.clients = s }
 
-// HangUp closes the connections that others have dialed, if unwanted says so of who they are.
+// HangUp closes every inbound connection for whose peer unwanted returns true.
 func (c *Cluster) HangUp(unwanted func(transport.Identity) bool) {
 	if c.mux != nil {
 		c.mux.HangUp(unwanted)
 	}
 }
 
-// Addr is the address that others reach this node at, or "".
+// Addr returns this node's advertised address, or "" if it does not listen.
 func (c *Cluster) Addr() string {
 	if c.mux == nil {
 		return ""
@@ -243,11 +249,11 @@ func (c *Cluster) Addr() string {
 	return c.mux.Addr()
 }
 
-// ViewOf gives the View of a *kvstore.DB to version 0.3.0 of contrib/resp; newer code uses package
-// bridge. The root package sets it.
+// ViewOf returns the View of a *kvstore.DB. The root package sets it for version 0.3.0 of contrib/resp. Newer code
+// uses package bridge.
 var ViewOf func(db any) *View
 
-// Replaced is closed when there is a newer view. v may be nil.
+// Replaced returns a channel that is closed when a newer view is published. v may be nil.
 func (v *View) Replaced() <-chan struct{} {
 	if v == nil {
 		return nil
@@ -255,21 +261,22 @@ func (v *View) Replaced() <-chan struct{} {
 	return v.replaced
 }
 
-// clientAdmission says which clients are taken. A port that is protected from strange nodes is not
-// open to strange clients, even on loopback: a tunnel may end there.
+// clientAdmission returns the rules for accepting clients. If nodes must authenticate, clients must too, even on a
+// loopback address, because a tunnel may end there.
 func (c *Config) clientAdmission(keeper transport.Keeper) transport.Clients {
 	protected := len(c.ClusterKey) > 0 || c.TLS != nil
 	local := isLoopbackAddr(c.Listen) && (!protected || isLoopbackAddr(cmp.Or(c.Advertise, c.Listen)))
 	if host, _, _ := net.SplitHostPort(c.Listen); c.Transport != nil && !protected && !isIP(host) && !isWildcardAddr(c.Listen) {
-		local = true // in memory, or a Unix socket
+		// The address belongs to an in-memory transport or a Unix socket.
+		local = true
 	}
 	return transport.Clients{Token: c.ClientToken, AdminToken: c.AdminToken, CAs: c.ClientCAs, Keeper: keeper,
 		SecondToken: c.SecondClientToken, SecondAdminToken: c.SecondAdminToken,
 		Open: local && !protected && c.ClientToken == "", AllAdmins: local && c.AdminToken == "",
-		Most: vfs.MaxFiles() / 8} // the engine and the members need the rest
+		Most: vfs.MaxFiles() / 8} // leave most file descriptors to the storage engine and other members
 }
 
-// validateClients refuses credentials that would give their holders more than they seem to.
+// validateClients rejects client credentials that would grant more privileges than intended.
 func (c *Config) validateClients() error {
 	switch key := string(c.ClusterKey); {
 	case c.SecondClientToken != "" && c.ClientToken == "":

@@ -16,12 +16,12 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// Validate refuses addresses and protection that cannot work.
+// Validate returns an error if the addresses or security options are invalid.
 func (c *Config) Validate() error {
 	return cmp.Or(c.validateAddresses(), c.validateProtection(), c.validateAdvertised(), c.validateExpect(), c.validateClients())
 }
 
-// Advertised gives the address that the option Advertise stands for.
+// Advertised resolves the Advertise option, which may be "auto", to an address.
 func Advertised(advertise, listen string) (string, error) {
 	switch {
 	case advertise != "auto":
@@ -36,8 +36,8 @@ func Advertised(advertise, listen string) (string, error) {
 	return net.JoinHostPort(host, "0"), nil
 }
 
-// validateExpect refuses an Expect that could form two clusters, or none. What names stand
-// for is judged when they are looked up.
+// validateExpect rejects a value of Expect that could form two clusters, or none. DNS seeds are checked later, when
+// they are resolved.
 func (c *Config) validateExpect() error {
 	isName := func(seed string) bool { return strings.Contains(seed, "://") }
 	switch fixed := len(slices.DeleteFunc(sortedUnique(c.Seeds), isName)); {
@@ -54,7 +54,7 @@ func (c *Config) validateExpect() error {
 	return nil
 }
 
-// validateAddresses refuses Listen, Advertise and Seeds that cannot work.
+// validateAddresses checks the Listen, Advertise and Seeds options.
 func (c *Config) validateAddresses() error {
 	switch {
 	case c.Advertise != "" && c.Listen == "":
@@ -64,7 +64,8 @@ func (c *Config) validateAddresses() error {
 	}
 	for _, s := range c.Seeds {
 		if c.Transport != nil && !strings.Contains(s, "://") {
-			continue // an address in the words of that transport
+			// A custom transport has its own address syntax.
+			continue
 		}
 		if err := ValidateSeed(s); err != nil {
 			return errs.Invalidf("{Options.Seeds|--seeds}: %v", err)
@@ -72,7 +73,8 @@ func (c *Config) validateAddresses() error {
 	}
 	for _, a := range []struct{ name, addr string }{{"{Options.Listen|--listen}", c.Listen}, {"{Options.Advertise|--advertise}", c.Advertise}} {
 		if a.addr == "" || c.Transport != nil {
-			continue // none, or in the words of that transport
+			// The address is unset, or uses a custom transport's syntax.
+			continue
 		}
 		if err := validateAddr(a.addr); err != nil {
 			return errs.Invalidf("%s: %v", wording.Of(a.name), err)
@@ -81,8 +83,8 @@ func (c *Config) validateAddresses() error {
 	return nil
 }
 
-// validateProtection refuses a ClusterKey or TLS that cannot work, and a listener that
-// strangers can reach without either.
+// validateProtection checks the ClusterKey and TLS options. It requires one of them if other machines can reach the
+// listener.
 func (c *Config) validateProtection() error {
 	switch {
 	case (len(c.ClusterKey) > 0 || c.TLS != nil) && c.Listen == "":
@@ -101,7 +103,7 @@ func (c *Config) validateProtection() error {
 	return nil
 }
 
-// validateAdvertised refuses an address that tells the others nothing.
+// validateAdvertised returns an error if the node would advertise a wildcard address, which peers cannot dial.
 func (c *Config) validateAdvertised() error {
 	if c.Transport == nil && c.Advertise != "" && isWildcardAddr(c.Advertise) {
 		return errs.Invalidf("{Options.Advertise|--advertise} is %q, which names no host: peers would look for this node on their own machine; set it to this machine's name or address", c.Advertise)
@@ -112,19 +114,19 @@ func (c *Config) validateAdvertised() error {
 	return nil
 }
 
-// validateAddr refuses what is not host:port.
+// validateAddr returns an error unless addr has the form host:port.
 func validateAddr(addr string) error {
 	_, port, err := net.SplitHostPort(addr)
-	if err == nil && port != "" && !strings.Contains(addr, "/") { // unix:///path would pass as a host and a port's name
+	if err == nil && port != "" && !strings.Contains(addr, "/") { // SplitHostPort alone would accept unix:///path
 		n, bad := strconv.Atoi(port)
-		if bad != nil || (n >= 0 && n <= 65535) { // ports have names, too
+		if bad != nil || (n >= 0 && n <= 65535) { // a non-numeric port may be a service name
 			return nil
 		}
 	}
 	return fmt.Errorf("%q is not host:port, with a port from 0 to 65535", addr)
 }
 
-// ValidateSeed refuses what can never be an address.
+// ValidateSeed returns an error unless seed has the form host:port, dns://name:port or srv://name.
 func ValidateSeed(seed string) error {
 	scheme, name, ok := strings.Cut(seed, "://")
 	if !ok {
@@ -150,7 +152,7 @@ func ValidateSeed(seed string) error {
 	return fmt.Errorf("%q: use host:port, dns://name:port or srv://name", seed)
 }
 
-// isWildcardAddr reports whether addr stands for every address of the machine.
+// isWildcardAddr reports whether addr has an empty or unspecified host, such as 0.0.0.0.
 func isWildcardAddr(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	ip, _ := netip.ParseAddr(host)
@@ -164,14 +166,16 @@ func isLoopbackAddr(addr string) bool {
 	return host == "localhost" || ip.IsLoopback()
 }
 
-// A node tells where it is in the optional features of its handshake, since a connection may be older than any epoch.
+// These are the optional feature bits of the handshake. They include the node's location, because a connection may
+// be opened before the node knows any epoch.
 const (
-	// featureSkeletons says that its reads take the digest of a causal record's skeleton.
+	// featureSkeletons means that the node accepts read replies in the digest form of
+	// replica.Record.AsSkeletonDigest.
 	featureSkeletons = 1 << 6
-	// featureLinks says that it reads compressed messages, takes part in relays, and sends pages of
-	// what it has gained in a move.
+	// featureLinks means that the node accepts compressed messages, relays writes, and can stream data that it
+	// received during a move on to other nodes.
 	featureLinks = 1 << 7
-	// siteBits hold a hash of its data centre and zone.
+	// siteBits masks the bits that hold a hash of the node's data centre and zone.
 	siteBits = 0xffff_ff00
 )
 
@@ -179,11 +183,12 @@ func (c *Config) features() uint64 {
 	return featureSkeletons | featureLinks | ring.Token(c.DataCenter+"\x00"+c.Zone)&siteBits
 }
 
-// shouldCompress reports whether the connection with another node leaves the zone, so that its bytes cost money.
-// Both ends find the same.
+// shouldCompress reports whether to compress the connection to another node. Traffic between zones is compressed
+// because it costs money. Both ends reach the same decision.
 func (c *Config) shouldCompress(other transport.Identity) bool {
 	return other.Role == transport.RoleNode && other.Features&featureLinks != 0 && (other.Features^c.features())&siteBits != 0
 }
 
-// SparesLinks reports whether another member is up, and of a version that passes data on within its data centre.
+// SparesLinks reports whether the remote member n is up and its version can relay data within its data centre,
+// which saves traffic between centres.
 func (n *Node) SparesLinks() bool { return n.Up() && n.Peer.Remote().Features&featureLinks != 0 }

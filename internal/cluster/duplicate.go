@@ -11,14 +11,15 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// Two processes may run under one member's name, each on a copy of its directory. If both
-// counted, quorums would not intersect. So a member refuses the second one for as long as it is
-// connected to the first, or hears of it from others (rule: one-holder).
+// Two processes may run under one member's name, each on a copy of its directory. If both counted, quorums would
+// not intersect. A member therefore rejects the second process as long as it is connected to the first, or gossip
+// shows that the first is alive (rule: one-holder).
 
-// duplicateAddr gives the address of another live process with the sender's name, or "".
+// duplicateAddr returns the address of another live process that has the sender's node ID, or "" if there is none.
 func (c *Cluster) duplicateAddr(r *transport.Request) string {
 	v := c.View()
-	if v == nil || r.From.Cluster == [16]byte{} { // the agreement of epochs judges joiners
+	if v == nil || r.From.Cluster == [16]byte{} {
+		// Joining nodes are checked by the topology agent instead.
 		return ""
 	}
 	i := v.Ring.Index(r.From.Node)
@@ -29,7 +30,8 @@ func (c *Cluster) duplicateAddr(r *transport.Request) string {
 	holder := transport.Identity{}
 	switch {
 	case r.Op == replica.OpTopology && topology.OnlyLearns(r.Body) && (v.Predecessors(n.UID) != nil || v.Movable()):
-	// It may be a directory that was replaced or dismissed, and has to learn that.
+	// Let the message through. The sender may have been replaced or removed, and needs the new epoch to find that
+	// out.
 	case n.Local() && c.Ready():
 		holder = c.identity()
 	case !n.Local() && c.isAliveOnlyByGossip(n):
@@ -43,11 +45,12 @@ func (c *Cluster) duplicateAddr(r *transport.Request) string {
 	return n.Addr
 }
 
-// gossipLagIntervals is for how many gossip intervals news of a process may still arrive after its end.
+// gossipLagIntervals is the number of gossip intervals for which gossip about a process may still arrive after it
+// has exited.
 const gossipLagIntervals = 3
 
-// isAliveOnlyByGossip reports whether gossip shows that a member lives on although this node has lost
-// its connection to it.
+// isAliveOnlyByGossip reports whether gossip shows that a member is still alive although this node has lost its
+// connection to it.
 func (c *Cluster) isAliveOnlyByGossip(n *Node) bool {
 	if n.Dead || n.Peer.Remote().Node != "" || isConnRefused(n.Peer.Err()) {
 		return false
@@ -56,7 +59,7 @@ func (c *Cluster) isAliveOnlyByGossip(n *Node) bool {
 	return g.Addr == n.Addr && run.Since(g.Seen) < c.cfg.SuspectAfter && g.Seen.Sub(connected) > gossipLagIntervals*c.cfg.GossipInterval
 }
 
-// noteConnections notes to which members this node is connected now, and forgets old stalls.
+// noteConnections records which members are currently connected, and expires their old read stalls.
 func (m *membership) noteConnections(now time.Time) {
 	for _, n := range m.cluster.View().Nodes {
 		n.expireStall(now)
@@ -66,13 +69,16 @@ func (m *membership) noteConnections(now time.Time) {
 	}
 }
 
-// A duplicateError is another process that some member takes for this node.
+// A duplicateError reports that members reject this node because another process, at addr, runs under the same
+// name.
 type duplicateError struct {
-	addr        string
-	since, last time.Time // this node was refused because of it, without a pause
+	addr string
+	// since and last are the times of the first and the latest rejection in an unbroken series.
+	since, last time.Time
 }
 
-// noteDuplicateRefusal takes in a member's refusal. A node that it leaves without a majority stops serving.
+// noteDuplicateRefusal records that a member rejected this node as a duplicate of the process at addr. If that
+// leaves this node without a majority, it stops serving.
 func (m *membership) noteDuplicateRefusal(from *Node, addr string) {
 	r := &duplicateError{addr, run.Now(), run.Now()}
 	if old := m.currentDuplicate(); old != nil {
@@ -84,10 +90,12 @@ func (m *membership) noteDuplicateRefusal(from *Node, addr string) {
 		m.cluster.ready.Store(false)
 		m.cluster.trusted.Store(false)
 	}
-	m.notePeerEpoch(from.Addr, m.cluster.View().Number+1) // perhaps this directory was replaced
+	// Ask for a newer epoch, in which this node may have been replaced.
+	m.notePeerEpoch(from.Addr, m.cluster.View().Number+1)
 }
 
-// currentDuplicate is nil unless this node was refused in one of the last two or three rounds of gossip.
+// currentDuplicate returns the latest rejection of this node as a duplicate, or nil if there was none in the last
+// 2.5 gossip intervals.
 func (m *membership) currentDuplicate() *duplicateError {
 	if r := m.duplicate.Load(); r != nil && run.Since(r.last) < 5*m.cluster.cfg.GossipInterval/2 {
 		return r
@@ -95,13 +103,14 @@ func (m *membership) currentDuplicate() *duplicateError {
 	return nil
 }
 
-// Error says what to do.
+// Error describes the conflict and how to resolve it.
 func (r *duplicateError) Error() string {
 	return fmt.Sprintf("the members know a running node of this name at %s, so this directory may be a copy of its; stop this node, or stop that one and start this one again", r.addr)
 }
 
-// retireIfDuplicate retires a node that refusals have kept from being ready for longer than a dead rival
-// can seem alive. Otherwise it would take over whenever the other one restarts.
+// retireIfDuplicate permanently takes this node out of service if it has been unready, and rejected as a duplicate,
+// for longer than a dead process can appear alive. Otherwise this node would take over whenever the original
+// restarts.
 func (m *membership) retireIfDuplicate() error {
 	r := m.currentDuplicate()
 	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.deadAfter() || m.cluster.Ready() {

@@ -37,7 +37,8 @@ func (m *membership) openAgent(self topology.Member, chain []*topology.Epoch, st
 		config.ReadsRoles = m.gossipFlagChecker(flagFormat4)
 	}
 	m.agent, err = topology.NewAgent(config)
-	if m.cluster.store.Damage.KeysLost() && errors.Is(err, topology.ErrCorrupt) { // the state is of a lost epoch
+	if m.cluster.store.Damage.KeysLost() && errors.Is(err, topology.ErrCorrupt) {
+		// The saved agent state belongs to an epoch that was lost to corruption. Start without the state.
 		config.State = nil
 		m.agent, err = topology.NewAgent(config)
 	}
@@ -50,14 +51,15 @@ func (m *membership) openAgent(self topology.Member, chain []*topology.Epoch, st
 	return nil
 }
 
-// agentTime is the time that the agent is told. An agreement takes four syncs or more, so on a slow disk a proposal
-// would lapse, or be outbid, before it could be chosen.
+// agentTime returns the time to pass to the topology agent. It runs slower if the disk is slow. Agreeing on an
+// epoch takes at least four syncs, so a proposal would otherwise time out or be preempted before it could be
+// chosen.
 func (m *membership) agentTime(now time.Time) time.Time {
 	return m.agentClock.At(now, &m.cluster.store.Keys.SyncTime)
 }
 
-// applyEffects carries out what the agent asks for, in order. What the disk does not take stays
-// pending, and so does all that follows it.
+// applyEffects executes the topology agent's effects in order. If the disk is unwritable, the failed effect and all
+// later effects stay pending.
 func (m *membership) applyEffects(effects ...topology.Effects) error {
 	for m.pending = append(m.pending, effects...); len(m.pending) > 0; m.pending = m.pending[1:] {
 		if err := m.persistAndSend(m.pending[0]); isDiskUnwritable(err) {
@@ -70,14 +72,14 @@ func (m *membership) applyEffects(effects ...topology.Effects) error {
 	return nil
 }
 
-// isDiskUnwritable reports whether err is a state of the disk in which the node stays a
-// member: others can read from it. Overloaded is also a lack of descriptors.
+// isDiskUnwritable reports whether err means that the disk currently accepts no writes. The node stays a member
+// then, because others can still read from it. Overloaded includes running out of file descriptors.
 func isDiskUnwritable(err error) bool {
 	return errs.Is(err, errs.NoSpace, errs.Overloaded, errs.ReadOnly, errs.Uncertain)
 }
 
-// persistAndSend makes the agent's state durable, publishes what it learned, and only then sends
-// its messages (rule: epoch-durable).
+// persistAndSend makes the topology agent's state durable, publishes any new epochs, and only then sends the
+// agent's messages (rule: epoch-durable).
 func (m *membership) persistAndSend(e topology.Effects) (err error) {
 	if len(e.Learned) > 0 || e.State != nil {
 		if err := m.cluster.store.RaiseFormat(m.agent.Format()); err != nil {
@@ -92,7 +94,8 @@ func (m *membership) persistAndSend(e topology.Effects) (err error) {
 	if err != nil {
 		return err
 	}
-	if m.unfence { // not before the epoch that it was raised for is in force here
+	if m.unfence {
+		// The join fence may be lowered only now that the epoch for which it was raised is installed.
 		m.unfence = false
 		m.cluster.store.JoinFence.Lower()
 	}
@@ -107,7 +110,7 @@ func (m *membership) persistAndSend(e topology.Effects) (err error) {
 	return nil
 }
 
-// installEpochs puts new epochs in force.
+// installEpochs persists newly learned epochs and makes the newest one current.
 func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error {
 	old := m.cluster.View()
 	joined := old == nil
@@ -137,8 +140,9 @@ func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error
 	return nil
 }
 
-// saveIdentity brings the second copy of the epochs up to date. On a slow disk the loop does not wait for its two syncs, or
-// the others would take this node for dead at each epoch, and cancel the move that brings it data (TestSimSlowJoinerOfOneNode).
+// saveIdentity updates the second copy of the epochs, in the identity file. On a slow disk the two syncs run in the
+// background. If they blocked the membership loop, other members would declare this node dead at every epoch and
+// cancel the move that brings it data (TestSimSlowJoinerOfOneNode).
 func (m *membership) saveIdentity(chain []*topology.Epoch) {
 	m.newestChain.Store(&chain)
 	save := func() {
@@ -153,7 +157,7 @@ func (m *membership) saveIdentity(chain []*topology.Epoch) {
 	}
 }
 
-// checkMembership takes this node out of service if it is no member, or about to be none.
+// checkMembership takes this node out of service if it has been removed from the cluster or is about to be.
 func (m *membership) checkMembership() {
 	v := m.cluster.View()
 	switch uid := m.cluster.store.Self.UID; {
@@ -173,14 +177,14 @@ func (m *membership) checkMembership() {
 	m.cluster.ready.Store(false)
 }
 
-// shouldRejoin reports whether a node with Rejoin that finds itself dismissed is to join again. One that
-// was told to leave while this process ran stays out, unless a policy chooses the members.
+// shouldRejoin reports whether a removed node with the Rejoin option should join again. A node that was told to
+// leave while this process was running stays out, unless a policy manages the members.
 func (m *membership) shouldRejoin() bool {
 	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || (m.readyAt.IsZero() && !m.cluster.Trusted())
 }
 
-// askSeedForEpoch has a member that hears from too few voters ask one of its seeds for a newer epoch. All
-// the members that it knows may have been replaced while it was away.
+// askSeedForEpoch asks the next seed for a newer epoch if this node cannot reach a majority of the voters. Under a
+// policy, all the members that it knows may have been replaced while it was down.
 func (m *membership) askSeedForEpoch() {
 	v := m.cluster.View()
 	seeds := m.seeds.addrs()
@@ -191,7 +195,7 @@ func (m *membership) askSeedForEpoch() {
 	m.askForEpoch(seeds[m.nextSeed%len(seeds)])
 }
 
-// askForEpoch asks the node at addr for the epochs after the newest one of this member.
+// askForEpoch asks the node at addr for any epochs newer than this node's.
 func (m *membership) askForEpoch(addr string) {
 	v := m.cluster.View()
 	self := v.Members[v.Self]
@@ -199,11 +203,12 @@ func (m *membership) askForEpoch(addr string) {
 	m.send(addr, replica.OpTopology, topology.Inquiry(self, v.Number))
 }
 
-// forgetDismissed drops what is kept about the members of an earlier view that are none any more.
+// forgetDismissed discards the state kept for members of old that have since been removed.
 func (m *membership) forgetDismissed(old *View) {
 	for _, n := range old.Nodes {
 		if m.cluster.View().Node(n.UID) == nil && !n.Local() {
-			m.lastUse[n.Addr] = run.Now() // so that closeIdle ends the dialing
+			// Register the address so that closeIdle eventually stops redialing it.
+			m.lastUse[n.Addr] = run.Now()
 			m.cluster.clocks.forgetMember(&n)
 		}
 	}
@@ -211,20 +216,21 @@ func (m *membership) forgetDismissed(old *View) {
 
 var errDismissed = wording.Errorf("%w: this node has left the cluster or was removed; to join again as an empty node, start it with {Options.Rejoin|--rejoin}, which sets its old data aside, or with an empty directory", errs.JoinRefused)
 
-// ErrReopen is kvstore.ErrReopen.
+// ErrReopen means that the node must be closed and reopened to join as an empty node. It is exported as
+// kvstore.ErrReopen.
 var ErrReopen = wording.Errorf("{close it and open it again|it starts again}, and it joins as an empty node")
 
-// proposeTimeout is how long Propose waits. The agent tries for longer than that.
+// proposeTimeout is how long Propose waits. The topology agent keeps trying after the timeout.
 const proposeTimeout = 2 * time.Second
 
-// Propose has the members agree on next, which was made of the epoch of v: see topology.Agent. It
-// returns nil as soon as there is any epoch after v's, and Timeout if there is none after some
-// seconds. next may still be agreed then.
+// Propose asks the members to agree on next, which must be derived from v's epoch (see topology.Agent). It returns
+// nil as soon as any newer epoch is installed, even a different one. It returns Timeout after proposeTimeout, but
+// next may still be chosen later.
 func (c *Cluster) Propose(ctx context.Context, v *View, next *topology.Epoch, despite ...string) error {
 	return c.callAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Propose(now, next, despite...) })
 }
 
-// Force is Propose without the others' agreement.
+// Force is like Propose but does not need the other members' agreement.
 func (c *Cluster) Force(ctx context.Context, v *View, next *topology.Epoch) error {
 	return c.callAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Force(now, next) })
 }
@@ -243,10 +249,10 @@ func (c *Cluster) callAgent(ctx context.Context, v *View, call func(time.Time) (
 	return c.AwaitEpoch(ctx, v.Number+1, deadline)
 }
 
-// DeadAfter is how long it takes, with a margin, until a silent member counts as dead.
+// DeadAfter returns how long it takes to declare an unresponsive member dead, including a safety margin.
 func (c *Cluster) DeadAfter() time.Duration { return c.cfg.deadAfter() }
 
-// gossipFlagChecker gives a function that reports whether a member's last word in gossip had the flag.
+// gossipFlagChecker returns a function that reports whether flag is set in a member's latest gossip metadata.
 func (m *membership) gossipFlagChecker(flag byte) func(topology.Member) bool {
 	return func(member topology.Member) bool {
 		g, _ := m.gossipState(member)
@@ -254,13 +260,14 @@ func (m *membership) gossipFlagChecker(flag byte) func(topology.Member) bool {
 	}
 }
 
-// gossipAddr is where gossip last heard of a member, or "".
+// gossipAddr returns a member's latest address according to gossip, or "" if it is unknown.
 func (m *membership) gossipAddr(member topology.Member) string {
 	g, _ := m.gossipState(member)
 	return g.Addr
 }
 
-// isMemberGone reports whether a member is dead, or was never heard of for as long as that takes.
+// isMemberGone reports whether a member is dead, or has been unknown to gossip for the whole failure detection
+// timeout. sure is false while it is too early to decide.
 func (m *membership) isMemberGone(member topology.Member) (gone, sure bool) {
 	if g, ok := m.gossipState(member); ok {
 		return g.State == gossip.Dead, g.State != gossip.Suspect
@@ -269,7 +276,7 @@ func (m *membership) isMemberGone(member topology.Member) (gone, sure bool) {
 	return gone, gone
 }
 
-// isNotReplacing reports whether a member is known not to be in the middle of a replacement.
+// isNotReplacing reports whether a member is known not to be rebuilding the data of a node that it replaced.
 func (m *membership) isNotReplacing(member topology.Member) bool {
 	if member.UID == m.cluster.store.Self.UID {
 		return !m.cluster.store.Damage.Replacing()
@@ -278,17 +285,18 @@ func (m *membership) isNotReplacing(member topology.Member) bool {
 	return (len(g.Meta) >= metaLen && !gossipMeta(g.Meta).hasFlag(flagReplacing)) || !defences.OneReplacement
 }
 
-// stripAfter is how long a value stays whole after the slowest clock that is still right has passed its
-// deadline. A call that has found the value alive has ended by then.
+// stripAfter is the delay before the contents of an expired value may be discarded (stripped). It starts when the
+// slowest acceptable clock passes the expiry time. Any call that saw the value unexpired has finished by then.
 const stripAfter = 10 * time.Second
 
-// stalledHorizonAge is the age of the horizon from which values are stripped. A younger one purges them soon
-// enough, with the consent of every owner's clock, and leaves nothing that an older version would keep.
+// stalledHorizonAge is how far the horizon must lag before the contents of expired values are discarded early. A
+// horizon that lags less purges the values soon enough. Purging is preferable, because it is confirmed by every
+// owner's clock and leaves nothing behind that an older version would keep.
 const stalledHorizonAge = time.Minute
 
-// An monotonicTime is a time that runs on by the monotonic clock, so that no leap of wall clocks moves it. It
-// is set forward only to a horizon, which takes every owner's clock. A restart may come with wrong clocks, so
-// only in a directory's first start does it begin at the time that most of them agree on.
+// A monotonicTime advances with the monotonic clock, so wall clock jumps do not affect it. It only jumps forward to
+// a horizon, which every owner's clock has confirmed. It starts at the majority's wall time on a directory's first
+// start. After a restart it starts at the horizon, because the clocks may then be wrong.
 type monotonicTime struct{ clock.SharedTime }
 
 func (e *monotonicTime) now(agreed *clock.SharedTime, horizon time.Time, firstStart bool) time.Time {
@@ -304,12 +312,12 @@ func (e *monotonicTime) now(agreed *clock.SharedTime, horizon time.Time, firstSt
 	return e.Time.Add(run.Since(e.At))
 }
 
-// expiredBefore is the time, in Unix milliseconds, before which deadlines have passed by this node's clock,
-// by the time that a majority of the clocks showed last, and by the time that has elapsed (rule:
-// deadline-stays). It is 0 until a majority has agreed, and while the horizon keeps up.
+// expiredBefore returns a cutoff in Unix milliseconds. The contents of values that expired before it may be
+// discarded. The cutoff has passed according to the local clock, the last time that a majority agreed on, and the
+// monotonic clock (rule: deadline-stays).
 //
-// It is also 0 while a member is known to run an older version. That would never show a stripped value,
-// but would not purge it either.
+// It returns 0 until a majority has agreed on the time, and while the horizon is recent. It also returns 0 while a
+// member runs an older version, which would never return such a stripped value but would not purge it either.
 func (m *membership) expiredBefore() int64 {
 	v := m.cluster.View()
 	agreed := m.cluster.clocks.agreed.Load()

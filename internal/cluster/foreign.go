@@ -18,27 +18,33 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// A node that is no member finds out here which cluster its seeds mean. It deals with that one
-// alone, and with none if they mean several (rule: one-cluster).
+// A node that is not a member yet first finds out which cluster its seeds belong to. It talks only to that cluster.
+// If the seeds belong to several clusters, it joins none (rule: one-cluster).
 
-// seedDiscoveryTimeout is how long silent seeds may take to tell their cluster before others are asked.
+// seedDiscoveryTimeout is how long a joining node waits for all seeds to report their cluster before it proceeds
+// with the seeds that replied.
 const seedDiscoveryTimeout = 2 * time.Second
 
-// A seedDiscovery is what a node that is no member knows of its seeds. The loop owns it.
+// A seedDiscovery holds what a joining node has learned about its seeds. It is owned by the membership loop.
 type seedDiscovery struct {
-	// clusters has what each seed last was a member of, by the address that it gives. One that
-	// falls silent stays: its cluster may yet admit this node.
+	// clusters maps each seed's advertised address to its last known cluster ID. A seed that stops responding is
+	// kept, because its cluster may still admit this node.
 	clusters map[string][16]byte
-	deadline time.Time // of the wait for silent seeds
-	heardAll bool      // each seed has answered or failed, or that wait is over
-	chosen   [16]byte  // the cluster that this node has answered
-	// metMember says that some member has been heard of, after which the agent forms no cluster.
+	// deadline ends the wait for unresponsive seeds.
+	deadline time.Time
+	// heardAll is set once every seed has replied or failed, or the deadline has passed.
+	heardAll bool
+	// chosen is the ID of the cluster whose messages this node answers.
+	chosen [16]byte
+	// metMember is set once this node has encountered a member of any cluster. It will not bootstrap a cluster
+	// after that.
 	metMember bool
-	// memberBoots are the processes that have spoken as members, perhaps after their handshakes.
+	// memberBoots holds the boot IDs of the processes that have sent messages as members. They may have joined
+	// after their handshake.
 	memberBoots map[uint64]bool
 }
 
-// discoverSeedClusters takes in what the handshakes with the seeds have told.
+// discoverSeedClusters records the cluster IDs that the seeds reported in their handshakes.
 func (m *membership) discoverSeedClusters(now time.Time) {
 	if m.cluster.View() != nil {
 		return
@@ -59,7 +65,8 @@ func (m *membership) discoverSeedClusters(now time.Time) {
 	d.heardAll = d.heardAll || !silent || !now.Before(d.deadline)
 }
 
-// soleCluster gives the cluster of the seeds, zero if none is a member, and reports false if there are several.
+// soleCluster returns the ID of the seeds' cluster, or zero if no seed is a member. ok is false if the seeds belong
+// to several clusters.
 func (d *seedDiscovery) soleCluster() (cluster [16]byte, ok bool) {
 	for _, c := range d.clusters {
 		if cluster != [16]byte{} && c != cluster {
@@ -70,7 +77,7 @@ func (d *seedDiscovery) soleCluster() (cluster [16]byte, ok bool) {
 	return cluster, true
 }
 
-// joinableSeeds are the seeds with a connection, through which this node may join now.
+// joinableSeeds returns the addresses of the connected seeds through which this node may join now.
 func (m *membership) joinableSeeds() (all []string) {
 	sole, _ := m.discovery.soleCluster()
 	for _, addr := range m.seeds.addrs() {
@@ -83,8 +90,9 @@ func (m *membership) joinableSeeds() (all []string) {
 	return all
 }
 
-// acceptsTopologyMessage reports whether the agent is to get a message. No cluster admits a node that does not
-// answer it, so this also holds back one that a seed has joined since its handshake.
+// acceptsTopologyMessage reports whether msg should be passed to the topology agent. A cluster cannot admit a node
+// that ignores its messages. This check therefore also keeps the node out of a second cluster that a seed joined
+// after its handshake.
 func (m *membership) acceptsTopologyMessage(msg []byte) bool {
 	if m.cluster.View() != nil {
 		return true
@@ -111,7 +119,7 @@ func (m *membership) acceptsTopologyMessage(msg []byte) bool {
 	return len(d.clusters) == 0 || cluster == d.chosen
 }
 
-// conflictError names the seeds of each cluster, if there are several.
+// conflictError returns an error that lists the seeds by cluster, or nil unless they belong to several clusters.
 func (d *seedDiscovery) conflictError() error {
 	if _, ok := d.soleCluster(); ok {
 		return nil
@@ -130,7 +138,7 @@ func (d *seedDiscovery) conflictError() error {
 
 var errAlreadyInCluster = wording.Errorf("this node belongs to a cluster and forms no other; start the members, or name one in {Options.Seeds|--seeds}, or if all are gone for good, start with an empty directory")
 
-// recordWhyNotMember leaves for NotReady why the node is no member.
+// recordWhyNotMember saves the reason why this node has not joined yet, for NotReady to report.
 func (m *membership) recordWhyNotMember() {
 	denied := m.agent.Denied()
 	waiting := m.agent.Waiting()
@@ -151,34 +159,38 @@ func errorPtrOrNil(err error) *error {
 	return &err
 }
 
-// A node that has lost its directory knows nothing of its cluster, but the members keep dialing
-// it. So a node that is no member, or has only formed a cluster of itself, asks whoever knocks
-// from another cluster for its epoch, and looks for itself in it (rule: claimed). To ask, it
-// leaves its own cluster out of the handshakes with that node; the other side needs nothing new.
+// A node that has lost its directory knows nothing about its cluster, but the members keep dialing it. So a node
+// that is not a member, or has only bootstrapped a single-node cluster, sends an inquiry to any node of another
+// cluster that dials it. It requests that node's epoch and checks whether it is listed there (rule: claimed). For
+// the inquiry it omits its own cluster ID from the handshake, so the other side needs no special support.
 
 const (
-	// An inquiry is repeated every inquireEvery, for inquiryTimeout at most. The same address is
-	// then left alone for inquiryCooldown.
+	// An epoch inquiry is resent every inquireEvery until inquiryTimeout has passed. The same address is then not
+	// asked again for inquiryCooldown.
 	inquireEvery, inquiryTimeout, inquiryCooldown = 250 * time.Millisecond, 10 * time.Second, time.Minute
-	// maxInquiries bounds those that are open or at rest. Further nodes are refused unasked.
+	// maxInquiries limits the number of epoch inquiries that are open or cooling down. Further nodes are rejected
+	// without an inquiry.
 	maxInquiries = 64
 )
 
-// An epochInquiry asks the node at one address for its epoch.
+// An epochInquiry tracks a request for the current epoch of a node in another cluster.
 type epochInquiry struct {
-	open  bool
-	until time.Time // it is open, or at rest
-	next  time.Time // of the question
-	since uint64    // the epochs that have come so far
+	open bool
+	// until is when the inquiry times out or, if it is closed, when its cooldown ends.
+	until time.Time
+	// next is when to resend the request.
+	next time.Time
+	// since is the number of the newest epoch received so far.
+	since uint64
 }
 
-// epochInquiries are by address. Only the loop changes them.
+// epochInquiries holds the inquiries by peer address. Only the membership loop modifies it.
 type epochInquiries struct {
 	sync.Mutex
 	byAddr map[string]epochInquiry
 }
 
-// state reports whether an inquiry at addr is open, and whether a new one may be.
+// state reports whether an inquiry to addr is open, and whether a new inquiry may be started.
 func (q *epochInquiries) state(addr string) (open, free bool) {
 	q.Lock()
 	defer q.Unlock()
@@ -204,23 +216,25 @@ func (q *epochInquiries) reset() {
 	q.byAddr = map[string]epochInquiry{}
 }
 
-// anyOpen is for the loop.
+// anyOpen reports whether any inquiry is open. It takes no lock, so only the membership loop may call it.
 func (q *epochInquiries) anyOpen() bool {
 	return len(q.byAddr) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.byAddr)), func(in epochInquiry) bool { return in.open })
 }
 
-// bootstrappedAlone reports whether this node has formed a cluster of itself while it listened, and
-// nothing has changed since. What Restore makes is meant to be another cluster, and has no address.
+// bootstrappedAlone reports whether this node created a single-node cluster while listening, and is still in the
+// first epoch. It is false for a directory created by Restore, which is a separate cluster on purpose and has no
+// address in its epoch.
 func (v *View) bootstrappedAlone() bool {
 	return v != nil && v.Number == 1 && v.Alone() && v.Members[0].Addr != ""
 }
 
-// isOtherCluster reports whether a node is a member of another cluster. v may be nil.
+// isOtherCluster reports whether id belongs to a member of another cluster. v may be nil.
 func (v *View) isOtherCluster(id *transport.Identity) bool {
 	return v != nil && id.Cluster != v.Cluster && id.Cluster != [16]byte{}
 }
 
-// shouldHideClusterID is transport.Config.Incognito.
+// shouldHideClusterID reports whether to omit this node's cluster ID from a handshake, so that it can ask the peer
+// for its epoch. It implements transport.MuxConfig.Incognito.
 func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	v := m.cluster.View()
 	if !v.bootstrappedAlone() || m.fatal.Load() != nil {
@@ -230,13 +244,14 @@ func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	return open || (free && other.Addr != "" && v.isOtherCluster(&other))
 }
 
-// isInquiryOnly reports whether the connection to addr is only for an inquiry. The node there takes
-// this one for no member, and would believe its gossip.
+// isInquiryOnly reports whether the connection to addr may only be used for an epoch inquiry. The peer does not
+// know that this node belongs to another cluster, and would accept its gossip.
 func (m *membership) isInquiryOnly(addr string) bool {
 	return m.inquiries.byAddr[addr].open && m.cluster.View() != nil
 }
 
-// queueInboundConn tells the loop of a member that has dialed this node, unless it is one of its own.
+// queueInboundConn notifies the membership loop that a member of some cluster has dialed this node. Members of the
+// node's own cluster are ignored, unless the cluster has only one voter.
 func (m *membership) queueInboundConn(c transport.Conn) {
 	id := c.Remote()
 	v := m.cluster.View()
@@ -245,7 +260,8 @@ func (m *membership) queueInboundConn(c transport.Conn) {
 	}
 }
 
-// handleInboundConn deals with what arrived has told.
+// handleInboundConn runs in the membership loop after a member of some cluster has dialed this node. If necessary,
+// it asks that member for its epoch.
 func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
 	m.discoverSeedClusters(now)
 	switch v := m.cluster.View(); {
@@ -253,7 +269,8 @@ func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
 		m.openInquiry(now, id.Addr)
 		m.tickInquiries(now)
 	case v != nil && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0:
-		m.notePeerEpoch(id.Addr, v.Number+1) // see mayHaveGrown
+		// An unknown member of this cluster suggests that the local epoch is out of date (see mayHaveGrown).
+		m.notePeerEpoch(id.Addr, v.Number+1)
 	}
 	m.disconnectOtherClusters()
 }
@@ -263,7 +280,8 @@ func (m *membership) openInquiry(now time.Time, addr string) {
 		return
 	}
 	if m.cluster.View() != nil {
-		m.cluster.mux.Peer(addr).Close() // it was refused, and would wait before it dials again
+		// Reset the peer to skip the backoff from its rejected handshake.
+		m.cluster.mux.Peer(addr).Close()
 	}
 	m.inquiries.set(addr, epochInquiry{open: true, until: now.Add(inquiryTimeout)})
 }
@@ -277,8 +295,8 @@ func (m *membership) closeInquiry(now time.Time, addr string) {
 	m.disconnectOtherClusters()
 }
 
-// disconnectOtherClusters closes the connections from other clusters that no inquiry needs, so that the
-// next handshake tells them what this node is.
+// disconnectOtherClusters closes inbound connections from other clusters, unless an open inquiry needs them. The
+// next handshake then reveals this node's cluster ID.
 func (m *membership) disconnectOtherClusters() {
 	v := m.cluster.View()
 	m.cluster.mux.HangUp(func(id transport.Identity) bool {
@@ -286,8 +304,8 @@ func (m *membership) disconnectOtherClusters() {
 	})
 }
 
-// tickInquiries lets time pass for the inquiries. Seeds of another cluster need not knock: they may not
-// know where this node is now.
+// tickInquiries resends and expires epoch inquiries. It also starts inquiries to seeds of another cluster without
+// waiting for them to dial, because they may not know this node's current address.
 func (m *membership) tickInquiries(now time.Time) {
 	if m.cluster.View().bootstrappedAlone() {
 		for _, addr := range m.seeds.addrs() {
@@ -313,8 +331,8 @@ func (m *membership) tickInquiries(now time.Time) {
 	}
 }
 
-// handleInquiryReply takes a message of the agreement if it may be the answer to an inquiry, and reports
-// whether the agent is to be spared it. An error takes the node out of service.
+// handleInquiryReply processes a topology message if it may be the reply to an epoch inquiry. If taken is true, the
+// message must not be passed to the topology agent. An error takes the node out of service.
 func (m *membership) handleInquiryReply(now time.Time, msg []byte) (taken bool, err error) {
 	if !m.inquiries.anyOpen() {
 		return false, nil
@@ -331,7 +349,8 @@ func (m *membership) handleInquiryReply(now time.Time, msg []byte) (taken bool, 
 		m.inquiries.set(from, in)
 		m.tickInquiries(now)
 		return true, nil
-	case !newest: // a greeting: this node has asked to join meanwhile
+	case !newest:
+		// The message responds to a join request that this node has sent in the meantime.
 		return false, nil
 	}
 	m.closeInquiry(now, from)
@@ -358,9 +377,9 @@ func (m *membership) isListedByNameAndAddr(e *topology.Epoch) bool {
 	return ok && member.Addr == m.cluster.mux.Addr()
 }
 
-// findOwnMemberID reports whether this node, which has founded a cluster, was started in the place of a
-// member of e, and gives the name under which it belongs there. Names and addresses are used
-// again, so one of them alone counts only together with another sign.
+// findOwnMemberID reports whether this node, which has bootstrapped its own cluster, was really started to replace
+// a member of e. It returns the ID that the node should use in that cluster. Names and addresses get reused, so a
+// match of only one of them needs further evidence.
 func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string, ok bool) {
 	self, seeds, unwritten := &m.cluster.store.Self, m.seeds.addrs(), m.cluster.store.Unwritten()
 	isSeed := slices.Contains(seeds, from) || slices.ContainsFunc(e.Members, func(o topology.Member) bool { return slices.Contains(seeds, o.Addr) })
@@ -381,7 +400,8 @@ func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string,
 	return id, ok
 }
 
-// retireForClaim takes the node out of service, over restarts too, and gives the reason.
+// retireForClaim takes the node out of service because another cluster lists it as a member. It saves the claim so
+// that it survives restarts, and returns the error to report.
 func (m *membership) retireForClaim(c store.Claim) error {
 	m.cluster.ready.Store(false)
 	m.cluster.trusted.Store(false)
@@ -394,7 +414,8 @@ func (m *membership) retireForClaim(c store.Claim) error {
 	return m.claimError(c)
 }
 
-// claimError tells what to do about a claim that the node cannot follow by itself.
+// claimError returns instructions for the operator when another cluster lists this node as a member and the node
+// cannot rejoin automatically.
 func (m *membership) claimError(c store.Claim) error {
 	writes := ""
 	if !m.cluster.store.Unwritten() {
@@ -406,13 +427,13 @@ func (m *membership) claimError(c store.Claim) error {
 		errs.JoinRefused, c.ID, c.ID, strings.Join(m.someMemberAddrs(c.Epoch), ","), writes, m.cluster.store.ClaimPath())
 }
 
-// someMemberAddrs are the addresses of a few members of e.
+// someMemberAddrs returns the addresses of up to three other members of e.
 func (m *membership) someMemberAddrs(e *topology.Epoch) []string {
 	addrs := m.seeds.memberAddrs(e)
 	return addrs[:min(len(addrs), 3)]
 }
 
-// savedClaimError is the reason for which an earlier start has taken the node out of service, or nil.
+// savedClaimError returns an error if an earlier run found that another cluster lists this node as a member.
 func (m *membership) savedClaimError() error {
 	if c, ok := m.cluster.store.Claim(); ok && m.cluster.mux != nil && m.cluster.View().bootstrappedAlone() {
 		return m.claimError(c)
@@ -420,19 +441,20 @@ func (m *membership) savedClaimError() error {
 	return nil
 }
 
-// A seed or a member's address may lead to a node with which this one can never work. Both go on serving,
-// since neither can tell which is the one to keep, and so no call shows that they are separate stores.
+// The address of a seed or member may lead to a node that this node can never work with. Both keep serving, because
+// neither can know which is the right one. No call reveals that they are separate stores, so the conflict is
+// detected and reported here.
 
-// A peerConflict is what is wrong with the node at an address.
+// A peerConflict is the reason why this node cannot work with the node at some address.
 type peerConflict int
 
 const (
-	foreignSeed   peerConflict = iota + 1 // a seed is of another cluster
-	foreignMember                         // so is the node at a member's address
+	foreignSeed   peerConflict = iota + 1 // a seed belongs to another cluster
+	foreignMember                         // the node at a member's address belongs to another cluster
 	duplicateSeed                         // a seed runs on a copy of this node's directory
 )
 
-// peerConflictAdvice has the choices of package wording.
+// peerConflictAdvice holds the operator's message for each conflict, in the {Go|kvctl} syntax of package wording.
 var peerConflictAdvice = map[peerConflict]string{
 	foreignSeed: "a seed belongs to another cluster than this directory does: correct {Options.Seeds|--seeds}. " +
 		"To leave this cluster and join that one, start with an empty directory",
@@ -442,17 +464,17 @@ var peerConflictAdvice = map[peerConflict]string{
 		"Keep one, and start the other with an empty directory and a {NodeID|--node-id} of its own",
 }
 
-// A observedConflict is the last handshake that showed a misfit.
+// An observedConflict records the last handshake that revealed a peerConflict.
 type observedConflict struct {
 	kind peerConflict
 	at   time.Time
 }
 
-// A sighting is renewed after conflictRecheckAfter, and forgotten after conflictExpiresAfter. Handshakes in between may
-// tell nothing, since a node hides its cluster during an inquiry.
+// A peer conflict is checked again after conflictRecheckAfter, and forgotten after conflictExpiresAfter. Handshakes
+// in between may be inconclusive, because a node hides its cluster ID during an epoch inquiry.
 const conflictRecheckAfter, conflictExpiresAfter = 5 * time.Second, 30 * time.Second
 
-// findPeerConflicts looks at the connections to seeds and members, and logs each misfit when it appears.
+// findPeerConflicts checks the connections to seeds and members, and logs each new conflict.
 func (m *membership) findPeerConflicts(v *View, now time.Time) {
 	var before map[string]observedConflict
 	if p := m.reported.conflicts.Load(); p != nil {
@@ -483,7 +505,7 @@ func (m *membership) findPeerConflicts(v *View, now time.Time) {
 	m.reported.conflicts.Store(&found)
 }
 
-// checkPeerConflict judges the node at an address by its last handshake, and gives the zero sighting if it fits.
+// checkPeerConflict examines the last handshake with addr. It returns the zero value if there is no conflict.
 func (m *membership) checkPeerConflict(v *View, addr string, ifForeign peerConflict, before observedConflict, now time.Time) observedConflict {
 	p := m.cluster.mux.Peer(addr)
 	id := p.Remote()
@@ -500,7 +522,8 @@ func (m *membership) checkPeerConflict(v *View, addr string, ifForeign peerConfl
 	return before
 }
 
-// Faults tells what is wrong with this node's set-up although it serves, and what helps.
+// SetupProblems returns the configuration problems that do not stop this node from serving. Each error includes
+// advice.
 func (c *Cluster) Faults() (faults []error) {
 	if c.clocks.wrong.Load() {
 		faults = append(faults, errors.New(wrongClockMessage))
@@ -508,7 +531,8 @@ func (c *Cluster) Faults() (faults []error) {
 	if unfit := c.members.optionsErr.Load(); unfit != nil {
 		faults = append(faults, fmt.Errorf("this node has joined, but will not start again with its options: %w", *unfit))
 	}
-	if c.Ready() { // Otherwise NotReady has these.
+	if c.Ready() {
+		// While the node is not ready, NotReady reports the seed and handshake problems instead.
 		faults = append(faults, c.members.seeds.lookupErrors()...)
 		if c.members.reported.seedsGone.Load() {
 			faults = append(faults, wording.Errorf("no seed of this node leads to a member (%s), so a new node with these seeds cannot join; "+

@@ -15,15 +15,15 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// bootstrapSeedTimeout is how long a node with Options.Bootstrap waits for seeds that are silent.
+// bootstrapSeedTimeout is how long a node with Options.Bootstrap waits for unresponsive seeds.
 const bootstrapSeedTimeout = 5 * time.Second
 
-// bootstrapWait is how long Open waits until the cluster is formed, at most: seeds that refuse the
-// connection take some milliseconds.
+// bootstrapWait limits how long Open waits for the cluster to form. Seeds that refuse the connection delay it by
+// only a few milliseconds.
 const bootstrapWait = time.Second
 
-// prepareBootstrap draws the first epoch of a new node that may form a cluster. If there
-// is no seed to ask first it saves the epoch and gives it as a chain.
+// prepareBootstrap creates the first epoch if this new node may bootstrap a cluster. If there is no seed to check
+// first, it saves the epoch and returns it as a one-element chain.
 func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, error) {
 	switch former := m.formerEpoch(); {
 	case former != nil && m.cluster.mux == nil:
@@ -37,7 +37,8 @@ func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, 
 	var id [16]byte
 	draw := m.cluster.store.Self.Rand(m.cluster.store.Self.Starts)
 	binary.LittleEndian.PutUint64(id[:], draw.Uint64())
-	binary.LittleEndian.PutUint64(id[8:], self.UID) // another directory forms another cluster, whatever Options.Seed is
+	// Include the UID so that different directories get different cluster IDs even with the same Options.Seed.
+	binary.LittleEndian.PutUint64(id[8:], self.UID)
 	first, err := topology.Bootstrap(id, m.cluster.cfg.Cluster, self, m.cluster.cfg.Partitions, m.cluster.cfg.N, m.cluster.cfg.SloppyQuorum)
 	if err != nil {
 		return nil, errs.Invalidf("%w", err)
@@ -59,8 +60,8 @@ func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, 
 	return chain, m.cluster.store.SaveFirst(chain)
 }
 
-// bootstrapCluster forms the cluster that Options.Bootstrap asks for, unless a seed is a member of one.
-// Then this node joins instead: it may be the founder, back with an empty disk.
+// bootstrapCluster creates the cluster that Options.Bootstrap asks for, unless a seed already belongs to a cluster.
+// In that case this node joins instead, because it may be the original first node restarted with an empty disk.
 func (m *membership) bootstrapCluster(t time.Time) error {
 	if m.firstEpoch == nil || m.inquiries.anyOpen() {
 		return nil
@@ -75,15 +76,19 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 		err := p.Err()
 		switch {
 		case id.Cluster != [16]byte{}:
-			m.firstEpoch = nil // for good: that member may be away in a moment
+			// Give up bootstrapping permanently, even if this seed later becomes unreachable.
+			m.firstEpoch = nil
 			return nil
 		case handshakeFailed(err):
-			return nil // it may be a member
+			// A seed that rejects the handshake may be a member of a cluster.
+			return nil
 		case id.Node != "" && id.Addr == "":
-			p.Close() // it is starting, and says only on the next connection what it is
+			// The seed is still starting. Reconnect, because only a new handshake will reveal its cluster.
+			p.Close()
 			m.bootstrapAt = t.Add(bootstrapSeedTimeout)
 			return nil
-		case id.Boot == m.cluster.store.Self.Actor: // a name of this node: the next connection may lead to another one
+		case id.Boot == m.cluster.store.Self.Actor:
+			// The seed's name resolved to this node, but the next connection may reach a different node.
 			silent = true
 		case id.Node == "" && !isConnRefused(err) && !errs.Is(err, transport.ErrWrongCluster):
 			silent = true
@@ -98,11 +103,12 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 	return m.applyEffects(m.agent.Found(m.agentTime(t), first))
 }
 
-// growthCheckTimeout is how long the only voter asks whether its cluster has grown. A copy that is opened
-// for the first time waits for redialWait, in which members that run have dialed it again.
+// growthCheckTimeout is how long a sole voter checks at startup whether its cluster has gained members. A backup
+// that is opened for the first time waits for redialWait instead, which is long enough for running members to
+// redial it.
 const growthCheckTimeout, redialWait = bootstrapWait * 3 / 4, 3 * time.Second
 
-// startGrowthCheck sets how long mayHaveGrown doubts the newest epoch of the directory.
+// startGrowthCheck sets the deadline until which mayHaveGrown treats the stored epoch e as possibly out of date.
 func (m *membership) startGrowthCheck(e *topology.Epoch) {
 	switch {
 	case e.Voters() > 1 || m.cluster.mux == nil:
@@ -113,10 +119,11 @@ func (m *membership) startGrowthCheck(e *topology.Epoch) {
 	}
 }
 
-// AwaitFounding waits a moment if this node may form a cluster, or be one by itself, so that its
-// first calls succeed like those of a node without seeds. With Options.Rejoin it waits for the
-// members to say that it is none of them, and returns ErrReopen if they do. A standby of owners that have
-// stopped waits to see whether it is deserted, and returns ErrDeserted if so.
+// AwaitBootstrap waits briefly if this node may bootstrap a cluster or be its only voter, so that its first calls
+// succeed as they would without seeds.
+//
+// With Options.Rejoin it waits to learn whether the node was removed, and returns ErrReopen if so. On a standby
+// whose owners were stopping, it waits to learn whether they are gone, and returns ErrAbandoned if so.
 func (c *Cluster) AwaitFounding() error {
 	if c.awaitsBootstrap {
 		_, _ = run.Wait(c.life.Context(), run.Now().Add(bootstrapWait), c.members.startupDone)
@@ -130,8 +137,8 @@ func (c *Cluster) AwaitFounding() error {
 	return nil
 }
 
-// mayHaveGrown reports whether this node, the only voter by its directory, should not believe
-// that yet: the directory may be a backup from before others joined (rule: current-epoch).
+// mayHaveGrown reports whether this node must still wait before acting as the only voter. Its directory may be a
+// backup from before other nodes joined (rule: current-epoch).
 func (m *membership) mayHaveGrown(v *View) (may bool) {
 	if v.Voters() > 1 || !run.Now().Before(m.growthCheckUntil) {
 		return false
@@ -157,16 +164,15 @@ func (m *membership) mayHaveGrown(v *View) (may bool) {
 	return may
 }
 
-// handshakeFailed reports whether a node runs but does not agree with this one on a key,
-// certificates or a version. A connection that just ends says nothing: proxies do that for
-// nodes that are not there.
+// handshakeFailed reports whether err shows a running node with a mismatched cluster key, certificate or version. A
+// connection that is simply closed does not count, because proxies do that when their backend is down.
 func handshakeFailed(err error) bool {
 	var op *net.OpError
 	ended := errors.Is(err, io.EOF) || (errors.As(err, &op) && op.Op != "remote error")
 	return errs.Is(err, transport.ErrBadKey, transport.ErrTLS, transport.ErrVersion) && !ended
 }
 
-// bootstrapTerms are those on which this node forms a cluster with others: see Options.Expect.
+// bootstrapTerms returns the settings that nodes must agree on to bootstrap a cluster together. See Options.Expect.
 func (m *membership) bootstrapTerms() topology.Terms {
 	if m.formerEpoch() != nil {
 		return topology.Terms{}
@@ -174,11 +180,11 @@ func (m *membership) bootstrapTerms() topology.Terms {
 	return topology.Terms{Expect: m.cluster.cfg.Expect, Partitions: m.cluster.cfg.Partitions, N: m.cluster.cfg.N, Sloppy: m.cluster.cfg.SloppyQuorum, Policy: m.cluster.cfg.Policy}
 }
 
-// describeSeeds tells the agent what names and handshakes say about the seeds.
+// describeSeeds summarizes the seeds' DNS results and handshakes for the topology agent.
 func (m *membership) describeSeeds() topology.Survey {
 	var s topology.Survey
 	s.Origin, s.Source, s.Wait = m.cluster.cfg.Origin.Choose(false)
-	if m.seeds.hasUnresolvedName() { // first: a name may be found meanwhile
+	if m.seeds.hasUnresolvedName() { // check before listing the addresses: DNS lookups run concurrently
 		s.Wait = errors.New("the seeds cannot be counted until each name has an address")
 	}
 	if m.inquiries.anyOpen() {
@@ -194,16 +200,18 @@ func (m *membership) describeSeeds() topology.Survey {
 		case handshakeFailed(p.Err()):
 			s.Wait = fmt.Errorf("the seed %s runs and may be a member of a cluster", addr)
 		case id.Node == "":
-			p.Dial() // without backoff: who is late is left out
+			// Dial without backoff, because the cluster forms without seeds that are reached too late.
+			p.Dial()
 		case id.Addr == "":
-			p.Close() // it says only on the next connection what it is
+			// Reconnect, because only a new handshake will reveal the starting seed's cluster.
+			p.Close()
 			s.Wait = fmt.Errorf("the seed %s is starting", addr)
 		}
 	}
 	return s
 }
 
-// notFormedError adds what is wrong with the seeds to the agent's reason for waiting.
+// notFormedError combines the topology agent's reason for waiting with any DNS and connection errors of the seeds.
 func (m *membership) notFormedError(waiting error) error {
 	why := append(errorList{waiting}, m.seeds.unresolvedErrors()...)
 	for _, addr := range m.seeds.addrs() {
@@ -219,39 +227,42 @@ func (m *membership) notFormedError(waiting error) error {
 
 func sortedUnique(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
 
-// An Origin decides which data a new cluster begins with, and loads it. Package archiver has the only one.
+// An Origin chooses and loads the initial data of a new cluster. Package archiver has the only implementation.
 type Origin interface {
-	// Choose gives topology.Epoch.Origin and topology.Terms.Source. Unless it may wait, it fails with NotReady until it
-	// knows them. Errors other than that and Unavailable are final.
+	// Choose returns the values for topology.Epoch.Origin and topology.Terms.Source. If mayWait is false, it
+	// returns NotReady until they are known. Errors other than NotReady and Unavailable are permanent.
 	Choose(mayWait bool) (origin string, source uint64, err error)
-	// Entered is told of each epoch, before any message is answered in it.
+	// Entered is called for each new epoch, before any request is served in that epoch.
 	Entered(*topology.Epoch)
-	// Progress says how far the loading has come.
+	// Progress returns an error that describes how much of the data has been loaded.
 	Progress() error
 }
 
-// restoreFailureDelay is how long a node that cannot form its cluster looks for one to join.
+// restoreFailureDelay is how long a node that cannot restore its cluster looks for an existing cluster to join
+// before it fails.
 const restoreFailureDelay = 3 * time.Second
 
-// A restoreFailure is a fatal error that AwaitReady gives as it is, since no wait helps.
+// A restoreFailure is a permanent restore error. AwaitReady returns it without wrapping it in NotReady, because
+// waiting does not help.
 type restoreFailure struct{ error }
 
 func (f restoreFailure) Unwrap() error { return f.error }
 
-// FailRestore tells why this node will never have its data.
+// FailRestore records that restoring this node's data has failed permanently.
 func (c *Cluster) FailRestore(err error) { c.members.setFatalError(restoreFailure{err}) }
 
-// isLoadingRestore reports whether this node has yet to load restored data (rule: load-first).
+// isLoadingRestore reports whether this node still has restored data to load (rule: load-first).
 func (c *Cluster) isLoadingRestore() bool { return c.store.Loading.Pending() != nil }
 
-// publishNewEpoch publishes an epoch that has just come into force.
+// publishNewEpoch notifies the Origin of the epoch that was just installed, and publishes a view of the epoch.
 func (m *membership) publishNewEpoch() {
 	m.hasLoaded = m.hasLoaded || m.cluster.isLoadingRestore()
 	m.cluster.cfg.Origin.Entered(m.cluster.store.Place().Epoch)
 	m.publishView()
 }
 
-// checkOrigin fails if this node would have to form a cluster, and never may.
+// checkOrigin returns an error if this node has to bootstrap a cluster but choosing the initial data has failed
+// permanently.
 func (m *membership) checkOrigin() error {
 	if m.cluster.View() != nil || (m.firstEpoch == nil && m.bootstrapTerms().Expect == 0) || len(m.discovery.clusters) > 0 {
 		return nil

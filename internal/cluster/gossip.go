@@ -15,7 +15,8 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// gossipMeta is what a node says of itself in gossip. Later versions may append to it.
+// gossipMeta is the metadata that a node publishes about itself through gossip. Later versions may append fields.
+// Sizes are in bytes:
 //
 //	epoch 8 | UID 8 | flags 1
 type gossipMeta []byte
@@ -23,19 +24,30 @@ type gossipMeta []byte
 const metaLen = 17
 
 const (
-	flagReplacing = 1 << iota // see store.Damage.Replacing
-	flagDegraded              // see logSpeed
-	flagFormat2               // it reads epochs of that format, and can move data
-	flagFormat3               // it reads those too, and keeps ballots
-	flagStrips                // it compares and purges stripped values: see expiredBefore
-	flagFormat4               // it reads those too, and knows standbys
-	flagFull                  // its volume is too full for values
-	flagSlowSyncs             // see pace.SyncTime; unlike flagDegraded it needs no writes of callers
+	// flagReplacing means that the node is rebuilding the data of a member that it replaced.
+	flagReplacing = 1 << iota
+	// flagDegraded means that the node's WAL is slow (see slowWALDetector).
+	flagDegraded
+	// flagFormat2 means that the node supports epoch format 2 and can move data.
+	flagFormat2
+	// flagFormat3 means that the node supports epoch format 3 and Paxos ballots.
+	flagFormat3
+	// flagStrips means that the node can compare and purge expired values whose contents were discarded (see
+	// expiredBefore).
+	flagStrips
+	// flagFormat4 means that the node supports epoch format 4 and standbys.
+	flagFormat4
+	// flagFull means that the node's volume is too full to accept values.
+	flagFull
+	// flagSlowSyncs means that the node's disk syncs are slow (see pace.SyncTime). Unlike flagDegraded, it is
+	// detected even without application writes.
+	flagSlowSyncs
 )
 
 func (b gossipMeta) hasFlag(flag byte) bool { return len(b) >= metaLen && b[metaLen-1]&flag != 0 }
 
-// matchesUID reports whether b is of the directory uid, and not of another under the same name.
+// matchesUID reports whether b was published by the node with this UID, rather than by another node of the same
+// name.
 func (b gossipMeta) matchesUID(uid uint64) bool { return len(b) < 16 || uint64At(b, 1) == uid }
 
 func (m *membership) ownMeta() gossipMeta {
@@ -63,16 +75,16 @@ func (m *membership) ownMeta() gossipMeta {
 	return append(encodeUint64s(epoch, m.cluster.store.Self.UID), flags)
 }
 
-// advertiseMeta has gossip spread this node's meta if it has changed.
+// advertiseMeta publishes this node's metadata through gossip if it has changed.
 func (m *membership) advertiseMeta() {
 	if b := m.ownMeta(); !bytes.Equal(b, m.sentMeta) {
 		m.sentMeta = b
-		_ = m.gossip.SetMeta(b) // metaLen is within its limit
+		_ = m.gossip.SetMeta(b) // cannot fail: metaLen is below gossip's size limit
 	}
 }
 
-// isGossiping reports whether this node takes part in gossip. Only members do: a node that was
-// refused must not be taken for the member whose name it has.
+// isGossiping reports whether this node takes part in gossip. Only members do, so that a rejected node is not
+// mistaken for the member of the same name.
 func (m *membership) isGossiping() bool {
 	v := m.cluster.View()
 	return m.gossip != nil && v != nil && v.Self >= 0
@@ -93,7 +105,7 @@ func (m *membership) tickGossip(now time.Time) {
 	m.snapshotGossip()
 }
 
-// currentVolumeFlags gives flagFull and flagSlowSyncs, as far as they hold now.
+// currentVolumeFlags returns whichever of flagFull and flagSlowSyncs currently apply.
 func (m *membership) currentVolumeFlags() (flags byte) {
 	if m.cluster.store.Engine().Full() != nil {
 		flags |= flagFull
@@ -115,7 +127,7 @@ func (m *membership) snapshotGossip() {
 	m.gossipSnapshot.Store(&all)
 }
 
-// Gossip is what gossip has lately said of each node, by ID.
+// Gossip returns a recent snapshot of each node's gossip state, keyed by node ID.
 func (c *Cluster) Gossip() map[string]gossip.Member {
 	states := map[string]gossip.Member{}
 	if all := c.members.gossipSnapshot.Load(); all != nil {
@@ -126,7 +138,7 @@ func (c *Cluster) Gossip() map[string]gossip.Member {
 	return states
 }
 
-// gossipState is what gossip says of a member now.
+// gossipState returns a member's current gossip state.
 func (m *membership) gossipState(member topology.Member) (gossip.Member, bool) {
 	if m.gossip != nil {
 		for _, g := range m.gossip.Members() {
@@ -138,7 +150,7 @@ func (m *membership) gossipState(member topology.Member) (gossip.Member, bool) {
 	return gossip.Member{}, false
 }
 
-// applyGossipChanges takes in what gossip found out: liveness, addresses, epochs.
+// applyGossipChanges processes the changes in liveness, addresses and epochs that gossip has detected.
 func (m *membership) applyGossipChanges() {
 	if m.gossip == nil {
 		return
@@ -154,8 +166,8 @@ func (m *membership) applyGossipChanges() {
 			m.cluster.cfg.MemberChanged(c.ID, c.Addr, c.Before.String(), c.State.String())
 		}
 		if c.State == gossip.Alive && c.ID != m.cluster.store.Self.ID {
-			// It is alive: dial again without waiting out the backoff. But one that is
-			// closing still has calls to answer.
+			// The member is alive, so reset the peer to redial without backoff. Keep the connection of a member
+			// that is closing, because it still has requests to answer.
 			if p := m.cluster.mux.Peer(c.Addr); !p.Up() && !errors.Is(p.Err(), transport.ErrLeaving) {
 				p.Close()
 			}
@@ -171,18 +183,19 @@ func (m *membership) applyGossipChanges() {
 	}
 }
 
-// A node is degraded once its log has taken more than slowWALDelay in slowSamples gossip
-// intervals in a row, and until it has taken at most half of that in as many.
+// A node becomes degraded when its WAL latency exceeds slowWALDelay for slowSamples consecutive gossip intervals.
+// It recovers when the latency is at most half that for as many intervals.
 const slowWALDelay, slowSamples = 100 * time.Millisecond, 3
 
-// slowWALDetector is a node's judgement of its own log. It tells the others, so that all of them
-// choose the same owner to coordinate the causal writes of a key.
+// A slowWALDetector decides whether this node's WAL is slow. The result is gossiped, so that all nodes choose the
+// same owner to coordinate a key's causal writes.
 type slowWALDetector struct {
 	degraded bool
-	contrary int // samples in a row that say otherwise
+	// contrary counts the consecutive samples that contradict the degraded field.
+	contrary int
 }
 
-// addSample takes in the log's present delay and reports whether the judgement has changed.
+// addSample records the current WAL latency and reports whether s.degraded changed.
 func (s *slowWALDetector) addSample(delay time.Duration) (changed bool) {
 	limit := slowWALDelay
 	if s.degraded {
@@ -201,17 +214,18 @@ func (s *slowWALDetector) addSample(delay time.Duration) (changed bool) {
 	return true
 }
 
-// What follows lets members restart one right after the other, at the same addresses or new ones.
+// The rest of this file lets members restart in quick succession, at the same or at new addresses.
 
-// keyAddresses has the addresses, one a line, of the members that are no longer where they joined.
+// keyAddresses is the metadata key that stores the addresses, one per line, of the members whose address has
+// changed since they joined.
 const keyAddresses = "cluster/addresses"
 
 func (m *membership) savedAddresses() []string {
 	return strings.FieldsFunc(string(m.cluster.store.Keys.Get(keyAddresses)), func(r rune) bool { return r == '\n' })
 }
 
-// saveAddresses keeps them for the next start, when all seeds may have moved too. After a failure
-// the next change tries again.
+// saveAddresses persists the members' changed addresses for the next start, by which time all seeds may have moved
+// too. A failed write is retried at the next change.
 func (m *membership) saveAddresses() {
 	v := m.cluster.View()
 	var moved []string
@@ -225,8 +239,8 @@ func (m *membership) saveAddresses() {
 	}
 }
 
-// announceRestart tells a member directly that this node has restarted. Gossip takes some rounds to reach
-// all, and by then the next node may have been stopped.
+// announceRestart tells a member directly that this node has restarted. Gossip needs several rounds to reach all
+// members, and by then a rolling restart may have stopped the next node.
 func (m *membership) announceRestart(addr string) {
 	if m.cluster.store.Self.Starts > 1 && !m.cluster.Ready() && m.isGossiping() && !slices.Contains(m.restartAnnouncedTo, addr) {
 		m.restartAnnouncedTo = append(m.restartAnnouncedTo, addr)

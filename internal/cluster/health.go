@@ -15,55 +15,63 @@ import (
 )
 
 const (
-	// latencyWindow is how far back the mean latency looks. A much shorter stall hardly shows.
+	// latencyWindow is the time window of the moving average of read latency. A much shorter stall barely affects
+	// the average.
 	latencyWindow = time.Second
-	// sampleEvery is the least time between two reads that count for it.
+	// sampleEvery is the minimum interval between two read latency samples.
 	sampleEvery = 100 * time.Microsecond
-	// HangsAfter is how long a member may take over a probe, or over a write to its log,
-	// before it counts as hanging. A distant one gets more time, up to maxProbeTimeout.
+	// HangsAfter is how long a member may take to answer a probe, or to write to its WAL, before it is considered
+	// hung. A distant member gets more time for a probe, up to maxProbeTimeout.
 	HangsAfter, maxProbeTimeout = 200 * time.Millisecond, time.Second
-	// stallPenaltyDuration is how long a member that has stalled a read is asked after others that are as near. Lost
-	// packets stall too few reads to move the mean, but enough to make the 99th percentile.
+	// stallPenaltyDuration is how long reads prefer equally near members to a member that stalled a read. Packet
+	// loss stalls too few reads to affect the mean latency, but enough to dominate p99.
 	stallPenaltyDuration = time.Minute
-	// probeValidFor is how long a good answer spares the next probe.
+	// probeValidFor is how long a member is not probed again after a healthy reply.
 	probeValidFor = 10 * time.Millisecond
-	// probeRequest is the body of an OpClock request that is a probe.
+	// probeRequest is the one-byte body that marks an OpClock request as a health probe. The reply includes the WAL
+	// latency.
 	probeRequest = 1
 )
 
-// Health is what this node has seen of a member: how long it takes over reads, and
-// whether it hangs because its process or its disk stands still.
+// Health tracks a member's read latency, and whether its process or disk is hung, as observed by this node.
 type Health struct {
-	// Allowances are those of the jobs that move records to or from the member. Each job has its own, or the
-	// small messages of one would take away the time that another needs.
+	// Allowances holds the adaptive timeouts of the background jobs that exchange records with the member. Each job
+	// has its own, so that one job's small messages do not shorten the timeout that another job needs.
 	Allowances struct{ Hints, Listings, Pages, Rounds pace.Allowance }
 
-	// latency is a mean over time of what single reads take beyond the round trip, in nanoseconds: an answer weighs as much
-	// as the time since the one before. It is 0 before the first.
-	latency     atomic.Int64
-	answeredAt  atomic.Int64 // the last answer, in Unix nanoseconds
-	retriedAt   atomic.Int64 // the last time that RetryDue was true
-	connectedAt atomic.Int64 // when it was last seen to have a connection
-	silent      atomic.Bool  // it ignored a probe and has not answered a read quickly since
-	stalled     atomic.Bool  // a read took SpareAfter, and it has been degraded since
-	stalledAt   atomic.Int64 // when a read last did, if that is within stallPenaltyDuration
-	far         crossCentreWrites
+	// latency is the moving average of single-read latency, excluding the network round trip, in nanoseconds. Each
+	// sample is weighted by the time since the previous sample. It is 0 until the first sample.
+	latency atomic.Int64
+	// answeredAt is the time of the last latency sample, in Unix nanoseconds.
+	answeredAt atomic.Int64
+	// retriedAt is the last time that RetryDue returned true.
+	retriedAt atomic.Int64
+	// connectedAt is the last time that the member was seen to be connected.
+	connectedAt atomic.Int64
+	// silent is set if the member ignored a probe and has not answered a read quickly since.
+	silent atomic.Bool
+	// stalled is set when a read takes HedgeAfter or longer. It stays set only while the member is degraded.
+	stalled atomic.Bool
+	// stalledAt is the time of the last stalled read. It is reset to 0 after stallPenaltyDuration.
+	stalledAt atomic.Int64
+	far       crossCentreWrites
 
 	mu struct {
 		sync.Mutex
-		healthyAt time.Time // when it was last known not to hang
+		// healthyAt is the last time that the member was known not to be hung.
+		healthyAt time.Time
 		hangs     bool
-		probe     *probe // the one under way, or nil
+		probe     *probe // the probe in flight, or nil
 	}
 }
 
 type probe struct {
 	sent time.Time
-	done chan struct{} // closed when it is answered or has failed
+	done chan struct{} // closed when the probe is answered or fails
 }
 
-// NoteRead takes in how long a read took, or has gone unanswered. Of two concurrent calls
-// one may be lost.
+// NoteRead records the latency of a read, or how long the read has been unanswered. Concurrent calls may lose a
+// sample.
 func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	h := n.Health
 	took = max(took-n.RoundTrip(), 1)
@@ -85,8 +93,8 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	h.latency.Store(mean + int64(float64(int64(took)-mean)*since/(since+float64(latencyWindow))))
 }
 
-// NoteListing is NoteRead for an answer whose time depends on how many keys the member has passed over. It
-// counts only if it has stalled, and leaves the mean alone.
+// NoteListing is like NoteRead, for requests whose latency depends on the number of keys scanned. It records only
+// stalls and does not update the average latency.
 func (n *Node) NoteListing(now time.Time, took time.Duration) {
 	if took-n.RoundTrip() >= SpareAfter {
 		n.Health.noteStall(now)
@@ -98,7 +106,8 @@ func (h *Health) noteStall(now time.Time) {
 	h.stalledAt.Store(now.UnixNano())
 }
 
-// expireStall forgets a stall that is long past, or that a slow disk explains: of that the member tells when it is over.
+// expireStall clears the member's last read stall if it is old or explained by a slow disk. The member itself
+// reports when its disk has recovered.
 func (n *Node) expireStall(now time.Time) {
 	h := n.Health
 	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > stallPenaltyDuration || n.Degraded {
@@ -106,19 +115,19 @@ func (n *Node) expireStall(now time.Time) {
 	}
 }
 
-// Stalls reports whether the member has ignored a probe, or its reads take about as long as one waits for them.
+// Stalls reports whether the member has ignored a probe, or its average read latency exceeds half of HedgeAfter.
 func (h *Health) Stalls() bool { return h.silent.Load() || h.latency.Load() > int64(SpareAfter/2) }
 
 // Silent reports whether the member has ignored a probe, and has answered no read quickly since.
 func (h *Health) Silent() bool { return h.silent.Load() }
 
-// WasSlow reports whether the member stalls, has lately stalled a read, or tells of a slow disk.
+// WasSlow reports whether the member is stalling, recently stalled a read, or reports a slow disk.
 func (n *Node) WasSlow() bool {
 	return n.Health.Stalls() || n.Health.stalledAt.Load() != 0 || n.Degraded
 }
 
-// diskIsSlow reports whether a member whose log is slow has also stalled a read. The mean hides
-// that while its cache answers most of them.
+// diskIsSlow reports whether the member has a slow WAL and has also stalled a read. The average latency hides a
+// slow disk as long as most reads hit the cache.
 func (n *Node) diskIsSlow() bool {
 	stalled := n.Health.stalled.Load()
 	if stalled && !n.Degraded {
@@ -127,7 +136,7 @@ func (n *Node) diskIsSlow() bool {
 	return stalled && n.Degraded
 }
 
-// NoteWrite takes in that the member has just coordinated a write.
+// NoteWrite marks the member as healthy because it has just coordinated a write.
 func (h *Health) NoteWrite() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -135,15 +144,15 @@ func (h *Health) NoteWrite() {
 	h.mu.hangs = false
 }
 
-// RetryDue is true once a latencyWindow. A slow member is then asked as well, or nobody
-// would learn that it is quick again.
+// RetryDue returns true at most once per latencyWindow. The caller then includes the slow member in a read, to
+// detect when it has recovered.
 func (h *Health) RetryDue(now time.Time) bool {
 	last := h.retriedAt.Load()
 	return now.UnixNano()-last > int64(latencyWindow) && h.retriedAt.CompareAndSwap(last, now.UnixNano())
 }
 
-// Hangs reports whether a member hangs, and probes it unless that is known. One that was
-// seen to hang is not waited for again until it has answered.
+// Hangs reports whether a member is hung, probing it if necessary. Once a member has been found hung, Hangs returns
+// without waiting until the member replies again.
 func (c *Cluster) Hangs(ctx context.Context, n *Node) bool {
 	switch {
 	case !defences.Probe:
@@ -158,7 +167,8 @@ func (c *Cluster) Hangs(ctx context.Context, n *Node) bool {
 	}
 	_, err := run.Wait(ctx, p.sent.Add(wait), p.done)
 	if ctx.Err() != nil {
-		return false // the call fails by itself
+		// The caller's operation will fail anyway, because its context is done.
+		return false
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -169,8 +179,8 @@ func (c *Cluster) Hangs(ctx context.Context, n *Node) bool {
 	return h.mu.hangs
 }
 
-// IgnoresProbe reports whether another member leaves a probe unanswered now. Unlike Hangs it goes by no earlier
-// probe, and does not mind a slow log.
+// IgnoresProbe reports whether a remote member fails to answer a probe in time. Unlike Hangs, it disregards earlier
+// failed probes and a slow WAL.
 func (c *Cluster) IgnoresProbe(ctx context.Context, n *Node) bool {
 	p, _ := n.Health.startProbe(n.Peer)
 	if p == nil {
@@ -180,7 +190,7 @@ func (c *Cluster) IgnoresProbe(ctx context.Context, n *Node) bool {
 	return err != nil && ctx.Err() == nil
 }
 
-// ProbeOverdue is IgnoresProbe for a caller that must not wait, and so asks again and again. The first call sends the probe.
+// ProbeOverdue is a non-blocking form of IgnoresProbe for callers that poll. The first call sends the probe.
 func (n *Node) ProbeOverdue() bool {
 	if n.Local() {
 		return false
@@ -189,20 +199,20 @@ func (n *Node) ProbeOverdue() bool {
 	return p != nil && run.Since(p.sent) > probeTimeout(n.Peer)
 }
 
-// probeTimeout is how long a healthy member may take over a probe.
+// probeTimeout returns how long a healthy member may take to answer a probe.
 func probeTimeout(peer *transport.Peer) time.Duration {
 	return min(HangsAfter+2*peer.RoundTrip(), maxProbeTimeout)
 }
 
-// Probe sends the probe of a later call of Hangs now, and does not wait.
+// Probe sends a health probe without waiting, so that a later call to Hangs gets its result sooner.
 func (n *Node) Probe() {
 	if !n.Local() && defences.Probe {
 		n.Health.startProbe(n.Peer)
 	}
 }
 
-// startProbe gives the probe under way, or a new one, and how long its answer may take.
-// The probe is nil if the member is known to be well; the time is 0 if it is known to hang.
+// startProbe returns the probe in flight, sending one if necessary, and how long to wait for the reply. p is nil if
+// the member is known to be healthy. wait is 0 if it is known to be hung.
 func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration) {
 	h.mu.Lock()
 	now := run.Now()
@@ -227,8 +237,8 @@ func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration)
 	return p, wait
 }
 
-// endProbe takes the answer. A failed connection is no sign of hanging: whoever forwards
-// a write over it is told at once.
+// endProbe handles the result of a probe. A failed connection does not count as a hang, because a write forwarded
+// over it fails immediately.
 func (h *Health) endProbe(body []byte, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -239,7 +249,7 @@ func (h *Health) endProbe(body []byte, err error) {
 		h.mu.hangs = errs.FromCall(err) == errs.Timeout
 		return
 	}
-	// An older version does not tell the delay of its log.
+	// Older versions do not report their WAL latency.
 	h.mu.hangs = len(body) == 24 && time.Duration(uint64At(body, 2)) > HangsAfter
 	if !h.mu.hangs {
 		h.mu.healthyAt = run.Now()

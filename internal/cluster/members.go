@@ -16,75 +16,90 @@ import (
 )
 
 const (
-	// inboxLen bounds the queue of messages to the loop; beyond it they are
-	// dropped, and both protocols repeat themselves.
+	// inboxLen is the capacity of the membership loop's queue. Excess messages are dropped, which is safe because
+	// gossip and the topology agent both retransmit.
 	inboxLen = 1024
 	// peerIdleTimeout is how long a connection to an address outside the cluster is
 	// kept after its last use.
 	peerIdleTimeout = time.Minute
-	// busyTickInterval is how often the agent runs while it has something to do.
+	// busyTickInterval is how often the topology agent ticks while it has work to do.
 	busyTickInterval = 50 * time.Millisecond
 )
 
-// membership runs the two state machines of membership: gossip for who is alive, and the
-// topology agent for who owns what.
+// membership runs two state machines: gossip, which tracks the live nodes, and the topology agent, which agrees on
+// partition ownership.
 type membership struct {
 	cluster    *Cluster
-	confinedAt time.Time // owned by the loop
-	hasLoaded  bool      // this start has loaded restored data
-	admitted   bool      // a majority of all voters has made this node ready
-	// inbox has capacity inboxLen and is never closed. There is one for all messages because
-	// a select picks at random among ready channels, and a seed must give one trace.
+	confinedAt time.Time // owned by the membership loop
+	// hasLoaded is set if this process has had restored data to load.
+	hasLoaded bool
+	// admitted is set once this node has become ready with a majority of all voters.
+	admitted bool
+	// inbox has capacity inboxLen and is never closed. All events share one channel because select picks randomly
+	// among ready channels, which would make simulations nondeterministic.
 	inbox chan loopEvent
 	seeds *seedList
 
-	// Owned by loop.
-	gossip             *gossip.Gossip // nil without a listener
-	agent              *topology.Agent
-	agentClock         pace.DiskClock     // see agentTime
-	pending            []topology.Effects // what the agent asked for and the disk has not taken
-	unfence            bool               // the agent wants the fence lowered
-	epochLearnedAt     time.Time          // when the last epoch was learned, or the node started
-	firstEpoch         *topology.Epoch    // of the cluster that this node may form: see found
-	bootstrapAt        time.Time          // when it stops waiting for silent seeds
-	growthCheckUntil   time.Time          // see mayHaveGrown; zero if there is nobody to ask
-	growthCheckSent    bool
-	wasLeaving         bool // an earlier process of this node was on its way out
-	trustedAt          time.Time
-	abandonedAt        time.Time // since when it has seemed to be deserted, or zero
-	nextSeed           int       // see askSeedForEpoch
-	discovery          seedDiscovery
-	claimErr           error                // see savedClaimError
-	lastUse            map[string]time.Time // of connections, by address
-	restartAnnouncedTo []string             // addresses: see greet
+	// The following fields are owned by the membership loop.
+	gossip     *gossip.Gossip // nil without a listener
+	agent      *topology.Agent
+	agentClock pace.DiskClock
+	// pending holds the topology agent's effects that could not be written to disk yet.
+	pending []topology.Effects
+	// unfence is set when the topology agent has asked to lower the join fence, which blocks writes during a join.
+	unfence bool
+	// epochLearnedAt is when the last epoch was learned. Initially it is the node's start time.
+	epochLearnedAt time.Time
+	// firstEpoch is the epoch with which this node may bootstrap a cluster, or nil.
+	firstEpoch *topology.Epoch
+	// bootstrapAt is when bootstrapCluster stops waiting for unresponsive seeds.
+	bootstrapAt time.Time
+	// growthCheckUntil is when a sole voter stops checking for members that it does not know. It is zero if there
+	// is no node to ask.
+	growthCheckUntil time.Time
+	growthCheckSent  bool
+	// wasLeaving is set if the node was already leaving the cluster when this process started.
+	wasLeaving bool
+	trustedAt  time.Time
+	// abandonedAt is when isAbandoned became true. It is zero while isAbandoned is false.
+	abandonedAt time.Time
+	// nextSeed is the round-robin counter with which askSeedForEpoch picks a seed.
+	nextSeed  int
+	discovery seedDiscovery
+	// claimErr is set if an earlier run found that another cluster lists this node as a member.
+	claimErr error
+	// lastUse records when the connection to each address was last used.
+	lastUse            map[string]time.Time
+	restartAnnouncedTo []string // member addresses
 	sentMeta           gossipMeta
 	slowWAL            slowWALDetector
-	volumeFlags        byte // see currentVolumeFlags
+	volumeFlags        byte
 	reported           reportedProblems
 	elapsed            monotonicTime
 
-	// These are for saveIdentity.
+	// newestChain holds the epochs that saveIdentity writes next, and savingIdentity serializes those writes.
 	newestChain    atomic.Pointer[[]*topology.Epoch]
 	savingIdentity run.Semaphore
 
-	// Read by any goroutine.
+	// The following fields may be read by any goroutine.
 	reach          reachability
 	rejected       rejectionLog
 	inquiries      epochInquiries
 	gossipSnapshot atomic.Pointer[[]gossip.Member]
 	fatal          atomic.Pointer[error] // why the node will never be ready
-	denied         atomic.Pointer[error] // why it has not been admitted so far
-	waiting        atomic.Pointer[error] // why it has formed no cluster and asks none, so far
-	optionsErr     atomic.Pointer[error] // why its options contradict the cluster that it has joined
+	denied         atomic.Pointer[error] // why the cluster has not admitted the node yet
+	waiting        atomic.Pointer[error] // why the node has neither bootstrapped a cluster nor asked to join one
+	optionsErr     atomic.Pointer[error] // how the node's options conflict with the cluster that it joined
 	duplicate      atomic.Pointer[duplicateError]
-	departedAt     atomic.Pointer[time.Time] // when it was last seen to be departing
-	startupDone    chan struct{}             // closed when it is ready, or fatal is set
+	departedAt     atomic.Pointer[time.Time] // when the node was last seen to be leaving the cluster
+	startupDone    chan struct{}             // closed when the node becomes ready or fatal is set
 	startupOnce    sync.Once
-	readyAt        time.Time // set before that, if it is ready
+	readyAt        time.Time // set before startupDone is closed, if the node became ready
 }
 
-// An loopEvent is a message of OpGossip or OpTopology. Without an op it is a call of the agent,
-// a member that has dialed, or the news that the node at addr knows a newer epoch.
+// A loopEvent is an input to the membership loop. If op is set, it is an OpGossip or OpTopology message. Otherwise
+// it is a call into the topology agent, an inbound connection, or a notice that the node at addr knows a newer
+// epoch.
 type loopEvent struct {
 	op       replica.Op
 	body     []byte
@@ -94,7 +109,7 @@ type loopEvent struct {
 	epoch    uint64
 }
 
-// open sets both machines up from what the directory knows.
+// open initializes gossip and the topology agent from the stored epochs and agent state.
 func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (err error) {
 	me := &m.cluster.store.Self
 	m.seeds = newSeeds(m.cluster.cfg.Seeds, addr, m.cluster.ready.Load)
@@ -138,15 +153,15 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 	return nil
 }
 
-// receive queues a message for the loop. body is copied. Gossip leaves half of
-// the inbox to the others.
+// receive queues a copy of a message for the membership loop. Gossip may fill only half of the inbox, so that it
+// cannot crowd out other events.
 func (m *membership) receive(op replica.Op, body []byte) {
 	if op != replica.OpGossip || len(m.inbox) < inboxLen/2 {
 		m.enqueue(loopEvent{op: op, body: append([]byte(nil), body...)})
 	}
 }
 
-// notePeerEpoch tells the loop that the node at addr knows epoch n.
+// notePeerEpoch tells the membership loop that the node at addr knows epoch n.
 func (m *membership) notePeerEpoch(addr string, n uint64) { m.enqueue(loopEvent{addr: addr, epoch: n}) }
 
 func (m *membership) enqueue(in loopEvent) {
@@ -157,9 +172,9 @@ func (m *membership) enqueue(in loopEvent) {
 }
 
 func (m *membership) loop() {
-	due := run.Now() // the next tick
-	// What came during a tick goes before the next one. Else a slow disk, for which a tick may wait,
-	// would keep the node from hearing anybody.
+	due := run.Now() // time of the next tick
+	// Events that arrive during a tick are handled before the next tick. A tick may wait for the disk, so a slow
+	// disk would otherwise starve incoming messages.
 	backlog := 0
 	for !m.cluster.life.Stopped() && m.claimErr == nil {
 		var err error
@@ -175,7 +190,8 @@ func (m *membership) loop() {
 		}
 		if err != nil {
 			m.setFatalError(err)
-			m.cluster.ready.Store(false) // without this loop its view of the others stands still
+			// Stop serving, because the view is no longer updated once this loop exits.
+			m.cluster.ready.Store(false)
 			return
 		}
 		m.applyGossipChanges()
@@ -184,7 +200,7 @@ func (m *membership) loop() {
 	}
 }
 
-// handleEvent hands one message to its machine.
+// handleEvent dispatches one event to gossip or the topology agent.
 func (m *membership) handleEvent(in loopEvent) error {
 	now := run.Now()
 	switch {
@@ -194,7 +210,8 @@ func (m *membership) handleEvent(in loopEvent) error {
 		}
 	case in.dialedBy != nil:
 		m.handleInboundConn(now, in.dialedBy)
-	case len(m.pending) > 0: // dropped: the protocol repeats itself
+	case len(m.pending) > 0:
+		// Drop the event while earlier effects wait for the disk. The protocol retransmits.
 	case in.call != nil:
 		return m.applyEffects(in.call(m.agentTime(now)))
 	case in.op == replica.OpTopology:
@@ -209,7 +226,7 @@ func (m *membership) handleEvent(in loopEvent) error {
 	return nil
 }
 
-// tick lets time pass for both machines.
+// tick runs the periodic work of gossip and the topology agent.
 func (m *membership) tick() error {
 	now := run.Now()
 	m.logProblems(now)
@@ -246,12 +263,13 @@ func (m *membership) tick() error {
 	if err := m.checkOrigin(); err != nil {
 		return err
 	}
-	// An owner takes writes before it has compared its wall clock. If that is fast, a ceiling by it would keep
-	// the next start from taking writes for as long (rule: compared-first).
+	// Do not persist a clock upper bound before the wall clock has been compared with other members. An owner
+	// already accepts writes at that point. If its clock is fast, the bound would block writes after the next
+	// restart for the length of the error (rule: compared-first).
 	if !m.cluster.ClockCompared() {
 		return nil
 	}
-	// A disk that hangs keeps the loop here, so that the others take the node for dead.
+	// A hung disk blocks the loop here, so that the other members declare this node dead.
 	if err := m.cluster.store.Clock.Refresh(); !isDiskUnwritable(err) {
 		return err
 	}
@@ -270,7 +288,7 @@ func (m *membership) nextTick() time.Time {
 	return next
 }
 
-// send is best effort: both protocols repeat themselves.
+// send sends a one-way message and ignores failures, because gossip and the topology agent both retransmit.
 func (m *membership) send(addr string, op replica.Op, body []byte) {
 	if m.cluster.mux == nil || m.isInquiryOnly(addr) {
 		return
@@ -293,8 +311,8 @@ func (m *membership) closeIdle(now time.Time) {
 	}
 }
 
-// contactAddrs are the addresses at which other nodes may be: the seeds, and where the members
-// were when they joined and when they were last seen.
+// contactAddrs returns the addresses at which other nodes may be found: the seeds, and each member's original and
+// last known address.
 func (m *membership) contactAddrs() []string {
 	addrs := m.seeds.addrs()
 	if place := m.cluster.store.Place(); place != nil {

@@ -5,23 +5,25 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Every owner closes a partition up to a stamp before any of them records it as its horizon. So a node that meets
-// a horizon above its own closed timestamp runs on an older copy of its directory, and may hold values that
-// the others have deleted and purged (rule: older-copy). Each start asks every voter for its
-// horizons once, along with its time, and no reading makes the node Trusted before they are compared.
+// This file detects a stale data directory, such as a restored disk snapshot. Every owner advances a partition's
+// closed timestamp before any owner advances the horizon to it. A node that sees a horizon above its own closed
+// timestamp therefore runs on a stale directory, and may hold values that the others have deleted and purged (rule:
+// older-copy). After each start, a node requests every voter's horizons once, together with its time. It does not
+// become Trusted until it has compared them.
 
-// A backup may be so young that no horizon has passed it. But it knows that it is one, and takes
-// itself for older if a member has gone on without it. If all say that they are backups, the whole
-// cluster has been put back.
+// A backup may be so recent that no horizon has passed it. However, a backup is marked as such, and the node treats
+// it as stale if another owner is not running on a backup. If all owners run on backups, the whole cluster has been
+// restored.
 
-// appendHorizons adds to a reply whether this node runs on a backup, and the horizons of the
-// partitions that it shares with the member uid, as pairs of a number of partitions and their stamp.
+// appendHorizons extends an OpClock reply. It appends whether this node runs on a backup, and the horizons of the
+// partitions shared with the member uid. The horizons are run-length encoded as (count, timestamp) pairs.
 func (c *clockMonitor) appendHorizons(reply []byte, uid uint64) []byte {
 	v := c.cluster.View()
 	if v.Node(uid) == nil {
 		return reply
 	}
-	// A copy that was found out has forgotten its horizons, but they still expose an older one.
+	// Include horizons that this node reset after finding its own directory stale. They can still expose an even
+	// older directory.
 	proven := c.cluster.store.Horizons.Proven()
 	horizons := make([]vclock.Dot, v.Ring.Partitions())
 	for p := range v.Shared(uid).All() {
@@ -34,7 +36,7 @@ func (c *clockMonitor) appendHorizons(reply []byte, uid uint64) []byte {
 	return reply
 }
 
-// decodeHorizons is the reverse. It gives no runs if b is empty.
+// decodeHorizons decodes the output of appendHorizons. It returns no runs if b is empty.
 func decodeHorizons(b []byte) (runs []replica.FloorRun, fromCopy bool) {
 	fromCopy = uint64At(b, 0) != 0
 	for b = b[min(len(b), 8):]; len(b) >= 16 && len(runs) < replica.MaxFloors; b = b[16:] {
@@ -43,14 +45,14 @@ func decodeHorizons(b []byte) (runs []replica.FloorRun, fromCopy bool) {
 	return runs, fromCopy
 }
 
-// wantsHorizons reports whether this start has yet to compare the horizons of a member.
+// wantsHorizons reports whether a member's horizons have not been compared since this node started.
 func (c *clockMonitor) wantsHorizons(id string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return !c.mu.horizonsCompared[id]
 }
 
-// uncomparedReadings gives the readings whose horizons wait for compareHorizons, by node ID.
+// uncomparedReadings returns the clock readings that compareHorizons has not processed yet, keyed by node ID.
 func (c *clockMonitor) uncomparedReadings() (waiting map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -65,8 +67,9 @@ func (c *clockMonitor) uncomparedReadings() (waiting map[string]clockReading) {
 	return waiting
 }
 
-// compareHorizons holds the horizons that members have told against this node's closed timestamps. Those of
-// a newer epoch wait until it is in force here: this node may have given the partitions up.
+// compareHorizons checks the horizons reported by other members against this node's closed timestamps. Horizons
+// from a newer epoch are deferred until that epoch is installed, because this node may no longer own the
+// partitions.
 func (c *clockMonitor) compareHorizons() {
 	for id, r := range c.uncomparedReadings() {
 		v := c.cluster.View()
@@ -75,7 +78,8 @@ func (c *clockMonitor) compareHorizons() {
 			continue
 		}
 		if why := c.staleDirReason(v, v.Nodes[i].UID, &r); why != "" && c.cluster.store.Damage.MarkOlderCopy(why) != nil {
-			c.dropReading(id) // the next reading tries again
+			// Marking the directory as stale failed. Retry with the member's next reading.
+			c.dropReading(id)
 			continue
 		}
 		c.mu.Lock()
@@ -84,7 +88,8 @@ func (c *clockMonitor) compareHorizons() {
 	}
 }
 
-// staleDirReason tells how a reading of the member uid shows that this directory is an older copy, or "".
+// staleDirReason describes how the reply r from the member uid proves that the local data directory is stale. It
+// returns "" if r proves nothing.
 func (c *clockMonitor) staleDirReason(v *View, uid uint64, r *clockReading) string {
 	unchanged := v.Ring.Select(func(p int) bool { return v.Ring.Changed(p) <= r.epoch })
 	partitions := v.Shared(uid).Intersect(unchanged).Without(c.cluster.store.Damage.Incomplete())

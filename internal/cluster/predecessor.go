@@ -17,18 +17,20 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// A cluster that is restored from an archive takes the place of the one that wrote it. This file finds out whether
-// that one still runs.
+// A cluster restored from an archive replaces the cluster that wrote the archive. This file checks whether the old
+// cluster is still running.
 
-// A SignOfLife is a node that answers at the address of another cluster's member.
+// A LiveMember is a node that responds at the address of another cluster's member.
 type SignOfLife struct {
 	Addr string
-	// Refusal says why the handshake has failed, so that the node could not tell its cluster. It is nil for a member.
+	// Refusal is the handshake error if the node's cluster could not be determined. It is nil for a confirmed
+	// member.
 	Refusal error
 }
 
-// FindMember calls the members of another cluster, and gives one that answers in time, or nil. A node that refuses the
-// handshake counts too, since a cluster for a test seldom has the key, the certificates and the name of the real one.
+// FindMember dials the members of another cluster's epoch, and returns one that responds within the timeout, or
+// nil. A node that rejects the handshake also counts, because a test cluster rarely has the key, certificates and
+// name of the production cluster.
 func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout time.Duration) (*SignOfLife, error) {
 	mux := c.mux
 	if mux == nil { // Without a listener a node has neither a key nor TLS.
@@ -46,7 +48,8 @@ func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout
 			continue
 		}
 		if c.mux != nil {
-			c.members.notePeerEpoch(m.Addr, 0) // so that the connection is closed some day, unless this node joins there
+			// Register the address so that the connection is closed once it is idle, unless it becomes a member's.
+			c.members.notePeerEpoch(m.Addr, 0)
 		}
 		calls = append(calls, startPing(mux.Peer(m.Addr), deadline))
 	}
@@ -54,7 +57,7 @@ func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout
 	for _, call := range calls {
 		addr := call.peer.Addr()
 		switch err := call.wait(ctx); {
-		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr): // this node joins the cluster of a seed
+		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr): // seeds do not count: this node will join their cluster
 			return &SignOfLife{Addr: addr}, nil
 		case isRefusal(err):
 			return &SignOfLife{addr, err}, nil
@@ -67,16 +70,17 @@ func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout
 
 func (c *Cluster) isSeed(addr string) bool { return slices.Contains(c.members.seeds.addrs(), addr) }
 
-// findWithOtherTLS gives the first of those that have hung up which turns out to be a node. A node hangs up if only
-// one side has TLS, but so does a proxy in front of a node that is gone. So they are called again the other way,
-// without any secret.
+// findWithOtherTLS returns the first entry of hungUp that turns out to be a running node, or nil. A node closes the
+// connection if only one side uses TLS, but so does a proxy whose backend is down. To tell them apart, each address
+// is dialed again with the opposite TLS setting and without credentials.
 func (c *Cluster) findWithOtherTLS(ctx context.Context, hungUp []SignOfLife, timeout time.Duration) (*SignOfLife, error) {
 	if len(hungUp) == 0 {
 		return nil, nil
 	}
 	var other *tls.Config
 	if c.cfg.TLS == nil {
-		other = &tls.Config{RootCAs: x509.NewCertPool()} // A certificate that is refused is answer enough.
+		// Trust no authority. Even a rejected certificate proves that a node is there.
+		other = &tls.Config{RootCAs: x509.NewCertPool()}
 	}
 	dialer, err := c.openDialer(other)
 	if err != nil {
@@ -96,7 +100,7 @@ func (c *Cluster) findWithOtherTLS(ctx context.Context, hungUp []SignOfLife, tim
 	return nil, nil
 }
 
-// openDialer gives an endpoint that does not listen, and has no key.
+// openDialer returns a dial-only endpoint without a cluster key.
 func (c *Cluster) openDialer(security *tls.Config) (*transport.Mux, error) {
 	identity := transport.Identity{Name: c.cfg.Cluster, Node: c.store.Self.ID, Features: c.cfg.features()}
 	return transport.NewMux(cmp.Or(c.cfg.Transport, transport.TCP()), transport.MuxConfig{
@@ -104,11 +108,11 @@ func (c *Cluster) openDialer(security *tls.Config) (*transport.Mux, error) {
 	})
 }
 
-// A pingCall is a call that every node answers.
+// A pingCall is a pending health probe, which nodes of every version answer.
 type pingCall struct {
 	peer     *transport.Peer
 	deadline time.Time
-	ended    chan error // gets one value, and is never closed
+	ended    chan error // receives one value and is never closed
 }
 
 func startPing(p *transport.Peer, deadline time.Time) *pingCall {
@@ -120,7 +124,7 @@ func startPing(p *transport.Peer, deadline time.Time) *pingCall {
 	return g
 }
 
-// wait returns nil if the node has answered, if only with a failure.
+// wait waits for the ping. It returns nil if the node replied, even with an error.
 func (g *pingCall) wait(ctx context.Context) error {
 	err, late := run.Wait(ctx, g.deadline, g.ended)
 	if errors.As(err, new(*transport.RemoteError)) {
@@ -129,12 +133,12 @@ func (g *pingCall) wait(ctx context.Context) error {
 	return cmp.Or(late, err)
 }
 
-// isRefusal reports whether a handshake has failed in a way that shows a node at the other end.
+// isRefusal reports whether err is a handshake failure that proves that a node is running at the other end.
 func isRefusal(err error) bool {
 	return handshakeFailed(err) || errors.Is(err, transport.ErrWrongCluster)
 }
 
-// isHangUp reports whether the other end has taken a connection and then closed it.
+// isHangUp reports whether err means that the peer accepted the connection and then closed it.
 func isHangUp(err error) bool {
 	op, _ := errors.AsType[*net.OpError](err)
 	return errors.Is(err, io.EOF) || (op != nil && op.Op == "read")

@@ -25,31 +25,32 @@ import (
 // Ready reports whether this node coordinates calls.
 func (c *Cluster) Ready() bool { return c.ready.Load() }
 
-// Trusted reports whether a majority has told its horizons and what it remembers of this node, which
-// would expose an older copy of the directory. Until then no quorum reads it (rule: older-copy).
+// Trusted reports whether this node has checked with a majority that its data directory is not stale, using their
+// horizons and the timestamps that they remember from it. Until then, quorum reads do not use this node (rule:
+// older-copy).
 func (c *Cluster) Trusted() bool { return c.trusted.Load() }
 
-// Stranded reports whether this member has looked for a majority since its start, in vain, for as
-// long as it takes to give a node up. It then serves reads at level One, which may be stale
-// anyway, so that what is left of a cluster can be got out (rule: stranded).
+// Stranded reports whether this member has failed to reach a majority since it started, for longer than the failure
+// detection timeout. It then serves reads at level One, which may be stale anyway, so that the surviving data can
+// be exported (rule: stranded).
 func (c *Cluster) Stranded() bool {
 	return !c.Ready() && !c.isLoadingRestore() && run.Since(c.startedAt) > c.cfg.deadAfter() && c.members.fatal.Load() == nil && c.members.isCurrentMember() && !c.isDeparting()
 }
 
-// isDeparting reports whether this node has handed its data over and waits to be dismissed.
+// isDeparting reports whether this node has handed over its data and is waiting to be removed from the cluster.
 func (c *Cluster) isDeparting() bool {
 	v := c.View()
 	return v != nil && v.Self >= 0 && v.Departing(int(v.Self))
 }
 
-// isCurrentMember reports whether this node is a member, and nobody says that its epoch is over or
-// that another process has its place (rules: current-epoch, one-holder).
+// isCurrentMember reports whether this node is a member, and no peer reports a newer epoch or another process under
+// this node's name (rules: current-epoch, one-holder).
 func (m *membership) isCurrentMember() bool {
 	v := m.cluster.View()
 	return v != nil && v.Self >= 0 && m.cluster.clocks.newestEpoch() <= v.Number && m.currentDuplicate() == nil
 }
 
-// Serving gives the view to coordinate a call in, or why there is none.
+// ServingView returns the view in which to coordinate a new call, or an error if the node is not ready.
 func (c *Cluster) Serving() (*View, error) {
 	if c.Ready() {
 		return c.View(), nil
@@ -57,8 +58,8 @@ func (c *Cluster) Serving() (*View, error) {
 	return nil, c.NotReady()
 }
 
-// Finishing is Serving for a call that is under way. A departing node takes no new calls, but
-// is not dismissed before it has finished the old ones, which may have stored something.
+// FinishingView is like ServingView, for a call that is already in progress. A departing node accepts no new calls,
+// but it is not removed until it has finished its current calls, which may already have written data.
 func (c *Cluster) Finishing() (*View, error) {
 	if c.isDeparting() && c.Trusted() && c.members.fatal.Load() == nil {
 		return c.View(), nil
@@ -66,11 +67,11 @@ func (c *Cluster) Finishing() (*View, error) {
 	return c.Serving()
 }
 
-// joinWait is how long AwaitReady waits for a joiner, which serves already, to get its data.
+// joinWait is how long AwaitReady waits for a joining node, which already serves calls, to receive its data.
 const joinWait = 5 * time.Second
 
-// awaitJoined waits a little for the end of this node's join, so that a cluster with little
-// data is complete when all its nodes are ready.
+// awaitJoined waits briefly for this node's join to finish, so that a cluster with little data is fully rebalanced
+// once all its nodes are ready.
 func (c *Cluster) awaitJoined(ctx context.Context) {
 	for v := c.View(); c.Ready() && v.Self >= 0 && c.awaitsData(v) && !v.OnHold(c.store.Self.ID); v = c.View() {
 		if c.AwaitEpoch(ctx, v.Number+1, c.members.readyAt.Add(joinWait)) != nil {
@@ -79,7 +80,7 @@ func (c *Cluster) awaitJoined(ctx context.Context) {
 	}
 }
 
-// awaitsData reports whether this member is joining, or is a standby for which an owner's place is free.
+// awaitsData reports whether this member is joining, or is a standby in a data centre that needs more owners.
 func (c *Cluster) awaitsData(v *View) bool {
 	s := v.Standing(int(v.Self))
 	return s.Joining || (s.Standby && c.cfg.Weight > 0 && fleet.Vacant(v.Epoch, c.cfg.DataCenter))
@@ -112,17 +113,19 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 	return c.NotReady()
 }
 
-// checkReady declares the node ready once it is a member, hears from a majority of the
-// voters, has compared clocks, epochs and horizons with them, and the time has passed its earlier stamps.
-// Voters that are still starting do not count, since they would refuse the first calls.
+// checkReady marks the node as ready once it is a member, has compared clocks, epochs and horizons with a majority
+// of the voters, and its clock has passed the timestamps of its previous run. Voters that are still starting do not
+// count, because they would reject the first calls.
 func (m *membership) checkReady() {
-	m.cluster.clocks.compareHorizons() // also those of members that answer later
+	// Compare horizons even after the node is ready, because some members reply late.
+	m.cluster.clocks.compareHorizons()
 	v := m.cluster.View()
 	if (m.cluster.Ready() && !m.cluster.Confined()) || v == nil || v.Self < 0 || m.cluster.isLoadingRestore() || m.mayHaveGrown(v) {
 		return
 	}
 	majority := replica.Majority(v.Voters())
-	if m.cluster.clocks.knownClockCount() < majority || m.cluster.clocks.uncomparedReadings() != nil || !m.isCurrentMember() { // in this order: readings arrive meanwhile
+	if m.cluster.clocks.knownClockCount() < majority || m.cluster.clocks.uncomparedReadings() != nil || !m.isCurrentMember() {
+		// The order of the three checks matters, because clock readings arrive concurrently.
 		return
 	}
 	if !m.cluster.Trusted() {
@@ -131,18 +134,22 @@ func (m *membership) checkReady() {
 		m.cluster.trusted.Store(true)
 		m.trustedAt = run.Now()
 		if m.cluster.store.Self.FromCopy {
-			_ = m.cluster.store.ConfirmCopy() // else the next start doubts its data without need
+			// If this write fails, the next start merely distrusts the data unnecessarily.
+			_ = m.cluster.store.ConfirmCopy()
 		}
 	}
 	serving, starting := m.cluster.clocks.respondingVoters()
-	// In a larger cluster a majority of the voters need not be one of each key's owners.
+	// With more than N voters, a majority of the voters may not include a majority of each key's owners. Wait
+	// briefly for the voters that are starting.
 	if len(starting) > 0 && m.awaitsStartingVoters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
 		return
 	}
-	if len(starting) > 0 && m.hasLoaded { // the other founders are still loading
+	if len(starting) > 0 && m.hasLoaded {
+		// The other initial members are still loading restored data.
 		return
 	}
-	// A sole voter waits too if it has a joiner, which would share the lead of its stamps.
+	// Wait for the clock to pass the previous run's timestamps. Even a sole voter waits if a node is joining,
+	// because that node would adopt the skew.
 	if len(v.Nodes) > 1 && m.cluster.store.Clock.StartsIn() > 0 {
 		return
 	}
@@ -167,12 +174,13 @@ func (m *membership) checkReady() {
 	}
 }
 
-// awaitsStartingVoters reports whether this node expects voters that have started along with it in a moment.
+// awaitsStartingVoters reports whether this node is still in the short period in which it waits for voters that
+// started at the same time.
 func (m *membership) awaitsStartingVoters() bool {
 	return !m.cluster.Ready() && m.cluster.Trusted() && run.Since(m.trustedAt) < m.cluster.cfg.SuspectAfter
 }
 
-// setFatalError notes the first reason why this node can't take its place.
+// setFatalError records and logs why this node cannot take part in the cluster. Only the first error is kept.
 func (m *membership) setFatalError(err error) {
 	if m.fatal.CompareAndSwap(nil, &err) {
 		level := slog.LevelError
@@ -184,13 +192,13 @@ func (m *membership) setFatalError(err error) {
 	}
 }
 
-// NotReady tells why the node does not coordinate, and what helps.
+// NotReady returns an error that explains why the node does not coordinate calls, and what to do about it.
 func (c *Cluster) NotReady() error {
 	if c.life.Closing.Load() {
 		return errs.Closed
 	}
 	m := c.members
-	// For a while after a node has left, callers that were on their way to it may try again.
+	// For a short time after the node has left, return a retryable error to calls that were already in flight.
 	if at := m.departedAt.Load(); c.isDeparting() || (at != nil && run.Since(*at) < c.life.MaxRequest) {
 		return fmt.Errorf("%w: this node is leaving the cluster, or has left; call another one", errs.NotReady)
 	}
@@ -242,7 +250,8 @@ func (c *Cluster) NotReady() error {
 	return waiting
 }
 
-// lostMajorityAdvice is the advice for a lost majority. An archive has the writes that a recovery would give up.
+// lostMajorityAdvice returns the advice for a cluster that has lost its majority. It recommends the archive, if
+// there is one, because the archive contains writes that a forced recovery would lose.
 func (c *Cluster) lostMajorityAdvice() error {
 	if c.cfg.Archives {
 		return wording.Errorf("restore the archive, which loses less than {DB.ForceRecoverWithDataLoss|'kvctl recover'}; {Status|'kvctl status'} tells how")
@@ -250,13 +259,14 @@ func (c *Cluster) lostMajorityAdvice() error {
 	return wording.Errorf("see {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
 }
 
-// notMemberError tells why a node that is to join is no member yet.
+// notMemberError explains why this node has not joined a cluster yet.
 func (m *membership) notMemberError() error {
 	if p := m.denied.Load(); p != nil {
 		if errors.Is(*p, topology.ErrNameTaken) {
 			return wording.Errorf("%w; if that directory is lost, wait: this node takes its place when the members take the old one for dead and most of them are up (if they never will be, as with one of two, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor); else choose another {Options.NodeID|--node-id} and a new directory", *p)
 		}
-		if errors.Is(*p, topology.ErrTooManyLost) { // the other replacements may need this node's old directory to heal
+		if errors.Is(*p, topology.ErrTooManyLost) {
+			// Waiting may not help, because the other replacement nodes may need this node's old directory to recover.
 			return wording.Errorf("%w; if not, waiting helps only while another replacement still gets data: {Status|'kvctl status'} at a member tells "+
 				"whether it takes {DB.ForceRecoverWithDataLoss|'kvctl recover'}, and of which nodes", *p)
 		}
@@ -282,7 +292,8 @@ func (m *membership) notMemberError() error {
 		switch err := p.Err(); {
 		case err != nil:
 			why = append(why, fmt.Errorf("%s: %w", addr, err))
-		case p.Remote().Node == "" || p.Remote().Boot == m.cluster.store.Self.Actor: // silent, or this node
+		case p.Remote().Node == "" || p.Remote().Boot == m.cluster.store.Self.Actor:
+			// The seed has not responded yet, or is this node itself.
 		case m.isNonMember(addr):
 			outside++
 		default:
@@ -290,7 +301,8 @@ func (m *membership) notMemberError() error {
 		}
 	}
 	switch allOutside := outside > 0 && outside == len(addrs) && why == nil; {
-	case allOutside && m.cluster.cfg.Policy.Owners > 0: // That excludes Bootstrap.
+	case allOutside && m.cluster.cfg.Policy.Owners > 0:
+		// Do not suggest Bootstrap, which cannot be combined with a policy.
 		return wording.Errorf("all seeds answer, and none is a member of a cluster; if there is none yet, or its instances have all stopped, start all of these nodes with {Options.Expect|--expect}")
 	case allOutside && !m.cluster.cfg.Bootstrap:
 		return wording.Errorf("all seeds answer, and none is a member of a cluster; if there is none yet, start one of these nodes, and only one, with {Options.Bootstrap|--bootstrap}, or all of them with {Options.Expect|--expect}")
@@ -302,7 +314,7 @@ func (m *membership) notMemberError() error {
 	return errors.New("waiting for an answer of the seeds")
 }
 
-// errorList are errors on one line.
+// An errorList combines several errors into a single-line message.
 type errorList []error
 
 func (r errorList) Error() string {
@@ -316,37 +328,42 @@ func (r errorList) Error() string {
 func (r errorList) Unwrap() []error { return r }
 
 const (
-	// The log names a rejected machine once in rejectionLogInterval, and at most maxLoggedRejections of them.
+	// A rejected host is logged once per rejectionLogInterval. At most maxLoggedRejections hosts are logged per
+	// interval.
 	rejectionLogInterval, maxLoggedRejections = time.Minute, 16
-	// rejectionReportedFor is how long the error of Ready mentions one.
+	// rejectionReportedFor is how long readiness errors mention a rejected connection.
 	rejectionReportedFor = 10 * time.Second
 )
 
-// rejectionLog are the nodes that connected and did not agree with this one on TLS or on the
-// cluster's key. They are logged here since only one side may know the reason, and the
-// first node of a cluster, which waits for nobody, would never tell it otherwise.
+// A rejectionLog records inbound connections that were rejected for a TLS or cluster key mismatch. The accepting
+// side logs them because it may be the only side that knows the cause. The first node of a cluster is ready
+// immediately, so it would otherwise never report them.
 type rejectionLog struct {
 	log *slog.Logger
 
 	mu struct {
 		sync.Mutex
-		last   error // the newest, and when
-		at     time.Time
-		logged map[rejectedSource]bool // since the given time
+		// last is the most recent rejection of a node, and at is its time.
+		last error
+		at   time.Time
+		// logged holds the sources already logged in the current interval.
+		logged map[rejectedSource]bool
 		since  time.Time
 	}
 }
 
-// A rejectedSource is a machine's nodes, or its other programs.
+// A rejectedSource identifies the origin of rejected connections. Nodes and other programs on one host are separate
+// sources.
 type rejectedSource struct {
 	host   string
 	isNode bool
 }
 
-// record is told of every connection that was turned away.
+// record is called for every rejected inbound connection.
 func (l *rejectionLog) record(remote string, err error) {
 	if !errors.Is(err, transport.ErrTLS) && !errors.Is(err, transport.ErrBadKey) {
-		return // a port scan, a health check, a node that says itself what is wrong
+		// Ignore port scans, health checks, and errors that the dialing node reports itself.
+		return
 	}
 	host, _, _ := net.SplitHostPort(remote)
 	t := run.Now()
@@ -374,7 +391,7 @@ func (l *rejectionLog) record(remote string, err error) {
 	}
 }
 
-// recentError is the newest, if it was a moment ago.
+// recentError returns the last rejection of a node, or nil if there was none within rejectionReportedFor.
 func (l *rejectionLog) recentError() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -384,22 +401,23 @@ func (l *rejectionLog) recentError() error {
 	return l.mu.last
 }
 
-// reportEvery is the time between two checks for what an operator should know. A node that
-// is not ready says why every notReadyEvery.
+// reportEvery is the interval between checks for problems to log. A node that is not ready logs the reason every
+// notReadyEvery.
 const reportEvery, notReadyEvery = time.Second, 10 * time.Second
 
 const wrongClockMessage = "the clock of this node is far from most others'; set it right: until then other members coordinate its calls"
 
-// reportedProblems is what the log has been told, so that it is told once.
+// reportedProblems tracks which problems have been logged, so that each is logged only once.
 type reportedProblems struct {
 	next, notReady time.Time
-	conflicts      atomic.Pointer[map[string]observedConflict] // by address; any goroutine reads it
-	clockWrong     bool                                        // that the own clock is wrong
-	seedExisted    time.Time                                   // when a fixed seed last did
-	seedsGone      atomic.Bool                                 // any goroutine reads it
+	conflicts      atomic.Pointer[map[string]observedConflict] // keyed by address; read by any goroutine
+	clockWrong     bool
+	// seedExisted is the last time that a fixed seed address led to a member.
+	seedExisted time.Time
+	seedsGone   atomic.Bool // read by any goroutine
 }
 
-// logProblems logs trouble that no call would show to somebody who can mend it.
+// logProblems logs problems that an operator would not learn about from failed calls.
 func (m *membership) logProblems(t time.Time) {
 	r := &m.reported
 	log := m.cluster.life.Logger
@@ -430,7 +448,8 @@ func (m *membership) logProblems(t time.Time) {
 	m.checkFixedSeeds(v, t)
 	for _, addr := range m.seeds.addrs() {
 		if p := m.cluster.mux.Peer(addr); v.Alone() && t.Sub(m.epochLearnedAt) < bootstrapSeedTimeout && p.Remote().Node != "" && m.isNonMember(addr) {
-			p.Close() // it may have formed a cluster too: the next connection tells
+			// The seed may have bootstrapped its own cluster in the meantime. Reconnect to find out.
+			p.Close()
 		}
 	}
 }

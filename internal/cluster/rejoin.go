@@ -13,20 +13,25 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// A service without volumes comes back from its archive when empty nodes form a new cluster. But an instance that starts
-// before the old ones have exited meets their cluster, and would wait for it for ever. So it starts again as if it had
-// come later (rule: deserted). It owns no data, and the rules of founding and restoring guard what follows.
+// A service without persistent volumes is restored from its archive when empty nodes form a new cluster. But an
+// instance that starts before the old instances have exited finds their cluster, and would wait for it forever.
+// Such an abandoned instance restarts as if it had been launched later (rule: deserted). That is safe because it
+// owns no data, and the usual rules for bootstrapping and restoring apply afterwards.
 
-// abandonedAfter is how long the seeds must show that nobody is left. It outlasts a broken connection.
+// abandonedAfter is how long the seeds must show that no owner is left before this node gives up on its cluster. It
+// is longer than a reconnect takes.
 const abandonedAfter = 2 * time.Second
 
-// ErrDeserted is an ErrReopen after which the directory is to be set aside, although its epoch has it as a member.
+// ErrAbandoned means that the cluster's owners have stopped. It wraps ErrReopen. The data directory must be set
+// aside before reopening, although its epoch still lists this node as a member.
 var ErrDeserted = fmt.Errorf("%w: the owners of the cluster that this node has met have stopped, and it is to come back from the archive; %w", errs.JoinRefused, ErrReopen)
 
-// ComesBack reports whether empty nodes with this node's options restore the cluster by themselves.
+// RestoresAutomatically reports whether empty nodes with this node's options restore the cluster from the archive
+// automatically.
 func (c *Cluster) ComesBack() bool { return c.cfg.ComesBack }
 
-// formerEpoch is the last epoch of the directory that this one replaces, or nil if that binds this node to no cluster.
+// formerEpoch returns the last epoch of the directory that was set aside for a rejoin. It returns nil if this node
+// is not bound to an earlier cluster.
 func (m *membership) formerEpoch() *topology.Epoch {
 	e := m.cluster.store.Self.Former
 	if e != nil && m.cluster.cfg.ComesBack && fleet.Deserted(e) {
@@ -35,12 +40,13 @@ func (m *membership) formerEpoch() *topology.Epoch {
 	return e
 }
 
-// mayBeAbandoned reports whether this node is a standby of owners that have said that they stop. v may be nil.
+// mayBeAbandoned reports whether this node is a standby in a cluster in which most owners have announced their
+// shutdown. v may be nil.
 func (c *Cluster) mayBeAbandoned(v *View) bool {
 	return c.cfg.ComesBack && c.mux != nil && v != nil && v.Self >= 0 && v.Members[v.Self].Weight == 0 && fleet.Deserted(v.Epoch)
 }
 
-// checkAbandoned fails once this node has been deserted for abandonedAfter.
+// checkAbandoned returns ErrAbandoned once isAbandoned has been true for abandonedAfter.
 func (m *membership) checkAbandoned(now time.Time) error {
 	if !m.isAbandoned() {
 		m.abandonedAt = time.Time{}
@@ -50,7 +56,8 @@ func (m *membership) checkAbandoned(now time.Time) error {
 	if now.Sub(m.abandonedAt) >= abandonedAfter {
 		return ErrDeserted
 	}
-	if m.cluster.View() != nil { // It may only have missed the epoch in which the standbys took over.
+	if m.cluster.View() != nil {
+		// This node may merely have missed the epoch in which the standbys took over.
 		for _, addr := range m.seeds.addrs() {
 			m.askForEpoch(addr)
 		}
@@ -58,7 +65,7 @@ func (m *membership) checkAbandoned(now time.Time) error {
 	return nil
 }
 
-// isAbandoned reports whether this node waits for a cluster that none of its seeds can bring back.
+// isAbandoned reports whether this node is waiting for a cluster whose owners are gone, as far as its seeds show.
 func (m *membership) isAbandoned() bool {
 	v := m.cluster.View()
 	switch {
@@ -73,11 +80,12 @@ func (m *membership) isAbandoned() bool {
 	heardOf := m.cluster.Gossip()
 	mayOwn := func(id transport.Identity) bool {
 		i := v.Ring.Index(id.Node)
-		if i < 0 { // A member that this node does not know is of a later epoch.
+		if i < 0 {
+			// An unknown member of this cluster joined in a later epoch, and may be an owner.
 			return id.Cluster == v.Cluster
 		}
-		// A handshake from before a node joined names no cluster. Only gossip tells such a member from an
-		// empty node that has its name.
+		// A handshake made before the peer joined carries no cluster ID. Only gossip distinguishes such a member
+		// from an empty node with the same name.
 		g, known := heardOf[id.Node]
 		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
 		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)
@@ -85,7 +93,8 @@ func (m *membership) isAbandoned() bool {
 	return m.noSeedMatches(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }
 
-// noSeedMatches reports whether each seed is known not to be of some kind. A silent one may be anything, since it may be cut off.
+// noSeedMatches reports whether every seed is known to be down or not to satisfy matches. An unresponsive seed
+// makes the result false, because it may only be cut off by a network partition.
 func (m *membership) noSeedMatches(matches func(transport.Identity) bool) bool {
 	none := !m.seeds.hasUnresolvedName()
 	for _, addr := range m.seeds.configuredAddrs() {

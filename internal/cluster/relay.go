@@ -13,10 +13,11 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// A write crosses to another data centre once. One owner there, the relay, gets the request and passes it
-// on. Each of the others gets a small claim from the coordinator, serves the request when it has both, and
-// answers the claim. So no answer goes through the relay, and an owner that it has failed says so and is sent
-// the request itself (rule: claimed-relay).
+// A write is sent to each remote data centre only once. One owner there, the relay, receives the request and
+// forwards it to the other owners. The coordinator sends each of those a small call, a claim. An owner executes the
+// write once it has both the forwarded request and the claim, and then replies to the claim. No reply passes
+// through the relay. If the forwarded request does not arrive, the owner fails the claim, and the coordinator sends
+// it the request directly (rule: claimed-relay).
 //
 //	opRelay   call     id 8 | op 1 | owners 1 | UID 8 of each | request
 //	opPassOn  one-way  id 8 | op 1 | request
@@ -24,28 +25,32 @@ import (
 const opRelay, opPassOn, opClaim replica.Op = 32, 33, 34
 
 const (
-	// codeNotPassedOn fails a claim whose request has not come.
+	// codeNotPassedOn is the error code of an opClaim call whose write has not arrived from the relay.
 	codeNotPassedOn = 200
-	// claimWait is how long a claim waits for its request, and requestWait a request for a claim, which may
-	// have to be repeated. The odd rest avoids ties with other timers in a simulation.
+	// claimWait is how long an opClaim call waits for the relayed write. requestWait is how long a relayed write
+	// waits for its opClaim, which may have to be retried. The extra nanoseconds avoid ties with other timers in
+	// simulations.
 	claimWait   = 250*time.Millisecond + 43*time.Nanosecond
 	requestWait = 8 * claimWait
-	// maxWaitingBytes bounds both, where each counts as partOverheadBytes more.
+	// maxWaitingBytes limits the memory of all waiting claims and relayed writes. Each is charged its length plus
+	// partOverheadBytes.
 	maxWaitingBytes, partOverheadBytes = 32 << 20, 512
 )
 
-// relayMatcher has the claims and the requests that wait for each other.
+// A relayMatcher pairs each relayed write with the coordinator's opClaim call for it. They may arrive in either
+// order.
 type relayMatcher struct {
 	cluster *Cluster
 	lastID  atomic.Uint64
 	mu      struct {
 		sync.Mutex
-		waiting map[uint64]*pendingRelayPart // by id
+		waiting map[uint64]*pendingRelayPart // keyed by multicast ID
 		bytes   int
 	}
 }
 
-// A pendingRelayPart is a claim, or else a request with its op in front.
+// A pendingRelayPart is either an opClaim call or a relayed write that waits for its counterpart. The write is
+// prefixed with its op byte.
 type pendingRelayPart struct {
 	claim   Request
 	request []byte
@@ -60,12 +65,12 @@ func (rs *relayMatcher) init(c *Cluster) {
 	c.Handle(opClaim, rs.serveClaim)
 }
 
-// isRelayable reports whether op is that of a write, and its request long enough to have a target.
+// isRelayable reports whether op is a write operation and request is long enough to contain the target's UID.
 func isRelayable(op replica.Op, request []byte) bool {
 	return len(request) >= 8 && (op == replica.OpWrite || op == replica.OpCausal || op == replica.OpWriteMany)
 }
 
-// decodeRelay splits an opRelay. label is its id and op.
+// decodeRelay splits an opRelay message into its fields. label holds the ID and the op byte.
 func decodeRelay(b []byte) (label, owners, request []byte, ok bool) {
 	if len(b) < 10 || len(b) < 10+8*int(b[9]) {
 		return nil, nil, nil, false
@@ -82,7 +87,8 @@ func (rs *relayMatcher) serveRelay(r Request) {
 	}
 	for uid := range slices.Chunk(owners, 8) {
 		if n := rs.cluster.View().Reach(uint64At(uid, 0)); n != nil {
-			_ = n.Peer.Send(opPassOn, slices.Concat(label, uid), request[8:]) // else its claim fails
+			// If forwarding fails, the owner's claim times out and the coordinator sends the write directly.
+			_ = n.Peer.Send(opPassOn, slices.Concat(label, uid), request[8:])
 		}
 	}
 	r.Op = label[8]
@@ -100,7 +106,8 @@ func (rs *relayMatcher) serveClaim(r Request) {
 	rs.serveOrWait(uint64At(r.Body, 0), &pendingRelayPart{claim: r})
 }
 
-// serveOrWait serves a request if h completes it, and otherwise has h wait for a while.
+// serveOrWait executes the relayed write if the counterpart of h has already arrived. Otherwise it stores h for a
+// limited time.
 func (rs *relayMatcher) serveOrWait(id uint64, h *pendingRelayPart) {
 	other, waits := rs.matchOrStore(id, h)
 	if other == nil {
@@ -117,7 +124,8 @@ func (rs *relayMatcher) serveOrWait(id uint64, h *pendingRelayPart) {
 	rs.cluster.handlers[r.Op](r)
 }
 
-// matchOrStore takes out the half that completes h, or else puts h in if it is no duplicate and there is room.
+// matchOrStore removes and returns the counterpart of h. If there is none, it stores h and sets waits, unless h is
+// a duplicate or the memory limit is reached.
 func (rs *relayMatcher) matchOrStore(id uint64, h *pendingRelayPart) (other *pendingRelayPart, waits bool) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -158,36 +166,39 @@ func (rs *relayMatcher) removeLocked(id uint64) {
 
 func (h *pendingRelayPart) size() int { return partOverheadBytes + len(h.request) }
 
-// failClaim fails a claim. Of a request nobody has to be told.
+// failClaim tells the coordinator that the relayed write did not arrive. It does nothing if h is a write rather
+// than a claim.
 func (h *pendingRelayPart) failClaim() { h.claim.Fail(codeNotPassedOn, "") }
 
-// What follows is the coordinator's end of a relay.
+// The rest of this file implements the coordinator's side of relaying.
 
 const (
-	// relayPause is how long a member is no relay after it has failed as one.
+	// relayPause is how long a member is not used as a relay after it has failed to forward a write.
 	relayPause = 10 * time.Second
-	// slowLinkBytesPerSecond is the bytes a second at which a request is still expected to reach its relay.
+	// slowLinkBytesPerSecond is the lowest bandwidth assumed when estimating how long a write takes to reach its
+	// relay.
 	slowLinkBytesPerSecond = 256 << 10
-	// maxUnansweredBytes bounds the bytes of the writes that are kept until one far member answers. Its send queue
-	// does not, since a claim is small.
+	// maxUnansweredBytes limits the total size of the writes that await a reply from one member in another data
+	// centre. The send queue does not limit them, because it holds only the small opClaim messages.
 	maxUnansweredBytes = 32 << 20
 )
 
-// crossCentreWrites is how the writes to a member of another data centre fare. Times are in Unix nanoseconds.
+// crossCentreWrites tracks the writes to a member in another data centre. Times are in Unix nanoseconds.
 type crossCentreWrites struct {
-	unanswered atomic.Int64 // bytes
+	unanswered atomic.Int64 // total bytes of the writes that await a reply
 	answeredAt atomic.Int64
-	relaysFrom atomic.Int64 // it is no relay before
+	relaysFrom atomic.Int64 // earliest time at which the member may be used as a relay again
 }
 
-// SharesLink reports whether one copy of a write can reach both members.
+// SharesLink reports whether both members are in the same remote data centre and support relaying, so that one copy
+// of a write can reach both.
 func (n *Node) SharesLink(other *Node) bool {
 	return !n.Near && n.Centre == other.Centre && !other.Near && n.SparesLinks() && other.SparesLinks()
 }
 
 func (n *Node) mayRelay() bool { return run.Now().UnixNano() >= n.Health.far.relaysFrom.Load() }
 
-// A multicast is one write on its way to members that share a link.
+// A multicast is one write in flight to several members of the same remote data centre.
 type multicast struct {
 	to       []*Node
 	op       replica.Op
@@ -195,14 +206,17 @@ type multicast struct {
 	deadline time.Time
 	done     func(i int, reply []byte, err error)
 
-	id       uint64
-	relay    *Node
-	due      time.Time   // when the request has reached the relay even over a thin link
-	answered atomic.Bool // the relay has, or its call has failed
+	id    uint64
+	relay *Node
+	// due is when the request should have reached the relay even over a slow link.
+	due time.Time
+	// answered is set once the call to the relay has completed or failed.
+	answered atomic.Bool
 }
 
-// Multicast sends one write, which begins with the UID of its target, to members that share a link. It keeps
-// the request's memory. done is called once for each of them, as a transport.Completion is, perhaps at once.
+// Multicast sends one write to several members of the same remote data centre (see SharesLink). request must begin
+// with the field for the target's UID, and Multicast retains it. done is called once per member, like a
+// transport.Completion, possibly before Multicast returns.
 func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline time.Time, done func(i int, reply []byte, err error)) {
 	m := &multicast{to: to, op: op, request: request, deadline: deadline, done: done, id: run.Mix(c.store.Self.Actor + c.relays.lastID.Add(1))}
 	var left []int
@@ -224,7 +238,8 @@ func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline 
 	}
 }
 
-// sendToRelay makes one of the targets the relay for the others, if it can. It gives those that are still to be asked.
+// sendToRelay tries to send the write to one target that forwards it to the others. It returns the targets that
+// still have to be called.
 func (m *multicast) sendToRelay(targets []int) (left []int) {
 	at := slices.IndexFunc(targets, func(i int) bool { return m.to[i].mayRelay() })
 	if at < 0 || len(targets) == 1 {
@@ -248,8 +263,9 @@ func (m *multicast) sendToRelay(targets []int) (left []int) {
 	return left
 }
 
-// sendClaim asks target i for its answer to what the relay passes on. A claim overtakes a large request, so it is
-// repeated while that may be on its way. Further copies would only make a thin link slower.
+// sendClaim asks target i for the result of the relayed write. The small claim can overtake a large write, so it is
+// retried while the write may still be in transit. Resending the write itself would only congest a slow link
+// further.
 func (m *multicast) sendClaim(i int) {
 	sent := run.Now()
 	pending := !m.answered.Load()
@@ -278,7 +294,7 @@ func (m *multicast) call(i int, op replica.Op, head, body []byte, answered compl
 	}
 }
 
-// failUnsent ends the write to target i with an error which says that it has had no effect there.
+// failUnsent completes the write to target i with an error that guarantees that the write had no effect there.
 func (m *multicast) failUnsent(i int, why error) {
 	if errors.Is(why, transport.ErrBusy) {
 		m.finish(i, nil, &transport.RemoteError{Code: uint8(replica.Overloaded)})

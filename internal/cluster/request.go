@@ -20,20 +20,20 @@ type Request struct {
 	transport.Responder
 	// Body is valid until the handler returns, unless the handler was called by Later.
 	Body     []byte
-	Arrived  time.Time // by run.Now
+	Arrived  time.Time // measured with run.Now
 	Deadline time.Time
 	From     string // the sender's address
 	Op       replica.Op
-	// TakesSkeletons says that the sender's version knows replica.Record.AsSkeletonDigest.
+	// TakesSkeletons is set if the sender's version supports replica.Record.AsSkeletonDigest.
 	TakesSkeletons bool
 
-	sender   string // its id
+	sender   string // the sender's node ID
 	onWorker bool
 	cluster  *Cluster
 }
 
-// Handle has serve answer the requests of an operation, on the connection's reader. It panics if the operation has a
-// handler already: several packages declare operations, and two of them may have taken one number.
+// Handle registers serve as the handler for op. serve runs on the connection's reader goroutine. Handle panics if
+// op already has a handler, which catches two packages declaring the same operation code.
 func (c *Cluster) Handle(op replica.Op, serve func(Request)) {
 	if c.handlers[op] != nil {
 		panic(fmt.Sprintf("cluster: operation %d has two handlers", op))
@@ -41,13 +41,13 @@ func (c *Cluster) Handle(op replica.Op, serve func(Request)) {
 	c.handlers[op] = serve
 }
 
-// HandleLater is Handle for a function that may block.
+// HandleLater is like Handle but runs serve on a worker, so serve may block.
 func (c *Cluster) HandleLater(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) { r.Later(serve) })
 }
 
-// HandleQueued is HandleLater for requests that come many at once, and for which serve waits until it is their
-// turn. They do not take the workers that reads need.
+// HandleQueued is like HandleLater, for requests that arrive in bursts and wait in a queue inside serve. They do
+// not occupy the workers that reads need.
 func (c *Cluster) HandleQueued(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) {
 		r.runOnWorker(serve, func(fn func()) bool { return c.life.Workers.RunWaiting(len(r.Body), fn) })
@@ -64,7 +64,8 @@ func (c *Cluster) dispatch(r *transport.Request) {
 		return
 	}
 	switch serve, holder := c.handlers[r.Op], c.duplicateAddr(r); {
-	case r.Op != replica.OpTopology && c.View().isOtherCluster(&r.From): // see foreign.go
+	case r.Op != replica.OpTopology && c.View().isOtherCluster(&r.From):
+		// Nodes of another cluster may only exchange epochs (see foreign.go).
 		r.Fail(uint8(replica.NotReady), "this node is of another cluster")
 	case holder != "":
 		r.Fail(uint8(replica.Duplicate), holder)
@@ -86,7 +87,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	}
 }
 
-// prefetchKeys prefetches the keys of the requests that will be served from memory at once.
+// prefetchKeys prefetches the keys of the incoming requests that will be served directly from memory.
 func (c *Cluster) prefetchKeys(calls []transport.Preview) {
 	tokens := make([]uint64, 0, lsm.PrefetchTokens)
 	for _, call := range calls {
@@ -109,7 +110,7 @@ func (r Request) Answer(s replica.Status) {
 // workers are busy it answers Overloaded.
 func (r Request) Later(serve func(Request)) { r.runOnWorker(serve, r.cluster.life.Workers.Run) }
 
-// ReadLater is Later for a read of a caller, which may have to wait for its turn at the disk.
+// ReadLater is like Later, for an application read that may have to queue for the disk.
 func (r Request) ReadLater(serve func(Request)) { r.runOnWorker(serve, r.cluster.store.GoForPeer) }
 
 func (r Request) runOnWorker(serve func(Request), start func(func()) bool) {
@@ -125,10 +126,10 @@ func (r Request) runOnWorker(serve func(Request), start func(func()) bool) {
 	}
 }
 
-// Waited reports whether time may have passed since the request arrived.
+// Waited reports whether the request was handed to a worker, so that time may have passed since it arrived.
 func (r Request) Waited() bool { return r.onWorker }
 
-// RetryAfter waits on a worker and then handles the request again.
+// RetryAfter calls wait on a worker and then handles the request again. If wait fails, it answers NotReady.
 func (r Request) RetryAfter(wait func(context.Context, time.Time) error) {
 	r.runOnWorker(func(r Request) {
 		if wait(r.cluster.life.Context(), r.Deadline) != nil {
@@ -139,9 +140,9 @@ func (r Request) RetryAfter(wait func(context.Context, time.Time) error) {
 	}, func(fn func()) bool { return r.cluster.life.Workers.RunWaiting(len(r.Body), fn) })
 }
 
-// Admit checks what all requests have in common, given the error of decoding this one and
-// its first three fields. It gives the view to serve it in, or nil if it has dealt with the
-// request: by a refusal, or by handling it again once this node knows the sender's epoch.
+// Admit performs the checks common to all requests, given the decoding error and the request's target UID, epoch
+// and timestamp. It returns the view in which to serve the request. It returns nil if it has rejected the request,
+// or has scheduled a retry for when this node knows the sender's epoch.
 func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
 	c := r.cluster
 	switch v := c.View(); {
@@ -149,14 +150,16 @@ func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
 		r.Answer(replica.Invalid)
 	case v == nil || c.life.Closing.Load():
 		r.Answer(replica.NotReady)
-	case (r.onWorker || !r.Arrived.Before(r.Deadline)) && c.Expired(r.Deadline): // else it has only just come
+	case (r.onWorker || !r.Arrived.Before(r.Deadline)) && c.Expired(r.Deadline): // a request that has just arrived needs no clock read
 		r.Answer(replica.Overloaded)
 	case c.store.Clock.Observe(stamp) != nil:
 		r.Answer(replica.ClockSkew)
-	case to != c.store.Self.UID: // this address was another member's
+	case to != c.store.Self.UID:
+		// The request is meant for a member that previously had this address.
 		r.Answer(replica.NotOwner)
 	case epoch < v.Number && r.Op != replica.OpReport && v.Ring.Index(r.sender) < 0:
-		r.Answer(replica.Stale) // it was removed, which version 0.1.0 never learns
+		// The sender has been removed from the cluster, which version 0.1.0 never finds out by itself.
+		r.Answer(replica.Stale)
 	case epoch > v.Number:
 		c.members.notePeerEpoch(r.From, epoch)
 		r.RetryAfter(func(ctx context.Context, deadline time.Time) error { return c.AwaitEpoch(ctx, epoch, deadline) })
@@ -166,7 +169,7 @@ func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
 	return nil
 }
 
-// AdmitKey is Admit for a request that only an owner of its key may serve.
+// AdmitKey is like Admit but also checks that this node owns the request's key.
 func (r Request) AdmitKey(malformed error, q *replica.Request) *View {
 	v := r.Admit(malformed, q.To, q.Epoch, q.Stamp)
 	if v == nil {
@@ -179,7 +182,7 @@ func (r Request) AdmitKey(malformed error, q *replica.Request) *View {
 	return v
 }
 
-// Expired reports whether nobody waits any more for work whose turn has come, and counts it.
+// Expired reports whether the deadline of queued work has passed, and if so increments ExpiredRequests.
 func (c *Cluster) Expired(deadline time.Time) bool {
 	if !defences.Expiry || !run.Now().After(deadline) {
 		return false

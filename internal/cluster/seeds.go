@@ -26,26 +26,27 @@ import (
 )
 
 const (
-	// lookupEvery is the time between two look-ups of a seed's name, and lookupEveryUnready that
-	// while the node is not ready: what it waits for may be an address.
+	// lookupEvery is the interval between DNS lookups of a seed. A node that is not ready uses lookupEveryUnready,
+	// because it may be waiting for a new address.
 	lookupEvery        = 30 * time.Second
 	lookupEveryUnready = time.Second
-	// lookupSlow is how long a look-up may take until it is given as a reason.
+	// lookupSlow is how long a DNS lookup may run before it is reported as a problem.
 	lookupSlow = 2 * time.Second
-	// maxAddrs bounds the addresses of one name; what is beyond is left out.
+	// maxAddrs limits the number of addresses used per DNS name.
 	maxAddrs = 256
 )
 
-// seedList are the addresses to meet the cluster through. Names behind dns:// and
-// srv:// are looked up again and again, since what they stand for moves.
+// A seedList holds the addresses through which a node finds its cluster. dns:// and srv:// seeds are resolved
+// periodically, because their addresses change.
 type seedList struct {
-	ownAddr string // this node's address, left out
+	ownAddr string // this node's address, which addrs omits
 	fixed   []string
 	names   []*dnsSeed
-	ready   func() bool // whether there is no hurry
-	changed atomic.Bool // an address is new, and gossip does not know yet
-	// homeEpoch is an epoch of the cluster that this node is known to belong to, until it has joined.
-	// Its members count as seeds.
+	ready   func() bool // reports whether the node is ready
+	// changed is set when there are new addresses that have not been passed to gossip yet.
+	changed atomic.Bool
+	// homeEpoch is an epoch of the cluster that this node is known to belong to. Its members serve as extra seeds.
+	// It is cleared when the node has joined.
 	homeEpoch atomic.Pointer[topology.Epoch]
 }
 
@@ -61,7 +62,7 @@ func newSeeds(list []string, own string, ready func() bool) *seedList {
 	return s
 }
 
-// addrs gives the addresses known now, each once.
+// addrs returns the current seed addresses, without duplicates or this node's own address.
 func (s *seedList) addrs() []string {
 	var out []string
 	add := func(list []string) {
@@ -81,7 +82,8 @@ func (s *seedList) addrs() []string {
 	return out
 }
 
-// configuredAddrs gives what the options name now, each address once and this node's too.
+// configuredAddrs returns the distinct addresses that the Seeds option currently resolves to, including this node's
+// own.
 func (s *seedList) configuredAddrs() []string {
 	addrs := slices.Clone(s.fixed)
 	for _, n := range s.names {
@@ -90,7 +92,7 @@ func (s *seedList) configuredAddrs() []string {
 	return sortedUnique(addrs)
 }
 
-// memberAddrs gives the addresses at which the members of e joined, but for this node's.
+// memberAddrs returns the addresses with which the members of e joined, except for this node and lost members.
 func (s *seedList) memberAddrs(e *topology.Epoch) (addrs []string) {
 	for i, member := range e.Members {
 		if member.Addr != "" && member.Addr != s.ownAddr && !e.Standing(i).Lost {
@@ -100,28 +102,28 @@ func (s *seedList) memberAddrs(e *topology.Epoch) (addrs []string) {
 	return addrs
 }
 
-// mayJoinThrough reports whether this node may join a cluster through addr. One that only home names may
-// be another cluster's by now.
+// mayJoinThrough reports whether this node may join the given cluster through addr. An address known only from
+// homeEpoch may have been reused by another cluster.
 func (s *seedList) mayJoinThrough(addr string, cluster [16]byte) bool {
 	home := s.homeEpoch.Load()
 	return home == nil || home.Cluster == cluster || slices.Contains(s.fixed, addr) ||
 		slices.ContainsFunc(s.names, func(n *dnsSeed) bool { return slices.Contains(n.cachedAddrs(), addr) })
 }
 
-// mayHaveOtherNodes reports whether there may be seeds beside this node.
+// mayHaveOtherNodes reports whether the seeds may include a node other than this one.
 func (s *seedList) mayHaveOtherNodes() bool { return len(s.names) > 0 || len(s.addrs()) > 0 }
 
-// hasUnresolvedName reports whether a name has no address so far.
+// hasUnresolvedName reports whether any DNS seed has no address yet.
 func (s *seedList) hasUnresolvedName() bool {
 	return slices.ContainsFunc(s.names, func(n *dnsSeed) bool { return len(n.cachedAddrs()) == 0 })
 }
 
-// hasPendingLookup reports whether the first look-up of a name has not ended.
+// hasPendingLookup reports whether the first lookup of any DNS seed is still in progress.
 func (s *seedList) hasPendingLookup() bool {
 	return slices.ContainsFunc(s.names, func(n *dnsSeed) bool { return len(n.cachedAddrs()) == 0 && n.unresolvedError() == nil })
 }
 
-// startResolvers starts a loop for each name that looks it up again and again.
+// startResolvers starts one goroutine per DNS seed, which resolves the seed periodically.
 func (s *seedList) startResolvers(life *run.Life) {
 	for _, n := range s.names {
 		life.Go(func() {
@@ -138,9 +140,9 @@ func (s *seedList) startResolvers(life *run.Life) {
 	}
 }
 
-// hostnameFor gives the name of the seed behind which the DNS has addr, or "". The certificate
-// of the node there may be for either. Where instances come and go, the last look-up may lack a newcomer:
-// with newcomers, the first such seed stands for all other addresses.
+// hostnameFor returns the host name of the dns:// seed that resolved to addr, or "". The peer's certificate may be
+// issued for either the name or the address. If newcomers is set, the first dns:// seed is assumed for unknown
+// addresses, because the last lookup may have missed a new instance.
 func (s *seedList) hostnameFor(addr string, newcomers bool) (fallback string) {
 	for _, n := range s.names {
 		name, ok := strings.CutPrefix(n.seed, "dns://")
@@ -155,7 +157,7 @@ func (s *seedList) hostnameFor(addr string, newcomers bool) (fallback string) {
 	return fallback
 }
 
-// unresolvedErrors tells which names have no address, and why.
+// unresolvedErrors returns an error for each DNS seed that has no address because its lookup failed or is slow.
 func (s *seedList) unresolvedErrors() (all errorList) {
 	for _, n := range s.names {
 		if err := n.unresolvedError(); err != nil {
@@ -165,7 +167,8 @@ func (s *seedList) unresolvedErrors() (all errorList) {
 	return all
 }
 
-// lookupErrors tells of the names whose last look-up has failed, also if they have addresses from an earlier one.
+// lookupErrors returns an error for each DNS seed whose last lookup failed, even if it has addresses from an
+// earlier lookup.
 func (s *seedList) lookupErrors() (all []error) {
 	for _, n := range s.names {
 		n.mu.Lock()
@@ -178,12 +181,13 @@ func (s *seedList) lookupErrors() (all []error) {
 	return all
 }
 
-// RollPause is how long a rolling restart is taken to pause between two nodes. What such a restart may be about to mend
-// gets no advice for so long.
+// RollingRestartPause is the assumed maximum pause between two nodes of a rolling restart. Problems that such a
+// restart may be about to fix are not reported for this long.
 const RollPause = 5 * time.Minute
 
-// checkFixedSeeds notes whether all seeds are addresses that have led to no member for RollPause. The members then find
-// each other only by the addresses that they remember, and a new node with the same seeds finds nobody. It follows findPeerConflicts.
+// checkFixedSeeds records whether all seeds are fixed addresses that have not led to a member for
+// RollingRestartPause. The members then find each other only through remembered addresses, and a new node with the
+// same seeds cannot join. It must run after findPeerConflicts.
 func (m *membership) checkFixedSeeds(v *View, now time.Time) {
 	r := &m.reported
 	exists := func(addr string) bool {
@@ -202,7 +206,8 @@ func (m *membership) checkFixedSeeds(v *View, now time.Time) {
 	if silence < RollPause/2 {
 		return
 	}
-	// A seed may be another name of a member, which nothing else has a reason to dial. One that is down is redialed anyway.
+	// A seed may be an alias of a member's address, which nothing else dials. Seeds that are down are redialed
+	// anyway.
 	for _, addr := range m.seeds.fixed {
 		if p := m.cluster.mux.Peer(addr); p.Up() {
 			p.Dial()
@@ -210,14 +215,14 @@ func (m *membership) checkFixedSeeds(v *View, now time.Time) {
 	}
 }
 
-// A dnsSeed is a seed whose addresses the DNS has.
+// A dnsSeed is a seed whose addresses are resolved through DNS.
 type dnsSeed struct {
 	seed string
 	mu   struct {
 		sync.Mutex
-		addrs []string  // of the last success
-		err   error     // of the last look-up
-		began time.Time // when the present look-up did; zero: there is none
+		addrs []string  // result of the last successful lookup
+		err   error     // error of the last lookup
+		began time.Time // start of the lookup in progress, or zero
 	}
 }
 
@@ -227,15 +232,16 @@ func (n *dnsSeed) cachedAddrs() []string {
 	return n.mu.addrs
 }
 
-// resolve looks the name up, once, and reports whether it stands for something new. When it
-// is not found the addresses of the last success stay.
+// resolve performs one DNS lookup and reports whether the addresses changed. If the lookup fails, the previous
+// addresses are kept.
 func (n *dnsSeed) resolve(ctx context.Context, log *slog.Logger) (changed bool) {
 	n.mu.Lock()
 	n.mu.began = run.Now()
 	n.mu.Unlock()
 	found, err := LookupSeed(ctx, n.seed)
 	switch {
-	case len(found) > 0: // some records may have been wrong
+	case len(found) > 0:
+		// Use a partial result even if some records were invalid.
 		err = nil
 	case err == nil:
 		err = errors.New("it has no address")
@@ -250,14 +256,15 @@ func (n *dnsSeed) resolve(ctx context.Context, log *slog.Logger) (changed bool) 
 	if err != nil {
 		return false
 	}
-	slices.Sort(found) // the order says nothing
+	slices.Sort(found) // the order of DNS records is arbitrary
 	found = found[:min(len(found), maxAddrs)]
 	changed = !slices.Equal(found, n.mu.addrs)
 	n.mu.addrs = found
 	return changed
 }
 
-// unresolvedError tells why there is no address; nil when there is one, or may be in a moment.
+// unresolvedError returns why the seed has no address. It returns nil if the seed has an address, or its first
+// lookup has only just started.
 func (n *dnsSeed) unresolvedError() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -272,17 +279,18 @@ func (n *dnsSeed) unresolvedError() error {
 	return nil
 }
 
-// LookupSeed gives the addresses behind a seed with a scheme.
+// LookupSeed resolves a dns:// or srv:// seed to addresses.
 func LookupSeed(ctx context.Context, seed string) ([]string, error) {
 	scheme, name, _ := strings.Cut(seed, "://")
 	var out []string
 	if scheme == "srv" {
 		found, err := names.Services(ctx, name)
 		for _, r := range found {
-			if r.Target == "." { // says that there is no such service (RFC 2782)
+			if r.Target == "." {
+				// A target of "." means that the service is not available (RFC 2782).
 				continue
 			}
-			// The dot at the end keeps search domains away.
+			// Keep the trailing dot of a host name, so that the resolver does not append search domains.
 			target := r.Target
 			if ip := strings.TrimSuffix(target, "."); isIP(ip) {
 				target = ip
@@ -310,27 +318,28 @@ func isIP(host string) bool {
 	return err == nil
 }
 
-// A node that is not ready looks for the others and asks whether they can reach it. Each
-// sender dials its own connections, so a node with a wrong address is heard but hears nobody.
+// A node that is not ready dials the other nodes and asks whether they can reach it. Each sender dials its own
+// connections, so a node that advertises a wrong address can send messages but receives none.
 
 const (
-	// reachCheckInterval is the time between two looks for other nodes.
+	// reachCheckInterval is how often a node that is not ready checks whether other nodes can reach it.
 	reachCheckInterval = time.Second
-	// maxReachQueries bounds the nodes that are asked whether they reach this one.
+	// maxReachQueries limits how many nodes are asked in one reachability check.
 	maxReachQueries = 8
 )
 
-// reachability is what other nodes say about reaching this one.
+// reachability holds other nodes' reports on whether they can connect to this node.
 type reachability struct {
-	next time.Time // owned by the loop
+	next time.Time // time of the next check; owned by the membership loop
 	mu   struct {
 		sync.Mutex
-		why map[string]string // by the address of who was asked; "": it is reached
+		// why maps a peer's address to the reason why the peer cannot reach this node, or to "" if it can.
+		why map[string]string
 	}
 }
 
-// checkReachability connects to the seeds and the members, without backoff, and asks
-// those that answer whether they reach this node.
+// checkReachability dials the seeds and members without backoff, and asks the connected ones whether they can reach
+// this node.
 func (m *membership) checkReachability(t time.Time) {
 	if m.cluster.mux == nil || m.cluster.ready.Load() || t.Before(m.reach.next) {
 		return
@@ -350,28 +359,32 @@ func (m *membership) checkReachability(t time.Time) {
 				answered := func(body []byte, err error) { m.reach.recordReply(addr, body, err) }
 				_ = p.Call(replica.OpReach, t.Add(m.cluster.life.MaxRequest), nil, nil, completionFunc(answered), 0)
 				if v != nil && v.Self >= 0 && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0 {
-					m.notePeerEpoch(addr, v.Number+1) // the members that this node knows may all be gone
+					// Ask this unknown member for a newer epoch, because all the members that this node knows may
+					// be gone.
+					m.notePeerEpoch(addr, v.Number+1)
 				}
 			}
 		case v == nil || !slices.ContainsFunc(v.Nodes, func(n Node) bool { return n.Addr == addr }):
-			p.Close() // a name of this node too: the next connection may lead to another one
+			// The address led back to this node. Reconnect, because the name may also resolve to other nodes.
+			p.Close()
 		}
 	}
 }
 
-// isNonMember reports whether the node at a seed was no member when it was connected to.
+// isNonMember reports whether the node at addr belonged to no cluster at the time of its handshake.
 func (m *membership) isNonMember(addr string) bool {
 	return m.cluster.mux.Peer(addr).Remote().Cluster == [16]byte{}
 }
 
-// answerReach answers a node that asks whether it is reached. It runs in the connection's
-// reader: what is not known yet the other one asks for again.
+// answerReach tells the sender whether this node can connect to it. It runs on the connection's reader goroutine
+// and must not wait for a dial, so it may reply Reaching. The sender then asks again.
 func (m *membership) answerReach(r *transport.Request) {
 	if r.From.Addr == "" {
 		r.Reply([]byte{replica.Reaching}, nil)
 		return
 	}
-	m.notePeerEpoch(r.From.Addr, 0) // so that the connection is closed some day
+	// Register the address so that the connection is closed once it is idle.
+	m.notePeerEpoch(r.From.Addr, 0)
 	p := m.cluster.mux.Peer(r.From.Addr)
 	id := p.Remote()
 	err := p.Err()
@@ -388,7 +401,7 @@ func (m *membership) answerReach(r *transport.Request) {
 	}
 }
 
-// recordReply takes the answer of the node at addr. Older versions give none.
+// recordReply stores the OpReach reply from the node at addr. Older versions do not support OpReach.
 func (r *reachability) recordReply(addr string, body []byte, err error) {
 	if err != nil || len(body) == 0 || body[0] == replica.Reaching {
 		return
@@ -405,8 +418,8 @@ func (r *reachability) recordReply(addr string, body []byte, err error) {
 	r.mu.why[addr] = why
 }
 
-// unreachableError tells which nodes do not reach this one, and why; nil when one does, or none
-// has said.
+// unreachableError returns an error that lists the nodes that cannot reach this node. It returns nil if any node
+// can, or if none has replied.
 func (m *membership) unreachableError() error {
 	m.reach.mu.Lock()
 	defer m.reach.mu.Unlock()
@@ -424,14 +437,14 @@ func (m *membership) unreachableError() error {
 	return wording.Errorf("others cannot reach this node at %s, the address that it tells them; set {Options.Advertise|--advertise} to one at which they can (%s)", m.cluster.mux.Addr(), strings.Join(all, "; "))
 }
 
-// disconnectReason is the cause of a connection's end in words, without what every such error says.
+// disconnectReason returns the text of a connection error without the common transport.ErrDown prefix.
 func disconnectReason(err error) string {
 	return strings.TrimPrefix(err.Error(), transport.ErrDown.Error()+": ")
 }
 
-// winsockRefused is WSAECONNREFUSED. Windows gives it in the place of ECONNREFUSED, and no other
-// system has an error of this number.
+// winsockRefused is WSAECONNREFUSED, which Windows returns instead of ECONNREFUSED. No other system uses this error
+// number.
 const winsockRefused syscall.Errno = 10061
 
-// isConnRefused reports whether a dial has reached the machine, and no process there has the port.
+// isConnRefused reports whether a dial reached the host but no process was listening on the port.
 func isConnRefused(err error) bool { return errs.Is(err, syscall.ECONNREFUSED, winsockRefused) }

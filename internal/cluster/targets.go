@@ -11,21 +11,22 @@ import (
 	"example.com/kvstore/internal/base/worst"
 )
 
-// SpareAfter is how long a read waits for the owners it asked, beyond their round trip, before it asks one more.
-// The failure detector takes seconds to notice one that stopped with its connections open.
+// HedgeAfter is how long a read waits, in addition to the round-trip time, before it sends a hedged request to one
+// more owner. The failure detector needs seconds to notice a node that hangs with its connections open.
 const SpareAfter = 100 * time.Millisecond
 
-// An owner is slow if it takes slowFactor times as long as the quickest one, and
-// slowSlack more. Round trips do not count, and may vary by a quarter.
+// An owner is slow if its read latency exceeds slowFactor times the fastest owner's latency, plus slowSlack. The
+// latencies exclude the network round trip, which is allowed to vary by a quarter.
 const slowFactor, slowSlack = 4, 5 * time.Millisecond
 
-// Distant reports whether a round trip is longer than the shortest one by more than chance. Below that, load
-// is better spread evenly. Zero is unknown.
+// Distant reports whether the round-trip time trip is significantly longer than shortest. For smaller differences
+// it is better to spread the load evenly. A zero duration means unknown.
 func Distant(trip, shortest time.Duration) bool {
 	return shortest > 0 && trip > shortest+min(shortest, 5*time.Millisecond)+time.Millisecond
 }
 
-// LongestRoundTrip is that of the furthest live target. A wait for their answers has to allow for it.
+// LongestRoundTrip returns the round-trip time to the furthest live target. A timeout for the targets' replies must
+// allow for it.
 func LongestRoundTrip(targets []Target) (longest time.Duration) {
 	for i := range targets {
 		if !targets[i].Down {
@@ -35,29 +36,30 @@ func LongestRoundTrip(targets []Target) (longest time.Duration) {
 	return min(longest, maxNetworkDelay)
 }
 
-// A Target is a member as one call sees it.
+// A Target is a member together with its state and role for one call.
 type Target struct {
 	*Node
-	// Down says that it was not Up, or was OffLimits, when the call began.
+	// Down is set if the member was not Up, or was OffLimits, when the call began.
 	Down bool
-	// Slow says that it answers reads much later than the other owners.
+	// Slow is set if the member answers reads much more slowly than the other owners.
 	Slow bool
-	// While the partition moves, Incoming says that it is only a new owner, and Outgoing that it
-	// is only an old one.
+	// While the partition is moving, Incoming is set if the member is gaining it, and Outgoing if the member is
+	// losing it.
 	Incoming, Outgoing bool
-	// turn is how far it comes after this node among the members, if both hold the partition.
+	// turn is the member's distance after this node in the member list, and breaks ties between targets. It is 0
+	// unless this node also stores the partition.
 	turn uint16
-	// StandIn, if not nil, keeps a counted hint for it.
+	// StandIn, if not nil, is the node that stores a sloppy-quorum hint on behalf of this member.
 	StandIn *Node
 }
 
-// Target is n for a call that begins now.
+// Target returns n as a Target for a call that begins now.
 func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up() || n.OffLimits} }
 
-// Targets gives the old and new owners of partition p, in dst's memory, in the order in which a
-// read should ask them: see before. Equal ones are in the order of preference, but an owner
-// begins with the member after itself. That spreads the load as well, and its reads share writes
-// to one connection.
+// Targets returns the old and new owners of partition p, reusing dst, in the order in which a read should try them
+// (see isPreferredTo). Ties keep the order of the preference list, except that a node that is itself an owner
+// starts with the next member after itself. That spreads the load equally well, and lets its reads be batched on
+// one connection.
 func (v *View) Targets(dst []Target, p int) []Target {
 	dst = dst[:0]
 	quickest := int64(math.MaxInt64 / (2 * slowFactor))
@@ -87,7 +89,8 @@ func (v *View) Targets(dst []Target, p int) []Target {
 	return dst
 }
 
-// Rank orders targets: this node, live ones near and far, slow ones, those that are down.
+// Rank returns the target's sort key. The order is: this node, members in the same data centre, remote members,
+// slow members, and members that are down.
 func (t *Target) Rank() int {
 	switch {
 	case t.Down:
@@ -102,13 +105,14 @@ func (t *Target) Rank() int {
 	return 2
 }
 
-// CompareStalls is negative if t has stalled a read longer ago than u, or not within stallPenaltyDuration.
+// CompareStalls orders targets by their last stalled read. The result is negative if t stalled longer ago than u,
+// or if only u stalled within stallPenaltyDuration.
 func (t *Target) CompareStalls(u *Target) int {
 	return cmp.Compare(t.Health.stalledAt.Load(), u.Health.stalledAt.Load())
 }
 
-// isPreferredTo reports whether a read asks t rather than u: by Rank, by distance, by how long ago each has stalled,
-// and by zone.
+// isPreferredTo reports whether a read should try t before u. It compares Rank, network distance, the last stall,
+// and the zone, in that order.
 func (t *Target) isPreferredTo(u *Target) bool {
 	if t.Rank() != u.Rank() {
 		return t.Rank() < u.Rank()
@@ -125,31 +129,32 @@ func (t *Target) isPreferredTo(u *Target) bool {
 	return t.turn < u.turn
 }
 
-// nearerThan reports whether even the best round trip to u is longer than the usual one to t. The first few
-// to t may have been lucky, so they count threefold.
+// nearerThan reports whether even the best round trip to u is longer than the typical round trip to t. Until t has
+// enough samples, its best time is tripled, because the first samples may have been unusually fast.
 func (t *Target) nearerThan(u *Target) bool {
 	return !t.Local() && Distant(u.RoundTrip(), cmp.Or(t.Peer.UsualRoundTrip(), 3*t.RoundTrip()))
 }
 
-// maxNetworkDelay bounds Distance and Patience, and with them how long a member that hangs holds up a question to all.
+// maxNetworkDelay caps ExtraNetworkDelay and NetworkTimeout, and thus how long a hung member can delay a request to
+// all members.
 const maxNetworkDelay = 2 * time.Second
 
-// assumedRoundTrip is the round trip that every wait for an answer allows for.
+// assumedRoundTrip is the round-trip time that the ordinary request timeouts already allow for.
 const assumedRoundTrip = 250 * time.Millisecond
 
-// Distance is how much longer than usual the slowest live member may take to answer. It is 0 unless the
-// network is very slow.
+// ExtraNetworkDelay returns how much to add to an ordinary timeout to allow for the most distant live member. It is
+// 0 unless the network is very slow.
 func (c *Cluster) Distance(v *View) time.Duration {
 	return min(2*max(c.longestRoundTrip(v)-assumedRoundTrip, 0), maxNetworkDelay)
 }
 
-// Patience is how long the network may take for the answer of the slowest live member. It is for a wait
-// that is too short to allow for the usual distance.
+// NetworkTimeout returns how much network time to allow for a reply from the most distant live member. Use it for
+// timeouts that are too short to include assumedRoundTrip.
 func (c *Cluster) Patience(v *View) time.Duration {
 	return min(2*c.longestRoundTrip(v), maxNetworkDelay)
 }
 
-// longestRoundTrip goes by the last comparison of clocks with each live member.
+// longestRoundTrip returns the longest round-trip time in the latest clock readings of the live members.
 func (c *Cluster) longestRoundTrip(v *View) (longest time.Duration) {
 	c.clocks.mu.Lock()
 	defer c.clocks.mu.Unlock()

@@ -5,14 +5,14 @@ import "maps"
 // A Site is a zone of a data centre.
 type Site struct{ Centre, Zone string }
 
-// Traffic is the bytes of this node's requests, and those of the replies.
+// Traffic counts the bytes that this node has sent in requests and received in replies.
 type Traffic struct{ Sent, Received uint64 }
 
 func (t Traffic) plus(u Traffic) Traffic { return Traffic{t.Sent + u.Sent, t.Received + u.Received} }
 
 func (t Traffic) minus(u Traffic) Traffic { return Traffic{t.Sent - u.Sent, t.Received - u.Received} }
 
-// Traffic is that with the member since it has been in its zone, through all the Peers that have led to it.
+// Traffic returns the bytes exchanged with the member since it entered its current zone, across all connections.
 func (n *Node) Traffic() Traffic { return n.trafficOffset.plus(n.peerTraffic()) }
 
 func (n *Node) peerTraffic() (t Traffic) {
@@ -22,7 +22,8 @@ func (n *Node) peerTraffic() (t Traffic) {
 	return t
 }
 
-// Traffic is that with each site since this node has started. It includes former members, and so never falls.
+// Traffic returns the bytes exchanged with each site since this node started. The totals include former members, so
+// they never decrease.
 func (v *View) Traffic() map[Site]Traffic {
 	all := map[Site]Traffic{}
 	maps.Copy(all, v.formerTraffic)
@@ -34,12 +35,14 @@ func (v *View) Traffic() map[Site]Traffic {
 
 func (v *View) siteOf(i int) Site { return Site{v.Members[i].DataCenter, v.Members[i].Zone} }
 
-// carryTraffic has a view that is not published yet go on with the counts of the one before. A Peer cannot keep them:
-// it is replaced when its member restarts, and passes to the next member at its address.
+// carryTraffic carries the traffic counters of old over to the unpublished view v. A Peer's own counters are not
+// enough, because the Peer is replaced when its member restarts, and is reused by the next member at the same
+// address.
 func (v *View) carryTraffic(old *View) {
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
-		n.trafficOffset = Traffic{}.minus(n.peerTraffic()) // it wraps around, and the count begins at zero
+		// Start the count at zero. The unsigned subtraction wraps around on purpose.
+		n.trafficOffset = Traffic{}.minus(n.peerTraffic())
 	}
 	v.formerTraffic = map[Site]Traffic{}
 	maps.Copy(v.formerTraffic, old.formerTraffic)

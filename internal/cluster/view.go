@@ -20,17 +20,20 @@ type View struct {
 	*store.Place
 	// Nodes are the members, in the order of Ring.Nodes.
 	Nodes []Node
-	// AnyFull says that one of them is Full, and FullSince since when there has always been one.
+	// AnyFull is set if any member's volume is full. FullSince is when AnyFull last became true.
 	AnyFull   bool
 	FullSince time.Time
-	// Groups are this node's partitions, grouped by their owners. They are worked out once
-	// an epoch and must not be modified.
+	// Groups returns this node's partitions, grouped by their owners. The result is computed once per epoch and
+	// must not be modified.
 	Groups func() []Group
 
-	shared   func() map[uint64]ring.Set // by UID, once an epoch
-	replaced chan struct{}              // closed when there is a newer view
+	// shared returns the partitions that this node shares with each member, keyed by UID. It is computed once per
+	// epoch.
+	shared   func() map[uint64]ring.Set
+	replaced chan struct{} // closed when there is a newer view
 
-	formerTraffic map[Site]Traffic // with the members that a site no longer has
+	// formerTraffic holds the bytes exchanged with members that have since left each site.
+	formerTraffic map[Site]Traffic
 }
 
 // A Node is one member of a view.
@@ -38,26 +41,26 @@ type Node struct {
 	ID, Addr  string
 	UID       uint64
 	Peer      *transport.Peer // nil for this node
-	Centre    string          // its data centre
-	Near      bool            // which is this node's
-	SameZone  bool            // and so is its zone
-	Dead      bool            // by the failure detector
-	OffLimits bool            // it is far, and this node is confined
-	Degraded  bool            // its log is slow, by its own word
-	Full      bool            // its volume takes no values, by its own word
-	SlowSyncs bool            // by its own word, even if nobody writes to it
-	Health    *Health         // the same in all views
+	Centre    string          // the member's data centre
+	Near      bool            // the member is in this node's data centre
+	SameZone  bool            // the member is in this node's data centre and zone
+	Dead      bool            // the failure detector has declared the member dead
+	OffLimits bool            // the member is in another data centre, and this node is Confined
+	Degraded  bool            // the member reports a slow WAL
+	Full      bool            // the member reports that its volume is too full for values
+	SlowSyncs bool            // the member reports slow disk syncs, even without write load
+	Health    *Health         // shared by all views
 
-	trafficOffset Traffic // to the counts of Peer
+	trafficOffset Traffic // added to Peer's byte counters
 }
 
-// A Group is partitions that have the same owners.
+// A Group is a set of partitions that have the same owners.
 type Group struct {
 	Owners     []uint64 // UIDs, ascending
 	Partitions ring.Set
 }
 
-// View is the present view, nil before the node knows an epoch.
+// View returns the current view, or nil if the node does not know an epoch yet.
 func (c *Cluster) View() *View { return c.view.Load() }
 
 // AwaitEpoch waits until this node, a member, knows epoch n.
@@ -70,8 +73,8 @@ func (c *Cluster) AwaitEpoch(ctx context.Context, n uint64, deadline time.Time) 
 	return nil
 }
 
-// FollowEpoch is AwaitEpoch for a call that Close waits for. It fails once this node has said goodbye, since
-// nobody tells it of epochs from then on.
+// FollowEpoch is like AwaitEpoch, for a call that Close waits for. It fails after AnnounceClose, because the node
+// learns no more epochs from then on.
 func (c *Cluster) FollowEpoch(ctx context.Context, n uint64, deadline time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -87,10 +90,10 @@ func (c *Cluster) FollowEpoch(ctx context.Context, n uint64, deadline time.Time)
 // Local reports whether n is this node.
 func (n *Node) Local() bool { return n.Peer == nil }
 
-// Up reports whether neither the failure detector nor the connection has given n up.
+// Up reports whether n is this node, or is considered reachable by both the failure detector and the transport.
 func (n *Node) Up() bool { return n.Local() || (!n.Dead && n.Peer.Up()) }
 
-// RoundTrip is how long the network takes to n and back. It is 0 for this node, and before the first answer.
+// RoundTrip returns the network round-trip time to n. It is 0 for this node, and before the first reply.
 func (n *Node) RoundTrip() time.Duration {
 	if n.Local() {
 		return 0
@@ -98,7 +101,7 @@ func (n *Node) RoundTrip() time.Duration {
 	return n.Peer.RoundTrip()
 }
 
-// Node is the member with this UID, or nil. v may be nil.
+// Node returns the member with the given UID, or nil. v may be nil.
 func (v *View) Node(uid uint64) *Node {
 	for i := 0; v != nil && i < len(v.Nodes); i++ {
 		if v.Nodes[i].UID == uid {
@@ -108,7 +111,7 @@ func (v *View) Node(uid uint64) *Node {
 	return nil
 }
 
-// Reach is the member with this UID if it is another node and up, else nil.
+// Reach returns the member with the given UID if it is a remote node that is up, and nil otherwise.
 func (v *View) Reach(uid uint64) *Node {
 	if n := v.Node(uid); n != nil && !n.Local() && n.Up() {
 		return n
@@ -116,7 +119,7 @@ func (v *View) Reach(uid uint64) *Node {
 	return nil
 }
 
-// Owners are the UIDs of the owners of partition p, ascending.
+// Owners returns the UIDs of the owners of partition p in ascending order.
 func (v *View) Owners(p int) (uids []uint64) {
 	for _, i := range v.Ring.Owners(p) {
 		uids = append(uids, v.Members[i].UID)
@@ -125,8 +128,8 @@ func (v *View) Owners(p int) (uids []uint64) {
 	return uids
 }
 
-// Quorums are the groups of a partition's owners of which calls need a majority: all of them, and
-// where there are several data centres those in each.
+// Quorums returns the groups of owners in which calls may need a majority: all the owners and, if they span several
+// data centres, the owners in each centre.
 func (v *View) Quorums(owners []int32) [][]int32 {
 	all := [][]int32{owners}
 	for _, i := range owners {
@@ -142,16 +145,15 @@ func (v *View) Quorums(owners []int32) [][]int32 {
 	return all
 }
 
-// Fallbacks are the members that follow the owners in the preference list of partition p, but
-// for those that gain it or are leaving.
+// Fallbacks returns the members that follow the owners in the preference list of partition p. It omits members that
+// are gaining p or leaving the cluster.
 func (v *View) Fallbacks(p int) []int32 {
 	return slices.DeleteFunc(v.Ring.AppendPreference(nil, p), func(i int32) bool {
 		return !v.Staying(i) || slices.Contains(v.Ring.Owners(p), i) || slices.Contains(v.Target().Owners(p), i)
 	})
 }
 
-// Shared are the partitions that both this node and the member uid own. They must not be
-// modified.
+// Shared returns the partitions that both this node and the member uid own. The result must not be modified.
 func (v *View) Shared(uid uint64) ring.Set { return v.shared()[uid] }
 
 func (v *View) sharedByUID() map[uint64]ring.Set {
@@ -168,7 +170,7 @@ func (v *View) sharedByUID() map[uint64]ring.Set {
 }
 
 func (v *View) computeGroups() (groups []Group) {
-	index := map[string]int{} // in groups, by owners
+	index := map[string]int{} // maps a list of owners to its index in groups
 	for p := range v.Owned.All() {
 		owners := v.Owners(p)
 		name := fmt.Sprint(owners)
@@ -180,7 +182,7 @@ func (v *View) computeGroups() (groups []Group) {
 	return groups
 }
 
-// publishView makes a new view of the epoch in force and of what gossip knows of its members.
+// publishView builds and publishes a new View from the current epoch and the gossip state.
 func (m *membership) publishView() {
 	place := m.cluster.store.Place()
 	old := m.cluster.View()

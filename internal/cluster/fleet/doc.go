@@ -1,20 +1,22 @@
-// Package fleet decides the roles of instances that a platform starts and stops without asking: which
-// of them own data, which are given up, and when one that is shutting down may close.
+// Package fleet assigns roles to instances that a platform such as Kubernetes starts and stops on its own. It
+// decides which instances own data, which are declared lost, and when a stopping instance may close. Owners that
+// keep their disks stop one at a time, and the owner that may stop is said to have the turn.
 //
-//	           Steer sets a goal               the move ends
+//	           PlanRoles sets a goal           the move ends
 //	standby -----------------------> successor ---------------> owner ----> has the turn, and closes
 //	  |  ^     it stops or fails         |                      |   |
 //	  |  +-------------------------------+----------------------+   | most voters miss it
 //	  v                                    it has handed over       v
 //	dismissed <--------------------------------------------------- lost
 //
-//	steer.go     the next epoch, and when an owner is given up
-//	owners.go    which instance becomes an owner, or takes the place of one
-//	ordinals.go  owners go back to the lowest ordinals of a StatefulSet
-//	stop.go      when an instance that is shutting down may close
-//	queue.go     how long stopping owners and the present move have waited
-//	instance.go  what each member tells of itself
 //
-// The functions are pure: they get an epoch and what its members have said in it. Package move gathers
-// that and proposes the result. internal/repair/move/DESIGN.md has the reasons.
+//	roles.go     the next epoch, and when an owner is declared lost
+//	owners.go    which instance becomes an owner or replaces one
+//	ordinals.go  moving ownership back to the lowest ordinals of a StatefulSet
+//	stop.go      when a stopping instance may close
+//	queue.go     how long stopping owners and the current move have waited
+//	instance.go  what each member reports about itself
+//
+// The functions are pure. Their inputs are an epoch and the members' reports for that epoch. Package move collects
+// the reports and proposes the result. See internal/repair/move/DESIGN.md for the rationale.
 package fleet

@@ -6,42 +6,46 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// An Instance is what a member says of its process. It travels as JSON, so the names of its fields are fixed.
+// An Instance is a member's report about its own process. It is sent as JSON, so the field names must not change.
 type Instance struct {
-	// Policy and Weight are what its options ask for. The weight of a proxy is 0.
+	// Policy and Weight come from the member's options. A proxy has weight 0.
 	Policy topology.Policy
 	Weight float64
-	// Stop names the process if that is shutting down, and is 0 otherwise.
+	// Stop identifies the process if it is shutting down, and is 0 otherwise.
 	Stop   uint64
 	Ready  bool
 	Uptime time.Duration
-	// UsedBytes is what its data takes. FreeBytes is the room on its volume, or −1 if that is not known.
+	// UsedBytes is the size of the member's data. FreeBytes is the free space on its volume, or −1 if unknown.
 	UsedBytes, FreeBytes int64
-	// Missed says for how long it has not reached other members.
+	// Missed records how long this member has been unable to reach each other member.
 	Missed Absences
-	// HeldBack says that it is new, and tells its platform that it is not ready since an owner is missing.
+	// HeldBack is set if the instance is new and fails its platform's readiness probe because an owner is missing.
 	HeldBack bool `json:",omitempty"`
-	// Patient says that it is shutting down, and has the time to see whether all others do so too.
+	// Patient is set if the instance is shutting down but still has time to wait and see whether all other
+	// instances stop too.
 	Patient bool `json:",omitempty"`
 }
 
-// A Member is what one survey has found out about a member. Its Instance is zero unless it has Answered.
+// A Member is the result of polling one member. Instance is zero unless Answered is set.
 type Member struct {
 	topology.Report
 	Instance
-	// Silent says that it has not answered at all, not even from another epoch.
+	// Silent is set if the member did not reply at all, not even from a different epoch.
 	Silent bool
 }
 
-// Absences are durations by UID. They are sums of ticks, so that a node which was frozen holds that time against nobody.
+// Absences maps a member's UID to how long it has been unreachable. The durations are sums of ticks rather than
+// clock differences, so a pause of the observing node does not count against other members.
 type Absences map[uint64]time.Duration
 
-// briefAbsence is how long a voter on an overloaded machine may seem to be away.
+// briefAbsence is how long a voter may appear unreachable merely because its machine is overloaded.
 const briefAbsence = 10 * time.Second
 
-// After gives the absences one tick later, when the members of e with these indexes are away. Those of voters
-// begin again whenever a voter goes or returns, since a network that is still changing proves nothing. But a long one
-// outlasts brief ones, or a machine that stalls now and then would keep a dead owner in its place for ever.
+// Advance returns the absences one tick later. away reports whether member i of e is unreachable now.
+//
+// The voters' absences restart whenever a voter disappears or returns, because an unstable network proves nothing.
+// However, a brief absence does not restart a long absence. Otherwise a machine that stalls occasionally would
+// prevent a dead owner from ever being replaced.
 func (a Absences) After(tick time.Duration, e *topology.Epoch, away func(i int) bool) Absences {
 	next := Absences{}
 	changed := false
@@ -63,7 +67,8 @@ func (a Absences) After(tick time.Duration, e *topology.Epoch, away func(i int) 
 	return next
 }
 
-// Announced gives the policy that all live members ask for, or that of e if they differ.
+// AnnouncedPolicy returns the policy that all live members are configured with. It returns e.Policy if they
+// disagree or one has not replied.
 func Announced(e *topology.Epoch, members []Member) topology.Policy {
 	policy := e.Policy
 	first := true

@@ -8,11 +8,12 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A StatefulSet scales down from its highest ordinal, ends those pods together, and does not wait for their data. So
-// persistent owners belong on the lowest ordinals, and return there after a replacement.
+// A StatefulSet scales down by terminating its highest ordinals together, without waiting for their data to move.
+// Owners with persistent volumes therefore belong on the lowest ordinals, and ownership moves back there after a
+// replacement.
 
-// minStandbyUptime is how long a standby must have run before it takes a place back. Pods that return together then share
-// one move, and one that crashes soon after each start causes none.
+// minStandbyUptime is how long a standby must have been running before it takes over from an owner with a higher
+// ordinal. Pods that return together then share one move, and a crash-looping pod causes none.
 const minStandbyUptime = 30 * time.Second
 
 // compareOrdinals orders the members a and b by the numbers at the end of their names.
@@ -20,8 +21,8 @@ func compareOrdinals(e *topology.Epoch, a, b int) int {
 	return cmp.Or(len(e.Members[a].ID)-len(e.Members[b].ID), a-b)
 }
 
-// ownerToDisplace reports whether member i should have the place of one of the owners, and of which. That is the highest
-// one above it that is in the same zone, or in a zone with more owners.
+// ownerToDisplace returns the owner that member i should replace, if any. It picks the highest ordinal above i that
+// is in i's zone or in a zone with more owners.
 func ownerToDisplace(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
 	zone := func(j int) string { return e.Standing(j).Goal.Zone }
 	inZone := map[string]int{}
@@ -38,7 +39,8 @@ func ownerToDisplace(e *topology.Epoch, i int, owners []int) (owner int, ok bool
 	return slices.MaxFunc(higher, func(a, b int) int { return compareOrdinals(e, a, b) }), true
 }
 
-// preferLowOrdinals gives the owners of a data centre after the candidates have taken the places that are due to them.
+// preferLowOrdinals returns the owners of a data centre after the candidates have replaced owners with higher
+// ordinals.
 func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
 	slices.SortFunc(candidates, func(a, b int) int { return compareOrdinals(e, a, b) })
 	for _, i := range candidates {
@@ -50,7 +52,8 @@ func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
 	return owners
 }
 
-// Displaced reports whether a standby of e should have an owner's place, if it is fit.
+// HasDisplacedOwner reports whether a standby in e, provided that it is healthy, should replace an owner with a
+// higher ordinal.
 func Displaced(e *topology.Epoch) bool {
 	if !e.Policy.Persistent || e.Policy.Owners == 0 {
 		return false
@@ -67,16 +70,20 @@ func Displaced(e *topology.Epoch) bool {
 	return false
 }
 
-// ownersAreStable reports whether all owners of a data centre answer and stay. Until then more urgent moves come first.
+// ownersAreStable reports whether all owners in a data centre respond and none is stopping or leaving. Otherwise
+// more urgent moves take priority.
 func (p *rolePlanner) ownersAreStable(centre []int) bool {
 	return !slices.ContainsFunc(centre, func(i int) bool {
 		return p.isOwner(i) && (!p.members[i].Answered || p.next[i].Stop != 0 || p.next[i].Leaving)
 	})
 }
 
-// AwaitsFullStop reports whether next would end a handover to higher ordinals too soon. A StatefulSet stops low ordinals
-// together mostly when it stops all, and then the standbys may only be slower to say so. If it comes back with fewer pods,
-// they are missing. So the data is copied at once, but does not change hands while all stopping owners are Patient.
+// AwaitsFullStop reports whether the epoch next should be delayed because it would complete a handover to higher
+// ordinals too soon.
+//
+// When a StatefulSet stops several low ordinals together, it is usually stopping all pods, and the standbys may
+// just be slower to announce it. If it later restarts with fewer pods, the higher ordinals will be missing. So the
+// data is copied immediately, but ownership does not change while all stopping owners are Patient.
 func AwaitsFullStop(e, next *topology.Epoch, members []Member) bool {
 	if !e.Policy.Persistent {
 		return false

@@ -6,21 +6,21 @@ import (
 	"slices"
 )
 
-// A ownerRank says how good a choice a member is as an owner. The best comes first.
+// An ownerRank rates how suitable a member is as an owner. Lower is better.
 type ownerRank int
 
 const (
-	rankStaying   ownerRank = iota // an owner or successor with nothing against it
+	rankStaying   ownerRank = iota // a healthy owner, or a standby already chosen to become one
 	rankAvailable                  // a standby that can take data
-	rankDemoted                    // an owner that was to give its data up, and could keep it
+	rankDemoted                    // an owner that was due to hand over its data but could keep it
 	rankStopping                   // an owner that is shutting down
-	rankGone                       // an owner that may be given up
+	rankGone                       // an unreachable owner that may be declared lost
 	rankIneligible
 )
 
-// chooseOwners sets the goals of the members of one data centre. It fills the places with the best claims, so an
-// owner loses its place only to a successor, if there are more than the policy asks for, or if it goes and N others
-// remain (rule: successor).
+// chooseOwners sets the goal weights of the members of one data centre, making the best-ranked members owners. An
+// owner therefore loses its role only if it has a successor, if there are more owners than the policy asks for, or
+// if it is stopping or gone and N others remain (rule: successor).
 func (p *rolePlanner) chooseOwners(centre []int) {
 	owners := 0
 	wanted := 0
@@ -30,7 +30,8 @@ func (p *rolePlanner) chooseOwners(centre []int) {
 			owners = owners + 1
 			ownerBytes = max(ownerBytes, p.members[i].UsedBytes)
 		}
-		// A number that somebody has raised by a change of weights lasts until the policy names another.
+		// If an operator has added owners by changing weights, keep that number until the policy's owner count
+		// changes.
 		if p.next[i].Goal.Weight > 0 && !p.next[i].Leaving && p.policy.Owners == p.Policy.Owners {
 			wanted++
 		}
@@ -38,7 +39,8 @@ func (p *rolePlanner) chooseOwners(centre []int) {
 	replicas := cmp.Or(p.GoalN, p.Ring.N())
 	minOwners := max(p.policy.Owners, replicas)
 	ranks := map[int]ownerRank{}
-	kept := minOwners // if all are going, a move among them saves nothing
+	// If all members are stopping, keep the full number of owners, because moving data among them gains nothing.
+	kept := minOwners
 	for _, i := range centre {
 		ranks[i] = p.rankMember(i, ownerBytes)
 		if ranks[i] < rankStopping {
@@ -73,7 +75,8 @@ func (p *rolePlanner) chooseOwners(centre []int) {
 	}
 }
 
-// pickBestRanked picks members one by one. Each is taken if fewer have been than there are places for its claim.
+// pickBestRanked picks members in rank order. A member is picked only while fewer than slots[rank] members have
+// been chosen.
 func (p *rolePlanner) pickBestRanked(centre []int, ranks map[int]ownerRank, slots [rankIneligible + 1]int) (chosen []int) {
 	inZone := map[string]int{}
 	rest := slices.DeleteFunc(slices.Clone(centre), func(i int) bool { return p.next[i].Leaving })
@@ -92,8 +95,8 @@ func (p *rolePlanner) pickBestRanked(centre []int, ranks map[int]ownerRank, slot
 	return chosen
 }
 
-// compareExpectedLifetime is negative if member a is likely to run longer than b. A deploy ends the oldest instances
-// first, and a StatefulSet scales down from its highest ordinal.
+// compareExpectedLifetime returns a negative number if member a is likely to run longer than b. A deploy terminates
+// the oldest instances first, and a StatefulSet scales down from its highest ordinal.
 func (p *rolePlanner) compareExpectedLifetime(a, b int) int {
 	if p.policy.Persistent {
 		return compareOrdinals(p.Epoch, a, b)
@@ -101,7 +104,7 @@ func (p *rolePlanner) compareExpectedLifetime(a, b int) int {
 	return cmp.Compare(p.members[a].Uptime, p.members[b].Uptime)
 }
 
-// rankMember judges member i, where an owner's data takes share bytes.
+// rankMember rates member i as a potential owner. ownerBytes is the size of an owner's data.
 func (p *rolePlanner) rankMember(i int, ownerBytes int64) ownerRank {
 	m := p.members[i]
 	st := p.next[i]
@@ -112,7 +115,9 @@ func (p *rolePlanner) rankMember(i int, ownerBytes int64) ownerRank {
 		return p.rankOwner(i)
 	case st.Stop != 0, m.Dead, m.Unfit != "":
 		return rankIneligible
-	case !m.Answered: // a successor keeps what it has copied, unless a handover cannot wait for it
+	case !m.Answered:
+		// An unresponsive successor keeps its role, and the data that it has copied, unless a stopping owner cannot
+		// wait for it.
 		if st.Goal.Weight > 0 && !(p.missedByMajority(i, successorTimeout) && p.anyMember(p.waitsToStop)) {
 			return rankStaying
 		}
@@ -134,7 +139,8 @@ func (p *rolePlanner) rankOwner(i int) ownerRank {
 		}
 		p.waiting = why
 	}
-	// A persistent owner hands over only if the turn will not come in time.
+	// An owner with a persistent volume normally waits for its turn to stop. It hands over its data only if another
+	// stopping or missing owner would delay that turn.
 	blocksTurn := func(j int) bool {
 		missingOwner := p.isOwner(j) && p.missedByMajority(j, urgentReplaceAfter)
 		return j != i && (p.waitsToStop(j) || missingOwner)

@@ -6,14 +6,14 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A Queue has the times at which one member has first seen the present move, and the stops of the owners.
+// A HandoverQueue records when this member first saw the current move and each owner's shutdown.
 type Queue struct {
 	move  uint64
 	began time.Time
-	stops map[uint64]time.Time // by UID
+	stops map[uint64]time.Time // keyed by owner UID
 }
 
-// Note takes in an epoch that has just been learned.
+// ObserveEpoch updates the queue from a newly learned epoch.
 func (q *Queue) Note(now time.Time, e *topology.Epoch) {
 	if e.Move != nil && e.Move.Since != q.move {
 		q.move = e.Move.Since
@@ -33,10 +33,12 @@ func (q *Queue) Note(now time.Time, e *topology.Epoch) {
 	q.stops = stops
 }
 
-// BeginsAgain reports whether the move of e should give way to one that also relieves the owners which have
-// stopped since. If it does, the first owner waits for as long as it has so far, and then for a whole move. If it
-// does not, the last one waits for the rest of this move and for a whole one. The shorter wait is chosen, for a move
-// that takes half the grace period: a quicker one ends in time either way.
+// ShouldRestartMove reports whether the move in e should be replaced by a move that also covers the owners that
+// have begun to stop since.
+//
+// With a restart, the first owner's total wait is its wait so far plus a whole move. Without one, the last owner
+// waits for the rest of this move plus a whole move. The shorter wait wins, assuming that a move takes half the
+// grace period. A faster move finishes in time either way.
 func (q *Queue) BeginsAgain(now time.Time, e *topology.Epoch, grace time.Duration) bool {
 	if e.Move == nil {
 		return false

@@ -10,15 +10,16 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// urgentReplaceAfter takes the place of ReplaceAfter for an owner whose disk is known to be gone, or that
-// holds up a handover or a new instance. It outlasts a broken connection, and leaves most of a grace period.
+// urgentReplaceAfter is used instead of ReplaceAfter for an owner whose disk is known to be gone, or that blocks a
+// handover or a new instance. It is longer than a reconnect takes, but leaves most of a shutdown grace period.
 const urgentReplaceAfter = 3 * time.Second
 
-// successorTimeout is how long most voters must miss a successor before a handover begins again with another one. A busy
-// machine leaves single surveys unanswered, and the grace period may have no room for a second move.
+// successorTimeout is how long a majority of the voters must fail to reach a successor before the handover restarts
+// with another standby. A busy machine misses single polls, and the grace period may be too short for a second
+// move.
 const successorTimeout = time.Second
 
-// A rolePlanner is the input of one Steer, and its result so far.
+// A rolePlanner holds the inputs and the partial result of one PlanRoles call.
 type rolePlanner struct {
 	*topology.Epoch
 	members  []Member
@@ -29,9 +30,9 @@ type rolePlanner struct {
 	waiting error
 }
 
-// Steer gives the epoch that records which members are stopping and gives them the roles that the policy
-// asks for, or nil if e has all that. waiting tells why an owner that is away keeps its place. canSpare
-// reports whether every write that a quorum acknowledged is on members other than the named ones.
+// PlanRoles returns the next epoch, which records the stopping members and assigns the roles that the policy
+// requires. It returns nil if e needs no change. waiting explains why an unavailable owner has not been replaced.
+// canSpare must report whether every write acknowledged by a quorum survives without the given members.
 func Steer(e *topology.Epoch, members []Member, canSpare func(ids []string) bool) (next *topology.Epoch, waiting, err error) {
 	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: Announced(e, members), next: copyStandings(e)}
 	if !e.Roles {
@@ -43,7 +44,8 @@ func Steer(e *topology.Epoch, members []Member, canSpare func(ids []string) bool
 		}
 		return next, nil, err
 	}
-	// The end of a policy promotes only the standbys that are there, so it waits for the others.
+	// Removing the policy promotes only the standbys that are running, so keep the policy while any standby is
+	// unreachable or stopping.
 	if s.policy.Owners == 0 && s.anyMember(func(i int) bool { return !s.isOwner(i) && (!members[i].Answered || members[i].Stop != 0) }) {
 		s.policy = e.Policy
 	}
@@ -82,7 +84,8 @@ func copyStandings(e *topology.Epoch) []topology.Standing {
 	return all
 }
 
-// recordStops takes each member's word. A turn belongs to one process, and ends when the next one answers.
+// recordStops copies each member's reported shutdown state into the next epoch. The turn to stop belongs to one
+// process, and ends when the restarted process replies.
 func (p *rolePlanner) recordStops() {
 	for i, m := range p.members {
 		st := &p.next[i]
@@ -94,9 +97,9 @@ func (p *rolePlanner) recordStops() {
 	}
 }
 
-// reinstateReturnedOwners counts on an owner again that was given up and has returned, since its copy may be needed to replace
-// another one. That cancels a move, so one that can end is left alone. An owner that an operator has
-// removed still has a weight as its goal, and stays lost.
+// reinstateReturnedOwners takes back owners that were declared lost but have returned, because their data may be
+// needed to replace another owner. Doing so cancels the current move, so it is skipped if that move can finish. An
+// owner removed by an operator still has a goal weight, and stays lost.
 func (p *rolePlanner) reinstateReturnedOwners() {
 	blocked := p.anyMember(func(i int) bool { return p.isOwner(i) && !p.next[i].Lost && p.missedByMajority(i, urgentReplaceAfter) })
 	for i, m := range p.members {
@@ -109,7 +112,7 @@ func (p *rolePlanner) reinstateReturnedOwners() {
 	}
 }
 
-// membersByCentre gives the members of each data centre.
+// membersByCentre returns the member indexes, grouped by data centre.
 func membersByCentre(e *topology.Epoch) (all [][]int) {
 	for i, m := range e.Members {
 		c := slices.IndexFunc(all, func(c []int) bool { return e.Members[c[0]].DataCenter == m.DataCenter })
@@ -122,7 +125,7 @@ func membersByCentre(e *topology.Epoch) (all [][]int) {
 	return all
 }
 
-// dropStandbys dismisses those that have closed for good, or have long been away.
+// dropStandbys removes standbys that have closed permanently or have been unreachable for ReplaceAfter.
 func (p *rolePlanner) dropStandbys() {
 	for i, m := range p.members {
 		closedPermanently := m.Silent && p.stopsWithEphemeralDisk(i)
@@ -133,7 +136,7 @@ func (p *rolePlanner) dropStandbys() {
 	}
 }
 
-// promoteAll ends a policy: each member gets the weight of its options.
+// promoteAll gives each standby its configured weight. It is called when the policy is removed.
 func (p *rolePlanner) promoteAll() {
 	for i, m := range p.members {
 		if st := &p.next[i]; st.Goal.Weight == 0 && st.Stop == 0 {
@@ -144,7 +147,8 @@ func (p *rolePlanner) promoteAll() {
 
 func (p *rolePlanner) isOwner(i int) bool { return p.Members[i].Weight > 0 }
 
-// stopsWithEphemeralDisk reports whether member i, once it is silent, will not come back with its directory.
+// stopsWithEphemeralDisk reports whether member i has announced its shutdown and will lose its directory when it
+// exits.
 func (p *rolePlanner) stopsWithEphemeralDisk(i int) bool {
 	return p.next[i].Stop != 0 && !p.policy.Persistent
 }
@@ -163,7 +167,8 @@ func (p *rolePlanner) anyMember(matches func(i int) bool) bool {
 	return false
 }
 
-// missedByMajority reports whether most voters have each missed member i for so long (rule: majority-replaces).
+// missedByMajority reports whether a majority of the voters have each been unable to reach member i for longer than
+// d (rule: majority-replaces).
 func (p *rolePlanner) missedByMajority(i int, d time.Duration) bool {
 	votes := 0
 	for j, m := range p.members {
@@ -174,7 +179,8 @@ func (p *rolePlanner) missedByMajority(i int, d time.Duration) bool {
 	return p.members[i].Silent && votes > p.Voters()/2
 }
 
-// checkReplaceable tells why the owner i, which is silent, must not be given up. It is nil if it may be.
+// checkReplaceable returns nil if the unresponsive owner i may be declared lost. Otherwise the error explains why
+// not.
 func (p *rolePlanner) checkReplaceable(i int) error {
 	var unavailable []string
 	for j, m := range p.members {
@@ -183,7 +189,8 @@ func (p *rolePlanner) checkReplaceable(i int) error {
 		}
 	}
 	owner := p.Members[i]
-	// A newcomer counts once it is ready, or a standby of another zone would get the place just before it.
+	// Count a new instance only once it is ready. Otherwise a standby in another zone would be chosen just before
+	// the new instance becomes eligible.
 	answersInZone := func(j int) bool {
 		return p.members[j].Ready && p.Members[j].Zone == owner.Zone && p.Members[j].DataCenter == owner.DataCenter
 	}
@@ -201,7 +208,7 @@ func (p *rolePlanner) checkReplaceable(i int) error {
 	return nil
 }
 
-// describeLocation names the zone of a member, or its data centre if it has only that.
+// describeLocation names a member's zone, or its data centre if it has no zone.
 func describeLocation(m topology.Member) string {
 	if m.Zone == "" && m.DataCenter != "" {
 		return fmt.Sprintf("data centre %q", m.DataCenter)

@@ -9,17 +9,18 @@ import (
 // A Step is what a member that is shutting down does next.
 type Step int
 
-// The steps.
+// These are the steps of a shutdown.
 const (
-	Announce  Step = iota // have its stop recorded
-	HandOver              // wait until a successor has its data
-	AwaitTurn             // wait until the member that has the turn is back
+	Announce  Step = iota // get the shutdown recorded in an epoch
+	HandOver              // wait until a successor has the member's data
+	AwaitTurn             // wait until the member whose turn it is to stop has restarted
 	TakeTurn              // propose WithTurn, if it is safe to stop
-	Retire                // it holds no data: close once most voters know that
-	Close                 // and keep its data
+	Retire                // the member holds no data; close once most voters know that
+	Close                 // close now and keep the data on disk
 )
 
-// NextStep gives that of the member self, whose process is named stop. up tells whom it reaches.
+// NextStep returns the next shutdown step for the member self. stop identifies its process, and up reports whether
+// it can reach member i.
 func NextStep(e *topology.Epoch, self int, stop uint64, up func(i int) bool) Step {
 	staying := 0
 	for i := range e.Members {
@@ -46,15 +47,15 @@ func NextStep(e *topology.Epoch, self int, stop uint64, up func(i int) bool) Ste
 	return TakeTurn
 }
 
-// WithTurn gives the epoch after e in which the member self has the turn (rule: one-turn).
+// WithTurn returns the successor of e in which it is the turn of the member self to stop (rule: one-turn).
 func WithTurn(e *topology.Epoch, self int) (*topology.Epoch, error) {
 	next := copyStandings(e)
 	next[self].Turn = true
 	return e.WithStandings(e.Policy, next)
 }
 
-// Stopping names an owner that is shutting down and has yet to hand over or to get the turn, or is "".
-// It looks only at the members that matter to the caller.
+// StoppingOwner returns the ID of a stopping owner that has neither handed over its data nor been given the turn to
+// stop, or "". It considers only members for which matters returns true.
 func Stopping(e *topology.Epoch, matters func(i int) bool) string {
 	for i, m := range e.Members {
 		if isHandingOver(e, i) && matters(i) {
@@ -64,13 +65,14 @@ func Stopping(e *topology.Epoch, matters func(i int) bool) string {
 	return ""
 }
 
-// isHandingOver reports whether member i is an owner under a policy that has stopped, or is about to, without the turn.
+// isHandingOver reports whether member i is a policy-managed owner that has announced its shutdown but does not
+// have the turn to stop.
 func isHandingOver(e *topology.Epoch, i int) bool {
 	s := e.Standing(i)
 	return e.Policy.Owners > 0 && s.Stop != 0 && !s.Turn && e.Members[i].Weight > 0
 }
 
-// Vacant reports whether a data centre has fewer owners than the policy asks for.
+// NeedsOwners reports whether a data centre has fewer owners than the policy asks for.
 func Vacant(e *topology.Epoch, centre string) bool {
 	owners := 0
 	for _, m := range e.Members {
@@ -81,21 +83,23 @@ func Vacant(e *topology.Epoch, centre string) bool {
 	return e.Policy.Owners > 0 && owners < max(e.Policy.Owners, e.Ring.N())
 }
 
-// Deserted reports whether most owners of e have said that they stop, on disks that go with their instances.
+// IsAbandoned reports whether most owners in e have announced their shutdown, and their disks are ephemeral.
 func Deserted(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
 
-// Futile reports whether all owners stop, and the move of e leaves most places to them all the same. It would save no
-// quorum, and the few new owners would keep the others from coming back from an archive.
+// IsMoveFutile reports whether all owners are stopping and would still be a majority of the owners after the move
+// in e. Such a move preserves no quorum, and the few new owners would prevent the cluster from being restored from
+// its archive.
 func Futile(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })
 	return e.Move != nil && Deserted(e) && stopping == all && stoppingAfter > allAfter/2
 }
 
-// countStopping counts some members of e, and those of them that stop.
+// countStopping returns how many of the members selected by counts are stopping, and how many are selected in
+// total.
 func countStopping(e *topology.Epoch, counts func(i int) bool) (stopping, all int) {
 	for i := range e.Members {
 		if !counts(i) {
