@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// Bucket is kvstore.Bucket.
+// A Bucket is the object store that holds an archive. See kvstore.Bucket for the contract of its methods.
 type Bucket interface {
 	Put(ctx context.Context, name string, data []byte) error
 	Get(ctx context.Context, name string, offset int64, length int) ([]byte, error)
@@ -25,43 +25,49 @@ type Bucket interface {
 }
 
 const (
-	// maxRequests bounds the goroutines that a bucket which hangs can keep.
+	// maxRequests limits concurrent requests, and so the number of goroutines that a hanging bucket can block.
 	maxRequests = 16
-	// maxGets leaves some of them to the tails.
+	// maxGets limits concurrent reads, so that some request slots stay free for uploading tails.
 	maxGets = maxRequests * 3 / 4
-	// The pause between two tries of a request doubles within these bounds.
+	// The delay between two tries of a request starts at minRetryDelay and doubles up to maxRetryDelay.
 	minRetryDelay, maxRetryDelay = 50 * time.Millisecond, 2 * time.Second
 )
 
-// These say how often a request is made before its caller gets the error.
+// These constants set how often a request is tried before its error is returned.
 const (
-	// fewTries are for a request that its caller repeats at no cost.
+	// fewTries is for requests that the caller can repeat cheaply.
 	fewTries = 3
-	// someTries take 5 s. They are for a step of a longer job, which outlasts a bucket that throttles.
+	// someTries is for a step of a longer job. The tries span about 5 s, so that the job survives a bucket that
+	// throttles.
 	someTries = 8
-	// manyTries take a minute. They are for a reader that would have to begin anew, once the bucket has answered it.
+	// manyTries is for a reader that would have to start over after an error. The tries span about a minute, and
+	// are allowed only after the bucket has answered once.
 	manyTries = 36
-	// triesPerTimeout is how many a try counts for that gets no answer.
+	// triesPerTimeout is the number of tries that a request uses up when it times out.
 	triesPerTimeout = 4
 )
 
-// A Remote is a bucket with its keys. Its requests end with their context, even if the bucket ignores that.
+// A Remote is a client for a bucket, together with the archive's encryption keys. Its requests return when their
+// context ends, even if the bucket ignores the context.
 type Remote struct {
 	bucket   Bucket
 	keys     Keys
 	requests run.Semaphore
-	// gets queues the reads before their time begins to run.
+	// gets limits concurrent reads. A read waits here before its timeout starts.
 	gets run.Semaphore
-	// readSlots has maxGets places, of which a read on a thin link takes several. sharing is held meanwhile.
+	// readSlots has maxGets slots, and a large read on a slow link takes several of them. readSlotsLock is held
+	// while a read acquires its slots.
 	readSlots, readSlotsLock run.Semaphore
-	// Patient has reads make manyTries. It is set before the first request.
+	// RetryReadsLonger makes failed reads retry for about a minute. It must be set before the first request.
 	Patient     bool
 	hasAnswered atomic.Bool
-	// uplink and down are the two directions of the link, which other requests and other nodes share.
+	// uplink and downlink adapt the timeouts of uploads and downloads to the network link, which other requests and
+	// nodes share.
 	uplink, downlink pace.Allowance
 }
 
-// NewRemote returns one that seals with the first of the keys. Without keys it reads and writes plain text.
+// NewRemote returns a Remote that encrypts with the first of the keys. Without secret keys, it reads and writes
+// plain text.
 func NewRemote(b Bucket, keys Keys) *Remote {
 	return &Remote{
 		bucket: b, keys: keys, requests: run.NewSemaphore(maxRequests),
@@ -69,7 +75,8 @@ func NewRemote(b Bucket, keys Keys) *Remote {
 	}
 }
 
-// A BucketError says that a request has failed, which tells nothing about the archive. It is errs.Unavailable.
+// A BucketError reports a failed request to the bucket. It does not mean that the archive is damaged. It wraps
+// errs.Unavailable.
 type BucketError struct {
 	verb  string
 	cause error
@@ -89,7 +96,8 @@ var (
 	errSlowLink = errors.New("the bucket answers, but a large request has run out of time")
 )
 
-// requestWithRetries makes a call until it succeeds, or has used up its tries. One that a thin link has cut short does not count.
+// requestWithRetries repeats call until it succeeds or t.tries are used up. A timeout caused by a slow link does
+// not use up a try, unless the call borrows its caller's buffer.
 func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, call func(context.Context) (T, error)) (T, error) {
 	var lastErr error
 	for pause, tries := minRetryDelay, t.tries; ; pause = min(2*pause, maxRetryDelay) {
@@ -118,7 +126,8 @@ func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, 
 	}
 }
 
-// readTries is fewer until the bucket has answered, so that a wrong address or credential is told soon.
+// readTries returns how often a read is tried. The number is low until the bucket has answered once, so that a
+// wrong address or credential is reported quickly.
 func (r *Remote) readTries() int {
 	if r.Patient && r.hasAnswered.Load() {
 		return manyTries
@@ -126,7 +135,7 @@ func (r *Remote) readTries() int {
 	return someTries
 }
 
-// callWithTimeout makes a call, and gives it up after some time.
+// callWithTimeout runs call once. It returns errNoAnswer if the timeout expires or ctx ends first.
 func callWithTimeout[T any](ctx context.Context, r *Remote, timeout time.Duration, call func(context.Context) (T, error)) (none T, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -138,7 +147,8 @@ func callWithTimeout[T any](ctx context.Context, r *Remote, timeout time.Duratio
 	}
 	var value T
 	done := make(chan error, 1)
-	go func() { // Nobody waits for this goroutine, since a call into a mount that hangs cannot be interrupted.
+	// Nothing waits for this goroutine to exit, because a call into a hanging mount cannot be interrupted.
+	go func() {
 		defer r.requests.Unlock()
 		var err error
 		value, err = call(ctx)
@@ -151,15 +161,16 @@ func callWithTimeout[T any](ctx context.Context, r *Remote, timeout time.Duratio
 	return value, err
 }
 
-// put makes no further try after one without an answer, which may still read the data. Nor may the caller reuse that after an error.
+// put stores an object without copying data. A try that timed out may still be reading data, so put does not retry
+// after a timeout, and the caller must not reuse data after an error.
 func (r *Remote) put(ctx context.Context, name string, data []byte) error {
 	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: fewTries, borrowsBuffer: true}
 	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
 	return err
 }
 
-// putWithMoreRetries is put for an object whose failure would spoil a longer job. A call that is given up may still read its
-// data when a later try has succeeded, so the calls share a copy.
+// putWithMoreRetries stores an object whose failure would abort a longer job. It copies data, because a try that
+// timed out may still be reading after a later try has succeeded.
 func (r *Remote) putWithMoreRetries(ctx context.Context, name string, data []byte) error {
 	data = bytes.Clone(data)
 	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: someTries}
@@ -173,7 +184,7 @@ func (r *Remote) delete(ctx context.Context, name string) error {
 	return err
 }
 
-// get gives exactly the bytes that are asked for, or a Flaw if the object does not have them.
+// get returns exactly length bytes of an object. It returns a Defect if the object is missing or too short.
 func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte, error) {
 	if err := r.gets.LockBefore(ctx, run.Forever); err != nil {
 		return nil, err
@@ -199,20 +210,22 @@ func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte
 
 var errStillListed = errors.New("an object is listed, but not found")
 
-// checkUnlisted fails unless the listing agrees that an object is missing. A proxy whose server is away finds nothing
-// for a moment, so the error has the read repeated.
+// checkUnlisted returns an error unless the bucket's listing confirms that an object is missing. A proxy may
+// briefly answer "not found" while its server is down, and the error makes the caller retry the read.
 func (r *Remote) checkUnlisted(ctx context.Context, name string) error {
 	page, err := r.bucket.List(ctx, name[:len(name)-1])
 	switch {
 	case err != nil:
-		return errors.New(err.Error()) // A bucket that is not found must not pass for a missing object.
+		// Flatten the error, so that a missing bucket is not mistaken for a missing object.
+		return errors.New(err.Error())
 	case slices.Contains(page, name):
 		return errStillListed
 	}
 	return nil
 }
 
-// list gives the names of all objects, in order. Unless through is empty, it ends with the page that reaches that name.
+// list returns the sorted names of all objects. If through is not empty, the listing stops after the page that
+// reaches that name.
 func (r *Remote) list(ctx context.Context, through string) (all []string, err error) {
 	began := run.Now()
 	nextProbe := 4
@@ -237,8 +250,9 @@ func (r *Remote) list(ctx context.Context, through string) (all []string, err er
 	return all, nil
 }
 
-// probeListingEnd looks whether the bucket ends within some time after a tail, and then gives a name beyond that end. If tails
-// arrive faster than the bucket answers, a listing never gets the empty page that would end it.
+// probeListingEnd returns a name at which a listing can stop, or "" if it finds none. If last names a tail, it
+// checks that no object sorts after a tail that ends the duration within later. Without this, a listing would never
+// reach an empty page while tails arrive faster than the bucket answers.
 func (r *Remote) probeListingEnd(ctx context.Context, last string, within time.Duration) (string, error) {
 	n, ok := ParseName(last)
 	if !ok || n.Kind != Tail {

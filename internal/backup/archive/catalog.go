@@ -15,28 +15,33 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A Catalog is what a bucket held at one time, and which times that covers. It is immutable.
+// A Catalog is an immutable snapshot of a bucket's uploads, and of the times that can be restored from them.
 type Catalog struct {
-	// Histories has one for each cluster, the newest last.
+	// Histories has one entry for each cluster in the archive, with the newest cluster last.
 	Histories []*History
-	// Flaws are the objects that are known to be missing or of no use, the newest last.
+	// Defects lists the objects that are known to be missing or unusable, with the newest last.
 	Flaws []*Flaw
 
-	remote         *Remote
-	listed         map[Name]bool
-	unfinished     map[string]Name // files that a Dir has begun
-	heads          map[Name]*Upload
-	uploads        []*Upload           // those of heads that are intact, from which Histories are built
-	unreadable     map[Name]*Flaw      // by part(0) of the upload whose pages have failed
-	lost           map[Name]lostTokens // likewise, if a partial view has looked for them
-	compactedTails []Name              // tails that an intact fold includes
+	remote *Remote
+	listed map[Name]bool
+	// unfinished holds the temporary files of incomplete Dir.Put calls, by file name.
+	unfinished map[string]Name
+	heads      map[Name]*Upload
+	// uploads lists the intact uploads, from which Histories is built.
+	uploads []*Upload
+	// unreadable holds the defects that were found while reading pages. The key is the upload's partName(0).
+	unreadable map[Name]*Flaw
+	// lost holds the unreadable token ranges that a partial view has found. The key is the upload's partName(0).
+	lost map[Name]lostTokens
+	// compactedTails lists the tails that are redundant because they were compacted into another, intact tail.
+	compactedTails []Name
 }
 
-// Empty is the catalog from which to Refresh for the first time.
+// EmptyCatalog returns a catalog without objects. Call Refresh on it to list the bucket.
 func (r *Remote) Empty() *Catalog { return &Catalog{remote: r} }
 
-// Refresh lists the bucket, and reads the heads that c does not have. A listing is no snapshot, so flaws count
-// only when a second one shows the same.
+// Refresh lists the bucket, reads the headers that c lacks, and returns a new catalog. A listing is not atomic, so
+// if Refresh finds defects, it lists again until two listings agree, up to a limit.
 func (c *Catalog) Refresh(ctx context.Context) (*Catalog, error) {
 	const listings = 4
 	for i := 1; ; i++ {
@@ -48,7 +53,7 @@ func (c *Catalog) Refresh(ctx context.Context) (*Catalog, error) {
 	}
 }
 
-// RefreshFor is Refresh that waits for the tails of a time which has only just passed.
+// RefreshFor is like Refresh, but if the time at has only just passed, it waits for the tails that cover it.
 func (c *Catalog) RefreshFor(ctx context.Context, at int64, now func() time.Time) (*Catalog, error) {
 	const poll = 250 * time.Millisecond
 	for began := run.Now(); ; {
@@ -62,7 +67,7 @@ func (c *Catalog) RefreshFor(ctx context.Context, at int64, now func() time.Time
 	}
 }
 
-// Silence is longer than a node that is not idle takes from one tail to the next.
+// MaxTailInterval returns an upper bound on the time between two tail uploads of a node that is not idle.
 func (c *Catalog) Silence() time.Duration {
 	var every int64
 	for _, h := range c.Histories {
@@ -71,7 +76,8 @@ func (c *Catalog) Silence() time.Duration {
 	return 4*time.Duration(every)*time.Millisecond + time.Second
 }
 
-// Without is Refresh after the pages of an upload have shown a flaw. A fold or pruning may also have deleted it.
+// RefreshWithout is like Refresh, but treats the upload with the defect f as unusable. The new listing may show
+// that compaction or pruning has merely deleted the upload.
 func (c *Catalog) Without(ctx context.Context, f *Flaw) (*Catalog, error) {
 	next := *c
 	next.unreadable = map[Name]*Flaw{f.name.partName(0): f}
@@ -107,10 +113,11 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 	return next, nil
 }
 
-// List gives a catalog that has only the names.
+// List returns a catalog that contains only object names. It reads no headers.
 func (r *Remote) List(ctx context.Context) (*Catalog, error) { return r.listThrough(ctx, "") }
 
-// ListUpTo is List that saves the request for what may follow the page with the newest tail. So it may miss names, but seldom.
+// ListUpTo is like List, but saves a request by stopping after the page that contains newest. In rare cases it
+// misses names.
 func (r *Remote) ListUpTo(ctx context.Context, newest Name) (*Catalog, error) {
 	return r.listThrough(ctx, newest.String())
 }
@@ -139,18 +146,18 @@ func (r *Remote) listThrough(ctx context.Context, name string) (*Catalog, error)
 	return c, nil
 }
 
-// IsEmpty reports whether the bucket has no object of an archive.
+// IsEmpty reports whether the bucket contained no archive objects.
 func (c *Catalog) IsEmpty() bool { return len(c.listed) == 0 }
 
-// Has reports whether the bucket had an object.
+// Has reports whether the bucket's listing contained the object n.
 func (c *Catalog) Has(n Name) bool { return c.listed[n] }
 
-// HasCluster reports whether the bucket had a head of a cluster.
+// HasCluster reports whether the bucket contained an upload of the given cluster.
 func (c *Catalog) HasCluster(cluster string) bool {
 	return c.Newest(func(n Name) bool { return n.Cluster == cluster }).Cluster != ""
 }
 
-// Newest is the name of the latest head that matches, or the zero Name.
+// Newest returns the name of the latest upload that matches, or the zero Name.
 func (c *Catalog) Newest(matches func(Name) bool) (newest Name) {
 	for _, n := range c.headNames() {
 		if n.Through >= newest.Through && matches(n) {
@@ -160,11 +167,12 @@ func (c *Catalog) Newest(matches func(Name) bool) (newest Name) {
 	return newest
 }
 
-// headNames has a head before those that it includes.
+// headNames returns the names of all head objects, sorted so that an upload precedes the uploads that it includes.
 func (c *Catalog) headNames() []Name {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
 	slices.SortFunc(names, func(a, b Name) int {
-		if a.Kind == Placement && b.Kind == Placement { // the newest copy has the newest key
+		if a.Kind == Placement && b.Kind == Placement {
+			// Sort the newest copy of a placement first, because it uses the newest encryption key.
 			a.From, b.From = 0, 0
 		}
 		return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Stream, b.Stream),
@@ -173,13 +181,14 @@ func (c *Catalog) headNames() []Name {
 	return names
 }
 
-// includes reports whether the upload n has all that the other one has.
+// includes reports whether the upload n contains all the data of the upload other.
 func (n Name) includes(other Name) bool {
 	return n.Stream == other.Stream && n.Cluster == other.Cluster && n.Kind == other.Kind &&
 		(n.Kind == Placement || (n.Kind == Tail && n.From <= other.From && other.Through <= n.Through))
 }
 
-// splitRedundantHeads sets the heads aside that are needed only if one of the others is flawed.
+// splitRedundantHeads splits sorted names into the uploads to read first, and the redundant copies that are needed
+// only if one of the first is defective.
 func splitRedundantHeads(names []Name) (first, copies []Name) {
 	for _, n := range names {
 		if len(first) > 0 && first[len(first)-1].includes(n) {
@@ -191,7 +200,8 @@ func splitRedundantHeads(names []Name) (first, copies []Name) {
 	return first, copies
 }
 
-// readHeads gives the uploads that are intact as far as is known, and notes the flaws of the others.
+// readHeads reads the named headers that are not in known. It returns the uploads without a known defect, and adds
+// the defects of the others to c.Defects.
 func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*Upload) (intact []*Upload, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -229,7 +239,7 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 	return intact, err
 }
 
-// buildHistories sets Histories and completes Flaws.
+// buildHistories groups the uploads by cluster into c.Histories, and adds missing uploads to c.Defects.
 func (c *Catalog) buildHistories(uploads []*Upload) {
 	slices.SortStableFunc(uploads, func(a, b *Upload) int { return cmp.Compare(a.Through, b.Through) })
 	c.uploads = uploads
@@ -248,7 +258,8 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 	slices.SortFunc(c.Histories, func(a, b *History) int {
 		return cmp.Or(a.Origin.Generation-b.Origin.Generation, cmp.Compare(a.Cluster, b.Cluster))
 	})
-	for _, h := range c.Histories { // parents come first
+	for _, h := range c.Histories {
+		// The sort puts a parent cluster before the clusters restored from it, so its coverage is computed first.
 		if parent := c.History(h.Origin.Cluster); parent != nil && h.Origin.Generation > 0 && parent.Covered.latestUpTo(h.Origin.At) >= h.Origin.Reached && parent.Covered.contains(h.Origin.Reached) {
 			h.parent = parent
 		}
@@ -260,7 +271,8 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 	})
 }
 
-// addMissingUploads adds flaws for uploads that should exist. If one does, and cannot be used, it names that cause.
+// addMissingUploads records defects for uploads that should exist. If such an upload exists but is unusable, the
+// defect reports that cause instead.
 func (c *Catalog) addMissingUploads(absent []*Flaw) {
 	known := c.Flaws
 	for _, a := range absent {
@@ -275,22 +287,23 @@ func (c *Catalog) addMissingUploads(absent []*Flaw) {
 	}
 }
 
-// IsHarmless reports whether a flaw leaves nothing to do: the object has gone, and all times that it would serve for
-// are covered without it. A tail serves for its own times, and a base or a patch for all later ones.
+// IsHarmless reports whether a defect needs no action: the object is gone, and all the times that it would help to
+// restore are covered without it. A tail helps with its own time span, and a base or patch with all later times.
 func (c *Catalog) IsHarmless(f *Flaw) bool {
 	h := c.History(f.name.Cluster)
 	if !f.missing || h == nil || h.Covered == nil || f.name.Kind == Placement {
 		return false
 	}
 	from, through := f.name.Through, h.Covered.Last()
-	if f.name.Kind == Tail { // The first tails begin before any time is covered.
+	if f.name.Kind == Tail {
+		// A cluster's first tails begin before the first covered time, so ignore that part.
 		from = max(f.name.From, h.Covered[0].From)
 		through = f.name.Through
 	}
 	return from < through && h.Covered.includes(spanBetween(from, through))
 }
 
-// History gives that of a cluster, or nil.
+// History returns the history of the given cluster, or nil.
 func (c *Catalog) History(cluster string) *History {
 	if i := slices.IndexFunc(c.Histories, func(h *History) bool { return h.Cluster == cluster }); i >= 0 {
 		return c.Histories[i]
@@ -298,7 +311,8 @@ func (c *Catalog) History(cluster string) *History {
 	return nil
 }
 
-// Forked fails unless the newest cluster has taken the place of all others.
+// CheckNotForked returns an error if two clusters have written to the archive concurrently, so that the newest does
+// not succeed all the others.
 func (c *Catalog) Forked() error {
 	for i := 0; i < len(c.Histories)-1; i++ {
 		h := c.Histories[i]
@@ -314,7 +328,8 @@ func (c *Catalog) Forked() error {
 	return nil
 }
 
-// Admits fails unless the cluster with this id and origin may write to the bucket with the catalog's keys.
+// CheckMayWrite returns an error unless the cluster with this ID and origin may write to the bucket with the
+// catalog's keys.
 func (c *Catalog) Admits(ctx context.Context, cluster string, origin Origin) error {
 	own := c.Newest(func(n Name) bool {
 		return n.Cluster == cluster || (origin.Generation > 0 && n.Cluster == origin.Cluster)
@@ -327,7 +342,8 @@ func (c *Catalog) Admits(ctx context.Context, cluster string, origin Origin) err
 		return nil
 	}
 	_, err := c.remote.Head(ctx, own)
-	if errors.Is(err, errs.Corrupt) { // damage is no reason to stop archiving
+	if errors.Is(err, errs.Corrupt) {
+		// A corrupt object is no reason to stop archiving.
 		return nil
 	}
 	return err

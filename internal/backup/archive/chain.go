@@ -5,17 +5,20 @@ import (
 	"time"
 )
 
-// This file tells what the archive has of one owner. coverage.go has the model, and adds the owners up.
+// This file computes the times at which one owner's data is archived. coverage.go describes the model and combines
+// the owners.
 
-// A tailChain is a sequence of one node's tails without a gap. It has all that the node logged from first.From through
-// last.Through. A crash, a full buffer or a lost object ends a chain, and pruning shortens it at the front.
+// A tailChain is a sequence of one node's tails (log segments) without a gap. It contains everything that the node
+// logged from first.From through last.Through. A crash, a full buffer or a lost object ends a chain, and pruning
+// shortens it at the front.
 type tailChain struct {
 	first, last *Upload
-	// markers are the epochs that the node was in, ascending. There is at least one.
+	// markers lists the epochs that the node was in, in ascending order. It is never empty.
 	markers []Mark
 }
 
-// epochEntryTime is when the node was first in that epoch or a later one, or never.
+// epochEntryTime returns when the node first entered the given epoch or a later one. It returns never if the chain
+// shows neither.
 func (c *tailChain) epochEntryTime(epoch uint64) int64 {
 	if i := slices.IndexFunc(c.markers, func(m Mark) bool { return m.Epoch >= epoch }); i >= 0 {
 		return c.markers[i].Time
@@ -23,28 +26,31 @@ func (c *tailChain) epochEntryTime(epoch uint64) int64 {
 	return never
 }
 
-// spansUpload reports whether the node read a base or a patch during the chain and in the term. The chain then has
-// whatever the node has logged too late for that scan.
+// spansUpload reports whether the node read the given base or patch during the chain and in the interval t. If so,
+// the chain contains the writes that came too late for that upload.
 func (c *tailChain) spansUpload(upload *Upload, t *ownershipInterval) bool {
 	duringChain := upload.Stream == c.first.Stream && c.first.From <= upload.From && upload.Through <= c.last.Through
 	return duringChain && t.first <= upload.Epoch && upload.Epoch < t.next
 }
 
-// reachesGapOf reports whether the chain has the moment from which a patch bridges.
+// reachesGapOf reports whether the chain includes the start of the gap that the patch fills.
 func (c *tailChain) reachesGapOf(patch *Upload) bool {
 	return c.first.Stream == patch.GapStream && c.first.From <= patch.GapFrom && patch.GapFrom <= c.last.Through
 }
 
-// An tailAssumption is how far the last tail of a node is taken to reach.
+// A tailAssumption says for how long after its last tail a node is assumed to have logged no writes.
 type tailAssumption int
 
 const (
-	asUploaded tailAssumption = iota // It reaches to its end.
-	asIdle                           // An idle node stays so until its next heartbeat.
-	asClosed                         // That too, and a closed node stays closed.
+	// asUploaded assumes nothing about the time after the last tail.
+	asUploaded tailAssumption = iota
+	// asIdle assumes that an idle node stays idle until its next heartbeat.
+	asIdle
+	// asClosed is like asIdle, and also assumes that a closed node stays closed.
+	asClosed
 )
 
-// chainEndTime is the last time of a chain.
+// chainEndTime returns the time up to which a chain contains its node's writes, under the given assumption.
 func (h *History) chainEndTime(ch *tailChain, assumed tailAssumption) int64 {
 	last := ch.last
 	switch {
@@ -56,25 +62,27 @@ func (h *History) chainEndTime(ch *tailChain, assumed tailAssumption) int64 {
 	return last.Through
 }
 
-// A chainStartTimes has the times from which a chain gives all that its node held, and all that it logged in a term. Each
-// may be never.
+// chainStartTimes holds the times from which a chain provides everything that its node held, and everything that
+// the node logged in an ownership interval. Either time may be never.
 type chainStartTimes struct{ held, logged int64 }
 
-// timesArchivedBy gives the times at which the archive has all that an owner held above the base's horizon, and those
-// at which it has at least all that the owner had logged in the term. The second include the first.
+// timesArchivedBy returns two sets of times for one owner. At the times in held, the archive contains everything
+// that the owner held above the base's horizon. At the times in logged, it contains at least everything that the
+// owner had logged in the interval t. logged includes held.
 func (c *partitionClass) timesArchivedBy(uid uint64, t *ownershipInterval, b *baseBackup, assumed tailAssumption) (held, logged Spans) {
-	var starts []chainStartTimes // of the chains so far
+	var starts []chainStartTimes // one for each chain visited so far
 	wasInInterval := false
 	for _, ch := range c.history.chains[uid] {
 		from := chainStartTimes{held: c.heldDataArchivedSince(ch, t, b), logged: never}
 
-		// A chain that began before the term has all that was logged in it, unless the node enters it a second time:
+		// A chain that began before the interval contains every write that the node logged in it, unless the node
+		// enters the interval a second time:
 		//
-		//  1. A's directory is copied. A then enters the term, and acknowledges a write that it does not upload.
-		//  2. A is started on the copy, and begins a new chain in the epoch before the term.
-		//  3. A enters the term again. The new chain seems to have all of it, and lacks the write.
+		//  1. A's directory is copied. A then enters the interval, and acknowledges a write that it does not upload.
+		//  2. A is started on the copy, and begins a new chain in the epoch before the interval.
+		//  3. A enters the interval again. The new chain seems to span all of it, but lacks the write.
 		//
-		// TestAnOwnerThatEntersATermTwiceDoesNotCountByItsSecondChain stages this.
+		// TestAnOwnerThatEntersATermTwiceDoesNotCountByItsSecondChain reproduces this.
 		if ch.markers[0].Epoch < t.first && !wasInInterval {
 			from.logged = 0
 		}
@@ -84,7 +92,8 @@ func (c *partitionClass) timesArchivedBy(uid uint64, t *ownershipInterval, b *ba
 		starts = append(starts, from)
 
 		through := c.history.chainEndTime(ch, assumed)
-		if ch.epochEntryTime(t.next) < never { // The owner has left the term, and logs nothing more of it.
+		if ch.epochEntryTime(t.next) < never {
+			// The owner has left the interval, so it logs no more writes in it.
 			through = never
 		}
 		held = union(held, spanBetween(from.held, through))
@@ -93,11 +102,12 @@ func (c *partitionClass) timesArchivedBy(uid uint64, t *ownershipInterval, b *ba
 	return held, logged
 }
 
-// heldDataArchivedSince is the time from which a chain, with the scans during it, has all that its node held above the base's
-// horizon. It is never if there is no such time.
+// heldDataArchivedSince returns the time from which a chain, together with the bases and patches made during it,
+// contains everything that its node held above the base's horizon. It returns never if there is no such time.
 func (c *partitionClass) heldDataArchivedSince(ch *tailChain, t *ownershipInterval, b *baseBackup) int64 {
 	since := int64(never)
-	// No record is logged before its stamp. So a chain that was in the term before the horizon has all above it.
+	// No record is logged before its timestamp. So a chain that entered the interval before the horizon contains
+	// every record above the horizon.
 	if ch.epochEntryTime(t.first) < Millis(b.horizon) {
 		since = ch.first.From
 	}
@@ -110,7 +120,7 @@ func (c *partitionClass) heldDataArchivedSince(ch *tailChain, t *ownershipInterv
 	//  2. At 15 the owners acknowledge a write, which none of them uploads.
 	//  3. The horizon rises to 20, and B and C upload patches from there. Neither these nor the base have the write.
 	//
-	// TestAPatchCountsOnlyForABaseWhoseHorizonItReaches stages this.
+	// TestAPatchCountsOnlyForABaseWhoseHorizonItReaches reproduces this.
 	for _, patch := range c.patches {
 		if ch.spansUpload(patch, t) && patch.extentOf(c.partition).Horizon <= b.horizon {
 			since = min(since, patch.Through)
@@ -119,14 +129,15 @@ func (c *partitionClass) heldDataArchivedSince(ch *tailChain, t *ownershipInterv
 	return since
 }
 
-// applyBridgingPatches lets a chain take over the start of an earlier one, from the end of a patch that bridges the gap
-// between them. earlier are the starts of the node's chains before ch. The times in the gap stay lost:
+// applyBridgingPatches lets ch inherit the start times of an earlier chain, as of the end of a patch that bridges
+// the gap between the two. earlier holds the start times of the node's previous chains. The times within the gap
+// still cannot be restored:
 //
 //  1. A's tails reach to 20. A logs a write at 25, overwrites it at 28, and crashes.
 //  2. At 40 A uploads a patch of what it holds above the horizons that it had at 20 (rule: archive-hold).
-//  3. The patch has the second write and not the first, and does not tell when either was logged.
+//  3. The patch has the second write and not the first, and does not record when either was logged.
 //
-// TestAPatchBridgesAGapFromItsEndOn stages this.
+// TestAPatchBridgesAGapFromItsEndOn reproduces this.
 func (c *partitionClass) applyBridgingPatches(from chainStartTimes, ch *tailChain, t *ownershipInterval, earlier []chainStartTimes) chainStartTimes {
 	chains := c.history.chains[ch.first.UID]
 	for _, patch := range c.patches {
@@ -135,7 +146,8 @@ func (c *partitionClass) applyBridgingPatches(from chainStartTimes, ch *tailChai
 		}
 		for i, before := range earlier {
 			if chains[i].reachesGapOf(patch) {
-				// A bridge counts once the earlier chain has counted and the patch has ended. The earliest bridge wins.
+				// A bridging patch takes effect once the earlier chain has started and the patch has ended. Use the
+				// earliest such time.
 				from.held = min(from.held, max(before.held, patch.Through))
 				from.logged = min(from.logged, max(before.logged, patch.Through))
 			}

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// verifyPages reads every page of an upload from a part on, the head being the last. After each page it calls read with
-// the number of that page's part.
+// verifyPages reads every page of an upload, starting at firstPart. The head counts as the last part. After each
+// page it calls read with the page's part number.
 func (r *Remote) verifyPages(ctx context.Context, u *Upload, firstPart int, read func(part int) error) error {
 	f := r.newFetchGroup(ctx)
 	defer f.Close()
@@ -21,8 +21,8 @@ func (r *Remote) verifyPages(ctx context.Context, u *Upload, firstPart int, read
 	}
 }
 
-// Check reads every object. It gives what they cover, their number and size, and an error unless all are intact and
-// the latest state can be restored.
+// Check reads every object, and returns the catalog and the number and total size of the objects. It returns an
+// error unless all objects are intact and the latest state can be restored.
 func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects int, bytes int64, err error) {
 	c, err = r.Empty().Refresh(ctx)
 	if err != nil {
@@ -63,7 +63,8 @@ func (c *Catalog) checkResult(cluster string) error {
 		return err
 	}
 	defects := c.Flaws
-	for _, n := range c.headNames() { // the catalog reads no copy whose original is intact
+	for _, n := range c.headNames() {
+		// The catalog skips redundant uploads, so their defects have to be added here.
 		if f := c.unreadable[n.partName(0)]; f != nil {
 			defects = append(defects, f.attributedTo(n))
 		}

@@ -6,75 +6,85 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// This file computes which times the archive covers (rule: archive-covers). It reads only headers, and makes no request.
+// This file computes which times the archive covers, that is, can restore (rule: archive-covers). It uses only
+// headers in memory.
 //
-// The model. The state of a partition at the time T is a base, joined with the records above the base's horizon that
-// its owners had logged by T. The partition's history is a sequence of terms, in each of which it keeps its owners
-// (term.go). An acknowledged write was logged by a majority of one term's owners, so a read quorum of these owners has
-// it. The archive can have an owner's share of a term in two ways (chain.go):
+// The state of a partition at the time T is a base backup, merged with the records above the base's horizon that
+// the owners had logged by T. The partition's history is a sequence of ownership intervals, during each of which
+// its owners stay the same (interval.go). An acknowledged write was logged by a majority of one interval's owners,
+// so every read quorum of these owners has it. The archive can contain an owner's data for an interval in two ways
+// (chain.go):
 //
-//	held    all that the owner held above the horizon, which includes what it took over from earlier terms
-//	logged  all that the owner logged in this term, which may be nothing of earlier terms
+//	held    everything that the owner held above the horizon, including data from earlier intervals
+//	logged  everything that the owner logged in this interval, but possibly nothing from earlier intervals
 //
-// No write of a term, or of those before it, is missing at T if
+// No write of an interval, or of the intervals before it, is missing at T if
 //
 //	a read quorum has archived what it held at T, or
-//	a read quorum has archived what it had logged by T, and no write of the earlier terms is missing.
+//	a read quorum has archived what it had logged by T, and no write of the earlier intervals is missing.
 //
-// A base is complete at T if that is true of the term that was in force at T. It covers T if it was also read by then.
-// A cluster's time is covered if each partition has a base that covers it.
+// A base is complete at T if that is true of the interval in force at T. The base covers T if it had also been read
+// by then. A time is covered for the cluster if each partition has a base that covers it. An owner counts for a
+// base if its next tails will help to extend the base's complete times.
 //
-// One function decides what an owner has archived, and all else follows from its answer:
+// One function decides what an owner has archived, and everything else follows from its result:
 //
-//	timesArchivedBy ─┬─ timesWithReadQuorum ── cover ── base.covered    what a restore and pruning go by
-//	            └─ countingOwners ── base.counting      what the status goes by
+//	timesArchivedBy ─┬─ timesWithReadQuorum ── computeCompleteTimes ── baseBackup.covered  for restores and pruning
+//	                 └─ countingOwners ── baseBackup.countingOwners                        for the status
 //
-// So a change of which owners count belongs into timesArchivedBy. If it reads more of a partition, History.signature must hash
-// that. checkLastPartition fails if it does not, and checkCountingOwners if the two branches disagree. No check can see
-// what a gap has lost, so the tests that the races name stage those, and TestSimArchive compares restores with the writes.
+// So any change to which owners count belongs in timesArchivedBy. If that function uses more facts about a
+// partition, History.partitionSignature must hash them, or checkLastPartition fails. checkCountingOwners fails if
+// the two branches disagree. No assertion can see which writes a gap has lost, so each race below names a test that
+// reproduces it, and TestSimArchive compares restores with the writes.
 //
 // Invariants:
-//   - Coverage errs only towards too little. What a gap in the tails, a term without tails or a silent owner may hide
-//     counts as missing.
-//   - Each base is judged by itself. An owner may count for one base and not for another, so owners that count for
-//     different bases make no quorum (TestOwnersThatCountForDifferentBasesDoNotAddUp in package archiver).
-//   - All partitions of a class have the same coverage. So History.signature must hash all that is read of a partition
-//     here, in term.go and in chain.go.
-//   - From History.LastChange on, a time is covered once a read quorum of the owners that count has archived it. The
-//     status relies on that, since it reads no object.
+//   - Coverage is conservative. Any write that may be hidden by a gap in the tails, an interval without tails or a
+//     silent owner is treated as missing.
+//   - Each base is evaluated separately. An owner may count for one base and not for another, so owners that count
+//     for different bases do not form a quorum (TestOwnersThatCountForDifferentBasesDoNotAddUp in package
+//     archiver).
+//   - All partitions of a class have the same coverage. So History.partitionSignature must hash every fact about a
+//     partition that this file, interval.go or chain.go uses.
+//   - From History.LastChange on, a time is covered once a read quorum of the counting owners has archived it. The
+//     status relies on this, because it reads no objects.
 //
-// invariants.go checks the first and the last two. The races in these files have the owners A, B and C.
+// invariants.go checks the first invariant and the last two. In the examples in these files, A, B and C are a
+// partition's owners.
 
-// A partitionClass is the partitions that have had the same owners, bases and patches, and so have the same coverage.
+// A partitionClass is a set of partitions that have had the same owners, bases and patches, and so have the same
+// coverage.
 type partitionClass struct {
 	history *History
-	// partition is the first of the class, and stands for all.
+	// partition is the first partition of the class. It represents all the others.
 	partition int
-	// terms, bases and patches have the newest last.
+	// intervals, bases and patches are ordered from oldest to newest.
 	intervals []ownershipInterval
 	bases     []baseBackup
 	patches   []*Upload
-	// covered are the times that some base covers. coveredIfIdle has those too that follow if idle nodes have stayed idle.
+	// covered holds the times that can be restored from some base. coveredIfIdle adds the times that can be
+	// restored if idle nodes have stayed idle.
 	covered, coveredIfIdle Spans
 }
 
-// A baseBackup is a state of a class that tails can be joined with.
+// A baseBackup is a snapshot of a class's partitions, on top of which tails can be replayed.
 type baseBackup struct {
-	// upload is nil for the state that the cluster began with, which is its parent's, or empty.
+	// upload is nil for the cluster's initial state, which is either empty or restored from its parent cluster.
 	upload *Upload
-	// horizon is the stamp up to which the base has every write.
+	// horizon is the timestamp up to which the base contains every write.
 	horizon uint64
-	// The base was read in epoch, and the reading was over at the time ended.
+	// epoch is the epoch in which the owner read the base from its disk, and ended is the time at which it
+	// finished.
 	epoch uint64
 	ended int64
-	// complete are the times at which no acknowledged write is missing from the base and the uploads above its horizon.
-	// covered are those of them that can be restored from it: see timesSinceRead.
+	// complete holds the times at which the base and the uploads above its horizon contain every acknowledged
+	// write. covered is the subset that can be restored from this base (see timesSinceRead).
 	complete, covered Spans
-	// countingOwners are the UIDs of the newest term's owners whose next tails will extend complete.
+	// countingOwners lists the UIDs of the current owners whose next tails will extend the times in complete.
 	countingOwners []uint64
 }
 
-// newClass computes the coverage of partition p. placements are the numbers of those that tails refer to, ascending.
+// newClass computes the coverage of partition p. placements lists the placement numbers that tails refer to, in
+// ascending order.
 func (h *History) newClass(p int, placements []uint64) *partitionClass {
 	c := &partitionClass{history: h, partition: p}
 	for _, number := range placements {
@@ -93,7 +103,7 @@ func (h *History) newClass(p int, placements []uint64) *partitionClass {
 	return c
 }
 
-// addBasesAndPatches sets the bases and patches that have the class's partitions.
+// addBasesAndPatches collects the bases and patches that contain the class's partitions.
 func (c *partitionClass) addBasesAndPatches() {
 	beganEmpty := c.history.Origin.Cluster == ""
 	if beganEmpty || c.history.parent != nil {
@@ -110,13 +120,13 @@ func (c *partitionClass) addBasesAndPatches() {
 	}
 }
 
-// timesSinceRead leaves out the times before an uploaded base was read, since it may have writes from after them:
+// timesSinceRead removes the times before an uploaded base was read, because the base may contain later writes:
 //
 //  1. At 20 a key has the value x.
 //  2. At 25 the owners overwrite it with y.
 //  3. At 30 A reads a base. It lacks no write of the time 20, but it has y, and a reader cannot take that out.
 //
-// TestABaseCoversNoTimeBeforeItWasRead stages this.
+// TestABaseCoversNoTimeBeforeItWasRead reproduces this.
 func (b *baseBackup) timesSinceRead(times Spans) Spans {
 	if b.upload == nil {
 		return times
@@ -124,12 +134,14 @@ func (b *baseBackup) timesSinceRead(times Spans) Spans {
 	return times.Since(b.ended)
 }
 
-// computeCompleteTimes gives the times at which b is complete under an assumption, and the owners that count for it.
+// computeCompleteTimes returns the times at which b and the uploads above its horizon contain every acknowledged
+// write. It also returns the owners whose next tails will extend these times.
 func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed tailAssumption) (complete Spans, counting []uint64) {
-	if b.upload == nil { // Nothing was written before the cluster was founded, so that moment needs no quorum.
+	if b.upload == nil {
+		// Nothing was written before the cluster was bootstrapped, so that instant needs no quorum.
 		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
 	}
-	// noneMissing are the times at which no write of the terms so far is missing.
+	// noneMissing holds the times at which no write of the intervals visited so far is missing.
 	noneMissing := spanBetween(0, never)
 	for i := range c.intervals {
 		t := &c.intervals[i]
@@ -137,31 +149,32 @@ func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed tailAssumpt
 			return complete, nil
 		}
 
-		// A term of which no tail tells may have had writes:
+		// An ownership interval that no tail mentions may have had writes:
 		//
-		//  1. While the bucket is away, the partition gets other owners, which acknowledge a write.
-		//  2. It moves on to A, B and C, which pull that write. The tails of step 1 never arrive.
+		//  1. While the bucket is unreachable, the partition gets other owners, which acknowledge a write.
+		//  2. It moves on to A, B and C, which stream that write. The tails of step 1 never arrive.
 		//  3. The tails of A, B and C have all that they log as owners. The write is in none of them.
 		//
-		// TestATermWithoutTailsBreaksTheSequence stages this.
+		// TestATermWithoutTailsBreaksTheSequence reproduces this.
 		if !t.followsPrevious {
 			noneMissing = nil
 		}
 
-		// What a quorum has logged is enough only together with the earlier terms:
+		// What a quorum has logged is sufficient only together with the earlier intervals:
 		//
 		//  1. A and B acknowledge a write, and crash before they upload it.
-		//  2. A new term begins. The owners have the write on their disks, and log it no second time.
-		//  3. Their new tails have the whole new term. Only a patch or a base brings the write.
+		//  2. A new interval begins. The owners have the write on their disks, and do not log it again.
+		//  3. Their new tails span the whole new interval, but only a patch or a base can archive the write.
 		//
-		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore stages this.
+		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
 		held, logged := c.timesArchivedByOwners(t, b, assumed)
-		// The earlier terms are whole once a quorum's chains reach past their end, and noneMissing then has no end.
-		// Only the last term's owners are returned.
+		// The earlier intervals are fully archived once a quorum's chains extend past their end, which makes
+		// noneMissing open-ended. Each iteration overwrites counting, so the last interval's owners are returned.
 		hasEarlierIntervals := noneMissing.contains(never)
 		counting = c.countingOwners(t, held, logged, hasEarlierIntervals)
 		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held), intersection(c.timesWithReadQuorum(t.epoch.Ring, logged), noneMissing))
-		if t.forced { // See term.voids.
+		if t.forced {
+			// A forced recovery may discard acknowledged writes. See ownershipInterval.invalidatesBase.
 			noneMissing = nil
 		}
 		complete = union(complete, intersection(noneMissing, c.timesInForce(i, assumed)))
@@ -169,7 +182,8 @@ func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed tailAssumpt
 	return complete, counting
 }
 
-// timesArchivedByOwners is timesArchivedBy for each owner of a term, by its index among the members.
+// timesArchivedByOwners calls timesArchivedBy for each owner of the interval t. The results are keyed by member
+// index.
 func (c *partitionClass) timesArchivedByOwners(t *ownershipInterval, b *baseBackup, assumed tailAssumption) (held, logged map[int32]Spans) {
 	held = map[int32]Spans{}
 	logged = map[int32]Spans{}
@@ -179,8 +193,8 @@ func (c *partitionClass) timesArchivedByOwners(t *ownershipInterval, b *baseBack
 	return held, logged
 }
 
-// countingOwners gives the UIDs of a term's owners whose share the archive has up to their newest tails.
-// hasEarlierTerms says that it has all writes of the terms before.
+// countingOwners returns the UIDs of the interval's owners whose data is fully archived up to their newest tail.
+// hasEarlierIntervals is true if the archive contains every write of the earlier intervals.
 func (c *partitionClass) countingOwners(t *ownershipInterval, held, logged map[int32]Spans, hasEarlierIntervals bool) (uids []uint64) {
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
 		last := c.history.LastTail(t.epoch.Members[owner].UID)
@@ -194,14 +208,14 @@ func (c *partitionClass) countingOwners(t *ownershipInterval, held, logged map[i
 	return uids
 }
 
-// timesWithReadQuorum gives the times that a read quorum of the owners in r has, among all of them and in each data centre.
-// Fewer owners may all have missed a write:
+// timesWithReadQuorum returns the times that ofOwner lists for a read quorum of the owners in r, both overall and
+// in each data centre. Fewer owners may all have missed a write:
 //
 //  1. A and B acknowledge a write, which C misses.
 //  2. C uploads a tail that ends after the write, and does not have it.
 //  3. A and B are lost before they upload theirs.
 //
-// TestATimeIsCoveredOnceAReadQuorumHasArchivedIt stages this.
+// TestATimeIsCoveredOnceAReadQuorumHasArchivedIt reproduces this.
 func (c *partitionClass) timesWithReadQuorum(r *ring.Ring, ofOwner map[int32]Spans) Spans {
 	var ofGroups []Spans
 	for _, owners := range restore.Quorums(r, c.partition) {
@@ -214,5 +228,5 @@ func (c *partitionClass) timesWithReadQuorum(r *ring.Ring, ofOwner map[int32]Spa
 	return intersection(ofGroups...)
 }
 
-// ReadQuorum is how many of n owners have every write of a majority between them.
+// ReadQuorum returns the smallest number of owners, out of n, that overlaps every majority.
 func ReadQuorum(n int) int { return n - replica.Majority(n) + 1 }

@@ -15,16 +15,18 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A Dir is a Bucket with a file for each object: see kvstore.DirBucket.
+// A Dir is a Bucket that stores each object as a file. See kvstore.DirBucket.
 type Dir struct {
 	FS   vfs.FS
 	Path string
 
-	seen atomic.Bool // the directory was there, so its absence now means that the volume has gone
+	// seen is set once the directory has existed. If the directory is missing later, its volume is assumed to be
+	// unmounted.
+	seen atomic.Bool
 	puts atomic.Uint64
 }
 
-// Directory is the path of a bucket that is a Dir, and else empty.
+// Directory returns the bucket's path if the bucket is a Dir, and "" otherwise.
 func (r *Remote) Directory() string {
 	if d, ok := r.bucket.(*Dir); ok {
 		return d.Path
@@ -32,17 +34,18 @@ func (r *Remote) Directory() string {
 	return ""
 }
 
-// KnowsDirectory has a Dir with this path fail while it is not there, instead of being created.
+// RequireDirectory records that the directory at path has existed before. If the bucket is that directory and it is
+// missing, requests fail instead of creating it.
 func (r *Remote) KnowsDirectory(path string) {
 	if d, ok := r.bucket.(*Dir); ok && d.Path == path {
 		d.seen.Store(true)
 	}
 }
 
-// A dirError says that the path does not lead to a directory, which no further try changes.
+// A dirError reports that the bucket's path is not a directory. Requests that fail with it are not retried.
 type dirError struct{ error }
 
-// Put writes the file under another name first, so that no reader sees a part of it.
+// Put writes a temporary file and renames it, so that no reader sees a partial object.
 func (d *Dir) Put(_ context.Context, name string, data []byte) error {
 	exists, err := d.exists()
 	if err == nil && !exists {
@@ -63,13 +66,14 @@ func (d *Dir) Put(_ context.Context, name string, data []byte) error {
 		err = d.FS.Rename(unfinished, file)
 	}
 	if err != nil {
-		_ = d.FS.Remove(unfinished) // else pruning removes it
+		// If the removal fails, pruning deletes the file later.
+		_ = d.FS.Remove(unfinished)
 		return err
 	}
 	return d.FS.SyncDir(d.Path)
 }
 
-// Get reads a part of a file.
+// Get reads up to length bytes of a file, starting at offset.
 func (d *Dir) Get(_ context.Context, name string, offset int64, length int) ([]byte, error) {
 	f, err := d.FS.Open(path.Join(d.Path, name))
 	if err != nil {
@@ -84,7 +88,7 @@ func (d *Dir) Get(_ context.Context, name string, offset int64, length int) ([]b
 	return data[:n], nil
 }
 
-// List gives all later names at once.
+// List returns all the names that sort after the given name, in a single page.
 func (d *Dir) List(_ context.Context, after string) ([]string, error) {
 	exists, err := d.exists()
 	if !exists {
@@ -103,7 +107,8 @@ func (d *Dir) Delete(_ context.Context, name string) error {
 	return err
 }
 
-// exists fails unless the directory is there, or has yet to be created in one that is.
+// exists reports whether the directory exists. It returns false without an error only if the directory is new and
+// can be created in an existing parent.
 func (d *Dir) exists() (bool, error) {
 	info, err := d.FS.Stat(d.Path)
 	switch {

@@ -1,22 +1,28 @@
-// Package archive is the format of an archive, and all that can be done with one without a node.
+// Package archive defines the archive format and implements every operation on an archive that does not need a
+// node.
 //
-//	Bucket, Dir     where the objects are                  bucket.go, link.go, dir.go
-//	Name, Upload    what they are called, and say           name.go, upload.go, origin.go
-//	Keys            how they are sealed                     seal.go
-//	Buffer, Writer  records on their way there              record.go, writer.go
-//	Catalog         what a bucket holds, and lacks          catalog.go, history.go, check.go
-//	                which times that covers                 coverage.go, term.go, chain.go, spans.go
-//	View, Reader    the keys at one time                    view.go, plan.go, reader.go, pages.go, merge.go
-//	                all that is left of them                salvage.go, lost.go
-//	Need            what an owner has to upload             need.go
-//	Fold            fewer objects                           fold.go
-//	Pruner          no old ones                             prune.go, retention.go, orphans.go
-//	                checks of coverage and pruning          invariants.go
+//	Bucket, Dir     object storage and retries           bucket.go, link.go, dir.go
+//	Name, Upload    object names and headers             name.go, upload.go, origin.go
+//	Keys            encryption and checksums             seal.go
+//	Buffer, Writer  encoding and uploading records       record.go, writer.go
+//	Catalog         a bucket's contents and defects      catalog.go, history.go, check.go
+//	                which times can be restored          coverage.go, interval.go, chain.go, spans.go
+//	View, Reader    reading the keys as of one time      view.go, plan.go, reader.go, pages.go, merge.go
+//	                reading a damaged archive            salvage.go, lost.go
+//	BackupStatus    whether a new base backup is due     backupstatus.go
+//	CompactTails    combining several tails into one     compact.go
+//	Pruner          deleting expired uploads             prune.go, retention.go, orphans.go
+//	                assertions on coverage and pruning   invariants.go
+//
+// An archive consists of uploads: base backups (bases), log segments (tails), incremental backups (patches) and
+// records of partition ownership (placements). Each upload is stored as zero or more part objects followed by one
+// head object.
 //
 // Rules:
-//   - Objects never change. An upload exists from the moment at which its head does.
-//   - Readers, uploaders and pruning all go by the same coverage, which coverage.go computes.
-//   - Times are Unix milliseconds, by the clock that stamps follow.
+//   - Objects never change. An upload exists as soon as its head object exists.
+//   - Readers, uploaders and pruning all use the same coverage, which coverage.go computes.
+//   - Times are Unix milliseconds, measured by the clock that timestamps writes.
 //
-// DESIGN.md has the reasons and FORMAT.md the bytes. Packages archiver and backup call it.
+// DESIGN.md explains the design, and FORMAT.md specifies the encoding. Packages archiver and backup call this
+// package.
 package archive

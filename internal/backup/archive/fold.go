@@ -11,17 +11,19 @@ import (
 )
 
 const (
-	// FoldTails is how many tails of one level become one of the next.
+	// TailsPerCompaction is the number of tails of one level that are compacted into one tail of the next level.
 	FoldTails = 16
-	// A fold has at most maxCompactionBytes, and fetches compactionReadAheadBytes ahead.
+	// maxCompactionBytes limits the total input of a tail compaction, and compactionReadAheadBytes limits how much
+	// it prefetches.
 	maxCompactionBytes, compactionReadAheadBytes = 1 << 30, 4 << 20
 )
 
-// Grace is how much longer than keep the archive covers. Folds span no more, so that they can be pruned in time.
+// GracePeriod returns how much longer than keep the archive retains history. It also limits the time span of a
+// compacted tail, so that the tail can be pruned on schedule.
 func Grace(keep time.Duration) time.Duration { return min(keep/7, 24*time.Hour) }
 
-// NextFold chooses tails of one stream that are to become one, or gives nil. The levels of a stream that has ended
-// do not matter, since no more tails will come.
+// NextTailsToCompact chooses consecutive tails of one stream to compact, or returns nil. If the stream has ended,
+// no more tails will come, so tails of different levels may be combined.
 func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 	for first := range tails {
 		n := 0
@@ -47,7 +49,8 @@ func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 	return nil
 }
 
-// Fold uploads one tail with all records of several, and reads it back. It deletes nothing.
+// CompactTails uploads one tail that contains all the records of the given tails, and reads it back. It does not
+// delete its inputs.
 func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, pause func() error) (*Upload, error) {
 	if invariants.Enabled {
 		checkTailsContiguous(tails)
@@ -78,7 +81,7 @@ func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, pause
 	return w.Finish()
 }
 
-// Delete removes an upload, its head first.
+// Delete removes an upload's head object and then its parts.
 func (r *Remote) Delete(ctx context.Context, u *Upload) error {
 	err := r.delete(ctx, u.String())
 	for i := 0; i < len(u.Parts) && err == nil; i++ {

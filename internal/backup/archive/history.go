@@ -13,35 +13,43 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// Heartbeat is the time between the tails of an idle node.
+// Heartbeat is the interval at which an idle node uploads an empty tail.
 const Heartbeat = 20 * time.Minute
 
-// A History is what an archive has of one cluster.
+// A History holds the uploads of one cluster and the times that can be restored from them.
 type History struct {
 	Cluster string
 	Origin  Origin
-	// Epoch is that of the newest placement.
+	// Epoch is the cluster's topology according to the newest placement upload.
 	Epoch *topology.Epoch
-	// Tails are in the order of their Through, like all lists of uploads.
+	// Tails lists the cluster's log segments. Like all lists of uploads, it is sorted by end time (Through).
 	Tails []*Upload
-	// Covered are the times that can be restored.
+	// Covered holds the times that can be restored.
 	Covered Spans
 
-	coveredIfIdle     Spans     // Covered, if the nodes that were idle have stayed so
-	parent            *History  // whose state it began with, if the archive still has that
-	basesAndPatches   []*Upload // bases and patches
-	placements        map[uint64]*topology.Epoch
-	placementByEpoch  map[uint64]uint64       // the placement of each epoch that a tail has marked
-	chains            map[uint64][]*tailChain // by UID, in order
+	// coveredIfIdle is like Covered, but assumes that idle nodes have stayed idle.
+	coveredIfIdle Spans
+	// parent is the cluster that this cluster was restored from, or nil if the archive no longer covers the
+	// restored state.
+	parent          *History
+	basesAndPatches []*Upload
+	placements      map[uint64]*topology.Epoch
+	// placementByEpoch maps each epoch that a tail mentions to its placement number.
+	placementByEpoch map[uint64]uint64
+	// chains holds each node's chains of tails, oldest first, by UID.
+	chains            map[uint64][]*tailChain
 	missingPlacements []missingPlacement
 	classes           []*partitionClass
-	classOf           []*partitionClass // by partition
-	highestStamp      uint64            // of the stamps in tails and patches
-	bootstrappedAt    int64             // when it was founded, or 0 if no tail tells
-	holesUntil        int64             // the end of the last tail that MayHaveHoles, or 0
+	classOf           []*partitionClass // indexed by partition
+	// highestStamp is the highest record timestamp that an upload's header reports.
+	highestStamp uint64
+	// bootstrappedAt is the time at which the cluster was created, or 0 if no tail shows it.
+	bootstrappedAt int64
+	// holesUntil is the end time of the last tail written by version 0.4.0 (see MayHaveHoles), or 0.
+	holesUntil int64
 }
 
-// appendMarkers adds those of the next tail, but for repetitions.
+// appendMarkers appends the epoch markers of the next tail, skipping epochs that are already marked.
 func appendMarkers(marks, next []Mark) []Mark {
 	for _, m := range next {
 		if len(marks) == 0 || m.Epoch > marks[len(marks)-1].Epoch {
@@ -51,14 +59,15 @@ func appendMarkers(marks, next []Mark) []Mark {
 	return marks
 }
 
-// A missingPlacement is a tail that refers to a missing placement until some time. That is no flaw if pruning has passed
-// the time: a fold, or a late upload, brings the marks of pruned tails back.
+// A missingPlacement records that, up to the time until, a tail refers to a placement that is not in the bucket.
+// This is not a defect if pruning has passed that time, because a compaction or a late upload can bring back the
+// epoch markers of pruned tails.
 type missingPlacement struct {
 	*Flaw
 	until, keep int64
 }
 
-// newHistory sorts the uploads of a cluster.
+// newHistory builds the History of one cluster from its uploads. It does not compute coverage.
 func newHistory(uploads []*Upload) *History {
 	h := &History{Cluster: uploads[0].Cluster, placements: map[uint64]*topology.Epoch{}, placementByEpoch: map[uint64]uint64{}, chains: map[uint64][]*tailChain{}}
 	for _, u := range uploads {
@@ -68,7 +77,7 @@ func newHistory(uploads []*Upload) *History {
 		h.placements[u.Stream] = u.epoch
 		if h.Epoch == nil || u.epoch.Number > h.Epoch.Number {
 			h.Epoch = u.epoch
-			h.Origin, _ = ParseOrigin(u.epoch.Origin) // decode has checked it
+			h.Origin, _ = ParseOrigin(u.epoch.Origin) // Upload.decode has validated the origin.
 		}
 	}
 	for _, u := range uploads {
@@ -83,7 +92,8 @@ func newHistory(uploads []*Upload) *History {
 	return h
 }
 
-// markersWithPlacement gives those of a tail after the last one whose placement is missing, and notes that one.
+// markersWithPlacement returns a tail's epoch markers that follow the last marker whose placement is missing. It
+// records that placement in h.missingPlacements.
 func (h *History) markersWithPlacement(u *Upload) []Mark {
 	for i, m := range slices.Backward(u.Marks) {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {
@@ -102,7 +112,8 @@ func (h *History) markersWithPlacement(u *Upload) []Mark {
 	return u.Marks
 }
 
-// addTail adds one to the chains of its node, as far as its placements are known.
+// addTail adds a tail to its node's chains. It ignores the tail's epochs up to the last one whose placement is
+// missing.
 func (h *History) addTail(u *Upload) {
 	marks := h.markersWithPlacement(u)
 	if len(marks) == 0 || h.Epoch == nil {
@@ -129,7 +140,7 @@ func (h *History) addTail(u *Upload) {
 	}
 }
 
-// computeCoverage sets the classes and the times that are covered.
+// computeCoverage groups the partitions into classes and computes the times that can be restored.
 func (h *History) computeCoverage() {
 	placements := slices.Compact(slices.Sorted(maps.Values(h.placementByEpoch)))
 	bySignature := map[uint64]*partitionClass{}
@@ -149,14 +160,15 @@ func (h *History) computeCoverage() {
 	}
 }
 
-// partitionSignature is a hash of all that the coverage of a partition depends on.
+// partitionSignature returns a hash of everything that the coverage of partition p depends on.
 func (h *History) partitionSignature(p int, placements []uint64) (sum uint64) {
 	for _, number := range placements {
 		e := h.placements[number]
 		sum = run.Mix(sum ^ e.Ring.Changed(p))
 		for _, owners := range [][]int32{e.Ring.Owners(p), e.Target().Owners(p)} {
 			for _, i := range owners {
-				sum += run.Mix(e.Members[i].UID) // their order does not matter
+				// Addition makes the hash independent of the order of the owners.
+				sum += run.Mix(e.Members[i].UID)
 			}
 			sum = run.Mix(sum)
 		}
@@ -172,7 +184,8 @@ func (h *History) partitionSignature(p int, placements []uint64) (sum uint64) {
 	return sum
 }
 
-// findMissingUploads names the uploads that others refer to, and that pruning cannot have deleted by the time now.
+// findMissingUploads returns a defect for each missing upload that other uploads refer to and that pruning cannot
+// have deleted by now.
 func (h *History) findMissingUploads(now int64) (defects []*Flaw) {
 	prunable := int64(never)
 	for _, c := range h.classes {
@@ -192,7 +205,8 @@ func (h *History) findMissingUploads(now int64) (defects []*Flaw) {
 			n := c.first.Name
 			n.From, n.Through = c.first.Began, c.first.From
 			prunedUntil := prunable
-			if i > 0 { // Pruning takes the oldest tails first, but a late fold brings some of them back.
+			if i > 0 {
+				// Pruning deletes the oldest tails first, but a late compaction can bring some of them back.
 				n.From = max(n.From, chains[i-1].last.Through)
 				prunedUntil = min(prunable, now-chains[i-1].last.Keep)
 			}
@@ -210,7 +224,7 @@ func (h *History) findMissingUploads(now int64) (defects []*Flaw) {
 	return defects
 }
 
-// LeadsTo reports whether an epoch can have come from all placements of the history.
+// LeadsTo reports whether the epoch e can be a descendant of every placement in the history.
 func (h *History) LeadsTo(e *topology.Epoch) bool {
 	owners := func(e *topology.Epoch, p int) (sum uint64) {
 		for _, i := range e.Ring.Owners(p) {
@@ -239,11 +253,11 @@ func (h *History) nodeID(uid uint64) string {
 	return fmt.Sprintf("%016x", uid)
 }
 
-// endTime is the latest time that any node has archived.
+// endTime returns the latest time that any node has archived.
 func (h *History) endTime() int64 { return h.Tails[len(h.Tails)-1].Through }
 
-// LastChange is the latest time at which a chain began, a node entered an epoch, or a base or patch ended. From
-// then on a time is covered if the tails of enough owners that count have reached it.
+// LastChange returns the latest time at which a chain of tails began, a node entered an epoch, or a base or patch
+// ended. A later time is covered once the tails of a read quorum of CountingOwners have reached it.
 func (h *History) LastChange() (last int64) {
 	for _, chains := range h.chains {
 		for _, c := range chains {
@@ -256,7 +270,7 @@ func (h *History) LastChange() (last int64) {
 	return last
 }
 
-// LastTail is the newest one of a node, or nil.
+// LastTail returns the newest tail of a node, or nil.
 func (h *History) LastTail(uid uint64) *Upload {
 	for _, u := range slices.Backward(h.Tails) {
 		if u.UID == uid {

@@ -8,10 +8,10 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// This file checks the invariants of coverage.go and prune.go, under the build tag "invariants". Each check comes to
-// its answer by another way than the code that it checks. All work on the headers in memory, and make no request.
+// This file asserts the invariants of coverage.go and prune.go when the build tag "invariants" is set. Each check
+// computes its answer differently from the code that it checks. The checks use only the headers in memory.
 
-// checkCoverage checks each class of a history whose coverage has been computed.
+// checkCoverage asserts the invariants of each partition class after coverage has been computed.
 func (h *History) checkCoverage(placements []uint64) {
 	for _, c := range h.classes {
 		c.checkLastPartition(placements)
@@ -23,7 +23,8 @@ func (h *History) checkCoverage(placements []uint64) {
 	}
 }
 
-// checkLastPartition wants the class's last partition to have, by itself, the coverage that was computed for the first.
+// checkLastPartition asserts that the class's last partition, computed separately, has the same coverage as its
+// first partition.
 func (c *partitionClass) checkLastPartition(placements []uint64) {
 	p := len(c.history.classOf) - 1
 	for c.history.classOf[p] != c {
@@ -34,8 +35,8 @@ func (c *partitionClass) checkLastPartition(placements []uint64) {
 		"partition %d is covered at %v, but its class at %v", p, own.covered, c.covered)
 }
 
-// checkReadQuorum wants a covered time to have a term in which the owners whose tails end before it are no majority.
-// They could otherwise have acknowledged a write that the archive lacks.
+// checkReadQuorum asserts that the covered time at lies in an ownership interval in which no majority of owners has
+// tails that end earlier. Such a majority could have acknowledged a write that the archive lacks.
 func (c *partitionClass) checkReadQuorum(at int64) {
 	hasQuorum := at == c.history.bootstrappedAt
 	for i, t := range c.intervals {
@@ -53,7 +54,8 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 	invariants.Check(hasQuorum, "archive-covers", "partition %d is covered at %d, which the tails of a majority do not reach", c.partition, at)
 }
 
-// checkCountingOwners wants each time to be covered that a status may derive from the owners that count.
+// checkCountingOwners asserts that every time that the status could derive from History.CountingOwners is really
+// covered.
 func (c *partitionClass) checkCountingOwners() {
 	if len(c.intervals) == 0 {
 		return
@@ -81,7 +83,8 @@ func hasMajority(groups [][]int32, matches func(owner int32) bool) bool {
 	})
 }
 
-// checkDeletes computes the catalog that will be left without the objects, and compares it with the present one.
+// checkDeletes asserts the pruning invariants by comparing c with the catalog that will remain after the objects
+// are deleted.
 func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	if len(objects) == 0 {
 		return
@@ -108,7 +111,7 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	for _, f := range left.Flaws {
 		invariants.Check(len(c.Flaws) > 0 || left.IsHarmless(f), "archive-keeps", "after pruning, %s", f.text)
 	}
-	// A base that was not read may be damaged, so the kept times must do without it.
+	// An unverified base may be corrupt, so the retained times must be restorable without it.
 	proven := c.withoutUploads(func(u *Upload) bool { return isDeleted(u) || (u.Kind == Base && p.verified[u.Name] == 0) })
 	for i, h := range c.Histories {
 		from := keepFrom
@@ -119,14 +122,16 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	}
 }
 
-// withoutUploads gives the histories and flaws that the catalog would have without some uploads.
+// withoutUploads returns a catalog with the histories and defects that c would have without the uploads that match
+// isGone.
 func (c *Catalog) withoutUploads(isGone func(*Upload) bool) *Catalog {
 	left := new(Catalog)
 	left.buildHistories(slices.DeleteFunc(slices.Clone(c.uploads), isGone))
 	return left
 }
 
-// checkRetainedCoverage wants what is left of a history, which may be nil, to cover the same times since from, with the same records.
+// checkRetainedCoverage asserts that the history left after pruning, which may be nil, covers the same times as h
+// from the given time on, with the same records.
 func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted func(*Upload) bool) {
 	kept := h.Covered.Since(from)
 	if kept == nil {
@@ -140,9 +145,11 @@ func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted fun
 	if left == nil {
 		return
 	}
-	// Pruning goes by the times in names, while a reader goes by stamps. It also takes the records of owners that do not count.
+	// Pruning uses the times in object names, but a reader uses record timestamps and takes records from every
+	// owner. Check that no upload that a reader would use is deleted.
 	for _, c := range left.classes {
-		var byNewer Spans // A reader takes the newest base that covers its time.
+		// byNewer holds the times that newer bases cover. A reader uses the newest base that covers its time.
+		var byNewer Spans
 		for _, b := range slices.Backward(c.bases) {
 			times := intersection(b.covered, kept)
 			if byNewer.includes(times) {
@@ -156,8 +163,8 @@ func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted fun
 	}
 }
 
-// checkTailsContiguous wants the tails of a fold to be of one stream and without a gap, since the fold's name claims all times
-// from the first to the last.
+// checkTailsContiguous asserts that the inputs of a compaction belong to one stream and have no gap, because the
+// output's name claims their whole time span.
 func checkTailsContiguous(tails []*Upload) {
 	for i, next := range tails[1:] {
 		invariants.Check(next.Stream == tails[i].Stream && next.From <= tails[i].Through, "archive-covers", "a fold hides the gap between %v and %v", tails[i].Name, next.Name)

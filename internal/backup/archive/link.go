@@ -10,32 +10,36 @@ import (
 )
 
 const (
-	// A request may take baseRequestTimeout, and a second more for each expectedBytesPerSecond bytes. On a thin link that second grows.
+	// A request's timeout is baseRequestTimeout plus the time to transfer its data at expectedBytesPerSecond. The
+	// transfer time is scaled up on a slow link.
 	baseRequestTimeout, expectedBytesPerSecond = 10 * time.Second, 128 << 10
-	// probeTimeout is the last part of that usual time, in which a small request has to show that the bucket answers.
+	// probeTimeout is the timeout of the small request that checks whether the bucket still answers. The probe
+	// starts this long before a large request's normal timeout.
 	probeTimeout = 8 * time.Second
-	// largeRequestBytes is the size from which the time of a request says something about the link.
+	// largeRequestBytes is the size from which a request's duration is used to estimate the link's speed.
 	largeRequestBytes = 16 << 10
-	// listPageBytes is the size that is reckoned for a page of a listing.
+	// listPageBytes is the assumed size of one page of a listing.
 	listPageBytes = 128 << 10
 )
 
-// A bucketRequest describes a request to the bucket.
+// A bucketRequest holds the parameters that determine a request's timeout and retries.
 type bucketRequest struct {
-	verb  string // for errors
+	verb  string // used in error messages
 	link  *pace.Allowance
 	bytes int
 	tries int
-	// sizeIsEstimate says that the call may move far fewer bytes, so that a quick answer proves nothing.
+	// sizeIsEstimate is set if the call may transfer far fewer bytes, so that a quick answer does not prove that
+	// the link is fast.
 	sizeIsEstimate bool
-	// borrowsBuffer says that the call reads memory of its caller, so that no try may follow one which is given up.
+	// borrowsBuffer is set if the call reads its caller's memory, so that it must not be retried after a timeout.
 	borrowsBuffer bool
-	// minStep is the step below which the next try does not go, since an earlier one has run out of time.
+	// minStep is the lowest timeout step that the next try may use. It is raised when a try times out.
 	minStep pace.Step
 }
 
-// callWithAdaptiveTimeout makes one try, in the time that the link has lately needed for its size. It fails with errSlowLink
-// if that was too short, and the next try gets more. A bucket that answers nothing gets only the usual time.
+// callWithAdaptiveTimeout runs call once, with a timeout based on the request's size and the link's recent speed.
+// If that was too short, it returns errSlowLink, and the next try gets more time. A bucket that does not answer
+// probes gets only the normal timeout.
 func callWithAdaptiveTimeout[T any](ctx context.Context, r *Remote, t *bucketRequest, call func(context.Context) (T, error)) (T, error) {
 	usual := time.Duration(t.bytes) * time.Second / expectedBytesPerSecond
 	if t.bytes < largeRequestBytes {
@@ -67,8 +71,8 @@ func callWithAdaptiveTimeout[T any](ctx context.Context, r *Remote, t *bucketReq
 	return value, err
 }
 
-// probeUntilSilent tells a thin link from an outage. After each pause it lists what lies behind all names, until
-// ctx ends or a listing gets no answer. It reports whether the last one that had its time has succeeded.
+// probeUntilSilent distinguishes a slow link from an outage. After each pause it requests an empty listing, until
+// ctx ends or a listing times out. It reports whether the last listing that ctx did not interrupt succeeded.
 func (r *Remote) probeUntilSilent(ctx context.Context, pause time.Duration) (succeeded bool) {
 	for run.Pause(ctx, pause) == nil {
 		_, err := callWithTimeout(ctx, r, probeTimeout, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, "~") })
@@ -82,7 +86,8 @@ func (r *Remote) probeUntilSilent(ctx context.Context, pause time.Duration) (suc
 	return succeeded
 }
 
-// acquireReadSlots waits until few enough large reads are under way for a thin link, or ctx has ended.
+// acquireReadSlots limits the number of concurrent large reads on a slow link. It blocks until the read may start
+// or ctx ends.
 func (r *Remote) acquireReadSlots(ctx context.Context) (release func()) {
 	taken := 0
 	release = func() {

@@ -6,12 +6,12 @@ import (
 	"slices"
 )
 
-// lostTokens are the ranges of an upload's pages that cannot be read, in any order.
+// lostTokens lists the token ranges of an upload's unreadable pages, in any order.
 type lostTokens []tokenRange
 
 type tokenRange struct{ lo, hi uint64 }
 
-// lookup tells whether a token is lost, and up to which token that stays so at least.
+// lookup reports whether a token is lost. The same answer holds at least up to the token through.
 func (l lostTokens) lookup(token uint64) (isLost bool, through uint64) {
 	through = endToken
 	for _, r := range l {
@@ -28,14 +28,14 @@ func (l lostTokens) overlaps(lo, hi uint64) bool {
 	return slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= hi && lo <= r.hi })
 }
 
-// excludeFrom wants no page or part that is lost.
+// excludeFrom returns a filter that is like wanted, but rejects the pages and parts that are lost.
 func (l lostTokens) excludeFrom(wanted Wanted) Wanted {
 	return func(lo, hi uint64) bool {
 		return wanted(lo, hi) && !slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= lo && hi <= r.hi })
 	}
 }
 
-// lostTokensOf gives what was found lost of an upload, and its parts that are not listed.
+// lostTokensOf returns the token ranges of an upload's pages that were found unreadable, and of its missing parts.
 func (c *Catalog) lostTokensOf(u *Upload) lostTokens {
 	lost := slices.Clone(c.lost[u.partName(0)])
 	for i, p := range u.Parts {
@@ -46,7 +46,8 @@ func (c *Catalog) lostTokensOf(u *Upload) lostTokens {
 	return lost
 }
 
-// findUnreadablePages reads each page of an upload by itself.
+// findUnreadablePages reads each page of an upload separately, and returns the token ranges of the pages that are
+// missing or corrupt.
 func (r *Remote) findUnreadablePages(ctx context.Context, u *Upload) (lost lostTokens, err error) {
 	note := func(err error, tokens tokenRange) error {
 		if _, isDefect := errors.AsType[*Flaw](err); !isDefect {

@@ -6,10 +6,10 @@ import (
 	"sync"
 )
 
-// endToken is the token of a cursor that has no more records. No key has it.
+// endToken is the token of an exhausted cursor. No key hashes to it.
 const endToken = math.MaxUint64
 
-// fetchGroup are the goroutines that fetch pages for one reader.
+// A fetchGroup manages the goroutines that prefetch pages for one reader.
 type fetchGroup struct {
 	remote  *Remote
 	ctx     context.Context
@@ -23,12 +23,13 @@ func (r *Remote) newFetchGroup(ctx context.Context) *fetchGroup {
 	return f
 }
 
-// open begins to fetch an upload. The cursor holds two windows, and stands before its first record.
+// open starts to fetch an upload, and returns a cursor positioned before its first record. The cursor buffers two
+// windows of about windowBytes each.
 func (f *fetchGroup) open(u *Upload, wanted Wanted, windowBytes int) *cursor {
 	return f.openAt(u, 0, wanted, windowBytes)
 }
 
-// openAt is open that leaves out the parts before firstPart.
+// openAt is like open, but skips the parts before firstPart.
 func (f *fetchGroup) openAt(u *Upload, firstPart int, wanted Wanted, windowBytes int) *cursor {
 	ctx, cancel := context.WithCancel(f.ctx)
 	c := &cursor{pageReader: pageReader{ctx: ctx, upload: u, windows: make(chan fetchWindow)}, close: cancel}
@@ -36,7 +37,7 @@ func (f *fetchGroup) openAt(u *Upload, firstPart int, wanted Wanted, windowBytes
 	return c
 }
 
-// Close ends all requests.
+// Close cancels all requests and waits for the fetching goroutines to exit.
 func (f *fetchGroup) Close() {
 	f.cancel()
 	f.running.Wait()
@@ -46,16 +47,19 @@ func (f *fetchGroup) Close() {
 type cursor struct {
 	record
 	pageReader
-	rest         []byte // of the page, behind the record
-	pageUnopened bool   // the page is not open, and token is not above its first one that counts
+	// rest holds the current page's bytes after the current record.
+	rest []byte
+	// pageUnopened is set while the current page is not decoded yet. token is then a lower bound on the next
+	// record's token.
+	pageUnopened bool
 	close        func()
-	// cutoff is the time after which records do not count.
+	// cutoff is the time after which logged records are ignored.
 	cutoff int64
 }
 
-// advance goes to the next record with a token at or above from. It does not leave the page of a base, whose
-// blocks the caller has to deal with. At a new page it stops before the first record, so that only the pages at the
-// present token take memory.
+// advance moves to the next record whose token is at least from. In a base it stays within the current page,
+// because the caller must handle each page's blocks. In other uploads it stops before decoding a new page, so that
+// only the pages at the current token use memory.
 func (c *cursor) advance(from uint64) error {
 	if c.pageUnopened && c.hi >= from {
 		if err := c.open(); err != nil {
@@ -93,7 +97,8 @@ func (c *cursor) advance(from uint64) error {
 	}
 }
 
-// mergeCursors calls visit with the cursor of each record from lo to hi, in the order of the tokens.
+// mergeCursors calls visit for each record with a token from lo to hi, in token order. It passes the cursor that is
+// at the record.
 func mergeCursors(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) error {
 	h := make(cursorHeap, 0, len(cursors))
 	for i, c := range cursors {
@@ -125,8 +130,8 @@ func mergeCursors(cursors []*cursor, lo, hi uint64, visit func(*cursor) error) e
 	return nil
 }
 
-// A cursorHeap has the cursor with the lowest token first. It does without container/heap, whose calls through an
-// interface would cost as much as decoding a record.
+// A cursorHeap is a min-heap of cursors, ordered by token. It avoids container/heap, whose interface calls would
+// cost as much as decoding a record.
 type cursorHeap []heapEntry
 
 type heapEntry struct {

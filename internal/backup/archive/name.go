@@ -10,51 +10,56 @@ import (
 	"example.com/kvstore/internal/base/errs"
 )
 
-// A Kind says what an object is.
+// A Kind is the type of an archive object.
 type Kind string
 
 const (
-	// A Tail has all records that one node has logged in a span of time.
+	// A Tail is a log segment. It contains all the records that one node logged in a span of time.
 	Tail Kind = "tail"
-	// A Base has all that one owner holds of some partitions.
+	// A Base is a base backup. It contains all of one owner's data for some partitions.
 	Base Kind = "base"
-	// A Patch has what one owner holds of some partitions above a horizon. It makes up for a gap in its tails.
+	// A Patch is an incremental backup that makes up for a gap in an owner's tails. It contains the owner's records
+	// above a horizon for some partitions.
 	Patch Kind = "patch"
-	// A Placement has an epoch in which the owners of some partition have changed.
+	// A Placement stores the topology of an epoch in which the owners of some partition changed.
 	Placement Kind = "placement"
-	// A part has pages that did not fit into the head of their upload.
+	// A part holds pages that did not fit into their upload's head object.
 	part Kind = "part"
 )
 
 const suffix, unfinishedSuffix = ".kva", ".tmp"
 
-// A Name is that of an object. It says enough to tell which heads need not be read.
+// A Name is a parsed object name. It carries enough information to skip redundant uploads without reading their
+// headers.
 type Name struct {
-	Cluster       string // its id in hexadecimal
+	Cluster       string // the cluster ID in hexadecimal
 	Kind          Kind
 	From, Through int64
 	UID           uint64
-	// Stream is the same in tails that follow each other without a gap. A Placement has its number here.
+	// Stream identifies a sequence of tails that follow each other without a gap. In a Placement it holds the
+	// placement number.
 	Stream uint64
-	// Random is the same in a head and its parts.
+	// Random is a random ID that an upload's head object and parts share.
 	Random uint64
-	// N is the size of a head's sealed header, or the number of a part.
+	// N is the size of the stored header in a head object, or the part number in a part.
 	N int
 }
 
-// String has a fold sort behind the tails in it, so a listing that misses those because they are deleted finds the fold.
+// String returns the object's name in the bucket. A compacted tail sorts after its inputs, so a listing that misses
+// the deleted inputs still finds the compacted tail.
 func (n Name) String() string {
 	return fmt.Sprintf("%s-%s-%012x-%012x-%016x-%016x-%016x-%x%s", n.Cluster, n.Kind, n.Through, n.Through-n.From, n.UID, n.Stream, n.Random, n.N, suffix)
 }
 
-// ParseName is the reverse of String.
+// ParseName parses the result of Name.String.
 func ParseName(s string) (n Name, ok bool) {
 	fields := strings.SplitN(strings.TrimSuffix(s, suffix), "-", 9)
 	if len(fields) != 8 || len(fields[0]) != 32 || !slices.Contains([]Kind{Tail, Base, Patch, Placement, part}, Kind(fields[1])) {
 		return n, false
 	}
 	number := func(i, bits int) uint64 {
-		x, _ := strconv.ParseUint(fields[i], 16, bits) // after an error String gives another text
+		// A parse error is caught below, where n.String() differs from s.
+		x, _ := strconv.ParseUint(fields[i], 16, bits)
 		return x
 	}
 	n = Name{Cluster: fields[0], Kind: Kind(fields[1]), Through: int64(number(2, 48)), UID: number(4, 64), Stream: number(5, 64), Random: number(6, 64), N: int(number(7, 24))}
@@ -62,7 +67,8 @@ func ParseName(s string) (n Name, ok bool) {
 	return n, n.From >= 0 && n.String() == s
 }
 
-// partName is the name of an upload's i-th part. It has nothing that is known only when the upload ends.
+// partName returns the name of the upload's i-th part. The name omits everything that is known only when the upload
+// ends.
 func (n Name) partName(i int) Name {
 	n.Kind = part
 	n.Through = n.From
@@ -70,12 +76,12 @@ func (n Name) partName(i int) Name {
 	return n
 }
 
-// A Flaw is an object that is missing or cannot be used.
+// A Defect is an error that describes a missing or unusable object.
 type Flaw struct {
 	name Name
 	text string
 	kind error
-	// missing says that the object is not there at all.
+	// missing is set if the object does not exist.
 	missing bool
 }
 
@@ -85,13 +91,13 @@ func newDefect(n Name, what string) *Flaw {
 	return &Flaw{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}
 }
 
-// attributedTo gives the flaw of a part as that of its upload.
+// attributedTo returns a copy of a part's defect that refers to the upload's head object.
 func (f *Flaw) attributedTo(head Name) *Flaw { return &Flaw{head, f.text, f.kind, f.missing} }
 
 func (f *Flaw) Error() string { return "kvstore: in the archive, " + f.text }
 func (f *Flaw) Unwrap() error { return f.kind }
 
-// Time is the time of so many Unix milliseconds, or the zero time for 0.
+// Time converts Unix milliseconds to a time.Time. It returns the zero time for 0.
 func Time(millis int64) time.Time {
 	if millis == 0 {
 		return time.Time{}
@@ -99,7 +105,7 @@ func Time(millis int64) time.Time {
 	return time.UnixMilli(millis).UTC()
 }
 
-// Format words a time as flags take it.
+// FormatTime formats Unix milliseconds in the syntax that command-line flags accept.
 func Format(millis int64) string {
 	if millis == 0 {
 		return "no time"
@@ -107,7 +113,7 @@ func Format(millis int64) string {
 	return time.UnixMilli(millis).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
-// MillisOf is the reverse of Time. A time before 1970 is the earliest one.
+// MillisOf converts t to Unix milliseconds. It returns 0 for the zero time, and 1 for any other time before 1970.
 func MillisOf(t time.Time) int64 {
 	if t.IsZero() {
 		return 0

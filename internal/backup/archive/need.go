@@ -5,31 +5,35 @@ import (
 	"time"
 )
 
-// A base is renewed when reading what a new one would spare costs more than reading the base and slackBytes. Each
-// upload costs its size, and requestBytes for its requests.
+// A base is renewed when the uploads that a new base would replace cost more to read than the base plus slackBytes.
+// The cost of an upload is its size plus requestBytes.
 const slackBytes, requestBytes = 8 << 20, 64 << 10
 
-// A Need is what an owner has to know of a partition's newest base.
+// A BackupStatus describes a partition's newest base backup. An owner uses it to decide what to upload.
 type Need struct {
-	// Based says that there is one that tails can be joined with, and Horizon is its horizon.
+	// HasBase is set if there is a base on which tails can be replayed. Horizon is the base's horizon.
 	Based   bool
 	Horizon uint64
-	// Uploaded says that some owner has read the partition, and it is not just the state that the cluster began with.
+	// Uploaded is set if an owner has uploaded the base. It is false if the base is only the cluster's initial
+	// state.
 	Uploaded bool
-	// Term is the epoch since which the partition has its newest owners. No upload of an earlier one counts for them.
+	// OwnersSinceEpoch is the epoch in which the partition got its current owners. Their uploads from earlier
+	// epochs do not add coverage.
 	Term uint64
-	// Recovering says that no base would count before a forced recovery has ended.
+	// Recovering is set during a forced recovery. A base made before the recovery ends would be unusable.
 	Recovering bool
-	// Outdated says that a new base is due, since the old one is outweighed, old, or sealed with a former key.
+	// Outdated is set if a new base is due, because the current base is smaller than its tails, too old, or
+	// encrypted with a former key.
 	Outdated bool
-	// Stale says that one will be due when the horizon has risen.
+	// Stale is set if the base is so old that a new base will be due once the horizon advances.
 	Stale bool
-	// Suspect says that the base and its tails may not add up to what the owners hold, so that a new one is due at
-	// any horizon: version 0.4.0 has written since, or it is the outcome of a partial restore.
+	// Suspect is set if the base and its tails may differ from the owners' data, so that a new base is due whatever
+	// the horizon. This happens after a partial restore, or if version 0.4.0 has written tails since the base.
 	Suspect bool
 }
 
-// Needs gives a function that tells the Need of a partition, at an owner with that horizon.
+// BackupStatusFunc returns a memoizing function that computes the BackupStatus of partition p for an owner with the
+// given horizon.
 func (c *Catalog) Needs(h *History, now int64, keep time.Duration) func(p int, horizon uint64) Need {
 	type question struct {
 		*partitionClass
@@ -66,7 +70,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest key
 		n.Suspect = b.upload.From <= c.history.holesUntil
 	}
 
-	// Sizes are scaled to a node's share of the partitions, which is what a tail has.
+	// A tail contains all of a node's partitions, so scale the base's size to that number of partitions.
 	r := c.history.Epoch.Ring
 	token, _ := r.Range(c.partition)
 	p := c.planFromBase(b, token, never)
@@ -87,14 +91,16 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest key
 			spared += s.Bytes + requestBytes
 		}
 	}
-	// Tails stay while a base's horizon has not passed them, with their deleted values and their need of a key.
+	// Tails cannot be pruned until a base's horizon passes them. Until then they retain deleted values and may
+	// require an old encryption key.
 	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool { return u.Through >= Millis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id) })
 	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || (b.upload == nil && c.history.parent != nil))
 	n.Outdated = (horizon > b.horizon && (spared > cost+slackBytes || n.Stale)) || (n.Stale && rekey)
 	return n
 }
 
-// Counting are the owners of partition p whose newest tails count for its newest base.
+// CountingOwners returns the UIDs of the owners of partition p whose data is fully archived, from the newest base
+// up to their newest tail. Only these owners count towards the read quorum that covers new times.
 func (h *History) Counting(p int) []uint64 {
 	bases := h.classOf[p].bases
 	if len(bases) == 0 {
@@ -103,7 +109,7 @@ func (h *History) Counting(p int) []uint64 {
 	return bases[len(bases)-1].countingOwners
 }
 
-// partitionCount is how many a base has, and at least 1.
+// partitionCount returns the number of partitions in a base, but at least 1.
 func (h *Header) partitionCount() (n int64) {
 	for _, x := range h.Extents {
 		n += int64(x.Last - x.First + 1)

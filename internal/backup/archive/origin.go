@@ -2,31 +2,33 @@ package archive
 
 import "encoding/json"
 
-// An Origin says what a cluster was restored from. Its founders agree on it in the first epoch, so that all
-// load the same.
+// An Origin describes the state that a cluster was restored from. The initial members agree on it in the first
+// epoch, so that they all load the same state.
 type Origin struct {
-	// Cluster is the id of the cluster whose data it began with.
+	// Cluster is the ID of the cluster whose data was restored.
 	Cluster string `json:"cluster"`
-	// Asked is the time that the options named, or 0.
+	// Asked is the restore time that the user requested, or 0 for the latest state.
 	Asked int64 `json:"asked,omitempty"`
-	// At and Reached are those of the View. At is 0 for backups.
+	// At and Reached are copied from the restored View. At is 0 for a restore from backup directories.
 	At      int64 `json:"at,omitempty"`
 	Reached int64 `json:"reached"`
-	// Ceiling is at or above all stamps of the archive, also those after At, so that no fencing token goes back.
+	// Ceiling is an upper bound on all timestamps in the archive, including those after At, so that fencing tokens
+	// never decrease.
 	Ceiling uint64 `json:"ceiling"`
-	// Partial is kvstore.RestoreFrom.AllowPartial.
+	// Partial records whether kvstore.RestoreFrom.AllowPartial was set.
 	Partial bool `json:"partial,omitempty"`
-	// Generation is above that of all clusters in the archive if the new one continues it, and else 0.
+	// Generation is 0 unless the new cluster keeps writing to the archive that it was restored from. In that case
+	// it exceeds the generation of every other cluster there.
 	Generation int `json:"generation,omitempty"`
 }
 
-// String is the form for topology.Epoch.Origin.
+// String encodes o as JSON for topology.Epoch.Origin.
 func (o Origin) String() string {
-	text, _ := json.Marshal(o) // it never fails
+	text, _ := json.Marshal(o) // Marshaling this struct cannot fail.
 	return string(text)
 }
 
-// ParseOrigin is the reverse of String. The empty text is the zero Origin.
+// ParseOrigin parses the result of Origin.String. It returns the zero Origin for an empty string.
 func ParseOrigin(text string) (o Origin, err error) {
 	if text != "" {
 		err = json.Unmarshal([]byte(text), &o)

@@ -6,32 +6,34 @@ import (
 	"slices"
 )
 
-// maxSkippedBytes is the most that a request fetches in vain to spare another one.
+// maxSkippedBytes is the largest run of unwanted bytes that a request fetches to avoid a second request.
 const maxSkippedBytes = 256 << 10
 
-// A Wanted reports whether any token from lo to hi is to be read.
+// A TokenFilter reports whether any token from lo to hi should be read.
 type Wanted func(lo, hi uint64) bool
 
 func allTokens(_, _ uint64) bool { return true }
 
-// Between wants one range of tokens.
+// Between returns a filter that accepts the tokens from first to last.
 func Between(first, last uint64) Wanted {
 	return func(lo, hi uint64) bool { return lo <= last && hi >= first }
 }
 
-// A fetchWindow is what one request has fetched: some pages of one object, or an error.
+// A fetchWindow is the result of one read request: some pages of one object, or an error.
 type fetchWindow struct {
 	name    Name
 	part    int
 	entries []indexEntry
-	offset  int // of data among the pages
-	data    []byte
-	err     error
-	// fetchData fetches data, if that is too large to be held ahead.
+	// offset is the position of data, relative to the object's first page.
+	offset int
+	data   []byte
+	err    error
+	// fetchData reads the window's data. It is called on demand if the window is too large to prefetch.
 	fetchData func() ([]byte, error)
 }
 
-// fetchPages sends the wanted pages of an upload from a part on, in windows of about size bytes, until ctx ends.
+// fetchPages reads an upload's wanted pages, starting at firstPart, and sends them in windows of about size bytes.
+// It stops at an error or when ctx ends.
 func (r *Remote) fetchPages(ctx context.Context, u *Upload, firstPart int, wanted Wanted, size int, windows chan<- fetchWindow) {
 	defer close(windows)
 	for i := firstPart; i <= len(u.Parts); i++ {
@@ -63,7 +65,8 @@ func (r *Remote) fetchPages(ctx context.Context, u *Upload, firstPart int, wante
 	}
 }
 
-// countPagesInWindow tells how many of the pages go into one window, and where they end.
+// countPagesInWindow returns how many of the leading pages fit into a window of size bytes, and the offset at which
+// they end.
 func countPagesInWindow(entries []indexEntry, size int) (n, end int) {
 	for _, e := range entries {
 		if n > 0 && (e.offset+e.size-entries[0].offset > size || e.offset-end > maxSkippedBytes) {
@@ -75,7 +78,8 @@ func countPagesInWindow(entries []indexEntry, size int) (n, end int) {
 	return n, end
 }
 
-// readIndex gives the pages of an upload's i-th part, the head being the last, and where they start in its object.
+// readIndex returns the page index of an upload's i-th part, and the offset of the first page in that object. The
+// head counts as the last part.
 func (r *Remote) readIndex(ctx context.Context, u *Upload, i int) (name Name, start int, entries []indexEntry, err error) {
 	name = u.Name
 	start = preambleBytes + u.N
@@ -97,15 +101,15 @@ func (r *Remote) readIndex(ctx context.Context, u *Upload, i int) (name Name, st
 	return name, start, entries, nil
 }
 
-// pageReader reads the pages of one upload in order, while a goroutine fetches the next window.
+// A pageReader reads the pages of one upload in order, while a goroutine prefetches the next window.
 type pageReader struct {
 	ctx     context.Context
 	upload  *Upload
-	windows chan fetchWindow // unbuffered; fetch closes it
+	windows chan fetchWindow // unbuffered; closed by fetchPages
 	window  fetchWindow
 	plain   []byte
 
-	// The present page. After the last one, done is set.
+	// The remaining fields describe the current page. done is set after the last page.
 	indexEntry
 	blocks, records []byte
 	done            bool
@@ -119,7 +123,7 @@ func (p *pageReader) next(from uint64) error {
 	return p.open()
 }
 
-// seek goes to that page without opening it.
+// seek moves to the next page that has a token at or above from, without decoding the page.
 func (p *pageReader) seek(from uint64) error {
 	if cap(p.records) > 4*PageBytes && p.upload.Kind != Base {
 		p.plain = nil
@@ -168,7 +172,7 @@ func (p *pageReader) open() (err error) {
 
 func (p *pageReader) corruptionError() error { return newDefect(p.window.name, isDamaged) }
 
-// decodePage splits a page, and decompresses its records into memory.
+// decodePage splits a page into its blocks and records. It decompresses the records into the buffer memory.
 func decodePage(page, memory []byte) (blocks, records []byte, ok bool) {
 	if len(page) < 4 || uint64(binary.LittleEndian.Uint32(page)) > uint64(len(page)-4) {
 		return nil, nil, false

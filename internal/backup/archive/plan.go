@@ -6,16 +6,16 @@ import (
 	"example.com/kvstore/internal/store"
 )
 
-// A readPlan says where the keys are from some token up to hi.
+// A readPlan lists the uploads to read for a range of tokens that ends at hi.
 type readPlan struct {
 	hi      uint64
-	base    *Upload // or nil
+	base    *Upload // nil if the range starts from an empty state
 	horizon uint64
 	ended   int64
 	sources []recordSource
 }
 
-// A recordSource is an upload whose records count if they were logged by the time cut.
+// A recordSource is a tail or patch to read. Records that were logged after the time cutoff are ignored.
 type recordSource struct {
 	*Upload
 	cutoff int64
@@ -33,8 +33,9 @@ func (v *View) planRead(token uint64) readPlan {
 	return c.planFromBase(c.baseFor(v.Reached, basedBy), token, v.At)
 }
 
-// baseFor gives the newest base that covers a time from reached to at, or was made in between. Such a one may have writes
-// that no tail has, as when its node has dropped them and closed before others could archive them. The class covers reached.
+// baseFor returns the newest base that covers a time between reached and at, or that was made between them. A base
+// made in between may contain writes that are in no tail, for example if its node dropped them and closed before
+// other owners archived them. The class must cover the time reached.
 func (c *partitionClass) baseFor(reached, at int64) *baseBackup {
 	incomplete := c.incompleteBases(reached, at)
 	i := len(c.bases) - 1
@@ -46,8 +47,8 @@ func (c *partitionClass) baseFor(reached, at int64) *baseBackup {
 	return &c.bases[i]
 }
 
-// incompleteBases gives the bases that may lack writes from before reached which an older one has. An owner that counts by
-// its own base may have some above a later horizon that are in no tail or patch
+// incompleteBases returns the bases that may lack writes, made before the time reached, that an older base
+// contains. An owner's base can hold writes that are above a later base's horizon and in no tail or patch
 // (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
 func (c *partitionClass) incompleteBases(reached, at int64) (found []*Upload) {
 	for _, b := range slices.Backward(c.bases) {
@@ -72,8 +73,9 @@ func (c *partitionClass) planFromBase(b *baseBackup, token uint64, at int64) rea
 	return p
 }
 
-// sourcesAboveBase are the tails and patches that may have records of the class above a base, up to a time. They include
-// those of owners that do not count, which may have writes that were made below a quorum.
+// sourcesAboveBase returns the tails and patches that may contain records of the class above b's horizon, logged by
+// the time at. It includes owners that add no coverage, because they may have writes that were made at less than a
+// quorum.
 func (c *partitionClass) sourcesAboveBase(b *baseBackup, at int64) (found []recordSource) {
 	holders := map[uint64]bool{}
 	for _, t := range c.intervals {
@@ -81,6 +83,7 @@ func (c *partitionClass) sourcesAboveBase(b *baseBackup, at int64) (found []reco
 			holders[t.epoch.Members[i].UID] = true
 		}
 		if t.forced && t.next <= b.epoch {
+			// Ignore the earlier owners, whose tails may contain writes that the forced recovery discarded.
 			clear(holders)
 		}
 	}
@@ -92,7 +95,8 @@ func (c *partitionClass) sourcesAboveBase(b *baseBackup, at int64) (found []reco
 	return found
 }
 
-// mayHaveRecordsAbove reports whether a tail or patch may have records above a horizon that were logged by a time.
+// mayHaveRecordsAbove reports whether a tail or patch may contain records above the horizon that were logged by the
+// time at.
 func (u *Upload) mayHaveRecordsAbove(horizon uint64, at int64) bool {
 	return u.Highest > horizon && u.From <= at && (u.Kind == Tail || u.Through <= at)
 }

@@ -12,58 +12,61 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// This file deletes what the archive no longer needs (rule: archive-keeps).
+// This file deletes the objects that the archive no longer needs (rule: archive-keeps).
 //
-// The model. A pruner works from one catalog, while nodes go on uploading and folding. It deletes three kinds of objects:
+// A pruner works from one catalog, while nodes continue to upload and compact. It deletes three kinds of objects:
 //
-//	obsolete uploads  that no time since KeepFrom needs (retention.go); the bases and placements that stay replace them
-//	folded tails      whose fold is in the bucket, and replaces them
-//	orphans           of uploads that never got their head (orphans.go)
+//	obsolete uploads  not needed for any time since KeepFrom (retention.go); retained bases and placements replace them
+//	compacted tails   the output of their compaction is in the bucket, and replaces them
+//	orphans           parts of uploads that never got their head object (orphans.go)
 //
-// It first chooses, then reads the replacements, and only then deletes. It takes no lock, and waits for no reader:
-// one that misses an object lists the bucket again.
+// The pruner chooses the objects, verifies their replacements, and only then deletes. It takes no lock and does not
+// wait for readers. A reader that misses an object lists the bucket again.
 //
 // Invariants:
-//   - A time since KeepFrom that was covered stays covered, and so does the latest covered time, however old it is.
-//     That holds beside another pruner too, as far as the comment on Pruner says.
-//   - No tail or patch goes that may have a record above the base that a reader takes for such a time.
-//   - Nothing goes before its replacement has been read, within the last Grace. The time that it took to read the
-//     replacements does not count, whether in one call or in several that were interrupted.
-//   - Pruning leaves nothing that a check would take for a lost object.
+//   - A covered time since KeepFrom stays covered, and so does the latest covered time, however old it is. This
+//     also holds with concurrent pruners, within the limit stated on Pruner.
+//   - No tail or patch is deleted that may contain a record above the base that a reader uses for such a time.
+//   - Nothing is deleted unless its replacement was read within the last GracePeriod. The time spent reading
+//     replacements is not counted, whether in one call or in several interrupted calls.
+//   - Pruning leaves nothing that a check would mistake for a lost object.
 //
 // invariants.go checks all four before the first delete.
 
-// A Pruner deletes what no time within Keep needs. Several may work at once, as during a network split, if the times
-// that they keep begin no more than a Grace apart: see basesToKeep.
+// A Pruner deletes the objects that are not needed to restore any time within Keep. Several pruners may run at
+// once, for example during a network partition, if their retention windows start at most one GracePeriod apart. See
+// basesToKeep.
 type Pruner struct {
 	Keep time.Duration
-	// Rest is called between pages and between deletes, and ends the work if it fails.
+	// Pause is called between pages and between deletes. If it returns an error, pruning stops.
 	Rest func() error
 
-	// firstCallMillis is the time that the first call was given, and firstCallAt that moment by the monotonic clock.
+	// firstCallMillis is the time passed to the first call of KeepFrom. firstCallAt is the same instant on the
+	// monotonic clock.
 	firstCallMillis int64
 	firstCallAt     time.Time
-	// verified tells when each replacement was read, and begun how far the reading of others has come.
+	// verified records when each replacement upload was read. partlyVerified records the progress of interrupted
+	// reads.
 	verified       map[Name]int64
 	partlyVerified map[Name]verifyProgress
-	// verifyDuration is how long the calls since the last one that came to its end have spent on reading replacements.
+	// verifyDuration is the time spent reading replacements since Prune last ran to completion.
 	verifyDuration time.Duration
-	// orphans tells since when each was seen without a head.
+	// orphans records when each orphaned object was first seen.
 	orphans map[string]int64
-	// placementCopies has the keys of the copies that stay, so that each is read only once.
+	// placementCopies caches the encryption keys of retained placement copies, so that each copy is read only once.
 	placementCopies map[Name]key
-	// deleted are the heads that the last call has deleted.
+	// deleted holds the uploads that the last call of Prune deleted.
 	deleted map[Name]bool
 }
 
-// A verifyProgress says that the first parts of an upload have been read, from a time on.
+// A verifyProgress records when the verification of an upload began, and how many parts it has read.
 type verifyProgress struct {
 	since int64
 	parts int
 }
 
-// Prune deletes what is not needed at the time now, on behalf of a cluster. If a replacement is damaged, it deletes
-// nothing and returns the Flaw.
+// Prune deletes the objects that are no longer needed at the time now, on behalf of the given cluster. If an upload
+// that replaces them is corrupt, Prune deletes nothing and returns the Defect.
 func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int64) error {
 	p.deleted = map[Name]bool{}
 	if !c.mayBePrunedBy(cluster) {
@@ -75,17 +78,18 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	if err != nil {
 		return err
 	}
-	if len(obsolete) == 0 { // Bases are large, so they are read only if something is to go.
+	if len(obsolete) == 0 {
+		// Bases are large, so verify them only if there is something to delete.
 		replacements = nil
 	}
 
-	// A catalog has read only headers, so it counts on uploads whose pages may be damaged:
+	// A catalog has read only headers, so it may rely on uploads whose pages are corrupt:
 	//
-	//  1. A uploads a base, or a fold. Later one of its pages is damaged in the bucket.
+	//  1. A uploads a base or a compacted tail. Later one of its pages is corrupted in the bucket.
 	//  2. B's catalog has the intact header, by which the older uploads are not needed.
 	//  3. If B deleted those, the only readable copy of their records would be gone.
 	//
-	// TestNothingGoesBeforeItsReplacementWasRead stages this.
+	// TestNothingGoesBeforeItsReplacementWasRead reproduces this.
 	if err := p.verifyReplacements(ctx, c, slices.Concat(replacements, c.compactionOutputs()), now); err != nil {
 		return err
 	}
@@ -107,29 +111,31 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	return nil
 }
 
-// Deleted reports whether the last call of Prune, which has succeeded, has deleted an upload that its catalog still has.
+// Deleted reports whether the last call of Prune deleted the upload n, which its catalog still lists. That call
+// must have succeeded.
 func (p *Pruner) Deleted(n Name) bool { return p.deleted[n] }
 
-// mayBePrunedBy reports whether a cluster can tell what the archive needs. It cannot if it lacks the key of some
-// upload, or if it is not the only successor of all other clusters:
+// mayBePrunedBy reports whether the given cluster can safely decide what to delete. It cannot if it lacks the
+// encryption key of some upload, or if it is not the sole successor of all other clusters:
 //
 //  1. A's cluster still runs when D's is restored from its archive. Both go on writing there.
 //  2. A's cluster stops. It is not the newest, so its latest time is not kept beyond Keep.
 //  3. D would then delete the writes that A's cluster took after the restore, which no other cluster has.
 //
-// TestOnlyTheSoleSuccessorPrunes stages this.
+// TestOnlyTheSoleSuccessorPrunes reproduces this.
 func (c *Catalog) mayBePrunedBy(cluster string) bool {
 	isNewest := c.Histories[len(c.Histories)-1].Cluster == cluster
 	lacksKey := slices.ContainsFunc(c.Flaws, func(f *Flaw) bool { return f.kind == errs.Incompatible })
 	return isNewest && c.Forked() == nil && !lacksKey
 }
 
-// KeepFrom is the earliest time to keep. Neither of these mistakes deletes history:
+// KeepFrom returns the earliest time that must stay restorable. It guards against two mistakes that would delete
+// history:
 //
 //   - A's clock leaps ahead by a month. So time passes here no faster than by the monotonic clock since the first call.
 //   - A is started without the option Keep, or with a shorter one. So each tail stays for the Keep that it was written with.
 //
-// TestAShorterKeepOrALeapOfTheClockPrunesNoHistory in package archiver stages both.
+// TestAShorterKeepOrALeapOfTheClockPrunesNoHistory in package archiver reproduces both.
 func (p *Pruner) KeepFrom(c *Catalog, now int64) int64 {
 	if p.firstCallMillis == 0 {
 		p.firstCallMillis, p.firstCallAt = now, run.Now()
@@ -147,9 +153,10 @@ func (p *Pruner) KeepFrom(c *Catalog, now int64) int64 {
 	return from
 }
 
-// withoutPlacementCopies takes the recent copies of the placements that stay out of the obsolete heads. A catalog reads
-// one copy, and the others stay in case that one gets damaged. A copy that is flawed goes. So does one with another
-// key, or that key would be needed for ever (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
+// withoutPlacementCopies removes recent copies of retained placements from the obsolete list. A catalog reads only
+// one copy, and the others are kept in case that copy gets corrupted. A defective copy is still deleted. So is a
+// copy with a different encryption key, which would otherwise be needed forever
+// (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
 func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
 	copies := map[Name]key{}
 	for _, n := range obsolete {
@@ -174,7 +181,7 @@ func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolet
 	return rest, nil
 }
 
-// keyOfCopy gives the key that a copy of a placement is sealed with, unless the copy is flawed.
+// keyOfCopy returns the encryption key of a placement copy. isIntact is false if the copy is defective.
 func (p *Pruner) keyOfCopy(ctx context.Context, c *Catalog, n Name) (k key, isIntact bool, err error) {
 	if known, ok := p.placementCopies[n]; ok {
 		return known, true, nil
@@ -189,8 +196,8 @@ func (p *Pruner) keyOfCopy(ctx context.Context, c *Catalog, n Name) (k key, isIn
 	return u.key, true, nil
 }
 
-// verifyReplacements reads the header and all pages of each upload that it has not read lately. It goes on where an interrupted
-// call has stopped, or replacements that take longer to read than the time between two interruptions would replace nothing.
+// verifyReplacements reads the header and all pages of each upload that was not verified recently. It resumes where
+// an interrupted call stopped, because frequent interruptions could otherwise prevent pruning forever.
 func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
 	if p.verified == nil {
 		p.verified = map[Name]int64{}
@@ -214,8 +221,8 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 	return nil
 }
 
-// verifyRemainingParts reads the header of an upload, and the parts that earlier calls have not read. Only the time up to
-// the end of a part is added to verifyDuration, so that tries which come no further prolong nothing.
+// verifyRemainingParts reads an upload's header, and the parts that earlier calls have not read. It adds to
+// verifyDuration only when a part is finished, so that tries without progress do not keep old verifications valid.
 func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload, now int64) error {
 	v, isBegun := p.partlyVerified[u.Name]
 	if !isBegun {
@@ -228,7 +235,8 @@ func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload
 		p.verifyDuration += run.Since(advancedAt)
 		advancedAt = run.Now()
 	}
-	if _, err := c.remote.Head(ctx, u.Name); err != nil { // The catalog may have had the header for a long time.
+	if _, err := c.remote.Head(ctx, u.Name); err != nil {
+		// Read the header again, because the catalog may have cached it long ago.
 		return err
 	}
 	err := c.remote.verifyPages(ctx, u, v.parts, func(part int) error {
@@ -246,7 +254,7 @@ func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload
 	return nil
 }
 
-// compactionOutputs gives the tails that replace the folded ones.
+// compactionOutputs returns the tails that replace c.compactedTails.
 func (c *Catalog) compactionOutputs() (found []*Upload) {
 	for _, h := range c.Histories {
 		for _, u := range h.Tails {
@@ -258,8 +266,8 @@ func (c *Catalog) compactionOutputs() (found []*Upload) {
 	return found
 }
 
-// objectsOf names the objects of an upload in the order in which to delete them. The head comes first, since parts
-// without a head are only orphans, while a head without its parts is a flaw.
+// objectsOf returns the names of an upload's objects in deletion order. The head comes first, because parts without
+// a head are harmless orphans, while a head without its parts is a defect.
 func (c *Catalog) objectsOf(head Name) []string {
 	names := []string{head.String()}
 	for i := 0; c.listed[head.partName(i)]; i++ {

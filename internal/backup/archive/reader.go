@@ -13,44 +13,49 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// readAheadBytes is what a reader's windows of tails take together, and likewise those of bases.
+// readAheadBytes is a reader's total prefetch budget for tails. Bases have a separate budget of the same size.
 const readAheadBytes = 8 << 20
 
-// A Sink takes the keys of a view in the order of a scan, deleted ones too. It must not keep their memory.
+// A Sink receives the records of a view in scan order, including tombstones. It must not retain their memory.
 type Sink struct {
 	Record func(*replica.KeyRecord) error
-	// Blocks, unless it is nil, gets the bulk undecoded. A key is then the join of what both functions get.
+	// Blocks, if not nil, receives the table blocks of bases without decoding. The sink must then merge them with
+	// the records passed to Record.
 	Blocks func(lsm.Blocks) error
 }
 
-// A Reader reads ascending ranges of a view. It must be closed, and is of no use after an error.
+// A Reader reads token ranges of a view in ascending order. It must be closed, and cannot be used after an error.
 type Reader struct {
 	*fetchGroup
 	view    *View
 	wanted  Wanted
 	cursors map[*Upload]*cursor
 
-	sink         Sink
-	horizon      uint64
-	blocks       lsm.Blocks                // that the sink has got of the present page
-	blockRecords map[string]replica.Record // their records; nil until one is needed
+	sink    Sink
+	horizon uint64
+	// blocks holds the current base page's blocks, which were passed to the sink.
+	blocks lsm.Blocks
+	// blockRecords holds the decoded records of blocks, by key. It is nil until a record is needed.
+	blockRecords map[string]replica.Record
 	sorter       Buffer
 	token        uint64
-	keys         []keyVersions // of that token
+	// keys holds the keys that hash to the current token.
+	keys []keyVersions
 }
 
-// keyVersions are the records of one key so far, joined. Until flush, all lacks those of the base.
+// keyVersions accumulates the merged records of one key. The base's records stay in base until flush merges them
+// into all.
 type keyVersions struct {
 	all  replica.KeyRecord
 	base replica.Record
 }
 
-// NewReader returns one that fetches ahead what is wanted, and can read nothing else.
+// NewReader returns a Reader that prefetches the pages that wanted accepts. It cannot read any other pages.
 func (v *View) NewReader(ctx context.Context, wanted Wanted) *Reader {
 	return &Reader{fetchGroup: v.catalog.remote.newFetchGroup(ctx), view: v, wanted: wanted, cursors: map[*Upload]*cursor{}}
 }
 
-// Read gives the sink the keys with tokens from lo to hi.
+// Read passes the keys with tokens from lo to hi to the sink.
 func (r *Reader) Read(lo, hi uint64, sink Sink) error {
 	r.sink = sink
 	for hi = min(hi, store.LastToken); lo <= hi; {
@@ -114,8 +119,8 @@ func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 	return nil
 }
 
-// seekBasePage brings a base to the first page that reaches the token. For a sink that takes no blocks it sorts
-// their records in among the others.
+// seekBasePage moves a base's cursor to the first page that ends at or after token. If the sink does not accept
+// blocks, it decodes them and sorts their records in with the page's other records.
 func (r *Reader) seekBasePage(c *cursor, token uint64) error {
 	if c.done || (c.size > 0 && c.hi >= token) {
 		return nil
@@ -151,8 +156,9 @@ func (r *Reader) seekBasePage(c *cursor, token uint64) error {
 	return err
 }
 
-// mergeRecord takes in the record of a cursor, if it counts. One at or below the base's horizon does not: the base has
-// it, or has purged the delete that followed.
+// mergeRecord merges the cursor's record into the versions of its key. It skips a tail or patch record that was
+// logged after the cutoff. It also skips one at or below the base's horizon, because the base either contains that
+// record or has purged a later tombstone.
 func (r *Reader) mergeRecord(c *cursor) error {
 	inBase := c.upload.Kind == Base
 	if !inBase && (c.Dot.Stamp <= r.horizon || Millis(c.Dot.Stamp)+c.lag > c.cutoff) {
@@ -164,7 +170,8 @@ func (r *Reader) mergeRecord(c *cursor) error {
 		}
 		r.token = c.token
 	}
-	if c.Causal { // flush would no longer know which object has the fault
+	if c.Causal {
+		// Validate the record now, because flush could not say which object is corrupt.
 		if _, err := store.LowestStamp(&c.KeyRecord); err != nil {
 			return c.corruptionError()
 		}
@@ -180,7 +187,8 @@ func (r *Reader) mergeRecord(c *cursor) error {
 	return nil
 }
 
-// versionsOf finds or adds a key of the present token. It reuses the memory of earlier keys.
+// versionsOf returns the entry for a key of the current token, adding it if necessary. It reuses the memory of
+// earlier entries.
 func (r *Reader) versionsOf(key []byte) *keyVersions {
 	for i := range r.keys {
 		if bytes.Equal(r.keys[i].all.Key, key) {
@@ -194,7 +202,8 @@ func (r *Reader) versionsOf(key []byte) *keyVersions {
 	return k
 }
 
-// mergeInto joins a record into one that owns its value. Most records are copies from other owners, and cost nothing.
+// mergeInto merges r into dst, which owns the memory of its value. Most records are duplicates from other owners,
+// and are skipped without copying.
 func mergeInto(dst, r *replica.Record) error {
 	if !r.Found() || (dst.Dot == r.Dot && dst.Deadline == r.Deadline && dst.Same(*r)) {
 		return nil
@@ -205,7 +214,7 @@ func mergeInto(dst, r *replica.Record) error {
 	return err
 }
 
-// flush gives the sink the keys of the present token.
+// flush passes the keys of the current token to the sink.
 func (r *Reader) flush() error {
 	if len(r.keys) > 1 {
 		slices.SortFunc(r.keys, func(a, b keyVersions) int { return bytes.Compare(a.all.Key, b.all.Key) })
@@ -231,7 +240,8 @@ func (r *Reader) flush() error {
 	return nil
 }
 
-// removePurgedSiblings removes the siblings that a tail has carried along although the base has purged them (I5).
+// removePurgedSiblings removes the siblings that a tail's record still carries although the base has purged them
+// (I5).
 func (r *Reader) removePurgedSiblings(k *keyVersions) error {
 	if lowest, err := store.LowestStamp(&k.all); err != nil {
 		return errors.Join(errs.Corrupt, err)

@@ -10,19 +10,21 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A record is encoded as
+// fixedBytes is the size of the first three fields of an encoded record. The encoding is
 //
 //	kind 1 | actor 8 | stamp 8, big-endian | lag | deadline | key length | value length | key | value
 //
-// with four unsigned varints. lag is how many milliseconds after its stamp the node has logged it.
+// The four fields after the stamp are unsigned varints. lag is the number of milliseconds from the record's
+// timestamp until the node logged it.
 const fixedBytes = 17
 
-// Millis is the time of a stamp.
+// Millis converts a hybrid logical clock timestamp to Unix milliseconds.
 func Millis(stamp uint64) int64 { return vclock.StampTime(stamp).UnixMilli() }
 
 func appendRecord(b []byte, r *lsm.Record, logged int64) []byte {
 	b = binary.LittleEndian.AppendUint64(append(b, byte(r.Kind)), r.Max.Actor)
-	b = binary.BigEndian.AppendUint64(b, r.Max.Stamp) // what records have in common comes first, and so compresses
+	// Big-endian order puts the bytes that records have in common first, which compresses better.
+	b = binary.BigEndian.AppendUint64(b, r.Max.Stamp)
 	b = binary.AppendUvarint(b, uint64(max(logged-Millis(r.Max.Stamp), 0)))
 	b = binary.AppendUvarint(b, uint64(r.Deadline))
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(len(r.Key))), uint64(len(r.Value)))
@@ -31,7 +33,7 @@ func appendRecord(b []byte, r *lsm.Record, logged int64) []byte {
 
 func stampOf(encoded []byte) uint64 { return binary.BigEndian.Uint64(encoded[9:]) }
 
-// A record is a decoded one. It aliases the encoding.
+// A record is a decoded archive record. Its key and value point into the encoded bytes.
 type record struct {
 	replica.KeyRecord
 	token   uint64
@@ -39,7 +41,7 @@ type record struct {
 	encoded []byte
 }
 
-// decode reads the record at the start of b, and reports whether there is one.
+// decode parses the record at the start of b, and reports whether it is valid.
 func (r *record) decode(b []byte) bool {
 	if len(b) < fixedBytes || b[0] < byte(lsm.Value) || b[0] > byte(lsm.Causal) {
 		return false
@@ -76,9 +78,11 @@ func (r *record) decode(b []byte) bool {
 	return true
 }
 
-// A Buffer takes records in any order. Its memory is in chunks, so that it grows without copying.
+// A Buffer collects records in any order and sorts them by token. It allocates memory in chunks, so that it grows
+// without copying.
 type Buffer struct {
-	chunks [][]byte // behind its length are those of earlier uses
+	// chunks holds the encoded records. Its spare capacity holds chunks from before the last Reset, for reuse.
+	chunks [][]byte
 	slots  []recordSlot
 	bytes  int
 }
@@ -107,10 +111,10 @@ func (b *Buffer) Add(r *lsm.Record, logged int64) {
 	b.bytes += slotBytes
 }
 
-// Bytes is the memory in use.
+// Bytes returns the amount of memory in use.
 func (b *Buffer) Bytes() int { return b.bytes }
 
-// Reset empties the buffer. It keeps the chunks of the usual size.
+// Reset empties the buffer. It keeps the chunks for reuse, except for oversized ones.
 func (b *Buffer) Reset() {
 	for i, chunk := range b.chunks {
 		if cap(chunk) > chunkBytes {
@@ -132,8 +136,8 @@ func (b *Buffer) sorted(yield func(uint64, []byte) bool) {
 	}
 }
 
-// sortSlots is a radix sort in place, from the byte at shift downwards. Every write pays for this sort, and
-// hashes need only two passes.
+// sortSlots sorts slots by token with an in-place radix sort, starting with the byte at shift. Every write pays for
+// this sort. Tokens are hashes, so two passes are enough.
 func sortSlots(slots []recordSlot, shift int) {
 	if len(slots) < 48 || shift < 0 {
 		slices.SortFunc(slots, func(a, b recordSlot) int { return cmp.Compare(a.token, b.token) })

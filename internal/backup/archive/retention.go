@@ -5,24 +5,28 @@ import (
 	"slices"
 )
 
-// This file chooses the uploads that pruning deletes. It makes no request. prune.go has the model and the invariants.
+// This file chooses the uploads that pruning deletes, using only headers in memory. prune.go describes the model
+// and the invariants.
 //
 //	         horizon     ended   keepFrom                    latest
 //	   ---------|----------|--------|---------------------------|-->  time
 //	base        '----------'        the newest one that covers keepFrom stays, and some later ones
 //	tails  go   | stay
 
-// findObsolete gives the heads without which all times since keepFrom stay covered, in the order in which to delete
-// them, and the bases and placements that replace them. spacing is as in basesToKeep.
+// findObsolete returns, in deletion order, the uploads that are not needed to restore any time since keepFrom. It
+// also returns the bases and placements that replace them. See basesToKeep for spacing.
 func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
 	heads := c.headNames()
-	inherited := map[*History]int64{}                // the earliest time of a cluster that a later one builds on
-	for i, h := range slices.Backward(c.Histories) { // Children come before their parents.
+	// inherited maps a cluster to the earliest of its times that a restored cluster still depends on.
+	inherited := map[*History]int64{}
+	for i, h := range slices.Backward(c.Histories) {
+		// Iterating backwards visits a restored cluster before its parent.
 		from := min(keepFrom, cmp.Or(inherited[h], never))
 		if i == len(c.Histories)-1 {
 			from = min(from, h.Covered.Last())
 		}
-		if from <= 0 { // Nothing can be restored, so every object may be the last of its kind.
+		if from <= 0 {
+			// Nothing can be restored, so any object may hold the last copy of its data.
 			return nil, nil
 		}
 		r := h.planRetention(from, spacing)
@@ -33,7 +37,7 @@ func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replaceme
 		//  2. Keep passes, so that no time of A's cluster is to be kept for its own sake.
 		//  3. D's tails still give a state only together with A's at 20.
 		//
-		// TestAParentStaysWhileItsChildBuildsOnIt stages this.
+		// TestAParentStaysWhileItsChildBuildsOnIt reproduces this.
 		if r.keepsInitialState && h.parent != nil {
 			inherited[h.parent] = min(cmp.Or(inherited[h.parent], never), h.Origin.Reached)
 		}
@@ -52,9 +56,9 @@ func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replaceme
 	return names, replacements
 }
 
-// sortForDeleting puts an upload before those that it needs: first bases, then tails and patches, then placements,
-// and the oldest first. So a pruner that is interrupted leaves no flaw among the kept times, since chains only get
-// shorter at the front, and no tail loses its placement (TestAPrunerMayStopAfterAnyDelete).
+// sortForDeleting sorts each upload before the uploads that it depends on: bases first, then tails and patches,
+// then placements, each from oldest to newest. An interrupted pruner then leaves no defect in the retained times,
+// because chains only shrink at the front and no tail loses its placement (TestAPrunerMayStopAfterAnyDelete).
 func sortForDeleting(names []Name) {
 	rank := map[Kind]int{Base: 0, Tail: 1, Patch: 1, Placement: 2}
 	slices.SortStableFunc(names, func(a, b Name) int {
@@ -62,17 +66,18 @@ func sortForDeleting(names []Name) {
 	})
 }
 
-// A retentionPlan is what stays of one cluster.
+// A retentionPlan describes which uploads of one cluster are retained.
 type retentionPlan struct {
 	history *History
-	// bases are the uploads that some class keeps. keepsInitialState says that one keeps the state that the cluster began with.
-	bases             map[*Upload]bool
+	// bases holds the base backups that some partition class retains.
+	bases map[*Upload]bool
+	// keepsInitialState is set if some partition class still uses the cluster's initial state as its base.
 	keepsInitialState bool
-	// tailsFrom is the time from which tails and patches stay.
+	// tailsFrom is the time from which tails and patches are retained.
 	tailsFrom int64
 }
 
-// planRetention chooses what the times since from need.
+// planRetention chooses the uploads that are needed to restore the time from and all later times.
 func (h *History) planRetention(from, spacing int64) *retentionPlan {
 	r := &retentionPlan{history: h, bases: map[*Upload]bool{}, tailsFrom: from}
 	for _, c := range h.classes {
@@ -88,14 +93,14 @@ func (h *History) planRetention(from, spacing int64) *retentionPlan {
 			//  2. At 40 A reads a base, which lacks the write.
 			//  3. The write is only in tails of B and C that have ended before 40.
 			//
-			// TestTailsStayFromTheHorizonOfABase stages this.
+			// TestTailsStayFromTheHorizonOfABase reproduces this.
 			r.tailsFrom = min(r.tailsFrom, Millis(b.horizon))
 		}
 	}
 	return r
 }
 
-// reliesOn reports whether an upload is a base that stays, or a placement that a tail which stays may need.
+// reliesOn reports whether u is a retained base, or a placement that a retained tail may need.
 func (r *retentionPlan) reliesOn(u *Upload) bool {
 	if u.Kind != Placement {
 		return r.bases[u]
@@ -106,8 +111,8 @@ func (r *retentionPlan) reliesOn(u *Upload) bool {
 	})
 }
 
-// isObsolete reports whether a head can go on which the retention does not rely. u is its upload, or nil if the
-// header was not read or is flawed. A flawed base goes only by its age, since nobody knows what it would cover.
+// isObsolete reports whether the upload named n, which the plan does not rely on, can be deleted. u is nil if the
+// header is unread or defective. A defective base is deleted only when it is old, because its coverage is unknown.
 func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	isOld := n.Through < r.tailsFrom
 	if n.Kind != Base {
@@ -117,47 +122,47 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	return (isOld || isIntact) && !r.wouldBeReportedMissing(n)
 }
 
-// wouldBeReportedMissing reports whether a check would take a base for lost if it were deleted:
+// wouldBeReportedMissing reports whether a check would report a base as lost if the base were deleted:
 //
-//  1. B uploads a base at 20. Its tails name that as its last scan.
-//  2. A uploads one of the same partitions at 30, which makes B's obsolete.
-//  3. Another partition is covered only until 18. For all that History.absent can tell, B's base would have covered it.
+//  1. B uploads a base at 20. Its tails name that as its latest base or patch.
+//  2. A uploads a base of the same partitions at 30, which makes B's obsolete.
+//  3. Another partition is covered only until 18. History.findMissingUploads must assume that B's base contained it.
 //
-// TestTheLastBaseOfANodeStaysUntilAllIsCovered stages this. If the node's tails go too, nothing names the base any more.
+// TestTheLastBaseOfANodeStaysUntilAllIsCovered reproduces this. If the node's tails are deleted too, nothing refers to the base.
 func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 	last := r.history.LastTail(base.UID)
 	isNamed := last != nil && last.Through >= r.tailsFrom && base.Through >= last.Scanned
 	return isNamed && base.Through > r.history.Covered.Last()
 }
 
-// basesToKeep chooses the bases that cover all that is covered since a time. Of those that only make a restore
-// faster it keeps the newest, and one for each spacing. For each time that two pruners keep, both keep
-// one same base that covers it, if their times differ by no more than spacing.
+// basesToKeep chooses bases that preserve the class's coverage from the time since on. Of the bases that only speed
+// up a restore, it keeps the newest, and one per spacing milliseconds. If two pruners' values of since differ by at
+// most spacing, they keep a common base for every time that both retain.
 func (c *partitionClass) basesToKeep(since, spacing int64) (kept []baseBackup) {
 	if len(c.bases) == 0 || c.history.endTime() < since {
 		return nil
 	}
 
-	// A base that will soon be the oldest one needed stays, since another pruner may rely on it already:
+	// Keep a base that will soon be the oldest one needed, because another pruner may already rely on it:
 	//
-	//  1. There are bases of the times 15, 20 and 90. A and B list the bucket, and both take themselves for the pruner.
-	//  2. A keeps the times since 19. The base of 15 covers these, so A would delete that of 20.
-	//  3. B keeps the times since 21, relies on the base of 20, and deletes that of 15. No time before 90 would be left.
+	//  1. There are bases of the times 15, 20 and 90. A and B list the bucket, and both act as the pruner.
+	//  2. A keeps the times since 19. The base of 15 covers these, so A would delete the base of 20.
+	//  3. B keeps the times since 21, relies on the base of 20, and deletes the base of 15. No time before 90 would be left.
 	//
-	// TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn stages this.
+	// TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn reproduces this.
 	first := c.oldestNeededBase(since)
 	soonFirst := c.oldestNeededBase(since + spacing)
 	kept = slices.Clone(c.bases[first : soonFirst+1])
 	covered := c.bases[soonFirst].covered
 	for i := soonFirst + 1; i < len(c.bases); i++ {
 		b := c.bases[i]
-		// A newer base that covers nothing yet takes no other one's place:
+		// A newer base that covers no time yet does not replace an older base:
 		//
 		//  1. A uploads a base, which covers the present.
 		//  2. B uploads one with a lower horizon, for which no other owner counts yet.
-		//  3. If A's base went, readers would be left with an older one and all tails since.
+		//  3. If A's base were deleted, readers would be left with an older one and all tails since.
 		//
-		// TestABaseThatCoversNothingReplacesNoOther stages this.
+		// TestABaseThatCoversNothingReplacesNoOther reproduces this.
 		isNewest := !slices.ContainsFunc(c.bases[i+1:], func(next baseBackup) bool { return next.covered != nil })
 		coversMore := !covered.includes(b.covered.Since(since))
 		isSpaced := b.ended-kept[len(kept)-1].ended >= spacing
@@ -169,7 +174,8 @@ func (c *partitionClass) basesToKeep(since, spacing int64) (kept []baseBackup) {
 	return kept
 }
 
-// oldestNeededBase is the highest index from which on the bases cover all that the class covers since a time.
+// oldestNeededBase returns the highest index i such that c.bases[i:] provides all of the class's coverage from the
+// time since on.
 func (c *partitionClass) oldestNeededBase(since int64) int {
 	needed := c.covered.Since(since)
 	i := len(c.bases) - 1

@@ -13,23 +13,24 @@ import (
 	"example.com/kvstore/internal/store"
 )
 
-// This file reads an archive without regard to coverage, for AllowPartial. Each token comes from the newest base
-// that still has its page, joined with every page of tails and patches that can be read.
+// This file implements AllowPartial, which reads an archive regardless of coverage. Each token is read from the
+// newest base in which its page is intact, and merged with every readable page of the tails and patches.
 
-// A salvageSet is the uploads of one cluster whose headers can be read, whatever else is wrong with them.
+// A salvageSet holds all of one cluster's uploads whose headers are readable, even if their pages are not.
 type salvageSet struct {
 	cluster    string
 	origin     Origin
 	parent     *salvageSet
 	begin, end int64
-	// hasPlacement says that a placement is left. Else origin, partitions and members are guesses.
+	// hasPlacement is set if a placement upload has survived. Otherwise origin, partitions and members are guesses.
 	hasPlacement           bool
 	partitions, members    int
-	bases, tailsAndPatches []*Upload         // in the order of their Through
-	expelled               map[uint64]uint64 // the first placement in which a UID was
+	bases, tailsAndPatches []*Upload // sorted by end time
+	// expelled maps the UID of an expelled node to the first placement that shows it as expelled.
+	expelled map[uint64]uint64
 }
 
-// salvageClusters gives that of each cluster that has data, the newest last.
+// salvageClusters returns a salvageSet for each cluster that has data, with the newest cluster last.
 func (c *Catalog) salvageClusters() (all []*salvageSet) {
 	byCluster := map[string]*salvageSet{}
 	uploads := slices.DeleteFunc(slices.Collect(maps.Values(c.heads)), func(u *Upload) bool { return u == nil })
@@ -45,7 +46,9 @@ func (c *Catalog) salvageClusters() (all []*salvageSet) {
 	}
 	all = slices.DeleteFunc(all, func(r *salvageSet) bool { return r.end == 0 })
 	for i, r := range all {
-		if !r.hasPlacement && i > 0 { // a cluster is admitted to an archive only if it was restored from there
+		if !r.hasPlacement && i > 0 {
+			// A later cluster may write to an archive only if it was restored from it, so assume that the previous
+			// cluster is its origin.
 			r.origin = Origin{Cluster: all[i-1].cluster, At: all[i-1].end, Generation: all[i-1].origin.Generation + 1}
 		}
 	}
@@ -66,7 +69,7 @@ func findSalvageSet(all []*salvageSet, cluster string) *salvageSet {
 func (r *salvageSet) add(u *Upload) {
 	if u.Kind == Placement {
 		r.hasPlacement, r.partitions, r.members = true, u.epoch.Ring.Partitions(), len(u.epoch.Members)
-		r.origin, _ = ParseOrigin(u.epoch.Origin) // decode has checked it
+		r.origin, _ = ParseOrigin(u.epoch.Origin) // Upload.decode has validated the origin.
 		for i, m := range u.epoch.Members {
 			if u.epoch.Standing(i).Expelled {
 				r.expelled[m.UID] = min(cmp.Or(r.expelled[m.UID], never), u.Stream)
@@ -81,12 +84,13 @@ func (r *salvageSet) add(u *Upload) {
 	} else {
 		r.tailsAndPatches = append(r.tailsAndPatches, u)
 	}
-	if n := len(u.Extents); n > 0 && !r.hasPlacement { // the number of partitions is a power of two
+	if n := len(u.Extents); n > 0 && !r.hasPlacement {
+		// Guess the number of partitions, which is a power of two, from the highest partition seen.
 		r.partitions = max(r.partitions, 1<<bits.Len16(uint16(u.Extents[n-1].Last)))
 	}
 }
 
-// partition gives that of a token, and its last token.
+// partition returns the partition that contains token, and the partition's last token.
 func (r *salvageSet) partition(token uint64) (p int, hi uint64) {
 	shift := 64 - bits.Len(uint(r.partitions-1))
 	return int(token >> shift), min(token|(1<<shift-1), store.LastToken)
@@ -128,7 +132,7 @@ func (r *salvageSet) planRead(c *Catalog, token uint64, reached, at int64) readP
 	return p
 }
 
-// PartialView is View that gives all that is left, also if writes are known to be missing.
+// PartialView is like View, but returns whatever can be read, even if writes are known to be missing.
 func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	covered, err := c.coveredView(cluster, at, now)
 	if err == nil && at != 0 {
@@ -149,7 +153,8 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	return v, nil
 }
 
-// withoutLostPages is Despite for a view of a salvage. It reads all of the flawed upload, so that each costs one more try at most.
+// withoutLostPages returns a catalog that marks the unreadable pages of the defective upload as lost. It checks the
+// whole upload, so that each defective upload causes at most one retry of a partial read.
 func (v *View) withoutLostPages(ctx context.Context, defect *Flaw) (*Catalog, error) {
 	next, upload := *v.catalog, defect.name.partName(0)
 	next.lost = map[Name]lostTokens{upload: {{0, endToken}}}
@@ -172,7 +177,8 @@ func (v *View) withoutLostPages(ctx context.Context, defect *Flaw) (*Catalog, er
 	return next.Without(ctx, defect)
 }
 
-// Lacks reports whether a partial view may lack writes from before the time reached, to keys from the token lo to hi.
+// MayLackWrites reports whether a partial view may lack writes, made before v.Reached, to keys with tokens from lo
+// to hi.
 func (v *View) Lacks(lo, hi uint64) bool {
 	isCovered := v.history != nil
 	for token := lo; isCovered && token <= min(hi, store.LastToken); {
@@ -183,7 +189,7 @@ func (v *View) Lacks(lo, hi uint64) bool {
 	if isCovered {
 		return false
 	}
-	// If all that is wrong are known pages, the other tokens are complete.
+	// If every defect is confined to known pages, the tokens outside these pages are complete.
 	c := v.catalog
 	known := map[string]bool{}
 	isHit := false

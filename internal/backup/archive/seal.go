@@ -16,13 +16,13 @@ import (
 
 const (
 	minKeyBytes = 32
-	// A head begins with a preamble: magic 4 | id of the key 8 | CRC32C 4.
+	// A head object begins with a preamble: the magic (4 bytes), the key ID (8) and a CRC32C (4).
 	magic, preambleBytes = "kva1", 16
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Keys are the secrets of an archive. There is at least one, which for plain text is the zero key.
+// Keys holds the encryption keys of an archive. It is never empty: an unencrypted archive has one zero key.
 type Keys []key
 
 type key struct {
@@ -49,7 +49,7 @@ func NewKeys(secrets [][]byte) (keys Keys, err error) {
 func (k key) derive(purpose string) []byte {
 	derived, err := hkdf.Key(sha256.New, k.secret, []byte(magic), purpose, 32)
 	if err != nil {
-		panic(err) // only a wrong length fails
+		panic(err) // hkdf.Key fails only for an invalid length.
 	}
 	return derived
 }
@@ -59,8 +59,8 @@ func (k key) appendPreamble(b []byte) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[len(b)-12:], castagnoli))
 }
 
-// find gives the key that a preamble names. Its checksum tells a wrong key from damage. A reader with keys
-// refuses plain text, which anybody could have written.
+// find returns the key that a preamble identifies. The preamble's checksum distinguishes a wrong key from
+// corruption. A reader with keys rejects unencrypted objects, because anybody could have written them.
 func (keys Keys) find(n Name, preamble []byte) (key, error) {
 	for _, k := range keys {
 		if bytes.Equal(k.appendPreamble(nil), preamble) {
@@ -83,10 +83,12 @@ func (keys Keys) find(n Name, preamble []byte) (key, error) {
 	return key{}, defect
 }
 
-// A sealer seals the pieces of one upload, each for the place at which it is stored.
+// A sealer encrypts the header, pages and indexes of one upload, and binds each to its position. Without a key it
+// appends a checksum instead.
 type sealer struct {
-	aead         cipher.AEAD // nil for plain text, which gets a checksum
-	checksumSeed uint32      // where that checksum starts
+	aead cipher.AEAD // nil if the archive is not encrypted
+	// checksumSeed is the CRC of the upload's name. It binds unencrypted data to its upload.
+	checksumSeed uint32
 }
 
 func (k key) sealer(n Name) sealer {
@@ -94,12 +96,13 @@ func (k key) sealer(n Name) sealer {
 	if k.secret == nil {
 		return sealer{checksumSeed: crc32.Checksum([]byte(upload), castagnoli)}
 	}
-	block, _ := aes.NewCipher(k.derive(upload)) // neither call fails with a key of 32 bytes
+	// Neither call can fail with a 32-byte key.
+	block, _ := aes.NewCipher(k.derive(upload))
 	aead, _ := cipher.NewGCMWithRandomNonce(block)
 	return sealer{aead: aead}
 }
 
-// encodePosition names the piece at an offset among the pages of a part.
+// encodePosition encodes the part number and offset of a page or index, for use as additional authenticated data.
 func encodePosition(part, offset int) []byte {
 	return binary.LittleEndian.AppendUint64(nil, uint64(part)<<32|uint64(offset))
 }

@@ -5,13 +5,13 @@ import (
 	"slices"
 )
 
-// never is after all times, and leaves room to add to it.
+// never is later than any real time, but small enough that adding to it does not overflow.
 const never = 1 << 62
 
-// A Span is the times from From through Through.
+// A Span is an inclusive range of times, in Unix milliseconds.
 type Span struct{ From, Through int64 }
 
-// Spans ascend, and neither overlap nor touch.
+// Spans is a set of times. Its spans are in ascending order, and neither overlap nor touch.
 type Spans []Span
 
 func spanBetween(from, through int64) Spans {
@@ -21,7 +21,7 @@ func spanBetween(from, through int64) Spans {
 	return Spans{{from, through}}
 }
 
-// timesInAtLeast gives the times that n of the sets have, n being 1 or more.
+// timesInAtLeast returns the times that are in at least n of the sets. n must be positive.
 func timesInAtLeast(n int, sets ...Spans) (found Spans) {
 	type edge struct {
 		at   int64
@@ -54,7 +54,7 @@ func (s Spans) contains(t int64) bool { return t > 0 && s.latestUpTo(t) == t }
 
 func (s Spans) includes(other Spans) bool { return slices.Equal(intersection(s, other), other) }
 
-// latestUpTo is the latest of the times that is not after t, or 0.
+// latestUpTo returns the latest time in s that is not after t, or 0.
 func (s Spans) latestUpTo(t int64) (latest int64) {
 	for _, span := range s {
 		if span.From <= t {
@@ -64,16 +64,17 @@ func (s Spans) latestUpTo(t int64) (latest int64) {
 	return latest
 }
 
-// Through gives the times that are not after t.
+// Through returns the times in s that are not after t.
 func (s Spans) Through(t int64) Spans { return intersection(s, spanBetween(0, t)) }
 
-// Since gives the times that are not before t.
+// Since returns the times in s that are not before t.
 func (s Spans) Since(t int64) Spans { return intersection(s, spanBetween(t, never)) }
 
-// Last is the latest of the times, or 0.
+// Last returns the latest time in s, or 0 if s is empty.
 func (s Spans) Last() int64 { return s.latestUpTo(never) }
 
-// Gaps are the times between the spans, each with the covered time at either end.
+// Gaps returns the gaps between the spans. Each gap runs from the last time of one span to the first time of the
+// next.
 func (s Spans) Gaps() (gaps Spans) {
 	for i := 1; i < len(s); i++ {
 		gaps = append(gaps, Span{s[i-1].Through, s[i].From})

@@ -7,22 +7,22 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A ownershipInterval is a run of epochs in which a partition keeps its owners. A move is a term of its own, whose owners are the
-// old ones. coverage.go has the model.
+// An ownershipInterval is a run of epochs during which a partition's owners stay the same. A move is a separate
+// interval, which belongs to the old owners. coverage.go describes the model.
 type ownershipInterval struct {
-	// The term has the epochs from first to before next. next begins the next term that is known, or is never.
+	// The interval consists of the epochs in [first, next). next starts the next known interval, or is never.
 	first, next uint64
-	// epoch is one of them.
+	// epoch is the topology of one of the interval's epochs.
 	epoch *topology.Epoch
-	// began is the earliest time at which a tail shows any node in this term or a later one.
+	// began is the earliest time at which a tail shows any node in this interval or a later one.
 	began int64
-	// followsPrevious says that no unknown term lies before this one.
+	// followsPrevious is set if no unknown interval lies directly before this one.
 	followsPrevious bool
-	// forced says that an owner is expelled, so the cluster may give acknowledged writes up.
+	// forced is set if an owner was expelled by force, so that the cluster may discard acknowledged writes.
 	forced bool
 }
 
-// addInterval takes the next placement, and begins a term if the class's owners have changed in it.
+// addInterval starts a new ownership interval if the class's owners changed in e, which is the next placement.
 func (c *partitionClass) addInterval(e *topology.Epoch) {
 	t := ownershipInterval{first: e.Ring.Changed(c.partition), next: never, epoch: e, began: never}
 	t.followsPrevious = t.first == 1
@@ -31,7 +31,8 @@ func (c *partitionClass) addInterval(e *topology.Epoch) {
 		if t.first <= last.first {
 			return
 		}
-		// If a tail has marked the epoch just before, then its placement is known, and has made the last term.
+		// If a tail mentions the preceding epoch, that epoch's placement is known and belongs to the previous
+		// interval.
 		_, t.followsPrevious = c.history.placementByEpoch[t.first-1]
 		last.next = t.first
 	}
@@ -44,16 +45,18 @@ func (c *partitionClass) addInterval(e *topology.Epoch) {
 	c.intervals = append(c.intervals, t)
 }
 
-// invalidatesBase reports whether a base is of no use from this term on, since it was read before a forced recovery had ended:
+// invalidatesBase reports whether b is unusable from this interval on, because it was read before a forced recovery
+// had ended:
 //
 //  1. A and B acknowledge a write, which C misses. They archive it, and are lost.
 //  2. C expels them by force, and goes on without the write.
 //  3. An earlier base with all tails would give a state that has the write, which the cluster never had again.
 //
-// TestAForcedRecoveryIsFinal in package archiver stages this.
+// TestAForcedRecoveryIsFinal in package archiver reproduces this.
 func (t *ownershipInterval) invalidatesBase(b *baseBackup) bool { return t.forced && b.epoch < t.next }
 
-// timesInForce gives the times at which the i-th term had begun, and no later one can have acknowledged a write.
+// timesInForce returns the times at which the i-th interval had begun and no later interval can have acknowledged a
+// write.
 func (c *partitionClass) timesInForce(i int, assumed tailAssumption) Spans {
 	t := &c.intervals[i]
 	later := c.intervals[i+1:]
@@ -63,13 +66,13 @@ func (c *partitionClass) timesInForce(i int, assumed tailAssumption) Spans {
 		times = spanBetween(t.began, later[0].began-1)
 	}
 
-	// The new owners of a move may begin the next term before any owner whose tails are here:
+	// The new owners of a move may begin the next interval before any owner whose tails are archived:
 	//
 	//  1. The partition moves from A, B and C to A, D and E.
 	//  2. At 30 D and E learn that the move has ended, and acknowledge a write. Their tails do not arrive.
 	//  3. A, B and C learn it at 50. By their tails the move has lasted until then, and they have all of its writes.
 	//
-	// TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt stages this, and TestAMoveIsCoveredOnlyWhileEachCentreWasInIt
+	// TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt reproduces this, and TestAMoveIsCoveredOnlyWhileEachCentreWasInIt
 	// the same for the owners of one data centre.
 	mayHaveMoved := t.epoch.Moving(c.partition) && !c.wasMoveAborted(t, later)
 	if mayHaveMoved || unknownFollows {
@@ -78,8 +81,8 @@ func (c *partitionClass) timesInForce(i int, assumed tailAssumption) Spans {
 	return times
 }
 
-// timesNewOwnersInInterval gives the times at which a read quorum of a term's new owners had not left it. Until then the others
-// are too few to acknowledge a write of the next term.
+// timesNewOwnersInInterval returns the times at which a read quorum of the new owners had not yet left the interval
+// t. At these times the other owners are too few to acknowledge a write in the next interval.
 func (c *partitionClass) timesNewOwnersInInterval(t *ownershipInterval, assumed tailAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
@@ -94,8 +97,9 @@ func (c *partitionClass) timesNewOwnersInInterval(t *ownershipInterval, assumed 
 	return c.timesWithReadQuorum(t.epoch.Target(), in)
 }
 
-// wasMoveAborted reports whether the later terms show that the move of t has ended without effect. They may first go on
-// with the same move, and its new owners may finish it there before any old owner has heard of such a term.
+// wasMoveAborted reports whether the later intervals show that the move of t ended without changing the owners. An
+// interval that continues the same move proves nothing, because the new owners may finish the move there before any
+// old owner learns of that interval.
 func (c *partitionClass) wasMoveAborted(t *ownershipInterval, later []ownershipInterval) bool {
 	from := c.ownerUIDs(t.epoch, t.epoch.Ring)
 	to := c.ownerUIDs(t.epoch, t.epoch.Target())
@@ -110,7 +114,7 @@ func (c *partitionClass) wasMoveAborted(t *ownershipInterval, later []ownershipI
 	return false
 }
 
-// ownerUIDs gives the owners in one of an epoch's rings, sorted.
+// ownerUIDs returns the sorted UIDs of the class's owners in r, which is one of e's rings.
 func (c *partitionClass) ownerUIDs(e *topology.Epoch, r *ring.Ring) (uids []uint64) {
 	for _, owner := range r.Owners(c.partition) {
 		uids = append(uids, e.Members[owner].UID)

@@ -15,65 +15,71 @@ import (
 )
 
 const (
-	// maxPageBytes leaves room for the largest record beside a page's blocks.
+	// maxPageBytes limits the size of a page. It allows for the largest record in addition to the page's blocks.
 	maxPageBytes   = 2 * store.MaxRecordBytes
 	maxHeaderBytes = 8 << 20
 	maxObjectBytes = 2 * maxPageBytes
 	entryBytes     = 20
 )
 
-// An Upload is a head with its parts.
+// An Upload describes one tail, base, patch or placement. It is stored as a head object and zero or more parts.
 type Upload struct {
 	Name
 	Header
 
 	key    key
 	sealer sealer
-	epoch  *topology.Epoch // of a Placement
+	epoch  *topology.Epoch // set only for a Placement
 }
 
 // A Header describes an upload. FORMAT.md says which kinds have which fields.
 type Header struct {
-	// Began is when the stream of a tail began, and Marks are the epochs that its node was in.
+	// Began is the start time of a tail's stream. Marks lists the epochs that the node was in during the tail.
 	Began int64  `json:"began,omitempty"`
 	Marks []Mark `json:"marks,omitempty"`
-	// Idle says that the next tail follows only a write, or after Heartbeat. Closed says that none follows.
+	// Idle is set if the node uploads its next tail only after a write or after Heartbeat. Closed is set in the
+	// last tail before the node shuts down.
 	Idle   bool `json:"idle,omitempty"`
 	Closed bool `json:"closed,omitempty"`
 	// Every is the node's interval between tails, in milliseconds.
 	Every int64 `json:"every,omitempty"`
-	// Keep is the node's, in milliseconds. No pruner cuts it short.
+	// Keep is the node's retention period in milliseconds. A pruner with a shorter setting still respects it.
 	Keep int64 `json:"keep,omitempty"`
-	// Scanned is the Through of the node's latest base or patch, so that its loss can be seen.
+	// Scanned is the end time of the node's latest base or patch, so that the loss of that upload can be detected.
 	Scanned int64 `json:"scanned,omitempty"`
-	// Start is drawn anew by each start of the node, and is 0 in the tails of version 0.4.0. No later start finds the
-	// ceiling of its clock below Reached. Both expose an older copy of the directory.
+	// Start is a random number that changes whenever the node starts. It is 0 in the tails of version 0.4.0.
+	// Reached is a timestamp that the clock upper bound of every later start reaches. Both fields serve to detect a
+	// stale data directory.
 	Start   uint64 `json:"start,omitempty"`
 	Reached uint64 `json:"reached,omitempty"`
-	// Level counts how often the records were folded.
+	// Level counts how often the tail's records have been compacted.
 	Level int `json:"level,omitempty"`
 
-	// Epoch is the one in which a base or patch has read its Extents.
+	// Epoch is the epoch in which a base or patch was read. Extents lists its partitions.
 	Epoch   uint64   `json:"epoch,omitempty"`
 	Extents []Extent `json:"extents,omitempty"`
-	// GapStream and GapFrom name the earlier stream that a patch bridges from, and a time that this has reached.
+	// GapStream and GapFrom identify the start of the gap that a patch fills: an earlier stream of tails, and a
+	// time that the stream has reached.
 	GapStream uint64 `json:"gap_stream,omitempty"`
 	GapFrom   int64  `json:"gap_from,omitempty"`
 
 	// Topology is the encoded epoch of a placement.
 	Topology []byte `json:"topology,omitempty"`
 
-	// Highest is the highest stamp of a record outside of blocks, and Clock the highest that the node had seen.
+	// Highest is the highest timestamp of the records that are not in table blocks. Clock is the highest timestamp
+	// that the node had seen.
 	Highest uint64 `json:"highest,omitempty"`
 	Clock   uint64 `json:"clock,omitempty"`
 	// Bytes is the size of all pages as they are stored.
 	Bytes int64 `json:"bytes,omitempty"`
-	// Parts come first in the order of tokens, and then the pages of the head, which Index lists.
+	// Parts lists the part objects in token order. The head object's own pages follow them, and are listed in
+	// Index.
 	Parts []Part `json:"parts,omitempty"`
 	Index []byte `json:"index,omitempty"`
 }
 
-// A Mark says that a node is in an epoch from a time on. Epoch 0 stands for a node that was no member yet.
+// An EpochMarker records the time from which a node was in an epoch. Epoch 0 means that the node was not a member
+// yet.
 type Mark struct {
 	Time      int64  `json:"time"`
 	Epoch     uint64 `json:"epoch"`
@@ -84,13 +90,15 @@ type Mark struct {
 type Extent struct {
 	First int `json:"first"`
 	Last  int `json:"last"`
-	// Horizon is that of a base when it was read. A patch has all that its node holds above it.
+	// Horizon is, for a base, the partitions' horizon when they were read. A patch contains all of its node's
+	// records above Horizon.
 	Horizon uint64 `json:"floor"`
-	// Bridges says that a patch has all that its node has logged since Header.GapFrom.
+	// Bridges is set if a patch accounts for everything that its node has logged since Header.GapFrom.
 	Bridges bool `json:"bridges,omitempty"`
 }
 
-// A Part has Bytes of pages with the tokens from Lo to Hi, and behind them IndexBytes of their sealed index.
+// A Part describes a part object. The object holds Bytes of pages with the tokens from Lo to Hi, followed by an
+// index of IndexBytes.
 type Part struct {
 	Lo         uint64 `json:"lo"`
 	Hi         uint64 `json:"hi"`
@@ -98,13 +106,15 @@ type Part struct {
 	IndexBytes int    `json:"index_bytes"`
 }
 
-// MayHaveHoles reports whether a tail is of version 0.4.0, whose patches could leave writes out after a full buffer.
+// MayHaveHoles reports whether a tail was written by version 0.4.0, whose patches could omit writes after a buffer
+// overflow.
 func (h *Header) MayHaveHoles() bool { return h.Start == 0 }
 
-// ClusterOf is the id of an epoch's cluster, as names have it.
+// ClusterOf returns the ID of the epoch's cluster, formatted as in object names.
 func ClusterOf(e *topology.Epoch) string { return fmt.Sprintf("%x", e.Cluster) }
 
-// PlacementOf is the number of the last epoch, up to e, in which the owners of any partition have changed.
+// PlacementOf returns e's placement number, which is the last epoch up to e in which the owners of any partition
+// changed.
 func PlacementOf(e *topology.Epoch) (number uint64) {
 	for p := range e.Ring.Partitions() {
 		number = max(number, e.Ring.Changed(p))
@@ -112,7 +122,7 @@ func PlacementOf(e *topology.Epoch) (number uint64) {
 	return number
 }
 
-// Extend adds partition p, which is above those that the header has.
+// AddPartition adds partition p to h.Extents. Partitions must be added in ascending order.
 func (h *Header) Extend(p int, horizon uint64, bridges bool) {
 	if n := len(h.Extents) - 1; n >= 0 && h.Extents[n] == (Extent{h.Extents[n].First, p - 1, horizon, bridges}) {
 		h.Extents[n].Last = p
@@ -121,7 +131,7 @@ func (h *Header) Extend(p int, horizon uint64, bridges bool) {
 	h.Extents = append(h.Extents, Extent{p, p, horizon, bridges})
 }
 
-// extentOf gives the one with partition p, or nil.
+// extentOf returns the extent that contains partition p, or nil.
 func (h *Header) extentOf(p int) *Extent {
 	i := sort.Search(len(h.Extents), func(i int) bool { return h.Extents[i].Last >= p })
 	if i == len(h.Extents) || h.Extents[i].First > p {
@@ -130,7 +140,7 @@ func (h *Header) extentOf(p int) *Extent {
 	return &h.Extents[i]
 }
 
-// Head reads the header of an upload.
+// ReadHeader fetches and decodes the header of an upload.
 func (r *Remote) Head(ctx context.Context, n Name) (*Upload, error) {
 	b, err := r.get(ctx, n, 0, preambleBytes+n.N)
 	if err != nil {
@@ -166,7 +176,7 @@ func (u *Upload) decode(text []byte) bool {
 	return err == nil && !slices.ContainsFunc(u.Parts, unreadable) && (u.Kind != Tail || len(u.Marks) > 0)
 }
 
-// decompress decompresses at most limit bytes into the memory of dst.
+// decompress decodes an S2 block, reusing the memory of dst. It fails if the result would exceed limit bytes.
 func decompress(dst, packed []byte, limit int) ([]byte, bool) {
 	if n, err := s2.DecodedLen(packed); err != nil || n > limit {
 		return nil, false
@@ -175,7 +185,7 @@ func decompress(dst, packed []byte, limit int) ([]byte, bool) {
 	return plain, err == nil
 }
 
-// An indexEntry of an index locates the page with the tokens from lo to hi.
+// An indexEntry locates the page with the tokens from lo to hi.
 type indexEntry struct {
 	lo, hi       uint64
 	offset, size int
@@ -199,7 +209,7 @@ func decodeIndex(index []byte) (entries []indexEntry, ok bool) {
 	return entries, len(index) == 0
 }
 
-// lastToken is the highest one that the pages have. The last page is always in the head.
+// lastToken returns the highest token of the upload's pages. The last page is always in the head object.
 func (h *Header) lastToken() uint64 {
 	if len(h.Index) < entryBytes {
 		return 0

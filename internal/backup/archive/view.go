@@ -16,18 +16,24 @@ import (
 
 // A View is the state of a cluster at one time. It is immutable.
 type View struct {
-	// At is the time up to which records count. Up to Reached no write that a quorum acknowledged is missing.
+	// At is the time up to which records are read. Reached is the time up to which the view contains every write
+	// that a quorum acknowledged.
 	At, Reached int64
 
-	catalog          *Catalog
-	history          *History    // nil only beside salvage
-	salvage          *salvageSet // what is read in the place of history, or nil
-	exact            bool        // At was asked for, and is covered
-	partial          bool        // flaws after Reached are put up with
-	usesEarliestBase bool        // see Onwards
+	catalog *Catalog
+	history *History // may be nil if salvage is set
+	// salvage, if not nil, is read instead of history. It is set in partial views.
+	salvage *salvageSet
+	// exact is set if the caller asked for the time At, and the archive covers it.
+	exact bool
+	// partial is set if defects after the time Reached are tolerated.
+	partial bool
+	// usesEarliestBase makes the view read the base for Reached and not for At, so that it includes tombstones that
+	// later bases have purged. See ViewsSince.
+	usesEarliestBase bool
 }
 
-// A classifiedError is an error of a kind, in words of its own.
+// A classifiedError has its own message, but also matches the sentinel error kind.
 type classifiedError struct{ error, kind error }
 
 func (r classifiedError) Error() string   { return r.error.Error() }
@@ -37,8 +43,8 @@ func classifiedErrorf(kind error, format string, a ...any) error {
 	return classifiedError{wording.Errorf("kvstore: "+format, a...), kind}
 }
 
-// View gives the state at a time, or for 0 all that the archive has. cluster is the beginning of an id, and is
-// needed only after a fork.
+// View returns the state at the given time, or the latest archived state if at is 0. cluster is a prefix of a
+// cluster ID. It is needed only if two clusters have written to the archive concurrently.
 func (c *Catalog) View(cluster string, at, now int64) (*View, error) {
 	v, err := c.coveredView(cluster, at, now)
 	if err != nil {
@@ -50,7 +56,7 @@ func (c *Catalog) View(cluster string, at, now int64) (*View, error) {
 	return v, v.checkLag()
 }
 
-// coveredView is View that does not ask what is missing after the time reached.
+// coveredView is like View, but does not check whether writes after View.Reached are missing.
 func (c *Catalog) coveredView(cluster string, at, now int64) (*View, error) {
 	histories, err := c.matchingHistories(cluster)
 	if err != nil {
@@ -69,17 +75,18 @@ func (c *Catalog) coveredView(cluster string, at, now int64) (*View, error) {
 	return v, nil
 }
 
-// maxCoverageLag is by how much, beyond Catalog.Silence, the writes of some node may be ahead of what is covered.
+// maxCoverageLag, plus Catalog.MaxTailInterval, is how far a node's archived writes may be ahead of the latest
+// covered time.
 const maxCoverageLag = 10 * time.Second
 
-// missingWritesError is the error for a state that may lack writes after the time nearest.
+// missingWritesError returns the error for a state that may lack writes after the time nearest.
 func missingWritesError(kind error, cause string, nearest int64) error {
 	return classifiedErrorf(kind, "in the archive, %s; the nearest time that works is %s, which gives up all later writes; "+
 		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, Format(nearest))
 }
 
-// checkDefects fails if an object is flawed whose records have no proven copy: those after the time reached, of this
-// cluster or of one whose state it still builds on.
+// checkDefects returns an error if a defective object may hold the only copy of some records. That is the case if
+// it ends after v.Reached. Parent clusters whose state the view depends on are checked too.
 func (v *View) checkDefects(cluster string) error {
 	for _, f := range v.catalog.Flaws {
 		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
@@ -99,7 +106,8 @@ func (v *View) checkDefects(cluster string) error {
 	return err
 }
 
-// checkLag fails if some nodes have gone on writing long after others, which have not closed, fell silent.
+// checkLag returns an error if some nodes kept writing long after other nodes stopped uploading without a clean
+// shutdown.
 func (v *View) checkLag() error {
 	written := Millis(v.history.highestStamp)
 	enough := written - (maxCoverageLag + v.catalog.Silence()).Milliseconds()
@@ -117,7 +125,8 @@ func (v *View) checkLag() error {
 	return nil
 }
 
-// matchingHistories gives the histories that a reader may choose from, of which there is at least one.
+// matchingHistories returns the history whose cluster ID has the given prefix, or all histories if the prefix is
+// empty. It returns an error if there is none.
 func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 	named := slices.DeleteFunc(slices.Clone(c.Histories), func(h *History) bool { return !strings.HasPrefix(h.Cluster, cluster) })
 	switch {
@@ -135,7 +144,7 @@ func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 	return named, nil
 }
 
-// Covered are the times that the named cluster, or any, can be restored to.
+// Covered returns the times to which the named cluster can be restored. An empty name stands for all clusters.
 func (c *Catalog) Covered(cluster string) Spans {
 	histories, _ := c.matchingHistories(cluster)
 	return coveredBy(histories)
@@ -148,7 +157,8 @@ func coveredBy(histories []*History) (all Spans) {
 	return all
 }
 
-// notCoveredError explains why a time cannot be restored, and names the nearest ones that can.
+// notCoveredError returns an error that explains why a time cannot be restored, and names the nearest times that
+// can.
 func (c *Catalog) notCoveredError(histories []*History, at int64) error {
 	what := "its latest state"
 	if at != 0 {
@@ -187,7 +197,8 @@ func (c *Catalog) notCoveredError(histories []*History, at int64) error {
 	return classifiedErrorf(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
 }
 
-// Origin describes the view for a cluster that begins with it.
+// Origin returns the Origin for a new cluster that is restored from v. continues is true if that cluster will write
+// to the same archive.
 func (v *View) Origin(continues bool) Origin {
 	o := Origin{At: v.At, Reached: v.Reached, Partial: v.partial}
 	newest := 0
@@ -212,7 +223,7 @@ func (v *View) Origin(continues bool) Origin {
 	return o
 }
 
-// ViewOf is the reverse of View.Origin. It fails if the archive has lost what that needs.
+// ViewOf returns the view that o describes. It fails if the archive has lost objects that the view needs.
 func (c *Catalog) ViewOf(o Origin) (*View, error) {
 	if !o.Partial {
 		return c.coveredViewOf(o)
@@ -239,8 +250,9 @@ func (c *Catalog) coveredViewOf(o Origin) (*View, error) {
 	return v, v.checkDefects(o.Cluster)
 }
 
-// Onwards gives views that together have all records since v's time which the named cluster builds on, with the
-// deletes that later bases have purged. It fails if a restore has left v's time behind.
+// ViewsSince returns views that together contain all records that the named cluster and its ancestors wrote since
+// v's time, including tombstones that later bases have purged. It fails if a restore has gone back to before v's
+// time.
 func (c *Catalog) Onwards(v *View, cluster string) (views []*View, err error) {
 	at := int64(never)
 	for h := c.History(cmp.Or(cluster, v.history.Cluster)); h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
@@ -255,11 +267,11 @@ func (c *Catalog) Onwards(v *View, cluster string) (views []*View, err error) {
 	return nil, classifiedErrorf(errs.Invalid, "the state of %s is not one that this cluster had, since a restore has gone back before it; name another time", Format(v.At))
 }
 
-// Flaws are those that the view does without.
+// Defects returns the missing or unusable objects that the view skips.
 func (v *View) Flaws() []*Flaw { return v.catalog.Flaws }
 
-// Despite gives the same state after a read has failed, if the error is a Flaw and other objects make up for it.
-// A partial view does without what is lost.
+// RecoverFrom returns a new view of the same state after a failed read. It succeeds if the error is a Defect and
+// other objects contain the data. A partial view skips the lost data instead.
 func (v *View) Despite(ctx context.Context, failed error) (*View, error) {
 	defect, ok := errors.AsType[*Flaw](failed)
 	if !ok {
@@ -283,19 +295,21 @@ func (v *View) Despite(ctx context.Context, failed error) (*View, error) {
 	return next, err
 }
 
-// Scan visits each key from the token lo to hi once, in order, also if objects are folded meanwhile.
+// Scan visits each key with a token from lo to hi once, in order, even if tails are compacted during the scan.
 func (v *View) Scan(ctx context.Context, lo, hi uint64, visit func(*replica.KeyRecord) error) error {
 	return v.scan(ctx, lo, hi, allTokens, visit)
 }
 
-// ScanTokens is Scan for the keys with some tokens, which ascend. It reads only the pages that may have them.
+// ScanTokens is like Scan, but visits only the keys with the given tokens, which must be sorted. It reads only the
+// pages that may contain them.
 func (v *View) ScanTokens(ctx context.Context, tokens []uint64, visit func(*replica.KeyRecord) error) error {
 	wanted := func(lo, hi uint64) bool {
 		i, _ := slices.BinarySearch(tokens, lo)
 		return i < len(tokens) && tokens[i] <= hi
 	}
 	return v.scan(ctx, tokens[0], tokens[len(tokens)-1], wanted, func(r *replica.KeyRecord) error {
-		if token := lsm.Token(r.Key); !wanted(token, token) { // it lacks the records of the pages that were left out
+		if token := lsm.Token(r.Key); !wanted(token, token) {
+			// Other keys may be incomplete, because some of their pages were skipped.
 			return nil
 		}
 		return visit(r)
@@ -309,7 +323,8 @@ func (v *View) scan(ctx context.Context, lo, hi uint64, wanted Wanted, visit fun
 		err := func() error {
 			defer r.Close()
 			return r.Read(lo, hi, Sink{Record: func(rec *replica.KeyRecord) error {
-				lo = lsm.Token(rec.Key) + 1 // no object is read between the keys of one token
+				// A retry can resume at the next token, because no read can fail between two keys of one token.
+				lo = lsm.Token(rec.Key) + 1
 				return visit(rec)
 			}})
 		}()

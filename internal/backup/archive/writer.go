@@ -14,25 +14,27 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// PageBytes is the usual size of a page's records, which a reader of one key has to fetch from each upload.
+// PageBytes is the target size of a page's records. Reading a single key fetches one page from each upload.
 const PageBytes = 60 << 10
 
-// partBytes is the size from which pages become an object.
+// partBytes is the target size of one object of an upload.
 const partBytes = 4 << 20
 
-// A Writer makes one upload. Its caller fills in the Header, and Through, before Finish.
+// A Writer writes one upload. The caller must set Header and Through before calling Finish.
 type Writer struct {
 	Upload
-	// ReadBack has each object compared with what the bucket has stored.
+	// ReadBack makes the Writer read each object back from the bucket and compare it.
 	ReadBack bool
-	// Rest is called after each page, and ends the upload if it fails.
+	// Pause is called after each page. If it returns an error, the upload fails.
 	Rest func() error
 
 	*writerBuffers
 	ctx    context.Context
 	remote *Remote
-	page   indexEntry // the tokens of records
-	part   Part       // the tokens of object
+	// page holds the token range of the open page.
+	page indexEntry
+	// part holds the token range of the object that is being filled.
+	part Part
 }
 
 type writerBuffers struct{ records, plain, object []byte }
@@ -45,7 +47,8 @@ func (r *Remote) NewWriter(ctx context.Context, n Name) *Writer {
 		writerBuffers: writerBufferPool.Get().(*writerBuffers), ctx: ctx, remote: r}
 }
 
-// Add puts a record into the open page, in the order of tokens. It never waits, so a scan may call it.
+// Add appends a record to the open page. Records must be added in token order. Add never blocks, so it may be
+// called during an engine scan.
 func (w *Writer) Add(r *lsm.Record) {
 	w.trackRecord(r.Token, r.Max.Stamp)
 	w.records = appendRecord(w.records, r, 0)
@@ -59,7 +62,7 @@ func (w *Writer) trackRecord(token, stamp uint64) {
 	w.Highest = max(w.Highest, stamp)
 }
 
-// Pending is the size of the open page's records.
+// PendingBytes returns the size of the open page's records.
 func (w *Writer) Pending() int { return len(w.records) }
 
 // AddBuffer writes all records of a buffer.
@@ -73,7 +76,8 @@ func (w *Writer) AddBuffer(b *Buffer) error {
 }
 
 func (w *Writer) addEncoded(token uint64, encoded []byte) error {
-	if len(encoded) >= PageBytes { // in a page of its own, a reader holds it only while it is at that token
+	if len(encoded) >= PageBytes {
+		// A large record gets its own page, so that a reader holds it in memory only while it is at that token.
 		if err := w.EndPage(lsm.Blocks{}); err != nil {
 			return err
 		}
@@ -86,7 +90,8 @@ func (w *Writer) addEncoded(token uint64, encoded []byte) error {
 	return w.EndPage(lsm.Blocks{})
 }
 
-// EndPage closes the open page. If it has blocks, their range includes the tokens of its records.
+// EndPage closes the open page and stores the given table blocks in it. If there are blocks, their token range must
+// include the page's records.
 func (w *Writer) EndPage(blocks lsm.Blocks) error {
 	if len(blocks.Encoded) > 0 {
 		w.page.lo = blocks.Lo
@@ -127,7 +132,7 @@ func (w *Writer) endPart() error {
 	return w.store(w.Name.partName(number), object)
 }
 
-// Finish stores the head. After an error the upload may exist all the same.
+// Finish stores the head object, which completes the upload. The upload may exist even if Finish returns an error.
 func (w *Writer) Finish() (*Upload, error) {
 	if err := w.EndPage(lsm.Blocks{}); err != nil {
 		return nil, err
@@ -147,7 +152,8 @@ func (w *Writer) Finish() (*Upload, error) {
 	return new(w.Upload), nil
 }
 
-// Abandon deletes the parts of an upload that has failed before its head was sent. Pruning removes what stays.
+// Abandon deletes the parts of an upload that failed before its head object was sent. Pruning later removes any
+// parts that remain.
 func (w *Writer) Abandon() {
 	var err error
 	for i := 0; i < len(w.Parts) && w.N == 0 && err == nil; i++ {
@@ -164,7 +170,8 @@ func (w *Writer) store(n Name, object []byte) error {
 	}
 	stored, err := w.remote.get(w.ctx, n, 0, len(object))
 	if _, isDefect := errors.AsType[*Flaw](err); isDefect || (err == nil && !bytes.Equal(stored, object)) {
-		_ = w.remote.delete(w.ctx, n.String()) // else readers report it as damaged
+		// Delete the object, or readers would report it as corrupt.
+		_ = w.remote.delete(w.ctx, n.String())
 		return &BucketError{"written", errors.New("the bucket gives back other bytes than it was sent")}
 	}
 	return err

@@ -16,20 +16,22 @@ import (
 	"example.com/kvstore/internal/store"
 )
 
-// A Config has the settings of kvstore.Archive.
+// A Config holds the settings of an Archiver. See kvstore.Archive.
 type Config struct {
 	Remote      *archive.Remote
 	Keep, Every time.Duration
-	// BufferBytes bounds the tail that is being filled. One more may be on its way.
+	// BufferBytes limits the buffer that collects the next tail (log segment). A second buffer may be uploading at
+	// the same time.
 	BufferBytes int
-	// DiskIsShort reports whether the node needs the room that deleted keys take.
+	// DiskIsShort reports whether the node needs the disk space that tombstones occupy.
 	DiskIsShort func() bool
 	LocalState  *LocalState
-	// ComesBackFrom is the archive that the cluster restores by itself after a stop of all nodes, or nil.
+	// AutoRestoreSource is the archive that the cluster restores automatically after all nodes have stopped, or
+	// nil.
 	ComesBackFrom *archive.Remote
 }
 
-// An Archiver writes one node's share of an archive.
+// An Archiver uploads one node's data to an archive.
 type Archiver struct {
 	Config
 	life    *run.Life
@@ -41,34 +43,43 @@ type Archiver struct {
 	maintenance maintenance
 	idCounter   atomic.Uint64
 	opened      time.Time
-	noRetries   atomic.Bool // see StopRetrying
+	noRetries   atomic.Bool // set by StopRetrying
 
 	mu struct {
 		sync.Mutex
-		last          *archive.Upload   // the newest tail of this start
-		newTails      []*archive.Upload // the tails that maintenance has not taken yet
-		auditResult   auditResult       // of the last audit
-		stageErrors   [numStages]error
-		reportedUntil int64    // the highest Status.Until since that audit
-		uploadedUntil int64    // the same, without the time for which nodes were idle
-		streams       []uint64 // of the members that have answered the last Status
+		// last is the newest tail uploaded since the node started.
+		last *archive.Upload
+		// newTails lists the uploaded tails that the maintenance loop has not seen yet.
+		newTails []*archive.Upload
+		// auditResult is the result of the last audit of the bucket.
+		auditResult auditResult
+		stageErrors [numStages]error
+		// reportedUntil is the highest restorable time that Status has derived from the members' reports. An audit
+		// that finds lost objects may reset it.
+		reportedUntil int64
+		// uploadedUntil is like reportedUntil, but excludes the time for which nodes were idle after their last
+		// tail.
+		uploadedUntil int64
+		// streams lists the stream IDs of the members that answered the last Status call.
+		streams []uint64
 	}
 }
 
-// A workStage is a part of the work that can fail by itself.
+// A workStage is a part of the archiver's work whose last error is tracked separately.
 type workStage int
 
 const (
 	stageSend workStage = iota
 	stageBackfill
 	stageAudit
-	stageFindEarlierUploads // the node's earlier objects
-	stageCheckRestoreSource // from the archive, after a stop of all nodes
+	stageFindEarlierUploads
+	stageCheckRestoreSource
 	stageCleanup
 	numStages
 )
 
-// New begins to collect what the node logs. It must precede cluster.Listen.
+// New returns an Archiver that immediately starts to collect the node's writes. It must be called before
+// cluster.Listen.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
 	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
 	a.tails = tailUploader{archiver: a, busy: run.NewSemaphore(1), wake: run.NewSignal(), previousRun: st.Hold.Resume(), free: new(tailBatch)}
@@ -87,8 +98,8 @@ func (a *Archiver) Start() {
 	a.life.Go(a.releasePinOnLowDisk)
 }
 
-// Close uploads what is left, once the node has stopped and logs nothing more. It tries until ctx ends, and then
-// tells what the bucket has said last.
+// Close uploads the remaining writes. The node must have stopped writing. Close retries until ctx ends, and then
+// returns the bucket's last error.
 func (a *Archiver) Close(ctx context.Context) error {
 	a.store.AwaitLogged()
 	if !a.collector.hasEverStoredPartitions() || a.store.Loading.Pending() != nil {
@@ -103,7 +114,8 @@ func (a *Archiver) Close(ctx context.Context) error {
 		if err == nil {
 			err = a.tails.flush(ctx, flushAtClose)
 		}
-		isOwner := a.store.Place().Owned.Len() > 0 // else its successors make up for it
+		// If this node no longer owns partitions, the new owners archive the writes that it dropped.
+		isOwner := a.store.Place().Owned.Len() > 0
 		if err == nil && isOwner && a.tails.overflowStream.Load() != 0 {
 			return errWritesDropped
 		}
@@ -120,10 +132,11 @@ func (a *Archiver) Close(ctx context.Context) error {
 
 var errWritesDropped = errors.New("kvstore: the bucket has not kept up with the writes, and this node could not make up for them before it stopped")
 
-// StopRetrying has Close give up at its next error.
+// StopRetrying makes Close return at its next error.
 func (a *Archiver) StopRetrying() { a.noRetries.Store(true) }
 
-// releasePinOnLowDisk lets go of the deletes that the archive lacks when the disk runs short. New bases make up for them.
+// releasePinOnLowDisk releases the retention pin if archiving is stuck and disk space is low. Compactions may then
+// purge tombstones that are not archived, so the archive will need new bases.
 func (a *Archiver) releasePinOnLowDisk() {
 	const every = 10 * time.Second
 	var before *store.HoldPoint
@@ -138,9 +151,11 @@ func (a *Archiver) releasePinOnLowDisk() {
 	}
 }
 
-// newPacer gives what a job calls between its steps, to pause as the scheduler says.
+// newPacer returns a function that a job calls between its steps. The function pauses as long as the store's
+// throttle requires.
 func (a *Archiver) newPacer(ctx context.Context) func(pace.Job) error {
-	// A step that has taken longer was waiting for the bucket, and a shorter one is not worth a timer.
+	// A step shorter than shortestStep is not worth a timer. Time beyond longestStep was spent waiting for the
+	// bucket, and is not counted as work.
 	const shortestStep, longestStep = 250 * time.Microsecond, 4 * time.Millisecond
 	since := run.Now()
 	return func(job pace.Job) error {
@@ -152,14 +167,14 @@ func (a *Archiver) newPacer(ctx context.Context) func(pace.Job) error {
 	}
 }
 
-// newRandomID gives a number for a name, which no other call on any node is likely to give.
+// newRandomID returns an ID for an object name that is very likely unique across all nodes.
 func (a *Archiver) newRandomID() uint64 { return run.Mix(a.store.Self.Actor + a.idCounter.Add(1)) }
 
 func (a *Archiver) newUploadName(kind archive.Kind, stream uint64, from int64) archive.Name {
 	return archive.Name{Cluster: archive.ClusterOf(a.store.Place().Epoch), Kind: kind, From: from, Through: from, UID: a.store.Self.UID, Stream: stream, Random: a.newRandomID()}
 }
 
-// lastTail is the newest one of this start, or an empty one.
+// lastTail returns the newest tail uploaded since the node started, or an empty Upload.
 func (a *Archiver) lastTail() *archive.Upload {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -175,7 +190,7 @@ func (a *Archiver) stageError(s workStage) error {
 	return a.mu.stageErrors[s]
 }
 
-// recordStageResult records how a stage has ended, and logs when it begins or ceases to fail.
+// recordStageResult stores the result of a stage, and logs when the stage starts or stops failing.
 func (a *Archiver) recordStageResult(s workStage, err error) {
 	if a.life.Stopped() || errs.Is(err, errInterrupted, errs.Stale) {
 		return

@@ -18,29 +18,34 @@ import (
 )
 
 const (
-	// The tails of other owners may yet make this node's count, so it waits for waitForOtherOwners and one of their intervals.
+	// waitForOtherOwners, plus one upload interval, is how long a node waits before it backfills. The other owners'
+	// next tails may make the backfill unnecessary.
 	waitForOtherOwners = 2 * time.Second
-	// A store of more than smallStoreBytes waits up to maxHorizonWait for a round before its first base. Behind the
-	// horizon one copy is enough.
+	// A store larger than smallStoreBytes waits up to maxHorizonWait for the horizon to advance before it uploads
+	// its first base. Data below the horizon needs to be uploaded by only one owner.
 	smallStoreBytes, maxHorizonWait = 4 << 20, time.Minute
 )
 
-// An auditSnapshot is the archive and the members as this node has found them.
+// An auditSnapshot is the state of the archive and of the members that one audit of the bucket found.
 type auditSnapshot struct {
 	*cluster.View
-	self            uint64
-	history         *archive.History
-	ableUploaders   []uint64         // the members that could upload a base, ascending
-	gap             *store.HoldPoint // where the tails broke off, if a patch can still bridge that
-	bucketIsShared  bool             // all members that archive do so here
-	hasLegacyWriter bool             // see expectsLegacyTails
+	self    uint64
+	history *archive.History
+	// ableUploaders lists the sorted UIDs of the members that could upload a base.
+	ableUploaders []uint64
+	// gap is the point at which this node's tails broke off, or nil if there is no gap that a patch can bridge.
+	gap *store.HoldPoint
+	// bucketIsShared is set if all archiving members write to this bucket.
+	bucketIsShared bool
+	// hasLegacyWriter is set if a member may still upload tails with version 0.4.0.
+	hasLegacyWriter bool
 }
 
-// An auditResult is what an audit has found, for Status.
+// An auditResult holds the findings of an audit that Status needs.
 type auditResult struct {
 	auditScope
-	// countingStreams are those of the members whose tails count for all their partitions, from the time since on.
-	// Both are zero unless this node is among them.
+	// countingStreams lists the stream IDs of the members whose data is fully archived from the time since on. Both
+	// fields are zero unless this node is one of these members.
 	countingStreams []uint64
 	since           int64
 
@@ -54,7 +59,8 @@ func (a *Archiver) auditResult() auditResult {
 	return a.mu.auditResult
 }
 
-// Counts reports whether the archive has all that it needs of this node, up to its last tail.
+// IsCaughtUp reports whether the archive contains everything that it needs from this node, up to the node's last
+// tail.
 func (a *Archiver) Counts() bool {
 	known := a.auditResult()
 	return known.since != 0 && known.auditScope == a.auditScope()
@@ -62,7 +68,8 @@ func (a *Archiver) Counts() bool {
 
 var errVanished = errors.New("kvstore: objects that this node has just written are not in the archive; see that nothing else deletes there")
 
-// auditBucket reads what is new in the archive. The reports are in the order of v.Nodes, and may be missing.
+// auditBucket uploads a tail, refreshes the catalog and checks the archive's health. reports is in the order of
+// v.Nodes, and may be nil.
 func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports []memberReport) (*auditSnapshot, error) {
 	err := m.archiver.tails.flush(ctx, flushAlways)
 	last := m.archiver.lastTail()
@@ -81,7 +88,8 @@ func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports 
 	m.catalog = catalog
 	s := &auditSnapshot{View: v, self: m.archiver.store.Self.UID, history: catalog.History(last.Cluster), bucketIsShared: true}
 	if s.history == nil || !s.streamReaches(last.Stream, last.Through) {
-		m.archiver.tails.connected.Store(false) // so that it sends its placement again
+		// Force a reconnect, which uploads the placement again.
+		m.archiver.tails.connected.Store(false)
 		m.publishAuditResult(nil, false)
 		return nil, errVanished
 	}
@@ -95,12 +103,13 @@ func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports 
 	return s, nil
 }
 
-// streamReaches reports whether a stream in the archive reaches a time.
+// streamReaches reports whether the archive contains a tail of the stream that ends at or after the given time.
 func (s *auditSnapshot) streamReaches(stream uint64, through int64) bool {
 	return slices.ContainsFunc(s.history.Tails, func(t *archive.Upload) bool { return t.Stream == stream && t.Through >= through })
 }
 
-// findAbleUploaders finds the members that are able, and fails if one writes to another bucket.
+// findAbleUploaders sets s.ableUploaders from the members' reports. It returns an error if a member writes to a
+// different bucket.
 func (s *auditSnapshot) findAbleUploaders(reports []memberReport) (err error) {
 	s.ableUploaders = []uint64{s.self}
 	for i, r := range reports {
@@ -117,9 +126,11 @@ func (s *auditSnapshot) findAbleUploaders(reports []memberReport) (err error) {
 	return err
 }
 
-// expectsLegacyTails reports whether more tails that may have holes are to be expected, each of which would call for new bases again.
+// expectsLegacyTails reports whether a member may still upload tails with version 0.4.0. Each such tail would make
+// new bases necessary again.
 func (s *auditSnapshot) expectsLegacyTails(reports []memberReport, now int64) bool {
-	const lately = 2 * time.Minute // a node that is not idle uploads at least once in a minute
+	// A node that is not idle uploads at least once a minute.
+	const lately = 2 * time.Minute
 	for i, n := range s.Nodes {
 		last := s.history.LastTail(n.UID)
 		if last == nil || !last.MayHaveHoles() || !s.HoldsData(i) {
@@ -133,7 +144,8 @@ func (s *auditSnapshot) expectsLegacyTails(reports []memberReport, now int64) bo
 	return false
 }
 
-// checkArchiveHealth is what an operator should know of the archive as a whole.
+// checkArchiveHealth returns an error if the archive has a problem that needs an operator, such as a second writing
+// cluster or a defect.
 func (m *maintenance) checkArchiveHealth(h *archive.History) error {
 	c := m.catalog
 	switch newest := c.Histories[len(c.Histories)-1]; {
@@ -157,7 +169,8 @@ func (m *maintenance) checkArchiveHealth(h *archive.History) error {
 	return nil
 }
 
-// logHarmlessDefect logs the newest flaw once. It calls for no action, but whatever has deleted the object may go on.
+// logHarmlessDefect logs the newest defect once. The defect needs no repair, but whatever deleted the object may
+// delete more.
 func (m *maintenance) logHarmlessDefect() {
 	if len(m.catalog.Flaws) == 0 {
 		return
@@ -169,7 +182,8 @@ func (m *maintenance) logHarmlessDefect() {
 	}
 }
 
-// countingStreams gives the streams of the members whose tails count for all that they own, and the UIDs of the other owners.
+// countingStreams returns the stream IDs of the members whose partitions are all fully archived, and the UIDs of
+// the other owners.
 func (s *auditSnapshot) countingStreams() (streams, uncounted []uint64) {
 	isUncounted := make([]bool, len(s.Nodes))
 	for p := range s.Ring.Partitions() {
@@ -190,8 +204,9 @@ func (s *auditSnapshot) countingStreams() (streams, uncounted []uint64) {
 
 func (s *auditSnapshot) isPruner() bool { return s.ableUploaders[0] == s.self && s.Owned.Len() > 0 }
 
-// isBaseUploader reports whether this node is to make the base of partition p, among the able owners that are not excused. Each gets
-// a range of tokens, so that a restore finds long runs of one node's blocks.
+// isBaseUploader reports whether this node should upload the base of partition p. The choice is among the able
+// owners that are not in excused. Each owner gets a contiguous range of partitions, so that a restore reads long
+// runs of one node's blocks.
 func (s *auditSnapshot) isBaseUploader(p int, excused []uint64) bool {
 	owners := slices.DeleteFunc(s.Owners(p), func(uid uint64) bool {
 		return uid != s.self && (!slices.Contains(s.ableUploaders, uid) || slices.Contains(excused, uid))
@@ -200,11 +215,12 @@ func (s *auditSnapshot) isBaseUploader(p int, excused []uint64) bool {
 	return owners[p*len(owners)/s.Ring.Partitions()] == s.self
 }
 
-// A uploadTask is the partitions for which this node has to upload something.
+// An uploadTask is a set of partitions for which this node must upload a base or a patch.
 type uploadTask struct {
-	kind       archive.Kind
-	job        pace.Job
-	gap, held  *store.HoldPoint // that a patch is to bridge, and the hold at or before that
+	kind archive.Kind
+	job  pace.Job
+	// gap is the start of the gap that a patch must bridge. held is the retention pin, which is at or before gap.
+	gap, held  *store.HoldPoint
 	partitions ring.Set
 }
 
@@ -228,29 +244,34 @@ func (m *maintenance) backfill(ctx context.Context, s *auditSnapshot) error {
 	return nil
 }
 
-// An backfillAction is what this node does about one partition after an audit.
+// A backfillAction is what this node does about one partition after an audit.
 type backfillAction uint8
 
 const (
-	leaveAlone   backfillAction = iota
-	raiseHorizon                // no upload is of use before a round has raised the horizon
+	leaveAlone backfillAction = iota
+	// raiseHorizon requests a horizon round, because an upload is useless until the horizon has advanced.
+	raiseHorizon
 	bridgeGap
 	makePatch
 	makeBase
 	renewBase
 )
 
-// backfillConditions are the facts of one audit that hold for all partitions.
+// backfillConditions holds the inputs to the choice of a backfillAction that are the same for all partitions.
 type backfillConditions struct {
 	closing bool
-	// lastChance says that the node closes and has dropped writes that the others may lack too.
+	// lastChance is set if the node is closing and has dropped writes that the other owners may not have archived
+	// either.
 	lastChance bool
-	// leavesToOthers says that another owner may yet make the upload, so this node makes none.
+	// leavesToOthers is set if this node should not upload, because another owner may still do so.
 	leavesToOthers bool
-	// awaitsRound says that the node has so much data that it had better wait for a round than upload all of it.
-	awaitsRound  bool
-	tailsBegan   int64 // when this node's present tails began, in Unix milliseconds
-	rolledBackAt int64 // see savedState.PutBack
+	// awaitsRound is set if the node has so much data that it should wait for the horizon to advance instead of
+	// uploading everything.
+	awaitsRound bool
+	// tailsBegan is the start of this node's current stream of tails, in Unix milliseconds.
+	tailsBegan int64
+	// rolledBackAt is nonzero if the node runs on a stale data directory. See savedState.PutBack.
+	rolledBackAt int64
 }
 
 func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
@@ -258,8 +279,8 @@ func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
 	c := backfillConditions{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
 	c.tailsBegan = m.archiver.lastTail().Began
-	// A node that closes leaves its bases to the others, unless it has dropped writes that they may lack too.
-	// It then begins with a patch, which also counts for a base that another owner stores after this node has closed.
+	// A closing node leaves bases to the other owners, unless it has dropped writes that they may lack too. In that
+	// case it uploads a patch first, because the patch also applies to a base that another owner uploads later.
 	c.lastChance = c.closing && m.archiver.tails.overflowStream.Load() != 0 && !s.Alone()
 	if !s.Alone() && !c.lastChance {
 		c.leavesToOthers = c.closing || waited < waitForOtherOwners+m.archiver.Every
@@ -271,17 +292,21 @@ func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
 	return c
 }
 
-// A partitionState is what the archive has of one partition that this node owns.
+// A partitionState describes how well the archive covers one partition that this node owns.
 type partitionState struct {
 	archive.Need
-	partition  int
-	ownHorizon uint64   // this node's; Need.Horizon is that of the base
-	counting   []uint64 // the owners whose tails count
-	// leftBehind says that this node has missed a change of owners. No upload of it counts meanwhile.
+	partition int
+	// ownHorizon is this node's horizon. The embedded Horizon is the base's horizon.
+	ownHorizon uint64
+	// counting lists the UIDs of the owners whose data is fully archived.
+	counting []uint64
+	// leftBehind is set if this node has missed a change of owners. Its uploads add no coverage until it learns of
+	// the change.
 	leftBehind bool
 }
 
-// chooseRenewalAction chooses the action for a partition for which this node's tails count. At most it needs a newer base.
+// chooseRenewalAction chooses the action for a partition that this node has fully archived. Such a partition needs
+// at most a newer base.
 func (c *backfillConditions) chooseRenewalAction(s *auditSnapshot, state *partitionState) backfillAction {
 	makesBase := func() bool { return !c.closing && s.isBaseUploader(state.partition, nil) }
 	switch {
@@ -295,11 +320,12 @@ func (c *backfillConditions) chooseRenewalAction(s *auditSnapshot, state *partit
 	return leaveAlone
 }
 
-// chooseCatchUpAction chooses the action for a partition for which this node's tails do not count. patched says that the
-// node has uploaded a patch of it already.
+// chooseCatchUpAction chooses the action for a partition that this node has not fully archived. patched is true if
+// the node has already uploaded a patch for it.
 func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partitionState, patched bool) backfillAction {
 	p := state.partition
-	// Only a base whose horizon has passed them keeps out the writes that a copy has given up.
+	// The archive may contain writes that a stale data directory has lost. A restore would revive them unless the
+	// base's horizon is past them.
 	mayRevive := c.rolledBackAt != 0 && archive.Millis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
 	gapIsBridgeable := s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch
 	roundIsDue := c.awaitsRound && archive.Millis(state.ownHorizon) <= c.tailsBegan
@@ -307,7 +333,8 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 	switch {
 	case mayRevive && archive.Millis(state.ownHorizon) <= c.rolledBackAt:
 		return raiseHorizon
-	case mayRevive: // Nothing but a base will do.
+	case mayRevive:
+		// A patch cannot exclude the lost writes, so a base is needed.
 	case gapIsBridgeable && !patched:
 		return bridgeGap
 	case c.lastChance && !patched:
@@ -325,7 +352,8 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 	return leaveAlone
 }
 
-// planUploads decides what to upload, most urgent first, and reports whether this node's tails count for all that it owns.
+// planUploads returns the uploads to make, most urgent first. It also reports whether all of this node's partitions
+// are fully archived.
 func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, allCount bool) {
 	bridge := uploadTask{kind: archive.Patch, job: pace.Archive, held: s.gap, partitions: s.Ring.NewSet()}
 	patch := uploadTask{kind: archive.Patch, job: pace.Archive, partitions: s.Ring.NewSet()}
@@ -335,7 +363,8 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, allCount bo
 	incomplete := m.archiver.store.Damage.Incomplete()
 	c := m.backfillConditions(s)
 	allCount = true
-	hasMadeUp := true // for the writes that this node has dropped
+	// hasMadeUp stays true if the writes that this node dropped from its buffer are now archived.
+	hasMadeUp := true
 	wakes := false
 	for p := range s.Owned.All() {
 		horizon := m.archiver.store.Horizons.At(p).Recorded
@@ -344,11 +373,13 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, allCount bo
 		counts := need.Based && slices.Contains(state.counting, s.self)
 		if !counts {
 			allCount = false
-			// A node that is left behind can do no more than one patch, which has the writes that it has dropped.
+			// A node that has missed a change of owners can only upload one patch, which contains its dropped
+			// writes.
 			hasMadeUp = hasMadeUp && state.leftBehind && m.patched.Has(p)
 		}
 		if need.Suspect {
-			m.wroteAt = run.Now() // This makes the next audit come soon.
+			// Treat the node as busy, so that the next audit comes soon.
+			m.wroteAt = run.Now()
 		}
 		if incomplete.Has(p) || need.Recovering {
 			continue
@@ -385,18 +416,22 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, allCount bo
 	return []uploadTask{bridge, patch, base, renewal}, allCount
 }
 
-// triggerHorizonRounds has the horizons rise although nobody writes, and this node look at them soon.
+// triggerHorizonRounds issues a timestamp, so that the horizons advance even without writes. It also schedules an
+// early audit.
 func (m *maintenance) triggerHorizonRounds() {
-	_, _ = m.archiver.store.Clock.Next(m.archiver.life.Context(), 0, run.Now().Add(m.archiver.life.MaxRequest)) // the next audit tries again
+	// If this fails, the next audit tries again.
+	_, _ = m.archiver.store.Clock.Next(m.archiver.life.Context(), 0, run.Now().Add(m.archiver.life.MaxRequest))
 	m.wroteAt = run.Now()
 }
 
-// publishAuditResult publishes the result of an audit, which is nil if it has not found this node's tails.
+// publishAuditResult makes the result of an audit available to Status. s is nil if the audit did not find this
+// node's tails.
 func (m *maintenance) publishAuditResult(s *auditSnapshot, allCount bool) {
 	next := auditResult{auditScope: m.audited, at: m.archiver.collector.now()}
 	if s != nil {
 		last := s.history.Covered.Last()
-		kept := min(m.pruner.KeepFrom(m.catalog, next.at), last) // earlier times may be pruned before the next audit
+		// Leave out earlier times, which may be pruned before the next audit.
+		kept := min(m.pruner.KeepFrom(m.catalog, next.at), last)
 		next.covered = m.catalog.Covered("").Since(kept).Through(last)
 	}
 	m.uncountedSince = cmp.Or(m.uncountedSince, run.Now())
@@ -414,9 +449,11 @@ func (m *maintenance) publishAuditResult(s *auditSnapshot, allCount bool) {
 	}
 }
 
-// backfillAtClose does what needs no other member: it bridges a gap, or makes the bases of a node that is alone or has dropped writes.
+// backfillAtClose makes the uploads that need no other member. It bridges a gap in the tails, or uploads bases if
+// the node is alone or has dropped writes.
 func (m *maintenance) backfillAtClose(ctx context.Context) error {
-	// If the last tail was full, the gap behind it shows only with the next one.
+	// If the last tail's buffer overflowed, an audit sees the gap only after the next tail, so ask the collector
+	// too.
 	if (m.archiver.Counts() && !m.archiver.collector.hasUnarchivedChanges()) || !m.archiver.cluster.TrustedHere() {
 		return nil
 	}

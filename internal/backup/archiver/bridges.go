@@ -7,31 +7,33 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// The hold moves only when the gap behind it is bridged for all partitions, within one stream. If bursts end each
-// stream sooner, patches from the hold would never catch up. So a partition that was bridged in one stream is
-// bridged the next time from the end of that one, and the partitions with the oldest gap come first. The hold
-// stays where it is, and so keeps all deletes that these patches need (rule: archive-hold).
+// A patch bridges a gap in a node's tails by uploading the records written since the gap began. The retention pin
+// advances only when all partitions are bridged within one stream of tails. If write bursts end each stream before
+// that, patches that start at the pin would never catch up. So a partition that was bridged during one stream is
+// next bridged from the end of that stream, and the partitions with the oldest gap go first. The pin stays in
+// place, and so retains every tombstone that these patches need (rule: archive-hold).
 
-// A streamEnd is the last point of a stream to which the hold could have moved, had no gap been left.
+// A streamEnd is the last point in a stream of tails to which the retention pin could have advanced if there had
+// been no gap.
 type streamEnd struct {
 	stream uint64
-	point  atomic.Pointer[store.HoldPoint] // nil before the first
+	point  atomic.Pointer[store.HoldPoint] // nil until a point is recorded
 }
 
-// A gapBridge is the last patch of a partition that has bridged a gap.
+// A gapBridge describes the latest patch that bridged a gap in the tails for one partition.
 type gapBridge struct {
 	from    *store.HoldPoint
 	into    *streamEnd
 	through int64 // when the patch ended
 }
 
-// gapBridges are those that this start has made behind one point of the hold.
+// gapBridges tracks the bridging patches that this process has uploaded while the retention pin was at held.
 type gapBridges struct {
 	held        *store.HoldPoint
 	byPartition map[int]gapBridge
 }
 
-// recordPatch takes in a patch of some partitions that was made while a point was held.
+// recordPatch records a bridging patch of the given partitions, made while the retention pin was at held.
 func (bs *gapBridges) recordPatch(held *store.HoldPoint, partitions ring.Set, b gapBridge) {
 	if bs.held != held {
 		bs.held = held
@@ -42,7 +44,7 @@ func (bs *gapBridges) recordPatch(held *store.HoldPoint, partitions ring.Set, b 
 	}
 }
 
-// gapOf gives the point from which the next patch of partition p has to bridge.
+// gapOf returns the point from which the next patch of partition p must start.
 func (bs *gapBridges) gapOf(s *auditSnapshot, p int) *store.HoldPoint {
 	b, isBridged := bs.byPartition[p]
 	if !isBridged || bs.held != s.gap {
@@ -52,13 +54,15 @@ func (bs *gapBridges) gapOf(s *auditSnapshot, p int) *store.HoldPoint {
 	if end == nil || end.Stream == s.history.LastTail(s.self).Stream {
 		return b.from
 	}
-	if !s.streamReaches(end.Stream, max(end.Through, b.through)) { // A patch counts only if its stream has outlasted it.
+	if !s.streamReaches(end.Stream, max(end.Through, b.through)) {
+		// A patch adds coverage only if its stream's tails extend past the end of the patch.
 		return b.from
 	}
 	return end
 }
 
-// oldestGap gives the earliest gap of some partitions, and those that have it. It gives nil if there are none.
+// oldestGap returns the earliest gap of the given partitions, and the partitions that have this gap. gap is nil if
+// the set is empty.
 func (bs *gapBridges) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.HoldPoint, behind ring.Set) {
 	behind = s.Ring.NewSet()
 	for p := range partitions.All() {

@@ -1,15 +1,20 @@
-// Package archiver is a node's part in an archive: it writes to one, and loads a restored cluster's data.
+// Package archiver uploads a node's data to an archive, and loads the data of a restored cluster.
 //
-//	Archiver    what the node logs, on its way to tails      archiver.go, collector.go, tails.go
-//	            audits, folds and pruning                    maintenance.go
-//	            bases and patches: which, and how            backfill.go, bridges.go, scan.go
-//	LocalState  whether directory and archive still match    localstate.go
-//	Status      until when the members have archived         status.go
-//	Restorer    what a new cluster begins with, and loading  restorer.go, load.go
+//	Archiver    uploading the node's writes as tails            archiver.go, collector.go, tails.go
+//	            audits, compaction of tails, and pruning        maintenance.go
+//	            choosing and uploading bases and patches        backfill.go, bridges.go, scan.go
+//	LocalState  detecting a stale directory or a lost archive   localstate.go
+//	Status      how far the members have archived               status.go
+//	Restorer    choosing and loading a new cluster's data       restorer.go, load.go
+//
+// An audit lists the bucket to find out whether the node is caught up, that is, whether all its data is archived up
+// to its newest tail. Only the tails of caught-up owners count towards the read quorum that makes a time
+// restorable.
 //
 // Rules:
-//   - A write only copies its record. Nothing waits for the bucket while it holds a lock or a scan of the engine.
-//   - A node decides what to upload by reading the archive, so one mechanism makes up for a crash, an outage and a lost object.
+//   - A write only copies its record. No code waits for the bucket while it holds a lock or an engine scan.
+//   - A node decides what to upload by reading the archive, so one mechanism recovers from a crash, an outage and a
+//     lost object.
 //
-// Package archive has the format and the reasons. Only the root package calls this one.
+// Package archive defines the format and explains the design. Only the root package calls this package.
 package archiver

@@ -23,17 +23,19 @@ import (
 )
 
 const (
-	// Partitions are stored together until they have chunkBytes or have taken chunkTime. A crash costs one chunk.
+	// A restore commits partitions in chunks. A chunk ends after chunkBytes or chunkTime, and a crash loses only
+	// the unfinished chunk.
 	chunkBytes, chunkTime = 256 << 20, 2 * time.Second
 	loadRetryDelay        = time.Second
-	// loaderBytes is the memory that is reckoned for each share of a restore. Caches and memtables are empty meanwhile.
+	// loaderBytes is the memory budgeted for each concurrent loader. Caches and memtables are empty during a
+	// restore, so their memory is available.
 	loaderBytes = 64 << 20
 )
 
-// Entered is part of cluster.Origin.
+// Entered implements cluster.Origin. It is called when the node enters an epoch.
 func (r *Restorer) Entered(e *topology.Epoch) {
 	if r.Store.Loading.Pending() != nil {
-		origin, _ := archive.ParseOrigin(e.Origin) // load reports it
+		origin, _ := archive.ParseOrigin(e.Origin) // Restorer.load reports a parse error.
 		r.Store.Clock.Inherit(origin.Ceiling)
 	}
 	if r.Archiver != nil {
@@ -42,7 +44,7 @@ func (r *Restorer) Entered(e *topology.Epoch) {
 	r.becameMember.Set()
 }
 
-// Progress is part of cluster.Origin.
+// Progress implements cluster.Origin. It returns an error that says how many partitions are loaded.
 func (r *Restorer) Progress() error {
 	owned := r.Store.Place().Owned.Len()
 	err := fmt.Errorf("restoring: %d of this node's %d partitions are loaded", owned-r.Store.Loading.Pending().Len(), owned)
@@ -52,7 +54,8 @@ func (r *Restorer) Progress() error {
 	return err
 }
 
-// Start has the node load its partitions if it is, or becomes, a founder of a restored cluster.
+// Start starts a goroutine that loads this node's partitions if the node is, or becomes, an initial member of a
+// restored cluster.
 func (r *Restorer) Start() {
 	r.Life.Go(func() {
 		ctx := r.Life.Context()
@@ -69,7 +72,7 @@ func (r *Restorer) Start() {
 	})
 }
 
-// warnIfNotRestoring warns if a node with a source does not get its data.
+// warnIfNotRestoring logs a warning if the node has a restore source but does not restore from it.
 func (r *Restorer) warnIfNotRestoring() {
 	switch place := r.Store.Place(); {
 	case r.Source == nil || (place.Origin != "" && r.Store.Self.Newcomer):
@@ -80,13 +83,15 @@ func (r *Restorer) warnIfNotRestoring() {
 	}
 }
 
-// Fault tells of a setting that would take a member's cluster back to an old state again. It is nil if there is none.
+// CheckLeftoverSettings returns an error if a restore setting is still in place that would roll the cluster back if
+// all nodes started empty.
 func (r *Restorer) Fault() error {
 	const danger = "if all nodes ever start empty, they go back there and lose all later writes; remove it from the settings, and restart the nodes"
 	if r.Source == nil || !r.Cluster.Ready() {
 		return nil
 	}
-	origin, _ := archive.ParseOrigin(r.Store.Place().Origin) // A cluster that was not restored has none.
+	// A cluster that was not restored has the zero Origin.
+	origin, _ := archive.ParseOrigin(r.Store.Place().Origin)
 	switch {
 	case r.Source.At != 0 && r.Source.At == origin.Asked:
 		return wording.Errorf("the restore to %s is done, but {RestoreFrom.At|--at} is still set: "+danger, archive.Format(r.Source.At))
@@ -98,7 +103,7 @@ func (r *Restorer) Fault() error {
 	return nil
 }
 
-// load tries until the node has its partitions, or an error shows that it cannot get them.
+// load restores the node's pending partitions. It retries until it succeeds or meets a permanent error.
 func (r *Restorer) load(ctx context.Context) error {
 	origin, err := archive.ParseOrigin(r.Store.Place().Origin)
 	if err != nil {
@@ -137,7 +142,7 @@ func (r *Restorer) load(ctx context.Context) error {
 	return nil
 }
 
-// A loader stores the pending partitions.
+// A loader restores the partitions that this node has not loaded yet.
 type loader struct {
 	restorer *Restorer
 	place    *store.Place
@@ -147,10 +152,10 @@ type loader struct {
 	bytes    atomic.Int64
 }
 
-// A readFunc gives an intake the records from the token lo to hi, and tells their size.
+// A readFunc adds the records with tokens from lo to hi to in, and returns their total size.
 type readFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
-// splitAndLoad divides the pending partitions into ranges, and loads these side by side.
+// splitAndLoad divides the pending partitions into ranges, and loads the ranges concurrently.
 func (l *loader) splitAndLoad(ctx context.Context, load func(context.Context, ring.Set) error) error {
 	pending := l.restorer.Store.Loading.Pending().List()
 	shares := slices.Collect(slices.Chunk(pending, len(pending)/l.restorer.loaders+1))
@@ -159,8 +164,8 @@ func (l *loader) splitAndLoad(ctx context.Context, load func(context.Context, ri
 	})
 }
 
-// loadConcurrently loads all shares at once. The first error ends them all, unless it is only a request that has failed:
-// on a thin link the others may have spent minutes on their partitions.
+// loadConcurrently calls load for all shares at once. The first error cancels the other calls, unless it is a
+// failed bucket request. On a slow link, cancelling them could waste minutes of work.
 func loadConcurrently(ctx context.Context, shares [][]uint32, load func(context.Context, []uint32) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
@@ -223,7 +228,8 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 	return nil
 }
 
-// logPartialRestore names the objects that a partial restore has done without, and this node's partitions that are the worse for it.
+// logPartialRestore logs the objects that a partial restore skipped, and this node's partitions that may lack data
+// as a result.
 func (l *loader) logPartialRestore() {
 	for _, defect := range l.view.Flaws() {
 		l.restorer.Life.Logger.Error("kvstore: the restore has done without a flawed object, or some pages of it", "err", defect)
@@ -243,7 +249,7 @@ func (l *loader) logPartialRestore() {
 	l.restorer.Life.Logger.Error("kvstore: " + text)
 }
 
-// formatRanges words ascending numbers like "3, 7-9".
+// formatRanges formats ascending numbers like "3, 7-9".
 func formatRanges(numbers []int) string {
 	var all []string
 	for first, i := 0, 0; i < len(numbers); i++ {
@@ -260,7 +266,8 @@ func formatRanges(numbers []int) string {
 	return strings.Join(all, ", ")
 }
 
-// Lacks tells what a partial restore has left out at this node, in this start. It is empty if nothing from before the time reached.
+// PartialRestoreWarning describes the data that a partial restore by this process has left out. It returns "" if
+// nothing is missing up to the restored time.
 func (r *Restorer) Lacks() string { return *cmp.Or(r.partialWarning.Load(), new("")) }
 
 func (l *loader) loadFromView(ctx context.Context, share ring.Set) error {
@@ -293,7 +300,7 @@ func (l *loader) loadFromView(ctx context.Context, share ring.Set) error {
 	})
 }
 
-// ingest stores what read gives for each partition of a share.
+// ingest reads the given partitions with read, and commits them to the store in chunks.
 func (l *loader) ingest(ctx context.Context, share ring.Set, read readFunc) error {
 	for share.Len() > 0 && ctx.Err() == nil {
 		done := l.place.Ring.NewSet()

@@ -14,12 +14,14 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// This file notices that the directory and the archive have gone separate ways: the directory is an older copy, so the
-// archive has writes that the cluster may have given up (rule: archive-follows), or the archive has lost the node's objects.
+// This file detects that the data directory and the archive have diverged. Either the directory is a stale copy, so
+// that the archive contains writes that the cluster may have lost (rule: archive-follows), or the archive has lost
+// the node's objects.
 
 const keyLocalState = "archive/ties"
 
-// A LocalState is what a directory remembers of its archive. It is among the node's own keys, so a copy has that of its moment.
+// A LocalState is the archiver's persistent state. It is stored among the node's internal keys, so a copy of the
+// data directory contains the state from the time of the copy.
 type LocalState struct {
 	store *store.Store
 	mu    struct {
@@ -29,29 +31,33 @@ type LocalState struct {
 }
 
 type savedState struct {
-	// Start is the last one that has archived, and no tail of another start is as late as Since.
+	// Start identifies the last run of the node that archived. The tails of all other runs end before the time
+	// Since.
 	Start uint64
 	Since int64
-	// Ceiling is that of the clock when that start had ended, or 0 while it lasts.
+	// Ceiling is the clock upper bound at the end of the run Start, or 0 while that run lasts.
 	Ceiling uint64
-	// Closing says that that start has come to its last tail.
+	// Closing is set once the run Start has begun to upload its final tail.
 	Closing bool
-	// Stored says that a tail has arrived, in the archive with this Directory if it has one.
+	// Stored is set once a tail has been uploaded. Directory is the archive's path if the bucket is a directory.
 	Stored    bool
 	Directory string
-	// Missed says that a start without an archive has told of that since.
+	// Missed is set once the node has reported that it was started without its archive. The next upload clears it.
 	Missed bool `json:",omitempty"`
-	// IsBackup says that the directory was one, and has not been compared with the archive since.
+	// IsBackup is set if the data directory came from a backup and has not yet been compared with the archive.
 	IsBackup bool
-	// PutBack is a time after all writes that the directory may have lost by being a copy. It is 0 once bases have passed it.
+	// PutBack is nonzero if the data directory is a stale copy. It is a time after all writes that the copy may
+	// have lost, and is cleared once new bases have passed it.
 	PutBack int64
 }
 
-// OpenLocalState notes what only this start can know. It is for nodes without an archive too, which may get theirs back later.
+// OpenLocalState loads the state and records the facts that are known only at this startup. Nodes without an
+// archive call it too, because they may get their archive back later.
 func OpenLocalState(st *store.Store) *LocalState {
 	l := &LocalState{store: st}
-	_ = json.Unmarshal(st.Keys.Get(keyLocalState), &l.mu.savedState) // without one the node has never archived
-	// Versions up to 0.5.0 have saved the name as the user wrote it.
+	// The key is absent if the node has never archived, which leaves the zero state.
+	_ = json.Unmarshal(st.Keys.Get(keyLocalState), &l.mu.savedState)
+	// Versions up to 0.5.0 saved the path as the user wrote it.
 	l.mu.Directory = filename.Portable(l.mu.Directory)
 	l.update(func(r *savedState) {
 		r.IsBackup = r.IsBackup || st.Self.FromCopy
@@ -62,7 +68,8 @@ func OpenLocalState(st *store.Store) *LocalState {
 	return l
 }
 
-// MissArchive is for a start without an archive. It reports whether that is the first one since the node has archived.
+// NoteStartWithoutArchive records that the node was started without an archive. It reports whether this is the
+// first such start since the node last archived.
 func (l *LocalState) MissArchive() (first bool) {
 	l.update(func(r *savedState) {
 		first = r.Stored && !r.Missed
@@ -77,7 +84,8 @@ func (l *LocalState) get() savedState {
 	return l.mu.savedState
 }
 
-// update also saves. A full disk must not stop the archive, so after a failure the change holds for this start only.
+// update applies edit to the state and saves it. A full disk must not stop archiving, so if saving fails, the
+// change is kept in memory only.
 func (l *LocalState) update(edit func(*savedState)) {
 	l.mu.Lock()
 	before := l.mu.savedState
@@ -85,15 +93,17 @@ func (l *LocalState) update(edit func(*savedState)) {
 	after := l.mu.savedState
 	l.mu.Unlock()
 	if after != before {
-		text, _ := json.Marshal(after) // it never fails
+		text, _ := json.Marshal(after) // Marshaling this struct cannot fail.
 		_ = l.store.Keys.Set(store.Bytes(keyLocalState, text))
 	}
 }
 
-// isOlderThan reports whether a tail of this node comes from a later state of the directory than the present one.
+// isOlderThan reports whether the data directory is older than the directory from which this node wrote the given
+// tail.
 func (r savedState) isOlderThan(tail *archive.Upload) bool {
 	switch tail.Start {
-	case 0: // A tail of version 0.4.0 does not tell which state it comes from.
+	case 0:
+		// Version 0.4.0 did not record which run wrote a tail.
 		return false
 	case r.Start:
 		return tail.Reached > r.Ceiling || (tail.Closed && !r.Closing)
@@ -104,7 +114,8 @@ func (r savedState) isOlderThan(tail *archive.Upload) bool {
 var errStaleDirectory = errors.New("kvstore: this node runs on an older copy of its directory, so its uploads count only after new bases; " +
 	"these follow within minutes if all owners are up")
 
-// detectStaleDirectory finds out, once in a start, whether the directory was put back. last is the node's newest tail, if it has any.
+// detectStaleDirectory checks, once per run, whether the data directory was replaced by an older copy. last names
+// the node's newest tail, or is zero.
 func (t *tailUploader) detectStaleDirectory(ctx context.Context, last archive.Name) error {
 	known := t.archiver.LocalState.get()
 	if known.Start == t.archiver.store.Self.Actor {
@@ -124,7 +135,8 @@ func (t *tailUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 		}
 	}
 	if isOlder {
-		if err := t.archiver.store.Hold.Release(); err != nil { // no patch may bridge from the tails that were given up
+		if err := t.archiver.store.Hold.Release(); err != nil {
+			// Release the retention pin, so that no patch builds on tails whose writes were rolled back.
 			return err
 		}
 		t.previousRun = store.HoldTail{}
@@ -144,8 +156,8 @@ func (t *tailUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 	return nil
 }
 
-// checkMembershipNotRolledBack fails if the whole cluster has gone back behind a change of its members. No base can make up for that,
-// since the archive would go on expecting the tails of the later owners.
+// checkMembershipNotRolledBack returns an error if the whole cluster was rolled back to before a membership change.
+// New bases cannot fix that, because the archive would still expect tails from the later owners.
 func (t *tailUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 	catalog, err := t.archiver.Remote.Empty().Refresh(ctx)
 	if err != nil {
@@ -159,8 +171,9 @@ func (t *tailUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 	return nil
 }
 
-// warnIfArchiveVanished tells if the archive has nothing of the cluster, although this node has archived before. Another bucket is
-// taken for the operator's choice. The same directory is more likely the mount point of a volume that is missing.
+// warnIfArchiveVanished warns if this node has archived before but the bucket has no objects of the cluster. A
+// different bucket is assumed to be intended, and is only logged. The same directory is reported as an error,
+// because its volume is probably not mounted.
 func (t *tailUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster string) {
 	known := t.archiver.LocalState.get()
 	dir := t.archiver.Remote.Directory()
@@ -174,7 +187,7 @@ func (t *tailUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster s
 	}
 }
 
-// checkRestoreSource tells if a service that is to come back by itself would look for another archive than this one.
+// checkRestoreSource records an error if the source for automatic restores cannot read what this node archives.
 func (m *maintenance) checkRestoreSource(ctx context.Context, last *archive.Upload) {
 	if m.archiver.ComesBackFrom == nil || m.sourceCompared {
 		return

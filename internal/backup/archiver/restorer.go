@@ -24,17 +24,18 @@ import (
 )
 
 const (
-	// chooseEvery is the time between two looks at the archive while no cluster is formed.
+	// chooseEvery is the interval at which the archive is polled until the cluster has formed.
 	chooseEvery = 2 * time.Second
-	// targetCheckTimeout is how long a cluster that restores nothing waits for a bucket to say that it is in use.
+	// targetCheckTimeout limits how long a new cluster that restores nothing waits to learn whether its bucket is
+	// already in use.
 	targetCheckTimeout = 2 * time.Second
-	// memberDialTimeout is how long the members of the archived cluster get to answer.
+	// memberDialTimeout is how long the members of the archived cluster have to answer.
 	memberDialTimeout = time.Second
 )
 
-// A Source has the settings of kvstore.RestoreFrom.
+// A Source describes what to restore. See kvstore.RestoreFrom.
 type Source struct {
-	Remote                   *archive.Remote // nil for backups
+	Remote                   *archive.Remote // nil when restoring from Backups
 	Backups                  []string
 	FS                       vfs.FS
 	At                       int64
@@ -42,28 +43,33 @@ type Source struct {
 	IfArchived, AllowPartial bool
 }
 
-// A Restorer is the cluster.Origin of a node. Its exported fields are set before cluster.Listen.
+// A Restorer chooses and loads the initial data of a new cluster. It implements cluster.Origin. Its exported fields
+// must be set before cluster.Listen.
 type Restorer struct {
 	Life     *run.Life
 	Store    *store.Store
 	Cluster  *cluster.Cluster
-	Source   *Source   // or nil
-	Archiver *Archiver // or nil
+	Source   *Source   // nil if there is nothing to restore
+	Archiver *Archiver // nil if the node does not archive
 
-	loaders        int // how many shares of the partitions are loaded at once
-	choosing       sync.Once
-	choice         atomic.Pointer[originChoice]
-	catalog        *archive.Catalog // owned by whoever chooses
-	quietCatalog   *archive.Catalog // the last one after which no tail was seen to arrive
+	// loaders is the number of partition ranges that are loaded concurrently.
+	loaders  int
+	choosing sync.Once
+	choice   atomic.Pointer[originChoice]
+	catalog  *archive.Catalog // owned by the goroutine that runs chooseOrigin
+	// quietCatalog is the last catalog after which the bucket was watched and no new tail arrived.
+	quietCatalog   *archive.Catalog
 	lastLoadError  atomic.Pointer[error]
 	partialWarning atomic.Pointer[string]
-	backups        run.Semaphore // held while they are open, since they have one working directory
-	becameMember   run.Signal
+	// backups is held while the backups are open, because there is only one working directory.
+	backups      run.Semaphore
+	becameMember run.Signal
 }
 
-// NewRestorer returns one without a source.
+// NewRestorer returns a Restorer without a Source.
 func NewRestorer(life *run.Life, st *store.Store, memoryBytes int64) *Restorer {
-	loaders := max(min(runtime.GOMAXPROCS(0), int(memoryBytes/loaderBytes)), 2) // one computes while another waits
+	// Use at least two loaders, so that one can compute while the other waits for I/O.
+	loaders := max(min(runtime.GOMAXPROCS(0), int(memoryBytes/loaderBytes)), 2)
 	return &Restorer{Life: life, Store: st, loaders: loaders, backups: run.NewSemaphore(1), becameMember: run.NewSignal()}
 }
 
@@ -72,12 +78,13 @@ type originChoice struct {
 	err    error
 }
 
-// A notReadyError is a reason to wait, and so errs.NotReady.
+// A notReadyError explains why the cluster cannot be formed yet. It wraps errs.NotReady.
 type notReadyError struct{ error }
 
 func (d notReadyError) Unwrap() []error { return []error{d.error, errs.NotReady} }
 
-// Choose is part of cluster.Origin.
+// Choose implements cluster.Origin. It returns the encoded state to restore and a hash of its source, or zero
+// values if the cluster starts empty.
 func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error) {
 	if r.Source == nil && r.Archiver == nil {
 		return "", 0, nil
@@ -97,7 +104,8 @@ func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error
 	return c.origin.String(), ring.Token(fmt.Sprint(c.origin.Cluster, " ", c.origin.Asked, c.origin.Generation)) | 1, nil
 }
 
-// chooseOriginLoop keeps the choice current, since the other founders may come much later. Backups do not change.
+// chooseOriginLoop repeats chooseOrigin until the cluster has formed, because the other initial members may start
+// much later. Backups do not change, so for them one success is enough.
 func (r *Restorer) chooseOriginLoop() {
 	for r.Store.Place() == nil && !r.Life.Stopped() {
 		r.chooseOrigin()
@@ -124,7 +132,8 @@ func (r *Restorer) chooseOrigin() {
 	r.choice.Store(&c)
 }
 
-// checkTarget refuses to form a cluster whose archive is known to be of no use to it. Only a restore waits to know.
+// checkTarget returns an error if the new cluster may not write to its archive. An unreachable bucket is an error
+// only during a restore.
 func (r *Restorer) checkTarget(ctx context.Context, origin archive.Origin) error {
 	if r.Source == nil {
 		var cancel context.CancelFunc
@@ -145,7 +154,8 @@ func (r *Restorer) withBackups(use func(*restore.Copies) error) error {
 	r.backups.Lock()
 	defer r.backups.Unlock()
 	copies, err := restore.OpenWhole(r.Life, r.Source.FS, r.Source.Backups, archive.Time(r.Source.At), path.Join(r.Store.Dir(), "sources.tmp"))
-	if errors.Is(err, errs.Locked) { // another founder may be reading a stopped node
+	if errors.Is(err, errs.Locked) {
+		// Another initial member may be reading the same stopped node's directory.
 		return notReadyError{err}
 	} else if err != nil {
 		return err
@@ -204,8 +214,9 @@ func (r *Restorer) originFromArchive(ctx context.Context) (o archive.Origin, err
 	return o, err
 }
 
-// checkSourceIsCurrent fails if the archive that the new cluster is to continue has later tails than the source, which is then
-// a bucket that the old cluster has left. The source is listed last, so one bucket that grows is never taken for two.
+// checkSourceIsCurrent returns an error if the target archive has later tails than the source, which means that the
+// old cluster had switched away from the source. The source is listed last, so that one growing bucket is never
+// mistaken for two buckets.
 func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Catalog) error {
 	end := func(c *archive.Catalog) int64 {
 		return c.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail }).Through
@@ -221,11 +232,13 @@ func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Cat
 		"or else archive to an empty directory or prefix", errs.Incompatible, archive.Format(end(source)), archive.Format(end(target)))
 }
 
-// checkOldClusterStopped fails if a cluster of the archive still runs: if one of its members answers, or a tail arrives.
+// checkOldClusterStopped returns an error if the archived cluster is still running, that is, if one of its members
+// answers or a new tail arrives.
 func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 	const advice = "it is not restored a second time: stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}, " +
 		"or none if this is a rehearsal"
-	if len(r.catalog.Histories) == 0 { // a partial restore has found no placement, which a cluster that runs would send again
+	if len(r.catalog.Histories) == 0 {
+		// A partial restore found no placement. A running cluster would have uploaded it again.
 		return nil
 	}
 	h := r.catalog.Histories[len(r.catalog.Histories)-1]

@@ -16,25 +16,28 @@ import (
 )
 
 const (
-	// uploadBytes is the size from which a base or patch takes no further partition, so that an error costs little.
-	// It shrinks while uploads are interrupted, and grows again while they take a small part of uploadTime.
+	// uploadBytes is the size at which a base or patch stops adding partitions, so that an error wastes little
+	// work. The limit shrinks when uploads are interrupted, and grows again when they take a small fraction of
+	// uploadTime.
 	uploadBytes, uploadTime = 256 << 20, 10 * time.Second
-	// basePageBytes is the size of a base's pages. The blocks at both ends of a page are stored twice, so
-	// partitions of less than minBytesForBlocks go as records.
+	// basePageBytes is the size of a base's pages. The table blocks at both ends of a page are stored twice, so
+	// partitions smaller than minBytesForBlocks are uploaded as individual records.
 	basePageBytes, minBytesForBlocks = 512 << 10, 48 << 10
-	// maxRecordsScannedPerPage is how many records the scan for one page may pass.
+	// maxRecordsScannedPerPage limits the number of records that one engine scan examines.
 	maxRecordsScannedPerPage = 4096
 )
 
-// A partitionScanner reads partitions of the engine into an upload.
+// A partitionScanner copies partitions from the storage engine into an upload.
 type partitionScanner struct {
 	*archive.Writer
-	store      *store.Store
-	blockBytes int // the most that a page gets
+	store *store.Store
+	// blockBytes limits the size of the table blocks in one page.
+	blockBytes int
 	blocks     []byte
 }
 
-// runUploadTask makes one upload of the first partitions of a task, and tells which it has.
+// runUploadTask uploads one base or patch with the first partitions of a task, and returns the partitions that it
+// included.
 func (m *maintenance) runUploadTask(ctx context.Context, place *store.Place, c uploadTask) (ring.Set, error) {
 	s := partitionScanner{Writer: m.archiver.Remote.NewWriter(ctx, m.archiver.newUploadName(c.kind, m.audited.stream, m.archiver.collector.now())), store: m.archiver.store}
 	defer s.Abandon()
@@ -60,15 +63,15 @@ func uploadLimit(step pace.Step) int64 {
 	return int64(size)
 }
 
-// shrinkUploads has the next uploads end at half the size at which one has failed. Otherwise none would ever end
-// that takes longer than the time between two bursts, or two outages.
+// shrinkUploads limits the next uploads to half the size at which an upload failed. Otherwise an upload that takes
+// longer than the time between two write bursts or outages would never finish.
 func (m *maintenance) shrinkUploads(failedAt int64) {
 	for step := m.uploads.Next(); failedAt > 0 && uploadLimit(step) > failedAt/2 && !step.IsLast(); step = m.uploads.Next() {
 		m.uploads.TimedOut(step)
 	}
 }
 
-// uploadPartitions fills and finishes the upload of s. It takes no further partition once it has so many bytes.
+// uploadPartitions adds the task's partitions to s until it has limit bytes, and then finishes the upload.
 func (m *maintenance) uploadPartitions(ctx context.Context, s *partitionScanner, place *store.Place, c uploadTask, limit int64) (ring.Set, error) {
 	s.Epoch, s.Rest, s.ReadBack = place.Number, m.newInterruptiblePacer(ctx, c.job), true
 	if m.archiver.store.Engine().Metrics().TableBytes >= minBytesForBlocks*uint64(place.Held.Len()) {
@@ -124,14 +127,16 @@ func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.H
 		}
 		lo = page.Hi + 1
 	}
-	if s.Kind == archive.Patch && gap == nil { // deletes up to there may have been purged meanwhile
+	if s.Kind == archive.Patch && gap == nil {
+		// The horizon may have advanced during the scan, and tombstones below it may have been purged.
 		horizon = max(horizon, s.store.Horizons.At(p).Recorded)
 	}
 	s.Extend(p, horizon, gap != nil)
 	return end()
 }
 
-// scanPage reads from the token lo on, and gives the blocks and the range that it has read.
+// scanPage reads up to one page of data, starting at the token lo. It returns the table blocks and the token range
+// that it read.
 func (s *partitionScanner) scanPage(lo, hi, horizon uint64) (page lsm.Blocks, err error) {
 	if s.Kind == archive.Patch {
 		page.Hi, err = s.addRecords(s.store.Engine().ScanAbove(lo, hi, store.HorizonDot(horizon)), horizon, hi)
@@ -147,12 +152,14 @@ func (s *partitionScanner) scanPage(lo, hi, horizon uint64) (page lsm.Blocks, er
 	return page, err
 }
 
-// addRecords adds those of a scan that are above the horizon, and gives the token up to which it has come.
+// addRecords adds the scanned records that are above the horizon to the page, and returns the last token that it
+// has finished.
 func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon, hi uint64) (uint64, error) {
 	limit := archive.PageBytes
 	recordsLeft := maxRecordsScannedPerPage
 	last := uint64(0)
-	if len(s.blocks) > 0 { // a page that ends before its blocks do has stored the rest of them in vain
+	if len(s.blocks) > 0 {
+		// Raise the limits, because ending the page before its table blocks end would waste the rest of the blocks.
 		limit = 8 * basePageBytes
 		recordsLeft = math.MaxInt
 	}
@@ -160,7 +167,8 @@ func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon
 		if err == nil && rec.Token != last && (s.Pending() >= limit || recordsLeft <= 0) {
 			return rec.Token - 1, nil
 		}
-		if err == nil && rec.Kind == lsm.Causal && horizon > 0 && rec.Max.Stamp > horizon { // it may have siblings in tables that were skipped
+		if err == nil && rec.Kind == lsm.Causal && horizon > 0 && rec.Max.Stamp > horizon {
+			// The record may have siblings in tables that the scan skipped.
 			rec, err = s.store.ReadWhole(rec)
 		}
 		if err != nil {

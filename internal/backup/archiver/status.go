@@ -19,30 +19,32 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// opArchive asks a member how far it has archived. The request is a read request, whose key is a time of 8 bytes
-// through which the member is to upload a tail, and then the UIDs of any members that are to audit. The reply head
-// is followed by a report in JSON.
+// opArchive asks a member how far it has archived. It is encoded as a read request. The key is an 8-byte time
+// through which the member should upload a tail, followed by the UIDs of any members that should audit the bucket.
+// The reply head is followed by a memberReport in JSON.
 const opArchive replica.Op = 52
 
 const (
 	reportTimeout = 500 * time.Millisecond
-	// maxSpans bounds the covered times in a report. The oldest ones are left out.
+	// maxSpans limits the number of covered time spans in a report. The oldest spans are left out.
 	maxSpans = 32
 )
 
-// A memberReport is what a member says of its part. Its times are those of package archive.
+// A memberReport describes one member's archiving progress. Its times are Unix milliseconds.
 type memberReport struct {
-	// Through is the end of its last tail. Current is that, or the present time if it has been idle since.
+	// Through is the end time of the member's last tail. Current is the same, or the current time if the member has
+	// been idle since.
 	Through, Current int64
-	// Stream is that of the tail. Version 0.4.0 tells neither that nor Counting.
+	// Stream is the stream ID of the member's last tail. Version 0.4.0 sends neither Stream nor Counting.
 	Stream uint64
-	// Since and Counting are as in an auditResult, if that still holds, and Placement is what it holds for.
+	// Since and Counting are copied from the member's auditResult if that is still valid. Placement is the
+	// placement number that was audited.
 	Since     int64
 	Counting  []uint64 `json:"Witnesses"`
 	Placement uint64
-	// Able says that it could upload a base.
+	// Able is set if the member could upload a base.
 	Able bool
-	// Covered is what it has found at the time Audited.
+	// Covered holds the restorable times that the member's audit found at the time Audited.
 	Covered archive.Spans
 	Audited int64 `json:"Surveyed"`
 	Fault   string
@@ -54,7 +56,8 @@ func (a *Archiver) localReport() memberReport {
 	r := memberReport{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Audited: known.at,
 		Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
 	if last.Idle {
-		now := a.collector.now() // first, so that no write before it is overlooked
+		// Read the time before checking for writes, so that no earlier write is overlooked.
+		now := a.collector.now()
 		if !a.collector.hasUnarchivedChanges() && a.lastTail() == last {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
 		}
@@ -85,11 +88,12 @@ func (a *Archiver) handleReportRequest(_ *cluster.View, key []byte) []byte {
 		}
 	}
 	head := a.store.Head(replica.OK)
-	text, _ := json.Marshal(a.localReport()) // it never fails
+	text, _ := json.Marshal(a.localReport()) // Marshaling this struct cannot fail.
 	return append(head.AppendHead(nil), text...)
 }
 
-// requestTailThrough has this node upload a tail through a time, unless that is ahead of all clocks.
+// requestTailThrough makes this node upload a tail that reaches the given time. The time is capped to what another
+// member's clock could show.
 func (a *Archiver) requestTailThrough(through int64) {
 	if last := a.lastTail().Through; last != 0 && through > max(last, a.tails.requestedThrough.Load()) {
 		a.tails.requestedThrough.Store(min(through, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
@@ -97,7 +101,8 @@ func (a *Archiver) requestTailThrough(through int64) {
 	}
 }
 
-// collectReports gives the reports in the order of v.Nodes. That of a member which does not answer is empty.
+// collectReports asks all members for their reports, and returns them in the order of v.Nodes. A member that does
+// not answer gets an empty report.
 func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, wanted int64, toAudit ...uint64) []memberReport {
 	key := binary.LittleEndian.AppendUint64(nil, uint64(wanted))
 	own := make(chan cluster.Answer, 1)
@@ -111,13 +116,14 @@ func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, wanted i
 		if answer.Err == errs.Older && v.HoldsData(i) {
 			reports[i].Fault = wording.For(ctx).Of("it keeps no archive; give all members the same {Options.Archive|--archive}")
 		} else if answer.Err == nil && err == nil {
-			_ = json.Unmarshal(text, &reports[i]) // what does not decode stays empty
+			// Fields that fail to decode stay zero.
+			_ = json.Unmarshal(text, &reports[i])
 		}
 	}
 	return reports
 }
 
-// A Status is kvstore.ArchiveStatus.
+// A Status describes which times can be restored from the archive. See kvstore.ArchiveStatus.
 type Status struct {
 	From, Until int64
 	Behind      time.Duration
@@ -125,7 +131,7 @@ type Status struct {
 	Fault       string
 }
 
-// Status asks the members. It makes no request to the bucket.
+// Status computes the archive's status from the members' reports. It does not access the bucket.
 func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	reports := a.collectReports(ctx, v, 0)
 	covered := slices.MaxFunc(reports, func(x, y memberReport) int { return cmp.Compare(x.Audited, y.Audited) }).Covered
@@ -149,11 +155,13 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	uploaded := restorableUntil(v, reports, func(r *memberReport) int64 { return r.Through })
 	a.mu.Lock()
 	if covered == nil && a.store.Clock.Time().Sub(archive.Time(a.mu.reportedUntil)) > a.Keep {
+		// Forget a time older than Keep, because members that have since left may have pruned it.
 		a.mu.reportedUntil = 0
-		a.mu.uploadedUntil = 0 // members that have left since may have pruned that time
+		a.mu.uploadedUntil = 0
 	}
 	a.mu.uploadedUntil = max(a.mu.uploadedUntil, uploaded)
-	// A node that was idle no longer counts as having been so if its stream breaks off, by a crash or a bucket that fails.
+	// A node's idle time since its last tail is no longer restorable if a crash or a bucket failure ends its
+	// stream.
 	hasEnded := func(stream uint64) bool { return !slices.Contains(streams, stream) }
 	if s.Fault != "" || slices.ContainsFunc(a.mu.streams, hasEnded) {
 		a.mu.reportedUntil = a.mu.uploadedUntil
@@ -175,10 +183,12 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	return s
 }
 
-// restorableUntil is the latest time that the owners which count in some member's audit have reached. Those of two
-// audits do not add up, since they may count for different bases. reach gives the time of one owner.
+// restorableUntil returns the latest time reached by a read quorum of the owners that one member's audit found
+// fully archived. Owners from different audits cannot be combined, because they may depend on different bases.
+// reach returns the time that one owner has reached.
 func restorableUntil(v *cluster.View, reports []memberReport, reach func(*memberReport) int64) (until int64) {
-	var sinceOfOlder int64 // no audit can name a member of version 0.4.0, so that one speaks for itself
+	// A member of version 0.4.0 reports no stream ID to match against an audit, so its own audit is trusted.
+	var sinceOfOlder int64
 	for _, r := range reports {
 		if r.Stream == 0 {
 			sinceOfOlder = max(sinceOfOlder, r.Since)
@@ -201,7 +211,8 @@ func restorableUntil(v *cluster.View, reports []memberReport, reach func(*member
 	return until
 }
 
-// reachedByQuorum is the latest time that enough owners of every partition have reached. reached is in the order of v.Nodes.
+// reachedByQuorum returns the latest time that a read quorum of every partition's owners has reached. reached is in
+// the order of v.Nodes.
 func reachedByQuorum(v *cluster.View, reached []int64) int64 {
 	until := int64(math.MaxInt64)
 	var times []int64

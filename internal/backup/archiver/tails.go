@@ -15,16 +15,16 @@ import (
 
 const (
 	minRetryDelay, maxRetryDelay = 100 * time.Millisecond, 2 * time.Second
-	// refusedRetryDelay follows an error that needs an operator, such as a wrong key.
+	// refusedRetryDelay is the delay after an error that needs an operator, such as a wrong key.
 	refusedRetryDelay = time.Minute
-	// After the last write come emptyTailsUntilIdle without records, each twice as late as the one before. The last one
-	// says that the node is idle.
+	// emptyTailsUntilIdle is the number of empty tails that are uploaded after the last write, at doubling
+	// intervals. The last of them declares the node idle.
 	emptyTailsUntilIdle = 3
-	// minPinInterval is the least time between two moves of the hold, each of which writes a file.
+	// minPinInterval is the minimum time between two advances of the retention pin. Each advance writes a file.
 	minPinInterval = 10 * time.Second
 )
 
-// An flushMode says when flush makes a tail.
+// A flushMode says under which condition flush uploads a tail.
 type flushMode int
 
 const (
@@ -33,27 +33,35 @@ const (
 	flushAtClose
 )
 
-// tailUploader uploads the collector's batches, one at a time.
+// A tailUploader uploads the collector's batches as tails (log segments), one at a time.
 type tailUploader struct {
-	archiver         *Archiver
-	wake             run.Signal
-	requestedThrough atomic.Int64  // a member waits for a tail through this time
-	scanned          atomic.Int64  // see archive.Header
-	bridgedStream    atomic.Uint64 // the stream before which no gap is left to bridge
-	// overflowStream is the stream that has begun after records were dropped, until the archive has made up for them.
+	archiver *Archiver
+	wake     run.Signal
+	// requestedThrough is the time through which a member has asked this node to upload a tail.
+	requestedThrough atomic.Int64
+	// scanned is the end time of this node's latest base or patch.
+	scanned atomic.Int64
+	// bridgedStream is the ID of the stream before which patches have bridged all gaps.
+	bridgedStream atomic.Uint64
+	// overflowStream is the ID of the stream that began after records were dropped. It is reset to 0 once these
+	// records are archived.
 	overflowStream atomic.Uint64
-	// end is that of the present stream.
+	// end tracks how far the retention pin could advance in the current stream.
 	end atomic.Pointer[streamEnd]
-	// connected says that the bucket has admitted this node, and has the placement called placed.
+	// connected is set once this node has checked that it may write to the bucket. Clearing it makes the node
+	// upload its placement again.
 	connected atomic.Bool
 
-	// busy is held across an upload, and guards what follows.
-	busy                 run.Semaphore
-	previousRun          store.HoldTail // by the last start
-	stream               store.HoldTail // as far as it is stored
-	lastPlacement        uint64
-	sending, free        *tailBatch
-	emptyTailCount       int // tails in a row
+	// busy is held during an upload, and guards the fields below.
+	busy run.Semaphore
+	// previousRun is where the tails of the node's previous run ended.
+	previousRun store.HoldTail
+	// stream describes the current stream, as far as it is uploaded.
+	stream        store.HoldTail
+	lastPlacement uint64
+	sending, free *tailBatch
+	// emptyTailCount is the number of consecutive tails without changes.
+	emptyTailCount       int
 	sentAt, pinSampledAt time.Time
 }
 
@@ -85,7 +93,7 @@ func (t *tailUploader) loop() {
 	}
 }
 
-// flush stores all that the node has logged so far.
+// flush uploads everything that the node has logged so far.
 func (t *tailUploader) flush(ctx context.Context, when flushMode) error {
 	if err := t.busy.LockBefore(ctx, run.Forever); err != nil {
 		return err
@@ -112,7 +120,9 @@ func (t *tailUploader) flush(ctx context.Context, when flushMode) error {
 		return nil
 	}
 	t.sending = t.archiver.collector.swapBatch(t.free)
-	if !t.sending.full { // else the horizons may have passed records that were dropped, and a patch from there would lack them
+	if !t.sending.full {
+		// After an overflow the pin must stay in place. The horizons may have passed dropped records, which a patch
+		// from the new position would miss.
 		t.sending.pinPoint = hold
 	}
 	t.wake.Clear()
@@ -130,7 +140,7 @@ func (t *tailUploader) isDue() bool {
 	return t.archiver.collector.hasUnarchivedChanges() || run.Since(t.sentAt) >= pause || t.stream.Through < t.requestedThrough.Load()
 }
 
-// connect makes sure that the bucket is this cluster's.
+// connect checks that the bucket belongs to this cluster and matches the data directory.
 func (t *tailUploader) connect(ctx context.Context) error {
 	if t.connected.Load() {
 		return nil
@@ -147,7 +157,7 @@ func (t *tailUploader) connect(ctx context.Context) error {
 	if err := listing.Admits(ctx, archive.ClusterOf(epoch), origin); err != nil {
 		return err
 	}
-	// The directory may be an older copy, or the bucket another one than last time.
+	// The data directory may be a stale copy, or the bucket may have changed since the last run.
 	last := listing.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == t.archiver.store.Self.UID })
 	t.warnIfArchiveVanished(listing, archive.ClusterOf(epoch))
 	if err := t.detectStaleDirectory(ctx, last); err != nil {
@@ -159,7 +169,7 @@ func (t *tailUploader) connect(ctx context.Context) error {
 	return nil
 }
 
-// beginStream begins one with the batch, or goes on with the one that the last start has closed.
+// beginStream starts a new stream of tails with b, or resumes the stream that the previous run closed cleanly.
 func (t *tailUploader) beginStream(b *tailBatch) {
 	stream := t.archiver.newRandomID()
 	if t.stream.Stream != 0 {
@@ -193,7 +203,8 @@ func (t *tailUploader) send(ctx context.Context, closed bool) error {
 		Start: t.archiver.store.Self.Actor, Reached: t.archiver.store.Clock.Reached()}
 	pause := t.archiver.newPacer(ctx)
 	w.Rest = func() error {
-		if t.archiver.collector.isFilling() { // an overflow would cost the writers more
+		if t.archiver.collector.isFilling() {
+			// Skip the pause, because a buffer overflow would slow writers down more than this upload does.
 			return nil
 		}
 		return pause(pace.Archive)
@@ -222,8 +233,8 @@ func (t *tailUploader) send(ctx context.Context, closed bool) error {
 	return nil
 }
 
-// sendPlacements uploads those that the batch refers to. Reading them back shows at each start whether the bucket
-// keeps what it gets.
+// sendPlacements uploads the new placements that the batch refers to. Reading them back verifies, at each startup,
+// that the bucket stores data correctly.
 func (t *tailUploader) sendPlacements(ctx context.Context, b *tailBatch) error {
 	for i, m := range b.markers {
 		if m.Placement <= t.lastPlacement {
@@ -231,7 +242,7 @@ func (t *tailUploader) sendPlacements(ctx context.Context, b *tailBatch) error {
 		}
 		w := t.archiver.Remote.NewWriter(ctx, t.archiver.newUploadName(archive.Placement, m.Placement, b.through))
 		w.ReadBack = true
-		w.Topology, _ = b.epochs[i].AppendBinary(nil) // it never fails
+		w.Topology, _ = b.epochs[i].AppendBinary(nil) // Encoding an epoch cannot fail.
 		if _, err := w.Finish(); err != nil {
 			return err
 		}
@@ -240,7 +251,8 @@ func (t *tailUploader) sendPlacements(ctx context.Context, b *tailBatch) error {
 	return nil
 }
 
-// advanceRetentionPin lets compactions purge up to a point before which all is stored, unless a gap has yet to be bridged.
+// advanceRetentionPin lets compactions purge tombstones up to a point before which all writes are archived. The pin
+// stays in place while a gap in the tails is not bridged.
 func (t *tailUploader) advanceRetentionPin(to *store.HoldPoint) {
 	old := t.archiver.store.Hold.Point()
 	switch {

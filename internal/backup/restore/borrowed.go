@@ -11,14 +11,16 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A tableOverlayFS has empty files that stand for tables elsewhere. Reads go to the table;
-// all else, such as removal after a compaction, happens to the empty file.
+// A tableOverlayFS lets an engine read tables from another directory without changing them. Each table is
+// represented by an empty file. Reads go to the real table, and all other operations, such as removal after a
+// compaction, affect only the empty file.
 type tableOverlayFS struct {
 	vfs.FS
 	tables map[string]string
 }
 
-// add makes a file appear under another name, if the engine needs it.
+// add makes the file from available under the name to. Tables are redirected, the engine's other files are copied,
+// and unrelated files are ignored.
 func (b tableOverlayFS) add(from, to string) error {
 	table := path.Ext(from) == ".table"
 	ofLog := strings.HasSuffix(from, ".log") || strings.HasSuffix(from, ".log.empty")
@@ -48,7 +50,8 @@ func (b tableOverlayFS) add(from, to string) error {
 func (b tableOverlayFS) addCold(from, to string) error {
 	engines, err := b.List(from)
 	for _, engine := range engines {
-		names, _ := b.List(path.Join(from, engine)) // an engine misses what it needs
+		// If the listing fails, the engine reports any table that it needs as missing.
+		names, _ := b.List(path.Join(from, engine))
 		err = cmp.Or(err, b.MkdirAll(path.Join(to, engine)))
 		for _, name := range names {
 			err = cmp.Or(err, b.add(path.Join(from, engine, name), path.Join(to, engine, name)))

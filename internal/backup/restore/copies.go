@@ -16,9 +16,10 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// Copies are open sources, which can be read by ranges of tokens.
+// Copies is a set of open node backups whose merged records can be read by token range.
 type Copies struct {
-	// Epoch is the newest that they know, and AsOf is as in a Verdict.
+	// Epoch is the newest epoch in any of the backups. AsOf is the time up to which they contain every quorum
+	// write.
 	Epoch *topology.Epoch
 	AsOf  time.Time
 
@@ -26,7 +27,8 @@ type Copies struct {
 	cleanUp func()
 }
 
-// OpenWhole opens directories for a running node, which gives them a working directory. They must be a whole cluster.
+// OpenCompleteSet opens backups for a running node, using work as a scratch directory. It fails if the backups
+// together may lack acknowledged writes.
 func OpenWhole(life *run.Life, fsys vfs.FS, from []string, before time.Time, work string) (*Copies, error) {
 	from, err := series.Choose(fsys, from, before)
 	if err != nil {
@@ -58,8 +60,9 @@ func OpenWhole(life *run.Life, fsys vfs.FS, from []string, before time.Time, wor
 	return c, nil
 }
 
-// open opens the sources with working directories under work, if admit finds them enough. Hints are not stored in
-// the order of their keys. An empty engine sorts them, and is then one more source, so that horizons apply to them too.
+// open opens the sources, with working directories under work, and fails if checkSources rejects them. Hints are
+// not stored in key order, so open sorts them by copying them into the empty store hints. That store becomes one
+// more source, so that horizons apply to hints too.
 func (c *Copies) open(life *run.Life, fsys vfs.FS, hints *store.Idle, from []string, work, cold string, checkSources func([]*store.Contents) error) error {
 	var contents []*store.Contents
 	for i, dir := range Distinct(from) {
@@ -86,7 +89,7 @@ func (c *Copies) open(life *run.Life, fsys vfs.FS, hints *store.Idle, from []str
 	return hints.Compact()
 }
 
-// Ceiling is above all that the nodes have stamped or promised.
+// ClockUpperBound returns a timestamp above every timestamp that the backed-up nodes have issued or promised.
 func (c *Copies) Ceiling() (ceiling uint64) {
 	for _, src := range c.sources {
 		ceiling = max(ceiling, src.store.Ceiling())
@@ -94,8 +97,8 @@ func (c *Copies) Ceiling() (ceiling uint64) {
 	return ceiling
 }
 
-// Read gives add one record for each key with a token from lo to hi, in the engine's order. Several calls
-// may run at once.
+// Read calls add with the merged record of each key with a token from lo to hi, in the engine's order. It is safe
+// for concurrent use.
 func (c *Copies) Read(lo, hi uint64, add func(lsm.Record) error) error {
 	var refused error
 	err := mergeSources(c.sources, c.Epoch.Ring, lo, hi, func(rec lsm.Record) bool {

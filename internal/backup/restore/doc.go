@@ -1,13 +1,13 @@
-// Package restore makes a new directory out of copies of nodes, and judges whether they are enough.
+// Package restore builds a new data directory from backups of nodes, and checks whether the backups are sufficient.
 //
-//	Run    joins the sources, key by key    restore.go
-//	Copies the same for a running node      copies.go
-//	Judge  what they hold together          coverage.go
-//	       reading one without changing it  source.go, borrowed.go
+//	Run            merges the sources, key by key       restore.go
+//	Copies         does the same for a running node     copies.go
+//	CheckCoverage  reports what the sources contain     coverage.go
+//	               read-only access to a source         source.go, overlay.go
 //
 // Rules:
 //   - Sources are only read.
-//   - The new directory has all of the data or none.
+//   - The new directory contains all of the data or none.
 //
-// It works on directories that no node has open. The root, backup, archive and archiver call it.
+// The package works on directories that no node has open. The root package, backup, archive and archiver call it.
 package restore

@@ -23,7 +23,7 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// Distinct leaves out the directories that were named before.
+// DistinctDirs returns dirs without duplicate paths.
 func Distinct(dirs []string) (distinct []string) {
 	for _, dir := range dirs {
 		if !slices.ContainsFunc(distinct, func(seen string) bool { return path.Clean(seen) == path.Clean(dir) }) {
@@ -33,7 +33,7 @@ func Distinct(dirs []string) (distinct []string) {
 	return distinct
 }
 
-// Options are those of kvstore.RestoreOptions that concern the sources.
+// Options holds the fields of kvstore.RestoreOptions that concern the sources.
 type Options struct {
 	Strict, AllowPartial bool
 	ColdDir              string
@@ -90,7 +90,7 @@ func Run(life *run.Life, cfg store.Config, from []string, o Options) error {
 	return nil
 }
 
-// populateStore fills an empty store. The sources get working directories under copies.
+// populateStore merges the sources into the empty store s. The sources get working directories under copies.
 func populateStore(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies string, o Options) error {
 	var c Copies
 	defer c.Close()
@@ -101,7 +101,7 @@ func populateStore(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, co
 	sources := c.sources
 	old := c.Epoch
 	var ceiling uint64
-	// One slice of the engine at a time, since Ingest keeps the indexes of all its tables.
+	// Ingest one slice of the token space at a time, because Ingest keeps the indexes of all its tables in memory.
 	const width = 1 << 64 / store.IdleSlices
 	for i := range uint64(store.IdleSlices) {
 		written := s.Ingest(func(yield func(lsm.Record) bool) {
@@ -118,14 +118,14 @@ func populateStore(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, co
 	for _, src := range sources {
 		format = max(format, src.store.Format())
 	}
-	// A fencing token is a stamp, and may have been given out for a record that no source has.
+	// A fencing token is a timestamp, and may have been issued for a record that no source contains.
 	if format >= 3 {
 		ceiling = max(ceiling, c.Ceiling())
 	}
 	return s.FoundLike(old, format, ceiling)
 }
 
-// mergeSources yields one record for each key with a token from lo to hi, in the engine's order.
+// mergeSources yields the merged record of each key with a token from lo to hi, in the engine's order.
 func mergeSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Record) bool) error {
 	var sources []*cursor
 	for _, src := range all {
@@ -161,8 +161,8 @@ func mergeSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Rec
 	}
 }
 
-// mergeKey joins the sources' records of a key in partition p, and deletes what a complete
-// owner lacks behind its horizon (I5).
+// mergeKey merges the sources' records of a key in partition p. A value that a complete owner lacks below its
+// horizon was deleted and purged there, so mergeKey deletes it too (I5).
 func mergeKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
 	var all replica.Record
 	for _, src := range sources {
@@ -185,7 +185,8 @@ func mergeKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
 	return store.EngineRecord(&replica.KeyRecord{Key: key, Record: all})
 }
 
-// checkEmpty refuses a directory with more than a new volume or an unfinished Restore has.
+// checkEmpty returns an error if dir contains anything except the files of a new volume or of an unfinished
+// restore.
 func checkEmpty(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

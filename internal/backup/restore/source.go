@@ -23,25 +23,29 @@ import (
 // hintBatchBytes is how much of a source's hints is written with one sync.
 const hintBatchBytes = 256 << 10
 
-// A source is a directory that Run reads. An engine writes when it opens, so it runs
-// in a working directory: manifest and log are copied there, tables are read in place.
+// A source is a data directory to restore from. Opening an engine writes files, so the engine runs in a working
+// directory. The manifest and the WAL are copied there, and the tables are read in place.
 type source struct {
-	dir          string
-	lock         io.Closer
-	store        *store.Idle
-	borrowed     bool // somebody else closes the store
-	contents     *store.Contents
-	horizonValid ring.Set // the partitions in which its horizon counts
-	handedOver   ring.Set // those that it has handed over and not yet dropped
+	dir   string
+	lock  io.Closer
+	store *store.Idle
+	// borrowed is set if the caller closes the store.
+	borrowed bool
+	contents *store.Contents
+	// horizonValid holds the partitions for which the source's horizon can be trusted.
+	horizonValid ring.Set
+	// handedOver holds the partitions that the node had handed over but not yet deleted.
+	handedOver ring.Set
 }
 
-// A cursor is one scan of a source.
+// A cursor iterates over the records of one source.
 type cursor struct {
 	*source
-	next         func() (lsm.Record, error, bool)
-	head         lsm.Record
-	hasHead      bool // there is a head
-	atCurrentKey bool // it belongs to the key that is being joined
+	next    func() (lsm.Record, error, bool)
+	head    lsm.Record
+	hasHead bool
+	// atCurrentKey is set if head belongs to the key that is being merged.
+	atCurrentKey bool
 }
 
 func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
@@ -53,7 +57,8 @@ func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
 	if src.dir == "" || errors.Is(err, fs.ErrNotExist) {
 		return store.ErrNoMember
 	}
-	// A running node has both files. Lock would create a missing one.
+	// Take the lock only if a node may be running, in which case both files exist. Lock would create a missing lock
+	// file in the source.
 	if slices.Contains(names, "manifest") && slices.Contains(names, "lock") {
 		if src.lock, err = fsys.Lock(path.Join(data, "lock")); err == nil {
 			names, err = fsys.List(data)
@@ -71,7 +76,8 @@ func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
 	cfg := store.Config{Dir: src.dir, FS: view}
 	if cold != "" {
 		cfg.ColdDir = path.Join(work, "cold")
-		cfg.ColdAfter = math.MaxInt64 // nothing more moves there
+		// The engine must not move any more tables to the cold directory.
+		cfg.ColdAfter = math.MaxInt64
 		if err := view.addCold(cold, cfg.ColdDir); err != nil {
 			return err
 		}
@@ -92,7 +98,8 @@ func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
 
 func (src *source) close() {
 	if src.store != nil && !src.borrowed {
-		src.store.Close() // what it wrote is thrown away
+		// The error does not matter, because the working directory is discarded.
+		src.store.Close()
 	}
 	if src.lock != nil {
 		src.lock.Close()
@@ -109,7 +116,7 @@ func (src *cursor) advance() (err error) {
 	}
 }
 
-// record is what the source holds of the key that is being joined.
+// record returns the source's record of the key that is being merged, or the zero Record.
 func (src *cursor) record() replica.Record {
 	if !src.atCurrentKey {
 		return replica.Record{}
@@ -117,8 +124,8 @@ func (src *cursor) record() replica.Record {
 	return store.Record(src.head)
 }
 
-// copyHints stores the source's hints as records. Counted or not, each may be the last
-// copy of an acknowledged write.
+// copyHints stores the source's hints as records. Any hint may be the last copy of an acknowledged write, whether
+// or not it counted towards a sloppy quorum.
 func (src *source) copyHints(to *store.Idle) error {
 	var batch []lsm.Record
 	var size int64
