@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// conditionWait is how long a member may take to answer and still count towards a quorum.
-const conditionWait = 500 * time.Millisecond
+// conditionTimeout is how long a member may take to answer and still count towards a quorum.
+const conditionTimeout = 500 * time.Millisecond
 
 // A Condition is how one member stands. Its fields are those of kvstore.MemberStatus.
 type Condition struct {
@@ -27,44 +27,44 @@ type Condition struct {
 	// Links are those from the member, as far as it has told them.
 	Links []Link
 
-	told    *replica.ConditionReply // nil if it did not answer
-	waiting int                     // hints and marks that others keep for it
-	busy    bool                    // it answered, but only that it is overloaded
+	reply        *replica.ConditionReply // nil if it did not answer
+	pendingHints int                     // hints and marks that others keep for it
+	busy         bool                    // it answered, but only that it is overloaded
 }
 
 // Silent reports whether the member did not tell its condition.
-func (c *Condition) Silent() bool { return c.told == nil && !c.busy }
+func (c *Condition) Silent() bool { return c.reply == nil && !c.busy }
 
 // Refuses reports whether the member says that it takes no writes.
-func (c *Condition) Refuses() bool { return c.told != nil && c.told.Refuses }
+func (c *Condition) Refuses() bool { return c.reply != nil && c.reply.Refuses }
 
 // Incomplete are the partitions of which the member says that it has lost data.
 func (c *Condition) Incomplete() ring.Set {
-	if c.told == nil {
+	if c.reply == nil {
 		return nil
 	}
-	return c.told.Incomplete
+	return c.reply.Incomplete
 }
 
-// A danger is how near a partition is to having no quorum.
-type danger int
+// A quorumRisk is how near a partition is to having no quorum.
+type quorumRisk int
 
 const (
-	quorumSafe danger = iota
+	quorumSafe quorumRisk = iota
 	quorumAtRisk
 	quorumLost
 )
 
-// serves reports whether the member counts towards the quorums of partition p.
-func (c *Condition) serves(p int) bool {
-	return c.told != nil && !c.told.Refuses && !ring.Set(c.told.Incomplete).Has(p)
+// countsForQuorum reports whether the member counts towards the quorums of partition p.
+func (c *Condition) countsForQuorum(p int) bool {
+	return c.reply != nil && !c.reply.Refuses && !ring.Set(c.reply.Incomplete).Has(p)
 }
 
 // StalledAfter is the delay of a log from which it counts as down, and not as slow: writes are then
 // about to miss their deadline.
 func (in *Inspector) StalledAfter() time.Duration { return in.life.MaxRequest / 2 }
 
-func (in *Inspector) ownCondition(v *cluster.View, key []byte) []byte {
+func (in *Inspector) encodeCondition(v *cluster.View, key []byte) []byte {
 	refuses := in.store.Engine().Refuses() || in.store.LacksSpace() || in.store.Throttle.Delay() > in.StalledAfter()
 	p := replica.ConditionReply{Reply: in.store.Head(replica.OK), Refuses: refuses}
 	p.Keys = in.store.Engine().EstimatedKeys()
@@ -94,15 +94,15 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 	all = make([]Condition, len(v.Nodes))
 	own := make(chan cluster.Answer, 1)
 	waiting := map[uint64]int{}
-	own <- cluster.Answer{Body: in.ownCondition(v, []byte(withGrants))}
-	deadline := run.Now().Add(conditionWait + in.cluster.Distance(v))
+	own <- cluster.Answer{Body: in.encodeCondition(v, []byte(withGrants))}
+	deadline := run.Now().Add(conditionTimeout + in.cluster.Distance(v))
 	links := in.cluster.AskAll(v, opLinks, []byte{'*'}, nil, deadline)
 	for i, a := range in.cluster.AskAll(v, replica.OpCondition, []byte(withGrants), own, deadline)(ctx) {
 		all[i].busy = a.Epoch > 0 && a.Err == errs.Overloaded
 		all[i].Replacement = v.Nodes[i].Replacement(a)
 		// An older version is there, but does not say what it lacks.
-		if p, err := cluster.Decode(a, decodeAnswer); err == nil || err == errs.Older {
-			all[i].told, all[i].OtherGrants = &p.ConditionReply, p.grants != in.grants()
+		if p, err := cluster.Decode(a, decodeConditionWithGrants); err == nil || err == errs.Older {
+			all[i].reply, all[i].OtherGrants = &p.ConditionReply, p.grants != in.grants()
 			for _, k := range p.Kept {
 				waiting[v.Successor(k.Target)] += int(k.Hints) + int(k.Partitions)
 			}
@@ -111,23 +111,23 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 	for i, a := range links(ctx) {
 		all[i].Links = decodeLinks(v, a)
 		if v.Nodes[i].Local() {
-			all[i].Links = ownLinks(v)
+			all[i].Links = localLinks(v)
 		}
 		all[i].SafeToStop = true
-		all[i].waiting = waiting[v.Nodes[i].UID]
+		all[i].pendingHints = waiting[v.Nodes[i].UID]
 	}
 	for p := range v.Ring.Partitions() {
 		all[v.Ring.Owners(p)[0]].Primary++
 		for _, i := range v.Holders(p) {
 			c := &all[i]
 			c.Partitions++
-			if c.told == nil || ring.Set(c.told.Incomplete).Has(p) || ring.Set(c.told.Needed).Has(p) {
+			if c.reply == nil || ring.Set(c.reply.Incomplete).Has(p) || ring.Set(c.reply.Needed).Has(p) {
 				c.Lacking++ // one that is silent may come back with nothing
 			}
 		}
-		risk := judge(v, v.Ring.Owners(p), p, all)
+		risk := assessPartition(v, v.Ring.Owners(p), p, all)
 		if v.Moving(p) {
-			risk = max(risk, judge(v, v.Move.To.Owners(p), p, all))
+			risk = max(risk, assessPartition(v, v.Move.To.Owners(p), p, all))
 		}
 		if risk == quorumLost {
 			noQuorum++
@@ -137,7 +137,7 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 		}
 	}
 	for i := range all {
-		all[i].Lacking = min(all[i].Lacking+all[i].waiting, all[i].Partitions)
+		all[i].Lacking = min(all[i].Lacking+all[i].pendingHints, all[i].Partitions)
 		switch s := v.Standing(i); {
 		case s.Joining && !s.Leaving && s.Goal.Weight > 0:
 			all[i].Lacking = max(all[i].Lacking, 1)
@@ -145,34 +145,34 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 			all[i].SafeToStop = false
 		}
 	}
-	judgeVoters(v, all)
-	judgeLinks(v, all)
+	markEssentialVoters(v, all)
+	markEssentialForLinks(v, all)
 	return all, atRisk, noQuorum
 }
 
-// judgeVoters clears SafeToStop of members without which most voters would be away: no node that
+// markEssentialVoters clears SafeToStop of members without which most voters would be away: no node that
 // starts would be ready then, and no member could be removed.
-func judgeVoters(v *cluster.View, all []Condition) {
-	var there []int
+func markEssentialVoters(v *cluster.View, all []Condition) {
+	var responding []int
 	for i := range all {
-		if v.Standing(i).Votes() && all[i].told != nil {
-			there = append(there, i)
+		if v.Standing(i).Votes() && all[i].reply != nil {
+			responding = append(responding, i)
 		}
 	}
-	for _, i := range there {
-		all[i].SafeToStop = all[i].SafeToStop && len(there) > min(replica.Majority(v.Voters()), v.Voters()-1)
+	for _, i := range responding {
+		all[i].SafeToStop = all[i].SafeToStop && len(responding) > min(replica.Majority(v.Voters()), v.Voters()-1)
 	}
 }
 
-// judge clears SafeToStop of those old, or new, owners that partition p cannot do without, and gives
+// assessPartition clears SafeToStop of those old, or new, owners that partition p cannot do without, and gives
 // the danger that p is in.
-func judge(v *cluster.View, side []int32, p int, all []Condition) (risk danger) {
+func assessPartition(v *cluster.View, side []int32, p int, all []Condition) (risk quorumRisk) {
 	for n, owners := range v.Quorums(side) {
 		serving := 0
 		busy := 0
 		majority := replica.Majority(len(owners))
 		for _, i := range owners {
-			if all[i].serves(p) {
+			if all[i].countsForQuorum(p) {
 				serving++
 			} else if all[i].busy { // not down, but nothing to rely on either
 				busy++
@@ -187,11 +187,11 @@ func judge(v *cluster.View, side []int32, p int, all []Condition) (risk danger) 
 		}
 		for j, i := range owners {
 			left := serving
-			if all[i].serves(p) {
+			if all[i].countsForQuorum(p) {
 				left--
 			}
 			if len(owners) == 2 && left > 0 { // what the other one missed, only this one has
-				if other := &all[owners[1-j]]; other.waiting > 0 || ring.Set(other.told.Needed).Has(p) {
+				if other := &all[owners[1-j]]; other.pendingHints > 0 || ring.Set(other.reply.Needed).Has(p) {
 					left = 0
 				}
 			}
@@ -213,10 +213,10 @@ func judge(v *cluster.View, side []int32, p int, all []Condition) (risk danger) 
 // withGrants is the key of a request that asks for the sum. Versions that have no grants ignore the key.
 const withGrants = "g"
 
-const sumBytes = 8
+const grantsChecksumBytes = 8
 
-// An answer is the reply to such a request.
-type answer struct {
+// An conditionWithGrants is the reply to such a request.
+type conditionWithGrants struct {
 	replica.ConditionReply
 	grants uint64 // 0 if the member has none
 }
@@ -225,11 +225,11 @@ func appendGrants(reply []byte, sum uint64) []byte {
 	return binary.LittleEndian.AppendUint64(reply, sum)
 }
 
-// decodeAnswer tells by the length whether there is a sum: the entries that end a ConditionReply have 16
+// decodeConditionWithGrants tells by the length whether there is a sum: the entries that end a ConditionReply have 16
 // bytes each, so a reply with 8 more is none.
-func decodeAnswer(b []byte) (a answer, err error) {
+func decodeConditionWithGrants(b []byte) (a conditionWithGrants, err error) {
 	a.ConditionReply, err = replica.DecodeConditionReply(b)
-	if end := len(b) - sumBytes; err == replica.ErrMalformed && end > 0 {
+	if end := len(b) - grantsChecksumBytes; err == replica.ErrMalformed && end > 0 {
 		a.ConditionReply, err = replica.DecodeConditionReply(b[:end])
 		a.grants = binary.LittleEndian.Uint64(b[end:])
 	}
@@ -265,12 +265,12 @@ func (in *Inspector) OthersRefuse(v *cluster.View, answers []cluster.Answer) boo
 	others := 0
 	refusing := 0
 	for i, a := range answers {
-		told, err := cluster.Decode(a, replica.DecodeConditionReply)
+		reply, err := cluster.Decode(a, replica.DecodeConditionReply)
 		if err != nil || v.Nodes[i].Local() || v.Members[i].Weight == 0 {
 			continue
 		}
 		others++
-		if told.Refuses {
+		if reply.Refuses {
 			refusing++
 		}
 	}
@@ -292,11 +292,11 @@ func (in *Inspector) KeeperOfMissed(v *cluster.View, answers []cluster.Answer) s
 		if !v.Nodes[i].Near {
 			continue
 		}
-		told, err := cluster.Decode(a, replica.DecodeConditionReply) // another's silence is no fault of this node
+		reply, err := cluster.Decode(a, replica.DecodeConditionReply) // another's silence is no fault of this node
 		if err == nil && v.Members[i].Weight > 0 {
 			others = append(others, v.Nodes[i].UID)
 		}
-		for _, kept := range told.Kept {
+		for _, kept := range reply.Kept {
 			keepers[v.Successor(kept.Target)] = v.Nodes[i].ID
 		}
 	}

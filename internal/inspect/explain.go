@@ -19,7 +19,7 @@ type KeyReport struct {
 // hints and marks that it keeps for the key's owners. It gives a function that waits for them.
 func (in *Inspector) Explain(v *cluster.View, key []byte, deadline time.Time) func(context.Context) []KeyReport {
 	own := make(chan cluster.Answer, 1)
-	if !in.store.Go(func() { own <- cluster.Answer{Body: in.ownExplanation(v, key)} }) {
+	if !in.store.Go(func() { own <- cluster.Answer{Body: in.encodeKeyReport(v, key)} }) {
 		own <- cluster.Answer{Err: errs.Overloaded}
 	}
 	answers := in.cluster.AskAll(v, replica.OpExplain, key, own, deadline)
@@ -32,7 +32,7 @@ func (in *Inspector) Explain(v *cluster.View, key []byte, deadline time.Time) fu
 	}
 }
 
-func (in *Inspector) ownExplanation(v *cluster.View, key []byte) []byte {
+func (in *Inspector) encodeKeyReport(v *cluster.View, key []byte) []byte {
 	p := v.Partition(key)
 	reply := replica.ExplainReply{Reply: in.store.Head(replica.OK), Owner: v.Owned.Has(p)}
 	if reply.Owner {

@@ -26,23 +26,23 @@ type Inspector struct {
 	grants  func() uint64 // gives their sum
 	started time.Time
 
-	services sync.Map // addresses by name
-	census   atomic.Pointer[census]
+	services     sync.Map // addresses by name
+	lastKeyCount atomic.Pointer[keyCountEstimate]
 }
 
 // New registers the handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges, grants func() uint64) *Inspector {
 	in := &Inspector{life: life, store: st, cluster: cl, hints: hi, repair: re, gauges: g, grants: grants, started: run.Now()}
-	cl.HandleAll(replica.OpCondition, in.ownCondition)
-	cl.HandleAll(replica.OpExplain, in.ownExplanation)
-	cl.HandleAll(replica.OpLoad, in.ownUsage)
-	cl.HandleAll(replica.OpService, in.ownService)
-	cl.HandleAll(opLinks, in.tellLinks)
+	cl.HandleAll(replica.OpCondition, in.encodeCondition)
+	cl.HandleAll(replica.OpExplain, in.encodeKeyReport)
+	cl.HandleAll(replica.OpLoad, in.encodeUsage)
+	cl.HandleAll(replica.OpService, in.encodeServiceAddr)
+	cl.HandleAll(opLinks, in.encodeLinks)
 	return in
 }
 
-// serviceWait is how long a member may take to tell the address of a service.
-const serviceWait = 500 * time.Millisecond
+// serviceTimeout is how long a member may take to tell the address of a service.
+const serviceTimeout = 500 * time.Millisecond
 
 // Announce sets the address of one of this node's services; "" is none.
 func (in *Inspector) Announce(service, addr string) {
@@ -53,7 +53,7 @@ func (in *Inspector) Announce(service, addr string) {
 	}
 }
 
-func (in *Inspector) ownService(_ *cluster.View, service []byte) []byte {
+func (in *Inspector) encodeServiceAddr(_ *cluster.View, service []byte) []byte {
 	head := in.store.Head(replica.OK)
 	value, _ := in.services.Load(string(service))
 	addr, _ := value.(string)
@@ -67,9 +67,9 @@ func (in *Inspector) Services(ctx context.Context, service string) (map[string]s
 		return nil, in.cluster.NotReady()
 	}
 	own := make(chan cluster.Answer, 1)
-	own <- cluster.Answer{Body: in.ownService(v, []byte(service))}
+	own <- cluster.Answer{Body: in.encodeServiceAddr(v, []byte(service))}
 	addrs := map[string]string{}
-	for i, a := range in.cluster.AskAll(v, replica.OpService, []byte(service), own, run.Now().Add(serviceWait))(ctx) {
+	for i, a := range in.cluster.AskAll(v, replica.OpService, []byte(service), own, run.Now().Add(serviceTimeout))(ctx) {
 		if _, addr, err := replica.CutReply(a.Body); a.Err == nil && err == nil && len(addr) > 0 {
 			addrs[v.Nodes[i].ID] = string(addr)
 		}
@@ -80,15 +80,15 @@ func (in *Inspector) Services(ctx context.Context, service string) (map[string]s
 	return addrs, nil
 }
 
-// censusLasts is how long an estimate of the keys is given again, so that frequent callers cost no messages.
-const censusLasts = time.Second
+// keyCountCacheTTL is how long an estimate of the keys is given again, so that frequent callers cost no messages.
+const keyCountCacheTTL = time.Second
 
-// censusWait is how long members have to answer, beside the time that the network takes. Redis's INFO waits
+// keyCountTimeout is how long members have to answer, beside the time that the network takes. Redis's INFO waits
 // for it, and must not hang with a member.
-const censusWait = 80 * time.Millisecond
+const keyCountTimeout = 80 * time.Millisecond
 
-// A census is an estimate of the cluster's keys, with when it was made.
-type census struct {
+// A keyCountEstimate is an estimate of the cluster's keys, with when it was made.
+type keyCountEstimate struct {
 	keys int64
 	at   time.Time
 }
@@ -98,14 +98,14 @@ func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
 	if v.Alone() || in.life.Closing.Load() {
 		return in.Keys(v, nil)
 	}
-	if c := in.census.Load(); c != nil && run.Since(c.at) < censusLasts {
+	if c := in.lastKeyCount.Load(); c != nil && run.Since(c.at) < keyCountCacheTTL {
 		return c.keys
 	}
-	ctx, cancel := context.WithTimeout(in.life.Context(), censusWait+in.cluster.Patience(v))
+	ctx, cancel := context.WithTimeout(in.life.Context(), keyCountTimeout+in.cluster.Patience(v))
 	defer cancel()
 	all, _, _ := in.Conditions(ctx, v)
-	c := &census{in.Keys(v, all), run.Now()}
-	in.census.Store(c)
+	c := &keyCountEstimate{in.Keys(v, all), run.Now()}
+	in.lastKeyCount.Store(c)
 	return c.keys
 }
 
@@ -113,7 +113,7 @@ func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
 // else by this node. One node's share says little, since all keys of a group have the same owners.
 func (in *Inspector) Keys(v *cluster.View, all []Condition) int64 {
 	counts := func(i int32) bool {
-		return int(i) < len(all) && all[i].told != nil && all[i].told.Counted && all[i].Incomplete().Len() == 0
+		return int(i) < len(all) && all[i].reply != nil && all[i].reply.Counted && all[i].Incomplete().Len() == 0
 	}
 	var keys, replicas float64
 	seen := make([]bool, len(all))
@@ -124,7 +124,7 @@ func (in *Inspector) Keys(v *cluster.View, all []Condition) int64 {
 			}
 			replicas++
 			if !seen[i] {
-				seen[i], keys = true, keys+float64(all[i].told.Keys)
+				seen[i], keys = true, keys+float64(all[i].reply.Keys)
 			}
 		}
 	}

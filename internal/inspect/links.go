@@ -29,7 +29,7 @@ type Link struct {
 	Sent, Received uint64
 }
 
-func ownLinks(v *cluster.View) (links []Link) {
+func localLinks(v *cluster.View) (links []Link) {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; !n.Local() {
 			traffic := n.Traffic()
@@ -39,10 +39,10 @@ func ownLinks(v *cluster.View) (links []Link) {
 	return links
 }
 
-func (in *Inspector) tellLinks(v *cluster.View, _ []byte) []byte {
+func (in *Inspector) encodeLinks(v *cluster.View, _ []byte) []byte {
 	head := in.store.Head(replica.OK)
 	reply := head.AppendHead(nil)
-	for _, l := range ownLinks(v) {
+	for _, l := range localLinks(v) {
 		var up uint64
 		if l.Up {
 			up = 1
@@ -68,9 +68,9 @@ func decodeLinks(v *cluster.View, a cluster.Answer) (links []Link) {
 	return links
 }
 
-// judgeLinks clears SafeToStop of the members that another one needs for a quorum, because its link to a
+// markEssentialForLinks clears SafeToStop of the members that another one needs for a quorum, because its link to a
 // third one is down.
-func judgeLinks(v *cluster.View, all []Condition) {
+func markEssentialForLinks(v *cluster.View, all []Condition) {
 	for from := range all {
 		var cut []int32
 		for _, l := range all[from].Links {
@@ -80,7 +80,7 @@ func judgeLinks(v *cluster.View, all []Condition) {
 		}
 		for p := 0; cut != nil && p < v.Ring.Partitions(); p++ {
 			for _, owners := range v.Quorums(v.Ring.Owners(p)) {
-				reached := slices.DeleteFunc(slices.Clone(owners), func(i int32) bool { return !all[i].serves(p) || slices.Contains(cut, i) })
+				reached := slices.DeleteFunc(slices.Clone(owners), func(i int32) bool { return !all[i].countsForQuorum(p) || slices.Contains(cut, i) })
 				if len(owners) <= 2 || len(reached) != replica.Majority(len(owners)) {
 					continue
 				}

@@ -13,12 +13,12 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// loadWait is how long a member may take to tell its counters. It is long since the load of
+// loadTimeout is how long a member may take to tell its counters. It is long since the load of
 // those that are slow to answer matters most.
-const loadWait = 2 * time.Second
+const loadTimeout = 2 * time.Second
 
-// coreParts is the scale of Usage.CPU and Usage.Cores, since a limit may be a part of a core.
-const coreParts = 1000
+// millicoresPerCore is the scale of Usage.CPU and Usage.Cores, since a limit may be a part of a core.
+const millicoresPerCore = 1000
 
 var errRestarted = fmt.Errorf("%w: it has started or joined just now", errs.NotReady)
 
@@ -40,8 +40,8 @@ type Load struct {
 	RoundTrip            time.Duration
 }
 
-// ownUsage reads counters that are kept anyway.
-func (in *Inspector) ownUsage(*cluster.View, []byte) []byte {
+// encodeUsage reads counters that are kept anyway.
+func (in *Inspector) encodeUsage(*cluster.View, []byte) []byte {
 	engine := in.store.Engine().Metrics()
 	network := in.cluster.Metrics()
 	p := replica.LoadReply{Reply: in.store.Head(replica.OK), Usage: replica.Usage{
@@ -51,7 +51,7 @@ func (in *Inspector) ownUsage(*cluster.View, []byte) []byte {
 	}}
 	if !in.gauges.NoCPU {
 		if used, known := run.CPUTime(); known {
-			p.CPU, p.Cores = used*coreParts, int64(math.Ceil(run.Cores()*coreParts))
+			p.CPU, p.Cores = used*millicoresPerCore, int64(math.Ceil(run.Cores()*millicoresPerCore))
 		}
 	}
 	if free, err := in.gauges.FreeBytes(); err == nil && free < math.MaxInt64 {
@@ -88,10 +88,10 @@ func (in *Inspector) Loads(ctx context.Context, pause time.Duration) ([]Load, er
 
 func (in *Inspector) askUsage(ctx context.Context, v *cluster.View) []cluster.Answer {
 	own := make(chan cluster.Answer, 1)
-	if !in.life.Workers.Run(func() { own <- cluster.Answer{Body: in.ownUsage(v, nil)} }) { // the disk may hang
+	if !in.life.Workers.Run(func() { own <- cluster.Answer{Body: in.encodeUsage(v, nil)} }) { // the disk may hang
 		own <- cluster.Answer{Err: errs.Overloaded}
 	}
-	return in.cluster.AskAll(v, replica.OpLoad, []byte{'*'}, own, run.Now().Add(loadWait))(ctx)
+	return in.cluster.AskAll(v, replica.OpLoad, []byte{'*'}, own, run.Now().Add(loadTimeout))(ctx)
 }
 
 func loadBetween(before, after cluster.Answer) Load {

@@ -16,7 +16,7 @@ func Risks(reader wording.Reader, v *cluster.View, after *ring.Ring, removed []s
 	lost := 0
 	minority := 0
 	fewer := 0
-	thin := 0
+	bareQuorum := 0
 	for p := range v.Ring.Partitions() {
 		owners := v.Ring.Owners(p)
 		alive, stays := 0, 0
@@ -36,7 +36,7 @@ func Risks(reader wording.Reader, v *cluster.View, after *ring.Ring, removed []s
 			minority++
 		}
 		if alive < len(owners) && alive == replica.Majority(len(owners)) {
-			thin++
+			bareQuorum++
 		}
 		if len(after.Owners(p)) < len(owners) {
 			fewer++
@@ -48,7 +48,7 @@ func Risks(reader wording.Reader, v *cluster.View, after *ring.Ring, removed []s
 	}{
 		{lost, "have no live owner: the change cannot be carried out"},
 		{minority, "keep less than a majority of their owners: those that go must stay up until the change has ended"},
-		{thin, "have a dead owner, and lose their quorum if another one goes meanwhile"},
+		{bareQuorum, "have a dead owner, and lose their quorum if another one goes meanwhile"},
 		{fewer, fmt.Sprintf(reader.Of("would have fewer replicas than now: calls at {AtLeast(|level }%d{)|} or more fail from the start of the change"), len(after.Owners(0))+1)},
 	} {
 		if r.partitions > 0 {

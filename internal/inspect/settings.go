@@ -19,15 +19,15 @@ const settingsService = "kvstore/settings"
 // secrets do. Two members agree on it if they share a value, or if one of them leaves it out.
 type Settings map[string][]string
 
-// A profile is what a member tells of its start. It travels as JSON, so the names of its fields are fixed.
-type profile struct {
+// A settingsReport is what a member tells of its start. It travels as JSON, so the names of its fields are fixed.
+type settingsReport struct {
 	Started  time.Time
 	Settings Settings
 }
 
 // AnnounceSettings tells the other members of this node's.
 func (in *Inspector) AnnounceSettings(s Settings) {
-	text, _ := json.Marshal(profile{in.cluster.Time(), s}) // it never fails
+	text, _ := json.Marshal(settingsReport{in.cluster.Time(), s}) // it never fails
 	in.Announce(settingsService, string(text))
 }
 
@@ -38,10 +38,10 @@ func (in *Inspector) OtherSettings(ctx context.Context, v *cluster.View) map[str
 	if run.Since(in.started) < cluster.RollPause || slices.ContainsFunc(v.Nodes, isDown) {
 		return nil
 	}
-	told, _ := in.Services(ctx, settingsService) // without answers, nothing differs
-	profiles := map[string]profile{}
-	for id, text := range told {
-		var p profile
+	reply, _ := in.Services(ctx, settingsService) // without answers, nothing differs
+	profiles := map[string]settingsReport{}
+	for id, text := range reply {
+		var p settingsReport
 		if err := json.Unmarshal([]byte(text), &p); err != nil || in.cluster.Time().Sub(p.Started) < cluster.RollPause {
 			return nil
 		}

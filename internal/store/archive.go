@@ -38,8 +38,8 @@ type HoldTail struct {
 	Closed bool
 }
 
-// A holdHead is followed in the file by the horizons and a CRC-32.
-type holdHead struct {
+// A holdFileHeader is followed in the file by the horizons and a CRC-32.
+type holdFileHeader struct {
 	UID, Starts uint64
 	HoldTail
 }
@@ -55,7 +55,7 @@ func (h *Hold) Resume() (left HoldTail) {
 	if err != nil || end < 0 || crc32.ChecksumIEEE(b[:end]) != binary.LittleEndian.Uint32(b[end:]) {
 		return left
 	}
-	var head holdHead
+	var head holdFileHeader
 	n, err := binary.Decode(b[:end], binary.LittleEndian, &head)
 	if err != nil || head.UID != s.Self.UID || head.Starts+1 != s.Self.Starts {
 		return left
@@ -83,7 +83,7 @@ func (h *Hold) Now() *HoldPoint {
 }
 
 func (h *Hold) horizons() []uint64 {
-	recorded := h.store.Horizons.current().recorded
+	recorded := h.store.Horizons.currentTable().recorded
 	all := make([]uint64, len(recorded))
 	for p := range all {
 		all[p] = recorded[p].Load()
@@ -104,7 +104,7 @@ func (h *Hold) Keep(p *HoldPoint) {
 		h.point.Store(nil)
 		return
 	}
-	b, _ := binary.Append(nil, binary.LittleEndian, holdHead{s.Self.UID, s.Self.Starts, p.HoldTail}) // Fixed sizes always encode.
+	b, _ := binary.Append(nil, binary.LittleEndian, holdFileHeader{s.Self.UID, s.Self.Starts, p.HoldTail}) // Fixed sizes always encode.
 	b, _ = binary.Append(b, binary.LittleEndian, p.Horizons)
 	if err := replaceFile(s.cfg.FS, h.path(), binary.LittleEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
 		_ = h.releaseLocked() // If this fails too, the old hold stays.
@@ -138,22 +138,22 @@ func (h *Hold) releaseLocked() error {
 }
 
 // Tap is Observe for the archive, and lasts. It must be called while the node is being opened.
-func (s *Store) Tap(see func(lsm.Record)) {
-	s.tap = see
-	s.tree.Observe(see)
+func (s *Store) Tap(observer func(lsm.Record)) {
+	s.tap = observer
+	s.tree.Observe(observer)
 }
 
 // Observe has see told of each record as it becomes visible, or nobody if it is nil: see lsm.Tree.Observe.
-func (s *Store) Observe(see func(lsm.Record)) {
+func (s *Store) Observe(observer func(lsm.Record)) {
 	switch {
 	case s.tap == nil:
-		s.tree.Observe(see)
-	case see == nil:
+		s.tree.Observe(observer)
+	case observer == nil:
 		s.tree.Observe(s.tap)
 	default:
 		s.tree.Observe(func(r lsm.Record) {
 			s.tap(r)
-			see(r)
+			observer(r)
 		})
 	}
 }

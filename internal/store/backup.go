@@ -24,8 +24,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// noteName is the file beside the engine's directory of a checkpoint.
-const noteName = series.NoteName
+// metadataFileName is the file beside the engine's directory of a checkpoint.
+const metadataFileName = series.NoteName
 
 // keyCopied is there while Self.FromCopy holds.
 const keyCopied = "node/copied"
@@ -58,7 +58,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note
 	if link {
 		copyTo = s.tree.CheckpointContext
 	}
-	if err := checkOutside(s.cfg.FS, dir); err != nil {
+	if err := checkOutsideEngineDir(s.cfg.FS, dir); err != nil {
 		return err
 	}
 	if series.Holds(s.cfg.FS, dir) {
@@ -66,7 +66,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note
 	}
 	err := vfs.MakeDir(s.cfg.FS, dir)
 	if err == nil && !hasEngine(s.cfg.FS, dir) { // An earlier copy keeps its note, and the engine refuses to overwrite it.
-		err = writeNote(s.cfg.FS, dir, s.describe(note))
+		err = writeMetadata(s.cfg.FS, dir, s.fillMetadata(note))
 	}
 	if err == nil {
 		err = copyTo(ctx, DataDir(dir))
@@ -74,9 +74,9 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note
 	return copyError(ctx, err)
 }
 
-// checkOutside refuses a target among the files of a node or of a copy. It would be taken for those
+// checkOutsideEngineDir refuses a target among the files of a node or of a copy. It would be taken for those
 // files, or be deleted with them. It goes by what the directories hold, so a link does not hide them.
-func checkOutside(fsys vfs.FS, target string) error {
+func checkOutsideEngineDir(fsys vfs.FS, target string) error {
 	target = path.Clean(filename.Portable(target)) // A user's own FS gets names as they were written.
 	for dir := target; dir != path.Dir(dir); dir = path.Dir(dir) {
 		mayBeEngine := dir == target || dir == DataDir(path.Dir(dir))
@@ -122,8 +122,8 @@ func isCheckpoint(fsys vfs.FS, dir string) bool {
 	return slices.Contains(names, "checkpoint") && !slices.Contains(names, "manifest")
 }
 
-// describe fills in what the store knows of a note.
-func (s *Store) describe(n Note) Note {
+// fillMetadata fills in what the store knows of a note.
+func (s *Store) fillMetadata(n Note) Note {
 	n.Node = s.Self.ID
 	n.UID = s.Self.UID
 	n.Cluster = s.cfg.Cluster
@@ -140,12 +140,12 @@ func (s *Store) describe(n Note) Note {
 	return n
 }
 
-func writeNote(fsys vfs.FS, dir string, n Note) error {
+func writeMetadata(fsys vfs.FS, dir string, n Note) error {
 	text, err := json.MarshalIndent(n, "", "  ")
 	if err != nil {
 		return err
 	}
-	f, err := fsys.Create(path.Join(dir, noteName))
+	f, err := fsys.Create(path.Join(dir, metadataFileName))
 	if err != nil {
 		return err
 	}
@@ -159,19 +159,19 @@ func writeNote(fsys vfs.FS, dir string, n Note) error {
 	return fsys.SyncDir(dir)
 }
 
-func loadNote(fsys vfs.FS, dir string) (n Note, err error) {
-	text, err := readFile(fsys, path.Join(dir, noteName))
+func loadMetadata(fsys vfs.FS, dir string) (n Note, err error) {
+	text, err := readFile(fsys, path.Join(dir, metadataFileName))
 	if err == nil {
 		err = json.Unmarshal(text, &n)
 	}
 	return n, err
 }
 
-// readNote gives the note of a checkpoint of the directory uid. It is empty for those of versions up to
+// readCheckpointMetadata gives the note of a checkpoint of the directory uid. It is empty for those of versions up to
 // 0.2.0, which have none, and for one that was opened since. A note is synced before the engine's files
 // are written, so one that cannot be read was damaged later.
-func readNote(fsys vfs.FS, dir string, uid uint64) (Note, error) {
-	text, err := readFile(fsys, path.Join(dir, noteName))
+func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (Note, error) {
+	text, err := readFile(fsys, path.Join(dir, metadataFileName))
 	switch {
 	case errors.Is(err, fs.ErrNotExist) || !isCheckpoint(fsys, dir):
 		return Note{}, nil
@@ -181,14 +181,14 @@ func readNote(fsys vfs.FS, dir string, uid uint64) (Note, error) {
 	var n Note
 	if json.Unmarshal(text, &n) != nil || n.UID != uid {
 		return Note{}, fmt.Errorf("%w: the %s of %s is cut off, damaged or of another node; copy it again, or delete that file to use the backup without knowing its moment",
-			errs.Corrupt, noteName, dir)
+			errs.Corrupt, metadataFileName, dir)
 	}
 	return n, nil
 }
 
 // CheckFinished refuses a checkpoint that has its note and not its data. It would open as a new node.
 func CheckFinished(fsys vfs.FS, dir string) error {
-	if _, err := fsys.Stat(path.Join(dir, noteName)); err != nil || hasEngine(fsys, dir) {
+	if _, err := fsys.Stat(path.Join(dir, metadataFileName)); err != nil || hasEngine(fsys, dir) {
 		return nil
 	}
 	if _, err := fsys.List(DataDir(dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -197,9 +197,9 @@ func CheckFinished(fsys vfs.FS, dir string) error {
 	return fmt.Errorf("%w: %s is a backup that was cut short, or only partly copied; copy it again or use another one, or empty the directory to start without data", errs.Corrupt, dir)
 }
 
-// checkNoSet refuses a directory that has no node of its own, but backups in its subdirectories. It
+// checkNotBackupParent refuses a directory that has no node of its own, but backups in its subdirectories. It
 // would open as a new node.
-func (s *Store) checkNoSet() error {
+func (s *Store) checkNotBackupParent() error {
 	fsys := s.cfg.FS
 	dir := s.cfg.Dir
 	if hasEngine(fsys, dir) {
@@ -212,16 +212,16 @@ func (s *Store) checkNoSet() error {
 		return errs.Invalidf("%s holds no node, but incremental backups; to put the node back into its cluster, {open|give as --dir} a copy of the last subdirectory; "+
 			"for a cluster of its own, {call Restore with |run 'kvctl restore --dir NEW }%s{|'}", dir, dir)
 	}
-	if inside := backupInside(fsys, dir); inside != "" {
+	if inside := findBackupSubdir(fsys, dir); inside != "" {
 		return errs.Invalidf("%s holds no node, but backups such as %s; to put a node back into its cluster, {open|give as --dir} a copy of its subdirectory; "+
 			"for a cluster of its own, {call Restore with the subdirectories of |run 'kvctl restore --dir NEW }%s{|'}", dir, inside, dir)
 	}
 	return nil
 }
 
-// checkLevel refuses a directory that is one level off that of a node. It would open as a new node,
+// checkDirDepth refuses a directory that is one level off that of a node. It would open as a new node,
 // and might take the place of the one that was meant.
-func checkLevel(fsys vfs.FS, dir string) error {
+func checkDirDepth(fsys vfs.FS, dir string) error {
 	above := path.Join(filename.Portable(dir), "..")
 	below := DataDir(dir)
 	switch {
@@ -235,38 +235,38 @@ func checkLevel(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// backupInside names a subdirectory that is a backup or a series of them, or is empty.
-func backupInside(fsys vfs.FS, dir string) string {
+// findBackupSubdir names a subdirectory that is a backup or a series of them, or is empty.
+func findBackupSubdir(fsys vfs.FS, dir string) string {
 	names, _ := fsys.List(dir) // the engine tells why it cannot be used
 	for _, name := range slices.Sorted(slices.Values(names)) {
 		inside := path.Join(dir, name)
-		if _, err := fsys.Stat(path.Join(inside, noteName)); err == nil || series.Holds(fsys, inside) {
+		if _, err := fsys.Stat(path.Join(inside, metadataFileName)); err == nil || series.Holds(fsys, inside) {
 			return inside
 		}
 	}
 	return ""
 }
 
-// unstartedCopy reports whether the directory has the note of a copy, and no start has been counted
+// isUnstartedBackup reports whether the directory has the note of a copy, and no start has been counted
 // since. That shows a copy whose first Open ended after the engine had made its checkpoint a manifest.
 // The note alone does not: version 0.2.0 leaves it there.
-func (s *Store) unstartedCopy() bool {
-	n, err := loadNote(s.cfg.FS, s.cfg.Dir)
+func (s *Store) isUnstartedBackup() bool {
+	n, err := loadMetadata(s.cfg.FS, s.cfg.Dir)
 	starts, _ := s.Keys.Number(keyStarts) // identify tells why it cannot be read
 	uid, _ := s.Keys.Number(keyUID)
 	hasOwnNote := err == nil && n.UID == uid
 	return hasOwnNote && starts > 0 && n.Starts == starts
 }
 
-// resumeCopy makes a node of a checkpoint: a key takes the place of its note.
-func (s *Store) resumeCopy() error {
+// adoptBackup makes a node of a checkpoint: a key takes the place of its note.
+func (s *Store) adoptBackup() error {
 	if s.Self.FromCopy {
-		if err := s.Keys.setOrDefer(flag(keyCopied)); err != nil {
+		if err := s.Keys.setOrDefer(flagSetting(keyCopied)); err != nil {
 			return err
 		}
 	}
 	s.Self.FromCopy = s.Self.FromCopy || s.Keys.Get(keyCopied) != nil
-	name := path.Join(s.cfg.Dir, noteName)
+	name := path.Join(s.cfg.Dir, metadataFileName)
 	if _, err := s.cfg.FS.Stat(name); err == nil {
 		_ = s.cfg.FS.Remove(name) // A note that stays is ignored.
 	}
@@ -312,12 +312,12 @@ func Newest(copies []*Contents) *Contents {
 // Owned are the partitions for which c speaks beside a newer copy of its cluster. One from before
 // a join says nothing about those that got new owners without a move.
 func (c *Contents) Owned(newest *Contents) ring.Set {
-	return c.Place.Owned.Without(newest.Place.joinedEmpty(c.Place.Epoch, newest.Chain))
+	return c.Place.Owned.Without(newest.Place.reassignedWithoutMove(c.Place.Epoch, newest.Chain))
 }
 
-// contents puts the last epoch of an idle store in force, and describes the store. Its engine has
+// loadContents puts the last epoch of an idle store in force, and describes the store. Its engine has
 // the damaged ranges, and its note is on fsys.
-func (s *Store) contents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err error) {
+func (s *Store) loadContents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err error) {
 	c = &Contents{Dir: s.cfg.Dir, Node: string(s.Keys.Get(keyNode)), Estimated: true}
 	c.Chain, _, err = s.LoadEpochs()
 	if err != nil || len(c.Chain) == 0 {
@@ -331,7 +331,7 @@ func (s *Store) contents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err err
 	s.place.Store(c.Place)
 	s.Moves.load(c.Place)
 	c.Horizons = s.provenHorizons(damaged)
-	c.Incomplete = touched(c.Place, damaged)
+	c.Incomplete = partitionsInRanges(c.Place, damaged)
 	c.Lost = s.lostSynced(damaged)
 	if unloaded := ring.Set(s.Keys.Get(keyLoading)); unloaded.Len() > 0 {
 		c.Incomplete, c.Lost = c.Incomplete.Union(unloaded), c.Lost.Union(unloaded)
@@ -347,7 +347,7 @@ func (s *Store) contents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err err
 	if st := s.Moves.state.Load(); st != nil {
 		pending = pending.Without(st.received)
 	}
-	note, err := readNote(fsys, c.Dir, c.UID)
+	note, err := readCheckpointMetadata(fsys, c.Dir, c.UID)
 	if err != nil {
 		return nil, err
 	}
@@ -394,7 +394,7 @@ func Inspect(life *run.Life, fsys vfs.FS, dir, cold string) (c *Contents, files 
 	}
 	err = s.openClock()
 	if err == nil {
-		c, err = s.contents(fsys, report.Damaged)
+		c, err = s.loadContents(fsys, report.Damaged)
 	}
 	if err != nil {
 		return nil, &report, ExplainSource(dir, err)

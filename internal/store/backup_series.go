@@ -43,12 +43,12 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 	}
 	defer lock.Close()
 
-	note = s.describe(note)
+	note = s.fillMetadata(note)
 	found, next, err := series.List(fsys, dir, note.Taken)
 	if err != nil {
 		return inc, copyError(ctx, err)
 	}
-	earlier, err := ownBackups(fsys, found, note, &inc)
+	earlier, err := filterOwnBackups(fsys, found, note, &inc)
 	if err != nil {
 		return inc, err
 	}
@@ -56,11 +56,11 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 	if earlier != nil {
 		note.Numbering = cmp.Or(earlier[0].Numbering, note.Numbering)
 	}
-	if err := discard(fsys, work); err != nil {
+	if err := renameForDeletion(fsys, work); err != nil {
 		return inc, fmt.Errorf("kvstore: %s is left of an earlier backup and cannot be renamed; delete it: %w", work, errs.FromEngine(err))
 	}
-	sweep(fsys, dir) // This frees space for the copy. The sweep at the end warns of what stays.
-	err = s.writeBeside(ctx, work, earlier, note, &inc)
+	deleteDiscarded(fsys, dir) // This frees space for the copy. The sweep at the end warns of what stays.
+	err = s.writeIncremental(ctx, work, earlier, note, &inc)
 	if err == nil {
 		err = renameDurably(fsys, work, next)
 	}
@@ -71,7 +71,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 	inc.Dir = next
 
 	made := series.Backup{Dir: next, Note: series.Note{Ready: note.Ready, Lacking: note.Lacking}}
-	prune(fsys, slices.Insert(earlier, 0, made), keep, &inc)
+	pruneSeries(fsys, slices.Insert(earlier, 0, made), keep, &inc)
 	return inc, nil
 }
 
@@ -89,12 +89,12 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 		return inc, err
 	}
 	defer lock.Close()
-	note := s.describe(Note{})
+	note := s.fillMetadata(Note{})
 	found, _, err := series.List(fsys, dir, note.Taken)
 	if err != nil {
 		return inc, copyError(ctx, err)
 	}
-	own, err := ownBackups(fsys, found, note, &Increment{}) // BackupIncremental has given these warnings
+	own, err := filterOwnBackups(fsys, found, note, &Increment{}) // BackupIncremental has given these warnings
 	if err != nil {
 		return inc, err
 	}
@@ -103,7 +103,7 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 		return inc, unknown
 	}
 	inc.Dir = backup
-	prune(fsys, own[i:], keep, &inc)
+	pruneSeries(fsys, own[i:], keep, &inc)
 	return inc, nil
 }
 
@@ -115,8 +115,8 @@ func lockSeries(ctx context.Context, fsys vfs.FS, dir string) (io.Closer, error)
 	return lock, copyError(ctx, err)
 }
 
-// prune removes all but the first keep of some backups of one series, and spares the first that is complete.
-func prune(fsys vfs.FS, all []series.Backup, keep int, inc *Increment) {
+// pruneSeries removes all but the first keep of some backups of one series, and spares the first that is complete.
+func pruneSeries(fsys vfs.FS, all []series.Backup, keep int, inc *Increment) {
 	best := slices.IndexFunc(all, series.Backup.Complete)
 	if best >= keep {
 		inc.warnf("%s is kept as well, since all later backups may lack data", all[best].Dir)
@@ -125,18 +125,18 @@ func prune(fsys vfs.FS, all []series.Backup, keep int, inc *Increment) {
 		if i == best || !series.Remains(fsys, all[i].Dir) { // The copy may have taken hours, so the list may be old.
 			continue
 		}
-		if err := discard(fsys, all[i].Dir); err != nil {
+		if err := renameForDeletion(fsys, all[i].Dir); err != nil {
 			inc.warnf("the old backup %s could not be removed; delete it, or let the node's user do so: %v", all[i].Dir, err)
 			continue
 		}
 		inc.Removed = append(inc.Removed, all[i].Dir)
 	}
-	inc.Warnings = append(inc.Warnings, sweep(fsys, path.Dir(all[0].Dir))...)
+	inc.Warnings = append(inc.Warnings, deleteDiscarded(fsys, path.Dir(all[0].Dir))...)
 }
 
 // checkSeries refuses a directory in which a series would be mistaken for something else, or hide it.
 func checkSeries(fsys vfs.FS, dir string) error {
-	if err := checkOutside(fsys, dir); err != nil {
+	if err := checkOutsideEngineDir(fsys, dir); err != nil {
 		return err
 	}
 	if series.Holds(fsys, dir) {
@@ -146,25 +146,25 @@ func checkSeries(fsys vfs.FS, dir string) error {
 		return errs.Invalidf("%s lies among the incremental backups of one node; name a directory outside of %s", dir, parent)
 	}
 	names, _ := fsys.List(dir) // if it cannot be listed it cannot be used
-	if hasEngine(fsys, dir) || slices.Contains(names, noteName) {
+	if hasEngine(fsys, dir) || slices.Contains(names, metadataFileName) {
 		return errs.Invalidf("%s holds a node or a plain backup; incremental backups need a directory of their own", dir)
 	}
-	if inside := backupInside(fsys, dir); inside != "" {
+	if inside := findBackupSubdir(fsys, dir); inside != "" {
 		return errs.Invalidf("%s holds other backups, such as %s; the incremental ones of each node need a directory of their own{|, which --all gives them}", dir, inside)
 	}
 	return nil
 }
 
-// ownBackups gives those that are known to be of the node of a note. It fails if one is of another
+// filterOwnBackups gives those that are known to be of the node of a note. It fails if one is of another
 // node, whose backups this one would push out.
-func ownBackups(fsys vfs.FS, found []series.Backup, own Note, inc *Increment) (earlier []series.Backup, err error) {
+func filterOwnBackups(fsys vfs.FS, found []series.Backup, own Note, inc *Increment) (earlier []series.Backup, err error) {
 	for _, b := range found {
-		n, err := loadNote(fsys, b.Dir)
+		n, err := loadMetadata(fsys, b.Dir)
 		switch {
 		case errors.Is(err, vfs.ErrExhausted):
-			return nil, fmt.Errorf("kvstore: reading the %s of %s: %w", noteName, b.Dir, errs.FromEngine(err))
+			return nil, fmt.Errorf("kvstore: reading the %s of %s: %w", metadataFileName, b.Dir, errs.FromEngine(err))
 		case err != nil:
-			inc.warnf("%s is neither used nor removed, since its %s cannot be read: %v", b.Dir, noteName, err)
+			inc.warnf("%s is neither used nor removed, since its %s cannot be read: %v", b.Dir, metadataFileName, err)
 		case n.Node != own.Node || n.ClusterID != own.ClusterID:
 			return nil, errs.Invalidf("%s is of node %s in cluster %s (%.8s), and this is %s in %s (%.8s); each needs a directory of its own, so name another",
 				b.Dir, n.Node, n.Cluster, n.ClusterID, own.Node, own.Cluster, own.ClusterID)
@@ -177,8 +177,8 @@ func ownBackups(fsys vfs.FS, found []series.Backup, own Note, inc *Increment) (e
 	return earlier, nil
 }
 
-// writeBeside makes work a backup that shares what it can with the first of the earlier ones.
-func (s *Store) writeBeside(ctx context.Context, work string, earlier []series.Backup, note Note, inc *Increment) error {
+// writeIncremental makes work a backup that shares what it can with the first of the earlier ones.
+func (s *Store) writeIncremental(ctx context.Context, work string, earlier []series.Backup, note Note, inc *Increment) error {
 	fsys := s.cfg.FS
 	base := ""
 	if earlier != nil {
@@ -186,7 +186,7 @@ func (s *Store) writeBeside(ctx context.Context, work string, earlier []series.B
 	}
 	err := vfs.MakeDir(fsys, work)
 	if err == nil {
-		err = writeNote(fsys, work, note)
+		err = writeMetadata(fsys, work, note)
 	}
 	var sharing lsm.Sharing
 	if err == nil {
@@ -203,9 +203,9 @@ func (s *Store) writeBeside(ctx context.Context, work string, earlier []series.B
 	return err
 }
 
-// discard takes the name from a directory of a series, if it is there, and leaves it to sweep. So one
+// renameForDeletion takes the name from a directory of a series, if it is there, and leaves it to sweep. So one
 // that cannot be deleted is in nobody's way.
-func discard(fsys vfs.FS, dir string) error {
+func renameForDeletion(fsys vfs.FS, dir string) error {
 	if _, err := fsys.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -216,8 +216,8 @@ func discard(fsys vfs.FS, dir string) error {
 	return fsys.Rename(dir, next)
 }
 
-// sweep deletes what was discarded in a series, and gives a warning for each directory that stays.
-func sweep(fsys vfs.FS, dir string) (warnings []string) {
+// deleteDiscarded deletes what was discarded in a series, and gives a warning for each directory that stays.
+func deleteDiscarded(fsys vfs.FS, dir string) (warnings []string) {
 	discarded, _, err := series.Discarded(fsys, dir)
 	if err == nil && discarded != nil {
 		err = fsys.SyncDir(dir) // Without this a crash could give its name back to half a backup.

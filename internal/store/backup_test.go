@@ -66,12 +66,12 @@ func TestNoteThatStaysMakesNoCopy(t *testing.T) {
 	require.NoError(t, s.Checkpoint(t.Context(), "/copy", false, Note{}))
 	cfg := s.cfg
 	cfg.Dir = "/copy"
-	note, err := loadNote(cfg.FS, cfg.Dir)
+	note, err := loadMetadata(cfg.FS, cfg.Dir)
 	require.NoError(t, err)
 	for _, want := range []bool{true, false} {
 		copied, err := Open(s.life, cfg)
 		require.NoError(t, err)
-		require.NoError(t, errors.Join(copied.ConfirmCopy(), copied.Close(), writeNote(cfg.FS, cfg.Dir, note)))
+		require.NoError(t, errors.Join(copied.ConfirmCopy(), copied.Close(), writeMetadata(cfg.FS, cfg.Dir, note)))
 		require.Equal(t, want, copied.Self.FromCopy)
 	}
 }
@@ -91,7 +91,7 @@ func TestDirectoryOfBackupsIsNoNewNode(t *testing.T) {
 	}
 
 	require.NoError(t, s.Checkpoint(t.Context(), s.cfg.Dir+"/monday", false, Note{}))
-	require.NoError(t, s.checkNoSet(), "a node may keep backups in its directory")
+	require.NoError(t, s.checkNotBackupParent(), "a node may keep backups in its directory")
 }
 
 func TestDirectoryOneLevelOffIsNoNewNode(t *testing.T) {
@@ -124,7 +124,7 @@ func TestCopyNamesTheFullVolume(t *testing.T) {
 		cfg := open(t).cfg
 		cfg.Dir = "/node"
 		cfg.FS = vfs.Faulty(vfs.NewMem(1), func(op vfs.Op) error {
-			if armed.Load() && op.Kind == vfs.OpCreate && strings.HasPrefix(op.Name, full) && !strings.HasSuffix(op.Name, noteName) {
+			if armed.Load() && op.Kind == vfs.OpCreate && strings.HasPrefix(op.Name, full) && !strings.HasSuffix(op.Name, metadataFileName) {
 				return &fs.PathError{Op: "open", Path: op.Name, Err: syscall.ENOSPC}
 			}
 			return nil

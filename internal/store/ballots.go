@@ -22,23 +22,23 @@ import (
 
 // Ballots are the promises that this node has given to Paxos proposers. They are kept in memory, so a start
 // stands in for them by a blanket promise: one ballot that counts as promised for all keys (rule: blanket-promise).
-// keyBallots says which: the highest that was left at Close, or inUse while the node runs.
+// keyBallots says which: the highest that was left at Close, or ballotsInUse while the node runs.
 // Then the clock's ceiling is above them all.
 type Ballots struct {
 	paxos.Acceptor
 
-	store  *Store
-	former uint64      // no earlier start has an open promise above it
-	marked atomic.Bool // keyBallots is inUse
-	// promised says that a blanket promise may stand for a promise of this directory. Otherwise no ballot can have missed a
+	store            *Store
+	previousRunBound uint64      // no earlier start has an open promise above it
+	markedInUse      atomic.Bool // keyBallots is ballotsInUse
+	// everPromised says that a blanket promise may stand for a promise of this directory. Otherwise no ballot can have missed a
 	// plain write here, and so a cluster that has never taken a ballot needs none after a crash either.
-	promised atomic.Bool
+	everPromised atomic.Bool
 	// restarted says that an earlier process may have answered the writes of other nodes.
 	restarted atomic.Bool
 	sweeps    atomic.Uint64
 }
 
-const inUse = math.MaxUint64
+const ballotsInUse = math.MaxUint64
 
 // Strong reports whether the cluster's format has ballots. pl may be nil.
 func (pl *Place) Strong() bool { return pl != nil && pl.Ballots }
@@ -47,21 +47,21 @@ func (b *Ballots) load() error {
 	keys := &b.store.Keys
 	former, err := keys.Number(keyBallots)
 	promised, bad := keys.Number(keyPromised)
-	b.former = former
-	if former == inUse || b.store.Damage.KeysLost() {
-		b.former = b.store.Clock.OldCeiling()
+	b.previousRunBound = former
+	if former == ballotsInUse || b.store.Damage.KeysLost() {
+		b.previousRunBound = b.store.Clock.OldCeiling()
 	}
-	untold := keys.Get(keyBallots) != nil && keys.Get(keyPromised) == nil // Versions up to 0.5.0 do not record whether they have promised one.
-	b.promised.Store(promised == 1 || untold)
+	unrecorded := keys.Get(keyBallots) != nil && keys.Get(keyPromised) == nil // Versions up to 0.5.0 do not record whether they have promised one.
+	b.everPromised.Store(promised == 1 || unrecorded)
 	return cmp.Or(err, bad)
 }
 
 func (b *Ballots) resume() {
 	if defences.StartBlanket && b.store.Place().Strong() {
-		if b.promised.Load() {
-			b.NoteOwnBlanket(b.former)
+		if b.everPromised.Load() {
+			b.NoteOwnBlanket(b.previousRunBound)
 		}
-		b.RaiseBlanket(0, LastToken, b.former)
+		b.RaiseBlanket(0, LastToken, b.previousRunBound)
 		b.NoteStart(b.store.Clock.EndedBy())
 		b.restarted.Store(true)
 	}
@@ -77,7 +77,7 @@ func (b *Ballots) DateStart(ago time.Duration) {
 
 // Reserved reports whether a ballot may be promised without a write to the disk. It never blocks.
 func (b *Ballots) Reserved(ballot uint64) bool {
-	return b.marked.Load() && b.promised.Load() && b.store.Clock.TryNext(ballot)
+	return b.markedInUse.Load() && b.everPromised.Load() && b.store.Clock.TryNext(ballot)
 }
 
 // Reserve sees to it that every later start takes the ballot for promised.
@@ -91,30 +91,30 @@ func (b *Ballots) Reserve(ctx context.Context, ballot uint64, deadline time.Time
 
 // reserveLocked is Reserve. own says that the promise is this node's own, or counts as that.
 func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, own bool, deadline time.Time) error {
-	promised := own || b.promised.Load()
-	if !b.marked.Load() || promised != b.promised.Load() {
+	promised := own || b.everPromised.Load()
+	if !b.markedInUse.Load() || promised != b.everPromised.Load() {
 		var mark uint64
 		if promised {
 			mark = 1
 		}
-		err := errs.FromEngine(b.store.Keys.Set(Number(keyBallots, inUse), Number(keyPromised, mark)))
+		err := errs.FromEngine(b.store.Keys.Set(Number(keyBallots, ballotsInUse), Number(keyPromised, mark)))
 		if errors.Is(err, errs.Uncertain) { // Only the marks are uncertain; nothing of the caller's was written.
 			return errs.ReadOnly
 		}
 		if err != nil {
 			return err
 		}
-		b.marked.Store(true)
-		b.promised.Store(promised)
+		b.markedInUse.Store(true)
+		b.everPromised.Store(promised)
 	}
 	_, err := b.store.Clock.Next(ctx, ballot, deadline)
 	return err
 }
 
-// assumeLocked promises a stamp for all keys of the partitions, in the place of promises that were
+// promiseRangesLocked promises a stamp for all keys of the partitions, in the place of promises that were
 // lost, or that their former owners gave. partial says that this node may have left out an owner when it copied the
 // records, and so may lack one of those ballots. The promises then count as its own. Store.changing is held.
-func (b *Ballots) assumeLocked(partitions ring.Set, stamp uint64, partial bool) error {
+func (b *Ballots) promiseRangesLocked(partitions ring.Set, stamp uint64, partial bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
 		return nil
@@ -125,7 +125,7 @@ func (b *Ballots) assumeLocked(partitions ring.Set, stamp uint64, partial bool) 
 	if partial {
 		b.NoteOwnBlanket(stamp)
 	}
-	for lo, hi := range place.spans(partitions) {
+	for lo, hi := range place.tokenRanges(partitions) {
 		b.RaiseBlanket(lo, hi, stamp)
 	}
 	return nil
@@ -181,9 +181,9 @@ func (b *Ballots) vote(rec *lsm.Record) vclock.Dot {
 	return b.Objection(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// passedBy gives newer, which this node holds above a write-back with the dot d, if the call of that write may
+// supersedingDot gives newer, which this node holds above a write-back with the dot d, if the call of that write may
 // make it again because of this node. Otherwise it gives zero (rule: read-once).
-func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
+func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
 	finality := paxos.FinalityOf(d)
 	mayBeStampedAgain := !d.Strong() && finality != paxos.Low
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
@@ -196,20 +196,20 @@ func (b *Ballots) passedBy(token uint64, d, newer vclock.Dot) vclock.Dot {
 }
 
 // A promise that has outlasted its first sweeps is likely to stay open until the horizon passes it. So the disk is asked about
-// those whose ballot is older than youngPromise only in one sweep of thoroughEvery, unless the table is crowded.
-const youngPromise, thoroughEvery = time.Second, 32
+// those whose ballot is older than youngPromiseAge only in one sweep of fullSweepEvery, unless the table is crowded.
+const youngPromiseAge, fullSweepEvery = time.Second, 32
 
 // Sweep forgets the promises that are obsolete. If the table is half full, blanket promises take the place of
 // those that have stayed open for longer than a call can take. It waits for the disk.
-func (b *Ballots) Sweep() { b.sweep(b.sweeps.Add(1)%thoroughEvery == 0) }
+func (b *Ballots) Sweep() { b.sweep(b.sweeps.Add(1)%fullSweepEvery == 0) }
 
 // sweep is Sweep. Unless it is thorough it keeps the old promises of which memory alone cannot tell.
 func (b *Ballots) sweep(thorough bool) {
 	s, promises := b.store, b.Promises()
 	crowded := len(promises) > paxos.MaxPromises/2 || worst.Blankets
 	abandoned := s.Clock.In(-s.life.MaxRequest)
-	young := s.Clock.In(-youngPromise)
-	over := promises[:0]
+	young := s.Clock.In(-youngPromiseAge)
+	obsolete := promises[:0]
 	var key []byte
 	for i, p := range promises {
 		if i%lsm.PrefetchTokens == 0 {
@@ -217,22 +217,22 @@ func (b *Ballots) sweep(thorough bool) {
 		}
 		key = append(key[:0], p.Key...)
 		switch {
-		case b.obsolete(p, key, thorough || crowded || p.Ballot > young):
-			over = append(over, p)
+		case b.isObsolete(p, key, thorough || crowded || p.Ballot > young):
+			obsolete = append(obsolete, p)
 		case crowded && p.Ballot < abandoned:
 			b.NoteOwnBlanket(p.Ballot)
 			b.RaiseBlanket(p.Token, p.Token, p.Ballot)
-			over = append(over, p)
+			obsolete = append(obsolete, p)
 		}
 	}
-	if len(over) == 0 {
+	if len(obsolete) == 0 {
 		return
 	}
 	s.changing.Lock()
 	s.barrier.Drain()
 	s.changing.Unlock()
 	_ = s.tree.ApplySync(nil) // After this, all writes that were accepted have had their vote or have failed.
-	b.Forget(run.Now(), over)
+	b.Forget(run.Now(), obsolete)
 }
 
 // prefetch makes the reads for the first of the promises cheaper.
@@ -244,25 +244,25 @@ func (b *Ballots) prefetch(promises []paxos.Promise) {
 	b.store.Prefetch(tokens...)
 }
 
-// obsolete reports whether the promise of a key is known to be obsolete, or concerns a partition that has moved away.
-func (b *Ballots) obsolete(p paxos.Promise, key []byte, mayReadDisk bool) bool {
+// isObsolete reports whether the promise of a key is known to be obsolete, or concerns a partition that has moved away.
+func (b *Ballots) isObsolete(p paxos.Promise, key []byte, mayReadDisk bool) bool {
 	if place := b.store.Place(); !place.Held.Has(place.Ring.Partition(p.Token)) {
 		return true
 	}
-	if p.Ballot <= b.store.Horizons.covering(p.Token) { // A released promise has gone back to 0, if it was the first.
+	if p.Ballot <= b.store.Horizons.horizonForToken(p.Token) { // A released promise has gone back to 0, if it was the first.
 		return true
 	}
-	return b.copyMeets(key, mayReadDisk, func(c Copy) bool { return p.Obsolete(&c.Record, c.Horizon.Stamp) })
+	return b.localRecordSatisfies(key, mayReadDisk, func(c Copy) bool { return p.Obsolete(&c.Record, c.Horizon.Stamp) })
 }
 
-// copyMeets reports whether the copy of a key can be read, and meets a condition.
-func (b *Ballots) copyMeets(key []byte, mayReadDisk bool, condition func(Copy) bool) (met bool) {
-	judge := func(c Copy) { met = condition(c) }
-	inMemory := b.store.Peek(key, judge)
+// localRecordSatisfies reports whether the copy of a key can be read, and meets a condition.
+func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition func(Copy) bool) (met bool) {
+	test := func(c Copy) { met = condition(c) }
+	inMemory := b.store.Peek(key, test)
 	if inMemory || !mayReadDisk {
 		return met
 	}
-	err := b.store.visit(key, judge)
+	err := b.store.visit(key, test)
 	return err == nil && met
 }
 
@@ -277,7 +277,7 @@ func (b *Ballots) blocksHorizon(partitions ring.Set, horizon uint64) bool {
 	}
 	isMissed := func(c Copy) bool { return c.Contested && c.Found() && c.Dot.Stamp <= horizon }
 	hasMissed := func(p paxos.Promise) bool {
-		return rising.Has(s.Place().Ring.Partition(p.Token)) && b.copyMeets([]byte(p.Key), true, isMissed)
+		return rising.Has(s.Place().Ring.Partition(p.Token)) && b.localRecordSatisfies([]byte(p.Key), true, isMissed)
 	}
 	// The blanket promise is read last, since a promise may turn into it.
 	return slices.ContainsFunc(b.Answered(horizon), hasMissed) || horizon < b.OwnBlanket()
@@ -285,7 +285,7 @@ func (b *Ballots) blocksHorizon(partitions ring.Set, horizon uint64) bool {
 
 // close leaves the next start a blanket promise that is no higher than it must be.
 func (b *Ballots) close() error {
-	if !b.marked.Load() {
+	if !b.markedInUse.Load() {
 		return nil
 	}
 	b.sweep(true)

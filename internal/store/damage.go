@@ -30,18 +30,18 @@ import (
 type Damage struct {
 	store      *Store
 	replicated bool // others have copies, so the node goes on without a damaged file
-	lazy       bool // keyLazy is set
+	asyncSync  bool // keyAsyncSync is set
 
-	assessed atomic.Pointer[Loss]
-	losses   atomic.Uint64 // counts the times that data was found to be lost
-	news     run.Signal    // set at each of them
-	setAside run.Signal    // set when the engine has set a file aside
-	keysLost atomic.Bool   // see KeysLost
+	assessed    atomic.Pointer[Loss]
+	losses      atomic.Uint64 // counts the times that data was found to be lost
+	lossSignal  run.Signal    // set at each of them
+	quarantined run.Signal    // set when the engine has set a file aside
+	keysLost    atomic.Bool   // see KeysLost
 	// unwritable are the partitions that a replacement has not got back yet, or nil.
 	unwritable atomic.Pointer[ring.Set]
 
-	doubting run.Semaphore // held across the sync; guards doubted
-	doubted  bool
+	markingStale run.Semaphore // held across the sync; guards doubted
+	markedStale  bool
 }
 
 // A Loss is the damage that was known at one moment.
@@ -62,17 +62,17 @@ func (d *Damage) HealsAfter() time.Duration { return max(2*d.store.life.MaxClock
 
 // Found is told by the engine that a range is damaged. It never blocks.
 func (d *Damage) Found(lsm.Range) {
-	d.announce()
-	d.setAside.Set()
+	d.signalLoss()
+	d.quarantined.Set()
 }
 
-func (d *Damage) announce() {
+func (d *Damage) signalLoss() {
 	d.losses.Add(1)
-	d.news.Set()
+	d.lossSignal.Set()
 }
 
 // News wakes the one goroutine that heals.
-func (d *Damage) News() <-chan struct{} { return d.news }
+func (d *Damage) News() <-chan struct{} { return d.lossSignal }
 
 // Any reports whether there is anything to heal.
 func (d *Damage) Any() bool { return len(d.store.tree.Damaged()) > 0 || d.KeysLost() }
@@ -81,15 +81,17 @@ func (d *Damage) Any() bool { return len(d.store.tree.Damaged()) > 0 || d.KeysLo
 func (d *Damage) Since(l Loss) bool { return l.losses != d.losses.Load() }
 
 // Incomplete are the partitions of which data may be missing, or nil if nothing is damaged.
-func (d *Damage) Incomplete() ring.Set { return touched(d.store.Place(), d.store.tree.Damaged()) }
+func (d *Damage) Incomplete() ring.Set {
+	return partitionsInRanges(d.store.Place(), d.store.tree.Damaged())
+}
 
 // LostSynced is the part of Incomplete where more than unsynced writes may be missing.
 func (d *Damage) LostSynced() ring.Set {
 	unsynced := func(r lsm.Range) bool { return r.File == 0 }
-	return touched(d.store.Place(), slices.DeleteFunc(slices.Clone(d.store.tree.Damaged()), unsynced))
+	return partitionsInRanges(d.store.Place(), slices.DeleteFunc(slices.Clone(d.store.tree.Damaged()), unsynced))
 }
 
-func touched(place *Place, ranges []lsm.Range) ring.Set {
+func partitionsInRanges(place *Place, ranges []lsm.Range) ring.Set {
 	if place == nil || len(ranges) == 0 {
 		return nil
 	}
@@ -102,8 +104,8 @@ func touched(place *Place, ranges []lsm.Range) ring.Set {
 	return set
 }
 
-// clip gives the parts of the ranges that lie in the partitions.
-func clip(place *Place, ranges []lsm.Range, partitions ring.Set) (parts []lsm.Range) {
+// clipToPartitions gives the parts of the ranges that lie in the partitions.
+func clipToPartitions(place *Place, ranges []lsm.Range, partitions ring.Set) (parts []lsm.Range) {
 	for _, r := range ranges {
 		for p := range partitions.All() {
 			part := r
@@ -121,19 +123,19 @@ func clip(place *Place, ranges []lsm.Range, partitions ring.Set) (parts []lsm.Ra
 // MarkOlderCopy makes all partitions incomplete, durably and once a start, because the directory
 // has turned out to be an older copy of itself (rule: older-copy).
 func (d *Damage) MarkOlderCopy(why string) error {
-	d.doubting.Lock()
-	defer d.doubting.Unlock()
-	if d.doubted {
+	d.markingStale.Lock()
+	defer d.markingStale.Unlock()
+	if d.markedStale {
 		return nil
 	}
 	log := d.store.life.Logger
 	log.Error("kvstore: this node's directory is an older copy of itself; what it may lack comes from the other owners", "why", why)
-	if err := d.store.doubtAsOlder(); err != nil {
+	if err := d.store.markStale(); err != nil {
 		log.Error("kvstore: the directory is not trusted, but that cannot be noted", "err", err)
 		return err
 	}
-	d.doubted = true
-	d.announce()
+	d.markedStale = true
+	d.signalLoss()
 	return nil
 }
 
@@ -182,7 +184,7 @@ func (d *Damage) DismissUnowned() error {
 	ranges := d.store.tree.Damaged()
 	place := d.store.Place()
 	if defences.Incomplete {
-		ranges = clip(place, ranges, touched(place, ranges).Without(place.Held))
+		ranges = clipToPartitions(place, ranges, partitionsInRanges(place, ranges).Without(place.Held))
 	}
 	err := d.store.tree.Healed(ranges...)
 	if d.Replacing() {
@@ -194,14 +196,14 @@ func (d *Damage) DismissUnowned() error {
 // Healed makes this node a complete owner of the partitions again, with the horizons that
 // its sources had, unless something has changed since the healing began.
 func (d *Damage) Healed(l Loss, partitions ring.Set, horizons []vclock.Dot, began Moment) error {
-	s, t := d.store, d.store.Horizons.current()
+	s, t := d.store, d.store.Horizons.currentTable()
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if err := s.Unchanged(began); err != nil {
 		return err
 	}
 	if defences.HealBlanket {
-		if err := s.Ballots.assumeLocked(partitions, l.UpTo, s.Place().healMayLack(partitions)); err != nil {
+		if err := s.Ballots.promiseRangesLocked(partitions, l.UpTo, s.Place().recoveryMaySkipOwner(partitions)); err != nil {
 			return err
 		}
 	}
@@ -212,10 +214,10 @@ func (d *Damage) Healed(l Loss, partitions ring.Set, horizons []vclock.Dot, bega
 	}
 	err := s.Horizons.saveLocked(partitions) // This also syncs the records that the heal has fetched.
 	if err == nil {
-		err = errs.FromEngine(s.tree.Healed(clip(s.Place(), l.ranges, partitions)...))
+		err = errs.FromEngine(s.tree.Healed(clipToPartitions(s.Place(), l.ranges, partitions)...))
 	}
 	if err != nil {
-		t.forget(partitions) // With these horizons Take would ignore the deletes of the next attempt.
+		t.resetHorizons(partitions) // With these horizons Take would ignore the deletes of the next attempt.
 		return err
 	}
 	for p := range partitions.All() {
@@ -230,10 +232,10 @@ func (d *Damage) Healed(l Loss, partitions ring.Set, horizons []vclock.Dot, bega
 // What follows is about losses that Open finds, and losses of the node's own state.
 
 const (
-	// maxSalvaged bounds the damaged files that Open meets among the node's own keys.
-	maxSalvaged = 64
-	// setAsideWithin is how long it waits for the engine to set one of them aside.
-	setAsideWithin = 10 * time.Second
+	// maxSalvageAttempts bounds the damaged files that Open meets among the node's own keys.
+	maxSalvageAttempts = 64
+	// quarantineTimeout is how long it waits for the engine to set one of them aside.
+	quarantineTimeout = 10 * time.Second
 )
 
 // KeysLost reports whether some of the node's own state may be gone from both disk and
@@ -243,23 +245,23 @@ func (d *Damage) KeysLost() bool { return d.keysLost.Load() }
 // loadKeys reads the node's own state, or what is left of it.
 func (d *Damage) loadKeys() error {
 	s := d.store
-	d.announce()
-	for range maxSalvaged {
+	d.signalLoss()
+	for range maxSalvageAttempts {
 		err := s.Keys.load()
-		switch parts := d.damagedKeys(); {
+		switch parts := d.damagedSystemRanges(); {
 		case err == nil:
 			d.keysLost.Store(s.Keys.Get(keySalvaged) != nil)
 			return nil
 		case !d.replicated || !errors.Is(err, lsm.ErrCorrupt):
 			return err
 		case len(parts) == 0:
-			if _, late := run.Wait(s.life.Context(), run.Now().Add(setAsideWithin), d.setAside); late != nil {
+			if _, late := run.Wait(s.life.Context(), run.Now().Add(quarantineTimeout), d.quarantined); late != nil {
 				return err
 			}
 		default:
 			// If the key's old dot cannot be read, the time is the best guess for a higher one.
 			old, _, _ := s.tree.ReadToken(lsm.SystemToken, []byte(keySalvaged))
-			mark := keyRecord(flag(keySalvaged), lsm.Value, max(old.Max.Stamp+1, vclock.NewStamp(s.life.Clock())))
+			mark := keyRecord(flagSetting(keySalvaged), lsm.Value, max(old.Max.Stamp+1, vclock.NewStamp(s.life.Clock())))
 			if err := s.tree.ApplySync([]lsm.Record{mark}); err != nil {
 				return err
 			}
@@ -271,8 +273,8 @@ func (d *Damage) loadKeys() error {
 	return fmt.Errorf("%w: the keys of the system cannot be read", lsm.ErrCorrupt)
 }
 
-// damagedKeys are the parts of the damaged ranges that hold the node's own state.
-func (d *Damage) damagedKeys() (parts []lsm.Range) {
+// damagedSystemRanges are the parts of the damaged ranges that hold the node's own state.
+func (d *Damage) damagedSystemRanges() (parts []lsm.Range) {
 	for _, r := range d.store.tree.Damaged() {
 		r.Lo = max(r.Lo, lsm.FirstSystemToken)
 		if r.Lo <= r.Hi {
@@ -286,7 +288,7 @@ func (d *Damage) damagedKeys() (parts []lsm.Range) {
 // not have either may include a closed timestamp, so the node then closes all that it may have closed.
 // compensate makes up for what other packages lost; it gets that closed timestamp, or 0.
 func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error {
-	s, parts := d.store, d.damagedKeys()
+	s, parts := d.store, d.damagedSystemRanges()
 	if len(parts) == 0 && !d.KeysLost() {
 		return nil
 	}
@@ -295,7 +297,7 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error
 	if err == nil && d.KeysLost() {
 		all := s.Place().Ring.Select(func(int) bool { return true })
 		s.changing.Lock()
-		s.Horizons.current().closeAll(all, l.UpTo)
+		s.Horizons.currentTable().closeAll(all, l.UpTo)
 		closed, err = l.UpTo, s.Horizons.saveLocked(all)
 		s.changing.Unlock()
 	}
@@ -312,13 +314,13 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error
 	return err
 }
 
-// doubtUnsynced makes all partitions incomplete if the last start acknowledged writes
+// markUnsyncedLoss makes all partitions incomplete if the last start acknowledged writes
 // before their sync and ended without Close (rule: unsynced-lost). It records whether this
 // start acknowledges early. A checkpoint has not ended so: it is an older copy like any other, and
 // must keep its horizons, or the pooling of several would bring deleted keys back.
-func (d *Damage) doubtUnsynced() (err error) {
+func (d *Damage) markUnsyncedLoss() (err error) {
 	s := d.store
-	lazy, wasLazy := s.cfg.Sync != lsm.SyncAlways, s.Keys.Get(keyLazy) != nil
+	lazy, wasLazy := s.cfg.Sync != lsm.SyncAlways, s.Keys.Get(keyAsyncSync) != nil
 	crashedLazy := wasLazy && !s.Self.FromCopy
 	mayHaveLostFlag := lazy && d.KeysLost()
 	mayLackWrites := crashedLazy || mayHaveLostFlag
@@ -327,7 +329,7 @@ func (d *Damage) doubtUnsynced() (err error) {
 		hasOthers := err == nil && len(chain) > 0 && len(chain[len(chain)-1].Members) > 1
 		if hasOthers { // The only member has nobody to get the writes back from.
 			err = s.tree.Doubt(0, LastToken, true)
-			d.announce()
+			d.signalLoss()
 		}
 		if err != nil {
 			return err
@@ -335,23 +337,23 @@ func (d *Damage) doubtUnsynced() (err error) {
 	}
 	switch {
 	case lazy && !wasLazy:
-		err = s.Keys.setOrDefer(flag(keyLazy))
+		err = s.Keys.setOrDefer(flagSetting(keyAsyncSync))
 	case !lazy && wasLazy:
-		err = s.Keys.Remove(keyLazy)
+		err = s.Keys.Remove(keyAsyncSync)
 		if errors.Is(err, lsm.ErrNoSpace) {
 			err = nil // The next start removes the key.
 		}
 	}
-	d.lazy = lazy && err == nil
+	d.asyncSync = lazy && err == nil
 	return err
 }
 
 // close records that all acknowledged writes are synced. It is the last write to the log.
 func (d *Damage) close() error {
-	if !d.lazy {
+	if !d.asyncSync {
 		return nil
 	}
-	return errs.FromEngine(d.store.Keys.Remove(keyLazy))
+	return errs.FromEngine(d.store.Keys.Remove(keyAsyncSync))
 }
 
 // Replacing reports whether this directory took the place of a lost one and has not got
@@ -367,7 +369,7 @@ func (d *Damage) refusesWrites(p int) bool {
 
 // refuseWrites makes the incomplete partitions unwritable, and no others.
 func (d *Damage) refuseWrites(place *Place) {
-	if lost := touched(place, d.store.tree.Damaged()); lost != nil && defences.RefuseWrites {
+	if lost := partitionsInRanges(place, d.store.tree.Damaged()); lost != nil && defences.RefuseWrites {
 		d.unwritable.Store(&lost)
 	} else {
 		d.unwritable.Store(nil)
@@ -390,8 +392,8 @@ func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 	s.JoinFence.HasData()
 	d.keysLost.Store(true) // The promises and closed timestamps of the old directory are lost with it.
 	d.refuseWrites(place)
-	d.announce()
-	return []Setting{flag(keyReplacing), flag(keySalvaged)}, nil
+	d.signalLoss()
+	return []Setting{flagSetting(keyReplacing), flagSetting(keySalvaged)}, nil
 }
 
 // CheckReplacing goes on with a replacement that was begun, in an earlier start too, or
@@ -408,7 +410,7 @@ func (d *Damage) CheckReplacing() error {
 	case !d.Replacing():
 		return s.Keys.Remove(keyReplacing)
 	case !begun:
-		return s.Keys.setOrDefer(flag(keyReplacing))
+		return s.Keys.setOrDefer(flagSetting(keyReplacing))
 	}
 	return nil
 }

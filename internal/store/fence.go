@@ -16,35 +16,35 @@ import (
 // Invariant: either Raise sees data, or every later admit sees the fence raised. Both
 // write their own flag before they read the other's.
 type JoinFence struct {
-	data, raised atomic.Bool
-	waiting      atomic.Int32 // calls of Await
+	hasData, raised atomic.Bool
+	waiting         atomic.Int32 // calls of Await
 	// lowered is closed when the fence that is up, or was last, is lowered.
 	lowered atomic.Pointer[chan struct{}]
 }
 
-// admit notes that this node accepts data, and reports whether it may.
-func (f *JoinFence) admit() bool {
+// admitWrite notes that this node accepts data, and reports whether it may.
+func (f *JoinFence) admitWrite() bool {
 	if !defences.JoinFence {
 		return true
 	}
 	if f.raised.Load() {
 		return false
 	}
-	if !f.data.Load() {
-		f.data.Store(true)
+	if !f.hasData.Load() {
+		f.hasData.Store(true)
 	}
 	return !f.raised.Load()
 }
 
 // HasData notes that this node holds data, so that it promises no join.
-func (f *JoinFence) HasData() { f.data.Store(true) }
+func (f *JoinFence) HasData() { f.hasData.Store(true) }
 
 // Raised reports whether the fence is up.
 func (f *JoinFence) Raised() bool { return f.raised.Load() }
 
 // Raise raises the fence, unless this node ever accepted data, which it reports.
 func (f *JoinFence) Raise() (hasData bool) {
-	if f.data.Load() { // That never changes back, so the writers need not be disturbed.
+	if f.hasData.Load() { // That never changes back, so the writers need not be disturbed.
 		return true
 	}
 	if !f.raised.Load() {
@@ -52,7 +52,7 @@ func (f *JoinFence) Raise() (hasData bool) {
 		f.lowered.Store(&lowered)
 		f.raised.Store(true)
 	}
-	return f.data.Load()
+	return f.hasData.Load()
 }
 
 // Lower lowers the fence, and wakes those who wait for that.

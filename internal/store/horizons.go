@@ -29,7 +29,7 @@ type Horizons struct {
 
 	store  *Store
 	table  atomic.Pointer[horizonTable] // nil until it is first needed
-	alone  aloneState
+	alone  singleNodeState
 	opened time.Time
 }
 
@@ -61,17 +61,17 @@ func HorizonDot(stamp uint64) vclock.Dot {
 
 // At gives the closed timestamp and the horizon of partition p.
 func (h *Horizons) At(p int) replica.Horizon {
-	t := h.current()
+	t := h.currentTable()
 	recorded := t.recorded[p].Load() // The horizon is read first, so that it is never above the closed timestamp.
 	return replica.Horizon{Promised: t.closed[p].Load(), Recorded: recorded}
 }
 
 // Dot is the horizon of partition p as a dot: the lower bound of what owners still have to compare.
-func (h *Horizons) Dot(p int) vclock.Dot { return HorizonDot(h.current().recorded[p].Load()) }
+func (h *Horizons) Dot(p int) vclock.Dot { return HorizonDot(h.currentTable().recorded[p].Load()) }
 
 // Dots is the Dot of every partition.
 func (h *Horizons) Dots() []vclock.Dot {
-	horizons := make([]vclock.Dot, len(h.current().recorded))
+	horizons := make([]vclock.Dot, len(h.currentTable().recorded))
 	for p := range horizons {
 		horizons[p] = h.Dot(p)
 	}
@@ -87,7 +87,7 @@ func (h *Horizons) CloseUpTo(partitions ring.Set, stamp uint64) (actor uint64, e
 	s.Clock.Adopt(stamp)
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	h.current().closeAll(partitions, stamp)
+	h.currentTable().closeAll(partitions, stamp)
 	actor = s.Self.CausalActor()
 	if stamp < s.Self.formerActorsUpTo.Load() {
 		actor = 0
@@ -106,7 +106,7 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 // is in the way. actors are the causal actors that the owners named then, or nil if not all did.
 // Compactions see the horizon last, when all that was judged by the old one is in memtables.
 func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Moment, actors []uint64) error {
-	s, t := h.store, h.current()
+	s, t := h.store, h.currentTable()
 	if s.Ballots.blocksHorizon(partitions, stamp) {
 		return errs.Superseded
 	}
@@ -118,13 +118,13 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Moment, actor
 	if invariants.Enabled {
 		h.checkProven(partitions, stamp)
 	}
-	h.confirm(partitions, stamp)
+	h.noteRoundCompleted(partitions, stamp)
 	t.recorded.raise(partitions, stamp)
 	if err := h.saveLocked(partitions); err != nil {
 		return err
 	}
 	t.purgeable.raise(partitions, stamp)
-	s.Sums.recorded(partitions, stamp, began)
+	s.Sums.noteHorizonRecorded(partitions, stamp, began)
 	if actors != nil {
 		e := &endedActors{began.Epoch, replica.Ended{Horizon: stamp, Current: actors}}
 		for p := range partitions.All() {
@@ -140,14 +140,14 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Moment, actor
 func (h *Horizons) Forget(partitions ring.Set) error {
 	h.store.changing.Lock()
 	defer h.store.changing.Unlock()
-	h.current().forget(partitions)
+	h.currentTable().resetHorizons(partitions)
 	return h.saveLocked(partitions)
 }
 
 // Ended tells which actors of partition p have ended, as the round found out that recorded
 // this horizon in this epoch. It is nil if none did, or if the next round has begun.
 func (h *Horizons) Ended(p int, epoch, recorded uint64) *replica.Ended {
-	e := h.current().ended[p].Load()
+	e := h.currentTable().ended[p].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == recorded
 	if !ofThatRound || !e.Open(h.At(p)) {
 		return nil
@@ -161,14 +161,14 @@ func (h *Horizons) Ended(p int, epoch, recorded uint64) *replica.Ended {
 func (h *Horizons) saveLocked(partitions ring.Set) error {
 	keys := &h.store.Keys
 	isSaved := func(x Setting) bool { return bytes.Equal(x.value, keys.Get(x.key)) }
-	changed := slices.DeleteFunc(h.current().settings(partitions, nil), isSaved)
+	changed := slices.DeleteFunc(h.currentTable().encodeSettings(partitions, nil), isSaved)
 	h.store.barrier.Drain()
 	return errs.FromEngine(keys.Set(changed...))
 }
 
-// judge decides about a record of partition p by the closed timestamp and the horizon. The caller is inside the barrier.
-func (h *Horizons) judge(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
-	if rec.Min.Stamp > h.current().highest.Load() || !defences.ClosedStamp {
+// classifyWrite decides about a record of partition p by the closed timestamp and the horizon. The caller is inside the barrier.
+func (h *Horizons) classifyWrite(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
+	if rec.Min.Stamp > h.currentTable().highest.Load() || !defences.ClosedStamp {
 		return replica.Take
 	}
 	at := h.At(p)
@@ -176,9 +176,9 @@ func (h *Horizons) judge(p int, rec *lsm.Record, from replica.Source) replica.Ju
 	return at.Judge(from, rec.Min, rec.Max, purgeable)
 }
 
-// covering is the horizon of a token's partition. It makes no dot of it, so that a read need not wait
+// horizonForToken is the horizon of a token's partition. It makes no dot of it, so that a read need not wait
 // for that memory before it goes on.
-func (h *Horizons) covering(token uint64) uint64 {
+func (h *Horizons) horizonForToken(token uint64) uint64 {
 	t := h.table.Load()
 	if t == nil {
 		return 0
@@ -186,8 +186,8 @@ func (h *Horizons) covering(token uint64) uint64 {
 	return t.recorded[token>>t.shift].Load()
 }
 
-// purgeable tells compactions up to which dot tombstones may go.
-func (h *Horizons) purgeable(token uint64) vclock.Dot {
+// purgeableUpTo tells compactions up to which dot tombstones may go.
+func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if token > LastToken || !defences.Purge {
 		return HorizonDot(math.MaxUint64) // The node's own keys have no other replicas.
 	}
@@ -212,15 +212,15 @@ const horizonChunk = 64
 // A horizonTable has the values of Horizons, by partition. Store.changing guards writes.
 type horizonTable struct {
 	shift            int // from a token to its partition
-	closed, recorded stamps
-	purgeable        stamps // recorded, as compactions see it
-	confirmed        stamps // up to when the last round has found all owners equal: see Age
+	closed, recorded partitionStamps
+	purgeable        partitionStamps // recorded, as compactions see it
+	confirmed        partitionStamps // up to when the last round has found all owners equal: see Age
 	ended            []atomic.Pointer[endedActors]
 	// highest is the highest closed timestamp. A write above it need not fetch the stamps of its partition from memory.
 	highest atomic.Uint64
 }
 
-type stamps []atomic.Uint64
+type partitionStamps []atomic.Uint64
 
 // endedActors is what a round found out about actors, and in which epoch.
 type endedActors struct {
@@ -229,12 +229,12 @@ type endedActors struct {
 }
 
 func newHorizonTable(n int) *horizonTable {
-	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), closed: make(stamps, n), recorded: make(stamps, n),
-		purgeable: make(stamps, n), confirmed: make(stamps, n), ended: make([]atomic.Pointer[endedActors], n)}
+	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), closed: make(partitionStamps, n), recorded: make(partitionStamps, n),
+		purgeable: make(partitionStamps, n), confirmed: make(partitionStamps, n), ended: make([]atomic.Pointer[endedActors], n)}
 }
 
-// current gives the table. An epoch must be known.
-func (h *Horizons) current() *horizonTable {
+// currentTable gives the table. An epoch must be known.
+func (h *Horizons) currentTable() *horizonTable {
 	if h.table.Load() == nil {
 		h.table.CompareAndSwap(nil, newHorizonTable(h.store.Place().Ring.Partitions()))
 	}
@@ -265,8 +265,8 @@ func (h *Horizons) load(partitions int) error {
 	return nil
 }
 
-// settings are the keys that hold the partitions, with a horizon of 0 for those in reset.
-func (t *horizonTable) settings(partitions, reset ring.Set) (settings []Setting) {
+// encodeSettings are the keys that hold the partitions, with a horizon of 0 for those in reset.
+func (t *horizonTable) encodeSettings(partitions, reset ring.Set) (settings []Setting) {
 	end := 0
 	for p := range partitions.All() {
 		if p < end {
@@ -303,15 +303,15 @@ func (t *horizonTable) closeAll(partitions ring.Set, stamp uint64) {
 	}
 }
 
-// forget sets horizons back to 0. Closed timestamps stay.
-func (t *horizonTable) forget(partitions ring.Set) {
+// resetHorizons sets horizons back to 0. Closed timestamps stay.
+func (t *horizonTable) resetHorizons(partitions ring.Set) {
 	for p := range partitions.All() {
 		t.recorded[p].Store(0)
 		t.purgeable[p].Store(0)
 	}
 }
 
-func (s stamps) raise(partitions ring.Set, to uint64) {
+func (s partitionStamps) raise(partitions ring.Set, to uint64) {
 	for p := range partitions.All() {
 		s[p].Store(max(s[p].Load(), to))
 	}
@@ -325,7 +325,7 @@ func (h *Horizons) Age() (age time.Duration) {
 	if place == nil || place.Alone() {
 		return 0
 	}
-	t := h.current()
+	t := h.currentTable()
 	now := h.store.Clock.In(0)
 	oldest := now
 	none := false
@@ -348,7 +348,7 @@ func (h *Horizons) Lowest() uint64 {
 	if place == nil || place.Owned.Len() == 0 {
 		return 0
 	}
-	t := h.current()
+	t := h.currentTable()
 	lowest := uint64(math.MaxUint64)
 	for p := range place.Owned.All() {
 		lowest = min(lowest, t.recorded[p].Load())
@@ -356,9 +356,9 @@ func (h *Horizons) Lowest() uint64 {
 	return lowest
 }
 
-// confirm notes for Age that a round with this horizon is about to be recorded. Store.changing is held.
-func (h *Horizons) confirm(partitions ring.Set, horizon uint64) {
-	t := h.current()
+// noteRoundCompleted notes for Age that a round with this horizon is about to be recorded. Store.changing is held.
+func (h *Horizons) noteRoundCompleted(partitions ring.Set, horizon uint64) {
+	t := h.currentTable()
 	now := h.store.Clock.In(0)
 	for p := range partitions.All() {
 		if t.recorded[p].Load() == horizon {
@@ -369,8 +369,8 @@ func (h *Horizons) confirm(partitions ring.Set, horizon uint64) {
 	}
 }
 
-// aloneState is what AdvanceAlone keeps between its calls.
-type aloneState struct {
+// singleNodeState is what AdvanceAlone keeps between its calls.
+type singleNodeState struct {
 	// stamp was the clock's last one at the time at. Store.changing guards both.
 	stamp uint64
 	at    time.Time
@@ -388,10 +388,10 @@ type aloneState struct {
 // finds a higher one. They follow the stamps, so they rise when the wall clock was put back.
 func (h *Horizons) AdvanceAlone() {
 	s := h.store
-	if !s.JoinFence.data.Load() || s.Loading.Pending() != nil || !defences.Rounds {
+	if !s.JoinFence.hasData.Load() || s.Loading.Pending() != nil || !defences.Rounds {
 		return // Others may still join, and there is nothing to purge.
 	}
-	t := h.current()
+	t := h.currentTable()
 	partitions := s.Place().Owned.Without(s.Damage.Incomplete())
 	s.changing.Lock()
 	defer s.changing.Unlock()
@@ -402,7 +402,7 @@ func (h *Horizons) AdvanceAlone() {
 		t.closeAll(partitions, h.alone.stamp)
 		s.barrier.Drain()
 		if invariants.Enabled {
-			h.notePassed(partitions, h.alone.stamp)
+			h.pruneLedger(partitions, h.alone.stamp)
 		}
 		t.recorded.raise(partitions, h.alone.stamp)
 		s.barrier.Drain()

@@ -36,7 +36,7 @@ func (t *horizonTable) checkOrder(p int) {
 func (w *Write) checkLogged(err error) {
 	s := w.store
 	isNew := err == nil && w.Source == replica.Fresh
-	t := s.Horizons.current()
+	t := s.Horizons.currentTable()
 	for i := range w.batch {
 		rec := &w.batch[i]
 		if purgeable := t.purgeable[rec.Token>>t.shift].Load(); isNew && rec.Max.Stamp <= purgeable {
@@ -46,12 +46,12 @@ func (w *Write) checkLogged(err error) {
 	if err != nil && !errors.Is(err, lsm.ErrUncertain) {
 		return
 	}
-	s.withLedger(s.Place(), func(_ *ledger, own *account) {
+	s.withLedger(s.Place(), func(_ *writeLedger, own *nodeLedger) {
 		for i := range w.batch {
 			rec := &w.batch[i]
 			own.noteSeen(rec)
 			if isNew && own.store == s {
-				own.writes = append(own.writes, loggedWrite{rec.Token, rec.Max, w.tally.moment})
+				own.writes = append(own.writes, loggedWrite{rec.Token, rec.Max, w.checksums.generation})
 			}
 		}
 	})
@@ -68,7 +68,7 @@ func (w *Write) checkLogged(err error) {
 func (h *Horizons) checkProven(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	invariants.Check(!partitions.Overlaps(place.InMove), "joint-quorum", "a round raises the horizon of partitions that move")
-	h.store.withLedger(place, func(l *ledger, _ *account) {
+	h.store.withLedger(place, func(l *writeLedger, _ *nodeLedger) {
 		for uid, holder := range l.accounts {
 			for _, w := range holder.writes {
 				p := place.Ring.Partition(w.token)
@@ -84,13 +84,13 @@ func (h *Horizons) checkProven(partitions ring.Set, stamp uint64) {
 			}
 		}
 	})
-	h.notePassed(partitions, stamp)
+	h.pruneLedger(partitions, stamp)
 }
 
-// notePassed takes the writes behind a horizon out of the ledger, since they may be purged from now on.
-func (h *Horizons) notePassed(partitions ring.Set, stamp uint64) {
+// pruneLedger takes the writes behind a horizon out of the ledger, since they may be purged from now on.
+func (h *Horizons) pruneLedger(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
-	h.store.withLedger(place, func(l *ledger, _ *account) {
+	h.store.withLedger(place, func(l *writeLedger, _ *nodeLedger) {
 		for _, a := range l.accounts {
 			a.writes = slices.DeleteFunc(a.writes, func(w loggedWrite) bool {
 				return partitions.Has(place.Ring.Partition(w.token)) && w.dot.Stamp <= stamp
@@ -99,15 +99,15 @@ func (h *Horizons) notePassed(partitions ring.Set, stamp uint64) {
 	})
 }
 
-// A ledger says which directories of a cluster have which writes. It lies in the simulation's invariants.Shadow, so
+// A writeLedger says which directories of a cluster have which writes. It lies in the simulation's invariants.Shadow, so
 // that a check can look at other nodes without reading their disks. Where it cannot know, it errs towards no alarm.
-type ledger struct {
+type writeLedger struct {
 	sync.Mutex
-	accounts map[uint64]*account // by UID
+	accounts map[uint64]*nodeLedger // by UID
 }
 
-// An account is what the ledger knows of one directory.
-type account struct {
+// An nodeLedger is what the ledger knows of one directory.
+type nodeLedger struct {
 	store *Store // the process that has opened it last
 	// writes are the new writes that this process has logged, and that no horizon has passed.
 	writes []loggedWrite
@@ -118,49 +118,49 @@ type account struct {
 }
 
 type loggedWrite struct {
-	token  uint64
-	dot    vclock.Dot
-	moment Moment
+	token      uint64
+	dot        vclock.Dot
+	generation Moment
 }
 
 // A ledgerKey names a cluster's ledger in the shadow.
 type ledgerKey struct{ cluster [16]byte }
 
 // withLedger calls f with the locked ledger and this directory's account, if a shadow is kept.
-func (s *Store) withLedger(place *Place, f func(l *ledger, own *account)) {
+func (s *Store) withLedger(place *Place, f func(l *writeLedger, own *nodeLedger)) {
 	shadow := invariants.CurrentShadow()
 	if shadow == nil {
 		return
 	}
 	entry, found := shadow.Load(ledgerKey{place.Cluster})
 	if !found {
-		entry, _ = shadow.LoadOrStore(ledgerKey{place.Cluster}, &ledger{accounts: map[uint64]*account{}})
+		entry, _ = shadow.LoadOrStore(ledgerKey{place.Cluster}, &writeLedger{accounts: map[uint64]*nodeLedger{}})
 	}
-	l := entry.(*ledger)
+	l := entry.(*writeLedger)
 	l.Lock()
 	defer l.Unlock()
 	f(l, l.account(s.Self.UID))
 }
 
-func (l *ledger) account(uid uint64) *account {
+func (l *writeLedger) account(uid uint64) *nodeLedger {
 	if l.accounts[uid] == nil {
-		l.accounts[uid] = &account{seen: map[uint64]vclock.Dot{}, received: map[int]bool{}}
+		l.accounts[uid] = &nodeLedger{seen: map[uint64]vclock.Dot{}, received: map[int]bool{}}
 	}
 	return l.accounts[uid]
 }
 
-func (a *account) noteSeen(rec *lsm.Record) {
+func (a *nodeLedger) noteSeen(rec *lsm.Record) {
 	if a.seen[rec.Token].Less(rec.Max) {
 		a.seen[rec.Token] = rec.Max
 	}
 }
 
 // mayHave reports whether the directory may have w, or something that supersedes it.
-func (a *account) mayHave(w loggedWrite) bool { return !a.seen[w.token].Less(w.dot) }
+func (a *nodeLedger) mayHave(w loggedWrite) bool { return !a.seen[w.token].Less(w.dot) }
 
 // stillHas reports whether the directory has lost no data since it logged w.
-func (a *account) stillHas(w loggedWrite) bool {
-	return a.store.Damage.losses.Load() == w.moment.losses
+func (a *nodeLedger) stillHas(w loggedWrite) bool {
+	return a.store.Damage.losses.Load() == w.generation.losses
 }
 
 // uids gives the UIDs of some members.

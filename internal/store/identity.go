@@ -80,12 +80,12 @@ func (s *Self) Jitter() time.Duration {
 	return time.Duration(run.Mix(s.UID) % uint64(time.Millisecond))
 }
 
-// startEmpty is the advice for a directory that no longer knows who it was. Under another
+// startEmptyAdvice is the advice for a directory that no longer knows who it was. Under another
 // name it would be a new node, and the old one would have to be removed.
-const startEmpty = "start the node with an empty directory, the {NodeID|--node-id} that it had ({Status of|'kvctl status' at} another member shows it) and the others as {Seeds|--seeds}, and they bring its data back"
+const startEmptyAdvice = "start the node with an empty directory, the {NodeID|--node-id} that it had ({Status of|'kvctl status' at} another member shows it) and the others as {Seeds|--seeds}, and they bring its data back"
 
-// identify reads who this node is, or decides it, and counts the start.
-func (s *Store) identify() error {
+// loadOrCreateIdentity reads who this node is, or decides it, and counts the start.
+func (s *Store) loadOrCreateIdentity() error {
 	self := &s.Self
 	dir := s.cfg.Dir
 	id := s.Keys.Get(keyNode)
@@ -101,7 +101,7 @@ func (s *Store) identify() error {
 			name = []byte(second.Cluster)
 			uid = second.UID
 		} else if id == nil || name == nil || uid == 0 {
-			return fmt.Errorf("%s: the identity of the node was lost with a damaged file, and its second copy cannot be read; %s: %w", dir, wording.Of(startEmpty), err)
+			return fmt.Errorf("%s: the identity of the node was lost with a damaged file, and its second copy cannot be read; %s: %w", dir, wording.Of(startEmptyAdvice), err)
 		}
 	}
 	// The time is mixed into all that is drawn, since Options.Seed may repeat.
@@ -158,7 +158,7 @@ func (s *Store) checkWiped() error {
 	}
 	last := id.Chain[len(id.Chain)-1]
 	switch r := last.Ring; {
-	case dismissedIn(last, id.UID): // Nobody misses the data of a node that is no member.
+	case isRemovedIn(last, id.UID): // Nobody misses the data of a node that is no member.
 		return nil
 	case len(r.Nodes()) <= 1 || !r.Replicated():
 		return fmt.Errorf("%w: %s is empty, but %s says that node %q had its data there, and no other has a copy; put it back (is the volume mounted?), or remove that file to start anew", errs.Corrupt, data, file, id.ID)
@@ -169,9 +169,9 @@ func (s *Store) checkWiped() error {
 	return nil
 }
 
-// replicated reports whether other nodes may have copies of this one's data. It is asked
+// mayBeReplicated reports whether other nodes may have copies of this one's data. It is asked
 // before the engine is open.
-func (s *Store) replicated() bool {
+func (s *Store) mayBeReplicated() bool {
 	if id, err := s.readIdentity(); err == nil && len(id.Chain) > 0 {
 		e := id.Chain[len(id.Chain)-1]
 		return s.cfg.Listen != "" && (e.Ring.Replicated() || e.Move != nil)
@@ -196,10 +196,10 @@ var (
 	errNoIdentity = fmt.Errorf("%w is not there", errIdentity)
 )
 
-// append encodes it.
+// appendEncoded encodes it.
 //
 //	"kvi1" | cluster length 1 | cluster | id length 1 | id | uid 8 | epochs 4 | (length 4 | epoch)* | CRC32C of all before
-func (id *Identity) append(dst []byte) ([]byte, error) {
+func (id *Identity) appendEncoded(dst []byte) ([]byte, error) {
 	dst = append(dst, identityMagic...)
 	for _, s := range []string{id.Cluster, id.ID} {
 		dst = append(append(dst, byte(len(s))), s...)
@@ -278,7 +278,7 @@ func (s *Store) SaveIdentity(chain []*topology.Epoch) {
 }
 
 func (s *Store) writeIdentity(name string, id *Identity) error {
-	text, err := id.append(nil)
+	text, err := id.appendEncoded(nil)
 	if err != nil {
 		return err
 	}

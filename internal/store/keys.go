@@ -30,7 +30,7 @@ const (
 	keyCausal      = "node/causal"     // 8 bytes: the present actor of causal writes
 	keySalvaged    = "node/salvaged"   // 1 byte: some of these keys may be missing
 	keyReplacing   = "node/heir"       // 1 byte: it replaced a lost directory and is incomplete
-	keyLazy        = "node/lazy"       // 1 byte, while open: writes are acknowledged before the sync
+	keyAsyncSync   = "node/lazy"       // 1 byte, while open: writes are acknowledged before the sync
 	keyCluster     = "cluster/name"    // text
 	keyCeiling     = "clock/ceiling"   // 8 bytes: no stamp above it was issued
 	keySlowLead    = "clock/lead"      // 8 bytes: see clock.Ceiling
@@ -82,7 +82,7 @@ func Number(key string, n uint64) Setting {
 // Bytes sets key to b.
 func Bytes(key string, b []byte) Setting { return Setting{key, b} }
 
-func flag(key string) Setting { return Setting{key, []byte{1}} }
+func flagSetting(key string) Setting { return Setting{key, []byte{1}} }
 
 // load reads all keys. It fails if any of them, or of the outbox, is hidden by damage.
 func (k *Keys) load() error {
@@ -122,7 +122,7 @@ func (k *Keys) Number(key string) (uint64, error) {
 
 // Under lists the keys that begin with prefix, without it.
 func (k *Keys) Under(prefix string) (found []string) {
-	for _, rec := range k.all() {
+	for _, rec := range k.sortedRecords() {
 		if rest, ok := strings.CutPrefix(string(rec.Key), prefix); ok && rec.Kind == lsm.Value {
 			found = append(found, rest)
 		}
@@ -130,8 +130,8 @@ func (k *Keys) Under(prefix string) (found []string) {
 	return found
 }
 
-// all gives the records in the order of their keys.
-func (k *Keys) all() []lsm.Record {
+// sortedRecords gives the records in the order of their keys.
+func (k *Keys) sortedRecords() []lsm.Record {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return slices.SortedFunc(maps.Values(k.mu.records), func(a, b lsm.Record) int { return bytes.Compare(a.Key, b.Key) })
@@ -202,7 +202,7 @@ func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
 
 // rewrite stores every key again under the dot that it has, so a concurrent Set wins.
 func (k *Keys) rewrite() error {
-	for batch := range slices.Chunk(k.all(), 256) {
+	for batch := range slices.Chunk(k.sortedRecords(), 256) {
 		if err := k.tree.ApplySync(batch); err != nil {
 			return err
 		}

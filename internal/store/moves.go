@@ -42,7 +42,7 @@ type moveState struct {
 	leftover, received ring.Set
 }
 
-func (st *moveState) settings() []Setting {
+func (st *moveState) encodeSettings() []Setting {
 	if st == nil {
 		return nil
 	}
@@ -71,10 +71,10 @@ func (m *Moves) load(place *Place) {
 	m.store.JoinFence.HasData()
 }
 
-// enter gives the state for a new epoch, and the partitions that the node begins to gain in it.
+// stateForEpoch gives the state for a new epoch, and the partitions that the node begins to gain in it.
 // These are closed up to the move's stamp, and must start without a horizon. old may be nil, and any number
 // of epochs may lie between the two. Store.changing is held.
-func (m *Moves) enter(old, place *Place) (st *moveState, gains ring.Set, err error) {
+func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set, err error) {
 	s, before := m.store, cmp.Or(m.state.Load(), &moveState{})
 	st, gains = &moveState{place: place}, place.Gains()
 	switch {
@@ -91,13 +91,13 @@ func (m *Moves) enter(old, place *Place) (st *moveState, gains ring.Set, err err
 		}
 		// Either of these shows that the directory is an older copy of itself.
 		ownsUnreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
-		missedGrowth := old.outgrown(place) && len(place.Ring.Owners(0)) > 1
+		missedGrowth := old.missedClusterGrowth(place) && len(place.Ring.Owners(0)) > 1
 		if ownsUnreceived || missedGrowth {
 			s.life.Logger.Error("kvstore: this directory does not remember a move that it took part in; the other owners bring its data back")
 			if err := s.tree.Doubt(0, LastToken, false); err != nil {
 				return nil, nil, errs.FromEngine(err)
 			}
-			s.Damage.announce()
+			s.Damage.signalLoss()
 		}
 	}
 	if gains.Len() > 0 {
@@ -161,7 +161,7 @@ func (m *Moves) DropLeftover() error {
 	}
 	m.tables.Lock()
 	defer m.tables.Unlock()
-	if err := s.tree.DropRanges(st.place.spans(st.leftover)); err != nil {
+	if err := s.tree.DropRanges(st.place.tokenRanges(st.leftover)); err != nil {
 		return errs.FromEngine(err)
 	}
 	s.changing.Lock()
@@ -171,7 +171,7 @@ func (m *Moves) DropLeftover() error {
 		if err := s.tree.Doubt(0, LastToken, false); err != nil {
 			return errs.FromEngine(err)
 		}
-		s.Damage.announce()
+		s.Damage.signalLoss()
 	}
 	if _, err := s.replaceCausalActor(); err != nil {
 		return err
@@ -181,8 +181,8 @@ func (m *Moves) DropLeftover() error {
 	return m.saveLocked(&next, nil)
 }
 
-// spans gives the ranges of tokens that the partitions make up.
-func (pl *Place) spans(partitions ring.Set) iter.Seq2[uint64, uint64] {
+// tokenRanges gives the ranges of tokens that the partitions make up.
+func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 	return func(yield func(lo, hi uint64) bool) {
 		var first uint64
 		for p := range partitions.All() {
@@ -201,7 +201,7 @@ func (pl *Place) spans(partitions ring.Set) iter.Seq2[uint64, uint64] {
 // over their closed timestamps, and their horizons as far as it has refused what lies behind them. What it
 // had lost of them, in loss, is healed. It fails if more was lost since the pull began.
 func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Loss, began Moment) error {
-	s, t := m.store, m.store.Horizons.current()
+	s, t := m.store, m.store.Horizons.currentTable()
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	next := *m.state.Load()
@@ -220,24 +220,24 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 		}
 	}
 	if invariants.Enabled {
-		m.checkPulled(place, done)
+		m.checkStreamed(place, done)
 	}
 	gains := done.Without(place.Owned)
 	// The old owners' stamps, which their replies have brought, are above their ballots. Owners that stay
 	// need the blanket promise too: where there will be fewer, a majority may be left that was never asked.
 	if defences.MoveBlanket {
-		if err := s.Ballots.assumeLocked(done, max(s.Clock.Last(), s.Clock.In(0)), s.Place().pullMayLack(done)); err != nil {
+		if err := s.Ballots.promiseRangesLocked(done, max(s.Clock.Last(), s.Clock.In(0)), s.Place().streamingMaySkipOwner(done)); err != nil {
 			return err
 		}
 	}
 	next.received = next.received.Union(done)
 	s.barrier.Drain()
-	err := m.saveLocked(&next, t.settings(gains, nil))
-	if healed := clip(place, loss.ranges, gains); err == nil && healed != nil {
+	err := m.saveLocked(&next, t.encodeSettings(gains, nil))
+	if healed := clipToPartitions(place, loss.ranges, gains); err == nil && healed != nil {
 		err = errs.FromEngine(s.tree.Healed(healed...))
 	}
 	if err != nil {
-		t.forget(gains)
+		t.resetHorizons(gains)
 	} else if s.Damage.Replacing() {
 		s.Damage.refuseWrites(place)
 	}
@@ -245,7 +245,7 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 }
 
 func (m *Moves) saveLocked(next *moveState, more []Setting) error {
-	if err := m.store.Keys.Set(append(next.settings(), more...)...); err != nil {
+	if err := m.store.Keys.Set(append(next.encodeSettings(), more...)...); err != nil {
 		return errs.FromEngine(err)
 	}
 	m.state.Store(next)
@@ -266,14 +266,14 @@ type Intake struct {
 func (m *Moves) Ingest(place *Place, fill func(*Intake) error) error {
 	m.tables.Lock()
 	defer m.tables.Unlock()
-	filled := m.store.Place().Owned.Intersect(m.store.Damage.Incomplete())
-	in := &Intake{store: m.store, place: place, allowed: place.Gains().Union(filled).Without(m.Leftover())}
+	rebuilding := m.store.Place().Owned.Intersect(m.store.Damage.Incomplete())
+	in := &Intake{store: m.store, place: place, allowed: place.Gains().Union(rebuilding).Without(m.Leftover())}
 	err := m.store.tree.Import(func(engine *lsm.Intake) error {
 		in.engine = engine
 		return fill(in)
 	})
-	if filled.Len() > 0 { // A move reports its own trouble.
-		m.store.noteRefusal(err)
+	if rebuilding.Len() > 0 { // A move reports its own trouble.
+		m.store.noteNoSpace(err)
 	}
 	return errs.FromEngine(err)
 }
@@ -291,7 +291,7 @@ func (in *Intake) Add(r *replica.KeyRecord) error {
 		return err
 	}
 	if invariants.Enabled {
-		in.notePulled(rec)
+		in.noteStreamed(rec)
 	}
 	return in.engine.Add(rec)
 }

@@ -11,10 +11,10 @@ import (
 
 // These are the checks of moves. They run only under the build tag "invariants". The ledger is in horizons_checks.go.
 
-// checkEntered checks that this node comes to own only what it has pulled, and tells the ledger what it holds
+// checkNewEpoch checks that this node comes to own only what it has pulled, and tells the ledger what it holds
 // from now on. old is nil for the first epoch of a process.
-func (m *Moves) checkEntered(old, place *Place) {
-	m.store.withLedger(place, func(_ *ledger, own *account) {
+func (m *Moves) checkNewEpoch(old, place *Place) {
+	m.store.withLedger(place, func(_ *writeLedger, own *nodeLedger) {
 		if old == nil { // The last process may have lost writes without knowing.
 			own.store = m.store
 			own.writes = nil
@@ -30,12 +30,12 @@ func (m *Moves) checkEntered(old, place *Place) {
 	})
 }
 
-// notePulled tells the ledger of a record that passes the log by.
-func (in *Intake) notePulled(rec lsm.Record) {
-	in.store.withLedger(in.place, func(_ *ledger, own *account) { own.noteSeen(&rec) })
+// noteStreamed tells the ledger of a record that passes the log by.
+func (in *Intake) noteStreamed(rec lsm.Record) {
+	in.store.withLedger(in.place, func(_ *writeLedger, own *nodeLedger) { own.noteSeen(&rec) })
 }
 
-// checkPulled checks what this node is about to claim of some partitions: that it has all that their old owners
+// checkStreamed checks what this node is about to claim of some partitions: that it has all that their old owners
 // had when the move began. Later writes have counted the new owners too.
 //
 //  1. Old owners A and B acknowledge a write, which C misses.
@@ -43,14 +43,14 @@ func (in *Intake) notePulled(rec lsm.Record) {
 //  3. A and B drop the partition, and with it the only copies.
 //
 // The scenario missedPutsMove of package move stages that.
-func (m *Moves) checkPulled(place *Place, partitions ring.Set) {
-	m.store.withLedger(place, func(l *ledger, own *account) {
+func (m *Moves) checkStreamed(place *Place, partitions ring.Set) {
+	m.store.withLedger(place, func(l *writeLedger, own *nodeLedger) {
 		for i, member := range place.Members {
 			source := l.account(member.UID)
 			for _, w := range source.writes {
 				p := place.Ring.Partition(w.token)
 				isSource := slices.Contains(place.Ring.Owners(p), int32(i)) && !place.Standing(i).Lost
-				if partitions.Has(p) && isSource && w.moment.Epoch < place.MoveID() && source.stillHas(w) {
+				if partitions.Has(p) && isSource && w.generation.Epoch < place.MoveID() && source.stillHas(w) {
 					invariants.Check(own.mayHave(w), "pull-all",
 						"%016x has pulled partition %d without the write %v, which %s has", m.store.Self.UID, p, w.dot, member.ID)
 				}

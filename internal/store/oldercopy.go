@@ -10,52 +10,52 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// keyOlder holds a formerSelf. It is described in lsm/FORMAT.md.
-const keyOlder = "node/older"
+// keyStaleDir holds a formerSelf. It is described in lsm/FORMAT.md.
+const keyStaleDir = "node/older"
 
-// A formerSelf is what a directory had proven before it turned out to be an older copy. It forgets
+// A staleDirState is what a directory had proven before it turned out to be an older copy. It forgets
 // its horizons in order to heal. But it has lost nothing of what it had, so if all owners are older
 // copies and none can heal, Restore still tells by these horizons which keys were deleted.
 //
 //	horizon 8, for each partition | age mark 8, any number
-type formerSelf struct {
-	horizons []uint64
-	ageMarks []uint64 // the lsm.Range.File of the ranges that stand for age, and for no loss
+type staleDirState struct {
+	horizons     []uint64
+	staleMarkers []uint64 // the lsm.Range.File of the ranges that stand for age, and for no loss
 }
 
-// formerSelf reads it. A directory that never was an older copy has no ageMarks.
-func (s *Store) formerSelf() formerSelf {
+// loadStaleDirState reads it. A directory that never was an older copy has no staleMarkers.
+func (s *Store) loadStaleDirState() staleDirState {
 	n := s.Place().Ring.Partitions()
 	var words []uint64
-	for b := s.Keys.Get(keyOlder); len(b) >= 8; b = b[8:] {
+	for b := s.Keys.Get(keyStaleDir); len(b) >= 8; b = b[8:] {
 		words = append(words, binary.LittleEndian.Uint64(b))
 	}
 	if len(words) < n {
-		return formerSelf{horizons: make([]uint64, n)}
+		return staleDirState{horizons: make([]uint64, n)}
 	}
-	return formerSelf{words[:n], words[n:]}
+	return staleDirState{words[:n], words[n:]}
 }
 
-func (f formerSelf) setting() Setting {
+func (f staleDirState) encodeSetting() Setting {
 	var b []byte
-	for _, word := range slices.Concat(f.horizons, f.ageMarks) {
+	for _, word := range slices.Concat(f.horizons, f.staleMarkers) {
 		b = binary.LittleEndian.AppendUint64(b, word)
 	}
-	return Setting{keyOlder, b}
+	return Setting{keyStaleDir, b}
 }
 
-// losses are those of the damaged ranges that stand for more than age.
-func (f formerSelf) losses(damaged []lsm.Range) []lsm.Range {
-	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.ageMarks, r.File) })
+// realLosses are those of the damaged ranges that stand for more than age.
+func (f staleDirState) realLosses(damaged []lsm.Range) []lsm.Range {
+	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.staleMarkers, r.File) })
 }
 
 // provenHorizons gives, for each partition, the stamp up to which a key that the directory lacks was
 // deleted. It is 0 where the directory has lost something.
 func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
 	place := s.Place()
-	former := s.formerSelf()
-	incomplete := touched(place, damaged)
-	lost := touched(place, former.losses(damaged))
+	former := s.loadStaleDirState()
+	incomplete := partitionsInRanges(place, damaged)
+	lost := partitionsInRanges(place, former.realLosses(damaged))
 	for p := range former.horizons {
 		switch {
 		case lost.Has(p):
@@ -80,13 +80,13 @@ func (h *Horizons) Proven() []vclock.Dot {
 // lostSynced are the partitions of which the directory has less than some backup of it would have.
 func (s *Store) lostSynced(damaged []lsm.Range) ring.Set {
 	unsynced := func(r lsm.Range) bool { return r.File == 0 }
-	return touched(s.Place(), slices.DeleteFunc(s.formerSelf().losses(damaged), unsynced))
+	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().realLosses(damaged), unsynced))
 }
 
-// doubtAsOlder makes all partitions incomplete, and keeps the former self.
-func (s *Store) doubtAsOlder() error {
+// markStale makes all partitions incomplete, and keeps the former self.
+func (s *Store) markStale() error {
 	before := s.tree.Damaged()
-	next := formerSelf{horizons: s.provenHorizons(before)}
+	next := staleDirState{horizons: s.provenHorizons(before)}
 	if s.Place().Alone() { // The horizons of a lone node would delete what others have written since.
 		clear(next.horizons)
 	}
@@ -103,8 +103,8 @@ func (s *Store) doubtAsOlder() error {
 	if len(added) != 1 { // A file was lost at the same moment, and the two cannot be told apart.
 		return nil
 	}
-	next.ageMarks = append(s.formerSelf().ageMarks, added...)
-	if err := s.Keys.Set(next.setting()); err != nil {
+	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)
+	if err := s.Keys.Set(next.encodeSetting()); err != nil {
 		s.life.Logger.Warn("kvstore: until this directory has healed, a restore takes it for one that has lost data", "err", err)
 	}
 	return nil

@@ -66,15 +66,15 @@ func newPlace(chain []*topology.Epoch, uid uint64) *Place {
 // Gains are the partitions of which this node is a new owner and no old one.
 func (pl *Place) Gains() ring.Set { return pl.Held.Without(pl.Owned) }
 
-// healMayLack reports whether a heal of one of the partitions can end without what another owner holds. It takes
+// recoveryMaySkipOwner reports whether a heal of one of the partitions can end without what another owner holds. It takes
 // N−W+1 sources, which are all the others only up to three owners.
-func (pl *Place) healMayLack(partitions ring.Set) bool {
+func (pl *Place) recoveryMaySkipOwner(partitions ring.Set) bool {
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool { return len(pl.Ring.Owners(int(p))) > 3 })
 }
 
-// pullMayLack reports whether a pull of one of the partitions can end without what another new owner holds. That one
+// streamingMaySkipOwner reports whether a pull of one of the partitions can end without what another new owner holds. That one
 // may have pulled from an old owner which has been declared lost since.
-func (pl *Place) pullMayLack(partitions ring.Set) bool {
+func (pl *Place) streamingMaySkipOwner(partitions ring.Set) bool {
 	isLost := func(member int32) bool { return pl.Standing(int(member)).Lost }
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool {
 		return len(pl.Pullers(int(p))) > 1 && slices.ContainsFunc(pl.Ring.Owners(int(p)), isLost)
@@ -97,9 +97,11 @@ func (pl *Place) Staying(i int32) bool {
 // Alone reports whether this node is the only member. pl may be nil.
 func (pl *Place) Alone() bool { return pl != nil && len(pl.Members) == 1 && pl.Self == 0 }
 
-// outgrown reports whether next shows that this node only believed to be alone, being an older
+// missedClusterGrowth reports whether next shows that this node only believed to be alone, being an older
 // copy: the only member makes the next epoch itself, and so skips none.
-func (pl *Place) outgrown(next *Place) bool { return pl.Alone() && next.Number > pl.Number+1 }
+func (pl *Place) missedClusterGrowth(next *Place) bool {
+	return pl.Alone() && next.Number > pl.Number+1
+}
 
 // Admit says whether this node answers for partition p to a request sent in the given
 // epoch (rules: fence, own-only).
@@ -136,9 +138,9 @@ func (pl *Place) Predecessors(uid uint64) (lost []uint64) {
 	return lost
 }
 
-// joinedEmpty are the partitions that got a new owner without a move, in the epochs of chain
+// reassignedWithoutMove are the partitions that got a new owner without a move, in the epochs of chain
 // after old. A directory that replaced another one counts as the same owner.
-func (pl *Place) joinedEmpty(old *topology.Epoch, chain []*topology.Epoch) ring.Set {
+func (pl *Place) reassignedWithoutMove(old *topology.Epoch, chain []*topology.Epoch) ring.Set {
 	if pl.Movable() {
 		return nil
 	}
@@ -188,7 +190,7 @@ func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) 
 			chain = id.Chain
 		}
 		if len(chain) == 0 {
-			return nil, nil, fmt.Errorf("%s: what the node knew of its cluster was lost with a damaged file; %s: %w", s.cfg.Dir, wording.Of(startEmpty), errors.Join(errs.Corrupt, err))
+			return nil, nil, fmt.Errorf("%s: what the node knew of its cluster was lost with a damaged file; %s: %w", s.cfg.Dir, wording.Of(startEmptyAdvice), errors.Join(errs.Corrupt, err))
 		}
 		s.JoinFence.HasData() // The node may have had data, so it must not promise that it has none.
 	}
@@ -261,7 +263,7 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 	s.SaveIdentity(chain)
 	s.place.Store(newPlace(chain, s.Self.UID))
 	if invariants.Enabled {
-		s.Moves.checkEntered(nil, s.Place())
+		s.Moves.checkNewEpoch(nil, s.Place())
 	}
 	s.Moves.load(s.Place())
 	err := s.Loading.resume(s.Place())
@@ -269,7 +271,7 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 		err = s.Damage.CheckReplacing()
 	}
 	if err == nil && s.Damage.KeysLost() {
-		err = s.Keys.setOrDefer(append(epochSettings(state, chain), s.Moves.state.Load().settings()...)...)
+		err = s.Keys.setOrDefer(append(epochSettings(state, chain), s.Moves.state.Load().encodeSettings()...)...)
 	}
 	if err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
@@ -308,7 +310,7 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 	var moves *moveState
 	var save, reset ring.Set // the partitions whose horizons are written, and those whose horizons start at zero
 	if place.Movable() {
-		moves, reset, err = s.Moves.enter(old, place)
+		moves, reset, err = s.Moves.stateForEpoch(old, place)
 		if err != nil {
 			return err
 		}
@@ -317,30 +319,30 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 			save = old.Owned
 			s.Horizons.alone.idle.Store(0)
 		}
-		if old.outgrown(place) { // Its horizons would delete what the others have written since.
+		if old.missedClusterGrowth(place) { // Its horizons would delete what the others have written since.
 			reset = old.Owned
 		}
 	} else if old != nil {
-		reset = place.joinedEmpty(old.Epoch, chain)
+		reset = place.reassignedWithoutMove(old.Epoch, chain)
 		save = reset
 	}
-	more = slices.Concat(more, t.settings(save, reset), moves.settings())
+	more = slices.Concat(more, t.encodeSettings(save, reset), moves.encodeSettings())
 	s.entering.Store(true)
 	defer s.entering.Store(false)
 	s.barrier.Drain()
 	if err := s.Keys.Set(append(epochSettings(state, learned), more...)...); err != nil {
 		return errs.FromEngine(err)
 	}
-	t.forget(reset)
+	t.resetHorizons(reset)
 	s.Moves.state.Store(moves)
 	if s.cfg.Listen != "" && place.Ring.Replicated() { // N may have been 1 when the engine was opened.
 		s.tree.Isolate()
 	}
 	if invariants.Enabled {
-		s.Moves.checkEntered(old, place)
+		s.Moves.checkNewEpoch(old, place)
 	}
 	s.place.Store(place)
-	s.Sums.entered()
+	s.Sums.noteNewEpoch()
 	publish()
 	return nil
 }

@@ -53,7 +53,7 @@ func (s *Store) Peek(key []byte, use func(Copy)) (used bool) {
 	// These three are taken before the record, so that a drop, a sweep or a purge during the read shows.
 	moves := s.Moves.state.Load()
 	drops := s.Ballots.Drops()
-	horizon := s.Horizons.covering(token)
+	horizon := s.Horizons.horizonForToken(token)
 	check := s.beginReadCheck(token)
 	s.tree.VisitMemory(token, key, func(rec lsm.Record, found bool) {
 		if s.Moves.checkRead(moves, token, token) != nil {
@@ -65,7 +65,7 @@ func (s *Store) Peek(key []byte, use func(Copy)) (used bool) {
 		}
 		c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
 		if invariants.Enabled {
-			check.end(&c)
+			check.verify(&c)
 		}
 		use(c)
 		used = true
@@ -77,18 +77,18 @@ func (s *Store) Peek(key []byte, use func(Copy)) (used bool) {
 func (s *Store) Prefetch(tokens ...uint64) { s.tree.Prefetch(tokens...) }
 
 // Lazy reports whether writes are confirmed before they are synced.
-func (s *Store) Lazy() bool { return s.Damage.lazy }
+func (s *Store) Lazy() bool { return s.Damage.asyncSync }
 
 // Read reads the copy of a key, from the disk if need be. The value is the caller's.
 func (s *Store) Read(key []byte) (c Copy, err error) {
-	err = s.visit(key, c.keep)
+	err = s.visit(key, c.cloneFrom)
 	return c, err
 }
 
-// keep makes c a copy of lent that has its own value.
-func (c *Copy) keep(lent Copy) {
-	*c = lent
-	c.Value = bytes.Clone(lent.Value)
+// cloneFrom makes c a copy of lent that has its own value.
+func (c *Copy) cloneFrom(borrowed Copy) {
+	*c = borrowed
+	c.Value = bytes.Clone(borrowed.Value)
 }
 
 // visit is Peek that goes to the disk if need be. It calls use unless it fails.
@@ -96,7 +96,7 @@ func (s *Store) visit(key []byte, use func(Copy)) error {
 	token := lsm.Token(key)
 	moves := s.Moves.state.Load() // The order is that of Peek.
 	drops := s.Ballots.Drops()
-	horizon := s.Horizons.covering(token)
+	horizon := s.Horizons.horizonForToken(token)
 	check := s.beginReadCheck(token)
 	var moved error
 	err := s.tree.Visit(token, key, func(rec lsm.Record, found bool) {
@@ -110,7 +110,7 @@ func (s *Store) visit(key []byte, use func(Copy)) error {
 		}
 		c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
 		if invariants.Enabled {
-			check.end(&c)
+			check.verify(&c)
 		}
 		use(c)
 	})
@@ -133,7 +133,7 @@ func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(Copy)) err
 
 // ReadForCall is VisitForCall whose value is the caller's.
 func (s *Store) ReadForCall(key []byte, deadline time.Time) (c Copy, err error) {
-	err = s.VisitForCall(key, deadline, c.keep)
+	err = s.VisitForCall(key, deadline, c.cloneFrom)
 	return c, err
 }
 
@@ -166,15 +166,15 @@ func (s *Store) Go(read func()) bool { return s.readers.Run(read) }
 // workers they would keep writes from a disk that they have swamped.
 func (s *Store) GoForPeer(read func()) bool { return s.peerReaders.Run(read) }
 
-// holds reports whether memory shows that rec, or a newer record, is stored, and no ballot may undo that.
+// hasRecordInMemory reports whether memory shows that rec, or a newer record, is stored, and no ballot may undo that.
 // newer is the dot of that record.
-func (s *Store) holds(rec *lsm.Record) (held bool, newer vclock.Dot) {
-	s.Peek(rec.Key, func(c Copy) { held, newer = c.holds(Record(*rec)) })
+func (s *Store) hasRecordInMemory(rec *lsm.Record) (held bool, newer vclock.Dot) {
+	s.Peek(rec.Key, func(c Copy) { held, newer = c.coversRecord(Record(*rec)) })
 	return held, newer
 }
 
-// holds is Store.holds for a copy that has been read.
-func (c *Copy) holds(r replica.Record) (held bool, newer vclock.Dot) {
+// coversRecord is Store.holds for a copy that has been read.
+func (c *Copy) coversRecord(r replica.Record) (held bool, newer vclock.Dot) {
 	neitherCausal := !c.Causal && !r.Causal
 	overwritten := neitherCausal && r.Dot.Less(c.Dot) && !c.Dot.Strong()
 	if overwritten {
@@ -184,8 +184,8 @@ func (c *Copy) holds(r replica.Record) (held bool, newer vclock.Dot) {
 	return uncontested && (overwritten || c.Same(r)), newer
 }
 
-// vital reports whether a full volume takes a record of a ballot, so that reads and deletes go on.
-func vital(r *lsm.Record) bool {
+// isAllowedOnFullDisk reports whether a full volume takes a record of a ballot, so that reads and deletes go on.
+func isAllowedOnFullDisk(r *lsm.Record) bool {
 	set, err := Record(*r).Set()
 	ofBallot := err == nil && r.Max.Strong()
 	return ofBallot && paxos.AddsNothing(set) && defences.VitalBallots

@@ -57,23 +57,23 @@ func (s *Store) Claim() (c Claim, ok bool) {
 }
 
 // Unwritten reports whether the directory holds no record of a user's key.
-func (s *Store) Unwritten() bool { return !s.JoinFence.data.Load() }
+func (s *Store) Unwritten() bool { return !s.JoinFence.hasData.Load() }
 
-// dismissedIn reports whether the directory uid is no member in e.
-func dismissedIn(e *topology.Epoch, uid uint64) bool {
+// isRemovedIn reports whether the directory uid is no member in e.
+func isRemovedIn(e *topology.Epoch, uid uint64) bool {
 	i := slices.IndexFunc(e.Members, func(m topology.Member) bool { return m.UID == uid })
 	return i < 0 || e.Standing(i).Expelled
 }
 
-// toRejoin gives an epoch of the cluster that the node is to join with an empty directory, or nil
+// epochToRejoin gives an epoch of the cluster that the node is to join with an empty directory, or nil
 // if it keeps this one.
-func (s *Store) toRejoin() *topology.Epoch {
+func (s *Store) epochToRejoin() *topology.Epoch {
 	chain, err := s.storedChain()
 	if err != nil || len(chain) == 0 || s.cfg.Listen == "" {
 		return nil
 	}
 	last := chain[len(chain)-1]
-	rejoinsAfterDismissal := s.cfg.Rejoin && dismissedIn(last, s.Self.UID)
+	rejoinsAfterDismissal := s.cfg.Rejoin && isRemovedIn(last, s.Self.UID)
 	if s.cfg.Deserted || rejoinsAfterDismissal {
 		return last
 	}
@@ -90,7 +90,7 @@ func (s *Store) toRejoin() *topology.Epoch {
 // crash before it the next start does all again.
 func (s *Store) setAside(join *topology.Epoch) error {
 	former := path.Join(s.cfg.Dir, formerDir)
-	err := s.prepareFormer(former, join)
+	err := s.prepareFormerDir(former, join)
 	err = cmp.Or(err, s.Close())
 	if err == nil {
 		err = s.moveEngine(former)
@@ -103,8 +103,8 @@ func (s *Store) setAside(join *topology.Epoch) error {
 	return nil
 }
 
-// prepareFormer makes room in former, and writes all that is to be in place after the rename.
-func (s *Store) prepareFormer(former string, join *topology.Epoch) error {
+// prepareFormerDir makes room in former, and writes all that is to be in place after the rename.
+func (s *Store) prepareFormerDir(former string, join *topology.Epoch) error {
 	fsys, engine := s.cfg.FS, s.tree.Identity()
 	chain, err := s.storedChain()
 	if err != nil {
@@ -114,7 +114,7 @@ func (s *Store) prepareFormer(former string, join *topology.Epoch) error {
 		return err
 	}
 	cold := hex.EncodeToString(engine[:])
-	if err := s.removeFormer(former, cold); err != nil {
+	if err := s.removeFormerEngine(former, cold); err != nil {
 		return err
 	}
 	if err := replaceFile(fsys, path.Join(former, coldName), []byte(cold)); err != nil {
@@ -128,9 +128,9 @@ func (s *Store) prepareFormer(former string, join *topology.Epoch) error {
 	return s.writeIdentity(s.identityPath(), &id)
 }
 
-// removeFormer removes the engine that was set aside before, with its cold tables unless these
+// removeFormerEngine removes the engine that was set aside before, with its cold tables unless these
 // are the ones named keep.
-func (s *Store) removeFormer(former, keep string) error {
+func (s *Store) removeFormerEngine(former, keep string) error {
 	fsys := s.cfg.FS
 	if _, err := fsys.Stat(DataDir(former)); errors.Is(err, fs.ErrNotExist) {
 		return nil // If somebody has taken the engine away, it still needs its cold tables.
@@ -164,9 +164,9 @@ func (s *Store) moveEngine(former string) error {
 	return cmp.Or(err, fsys.SyncDir(former), fsys.SyncDir(s.cfg.Dir))
 }
 
-// recallFormer gives an engine that knows no epoch the name and the cluster of the one that was
+// loadFormerIdentity gives an engine that knows no epoch the name and the cluster of the one that was
 // here before it. That holds over any number of starts, until the node has joined.
-func (s *Store) recallFormer() {
+func (s *Store) loadFormerIdentity() {
 	if chain, err := s.storedChain(); err != nil || len(chain) > 0 || s.Damage.KeysLost() {
 		return
 	}

@@ -56,7 +56,7 @@ func (s *Idle) Close() error { return s.Store.tree.Close() }
 // Describe gives the contents of a store that is to be read, whose note is on fsys. It empties the
 // memtables, so that only one source's log is in memory.
 func (s *Idle) Describe(fsys vfs.FS) (*Contents, error) {
-	c, err := s.Store.contents(fsys, s.Store.tree.Damaged())
+	c, err := s.Store.loadContents(fsys, s.Store.tree.Damaged())
 	if err != nil {
 		return nil, err
 	}
@@ -83,7 +83,7 @@ func (s *Idle) Ingest(records iter.Seq[lsm.Record]) error {
 // FoundLike makes the store the only member of a new cluster with the settings of old.
 // If that were left to Open, a node with Seeds would ask to join the old cluster.
 func (s *Idle) FoundLike(old *topology.Epoch, format int, ceiling uint64) error {
-	if err := s.Store.identify(); err != nil {
+	if err := s.Store.loadOrCreateIdentity(); err != nil {
 		return err
 	}
 	id := s.Store.tree.Identity() // The engine's identity is random, so it can serve as the cluster's.
@@ -133,7 +133,7 @@ const keyLoading = "restore/pending"
 type Loading struct {
 	store   *Store
 	pending atomic.Pointer[ring.Set]
-	noting  run.Semaphore // held while pending is changed and saved
+	saving  run.Semaphore // held while pending is changed and saved
 }
 
 // Pending are the partitions that are left, or nil.
@@ -184,7 +184,7 @@ func (l *Loading) resume(place *Place) error {
 	if err := s.tree.Doubt(0, LastToken, false); err != nil {
 		return err
 	}
-	s.Damage.announce()
+	s.Damage.signalLoss()
 	return s.Keys.setOrDefer(Setting{keyLoading, place.Ring.NewSet()})
 }
 
@@ -203,8 +203,8 @@ func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	if err := s.Clock.CoverLast(); err != nil { // The loaded stamps are inherited ones.
 		return err
 	}
-	l.noting.Lock()
-	defer l.noting.Unlock()
+	l.saving.Lock()
+	defer l.saving.Unlock()
 	rest := l.Pending().Without(loaded)
 	if err := s.Keys.Set(Setting{keyLoading, rest}); err != nil {
 		return errs.FromEngine(err)

@@ -8,15 +8,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// maxSealChecks bounds the goroutines of checkSeals. Beyond it a seal goes unchecked.
-const maxSealChecks = 256
+// maxNoOpChecks bounds the goroutines of checkNoOpProposals. Beyond it a seal goes unchecked.
+const maxNoOpChecks = 256
 
-// checkSeals compares an arriving record with this node's copy, before the two are joined. If that copy has replaced
+// checkNoOpProposals compares an arriving record with this node's copy, before the two are joined. If that copy has replaced
 // a value which the record has sealed, a second write takes the seal away (rule: missed-seal). It is a write of its
 // own because the same records must give the same bytes in any order (I2).
 //
-// checkSeals never blocks, so a read from the disk may come too late, and on a swamped disk it often does. The value then stays as a sibling.
-func (s *Store) checkSeals(epoch uint64, r *replica.KeyRecord) {
+// checkNoOpProposals never blocks, so a read from the disk may come too late, and on a swamped disk it often does. The value then stays as a sibling.
+func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
 	if !paxos.HasSeal(&r.Record) {
 		return
 	}
@@ -30,26 +30,26 @@ func (s *Store) checkSeals(epoch uint64, r *replica.KeyRecord) {
 	if inMemory && !own.Causal {
 		return
 	}
-	sealed := *r
-	sealed.Key, sealed.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
-	s.sealChecks.Run(func() {
+	incoming := *r
+	incoming.Key, incoming.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+	s.noOpChecks.Run(func() {
 		if !inMemory {
 			// The read takes its turn with those of callers, or a burst of seals would fill the disk's queue before the log.
 			// After an error the copy has no record, and so has replaced nothing.
-			own, _ = s.ReadForCall(sealed.Key, run.Now().Add(s.life.MaxRequest))
+			own, _ = s.ReadForCall(incoming.Key, run.Now().Add(s.life.MaxRequest))
 		}
-		s.dropReplaced(epoch, sealed, own)
+		s.dropSupersededNoOps(epoch, incoming, own)
 	})
 }
 
-// dropReplaced stores the join of a record and this node's copy without the seals that the copy has replaced, if
+// dropSupersededNoOps stores the join of a record and this node's copy without the seals that the copy has replaced, if
 // there are any. It stores nothing if the horizon has moved since the copy was read.
-func (s *Store) dropReplaced(epoch uint64, sealed replica.KeyRecord, own Copy) {
-	joined, dropped := paxos.WithoutReplaced(sealed.Record, own.Record)
+func (s *Store) dropSupersededNoOps(epoch uint64, incoming replica.KeyRecord, own Copy) {
+	merged, dropped := paxos.WithoutReplaced(incoming.Record, own.Record)
 	if !dropped {
 		return
 	}
-	w := &Write{Records: []replica.KeyRecord{{Key: sealed.Key, Record: joined}}, Epoch: epoch, Origin: Background, Source: replica.Exchanged}
+	w := &Write{Records: []replica.KeyRecord{{Key: incoming.Key, Record: merged}}, Epoch: epoch, Origin: Background, Source: replica.Exchanged}
 	w.Valid = func(p int) bool { return s.Horizons.At(p).Recorded == own.Horizon.Stamp }
 	_ = s.TakeAndWait(w)
 }

@@ -73,12 +73,12 @@ type Store struct {
 	readers     *run.Workers
 	peerReaders *run.Workers
 	readQueue   throttle.ReadQueue
-	sealChecks  *run.Workers
+	noOpChecks  *run.Workers
 	tap         func(lsm.Record) // see Tap
 
 	place         atomic.Pointer[Place]     // nil before the first epoch is known
-	lackedSpace   atomic.Pointer[time.Time] // see LacksSpace
-	logAnswered   atomic.Int64              // see logAnsweredBefore; Unix nanoseconds
+	noSpaceAt     atomic.Pointer[time.Time] // see LacksSpace
+	walActiveAt   atomic.Int64              // see walRecentlyActive; Unix nanoseconds
 	expiredBefore atomic.Int64              // see SetExpiredBefore
 	entering      atomic.Bool               // a new epoch is coming into force
 	// barrier counts the writes that were checked and are not in the log yet. Whoever changes what they
@@ -91,33 +91,33 @@ type Store struct {
 // Open opens the directory, or creates it, and counts the start. One that is to make way for an
 // empty one is set aside first.
 func Open(life *run.Life, cfg Config) (*Store, error) {
-	s, err := openAsItIs(life, cfg)
+	s, err := openDir(life, cfg)
 	if err != nil {
 		return nil, err
 	}
-	join := s.toRejoin()
+	join := s.epochToRejoin()
 	if join == nil {
 		return s, nil
 	}
 	if err := s.setAside(join); err != nil {
 		return nil, err
 	}
-	return openAsItIs(life, cfg)
+	return openDir(life, cfg)
 }
 
-func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
+func openDir(life *run.Life, cfg Config) (*Store, error) {
 	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
 	s.peerReaders = run.NewWorkers(run.MaxWorkers)
-	s.sealChecks = run.NewWorkers(maxSealChecks)
+	s.noOpChecks = run.NewWorkers(maxNoOpChecks)
 	s.Self = Self{ID: cfg.NodeID, Named: cfg.NodeID != "", seed: cfg.Seed, listen: cfg.Listen}
 	s.Moves.tables = run.NewSemaphore(1)
 	s.Horizons.store = s
 	s.Sums.store = s
 	s.Moves.store = s
 	s.Ballots.store = s
-	s.Damage = Damage{store: s, news: run.NewSignal(), setAside: run.NewSignal(), doubting: run.NewSemaphore(1)}
+	s.Damage = Damage{store: s, lossSignal: run.NewSignal(), quarantined: run.NewSignal(), markingStale: run.NewSemaphore(1)}
 	s.Hold.store, s.Hold.saving = s, run.NewSemaphore(1)
-	s.Loading.store, s.Loading.noting = s, run.NewSemaphore(1)
+	s.Loading.store, s.Loading.saving = s, run.NewSemaphore(1)
 	s.Horizons.opened = run.Now()
 	var cores *run.IdleMeter
 	if cfg.Seed == 0 { // With a seed the run has to be repeatable, whatever the machine does.
@@ -135,10 +135,10 @@ func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 	if err := CheckFinished(cfg.FS, cfg.Dir); err != nil {
 		return nil, err
 	}
-	if err := s.checkNoSet(); err != nil {
+	if err := s.checkNotBackupParent(); err != nil {
 		return nil, err
 	}
-	if err := checkLevel(cfg.FS, cfg.Dir); err != nil {
+	if err := checkDirDepth(cfg.FS, cfg.Dir); err != nil {
 		return nil, err
 	}
 	s.Self.FromCopy = isCheckpoint(cfg.FS, cfg.Dir)
@@ -158,7 +158,7 @@ func openAsItIs(life *run.Life, cfg Config) (*Store, error) {
 func DataDir(dir string) string { return path.Join(dir, "data") }
 
 func (s *Store) openEngine() (err error) {
-	s.Damage.replicated = s.replicated()
+	s.Damage.replicated = s.mayBeReplicated()
 	o := &lsm.Options{
 		FS: s.cfg.FS, Sync: s.cfg.Sync, ColdDir: s.cfg.ColdDir, ColdAfter: s.cfg.ColdAfter, ColdBottom: s.cfg.ColdBottom, ZstdBottom: s.cfg.Zstd,
 		Now: s.life.Clock, Logger: s.life.Logger, GroupDone: s.cfg.GroupDone,
@@ -166,11 +166,11 @@ func (s *Store) openEngine() (err error) {
 		MemoryBytes: s.cfg.MemoryBytes - s.cfg.MemoryBytes/16,
 		// Room for a burst of large values, before calls are refused.
 		LogBufferBytes:      int(min(s.cfg.MemoryBytes/16, 2*MaxValueBytes)),
-		Horizon:             s.Horizons.purgeable,
+		Horizon:             s.Horizons.purgeableUpTo,
 		Loading:             func() bool { return s.Loading.Pending() != nil },
 		ExpiredBefore:       s.expiredBefore.Load,
 		HeaderBytes:         headerBytes,
-		Vital:               vital,
+		Vital:               isAllowedOnFullDisk,
 		Stagger:             s.Damage.replicated,
 		Isolate:             s.Damage.replicated,
 		OnDamage:            s.Damage.Found,
@@ -194,17 +194,17 @@ func (s *Store) load() error {
 	if err := s.Damage.loadKeys(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
-	s.Self.FromCopy = s.Self.FromCopy || s.unstartedCopy()
-	if err := s.Damage.doubtUnsynced(); err != nil {
+	s.Self.FromCopy = s.Self.FromCopy || s.isUnstartedBackup()
+	if err := s.Damage.markUnsyncedLoss(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
-	if err := s.resumeCopy(); err != nil { // This must precede identify, which may refuse the options.
+	if err := s.adoptBackup(); err != nil { // This must precede identify, which may refuse the options.
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
 	knowsEpoch := s.Keys.Get(epochKey(1)) != nil || s.Keys.Get(keyNewest) != nil
 	s.Self.Newcomer = !knowsEpoch && !s.Damage.KeysLost()
-	s.recallFormer()
-	if err := s.identify(); err != nil {
+	s.loadFormerIdentity()
+	if err := s.loadOrCreateIdentity(); err != nil {
 		return err
 	}
 	if err := s.openClock(); err != nil {
@@ -270,7 +270,7 @@ func (s *Store) Dir() string { return s.cfg.Dir }
 func (s *Store) Close() error {
 	s.readers.Wait()
 	s.peerReaders.Wait()
-	s.sealChecks.Wait()
+	s.noOpChecks.Wait()
 	var failed []error
 	if s.Clock.Opened() {
 		for _, err := range []error{s.Ballots.close(), s.Clock.Close(), s.Damage.close()} {

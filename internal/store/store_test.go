@@ -78,8 +78,8 @@ func TestTakeRules(t *testing.T) {
 		"no longer valid": {func(_ *testing.T, _ *Store, w *Write) { w.Valid = func(int) bool { return false } }, errs.Behind},
 		"replacing":       {func(_ *testing.T, s *Store, _ *Write) { s.Damage.unwritable.Store(&s.Place().Owned) }, errs.NotReady},
 		"opened on a full volume without syncs": {func(_ *testing.T, s *Store, _ *Write) {
-			s.Damage.lazy = true
-			s.Keys.deferred.Store(&[]Setting{flag(keyLazy)})
+			s.Damage.asyncSync = true
+			s.Keys.deferred.Store(&[]Setting{flagSetting(keyAsyncSync)})
 		}, errs.NoSpace},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -178,7 +178,7 @@ func TestKeysRewrite(t *testing.T) {
 	s := open(t)
 	require.NoError(t, s.Keys.Set(Number("loaded", 1), Number("changed", 1), Number("removed", 1)))
 	require.NoError(t, s.Keys.load())
-	older := s.Keys.all()
+	older := s.Keys.sortedRecords()
 	require.NoError(t, errors.Join(s.Keys.Set(Number("changed", 2)), s.Keys.Remove("removed")))
 
 	require.NoError(t, s.tree.DropRange(lsm.SystemToken, lsm.SystemToken))
@@ -199,7 +199,7 @@ func TestFailedHeal(t *testing.T) {
 	require.NoError(t, s.Damage.MarkOlderCopy("a test"))
 	loss, err := s.Damage.Assess()
 	require.NoError(t, err)
-	s.Keys.deferred.Store(&[]Setting{flag(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails
+	s.Keys.deferred.Store(&[]Setting{flagSetting(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails
 	require.Error(t, s.Damage.Healed(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{HorizonDot(20)}, 64), s.Moment(1)))
 	s.Keys.deferred.Store(nil)
 	w := writeOf(20, "k")

@@ -34,17 +34,17 @@ type Sums struct {
 	}
 }
 
-// A sumDelta is what one Write adds to the sums once the log has it. It is made beforehand, because
+// A checksumDelta is what one Write adds to the sums once the log has it. It is made beforehand, because
 // keys and values do not outlast Take.
-type sumDelta struct {
-	moment Moment
-	terms  []sums.Term
-	state  [sums.Bytes]byte
+type checksumDelta struct {
+	generation Moment
+	terms      []sums.Term
+	state      [sums.Bytes]byte
 }
 
-// note takes in a record that goes to the log; rec is the engine's form of r. A causal one counts
+// addRecord takes in a record that goes to the log; rec is the engine's form of r. A causal one counts
 // under the stamp of each sibling too, since a horizon may come to lie between them.
-func (t *sumDelta) note(place *Place, r *replica.KeyRecord, rec *lsm.Record) {
+func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.Record) {
 	if place.Alone() {
 		return
 	}
@@ -69,14 +69,14 @@ func (s *Sums) Width() uint64 {
 }
 
 // add counts what the log has taken. What was checked before a loss may have been lost.
-func (s *Sums) add(t *sumDelta) {
+func (s *Sums) add(t *checksumDelta) {
 	if len(t.terms) == 0 {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refreshLocked()
-	if t.moment == s.mu.moment {
+	if t.generation == s.mu.moment {
 		s.mu.table.Add(t.terms)
 	}
 }
@@ -119,8 +119,8 @@ func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 	return all
 }
 
-// recorded takes in the end of a round, which began for this node at the given moment.
-func (s *Sums) recorded(partitions ring.Set, horizon uint64, began Moment) {
+// noteHorizonRecorded takes in the end of a round, which began for this node at the given moment.
+func (s *Sums) noteHorizonRecorded(partitions ring.Set, horizon uint64, began Moment) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refreshLocked()
@@ -133,13 +133,13 @@ func (s *Sums) recorded(partitions ring.Set, horizon uint64, began Moment) {
 	}
 }
 
-// entered takes in a new epoch, before any write is taken in it. A node that has never had data has left
+// noteNewEpoch takes in a new epoch, before any write is taken in it. A node that has never had data has left
 // nothing uncounted, so the first load of a cluster needs no merge either.
-func (s *Sums) entered() {
+func (s *Sums) noteNewEpoch() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refreshLocked()
-	if !s.store.JoinFence.data.Load() && !s.store.Damage.Any() && defences.JoinFence {
+	if !s.store.JoinFence.hasData.Load() && !s.store.Damage.Any() && defences.JoinFence {
 		s.mu.known = s.store.Place().Owned.Union(s.mu.known)
 	}
 }

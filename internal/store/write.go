@@ -62,27 +62,27 @@ type Write struct {
 	// Free is closed when the ballot for which Take has returned Held has had its turn.
 	Free <-chan struct{}
 
-	store *Store
-	batch []lsm.Record // the records that were accepted
-	notes []submitted  // one for each record in batch
-	tally sumDelta     // what batch adds to the sums
+	store     *Store
+	batch     []lsm.Record     // the records that were accepted
+	accepted  []acceptedRecord // one for each record in batch
+	checksums checksumDelta    // what batch adds to the sums
 
 	logged func(error) // w.finish, bound once so that a write allocates nothing
 }
 
-// submitted is what finish must know of a record. The caller's memory may be gone when the log answers.
-type submitted struct {
+// acceptedRecord is what finish must know of a record. The caller's memory may be gone when the log answers.
+type acceptedRecord struct {
 	index   int        // in Records
-	traced  bool       // see Store.answersFor
-	base    vclock.Dot // see paxos.BaseOf
+	traced  bool       // see Store.tracksHistoryOf
+	parent  vclock.Dot // see paxos.BaseOf
 	carried vclock.Dot // see paxos.CarriedBy
 }
 
 // accept adds the engine's form of Records[i] to the batch.
 func (w *Write) accept(i int, rec lsm.Record, traced bool) {
-	n := submitted{index: i, traced: traced}
+	n := acceptedRecord{index: i, traced: traced}
 	if traced && rec.Max.Strong() {
-		n.base = paxos.BaseOf(&w.Records[i].Record)
+		n.parent = paxos.BaseOf(&w.Records[i].Record)
 	}
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		n.carried = paxos.CarriedBy(&w.Records[i].Record)
@@ -91,7 +91,7 @@ func (w *Write) accept(i int, rec lsm.Record, traced bool) {
 	// engine must find the newer record itself; the upper bound of a table's dots would not prove that.
 	rec.Exact = traced && defences.ExactNewer
 	w.batch = append(w.batch, rec)
-	w.notes = append(w.notes, n)
+	w.accepted = append(w.accepted, n)
 }
 
 // A Verdict says how Take ended.
@@ -127,9 +127,9 @@ func (s *Store) Take(w *Write) Verdict {
 		return Shut
 	}
 	place := s.Place()
-	w.tally.moment = s.Moment(place.Number)
+	w.checksums.generation = s.Moment(place.Number)
 	for i := range w.Records {
-		rec, status := s.check(place, w, &w.Records[i])
+		rec, status := s.validateRecord(place, w, &w.Records[i])
 		w.Answers[i].Status = status
 		if status != replica.OK {
 			continue
@@ -147,14 +147,14 @@ func (s *Store) Take(w *Write) Verdict {
 				return Handled
 			}
 		}
-		switch j := s.Horizons.judge(place.Ring.Partition(rec.Token), &rec, w.Source); {
+		switch j := s.Horizons.classifyWrite(place.Ring.Partition(rec.Token), &rec, w.Source); {
 		case j == replica.Take:
-			s.checkSeals(w.Epoch, &w.Records[i])
+			s.checkNoOpProposals(w.Epoch, &w.Records[i])
 			if invariants.Enabled {
-				s.checkTaken(w, &rec)
+				s.checkSubmitted(w, &rec)
 			}
-			w.accept(i, rec, s.answersFor(w, &rec))
-			w.tally.note(place, &w.Records[i], &rec)
+			w.accept(i, rec, s.tracksHistoryOf(w, &rec))
+			w.checksums.addRecord(place, &w.Records[i], &rec)
 		case j == replica.Reread && w.CanReread && len(w.Records) == 1:
 			return Reread
 		case j != replica.Ignore:
@@ -165,9 +165,9 @@ func (s *Store) Take(w *Write) Verdict {
 	return Handled
 }
 
-// answersFor reports whether this node may be asked if a record has been its newest (rule: plain-once). That
+// tracksHistoryOf reports whether this node may be asked if a record has been its newest (rule: plain-once). That
 // goes for plain writes and those of ballots, however they arrive, while their call may be under way.
-func (s *Store) answersFor(w *Write, rec *lsm.Record) bool {
+func (s *Store) tracksHistoryOf(w *Write, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
 	}
@@ -198,13 +198,13 @@ func (s *Store) TakeAndWait(w *Write) error {
 // NoSpace. After OK the node counts as having data.
 func (s *Store) Accepts() replica.Status {
 	s.Clock.Use()
-	lazyNotRecorded := s.Damage.lazy && s.Keys.deferred.Load() != nil
+	lazyNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
 	if lazyNotRecorded && !s.Place().Alone() {
-		// Unsynced writes must not be acknowledged before keyLazy is on disk, or the start after a
+		// Unsynced writes must not be acknowledged before keyAsyncSync is on disk, or the start after a
 		// crash would not know that it may have lost them.
 		return replica.NoSpace
 	}
-	admitted := s.JoinFence.admit()
+	admitted := s.JoinFence.admitWrite()
 	if !admitted {
 		return replica.NotReady
 	}
@@ -223,8 +223,8 @@ func (s *Store) AwaitOpen(ctx context.Context, deadline time.Time) error {
 	return nil
 }
 
-// check applies the rules that do not depend on the closed timestamp.
-func (s *Store) check(place *Place, w *Write, r *replica.KeyRecord) (lsm.Record, replica.Status) {
+// validateRecord applies the rules that do not depend on the closed timestamp.
+func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (lsm.Record, replica.Status) {
 	rec, err := engineRecord(r)
 	p := place.Ring.Partition(rec.Token)
 	status := place.Admit(w.Epoch, p)
@@ -268,8 +268,8 @@ func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 	token := rec.Token
 	dot := rec.Max
 	if w.Origin == Remote {
-		if held, newer := s.holds(rec); held {
-			w.Answers[0].Dot = s.Ballots.passedBy(token, dot, newer)
+		if held, newer := s.hasRecordInMemory(rec); held {
+			w.Answers[0].Dot = s.Ballots.supersedingDot(token, dot, newer)
 			w.Done(nil)
 			return true
 		}
@@ -277,7 +277,7 @@ func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 	return s.Throttle.Follow(rec, func(newer vclock.Dot, err error) {
 		w.Answers[0].Status = errs.Status(err)
 		if err == nil {
-			w.Answers[0] = s.answerWriteBack(token, dot, newer)
+			w.Answers[0] = s.readRepairAnswer(token, dot, newer)
 		}
 		w.Done(errs.FromEngine(err))
 	})
@@ -291,26 +291,26 @@ func (s *Store) ConfirmFromDisk(w *Write) bool {
 	if err != nil || s.Accepts() != replica.OK || s.entering.Load() || s.Damage.Incomplete() != nil {
 		return false
 	}
-	rec, status := s.check(s.Place(), w, &w.Records[0])
-	held, newer := c.holds(Record(rec))
+	rec, status := s.validateRecord(s.Place(), w, &w.Records[0])
+	held, newer := c.coversRecord(Record(rec))
 	if status != replica.OK || !held {
 		return false
 	}
 	w.reset()
-	w.Answers[0].Dot = s.Ballots.passedBy(rec.Token, rec.Max, newer)
+	w.Answers[0].Dot = s.Ballots.supersedingDot(rec.Token, rec.Max, newer)
 	w.Done(nil)
 	return true
 }
 
-// answerWriteBack is the answer to a write-back with the dot d that is stored. newer is as in lsm.Record.
-func (s *Store) answerWriteBack(token uint64, d, newer vclock.Dot) replica.ManyAnswer {
-	if s.overtakes(token, d, newer) {
+// readRepairAnswer is the answer to a write-back with the dot d that is stored. newer is as in lsm.Record.
+func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.ManyAnswer {
+	if s.ballotMaySupersede(token, d, newer) {
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
-	if !d.Strong() && s.Ballots.MayHaveMissed(token, &replica.Record{Dot: d}, s.Horizons.covering(token)) {
+	if !d.Strong() && s.Ballots.MayHaveMissed(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
 		return BlanketObjection(d)
 	}
-	return replica.ManyAnswer{Dot: s.Ballots.passedBy(token, d, newer)}
+	return replica.ManyAnswer{Dot: s.Ballots.supersedingDot(token, d, newer)}
 }
 
 // BlanketObjection is the answer to a write-back with the dot d against which only a blanket promise stands. It names that very
@@ -319,9 +319,9 @@ func BlanketObjection(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
 
-// overtakes reports whether a ballot that has not seen a write-back may take its place with an older
+// ballotMaySupersede reports whether a ballot that has not seen a write-back may take its place with an older
 // value. The reader must then not count this copy (rule: firm). newer is as in lsm.Record.
-func (s *Store) overtakes(token uint64, d, newer vclock.Dot) bool {
+func (s *Store) ballotMaySupersede(token uint64, d, newer vclock.Dot) bool {
 	if d.Strong() {
 		return false
 	}
@@ -351,7 +351,7 @@ func (s *Store) submit(w *Write) {
 	} else if s.tree.Refuses() {
 		s.refuseValues(w)
 	}
-	if s.mayConfirmAtOnce(w) {
+	if s.mayAckImmediately(w) {
 		if tried, err := s.tree.TryApply(w.batch); tried {
 			w.finish(err)
 			return
@@ -364,46 +364,46 @@ func (s *Store) submit(w *Write) {
 // refuseValues takes the values out of a batch and answers them with NoSpace. A full engine would refuse the
 // whole batch, with the deletes that make room. A batch without deletes is left to it, as its error says more.
 func (s *Store) refuseValues(w *Write) {
-	accepted := func(rec lsm.Record) bool { return s.tree.AcceptsWhenFull(&rec) }
-	if !slices.ContainsFunc(w.batch, accepted) {
+	isAllowed := func(rec lsm.Record) bool { return s.tree.AcceptsWhenFull(&rec) }
+	if !slices.ContainsFunc(w.batch, isAllowed) {
 		return
 	}
 	place := s.Place()
 	batch := w.batch
-	notes := w.notes
+	accepted := w.accepted
 	w.batch = nil
-	w.notes = nil
-	w.tally.terms = nil
-	for i, n := range notes {
-		if !accepted(batch[i]) {
+	w.accepted = nil
+	w.checksums.terms = nil
+	for i, n := range accepted {
+		if !isAllowed(batch[i]) {
 			w.Answers[n.index].Status = replica.NoSpace
 			continue
 		}
 		w.batch = append(w.batch, batch[i])
-		w.notes = append(w.notes, n)
-		w.tally.note(place, &w.Records[n.index], &batch[i])
+		w.accepted = append(w.accepted, n)
+		w.checksums.addRecord(place, &w.Records[n.index], &batch[i])
 	}
 }
 
-// mayConfirmAtOnce reports whether a write may be confirmed without waiting for the log's goroutine.
+// mayAckImmediately reports whether a write may be confirmed without waiting for the log's goroutine.
 // Only a lazy SyncPolicy allows that, and only for the writes of clients.
-func (s *Store) mayConfirmAtOnce(w *Write) bool {
-	if !s.Damage.lazy {
+func (s *Store) mayAckImmediately(w *Write) bool {
+	if !s.Damage.asyncSync {
 		return false
 	}
 	if w.Origin == Remote {
-		return s.logAnsweredBefore(w.Began)
+		return s.walRecentlyActive(w.Began)
 	}
 	return w.Origin == Local
 }
 
-// trustLogFor is how long after a write has passed a lazy log others are confirmed without
+// walActiveWindow is how long after a write has passed a lazy log others are confirmed without
 // waiting for it. A node whose disk hangs then stops confirming.
-const trustLogFor = 20 * time.Millisecond
+const walActiveWindow = 20 * time.Millisecond
 
-// logAnsweredBefore reports whether the log was seen at work shortly before t.
-func (s *Store) logAnsweredBefore(t time.Time) bool {
-	return time.Duration(t.UnixNano()-s.logAnswered.Load()).Abs() < trustLogFor
+// walRecentlyActive reports whether the log was seen at work shortly before t.
+func (s *Store) walRecentlyActive(t time.Time) bool {
+	return time.Duration(t.UnixNano()-s.walActiveAt.Load()).Abs() < walActiveWindow
 }
 
 // finish takes the log's answer, and gives each record its own. The records are visible by now, so this
@@ -416,18 +416,18 @@ func (w *Write) finish(err error) {
 	}
 	if err != nil {
 		w.InGroup = false // The log may refuse a write on any goroutine.
-		w.store.noteRefusal(err)
+		w.store.noteNoSpace(err)
 	}
-	if w.InGroup && client && w.store.Damage.lazy {
-		w.store.logAnswered.Store(w.Began.UnixNano())
+	if w.InGroup && client && w.store.Damage.asyncSync {
+		w.store.walActiveAt.Store(w.Began.UnixNano())
 	}
 	if invariants.Enabled {
 		w.checkLogged(err)
 	}
 	if err == nil {
-		w.store.Sums.add(&w.tally)
+		w.store.Sums.add(&w.checksums)
 	}
-	for i, n := range w.notes {
+	for i, n := range w.accepted {
 		rec := &w.batch[i]
 		a := &w.Answers[n.index]
 		a.Status = errs.Status(err)
@@ -437,7 +437,7 @@ func (w *Write) finish(err error) {
 		w.Stored++
 		isNewest := rec.Newer.IsZero()
 		if isNewest {
-			w.store.Ballots.NoteBase(rec.Token, n.base)
+			w.store.Ballots.NoteBase(rec.Token, n.parent)
 		}
 		if client && w.Source == replica.Fresh {
 			a.Dot = w.store.Ballots.vote(rec)
@@ -446,7 +446,7 @@ func (w *Write) finish(err error) {
 			a.Status = replica.Superseded // rules: superseded, vote-when-visible
 		}
 		if client && w.Source == replica.WrittenBack {
-			*a = w.store.answerWriteBack(rec.Token, rec.Max, rec.Newer)
+			*a = w.store.readRepairAnswer(rec.Token, rec.Max, rec.Newer)
 		}
 		if w.Source != replica.Fresh && n.traced && isNewest {
 			w.store.Ballots.NoteCopy(rec.Token, rec.Max)
@@ -464,20 +464,20 @@ func (w *Write) finish(err error) {
 	w.Done(errs.FromEngine(err))
 }
 
-// lackLasts is for how long a write that the file system has refused counts for LacksSpace.
-const lackLasts = 10 * time.Second
+// noSpaceWindow is for how long a write that the file system has refused counts for LacksSpace.
+const noSpaceWindow = 10 * time.Second
 
-func (s *Store) noteRefusal(err error) {
+func (s *Store) noteNoSpace(err error) {
 	if errors.Is(err, lsm.ErrNoSpace) && !s.tree.Refuses() {
-		s.lackedSpace.Store(new(run.Now()))
+		s.noSpaceAt.Store(new(run.Now()))
 	}
 }
 
 // LacksSpace reports whether the file system has just refused a write although it shows free bytes. It does so
 // without inodes, beyond a quota, or when the tables of a fill do not fit and are deleted again.
 func (s *Store) LacksSpace() bool {
-	at := s.lackedSpace.Load()
-	return at != nil && run.Since(*at) < lackLasts
+	at := s.noSpaceAt.Load()
+	return at != nil && run.Since(*at) < noSpaceWindow
 }
 
 // End ends a write that Take has not handled, with one status for all its records.
@@ -502,8 +502,8 @@ func (w *Write) Detach() (size int) {
 func (w *Write) reset() {
 	w.Answers = slices.Grow(w.Answers[:0], len(w.Records))[:len(w.Records)]
 	clear(w.Answers)
-	w.batch, w.notes = slices.Grow(w.batch[:0], len(w.Records)), slices.Grow(w.notes[:0], len(w.Records))
+	w.batch, w.accepted = slices.Grow(w.batch[:0], len(w.Records)), slices.Grow(w.accepted[:0], len(w.Records))
 	w.Stored = 0
 	w.InGroup = false
-	w.tally.terms = w.tally.terms[:0]
+	w.checksums.terms = w.checksums.terms[:0]
 }

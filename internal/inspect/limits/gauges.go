@@ -48,9 +48,9 @@ func (g Gauges) read() (all []Reading) {
 	e := g.Engine()
 	hot := int64(e.HotBytes)
 	cold := int64(e.ColdBytes)
-	add("disk", hot+mergeRoom(hot)+flushRoom(e.MemoryBudget), g.volume(g.Dir, hot), diskAdvice)
+	add("disk", hot+compactionReserve(hot)+flushReserve(e.MemoryBudget), g.volumeCapacity(g.Dir, hot), diskAdvice)
 	if g.ColdDir != "" {
-		add("cold disk", cold+mergeRoom(hot+cold), g.volume(g.ColdDir, cold), coldAdvice)
+		add("cold disk", cold+compactionReserve(hot+cold), g.volumeCapacity(g.ColdDir, cold), coldAdvice)
 	}
 	// The cache has what indexes and filters leave. Beyond 3/4 only some filters get room.
 	add("indexes", e.MetadataBytes+e.LeftOutBytes, (e.MetadataBytes+e.CacheCapacity)/4*3, indexAdvice)
@@ -59,7 +59,7 @@ func (g Gauges) read() (all []Reading) {
 	if g.System == nil {
 		return all
 	}
-	used, memory := nearestMemory(g.System)
+	used, memory := tightestMemoryLimit(g.System)
 	add("memory", used, memory, memoryAdvice)
 	most := int64(g.MaxFiles())
 	switch open, err := g.System.List("/proc/self/fd"); {
@@ -71,8 +71,8 @@ func (g Gauges) read() (all []Reading) {
 	return all
 }
 
-// checkCold fails if there are cold tables, and their volume shows no directory. An empty one is a bare mount point.
-func (g Gauges) checkCold() error {
+// checkColdDir fails if there are cold tables, and their volume shows no directory. An empty one is a bare mount point.
+func (g Gauges) checkColdDir() error {
 	if g.ColdDir == "" || g.Engine().ColdTables == 0 {
 		return nil
 	}
@@ -86,13 +86,13 @@ func (g Gauges) checkCold() error {
 	return wording.Errorf("the tables in {Options.ColdDir|--cold-dir} cannot be found; mount its volume again: %w", err)
 }
 
-// mergeRoom and flushRoom are at least what the engine wants free to take puts: for merging an
+// compactionReserve and flushReserve are at least what the engine wants free to take puts: for merging an
 // eighth of its tables, and for all of its memtables.
-func mergeRoom(tables int64) int64 { return min(tables/5, 3<<29) }
-func flushRoom(budget int64) int64 { return min(budget, 1<<30) / 3 }
+func compactionReserve(tables int64) int64 { return min(tables/5, 3<<29) }
+func flushReserve(budget int64) int64      { return min(budget, 1<<30) / 3 }
 
-// volume is the room for the tables in dir, which take so much now; 0 if that is not known.
-func (g Gauges) volume(dir string, tables int64) int64 {
+// volumeCapacity is the room for the tables in dir, which take so much now; 0 if that is not known.
+func (g Gauges) volumeCapacity(dir string, tables int64) int64 {
 	free, err := g.FS.Free(dir)
 	if err != nil || free > math.MaxInt64/2 {
 		return 0

@@ -23,7 +23,7 @@ func TestOnlyChangesAreLogged(t *testing.T) {
 	defer life.Stop()
 	var near []bool
 	for _, used := range []int64{84, 86, 120, 81, 79, 84} {
-		m.note(life, []Reading{{Resource: "disk", Used: used, Most: 100, Advice: "{Go|kvctl}"}})
+		m.recordReadings(life, []Reading{{Resource: "disk", Used: used, Most: 100, Advice: "{Go|kvctl}"}})
 		near = append(near, m.Readings()[0].Near)
 	}
 	require.Equal(t, []bool{false, true, true, true, false, false}, near)
@@ -88,11 +88,11 @@ func TestBudgetBeyondTheMachine(t *testing.T) {
 func TestAColdVolumeThatIsGone(t *testing.T) {
 	var engine lsm.Metrics
 	g := Gauges{FS: vfs.NewMem(1), ColdDir: "/cold", Engine: func() lsm.Metrics { return engine }}
-	require.NoError(t, g.checkCold(), "nothing is there yet")
+	require.NoError(t, g.checkColdDir(), "nothing is there yet")
 	engine.ColdTables = 1
-	require.ErrorContains(t, g.checkCold(), "mount its volume")
+	require.ErrorContains(t, g.checkColdDir(), "mount its volume")
 	require.NoError(t, g.FS.MkdirAll("/cold"))
-	require.ErrorContains(t, g.checkCold(), "it is empty")
+	require.ErrorContains(t, g.checkColdDir(), "it is empty")
 	require.NoError(t, g.FS.MkdirAll("/cold/tree"))
-	require.NoError(t, g.checkCold())
+	require.NoError(t, g.checkColdDir())
 }

@@ -11,9 +11,9 @@ import (
 // maxSystemFileBytes is how much is read of a file of /proc or /sys, which tells no size.
 const maxSystemFileBytes = 16 << 10
 
-// nearestMemory gives the use and the size of the limit of memory that is nearest; 0 if none is known. A
+// tightestMemoryLimit gives the use and the size of the limit of memory that is nearest; 0 if none is known. A
 // container's limit also counts its other processes, its sockets and its files in tmpfs.
-func nearestMemory(system vfs.FS) (used, most int64) {
+func tightestMemoryLimit(system vfs.FS) (used, most int64) {
 	read := func(name string) string { return readSystemFile(system, name) }
 	used, known := privateMemory(read("/proc/self/status"))
 	most = system.Memory()

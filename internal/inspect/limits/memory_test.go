@@ -47,7 +47,7 @@ func TestNearestMemory(t *testing.T) {
 			for name, text := range c.files {
 				write(t, system, name, text)
 			}
-			used, most := nearestMemory(system)
+			used, most := tightestMemoryLimit(system)
 			require.Equal(t, []int64{c.used, c.most}, []int64{used, most})
 		})
 	}

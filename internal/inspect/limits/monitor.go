@@ -10,10 +10,10 @@ import (
 
 const (
 	// The odd nanoseconds keep these from falling due with other timers of a simulation.
-	firstLook = time.Second + 71*time.Nanosecond
-	lookEvery = 10*time.Second + 71*time.Nanosecond
-	// A limit is near from nearShare on, and until the use falls below farShare.
-	nearShare, farShare = 0.85, 0.8
+	firstPollDelay = time.Second + 71*time.Nanosecond
+	pollInterval   = 10*time.Second + 71*time.Nanosecond
+	// A limit is near from warnFraction on, and until the use falls below clearFraction.
+	warnFraction, clearFraction = 0.85, 0.8
 )
 
 // A Reading is how much of a resource is used.
@@ -29,7 +29,7 @@ type Reading struct {
 type Monitor struct {
 	latest     atomic.Pointer[[]Reading]
 	overBudget bool // set by Start
-	coldGone   atomic.Pointer[error]
+	coldDirErr atomic.Pointer[error]
 }
 
 // Start looks at the gauges until life ends.
@@ -38,29 +38,29 @@ func (m *Monitor) Start(life *run.Life, g Gauges) {
 		m.checkBudget(life, g.MemoryBytes, g.System.Memory())
 	}
 	life.Go(func() {
-		for wait := firstLook; life.Pause(wait); wait = lookEvery {
-			m.note(life, g.read())
-			m.coldGone.Store(new(g.checkCold()))
+		for wait := firstPollDelay; life.Pause(wait); wait = pollInterval {
+			m.recordReadings(life, g.read())
+			m.coldDirErr.Store(new(g.checkColdDir()))
 		}
 	})
 }
 
-const overBudget = "{Options.MemoryBytes|--memory-bytes} is more than the machine or container has, so the system may end the process; lower it"
+const overBudgetMessage = "{Options.MemoryBytes|--memory-bytes} is more than the machine or container has, so the system may end the process; lower it"
 
 // checkBudget notes a budget beyond the memory that there is, which is 0 if it is not known.
-func (m *Monitor) checkBudget(life *run.Life, budget, there int64) {
-	m.overBudget = there > 0 && budget > there
+func (m *Monitor) checkBudget(life *run.Life, budget, available int64) {
+	m.overBudget = available > 0 && budget > available
 	if m.overBudget {
-		life.Logger.Warn("kvstore: "+wording.Of(overBudget), "budget", budget, "memory", there)
+		life.Logger.Warn("kvstore: "+wording.Of(overBudgetMessage), "budget", budget, "memory", available)
 	}
 }
 
 // Faults tells of resources that are not there as the options say.
 func (m *Monitor) Faults() (faults []error) {
 	if m.overBudget {
-		faults = append(faults, wording.Errorf(overBudget))
+		faults = append(faults, wording.Errorf(overBudgetMessage))
 	}
-	if gone := m.coldGone.Load(); gone != nil && *gone != nil {
+	if gone := m.coldDirErr.Load(); gone != nil && *gone != nil {
 		faults = append(faults, *gone)
 	}
 	return faults
@@ -74,17 +74,17 @@ func (m *Monitor) Readings() []Reading {
 	return nil
 }
 
-// note judges new readings, logs those that have become near or are so no longer, and keeps them.
-func (m *Monitor) note(life *run.Life, all []Reading) {
+// recordReadings judges new readings, logs those that have become near or are so no longer, and keeps them.
+func (m *Monitor) recordReadings(life *run.Life, all []Reading) {
 	wasNear := map[string]bool{}
 	for _, r := range m.Readings() {
 		wasNear[r.Resource] = r.Near
 	}
 	for i := range all {
 		r := &all[i]
-		share := nearShare
+		share := warnFraction
 		if wasNear[r.Resource] {
-			share = farShare
+			share = clearFraction
 		}
 		r.Near = float64(r.Used) >= share*float64(r.Most)
 		switch {

@@ -21,9 +21,9 @@ import (
 // that time under load, and after a crash a wait of at most that long.
 const ceilingAhead = 2 * time.Second
 
-// On a slow disk the ceiling is set ahead by the time of leadSyncs syncs, up to longestLead. The next one is begun
+// On a slow disk the ceiling is set ahead by the time of ceilingAheadSyncs syncs, up to maxCeilingAhead. The next one is begun
 // when half of that is left, so it may take twice as long as the last before a write has to wait.
-const leadSyncs, longestLead = 4, 30 * time.Second
+const ceilingAheadSyncs, maxCeilingAhead = 4, 30 * time.Second
 
 // A Ceiling is what a Clock keeps on disk.
 type Ceiling struct {
@@ -33,8 +33,8 @@ type Ceiling struct {
 	SlowLead time.Duration
 }
 
-// leastRaise is how far above the stamps a ceiling is set while these are a whole ceilingAhead ahead of the time.
-const leastRaise = 10 * time.Millisecond
+// minCeilingRaise is how far above the stamps a ceiling is set while these are a whole ceilingAhead ahead of the time.
+const minCeilingRaise = 10 * time.Millisecond
 
 // A Clock issues this node's stamps. It issues none above a durable ceiling, and after a
 // restart it begins at that ceiling. So stamps never run backwards, whatever the wall
@@ -59,12 +59,12 @@ type Clock struct {
 
 	mu struct {
 		sync.Mutex
-		raise *raise // the one that is running, or nil
+		raise *ceilingUpdate // the one that is running, or nil
 	}
 }
 
-// A raise is one raising of the ceiling, shared by all who wait for it.
-type raise struct {
+// A ceilingUpdate is one raising of the ceiling, shared by all who wait for it.
+type ceilingUpdate struct {
 	began time.Time
 	done  chan struct{} // closed when err is set
 	err   error
@@ -79,7 +79,7 @@ func (c *Clock) Open(life *run.Life, saved Ceiling, syncTime *pace.SyncTime, sav
 	c.life = life
 	c.save = save
 	c.syncTime = syncTime
-	c.oldSlowLead = min(max(saved.SlowLead, 0), longestLead)
+	c.oldSlowLead = min(max(saved.SlowLead, 0), maxCeilingAhead)
 	c.saving = run.NewSemaphore(1)
 	c.oldCeiling = old
 	c.resumed = old
@@ -198,7 +198,7 @@ func (c *Clock) stampAt(now time.Time) uint64 {
 	wall := c.life.WallAt(now)
 	t := c.publicTime(now, wall)
 	last := c.Last()
-	if vclock.StampTime(c.oldCeiling).After(t) || c.excessAt(last, wall, t) > 0 {
+	if vclock.StampTime(c.oldCeiling).After(t) || c.excessSkewAt(last, wall, t) > 0 {
 		return 0
 	}
 	return max(vclock.NewStamp(t), last)
@@ -246,7 +246,7 @@ func (c *Clock) Next(ctx context.Context, above uint64, deadline time.Time) (uin
 		case !errors.Is(err, vclock.ErrCeiling):
 			return 0, err
 		}
-		r := c.startRaise(func() error { return c.raiseAbove(above) })
+		r := c.startCeilingUpdate(func() error { return c.raiseCeilingAbove(above) })
 		if r == nil {
 			return 0, fmt.Errorf("%w: %d requests wait for the disk", errs.Overloaded, run.MaxWorkers)
 		}
@@ -269,12 +269,12 @@ func (c *Clock) Use() {
 	}
 }
 
-// startRaise calls raiseCeiling on a worker, or joins the raise that is running. It gives
+// startCeilingUpdate calls raiseCeiling on a worker, or joins the raise that is running. It gives
 // nil if no worker is free.
-func (c *Clock) startRaise(raiseCeiling func() error) *raise {
+func (c *Clock) startCeilingUpdate(raiseCeiling func() error) *ceilingUpdate {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := &raise{began: run.Now(), done: make(chan struct{})}
+	r := &ceilingUpdate{began: run.Now(), done: make(chan struct{})}
 	if c.mu.raise == nil && c.life.Workers.Run(func() {
 		r.err = raiseCeiling()
 		c.mu.Lock()
@@ -287,25 +287,25 @@ func (c *Clock) startRaise(raiseCeiling func() error) *raise {
 	return c.mu.raise
 }
 
-// raiseAbove saves a ceiling above a stamp and above the present, unless there is one.
-func (c *Clock) raiseAbove(stamp uint64) error {
+// raiseCeilingAbove saves a ceiling above a stamp and above the present, unless there is one.
+func (c *Clock) raiseCeilingAbove(stamp uint64) error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	needed := max(stamp, c.stamps.Now())
 	if c.ceiling > needed {
 		return nil
 	}
-	return c.saveLocked(c.nextCeiling(needed))
+	return c.saveCeilingLocked(c.nextCeiling(needed))
 }
 
 // Refresh raises the ceiling early if the node is in use, so that requests seldom wait. It waits for a disk that
 // hangs, but not for one that is as slow as it is known to be.
 func (c *Clock) Refresh() error {
-	lead := c.lead()
+	lead := c.ceilingMargin()
 	if lead == ceilingAhead {
-		return c.raiseEarly()
+		return c.raiseCeilingEarly()
 	}
-	r := c.startRaise(c.raiseEarly)
+	r := c.startCeilingUpdate(c.raiseCeilingEarly)
 	if r == nil || run.Since(r.began) < lead {
 		return nil
 	}
@@ -313,8 +313,8 @@ func (c *Clock) Refresh() error {
 	return r.err
 }
 
-// raiseEarly saves a new ceiling if the node is in use, and half of the lead is gone.
-func (c *Clock) raiseEarly() error {
+// raiseCeilingEarly saves a new ceiling if the node is in use, and half of the lead is gone.
+func (c *Clock) raiseCeilingEarly() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	stamp := c.stamps.Now()
@@ -322,7 +322,7 @@ func (c *Clock) raiseEarly() error {
 	if !c.used.Load() || c.ceiling > stamp+(next.Stamp-stamp)/2 {
 		return nil
 	}
-	return c.saveLocked(next)
+	return c.saveCeilingLocked(next)
 }
 
 // CoverLast saves a ceiling above all stamps so far. It does not read the time, so it may be called before the
@@ -334,23 +334,23 @@ func (c *Clock) CoverLast() error {
 	if last < c.ceiling {
 		return nil
 	}
-	return c.saveLocked(Ceiling{stampAfter(last, leastRaise), c.slowLeadLeft()})
+	return c.saveCeilingLocked(Ceiling{stampAfter(last, minCeilingRaise), c.remainingSlowMargin()})
 }
 
 // nextCeiling is the one to save for a stamp. It leaves out the lead that the stamps have from the last ceiling.
 // Otherwise quick crashes would add up their leads, which after a restart of all members become the shared time.
 func (c *Clock) nextCeiling(stamp uint64) Ceiling {
-	lead := c.lead()
-	return Ceiling{stampAfter(stamp, max(lead-c.CrashLead(), leastRaise)), max(lead-ceilingAhead, c.slowLeadLeft())}
+	lead := c.ceilingMargin()
+	return Ceiling{stampAfter(stamp, max(lead-c.CrashLead(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowMargin())}
 }
 
-// lead is how far ahead of the time a ceiling is to be set.
-func (c *Clock) lead() time.Duration {
-	return min(max(c.syncTime.Of(leadSyncs), ceilingAhead), longestLead)
+// ceilingMargin is how far ahead of the time a ceiling is to be set.
+func (c *Clock) ceilingMargin() time.Duration {
+	return min(max(c.syncTime.Of(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
 }
 
-// slowLeadLeft is the SlowLead of the last start for as long as the stamps are still ahead by it, and then 0.
-func (c *Clock) slowLeadLeft() time.Duration {
+// remainingSlowMargin is the SlowLead of the last start for as long as the stamps are still ahead by it, and then 0.
+func (c *Clock) remainingSlowMargin() time.Duration {
 	if c.StartsIn() > 0 {
 		return c.oldSlowLead
 	}
@@ -366,11 +366,11 @@ func stampAfter(stamp uint64, d time.Duration) uint64 {
 func (c *Clock) Close() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
-	return c.saveLocked(Ceiling{c.Last(), c.slowLeadLeft()})
+	return c.saveCeilingLocked(Ceiling{c.Last(), c.remainingSlowMargin()})
 }
 
-// saveLocked makes a ceiling durable and then lets stamps use it. saving is held.
-func (c *Clock) saveLocked(ceiling Ceiling) error {
+// saveCeilingLocked makes a ceiling durable and then lets stamps use it. saving is held.
+func (c *Clock) saveCeilingLocked(ceiling Ceiling) error {
 	reached := min(c.Last(), ceiling.Stamp) // not the ceiling itself, which Close lowers
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)

@@ -48,7 +48,7 @@ func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
 
 	for _, passed := range []time.Duration{time.Second, 2 * time.Second} {
 		c = open(t, noon.Add(passed), &ceiling)
-		require.InDelta(t, longestLead-passed, c.StartsIn(), float64(leastRaise))
+		require.InDelta(t, maxCeilingAhead-passed, c.StartsIn(), float64(minCeilingRaise))
 		position, _ := c.Position(false)
 		require.LessOrEqual(t, position, vclock.NewStamp(noon.Add(passed)), "the lead does not become the shared time")
 		require.NoError(t, c.CoverLast())

@@ -33,17 +33,17 @@ const (
 
 // Now advances s by the monotonic time that has passed. While s is ahead of
 // the wall clock it runs an eighth slower, so that the clock catches up.
-func (s SharedTime) Now(wall time.Time) time.Time { return s.after(run.Since(s.At), wall) }
+func (s SharedTime) Now(wall time.Time) time.Time { return s.advancedBy(run.Since(s.At), wall) }
 
-func (s SharedTime) after(passed time.Duration, wall time.Time) time.Time {
+func (s SharedTime) advancedBy(passed time.Duration, wall time.Time) time.Time {
 	t := s.Time.Add(passed)
 	if t.After(wall) {
-		t = later(wall, t.Add(-passed/slewDivisor))
+		t = laterOf(wall, t.Add(-passed/slewDivisor))
 	}
 	return t
 }
 
-func later(a, b time.Time) time.Time {
+func laterOf(a, b time.Time) time.Time {
 	if a.Before(b) {
 		return b
 	}
@@ -79,12 +79,12 @@ func (c *Clock) timeAt(now, wall time.Time) time.Time {
 	case !defences.SharedTime:
 		return wall
 	case shared == nil: // this node is alone, or has not heard from the others yet
-		return later(wall, vclock.StampTime(c.Last()))
+		return laterOf(wall, vclock.StampTime(c.Last()))
 	}
 	if ahead := wall.Sub(shared.Time); ahead >= 0 && ahead <= c.life.MaxClockOffset {
 		return wall // the common case
 	}
-	if t := shared.after(now.Sub(shared.At), wall); wall.Sub(t).Abs() > c.life.MaxClockOffset {
+	if t := shared.advancedBy(now.Sub(shared.At), wall); wall.Sub(t).Abs() > c.life.MaxClockOffset {
 		return t
 	}
 	return wall
@@ -109,7 +109,7 @@ func (c *Clock) Sent() uint64 {
 
 // Age is how long ago, at least, another member has issued a stamp.
 func (c *Clock) Age(stamp uint64) time.Duration {
-	t := later(c.life.Clock(), c.Time().Add(-restartSlack))
+	t := laterOf(c.life.Clock(), c.Time().Add(-restartSlack))
 	return max(t.Sub(vclock.StampTime(stamp))-c.life.MaxClockOffset, 0)
 }
 
@@ -118,11 +118,11 @@ func (c *Clock) Age(stamp uint64) time.Duration {
 func (c *Clock) Excess(stamp uint64) time.Duration {
 	now := run.Now()
 	wall := c.life.WallAt(now)
-	return c.excessAt(stamp, wall, c.timeAt(now, wall))
+	return c.excessSkewAt(stamp, wall, c.timeAt(now, wall))
 }
 
-func (c *Clock) excessAt(stamp uint64, wall, t time.Time) time.Duration {
-	d := vclock.StampTime(stamp).Sub(later(t, wall)) - c.life.MaxClockOffset
+func (c *Clock) excessSkewAt(stamp uint64, wall, t time.Time) time.Duration {
+	d := vclock.StampTime(stamp).Sub(laterOf(t, wall)) - c.life.MaxClockOffset
 	if t.Sub(wall) > c.life.MaxClockOffset {
 		d -= restartSlack
 	}

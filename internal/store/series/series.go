@@ -27,8 +27,8 @@ const (
 // NoteName is the file in which a backup says what it is.
 const NoteName = "backup.json"
 
-// maxNoteBytes bounds what is read of that file.
-const maxNoteBytes = 16 << 20
+// maxMetadataBytes bounds what is read of that file.
+const maxMetadataBytes = 16 << 20
 
 // timeLayout has no colon, which some volumes refuse.
 const timeLayout = "20060102T150405Z"
@@ -56,30 +56,30 @@ type Note struct {
 // Complete reports whether the node was known to lack nothing.
 func (n Note) Complete() bool { return n.Ready && n.Lacking == 0 }
 
-// noteOf is empty if the note cannot be read. Whoever uses the backup tells what is wrong with it.
-func noteOf(fsys vfs.FS, dir string) (n Note) {
+// readMetadata is empty if the note cannot be read. Whoever uses the backup tells what is wrong with it.
+func readMetadata(fsys vfs.FS, dir string) (n Note) {
 	f, err := fsys.Open(path.Join(dir, NoteName))
 	if err != nil {
 		return Note{}
 	}
 	defer f.Close()
-	if err := json.NewDecoder(io.NewSectionReader(f, 0, maxNoteBytes)).Decode(&n); err != nil {
+	if err := json.NewDecoder(io.NewSectionReader(f, 0, maxMetadataBytes)).Decode(&n); err != nil {
 		return Note{}
 	}
 	return n
 }
 
-func nameOf(number uint64, began time.Time) string {
+func backupName(number uint64, began time.Time) string {
 	return fmt.Sprintf("%06d-%s", number, began.UTC().Format(timeLayout))
 }
 
-// named gives those entries of dir that have the name of a backup, the highest number first.
-func named(dir string, entries []string) (all []Backup) {
+// parseBackupNames gives those entries of dir that have the name of a backup, the highest number first.
+func parseBackupNames(dir string, entries []string) (all []Backup) {
 	for _, name := range entries {
 		digits, moment, _ := strings.Cut(name, "-")
 		number, _ := strconv.ParseUint(digits, 10, 63)
 		began, _ := time.Parse(timeLayout, moment)
-		if name == nameOf(number, began) {
+		if name == backupName(number, began) {
 			all = append(all, Backup{Dir: path.Join(dir, name), Number: number, Began: began})
 		}
 	}
@@ -90,7 +90,7 @@ func named(dir string, entries []string) (all []Backup) {
 // Holds reports whether dir is a series, or a copy of one. It may have no backup yet.
 func Holds(fsys vfs.FS, dir string) bool {
 	entries, _ := fsys.List(dir) // whoever uses it learns why it cannot be listed
-	return slices.Contains(entries, LockName) || named(dir, entries) != nil
+	return slices.Contains(entries, LockName) || parseBackupNames(dir, entries) != nil
 }
 
 // List gives the backups in dir, the newest first, and the directory for one that begins now.
@@ -99,16 +99,16 @@ func List(fsys vfs.FS, dir string, now time.Time) (backups []Backup, next string
 	if err != nil {
 		return nil, "", err
 	}
-	backups = named(dir, entries)
+	backups = parseBackupNames(dir, entries)
 	number := uint64(1)
 	if backups != nil {
 		number = backups[0].Number + 1
 	}
-	backups = slices.DeleteFunc(backups, func(b Backup) bool { return opened(fsys, b.Dir) })
+	backups = slices.DeleteFunc(backups, func(b Backup) bool { return wasOpenedAsNode(fsys, b.Dir) })
 	for i, b := range backups {
-		backups[i].Note = noteOf(fsys, b.Dir)
+		backups[i].Note = readMetadata(fsys, b.Dir)
 	}
-	return newestFirst(backups), path.Join(dir, nameOf(number, now)), nil
+	return newestFirst(backups), path.Join(dir, backupName(number, now)), nil
 }
 
 // newestFirst sorts by time. The backups of one numbering then take their places among the others in
@@ -144,8 +144,8 @@ func Discarded(fsys vfs.FS, dir string) (all []string, next string, err error) {
 	return all, path.Join(dir, fmt.Sprint(discardedPrefix, last+1)), nil
 }
 
-// opened reports whether the backup in dir was opened as a node.
-func opened(fsys vfs.FS, dir string) bool {
+// wasOpenedAsNode reports whether the backup in dir was opened as a node.
+func wasOpenedAsNode(fsys vfs.FS, dir string) bool {
 	_, err := fsys.Stat(path.Join(dir, "data", "manifest"))
 	return err == nil
 }
@@ -162,14 +162,14 @@ func IsEngine(fsys vfs.FS, dir string) bool {
 // Remains reports whether a backup that List gave has since been neither renamed nor opened as a node.
 func Remains(fsys vfs.FS, dir string) bool {
 	_, err := fsys.Stat(dir)
-	return !errors.Is(err, fs.ErrNotExist) && !opened(fsys, dir)
+	return !errors.Is(err, fs.ErrNotExist) && !wasOpenedAsNode(fsys, dir)
 }
 
 // Choose puts in the place of each series its newest backup, or the newest that began before a
 // moment unless that is zero: see newest. A series without one is left out if another has one: its node may have
 // joined later, and whoever judges the copies tells if it is missed.
 func Choose(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err error) {
-	var lack error
+	var noBackupErr error
 	for _, dir := range dirs {
 		if !Holds(fsys, dir) {
 			if !before.IsZero() {
@@ -185,27 +185,27 @@ func Choose(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err 
 		early := slices.DeleteFunc(slices.Clone(backups), func(b Backup) bool { return !before.IsZero() && !b.Began.Before(before.Truncate(time.Second)) })
 		switch {
 		case len(early) > 0:
-			some, err := newest(early)
+			some, err := chooseNewest(early)
 			if err != nil {
 				return nil, err
 			}
 			chosen = append(chosen, some...)
 		case len(backups) == 0:
-			lack = cmp.Or(lack, errs.Invalidf("%s holds no finished backup; make one, or name another directory", dir))
+			noBackupErr = cmp.Or(noBackupErr, errs.Invalidf("%s holds no finished backup; make one, or name another directory", dir))
 		default:
-			lack = errs.Invalidf("%s holds no backup from before %s; its oldest began at %s", dir, before.UTC().Format(time.RFC3339), backups[len(backups)-1].Began.Format(time.RFC3339))
+			noBackupErr = errs.Invalidf("%s holds no backup from before %s; its oldest began at %s", dir, before.UTC().Format(time.RFC3339), backups[len(backups)-1].Began.Format(time.RFC3339))
 		}
 	}
 	if chosen == nil {
-		return nil, lack
+		return nil, noBackupErr
 	}
 	return chosen, nil
 }
 
-// newest gives the first of some backups. If its node lacked data, it adds the newest that is
+// chooseNewest gives the first of some backups. If its node lacked data, it adds the newest that is
 // complete: the one has the latest writes, and the other counts as an owner. A single node has no
 // horizons, without which the older copy would bring deleted keys back.
-func newest(backups []Backup) (dirs []string, err error) {
+func chooseNewest(backups []Backup) (dirs []string, err error) {
 	first := backups[0]
 	later := slices.IndexFunc(backups, func(b Backup) bool { return b.Numbering == "" && b.Began.After(first.Began) })
 	if first.Numbering == "" && later >= 0 {

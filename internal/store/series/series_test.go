@@ -83,7 +83,7 @@ func TestChooseTakesTheNewest(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			disk := diskWith(t)
-			dirOf := func(b backup) string { return path.Join("s", nameOf(uint64(b.number), day(b.day))) }
+			dirOf := func(b backup) string { return path.Join("s", backupName(uint64(b.number), day(b.day))) }
 			for _, b := range c.backups {
 				require.NoError(t, disk.MkdirAll(dirOf(b)))
 				f, err := disk.Create(path.Join(dirOf(b), NoteName))

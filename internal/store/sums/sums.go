@@ -37,8 +37,8 @@ func NewKey(secret [16]byte) Key {
 func (k Key) Sum(r *replica.KeyRecord, state *[Bytes]byte) Sum {
 	var set []byte
 	if r.Causal {
-		var room [128]byte
-		set = vclock.AppendSkeleton(room[:0], r.Value)
+		var buf [128]byte
+		set = vclock.AppendSkeleton(buf[:0], r.Value)
 	}
 	Sum{r.Dot.Stamp, r.Dot.Actor}.Append(state[:0])
 	k.block.Encrypt(state[:], state[:])
@@ -74,8 +74,8 @@ func (s Sum) Minus(t Sum) Sum {
 // Base is what the sum of a partition begins with, so that sums above different horizons differ. The
 // nonce is 0 if the owner has counted all its records above the horizon. Any other must be that owner's alone.
 func Base(partition int, horizon, nonce uint64) Sum {
-	var room [20]byte
-	b := binary.LittleEndian.AppendUint32(room[:0], uint32(partition))
+	var buf [20]byte
+	b := binary.LittleEndian.AppendUint32(buf[:0], uint32(partition))
 	h := sha256.Sum256(binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(b, horizon), nonce))
 	return Decode(h[:])
 }
@@ -112,28 +112,28 @@ func (s *Slots) add(x slot, width, closed uint64) {
 		i--
 	}
 	if i < len(*s) && (*s)[i].low/width <= x.low/width {
-		(*s)[i] = (*s)[i].with(x)
+		(*s)[i] = (*s)[i].mergedWith(x)
 		return
 	}
 	if len(*s) == maxSlots {
-		s.fold(width, closed)
+		s.mergeOldest(width, closed)
 		s.add(x, width, closed)
 		return
 	}
 	*s = slices.Insert(*s, i, x)
 }
 
-func (a slot) with(b slot) slot {
+func (a slot) mergedWith(b slot) slot {
 	return slot{min(a.low, b.low), max(a.high, b.high), a.sum.Plus(b.sum)}
 }
 
-// fold makes one slot of the oldest two that lie on the same side of the closed timestamp's span.
-func (s *Slots) fold(width, closed uint64) {
+// mergeOldest makes one slot of the oldest two that lie on the same side of the closed timestamp's span.
+func (s *Slots) mergeOldest(width, closed uint64) {
 	i := 0
 	for (*s)[i].low/width <= closed/width && closed/width <= (*s)[i+1].high/width {
 		i++ // at most twice, since slots share no span
 	}
-	*s = slices.Replace(*s, i, i+2, (*s)[i].with((*s)[i+1]))
+	*s = slices.Replace(*s, i, i+2, (*s)[i].mergedWith((*s)[i+1]))
 }
 
 // Between adds up all that was counted above the horizon and up to a stamp, and what shares a slot
@@ -186,18 +186,18 @@ func NewTable(partitions int, width uint64, horizon func(partition int) replica.
 func (t *Table) Add(terms []Term) {
 	t.buffer = append(t.buffer, terms...)
 	if len(t.buffer) >= bufferTerms {
-		t.drain()
+		t.flushBuffer()
 	}
 }
 
 // Slots gives all that has been counted in a partition.
 func (t *Table) Slots(partition int) *Slots {
-	t.drain()
-	t.spill(partition)
+	t.flushBuffer()
+	t.flushNewest(partition)
 	return &t.slots[partition]
 }
 
-func (t *Table) drain() {
+func (t *Table) flushBuffer() {
 	for _, x := range t.buffer {
 		prefetch.ToWrite(&t.newest[x.Partition])
 	}
@@ -205,17 +205,17 @@ func (t *Table) drain() {
 		newest := &t.newest[x.Partition]
 		added := slot{x.Stamp, x.Stamp, x.Sum}
 		if newest.low != 0 && newest.low/t.width == x.Stamp/t.width {
-			*newest = newest.with(added)
+			*newest = newest.mergedWith(added)
 			continue
 		}
-		t.spill(x.Partition)
+		t.flushNewest(x.Partition)
 		*newest = added
 	}
 	t.buffer = t.buffer[:0]
 }
 
-// spill moves the newest sum of a partition into its slots.
-func (t *Table) spill(partition int) {
+// flushNewest moves the newest sum of a partition into its slots.
+func (t *Table) flushNewest(partition int) {
 	if x, at := t.newest[partition], t.horizon(partition); x.high > at.Recorded {
 		t.slots[partition].add(x, t.width, at.Promised)
 	}
