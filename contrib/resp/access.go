@@ -13,28 +13,28 @@ import (
 
 // The classes of commands. One that has keys needs its right to each of them.
 const (
-	anybody  = bridge.ClassOpen // also before AUTH
-	anyGrant = bridge.ClassStatus
-	reader   = bridge.ClassRead
-	writer   = bridge.ClassWrite
-	// editor is for the writes whose replies tell what the key holds, or whether it exists.
-	editor = bridge.ClassReadWrite
-	// anyReader needs the right to read some keys, whichever they are.
-	anyReader = bridge.ClassList
+	classOpen     = bridge.ClassOpen // also before AUTH
+	classAnyGrant = bridge.ClassStatus
+	classRead     = bridge.ClassRead
+	classWrite    = bridge.ClassWrite
+	// classReadWrite is for the writes whose replies tell what the key holds, or whether it exists.
+	classReadWrite = bridge.ClassReadWrite
+	// classReadAny needs the right to read some keys, whichever they are.
+	classReadAny = bridge.ClassList
 )
 
-// stranger is the caller of a connection that has not shown all credentials that are asked for.
-var stranger bridge.Caller
+// unauthenticatedCaller is the caller of a connection that has not shown all credentials that are asked for.
+var unauthenticatedCaller bridge.Caller
 
-func (c *conn) trusted() bool { return c.caller.Load() != &stranger }
+func (c *conn) isAuthenticated() bool { return c.caller.Load() != &unauthenticatedCaller }
 
-// trust takes the caller for the connection's, and reports whether it is admitted.
-func (c *conn) trust(caller bridge.Caller) bool {
+// authenticateAs takes the caller for the connection's, and reports whether it is admitted.
+func (c *conn) authenticateAs(caller bridge.Caller) bool {
 	if !caller.Admitted() {
 		return false
 	}
 	before := c.caller.Swap(&caller)
-	if !caller.Admitted() { // expelRevoked may have just looked at the earlier one
+	if !caller.Admitted() { // disconnectRevokedLoop may have just looked at the earlier one
 		c.caller.Store(before)
 		return false
 	}
@@ -46,18 +46,18 @@ func (c *conn) origin() bridge.Origin {
 }
 
 // needsPassword reports whether the server knows any.
-func (s *Server) needsPassword() bool { return s.opts.hasPassword() || s.judge.HasGrants() }
+func (s *Server) needsPassword() bool { return s.opts.hasPassword() || s.authorizer.HasGrants() }
 
-// trustWithoutPassword admits a client for its certificate, which may be nil, or else for its address.
-func (c *conn) trustWithoutPassword(cert *x509.Certificate) {
-	if !c.server.opts.hasPassword() || c.server.judge.HasGrants() {
-		c.trust(c.server.judge.WithoutToken(c.origin(), cert, true))
+// authenticateWithoutPassword admits a client for its certificate, which may be nil, or else for its address.
+func (c *conn) authenticateWithoutPassword(cert *x509.Certificate) {
+	if !c.server.opts.hasPassword() || c.server.authorizer.HasGrants() {
+		c.authenticateAs(c.server.authorizer.WithoutToken(c.origin(), cert, true))
 	}
 }
 
-// certificateOf gives the client's certificate if the given authorities, and not the public ones, have
+// verifiedClientCert gives the client's certificate if the given authorities, and not the public ones, have
 // verified it.
-func certificateOf(stream *tls.Conn, authorities *x509.CertPool) *x509.Certificate {
+func verifiedClientCert(stream *tls.Conn, authorities *x509.CertPool) *x509.Certificate {
 	if chains := stream.ConnectionState().VerifiedChains; authorities != nil && len(chains) > 0 {
 		return chains[0][0]
 	}
@@ -67,17 +67,17 @@ func certificateOf(stream *tls.Conn, authorities *x509.CertPool) *x509.Certifica
 // logIn takes a token as the password of the user "default", or of the user that has its grant's name.
 // After a failure the connection is who it was.
 func (c *conn) logIn(user string, password []byte) error {
-	caller := c.server.judge.WithToken(c.origin(), string(password))
+	caller := c.server.authorizer.WithToken(c.origin(), string(password))
 	switch {
 	case !c.server.needsPassword():
-		caller = c.server.judge.WithoutToken(c.origin(), nil, true)
+		caller = c.server.authorizer.WithoutToken(c.origin(), nil, true)
 	case bridge.SecretMatches(string(password), c.server.opts.Password, c.server.opts.SecondPassword):
-		caller = c.server.judge.Trusted(c.origin(), true)
+		caller = c.server.authorizer.Trusted(c.origin(), true)
 	}
-	if (user == "default" || (user != "" && user == caller.Grant())) && c.trust(caller) {
+	if (user == "default" || (user != "" && user == caller.Grant())) && c.authenticateAs(caller) {
 		return nil
 	}
-	c.server.judge.TurnedAway(c.origin(), "auth", errWrongPass)
+	c.server.authorizer.TurnedAway(c.origin(), "auth", errWrongPass)
 	c.wrongPasswords++
 	c.quitting = c.wrongPasswords >= maxWrongPasswords
 	return errWrongPass
@@ -87,25 +87,25 @@ func (c *conn) logIn(user string, password []byte) error {
 func (r *request) authorize() error {
 	class, keys := r.cmd.class, r.keys()
 	if r.cmd.name == "set" && r.hasOption("KEEPTTL") {
-		class = editor
+		class = classReadWrite
 	}
 	switch {
-	case len(keys) == 0 && r.cmd.has(scripted):
-		return r.check(anyReader, "")
+	case len(keys) == 0 && r.cmd.hasFlag(flagScript):
+		return r.checkAccess(classReadAny, "")
 	case len(keys) == 0:
-		return r.check(class, "")
+		return r.checkAccess(class, "")
 	case len(keys) == 1 && string(keys[0]) == r.key, r.caller.Load().HasAll(): // no key need be copied
-		return r.check(class, r.key)
+		return r.checkAccess(class, r.key)
 	}
 	for _, key := range keys {
-		if err := r.check(class, string(key)); err != nil {
+		if err := r.checkAccess(class, string(key)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *request) check(class bridge.Class, key string) error {
+func (r *request) checkAccess(class bridge.Class, key string) error {
 	err := r.caller.Load().Check(r.cmd.name, class, key)
 	if errors.Is(err, bridge.ErrDenied) {
 		return withCode("NOPERM ", strings.TrimPrefix(err.Error(), bridge.ErrDenied.Error()+": "))
@@ -113,19 +113,19 @@ func (r *request) check(class bridge.Class, key string) error {
 	return err
 }
 
-// expelRevoked ends the connections of the clients that a change of the grants has revoked.
-func (s *Server) expelRevoked(changed <-chan struct{}) {
+// disconnectRevokedLoop ends the connections of the clients that a change of the grants has revoked.
+func (s *Server) disconnectRevokedLoop(changed <-chan struct{}) {
 	for {
 		select {
 		case <-s.ctx.Done():
 			return
 		case <-changed:
 		}
-		changed = s.judge.Changed()
+		changed = s.authorizer.Changed()
 		for _, c := range s.connections() {
-			if caller := c.caller.Load(); caller != &stranger && !caller.Admitted() {
+			if caller := c.caller.Load(); caller != &unauthenticatedCaller && !caller.Admitted() {
 				caller.Disconnected()
-				c.cut()
+				c.closeSocket()
 			}
 		}
 	}

@@ -29,13 +29,13 @@ func granting(t *testing.T) (db *kvstore.DB, as func(credentials string) *wire) 
 func TestEveryCommandHasAClass(t *testing.T) {
 	_, as := granting(t)
 	w := as("monitor-token")
-	require.Equal(t, editor, conditionalSet.class)
+	require.Equal(t, classReadWrite, conditionalSet.class)
 	for name, c := range commandsByName {
 		require.NotZero(t, c.class, name)
-		if c.has(refused) || name == "exec" || !c.keyed() && c.class != anyReader {
+		if c.hasFlag(flagUnsupported) || name == "exec" || !c.takesKeys() && c.class != classReadAny {
 			continue
 		}
-		require.Equal(t, c.has(writes) && !c.has(scripted), c.class == writer || c.class == editor, name)
+		require.Equal(t, c.hasFlag(flagWrites) && !c.hasFlag(flagScript), c.class == classWrite || c.class == classReadWrite, name)
 		require.Regexp(t, "^-NOPERM ", w.do(name+strings.Repeat(" 1", max(c.arity, -c.arity)-1)), name)
 	}
 	require.Equal(t, "+PONG", w.do("PING"))
@@ -66,7 +66,7 @@ func TestAWriterLearnsNothingOfAKey(t *testing.T) {
 	_, as := granting(t)
 	all, w := as("all"), as("shop-token")
 	for name, c := range commandsByName {
-		if !c.has(writes) || !c.has(oneKey|allKeys|pairKeys) {
+		if !c.hasFlag(flagWrites) || !c.hasFlag(flagOneKey|flagAllKeys|flagPairKeys) {
 			continue
 		}
 		line := name + " log/1" + strings.Repeat(" 100", max(c.arity, -c.arity)-2)
@@ -192,15 +192,15 @@ func TestGrantsThatChangeWhileExecWaitsRefuseAllOfIt(t *testing.T) {
 	s := listen(t, openNode(t, kvstore.Options{Grants: []kvstore.Grant{shop}}), &Options{})
 	w := dial(t, s.Addr())
 	w.pipe("AUTH shop-token", "MULTI", "SET cart/1 x", "GET cart/1")
-	s.turns.join("cart/1", nil) // The key is busy from now on.
+	s.keyQueues.enqueueIfBusy("cart/1", nil) // The key is busy from now on.
 	w.Write(encode("EXEC"))
 	eventually(t, func() bool {
-		s.turns.mu.Lock()
-		defer s.turns.mu.Unlock()
-		return len(s.turns.mu.waiting["cart/1"]) == 1
+		s.keyQueues.mu.Lock()
+		defer s.keyQueues.mu.Unlock()
+		return len(s.keyQueues.mu.waiting["cart/1"]) == 1
 	})
 	require.NoError(t, s.db.SetGrants([]kvstore.Grant{{Name: "shop", Tokens: shop.Tokens, Write: shop.Write}}))
-	waiting := s.turns.next("cart/1", 0)
+	waiting := s.keyQueues.nextGroup("cart/1", 0)
 	waiting[0].lead <- waiting
 
 	require.Regexp(t, "^-NOPERM ", w.reply())

@@ -20,72 +20,72 @@ import (
 const errCrossSlot replyError = "CROSSSLOT Keys in request don't hash to the same slot: " +
 	"kvstore runs a script or transaction on one key only; for several, use a plain pipeline (redis-py: transaction=False)"
 
-// A keyNeeded stops a step that began without a key, so that it starts again with this one.
-type keyNeeded string
+// A keyNeededError stops a step that began without a key, so that it starts again with this one.
+type keyNeededError string
 
-func (keyNeeded) Error() string { return "the step needs its key" }
+func (keyNeededError) Error() string { return "the step needs its key" }
 
-// atomically carries out requests for one key, one after the other, in a single step. One that fails
+// runAtomicGroup carries out requests for one key, one after the other, in a single step. One that fails
 // leaves the draft as it has found it.
-func atomically(rs []*request) error {
+func runAtomicGroup(rs []*request) error {
 	first := rs[0]
-	edit := func(d *draft) error {
+	edit := func(pending *pendingValue) error {
 		for _, r := range rs {
-			r.editOrUndo(first.ctx, d)
+			r.editOrUndo(first.ctx, pending)
 		}
 		return nil
 	}
-	done, err := first.tryStep(first.key, edit)
+	done, err := first.tryUpdateAtomically(first.key, edit)
 	if !done {
-		return first.step(first.key, kvstore.Strong, edit)
+		return first.updateAtomically(first.key, kvstore.Strong, edit)
 	}
 	return err
 }
 
-// atomicallyAlone is atomically for a command that need not have named its key. It then runs without
+// runAtomic is atomically for a command that need not have named its key. It then runs without
 // one, and again if it turns out to use one.
-func atomicallyAlone(r *request) error {
+func runAtomic(r *request) error {
 	if r.key == "" {
-		r.editOrUndo(r.ctx, &draft{now: r.server.db.Time()})
-		key, needed := errors.AsType[keyNeeded](r.err)
+		r.editOrUndo(r.ctx, &pendingValue{now: r.server.db.Time()})
+		key, needed := errors.AsType[keyNeededError](r.err)
 		if !needed {
 			return r.err
 		}
 		r.key = string(key)
 		r.err = nil
 	}
-	r.server.turns.take([]*request{r})
+	r.server.keyQueues.runInTurn([]*request{r})
 	return r.err
 }
 
 // editOrUndo runs a command on a draft, in the time of ctx. Its reply must find room before anything is
 // written, since the command cannot run again afterwards.
-func (r *request) editOrUndo(ctx context.Context, d *draft) {
-	before := *d
+func (r *request) editOrUndo(ctx context.Context, pending *pendingValue) {
+	before := *pending
 	own := r.ctx
 	r.reply = r.reply[:0]
 	r.parts = nil
 	r.partBytes = 0
 	r.ctx = ctx
-	r.draft = d
+	r.pending = pending
 	r.err = r.cmd.edit(r)
 	r.ctx = own
-	r.draft = nil
+	r.pending = nil
 	if r.err == nil {
-		r.err = r.keep(r.replyBytes())
+		r.err = r.reserveReply(r.replyBytes())
 	}
-	if r.err == errNoRoom {
+	if r.err == errNoReplyMemory {
 		r.err = bridge.ErrFull
 	}
 	if r.err != nil {
-		*d = before
+		*pending = before
 	}
 }
 
-// halveTime leaves a script or transaction half of the time that its step still has. The step needs the
+// halveTimeout leaves a script or transaction half of the time that its step still has. The step needs the
 // rest even if that is stopped: for the other commands in it, and to end without an error of its own,
 // which would blame the cluster and have clients send the script again.
-func (r *request) halveTime() (restore func()) {
+func (r *request) halveTimeout() (restore func()) {
 	whole := r.ctx
 	deadline, ok := whole.Deadline()
 	if !ok || r.nested {
@@ -99,13 +99,13 @@ func (r *request) halveTime() (restore func()) {
 	}
 }
 
-// within carries out a command of a script or transaction on r's draft, and gives its reply, which may
+// runNested carries out a command of a script or transaction on r's draft, and gives its reply, which may
 // be an error. An error of its own ends the whole of r, which then changes nothing.
-func (r *request) within(args [][]byte) (*request, error) {
-	inner := &request{conn: r.conn, args: args, ctx: r.ctx, draft: r.draft, key: r.draft.key, nested: true}
+func (r *request) runNested(args [][]byte) (*request, error) {
+	inner := &request{conn: r.conn, args: args, ctx: r.ctx, pending: r.pending, key: r.pending.key, nested: true}
 	inner.err = inner.findCommand()
 	if inner.err == nil {
-		inner.err = inner.checkNested()
+		inner.err = inner.checkNestable()
 	}
 	if inner.err != nil {
 		return inner, nil
@@ -113,18 +113,18 @@ func (r *request) within(args [][]byte) (*request, error) {
 	denial := inner.authorize()
 	for _, key := range inner.keys() {
 		switch {
-		case r.draft.hasKey && string(key) != r.draft.key: // a second key ends r, whatever the rights to it
+		case r.pending.hasKey && string(key) != r.pending.key: // a second key ends r, whatever the rights to it
 			return nil, cmp.Or[error](denial, errCrossSlot)
-		case !r.draft.hasKey && denial == nil:
-			return nil, keyNeeded(key)
+		case !r.pending.hasKey && denial == nil:
+			return nil, keyNeededError(key)
 		}
 	}
 	switch {
-	case denial != nil && r.cmd.has(scripted): // A script may catch the denial.
+	case denial != nil && r.cmd.hasFlag(flagScript): // A script may catch the denial.
 		inner.err = denial
 	case denial != nil: // The grants have changed since the command was queued.
 		return nil, denial
-	case inner.cmd.has(scripted):
+	case inner.cmd.hasFlag(flagScript):
 		// As in Redis, a transaction goes on after a script that is unknown or malformed, or that raises an error.
 		// It ends with one that is stopped, since its other commands would be half of what the client has meant.
 		inner.err = inner.findScript()
@@ -139,37 +139,37 @@ func (r *request) within(args [][]byte) (*request, error) {
 
 // runOrUndo carries out a command of a script or transaction. One that fails leaves the draft as it has found it.
 func (r *request) runOrUndo() {
-	before := *r.draft
+	before := *r.pending
 	switch c := r.cmd; {
 	case c.edit != nil:
 		r.err = c.edit(r)
-	case c.combine != nil:
-		r.err = c.combine([]*request{r})
+	case c.runCombined != nil:
+		r.err = c.runCombined([]*request{r})
 	default:
 		r.err = c.run(r)
 	}
 	if r.err != nil {
-		*r.draft = before
+		*r.pending = before
 	}
 }
 
-// checkNested says why a command cannot be part of a script or transaction.
-func (r *request) checkNested() error {
+// checkNestable says why a command cannot be part of a script or transaction.
+func (r *request) checkNestable() error {
 	switch {
-	case r.cmd.has(refused):
+	case r.cmd.hasFlag(flagUnsupported):
 		return r.cmd.run(r)
-	case !r.cmd.keyed() && !r.cmd.has(nests), r.cmd.has(ownsKey):
-		return errorf("%s is not allowed in a script or transaction", r.word(0))
+	case !r.cmd.takesKeys() && !r.cmd.hasFlag(flagNestable), r.cmd.hasFlag(flagTxKey):
+		return errorf("%s is not allowed in a script or transaction", r.upperArg(0))
 	case r.cmd.name == "eval" || r.cmd.name == "eval_ro":
-		return fromScript(script.CheckSupported(r.args[1]))
+		return convertScriptError(script.CheckSupported(r.args[1]))
 	}
 	return nil
 }
 
-// encoded gives the reply, or the error, in one piece.
-func (r *request) encoded() []byte {
+// encodedReply gives the reply, or the error, in one piece.
+func (r *request) encodedReply() []byte {
 	if r.err != nil {
-		return redcon.AppendError(nil, string(r.describe(r.err, false)))
+		return redcon.AppendError(nil, string(r.toReplyError(r.err, false)))
 	}
 	return slices.Concat(append(r.parts, r.reply)...)
 }

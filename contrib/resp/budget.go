@@ -8,19 +8,19 @@ import (
 )
 
 const (
-	// freeBytes is what a connection may buffer without telling the budget.
-	freeBytes = 64 << 10
+	// untrackedBytes is what a connection may buffer without telling the budget.
+	untrackedBytes = 64 << 10
 	// stuckAfter is how long a connection may keep memory that others need while it waits for its client.
 	stuckAfter = time.Second
-	// roomPoll is how often a connection that found no room asks again.
-	roomPoll = 10 * time.Millisecond
+	// budgetPollInterval is how often a connection that found no room asks again.
+	budgetPollInterval = 10 * time.Millisecond
 )
 
-// A budget bounds the memory that connections hold. One that finds no room waits and asks again.
+// A memoryBudget bounds the memory that connections hold. One that finds no room waits and asks again.
 // That always ends: the connection that has held memory longest is never refused, and those that
 // are stuck on their clients are closed. No other is, since its client would send again what has
 // taken effect.
-type budget struct {
+type memoryBudget struct {
 	limit int
 	mu    struct {
 		sync.Mutex
@@ -29,69 +29,69 @@ type budget struct {
 	}
 }
 
-// A share is one connection's part of the budget.
-type share struct {
-	cut  func()
-	told atomic.Bool // the budget knows of it
+// A budgetShare is one connection's part of the budget.
+type budgetShare struct {
+	closeConn func()
+	tracked   atomic.Bool // the budget knows of it
 	// The rest is under the budget's lock.
-	bytes   int
-	place   *list.Element
-	waiting time.Time // since when it waits for its client, or zero
-	evicted bool
+	bytes        int
+	element      *list.Element
+	waitingSince time.Time // since when it waits for its client, or zero
+	evicted      bool
 }
 
-// try sets what a connection holds if there is room for that, and reports whether there is.
-func (b *budget) try(s *share, bytes int) bool {
-	if bytes <= freeBytes && !s.told.Load() {
+// tryReserve sets what a connection holds if there is room for that, and reports whether there is.
+func (b *memoryBudget) tryReserve(s *budgetShare, bytes int) bool {
+	if bytes <= untrackedBytes && !s.tracked.Load() {
 		return true
 	}
 	b.mu.Lock()
 	victims := b.evictLocked(s, bytes)
 	ok := b.fitsLocked(s, bytes)
 	if ok {
-		b.setLocked(s, bytes)
+		b.setUsageLocked(s, bytes)
 	}
 	b.mu.Unlock()
 	for _, v := range victims {
-		v.cut()
+		v.closeConn()
 	}
 	return ok
 }
 
-// set is try for memory that is there already, or is given back.
-func (b *budget) set(s *share, bytes int) {
-	if bytes > freeBytes || s.told.Load() {
+// setUsage is try for memory that is there already, or is given back.
+func (b *memoryBudget) setUsage(s *budgetShare, bytes int) {
+	if bytes > untrackedBytes || s.tracked.Load() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		b.setLocked(s, bytes)
+		b.setUsageLocked(s, bytes)
 	}
 }
 
-// mark says whether a connection waits for its client.
-func (b *budget) mark(s *share, waiting bool) {
-	if !s.told.Load() {
+// setWaitingForClient says whether a connection waits for its client.
+func (b *memoryBudget) setWaitingForClient(s *budgetShare, waiting bool) {
+	if !s.tracked.Load() {
 		return
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !waiting {
-		s.waiting = time.Time{}
-	} else if s.waiting.IsZero() {
-		s.waiting = time.Now()
+		s.waitingSince = time.Time{}
+	} else if s.waitingSince.IsZero() {
+		s.waitingSince = time.Now()
 	}
 }
 
-func (b *budget) fitsLocked(s *share, bytes int) bool {
-	return bytes <= max(s.bytes, freeBytes) || b.mu.used-s.bytes+bytes <= b.limit || b.mu.shares.Front() == s.place
+func (b *memoryBudget) fitsLocked(s *budgetShare, bytes int) bool {
+	return bytes <= max(s.bytes, untrackedBytes) || b.mu.used-s.bytes+bytes <= b.limit || b.mu.shares.Front() == s.element
 }
 
 // evictLocked takes the shares of stuck connections, oldest first, until there is room for s.
-func (b *budget) evictLocked(s *share, bytes int) (victims []*share) {
+func (b *memoryBudget) evictLocked(s *budgetShare, bytes int) (victims []*budgetShare) {
 	for e := b.mu.shares.Front(); e != nil && !b.fitsLocked(s, bytes); {
-		other := e.Value.(*share)
+		other := e.Value.(*budgetShare)
 		e = e.Next()
-		if other != s && !other.waiting.IsZero() && time.Since(other.waiting) >= stuckAfter {
-			b.setLocked(other, 0)
+		if other != s && !other.waitingSince.IsZero() && time.Since(other.waitingSince) >= stuckAfter {
+			b.setUsageLocked(other, 0)
 			other.evicted, victims = true, append(victims, other)
 			b.mu.evicted++
 		}
@@ -99,24 +99,24 @@ func (b *budget) evictLocked(s *share, bytes int) (victims []*share) {
 	return victims
 }
 
-func (b *budget) setLocked(s *share, bytes int) {
-	if bytes <= freeBytes || s.evicted {
+func (b *memoryBudget) setUsageLocked(s *budgetShare, bytes int) {
+	if bytes <= untrackedBytes || s.evicted {
 		bytes = 0
 	}
 	switch {
-	case bytes > 0 && s.place == nil:
-		s.place = b.mu.shares.PushBack(s)
-	case bytes == 0 && s.place != nil:
-		b.mu.shares.Remove(s.place)
-		s.place = nil
-		s.waiting = time.Time{}
+	case bytes > 0 && s.element == nil:
+		s.element = b.mu.shares.PushBack(s)
+	case bytes == 0 && s.element != nil:
+		b.mu.shares.Remove(s.element)
+		s.element = nil
+		s.waitingSince = time.Time{}
 	}
 	b.mu.used += bytes - s.bytes
 	s.bytes = bytes
-	s.told.Store(bytes > 0)
+	s.tracked.Store(bytes > 0)
 }
 
-func (b *budget) counts() (used, evicted int) {
+func (b *memoryBudget) stats() (used, evicted int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.mu.used, b.mu.evicted

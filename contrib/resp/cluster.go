@@ -24,11 +24,11 @@ func slotOf(key string) int {
 	return int(crc % slotCount)
 }
 
-// moved sends the client to the member that has the slot of its key.
-func (r *request) moved(l *layout) replyError {
+// movedError sends the client to the member that has the slot of its key.
+func (r *request) movedError(l *slotLayout) replyError {
 	r.server.redirects.Add(1)
 	slot := slotOf(r.key)
-	m := l.coordinator(slot)
+	m := l.memberForSlot(slot)
 	return replyError(fmt.Sprintf("MOVED %d %s:%d", slot, r.hostOf(m), m.port))
 }
 
@@ -39,78 +39,78 @@ func (c *conn) hostOf(m member) string {
 	return m.host
 }
 
-var clusterReplies = map[string]func(*conn, *layout) any{
+var clusterReplies = map[string]func(*conn, *slotLayout) any{
 	"SLOTS":  clusterSlots,
 	"SHARDS": clusterShards,
 	"NODES":  clusterNodes,
 	"INFO":   clusterInfo,
-	"MYID":   func(_ *conn, l *layout) any { return l.self.id },
+	"MYID":   func(_ *conn, l *slotLayout) any { return l.self.id },
 }
 
-func cluster(r *request) error {
-	if reply := clusterReplies[r.word(1)]; reply != nil && len(r.args) == 2 {
-		return r.answer(reply(r.conn, r.server.members.recent(r.ctx)))
+func clusterCommand(r *request) error {
+	if reply := clusterReplies[r.upperArg(1)]; reply != nil && len(r.args) == 2 {
+		return r.answer(reply(r.conn, r.server.members.freshLayout(r.ctx)))
 	}
-	if r.word(1) == "KEYSLOT" && len(r.args) == 3 {
+	if r.upperArg(1) == "KEYSLOT" && len(r.args) == 3 {
 		return r.answer(slotOf(string(r.args[2])))
 	}
 	return r.unknownSubcommand("SLOTS, SHARDS, NODES, INFO, MYID and KEYSLOT; members are changed with kvctl")
 }
 
-func clusterSlots(c *conn, l *layout) any {
+func clusterSlots(c *conn, l *slotLayout) any {
 	var all []any
 	for i, m := range l.serving {
-		first, last := l.slots(i)
-		all = append(all, []any{first, last, []any{c.hostOf(m), m.port, m.id, pairs{}}})
+		first, last := l.slotRange(i)
+		all = append(all, []any{first, last, []any{c.hostOf(m), m.port, m.id, mapReply{}}})
 	}
 	return all
 }
 
-func clusterShards(c *conn, l *layout) any {
+func clusterShards(c *conn, l *slotLayout) any {
 	port := "port"
 	if c.server.opts.TLS != nil {
 		port = "tls-port"
 	}
 	var all []any
 	for i, m := range l.serving {
-		first, last := l.slots(i)
-		node := pairs{"id", m.id, port, m.port, "ip", c.hostOf(m), "endpoint", c.hostOf(m), "role", "master", "replication-offset", 0, "health", "online"}
-		all = append(all, pairs{"slots", []any{first, last}, "nodes", []any{node}})
+		first, last := l.slotRange(i)
+		node := mapReply{"id", m.id, port, m.port, "ip", c.hostOf(m), "endpoint", c.hostOf(m), "role", "master", "replication-offset", 0, "health", "online"}
+		all = append(all, mapReply{"slots", []any{first, last}, "nodes", []any{node}})
 	}
 	return all
 }
 
-// known gives the members that have slots, and then this one if it has none.
-func (l *layout) known() []member {
+// knownMembers gives the members that have slots, and then this one if it has none.
+func (l *slotLayout) knownMembers() []member {
 	if slices.ContainsFunc(l.serving, func(m member) bool { return m.id == l.self.id }) {
 		return l.serving
 	}
 	return append(slices.Clip(l.serving), l.self)
 }
 
-func clusterNodes(c *conn, l *layout) any {
+func clusterNodes(c *conn, l *slotLayout) any {
 	var b strings.Builder
-	for i, m := range l.known() {
+	for i, m := range l.knownMembers() {
 		flags := "master"
 		if m.id == l.self.id {
 			flags = "myself,master"
 		}
 		fmt.Fprintf(&b, "%s %s:%d@0 %s - 0 0 %d connected", m.id, c.hostOf(m), m.port, flags, l.epoch)
 		if i < len(l.serving) {
-			first, last := l.slots(i)
+			first, last := l.slotRange(i)
 			fmt.Fprintf(&b, " %d-%d", first, last)
 		}
 		b.WriteByte('\n')
 	}
-	return page(b.String())
+	return verbatimReply(b.String())
 }
 
-func clusterInfo(_ *conn, l *layout) any {
+func clusterInfo(_ *conn, l *slotLayout) any {
 	state := "fail"
 	if l.usable {
 		state = "ok"
 	}
-	return page(lines("cluster_state", state, "cluster_slots_assigned", slotCount, "cluster_slots_ok", slotCount-l.failing,
-		"cluster_slots_pfail", 0, "cluster_slots_fail", l.failing, "cluster_known_nodes", len(l.known()), "cluster_size", len(l.serving),
+	return verbatimReply(formatInfoFields("cluster_state", state, "cluster_slots_assigned", slotCount, "cluster_slots_ok", slotCount-l.failingSlots,
+		"cluster_slots_pfail", 0, "cluster_slots_fail", l.failingSlots, "cluster_known_nodes", len(l.knownMembers()), "cluster_size", len(l.serving),
 		"cluster_current_epoch", l.epoch, "cluster_my_epoch", l.epoch))
 }

@@ -153,13 +153,13 @@ func TestSlots(t *testing.T) {
 	require.Equal(t, 0x31C3, slotOf("123456789"))
 	require.Equal(t, slotOf("a"), slotOf("x{a}{b}"))
 	require.NotEqual(t, slotOf("b"), slotOf("x{}{b}"))
-	var l layout
+	var l slotLayout
 	for n := range 50 {
 		l.serving = append(l.serving, member{port: n})
 		next := 0
 		for i := range l.serving {
-			first, last := l.slots(i)
-			require.Equal(t, []int{next, i, i}, []int{first, l.coordinator(first).port, l.coordinator(last).port})
+			first, last := l.slotRange(i)
+			require.Equal(t, []int{next, i, i}, []int{first, l.memberForSlot(first).port, l.memberForSlot(last).port})
 			next = last + 1
 		}
 		require.Equal(t, slotCount, next)

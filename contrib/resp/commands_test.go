@@ -95,9 +95,9 @@ func TestPipelinesShareWritesButNotFailures(t *testing.T) {
 
 func TestWritesThatMayHaveHappenedAreNotRepeated(t *testing.T) {
 	r := request{cmd: commandsByName["incr"], err: context.DeadlineExceeded}
-	require.Regexp(t, "^UNCERTAIN", r.failure())
+	require.Regexp(t, "^UNCERTAIN", r.errorReply())
 	r.cmd = commandsByName["get"]
-	require.Regexp(t, "^TRYAGAIN", r.failure())
+	require.Regexp(t, "^TRYAGAIN", r.errorReply())
 }
 
 func TestSuccessesAreNotCountedAsFailures(t *testing.T) {
@@ -139,7 +139,7 @@ func TestDocsNameEveryCommand(t *testing.T) {
 	docs, err := os.ReadFile("../../docs/redis.md")
 	require.NoError(t, err)
 	for name, c := range commandsByName {
-		if !slices.ContainsFunc(refusals, func(f refusal) bool { return slices.Contains(strings.Fields(f.names), strings.ToUpper(name)) }) {
+		if !slices.ContainsFunc(unsupportedCommands, func(f unsupportedGroup) bool { return slices.Contains(strings.Fields(f.names), strings.ToUpper(name)) }) {
 			require.Regexp(t, "`"+strings.ToUpper(c.name)+`\b`, string(docs))
 		}
 	}

@@ -13,7 +13,7 @@ import (
 // The commands of this file read a string and change it in one step. They work on r.draft.
 
 // conditionalSet takes the place of SET if that has NX, XX or GET.
-var conditionalSet = &command{name: "set", arity: -3, class: editor, traits: oneKey | writes | fetches, edit: setIf, combine: atomically}
+var conditionalSet = &command{name: "set", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites | flagFetches, edit: setConditionally, runCombined: runAtomicGroup}
 
 // hasOption reports whether a SET has one of these.
 func (r *request) hasOption(names ...string) bool {
@@ -22,24 +22,24 @@ func (r *request) hasOption(names ...string) bool {
 	})
 }
 
-func setIf(r *request) error {
-	a, err := r.assignment()
+func setConditionally(r *request) error {
+	a, err := r.parseSetArgs()
 	if err != nil {
 		return err
 	}
-	holds := !((a.nx && r.draft.exists()) || (a.xx && !r.draft.exists()))
+	conditionMet := !((a.nx && r.pending.exists()) || (a.xx && !r.pending.exists()))
 	switch {
 	case a.get:
 		err = get(r)
-	case holds:
-		r.answer(ok)
+	case conditionMet:
+		r.answer(statusOK)
 	default:
 		r.answer(nil)
 	}
-	if err != nil || !holds {
+	if err != nil || !conditionMet {
 		return err
 	}
-	return r.assign(a)
+	return r.applySet(a)
 }
 
 // setnx is also MSETNX, which may name its one key several times.
@@ -52,68 +52,68 @@ func setnx(r *request) error {
 			return errCrossSlot
 		}
 	}
-	data, absent := r.args[len(r.args)-1], !r.draft.exists()
+	data, absent := r.args[len(r.args)-1], !r.pending.exists()
 	if absent {
-		r.draft.put(data, time.Time{})
+		r.pending.put(data, time.Time{})
 	}
 	return cmp.Or(checkString(data), r.answer(absent))
 }
 
 func getset(r *request) error {
 	err := cmp.Or(checkString(r.args[2]), get(r))
-	r.draft.put(r.args[2], time.Time{})
+	r.pending.put(r.args[2], time.Time{})
 	return err
 }
 
 func getdel(r *request) error {
 	err := get(r)
-	if r.draft.exists() {
-		r.draft.delete()
+	if r.pending.exists() {
+		r.pending.delete()
 	}
 	return err
 }
 
 func getex(r *request) (err error) {
-	d := r.draft
-	expires := d.Expires
+	pending := r.pending
+	expires := pending.Expires
 	switch n := len(r.args); {
 	case n == 2:
-	case n == 3 && r.word(2) == "PERSIST":
+	case n == 3 && r.upperArg(2) == "PERSIST":
 		expires = time.Time{}
-	case n == 4 && optionScales[r.word(2)] != scale{}:
-		expires, err = optionScales[r.word(2)].parse(r, 3, 1)
+	case n == 4 && optionExpiryFormats[r.upperArg(2)] != expiryFormat{}:
+		expires, err = optionExpiryFormats[r.upperArg(2)].parse(r, 3, 1)
 	default:
 		return errSyntax
 	}
-	if wrong := get(r); wrong != nil || !d.exists() {
-		return wrong
+	if typeErr := get(r); typeErr != nil || !pending.exists() {
+		return typeErr
 	}
-	if !expires.Equal(d.Expires) {
-		d.put(d.Value, expires)
+	if !expires.Equal(pending.Expires) {
+		pending.put(pending.Value, expires)
 	}
 	return err
 }
 
-func appendTo(r *request) error {
-	text, err := r.draft.text()
+func appendCommand(r *request) error {
+	text, err := r.pending.text()
 	if err != nil {
 		return err
 	}
 	if len(text)+len(r.args[2]) > clientLimits.bytes {
 		return errorf("string exceeds maximum allowed size")
 	}
-	if !r.draft.ownsValue {
+	if !r.pending.ownsValue {
 		text = slices.Clip(text)
 	}
 	text = append(text, r.args[2]...)
-	r.draft.put(text, r.draft.expiry())
-	r.draft.ownsValue = len(r.args[2]) > 0 || r.draft.ownsValue
+	r.pending.put(text, r.pending.expiry())
+	r.pending.ownsValue = len(r.args[2]) > 0 || r.pending.ownsValue
 	return cmp.Or(checkString(text), r.answer(len(text)))
 }
 
 // incrByFloat reckons with the 64 bits of a long double and keeps 17 decimals, as Redis does.
 func incrByFloat(r *request) error {
-	text, err := r.draft.text()
+	text, err := r.pending.text()
 	if err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func incrByFloat(r *request) error {
 	if string(text) == "-0" {
 		text = text[1:]
 	}
-	r.draft.put(text, r.draft.expiry())
+	r.pending.put(text, r.pending.expiry())
 	return r.answer(text)
 }
 

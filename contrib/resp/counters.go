@@ -6,14 +6,14 @@ import (
 	"example.com/kvstore/crdt"
 )
 
-// count gives INCR and INCRBY, or with the sign -1 DECR and DECRBY. They add their sum to the
+// counterCommand gives INCR and INCRBY, or with the sign -1 DECR and DECRBY. They add their sum to the
 // counter, and each gets the count as it would have been after it.
-func count(sign int64) func([]*request) error {
+func counterCommand(sign int64) func([]*request) error {
 	return func(rs []*request) error {
 		deltas := make([]int64, len(rs))
 		sum := int64(0)
 		for i, r := range rs {
-			d, err := r.delta(sign)
+			d, err := r.parseDelta(sign)
 			if err != nil {
 				return err
 			}
@@ -41,7 +41,7 @@ func count(sign int64) func([]*request) error {
 	}
 }
 
-func (r *request) delta(sign int64) (int64, error) {
+func (r *request) parseDelta(sign int64) (int64, error) {
 	if len(r.args) == 2 {
 		return sign, nil
 	}
@@ -61,7 +61,7 @@ func asCounter(v value) (crdt.State, error) {
 	m := crdt.Mutation{Kind: crdt.CounterKind}
 	text, err := v.text()
 	if err == nil && text != nil {
-		m, err = startAt(text)
+		m, err = initialCountMutation(text)
 	}
 	if err != nil {
 		return crdt.State{}, err
@@ -69,9 +69,9 @@ func asCounter(v value) (crdt.State, error) {
 	return crdt.State{}.Apply(m, v.Version.Clock().Max())
 }
 
-// startAt gives the mutation that counts the number of a string. It has a request id, since two nodes may
+// initialCountMutation gives the mutation that counts the number of a string. It has a request id, since two nodes may
 // convert the string under different dots, as after an EXPIRE.
-func startAt(text []byte) (crdt.Mutation, error) {
+func initialCountMutation(text []byte) (crdt.Mutation, error) {
 	n, err := parseInt(text)
 	return crdt.Mutation{Kind: crdt.CounterKind, Delta: n, Request: "\x00" + string(text)}, err
 }

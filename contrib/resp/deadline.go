@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// deadlineGrain is the time within which commands that begin get the same deadline.
-const deadlineGrain = 10 * time.Millisecond
+// deadlineGranularity is the time within which commands that begin get the same deadline.
+const deadlineGranularity = 10 * time.Millisecond
 
 // A sharedDeadline spares each command a timer and a context of its own.
 type sharedDeadline struct {
@@ -16,9 +16,9 @@ type sharedDeadline struct {
 	cancel context.CancelFunc
 }
 
-// commandContext gives the context of a command that begins now. It ends after s.timeout, or up to deadlineGrain sooner.
+// commandContext gives the context of a command that begins now. It ends after s.timeout, or up to deadlineGranularity sooner.
 func (s *Server) commandContext() context.Context {
-	if d := s.deadline.Load(); d != nil && time.Since(d.began) < deadlineGrain {
+	if d := s.deadline.Load(); d != nil && time.Since(d.began) < deadlineGranularity {
 		return d.ctx
 	}
 	d := &sharedDeadline{began: time.Now()}

@@ -14,13 +14,13 @@ func TestCommandsShareDeadlinesThatAreNeverLate(t *testing.T) {
 		contexts := map[context.Context]bool{}
 		for range grains * commandsInGrain {
 			r := &request{conn: &conn{server: s}, cmd: commandsByName["get"]}
-			require.NoError(t, r.begin())
-			r.end(false)
+			require.NoError(t, r.beginCommand())
+			r.endCommand(false)
 			deadline, _ := r.ctx.Deadline()
 			require.LessOrEqual(t, time.Until(deadline), s.timeout)
-			require.Greater(t, time.Until(deadline), s.timeout-deadlineGrain)
+			require.Greater(t, time.Until(deadline), s.timeout-deadlineGranularity)
 			contexts[r.ctx] = true
-			time.Sleep(deadlineGrain / commandsInGrain)
+			time.Sleep(deadlineGranularity / commandsInGrain)
 		}
 		require.Len(t, contexts, grains)
 

@@ -17,9 +17,9 @@ type setEdits struct {
 	growth  int // of the set, by this layer and all older ones
 }
 
-// edit notes a mutation of a set that exists.
-func (v *value) edit(m crdt.Mutation) {
-	e := &setEdits{map[string]bool{}, v.edits, v.size() - v.state.Len()}
+// recordSetEdit notes a mutation of a set that exists.
+func (v *value) recordSetEdit(m crdt.Mutation) {
+	e := &setEdits{map[string]bool{}, v.edits, v.setSize() - v.state.Len()}
 	for _, name := range m.Drop {
 		e.present[name] = false
 	}
@@ -34,13 +34,13 @@ func (v *value) edit(m crdt.Mutation) {
 		}
 	}
 	for e.older != nil && len(e.older.present) <= 2*len(e.present) {
-		e.absorb()
+		e.mergeOlderLayer()
 	}
 	v.edits = e
 }
 
-// absorb takes the next older layer into one that nobody else has yet.
-func (e *setEdits) absorb() {
+// mergeOlderLayer takes the next older layer into one that nobody else has yet.
+func (e *setEdits) mergeOlderLayer() {
 	for name, present := range e.older.present {
 		if _, newer := e.present[name]; !newer {
 			e.present[name] = present
@@ -53,7 +53,7 @@ func (e *setEdits) absorb() {
 func (e *setEdits) mutation() crdt.Mutation {
 	all := setEdits{present: map[string]bool{}, older: e}
 	for all.older != nil {
-		all.absorb()
+		all.mergeOlderLayer()
 	}
 	m := crdt.Mutation{Kind: crdt.SetKind}
 	for name, present := range all.present {
@@ -66,8 +66,8 @@ func (e *setEdits) mutation() crdt.Mutation {
 	return m
 }
 
-// size counts the elements of a set.
-func (v *value) size() int {
+// setSize counts the elements of a set.
+func (v *value) setSize() int {
 	if v.edits == nil {
 		return v.state.Len()
 	}

@@ -33,20 +33,20 @@ func (r *request) wrongArity() error {
 	return errorf("wrong number of arguments for '%s' command", r.cmd.name)
 }
 
-// failure gives the reply for r.err. Clients repeat a command after MOVED and TRYAGAIN, so those
+// errorReply gives the reply for r.err. Clients repeat a command after MOVED and TRYAGAIN, so those
 // are only for what did not happen.
 //
 // EXEC never says TRYAGAIN: a client would repeat the transaction without its WATCH, or EXEC alone.
-func (r *request) failure() replyError {
-	e := r.describe(r.err, r.cmd != nil && r.cmd.has(writes))
+func (r *request) errorReply() replyError {
+	e := r.toReplyError(r.err, r.cmd != nil && r.cmd.hasFlag(flagWrites))
 	if r.cmd != nil && r.cmd.name == "exec" {
-		return withoutInvitation(e)
+		return withoutRetryCode(e)
 	}
 	return e
 }
 
-// describe gives the reply for an error. mayHaveWritten says whether its outcome matters.
-func (r *request) describe(err error, mayHaveWritten bool) replyError {
+// toReplyError gives the reply for an error. mayHaveWritten says whether its outcome matters.
+func (r *request) toReplyError(err error, mayHaveWritten bool) replyError {
 	if e, ok := errors.AsType[replyError](err); ok {
 		return e
 	}
@@ -58,20 +58,20 @@ func (r *request) describe(err error, mayHaveWritten bool) replyError {
 	case mayHaveWritten && kvstore.OutcomeOf(err) == kvstore.Unknown:
 		code = "UNCERTAIN the command may have taken effect: "
 	case errors.Is(err, context.Canceled): // Only Close cancels a command.
-		return r.describe(errClosing, false)
+		return r.toReplyError(errClosing, false)
 	case errors.Is(err, kvstore.ErrWrongType):
 		return errWrongType
 	case errors.Is(err, kvstore.ErrOverflow):
 		return errOverflow
 	case errors.Is(err, kvstore.ErrNoSpace):
 		code = "OOM "
-	case errors.Is(err, kvstore.ErrNotReady) && r.cmd.keyed():
-		if l := r.server.members.current(r.conn.server.ctx); l.redirects() {
-			return r.moved(l)
+	case errors.Is(err, kvstore.ErrNotReady) && r.cmd.takesKeys():
+		if l := r.server.members.currentLayout(r.conn.server.ctx); l.shouldRedirect() {
+			return r.movedError(l)
 		}
 		fallthrough
 	case kvstore.Retryable(err):
-		code = tryAgain + " "
+		code = codeTryAgain + " "
 	}
 	return withCode(code, err.Error())
 }
@@ -81,23 +81,23 @@ func withCode(code, text string) replyError {
 	return replyError(code + strings.ReplaceAll(text, "-READONLY ", "-readonly "))
 }
 
-func withoutInvitation(e replyError) replyError {
-	if rest, invites := strings.CutPrefix(string(e), tryAgain); invites {
-		return replyError(rejected + rest)
+func withoutRetryCode(e replyError) replyError {
+	if rest, found := strings.CutPrefix(string(e), codeTryAgain); found {
+		return replyError(codeRejected + rest)
 	}
 	return e
 }
 
-// uncertain makes the error of a step, if any, that of a command which has written something.
-func uncertain(err error) error {
+// withUnknownOutcome makes the error of a step, if any, that of a command which has written something.
+func withUnknownOutcome(err error) error {
 	if err == nil {
 		return nil
 	}
 	return errors.New(err.Error()) // the outcome of a foreign error is unknown
 }
 
-// errorsOfEach gives each of the n keys or operations of a GetMany or an Apply its part of the error.
-func errorsOfEach(n int, err error) []error {
+// splitBatchError gives each of the n keys or operations of a GetMany or an Apply its part of the error.
+func splitBatchError(n int, err error) []error {
 	batch, ok := errors.AsType[*kvstore.BatchError](err)
 	if !ok {
 		return slices.Repeat([]error{err}, n)

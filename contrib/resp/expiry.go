@@ -8,18 +8,18 @@ import (
 // maxTTL is some 290 years. A longer one is cut to it.
 const maxTTL = time.Duration(math.MaxInt64)
 
-// A scale is a way to tell when a key expires.
-type scale struct {
+// A expiryFormat is a way to tell when a key expires.
+type expiryFormat struct {
 	unit     int64 // in milliseconds
 	absolute bool  // counted from 1970, not from now
 }
 
 var (
-	seconds, unixSeconds = scale{1000, false}, scale{1000, true}
-	millis, unixMillis   = scale{1, false}, scale{1, true}
+	seconds, unixSeconds = expiryFormat{1000, false}, expiryFormat{1000, true}
+	millis, unixMillis   = expiryFormat{1, false}, expiryFormat{1, true}
 )
 
-func (s scale) origin(r *request) int64 {
+func (s expiryFormat) originMillis(r *request) int64 {
 	if s.absolute {
 		return 0
 	}
@@ -27,30 +27,30 @@ func (s scale) origin(r *request) int64 {
 }
 
 // parse reads argument i, which must be at least least.
-func (s scale) parse(r *request, i int, least int64) (time.Time, error) {
+func (s expiryFormat) parse(r *request, i int, minValue int64) (time.Time, error) {
 	n, err := parseInt(r.args[i])
-	origin := s.origin(r)
-	if err == nil && (n < least || n > (math.MaxInt64-origin)/s.unit) {
+	origin := s.originMillis(r)
+	if err == nil && (n < minValue || n > (math.MaxInt64-origin)/s.unit) {
 		err = errorf("invalid expire time in '%s' command", r.cmd.name)
 	}
 	return time.UnixMilli(max(origin+n*s.unit, 0)), err
 }
 
-// passed reports whether an expiry has come. The zero time never does.
-func (r *request) passed(expires time.Time) bool {
+// hasExpired reports whether an expiry has come. The zero time never does.
+func (r *request) hasExpired(expires time.Time) bool {
 	return !expires.IsZero() && !expires.After(r.now())
 }
 
-// bounded cuts an expiry to maxTTL.
-func (s *Server) bounded(expires time.Time) time.Time {
+// clampExpiry cuts an expiry to maxTTL.
+func (s *Server) clampExpiry(expires time.Time) time.Time {
 	if latest := s.db.Time().Add(maxTTL); expires.After(latest) {
 		return latest
 	}
 	return expires
 }
 
-// ttl is TTL and its relatives.
-func (s scale) ttl(r *request) error {
+// ttlCommand is TTL and its relatives.
+func (s expiryFormat) ttlCommand(r *request) error {
 	switch v, err := r.load(r.key, r.readLevel()); {
 	case err != nil:
 		return err
@@ -59,7 +59,7 @@ func (s scale) ttl(r *request) error {
 	case v.Expires.IsZero():
 		return r.answer(-1)
 	default:
-		return r.answer((max(v.Expires.UnixMilli()-s.origin(r), 0) + s.unit/2) / s.unit)
+		return r.answer((max(v.Expires.UnixMilli()-s.originMillis(r), 0) + s.unit/2) / s.unit)
 	}
 }
 
@@ -76,13 +76,13 @@ func (c expiryChange) applies(old time.Time) bool {
 	return !c.nx && (!c.gt || c.to.After(old)) && (!c.lt || c.to.Before(old))
 }
 
-func persist(*request) (expiryChange, error) { return expiryChange{xx: true}, nil }
+func parsePersist(*request) (expiryChange, error) { return expiryChange{xx: true}, nil }
 
-func (s scale) expire(r *request) (c expiryChange, err error) {
+func (s expiryFormat) parseExpire(r *request) (c expiryChange, err error) {
 	for i := 3; i < len(r.args); i++ {
-		flag := map[string]*bool{"NX": &c.nx, "XX": &c.xx, "GT": &c.gt, "LT": &c.lt}[r.word(i)]
+		flag := map[string]*bool{"NX": &c.nx, "XX": &c.xx, "GT": &c.gt, "LT": &c.lt}[r.upperArg(i)]
 		if flag == nil {
-			return c, errorf("Unsupported option %+q", r.word(i))
+			return c, errorf("Unsupported option %+q", r.upperArg(i))
 		}
 		*flag = true
 	}
@@ -96,8 +96,8 @@ func (s scale) expire(r *request) (c expiryChange, err error) {
 	return c, err
 }
 
-// changeExpiry makes a command that writes a value again, with another expiry.
-func changeExpiry(parse func(*request) (expiryChange, error)) func([]*request) error {
+// expiryCommand makes a command that writes a value again, with another expiry.
+func expiryCommand(parse func(*request) (expiryChange, error)) func([]*request) error {
 	return func(rs []*request) (err error) {
 		changes := make([]expiryChange, len(rs))
 		applied := make([]bool, len(rs))
@@ -113,7 +113,7 @@ func changeExpiry(parse func(*request) (expiryChange, error)) func([]*request) e
 			for i, c := range changes {
 				applied[i] = exists && c.applies(expires)
 				if applied[i] {
-					exists = !rs[0].passed(c.to)
+					exists = !rs[0].hasExpired(c.to)
 					expires = c.to
 					err = nil
 				}

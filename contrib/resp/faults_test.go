@@ -129,7 +129,7 @@ func TestDelSparesALaterSetOfTheSameValue(t *testing.T) {
 	deleted, err := r.load("k", s.opts.Read)
 	require.NoError(t, err)
 	w.pipe("DEL k", "SET k v")
-	require.NoError(t, r.deleteRewritten(fingerprint(deleted)))
+	require.NoError(t, r.deleteAgainIfRewritten(fingerprint(deleted)))
 	require.Equal(t, "$v", w.do("GET k"))
 }
 
@@ -184,7 +184,7 @@ func TestClusterAnswersWaitForNoMember(t *testing.T) {
 			for _, line := range []string{"CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES", "CLUSTER INFO", "CLUSTER MYID", "INFO"} {
 				began := time.Now()
 				require.NotRegexp(t, "^-", at[0].do(line))
-				require.LessOrEqual(t, time.Since(began), surveyWait, line)
+				require.LessOrEqual(t, time.Since(began), maxPollWait, line)
 			}
 			time.Sleep(time.Second)
 		}

@@ -12,10 +12,10 @@ import (
 	"example.com/kvstore/contrib/resp/internal/script"
 )
 
-func info(r *request) error {
+func infoCommand(r *request) error {
 	wanted := func(title string) bool {
 		for i := 1; i < len(r.args); i++ {
-			if slices.Contains([]string{strings.ToUpper(title), "ALL", "DEFAULT", "EVERYTHING"}, r.word(i)) {
+			if slices.Contains([]string{strings.ToUpper(title), "ALL", "DEFAULT", "EVERYTHING"}, r.upperArg(i)) {
 				return true
 			}
 		}
@@ -24,10 +24,10 @@ func info(r *request) error {
 	var sections []string
 	add := func(title string, fields ...any) {
 		if wanted(title) {
-			sections = append(sections, "# "+title+"\r\n"+lines(fields...))
+			sections = append(sections, "# "+title+"\r\n"+formatInfoFields(fields...))
 		}
 	}
-	buffered, evicted := r.server.budget.counts()
+	buffered, evicted := r.server.budget.stats()
 	add("Server", "redis_version", script.RedisVersion, "server_name", "kvstore", "redis_mode", "cluster", "process_id", os.Getpid(),
 		"tcp_port", r.server.listener.Addr().(*net.TCPAddr).Port, "uptime_in_seconds", int64(time.Since(r.server.started).Seconds()))
 	add("Clients", "connected_clients", len(r.server.connections()), "maxclients", r.server.opts.MaxConnections)
@@ -38,11 +38,11 @@ func info(r *request) error {
 	add("Replication", "role", "master", "connected_slaves", 0)
 	add("Cluster", "cluster_enabled", 1)
 	add("Keyspace", "estimated_keys", r.server.db.EstimatedKeys()) // tools would take a line db0 as exact
-	return r.answer(page(strings.Join(sections, "\r\n")))
+	return r.answer(verbatimReply(strings.Join(sections, "\r\n")))
 }
 
-// lines formats names and values, which are given in turn.
-func lines(fields ...any) string {
+// formatInfoFields formats names and values, which are given in turn.
+func formatInfoFields(fields ...any) string {
 	var b strings.Builder
 	for pair := range slices.Chunk(fields, 2) {
 		fmt.Fprintf(&b, "%v:%v\r\n", pair[0], pair[1])
@@ -50,26 +50,26 @@ func lines(fields ...any) string {
 	return b.String()
 }
 
-// config tells the settings that tools and clients ask for when they start.
-func config(r *request) error {
-	if r.word(1) != "GET" || len(r.args) < 3 {
+// configCommand tells the settings that tools and clients ask for when they start.
+func configCommand(r *request) error {
+	if r.upperArg(1) != "GET" || len(r.args) < 3 {
 		return r.unknownSubcommand("GET")
 	}
-	var found pairs
-	patterns := r.texts(2)
+	var found mapReply
+	patterns := r.stringArgsFrom(2)
 	for _, s := range [][2]string{
 		{"appendonly", "yes"}, {"save", ""}, {"databases", "1"}, {"timeout", "0"},
 		{"maxclients", strconv.Itoa(r.server.opts.MaxConnections)}, {"maxmemory", "0"}, {"maxmemory-policy", "noeviction"},
 		{"cluster-enabled", "yes"}, {"cluster-require-full-coverage", "no"},
 	} {
-		if slices.ContainsFunc(patterns, func(p string) bool { return match(strings.ToLower(p), s[0]) }) {
+		if slices.ContainsFunc(patterns, func(p string) bool { return matchGlob(strings.ToLower(p), s[0]) }) {
 			found = append(found, s[0], s[1])
 		}
 	}
 	return r.answer(found)
 }
 
-func clock(r *request) error {
+func timeCommand(r *request) error {
 	now := r.now()
 	return r.answer([]string{strconv.FormatInt(now.Unix(), 10), strconv.Itoa(now.Nanosecond() / 1000)})
 }

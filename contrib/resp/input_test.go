@@ -11,9 +11,9 @@ import (
 
 // parse gives the commands in data, which arrives in pieces, and the error that ends them.
 func parse(data string, piece int) (all []string) {
-	var in input
+	var in inputBuffer
 	for {
-		switch args, err := in.next(&strangerLimits, nil); {
+		switch args, err := in.nextCommand(&preAuthLimits, nil); {
 		case err != nil:
 			return append(all, err.Error())
 		case len(args) > 0:
@@ -21,7 +21,7 @@ func parse(data string, piece int) (all []string) {
 		case data == "":
 			return all
 		default:
-			in.makeRoom()
+			in.prepareForRead()
 			n := min(piece, len(data), cap(in.buf)-len(in.buf))
 			in.buf, data = append(in.buf, data[:n]...), data[n:]
 		}
@@ -64,9 +64,9 @@ func FuzzMatch(f *testing.F) {
 	f.Add(`a*[^b]?\*`, "abbcd*")
 	f.Add(strings.Repeat("*a", 50)+"b", strings.Repeat("a", 200))
 	f.Fuzz(func(t *testing.T, pattern, s string) {
-		got := match(pattern, s)
+		got := matchGlob(pattern, s)
 		require.True(t, !got || strings.HasPrefix(s, literalPrefix(pattern)))
-		if want, err := path.Match(pattern, s); err == nil && isWord(pattern+s) && !strings.ContainsAny(pattern+s, "/-") {
+		if want, err := path.Match(pattern, s); err == nil && isPrintableWord(pattern+s) && !strings.ContainsAny(pattern+s, "/-") {
 			require.Equal(t, want, got)
 		}
 	})

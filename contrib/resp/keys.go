@@ -15,13 +15,13 @@ import (
 func del(rs []*request) error {
 	first := rs[0]
 	existed := false
-	done, err := first.tryStep(first.key, func(d *draft) error {
-		existed = d.exists()
-		d.delete()
+	done, err := first.tryUpdateAtomically(first.key, func(pending *pendingValue) error {
+		existed = pending.exists()
+		pending.delete()
 		return nil
 	})
 	if !done || (errors.Is(err, kvstore.ErrDataLoss) && kvstore.OutcomeOf(err) == kvstore.NotApplied) {
-		existed, err = first.deletePlainly()
+		existed, err = first.deleteWithoutPaxos()
 	}
 	if err != nil {
 		return err
@@ -32,19 +32,19 @@ func del(rs []*request) error {
 	return nil
 }
 
-// deletePlainly deletes a key without a ballot.
-func (r *request) deletePlainly() (existed bool, err error) {
-	v, err := r.loadBase(r.key)
+// deleteWithoutPaxos deletes a key without a ballot.
+func (r *request) deleteWithoutPaxos() (existed bool, err error) {
+	v, err := r.loadForWrite(r.key)
 	if err != nil && !errors.Is(err, kvstore.ErrDataLoss) {
 		return false, err
 	}
 	existed = v.exists()
 	deleted := fingerprint(v)
-	r.releaseValues()
+	r.releaseValueMemory()
 	if err := r.server.db.Delete(r.ctx, r.key, r.server.opts.Write); err != nil {
 		return false, err
 	}
-	return existed, uncertain(r.deleteRewritten(deleted))
+	return existed, withUnknownOutcome(r.deleteAgainIfRewritten(deleted))
 }
 
 var fingerprintSeed = maphash.MakeSeed()
@@ -57,13 +57,13 @@ func fingerprint(v value) uint64 {
 	return maphash.Bytes(fingerprintSeed, v.Value) | 1
 }
 
-// deleteRewritten deletes a value again if a concurrent rewrite has kept it. Both read after they
+// deleteAgainIfRewritten deletes a value again if a concurrent rewrite has kept it. Both read after they
 // have written, so at least one of them notices the other.
-func (r *request) deleteRewritten(deleted uint64) error {
+func (r *request) deleteAgainIfRewritten(deleted uint64) error {
 	if deleted == 0 {
 		return nil
 	}
-	now, err := r.loadBase(r.key)
+	now, err := r.loadForWrite(r.key)
 	if err != nil || fingerprint(now) != deleted {
 		return err
 	}
@@ -74,13 +74,13 @@ func (r *request) deleteRewritten(deleted uint64) error {
 }
 
 func delMany(r *request) error {
-	keys := r.texts(1)
+	keys := r.stringArgsFrom(1)
 	slices.Sort(keys)
 	keys = slices.Compact(keys)
 	var deleted atomic.Int64
 	err := writeEach(len(keys), func(i int) error {
-		one := r.part(keys[i])
-		runTurn([]*request{one})
+		one := r.subrequest(keys[i])
+		runInKeyQueue([]*request{one})
 		if string(one.reply) == ":1\r\n" {
 			deleted.Add(1)
 		}
@@ -89,9 +89,9 @@ func delMany(r *request) error {
 	return cmp.Or(err, r.answer(deleted.Load()))
 }
 
-func exists(r *request) error {
+func existsCommand(r *request) error {
 	n := 0
-	err := r.loadEach(r.texts(1), ':', func(v value) error {
+	err := r.loadEach(r.stringArgsFrom(1), ':', func(v value) error {
 		if v.exists() {
 			n++
 		}
@@ -100,7 +100,7 @@ func exists(r *request) error {
 	return cmp.Or(err, r.answer(n))
 }
 
-func typeOf(r *request) error {
+func typeCommand(r *request) error {
 	v, err := r.load(r.key, r.readLevel())
 	return cmp.Or(err, r.answer(status(v.typeName())))
 }

@@ -57,7 +57,7 @@ func startCluster(t testing.TB, n int, o *Options) (servers []*Server) {
 	for _, s := range servers {
 		eventually(t, func() bool {
 			status, _ := s.db.Status(t.Context())
-			return status.Change == nil && len(s.members.survey(t.Context()).serving) == n
+			return status.Change == nil && len(s.members.pollMembers(t.Context()).serving) == n
 		})
 	}
 	return servers
@@ -68,25 +68,25 @@ func startCluster(t testing.TB, n int, o *Options) (servers []*Server) {
 func pin(t testing.TB, s *Server, n int) {
 	t.Helper()
 	eventually(t, func() bool {
-		s.members.survey(t.Context())
-		return changeLayout(s, func(l *layout) bool {
-			l.survey = math.MaxInt64 // newer than any that is asked for
+		s.members.pollMembers(t.Context())
+		return changeLayout(s, func(l *slotLayout) bool {
+			l.pollNumber = math.MaxInt64 // newer than any that is asked for
 			return len(l.serving) == n
 		})
 	})
 }
 
 func unpin(s *Server) {
-	changeLayout(s, func(l *layout) bool {
-		l.survey = 1
+	changeLayout(s, func(l *slotLayout) bool {
+		l.pollNumber = 1
 		return true
 	})
 }
 
 // changeLayout edits a copy of the layout between two surveys, and keeps it if edit says so.
-func changeLayout(s *Server, edit func(*layout) bool) bool {
-	s.members.turn <- struct{}{}
-	defer func() { <-s.members.turn }()
+func changeLayout(s *Server, edit func(*slotLayout) bool) bool {
+	s.members.pollLock <- struct{}{}
+	defer func() { <-s.members.pollLock }()
 	l := *s.members.latest.Load()
 	keep := edit(&l)
 	if keep {

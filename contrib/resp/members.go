@@ -15,11 +15,11 @@ import (
 )
 
 const (
-	// The pauses between the surveys of one epoch grow from minSurveyPause to maxSurveyPause.
-	minSurveyPause, maxSurveyPause = 50 * time.Millisecond, time.Minute
-	// surveyWait is how long clients wait for a survey. One that takes longer has met a member that
+	// The pauses between the surveys of one epoch grow from minPollInterval to maxPollInterval.
+	minPollInterval, maxPollInterval = 50 * time.Millisecond, time.Minute
+	// maxPollWait is how long clients wait for a survey. One that takes longer has met a member that
 	// hangs, and they get the layout that the last one found.
-	surveyWait = 100 * time.Millisecond
+	maxPollWait = 100 * time.Millisecond
 )
 
 // A member is a node with a Server.
@@ -41,47 +41,47 @@ func newMember(m kvstore.MemberStatus, addr string) member {
 	return member{hex.EncodeToString(sum[:20]), host, port}
 }
 
-// A layout says which members coordinate which slots. It is never changed.
-type layout struct {
-	epoch   uint64 // as members.epoch gave it
-	survey  int64  // the number of the one that found it
-	self    member
-	usable  bool     // the node is ready, and reaches enough members to be worth connecting to
-	failing int      // slots, in proportion to the partitions without a quorum
-	leaving bool     // or has left
-	serving []member // share the slots evenly, in this order
+// A slotLayout says which members coordinate which slots. It is never changed.
+type slotLayout struct {
+	epoch        uint64 // as members.epoch gave it
+	pollNumber   int64  // the number of the one that found it
+	self         member
+	usable       bool     // the node is ready, and reaches enough members to be worth connecting to
+	failingSlots int      // slots, in proportion to the partitions without a quorum
+	leaving      bool     // or has left
+	serving      []member // share the slots evenly, in this order
 
 	replaced chan struct{} // closed when there is a newer one
 }
 
-// redirects reports whether clients are to be sent to other members.
-func (l *layout) redirects() bool { return l.leaving && l.serving[0] != l.self }
+// shouldRedirect reports whether clients are to be sent to other members.
+func (l *slotLayout) shouldRedirect() bool { return l.leaving && l.serving[0] != l.self }
 
-// slots gives the range of serving[i].
-func (l *layout) slots(i int) (first, last int) {
+// slotRange gives the range of serving[i].
+func (l *slotLayout) slotRange(i int) (first, last int) {
 	n := len(l.serving)
 	return (i*slotCount + n - 1) / n, ((i+1)*slotCount+n-1)/n - 1
 }
 
-func (l *layout) coordinator(slot int) member { return l.serving[slot*len(l.serving)/slotCount] }
+func (l *slotLayout) memberForSlot(slot int) member { return l.serving[slot*len(l.serving)/slotCount] }
 
-// members finds the layout. Members need not agree on it, since each serves any key.
-type members struct {
-	db      *kvstore.DB
-	addr    string              // as announced
-	level   kvstore.Consistency // of reads
-	latest  atomic.Pointer[layout]
-	surveys atomic.Int64              // that were begun
-	began   atomic.Pointer[time.Time] // the survey that is under way, or nil
-	wanted  chan struct{}             // capacity 1; asks watch for a survey
+// memberTracker finds the layout. Members need not agree on it, since each serves any key.
+type memberTracker struct {
+	db            *kvstore.DB
+	addr          string              // as announced
+	readLevel     kvstore.Consistency // of reads
+	latest        atomic.Pointer[slotLayout]
+	pollsStarted  atomic.Int64              // that were begun
+	pollStartedAt atomic.Pointer[time.Time] // the survey that is under way, or nil
+	pollRequests  chan struct{}             // capacity 1; asks watch for a survey
 
-	turn  chan struct{}     // capacity 1; full during a survey, which owns addrs
-	addrs map[string]string // by node; kept since one that has left cannot ask any more
+	pollLock chan struct{}     // capacity 1; full during a survey, which owns addrs
+	addrs    map[string]string // by node; kept since one that has left cannot ask any more
 }
 
-// watch keeps the layout recent enough for the node to notice that it leaves, and to know where
+// pollLoop keeps the layout recent enough for the node to notice that it leaves, and to know where
 // its clients can go then. It looks again after growing pauses, since servers start after their nodes.
-func (m *members) watch(ctx context.Context) {
+func (m *memberTracker) pollLoop(ctx context.Context) {
 	var epoch uint64
 	var last time.Time
 	for pause := time.Duration(0); ctx.Err() == nil; {
@@ -90,60 +90,60 @@ func (m *members) watch(ctx context.Context) {
 			epoch = now
 			pause = 0
 		}
-		wait := time.Until(last.Add(max(pause, m.rest(v))))
+		wait := time.Until(last.Add(max(pause, m.minBackgroundInterval(v))))
 		if wait <= 0 {
-			m.survey(ctx)
+			m.pollMembers(ctx)
 			last = time.Now()
-			pause = min(max(4*pause, minSurveyPause), maxSurveyPause)
+			pause = min(max(4*pause, minPollInterval), maxPollInterval)
 			continue
 		}
 		if v == nil { // nothing tells of the first view
-			wait = min(wait, minSurveyPause)
+			wait = min(wait, minPollInterval)
 		}
 		select {
 		case <-ctx.Done():
-		case <-m.wanted:
-			m.survey(ctx)
+		case <-m.pollRequests:
+			m.pollMembers(ctx)
 		case <-v.Replaced():
 		case <-time.After(wait):
 		}
 	}
 }
 
-// rest is the least time between two surveys that no client has asked for. Every member makes them
+// minBackgroundInterval is the least time between two surveys that no client has asked for. Every member makes them
 // and asks every other, so it grows with the square of their number, up to a minute. A node that
 // leaves, or has just ceased to, cannot wait.
-func (m *members) rest(v *bridge.View) time.Duration {
+func (m *memberTracker) minBackgroundInterval(v *bridge.View) time.Duration {
 	if v == nil || v.Self < 0 || v.Standing(int(v.Self)).Leaving || m.latest.Load().leaving {
 		return 0
 	}
-	return min(time.Duration(len(v.Nodes)*len(v.Nodes))*minSurveyPause, time.Minute)
+	return min(time.Duration(len(v.Nodes)*len(v.Nodes))*minPollInterval, time.Minute)
 }
 
 // epoch is the node's, or 0 while it is no member.
-func (m *members) epoch(ctx context.Context) uint64 {
+func (m *memberTracker) epoch(ctx context.Context) uint64 {
 	_, epoch, _ := bridge.MemberOf(m.db).Intent(ctx)
 	return epoch
 }
 
-// current gives a layout of the present epoch, if one can be had soon.
-func (m *members) current(ctx context.Context) *layout {
+// currentLayout gives a layout of the present epoch, if one can be had soon.
+func (m *memberTracker) currentLayout(ctx context.Context) *slotLayout {
 	if l := m.latest.Load(); l.epoch == m.epoch(ctx) {
 		return l
 	}
-	return m.recent(ctx)
+	return m.freshLayout(ctx)
 }
 
-// recent gives the layout of a new survey, or the last one if that takes long. Only the first of
+// freshLayout gives the layout of a new survey, or the last one if that takes long. Only the first of
 // all is waited for, since there is nothing to tell before it.
-func (m *members) recent(ctx context.Context) *layout {
-	before := m.surveys.Load()
-	wait := surveyWait
-	if began := m.began.Load(); began != nil {
+func (m *memberTracker) freshLayout(ctx context.Context) *slotLayout {
+	before := m.pollsStarted.Load()
+	wait := maxPollWait
+	if began := m.pollStartedAt.Load(); began != nil {
 		wait -= time.Since(*began)
 	}
 	select {
-	case m.wanted <- struct{}{}:
+	case m.pollRequests <- struct{}{}:
 	default:
 	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
@@ -151,9 +151,9 @@ func (m *members) recent(ctx context.Context) *layout {
 	for {
 		l := m.latest.Load()
 		switch {
-		case l.survey > before, l.survey > 0 && ctx.Err() != nil:
+		case l.pollNumber > before, l.pollNumber > 0 && ctx.Err() != nil:
 			return l
-		case l.survey == 0:
+		case l.pollNumber == 0:
 			<-l.replaced
 		default:
 			select {
@@ -164,20 +164,20 @@ func (m *members) recent(ctx context.Context) *layout {
 	}
 }
 
-// survey asks the members. Callers that have waited together share one.
-func (m *members) survey(ctx context.Context) *layout {
-	before := m.surveys.Load()
-	m.turn <- struct{}{}
-	defer func() { <-m.turn }()
-	if l := m.latest.Load(); l.survey > before {
+// pollMembers asks the members. Callers that have waited together share one.
+func (m *memberTracker) pollMembers(ctx context.Context) *slotLayout {
+	before := m.pollsStarted.Load()
+	m.pollLock <- struct{}{}
+	defer func() { <-m.pollLock }()
+	if l := m.latest.Load(); l.pollNumber > before {
 		return l
 	}
-	l := &layout{survey: m.surveys.Add(1), epoch: m.epoch(ctx), replaced: make(chan struct{})}
-	m.began.Store(new(time.Now()))
-	defer m.began.Store(nil)
+	l := &slotLayout{pollNumber: m.pollsStarted.Add(1), epoch: m.epoch(ctx), replaced: make(chan struct{})}
+	m.pollStartedAt.Store(new(time.Now()))
+	defer m.pollStartedAt.Store(nil)
 	var asking sync.WaitGroup
 	asking.Go(func() {
-		if addrs, err := bridge.MemberOf(m.db).Services(ctx, service); err == nil {
+		if addrs, err := bridge.MemberOf(m.db).Services(ctx, serviceName); err == nil {
 			m.addrs = addrs
 		}
 	})
@@ -189,7 +189,7 @@ func (m *members) survey(ctx context.Context) *layout {
 		self = status.Members[i]
 	}
 	l.self, l.leaving = newMember(self, m.addr), self.Leaving
-	l.usable, l.failing = m.judge(&status, &self)
+	l.usable, l.failingSlots = m.assessHealth(&status, &self)
 	for _, s := range status.Members {
 		if _, _, valid := splitAddr(m.addrs[s.ID]); valid && !s.Leaving && !s.Joining {
 			l.serving = append(l.serving, newMember(s, m.addrs[s.ID]))
@@ -202,10 +202,10 @@ func (m *members) survey(ctx context.Context) *layout {
 	return l
 }
 
-// judge says whether clients should connect, which ioredis does only then, and how many slots fail.
+// assessHealth says whether clients should connect, which ioredis does only then, and how many slots fail.
 // Like Redis without full coverage it asks for most of the members, not for all keys.
-func (m *members) judge(status *kvstore.Status, self *kvstore.MemberStatus) (usable bool, failing int) {
-	local := m.level == kvstore.LocalOne || m.level == kvstore.LocalQuorum
+func (m *memberTracker) assessHealth(status *kvstore.Status, self *kvstore.MemberStatus) (usable bool, failing int) {
+	local := m.readLevel == kvstore.LocalOne || m.readLevel == kvstore.LocalQuorum
 	var partitions, holders, answering int
 	for _, s := range status.Members {
 		partitions += s.Primary
@@ -219,7 +219,7 @@ func (m *members) judge(status *kvstore.Status, self *kvstore.MemberStatus) (usa
 	if !status.Ready || partitions == 0 {
 		return false, slotCount
 	}
-	oneWillDo := m.level == kvstore.One || m.level == kvstore.LocalOne || m.level == kvstore.AtLeast(1)
+	oneWillDo := m.readLevel == kvstore.One || m.readLevel == kvstore.LocalOne || m.readLevel == kvstore.AtLeast(1)
 	usable = 2*answering > holders || 2*status.NoQuorum <= partitions || (oneWillDo && answering > 0)
 	return usable, (status.NoQuorum*slotCount + partitions - 1) / partitions
 }

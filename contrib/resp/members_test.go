@@ -25,7 +25,7 @@ func TestEpochsCostNoSurveys(t *testing.T) {
 			require.NoError(c.T, err)
 			time.Sleep(100 * time.Millisecond)
 		}
-		require.LessOrEqual(c.T, s.members.surveys.Load(), int64(3))
+		require.LessOrEqual(c.T, s.members.pollsStarted.Load(), int64(3))
 
 		require.NoError(c.T, db.Leave(ctx))
 		time.Sleep(time.Second)

@@ -28,15 +28,15 @@ func TestSlowReadersHoldNoMemory(t *testing.T) {
 			for range 5 {
 				time.Sleep(stuckAfter / 3)
 				synctest.Wait()
-				used, _ := s.budget.counts()
+				used, _ := s.budget.stats()
 				require.Positive(t, used, lines[0])
 				require.Less(t, used, 2*limit, lines[0])
-				require.Zero(t, s.reading.Add(0), "nobody holds a value while waiting")
+				require.Zero(t, s.readBudget.Add(0), "nobody holds a value while waiting")
 				require.Equal(t, "nil", w.do("GET small"))
 			}
 			time.Sleep(s.timeout)
 			require.Equal(t, 1+len(large), len(w.do("GET k")), "those that are stuck have made room")
-			time.Sleep(s.timeout + 2*patience)
+			time.Sleep(s.timeout + 2*clientTimeout)
 			require.Regexp(t, `(?s)connected_clients:1\r.*mem_clients_normal:0\r`, w.do("INFO"))
 		})
 	}
@@ -68,7 +68,7 @@ func TestNoValueIsReadWithoutRoom(t *testing.T) {
 	inVirtualTime(t, Options{BufferBytes: 1 << 20}, func(t *testing.T, s *Server, connect func() *wire) {
 		w := connect()
 		w.pipe("SET k "+strings.Repeat("v", 100<<10), "SET small v", "SADD s "+strings.Join(numbered("%04000d", 25), " "))
-		all := s.reading.Claim(t.Context())
+		all := s.readBudget.Claim(t.Context())
 		require.True(t, all.Take(1<<20))
 		for _, line := range []string{"GET k", "STRLEN k", "TYPE k", "TTL k", "EXISTS k small", "MGET small k", "DEL k", "DEL k k", "EXPIRE k 9",
 			"SET k v KEEPTTL", "INCR k", "SADD s a", "SCARD s", "SINTER s s", "SCAN 0", "KEYS *", "DBSIZE"} {

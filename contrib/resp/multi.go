@@ -12,23 +12,23 @@ import (
 
 // A transaction is what a connection has said with WATCH, and since MULTI.
 type transaction struct {
-	watched *watched
-	blind   bool // the node has failed the last WATCH, which a client that did not wait for it cannot know
-	open    bool
-	queued  [][][]byte
-	bytes   int  // of queued
-	spoiled bool // a command could not be queued
+	watched     *watchedKey
+	watchFailed bool // the node has failed the last WATCH, which a client that did not wait for it cannot know
+	open        bool
+	queued      [][][]byte
+	bytes       int  // of queued
+	aborted     bool // a command could not be queued
 }
 
-// watched is what WATCH has found. Touch changes the expiry and keeps the version.
-type watched struct {
+// watchedKey is what WATCH has found. Touch changes the expiry and keeps the version.
+type watchedKey struct {
 	key     string
 	version kvstore.Version
 	exists  bool
 	expires time.Time
 }
 
-func (w *watched) holds(v value) bool {
+func (w *watchedKey) isUnchanged(v value) bool {
 	return v.exists() == w.exists && v.keyVersion.Equal(w.version) && (!w.exists || v.Expires.Equal(w.expires))
 }
 
@@ -46,17 +46,17 @@ func watch(r *request) error {
 		if err != nil {
 			return err
 		}
-		r.tx.watched = &watched{r.key, v.keyVersion, v.exists(), v.Expires}
+		r.tx.watched = &watchedKey{r.key, v.keyVersion, v.exists(), v.Expires}
 	}
-	return r.answer(ok)
+	return r.answer(statusOK)
 }
 
 func unwatch(r *request) error {
-	if r.draft == nil {
+	if r.pending == nil {
 		r.tx.watched = nil
-		r.tx.blind = false
+		r.tx.watchFailed = false
 	}
-	return r.answer(ok)
+	return r.answer(statusOK)
 }
 
 // readLevel is that of commands that only read. After WATCH none may show less than that has seen,
@@ -73,7 +73,7 @@ func multi(r *request) error {
 		return errorf("MULTI calls can not be nested")
 	}
 	r.tx.open = true
-	return r.answer(ok)
+	return r.answer(statusOK)
 }
 
 // enqueue takes a command that comes after MULTI.
@@ -85,8 +85,8 @@ func (r *request) enqueue() error {
 	if r.tx.bytes+size > clientLimits.bytes {
 		return errorf("a transaction has at most %d bytes", clientLimits.bytes)
 	}
-	if !r.awaitRoom(time.Now().Add(r.server.timeout), func() bool { return r.server.budget.try(&r.share, r.held()+size) }) {
-		return replyError(rejected + " there is no room for the transaction now; send all of it again")
+	if !r.waitForMemory(time.Now().Add(r.server.timeout), func() bool { return r.server.budget.tryReserve(&r.share, r.memoryUsage()+size) }) {
+		return replyError(codeRejected + " there is no room for the transaction now; send all of it again")
 	}
 	args := make([][]byte, len(r.args))
 	for i, arg := range r.args {
@@ -102,22 +102,22 @@ func discard(r *request) error {
 		return errorf("DISCARD without MULTI")
 	}
 	r.tx = transaction{}
-	return r.answer(ok)
+	return r.answer(statusOK)
 }
 
-func execute(r *request) error {
+func execCommand(r *request) error {
 	switch {
 	case !r.tx.open:
 		return errorf("EXEC without MULTI")
-	case r.tx.spoiled:
+	case r.tx.aborted:
 		return replyError("EXECABORT Transaction discarded because of previous errors.")
 	case r.tx.watched != nil:
 		r.key = r.tx.watched.key
-		if err := r.check(reader, r.key); err != nil { // The grants may have changed since WATCH.
+		if err := r.checkAccess(classRead, r.key); err != nil { // The grants may have changed since WATCH.
 			return err
 		}
 	}
-	return atomicallyAlone(r)
+	return runAtomic(r)
 }
 
 // noteOutcome follows each command that has run alone, or has failed before it could.
@@ -127,35 +127,35 @@ func (t *transaction) noteOutcome(r *request) {
 	case r.cmd.name == "exec" && t.open:
 		*t = transaction{}
 	case r.cmd.name == "watch" && !refused:
-		t.blind = r.err != nil
+		t.watchFailed = r.err != nil
 	}
 }
 
 func runQueued(r *request) error {
-	if w := r.tx.watched; r.tx.blind || (w != nil && (r.draft.changed || !w.holds(r.draft.value))) {
+	if w := r.tx.watched; r.tx.watchFailed || (w != nil && (r.pending.changed || !w.isUnchanged(r.pending.value))) {
 		if r.resp3 {
 			return r.answer(nil)
 		}
 		r.reply = redcon.AppendArray(r.reply, -1)
 		return nil
 	}
-	defer r.halveTime()()
+	defer r.halveTimeout()()
 	r.reply = redcon.AppendArray(r.reply, len(r.tx.queued))
 	for _, args := range r.tx.queued {
-		inner, err := r.within(args)
+		inner, err := r.runNested(args)
 		if r.ctx.Err() != nil {
 			return errorf("the transaction has run out of time, and has changed nothing")
 		}
 		if err != nil {
 			return err
 		}
-		reply := inner.encoded()
-		r.grow(len(reply))
+		reply := inner.encodedReply()
+		r.growReply(len(reply))
 		r.reply = append(r.reply, reply...)
 		if r.replyBytes() > maxReplyBytes {
 			return errorf("the reply would be larger than %d bytes, so the transaction has changed nothing", maxReplyBytes)
 		}
-		if err := r.keep(r.replyBytes()); err != nil {
+		if err := r.reserveReply(r.replyBytes()); err != nil {
 			return err
 		}
 	}

@@ -58,50 +58,50 @@ func (o *Options) maxConnections() int {
 	return cmp.Or(o.MaxConnections, min(4096, cmp.Or(vfs.MaxFiles()/8, 4096)))
 }
 
-// verifies reports whether c asks for certificates that are credentials. Without ClientCAs any of
+// verifiesClientCerts reports whether c asks for certificates that are credentials. Without ClientCAs any of
 // a public authority would pass.
-func verifies(c *tls.Config) bool {
+func verifiesClientCerts(c *tls.Config) bool {
 	return c != nil && c.ClientAuth == tls.RequireAndVerifyClientCert && c.ClientCAs != nil
 }
 
 func (o *Options) validate(addr *net.TCPAddr, grants bool) error {
 	switch {
-	case !addr.IP.IsLoopback() && !grants && !o.hasPassword() && !verifies(o.TLS):
-		return invalid("%v is not loopback; set {Options.Password, or TLS with RequireAndVerifyClientCert and ClientCAs|--token or --client-ca}", addr)
+	case !addr.IP.IsLoopback() && !grants && !o.hasPassword() && !verifiesClientCerts(o.TLS):
+		return invalidOptionError("%v is not loopback; set {Options.Password, or TLS with RequireAndVerifyClientCert and ClientCAs|--token or --client-ca}", addr)
 	case len(o.Password) > maxPasswordBytes:
-		return invalid("{Options.Password|the token} has %d bytes; use at most %d", len(o.Password), maxPasswordBytes)
+		return invalidOptionError("{Options.Password|the token} has %d bytes; use at most %d", len(o.Password), maxPasswordBytes)
 	case len(o.SecondPassword) > maxPasswordBytes:
-		return invalid("{Options.SecondPassword|the second token} has %d bytes; use at most %d", len(o.SecondPassword), maxPasswordBytes)
+		return invalidOptionError("{Options.SecondPassword|the second token} has %d bytes; use at most %d", len(o.SecondPassword), maxPasswordBytes)
 	case o.TLS != nil && len(o.TLS.Certificates) == 0 && o.TLS.GetCertificate == nil && o.TLS.GetConfigForClient == nil:
-		return invalid("Options.TLS has no certificate; set Certificates or GetCertificate")
+		return invalidOptionError("Options.TLS has no certificate; set Certificates or GetCertificate")
 	case o.MaxConnections < 0:
-		return invalid("{Options.MaxConnections|--max-connections} is %d; use at least 1", o.MaxConnections)
+		return invalidOptionError("{Options.MaxConnections|--max-connections} is %d; use at least 1", o.MaxConnections)
 	case o.bufferBytes() < minBufferBytes:
-		return invalid("Options.BufferBytes is %d; use at least %d", o.BufferBytes, minBufferBytes)
+		return invalidOptionError("Options.BufferBytes is %d; use at least %d", o.BufferBytes, minBufferBytes)
 	}
 	if _, _, ok := splitAddr(o.Advertise); !ok && o.Advertise != "" {
-		return invalid("{Options.Advertise|--redis-advertise} is %q; use host:port", o.Advertise)
+		return invalidOptionError("{Options.Advertise|--redis-advertise} is %q; use host:port", o.Advertise)
 	}
 	return nil
 }
 
-// advertised is the address to announce for a server that listens on addr.
-func (o *Options) advertised(addr *net.TCPAddr) string {
+// advertisedAddr is the address to announce for a server that listens on addr.
+func (o *Options) advertisedAddr(addr *net.TCPAddr) string {
 	host, port, _ := splitAddr(cmp.Or(o.Advertise, addr.String()))
 	return net.JoinHostPort(host, strconv.Itoa(cmp.Or(port, addr.Port)))
 }
 
 func splitAddr(addr string) (host string, port int, ok bool) {
 	host, digits, err := net.SplitHostPort(addr)
-	n, bad := strconv.ParseUint(digits, 10, 16)
-	return host, int(n), err == nil && bad == nil && isWord(host)
+	n, portErr := strconv.ParseUint(digits, 10, 16)
+	return host, int(n), err == nil && portErr == nil && isPrintableWord(host)
 }
 
-// isWord reports whether s can stand in a line whose fields are separated by spaces.
-func isWord(s string) bool {
+// isPrintableWord reports whether s can stand in a line whose fields are separated by spaces.
+func isPrintableWord(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' })
 }
 
-func invalid(format string, args ...any) error {
+func invalidOptionError(format string, args ...any) error {
 	return fmt.Errorf("resp: %w: %s", kvstore.ErrInvalid, fmt.Sprintf(bridge.WordingOf(format), args...))
 }

@@ -15,8 +15,8 @@ const (
 	maxQueued = 256
 	// maxParallel bounds the calls of the node that they make at a time.
 	maxParallel = 16
-	// maxFetched bounds the values that are read at once, and fetchBytes is the aim for their size.
-	maxFetched, fetchBytes = 64, 256 << 10
+	// maxFetched bounds the values that are read at once, and targetFetchBytes is the aim for their size.
+	maxFetched, targetFetchBytes = 64, 256 << 10
 )
 
 // A pipeline holds the commands for single keys that have arrived together. Those for one key
@@ -25,75 +25,75 @@ const (
 type pipeline struct {
 	queue   []*request
 	fetches int // commands in queue whose reply has a value
-	window  window
+	window  fetchWindow
 }
 
-// A window says how many values to read at once. Their size is not known beforehand, so it
+// A fetchWindow says how many values to read at once. Their size is not known beforehand, so it
 // begins with one and widens while they are small.
-type window int
+type fetchWindow int
 
-func (w window) size() int { return max(int(w), 1) }
+func (w fetchWindow) size() int { return max(int(w), 1) }
 
-// saw adapts the window to n values of so many bytes together.
-func (w *window) saw(n, bytes int) {
-	*w = window(min(w.size()+3*n, maxFetched, n*fetchBytes/max(bytes, 1)))
+// adapt adapts the window to n values of so many bytes together.
+func (w *fetchWindow) adapt(n, bytes int) {
+	*w = fetchWindow(min(w.size()+3*n, maxFetched, n*targetFetchBytes/max(bytes, 1)))
 }
 
-// take queues a command or carries it out.
-func (c *conn) take(r *request) {
-	c.server.budget.mark(&c.share, false)
+// dispatch queues a command or carries it out.
+func (c *conn) dispatch(r *request) {
+	c.server.budget.setWaitingForClient(&c.share, false)
 	r.err = r.prepare()
-	if c.tx.open && (r.err != nil || !r.cmd.has(unqueued)) { // MULTI has emptied the queue
+	if c.tx.open && (r.err != nil || !r.cmd.hasFlag(flagUnqueued)) { // MULTI has emptied the queue
 		if r.err == nil {
 			r.err = r.enqueue()
 		}
-		c.tx.spoiled = c.tx.spoiled || r.err != nil
-		c.finish(r)
+		c.tx.aborted = c.tx.aborted || r.err != nil
+		c.finishRequests(r)
 		return
 	}
 	if r.err == nil && r.hasOneKey() {
 		c.queue = append(c.queue, r)
-		if r.cmd.has(fetches) {
+		if r.cmd.hasFlag(flagFetches) {
 			c.fetches++
 		}
 		if len(c.queue) == maxQueued || c.fetches >= c.window.size() {
-			c.drain()
+			c.drainQueue()
 		}
 		return
 	}
-	c.drain()
+	c.drainQueue()
 	if r.err == nil && !c.ended {
 		c.runAlone(r)
 	}
 	c.tx.noteOutcome(r)
-	c.finish(r)
+	c.finishRequests(r)
 	if c.quitting {
-		c.hangUp()
+		c.closeGracefully()
 	}
 }
 
 // runAlone carries out a command that does not wait in the pipeline.
 func (c *conn) runAlone(r *request) {
-	if r.cmd.keyed() {
-		c.server.gather.enter(c.server.node)
-		defer c.server.gather.leave()
+	if r.cmd.takesKeys() {
+		c.server.coalescer.beginCommands(c.server.node)
+		defer c.server.coalescer.endCommands()
 	}
-	r.carryOut((*request).runInRoom)
+	r.execute((*request).runWithinBudget)
 }
 
 // hasOneKey reports whether a command may wait in the pipeline.
 func (r *request) hasOneKey() bool {
-	return r.cmd.has(oneKey) || (r.cmd.combine != nil && r.key != "" && (len(r.args) == 2 || r.cmd.has(scripted)))
+	return r.cmd.hasFlag(flagOneKey) || (r.cmd.runCombined != nil && r.key != "" && (len(r.args) == 2 || r.cmd.hasFlag(flagScript)))
 }
 
 // prepare finds the command and its key, and says why it must not run.
 func (r *request) prepare() error {
 	err := r.findCommand()
-	if err == nil && r.tx.open && !r.cmd.has(unqueued) {
-		err = r.checkNested()
+	if err == nil && r.tx.open && !r.cmd.hasFlag(flagUnqueued) {
+		err = r.checkNestable()
 	}
 	switch {
-	case !r.trusted() && (r.cmd == nil || r.cmd.class != anybody):
+	case !r.isAuthenticated() && (r.cmd == nil || r.cmd.class != classOpen):
 		return errNoAuth
 	case err != nil:
 		return err
@@ -105,10 +105,10 @@ func (r *request) prepare() error {
 	if err := r.authorize(); err != nil {
 		return err
 	}
-	if l := r.server.members.latest.Load(); len(keys) > 0 && l.redirects() {
-		return r.moved(l)
+	if l := r.server.members.latest.Load(); len(keys) > 0 && l.shouldRedirect() {
+		return r.movedError(l)
 	}
-	if r.cmd.has(scripted) && !r.tx.open {
+	if r.cmd.hasFlag(flagScript) && !r.tx.open {
 		return r.findScript()
 	}
 	return nil
@@ -116,10 +116,10 @@ func (r *request) prepare() error {
 
 // findCommand sets r.cmd, and checks the number of its arguments.
 func (r *request) findCommand() error {
-	r.cmd = lookUp(r.args[0])
+	r.cmd = lookUpCommand(r.args[0])
 	switch {
 	case r.cmd == nil:
-		return unknown(r.word(0))
+		return unknownCommandError(r.upperArg(0))
 	case len(r.args) != r.cmd.arity && (r.cmd.arity > 0 || len(r.args) < -r.cmd.arity):
 		return r.wrongArity()
 	case r.cmd.name == "set" && r.hasOption("NX", "XX", "GET"):
@@ -128,40 +128,40 @@ func (r *request) findCommand() error {
 	return nil
 }
 
-// drain carries out the queue.
-func (c *conn) drain() {
+// drainQueue carries out the queue.
+func (c *conn) drainQueue() {
 	queue := c.queue
 	if len(queue) == 0 {
 		return
 	}
-	c.server.gather.enter(c.server.node)
+	c.server.coalescer.beginCommands(c.server.node)
 	switch {
 	case len(queue) == 1:
 		runInOrder(queue)
-	case queue[0].cmd.batch != nil && alike(queue) == len(queue) && runBatch(queue):
+	case queue[0].cmd.runBatch != nil && countLeadingSameCommand(queue) == len(queue) && runBatch(queue):
 	default:
-		lanes := byKey(queue)
+		lanes := groupByKey(queue)
 		inParallel(len(lanes), func(i int) { runInOrder(lanes[i]) })
 	}
-	c.server.gather.leave()
+	c.server.coalescer.endCommands()
 	if c.fetches > 0 {
 		bytes := 0
 		for _, r := range queue {
 			bytes += r.replyBytes()
 		}
-		c.window.saw(c.fetches, bytes)
-		if bytes <= writeBytes {
+		c.window.adapt(c.fetches, bytes)
+		if bytes <= maxWriteBytes {
 			c.out = slices.Grow(c.out, bytes)
 		}
 	}
-	c.finish(queue...)
+	c.finishRequests(queue...)
 	clear(queue)
 	c.queue = queue[:0]
 	c.fetches = 0
 }
 
-// finish moves the replies to the output.
-func (c *conn) finish(done ...*request) {
+// finishRequests moves the replies to the output.
+func (c *conn) finishRequests(done ...*request) {
 	c.server.commands.Add(int64(len(done)))
 	for _, r := range done {
 		c.appendReply(r)
@@ -181,88 +181,88 @@ func (c *conn) appendReply(r *request) {
 			r.parts[i] = nil
 		}
 		c.appendPart(r, r.reply)
-	case r.marked:
+	case r.typeByteSent:
 		c.ended = true // no error can follow that byte
 	default:
-		failure := r.failure()
+		failure := r.errorReply()
 		c.server.failures.Add(1)
 		c.noteReply(r, failure)
 		c.out = redcon.AppendError(c.out, string(failure))
 	}
-	c.replies.bytes -= r.kept
+	c.replies.bytes -= r.reservedBytes
 }
 
 // appendPart moves a part of a reply to the output. If it is large it takes the place of that.
 func (c *conn) appendPart(r *request, part []byte) {
-	if r.marked {
+	if r.typeByteSent {
 		part = part[1:]
-		r.marked = false
+		r.typeByteSent = false
 	}
-	if len(c.out)+len(part) > writeBytes {
+	if len(c.out)+len(part) > maxWriteBytes {
 		c.flush()
 	}
-	moved := min(len(part), r.kept)
-	r.kept = r.kept - moved
+	moved := min(len(part), r.reservedBytes)
+	r.reservedBytes = r.reservedBytes - moved
 	c.replies.bytes = c.replies.bytes - moved
-	if len(part) > writeBytes {
+	if len(part) > maxWriteBytes {
 		c.out = part
 	} else {
 		c.out = append(c.out, part...)
 	}
 }
 
-// carryOut gives one request its reply or its error.
-func (r *request) carryOut(run func(*request) error) {
-	r.err = r.begin()
+// execute gives one request its reply or its error.
+func (r *request) execute(run func(*request) error) {
+	r.err = r.beginCommand()
 	if r.err == nil {
 		r.err = run(r)
 	}
-	r.end(r.err != nil)
+	r.endCommand(r.err != nil)
 }
 
 // runBatch carries out requests with one call, in the time of the first, or reports that it cannot.
 func runBatch(rs []*request) bool {
-	done := rs[0].begin() == nil && rs[0].cmd.batch(rs)
-	rs[0].end(slices.ContainsFunc(rs, func(r *request) bool { return r.err != nil }))
+	done := rs[0].beginCommand() == nil && rs[0].cmd.runBatch(rs)
+	rs[0].endCommand(slices.ContainsFunc(rs, func(r *request) bool { return r.err != nil }))
 	return done
 }
 
 // runInOrder carries out requests for one key.
 func runInOrder(lane []*request) {
 	for n := 0; len(lane) > 0; lane = lane[n:] {
-		if lane[0].cmd.combine != nil {
-			n = alike(lane)
-			runTurn(lane[:n])
+		if lane[0].cmd.runCombined != nil {
+			n = countLeadingSameCommand(lane)
+			runInKeyQueue(lane[:n])
 		} else {
 			n = 1
-			lane[0].carryOut((*request).runInRoom)
+			lane[0].execute((*request).runWithinBudget)
 		}
 	}
 }
 
-// runTurn carries out requests that have one key and one command. All get the time of the first.
-func runTurn(rs []*request) {
+// runInKeyQueue carries out requests that have one key and one command. All get the time of the first.
+func runInKeyQueue(rs []*request) {
 	first := rs[0]
-	err := first.begin()
+	err := first.beginCommand()
 	for _, r := range rs {
 		r.ctx = first.ctx
 		r.err = err
 	}
 	if err == nil {
-		first.server.turns.take(rs)
+		first.server.keyQueues.runInTurn(rs)
 	}
-	first.end(rs[len(rs)-1].err != nil)
+	first.endCommand(rs[len(rs)-1].err != nil)
 }
 
-// alike counts the requests at the beginning that have the same command.
-func alike(rs []*request) (n int) {
+// countLeadingSameCommand counts the requests at the beginning that have the same command.
+func countLeadingSameCommand(rs []*request) (n int) {
 	for n < len(rs) && rs[n].cmd == rs[0].cmd {
 		n++
 	}
 	return n
 }
 
-func byKey(rs []*request) (lanes [][]*request) {
+func groupByKey(rs []*request) (lanes [][]*request) {
 	index := make(map[string]int, len(rs))
 	for _, r := range rs {
 		i, known := index[r.key]
@@ -312,7 +312,7 @@ func writeEach(n int, write func(i int) error) error {
 	case err == nil:
 		return nil
 	case touched.Load():
-		return uncertain(*err)
+		return withUnknownOutcome(*err)
 	default:
 		return *err
 	}

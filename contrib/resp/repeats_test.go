@@ -56,7 +56,7 @@ func TestTryAgainIsOnlyForWhatMayBeRepeated(t *testing.T) {
 		}
 
 		w.Write(encode("GET " + away))
-		time.Sleep(followWait / 2)
+		time.Sleep(pipelineGapWait / 2)
 		w.Write(encode("DEL " + fine))
 		require.Equal(t, "-REJECTED :1", codes([]string{w.reply(), w.reply()}), "the rest came a little later")
 	})
@@ -64,8 +64,8 @@ func TestTryAgainIsOnlyForWhatMayBeRepeated(t *testing.T) {
 
 func TestNoKeyMakesAnErrorLookPassing(t *testing.T) {
 	const text = "-READONLY You can't write against a read only replica"
-	r := request{cmd: commandsByName["incr"], err: uncertain(errorf("key %q", text))}
-	require.False(t, redis.IsReadOnlyError(r.failure()))
+	r := request{cmd: commandsByName["incr"], err: withUnknownOutcome(errorf("key %q", text))}
+	require.False(t, redis.IsReadOnlyError(r.errorReply()))
 }
 
 func TestRepliesComeBeforeClientsGiveUp(t *testing.T) {

@@ -24,17 +24,17 @@ const maxWordBytes = 64
 // A request is one command of a client and its reply.
 type request struct {
 	*conn
-	cmd   *command
-	args  [][]byte // the name first; they point into the connection's input
-	key   string   // the first, if the command has any
-	reply []byte
-	err   error // takes the place of reply
-	room  [5][]byte
+	cmd     *command
+	args    [][]byte // the name first; they point into the connection's input
+	key     string   // the first, if the command has any
+	reply   []byte
+	err     error // takes the place of reply
+	argsBuf [5][]byte
 
-	// draft takes the place of the node while the command is part of a step.
-	draft  *draft
-	nested bool // it is part of a script or transaction, which counts its reply
-	script *script.Script
+	// pending takes the place of the node while the command is part of a step.
+	pending *pendingValue
+	nested  bool // it is part of a script or transaction, which counts its reply
+	script  *script.Script
 
 	// parts come before reply, and have partBytes. A large reply in one piece would be copied each
 	// time it grows, and leave holes of all sizes in the heap.
@@ -43,16 +43,16 @@ type request struct {
 
 	ctx   context.Context // from begin to end
 	claim *bridge.Claim   // for the values that it has read, or nil
-	// kept bytes are counted for the reply, and wanted ones found no room.
-	kept, wanted int
-	looked       time.Time // when the client was last known to be there
-	marked       bool      // the first byte of the reply was sent ahead
+	// reservedBytes bytes are counted for the reply, and wanted ones found no room.
+	reservedBytes, neededBytes int
+	clientCheckedAt            time.Time // when the client was last known to be there
+	typeByteSent               bool      // the first byte of the reply was sent ahead
 }
 
-var requests = sync.Pool{New: func() any { return new(request) }}
+var requestPool = sync.Pool{New: func() any { return new(request) }}
 
 func newRequest(c *conn) *request {
-	r := requests.Get().(*request)
+	r := requestPool.Get().(*request)
 	r.conn = c
 	return r
 }
@@ -62,19 +62,21 @@ func (r *request) free() {
 	if cap(r.reply) > flushBytes {
 		r.reply = nil
 	}
-	requests.Put(r)
+	requestPool.Put(r)
 }
 
-// part makes a request for one key of a command that writes several.
-func (r *request) part(key string) *request { return &request{conn: r.conn, cmd: r.cmd, key: key} }
+// subrequest makes a request for one key of a command that writes several.
+func (r *request) subrequest(key string) *request {
+	return &request{conn: r.conn, cmd: r.cmd, key: key}
+}
 
-// word gives an argument that is a name, in upper case.
-func (r *request) word(i int) string {
+// upperArg gives an argument that is a name, in upper case.
+func (r *request) upperArg(i int) string {
 	return strings.ToUpper(string(r.args[i][:min(len(r.args[i]), maxWordBytes)]))
 }
 
-// texts copies the arguments from i on.
-func (r *request) texts(i int) []string {
+// stringArgsFrom copies the arguments from i on.
+func (r *request) stringArgsFrom(i int) []string {
 	all := make([]string, len(r.args)-i)
 	for j := range all {
 		all[j] = string(r.args[i+j])
@@ -84,9 +86,9 @@ func (r *request) texts(i int) []string {
 
 // parseInt reads a number as Redis does, which knows one way to write each.
 func parseInt(b []byte) (int64, error) {
-	var room [20]byte
-	if len(b) <= len(room) {
-		if n, err := strconv.ParseInt(string(b), 10, 64); err == nil && bytes.Equal(b, strconv.AppendInt(room[:0], n, 10)) {
+	var buf [20]byte
+	if len(b) <= len(buf) {
+		if n, err := strconv.ParseInt(string(b), 10, 64); err == nil && bytes.Equal(b, strconv.AppendInt(buf[:0], n, 10)) {
 			return n, nil
 		}
 	}
@@ -95,19 +97,19 @@ func parseInt(b []byte) (int64, error) {
 
 // Parts of replies, beside what redcon.AppendAny takes. RESP2 has arrays for the first two.
 type (
-	pairs    []any // names and values in turn
-	elements []string
-	page     string // text to be shown as it is
-	status   = redcon.SimpleString
+	mapReply      []any // names and values in turn
+	setReply      []string
+	verbatimReply string // text to be shown as it is
+	status        = redcon.SimpleString
 )
 
-const ok status = "OK"
+const statusOK status = "OK"
 
 // answer appends v to the reply, in the protocol of the connection. It returns nil.
 func (r *request) answer(v any) error {
 	switch v := v.(type) {
 	case nil:
-		r.bulk(nil)
+		r.appendBulk(nil)
 	case bool:
 		if v {
 			return r.answer(1)
@@ -118,7 +120,7 @@ func (r *request) answer(v any) error {
 	case int64:
 		r.reply = redcon.AppendInt(r.reply, v)
 	case string:
-		r.grow(len(v))
+		r.growReply(len(v))
 		r.reply = redcon.AppendBulkString(r.reply, v)
 	case []string:
 		r.reply = redcon.AppendArray(r.reply, len(v))
@@ -126,12 +128,12 @@ func (r *request) answer(v any) error {
 			r.answer(s)
 		}
 	case []any:
-		answerAll(r, '*', len(v), v)
-	case pairs:
-		answerAll(r, '%', len(v)/2, v)
-	case elements:
-		answerAll(r, '~', len(v), v)
-	case page:
+		answerCollection(r, '*', len(v), v)
+	case mapReply:
+		answerCollection(r, '%', len(v)/2, v)
+	case setReply:
+		answerCollection(r, '~', len(v), v)
+	case verbatimReply:
 		if !r.resp3 {
 			return r.answer(string(v))
 		}
@@ -142,9 +144,9 @@ func (r *request) answer(v any) error {
 	return nil
 }
 
-func answerAll[T any](r *request, mark byte, n int, all []T) {
+func answerCollection[T any](r *request, typeByte byte, n int, all []T) {
 	if r.resp3 {
-		r.reply = fmt.Appendf(r.reply, "%c%d\r\n", mark, n)
+		r.reply = fmt.Appendf(r.reply, "%c%d\r\n", typeByte, n)
 	} else {
 		r.reply = redcon.AppendArray(r.reply, len(all))
 	}
@@ -156,27 +158,27 @@ func answerAll[T any](r *request, mark byte, n int, all []T) {
 // replyBytes is the size of the reply so far.
 func (r *request) replyBytes() int { return r.partBytes + len(r.reply) }
 
-// grow makes room in reply for a string of n bytes, in a new part if that would be too large.
-func (r *request) grow(n int) {
-	if len(r.reply) > 0 && len(r.reply)+n > writeBytes {
+// growReply makes room in reply for a string of n bytes, in a new part if that would be too large.
+func (r *request) growReply(n int) {
+	if len(r.reply) > 0 && len(r.reply)+n > maxWriteBytes {
 		r.parts, r.partBytes, r.reply = append(r.parts, r.reply), r.replyBytes(), nil
 	}
 	r.reply = slices.Grow(r.reply, n+maxHeaderBytes)
 }
 
-// setMark is the first byte of elements.
-func (r *request) setMark() byte {
+// setReplyTypeByte is the first byte of elements.
+func (r *request) setReplyTypeByte() byte {
 	if r.resp3 {
 		return '~'
 	}
 	return '*'
 }
 
-// bulk appends a value, or the null for nil.
-func (r *request) bulk(b []byte) {
+// appendBulk appends a value, or the null for nil.
+func (r *request) appendBulk(b []byte) {
 	switch {
 	case b != nil:
-		r.grow(len(b))
+		r.growReply(len(b))
 		r.reply = redcon.AppendBulk(r.reply, b)
 	case r.resp3:
 		r.reply = append(r.reply, "_\r\n"...)
@@ -185,32 +187,32 @@ func (r *request) bulk(b []byte) {
 	}
 }
 
-// lookEvery is how often a long command looks whether its client is still there.
-const lookEvery = 50 * time.Millisecond
+// clientCheckInterval is how often a long command looks whether its client is still there.
+const clientCheckInterval = 50 * time.Millisecond
 
-// errGone ends a command that nobody waits for.
-var errGone = errors.New("the client has gone")
+// errClientGone ends a command that nobody waits for.
+var errClientGone = errors.New("the client has gone")
 
-// checkClient is called between the steps of a command that runs alone and may take long. mark is
+// checkClientConnected is called between the steps of a command that runs alone and may take long. mark is
 // the first byte of its reply.
 //
 // The end of the input does not tell whether a client has gone, or has only closed its sending
 // half and waits. So that byte is sent ahead: a closed socket answers it with a reset.
-func (r *request) checkClient(mark byte) error {
-	if time.Since(r.looked) < lookEvery {
+func (r *request) checkClientConnected(typeByte byte) error {
+	if time.Since(r.clientCheckedAt) < clientCheckInterval {
 		return r.conn.server.ctx.Err()
 	}
-	r.looked = time.Now()
-	if r.marked {
+	r.clientCheckedAt = time.Now()
+	if r.typeByteSent {
 		_, err := r.socket.Write(nil)
 		r.ended = r.ended || err != nil
-	} else if err := r.peek(time.Millisecond); err != nil && !os.IsTimeout(err) {
-		r.out = append(r.out, mark)
-		r.marked = true
+	} else if err := r.pollInput(time.Millisecond); err != nil && !os.IsTimeout(err) {
+		r.out = append(r.out, typeByte)
+		r.typeByteSent = true
 		r.flush()
 	}
 	if r.ended {
-		return errGone
+		return errClientGone
 	}
 	return r.conn.server.ctx.Err()
 }

@@ -15,18 +15,18 @@ const maxAttempts = 16
 
 var (
 	// errUnchanged lets rewrite succeed without writing.
-	errUnchanged = errors.New("unchanged")
-	errContended = replyError(tryAgain + " other clients keep overwriting the key")
-	errExpiry    = errors.New("another expiry")
+	errUnchanged     = errors.New("unchanged")
+	errContended     = replyError(codeTryAgain + " other clients keep overwriting the key")
+	errExpiryChanged = errors.New("another expiry")
 )
 
 // rewrite replaces a value by what change makes of it, with an expiry or the zero time. If that
 // has passed it deletes the key. change may run more than once.
 func (r *request) rewrite(key string, change func(value) ([]byte, time.Time, error)) error {
-	done, err := r.tryStep(key, func(d *draft) error {
-		data, expires, err := change(d.value)
+	done, err := r.tryUpdateAtomically(key, func(pending *pendingValue) error {
+		data, expires, err := change(pending.value)
 		if err == nil {
-			d.put(data, expires)
+			pending.put(data, expires)
 		}
 		return err
 	})
@@ -46,13 +46,13 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 	stored := false // by an earlier attempt, so a failure must not say that nothing happened
 	defer func() {
 		if stored {
-			failed = uncertain(failed)
+			failed = withUnknownOutcome(failed)
 		}
 	}()
 	// This read takes the room for those that follow, and finds the expiry. Update wants that before
 	// it reads, so it starts again for another.
-	r.releaseValues()
-	first, err := r.loadBase(key)
+	r.releaseValueMemory()
+	first, err := r.loadForWrite(key)
 	if err != nil {
 		return err
 	}
@@ -62,72 +62,72 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 	} else if err != nil {
 		return err
 	}
-	base := first.Item // what was shown last
+	lastRead := first.Item // what was shown last
 	for range maxAttempts {
-		if r.passed(expires) {
-			return r.server.db.Delete(r.ctx, key, r.server.opts.Write, kvstore.Replaces(base.Version))
+		if r.hasExpired(expires) {
+			return r.server.db.Delete(r.ctx, key, r.server.opts.Write, kvstore.Replaces(lastRead.Version))
 		}
 		var stopped error
 		wrote, err := r.server.db.Update(r.ctx, key, func(it kvstore.Item) (data []byte, _ error) {
 			var at time.Time
-			if base.Found() && overwritten(base, it) {
+			if lastRead.Found() && wasOverwritten(lastRead, it) {
 				stopped = errUnchanged
 			} else if data, at, stopped = change(valueOf(it)); stopped == nil && !at.Equal(expires) {
 				expires = at
-				stopped = errExpiry
+				stopped = errExpiryChanged
 			}
-			base = it
+			lastRead = it
 			return data, stopped
 		}, r.server.putOptions(expires)...)
 		switch conflict, conflicted := errors.AsType[*kvstore.ConflictError](err); {
 		case err == nil:
-			return uncertain(r.yield(base, wrote))
-		case conflicted && overwritten(base, conflict.Item):
+			return withUnknownOutcome(r.undoIfOverwritten(lastRead, wrote))
+		case conflicted && wasOverwritten(lastRead, conflict.Item):
 			return nil
 		case stopped == nil:
 			return err
 		case kvstore.OutcomeOf(err) == kvstore.Unknown:
 			stored = true
-			if err := r.takeBack(base); err != nil {
+			if err := r.deleteAbandonedSibling(lastRead); err != nil {
 				return err
 			}
 		}
 		if stopped == errUnchanged {
 			return nil
-		} else if stopped != errExpiry {
+		} else if stopped != errExpiryChanged {
 			return err
 		}
 	}
 	return errContended
 }
 
-// overwritten reports whether a plain put or delete has come between two reads. The newest of those
+// wasOverwritten reports whether a plain put or delete has come between two reads. The newest of those
 // is the floor of a version, unless that is a horizon.
-func overwritten(before, after kvstore.Item) bool {
+func wasOverwritten(before, after kvstore.Item) bool {
 	floor := after.Version.Clock().Past.Floor
 	return before.Version.Clock().Max().Less(floor) && floor != bridge.HorizonDot(floor.Stamp)
 }
 
-// yield deletes what an Update wrote if its base was overwritten or deleted meanwhile.
-func (r *request) yield(base, wrote kvstore.Item) error {
+// undoIfOverwritten deletes what an Update wrote if its base was overwritten or deleted meanwhile.
+func (r *request) undoIfOverwritten(lastRead, wrote kvstore.Item) error {
 	now, err := r.server.node.ReadBase(r.ctx, wrote.Key, r.server.opts.Write)
-	if err != nil || !now.Found() || !overwritten(base, now) || !now.Version.Clock().Past.Floor.Less(wrote.Version.Clock().Max()) {
+	if err != nil || !now.Found() || !wasOverwritten(lastRead, now) || !now.Version.Clock().Past.Floor.Less(wrote.Version.Clock().Max()) {
 		return err
 	}
 	return r.server.db.Delete(r.ctx, wrote.Key, r.server.opts.Write, kvstore.Replaces(wrote.Version))
 }
 
-// takeBack deletes the attempt that a stopped Update has left beside a string, which it might hide.
+// deleteAbandonedSibling deletes the attempt that a stopped Update has left beside a string, which it might hide.
 // That is the sibling that the last item it has shown covers, but does not have.
-func (r *request) takeBack(shown kvstore.Item) error {
-	if crdt.Encoded(valueOf(shown).Value) {
+func (r *request) deleteAbandonedSibling(lastRead kvstore.Item) error {
+	if crdt.Encoded(valueOf(lastRead).Value) {
 		return nil // they merge, and the attempt may have changes that the other lacks
 	}
-	now, err := r.server.node.ReadBase(r.ctx, shown.Key, r.server.opts.Write)
+	now, err := r.server.node.ReadBase(r.ctx, lastRead.Key, r.server.opts.Write)
 	for _, sibling := range now.Siblings() {
 		same := func(it kvstore.Item) bool { return it.Version.Equal(sibling.Version) }
-		if shown.Version.After(sibling.Version) && shown.Siblings() != nil && !slices.ContainsFunc(shown.Siblings(), same) {
-			return r.server.db.Delete(r.ctx, shown.Key, r.server.opts.Write, kvstore.Replaces(sibling.Version))
+		if lastRead.Version.After(sibling.Version) && lastRead.Siblings() != nil && !slices.ContainsFunc(lastRead.Siblings(), same) {
+			return r.server.db.Delete(r.ctx, lastRead.Key, r.server.opts.Write, kvstore.Replaces(sibling.Version))
 		}
 	}
 	return err
@@ -137,25 +137,25 @@ func (s *Server) putOptions(expires time.Time) []kvstore.PutOption {
 	if expires.IsZero() {
 		return []kvstore.PutOption{s.opts.Write}
 	}
-	return []kvstore.PutOption{s.opts.Write, kvstore.ExpiresAt(s.bounded(expires))}
+	return []kvstore.PutOption{s.opts.Write, kvstore.ExpiresAt(s.clampExpiry(expires))}
 }
 
 // mutate changes a counter or set, and gives what that made of it. If the key holds something else,
 // convert makes the right kind of that, or fails.
 func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.State, error)) (value, error) {
 	var made value
-	edit := func(d *draft) error {
-		err := d.mutate(m)
-		made = d.value
+	edit := func(pending *pendingValue) error {
+		err := pending.mutate(m)
+		made = pending.value
 		return err
 	}
-	if r.draft != nil {
-		err := edit(r.draft)
+	if r.pending != nil {
+		err := edit(r.pending)
 		return made, err
 	}
 	if r.server.db.KeepsSiblings() { // no SET is a plain put there, so the node would take an empty string for none
-		r.releaseValues()
-		v, err := r.loadBase(key)
+		r.releaseValueMemory()
+		v, err := r.loadForWrite(key)
 		if err == nil && v.Found() && len(v.Value) == 0 {
 			_, err = convert(value{Item: kvstore.NewItem(key, nil)}) // which fails as for a plain one
 		}
@@ -168,7 +168,7 @@ func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.
 		if !errors.Is(err, kvstore.ErrWrongType) || kvstore.OutcomeOf(err) != kvstore.NotApplied {
 			return valueOf(it), err
 		}
-		if done, err := r.tryStep(key, edit); done {
+		if done, err := r.tryUpdateAtomically(key, edit); done {
 			return made, err
 		}
 		time.Sleep(time.Duration(attempt) * time.Millisecond) // to get out of step with other writers

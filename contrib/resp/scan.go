@@ -13,41 +13,41 @@ import (
 )
 
 const (
-	// laterCount is the least COUNT after the first page. The node reads far ahead for each page,
+	// minLaterPageCount is the least COUNT after the first page. The node reads far ahead for each page,
 	// so small ones would make a long scan very slow.
-	laterCount = 1000
+	minLaterPageCount = 1000
 	// maxCount is the most.
-	maxCount = 16 * laterCount
-	// pageTime ends a page of SCAN at the next chance, whatever it has found.
-	pageTime = 100 * time.Millisecond
-	// pageBytes end a page of SCAN whatever its COUNT.
-	pageBytes = 1 << 20
+	maxCount = 16 * minLaterPageCount
+	// maxPageTime ends a page of SCAN at the next chance, whatever it has found.
+	maxPageTime = 100 * time.Millisecond
+	// maxPageBytes end a page of SCAN whatever its COUNT.
+	maxPageBytes = 1 << 20
 	// maxPatternBytes bounds a pattern, since matching takes its length times the key's.
 	maxPatternBytes = 1 << 10
 )
 
-// A query is what SCAN, SSCAN or KEYS asks for.
-type query struct {
+// A scanQuery is what SCAN, SSCAN or KEYS asks for.
+type scanQuery struct {
 	from              cursor
 	pattern, typeName string
 	count             int64 // of keys to look at
 }
 
-// query reads a cursor, which is argument i, and the options behind it.
-func (r *request) query(i int) (query, error) {
-	from, err := strconv.ParseUint(r.word(i), 10, cursorBits)
+// parseScanQuery reads a cursor, which is argument i, and the options behind it.
+func (r *request) parseScanQuery(i int) (scanQuery, error) {
+	from, err := strconv.ParseUint(r.upperArg(i), 10, cursorBits)
 	if err != nil {
-		return query{}, errorf("invalid cursor")
+		return scanQuery{}, errorf("invalid cursor")
 	}
-	q := query{from: cursor(from), pattern: "*", count: 10}
+	q := scanQuery{from: cursor(from), pattern: "*", count: 10}
 	for i++; i < len(r.args) && err == nil; i += 2 {
-		switch option := r.word(i); {
+		switch option := r.upperArg(i); {
 		case i+1 == len(r.args):
 			err = errSyntax
 		case option == "MATCH":
-			q.pattern, err = r.pattern(i + 1)
-		case option == "TYPE" && !r.cmd.keyed():
-			q.typeName = strings.ToLower(r.word(i + 1))
+			q.pattern, err = r.patternArg(i + 1)
+		case option == "TYPE" && !r.cmd.takesKeys():
+			q.typeName = strings.ToLower(r.upperArg(i + 1))
 		case option == "COUNT":
 			if q.count, err = parseInt(r.args[i+1]); err == nil && q.count < 1 {
 				err = errSyntax
@@ -59,34 +59,34 @@ func (r *request) query(i int) (query, error) {
 	return q, err
 }
 
-func (r *request) pattern(i int) (string, error) {
+func (r *request) patternArg(i int) (string, error) {
 	if len(r.args[i]) > maxPatternBytes {
 		return "", errorf("a pattern has at most %d bytes", maxPatternBytes)
 	}
 	return string(r.args[i]), nil
 }
 
-// wants reports whether the query asks for an item. None asks for the keys of groups: the protocol has no
+// matches reports whether the query asks for an item. None asks for the keys of groups: the protocol has no
 // way to name them, and their bytes would break clients that take keys for text.
-func (q *query) wants(it kvstore.Item) bool {
-	if _, _, grouped := kvstore.SplitKey(it.Key); grouped || !match(q.pattern, it.Key) {
+func (q *scanQuery) matches(it kvstore.Item) bool {
+	if _, _, grouped := kvstore.SplitKey(it.Key); grouped || !matchGlob(q.pattern, it.Key) {
 		return false
 	}
 	v := valueOf(it)
 	return v.exists() && (q.typeName == "" || q.typeName == v.typeName())
 }
 
-// walk gives the node's pages for a query to visit, until that has had enough or the client has
+// forEachPage gives the node's pages for a query to visit, until that has had enough or the client has
 // gone. They have only the keys that the client may see. mark is the first byte of the reply.
-func (r *request) walk(q query, mark byte, visit func(kvstore.Page) (enough bool, err error)) error {
-	claim := r.claimValues()
+func (r *request) forEachPage(q scanQuery, typeByte byte, visit func(kvstore.Page) (enough bool, err error)) error {
+	claim := r.valueMemoryClaim()
 	caller := r.caller.Load()
 	from := q.from.token()
 	prefix, showsAny := caller.NarrowUngrouped(literalPrefix(q.pattern))
 	if !showsAny {
 		return r.authorize() // which tells a caller who was revoked just now
 	}
-	r.looked = time.Now()
+	r.clientCheckedAt = time.Now()
 	reached := from
 	withoutStrings := bridge.StatesOnly[kvstore.ScanOption]() // A set has to be seen, since an empty one is no key.
 	for page, err := range r.server.db.Pages(claim, from, r.server.opts.Read, kvstore.Prefix(prefix), withoutStrings) {
@@ -103,75 +103,75 @@ func (r *request) walk(q query, mark byte, visit func(kvstore.Page) (enough bool
 			return err
 		}
 		claim.Release()
-		if err := r.checkClient(mark); err != nil {
+		if err := r.checkClientConnected(typeByte); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// find gives a page of keys, and where the next begins; 0 after the last.
-func (r *request) find(q query) (found []string, next cursor, err error) {
+// scanPage gives a page of keys, and where the next begins; 0 after the last.
+func (r *request) scanPage(q scanQuery) (found []string, next cursor, err error) {
 	began := time.Now()
 	last := q.from
 	bytes := 0
 	work := q.count
-	err = r.walk(q, '*', func(page kvstore.Page) (enough bool, _ error) {
+	err = r.forEachPage(q, '*', func(page kvstore.Page) (enough bool, _ error) {
 		for _, it := range page.Items {
 			at := cursorOf(it.Key)
-			if at > last && (q.count <= 0 || bytes >= pageBytes) {
+			if at > last && (q.count <= 0 || bytes >= maxPageBytes) {
 				next = at
 				return true, nil
 			}
 			last = at
 			q.count = q.count - 1
-			if q.wants(it) {
+			if q.matches(it) {
 				found = append(found, it.Key)
 				bytes = bytes + len(it.Key) + entryBytes
 			}
 		}
 		// Keys that are deleted, or lack the pattern's prefix, are work too, though no page shows them.
 		if page.Full {
-			work -= laterCount
+			work -= minLaterPageCount
 		}
-		if at := cursorAt(page.Next); !page.Last && at > q.from && (work <= 0 || time.Since(began) > pageTime) {
+		if at := cursorAt(page.Next); !page.Last && at > q.from && (work <= 0 || time.Since(began) > maxPageTime) {
 			next, found = at, slices.DeleteFunc(found, func(key string) bool { return cursorOf(key) >= at })
 			return true, nil
 		}
-		return false, r.gather(bytes)
+		return false, r.reserveMultiKeyReply(bytes)
 	})
 	return found, next, err
 }
 
 func scan(r *request) error {
-	q, err := r.query(1)
+	q, err := r.parseScanQuery(1)
 	if err != nil {
 		return err
 	}
 	if q.from != 0 {
-		q.count = max(q.count, laterCount)
+		q.count = max(q.count, minLaterPageCount)
 	}
 	q.count = min(q.count, maxCount)
-	found, next, err := r.find(q)
+	found, next, err := r.scanPage(q)
 	return cmp.Or(err, r.answer([]any{strconv.FormatUint(uint64(next), 10), found}))
 }
 
-func keys(r *request) error {
-	pattern, err := r.pattern(1)
+func keysCommand(r *request) error {
+	pattern, err := r.patternArg(1)
 	if err != nil {
 		return err
 	}
 	var found []string
-	q := query{pattern: pattern}
+	q := scanQuery{pattern: pattern}
 	bytes := 0
-	err = r.walk(q, '*', func(page kvstore.Page) (bool, error) {
+	err = r.forEachPage(q, '*', func(page kvstore.Page) (bool, error) {
 		for _, it := range page.Items {
-			if q.wants(it) {
+			if q.matches(it) {
 				found = append(found, it.Key)
 				bytes = bytes + len(it.Key) + entryBytes
 			}
 		}
-		return false, r.gather(bytes)
+		return false, r.reserveMultiKeyReply(bytes)
 	})
 	if err != nil {
 		return err
@@ -180,11 +180,11 @@ func keys(r *request) error {
 }
 
 func dbsize(r *request) error {
-	q := query{pattern: "*"}
+	q := scanQuery{pattern: "*"}
 	n := 0
-	err := r.walk(q, ':', func(page kvstore.Page) (bool, error) {
+	err := r.forEachPage(q, ':', func(page kvstore.Page) (bool, error) {
 		for _, it := range page.Items {
-			if q.wants(it) {
+			if q.matches(it) {
 				n++
 			}
 		}
@@ -206,9 +206,9 @@ func cursorOf(key string) cursor   { return cursorAt(ring.Token(key)) }
 // token is the first of c.
 func (c cursor) token() uint64 { return uint64(c) << (64 - cursorBits) }
 
-// match reports whether s fits a pattern of Redis, with *, ?, [a-c], [^a] and \. It goes by bytes
+// matchGlob reports whether s fits a pattern of Redis, with *, ?, [a-c], [^a] and \. It goes by bytes
 // and knows no separator, unlike path.Match. Only the last star is ever tried again.
-func match(pattern, s string) bool {
+func matchGlob(pattern, s string) bool {
 	var afterStar, skipped string
 	for s != "" {
 		if strings.HasPrefix(pattern, "*") {

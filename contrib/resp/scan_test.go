@@ -45,7 +45,7 @@ func TestScanDoesBoundedWork(t *testing.T) {
 			before := scanned(s.db)
 			words := strings.Fields(w.do("SCAN " + at + " " + options))
 			at, found = words[1][1:], append(found, words[3:]...)
-			require.LessOrEqual(t, scanned(s.db)-before, uint64(maxCount/laterCount), options)
+			require.LessOrEqual(t, scanned(s.db)-before, uint64(maxCount/minLaterPageCount), options)
 		}
 		require.Greater(t, calls, 2, options)
 		require.Len(t, found, want, options)
@@ -65,7 +65,7 @@ func TestKeysOfGroupsAreNotListed(t *testing.T) {
 
 // busyFor keeps the room for values from the server's commands until they have run for so long.
 func busyFor(t *testing.T, s *Server, d time.Duration) {
-	all := s.reading.Claim(t.Context())
+	all := s.readBudget.Claim(t.Context())
 	require.True(t, all.Take(s.budget.limit))
 	time.AfterFunc(d, all.Release)
 }
@@ -107,7 +107,7 @@ func TestClientThatHasOnlyStoppedSendingIsAnswered(t *testing.T) {
 	s := single(t, nil)
 	dial(t, s.Addr()).do("MSET " + strings.Join(numbered("k%d v", 5000), " "))
 	w := dial(t, s.Addr())
-	busyFor(t, s, 4*lookEvery)
+	busyFor(t, s, 4*clientCheckInterval)
 	w.Write(encode("PING", "DBSIZE", "KEYS k4999", "INCR n"))
 	w.Conn.(*net.TCPConn).CloseWrite()
 	require.Equal(t, []string{"+PONG", ":5000", "*1 $k4999", ":1", "closed"}, []string{w.reply(), w.reply(), w.reply(), w.reply(), w.reply()})

@@ -44,20 +44,20 @@ func (r *request) findScript() error {
 	}
 	if !strings.HasPrefix(r.cmd.name, "evalsha") {
 		r.script, err = r.server.scripts.Load(r.args[1])
-		return fromScript(err)
+		return convertScriptError(err)
 	}
-	r.script = r.scriptNamed(1)
+	r.script = r.cachedScriptForArg(1)
 	if r.script == nil {
 		return errNoScript
 	}
 	return nil
 }
 
-func (r *request) scriptNamed(i int) *script.Script {
-	return r.server.scripts.Find(strings.ToLower(r.word(i)))
+func (r *request) cachedScriptForArg(i int) *script.Script {
+	return r.server.scripts.Find(strings.ToLower(r.upperArg(i)))
 }
 
-func fromScript(err error) error {
+func convertScriptError(err error) error {
 	if e, ok := errors.AsType[script.Error](err); ok {
 		return replyError(e)
 	}
@@ -66,7 +66,7 @@ func fromScript(err error) error {
 
 // runScript runs r.script on r.draft. An error means that the script was stopped, and that its changes must be dropped.
 func runScript(r *request) error {
-	defer r.halveTime()()
+	defer r.halveTimeout()()
 	select {
 	case r.server.interpreters <- struct{}{}:
 		defer func() { <-r.server.interpreters }()
@@ -76,45 +76,45 @@ func runScript(r *request) error {
 	keys, _ := r.scriptKeys()
 	denied := false
 	reply, err := r.script.Run(r.ctx, keys, r.args[3+len(keys):], func(args [][]byte) (any, error) {
-		reply, err := r.commandOfScript(args)
-		denied = denied || isDenial(reply)
+		reply, err := r.runScriptCommand(args)
+		denied = denied || isPermissionError(reply)
 		return reply, err
 	})
-	if denied && isDenial(reply) {
+	if denied && isPermissionError(reply) {
 		err = reply.(script.Error) // NOPERM promises that nothing has happened
 	}
-	return cmp.Or(fromScript(err), r.answerScript(reply))
+	return cmp.Or(convertScriptError(err), r.answerScript(reply))
 }
 
-func isDenial(reply any) bool {
+func isPermissionError(reply any) bool {
 	e, ok := reply.(script.Error)
 	return ok && strings.HasPrefix(string(e), "NOPERM ")
 }
 
-func (r *request) commandOfScript(args [][]byte) (any, error) {
-	asked := request{conn: r.conn, args: args, cmd: lookUp(args[0])}
+func (r *request) runScriptCommand(args [][]byte) (any, error) {
+	asked := request{conn: r.conn, args: args, cmd: lookUpCommand(args[0])}
 	switch c := asked.cmd; {
 	case c == nil:
-		return nil, lacking(unknown(asked.word(0)))
-	case c.has(scripted) || c.name == "unwatch":
+		return nil, stopAsUnsupported(unknownCommandError(asked.upperArg(0)))
+	case c.hasFlag(flagScript) || c.name == "unwatch":
 		return script.Error("ERR This Redis command is not allowed from script"), nil
-	case c.has(writes) && !r.cmd.has(writes):
+	case c.hasFlag(flagWrites) && !r.cmd.hasFlag(flagWrites):
 		return script.Error("ERR Write commands are not allowed from read-only scripts."), nil
 	}
-	if err := asked.checkNested(); err != nil {
-		return nil, lacking(err)
+	if err := asked.checkNestable(); err != nil {
+		return nil, stopAsUnsupported(err)
 	}
-	inner, err := r.within(args)
+	inner, err := r.runNested(args)
 	if err != nil {
 		return nil, err
 	}
-	reply, _ := cutReply(inner.encoded())
+	reply, _ := cutReply(inner.encodedReply())
 	return reply, nil
 }
 
-// lacking stops a script at a command that Redis may have carried out. A script that caught the error
+// stopAsUnsupported stops a script at a command that Redis may have carried out. A script that caught the error
 // would go on with another value, and one that did not would leave half of its writes.
-func lacking(why error) error { return script.Stop(strings.TrimPrefix(why.Error(), "ERR ")) }
+func stopAsUnsupported(why error) error { return script.Stop(strings.TrimPrefix(why.Error(), "ERR ")) }
 
 // cutReply reads a reply of this server. Scripts see those of RESP3 as those of RESP2.
 func cutReply(b []byte) (reply any, rest []byte) {
@@ -159,11 +159,11 @@ func (r *request) answerScript(reply any) error {
 		}
 		r.reply = fmt.Appendf(r.reply, "=%d\r\n%s\r\n", len(v), v)
 	case script.Map:
-		r.answerEach('%', len(v)/2, v)
+		r.answerScriptCollection('%', len(v)/2, v)
 	case script.Set:
-		r.answerEach('~', len(v), v)
+		r.answerScriptCollection('~', len(v), v)
 	case []any:
-		r.answerEach('*', len(v), v)
+		r.answerScriptCollection('*', len(v), v)
 	default:
 		r.answer(v)
 	}
@@ -171,21 +171,21 @@ func (r *request) answerScript(reply any) error {
 }
 
 // answerNumber appends a number of RESP3, which is a string in RESP2.
-func (r *request) answerNumber(mark byte, text string) {
+func (r *request) answerNumber(typeByte byte, text string) {
 	if r.resp3 {
-		r.reply = fmt.Appendf(r.reply, "%c%s\r\n", mark, text)
+		r.reply = fmt.Appendf(r.reply, "%c%s\r\n", typeByte, text)
 	} else {
 		r.answer(text)
 	}
 }
 
-// answerEach appends a collection of RESP3 with n entries, which is an array in RESP2.
-func (r *request) answerEach(mark byte, n int, all []any) {
+// answerScriptCollection appends a collection of RESP3 with n entries, which is an array in RESP2.
+func (r *request) answerScriptCollection(typeByte byte, n int, all []any) {
 	if !r.resp3 {
-		mark = '*'
+		typeByte = '*'
 		n = len(all)
 	}
-	r.reply = fmt.Appendf(r.reply, "%c%d\r\n", mark, n)
+	r.reply = fmt.Appendf(r.reply, "%c%d\r\n", typeByte, n)
 	for _, e := range all {
 		r.answerScript(e)
 	}
@@ -193,10 +193,10 @@ func (r *request) answerEach(mark byte, n int, all []any) {
 
 // manageScripts is SCRIPT. It concerns this member only; cluster clients send it to all.
 func manageScripts(r *request) error {
-	sub := r.word(1)
+	sub := r.upperArg(1)
 	n := len(r.args)
 	if sub != "FLUSH" {
-		if err := r.check(anyReader, ""); err != nil {
+		if err := r.checkAccess(classReadAny, ""); err != nil {
 			return err
 		}
 	}
@@ -204,23 +204,23 @@ func manageScripts(r *request) error {
 	case sub == "LOAD" && n == 3:
 		s, err := r.server.scripts.Load(r.args[2])
 		if err != nil {
-			return fromScript(err)
+			return convertScriptError(err)
 		}
 		return r.answer(s.SHA)
 	case sub == "EXISTS" && n > 2:
 		var known []any
 		for i := 2; i < n; i++ {
-			known = append(known, r.scriptNamed(i) != nil)
+			known = append(known, r.cachedScriptForArg(i) != nil)
 		}
 		return r.answer(known)
-	case sub == "FLUSH" && (n == 2 || (n == 3 && (r.word(2) == "SYNC" || r.word(2) == "ASYNC"))):
-		if err := r.check(bridge.ClassAdmin, ""); err != nil { // the scripts are those of all clients
+	case sub == "FLUSH" && (n == 2 || (n == 3 && (r.upperArg(2) == "SYNC" || r.upperArg(2) == "ASYNC"))):
+		if err := r.checkAccess(bridge.ClassAdmin, ""); err != nil { // the scripts are those of all clients
 			return err
 		}
 		ended := r.caller.Load().Administers("script flush")
 		r.server.scripts.Flush()
 		ended(nil)
-		return r.answer(ok)
+		return r.answer(statusOK)
 	case sub == "KILL" && n == 2: // their limits end them
 		return replyError("NOTBUSY No scripts in execution right now.")
 	}

@@ -19,33 +19,33 @@ import (
 )
 
 const (
-	// service is the name under which members announce their servers.
-	service = "redis"
+	// serviceName is the name under which members announce their servers.
+	serviceName = "redis"
 	// closeWait is how long a connection that ends may take for what it has begun.
 	closeWait = time.Second
 	// replyWait is the part of that in which commands are only answered, and no longer carried out.
 	replyWait = closeWait / 4
-	// acceptPause follows a failed accept, such as for lack of file descriptors.
-	acceptPause = 50 * time.Millisecond
+	// acceptRetryDelay follows a failed accept, such as for lack of file descriptors.
+	acceptRetryDelay = 50 * time.Millisecond
 	// maxInterpreters bounds the scripts that run at a time.
 	maxInterpreters = 8
 )
 
 // A Server answers Redis clients for one node.
 type Server struct {
-	db       *kvstore.DB
-	node     bridge.Node[kvstore.Item, kvstore.Consistency] // what db does not export
-	judge    *bridge.Judge
-	opts     Options
-	listener net.Listener
-	started  time.Time
-	members  members
-	turns    turns
-	gather   gather
-	budget   budget
-	reading  *bridge.Budget
-	pauses   *bridge.PauseWatch
-	scripts  script.Cache
+	db         *kvstore.DB
+	node       bridge.Node[kvstore.Item, kvstore.Consistency] // what db does not export
+	authorizer *bridge.Judge
+	opts       Options
+	listener   net.Listener
+	started    time.Time
+	members    memberTracker
+	keyQueues  keyQueues
+	coalescer  sendCoalescer
+	budget     memoryBudget
+	readBudget *bridge.Budget
+	pauses     *bridge.PauseWatch
+	scripts    script.Cache
 	// interpreters has a token for each script that runs, and so bounds their memory.
 	interpreters chan struct{}
 	timeout      time.Duration                  // of one command
@@ -71,7 +71,7 @@ type Server struct {
 // It fails with kvstore.ErrInvalid or kvstore.ErrListen.
 func Listen(addr string, db *kvstore.DB, o *Options) (*Server, error) {
 	if db == nil {
-		return nil, invalid("the DB is nil")
+		return nil, invalidOptionError("the DB is nil")
 	}
 	if o == nil {
 		o = &Options{}
@@ -92,24 +92,24 @@ func Listen(addr string, db *kvstore.DB, o *Options) (*Server, error) {
 
 func serve(listener net.Listener, db *kvstore.DB, o Options) *Server {
 	o.TLS, o.MaxConnections = o.TLS.Clone(), o.maxConnections()
-	s := &Server{db: db, judge: bridge.JudgeOf(db), opts: o, started: time.Now(), pauses: bridge.NewPauseWatch(), timeout: timeoutFor(db.Settings())}
+	s := &Server{db: db, authorizer: bridge.JudgeOf(db), opts: o, started: time.Now(), pauses: bridge.NewPauseWatch(), timeout: commandTimeout(db.Settings())}
 	s.node = bridge.NodeOf[kvstore.Item, kvstore.Consistency](db)
 	s.listener = s.pauses.Listener(directListener{listener})
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.interpreters = make(chan struct{}, min(runtime.GOMAXPROCS(0), maxInterpreters))
 	s.mu.conns = map[*conn]struct{}{}
-	s.turns.mu.waiting = map[string][]*turn{}
-	s.budget.limit, s.reading = o.bufferBytes(), bridge.NewBudget(int64(o.bufferBytes()/readingShare))
-	s.members.db, s.members.addr = db, o.advertised(listener.Addr().(*net.TCPAddr))
-	s.members.level = cmp.Or(o.Read, db.Settings().Read)
-	s.members.turn = make(chan struct{}, 1)
-	s.members.wanted = make(chan struct{}, 1)
-	s.members.latest.Store(&layout{replaced: make(chan struct{})})
-	bridge.MemberOf(db).Announce(service, s.members.addr)
-	changed := s.judge.Changed()
-	s.background.Go(func() { s.expelRevoked(changed) })
-	s.serving.Go(s.accept)
-	s.background.Go(func() { s.members.watch(s.ctx) })
+	s.keyQueues.mu.waiting = map[string][]*keyWaiter{}
+	s.budget.limit, s.readBudget = o.bufferBytes(), bridge.NewBudget(int64(o.bufferBytes()/readBudgetDivisor))
+	s.members.db, s.members.addr = db, o.advertisedAddr(listener.Addr().(*net.TCPAddr))
+	s.members.readLevel = cmp.Or(o.Read, db.Settings().Read)
+	s.members.pollLock = make(chan struct{}, 1)
+	s.members.pollRequests = make(chan struct{}, 1)
+	s.members.latest.Store(&slotLayout{replaced: make(chan struct{})})
+	bridge.MemberOf(db).Announce(serviceName, s.members.addr)
+	changed := s.authorizer.Changed()
+	s.background.Go(func() { s.disconnectRevokedLoop(changed) })
+	s.serving.Go(s.acceptLoop)
+	s.background.Go(func() { s.members.pollLoop(s.ctx) })
 	return s
 }
 
@@ -121,7 +121,7 @@ func (s *Server) Addr() string { return s.listener.Addr().String() }
 func (s *Server) Close() (err error) {
 	s.closeOnce.Do(func() {
 		s.closing.Store(true)
-		bridge.MemberOf(s.db).Announce(service, "")
+		bridge.MemberOf(s.db).Announce(serviceName, "")
 		err = s.listener.Close()
 		for _, c := range s.connections() {
 			_ = c.socket.SetReadDeadline(time.Now())
@@ -129,7 +129,7 @@ func (s *Server) Close() (err error) {
 		giveUp := time.AfterFunc(closeWait-replyWait, s.cancel)
 		force := time.AfterFunc(closeWait, func() {
 			for _, c := range s.connections() {
-				c.cut()
+				c.closeSocket()
 			}
 		})
 		s.serving.Wait()
@@ -148,37 +148,37 @@ func (s *Server) connections() []*conn {
 	return slices.Collect(maps.Keys(s.mu.conns))
 }
 
-func (s *Server) accept() {
+func (s *Server) acceptLoop() {
 	for {
 		socket, err := s.listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		} else if err != nil {
-			time.Sleep(acceptPause)
+			time.Sleep(acceptRetryDelay)
 			continue
 		}
 		c := newConn(s, socket)
-		excess := s.admit(c)
+		excess := s.addConn(c)
 		if excess == c && s.opts.TLS == nil {
 			// The buffer of a new socket is empty, so this does not block.
 			_, _ = socket.Write([]byte("-ERR max number of clients reached\r\n"))
 		}
 		if excess != nil {
 			s.rejected.Add(1)
-			excess.cut()
+			excess.closeSocket()
 		}
 		if excess != c {
 			s.serving.Go(func() {
-				defer s.forget(c)
+				defer s.removeConn(c)
 				c.serve()
 			})
 		}
 	}
 }
 
-// admit adds c, and gives the connection that is one too many, if any. That is the oldest one
+// addConn adds c, and gives the connection that is one too many, if any. That is the oldest one
 // that has shown no credentials, so that strangers cannot lock clients out; else c itself.
-func (s *Server) admit(c *conn) (excess *conn) {
+func (s *Server) addConn(c *conn) (excess *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.conns[c] = struct{}{}
@@ -187,7 +187,7 @@ func (s *Server) admit(c *conn) (excess *conn) {
 	}
 	excess = c
 	for other := range s.mu.conns {
-		if !other.trusted() && other.id < excess.id {
+		if !other.isAuthenticated() && other.id < excess.id {
 			excess = other
 		}
 	}
@@ -195,7 +195,7 @@ func (s *Server) admit(c *conn) (excess *conn) {
 	return excess
 }
 
-func (s *Server) forget(c *conn) {
+func (s *Server) removeConn(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.mu.conns, c)

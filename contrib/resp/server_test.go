@@ -155,7 +155,7 @@ func TestOnlyIdleClientsMayTakeTheirTime(t *testing.T) {
 		halting.Write([]byte("*2\r\n"))
 		idle.pipe("AUTH p", "INCR n", "EXPIRE n 5", "INCR n")
 		require.Equal(t, []string{"closed", "closed"}, []string{stranger.reply(), halting.reply()})
-		time.Sleep(patience)
+		time.Sleep(clientTimeout)
 		require.Equal(t, []string{":1", ":-1"}, idle.pipe("INCR n", "TTL n"))
 	})
 }

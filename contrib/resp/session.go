@@ -32,23 +32,23 @@ func auth(r *request) (err error) {
 	if err != nil {
 		return err
 	}
-	return r.answer(ok)
+	return r.answer(statusOK)
 }
 
 func hello(r *request) (err error) {
 	resp3 := r.resp3
 	if len(r.args) > 1 {
-		resp3 = r.word(1) == "3"
-		if !resp3 && r.word(1) != "2" {
+		resp3 = r.upperArg(1) == "3"
+		if !resp3 && r.upperArg(1) != "2" {
 			return replyError("NOPROTO unsupported protocol version")
 		}
 	}
 	for i := 2; i < len(r.args); {
 		switch {
-		case r.word(i) == "AUTH" && i+2 < len(r.args):
+		case r.upperArg(i) == "AUTH" && i+2 < len(r.args):
 			err = r.logIn(string(r.args[i+1]), r.args[i+2])
 			i = i + 3
-		case r.word(i) == "SETNAME" && i+1 < len(r.args):
+		case r.upperArg(i) == "SETNAME" && i+1 < len(r.args):
 			err = r.setName(r.args[i+1])
 			i = i + 2
 		default:
@@ -58,7 +58,7 @@ func hello(r *request) (err error) {
 			return err
 		}
 	}
-	if !r.trusted() {
+	if !r.isAuthenticated() {
 		return errNoAuth
 	}
 	proto := 2
@@ -66,36 +66,36 @@ func hello(r *request) (err error) {
 	if resp3 {
 		proto = 3
 	}
-	return r.answer(pairs{"server", "redis", "version", script.RedisVersion, "proto", proto, "id", r.id, "mode", "cluster", "role", "master", "modules", []any{}})
+	return r.answer(mapReply{"server", "redis", "version", script.RedisVersion, "proto", proto, "id", r.id, "mode", "cluster", "role", "master", "modules", []any{}})
 }
 
 func (s *session) setName(name []byte) error {
-	if len(name) > maxNameBytes || !isWord(string(name)) {
+	if len(name) > maxNameBytes || !isPrintableWord(string(name)) {
 		return errorf("a client's name has at most %d bytes, and no spaces, newlines or special characters", maxNameBytes)
 	}
 	s.name = append([]byte(nil), name...)
 	return nil
 }
 
-func client(r *request) error {
-	switch sub, n := r.word(1), len(r.args); {
+func clientCommand(r *request) error {
+	switch sub, n := r.upperArg(1), len(r.args); {
 	case sub == "ID" && n == 2:
 		return r.answer(r.id)
 	case sub == "GETNAME" && n == 2:
-		r.bulk(r.name)
+		r.appendBulk(r.name)
 		return nil
 	case sub == "SETNAME" && n == 3:
-		r.answer(ok)
+		r.answer(statusOK)
 		return r.setName(r.args[2])
 	case sub == "SETINFO" && n == 4:
-		return r.answer(ok)
+		return r.answer(statusOK)
 	}
 	return r.unknownSubcommand("ID, GETNAME, SETNAME and SETINFO")
 }
 
 func quit(r *request) error {
 	r.quitting = true
-	return r.answer(ok)
+	return r.answer(statusOK)
 }
 
 func ping(r *request) error {
@@ -109,11 +109,11 @@ func ping(r *request) error {
 }
 
 func selectDB(r *request) error {
-	if r.word(1) != "0" {
+	if r.upperArg(1) != "0" {
 		return errorf("DB index is out of range: there is only database 0; keep keys apart by a prefix")
 	}
-	return r.answer(ok)
+	return r.answer(statusOK)
 }
 
-// agree answers commands that ask for what is so anyway.
-func agree(r *request) error { return r.answer(ok) }
+// answerOK answers commands that ask for what is so anyway.
+func answerOK(r *request) error { return r.answer(statusOK) }

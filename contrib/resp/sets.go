@@ -18,10 +18,10 @@ func srem(rs []*request) error { return changeSet(rs, false) }
 func changeSet(rs []*request, add bool) error {
 	first := rs[0]
 	change := &setChange{requests: rs, add: add}
-	if err := first.gatherLowWrites(); err != nil {
+	if err := first.repairMinorityWrites(); err != nil {
 		return err
 	}
-	done, err := first.tryStep(first.key, change.edit)
+	done, err := first.tryUpdateAtomically(first.key, change.edit)
 	// A step writes nothing above the size limit, but a set that a merge has made too large must be able to shrink.
 	tooLarge := !add && errors.Is(err, kvstore.ErrValueTooLarge) && kvstore.OutcomeOf(err) == kvstore.NotApplied
 	if !done || tooLarge {
@@ -36,13 +36,13 @@ func changeSet(rs []*request, add bool) error {
 	return nil
 }
 
-// gatherLowWrites brings to a majority what the node's read level sees beyond one, since a step asks only a majority.
-func (r *request) gatherLowWrites() error {
+// repairMinorityWrites brings to a majority what the node's read level sees beyond one, since a step asks only a majority.
+func (r *request) repairMinorityWrites() error {
 	switch r.server.db.Settings().Read {
 	case kvstore.One, kvstore.LocalOne, kvstore.LocalQuorum, kvstore.Quorum, kvstore.Strong:
 		return nil
 	}
-	_, err := r.loadBase(r.key)
+	_, err := r.loadForWrite(r.key)
 	return err
 }
 
@@ -60,7 +60,7 @@ func (c *setChange) plan(set value) (m crdt.Mutation, needed bool) {
 	seen := map[string]bool{}
 	c.counts = make([]int, len(c.requests))
 	for i, r := range c.requests {
-		for _, e := range r.texts(2) {
+		for _, e := range r.stringArgsFrom(2) {
 			if seen[e] {
 				continue
 			}
@@ -78,28 +78,28 @@ func (c *setChange) plan(set value) (m crdt.Mutation, needed bool) {
 }
 
 // edit makes the change within a step.
-func (c *setChange) edit(d *draft) error {
-	if _, err := asSet(d.value); err != nil {
+func (c *setChange) edit(pending *pendingValue) error {
+	if _, err := asSet(pending.value); err != nil {
 		return errWrongType
 	}
-	m, needed := c.plan(d.value)
+	m, needed := c.plan(pending.value)
 	if !needed {
 		return nil
 	}
-	return d.mutate(m)
+	return pending.mutate(m)
 }
 
 // readAndMutate makes the change without a step. The set may change between the read and the mutation.
 func (c *setChange) readAndMutate() error {
 	r := c.requests[0]
-	r.releaseValues()
-	before, err := r.loadBase(r.key)
-	_, wrong := asSet(before)
+	r.releaseValueMemory()
+	before, err := r.loadForWrite(r.key)
+	_, typeErr := asSet(before)
 	if err == nil && c.add && !before.Expires.IsZero() && !before.exists() {
 		// To clients the key is new, so it must not expire with the empty set.
 		err = r.deleteEmpty(before)
 	}
-	if err = cmp.Or(err, wrong); err != nil {
+	if err = cmp.Or(err, typeErr); err != nil {
 		return err
 	}
 	m, needed := c.plan(before)
@@ -120,26 +120,26 @@ func (r *request) deleteEmpty(v value) error {
 
 // asSet gives a set, which is empty if there is no value.
 func asSet(v value) (crdt.State, error) {
-	if v.Found() && v.state.Kind() != crdt.SetKind && !v.blank() {
+	if v.Found() && v.state.Kind() != crdt.SetKind && !v.isPlaceholder() {
 		return crdt.State{}, kvstore.ErrWrongType
 	}
 	return v.state, nil
 }
 
-// onSet makes a command that reads one set.
-func onSet(answer func(*request, value) error) func(*request) error {
+// setReadCommand makes a command that reads one set.
+func setReadCommand(answer func(*request, value) error) func(*request) error {
 	return func(r *request) error {
 		v, err := r.load(r.key, r.readLevel())
-		_, wrong := asSet(v)
-		if err = cmp.Or(err, wrong); err != nil {
+		_, typeErr := asSet(v)
+		if err = cmp.Or(err, typeErr); err != nil {
 			return err
 		}
 		return answer(r, v)
 	}
 }
 
-func smembers(r *request, set value) error { return r.answer(elements(set.elements())) }
-func scard(r *request, set value) error    { return r.answer(set.size()) }
+func smembers(r *request, set value) error { return r.answer(setReply(set.elements())) }
+func scard(r *request, set value) error    { return r.answer(set.setSize()) }
 
 func sismember(r *request) error {
 	contains, err := r.loadMembership()
@@ -155,7 +155,7 @@ func smismember(r *request) error {
 		return err
 	}
 	var found []any
-	for _, e := range r.texts(2) {
+	for _, e := range r.stringArgsFrom(2) {
 		found = append(found, contains(e))
 	}
 	return r.answer(found)
@@ -163,8 +163,8 @@ func smismember(r *request) error {
 
 // loadMembership reads a set in order to search it. A set without siblings is not decoded for that.
 func (r *request) loadMembership() (contains func(string) bool, err error) {
-	if r.draft != nil {
-		return membershipOf(r.draft.value)
+	if r.pending != nil {
+		return membershipOf(r.pending.value)
 	}
 	it, err := r.loadItem(r.key, r.readLevel())
 	if err != nil {
@@ -185,18 +185,18 @@ func membershipOf(v value) (contains func(string) bool, err error) {
 
 // sscan gives the whole set in one page, since it is read as a whole.
 func sscan(r *request, set value) error {
-	q, err := r.query(2)
+	q, err := r.parseScanQuery(2)
 	if err != nil {
 		return err
 	}
-	return r.answer([]any{"0", slices.DeleteFunc(set.elements(), func(e string) bool { return !match(q.pattern, e) })})
+	return r.answer([]any{"0", slices.DeleteFunc(set.elements(), func(e string) bool { return !matchGlob(q.pattern, e) })})
 }
 
 func sunion(r *request) error {
-	var all elements
+	var all setReply
 	seen := map[string]bool{}
 	bytes := 0
-	err := r.loadEach(r.texts(1), r.setMark(), func(v value) error {
+	err := r.loadEach(r.stringArgsFrom(1), r.setReplyTypeByte(), func(v value) error {
 		_, err := asSet(v)
 		for _, e := range v.elements() {
 			if !seen[e] {
@@ -204,7 +204,7 @@ func sunion(r *request) error {
 				seen[e], all, bytes = true, append(all, e), bytes+len(e)+entryBytes
 			}
 		}
-		return cmp.Or(err, r.gather(bytes))
+		return cmp.Or(err, r.reserveMultiKeyReply(bytes))
 	})
 	if err != nil {
 		return err
@@ -213,28 +213,28 @@ func sunion(r *request) error {
 	return r.answer(all)
 }
 
-// sift gives SINTER, which keeps those elements of the first set that are in all others, or SDIFF,
+// intersectOrDiffCommand gives SINTER, which keeps those elements of the first set that are in all others, or SDIFF,
 // which keeps those that are in none.
-func sift(inOthers bool) func(*request) error {
-	return onSet(func(r *request, first value) error {
+func intersectOrDiffCommand(inOthers bool) func(*request) error {
+	return setReadCommand(func(r *request, first value) error {
 		kept := first.elements()
 		bytes := 0
 		for _, e := range kept {
 			bytes += len(e) + entryBytes
 		}
-		if err := r.keep(bytes); err != nil {
+		if err := r.reserveReply(bytes); err != nil {
 			return err
 		}
 		// The first key is not read again, since it might have changed.
-		others := slices.DeleteFunc(r.texts(2), func(key string) bool { return key == r.key })
+		others := slices.DeleteFunc(r.stringArgsFrom(2), func(key string) bool { return key == r.key })
 		if namedAgain := len(others) < len(r.args)-2; namedAgain && !inOthers {
 			kept = nil
 		}
-		err := r.loadEach(others, r.setMark(), func(v value) error {
+		err := r.loadEach(others, r.setReplyTypeByte(), func(v value) error {
 			_, err := asSet(v)
 			kept = slices.DeleteFunc(kept, func(e string) bool { return v.contains(e) != inOthers })
 			return err
 		})
-		return cmp.Or(err, r.answer(elements(kept)))
+		return cmp.Or(err, r.answer(setReply(kept)))
 	})
 }

@@ -21,10 +21,10 @@ func get(r *request) error {
 func (r *request) answerText(v value) error {
 	text, err := v.text()
 	if err == nil {
-		err = r.keep(len(text))
+		err = r.reserveReply(len(text))
 	}
 	if err == nil {
-		r.bulk(text)
+		r.appendBulk(text)
 	}
 	return err
 }
@@ -32,20 +32,20 @@ func (r *request) answerText(v value) error {
 // getBatch waits for no room. Where there is none the keys are read one by one.
 func getBatch(rs []*request) bool {
 	first := rs[0]
-	keys, places := distinctKeys(rs)
-	claim := first.claimValues()
+	keys, keyIndexes := distinctKeys(rs)
+	claim := first.valueMemoryClaim()
 	claim.Hurry(true)
 	items, err := first.server.db.GetMany(claim, keys, first.readLevel())
 	fits := !claim.Short()
-	failures := errorsOfEach(len(keys), err)
+	failures := splitBatchError(len(keys), err)
 	for i := 0; i < len(rs) && fits; i++ {
 		r := rs[i]
-		place := places[i]
-		r.err = failures[place]
+		index := keyIndexes[i]
+		r.err = failures[index]
 		if r.err == nil {
-			r.err = r.answerText(valueOf(items[place]))
+			r.err = r.answerText(valueOf(items[index]))
 		}
-		fits = r.err != errNoRoom
+		fits = r.err != errNoReplyMemory
 	}
 	if !fits {
 		for _, r := range rs {
@@ -58,48 +58,48 @@ func getBatch(rs []*request) bool {
 
 // distinctKeys gives each key of the requests once, and the place of each request's key among those. GetMany would
 // read a repeated key several times side by side, so a later GET could show an older value than an earlier one.
-func distinctKeys(rs []*request) (keys []string, places []int) {
+func distinctKeys(rs []*request) (keys []string, keyIndexes []int) {
 	keys = make([]string, 0, len(rs))
-	places = make([]int, len(rs))
-	placeOf := make(map[string]int, len(rs))
+	keyIndexes = make([]int, len(rs))
+	indexOf := make(map[string]int, len(rs))
 	for i, r := range rs {
-		place, known := placeOf[r.key]
+		index, known := indexOf[r.key]
 		if !known {
-			place = len(keys)
-			placeOf[r.key] = place
+			index = len(keys)
+			indexOf[r.key] = index
 			keys = append(keys, r.key)
 		}
-		places[i] = place
+		keyIndexes[i] = index
 	}
-	return keys, places
+	return keys, keyIndexes
 }
 
 func strlen(r *request) error {
 	v, err := r.load(r.key, r.readLevel())
-	text, wrong := v.text()
-	return cmp.Or(err, wrong, r.answer(len(text)))
+	text, typeErr := v.text()
+	return cmp.Or(err, typeErr, r.answer(len(text)))
 }
 
 func getrange(r *request) error {
-	first, bad := parseInt(r.args[2])
-	last, worse := parseInt(r.args[3])
-	if err := cmp.Or(bad, worse); err != nil {
+	first, firstErr := parseInt(r.args[2])
+	last, lastErr := parseInt(r.args[3])
+	if err := cmp.Or(firstErr, lastErr); err != nil {
 		return err
 	}
 	v, err := r.load(r.key, r.readLevel())
-	text, wrong := v.text()
-	if err = cmp.Or(err, wrong); err != nil {
+	text, typeErr := v.text()
+	if err = cmp.Or(err, typeErr); err != nil {
 		return err
 	}
 	n := int64(len(text))
-	place := func(i int64) int64 {
+	offset := func(i int64) int64 {
 		if i < 0 {
 			return max(n+i, 0)
 		}
 		return i
 	}
-	from := place(first)
-	to := min(place(last), n-1)
+	from := offset(first)
+	to := min(offset(last), n-1)
 	if from > to || (last < first && first < 0) {
 		return r.answer("")
 	}
@@ -108,42 +108,42 @@ func getrange(r *request) error {
 
 func mget(r *request) error {
 	r.reply = redcon.AppendArray(r.reply, len(r.args)-1)
-	return r.loadEach(r.texts(1), '*', func(v value) error {
+	return r.loadEach(r.stringArgsFrom(1), '*', func(v value) error {
 		text, err := v.text()
 		if err != nil && err != kvstore.ErrWrongType { // which is a null
 			return err
 		}
-		err = r.gather(r.replyBytes() + len(text))
+		err = r.reserveMultiKeyReply(r.replyBytes() + len(text))
 		if err == nil {
-			r.bulk(text)
+			r.appendBulk(text)
 		}
 		return err
 	})
 }
 
-// An assignment is what SET, SETEX or PSETEX asks for.
-type assignment struct {
+// An setArgs is what SET, SETEX or PSETEX asks for.
+type setArgs struct {
 	data    []byte
 	expires time.Time
 	// The options of SET.
 	keepTTL, nx, xx, get bool
 }
 
-var setScales = map[string]scale{"SETEX": seconds, "PSETEX": millis}
-var optionScales = map[string]scale{"EX": seconds, "PX": millis, "EXAT": unixSeconds, "PXAT": unixMillis}
+var commandExpiryFormats = map[string]expiryFormat{"SETEX": seconds, "PSETEX": millis}
+var optionExpiryFormats = map[string]expiryFormat{"EX": seconds, "PX": millis, "EXAT": unixSeconds, "PXAT": unixMillis}
 
-func (r *request) assignment() (a assignment, err error) {
+func (r *request) parseSetArgs() (a setArgs, err error) {
 	if r.cmd.name != "set" {
 		a.data = r.args[3]
-		a.expires, err = setScales[r.word(0)].parse(r, 2, 1)
+		a.expires, err = commandExpiryFormats[r.upperArg(0)].parse(r, 2, 1)
 		return a, cmp.Or(err, checkString(a.data))
 	}
 	a.data = r.args[2]
-	var unit scale
+	var unit expiryFormat
 	timeAt := 0
 	for i := 3; i < len(r.args); i++ {
-		option := r.word(i)
-		switch scale, isTime := optionScales[option]; {
+		option := r.upperArg(i)
+		switch format, isTime := optionExpiryFormats[option]; {
 		case option == "NX" && !a.xx:
 			a.nx = true
 		case option == "XX" && !a.nx:
@@ -152,9 +152,9 @@ func (r *request) assignment() (a assignment, err error) {
 			a.get = true
 		case option == "KEEPTTL" && timeAt == 0:
 			a.keepTTL = true
-		case isTime && !a.keepTTL && (timeAt == 0 || scale == unit) && i+1 < len(r.args):
+		case isTime && !a.keepTTL && (timeAt == 0 || format == unit) && i+1 < len(r.args):
 			i++
-			unit = scale
+			unit = format
 			timeAt = i
 		default:
 			return a, errSyntax
@@ -175,20 +175,20 @@ func checkString(data []byte) error {
 }
 
 func set(r *request) error {
-	a, err := r.assignment()
+	a, err := r.parseSetArgs()
 	if err != nil {
 		return err
 	}
-	return cmp.Or(r.assign(a), r.answer(ok))
+	return cmp.Or(r.applySet(a), r.answer(statusOK))
 }
 
-func (r *request) assign(a assignment) error {
-	if a.keepTTL || r.draft != nil {
-		done, err := r.tryStep(r.key, func(d *draft) error {
+func (r *request) applySet(a setArgs) error {
+	if a.keepTTL || r.pending != nil {
+		done, err := r.tryUpdateAtomically(r.key, func(pending *pendingValue) error {
 			if a.keepTTL {
-				a.expires = d.expiry()
+				a.expires = pending.expiry()
 			}
-			d.put(a.data, a.expires)
+			pending.put(a.data, a.expires)
 			return nil
 		})
 		if done {
@@ -197,7 +197,7 @@ func (r *request) assign(a assignment) error {
 	}
 	var replaces []kvstore.PutOption
 	if a.keepTTL || r.server.db.KeepsSiblings() {
-		it, err := r.server.node.ReadBase(r.claimValues(), r.key, r.server.opts.Write)
+		it, err := r.server.node.ReadBase(r.valueMemoryClaim(), r.key, r.server.opts.Write)
 		if err != nil {
 			return err
 		}
@@ -207,17 +207,17 @@ func (r *request) assign(a assignment) error {
 		if r.server.db.KeepsSiblings() {
 			replaces = append(replaces, kvstore.Replaces(it.Version))
 		}
-		r.releaseValues()
+		r.releaseValueMemory()
 	}
-	if r.passed(a.expires) {
+	if r.hasExpired(a.expires) {
 		return r.server.db.Delete(r.ctx, r.key, r.server.opts.Write)
 	}
 	_, err := r.server.db.Put(r.ctx, r.key, a.data, append(r.server.putOptions(a.expires), replaces...)...)
 	return err
 }
 
-// batches reports whether one Apply can carry out so many assignments.
-func (s *Server) batches(n, bytes int) bool {
+// canBatch reports whether one Apply can carry out so many assignments.
+func (s *Server) canBatch(n, bytes int) bool {
 	return n <= kvstore.MaxBatch && bytes <= kvstore.MaxBatchBytes && !s.db.KeepsSiblings()
 }
 
@@ -226,15 +226,15 @@ func setBatch(rs []*request) bool {
 	s := rs[0].server
 	bytes := 0
 	for _, r := range rs {
-		a, err := r.assignment()
+		a, err := r.parseSetArgs()
 		bytes += len(r.key) + len(a.data)
-		if err != nil || a.keepTTL || r.passed(a.expires) || !s.batches(len(rs), bytes) {
+		if err != nil || a.keepTTL || r.hasExpired(a.expires) || !s.canBatch(len(rs), bytes) {
 			return false
 		}
 		b.Put(r.key, a.data, s.putOptions(a.expires)...)
 	}
-	for i, err := range errorsOfEach(len(rs), s.db.Apply(rs[0].ctx, &b)) {
-		rs[i].answer(ok)
+	for i, err := range splitBatchError(len(rs), s.db.Apply(rs[0].ctx, &b)) {
+		rs[i].answer(statusOK)
 		rs[i].err = err
 	}
 	return true
@@ -260,14 +260,14 @@ func mset(r *request) error {
 		last[key] = data
 		bytes = bytes + len(key) + len(data)
 	}
-	if r.draft != nil {
-		return cmp.Or(r.assign(assignment{data: last[r.key]}), r.answer(ok))
+	if r.pending != nil {
+		return cmp.Or(r.applySet(setArgs{data: last[r.key]}), r.answer(statusOK))
 	}
-	r.answer(ok)
-	if !r.server.batches(len(keys), bytes) {
+	r.answer(statusOK)
+	if !r.server.canBatch(len(keys), bytes) {
 		return writeEach(len(keys), func(i int) error {
-			one := r.part(keys[i])
-			one.carryOut(func(one *request) error { return one.assign(assignment{data: last[one.key]}) })
+			one := r.subrequest(keys[i])
+			one.execute(func(one *request) error { return one.applySet(setArgs{data: last[one.key]}) })
 			return one.err
 		})
 	}

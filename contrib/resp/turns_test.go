@@ -16,7 +16,7 @@ func TestTurnsKeepToTheirOwnTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		type write struct{ requests, seconds int }
 		var writes []write
-		cmd := &command{combine: func(rs []*request) error {
+		cmd := &command{runCombined: func(rs []*request) error {
 			if err := rs[0].ctx.Err(); err != nil {
 				return err
 			}
@@ -25,8 +25,8 @@ func TestTurnsKeepToTheirOwnTime(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			return nil
 		}}
-		var queue turns
-		queue.mu.waiting = map[string][]*turn{}
+		var queue keyQueues
+		queue.mu.waiting = map[string][]*keyWaiter{}
 		seconds := []time.Duration{20, 110, 5, 35, 45, 100, 25}
 		failures, took := make([]error, len(seconds)), make([]time.Duration, len(seconds))
 		var all sync.WaitGroup
@@ -35,7 +35,7 @@ func TestTurnsKeepToTheirOwnTime(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), limit*time.Second)
 				defer cancel()
 				r, began := &request{conn: &conn{}, cmd: cmd, ctx: ctx}, time.Now()
-				queue.take([]*request{r})
+				queue.runInTurn([]*request{r})
 				failures[i], took[i] = r.err, time.Since(began)/time.Second
 			})
 			synctest.Wait()

@@ -41,12 +41,12 @@ func valueOf(it kvstore.Item) value {
 
 // exists reports whether there is a value. To Redis an empty set is none.
 func (v *value) exists() bool {
-	return v.Found() && (v.state.Kind() != crdt.SetKind || v.size() > 0)
+	return v.Found() && (v.state.Kind() != crdt.SetKind || v.setSize() > 0)
 }
 
-// blank reports whether the value is the empty one that an Update leaves of an absent key.
+// isPlaceholder reports whether the value is the empty one that an Update leaves of an absent key.
 // Counters and sets take it for none.
-func (v *value) blank() bool {
+func (v *value) isPlaceholder() bool {
 	seen := v.Version.Clock()
 	return len(v.Value) == 0 && !seen.Equal(bridge.PlainVersion(seen.Max()))
 }
@@ -76,11 +76,11 @@ func (v *value) text() ([]byte, error) {
 	return strconv.AppendInt(nil, n, 10), err
 }
 
-// load reads a key, which need not have a value. That has room until releaseValues, or the end of
+// load reads a key, which need not have a value. That has room until releaseValueMemory, or the end of
 // the command.
 func (r *request) load(key string, level kvstore.Consistency) (value, error) {
-	if r.draft != nil {
-		return r.draft.value, nil
+	if r.pending != nil {
+		return r.pending.value, nil
 	}
 	it, err := r.loadItem(key, level)
 	return valueOf(it), err
@@ -88,42 +88,42 @@ func (r *request) load(key string, level kvstore.Consistency) (value, error) {
 
 // loadItem is the read of load at the node. It decodes nothing.
 func (r *request) loadItem(key string, level kvstore.Consistency) (kvstore.Item, error) {
-	it, err := r.server.db.Get(r.claimValues(), key, level)
+	it, err := r.server.db.Get(r.valueMemoryClaim(), key, level)
 	if errors.Is(err, kvstore.ErrNotFound) {
 		err = nil
 	}
 	return it, err
 }
 
-// loadBase is load for a command that goes on to write the key, and so must work wherever its write does.
-func (r *request) loadBase(key string) (value, error) {
-	if r.draft != nil {
-		return r.draft.value, nil
+// loadForWrite is load for a command that goes on to write the key, and so must work wherever its write does.
+func (r *request) loadForWrite(key string) (value, error) {
+	if r.pending != nil {
+		return r.pending.value, nil
 	}
-	it, err := r.server.node.ReadBase(r.claimValues(), key, r.server.opts.Write)
+	it, err := r.server.node.ReadBase(r.valueMemoryClaim(), key, r.server.opts.Write)
 	return valueOf(it), err
 }
 
 // loadEach reads keys a window at a time, for a command that runs alone. What each keeps of a value
 // it has to gather. mark is the first byte of the reply.
-func (r *request) loadEach(keys []string, mark byte, each func(value) error) error {
+func (r *request) loadEach(keys []string, typeByte byte, each func(value) error) error {
 	if len(keys) == 0 {
 		return nil
 	}
-	r.releaseValues() // nobody waits for room while holding some
+	r.releaseValueMemory() // nobody waits for room while holding some
 	namesOneKeyAgain := len(keys) > 1 && !slices.ContainsFunc(keys, func(key string) bool { return key != keys[0] })
-	if r.draft != nil || namesOneKeyAgain { // A command on one key sees it at one moment.
+	if r.pending != nil || namesOneKeyAgain { // A command on one key sees it at one moment.
 		v, err := r.load(keys[0], r.readLevel())
 		for i := 0; i < len(keys) && err == nil; i++ {
 			err = each(v)
 		}
 		return err
 	}
-	claim := r.server.reading.Claim(r.conn.server.ctx)
+	claim := r.server.readBudget.Claim(r.conn.server.ctx)
 	defer claim.Release()
-	r.looked = time.Now()
+	r.clientCheckedAt = time.Now()
 	for some := range claim.Windows(keys, maxFetched) {
-		if err := r.checkClient(mark); err != nil {
+		if err := r.checkClientConnected(typeByte); err != nil {
 			return err
 		}
 		ctx, cancel := context.WithTimeout(claim, r.server.timeout)

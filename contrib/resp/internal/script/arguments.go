@@ -5,79 +5,79 @@ import "math"
 // The methods of this file are for functions of the library. They count arguments from 1, and throw
 // the errors of Lua, whose texts a script can catch and compare.
 
-func (f *frame) arg(i int) any { return nth(f.args, i-1) }
+func (f *frame) arg(i int) any { return valueOrNil(f.args, i-1) }
 
-func (f *frame) badArgument(i int, why string) {
+func (f *frame) raiseBadArgument(i int, reason string) {
 	name := "?"
-	if f.from != nil && f.from.kind != "" {
-		name = f.from.name
-		if f.from.kind == "method" {
+	if f.callSite != nil && f.callSite.kind != "" {
+		name = f.callSite.name
+		if f.callSite.kind == "method" {
 			i--
 		}
 	}
 	if i == 0 {
-		f.fail("calling '%s' on bad self (%s)", name, why)
+		f.raiseAtCaller("calling '%s' on bad self (%s)", name, reason)
 	}
-	f.fail("bad argument #%d to '%s' (%s)", i, name, why)
+	f.raiseAtCaller("bad argument #%d to '%s' (%s)", i, name, reason)
 }
 
-func (f *frame) check(holds bool, i int, why string) {
-	if !holds {
-		f.badArgument(i, why)
-	}
-}
-
-func (f *frame) checkType(holds bool, i int, want string) {
-	if !holds && i > len(f.args) {
-		f.badArgument(i, want+" expected, got no value")
-	} else if !holds {
-		f.badArgument(i, want+" expected, got "+typeOf(f.arg(i)))
+func (f *frame) checkArg(ok bool, i int, reason string) {
+	if !ok {
+		f.raiseBadArgument(i, reason)
 	}
 }
 
-func (f *frame) anyAt(i int) any {
-	f.check(i <= len(f.args), i, "value expected")
+func (f *frame) checkArgType(ok bool, i int, want string) {
+	if !ok && i > len(f.args) {
+		f.raiseBadArgument(i, want+" expected, got no value")
+	} else if !ok {
+		f.raiseBadArgument(i, want+" expected, got "+typeOf(f.arg(i)))
+	}
+}
+
+func (f *frame) requiredArg(i int) any {
+	f.checkArg(i <= len(f.args), i, "value expected")
 	return f.arg(i)
 }
 
-func (f *frame) tableAt(i int) *table {
+func (f *frame) tableArg(i int) *table {
 	t, ok := f.arg(i).(*table)
-	f.checkType(ok, i, "table")
+	f.checkArgType(ok, i, "table")
 	return t
 }
 
-func (f *frame) functionAt(i int) *function {
+func (f *frame) functionArg(i int) *function {
 	called, ok := f.arg(i).(*function)
-	f.checkType(ok, i, "function")
+	f.checkArgType(ok, i, "function")
 	return called
 }
 
-func (f *frame) textAt(i int) string {
-	f.checkType(isText(f.arg(i)), i, "string")
-	return display(f.arg(i))
+func (f *frame) stringArg(i int) string {
+	f.checkArgType(isStringOrNumber(f.arg(i)), i, "string")
+	return toString(f.arg(i))
 }
 
-func (f *frame) numberAt(i int) float64 {
+func (f *frame) numberArg(i int) float64 {
 	n, ok := f.toNumber(f.arg(i))
-	f.checkType(ok, i, "number")
+	f.checkArgType(ok, i, "number")
 	return n
 }
 
-// intAt gives an int of C, which has the low 32 bits.
-func (f *frame) intAt(i int) int { return int(int32(truncate(f.numberAt(i)))) }
+// intArg gives an int of C, which has the low 32 bits.
+func (f *frame) intArg(i int) int { return int(int32(truncate(f.numberArg(i)))) }
 
-func (f *frame) intOr(i, absent int) int {
+func (f *frame) optionalIntArg(i, fallback int) int {
 	if f.arg(i) == nil {
-		return absent
+		return fallback
 	}
-	return f.intAt(i)
+	return f.intArg(i)
 }
 
-// positionOr gives a position in s. A negative argument counts from the end.
-func (f *frame) positionOr(i int, s string, absent int) int {
-	n := int64(absent)
+// optionalPositionArg gives a position in s. A negative argument counts from the end.
+func (f *frame) optionalPositionArg(i int, s string, fallback int) int {
+	n := int64(fallback)
 	if f.arg(i) != nil {
-		n = truncate(f.numberAt(i))
+		n = truncate(f.numberArg(i))
 	}
 	if n < 0 {
 		n += int64(len(s)) + 1

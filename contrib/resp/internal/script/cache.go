@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// cacheBytes bounds the memory of a Cache. That is enough for a thousand usual scripts.
-const cacheBytes = 32 << 20
+// maxCacheBytes bounds the memory of a Cache. That is enough for a thousand usual scripts.
+const maxCacheBytes = 32 << 20
 
 // A Cache has the scripts that were used last. Its zero value is empty.
 type Cache struct {
@@ -15,7 +15,7 @@ type Cache struct {
 	mu struct {
 		sync.Mutex
 		bySHA map[string]*list.Element
-		used  list.List // of *Script, the latest first
+		lru   list.List // of *Script, the latest first
 		bytes int
 	}
 }
@@ -37,13 +37,13 @@ func (c *Cache) Load(source []byte) (*Script, error) {
 		c.mu.bySHA = map[string]*list.Element{}
 	}
 	if c.mu.bySHA[s.SHA] == nil {
-		c.mu.bySHA[s.SHA] = c.mu.used.PushFront(s)
-		c.mu.bytes += s.bytes
+		c.mu.bySHA[s.SHA] = c.mu.lru.PushFront(s)
+		c.mu.bytes += s.memoryBytes
 	}
-	for c.mu.bytes > cacheBytes {
-		oldest := c.mu.used.Remove(c.mu.used.Back()).(*Script)
+	for c.mu.bytes > maxCacheBytes {
+		oldest := c.mu.lru.Remove(c.mu.lru.Back()).(*Script)
 		delete(c.mu.bySHA, oldest.SHA)
-		c.mu.bytes -= oldest.bytes
+		c.mu.bytes -= oldest.memoryBytes
 	}
 	return s, nil
 }
@@ -56,7 +56,7 @@ func (c *Cache) Find(sha string) *Script {
 	if e == nil {
 		return nil
 	}
-	c.mu.used.MoveToFront(e)
+	c.mu.lru.MoveToFront(e)
 	return e.Value.(*Script)
 }
 
@@ -66,5 +66,5 @@ func (c *Cache) Flush() {
 	defer c.mu.Unlock()
 	c.mu.bySHA = nil
 	c.mu.bytes = 0
-	c.mu.used.Init()
+	c.mu.lru.Init()
 }

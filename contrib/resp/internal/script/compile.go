@@ -10,12 +10,12 @@ import (
 const (
 	// maxSourceBytes bounds a script.
 	maxSourceBytes = 64 << 10
-	// maxLevels bounds the nesting of its syntax, and maxHeight that of the operators in an expression,
+	// maxSyntaxLevels bounds the nesting of its syntax, and maxExpressionHeight that of the operators in an expression,
 	// where a + b + c counts too.
-	maxLevels, maxHeight = 198, 1000
+	maxSyntaxLevels, maxExpressionHeight = 198, 1000
 	// These bound the variables of a function, those that it uses of outer ones, and a list of
 	// expressions, as in Lua.
-	maxLocals, maxUpvalues, maxListed = 200, 60, 248
+	maxLocals, maxUpvalues, maxListLength = 200, 60, 248
 
 	chunkName = "user_script"
 )
@@ -25,33 +25,33 @@ type Script struct {
 	// SHA is the name by which clients call it.
 	SHA string
 
-	main  *prototype
-	bytes int // about what it keeps in memory
+	main        *prototype
+	memoryBytes int // about what it keeps in memory
 }
 
 // A prototype is the code of a function.
 type prototype struct {
-	body       statement
-	parameters []*variable
-	variadic   bool
-	usesDots   bool
-	arg        *variable // has the further arguments as a table, unless the body uses "..."
-	upvalues   []upvalue
-	slots      int
-	depth      int // is what a call adds to run.depth
+	body        statement
+	parameters  []*variable
+	variadic    bool
+	usesVarargs bool
+	arg         *variable // has the further arguments as a table, unless the body uses "..."
+	upvalues    []upvalue
+	slots       int
+	depth       int // is what a call adds to run.depth
 }
 
 // A variable is a local one. Its slot in the frame has its value or, if an inner function shares it, an
 // *any. That is known only when its block has been compiled, so the code asks when it runs.
 type variable struct {
-	name   string
-	slot   int
-	shared bool
+	name     string
+	slot     int
+	captured bool
 }
 
 // declare begins a new life of the variable.
 func (v *variable) declare(f *frame, value any) {
-	if v.shared {
+	if v.captured {
 		cell := value
 		f.slots[v.slot] = &cell
 	} else {
@@ -59,8 +59,8 @@ func (v *variable) declare(f *frame, value any) {
 	}
 }
 
-func (v *variable) place(f *frame) *any {
-	if v.shared {
+func (v *variable) address(f *frame) *any {
+	if v.captured {
 		return f.slots[v.slot].(*any)
 	}
 	return &f.slots[v.slot]
@@ -70,16 +70,16 @@ func (v *variable) place(f *frame) *any {
 // among its own upvalues.
 type upvalue struct {
 	*variable
-	outer int // is -1 for a slot
+	outerIndex int // is -1 for a slot
 }
 
 // A scope is a function while it is compiled.
 type scope struct {
 	*prototype
-	outer  *scope
-	locals []*variable
-	loops  int
-	zero   any // is the first constant that is 0 or -0, which Lua then takes for both
+	outer     *scope
+	locals    []*variable
+	loops     int
+	firstZero any // is the first constant that is 0 or -0, which Lua then takes for both
 }
 
 // A compiler parses a script and makes its code in the same pass.
@@ -105,8 +105,8 @@ func CheckSupported(source []byte) error {
 	return nil
 }
 
-func compileError(why any) error {
-	return failure(fmt.Sprint("ERR Error compiling script (new function): ", why), "")
+func compileError(reason any) error {
+	return failureReply(fmt.Sprint("ERR Error compiling script (new function): ", reason), "")
 }
 
 func compile(source []byte) (s *Script, err error) {
@@ -120,15 +120,15 @@ func compile(source []byte) (s *Script, err error) {
 	}()
 	c := compiler{lexer: lexer{string(source), 1}, scope: &scope{prototype: &prototype{variadic: true}}}
 	c.advance()
-	c.body = c.block()
+	c.body = c.compileBlock()
 	c.expect(endToken)
-	return &Script{SHA: shaOf(source), main: c.prototype, bytes: 4096 + 16*len(source) + 128*c.tokens}, nil
+	return &Script{SHA: shaOf(source), main: c.prototype, memoryBytes: 4096 + 16*len(source) + 128*c.tokens}, nil
 }
 
 func (c *compiler) advance() (passed token) {
 	passed = c.token
 	c.lastLine = c.token.line
-	c.token = c.scan()
+	c.token = c.nextToken()
 	c.tokens++
 	return passed
 }
@@ -147,19 +147,19 @@ func (c *compiler) expect(kind string) (text string) {
 	return c.advance().text
 }
 
-func (c *compiler) require(holds bool, why string) {
-	if !holds {
-		c.refuse(why, c.token.text)
+func (c *compiler) require(ok bool, reason string) {
+	if !ok {
+		c.raiseSyntaxError(reason, c.token.text)
 	}
 }
 
-func (c *compiler) enter() {
+func (c *compiler) enterLevel() {
 	c.level++
 	c.depth = max(c.depth, c.level)
-	c.require(c.level <= maxLevels, "chunk has too many syntax levels")
+	c.require(c.level <= maxSyntaxLevels, "chunk has too many syntax levels")
 }
 
-func (c *compiler) leave() { c.level-- }
+func (c *compiler) leaveLevel() { c.level-- }
 
 // addLocals makes variables visible from here on.
 func (c *compiler) addLocals(names ...string) (added []*variable) {
@@ -175,9 +175,9 @@ func (c *compiler) addLocals(names ...string) (added []*variable) {
 
 func (c *compiler) dropLocals(kept int) { c.locals = c.locals[:kept] }
 
-// find gives the variable of a name, or nil for a global. If it belongs to an outer function, index is
+// resolveVariable gives the variable of a name, or nil for a global. If it belongs to an outer function, index is
 // its place among the upvalues, and otherwise -1.
-func (s *scope) find(name string) (v *variable, index int) {
+func (s *scope) resolveVariable(name string) (v *variable, index int) {
 	if s == nil {
 		return nil, -1
 	}
@@ -186,19 +186,19 @@ func (s *scope) find(name string) (v *variable, index int) {
 			return v, -1
 		}
 	}
-	v, outer := s.outer.find(name)
+	v, outer := s.outer.resolveVariable(name)
 	if v == nil {
 		return nil, -1
 	}
-	v.shared = true
+	v.captured = true
 	if !slices.Contains(s.upvalues, upvalue{v, outer}) {
 		s.upvalues = append(s.upvalues, upvalue{v, outer})
 	}
 	return v, slices.Index(s.upvalues, upvalue{v, outer})
 }
 
-// function compiles parameters and a body. names has self for a method.
-func (c *compiler) function(names ...string) expression {
+// compileFunction compiles parameters and a body. names has self for a method.
+func (c *compiler) compileFunction(names ...string) expression {
 	p := &prototype{}
 	c.scope = &scope{prototype: p, outer: c.scope}
 	c.expect("(")
@@ -213,19 +213,19 @@ func (c *compiler) function(names ...string) expression {
 	if p.variadic {
 		p.arg = c.addLocals("arg")[0]
 	}
-	p.body = c.block()
+	p.body = c.compileBlock()
 	c.require(len(p.upvalues) <= maxUpvalues, "function has too many upvalues")
 	c.expect("end")
 	c.scope = c.outer
 	return expression{value: func(f *frame) any {
-		f.work(1 + len(p.upvalues))
-		f.pay(1, objectBytes+slotBytes*len(p.upvalues))
+		f.chargeSteps(1 + len(p.upvalues))
+		f.chargeMemory(1, objectBytes+slotBytes*len(p.upvalues))
 		made := &function{prototype: p, cells: make([]*any, len(p.upvalues)), id: f.newID()}
 		for i, u := range p.upvalues {
-			if u.outer < 0 {
-				made.cells[i] = u.place(f)
+			if u.outerIndex < 0 {
+				made.cells[i] = u.address(f)
 			} else {
-				made.cells[i] = f.function.cells[u.outer]
+				made.cells[i] = f.function.cells[u.outerIndex]
 			}
 		}
 		return made

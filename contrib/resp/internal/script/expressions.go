@@ -11,79 +11,81 @@ type expression struct {
 	value  func(*frame) any
 	values func(*frame) []any // of a call or "...", which may have any number
 	height int
-	site   *site // names it in errors
+	site   *sourceRef // names it in errors
 
 	local    *variable         // if it is one
-	place    func(*frame) *any // of a local variable or an upvalue
+	address  func(*frame) *any // of a local variable or an upvalue
 	operands *[2]expression    // are the table and the key of a field
 
-	callee func(*frame) (called any, args []any) // of a call
-	from   *site
+	callee   func(*frame) (called any, args []any) // of a call
+	callSite *sourceRef
 
 	literal         any  // is the value of a constant
-	chainEnd        int  // is the last line of a concatenation
+	concatEndLine   int  // is the last line of a concatenation
 	endsInFirstZero bool // of its function
 }
 
-// latest gives an operand again that was worked out before others. Lua does not copy one that is a local
+// reloadOperand gives an operand again that was worked out before others. Lua does not copy one that is a local
 // variable, so in a + f() it sees what f assigns to a. v is nil for other operands.
-func (v *variable) latest(f *frame, earlier any) any {
+func (v *variable) reloadOperand(f *frame, earlier any) any {
 	if v == nil {
 		return earlier
 	}
-	return *v.place(f)
+	return *v.address(f)
 }
 
 func constant(v any) expression {
 	return expression{value: func(*frame) any { return v }, literal: v}
 }
 
-// over makes an expression that has others as its parts.
-func (c *compiler) over(value func(*frame) any, parts ...expression) expression {
+// newCompoundExpression makes an expression that has others as its parts.
+func (c *compiler) newCompoundExpression(value func(*frame) any, parts ...expression) expression {
 	e := expression{value: value}
 	for _, part := range parts {
 		e.height = max(e.height, part.height+1)
 	}
-	c.require(e.height <= maxHeight, "expression has too many syntax levels")
+	c.require(e.height <= maxExpressionHeight, "expression has too many syntax levels")
 	c.depth = max(c.depth, c.level+e.height)
 	return e
 }
 
-// settled is for an expression that will not be folded into a larger constant.
-func (c *compiler) settled(e expression) expression {
+// internZeroConstant is for an expression that will not be folded into a larger constant.
+func (c *compiler) internZeroConstant(e expression) expression {
 	if e.literal != 0.0 {
 		return e
 	}
-	if c.zero == nil {
-		c.zero = e.literal
+	if c.firstZero == nil {
+		c.firstZero = e.literal
 		e.endsInFirstZero = true
 		return e
 	}
-	return constant(c.zero)
+	return constant(c.firstZero)
 }
 
-// tested is for an expression of which only the truth counts. Lua keeps no constant for that.
-func (c *compiler) tested(e expression) expression {
+// asCondition is for an expression of which only the truth counts. Lua keeps no constant for that.
+func (c *compiler) asCondition(e expression) expression {
 	if e.endsInFirstZero {
-		c.zero = nil
+		c.firstZero = nil
 	}
 	return e
 }
 
-func (c *compiler) expression() expression { return c.settled(c.operation(0)) }
+func (c *compiler) compileExpression() expression {
+	return c.internZeroConstant(c.compileSubexpression(0))
+}
 
-func (c *compiler) list() (all []expression) {
+func (c *compiler) compileExpressionList() (all []expression) {
 	for more := true; more; more = c.accept(",") {
-		all = append(all, c.expression())
+		all = append(all, c.compileExpression())
 		all[len(all)-1].height += len(all) / 8 // for the values that wait meanwhile
 	}
-	c.require(len(all) <= maxListed, "function or expression too complex")
-	c.over(nil, all...)
+	c.require(len(all) <= maxListLength, "function or expression too complex")
+	c.newCompoundExpression(nil, all...)
 	return all
 }
 
-// valuesOf gives code for the values of a list, of whose expressions only the last may have several.
-func valuesOf(list []expression) func(*frame) []any {
+// listEvaluator gives code for the values of a list, of whose expressions only the last may have several.
+func listEvaluator(list []expression) func(*frame) []any {
 	var single []func(*frame) any
 	var last func(*frame) []any
 	for i, e := range list {
@@ -97,7 +99,7 @@ func valuesOf(list []expression) func(*frame) []any {
 		return last
 	}
 	return func(f *frame) []any {
-		f.work(len(single) / 2)
+		f.chargeSteps(len(single) / 2)
 		all := make([]any, len(single))
 		for i, value := range single {
 			all[i] = value(f)
@@ -117,68 +119,68 @@ var priorities = map[string][2]int{
 
 const unaryPriority = 8
 
-// operation compiles an expression as far as its operators bind more strongly than limit.
-func (c *compiler) operation(limit int) (e expression) {
-	c.enter()
-	defer c.leave()
+// compileSubexpression compiles an expression as far as its operators bind more strongly than limit.
+func (c *compiler) compileSubexpression(limit int) (e expression) {
+	c.enterLevel()
+	defer c.leaveLevel()
 	if op := c.token.kind; op == "not" || op == "-" || op == "#" {
 		c.advance()
-		e = c.unary(op, c.operation(unaryPriority))
+		e = c.compileUnary(op, c.compileSubexpression(unaryPriority))
 	} else {
-		e = c.simple()
+		e = c.compileSimpleExpression()
 	}
 	for priorities[c.token.kind][0] > limit {
 		switch op := c.advance().kind; op {
 		case "..":
-			e = c.concatenation(c.settled(e))
+			e = c.compileConcatenation(c.internZeroConstant(e))
 		case "and", "or":
-			e = c.logical(op, e)
+			e = c.compileLogical(op, e)
 		default:
 			if arithmetic[op] == nil {
-				e = c.settled(e)
+				e = c.internZeroConstant(e)
 			}
-			e = c.binary(op, e, c.operation(priorities[op][1]))
+			e = c.compileBinary(op, e, c.compileSubexpression(priorities[op][1]))
 		}
 	}
 	return e
 }
 
-func (c *compiler) unary(op string, e expression) expression {
+func (c *compiler) compileUnary(op string, e expression) expression {
 	if n, ok := e.literal.(float64); ok && op == "-" {
 		return constant(-n)
 	}
 	if op == "not" {
-		e = c.tested(e)
+		e = c.asCondition(e)
 	}
 	operand := e.value
 	from := e.site
 	line := c.lastLine
-	return c.over(func(f *frame) any {
+	return c.newCompoundExpression(func(f *frame) any {
 		v := operand(f)
-		f.step(line)
+		f.chargeStepAt(line)
 		switch op {
 		case "-":
-			return f.calculate(negation, v, v, from, from)
+			return f.applyArithmetic(negation, v, v, from, from)
 		case "#":
 			return f.length(v, from)
 		}
-		return !isTrue(v)
+		return !isTruthy(v)
 	}, e)
 }
 
-func (c *compiler) logical(op string, a expression) expression {
+func (c *compiler) compileLogical(op string, a expression) expression {
 	decisive := op == "or"
 	if decisive {
-		a = c.settled(a)
+		a = c.internZeroConstant(a)
 	} else {
-		a = c.tested(a)
+		a = c.asCondition(a)
 	}
-	b := c.settled(c.operation(priorities[op][1]))
+	b := c.internZeroConstant(c.compileSubexpression(priorities[op][1]))
 	left := a.value
 	right := b.value
-	e := c.over(func(f *frame) any {
-		f.work(1)
-		if v := left(f); isTrue(v) == decisive {
+	e := c.newCompoundExpression(func(f *frame) any {
+		f.chargeSteps(1)
+		if v := left(f); isTruthy(v) == decisive {
 			return v
 		}
 		return right(f)
@@ -187,59 +189,59 @@ func (c *compiler) logical(op string, a expression) expression {
 	return e
 }
 
-func (c *compiler) binary(op string, a, b expression) expression {
+func (c *compiler) compileBinary(op string, a, b expression) expression {
 	apply := comparisons[op]
 	aSite := a.site
 	bSite := b.site
 	if o := arithmetic[op]; o != nil {
-		x, isNumber := a.literal.(float64)
-		y, isToo := b.literal.(float64)
-		if isNumber && isToo && !(y == 0 && op == "/") {
+		x, xIsNumber := a.literal.(float64)
+		y, yIsNumber := b.literal.(float64)
+		if xIsNumber && yIsNumber && !(y == 0 && op == "/") {
 			if n := o.apply(x, y); !math.IsNaN(n) {
 				return constant(n)
 			}
 		}
-		apply = func(r *run, x, y any) any { return r.calculate(o, x, y, aSite, bSite) }
+		apply = func(r *interpreter, x, y any) any { return r.applyArithmetic(o, x, y, aSite, bSite) }
 	}
-	return c.pair(a, b, apply)
+	return c.newBinaryExpression(a, b, apply)
 }
 
-// pair makes an expression that applies a function to two others.
-func (c *compiler) pair(a, b expression, apply func(r *run, x, y any) any) expression {
-	right, left, local, line := c.settled(b).value, c.settled(a).value, a.local, c.lastLine
-	return c.over(func(f *frame) any {
+// newBinaryExpression makes an expression that applies a function to two others.
+func (c *compiler) newBinaryExpression(a, b expression, apply func(r *interpreter, x, y any) any) expression {
+	right, left, local, line := c.internZeroConstant(b).value, c.internZeroConstant(a).value, a.local, c.lastLine
+	return c.newCompoundExpression(func(f *frame) any {
 		x := left(f)
 		y := right(f)
-		f.step(line)
-		return apply(f.run, local.latest(f, x), y)
+		f.chargeStepAt(line)
+		return apply(f.interpreter, local.reloadOperand(f, x), y)
 	}, a, b)
 }
 
-// concatenation compiles a whole chain, so that it makes one string.
-func (c *compiler) concatenation(first expression) expression {
+// compileConcatenation compiles a whole chain, so that it makes one string.
+func (c *compiler) compileConcatenation(first expression) expression {
 	parts := []expression{first}
-	sites := []*site{first.site}
+	sites := []*sourceRef{first.site}
 	for more := true; more; more = c.accept("..") {
-		e := c.settled(c.operation(priorities[".."][0]))
+		e := c.internZeroConstant(c.compileSubexpression(priorities[".."][0]))
 		e.values = nil
 		e.height = e.height + len(parts)/8
 		parts = append(parts, e)
 		sites = append(sites, e.site)
 	}
-	c.require(c.level+len(parts) <= maxLevels, "chunk has too many syntax levels")
+	c.require(c.level+len(parts) <= maxSyntaxLevels, "chunk has too many syntax levels")
 	// Lua makes one operation of a .. (b .. c), on the line of the inner one.
-	values := valuesOf(parts)
-	line := cmp.Or(parts[len(parts)-1].chainEnd, c.lastLine)
-	e := c.over(func(f *frame) any {
+	values := listEvaluator(parts)
+	line := cmp.Or(parts[len(parts)-1].concatEndLine, c.lastLine)
+	e := c.newCompoundExpression(func(f *frame) any {
 		all := values(f)
-		f.step(line)
+		f.chargeStepAt(line)
 		return f.concatenate(all, sites)
 	}, parts...)
-	e.chainEnd = line
+	e.concatEndLine = line
 	return e
 }
 
-func (c *compiler) simple() expression {
+func (c *compiler) compileSimpleExpression() expression {
 	switch c.token.kind {
 	case numberToken:
 		n, ok := parseNumber(c.token.text)
@@ -256,92 +258,92 @@ func (c *compiler) simple() expression {
 	case "...":
 		c.require(c.variadic, "cannot use '...' outside a vararg function")
 		c.advance()
-		c.usesDots = true
-		return expression{value: func(f *frame) any { return nth(f.args, 0) }, values: func(f *frame) []any {
-			f.work(len(f.args))
+		c.usesVarargs = true
+		return expression{value: func(f *frame) any { return valueOrNil(f.args, 0) }, values: func(f *frame) []any {
+			f.chargeSteps(len(f.args))
 			return f.args
 		}}
 	case "{":
-		return c.constructor()
+		return c.compileTableConstructor()
 	case "function":
 		c.advance()
-		return c.function()
+		return c.compileFunction()
 	}
-	return c.suffixed()
+	return c.compileSuffixedExpression()
 }
 
-// suffixed compiles a name or brackets, and the fields and calls that follow.
-func (c *compiler) suffixed() (e expression) {
+// compileSuffixedExpression compiles a name or brackets, and the fields and calls that follow.
+func (c *compiler) compileSuffixedExpression() (e expression) {
 	if c.accept("(") {
-		e = c.operation(0)
+		e = c.compileSubexpression(0)
 		e.values = nil
 		e.callee = nil
-		e.place = nil
+		e.address = nil
 		e.operands = nil
 		c.expect(")")
 	} else {
 		c.require(c.token.kind == nameToken, "unexpected symbol")
-		e = c.named(c.advance().text)
+		e = c.compileVariable(c.advance().text)
 	}
 	for {
 		switch {
 		case c.accept("."):
-			e = c.field(e)
+			e = c.compileFieldAccess(e)
 		case c.accept("["):
-			key := c.expression()
+			key := c.compileExpression()
 			c.expect("]")
-			e = c.indexed(e, key)
+			e = c.compileIndex(e, key)
 		case c.accept(":"):
-			e = c.call(e, c.expect(nameToken))
+			e = c.compileCall(e, c.expect(nameToken))
 		case c.token.kind == "(", c.token.kind == "{", c.token.kind == stringToken:
-			e = c.call(e, "")
+			e = c.compileCall(e, "")
 		default:
 			return e
 		}
 	}
 }
 
-func (c *compiler) named(name string) expression {
-	v, index := c.find(name)
+func (c *compiler) compileVariable(name string) expression {
+	v, index := c.resolveVariable(name)
 	switch {
 	case v == nil:
-		e := c.indexed(expression{value: func(f *frame) any { return f.globals }}, constant(name))
+		e := c.compileIndex(expression{value: func(f *frame) any { return f.globals }}, constant(name))
 		e.site.kind = "global"
 		return e
 	case index < 0:
-		return expression{value: func(f *frame) any { return *v.place(f) }, place: v.place, local: v, site: &site{kind: "local", name: name}}
+		return expression{value: func(f *frame) any { return *v.address(f) }, address: v.address, local: v, site: &sourceRef{kind: "local", name: name}}
 	}
-	place := func(f *frame) *any { return f.function.cells[index] }
-	return expression{value: func(f *frame) any { return *place(f) }, place: place, site: &site{kind: "upvalue", name: name}}
+	address := func(f *frame) *any { return f.function.cells[index] }
+	return expression{value: func(f *frame) any { return *address(f) }, address: address, site: &sourceRef{kind: "upvalue", name: name}}
 }
 
-func (c *compiler) field(object expression) expression {
-	return c.indexed(object, constant(c.expect(nameToken)))
+func (c *compiler) compileFieldAccess(object expression) expression {
+	return c.compileIndex(object, constant(c.expect(nameToken)))
 }
 
-func (c *compiler) indexed(object, key expression) expression {
+func (c *compiler) compileIndex(object, key expression) expression {
 	from := object.site
-	e := c.pair(object, key, func(r *run, t, k any) any { return r.index(t, k, from) })
+	e := c.newBinaryExpression(object, key, func(r *interpreter, t, k any) any { return r.index(t, k, from) })
 	object.operands, key.operands = nil, nil
 	e.operands = &[2]expression{object, key}
-	e.site = &site{kind: "field", name: "?"}
+	e.site = &sourceRef{kind: "field", name: "?"}
 	if name, ok := key.literal.(string); ok {
-		e.site.name = cString(name)
+		e.site.name = truncateAtNUL(name)
 	}
 	return e
 }
 
-// call compiles the arguments of a call of e, or of its method if that has a name.
-func (c *compiler) call(e expression, method string) expression {
-	from := &site{kind: "method", name: method, line: c.token.line}
+// compileCall compiles the arguments of a call of e, or of its method if that has a name.
+func (c *compiler) compileCall(e expression, method string) expression {
+	from := &sourceRef{kind: "method", name: method, line: c.token.line}
 	var list []expression
 	if c.token.kind == "{" || c.token.kind == stringToken {
-		list = []expression{c.simple()}
+		list = []expression{c.compileSimpleExpression()}
 	} else {
 		c.require(c.token.line == c.lastLine, "ambiguous syntax (function call x new statement)")
 		c.expect("(")
 		if c.token.kind != ")" {
-			list = c.list()
+			list = c.compileExpressionList()
 		}
 		c.expect(")")
 	}
@@ -352,13 +354,13 @@ func (c *compiler) call(e expression, method string) expression {
 			from.name = e.site.name
 		}
 	}
-	first, firstSite, arguments, key := e.value, e.site, valuesOf(list), any(method)
+	first, firstSite, arguments, key := e.value, e.site, listEvaluator(list), any(method)
 	callee := func(f *frame) (called any, args []any) {
 		called = first(f)
 		if method == "" {
 			args = arguments(f)
 		} else {
-			f.step(from.line)
+			f.chargeStepAt(from.line)
 			self := called
 			called = f.index(self, key, firstSite)
 			args = append([]any{self}, arguments(f)...)
@@ -371,18 +373,18 @@ func (c *compiler) call(e expression, method string) expression {
 		return f.callFrom(from, called, args)
 	}
 	e.height += 2
-	made := c.over(func(f *frame) any { return nth(values(f), 0) }, append(list, e)...)
+	made := c.newCompoundExpression(func(f *frame) any { return valueOrNil(values(f), 0) }, append(list, e)...)
 	made.values = values
 	made.callee = callee
-	made.from = from
+	made.callSite = from
 	return made
 }
 
-// listBatch is how many elements of a constructor Lua stores at once. That decides which stays of an
+// constructorBatchSize is how many elements of a constructor Lua stores at once. That decides which stays of an
 // element and a field with the same key.
-const listBatch = 50
+const constructorBatchSize = 50
 
-func (c *compiler) constructor() expression {
+func (c *compiler) compileTableConstructor() expression {
 	type item struct {
 		key, value func(*frame) any
 		local      *variable // is the key, if that is one
@@ -399,11 +401,11 @@ func (c *compiler) constructor() expression {
 			key = constant(c.advance().text)
 			c.expect("=")
 		} else if c.accept("[") {
-			key = c.expression()
+			key = c.compileExpression()
 			c.expect("]")
 			c.expect("=")
 		}
-		e := c.expression()
+		e := c.compileExpression()
 		e.height += 3
 		items = append(items, item{key.value, e.value, key.local, c.lastLine})
 		parts = append(parts, key, e)
@@ -418,9 +420,9 @@ func (c *compiler) constructor() expression {
 		items = items[:len(items)-1]
 		elements = elements - 1
 	}
-	return c.over(func(f *frame) any {
+	return c.newCompoundExpression(func(f *frame) any {
 		t := f.newTable(roundedSize(elements), roundedSize(len(items)-elements))
-		batch := make([]any, 0, min(elements, listBatch))
+		batch := make([]any, 0, min(elements, constructorBatchSize))
 		stored := 0
 		for _, it := range items {
 			if it.key == nil {
@@ -429,12 +431,12 @@ func (c *compiler) constructor() expression {
 				key := it.key(f)
 				value := it.value(f)
 				f.line = it.line
-				f.set(t, it.local.latest(f, key), value)
+				f.set(t, it.local.reloadOperand(f, key), value)
 			}
-			if len(batch) == listBatch {
+			if len(batch) == constructorBatchSize {
 				f.setList(t, stored, batch)
 				batch = batch[:0]
-				stored = stored + listBatch
+				stored = stored + constructorBatchSize
 			}
 		}
 		if rest != nil {
@@ -451,7 +453,7 @@ func (c *compiler) atFieldName() bool {
 		return false
 	}
 	ahead := c.lexer
-	next := ahead.scan()
+	next := ahead.nextToken()
 	c.token.line = next.line
 	return next.kind == "="
 }

@@ -8,62 +8,62 @@ import (
 
 var quoter = strings.NewReplacer(`"`, `\"`, `\`, `\\`, "\n", "\\\n", "\r", `\r`, "\x00", `\000`)
 
-// format is string.format. Package fmt would count characters for bytes, and has other rules for flags.
-func format(f *frame) []any {
-	rest := f.textAt(1)
-	b := builder{run: f.run}
-	f.scan(len(rest))
+// stringFormat is string.format. Package fmt would count characters for bytes, and has other rules for flags.
+func stringFormat(f *frame) []any {
+	rest := f.stringArg(1)
+	b := stringBuilder{run: f.interpreter}
+	f.chargeScan(len(rest))
 	for arg := 1; ; {
 		plain, after, found := strings.Cut(rest, "%")
 		b.add(plain)
 		if !found {
 			return results(b.value())
 		}
-		f.work(5)
+		f.chargeSteps(5)
 		if strings.HasPrefix(after, "%") {
 			b.add("%")
 			rest = after[1:]
 			continue
 		}
 		arg++
-		f.check(arg <= len(f.args), arg, "no value")
-		var d directive
+		f.checkArg(arg <= len(f.args), arg, "no value")
+		var d formatDirective
 		d, rest = cutDirective(f, after)
 		if d.verb == 'q' {
 			b.add(`"`)
-			b.addReplaced(quoter, f.textAt(arg))
+			b.addReplaced(quoter, f.stringArg(arg))
 			b.add(`"`)
 		} else {
-			b.add(d.apply(f, arg))
+			b.add(d.formatArg(f, arg))
 		}
 	}
 }
 
 // addReplaced goes piece by piece, so that it makes little before it pays.
-func (b *builder) addReplaced(bytes *strings.Replacer, s string) {
+func (b *stringBuilder) addReplaced(replacer *strings.Replacer, s string) {
 	for ; s != ""; s = s[min(len(s), 1<<10):] {
-		b.add(bytes.Replace(s[:min(len(s), 1<<10)]))
+		b.add(replacer.Replace(s[:min(len(s), 1<<10)]))
 	}
 }
 
-// A directive is what follows a % for printf of C.
-type directive struct {
+// A formatDirective is what follows a % for printf of C.
+type formatDirective struct {
 	flags            string
 	width, precision int // the latter is -1 if there is none
 	verb             byte
 }
 
-func cutDirective(f *frame, s string) (d directive, rest string) {
+func cutDirective(f *frame, s string) (d formatDirective, rest string) {
 	rest = strings.TrimLeft(s, "-+ #0")
 	d.flags = s[:len(s)-len(rest)]
 	d.precision = -1
 	if len(d.flags) > 5 {
-		f.fail("invalid format (repeated flags)")
+		f.raiseAtCaller("invalid format (repeated flags)")
 	}
 	number := func() (n int) {
-		digits := span(rest, 0, isDigit)
+		digits := skipWhile(rest, 0, isDigit)
 		if digits > 2 {
-			f.fail("invalid format (width or precision too long)")
+			f.raiseAtCaller("invalid format (width or precision too long)")
 		}
 		n, _ = strconv.Atoi("0" + rest[:digits])
 		rest = rest[digits:]
@@ -76,37 +76,37 @@ func cutDirective(f *frame, s string) (d directive, rest string) {
 	}
 	d.verb = byteAt(rest, 0)
 	if strings.IndexByte("cdiouxXeEfgGqs", d.verb) < 0 {
-		f.fail("invalid option '%%%s' to 'format'", cString(string([]byte{d.verb})))
+		f.raiseAtCaller("invalid option '%%%s' to 'format'", truncateAtNUL(string([]byte{d.verb})))
 	}
 	return d, rest[1:]
 }
 
-func (d directive) has(flag string) bool { return strings.Contains(d.flags, flag) }
+func (d formatDirective) hasFlag(flag string) bool { return strings.Contains(d.flags, flag) }
 
-func (d directive) apply(f *frame, arg int) string {
+func (d formatDirective) formatArg(f *frame, arg int) string {
 	if d.verb == 's' {
-		s := f.textAt(arg)
+		s := f.stringArg(arg)
 		if d.precision >= 0 {
 			s = s[:min(len(s), d.precision)]
 		} else if len(s) >= 100 {
 			return s
 		}
-		return d.pad("", cString(s), false)
+		return d.pad("", truncateAtNUL(s), false)
 	}
 	var s string
-	switch n := f.numberAt(arg); d.verb {
+	switch n := f.numberArg(arg); d.verb {
 	case 'c':
 		if math.Abs(n) >= 1<<31 {
 			n = 0
 		}
-		return cString(d.pad("", string([]byte{byte(truncate(n))}), false))
+		return truncateAtNUL(d.pad("", string([]byte{byte(truncate(n))}), false))
 	case 'd', 'i':
 		digits, negative := strings.CutPrefix(strconv.FormatInt(truncate(n), 10), "-")
-		s = d.pad(d.sign(negative), d.extend(digits), d.precision < 0)
+		s = d.pad(d.sign(negative), d.padToPrecision(digits), d.precision < 0)
 	case 'o', 'u', 'x', 'X':
-		s = d.unsigned(n)
+		s = d.formatUnsigned(n)
 	default:
-		s = d.pad(d.sign(math.Signbit(n)), d.fraction(math.Abs(n)), math.Abs(n) <= math.MaxFloat64)
+		s = d.pad(d.sign(math.Signbit(n)), d.formatFloat(math.Abs(n)), math.Abs(n) <= math.MaxFloat64)
 	}
 	if d.verb < 'a' {
 		return strings.ToUpper(s)
@@ -114,27 +114,27 @@ func (d directive) apply(f *frame, arg int) string {
 	return s
 }
 
-func (d directive) sign(negative bool) string {
+func (d formatDirective) sign(negative bool) string {
 	switch {
 	case negative:
 		return "-"
-	case d.has("+"):
+	case d.hasFlag("+"):
 		return "+"
-	case d.has(" "):
+	case d.hasFlag(" "):
 		return " "
 	}
 	return ""
 }
 
-// extend gives a whole number as many digits as the precision asks for.
-func (d directive) extend(digits string) string {
+// padToPrecision gives a whole number as many digits as the precision asks for.
+func (d formatDirective) padToPrecision(digits string) string {
 	if d.precision == 0 && digits == "0" {
 		return ""
 	}
 	return strings.Repeat("0", max(d.precision-len(digits), 0)) + digits
 }
 
-func (d directive) unsigned(n float64) string {
+func (d formatDirective) formatUnsigned(n float64) string {
 	whole := uint64(truncate(n))
 	base := 16
 	prefix := ""
@@ -146,17 +146,17 @@ func (d directive) unsigned(n float64) string {
 		base = 8
 	case d.verb == 'u':
 		base = 10
-	case d.has("#") && whole != 0:
+	case d.hasFlag("#") && whole != 0:
 		prefix = "0x"
 	}
-	digits := d.extend(strconv.FormatUint(whole, base))
-	if base == 8 && d.has("#") && !strings.HasPrefix(digits, "0") {
+	digits := d.padToPrecision(strconv.FormatUint(whole, base))
+	if base == 8 && d.hasFlag("#") && !strings.HasPrefix(digits, "0") {
 		digits = "0" + digits
 	}
 	return d.pad(prefix, digits, d.precision < 0)
 }
 
-func (d directive) fraction(n float64) string {
+func (d formatDirective) formatFloat(n float64) string {
 	verb := d.verb | 0x20
 	precision := d.precision
 	if precision < 0 {
@@ -165,7 +165,7 @@ func (d directive) fraction(n float64) string {
 	switch {
 	case !(n <= math.MaxFloat64):
 		return formatNumber(n, 0)
-	case !d.has("#"):
+	case !d.hasFlag("#"):
 		return strconv.FormatFloat(n, verb, precision, 64)
 	case verb == 'g': // which then keeps its zeros
 		verb = 'e'
@@ -177,17 +177,17 @@ func (d directive) fraction(n float64) string {
 		}
 	}
 	s := strconv.FormatFloat(n, verb, precision, 64)
-	if end := span(s, 0, isDigit); precision == 0 {
+	if end := skipWhile(s, 0, isDigit); precision == 0 {
 		return s[:end] + "." + s[end:]
 	}
 	return s
 }
 
-func (d directive) pad(prefix, s string, takesZeros bool) string {
+func (d formatDirective) pad(prefix, s string, takesZeros bool) string {
 	switch n := max(d.width-len(prefix)-len(s), 0); {
-	case d.has("-"):
+	case d.hasFlag("-"):
 		return prefix + s + strings.Repeat(" ", n)
-	case d.has("0") && takesZeros:
+	case d.hasFlag("0") && takesZeros:
 		return prefix + strings.Repeat("0", n) + s
 	default:
 		return strings.Repeat(" ", n) + prefix + s

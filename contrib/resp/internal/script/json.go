@@ -15,20 +15,20 @@ const maxNesting = 1000
 // jsonSettings are the functions of Redis that change how the others work.
 const jsonSettings = "new decode_invalid_numbers decode_max_depth encode_invalid_numbers encode_keep_buffer encode_max_depth encode_number_precision encode_sparse_array"
 
-var jsonFunctions = natives{
+var jsonFunctions = nativeFunctions{
 	"encode": func(f *frame) []any {
-		f.check(len(f.args) == 1, 1, "expected 1 argument")
-		e := encoder{f, builder{run: f.run}}
+		f.checkArg(len(f.args) == 1, 1, "expected 1 argument")
+		e := encoder{f, stringBuilder{run: f.interpreter}}
 		e.encode(f.arg(1), 1)
 		return results(e.out.value())
 	},
 	"decode": func(f *frame) []any {
-		f.check(len(f.args) == 1, 1, "expected 1 argument")
-		d := decoder{frame: f, text: f.textAt(1)}
+		f.checkArg(len(f.args) == 1, 1, "expected 1 argument")
+		d := decoder{frame: f, text: f.stringArg(1)}
 		if len(d.text) > 1 && (d.text[0] == 0 || d.text[1] == 0) {
-			f.fail("JSON parser does not support UTF-16 or UTF-32")
+			f.raiseAtCaller("JSON parser does not support UTF-16 or UTF-32")
 		}
-		f.scan(4 * len(d.text))
+		f.chargeScan(4 * len(d.text))
 		d.advance()
 		v := d.decode(1)
 		d.expect("T_END", "the end")
@@ -46,41 +46,41 @@ var jsonEscaper = func() *strings.Replacer {
 
 type encoder struct {
 	*frame
-	out builder
+	out stringBuilder
 }
 
 func (e *encoder) encode(v any, depth int) {
-	e.work(2)
+	e.chargeSteps(2)
 	switch v := v.(type) {
 	case nil, null:
 		e.out.add("null")
 	case bool:
-		e.out.add(display(v))
+		e.out.add(toString(v))
 	case float64:
-		e.number(v)
+		e.encodeNumber(v)
 	case string:
 		e.out.add(`"`)
 		e.out.addReplaced(jsonEscaper, v)
 		e.out.add(`"`)
 	case *table:
 		if depth > maxNesting {
-			e.fail("Cannot serialise, excessive nesting (%d)", depth)
+			e.raiseAtCaller("Cannot serialise, excessive nesting (%d)", depth)
 		}
 		if n := e.arrayLength(v); n > 0 {
-			e.array(v, n, depth)
+			e.encodeArray(v, n, depth)
 		} else {
-			e.object(v, depth)
+			e.encodeObject(v, depth)
 		}
 	default:
-		e.fail("Cannot serialise %s: type not supported", typeOf(v))
+		e.raiseAtCaller("Cannot serialise %s: type not supported", typeOf(v))
 	}
 }
 
-func (e *encoder) number(n float64) {
+func (e *encoder) encodeNumber(n float64) {
 	if math.IsInf(n, 0) || math.IsNaN(n) {
-		e.fail("Cannot serialise number: must not be NaN or Inf")
+		e.raiseAtCaller("Cannot serialise number: must not be NaN or Inf")
 	}
-	e.out.add(display(n))
+	e.out.add(toString(n))
 }
 
 // arrayLength is 0 unless all keys are whole numbers from 1 on.
@@ -95,23 +95,23 @@ func (e *encoder) arrayLength(t *table) int {
 		count = count + 1
 	}
 	if last > math.MaxInt32 {
-		e.stop(limit("cjson cannot encode a table whose keys are such large numbers; make strings of them"))
+		e.stop(limitError("cjson cannot encode a table whose keys are such large numbers; make strings of them"))
 	}
 	if last > 2*count && last > 10 {
-		e.fail("Cannot serialise table: excessively sparse array")
+		e.raiseAtCaller("Cannot serialise table: excessively sparse array")
 	}
 	return int(last)
 }
 
-func (e *encoder) array(t *table, n, depth int) {
+func (e *encoder) encodeArray(t *table, n, depth int) {
 	for i, before := 1, "["; i <= n; i, before = i+1, "," {
 		e.out.add(before)
-		e.encode(e.at(t, i), depth+1)
+		e.encode(e.getInt(t, i), depth+1)
 	}
 	e.out.add("]")
 }
 
-func (e *encoder) object(t *table, depth int) {
+func (e *encoder) encodeObject(t *table, depth int) {
 	e.out.add("{")
 	separator := ""
 	for key, v := range e.entries(t, 0) {
@@ -121,10 +121,10 @@ func (e *encoder) object(t *table, depth int) {
 			e.encode(key, depth)
 		case float64:
 			e.out.add(`"`)
-			e.number(key)
+			e.encodeNumber(key)
 			e.out.add(`"`)
 		default:
-			e.fail("Cannot serialise %s: table key must be a number or string", typeOf(key))
+			e.raiseAtCaller("Cannot serialise %s: table key must be a number or string", typeOf(key))
 		}
 		e.out.add(":")
 		e.encode(v, depth+1)
@@ -142,11 +142,11 @@ type decoder struct {
 	scalar     any
 }
 
-var jsonSigns = [256]string{0: "T_END", '{': "T_OBJ_BEGIN", '}': "T_OBJ_END", '[': "T_ARR_BEGIN", ']': "T_ARR_END", ',': "T_COMMA", ':': "T_COLON"}
+var jsonPunctuation = [256]string{0: "T_END", '{': "T_OBJ_BEGIN", '}': "T_OBJ_END", '[': "T_ARR_BEGIN", ']': "T_ARR_END", ',': "T_COMMA", ':': "T_COLON"}
 
 func (d *decoder) expect(kind, described string) {
 	if d.kind != kind {
-		d.fail("Expected %s but found %s at character %d", described, d.kind, d.start+1)
+		d.raiseAtCaller("Expected %s but found %s at character %d", described, d.kind, d.start+1)
 	}
 	if kind != "T_END" {
 		d.advance()
@@ -166,7 +166,7 @@ func (d *decoder) decode(depth int) any {
 		described = "comma or object end"
 	}
 	if depth > maxNesting && (isObject || d.kind == "T_ARR_BEGIN") {
-		d.fail("Found too many nested data structures (%d) at character %d", depth, d.end)
+		d.raiseAtCaller("Found too many nested data structures (%d) at character %d", depth, d.end)
 	}
 	if isObject {
 		d.advance()
@@ -191,8 +191,8 @@ func (d *decoder) decode(depth int) any {
 }
 
 func (d *decoder) advance() {
-	d.work(1)
-	d.start = span(d.text, d.end, func(c byte) bool { return c == ' ' || c == '\t' || c == '\n' || c == '\r' })
+	d.chargeSteps(1)
+	d.start = skipWhile(d.text, d.end, func(c byte) bool { return c == ' ' || c == '\t' || c == '\n' || c == '\r' })
 	rest := d.text[d.start:]
 	found := func(kind string, scalar any, length int) {
 		d.kind = kind
@@ -200,18 +200,18 @@ func (d *decoder) advance() {
 		d.end = d.start + length
 	}
 	switch c := byteAt(rest, 0); {
-	case jsonSigns[c] != "":
-		found(jsonSigns[c], nil, 1)
+	case jsonPunctuation[c] != "":
+		found(jsonPunctuation[c], nil, 1)
 	case c == '"':
-		d.cutString()
+		d.scanString()
 	case strings.HasPrefix(rest, "true"):
 		found("T_BOOLEAN", true, len("true"))
 	case strings.HasPrefix(rest, "false"):
 		found("T_BOOLEAN", false, len("false"))
 	case strings.HasPrefix(rest, "null"):
 		found("T_NULL", null{}, len("null"))
-	case isDigit(c) || isSign(c) || beginsFolded(rest, "inf") || beginsFolded(rest, "nan"):
-		if n, length := cutNumber(rest); length > 0 {
+	case isDigit(c) || isSign(c) || hasPrefixFold(rest, "inf") || hasPrefixFold(rest, "nan"):
+		if n, length := parseNumberPrefix(rest); length > 0 {
 			found("T_NUMBER", n, length)
 		} else {
 			found("invalid number", nil, 0)
@@ -221,10 +221,10 @@ func (d *decoder) advance() {
 	}
 }
 
-func (d *decoder) cutString() {
-	b := builder{run: d.run}
+func (d *decoder) scanString() {
+	b := stringBuilder{run: d.interpreter}
 	for i := d.start + 1; ; {
-		end := span(d.text, i, func(c byte) bool { return c != '"' && c != '\\' && c != 0 })
+		end := skipWhile(d.text, i, func(c byte) bool { return c != '"' && c != '\\' && c != 0 })
 		b.add(d.text[i:end])
 		rest := d.text[end:]
 		wrong := "invalid escape code"
@@ -239,7 +239,7 @@ func (d *decoder) cutString() {
 			i = end + 2
 			continue
 		case byteAt(rest, 1) == 'u':
-			if c, length := cutCharacter(rest); length > 0 {
+			if c, length := parseUnicodeEscape(rest); length > 0 {
 				b.add(string(c))
 				i = end + length
 				continue
@@ -253,8 +253,8 @@ func (d *decoder) cutString() {
 	}
 }
 
-// cutCharacter reads one \u escape, or two that are a pair of surrogates. The length is 0 for bad ones.
-func cutCharacter(s string) (c rune, length int) {
+// parseUnicodeEscape reads one \u escape, or two that are a pair of surrogates. The length is 0 for bad ones.
+func parseUnicodeEscape(s string) (c rune, length int) {
 	const width = len(`\u0000`)
 	unit := func(s string) rune {
 		if len(s) >= width && strings.HasPrefix(s, `\u`) {

@@ -31,18 +31,18 @@ type lexer struct {
 	line int
 }
 
-func (l *lexer) refuse(why, near string) {
-	panic(syntaxError(fmt.Sprintf("%s:%d: %s near '%.64s'", chunkName, l.line, why, near)))
+func (l *lexer) raiseSyntaxError(reason, near string) {
+	panic(syntaxError(fmt.Sprintf("%s:%d: %s near '%.64s'", chunkName, l.line, reason, near)))
 }
 
-func isDigit(c byte) bool  { return c-'0' <= 9 }
-func isLetter(c byte) bool { return c|0x20-'a' < 26 || c == '_' }
-func isSpace(c byte) bool  { return c == ' ' || c-'\t' <= '\r'-'\t' }
-func isInName(c byte) bool { return isLetter(c) || isDigit(c) }
+func isDigit(c byte) bool    { return c-'0' <= 9 }
+func isLetter(c byte) bool   { return c|0x20-'a' < 26 || c == '_' }
+func isSpace(c byte) bool    { return c == ' ' || c-'\t' <= '\r'-'\t' }
+func isNameByte(c byte) bool { return isLetter(c) || isDigit(c) }
 
-// span gives the first place from i on whose byte is not of a class.
-func span(s string, i int, in func(byte) bool) int {
-	for i < len(s) && in(s[i]) {
+// skipWhile gives the first place from i on whose byte is not of a class.
+func skipWhile(s string, i int, matches func(byte) bool) int {
+	for i < len(s) && matches(s[i]) {
 		i++
 	}
 	return i
@@ -75,46 +75,46 @@ func (l *lexer) takeByte() byte {
 	return '\n'
 }
 
-func (l *lexer) scan() token {
-	l.skipBlanks()
-	kind, text := l.cut()
+func (l *lexer) nextToken() token {
+	l.skipSpaceAndComments()
+	kind, text := l.scanToken()
 	return token{kind, text, l.line}
 }
 
-func (l *lexer) skipBlanks() {
+func (l *lexer) skipSpaceAndComments() {
 	for isSpace(byteAt(l.rest, 0)) || strings.HasPrefix(l.rest, "--") {
 		if l.takeByte() != '-' {
 			continue
 		}
 		l.take(1)
 		if l.atLongString() {
-			l.longString()
+			l.scanLongString()
 		} else {
-			l.take(span(l.rest, 0, func(c byte) bool { return c != '\n' && c != '\r' }))
+			l.take(skipWhile(l.rest, 0, func(c byte) bool { return c != '\n' && c != '\r' }))
 		}
 	}
 }
 
-func (l *lexer) cut() (kind, text string) {
+func (l *lexer) scanToken() (kind, text string) {
 	switch c := byteAt(l.rest, 0); {
 	case l.rest == "":
 		return endToken, endToken
 	case isLetter(c):
-		text = l.take(span(l.rest, 0, isInName))
+		text = l.take(skipWhile(l.rest, 0, isNameByte))
 		if slices.Contains(keywords, text) {
 			return text, text
 		}
 		return nameToken, text
 	case isDigit(c), c == '.' && isDigit(byteAt(l.rest, 1)):
-		n := span(l.rest, 0, func(c byte) bool { return isDigit(c) || c == '.' })
+		n := skipWhile(l.rest, 0, func(c byte) bool { return isDigit(c) || c == '.' })
 		if byteAt(l.rest, n)|0x20 == 'e' && strings.IndexByte("+-", byteAt(l.rest, n+1)) >= 0 {
 			n += 2
 		}
-		return numberToken, l.take(span(l.rest, n, isInName))
+		return numberToken, l.take(skipWhile(l.rest, n, isNameByte))
 	case c == '"', c == '\'':
-		return stringToken, l.shortString()
+		return stringToken, l.scanShortString()
 	case l.atLongString():
-		return stringToken, l.longString()
+		return stringToken, l.scanLongString()
 	}
 	for _, sign := range []string{"...", "..", "==", "~=", "<=", ">="} {
 		if strings.HasPrefix(l.rest, sign) {
@@ -125,7 +125,7 @@ func (l *lexer) cut() (kind, text string) {
 	return text, text
 }
 
-func (l *lexer) shortString() string {
+func (l *lexer) scanShortString() string {
 	var b []byte
 	for quote := l.takeByte(); l.rest != "" && l.rest[0] != '\n' && l.rest[0] != '\r'; {
 		c := l.takeByte()
@@ -133,20 +133,20 @@ func (l *lexer) shortString() string {
 			return string(b)
 		}
 		if c == '\\' && l.rest != "" {
-			c = l.escape()
+			c = l.scanEscape()
 		}
 		b = append(b, c)
 	}
-	l.refuse("unfinished string", string(b))
+	l.raiseSyntaxError("unfinished string", string(b))
 	return ""
 }
 
-func (l *lexer) escape() byte {
-	if n := min(span(l.rest, 0, isDigit), 3); n > 0 {
+func (l *lexer) scanEscape() byte {
+	if n := min(skipWhile(l.rest, 0, isDigit), 3); n > 0 {
 		digits := l.take(n)
 		code, err := strconv.ParseUint(digits, 10, 8)
 		if err != nil {
-			l.refuse("escape sequence too large", digits)
+			l.raiseSyntaxError("escape sequence too large", digits)
 		}
 		return byte(code)
 	}
@@ -161,12 +161,12 @@ func (l *lexer) atLongString() bool {
 	return byteAt(l.rest, 0) == '[' && strings.HasPrefix(strings.TrimLeft(l.rest[1:], "="), "[")
 }
 
-func (l *lexer) longString() string {
+func (l *lexer) scanLongString() string {
 	closing := strings.ReplaceAll(l.take(strings.IndexByte(l.rest[1:], '[')+2), "[", "]")
 	var b []byte
 	for !strings.HasPrefix(l.rest, closing) {
 		if l.rest == "" {
-			l.refuse("unfinished long string or comment", endToken)
+			l.raiseSyntaxError("unfinished long string or comment", endToken)
 		}
 		b = append(b, l.takeByte())
 	}

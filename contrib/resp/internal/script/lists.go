@@ -1,63 +1,63 @@
 package script
 
-var listFunctions = natives{
-	"concat": join,
+var tableFunctions = nativeFunctions{
+	"concat": tableConcat,
 	"foreach": func(f *frame) []any {
-		t := f.tableAt(1)
-		visit := f.functionAt(2)
+		t := f.tableArg(1)
+		visit := f.functionArg(2)
 		for key, value := range f.entries(t, 0) {
-			if result := nth(f.call(visit, key, value), 0); result != nil {
+			if result := valueOrNil(f.call(visit, key, value), 0); result != nil {
 				return results(result)
 			}
 		}
 		return nil
 	},
 	"foreachi": func(f *frame) []any {
-		t := f.tableAt(1)
-		visit := f.functionAt(2)
-		for i := range f.border(t) {
-			if result := nth(f.call(visit, float64(i+1), f.at(t, i+1)), 0); result != nil {
+		t := f.tableArg(1)
+		visit := f.functionArg(2)
+		for i := range f.listLength(t) {
+			if result := valueOrNil(f.call(visit, float64(i+1), f.getInt(t, i+1)), 0); result != nil {
 				return results(result)
 			}
 		}
 		return nil
 	},
-	"getn":   func(f *frame) []any { return results(float64(f.border(f.tableAt(1)))) },
-	"insert": insert,
+	"getn":   func(f *frame) []any { return results(float64(f.listLength(f.tableArg(1)))) },
+	"insert": tableInsert,
 	"maxn": func(f *frame) []any {
 		most := 0.0
-		for key := range f.entries(f.tableAt(1), 0) {
+		for key := range f.entries(f.tableArg(1), 0) {
 			if n, ok := key.(float64); ok && n > most {
 				most = n
 			}
 		}
 		return results(most)
 	},
-	"remove": remove,
+	"remove": tableRemove,
 	"sort": func(f *frame) []any {
-		s := sorter{frame: f, list: f.tableAt(1)}
+		s := sorter{frame: f, list: f.tableArg(1)}
 		if f.arg(2) != nil {
-			s.order = f.functionAt(2)
+			s.order = f.functionArg(2)
 		}
-		s.sort(1, f.border(s.list))
+		s.sort(1, f.listLength(s.list))
 		return nil
 	},
 }
 
-func join(f *frame) []any {
+func tableConcat(f *frame) []any {
 	separator := ""
-	b := builder{run: f.run}
+	b := stringBuilder{run: f.interpreter}
 	if f.arg(2) != nil {
-		separator = f.textAt(2)
+		separator = f.stringArg(2)
 	}
-	t := f.tableAt(1)
-	for i, last := f.intOr(3, 1), f.intOr(4, f.border(t)); i <= last; i++ {
-		f.work(1)
-		v := f.at(t, i)
-		if !isText(v) {
-			f.fail("invalid value (%s) at index %d in table for 'concat'", typeOf(v), i)
+	t := f.tableArg(1)
+	for i, last := f.optionalIntArg(3, 1), f.optionalIntArg(4, f.listLength(t)); i <= last; i++ {
+		f.chargeSteps(1)
+		v := f.getInt(t, i)
+		if !isStringOrNumber(v) {
+			f.raiseAtCaller("invalid value (%s) at index %d in table for 'concat'", typeOf(v), i)
 		}
-		b.add(display(v))
+		b.add(toString(v))
 		if i < last {
 			b.add(separator)
 		}
@@ -65,37 +65,37 @@ func join(f *frame) []any {
 	return results(b.value())
 }
 
-func insert(f *frame) []any {
-	t := f.tableAt(1)
-	end := f.border(t) + 1
+func tableInsert(f *frame) []any {
+	t := f.tableArg(1)
+	end := f.listLength(t) + 1
 	at := end
 	if len(f.args) == 3 {
-		at = f.intAt(2)
+		at = f.intArg(2)
 	} else if len(f.args) != 2 {
-		f.fail("wrong number of arguments to 'insert'")
+		f.raiseAtCaller("wrong number of arguments to 'insert'")
 	}
 	for i := end; i > at; i-- {
-		f.set(t, float64(i), f.at(t, i-1))
+		f.set(t, float64(i), f.getInt(t, i-1))
 	}
 	f.set(t, float64(at), f.arg(len(f.args)))
 	return nil
 }
 
-func remove(f *frame) []any {
-	t := f.tableAt(1)
-	last := f.border(t)
-	at := f.intOr(2, last)
+func tableRemove(f *frame) []any {
+	t := f.tableArg(1)
+	last := f.listLength(t)
+	at := f.optionalIntArg(2, last)
 	if at < 1 || at > last {
 		return nil
 	}
-	removed := f.at(t, at)
+	removed := f.getInt(t, at)
 	if last <= len(t.array) && !t.readOnly {
-		f.scan(16 * (last - at))
+		f.chargeScan(16 * (last - at))
 		copy(t.array[at-1:], t.array[at:last])
 		at = last
 	}
 	for ; at < last; at++ {
-		f.set(t, float64(at), f.at(t, at+1))
+		f.set(t, float64(at), f.getInt(t, at+1))
 	}
 	f.set(t, float64(last), nil)
 	return results(removed)
@@ -109,15 +109,15 @@ type sorter struct {
 	order *function
 }
 
-func (s sorter) before(a, b any) bool {
+func (s sorter) sortsBefore(a, b any) bool {
 	if s.order != nil {
-		return isTrue(nth(s.call(s.order, a, b), 0))
+		return isTruthy(valueOrNil(s.call(s.order, a, b), 0))
 	}
-	s.work(1)
+	s.chargeSteps(1)
 	return s.less(a, b, false)
 }
 
-func (s sorter) element(i int) any { return s.at(s.list, i) }
+func (s sorter) element(i int) any { return s.getInt(s.list, i) }
 
 func (s sorter) swap(i, j int) {
 	a := s.element(i)
@@ -126,9 +126,9 @@ func (s sorter) swap(i, j int) {
 	s.set(s.list, float64(j), a)
 }
 
-// arrange swaps two elements that are out of order, and reports whether they were.
-func (s sorter) arrange(i, j int) bool {
-	wrong := s.before(s.element(j), s.element(i))
+// swapIfUnordered swaps two elements that are out of order, and reports whether they were.
+func (s sorter) swapIfUnordered(i, j int) bool {
+	wrong := s.sortsBefore(s.element(j), s.element(i))
 	if wrong {
 		s.swap(i, j)
 	}
@@ -137,13 +137,13 @@ func (s sorter) arrange(i, j int) bool {
 
 func (s sorter) sort(low, high int) {
 	for low < high {
-		s.arrange(low, high)
+		s.swapIfUnordered(low, high)
 		if high-low == 1 {
 			return
 		}
 		middle := (low + high) / 2
-		if swapped := s.arrange(low, middle); !swapped {
-			s.arrange(middle, high)
+		if swapped := s.swapIfUnordered(low, middle); !swapped {
+			s.swapIfUnordered(middle, high)
 		}
 		if high-low == 2 {
 			return
@@ -164,14 +164,14 @@ func (s sorter) partition(low, middle, high int) int {
 	pivot := s.element(middle)
 	s.swap(middle, high-1)
 	for i, j := low, high-1; ; s.swap(i, j) {
-		for i++; s.before(s.element(i), pivot); i++ {
+		for i++; s.sortsBefore(s.element(i), pivot); i++ {
 			if i > high {
-				s.fail("invalid order function for sorting")
+				s.raiseAtCaller("invalid order function for sorting")
 			}
 		}
-		for j--; s.before(pivot, s.element(j)); j-- {
+		for j--; s.sortsBefore(pivot, s.element(j)); j-- {
 			if j < low {
-				s.fail("invalid order function for sorting")
+				s.raiseAtCaller("invalid order function for sorting")
 			}
 		}
 		if j < i {

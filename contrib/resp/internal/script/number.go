@@ -25,22 +25,22 @@ func formatNumber(n float64, digits int) string {
 
 // parseNumber reads a string that has a number and blanks around it.
 func parseNumber(s string) (n float64, ok bool) {
-	s = cString(s)
-	s = s[span(s, 0, isSpace):]
-	n, length := cutNumber(s)
-	return n, length > 0 && span(s, length, isSpace) == len(s)
+	s = truncateAtNUL(s)
+	s = s[skipWhile(s, 0, isSpace):]
+	n, length := parseNumberPrefix(s)
+	return n, length > 0 && skipWhile(s, length, isSpace) == len(s)
 }
 
 func isHexDigit(c byte) bool { return isDigit(c) || c|0x20-'a' < 6 }
 
 func isSign(c byte) bool { return c == '+' || c == '-' }
 
-func beginsFolded(s, prefix string) bool {
+func hasPrefixFold(s, prefix string) bool {
 	return len(s) >= len(prefix) && strings.EqualFold(s[:len(prefix)], prefix)
 }
 
-// cutNumber reads the number with which s begins, as strtod of C does. Its length is 0 if there is none.
-func cutNumber(s string) (n float64, length int) {
+// parseNumberPrefix reads the number with which s begins, as strtod of C does. Its length is 0 if there is none.
+func parseNumberPrefix(s string) (n float64, length int) {
 	start, sign := 0, 1.0
 	if isSign(byteAt(s, 0)) {
 		start++
@@ -48,35 +48,35 @@ func cutNumber(s string) (n float64, length int) {
 	if byteAt(s, 0) == '-' {
 		sign = -1
 	}
-	n, length = cutUnsigned(s[start:])
+	n, length = parseUnsignedPrefix(s[start:])
 	if length == 0 {
 		return 0, 0
 	}
 	return math.Copysign(n, sign), start + length
 }
 
-func cutUnsigned(s string) (n float64, length int) {
+func parseUnsignedPrefix(s string) (n float64, length int) {
 	switch {
-	case beginsFolded(s, "infinity"):
+	case hasPrefixFold(s, "infinity"):
 		return math.Inf(1), len("infinity")
-	case beginsFolded(s, "inf"):
+	case hasPrefixFold(s, "inf"):
 		return math.Inf(1), len("inf")
-	case beginsFolded(s, "nan"):
+	case hasPrefixFold(s, "nan"):
 		return math.NaN(), len("nan")
 	}
 	start := 0
 	digit := isDigit
 	mark := byte('e')
 	suffix := ""
-	if beginsFolded(s, "0x") && (isHexDigit(byteAt(s, 2)) || (byteAt(s, 2) == '.' && isHexDigit(byteAt(s, 3)))) {
+	if hasPrefixFold(s, "0x") && (isHexDigit(byteAt(s, 2)) || (byteAt(s, 2) == '.' && isHexDigit(byteAt(s, 3)))) {
 		start = 2
 		digit = isHexDigit
 		mark = 'p'
 		suffix = "p0" // Go wants an exponent there
 	}
-	end := span(s, start, digit)
+	end := skipWhile(s, start, digit)
 	if byteAt(s, end) == '.' {
-		end = span(s, end+1, digit)
+		end = skipWhile(s, end+1, digit)
 	}
 	if end == 0 || s[:end] == "." {
 		return 0, 0
@@ -86,7 +86,7 @@ func cutUnsigned(s string) (n float64, length int) {
 			exponent++
 		}
 		if isDigit(byteAt(s, exponent)) {
-			end = span(s, exponent, isDigit)
+			end = skipWhile(s, exponent, isDigit)
 			suffix = ""
 		}
 	}
@@ -96,15 +96,15 @@ func cutUnsigned(s string) (n float64, length int) {
 
 // parseInBase is strtoul of C for a whole string, by which -1 is 2⁶⁴ - 1.
 func parseInBase(s string, base int) (n float64, ok bool) {
-	s = strings.Trim(cString(s), " \t\n\v\f\r")
+	s = strings.Trim(truncateAtNUL(s), " \t\n\v\f\r")
 	negative := byteAt(s, 0) == '-'
 	if isSign(byteAt(s, 0)) {
 		s = s[1:]
 	}
-	if base == 16 && beginsFolded(s, "0x") {
+	if base == 16 && hasPrefixFold(s, "0x") {
 		s = s[2:]
 	}
-	if s == "" || span(s, 0, func(c byte) bool {
+	if s == "" || skipWhile(s, 0, func(c byte) bool {
 		return (isDigit(c) && int(c-'0') < base) || (c|0x20 >= 'a' && int(c|0x20-'a')+10 < base)
 	}) < len(s) {
 		return 0, false

@@ -9,10 +9,10 @@ import (
 // null is the value cjson.null.
 type null struct{}
 
-// maxChain bounds the metatables through which a key is sought.
-const maxChain = 100
+// maxMetatableChain bounds the metatables through which a key is sought.
+const maxMetatableChain = 100
 
-func isTrue(v any) bool {
+func isTruthy(v any) bool {
 	b, isBool := v.(bool)
 	return b || (!isBool && v != nil)
 }
@@ -35,8 +35,8 @@ func typeOf(v any) string {
 	return "userdata"
 }
 
-// display is what tostring makes of a value without a metatable.
-func display(v any) string {
+// toString is what tostring makes of a value without a metatable.
+func toString(v any) string {
 	switch v := v.(type) {
 	case nil:
 		return "nil"
@@ -54,8 +54,8 @@ func display(v any) string {
 	return fmt.Sprint(v)
 }
 
-// isText reports whether a value counts as a string.
-func isText(v any) bool {
+// isStringOrNumber reports whether a value counts as a string.
+func isStringOrNumber(v any) bool {
 	switch v.(type) {
 	case string, float64:
 		return true
@@ -63,15 +63,15 @@ func isText(v any) bool {
 	return false
 }
 
-// cString is what the functions of C see of a string.
-func cString(s string) string {
+// truncateAtNUL is what the functions of C see of a string.
+func truncateAtNUL(s string) string {
 	s, _, _ = strings.Cut(s, "\x00")
 	return s
 }
 
-func (r *run) toNumber(v any) (n float64, ok bool) {
+func (r *interpreter) toNumber(v any) (n float64, ok bool) {
 	if s, isString := v.(string); isString {
-		r.scan(8 * len(s))
+		r.chargeScan(8 * len(s))
 		return parseNumber(s)
 	}
 	n, ok = v.(float64)
@@ -88,27 +88,27 @@ func metatableOf(v any) *table {
 	return nil
 }
 
-// event gives a field of a value's metatable.
-func (r *run) event(v, name any) any {
+// metamethod gives a field of a value's metatable.
+func (r *interpreter) metamethod(v, name any) any {
 	if meta := metatableOf(v); meta != nil {
 		return r.get(meta, name)
 	}
 	return nil
 }
 
-// byEvent leaves an operator to the metatable of one of its operands.
-func (r *run) byEvent(name, a, b any) (result any, ok bool) {
-	handler := r.event(a, name)
+// callBinaryMetamethod leaves an operator to the metatable of one of its operands.
+func (r *interpreter) callBinaryMetamethod(name, a, b any) (result any, ok bool) {
+	handler := r.metamethod(a, name)
 	if handler == nil {
-		handler = r.event(b, name)
+		handler = r.metamethod(b, name)
 	}
 	if handler == nil {
 		return nil, false
 	}
-	return nth(r.call(handler, a, b), 0), true
+	return valueOrNil(r.call(handler, a, b), 0), true
 }
 
-func (r *run) wrongOperand(verb string, v any, from *site) {
+func (r *interpreter) raiseOperandError(verb string, v any, from *sourceRef) {
 	if from != nil && from.kind != "" {
 		r.raise("attempt to %s %s '%s' (a %s value)", verb, from.kind, from.name, typeOf(v))
 	}
@@ -116,22 +116,22 @@ func (r *run) wrongOperand(verb string, v any, from *site) {
 }
 
 // index is object[key].
-func (r *run) index(object, key any, from *site) any {
-	for range maxChain {
+func (r *interpreter) index(object, key any, from *sourceRef) any {
+	for range maxMetatableChain {
 		t, isTable := object.(*table)
 		if isTable {
 			if v := r.get(t, key); v != nil {
 				return v
 			}
 		}
-		switch handler := r.event(object, "__index").(type) {
+		switch handler := r.metamethod(object, "__index").(type) {
 		case nil:
 			if !isTable {
-				r.wrongOperand("index", object, from)
+				r.raiseOperandError("index", object, from)
 			}
 			return nil
 		case *function:
-			return nth(r.call(handler, object, key), 0)
+			return valueOrNil(r.call(handler, object, key), 0)
 		default:
 			object = handler
 			from = nil
@@ -142,16 +142,16 @@ func (r *run) index(object, key any, from *site) any {
 }
 
 // assign is object[key] = value.
-func (r *run) assign(object, key, value any, from *site) {
-	for range maxChain {
+func (r *interpreter) assign(object, key, value any, from *sourceRef) {
+	for range maxMetatableChain {
 		t, isTable := object.(*table)
 		if !isTable {
-			r.wrongOperand("index", object, from)
+			r.raiseOperandError("index", object, from)
 		}
-		place := r.place(t, key)
-		handler := r.event(t, "__newindex")
-		if *place != nil || handler == nil {
-			*place = value
+		slot := r.findOrAddSlot(t, key)
+		handler := r.metamethod(t, "__newindex")
+		if *slot != nil || handler == nil {
+			*slot = value
 			return
 		}
 		if _, ok := handler.(*function); ok {
@@ -164,108 +164,108 @@ func (r *run) assign(object, key, value any, from *site) {
 	r.raise("loop in settable")
 }
 
-func (r *run) length(v any, from *site) any {
+func (r *interpreter) length(v any, from *sourceRef) any {
 	switch v := v.(type) {
 	case string:
 		return float64(len(v))
 	case *table:
-		return float64(r.border(v))
+		return float64(r.listLength(v))
 	}
-	r.wrongOperand("get length of", v, from)
+	r.raiseOperandError("get length of", v, from)
 	return nil
 }
 
-// An operator is one of arithmetic.
-type operator struct {
-	event any
-	steps int // beyond the first
-	apply func(x, y float64) float64
+// An arithmeticOperator is one of arithmetic.
+type arithmeticOperator struct {
+	metamethod any
+	extraSteps int // beyond the first
+	apply      func(x, y float64) float64
 }
 
 var (
-	negation   = &operator{"__unm", 0, func(x, _ float64) float64 { return -x }}
-	arithmetic = map[string]*operator{
+	negation   = &arithmeticOperator{"__unm", 0, func(x, _ float64) float64 { return -x }}
+	arithmetic = map[string]*arithmeticOperator{
 		"+": {"__add", 0, func(x, y float64) float64 { return x + y }},
 		"-": {"__sub", 0, func(x, y float64) float64 { return x - y }},
 		"*": {"__mul", 0, func(x, y float64) float64 { return x * y }},
 		"/": {"__div", 0, func(x, y float64) float64 { return x / y }},
 		// The conversion keeps the compiler from fusing two operations, which would round differently.
 		"%": {"__mod", 0, func(x, y float64) float64 { return x - float64(math.Floor(x/y)*y) }},
-		"^": {"__pow", preciseSteps, power},
+		"^": {"__pow", preciseMathSteps, power},
 	}
 )
 
-func (r *run) calculate(o *operator, a, b any, aSite, bSite *site) any {
-	x, isNumber := r.toNumber(a)
-	if y, isToo := r.toNumber(b); isNumber && isToo {
-		r.work(o.steps)
+func (r *interpreter) applyArithmetic(o *arithmeticOperator, a, b any, aSite, bSite *sourceRef) any {
+	x, xIsNumber := r.toNumber(a)
+	if y, yIsNumber := r.toNumber(b); xIsNumber && yIsNumber {
+		r.chargeSteps(o.extraSteps)
 		return o.apply(x, y)
 	}
-	result, ok := r.byEvent(o.event, a, b)
-	if !ok && isNumber {
-		r.wrongOperand("perform arithmetic on", b, bSite)
+	result, ok := r.callBinaryMetamethod(o.metamethod, a, b)
+	if !ok && xIsNumber {
+		r.raiseOperandError("perform arithmetic on", b, bSite)
 	} else if !ok {
-		r.wrongOperand("perform arithmetic on", a, aSite)
+		r.raiseOperandError("perform arithmetic on", a, aSite)
 	}
 	return result
 }
 
 // concatenate joins values from the right, as many at once as are strings. It overwrites all.
-func (r *run) concatenate(all []any, sites []*site) any {
+func (r *interpreter) concatenate(all []any, sites []*sourceRef) any {
 	for len(all) > 1 {
 		first := len(all)
 		last := len(all) - 1
-		for first > 0 && isText(all[first-1]) {
+		for first > 0 && isStringOrNumber(all[first-1]) {
 			first--
 		}
 		if first < last {
 			texts := make([]string, 0, 8)
 			for _, v := range all[first:] {
-				texts = append(texts, display(v))
-				r.pay(len(texts[len(texts)-1]), 1)
+				texts = append(texts, toString(v))
+				r.chargeMemory(len(texts[len(texts)-1]), 1)
 			}
 			all = append(all[:first], strings.Join(texts, ""))
 			continue
 		}
-		joined, ok := r.byEvent("__concat", all[last-1], all[last])
-		if !ok && isText(all[last-1]) {
-			r.wrongOperand("concatenate", all[last], sites[last])
+		joined, ok := r.callBinaryMetamethod("__concat", all[last-1], all[last])
+		if !ok && isStringOrNumber(all[last-1]) {
+			r.raiseOperandError("concatenate", all[last], sites[last])
 		} else if !ok {
-			r.wrongOperand("concatenate", all[last-1], sites[last-1])
+			r.raiseOperandError("concatenate", all[last-1], sites[last-1])
 		}
 		all = append(all[:last-1], joined)
 	}
 	return all[0]
 }
 
-var comparisons = map[string]func(r *run, a, b any) any{
-	"==": func(r *run, a, b any) any { return r.equal(a, b) },
-	"~=": func(r *run, a, b any) any { return !r.equal(a, b) },
-	"<":  func(r *run, a, b any) any { return r.less(a, b, false) },
-	">":  func(r *run, a, b any) any { return r.less(b, a, false) },
-	"<=": func(r *run, a, b any) any { return r.less(a, b, true) },
-	">=": func(r *run, a, b any) any { return r.less(b, a, true) },
+var comparisons = map[string]func(r *interpreter, a, b any) any{
+	"==": func(r *interpreter, a, b any) any { return r.equal(a, b) },
+	"~=": func(r *interpreter, a, b any) any { return !r.equal(a, b) },
+	"<":  func(r *interpreter, a, b any) any { return r.less(a, b, false) },
+	">":  func(r *interpreter, a, b any) any { return r.less(b, a, false) },
+	"<=": func(r *interpreter, a, b any) any { return r.less(a, b, true) },
+	">=": func(r *interpreter, a, b any) any { return r.less(b, a, true) },
 }
 
-// same is equality without metatables.
-func (r *run) same(a, b any) bool {
+// rawEqual is equality without metatables.
+func (r *interpreter) rawEqual(a, b any) bool {
 	if x, ok := a.(string); ok {
 		y, ok := b.(string)
-		r.work(min(len(x), len(y)) / 256)
+		r.chargeSteps(min(len(x), len(y)) / 256)
 		return ok && x == y
 	}
 	return a == b
 }
 
-func (r *run) equal(a, b any) bool {
-	if r.same(a, b) {
+func (r *interpreter) equal(a, b any) bool {
+	if r.rawEqual(a, b) {
 		return true
 	}
-	holds, _ := r.compareByEvent("__eq", a, b)
+	holds, _ := r.compareByMetamethod("__eq", a, b)
 	return holds
 }
 
-func (r *run) less(a, b any, orEqual bool) bool {
+func (r *interpreter) less(a, b any, orEqual bool) bool {
 	switch x := a.(type) {
 	case float64:
 		if y, ok := b.(float64); ok {
@@ -273,18 +273,18 @@ func (r *run) less(a, b any, orEqual bool) bool {
 		}
 	case string:
 		if y, ok := b.(string); ok {
-			r.scan(min(len(x), len(y)))
+			r.chargeScan(min(len(x), len(y)))
 			return x < y || (orEqual && x == y)
 		}
 	}
 	if orEqual {
-		if holds, ok := r.compareByEvent("__le", a, b); ok {
+		if holds, ok := r.compareByMetamethod("__le", a, b); ok {
 			return holds
 		}
-		if holds, ok := r.compareByEvent("__lt", b, a); ok {
+		if holds, ok := r.compareByMetamethod("__lt", b, a); ok {
 			return !holds
 		}
-	} else if holds, ok := r.compareByEvent("__lt", a, b); ok {
+	} else if holds, ok := r.compareByMetamethod("__lt", a, b); ok {
 		return holds
 	}
 	if typeOf(a) == typeOf(b) {
@@ -294,14 +294,14 @@ func (r *run) less(a, b any, orEqual bool) bool {
 	return false
 }
 
-// compareByEvent leaves a comparison to a function that both metatables have.
-func (r *run) compareByEvent(name, a, b any) (holds, ok bool) {
+// compareByMetamethod leaves a comparison to a function that both metatables have.
+func (r *interpreter) compareByMetamethod(name, a, b any) (holds, ok bool) {
 	if _, isTable := a.(*table); !isTable {
 		return false, false
 	}
-	handler := r.event(a, name)
-	if handler == nil || !r.same(handler, r.event(b, name)) {
+	handler := r.metamethod(a, name)
+	if handler == nil || !r.rawEqual(handler, r.metamethod(b, name)) {
 		return false, false
 	}
-	return isTrue(nth(r.call(handler, a, b), 0)), true
+	return isTruthy(valueOrNil(r.call(handler, a, b), 0)), true
 }

@@ -4,8 +4,8 @@ import "strings"
 
 const (
 	maxCaptures = 32
-	// maxChoices bounds the repetitions and captures of a pattern, for each of which it recurses.
-	maxChoices = 200
+	// maxMatchDepth bounds the repetitions and captures of a pattern, for each of which it recurses.
+	maxMatchDepth = 200
 )
 
 // A matcher looks for a pattern of Lua by backtracking, and counts each try as a step.
@@ -22,8 +22,8 @@ type matcher struct {
 type capture struct{ start, end int }
 
 const (
-	unfinished = -1
-	placeOnly  = -2
+	unfinishedCapture = -1
+	positionCapture   = -2
 )
 
 // search finds the first match at or after from.
@@ -40,24 +40,24 @@ func (m *matcher) search(from int) bool {
 	return false
 }
 
-// values gives the captures, or the whole match if there are none.
-func (m *matcher) values() []any {
+// captureValues gives the captures, or the whole match if there are none.
+func (m *matcher) captureValues() []any {
 	all := make([]any, max(len(m.captures), 1))
 	for i := range all {
-		all[i] = m.value(i)
+		all[i] = m.captureValue(i)
 	}
 	return all
 }
 
-func (m *matcher) value(i int) any {
+func (m *matcher) captureValue(i int) any {
 	switch {
 	case i == 0 && len(m.captures) == 0:
 		return m.text[m.start:m.end]
 	case i >= len(m.captures):
-		m.fail("invalid capture index")
-	case m.captures[i].end == unfinished:
-		m.fail("unfinished capture")
-	case m.captures[i].end == placeOnly:
+		m.raiseAtCaller("invalid capture index")
+	case m.captures[i].end == unfinishedCapture:
+		m.raiseAtCaller("unfinished capture")
+	case m.captures[i].end == positionCapture:
 		return float64(m.captures[i].start + 1)
 	}
 	return m.text[m.captures[i].start:m.captures[i].end]
@@ -65,11 +65,11 @@ func (m *matcher) value(i int) any {
 
 // match reports whether p matches the text at a place, and sets m.end if so.
 func (m *matcher) match(at int, p string, depth int) bool {
-	if depth > maxChoices {
-		m.stop(limit("a pattern is too complex"))
+	if depth > maxMatchDepth {
+		m.stop(limitError("a pattern is too complex"))
 	}
 	for at >= 0 {
-		m.work(1)
+		m.chargeSteps(1)
 		switch {
 		case p == "", p == "$" && at == len(m.text):
 			m.end = at
@@ -77,24 +77,24 @@ func (m *matcher) match(at int, p string, depth int) bool {
 		case p == "$":
 			return false
 		case strings.HasPrefix(p, "()"):
-			return m.begin(capture{at, placeOnly}, p[2:], depth)
+			return m.openCapture(capture{at, positionCapture}, p[2:], depth)
 		case p[0] == '(':
-			return m.begin(capture{at, unfinished}, p[1:], depth)
+			return m.openCapture(capture{at, unfinishedCapture}, p[1:], depth)
 		case p[0] == ')':
-			return m.finish(at, p[1:], depth)
+			return m.closeCapture(at, p[1:], depth)
 		case strings.HasPrefix(p, "%b"):
-			at, p = m.balanced(at, p[2:])
+			at, p = m.matchBalanced(at, p[2:])
 		case strings.HasPrefix(p, "%f"):
-			at, p = m.frontier(at, p[2:])
+			at, p = m.matchFrontier(at, p[2:])
 		case len(p) > 1 && p[0] == '%' && p[1]-'0' <= 9:
-			at = m.again(at, int(p[1])-'1')
+			at = m.matchBackReference(at, int(p[1])-'1')
 			p = p[2:]
 		default:
 			class, rest := m.cutClass(p)
 			if rest != "" && strings.Contains("?*+-", rest[:1]) {
-				return m.repeated(at, class, rest[0], rest[1:], depth)
+				return m.matchRepetition(at, class, rest[0], rest[1:], depth)
 			}
-			if !m.has(at, class) {
+			if !m.matchesClassAt(at, class) {
 				return false
 			}
 			at = at + 1
@@ -104,17 +104,17 @@ func (m *matcher) match(at int, p string, depth int) bool {
 	return false
 }
 
-func (m *matcher) repeated(at int, class string, how byte, rest string, depth int) bool {
-	if how == '-' {
+func (m *matcher) matchRepetition(at int, class string, flow byte, rest string, depth int) bool {
+	if flow == '-' {
 		for ; !m.match(at, rest, depth+1); at++ {
-			if !m.has(at, class) {
+			if !m.matchesClassAt(at, class) {
 				return false
 			}
 		}
 		return true
 	}
 	n := 0
-	for (how != '?' || n == 0) && m.has(at+n, class) {
+	for (flow != '?' || n == 0) && m.matchesClassAt(at+n, class) {
 		n++
 	}
 	for ; n > 0; n-- {
@@ -122,13 +122,13 @@ func (m *matcher) repeated(at int, class string, how byte, rest string, depth in
 			return true
 		}
 	}
-	return how != '+' && m.match(at, rest, depth+1)
+	return flow != '+' && m.match(at, rest, depth+1)
 }
 
-func (m *matcher) begin(c capture, rest string, depth int) bool {
+func (m *matcher) openCapture(c capture, rest string, depth int) bool {
 	n := len(m.captures)
 	if n == maxCaptures {
-		m.fail("too many captures")
+		m.raiseAtCaller("too many captures")
 	}
 	m.captures = append(m.captures, c)
 	if m.match(c.start, rest, depth+1) {
@@ -138,47 +138,47 @@ func (m *matcher) begin(c capture, rest string, depth int) bool {
 	return false
 }
 
-func (m *matcher) finish(at int, rest string, depth int) bool {
+func (m *matcher) closeCapture(at int, rest string, depth int) bool {
 	i := len(m.captures) - 1
-	for i >= 0 && m.captures[i].end != unfinished {
+	for i >= 0 && m.captures[i].end != unfinishedCapture {
 		i--
 	}
 	if i < 0 {
-		m.fail("invalid pattern capture")
+		m.raiseAtCaller("invalid pattern capture")
 	}
 	m.captures[i].end = at
 	if m.match(at, rest, depth+1) {
 		return true
 	}
-	m.captures[i].end = unfinished
+	m.captures[i].end = unfinishedCapture
 	return false
 }
 
-// again matches what capture i has. Like the next two it gives the place after that, or -1.
-func (m *matcher) again(at, i int) int {
-	if i < 0 || i >= len(m.captures) || m.captures[i].end == unfinished {
-		m.fail("invalid capture index")
+// matchBackReference matches what capture i has. Like the next two it gives the place after that, or -1.
+func (m *matcher) matchBackReference(at, i int) int {
+	if i < 0 || i >= len(m.captures) || m.captures[i].end == unfinishedCapture {
+		m.raiseAtCaller("invalid capture index")
 	}
-	if m.captures[i].end == placeOnly {
+	if m.captures[i].end == positionCapture {
 		return -1
 	}
 	s := m.text[m.captures[i].start:m.captures[i].end]
-	m.scan(len(s))
+	m.chargeScan(len(s))
 	if !strings.HasPrefix(m.text[at:], s) {
 		return -1
 	}
 	return at + len(s)
 }
 
-func (m *matcher) balanced(at int, p string) (next int, rest string) {
+func (m *matcher) matchBalanced(at int, p string) (next int, rest string) {
 	if len(p) < 2 {
-		m.fail("unbalanced pattern")
+		m.raiseAtCaller("unbalanced pattern")
 	}
 	if !strings.HasPrefix(m.text[at:], p[:1]) {
 		return -1, ""
 	}
 	for i, open := at+1, 1; i < len(m.text); i++ {
-		m.work(1)
+		m.chargeSteps(1)
 		if m.text[i] == p[1] {
 			open--
 		} else if m.text[i] == p[0] {
@@ -191,9 +191,9 @@ func (m *matcher) balanced(at int, p string) (next int, rest string) {
 	return -1, ""
 }
 
-func (m *matcher) frontier(at int, p string) (next int, rest string) {
+func (m *matcher) matchFrontier(at int, p string) (next int, rest string) {
 	if !strings.HasPrefix(p, "[") {
-		m.fail("missing '[' after '%%f' in pattern")
+		m.raiseAtCaller("missing '[' after '%%f' in pattern")
 	}
 	set, rest := m.cutClass(p)
 	var before, here byte
@@ -225,19 +225,19 @@ func (m *matcher) cutClass(p string) (class, rest string) {
 			}
 		}
 		n++
-		m.work(n / 8)
+		m.chargeSteps(n / 8)
 	}
 	if n > len(p) && p[0] == '%' {
-		m.fail("malformed pattern (ends with '%%')")
+		m.raiseAtCaller("malformed pattern (ends with '%%')")
 	} else if n > len(p) {
-		m.fail("malformed pattern (missing ']')")
+		m.raiseAtCaller("malformed pattern (missing ']')")
 	}
 	return p[:n], p[n:]
 }
 
-// has reports whether the text has a character of the class at a place.
-func (m *matcher) has(at int, class string) bool {
-	m.work(1 + len(class)/8)
+// matchesClassAt reports whether the text has a character of the class at a place.
+func (m *matcher) matchesClassAt(at int, class string) bool {
+	m.chargeSteps(1 + len(class)/8)
 	if at >= len(m.text) {
 		return false
 	}
@@ -273,16 +273,16 @@ func inSet(c byte, set string) bool {
 	return negated
 }
 
-// classes has the first and the last character of each range.
-var classes = [256]string{'a': "azAZ", 'c': "\x00\x1f\x7f\x7f", 'd': "09", 'l': "az", 'p': "!/:@[`{~", 's': "\t\r  ", 'u': "AZ",
+// classRanges has the first and the last character of each range.
+var classRanges = [256]string{'a': "azAZ", 'c': "\x00\x1f\x7f\x7f", 'd': "09", 'l': "az", 'p': "!/:@[`{~", 's': "\t\r  ", 'u': "AZ",
 	'w': "azAZ09", 'x': "afAF09", 'z': "\x00\x00"}
 
 // inClass reports whether c matches % and a character.
 func inClass(c, name byte) bool {
 	negated := name-'A' < 26
-	ranges := classes[name]
+	ranges := classRanges[name]
 	if negated {
-		ranges = classes[name-'A'+'a']
+		ranges = classRanges[name-'A'+'a']
 	}
 	if ranges == "" {
 		return c == name

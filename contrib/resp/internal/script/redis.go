@@ -28,19 +28,19 @@ func (e Error) Error() string { return string(e) }
 // maxErrorBytes bounds what an Error repeats of a script's failure.
 const maxErrorBytes = 1 << 10
 
-// repeatCodes make clients send a command again, or a whole transaction.
-var repeatCodes = []string{"TRYAGAIN", "MOVED", "ASK", "LOADING", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "NOSCRIPT", "NOREPLICAS"}
+// retryCodes make clients send a command again, or a whole transaction.
+var retryCodes = []string{"TRYAGAIN", "MOVED", "ASK", "LOADING", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "NOSCRIPT", "NOREPLICAS"}
 
-// failure makes an Error of why a script has failed, and where.
-func failure(why, where string) Error {
-	return errorReply(why[:min(len(why), maxErrorBytes)] + where)
+// failureReply makes an Error of why a script has failed, and where.
+func failureReply(reason, where string) Error {
+	return errorReply(reason[:min(len(reason), maxErrorBytes)] + where)
 }
 
 // errorReply makes an Error of any text. The script may have written, so no client must take that for
 // a reason to run it again.
 func errorReply(text string) Error {
 	begins := func(code string) bool { return strings.HasPrefix(text, code) }
-	if slices.ContainsFunc(repeatCodes, begins) || begins("ERR max ") {
+	if slices.ContainsFunc(retryCodes, begins) || begins("ERR max ") {
 		text = "ERR the script says: " + text
 	}
 	return Error(strings.ReplaceAll(oneLine.Replace(strings.TrimRight(text, "\r\n")), "-READONLY ", "-readonly "))
@@ -57,107 +57,107 @@ var redisConstants = map[string]any{
 	"REDIS_VERSION": RedisVersion, "REDIS_VERSION_NUM": float64(0x07_00_00),
 }
 
-var redisFunctions = natives{
+var redisFunctions = nativeFunctions{
 	"call": func(f *frame) []any {
-		reply, failed := ask(f)
+		reply, failed := runRedisCommand(f)
 		if failed {
-			panic(thrown{reply})
+			panic(thrownError{reply})
 		}
 		return results(reply)
 	},
 	"pcall": func(f *frame) []any {
-		reply, _ := ask(f)
+		reply, _ := runRedisCommand(f)
 		return results(reply)
 	},
-	"status_reply": replying(func(f *frame, text string) any { return f.tagged("ok", text) }),
-	"error_reply": replying(func(f *frame, text string) any {
-		f.scan(len(text))
-		code, message, found := strings.Cut(strings.TrimPrefix(cString(text), "-"), " ")
+	"status_reply": replyConstructor(func(f *frame, text string) any { return f.newTaggedTable("ok", text) }),
+	"error_reply": replyConstructor(func(f *frame, text string) any {
+		f.chargeScan(len(text))
+		code, message, found := strings.Cut(strings.TrimPrefix(truncateAtNUL(text), "-"), " ")
 		if !found {
 			code, message = "ERR", code
 		}
-		return f.tagged("err", code+" "+strings.Trim(message, "\r\n"))
+		return f.newTaggedTable("err", code+" "+strings.Trim(message, "\r\n"))
 	}),
 	"sha1hex": func(f *frame) []any {
 		if len(f.args) != 1 {
-			panic(thrown{f.tagged("err", "ERR wrong number of arguments")})
+			panic(thrownError{f.newTaggedTable("err", "ERR wrong number of arguments")})
 		}
 		var s string
-		if isText(f.arg(1)) {
-			s = f.textAt(1)
+		if isStringOrNumber(f.arg(1)) {
+			s = f.stringArg(1)
 		}
-		f.scan(4*len(s) + 512)
+		f.chargeScan(4*len(s) + 512)
 		return results(f.toLua(shaOf([]byte(s))))
 	},
 	"replicate_commands": func(*frame) []any { return results(true) },
 	"log": func(f *frame) []any {
 		switch level, ok := f.toNumber(f.arg(1)); {
 		case len(f.args) < 2:
-			panic(thrown{f.tagged("err", "ERR redis.log() requires two arguments or more.")})
+			panic(thrownError{f.newTaggedTable("err", "ERR redis.log() requires two arguments or more.")})
 		case !ok:
-			panic(thrown{f.tagged("err", "ERR First argument must be a number (log level).")})
+			panic(thrownError{f.newTaggedTable("err", "ERR First argument must be a number (log level).")})
 		case !(level > -1 && level < 4):
-			panic(thrown{f.tagged("err", "ERR Invalid debug level.")})
+			panic(thrownError{f.newTaggedTable("err", "ERR Invalid debug level.")})
 		}
 		return nil
 	},
 }
 
-func replying(reply func(f *frame, text string) any) func(*frame) []any {
+func replyConstructor(reply func(f *frame, text string) any) func(*frame) []any {
 	return func(f *frame) []any {
 		text, ok := f.arg(1).(string)
 		if !ok || len(f.args) != 1 {
-			return results(f.tagged("err", "ERR wrong number or type of arguments"))
+			return results(f.newTaggedTable("err", "ERR wrong number or type of arguments"))
 		}
 		return results(reply(f, text))
 	}
 }
 
-// ask carries out the command in the arguments.
-func ask(f *frame) (reply any, failed bool) {
+// runRedisCommand carries out the command in the arguments.
+func runRedisCommand(f *frame) (reply any, failed bool) {
 	if len(f.args) == 0 {
-		return f.tagged("err", "ERR Please specify at least one argument for this redis lib call"), true
+		return f.newTaggedTable("err", "ERR Please specify at least one argument for this redis lib call"), true
 	}
 	args := make([][]byte, len(f.args))
 	for i, v := range f.args {
 		switch v := v.(type) {
 		case string:
-			f.pay(len(v), 1)
+			f.chargeMemory(len(v), 1)
 			args[i] = []byte(v)
 		case float64:
 			args[i] = []byte(formatNumber(v, 17))
 		default:
-			return f.tagged("err", "ERR Lua redis lib command arguments must be strings or integers"), true
+			return f.newTaggedTable("err", "ERR Lua redis lib command arguments must be strings or integers"), true
 		}
 	}
-	f.work(100)
+	f.chargeSteps(100)
 	reply, err := f.command(args)
 	if err != nil {
 		f.stop(err)
 	}
-	f.look() // a command may take any time
+	f.checkLimits() // a command may take any time
 	_, failed = reply.(Error)
 	return f.toLua(reply), failed
 }
 
-func (r *run) tagged(tag, text string) *table {
-	r.pay(len(text), 1)
+func (r *interpreter) newTaggedTable(tag, text string) *table {
+	r.chargeMemory(len(text), 1)
 	t := r.newTable(0, 1)
 	r.set(t, tag, text)
 	return t
 }
 
-func (r *run) toLua(reply any) any {
+func (r *interpreter) toLua(reply any) any {
 	switch v := reply.(type) {
 	case int64:
 		return float64(v)
 	case string:
-		r.pay(len(v), 1)
+		r.chargeMemory(len(v), 1)
 		return v
 	case Status:
-		return r.tagged("ok", string(v))
+		return r.newTaggedTable("ok", string(v))
 	case Error:
-		t := r.tagged("err", string(v))
+		t := r.newTaggedTable("err", string(v))
 		r.set(t, "ignore_error_stats_update", true)
 		return t
 	case []any:
@@ -171,8 +171,8 @@ func (r *run) toLua(reply any) any {
 }
 
 // toReply pays for a value as often as it occurs, since it is sent that often.
-func (r *run) toReply(v any, depth int) any {
-	r.pay(1, slotBytes)
+func (r *interpreter) toReply(v any, depth int) any {
+	r.chargeMemory(1, slotBytes)
 	switch v := v.(type) {
 	case bool:
 		if v {
@@ -181,49 +181,49 @@ func (r *run) toReply(v any, depth int) any {
 	case float64:
 		return truncate(v)
 	case string:
-		r.pay(len(v), 1)
+		r.chargeMemory(len(v), 1)
 		return v
 	case *table:
 		if depth == maxNesting {
-			r.stop(limit("its reply is nested too deeply"))
+			r.stop(limitError("its reply is nested too deeply"))
 		}
 		if reply := r.taggedReply(v, depth+1); reply != nil {
 			return reply
 		}
 		all := []any{}
-		for i := 1; r.at(v, i) != nil; i++ {
-			all = append(all, r.toReply(r.at(v, i), depth+1))
+		for i := 1; r.getInt(v, i) != nil; i++ {
+			all = append(all, r.toReply(r.getInt(v, i), depth+1))
 		}
 		return all
 	}
 	return nil
 }
 
-// textIn gives a field that is a string, and pays for it.
-func (r *run) textIn(t *table, name string) (text string, ok bool) {
+// stringField gives a field that is a string, and pays for it.
+func (r *interpreter) stringField(t *table, name string) (text string, ok bool) {
 	text, ok = r.get(t, name).(string)
-	r.pay(len(text), 1)
+	r.chargeMemory(len(text), 1)
 	return text, ok
 }
 
 // taggedReply gives the reply for a table with a field that names its type, and nil for a list.
-func (r *run) taggedReply(t *table, depth int) any {
-	if text, ok := r.textIn(t, "err"); ok {
-		return errorReply(cString(text))
+func (r *interpreter) taggedReply(t *table, depth int) any {
+	if text, ok := r.stringField(t, "err"); ok {
+		return errorReply(truncateAtNUL(text))
 	}
-	if text, ok := r.textIn(t, "ok"); ok {
-		return Status(oneLine.Replace(cString(text)))
+	if text, ok := r.stringField(t, "ok"); ok {
+		return Status(oneLine.Replace(truncateAtNUL(text)))
 	}
 	if n, ok := r.get(t, "double").(float64); ok {
 		return Double(formatNumber(n, 17))
 	}
-	if text, ok := r.textIn(t, "big_number"); ok {
+	if text, ok := r.stringField(t, "big_number"); ok {
 		return BigNumber(oneLine.Replace(text))
 	}
 	if inner, ok := r.get(t, "verbatim_string").(*table); ok {
-		format, hasFormat := r.textIn(inner, "format")
-		if text, ok := r.textIn(inner, "string"); ok && hasFormat {
-			return Verbatim((cString(format) + "   ")[:3] + ":" + text)
+		format, hasFormat := r.stringField(inner, "format")
+		if text, ok := r.stringField(inner, "string"); ok && hasFormat {
+			return Verbatim((truncateAtNUL(format) + "   ")[:3] + ":" + text)
 		}
 	}
 	if inner, ok := r.get(t, "map").(*table); ok {

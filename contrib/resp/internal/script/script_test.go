@@ -22,7 +22,7 @@ func evaluate(ctx context.Context, source string) (any, error) {
 }
 
 // requireStopped checks that an error names a limit and the script.
-func requireStopped(t *testing.T, why limit, err error, source string) {
+func requireStopped(t *testing.T, why limitError, err error, source string) {
 	t.Helper()
 	require.ErrorContains(t, err, string(why)+"; script: "+shaOf([]byte(source)), source)
 }
@@ -219,7 +219,7 @@ func TestCacheKeepsWhatWasUsedLast(t *testing.T) {
 		require.Same(t, used, c.Find(used.SHA))
 	}
 	require.Nil(t, c.Find(unused.SHA))
-	require.LessOrEqual(t, c.mu.bytes, cacheBytes)
+	require.LessOrEqual(t, c.mu.bytes, maxCacheBytes)
 	c.Flush()
 	require.Nil(t, c.Find(used.SHA))
 }

@@ -3,200 +3,200 @@ package script
 import "slices"
 
 // A statement is compiled code, which tells how to go on.
-type statement func(*frame) flow
+type statement func(*frame) controlFlow
 
-type flow int
+type controlFlow int
 
 const (
-	onward flow = iota
-	broke
-	returned
+	flowNext controlFlow = iota
+	flowBreak
+	flowReturn
 )
 
 // afterLoop is the flow behind a loop whose body has ended it.
-func (how flow) afterLoop() flow {
-	if how == broke {
-		return onward
+func (flow controlFlow) afterLoop() controlFlow {
+	if flow == flowBreak {
+		return flowNext
 	}
-	return how
+	return flow
 }
 
 func (c *compiler) atBlockEnd() bool {
 	return slices.Contains([]string{"end", "else", "elseif", "until", endToken}, c.token.kind)
 }
 
-func (c *compiler) block() statement {
+func (c *compiler) compileBlock() statement {
 	defer c.dropLocals(len(c.locals))
-	return c.statements()
+	return c.compileStatements()
 }
 
-// statements compiles a block, and leaves its variables visible.
-func (c *compiler) statements() statement {
-	c.enter()
-	defer c.leave()
+// compileStatements compiles a block, and leaves its variables visible.
+func (c *compiler) compileStatements() statement {
+	c.enterLevel()
+	defer c.leaveLevel()
 	var all []statement
 	for last := false; !last && !c.atBlockEnd(); c.accept(";") {
 		last = c.token.kind == "return" || c.token.kind == "break"
-		all = append(all, c.statement())
+		all = append(all, c.compileStatement())
 	}
-	return func(f *frame) flow {
-		f.work(1)
+	return func(f *frame) controlFlow {
+		f.chargeSteps(1)
 		for _, s := range all {
-			f.work(1)
-			if how := s(f); how != onward {
-				return how
+			f.chargeSteps(1)
+			if flow := s(f); flow != flowNext {
+				return flow
 			}
 		}
-		return onward
+		return flowNext
 	}
 }
 
-func (c *compiler) statement() statement {
+func (c *compiler) compileStatement() statement {
 	switch {
 	case c.accept("if"):
-		return c.conditional()
+		return c.compileIf()
 	case c.accept("while"):
-		return c.whileLoop()
+		return c.compileWhile()
 	case c.accept("repeat"):
-		return c.repeatLoop()
+		return c.compileRepeat()
 	case c.accept("for"):
-		return c.forLoop()
+		return c.compileFor()
 	case c.accept("do"):
-		body := c.block()
+		body := c.compileBlock()
 		c.expect("end")
 		return body
 	case c.accept("function"):
-		return c.namedFunction()
+		return c.compileFunctionStatement()
 	case c.accept("local"):
-		return c.declaration()
+		return c.compileLocal()
 	case c.accept("return"):
-		return c.returning()
+		return c.compileReturn()
 	case c.accept("break"):
 		c.require(c.loops > 0, "no loop to break")
-		return func(*frame) flow { return broke }
+		return func(*frame) controlFlow { return flowBreak }
 	}
-	e := c.suffixed()
+	e := c.compileSuffixedExpression()
 	if call := e.values; call != nil {
-		return func(f *frame) flow {
+		return func(f *frame) controlFlow {
 			call(f)
-			return onward
+			return flowNext
 		}
 	}
 	targets := []expression{e}
 	for c.accept(",") {
-		targets = append(targets, c.suffixed())
+		targets = append(targets, c.compileSuffixedExpression())
 	}
 	c.expect("=")
-	return c.assignment(targets, c.list())
+	return c.compileAssignment(targets, c.compileExpressionList())
 }
 
-func (c *compiler) conditional() statement {
+func (c *compiler) compileIf() statement {
 	var conditions []func(*frame) any
 	var bodies []statement
 	for more := true; more; more = c.accept("elseif") {
-		conditions = append(conditions, c.tested(c.expression()).value)
+		conditions = append(conditions, c.asCondition(c.compileExpression()).value)
 		c.expect("then")
-		bodies = append(bodies, c.block())
+		bodies = append(bodies, c.compileBlock())
 	}
 	if c.accept("else") {
-		conditions, bodies = append(conditions, constant(true).value), append(bodies, c.block())
+		conditions, bodies = append(conditions, constant(true).value), append(bodies, c.compileBlock())
 	}
 	c.expect("end")
-	return func(f *frame) flow {
+	return func(f *frame) controlFlow {
 		for i, condition := range conditions {
-			f.work(1)
-			if isTrue(condition(f)) {
+			f.chargeSteps(1)
+			if isTruthy(condition(f)) {
 				return bodies[i](f)
 			}
 		}
-		return onward
+		return flowNext
 	}
 }
 
-func (c *compiler) loopBody() statement {
+func (c *compiler) compileLoopBody() statement {
 	c.expect("do")
 	c.loops++
-	body := c.block()
+	body := c.compileBlock()
 	c.loops--
 	c.expect("end")
 	return body
 }
 
-func (c *compiler) whileLoop() statement {
-	condition := c.tested(c.expression()).value
-	body := c.loopBody()
-	return func(f *frame) flow {
-		for isTrue(condition(f)) {
-			if how := body(f); how != onward {
-				return how.afterLoop()
+func (c *compiler) compileWhile() statement {
+	condition := c.asCondition(c.compileExpression()).value
+	body := c.compileLoopBody()
+	return func(f *frame) controlFlow {
+		for isTruthy(condition(f)) {
+			if flow := body(f); flow != flowNext {
+				return flow.afterLoop()
 			}
 		}
-		return onward
+		return flowNext
 	}
 }
 
-func (c *compiler) repeatLoop() statement {
+func (c *compiler) compileRepeat() statement {
 	defer c.dropLocals(len(c.locals))
 	c.loops++
-	body := c.statements()
+	body := c.compileStatements()
 	c.loops--
 	c.expect("until")
-	condition := c.tested(c.expression()).value
-	return func(f *frame) flow {
+	condition := c.asCondition(c.compileExpression()).value
+	return func(f *frame) controlFlow {
 		for {
-			if how := body(f); how != onward || isTrue(condition(f)) {
-				return how.afterLoop()
+			if flow := body(f); flow != flowNext || isTruthy(condition(f)) {
+				return flow.afterLoop()
 			}
 		}
 	}
 }
 
-func (c *compiler) names() (all []string) {
+func (c *compiler) parseNames() (all []string) {
 	for more := true; more; more = c.accept(",") {
 		all = append(all, c.expect(nameToken))
 	}
 	return all
 }
 
-func (c *compiler) forLoop() statement {
+func (c *compiler) compileFor() statement {
 	defer c.dropLocals(len(c.locals))
-	names := c.names()
+	names := c.parseNames()
 	if len(names) == 1 && c.accept("=") {
-		return c.countingLoop(names[0])
+		return c.compileNumericFor(names[0])
 	}
 	c.expect("in")
-	from := &site{kind: "local", name: "(for generator)", line: c.token.line}
-	start := valuesOf(c.list())
+	from := &sourceRef{kind: "local", name: "(for generator)", line: c.token.line}
+	start := listEvaluator(c.compileExpressionList())
 	variables := c.addLocals(names...)
-	body := c.loopBody()
-	return func(f *frame) flow {
+	body := c.compileLoopBody()
+	return func(f *frame) controlFlow {
 		given := start(f)
-		called := nth(given, 0)
-		state := nth(given, 1)
-		control := nth(given, 2)
+		called := valueOrNil(given, 0)
+		state := valueOrNil(given, 1)
+		control := valueOrNil(given, 2)
 		for {
 			f.line = from.line
-			iterator, args := f.callable(nil, called, []any{state, control})
+			iterator, args := f.resolveCallable(nil, called, []any{state, control})
 			values := f.callFrom(from, iterator, args)
-			control = nth(values, 0)
+			control = valueOrNil(values, 0)
 			if control == nil {
-				return onward
+				return flowNext
 			}
 			declareAll(f, variables, values)
-			if how := body(f); how != onward {
-				return how.afterLoop()
+			if flow := body(f); flow != flowNext {
+				return flow.afterLoop()
 			}
 		}
 	}
 }
 
-func (c *compiler) countingLoop(name string) statement {
-	bounds := c.list()
+func (c *compiler) compileNumericFor(name string) statement {
+	bounds := c.compileExpressionList()
 	c.require(len(bounds) == 2 || len(bounds) == 3, "'for' takes two or three values")
 	bounds = append(bounds, constant(1.0))
 	line, counter := c.token.line, c.addLocals(name)[0]
-	body := c.loopBody()
-	return func(f *frame) flow {
+	body := c.compileLoopBody()
+	return func(f *frame) controlFlow {
 		var numbers [3]float64
 		for i, v := range [3]any{bounds[0].value(f), bounds[1].value(f), bounds[2].value(f)} {
 			n, ok := f.toNumber(v)
@@ -211,89 +211,89 @@ func (c *compiler) countingLoop(name string) statement {
 		// Lua begins one step before the first value, which may round it.
 		for i := numbers[0] - step + step; (step > 0 && i <= limit) || (!(step > 0) && limit <= i); i += step {
 			counter.declare(f, i)
-			if how := body(f); how != onward {
-				return how.afterLoop()
+			if flow := body(f); flow != flowNext {
+				return flow.afterLoop()
 			}
 		}
-		return onward
+		return flowNext
 	}
 }
 
-func (c *compiler) namedFunction() statement {
-	target := c.named(c.expect(nameToken))
+func (c *compiler) compileFunctionStatement() statement {
+	target := c.compileVariable(c.expect(nameToken))
 	for c.accept(".") {
-		target = c.field(target)
+		target = c.compileFieldAccess(target)
 	}
 	if c.accept(":") {
-		return c.assignment([]expression{c.field(target)}, []expression{c.function("self")})
+		return c.compileAssignment([]expression{c.compileFieldAccess(target)}, []expression{c.compileFunction("self")})
 	}
-	return c.assignment([]expression{target}, []expression{c.function()})
+	return c.compileAssignment([]expression{target}, []expression{c.compileFunction()})
 }
 
-func (c *compiler) declaration() statement {
+func (c *compiler) compileLocal() statement {
 	if c.accept("function") {
 		v := c.addLocals(c.expect(nameToken))[0]
-		function := c.function().value
-		return func(f *frame) flow {
+		function := c.compileFunction().value
+		return func(f *frame) controlFlow {
 			v.declare(f, nil)
-			*v.place(f) = function(f)
-			return onward
+			*v.address(f) = function(f)
+			return flowNext
 		}
 	}
-	names := c.names()
+	names := c.parseNames()
 	var list []expression
 	if c.accept("=") {
-		list = c.list()
+		list = c.compileExpressionList()
 	}
-	values := valuesOf(list)
+	values := listEvaluator(list)
 	variables := c.addLocals(names...)
-	return func(f *frame) flow {
+	return func(f *frame) controlFlow {
 		declareAll(f, variables, values(f))
-		return onward
+		return flowNext
 	}
 }
 
 func declareAll(f *frame, variables []*variable, values []any) {
-	f.work(len(variables) / 4)
+	f.chargeSteps(len(variables) / 4)
 	for i, v := range variables {
-		v.declare(f, nth(values, i))
+		v.declare(f, valueOrNil(values, i))
 	}
 }
 
-func (c *compiler) returning() statement {
+func (c *compiler) compileReturn() statement {
 	var list []expression
 	if !c.atBlockEnd() && c.token.kind != ";" {
-		list = c.list()
+		list = c.compileExpressionList()
 	}
 	if len(list) == 1 && list[0].callee != nil {
 		callee := list[0].callee
-		from := list[0].from
-		return func(f *frame) flow {
+		from := list[0].callSite
+		return func(f *frame) controlFlow {
 			called, args := callee(f)
-			if next, args := f.callable(from, called, args); next.native == nil {
+			if next, args := f.resolveCallable(from, called, args); next.native == nil {
 				f.tailCall = next
 				f.results = args
 			} else {
 				f.results = f.callFrom(from, next, args)
 			}
-			return returned
+			return flowReturn
 		}
 	}
-	values := valuesOf(list)
-	return func(f *frame) flow {
+	values := listEvaluator(list)
+	return func(f *frame) controlFlow {
 		f.results = values(f)
-		return returned
+		return flowReturn
 	}
 }
 
-// assignment works out the tables and keys on the left, then the values, and assigns from right to left.
+// compileAssignment works out the tables and keys on the left, then the values, and assigns from right to left.
 // A table or key in a local variable is read only then, unless the statement has changed it by that time.
-func (c *compiler) assignment(targets, list []expression) statement {
-	c.require(len(targets) <= maxLevels, "too many variables in assignment")
+func (c *compiler) compileAssignment(targets, list []expression) statement {
+	c.require(len(targets) <= maxSyntaxLevels, "too many variables in assignment")
 	c.depth = max(c.depth, c.level+len(targets))
 	var operands []expression // has the table and the key of each target
 	for i, t := range targets {
-		c.require(t.place != nil || t.operands != nil, "syntax error")
+		c.require(t.address != nil || t.operands != nil, "syntax error")
 		if t.operands == nil {
 			t.operands = &[2]expression{constant(nil), constant(nil)}
 		}
@@ -304,10 +304,10 @@ func (c *compiler) assignment(targets, list []expression) statement {
 			operands = append(operands, o)
 		}
 	}
-	values := valuesOf(list)
+	values := listEvaluator(list)
 	line := c.lastLine
-	return func(f *frame) flow {
-		f.work(len(targets) - 1)
+	return func(f *frame) controlFlow {
+		f.chargeSteps(len(targets) - 1)
 		early := make([]any, 0, 4)
 		for i := range operands {
 			early = append(early, operands[i].value(f))
@@ -318,14 +318,14 @@ func (c *compiler) assignment(targets, list []expression) statement {
 		}
 		f.line = line
 		for i := len(targets) - 1; i >= 0; i-- {
-			if place := targets[i].place; place != nil {
-				*place(f) = nth(all, i)
+			if address := targets[i].address; address != nil {
+				*address(f) = valueOrNil(all, i)
 			} else {
 				object := &operands[2*i]
 				key := &operands[2*i+1]
-				f.assign(object.local.latest(f, early[2*i]), key.local.latest(f, early[2*i+1]), nth(all, i), object.site)
+				f.assign(object.local.reloadOperand(f, early[2*i]), key.local.reloadOperand(f, early[2*i+1]), valueOrNil(all, i), object.site)
 			}
 		}
-		return onward
+		return flowNext
 	}
 }

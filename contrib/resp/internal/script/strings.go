@@ -5,28 +5,28 @@ import (
 	"strings"
 )
 
-var stringFunctions = natives{
-	"byte":    codes,
-	"char":    char,
-	"find":    func(f *frame) []any { return search(f, true) },
-	"format":  format,
+var stringFunctions = nativeFunctions{
+	"byte":    stringByte,
+	"char":    stringChar,
+	"find":    func(f *frame) []any { return findOrMatch(f, true) },
+	"format":  stringFormat,
 	"gfind":   gmatch,
 	"gmatch":  gmatch,
 	"gsub":    gsub,
-	"len":     func(f *frame) []any { return results(float64(len(f.textAt(1)))) },
-	"lower":   editing(shift('A', 'a')),
-	"match":   func(f *frame) []any { return search(f, false) },
-	"rep":     repeat,
-	"reverse": editing(slices.Reverse),
+	"len":     func(f *frame) []any { return results(float64(len(f.stringArg(1)))) },
+	"lower":   byteTransformFunction(caseConverter('A', 'a')),
+	"match":   func(f *frame) []any { return findOrMatch(f, false) },
+	"rep":     stringRep,
+	"reverse": byteTransformFunction(slices.Reverse),
 	"sub": func(f *frame) []any {
-		s := f.textAt(1)
-		f.numberAt(2)
-		return results(part(s, f.positionOr(2, s, 1), f.positionOr(3, s, -1)))
+		s := f.stringArg(1)
+		f.numberArg(2)
+		return results(substring(s, f.optionalPositionArg(2, s, 1), f.optionalPositionArg(3, s, -1)))
 	},
-	"upper": editing(shift('a', 'A')),
+	"upper": byteTransformFunction(caseConverter('a', 'A')),
 }
 
-func part(s string, first, last int) string {
+func substring(s string, first, last int) string {
 	first = max(first, 1)
 	last = min(last, len(s))
 	if first > last {
@@ -35,14 +35,14 @@ func part(s string, first, last int) string {
 	return s[first-1 : last]
 }
 
-func codes(f *frame) []any {
-	s := f.textAt(1)
-	first := f.positionOr(2, s, 1)
-	s = part(s, first, f.positionOr(3, s, first))
+func stringByte(f *frame) []any {
+	s := f.stringArg(1)
+	first := f.optionalPositionArg(2, s, 1)
+	s = substring(s, first, f.optionalPositionArg(3, s, first))
 	if len(s)+len(f.args) > maxResults {
-		f.fail("stack overflow (string slice too long)")
+		f.raiseAtCaller("stack overflow (string slice too long)")
 	}
-	f.work(len(s))
+	f.chargeSteps(len(s))
 	all := make([]any, len(s))
 	for i := range all {
 		all[i] = float64(s[i])
@@ -50,29 +50,29 @@ func codes(f *frame) []any {
 	return all
 }
 
-func char(f *frame) []any {
-	f.pay(len(f.args), 1)
+func stringChar(f *frame) []any {
+	f.chargeMemory(len(f.args), 1)
 	b := make([]byte, len(f.args))
 	for i := range b {
-		code := f.intAt(i + 1)
-		f.check(code >= 0 && code <= 255, i+1, "invalid value")
+		code := f.intArg(i + 1)
+		f.checkArg(code >= 0 && code <= 255, i+1, "invalid value")
 		b[i] = byte(code)
 	}
 	return results(string(b))
 }
 
-func editing(edit func([]byte)) func(*frame) []any {
+func byteTransformFunction(edit func([]byte)) func(*frame) []any {
 	return func(f *frame) []any {
-		s := f.textAt(1)
-		f.pay(len(s), 1)
+		s := f.stringArg(1)
+		f.chargeMemory(len(s), 1)
 		b := []byte(s)
 		edit(b)
 		return results(string(b))
 	}
 }
 
-// shift changes the case of ASCII's letters.
-func shift(from, to byte) func([]byte) {
+// caseConverter changes the case of ASCII's letters.
+func caseConverter(from, to byte) func([]byte) {
 	return func(b []byte) {
 		for i, c := range b {
 			if c-from < 26 {
@@ -82,48 +82,48 @@ func shift(from, to byte) func([]byte) {
 	}
 }
 
-func repeat(f *frame) []any {
-	s := f.textAt(1)
-	n := max(f.intAt(2), 0)
-	f.pay(n, len(s))
+func stringRep(f *frame) []any {
+	s := f.stringArg(1)
+	n := max(f.intArg(2), 0)
+	f.chargeMemory(n, len(s))
 	return results(strings.Repeat(s, n))
 }
 
 // newMatcher takes the first two arguments. A pattern ends at a zero byte.
 func newMatcher(f *frame) *matcher {
-	m := &matcher{frame: f, text: f.textAt(1), pattern: cString(f.textAt(2))}
-	f.scan(len(m.pattern))
+	m := &matcher{frame: f, text: f.stringArg(1), pattern: truncateAtNUL(f.stringArg(2))}
+	f.chargeScan(len(m.pattern))
 	return m
 }
 
-// search is string.find, which tells where a match is, or string.match.
-func search(f *frame, where bool) []any {
+// findOrMatch is string.find, which tells where a match is, or string.match.
+func findOrMatch(f *frame, isFind bool) []any {
 	m := newMatcher(f)
-	from := min(max(f.positionOr(3, m.text, 1)-1, 0), len(m.text))
-	if where && (isTrue(f.arg(4)) || !strings.ContainsAny(m.pattern, "^$*+?.([%-")) {
-		plain := f.textAt(2)
+	from := min(max(f.optionalPositionArg(3, m.text, 1)-1, 0), len(m.text))
+	if isFind && (isTruthy(f.arg(4)) || !strings.ContainsAny(m.pattern, "^$*+?.([%-")) {
+		plain := f.stringArg(2)
 		i := strings.Index(m.text[from:], plain)
 		if i < 0 {
-			f.scan(len(m.text) - from)
+			f.chargeScan(len(m.text) - from)
 			return results(nil)
 		}
-		f.scan(i + len(plain))
+		f.chargeScan(i + len(plain))
 		return results(float64(from+i+1), float64(from+i+len(plain)))
 	}
 	m.pattern, m.anchored = strings.CutPrefix(m.pattern, "^")
 	switch {
 	case !m.search(from):
 		return results(nil)
-	case !where:
-		return m.values()
+	case !isFind:
+		return m.captureValues()
 	case len(m.captures) == 0:
 		return results(float64(m.start+1), float64(m.end))
 	}
-	return append(results(float64(m.start+1), float64(m.end)), m.values()...)
+	return append(results(float64(m.start+1), float64(m.end)), m.captureValues()...)
 }
 
 func gmatch(f *frame) []any {
-	f.pay(2, objectBytes)
+	f.chargeMemory(2, objectBytes)
 	m := newMatcher(f)
 	from := 0
 	m.frame = nil // or the function would keep all callers in memory
@@ -134,22 +134,22 @@ func gmatch(f *frame) []any {
 			return nil
 		}
 		from = max(m.end, m.start+1)
-		return m.values()
+		return m.captureValues()
 	}})
 }
 
 func gsub(f *frame) []any {
-	m, b, by := newMatcher(f), builder{run: f.run}, f.arg(3)
+	m, b, replacement := newMatcher(f), stringBuilder{run: f.interpreter}, f.arg(3)
 	m.pattern, m.anchored = strings.CutPrefix(m.pattern, "^")
-	most := f.intOr(4, len(m.text)+1)
-	f.check(isText(by) || typeOf(by) == "table" || typeOf(by) == "function", 3, "string/function/table expected")
+	maxReplacements := f.optionalIntArg(4, len(m.text)+1)
+	f.checkArg(isStringOrNumber(replacement) || typeOf(replacement) == "table" || typeOf(replacement) == "function", 3, "string/function/table expected")
 	if m.anchored {
-		most = min(most, 1)
+		maxReplacements = min(maxReplacements, 1)
 	}
 	n, copied := 0, 0
-	for from := 0; n < most && m.search(from); n++ {
+	for from := 0; n < maxReplacements && m.search(from); n++ {
 		b.add(m.text[copied:m.start])
-		m.replace(&b, by)
+		m.appendReplacement(&b, replacement)
 		copied = m.end
 		from = max(m.end, m.start+1)
 	}
@@ -157,30 +157,30 @@ func gsub(f *frame) []any {
 	return results(b.value(), float64(n))
 }
 
-// replace adds what gsub makes of the match.
-func (m *matcher) replace(b *builder, by any) {
-	switch by.(type) {
+// appendReplacement adds what gsub makes of the match.
+func (m *matcher) appendReplacement(b *stringBuilder, replacement any) {
+	switch replacement.(type) {
 	case *table:
-		by = m.index(by, m.value(0), nil)
+		replacement = m.index(replacement, m.captureValue(0), nil)
 	case *function:
-		by = nth(m.call(by, m.values()...), 0)
+		replacement = valueOrNil(m.call(replacement, m.captureValues()...), 0)
 	default:
-		m.expand(b, display(by))
+		m.expandTemplate(b, toString(replacement))
 		return
 	}
 	switch {
-	case !isTrue(by):
+	case !isTruthy(replacement):
 		b.add(m.text[m.start:m.end])
-	case isText(by):
-		b.add(display(by))
+	case isStringOrNumber(replacement):
+		b.add(toString(replacement))
 	default:
-		m.fail("invalid replacement value (a %s)", typeOf(by))
+		m.raiseAtCaller("invalid replacement value (a %s)", typeOf(replacement))
 	}
 }
 
-func (m *matcher) expand(b *builder, template string) {
+func (m *matcher) expandTemplate(b *stringBuilder, template string) {
 	for template != "" {
-		m.work(1)
+		m.chargeSteps(1)
 		plain, rest, found := strings.Cut(template, "%")
 		b.add(plain)
 		switch c := byteAt(rest, 0); {
@@ -188,7 +188,7 @@ func (m *matcher) expand(b *builder, template string) {
 		case c == '0':
 			b.add(m.text[m.start:m.end])
 		case isDigit(c):
-			b.add(display(m.value(int(c - '1'))))
+			b.add(toString(m.captureValue(int(c - '1'))))
 		default:
 			b.add(string([]byte{c}))
 		}

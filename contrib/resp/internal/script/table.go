@@ -14,27 +14,27 @@ import (
 // holes. So hashes, sizes and the choice of free nodes must stay those of Redis.
 type table struct {
 	array    []any
-	nodes    []node // has no element, or a power of two
-	free     int    // no node from here on is free
+	nodes    []hashNode // has no element, or a power of two
+	free     int        // no node from here on is free
 	meta     *table
 	id       uint32
 	readOnly bool
 }
 
-// A node keeps its key when its value becomes nil, so that a traversal can go on from it.
+// A hashNode keeps its key when its value becomes nil, so that a traversal can go on from it.
 //
 // Invariant: a chain that begins at the home of a key with a value leads to that key.
-type node struct {
+type hashNode struct {
 	key, value any
-	next       *node
+	next       *hashNode
 	index      int32 // in nodes
 }
 
 // maxArrayBits bounds the keys that an array can have.
 const maxArrayBits = 26
 
-func (r *run) newTable(elements, keys int) *table {
-	r.pay(1, objectBytes)
+func (r *interpreter) newTable(elements, keys int) *table {
+	r.chargeMemory(1, objectBytes)
 	t := &table{id: r.newID()}
 	r.resize(t, elements, keys)
 	return t
@@ -48,13 +48,13 @@ func arrayPosition(key any) int {
 	return 0
 }
 
-// home gives the node at which the search for a key begins. The table must have nodes.
-func (r *run) home(t *table, key any) *node {
+// mainNode gives the node at which the search for a key begins. The table must have nodes.
+func (r *interpreter) mainNode(t *table, key any) *hashNode {
 	var hash uint32
 	mask := uint32(len(t.nodes) - 1)
 	switch key := key.(type) {
 	case string:
-		r.work(len(key) / 16)
+		r.chargeSteps(len(key) / 16)
 		hash = uint32(len(key))
 		for i := len(key) - 1; i >= 0; i-- {
 			hash ^= hash<<5 + hash>>2 + uint32(key[i])
@@ -75,8 +75,8 @@ func (r *run) home(t *table, key any) *node {
 	return &t.nodes[hash&mask]
 }
 
-// find gives where a table has the value of a key, or nil.
-func (r *run) find(t *table, key any) *any {
+// findSlot gives where a table has the value of a key, or nil.
+func (r *interpreter) findSlot(t *table, key any) *any {
 	if i := arrayPosition(key); i > 0 && i <= len(t.array) {
 		return &t.array[i-1]
 	}
@@ -86,45 +86,45 @@ func (r *run) find(t *table, key any) *any {
 	return nil
 }
 
-func (r *run) findNode(t *table, key any) *node {
+func (r *interpreter) findNode(t *table, key any) *hashNode {
 	if key == nil || len(t.nodes) == 0 {
 		return nil
 	}
-	n := r.home(t, key)
-	for ; n != nil && !r.same(n.key, key); n = n.next {
-		r.work(1)
+	n := r.mainNode(t, key)
+	for ; n != nil && !r.rawEqual(n.key, key); n = n.next {
+		r.chargeSteps(1)
 	}
 	return n
 }
 
-func (r *run) get(t *table, key any) any {
-	if place := r.find(t, key); place != nil {
-		return *place
+func (r *interpreter) get(t *table, key any) any {
+	if slot := r.findSlot(t, key); slot != nil {
+		return *slot
 	}
 	return nil
 }
 
-func (r *run) at(t *table, i int) any {
+func (r *interpreter) getInt(t *table, i int) any {
 	if i > 0 && i <= len(t.array) {
 		return t.array[i-1]
 	}
 	return r.get(t, float64(i))
 }
 
-func (r *run) set(t *table, key, value any) { *r.place(t, key) = value }
+func (r *interpreter) set(t *table, key, value any) { *r.findOrAddSlot(t, key) = value }
 
-func (r *run) checkWritable(t *table) {
+func (r *interpreter) checkWritable(t *table) {
 	if t.readOnly {
 		r.raise("Attempt to modify a readonly table")
 	}
 }
 
-// place is find for a write, and adds the key if that is new.
-func (r *run) place(t *table, key any) *any {
+// findOrAddSlot is find for a write, and adds the key if that is new.
+func (r *interpreter) findOrAddSlot(t *table, key any) *any {
 	r.checkWritable(t)
-	r.work(1)
-	if place := r.find(t, key); place != nil {
-		return place
+	r.chargeSteps(1)
+	if slot := r.findSlot(t, key); slot != nil {
+		return slot
 	}
 	if key == nil {
 		r.raise("table index is nil")
@@ -132,21 +132,21 @@ func (r *run) place(t *table, key any) *any {
 		r.raise("table index is NaN")
 	}
 	if len(t.nodes) > 0 {
-		if n := r.claim(t, r.home(t, key)); n != nil {
+		if n := r.allocateNode(t, r.mainNode(t, key)); n != nil {
 			n.key = key
 			n.value = nil
 			return &n.value
 		}
 	}
 	r.rehash(t, key)
-	return r.place(t, key)
+	return r.findOrAddSlot(t, key)
 }
 
-// claim gives a node for a new key with a home, or nil if the table is full. A key that is there, and
+// allocateNode gives a node for a new key with a home, or nil if the table is full. A key that is there, and
 // not at its own home, has to move.
-func (r *run) claim(t *table, home *node) *node {
-	if home.value == nil {
-		return home
+func (r *interpreter) allocateNode(t *table, main *hashNode) *hashNode {
+	if main.value == nil {
+		return main
 	}
 	for t.free > 0 && t.nodes[t.free-1].key != nil {
 		t.free--
@@ -155,24 +155,24 @@ func (r *run) claim(t *table, home *node) *node {
 		return nil
 	}
 	t.free--
-	spare, before := &t.nodes[t.free], r.home(t, home.key)
-	if before == home {
-		spare.next, home.next = home.next, spare
+	spare, before := &t.nodes[t.free], r.mainNode(t, main.key)
+	if before == main {
+		spare.next, main.next = main.next, spare
 		return spare
 	}
-	for ; before.next != home; before = before.next {
-		r.work(1)
+	for ; before.next != main; before = before.next {
+		r.chargeSteps(1)
 	}
-	spare.key = home.key
-	spare.value = home.value
-	spare.next = home.next
-	before.next, home.next = spare, nil
-	return home
+	spare.key = main.key
+	spare.value = main.value
+	spare.next = main.next
+	before.next, main.next = spare, nil
+	return main
 }
 
 // rehash makes room for a key. The array becomes the largest power of two that is more than half full.
-func (r *run) rehash(t *table, key any) {
-	r.work((len(t.array) + len(t.nodes)) / 4)
+func (r *interpreter) rehash(t *table, key any) {
+	r.chargeSteps((len(t.array) + len(t.nodes)) / 4)
 	var byBits [maxArrayBits + 1]int
 	keys := 0
 	count := func(position int) {
@@ -205,17 +205,17 @@ func (r *run) rehash(t *table, key any) {
 	r.resize(t, size, keys-inArray)
 }
 
-func (r *run) resize(t *table, elements, keys int) {
+func (r *interpreter) resize(t *table, elements, keys int) {
 	array := t.array
 	nodes := t.nodes
 	if keys > 0 {
 		keys = 1 << bits.Len(uint(keys-1))
 	}
 	// A table pays for its growth only, so that a queue can go on. The rest counts as work.
-	r.pay(keys-len(nodes), entryBytes)
-	r.pay(elements-len(array), slotBytes)
-	r.work(keys / 4)
-	t.nodes = make([]node, keys)
+	r.chargeMemory(keys-len(nodes), entryBytes)
+	r.chargeMemory(elements-len(array), slotBytes)
+	r.chargeSteps(keys / 4)
+	t.nodes = make([]hashNode, keys)
 	t.free = keys
 	for i := range t.nodes {
 		t.nodes[i].index = int32(i)
@@ -237,31 +237,31 @@ func (r *run) resize(t *table, elements, keys int) {
 }
 
 // setList stores elements of a constructor behind those that it has stored.
-func (r *run) setList(t *table, stored int, values []any) {
+func (r *interpreter) setList(t *table, stored int, values []any) {
 	if len(values) == 0 {
 		return
 	}
-	r.work(len(values))
+	r.chargeSteps(len(values))
 	if stored+len(values) > len(t.array) {
 		r.resize(t, stored+len(values), len(t.nodes))
 	}
 	copy(t.array[stored:], values)
 }
 
-// border is the length of a list: a key with a value that is followed by none, or 0.
-func (r *run) border(t *table) int {
+// listLength is the length of a list: a key with a value that is followed by none, or 0.
+func (r *interpreter) listLength(t *table) int {
 	low := 0
 	high := len(t.array)
 	if high == 0 || t.array[high-1] != nil {
-		for low, high = high, high+1; r.at(t, high) != nil; low, high = high, 2*high {
+		for low, high = high, high+1; r.getInt(t, high) != nil; low, high = high, 2*high {
 			if high >= 1<<30 {
-				r.stop(limit("a list has too large gaps for a length"))
+				r.stop(limitError("a list has too large gaps for a length"))
 			}
 		}
 	}
-	r.work(bits.Len(uint(high-low)) / 4)
+	r.chargeSteps(bits.Len(uint(high-low)) / 4)
 	for high-low > 1 {
-		if middle := (low + high) / 2; r.at(t, middle) == nil {
+		if middle := (low + high) / 2; r.getInt(t, middle) == nil {
 			high = middle
 		} else {
 			low = middle
@@ -272,10 +272,10 @@ func (r *run) border(t *table) int {
 
 // entries gives keys and values in the order of a traversal, from a place on. The places of the nodes
 // follow those of the array.
-func (r *run) entries(t *table, from int) iter.Seq2[any, any] {
+func (r *interpreter) entries(t *table, from int) iter.Seq2[any, any] {
 	return func(yield func(key, value any) bool) {
 		for i := from; i < len(t.array)+len(t.nodes); i++ {
-			r.work(1)
+			r.chargeSteps(1)
 			if i < len(t.array) {
 				if t.array[i] != nil && !yield(float64(i+1), t.array[i]) {
 					return
@@ -287,8 +287,8 @@ func (r *run) entries(t *table, from int) iter.Seq2[any, any] {
 	}
 }
 
-// placeAfter gives the place from which a traversal goes on behind a key.
-func (r *run) placeAfter(t *table, key any) int {
+// positionAfter gives the place from which a traversal goes on behind a key.
+func (r *interpreter) positionAfter(t *table, key any) int {
 	if i := arrayPosition(key); key == nil || (i > 0 && i <= len(t.array)) {
 		return i
 	}
