@@ -11,37 +11,37 @@ import (
 )
 
 const (
-	usualListen = "127.0.0.1:7470"
-	usualHTTP   = "127.0.0.1:7480"
-	usualRedis  = "127.0.0.1:7479"
-	anyPort     = "127.0.0.1:0"
-	off         = "off"
+	defaultListenAddr = "127.0.0.1:7470"
+	defaultHTTPAddr   = "127.0.0.1:7480"
+	defaultRedisAddr  = "127.0.0.1:7479"
+	anyPort           = "127.0.0.1:0"
+	off               = "off"
 )
 
-// listenChoices are the addresses that a node tries in turn. Several seeds on loopback are a
+// listenCandidates are the addresses that a node tries in turn. Several seeds on loopback are a
 // cluster on this machine, whose nodes take one each. A single seed is another node.
-func listenChoices(o *kvstore.Options) []string {
+func listenCandidates(o *kvstore.Options) []string {
 	switch {
 	case o.Listen != "":
 		return []string{o.Listen}
 	case len(o.Seeds) == 0:
-		return []string{usualListen, anyPort}
+		return []string{defaultListenAddr, anyPort}
 	case len(o.Seeds) > 1 && !slices.ContainsFunc(o.Seeds, func(s string) bool { return !isLoopback(s) }):
 		return append(slices.Clone(o.Seeds), anyPort)
 	}
 	return []string{anyPort}
 }
 
-// gatewayChoices are those for a gateway. Only the node at the usual address tries the usual port.
-func gatewayChoices(asked, usual, listen string) []string {
-	if asked == "" && listen == usualListen {
-		return []string{usual, anyPort}
+// gatewayCandidates are those for a gateway. Only the node at the usual address tries the usual port.
+func gatewayCandidates(requested, defaultAddr, listen string) []string {
+	if requested == "" && listen == defaultListenAddr {
+		return []string{defaultAddr, anyPort}
 	}
-	return []string{cmp.Or(asked, anyPort)}
+	return []string{cmp.Or(requested, anyPort)}
 }
 
-// expected is the default of --expect: all seeds if this node is one of them, else none.
-func expected(o *kvstore.Options) int {
+// defaultExpect is the default of --expect: all seeds if this node is one of them, else none.
+func defaultExpect(o *kvstore.Options) int {
 	if o.Bootstrap {
 		return 0
 	}

@@ -36,8 +36,8 @@ func openBucket(flag, url string) (kvstore.Bucket, error) {
 	return kvstore.DirBucket(dir), nil
 }
 
-// holdsArchive reports whether a directory has objects of one.
-func holdsArchive(dir string) bool {
+// containsArchive reports whether a directory has objects of one.
+func containsArchive(dir string) bool {
 	entries, _ := os.ReadDir(dir) // whoever reads the directory tells why it cannot
 	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
 		_, ok := archive.ParseName(e.Name())
@@ -45,33 +45,33 @@ func holdsArchive(dir string) bool {
 	})
 }
 
-// archiveAccess has the flags of all commands that take the URL of an archive.
-type archiveAccess struct {
+// archiveFlags has the flags of all commands that take the URL of an archive.
+type archiveFlags struct {
 	key, secondKey, clusterID string
 	unencrypted               bool
 	flags                     *pflag.FlagSet
 }
 
-func (a *archiveAccess) addFlags(to *pflag.FlagSet) {
+func (a *archiveFlags) addFlags(to *pflag.FlagSet) {
 	f := pflag.NewFlagSet("archive", pflag.ContinueOnError)
 	a.flags = f
 	f.SortFlags = false
-	secretFlags(f, &a.key, "archive-key", "the `secret` that the archive is encrypted with, at least 32 bytes")
-	secretFlags(f, &a.secondKey, "second-archive-key", "a `secret` that decrypts as well, while one key replaces the other")
+	addSecretFlags(f, &a.key, "archive-key", "the `secret` that the archive is encrypted with, at least 32 bytes")
+	addSecretFlags(f, &a.secondKey, "second-archive-key", "a `secret` that decrypts as well, while one key replaces the other")
 	f.BoolVar(&a.unencrypted, "archive-unencrypted", false, "the archive has no key")
 	f.StringVar(&a.clusterID, "cluster-id", "", "the `id` of the cluster to read, if two have written to the archive side by side")
 	to.AddFlagSet(f)
 }
 
-func (a *archiveAccess) keys() ([][]byte, error) {
+func (a *archiveFlags) keys() ([][]byte, error) {
 	if a.unencrypted == (a.key != "") {
 		return nil, usagef("an archive needs either --archive-key-file, with a random secret of 32 bytes or more, or --archive-unencrypted")
 	}
 	return settings.Keys(a.key, a.secondKey), nil
 }
 
-func (a *archiveAccess) open(ctx context.Context, flag, url string) (*backup.Archive, error) {
-	if err := fromEnvironment(a.flags); err != nil {
+func (a *archiveFlags) open(ctx context.Context, flag, url string) (*backup.Archive, error) {
+	if err := setFlagsFromEnv(a.flags); err != nil {
 		return nil, err
 	}
 	bucket, badURL := openBucket(flag, url)
@@ -88,7 +88,7 @@ func (a *archiveAccess) open(ctx context.Context, flag, url string) (*backup.Arc
 
 // archiveConfig has the flags of serve.
 type archiveConfig struct {
-	archiveAccess
+	archiveFlags
 	to, from string
 	archive  kvstore.Archive
 	restore  kvstore.RestoreFrom
@@ -99,10 +99,10 @@ func (c *archiveConfig) addFlags(f *pflag.FlagSet) {
 	f.DurationVar(&c.archive.Keep, "archive-keep", 0, "how far back any time can be restored (default 168h)")
 	f.DurationVar(&c.archive.Every, "archive-every", 0, "the time between uploads (default 1s)")
 	f.StringVar(&c.from, "restore-from", "", "give a new cluster the data of the archive at this `URL`, or of the backups in this directory")
-	f.Var(parsedBy(&c.restore.At, "time", settings.Time), "at", "with --restore-from: the time to go back to, such as 2026-01-02T09:00:00Z (default the latest)")
+	f.Var(newParsedFlag(&c.restore.At, "time", settings.Time), "at", "with --restore-from: the time to go back to, such as 2026-01-02T09:00:00Z (default the latest)")
 	f.BoolVar(&c.restore.IfArchived, "if-archived", false, "with --restore-from: start empty if the archive is")
 	f.BoolVar(&c.restore.AllowPartial, "allow-partial", false, "with --restore-from: take all that is left, although some writes are known to be missing")
-	c.archiveAccess.addFlags(f)
+	c.archiveFlags.addFlags(f)
 }
 
 // apply sets the node's options.
@@ -124,7 +124,7 @@ func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 	if c.from == "" || err != nil {
 		return err
 	}
-	o.RestoreFrom, c.restore.ClusterID, c.restore.Backups = &c.restore, c.clusterID, backupsAt(c.from)
+	o.RestoreFrom, c.restore.ClusterID, c.restore.Backups = &c.restore, c.clusterID, backupDirsAt(c.from)
 	if c.restore.Backups != nil {
 		return nil
 	}
@@ -133,31 +133,31 @@ func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 	return err
 }
 
-// backupsAt gives the copies of nodes that a directory or its URL stands for, or nil for an archive.
-func backupsAt(source string) []string {
+// backupDirsAt gives the copies of nodes that a directory or its URL stands for, or nil for an archive.
+func backupDirsAt(source string) []string {
 	dir, err := settings.Directory(source)
 	if !isURL(source) {
 		dir = source
 		err = nil
 	}
-	if err != nil || holdsArchive(dir) {
+	if err != nil || containsArchive(dir) {
 		return nil
 	}
-	dirs := expandSets([]string{dir})
-	if isURL(source) && dirs[0] == dir && !holdsSeries(dir) && !series.IsEngine(vfs.OS, filepath.Join(dir, "data")) {
+	dirs := expandBackupSets([]string{dir})
+	if isURL(source) && dirs[0] == dir && !containsIncrementalBackups(dir) && !series.IsEngine(vfs.OS, filepath.Join(dir, "data")) {
 		return nil
 	}
 	return dirs
 }
 
-// withKeys is withCluster for a command that only reads keys, and so can take them from an archive.
-func withKeys(cmd *cobra.Command, out *output, run func(ctx context.Context, r *remote, kv kvstore.KV, args []string) error) *cobra.Command {
+// withClusterOrArchive is withCluster for a command that only reads keys, and so can take them from an archive.
+func withClusterOrArchive(cmd *cobra.Command, out *output, run func(ctx context.Context, r *remote, kv kvstore.KV, args []string) error) *cobra.Command {
 	var (
-		access archiveAccess
+		access archiveFlags
 		at     time.Time
 	)
 	from := cmd.Flags().String("from", "", "read the archive at this `URL`, without a node: "+urlForms)
-	cmd.Flags().Var(parsedBy(&at, "time", parseBefore), "at", "with --from: as it was at this time, or so long ago (default the latest)")
+	cmd.Flags().Var(newParsedFlag(&at, "time", parseTimeOrAge), "at", "with --from: as it was at this time, or so long ago (default the latest)")
 	access.addFlags(cmd.Flags())
 	return withRemote(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if !cmd.Flags().Changed("from") {

@@ -14,7 +14,7 @@ import (
 )
 
 // checkArchive is kvctl check for a URL. cluster is nil without --compare.
-func checkArchive(ctx context.Context, out *output, access *archiveAccess, url string, maxAge time.Duration, cluster *remote) error {
+func checkArchive(ctx context.Context, out *output, access *archiveFlags, url string, maxAge time.Duration, cluster *remote) error {
 	opened, err := access.open(ctx, "the check of an archive", url)
 	if err != nil {
 		return err
@@ -29,20 +29,20 @@ func checkArchive(ctx context.Context, out *output, access *archiveAccess, url s
 	if err == nil && maxAge > 0 && time.Since(found.RestorableUntil) > maxAge {
 		err = exitf(exitDamaged, "the archive is older than --max-age %v; see 'kvctl status', and allow an idle cluster %v", maxAge, archive.Heartbeat)
 	}
-	gaps := []object{}
+	gaps := []jsonObject{}
 	for _, g := range found.Gaps {
-		gaps = append(gaps, object{"after": g.After, "before": g.Before})
+		gaps = append(gaps, jsonObject{"after": g.After, "before": g.Before})
 	}
 	text := found.String()
-	result := object{"restorable_from": found.RestorableFrom, "restorable_until": found.RestorableUntil,
-		"gaps": gaps, "clusters": list(found.Clusters), "objects": found.Objects, "bytes": found.Bytes}
+	result := jsonObject{"restorable_from": found.RestorableFrom, "restorable_until": found.RestorableUntil,
+		"gaps": gaps, "clusters": nonNilSlice(found.Clusters), "objects": found.Objects, "bytes": found.Bytes}
 	damaged := errors.Is(err, kvstore.ErrCorrupt)
 	advice := "if the cluster still runs, move any damaged object away, and the nodes make up for it"
 	if cluster != nil && (err == nil || damaged) { // a flaw stays until its time is pruned, and may not touch the latest state
 		compared, differs := compareArchive(ctx, out, opened, cluster)
 		if err == nil || compared.Keys > 0 {
 			text += compared.String()
-			result["compared"] = object{"at": compared.At, "keys": compared.Keys, "changed": compared.Changed, "differing": compared.Differing}
+			result["compared"] = jsonObject{"at": compared.At, "keys": compared.Keys, "changed": compared.Changed, "differing": compared.Differing}
 		}
 		if differs == nil {
 			advice = "the latest state agrees with the cluster"
@@ -53,17 +53,17 @@ func checkArchive(ctx context.Context, out *output, access *archiveAccess, url s
 		err = fmt.Errorf("%w; %s", err, advice)
 	}
 	result["whole"] = err == nil
-	return cmp.Or(err, out.result(result, text))
+	return cmp.Or(err, out.printResult(result, text))
 }
 
 // compareArchive prints a line for each key that differs.
 func compareArchive(ctx context.Context, out *output, opened *backup.Archive, cluster *remote) (backup.Comparison, error) {
 	o := &backup.CompareOptions{Differs: func(d backup.Difference) {
-		named := jsonOf(kvstore.Item{Key: d.Key})
-		out.result(struct { // if the output fails, so does the summary
+		named := itemToJSON(kvstore.Item{Key: d.Key})
+		out.printResult(struct { // if the output fails, so does the summary
 			records.Object
 			Why string `json:"why"`
-		}{records.Object{Group: named.Group, Key: named.Key}, d.Why}, new(groupFlag).shown(d.Key)+"\t"+d.Why)
+		}{records.Object{Group: named.Group, Key: named.Key}, d.Why}, new(groupFlag).displayKey(d.Key)+"\t"+d.Why)
 	}}
 	if isTerminal(out.stderr) {
 		o.Progress = func(sofar backup.Comparison, share float64) {

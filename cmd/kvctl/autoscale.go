@@ -50,12 +50,12 @@ func parseBand(text string) (autoscale.Band, error) {
 	return autoscale.Band{Low: low, High: high}, nil
 }
 
-// scale does this node's part of --autoscale until ctx ends.
-func (s *server) scale(ctx context.Context) {
+// runAutoscaler does this node's part of --autoscale until ctx ends.
+func (s *server) runAutoscaler(ctx context.Context) {
 	policy := *s.config.scaling
 	policy.Logger = s.config.node.Logger
 	if err := autoscale.Run(ctx, s.db, policy, nil); err != nil {
 		policy.Logger.Error("--autoscale has ended", "err", err)
-		s.config.lasting.Add(fmt.Sprintf("--autoscale has ended, until this node is restarted: %v", err))
+		s.config.statusWarnings.Add(fmt.Sprintf("--autoscale has ended, until this node is restarted: %v", err))
 	}
 }

@@ -22,65 +22,65 @@ import (
 	"example.com/kvstore/internal/base/filename"
 )
 
-// A copier has a node write a copy of one kind into a directory.
-type copier func(context.Context, client.Node, string) (written, error)
+// A backupFunc has a node write a copy of one kind into a directory.
+type backupFunc func(context.Context, client.Node, string) (backupResult, error)
 
-// written tells of a copy. Dir is empty if none was made.
-type written struct {
+// backupResult tells of a copy. Dir is empty if none was made.
+type backupResult struct {
 	kvstore.BackupInfo
 	keep int // of an incremental backup, whose older ones wait for prune; else 0
 }
 
-func plainCopier(write func(client.Node, context.Context, string) error) copier {
-	return func(ctx context.Context, node client.Node, dir string) (written, error) {
+func fullBackupFunc(write func(client.Node, context.Context, string) error) backupFunc {
+	return func(ctx context.Context, node client.Node, dir string) (backupResult, error) {
 		if err := write(node, ctx, dir); err != nil {
-			return written{}, err
+			return backupResult{}, err
 		}
-		return written{BackupInfo: kvstore.BackupInfo{Dir: dir}}, nil
+		return backupResult{BackupInfo: kvstore.BackupInfo{Dir: dir}}, nil
 	}
 }
 
-func incrementalCopier(keep int) copier {
-	return func(ctx context.Context, node client.Node, dir string) (written, error) {
+func incrementalBackupFunc(keep int) backupFunc {
+	return func(ctx context.Context, node client.Node, dir string) (backupResult, error) {
 		info, err := node.BackupIncremental(ctx, dir, keepAll)
-		return written{info, keep}, err
+		return backupResult{info, keep}, err
 	}
 }
 
 // keepAll has a node remove no backup, since it cannot know whether the run will succeed.
 const keepAll = math.MaxInt32
 
-// prune removes the old backups once the run has succeeded. The new one is safe by then, so what goes
+// pruneOldBackups removes the old backups once the run has succeeded. The new one is safe by then, so what goes
 // wrong here is a warning.
-func (w *written) prune(ctx context.Context, node client.Node) {
-	if w.keep == 0 {
+func (result *backupResult) pruneOldBackups(ctx context.Context, node client.Node) {
+	if result.keep == 0 {
 		return
 	}
-	done, err := node.PruneBackups(ctx, w.Dir, w.keep)
+	done, err := node.PruneBackups(ctx, result.Dir, result.keep)
 	if errors.Is(err, kvstore.ErrInvalid) {
 		// An older node prunes only after a backup. It thus makes two a run, and keeps twice as many.
-		done, err = node.BackupIncremental(ctx, path.Dir(w.Dir), 2*min(w.keep, keepAll/2))
+		done, err = node.BackupIncremental(ctx, path.Dir(result.Dir), 2*min(result.keep, keepAll/2))
 	}
 	if err != nil {
 		done.Warnings = []string{fmt.Sprintf("the old backups of %s were not removed; the next run tries again: %v", node.ID(), err)}
 	}
-	w.Removed = done.Removed
+	result.Removed = done.Removed
 	for _, warning := range done.Warnings {
-		if !slices.Contains(w.Warnings, warning) {
-			w.Warnings = append(w.Warnings, warning)
+		if !slices.Contains(result.Warnings, warning) {
+			result.Warnings = append(result.Warnings, warning)
 		}
 	}
 }
 
 // report prints the warnings of a copy, and gives its result as JSON and as text.
-func (w written) report(out *output, node, machine string, complete bool) (object, string) {
-	for _, warning := range w.Warnings {
+func (result backupResult) report(out *output, node, machine string, complete bool) (jsonObject, string) {
+	for _, warning := range result.Warnings {
 		out.notef("warning: %s", warning)
 	}
-	o, text := object{"dir": w.Dir, "node": node, "complete": complete}, fmt.Sprintf("written to %s on %s machine", w.Dir, machine)
-	if w.keep > 0 {
-		o["copied_bytes"], o["shared_bytes"], o["removed"], o["warnings"] = w.CopiedBytes, w.SharedBytes, list(w.Removed), list(w.Warnings)
-		text += fmt.Sprintf(": %s copied, %s shared, %d old removed", humanize.Bytes(uint64(w.CopiedBytes)), humanize.Bytes(uint64(w.SharedBytes)), len(w.Removed))
+	o, text := jsonObject{"dir": result.Dir, "node": node, "complete": complete}, fmt.Sprintf("written to %s on %s machine", result.Dir, machine)
+	if result.keep > 0 {
+		o["copied_bytes"], o["shared_bytes"], o["removed"], o["warnings"] = result.CopiedBytes, result.SharedBytes, nonNilSlice(result.Removed), nonNilSlice(result.Warnings)
+		text += fmt.Sprintf(": %s copied, %s shared, %d old removed", humanize.Bytes(uint64(result.CopiedBytes)), humanize.Bytes(uint64(result.SharedBytes)), len(result.Removed))
 	}
 	return o, text
 }
@@ -91,7 +91,7 @@ func checkpointCommand(out *output) *cobra.Command {
 		keep        int
 	)
 	cmd := &cobra.Command{
-		Use: "checkpoint DIR", Aliases: []string{"backup"}, Args: takes(1, 1), Short: "Copy a running node's data, or each member's, to a new directory on its machine",
+		Use: "checkpoint DIR", Aliases: []string{"backup"}, Args: argCountBetween(1, 1), Short: "Copy a running node's data, or each member's, to a new directory on its machine",
 		Long: `Copy a running node's data to a new directory on its machine.
 
 A checkpoint shares its tables with the node by hard links. Called as 'backup'
@@ -108,7 +108,7 @@ restored by itself.`,
   kvctl backup --all tonight
   kvctl backup --all --keep 7 nightly`,
 	}
-	id := addNode(cmd)
+	id := addNodeFlag(cmd)
 	cmd.Flags().BoolVar(&all, "all", false, "copy every member; implies --strict")
 	cmd.Flags().BoolVar(&strict, "strict", false, "fail if the node still lacks data after --timeout (default: warn)")
 	cmd.Flags().IntVar(&keep, "keep", 0, "make an incremental backup, and keep this `number` of them in DIR")
@@ -122,61 +122,61 @@ restored by itself.`,
 			if dir, err = filepath.Abs(dir); err != nil { // the node has another working directory
 				return err
 			}
-			warnOfWindowsName(out, r.addrs, args[0], dir)
+			warnIfWindowsPath(out, r.addrs, args[0], dir)
 		}
-		write := plainCopier(client.Node.Checkpoint)
+		write := fullBackupFunc(client.Node.Checkpoint)
 		switch incremental := cmd.Flags().Changed("keep"); {
 		case incremental && cmd.CalledAs() != "backup":
 			return usagef("--keep is for 'kvctl backup'")
 		case incremental && keep < 1:
 			return usagef("--keep is %d, but a backup keeps at least itself; give 1 or more", keep)
 		case incremental:
-			write = incrementalCopier(keep)
+			write = incrementalBackupFunc(keep)
 		case cmd.CalledAs() == "backup":
-			write = plainCopier(client.Node.Backup)
+			write = fullBackupFunc(client.Node.Backup)
 		}
 		if all {
-			return copyAll(ctx, out, r, write, dir)
+			return backUpAllMembers(ctx, out, r, write, dir)
 		}
-		node, err := r.one(*id)
+		node, err := r.targetNode(*id)
 		if err != nil {
 			return err
 		}
-		var patience time.Duration
+		var catchUpTimeout time.Duration
 		if strict {
-			patience = r.options.Timeout
+			catchUpTimeout = r.options.Timeout
 		}
-		w, s, err := copyNode(ctx, node, write, dir, patience)
+		w, s, err := backUpNode(ctx, node, write, dir, catchUpTimeout)
 		if err != nil {
 			return err
 		}
-		lack := lackOf(s)
-		if lack == "" && slices.ContainsFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.Self && m.Partitions == 0 }) {
-			lack = s.NodeID + " owns no partitions, so its copy holds no keys; copy the cluster with --all"
+		missing := describeMissingData(s)
+		if missing == "" && slices.ContainsFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.Self && m.Partitions == 0 }) {
+			missing = s.NodeID + " owns no partitions, so its copy holds no keys; copy the cluster with --all"
 		}
-		if lack == "" || !strict {
-			w.prune(ctx, node)
+		if missing == "" || !strict {
+			w.pruneOldBackups(ctx, node)
 		}
-		result, text := w.report(out, node.ID(), "the node's", lack == "")
+		result, text := w.report(out, node.ID(), "the node's", missing == "")
 		switch {
-		case lack != "" && strict:
-			return exitf(exitRetry, "%s was written, but %s", w.Dir, lack)
-		case lack != "":
-			out.notef("warning: %s", lack)
+		case missing != "" && strict:
+			return exitf(exitRetry, "%s was written, but %s", w.Dir, missing)
+		case missing != "":
+			out.notef("warning: %s", missing)
 		}
-		return out.result(result, text)
+		return out.printResult(result, text)
 	})
 }
 
-// copyNode copies a node, and gives its status of just before. It first gives the node
+// backUpNode copies a node, and gives its status of just before. It first gives the node
 // some time to catch up, since under load a few hints are often on their way.
-func copyNode(ctx context.Context, node client.Node, write copier, dir string, patience time.Duration) (w written, s kvstore.Status, err error) {
+func backUpNode(ctx context.Context, node client.Node, write backupFunc, dir string, catchUpTimeout time.Duration) (w backupResult, s kvstore.Status, err error) {
 	for began := time.Now(); ; {
 		s, err = node.Status(ctx)
 		if err != nil {
 			return w, s, err
 		}
-		if lackOf(s) == "" || time.Since(began) >= patience {
+		if describeMissingData(s) == "" || time.Since(began) >= catchUpTimeout {
 			w, err = write(ctx, node, dir)
 			return w, s, err
 		}
@@ -188,8 +188,8 @@ func copyNode(ctx context.Context, node client.Node, write copier, dir string, p
 	}
 }
 
-// lackOf says what a copy of the node that gave the status would lack, or is empty.
-func lackOf(s kvstore.Status) string {
+// describeMissingData says what a copy of the node that gave the status would lack, or is empty.
+func describeMissingData(s kvstore.Status) string {
 	i := slices.IndexFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.Self })
 	switch {
 	case i < 0:
@@ -203,9 +203,9 @@ func lackOf(s kvstore.Status) string {
 	return ""
 }
 
-// copyAll copies all members at once, so that their moments are near each other. A member that
+// backUpAllMembers copies all members at once, so that their moments are near each other. A member that
 // fails does not stop the others: most copies are better than none.
-func copyAll(ctx context.Context, out *output, r *remote, write copier, dir string) error {
+func backUpAllMembers(ctx context.Context, out *output, r *remote, write backupFunc, dir string) error {
 	before, err := r.Node("").Status(ctx)
 	if err != nil {
 		return err
@@ -213,35 +213,35 @@ func copyAll(ctx context.Context, out *output, r *remote, write copier, dir stri
 	if len(before.Members) == 0 {
 		return exitf(exitRetry, "%s has not joined a cluster; give the --addr of a member", before.NodeID)
 	}
-	made := make([]written, len(before.Members))
+	made := make([]backupResult, len(before.Members))
 	failed := make([]error, len(before.Members))
 	var copying sync.WaitGroup
 	for i, m := range before.Members {
 		copying.Go(func() {
-			w, s, err := copyNode(ctx, r.Node(m.ID), write, memberDir(dir, m.ID), r.options.Timeout)
+			w, s, err := backUpNode(ctx, r.Node(m.ID), write, memberDir(dir, m.ID), r.options.Timeout)
 			made[i] = w
-			switch lack := lackOf(s); {
+			switch missing := describeMissingData(s); {
 			case w.Dir == "":
 				failed[i] = fmt.Errorf("%s was not copied: %w", m.ID, err)
 			case err != nil:
 				failed[i] = fmt.Errorf("%s: %w", m.ID, err)
-			case lack != "":
-				failed[i] = exitf(exitRetry, "%s", lack)
+			case missing != "":
+				failed[i] = exitf(exitRetry, "%s", missing)
 			}
 		})
 	}
 	copying.Wait()
 	err = errors.Join(failed...)
 	if err == nil {
-		err = sameOwners(ctx, r, before)
+		err = checkOwnersUnchanged(ctx, r, before)
 	}
 	if err == nil {
 		for i, m := range before.Members {
-			copying.Go(func() { made[i].prune(ctx, r.Node(m.ID)) })
+			copying.Go(func() { made[i].pruneOldBackups(ctx, r.Node(m.ID)) })
 		}
 		copying.Wait()
 	}
-	copies := []object{}
+	copies := []jsonObject{}
 	lines := []string{}
 	for i, m := range before.Members {
 		if made[i].Dir != "" {
@@ -252,16 +252,16 @@ func copyAll(ctx context.Context, out *output, r *remote, write copier, dir stri
 	}
 	if err != nil {
 		where := " into a new directory"
-		if slices.ContainsFunc(made, func(w written) bool { return w.keep > 0 }) {
+		if slices.ContainsFunc(made, func(w backupResult) bool { return w.keep > 0 }) {
 			where = ""
 		}
 		err = fmt.Errorf("not every member has a complete copy:\n%w\ntake another backup%s when that is mended; 'kvctl check' tells whether these copies are enough", err, where)
 	}
-	return cmp.Or(err, out.result(object{"dir": dir, "copies": copies, "complete": err == nil}, strings.Join(lines, "\n")))
+	return cmp.Or(err, out.printResult(jsonObject{"dir": dir, "copies": copies, "complete": err == nil}, strings.Join(lines, "\n")))
 }
 
-// sameOwners fails if the members, or their shares, are no longer those of before.
-func sameOwners(ctx context.Context, r *remote, before kvstore.Status) error {
+// checkOwnersUnchanged fails if the members, or their shares, are no longer those of before.
+func checkOwnersUnchanged(ctx context.Context, r *remote, before kvstore.Status) error {
 	after, err := r.Node("").Status(ctx)
 	same := func(a, b kvstore.MemberStatus) bool { return a.ID == b.ID && a.Partitions == b.Partitions }
 	if err == nil && !slices.EqualFunc(before.Members, after.Members, same) {
@@ -273,24 +273,24 @@ func sameOwners(ctx context.Context, r *remote, before kvstore.Status) error {
 // memberDir is where a member writes its copy. Two slashes in front stay, since to a node on Windows they
 // begin the name of a network share.
 func memberDir(dir, id string) string {
-	joined := path.Join(dir, dirName(id))
+	joined := path.Join(dir, dirNameForNode(id))
 	if strings.HasPrefix(dir, "//") {
 		return "/" + joined
 	}
 	return joined
 }
 
-// warnOfWindowsName warns if kvctl has put its own drive before a name for nodes on other machines. A node
+// warnIfWindowsPath warns if kvctl has put its own drive before a name for nodes on other machines. A node
 // that does not run on Windows takes the result for a relative name.
-func warnOfWindowsName(out *output, addrs []string, given, full string) {
+func warnIfWindowsPath(out *output, addrs []string, given, full string) {
 	isRemote := slices.ContainsFunc(addrs, func(addr string) bool { return !isLoopback(addr) })
 	if isRemote && filename.Windows.Volume(given) == "" && filename.Windows.Volume(full) != "" {
 		out.notef("warning: %s stands for %s; for a node that does not run on Windows, give a name that begins with /", given, full)
 	}
 }
 
-// dirName makes the name of a visible directory of a node's id, which may be any text.
-func dirName(id string) string {
+// dirNameForNode makes the name of a visible directory of a node's id, which may be any text.
+func dirNameForNode(id string) string {
 	name := strings.ReplaceAll(url.PathEscape(id), ":", "%3A")
 	if rest, hidden := strings.CutPrefix(name, "."); hidden {
 		return "%2E" + rest

@@ -20,7 +20,7 @@ const maxCallers = 10_000
 
 func benchCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "bench", Args: takes(0, 0), Short: "Measure puts, then gets",
+		Use: "bench", Args: argCountBetween(0, 0), Short: "Measure puts, then gets",
 		Long: `Measure puts, then gets. Each caller waits for one answer before its next call.
 
 The keys are new ones under kvctl-bench/. They are deleted at the end, and expire
@@ -28,7 +28,7 @@ by themselves if that fails.`,
 		Example: "  kvctl bench --duration 200ms --callers 8 --keys 100",
 	}
 	b := bench{prefix: "kvctl-bench/" + rand.Text()[:8] + "/", valueBytes: 100}
-	level := addLevel(cmd)
+	level := addLevelFlag(cmd)
 	f := cmd.Flags()
 	f.DurationVar(&b.duration, "duration", 5*time.Second, "the time for each kind of call")
 	f.IntVar(&b.callers, "callers", 64, "calls at a time")
@@ -77,7 +77,7 @@ func (b *bench) run(ctx context.Context, out *output) error {
 	put, putRow := puts.summary()
 	get, getRow := gets.summary()
 	rows := []string{"\tcalls/s\tmedian ms\t99% ms\t99.9% ms\tfailed", "put\t" + putRow, "get\t" + getRow}
-	return cmp.Or(out.result(object{"put": put, "get": get}, table(rows)), puts.err, gets.err)
+	return cmp.Or(out.printResult(jsonObject{"put": put, "get": get}, formatTable(rows)), puts.err, gets.err)
 }
 
 func (b *bench) key(i int64) string { return b.prefix + strconv.FormatInt(i%b.keys, 10) }
@@ -133,7 +133,7 @@ func (m *measurement) add(d time.Duration, err error) {
 	}
 }
 
-func (m *measurement) summary() (data object, row string) {
+func (m *measurement) summary() (data jsonObject, row string) {
 	failed := m.failed.Load()
 	good := float64(m.calls.Load() - failed)
 	millis := func(quantile float64) float64 {
@@ -147,6 +147,6 @@ func (m *measurement) summary() (data object, row string) {
 	p50 := millis(.5)
 	p99 := millis(.99)
 	p999 := millis(.999)
-	return object{"per_second": rate, "p50_ms": p50, "p99_ms": p99, "p999_ms": p999, "failed": failed},
+	return jsonObject{"per_second": rate, "p50_ms": p50, "p99_ms": p99, "p999_ms": p999, "failed": failed},
 		fmt.Sprintf("%.0f\t%.3f\t%.3f\t%.3f\t%d", rate, p50, p99, p999, failed)
 }

@@ -9,10 +9,10 @@ import (
 	"example.com/kvstore"
 )
 
-// addIfVersion gives an option that stays nil, which calls ignore, without the flag.
-func addIfVersion(cmd *cobra.Command) *kvstore.WriteOption {
+// addIfVersionFlag gives an option that stays nil, which calls ignore, without the flag.
+func addIfVersionFlag(cmd *cobra.Command) *kvstore.WriteOption {
 	option := new(kvstore.WriteOption)
-	cmd.Flags().Var(parsedBy(option, "version", func(s string) (kvstore.WriteOption, error) {
+	cmd.Flags().Var(newParsedFlag(option, "version", func(s string) (kvstore.WriteOption, error) {
 		var v kvstore.Version
 		if s == "" || v.UnmarshalText([]byte(s)) != nil {
 			return nil, errors.New("use the version that 'get -o json' or 'put -o json' has printed")
@@ -30,12 +30,12 @@ func optionIf(wanted bool, option kvstore.PutOption) kvstore.PutOption {
 	return option
 }
 
-// ofCondition is ofWrite, but says what the key holds if a condition was false.
-func ofCondition(err error, conditional bool) error {
+// wrapConditionError is wrapWriteError, but says what the key holds if a condition was false.
+func wrapConditionError(err error, conditional bool) error {
 	conflict, ok := errors.AsType[*kvstore.ConflictError](err)
 	switch {
 	case !ok || !conditional || kvstore.OutcomeOf(err) != kvstore.NotApplied:
-		return ofWrite(err)
+		return wrapWriteError(err)
 	case !conflict.Item.Found():
 		return exitf(exitConflict, "the condition is false: %s has no value", kvstore.QuoteKey(conflict.Item.Key))
 	}
@@ -44,11 +44,11 @@ func ofCondition(err error, conditional bool) error {
 
 func touchCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "touch KEY --ttl DURATION", Args: takes(1, 1), Short: "Give a value a new expiry, unless it is gone",
+		Use: "touch KEY --ttl DURATION", Args: argCountBetween(1, 1), Short: "Give a value a new expiry, unless it is gone",
 		Example: "  kvctl touch session/7 --ttl 30m",
 	}
-	ttl := addTTL(cmd, "let the value expire this long from now")
-	group := addGroup(cmd)
+	ttl := addTTLFlag(cmd, "let the value expire this long from now")
+	group := addGroupFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if *ttl == 0 {
 			return usagef("give the new time to live as --ttl")
@@ -58,8 +58,8 @@ func touchCommand(out *output) *cobra.Command {
 		case errors.Is(err, kvstore.ErrNotFound):
 			return exitf(exitNotFound, "key not found: %s", kvstore.QuoteKey(key))
 		case err != nil:
-			return ofWrite(err)
+			return wrapWriteError(err)
 		}
-		return out.result(object{"touched": 1}, "")
+		return out.printResult(jsonObject{"touched": 1}, "")
 	})
 }

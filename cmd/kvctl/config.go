@@ -35,8 +35,8 @@ type config struct {
 	scaling                     *autoscale.Policy // nil without --autoscale
 	drain                       time.Duration
 	logLevel                    slog.Level
-	doubts                      []string        // warnings about all these, until they are told
-	lasting                     settings.Doubts // what the node's status tells of them
+	pendingWarnings             []string        // warnings about all these, until they are told
+	statusWarnings              settings.Doubts // what the node's status tells of them
 }
 
 // flags leaves the node's options zero, so that the library applies its defaults and can tell
@@ -46,9 +46,9 @@ func (c *config) flags() *pflag.FlagSet {
 	o := &c.node
 	f.SortFlags = false
 	f.StringVar(&c.dir, "dir", "", "the `directory` of the node's data (required)")
-	f.StringVar(&o.Listen, "listen", "", "the `address` for other nodes, kvctl and Go clients (default "+usualListen+" or a free port)")
-	f.StringVar(&c.http, "http", "", "the `address` for HTTP, or off (default "+usualHTTP+" or a free port)")
-	f.StringVar(&c.redis, "redis", "", "the `address` for Redis clients, or off (default "+usualRedis+" or a free port)")
+	f.StringVar(&o.Listen, "listen", "", "the `address` for other nodes, kvctl and Go clients (default "+defaultListenAddr+" or a free port)")
+	f.StringVar(&c.http, "http", "", "the `address` for HTTP, or off (default "+defaultHTTPAddr+" or a free port)")
+	f.StringVar(&c.redis, "redis", "", "the `address` for Redis clients, or off (default "+defaultRedisAddr+" or a free port)")
 	f.Var(listFlag(&o.Seeds), "seeds", "nodes to join through: host:port, dns://name:port or srv://name")
 	f.StringArrayVar(&c.files, "config", nil, "a YAML or JSON `file` whose keys are the names of these flags; of several, the later overrides")
 	f.IntVar(&o.Expect, "expect", 0, "form a cluster when so many seeds see each other (default all, if this node is one)")
@@ -63,19 +63,19 @@ func (c *config) flags() *pflag.FlagSet {
 	f.BoolVar(&o.Persistent, "persistent", false, "with --owners: directories outlive their instances, so a stop moves no data")
 	f.DurationVar(&o.ReplaceAfter, "replace-after", 0, "with --owners: how long a dead member keeps its place (default 5m)")
 	f.DurationVar(&o.StopWithin, "stop-within", 0, "with --owners: the time from SIGTERM until the platform kills the node (default 30s)")
-	f.Var(parsedBy(&c.scaling, "policy", parseScaling), "autoscale", "with --owners: promote and demote standbys by load, as in "+scalingExample)
+	f.Var(newParsedFlag(&c.scaling, "policy", parseScaling), "autoscale", "with --owners: promote and demote standbys by load, as in "+scalingExample)
 
 	c.archive.addFlags(f)
 
-	secretFlags(f, &c.clusterKey, "cluster-key", "the `secret` that nodes share, at least 16 bytes")
-	secretFlags(f, &o.ClientToken, "token", "the `secret` of clients, on all three ports")
-	secretFlags(f, &o.AdminToken, "admin-token", "the `secret` for changes of members, repairs and checkpoints; it does not replace a --token on --http and --redis")
-	secretFlags(f, &o.SecondClientToken, "second-token", "a `secret` that is taken as well as --token, while one replaces the other")
-	secretFlags(f, &o.SecondAdminToken, "second-admin-token", "the same for the `secret` of administrators")
+	addSecretFlags(f, &c.clusterKey, "cluster-key", "the `secret` that nodes share, at least 16 bytes")
+	addSecretFlags(f, &o.ClientToken, "token", "the `secret` of clients, on all three ports")
+	addSecretFlags(f, &o.AdminToken, "admin-token", "the `secret` for changes of members, repairs and checkpoints; it does not replace a --token on --http and --redis")
+	addSecretFlags(f, &o.SecondClientToken, "second-token", "a `secret` that is taken as well as --token, while one replaces the other")
+	addSecretFlags(f, &o.SecondAdminToken, "second-admin-token", "the same for the `secret` of administrators")
 	f.StringVar(&c.grants.name, "grants", "", "a YAML or JSON `file` of tokens with rights to some keys only, on all three ports; a change needs no restart")
 	c.tls.addFlags(f)
 	f.StringVar(&c.clientCA, "client-ca", "", "the PEM `file` of the authorities whose certificates admit clients")
-	f.IntVar(&c.maxConnections, "max-connections", usualConnections, "the most connections to --http, and to --redis; fewer if the limit of open files does not allow so many")
+	f.IntVar(&c.maxConnections, "max-connections", defaultMaxConnections, "the most connections to --http, and to --redis; fewer if the limit of open files does not allow so many")
 
 	f.IntVar(&o.N, "replicas", 0, "replicas of a key in a new cluster (default 3)")
 	f.IntVar(&o.Partitions, "partitions", 0, "partitions of a new cluster (default 4096)")
@@ -86,8 +86,8 @@ func (c *config) flags() *pflag.FlagSet {
 	f.BoolVar(&o.Proxy, "proxy", false, "hold no data, only coordinate")
 	f.Var(levelFlag(&o.Read), "read", "the level of reads that name none (default quorum)")
 	f.Var(levelFlag(&o.Write), "write", "the level of writes that name none (default quorum)")
-	f.Var(parsedBy(&o.Conflicts, "rule", settings.OneOf(kvstore.LastWriterWins, kvstore.KeepSiblings)), "conflicts", "last-writer-wins (the default) or keep-siblings")
-	f.Var(parsedBy(&o.Sync, "when", settings.Sync), "sync", "sync the log always (the default), never, or at an interval such as 1s")
+	f.Var(newParsedFlag(&o.Conflicts, "rule", settings.OneOf(kvstore.LastWriterWins, kvstore.KeepSiblings)), "conflicts", "last-writer-wins (the default) or keep-siblings")
+	f.Var(newParsedFlag(&o.Sync, "when", settings.Sync), "sync", "sync the log always (the default), never, or at an interval such as 1s")
 
 	f.Var(sizeFlag(&o.MemoryBytes), "memory-bytes", "the budget for caches and buffers (default a quarter of memory, at most 1GiB)")
 	f.Var(sizeFlag(&o.WatchBytes), "watch-bytes", "memory for the keys and values that are watched at this node (default 64MiB)")
@@ -110,15 +110,15 @@ func (c *config) flags() *pflag.FlagSet {
 
 // load completes and checks the settings, before anything is created.
 func (c *config) load(flags *pflag.FlagSet) (err error) {
-	c.doubtTwins(flags, "the command line", func(f *pflag.Flag) bool { return f.Changed })
-	c.doubtTwins(flags, "the environment", func(f *pflag.Flag) bool { return os.Getenv(variableOf(f)) != "" })
+	c.warnDuplicateSecrets(flags, "the command line", func(f *pflag.Flag) bool { return f.Changed })
+	c.warnDuplicateSecrets(flags, "the environment", func(f *pflag.Flag) bool { return os.Getenv(envVariableOf(f)) != "" })
 	for _, unknown := range settings.Unknown() {
-		c.doubt("%s", unknown)
+		c.warnf("%s", unknown)
 	}
-	err = fromEnvironment(flags)
+	err = setFlagsFromEnv(flags)
 	for _, file := range slices.Backward(c.files) {
 		if err == nil && file != "" {
-			err = c.fromFile(flags, file)
+			err = c.setFlagsFromFile(flags, file)
 		}
 	}
 	switch o := &c.node; {
@@ -128,7 +128,7 @@ func (c *config) load(flags *pflag.FlagSet) (err error) {
 		return usagef("name the directory of the node's data with --dir")
 	case c.scaling != nil && (o.Owners == 0 || o.Owners > c.scaling.Max):
 		return usagef("--autoscale needs --owners, the least number of owners, which must not be above its max")
-	case o.Owners > 0 && o.StopWithin >= 0 && c.drain > cmp.Or(o.StopWithin, usualStopWithin)/2:
+	case o.Owners > 0 && o.StopWithin >= 0 && c.drain > cmp.Or(o.StopWithin, defaultStopWithin)/2:
 		return usagef("--drain takes more than half of --stop-within, which leaves too little for a handover; shorten it, or lengthen the grace period")
 	case c.maxConnections < 1:
 		return usagef("--max-connections must be at least 1")
@@ -148,7 +148,7 @@ func (c *config) load(flags *pflag.FlagSet) (err error) {
 		}
 	}
 	c.node.ClusterKey, c.expectGiven = []byte(c.clusterKey), flags.Changed("expect")
-	c.doubtValues(flags)
+	c.warnIneffectiveSettings(flags)
 	if err := c.archive.apply(&c.node); err != nil {
 		return err
 	}
@@ -165,27 +165,27 @@ func (c *config) gatewayTokens() [2]string {
 	return [2]string{o.AdminToken, o.SecondAdminToken}
 }
 
-const usualConnections, usualStopWithin = 4096, 30 * time.Second
+const defaultMaxConnections, defaultStopWithin = 4096, 30 * time.Second
 
-// fitConnections lowers --max-connections to what a limit of open files leaves; 0 is no limit.
-func (c *config) fitConnections(limit int) {
+// capConnections lowers --max-connections to what a limit of open files leaves; 0 is no limit.
+func (c *config) capConnections(maxOpenFiles int) {
 	ports := 2
 	if c.http == off || c.redis == off {
 		ports = 1
 	}
-	tables := min(limit/4, 1000)
-	listen := min(limit/8, 2048) + min(limit/16, 256) // its clients, and handshakes
-	rest := 32 + min(limit/8, 4096)                   // members, logs, flushes, compactions, backups
-	room := max((limit-tables-listen-rest)/ports, 2)
-	if limit == 0 || c.maxConnections <= room || (c.http == off && c.redis == off) {
+	tables := min(maxOpenFiles/4, 1000)
+	listen := min(maxOpenFiles/8, 2048) + min(maxOpenFiles/16, 256) // its clients, and handshakes
+	rest := 32 + min(maxOpenFiles/8, 4096)                          // members, logs, flushes, compactions, backups
+	available := max((maxOpenFiles-tables-listen-rest)/ports, 2)
+	if maxOpenFiles == 0 || c.maxConnections <= available || (c.http == off && c.redis == off) {
 		return
 	}
 	level := slog.LevelWarn
-	if c.maxConnections == usualConnections {
+	if c.maxConnections == defaultMaxConnections {
 		level = slog.LevelInfo
 	}
-	c.maxConnections = room
-	c.node.Logger.Log(context.Background(), level, "--max-connections is lowered, so that the node keeps files for itself; for more, raise the limit of open files (ulimit -n, LimitNOFILE)", "to", room, "limit", limit)
+	c.maxConnections = available
+	c.node.Logger.Log(context.Background(), level, "--max-connections is lowered, so that the node keeps files for itself; for more, raise the limit of open files (ulimit -n, LimitNOFILE)", "to", available, "limit", maxOpenFiles)
 }
 
 func (c *config) checkClientPort(flag, addr string) error {

@@ -30,7 +30,7 @@ func TestClientPortsLeaveLoopbackOnlyWithCredentials(t *testing.T) {
 
 func TestOnlyASeedExpectsTheOthers(t *testing.T) {
 	for seeds, want := range map[string]int{"localhost:1 b:1 c:1 c:1": 3, "b:1 c:1": 0, "127.0.0.1:1 dns://b:1": 0, "": 0} {
-		require.Equal(t, want, expected(&kvstore.Options{Listen: "127.0.0.1:1", Seeds: strings.Fields(seeds)}), seeds)
+		require.Equal(t, want, defaultExpect(&kvstore.Options{Listen: "127.0.0.1:1", Seeds: strings.Fields(seeds)}), seeds)
 	}
 }
 
@@ -54,7 +54,7 @@ func loaded(t *testing.T, args, variables string, files ...string) (*config, err
 func TestAllDocumentsAndFilesCount(t *testing.T) {
 	c, err := loaded(t, "", "", "---\nzone: a\n---\n# nothing\n---\ntoken: t\n...\n", "zone: b\nseeds: [a:1, b:1]\n", "")
 	require.NoError(t, err)
-	require.Empty(t, c.doubts)
+	require.Empty(t, c.pendingWarnings)
 	require.Equal(t, []string{"b", "t", "a:1", "b:1"}, append([]string{c.node.Zone, c.node.ClientToken}, c.node.Seeds...))
 }
 
@@ -105,10 +105,10 @@ func TestNoSettingIsDroppedInSilence(t *testing.T) {
 				require.ErrorContains(t, err, tt.refusal, tt)
 			case tt.doubt != "":
 				require.NoError(t, err, tt)
-				require.Contains(t, strings.Join(c.doubts, "\n"), tt.doubt, tt)
+				require.Contains(t, strings.Join(c.pendingWarnings, "\n"), tt.doubt, tt)
 			default:
 				require.NoError(t, err, tt)
-				require.Empty(t, c.doubts, tt)
+				require.Empty(t, c.pendingWarnings, tt)
 			}
 		})
 	}
@@ -119,7 +119,7 @@ func TestConnectionsFitTheLimitOfOpenFiles(t *testing.T) {
 		c, err := loaded(t, args, "")
 		require.NoError(t, err)
 		c.node.Logger = slog.New(slog.DiscardHandler)
-		c.fitConnections(limit)
+		c.capConnections(limit)
 		return c.maxConnections
 	}
 	for _, limit := range []int{128, 512, 1024, 4096} {
@@ -129,8 +129,8 @@ func TestConnectionsFitTheLimitOfOpenFiles(t *testing.T) {
 		require.Equal(t, n, fitted("--max-connections 100000", limit))
 		require.Equal(t, 2*n, fitted("--redis off", limit))
 	}
-	require.Equal(t, usualConnections, fitted("", 0))
-	require.Equal(t, usualConnections, fitted("", 16384))
+	require.Equal(t, defaultMaxConnections, fitted("", 0))
+	require.Equal(t, defaultMaxConnections, fitted("", 16384))
 	require.Equal(t, 50000, fitted("--max-connections 50000", 1<<20))
 }
 
@@ -143,7 +143,7 @@ func TestVariablesMeanTheSameToTheLibrary(t *testing.T) {
 			return
 		}
 		t.Run(f.Name, func(t *testing.T) {
-			t.Setenv(variableOf(f), samples[f.Value.Type()])
+			t.Setenv(envVariableOf(f), samples[f.Value.Type()])
 			// The other flags of an archive have a meaning only beside these.
 			t.Setenv("KVSTORE_ARCHIVE", "file://"+filepath.ToSlash(t.TempDir()))
 			t.Setenv("KVSTORE_RESTORE_FROM", "file://"+filepath.ToSlash(t.TempDir()))
@@ -151,10 +151,10 @@ func TestVariablesMeanTheSameToTheLibrary(t *testing.T) {
 				t.Setenv("KVSTORE_ARCHIVE_KEY", "secret")
 			}
 			var c config
-			require.NoError(t, fromEnvironment(c.flags()))
+			require.NoError(t, setFlagsFromEnv(c.flags()))
 			require.NoError(t, c.archive.apply(&c.node))
 			if settings.ServeOnly() != nil { // The library warns of such a variable, so it must set no option here either.
-				t.Setenv(variableOf(f), "")
+				t.Setenv(envVariableOf(f), "")
 			}
 			var o kvstore.Options
 			_, err := o.FromEnv()

@@ -12,17 +12,17 @@ import (
 
 // This file warns of settings that work, but hardly as they were meant.
 
-// doubt notes a warning. Most come up before the settings of the log are known.
-func (c *config) doubt(format string, a ...any) {
-	c.doubts = append(c.doubts, fmt.Sprintf(format, a...))
+// warnf notes a warning. Most come up before the settings of the log are known.
+func (c *config) warnf(format string, a ...any) {
+	c.pendingWarnings = append(c.pendingWarnings, fmt.Sprintf(format, a...))
 }
 
-func (c *config) tellDoubts() {
-	for _, text := range c.doubts {
+func (c *config) flushWarnings() {
+	for _, text := range c.pendingWarnings {
 		c.node.Logger.Warn(text)
-		c.lasting.Add(text)
+		c.statusWarnings.Add(text)
 	}
-	c.doubts = nil
+	c.pendingWarnings = nil
 }
 
 // secrets are the flags that have a twin with -file.
@@ -32,28 +32,28 @@ func (c *config) secrets() []struct{ flag, value string } {
 		{"admin-token", o.AdminToken}, {"second-admin-token", o.SecondAdminToken}}
 }
 
-// doubtTwins notes each secret that one source gives both by itself and as a file.
-func (c *config) doubtTwins(flags *pflag.FlagSet, source string, gives func(*pflag.Flag) bool) {
+// warnDuplicateSecrets notes each secret that one source gives both by itself and as a file.
+func (c *config) warnDuplicateSecrets(flags *pflag.FlagSet, source string, isSet func(*pflag.Flag) bool) {
 	for _, s := range c.secrets() {
-		if gives(flags.Lookup(s.flag)) && gives(flags.Lookup(s.flag+"-file")) {
-			c.doubt("%s gives both --%s and --%[2]s-file, and only one counts; leave the other out", source, s.flag)
+		if isSet(flags.Lookup(s.flag)) && isSet(flags.Lookup(s.flag+"-file")) {
+			c.warnf("%s gives both --%s and --%[2]s-file, and only one counts; leave the other out", source, s.flag)
 		}
 	}
 }
 
-// doubtValues notes what is given and has no effect.
-func (c *config) doubtValues(flags *pflag.FlagSet) {
+// warnIneffectiveSettings notes what is given and has no effect.
+func (c *config) warnIneffectiveSettings(flags *pflag.FlagSet) {
 	o := &c.node
 	guards := append(c.secrets(), []struct{ flag, value string }{{"tls-cert", c.tls.cert}, {"tls-ca", c.tls.ca}, {"client-ca", c.clientCA}, {"grants", c.grants.name},
 		{"archive", c.archive.to}}...)
 	for _, g := range guards {
-		_, variable := os.LookupEnv(variableOf(flags.Lookup(g.flag)))
+		_, variable := os.LookupEnv(envVariableOf(flags.Lookup(g.flag)))
 		switch {
 		case strings.HasPrefix(g.flag, "second-"): // empty between rotations
 		case g.value == "" && (variable || flags.Changed(g.flag)):
-			c.doubt("--%s is given, but empty, so the node runs without it", g.flag)
+			c.warnf("--%s is given, but empty, so the node runs without it", g.flag)
 		case strings.HasSuffix(g.flag, "token") && strings.Contains(secret.Bare(g.value), "\n"):
-			c.doubt("--%s has several lines, which are one token that HTTP cannot carry; give a second token as --second-%[1]s", g.flag)
+			c.warnf("--%s has several lines, which are one token that HTTP cannot carry; give a second token as --second-%[1]s", g.flag)
 		}
 	}
 	for _, n := range []struct {
@@ -67,35 +67,35 @@ func (c *config) doubtValues(flags *pflag.FlagSet) {
 		{"replace-after", int64(o.ReplaceAfter)}, {"stop-within", int64(o.StopWithin)},
 	} {
 		if n.value == 0 && flags.Changed(n.flag) {
-			c.doubt("--%s is 0, which stands for the default; 'kvctl serve --help' has it", n.flag)
+			c.warnf("--%s is 0, which stands for the default; 'kvctl serve --help' has it", n.flag)
 		}
 	}
 	if a := &c.archive; a.to == "" && a.from == "" && (a.key != "" || a.secondKey != "" || a.unencrypted) {
-		c.doubt("--archive-key and --archive-unencrypted are ignored without --archive, so the node keeps no archive")
+		c.warnf("--archive-key and --archive-unencrypted are ignored without --archive, so the node keeps no archive")
 	}
 	if o.Proxy && o.Weight != 0 {
-		c.doubt("--weight is ignored, since a --proxy holds no data")
+		c.warnf("--weight is ignored, since a --proxy holds no data")
 	}
 	if o.Owners == 0 && (o.Persistent || o.ReplaceAfter != 0 || o.StopWithin != 0) {
-		c.doubt("--persistent, --replace-after and --stop-within are ignored without --owners")
+		c.warnf("--persistent, --replace-after and --stop-within are ignored without --owners")
 	}
 	if o.ColdBottom && o.ColdAfter != 0 {
-		c.doubt("--cold-after is ignored, since --cold-bottom moves tables whatever their age")
+		c.warnf("--cold-after is ignored, since --cold-bottom moves tables whatever their age")
 	}
 	if c.redis == off && c.redisAdvertise != "" {
-		c.doubt("--redis-advertise is ignored, since --redis is off")
+		c.warnf("--redis-advertise is ignored, since --redis is off")
 	}
 }
 
-// doubtProtection notes what protects less, or more, than it seems to.
-func (c *config) doubtProtection() {
+// warnSecuritySettings notes what protects less, or more, than it seems to.
+func (c *config) warnSecuritySettings() {
 	checksNodes, checksClients := c.clusterKey != "" || c.node.TLS != nil, c.gatewayTokens()[0] != "" || c.clientCA != "" || c.grants.name != ""
 	switch {
 	case checksClients && !checksNodes:
-		c.doubt("a token alone does not protect the data: any process on this machine can join as a node without it, and read, change and serve all keys; give every node the same --cluster-key")
+		c.warnf("a token alone does not protect the data: any process on this machine can join as a node without it, and read, change and serve all keys; give every node the same --cluster-key")
 	case checksNodes && !checksClients: // That may well be meant, so the status does not tell it.
 		c.node.Logger.Warn("with --cluster-key or TLS the node takes kvctl and Go clients only if it has a --token")
 	case c.clusterKey == "" && c.clientCA != "" && c.node.GetClientCAs().Equal(c.currentTLS().RootCAs):
-		c.doubt("--client-ca has the authorities of --tls-ca, so a client can pose as a member; use another authority, or give every node the same --cluster-key")
+		c.warnf("--client-ca has the authorities of --tls-ca, so a client can pose as a member; use another authority, or give every node the same --cluster-key")
 	}
 }

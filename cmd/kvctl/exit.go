@@ -71,8 +71,8 @@ func exitf(code int, format string, a ...any) error { return exitError{fmt.Error
 
 func usagef(format string, a ...any) error { return exitf(exitInvalid, format, a...) }
 
-// ofWrite marks the error of a write that may have been applied.
-func ofWrite(err error) error {
+// wrapWriteError marks the error of a write that may have been applied.
+func wrapWriteError(err error) error {
 	if kvstore.OutcomeOf(err) == kvstore.Unknown {
 		return exitError{err, exitUnknown}
 	}

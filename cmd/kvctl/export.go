@@ -22,7 +22,7 @@ import (
 
 func exportCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "export [FILE]", Args: takes(0, 1), Short: "Write all keys as JSON lines or CSV, to a file or standard output",
+		Use: "export [FILE]", Args: argCountBetween(0, 1), Short: "Write all keys as JSON lines or CSV, to a file or standard output",
 		Long: `Write all keys as JSON lines or CSV, to a file or standard output.
 
 The file appears, or replaces an older one, only when it is whole. A name that
@@ -31,18 +31,18 @@ ends in .gz is compressed. Writes during the export may or may not be in it.`,
   kvctl export --prefix session/ --format csv`,
 	}
 	var format records.Format
-	level := addLevel(cmd)
-	group := addGroupAs(cmd, "group", "only the keys of this `group`")
-	cmd.Flags().Var(parsedBy(&format, "jsonl|csv|tsv", records.ParseFormat), "format", "the kind of file (default by its name, else jsonl)")
+	level := addLevelFlag(cmd)
+	group := addNamedGroupFlag(cmd, "group", "only the keys of this `group`")
+	cmd.Flags().Var(newParsedFlag(&format, "jsonl|csv|tsv", records.ParseFormat), "format", "the kind of file (default by its name, else jsonl)")
 	prefix := cmd.Flags().String("prefix", "", "only keys that begin with this")
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
-		selected, err := group.orPrefix(*prefix)
+		selected, err := group.scanPrefix(*prefix)
 		if err != nil {
 			return err
 		}
-		r.noteHidden(ctx, out, selected, group)
+		r.warnIfKeysHidden(ctx, out, selected, group)
 		name := cmp.Or(args...)
-		e := exporter{out: out, format: cmp.Or(format, records.FormatOf(name), records.JSONL), items: r.retrier(out).scan(ctx, r, *level, selected, "")}
+		e := exporter{out: out, format: cmp.Or(format, records.FormatOf(name), records.JSONL), items: r.newRetrier(out).scan(ctx, r, *level, selected, "")}
 		if e.format != records.JSONL && *prefix == "" { // the header comes before the first key
 			e.groupColumn = group.given || hasGroups(ctx, r, *level)
 		}
@@ -56,7 +56,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.`,
 		if err := replaceFile(name, write); err != nil {
 			return fmt.Errorf("exporting to %q: %w", name, err)
 		}
-		return out.result(object{"exported": e.keys}, fmt.Sprintf("%d exported", e.keys))
+		return out.printResult(jsonObject{"exported": e.keys}, fmt.Sprintf("%d exported", e.keys))
 	})
 }
 
@@ -82,14 +82,14 @@ func (e *exporter) write(file io.Writer) (failed error) {
 			failed = err
 			continue
 		}
-		values := siblingsOf(it)
+		values := unmergedSiblings(it)
 		if values == nil {
 			values = []kvstore.Item{it}
 		} else {
 			withSiblings++
 		}
 		for _, v := range slices.Backward(values) {
-			if err := w.Write(recordOf(v)); err != nil {
+			if err := w.Write(itemToRecord(v)); err != nil {
 				w.Abort()
 				return err
 			}

@@ -20,15 +20,15 @@ func (f parsedFlag) Set(s string) error { return f.set(s) }
 func (f parsedFlag) Type() string       { return f.kind }
 func (f parsedFlag) String() string     { return "" }
 
-func parsedBy[T any](to *T, kind string, parse func(string) (T, error)) pflag.Value {
+func newParsedFlag[T any](to *T, kind string, parse func(string) (T, error)) pflag.Value {
 	return parsedFlag{kind, func(s string) (err error) {
 		*to, err = parse(s)
 		return err
 	}}
 }
 
-// completeChoices lets the shell complete the flags that have a fixed set of values.
-func completeChoices(cmd *cobra.Command) {
+// registerFlagCompletions lets the shell complete the flags that have a fixed set of values.
+func registerFlagCompletions(cmd *cobra.Command) {
 	cmd.InheritedFlags() // merges them into Flags
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		choices := strings.Split(f.Value.Type(), "|")
@@ -43,15 +43,15 @@ func completeChoices(cmd *cobra.Command) {
 
 // listFlag collects addresses that commas or blanks separate.
 func listFlag(to *[]string) pflag.Value {
-	return parsedBy(to, "list", func(s string) ([]string, error) {
+	return newParsedFlag(to, "list", func(s string) ([]string, error) {
 		return append(*to, settings.List(s)...), nil
 	})
 }
 
-// secretFlags adds --name and --name-file.
-func secretFlags(f *pflag.FlagSet, to *string, name, usage string) {
+// addSecretFlags adds --name and --name-file.
+func addSecretFlags(f *pflag.FlagSet, to *string, name, usage string) {
 	f.StringVar(to, name, "", usage)
-	f.Var(parsedBy(to, "file", settings.Secret), name+"-file", "read --"+name+" from a file, which keeps it out of the process list")
+	f.Var(newParsedFlag(to, "file", settings.Secret), name+"-file", "read --"+name+" from a file, which keeps it out of the process list")
 }
 
 func levelChoices() (names []string) {
@@ -62,7 +62,7 @@ func levelChoices() (names []string) {
 }
 
 func levelFlag(to *kvstore.Consistency) pflag.Value {
-	return parsedBy(to, "level", kvstore.ParseConsistency)
+	return newParsedFlag(to, "level", kvstore.ParseConsistency)
 }
 
-func sizeFlag[T int | int64](to *T) pflag.Value { return parsedBy(to, "size", settings.Size[T]) }
+func sizeFlag[T int | int64](to *T) pflag.Value { return newParsedFlag(to, "size", settings.Size[T]) }

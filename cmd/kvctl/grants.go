@@ -24,9 +24,9 @@ import (
 // This file reads the file of --grants, and follows its changes. No error quotes the file, since any
 // part of a faulty one may be a token.
 
-// grantsPoll is how often the file is read. A change counts when two readings agree, so that a file which
+// grantsPollInterval is how often the file is read. A change counts when two readings agree, so that a file which
 // is being written causes no warning.
-const grantsPoll = 200 * time.Millisecond
+const grantsPollInterval = 200 * time.Millisecond
 
 // A grantsFile has the last grants of its file that could be used.
 type grantsFile struct {
@@ -34,11 +34,11 @@ type grantsFile struct {
 	reserved []string // the node's other secrets
 	grants   []kvstore.Grant
 	// latest is the last reading, and judged the last one that was taken or refused.
-	latest, judged reading
+	latest, processed fileSnapshot
 }
 
-// A reading is what a file held, or why it could not be read.
-type reading struct{ text, failure string }
+// A fileSnapshot is what a file held, or why it could not be read.
+type fileSnapshot struct{ text, failure string }
 
 // loadGrants reads the file for the first time. A node does not start with a faulty one.
 func (c *config) loadGrants() error {
@@ -50,24 +50,24 @@ func (c *config) loadGrants() error {
 		f.reserved = append(f.reserved, s.value)
 	}
 	f.latest = f.read()
-	if err := f.take(); err != nil {
+	if err := f.loadLatest(); err != nil {
 		return usagef("--grants: %v", err)
 	}
 	return nil
 }
 
 // read opens the file by its name each time, since editors and Kubernetes replace it or a link to it.
-func (f *grantsFile) read() reading {
+func (f *grantsFile) read() fileSnapshot {
 	text, err := os.ReadFile(f.name)
 	if err != nil {
-		return reading{failure: err.Error()}
+		return fileSnapshot{failure: err.Error()}
 	}
-	return reading{text: string(text)}
+	return fileSnapshot{text: string(text)}
 }
 
-// take judges the latest reading.
-func (f *grantsFile) take() error {
-	f.judged = f.latest
+// loadLatest judges the latest reading.
+func (f *grantsFile) loadLatest() error {
+	f.processed = f.latest
 	if f.latest.failure != "" {
 		return errors.New(f.latest.failure)
 	}
@@ -83,16 +83,16 @@ func (f *grantsFile) take() error {
 func (f *grantsFile) poll() (changed bool, err error) {
 	before := f.latest
 	f.latest = f.read()
-	if f.latest != before || f.latest == f.judged {
+	if f.latest != before || f.latest == f.processed {
 		return false, nil
 	}
-	err = f.take()
+	err = f.loadLatest()
 	return err == nil, err
 }
 
-// follow gives db each good content of the file, until ctx ends.
-func (f *grantsFile) follow(ctx context.Context, db *kvstore.DB, log *slog.Logger) {
-	for f.name != "" && pause(ctx, grantsPoll) {
+// reloadLoop gives db each good content of the file, until ctx ends.
+func (f *grantsFile) reloadLoop(ctx context.Context, db *kvstore.DB, log *slog.Logger) {
+	for f.name != "" && sleepContext(ctx, grantsPollInterval) {
 		changed, err := f.poll()
 		if changed {
 			err = db.SetGrants(f.grants)
@@ -108,52 +108,52 @@ func (f *grantsFile) follow(ctx context.Context, db *kvstore.DB, log *slog.Logge
 
 const grantsAdvice = `use YAML or JSON, such as [{"name": "shop", "tokens": ["…"], "read": ["cart/"], "write": ["cart/"]}]`
 
-func faultAt(line int, format string, a ...any) error {
+func errorAtLine(line int, format string, a ...any) error {
 	return fmt.Errorf("line %d: %s", line, fmt.Sprintf(format, a...))
 }
 
 // parseGrants never gives nil grants without an error, since a node takes those for no file at all.
 func parseGrants(text []byte, reserved []string) ([]kvstore.Grant, error) {
-	list, err := listIn(text)
+	list, err := parseYAMLList(text)
 	if err != nil {
 		return nil, err
 	}
 	grants := make([]kvstore.Grant, len(list))
 	checked := make([]access.Grant, len(list))
 	for i, n := range list {
-		if grants[i], err = grantOf(resolved(n)); err != nil {
+		if grants[i], err = parseGrant(resolveAlias(n)); err != nil {
 			return nil, err
 		}
 		checked[i] = access.Grant(grants[i])
 	}
 	if fault, ok := errors.AsType[*access.Fault](access.Check(checked, reserved...)); ok {
-		return nil, faultAt(lineOfFault(resolved(list[fault.Grant]), fault), "%s: %s", fault.Field, fault.Why)
+		return nil, errorAtLine(lineOfGrantError(resolveAlias(list[fault.Grant]), fault), "%s: %s", fault.Field, fault.Why)
 	}
 	return grants, nil
 }
 
-// listIn gives the items of the one list that a file holds.
-func listIn(text []byte) ([]*yaml.Node, error) {
-	text = asYAML(inUTF8(text))
+// parseYAMLList gives the items of the one list that a file holds.
+func parseYAMLList(text []byte) ([]*yaml.Node, error) {
+	text = convertJSONEscapes(toUTF8(text))
 	lastLine := 1 + bytes.Count(bytes.TrimRight(text, "\r\n"), []byte("\n"))
 	var doc, second yaml.Node
 	documents := yaml.NewDecoder(bytes.NewReader(text))
 	err := documents.Decode(&doc)
 	if err == io.EOF || string(bytes.TrimSpace(text)) == "..." {
-		return nil, faultAt(1, "the file is empty; to revoke all grants write []")
+		return nil, errorAtLine(1, "the file is empty; to revoke all grants write []")
 	}
 	if err == nil {
 		err = documents.Decode(&second)
 	}
 	switch {
 	case err == nil:
-		return nil, faultAt(second.Line, "a second document begins; put all grants into one list")
+		return nil, errorAtLine(second.Line, "a second document begins; put all grants into one list")
 	case err != io.EOF:
-		return nil, faultAt(min(lineOfSyntaxError(text), lastLine), "the syntax is wrong here, or at the end of the line before; %s", grantsAdvice)
+		return nil, errorAtLine(min(lineOfSyntaxError(text), lastLine), "the syntax is wrong here, or at the end of the line before; %s", grantsAdvice)
 	case doc.Content[0].Kind != yaml.SequenceNode:
-		return nil, faultAt(doc.Content[0].Line, "the file is no list of grants; %s", grantsAdvice)
+		return nil, errorAtLine(doc.Content[0].Line, "the file is no list of grants; %s", grantsAdvice)
 	case doc.Content[0].Style&yaml.FlowStyle == 0 && !documentEnd.Match(text):
-		return nil, faultAt(lastLine, `the file may be cut off; if it is whole, end it with a line of three dots, "..."`)
+		return nil, errorAtLine(lastLine, `the file may be cut off; if it is whole, end it with a line of three dots, "..."`)
 	}
 	return doc.Content[0].Content, nil
 }
@@ -163,67 +163,67 @@ func listIn(text []byte) ([]*yaml.Node, error) {
 // grants more than the whole.
 var documentEnd = regexp.MustCompile(`(?m)^\.\.\.(\s|$)`)
 
-func resolved(n *yaml.Node) *yaml.Node { return cmp.Or(n.Alias, n) }
+func resolveAlias(n *yaml.Node) *yaml.Node { return cmp.Or(n.Alias, n) }
 
-func grantOf(n *yaml.Node) (g kvstore.Grant, err error) {
+func parseGrant(n *yaml.Node) (g kvstore.Grant, err error) {
 	if n.Kind != yaml.MappingNode {
-		return g, faultAt(n.Line, "this is no grant; %s", grantsAdvice)
+		return g, errorAtLine(n.Line, "this is no grant; %s", grantsAdvice)
 	}
 	seen := map[string]bool{}
 	for pair := range slices.Chunk(n.Content, 2) {
 		field := strings.ToLower(pair[0].Value)
-		value := resolved(pair[1])
+		value := resolveAlias(pair[1])
 		switch field {
 		case "name":
-			g.Name, err = scalarOf(field, value)
+			g.Name, err = parseScalar(field, value)
 		case "subject":
-			g.Subject, err = scalarOf(field, value)
+			g.Subject, err = parseScalar(field, value)
 		case "tokens":
-			g.Tokens, err = scalarsOf(field, value)
+			g.Tokens, err = parseScalarList(field, value)
 		case "read":
-			g.Read, err = scalarsOf(field, value)
+			g.Read, err = parseScalarList(field, value)
 		case "write":
-			g.Write, err = scalarsOf(field, value)
+			g.Write, err = parseScalarList(field, value)
 		case "admin":
 			if value.Tag != "!!bool" || value.Decode(&g.Admin) != nil {
-				err = faultAt(value.Line, "admin: use true or false")
+				err = errorAtLine(value.Line, "admin: use true or false")
 			}
 		default:
-			err = faultAt(pair[0].Line, "no such field; a grant has name, tokens, subject, read, write and admin")
+			err = errorAtLine(pair[0].Line, "no such field; a grant has name, tokens, subject, read, write and admin")
 		}
 		if err != nil {
 			return g, err
 		}
 		if seen[field] {
-			return g, faultAt(pair[0].Line, "%s: it is given twice", field)
+			return g, errorAtLine(pair[0].Line, "%s: it is given twice", field)
 		}
 		seen[field] = true
 	}
 	if !seen["tokens"] && !seen["subject"] {
-		return g, faultAt(n.Line, "the grant has neither tokens nor a subject; to keep it for nobody write tokens: []")
+		return g, errorAtLine(n.Line, "the grant has neither tokens nor a subject; to keep it for nobody write tokens: []")
 	}
 	return g, nil
 }
 
-// scalarOf refuses nothing at all: that is what YAML makes of a text that begins with # or !, and as a
+// parseScalar refuses nothing at all: that is what YAML makes of a text that begins with # or !, and as a
 // prefix it would stand for all keys.
-func scalarOf(field string, n *yaml.Node) (string, error) {
-	texts, ok := flagTexts(n)
+func parseScalar(field string, n *yaml.Node) (string, error) {
+	texts, ok := yamlFlagValues(n)
 	if !ok || n.Kind != yaml.ScalarNode || (n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0 && texts[0] == "") {
-		return "", faultAt(n.Line, "%s: give a text; one that is empty or begins with a sign needs quotes", field)
+		return "", errorAtLine(n.Line, "%s: give a text; one that is empty or begins with a sign needs quotes", field)
 	}
 	return texts[0], nil
 }
 
-func scalarsOf(field string, n *yaml.Node) (all []string, err error) {
+func parseScalarList(field string, n *yaml.Node) (all []string, err error) {
 	if n.Kind == yaml.ScalarNode && n.Value == "null" { // as encoding/json writes an empty list
 		return nil, nil
 	}
 	if n.Kind != yaml.SequenceNode {
-		return nil, faultAt(n.Line, `%s: give a list, such as ["a", "b"] or []`, field)
+		return nil, errorAtLine(n.Line, `%s: give a list, such as ["a", "b"] or []`, field)
 	}
 	for _, item := range n.Content {
-		text, err := scalarOf(field, resolved(item))
+		text, err := parseScalar(field, resolveAlias(item))
 		if err != nil {
 			return nil, err
 		}
@@ -232,9 +232,9 @@ func scalarsOf(field string, n *yaml.Node) (all []string, err error) {
 	return all, nil
 }
 
-func lineOfFault(grant *yaml.Node, fault *access.Fault) int {
+func lineOfGrantError(grant *yaml.Node, fault *access.Fault) int {
 	for pair := range slices.Chunk(grant.Content, 2) {
-		if value := resolved(pair[1]); strings.EqualFold(pair[0].Value, fault.Field) {
+		if value := resolveAlias(pair[1]); strings.EqualFold(pair[0].Value, fault.Field) {
 			if value.Kind == yaml.SequenceNode {
 				value = value.Content[fault.Item]
 			}

@@ -16,13 +16,13 @@ type groupFlag struct {
 	given bool
 }
 
-func addGroup(cmd *cobra.Command) *groupFlag {
-	return addGroupAs(cmd, "group", "keys are names in this `group`")
+func addGroupFlag(cmd *cobra.Command) *groupFlag {
+	return addNamedGroupFlag(cmd, "group", "keys are names in this `group`")
 }
 
-func addGroupAs(cmd *cobra.Command, name, usage string) *groupFlag {
+func addNamedGroupFlag(cmd *cobra.Command, name, usage string) *groupFlag {
 	g := new(groupFlag)
-	cmd.Flags().Var(parsedBy(g, "group", func(s string) (groupFlag, error) { return groupFlag{kvstore.Group(s), true}, nil }), name, usage)
+	cmd.Flags().Var(newParsedFlag(g, "group", func(s string) (groupFlag, error) { return groupFlag{kvstore.Group(s), true}, nil }), name, usage)
 	return g
 }
 
@@ -34,19 +34,19 @@ func (g *groupFlag) key(name string) string {
 	return g.Key(name)
 }
 
-// shown gives a key for a list: with its group, unless the flag has named that.
-func (g *groupFlag) shown(key string) string {
+// displayKey gives a key for a list: with its group, unless the flag has named that.
+func (g *groupFlag) displayKey(key string) string {
 	switch _, name, ok := kvstore.SplitKey(key); {
 	case !ok:
-		return shown(key)
+		return quoteIfNeeded(key)
 	case g.given:
-		return shown(name)
+		return quoteIfNeeded(name)
 	}
 	return kvstore.QuoteKey(key)
 }
 
-// orPrefix gives what the keys of a scan begin with.
-func (g *groupFlag) orPrefix(prefix string) (string, error) {
+// scanPrefix gives what the keys of a scan begin with.
+func (g *groupFlag) scanPrefix(prefix string) (string, error) {
 	switch {
 	case !g.given:
 		return prefix, nil

@@ -11,14 +11,16 @@ import (
 // has, unless GOMEMLIMIT is set. It returns a function that undoes that. Only serve may call it: the limit is
 // the whole process's, and the default of MemoryBytes follows it.
 func limitHeap(memoryBytes int64) (undo func()) {
-	all := vfs.OS.Memory()
-	if all == 0 || os.Getenv("GOMEMLIMIT") != "" {
+	totalMemory := vfs.OS.Memory()
+	if totalMemory == 0 || os.Getenv("GOMEMLIMIT") != "" {
 		return func() {}
 	}
-	before := debug.SetMemoryLimit(heapLimit(all, memoryBytes))
+	before := debug.SetMemoryLimit(heapLimit(totalMemory, memoryBytes))
 	return func() { debug.SetMemoryLimit(before) }
 }
 
 // heapLimit is what the engine, which is mostly beside the heap, leaves of all memory, less a quarter for
 // the kernel's buffers. It has a floor, below which the collector would do little else but run.
-func heapLimit(all, memoryBytes int64) int64 { return max((all-memoryBytes)/4*3, all/4) }
+func heapLimit(totalMemory, memoryBytes int64) int64 {
+	return max((totalMemory-memoryBytes)/4*3, totalMemory/4)
+}

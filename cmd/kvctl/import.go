@@ -24,7 +24,7 @@ const (
 
 func importCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import [FILE]", Args: takes(0, 1), Short: "Store the records of JSON lines or CSV, from a file or standard input",
+		Use: "import [FILE]", Args: argCountBetween(0, 1), Short: "Store the records of JSON lines or CSV, from a file or standard input",
 		Long: `Store the records of JSON lines or CSV, from a file or standard input.
 
 Fields or columns are key, value, and optionally expires or ttl. The last record
@@ -35,41 +35,41 @@ warning, unless --strict refuses them.`,
   kvctl import users.csv --key-field id --value-field name`,
 	}
 	var o records.Options
-	level := addLevel(cmd)
-	ttl := addTTL(cmd, "the TTL of records that have no expiry")
+	level := addLevelFlag(cmd)
+	ttl := addTTLFlag(cmd, "the TTL of records that have no expiry")
 	f := cmd.Flags()
-	f.Var(parsedBy(&o.Format, "jsonl|csv|tsv", records.ParseFormat), "format", "the kind of file (default by its name or content)")
+	f.Var(newParsedFlag(&o.Format, "jsonl|csv|tsv", records.ParseFormat), "format", "the kind of file (default by its name or content)")
 	f.StringVar(&o.KeyField, "key-field", "", "the `name` of the key's field or column, or the column's number")
 	f.StringVar(&o.ValueField, "value-field", "", "the `name` or number for the value; . is the whole JSON object")
 	f.BoolVar(&o.Header, "header", false, "the CSV has a row of names")
 	f.BoolVar(&o.NoHeader, "no-header", false, "all rows of the CSV are data")
-	f.Var(parsedBy(&o.Delimiter, "character", parseDelimiter), "delimiter", "what separates cells (default detected: comma, semicolon, tab or bar)")
-	f.Var(parsedBy(&o.Charset, "name", htmlindex.Get), "charset", "such as windows-1252 (default detected: UTF-8 or UTF-16)")
+	f.Var(newParsedFlag(&o.Delimiter, "character", parseDelimiter), "delimiter", "what separates cells (default detected: comma, semicolon, tab or bar)")
+	f.Var(newParsedFlag(&o.Charset, "name", htmlindex.Get), "charset", "such as windows-1252 (default detected: UTF-8 or UTF-16)")
 	f.BoolVar(&o.Strict, "strict", false, "refuse, and not only warn of, what would be left out or may be cut off")
 	dryRun := f.Bool("dry-run", false, "print the records that would be stored as JSON lines, and store nothing")
 	cmd.MarkFlagsMutuallyExclusive("header", "no-header")
 	withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
-		im := importer{kv: r, out: out, level: *level, ttl: *ttl, retrier: r.retrier(out)}
-		im.admitted = func(ctx context.Context) bool {
+		im := importer{kv: r, out: out, level: *level, ttl: *ttl, retrier: r.newRetrier(out)}
+		im.tokenIsValid = func(ctx context.Context) bool {
 			_, err := r.Status(ctx)
 			return !isDenied(err)
 		}
 		status, err := r.Status(ctx)
-		for im.retrier.again(ctx, err) {
+		for im.retrier.waitToRetry(ctx, err) {
 			status, err = r.Status(ctx)
 		}
 		if err == nil {
 			im.keepsSiblings = status.KeepsSiblings
-			err = im.read(ctx, cmp.Or(args...), o, im.store)
+			err = im.readBatches(ctx, cmp.Or(args...), o, im.storeBatch)
 		}
-		return cmp.Or(err, out.result(im.summary()))
+		return cmp.Or(err, out.printResult(im.summary()))
 	})
 	connected := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if im := (importer{out: out, ttl: *ttl, dryRun: *dryRun}); im.dryRun {
-			err := im.read(cmd.Context(), cmp.Or(args...), o, im.show)
+			err := im.readBatches(cmd.Context(), cmp.Or(args...), o, im.printBatch)
 			if err == nil || exitCode(err) == exitRefused {
-				out.aside(im.summary())
+				out.printToStderr(im.summary())
 				out.notef("a dry run asks no node, so an import may also refuse keys and values that are too large for it")
 			}
 			return err
@@ -99,20 +99,20 @@ type importer struct {
 	dryRun  bool
 	// keepsSiblings says that a put supersedes only what it names.
 	keepsSiblings bool
-	// admitted asks whether the nodes still take the token.
-	admitted func(context.Context) bool
+	// tokenIsValid asks whether the nodes still take the token.
+	tokenIsValid func(context.Context) bool
 	// denied says that the grant has forbidden some keys.
 	denied bool
 
 	imported, expired, refused int
-	// leftOut counts the lines of malformed records, without the first of each.
-	leftOut int
-	// unsure is the line of the first record that a node may still store, whenever it wakes up.
-	unsure int
+	// skippedLines counts the lines of malformed records, without the first of each.
+	skippedLines int
+	// firstUnconfirmedLine is the line of the first record that a node may still store, whenever it wakes up.
+	firstUnconfirmedLine int
 }
 
-// read hands the records of a file to take, in batches.
-func (im *importer) read(ctx context.Context, name string, o records.Options, take func(context.Context, []records.Record) error) error {
+// readBatches hands the records of a file to take, in batches.
+func (im *importer) readBatches(ctx context.Context, name string, o records.Options, handle func(context.Context, []records.Record) error) error {
 	file, err := openInput(ctx, name)
 	if err != nil {
 		return err
@@ -128,21 +128,21 @@ func (im *importer) read(ctx context.Context, name string, o records.Options, ta
 	for size := 0; ; {
 		rec, err := r.Read()
 		if refusal, ok := errors.AsType[*records.Refusal](err); ok {
-			im.refuse(refusal)
+			im.reportRefusal(refusal)
 			continue
 		}
 		n := len(rec.Key) + len(rec.Value)
 		if len(batch) > 0 && (err != nil || len(batch) == batchRecords || size+n > batchBytes) {
-			if err := take(ctx, batch); err != nil {
+			if err := handle(ctx, batch); err != nil {
 				return fmt.Errorf("stopped, with the lines before %d done; import the file again: %w", batch[0].Line, err)
 			}
 			batch = nil
 			size = 0
 		}
 		switch {
-		case err == io.EOF && im.unsure > 0:
+		case err == io.EOF && im.firstUnconfirmedLine > 0:
 			return exitf(exitUnknown, "the file was imported, but from line %d on some writes went unconfirmed and were sent again; "+
-				"a node that hung may yet store those over newer values, so import the file again when all members answer", im.unsure)
+				"a node that hung may yet store those over newer values, so import the file again when all members answer", im.firstUnconfirmedLine)
 		case err == io.EOF && im.denied:
 			return fmt.Errorf("%v: %w", im.refusedError(), client.ErrDenied)
 		case err == io.EOF && im.refused > 0:
@@ -157,27 +157,27 @@ func (im *importer) read(ctx context.Context, name string, o records.Options, ta
 	}
 }
 
-func (im *importer) summary() (object, string) {
+func (im *importer) summary() (jsonObject, string) {
 	imported := "imported"
 	if im.dryRun {
 		imported = "would be imported"
 	}
 	text := fmt.Sprintf("%d %s, %d expired, %d refused", im.imported, imported, im.expired, im.refused)
-	if im.leftOut > 0 {
-		text += fmt.Sprintf(", %d more lines left out", im.leftOut)
+	if im.skippedLines > 0 {
+		text += fmt.Sprintf(", %d more lines left out", im.skippedLines)
 	}
-	return object{"imported": im.imported, "expired": im.expired, "refused": im.refused, "lines_left_out": im.leftOut}, text
+	return jsonObject{"imported": im.imported, "expired": im.expired, "refused": im.refused, "lines_left_out": im.skippedLines}, text
 }
 
 func (im *importer) refusedError() error {
 	were := "were"
 	rest := "all others were taken"
-	if im.leftOut > 0 {
+	if im.skippedLines > 0 {
 		rest = fmt.Sprintf("they run on over %d more lines, which are left out and may be good records: "+
-			"look for a stray or missing quote where each begins, mend it, and import the file again", im.leftOut)
+			"look for a stray or missing quote where each begins, mend it, and import the file again", im.skippedLines)
 	}
 	switch {
-	case im.dryRun && im.leftOut > 0:
+	case im.dryRun && im.skippedLines > 0:
 		were = "would be"
 		rest = rest + "; nothing was stored"
 	case im.dryRun:
@@ -187,13 +187,13 @@ func (im *importer) refusedError() error {
 	return exitf(exitRefused, "the records named above %s refused; %s", were, rest)
 }
 
-func (im *importer) refuse(r *records.Refusal) {
+func (im *importer) reportRefusal(r *records.Refusal) {
 	im.refused++
-	im.leftOut += r.MoreLines
-	im.out.aside(r, r.Error())
+	im.skippedLines += r.MoreLines
+	im.out.printToStderr(r, r.Error())
 }
 
-func (im *importer) show(_ context.Context, batch []records.Record) error {
+func (im *importer) printBatch(_ context.Context, batch []records.Record) error {
 	w := records.NewWriter(im.out.stdout, records.JSONL)
 	for _, r := range batch {
 		if !r.Expires.IsZero() && !r.Expires.After(time.Now()) {
@@ -212,18 +212,18 @@ func (im *importer) show(_ context.Context, batch []records.Record) error {
 	return w.Flush()
 }
 
-func (im *importer) store(ctx context.Context, batch []records.Record) (err error) {
+func (im *importer) storeBatch(ctx context.Context, batch []records.Record) (err error) {
 	im.out.progress("%d imported so far", im.imported)
 	for {
-		if batch, err = im.try(ctx, batch); !im.retrier.again(ctx, err) {
-			return ofWrite(err)
+		if batch, err = im.tryBatch(ctx, batch); !im.retrier.waitToRetry(ctx, err) {
+			return wrapWriteError(err)
 		}
 	}
 }
 
-// try writes a batch once. It gives what must be written again, and why: the records that
+// tryBatch writes a batch once. It gives what must be written again, and why: the records that
 // failed, and later ones of the same keys, which those would otherwise overwrite.
-func (im *importer) try(ctx context.Context, batch []records.Record) (again []records.Record, why error) {
+func (im *importer) tryBatch(ctx context.Context, batch []records.Record) (retry []records.Record, cause error) {
 	var live []records.Record
 	for _, r := range batch {
 		r.TTL = cmp.Or(r.TTL, im.ttl)
@@ -237,33 +237,33 @@ func (im *importer) try(ctx context.Context, batch []records.Record) (again []re
 		live = append(live, r)
 	}
 	failed := map[string]bool{}
-	errs := im.putAllowed(ctx, live)
-	revoked := slices.ContainsFunc(errs, isDenied) && !im.admitted(ctx)
+	errs := im.putPermittedRecords(ctx, live)
+	revoked := slices.ContainsFunc(errs, isDenied) && !im.tokenIsValid(ctx)
 	for i, err := range errs {
 		r := live[i]
 		if kvstore.OutcomeOf(err) == kvstore.Unknown {
-			im.unsure = cmp.Or(im.unsure, r.Line)
+			im.firstUnconfirmedLine = cmp.Or(im.firstUnconfirmedLine, r.Line)
 		}
 		switch {
 		case errors.Is(err, kvstore.ErrKeyTooLarge), errors.Is(err, kvstore.ErrValueTooLarge), errors.Is(err, kvstore.ErrTooManySiblings):
-			im.refuse(&records.Refusal{Line: r.Line, Reason: err.Error()})
+			im.reportRefusal(&records.Refusal{Line: r.Line, Reason: err.Error()})
 		case isDenied(err) && !revoked:
 			im.denied = true
-			im.refuse(&records.Refusal{Line: r.Line, Reason: err.Error()})
+			im.reportRefusal(&records.Refusal{Line: r.Line, Reason: err.Error()})
 		case err != nil || failed[r.Key]:
-			again, why, failed[r.Key] = append(again, r), cmp.Or(why, err), true
+			retry, cause, failed[r.Key] = append(retry, r), cmp.Or(cause, err), true
 		default:
 			im.imported++
 		}
 	}
-	return again, why
+	return retry, cause
 }
 
-// put gives the error of each record.
-func (im *importer) put(ctx context.Context, batch []records.Record) []error {
+// putBatch gives the error of each record.
+func (im *importer) putBatch(ctx context.Context, batch []records.Record) []error {
 	writes := make([]importWrite, len(batch))
 	if im.keepsSiblings {
-		im.findTwins(ctx, batch, writes)
+		im.findDuplicateValues(ctx, batch, writes)
 	}
 	var b kvstore.Batch
 	var sent []int
@@ -278,7 +278,7 @@ func (im *importer) put(ctx context.Context, batch []records.Record) []error {
 		}
 	}
 	if len(sent) > 0 {
-		for j, err := range errorsOf(len(sent), im.kv.Apply(ctx, &b, im.level)) {
+		for j, err := range splitBatchError(len(sent), im.kv.Apply(ctx, &b, im.level)) {
 			writes[sent[j]].err = err
 		}
 	}
@@ -289,8 +289,8 @@ func (im *importer) put(ctx context.Context, batch []records.Record) []error {
 	return errs
 }
 
-// errorsOf spreads the error of a call over its n keys.
-func errorsOf(n int, err error) []error {
+// splitBatchError spreads the error of a call over its n keys.
+func splitBatchError(n int, err error) []error {
 	some, ok := errors.AsType[*kvstore.BatchError](err)
 	if !ok {
 		return slices.Repeat([]error{err}, n)
@@ -304,10 +304,10 @@ func errorsOf(n int, err error) []error {
 
 func isDenied(err error) bool { return errors.Is(err, client.ErrDenied) }
 
-// putAllowed is put that leaves ErrDenied only to the records whose own keys are forbidden. A node
+// putPermittedRecords is put that leaves ErrDenied only to the records whose own keys are forbidden. A node
 // refuses a whole request for one such key, so what it has refused is tried again in halves.
-func (im *importer) putAllowed(ctx context.Context, batch []records.Record) []error {
-	errs := im.put(ctx, batch)
+func (im *importer) putPermittedRecords(ctx context.Context, batch []records.Record) []error {
+	errs := im.putBatch(ctx, batch)
 	var denied []int
 	for i, err := range errs {
 		if isDenied(err) {
@@ -322,15 +322,15 @@ func (im *importer) putAllowed(ctx context.Context, batch []records.Record) []er
 		for _, i := range half {
 			part = append(part, batch[i])
 		}
-		for j, err := range im.putAllowed(ctx, part) {
+		for j, err := range im.putPermittedRecords(ctx, part) {
 			errs[half[j]] = err
 		}
 	}
 	return errs
 }
 
-// twinReads is how many keys are read at a time. Their values may be far larger than the file's.
-const twinReads = 64
+// duplicateCheckBatchSize is how many keys are read at a time. Their values may be far larger than the file's.
+const duplicateCheckBatchSize = 64
 
 // An importWrite is how one record is written, and what came of it.
 type importWrite struct {
@@ -339,43 +339,43 @@ type importWrite struct {
 	err      error
 }
 
-// findTwins lets each record replace its twin: an equal value that its key has already. Where
+// findDuplicateValues lets each record replace its twin: an equal value that its key has already. Where
 // siblings are kept, a key would otherwise conflict with itself after a second import or a retry.
-func (im *importer) findTwins(ctx context.Context, batch []records.Record, writes []importWrite) {
+func (im *importer) findDuplicateValues(ctx context.Context, batch []records.Record, writes []importWrite) {
 	later := map[[2]string]bool{}
 	for i, r := range slices.Backward(batch) {
 		pair := [2]string{r.Key, r.Value}
 		writes[i].repeated = later[pair]
 		later[pair] = true
 	}
-	for part := range slices.Chunk(batch, twinReads) {
+	for part := range slices.Chunk(batch, duplicateCheckBatchSize) {
 		keys := make([]string, len(part))
 		for i, r := range part {
 			keys[i] = r.Key
 		}
 		items, err := im.kv.GetMany(ctx, keys, im.level)
-		for i, err := range errorsOf(len(part), err) {
+		for i, err := range splitBatchError(len(part), err) {
 			writes[i].err = err
 			if err == nil {
-				writes[i].replaces = replacingTwin(items[i], part[i].Value)
+				writes[i].replaces = replaceDuplicateOption(items[i], part[i].Value)
 			}
 		}
 		writes = writes[len(part):]
 	}
 }
 
-// replacingTwin gives the option that replaces a value of the item that equals the given one, or nil.
-func replacingTwin(it kvstore.Item, value string) kvstore.PutOption {
+// replaceDuplicateOption gives the option that replaces a value of the item that equals the given one, or nil.
+func replaceDuplicateOption(it kvstore.Item, value string) kvstore.PutOption {
 	values := it.Siblings()
 	if values == nil && it.Found() {
 		values = []kvstore.Item{it}
 	}
-	twins := slices.DeleteFunc(slices.Clone(values), func(v kvstore.Item) bool { return string(v.Value) != value })
-	switch len(twins) {
+	duplicates := slices.DeleteFunc(slices.Clone(values), func(v kvstore.Item) bool { return string(v.Value) != value })
+	switch len(duplicates) {
 	case 0:
 		return nil
 	case len(values):
 		return kvstore.Replaces(it.Version)
 	}
-	return kvstore.Replaces(twins[0].Version)
+	return kvstore.Replaces(duplicates[0].Version)
 }

@@ -15,7 +15,7 @@ import (
 
 func statusCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Args: takes(0, 0), Short: "Show the members and their health, as one node sees them",
+		Use: "status", Args: argCountBetween(0, 0), Short: "Show the members and their health, as one node sees them",
 		Long: `Show the members and their health, as one node sees them.
 
 It exits with 4 if the node is not ready, or some keys have no quorum.
@@ -26,13 +26,13 @@ its type and its meaning. Durations are in nanoseconds.`,
 		Example: `  kvctl status
   kvctl status --node n2 -o json`,
 	}
-	id := addNode(cmd)
+	id := addNodeFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
 		s, err := r.Node(*id).Status(ctx)
 		if err != nil {
 			return err
 		}
-		if err := out.result(s, s.String()); err != nil {
+		if err := out.printResult(s, s.String()); err != nil {
 			return err
 		}
 		switch {
@@ -49,13 +49,13 @@ its type and its meaning. Durations are in nanoseconds.`,
 	})
 }
 
-func addNode(cmd *cobra.Command) *string {
+func addNodeFlag(cmd *cobra.Command) *string {
 	return cmd.Flags().String("node", "", "the member's `id` (default the node at --addr)")
 }
 
 func ringCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "ring", Args: takes(0, 0), Short: "Show how the partitions are spread over the members",
+		Use: "ring", Args: argCountBetween(0, 0), Short: "Show how the partitions are spread over the members",
 		Example: `  kvctl ring
   kvctl ring --partitions`,
 	}
@@ -65,17 +65,17 @@ func ringCommand(out *output) *cobra.Command {
 		if placement == nil {
 			return fmt.Errorf("%w: the node has not joined a cluster", kvstore.ErrNotReady)
 		}
-		data := object{"epoch": placement.Epoch(), "n": placement.N(), "partitions": placement.Partitions()}
+		data := jsonObject{"epoch": placement.Epoch(), "n": placement.N(), "partitions": placement.Partitions()}
 		var rows []string
-		data["members"], rows = shares(placement)
+		data["members"], rows = partitionShareTable(placement)
 		if *each {
-			data["ranges"], rows = ranges(placement)
+			data["ranges"], rows = tokenRangeTable(placement)
 		}
-		return out.result(data, fmt.Sprintf("epoch %d, %d partitions, %d replicas\n%s", placement.Epoch(), placement.Partitions(), placement.N(), table(rows)))
+		return out.printResult(data, fmt.Sprintf("epoch %d, %d partitions, %d replicas\n%s", placement.Epoch(), placement.Partitions(), placement.N(), formatTable(rows)))
 	})
 }
 
-func shares(r *ring.Ring) (data []object, rows []string) {
+func partitionShareTable(r *ring.Ring) (data []jsonObject, rows []string) {
 	owns := make([]int, len(r.Nodes()))
 	for p := range r.Partitions() {
 		for _, i := range r.Owners(p) {
@@ -84,13 +84,13 @@ func shares(r *ring.Ring) (data []object, rows []string) {
 	}
 	rows = []string{"node\tdata centre\tzone\tweight\tpartitions\tof all keys"}
 	for i, n := range r.Nodes() {
-		data = append(data, object{"id": n.ID, "data_center": n.DataCenter, "zone": n.Zone, "weight": n.Weight, "partitions": owns[i]})
+		data = append(data, jsonObject{"id": n.ID, "data_center": n.DataCenter, "zone": n.Zone, "weight": n.Weight, "partitions": owns[i]})
 		rows = append(rows, fmt.Sprintf("%s\t%s\t%s\t%g\t%d\t%.1f%%", n.ID, cmp.Or(n.DataCenter, "-"), cmp.Or(n.Zone, "-"), n.Weight, owns[i], 100*float64(owns[i])/float64(r.Partitions())))
 	}
 	return data, rows
 }
 
-func ranges(r *ring.Ring) (data []object, rows []string) {
+func tokenRangeTable(r *ring.Ring) (data []jsonObject, rows []string) {
 	rows = []string{"partition\tfirst token\tlast token\towners"}
 	for p := range r.Partitions() {
 		var owners []string
@@ -98,30 +98,30 @@ func ranges(r *ring.Ring) (data []object, rows []string) {
 			owners = append(owners, r.Nodes()[i].ID)
 		}
 		lo, hi := r.Range(p)
-		data = append(data, object{"partition": p, "first": token(lo), "last": token(hi), "owners": owners})
-		rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t%s", p, token(lo), token(hi), strings.Join(owners, " ")))
+		data = append(data, jsonObject{"partition": p, "first": formatToken(lo), "last": formatToken(hi), "owners": owners})
+		rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t%s", p, formatToken(lo), formatToken(hi), strings.Join(owners, " ")))
 	}
 	return data, rows
 }
 
-// token is text in JSON too, whose readers round large numbers.
-func token(t uint64) string { return fmt.Sprintf("%016x", t) }
+// formatToken is text in JSON too, whose readers round large numbers.
+func formatToken(t uint64) string { return fmt.Sprintf("%016x", t) }
 
 func explainCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "explain KEY", Args: takes(1, 1), Short: "Show where a key lives and what each replica holds",
+		Use: "explain KEY", Args: argCountBetween(1, 1), Short: "Show where a key lives and what each replica holds",
 		Example: "  kvctl explain greeting",
 	}
-	group := addGroup(cmd)
+	group := addGroupFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		e, err := r.Explain(ctx, group.key(args[0]))
 		if err != nil {
 			return err
 		}
-		replicas := []object{}
-		silent := object{}
+		replicas := []jsonObject{}
+		silent := jsonObject{}
 		for _, s := range e.Replicas {
-			replica := object{"node": s.Node, "state": s.State, "version": s.Version, "hints": list(s.Hints), "marks": list(s.Marks)}
+			replica := jsonObject{"node": s.Node, "state": s.State, "version": s.Version, "hints": nonNilSlice(s.Hints), "marks": nonNilSlice(s.Marks)}
 			replicas = append(replicas, replica)
 			if s.Err != nil {
 				replica["error"] = s.Err.Error()
@@ -130,11 +130,11 @@ func explainCommand(out *output) *cobra.Command {
 		for _, s := range e.Silent {
 			silent[s.Node] = fmt.Sprint(s.Err)
 		}
-		data := object{"key": records.Bytes(args[0]), "token": token(e.Token), "partition": e.Partition, "epoch": e.Epoch, "replicas": replicas,
-			"fallbacks": list(e.Fallbacks), "silent": silent, "promised": e.Promised.UTC(), "horizon": e.Horizon.UTC()}
+		data := jsonObject{"key": records.Bytes(args[0]), "token": formatToken(e.Token), "partition": e.Partition, "epoch": e.Epoch, "replicas": replicas,
+			"fallbacks": nonNilSlice(e.Fallbacks), "silent": silent, "promised": e.Promised.UTC(), "horizon": e.Horizon.UTC()}
 		if group.given {
 			data["group"] = records.Bytes(string(group.Group))
 		}
-		return out.result(data, e.String())
+		return out.printResult(data, e.String())
 	})
 }

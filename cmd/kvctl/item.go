@@ -36,28 +36,28 @@ func (t jsonText) MarshalJSON() ([]byte, error) {
 	return b.Bytes(), err
 }
 
-func jsonOf(it kvstore.Item) itemJSON {
+func itemToJSON(it kvstore.Item) itemJSON {
 	named := records.Record{Key: it.Key}.Object()
 	j := itemJSON{Group: named.Group, Key: named.Key, Item: itemjson.Of[jsonText](it), Version: it.Version, Modified: it.Modified.UTC()}
 	j.Value = new(jsonText(it.Value))
-	if s, ok := stateOf(it); ok {
+	if s, ok := decodeCRDT(it); ok {
 		j.Type, j.Content = j.Kind, itemjson.Content[jsonText](s)
 	}
-	for _, s := range siblingsOf(it) {
-		j.Siblings = append(j.Siblings, jsonOf(s))
+	for _, s := range unmergedSiblings(it) {
+		j.Siblings = append(j.Siblings, itemToJSON(s))
 	}
 	return j
 }
 
-func recordOf(it kvstore.Item) records.Record {
+func itemToRecord(it kvstore.Item) records.Record {
 	return records.Record{Key: it.Key, Value: string(it.Value), Expires: it.Expires}
 }
 
-// stateOf decodes a counter, set or map.
-func stateOf(it kvstore.Item) (crdt.State, bool) { return itemjson.State(it.Value) }
+// decodeCRDT decodes a counter, set or map.
+func decodeCRDT(it kvstore.Item) (crdt.State, bool) { return itemjson.State(it.Value) }
 
-// siblingsOf gives the concurrent values, unless they have merged by themselves.
-func siblingsOf(it kvstore.Item) []kvstore.Item {
+// unmergedSiblings gives the concurrent values, unless they have merged by themselves.
+func unmergedSiblings(it kvstore.Item) []kvstore.Item {
 	for _, s := range it.Siblings() {
 		if merged := crdt.Encoded(s.Value) || (len(s.Value) == 0 && crdt.Encoded(it.Value)); !merged {
 			return it.Siblings()
@@ -66,11 +66,11 @@ func siblingsOf(it kvstore.Item) []kvstore.Item {
 	return nil
 }
 
-// textOf is an item's value for people, in one line.
-func textOf(it kvstore.Item) string {
+// displayValue is an item's value for people, in one line.
+func displayValue(it kvstore.Item) string {
 	text := it.Value
-	if s, ok := stateOf(it); ok {
+	if s, ok := decodeCRDT(it); ok {
 		text, _ = json.Marshal(itemjson.Content[jsonText](s))
 	}
-	return shown(string(text))
+	return quoteIfNeeded(string(text))
 }

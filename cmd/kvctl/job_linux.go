@@ -9,15 +9,15 @@ import (
 	"strings"
 )
 
-// ownProgram names this program even if its file was replaced during a long wait for a lock.
-func ownProgram() (string, error) {
+// executablePath names this program even if its file was replaced during a long wait for a lock.
+func executablePath() (string, error) {
 	const running = "/proc/self/exe"
 	_, err := os.Stat(running)
 	return running, err
 }
 
-// members lists the processes of a job that still run. It is not ok if they cannot be listed.
-func (p processes) members() (pids []int, ok bool) {
+// runningPIDs lists the processes of a job that still run. It is not ok if they cannot be listed.
+func (p jobProcesses) runningPIDs() (pids []int, ok bool) {
 	self, _ := os.Readlink("/proc/self")
 	entries, err := os.ReadDir("/proc")
 	if err != nil || self != strconv.Itoa(os.Getpid()) { // The numbers may be those of another namespace.
@@ -25,7 +25,7 @@ func (p processes) members() (pids []int, ok bool) {
 	}
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
-		if err == nil && runsInGroup(pid, p.Group) && (p.ownGroup() || pid == p.Command || hasVariable(pid, p.Variable)) {
+		if err == nil && runsInGroup(pid, p.Group) && (p.hasOwnGroup() || pid == p.Command || hasEnvVariable(pid, p.Variable)) {
 			pids = append(pids, pid)
 		}
 	}
@@ -41,7 +41,7 @@ func runsInGroup(pid, group int) bool {
 	return len(fields) > threads && fields[pgrp] == strconv.Itoa(group) && (fields[state] != "Z" || fields[threads] != "1")
 }
 
-func hasVariable(pid int, variable string) bool {
+func hasEnvVariable(pid int, variable string) bool {
 	environment, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid)) // It fails for another user's process.
 	return slices.Contains(strings.Split(string(environment), "\x00"), variable)
 }

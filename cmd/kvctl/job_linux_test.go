@@ -30,7 +30,7 @@ func TestStopInASharedGroupReachesOnlyTheJob(t *testing.T) {
 	require.NoError(t, err)
 
 	// The script is a zombie until Wait, and must not make stop use up its grace of an hour.
-	processes{Command: script.Process.Pid, Group: group, Variable: variable, TTL: 6 * time.Hour}.stop()
+	jobProcesses{Command: script.Process.Pid, Group: group, Variable: variable, TTL: 6 * time.Hour}.stop()
 	rest, err := io.ReadAll(out)
 	require.NoError(t, err)
 	require.Equal(t, "tidy\n", string(rest))

@@ -4,7 +4,7 @@ package main
 
 import "os"
 
-func ownProgram() (string, error) { return os.Executable() }
+func executablePath() (string, error) { return os.Executable() }
 
-// members cannot list the processes of a job here.
-func (processes) members() (pids []int, ok bool) { return nil, false }
+// runningPIDs cannot list the processes of a job here.
+func (jobProcesses) runningPIDs() (pids []int, ok bool) { return nil, false }

@@ -16,10 +16,10 @@ func newJob(cmd *exec.Cmd, variable string, _ time.Duration) *job {
 	return &job{cmd}
 }
 
-func (*job) signals() []os.Signal      { return []os.Signal{os.Interrupt} }
-func (j *job) start(*output) error     { return j.Start() }
-func (*job) forward(os.Signal)         {}                       // the console has sent it to both
-func (j *job) stop()                   { _ = j.Process.Kill() } // it fails only if the command has ended
-func (*job) finish() (wasStopped bool) { return false }
+func (*job) interceptedSignals() []os.Signal { return []os.Signal{os.Interrupt} }
+func (j *job) start(*output) error           { return j.Start() }
+func (*job) forwardSignal(os.Signal)         {}                       // the console has sent it to both
+func (j *job) stop()                         { _ = j.Process.Kill() } // it fails only if the command has ended
+func (*job) stopWatchdog() (wasStopped bool) { return false }
 
-func statusOf(exit *exec.ExitError) int { return exit.ExitCode() }
+func shellExitCode(exit *exec.ExitError) int { return exit.ExitCode() }

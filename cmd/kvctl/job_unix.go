@@ -16,7 +16,7 @@ import (
 // stopped with it. But one that reads a terminal must stay in the group that has the terminal.
 type job struct {
 	*exec.Cmd
-	processes processes
+	processes jobProcesses
 	watchdog  *watchdog // nil if it could not be started
 }
 
@@ -24,22 +24,22 @@ type job struct {
 func newJob(cmd *exec.Cmd, variable string, ttl time.Duration) *job {
 	cmd.Env = append(os.Environ(), variable)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: !isForeground(os.Stdin)}
-	return &job{Cmd: cmd, processes: processes{Variable: variable, TTL: ttl}}
+	return &job{Cmd: cmd, processes: jobProcesses{Variable: variable, TTL: ttl}}
 }
 
 // isForeground reports whether the file is the terminal of this process's group.
 func isForeground(f *os.File) bool {
 	group, err := unix.IoctlGetInt(int(f.Fd()), unix.TIOCGPGRP)
-	return err == nil && group == groupOfKvctl()
+	return err == nil && group == currentProcessGroup()
 }
 
-func groupOfKvctl() int {
+func currentProcessGroup() int {
 	group, _ := unix.Getpgid(0) // it cannot fail for the caller
 	return group
 }
 
-// signals are those that kvctl takes in the job's place.
-func (j *job) signals() []os.Signal {
+// interceptedSignals are those that kvctl takes in the job's place.
+func (j *job) interceptedSignals() []os.Signal {
 	all := []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2}
 	if j.SysProcAttr.Setpgid {
 		all = append(all, syscall.SIGTSTP)
@@ -60,7 +60,7 @@ func (j *job) start(out *output) error {
 	j.processes.Command = j.Process.Pid
 	j.processes.Group = j.Process.Pid
 	if !j.SysProcAttr.Setpgid {
-		j.processes.Group = groupOfKvctl()
+		j.processes.Group = currentProcessGroup()
 	}
 	if j.watchdog != nil {
 		j.watchdog.watch(j.processes)
@@ -68,11 +68,11 @@ func (j *job) start(out *output) error {
 	return nil
 }
 
-func (j *job) forward(s os.Signal) {
+func (j *job) forwardSignal(s os.Signal) {
 	switch {
 	case s == syscall.SIGTSTP: // it would stop the renewals and not the job
-	case j.processes.ownGroup():
-		j.processes.send(s.(syscall.Signal))
+	case j.processes.hasOwnGroup():
+		j.processes.sendSignal(s.(syscall.Signal))
 	case s != syscall.SIGINT && s != syscall.SIGQUIT: // the terminal has sent those to both
 		_ = j.Process.Signal(s) // it fails only if the command has ended
 	}
@@ -80,39 +80,39 @@ func (j *job) forward(s os.Signal) {
 
 func (j *job) stop() { j.processes.stop() }
 
-// finish ends the watchdog, and reports whether that had begun to stop the job.
-func (j *job) finish() (wasStopped bool) { return j.watchdog != nil && j.watchdog.dismiss() }
+// stopWatchdog ends the watchdog, and reports whether that had begun to stop the job.
+func (j *job) stopWatchdog() (wasStopped bool) { return j.watchdog != nil && j.watchdog.stop() }
 
 // The processes of a job are what kvctl or its watchdog has to stop. In a group that the job shares with
 // kvctl, they are the command and those that have inherited its variable.
-type processes struct {
+type jobProcesses struct {
 	Command, Group int
 	Variable       string
 	TTL            time.Duration // of the lock
 }
 
-func (p processes) ownGroup() bool { return p.Group == p.Command }
+func (p jobProcesses) hasOwnGroup() bool { return p.Group == p.Command }
 
 // stop asks the processes to end, and kills those that are left after a sixth of the TTL. That is half
 // of the time from the loss of a lock until another may have it.
-func (p processes) stop() {
+func (p jobProcesses) stop() {
 	grace, cancel := context.WithTimeout(context.Background(), p.TTL/6)
 	defer cancel()
-	p.send(syscall.SIGTERM)
-	for p.send(0) && pause(grace, 20*time.Millisecond) {
+	p.sendSignal(syscall.SIGTERM)
+	for p.sendSignal(0) && sleepContext(grace, 20*time.Millisecond) {
 	}
-	p.send(syscall.SIGKILL)
+	p.sendSignal(syscall.SIGKILL)
 }
 
-// send signals the processes, and reports whether there were any.
-func (p processes) send(s syscall.Signal) bool {
-	if p.ownGroup() && s != 0 { // One call reaches even a process that is just being started.
+// sendSignal signals the processes, and reports whether there were any.
+func (p jobProcesses) sendSignal(s syscall.Signal) bool {
+	if p.hasOwnGroup() && s != 0 { // One call reaches even a process that is just being started.
 		return syscall.Kill(-p.Group, s) == nil
 	}
-	pids, ok := p.members()
+	pids, ok := p.runningPIDs()
 	switch {
 	case ok:
-	case p.ownGroup():
+	case p.hasOwnGroup():
 		pids = []int{-p.Group}
 	default:
 		pids = []int{p.Command}
@@ -125,8 +125,8 @@ func (p processes) send(s syscall.Signal) bool {
 	return reached
 }
 
-// statusOf gives the exit code as a shell does.
-func statusOf(exit *exec.ExitError) int {
+// shellExitCode gives the exit code as a shell does.
+func shellExitCode(exit *exec.ExitError) int {
 	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		return 128 + int(status.Signal())
 	}

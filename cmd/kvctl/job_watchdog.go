@@ -20,8 +20,8 @@ const (
 	// watchdogName is the name under which this program is a watchdog. It lacks the word kvctl, so that
 	// whoever kills kvctl by its name spares the watchdog.
 	watchdogName = "lock-watchdog"
-	// watchdogActs is what a watchdog prints before it stops a job.
-	watchdogActs = "stopping\n"
+	// watchdogFiredMessage is what a watchdog prints before it stops a job.
+	watchdogFiredMessage = "stopping\n"
 )
 
 // A watchdog branches off before main, which in the binary of the tests does not know its name.
@@ -35,22 +35,22 @@ func init() {
 // Its input is the job's processes as JSON, and then heartbeats. The system closes that pipe however kvctl
 // ends. The watchdog prints a line before it acts, so that a kvctl that runs again knows why its job ended.
 type watchdog struct {
-	cmd     *exec.Cmd
-	input   io.WriteCloser
-	output  bytes.Buffer
-	beating sync.WaitGroup
-	life    context.Context
-	end     context.CancelFunc
+	cmd        *exec.Cmd
+	input      io.WriteCloser
+	output     bytes.Buffer
+	heartbeats sync.WaitGroup
+	ctx        context.Context
+	cancel     context.CancelFunc
 }
 
 func startWatchdog() (*watchdog, error) {
-	program, err := ownProgram()
+	program, err := executablePath()
 	if err != nil {
 		return nil, err
 	}
 	w := &watchdog{}
-	w.life, w.end = context.WithCancel(context.Background())
-	w.cmd = exec.CommandContext(w.life, program)
+	w.ctx, w.cancel = context.WithCancel(context.Background())
+	w.cmd = exec.CommandContext(w.ctx, program)
 	w.cmd.Args[0], w.cmd.Stdout = watchdogName, &w.output
 	w.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // A signal to kvctl's whole group must miss it.
 	w.input, err = w.cmd.StdinPipe()
@@ -58,48 +58,48 @@ func startWatchdog() (*watchdog, error) {
 		err = w.cmd.Start()
 	}
 	if err != nil {
-		w.end()
+		w.cancel()
 		return nil, err
 	}
 	return w, nil
 }
 
 // watch names the job and begins the heartbeats. A write fails only if the watchdog has ended.
-func (w *watchdog) watch(p processes) {
+func (w *watchdog) watch(p jobProcesses) {
 	_ = json.NewEncoder(w.input).Encode(p)
-	w.beating.Go(func() {
-		for pause(w.life, p.TTL/12) {
+	w.heartbeats.Go(func() {
+		for sleepContext(w.ctx, p.TTL/12) {
 			_, _ = w.input.Write([]byte{'\n'})
 		}
 	})
 }
 
-// dismiss kills the watchdog, and reports whether it had begun to act.
-func (w *watchdog) dismiss() bool {
-	w.end()
+// stop kills the watchdog, and reports whether it had begun to act.
+func (w *watchdog) stop() bool {
+	w.cancel()
 	_ = w.cmd.Wait() // The error is that it was killed.
-	w.beating.Wait()
-	return w.output.String() == watchdogActs
+	w.heartbeats.Wait()
+	return w.output.String() == watchdogFiredMessage
 }
 
 // runWatchdog is the watchdog's process. It returns the exit code.
 func runWatchdog() int {
 	// A service manager signals all processes of a service, and the output's reader may be dead.
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGPIPE)
-	var p processes
+	var p jobProcesses
 	err := json.NewDecoder(os.Stdin).Decode(&p)
 	if err != nil || p.Command <= 1 { // To kill(2), lower numbers mean whole groups or all processes.
 		return 1
 	}
 	// A lock is renewed after a quarter of its TTL and lost after two thirds, so it lasts through this silence.
-	awaitSilence(os.Stdin, p.TTL/12*5)
-	fmt.Print(watchdogActs)
+	waitForMissedHeartbeat(os.Stdin, p.TTL/12*5)
+	fmt.Print(watchdogFiredMessage)
 	p.stop()
 	return 0
 }
 
-// awaitSilence returns when the input ends, or has brought nothing for as long as the limit.
-func awaitSilence(input io.Reader, limit time.Duration) {
+// waitForMissedHeartbeat returns when the input ends, or has brought nothing for as long as the limit.
+func waitForMissedHeartbeat(input io.Reader, limit time.Duration) {
 	silent, end := context.WithCancel(context.Background())
 	timer := time.AfterFunc(limit, end)
 	go func() { // It ends with the process.

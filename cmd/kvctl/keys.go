@@ -19,22 +19,22 @@ import (
 // maxValueBytes is the most that any node can be set to take.
 const maxValueBytes = 8 << 20
 
-func addLevel(cmd *cobra.Command) *kvstore.Consistency {
+func addLevelFlag(cmd *cobra.Command) *kvstore.Consistency {
 	level := new(kvstore.Consistency)
 	cmd.Flags().Var(levelFlag(level), "level", "how many replicas must answer: one, quorum, all, strong, local-quorum, ... (default the node's)")
 	return level
 }
 
-func addTTL(cmd *cobra.Command, usage string) *time.Duration {
+func addTTLFlag(cmd *cobra.Command, usage string) *time.Duration {
 	ttl := new(time.Duration)
-	cmd.Flags().Var(parsedBy(ttl, "duration", records.ParseTTL), "ttl", usage)
+	cmd.Flags().Var(newParsedFlag(ttl, "duration", records.ParseTTL), "ttl", usage)
 	return ttl
 }
 
-// addReplaces gives an option that stays nil, which calls ignore, without the flag.
-func addReplaces(cmd *cobra.Command) *kvstore.WriteOption {
+// addReplacesFlag gives an option that stays nil, which calls ignore, without the flag.
+func addReplacesFlag(cmd *cobra.Command) *kvstore.WriteOption {
 	option := new(kvstore.WriteOption)
-	cmd.Flags().Var(parsedBy(option, "version", func(s string) (kvstore.WriteOption, error) {
+	cmd.Flags().Var(newParsedFlag(option, "version", func(s string) (kvstore.WriteOption, error) {
 		var v kvstore.Version
 		err := v.UnmarshalText([]byte(s))
 		return kvstore.Replaces(v), err
@@ -51,26 +51,26 @@ func ttlOption(ttl time.Duration) kvstore.PutOption {
 
 func getCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "get KEY", Args: takes(1, 1), Short: "Print a key's value",
+		Use: "get KEY", Args: argCountBetween(1, 1), Short: "Print a key's value",
 		Long: `Print a key's value. A pipe or file gets its exact bytes, without a newline.
 Counters, sets and maps are shown as JSON.`,
 		Example: `  kvctl get greeting
   kvctl get greeting --level one -o json`,
 	}
-	level := addLevel(cmd)
-	group := addGroup(cmd)
-	return withKeys(cmd, out, func(ctx context.Context, _ *remote, kv kvstore.KV, args []string) error {
+	level := addLevelFlag(cmd)
+	group := addGroupFlag(cmd)
+	return withClusterOrArchive(cmd, out, func(ctx context.Context, _ *remote, kv kvstore.KV, args []string) error {
 		it, err := kv.Get(ctx, group.key(args[0]), *level)
 		if errors.Is(err, kvstore.ErrNotFound) {
 			return fmt.Errorf("%w: %s", err, kvstore.QuoteKey(group.key(args[0])))
 		} else if err != nil {
-			return suggestOne(err, *level)
+			return suggestLevelOne(err, *level)
 		}
-		if n := len(siblingsOf(it)); n > 0 && !out.json {
+		if n := len(unmergedSiblings(it)); n > 0 && !out.json {
 			out.notef("the key has %d concurrent values; -o json shows them", n)
 		}
-		if _, isState := stateOf(it); out.json || isState || isTerminal(out.stdout) {
-			return out.result(jsonOf(it), textOf(it))
+		if _, isState := decodeCRDT(it); out.json || isState || isTerminal(out.stdout) {
+			return out.printResult(itemToJSON(it), displayValue(it))
 		}
 		_, err = out.stdout.Write(it.Value)
 		return err
@@ -79,35 +79,35 @@ Counters, sets and maps are shown as JSON.`,
 
 func putCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "put KEY [VALUE]", Args: takes(1, 2), Short: "Store a value, from the argument, a file or standard input",
+		Use: "put KEY [VALUE]", Args: argCountBetween(1, 2), Short: "Store a value, from the argument, a file or standard input",
 		Example: `  kvctl put greeting hello
   kvctl put session/7 --file session.json --ttl 30m
   kvctl put names/ann one --if-absent
   kvctl put -- balance -5`,
 	}
-	level := addLevel(cmd)
-	ttl := addTTL(cmd, "let the value expire after this time")
-	replaces := addReplaces(cmd)
-	group := addGroup(cmd)
+	level := addLevelFlag(cmd)
+	ttl := addTTLFlag(cmd, "let the value expire after this time")
+	replaces := addReplacesFlag(cmd)
+	group := addGroupFlag(cmd)
 	file := cmd.Flags().StringP("file", "f", "", "read the value from this `file`")
 	keepTTL := cmd.Flags().Bool("keep-ttl", false, "leave the expiry as it is; --ttl then counts only if the key has no value")
 	ifAbsent := cmd.Flags().Bool("if-absent", false, "only if the key has no value; else exit with 6")
-	ifVersion := addIfVersion(cmd)
+	ifVersion := addIfVersionFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
-		value, err := valueOf(ctx, args[1:], *file)
+		value, err := readValue(ctx, args[1:], *file)
 		if err != nil {
 			return err
 		}
 		version, err := r.Put(ctx, group.key(args[0]), value, *level, ttlOption(*ttl), *replaces,
 			optionIf(*keepTTL, kvstore.KeepTTL), optionIf(*ifAbsent, kvstore.IfAbsent), *ifVersion)
 		if err != nil {
-			return ofCondition(err, *ifAbsent || *ifVersion != nil)
+			return wrapConditionError(err, *ifAbsent || *ifVersion != nil)
 		}
-		return out.result(object{"version": version}, "")
+		return out.printResult(jsonObject{"version": version}, "")
 	})
 }
 
-func valueOf(ctx context.Context, args []string, file string) ([]byte, error) {
+func readValue(ctx context.Context, args []string, file string) ([]byte, error) {
 	if len(args) > 0 {
 		if file != "" {
 			return nil, usagef("give a value or --file, not both")
@@ -149,29 +149,29 @@ func openInput(ctx context.Context, name string) (_ io.ReadCloser, err error) {
 
 func delCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "del KEY...", Aliases: []string{"delete"}, Args: takes(1, many), Short: "Delete keys, whether or not they have a value",
+		Use: "del KEY...", Aliases: []string{"delete"}, Args: argCountBetween(1, unlimitedArgs), Short: "Delete keys, whether or not they have a value",
 		Example: "  kvctl del greeting balance",
 	}
-	level := addLevel(cmd)
-	replaces := addReplaces(cmd)
-	ifVersion := addIfVersion(cmd)
-	group := addGroup(cmd)
+	level := addLevelFlag(cmd)
+	replaces := addReplacesFlag(cmd)
+	ifVersion := addIfVersionFlag(cmd)
+	group := addGroupFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, keys []string) error {
 		if (*replaces != nil || *ifVersion != nil) && len(keys) > 1 {
 			return usagef("a version belongs to one key; give only that with --replaces or --if-version")
 		}
 		for i, key := range keys {
 			if err := r.Delete(ctx, group.key(key), *level, *replaces, *ifVersion); err != nil {
-				return fmt.Errorf("after %d of %d keys: %w", i, len(keys), ofCondition(err, *ifVersion != nil))
+				return fmt.Errorf("after %d of %d keys: %w", i, len(keys), wrapConditionError(err, *ifVersion != nil))
 			}
 		}
-		return out.result(object{"deleted": len(keys)}, "")
+		return out.printResult(jsonObject{"deleted": len(keys)}, "")
 	})
 }
 
 func scanCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "scan [PREFIX]", Args: takes(0, 1), Short: "List keys and values, in no useful order",
+		Use: "scan [PREFIX]", Args: argCountBetween(0, 1), Short: "List keys and values, in no useful order",
 		Long: `List keys and values, in no useful order.
 
 With --group only that group is read. With a prefix all keys of the cluster are.`,
@@ -179,16 +179,16 @@ With --group only that group is read. With a prefix all keys of the cluster are.
   kvctl scan --group sessions/ann
   kvctl scan --keys-only --limit 2`,
 	}
-	level := addLevel(cmd)
-	group := addGroup(cmd)
+	level := addLevelFlag(cmd)
+	group := addGroupFlag(cmd)
 	f := cmd.Flags()
 	prefix := f.String("prefix", "", "the same as the argument")
 	after := f.String("after", "", "go on behind this `key` of an earlier scan")
-	afterGroup := addGroupAs(cmd, "after-group", "the `group` of that key, in a scan of all keys")
+	afterGroup := addNamedGroupFlag(cmd, "after-group", "the `group` of that key, in a scan of all keys")
 	limit := f.Uint("limit", 0, "stop after so many keys")
 	keysOnly := f.Bool("keys-only", false, "leave the values out")
-	return withKeys(cmd, out, func(ctx context.Context, r *remote, kv kvstore.KV, args []string) (err error) {
-		selected, err := group.orPrefix(cmp.Or(append(args, *prefix)...))
+	return withClusterOrArchive(cmd, out, func(ctx context.Context, r *remote, kv kvstore.KV, args []string) (err error) {
+		selected, err := group.scanPrefix(cmp.Or(append(args, *prefix)...))
 		if err != nil {
 			return err
 		}
@@ -196,7 +196,7 @@ With --group only that group is read. With a prefix all keys of the cluster are.
 			afterGroup = group
 		}
 		if !f.Changed("from") {
-			r.noteHidden(ctx, out, selected, group)
+			r.warnIfKeysHidden(ctx, out, selected, group)
 		}
 		var opts []kvstore.ScanOption
 		if *keysOnly {
@@ -205,14 +205,14 @@ With --group only that group is read. With a prefix all keys of the cluster are.
 		w := bufio.NewWriter(out.stdout)
 		n := uint(0)
 		defer func() { err = cmp.Or(err, w.Flush()) }()
-		for it, err := range r.retrier(out).scan(ctx, kv, *level, selected, afterGroup.key(*after), opts...) {
+		for it, err := range r.newRetrier(out).scan(ctx, kv, *level, selected, afterGroup.key(*after), opts...) {
 			if err != nil {
 				return err
 			}
-			if j := jsonOf(it); *keysOnly {
-				err = out.print(w, records.Object{Group: j.Group, Key: j.Key}, group.shown(it.Key))
+			if j := itemToJSON(it); *keysOnly {
+				err = out.print(w, records.Object{Group: j.Group, Key: j.Key}, group.displayKey(it.Key))
 			} else {
-				err = out.print(w, j, group.shown(it.Key)+"\t"+textOf(it))
+				err = out.print(w, j, group.displayKey(it.Key)+"\t"+displayValue(it))
 			}
 			n++
 			if err != nil || n == *limit {

@@ -40,13 +40,13 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 	}
 	ttl := 30 * time.Second
 	f := cmd.Flags()
-	f.Var(parsedBy(&ttl, "duration", records.ParseTTL), "ttl", "how long the lock stays taken after its holder has died (default 30s)")
+	f.Var(newParsedFlag(&ttl, "duration", records.ParseTTL), "ttl", "how long the lock stays taken after its holder has died (default 30s)")
 	noWait := f.Bool("no-wait", false, "exit at once if another holds the lock")
 	heldCode := f.Uint8("held-exit-code", exitConflict, "the exit `code` of --no-wait then")
-	group := addGroup(cmd)
+	group := addGroupFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if _, err := exec.LookPath(args[1]); err != nil { // before a wait that may be long
-			return cannotRun(err)
+			return wrapExecError(err)
 		}
 		name := group.key(args[0])
 		l, err := lock.Try(ctx, r.Client, name, ttl)
@@ -60,16 +60,16 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 		case errors.Is(err, lock.ErrHeld):
 			return exitError{err, int(*heldCode)}
 		case err != nil:
-			return ofWrite(err)
+			return wrapWriteError(err)
 		}
-		result := runHolding(ctx, out, l, ttl, args[1:])
+		result := runUnderLock(ctx, out, l, ttl, args[1:])
 		err = l.Release(context.WithoutCancel(ctx))
 		if errors.Is(result, lock.ErrLost) && !errors.Is(err, lock.ErrLost) {
 			err = result
 		}
 		switch {
 		case errors.Is(err, lock.ErrLost):
-			out.fail(err, exitLockLost)
+			out.printError(err, exitLockLost)
 			return exitStatus(exitLockLost)
 		case err != nil:
 			out.notef("%v", err)
@@ -78,8 +78,8 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 	})
 }
 
-// runHolding runs a command until it ends, and stops it if the lock is lost.
-func runHolding(ctx context.Context, out *output, l *lock.Lock, ttl time.Duration, args []string) error {
+// runUnderLock runs a command until it ends, and stops it if the lock is lost.
+func runUnderLock(ctx context.Context, out *output, l *lock.Lock, ttl time.Duration, args []string) error {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Stdin = os.Stdin
 	cmd.Stdout = os.Stdout
@@ -88,7 +88,7 @@ func runHolding(ctx context.Context, out *output, l *lock.Lock, ttl time.Duratio
 
 	// No signal may end kvctl while the command runs, not even a second one.
 	signals := make(chan os.Signal, 8)
-	for _, s := range j.signals() {
+	for _, s := range j.interceptedSignals() {
 		if !signal.Ignored(s) { // as under nohup
 			signal.Notify(signals, s)
 		}
@@ -98,25 +98,25 @@ func runHolding(ctx context.Context, out *output, l *lock.Lock, ttl time.Duratio
 		return err
 	}
 	if err := j.start(out); err != nil {
-		j.finish()
-		return cannotRun(err)
+		j.stopWatchdog()
+		return wrapExecError(err)
 	}
 
 	// The job is stopped once, so that its grace runs from the first SIGTERM. A later call waits for that.
 	stop := sync.OnceFunc(j.stop)
-	keep := context.AfterFunc(l.Context(), stop)
+	cancelStop := context.AfterFunc(l.Context(), stop)
 	signalled, err := awaitJob(j, signals)
-	keep()
+	cancelStop()
 	if signalled || l.Context().Err() != nil {
 		stop() // What an interrupted command has left running would go on without the lock.
 	}
-	wasStopped := j.finish()
+	wasStopped := j.stopWatchdog()
 	if wasStopped {
 		stop()
 		return fmt.Errorf("%w: kvctl stood still for too long, so the command was stopped", lock.ErrLost)
 	}
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		return exitStatus(statusOf(exit))
+		return exitStatus(shellExitCode(exit))
 	}
 	return err
 }
@@ -128,7 +128,7 @@ func awaitJob(j *job, signals <-chan os.Signal) (signalled bool, err error) {
 	for {
 		select {
 		case s := <-signals:
-			j.forward(s)
+			j.forwardSignal(s)
 			signalled = true
 		case err := <-ended:
 			return signalled, err
@@ -136,8 +136,8 @@ func awaitJob(j *job, signals <-chan os.Signal) (signalled bool, err error) {
 	}
 }
 
-// cannotRun has the exit codes of a shell.
-func cannotRun(err error) error {
+// wrapExecError has the exit codes of a shell.
+func wrapExecError(err error) error {
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
 		return exitError{err, exitNoCommand}
 	}

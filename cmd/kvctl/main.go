@@ -49,7 +49,7 @@ func main() {
 			err = errors.New("interrupted")
 		}
 	}
-	out.fail(err, code)
+	out.printError(err, code)
 	os.Exit(code)
 }
 
@@ -60,10 +60,10 @@ func rootCommand(out *output) *cobra.Command {
 		Example: `  kvctl serve --dir data
   kvctl put greeting hello
   kvctl get greeting`,
-		SilenceErrors: true, SilenceUsage: true, Version: thisBuild().String(),
+		SilenceErrors: true, SilenceUsage: true, Version: currentBuildInfo().String(),
 	}
 	root.SetFlagErrorFunc(flagError)
-	root.PersistentFlags().VarP(parsedBy(&out.json, "table|json", parseOutput), "output", "o", "the form of results (default table)")
+	root.PersistentFlags().VarP(newParsedFlag(&out.json, "table|json", parseOutput), "output", "o", "the form of results (default table)")
 	cobra.EnableCommandSorting = false
 	group := func(title string, commands ...func(*output) *cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
@@ -71,7 +71,7 @@ func rootCommand(out *output) *cobra.Command {
 			cmd := command(out)
 			cmd.GroupID = title
 			root.AddCommand(cmd)
-			completeChoices(cmd)
+			registerFlagCompletions(cmd)
 		}
 	}
 	group("A node", serveCommand, checkpointCommand, restoreCommand, checkCommand)
@@ -89,7 +89,7 @@ func rootCommand(out *output) *cobra.Command {
 // flagError rewords a mistake on the command line.
 func flagError(cmd *cobra.Command, err error) error {
 	if e, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
-		if want := wanted[e.GetFlag().Value.Type()]; want != "" {
+		if want := flagTypeDescriptions[e.GetFlag().Value.Type()]; want != "" {
 			return fmt.Errorf("--%s: %q is not %s", e.GetFlag().Name, e.GetValue(), want)
 		}
 	}
@@ -107,13 +107,13 @@ func suggestDashes(cmd *cobra.Command, err error) error {
 	return fmt.Errorf("%w\nAn argument that begins with - goes after --: %s [flags] -- %s", err, cmd.CommandPath(), args)
 }
 
-// many is the most arguments of a command that takes any number.
-const many = 1 << 30
+// unlimitedArgs is the most arguments of a command that takes any number.
+const unlimitedArgs = 1 << 30
 
-// takes checks the number of arguments, and shows what they are if it is wrong.
-func takes(least, most int) cobra.PositionalArgs {
+// argCountBetween checks the number of arguments, and shows what they are if it is wrong.
+func argCountBetween(minArgs, maxArgs int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
-		if len(args) < least || len(args) > most {
+		if len(args) < minArgs || len(args) > maxArgs {
 			return fmt.Errorf("wrong number of arguments; use %s", strings.TrimSuffix(cmd.UseLine(), " [flags]"))
 		}
 		return nil
@@ -122,25 +122,25 @@ func takes(least, most int) cobra.PositionalArgs {
 
 func versionCommand(out *output) *cobra.Command {
 	return &cobra.Command{
-		Use: "version", Args: takes(0, 0), Short: "Show the version of this program; it asks no node",
+		Use: "version", Args: argCountBetween(0, 0), Short: "Show the version of this program; it asks no node",
 		Example: `  kvctl version
   kvctl version -o json`,
 		RunE: func(*cobra.Command, []string) error {
-			b := thisBuild()
-			return out.result(b, "kvctl version "+b.String())
+			b := currentBuildInfo()
+			return out.printResult(b, "kvctl version "+b.String())
 		},
 	}
 }
 
-// A build says what a program was made from. Commit is empty if it was not built in a clone.
-type build struct {
+// A buildInfo says what a program was made from. Commit is empty if it was not built in a clone.
+type buildInfo struct {
 	Version string `json:"version"`
 	Commit  string `json:"commit"`
 	Go      string `json:"go"`
 }
 
-func thisBuild() build {
-	b := build{Version: release.Version, Go: runtime.Version()}
+func currentBuildInfo() buildInfo {
+	b := buildInfo{Version: release.Version, Go: runtime.Version()}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return b
@@ -153,7 +153,7 @@ func thisBuild() build {
 	return b
 }
 
-func (b build) String() string {
+func (b buildInfo) String() string {
 	if b.Commit == "" {
 		return b.Version + ", " + b.Go
 	}

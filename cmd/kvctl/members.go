@@ -26,7 +26,7 @@ type changeFlags struct {
 	keep                    *bool
 }
 
-func addChange(cmd *cobra.Command) *changeFlags {
+func addChangeFlags(cmd *cobra.Command) *changeFlags {
 	c := new(changeFlags)
 	f := cmd.Flags()
 	f.StringSliceVar(&c.add, "add", nil, "the `ids` of nodes that join; start them once the change has begun")
@@ -35,17 +35,17 @@ func addChange(cmd *cobra.Command) *changeFlags {
 	f.StringToStringVar(&c.zones, "zone", nil, "`id=zone` of a member or an added node")
 	f.StringToStringVar(&c.centres, "data-center", nil, "`id=name` of an added node")
 	f.IntVar(&c.replicas, "replicas", 0, "the new number of replicas of a key")
-	c.keep = addKeep(cmd)
+	c.keep = addKeepReplicasFlag(cmd)
 	return c
 }
 
-func addKeep(cmd *cobra.Command) *bool {
+func addKeepReplicasFlag(cmd *cobra.Command) *bool {
 	return cmd.Flags().Bool("keep-replicas", false, "refuse a change that leaves fewer replicas than wanted")
 }
 
-// warn prints what a change endangers, before it begins. If there is no plan, the change itself
+// warnAboutRisks prints what a change endangers, before it begins. If there is no plan, the change itself
 // will tell why.
-func (r *remote) warn(ctx context.Context, out *output, c kvstore.Change) {
+func (r *remote) warnAboutRisks(ctx context.Context, out *output, c kvstore.Change) {
 	if len(c.Add)+len(c.Remove)+len(c.Weights)+len(c.Zones)+c.N == 0 {
 		return
 	}
@@ -55,8 +55,8 @@ func (r *remote) warn(ctx context.Context, out *output, c kvstore.Change) {
 	}
 }
 
-// change gives added nodes without a --weight the weight given here.
-func (f *changeFlags) change(weight float64) (c kvstore.Change, err error) {
+// toChange gives added nodes without a --weight the weight given here.
+func (f *changeFlags) toChange(defaultWeight float64) (c kvstore.Change, err error) {
 	c = kvstore.Change{Remove: f.remove, Zones: maps.Clone(f.zones), N: f.replicas, Weights: map[string]float64{}, KeepReplicas: *f.keep}
 	centres := maps.Clone(f.centres)
 	for id, text := range f.weights {
@@ -65,7 +65,7 @@ func (f *changeFlags) change(weight float64) (c kvstore.Change, err error) {
 		}
 	}
 	for _, id := range f.add {
-		n := ring.Node{ID: id, Zone: f.zones[id], DataCenter: f.centres[id], Weight: weight}
+		n := ring.Node{ID: id, Zone: f.zones[id], DataCenter: f.centres[id], Weight: defaultWeight}
 		if w, ok := c.Weights[id]; ok {
 			n.Weight = w
 		}
@@ -82,12 +82,12 @@ func (f *changeFlags) change(weight float64) (c kvstore.Change, err error) {
 
 func planCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "plan", Args: takes(0, 0), Short: "Show what a change would move and endanger, without making it",
+		Use: "plan", Args: argCountBetween(0, 0), Short: "Show what a change would move and endanger, without making it",
 		Example: "  kvctl plan --add n4 --remove n1",
 	}
-	flags := addChange(cmd)
+	flags := addChangeFlags(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
-		c, err := flags.change(1)
+		c, err := flags.toChange(1)
 		if err != nil {
 			return err
 		}
@@ -95,17 +95,17 @@ func planCommand(out *output) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		var members []object
+		var members []jsonObject
 		for _, m := range p.Members {
-			members = append(members, object{"id": m.ID, "before": m.Before, "after": m.After, "dead": m.Dead})
+			members = append(members, jsonObject{"id": m.ID, "before": m.Before, "after": m.After, "dead": m.Dead})
 		}
-		return out.result(object{"epoch": p.Epoch, "moves": len(p.Moves), "compared": p.Compared, "bytes": p.Bytes, "seconds": p.Duration.Seconds(), "members": members, "replicas": p.Replicas, "wanted_replicas": p.WantedReplicas, "at_risk": list(p.AtRisk)}, p.String())
+		return out.printResult(jsonObject{"epoch": p.Epoch, "moves": len(p.Moves), "compared": p.Compared, "bytes": p.Bytes, "seconds": p.Duration.Seconds(), "members": members, "replicas": p.Replicas, "wanted_replicas": p.WantedReplicas, "at_risk": nonNilSlice(p.AtRisk)}, p.String())
 	})
 }
 
 func changeCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "change", Args: takes(0, 0), Short: "Add, remove or reweigh members, and wait until the data has moved",
+		Use: "change", Args: argCountBetween(0, 0), Short: "Add, remove or reweigh members, and wait until the data has moved",
 		Long: `Add, remove or reweigh members, and wait until the data has moved.
 
 Without flags it follows the changes under way. A node needs no --add to join:
@@ -113,26 +113,26 @@ that is for joining and removing in one move.`,
 		Example: `  kvctl change --weight n2=2 --zone n2=west
   kvctl change`,
 	}
-	flags := addChange(cmd)
+	flags := addChangeFlags(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
-		c, err := flags.change(0) // the node's own
+		c, err := flags.toChange(0) // the node's own
 		if err != nil {
 			return err
 		}
-		planned, _ := flags.change(1)
-		r.warn(ctx, out, planned)
+		planned, _ := flags.toChange(1)
+		r.warnAboutRisks(ctx, out, planned)
 		for p, err := range r.Change(ctx, c) {
 			if err != nil {
-				return ofChange(ctx, err)
+				return wrapChangeError(ctx, err)
 			}
 			out.progress("%v", p)
 		}
-		return out.result(object{"done": true}, "done")
+		return out.printResult(jsonObject{"done": true}, "done")
 	})
 }
 
-// ofChange says of a change that was not followed to its end that it may go on.
-func ofChange(ctx context.Context, err error) error {
+// wrapChangeError says of a change that was not followed to its end that it may go on.
+func wrapChangeError(ctx context.Context, err error) error {
 	const advice = "the change may go on: 'kvctl change' follows it, 'kvctl abort' stops it"
 	if ctx.Err() != nil {
 		return exitf(exitInterrupted, "interrupted; %s", advice)
@@ -145,7 +145,7 @@ func ofChange(ctx context.Context, err error) error {
 
 func abortCommand(out *output) *cobra.Command {
 	return withCluster(&cobra.Command{
-		Use: "abort", Args: takes(0, 0), Short: "Give up the changes whose data has not moved yet",
+		Use: "abort", Args: argCountBetween(0, 0), Short: "Give up the changes whose data has not moved yet",
 		Example: "  kvctl abort",
 	}, func(ctx context.Context, r *remote, _ []string) error {
 		before, err := r.Status(ctx)
@@ -159,7 +159,7 @@ func abortCommand(out *output) *cobra.Command {
 		if before.Change != nil {
 			text = "a change was under way; it is aborted, except where its data had already moved"
 		}
-		return out.result(object{"done": true, "aborted": before.Change != nil}, text)
+		return out.printResult(jsonObject{"done": true, "aborted": before.Change != nil}, text)
 	})
 }
 
@@ -167,32 +167,32 @@ var errEmptyID = usagef("the node's id is empty; 'kvctl status' lists the member
 
 func leaveCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "leave NODE", Args: takes(1, 1), Short: "Have a running member hand its data over and go for good",
+		Use: "leave NODE", Args: argCountBetween(1, 1), Short: "Have a running member hand its data over and go for good",
 		Example: "  kvctl leave n4",
 	}
-	keep := addKeep(cmd)
+	keep := addKeepReplicasFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if args[0] == "" { // which would be whichever node answered
 			return errEmptyID
 		}
 		node := r.Node(args[0])
 		change := kvstore.Change{Remove: args, KeepReplicas: *keep}
-		r.warn(ctx, out, change)
+		r.warnAboutRisks(ctx, out, change)
 		leave := func(ctx context.Context) error {
 			if *keep && r.Ring() != nil && r.Ring().Index(args[0]) >= 0 { // else it may have left already
-				return finish(node.Change(ctx, change))
+				return waitForChange(node.Change(ctx, change))
 			}
 			return node.Leave(ctx)
 		}
 		if err := withProgress(ctx, out, r.Status, leave); err != nil {
-			return ofChange(ctx, r.withAdvice(ctx, args[0], err))
+			return wrapChangeError(ctx, r.addLeaveAdvice(ctx, args[0], err))
 		}
-		return out.result(object{"left": args[0]}, args[0]+" has left; stop it and delete its directory")
+		return out.printResult(jsonObject{"left": args[0]}, args[0]+" has left; stop it and delete its directory")
 	})
 }
 
-// withAdvice adds the way out to the error of a member that could not leave since it is not there.
-func (r *remote) withAdvice(ctx context.Context, id string, err error) error {
+// addLeaveAdvice adds the way out to the error of a member that could not leave since it is not there.
+func (r *remote) addLeaveAdvice(ctx context.Context, id string, err error) error {
 	if !errors.Is(err, kvstore.ErrUnavailable) && !errors.Is(err, kvstore.ErrNotReady) {
 		return err
 	}
@@ -205,8 +205,8 @@ func (r *remote) withAdvice(ctx context.Context, id string, err error) error {
 	return fmt.Errorf("%w\nonly a running member can leave; if it is gone for good, use 'kvctl remove %s'", err, id)
 }
 
-// finish takes all steps of a change.
-func finish(steps iter.Seq2[kvstore.Progress, error]) error {
+// waitForChange takes all steps of a change.
+func waitForChange(steps iter.Seq2[kvstore.Progress, error]) error {
 	for _, err := range steps {
 		if err != nil {
 			return err
@@ -217,48 +217,48 @@ func finish(steps iter.Seq2[kvstore.Progress, error]) error {
 
 func removeCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "remove NODE", Args: takes(1, 1), Short: "Take a dead member out for good; what only it had is lost",
+		Use: "remove NODE", Args: argCountBetween(1, 1), Short: "Take a dead member out for good; what only it had is lost",
 		Long: `Take a dead member out for good; what only it had is lost.
 
 A member that answers is refused: use 'kvctl leave', or stop it first.`,
 		Example: "  kvctl remove n3",
 	}
-	keep := addKeep(cmd)
+	keep := addKeepReplicasFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if args[0] == "" {
 			return errEmptyID
 		}
-		if running, err := r.answers(ctx, args[0]); err != nil {
+		if running, err := r.isMemberReachable(ctx, args[0]); err != nil {
 			return err
 		} else if running {
-			return r.refuseRemoval(ctx, args[0])
+			return r.stillRunningError(ctx, args[0])
 		}
 		change := kvstore.Change{Remove: args, KeepReplicas: *keep}
-		r.warn(ctx, out, change)
+		r.warnAboutRisks(ctx, out, change)
 		remove := func(ctx context.Context) error {
 			if *keep {
-				return finish(r.Change(ctx, change))
+				return waitForChange(r.Change(ctx, change))
 			}
 			return r.Remove(ctx, args[0])
 		}
 		if err := withProgress(ctx, out, r.Status, remove); err != nil {
-			return ofChange(ctx, err)
+			return wrapChangeError(ctx, err)
 		}
-		return out.result(object{"removed": args[0]}, args[0]+" is removed")
+		return out.printResult(jsonObject{"removed": args[0]}, args[0]+" is removed")
 	})
 }
 
-// refuseRemoval is the error for a member that runs. Without a quorum its leave would stand still.
-func (r *remote) refuseRemoval(ctx context.Context, id string) error {
+// stillRunningError is the error for a member that runs. Without a quorum its leave would stand still.
+func (r *remote) stillRunningError(ctx context.Context, id string) error {
 	if s, err := r.Status(ctx); err == nil && s.NoQuorum > 0 && s.Advice != "" {
 		return usagef("%s is running, and cannot leave while the quorum is lost; %s", id, s.Advice)
 	}
 	return usagef("%s is running; use 'kvctl leave %[1]s', or stop it first if it cannot hand its data over", id)
 }
 
-// answers reports whether a member answers another one, or this command. What gossip says does
+// isMemberReachable reports whether a member answers another one, or this command. What gossip says does
 // not count: it calls a member alive for some seconds after it was killed.
-func (r *remote) answers(ctx context.Context, id string) (bool, error) {
+func (r *remote) isMemberReachable(ctx context.Context, id string) (bool, error) {
 	s, err := r.Node("").Status(ctx)
 	if err != nil {
 		return false, err
@@ -278,7 +278,7 @@ func withProgress(ctx context.Context, out *output, status func(context.Context)
 	defer watcher.Wait()
 	defer stop()
 	watcher.Go(func() {
-		for pause(watching, time.Second) {
+		for sleepContext(watching, time.Second) {
 			if s, err := status(watching); err == nil && s.Change != nil {
 				out.notef("%v", *s.Change)
 			}
@@ -289,7 +289,7 @@ func withProgress(ctx context.Context, out *output, status func(context.Context)
 
 func recoverCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "recover GONE...", Args: takes(1, many), Short: "Go on without a majority that is gone for good, losing data",
+		Use: "recover GONE...", Args: argCountBetween(1, unlimitedArgs), Short: "Go on without a majority that is gone for good, losing data",
 		Long: `Make the surviving members the cluster when a majority is gone for good.
 
 Start all survivors, which need not become ready, and name all members that are
@@ -310,6 +310,6 @@ offline, or with backups of the lost members, use 'kvctl restore' instead.`,
 		}); err != nil {
 			return err
 		}
-		return out.result(object{"partitions": loss.Partitions, "unsure": list(loss.Unsure), "gone": list(loss.Gone)}, fmt.Sprint(loss))
+		return out.printResult(jsonObject{"partitions": loss.Partitions, "unsure": nonNilSlice(loss.Unsure), "gone": nonNilSlice(loss.Gone)}, fmt.Sprint(loss))
 	})
 }

@@ -19,7 +19,7 @@ func TestAChangeTellsWhatItWaitsFor(t *testing.T) {
 			return kvstore.Status{Change: &kvstore.Progress{Waiting: "n3 is down"}}, nil
 		}
 		err := withProgress(t.Context(), &output{stderr: &stderr}, status, func(ctx context.Context) error {
-			pause(ctx, 2500*time.Millisecond)
+			sleepContext(ctx, 2500*time.Millisecond)
 			return kvstore.ErrAborted
 		})
 		require.ErrorIs(t, err, kvstore.ErrAborted)

@@ -15,7 +15,7 @@ import (
 
 func waitCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "wait --ready | --safe-to-stop", Args: takes(0, 0), Short: "Wait until a node is ready, or may be stopped",
+		Use: "wait --ready | --safe-to-stop", Args: argCountBetween(0, 0), Short: "Wait until a node is ready, or may be stopped",
 		Long: `Wait until a node is ready, or may be stopped.
 
 --ready waits until the node serves calls. It need not be running yet.
@@ -32,7 +32,7 @@ was waiting for, and exits with 4.`,
 	}
 	ready := cmd.Flags().Bool("ready", false, "wait until the node serves calls")
 	safe := cmd.Flags().Bool("safe-to-stop", false, "wait until the member may be stopped")
-	id := addNode(cmd)
+	id := addNodeFlag(cmd)
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		if *ready == *safe {
 			return usagef("say what to wait for: either --ready or --safe-to-stop")
@@ -66,7 +66,7 @@ func (r *remote) awaitSafeToStop(ctx context.Context, out *output, id string) er
 		return err
 	}
 	defer r.Close()
-	node, err := r.one(id)
+	node, err := r.targetNode(id)
 	if err != nil {
 		return err
 	}
@@ -76,26 +76,26 @@ func (r *remote) awaitSafeToStop(ctx context.Context, out *output, id string) er
 	if err := node.AwaitSafeToStop(ctx); err != nil {
 		return err
 	}
-	return out.result(object{"safe_to_stop": node.ID()}, node.ID()+" is safe to stop")
+	return out.printResult(jsonObject{"safe_to_stop": node.ID()}, node.ID()+" is safe to stop")
 }
 
-// longestLook keeps one connection that hangs from using up a long --timeout.
-const longestLook = 10 * time.Second
+// maxReadyCheckTime keeps one connection that hangs from using up a long --timeout.
+const maxReadyCheckTime = 10 * time.Second
 
 // awaitReady connects anew for each look, since the node may not listen yet.
 func (r *remote) awaitReady(ctx context.Context, out *output, id string) error {
-	r.options.Timeout = min(r.options.Timeout, longestLook)
-	told := false
+	r.options.Timeout = min(r.options.Timeout, maxReadyCheckTime)
+	reported := false
 	return run.Poll(ctx, func() (waiting, failed error) {
 		name, err := r.checkReady(ctx, id)
 		switch {
 		case err == nil:
-			return nil, out.result(object{"ready": name}, name+" is ready")
+			return nil, out.printResult(jsonObject{"ready": name}, name+" is ready")
 		case exitCode(err) != exitRetry:
 			return nil, err
-		case !told:
+		case !reported:
 			out.notef("waiting: %v", err)
-			told = true
+			reported = true
 		}
 		return err, nil
 	})
@@ -107,7 +107,7 @@ func (r *remote) checkReady(ctx context.Context, id string) (string, error) {
 		return "", err
 	}
 	defer r.Close()
-	node, err := r.one(id)
+	node, err := r.targetNode(id)
 	if err != nil {
 		return "", err
 	}

@@ -12,7 +12,7 @@ import (
 
 // metrics are what a process of its own knows beyond its node.
 func (s *server) metrics() []admin.Metric {
-	all := append(admin.RuntimeMetrics(), s.config.expiries()...)
+	all := append(admin.RuntimeMetrics(), s.config.certificateExpiryMetrics()...)
 	add := func(name string, value float64, help string) {
 		all = append(all, admin.Metric{Name: name, Help: help, Value: value})
 	}
@@ -34,32 +34,32 @@ func (s *server) metrics() []admin.Metric {
 	return all
 }
 
-// expiries tell of the node's certificate, of the authority that has signed it, and of that for clients.
+// certificateExpiryMetrics tell of the node's certificate, of the authority that has signed it, and of that for clients.
 // While one authority replaces another, a file has both, and the one that lasts longer counts.
-func (c *config) expiries() []admin.Metric {
+func (c *config) certificateExpiryMetrics() []admin.Metric {
 	if c.currentTLS == nil {
 		return nil
 	}
-	chain := parseAll(c.currentTLS().Certificates[0].Certificate)
-	signers := slices.DeleteFunc(certificatesIn(c.tls.ca), func(authority *x509.Certificate) bool {
+	chain := parseCertificates(c.currentTLS().Certificates[0].Certificate)
+	signers := slices.DeleteFunc(readCertificates(c.tls.ca), func(authority *x509.Certificate) bool {
 		return !slices.ContainsFunc(chain, func(own *x509.Certificate) bool { return bytes.Equal(own.RawIssuer, authority.RawSubject) })
 	})
 	return slices.Concat(admin.CertificateExpiry("node", chain...),
-		admin.CertificateExpiry("authority", longestLived(signers)...),
-		admin.CertificateExpiry("client authority", longestLived(certificatesIn(c.clientCA))...))
+		admin.CertificateExpiry("authority", lastToExpire(signers)...),
+		admin.CertificateExpiry("client authority", lastToExpire(readCertificates(c.clientCA))...))
 }
 
-// certificatesIn gives those of a PEM file, or none if it cannot be read: a connection logs that.
-func certificatesIn(file string) []*x509.Certificate {
+// readCertificates gives those of a PEM file, or none if it cannot be read: a connection logs that.
+func readCertificates(file string) []*x509.Certificate {
 	var encoded [][]byte
 	text, _ := os.ReadFile(file)
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		encoded = append(encoded, block.Bytes)
 	}
-	return parseAll(encoded)
+	return parseCertificates(encoded)
 }
 
-func parseAll(encoded [][]byte) (all []*x509.Certificate) {
+func parseCertificates(encoded [][]byte) (all []*x509.Certificate) {
 	for _, der := range encoded {
 		if c, err := x509.ParseCertificate(der); err == nil {
 			all = append(all, c)
@@ -68,8 +68,8 @@ func parseAll(encoded [][]byte) (all []*x509.Certificate) {
 	return all
 }
 
-// longestLived gives one certificate, or none of none.
-func longestLived(all []*x509.Certificate) []*x509.Certificate {
+// lastToExpire gives one certificate, or none of none.
+func lastToExpire(all []*x509.Certificate) []*x509.Certificate {
 	slices.SortFunc(all, func(a, b *x509.Certificate) int { return b.NotAfter.Compare(a.NotAfter) })
 	return all[:min(len(all), 1)]
 }

@@ -23,12 +23,12 @@ import (
 type output struct {
 	stdout, stderr io.Writer
 	json           bool
-	progressed     time.Time
-	impatient      bool // see outliveReaders
+	lastProgressAt time.Time
+	nonBlocking    bool // see makeNonBlocking
 }
 
-// An object is a result in JSON.
-type object = map[string]any
+// An jsonObject is a result in JSON.
+type jsonObject = map[string]any
 
 func parseOutput(s string) (isJSON bool, err error) {
 	if s != "table" && s != "json" {
@@ -37,41 +37,41 @@ func parseOutput(s string) (isJSON bool, err error) {
 	return s == "json", nil
 }
 
-// result prints data for programs, or text for people.
-func (o *output) result(data any, text string) error { return o.print(o.stdout, data, text) }
+// printResult prints data for programs, or text for people.
+func (o *output) printResult(data any, text string) error { return o.print(o.stdout, data, text) }
 
-// aside is result for what accompanies one.
-func (o *output) aside(data any, text string) { o.print(o.stderr, data, text) }
+// printToStderr is result for what accompanies one.
+func (o *output) printToStderr(data any, text string) { o.print(o.stderr, data, text) }
 
 func (o *output) notef(format string, a ...any) {
 	text := fmt.Sprintf(format, a...)
-	o.aside(object{"note": text}, text)
+	o.printToStderr(jsonObject{"note": text}, text)
 }
 
 // progress prints a note about once a second, and none in the first.
 func (o *output) progress(format string, a ...any) {
-	if time.Since(o.progressed) < time.Second {
+	if time.Since(o.lastProgressAt) < time.Second {
 		return
 	}
-	if !o.progressed.IsZero() {
+	if !o.lastProgressAt.IsZero() {
 		o.notef(format, a...)
 	}
-	o.progressed = time.Now()
+	o.lastProgressAt = time.Now()
 }
 
-func (o *output) fail(err error, code int) {
+func (o *output) printError(err error, code int) {
 	text := strings.TrimPrefix(err.Error(), "kvstore: ")
-	o.aside(object{"error": text, "code": code}, "kvctl: "+text)
+	o.printToStderr(jsonObject{"error": text, "code": code}, "kvctl: "+text)
 }
 
-// outliveReaders is for a node, which must neither end nor stand still when nobody reads its output.
-func (o *output) outliveReaders() {
+// makeNonBlocking is for a node, which must neither end nor stand still when nobody reads its output.
+func (o *output) makeNonBlocking() {
 	signal.Ignore(syscall.SIGPIPE)
-	o.impatient = true
+	o.nonBlocking = true
 }
 
 func (o *output) print(w io.Writer, data any, text string) error {
-	if !o.impatient {
+	if !o.nonBlocking {
 		return o.write(w, data, text)
 	}
 	var once outlet.Outlet
@@ -87,29 +87,29 @@ func (o *output) write(w io.Writer, data any, text string) (err error) {
 		return e.Encode(data)
 	}
 	if text != "" {
-		_, err = fmt.Fprintln(w, strings.Map(harmless, strings.TrimSuffix(text, "\n")))
+		_, err = fmt.Fprintln(w, strings.Map(replaceControlChar, strings.TrimSuffix(text, "\n")))
 	}
 	return err
 }
 
-// harmless replaces what could steer a terminal.
-func harmless(r rune) rune {
+// replaceControlChar replaces what could steer a terminal.
+func replaceControlChar(r rune) rune {
 	if unicode.IsControl(r) && r != '\n' && r != '\t' {
 		return utf8.RuneError
 	}
 	return r
 }
 
-// shown is a key or value as one unambiguous cell: itself if it is plain, else quoted.
-func shown(s string) string {
+// quoteIfNeeded is a key or value as one unambiguous cell: itself if it is plain, else quoted.
+func quoteIfNeeded(s string) string {
 	if s == "" || s[0] == '"' || strings.TrimSpace(s) != s || !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return strconv.Quote(s)
 	}
 	return s
 }
 
-// table aligns rows whose cells are separated by tabs.
-func table(rows []string) string {
+// formatTable aligns rows whose cells are separated by tabs.
+func formatTable(rows []string) string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	io.WriteString(w, strings.Join(rows, "\n"))
@@ -117,8 +117,8 @@ func table(rows []string) string {
 	return b.String()
 }
 
-// list makes an empty slice [] in JSON, not null.
-func list[T any](s []T) []T { return append([]T{}, s...) }
+// nonNilSlice makes an empty slice [] in JSON, not null.
+func nonNilSlice[T any](s []T) []T { return append([]T{}, s...) }
 
 func isTerminal(stream any) bool {
 	f, ok := stream.(*os.File)

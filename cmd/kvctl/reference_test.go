@@ -99,9 +99,9 @@ func TestSettingsPage(t *testing.T) {
 		if strings.HasSuffix(f.Name, "-file") {
 			return // the row of the secret stands for both
 		}
-		names := fmt.Sprintf("`--%s` | `%s`", f.Name, variableOf(f))
+		names := fmt.Sprintf("`--%s` | `%s`", f.Name, envVariableOf(f))
 		if flags.Lookup(f.Name+"-file") != nil {
-			names = fmt.Sprintf("`--%s[-file]` | `%s[_FILE]`", f.Name, variableOf(f))
+			names = fmt.Sprintf("`--%s[-file]` | `%s[_FILE]`", f.Name, envVariableOf(f))
 		}
 		_, meaning := pflag.UnquoteUsage(f)
 		if row := regexp.MustCompile(regexp.QuoteMeta(names) + ` \|[^|]*\| (.*) \|\n`).FindStringSubmatch(page); row != nil {

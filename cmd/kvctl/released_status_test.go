@@ -25,7 +25,7 @@ func TestStatusKeepsItsFields(t *testing.T) {
 		require.NoError(t, json.Unmarshal(released, &status))
 		require.NotNil(t, status.Change)
 		var printed bytes.Buffer
-		require.NoError(t, (&output{stdout: &printed, json: true}).result(status, ""))
+		require.NoError(t, (&output{stdout: &printed, json: true}).printResult(status, ""))
 
 		var then, now any
 		require.NoError(t, json.Unmarshal(released, &then))

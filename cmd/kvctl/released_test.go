@@ -111,7 +111,7 @@ func (s *surface) commands() {
 
 // variables takes those that the help does not list. TestVariablesMeanTheSameToTheLibrary holds Options.FromEnv to them.
 func (s *surface) variables() {
-	new(config).flags().VisitAll(func(f *pflag.Flag) { s.add("variable of kvctl serve", variableOf(f)) })
+	new(config).flags().VisitAll(func(f *pflag.Flag) { s.add("variable of kvctl serve", envVariableOf(f)) })
 	s.add("variable of kvctl lock", tokenVariable)
 }
 

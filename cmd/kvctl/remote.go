@@ -48,21 +48,21 @@ func withRemote(cmd *cobra.Command, run func(ctx context.Context, r *remote, arg
 		adminToken string
 	)
 	f := pflag.NewFlagSet("connection", pflag.ContinueOnError)
-	f.Var(listFlag(&r.addrs), "addr", "the --listen or --http address of one or more nodes (default $KVSTORE_ADDR or "+usualListen+")")
+	f.Var(listFlag(&r.addrs), "addr", "the --listen or --http address of one or more nodes (default $KVSTORE_ADDR or "+defaultListenAddr+")")
 	f.DurationVar(&r.options.Timeout, "timeout", 10*time.Second, "the longest time for connecting, and for one request")
-	secretFlags(f, &r.options.Token, "token", "the `secret` of clients (default $KVSTORE_TOKEN)")
-	secretFlags(f, &adminToken, "admin-token", "the `secret` of administrators, which this command sends in place of --token; HTTP and Redis clients need --token")
+	addSecretFlags(f, &r.options.Token, "token", "the `secret` of clients (default $KVSTORE_TOKEN)")
+	addSecretFlags(f, &adminToken, "admin-token", "the `secret` of administrators, which this command sends in place of --token; HTTP and Redis clients need --token")
 	files.addFlags(f)
 	cmd.Flags().SortFlags, f.SortFlags = false, false
 	cmd.Flags().AddFlagSet(f)
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		given := cmp.Or(adminToken, r.options.Token)
-		if err := fromEnvironment(f); err != nil {
+		if err := setFlagsFromEnv(f); err != nil {
 			return err
 		}
 		r.options.Token = cmp.Or(given, adminToken, r.options.Token)
 		if !f.Changed("addr") {
-			r.addrs = []string{usualListen}
+			r.addrs = []string{defaultListenAddr}
 		}
 		if len(r.addrs) == 0 || r.options.Timeout <= 0 {
 			return usagef("--addr must not be empty, and --timeout must be above 0")
@@ -75,56 +75,56 @@ func withRemote(cmd *cobra.Command, run func(ctx context.Context, r *remote, arg
 	return cmd
 }
 
-// askAfter is how long a node gets to answer before its port is suspected to be another one.
-const askAfter = 250 * time.Millisecond
+// probeDelay is how long a node gets to answer before its port is suspected to be another one.
+const probeDelay = 250 * time.Millisecond
 
 // connect dials the addresses. If that does not succeed at once, it also asks each whether it is
 // an HTTP or Redis port.
 func (r *remote) connect(ctx context.Context) error {
-	if err := r.cleanAddresses(); err != nil {
+	if err := r.normalizeAddresses(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.options.Timeout)
 	defer cancel()
 	dialing, stopDialing := context.WithCancel(ctx)
 	defer stopDialing()
-	ports := make(chan port, len(r.addrs)) // one for each address; never closed
-	ask := func() {
+	ports := make(chan portInfo, len(r.addrs)) // one for each address; never closed
+	probe := func() {
 		for _, addr := range r.addrs {
 			go func() {
-				p := r.identify(ctx, addr)
+				p := r.probePort(ctx, addr)
 				ports <- p
-				if p.Listen != "" || (p.wrong != nil && len(r.addrs) == 1) {
+				if p.Listen != "" || (p.err != nil && len(r.addrs) == 1) {
 					stopDialing()
 				}
 			}()
 		}
 	}
-	timer := time.AfterFunc(askAfter, ask)
+	timer := time.AfterFunc(probeDelay, probe)
 	var err error
 	r.Client, err = client.Dial(dialing, r.addrs, &r.options)
-	if unasked := timer.Stop(); err == nil || errors.Is(err, client.ErrDenied) {
+	if notProbed := timer.Stop(); err == nil || errors.Is(err, client.ErrDenied) {
 		return err
-	} else if unasked {
-		ask()
+	} else if notProbed {
+		probe()
 	}
 	err = fmt.Errorf("%w\nsee that 'kvctl serve' runs, and give the address that it prints as --addr", err)
 	for range r.addrs {
 		p := <-ports
 		if p.Listen != "" {
-			return r.follow(ctx, r.withOthers(p, ports))
+			return r.dialDiscoveredNodes(ctx, r.collectHTTPPorts(p, ports))
 		}
 		// This is asked only now, since a node without TLS warns of it.
-		if p.wrong == nil && r.options.TLS == nil && speaksTLS(ctx, p.addr) {
-			p.wrong = usagef("%s speaks TLS; give the authority that has signed its certificate as --tls-ca", p.addr)
+		if p.err == nil && r.options.TLS == nil && speaksTLS(ctx, p.addr) {
+			p.err = usagef("%s speaks TLS; give the authority that has signed its certificate as --tls-ca", p.addr)
 		}
-		err = cmp.Or(p.wrong, err)
+		err = cmp.Or(p.err, err)
 	}
 	return err
 }
 
-// cleanAddresses makes host:port of URLs.
-func (r *remote) cleanAddresses() error {
+// normalizeAddresses makes host:port of URLs.
+func (r *remote) normalizeAddresses() error {
 	for i, addr := range r.addrs {
 		if strings.Contains(addr, "@") {
 			return usagef("--addr takes no credentials; use --token")
@@ -151,27 +151,27 @@ func (r *remote) cleanAddresses() error {
 	return nil
 }
 
-// A port is what answers at an address. The exported fields are what serve tells at nodePath.
-type port struct {
+// A portInfo is what answers at an address. The exported fields are what serve tells at nodePath.
+type portInfo struct {
 	NodeID string `json:"node_id"`
 	Listen string `json:"listen"`
 
-	addr  string
-	wrong error // why it is of no use, if that is certain
+	addr string
+	err  error // why it is of no use, if that is certain
 }
 
 const nodePath = "/node"
 
-// identify sends a request without credentials, which a Redis port refuses as a bad command.
-func (r *remote) identify(ctx context.Context, addr string) port {
-	p := port{addr: addr}
+// probePort sends a request without credentials, which a Redis port refuses as a bad command.
+func (r *remote) probePort(ctx context.Context, addr string) portInfo {
+	p := portInfo{addr: addr}
 	dial := new(net.Dialer).DialContext
 	if r.options.TLS != nil {
 		dial = (&tls.Dialer{Config: r.options.TLS}).DialContext
 	}
 	conn, err := dial(ctx, "tcp", addr)
 	if bad, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		p.wrong = certificateError(addr, bad.Err)
+		p.err = certificateError(addr, bad.Err)
 	}
 	if err != nil {
 		return p
@@ -181,15 +181,15 @@ func (r *remote) identify(ctx context.Context, addr string) port {
 	io.WriteString(conn, "GET "+nodePath+" HTTP/1.0\r\n\r\n")
 	in := bufio.NewReader(io.LimitReader(conn, 64<<10))
 	if first, _ := in.Peek(1); string(first) == "-" {
-		p.wrong = redisPortError(addr)
+		p.err = redisPortError(addr)
 	} else if answer, err := http.ReadResponse(in, nil); err == nil {
 		json.NewDecoder(answer.Body).Decode(&p)
 		switch {
 		case p.Listen != "":
 		case answer.StatusCode == http.StatusForbidden && r.options.TLS != nil:
-			p.wrong = exitf(exitDenied, "%s is an HTTP port that asks for a client certificate; give --tls-cert and --tls-key, or the node's --listen address as --addr", addr)
+			p.err = exitf(exitDenied, "%s is an HTTP port that asks for a client certificate; give --tls-cert and --tls-key, or the node's --listen address as --addr", addr)
 		default:
-			p.wrong = usagef("%s speaks HTTP but names no node (%s); give a node's --listen address, and --tls-ca if it has TLS", addr, answer.Status)
+			p.err = usagef("%s speaks HTTP but names no node (%s); give a node's --listen address, and --tls-ca if it has TLS", addr, answer.Status)
 		}
 	}
 	return p
@@ -215,14 +215,14 @@ func speaksTLS(ctx context.Context, addr string) bool {
 	return shown
 }
 
-// withOthers adds to an HTTP port those that answer soon after it, since its node may be no member.
-func (r *remote) withOthers(first port, others <-chan port) []port {
-	all := []port{first}
-	late := time.After(askAfter)
+// collectHTTPPorts adds to an HTTP port those that answer soon after it, since its node may be no member.
+func (r *remote) collectHTTPPorts(first portInfo, others <-chan portInfo) []portInfo {
+	all := []portInfo{first}
+	late := time.After(probeDelay)
 	for range len(r.addrs) - 1 {
 		select {
 		case p := <-others:
-			if p.Listen != "" && p.leadsOn() {
+			if p.Listen != "" && p.mayBeReachable() {
 				all = append(all, p)
 			}
 		case <-late:
@@ -232,15 +232,15 @@ func (r *remote) withOthers(first port, others <-chan port) []port {
 	return all
 }
 
-// leadsOn is false if the node listens on the loopback of another machine.
-func (p port) leadsOn() bool { return !isLoopback(p.Listen) || isLoopback(p.addr) }
+// mayBeReachable is false if the node listens on the loopback of another machine.
+func (p portInfo) mayBeReachable() bool { return !isLoopback(p.Listen) || isLoopback(p.addr) }
 
-// follow dials the nodes behind HTTP ports. Seen from another machine or through a tunnel, the
+// dialDiscoveredNodes dials the nodes behind HTTP ports. Seen from another machine or through a tunnel, the
 // address that one tells may be that of a different cluster.
-func (r *remote) follow(ctx context.Context, ports []port) (err error) {
+func (r *remote) dialDiscoveredNodes(ctx context.Context, ports []portInfo) (err error) {
 	p := ports[0]
 	elsewhere := usagef("the node behind %s listens at %s, which does not lead to it from here; give an --addr that reaches its --listen port", p.addr, p.Listen)
-	if !p.leadsOn() {
+	if !p.mayBeReachable() {
 		return elsewhere
 	}
 	var addrs, ids []string
@@ -262,17 +262,17 @@ func redisPortError(addr string) error {
 	return usagef("%s is a Redis port; give the node's --listen or --http address as --addr", addr)
 }
 
-// one gives the node that a command is about: the named one, or else that at the only address.
-func (r *remote) one(id string) (client.Node, error) {
+// targetNode gives the node that a command is about: the named one, or else that at the only address.
+func (r *remote) targetNode(id string) (client.Node, error) {
 	if id == "" && (len(r.addrs) > 1 || !isAddress(r.addrs[0])) {
 		return client.Node{}, usagef("--addr stands for several nodes; name one with --node")
 	}
 	return r.Node(id), nil
 }
 
-// noteHidden warns if the caller's grant may leave keys out of a scan of a prefix. The scan of a
+// warnIfKeysHidden warns if the caller's grant may leave keys out of a scan of a prefix. The scan of a
 // group is whole or refused. A failure is left for the scan to report.
-func (r *remote) noteHidden(ctx context.Context, out *output, prefix string, group *groupFlag) {
+func (r *remote) warnIfKeysHidden(ctx context.Context, out *output, prefix string, group *groupFlag) {
 	if group.given {
 		return
 	}

@@ -28,26 +28,26 @@ func restoreCommand(out *output) *cobra.Command {
 		o   kvstore.RestoreOptions
 	)
 	cmd := &cobra.Command{
-		Use: "restore --dir DIR SOURCE...", Args: takes(1, many), Short: "Make a new cluster of one node from checkpoints or stopped nodes",
+		Use: "restore --dir DIR SOURCE...", Args: argCountBetween(1, unlimitedArgs), Short: "Make a new cluster of one node from checkpoints or stopped nodes",
 		Example: `  kvctl restore --dir restored copy
   kvctl restore --strict --dir restored tonight`,
 		RunE: func(_ *cobra.Command, sources []string) error {
 			if dir == "" {
 				return usagef("name the new directory with --dir")
 			}
-			if backupsAt(sources[0]) == nil {
+			if backupDirsAt(sources[0]) == nil {
 				return usagef("an archive is restored by the new nodes themselves: start them with 'kvctl serve --restore-from URL'")
 			}
 			signal.Reset() // Restore has no context, and is safe to kill
 			o.Logger = out.logger(slog.LevelWarn)
-			if err := kvstore.Restore(dir, expandSets(sources), &o); err != nil {
+			if err := kvstore.Restore(dir, expandBackupSets(sources), &o); err != nil {
 				return err
 			}
 			serve := fmt.Sprintf("kvctl serve --dir %q", dir)
 			if o.Cluster != "" {
 				serve += fmt.Sprintf(" --cluster %q", o.Cluster)
 			}
-			return out.result(object{"dir": dir}, "restored; start it with: "+serve)
+			return out.printResult(jsonObject{"dir": dir}, "restored; start it with: "+serve)
 		},
 	}
 	f := cmd.Flags()
@@ -55,7 +55,7 @@ func restoreCommand(out *output) *cobra.Command {
 	f.StringVar(&o.NodeID, "node-id", "", "the new node's `name` (default random)")
 	f.StringVar(&o.Cluster, "cluster", "", "the new cluster's `name` (default kvstore)")
 	f.StringVar(&o.ColdDir, "cold-dir", "", "the second `directory` of sources that are stopped nodes, if they have one")
-	f.Var(parsedBy(&o.Before, "time", parseBefore), "before", beforeHelp)
+	f.Var(newParsedFlag(&o.Before, "time", parseTimeOrAge), "before", beforeHelp)
 	f.BoolVar(&o.AllowPartial, "allow-partial", false, "go on although no source has some of the partitions")
 	f.BoolVar(&o.Strict, "strict", false, "fail if acknowledged writes may be missing (default: warn)")
 	return cmd
@@ -63,8 +63,8 @@ func restoreCommand(out *output) *cobra.Command {
 
 const beforeHelp = "of incremental backups take the last that began before this time, or so long ago"
 
-// parseBefore reads a moment, or how long ago it was.
-func parseBefore(s string) (time.Time, error) {
+// parseTimeOrAge reads a moment, or how long ago it was.
+func parseTimeOrAge(s string) (time.Time, error) {
 	if ago, err := time.ParseDuration(s); err == nil && ago >= 0 {
 		return time.Now().Add(-ago), nil
 	}
@@ -75,16 +75,16 @@ func parseBefore(s string) (time.Time, error) {
 	return at, nil
 }
 
-// holdsSeries reports whether a directory, as the user has named it, has incremental backups.
-func holdsSeries(dir string) bool { return series.Holds(vfs.OS, filename.Portable(dir)) }
+// containsIncrementalBackups reports whether a directory, as the user has named it, has incremental backups.
+func containsIncrementalBackups(dir string) bool { return series.Holds(vfs.OS, filename.Portable(dir)) }
 
-// expandSets puts the copies in the place of a directory that 'backup --all' has filled.
-func expandSets(dirs []string) (expanded []string) {
+// expandBackupSets puts the copies in the place of a directory that 'backup --all' has filled.
+func expandBackupSets(dirs []string) (expanded []string) {
 	isCopy := func(dir string) bool {
 		_, err := os.Stat(filepath.Join(dir, "data"))
 		return err == nil
 	}
-	isMember := func(dir string) bool { return isCopy(dir) || holdsSeries(dir) }
+	isMember := func(dir string) bool { return isCopy(dir) || containsIncrementalBackups(dir) }
 	for _, dir := range dirs {
 		var inside []string
 		entries, _ := os.ReadDir(dir) // whoever reads the copy tells why it cannot
@@ -98,7 +98,7 @@ func expandSets(dirs []string) (expanded []string) {
 		}
 		data := filepath.Join(dir, "data")
 		ofNodeNamedData := isMember(data) && !series.IsEngine(vfs.OS, data)
-		if holdsSeries(dir) || (isCopy(dir) && !ofNodeNamedData) || !slices.ContainsFunc(inside, isMember) {
+		if containsIncrementalBackups(dir) || (isCopy(dir) && !ofNodeNamedData) || !slices.ContainsFunc(inside, isMember) {
 			inside = []string{dir}
 		}
 		expanded = append(expanded, inside...)
@@ -110,7 +110,7 @@ func checkCommand(out *output) *cobra.Command {
 	var (
 		dir     string
 		o       backup.Options
-		access  archiveAccess
+		access  archiveFlags
 		strict  bool
 		compare bool
 		maxAge  time.Duration
@@ -142,29 +142,29 @@ that of 'backup --keep' for the newest backup of each node.`,
 		if len(args) == 0 || maxAge < 0 {
 			return usagef("name a checkpoint or the --dir of a node, or several, and no --max-age below 0")
 		}
-		if len(args) == 1 && backupsAt(args[0]) == nil {
+		if len(args) == 1 && backupDirsAt(args[0]) == nil {
 			return checkArchive(ctx, out, &access, args[0], maxAge, r)
 		}
 		if compare {
 			return usagef("--compare is for the URL of an archive")
 		}
-		dirs := expandSets(args)
+		dirs := expandBackupSets(args)
 		if len(args) == 1 {
-			dirs = backupsAt(args[0])
+			dirs = backupDirsAt(args[0])
 		}
 		set, err := backup.Check(dirs, &o)
 		if len(set.Copies) == 0 {
 			return err
 		}
 		if strict || maxAge > 0 || len(dirs) > 1 || dirs[0] != args[0] {
-			return judgeSet(out, set, err, maxAge)
+			return reportBackupSet(out, set, err, maxAge)
 		}
-		return judgeFiles(out, set, err)
+		return reportSingleBackup(out, set, err)
 	}
 	f := cmd.Flags()
 	f.StringVar(&dir, "dir", "", "the same as the argument")
 	f.StringVar(&o.ColdDir, "cold-dir", "", "the node's second `directory`, if it has one")
-	f.Var(parsedBy(&o.Before, "time", parseBefore), "before", beforeHelp)
+	f.Var(newParsedFlag(&o.Before, "time", parseTimeOrAge), "before", beforeHelp)
 	f.BoolVar(&strict, "strict", false, "fail unless a single directory holds a whole cluster")
 	f.DurationVar(&maxAge, "max-age", 0, "fail if writes that are older than this may be missing; implies --strict")
 	f.BoolVar(&compare, "compare", false, "also compare the archive with the running cluster, key by key")
@@ -179,40 +179,40 @@ that of 'backup --keep' for the newest backup of each node.`,
 	return cmd
 }
 
-// judgeSet fails unless the copies are sound, whole and young enough. err is that of Check.
-func judgeSet(out *output, set backup.Set, err error, maxAge time.Duration) error {
-	copies := []object{}
+// reportBackupSet fails unless the copies are sound, whole and young enough. err is that of Check.
+func reportBackupSet(out *output, set backup.Set, err error, maxAge time.Duration) error {
+	copies := []jsonObject{}
 	for _, c := range set.Copies {
-		copies = append(copies, copyObject(c))
+		copies = append(copies, backupCopyToJSON(c))
 		if c.Err == nil {
-			err = errors.Join(err, damaged(c))
+			err = errors.Join(err, corruptionError(c))
 		}
 	}
 	if err == nil && maxAge > 0 && time.Since(set.AsOf) > maxAge {
 		err = exitf(exitDamaged, "the copies are older than --max-age %v; take new ones with 'kvctl backup --all'", maxAge)
 	}
-	result := object{"copies": copies, "whole": err == nil, "gaps": list(set.Gaps), "notes": list(set.Notes)}
+	result := jsonObject{"copies": copies, "whole": err == nil, "gaps": nonNilSlice(set.Gaps), "notes": nonNilSlice(set.Notes)}
 	if !set.AsOf.IsZero() {
 		result["as_of"] = set.AsOf
 	}
-	return cmp.Or(err, out.result(result, set.String()+strings.Join(set.Notes, "\n")))
+	return cmp.Or(err, out.printResult(result, set.String()+strings.Join(set.Notes, "\n")))
 }
 
-// judgeFiles fails only if the files of the one copy are damaged, and warns of the rest.
-func judgeFiles(out *output, set backup.Set, err error) error {
+// reportSingleBackup fails only if the files of the one copy are damaged, and warns of the rest.
+func reportSingleBackup(out *output, set backup.Set, err error) error {
 	c := set.Copies[0]
 	if c.Files == nil && errors.Is(err, kvstore.ErrCorrupt) {
 		return exitError{err, exitFailed} // there was nothing to verify
 	} else if c.Files == nil {
 		return err
 	}
-	result := copyObject(c)
-	result["whole"], result["gaps"] = err == nil, list(set.Gaps)
+	result := backupCopyToJSON(c)
+	result["whole"], result["gaps"] = err == nil, nonNilSlice(set.Gaps)
 	text := c.Files.String()
 	if c.Err == nil {
 		text += "\n" + set.String()
 	}
-	if failed := cmp.Or(out.result(result, text), damaged(c)); failed != nil {
+	if failed := cmp.Or(out.printResult(result, text), corruptionError(c)); failed != nil {
 		return failed
 	}
 	if c.Err != nil {
@@ -223,8 +223,8 @@ func judgeFiles(out *output, set backup.Set, err error) error {
 	return nil
 }
 
-// damaged fails if the copy has files that are damaged, or had some and has not healed.
-func damaged(c backup.Copy) error {
+// corruptionError fails if the copy has files that are damaged, or had some and has not healed.
+func corruptionError(c backup.Copy) error {
 	switch {
 	case len(c.Files.Problems) > 0 && c.Files.Checkpoint:
 		return exitf(exitDamaged, "%q is a damaged backup; check its volume and make a new one, or restore from an earlier one or from those of the other members", c.Dir)
@@ -236,8 +236,8 @@ func damaged(c backup.Copy) error {
 	return nil
 }
 
-func copyObject(c backup.Copy) object {
-	o := object{"dir": c.Dir}
+func backupCopyToJSON(c backup.Copy) jsonObject {
+	o := jsonObject{"dir": c.Dir}
 	if c.Err != nil {
 		o["error"] = c.Err.Error()
 	} else {
@@ -253,7 +253,7 @@ func copyObject(c backup.Copy) object {
 			problems = append(problems, "not healed: "+d.String())
 		}
 		o["checkpoint"], o["tables"], o["table_bytes"], o["table_records"] = r.Checkpoint, r.Tables, r.TableBytes, r.TableRecords
-		o["log_bytes"], o["log_records"], o["orphans"], o["problems"] = r.LogBytes, r.LogRecords, list(r.Orphans), problems
+		o["log_bytes"], o["log_records"], o["orphans"], o["problems"] = r.LogBytes, r.LogRecords, nonNilSlice(r.Orphans), problems
 	}
 	return o
 }

@@ -15,24 +15,26 @@ const retryPause = 200 * time.Millisecond
 
 // A retrier lets long work outlast failures that pass, such as the restart of a node.
 type retrier struct {
-	out      *output
-	patience time.Duration
-	since    time.Time // of the first failure after the last success
+	out          *output
+	timeout      time.Duration
+	failingSince time.Time // of the first failure after the last success
 }
 
-func (r *remote) retrier(out *output) retrier { return retrier{out: out, patience: r.options.Timeout} }
+func (r *remote) newRetrier(out *output) retrier {
+	return retrier{out: out, timeout: r.options.Timeout}
+}
 
-// again takes the result of each step, and waits a little if it is worth repeating.
-func (r *retrier) again(ctx context.Context, err error) bool {
+// waitToRetry takes the result of each step, and waits a little if it is worth repeating.
+func (r *retrier) waitToRetry(ctx context.Context, err error) bool {
 	if !kvstore.Retryable(err) {
-		r.since = time.Time{}
+		r.failingSince = time.Time{}
 		return false
 	}
-	if r.since.IsZero() {
-		r.since = time.Now()
-		r.out.notef("trying again for up to %v: %v", r.patience, err)
+	if r.failingSince.IsZero() {
+		r.failingSince = time.Now()
+		r.out.notef("trying again for up to %v: %v", r.timeout, err)
 	}
-	return time.Since(r.since) < r.patience && pause(ctx, retryPause)
+	return time.Since(r.failingSince) < r.timeout && sleepContext(ctx, retryPause)
 }
 
 // scan goes on behind the last item after a failure.
@@ -42,8 +44,8 @@ func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consiste
 			more = false
 			all := append([]kvstore.ScanOption{level, kvstore.Prefix(prefix), kvstore.Cursor(after)}, opts...)
 			for it, err := range kv.Scan(ctx, all...) {
-				more = r.again(ctx, err)
-				if more || !yield(it, suggestOne(err, level)) {
+				more = r.waitToRetry(ctx, err)
+				if more || !yield(it, suggestLevelOne(err, level)) {
 					break
 				}
 				if err == nil {
@@ -54,16 +56,16 @@ func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consiste
 	}
 }
 
-// suggestOne adds the way out to the error of a read that too few replicas answered.
-func suggestOne(err error, level kvstore.Consistency) error {
+// suggestLevelOne adds the way out to the error of a read that too few replicas answered.
+func suggestLevelOne(err error, level kvstore.Consistency) error {
 	if level == kvstore.One || errors.As(err, new(*archive.BucketError)) || (!errors.Is(err, kvstore.ErrUnavailable) && !errors.Is(err, kvstore.ErrTimeout)) {
 		return err
 	}
 	return fmt.Errorf("%w\n--level one needs only one replica of a key, but may miss recent writes and deletions", err)
 }
 
-// pause waits, and reports whether ctx lasted.
-func pause(ctx context.Context, d time.Duration) bool {
+// sleepContext waits, and reports whether ctx lasted.
+func sleepContext(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true

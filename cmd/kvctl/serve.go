@@ -29,15 +29,15 @@ import (
 )
 
 const (
-	readyPoll    = 2 * time.Second // how often a node that waits looks at the reason
-	shutdownTime = 5 * time.Second // for HTTP requests that are running
+	readyPollInterval   = 2 * time.Second // how often a node that waits looks at the reason
+	httpShutdownTimeout = 5 * time.Second // for HTTP requests that are running
 )
 
 func serveCommand(out *output) *cobra.Command {
 	var c config
 	flags := c.flags()
 	cmd := &cobra.Command{
-		Use: "serve --dir DIR", Args: takes(0, 0), Short: "Run a node, with HTTP and the Redis protocol",
+		Use: "serve --dir DIR", Args: argCountBetween(0, 0), Short: "Run a node, with HTTP and the Redis protocol",
 		Long: `Run a node, with HTTP and the Redis protocol, until SIGTERM or Ctrl-C.
 
 Give all nodes of a cluster the same --seeds, themselves included: they form it
@@ -50,7 +50,7 @@ the --config file. Flags override variables, and those the file.`,
   kvctl serve --dir data1 --node-id n1 --listen 127.0.0.1:7470 --seeds 127.0.0.1:7470,127.0.0.1:7471,127.0.0.1:7472
   kvctl serve --config node.yaml`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			out.outliveReaders()
+			out.makeNonBlocking()
 			err := c.load(flags)
 			var log *outlet.Outlet
 			c.node.Logger, log = outlet.Logger(out.logger(c.logLevel))
@@ -58,11 +58,11 @@ the --config file. Flags override variables, and those the file.`,
 			if err == nil {
 				err = c.loadTLS()
 			}
-			c.tellDoubts() // one may be the cause of err
+			c.flushWarnings() // one may be the cause of err
 			if err != nil {
 				return err
 			}
-			c.fitConnections(vfs.MaxFiles())
+			c.capConnections(vfs.MaxFiles())
 			return serve(cmd.Context(), &c, out)
 		},
 	}
@@ -74,7 +74,7 @@ the --config file. Flags override variables, and those the file.`,
 // serve runs the node, and opens it again when that is how it joins its cluster.
 func serve(ctx context.Context, c *config, out *output) error {
 	for {
-		s := server{config: c, addrs: object{}}
+		s := server{config: c, addrs: jsonObject{}}
 		err := s.run(ctx, out)
 		closing := s.close()
 		if closing != nil || !errors.Is(err, kvstore.ErrReopen) {
@@ -95,7 +95,7 @@ type server struct {
 	redis  atomic.Pointer[resp.Server]
 	id     string
 	listen string
-	addrs  object // what is printed, by the names of the flags
+	addrs  jsonObject // what is printed, by the names of the flags
 }
 
 func (s *server) run(ctx context.Context, out *output) error {
@@ -106,7 +106,7 @@ func (s *server) run(ctx context.Context, out *output) error {
 			os.Exit(exitInterrupted)
 		}
 	})
-	err := firstFree("listen", listenChoices(&c.node), s.openNode)
+	err := openFirstFreeAddr("listen", listenCandidates(&c.node), s.openNode)
 	opened()
 	if err != nil {
 		return err
@@ -116,35 +116,35 @@ func (s *server) run(ctx context.Context, out *output) error {
 	// Grants can be revoked also while the node waits for its cluster, and while it drains.
 	following, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var follower sync.WaitGroup
-	follower.Go(func() { c.grants.follow(following, s.db, c.node.Logger) })
+	follower.Go(func() { c.grants.reloadLoop(following, s.db, c.node.Logger) })
 	if c.scaling != nil {
-		follower.Go(func() { s.scale(following) })
+		follower.Go(func() { s.runAutoscaler(following) })
 	}
 	defer follower.Wait()
 	defer stop()
 	if len(c.node.Seeds) == 0 { // it is ready in a moment; spare its first callers an error
-		s.ready(ctx)
+		s.pollReady(ctx)
 	}
 	openHTTP := func(addr string) error { return s.openHTTP(ctx, addr) }
-	if err := firstFree("http", gatewayChoices(c.http, usualHTTP, s.listen), openHTTP); err != nil {
+	if err := openFirstFreeAddr("http", gatewayCandidates(c.http, defaultHTTPAddr, s.listen), openHTTP); err != nil {
 		return err
 	}
-	if err := firstFree("redis", gatewayChoices(c.redis, usualRedis, s.listen), s.openRedis); err != nil {
+	if err := openFirstFreeAddr("redis", gatewayCandidates(c.redis, defaultRedisAddr, s.listen), s.openRedis); err != nil {
 		return err
 	}
 	var rows []string
 	for _, name := range []string{"node", "listen", "http", "redis"} {
 		rows = append(rows, fmt.Sprint(name, "\t", cmp.Or[any](s.addrs[name], off)))
 	}
-	out.result(s.addrs, table(rows)) // the node serves even if nobody can read this
-	s.tellConsole()
-	c.doubtProtection()
-	c.tellDoubts()
+	out.printResult(s.addrs, formatTable(rows)) // the node serves even if nobody can read this
+	s.logConsoleURL()
+	c.warnSecuritySettings()
+	c.flushWarnings()
 	if err := s.awaitReady(ctx); err != nil {
 		return err
 	}
-	for pause(ctx, readyPoll) {
-		if err := s.ready(ctx); errors.Is(err, kvstore.ErrReopen) {
+	for sleepContext(ctx, readyPollInterval) {
+		if err := s.pollReady(ctx); errors.Is(err, kvstore.ErrReopen) {
 			return err
 		}
 	}
@@ -158,8 +158,8 @@ func (s *server) run(ctx context.Context, out *output) error {
 	return errors.Join(s.closeGateways(), s.db.Shutdown(grace))
 }
 
-// firstFree opens a port at the first address that is not taken.
-func firstFree(flag string, addrs []string, open func(addr string) error) (err error) {
+// openFirstFreeAddr opens a port at the first address that is not taken.
+func openFirstFreeAddr(flag string, addrs []string, open func(addr string) error) (err error) {
 	for _, addr := range addrs {
 		if err = open(addr); !errors.Is(err, kvstore.ErrListen) {
 			return err
@@ -177,11 +177,11 @@ func (s *server) openNode(addr string) (err error) {
 		l.Close()
 	}
 	o := s.config.node
-	bridge.OptionsOf(&o).GiveDoubts(&s.config.lasting)
+	bridge.OptionsOf(&o).GiveDoubts(&s.config.statusWarnings)
 	o.Grants = s.config.grants.grants
 	o.Listen = addr
 	if !s.config.expectGiven {
-		o.Expect = expected(&o)
+		o.Expect = defaultExpect(&o)
 	}
 	if s.db, err = kvstore.Open(s.config.dir, &o); err != nil {
 		return err
@@ -197,12 +197,12 @@ func (s *server) openHTTP(ctx context.Context, addr string) (err error) {
 		return nil
 	}
 	c, tokens, mux := s.config, s.config.gatewayTokens(), http.NewServeMux()
-	mux.Handle("/", admin.Handler(s.db, &admin.Options{Token: tokens[0], SecondToken: tokens[1], RequireCertificate: c.asksForCertificate(),
+	mux.Handle("/", admin.Handler(s.db, &admin.Options{Token: tokens[0], SecondToken: tokens[1], RequireCertificate: c.requiresClientCert(),
 		Keys:     &admin.Credentials{Token: tokens[0], SecondToken: tokens[1]}, // those of the gateway
 		Draining: func() bool { return ctx.Err() != nil }, Metrics: s.metrics}))
-	mux.HandleFunc("/{$}", noRoute)
-	mux.HandleFunc("GET "+nodePath, s.tellNode)
-	server, err := gateway.Listen(addr, s.db, &gateway.Options{Token: tokens[0], SecondToken: tokens[1], RequireCertificate: c.asksForCertificate(),
+	mux.HandleFunc("/{$}", handleNoRoute)
+	mux.HandleFunc("GET "+nodePath, s.handleNodeInfo)
+	server, err := gateway.Listen(addr, s.db, &gateway.Options{Token: tokens[0], SecondToken: tokens[1], RequireCertificate: c.requiresClientCert(),
 		TLS:            c.gatewayTLS(tls.VerifyClientCertIfGiven), // probes have none
 		MaxConnections: c.maxConnections, Logger: c.node.Logger, Next: mux})
 	if err == nil {
@@ -212,8 +212,8 @@ func (s *server) openHTTP(ctx context.Context, addr string) (err error) {
 	return err
 }
 
-// tellConsole logs where a browser finds the console.
-func (s *server) tellConsole() {
+// logConsoleURL logs where a browser finds the console.
+func (s *server) logConsoleURL() {
 	server := s.http.Load()
 	scheme := "http"
 	if s.config.currentTLS != nil {
@@ -224,23 +224,23 @@ func (s *server) tellConsole() {
 	}
 }
 
-// tellNode asks for no token, so that kvctl need not send its own to a port that it does not know.
+// handleNodeInfo asks for no token, so that kvctl need not send its own to a port that it does not know.
 // Showing a certificate gives nothing away, so one is needed here as on the other paths.
-func (s *server) tellNode(w http.ResponseWriter, r *http.Request) {
-	guard := web.Guard{Judge: bridge.JudgeOf(s.db), Authenticated: true, RequireCertificate: s.config.asksForCertificate()}
+func (s *server) handleNodeInfo(w http.ResponseWriter, r *http.Request) {
+	guard := web.Guard{Judge: bridge.JudgeOf(s.db), Authenticated: true, RequireCertificate: s.config.requiresClientCert()}
 	if _, admitted := guard.Admit(w, r); !admitted {
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	json.NewEncoder(w).Encode(port{NodeID: s.id, Listen: s.listen})
+	json.NewEncoder(w).Encode(portInfo{NodeID: s.id, Listen: s.listen})
 }
 
-// noRoute answers at the root, which is also where most clients send a request for /kv/.. .
-func noRoute(w http.ResponseWriter, _ *http.Request) {
+// handleNoRoute answers at the root, which is also where most clients send a request for /kv/.. .
+func handleNoRoute(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Outcome", kvstore.NotApplied.String())
 	w.WriteHeader(http.StatusNotFound)
-	json.NewEncoder(w).Encode(object{"error": "no_route", "outcome": kvstore.NotApplied.String(), "retryable": false,
+	json.NewEncoder(w).Encode(jsonObject{"error": "no_route", "outcome": kvstore.NotApplied.String(), "retryable": false,
 		"message": "no such path; keys are at /kv/{key}, or at /kv/?key={key} if they have . or .. between slashes; there are also /livez, /readyz, /status, /metrics, /console/ and /openapi.json"})
 }
 
@@ -261,14 +261,14 @@ func (s *server) openRedis(addr string) (err error) {
 // awaitReady logs what the node waits for. It fails if the cluster will never take it.
 func (s *server) awaitReady(ctx context.Context) error {
 	for log, last := s.config.node.Logger, ""; ; {
-		switch err := s.ready(ctx); {
+		switch err := s.pollReady(ctx); {
 		case ctx.Err() != nil:
 			return nil
 		case err == nil:
 			log.Info("ready", "try", "kvctl status --addr "+s.listen)
 			return nil
 		case !errors.Is(err, context.DeadlineExceeded):
-			if !kvstore.Retryable(err) || !pause(ctx, readyPoll) {
+			if !kvstore.Retryable(err) || !sleepContext(ctx, readyPollInterval) {
 				return err
 			}
 		case err.Error() != last:
@@ -278,15 +278,15 @@ func (s *server) awaitReady(ctx context.Context) error {
 	}
 }
 
-func (s *server) ready(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, readyPoll)
+func (s *server) pollReady(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, readyPollInterval)
 	defer cancel()
 	return s.db.Ready(ctx)
 }
 
 func (s *server) closeGateways() (err error) {
 	if server := s.http.Load(); server != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), shutdownTime)
+		ctx, cancel := context.WithTimeout(context.Background(), httpShutdownTimeout)
 		defer cancel()
 		server.Shutdown(ctx) // a caller that is too slow is no failure of the node
 		err = server.Close()

@@ -16,12 +16,12 @@ import (
 
 // This file fills in the flags that the command line left out.
 
-// fromEnvironment sets --node-id from KVSTORE_NODE_ID, and so on.
-func fromEnvironment(flags *pflag.FlagSet) (err error) {
+// setFlagsFromEnv sets --node-id from KVSTORE_NODE_ID, and so on.
+func setFlagsFromEnv(flags *pflag.FlagSet) (err error) {
 	flags.VisitAll(func(f *pflag.Flag) {
-		name := variableOf(f)
+		name := envVariableOf(f)
 		if value := os.Getenv(name); value != "" && err == nil {
-			if err = fillIn(flags, f, value); err != nil {
+			if err = setFlagIfUnset(flags, f, value); err != nil {
 				err = usagef("%s: %v", name, err)
 			}
 		}
@@ -31,18 +31,18 @@ func fromEnvironment(flags *pflag.FlagSet) (err error) {
 
 const variablePrefix = settings.VariablePrefix
 
-func variableOf(f *pflag.Flag) string { return settings.VariableOf(f.Name) }
+func envVariableOf(f *pflag.Flag) string { return settings.VariableOf(f.Name) }
 
-// fromFile reads YAML or JSON whose keys are the names of flags.
-func (c *config) fromFile(flags *pflag.FlagSet, file string) error {
+// setFlagsFromFile reads YAML or JSON whose keys are the names of flags.
+func (c *config) setFlagsFromFile(flags *pflag.FlagSet, file string) error {
 	pairs, err := readPairs(file)
 	if err != nil {
 		return err
 	}
 	seen := map[*pflag.Flag]bool{}
 	for ; len(pairs) > 0; pairs = pairs[2:] {
-		key, f := pairs[0], lookUp(flags, pairs[0].Value)
-		switch values, ok := flagTexts(pairs[1]); {
+		key, f := pairs[0], lookUpFlag(flags, pairs[0].Value)
+		switch values, ok := yamlFlagValues(pairs[1]); {
 		case f == nil || f.Name == "config":
 			err = usagef("no such setting; the names are those of 'kvctl serve --help'")
 		case seen[f]:
@@ -52,14 +52,14 @@ func (c *config) fromFile(flags *pflag.FlagSet, file string) error {
 		case len(values) != 1 && f.Value.Type() != "list":
 			err = usagef("give one value, not a list; one that begins with [ needs quotes")
 		default:
-			err = fillIn(flags, f, strings.Join(values, ","))
+			err = setFlagIfUnset(flags, f, strings.Join(values, ","))
 		}
 		seen[f] = true
 		if err != nil {
 			return usagef("%s: line %d: %s: %v", file, key.Line, key.Value, err)
 		}
 	}
-	c.doubtTwins(flags, file, func(f *pflag.Flag) bool { return seen[f] })
+	c.warnDuplicateSecrets(flags, file, func(f *pflag.Flag) bool { return seen[f] })
 	return nil
 }
 
@@ -69,7 +69,7 @@ func readPairs(file string) (pairs []*yaml.Node, err error) {
 	if err != nil {
 		return nil, usagef("--config: %v", err)
 	}
-	text = asYAML(inUTF8(text))
+	text = convertJSONEscapes(toUTF8(text))
 	const advice = `use YAML or JSON, with lines such as "dir: data" and unusual values in quotes`
 	for documents := yaml.NewDecoder(bytes.NewReader(text)); ; {
 		var doc yaml.Node
@@ -86,9 +86,9 @@ func readPairs(file string) (pairs []*yaml.Node, err error) {
 	}
 }
 
-// flagTexts gives a value, or those of a list, as they would stand on the command line. Nothing at
+// yamlFlagValues gives a value, or those of a list, as they would stand on the command line. Nothing at
 // all is refused: that is what YAML makes of a secret that begins with # or !.
-func flagTexts(n *yaml.Node) (all []string, ok bool) {
+func yamlFlagValues(n *yaml.Node) (all []string, ok bool) {
 	n = cmp.Or(n.Alias, n)
 	items := []*yaml.Node{n}
 	if n.Kind == yaml.SequenceNode {
@@ -104,29 +104,29 @@ func flagTexts(n *yaml.Node) (all []string, ok bool) {
 	return all, true
 }
 
-// fillIn sets a flag unless it is set. A secret and its file count as one.
-func fillIn(flags *pflag.FlagSet, f *pflag.Flag, value string) error {
+// setFlagIfUnset sets a flag unless it is set. A secret and its file count as one.
+func setFlagIfUnset(flags *pflag.FlagSet, f *pflag.Flag, value string) error {
 	if name := strings.TrimSuffix(f.Name, "-file"); flags.Changed(name) || flags.Changed(name+"-file") {
 		return nil
 	}
 	f.Changed = true
 	err := f.Value.Set(value)
-	if want := wanted[f.Value.Type()]; err != nil && want != "" {
+	if want := flagTypeDescriptions[f.Value.Type()]; err != nil && want != "" {
 		return fmt.Errorf("%q is not %s", value, want)
 	}
 	return err
 }
 
-// wanted says what the types of flags take whose own errors speak of Go.
-var wanted = map[string]string{
+// flagTypeDescriptions says what the types of flags take whose own errors speak of Go.
+var flagTypeDescriptions = map[string]string{
 	"int":      "a whole number",
 	"float64":  "a number",
 	"bool":     "true or false",
 	"duration": "a duration such as 500ms, 10s or 2h",
 }
 
-// lookUp finds a flag by any spelling of its name, or by that of its option.
-func lookUp(flags *pflag.FlagSet, name string) (found *pflag.Flag) {
+// lookUpFlag finds a flag by any spelling of its name, or by that of its option.
+func lookUpFlag(flags *pflag.FlagSet, name string) (found *pflag.Flag) {
 	flags.VisitAll(func(f *pflag.Flag) {
 		if settings.Spells(name, f.Name) {
 			found = f

@@ -19,18 +19,18 @@ func (t *tlsFiles) addFlags(f *pflag.FlagSet) {
 }
 
 // open reads the files, and gives a function that reads them anew. It is nil if no file is named.
-func (t tlsFiles) open(log *slog.Logger, doubts *settings.Doubts) (func() *tls.Config, error) {
+func (t tlsFiles) open(log *slog.Logger, warnings *settings.Doubts) (func() *tls.Config, error) {
 	if t == (tlsFiles{}) {
 		return nil, nil
 	}
 	if (t.cert == "") != (t.key == "") {
 		return nil, usagef("--tls-cert and --tls-key must name a certificate and its key; give both")
 	}
-	authorities, err := settings.Authorities(log, doubts, "--tls-ca", t.ca)
+	authorities, err := settings.Authorities(log, warnings, "--tls-ca", t.ca)
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
-	certificates, err := settings.Certificates(log, doubts, "--tls-cert and --tls-key", t.cert, t.key)
+	certificates, err := settings.Certificates(log, warnings, "--tls-cert and --tls-key", t.cert, t.key)
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
@@ -49,7 +49,7 @@ func (t tlsFiles) read() (*tls.Config, error) {
 // loadTLS has the node read all files of TLS for each connection, so that a renewal needs no restart.
 func (c *config) loadTLS() (err error) {
 	o := &c.node
-	if c.currentTLS, err = c.tls.open(o.Logger, &c.lasting); err != nil {
+	if c.currentTLS, err = c.tls.open(o.Logger, &c.statusWarnings); err != nil {
 		return err
 	}
 	if c.currentTLS != nil {
@@ -59,7 +59,7 @@ func (c *config) loadTLS() (err error) {
 		o.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.currentTLS(), nil }}
 	}
 	if c.clientCA != "" {
-		o.GetClientCAs, err = settings.Authorities(o.Logger, &c.lasting, "--client-ca", c.clientCA)
+		o.GetClientCAs, err = settings.Authorities(o.Logger, &c.statusWarnings, "--client-ca", c.clientCA)
 	}
 	if err != nil {
 		return usagef("%v", err)
@@ -67,22 +67,22 @@ func (c *config) loadTLS() (err error) {
 	return nil
 }
 
-// asksForCertificate reports whether the HTTP and Redis ports insist on one. They do not if there are tokens.
-func (c *config) asksForCertificate() bool {
+// requiresClientCert reports whether the HTTP and Redis ports insist on one. They do not if there are tokens.
+func (c *config) requiresClientCert() bool {
 	return c.clientCA != "" && c.node.ClientToken == "" && c.grants.name == ""
 }
 
 // gatewayTLS is for the HTTP or the Redis port, with its way to ask for a certificate. Sessions are
 // not resumed, since that would keep in those whom a withdrawn authority has signed.
-func (c *config) gatewayTLS(asking tls.ClientAuthType) *tls.Config {
+func (c *config) gatewayTLS(clientAuth tls.ClientAuthType) *tls.Config {
 	if c.currentTLS == nil {
 		return nil
 	}
 	current := func() *tls.Config {
 		config := &tls.Config{Certificates: c.currentTLS().Certificates, SessionTicketsDisabled: true}
-		if c.asksForCertificate() {
+		if c.requiresClientCert() {
 			config.ClientCAs = c.node.GetClientCAs()
-			config.ClientAuth = asking
+			config.ClientAuth = clientAuth
 		} else if c.clientCA != "" && c.grants.name != "" { // a grant may name it
 			config.ClientCAs = c.node.GetClientCAs()
 			config.ClientAuth = tls.VerifyClientCertIfGiven

@@ -43,7 +43,7 @@ func TestExportThenImport(t *testing.T) {
 			e := exporter{out: quiet(), format: records.FormatOf(file), items: from.Scan(ctx)}
 			require.NoError(t, replaceFile(file, e.writeCompressed))
 			im := importer{kv: to, out: quiet()}
-			require.NoError(t, im.read(ctx, file, records.Options{}, im.store))
+			require.NoError(t, im.readBatches(ctx, file, records.Options{}, im.storeBatch))
 			require.Equal(t, 7, im.imported)
 			for want := range from.Scan(ctx) {
 				got, err := to.Get(ctx, want.Key)
@@ -56,11 +56,11 @@ func TestExportThenImport(t *testing.T) {
 			}
 
 			// A second import counts nothing twice, and what was imported can be changed.
-			require.NoError(t, im.read(ctx, file, records.Options{}, im.store))
+			require.NoError(t, im.readBatches(ctx, file, records.Options{}, im.storeBatch))
 			require.NoError(t, errors.Join(to.Counter("counter").Add(ctx, 1), to.Set("set").Remove(ctx, "\xff")))
 			for key, want := range map[string]string{"counter": "6", "set": "[]", "map": `{"register:r":["v"]}`} {
 				it, _ := to.Get(ctx, key)
-				require.Equal(t, want, textOf(it))
+				require.Equal(t, want, displayValue(it))
 			}
 		}
 	})
@@ -75,7 +75,7 @@ func TestImportingAgainAddsNoSiblings(t *testing.T) {
 		batch := []records.Record{{Key: "one", Value: "a"}, {Key: "two", Value: "b"}, {Key: "one", Value: "a", TTL: time.Hour}, {Key: "two", Value: "c"}}
 		for range 3 {
 			time.Sleep(time.Minute)
-			require.NoError(t, errors.Join(im.store(ctx, batch), im.store(ctx, batch[3:])))
+			require.NoError(t, errors.Join(im.storeBatch(ctx, batch), im.storeBatch(ctx, batch[3:])))
 			items, err := db.GetMany(ctx, []string{"one", "two"})
 			require.NoError(t, err)
 			require.False(t, items[0].Conflicted())
@@ -108,7 +108,7 @@ func TestFailedExportDoesNotLookWhole(t *testing.T) {
 		require.NoError(t, os.WriteFile(file, []byte(stream.String()), 0o600))
 		var said strings.Builder
 		im := importer{out: &output{stdout: io.Discard, stderr: &said}}
-		require.Equal(t, exitRefused, exitCode(im.read(t.Context(), file, records.Options{}, im.show)))
+		require.Equal(t, exitRefused, exitCode(im.readBatches(t.Context(), file, records.Options{}, im.printBatch)))
 		require.Contains(t, said.String(), "export again")
 	}
 }
@@ -142,8 +142,8 @@ func TestImportTellsOfWritesThatMayComeLate(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte("a,first\na,last\n"), 0o600))
 	synctest.Test(t, func(t *testing.T) {
 		kv := &flakyKV{inMemory(t, kvstore.LastWriterWins), 1}
-		im := importer{kv: kv, out: quiet(), retrier: retrier{out: quiet(), patience: time.Second}}
-		err := im.read(t.Context(), file, records.Options{}, im.store)
+		im := importer{kv: kv, out: quiet(), retrier: retrier{out: quiet(), timeout: time.Second}}
+		err := im.readBatches(t.Context(), file, records.Options{}, im.storeBatch)
 		require.ErrorContains(t, err, "line 1")
 		require.Equal(t, exitUnknown, exitCode(err))
 		require.Equal(t, 2, im.imported)
@@ -153,9 +153,9 @@ func TestImportTellsOfWritesThatMayComeLate(t *testing.T) {
 func TestRetriesLoseAndReorderNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kv := &flakyKV{inMemory(t, kvstore.LastWriterWins), 2}
-		im := importer{kv: kv, out: quiet(), retrier: retrier{out: quiet(), patience: time.Second}}
+		im := importer{kv: kv, out: quiet(), retrier: retrier{out: quiet(), timeout: time.Second}}
 		batch := []records.Record{{Key: "a", Value: "first"}, {Key: "b"}, {Key: "a", Value: "last"}}
-		require.NoError(t, im.store(t.Context(), batch))
+		require.NoError(t, im.storeBatch(t.Context(), batch))
 		it, _ := kv.Get(t.Context(), "a")
 		require.Equal(t, "last", string(it.Value))
 		require.Equal(t, 3, im.imported)
@@ -165,6 +165,6 @@ func TestRetriesLoseAndReorderNothing(t *testing.T) {
 		require.Equal(t, 2, e.keys)
 
 		kv.failures = 100
-		require.Equal(t, exitUnknown, exitCode(im.store(t.Context(), batch)))
+		require.Equal(t, exitUnknown, exitCode(im.storeBatch(t.Context(), batch)))
 	})
 }

@@ -17,7 +17,7 @@ import (
 
 func undoCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "undo --from URL --since TIME --until TIME", Args: takes(0, 0), Short: "Take back the writes to a prefix or group, with the values of an archive",
+		Use: "undo --from URL --since TIME --until TIME", Args: argCountBetween(0, 0), Short: "Take back the writes to a prefix or group, with the values of an archive",
 		Long: `Take back the writes to a prefix or group, with the values of an archive.
 
 Keys that were written between the two times get their earlier value again, or
@@ -26,19 +26,19 @@ and skipped, and so are counters, sets and maps. It is safe to repeat.`,
 		Example: `  kvctl undo --from $ARCHIVE --since $DEPLOYED --until $STOPPED --prefix cart/ --dry-run`,
 	}
 	var (
-		access       archiveAccess
+		access       archiveFlags
 		since, until time.Time
 	)
 	f := cmd.Flags()
 	from := f.String("from", "", "the `URL` of the cluster's archive: "+urlForms)
-	f.Var(parsedBy(&since, "time", parseBefore), "since", "when the bad writes began, such as 2026-01-02T09:00:00Z, or how long ago")
-	f.Var(parsedBy(&until, "time", parseBefore), "until", "when they ended; 0s is now")
+	f.Var(newParsedFlag(&since, "time", parseTimeOrAge), "since", "when the bad writes began, such as 2026-01-02T09:00:00Z, or how long ago")
+	f.Var(newParsedFlag(&until, "time", parseTimeOrAge), "until", "when they ended; 0s is now")
 	prefix := f.String("prefix", "", "the `text` that the keys begin with")
-	group := addGroup(cmd)
+	group := addGroupFlag(cmd)
 	dry := f.Bool("dry-run", false, "only list what it would do")
 	access.addFlags(f)
 	return withRemote(cmd, func(ctx context.Context, r *remote, _ []string) error {
-		selected, err := group.orPrefix(*prefix)
+		selected, err := group.scanPrefix(*prefix)
 		switch {
 		case err != nil || selected == "":
 			return cmp.Or(err, usagef("name the keys with --prefix or --group, so that locks and other data stay as they are"))
@@ -61,28 +61,28 @@ and skipped, and so are counters, sets and maps. It is safe to repeat.`,
 		if err != nil && done == nil {
 			return err
 		}
-		return cmp.Or(err, printUndone(out, group, done, *dry))
+		return cmp.Or(err, printUndoResults(out, group, done, *dry))
 	})
 }
 
-// printUndone prints a line for each key, and the counts aside.
-func printUndone(out *output, group *groupFlag, done []backup.Undone, dry bool) error {
+// printUndoResults prints a line for each key, and the counts aside.
+func printUndoResults(out *output, group *groupFlag, done []backup.Undone, dry bool) error {
 	w := bufio.NewWriter(out.stdout)
 	counts := map[backup.Action]int{}
 	for _, u := range done {
 		counts[u.Action]++
-		named := jsonOf(kvstore.Item{Key: u.Key})
+		named := itemToJSON(kvstore.Item{Key: u.Key})
 		out.print(w, struct {
 			records.Object
 			Action backup.Action `json:"action"`
 			Why    string        `json:"why,omitempty"`
-		}{records.Object{Group: named.Group, Key: named.Key}, u.Action, u.Why}, strings.TrimSpace(fmt.Sprintf("%s\t%s\t%s", u.Action, group.shown(u.Key), u.Why)))
+		}{records.Object{Group: named.Group, Key: named.Key}, u.Action, u.Why}, strings.TrimSpace(fmt.Sprintf("%s\t%s\t%s", u.Action, group.displayKey(u.Key), u.Why)))
 	}
 	err := w.Flush()
 	text := fmt.Sprintf("%d restored, %d deleted, %d skipped", counts[backup.Restored], counts[backup.Deleted], counts[backup.Skipped])
 	if dry {
 		text = "a dry run, which has written nothing; it would be " + text
 	}
-	out.aside(object{"restored": counts[backup.Restored], "deleted": counts[backup.Deleted], "skipped": counts[backup.Skipped], "dry_run": dry}, text)
+	out.printToStderr(jsonObject{"restored": counts[backup.Restored], "deleted": counts[backup.Deleted], "skipped": counts[backup.Skipped], "dry_run": dry}, text)
 	return err
 }

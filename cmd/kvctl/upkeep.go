@@ -12,12 +12,12 @@ import (
 
 func repairCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "repair", Args: takes(0, 0), Short: "Compare a node's data with the other owners' now, and fill the gaps",
+		Use: "repair", Args: argCountBetween(0, 0), Short: "Compare a node's data with the other owners' now, and fill the gaps",
 		Example: "  kvctl repair --node n2",
 	}
-	id := addNode(cmd)
+	id := addNodeFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
-		node, failed := r.one(*id)
+		node, failed := r.targetNode(*id)
 		if failed != nil {
 			return failed
 		}
@@ -43,13 +43,13 @@ func repairCommand(out *output) *cobra.Command {
 		if missed != nil && exitCode(failed) == exitFailed { // a member that is down has no error of its own
 			failed = exitf(exitRetry, "%v\nrepair again when all members answer", failed)
 		}
-		return cmp.Or(failed, out.result(object{"differed": differed, "sent": sent, "received": received, "compared": list(compared), "failed": list(missed)}, text))
+		return cmp.Or(failed, out.printResult(jsonObject{"differed": differed, "sent": sent, "received": received, "compared": nonNilSlice(compared), "failed": nonNilSlice(missed)}, text))
 	})
 }
 
 func upgradeCommand(out *output) *cobra.Command {
 	return withCluster(&cobra.Command{
-		Use: "upgrade", Args: takes(0, 0), Short: "Begin the newest format, for good, once all members run this version",
+		Use: "upgrade", Args: argCountBetween(0, 0), Short: "Begin the newest format, for good, once all members run this version",
 		Long: `Begin the newest format that all members know. Conditions, locks and the level strong need
 format 3, which also makes updates safe against concurrent deletes. In format 4 proxies have no vote.
 
@@ -76,6 +76,6 @@ and later backups. Upgrade all members first. No data is rewritten, and calls go
 		if after.Format < 4 {
 			text += "; format 4 needs all members to run a version later than 0.3.0"
 		}
-		return out.result(object{"done": true, "format": after.Format, "begun": begun}, text)
+		return out.printResult(jsonObject{"done": true, "format": after.Format, "begun": begun}, text)
 	})
 }

@@ -15,7 +15,7 @@ import (
 
 func watchCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "watch [KEY]", Args: takes(0, 1), Short: "Follow a key, a group or a prefix",
+		Use: "watch [KEY]", Args: argCountBetween(0, 1), Short: "Follow a key, a group or a prefix",
 		Long: `Follow a key, a group or a prefix, until interrupted.
 
 It prints the present values as "stored", then "caught_up", then "stored", "deleted" and "expired"
@@ -27,8 +27,8 @@ With --prefix all keys of the cluster are read at first, with --group only that 
   kvctl watch --group flags -o json
   kvctl watch --prefix session/ --limit 1`,
 	}
-	level := addLevel(cmd)
-	group := addGroup(cmd)
+	level := addLevelFlag(cmd)
+	group := addGroupFlag(cmd)
 	f := cmd.Flags()
 	f.Lookup("level").Usage = "how many replicas must answer: quorum, local-quorum, each-quorum or all (default quorum, or the node's if that is more)"
 	key := f.String("key", "", "the same as the argument")
@@ -84,7 +84,7 @@ func eventJSON(e kvstore.Event) any {
 		Cursor kvstore.WatchCursor `json:"cursor"`
 	}
 	h := head{e.Kind.String(), e.Cursor()}
-	item := jsonOf(e.Item)
+	item := itemToJSON(e.Item)
 	switch {
 	case e.Kind == kvstore.Stored:
 		return struct {
@@ -112,9 +112,9 @@ func eventText(e kvstore.Event, group *groupFlag) string {
 	cells := []string{e.Kind.String()}
 	switch {
 	case e.Kind == kvstore.Stored:
-		cells = append(cells, group.shown(e.Key), textOf(e.Item))
+		cells = append(cells, group.displayKey(e.Key), displayValue(e.Item))
 	case e.Key != "":
-		cells = append(cells, group.shown(e.Key))
+		cells = append(cells, group.displayKey(e.Key))
 	case e.Cause != nil:
 		cells = append(cells, causeOf(e))
 	}

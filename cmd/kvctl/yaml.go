@@ -19,11 +19,11 @@ import (
 // list or map begins.
 func lineOfSyntaxError(text []byte) int {
 	lines := slices.Collect(bytes.Lines(text))
-	return 1 + sort.Search(len(lines)-1, func(i int) bool { return !beginsYAML(bytes.Join(lines[:i+1], nil)) })
+	return 1 + sort.Search(len(lines)-1, func(i int) bool { return !isYAMLPrefix(bytes.Join(lines[:i+1], nil)) })
 }
 
-// beginsYAML reports whether a text is YAML once its brackets are closed. The files of kvctl nest three deep.
-func beginsYAML(text []byte) bool {
+// isYAMLPrefix reports whether a text is YAML once its brackets are closed. The files of kvctl nest three deep.
+func isYAMLPrefix(text []byte) bool {
 	return slices.ContainsFunc([]string{"", "]", "}", "]}", "}]", "]}]"}, func(closing string) bool {
 		return isYAML(slices.Concat(text, []byte(closing)))
 	})
@@ -37,8 +37,8 @@ func isYAML(text []byte) bool {
 	}
 }
 
-// inUTF8 decodes a file by its byte order mark, if it has one. PowerShell and Notepad write those.
-func inUTF8(text []byte) []byte {
+// toUTF8 decodes a file by its byte order mark, if it has one. PowerShell and Notepad write those.
+func toUTF8(text []byte) []byte {
 	decoded, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), text)
 	if err != nil || bytes.ContainsRune(decoded, '\ufffd') {
 		return text // the parser of YAML refuses what is no text
@@ -49,8 +49,8 @@ func inUTF8(text []byte) []byte {
 // jsonEscapes matches each escape in a string of JSON, and a surrogate pair as one.
 var jsonEscapes = regexp.MustCompile(`(?i)\\ud[89ab]..\\ud[c-f]..|\\.`)
 
-// asYAML rewrites the escapes that only JSON has, if text is JSON: those of slashes, and surrogate pairs.
-func asYAML(text []byte) []byte {
+// convertJSONEscapes rewrites the escapes that only JSON has, if text is JSON: those of slashes, and surrogate pairs.
+func convertJSONEscapes(text []byte) []byte {
 	if !json.Valid(text) {
 		return text
 	}

@@ -18,24 +18,24 @@ const (
 var (
 	// sepLine is Excel's way to name the delimiter.
 	sepLine = regexp.MustCompile(`^\x{feff}?"?sep=([[:punct:]\t])"?[\r\n]`)
-	// usualName matches words that are more likely the name of a column than data.
-	usualName = regexp.MustCompile(`(?i)^\s*(keys?|values?|val|id|\w+_id|sku|name|data|content|text|email|description)\s*$`)
+	// commonColumnName matches words that are more likely the name of a column than data.
+	commonColumnName = regexp.MustCompile(`(?i)^\s*(keys?|values?|val|id|\w+_id|sku|name|data|content|text|email|description)\s*$`)
 	// expiryName matches what other programs call an expiry.
 	expiryName = regexp.MustCompile(`(?i)expir|^exp$|ttl|deadline|until|max.?age`)
-	// plainName matches names that any shell takes in double quotes.
-	plainName = regexp.MustCompile(`^\pL[\pL\d _.-]{0,39}$`)
+	// shellSafeName matches names that any shell takes in double quotes.
+	shellSafeName = regexp.MustCompile(`^\pL[\pL\d _.-]{0,39}$`)
 )
 
 // A sampleRow is a row near the start of a file that is neither blank nor malformed.
 type sampleRow struct {
-	cells       []string
-	first, last int // lines
+	cells               []string
+	firstLine, lastLine int // lines
 }
 
 // detectLayout finds the delimiter under which the file has a header, or else the one under
 // which most rows are pairs.
-func detectLayout(sample []byte, o *Options) (layout, error) {
-	var best layout
+func detectLayout(sample []byte, o *Options) (csvLayout, error) {
+	var best csvLayout
 	candidates := []byte(delimiters)
 	if m := sepLine.FindSubmatch(sample); m != nil {
 		candidates = bytes.Clone(m[1])
@@ -53,92 +53,92 @@ func detectLayout(sample []byte, o *Options) (layout, error) {
 	})
 	bestScore := -1
 	for _, d := range candidates {
-		l := layout{delimiter: d, dataLine: best.dataLine}
-		rows := l.sample(sample)
-		if i := headerIn(rows, o); i >= 0 {
-			err := l.byNames(rows[:i], rows[i], o)
+		l := csvLayout{delimiter: d, dataLine: best.dataLine}
+		rows := l.readSampleRows(sample)
+		if i := findHeaderRow(rows, o); i >= 0 {
+			err := l.mapColumnsByName(rows[:i], rows[i], o)
 			return l, err
 		}
-		if s := score(rows); s > bestScore || (s == bestScore && s > 0 && d == '\t') { // text has few tabs, and 'kvctl scan' prints them
+		if s := delimiterScore(rows); s > bestScore || (s == bestScore && s > 0 && d == '\t') { // text has few tabs, and 'kvctl scan' prints them
 			best = l
 			bestScore = s
 		}
 	}
-	err := best.byNumbers(best.sample(sample), o)
+	err := best.mapColumnsByPosition(best.readSampleRows(sample), o)
 	return best, err
 }
 
-func (l *layout) sample(sample []byte) (rows []sampleRow) {
-	for t := newText(buffered(bytes.NewReader(sample))); t.err == nil && len(rows) < sampleRows; {
-		if cells, err := l.row(t); err == nil && width(cells) > 0 && t.first >= l.dataLine {
-			rows = append(rows, sampleRow{cells, t.first, t.last})
+func (l *csvLayout) readSampleRows(sample []byte) (rows []sampleRow) {
+	for t := newTextScanner(newBufferedReader(bytes.NewReader(sample))); t.err == nil && len(rows) < sampleRows; {
+		if cells, err := l.readRow(t); err == nil && countUsedCells(cells) > 0 && t.firstLine >= l.dataLine {
+			rows = append(rows, sampleRow{cells, t.firstLine, t.lastLine})
 		}
 	}
 	return rows
 }
 
-// score counts the rows that have several cells. That they are pairs only breaks a tie.
-func score(rows []sampleRow) (n int) {
+// delimiterScore counts the rows that have several cells. That they are pairs only breaks a tie.
+func delimiterScore(rows []sampleRow) (n int) {
 	for _, r := range rows {
 		if len(r.cells) > 1 {
 			n += sampleRows
 		}
-		if width(r.cells) == 2 {
+		if countUsedCells(r.cells) == 2 {
 			n++
 		}
 	}
 	return n
 }
 
-// headerIn finds the row that names key and value, or gives -1. Only titles and comments
+// findHeaderRow finds the row that names key and value, or gives -1. Only titles and comments
 // may be above it, unless the options say that there is a header.
-func headerIn(rows []sampleRow, o *Options) int {
+func findHeaderRow(rows []sampleRow, o *Options) int {
 	for i, r := range rows {
 		has := func(field string) bool {
-			return slices.ContainsFunc(r.cells, func(c string) bool { return strings.HasPrefix(o.column(c), field) })
+			return slices.ContainsFunc(r.cells, func(c string) bool { return strings.HasPrefix(o.fieldForColumn(c), field) })
 		}
 		if !o.NoHeader && has("key") && has("value") {
 			return i
 		}
-		if !o.Header && width(r.cells) > 1 && !strings.HasPrefix(r.cells[0], "#") {
+		if !o.Header && countUsedCells(r.cells) > 1 && !strings.HasPrefix(r.cells[0], "#") {
 			break
 		}
 	}
 	return -1
 }
 
-// column is field for the cell of a header. A number is a position, never a name.
-func (o *Options) column(cell string) string {
+// fieldForColumn is field for the cell of a header. A number is a position, never a name.
+func (o *Options) fieldForColumn(cell string) string {
 	if _, err := strconv.Atoi(cell); err == nil {
 		return ""
 	}
-	return o.field(strings.Trim(cell, ` "'`))
+	return o.fieldForName(strings.Trim(cell, ` "'`))
 }
 
-func (o *Options) columns(header []string) (names []string) {
+func (o *Options) fieldsForHeader(header []string) (names []string) {
 	for _, cell := range header {
-		names = append(names, o.column(cell))
+		names = append(names, o.fieldForColumn(cell))
 	}
 	return names
 }
 
-// byNames takes the columns from a header.
-func (l *layout) byNames(above []sampleRow, header sampleRow, o *Options) error {
+// mapColumnsByName takes the columns from a header.
+func (l *csvLayout) mapColumnsByName(above []sampleRow, header sampleRow, o *Options) error {
 	l.setHeader(header)
 	if len(above) > 0 {
-		l.omit("the header is in line %d; what is above it is left out", header.first)
+		l.noteOmission("the header is in line %d; what is above it is left out", header.firstLine)
 	}
 	l.named = true
 	var unused []string
-	for _, cell := range l.header[:width(l.header)] {
-		name := o.column(cell)
+	for _, cell := range l.header[:countUsedCells(l.header)] {
+		name := o.fieldForColumn(cell)
 		switch {
 		case name == "":
 			unused = append(unused, cell)
 		case slices.Contains(l.columns, name):
-			return fmt.Errorf("line %d has the column %q twice; rename one", header.first, name)
+			return fmt.Errorf("line %d has the column %q twice; rename one", header.firstLine, name)
 		case strings.Contains(cell, "'"):
-			return fmt.Errorf("line %d has cells in single quotes; save the file with double quotes", header.first)
+			return fmt.Errorf("line %d has cells in single quotes; save the file with double quotes", header.firstLine)
 		}
 		l.columns, l.padded = append(l.columns, name), l.padded || strings.Trim(cell, " ") != cell
 	}
@@ -146,19 +146,19 @@ func (l *layout) byNames(above []sampleRow, header sampleRow, o *Options) error 
 		l.note("the header has blanks around its names, so blanks around cells are left out")
 	}
 	if unused != nil {
-		l.omit("the columns %.40q are left out%s", unused, renameAdvice(unused...))
+		l.noteOmission("the columns %.40q are left out%s", unused, renameAdvice(unused...))
 	}
 	return nil
 }
 
-// byNumbers takes the columns by their positions.
-func (l *layout) byNumbers(rows []sampleRow, o *Options) error {
+// mapColumnsByPosition takes the columns by their positions.
+func (l *csvLayout) mapColumnsByPosition(rows []sampleRow, o *Options) error {
 	l.columns = []string{"key", "value"}
 	if len(rows) == 0 {
 		return nil
 	}
 	first := rows[0]
-	shown := fmt.Sprintf("line %d, %.40q,", first.first, first.cells[:min(len(first.cells), 12)])
+	shown := fmt.Sprintf("line %d, %.40q,", first.firstLine, first.cells[:min(len(first.cells), 12)])
 	if o.KeyField != "" || o.ValueField != "" {
 		l.columns = make([]string, len(first.cells))
 		for _, c := range [][2]string{{"key", cmp.Or(o.KeyField, "1")}, {"value", cmp.Or(o.ValueField, "2")}} {
@@ -170,13 +170,13 @@ func (l *layout) byNumbers(rows []sampleRow, o *Options) error {
 		}
 	}
 	names := slices.IndexFunc(rows, func(r sampleRow) bool {
-		return len(r.cells) > 1 && usualName.MatchString(r.cells[0]) && usualName.MatchString(r.cells[1])
+		return len(r.cells) > 1 && commonColumnName.MatchString(r.cells[0]) && commonColumnName.MatchString(r.cells[1])
 	})
-	likely := names == 0 || o.column(first.cells[0]) == "key"
-	wide := width(first.cells) > len(l.columns)
+	likely := names == 0 || o.fieldForColumn(first.cells[0]) == "key"
+	wide := countUsedCells(first.cells) > len(l.columns)
 	switch {
 	case wide && (o.Header || (likely && !o.NoHeader)):
-		return fmt.Errorf("%s has more than two columns; choose those of the key and the value, as in %s", shown, fieldFlags(first.cells))
+		return fmt.Errorf("%s has more than two columns; choose those of the key and the value, as in %s", shown, suggestFieldFlags(first.cells))
 	case wide && o.NoHeader:
 		l.note("%s has more than two columns; choose two, as in --key-field 1 --value-field 2", shown)
 	case o.Header:
@@ -184,21 +184,21 @@ func (l *layout) byNumbers(rows []sampleRow, o *Options) error {
 	case o.NoHeader:
 	case likely:
 		return fmt.Errorf("%s may be a header; say --header or --no-header, or name columns with --key-field and --value-field", shown)
-	case names > 0 && headerIn(rows[names:], o) == 0:
-		return fmt.Errorf("line %d may be a header; say --header to begin there, or --no-header", rows[names].first)
+	case names > 0 && findHeaderRow(rows[names:], o) == 0:
+		return fmt.Errorf("line %d may be a header; say --header to begin there, or --no-header", rows[names].firstLine)
 	case wide:
-		l.note("%s is taken as data; if it is a header, choose two columns, as in %s; if not, give their numbers", shown, fieldFlags(first.cells))
+		l.note("%s is taken as data; if it is a header, choose two columns, as in %s; if not, give their numbers", shown, suggestFieldFlags(first.cells))
 	default:
 		l.note("%s is taken as data; if it is a header, say --header", shown)
 	}
 	return nil
 }
 
-// fieldFlags are the flags that choose the first two columns of a header.
-func fieldFlags(header []string) string {
+// suggestFieldFlags are the flags that choose the first two columns of a header.
+func suggestFieldFlags(header []string) string {
 	key := strings.TrimSpace(header[0])
 	value := strings.TrimSpace(header[1])
-	if !plainName.MatchString(key) || !plainName.MatchString(value) || strings.EqualFold(key, value) {
+	if !shellSafeName.MatchString(key) || !shellSafeName.MatchString(value) || strings.EqualFold(key, value) {
 		return "--header --key-field 1 --value-field 2"
 	}
 	return fmt.Sprintf("--key-field %q --value-field %q", key, value)
@@ -215,12 +215,14 @@ func renameAdvice(names ...string) (advice string) {
 	return advice
 }
 
-func (l *layout) setHeader(r sampleRow) {
-	l.header, l.dataLine, l.narrowest = r.cells, r.last+1, width(r.cells)
+func (l *csvLayout) setHeader(r sampleRow) {
+	l.header, l.dataLine, l.minCells = r.cells, r.lastLine+1, countUsedCells(r.cells)
 }
 
-func (l *layout) omit(format string, a ...any) {
+func (l *csvLayout) noteOmission(format string, a ...any) {
 	l.omissions = append(l.omissions, fmt.Sprintf(format, a...))
 }
 
-func (l *layout) note(format string, a ...any) { l.notes = append(l.notes, fmt.Sprintf(format, a...)) }
+func (l *csvLayout) note(format string, a ...any) {
+	l.notes = append(l.notes, fmt.Sprintf(format, a...))
+}

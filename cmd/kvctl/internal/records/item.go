@@ -10,33 +10,33 @@ import (
 	"example.com/kvstore"
 )
 
-// An item is a key as get, scan and watch print it with -o json, and as HTTP serves it. It differs
+// An printedItem is a key as get, scan and watch print it with -o json, and as HTTP serves it. It differs
 // from a record: "group" is the key's group, null is no value, and there may be siblings.
-type item struct {
+type printedItem struct {
 	Value    json.RawMessage
 	Kind     string
 	Version  *kvstore.Version
 	Modified time.Time
 	Expires  json.RawMessage
-	Siblings []item
+	Siblings []printedItem
 }
 
-// itemIn gives nil unless a JSON object is an item. Its version tells it from the objects of other programs.
-func itemIn(object []byte) *item {
-	var it item
+// parsePrintedItem gives nil unless a JSON object is an item. Its version tells it from the objects of other programs.
+func parsePrintedItem(object []byte) *printedItem {
+	var it printedItem
 	if !bytes.Contains(object, []byte(`"version"`)) || json.Unmarshal(object, &it) != nil {
 		return nil
 	}
-	if it.Version == nil || (it.Modified.IsZero() && !it.absent()) {
+	if it.Version == nil || (it.Modified.IsZero() && !it.isAbsent()) {
 		return nil
 	}
 	return &it
 }
 
-func (it item) absent() bool { return string(it.Value) == "null" }
+func (it printedItem) isAbsent() bool { return string(it.Value) == "null" }
 
-// describesItem reports whether a field of an item says nothing that an import would keep.
-func describesItem(name string) bool {
+// isItemMetadata reports whether a field of an item says nothing that an import would keep.
+func isItemMetadata(name string) bool {
 	return slices.Contains([]string{"version", "modified", "kind", "type", "content", "siblings", "event", "cursor"}, name)
 }
 
@@ -44,15 +44,15 @@ var errAbsent = errors.New("the key had no value when this was printed; leave th
 
 // records gives the fields of each of the item's values, the newest last, as export would have written
 // them. f are those of the item itself.
-func (it item) records(f fields) (all []fields, err error) {
-	if it.absent() {
+func (it printedItem) records(f fields) (all []fields, err error) {
+	if it.isAbsent() {
 		return nil, errAbsent
 	}
-	if it.merged() {
+	if it.isMergedValue() {
 		return []fields{f}, nil
 	}
 	for _, sibling := range slices.Backward(it.Siblings) {
-		if sibling.Value == nil || sibling.absent() {
+		if sibling.Value == nil || sibling.isAbsent() {
 			continue
 		}
 		one := fields{}
@@ -76,11 +76,11 @@ func (it item) records(f fields) (all []fields, err error) {
 	return all, nil
 }
 
-// merged reports whether the item's own value stands for all its siblings: it is the state that they
+// isMergedValue reports whether the item's own value stands for all its siblings: it is the state that they
 // merge into, or the result of a merge function.
-func (it item) merged() bool {
+func (it printedItem) isMergedValue() bool {
 	if it.Kind != "" {
-		return !slices.ContainsFunc(it.Siblings, func(s item) bool { return s.Kind == "" && string(s.Value) != `""` })
+		return !slices.ContainsFunc(it.Siblings, func(s printedItem) bool { return s.Kind == "" && string(s.Value) != `""` })
 	}
-	return !slices.ContainsFunc(it.Siblings, func(s item) bool { return bytes.Equal(s.Value, it.Value) })
+	return !slices.ContainsFunc(it.Siblings, func(s printedItem) bool { return bytes.Equal(s.Value, it.Value) })
 }

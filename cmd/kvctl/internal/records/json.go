@@ -16,38 +16,40 @@ const wholeObject = "."
 var (
 	// objectLine finds a line that begins a JSON object.
 	objectLine = regexp.MustCompile(`(?m)^\x{feff}?[ \t]*\{\s*"[^"]+"\s*:`)
-	// document matches the start of an array of objects, or of an indented object.
-	document = regexp.MustCompile(`^\x{feff}?\s*(\[\s*(\{|\]\s*$)|\{[ \t]*[\r\n]\s*")`)
+	// documentStart matches the start of an array of objects, or of an indented object.
+	documentStart = regexp.MustCompile(`^\x{feff}?\s*(\[\s*(\{|\]\s*$)|\{[ \t]*[\r\n]\s*")`)
 	// escapes finds those of a JSON string; its group is half a surrogate pair.
 	escapes = regexp.MustCompile(`(?i)\\ud[89ab]..\\ud[c-f]..|(\\ud[89a-f]..)|\\.`)
 )
 
-func looksLikeJSON(sample []byte) bool { return document.Match(sample) || objectLine.Match(sample) }
+func looksLikeJSON(sample []byte) bool {
+	return documentStart.Match(sample) || objectLine.Match(sample)
+}
 
 // A jsonReader reads an object from each line, so that a bad one spoils no other. In a document,
 // objects end where their braces do.
 type jsonReader struct {
-	text              *text
+	scanner           *textScanner
 	options           *Options
 	document, inArray bool
 }
 
-func newJSONReader(t *text, sample []byte, o *Options) *jsonReader {
-	return &jsonReader{text: t, options: o, document: document.Match(sample)}
+func newJSONReader(t *textScanner, sample []byte, o *Options) *jsonReader {
+	return &jsonReader{scanner: t, options: o, document: documentStart.Match(sample)}
 }
 
-func (r *jsonReader) next() ([]fields, error) {
-	t := r.text
-	t.begin()
+func (r *jsonReader) nextRecords() ([]fields, error) {
+	t := r.scanner
+	t.beginRecord()
 	if r.document {
-		r.keepElement()
+		r.readElement()
 	} else {
-		for c, ok := t.read(); ok && !t.lineEnded(); c, ok = t.read() {
-			t.keep(c)
-			t.keepPlain('\n')
+		for c, ok := t.readByte(); ok && !t.lineEnded(); c, ok = t.readByte() {
+			t.appendBytes(c)
+			t.appendUntil('\n')
 		}
 	}
-	switch object := bytes.Trim(t.kept.Bytes(), " \t\r\n,\x1a"); {
+	switch object := bytes.Trim(t.record.Bytes(), " \t\r\n,\x1a"); {
 	case t.tooLong:
 		return nil, errTooLong
 	case t.err != nil && r.inArray:
@@ -55,17 +57,17 @@ func (r *jsonReader) next() ([]fields, error) {
 	case len(object) == 0:
 		return nil, nil
 	default:
-		return r.fields(object)
+		return r.parseObject(object)
 	}
 }
 
-// keepElement reads one element of a document, or one byte of what is between them.
-func (r *jsonReader) keepElement() {
-	t := r.text
+// readElement reads one element of a document, or one byte of what is between them.
+func (r *jsonReader) readElement() {
+	t := r.scanner
 	depth := 0
 	quoted := false
 	escaped := false
-	for c, ok := t.read(); ok; c, ok = t.read() {
+	for c, ok := t.readByte(); ok; c, ok = t.readByte() {
 		switch {
 		case quoted:
 			quoted = escaped || c != '"'
@@ -82,15 +84,15 @@ func (r *jsonReader) keepElement() {
 		case c == '}' || c == ']':
 			depth--
 			if depth <= 0 {
-				t.keep(c)
+				t.appendBytes(c)
 				return
 			}
 		}
-		t.keep(c)
+		t.appendBytes(c)
 	}
 }
 
-func (r *jsonReader) fields(object []byte) ([]fields, error) {
+func (r *jsonReader) parseObject(object []byte) ([]fields, error) {
 	switch {
 	case !utf8.Valid(object):
 		return nil, errNotUTF8
@@ -102,24 +104,24 @@ func (r *jsonReader) fields(object []byte) ([]fields, error) {
 	f := fields{}
 	d := json.NewDecoder(bytes.NewReader(object))
 	if r.options.ValueField == wholeObject {
-		f["value"] = compact(object)
+		f["value"] = compactJSON(object)
 	}
-	var printed *item
-	if r.options.field("key") == "key" {
-		printed = itemIn(object)
+	var printed *printedItem
+	if r.options.fieldForName("key") == "key" {
+		printed = parsePrintedItem(object)
 	}
 	for d.Token(); d.More(); { // the object is valid, so the decoder cannot fail
 		var raw json.RawMessage
 		name, _ := d.Token()
 		d.Decode(&raw)
-		field := r.options.field(name.(string))
+		field := r.options.fieldForName(name.(string))
 		switch {
 		case field != "":
 		case printed != nil && name == "group":
 			field = "group"
-		case printed != nil && describesItem(name.(string)):
+		case printed != nil && isItemMetadata(name.(string)):
 		case string(raw) != "null" && r.options.ValueField != wholeObject:
-			r.text.doubt(fmt.Sprintf("the field %.40q is left out%s", name, renameAdvice(name.(string))))
+			r.scanner.warn(fmt.Sprintf("the field %.40q is left out%s", name, renameAdvice(name.(string))))
 		}
 		if err := f.setJSON(field, raw); err != nil {
 			return nil, err
@@ -128,7 +130,7 @@ func (r *jsonReader) fields(object []byte) ([]fields, error) {
 	if printed != nil && f.has("group") && !f.has("key") { // HTTP leaves an empty name out
 		f["key"] = ""
 	}
-	if printed != nil && r.options.field("value") == "value" {
+	if printed != nil && r.options.fieldForName("value") == "value" {
 		return printed.records(f)
 	}
 	return []fields{f}, nil
@@ -144,11 +146,11 @@ func (f fields) setJSON(name string, raw []byte) error {
 		var s string
 		json.Unmarshal(raw, &s)
 		f[name] = s
-		if strings.ContainsRune(s, utf8.RuneError) && hasHalfPair(raw) {
+		if strings.ContainsRune(s, utf8.RuneError) && hasUnpairedSurrogate(raw) {
 			return fmt.Errorf("the %s has half a surrogate pair, which is no text; give bytes in base64", name)
 		}
 	default:
-		text := compact(raw)
+		text := compactJSON(raw)
 		if rest, ok := strings.CutPrefix(text, `{"base64":"`); ok && strings.Count(rest, `"`) == 1 && (name == "group" || name == "key" || name == "value") {
 			return f.setJSON(name+"_base64", []byte(`"`+strings.TrimSuffix(rest, "}")))
 		}
@@ -160,8 +162,8 @@ func (f fields) setJSON(name string, raw []byte) error {
 	return nil
 }
 
-// hasHalfPair finds what package json silently turns into U+FFFD.
-func hasHalfPair(raw []byte) bool {
+// hasUnpairedSurrogate finds what package json silently turns into U+FFFD.
+func hasUnpairedSurrogate(raw []byte) bool {
 	for at := escapes.FindSubmatchIndex(raw); at != nil; at = escapes.FindSubmatchIndex(raw) {
 		if at[2] >= 0 {
 			return true
@@ -171,7 +173,7 @@ func hasHalfPair(raw []byte) bool {
 	return false
 }
 
-func compact(valid []byte) string {
+func compactJSON(valid []byte) string {
 	var b bytes.Buffer
 	json.Compact(&b, valid)
 	return b.String()

@@ -22,9 +22,9 @@ const (
 	bom         = "\ufeff"
 
 	// maxNotes bounds the different doubts that are told of, since each record may have new names.
-	maxNotes  = 32
-	moreNotes = "more is left out, which is not named any more; --strict names each record"
-	notStrict = "--strict refuses that"
+	maxNotes     = 32
+	moreNotes    = "more is left out, which is not named any more; --strict names each record"
+	strictSuffix = "--strict refuses that"
 )
 
 var (
@@ -52,13 +52,13 @@ type Options struct {
 // else, and must not change their keys. Only that of an item does.
 const groupField = "key_group"
 
-// field gives the part of a record that a name in the file stands for, or "".
-func (o *Options) field(name string) string {
-	key := cmp.Or(folded(o.KeyField), "key")
-	switch name = folded(name); name {
+// fieldForName gives the part of a record that a name in the file stands for, or "".
+func (o *Options) fieldForName(name string) string {
+	key := cmp.Or(normalizeName(o.KeyField), "key")
+	switch name = normalizeName(name); name {
 	case key:
 		return "key"
-	case cmp.Or(folded(o.ValueField), "value"):
+	case cmp.Or(normalizeName(o.ValueField), "value"):
 		return "value"
 	case groupField:
 		if key == "key" {
@@ -72,17 +72,19 @@ func (o *Options) field(name string) string {
 	return ""
 }
 
-// folded is a name without regard to its case and blanks: " Key  Group" is "key_group".
-func folded(name string) string { return strings.Join(strings.Fields(strings.ToLower(name)), "_") }
+// normalizeName is a name without regard to its case and blanks: " Key  Group" is "key_group".
+func normalizeName(name string) string {
+	return strings.Join(strings.Fields(strings.ToLower(name)), "_")
+}
 
 // A Reader gives the records of a file.
 type Reader struct {
 	options Options
-	text    *text
+	scanner *textScanner
 	next    func() ([]fields, error) // nil and no error: something to skip
 	pending []Record                 // of the present line, which may have siblings
-	source  source
-	told    map[string]bool // the doubts that Options.Note has got
+	source  decodedInput
+	warned  map[string]bool // the doubts that Options.Note has got
 }
 
 // NewReader judges a file by its start. It fails if no record could be read with certainty.
@@ -90,7 +92,7 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 	if o.Note == nil {
 		o.Note = func(string) {}
 	}
-	src, err := decode(file, &o)
+	src, err := decodeInput(file, &o)
 	if err != nil {
 		return nil, err
 	}
@@ -101,9 +103,9 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 			o.Note("the file is empty")
 		}
 	}
-	r := &Reader{options: o, text: newText(src.in), source: src, told: map[string]bool{}}
+	r := &Reader{options: o, scanner: newTextScanner(src.in), source: src, warned: map[string]bool{}}
 	if o.Format == JSONL || (o.Format == "" && looksLikeJSON(sample)) {
-		r.next = newJSONReader(r.text, sample, &o).next
+		r.next = newJSONReader(r.scanner, sample, &o).nextRecords
 		return r, nil
 	}
 	if o.ValueField == wholeObject {
@@ -114,18 +116,18 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 		return nil, err
 	}
 	if o.Strict && l.omissions != nil {
-		return nil, fmt.Errorf("%s; %s", strings.Join(l.omissions, "; "), notStrict)
+		return nil, fmt.Errorf("%s; %s", strings.Join(l.omissions, "; "), strictSuffix)
 	}
 	for _, note := range append(l.notes, l.omissions...) {
 		o.Note(note)
 	}
-	r.next = func() ([]fields, error) { return l.next(r.text, &o) }
+	r.next = func() ([]fields, error) { return l.nextRecord(r.scanner, &o) }
 	return r, nil
 }
 
 // Read gives the next record, a *Refusal, or the error that ends the file: io.EOF if it is whole.
 func (r *Reader) Read() (Record, error) {
-	t := r.text
+	t := r.scanner
 	for len(r.pending) == 0 && t.err == nil {
 		all, err := r.next()
 		if t.err != nil && t.err != io.EOF { // half a record is none
@@ -133,15 +135,15 @@ func (r *Reader) Read() (Record, error) {
 		}
 		for i := 0; i < len(all) && err == nil; i++ {
 			var rec Record
-			rec, err = r.record(all[i])
+			rec, err = r.parseRecord(all[i])
 			r.pending = append(r.pending, rec)
 		}
 		if err == nil {
-			err = r.settleDoubts()
+			err = r.reportWarnings()
 		}
 		if err != nil {
 			r.pending = nil
-			return Record{}, r.refusal(err)
+			return Record{}, r.newRefusal(err)
 		}
 	}
 	if len(r.pending) == 0 {
@@ -152,51 +154,51 @@ func (r *Reader) Read() (Record, error) {
 	return rec, nil
 }
 
-func (r *Reader) record(f fields) (Record, error) {
-	if r.source.replaces && bytes.ContainsRune(r.text.kept.Bytes(), utf8.RuneError) {
+func (r *Reader) parseRecord(f fields) (Record, error) {
+	if r.source.usesReplacementChar && bytes.ContainsRune(r.scanner.record.Bytes(), utf8.RuneError) {
 		return Record{}, errNotUTF8
 	}
-	rec, err := f.record()
-	rec.Line = r.text.first
+	rec, err := f.toRecord()
+	rec.Line = r.scanner.firstLine
 	switch hasTTL := strings.TrimSpace(f["ttl"]) != ""; {
 	case hasTTL && !rec.Expires.IsZero():
-		r.text.doubt("the ttl is left out where expires is given too")
+		r.scanner.warn("the ttl is left out where expires is given too")
 	case hasTTL && rec.TTL == 0 && err == nil:
-		r.text.doubt("a ttl of 0 is left out, so the record does not expire by it")
+		r.scanner.warn("a ttl of 0 is left out, so the record does not expire by it")
 	}
 	return rec, err
 }
 
-// settleDoubts tells of each doubt about the present record once in a file, or refuses the record.
-func (r *Reader) settleDoubts() error {
-	for _, doubt := range r.text.doubts {
+// reportWarnings tells of each doubt about the present record once in a file, or refuses the record.
+func (r *Reader) reportWarnings() error {
+	for _, warning := range r.scanner.warnings {
 		switch {
 		case r.options.Strict:
-			return fmt.Errorf("%s; %s", doubt, notStrict)
-		case r.told[doubt]:
-		case len(r.told) < maxNotes || doubt == unended:
-			r.told[doubt] = true
-			r.options.Note(fmt.Sprintf("line %d: %s", r.text.first, doubt))
-		case !r.told[moreNotes]:
-			r.told[moreNotes] = true
-			r.options.Note(fmt.Sprintf("line %d: %s", r.text.first, moreNotes))
+			return fmt.Errorf("%s; %s", warning, strictSuffix)
+		case r.warned[warning]:
+		case len(r.warned) < maxNotes || warning == missingNewlineWarning:
+			r.warned[warning] = true
+			r.options.Note(fmt.Sprintf("line %d: %s", r.scanner.firstLine, warning))
+		case !r.warned[moreNotes]:
+			r.warned[moreNotes] = true
+			r.options.Note(fmt.Sprintf("line %d: %s", r.scanner.firstLine, moreNotes))
 		}
 	}
 	return nil
 }
 
-func (r *Reader) refusal(err error) *Refusal {
-	t := r.text
+func (r *Reader) newRefusal(err error) *Refusal {
+	t := r.scanner
 	switch {
-	case bytes.Contains(t.kept.Bytes(), []byte(failedExport)):
+	case bytes.Contains(t.record.Bytes(), []byte(failedExport)):
 		err = errors.New("the export that wrote this file failed, so keys are missing; export again")
 	case err == errNotUTF8 && r.source.charset != "":
 		err = fmt.Errorf("the text is not %s; it may be cut off, or need another --charset", r.source.charset)
 	}
-	if t.last > t.first {
-		err = fmt.Errorf("%w (the record goes on to line %d)", err, t.last)
+	if t.lastLine > t.firstLine {
+		err = fmt.Errorf("%w (the record goes on to line %d)", err, t.lastLine)
 	}
-	return &Refusal{Line: t.first, Reason: err.Error(), MoreLines: t.last - t.first}
+	return &Refusal{Line: t.firstLine, Reason: err.Error(), MoreLines: t.lastLine - t.firstLine}
 }
 
 func startsWith(in *bufio.Reader, prefix string) bool {
@@ -204,57 +206,59 @@ func startsWith(in *bufio.Reader, prefix string) bool {
 	return string(start) == prefix
 }
 
-func buffered(r io.Reader) *bufio.Reader { return bufio.NewReaderSize(&sticky{r: r}, sampleBytes) }
+func newBufferedReader(r io.Reader) *bufio.Reader {
+	return bufio.NewReaderSize(&stickyErrorReader{r: r}, sampleBytes)
+}
 
-// A sticky reader repeats its first error, which a Peek would otherwise use up.
-type sticky struct {
+// A stickyErrorReader reader repeats its first error, which a Peek would otherwise use up.
+type stickyErrorReader struct {
 	r   io.Reader
 	err error
 }
 
-func (s *sticky) Read(p []byte) (n int, err error) {
+func (s *stickyErrorReader) Read(p []byte) (n int, err error) {
 	if s.err == nil {
 		n, s.err = s.r.Read(p)
 	}
 	return n, s.err
 }
 
-// A text is read byte by byte. It counts lines, which end with LF, CRLF or CR, and keeps the
+// A textScanner is read byte by byte. It counts lines, which end with LF, CRLF or CR, and keeps the
 // bytes of the present record up to the limit.
-type text struct {
-	in          *bufio.Reader
-	err         error
-	line        int // of the next byte
-	first, last int // lines of the present record
-	kept        bytes.Buffer
-	tooLong     bool
-	doubts      []string // what of the present record is left out, or may be missing
+type textScanner struct {
+	in                  *bufio.Reader
+	err                 error
+	line                int // of the next byte
+	firstLine, lastLine int // lines of the present record
+	record              bytes.Buffer
+	tooLong             bool
+	warnings            []string // what of the present record is left out, or may be missing
 }
 
-func newText(in *bufio.Reader) *text { return &text{in: in, line: 1} }
+func newTextScanner(in *bufio.Reader) *textScanner { return &textScanner{in: in, line: 1} }
 
-// begin starts a record. Files that were joined have a byte order mark before any line.
-func (t *text) begin() {
+// beginRecord starts a record. Files that were joined have a byte order mark before any line.
+func (t *textScanner) beginRecord() {
 	t.skip(bom)
-	t.kept.Reset()
-	t.first = t.line
-	t.last = t.line
+	t.record.Reset()
+	t.firstLine = t.line
+	t.lastLine = t.line
 	t.tooLong = false
-	t.doubts = t.doubts[:0]
+	t.warnings = t.warnings[:0]
 }
 
-func (t *text) doubt(what string) {
-	if len(t.doubts) <= maxNotes {
-		t.doubts = append(t.doubts, what)
+func (t *textScanner) warn(warning string) {
+	if len(t.warnings) <= maxNotes {
+		t.warnings = append(t.warnings, warning)
 	}
 }
 
-func (t *text) read() (c byte, ok bool) {
+func (t *textScanner) readByte() (c byte, ok bool) {
 	c, t.err = t.in.ReadByte()
 	if t.err != nil {
 		return 0, false
 	}
-	t.last = t.line
+	t.lastLine = t.line
 	if c == '\n' || (c == '\r' && !startsWith(t.in, "\n")) {
 		t.line++
 	}
@@ -262,7 +266,7 @@ func (t *text) read() (c byte, ok bool) {
 }
 
 // skip passes s, which has no end of line, if it comes next.
-func (t *text) skip(s string) bool {
+func (t *textScanner) skip(s string) bool {
 	found := startsWith(t.in, s)
 	if found {
 		t.in.Discard(len(s))
@@ -270,24 +274,24 @@ func (t *text) skip(s string) bool {
 	return found
 }
 
-func (t *text) keep(b ...byte) {
-	t.tooLong = t.tooLong || t.kept.Len()+len(b) > MaxRecordBytes
+func (t *textScanner) appendBytes(b ...byte) {
+	t.tooLong = t.tooLong || t.record.Len()+len(b) > MaxRecordBytes
 	if !t.tooLong {
-		t.kept.Write(b)
+		t.record.Write(b)
 	}
 }
 
-// keepPlain is a shortcut: it keeps the buffered bytes before the next special one or end of line.
-func (t *text) keepPlain(special byte) {
+// appendUntil is a shortcut: it keeps the buffered bytes before the next special one or end of line.
+func (t *textScanner) appendUntil(special byte) {
 	ahead, _ := t.in.Peek(min(t.in.Buffered(), 256))
 	for _, c := range []byte{special, '\n', '\r'} {
 		if i := bytes.IndexByte(ahead, c); i >= 0 {
 			ahead = ahead[:i]
 		}
 	}
-	t.keep(ahead...)
+	t.appendBytes(ahead...)
 	t.in.Discard(len(ahead))
 }
 
 // lineEnded reports whether the byte just read was the last of its line.
-func (t *text) lineEnded() bool { return t.line > t.last }
+func (t *textScanner) lineEnded() bool { return t.line > t.lastLine }

@@ -93,12 +93,12 @@ func parseTime(s string) (time.Time, error) {
 // fields are the parts of a record as a file has them, by the names that Options.field gives.
 type fields map[string]string
 
-func (f fields) record() (r Record, err error) {
-	if r.Key, err = f.bytes("key"); err != nil {
+func (f fields) toRecord() (r Record, err error) {
+	if r.Key, err = f.decodeField("key"); err != nil {
 		return r, err
 	}
 	if f.has("group") {
-		group, err := f.bytes("group")
+		group, err := f.decodeField("group")
 		if err != nil {
 			return r, err
 		}
@@ -107,7 +107,7 @@ func (f fields) record() (r Record, err error) {
 	if r.Key == "" {
 		return r, errors.New("the key is empty")
 	}
-	if r.Value, err = f.bytes("value"); err != nil {
+	if r.Value, err = f.decodeField("value"); err != nil {
 		return r, err
 	}
 	if s := strings.TrimSpace(f["expires"]); s != "" {
@@ -124,8 +124,8 @@ func (f fields) has(name string) bool {
 	return isText || isCoded
 }
 
-// bytes decodes the group, the key or the value.
-func (f fields) bytes(name string) (string, error) {
+// decodeField decodes the group, the key or the value.
+func (f fields) decodeField(name string) (string, error) {
 	text := f[name]
 	coded := f[name+"_base64"]
 	switch encoding := strings.TrimSpace(f["encoding"]); {
@@ -143,10 +143,10 @@ func (f fields) bytes(name string) (string, error) {
 		return string(b), nil
 	case !utf8.ValidString(text):
 		return "", errNotUTF8
-	case strings.EqualFold(encoding, percent):
+	case strings.EqualFold(encoding, percentEncoding):
 		return url.PathUnescape(text)
 	case encoding != "":
-		return "", fmt.Errorf("encoding is %.40q; use %q or nothing, or the field %s_base64", encoding, percent, name)
+		return "", fmt.Errorf("encoding is %.40q; use %q or nothing, or the field %s_base64", encoding, percentEncoding, name)
 	}
 	return text, nil
 }

@@ -179,7 +179,7 @@ func TestExportCutAnywhere(t *testing.T) {
 				require.NoError(t, err)
 				got, err := r.Read()
 				got.Line = 0
-				if n <= file.Len()-heldBack {
+				if n <= file.Len()-heldBackBytes {
 					require.IsType(t, &Refusal{}, err, "%q", cut)
 				} else {
 					require.Equal(t, want, got, "%q", cut)
@@ -209,7 +209,7 @@ func TestLongRecordIsNotKept(t *testing.T) {
 	require.NoError(t, err)
 	_, err = r.Read()
 	require.Equal(t, &Refusal{Line: 2, Reason: errTooLong.Error()}, err)
-	require.LessOrEqual(t, r.text.kept.Len(), MaxRecordBytes)
+	require.LessOrEqual(t, r.scanner.record.Len(), MaxRecordBytes)
 	next, err := r.Read()
 	require.NoError(t, err)
 	require.Equal(t, Record{Key: "b", Value: "2", Line: 3}, next)

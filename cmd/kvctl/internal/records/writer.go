@@ -15,14 +15,14 @@ import (
 )
 
 const (
-	// percent is the encoding of a CSV row whose key and value have escapes such as %3D.
-	percent = "percent"
+	// percentEncoding is the encoding of a CSV row whose key and value have escapes such as %3D.
+	percentEncoding = "percent"
 	// failedExport is the last line of a file that lacks records.
 	failedExport = "kvctl: this export is incomplete"
 
 	bufferBytes = 64 << 10
-	// heldBack are the line end and the byte before it, without which no record is read.
-	heldBack = 2
+	// heldBackBytes are the line end and the byte before it, without which no record is read.
+	heldBackBytes = 2
 )
 
 // An Object is a record in JSON. Group, Key and Value are made by Bytes.
@@ -90,7 +90,7 @@ func newWriter(file io.Writer, f Format, groups bool) *Writer {
 	if f == TSV {
 		w.csv.Comma = '\t'
 	}
-	w.row(groupField, "key", "value", "expires", "encoding")
+	w.writeRow(groupField, "key", "value", "expires", "encoding")
 	return w
 }
 
@@ -102,24 +102,24 @@ func (w *Writer) Write(r Record) error {
 			group = ""
 			name = r.Key
 		}
-		cells, encoding := encode(string(group), name, r.Value)
+		cells, encoding := encodeCells(string(group), name, r.Value)
 		expires := ""
 		if !r.Expires.IsZero() {
 			expires = r.Expires.UTC().Format(time.RFC3339Nano)
 		}
-		w.row(cells[0], cells[1], cells[2], expires, encoding)
+		w.writeRow(cells[0], cells[1], cells[2], expires, encoding)
 	} else if err := w.json.Encode(r.fileObject()); err != nil {
 		return err
 	}
 	if w.buffer.Len() < bufferBytes {
 		return nil
 	}
-	_, err := w.file.Write(w.buffer.Next(w.buffer.Len() - heldBack))
+	_, err := w.file.Write(w.buffer.Next(w.buffer.Len() - heldBackBytes))
 	return err
 }
 
-// row takes the cell of the group first. It cannot fail, since it writes to the buffer.
-func (w *Writer) row(cells ...string) {
+// writeRow takes the cell of the group first. It cannot fail, since it writes to the buffer.
+func (w *Writer) writeRow(cells ...string) {
 	if !w.groups {
 		cells = cells[1:]
 	}
@@ -140,21 +140,21 @@ func (w *Writer) Abort() error {
 	return w.Flush()
 }
 
-// encode gives the cells of a group, a key and a value, and the name of their encoding.
-func encode(group, key, value string) (cells [3]string, encoding string) {
+// encodeCells gives the cells of a group, a key and a value, and the name of their encoding.
+func encodeCells(group, key, value string) (cells [3]string, encoding string) {
 	cells = [...]string{group, key, value}
-	if escape(group) == group && escape(key) == key && escape(value) == value && width([]string{key}) > 0 {
+	if escapeCell(group) == group && escapeCell(key) == key && escapeCell(value) == value && countUsedCells([]string{key}) > 0 {
 		return cells, ""
 	}
 	for i, cell := range cells {
-		cells[i] = escape(strings.ReplaceAll(cell, "%", "%25"))
+		cells[i] = escapeCell(strings.ReplaceAll(cell, "%", "%25"))
 	}
-	return cells, percent
+	return cells, percentEncoding
 }
 
-// escape hides what is no text, and what would begin a formula in a spreadsheet: at the start
+// escapeCell hides what is no text, and what would begin a formula in a spreadsheet: at the start
 // of the cell, or where one that expects another delimiter would split it.
-func escape(cell string) string {
+func escapeCell(cell string) string {
 	var b strings.Builder
 	b.Grow(len(cell))
 	for atStart := true; cell != ""; {
