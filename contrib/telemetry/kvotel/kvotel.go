@@ -51,7 +51,7 @@ func Wrap(s kvstore.Store, opts ...Option) kvstore.Store {
 		o(&given)
 	}
 	t := newTracer(given)
-	wrapped := &store{bridge.Observer{Store: s}, t, s}
+	wrapped := &tracedStore{bridge.Observer{Store: s}, t, s}
 	switch m := s.(type) {
 	case kvstore.MutateGetter:
 		return &mutateGetterStore{wrapped, mutateGetter{mutator{t, m}, m}}
@@ -61,45 +61,45 @@ func Wrap(s kvstore.Store, opts ...Option) kvstore.Store {
 	return wrapped
 }
 
-type store struct {
+type tracedStore struct {
 	bridge.Observer
 	tracer *tracer
 	inner  kvstore.Store
 }
 
-func (s *store) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (it kvstore.Item, err error) {
+func (s *tracedStore) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (it kvstore.Item, err error) {
 	ctx, span := s.tracer.start(ctx, opGet, key)
-	defer end(span, &err)
+	defer endSpan(span, &err)
 	return s.inner.Get(ctx, key, opts...)
 }
 
-func (s *store) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) (items []kvstore.Item, err error) {
+func (s *tracedStore) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) (items []kvstore.Item, err error) {
 	ctx, span := s.tracer.start(ctx, opGetMany, keys...)
-	defer end(span, &err)
+	defer endSpan(span, &err)
 	setBatchSize(span, len(keys))
 	return s.inner.GetMany(ctx, keys, opts...)
 }
 
-func (s *store) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (v kvstore.Version, err error) {
+func (s *tracedStore) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (v kvstore.Version, err error) {
 	ctx, span := s.tracer.start(ctx, opPut, key)
-	defer end(span, &err)
+	defer endSpan(span, &err)
 	return s.inner.Put(ctx, key, value, opts...)
 }
 
-func (s *store) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) (err error) {
+func (s *tracedStore) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) (err error) {
 	ctx, span := s.tracer.start(ctx, opDelete, key)
-	defer end(span, &err)
+	defer endSpan(span, &err)
 	return s.inner.Delete(ctx, key, opts...)
 }
 
-func (s *store) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (it kvstore.Item, err error) {
+func (s *tracedStore) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (it kvstore.Item, err error) {
 	ctx, span := s.tracer.start(ctx, opUpdate, key)
 	if span == nil || fn == nil {
-		defer end(span, &err)
+		defer endSpan(span, &err)
 		return s.inner.Update(ctx, key, fn, opts...)
 	}
 	failure := errPanic // until the call returns
-	defer end(span, &failure)
+	defer endSpan(span, &failure)
 	var declined error
 	it, err = s.inner.Update(ctx, key, func(it kvstore.Item) (value []byte, _ error) {
 		value, declined = fn(it)
@@ -112,13 +112,13 @@ func (s *store) Update(ctx context.Context, key string, fn func(kvstore.Item) ([
 	return it, err
 }
 
-func (s *store) Touch(ctx context.Context, key string, ttl time.Duration) (err error) {
+func (s *tracedStore) Touch(ctx context.Context, key string, ttl time.Duration) (err error) {
 	ctx, span := s.tracer.start(ctx, opTouch, key)
-	defer end(span, &err)
+	defer endSpan(span, &err)
 	return s.inner.Touch(ctx, key, ttl)
 }
 
-func (s *store) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) (err error) {
+func (s *tracedStore) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) (err error) {
 	var keys []string
 	if s.tracer.keys && b != nil {
 		for key := range b.All() {
@@ -126,18 +126,18 @@ func (s *store) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.Bat
 		}
 	}
 	ctx, span := s.tracer.start(ctx, opApply, keys...)
-	defer end(span, &err)
+	defer endSpan(span, &err)
 	if b != nil {
 		setBatchSize(span, b.Len())
 	}
 	return s.inner.Apply(ctx, b, opts...)
 }
 
-func (s *store) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
+func (s *tracedStore) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	return func(yield func(kvstore.Item, error) bool) {
 		var failed error
-		ctx, span := s.tracer.start(ctx, opScan, keysIn(opts)...)
-		defer end(span, &failed)
+		ctx, span := s.tracer.start(ctx, opScan, keysFromOptions(opts)...)
+		defer endSpan(span, &failed)
 		for it, err := range s.inner.Scan(ctx, opts...) {
 			if err != nil {
 				failed = err
@@ -151,13 +151,13 @@ func (s *store) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[
 
 // Watch ends its span early, because a watch may last as long as the process, and a span is exported only
 // when it has ended.
-func (s *store) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
+func (s *tracedStore) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
 	return func(yield func(kvstore.Event, error) bool) {
-		ctx, span := s.tracer.start(ctx, opWatch, keysIn(opts)...)
-		defer end(span, new(error))
+		ctx, span := s.tracer.start(ctx, opWatch, keysFromOptions(opts)...)
+		defer endSpan(span, new(error))
 		for e, err := range s.inner.Watch(ctx, opts...) {
 			if err != nil || e.Kind == kvstore.CaughtUp {
-				end(span, &err)
+				endSpan(span, &err)
 			}
 			if !yield(e, err) {
 				return
@@ -166,8 +166,8 @@ func (s *store) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq
 	}
 }
 
-// keysIn gives the key or the prefix that a scan or a watch is limited to, if there is one.
-func keysIn[Option any](opts []Option) []string {
+// keysFromOptions gives the key or the prefix that a scan or a watch is limited to, if there is one.
+func keysFromOptions[Option any](opts []Option) []string {
 	call, _ := kvstore.CallOf(opts) // the store refuses bad options itself
 	if limit := call.Key + call.Prefix; limit != "" {
 		return []string{limit}

@@ -71,16 +71,16 @@ func isPlaceholder(p trace.TracerProvider) bool {
 	return t.Kind() == reflect.Pointer && t.Elem().PkgPath() == "go.opentelemetry.io/otel/internal/global"
 }
 
-// skips reports whether a call gets no span. The placeholder would allocate twice for a span that nobody
+// shouldSkipSpan reports whether a call gets no span. The placeholder would allocate twice for a span that nobody
 // sees, which is a large share of a read from memory. A nil context is for the store to refuse.
-func (t *tracer) skips(ctx context.Context) bool {
+func (t *tracer) shouldSkipSpan(ctx context.Context) bool {
 	unset := t.placeholder != nil && otel.GetTracerProvider() == t.placeholder
 	return unset || ctx == nil
 }
 
 // start begins the span of a call. The span is nil if the call gets none.
 func (t *tracer) start(ctx context.Context, op *operation, keys ...string) (context.Context, trace.Span) {
-	if t.skips(ctx) {
+	if t.shouldSkipSpan(ctx) {
 		return ctx, nil
 	}
 	ctx, span := t.spans.Start(ctx, op.name, op.options...)
@@ -108,13 +108,13 @@ func setBatchSize(span trace.Span, keys int) {
 	}
 }
 
-// end ends a span, which may be nil or have ended, with the result of its call.
-func end(span trace.Span, result *error) {
+// endSpan ends a span, which may be nil or have ended, with the result of its call.
+func endSpan(span trace.Span, result *error) {
 	if span == nil {
 		return
 	}
 	if err := *result; isFailure(err) && span.IsRecording() {
-		name, description := classify(err)
+		name, description := classifyError(err)
 		span.SetAttributes(semconv.ErrorTypeKey.String(name))
 		span.SetStatus(codes.Error, description)
 	}
@@ -160,8 +160,8 @@ var errorTypes = []struct {
 	{"invalid", kvstore.ErrInvalid},
 }
 
-// classify describes an error in constant words.
-func classify(err error) (name, description string) {
+// classifyError describes an error in constant words.
+func classifyError(err error) (name, description string) {
 	for _, t := range errorTypes {
 		if errors.Is(err, t.kind) {
 			return t.name, t.kind.Error()

@@ -19,11 +19,11 @@ import (
 	"example.com/kvstore/internal/web/metrics"
 )
 
-// answerTime bounds the wait for members that do not answer.
-const answerTime = 30 * time.Second
+// collectTimeout bounds the wait for members that do not answer.
+const collectTimeout = 30 * time.Second
 
-// A family is the samples of one name.
-type family struct {
+// A metricFamily is the samples of one name.
+type metricFamily struct {
 	desc   *prometheus.Desc
 	kind   prometheus.ValueType
 	labels []string // in the order of desc
@@ -31,7 +31,7 @@ type family struct {
 
 type collector struct {
 	db       *kvstore.DB
-	families map[string]family // by name
+	families map[string]metricFamily // by name
 	latency  *prometheus.Desc
 }
 
@@ -44,22 +44,22 @@ func NewCollector(db *kvstore.DB) prometheus.Collector {
 	db.MeasureLatencies()
 	c := &collector{
 		db:       db,
-		families: map[string]family{},
+		families: map[string]metricFamily{},
 		latency:  prometheus.NewDesc(metrics.LatencyName, metrics.LatencyHelp, []string{"call", "level"}, nil),
 	}
 	for _, s := range metrics.Kinds() {
-		c.families[s.Name] = familyOf(s)
+		c.families[s.Name] = newMetricFamily(s)
 	}
 	return c
 }
 
-func familyOf(s metrics.Sample) family {
+func newMetricFamily(s metrics.Sample) metricFamily {
 	kind := prometheus.GaugeValue
 	if metrics.IsCounter(s.Name) {
 		kind = prometheus.CounterValue
 	}
 	labels := slices.Sorted(maps.Keys(s.Labels))
-	return family{prometheus.NewDesc(s.Name, s.Help, labels, nil), kind, labels}
+	return metricFamily{prometheus.NewDesc(s.Name, s.Help, labels, nil), kind, labels}
 }
 
 func (c *collector) Describe(out chan<- *prometheus.Desc) {
@@ -70,7 +70,7 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 }
 
 func (c *collector) Collect(out chan<- prometheus.Metric) {
-	ctx, cancel := context.WithTimeout(context.Background(), answerTime)
+	ctx, cancel := context.WithTimeout(context.Background(), collectTimeout)
 	defer cancel()
 	samples, latencies := metrics.Read(ctx, c.db, c.db.Health)
 	for _, s := range samples {
@@ -81,7 +81,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-func (f family) metric(s metrics.Sample) prometheus.Metric {
+func (f metricFamily) metric(s metrics.Sample) prometheus.Metric {
 	values := make([]string, len(f.labels))
 	for i, name := range f.labels {
 		// The name of a zone may be any bytes, and Prometheus takes only UTF-8.
