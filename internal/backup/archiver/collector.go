@@ -12,38 +12,47 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// maxEpochMarkers bounds the epochs of one batch. Beyond it the batch counts as full.
+// maxEpochMarkers limits the number of epochs in one batch. A batch that would exceed it is treated as full.
 const maxEpochMarkers = 256
 
-// clockReadInterval is for how long records share one reading of the clock, which costs more than copying them.
+// clockReadInterval is how long records share one clock reading. Reading the clock costs more than copying a
+// record.
 const clockReadInterval = 250 * time.Microsecond
 
-// A tailBatch is what the node has logged from the time of its first mark through a later one.
+// A tailBatch buffers the records of one tail: everything that the node logged from the first epoch marker until
+// the time through.
 type tailBatch struct {
 	archive.Buffer
 	markers []archive.Mark
-	epochs  []*topology.Epoch // of the marks
-	through int64             // 0 while it takes more
-	// follows says that nothing was logged between the batch before and this one.
+	// epochs holds the topology for each entry of markers.
+	epochs []*topology.Epoch
+	// through is the batch's end time, or 0 while the batch still accepts records.
+	through int64
+	// follows is set if no record was missed between the previous batch and this one.
 	follows bool
-	// full says that it has ended before it was cut, so that later records were dropped.
-	full     bool
-	pinPoint *store.HoldPoint // where the hold may move once the batch is stored, or nil
+	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
+	full bool
+	// pinPoint is where the retention pin may advance once the batch is uploaded, or nil.
+	pinPoint *store.HoldPoint
 }
 
-// A recordCollector gathers what the node logs. When its batch is full it drops records, and the next one does not follow.
+// A recordCollector copies the node's writes into a batch. While the batch is full it drops records, which leaves a
+// gap before the next batch.
 type recordCollector struct {
 	a  *Archiver
 	mu struct {
 		sync.Mutex
-		batch                *tailBatch
-		time                 int64     // the last reading of the clock
-		readAt               time.Time // when a record has last caused one
+		batch *tailBatch
+		time  int64 // the last reading of the clock
+		// readAt is when addRecord last read the clock.
+		readAt               time.Time
 		place                *store.Place
 		placement            uint64
-		everStoredPartitions bool // the node has stored some partition
-		idle                 bool // the last tail has said that the node is idle
-		unsent               bool // a batch was cut and is not stored yet
+		everStoredPartitions bool
+		// idle is set if the last tail declared the node idle.
+		idle bool
+		// unsent is set while a batch has been swapped out but not yet uploaded.
+		unsent bool
 	}
 }
 
@@ -53,9 +62,10 @@ func (c *recordCollector) init(a *Archiver, after int64) {
 	c.mu.time = after
 }
 
-// addRecord runs on the path of every write.
+// addRecord copies a logged record into the current batch. It runs on the path of every write.
 func (c *recordCollector) addRecord(r lsm.Record) {
 	if r.Token > store.LastToken {
+		// Higher tokens hold the node's internal keys, which are not archived.
 		return
 	}
 	c.mu.Lock()
@@ -80,8 +90,9 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	}
 }
 
-// nowLocked is never before an earlier reading, or the stamp of a logged record. It dates the marks that were made
-// before the node knew the shared time, since its own clock may be wrong.
+// nowLocked returns the current time, which is never before an earlier result or a logged record's timestamp. It
+// also sets the time of undated epoch markers. Markers stay undated until the node knows the cluster's time,
+// because its own clock may be wrong.
 func (c *recordCollector) nowLocked() int64 {
 	clock := &c.a.store.Clock
 	stamp, _ := clock.Position(c.a.cluster.Ready())
@@ -99,7 +110,7 @@ func (c *recordCollector) now() int64 {
 	return c.nowLocked()
 }
 
-// Entered marks the epoch that has come into force.
+// Entered records in the current batch that the node has entered a new epoch.
 func (a *Archiver) Entered() {
 	a.collector.mu.Lock()
 	defer a.collector.mu.Unlock()
@@ -113,7 +124,8 @@ func (c *recordCollector) markEpochLocked() {
 	if place == c.mu.place {
 		return
 	}
-	if !c.mu.everStoredPartitions && len(b.markers) > 1 { // a standby's epochs concern nobody
+	if !c.mu.everStoredPartitions && len(b.markers) > 1 {
+		// A standby has no data, so the archive does not need its epochs.
 		b.markers = b.markers[:1]
 		b.epochs = b.epochs[:1]
 	}
@@ -122,7 +134,8 @@ func (c *recordCollector) markEpochLocked() {
 		b.epochs = append(b.epochs, nil)
 	}
 	c.mu.place, c.mu.placement, c.mu.everStoredPartitions = place, archive.PlacementOf(place.Epoch), c.mu.everStoredPartitions || place.Held.Len() > 0
-	c.mu.readAt = time.Time{} // so that the next record dates the mark
+	// Make the next record read the clock, which dates the new marker.
+	c.mu.readAt = time.Time{}
 	if len(b.markers) >= maxEpochMarkers {
 		c.endBatchLocked()
 	}
@@ -136,14 +149,15 @@ func (c *recordCollector) markEpochLocked() {
 	c.a.tails.wake.Set()
 }
 
-// endBatchLocked has the batch take nothing more. It spans at least a millisecond, so that the names of tails ascend.
+// endBatchLocked closes the current batch to new records. A batch spans at least a millisecond, so that the names
+// of tails are strictly ascending.
 func (c *recordCollector) endBatchLocked() {
 	b, now := c.mu.batch, c.nowLocked()
 	c.mu.time = max(now, b.markers[0].Time+1)
 	b.through = cmp.Or(b.through, c.mu.time)
 }
 
-// swapBatch gives the batch, and goes on with the memory of an earlier one.
+// swapBatch ends and returns the current batch, and starts a new batch that reuses the memory of next.
 func (c *recordCollector) swapBatch(next *tailBatch) *tailBatch {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -159,7 +173,7 @@ func (c *recordCollector) swapBatch(next *tailBatch) *tailBatch {
 	return b
 }
 
-// markBatchSent notes that the last batch is stored.
+// markBatchSent records that the last batch has been uploaded. An idle node also frees its buffer.
 func (c *recordCollector) markBatchSent(idle bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -170,7 +184,7 @@ func (c *recordCollector) markBatchSent(idle bool) {
 	}
 }
 
-// hasUnarchivedChanges reports whether anything has happened that no stored tail tells.
+// hasUnarchivedChanges reports whether there are writes, epoch changes or a gap that no uploaded tail records yet.
 func (c *recordCollector) hasUnarchivedChanges() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -181,7 +195,7 @@ func (b *tailBatch) hasUnarchivedChanges() bool {
 	return b.Bytes() > 0 || len(b.markers) > 1 || !b.follows
 }
 
-// isFilling reports whether so much has come that the next tail is soon due by its size.
+// isFilling reports whether the current batch will soon be large enough to trigger an upload.
 func (c *recordCollector) isFilling() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -17,49 +17,61 @@ import (
 )
 
 const (
-	// An audit reads the new heads of all owners, so the pause between two is one of these times the number of owners.
+	// The time between two audits is one of these intervals multiplied by the number of owners, because an audit
+	// reads the new headers of all owners.
 	busyAuditInterval, idleAuditInterval = 15 * time.Second, 8 * time.Hour
-	// A node whose tails do not count, or that waits for a member's, pauses for a quarter of the time that this has
-	// lasted, within these bounds.
+	// minRecheckDelay and maxRecheckDelay limit the backoff of a node that is not fully archived, or that waits for
+	// a member's tail.
 	minRecheckDelay, maxRecheckDelay = 250 * time.Millisecond, time.Minute
-	// A node counts as busy for so long after a write, by when the horizon has passed that.
+	// busyFor is how long a node is considered busy after a write. By then the horizon has normally passed the
+	// write.
 	busyFor = 2 * time.Minute
 )
 
 // errInterrupted ends routine work when an audit is more urgent.
 var errInterrupted = errors.New("kvstore: interrupted")
 
-// An auditScope is what the result of an audit holds for.
+// An auditScope is the stream of tails and the placement for which an audit's result is valid.
 type auditScope struct{ stream, placement uint64 }
 
-// maintenance does all but tails. Its fields are owned by loop, and after that by Close.
+// maintenance audits the bucket, uploads bases and patches, compacts tails and prunes. Its fields are owned by
+// loop, and by Close after loop has returned.
 type maintenance struct {
 	archiver *Archiver
 	wake     run.Signal
-	// auditWanted says that an audit is due, since an upload has failed or another member has made a base. Anybody may set it.
+	// auditWanted requests an audit, because an upload has failed or another member has uploaded a base. Any
+	// goroutine may set it.
 	auditWanted atomic.Bool
 
 	catalog *archive.Catalog
 	pruner  archive.Pruner
 
-	audited        auditScope
-	auditedAt      time.Time
-	uncountedSince time.Time // since when some tails of this node do not count, or zero
+	audited   auditScope
+	auditedAt time.Time
+	// uncountedSince is the time since which some of this node's partitions are not fully archived, or zero.
+	uncountedSince time.Time
 	wroteAt        time.Time
-	unfinished     bool              // the last audit has left work
-	patched        ring.Set          // the partitions of which it has made a patch within the scope of that audit
-	ownTails       []*archive.Upload // the tails of that stream
+	// unfinished is set if the last audit left work to do.
+	unfinished bool
+	// patched holds the partitions for which this node has uploaded a patch in the current auditScope.
+	patched ring.Set
+	// ownTails lists the tails of this node's audited stream.
+	ownTails []*archive.Upload
 
 	bridges gapBridges
-	uploads pace.Allowance // for the size of bases and patches
+	// uploads adapts the size limit of bases and patches to recent failures.
+	uploads pace.Allowance
 
-	madeBase bool      // since the last audit that has left nothing to do
-	toNotify []uint64  // the members that may not know yet that their tails do not count for it
-	remindAt time.Time // or zero
+	// madeBase is set if this node has started a base upload since the last audit that left no work.
+	madeBase bool
+	// toNotify lists the members that may not know yet that they must catch up with this node's new base.
+	toNotify []uint64
+	// remindAt is when remindMembers runs next, or zero.
+	remindAt time.Time
 
 	polledAt         time.Time
 	sourceCompared   bool
-	lastLoggedDefect string // the last harmless one that the log has got
+	lastLoggedDefect string
 }
 
 func (a *Archiver) auditScope() auditScope {
@@ -96,8 +108,9 @@ func (m *maintenance) loop() {
 	}
 }
 
-// pollForBucketChanges lists the bucket after the heartbeat of an idle node, whose audits are hours apart. It reports
-// whether another cluster has written there, or an upload has gone that no other node may have folded.
+// pollForBucketChanges lists the bucket after the heartbeat of an idle node, whose audits are hours apart. It
+// reports whether another cluster has written to the bucket, or an upload has disappeared that no other node can
+// have compacted.
 func (m *maintenance) pollForBucketChanges(ctx context.Context) (changed bool) {
 	last := m.archiver.lastTail()
 	if !last.Idle || min(run.Since(m.auditedAt), run.Since(m.polledAt)) < archive.Heartbeat/2 {
@@ -106,7 +119,8 @@ func (m *maintenance) pollForBucketChanges(ctx context.Context) (changed bool) {
 	m.polledAt = run.Now()
 	listing, err := m.archiver.Remote.ListUpTo(ctx, last.Name)
 	if err != nil {
-		return false // the next heartbeat shows whether the bucket is in trouble
+		// The next heartbeat upload reports a failing bucket.
+		return false
 	}
 	foreign := listing.Newest(func(n archive.Name) bool { return n.Cluster != last.Cluster && !m.catalog.Has(n) })
 	gone := m.catalog.Newest(func(n archive.Name) bool {
@@ -129,12 +143,13 @@ func (m *maintenance) nextAuditTime() time.Time {
 	return m.auditedAt.Add(min(pause, max(archive.Grace(m.archiver.Keep), time.Second)) + m.archiver.store.Self.Jitter())
 }
 
-// backOff is the pause before another look at something that has been amiss for so long.
+// backOff returns the delay before rechecking a problem that has lasted for the given duration.
 func backOff(lasted time.Duration) time.Duration {
 	return min(max(lasted/4, minRecheckDelay), maxRecheckDelay)
 }
 
-// auditAndRepair audits the archive and does a bounded part of what it needs.
+// auditAndRepair audits the archive and uploads at most one missing base or patch. If nothing is missing, one node
+// of the cluster also prunes.
 func (m *maintenance) auditAndRepair(ctx context.Context) {
 	defer func() { m.auditedAt = run.Now() }()
 	v := m.archiver.cluster.View()
@@ -161,9 +176,9 @@ func (m *maintenance) auditAndRepair(ctx context.Context) {
 	}
 }
 
-// remindMembers asks the members for what this node's last audit needs of them: idle ones have yet to upload a tail for its time, and
-// those whose tails a new base has left out have to audit. Neither would do so for a long time by itself, so
-// a member that is out of reach is asked again. waited is how long that has gone on.
+// remindMembers asks idle members to upload a tail that reaches the last audit's findings, and asks the members in
+// toNotify to audit. Neither would happen soon otherwise, so an unreachable member is asked again later. waited is
+// how long this node has been asking.
 func (m *maintenance) remindMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
 	since := m.archiver.auditResult().since
 	isOwed := false
@@ -181,7 +196,8 @@ func (m *maintenance) remindMembers(ctx context.Context, v *cluster.View, waited
 	}
 }
 
-// handleCleanupResult has the next audit make up for an object that a fold or pruning has found flawed.
+// handleCleanupResult records the result of compaction or pruning. If they found a defective object, it schedules
+// an audit to replace the data.
 func (m *maintenance) handleCleanupResult(ctx context.Context, err error) {
 	if defect, ok := errors.AsType[*archive.Flaw](err); ok {
 		var without *archive.Catalog
@@ -193,7 +209,8 @@ func (m *maintenance) handleCleanupResult(ctx context.Context, err error) {
 	m.archiver.recordStageResult(stageCleanup, err)
 }
 
-// pruneAndCompact prunes the archive, and folds the tails of streams that have ended, also those of earlier clusters.
+// pruneAndCompact prunes the archive, and compacts the tails of streams that have ended, including the streams of
+// earlier clusters.
 func (m *maintenance) pruneAndCompact(ctx context.Context, v *cluster.View, h *archive.History) error {
 	m.pruner.Rest = m.newInterruptiblePacer(ctx, pace.Routine)
 	if err := m.pruner.Prune(ctx, m.catalog, h.Cluster, m.archiver.auditResult().at); err != nil {
@@ -221,7 +238,7 @@ func (m *maintenance) pruneAndCompact(ctx context.Context, v *cluster.View, h *a
 	return nil
 }
 
-// takeNewTails adds the tails since the last audit to own.
+// takeNewTails adds the recently uploaded tails to ownTails.
 func (m *maintenance) takeNewTails() {
 	m.archiver.mu.Lock()
 	defer m.archiver.mu.Unlock()
@@ -236,7 +253,7 @@ func (m *maintenance) takeNewTails() {
 	m.archiver.mu.newTails = nil
 }
 
-// compactTails makes fewer of the tails of one stream, and gives those.
+// compactTails compacts the tails of one stream, deletes the inputs, and returns the tails that remain.
 func (m *maintenance) compactTails(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
 	for {
 		inputs := archive.NextFold(tails, ended, m.archiver.Keep)
@@ -258,7 +275,8 @@ func (m *maintenance) compactTails(ctx context.Context, tails []*archive.Upload,
 	}
 }
 
-// newInterruptiblePacer is a pacer that also ends the job when an audit is more urgent, and hurries it while tails wait to be folded.
+// newInterruptiblePacer is like newPacer, but its function returns errInterrupted when the last audit is out of
+// date. It also speeds the job up while tails are waiting to be compacted.
 func (m *maintenance) newInterruptiblePacer(ctx context.Context, job pace.Job) func() error {
 	pause := m.archiver.newPacer(ctx)
 	return func() error {

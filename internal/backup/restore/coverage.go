@@ -15,23 +15,24 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A Verdict says how much of a cluster some copies hold together.
+// A Coverage describes how much of a cluster's data a set of node backups contains.
 //
-// A write at Quorum is on a majority of its owners, so N−W+1 complete owners have it between them,
-// whatever each of them missed. That is the measure of a heal, too.
+// A write at Quorum is stored on a majority of its owners, so at least one of any N−W+1 complete owners has it. The
+// recovery of an incomplete owner uses the same rule.
 type Verdict struct {
-	// Missing partitions have no owner that has kept its data. Short ones have too few complete owners.
+	// Missing counts the partitions for which no backed-up owner has kept its data. Short counts the other
+	// partitions that have too few complete owners.
 	Missing, Short int
-	// AsOf is the moment before which no write at Quorum can be missing, if there are no Gaps.
+	// AsOf is the time before which no write at Quorum can be missing. It is zero if there are Gaps.
 	AsOf time.Time
-	// Gaps say why acknowledged writes may be missing, and Notes what else is worth knowing.
+	// Gaps lists the reasons why acknowledged writes may be missing. Notes lists less serious findings.
 	Gaps, Notes []string
 
 	newest *store.Contents
 }
 
-// Judge checks that the copies, of which there is at least one, can be restored together, and
-// judges what they hold.
+// CheckCoverage checks that the backups can be restored together, and reports how much of the cluster they contain.
+// copies must not be empty.
 func Judge(copies []*store.Contents) (Verdict, error) {
 	newest := store.Newest(copies)
 	v := Verdict{newest: newest}
@@ -41,7 +42,8 @@ func Judge(copies []*store.Contents) (Verdict, error) {
 			return Verdict{}, fmt.Errorf("%w: %s and %s are of different clusters; restore each cluster by itself", errs.Incompatible, c.Dir, newest.Dir)
 		}
 	}
-	if v.newest.Place.Alone() && len(copies) > 1 { // it stores no horizons
+	if v.newest.Place.Alone() && len(copies) > 1 {
+		// A single node stores no horizons, so a restore could not tell which keys were deleted.
 		return Verdict{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; name only the newest")
 	}
 	byMember := make([][]*store.Contents, len(v.newest.Place.Members))
@@ -58,7 +60,7 @@ func Judge(copies []*store.Contents) (Verdict, error) {
 	return v, nil
 }
 
-// countIncompletePartitions sets Missing, Short and AsOf.
+// countIncompletePartitions sets v.Missing, v.Short and v.AsOf.
 func (v *Verdict) countIncompletePartitions(copies []*store.Contents, byMember [][]*store.Contents) {
 	r := v.newest.Place.Ring
 	missing := r.Select(func(int) bool { return true })
@@ -73,10 +75,12 @@ func (v *Verdict) countIncompletePartitions(copies []*store.Contents, byMember [
 	for p := range r.Partitions() {
 		short := false
 		for _, owners := range Quorums(r, p) {
-			var taken []time.Time // of the newest copy of each owner
+			// taken holds the time of each owner's newest usable backup.
+			var taken []time.Time
 			for _, i := range owners {
 				usable := slices.DeleteFunc(slices.Clone(byMember[i]), func(c *store.Contents) bool {
-					// When there were more owners, a majority may have been without those that are left.
+					// Skip backups from when the partition had more owners, because a majority may not have
+					// included the remaining owners.
 					return !complete[c].Has(p) || len(c.Place.Ring.Owners(p)) > len(r.Owners(p))
 				})
 				if len(usable) > 0 {
@@ -102,8 +106,8 @@ func (v *Verdict) countIncompletePartitions(copies []*store.Contents, byMember [
 	}
 }
 
-// Quorums are the groups of a partition's owners of which a majority may have acknowledged a
-// write: all of them, and for LocalQuorum those in each data centre.
+// Quorums returns the groups of a partition's owners in which a majority can acknowledge a write: all owners, and
+// for LocalQuorum the owners in each data centre.
 func Quorums(r *ring.Ring, p int) [][]int32 {
 	owners := r.Owners(p)
 	nodes := r.Nodes()
@@ -117,7 +121,7 @@ func Quorums(r *ring.Ring, p int) [][]int32 {
 	return all
 }
 
-// describeGaps sets Gaps and the rest of the Notes.
+// describeGaps sets v.Gaps and adds the remaining v.Notes.
 func (v *Verdict) describeGaps(copies []*store.Contents, byMember [][]*store.Contents) {
 	var absent []string
 	for i, memberCopies := range byMember {
@@ -169,8 +173,8 @@ func (v *Verdict) addNotef(format string, a ...any) {
 	v.Notes = append(v.Notes, fmt.Sprintf(format, a...))
 }
 
-// checkSourcesSuffice decides whether the copies are enough for a restore with these options, and logs what it
-// may lack.
+// checkSourcesSuffice returns an error unless the backups are sufficient for a restore with these options. It logs
+// what the restore may lack.
 func checkSourcesSuffice(copies []*store.Contents, o Options, log *slog.Logger) error {
 	v, err := Judge(copies)
 	switch {
@@ -189,7 +193,7 @@ func checkSourcesSuffice(copies []*store.Contents, o Options, log *slog.Logger) 
 	return nil
 }
 
-// Err is nil if there are no gaps.
+// Err returns an error that lists the gaps, or nil if there are none.
 func (v *Verdict) Err() error {
 	if v.Gaps == nil {
 		return nil
@@ -197,7 +201,8 @@ func (v *Verdict) Err() error {
 	return gapError(strings.Join(v.Gaps, "; "))
 }
 
-// A gapError is errs.DataLoss in words of its own, since no copy need be damaged.
+// A gapError wraps errs.DataLoss but has its own message, because the backups may be incomplete without being
+// corrupt.
 type gapError string
 
 func (e gapError) Error() string { return "kvstore: " + string(e) }
