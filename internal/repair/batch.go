@@ -21,29 +21,29 @@ func (r *Repair) serveBatch(q cluster.Request) {
 	if v == nil {
 		return
 	}
-	r.takeBatch(q, &b, func(p replica.BatchReply) { q.Reply(p.Append(nil), nil) })
+	r.storeBatch(q, &b, func(p replica.BatchReply) { q.Reply(p.Append(nil), nil) })
 }
 
-// takeBatch stores the batch of a request, and then calls done. If it reports false it has dealt with the request instead.
-func (r *Repair) takeBatch(q cluster.Request, b *replica.Batch, done func(replica.BatchReply)) bool {
+// storeBatch stores the batch of a request, and then calls done. If it reports false it has dealt with the request instead.
+func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(replica.BatchReply)) bool {
 	began := run.Now()
 	w := &store.Write{Records: b.Records, Epoch: b.Epoch}
 	job := pace.CatchUp
 	if b.Exchanged {
-		s := r.sessions.find(b.Session, 0, q.Deadline)
+		s := r.sessions.findAndExtend(b.Session, 0, q.Deadline)
 		if s == nil {
 			q.Answer(replica.Stale)
 			return false
 		}
 		// reportMissing reads the disk for proven records, and a connection's reader must not block.
-		if !q.Waited() && slices.ContainsFunc(b.Records, s.proven) {
+		if !q.Waited() && slices.ContainsFunc(b.Records, s.isHeldByAllOwners) {
 			q.Later(r.serveBatch)
 			return false
 		}
 		s.reportMissing(b.Records)
 		w.Source = replica.Exchanged
 		w.Valid = s.horizonUnmoved
-		job = s.job()
+		job = s.pacingJob()
 	} else {
 		r.lastHint.Store(began.UnixNano())
 		if b.Counted {
@@ -58,9 +58,9 @@ func (r *Repair) takeBatch(q cluster.Request, b *replica.Batch, done func(replic
 
 	// The reply needs the log's answer and the credit. Whichever comes second sends it.
 	var p replica.BatchReply
-	var oneIsIn atomic.Bool
+	var firstArrived atomic.Bool
 	reply := func() {
-		isSecond := oneIsIn.Swap(true)
+		isSecond := firstArrived.Swap(true)
 		if isSecond {
 			done(p)
 		}
@@ -80,7 +80,7 @@ func (r *Repair) takeBatch(q cluster.Request, b *replica.Batch, done func(replic
 	}
 	if b.Exchanged {
 		p.Credit = r.store.Throttle.Credit(job, len(q.Body), 0)
-		r.sessions.find(b.Session, p.Credit.After, q.Deadline) // This prolongs the session, which must outlast the sender's pause.
+		r.sessions.findAndExtend(b.Session, p.Credit.After, q.Deadline) // This prolongs the session, which must outlast the sender's pause.
 	} else {
 		p.Credit = r.store.Throttle.Credit(job, len(q.Body), run.Since(began))
 	}
@@ -88,8 +88,8 @@ func (r *Repair) takeBatch(q cluster.Request, b *replica.Batch, done func(replic
 	return true
 }
 
-// passOnWithin is how long the other owners of a shared batch may hold up its answer.
-const passOnWithin = 2 * time.Second
+// forwardTimeout is how long the other owners of a shared batch may hold up its answer.
+const forwardTimeout = 2 * time.Second
 
 // serveSharedBatch stores hints from another data centre, and passes their shares on. It answers for all these
 // owners, with the least credit that one of them gives.
@@ -105,21 +105,21 @@ func (r *Repair) serveSharedBatch(q cluster.Request) {
 		replies[i] = p
 		n := answered.Add(1)
 		if int(n) == len(replies) {
-			q.Reply(joinReplies(replies).Append(nil), nil)
+			q.Reply(mergeBatchReplies(replies).Append(nil), nil)
 		}
 	}
-	taken := r.takeBatch(q, &b.Batch, func(p replica.BatchReply) { note(0, p) })
+	taken := r.storeBatch(q, &b.Batch, func(p replica.BatchReply) { note(0, p) })
 	if !taken {
 		return
 	}
-	deadline := run.Now().Add(min(passOnWithin, q.Deadline.Sub(run.Now())/2))
+	deadline := run.Now().Add(min(forwardTimeout, q.Deadline.Sub(run.Now())/2))
 	for i, s := range b.Shares {
-		r.passOn(v.Reach(s.To), s.Of(&b.Batch), deadline, func(p replica.BatchReply) { note(1+i, p) })
+		r.forwardShare(v.Reach(s.To), s.Of(&b.Batch), deadline, func(p replica.BatchReply) { note(1+i, p) })
 	}
 }
 
-// passOn sends a share to its owner, which is nil if it is down. The reply always has a status for each record.
-func (r *Repair) passOn(to *cluster.Node, share replica.Batch, deadline time.Time, done func(replica.BatchReply)) {
+// forwardShare sends a share to its owner, which is nil if it is down. The reply always has a status for each record.
+func (r *Repair) forwardShare(to *cluster.Node, share replica.Batch, deadline time.Time, done func(replica.BatchReply)) {
 	records := len(share.Records)
 	answer := func(a cluster.Answer) {
 		p, err := replica.DecodeBatchReply(a.Body, records)
@@ -138,8 +138,8 @@ func (r *Repair) passOn(to *cluster.Node, share replica.Batch, deadline time.Tim
 	}
 }
 
-// joinReplies adds the statuses and credits of the later replies to the first.
-func joinReplies(all []replica.BatchReply) *replica.BatchReply {
+// mergeBatchReplies adds the statuses and credits of the later replies to the first.
+func mergeBatchReplies(all []replica.BatchReply) *replica.BatchReply {
 	first := &all[0]
 	for _, p := range all[1:] {
 		first.Statuses = append(first.Statuses, p.Statuses...)

@@ -21,49 +21,49 @@ import (
 )
 
 const (
-	// turnEvery is the time between two routine exchanges of one node, whatever the number of its partners.
-	turnEvery = 5 * time.Second
-	// hintsOver is the time without hints after which no more are expected.
-	hintsOver = time.Second
-	// maxPutOff is how often in a row a routine exchange with one partner waits for hints.
-	maxPutOff = 12
+	// catchUpInterval is the time between two routine exchanges of one node, whatever the number of its partners.
+	catchUpInterval = 5 * time.Second
+	// hintQuietPeriod is the time without hints after which no more are expected.
+	hintQuietPeriod = time.Second
+	// maxPostponements is how often in a row a routine exchange with one partner waits for hints.
+	maxPostponements = 12
 )
 
-// A partner is what catchUpLoop keeps of another owner.
-type partner struct {
+// A peerState is what catchUpLoop keeps of another owner.
+type peerState struct {
 	uid uint64
 	// The partitions in need have a pass of their own, since the node is not ready until that is over.
-	needed, routine pass
-	room            roomPass
+	requested, routine exchangePass
+	deletes            deletePass
 	// harmless are the offsets of sums after which an exchange has found the records equal. While one stays
 	// the same, both sides have logged the same since.
-	harmless offsets
-	visited  time.Time // its last routine turn
-	putOff   int
+	harmless      checksumOffsets
+	lastRoutineAt time.Time // its last routine turn
+	postponements int
 }
 
 // catchUpLoop exchanges what lies above the horizon. In each turn it takes the partitions in need, with
 // all their owners, and then those whose sums differ from one partner's.
 func (r *Repair) catchUpLoop() {
-	all := map[uint64]*partner{}
-	for turn := run.Now().Add(turnEvery + r.store.Self.Jitter()); !r.life.Stopped(); {
-		purpose := r.awaitTurn(turn)
-		turn = run.Now().Add(turnEvery)
+	all := map[uint64]*peerState{}
+	for turn := run.Now().Add(catchUpInterval + r.store.Self.Jitter()); !r.life.Stopped(); {
+		purpose := r.awaitNextCatchUp(turn)
+		turn = run.Now().Add(catchUpInterval)
 		v := r.cluster.View()
 		if v == nil || r.store.Loading.Pending() != nil || r.life.Stopped() {
 			continue
 		}
 		// What was known of the partners before a heal is void.
-		maps.DeleteFunc(all, func(uid uint64, _ *partner) bool { return v.Shared(uid) == nil || purpose == afterHeal })
-		r.settleNeeds()
-		var next *partner
-		for _, uid := range r.partners(v) {
+		maps.DeleteFunc(all, func(uid uint64, _ *peerState) bool { return v.Shared(uid) == nil || purpose == afterRecovery })
+		r.removeFinishedRequests()
+		var next *peerState
+		for _, uid := range r.exchangePeers(v) {
 			if all[uid] == nil {
-				all[uid] = &partner{uid: uid, harmless: offsets{}}
+				all[uid] = &peerState{uid: uid, harmless: checksumOffsets{}}
 			}
 			r.exchangeDeletes(v, all[uid])
-			r.exchangeNeeded(all[uid], purpose)
-			if next == nil || all[uid].visited.Before(next.visited) {
+			r.exchangeRequested(all[uid], purpose)
+			if next == nil || all[uid].lastRoutineAt.Before(next.lastRoutineAt) {
 				next = all[uid]
 			}
 		}
@@ -73,138 +73,138 @@ func (r *Repair) catchUpLoop() {
 	}
 }
 
-// awaitTurn waits for the next turn, and gives the purpose of its exchanges for needs. After a heal the
+// awaitNextCatchUp waits for the next turn, and gives the purpose of its exchanges for needs. After a heal the
 // turn comes as soon as a cut covers these, since the node is not healthy until they are settled.
-func (r *Repair) awaitTurn(turn time.Time) Purpose {
-	for !r.cluster.ClockCompared() && r.life.Pause(viewRetry) {
+func (r *Repair) awaitNextCatchUp(turn time.Time) Purpose {
+	for !r.cluster.ClockCompared() && r.life.Pause(viewRetryDelay) {
 		// No exchange can begin before that.
 	}
-	r.needs.date(r.latestStamp())
-	_, err := run.Wait(r.life.Context(), turn, r.needs.healed)
+	r.requests.resolveUnknownStamps(r.writeStampUpperBound())
+	_, err := run.Wait(r.life.Context(), turn, r.requests.recovered)
 	if err != nil {
 		return Needed
 	}
-	r.life.Pause(min(r.needs.dueIn(r.cutNow()), 2*r.life.MaxClockOffset+cutMargin) + 10*time.Millisecond)
-	return afterHeal
+	r.life.Pause(min(r.requests.timeUntilAllDue(r.currentCutoff()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
+	return afterRecovery
 }
 
-// exchangeNeeded exchanges the partitions in need with a partner, until that is done or fails.
-func (r *Repair) exchangeNeeded(with *partner, purpose Purpose) {
-	x := &with.needed
-	if x.over() {
-		cut := r.cutNow()
-		due := r.needsWhere(func(_ int, n need) bool { return n.dueWith(with.uid, cut) })
-		*x = pass{left: Piece{Purpose: purpose, Partitions: due, AboveHorizon: true, forNeeds: true}, cut: cut}
+// exchangeRequested exchanges the partitions in need with a partner, until that is done or fails.
+func (r *Repair) exchangeRequested(peer *peerState, purpose Purpose) {
+	x := &peer.requested
+	if x.isDone() {
+		cutoff := r.currentCutoff()
+		due := r.selectRequestedPartitions(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
+		*x = exchangePass{remaining: Piece{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
 	}
-	for x.ready() {
-		r.needs.compared(r.advance(x, with.uid), with.uid, x.cut)
-		r.settleNeeds()
+	for x.isReady() {
+		r.requests.markExchanged(r.exchangeNextChunk(x, peer.uid), peer.uid, x.cutoff)
+		r.removeFinishedRequests()
 	}
 }
 
 // exchangeUnequal exchanges the partitions whose sums differ from a partner's, for about one turn.
-func (r *Repair) exchangeUnequal(v *cluster.View, with *partner) {
-	with.visited = run.Now()
-	if r.hintsUnderWay(with.uid) && with.putOff < maxPutOff {
-		with.putOff++
+func (r *Repair) exchangeUnequal(v *cluster.View, peer *peerState) {
+	peer.lastRoutineAt = run.Now()
+	if r.hintsInTransit(peer.uid) && peer.postponements < maxPostponements {
+		peer.postponements++
 		return
 	}
-	x := &with.routine
-	x.left.Purpose = Routine
-	x.left.AboveHorizon = true
-	if x.over() {
-		x.left.From = 0
+	x := &peer.routine
+	x.remaining.Purpose = Routine
+	x.remaining.AboveHorizon = true
+	if x.isDone() {
+		x.remaining.From = 0
 	}
 	// The sums are asked for in each turn, since a round may have made the rest of the pass needless. No
 	// slot of them reaches beyond the cut.
-	first := v.Ring.Partition(x.left.From)
-	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(with.uid)).Without(r.store.Damage.Incomplete())
-	unequal, found := r.unequal(v, with.uid, ahead, r.cutNow()-r.store.Sums.Width(), with.harmless)
-	x.left.Partitions, x.differed = unequal, v.Ring.NewSet()
-	if x.left.From > 0 {
+	first := v.Ring.Partition(x.remaining.From)
+	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.Incomplete())
+	unequal, found := r.findUnequalPartitions(v, peer.uid, ahead, r.currentCutoff()-r.store.Sums.Width(), peer.harmless)
+	x.remaining.Partitions, x.differed = unequal, v.Ring.NewSet()
+	if x.remaining.From > 0 {
 		delete(found, first) // The beginning of this partition was compared before these sums were taken.
 	}
-	if x.over() {
+	if x.isDone() {
 		r.Counts.Exchanges.Add(1)
 	}
-	for began := run.Now(); x.ready() && run.Since(began) < turnEvery; {
-		finished := r.advance(x, with.uid)
+	for began := run.Now(); x.isReady() && run.Since(began) < catchUpInterval; {
+		finished := r.exchangeNextChunk(x, peer.uid)
 		for p := range finished.Without(x.differed).All() {
 			if offset, ok := found[p]; ok {
-				with.harmless[p] = offset
+				peer.harmless[p] = offset
 			}
 		}
 	}
-	if x.over() {
-		with.putOff = 0
+	if x.isDone() {
+		peer.postponements = 0
 	}
 }
 
-// hintsUnderWay reports whether hints are going to a member, or coming here from anywhere.
+// hintsInTransit reports whether hints are going to a member, or coming here from anywhere.
 // They bring what a routine exchange would find.
-func (r *Repair) hintsUnderWay(uid uint64) bool {
-	return r.hints.Pending()[uid].Hints > 0 || run.Since(time.Unix(0, r.lastHint.Load())) < hintsOver
+func (r *Repair) hintsInTransit(uid uint64) bool {
+	return r.hints.Pending()[uid].Hints > 0 || run.Since(time.Unix(0, r.lastHint.Load())) < hintQuietPeriod
 }
 
 const (
-	// retryPass is how long a pass waits after a failure.
-	retryPass = 10 * time.Second
+	// passRetryDelay is how long a pass waits after a failure.
+	passRetryDelay = 10 * time.Second
 	// recordsPerSecond bounds what the passes read that nobody waits for, so that an idle node stays idle.
 	recordsPerSecond = 50_000
 )
 
-// A pass exchanges some partitions with one owner, piece by piece in the order of their tokens. After a
+// A exchangePass exchanges some partitions with one owner, piece by piece in the order of their tokens. After a
 // failure it goes on where it was. The zero pass is over.
-type pass struct {
-	left     Piece
-	cut      uint64    // of its beginning; each piece has this one or a later one
-	differed ring.Set  // so far
-	after    time.Time // it does not go on before
+type exchangePass struct {
+	remaining Piece
+	cutoff    uint64    // of its beginning; each piece has this one or a later one
+	differed  ring.Set  // so far
+	notBefore time.Time // it does not go on before
 }
 
-func (x *pass) over() bool { return x.left.Partitions.Len() == 0 }
+func (x *exchangePass) isDone() bool { return x.remaining.Partitions.Len() == 0 }
 
-// ready reports whether the next piece may be exchanged now.
-func (x *pass) ready() bool { return !x.over() && !run.Now().Before(x.after) }
+// isReady reports whether the next piece may be exchanged now.
+func (x *exchangePass) isReady() bool { return !x.isDone() && !run.Now().Before(x.notBefore) }
 
-// advance exchanges the next piece of a pass with the member uid, and gives the partitions that it has
+// exchangeNextChunk exchanges the next piece of a pass with the member uid, and gives the partitions that it has
 // finished. Those that the two no longer share, or that have to heal first, leave the pass unfinished.
-func (r *Repair) advance(x *pass, uid uint64) (finished ring.Set) {
+func (r *Repair) exchangeNextChunk(x *exchangePass, uid uint64) (finished ring.Set) {
 	v := r.cluster.View()
 	shared := v.Shared(uid).Without(r.store.Damage.Incomplete())
-	x.left.Partitions = x.left.Partitions.Intersect(shared)
-	if x.over() {
+	x.remaining.Partitions = x.remaining.Partitions.Intersect(shared)
+	if x.isDone() {
 		return nil
 	}
-	piece := x.left
-	if piece.Purpose == Routine && !skipsAny(v, piece, shared) {
-		piece.Partitions = nil // If none is named, the other side leaves out what it has lost, and does not refuse.
+	chunk := x.remaining
+	if chunk.Purpose == Routine && !skipsSharedPartition(v, chunk, shared) {
+		chunk.Partitions = nil // If none is named, the other side leaves out what it has lost, and does not refuse.
 	}
-	result, err := r.Exchange(r.life.Context(), uid, piece)
+	result, err := r.Exchange(r.life.Context(), uid, chunk)
 	if err != nil {
 		r.life.Logger.Debug("kvstore: exchange", "peer", uid, "err", err)
-		x.after = run.Now().Add(retryPass)
+		x.notBefore = run.Now().Add(passRetryDelay)
 		return nil
 	}
-	finished = result.Covered(v, x.left.Partitions)
-	x.left.Partitions = x.left.Partitions.Without(finished)
-	x.left.From = result.End + 1
+	finished = result.Covered(v, x.remaining.Partitions)
+	x.remaining.Partitions = x.remaining.Partitions.Without(finished)
+	x.remaining.From = result.End + 1
 	x.differed = result.differed.Union(x.differed)
-	nobodyWaits := piece.Purpose == Routine || !piece.AboveHorizon
+	nobodyWaits := chunk.Purpose == Routine || !chunk.AboveHorizon
 	if nobodyWaits {
 		r.life.Pause(time.Duration(result.read) * time.Second / recordsPerSecond)
 	}
 	return finished
 }
 
-// skipsAny reports whether a piece leaves out one of the shared partitions that lie ahead of it.
-func skipsAny(v *cluster.View, piece Piece, shared ring.Set) bool {
-	skipped := shared.Without(piece.Partitions).List()
-	return skipped != nil && int(skipped[len(skipped)-1]) >= v.Ring.Partition(piece.From)
+// skipsSharedPartition reports whether a piece leaves out one of the shared partitions that lie ahead of it.
+func skipsSharedPartition(v *cluster.View, chunk Piece, shared ring.Set) bool {
+	skipped := shared.Without(chunk.Partitions).List()
+	return skipped != nil && int(skipped[len(skipped)-1]) >= v.Ring.Partition(chunk.From)
 }
 
-// partners are the UIDs of the live members with which this node can exchange, ascending.
-func (r *Repair) partners(v *cluster.View) (uids []uint64) {
+// exchangePeers are the UIDs of the live members with which this node can exchange, ascending.
+func (r *Repair) exchangePeers(v *cluster.View) (uids []uint64) {
 	if v.Self < 0 || !r.cluster.TrustedHere() || !defences.Exchange {
 		return nil
 	}
@@ -219,186 +219,188 @@ func (r *Repair) partners(v *cluster.View) (uids []uint64) {
 	return uids
 }
 
-// needs are the partitions that this node is known to have missed writes of. They are durable
+// repairRequests are the partitions that this node is known to have missed writes of. They are durable
 // until they have been exchanged with all other owners.
-type needs struct {
-	saving run.Semaphore // held across the sync
-	healed run.Signal    // set when all that was lost is back
-	debt   pace.Debt     // set under mu
-	mu     struct {
+type repairRequests struct {
+	saving    run.Semaphore // held across the sync
+	recovered run.Signal    // set when all that was lost is back
+	debt      pace.Debt     // set under mu
+	mu        struct {
 		sync.Mutex
-		byPartition map[int]need
+		byPartition map[int]repairRequest
 	}
 }
 
-// A need waits until the cut of an exchange covers the writes that were missed. An earlier
+// A repairRequest waits until the cut of an exchange covers the writes that were missed. An earlier
 // exchange would leave out those very writes.
-type need struct {
+type repairRequest struct {
 	upTo     uint64   // at or above the stamps that were missed
 	compared []uint64 // the UIDs of the owners with which an exchange has covered them
-	// near says that other owners in this data centre may have what was missed, and were not all compared with.
-	near bool
+	// behindLocalOwners says that other owners in this data centre may have what was missed, and were not all compared with.
+	behindLocalOwners bool
 }
 
-// undated is the upTo of a need that was noted before the clocks were compared. No cut covers it.
-const undated = math.MaxUint64
+// unknownStamp is the upTo of a need that was noted before the clocks were compared. No cut covers it.
+const unknownStamp = math.MaxUint64
 
-// dueWith reports whether an exchange with an owner, as of a cut, is of use to the need.
-func (n need) dueWith(uid, cut uint64) bool {
-	covered := n.upTo < cut // An equal cut is not enough, since a millisecond has many stamps.
+// needsExchangeWith reports whether an exchange with an owner, as of a cut, is of use to the need.
+func (n repairRequest) needsExchangeWith(uid, cutoff uint64) bool {
+	covered := n.upTo < cutoff // An equal cut is not enough, since a millisecond has many stamps.
 	return covered && !slices.Contains(n.compared, uid)
 }
 
-func (n *needs) init() {
-	n.saving = run.NewSemaphore(1)
-	n.healed = run.NewSignal()
-	n.mu.byPartition = map[int]need{}
+func (rs *repairRequests) init() {
+	rs.saving = run.NewSemaphore(1)
+	rs.recovered = run.NewSignal()
+	rs.mu.byPartition = map[int]repairRequest{}
 }
 
-// note adds a need for writes that are stamped at or below upTo.
-func (n *needs) note(p int, upTo uint64, near bool) {
+// add adds a need for writes that are stamped at or below upTo.
+func (rs *repairRequests) add(p int, upTo uint64, near bool) {
 	if !defences.NeedCut {
 		upTo = 0
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.mu.byPartition[p] = need{upTo: upTo, near: near || n.mu.byPartition[p].near}
-	n.debt.Set(run.Now(), true)
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	rs.mu.byPartition[p] = repairRequest{upTo: upTo, behindLocalOwners: near || rs.mu.byPartition[p].behindLocalOwners}
+	rs.debt.Set(run.Now(), true)
 }
 
-// date gives the needs that are undated a stamp.
-func (n *needs) date(upTo uint64) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for p, old := range n.mu.byPartition {
-		if old.upTo == undated {
-			n.mu.byPartition[p] = need{upTo: upTo, near: old.near}
+// resolveUnknownStamps gives the needs that are undated a stamp.
+func (rs *repairRequests) resolveUnknownStamps(upTo uint64) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	for p, old := range rs.mu.byPartition {
+		if old.upTo == unknownStamp {
+			rs.mu.byPartition[p] = repairRequest{upTo: upTo, behindLocalOwners: old.behindLocalOwners}
 		}
 	}
 }
 
-// compared notes that partitions have been exchanged with an owner, as of a cut.
-func (n *needs) compared(partitions ring.Set, uid, cut uint64) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for p, old := range n.mu.byPartition {
-		if partitions.Has(p) && old.dueWith(uid, cut) {
-			n.mu.byPartition[p] = need{old.upTo, append(old.compared, uid), old.near}
+// markExchanged notes that partitions have been exchanged with an owner, as of a cut.
+func (rs *repairRequests) markExchanged(partitions ring.Set, uid, cutoff uint64) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	for p, old := range rs.mu.byPartition {
+		if partitions.Has(p) && old.needsExchangeWith(uid, cutoff) {
+			rs.mu.byPartition[p] = repairRequest{old.upTo, append(old.compared, uid), old.behindLocalOwners}
 		}
 	}
 }
 
-// dueIn is how far a cut has to move on to cover all needs.
-func (n *needs) dueIn(cut uint64) time.Duration {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	last := cut
-	for _, need := range n.mu.byPartition {
+// timeUntilAllDue is how far a cut has to move on to cover all needs.
+func (rs *repairRequests) timeUntilAllDue(cutoff uint64) time.Duration {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	last := cutoff
+	for _, need := range rs.mu.byPartition {
 		last = max(last, need.upTo)
 	}
-	return vclock.StampTime(last).Sub(vclock.StampTime(cut))
+	return vclock.StampTime(last).Sub(vclock.StampTime(cutoff))
 }
 
 // Needs are the partitions that this node has to exchange.
-func (r *Repair) Needs() ring.Set { return r.needsWhere(func(int, need) bool { return true }) }
+func (r *Repair) Needs() ring.Set {
+	return r.selectRequestedPartitions(func(int, repairRequest) bool { return true })
+}
 
 // NearNeeds are those of them in which it may be behind its own data centre. What a whole centre has missed
 // makes no node of it worse than the others.
 func (r *Repair) NearNeeds() ring.Set {
-	return r.needsWhere(func(_ int, n need) bool { return n.near })
+	return r.selectRequestedPartitions(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }
 
-// willExchange reports whether this node has needs to exchange with a member of another data centre. A routine
+// hasRepairWithRemotePeer reports whether this node has needs to exchange with a member of another data centre. A routine
 // exchange of that member would then send the same records over the link once more.
-func (r *Repair) willExchange(v *cluster.View, uid uint64) bool {
+func (r *Repair) hasRepairWithRemotePeer(v *cluster.View, uid uint64) bool {
 	n := v.Reach(uid)
-	due := func(p int, n need) bool { return v.Shared(uid).Has(p) && !slices.Contains(n.compared, uid) }
-	return n != nil && !n.Near && r.needsWhere(due).Len() > 0
+	due := func(p int, n repairRequest) bool { return v.Shared(uid).Has(p) && !slices.Contains(n.compared, uid) }
+	return n != nil && !n.Near && r.selectRequestedPartitions(due).Len() > 0
 }
 
-// settleNear clears near in the needs that have been exchanged with all other owners in this data centre.
-func (n *needs) settleNear(v *cluster.View) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for p, old := range n.mu.byPartition {
+// markLocallyCaughtUp clears near in the needs that have been exchanged with all other owners in this data centre.
+func (rs *repairRequests) markLocallyCaughtUp(v *cluster.View) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	for p, old := range rs.mu.byPartition {
 		missing := func(i int32) bool {
 			return i != v.Self && v.Nodes[i].Near && !slices.Contains(old.compared, v.Nodes[i].UID)
 		}
-		if old.near && v.Owned.Has(p) && !slices.ContainsFunc(v.Ring.Owners(p), missing) {
-			n.mu.byPartition[p] = need{old.upTo, old.compared, false}
+		if old.behindLocalOwners && v.Owned.Has(p) && !slices.ContainsFunc(v.Ring.Owners(p), missing) {
+			rs.mu.byPartition[p] = repairRequest{old.upTo, old.compared, false}
 		}
 	}
 }
 
-func (r *Repair) needsWhere(keep func(int, need) bool) ring.Set {
+func (r *Repair) selectRequestedPartitions(keep func(int, repairRequest) bool) ring.Set {
 	place := r.store.Place()
 	if place == nil {
 		return nil
 	}
-	r.needs.mu.Lock()
-	defer r.needs.mu.Unlock()
+	r.requests.mu.Lock()
+	defer r.requests.mu.Unlock()
 	return place.Ring.Select(func(p int) bool {
-		n, ok := r.needs.mu.byPartition[p]
+		n, ok := r.requests.mu.byPartition[p]
 		return ok && keep(p, n)
 	})
 }
 
-func needKey(p int) string { return fmt.Sprintf("%s%05d", store.KeyExchange, p) }
+func repairRequestKey(p int) string { return fmt.Sprintf("%s%05d", store.KeyExchange, p) }
 
-func (r *Repair) loadNeeds() {
-	r.needs.init()
+func (r *Repair) loadRepairRequests() {
+	r.requests.init()
 	for _, digits := range r.store.Keys.Under(store.KeyExchange) {
 		if p, err := strconv.ParseUint(digits, 10, 16); err == nil {
-			r.needs.note(int(p), undated, true)
+			r.requests.add(int(p), unknownStamp, true)
 		}
 	}
 }
 
-// latestStamp is at or above the stamps of all writes so far, or undated.
-func (r *Repair) latestStamp() uint64 {
+// writeStampUpperBound is at or above the stamps of all writes so far, or undated.
+func (r *Repair) writeStampUpperBound() uint64 {
 	if !r.cluster.ClockCompared() {
-		return undated
+		return unknownStamp
 	}
 	return r.store.Clock.In(r.life.MaxClockOffset) // This is what the fastest clock may show.
 }
 
-// addNeeds notes needs, durably.
-func (r *Repair) addNeeds(partitions ring.Set, near bool) error {
-	r.needs.saving.Lock()
-	defer r.needs.saving.Unlock()
+// addRepairRequests notes needs, durably.
+func (r *Repair) addRepairRequests(partitions ring.Set, near bool) error {
+	r.requests.saving.Lock()
+	defer r.requests.saving.Unlock()
 	var settings []store.Setting
 	for p := range partitions.Without(r.Needs()).All() {
-		settings = append(settings, store.Number(needKey(p), r.store.Place().Number))
+		settings = append(settings, store.Number(repairRequestKey(p), r.store.Place().Number))
 	}
 	if settings != nil {
 		if err := r.store.Keys.Set(settings...); err != nil {
 			return err
 		}
 	}
-	upTo := r.latestStamp()
+	upTo := r.writeStampUpperBound()
 	for p := range partitions.All() {
-		r.needs.note(p, upTo, near)
+		r.requests.add(p, upTo, near)
 	}
 	return nil
 }
 
-// settleNeeds removes the needs that have been exchanged with all other owners, and those of partitions that
+// removeFinishedRequests removes the needs that have been exchanged with all other owners, and those of partitions that
 // this node has given up. That of a partition which it is gaining waits until the move has ended.
-func (r *Repair) settleNeeds() {
-	r.needs.saving.Lock()
-	defer r.needs.saving.Unlock()
+func (r *Repair) removeFinishedRequests() {
+	r.requests.saving.Lock()
+	defer r.requests.saving.Unlock()
 	v := r.cluster.View()
-	r.needs.settleNear(v)
-	partitions := r.needsWhere(func(p int, n need) bool {
+	r.requests.markLocallyCaughtUp(v)
+	partitions := r.selectRequestedPartitions(func(p int, n repairRequest) bool {
 		if !v.Held.Has(p) {
 			return true
 		}
 		uncompared := func(uid uint64) bool { return !slices.Contains(n.compared, uid) }
-		return v.Owned.Has(p) && !slices.ContainsFunc(r.others(v.Owners(p)), uncompared)
+		return v.Owned.Has(p) && !slices.ContainsFunc(r.otherOwners(v.Owners(p)), uncompared)
 	})
 	var keys []string
 	for p := range partitions.All() {
-		keys = append(keys, needKey(p))
+		keys = append(keys, repairRequestKey(p))
 	}
 	if keys == nil {
 		return
@@ -407,14 +409,14 @@ func (r *Repair) settleNeeds() {
 		r.life.Logger.Warn("kvstore: partitions that were exchanged are exchanged again", "err", err)
 		return
 	}
-	r.needs.mu.Lock()
-	defer r.needs.mu.Unlock()
-	maps.DeleteFunc(r.needs.mu.byPartition, func(p int, _ need) bool { return partitions.Has(p) })
-	r.needs.debt.Set(run.Now(), len(r.needs.mu.byPartition) > 0)
+	r.requests.mu.Lock()
+	defer r.requests.mu.Unlock()
+	maps.DeleteFunc(r.requests.mu.byPartition, func(p int, _ repairRequest) bool { return partitions.Has(p) })
+	r.requests.debt.Set(run.Now(), len(r.requests.mu.byPartition) > 0)
 }
 
-// serveNeeds takes the marks that another node has kept for this one.
-func (r *Repair) serveNeeds(q cluster.Request) {
+// serveRepairRequests takes the marks that another node has kept for this one.
+func (r *Repair) serveRepairRequests(q cluster.Request) {
 	n, err := replica.DecodeNeeds(q.Body)
 	v := q.Admit(err, n.To, n.Epoch, n.Stamp)
 	if v == nil {
@@ -425,5 +427,5 @@ func (r *Repair) serveNeeds(q cluster.Request) {
 		q.Answer(replica.Invalid)
 		return
 	}
-	q.Answer(errs.Status(r.addNeeds(v.Ring.NewSet(n.Partitions...), q.Near())))
+	q.Answer(errs.Status(r.addRepairRequests(v.Ring.NewSet(n.Partitions...), q.Near())))
 }

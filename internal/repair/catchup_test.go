@@ -11,22 +11,22 @@ import (
 // TestNeedsDue: only an exchange whose cut covers a need counts for it, and none from before it was noted again.
 func TestNeedsDue(t *testing.T) {
 	const partition, owner, other = 7, 1, 2
-	var n needs
+	var n repairRequests
 	n.init()
 	all := ring.Set{0xff}
-	due := func(uid, cut uint64) bool { return n.mu.byPartition[partition].dueWith(uid, cut) }
+	due := func(uid, cut uint64) bool { return n.mu.byPartition[partition].needsExchangeWith(uid, cut) }
 
-	n.note(partition, 10, true)
+	n.add(partition, 10, true)
 	require.False(t, due(owner, 10))
-	n.compared(all, owner, 10)
-	n.compared(ring.Set{0x7f}, owner, 11)
+	n.markExchanged(all, owner, 10)
+	n.markExchanged(ring.Set{0x7f}, owner, 11)
 	require.True(t, due(owner, 11))
-	n.compared(all, owner, 11)
+	n.markExchanged(all, owner, 11)
 	require.False(t, due(owner, 12))
 	require.True(t, due(other, 12))
 
-	n.note(partition, 20, true)
-	n.compared(all, other, 12)
+	n.add(partition, 20, true)
+	n.markExchanged(all, other, 12)
 	require.True(t, due(owner, 21))
 	require.True(t, due(other, 21))
 }

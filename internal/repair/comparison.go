@@ -23,33 +23,33 @@ import (
 )
 
 const (
-	// maxCompared bounds the records of one snapshot, which take 24 bytes each and as much
+	// maxSnapshotRecords bounds the records of one snapshot, which take 24 bytes each and as much
 	// again in the tree. A range that has more is shortened.
-	maxCompared = 1 << 17
-	// A scan rests after every scanRun records.
-	scanRun = 256
-	// It looks at the clock then, and after every scanBytes: large records may come from a slow disk.
-	scanBytes = 32 << 10
-	// healCut leaves out no record, and tells the other side that the comparison is for a heal.
-	// mergeCut does the same for a round.
-	healCut, mergeCut = math.MaxUint64 - 1, math.MaxUint64
-	// lookupRun is how many single tokens are read between pauses.
-	lookupRun = 32
-	// While clients are at work, a routine comparison spans at most routineTokens, and works on one
-	// message for at most MaxRequest/routineShare. What is overwritten between the scans of
+	maxSnapshotRecords = 1 << 17
+	// A scan rests after every recordsPerPause records.
+	recordsPerPause = 256
+	// It looks at the clock then, and after every bytesPerClockCheck: large records may come from a slow disk.
+	bytesPerClockCheck = 32 << 10
+	// recoveryCutoff leaves out no record, and tells the other side that the comparison is for a heal.
+	// roundMergeCutoff does the same for a round.
+	recoveryCutoff, roundMergeCutoff = math.MaxUint64 - 1, math.MaxUint64
+	// lookupsPerPause is how many single tokens are read between pauses.
+	lookupsPerPause = 32
+	// While clients are at work, a routine comparison spans at most maxRoutineTokens, and works on one
+	// message for at most MaxRequest/routineTimeDivisor. What is overwritten between the scans of
 	// the two sides shows up as a difference, so the scans had better be short.
-	routineTokens, routineShare = 1 << 60, 40
+	maxRoutineTokens, routineTimeDivisor = 1 << 60, 40
 )
 
 // A comparison is what two owners compare in one exchange. Each side has its own.
 type comparison struct {
 	repair *Repair
 	merkle.Range
-	view       *cluster.View
-	asked      ring.Set // the partitions that were asked for
-	partitions ring.Set // those of them that take part
-	cut        uint64   // newer records are left out
-	above      bool     // and so are those behind the horizons
+	view         *cluster.View
+	asked        ring.Set // the partitions that were asked for
+	partitions   ring.Set // those of them that take part
+	cutoff       uint64   // newer records are left out
+	aboveHorizon bool     // and so are those behind the horizons
 	// horizons are, by partition, the lower of the two sides' horizons; ownHorizons are this
 	// node's when the exchange began.
 	horizons, ownHorizons []vclock.Dot
@@ -62,9 +62,9 @@ type comparison struct {
 	routine bool
 }
 
-// begin decides which partitions are compared with the member uid: those named, or all that
+// selectPartitions decides which partitions are compared with the member uid: those named, or all that
 // both own if named is empty. A named one that cannot be compared is an error.
-func (c *comparison) begin(uid uint64, named ring.Set) error {
+func (c *comparison) selectPartitions(uid uint64, named ring.Set) error {
 	c.horizons = c.repair.store.Horizons.Dots()
 	c.ownHorizons = slices.Clone(c.horizons)
 	c.incomplete = c.repair.store.Damage.Incomplete()
@@ -85,23 +85,23 @@ func (c *comparison) begin(uid uint64, named ring.Set) error {
 	return nil
 }
 
-// horizonRuns is the form in which horizons are sent. No version looks at those of partitions that were not
+// encodeHorizons is the form in which horizons are sent. No version looks at those of partitions that were not
 // asked for, so these continue the run before them. The partitions of one round then make one run.
-func (c *comparison) horizonRuns(horizons []vclock.Dot) []replica.FloorRun {
-	told := make([]vclock.Dot, len(horizons))
+func (c *comparison) encodeHorizons(horizons []vclock.Dot) []replica.FloorRun {
+	toSend := make([]vclock.Dot, len(horizons))
 	var horizon vclock.Dot
-	for p := range told {
+	for p := range toSend {
 		if c.asked.Has(p) {
 			horizon = horizons[p]
 		}
-		told[p] = horizon
+		toSend[p] = horizon
 	}
-	return replica.FloorRuns(told)
+	return replica.FloorRuns(toSend)
 }
 
-// checkOlderCopy fails if the other side has a horizon above this node's closed timestamp: then
+// checkStaleDirectory fails if the other side has a horizon above this node's closed timestamp: then
 // its directory is an older copy of itself (rule: older-copy).
-func (c *comparison) checkOlderCopy(theirs []vclock.Dot) error {
+func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
 	if !c.repair.store.Horizons.AboveClosed(c.partitions, theirs) {
 		return nil
 	}
@@ -115,34 +115,34 @@ func (c *comparison) horizonUnmoved(p int) bool {
 	return c.repair.store.Horizons.Dot(p) == c.ownHorizons[p] || !defences.ClosedStamp
 }
 
-// job is what the comparison is paced as. Both sides find the same.
-func (c *comparison) job() pace.Job {
+// pacingJob is what the comparison is paced as. Both sides find the same.
+func (c *comparison) pacingJob() pace.Job {
 	switch {
 	case c.routine:
 		return pace.Routine
-	case c.cut == healCut:
+	case c.cutoff == recoveryCutoff:
 		return pace.Heal
-	case c.cut == mergeCut:
+	case c.cutoff == roundMergeCutoff:
 		return pace.Round
-	case c.above:
+	case c.aboveHorizon:
 		return pace.CatchUp
 	}
 	return pace.Verify
 }
 
-// tellDebt tells the scheduler, for a merge, how long ago the horizon last rose. What the merge has to read
+// reportHorizonLag tells the scheduler, for a merge, how long ago the horizon last rose. What the merge has to read
 // has been growing since.
-func (c *comparison) tellDebt() {
-	if c.job() == pace.Round {
+func (c *comparison) reportHorizonLag() {
+	if c.pacingJob() == pace.Round {
 		due := vclock.StampTime(c.repair.store.Clock.In(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
 		c.repair.store.Throttle.Owes(pace.Round, due.Sub(vclock.StampTime(c.lowestHorizon().Stamp)))
 	}
 }
 
-// workUntil is when the work on one message ends. The rest goes into the next one.
-func (c *comparison) workUntil() time.Time {
+// workDeadline is when the work on one message ends. The rest goes into the next one.
+func (c *comparison) workDeadline() time.Time {
 	if c.routine && c.repair.store.Throttle.Busy() {
-		return run.Now().Add(c.repair.life.MaxRequest / routineShare)
+		return run.Now().Add(c.repair.life.MaxRequest / routineTimeDivisor)
 	}
 	return run.Now().Add(c.repair.life.MaxRequest / 4)
 }
@@ -150,7 +150,7 @@ func (c *comparison) workUntil() time.Time {
 // yield rests after work that began at *since, and resets that. The other side waits meanwhile, so a rest
 // after a slow read must not use up its request.
 func (c *comparison) yield(ctx context.Context, since *time.Time) error {
-	err := run.Pause(ctx, min(c.repair.store.Throttle.Rest(c.job(), run.Since(*since)), c.repair.life.MaxRequest/8))
+	err := run.Pause(ctx, min(c.repair.store.Throttle.Rest(c.pacingJob(), run.Since(*since)), c.repair.life.MaxRequest/8))
 	*since = run.Now()
 	return err
 }
@@ -185,7 +185,7 @@ func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 
 // lowestHorizon is the dot up to which no record takes part.
 func (c *comparison) lowestHorizon() vclock.Dot {
-	if !c.above {
+	if !c.aboveHorizon {
 		return vclock.Dot{}
 	}
 	lowest := store.HorizonDot(math.MaxUint64)
@@ -197,17 +197,17 @@ func (c *comparison) lowestHorizon() vclock.Dot {
 	return lowest
 }
 
-// snapshot scans the local records. If there are more than maxCompared, or more than can be
+// takeSnapshot scans the local records. If there are more than maxSnapshotRecords, or more than can be
 // read in time, it lowers c.Hi. read is how many it looked at.
-func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err error) {
+func (c *comparison) takeSnapshot(ctx context.Context) (s digestSnapshot, read int, err error) {
 	horizon := c.lowestHorizon()
 	since := run.Now()
-	until := c.workUntil()
+	until := c.workDeadline()
 	var last uint64 // the token of the record before
-	if c.routine && c.repair.store.Throttle.Busy() && c.Hi-c.Lo > routineTokens {
-		c.Hi = c.Lo + routineTokens
+	if c.routine && c.repair.store.Throttle.Busy() && c.Hi-c.Lo > maxRoutineTokens {
+		c.Hi = c.Lo + maxRoutineTokens
 	}
-	c.tellDebt()
+	c.reportHorizonLag()
 	now := since
 	unclocked := 0
 	for rec, err := range c.scan(horizon) {
@@ -215,19 +215,19 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 			return nil, read, errs.FromEngine(err)
 		}
 		unclocked += len(rec.Value)
-		if unclocked >= scanBytes {
+		if unclocked >= bytesPerClockCheck {
 			now = run.Now()
 			unclocked = 0
 		}
 		// A range ends between two tokens, since the records of one token are compared together.
-		full := now.After(until) || len(s) >= maxCompared
+		full := now.After(until) || len(s) >= maxSnapshotRecords
 		atNewToken := read > 0 && last < rec.Token
 		if full && atNewToken {
 			c.Hi = last
 			break
 		}
 		read++
-		if read%scanRun == 0 {
+		if read%recordsPerPause == 0 {
 			if err := c.yield(ctx, &since); err != nil {
 				return nil, read, err
 			}
@@ -235,11 +235,11 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 		}
 		last = rec.Token
 		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
-		if !c.takesPart(&rec, &r.Record) {
+		if !c.includesRecord(&rec, &r.Record) {
 			continue
 		}
 		if r.Causal && !horizon.IsZero() { // The record may have siblings in the tables that the scan has skipped.
-			whole, err := c.whole(rec)
+			whole, err := c.readFullRecord(rec)
 			if err != nil {
 				return nil, read, err
 			}
@@ -247,19 +247,19 @@ func (c *comparison) snapshot(ctx context.Context) (s snapshot, read int, err er
 				r.Record = whole
 			}
 		}
-		s = append(s, leaf{rec.Token, r.Digest()})
+		s = append(s, merkleLeaf{rec.Token, r.Digest()})
 	}
 	return s, read, nil
 }
 
-// takesPart reports whether a scanned record belongs in the snapshot. r is the replicas' form of rec.
-func (c *comparison) takesPart(rec *lsm.Record, r *replica.Record) bool {
+// includesRecord reports whether a scanned record belongs in the snapshot. r is the replicas' form of rec.
+func (c *comparison) includesRecord(rec *lsm.Record, r *replica.Record) bool {
 	p := c.view.Ring.Partition(rec.Token)
 	if !c.partitions.Has(p) {
 		return false
 	}
-	afterCut := rec.Min.Stamp > c.cut
-	provenEqual := c.above && !c.horizons[p].Less(rec.Max)
+	afterCut := rec.Min.Stamp > c.cutoff
+	provenEqual := c.aboveHorizon && !c.horizons[p].Less(rec.Max)
 	if afterCut || provenEqual {
 		return false
 	}
@@ -267,21 +267,21 @@ func (c *comparison) takesPart(rec *lsm.Record, r *replica.Record) bool {
 	return !r.Gone(c.horizons[p].Stamp)
 }
 
-// whole reads the key of rec from all tables.
-func (c *comparison) whole(rec lsm.Record) (replica.Record, error) {
+// readFullRecord reads the key of rec from all tables.
+func (c *comparison) readFullRecord(rec lsm.Record) (replica.Record, error) {
 	if !c.salvage {
 		own, err := c.repair.store.Read(rec.Key)
 		return own.Record, err
 	}
-	own, err := c.atToken(rec.Token)
+	own, err := c.readToken(rec.Token)
 	if i := slices.IndexFunc(own, func(r replica.KeyRecord) bool { return bytes.Equal(r.Key, rec.Key) }); i >= 0 {
 		return own[i].Record, nil
 	}
 	return replica.Record{}, err
 }
 
-// atToken reads what this node holds at a token now, but for what may have been purged.
-func (c *comparison) atToken(token uint64) (own []replica.KeyRecord, err error) {
+// readToken reads what this node holds at a token now, but for what may have been purged.
+func (c *comparison) readToken(token uint64) (own []replica.KeyRecord, err error) {
 	p := c.view.Ring.Partition(token)
 	if token > store.LastToken || !c.partitions.Has(p) {
 		return nil, nil
@@ -302,24 +302,24 @@ func (c *comparison) atToken(token uint64) (own []replica.KeyRecord, err error) 
 	return own, nil
 }
 
-// A snapshot has the digest of each record that one side holds, in the order of tokens.
-type snapshot []leaf
+// A digestSnapshot has the digest of each record that one side holds, in the order of tokens.
+type digestSnapshot []merkleLeaf
 
-type leaf struct {
+type merkleLeaf struct {
 	token  uint64
 	digest merkle.Digest
 }
 
 // read is a merkle.Reader.
-func (s snapshot) read(lo, hi uint64, each func(token uint64, d merkle.Digest)) error {
-	i, _ := slices.BinarySearchFunc(s, lo, func(l leaf, token uint64) int { return cmp.Compare(l.token, token) })
+func (s digestSnapshot) read(lo, hi uint64, each func(token uint64, d merkle.Digest)) error {
+	i, _ := slices.BinarySearchFunc(s, lo, func(l merkleLeaf, token uint64) int { return cmp.Compare(l.token, token) })
 	for ; i < len(s) && s[i].token <= hi; i++ {
 		each(s[i].token, s[i].digest)
 	}
 	return nil
 }
 
-func (s snapshot) tree(shape merkle.Shape) (*merkle.Tree, error) {
+func (s digestSnapshot) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 	b := merkle.NewBuilder(shape)
 	for _, l := range s {
 		if err := b.Add(l.token, l.digest); err != nil {
@@ -329,17 +329,17 @@ func (s snapshot) tree(shape merkle.Shape) (*merkle.Tree, error) {
 	return b.Tree(), nil
 }
 
-// proven reports whether all owners were proven to hold a record, and may not have purged it. An owner
+// isHeldByAllOwners reports whether all owners were proven to hold a record, and may not have purged it. An owner
 // that was taken back to an older version still offers the stripped values that the others have purged.
-func (c *comparison) proven(r replica.KeyRecord) bool {
+func (c *comparison) isHeldByAllOwners(r replica.KeyRecord) bool {
 	horizon := c.horizons[c.view.Partition(r.Key)]
 	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)
 }
 
-// missing reports whether this node has lost, without a bad checksum, a record that the other side has
+// isLostLocally reports whether this node has lost, without a bad checksum, a record that the other side has
 // sent. If the horizons differ nobody can tell, since one side may have purged what expired in between.
-func (c *comparison) missing(r replica.KeyRecord) bool {
-	if !c.proven(r) {
+func (c *comparison) isLostLocally(r replica.KeyRecord) bool {
+	if !c.isHeldByAllOwners(r) {
 		return false
 	}
 	p := c.view.Partition(r.Key)
@@ -352,7 +352,7 @@ func (c *comparison) missing(r replica.KeyRecord) bool {
 func (c *comparison) reportMissing(received []replica.KeyRecord) {
 	records := 0
 	for _, r := range received {
-		if c.missing(r) {
+		if c.isLostLocally(r) {
 			records++
 		}
 	}

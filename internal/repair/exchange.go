@@ -21,14 +21,14 @@ import (
 )
 
 const (
-	// maxOpens bounds how often one exchange is opened. Horizons only rise, so both sides
+	// maxOpenAttempts bounds how often one exchange is opened. Horizons only rise, so both sides
 	// normally have the same horizons the second time.
-	maxOpens = 3
-	// cutMargin is how far the cut lies behind the slowest clock. Newer writes may still be on
+	maxOpenAttempts = 3
+	// cutoffMargin is how far the cut lies behind the slowest clock. Newer writes may still be on
 	// their way.
-	cutMargin = time.Second
-	// maxQuestions bounds the messages of one comparison of trees.
-	maxQuestions = 10_000
+	cutoffMargin = time.Second
+	// maxDiffMessages bounds the messages of one comparison of trees.
+	maxDiffMessages = 10_000
 )
 
 // A Purpose says what an exchange is for, and so what it compares and sends.
@@ -39,14 +39,14 @@ const (
 	Needed Purpose = iota
 	// Routine is the same when nobody waits for it: see comparison.routine.
 	Routine
-	// afterHeal is Needed for the writes that a node has missed while it healed. It has a heal's share.
-	afterHeal
-	// makeRoom only fetches the deletes that a full node has missed: see room.go.
-	makeRoom
+	// afterRecovery is Needed for the writes that a node has missed while it healed. It has a heal's share.
+	afterRecovery
+	// fetchDeletes only fetches the deletes that a full node has missed: see room.go.
+	fetchDeletes
 	// The purposes below have no cut, and are about what this node lacks.
-	merge            // the second step of a round
-	healFromComplete // also drops what the other side has purged
-	healFromDamaged  // the other side lost data too
+	roundMerge          // the second step of a round
+	recoverFromComplete // also drops what the other side has purged
+	recoverFromDamaged  // the other side lost data too
 )
 
 // A Piece is what one exchange compares: from a token on, as far as one snapshot reaches.
@@ -58,8 +58,8 @@ type Piece struct {
 	// AboveHorizon leaves out what the owners have already proven to be equal.
 	AboveHorizon bool
 
-	// forNeeds says that only this node's needs depend on it. A full partner must not keep those from being settled.
-	forNeeds bool
+	// forRepairRequests says that only this node's needs depend on it. A full partner must not keep those from being settled.
+	forRepairRequests bool
 }
 
 // A Result is what one exchange did.
@@ -87,12 +87,12 @@ func (r *Result) Covered(v *cluster.View, partitions ring.Set) ring.Set {
 type exchange struct {
 	comparison
 	ctx     context.Context
-	with    *cluster.Node
+	peer    *cluster.Node
 	purpose Purpose
-	// forNeeds is that of the Piece.
-	forNeeds bool
-	session  uint64
-	credit   int // bytes that the other side takes at once
+	// forRepairRequests is that of the Piece.
+	forRepairRequests bool
+	session           uint64
+	credit            int // bytes that the other side takes at once
 	// tokenBytes is how much each token brought in the last answer; 0 before the first.
 	tokenBytes int
 	result     Result
@@ -104,28 +104,28 @@ type exchange struct {
 
 // Exchange is one anti-entropy session: it compares a piece with the member uid and moves the records that
 // differ. ctx must end when the node stops.
-func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result, error) {
-	if err := r.asking.LockBefore(ctx, run.Forever); err != nil {
+func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Piece) (Result, error) {
+	if err := r.outgoingSlots.LockBefore(ctx, run.Forever); err != nil {
 		return Result{}, err
 	}
-	defer r.asking.Unlock()
+	defer r.outgoingSlots.Unlock()
 	v := r.cluster.View()
-	named := piece.Partitions
-	x := &exchange{ctx: ctx, with: v.Reach(uid), purpose: piece.Purpose, forNeeds: piece.forNeeds, credit: replica.BatchBytes, comparison: comparison{
-		repair: r, view: v, Range: merkle.Range{Lo: piece.From, Hi: store.LastToken}, cut: r.cutNow(),
-		above: piece.AboveHorizon, routine: piece.Purpose == Routine, salvage: piece.Purpose >= healFromComplete}}
-	switch piece.Purpose {
-	case merge:
-		x.cut = mergeCut
-	case afterHeal, healFromComplete, healFromDamaged:
-		x.cut = healCut
+	named := chunk.Partitions
+	x := &exchange{ctx: ctx, peer: v.Reach(uid), purpose: chunk.Purpose, forRepairRequests: chunk.forRepairRequests, credit: replica.BatchBytes, comparison: comparison{
+		repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.currentCutoff(),
+		aboveHorizon: chunk.AboveHorizon, routine: chunk.Purpose == Routine, salvage: chunk.Purpose >= recoverFromComplete}}
+	switch chunk.Purpose {
+	case roundMerge:
+		x.cutoff = roundMergeCutoff
+	case afterRecovery, recoverFromComplete, recoverFromDamaged:
+		x.cutoff = recoveryCutoff
 	}
-	if x.with == nil || x.with.OffLimits {
+	if x.peer == nil || x.peer.OffLimits {
 		return Result{}, errs.Down
 	}
-	x.allowance = r.allowances.of(v, uid, piece.Purpose)
+	x.allowance = r.allowances.forJob(v, uid, chunk.Purpose)
 	x.step = x.allowance.Next()
-	if err := x.begin(uid, named); err != nil {
+	if err := x.selectPartitions(uid, named); err != nil {
 		return Result{}, err
 	}
 	if list := named.List(); list != nil {
@@ -153,9 +153,9 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, piece Piece) (Result,
 
 // ExchangeAcrossRounds is Exchange that begins again when a round has raised the horizon meanwhile,
 // for which the records that it got were refused.
-func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, piece Piece) (Result, error) {
+func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, chunk Piece) (Result, error) {
 	for tries := 1; ; tries++ {
-		result, err := r.Exchange(ctx, uid, piece)
+		result, err := r.Exchange(ctx, uid, chunk)
 		if !errs.Is(err, errs.Behind) || tries == stepTries {
 			return result, err
 		}
@@ -164,9 +164,9 @@ func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, piece Pie
 
 // exchangeAll goes through all pieces, trying each up to tries times. after sees the outcome
 // of every try, and ends the whole by returning an error.
-func (r *Repair) exchangeAll(uid uint64, piece Piece, tries int, after func(Result, error) error) error {
+func (r *Repair) exchangeAll(uid uint64, chunk Piece, tries int, after func(Result, error) error) error {
 	for failed := 0; ; {
-		result, err := r.Exchange(r.life.Context(), uid, piece)
+		result, err := r.Exchange(r.life.Context(), uid, chunk)
 		if stop := after(result, err); stop != nil {
 			return stop
 		}
@@ -174,7 +174,7 @@ func (r *Repair) exchangeAll(uid uint64, piece Piece, tries int, after func(Resu
 			if result.Last {
 				return nil
 			}
-			piece.From = result.End + 1
+			chunk.From = result.End + 1
 			failed = 0
 			continue
 		}
@@ -185,26 +185,28 @@ func (r *Repair) exchangeAll(uid uint64, piece Piece, tries int, after func(Resu
 	}
 }
 
-// cutNow is the cut of an exchange that begins now.
-func (r *Repair) cutNow() uint64 { return r.store.Clock.In(-r.life.MaxClockOffset - cutMargin) }
+// currentCutoff is the cut of an exchange that begins now.
+func (r *Repair) currentCutoff() uint64 {
+	return r.store.Clock.In(-r.life.MaxClockOffset - cutoffMargin)
+}
 
 // run carries the exchange through, and lowers x.Hi to how far it came. A failure after some
 // progress is not reported: if it lasts, the next piece meets it.
 func (x *exchange) run(named ring.Set) error {
-	defer x.end()
-	own, opened, err := x.open(named)
+	defer x.endSession()
+	own, opened, err := x.openSession(named)
 	if err != nil {
 		return err
 	}
-	tokens, err := x.diff(own, &opened)
+	tokens, err := x.findDifferingTokens(own, &opened)
 	if err != nil {
 		return err
 	}
 	if x.routine { // What was overwritten since the cut is left for the next exchange.
-		tokens = slices.DeleteFunc(tokens, func(t uint64) bool { return x.repair.store.Engine().Overwritten(t, store.HorizonDot(x.cut)) })
+		tokens = slices.DeleteFunc(tokens, func(t uint64) bool { return x.repair.store.Engine().Overwritten(t, store.HorizonDot(x.cutoff)) })
 	}
-	if x.purpose == makeRoom {
-		tokens, err = x.heldTokens(tokens)
+	if x.purpose == fetchDeletes {
+		tokens, err = x.filterStoredTokens(tokens)
 		if err != nil {
 			return err
 		}
@@ -213,7 +215,7 @@ func (x *exchange) run(named ring.Set) error {
 	for _, token := range tokens {
 		x.result.differed.Add(x.view.Ring.Partition(token))
 	}
-	done, err := x.transfer(tokens)
+	done, err := x.transferRecords(tokens)
 	partlyDone := done != 0 && done != len(tokens)
 	canceled := err != nil && x.ctx.Err() != nil
 	if !partlyDone || canceled {
@@ -224,47 +226,47 @@ func (x *exchange) run(named ring.Set) error {
 	return nil
 }
 
-// ask sends one message and waits for the answer.
-func (x *exchange) ask(op replica.Op, msg []byte) cluster.Answer {
-	a, err := run.Wait(x.ctx, run.Forever, x.repair.cluster.Ask(x.with, op, msg, nil, x.repair.deadline()))
+// callPeer sends one message and waits for the answer.
+func (x *exchange) callPeer(op replica.Op, msg []byte) cluster.Answer {
+	a, err := run.Wait(x.ctx, run.Forever, x.repair.cluster.Ask(x.peer, op, msg, nil, x.repair.requestDeadline()))
 	x.result.Bytes += len(msg) + len(a.Body)
 	a.Err = cmp.Or(err, a.Err)
 	return a
 }
 
-// askForRecords is ask for a message that has records, or whose answer has. One of them may be too large for the usual time.
-func (x *exchange) askForRecords(op replica.Op, msg []byte) cluster.Answer {
-	a := x.repair.cluster.AskStep(x.ctx, x.step, x.with.UID, x.view.Number, op, msg)
+// callPeerWithRecords is ask for a message that has records, or whose answer has. One of them may be too large for the usual time.
+func (x *exchange) callPeerWithRecords(op replica.Op, msg []byte) cluster.Answer {
+	a := x.repair.cluster.AskStep(x.ctx, x.step, x.peer.UID, x.view.Number, op, msg)
 	x.repair.cluster.NoteStep(x.allowance, x.step, a)
 	x.result.Bytes += len(msg) + len(a.Body)
 	return a
 }
 
-// open takes the local snapshot and has the other side build its tree. Either side may
+// openSession takes the local snapshot and has the other side build its tree. Either side may
 // shorten the range, and either may have the lower horizons.
-func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOpened, err error) {
+func (x *exchange) openSession(named ring.Set) (own digestSnapshot, opened replica.ExchangeOpened, err error) {
 	asked := x.Range
 	read := 0
-	for range maxOpens {
+	for range maxOpenAttempts {
 		x.Range = asked
-		own, read, err = x.snapshot(x.ctx)
+		own, read, err = x.takeSnapshot(x.ctx)
 		x.result.read += read
 		if err != nil {
 			return nil, opened, err
 		}
-		q := replica.OpenExchange{To: x.with.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), From: x.repair.store.Self.UID,
-			Above: x.above, Rest: x.purpose == healFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cut,
-			Count: uint64(len(own)), Floors: x.horizonRuns(x.horizons), Partitions: named}
-		opened, err = cluster.Decode(x.ask(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened)
+		q := replica.OpenExchange{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), From: x.repair.store.Self.UID,
+			Above: x.aboveHorizon, Rest: x.purpose == recoverFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cutoff,
+			Count: uint64(len(own)), Floors: x.encodeHorizons(x.horizons), Partitions: named}
+		opened, err = cluster.Decode(x.callPeer(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened)
 		if err != nil {
 			return nil, opened, err
 		}
 		x.session, x.result.horizons = opened.Session, replica.Floors(opened.Floors, len(x.horizons))
-		if err := x.checkKept(); err != nil {
+		if err := x.checkRetainedHorizons(); err != nil {
 			return nil, opened, err
 		}
 		if !x.salvage {
-			if err := x.checkOlderCopy(x.result.horizons); err != nil {
+			if err := x.checkStaleDirectory(x.result.horizons); err != nil {
 				return nil, opened, err
 			}
 		}
@@ -276,37 +278,37 @@ func (x *exchange) open(named ring.Set) (own snapshot, opened replica.ExchangeOp
 			return nil, opened, replica.ErrMalformed
 		}
 		x.Range, x.partitions = opened.Shape.Range, x.partitions.Without(opened.Lost)
-		outside := func(l leaf) bool { return l.token > x.Hi || !x.partitions.Has(x.view.Ring.Partition(l.token)) }
+		outside := func(l merkleLeaf) bool { return l.token > x.Hi || !x.partitions.Has(x.view.Ring.Partition(l.token)) }
 		return slices.DeleteFunc(own, outside), opened, nil
 	}
-	return nil, opened, fmt.Errorf("kvstore: %d different horizons in one exchange", maxOpens)
+	return nil, opened, fmt.Errorf("kvstore: %d different horizons in one exchange", maxOpenAttempts)
 }
 
-// end gives the session up, if there is one, and does not wait for the answer.
-func (x *exchange) end() {
+// endSession gives the session up, if there is one, and does not wait for the answer.
+func (x *exchange) endSession() {
 	if x.session != 0 {
 		msg := replica.AppendAsk(nil, replica.ExchangeEnd, x.session)
-		x.repair.cluster.Ask(x.with, replica.OpExchange, msg, nil, x.repair.deadline())
+		x.repair.cluster.Ask(x.peer, replica.OpExchange, msg, nil, x.repair.requestDeadline())
 		x.result.Bytes += len(msg)
 	}
 }
 
-// diff finds the tokens at which the two sides differ.
-func (x *exchange) diff(own snapshot, opened *replica.ExchangeOpened) (tokens []uint64, err error) {
-	tree, err := own.tree(opened.Shape)
+// findDifferingTokens finds the tokens at which the two sides differ.
+func (x *exchange) findDifferingTokens(own digestSnapshot, opened *replica.ExchangeOpened) (tokens []uint64, err error) {
+	tree, err := own.buildTree(opened.Shape)
 	if err != nil {
 		return nil, err
 	}
 	var salt merkle.Salt // The salt is drawn after both trees were built, so no record can be made to collide under it.
-	for i, draw := 0, x.repair.store.Self.Rand(x.repair.draw()); i < len(salt); i++ {
+	for i, draw := 0, x.repair.store.Self.Rand(x.repair.newRandomID()); i < len(salt); i++ {
 		salt[i] = byte(draw.Uint32())
 	}
 	var found []merkle.Difference
 	for n, diff := 0, merkle.NewDiff(tree, opened.Root, salt, own.read); !diff.Done(); n++ {
-		if n == maxQuestions {
-			return nil, fmt.Errorf("kvstore: a comparison of more than %d messages", maxQuestions)
+		if n == maxDiffMessages {
+			return nil, fmt.Errorf("kvstore: a comparison of more than %d messages", maxDiffMessages)
 		}
-		a := x.ask(replica.OpExchange, diff.Request(replica.AppendAsk(nil, replica.ExchangeAsk, x.session)))
+		a := x.callPeer(replica.OpExchange, diff.Request(replica.AppendAsk(nil, replica.ExchangeAsk, x.session)))
 		if a.Err != nil {
 			return nil, a.Err
 		}
@@ -317,7 +319,7 @@ func (x *exchange) diff(own snapshot, opened *replica.ExchangeOpened) (tokens []
 	}
 	for _, d := range found {
 		// A merge only fetches, so it skips what this node has, or has got by now.
-		if x.purpose == merge && (d.Here || x.arrivedSince(d, salt)) {
+		if x.purpose == roundMerge && (d.Here || x.arrivedSinceSnapshot(d, salt)) {
 			continue
 		}
 		tokens = append(tokens, d.Token)
@@ -326,11 +328,11 @@ func (x *exchange) diff(own snapshot, opened *replica.ExchangeOpened) (tokens []
 	return slices.Compact(tokens), nil
 }
 
-// arrivedSince reports whether memory has by now a record that only the other side had. While
+// arrivedSinceSnapshot reports whether memory has by now a record that only the other side had. While
 // clients write, most of what differs is on its way to both.
-func (x *exchange) arrivedSince(d merkle.Difference, salt merkle.Salt) (held bool) {
+func (x *exchange) arrivedSinceSnapshot(d merkle.Difference, salt merkle.Salt) (held bool) {
 	x.repair.store.Engine().Latest(d.Token, func(r lsm.Record) {
-		if r.Kind == lsm.Causal && len(r.Value) > versionBytes {
+		if r.Kind == lsm.Causal && len(r.Value) > maxVersionBytes {
 			return // Hashing so large a record would hold up writers, so it counts as a difference.
 		}
 		kr := replica.KeyRecord{Key: r.Key, Record: store.Record(r)}
@@ -353,7 +355,7 @@ const (
 // do not see what a disk loses. That may take days, so nothing waits for it.
 func (r *Repair) verifyLoop() {
 	type verification struct {
-		pass
+		exchangePass
 		due time.Time
 	}
 	all := map[uint64]*verification{}
@@ -364,16 +366,16 @@ func (r *Repair) verifyLoop() {
 			continue
 		}
 		maps.DeleteFunc(all, func(uid uint64, _ *verification) bool { return v.Shared(uid) == nil })
-		for _, uid := range r.partners(v) {
+		for _, uid := range r.exchangePeers(v) {
 			if all[uid] == nil {
 				all[uid] = &verification{due: run.Now().Add(time.Duration(draw.Int64N(int64(verifyEvery))))}
 			}
 			x := all[uid]
-			if x.over() && run.Now().After(x.due) {
-				*x = verification{pass{left: Piece{Partitions: v.Shared(uid)}}, run.Now().Add(verifyEvery)}
+			if x.isDone() && run.Now().After(x.due) {
+				*x = verification{exchangePass{remaining: Piece{Partitions: v.Shared(uid)}}, run.Now().Add(verifyEvery)}
 			}
-			for x.ready() {
-				r.advance(&x.pass, uid)
+			for x.isReady() {
+				r.exchangeNextChunk(&x.exchangePass, uid)
 			}
 		}
 	}

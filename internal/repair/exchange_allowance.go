@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/internal/cluster"
 )
 
-// allowances has one for each partner and purpose of exchanges. With a common one, the quick exchanges of
+// exchangeAllowances has one for each partner and purpose of exchanges. With a common one, the quick exchanges of
 // one job would take away the time that another needs for a large record.
-type allowances struct {
+type exchangeAllowances struct {
 	mu struct {
 		sync.Mutex
 		byJob map[exchangeJob]*pace.Allowance
@@ -22,8 +22,8 @@ type exchangeJob struct {
 	purpose Purpose
 }
 
-// of gives the allowance of a job. Those of former members go when it makes a new one.
-func (as *allowances) of(v *cluster.View, partner uint64, purpose Purpose) *pace.Allowance {
+// forJob gives the allowance of a job. Those of former members go when it makes a new one.
+func (as *exchangeAllowances) forJob(v *cluster.View, partner uint64, purpose Purpose) *pace.Allowance {
 	as.mu.Lock()
 	defer as.mu.Unlock()
 	job := exchangeJob{partner, purpose}

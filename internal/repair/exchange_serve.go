@@ -25,7 +25,7 @@ func (r *Repair) serveExchange(q cluster.Request) {
 		if v == nil {
 			return
 		}
-		reply, err = r.answerSums(v, &a)
+		reply, err = r.serveChecksums(v, &a)
 	case len(q.Body) > 0 && q.Body[0] == replica.ExchangeOpen:
 		o, malformed := replica.DecodeOpenExchange(q.Body)
 		v := q.Admit(malformed, o.To, o.Epoch, o.Stamp)
@@ -48,45 +48,45 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	switch {
 	case o.Epoch != v.Number:
 		return nil, errs.Stale
-	case o.Patient && r.willExchange(v, o.From):
+	case o.Patient && r.hasRepairWithRemotePeer(v, o.From):
 		return nil, errs.Overloaded
 	}
-	reserved := r.sessions.reserve(deadline.Add(-r.life.MaxRequest / 2))
+	reserved := r.sessions.reserveSlot(deadline.Add(-r.life.MaxRequest / 2))
 	if !reserved {
 		return nil, errs.Overloaded
 	}
 	p := replica.ExchangeOpened{Reply: r.store.Head(replica.OK), Shape: merkle.NewShape(o.Lo, o.Hi, 0)}
 	defer func() {
 		if p.Session == 0 {
-			r.sessions.places.Unlock()
+			r.sessions.slots.Unlock()
 		}
 	}()
-	s := &session{comparison: comparison{repair: r, view: v, Range: o.Range, cut: o.Cut, above: o.Above, routine: o.Patient, salvage: o.Rest}}
-	if err := s.begin(o.From, o.Partitions); err != nil {
+	s := &session{comparison: comparison{repair: r, view: v, Range: o.Range, cutoff: o.Cut, aboveHorizon: o.Above, routine: o.Patient, salvage: o.Rest}}
+	if err := s.selectPartitions(o.From, o.Partitions); err != nil {
 		return nil, err
 	}
 	theirs := replica.Floors(o.Floors, len(s.horizons))
 	if !o.Rest {
-		if err := s.checkOlderCopy(theirs); err != nil {
+		if err := s.checkStaleDirectory(theirs); err != nil {
 			return nil, err
 		}
 	}
-	p.Floors = s.horizonRuns(s.ownHorizons)
+	p.Floors = s.encodeHorizons(s.ownHorizons)
 	replica.LowerFloors(s.horizons, o.Floors)
 	for i := range s.partitions.All() {
 		if theirs[i] != s.horizons[i] {
 			return p.Append(nil), nil // A reply without a session has the asker open again with the lower horizons.
 		}
 	}
-	s.leaves, _, err = s.snapshot(r.life.Context())
+	s.leaves, _, err = s.takeSnapshot(r.life.Context())
 	if err != nil {
 		return nil, err
 	}
-	if s.outdated() {
+	if s.lostOwnership() {
 		return nil, errs.Stale
 	}
-	records := max(min(o.Count, maxCompared), uint64(len(s.leaves)))
-	s.tree, err = s.leaves.tree(merkle.NewShape(s.Lo, s.Hi, records))
+	records := max(min(o.Count, maxSnapshotRecords), uint64(len(s.leaves)))
+	s.tree, err = s.leaves.buildTree(merkle.NewShape(s.Lo, s.Hi, records))
 	if err != nil {
 		return nil, errs.Damaged
 	}
@@ -102,12 +102,12 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error) {
 	kind, id, body, err := replica.DecodeAsk(msg)
 	head := r.store.Head(replica.OK)
-	switch s := r.sessions.find(id, 0, deadline); {
+	switch s := r.sessions.findAndExtend(id, 0, deadline); {
 	case err != nil:
 	case kind == replica.ExchangeEnd:
 		r.sessions.end(id)
 		return head.AppendHead(nil), nil
-	case s == nil, s.outdated():
+	case s == nil, s.lostOwnership():
 		return nil, errs.Stale
 	case kind == replica.ExchangeAsk:
 		if reply, err := s.tree.Answer(head.AppendHead(nil), body, s.leaves.read); err == nil {
@@ -121,8 +121,8 @@ func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error)
 	return nil, errs.Invalid
 }
 
-// outdated reports whether this node has given up, and may be dropping, some of what is compared.
-func (c *comparison) outdated() bool {
+// lostOwnership reports whether this node has given up, and may be dropping, some of what is compared.
+func (c *comparison) lostOwnership() bool {
 	return c.partitions.Without(c.repair.store.Place().Owned).Len() > 0
 }
 
@@ -130,11 +130,11 @@ func (c *comparison) outdated() bool {
 func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
 	m := replica.ExchangeMissing{Reply: s.repair.store.Head(replica.OK)}
 	since := run.Now()
-	until := s.workUntil()
+	until := s.workDeadline()
 	size := 0
 	// The first token is always answered, whatever it takes, so that the exchange advances.
 	for i, t := range theirs {
-		if (i+1)%lookupRun == 0 {
+		if (i+1)%lookupsPerPause == 0 {
 			if err := s.yield(s.repair.life.Context(), &since); err != nil {
 				return nil, errs.NotReady
 			}
@@ -142,7 +142,7 @@ func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error)
 		if i > 0 && run.Now().After(until) {
 			break
 		}
-		own, err := s.atToken(t.Token)
+		own, err := s.readToken(t.Token)
 		if err != nil {
 			return nil, err
 		}
@@ -162,7 +162,7 @@ func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error)
 		m.Wanted = append(m.Wanted, want...)
 		m.Answered++
 	}
-	if s.outdated() {
+	if s.lostOwnership() {
 		return nil, errs.Stale
 	}
 	return m.Append(nil), nil
@@ -179,15 +179,15 @@ const (
 // A session is the state of the side of an exchange that answers.
 type session struct {
 	comparison
-	leaves snapshot
+	leaves digestSnapshot
 	tree   *merkle.Tree
 	expiry *time.Timer // ends it if the asker is gone
 }
 
-// sessions are those that are open.
-type sessions struct {
+// sessionTable are those that are open.
+type sessionTable struct {
 	life    *run.Life
-	places  run.Semaphore // one for each session; given in turn, so that no owner starves
+	slots   run.Semaphore // one for each session; given in turn, so that no owner starves
 	waiting atomic.Int32
 	mu      struct {
 		sync.Mutex
@@ -196,24 +196,24 @@ type sessions struct {
 	}
 }
 
-func (ss *sessions) init(life *run.Life) {
+func (ss *sessionTable) init(life *run.Life) {
 	ss.life = life
-	ss.places = run.NewSemaphore(maxSessions)
+	ss.slots = run.NewSemaphore(maxSessions)
 	ss.mu.open = map[uint64]*session{}
 }
 
-// reserve waits for a place and reports whether it got one.
-func (ss *sessions) reserve(deadline time.Time) bool {
+// reserveSlot waits for a place and reports whether it got one.
+func (ss *sessionTable) reserveSlot(deadline time.Time) bool {
 	waiting := ss.waiting.Add(1)
 	defer ss.waiting.Add(-1)
 	if waiting > maxSessionQueue {
 		return false
 	}
-	return ss.places.LockBefore(ss.life.Context(), deadline) == nil
+	return ss.slots.LockBefore(ss.life.Context(), deadline) == nil
 }
 
 // add puts a session into a reserved place and gives its id.
-func (ss *sessions) add(s *session) uint64 {
+func (ss *sessionTable) add(s *session) uint64 {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	ss.mu.lastID++
@@ -222,9 +222,9 @@ func (ss *sessions) add(s *session) uint64 {
 	return id
 }
 
-// find gives a session, or nil, and keeps it alive for a pause and one more request. That may take as long as
+// findAndExtend gives a session, or nil, and keeps it alive for a pause and one more request. That may take as long as
 // the present one, which has the deadline: an asker on a thin link gives its requests more than MaxRequest.
-func (ss *sessions) find(id uint64, pause time.Duration, deadline time.Time) *session {
+func (ss *sessionTable) findAndExtend(id uint64, pause time.Duration, deadline time.Time) *session {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	s := ss.mu.open[id]
@@ -235,13 +235,13 @@ func (ss *sessions) find(id uint64, pause time.Duration, deadline time.Time) *se
 }
 
 // end frees the place of a session that is still open.
-func (ss *sessions) end(id uint64) {
+func (ss *sessionTable) end(id uint64) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	if s := ss.mu.open[id]; s != nil {
 		s.expiry.Stop()
 		delete(ss.mu.open, id)
-		ss.places.Unlock()
+		ss.slots.Unlock()
 	}
 }
 

@@ -13,16 +13,16 @@ import (
 // TestSessionOutlastsASlowRequest has an asker that gives each request a minute, which a batch then needs to arrive.
 func TestSessionOutlastsASlowRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var ss sessions
+		var ss sessionTable
 		ss.init(run.NewLife(run.Settings{MaxRequest: 10 * time.Second}))
-		require.True(t, ss.reserve(run.Forever))
+		require.True(t, ss.reserveSlot(run.Forever))
 		id := ss.add(new(session))
-		require.NotNil(t, ss.find(id, 0, time.Now().Add(time.Minute)))
+		require.NotNil(t, ss.findAndExtend(id, 0, time.Now().Add(time.Minute)))
 
 		time.Sleep(time.Minute)
-		require.NotNil(t, ss.find(id, 0, time.Now().Add(time.Second)))
+		require.NotNil(t, ss.findAndExtend(id, 0, time.Now().Add(time.Second)))
 
 		time.Sleep(16 * time.Second)
-		require.Nil(t, ss.find(id, 0, time.Now()), "after a usual request it has the usual time")
+		require.Nil(t, ss.findAndExtend(id, 0, time.Now()), "after a usual request it has the usual time")
 	})
 }

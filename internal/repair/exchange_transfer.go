@@ -20,18 +20,18 @@ import (
 )
 
 const (
-	// versionBytes bounds the versions that are sent in one message.
-	versionBytes = 64 << 10
-	// A token is expected to bring firstTokenBytes until an answer has shown how much, and never less
-	// than leastTokenBytes.
-	firstTokenBytes, leastTokenBytes = 4 << 10, 128
+	// maxVersionBytes bounds the versions that are sent in one message.
+	maxVersionBytes = 64 << 10
+	// A token is expected to bring initialBytesPerToken until an answer has shown how much, and never less
+	// than minBytesPerToken.
+	initialBytesPerToken, minBytesPerToken = 4 << 10, 128
 )
 
-// transfer moves the records at the tokens that differ, for about MaxRequest. It gives how
+// transferRecords moves the records at the tokens that differ, for about MaxRequest. It gives how
 // many of the tokens it has finished.
-func (x *exchange) transfer(tokens []uint64) (done int, err error) {
-	for over := x.repair.deadline(); done < len(tokens) && (done == 0 || run.Now().Before(over)); {
-		n, err := x.transferSome(tokens[done:], over)
+func (x *exchange) transferRecords(tokens []uint64) (done int, err error) {
+	for deadline := x.repair.requestDeadline(); done < len(tokens) && (done == 0 || run.Now().Before(deadline)); {
+		n, err := x.transferBatch(tokens[done:], deadline)
 		if err != nil {
 			return done, err
 		}
@@ -40,28 +40,28 @@ func (x *exchange) transfer(tokens []uint64) (done int, err error) {
 	return done, nil
 }
 
-// transferSome finishes the first of the tokens: it tells the local versions, and learns what
+// transferBatch finishes the first of the tokens: it tells the local versions, and learns what
 // each side lacks. It pauses last, since the session may expire during a long pause.
-func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err error) {
-	msg, told, err := x.versions(tokens[:min(len(tokens), x.tokensAtOnce())])
+func (x *exchange) transferBatch(tokens []uint64, deadline time.Time) (done int, err error) {
+	msg, offered, err := x.encodeLocalVersions(tokens[:min(len(tokens), x.maxTokensPerRequest())])
 	if err != nil {
 		return 0, err
 	}
-	m, err := cluster.Decode(x.askForRecords(replica.OpExchange, msg), replica.DecodeExchangeMissing)
+	m, err := cluster.Decode(x.callPeerWithRecords(replica.OpExchange, msg), replica.DecodeExchangeMissing)
 	done = int(m.Answered)
-	if err != nil || done <= 0 || done > told {
+	if err != nil || done <= 0 || done > offered {
 		return 0, cmp.Or(err, replica.ErrMalformed)
 	}
-	pause, err := x.receive(m.Records, done)
+	pause, err := x.receiveRecords(m.Records, done)
 	switch {
-	case err != nil, x.purpose == healFromDamaged, x.purpose == makeRoom:
-	case x.purpose == healFromComplete:
+	case err != nil, x.purpose == recoverFromDamaged, x.purpose == fetchDeletes:
+	case x.purpose == recoverFromComplete:
 		err = x.dropPurged(m.Wanted)
 	default:
 		var left [][]byte
-		left, err = x.send(m.Wanted, tokens[0], over)
-		if x.forNeeds || x.purpose == merge { // A full partner fetches what it lacks in its own merge.
-			err = unlessNoSpace(err)
+		left, err = x.sendRecords(m.Wanted, tokens[0], deadline)
+		if x.forRepairRequests || x.purpose == roundMerge { // A full partner fetches what it lacks in its own merge.
+			err = ignoreNoSpace(err)
 		}
 		if len(left) > 0 { // The next piece begins with the keys for which there was no time.
 			unsent, _ := slices.BinarySearch(tokens, lsm.Token(left[0]))
@@ -74,27 +74,27 @@ func (x *exchange) transferSome(tokens []uint64, over time.Time) (done int, err 
 	return done, run.Pause(x.ctx, pause)
 }
 
-// tokensAtOnce is about how many tokens this node may ask. What they bring goes into its log at once, and callers'
+// maxTokensPerRequest is about how many tokens this node may ask. What they bring goes into its log at once, and callers'
 // writes queue behind that.
-func (x *exchange) tokensAtOnce() int {
-	step := x.repair.store.Throttle.LogStep(x.job(), replica.BatchBytes)
-	if step == replica.BatchBytes || x.job() == pace.Heal { // The other side ends its answer at BatchBytes anyway.
+func (x *exchange) maxTokensPerRequest() int {
+	step := x.repair.store.Throttle.LogStep(x.pacingJob(), replica.BatchBytes)
+	if step == replica.BatchBytes || x.pacingJob() == pace.Heal { // The other side ends its answer at BatchBytes anyway.
 		return math.MaxInt
 	}
-	return max(step/cmp.Or(x.tokenBytes, firstTokenBytes), 1)
+	return max(step/cmp.Or(x.tokenBytes, initialBytesPerToken), 1)
 }
 
-// versions makes the message that tells what this node holds at the first n of the tokens.
-func (x *exchange) versions(tokens []uint64) (msg []byte, n int, err error) {
+// encodeLocalVersions makes the message that tells what this node holds at the first n of the tokens.
+func (x *exchange) encodeLocalVersions(tokens []uint64) (msg []byte, n int, err error) {
 	msg = replica.AppendAsk(nil, replica.ExchangeVersions, x.session)
 	since := run.Now()
-	until := x.workUntil()
-	for ; n < len(tokens) && len(msg) < versionBytes; n++ {
+	until := x.workDeadline()
+	for ; n < len(tokens) && len(msg) < maxVersionBytes; n++ {
 		if n > 0 && !run.Now().Before(until) {
 			break
 		}
-		own, err := x.atToken(tokens[n])
-		if err == nil && (n+1)%lookupRun == 0 {
+		own, err := x.readToken(tokens[n])
+		if err == nil && (n+1)%lookupsPerPause == 0 {
 			err = x.yield(x.ctx, &since)
 		}
 		if err != nil {
@@ -109,44 +109,44 @@ func (x *exchange) versions(tokens []uint64) (msg []byte, n int, err error) {
 	return msg, n, nil
 }
 
-// receive stores what this node lacked at so many tokens, and gives how long to pause before more.
-func (x *exchange) receive(records []replica.KeyRecord, tokens int) (pause time.Duration, err error) {
+// receiveRecords stores what this node lacked at so many tokens, and gives how long to pause before more.
+func (x *exchange) receiveRecords(records []replica.KeyRecord, tokens int) (pause time.Duration, err error) {
 	size := 0
 	for i := range records {
 		size += records[i].Size()
 	}
-	x.tokenBytes = max(size/tokens, leastTokenBytes)
+	x.tokenBytes = max(size/tokens, minBytesPerToken)
 	x.reportMissing(records)
 	began := run.Now()
-	n, err := x.take(records)
+	n, err := x.storeRecords(records)
 	x.result.Received += n
-	if x.purpose == makeRoom {
-		err = unlessNoSpace(err)
+	if x.purpose == fetchDeletes {
+		err = ignoreNoSpace(err)
 	}
 	switch {
 	case err != nil || size == 0:
 		return 0, err
-	case x.job() == pace.Heal: // A heal has its share of the log's time, however slow that makes clients' writes.
+	case x.pacingJob() == pace.Heal: // A heal has its share of the log's time, however slow that makes clients' writes.
 		return x.repair.store.Throttle.Rest(pace.Heal, run.Since(began)), nil
 	}
-	return x.repair.store.Throttle.Charge(x.job(), size), nil
+	return x.repair.store.Throttle.Charge(x.pacingJob(), size), nil
 }
 
-// take joins records into the local copy and gives how many were stored.
-func (x *exchange) take(records []replica.KeyRecord) (int, error) {
+// storeRecords joins records into the local copy and gives how many were stored.
+func (x *exchange) storeRecords(records []replica.KeyRecord) (int, error) {
 	if len(records) == 0 {
 		return 0, nil
 	}
-	w := store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged, Valid: x.horizonUnmoved, Owed: x.purpose == merge}
+	w := store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged, Valid: x.horizonUnmoved, Owed: x.purpose == roundMerge}
 	err := x.repair.store.TakeAndWait(&w)
 	return w.Stored, err
 }
 
-// send sends the present records of the keys, as fast as the other side takes them: those at
+// sendRecords sends the present records of the keys, as fast as the other side takes them: those at
 // the token first, and others until the time is over. It gives the keys that are left.
-func (x *exchange) send(keys [][]byte, first uint64, over time.Time) (left [][]byte, err error) {
-	for len(keys) > 0 && (lsm.Token(keys[0]) == first || !run.Now().After(over)) {
-		b := replica.Batch{To: x.with.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Exchanged: true, Session: x.session}
+func (x *exchange) sendRecords(keys [][]byte, first uint64, deadline time.Time) (left [][]byte, err error) {
+	for len(keys) > 0 && (lsm.Token(keys[0]) == first || !run.Now().After(deadline)) {
+		b := replica.Batch{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Exchanged: true, Session: x.session}
 		b.Records, keys, err = x.readBatch(keys)
 		if err != nil {
 			return nil, err
@@ -154,7 +154,7 @@ func (x *exchange) send(keys [][]byte, first uint64, over time.Time) (left [][]b
 		if len(b.Records) == 0 {
 			break
 		}
-		a := x.askForRecords(replica.OpBatch, b.Append(nil))
+		a := x.callPeerWithRecords(replica.OpBatch, b.Append(nil))
 		p, err := replica.DecodeBatchReply(a.Body, len(b.Records))
 		if err := cmp.Or(a.Err, err); err != nil {
 			return nil, err
@@ -175,7 +175,7 @@ func (x *exchange) send(keys [][]byte, first uint64, over time.Time) (left [][]b
 // the keys that are left. A single record may exceed the credit, or it could never be sent.
 func (x *exchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [][]byte, err error) {
 	size := 0
-	until := x.workUntil()
+	until := x.workDeadline()
 	for ; len(keys) > 0 && len(records) < replica.BatchRecords; keys = keys[1:] {
 		if size > 0 && !run.Now().Before(until) {
 			break
@@ -202,7 +202,7 @@ func (x *exchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [
 func (x *exchange) dropPurged(keys [][]byte) error {
 	var deletes []replica.KeyRecord
 	for _, key := range keys {
-		own, err := x.atToken(lsm.Token(key))
+		own, err := x.readToken(lsm.Token(key))
 		if err != nil {
 			return err
 		}
@@ -211,8 +211,8 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 		if i < 0 || horizon.IsZero() || !defences.HealDrop {
 			continue
 		}
-		q := replica.Request{To: x.with.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Key: key}
-		there, err := cluster.Decode(x.askForRecords(replica.OpRead, q.AppendRead(nil)), replica.DecodeReadReply)
+		q := replica.Request{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Key: key}
+		there, err := cluster.Decode(x.callPeerWithRecords(replica.OpRead, q.AppendRead(nil)), replica.DecodeReadReply)
 		if err != nil {
 			return err
 		}
@@ -224,28 +224,28 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 			deletes = append(deletes, replica.KeyRecord{Key: key, Record: rec})
 		}
 	}
-	stored, err := x.take(deletes)
+	stored, err := x.storeRecords(deletes)
 	switch {
 	case stored == len(deletes):
 		return nil
-	case err == nil && x.above: // Take ignores a delete behind a kept horizon, so that horizon has to go.
+	case err == nil && x.aboveHorizon: // Take ignores a delete behind a kept horizon, so that horizon has to go.
 		touched := x.view.Ring.NewSet()
 		for _, d := range deletes {
 			touched.Add(x.view.Partition(d.Key))
 		}
-		return x.forget(touched)
+		return x.resetHorizons(touched)
 	default:
 		return cmp.Or(err, errs.Behind)
 	}
 }
 
-// errForgot ends a heal above kept horizons, of which some had to be given up.
-var errForgot = errors.New("a kept horizon was given up")
+// errHorizonReset ends a heal above kept horizons, of which some had to be given up.
+var errHorizonReset = errors.New("a kept horizon was given up")
 
-// checkKept gives up the horizons that this node has kept over a crash and the other side does not
+// checkRetainedHorizons gives up the horizons that this node has kept over a crash and the other side does not
 // share. The directory may be a snapshot, with values that the others have purged (rule: kept-horizon).
-func (x *exchange) checkKept() error {
-	if !x.salvage || !x.above || !defences.SameHorizon {
+func (x *exchange) checkRetainedHorizons() error {
+	if !x.salvage || !x.aboveHorizon || !defences.SameHorizon {
 		return nil
 	}
 	differ := x.view.Ring.Select(func(p int) bool {
@@ -254,11 +254,11 @@ func (x *exchange) checkKept() error {
 	if differ.Len() == 0 {
 		return nil
 	}
-	return x.forget(differ)
+	return x.resetHorizons(differ)
 }
 
-// forget gives horizons up. It always fails.
-func (x *exchange) forget(partitions ring.Set) error {
+// resetHorizons gives horizons up. It always fails.
+func (x *exchange) resetHorizons(partitions ring.Set) error {
 	x.repair.life.Logger.Info("kvstore: the other owners have gone on since this directory was last synced; all of its records are compared", "partitions", partitions.Len())
-	return cmp.Or(x.repair.store.Horizons.Forget(partitions), errForgot)
+	return cmp.Or(x.repair.store.Horizons.Forget(partitions), errHorizonReset)
 }

@@ -19,30 +19,30 @@ import (
 )
 
 const (
-	// healRetry is the pause after a heal that did not finish, and viewRetry that before the first epoch.
-	healRetry, viewRetry = 5 * time.Second, 100 * time.Millisecond
-	// healTries is how often one piece of a heal is tried before the heal turns to the next group.
-	healTries = 4
+	// recoveryRetryDelay is the pause after a heal that did not finish, and viewRetryDelay that before the first epoch.
+	recoveryRetryDelay, viewRetryDelay = 5 * time.Second, 100 * time.Millisecond
+	// recoveryTries is how often one piece of a heal is tried before the heal turns to the next group.
+	recoveryTries = 4
 )
 
-// healLoop makes this node a complete owner again whenever it has lost data.
-func (r *Repair) healLoop() {
+// recoveryLoop makes this node a complete owner again whenever it has lost data.
+func (r *Repair) recoveryLoop() {
 	for next := run.Forever; ; {
 		_, _ = run.Wait(r.life.Context(), next, r.store.Damage.News()) // News and the time for a retry mean the same.
 		if r.life.Stopped() {
 			return
 		}
 		next = run.Forever
-		r.healing.Set(run.Now(), r.store.Damage.Any())
-		if wait := r.heal(); wait > 0 {
+		r.recovering.Set(run.Now(), r.store.Damage.Any())
+		if wait := r.recoverLostData(); wait > 0 {
 			next = run.Now().Add(wait + r.store.Self.Jitter())
 		}
-		r.healing.Set(run.Now(), r.store.Damage.Any())
+		r.recovering.Set(run.Now(), r.store.Damage.Any())
 	}
 }
 
-// heal does what can be done now, and says when to try again; 0 if all is well.
-func (r *Repair) heal() time.Duration {
+// recoverLostData does what can be done now, and says when to try again; 0 if all is well.
+func (r *Repair) recoverLostData() time.Duration {
 	v := r.cluster.View()
 	damage := &r.store.Damage
 	log := r.life.Logger
@@ -53,15 +53,15 @@ func (r *Repair) heal() time.Duration {
 		}
 		return 0
 	case v == nil: // A replacement announces its loss just before it has its epoch.
-		return viewRetry
+		return viewRetryDelay
 	case !r.cluster.ClockCompared():
-		return viewRetry
+		return viewRetryDelay
 	case v.Self < 0, r.cluster.ClockWrong(): // With a wrong clock here, the others would close up to a wrong time.
-		return healRetry
+		return recoveryRetryDelay
 	}
-	if err := r.prepareHeal(v); err != nil {
+	if err := r.prepareRecovery(v); err != nil {
 		log.Warn("kvstore: the healing of lost data cannot begin yet", "err", err)
-		return healRetry
+		return recoveryRetryDelay
 	}
 	loss := damage.Assessed()
 	if wait := damage.HealsIn(loss); wait > 0 {
@@ -70,7 +70,7 @@ func (r *Repair) heal() time.Duration {
 	incomplete := damage.Incomplete()
 	if damage.Replacing() {
 		var err error
-		incomplete, err = r.fill(v, incomplete, loss)
+		incomplete, err = r.rebuildByStreaming(v, incomplete, loss)
 		if err != nil {
 			log.Warn("kvstore: lost data is not back yet", "partitions", damage.Incomplete().Len(), "err", err)
 		}
@@ -81,7 +81,7 @@ func (r *Repair) heal() time.Duration {
 		if g.Partitions.Len() == 0 {
 			continue
 		}
-		if err := r.healGroup(v, g, loss); err != nil {
+		if err := r.recoverGroup(v, g, loss); err != nil {
 			log.Warn("kvstore: lost data is not back yet", "partitions", g.Partitions.Len(), "err", err)
 		}
 		if r.life.Stopped() || damage.Since(loss) {
@@ -89,17 +89,17 @@ func (r *Repair) heal() time.Duration {
 		}
 	}
 	if damage.Any() {
-		return healRetry
+		return recoveryRetryDelay
 	}
-	r.needs.healed.Set()
+	r.requests.recovered.Set()
 	if err := damage.CheckReplacing(); err != nil {
 		log.Warn("kvstore: after a restart new damage may keep this node from taking writes", "err", err)
 	}
 	return 0
 }
 
-// prepareHeal does the part of a heal that needs no other node.
-func (r *Repair) prepareHeal(v *cluster.View) (err error) {
+// prepareRecovery does the part of a heal that needs no other node.
+func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	damage := &r.store.Damage
 	loss := damage.Assessed()
 	if damage.Since(loss) {
@@ -112,10 +112,10 @@ func (r *Repair) prepareHeal(v *cluster.View) (err error) {
 	}
 	// The node's own state includes the closed timestamp of its hints, and its needs. If these may be lost, it assumes the worst.
 	compensate := func(closed uint64) error {
-		if _, err := r.hints.CloseUpTo(closed, r.deadline()); err != nil {
+		if _, err := r.hints.CloseUpTo(closed, r.requestDeadline()); err != nil {
 			return err
 		}
-		return r.addNeeds(v.Owned, true)
+		return r.addRepairRequests(v.Owned, true)
 	}
 	if err := damage.RestoreKeys(loss, compensate); err != nil {
 		return err
@@ -123,39 +123,39 @@ func (r *Repair) prepareHeal(v *cluster.View) (err error) {
 	return damage.DismissUnowned()
 }
 
-// healGroup gets back what was lost of one group: first where this node has kept its horizon, and
+// recoverGroup gets back what was lost of one group: first where this node has kept its horizon, and
 // then where it has none, or has had to give it up.
-func (r *Repair) healGroup(v *cluster.View, g cluster.Group, loss store.Loss) error {
-	heal := func(kept bool) error {
+func (r *Repair) recoverGroup(v *cluster.View, g cluster.Group, loss store.Loss) error {
+	recoverWhere := func(horizonKept bool) error {
 		part, incomplete := g, r.store.Damage.Incomplete()
 		part.Partitions = v.Ring.Select(func(p int) bool {
 			if !g.Partitions.Has(p) || !incomplete.Has(p) {
 				return false
 			}
 			hasHorizon := !r.store.Horizons.Dot(p).IsZero()
-			return hasHorizon == kept
+			return hasHorizon == horizonKept
 		})
 		if part.Partitions.Len() == 0 {
 			return nil
 		}
-		return r.healPart(v, part, loss, kept)
+		return r.recoverPartitions(v, part, loss, horizonKept)
 	}
-	err := heal(true)
-	for errors.Is(err, errForgot) {
-		err = heal(true)
+	err := recoverWhere(true)
+	for errors.Is(err, errHorizonReset) {
+		err = recoverWhere(true)
 	}
-	return cmp.Or(heal(false), err)
+	return cmp.Or(recoverWhere(false), err)
 }
 
-// healPart heals the partitions of g. If their horizons are kept, it compares only what is above them.
+// recoverPartitions heals the partitions of g. If their horizons are kept, it compares only what is above them.
 //
 // N−W+1 complete owners, W being the majority, together have all that a majority
 // acknowledged. If fewer are complete, all other owners must answer. If none is, as after a
 // power cut at all of them, what they have left is all there is; that counts as complete where
 // nobody lost more than unsynced writes (rule: unsynced-lost), or where an owner was expelled.
-func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kept bool) error {
+func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.Loss, horizonKept bool) error {
 	began := r.store.Moment(v.Number)
-	h := r.askSources(v, g, loss)
+	h := r.prepareRecoverySources(v, g, loss)
 	complete := h.complete
 	damaged := h.damaged
 	switch {
@@ -170,9 +170,9 @@ func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kep
 		}
 	}
 	// The damaged ones come first, so that what the complete ones have purged goes.
-	f := r.resumeFetch(&healFetch{began: began, closedUpTo: loss.UpTo, damaged: damaged, complete: complete, partitions: g.Partitions, kept: kept})
-	horizons, err := r.fetch(f)
-	if kept { // checkKept has seen that all sources have this node's horizons.
+	f := r.resumeFetch(&recoveryFetch{began: began, closedUpTo: loss.UpTo, damaged: damaged, complete: complete, partitions: g.Partitions, horizonKept: horizonKept})
+	horizons, err := r.fetchFromSources(f)
+	if horizonKept { // checkRetainedHorizons has seen that all sources have this node's horizons.
 		horizons = r.store.Horizons.Dots()
 	}
 	if err == nil {
@@ -190,20 +190,20 @@ func (r *Repair) healPart(v *cluster.View, g cluster.Group, loss store.Loss, kep
 	return nil
 }
 
-// healSources are the other owners of a group, as they have answered the request to close it for a heal.
-type healSources struct {
+// recoverySources are the other owners of a group, as they have answered the request to close it for a heal.
+type recoverySources struct {
 	complete, damaged []uint64
-	enough            bool     // the complete ones suffice: see enoughToHeal
+	enough            bool     // the complete ones suffice: see hasRecoveryQuorum
 	absent            error    // why one has not answered
 	expelled          bool     // one of the owners was expelled
 	onlyUnsynced      ring.Set // where nobody lost more than unsynced writes
 }
 
-// askSources has the other owners of a group close it up to what this node may have lost.
-func (r *Repair) askSources(v *cluster.View, g cluster.Group, loss store.Loss) (h healSources) {
+// prepareRecoverySources has the other owners of a group close it up to what this node may have lost.
+func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss store.Loss) (h recoverySources) {
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
 	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.LostSynced())
-	for _, uid := range r.others(g.Owners) {
+	for _, uid := range r.otherOwners(g.Owners) {
 		if v.Standing(v.Ring.Index(v.Node(uid).ID)).Expelled {
 			h.expelled = true
 			continue
@@ -217,16 +217,16 @@ func (r *Repair) askSources(v *cluster.View, g cluster.Group, loss store.Loss) (
 			h.absent = fmt.Errorf("%016x: %w", uid, err)
 		}
 	}
-	h.enough = enoughToHeal(v, g.Owners, h.complete)
+	h.enough = hasRecoveryQuorum(v, g.Owners, h.complete)
 	if h.complete != nil && !defences.HealQuorum {
 		h.enough = true
 	}
 	return h
 }
 
-// enoughToHeal reports whether the complete owners have all that a majority acknowledged,
+// hasRecoveryQuorum reports whether the complete owners have all that a majority acknowledged,
 // overall and, for LocalQuorum, in this data centre, unless this node is alone there.
-func enoughToHeal(v *cluster.View, owners, complete []uint64) bool {
+func hasRecoveryQuorum(v *cluster.View, owners, complete []uint64) bool {
 	near := func(uids []uint64) int {
 		return len(slices.DeleteFunc(slices.Clone(uids), func(uid uint64) bool { return !v.Node(uid).Near }))
 	}
@@ -237,9 +237,9 @@ func enoughToHeal(v *cluster.View, owners, complete []uint64) bool {
 	return aloneInCentre || replica.Heals(near(owners), near(complete))
 }
 
-// closeForHeal refuses from now on what an owner that lost data may have acknowledged.
+// closeForRecovery refuses from now on what an owner that lost data may have acknowledged.
 // Otherwise a write could count that lost copy and, after the exchange, this node's.
-func (r *Repair) closeForHeal(partitions ring.Set, upTo uint64) error {
+func (r *Repair) closeForRecovery(partitions ring.Set, upTo uint64) error {
 	if upTo > r.store.Clock.In(0) {
 		return errs.ClockSkew
 	}
@@ -254,10 +254,10 @@ func (r *Repair) closeForHeal(partitions ring.Set, upTo uint64) error {
 	return nil
 }
 
-// fill heals by whole pages what a directory lacks that replaces a lost one (rule: fill). An exchange
+// rebuildByStreaming heals by whole pages what a directory lacks that replaces a lost one (rule: fill). An exchange
 // would look each record up by itself, on both sides. Of the partitions it gives those that need
 // exchanges all the same: too few owners are complete, or one is of an older version.
-func (r *Repair) fill(v *cluster.View, partitions ring.Set, loss store.Loss) (rest ring.Set, err error) {
+func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss store.Loss) (rest ring.Set, err error) {
 	healed := 0
 	job := move.Fill{Sources: map[int][]uint64{}, Loss: loss, Began: r.store.Moment(v.Number),
 		Stored: func(records, bytes int) {
@@ -274,7 +274,7 @@ func (r *Repair) fill(v *cluster.View, partitions ring.Set, loss store.Loss) (re
 		if g.Partitions.Len() == 0 {
 			continue
 		}
-		switch h := r.askSources(v, g, loss); {
+		switch h := r.prepareRecoverySources(v, g, loss); {
 		case h.enough:
 			for p := range g.Partitions.All() {
 				job.Sources[p] = h.complete

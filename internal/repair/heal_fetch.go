@@ -9,14 +9,14 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A healFetch is the exchanges that heal some partitions, and how far they have come. It outlasts a failure, or a
+// A recoveryFetch is the exchanges that heal some partitions, and how far they have come. It outlasts a failure, or a
 // heal that takes longer than the time between two outages of its sources would never end.
-type healFetch struct {
+type recoveryFetch struct {
 	began             store.Moment
 	closedUpTo        uint64   // what the sources had closed before they were compared
 	damaged, complete []uint64 // the sources, by UID
 	partitions        ring.Set
-	kept              bool // only what lies above the horizons is compared
+	horizonKept       bool // only what lies above the horizons is compared
 
 	sourcesDone int
 	from        uint64       // the token at which the next source goes on
@@ -24,33 +24,33 @@ type healFetch struct {
 }
 
 // resumeFetch gives the failed fetch that has the same task as f, or else f. It forgets those that f outdates.
-func (r *Repair) resumeFetch(f *healFetch) *healFetch {
-	if i := slices.IndexFunc(r.failedFetches, f.hasTaskOf); i >= 0 {
+func (r *Repair) resumeFetch(f *recoveryFetch) *recoveryFetch {
+	if i := slices.IndexFunc(r.failedFetches, f.isSameTaskAs); i >= 0 {
 		f = r.failedFetches[i]
 	}
-	r.failedFetches = slices.DeleteFunc(r.failedFetches, func(old *healFetch) bool {
+	r.failedFetches = slices.DeleteFunc(r.failedFetches, func(old *recoveryFetch) bool {
 		return old.began != f.began || old.partitions.Overlaps(f.partitions)
 	})
 	return f
 }
 
-func (f *healFetch) hasTaskOf(other *healFetch) bool {
+func (f *recoveryFetch) isSameTaskAs(other *recoveryFetch) bool {
 	sameSources := slices.Equal(f.damaged, other.damaged) && slices.Equal(f.complete, other.complete)
 	samePartitions := slices.Equal(f.partitions.List(), other.partitions.List())
 	sameLoss := f.began == other.began && f.closedUpTo == other.closedUpTo
-	return sameLoss && f.kept == other.kept && sameSources && samePartitions
+	return sameLoss && f.horizonKept == other.horizonKept && sameSources && samePartitions
 }
 
-// fetch exchanges with each source, and gives the lowest horizons of the complete ones, by partition: zero if
+// fetchFromSources exchanges with each source, and gives the lowest horizons of the complete ones, by partition: zero if
 // there are none.
-func (r *Repair) fetch(f *healFetch) ([]vclock.Dot, error) {
+func (r *Repair) fetchFromSources(f *recoveryFetch) ([]vclock.Dot, error) {
 	for sources := slices.Concat(f.damaged, f.complete); f.sourcesDone < len(sources); f.sourcesDone++ {
-		piece := Piece{Purpose: healFromComplete, From: f.from, Partitions: f.partitions, AboveHorizon: f.kept}
+		chunk := Piece{Purpose: recoverFromComplete, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}
 		if !f.isAtCompleteSource() {
-			piece.Purpose = healFromDamaged
+			chunk.Purpose = recoverFromDamaged
 		}
-		if err := r.exchangeAll(sources[f.sourcesDone], piece, healTries, f.note); err != nil {
-			if !spoilsFetch(err) {
+		if err := r.exchangeAll(sources[f.sourcesDone], chunk, recoveryTries, f.recordChunkResult); err != nil {
+			if !invalidatesFetch(err) {
 				r.failedFetches = append(r.failedFetches, f)
 			}
 			return nil, err
@@ -63,11 +63,11 @@ func (r *Repair) fetch(f *healFetch) ([]vclock.Dot, error) {
 	return f.horizons, nil
 }
 
-func (f *healFetch) isAtCompleteSource() bool { return f.sourcesDone >= len(f.damaged) }
+func (f *recoveryFetch) isAtCompleteSource() bool { return f.sourcesDone >= len(f.damaged) }
 
-// note takes in one try of a piece. It gives the error if another try would end the same way.
-func (f *healFetch) note(result Result, err error) error {
-	if spoilsFetch(err) {
+// recordChunkResult takes in one try of a piece. It gives the error if another try would end the same way.
+func (f *recoveryFetch) recordChunkResult(result Result, err error) error {
+	if invalidatesFetch(err) {
 		return err
 	}
 	if err != nil {
@@ -88,5 +88,5 @@ func (f *healFetch) note(result Result, err error) error {
 	return nil
 }
 
-// spoilsFetch reports whether an error has changed what a heal must fetch, or from whom.
-func spoilsFetch(err error) bool { return errs.Is(err, errs.Damaged, errForgot) }
+// invalidatesFetch reports whether an error has changed what a heal must fetch, or from whom.
+func invalidatesFetch(err error) bool { return errs.Is(err, errs.Damaged, errHorizonReset) }

@@ -39,33 +39,33 @@ type Repair struct {
 	mover   *move.Mover
 	events  Events
 
-	asking   run.Semaphore // a place for each exchange that this node has begun
-	sessions sessions      // the exchanges that others have begun
-	needs    needs
-	healing  pace.Debt
-	rounds   rounds
-	raised   raised
-	sizes    sizes
-	draws    atomic.Uint64
-	lastHint atomic.Int64 // when hints last arrived, in Unix nanoseconds
+	outgoingSlots  run.Semaphore // a place for each exchange that this node has begun
+	sessions       sessionTable  // the exchanges that others have begun
+	requests       repairRequests
+	recovering     pace.Debt
+	rounds         activeRounds
+	recentHorizons recentHorizons
+	roundSizes     roundSizes
+	idCounter      atomic.Uint64
+	lastHint       atomic.Int64 // when hints last arrived, in Unix nanoseconds
 
-	allowances    allowances
-	failedFetches []*healFetch // only healLoop uses them
+	allowances    exchangeAllowances
+	failedFetches []*recoveryFetch // only recoveryLoop uses them
 }
 
 // New reads the needs that earlier starts left, and registers the handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, mover *move.Mover, events Events) *Repair {
-	r := &Repair{life: life, store: st, cluster: cl, hints: hi, mover: mover, events: events, asking: run.NewSemaphore(maxSessions)}
+	r := &Repair{life: life, store: st, cluster: cl, hints: hi, mover: mover, events: events, outgoingSlots: run.NewSemaphore(maxSessions)}
 	r.sessions.init(life)
 	r.allowances.mu.byJob = map[exchangeJob]*pace.Allowance{}
-	r.rounds.byID = map[uint64]*round{}
-	r.sizes.byOwners = map[uint64]int{}
+	r.rounds.byID = map[uint64]*roundState{}
+	r.roundSizes.byOwners = map[uint64]int{}
 	cl.Handle(replica.OpBatch, r.serveBatch)
 	cl.Handle(replica.OpSharedBatch, r.serveSharedBatch)
-	cl.HandleLater(replica.OpNeeds, r.serveNeeds)
+	cl.HandleLater(replica.OpNeeds, r.serveRepairRequests)
 	cl.HandleLater(replica.OpExchange, r.serveExchange)
 	cl.HandleLater(replica.OpRound, r.serveRound)
-	r.loadNeeds()
+	r.loadRepairRequests()
 	return r
 }
 
@@ -74,22 +74,22 @@ func (r *Repair) Start() {
 	r.life.Go(r.catchUpLoop)
 	r.life.Go(r.verifyLoop)
 	r.life.Go(r.roundLoop)
-	r.life.Go(r.healLoop)
+	r.life.Go(r.recoveryLoop)
 }
 
 // CatchUpAge is for how long this node has had partitions to heal, or in need, without a break.
 func (r *Repair) CatchUpAge() time.Duration {
 	now := run.Now()
-	return max(r.healing.Age(now), r.needs.debt.Age(now))
+	return max(r.recovering.Age(now), r.requests.debt.Age(now))
 }
 
-// draw gives a number that no other call on any node is likely to give.
-func (r *Repair) draw() uint64 { return run.Mix(r.store.Self.Actor + r.draws.Add(1)) }
+// newRandomID gives a number that no other call on any node is likely to give.
+func (r *Repair) newRandomID() uint64 { return run.Mix(r.store.Self.Actor + r.idCounter.Add(1)) }
 
-// deadline is that of a request which is sent now.
-func (r *Repair) deadline() time.Time { return run.Now().Add(r.life.MaxRequest) }
+// requestDeadline is that of a request which is sent now.
+func (r *Repair) requestDeadline() time.Time { return run.Now().Add(r.life.MaxRequest) }
 
-// others are the owners without this node.
-func (r *Repair) others(owners []uint64) []uint64 {
+// otherOwners are the owners without this node.
+func (r *Repair) otherOwners(owners []uint64) []uint64 {
 	return slices.DeleteFunc(slices.Clone(owners), func(uid uint64) bool { return uid == r.store.Self.UID })
 }

@@ -14,56 +14,56 @@ import (
 // pass of its own, which goes on past refusals. Such a pass proves nothing, and settles no need.
 
 const (
-	// roomEvery is the least time between two of these passes with one partner.
-	roomEvery = 30 * time.Second
-	// roomRest is how many times its own duration the next pass waits beyond that. Each one is sent
+	// minDeletePassInterval is the least time between two of these passes with one partner.
+	minDeletePassInterval = 30 * time.Second
+	// deletePassPauseFactor is how many times its own duration the next pass waits beyond that. Each one is sent
 	// the overwrites that the node has missed, in vain.
-	roomRest = 4
+	deletePassPauseFactor = 4
 )
 
-// A roomPass is a pass that fetches deletes.
-type roomPass struct {
-	pass
+// A deletePass is a pass that fetches deletes.
+type deletePass struct {
+	exchangePass
 	took time.Duration // so far
 }
 
 // exchangeDeletes fetches deletes from a partner for about one turn, if this node refuses values.
-func (r *Repair) exchangeDeletes(v *cluster.View, with *partner) {
-	x := &with.room
+func (r *Repair) exchangeDeletes(v *cluster.View, peer *peerState) {
+	x := &peer.deletes
 	if !r.store.Engine().Refuses() {
-		*x = roomPass{}
+		*x = deletePass{}
 		return
 	}
 	began := run.Now()
-	if began.Before(x.after) {
+	if began.Before(x.notBefore) {
 		return
 	}
-	if x.over() {
-		shared := v.Shared(with.uid).Without(r.store.Damage.Incomplete())
-		unequal, _ := r.unequal(v, with.uid, shared, r.cutNow()-r.store.Sums.Width(), with.harmless)
-		*x = roomPass{pass: pass{left: Piece{Purpose: makeRoom, Partitions: unequal, AboveHorizon: true}}}
+	if x.isDone() {
+		shared := v.Shared(peer.uid).Without(r.store.Damage.Incomplete())
+		unequal, _ := r.findUnequalPartitions(v, peer.uid, shared, r.currentCutoff()-r.store.Sums.Width(), peer.harmless)
+		*x = deletePass{exchangePass: exchangePass{remaining: Piece{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
-	for x.ready() && run.Since(began) < turnEvery {
-		r.advance(&x.pass, with.uid)
+	for x.isReady() && run.Since(began) < catchUpInterval {
+		r.exchangeNextChunk(&x.exchangePass, peer.uid)
 	}
 	x.took += run.Since(began)
-	if x.over() {
-		x.after = run.Now().Add(roomEvery + roomRest*x.took)
+	if x.isDone() {
+		x.notBefore = run.Now().Add(minDeletePassInterval + deletePassPauseFactor*x.took)
 	}
 }
 
-// heldTokens keeps the tokens at which this node has a record, since only there a delete makes room. If
+// filterStoredTokens keeps the tokens at which this node has a record, since only there a delete makes room. If
 // its time runs out, it lowers x.Hi to the last token that it has looked at.
-func (x *exchange) heldTokens(tokens []uint64) (held []uint64, err error) {
+func (x *exchange) filterStoredTokens(tokens []uint64) (held []uint64, err error) {
 	since := run.Now()
-	until := x.workUntil()
+	until := x.workDeadline()
 	for i, token := range tokens {
 		if i > 0 && !run.Now().Before(until) {
 			x.Hi = tokens[i-1]
 			break
 		}
-		own, err := x.atToken(token)
-		if err == nil && (i+1)%lookupRun == 0 {
+		own, err := x.readToken(token)
+		if err == nil && (i+1)%lookupsPerPause == 0 {
 			err = x.yield(x.ctx, &since)
 		}
 		if err != nil {
@@ -76,8 +76,8 @@ func (x *exchange) heldTokens(tokens []uint64) (held []uint64, err error) {
 	return held, nil
 }
 
-// unlessNoSpace returns err, unless that only says that a volume is full.
-func unlessNoSpace(err error) error {
+// ignoreNoSpace returns err, unless that only says that a volume is full.
+func ignoreNoSpace(err error) error {
 	if errors.Is(err, errs.NoSpace) {
 		return nil
 	}

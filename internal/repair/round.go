@@ -19,38 +19,38 @@ import (
 )
 
 const (
-	// roundEvery is the time between two rounds of the same partitions, and aloneEvery that
-	// for a node without others. firstRound avoids the instants of exchanges, one every 5
+	// roundInterval is the time between two rounds of the same partitions, and singleNodeInterval that
+	// for a node without others. firstRoundDelay avoids the instants of exchanges, one every 5
 	// seconds, so that one seed gives one run.
-	firstRound, roundEvery, aloneEvery = 17 * time.Second, 30 * time.Second, 11 * time.Second
-	// secondRaise is the time between the two rounds that follow the last write. Their
+	firstRoundDelay, roundInterval, singleNodeInterval = 17 * time.Second, 30 * time.Second, 11 * time.Second
+	// secondRoundDelay is the time between the two rounds that follow the last write. Their
 	// horizons must differ.
-	secondRaise = 3 * time.Millisecond
-	// roundsAtOnce is how many rounds a node drives at a time. With several data centres
+	secondRoundDelay = 3 * time.Millisecond
+	// maxConcurrentRounds is how many rounds a node drives at a time. With several data centres
 	// there are thousands of groups, and each step crosses between the centres.
-	roundsAtOnce = 4
+	maxConcurrentRounds = 4
 	// stepTries is how often a step is asked for that neither finishes nor advances.
 	stepTries = 30
-	// maxRefusals is how often a round begins again without what a full owner cannot store. Each try repeats the others' merges.
-	maxRefusals = 4
-	// While one owner merges, the others are asked every remindEvery, well within roundExpires. They
+	// maxNoSpaceRestarts is how often a round begins again without what a full owner cannot store. Each try repeats the others' merges.
+	maxNoSpaceRestarts = 4
+	// While one owner merges, the others are asked every keepAliveInterval, well within roundIdleTimeout. They
 	// are asked once more before the last step if a merge took more than recheckAfter.
-	remindEvery, recheckAfter = 2 * time.Minute, 100 * time.Millisecond
+	keepAliveInterval, recheckAfter = 2 * time.Minute, 100 * time.Millisecond
 	// retryPause precedes another try of a step, or of a piece of a merge or a heal.
 	retryPause = time.Second
 )
 
 // roundLoop raises the horizons from time to time: by rounds, or without any if this node is the only member.
 func (r *Repair) roundLoop() {
-	pause := firstRound
+	pause := firstRoundDelay
 	turn := 0
 	if r.store.Place().Alone() {
-		pause = aloneEvery
+		pause = singleNodeInterval
 	}
 	for pause += r.store.Self.Jitter(); r.life.Pause(pause); {
-		pause = roundEvery
+		pause = roundInterval
 		if r.store.Place().Alone() {
-			pause = aloneEvery
+			pause = singleNodeInterval
 			r.store.Horizons.AdvanceAlone()
 		} else if r.cluster.Ready() && defences.Rounds {
 			r.awaitHints()
@@ -65,13 +65,13 @@ func (r *Repair) driveRounds(turn *int) time.Duration {
 	v := r.cluster.View()
 	began := run.Now()
 	var rose, leftOut atomic.Bool
-	run.Each(roundsAtOnce, r.dueGroups(v, turn), func(g cluster.Group) {
-		switch err := r.routineRound(v, g); {
+	run.Each(maxConcurrentRounds, r.dueGroups(v, turn), func(g cluster.Group) {
+		switch err := r.runRoutineRound(v, g); {
 		case err != nil && !r.life.Stopped():
 			r.Counts.FailedRounds.Add(1)
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
-		case r.restsAt(v, g) != 0 || g.Partitions.Overlaps(v.InMove): // More rounds would not raise this horizon.
-		case r.sizes.limited(g):
+		case r.idleHorizon(v, g) != 0 || g.Partitions.Overlaps(v.InMove): // More rounds would not raise this horizon.
+		case r.roundSizes.isLimited(g):
 			leftOut.Store(true)
 		default:
 			rose.Store(true)
@@ -81,16 +81,16 @@ func (r *Repair) driveRounds(turn *int) time.Duration {
 	case leftOut.Load():
 		return retryPause
 	case rose.Load():
-		return max(roundEvery-run.Since(began), retryPause)
+		return max(roundInterval-run.Since(began), retryPause)
 	}
-	return roundEvery
+	return roundInterval
 }
 
-// awaitHints puts rounds off, by at most roundEvery, while hints are delivered beside clients. A merge
+// awaitHints puts rounds off, by at most roundInterval, while hints are delivered beside clients. A merge
 // would fetch the same records, at many times the cost.
 func (r *Repair) awaitHints() {
-	getsHints := func(n cluster.Node) bool { return !n.Local() && n.Up() && r.hintsUnderWay(n.UID) }
-	for range roundEvery / retryPause {
+	getsHints := func(n cluster.Node) bool { return !n.Local() && n.Up() && r.hintsInTransit(n.UID) }
+	for range roundInterval / retryPause {
 		hintsBesideClients := slices.ContainsFunc(r.cluster.View().Nodes, getsHints) && r.store.Throttle.Busy()
 		if !hintsBesideClients {
 			return
@@ -112,10 +112,10 @@ func (r *Repair) Driven(v *cluster.View) []cluster.Group {
 // Partitions of which an owner lost data, or for whose records it has no space, are left out, so that they do not
 // hold up the others. So are those that move: what their new owners have pulled must not be purged elsewhere.
 // If the rest would take too long, some are left for the next rounds.
-func (r *Repair) Round(v *cluster.View, g cluster.Group) error { return r.round(v, g, 0) }
+func (r *Repair) Round(v *cluster.View, g cluster.Group) error { return r.runRound(v, g, 0) }
 
-// round is Round. If again is not 0, it repeats that horizon instead of choosing a new one.
-func (r *Repair) round(v *cluster.View, g cluster.Group, again uint64) error {
+// runRound is Round. If again is not 0, it repeats that horizon instead of choosing a new one.
+func (r *Repair) runRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) error {
 	if defences.MovePause {
 		g.Partitions = g.Partitions.Without(v.InMove)
 		if g.Partitions.Len() == 0 {
@@ -124,15 +124,15 @@ func (r *Repair) round(v *cluster.View, g cluster.Group, again uint64) error {
 	}
 	for refusals := 0; !r.life.Stopped(); {
 		part := g
-		part.Partitions = r.next(v, g)
-		lost, err := r.tryRound(v, part, again)
-		if errors.Is(err, errTooLong) {
+		part.Partitions = r.nextRoundPartitions(v, g)
+		lost, err := r.tryRound(v, part, repeatHorizon)
+		if errors.Is(err, errMergeTooSlow) {
 			continue // r.next now gives fewer partitions.
 		}
 		if errors.Is(err, errs.NoSpace) {
 			refusals++
 		}
-		if !part.Partitions.Overlaps(lost) || refusals > maxRefusals {
+		if !part.Partitions.Overlaps(lost) || refusals > maxNoSpaceRestarts {
 			return err
 		}
 		g.Partitions = g.Partitions.Without(lost)
@@ -146,17 +146,17 @@ func (r *Repair) round(v *cluster.View, g cluster.Group, again uint64) error {
 // tryRound takes all owners through each step, this node last, so that no closed timestamp rests on
 // its clock alone. Any failure ends the round; closed timestamps stay. lost is what an owner gave as
 // its reason to refuse a step.
-func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost ring.Set, err error) {
+func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) (lost ring.Set, err error) {
 	if r.cluster.ClockWrong() {
 		return nil, errs.ClockSkew
 	}
-	m := replica.RoundStep{Epoch: v.Number, Round: r.draw(), Owners: g.Owners, Partitions: g.Partitions, Horizon: again}
-	others := r.others(g.Owners)
+	m := replica.RoundStep{Epoch: v.Number, Round: r.newRandomID(), Owners: g.Owners, Partitions: g.Partitions, Horizon: repeatHorizon}
+	others := r.otherOwners(g.Owners)
 	isDown := func(uid uint64) bool { return r.cluster.View().Reach(uid) == nil }
 	if slices.ContainsFunc(others, isDown) && defences.AllOwners {
 		return nil, errs.Down
 	}
-	if again == 0 {
+	if repeatHorizon == 0 {
 		m.Horizon, err = r.chooseHorizon(v, m)
 		if err != nil {
 			return nil, err
@@ -168,11 +168,11 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost 
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord} {
 		// An owner that was killed since its merge would be left with a lower horizon than the others.
 		if m.Step == replica.RoundRecord && slowest > recheckAfter && defences.AllOwners {
-			if err := r.remind(m, r.store.Self.UID); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded) {
+			if err := r.keepRoundAlive(m, r.store.Self.UID); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded) {
 				return nil, err
 			}
 		}
-		if m.Step == replica.RoundRecord && again == 0 { // A horizon has one list of actors, so a repeated one gets none.
+		if m.Step == replica.RoundRecord && repeatHorizon == 0 { // A horizon has one list of actors, so a repeated one gets none.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
@@ -188,8 +188,8 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost 
 			}
 		}
 	}
-	r.raised.note(v, g.Partitions, m.Horizon)
-	r.sizes.fit(g, slowest, true)
+	r.recentHorizons.record(v, g.Partitions, m.Horizon)
+	r.roundSizes.adjustToMergeTime(g, slowest, true)
 	return nil, nil
 }
 
@@ -198,13 +198,13 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, again uint64) (lost 
 func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, closedAt time.Time) (replica.RoundReply, error) {
 	began := run.Now()
 	reminded := run.Now()
-	var done uint64 // the progress of a merge, of mergeWhole
+	var done uint64 // the progress of a merge, of fullMergeProgress
 	merging := m.Step == replica.RoundMerge
 	divisible := merging && g.Partitions.Len() > 1 && defences.ShortRounds
 	for tries := 1; ; tries++ {
 		reply, err := r.AskStep(uid, m)
 		stillWorking := errs.Is(err, errs.Timeout, errs.Overloaded)
-		outlastsOutage := errors.Is(err, errs.Down) && run.Since(closedAt) >= mergeLimit
+		outlastsOutage := errors.Is(err, errs.Down) && run.Since(closedAt) >= longMergeTime
 		if !stillWorking && !outlastsOutage {
 			return reply, err
 		}
@@ -213,21 +213,21 @@ func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, clo
 			done = reply.Dot.Stamp
 			tries = 0
 		}
-		if merging && run.Since(reminded) > remindEvery {
-			if err := r.remind(m, uid); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
+		if merging && run.Since(reminded) > keepAliveInterval {
+			if err := r.keepRoundAlive(m, uid); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
 				return reply, err
 			}
 			reminded = run.Now()
 		}
 		took := run.Since(began)
-		whole := time.Duration(min(float64(took)*mergeWhole/float64(max(done, 1)), 1<<62))
-		estimateHolds := done > 0 && took > mergeAim/4
+		whole := time.Duration(min(float64(took)*fullMergeProgress/float64(max(done, 1)), 1<<62))
+		estimateHolds := done > 0 && took > targetMergeTime/4
 		switch {
-		case divisible && estimateHolds && whole-took > mergeLimit:
-			r.sizes.fit(g, whole, false)
-			return reply, errTooLong
+		case divisible && estimateHolds && whole-took > longMergeTime:
+			r.roundSizes.adjustToMergeTime(g, whole, false)
+			return reply, errMergeTooSlow
 		case divisible && done == 0 && tries == stepTries: // Older versions tell no progress.
-			r.sizes.fit(g, sizeStep*mergeAim, false)
+			r.roundSizes.adjustToMergeTime(g, roundSizeFactor*targetMergeTime, false)
 			return reply, err
 		case tries == stepTries || !r.life.Pause(retryPause):
 			return reply, err
@@ -235,13 +235,13 @@ func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, clo
 	}
 }
 
-// remind asks all owners but one for their merge, which keeps the round alive there. It fails
+// keepRoundAlive asks all owners but one for their merge, which keeps the round alive there. It fails
 // unless all have merged.
-func (r *Repair) remind(m replica.RoundStep, but uint64) error {
+func (r *Repair) keepRoundAlive(m replica.RoundStep, except uint64) error {
 	var unfinished error
 	m.Step = replica.RoundMerge
 	for _, uid := range m.Owners {
-		if uid == but {
+		if uid == except {
 			continue
 		}
 		if _, err := r.AskStep(uid, m); errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
@@ -276,7 +276,7 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 func (r *Repair) AskStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
 	m.To, m.Stamp = uid, r.store.Clock.Now()
 	if uid == r.store.Self.UID {
-		reply := r.doStep(&m, r.deadline())
+		reply := r.doStep(&m, r.requestDeadline())
 		return reply, errs.FromStatus(reply.Status)
 	}
 	a := r.sendStep(uid, &m)
@@ -289,7 +289,7 @@ func (r *Repair) AskStep(uid uint64, m replica.RoundStep) (replica.RoundReply, e
 func (r *Repair) sendStep(uid uint64, m *replica.RoundStep) cluster.Answer {
 	to := r.cluster.View().Node(uid)
 	if to == nil || m.Step == replica.RoundMerge {
-		return r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.deadline())
+		return r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.requestDeadline())
 	}
 	allowance, began := &to.Health.Allowances.Rounds, run.Now()
 	step := allowance.Next()
@@ -307,31 +307,31 @@ func (r *Repair) sendStep(uid uint64, m *replica.RoundStep) cluster.Answer {
 // the first round's closing and its merge may lack a delete, and only a horizon above that closed timestamp
 // exposes it (rule: older-copy).
 
-// raised has, by partition, the last two horizons that this node's rounds have set in an epoch.
-type raised struct {
+// recentHorizons has, by partition, the last two horizons that this node's rounds have set in an epoch.
+type recentHorizons struct {
 	sync.Mutex
-	epoch        uint64
-	last, before []uint64
+	epoch          uint64
+	last, previous []uint64
 }
 
-// note takes in a round that has ended.
-func (h *raised) note(v *cluster.View, partitions ring.Set, horizon uint64) {
+// record takes in a round that has ended.
+func (h *recentHorizons) record(v *cluster.View, partitions ring.Set, horizon uint64) {
 	h.Lock()
 	defer h.Unlock()
 	if h.last == nil || h.epoch != v.Number {
 		h.epoch = v.Number
 		h.last = make([]uint64, v.Ring.Partitions())
-		h.before = make([]uint64, v.Ring.Partitions())
+		h.previous = make([]uint64, v.Ring.Partitions())
 	}
 	for p := range partitions.All() {
 		if horizon > h.last[p] {
-			h.before[p], h.last[p] = h.last[p], horizon
+			h.previous[p], h.last[p] = h.last[p], horizon
 		}
 	}
 }
 
 // lowest gives the lowest of each among some partitions; 0 where there was no such round.
-func (h *raised) lowest(v *cluster.View, partitions ring.Set) (last, before uint64) {
+func (h *recentHorizons) lowest(v *cluster.View, partitions ring.Set) (last, before uint64) {
 	h.Lock()
 	defer h.Unlock()
 	if h.last == nil || h.epoch != v.Number || partitions.Len() == 0 {
@@ -341,15 +341,15 @@ func (h *raised) lowest(v *cluster.View, partitions ring.Set) (last, before uint
 	before = ^uint64(0)
 	for p := range partitions.All() {
 		last = min(last, h.last[p])
-		before = min(before, h.before[p])
+		before = min(before, h.previous[p])
 	}
 	return last, before
 }
 
-// idleRounds is how many rounds that only repeat a horizon a node drives in roundEvery. With several
-// data centres it has hundreds of groups. It then drives enough for each to come up within idleTurns, or the
+// idleRoundsPerInterval is how many rounds that only repeat a horizon a node drives in roundInterval. With several
+// data centres it has hundreds of groups. It then drives enough for each to come up within maxIdleIntervals, or the
 // horizon's age would raise an alarm.
-const idleRounds, idleTurns = 6, 20
+const idleRoundsPerInterval, maxIdleIntervals = 6, 20
 
 // dueGroups are the groups for the next rounds: all whose horizon is to rise, and the idle ones
 // whose turn it is.
@@ -359,9 +359,9 @@ func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
 	for i := range groups {
 		at := (first + i) % len(groups)
 		switch g := groups[at]; {
-		case r.restsAt(v, g) == 0:
+		case r.idleHorizon(v, g) == 0:
 			due = append(due, g)
-		case idle < max(idleRounds, len(groups)/idleTurns+1):
+		case idle < max(idleRoundsPerInterval, len(groups)/maxIdleIntervals+1):
 			due = append(due, g)
 			idle++
 			*turn = at + 1
@@ -370,9 +370,9 @@ func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
 	return due
 }
 
-// restsAt is the horizon of a group if raising it is of no use, else 0.
-func (r *Repair) restsAt(v *cluster.View, g cluster.Group) uint64 {
-	last, before := r.raised.lowest(v, g.Partitions)
+// idleHorizon is the horizon of a group if raising it is of no use, else 0.
+func (r *Repair) idleHorizon(v *cluster.View, g cluster.Group) uint64 {
+	last, before := r.recentHorizons.lowest(v, g.Partitions)
 	raisedTwiceSinceLastWrite := before > r.store.Clock.UsedUntil()
 	if raisedTwiceSinceLastWrite && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
 		return last
@@ -380,22 +380,22 @@ func (r *Repair) restsAt(v *cluster.View, g cluster.Group) uint64 {
 	return 0
 }
 
-// routineRound runs the round of a group that is due, and raises the horizon only if that is
+// runRoutineRound runs the round of a group that is due, and raises the horizon only if that is
 // of use.
-func (r *Repair) routineRound(v *cluster.View, g cluster.Group) error {
-	if horizon := r.restsAt(v, g); horizon != 0 {
-		return r.round(v, g, horizon)
+func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
+	if horizon := r.idleHorizon(v, g); horizon != 0 {
+		return r.runRound(v, g, horizon)
 	}
 	if err := r.Round(v, g); err != nil {
 		return err
 	}
-	last, before := r.raised.lowest(v, g.Partitions)
+	last, before := r.recentHorizons.lowest(v, g.Partitions)
 	used := r.store.Clock.UsedUntil()
 	raisedOnceSinceLastWrite := before <= used && used < last
 	if !raisedOnceSinceLastWrite {
 		return nil
 	}
-	if !r.life.Pause(secondRaise) {
+	if !r.life.Pause(secondRoundDelay) {
 		return nil
 	}
 	return r.Round(v, g)
@@ -406,21 +406,21 @@ func (r *Repair) routineRound(v *cluster.View, g cluster.Group) error {
 // lowest horizons first (rule: short-rounds). Horizons are durable, so this goes on after a restart.
 
 const (
-	// mergeAim is how long one owner's merge should take. One of several partitions is given up
-	// as soon as it is seen to need another mergeLimit.
-	mergeAim, mergeLimit = 20 * time.Second, time.Minute
-	// sizeStep bounds the factor by which a round is larger than the one before. It is that much
+	// targetMergeTime is how long one owner's merge should take. One of several partitions is given up
+	// as soon as it is seen to need another longMergeTime.
+	targetMergeTime, longMergeTime = 20 * time.Second, time.Minute
+	// roundSizeFactor bounds the factor by which a round is larger than the one before. It is that much
 	// smaller after a merge that did not end and told no progress.
-	sizeStep = 8
-	// mergeWhole is the progress of a merge that has fetched everything.
-	mergeWhole = 1 << 40
+	roundSizeFactor = 8
+	// fullMergeProgress is the progress of a merge that has fetched everything.
+	fullMergeProgress = 1 << 40
 )
 
-// errTooLong ends a round that is to begin again with fewer partitions.
-var errTooLong = errors.New("the merge takes too long")
+// errMergeTooSlow ends a round that is to begin again with fewer partitions.
+var errMergeTooSlow = errors.New("the merge takes too long")
 
-// sizes has how many partitions a round takes, for the groups in which that is not all.
-type sizes struct {
+// roundSizes has how many partitions a round takes, for the groups in which that is not all.
+type roundSizes struct {
 	sync.Mutex
 	byOwners map[uint64]int
 }
@@ -433,11 +433,11 @@ func ownersKey(owners []uint64) (key uint64) {
 	return key
 }
 
-// next gives those of the partitions of g that its next round takes.
-func (r *Repair) next(v *cluster.View, g cluster.Group) ring.Set {
-	r.sizes.Lock()
-	size := r.sizes.byOwners[ownersKey(g.Owners)]
-	r.sizes.Unlock()
+// nextRoundPartitions gives those of the partitions of g that its next round takes.
+func (r *Repair) nextRoundPartitions(v *cluster.View, g cluster.Group) ring.Set {
+	r.roundSizes.Lock()
+	size := r.roundSizes.byOwners[ownersKey(g.Owners)]
+	r.roundSizes.Unlock()
 	if size == 0 || size >= g.Partitions.Len() {
 		return g.Partitions
 	}
@@ -447,20 +447,20 @@ func (r *Repair) next(v *cluster.View, g cluster.Group) ring.Set {
 	return v.Ring.NewSet(list[:size]...)
 }
 
-// limited reports whether the last round of g may have left partitions out for lack of time.
-func (s *sizes) limited(g cluster.Group) bool {
+// isLimited reports whether the last round of g may have left partitions out for lack of time.
+func (s *roundSizes) isLimited(g cluster.Group) bool {
 	s.Lock()
 	defer s.Unlock()
 	return s.byOwners[ownersKey(g.Owners)] != 0
 }
 
-// fit takes in that the slowest merge of a round took, or would have taken, so long. Only a round
+// adjustToMergeTime takes in that the slowest merge of a round took, or would have taken, so long. Only a round
 // that was given up makes the next one smaller: on a slow disk even the smallest one takes long.
-func (s *sizes) fit(g cluster.Group, merge time.Duration, ended bool) {
+func (s *roundSizes) adjustToMergeTime(g cluster.Group, merge time.Duration, ended bool) {
 	s.Lock()
 	defer s.Unlock()
 	key := ownersKey(g.Owners)
-	size := max(int(float64(g.Partitions.Len())*float64(mergeAim)/float64(max(merge, mergeAim/sizeStep))), 1)
+	size := max(int(float64(g.Partitions.Len())*float64(targetMergeTime)/float64(max(merge, targetMergeTime/roundSizeFactor))), 1)
 	switch old, limited := s.byOwners[key]; {
 	case !ended:
 		s.byOwners[key] = size
@@ -471,14 +471,14 @@ func (s *sizes) fit(g cluster.Group, merge time.Duration, ended bool) {
 	}
 }
 
-// progress tells how much of a merge with so many others is done, of mergeWhole, when the one with
+// mergeProgress tells how much of a merge with so many others is done, of fullMergeProgress, when the one with
 // the given index is compared up to the token end.
-func progress(v *cluster.View, partitions ring.Set, index, others int, end uint64) uint64 {
+func mergeProgress(v *cluster.View, partitions ring.Set, index, others int, end uint64) uint64 {
 	var done float64
 	for p := range partitions.All() {
 		if lo, hi := v.Tokens(p); end >= lo {
 			done += float64(min(end, hi)-lo) / float64(hi-lo)
 		}
 	}
-	return uint64((float64(index) + done/float64(partitions.Len())) / float64(others) * mergeWhole)
+	return uint64((float64(index) + done/float64(partitions.Len())) / float64(others) * fullMergeProgress)
 }

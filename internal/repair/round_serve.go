@@ -20,37 +20,37 @@ import (
 )
 
 const (
-	// roundExpires is how long a round waits for the next word of its driver.
-	roundExpires = 10 * time.Minute
+	// roundIdleTimeout is how long a round waits for the next word of its driver.
+	roundIdleTimeout = 10 * time.Minute
 	// mergeTries is how often one piece of a merge is tried, unless the round has taken long.
 	mergeTries = 5
 	// maxRounds bounds the rounds that one node takes part in at a time.
 	maxRounds = 1024
 )
 
-// rounds are those that this node has begun and not yet recorded.
-type rounds struct {
+// activeRounds are those that this node has begun and not yet recorded.
+type activeRounds struct {
 	sync.Mutex
-	byID map[uint64]*round
+	byID map[uint64]*roundState
 }
 
-// A round is what an owner keeps of one, from the first step until it records the horizon.
-type round struct {
+// A roundState is what an owner keeps of one, from the first step until it records the horizon.
+type roundState struct {
 	horizon    uint64
 	partitions ring.Set
-	moment     store.Moment
+	generation store.Moment
 	began      time.Time
 	expires    atomic.Int64 // in Unix nanoseconds
 
-	progress atomic.Uint64 // of the merge, up to mergeWhole
+	progress atomic.Uint64 // of the merge, up to fullMergeProgress
 	merging  atomic.Bool   // the merge has begun
 	merged   chan struct{} // closed when it has ended, and the two fields below are set
 	mergeErr error
 	unstored ring.Set // the partitions of which its last piece had records to fetch, if a full volume has ended it
 }
 
-func (x *round) expired() bool { return run.Now().UnixNano() > x.expires.Load() }
-func (x *round) prolong()      { x.expires.Store(run.Now().Add(roundExpires).UnixNano()) }
+func (x *roundState) expired() bool { return run.Now().UnixNano() > x.expires.Load() }
+func (x *roundState) extendExpiry() { x.expires.Store(run.Now().Add(roundIdleTimeout).UnixNano()) }
 
 func (r *Repair) serveRound(q cluster.Request) {
 	m, err := replica.DecodeRoundStep(q.Body)
@@ -88,7 +88,7 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 			p.Lost = r.store.Damage.Incomplete() // All are named, or the driver would learn them a few at a time.
 		}
 	case m.Step == replica.RoundHeal:
-		err = r.closeForHeal(partitions, m.Horizon)
+		err = r.closeForRecovery(partitions, m.Horizon)
 		if errors.Is(err, errs.Damaged) {
 			p.Lost = r.store.Damage.LostSynced().Intersect(partitions)
 		}
@@ -103,8 +103,8 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 // closeForRound is the first step. It gives this node's causal actor if all its earlier ones have
 // ended behind the horizon, else 0.
 func (r *Repair) closeForRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
-	x := &round{horizon: m.Horizon, partitions: partitions, moment: r.store.Moment(m.Epoch), began: run.Now(), merged: make(chan struct{})}
-	x.prolong()
+	x := &roundState{horizon: m.Horizon, partitions: partitions, generation: r.store.Moment(m.Epoch), began: run.Now(), merged: make(chan struct{})}
+	x.extendExpiry()
 	switch {
 	case m.Horizon > r.store.Clock.In(-r.life.MaxRequest): // Writes below that horizon may still be on their way.
 		return 0, errs.ClockSkew
@@ -118,7 +118,7 @@ func (r *Repair) closeForRound(m *replica.RoundStep, partitions ring.Set) (actor
 	r.rounds.Lock()
 	defer r.rounds.Unlock()
 	// A new round of a partition shows that the driver has given up the earlier one.
-	maps.DeleteFunc(r.rounds.byID, func(_ uint64, old *round) bool {
+	maps.DeleteFunc(r.rounds.byID, func(_ uint64, old *roundState) bool {
 		if old.partitions.Overlaps(partitions) {
 			old.expires.Store(0) // This also ends the merge of the old round.
 		}
@@ -137,16 +137,16 @@ func (r *Repair) continueRound(m *replica.RoundStep, partitions ring.Set, deadli
 	r.rounds.Lock()
 	x := r.rounds.byID[m.Round]
 	r.rounds.Unlock()
-	sameRound := x != nil && x.moment.Epoch == m.Epoch && x.horizon == m.Horizon
+	sameRound := x != nil && x.generation.Epoch == m.Epoch && x.horizon == m.Horizon
 	switch {
-	case x == nil && m.Step == replica.RoundRecord && r.recorded(partitions, m.Horizon):
+	case x == nil && m.Step == replica.RoundRecord && r.isHorizonRecorded(partitions, m.Horizon):
 		return 0, nil, nil // The step is repeated because its first answer was lost.
 	case !sameRound || x.expired():
 		return 0, nil, errs.Stale
-	case x.moment != r.store.Moment(m.Epoch) || x.partitions.Overlaps(r.store.Damage.Incomplete()):
+	case x.generation != r.store.Moment(m.Epoch) || x.partitions.Overlaps(r.store.Damage.Incomplete()):
 		return 0, nil, errs.Damaged
 	case m.Step == replica.RoundMerge:
-		x.prolong()
+		x.extendExpiry()
 		// The wait ends early, so that the answer arrives in time.
 		err = r.awaitMerge(x, m.Owners, deadline.Add(-r.life.MaxRequest/4))
 		if errors.Is(err, errs.NoSpace) {
@@ -154,15 +154,15 @@ func (r *Repair) continueRound(m *replica.RoundStep, partitions ring.Set, deadli
 		}
 		return x.progress.Load(), unstored, err
 	}
-	return 0, nil, r.record(x, m)
+	return 0, nil, r.recordHorizon(x, m)
 }
 
-// record is the third step.
-func (r *Repair) record(x *round, m *replica.RoundStep) error {
+// recordHorizon is the third step.
+func (r *Repair) recordHorizon(x *roundState, m *replica.RoundStep) error {
 	if _, err := run.Wait(r.life.Context(), run.Now(), x.merged); err != nil || x.mergeErr != nil {
 		return errs.Invalid
 	}
-	if err := r.store.Horizons.Record(x.partitions, x.horizon, x.moment, m.Actors(r.store.Place().Ring.Partitions())); err != nil {
+	if err := r.store.Horizons.Record(x.partitions, x.horizon, x.generation, m.Actors(r.store.Place().Ring.Partitions())); err != nil {
 		return err
 	}
 	r.rounds.Lock()
@@ -171,8 +171,8 @@ func (r *Repair) record(x *round, m *replica.RoundStep) error {
 	return nil
 }
 
-// recorded reports whether the partitions have this horizon, or a later one, already.
-func (r *Repair) recorded(partitions ring.Set, horizon uint64) bool {
+// isHorizonRecorded reports whether the partitions have this horizon, or a later one, already.
+func (r *Repair) isHorizonRecorded(partitions ring.Set, horizon uint64) bool {
 	for p := range partitions.All() {
 		if r.store.Horizons.At(p).Recorded < horizon {
 			return false
@@ -182,11 +182,11 @@ func (r *Repair) recorded(partitions ring.Set, horizon uint64) bool {
 }
 
 // awaitMerge starts the merge of a round, once, and waits for it. Overloaded means: ask again.
-func (r *Repair) awaitMerge(x *round, owners []uint64, deadline time.Time) error {
+func (r *Repair) awaitMerge(x *roundState, owners []uint64, deadline time.Time) error {
 	begun := x.merging.Swap(true)
 	if !begun {
 		started := r.life.Workers.Run(func() {
-			x.mergeErr = r.merge(x, owners)
+			x.mergeErr = r.mergeFromOtherOwners(x, owners)
 			close(x.merged)
 		})
 		if !started {
@@ -204,20 +204,20 @@ func (r *Repair) awaitMerge(x *round, owners []uint64, deadline time.Time) error
 	return errs.NotReady
 }
 
-// merge fetches, durably, what each other owner has of the partitions whose sums are not equal.
+// mergeFromOtherOwners fetches, durably, what each other owner has of the partitions whose sums are not equal.
 // That includes records above the new horizon, which may have overwritten a delete below it. If
 // the round expires, what was fetched stays, and the next round has less to do.
-func (r *Repair) merge(x *round, owners []uint64) error {
+func (r *Repair) mergeFromOtherOwners(x *roundState, owners []uint64) error {
 	v := r.cluster.View()
-	others := r.others(owners)
+	others := r.otherOwners(owners)
 	upTo := x.horizon
-	if r.recorded(x.partitions, x.horizon) { // A round that repeats a horizon looks for what is new above it.
+	if r.isHorizonRecorded(x.partitions, x.horizon) { // A round that repeats a horizon looks for what is new above it.
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {
-		piece := Piece{Purpose: merge, AboveHorizon: true}
-		piece.Partitions, _ = r.unequal(v, uid, x.partitions, upTo, nil)
-		if piece.Partitions.Len() == 0 {
+		chunk := Piece{Purpose: roundMerge, AboveHorizon: true}
+		chunk.Partitions, _ = r.findUnequalPartitions(v, uid, x.partitions, upTo, nil)
+		if chunk.Partitions.Len() == 0 {
 			continue
 		}
 		failed := 0
@@ -230,13 +230,13 @@ func (r *Repair) merge(x *round, owners []uint64) error {
 				failed++
 			} else {
 				failed = 0
-				x.progress.Store(progress(v, piece.Partitions, i, len(others), result.End))
+				x.progress.Store(mergeProgress(v, chunk.Partitions, i, len(others), result.End))
 			}
-			if r.store.Place().Number != x.moment.Epoch { // The round can no longer be recorded.
+			if r.store.Place().Number != x.generation.Epoch { // The round can no longer be recorded.
 				return errs.Stale
 			}
 			// A merge that has run for long has much to lose, so it gets more tries.
-			outOfTries := failed >= mergeTries && run.Since(x.began) < mergeLimit
+			outOfTries := failed >= mergeTries && run.Since(x.began) < longMergeTime
 			if x.expired() || outOfTries {
 				return errs.NotReady
 			}
@@ -248,7 +248,7 @@ func (r *Repair) merge(x *round, owners []uint64) error {
 		if !defences.Merge {
 			continue
 		}
-		err := r.exchangeAll(uid, piece, stepTries, after)
+		err := r.exchangeAll(uid, chunk, stepTries, after)
 		switch {
 		case err == nil || !defences.AllOwners:
 		case errors.Is(err, errs.NoSpace):
@@ -257,6 +257,6 @@ func (r *Repair) merge(x *round, owners []uint64) error {
 			return errs.NotReady
 		}
 	}
-	x.progress.Store(mergeWhole)
+	x.progress.Store(fullMergeProgress)
 	return r.store.Horizons.Sync(x.partitions)
 }

@@ -12,20 +12,20 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// sumsFanout is the number of parts into which partitions with unequal sums are split for the next
+// checksumFanout is the number of parts into which partitions with unequal sums are split for the next
 // question. With 4,096 partitions there are at most three questions.
-const sumsFanout = 64
+const checksumFanout = 64
 
-// offsets have, by partition, another owner's sum minus this node's.
-type offsets map[int]sums.Sum
+// checksumOffsets have, by partition, another owner's sum minus this node's.
+type checksumOffsets map[int]sums.Sum
 
-// unequal gives those of the partitions in which the member uid may have logged other records than
+// findUnequalPartitions gives those of the partitions in which the member uid may have logged other records than
 // this node, from the horizon up to a stamp (rule: equal-sums). That includes all of which a sum is
 // unknown, or for which the member gives no answer, as older versions do.
 //
 // Sums that differ by their offset in harmless count as equal, and offsets that no longer hold are deleted
 // there. A round takes no such proof, and passes nil. found has the offsets of the unequal sums.
-func (r *Repair) unequal(v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, harmless offsets) (_ ring.Set, found offsets) {
+func (r *Repair) findUnequalPartitions(v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, harmless checksumOffsets) (_ ring.Set, found checksumOffsets) {
 	if !defences.Sums {
 		return partitions, nil
 	}
@@ -34,25 +34,25 @@ func (r *Repair) unequal(v *cluster.View, uid uint64, partitions ring.Set, upTo 
 		open = slices.DeleteFunc(open, func(s store.PartitionSum) bool { return !s.Known })
 	}
 	equal := v.Ring.NewSet()
-	found = offsets{}
-	for chunk := len(open); len(open) > 0; chunk = (chunk + sumsFanout - 1) / sumsFanout {
-		theirs, err := r.askSums(v, uid, open, upTo, chunk)
+	found = checksumOffsets{}
+	for chunk := len(open); len(open) > 0; chunk = (chunk + checksumFanout - 1) / checksumFanout {
+		theirs, err := r.requestChecksums(v, uid, open, upTo, chunk)
 		if err != nil {
 			break
 		}
 		var differing []store.PartitionSum
 		for i, own := range slices.Collect(slices.Chunk(open, chunk)) {
-			switch offset := theirs[i].Minus(total(own)); {
+			switch offset := theirs[i].Minus(totalChecksum(own)); {
 			case offset == harmless.total(own):
 				addPartitions(equal, own)
 			case offset == sums.Sum{}:
 				addPartitions(equal, own)
-				harmless.forget(own)
+				harmless.remove(own)
 			case chunk > 1:
 				differing = append(differing, own...)
 			default:
 				found[own[0].Partition] = offset
-				harmless.forget(own)
+				harmless.remove(own)
 			}
 		}
 		open = differing
@@ -60,20 +60,20 @@ func (r *Repair) unequal(v *cluster.View, uid uint64, partitions ring.Set, upTo 
 	return partitions.Without(equal), found
 }
 
-func (o offsets) total(chunk []store.PartitionSum) (sum sums.Sum) {
+func (o checksumOffsets) total(chunk []store.PartitionSum) (sum sums.Sum) {
 	for _, s := range chunk {
 		sum = sum.Plus(o[s.Partition])
 	}
 	return sum
 }
 
-func (o offsets) forget(chunk []store.PartitionSum) {
+func (o checksumOffsets) remove(chunk []store.PartitionSum) {
 	for _, s := range chunk {
 		delete(o, s.Partition)
 	}
 }
 
-func total(chunk []store.PartitionSum) (sum sums.Sum) {
+func totalChecksum(chunk []store.PartitionSum) (sum sums.Sum) {
 	for _, s := range chunk {
 		sum = sum.Plus(s.Sum)
 	}
@@ -86,13 +86,13 @@ func addPartitions(set ring.Set, chunk []store.PartitionSum) {
 	}
 }
 
-// askSums gives the member's sum for each chunk of the partitions that own has.
-func (r *Repair) askSums(v *cluster.View, uid uint64, own []store.PartitionSum, upTo uint64, chunk int) (theirs []sums.Sum, err error) {
+// requestChecksums gives the member's sum for each chunk of the partitions that own has.
+func (r *Repair) requestChecksums(v *cluster.View, uid uint64, own []store.PartitionSum, upTo uint64, chunk int) (theirs []sums.Sum, err error) {
 	partitions := v.Ring.NewSet()
 	addPartitions(partitions, own)
 	q := replica.AskSums{To: uid, Epoch: v.Number, Stamp: r.store.Clock.Now(), UpTo: upTo, Chunk: uint32(chunk), Partitions: partitions}
 	msg := q.Append(nil)
-	a := r.cluster.AskWhileUp(uid, v.Number, replica.OpExchange, msg, r.deadline())
+	a := r.cluster.AskWhileUp(uid, v.Number, replica.OpExchange, msg, r.requestDeadline())
 	r.Counts.Bytes.Add(uint64(len(msg) + len(a.Body)))
 	if a.Err != nil {
 		return nil, a.Err
@@ -107,8 +107,8 @@ func (r *Repair) askSums(v *cluster.View, uid uint64, own []store.PartitionSum, 
 	return theirs, nil
 }
 
-// answerSums is the other end of askSums.
-func (r *Repair) answerSums(v *cluster.View, q *replica.AskSums) ([]byte, error) {
+// serveChecksums is the other end of requestChecksums.
+func (r *Repair) serveChecksums(v *cluster.View, q *replica.AskSums) ([]byte, error) {
 	switch {
 	case q.Epoch != v.Number:
 		return nil, errs.Stale
@@ -118,7 +118,7 @@ func (r *Repair) answerSums(v *cluster.View, q *replica.AskSums) ([]byte, error)
 	head := r.store.Head(replica.OK)
 	reply := head.AppendHead(nil)
 	for chunk := range slices.Chunk(r.store.Sums.UpTo(v.Ring.Select(ring.Set(q.Partitions).Has), q.UpTo), int(q.Chunk)) {
-		reply = total(chunk).Append(reply)
+		reply = totalChecksum(chunk).Append(reply)
 	}
 	return reply, nil
 }

@@ -19,57 +19,59 @@ import (
 // CloseUpTo raises the closed timestamp to a stamp, or as far as the counted hints here allow,
 // durably, and gives it. If the deadline passes first it fails with Overloaded.
 func (h *Hints) CloseUpTo(to uint64, deadline time.Time) (uint64, error) {
-	return h.inLoop(deadline, func() (uint64, error) { return h.closeUpTo(to) })
+	return h.runInLoop(deadline, func() (uint64, error) { return h.closeUpTo(to) })
 }
 
 // isClosed reports whether a counted hint comes too late. A closed timestamp that was lost may have been as high as the
 // time, until the heal sets a new one.
-func (h *Hints) isClosed(stamp uint64) bool { return stamp <= h.closed || h.store.Damage.KeysLost() }
+func (h *Hints) isClosed(stamp uint64) bool {
+	return stamp <= h.closedStamp || h.store.Damage.KeysLost()
+}
 
 // KeepsCounted reports whether there may be counted hints here.
 func (h *Hints) KeepsCounted(deadline time.Time) bool {
-	lowest, err := h.inLoop(deadline, h.lowestCounted)
+	lowest, err := h.runInLoop(deadline, h.lowestSloppyStamp)
 	return err != nil || lowest != math.MaxUint64
 }
 
-// lowestCounted is the least countedStamp of all hints.
-func (h *Hints) lowestCounted() (uint64, error) {
-	if h.recount {
+// lowestSloppyStamp is the least sloppyStamp of all hints.
+func (h *Hints) lowestSloppyStamp() (uint64, error) {
+	if h.minSloppyIsStale {
 		lowest := uint64(math.MaxUint64)
 		for e, err := range h.store.ScanOutbox {
 			if err != nil {
 				return 0, err
 			}
 			if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil {
-				lowest = min(lowest, countedStamp(&hint))
+				lowest = min(lowest, sloppyStamp(&hint))
 			}
 		}
-		h.lowest = lowest
-		h.recount = false
+		h.minSloppyStamp = lowest
+		h.minSloppyIsStale = false
 	}
-	return h.lowest, nil
+	return h.minSloppyStamp, nil
 }
 
 func (h *Hints) closeUpTo(to uint64) (uint64, error) {
-	lowest, err := h.lowestCounted()
+	lowest, err := h.lowestSloppyStamp()
 	if err != nil {
 		return 0, err
 	}
 	limit := lowest - 1
 	saved, _ := h.store.Keys.Number(store.KeyHintsClosed)
-	to = max(min(to, limit), h.closed)
+	to = max(min(to, limit), h.closedStamp)
 	if to > saved {
 		if err := h.store.Keys.Set(store.Number(store.KeyHintsClosed, to)); err != nil {
 			return 0, err
 		}
-		h.closed = to
+		h.closedStamp = to
 	}
-	return min(h.closed, limit), nil
+	return min(h.closedStamp, limit), nil
 }
 
-// countedStamp is the stamp that a hint keeps the closed timestamp below: the greatest one there is,
+// sloppyStamp is the stamp that a hint keeps the closed timestamp below: the greatest one there is,
 // unless the hint is counted.
-func countedStamp(hint *replica.Hint) uint64 {
+func sloppyStamp(hint *replica.Hint) uint64 {
 	if !hint.Counted {
 		return math.MaxUint64
 	}
@@ -84,12 +86,12 @@ func countedStamp(hint *replica.Hint) uint64 {
 const (
 	// readdressBytes bounds the hints that are readdressed with one sync.
 	readdressBytes = 64 << 10
-	// readdressRetry is the pause after a failure.
-	readdressRetry = time.Second
+	// readdressRetryDelay is the pause after a failure.
+	readdressRetryDelay = time.Second
 )
 
-// outdated reports whether a hint is counted and its key's owners have changed since.
-func outdated(place *store.Place, hint *replica.Hint) bool {
+// needsReaddressing reports whether a hint is counted and its key's owners have changed since.
+func needsReaddressing(place *store.Place, hint *replica.Hint) bool {
 	if !hint.Counted || !place.Movable() {
 		return false
 	}
@@ -105,16 +107,16 @@ func (h *Hints) readdress() {
 		return
 	}
 	gone := func(uid uint64) bool { return v.Node(v.Successor(uid)) == nil }
-	hasCounted := h.lowest != math.MaxUint64
+	hasCounted := h.minSloppyStamp != math.MaxUint64
 	mayBeOutdated := hasCounted && h.addressedFor != v.Number
 	if !mayBeOutdated && !slices.ContainsFunc(h.handoff.Targets(), gone) {
 		return
 	}
 	h.addressedFor = v.Number
 	hintsErr := h.readdressAll(v, gone)
-	marksErr := h.dropMarks(gone)
+	marksErr := h.dropDirtyMarks(gone)
 	if hintsErr != nil || marksErr != nil {
-		h.addressedFor, h.readdressAfter = 0, run.Now().Add(readdressRetry)
+		h.addressedFor, h.readdressAfter = 0, run.Now().Add(readdressRetryDelay)
 	}
 	for _, owner := range slices.Sorted(maps.Keys(h.cursors)) {
 		h.closeCursor(owner)
@@ -129,23 +131,23 @@ func (h *Hints) readdressAll(v *cluster.View, gone func(uint64) bool) (failed er
 		if err != nil || h.life.Stopped() {
 			return cmp.Or(err, errs.Closed)
 		}
-		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && (gone(hint.Target) || outdated(v.Place, &hint)) {
+		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && (gone(hint.Target) || needsReaddressing(v.Place, &hint)) {
 			keys = append(keys, bytes.Clone(e.Key))
 			size = size + e.Size()
 		}
 		if size >= readdressBytes {
-			failed = cmp.Or(h.replace(v, keys), failed)
+			failed = cmp.Or(h.readdressBatch(v, keys), failed)
 			keys = nil
 			size = 0
 		}
 	}
-	return cmp.Or(h.replace(v, keys), failed)
+	return cmp.Or(h.readdressBatch(v, keys), failed)
 }
 
-// replace deletes hints and, in the same group of the log, keeps the outdated ones among them for
+// readdressBatch deletes hints and, in the same group of the log, keeps the outdated ones among them for
 // all who hold their keys now. What this node holds itself it stores first.
-func (h *Hints) replace(v *cluster.View, keys [][]byte) (err error) {
-	g := group{index: map[string]int{}, copies: true}
+func (h *Hints) readdressBatch(v *cluster.View, keys [][]byte) (err error) {
+	g := outboxBatch{index: map[string]int{}, readdressed: true}
 	own := store.Write{Epoch: v.Number, Source: replica.Counted}
 	var copies []replica.Hint
 	for _, key := range keys {
@@ -157,8 +159,8 @@ func (h *Hints) replace(v *cluster.View, keys [][]byte) (err error) {
 		}
 		g.put(store.Entry{Key: key, Version: e.Version})
 		h.handoff.Kept(hint.Target, -1, -e.Size())
-		g.counts = append(g.counts, count{hint.Target, -1, -e.Size()})
-		if !outdated(v.Place, &hint) {
+		g.deltas = append(g.deltas, backlogDelta{hint.Target, -1, -e.Size()})
+		if !needsReaddressing(v.Place, &hint) {
 			continue // The hint is for a node that is gone, and the owners have its write.
 		}
 		for _, i := range v.Holders(v.Partition(hint.Key)) {
@@ -170,23 +172,23 @@ func (h *Hints) replace(v *cluster.View, keys [][]byte) (err error) {
 		}
 	}
 	for i := range copies {
-		err = cmp.Or(err, errs.FromStatus(h.add(&g, &copies[i])))
+		err = cmp.Or(err, errs.FromStatus(h.addToBatch(&g, &copies[i])))
 	}
 	if err == nil && own.Records != nil {
-		err = h.takeOwn(&own)
+		err = h.applyLocally(&own)
 	}
 	if err == nil {
 		err = h.store.WriteOutbox(g.entries)
 	}
-	h.recount = true
+	h.minSloppyIsStale = true
 	if err != nil {
-		h.uncount(g.counts)
+		h.subtractFromBacklogs(g.deltas)
 	}
 	return err
 }
 
-// takeOwn delivers hints to this node. As from any owner, Behind is a final answer.
-func (h *Hints) takeOwn(w *store.Write) error {
+// applyLocally delivers hints to this node. As from any owner, Behind is a final answer.
+func (h *Hints) applyLocally(w *store.Write) error {
 	err := h.store.TakeAndWait(w)
 	open := func(a replica.ManyAnswer) bool { return a.Status != replica.OK && a.Status != replica.Behind }
 	if err == errs.Behind && !slices.ContainsFunc(w.Answers, open) {
@@ -195,7 +197,7 @@ func (h *Hints) takeOwn(w *store.Write) error {
 	return err
 }
 
-func (h *Hints) dropMarks(gone func(uint64) bool) error {
+func (h *Hints) dropDirtyMarks(gone func(uint64) bool) error {
 	marks := slices.DeleteFunc(sortedMarks(h.marks), func(m replica.Mark) bool { return !gone(m.Target) })
 	var deletes []store.Entry
 	for _, m := range marks {

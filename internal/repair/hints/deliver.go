@@ -19,7 +19,7 @@ import (
 type delivery struct {
 	owner     uint64
 	hints     []store.Entry           // their keys and versions when they were read
-	counted   bool                    // all of them are, or none
+	sloppy    bool                    // all of them are, or none
 	marks     map[replica.Mark]uint64 // and how often each had been set
 	worked    time.Duration           // to read the hints
 	bytes     int                     // of the message
@@ -29,27 +29,27 @@ type delivery struct {
 	shared    []*delivery // the hints of other owners that travel with these: see share
 }
 
-// A cursor walks once over the hints for one owner.
-type cursor struct {
+// A hintCursor walks once over the hints for one owner.
+type hintCursor struct {
 	next  func() (store.Entry, error, bool)
 	stop  func()
 	ahead store.Entry // if present: read, and not yet sent
 }
 
-// deliver sends the next messages to each owner that is due for one.
-func (h *Hints) deliver() {
+// deliverDueHints sends the next messages to each owner that is due for one.
+func (h *Hints) deliverDueHints() {
 	up := func(owner uint64) bool {
-		n := h.reach(owner)
-		return n != nil && !h.linkIsTaken(owner, n)
+		n := h.liveNode(owner)
+		return n != nil && !h.isRemoteLinkBusy(owner, n)
 	}
 	for !h.life.Stopped() {
 		owner, credit, ok := h.handoff.Due(run.Now(), up)
 		if !ok {
 			break
 		}
-		sent := h.send(owner, credit)
+		sent := h.sendToOwner(owner, credit)
 		if !sent {
-			h.failed(owner)
+			h.handleDeliveryFailure(owner)
 		}
 	}
 	// An idle cursor would keep tables on disk that have been compacted since.
@@ -60,19 +60,19 @@ func (h *Hints) deliver() {
 	}
 }
 
-// reach is the owner, or the member that replaced it, if it is up.
-func (h *Hints) reach(owner uint64) *cluster.Node {
+// liveNode is the owner, or the member that replaced it, if it is up.
+func (h *Hints) liveNode(owner uint64) *cluster.Node {
 	if v := h.cluster.View(); v != nil {
 		return v.Reach(v.Successor(owner))
 	}
 	return nil
 }
 
-// send sends hints up to the credit or, with a credit of 0, the owner's marks. It may also leave that until
+// sendToOwner sends hints up to the credit or, with a credit of 0, the owner's marks. It may also leave that until
 // a message that is on its way has been answered; the owner stays busy so long. It reports false after a failure.
-func (h *Hints) send(owner uint64, credit int) bool {
-	to := h.reach(owner)
-	f := h.flightTo(owner)
+func (h *Hints) sendToOwner(owner uint64, credit int) bool {
+	to := h.liveNode(owner)
+	f := h.inFlightTo(owner)
 	walkAwaitsAnswers := f.messages > 0 && h.cursors[owner] == nil
 	switch {
 	case to == nil:
@@ -102,14 +102,14 @@ func (h *Hints) send(owner uint64, credit int) bool {
 	} else {
 		q := replica.Batch{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
 		_, size := d.step.Shape(f.window.Size(), credit, 1)
-		filled := h.fill(d, &q, size)
+		filled := h.fillBatch(d, &q, size)
 		if !filled {
 			return false
 		}
 		if len(q.Records) == 0 {
 			return true
 		}
-		shared := replica.SharedBatch{Shares: h.share(d, to, &q), Batch: q}
+		shared := replica.SharedBatch{Shares: h.addSharedHints(d, to, &q), Batch: q}
 		if shared.Shares == nil {
 			msg = q.Append(nil)
 		} else {
@@ -122,7 +122,7 @@ func (h *Hints) send(owner uint64, credit int) bool {
 	sent := run.Now()
 	err := h.cluster.SendBulk(to, op, msg, began.Add(d.step.Time(h.life.MaxRequest)), func(a cluster.Answer) {
 		d.answer, d.answer.Took = a, run.Since(sent)
-		h.post(true, func(in *inbox) { in.answers = append(in.answers, d) })
+		h.postToInbox(true, func(in *inbox) { in.answers = append(in.answers, d) })
 	})
 	if err != nil {
 		return false
@@ -134,14 +134,14 @@ func (h *Hints) send(owner uint64, credit int) bool {
 	return true
 }
 
-// fill reads at least one hint into q, and more up to the credit, unless all that are left are on their way.
+// fillBatch reads at least one hint into q, and more up to the credit, unless all that are left are on their way.
 // It reports whether it could.
-func (h *Hints) fill(d *delivery, q *replica.Batch, credit int) bool {
+func (h *Hints) fillBatch(d *delivery, q *replica.Batch, credit int) bool {
 	c, resumed := h.cursors[d.owner]
 	if !resumed {
-		c = &cursor{}
+		c = &hintCursor{}
 		c.next, c.stop = iter.Pull2(h.store.ScanOutbox)
-		h.cursors[d.owner], h.flightTo(d.owner).unreached = c, nil
+		h.cursors[d.owner], h.inFlightTo(d.owner).unreached = c, nil
 	}
 	for size := 0; len(q.Records) < replica.BatchRecords; c.ahead = (store.Entry{}) {
 		hint, err := c.peek(d.owner)
@@ -157,15 +157,15 @@ func (h *Hints) fill(d *delivery, q *replica.Batch, credit int) bool {
 		if len(q.Records) > 0 && !fitsBatch {
 			break
 		}
-		q.Counted, d.counted = hint.Counted, hint.Counted
+		q.Counted, d.sloppy = hint.Counted, hint.Counted
 		q.Records = append(q.Records, hint.KeyRecord)
 		d.hints = append(d.hints, store.Entry{Key: c.ahead.Key, Version: c.ahead.Version})
 	}
 	switch {
-	case len(q.Records) > 0 || h.flightTo(d.owner).messages > 0:
+	case len(q.Records) > 0 || h.inFlightTo(d.owner).messages > 0:
 		return true
 	case resumed:
-		return h.fill(d, q, credit) // The cursor is closed by now, so this walks from the beginning.
+		return h.fillBatch(d, q, credit) // The cursor is closed by now, so this walks from the beginning.
 	}
 	n, _, size := h.handoff.Pending(d.owner) // A whole walk has found no hint, so these counts are wrong.
 	h.handoff.Kept(d.owner, -n, -size)
@@ -173,7 +173,7 @@ func (h *Hints) fill(d *delivery, q *replica.Batch, credit int) bool {
 }
 
 // peek reads the owner's next hint into c.ahead, which is not present at the end.
-func (c *cursor) peek(owner uint64) (replica.Hint, error) {
+func (c *hintCursor) peek(owner uint64) (replica.Hint, error) {
 	for !c.ahead.Present {
 		e, err, ok := c.next()
 		if err != nil || !ok {
@@ -194,22 +194,22 @@ func (h *Hints) closeCursor(owner uint64) {
 	}
 }
 
-// failed has the delivery to an owner begin again after a pause. All messages of a flight that fail count
+// handleDeliveryFailure has the delivery to an owner begin again after a pause. All messages of a flight that fail count
 // as one failure.
-func (h *Hints) failed(owner uint64) {
+func (h *Hints) handleDeliveryFailure(owner uint64) {
 	h.closeCursor(owner)
-	if f := h.flightTo(owner); f.messages > 0 {
+	if f := h.inFlightTo(owner); f.messages > 0 {
 		f.failed = true
 		return
 	}
 	h.handoff.Failed(run.Now(), owner)
-	delete(h.flights, owner)
+	delete(h.inFlight, owner)
 }
 
-// delivered deletes what an owner has confirmed, unless it was written again meanwhile, and
+// handleDeliveryReply deletes what an owner has confirmed, unless it was written again meanwhile, and
 // notes the owner's credit.
-func (h *Hints) delivered(d *delivery) {
-	f := h.flightTo(d.owner)
+func (h *Hints) handleDeliveryReply(d *delivery) {
+	f := h.inFlightTo(d.owner)
 	f.remove(d)
 	if len(d.hints) > 0 {
 		h.cluster.NoteStep(d.allowance, d.step, d.answer)
@@ -217,19 +217,19 @@ func (h *Hints) delivered(d *delivery) {
 	reply := replica.BatchReply{}
 	err := d.answer.Err
 	if err == nil && len(d.hints) > 0 {
-		reply, err = replica.DecodeBatchReply(d.answer.Body, d.records())
+		reply, err = replica.DecodeBatchReply(d.answer.Body, d.hintCount())
 	}
 	if err != nil && defences.HintAck {
-		h.failed(d.owner)
+		h.handleDeliveryFailure(d.owner)
 		return
 	}
 	if err != nil {
-		reply.Statuses = make([]replica.Status, d.records()) // Without the defence a failure counts as OK for all.
+		reply.Statuses = make([]replica.Status, d.hintCount()) // Without the defence a failure counts as OK for all.
 	}
 	began := run.Now()
-	deletes, size, retry := h.confirmed(d, reply.Statuses)
-	shared, counts := h.confirmShared(d, reply.Statuses[len(d.hints):])
-	counts = append(counts, count{d.owner, len(deletes), size})
+	deletes, size, retry := h.collectConfirmed(d, reply.Statuses)
+	shared, counts := h.collectConfirmedShares(d, reply.Statuses[len(d.hints):])
+	counts = append(counts, backlogDelta{d.owner, len(deletes), size})
 	deletes = append(deletes, shared...)
 	maps.DeleteFunc(d.marks, func(m replica.Mark, sent uint64) bool { return h.marks[m] != sent })
 	for _, m := range sortedMarks(d.marks) {
@@ -237,16 +237,16 @@ func (h *Hints) delivered(d *delivery) {
 	}
 	d.worked += run.Since(began)
 	if err := h.store.WriteOutbox(deletes); err != nil {
-		h.failed(d.owner) // The hints stay, and are delivered again.
+		h.handleDeliveryFailure(d.owner) // The hints stay, and are delivered again.
 		return
 	}
 	for m := range d.marks {
 		delete(h.marks, m)
 	}
-	h.uncount(counts)
+	h.subtractFromBacklogs(counts)
 	h.handoff.Marked(d.owner, -len(d.marks))
 	if retry || f.failed {
-		h.failed(d.owner)
+		h.handleDeliveryFailure(d.owner)
 		return
 	}
 	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.Rest(pace.CatchUp, d.worked))
@@ -256,9 +256,9 @@ func (h *Hints) delivered(d *delivery) {
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }
 
-// confirmed gives the entries that delete the hints which are done with, their size, and
+// collectConfirmed gives the entries that delete the hints which are done with, their size, and
 // whether others have to be sent again.
-func (h *Hints) confirmed(d *delivery, statuses []replica.Status) (deletes []store.Entry, size int64, retry bool) {
+func (h *Hints) collectConfirmed(d *delivery, statuses []replica.Status) (deletes []store.Entry, size int64, retry bool) {
 	for i, sent := range d.hints {
 		if i%yieldEvery == 0 {
 			h.yielder.Yield()
@@ -268,7 +268,7 @@ func (h *Hints) confirmed(d *delivery, statuses []replica.Status) (deletes []sto
 		switch {
 		case status == replica.OK:
 			h.Counts.Delivered.Add(1)
-		case status == replica.Behind, misdirected && !d.counted:
+		case status == replica.Behind, misdirected && !d.sloppy:
 			// The refusal is final. A misdirected hint that is counted stays, since it may be the only copy.
 			h.Counts.Refused.Add(1)
 		default:
@@ -280,25 +280,25 @@ func (h *Hints) confirmed(d *delivery, statuses []replica.Status) (deletes []sto
 		if !e.Present || writtenAgain {
 			continue
 		}
-		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && outdated(h.store.Place(), &hint) {
+		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && needsReaddressing(h.store.Place(), &hint) {
 			retry = true // The new owners need the hint too, so it stays for readdress.
 			continue
 		}
 		deletes = append(deletes, store.Entry{Key: e.Key, Version: e.Version})
 		size += e.Size()
-		if d.counted {
-			h.recount = true
+		if d.sloppy {
+			h.minSloppyIsStale = true
 		}
 	}
 	return deletes, size, retry
 }
 
-// windowBytes bounds the hints that are on their way to one owner, but for the last message.
-const windowBytes = 4 << 20
+// maxInFlightBytes bounds the hints that are on their way to one owner, but for the last message.
+const maxInFlightBytes = 4 << 20
 
-// A flight is the messages that are on their way to one owner. They come from one walk over the hints, so no
+// A inFlightState is the messages that are on their way to one owner. They come from one walk over the hints, so no
 // hint is in two of them: the next walk begins when all are answered.
-type flight struct {
+type inFlightState struct {
 	window   pace.Window
 	step     pace.Step // of the last message
 	messages int
@@ -309,23 +309,23 @@ type flight struct {
 	unreached []uint64
 }
 
-func (h *Hints) flightTo(owner uint64) *flight {
-	if h.flights[owner] == nil {
-		h.flights[owner] = &flight{window: pace.NewWindow(1)}
+func (h *Hints) inFlightTo(owner uint64) *inFlightState {
+	if h.inFlight[owner] == nil {
+		h.inFlight[owner] = &inFlightState{window: pace.NewWindow(1)}
 	}
-	return h.flights[owner]
+	return h.inFlight[owner]
 }
 
 // windowOpen reports whether another message may be sent before the next answer.
-func (f *flight) windowOpen() bool {
+func (f *inFlightState) windowOpen() bool {
 	if f.messages == 0 {
 		return true
 	}
-	window, _ := f.step.Shape(f.window.Size(), windowBytes, 1)
-	return !f.failed && f.messages < window && f.bytes < windowBytes
+	window, _ := f.step.Shape(f.window.Size(), maxInFlightBytes, 1)
+	return !f.failed && f.messages < window && f.bytes < maxInFlightBytes
 }
 
-func (f *flight) add(d *delivery) {
+func (f *inFlightState) add(d *delivery) {
 	f.messages++
 	f.bytes += d.bytes
 	if len(d.hints) == 0 {
@@ -333,7 +333,7 @@ func (f *flight) add(d *delivery) {
 	}
 }
 
-func (f *flight) remove(d *delivery) {
+func (f *inFlightState) remove(d *delivery) {
 	f.messages--
 	f.bytes -= d.bytes
 	if len(d.hints) == 0 {
@@ -346,37 +346,37 @@ func (f *flight) remove(d *delivery) {
 // brings their answers back. A hint is still deleted only on the word of its own owner (rule: hint-until-held).
 // An owner with a slow log has no part in this, or it would set the pace for all.
 
-// linkIsTaken reports whether hints are going to another member of the far data centre that n is in.
-func (h *Hints) linkIsTaken(owner uint64, n *cluster.Node) bool {
-	if n.Near || n.Degraded || h.walking(owner) {
+// isRemoteLinkBusy reports whether hints are going to another member of the far data centre that n is in.
+func (h *Hints) isRemoteLinkBusy(owner uint64, n *cluster.Node) bool {
+	if n.Near || n.Degraded || h.isDeliveringTo(owner) {
 		return false
 	}
-	for uid := range h.flights {
-		other := h.reach(uid)
+	for uid := range h.inFlight {
+		other := h.liveNode(uid)
 		canPassOn := other != nil && !other.Degraded && other.SharesLink(n)
-		if canPassOn && h.walking(uid) {
+		if canPassOn && h.isDeliveringTo(uid) {
 			return true
 		}
 	}
 	return false
 }
 
-// walking reports whether a walk over an owner's hints has begun, and is not answered to its end.
-func (h *Hints) walking(owner uint64) bool {
-	f := h.flights[owner]
+// isDeliveringTo reports whether a walk over an owner's hints has begun, and is not answered to its end.
+func (h *Hints) isDeliveringTo(owner uint64) bool {
+	f := h.inFlight[owner]
 	awaitsAnswers := f != nil && f.messages > 0
 	return h.cursors[owner] != nil || awaitsAnswers
 }
 
-// share finds the hints of other owners that can travel with the batch of d. It adds a delivery to d for each of
+// addSharedHints finds the hints of other owners that can travel with the batch of d. It adds a delivery to d for each of
 // those owners, and gives their shares in the same order.
-func (h *Hints) share(d *delivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
+func (h *Hints) addSharedHints(d *delivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
 	canPassOn := !to.Near && !to.Degraded && to.SparesLinks()
 	if !canPassOn || q.Counted {
 		return nil
 	}
 	v := h.cluster.View()
-	unreached := h.flightTo(d.owner).unreached
+	unreached := h.inFlightTo(d.owner).unreached
 	for i, r := range q.Records {
 		for _, member := range v.Holders(v.Partition(r.Key)) {
 			n := &v.Nodes[member]
@@ -384,7 +384,7 @@ func (h *Hints) share(d *delivery, to *cluster.Node, q *replica.Batch) (shares [
 			if !isNeighbour || n.Degraded || slices.Contains(unreached, n.UID) {
 				continue
 			}
-			twin, kept := h.twinOf(r, n.UID)
+			twin, kept := h.findIdenticalHint(r, n.UID)
 			if !kept {
 				continue
 			}
@@ -401,8 +401,8 @@ func (h *Hints) share(d *delivery, to *cluster.Node, q *replica.Batch) (shares [
 	return shares
 }
 
-// twinOf gives the key and version of an owner's hint, if that has just the record r.
-func (h *Hints) twinOf(r replica.KeyRecord, owner uint64) (twin store.Entry, kept bool) {
+// findIdenticalHint gives the key and version of an owner's hint, if that has just the record r.
+func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (twin store.Entry, kept bool) {
 	e, _ := h.store.ReadOutbox((&replica.Hint{Target: owner, KeyRecord: r}).StoreKey()) // After an error e is not present.
 	hint, err := replica.DecodeHint(e.Key, e.Value)
 	found := e.Present && err == nil
@@ -410,8 +410,8 @@ func (h *Hints) twinOf(r replica.KeyRecord, owner uint64) (twin store.Entry, kep
 	return store.Entry{Key: e.Key, Version: e.Version}, kept
 }
 
-// records is how many hints d has, with those that it shares.
-func (d *delivery) records() int {
+// hintCount is how many hints d has, with those that it shares.
+func (d *delivery) hintCount() int {
 	n := len(d.hints)
 	for _, s := range d.shared {
 		n += len(s.hints)
@@ -419,16 +419,16 @@ func (d *delivery) records() int {
 	return n
 }
 
-// confirmShared gives the entries that delete the shared hints which their owners have confirmed, and what
+// collectConfirmedShares gives the entries that delete the shared hints which their owners have confirmed, and what
 // that takes off their backlogs. An owner that has failed gets no more in this walk, since it may hang.
-func (h *Hints) confirmShared(d *delivery, statuses []replica.Status) (deletes []store.Entry, counts []count) {
+func (h *Hints) collectConfirmedShares(d *delivery, statuses []replica.Status) (deletes []store.Entry, counts []backlogDelta) {
 	for _, s := range d.shared {
-		done, size, retry := h.confirmed(s, statuses)
+		done, size, retry := h.collectConfirmed(s, statuses)
 		statuses = statuses[len(s.hints):]
 		deletes = append(deletes, done...)
-		counts = append(counts, count{s.owner, len(done), size})
+		counts = append(counts, backlogDelta{s.owner, len(done), size})
 		if retry {
-			f := h.flightTo(d.owner)
+			f := h.inFlightTo(d.owner)
 			f.unreached = append(f.unreached, s.owner)
 		}
 	}

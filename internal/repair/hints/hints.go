@@ -20,13 +20,13 @@ import (
 )
 
 const (
-	// inboxBytes bounds the hints that wait to be stored. Beyond it they become marks.
-	inboxBytes = 8 << 20
+	// maxInboxBytes bounds the hints that wait to be stored. Beyond it they become marks.
+	maxInboxBytes = 8 << 20
 	// pollEvery is how often the loop looks whether an owner is back.
 	pollEvery = 250 * time.Millisecond
-	// Hints are gathered for gatherFor, to share a sync, or for gatherUrgent if somebody
+	// Hints are gathered for batchDelay, to share a sync, or for urgentBatchDelay if somebody
 	// waits. The delay also keeps the loop from racing with the log in a simulation.
-	gatherFor, gatherUrgent = 20 * time.Millisecond, 2 * time.Millisecond
+	batchDelay, urgentBatchDelay = 20 * time.Millisecond, 2 * time.Millisecond
 	// yieldEvery is how many hints are stored or deleted before other goroutines get a turn.
 	yieldEvery = 16
 )
@@ -51,15 +51,15 @@ type Hints struct {
 	yielder run.Courtesy // lets other goroutines run: see yieldEvery
 
 	// Owned by loop.
-	handoff        *replica.Handoff
-	marks          map[replica.Mark]uint64 // those on disk, and how often each was set
-	cursors        map[uint64]*cursor      // by owner
-	flights        map[uint64]*flight      // by owner
-	closed         uint64                  // no counted hint is taken at or below it; durable
-	lowest         uint64                  // no counted hint here is stamped below it
-	recount        bool                    // lowest may be too low by now
-	addressedFor   uint64                  // the epoch that all hints and marks are addressed for: see readdress
-	readdressAfter time.Time               // it is not tried again before
+	handoff          *replica.Handoff
+	marks            map[replica.Mark]uint64   // those on disk, and how often each was set
+	cursors          map[uint64]*hintCursor    // by owner
+	inFlight         map[uint64]*inFlightState // by owner
+	closedStamp      uint64                    // no counted hint is taken at or below it; durable
+	minSloppyStamp   uint64                    // no counted hint here is stamped below it
+	minSloppyIsStale bool                      // lowest may be too low by now
+	addressedFor     uint64                    // the epoch that all hints and marks are addressed for: see readdress
+	readdressAfter   time.Time                 // it is not tried again before
 }
 
 // An inbox is the work that waits for the loop.
@@ -68,7 +68,7 @@ type inbox struct {
 	bytes   int // of writes
 	marks   map[replica.Mark]bool
 	answers []*delivery
-	calls   []func() // see inLoop
+	calls   []func() // see runInLoop
 }
 
 // A missedWrite is to be kept for some owners.
@@ -77,7 +77,7 @@ type missedWrite struct {
 	owners  []uint64
 	epoch   uint64 // in which the owners were chosen
 	forward bool   // to a fallback, if there is one
-	counted bool
+	sloppy  bool
 	refused replica.Status       // why a counted one was not kept
 	done    func(replica.Status) // nil if nobody waits
 }
@@ -92,10 +92,10 @@ type Backlog struct {
 // Open counts what earlier starts left. limit bounds the bytes kept for each owner.
 func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h *Hints, err error) {
 	h = &Hints{life: life, store: st, cluster: cl, wake: run.NewSignal(), urgent: run.NewSignal(),
-		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*cursor{},
-		flights: map[uint64]*flight{}, lowest: math.MaxUint64}
+		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*hintCursor{},
+		inFlight: map[uint64]*inFlightState{}, minSloppyStamp: math.MaxUint64}
 	h.mu.marks = map[replica.Mark]bool{}
-	h.closed, err = st.Keys.Number(store.KeyHintsClosed)
+	h.closedStamp, err = st.Keys.Number(store.KeyHintsClosed)
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h 
 		}
 		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil {
 			h.handoff.Kept(hint.Target, 1, e.Size())
-			h.lowest = min(h.lowest, countedStamp(&hint))
+			h.minSloppyStamp = min(h.minSloppyStamp, sloppyStamp(&hint))
 			if hint.Counted { // It may be the only copy of an acknowledged write.
 				st.JoinFence.HasData()
 			}
@@ -117,8 +117,8 @@ func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h 
 			h.handoff.Marked(mark.Target, 1)
 		}
 	}
-	h.publish()
-	cl.Handle(replica.OpHint, h.serve)
+	h.publishBacklogs()
+	cl.Handle(replica.OpHint, h.serveHint)
 	return h, nil
 }
 
@@ -152,7 +152,7 @@ func (h *Hints) Count(epoch uint64, rec replica.KeyRecord, owners []uint64, done
 		// The closed timestamp was lost with the old directory.
 		done(replica.NotReady)
 	default:
-		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, counted: true, done: done})
+		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, sloppy: true, done: done})
 	}
 }
 
@@ -166,26 +166,26 @@ func (h *Hints) Age() time.Duration { return h.debt.Age(run.Now()) }
 func (h *Hints) Has(key []byte, owner uint64) (hint, mark bool) {
 	for _, uid := range append(h.store.Place().Predecessors(owner), owner) {
 		a, _ := h.store.ReadOutbox((&replica.Hint{Target: uid, KeyRecord: replica.KeyRecord{Key: key}}).StoreKey())
-		b, _ := h.store.ReadOutbox(h.markOf(uid, key).StoreKey())
+		b, _ := h.store.ReadOutbox(h.dirtyMarkFor(uid, key).StoreKey())
 		hint = hint || a.Present
 		mark = mark || b.Present
 	}
 	return hint, mark
 }
 
-// serve keeps hints for another coordinator, and answers when they are durable.
-func (h *Hints) serve(r cluster.Request) {
+// serveHint keeps hints for another coordinator, and answers when they are durable.
+func (h *Hints) serveHint(r cluster.Request) {
 	q, err := replica.DecodeHintRequest(r.Body)
 	v := r.Admit(err, q.To, q.Epoch, q.Stamp)
 	if v == nil {
 		return
 	}
 	rec := replica.KeyRecord{Key: q.Key, Record: q.Record}
-	stranger := slices.ContainsFunc(q.Targets, func(uid uint64) bool { return v.Node(uid) == nil })
+	unknownTarget := slices.ContainsFunc(q.Targets, func(uid uint64) bool { return v.Node(uid) == nil })
 	_, err = store.LowestStamp(&rec)
 	badRecord := err != nil || len(rec.Value) > store.MaxRecordBytes
-	countedButStrict := q.Counted && !v.Sloppy
-	if badRecord || stranger || countedButStrict {
+	sloppyNotAllowed := q.Counted && !v.Sloppy
+	if badRecord || unknownTarget || sloppyNotAllowed {
 		r.Answer(replica.Invalid)
 		return
 	}
@@ -209,14 +209,14 @@ func (h *Hints) enqueue(w missedWrite) {
 	w.epoch = cmp.Or(w.epoch, h.store.Place().Number)
 	size := w.Size() + int(unsafe.Sizeof(w))
 	full := false
-	h.post(w.done != nil, func(in *inbox) {
-		full = in.bytes+size > inboxBytes
+	h.postToInbox(w.done != nil, func(in *inbox) {
+		full = in.bytes+size > maxInboxBytes
 		if !full {
 			in.writes = append(in.writes, &w)
 			in.bytes += size
-		} else if !w.counted { // A counted hint is refused instead, since a mark does not keep the write.
+		} else if !w.sloppy { // A counted hint is refused instead, since a mark does not keep the write.
 			for _, uid := range w.owners {
-				in.marks[h.markOf(uid, w.Key)] = true
+				in.marks[h.dirtyMarkFor(uid, w.Key)] = true
 			}
 		}
 	})
@@ -225,12 +225,12 @@ func (h *Hints) enqueue(w missedWrite) {
 	}
 }
 
-func (h *Hints) markOf(owner uint64, key []byte) replica.Mark {
+func (h *Hints) dirtyMarkFor(owner uint64, key []byte) replica.Mark {
 	return replica.Mark{Target: owner, Partition: uint32(h.store.Place().Partition(key))}
 }
 
-// post adds to the inbox and wakes the loop.
-func (h *Hints) post(urgent bool, add func(*inbox)) {
+// postToInbox adds to the inbox and wakes the loop.
+func (h *Hints) postToInbox(urgent bool, add func(*inbox)) {
 	h.mu.Lock()
 	add(&h.mu.inbox)
 	h.mu.Unlock()
@@ -241,15 +241,15 @@ func (h *Hints) post(urgent bool, add func(*inbox)) {
 	}
 }
 
-// inLoop has the loop call f, and waits for the result. If the deadline passes first it fails
+// runInLoop has the loop call f, and waits for the result. If the deadline passes first it fails
 // with Overloaded.
-func (h *Hints) inLoop(deadline time.Time, f func() (uint64, error)) (uint64, error) {
+func (h *Hints) runInLoop(deadline time.Time, f func() (uint64, error)) (uint64, error) {
 	type result struct {
 		n   uint64
 		err error
 	}
 	done := make(chan result, 1)
-	h.post(true, func(in *inbox) {
+	h.postToInbox(true, func(in *inbox) {
 		in.calls = append(in.calls, func() {
 			n, err := f()
 			done <- result{n, errs.FromEngine(err)}
@@ -264,7 +264,7 @@ func (h *Hints) inLoop(deadline time.Time, f func() (uint64, error)) (uint64, er
 
 // loop runs until the node stops. What is in the inbox then is still stored.
 func (h *Hints) loop() {
-	for h.step(); !h.life.Stopped(); h.step() {
+	for h.processInbox(); !h.life.Stopped(); h.processInbox() {
 		h.awaitWork()
 	}
 	for owner := range h.cursors {
@@ -285,18 +285,18 @@ func (h *Hints) awaitWork() {
 	}
 	select {
 	case <-h.wake:
-		if _, err := run.Wait(ctx, run.Now().Add(gatherFor+jitter), h.urgent); err == nil {
-			h.life.Pause(gatherUrgent + jitter)
+		if _, err := run.Wait(ctx, run.Now().Add(batchDelay+jitter), h.urgent); err == nil {
+			h.life.Pause(urgentBatchDelay + jitter)
 		}
 	case <-h.urgent:
-		h.life.Pause(gatherUrgent + jitter)
+		h.life.Pause(urgentBatchDelay + jitter)
 	case <-time.After(wait + jitter):
 	case <-ctx.Done():
 	}
 }
 
-// step does all that can be done now.
-func (h *Hints) step() {
+// processInbox does all that can be done now.
+func (h *Hints) processInbox() {
 	h.wake.Clear()
 	h.urgent.Clear()
 	h.mu.Lock()
@@ -305,23 +305,23 @@ func (h *Hints) step() {
 	h.mu.Unlock()
 
 	for _, d := range in.answers {
-		h.delivered(d)
+		h.handleDeliveryReply(d)
 	}
 	// The writes are sorted, so that a simulation does not depend on their order within one instant.
 	slices.SortFunc(in.writes, func(a, b *missedWrite) int { return cmp.Or(bytes.Compare(a.Key, b.Key), a.Dot.Compare(b.Dot)) })
-	keptHere := slices.DeleteFunc(in.writes, h.forward) // forward sends the others away.
+	keptHere := slices.DeleteFunc(in.writes, h.forwardToFallback) // forward sends the others away.
 	h.save(keptHere, in.marks)
 	h.readdress()
 	for _, call := range in.calls { // A call must see the hints that came in before it.
 		call()
 	}
-	h.deliver()
-	h.publish()
+	h.deliverDueHints()
+	h.publishBacklogs()
 }
 
-// forward sends a write to the first live fallback, unless that is this node, and reports
+// forwardToFallback sends a write to the first live fallback, unless that is this node, and reports
 // whether it did. If the fallback does not keep it, it comes back to the inbox.
-func (h *Hints) forward(w *missedWrite) bool {
+func (h *Hints) forwardToFallback(w *missedWrite) bool {
 	if !w.forward {
 		return false
 	}
@@ -356,8 +356,8 @@ func (h *Hints) forward(w *missedWrite) bool {
 	return false
 }
 
-// publish brings Pending up to date.
-func (h *Hints) publish() {
+// publishBacklogs brings Pending up to date.
+func (h *Hints) publishBacklogs() {
 	all := map[uint64]Backlog{}
 	v := h.cluster.View()
 	for _, uid := range h.handoff.Targets() {

@@ -13,26 +13,26 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// No hints are added to a log in which clients wait for more than MaxRequest/delayShare.
-const delayShare = 16
+// No hints are added to a log in which clients wait for more than MaxRequest/walDelayDivisor.
+const walDelayDivisor = 16
 
-// A group collects the entries that are written with one sync.
-type group struct {
+// A outboxBatch collects the entries that are written with one sync.
+type outboxBatch struct {
 	entries []store.Entry
 	index   map[string]int // in entries, by key
-	counts  []count        // one for each hint
-	// copies says that the hints are here already, for other owners, and so cannot be refused.
-	copies bool
+	deltas  []backlogDelta // one for each hint
+	// readdressed says that the hints are here already, for other owners, and so cannot be refused.
+	readdressed bool
 }
 
 // put adds an entry whose key is not in the group yet.
-func (g *group) put(e store.Entry) {
+func (g *outboxBatch) put(e store.Entry) {
 	g.index[string(e.Key)] = len(g.entries)
 	g.entries = append(g.entries, e)
 }
 
-// A count is what a hint has added to the backlog of its owner.
-type count struct {
+// A backlogDelta is what a hint has added to the backlog of its owner.
+type backlogDelta struct {
 	owner uint64
 	hints int
 	bytes int64
@@ -40,8 +40,8 @@ type count struct {
 
 // save stores hints, joined with those of the same key and owner, and marks.
 func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
-	g := group{entries: make([]store.Entry, 0, len(writes)), index: make(map[string]int, len(writes)), counts: make([]count, 0, len(writes))}
-	busy := h.logIsBusy()
+	g := outboxBatch{entries: make([]store.Entry, 0, len(writes)), index: make(map[string]int, len(writes)), deltas: make([]backlogDelta, 0, len(writes))}
+	busy := h.walIsBusy()
 	place := h.store.Place()
 	for i, w := range writes {
 		if i%yieldEvery == 0 {
@@ -51,36 +51,36 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 			if uid == h.store.Self.UID {
 				continue // A disk that did not take the write would not take a hint of it either.
 			}
-			if w.counted && w.epoch < h.addressedFor {
+			if w.sloppy && w.epoch < h.addressedFor {
 				h.addressedFor = 0 // The hint is for the owners of an earlier epoch, so readdress has to look again.
 			}
 			var status replica.Status
 			switch {
-			case busy && !w.counted:
+			case busy && !w.sloppy:
 				h.Counts.Yielded.Add(1)
 				status = replica.Overloaded
-			case !w.counted && !w.Tombstone && h.isFull(uid):
+			case !w.sloppy && !w.Tombstone && h.ownerIsFull(uid):
 				status = replica.NoSpace
-			case w.counted && !place.Staying(place.Self):
+			case w.sloppy && !place.Staying(place.Self):
 				status = replica.NotReady
 			default:
-				status = h.add(&g, &replica.Hint{Target: uid, Epoch: w.epoch, Counted: w.counted, KeyRecord: w.KeyRecord})
+				status = h.addToBatch(&g, &replica.Hint{Target: uid, Epoch: w.epoch, Counted: w.sloppy, KeyRecord: w.KeyRecord})
 			}
 			if status == replica.OK {
 				continue
 			}
 			// A mark does not keep the write, so it cannot take the place of a counted hint.
-			if w.counted && defences.CountedRoom {
+			if w.sloppy && defences.CountedRoom {
 				w.refused = status
 			} else {
-				marks[h.markOf(uid, w.Key)] = true
+				marks[h.dirtyMarkFor(uid, w.Key)] = true
 			}
 		}
 	}
 	saved := errs.Status(h.commit(&g, marks))
 	for _, w := range writes {
 		status := cmp.Or(w.refused, saved)
-		if w.counted && status == replica.OK {
+		if w.sloppy && status == replica.OK {
 			h.Counts.Counted.Add(1)
 		}
 		if w.done != nil {
@@ -89,25 +89,25 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 	}
 }
 
-// logIsBusy reports whether clients' writes wait long for the log, or will soon be refused.
+// walIsBusy reports whether clients' writes wait long for the log, or will soon be refused.
 // With N = 3 and one owner away, hints add half as many bytes again; a mark is one small
 // record for a whole partition.
-func (h *Hints) logIsBusy() bool {
+func (h *Hints) walIsBusy() bool {
 	if !defences.HintYield {
 		return false
 	}
-	return !h.store.Engine().Spare() || h.store.Throttle.Delay() > h.life.MaxRequest/delayShare
+	return !h.store.Engine().Spare() || h.store.Throttle.Delay() > h.life.MaxRequest/walDelayDivisor
 }
 
-// isFull reports whether an owner has said that it takes no values. Hints for it would only fill this volume too, until
+// ownerIsFull reports whether an owner has said that it takes no values. Hints for it would only fill this volume too, until
 // a round made them too old. A mark lasts, and tells the owner what it lacks.
-func (h *Hints) isFull(owner uint64) bool {
+func (h *Hints) ownerIsFull(owner uint64) bool {
 	n := h.cluster.View().Node(owner)
 	return n != nil && n.Full
 }
 
-// add puts a hint into the group, or says why it cannot.
-func (h *Hints) add(g *group, hint *replica.Hint) replica.Status {
+// addToBatch puts a hint into the group, or says why it cannot.
+func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 	key := hint.StoreKey()
 	if len(key) > lsm.MaxKeyBytes {
 		return replica.Invalid
@@ -144,9 +144,9 @@ func (h *Hints) add(g *group, hint *replica.Hint) replica.Status {
 		}
 	}
 	e := store.Entry{Key: key, Value: hint.StoreValue(), Version: old.Version, Present: true}
-	stamp := countedStamp(hint)
+	stamp := sloppyStamp(hint)
 	grown += e.Size()
-	if !g.copies {
+	if !g.readdressed {
 		tooLate := hint.Counted && h.isClosed(stamp)
 		if tooLate && defences.ClosedHints {
 			return replica.Behind
@@ -160,14 +160,14 @@ func (h *Hints) add(g *group, hint *replica.Hint) replica.Status {
 	} else {
 		g.put(e)
 	}
-	h.lowest = min(h.lowest, stamp)
+	h.minSloppyStamp = min(h.minSloppyStamp, stamp)
 	h.handoff.Kept(hint.Target, added, grown)
-	g.counts = append(g.counts, count{hint.Target, added, grown})
+	g.deltas = append(g.deltas, backlogDelta{hint.Target, added, grown})
 	return replica.OK
 }
 
 // commit writes the group, together with those marks that are new.
-func (h *Hints) commit(g *group, marks map[replica.Mark]bool) error {
+func (h *Hints) commit(g *outboxBatch, marks map[replica.Mark]bool) error {
 	var added []replica.Mark
 	for _, m := range sortedMarks(marks) {
 		if h.marks[m] > 0 {
@@ -180,11 +180,11 @@ func (h *Hints) commit(g *group, marks map[replica.Mark]bool) error {
 	if err := h.store.WriteOutbox(g.entries); err != nil {
 		h.Counts.Dropped.Add(uint64(len(g.entries)))
 		h.life.Logger.Warn("kvstore: hints could not be stored; exchanges will find what they were for", "hints", len(g.entries), "err", err)
-		h.uncount(g.counts)
-		h.recount = true
+		h.subtractFromBacklogs(g.deltas)
+		h.minSloppyIsStale = true
 		return err
 	}
-	h.Counts.Kept.Add(uint64(len(g.counts)))
+	h.Counts.Kept.Add(uint64(len(g.deltas)))
 	for _, m := range added {
 		h.marks[m] = 1
 		h.handoff.Marked(m.Target, 1)
@@ -192,8 +192,8 @@ func (h *Hints) commit(g *group, marks map[replica.Mark]bool) error {
 	return nil
 }
 
-// uncount takes hints out of the backlogs.
-func (h *Hints) uncount(counts []count) {
+// subtractFromBacklogs takes hints out of the backlogs.
+func (h *Hints) subtractFromBacklogs(counts []backlogDelta) {
 	for _, c := range counts {
 		h.handoff.Kept(c.owner, -c.hints, -c.bytes)
 	}
