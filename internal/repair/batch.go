@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// serveBatch stores a batch of exchanged records, or of hints for this node. It answers when
-// they are synced, with the credit for the next batch.
+// serveBatch stores a batch of hints or of records from an anti-entropy exchange. It replies once they are synced,
+// and grants flow-control credit for the next batch.
 func (r *Repair) serveBatch(q cluster.Request) {
 	b, err := replica.DecodeBatch(q.Body)
 	v := q.Admit(err, b.To, b.Epoch, b.Stamp)
@@ -24,7 +24,8 @@ func (r *Repair) serveBatch(q cluster.Request) {
 	r.storeBatch(q, &b, func(p replica.BatchReply) { q.Reply(p.Append(nil), nil) })
 }
 
-// storeBatch stores the batch of a request, and then calls done. If it reports false it has dealt with the request instead.
+// storeBatch stores the request's batch and then calls done. If it returns false, it has rejected or rescheduled
+// the request, and does not call done.
 func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(replica.BatchReply)) bool {
 	began := run.Now()
 	w := &store.Write{Records: b.Records, Epoch: b.Epoch}
@@ -35,7 +36,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 			q.Answer(replica.Stale)
 			return false
 		}
-		// reportMissing reads the disk for proven records, and a connection's reader must not block.
+		// reportMissing reads the disk for records below the horizon. The connection's reader must not block, so
+		// continue on a worker.
 		if !q.Waited() && slices.ContainsFunc(b.Records, s.isHeldByAllOwners) {
 			q.Later(r.serveBatch)
 			return false
@@ -49,14 +51,15 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		if b.Counted {
 			w.Source = replica.Counted
 		}
-		// Hints whose answer comes too late are sent again, and would keep a log behind that could catch up.
+		// Reject hints that cannot be synced before the deadline. The sender would resend them, which would keep a
+		// slow WAL from catching up.
 		if began.Add(r.store.Throttle.Delay()).After(q.Deadline) {
 			q.Answer(replica.Overloaded)
 			return false
 		}
 	}
 
-	// The reply needs the log's answer and the credit. Whichever comes second sends it.
+	// The reply needs both the result of the WAL write and the credit. Whichever is ready last sends the reply.
 	var p replica.BatchReply
 	var firstArrived atomic.Bool
 	reply := func() {
@@ -80,7 +83,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 	}
 	if b.Exchanged {
 		p.Credit = r.store.Throttle.Credit(job, len(q.Body), 0)
-		r.sessions.findAndExtend(b.Session, p.Credit.After, q.Deadline) // This prolongs the session, which must outlast the sender's pause.
+		// Extend the session, so that it outlasts the pause that the credit imposes on the sender.
+		r.sessions.findAndExtend(b.Session, p.Credit.After, q.Deadline)
 	} else {
 		p.Credit = r.store.Throttle.Credit(job, len(q.Body), run.Since(began))
 	}
@@ -88,11 +92,11 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 	return true
 }
 
-// forwardTimeout is how long the other owners of a shared batch may hold up its answer.
+// forwardTimeout limits how long the reply to a shared batch waits for the owners that the batch was forwarded to.
 const forwardTimeout = 2 * time.Second
 
-// serveSharedBatch stores hints from another data centre, and passes their shares on. It answers for all these
-// owners, with the least credit that one of them gives.
+// serveSharedBatch stores hints from another data centre, and forwards to the other local owners the hints that are
+// also meant for them. It replies for all these owners, with the smallest of their credits.
 func (r *Repair) serveSharedBatch(q cluster.Request) {
 	b, err := replica.DecodeSharedBatch(q.Body)
 	v := q.Admit(err, b.To, b.Epoch, b.Stamp)
@@ -118,7 +122,8 @@ func (r *Repair) serveSharedBatch(q cluster.Request) {
 	}
 }
 
-// forwardShare sends a share to its owner, which is nil if it is down. The reply always has a status for each record.
+// forwardShare sends an owner its part of a shared batch. to is nil if the owner is down. done always gets a status
+// for each record.
 func (r *Repair) forwardShare(to *cluster.Node, share replica.Batch, deadline time.Time, done func(replica.BatchReply)) {
 	records := len(share.Records)
 	answer := func(a cluster.Answer) {
@@ -138,7 +143,8 @@ func (r *Repair) forwardShare(to *cluster.Node, share replica.Batch, deadline ti
 	}
 }
 
-// mergeBatchReplies adds the statuses and credits of the later replies to the first.
+// mergeBatchReplies combines the replies into the first one. It concatenates their statuses and keeps the most
+// restrictive credit.
 func mergeBatchReplies(all []replica.BatchReply) *replica.BatchReply {
 	first := &all[0]
 	for _, p := range all[1:] {

@@ -21,29 +21,32 @@ import (
 )
 
 const (
-	// catchUpInterval is the time between two routine exchanges of one node, whatever the number of its partners.
+	// catchUpInterval is the time between a node's routine exchanges, regardless of its number of peers.
 	catchUpInterval = 5 * time.Second
-	// hintQuietPeriod is the time without hints after which no more are expected.
+	// hintQuietPeriod is how long no hint must arrive before hinted handoff is considered finished.
 	hintQuietPeriod = time.Second
-	// maxPostponements is how often in a row a routine exchange with one partner waits for hints.
+	// maxPostponements limits how often in a row a routine exchange with one peer is postponed because hints are in
+	// transit.
 	maxPostponements = 12
 )
 
-// A peerState is what catchUpLoop keeps of another owner.
+// A peerState is the state that catchUpLoop keeps for one other owner.
 type peerState struct {
 	uid uint64
-	// The partitions in need have a pass of their own, since the node is not ready until that is over.
+	// Partitions with repair requests have their own pass, separate from routine anti-entropy, because the node is
+	// not ready until they are repaired.
 	requested, routine exchangePass
 	deletes            deletePass
-	// harmless are the offsets of sums after which an exchange has found the records equal. While one stays
-	// the same, both sides have logged the same since.
+	// harmless holds the checksum differences for which an exchange found the records equal. While such a
+	// difference stays the same, both sides have logged the same writes since.
 	harmless      checksumOffsets
-	lastRoutineAt time.Time // its last routine turn
+	lastRoutineAt time.Time
 	postponements int
 }
 
-// catchUpLoop exchanges what lies above the horizon. In each turn it takes the partitions in need, with
-// all their owners, and then those whose sums differ from one partner's.
+// catchUpLoop runs anti-entropy on the records above the horizon. Each iteration exchanges the partitions that have
+// repair requests with all their owners. It then picks one peer and exchanges the partitions whose checksums
+// differ.
 func (r *Repair) catchUpLoop() {
 	all := map[uint64]*peerState{}
 	for turn := run.Now().Add(catchUpInterval + r.store.Self.Jitter()); !r.life.Stopped(); {
@@ -53,7 +56,7 @@ func (r *Repair) catchUpLoop() {
 		if v == nil || r.store.Loading.Pending() != nil || r.life.Stopped() {
 			continue
 		}
-		// What was known of the partners before a heal is void.
+		// Forget former peers. After a recovery from data loss, the state of all peers is out of date.
 		maps.DeleteFunc(all, func(uid uint64, _ *peerState) bool { return v.Shared(uid) == nil || purpose == afterRecovery })
 		r.removeFinishedRequests()
 		var next *peerState
@@ -73,11 +76,12 @@ func (r *Repair) catchUpLoop() {
 	}
 }
 
-// awaitNextCatchUp waits for the next turn, and gives the purpose of its exchanges for needs. After a heal the
-// turn comes as soon as a cut covers these, since the node is not healthy until they are settled.
+// awaitNextCatchUp waits for the next iteration of catchUpLoop, and returns the Purpose of its requested exchanges.
+// After a recovery it returns as soon as the cutoff has passed the missed writes, because the node is unhealthy
+// until they are repaired.
 func (r *Repair) awaitNextCatchUp(turn time.Time) Purpose {
 	for !r.cluster.ClockCompared() && r.life.Pause(viewRetryDelay) {
-		// No exchange can begin before that.
+		// No exchange can start until this node's clock has been checked against its peers.
 	}
 	r.requests.resolveUnknownStamps(r.writeStampUpperBound())
 	_, err := run.Wait(r.life.Context(), turn, r.requests.recovered)
@@ -88,7 +92,7 @@ func (r *Repair) awaitNextCatchUp(turn time.Time) Purpose {
 	return afterRecovery
 }
 
-// exchangeRequested exchanges the partitions in need with a partner, until that is done or fails.
+// exchangeRequested exchanges the partitions that have repair requests with one peer, until it finishes or fails.
 func (r *Repair) exchangeRequested(peer *peerState, purpose Purpose) {
 	x := &peer.requested
 	if x.isDone() {
@@ -102,7 +106,8 @@ func (r *Repair) exchangeRequested(peer *peerState, purpose Purpose) {
 	}
 }
 
-// exchangeUnequal exchanges the partitions whose sums differ from a partner's, for about one turn.
+// exchangeUnequal exchanges the partitions whose checksums differ from a peer's. It stops after about
+// catchUpInterval.
 func (r *Repair) exchangeUnequal(v *cluster.View, peer *peerState) {
 	peer.lastRoutineAt = run.Now()
 	if r.hintsInTransit(peer.uid) && peer.postponements < maxPostponements {
@@ -115,14 +120,16 @@ func (r *Repair) exchangeUnequal(v *cluster.View, peer *peerState) {
 	if x.isDone() {
 		x.remaining.From = 0
 	}
-	// The sums are asked for in each turn, since a round may have made the rest of the pass needless. No
-	// slot of them reaches beyond the cut.
+	// Compare checksums again on each call, because a horizon round may have made the rest of the pass unnecessary.
+	// Checksums are kept in time slots, so subtract one slot's width to stay below the cutoff.
 	first := v.Ring.Partition(x.remaining.From)
 	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.Incomplete())
 	unequal, found := r.findUnequalPartitions(v, peer.uid, ahead, r.currentCutoff()-r.store.Sums.Width(), peer.harmless)
 	x.remaining.Partitions, x.differed = unequal, v.Ring.NewSet()
 	if x.remaining.From > 0 {
-		delete(found, first) // The beginning of this partition was compared before these sums were taken.
+		// The start of this partition was compared before these checksums were taken, so the exchange cannot prove
+		// their difference harmless.
+		delete(found, first)
 	}
 	if x.isDone() {
 		r.Counts.Exchanges.Add(1)
@@ -140,35 +147,39 @@ func (r *Repair) exchangeUnequal(v *cluster.View, peer *peerState) {
 	}
 }
 
-// hintsInTransit reports whether hints are going to a member, or coming here from anywhere.
-// They bring what a routine exchange would find.
+// hintsInTransit reports whether this node has hints for the member uid, or is receiving hints from any node. Hints
+// deliver the same records that a routine exchange would find.
 func (r *Repair) hintsInTransit(uid uint64) bool {
 	return r.hints.Pending()[uid].Hints > 0 || run.Since(time.Unix(0, r.lastHint.Load())) < hintQuietPeriod
 }
 
 const (
-	// passRetryDelay is how long a pass waits after a failure.
+	// passRetryDelay is how long an exchangePass waits after a failure.
 	passRetryDelay = 10 * time.Second
-	// recordsPerSecond bounds what the passes read that nobody waits for, so that an idle node stays idle.
+	// recordsPerSecond limits the read rate of exchanges that nothing waits for, so that an idle node stays nearly
+	// idle.
 	recordsPerSecond = 50_000
 )
 
-// A exchangePass exchanges some partitions with one owner, piece by piece in the order of their tokens. After a
-// failure it goes on where it was. The zero pass is over.
+// An exchangePass exchanges a set of partitions with one peer, one chunk at a time in token order. After a failure
+// it resumes where it stopped. The zero value is a finished pass.
 type exchangePass struct {
 	remaining Piece
-	cutoff    uint64    // of its beginning; each piece has this one or a later one
-	differed  ring.Set  // so far
-	notBefore time.Time // it does not go on before
+	// cutoff is the cutoff timestamp at the start of the pass. No chunk uses an earlier cutoff.
+	cutoff uint64
+	// differed holds the partitions in which differences were found so far.
+	differed ring.Set
+	// notBefore is the earliest time at which the pass may continue.
+	notBefore time.Time
 }
 
 func (x *exchangePass) isDone() bool { return x.remaining.Partitions.Len() == 0 }
 
-// isReady reports whether the next piece may be exchanged now.
+// isReady reports whether the pass has a chunk left that may be exchanged now.
 func (x *exchangePass) isReady() bool { return !x.isDone() && !run.Now().Before(x.notBefore) }
 
-// exchangeNextChunk exchanges the next piece of a pass with the member uid, and gives the partitions that it has
-// finished. Those that the two no longer share, or that have to heal first, leave the pass unfinished.
+// exchangeNextChunk exchanges the next chunk of a pass with the member uid, and returns the partitions that it
+// finished. Partitions that the two nodes no longer share, or that have lost data, are dropped from the pass.
 func (r *Repair) exchangeNextChunk(x *exchangePass, uid uint64) (finished ring.Set) {
 	v := r.cluster.View()
 	shared := v.Shared(uid).Without(r.store.Damage.Incomplete())
@@ -178,7 +189,8 @@ func (r *Repair) exchangeNextChunk(x *exchangePass, uid uint64) (finished ring.S
 	}
 	chunk := x.remaining
 	if chunk.Purpose == Routine && !skipsSharedPartition(v, chunk, shared) {
-		chunk.Partitions = nil // If none is named, the other side leaves out what it has lost, and does not refuse.
+		// If no partitions are named, the peer skips its incomplete partitions instead of rejecting the exchange.
+		chunk.Partitions = nil
 	}
 	result, err := r.Exchange(r.life.Context(), uid, chunk)
 	if err != nil {
@@ -197,13 +209,13 @@ func (r *Repair) exchangeNextChunk(x *exchangePass, uid uint64) (finished ring.S
 	return finished
 }
 
-// skipsSharedPartition reports whether a piece leaves out one of the shared partitions that lie ahead of it.
+// skipsSharedPartition reports whether chunk omits any of the shared partitions at or after its first token.
 func skipsSharedPartition(v *cluster.View, chunk Piece, shared ring.Set) bool {
 	skipped := shared.Without(chunk.Partitions).List()
 	return skipped != nil && int(skipped[len(skipped)-1]) >= v.Ring.Partition(chunk.From)
 }
 
-// exchangePeers are the UIDs of the live members with which this node can exchange, ascending.
+// exchangePeers returns the sorted UIDs of the live members with which this node can run anti-entropy.
 func (r *Repair) exchangePeers(v *cluster.View) (uids []uint64) {
 	if v.Self < 0 || !r.cluster.TrustedHere() || !defences.Exchange {
 		return nil
@@ -219,33 +231,39 @@ func (r *Repair) exchangePeers(v *cluster.View) (uids []uint64) {
 	return uids
 }
 
-// repairRequests are the partitions that this node is known to have missed writes of. They are durable
-// until they have been exchanged with all other owners.
+// repairRequests tracks the partitions in which this node is known to have missed writes. A request stays on disk
+// until its partition has been exchanged with all other owners.
 type repairRequests struct {
-	saving    run.Semaphore // held across the sync
-	recovered run.Signal    // set when all that was lost is back
-	debt      pace.Debt     // set under mu
+	saving    run.Semaphore // held while requests are written to disk
+	recovered run.Signal    // signalled when all lost data is recovered
+	debt      pace.Debt     // updated while mu is held
 	mu        struct {
 		sync.Mutex
 		byPartition map[int]repairRequest
 	}
 }
 
-// A repairRequest waits until the cut of an exchange covers the writes that were missed. An earlier
-// exchange would leave out those very writes.
+// A repairRequest records that this node has missed writes to one partition. Only an exchange whose cutoff
+// timestamp is above upTo can repair them.
 type repairRequest struct {
-	upTo     uint64   // at or above the stamps that were missed
-	compared []uint64 // the UIDs of the owners with which an exchange has covered them
-	// behindLocalOwners says that other owners in this data centre may have what was missed, and were not all compared with.
+	// upTo is an upper bound on the timestamps of the missed writes.
+	upTo uint64
+	// compared lists the UIDs of the owners with which the partition has been exchanged since.
+	compared []uint64
+	// behindLocalOwners is set if an owner in this data centre may have the missed writes and has not been compared
+	// yet.
 	behindLocalOwners bool
 }
 
-// unknownStamp is the upTo of a need that was noted before the clocks were compared. No cut covers it.
+// unknownStamp is the upTo of a request that was added before this node's clock was checked. It is above every
+// cutoff.
 const unknownStamp = math.MaxUint64
 
-// needsExchangeWith reports whether an exchange with an owner, as of a cut, is of use to the need.
+// needsExchangeWith reports whether an exchange with the owner uid at the given cutoff would help to finish the
+// request.
 func (n repairRequest) needsExchangeWith(uid, cutoff uint64) bool {
-	covered := n.upTo < cutoff // An equal cut is not enough, since a millisecond has many stamps.
+	// An equal cutoff is not enough, because one millisecond has many timestamps.
+	covered := n.upTo < cutoff
 	return covered && !slices.Contains(n.compared, uid)
 }
 
@@ -255,7 +273,7 @@ func (rs *repairRequests) init() {
 	rs.mu.byPartition = map[int]repairRequest{}
 }
 
-// add adds a need for writes that are stamped at or below upTo.
+// add records in memory that partition p has missed writes with timestamps up to upTo.
 func (rs *repairRequests) add(p int, upTo uint64, near bool) {
 	if !defences.NeedCut {
 		upTo = 0
@@ -266,7 +284,7 @@ func (rs *repairRequests) add(p int, upTo uint64, near bool) {
 	rs.debt.Set(run.Now(), true)
 }
 
-// resolveUnknownStamps gives the needs that are undated a stamp.
+// resolveUnknownStamps sets upTo in the requests that were added with unknownStamp.
 func (rs *repairRequests) resolveUnknownStamps(upTo uint64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -277,7 +295,7 @@ func (rs *repairRequests) resolveUnknownStamps(upTo uint64) {
 	}
 }
 
-// markExchanged notes that partitions have been exchanged with an owner, as of a cut.
+// markExchanged records that the partitions were exchanged with the owner uid at the given cutoff.
 func (rs *repairRequests) markExchanged(partitions ring.Set, uid, cutoff uint64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -288,7 +306,7 @@ func (rs *repairRequests) markExchanged(partitions ring.Set, uid, cutoff uint64)
 	}
 }
 
-// timeUntilAllDue is how far a cut has to move on to cover all needs.
+// timeUntilAllDue returns how far the cutoff must advance to reach the missed writes of all requests.
 func (rs *repairRequests) timeUntilAllDue(cutoff uint64) time.Duration {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -299,26 +317,27 @@ func (rs *repairRequests) timeUntilAllDue(cutoff uint64) time.Duration {
 	return vclock.StampTime(last).Sub(vclock.StampTime(cutoff))
 }
 
-// Needs are the partitions that this node has to exchange.
+// PendingRepairs returns the partitions in which this node has missed writes that it has not repaired yet.
 func (r *Repair) Needs() ring.Set {
 	return r.selectRequestedPartitions(func(int, repairRequest) bool { return true })
 }
 
-// NearNeeds are those of them in which it may be behind its own data centre. What a whole centre has missed
-// makes no node of it worse than the others.
+// PendingLocalRepairs returns the subset of PendingRepairs in which this node may be behind other owners in its
+// data centre. Writes that the whole data centre missed do not make this node worse than its neighbours.
 func (r *Repair) NearNeeds() ring.Set {
 	return r.selectRequestedPartitions(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }
 
-// hasRepairWithRemotePeer reports whether this node has needs to exchange with a member of another data centre. A routine
-// exchange of that member would then send the same records over the link once more.
+// hasRepairWithRemotePeer reports whether uid is in another data centre and this node has a pending repair with it.
+// A routine exchange started by that member would then send the same records over the link twice.
 func (r *Repair) hasRepairWithRemotePeer(v *cluster.View, uid uint64) bool {
 	n := v.Reach(uid)
 	due := func(p int, n repairRequest) bool { return v.Shared(uid).Has(p) && !slices.Contains(n.compared, uid) }
 	return n != nil && !n.Near && r.selectRequestedPartitions(due).Len() > 0
 }
 
-// markLocallyCaughtUp clears near in the needs that have been exchanged with all other owners in this data centre.
+// markLocallyCaughtUp clears behindLocalOwners in the requests that have been exchanged with all other owners in
+// this data centre.
 func (rs *repairRequests) markLocallyCaughtUp(v *cluster.View) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -356,15 +375,17 @@ func (r *Repair) loadRepairRequests() {
 	}
 }
 
-// writeStampUpperBound is at or above the stamps of all writes so far, or undated.
+// writeStampUpperBound returns an upper bound on the timestamps of all writes so far. It returns unknownStamp until
+// this node's clock has been checked.
 func (r *Repair) writeStampUpperBound() uint64 {
 	if !r.cluster.ClockCompared() {
 		return unknownStamp
 	}
-	return r.store.Clock.In(r.life.MaxClockOffset) // This is what the fastest clock may show.
+	// The fastest clock in the cluster may be MaxClockOffset ahead.
+	return r.store.Clock.In(r.life.MaxClockOffset)
 }
 
-// addRepairRequests notes needs, durably.
+// addRepairRequests durably records that this node has missed writes to the partitions.
 func (r *Repair) addRepairRequests(partitions ring.Set, near bool) error {
 	r.requests.saving.Lock()
 	defer r.requests.saving.Unlock()
@@ -384,8 +405,9 @@ func (r *Repair) addRepairRequests(partitions ring.Set, near bool) error {
 	return nil
 }
 
-// removeFinishedRequests removes the needs that have been exchanged with all other owners, and those of partitions that
-// this node has given up. That of a partition which it is gaining waits until the move has ended.
+// removeFinishedRequests removes the repair requests of partitions that have been exchanged with all other owners,
+// or that this node no longer stores. A request for a partition that is moving to this node stays until the move
+// ends.
 func (r *Repair) removeFinishedRequests() {
 	r.requests.saving.Lock()
 	defer r.requests.saving.Unlock()
@@ -415,7 +437,8 @@ func (r *Repair) removeFinishedRequests() {
 	r.requests.debt.Set(run.Now(), len(r.requests.mu.byPartition) > 0)
 }
 
-// serveRepairRequests takes the marks that another node has kept for this one.
+// serveRepairRequests handles a message in which another node lists the partitions whose writes this node has
+// missed.
 func (r *Repair) serveRepairRequests(q cluster.Request) {
 	n, err := replica.DecodeNeeds(q.Body)
 	v := q.Admit(err, n.To, n.Epoch, n.Stamp)

@@ -23,47 +23,52 @@ import (
 )
 
 const (
-	// maxSnapshotRecords bounds the records of one snapshot, which take 24 bytes each and as much
-	// again in the tree. A range that has more is shortened.
+	// maxSnapshotRecords limits the number of records in one snapshot. Each takes 24 bytes, and as much again in
+	// the Merkle tree. A token range with more records is shortened.
 	maxSnapshotRecords = 1 << 17
-	// A scan rests after every recordsPerPause records.
+	// recordsPerPause is the number of records that a scan reads between two pauses.
 	recordsPerPause = 256
-	// It looks at the clock then, and after every bytesPerClockCheck: large records may come from a slow disk.
+	// bytesPerClockCheck is how much a scan reads before it checks its deadline between pauses. Large records may
+	// come from a slow disk.
 	bytesPerClockCheck = 32 << 10
-	// recoveryCutoff leaves out no record, and tells the other side that the comparison is for a heal.
-	// roundMergeCutoff does the same for a round.
+	// recoveryCutoff and roundMergeCutoff are cutoffs that exclude no record. They also tell the peer that the
+	// exchange is part of a recovery or of a horizon round.
 	recoveryCutoff, roundMergeCutoff = math.MaxUint64 - 1, math.MaxUint64
-	// lookupsPerPause is how many single tokens are read between pauses.
+	// lookupsPerPause is the number of single-token reads between two pauses.
 	lookupsPerPause = 32
-	// While clients are at work, a routine comparison spans at most maxRoutineTokens, and works on one
-	// message for at most MaxRequest/routineTimeDivisor. What is overwritten between the scans of
-	// the two sides shows up as a difference, so the scans had better be short.
+	// While clients are active, a routine comparison spans at most maxRoutineTokens, and works on one message for
+	// at most MaxRequest/routineTimeDivisor. Scans must be short, because a key that is overwritten between the two
+	// sides' scans shows up as a difference.
 	maxRoutineTokens, routineTimeDivisor = 1 << 60, 40
 )
 
-// A comparison is what two owners compare in one exchange. Each side has its own.
+// A comparison describes which records two owners compare in one anti-entropy exchange. Each side has its own copy.
 type comparison struct {
 	repair *Repair
 	merkle.Range
-	view         *cluster.View
-	asked        ring.Set // the partitions that were asked for
-	partitions   ring.Set // those of them that take part
-	cutoff       uint64   // newer records are left out
-	aboveHorizon bool     // and so are those behind the horizons
-	// horizons are, by partition, the lower of the two sides' horizons; ownHorizons are this
-	// node's when the exchange began.
+	view *cluster.View
+	// asked holds the partitions that were requested.
+	asked ring.Set
+	// partitions is the subset of asked that is actually compared.
+	partitions ring.Set
+	// cutoff is the timestamp above which records are ignored.
+	cutoff uint64
+	// aboveHorizon is set if records at or below their partition's horizon are ignored.
+	aboveHorizon bool
+	// horizons holds the lower of the two sides' horizons for each partition. ownHorizons holds this node's
+	// horizons at the start of the exchange.
 	horizons, ownHorizons []vclock.Dot
-	// incomplete are the partitions of which this node lost data, or nil. With salvage (Rest
-	// in the message) what is left of them is compared; otherwise they are left out.
+	// incomplete holds the partitions in which this node has lost data, or is nil.
 	incomplete ring.Set
-	salvage    bool
-	// routine says that nobody waits for the exchange and that others will follow. It is Patient in
-	// the message.
+	// salvage is set if the remaining data of incomplete partitions is compared. Otherwise these partitions are
+	// skipped. It is sent as OpenExchange.Rest.
+	salvage bool
+	// routine is set for a periodic exchange that nothing waits for. It is sent as OpenExchange.Patient.
 	routine bool
 }
 
-// selectPartitions decides which partitions are compared with the member uid: those named, or all that
-// both own if named is empty. A named one that cannot be compared is an error.
+// selectPartitions chooses the partitions to compare with the member uid: the named partitions, or all shared
+// partitions if named is empty. It fails if a named partition cannot be compared.
 func (c *comparison) selectPartitions(uid uint64, named ring.Set) error {
 	c.horizons = c.repair.store.Horizons.Dots()
 	c.ownHorizons = slices.Clone(c.horizons)
@@ -85,8 +90,9 @@ func (c *comparison) selectPartitions(uid uint64, named ring.Set) error {
 	return nil
 }
 
-// encodeHorizons is the form in which horizons are sent. No version looks at those of partitions that were not
-// asked for, so these continue the run before them. The partitions of one round then make one run.
+// encodeHorizons run-length encodes the horizons for a message. Peers of all versions ignore the horizons of
+// partitions that were not requested, so these repeat the previous value. The partitions of one round then form a
+// single run.
 func (c *comparison) encodeHorizons(horizons []vclock.Dot) []replica.FloorRun {
 	toSend := make([]vclock.Dot, len(horizons))
 	var horizon vclock.Dot
@@ -99,8 +105,8 @@ func (c *comparison) encodeHorizons(horizons []vclock.Dot) []replica.FloorRun {
 	return replica.FloorRuns(toSend)
 }
 
-// checkStaleDirectory fails if the other side has a horizon above this node's closed timestamp: then
-// its directory is an older copy of itself (rule: older-copy).
+// checkStaleDirectory fails if the peer has a horizon above this node's closed timestamp. That proves that this
+// node's data directory is a stale copy, which is then marked as such (rule: older-copy).
 func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
 	if !c.repair.store.Horizons.AboveClosed(c.partitions, theirs) {
 		return nil
@@ -109,13 +115,13 @@ func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
 	return errs.Damaged
 }
 
-// horizonUnmoved reports whether the horizon of partition p is what it was at the beginning.
-// If so, nothing that the other side held then can have been purged here since.
+// horizonUnmoved reports whether partition p's horizon is unchanged since the exchange began. If so, this node
+// cannot have purged anything that the peer held at that time.
 func (c *comparison) horizonUnmoved(p int) bool {
 	return c.repair.store.Horizons.Dot(p) == c.ownHorizons[p] || !defences.ClosedStamp
 }
 
-// pacingJob is what the comparison is paced as. Both sides find the same.
+// pacingJob returns the job type that the throttle charges this comparison to. Both sides compute the same type.
 func (c *comparison) pacingJob() pace.Job {
 	switch {
 	case c.routine:
@@ -130,8 +136,8 @@ func (c *comparison) pacingJob() pace.Job {
 	return pace.Verify
 }
 
-// reportHorizonLag tells the scheduler, for a merge, how long ago the horizon last rose. What the merge has to read
-// has been growing since.
+// reportHorizonLag tells the throttle how overdue the horizon is, if the comparison is part of a horizon round. The
+// longer the horizon lags, the more the round has to read.
 func (c *comparison) reportHorizonLag() {
 	if c.pacingJob() == pace.Round {
 		due := vclock.StampTime(c.repair.store.Clock.In(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
@@ -139,7 +145,7 @@ func (c *comparison) reportHorizonLag() {
 	}
 }
 
-// workDeadline is when the work on one message ends. The rest goes into the next one.
+// workDeadline returns the time at which to stop working on one message. Remaining work goes into the next message.
 func (c *comparison) workDeadline() time.Time {
 	if c.routine && c.repair.store.Throttle.Busy() {
 		return run.Now().Add(c.repair.life.MaxRequest / routineTimeDivisor)
@@ -147,16 +153,16 @@ func (c *comparison) workDeadline() time.Time {
 	return run.Now().Add(c.repair.life.MaxRequest / 4)
 }
 
-// yield rests after work that began at *since, and resets that. The other side waits meanwhile, so a rest
-// after a slow read must not use up its request.
+// yield pauses in proportion to the work done since *since, and resets *since. The pause is capped, so that the
+// waiting peer's request does not time out after a slow read.
 func (c *comparison) yield(ctx context.Context, since *time.Time) error {
 	err := run.Pause(ctx, min(c.repair.store.Throttle.Rest(c.pacingJob(), run.Since(*since)), c.repair.life.MaxRequest/8))
 	*since = run.Now()
 	return err
 }
 
-// scan gives the local records of the range, from the tables that have dots above a horizon. It skips
-// partitions that this node holds and that do not take part; a group may be a small part of them.
+// scan iterates over the local records in the token range, reading only tables with dots above horizon. It skips
+// stored partitions that are not compared, which may be most of them.
 func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 	engine := c.repair.store.Engine()
 	hi := min(c.Hi, store.LastToken)
@@ -164,7 +170,8 @@ func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 	if !c.salvage {
 		read, skipped = engine.ScanAbove, skipped.Union(c.incomplete)
 	}
-	return func(yield func(lsm.Record, error) bool) { // one scan for each run of partitions
+	return func(yield func(lsm.Record, error) bool) {
+		// Use one engine scan for each run of consecutive partitions.
 		for p, last := c.view.Ring.Partition(c.Lo), c.view.Ring.Partition(hi); p <= last; p++ {
 			if !c.partitions.Has(p) {
 				continue
@@ -183,7 +190,7 @@ func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 	}
 }
 
-// lowestHorizon is the dot up to which no record takes part.
+// lowestHorizon returns the dot at or below which no record is compared.
 func (c *comparison) lowestHorizon() vclock.Dot {
 	if !c.aboveHorizon {
 		return vclock.Dot{}
@@ -197,13 +204,13 @@ func (c *comparison) lowestHorizon() vclock.Dot {
 	return lowest
 }
 
-// takeSnapshot scans the local records. If there are more than maxSnapshotRecords, or more than can be
-// read in time, it lowers c.Hi. read is how many it looked at.
+// takeSnapshot computes the digests of the local records. It lowers c.Hi if there are more than maxSnapshotRecords
+// or time runs out. read is the number of records scanned.
 func (c *comparison) takeSnapshot(ctx context.Context) (s digestSnapshot, read int, err error) {
 	horizon := c.lowestHorizon()
 	since := run.Now()
 	until := c.workDeadline()
-	var last uint64 // the token of the record before
+	var last uint64 // the previous record's token
 	if c.routine && c.repair.store.Throttle.Busy() && c.Hi-c.Lo > maxRoutineTokens {
 		c.Hi = c.Lo + maxRoutineTokens
 	}
@@ -252,7 +259,7 @@ func (c *comparison) takeSnapshot(ctx context.Context) (s digestSnapshot, read i
 	return s, read, nil
 }
 
-// includesRecord reports whether a scanned record belongs in the snapshot. r is the replicas' form of rec.
+// includesRecord reports whether a scanned record belongs in the snapshot. r is rec converted to a replica.Record.
 func (c *comparison) includesRecord(rec *lsm.Record, r *replica.Record) bool {
 	p := c.view.Ring.Partition(rec.Token)
 	if !c.partitions.Has(p) {
@@ -263,11 +270,11 @@ func (c *comparison) includesRecord(rec *lsm.Record, r *replica.Record) bool {
 	if afterCut || provenEqual {
 		return false
 	}
-	// What either side may have purged must not count as a difference.
+	// A record that either side may have purged must not count as a difference.
 	return !r.Gone(c.horizons[p].Stamp)
 }
 
-// readFullRecord reads the key of rec from all tables.
+// readFullRecord reads rec's key from all tables, including those that the scan skipped.
 func (c *comparison) readFullRecord(rec lsm.Record) (replica.Record, error) {
 	if !c.salvage {
 		own, err := c.repair.store.Read(rec.Key)
@@ -280,7 +287,7 @@ func (c *comparison) readFullRecord(rec lsm.Record) (replica.Record, error) {
 	return replica.Record{}, err
 }
 
-// readToken reads what this node holds at a token now, but for what may have been purged.
+// readToken returns this node's current records at a token, except those that either side may have purged.
 func (c *comparison) readToken(token uint64) (own []replica.KeyRecord, err error) {
 	p := c.view.Ring.Partition(token)
 	if token > store.LastToken || !c.partitions.Has(p) {
@@ -302,7 +309,7 @@ func (c *comparison) readToken(token uint64) (own []replica.KeyRecord, err error
 	return own, nil
 }
 
-// A digestSnapshot has the digest of each record that one side holds, in the order of tokens.
+// A digestSnapshot holds the digest of each record on one side of an exchange, in token order.
 type digestSnapshot []merkleLeaf
 
 type merkleLeaf struct {
@@ -329,15 +336,16 @@ func (s digestSnapshot) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 	return b.Tree(), nil
 }
 
-// isHeldByAllOwners reports whether all owners were proven to hold a record, and may not have purged it. An owner
-// that was taken back to an older version still offers the stripped values that the others have purged.
+// isHeldByAllOwners reports whether every owner must have r, because it is at or below the horizon and cannot have
+// been purged. The second check matters because an owner that was downgraded still offers expired records that the
+// others have purged.
 func (c *comparison) isHeldByAllOwners(r replica.KeyRecord) bool {
 	horizon := c.horizons[c.view.Partition(r.Key)]
 	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)
 }
 
-// isLostLocally reports whether this node has lost, without a bad checksum, a record that the other side has
-// sent. If the horizons differ nobody can tell, since one side may have purged what expired in between.
+// isLostLocally reports whether this node has silently lost a record that the peer sent. It returns false if this
+// node's horizon is ahead of the peer's, because it may have purged a record that expired in between.
 func (c *comparison) isLostLocally(r replica.KeyRecord) bool {
 	if !c.isHeldByAllOwners(r) {
 		return false
@@ -347,8 +355,8 @@ func (c *comparison) isLostLocally(r replica.KeyRecord) bool {
 	return err == nil && own.Dot.Less(r.Dot) && c.repair.store.Horizons.Dot(p) == c.horizons[p]
 }
 
-// reportMissing reports those of the received records that are missing. The exchange brings them back
-// like any difference, and the node stays a complete owner, since it is not known to lack more.
+// reportMissing logs and counts the received records that this node had silently lost. The exchange restores them
+// like any other difference. The node stays a complete owner, because nothing suggests that it lost more.
 func (c *comparison) reportMissing(received []replica.KeyRecord) {
 	records := 0
 	for _, r := range received {

@@ -1,27 +1,27 @@
-// Package repair brings the owners of a partition together again. Both ends of each of its
-// protocols are here; DESIGN.md has the reasons.
+// Package repair makes the replicas of a partition converge. It implements both ends of each of its protocols, and
+// DESIGN.md explains the design.
 //
-//	exchange  two owners compare hash trees and send what differs  exchange*.go, comparison.go
-//	sums      they first find out where they may differ at all     sums.go
-//	catch-up  exchanges of what lies above the horizon             catchup.go
-//	room      a full node fetches the deletes that it has missed   room.go
-//	verify    the daily exchange of all records                    exchange.go
-//	round     all owners prove a horizon, so tombstones can go     round*.go
-//	heal      an owner that lost data gets it back                 heal.go, heal_fetch.go
-//	batch     an owner takes the records that any of these sends   batch.go
+//	exchange   two owners compare Merkle trees and send what differs   exchange*.go, comparison.go
+//	checksums  they first find the partitions that may differ at all   checksums.go
+//	catch-up   exchanges of the records above the horizon              catchup.go
+//	deletes    a node with a full disk fetches the deletes it missed   fulldisk.go
+//	verify     the daily exchange of all records                       exchange.go
+//	round      all owners prove a horizon, so tombstones can be purged round*.go
+//	recovery   an owner that lost data gets it back                    recovery.go, recovery_fetch.go
+//	batch      an owner stores the records that any of these sends     batch.go
 //
-// An exchange is an anti-entropy session, and its cut is the stamp above which it ignores records. A
-// horizon is a partition's GC watermark. A round advances it, and begins by raising the closed timestamp, at or
-// below which an owner takes no new write. A need is a durable note that this node has
-// missed writes of a partition.
+// An exchange is an anti-entropy session. It ignores records above its cutoff timestamp. A horizon is a partition's
+// GC watermark: all owners hold every write up to it. A horizon round advances it, and begins by raising the closed
+// timestamp, at or below which an owner accepts no new write. A repair request is a durable note that this node has
+// missed writes to a partition.
 //
 // Rules:
-//   - An exchange compares records up to a cut in the past, reads each one again before it
-//     sends it, and joins what arrives (rule: exchange-at-a-cut).
-//   - A round needs all owners, complete and in one epoch (rule: horizon).
-//   - Rounds and routine exchanges read nothing where sums are equal (rule: equal-sums).
-//   - A heal needs N−W+1 complete owners, which raise their closed timestamps first (rule: incomplete-owner).
-//   - All of it yields to clients, by store.Throttle, and no request outlasts MaxRequest.
+//   - An exchange compares records up to a cutoff in the past, rereads each record before sending it, and merges
+//     the records that it receives (rule: exchange-at-a-cut).
+//   - A round needs all owners to be complete and in the same epoch (rule: horizon).
+//   - Rounds and routine exchanges do not read partitions whose checksums are equal (rule: equal-sums).
+//   - Recovery needs N−W+1 complete owners, which first raise their closed timestamps (rule: incomplete-owner).
+//   - All work yields to clients through store.Throttle, and no request outlasts MaxRequest.
 //
-// It calls hints, cluster and store. The root package and inspect call it.
+// This package calls hints, move, cluster and store. The root package and inspect call it.
 package repair

@@ -21,61 +21,72 @@ import (
 )
 
 const (
-	// maxOpenAttempts bounds how often one exchange is opened. Horizons only rise, so both sides
-	// normally have the same horizons the second time.
+	// maxOpenAttempts limits the attempts to open a session in which both sides use the same horizons. Horizons
+	// only rise, so the second attempt normally succeeds.
 	maxOpenAttempts = 3
-	// cutoffMargin is how far the cut lies behind the slowest clock. Newer writes may still be on
-	// their way.
+	// cutoffMargin is how far an exchange's cutoff lies behind the slowest clock. Newer writes may still be in
+	// flight.
 	cutoffMargin = time.Second
-	// maxDiffMessages bounds the messages of one comparison of trees.
+	// maxDiffMessages limits the number of messages in one Merkle tree comparison.
 	maxDiffMessages = 10_000
 )
 
-// A Purpose says what an exchange is for, and so what it compares and sends.
+// A Purpose is the reason for an anti-entropy exchange. It determines what the exchange compares and sends.
 type Purpose uint8
 
 const (
-	// Needed is asked for by a mark or by a caller. Each side gets what it lacks.
+	// Needed is an exchange for a repair request or an explicit call. Each side receives the records that it lacks.
 	Needed Purpose = iota
-	// Routine is the same when nobody waits for it: see comparison.routine.
+	// Routine is like Needed, but runs periodically at low priority.
 	Routine
-	// afterRecovery is Needed for the writes that a node has missed while it healed. It has a heal's share.
+	// afterRecovery is like Needed, but fetches the writes that a node missed during a recovery, and is paced as
+	// part of that recovery.
 	afterRecovery
-	// fetchDeletes only fetches the deletes that a full node has missed: see room.go.
+	// fetchDeletes fetches only the deletes that a node with a full disk has missed. See fulldisk.go.
 	fetchDeletes
-	// The purposes below have no cut, and are about what this node lacks.
-	roundMerge          // the second step of a round
-	recoverFromComplete // also drops what the other side has purged
-	recoverFromDamaged  // the other side lost data too
+	// roundMerge is the second step of a horizon round. Like the purposes below, it has no cutoff and serves to
+	// fetch what this node lacks.
+	roundMerge
+	// recoverFromComplete recovers lost data from a complete owner, and deletes the local records that this owner
+	// has purged.
+	recoverFromComplete
+	// recoverFromDamaged recovers lost data from an owner that has lost data too.
+	recoverFromDamaged
 )
 
-// A Piece is what one exchange compares: from a token on, as far as one snapshot reaches.
+// A Chunk specifies what one exchange compares. It starts at the token From, and extends as far as one snapshot
+// reaches.
 type Piece struct {
 	Purpose Purpose
 	From    uint64
-	// Partitions are those to compare; nil is all that both own.
+	// Partitions holds the partitions to compare. nil means all partitions that both nodes own.
 	Partitions ring.Set
-	// AboveHorizon leaves out what the owners have already proven to be equal.
+	// AboveHorizon skips the records at or below the horizon, which the owners have already proven equal.
 	AboveHorizon bool
 
-	// forRepairRequests says that only this node's needs depend on it. A full partner must not keep those from being settled.
+	// forRepairRequests is set if the exchange only serves this node's repair requests. It then succeeds even if
+	// the peer's disk is full.
 	forRepairRequests bool
 }
 
-// A Result is what one exchange did.
+// A Result describes the work done by one exchange.
 type Result struct {
-	// End is the last token that was compared. Last says that no piece has to follow.
+	// End is the last token that was compared. Last is set if no further chunk is needed.
 	End  uint64
 	Last bool
-	// Tokens differed. Records were Sent and Received, in messages of so many Bytes.
+	// Tokens counts the tokens that differed. Sent and Received count records, and Bytes is the total size of the
+	// messages.
 	Tokens, Sent, Received, Bytes int
 
-	read     int          // local records that were looked at
-	differed ring.Set     // the partitions of the Tokens, and those that the other side has left out
-	horizons []vclock.Dot // the other side's horizons, valid for the partitions that were asked for
+	// read is the number of local records that were scanned.
+	read int
+	// differed holds the partitions that had differences, or that the peer skipped.
+	differed ring.Set
+	// horizons holds the peer's horizons. Only the entries of the requested partitions are valid.
+	horizons []vclock.Dot
 }
 
-// Covered are those of the partitions that lie at or below r.End.
+// FinishedPartitions returns the subset of partitions whose tokens all lie at or below r.End.
 func (r *Result) Covered(v *cluster.View, partitions ring.Set) ring.Set {
 	return v.Ring.Select(func(p int) bool {
 		_, hi := v.Tokens(p)
@@ -83,26 +94,27 @@ func (r *Result) Covered(v *cluster.View, partitions ring.Set) ring.Set {
 	})
 }
 
-// An exchange is the state of the side that began it.
+// An exchange is the initiator's state of an anti-entropy session.
 type exchange struct {
 	comparison
 	ctx     context.Context
 	peer    *cluster.Node
 	purpose Purpose
-	// forRepairRequests is that of the Piece.
+	// forRepairRequests is copied from Chunk.forRepairRequests.
 	forRepairRequests bool
 	session           uint64
-	credit            int // bytes that the other side takes at once
-	// tokenBytes is how much each token brought in the last answer; 0 before the first.
+	// credit is the number of bytes that the peer accepts in one batch.
+	credit int
+	// tokenBytes is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
 	tokenBytes int
 	result     Result
-	// All messages with records have the same step, since the other side keeps the session for as long as
-	// the last one could take.
+	// step determines the timeout of all messages that carry records. It is fixed for the session, because the peer
+	// derives the session's expiry from the previous message's timeout.
 	step      pace.Step
 	allowance *pace.Allowance
 }
 
-// Exchange is one anti-entropy session: it compares a piece with the member uid and moves the records that
+// Exchange runs one anti-entropy session. It compares a chunk with the member uid and transfers the records that
 // differ. ctx must end when the node stops.
 func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Piece) (Result, error) {
 	if err := r.outgoingSlots.LockBefore(ctx, run.Forever); err != nil {
@@ -151,8 +163,8 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Piece) (Result,
 	return x.result, err
 }
 
-// ExchangeAcrossRounds is Exchange that begins again when a round has raised the horizon meanwhile,
-// for which the records that it got were refused.
+// ExchangeAcrossRounds is like Exchange, but retries if the received records were rejected because the horizon
+// advanced during the exchange.
 func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, chunk Piece) (Result, error) {
 	for tries := 1; ; tries++ {
 		result, err := r.Exchange(ctx, uid, chunk)
@@ -162,8 +174,8 @@ func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, chunk Pie
 	}
 }
 
-// exchangeAll goes through all pieces, trying each up to tries times. after sees the outcome
-// of every try, and ends the whole by returning an error.
+// exchangeAll exchanges chunk after chunk until the end, trying each up to tries times. It calls after with the
+// outcome of every try, and stops if after returns an error.
 func (r *Repair) exchangeAll(uid uint64, chunk Piece, tries int, after func(Result, error) error) error {
 	for failed := 0; ; {
 		result, err := r.Exchange(r.life.Context(), uid, chunk)
@@ -185,13 +197,13 @@ func (r *Repair) exchangeAll(uid uint64, chunk Piece, tries int, after func(Resu
 	}
 }
 
-// currentCutoff is the cut of an exchange that begins now.
+// currentCutoff returns the cutoff timestamp for an exchange that starts now.
 func (r *Repair) currentCutoff() uint64 {
 	return r.store.Clock.In(-r.life.MaxClockOffset - cutoffMargin)
 }
 
-// run carries the exchange through, and lowers x.Hi to how far it came. A failure after some
-// progress is not reported: if it lasts, the next piece meets it.
+// run performs the exchange, and lowers x.Hi to the last token that it finished. It does not report a failure after
+// some progress, because the next chunk will hit the error again if it persists.
 func (x *exchange) run(named ring.Set) error {
 	defer x.endSession()
 	own, opened, err := x.openSession(named)
@@ -202,7 +214,8 @@ func (x *exchange) run(named ring.Set) error {
 	if err != nil {
 		return err
 	}
-	if x.routine { // What was overwritten since the cut is left for the next exchange.
+	if x.routine {
+		// Leave keys that were overwritten after the cutoff to the next exchange.
 		tokens = slices.DeleteFunc(tokens, func(t uint64) bool { return x.repair.store.Engine().Overwritten(t, store.HorizonDot(x.cutoff)) })
 	}
 	if x.purpose == fetchDeletes {
@@ -226,7 +239,7 @@ func (x *exchange) run(named ring.Set) error {
 	return nil
 }
 
-// callPeer sends one message and waits for the answer.
+// callPeer sends one message to the peer and waits for the reply.
 func (x *exchange) callPeer(op replica.Op, msg []byte) cluster.Answer {
 	a, err := run.Wait(x.ctx, run.Forever, x.repair.cluster.Ask(x.peer, op, msg, nil, x.repair.requestDeadline()))
 	x.result.Bytes += len(msg) + len(a.Body)
@@ -234,7 +247,8 @@ func (x *exchange) callPeer(op replica.Op, msg []byte) cluster.Answer {
 	return a
 }
 
-// callPeerWithRecords is ask for a message that has records, or whose answer has. One of them may be too large for the usual time.
+// callPeerWithRecords is like callPeer, for requests or replies that carry records. It uses an adaptive timeout,
+// because a single record may be too large for the normal timeout.
 func (x *exchange) callPeerWithRecords(op replica.Op, msg []byte) cluster.Answer {
 	a := x.repair.cluster.AskStep(x.ctx, x.step, x.peer.UID, x.view.Number, op, msg)
 	x.repair.cluster.NoteStep(x.allowance, x.step, a)
@@ -242,8 +256,8 @@ func (x *exchange) callPeerWithRecords(op replica.Op, msg []byte) cluster.Answer
 	return a
 }
 
-// openSession takes the local snapshot and has the other side build its tree. Either side may
-// shorten the range, and either may have the lower horizons.
+// openSession takes the local snapshot and asks the peer to build its Merkle tree. Either side may shorten the
+// token range, and either may have the lower horizons.
 func (x *exchange) openSession(named ring.Set) (own digestSnapshot, opened replica.ExchangeOpened, err error) {
 	asked := x.Range
 	read := 0
@@ -271,7 +285,8 @@ func (x *exchange) openSession(named ring.Set) (own digestSnapshot, opened repli
 			}
 		}
 		switch {
-		case x.session == 0: // The other side has lower horizons, so both begin again from those.
+		case x.session == 0:
+			// The peer has lower horizons, so start again with those.
 			replica.LowerFloors(x.horizons, opened.Floors)
 			continue
 		case opened.Shape.Lo != x.Lo || opened.Shape.Hi > x.Hi:
@@ -284,7 +299,7 @@ func (x *exchange) openSession(named ring.Set) (own digestSnapshot, opened repli
 	return nil, opened, fmt.Errorf("kvstore: %d different horizons in one exchange", maxOpenAttempts)
 }
 
-// endSession gives the session up, if there is one, and does not wait for the answer.
+// endSession tells the peer to close the session, if one is open. It does not wait for the reply.
 func (x *exchange) endSession() {
 	if x.session != 0 {
 		msg := replica.AppendAsk(nil, replica.ExchangeEnd, x.session)
@@ -293,13 +308,14 @@ func (x *exchange) endSession() {
 	}
 }
 
-// findDifferingTokens finds the tokens at which the two sides differ.
+// findDifferingTokens compares the two Merkle trees, and returns the sorted tokens at which they differ.
 func (x *exchange) findDifferingTokens(own digestSnapshot, opened *replica.ExchangeOpened) (tokens []uint64, err error) {
 	tree, err := own.buildTree(opened.Shape)
 	if err != nil {
 		return nil, err
 	}
-	var salt merkle.Salt // The salt is drawn after both trees were built, so no record can be made to collide under it.
+	// Choose the salt after both trees are built, so that nobody can craft records whose salted digests collide.
+	var salt merkle.Salt
 	for i, draw := 0, x.repair.store.Self.Rand(x.repair.newRandomID()); i < len(salt); i++ {
 		salt[i] = byte(draw.Uint32())
 	}
@@ -318,7 +334,8 @@ func (x *exchange) findDifferingTokens(own digestSnapshot, opened *replica.Excha
 		}
 	}
 	for _, d := range found {
-		// A merge only fetches, so it skips what this node has, or has got by now.
+		// A round's merge only needs to fetch, so it skips records that this node had in its snapshot or has
+		// received since.
 		if x.purpose == roundMerge && (d.Here || x.arrivedSinceSnapshot(d, salt)) {
 			continue
 		}
@@ -328,12 +345,13 @@ func (x *exchange) findDifferingTokens(own digestSnapshot, opened *replica.Excha
 	return slices.Compact(tokens), nil
 }
 
-// arrivedSinceSnapshot reports whether memory has by now a record that only the other side had. While
-// clients write, most of what differs is on its way to both.
+// arrivedSinceSnapshot reports whether a record that only the peer had is now in this node's memory. While clients
+// are writing, most differences are just writes in flight.
 func (x *exchange) arrivedSinceSnapshot(d merkle.Difference, salt merkle.Salt) (held bool) {
 	x.repair.store.Engine().Latest(d.Token, func(r lsm.Record) {
 		if r.Kind == lsm.Causal && len(r.Value) > maxVersionBytes {
-			return // Hashing so large a record would hold up writers, so it counts as a difference.
+			// Hashing such a large record would block writers, so treat it as a difference.
+			return
 		}
 		kr := replica.KeyRecord{Key: r.Key, Record: store.Record(r)}
 		held = held || salt.Short(kr.Digest()) == d.Short
@@ -342,17 +360,17 @@ func (x *exchange) arrivedSinceSnapshot(d merkle.Difference, salt merkle.Salt) (
 }
 
 const (
-	// verifyEvery is the time between two comparisons of all records with one partner. The time of the last
-	// one is not stored, so the first after a start is drawn from the whole interval. The average rate then
-	// holds even if the node restarts often.
+	// verifyEvery is the interval between full comparisons with one peer. The time of the last comparison is not
+	// stored, so the first one after startup comes at a random point in the interval. That preserves the average
+	// rate even if the node restarts often.
 	verifyEvery = 24 * time.Hour
-	// verifyPoll is how often the loop looks for work. The odd nanoseconds avoid ties with other timers,
-	// whose order a simulation could not reproduce.
+	// verifyPoll is how often verifyLoop checks for work. The odd nanoseconds avoid ties with other timers, whose
+	// order a simulation could not reproduce.
 	verifyPoll = 10*time.Second + 41*time.Nanosecond
 )
 
-// verifyLoop compares all records with each partner once a day, also those behind the horizon, since sums
-// do not see what a disk loses. That may take days, so nothing waits for it.
+// verifyLoop compares all records with each peer once a day, including the records below the horizon. Checksums of
+// writes cannot detect data that a disk loses later. A full comparison may take days, so nothing waits for it.
 func (r *Repair) verifyLoop() {
 	type verification struct {
 		exchangePass

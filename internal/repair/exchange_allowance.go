@@ -8,8 +8,8 @@ import (
 	"example.com/kvstore/internal/cluster"
 )
 
-// exchangeAllowances has one for each partner and purpose of exchanges. With a common one, the quick exchanges of
-// one job would take away the time that another needs for a large record.
+// exchangeAllowances holds an adaptive timeout for each peer and Purpose. With a shared timeout, the quick
+// exchanges of one job would take away the time that another job needs for a large record.
 type exchangeAllowances struct {
 	mu struct {
 		sync.Mutex
@@ -22,7 +22,8 @@ type exchangeJob struct {
 	purpose Purpose
 }
 
-// forJob gives the allowance of a job. Those of former members go when it makes a new one.
+// forJob returns the adaptive timeout for a peer and purpose. When it creates an entry, it also drops the entries
+// of former members.
 func (as *exchangeAllowances) forJob(v *cluster.View, partner uint64, purpose Purpose) *pace.Allowance {
 	as.mu.Lock()
 	defer as.mu.Unlock()

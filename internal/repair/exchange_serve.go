@@ -43,7 +43,7 @@ func (r *Repair) serveExchange(q cluster.Request) {
 	}
 }
 
-// openSession builds this node's tree, of as much of the range as goes into one snapshot.
+// openSession builds this node's Merkle tree for as much of the requested range as fits into one snapshot.
 func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline time.Time) (reply []byte, err error) {
 	switch {
 	case o.Epoch != v.Number:
@@ -75,7 +75,8 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	replica.LowerFloors(s.horizons, o.Floors)
 	for i := range s.partitions.All() {
 		if theirs[i] != s.horizons[i] {
-			return p.Append(nil), nil // A reply without a session has the asker open again with the lower horizons.
+			// A reply without a session ID makes the initiator try again with the lower horizons.
+			return p.Append(nil), nil
 		}
 	}
 	s.leaves, _, err = s.takeSnapshot(r.life.Context())
@@ -98,7 +99,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	return p.Append(nil), nil
 }
 
-// continueSession answers a message of a session that is open. One that does not decode is Invalid.
+// continueSession answers a message in an open session. It returns errs.Invalid for a malformed message.
 func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error) {
 	kind, id, body, err := replica.DecodeAsk(msg)
 	head := r.store.Head(replica.OK)
@@ -121,18 +122,20 @@ func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error)
 	return nil, errs.Invalid
 }
 
-// lostOwnership reports whether this node has given up, and may be dropping, some of what is compared.
+// lostOwnership reports whether this node no longer owns some of the compared partitions, and so may be deleting
+// their data.
 func (c *comparison) lostOwnership() bool {
 	return c.partitions.Without(c.repair.store.Place().Owned).Len() > 0
 }
 
-// answerVersions compares what the asker holds at some tokens with what is here now.
+// answerVersions compares the initiator's versions with the local records. The reply contains the records that the
+// initiator lacks, and the keys that this node wants.
 func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
 	m := replica.ExchangeMissing{Reply: s.repair.store.Head(replica.OK)}
 	since := run.Now()
 	until := s.workDeadline()
 	size := 0
-	// The first token is always answered, whatever it takes, so that the exchange advances.
+	// Always answer the first token, regardless of time and size, so that the exchange makes progress.
 	for i, t := range theirs {
 		if (i+1)%lookupsPerPause == 0 {
 			if err := s.yield(s.repair.life.Context(), &since); err != nil {
@@ -169,25 +172,27 @@ func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error)
 }
 
 const (
-	// maxSessions bounds the exchanges that others have open here, and those that this node
-	// has begun: each holds a snapshot. maxSessionQueue bounds those that wait.
+	// maxSessions limits incoming and outgoing exchanges separately, because each holds a snapshot in memory.
+	// maxSessionQueue limits the incoming exchanges that wait for a slot.
 	maxSessions, maxSessionQueue = 8, 64
-	// sessionGrace is how much longer than a request may take a silent session is kept.
+	// sessionGrace is added to the request timeout to get the time after which an inactive session expires.
 	sessionGrace = 5 * time.Second
 )
 
-// A session is the state of the side of an exchange that answers.
+// A session is the responder's state of an anti-entropy exchange.
 type session struct {
 	comparison
 	leaves digestSnapshot
 	tree   *merkle.Tree
-	expiry *time.Timer // ends it if the asker is gone
+	// expiry ends the session if the initiator stops sending.
+	expiry *time.Timer
 }
 
-// sessionTable are those that are open.
+// A sessionTable holds the open sessions that other nodes have initiated.
 type sessionTable struct {
-	life    *run.Life
-	slots   run.Semaphore // one for each session; given in turn, so that no owner starves
+	life *run.Life
+	// slots has one slot per session. Slots are granted in FIFO order, so that no peer starves.
+	slots   run.Semaphore
 	waiting atomic.Int32
 	mu      struct {
 		sync.Mutex
@@ -202,7 +207,7 @@ func (ss *sessionTable) init(life *run.Life) {
 	ss.mu.open = map[uint64]*session{}
 }
 
-// reserveSlot waits for a place and reports whether it got one.
+// reserveSlot waits for a session slot, and reports whether it got one.
 func (ss *sessionTable) reserveSlot(deadline time.Time) bool {
 	waiting := ss.waiting.Add(1)
 	defer ss.waiting.Add(-1)
@@ -212,7 +217,7 @@ func (ss *sessionTable) reserveSlot(deadline time.Time) bool {
 	return ss.slots.LockBefore(ss.life.Context(), deadline) == nil
 }
 
-// add puts a session into a reserved place and gives its id.
+// add registers a session, for which a slot must be reserved, and returns its ID.
 func (ss *sessionTable) add(s *session) uint64 {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
@@ -222,8 +227,9 @@ func (ss *sessionTable) add(s *session) uint64 {
 	return id
 }
 
-// findAndExtend gives a session, or nil, and keeps it alive for a pause and one more request. That may take as long as
-// the present one, which has the deadline: an asker on a thin link gives its requests more than MaxRequest.
+// findAndExtend returns the session with the given ID, or nil. It extends the session's expiry to allow for pause
+// and one more request. That request gets as much time as the current deadline leaves, which on a slow link can
+// exceed MaxRequest.
 func (ss *sessionTable) findAndExtend(id uint64, pause time.Duration, deadline time.Time) *session {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
@@ -234,7 +240,7 @@ func (ss *sessionTable) findAndExtend(id uint64, pause time.Duration, deadline t
 	return s
 }
 
-// end frees the place of a session that is still open.
+// end closes a session, if it is still open, and frees its slot.
 func (ss *sessionTable) end(id uint64) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()

@@ -20,15 +20,15 @@ import (
 )
 
 const (
-	// maxVersionBytes bounds the versions that are sent in one message.
+	// maxVersionBytes limits the size of the version list in one message.
 	maxVersionBytes = 64 << 10
-	// A token is expected to bring initialBytesPerToken until an answer has shown how much, and never less
-	// than minBytesPerToken.
+	// initialBytesPerToken is the estimated size of one token's records before the first reply. Later estimates are
+	// at least minBytesPerToken.
 	initialBytesPerToken, minBytesPerToken = 4 << 10, 128
 )
 
-// transferRecords moves the records at the tokens that differ, for about MaxRequest. It gives how
-// many of the tokens it has finished.
+// transferRecords transfers the records at the differing tokens for about MaxRequest. It returns the number of
+// tokens that it finished.
 func (x *exchange) transferRecords(tokens []uint64) (done int, err error) {
 	for deadline := x.repair.requestDeadline(); done < len(tokens) && (done == 0 || run.Now().Before(deadline)); {
 		n, err := x.transferBatch(tokens[done:], deadline)
@@ -40,8 +40,8 @@ func (x *exchange) transferRecords(tokens []uint64) (done int, err error) {
 	return done, nil
 }
 
-// transferBatch finishes the first of the tokens: it tells the local versions, and learns what
-// each side lacks. It pauses last, since the session may expire during a long pause.
+// transferBatch reconciles a prefix of tokens, and returns its length. It sends the local versions to learn what
+// each side lacks. It pauses only at the end, because the session may expire during a long pause.
 func (x *exchange) transferBatch(tokens []uint64, deadline time.Time) (done int, err error) {
 	msg, offered, err := x.encodeLocalVersions(tokens[:min(len(tokens), x.maxTokensPerRequest())])
 	if err != nil {
@@ -60,10 +60,12 @@ func (x *exchange) transferBatch(tokens []uint64, deadline time.Time) (done int,
 	default:
 		var left [][]byte
 		left, err = x.sendRecords(m.Wanted, tokens[0], deadline)
-		if x.forRepairRequests || x.purpose == roundMerge { // A full partner fetches what it lacks in its own merge.
+		if x.forRepairRequests || x.purpose == roundMerge {
+			// Only this node needs to catch up. A peer with a full disk fetches what it lacks in its own merge.
 			err = ignoreNoSpace(err)
 		}
-		if len(left) > 0 { // The next piece begins with the keys for which there was no time.
+		if len(left) > 0 {
+			// Time ran out, so the next chunk starts with the unsent keys.
 			unsent, _ := slices.BinarySearch(tokens, lsm.Token(left[0]))
 			done = min(done, unsent)
 		}
@@ -74,17 +76,19 @@ func (x *exchange) transferBatch(tokens []uint64, deadline time.Time) (done int,
 	return done, run.Pause(x.ctx, pause)
 }
 
-// maxTokensPerRequest is about how many tokens this node may ask. What they bring goes into its log at once, and callers'
-// writes queue behind that.
+// maxTokensPerRequest estimates how many tokens to request at once. Their records enter the WAL together, and
+// client writes queue behind them.
 func (x *exchange) maxTokensPerRequest() int {
 	step := x.repair.store.Throttle.LogStep(x.pacingJob(), replica.BatchBytes)
-	if step == replica.BatchBytes || x.pacingJob() == pace.Heal { // The other side ends its answer at BatchBytes anyway.
+	if step == replica.BatchBytes || x.pacingJob() == pace.Heal {
+		// No limit is needed, because the peer ends its reply at BatchBytes.
 		return math.MaxInt
 	}
 	return max(step/cmp.Or(x.tokenBytes, initialBytesPerToken), 1)
 }
 
-// encodeLocalVersions makes the message that tells what this node holds at the first n of the tokens.
+// encodeLocalVersions builds a message with the versions that this node holds at the first n tokens. Size and time
+// limits determine n.
 func (x *exchange) encodeLocalVersions(tokens []uint64) (msg []byte, n int, err error) {
 	msg = replica.AppendAsk(nil, replica.ExchangeVersions, x.session)
 	since := run.Now()
@@ -109,7 +113,8 @@ func (x *exchange) encodeLocalVersions(tokens []uint64) (msg []byte, n int, err 
 	return msg, n, nil
 }
 
-// receiveRecords stores what this node lacked at so many tokens, and gives how long to pause before more.
+// receiveRecords stores the records that the peer sent for the given number of tokens. It returns how long to pause
+// before requesting more.
 func (x *exchange) receiveRecords(records []replica.KeyRecord, tokens int) (pause time.Duration, err error) {
 	size := 0
 	for i := range records {
@@ -126,13 +131,14 @@ func (x *exchange) receiveRecords(records []replica.KeyRecord, tokens int) (paus
 	switch {
 	case err != nil || size == 0:
 		return 0, err
-	case x.pacingJob() == pace.Heal: // A heal has its share of the log's time, however slow that makes clients' writes.
+	case x.pacingJob() == pace.Heal:
+		// Recovery gets its share of the WAL's time, even if that slows client writes down.
 		return x.repair.store.Throttle.Rest(pace.Heal, run.Since(began)), nil
 	}
 	return x.repair.store.Throttle.Charge(x.pacingJob(), size), nil
 }
 
-// storeRecords joins records into the local copy and gives how many were stored.
+// storeRecords merges records into the local replica, and returns how many were stored.
 func (x *exchange) storeRecords(records []replica.KeyRecord) (int, error) {
 	if len(records) == 0 {
 		return 0, nil
@@ -142,8 +148,8 @@ func (x *exchange) storeRecords(records []replica.KeyRecord) (int, error) {
 	return w.Stored, err
 }
 
-// sendRecords sends the present records of the keys, as fast as the other side takes them: those at
-// the token first, and others until the time is over. It gives the keys that are left.
+// sendRecords sends the current records of the keys, as fast as the peer's credit allows, and returns the unsent
+// keys. It stops at the deadline, but always sends the keys at the token first.
 func (x *exchange) sendRecords(keys [][]byte, first uint64, deadline time.Time) (left [][]byte, err error) {
 	for len(keys) > 0 && (lsm.Token(keys[0]) == first || !run.Now().After(deadline)) {
 		b := replica.Batch{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Exchanged: true, Session: x.session}
@@ -171,8 +177,8 @@ func (x *exchange) sendRecords(keys [][]byte, first uint64, deadline time.Time) 
 	return keys, nil
 }
 
-// readBatch reads the records of the first keys, as many as one batch and the other side's credit allow, and gives
-// the keys that are left. A single record may exceed the credit, or it could never be sent.
+// readBatch reads the records of as many keys as one batch and the peer's credit allow, and returns the remaining
+// keys. A single record may exceed the credit, because it could otherwise never be sent.
 func (x *exchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [][]byte, err error) {
 	size := 0
 	until := x.workDeadline()
@@ -197,8 +203,8 @@ func (x *exchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [
 	return records, keys, nil
 }
 
-// dropPurged deals with keys of which a complete owner lacks something that is here. What
-// lies behind its horizon was deleted and purged there, so it is deleted here too.
+// dropPurged handles keys for which this node has a value that a complete owner lacks. If the value is below that
+// owner's horizon, it was deleted and purged there, so dropPurged deletes it here too.
 func (x *exchange) dropPurged(keys [][]byte) error {
 	var deletes []replica.KeyRecord
 	for _, key := range keys {
@@ -228,7 +234,8 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 	switch {
 	case stored == len(deletes):
 		return nil
-	case err == nil && x.aboveHorizon: // Take ignores a delete behind a kept horizon, so that horizon has to go.
+	case err == nil && x.aboveHorizon:
+		// The store ignores deletes below its horizon, so the horizons retained from before the crash must be reset.
 		touched := x.view.Ring.NewSet()
 		for _, d := range deletes {
 			touched.Add(x.view.Partition(d.Key))
@@ -239,11 +246,12 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 	}
 }
 
-// errHorizonReset ends a heal above kept horizons, of which some had to be given up.
+// errHorizonReset aborts a recovery that compared only records above the horizons, because some of these horizons
+// had to be reset.
 var errHorizonReset = errors.New("a kept horizon was given up")
 
-// checkRetainedHorizons gives up the horizons that this node has kept over a crash and the other side does not
-// share. The directory may be a snapshot, with values that the others have purged (rule: kept-horizon).
+// checkRetainedHorizons resets the horizons that this node retained across a crash if the peer's horizons differ.
+// The data directory may then be a snapshot with values that the other owners have purged (rule: kept-horizon).
 func (x *exchange) checkRetainedHorizons() error {
 	if !x.salvage || !x.aboveHorizon || !defences.SameHorizon {
 		return nil
@@ -257,7 +265,8 @@ func (x *exchange) checkRetainedHorizons() error {
 	return x.resetHorizons(differ)
 }
 
-// resetHorizons gives horizons up. It always fails.
+// resetHorizons discards the horizons of the partitions. It always returns an error, which is errHorizonReset on
+// success.
 func (x *exchange) resetHorizons(partitions ring.Set) error {
 	x.repair.life.Logger.Info("kvstore: the other owners have gone on since this directory was last synced; all of its records are compared", "partitions", partitions.Len())
 	return cmp.Or(x.repair.store.Horizons.Forget(partitions), errHorizonReset)

@@ -19,16 +19,18 @@ import (
 )
 
 const (
-	// recoveryRetryDelay is the pause after a heal that did not finish, and viewRetryDelay that before the first epoch.
+	// recoveryRetryDelay is the delay after a recovery that did not finish. viewRetryDelay is the polling interval
+	// until the node has an epoch and a checked clock.
 	recoveryRetryDelay, viewRetryDelay = 5 * time.Second, 100 * time.Millisecond
-	// recoveryTries is how often one piece of a heal is tried before the heal turns to the next group.
+	// recoveryTries is how often one chunk is tried before recovery moves on to the next group of partitions.
 	recoveryTries = 4
 )
 
 // recoveryLoop makes this node a complete owner again whenever it has lost data.
 func (r *Repair) recoveryLoop() {
 	for next := run.Forever; ; {
-		_, _ = run.Wait(r.life.Context(), next, r.store.Damage.News()) // News and the time for a retry mean the same.
+		// Wake up when more data is lost or a retry is due.
+		_, _ = run.Wait(r.life.Context(), next, r.store.Damage.News())
 		if r.life.Stopped() {
 			return
 		}
@@ -41,7 +43,8 @@ func (r *Repair) recoveryLoop() {
 	}
 }
 
-// recoverLostData does what can be done now, and says when to try again; 0 if all is well.
+// recoverLostData recovers as much lost data as is possible now. It returns the delay before the next try, or 0 if
+// no data is missing.
 func (r *Repair) recoverLostData() time.Duration {
 	v := r.cluster.View()
 	damage := &r.store.Damage
@@ -49,14 +52,18 @@ func (r *Repair) recoverLostData() time.Duration {
 	switch {
 	case !damage.Any():
 		if v != nil {
-			_ = damage.CheckReplacing() // A move may have brought the last of what a replacement lacked.
+			// If this node replaces a lost one, a move may have delivered the last data that it lacked.
+			_ = damage.CheckReplacing()
 		}
 		return 0
-	case v == nil: // A replacement announces its loss just before it has its epoch.
+	case v == nil:
+		// A replacement node reports its data loss just before it installs its first epoch.
 		return viewRetryDelay
 	case !r.cluster.ClockCompared():
 		return viewRetryDelay
-	case v.Self < 0, r.cluster.ClockWrong(): // With a wrong clock here, the others would close up to a wrong time.
+	case v.Self < 0, r.cluster.ClockWrong():
+		// Only a member can recover. With a wrong clock, it would make the other owners raise their closed timestamps
+		// to a wrong time.
 		return recoveryRetryDelay
 	}
 	if err := r.prepareRecovery(v); err != nil {
@@ -98,7 +105,7 @@ func (r *Repair) recoverLostData() time.Duration {
 	return 0
 }
 
-// prepareRecovery does the part of a heal that needs no other node.
+// prepareRecovery does the part of a recovery that needs no other node.
 func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	damage := &r.store.Damage
 	loss := damage.Assessed()
@@ -110,7 +117,8 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(Event{Partitions: loss.Partitions})
 	}
-	// The node's own state includes the closed timestamp of its hints, and its needs. If these may be lost, it assumes the worst.
+	// The loss may include the closed timestamp of this node's hints, and its repair requests. If so, replace them
+	// with worst-case values.
 	compensate := func(closed uint64) error {
 		if _, err := r.hints.CloseUpTo(closed, r.requestDeadline()); err != nil {
 			return err
@@ -123,8 +131,8 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	return damage.DismissUnowned()
 }
 
-// recoverGroup gets back what was lost of one group: first where this node has kept its horizon, and
-// then where it has none, or has had to give it up.
+// recoverGroup recovers partitions that have the same owners. It starts with the partitions whose horizon this node
+// has retained, and then recovers those without a horizon.
 func (r *Repair) recoverGroup(v *cluster.View, g cluster.Group, loss store.Loss) error {
 	recoverWhere := func(horizonKept bool) error {
 		part, incomplete := g, r.store.Damage.Incomplete()
@@ -147,12 +155,13 @@ func (r *Repair) recoverGroup(v *cluster.View, g cluster.Group, loss store.Loss)
 	return cmp.Or(recoverWhere(false), err)
 }
 
-// recoverPartitions heals the partitions of g. If their horizons are kept, it compares only what is above them.
+// recoverPartitions recovers the partitions of g. If horizonKept is set, it compares only the records above their
+// horizons.
 //
-// N−W+1 complete owners, W being the majority, together have all that a majority
-// acknowledged. If fewer are complete, all other owners must answer. If none is, as after a
-// power cut at all of them, what they have left is all there is; that counts as complete where
-// nobody lost more than unsynced writes (rule: unsynced-lost), or where an owner was expelled.
+// Any N−W+1 complete owners, where W is a majority, together have every write that a majority acknowledged. If
+// fewer are complete, all other owners must answer. If none is complete, as after a power failure at all of them,
+// their remaining data is all there is. That data is accepted as complete if no owner lost more than unsynced
+// writes (rule: unsynced-lost), or if an owner was expelled.
 func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.Loss, horizonKept bool) error {
 	began := r.store.Moment(v.Number)
 	h := r.prepareRecoverySources(v, g, loss)
@@ -169,10 +178,12 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 			return wording.Errorf("no owner has all of them; stop all members, and make one node of their directories with {Restore|'kvctl restore'}")
 		}
 	}
-	// The damaged ones come first, so that what the complete ones have purged goes.
+	// Fetch from the damaged owners first, so that the exchanges with complete owners then delete any purged
+	// values.
 	f := r.resumeFetch(&recoveryFetch{began: began, closedUpTo: loss.UpTo, damaged: damaged, complete: complete, partitions: g.Partitions, horizonKept: horizonKept})
 	horizons, err := r.fetchFromSources(f)
-	if horizonKept { // checkRetainedHorizons has seen that all sources have this node's horizons.
+	if horizonKept {
+		// checkRetainedHorizons has verified that all sources have this node's horizons.
 		horizons = r.store.Horizons.Dots()
 	}
 	if err == nil {
@@ -190,16 +201,21 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	return nil
 }
 
-// recoverySources are the other owners of a group, as they have answered the request to close it for a heal.
+// recoverySources classifies the other owners of a group by their replies to prepareRecoverySources.
 type recoverySources struct {
 	complete, damaged []uint64
-	enough            bool     // the complete ones suffice: see hasRecoveryQuorum
-	absent            error    // why one has not answered
-	expelled          bool     // one of the owners was expelled
-	onlyUnsynced      ring.Set // where nobody lost more than unsynced writes
+	// enough is set if the complete owners are sufficient for the recovery. See hasRecoveryQuorum.
+	enough bool
+	// absent is the error of an owner that did not answer, or nil.
+	absent error
+	// expelled is set if one of the owners was expelled.
+	expelled bool
+	// onlyUnsynced holds the partitions in which no owner lost more than unsynced writes.
+	onlyUnsynced ring.Set
 }
 
-// prepareRecoverySources has the other owners of a group close it up to what this node may have lost.
+// prepareRecoverySources asks the group's other owners to raise their closed timestamps to cover all writes that
+// this node may have lost.
 func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss store.Loss) (h recoverySources) {
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
 	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.LostSynced())
@@ -224,8 +240,8 @@ func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss s
 	return h
 }
 
-// hasRecoveryQuorum reports whether the complete owners have all that a majority acknowledged,
-// overall and, for LocalQuorum, in this data centre, unless this node is alone there.
+// hasRecoveryQuorum reports whether the complete owners have every write that a majority acknowledged. For
+// LocalQuorum this must also hold within this data centre, unless this node is the only owner there.
 func hasRecoveryQuorum(v *cluster.View, owners, complete []uint64) bool {
 	near := func(uids []uint64) int {
 		return len(slices.DeleteFunc(slices.Clone(uids), func(uid uint64) bool { return !v.Node(uid).Near }))
@@ -237,8 +253,9 @@ func hasRecoveryQuorum(v *cluster.View, owners, complete []uint64) bool {
 	return aloneInCentre || replica.Heals(near(owners), near(complete))
 }
 
-// closeForRecovery refuses from now on what an owner that lost data may have acknowledged.
-// Otherwise a write could count that lost copy and, after the exchange, this node's.
+// closeForRecovery makes this node reject writes up to the timestamp upTo, which a recovering owner may have
+// acknowledged and lost. Otherwise a delayed write could reach its quorum with the lost copy and a copy that
+// arrives here after the recovery's exchange.
 func (r *Repair) closeForRecovery(partitions ring.Set, upTo uint64) error {
 	if upTo > r.store.Clock.In(0) {
 		return errs.ClockSkew
@@ -254,9 +271,9 @@ func (r *Repair) closeForRecovery(partitions ring.Set, upTo uint64) error {
 	return nil
 }
 
-// rebuildByStreaming heals by whole pages what a directory lacks that replaces a lost one (rule: fill). An exchange
-// would look each record up by itself, on both sides. Of the partitions it gives those that need
-// exchanges all the same: too few owners are complete, or one is of an older version.
+// rebuildByStreaming rebuilds the partitions of a replacement node by streaming whole pages (rule: fill). An
+// exchange would look up each record separately on both sides. It returns the partitions that still need exchanges,
+// because too few owners are complete or an owner runs an older version.
 func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss store.Loss) (rest ring.Set, err error) {
 	healed := 0
 	job := move.Fill{Sources: map[int][]uint64{}, Loss: loss, Began: r.store.Moment(v.Number),

@@ -9,21 +9,27 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A recoveryFetch is the exchanges that heal some partitions, and how far they have come. It outlasts a failure, or a
-// heal that takes longer than the time between two outages of its sources would never end.
+// A recoveryFetch tracks the progress of the exchanges that recover a set of partitions. It is kept after a
+// failure, so that a recovery finishes even if its sources have frequent outages.
 type recoveryFetch struct {
-	began             store.Moment
-	closedUpTo        uint64   // what the sources had closed before they were compared
-	damaged, complete []uint64 // the sources, by UID
+	began store.Moment
+	// closedUpTo is the closed timestamp that the sources set before they were compared.
+	closedUpTo        uint64
+	damaged, complete []uint64 // the UIDs of the sources
 	partitions        ring.Set
-	horizonKept       bool // only what lies above the horizons is compared
+	// horizonKept is set if only the records above the horizons are compared.
+	horizonKept bool
 
 	sourcesDone int
-	from        uint64       // the token at which the next source goes on
-	horizons    []vclock.Dot // the lowest of the complete sources so far, by partition; nil before the first
+	// from is the token at which the exchange with the current source continues.
+	from uint64
+	// horizons holds each partition's lowest horizon among the complete sources so far. It is nil before the first
+	// such source.
+	horizons []vclock.Dot
 }
 
-// resumeFetch gives the failed fetch that has the same task as f, or else f. It forgets those that f outdates.
+// resumeFetch returns an earlier, failed fetch with the same task as f if there is one, and f otherwise. It
+// discards the failed fetches that f supersedes.
 func (r *Repair) resumeFetch(f *recoveryFetch) *recoveryFetch {
 	if i := slices.IndexFunc(r.failedFetches, f.isSameTaskAs); i >= 0 {
 		f = r.failedFetches[i]
@@ -41,8 +47,8 @@ func (f *recoveryFetch) isSameTaskAs(other *recoveryFetch) bool {
 	return sameLoss && f.horizonKept == other.horizonKept && sameSources && samePartitions
 }
 
-// fetchFromSources exchanges with each source, and gives the lowest horizons of the complete ones, by partition: zero if
-// there are none.
+// fetchFromSources runs exchanges with each source. It returns each partition's lowest horizon among the complete
+// sources, or zero horizons if no source is complete.
 func (r *Repair) fetchFromSources(f *recoveryFetch) ([]vclock.Dot, error) {
 	for sources := slices.Concat(f.damaged, f.complete); f.sourcesDone < len(sources); f.sourcesDone++ {
 		chunk := Piece{Purpose: recoverFromComplete, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}
@@ -65,7 +71,7 @@ func (r *Repair) fetchFromSources(f *recoveryFetch) ([]vclock.Dot, error) {
 
 func (f *recoveryFetch) isAtCompleteSource() bool { return f.sourcesDone >= len(f.damaged) }
 
-// recordChunkResult takes in one try of a piece. It gives the error if another try would end the same way.
+// recordChunkResult updates the progress after one try of a chunk. It returns err only if retrying is pointless.
 func (f *recoveryFetch) recordChunkResult(result Result, err error) error {
 	if invalidatesFetch(err) {
 		return err
@@ -88,5 +94,5 @@ func (f *recoveryFetch) recordChunkResult(result Result, err error) error {
 	return nil
 }
 
-// invalidatesFetch reports whether an error has changed what a heal must fetch, or from whom.
+// invalidatesFetch reports whether err changes what a recovery must fetch, or from which owners.
 func invalidatesFetch(err error) bool { return errs.Is(err, errs.Damaged, errHorizonReset) }

@@ -14,19 +14,20 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// An Event tells of lost data. Its fields are those of kvstore.DamageInfo.
+// An Event describes lost or recovered data. See kvstore.DamageInfo for its fields.
 type Event struct {
 	Partitions int
 	Missing    int
 	Lost       bool
 }
 
-// Events are told when data is found to be lost, and when it is back. They must not block.
+// Events holds the callbacks for detected and recovered data loss. They must not block.
 type Events struct{ Damaged, Healed func(Event) }
 
-// Repair runs one node's exchanges, rounds and heals, and answers those of others.
+// Repair runs one node's anti-entropy exchanges, horizon rounds and recoveries, and serves the same requests from
+// other nodes.
 type Repair struct {
-	// Counts are for kvstore.Metrics.
+	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct {
 		Exchanges, FailedExchanges, Bytes, Tokens, Sent, Received atomic.Uint64
 		ServedRecords, FailedRounds, Damages, Healed, Missing     atomic.Uint64
@@ -39,8 +40,10 @@ type Repair struct {
 	mover   *move.Mover
 	events  Events
 
-	outgoingSlots  run.Semaphore // a place for each exchange that this node has begun
-	sessions       sessionTable  // the exchanges that others have begun
+	// outgoingSlots limits the concurrent exchanges that this node initiates.
+	outgoingSlots run.Semaphore
+	// sessions holds the exchanges that other nodes have initiated.
+	sessions       sessionTable
 	requests       repairRequests
 	recovering     pace.Debt
 	rounds         activeRounds
@@ -50,10 +53,10 @@ type Repair struct {
 	lastHint       atomic.Int64 // when hints last arrived, in Unix nanoseconds
 
 	allowances    exchangeAllowances
-	failedFetches []*recoveryFetch // only recoveryLoop uses them
+	failedFetches []*recoveryFetch // owned by recoveryLoop
 }
 
-// New reads the needs that earlier starts left, and registers the handlers.
+// New returns a Repair. It loads the stored repair requests and registers the message handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, mover *move.Mover, events Events) *Repair {
 	r := &Repair{life: life, store: st, cluster: cl, hints: hi, mover: mover, events: events, outgoingSlots: run.NewSemaphore(maxSessions)}
 	r.sessions.init(life)
@@ -77,19 +80,19 @@ func (r *Repair) Start() {
 	r.life.Go(r.recoveryLoop)
 }
 
-// CatchUpAge is for how long this node has had partitions to heal, or in need, without a break.
+// CatchUpAge returns how long this node has continuously had lost data or pending repair requests.
 func (r *Repair) CatchUpAge() time.Duration {
 	now := run.Now()
 	return max(r.recovering.Age(now), r.requests.debt.Age(now))
 }
 
-// newRandomID gives a number that no other call on any node is likely to give.
+// newRandomID returns an ID that is very likely unique across all nodes.
 func (r *Repair) newRandomID() uint64 { return run.Mix(r.store.Self.Actor + r.idCounter.Add(1)) }
 
-// requestDeadline is that of a request which is sent now.
+// requestDeadline returns the deadline for a request that is sent now.
 func (r *Repair) requestDeadline() time.Time { return run.Now().Add(r.life.MaxRequest) }
 
-// otherOwners are the owners without this node.
+// otherOwners returns a copy of owners without this node.
 func (r *Repair) otherOwners(owners []uint64) []uint64 {
 	return slices.DeleteFunc(slices.Clone(owners), func(uid uint64) bool { return uid == r.store.Self.UID })
 }

@@ -9,25 +9,26 @@ import (
 	"example.com/kvstore/internal/cluster"
 )
 
-// A node whose volume is full refuses values, so its exchanges, and the hints for it, end at the first
-// one that it lacks. The deletes that would make room may lie behind that value. So it fetches them in a
-// pass of its own, which goes on past refusals. Such a pass proves nothing, and settles no need.
+// A node with a full disk rejects values, so exchanges and hint deliveries stop at the first value that it lacks.
+// The deletes that would free space may come after that value. So the node fetches deletes in a separate pass that
+// continues after rejections. This pass does not prove the replicas equal, and finishes no repair request.
 
 const (
-	// minDeletePassInterval is the least time between two of these passes with one partner.
+	// minDeletePassInterval is the minimum time between two delete passes with one peer.
 	minDeletePassInterval = 30 * time.Second
-	// deletePassPauseFactor is how many times its own duration the next pass waits beyond that. Each one is sent
-	// the overwrites that the node has missed, in vain.
+	// deletePassPauseFactor times the duration of a delete pass is added to the delay before the next pass. Passes
+	// are costly, because each also receives the missed overwrites, only to reject them.
 	deletePassPauseFactor = 4
 )
 
-// A deletePass is a pass that fetches deletes.
+// A deletePass is an exchangePass that fetches only deletes.
 type deletePass struct {
 	exchangePass
-	took time.Duration // so far
+	took time.Duration // time spent on the pass so far
 }
 
-// exchangeDeletes fetches deletes from a partner for about one turn, if this node refuses values.
+// exchangeDeletes fetches missed deletes from a peer if this node's disk is full. It stops after about
+// catchUpInterval.
 func (r *Repair) exchangeDeletes(v *cluster.View, peer *peerState) {
 	x := &peer.deletes
 	if !r.store.Engine().Refuses() {
@@ -52,8 +53,8 @@ func (r *Repair) exchangeDeletes(v *cluster.View, peer *peerState) {
 	}
 }
 
-// filterStoredTokens keeps the tokens at which this node has a record, since only there a delete makes room. If
-// its time runs out, it lowers x.Hi to the last token that it has looked at.
+// filterStoredTokens returns the tokens at which this node has a record, because only there can a delete free
+// space. If time runs out, it lowers x.Hi to the last token that it checked.
 func (x *exchange) filterStoredTokens(tokens []uint64) (held []uint64, err error) {
 	since := run.Now()
 	until := x.workDeadline()
@@ -76,7 +77,7 @@ func (x *exchange) filterStoredTokens(tokens []uint64) (held []uint64, err error
 	return held, nil
 }
 
-// ignoreNoSpace returns err, unless that only says that a volume is full.
+// ignoreNoSpace returns nil if err is errs.NoSpace, and err otherwise.
 func ignoreNoSpace(err error) error {
 	if errors.Is(err, errs.NoSpace) {
 		return nil

@@ -19,28 +19,29 @@ import (
 )
 
 const (
-	// roundInterval is the time between two rounds of the same partitions, and singleNodeInterval that
-	// for a node without others. firstRoundDelay avoids the instants of exchanges, one every 5
-	// seconds, so that one seed gives one run.
+	// roundInterval is the time between two horizon rounds for the same partitions. singleNodeInterval replaces it
+	// in a cluster of one node. firstRoundDelay keeps rounds from coinciding with the exchanges every 5 seconds, so
+	// that simulations are deterministic.
 	firstRoundDelay, roundInterval, singleNodeInterval = 17 * time.Second, 30 * time.Second, 11 * time.Second
-	// secondRoundDelay is the time between the two rounds that follow the last write. Their
-	// horizons must differ.
+	// secondRoundDelay is the time between the two rounds that follow the last write. It ensures that their
+	// horizons differ.
 	secondRoundDelay = 3 * time.Millisecond
-	// maxConcurrentRounds is how many rounds a node drives at a time. With several data centres
-	// there are thousands of groups, and each step crosses between the centres.
+	// maxConcurrentRounds is how many rounds a node drives at a time. With several data centres there are thousands
+	// of owner groups, and each step crosses between data centres.
 	maxConcurrentRounds = 4
-	// stepTries is how often a step is asked for that neither finishes nor advances.
+	// stepTries is how often a round's step is requested while it makes no progress.
 	stepTries = 30
-	// maxNoSpaceRestarts is how often a round begins again without what a full owner cannot store. Each try repeats the others' merges.
+	// maxNoSpaceRestarts limits how often a round restarts without the partitions that an owner has no disk space
+	// for. Each restart repeats the other owners' merges.
 	maxNoSpaceRestarts = 4
-	// While one owner merges, the others are asked every keepAliveInterval, well within roundIdleTimeout. They
-	// are asked once more before the last step if a merge took more than recheckAfter.
+	// While one owner merges, the driver contacts the other owners every keepAliveInterval, well within
+	// roundIdleTimeout. It contacts them again before the last step if a merge took longer than recheckAfter.
 	keepAliveInterval, recheckAfter = 2 * time.Minute, 100 * time.Millisecond
-	// retryPause precedes another try of a step, or of a piece of a merge or a heal.
+	// retryPause is the delay before retrying a round's step, or a chunk of a merge or recovery.
 	retryPause = time.Second
 )
 
-// roundLoop raises the horizons from time to time: by rounds, or without any if this node is the only member.
+// roundLoop periodically advances the horizons. A node that is the only member advances them without a round.
 func (r *Repair) roundLoop() {
 	pause := firstRoundDelay
 	turn := 0
@@ -59,8 +60,9 @@ func (r *Repair) roundLoop() {
 	}
 }
 
-// driveRounds runs the rounds that are due, and gives the pause before the next ones. That is shorter by the time
-// that a horizon has aged in its round, and as short as can be if partitions were left out for lack of time.
+// driveRounds runs the horizon rounds that are due, and returns the delay before the next call. If a horizon
+// advanced, the rounds' duration is subtracted from the delay. The delay is minimal if partitions were left out for
+// lack of time.
 func (r *Repair) driveRounds(turn *int) time.Duration {
 	v := r.cluster.View()
 	began := run.Now()
@@ -70,7 +72,8 @@ func (r *Repair) driveRounds(turn *int) time.Duration {
 		case err != nil && !r.life.Stopped():
 			r.Counts.FailedRounds.Add(1)
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
-		case r.idleHorizon(v, g) != 0 || g.Partitions.Overlaps(v.InMove): // More rounds would not raise this horizon.
+		case r.idleHorizon(v, g) != 0 || g.Partitions.Overlaps(v.InMove):
+			// The group is idle or moving, so an earlier round would not advance its horizon.
 		case r.roundSizes.isLimited(g):
 			leftOut.Store(true)
 		default:
@@ -86,8 +89,8 @@ func (r *Repair) driveRounds(turn *int) time.Duration {
 	return roundInterval
 }
 
-// awaitHints puts rounds off, by at most roundInterval, while hints are delivered beside clients. A merge
-// would fetch the same records, at many times the cost.
+// awaitHints postpones rounds by up to roundInterval while hints are in transit and clients are active. A round's
+// merge would fetch the same records at many times the cost.
 func (r *Repair) awaitHints() {
 	getsHints := func(n cluster.Node) bool { return !n.Local() && n.Up() && r.hintsInTransit(n.UID) }
 	for range roundInterval / retryPause {
@@ -101,20 +104,23 @@ func (r *Repair) awaitHints() {
 	}
 }
 
-// Driven are the groups whose rounds this node drives: those in which it has the lowest UID.
+// DrivenGroups returns the owner groups whose horizon rounds this node coordinates, because it has the lowest UID
+// in them.
 func (r *Repair) Driven(v *cluster.View) []cluster.Group {
 	return slices.DeleteFunc(slices.Clone(v.Groups()), func(g cluster.Group) bool { return g.Owners[0] != r.store.Self.UID })
 }
 
-// Round raises the horizon, the GC watermark, of a group at all its owners. It has three steps: all owners close
-// the partitions to older writes, each merges what the others have, and all record the horizon.
+// RunRound advances the horizon (the GC watermark) of a group of partitions at all their owners. It has three
+// steps: all owners close the partitions to older writes, each merges the others' records, and all record the
+// horizon.
 //
-// Partitions of which an owner lost data, or for whose records it has no space, are left out, so that they do not
-// hold up the others. So are those that move: what their new owners have pulled must not be purged elsewhere.
-// If the rest would take too long, some are left for the next rounds.
+// Partitions for which an owner has lost data or lacks disk space are left out, so that they do not block the
+// others. Moving partitions are left out too, because records that the new owners have streamed must not be purged
+// elsewhere. If the remaining partitions would take too long, some are left for later rounds.
 func (r *Repair) Round(v *cluster.View, g cluster.Group) error { return r.runRound(v, g, 0) }
 
-// runRound is Round. If again is not 0, it repeats that horizon instead of choosing a new one.
+// runRound implements RunRound. If repeatHorizon is not 0, the round uses that horizon instead of choosing a new
+// one.
 func (r *Repair) runRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) error {
 	if defences.MovePause {
 		g.Partitions = g.Partitions.Without(v.InMove)
@@ -127,7 +133,8 @@ func (r *Repair) runRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 		part.Partitions = r.nextRoundPartitions(v, g)
 		lost, err := r.tryRound(v, part, repeatHorizon)
 		if errors.Is(err, errMergeTooSlow) {
-			continue // r.next now gives fewer partitions.
+			// Try again. nextRoundPartitions now returns fewer partitions.
+			continue
 		}
 		if errors.Is(err, errs.NoSpace) {
 			refusals++
@@ -143,9 +150,9 @@ func (r *Repair) runRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 	return errs.Closed
 }
 
-// tryRound takes all owners through each step, this node last, so that no closed timestamp rests on
-// its clock alone. Any failure ends the round; closed timestamps stay. lost is what an owner gave as
-// its reason to refuse a step.
+// tryRound takes all owners through each step of a round. This node goes last, so that no closed timestamp depends
+// on its clock alone. Any failure ends the round, but closed timestamps stay raised. lost holds the partitions for
+// which an owner rejected a step.
 func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) (lost ring.Set, err error) {
 	if r.cluster.ClockWrong() {
 		return nil, errs.ClockSkew
@@ -164,15 +171,17 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 	}
 	actors := make([]uint64, len(g.Owners))
 	closedAt := run.Now()
-	var slowest time.Duration // of the merges
+	var slowest time.Duration // duration of the slowest merge
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord} {
-		// An owner that was killed since its merge would be left with a lower horizon than the others.
+		// Check that all owners are still there. An owner that was killed after its merge would end up with a lower
+		// horizon than the others.
 		if m.Step == replica.RoundRecord && slowest > recheckAfter && defences.AllOwners {
 			if err := r.keepRoundAlive(m, r.store.Self.UID); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded) {
 				return nil, err
 			}
 		}
-		if m.Step == replica.RoundRecord && repeatHorizon == 0 { // A horizon has one list of actors, so a repeated one gets none.
+		if m.Step == replica.RoundRecord && repeatHorizon == 0 {
+			// Each horizon has exactly one list of actors, so send no new list when repeating a horizon.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
@@ -193,12 +202,13 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 	return nil, nil
 }
 
-// awaitStep asks an owner for a step of the round of g until it is done. A merge of one partition
-// may take any time while it advances. A round that has taken long also outlasts a short outage.
+// awaitStep repeats a step's request to one owner until the step is done. The merge of a single partition may take
+// any time as long as it makes progress. A round that has already run for a long time also waits out a short
+// outage.
 func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, closedAt time.Time) (replica.RoundReply, error) {
 	began := run.Now()
 	reminded := run.Now()
-	var done uint64 // the progress of a merge, of fullMergeProgress
+	var done uint64 // merge progress, from 0 to fullMergeProgress
 	merging := m.Step == replica.RoundMerge
 	divisible := merging && g.Partitions.Len() > 1 && defences.ShortRounds
 	for tries := 1; ; tries++ {
@@ -226,7 +236,8 @@ func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, clo
 		case divisible && estimateHolds && whole-took > longMergeTime:
 			r.roundSizes.adjustToMergeTime(g, whole, false)
 			return reply, errMergeTooSlow
-		case divisible && done == 0 && tries == stepTries: // Older versions tell no progress.
+		case divisible && done == 0 && tries == stepTries:
+			// Older versions do not report progress, so assume that the round is too large.
 			r.roundSizes.adjustToMergeTime(g, roundSizeFactor*targetMergeTime, false)
 			return reply, err
 		case tries == stepTries || !r.life.Pause(retryPause):
@@ -235,8 +246,8 @@ func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, clo
 	}
 }
 
-// keepRoundAlive asks all owners but one for their merge, which keeps the round alive there. It fails
-// unless all have merged.
+// keepRoundAlive sends the merge step to all owners other than except, which keeps the round from expiring there.
+// It returns an error unless all of them have finished merging.
 func (r *Repair) keepRoundAlive(m replica.RoundStep, except uint64) error {
 	var unfinished error
 	m.Step = replica.RoundMerge
@@ -253,15 +264,18 @@ func (r *Repair) keepRoundAlive(m replica.RoundStep, except uint64) error {
 	return unfinished
 }
 
-// chooseHorizon gives a stamp below all writes and counted hints that may be on their way.
+// chooseHorizon returns a timestamp below all writes and sloppy-quorum hints that may still be in flight.
 func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, error) {
 	m.Step, m.Horizon = replica.RoundFloor, r.store.Clock.In(-r.life.MaxClockOffset-r.life.MaxRequest)
-	if len(m.Owners) == 1 { // No other clock checks this one, so the horizon stays below all future stamps.
+	if len(m.Owners) == 1 {
+		// No other owner checks this node's clock, so keep the horizon below all timestamps that the node may still
+		// issue.
 		m.Horizon = min(m.Horizon, r.store.Clock.Last())
 	}
 	for i := 0; i < len(v.Nodes) && v.Sloppy && defences.ClosedHints; i++ {
 		if v.Standing(i).Joining {
-			continue // A joining member takes no counted hints.
+			// A joining member accepts no sloppy-quorum hints.
+			continue
 		}
 		reply, err := r.AskStep(v.Nodes[i].UID, m)
 		if err != nil {
@@ -272,7 +286,7 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 	return m.Horizon, nil
 }
 
-// AskStep has a member, which may be this node, do one step. Steps may be repeated.
+// RequestStep makes a member, which may be this node, perform one step of a horizon round. Steps may be repeated.
 func (r *Repair) AskStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
 	m.To, m.Stamp = uid, r.store.Clock.Now()
 	if uid == r.store.Self.UID {
@@ -280,12 +294,13 @@ func (r *Repair) AskStep(uid uint64, m replica.RoundStep) (replica.RoundReply, e
 		return reply, errs.FromStatus(reply.Status)
 	}
 	a := r.sendStep(uid, &m)
-	reply, err := replica.DecodeRoundReply(a.Body) // Even a refusal is decoded, since it may tell what is lost.
+	// Decode the reply even after an error, because a rejection may list the lost partitions.
+	reply, err := replica.DecodeRoundReply(a.Body)
 	return reply, cmp.Or(a.Err, err)
 }
 
-// sendStep asks another member for a step, which gets more time whenever a slow disk has needed that. A merge is
-// answered in time whatever the disk does.
+// sendStep sends a round's step to another member. The timeout adapts to a slow disk, except for the merge step,
+// which replies in time regardless of the disk.
 func (r *Repair) sendStep(uid uint64, m *replica.RoundStep) cluster.Answer {
 	to := r.cluster.View().Node(uid)
 	if to == nil || m.Step == replica.RoundMerge {
@@ -299,22 +314,22 @@ func (r *Repair) sendStep(uid uint64, m *replica.RoundStep) cluster.Answer {
 	return a
 }
 
-// To raise a horizon every owner writes to its disk. So the rounds of an idle cluster repeat
-// the horizon that they have, which writes nothing. Their merges still bring the driver what
-// only other owners have taken, and then it is not idle any more.
+// Advancing a horizon makes every owner write to disk. So an idle cluster's rounds repeat the current horizon,
+// which writes nothing. Their merges still bring the driver any writes that only other owners accepted, after which
+// the driver is no longer idle.
 //
-// After the last write the horizon is raised twice. A copy of a directory that was made between
-// the first round's closing and its merge may lack a delete, and only a horizon above that closed timestamp
-// exposes it (rule: older-copy).
+// After the last write the horizon advances twice. A copy of a data directory made between the first round's close
+// and merge steps may lack a delete, and only a horizon above its closed timestamp exposes it as stale (rule:
+// older-copy).
 
-// recentHorizons has, by partition, the last two horizons that this node's rounds have set in an epoch.
+// recentHorizons holds, for each partition, the last two horizons that this node's rounds set in one epoch.
 type recentHorizons struct {
 	sync.Mutex
 	epoch          uint64
 	last, previous []uint64
 }
 
-// record takes in a round that has ended.
+// record stores the horizon of a finished round.
 func (h *recentHorizons) record(v *cluster.View, partitions ring.Set, horizon uint64) {
 	h.Lock()
 	defer h.Unlock()
@@ -330,7 +345,8 @@ func (h *recentHorizons) record(v *cluster.View, partitions ring.Set, horizon ui
 	}
 }
 
-// lowest gives the lowest of each among some partitions; 0 where there was no such round.
+// lowest returns the minimum of the last horizons and of the previous horizons of the partitions. A result is 0 if
+// some partition has had no such round.
 func (h *recentHorizons) lowest(v *cluster.View, partitions ring.Set) (last, before uint64) {
 	h.Lock()
 	defer h.Unlock()
@@ -346,13 +362,13 @@ func (h *recentHorizons) lowest(v *cluster.View, partitions ring.Set) (last, bef
 	return last, before
 }
 
-// idleRoundsPerInterval is how many rounds that only repeat a horizon a node drives in roundInterval. With several
-// data centres it has hundreds of groups. It then drives enough for each to come up within maxIdleIntervals, or the
-// horizon's age would raise an alarm.
+// idleRoundsPerInterval is how many rounds for idle groups a node drives per roundInterval. With several data
+// centres a node has hundreds of groups. It then drives enough rounds to reach each group within maxIdleIntervals,
+// so that the horizon's age raises no alarm.
 const idleRoundsPerInterval, maxIdleIntervals = 6, 20
 
-// dueGroups are the groups for the next rounds: all whose horizon is to rise, and the idle ones
-// whose turn it is.
+// dueGroups returns the groups for the next rounds: all groups whose horizon should advance, and some idle groups
+// in rotation.
 func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
 	groups := r.Driven(v)
 	first, idle := *turn, 0
@@ -370,7 +386,7 @@ func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
 	return due
 }
 
-// idleHorizon is the horizon of a group if raising it is of no use, else 0.
+// idleHorizon returns a group's current horizon if advancing it would be useless, and 0 otherwise.
 func (r *Repair) idleHorizon(v *cluster.View, g cluster.Group) uint64 {
 	last, before := r.recentHorizons.lowest(v, g.Partitions)
 	raisedTwiceSinceLastWrite := before > r.store.Clock.UsedUntil()
@@ -380,8 +396,8 @@ func (r *Repair) idleHorizon(v *cluster.View, g cluster.Group) uint64 {
 	return 0
 }
 
-// runRoutineRound runs the round of a group that is due, and raises the horizon only if that is
-// of use.
+// runRoutineRound runs a group's periodic round. It advances the horizon only if that is useful, and otherwise
+// repeats it.
 func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
 	if horizon := r.idleHorizon(v, g); horizon != 0 {
 		return r.runRound(v, g, horizon)
@@ -401,31 +417,31 @@ func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
 	return r.Round(v, g)
 }
 
-// After an outage a merge may have to read all that is stored, and whatever ends a round loses
-// its work. So a round takes only as many partitions as are merged in a short time, those with the
-// lowest horizons first (rule: short-rounds). Horizons are durable, so this goes on after a restart.
+// After an outage a merge may have to read all stored data, and an interrupted round loses its work. So a round
+// includes only as many partitions as can be merged quickly, starting with the lowest horizons (rule:
+// short-rounds). Horizons are durable, so the progress survives a restart.
 
 const (
-	// targetMergeTime is how long one owner's merge should take. One of several partitions is given up
-	// as soon as it is seen to need another longMergeTime.
+	// targetMergeTime is how long one owner's merge should take. A merge of several partitions is abandoned once
+	// its estimated remaining time exceeds longMergeTime.
 	targetMergeTime, longMergeTime = 20 * time.Second, time.Minute
-	// roundSizeFactor bounds the factor by which a round is larger than the one before. It is that much
-	// smaller after a merge that did not end and told no progress.
+	// roundSizeFactor is the largest factor by which a round grows from one run to the next. A round shrinks by
+	// this factor after a merge that neither finished nor reported progress.
 	roundSizeFactor = 8
-	// fullMergeProgress is the progress of a merge that has fetched everything.
+	// fullMergeProgress is the progress value of a finished merge.
 	fullMergeProgress = 1 << 40
 )
 
-// errMergeTooSlow ends a round that is to begin again with fewer partitions.
+// errMergeTooSlow aborts a round so that it restarts with fewer partitions.
 var errMergeTooSlow = errors.New("the merge takes too long")
 
-// roundSizes has how many partitions a round takes, for the groups in which that is not all.
+// roundSizes holds the maximum number of partitions per round, for the owner groups that have such a limit.
 type roundSizes struct {
 	sync.Mutex
 	byOwners map[uint64]int
 }
 
-// ownersKey names a group. UIDs are random.
+// ownersKey returns a map key for a group of owners. UIDs are random, so their sum is a good hash.
 func ownersKey(owners []uint64) (key uint64) {
 	for _, uid := range owners {
 		key += uid
@@ -433,7 +449,7 @@ func ownersKey(owners []uint64) (key uint64) {
 	return key
 }
 
-// nextRoundPartitions gives those of the partitions of g that its next round takes.
+// nextRoundPartitions returns the partitions of g to include in its next round, preferring the lowest horizons.
 func (r *Repair) nextRoundPartitions(v *cluster.View, g cluster.Group) ring.Set {
 	r.roundSizes.Lock()
 	size := r.roundSizes.byOwners[ownersKey(g.Owners)]
@@ -454,8 +470,8 @@ func (s *roundSizes) isLimited(g cluster.Group) bool {
 	return s.byOwners[ownersKey(g.Owners)] != 0
 }
 
-// adjustToMergeTime takes in that the slowest merge of a round took, or would have taken, so long. Only a round
-// that was given up makes the next one smaller: on a slow disk even the smallest one takes long.
+// adjustToMergeTime updates g's round size from the actual or estimated duration of the slowest merge. Only an
+// abandoned round reduces the size, because on a slow disk even the smallest round takes long.
 func (s *roundSizes) adjustToMergeTime(g cluster.Group, merge time.Duration, ended bool) {
 	s.Lock()
 	defer s.Unlock()
@@ -464,15 +480,16 @@ func (s *roundSizes) adjustToMergeTime(g cluster.Group, merge time.Duration, end
 	switch old, limited := s.byOwners[key]; {
 	case !ended:
 		s.byOwners[key] = size
-	case limited && old > g.Partitions.Len(): // The round could have taken more partitions than there were.
+	case limited && old > g.Partitions.Len():
+		// The limit exceeds the number of partitions, so it is no longer needed.
 		delete(s.byOwners, key)
 	case limited:
 		s.byOwners[key] = max(old, size)
 	}
 }
 
-// mergeProgress tells how much of a merge with so many others is done, of fullMergeProgress, when the one with
-// the given index is compared up to the token end.
+// mergeProgress returns a merge's progress, from 0 to fullMergeProgress. others is the number of peers, and the
+// peer at index has been compared up to the token end.
 func mergeProgress(v *cluster.View, partitions ring.Set, index, others int, end uint64) uint64 {
 	var done float64
 	for p := range partitions.All() {

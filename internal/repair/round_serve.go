@@ -20,21 +20,22 @@ import (
 )
 
 const (
-	// roundIdleTimeout is how long a round waits for the next word of its driver.
+	// roundIdleTimeout is how long an owner keeps a round without hearing from the node that drives it.
 	roundIdleTimeout = 10 * time.Minute
-	// mergeTries is how often one piece of a merge is tried, unless the round has taken long.
+	// mergeTries is how often one chunk of a merge is tried. A round that is older than longMergeTime gets more
+	// tries.
 	mergeTries = 5
-	// maxRounds bounds the rounds that one node takes part in at a time.
+	// maxRounds limits the number of rounds that one node takes part in at a time.
 	maxRounds = 1024
 )
 
-// activeRounds are those that this node has begun and not yet recorded.
+// activeRounds holds the rounds in which this node has done the first step but not yet recorded the horizon.
 type activeRounds struct {
 	sync.Mutex
 	byID map[uint64]*roundState
 }
 
-// A roundState is what an owner keeps of one, from the first step until it records the horizon.
+// A roundState is an owner's state of one horizon round, from the first step until it records the horizon.
 type roundState struct {
 	horizon    uint64
 	partitions ring.Set
@@ -42,11 +43,13 @@ type roundState struct {
 	began      time.Time
 	expires    atomic.Int64 // in Unix nanoseconds
 
-	progress atomic.Uint64 // of the merge, up to fullMergeProgress
-	merging  atomic.Bool   // the merge has begun
-	merged   chan struct{} // closed when it has ended, and the two fields below are set
+	progress atomic.Uint64 // merge progress, from 0 to fullMergeProgress
+	merging  atomic.Bool   // set once the merge has started
+	// merged is closed when the merge has ended and mergeErr and unstored are set.
+	merged   chan struct{}
 	mergeErr error
-	unstored ring.Set // the partitions of which its last piece had records to fetch, if a full volume has ended it
+	// unstored is set if a full disk ended the merge. It holds the partitions that differed in the last chunk.
+	unstored ring.Set
 }
 
 func (x *roundState) expired() bool { return run.Now().UnixNano() > x.expires.Load() }
@@ -62,10 +65,11 @@ func (r *Repair) serveRound(q cluster.Request) {
 	q.Reply(p.Append(nil), nil)
 }
 
-// doStep does this node's part in one step. It waits for a merge until the deadline.
+// doStep performs one step of a horizon round on this node. It waits for a merge until the deadline at most.
 func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
 	v := r.cluster.View()
-	partitions := v.Ring.Select(ring.Set(m.Partitions).Has) // The message may have actors behind the bitmap.
+	// Keep only the bits of real partitions, because the message may append actors to the bitmap.
+	partitions := v.Ring.Select(ring.Set(m.Partitions).Has)
 	isGroup := func(g cluster.Group) bool {
 		return slices.Equal(g.Owners, m.Owners) && partitions.Without(g.Partitions).Len() == 0
 	}
@@ -74,7 +78,8 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 	switch {
 	case m.Epoch != v.Number:
 		err = errs.Stale
-	case !r.cluster.Trusted(): // A higher closed timestamp would hide that this directory is an older copy (rule: older-copy).
+	case !r.cluster.Trusted():
+		// Raising the closed timestamp now could hide that this node's data directory is stale (rule: older-copy).
 		err = errs.NotReady
 	case m.Step == replica.RoundFloor && !v.Sloppy:
 		err = errs.Invalid
@@ -85,7 +90,8 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 	case m.Step == replica.RoundPromise:
 		dot.Actor, err = r.closeForRound(m, partitions)
 		if errors.Is(err, errs.Damaged) {
-			p.Lost = r.store.Damage.Incomplete() // All are named, or the driver would learn them a few at a time.
+			// Report all incomplete partitions, so that the driver does not discover them a few at a time.
+			p.Lost = r.store.Damage.Incomplete()
 		}
 	case m.Step == replica.RoundHeal:
 		err = r.closeForRecovery(partitions, m.Horizon)
@@ -100,13 +106,14 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 	return p
 }
 
-// closeForRound is the first step. It gives this node's causal actor if all its earlier ones have
-// ended behind the horizon, else 0.
+// closeForRound performs a round's first step, which raises the closed timestamps. It returns this node's causal
+// actor if all its earlier actors ended below the horizon, and 0 otherwise.
 func (r *Repair) closeForRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
 	x := &roundState{horizon: m.Horizon, partitions: partitions, generation: r.store.Moment(m.Epoch), began: run.Now(), merged: make(chan struct{})}
 	x.extendExpiry()
 	switch {
-	case m.Horizon > r.store.Clock.In(-r.life.MaxRequest): // Writes below that horizon may still be on their way.
+	case m.Horizon > r.store.Clock.In(-r.life.MaxRequest):
+		// Writes below the proposed horizon may still be in flight.
 		return 0, errs.ClockSkew
 	case partitions.Overlaps(r.store.Damage.Incomplete()):
 		return 0, errs.Damaged
@@ -131,8 +138,8 @@ func (r *Repair) closeForRound(m *replica.RoundStep, partitions ring.Set) (actor
 	return actor, nil
 }
 
-// continueRound does the second or the third step. It tells the progress of a merge, and the partitions for
-// which that has found no space.
+// continueRound performs a round's merge or record step. For a merge it returns the progress, and the partitions
+// that did not fit on the disk.
 func (r *Repair) continueRound(m *replica.RoundStep, partitions ring.Set, deadline time.Time) (progress uint64, unstored ring.Set, err error) {
 	r.rounds.Lock()
 	x := r.rounds.byID[m.Round]
@@ -147,7 +154,7 @@ func (r *Repair) continueRound(m *replica.RoundStep, partitions ring.Set, deadli
 		return 0, nil, errs.Damaged
 	case m.Step == replica.RoundMerge:
 		x.extendExpiry()
-		// The wait ends early, so that the answer arrives in time.
+		// Stop waiting before the deadline, so that the reply arrives in time.
 		err = r.awaitMerge(x, m.Owners, deadline.Add(-r.life.MaxRequest/4))
 		if errors.Is(err, errs.NoSpace) {
 			unstored = x.unstored
@@ -157,7 +164,8 @@ func (r *Repair) continueRound(m *replica.RoundStep, partitions ring.Set, deadli
 	return 0, nil, r.recordHorizon(x, m)
 }
 
-// recordHorizon is the third step.
+// recordHorizon performs a round's last step, which stores the new horizon. It fails unless the merge has
+// succeeded.
 func (r *Repair) recordHorizon(x *roundState, m *replica.RoundStep) error {
 	if _, err := run.Wait(r.life.Context(), run.Now(), x.merged); err != nil || x.mergeErr != nil {
 		return errs.Invalid
@@ -171,7 +179,7 @@ func (r *Repair) recordHorizon(x *roundState, m *replica.RoundStep) error {
 	return nil
 }
 
-// isHorizonRecorded reports whether the partitions have this horizon, or a later one, already.
+// isHorizonRecorded reports whether all the partitions already have this horizon or a later one.
 func (r *Repair) isHorizonRecorded(partitions ring.Set, horizon uint64) bool {
 	for p := range partitions.All() {
 		if r.store.Horizons.At(p).Recorded < horizon {
@@ -181,7 +189,8 @@ func (r *Repair) isHorizonRecorded(partitions ring.Set, horizon uint64) bool {
 	return true
 }
 
-// awaitMerge starts the merge of a round, once, and waits for it. Overloaded means: ask again.
+// awaitMerge starts the round's merge if necessary, and waits for it. errs.Overloaded means that the caller should
+// ask again.
 func (r *Repair) awaitMerge(x *roundState, owners []uint64, deadline time.Time) error {
 	begun := x.merging.Swap(true)
 	if !begun {
@@ -204,14 +213,15 @@ func (r *Repair) awaitMerge(x *roundState, owners []uint64, deadline time.Time) 
 	return errs.NotReady
 }
 
-// mergeFromOtherOwners fetches, durably, what each other owner has of the partitions whose sums are not equal.
-// That includes records above the new horizon, which may have overwritten a delete below it. If
-// the round expires, what was fetched stays, and the next round has less to do.
+// mergeFromOtherOwners fetches and syncs the other owners' records of the partitions whose checksums differ. It
+// includes records above the new horizon, which may have overwritten a delete below it. If the round expires, the
+// fetched records stay, and the next round has less to do.
 func (r *Repair) mergeFromOtherOwners(x *roundState, owners []uint64) error {
 	v := r.cluster.View()
 	others := r.otherOwners(owners)
 	upTo := x.horizon
-	if r.isHorizonRecorded(x.partitions, x.horizon) { // A round that repeats a horizon looks for what is new above it.
+	if r.isHorizonRecorded(x.partitions, x.horizon) {
+		// A round that repeats a horizon serves to find new writes above that horizon.
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {
@@ -232,10 +242,11 @@ func (r *Repair) mergeFromOtherOwners(x *roundState, owners []uint64) error {
 				failed = 0
 				x.progress.Store(mergeProgress(v, chunk.Partitions, i, len(others), result.End))
 			}
-			if r.store.Place().Number != x.generation.Epoch { // The round can no longer be recorded.
+			if r.store.Place().Number != x.generation.Epoch {
+				// The epoch has changed, so the round's horizon can no longer be recorded.
 				return errs.Stale
 			}
-			// A merge that has run for long has much to lose, so it gets more tries.
+			// A long-running merge has more work to lose, so it gets more tries.
 			outOfTries := failed >= mergeTries && run.Since(x.began) < longMergeTime
 			if x.expired() || outOfTries {
 				return errs.NotReady

@@ -12,19 +12,19 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// checksumFanout is the number of parts into which partitions with unequal sums are split for the next
-// question. With 4,096 partitions there are at most three questions.
+// checksumFanout is the number of parts into which a set of partitions with unequal checksums is split for the next
+// request. 4,096 partitions need at most three requests.
 const checksumFanout = 64
 
-// checksumOffsets have, by partition, another owner's sum minus this node's.
+// checksumOffsets maps a partition to a peer's checksum minus this node's checksum.
 type checksumOffsets map[int]sums.Sum
 
-// findUnequalPartitions gives those of the partitions in which the member uid may have logged other records than
-// this node, from the horizon up to a stamp (rule: equal-sums). That includes all of which a sum is
-// unknown, or for which the member gives no answer, as older versions do.
+// findUnequalPartitions returns the partitions in which the member uid may have logged different records than this
+// node, between the horizon and the timestamp upTo (rule: equal-sums). This includes partitions whose checksum is
+// unknown, or for which the member does not answer, as older versions do not.
 //
-// Sums that differ by their offset in harmless count as equal, and offsets that no longer hold are deleted
-// there. A round takes no such proof, and passes nil. found has the offsets of the unequal sums.
+// Checksums that differ by exactly their offset in harmless count as equal, and outdated offsets are deleted from
+// harmless. A horizon round needs stronger proof, and passes nil. found holds the offsets of the unequal checksums.
 func (r *Repair) findUnequalPartitions(v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, harmless checksumOffsets) (_ ring.Set, found checksumOffsets) {
 	if !defences.Sums {
 		return partitions, nil
@@ -86,7 +86,8 @@ func addPartitions(set ring.Set, chunk []store.PartitionSum) {
 	}
 }
 
-// requestChecksums gives the member's sum for each chunk of the partitions that own has.
+// requestChecksums asks a member for its checksums of the partitions in own. It returns one total for every chunk
+// partitions.
 func (r *Repair) requestChecksums(v *cluster.View, uid uint64, own []store.PartitionSum, upTo uint64, chunk int) (theirs []sums.Sum, err error) {
 	partitions := v.Ring.NewSet()
 	addPartitions(partitions, own)
@@ -107,7 +108,7 @@ func (r *Repair) requestChecksums(v *cluster.View, uid uint64, own []store.Parti
 	return theirs, nil
 }
 
-// serveChecksums is the other end of requestChecksums.
+// serveChecksums answers a request from requestChecksums.
 func (r *Repair) serveChecksums(v *cluster.View, q *replica.AskSums) ([]byte, error) {
 	switch {
 	case q.Epoch != v.Number:

@@ -16,25 +16,26 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// CloseUpTo raises the closed timestamp to a stamp, or as far as the counted hints here allow,
-// durably, and gives it. If the deadline passes first it fails with Overloaded.
+// CloseUpTo durably raises the closed timestamp of hints towards to, keeping it below every stored sloppy-quorum
+// hint, and returns the result. It fails with errs.Overloaded if the deadline passes first.
 func (h *Hints) CloseUpTo(to uint64, deadline time.Time) (uint64, error) {
 	return h.runInLoop(deadline, func() (uint64, error) { return h.closeUpTo(to) })
 }
 
-// isClosed reports whether a counted hint comes too late. A closed timestamp that was lost may have been as high as the
-// time, until the heal sets a new one.
+// isClosed reports whether a sloppy-quorum hint with this timestamp is too old to accept. If the closed timestamp
+// was lost, every hint is rejected until recovery sets a new one.
 func (h *Hints) isClosed(stamp uint64) bool {
 	return stamp <= h.closedStamp || h.store.Damage.KeysLost()
 }
 
-// KeepsCounted reports whether there may be counted hints here.
+// MayHoldSloppyHints reports whether this node may have undelivered sloppy-quorum hints.
 func (h *Hints) KeepsCounted(deadline time.Time) bool {
 	lowest, err := h.runInLoop(deadline, h.lowestSloppyStamp)
 	return err != nil || lowest != math.MaxUint64
 }
 
-// lowestSloppyStamp is the least sloppyStamp of all hints.
+// lowestSloppyStamp returns the lowest timestamp of any stored sloppy-quorum hint, or math.MaxUint64 if there is
+// none.
 func (h *Hints) lowestSloppyStamp() (uint64, error) {
 	if h.minSloppyIsStale {
 		lowest := uint64(math.MaxUint64)
@@ -69,28 +70,29 @@ func (h *Hints) closeUpTo(to uint64) (uint64, error) {
 	return min(h.closedStamp, limit), nil
 }
 
-// sloppyStamp is the stamp that a hint keeps the closed timestamp below: the greatest one there is,
-// unless the hint is counted.
+// sloppyStamp returns the lowest timestamp in a sloppy-quorum hint, which the closed timestamp must stay below. It
+// returns math.MaxUint64 for an ordinary hint.
 func sloppyStamp(hint *replica.Hint) uint64 {
 	if !hint.Counted {
 		return math.MaxUint64
 	}
-	stamp, _ := store.LowestStamp(&hint.KeyRecord) // The record was checked when it came in.
+	stamp, _ := store.LowestStamp(&hint.KeyRecord) // The record was validated when it arrived.
 	return stamp
 }
 
-// A counted hint may be the only copy of a write, and its owner may have handed the partition
-// over without it. So when the owners change it becomes a hint for each old and new one. Other
-// hints are of writes that owners have, and which moved with the rest (rule: hints-follow).
+// A sloppy-quorum hint may be the only copy of a write, and its owner may have handed the partition over without
+// that write. So when the owners change, the hint is readdressed to every old and new owner. Ordinary hints are
+// not, because other owners have their writes, which move with the partition (rule: hints-follow).
 
 const (
-	// readdressBytes bounds the hints that are readdressed with one sync.
+	// readdressBytes limits the total size of the hints that are readdressed with one sync.
 	readdressBytes = 64 << 10
-	// readdressRetryDelay is the pause after a failure.
+	// readdressRetryDelay is the delay after readdressing has failed.
 	readdressRetryDelay = time.Second
 )
 
-// needsReaddressing reports whether a hint is counted and its key's owners have changed since.
+// needsReaddressing reports whether hint is a sloppy-quorum hint whose key has changed owners since the hint's
+// epoch.
 func needsReaddressing(place *store.Place, hint *replica.Hint) bool {
 	if !hint.Counted || !place.Movable() {
 		return false
@@ -99,7 +101,8 @@ func needsReaddressing(place *store.Place, hint *replica.Hint) bool {
 	return ownersChanged && defences.Readdress
 }
 
-// readdress deals with outdated hints, and deletes what is kept for nodes that are no members.
+// readdress redirects sloppy-quorum hints to their keys' current owners, and deletes the hints and dirty marks for
+// former members.
 func (h *Hints) readdress() {
 	v := h.cluster.View()
 	isMember := v != nil && v.Self >= 0
@@ -123,7 +126,8 @@ func (h *Hints) readdress() {
 	}
 }
 
-// readdressAll replaces the hints that are outdated, or for a node that is gone. It goes on after a group has failed.
+// readdressAll scans the outbox and passes to readdressBatch the hints that need readdressing or whose owner is
+// gone. It continues after a batch has failed.
 func (h *Hints) readdressAll(v *cluster.View, gone func(uint64) bool) (failed error) {
 	var keys [][]byte
 	var size int64
@@ -144,8 +148,8 @@ func (h *Hints) readdressAll(v *cluster.View, gone func(uint64) bool) (failed er
 	return cmp.Or(h.readdressBatch(v, keys), failed)
 }
 
-// readdressBatch deletes hints and, in the same group of the log, keeps the outdated ones among them for
-// all who hold their keys now. What this node holds itself it stores first.
+// readdressBatch deletes the hints with the given outbox keys. In the same WAL write, it copies each hint that
+// needs readdressing to all nodes that now store its key. Records that belong on this node are applied first.
 func (h *Hints) readdressBatch(v *cluster.View, keys [][]byte) (err error) {
 	g := outboxBatch{index: map[string]int{}, readdressed: true}
 	own := store.Write{Epoch: v.Number, Source: replica.Counted}
@@ -161,7 +165,8 @@ func (h *Hints) readdressBatch(v *cluster.View, keys [][]byte) (err error) {
 		h.handoff.Kept(hint.Target, -1, -e.Size())
 		g.deltas = append(g.deltas, backlogDelta{hint.Target, -1, -e.Size()})
 		if !needsReaddressing(v.Place, &hint) {
-			continue // The hint is for a node that is gone, and the owners have its write.
+			// The hint is for a former member, and the current owners already have its write.
+			continue
 		}
 		for _, i := range v.Holders(v.Partition(hint.Key)) {
 			if i == v.Self {
@@ -187,7 +192,8 @@ func (h *Hints) readdressBatch(v *cluster.View, keys [][]byte) (err error) {
 	return err
 }
 
-// applyLocally delivers hints to this node. As from any owner, Behind is a final answer.
+// applyLocally writes hinted records to this node's replica. As with any owner, the status Behind is final and not
+// an error.
 func (h *Hints) applyLocally(w *store.Write) error {
 	err := h.store.TakeAndWait(w)
 	open := func(a replica.ManyAnswer) bool { return a.Status != replica.OK && a.Status != replica.Behind }

@@ -15,28 +15,34 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A delivery is one message to an owner, of hints or of marks.
+// A delivery is one message to an owner. It carries either hints or dirty marks.
 type delivery struct {
-	owner     uint64
-	hints     []store.Entry           // their keys and versions when they were read
-	sloppy    bool                    // all of them are, or none
-	marks     map[replica.Mark]uint64 // and how often each had been set
-	worked    time.Duration           // to read the hints
-	bytes     int                     // of the message
-	step      pace.Step
-	allowance *pace.Allowance // that the step is from
+	owner uint64
+	// hints holds the outbox keys of the hints, and their versions when they were read.
+	hints []store.Entry
+	// sloppy is set if the hints are sloppy-quorum hints. A message never mixes the two kinds.
+	sloppy bool
+	// marks maps each dirty mark in the message to the number of times that it had been set.
+	marks  map[replica.Mark]uint64
+	worked time.Duration // time spent processing the hints
+	bytes  int           // size of the message
+	step   pace.Step
+	// allowance is the adaptive timeout that step was taken from.
+	allowance *pace.Allowance
 	answer    cluster.Answer
-	shared    []*delivery // the hints of other owners that travel with these: see share
+	// shared lists the identical hints for other owners that this message also delivers. See addSharedHints.
+	shared []*delivery
 }
 
-// A hintCursor walks once over the hints for one owner.
+// A hintCursor iterates once over the hints for one owner.
 type hintCursor struct {
-	next  func() (store.Entry, error, bool)
-	stop  func()
-	ahead store.Entry // if present: read, and not yet sent
+	next func() (store.Entry, error, bool)
+	stop func()
+	// ahead, if present, is a hint that has been read but not yet sent.
+	ahead store.Entry
 }
 
-// deliverDueHints sends the next messages to each owner that is due for one.
+// deliverDueHints sends the next messages to each owner whose delivery is due.
 func (h *Hints) deliverDueHints() {
 	up := func(owner uint64) bool {
 		n := h.liveNode(owner)
@@ -52,7 +58,7 @@ func (h *Hints) deliverDueHints() {
 			h.handleDeliveryFailure(owner)
 		}
 	}
-	// An idle cursor would keep tables on disk that have been compacted since.
+	// Close idle cursors, which would keep obsolete tables on disk after a compaction.
 	for _, owner := range slices.Sorted(maps.Keys(h.cursors)) {
 		if n, _, _ := h.handoff.Pending(owner); n == 0 || !up(owner) {
 			h.closeCursor(owner)
@@ -60,7 +66,7 @@ func (h *Hints) deliverDueHints() {
 	}
 }
 
-// liveNode is the owner, or the member that replaced it, if it is up.
+// liveNode returns the given owner, or the member that replaced it. It returns nil if that node is down.
 func (h *Hints) liveNode(owner uint64) *cluster.Node {
 	if v := h.cluster.View(); v != nil {
 		return v.Reach(v.Successor(owner))
@@ -68,8 +74,9 @@ func (h *Hints) liveNode(owner uint64) *cluster.Node {
 	return nil
 }
 
-// sendToOwner sends hints up to the credit or, with a credit of 0, the owner's marks. It may also leave that until
-// a message that is on its way has been answered; the owner stays busy so long. It reports false after a failure.
+// sendToOwner sends up to credit bytes of hints, or the owner's dirty marks if credit is 0. It may instead send
+// nothing until a message in flight is answered, and the owner stays busy until then. It returns false after a
+// failure.
 func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	to := h.liveNode(owner)
 	f := h.inFlightTo(owner)
@@ -77,7 +84,8 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	switch {
 	case to == nil:
 		return false
-	case credit == 0 && f.marks: // The marks are on their way already.
+	case credit == 0 && f.marks:
+		// The dirty marks are already in flight.
 		return true
 	case credit > 0 && (!f.windowOpen() || walkAwaitsAnswers):
 		return true
@@ -134,8 +142,8 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	return true
 }
 
-// fillBatch reads at least one hint into q, and more up to the credit, unless all that are left are on their way.
-// It reports whether it could.
+// fillBatch reads hints into q up to credit bytes. It reads at least one, unless all remaining hints are in flight.
+// It returns false after a read error, or if the owner has no hints.
 func (h *Hints) fillBatch(d *delivery, q *replica.Batch, credit int) bool {
 	c, resumed := h.cursors[d.owner]
 	if !resumed {
@@ -165,14 +173,16 @@ func (h *Hints) fillBatch(d *delivery, q *replica.Batch, credit int) bool {
 	case len(q.Records) > 0 || h.inFlightTo(d.owner).messages > 0:
 		return true
 	case resumed:
-		return h.fillBatch(d, q, credit) // The cursor is closed by now, so this walks from the beginning.
+		// The cursor has reached the end and is closed, so this call scans from the beginning.
+		return h.fillBatch(d, q, credit)
 	}
-	n, _, size := h.handoff.Pending(d.owner) // A whole walk has found no hint, so these counts are wrong.
+	// A full scan found no hint, so the backlog counters are wrong. Reset them.
+	n, _, size := h.handoff.Pending(d.owner)
 	h.handoff.Kept(d.owner, -n, -size)
 	return false
 }
 
-// peek reads the owner's next hint into c.ahead, which is not present at the end.
+// peek reads the owner's next hint into c.ahead. At the end of the outbox, c.ahead.Present is false.
 func (c *hintCursor) peek(owner uint64) (replica.Hint, error) {
 	for !c.ahead.Present {
 		e, err, ok := c.next()
@@ -194,8 +204,8 @@ func (h *Hints) closeCursor(owner uint64) {
 	}
 }
 
-// handleDeliveryFailure has the delivery to an owner begin again after a pause. All messages of a flight that fail count
-// as one failure.
+// handleDeliveryFailure restarts the delivery to an owner after a backoff. Messages that were in flight together
+// count as one failure.
 func (h *Hints) handleDeliveryFailure(owner uint64) {
 	h.closeCursor(owner)
 	if f := h.inFlightTo(owner); f.messages > 0 {
@@ -206,8 +216,8 @@ func (h *Hints) handleDeliveryFailure(owner uint64) {
 	delete(h.inFlight, owner)
 }
 
-// handleDeliveryReply deletes what an owner has confirmed, unless it was written again meanwhile, and
-// notes the owner's credit.
+// handleDeliveryReply deletes the hints and dirty marks that an owner has confirmed, unless they were rewritten in
+// the meantime. It also records the owner's flow-control credit.
 func (h *Hints) handleDeliveryReply(d *delivery) {
 	f := h.inFlightTo(d.owner)
 	f.remove(d)
@@ -224,7 +234,8 @@ func (h *Hints) handleDeliveryReply(d *delivery) {
 		return
 	}
 	if err != nil {
-		reply.Statuses = make([]replica.Status, d.hintCount()) // Without the defence a failure counts as OK for all.
+		// A test has disabled the safety rule, so treat every hint as confirmed.
+		reply.Statuses = make([]replica.Status, d.hintCount())
 	}
 	began := run.Now()
 	deletes, size, retry := h.collectConfirmed(d, reply.Statuses)
@@ -250,14 +261,16 @@ func (h *Hints) handleDeliveryReply(d *delivery) {
 		return
 	}
 	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.Rest(pace.CatchUp, d.worked))
-	if len(d.hints) > 0 { // Marks that are known already pass no log, so their answer must not widen the window.
+	if len(d.hints) > 0 {
+		// Only replies to hints adjust the window. An owner answers known dirty marks without a WAL write, which would
+		// look misleadingly fast.
 		f.window.Answered(d.answer.Took, d.worked+reply.Credit.After, h.store.Throttle.Crowded())
 	}
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }
 
-// collectConfirmed gives the entries that delete the hints which are done with, their size, and
-// whether others have to be sent again.
+// collectConfirmed returns the outbox entries that delete the delivered or permanently rejected hints, and the size
+// of these hints. retry is true if other hints must be sent again.
 func (h *Hints) collectConfirmed(d *delivery, statuses []replica.Status) (deletes []store.Entry, size int64, retry bool) {
 	for i, sent := range d.hints {
 		if i%yieldEvery == 0 {
@@ -269,7 +282,8 @@ func (h *Hints) collectConfirmed(d *delivery, statuses []replica.Status) (delete
 		case status == replica.OK:
 			h.Counts.Delivered.Add(1)
 		case status == replica.Behind, misdirected && !d.sloppy:
-			// The refusal is final. A misdirected hint that is counted stays, since it may be the only copy.
+			// The rejection is final. A misdirected sloppy-quorum hint is kept instead, because it may be the only
+			// copy of its write.
 			h.Counts.Refused.Add(1)
 		default:
 			retry = true
@@ -281,7 +295,8 @@ func (h *Hints) collectConfirmed(d *delivery, statuses []replica.Status) (delete
 			continue
 		}
 		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && needsReaddressing(h.store.Place(), &hint) {
-			retry = true // The new owners need the hint too, so it stays for readdress.
+			// The key's new owners need the hint too, so keep it until it is readdressed.
+			retry = true
 			continue
 		}
 		deletes = append(deletes, store.Entry{Key: e.Key, Version: e.Version})
@@ -293,19 +308,21 @@ func (h *Hints) collectConfirmed(d *delivery, statuses []replica.Status) (delete
 	return deletes, size, retry
 }
 
-// maxInFlightBytes bounds the hints that are on their way to one owner, but for the last message.
+// maxInFlightBytes limits the size of the unanswered messages to one owner. The last message may exceed it.
 const maxInFlightBytes = 4 << 20
 
-// A inFlightState is the messages that are on their way to one owner. They come from one walk over the hints, so no
-// hint is in two of them: the next walk begins when all are answered.
+// An inFlightState tracks the unanswered messages to one owner. They come from one scan of the outbox, and the next
+// scan starts only when all are answered, so no hint is in flight twice.
 type inFlightState struct {
 	window   pace.Window
-	step     pace.Step // of the last message
+	step     pace.Step // timeout step of the last message
 	messages int
 	bytes    int
-	marks    bool // one of them has marks
-	failed   bool // one has failed; the pause begins when the rest are answered
-	// unreached are the owners to which this one has failed to pass hints on, in this walk.
+	// marks is set while a message with dirty marks is in flight.
+	marks bool
+	// failed is set if a message has failed. The backoff starts when the other messages are answered.
+	failed bool
+	// unreached lists the owners to which this owner has failed to forward hints during the current scan.
 	unreached []uint64
 }
 
@@ -341,12 +358,13 @@ func (f *inFlightState) remove(d *delivery) {
 	}
 }
 
-// After a link was down, each owner behind it is owed the same writes. So hints go to one owner of a far data centre
-// at a time, and name the others there for which this node keeps the same record. That owner passes them on, and
-// brings their answers back. A hint is still deleted only on the word of its own owner (rule: hint-until-held).
-// An owner with a slow log has no part in this, or it would set the pace for all.
+// After the link to a remote data centre was down, each owner there has missed the same writes. So hints are sent
+// to one of these owners at a time, with a list of the others that need the same record. That owner forwards the
+// hints and returns their replies. A hint is still deleted only when its own owner confirms it (rule:
+// hint-until-held). An owner with a slow WAL is served separately, so that it does not slow down the others.
 
-// isRemoteLinkBusy reports whether hints are going to another member of the far data centre that n is in.
+// isRemoteLinkBusy reports whether n must wait because hints are being delivered to another member of its remote
+// data centre.
 func (h *Hints) isRemoteLinkBusy(owner uint64, n *cluster.Node) bool {
 	if n.Near || n.Degraded || h.isDeliveringTo(owner) {
 		return false
@@ -361,15 +379,15 @@ func (h *Hints) isRemoteLinkBusy(owner uint64, n *cluster.Node) bool {
 	return false
 }
 
-// isDeliveringTo reports whether a walk over an owner's hints has begun, and is not answered to its end.
+// isDeliveringTo reports whether a scan of an owner's hints is in progress or still has unanswered messages.
 func (h *Hints) isDeliveringTo(owner uint64) bool {
 	f := h.inFlight[owner]
 	awaitsAnswers := f != nil && f.messages > 0
 	return h.cursors[owner] != nil || awaitsAnswers
 }
 
-// addSharedHints finds the hints of other owners that can travel with the batch of d. It adds a delivery to d for each of
-// those owners, and gives their shares in the same order.
+// addSharedHints finds the other owners in the recipient's data centre that have hints identical to records in q.
+// It adds a delivery to d.shared for each such owner, and returns their shares of the batch in the same order.
 func (h *Hints) addSharedHints(d *delivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
 	canPassOn := !to.Near && !to.Degraded && to.SparesLinks()
 	if !canPassOn || q.Counted {
@@ -401,16 +419,18 @@ func (h *Hints) addSharedHints(d *delivery, to *cluster.Node, q *replica.Batch) 
 	return shares
 }
 
-// findIdenticalHint gives the key and version of an owner's hint, if that has just the record r.
+// findIdenticalHint returns the outbox key and version of the owner's hint for r's key. kept is true if that is an
+// ordinary hint with exactly the record r.
 func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (twin store.Entry, kept bool) {
-	e, _ := h.store.ReadOutbox((&replica.Hint{Target: owner, KeyRecord: r}).StoreKey()) // After an error e is not present.
+	// After a read error, e.Present is false.
+	e, _ := h.store.ReadOutbox((&replica.Hint{Target: owner, KeyRecord: r}).StoreKey())
 	hint, err := replica.DecodeHint(e.Key, e.Value)
 	found := e.Present && err == nil
 	kept = found && !hint.Counted && hint.Same(r.Record)
 	return store.Entry{Key: e.Key, Version: e.Version}, kept
 }
 
-// hintCount is how many hints d has, with those that it shares.
+// hintCount returns the number of hints in d, including the shared hints for other owners.
 func (d *delivery) hintCount() int {
 	n := len(d.hints)
 	for _, s := range d.shared {
@@ -419,8 +439,9 @@ func (d *delivery) hintCount() int {
 	return n
 }
 
-// collectConfirmedShares gives the entries that delete the shared hints which their owners have confirmed, and what
-// that takes off their backlogs. An owner that has failed gets no more in this walk, since it may hang.
+// collectConfirmedShares returns the outbox entries that delete the confirmed shared hints, and the amounts to
+// subtract from their owners' backlogs. An owner that failed gets no more shared hints during this scan, because it
+// may be hanging.
 func (h *Hints) collectConfirmedShares(d *delivery, statuses []replica.Status) (deletes []store.Entry, counts []backlogDelta) {
 	for _, s := range d.shared {
 		done, size, retry := h.collectConfirmed(s, statuses)

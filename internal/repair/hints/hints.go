@@ -20,20 +20,20 @@ import (
 )
 
 const (
-	// maxInboxBytes bounds the hints that wait to be stored. Beyond it they become marks.
+	// maxInboxBytes limits the size of the hints that wait to be stored. Further hints become dirty marks.
 	maxInboxBytes = 8 << 20
-	// pollEvery is how often the loop looks whether an owner is back.
+	// pollEvery is how often the loop checks whether an owner is back up.
 	pollEvery = 250 * time.Millisecond
-	// Hints are gathered for batchDelay, to share a sync, or for urgentBatchDelay if somebody
-	// waits. The delay also keeps the loop from racing with the log in a simulation.
+	// batchDelay is how long hints are collected so that they share one sync. urgentBatchDelay applies if a caller
+	// is waiting. The delay also keeps the loop from racing with the WAL in a simulation.
 	batchDelay, urgentBatchDelay = 20 * time.Millisecond, 2 * time.Millisecond
 	// yieldEvery is how many hints are stored or deleted before other goroutines get a turn.
 	yieldEvery = 16
 )
 
-// Hints are those that one node keeps.
+// Hints stores and delivers the hints of one node.
 type Hints struct {
-	// Counts are for kvstore.Metrics.
+	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct{ Kept, Counted, Delivered, Refused, Dropped, Yielded atomic.Uint64 }
 
 	life    *run.Life
@@ -46,50 +46,62 @@ type Hints struct {
 		inbox
 	}
 	pending atomic.Pointer[map[uint64]Backlog]
-	debt    pace.Debt // of pending
+	// debt tracks how long pending has been non-empty.
+	debt pace.Debt
 
-	yielder run.Courtesy // lets other goroutines run: see yieldEvery
+	// yielder lets other goroutines run after every yieldEvery hints.
+	yielder run.Courtesy
 
-	// Owned by loop.
-	handoff          *replica.Handoff
-	marks            map[replica.Mark]uint64   // those on disk, and how often each was set
-	cursors          map[uint64]*hintCursor    // by owner
-	inFlight         map[uint64]*inFlightState // by owner
-	closedStamp      uint64                    // no counted hint is taken at or below it; durable
-	minSloppyStamp   uint64                    // no counted hint here is stamped below it
-	minSloppyIsStale bool                      // lowest may be too low by now
-	addressedFor     uint64                    // the epoch that all hints and marks are addressed for: see readdress
-	readdressAfter   time.Time                 // it is not tried again before
+	// The remaining fields are owned by the loop goroutine.
+	handoff *replica.Handoff
+	// marks maps each dirty mark on disk to the number of times that it was set.
+	marks    map[replica.Mark]uint64
+	cursors  map[uint64]*hintCursor    // by owner UID
+	inFlight map[uint64]*inFlightState // by owner UID
+	// closedStamp is the durable timestamp at or below which sloppy-quorum hints are rejected.
+	closedStamp uint64
+	// minSloppyStamp is a lower bound on the timestamps of the stored sloppy-quorum hints.
+	minSloppyStamp uint64
+	// minSloppyIsStale is set if hints were removed, so that minSloppyStamp may be too low.
+	minSloppyIsStale bool
+	// addressedFor is the epoch for whose owners all hints and dirty marks are addressed. See readdress.
+	addressedFor uint64
+	// readdressAfter is the earliest time at which readdress runs again after a failure.
+	readdressAfter time.Time
 }
 
-// An inbox is the work that waits for the loop.
+// An inbox holds the work that other goroutines have queued for the loop.
 type inbox struct {
 	writes  []*missedWrite
-	bytes   int // of writes
+	bytes   int // total size of writes
 	marks   map[replica.Mark]bool
 	answers []*delivery
-	calls   []func() // see runInLoop
+	calls   []func() // queued by runInLoop
 }
 
-// A missedWrite is to be kept for some owners.
+// A missedWrite is a write that must be stored as a hint for some owners.
 type missedWrite struct {
 	replica.KeyRecord
-	owners  []uint64
-	epoch   uint64 // in which the owners were chosen
-	forward bool   // to a fallback, if there is one
+	owners []uint64
+	// epoch is the epoch in which the owners were chosen.
+	epoch uint64
+	// forward is set if the hint should be stored on a fallback node when one is available.
+	forward bool
 	sloppy  bool
-	refused replica.Status       // why a counted one was not kept
-	done    func(replica.Status) // nil if nobody waits
+	// refused is the reason why a sloppy-quorum hint was not stored.
+	refused replica.Status
+	done    func(replica.Status) // nil if no caller waits for the result
 }
 
-// A Backlog is what is kept for one owner: hints, their size on disk, and marks.
+// A Backlog describes what is stored for one owner: the number of hints, their size on disk, and the number of
+// partitions marked dirty.
 type Backlog struct {
 	Hints      int
 	Bytes      int64
 	Partitions int
 }
 
-// Open counts what earlier starts left. limit bounds the bytes kept for each owner.
+// Open scans the stored hints and returns a Hints. limit is the maximum number of bytes to store for each owner.
 func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h *Hints, err error) {
 	h = &Hints{life: life, store: st, cluster: cl, wake: run.NewSignal(), urgent: run.NewSignal(),
 		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*hintCursor{},
@@ -109,7 +121,8 @@ func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h 
 		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil {
 			h.handoff.Kept(hint.Target, 1, e.Size())
 			h.minSloppyStamp = min(h.minSloppyStamp, sloppyStamp(&hint))
-			if hint.Counted { // It may be the only copy of an acknowledged write.
+			if hint.Counted {
+				// A sloppy-quorum hint may be the only copy of an acknowledged write, so it counts as data.
 				st.JoinFence.HasData()
 			}
 		} else if mark, err := replica.DecodeMark(e.Key); err == nil {
@@ -125,44 +138,44 @@ func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h 
 // Start begins to store and deliver hints.
 func (h *Hints) Start() { h.life.Go(h.loop) }
 
-// Keep has an acknowledged write kept for the owners that did not confirm it: at the first
-// live fallback, else here. It copies the record and never blocks.
+// Keep stores an acknowledged write as a hint for the owners that did not confirm it. The hint goes to the first
+// live fallback node, or stays on this node. Keep copies the record and never blocks.
 func (h *Hints) Keep(rec replica.KeyRecord, owners []uint64) {
 	if len(owners) > 0 && defences.Hints {
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, forward: true})
 	}
 }
 
-// KeepHere is Keep without a fallback.
+// KeepHere is like Keep, but always stores the hint on this node.
 func (h *Hints) KeepHere(rec replica.KeyRecord, owners []uint64) {
 	h.enqueue(missedWrite{KeyRecord: rec, owners: owners})
 }
 
-// Count keeps a counted hint here, for a write that is made in an epoch. done, which must
-// not block, gets OK when the hint is durable.
+// KeepSloppy stores a sloppy-quorum hint on this node, for a write made in the given epoch. It calls done, which
+// must not block, with OK once the hint is durable.
 func (h *Hints) Count(epoch uint64, rec replica.KeyRecord, owners []uint64, done func(replica.Status)) {
 	status := h.store.Accepts()
 	switch {
 	case status != replica.OK:
 		done(status)
 	case h.store.Place().Number != epoch && !h.store.Place().Movable():
-		// The owners may have changed, and hints follow them only in epochs that are Movable.
+		// The owners may have changed, and hints are readdressed only in epochs that are Movable.
 		done(replica.NotReady)
 	case h.store.Damage.Replacing():
-		// The closed timestamp was lost with the old directory.
+		// This node replaces a lost data directory, and does not know the old closed timestamp.
 		done(replica.NotReady)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, sloppy: true, done: done})
 	}
 }
 
-// Pending is what is kept for each member, by UID. It must not be modified.
+// Pending returns the backlog for each member, by UID. The caller must not modify the map.
 func (h *Hints) Pending() map[uint64]Backlog { return *h.pending.Load() }
 
-// Age is for how long this node has kept hints or marks without a break.
+// Age returns how long this node has continuously held undelivered hints or dirty marks.
 func (h *Hints) Age() time.Duration { return h.debt.Age(run.Now()) }
 
-// Has reports whether a hint of the key, or a mark of its partition, is kept for an owner.
+// Has reports whether this node holds, for the given owner, a hint for the key or a dirty mark for its partition.
 func (h *Hints) Has(key []byte, owner uint64) (hint, mark bool) {
 	for _, uid := range append(h.store.Place().Predecessors(owner), owner) {
 		a, _ := h.store.ReadOutbox((&replica.Hint{Target: uid, KeyRecord: replica.KeyRecord{Key: key}}).StoreKey())
@@ -173,7 +186,7 @@ func (h *Hints) Has(key []byte, owner uint64) (hint, mark bool) {
 	return hint, mark
 }
 
-// serveHint keeps hints for another coordinator, and answers when they are durable.
+// serveHint stores hints for another coordinator, and replies when they are durable.
 func (h *Hints) serveHint(r cluster.Request) {
 	q, err := replica.DecodeHintRequest(r.Body)
 	v := r.Admit(err, q.To, q.Epoch, q.Stamp)
@@ -200,7 +213,7 @@ func (h *Hints) serveHint(r cluster.Request) {
 	}
 }
 
-// enqueue hands a write to the loop, or marks its partition if the inbox is full.
+// enqueue queues a write for the loop. If the inbox is full, it marks the write's partition dirty instead.
 func (h *Hints) enqueue(w missedWrite) {
 	both := slices.Concat(w.Key, w.Value)
 	n := len(w.Key)
@@ -214,7 +227,8 @@ func (h *Hints) enqueue(w missedWrite) {
 		if !full {
 			in.writes = append(in.writes, &w)
 			in.bytes += size
-		} else if !w.sloppy { // A counted hint is refused instead, since a mark does not keep the write.
+		} else if !w.sloppy {
+			// A dirty mark does not preserve the write, so a sloppy-quorum hint is only rejected.
 			for _, uid := range w.owners {
 				in.marks[h.dirtyMarkFor(uid, w.Key)] = true
 			}
@@ -229,7 +243,7 @@ func (h *Hints) dirtyMarkFor(owner uint64, key []byte) replica.Mark {
 	return replica.Mark{Target: owner, Partition: uint32(h.store.Place().Partition(key))}
 }
 
-// postToInbox adds to the inbox and wakes the loop.
+// postToInbox calls add with the inbox locked, and wakes the loop.
 func (h *Hints) postToInbox(urgent bool, add func(*inbox)) {
 	h.mu.Lock()
 	add(&h.mu.inbox)
@@ -241,8 +255,8 @@ func (h *Hints) postToInbox(urgent bool, add func(*inbox)) {
 	}
 }
 
-// runInLoop has the loop call f, and waits for the result. If the deadline passes first it fails
-// with Overloaded.
+// runInLoop runs f on the loop goroutine and waits for the result. It fails with errs.Overloaded if the deadline
+// passes first.
 func (h *Hints) runInLoop(deadline time.Time, f func() (uint64, error)) (uint64, error) {
 	type result struct {
 		n   uint64
@@ -262,7 +276,7 @@ func (h *Hints) runInLoop(deadline time.Time, f func() (uint64, error)) (uint64,
 	return r.n, cmp.Or(err, r.err)
 }
 
-// loop runs until the node stops. What is in the inbox then is still stored.
+// loop stores and delivers hints until the node stops. It processes the inbox once more before it returns.
 func (h *Hints) loop() {
 	for h.processInbox(); !h.life.Stopped(); h.processInbox() {
 		h.awaitWork()
@@ -272,7 +286,8 @@ func (h *Hints) loop() {
 	}
 }
 
-// awaitWork waits until a delivery is due, or until work has come in and more had time to.
+// awaitWork blocks until a delivery is due or new work arrives. After new work, it waits briefly for more to batch
+// with it.
 func (h *Hints) awaitWork() {
 	ctx := h.life.Context()
 	jitter := h.store.Self.Jitter()
@@ -295,7 +310,7 @@ func (h *Hints) awaitWork() {
 	}
 }
 
-// processInbox does all that can be done now.
+// processInbox handles the queued replies, writes and calls, and then sends the hints that are due.
 func (h *Hints) processInbox() {
 	h.wake.Clear()
 	h.urgent.Clear()
@@ -307,20 +322,22 @@ func (h *Hints) processInbox() {
 	for _, d := range in.answers {
 		h.handleDeliveryReply(d)
 	}
-	// The writes are sorted, so that a simulation does not depend on their order within one instant.
+	// Sort the writes, so that a simulation does not depend on the order of simultaneous arrivals.
 	slices.SortFunc(in.writes, func(a, b *missedWrite) int { return cmp.Or(bytes.Compare(a.Key, b.Key), a.Dot.Compare(b.Dot)) })
-	keptHere := slices.DeleteFunc(in.writes, h.forwardToFallback) // forward sends the others away.
+	// forwardToFallback sends writes to other nodes, and only the remaining writes are stored here.
+	keptHere := slices.DeleteFunc(in.writes, h.forwardToFallback)
 	h.save(keptHere, in.marks)
 	h.readdress()
-	for _, call := range in.calls { // A call must see the hints that came in before it.
+	for _, call := range in.calls {
+		// Run the calls after saving, because a call must see the hints that were queued before it.
 		call()
 	}
 	h.deliverDueHints()
 	h.publishBacklogs()
 }
 
-// forwardToFallback sends a write to the first live fallback, unless that is this node, and reports
-// whether it did. If the fallback does not keep it, it comes back to the inbox.
+// forwardToFallback sends a write to the first live fallback node, unless that is this node, and reports whether it
+// did. If the fallback fails to store the hint, the write is queued here again.
 func (h *Hints) forwardToFallback(w *missedWrite) bool {
 	if !w.forward {
 		return false
@@ -338,7 +355,8 @@ func (h *Hints) forwardToFallback(w *missedWrite) bool {
 		owner := v.Node(w.owners[0])
 		nearOwner := owner != nil && owner.Centre == n.Centre
 		if !n.Near && !nearOwner {
-			continue // In a third data centre the hint would cross a link twice.
+			// A hint stored in a third data centre would cross between data centres twice.
+			continue
 		}
 		q := replica.HintRequest{Targets: w.owners, Request: replica.Request{To: n.UID, Epoch: w.epoch, Stamp: h.store.Clock.Now(), Key: w.Key, Record: w.Record}}
 		if !n.Up() {
@@ -356,7 +374,7 @@ func (h *Hints) forwardToFallback(w *missedWrite) bool {
 	return false
 }
 
-// publishBacklogs brings Pending up to date.
+// publishBacklogs updates the map that Pending returns.
 func (h *Hints) publishBacklogs() {
 	all := map[uint64]Backlog{}
 	v := h.cluster.View()

@@ -13,32 +13,33 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// No hints are added to a log in which clients wait for more than MaxRequest/walDelayDivisor.
+// Ordinary hints are not written while clients wait longer than MaxRequest/walDelayDivisor for the WAL.
 const walDelayDivisor = 16
 
-// A outboxBatch collects the entries that are written with one sync.
+// An outboxBatch collects the outbox entries that are written with one sync.
 type outboxBatch struct {
 	entries []store.Entry
-	index   map[string]int // in entries, by key
-	deltas  []backlogDelta // one for each hint
-	// readdressed says that the hints are here already, for other owners, and so cannot be refused.
+	// index maps a key to its position in entries.
+	index  map[string]int
+	deltas []backlogDelta // one for each hint
+	// readdressed is set if the hints were already accepted for other owners, and so must not be rejected.
 	readdressed bool
 }
 
-// put adds an entry whose key is not in the group yet.
+// put adds an entry whose key is not in the batch yet.
 func (g *outboxBatch) put(e store.Entry) {
 	g.index[string(e.Key)] = len(g.entries)
 	g.entries = append(g.entries, e)
 }
 
-// A backlogDelta is what a hint has added to the backlog of its owner.
+// A backlogDelta is a change to the number and size of the hints stored for one owner.
 type backlogDelta struct {
 	owner uint64
 	hints int
 	bytes int64
 }
 
-// save stores hints, joined with those of the same key and owner, and marks.
+// save writes hints and dirty marks to disk. Each hint is merged with any existing hint for the same key and owner.
 func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 	g := outboxBatch{entries: make([]store.Entry, 0, len(writes)), index: make(map[string]int, len(writes)), deltas: make([]backlogDelta, 0, len(writes))}
 	busy := h.walIsBusy()
@@ -49,10 +50,12 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 		}
 		for _, uid := range w.owners {
 			if uid == h.store.Self.UID {
-				continue // A disk that did not take the write would not take a hint of it either.
+				// If this node's disk rejected the write, it would reject a hint too.
+				continue
 			}
 			if w.sloppy && w.epoch < h.addressedFor {
-				h.addressedFor = 0 // The hint is for the owners of an earlier epoch, so readdress has to look again.
+				// The hint is for the owners of an earlier epoch, so readdress must scan again.
+				h.addressedFor = 0
 			}
 			var status replica.Status
 			switch {
@@ -69,7 +72,7 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 			if status == replica.OK {
 				continue
 			}
-			// A mark does not keep the write, so it cannot take the place of a counted hint.
+			// A dirty mark does not preserve the write, so it cannot replace a sloppy-quorum hint.
 			if w.sloppy && defences.CountedRoom {
 				w.refused = status
 			} else {
@@ -89,9 +92,8 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 	}
 }
 
-// walIsBusy reports whether clients' writes wait long for the log, or will soon be refused.
-// With N = 3 and one owner away, hints add half as many bytes again; a mark is one small
-// record for a whole partition.
+// walIsBusy reports whether client writes wait long for the WAL, or will soon be rejected. With N = 3 and one owner
+// down, hints add 50% to the WAL traffic, while a dirty mark is one small record per partition.
 func (h *Hints) walIsBusy() bool {
 	if !defences.HintYield {
 		return false
@@ -99,14 +101,15 @@ func (h *Hints) walIsBusy() bool {
 	return !h.store.Engine().Spare() || h.store.Throttle.Delay() > h.life.MaxRequest/walDelayDivisor
 }
 
-// ownerIsFull reports whether an owner has said that it takes no values. Hints for it would only fill this volume too, until
-// a round made them too old. A mark lasts, and tells the owner what it lacks.
+// ownerIsFull reports whether an owner has announced that its disk is full. Hints for it would only fill this
+// node's disk too, until the horizon passed them. A dirty mark does not expire, and tells the owner which
+// partitions to repair.
 func (h *Hints) ownerIsFull(owner uint64) bool {
 	n := h.cluster.View().Node(owner)
 	return n != nil && n.Full
 }
 
-// addToBatch puts a hint into the group, or says why it cannot.
+// addToBatch adds a hint to g. It returns OK, or the reason why the hint was rejected.
 func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 	key := hint.StoreKey()
 	if len(key) > lsm.MaxKeyBytes {
@@ -133,7 +136,8 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 			if err != nil {
 				return replica.Invalid
 			}
-			if kept.Counted { // The older epoch decides whether the joined hint has to be readdressed.
+			if kept.Counted {
+				// Keep the older epoch, which decides whether the merged hint must be readdressed.
 				hint.Counted = true
 				hint.Epoch = min(hint.Epoch, kept.Epoch)
 			}
@@ -166,7 +170,7 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 	return replica.OK
 }
 
-// commit writes the group, together with those marks that are new.
+// commit writes the batch, together with the dirty marks that are not on disk yet.
 func (h *Hints) commit(g *outboxBatch, marks map[replica.Mark]bool) error {
 	var added []replica.Mark
 	for _, m := range sortedMarks(marks) {
@@ -192,16 +196,17 @@ func (h *Hints) commit(g *outboxBatch, marks map[replica.Mark]bool) error {
 	return nil
 }
 
-// subtractFromBacklogs takes hints out of the backlogs.
+// subtractFromBacklogs subtracts each delta from its owner's backlog.
 func (h *Hints) subtractFromBacklogs(counts []backlogDelta) {
 	for _, c := range counts {
 		h.handoff.Kept(c.owner, -c.hints, -c.bytes)
 	}
 }
 
-// markEntry is the entry that sets or deletes a mark.
+// markEntry returns the outbox entry that sets or deletes a dirty mark.
 func (h *Hints) markEntry(m replica.Mark, present bool) store.Entry {
-	e, _ := h.store.ReadOutbox(m.StoreKey()) // A mark that cannot be read counts as never written.
+	// Treat a mark that cannot be read as never written.
+	e, _ := h.store.ReadOutbox(m.StoreKey())
 	e.Present = present
 	return e
 }
