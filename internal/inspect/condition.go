@@ -13,32 +13,35 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// conditionTimeout is how long a member may take to answer and still count towards a quorum.
+// conditionTimeout is how long a member may take to report its status and still be counted as available for
+// quorums.
 const conditionTimeout = 500 * time.Millisecond
 
-// A Condition is how one member stands. Its fields are those of kvstore.MemberStatus.
+// A Condition is the status of one member. Fields without a comment are documented in kvstore.MemberStatus.
 type Condition struct {
 	Partitions, Primary, Lacking int
 	SafeToStop                   bool
-	// Replacement says that an empty node has answered in the member's place.
+	// Replacement is set if an empty node with the member's name replied instead of the member.
 	Replacement bool
-	// OtherGrants says that it has answered, and that its grants are not those of this node.
+	// OtherGrants is set if the member replied and its access grants differ from this node's.
 	OtherGrants bool
-	// Links are those from the member, as far as it has told them.
+	// Links holds the connections to other members that this member reported.
 	Links []Link
 
-	reply        *replica.ConditionReply // nil if it did not answer
-	pendingHints int                     // hints and marks that others keep for it
-	busy         bool                    // it answered, but only that it is overloaded
+	reply *replica.ConditionReply // nil if the member did not reply
+	// pendingHints counts the hints and dirty marks that other nodes hold for the member.
+	pendingHints int
+	// busy is set if the member replied only that it is overloaded.
+	busy bool
 }
 
-// Silent reports whether the member did not tell its condition.
+// Silent reports whether the member failed to respond to the status request.
 func (c *Condition) Silent() bool { return c.reply == nil && !c.busy }
 
-// Refuses reports whether the member says that it takes no writes.
+// RefusesWrites reports whether the member said that it currently rejects writes.
 func (c *Condition) Refuses() bool { return c.reply != nil && c.reply.Refuses }
 
-// Incomplete are the partitions of which the member says that it has lost data.
+// Incomplete returns the partitions for which the member reports possible data loss.
 func (c *Condition) Incomplete() ring.Set {
 	if c.reply == nil {
 		return nil
@@ -46,7 +49,7 @@ func (c *Condition) Incomplete() ring.Set {
 	return c.reply.Incomplete
 }
 
-// A quorumRisk is how near a partition is to having no quorum.
+// A quorumRisk describes how close a partition is to losing its quorum.
 type quorumRisk int
 
 const (
@@ -60,8 +63,8 @@ func (c *Condition) countsForQuorum(p int) bool {
 	return c.reply != nil && !c.reply.Refuses && !ring.Set(c.reply.Incomplete).Has(p)
 }
 
-// StalledAfter is the delay of a log from which it counts as down, and not as slow: writes are then
-// about to miss their deadline.
+// StalledAfter returns the WAL latency above which a node counts as down rather than slow, because writes are about
+// to miss their deadline.
 func (in *Inspector) StalledAfter() time.Duration { return in.life.MaxRequest / 2 }
 
 func (in *Inspector) encodeCondition(v *cluster.View, key []byte) []byte {
@@ -88,8 +91,8 @@ func (in *Inspector) encodeCondition(v *cluster.View, key []byte) []byte {
 	return p.Append(nil)
 }
 
-// Conditions gives the condition of each member, in the order of v.Nodes, the number of
-// partitions that lose their quorum if one more member goes, and how many of those have none now.
+// Conditions returns the status of each member, in the order of v.Nodes. atRisk is the number of partitions that
+// would have no quorum if one more member failed, and noQuorum is how many of them have no quorum already.
 func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Condition, atRisk, noQuorum int) {
 	all = make([]Condition, len(v.Nodes))
 	own := make(chan cluster.Answer, 1)
@@ -100,7 +103,7 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 	for i, a := range in.cluster.AskAll(v, replica.OpCondition, []byte(withGrants), own, deadline)(ctx) {
 		all[i].busy = a.Epoch > 0 && a.Err == errs.Overloaded
 		all[i].Replacement = v.Nodes[i].Replacement(a)
-		// An older version is there, but does not say what it lacks.
+		// A member that runs an older version counts as up, although it cannot report missing data.
 		if p, err := cluster.Decode(a, decodeConditionWithGrants); err == nil || err == errs.Older {
 			all[i].reply, all[i].OtherGrants = &p.ConditionReply, p.grants != in.grants()
 			for _, k := range p.Kept {
@@ -122,7 +125,8 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 			c := &all[i]
 			c.Partitions++
 			if c.reply == nil || ring.Set(c.reply.Incomplete).Has(p) || ring.Set(c.reply.Needed).Has(p) {
-				c.Lacking++ // one that is silent may come back with nothing
+				// An unresponsive member counts as lacking the partition, because it may come back empty.
+				c.Lacking++
 			}
 		}
 		risk := assessPartition(v, v.Ring.Owners(p), p, all)
@@ -141,7 +145,8 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 		switch s := v.Standing(i); {
 		case s.Joining && !s.Leaving && s.Goal.Weight > 0:
 			all[i].Lacking = max(all[i].Lacking, 1)
-		case s.Leaving && !s.Lost && !s.Joining: // its leave would stand still
+		case s.Leaving && !s.Lost && !s.Joining:
+			// Stopping a leaving member would stall its handover.
 			all[i].SafeToStop = false
 		}
 	}
@@ -150,8 +155,8 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 	return all, atRisk, noQuorum
 }
 
-// markEssentialVoters clears SafeToStop of members without which most voters would be away: no node that
-// starts would be ready then, and no member could be removed.
+// markEssentialVoters clears SafeToStop for members whose shutdown would leave no majority of the voters. Without a
+// majority, no starting node becomes ready and no member can be removed.
 func markEssentialVoters(v *cluster.View, all []Condition) {
 	var responding []int
 	for i := range all {
@@ -164,8 +169,8 @@ func markEssentialVoters(v *cluster.View, all []Condition) {
 	}
 }
 
-// assessPartition clears SafeToStop of those old, or new, owners that partition p cannot do without, and gives
-// the danger that p is in.
+// assessPartition returns how close partition p is to losing its quorum, and clears SafeToStop for the owners that
+// p depends on. side holds either the old or the new owners.
 func assessPartition(v *cluster.View, side []int32, p int, all []Condition) (risk quorumRisk) {
 	for n, owners := range v.Quorums(side) {
 		serving := 0
@@ -174,12 +179,14 @@ func assessPartition(v *cluster.View, side []int32, p int, all []Condition) (ris
 		for _, i := range owners {
 			if all[i].countsForQuorum(p) {
 				serving++
-			} else if all[i].busy { // not down, but nothing to rely on either
+			} else if all[i].busy {
+				// An overloaded owner is not down, but cannot be relied on either.
 				busy++
 			}
 		}
 		switch {
-		case n > 0 && len(owners) <= 2: // a data centre that never has an owner to spare
+		case n > 0 && len(owners) <= 2:
+			// A data centre with at most two owners never has one to spare, so do not report it as a risk.
 		case serving+busy < majority:
 			risk = quorumLost
 		case serving <= majority:
@@ -190,7 +197,8 @@ func assessPartition(v *cluster.View, side []int32, p int, all []Condition) (ris
 			if all[i].countsForQuorum(p) {
 				left--
 			}
-			if len(owners) == 2 && left > 0 { // what the other one missed, only this one has
+			if len(owners) == 2 && left > 0 {
+				// With two owners, this owner has the only copy of any writes that the other missed.
 				if other := &all[owners[1-j]]; other.pendingHints > 0 || ring.Set(other.reply.Needed).Has(p) {
 					left = 0
 				}
@@ -203,30 +211,30 @@ func assessPartition(v *cluster.View, side []int32, p int, all []Condition) (ris
 	return risk
 }
 
-// An answer carries the sum of a member's grants behind its condition, so that a status takes no second
-// question.
+// A status reply may end with a checksum of the member's access grants, which saves a second request.
 //
-//	replica.ConditionReply | [sum of the grants 8]
+//	replica.ConditionReply | [checksum of the grants 8]
 //
-// Released versions refuse a reply with the sum, so it goes only to those who ask for it.
+// Older versions reject a reply with the checksum, so it is sent only on request.
 
-// withGrants is the key of a request that asks for the sum. Versions that have no grants ignore the key.
+// withGrants is the request key that asks for the checksum of the access grants. Versions without grants ignore the
+// key.
 const withGrants = "g"
 
 const grantsChecksumBytes = 8
 
-// An conditionWithGrants is the reply to such a request.
+// A conditionWithGrants is a status reply followed by the checksum of the member's access grants.
 type conditionWithGrants struct {
 	replica.ConditionReply
-	grants uint64 // 0 if the member has none
+	grants uint64 // 0 if the member has no grants
 }
 
 func appendGrants(reply []byte, sum uint64) []byte {
 	return binary.LittleEndian.AppendUint64(reply, sum)
 }
 
-// decodeConditionWithGrants tells by the length whether there is a sum: the entries that end a ConditionReply have 16
-// bytes each, so a reply with 8 more is none.
+// decodeConditionWithGrants decodes a status reply with or without a checksum. The length tells them apart: a
+// ConditionReply ends in 16-byte entries, so 8 extra bytes make it malformed.
 func decodeConditionWithGrants(b []byte) (a conditionWithGrants, err error) {
 	a.ConditionReply, err = replica.DecodeConditionReply(b)
 	if end := len(b) - grantsChecksumBytes; err == replica.ErrMalformed && end > 0 {
@@ -236,10 +244,10 @@ func decodeConditionWithGrants(b []byte) (a conditionWithGrants, err error) {
 	return a, err
 }
 
-// What follows is what a node must know of the others to judge its own health.
+// The following methods give a node the facts about other members that it needs to assess its own health.
 
-// OthersAreSlow reports whether at least half of the other members that hold data have a slow log.
-// It waits so long for them.
+// OthersAreSlow reports whether at least half of the other live members that store data have a slow WAL. wait
+// limits how long it waits for their replies.
 func (in *Inspector) OthersAreSlow(wait time.Duration) bool {
 	ctx, cancel := context.WithTimeout(in.life.Context(), wait)
 	defer cancel()
@@ -260,7 +268,8 @@ func (in *Inspector) OthersAreSlow(wait time.Duration) bool {
 	return slow > 0 && 2*slow >= len(others)
 }
 
-// OthersRefuse reports whether at least half of the other members that hold data, and have answered, take no writes.
+// OthersRefuseWrites reports whether at least half of the other members reject writes. It counts only members that
+// store data and have replied.
 func (in *Inspector) OthersRefuse(v *cluster.View, answers []cluster.Answer) bool {
 	others := 0
 	refusing := 0
@@ -277,22 +286,25 @@ func (in *Inspector) OthersRefuse(v *cluster.View, answers []cluster.Answer) boo
 	return refusing > 0 && 2*refusing >= others
 }
 
-// KeeperOfMissed names a member that answered that it keeps hints or marks for this node, unless all
-// that answer have missed writes too: overload or a lossy network would turn callers away from all.
-// Only this node's data centre counts, since all of it misses writes while a link is down.
+// HolderOfMissedWrites returns the ID of a member that holds hints or dirty marks for this node, or "".
+//
+// It returns "" if all responding members have missed writes too. Otherwise overload or a lossy network would make
+// every node turn callers away. Only the local data centre is considered, because all its nodes miss writes while
+// the link to another centre is down.
 func (in *Inspector) KeeperOfMissed(v *cluster.View, answers []cluster.Answer) string {
-	keepers := map[uint64]string{} // by the member that has missed writes
+	keepers := map[uint64]string{} // keyed by the UID of the member that missed writes
 	for target, kept := range in.hints.Pending() {
 		if kept.Hints > 0 || kept.Partitions > 0 {
-			keepers[v.Successor(target)] = "" // this node
+			keepers[v.Successor(target)] = "" // "" stands for this node
 		}
 	}
-	var others []uint64 // that hold data, and have answered
+	var others []uint64 // members that store data and have replied
 	for i, a := range answers {
 		if !v.Nodes[i].Near {
 			continue
 		}
-		reply, err := cluster.Decode(a, replica.DecodeConditionReply) // another's silence is no fault of this node
+		// A member that fails to reply does not count against this node.
+		reply, err := cluster.Decode(a, replica.DecodeConditionReply)
 		if err == nil && v.Members[i].Weight > 0 {
 			others = append(others, v.Nodes[i].UID)
 		}

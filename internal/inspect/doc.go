@@ -1,16 +1,16 @@
-// Package inspect asks all members how they are, and draws conclusions for operators.
+// Package inspect collects the status of all members and summarizes it for operators.
 //
-//	how many keys there are; who offers a service           inspect.go
-//	what each member lacks, and whether it may be stopped   condition.go
-//	who keeps what of a key                                 explain.go
-//	how busy each member is                                 load.go
-//	how the members reach each other                        links.go
-//	which settings differ between the members               settings.go
-//	what a change of members would endanger                 risks.go
+//	key counts and service addresses                     inspect.go
+//	missing data, and whether a member is safe to stop   condition.go
+//	the horizons and hints for one key                   explain.go
+//	the load on each member                              load.go
+//	connectivity between members                         links.go
+//	settings that differ between members                 settings.go
+//	the risks of a membership change                     risks.go
 //
 // Rules:
-//   - It changes and repairs nothing.
-//   - A member that does not answer is part of the result, not an error.
+//   - The package changes and repairs nothing.
+//   - An unresponsive member is part of the result, not an error.
 //
-// It calls repair, hints, cluster and store. Only the root package calls it.
+// The package depends on repair, hints, cluster and store. Only the root package imports it.
 package inspect

@@ -9,14 +9,14 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A KeyReport is what one member says about a key, or why it does not.
+// A KeyReport is one member's report about a key, or the error from asking it.
 type KeyReport struct {
 	replica.ExplainReply
 	Err error
 }
 
-// Explain asks each member, in the order of v.Nodes, for its horizon of a key and for the
-// hints and marks that it keeps for the key's owners. It gives a function that waits for them.
+// Explain asks every member for its horizon for key, and for the hints and dirty marks that it holds for the key's
+// owners. The returned function waits for the reports and returns them in the order of v.Nodes.
 func (in *Inspector) Explain(v *cluster.View, key []byte, deadline time.Time) func(context.Context) []KeyReport {
 	own := make(chan cluster.Answer, 1)
 	if !in.store.Go(func() { own <- cluster.Answer{Body: in.encodeKeyReport(v, key)} }) {

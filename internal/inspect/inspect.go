@@ -15,7 +15,7 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// An Inspector asks the other members about their state, and answers for this one.
+// An Inspector queries the status of other members and answers their queries about this node.
 type Inspector struct {
 	life    *run.Life
 	store   *store.Store
@@ -23,14 +23,14 @@ type Inspector struct {
 	hints   *hints.Hints
 	repair  *repair.Repair
 	gauges  Gauges
-	grants  func() uint64 // gives their sum
+	grants  func() uint64 // returns the checksum of the access grants
 	started time.Time
 
-	services     sync.Map // addresses by name
+	services     sync.Map // maps a service name to its address
 	lastKeyCount atomic.Pointer[keyCountEstimate]
 }
 
-// New registers the handlers.
+// New returns an Inspector and registers its request handlers with cl.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges, grants func() uint64) *Inspector {
 	in := &Inspector{life: life, store: st, cluster: cl, hints: hi, repair: re, gauges: g, grants: grants, started: run.Now()}
 	cl.HandleAll(replica.OpCondition, in.encodeCondition)
@@ -41,10 +41,10 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, 
 	return in
 }
 
-// serviceTimeout is how long a member may take to tell the address of a service.
+// serviceTimeout is how long a member may take to report the address of a service.
 const serviceTimeout = 500 * time.Millisecond
 
-// Announce sets the address of one of this node's services; "" is none.
+// Announce sets the address of one of this node's services. An empty addr removes the service.
 func (in *Inspector) Announce(service, addr string) {
 	if addr == "" {
 		in.services.Delete(service)
@@ -60,7 +60,7 @@ func (in *Inspector) encodeServiceAddr(_ *cluster.View, service []byte) []byte {
 	return append(head.AppendHead(nil), addr...)
 }
 
-// Services gives the addresses of a service, by the ids of the members that tell one.
+// Services returns the addresses at which members offer a service, keyed by member ID.
 func (in *Inspector) Services(ctx context.Context, service string) (map[string]string, error) {
 	v := in.cluster.View()
 	if v == nil || v.Self < 0 {
@@ -80,20 +80,21 @@ func (in *Inspector) Services(ctx context.Context, service string) (map[string]s
 	return addrs, nil
 }
 
-// keyCountCacheTTL is how long an estimate of the keys is given again, so that frequent callers cost no messages.
+// keyCountCacheTTL is how long the estimated key count is cached, so that frequent calls cause no extra messages.
 const keyCountCacheTTL = time.Second
 
-// keyCountTimeout is how long members have to answer, beside the time that the network takes. Redis's INFO waits
-// for it, and must not hang with a member.
+// keyCountTimeout is how long members have to report their key counts, in addition to network latency. It is short
+// because the Redis INFO command waits for the result and must not block on a hung member.
 const keyCountTimeout = 80 * time.Millisecond
 
-// A keyCountEstimate is an estimate of the cluster's keys, with when it was made.
+// A keyCountEstimate is a cached estimate of the number of keys in the cluster.
 type keyCountEstimate struct {
 	keys int64
 	at   time.Time
 }
 
-// EstimatedKeys asks the members for their conditions, unless that was done just now, and gives Keys.
+// EstimatedKeys polls the members and returns the estimated number of keys in the cluster. The result is cached
+// briefly.
 func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
 	if v.Alone() || in.life.Closing.Load() {
 		return in.Keys(v, nil)
@@ -109,8 +110,9 @@ func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
 	return c.keys
 }
 
-// Keys is about how many keys the cluster has, by the members that have told theirs and lack no data, or
-// else by this node. One node's share says little, since all keys of a group have the same owners.
+// Keys estimates the number of keys in the cluster from the members that reported a count and have lost no data. If
+// there are none, it extrapolates from this node. That is less accurate, because all keys of a key group have the
+// same owners.
 func (in *Inspector) Keys(v *cluster.View, all []Condition) int64 {
 	counts := func(i int32) bool {
 		return int(i) < len(all) && all[i].reply != nil && all[i].reply.Counted && all[i].Incomplete().Len() == 0

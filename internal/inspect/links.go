@@ -9,19 +9,20 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// opLinks asks a member how it reaches the others. The request is a read request.
+// opLinks asks a member for the state of its connections to the other members. The request is encoded like a read.
+// The reply is:
 //
 //	reply head | (UID 8 | up 8 | round trip 8 | sent 8 | received 8)*
 const opLinks replica.Op = 35
 
 const (
 	linkBytes = 5 * 8
-	// With more than allLinksUpTo members, the others tell only of the links that are down, since
-	// there are as many as their number squared.
+	// In a cluster with more than allLinksUpTo members, only links that are down are reported, because the number
+	// of links grows quadratically.
 	allLinksUpTo = 16
 )
 
-// A Link is how one member reaches another, whose index among the members is To.
+// A Link describes one member's connection to another. To is the other member's index.
 type Link struct {
 	To             int
 	Up             bool
@@ -56,7 +57,7 @@ func (in *Inspector) encodeLinks(v *cluster.View, _ []byte) []byte {
 	return reply
 }
 
-// decodeLinks leaves out the links to nodes that are no members in v.
+// decodeLinks decodes an opLinks reply. It omits links to nodes that are not members in v.
 func decodeLinks(v *cluster.View, a cluster.Answer) (links []Link) {
 	_, b, err := replica.CutReply(a.Body)
 	for ; a.Err == nil && err == nil && len(b) >= linkBytes; b = b[linkBytes:] {
@@ -68,8 +69,8 @@ func decodeLinks(v *cluster.View, a cluster.Answer) (links []Link) {
 	return links
 }
 
-// markEssentialForLinks clears SafeToStop of the members that another one needs for a quorum, because its link to a
-// third one is down.
+// markEssentialForLinks clears SafeToStop for each member that another member needs for a quorum because its link
+// to a third member is down.
 func markEssentialForLinks(v *cluster.View, all []Condition) {
 	for from := range all {
 		var cut []int32

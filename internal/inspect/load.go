@@ -13,24 +13,24 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// loadTimeout is how long a member may take to tell its counters. It is long since the load of
-// those that are slow to answer matters most.
+// loadTimeout is how long a member may take to report its counters. It is generous because the load of slow members
+// matters most.
 const loadTimeout = 2 * time.Second
 
-// millicoresPerCore is the scale of Usage.CPU and Usage.Cores, since a limit may be a part of a core.
+// millicoresPerCore scales Usage.CPU and Usage.Cores, because a CPU limit may be a fraction of a core.
 const millicoresPerCore = 1000
 
 var errRestarted = fmt.Errorf("%w: it has started or joined just now", errs.NotReady)
 
-// Gauges are the figures of a node that an Inspector cannot read by itself.
+// Gauges supplies the measurements that an Inspector cannot take itself.
 type Gauges struct {
 	Calls     func() uint64
 	FreeBytes func() (int64, error)
-	// NoCPU keeps the process's time out of a run that must be repeatable.
+	// NoCPU disables measuring CPU time, for runs that must be deterministic.
 	NoCPU bool
 }
 
-// A Load is a kvstore.Load, which documents the fields.
+// A Load describes how busy a member is. The fields are documented in kvstore.Load.
 type Load struct {
 	ID                   string
 	Calls, Bytes, CPU    float64
@@ -40,7 +40,7 @@ type Load struct {
 	RoundTrip            time.Duration
 }
 
-// encodeUsage reads counters that are kept anyway.
+// encodeUsage builds the reply to OpLoad from the node's existing counters.
 func (in *Inspector) encodeUsage(*cluster.View, []byte) []byte {
 	engine := in.store.Engine().Metrics()
 	network := in.cluster.Metrics()
@@ -60,8 +60,8 @@ func (in *Inspector) encodeUsage(*cluster.View, []byte) []byte {
 	return p.Append(nil)
 }
 
-// Loads asks all members for their counters twice, with a pause in between. So members keep
-// nothing for it, and those who ask do not disturb each other.
+// Loads computes each member's load by sampling its counters twice, with a pause in between. Members therefore keep
+// no extra state, and concurrent callers do not interfere.
 func (in *Inspector) Loads(ctx context.Context, pause time.Duration) ([]Load, error) {
 	first := in.cluster.View()
 	if first == nil || first.Self < 0 {
@@ -88,7 +88,7 @@ func (in *Inspector) Loads(ctx context.Context, pause time.Duration) ([]Load, er
 
 func (in *Inspector) askUsage(ctx context.Context, v *cluster.View) []cluster.Answer {
 	own := make(chan cluster.Answer, 1)
-	if !in.life.Workers.Run(func() { own <- cluster.Answer{Body: in.encodeUsage(v, nil)} }) { // the disk may hang
+	if !in.life.Workers.Run(func() { own <- cluster.Answer{Body: in.encodeUsage(v, nil)} }) { // use a worker, because the disk may hang
 		own <- cluster.Answer{Err: errs.Overloaded}
 	}
 	return in.cluster.AskAll(v, replica.OpLoad, []byte{'*'}, own, run.Now().Add(loadTimeout))(ctx)

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// Risks says, in sentences, how many partitions a change endangers that removes some members
-// and leads to the ring after.
+// Risks returns human-readable warnings about the partitions that a membership change endangers. The change removes
+// the given members and results in the ring after.
 func Risks(reader wording.Reader, v *cluster.View, after *ring.Ring, removed []string) (sentences []string) {
 	lost := 0
 	minority := 0

@@ -11,34 +11,36 @@ import (
 	"example.com/kvstore/internal/cluster"
 )
 
-// settingsService is the service in place of whose address a member tells its profile. Versions up to 0.5.0 answer
-// that they have no such service.
+// settingsService is a pseudo-service whose "address" is the member's encoded settingsReport. Versions up to 0.5.0
+// reply that they have no such service.
 const settingsService = "kvstore/settings"
 
-// Settings are those that all members need alike, by name. A setting has two values while one replaces the other, as
-// secrets do. Two members agree on it if they share a value, or if one of them leaves it out.
+// Settings holds, by name, the settings that must match on all members. A setting has two values during a rotation,
+// for example of a secret. Two members agree on a setting if they share a value, or if one of them omits it.
 type Settings map[string][]string
 
-// A settingsReport is what a member tells of its start. It travels as JSON, so the names of its fields are fixed.
+// A settingsReport holds a member's start time and settings. It is sent as JSON, so the field names must not
+// change.
 type settingsReport struct {
 	Started  time.Time
 	Settings Settings
 }
 
-// AnnounceSettings tells the other members of this node's.
+// AnnounceSettings makes this node's settings available to the other members.
 func (in *Inspector) AnnounceSettings(s Settings) {
-	text, _ := json.Marshal(settingsReport{in.cluster.Time(), s}) // it never fails
+	text, _ := json.Marshal(settingsReport{in.cluster.Time(), s}) // cannot fail for this type
 	in.Announce(settingsService, string(text))
 }
 
-// OtherSettings gives, by the name of a setting, the members that do not agree with this node on it. It gives nothing
-// while a rolling change may be under way: while a member is down, and for cluster.RollPause after one has started.
+// MismatchedSettings maps each setting name to the members that disagree with this node about it. It returns nil
+// while a rolling change may be in progress, that is, while a member is down or has started within
+// cluster.RollingRestartPause.
 func (in *Inspector) OtherSettings(ctx context.Context, v *cluster.View) map[string][]string {
 	isDown := func(n cluster.Node) bool { return !n.Up() }
 	if run.Since(in.started) < cluster.RollPause || slices.ContainsFunc(v.Nodes, isDown) {
 		return nil
 	}
-	reply, _ := in.Services(ctx, settingsService) // without answers, nothing differs
+	reply, _ := in.Services(ctx, settingsService) // on error, report no mismatches
 	profiles := map[string]settingsReport{}
 	for id, text := range reply {
 		var p settingsReport

@@ -13,32 +13,34 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// A Hold keeps compactions from purging the deletes that an archive may lack, also across restarts (rule:
-// archive-hold). It is in a file of its own, which backups leave out and which a full volume can do without.
+// A Hold is a retention pin. It keeps compactions from purging tombstones that the archive may not have yet, even
+// across restarts (rule: archive-hold). It is stored in a separate file, which backups omit and which can be
+// dropped if the volume is full.
 type Hold struct {
 	store  *Store
-	saving run.Semaphore // held across the change of the file
+	saving run.Semaphore // held while the file is being changed
 	point  atomic.Pointer[HoldPoint]
 }
 
-// A HoldPoint is how far the tails of this node had come at some moment. It is immutable once it is held.
+// A HoldPoint records how far this node's writes had been archived at some time. It must not be modified after it
+// is passed to Hold.MoveTo.
 type HoldPoint struct {
 	HoldTail
-	// Horizons are those of that moment. What the node has logged since is stamped above them.
+	// Horizons holds each partition's horizon when the point was taken. All later writes have higher timestamps.
 	Horizons []uint64
 
 	losses uint64
 }
 
-// A HoldTail names the last tail of that moment: see package archive.
+// A HoldTail identifies the last log segment (tail) that had been archived at a HoldPoint. See package archive.
 type HoldTail struct {
 	Stream, Epoch  uint64
 	Began, Through int64
-	// Closed says that the node has logged nothing since.
+	// Closed is set if the node has written nothing after this tail.
 	Closed bool
 }
 
-// A holdFileHeader is followed in the file by the horizons and a CRC-32.
+// A holdFileHeader starts the retention pin's file. It is followed by the horizons and a CRC-32.
 type holdFileHeader struct {
 	UID, Starts uint64
 	HoldTail
@@ -46,8 +48,9 @@ type holdFileHeader struct {
 
 func (h *Hold) path() string { return path.Join(h.store.cfg.Dir, "archived") }
 
-// Resume takes up the hold of the start before this one, and gives its tail as that start has left it. It must
-// precede LoadEpochs, from which on compactions purge. A start that does not call it makes the file void.
+// Resume restores the retention pin of the previous run, and returns the tail that was saved with it. It must be
+// called before LoadEpochs, which lets compactions start purging. A run that does not call Resume invalidates the
+// file.
 func (h *Hold) Resume() (left HoldTail) {
 	s := h.store
 	b, err := readFile(s.cfg.FS, h.path())
@@ -67,11 +70,12 @@ func (h *Hold) Resume() (left HoldTail) {
 	return head.HoldTail
 }
 
-// Point is the one that is held, or nil.
+// Point returns the currently pinned point, or nil.
 func (h *Hold) Point() *HoldPoint { return h.point.Load() }
 
-// Now gives the point of this moment, for the caller to complete when its tail is stored. It is nil while the node
-// lacks data, since a heal does not bring back what others have purged.
+// CurrentPoint returns a HoldPoint with the current horizons. The caller fills in the tail once it has been
+// uploaded. CurrentPoint returns nil while the node is missing data, because recovery cannot bring back tombstones
+// that other owners have purged.
 func (h *Hold) Now() *HoldPoint {
 	s := h.store
 	p := &HoldPoint{HoldTail: HoldTail{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
@@ -91,7 +95,8 @@ func (h *Hold) horizons() []uint64 {
 	return all
 }
 
-// Keep moves the hold to p, unless data was lost or purged since that was taken. If the disk fails, it lets go.
+// MoveTo advances the retention pin to p, unless data was lost or purged since p was taken. If the file cannot be
+// written, it releases the pin.
 func (h *Hold) Keep(p *HoldPoint) {
 	s := h.store
 	h.saving.Lock()
@@ -114,7 +119,7 @@ func (h *Hold) Keep(p *HoldPoint) {
 	s.tree.HorizonMoved()
 }
 
-// Release lets compactions purge up to the horizons.
+// Release removes the retention pin, so that compactions may purge up to the horizons.
 func (h *Hold) Release() error {
 	h.saving.Lock()
 	defer h.saving.Unlock()
@@ -137,13 +142,15 @@ func (h *Hold) releaseLocked() error {
 	return nil
 }
 
-// Tap is Observe for the archive, and lasts. It must be called while the node is being opened.
+// Tap registers the archive's permanent write observer, which Observe does not replace. It must be called while the
+// node is opening.
 func (s *Store) Tap(observer func(lsm.Record)) {
 	s.tap = observer
 	s.tree.Observe(observer)
 }
 
-// Observe has see told of each record as it becomes visible, or nobody if it is nil: see lsm.Tree.Observe.
+// Observe sets the function that is called for each record as it becomes visible. A nil observer removes it. See
+// lsm.Tree.Observe.
 func (s *Store) Observe(observer func(lsm.Record)) {
 	switch {
 	case s.tap == nil:
@@ -158,5 +165,5 @@ func (s *Store) Observe(observer func(lsm.Record)) {
 	}
 }
 
-// AwaitLogged returns when every write that was taken so far has been observed, or has failed.
+// AwaitLogged waits until every write accepted so far has been passed to the observers or has failed.
 func (s *Store) AwaitLogged() { _ = s.tree.ApplySync(nil) }

@@ -24,15 +24,15 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// metadataFileName is the file beside the engine's directory of a checkpoint.
+// metadataFileName is the name of a checkpoint's metadata file, next to the engine's directory.
 const metadataFileName = series.NoteName
 
-// keyCopied is there while Self.FromCopy holds.
+// keyCopied is the system key that keeps Self.FromCopy set across restarts.
 const keyCopied = "node/copied"
 
-// A Note says what a checkpoint is. Most of it is for people, since the engine's files have that
-// too. It is written before them, so a note without a finished engine shows that a backup, or the
-// copying of one, was cut short.
+// A Note is the metadata file of a checkpoint. Most fields are for human readers, because the engine's files
+// contain the same information. The Note is written first, so a Note without a finished engine directory indicates
+// an interrupted backup or copy.
 type Note struct {
 	Node      string    `json:"node"`
 	UID       uint64    `json:"uid,string"`
@@ -41,18 +41,19 @@ type Note struct {
 	Epoch     uint64    `json:"epoch"`
 	Members   []string  `json:"members"`
 	Taken     time.Time `json:"taken"`
-	// Starts is how often the node had started. The engine of the copy has that number until it starts.
+	// Starts is how many times the node had started. The counter in the backup's engine has the same value until
+	// the backup is opened as a node.
 	Starts uint64 `json:"starts"`
-	// Ready says that a majority had told the node that its directory is no older copy.
+	// Ready is set if the node had confirmed with a majority that its data directory was not stale.
 	Ready      bool `json:"ready"`
 	Partitions int  `json:"partitions"`
 	Lacking    int  `json:"lacking"`
-	// Numbering is that of series.Note, in an incremental backup.
+	// Numbering identifies the number sequence of an incremental backup. See series.Note.
 	Numbering string `json:"numbering,omitempty"`
 }
 
-// Checkpoint copies the directory's data to dir, with hard links to tables if link is set. Of the
-// note the caller fills in what only the running cluster knows: Ready and Lacking.
+// Checkpoint copies the node's data to dir, using hard links for tables if link is set. The caller must fill in
+// note.Ready and note.Lacking, which depend on the cluster's state.
 func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note) error {
 	copyTo := s.tree.Backup
 	if link {
@@ -65,7 +66,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note
 		return errs.Invalidf("%s holds incremental backups; {call BackupIncremental|run 'kvctl backup' with --keep} to add one, or name a new directory", dir)
 	}
 	err := vfs.MakeDir(s.cfg.FS, dir)
-	if err == nil && !hasEngine(s.cfg.FS, dir) { // An earlier copy keeps its note, and the engine refuses to overwrite it.
+	if err == nil && !hasEngine(s.cfg.FS, dir) { // keep an existing backup's metadata; the engine refuses to overwrite it below
 		err = writeMetadata(s.cfg.FS, dir, s.fillMetadata(note))
 	}
 	if err == nil {
@@ -74,10 +75,11 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note
 	return copyError(ctx, err)
 }
 
-// checkOutsideEngineDir refuses a target among the files of a node or of a copy. It would be taken for those
-// files, or be deleted with them. It goes by what the directories hold, so a link does not hide them.
+// checkOutsideEngineDir rejects a backup target inside the engine directory of a node or backup. The new files
+// would be mistaken for the engine's, or deleted with them. The check looks at directory contents rather than
+// names, so symbolic links do not defeat it.
 func checkOutsideEngineDir(fsys vfs.FS, target string) error {
-	target = path.Clean(filename.Portable(target)) // A user's own FS gets names as they were written.
+	target = path.Clean(filename.Portable(target)) // a custom FS receives paths exactly as the user wrote them
 	for dir := target; dir != path.Dir(dir); dir = path.Dir(dir) {
 		mayBeEngine := dir == target || dir == DataDir(path.Dir(dir))
 		if mayBeEngine && series.IsEngine(fsys, dir) {
@@ -87,7 +89,7 @@ func checkOutsideEngineDir(fsys vfs.FS, target string) error {
 	return nil
 }
 
-// copyError translates what making a copy ended with.
+// copyError converts an error from making a backup to the corresponding public error.
 func copyError(ctx context.Context, err error) error {
 	switch {
 	case err == nil:
@@ -99,7 +101,8 @@ func copyError(ctx context.Context, err error) error {
 	case errors.Is(err, lsm.ErrLocked):
 		return fmt.Errorf("%w: %w", errs.Locked, err)
 	case errors.Is(err, lsm.ErrNoSpace):
-		// A copy writes to the node's volume and to its own. What the system has said names the file, and so the volume.
+		// A backup writes to both the node's volume and the target volume. Keep the system's error text, whose file
+		// name shows which is full.
 		_, cause, _ := strings.Cut(err.Error(), lsm.ErrNoSpace.Error())
 		return fmt.Errorf("kvstore: checkpoint: %w%s", errs.FromEngine(err), cause)
 	default:
@@ -112,7 +115,7 @@ func hasEngine(fsys vfs.FS, dir string) bool { return isEngine(fsys, DataDir(dir
 
 // isEngine reports whether dir itself has the files of an engine.
 func isEngine(fsys vfs.FS, dir string) bool {
-	names, _ := fsys.List(dir) // the engine tells why it cannot be listed
+	names, _ := fsys.List(dir) // the engine reports a listing error later
 	return slices.Contains(names, "manifest") || slices.Contains(names, "checkpoint")
 }
 
@@ -122,13 +125,13 @@ func isCheckpoint(fsys vfs.FS, dir string) bool {
 	return slices.Contains(names, "checkpoint") && !slices.Contains(names, "manifest")
 }
 
-// fillMetadata fills in what the store knows of a note.
+// fillMetadata returns n with the node's identity, its epoch and the current time filled in.
 func (s *Store) fillMetadata(n Note) Note {
 	n.Node = s.Self.ID
 	n.UID = s.Self.UID
 	n.Cluster = s.cfg.Cluster
 	n.Taken = s.life.Clock().UTC()
-	n.Starts, _ = s.Keys.Number(keyStarts) // Open has read it
+	n.Starts, _ = s.Keys.Number(keyStarts) // already validated by Open
 	if place := s.Place(); place != nil {
 		n.ClusterID = fmt.Sprintf("%x", place.Cluster)
 		n.Epoch = place.Number
@@ -167,9 +170,9 @@ func loadMetadata(fsys vfs.FS, dir string) (n Note, err error) {
 	return n, err
 }
 
-// readCheckpointMetadata gives the note of a checkpoint of the directory uid. It is empty for those of versions up to
-// 0.2.0, which have none, and for one that was opened since. A note is synced before the engine's files
-// are written, so one that cannot be read was damaged later.
+// readCheckpointMetadata returns the metadata of a checkpoint of the node uid. It returns the zero Note for
+// checkpoints from versions up to 0.2.0, which have none, and for a checkpoint that has been opened as a node. The
+// file is synced before the engine's files are written, so an unparsable file indicates later corruption.
 func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (Note, error) {
 	text, err := readFile(fsys, path.Join(dir, metadataFileName))
 	switch {
@@ -186,7 +189,8 @@ func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (Note, error) {
 	return n, nil
 }
 
-// CheckFinished refuses a checkpoint that has its note and not its data. It would open as a new node.
+// CheckFinished returns an error if dir has a checkpoint's metadata file but not its data. Such a directory would
+// otherwise open as a new, empty node.
 func CheckFinished(fsys vfs.FS, dir string) error {
 	if _, err := fsys.Stat(path.Join(dir, metadataFileName)); err != nil || hasEngine(fsys, dir) {
 		return nil
@@ -197,8 +201,8 @@ func CheckFinished(fsys vfs.FS, dir string) error {
 	return fmt.Errorf("%w: %s is a backup that was cut short, or only partly copied; copy it again or use another one, or empty the directory to start without data", errs.Corrupt, dir)
 }
 
-// checkNotBackupParent refuses a directory that has no node of its own, but backups in its subdirectories. It
-// would open as a new node.
+// checkNotBackupParent returns an error if the directory holds no node but has backups in its subdirectories. It
+// would otherwise open as a new, empty node.
 func (s *Store) checkNotBackupParent() error {
 	fsys := s.cfg.FS
 	dir := s.cfg.Dir
@@ -219,8 +223,8 @@ func (s *Store) checkNotBackupParent() error {
 	return nil
 }
 
-// checkDirDepth refuses a directory that is one level off that of a node. It would open as a new node,
-// and might take the place of the one that was meant.
+// checkDirDepth returns an error if dir is one level above or below a node's directory. It would otherwise open as
+// a new, empty node and might replace the intended node.
 func checkDirDepth(fsys vfs.FS, dir string) error {
 	above := path.Join(filename.Portable(dir), "..")
 	below := DataDir(dir)
@@ -235,9 +239,9 @@ func checkDirDepth(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// findBackupSubdir names a subdirectory that is a backup or a series of them, or is empty.
+// findBackupSubdir returns a subdirectory of dir that is a backup or a series of backups, or "".
 func findBackupSubdir(fsys vfs.FS, dir string) string {
-	names, _ := fsys.List(dir) // the engine tells why it cannot be used
+	names, _ := fsys.List(dir) // the engine reports a listing error later
 	for _, name := range slices.Sorted(slices.Values(names)) {
 		inside := path.Join(dir, name)
 		if _, err := fsys.Stat(path.Join(inside, metadataFileName)); err == nil || series.Holds(fsys, inside) {
@@ -247,18 +251,18 @@ func findBackupSubdir(fsys vfs.FS, dir string) string {
 	return ""
 }
 
-// isUnstartedBackup reports whether the directory has the note of a copy, and no start has been counted
-// since. That shows a copy whose first Open ended after the engine had made its checkpoint a manifest.
-// The note alone does not: version 0.2.0 leaves it there.
+// isUnstartedBackup reports whether the directory has a backup's metadata file and no start has been counted since
+// the backup. That identifies a backup whose first Open was interrupted after the engine had converted its
+// checkpoint to a manifest. The file alone is not enough, because version 0.2.0 does not remove it.
 func (s *Store) isUnstartedBackup() bool {
 	n, err := loadMetadata(s.cfg.FS, s.cfg.Dir)
-	starts, _ := s.Keys.Number(keyStarts) // identify tells why it cannot be read
+	starts, _ := s.Keys.Number(keyStarts) // loadOrCreateIdentity reports the error
 	uid, _ := s.Keys.Number(keyUID)
 	hasOwnNote := err == nil && n.UID == uid
 	return hasOwnNote && starts > 0 && n.Starts == starts
 }
 
-// adoptBackup makes a node of a checkpoint: a key takes the place of its note.
+// adoptBackup turns a backup into a node's directory by replacing its metadata file with the system key keyCopied.
 func (s *Store) adoptBackup() error {
 	if s.Self.FromCopy {
 		if err := s.Keys.setOrDefer(flagSetting(keyCopied)); err != nil {
@@ -268,13 +272,13 @@ func (s *Store) adoptBackup() error {
 	s.Self.FromCopy = s.Self.FromCopy || s.Keys.Get(keyCopied) != nil
 	name := path.Join(s.cfg.Dir, metadataFileName)
 	if _, err := s.cfg.FS.Stat(name); err == nil {
-		_ = s.cfg.FS.Remove(name) // A note that stays is ignored.
+		_ = s.cfg.FS.Remove(name) // a leftover metadata file is ignored
 	}
 	return nil
 }
 
-// ConfirmCopy records that the node has been compared with its cluster, so that later starts are
-// not FromCopy.
+// ConfirmCopy records that a node started from a backup has been checked against its cluster, so that later starts
+// do not set Self.FromCopy.
 func (s *Store) ConfirmCopy() error {
 	if s.Keys.Get(keyCopied) == nil {
 		return nil
@@ -282,41 +286,44 @@ func (s *Store) ConfirmCopy() error {
 	return errs.FromEngine(s.Keys.Remove(keyCopied))
 }
 
-// ErrNoMember is the reason why a directory has no Contents.
+// ErrNoMember means that a directory has no Contents because it never joined a cluster.
 var ErrNoMember = errors.New("it holds no data of a cluster's member")
 
-// Contents are what a checkpoint, or the directory of a stopped node, says about itself.
+// Contents describes a checkpoint or the directory of a stopped node.
 type Contents struct {
 	Dir, Node string
 	Place     *Place
-	// Taken is when it had all that the node had. If that is Estimated it is its last stamp, or zero.
+	// Taken is when the backup was made. If Estimated is set, it is the time of the directory's last timestamp
+	// instead, or zero.
 	Taken     time.Time
 	Estimated bool
-	// Lacking is the number of partitions of which it is known to lack something.
+	// Lacking is the number of partitions that are known to be missing data.
 	Lacking int
 
 	UID   uint64
 	Chain []*topology.Epoch
-	// Incomplete is as in Damage. Lost is the part of it of which any backup would have more.
+	// Incomplete holds the partitions that may be missing data. Lost is the subset that has lost synced data, as
+	// opposed to being stale or missing unsynced writes.
 	Incomplete, Lost ring.Set
 
-	// Horizons has, for each partition, the stamp up to which a key that it lacks was deleted.
+	// Horizons holds each partition's horizon. If the directory lacks a key that was written at or below the
+	// horizon, the key was deleted.
 	Horizons []uint64
 }
 
-// Newest is the copy with the highest epoch.
+// Newest returns the copy with the highest epoch.
 func Newest(copies []*Contents) *Contents {
 	return slices.MaxFunc(copies, func(a, b *Contents) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
 }
 
-// Owned are the partitions for which c speaks beside a newer copy of its cluster. One from before
-// a join says nothing about those that got new owners without a move.
+// Owned returns the partitions for which c counts as an owner when it is restored together with the backup newest.
+// It excludes partitions that have since been given new owners without a move.
 func (c *Contents) Owned(newest *Contents) ring.Set {
 	return c.Place.Owned.Without(newest.Place.reassignedWithoutMove(c.Place.Epoch, newest.Chain))
 }
 
-// loadContents puts the last epoch of an idle store in force, and describes the store. Its engine has
-// the damaged ranges, and its note is on fsys.
+// loadContents installs the last epoch of an offline store and describes the store. damaged lists the engine's
+// corrupt ranges, and the metadata file is read from fsys.
 func (s *Store) loadContents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err error) {
 	c = &Contents{Dir: s.cfg.Dir, Node: string(s.Keys.Get(keyNode)), Estimated: true}
 	c.Chain, _, err = s.LoadEpochs()
@@ -353,7 +360,8 @@ func (s *Store) loadContents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err
 	}
 	c.Lacking = max(note.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
-	case note.Ready: // A node that was not ready may have run on an older copy without knowing.
+	case note.Ready:
+		// Trust the recorded time only if the node was ready. Otherwise it may have been running on a stale directory.
 		c.Taken = note.Taken
 		c.Estimated = false
 	case s.Clock.Resumed() > 0:
@@ -362,8 +370,8 @@ func (s *Store) loadContents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err
 	return c, nil
 }
 
-// Inspect verifies the files of a checkpoint or a stopped node and describes it, without writing.
-// files is nil if they could not be verified. An error says why Restore would not take it.
+// Inspect verifies and describes a checkpoint or a stopped node's directory, without writing to it. files is nil if
+// verification could not run. An error explains why Restore would reject the directory.
 func Inspect(life *run.Life, fsys vfs.FS, dir, cold string) (c *Contents, files *lsm.Report, err error) {
 	if err := CheckFinished(fsys, dir); err != nil {
 		return nil, nil, err
@@ -402,7 +410,7 @@ func Inspect(life *run.Life, fsys vfs.FS, dir, cold string) (c *Contents, files 
 	return c, &report, nil
 }
 
-// ExplainSource names a directory in the error of reading it, and says what to do.
+// ExplainSource adds the directory's name and advice to an error from reading a restore source.
 func ExplainSource(dir string, err error) error {
 	switch {
 	case err == ErrNoMember:

@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// An Increment is what BackupIncremental did. See kvstore.BackupInfo.
+// An IncrementalResult is the result of BackupIncremental. See kvstore.BackupInfo.
 type Increment struct {
 	Dir                      string
 	CopiedBytes, SharedBytes int64
@@ -27,8 +27,8 @@ func (inc *Increment) warnf(format string, a ...any) {
 	inc.Warnings = append(inc.Warnings, fmt.Sprintf(format, a...))
 }
 
-// BackupIncremental adds a backup to the series in dir, and only then removes those beyond keep. The
-// node must be a member, and note is as for Checkpoint.
+// BackupIncremental adds a backup to the series in dir, and then removes all but the newest keep backups. The node
+// must be a member. note is used as in Checkpoint.
 func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, note Note) (inc Increment, err error) {
 	fsys, work := s.cfg.FS, path.Join(dir, series.UnfinishedName)
 	if err := checkSeries(fsys, dir); err != nil {
@@ -59,7 +59,8 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 	if err := renameForDeletion(fsys, work); err != nil {
 		return inc, fmt.Errorf("kvstore: %s is left of an earlier backup and cannot be renamed; delete it: %w", work, errs.FromEngine(err))
 	}
-	deleteDiscarded(fsys, dir) // This frees space for the copy. The sweep at the end warns of what stays.
+	// Free space for the new backup. Failures are reported by the second attempt, in pruneSeries.
+	deleteDiscarded(fsys, dir)
 	err = s.writeIncremental(ctx, work, earlier, note, &inc)
 	if err == nil {
 		err = renameDurably(fsys, work, next)
@@ -75,8 +76,8 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 	return inc, nil
 }
 
-// PruneBackups removes what BackupIncremental would have removed with this keep when it made the
-// backup. Later ones neither go nor count, since they may be of a run that fails.
+// PruneBackups removes the backups that BackupIncremental would have removed with this keep when it created the
+// given backup. Newer backups are neither removed nor counted, because they may belong to a run that will fail.
 func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc Increment, err error) {
 	backup = path.Clean(backup)
 	fsys, dir := s.cfg.FS, path.Dir(backup)
@@ -94,7 +95,7 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 	if err != nil {
 		return inc, copyError(ctx, err)
 	}
-	own, err := filterOwnBackups(fsys, found, note, &Increment{}) // BackupIncremental has given these warnings
+	own, err := filterOwnBackups(fsys, found, note, &Increment{}) // BackupIncremental has already reported the warnings
 	if err != nil {
 		return inc, err
 	}
@@ -115,7 +116,7 @@ func lockSeries(ctx context.Context, fsys vfs.FS, dir string) (io.Closer, error)
 	return lock, copyError(ctx, err)
 }
 
-// pruneSeries removes all but the first keep of some backups of one series, and spares the first that is complete.
+// pruneSeries removes all but the first keep backups in all. It always keeps the newest complete backup.
 func pruneSeries(fsys vfs.FS, all []series.Backup, keep int, inc *Increment) {
 	best := slices.IndexFunc(all, series.Backup.Complete)
 	if best >= keep {
@@ -134,7 +135,8 @@ func pruneSeries(fsys vfs.FS, all []series.Backup, keep int, inc *Increment) {
 	inc.Warnings = append(inc.Warnings, deleteDiscarded(fsys, path.Dir(all[0].Dir))...)
 }
 
-// checkSeries refuses a directory in which a series would be mistaken for something else, or hide it.
+// checkSeries returns an error if dir is unsuitable for a backup series, because the series would be confused with
+// a node or with other backups.
 func checkSeries(fsys vfs.FS, dir string) error {
 	if err := checkOutsideEngineDir(fsys, dir); err != nil {
 		return err
@@ -145,7 +147,7 @@ func checkSeries(fsys vfs.FS, dir string) error {
 	if parent := path.Dir(path.Clean(dir)); series.Holds(fsys, parent) {
 		return errs.Invalidf("%s lies among the incremental backups of one node; name a directory outside of %s", dir, parent)
 	}
-	names, _ := fsys.List(dir) // if it cannot be listed it cannot be used
+	names, _ := fsys.List(dir) // a listing error surfaces when the directory is used
 	if hasEngine(fsys, dir) || slices.Contains(names, metadataFileName) {
 		return errs.Invalidf("%s holds a node or a plain backup; incremental backups need a directory of their own", dir)
 	}
@@ -155,8 +157,8 @@ func checkSeries(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// filterOwnBackups gives those that are known to be of the node of a note. It fails if one is of another
-// node, whose backups this one would push out.
+// filterOwnBackups returns the backups that are known to belong to the node described by own. It fails if a backup
+// belongs to another node, because pruning would then delete that node's backups.
 func filterOwnBackups(fsys vfs.FS, found []series.Backup, own Note, inc *Increment) (earlier []series.Backup, err error) {
 	for _, b := range found {
 		n, err := loadMetadata(fsys, b.Dir)
@@ -170,14 +172,14 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own Note, inc *Increme
 				b.Dir, n.Node, n.Cluster, n.ClusterID, own.Node, own.Cluster, own.ClusterID)
 		default:
 			b.Ready = n.Ready
-			b.Lacking = n.Lacking // List may have failed to read them
+			b.Lacking = n.Lacking // series.List may have failed to read Ready and Lacking
 			earlier = append(earlier, b)
 		}
 	}
 	return earlier, nil
 }
 
-// writeIncremental makes work a backup that shares what it can with the first of the earlier ones.
+// writeIncremental writes a backup to the directory work, sharing unchanged files with earlier[0].
 func (s *Store) writeIncremental(ctx context.Context, work string, earlier []series.Backup, note Note, inc *Increment) error {
 	fsys := s.cfg.FS
 	base := ""
@@ -203,8 +205,8 @@ func (s *Store) writeIncremental(ctx context.Context, work string, earlier []ser
 	return err
 }
 
-// renameForDeletion takes the name from a directory of a series, if it is there, and leaves it to sweep. So one
-// that cannot be deleted is in nobody's way.
+// renameForDeletion gives dir, if it exists, a hidden name for deleteDiscarded to remove. A directory that cannot
+// be deleted then does not block later backups.
 func renameForDeletion(fsys vfs.FS, dir string) error {
 	if _, err := fsys.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -216,11 +218,12 @@ func renameForDeletion(fsys vfs.FS, dir string) error {
 	return fsys.Rename(dir, next)
 }
 
-// deleteDiscarded deletes what was discarded in a series, and gives a warning for each directory that stays.
+// deleteDiscarded deletes the discarded backups in dir, and returns a warning for each one that it cannot delete.
 func deleteDiscarded(fsys vfs.FS, dir string) (warnings []string) {
 	discarded, _, err := series.Discarded(fsys, dir)
 	if err == nil && discarded != nil {
-		err = fsys.SyncDir(dir) // Without this a crash could give its name back to half a backup.
+		// Sync the renames first. Otherwise a crash could restore the original name of a half-deleted backup.
+		err = fsys.SyncDir(dir)
 	}
 	if err != nil {
 		return []string{fmt.Sprintf("old backups in %s still take room; check the volume: %v", dir, err)}
@@ -233,7 +236,7 @@ func deleteDiscarded(fsys vfs.FS, dir string) (warnings []string) {
 	return warnings
 }
 
-// renameDurably renames within one directory.
+// renameDurably renames a file within one directory and syncs the directory.
 func renameDurably(fsys vfs.FS, from, to string) error {
 	if err := fsys.Rename(from, to); err != nil {
 		return err

@@ -20,27 +20,31 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Ballots are the promises that this node has given to Paxos proposers. They are kept in memory, so a start
-// stands in for them by a blanket promise: one ballot that counts as promised for all keys (rule: blanket-promise).
-// keyBallots says which: the highest that was left at Close, or ballotsInUse while the node runs.
-// Then the clock's ceiling is above them all.
+// Ballots holds the promises that this node has made to Paxos proposers. They are kept only in memory. After a
+// restart they are replaced by a range promise, a single ballot that counts as promised for all keys (rule:
+// blanket-promise).
+//
+// Close stores that ballot, the highest open promise, in keyBallots. While the node runs, the key holds
+// ballotsInUse, so after a crash the clock's durable upper bound is used instead.
 type Ballots struct {
 	paxos.Acceptor
 
-	store            *Store
-	previousRunBound uint64      // no earlier start has an open promise above it
-	markedInUse      atomic.Bool // keyBallots is ballotsInUse
-	// everPromised says that a blanket promise may stand for a promise of this directory. Otherwise no ballot can have missed a
-	// plain write here, and so a cluster that has never taken a ballot needs none after a crash either.
+	store *Store
+	// previousRunBound is an upper bound on the promises that earlier runs left open.
+	previousRunBound uint64
+	// markedInUse is set once ballotsInUse has been written to keyBallots.
+	markedInUse atomic.Bool
+	// everPromised is set if a range promise may represent a real promise by this node. Otherwise no ballot can
+	// have missed a plain write here, so a cluster that has never used Paxos does not need it after a crash either.
 	everPromised atomic.Bool
-	// restarted says that an earlier process may have answered the writes of other nodes.
+	// restarted is set if an earlier process may have answered writes from other nodes.
 	restarted atomic.Bool
 	sweeps    atomic.Uint64
 }
 
 const ballotsInUse = math.MaxUint64
 
-// Strong reports whether the cluster's format has ballots. pl may be nil.
+// Strong reports whether the cluster's format supports strong (Paxos) writes. pl may be nil.
 func (pl *Place) Strong() bool { return pl != nil && pl.Ballots }
 
 func (b *Ballots) load() error {
@@ -51,7 +55,8 @@ func (b *Ballots) load() error {
 	if former == ballotsInUse || b.store.Damage.KeysLost() {
 		b.previousRunBound = b.store.Clock.OldCeiling()
 	}
-	unrecorded := keys.Get(keyBallots) != nil && keys.Get(keyPromised) == nil // Versions up to 0.5.0 do not record whether they have promised one.
+	// Versions up to 0.5.0 do not record whether they ever promised a ballot, so assume that they did.
+	unrecorded := keys.Get(keyBallots) != nil && keys.Get(keyPromised) == nil
 	b.everPromised.Store(promised == 1 || unrecorded)
 	return cmp.Or(err, bad)
 }
@@ -67,8 +72,9 @@ func (b *Ballots) resume() {
 	}
 }
 
-// DateStart must be called when the clocks have been compared. The old ceiling has stood in for the end of the last
-// process so far, although it may be far ahead, or behind a write that an idle node took just before a crash.
+// SetStartTime tells the acceptor how long ago this process started. It must be called once the clock has been
+// compared with other members. Until then, the end of the previous process is estimated from the clock's saved
+// upper bound, which may be far ahead, or behind a write that an idle node accepted just before crashing.
 func (b *Ballots) DateStart(ago time.Duration) {
 	if b.restarted.Load() {
 		b.NoteStart(b.store.Clock.In(-ago))
@@ -80,7 +86,7 @@ func (b *Ballots) Reserved(ballot uint64) bool {
 	return b.markedInUse.Load() && b.everPromised.Load() && b.store.Clock.TryNext(ballot)
 }
 
-// Reserve sees to it that every later start takes the ballot for promised.
+// Reserve durably ensures that the ballot counts as promised after any restart.
 func (b *Ballots) Reserve(ctx context.Context, ballot uint64, deadline time.Time) error {
 	if err := b.store.changing.LockBefore(ctx, deadline); err != nil {
 		return err
@@ -89,7 +95,8 @@ func (b *Ballots) Reserve(ctx context.Context, ballot uint64, deadline time.Time
 	return b.reserveLocked(ctx, ballot, true, deadline)
 }
 
-// reserveLocked is Reserve. own says that the promise is this node's own, or counts as that.
+// reserveLocked is Reserve with Store.changing held. own is true if the promise counts as made by this node rather
+// than by a former owner.
 func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, own bool, deadline time.Time) error {
 	promised := own || b.everPromised.Load()
 	if !b.markedInUse.Load() || promised != b.everPromised.Load() {
@@ -98,7 +105,8 @@ func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, own bool, de
 			mark = 1
 		}
 		err := errs.FromEngine(b.store.Keys.Set(Number(keyBallots, ballotsInUse), Number(keyPromised, mark)))
-		if errors.Is(err, errs.Uncertain) { // Only the marks are uncertain; nothing of the caller's was written.
+		if errors.Is(err, errs.Uncertain) {
+			// Only the outcome of writing the system keys is unknown. Nothing was written for the caller.
 			return errs.ReadOnly
 		}
 		if err != nil {
@@ -111,9 +119,10 @@ func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, own bool, de
 	return err
 }
 
-// promiseRangesLocked promises a stamp for all keys of the partitions, in the place of promises that were
-// lost, or that their former owners gave. partial says that this node may have left out an owner when it copied the
-// records, and so may lack one of those ballots. The promises then count as its own. Store.changing is held.
+// promiseRangesLocked promises the ballot stamp for all keys of the partitions. That replaces promises that were
+// lost, or that former owners made. partial means that this node may have skipped an owner when it copied the
+// records, and so may lack the record of such a ballot. The promises then count as its own. Store.changing must be
+// held.
 func (b *Ballots) promiseRangesLocked(partitions ring.Set, stamp uint64, partial bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
@@ -131,10 +140,12 @@ func (b *Ballots) promiseRangesLocked(partitions ring.Set, stamp uint64, partial
 	return nil
 }
 
-// Admit says whether this node may promise a ballot for a token now, in the proposer's epoch.
+// Admit returns OK if this node may now promise the ballot for a token, given the proposer's epoch. If the status
+// is Superseded, higher is the timestamp that a ballot must exceed.
 func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, higher uint64) {
 	s := b.store
-	if s.entering.Load() { // This is asked first, so that the place below is not one that is being replaced.
+	if s.entering.Load() {
+		// This check comes first so that the placement loaded below is not about to be replaced.
 		return replica.Stale, 0
 	}
 	place := s.Place()
@@ -148,14 +159,16 @@ func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, hig
 		return replica.NotReady, 0
 	case ballot <= s.Horizons.At(p).Promised:
 		return replica.Superseded, s.Horizons.At(p).Promised
-	case ballot <= s.Clock.OldCeiling() && place.Alone(): // A lone node has no horizon while it is empty.
+	case ballot <= s.Clock.OldCeiling() && place.Alone():
+		// An empty single node has no closed timestamp, so its previous run's upper bound is used instead.
 		return replica.Superseded, s.Clock.OldCeiling()
 	}
 	return replica.OK, 0
 }
 
-// endStaleLeases frees the keys whose owners have changed since an earlier place, which may be nil. The records of
-// the ballots that hold them would be refused, and the next ballots would wait for those until the leases are over.
+// endStaleLeases ends the leases on keys whose owners have changed since the placement old, which may be nil. The
+// lease holders' proposals would be rejected anyway, and later ballots would wait needlessly for the leases to
+// expire.
 func (b *Ballots) endStaleLeases(old *Place) {
 	if old == nil {
 		return
@@ -166,14 +179,15 @@ func (b *Ballots) endStaleLeases(old *Place) {
 	})
 }
 
-// Waits reports whether a stamp is below a blanket promise that the time has yet to reach, as after a crash.
-// To tell that promise would push the others' stamps ahead.
+// MustWaitForClock reports whether stamp is at or below a range promise that still lies in the future, as happens
+// after a crash. The request must then wait, because returning that promise would push other nodes' clocks ahead.
 func (b *Ballots) Waits(token, stamp uint64) bool {
 	return !b.Below(stamp) && stamp <= b.Blanket(token) && b.store.Clock.In(time.Millisecond) < b.Blanket(token)
 }
 
-// vote gives the dot that stands against a client's write which has just become visible, or zero.
-// Causal writes are judged by whether the copy is open, unless they were sent under a ballot.
+// vote returns the dot that supersedes a client write that has just become visible, or zero if the write is
+// accepted. Causal writes without a ballot get no vote. They are checked by whether the local record is contested
+// instead.
 func (b *Ballots) vote(rec *lsm.Record) vclock.Dot {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return vclock.Dot{}
@@ -181,8 +195,9 @@ func (b *Ballots) vote(rec *lsm.Record) vclock.Dot {
 	return b.Objection(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// supersedingDot gives newer, which this node holds above a write-back with the dot d, if the call of that write may
-// make it again because of this node. Otherwise it gives zero (rule: read-once).
+// supersedingDot is used when a read repair with dot d finds the local record newer above it. It returns newer if
+// this node's answer could make the original writer retry with a new timestamp, and zero otherwise (rule:
+// read-once).
 func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
 	finality := paxos.FinalityOf(d)
 	mayBeStampedAgain := !d.Strong() && finality != paxos.Low
@@ -195,15 +210,16 @@ func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
 	return newer
 }
 
-// A promise that has outlasted its first sweeps is likely to stay open until the horizon passes it. So the disk is asked about
-// those whose ballot is older than youngPromiseAge only in one sweep of fullSweepEvery, unless the table is crowded.
+// A promise that survives its first sweeps usually stays open until the horizon passes it. So promises older than
+// youngPromiseAge are checked against the disk only once in fullSweepEvery sweeps, unless the table is crowded.
 const youngPromiseAge, fullSweepEvery = time.Second, 32
 
-// Sweep forgets the promises that are obsolete. If the table is half full, blanket promises take the place of
-// those that have stayed open for longer than a call can take. It waits for the disk.
+// Sweep discards obsolete promises. If the table is over half full, it also replaces promises older than the
+// request timeout with range promises. It may block on the disk.
 func (b *Ballots) Sweep() { b.sweep(b.sweeps.Add(1)%fullSweepEvery == 0) }
 
-// sweep is Sweep. Unless it is thorough it keeps the old promises of which memory alone cannot tell.
+// sweep implements Sweep. Unless thorough is set, it keeps old promises that it cannot check without reading the
+// disk.
 func (b *Ballots) sweep(thorough bool) {
 	s, promises := b.store, b.Promises()
 	crowded := len(promises) > paxos.MaxPromises/2 || worst.Blankets
@@ -231,11 +247,12 @@ func (b *Ballots) sweep(thorough bool) {
 	s.changing.Lock()
 	s.barrier.Drain()
 	s.changing.Unlock()
-	_ = s.tree.ApplySync(nil) // After this, all writes that were accepted have had their vote or have failed.
+	// Wait until every accepted write has been voted on or has failed.
+	_ = s.tree.ApplySync(nil)
 	b.Forget(run.Now(), obsolete)
 }
 
-// prefetch makes the reads for the first of the promises cheaper.
+// prefetch warms the CPU cache for looking up the keys of the first few promises.
 func (b *Ballots) prefetch(promises []paxos.Promise) {
 	tokens := make([]uint64, 0, lsm.PrefetchTokens)
 	for _, p := range promises[:min(len(promises), lsm.PrefetchTokens)] {
@@ -249,13 +266,13 @@ func (b *Ballots) isObsolete(p paxos.Promise, key []byte, mayReadDisk bool) bool
 	if place := b.store.Place(); !place.Held.Has(place.Ring.Partition(p.Token)) {
 		return true
 	}
-	if p.Ballot <= b.store.Horizons.horizonForToken(p.Token) { // A released promise has gone back to 0, if it was the first.
+	if p.Ballot <= b.store.Horizons.horizonForToken(p.Token) { // also covers a released first promise, whose ballot is reset to 0
 		return true
 	}
 	return b.localRecordSatisfies(key, mayReadDisk, func(c Copy) bool { return p.Obsolete(&c.Record, c.Horizon.Stamp) })
 }
 
-// localRecordSatisfies reports whether the copy of a key can be read, and meets a condition.
+// localRecordSatisfies reports whether the local record of key can be read and satisfies condition.
 func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition func(Copy) bool) (met bool) {
 	test := func(c Copy) { met = condition(c) }
 	inMemory := b.store.Peek(key, test)
@@ -266,9 +283,10 @@ func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition f
 	return err == nil && met
 }
 
-// blocksHorizon reports whether a new horizon for the partitions would pass a record that a ballot above it has not
-// seen. Reads trust the records behind a horizon after a crash, so such a horizon must not be recorded. The next round's
-// lies above that ballot, and closes it (rule: missed-record). It may wait for the disk.
+// blocksHorizon reports whether a new horizon for the partitions would pass a record that an open ballot above the
+// horizon has not seen. After a crash, reads trust all records below the horizon, so such a horizon must not be
+// recorded. The next round's horizon will be above that ballot and make it obsolete (rule: missed-record).
+// blocksHorizon may block on the disk.
 func (b *Ballots) blocksHorizon(partitions ring.Set, horizon uint64) bool {
 	s := b.store
 	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.At(p).Recorded < horizon })
@@ -279,11 +297,11 @@ func (b *Ballots) blocksHorizon(partitions ring.Set, horizon uint64) bool {
 	hasMissed := func(p paxos.Promise) bool {
 		return rising.Has(s.Place().Ring.Partition(p.Token)) && b.localRecordSatisfies([]byte(p.Key), true, isMissed)
 	}
-	// The blanket promise is read last, since a promise may turn into it.
+	// Read the range promise last, because a concurrent sweep may merge a key's promise into it.
 	return slices.ContainsFunc(b.Answered(horizon), hasMissed) || horizon < b.OwnBlanket()
 }
 
-// close leaves the next start a blanket promise that is no higher than it must be.
+// close saves the highest open promise, so that the range promise after the restart is as low as possible.
 func (b *Ballots) close() error {
 	if !b.markedInUse.Load() {
 		return nil

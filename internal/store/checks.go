@@ -8,32 +8,33 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// These checks compare what an owner answers with what it has stored, which the shadow of package invariants knows
-// exactly. They do nothing unless a simulation keeps that. The callers test invariants.Enabled.
+// These checks compare an owner's replies with what it has really stored, according to the ghost state in package
+// invariants. They do nothing unless a simulation maintains that state. Callers must test invariants.Enabled.
 
-// A keyDot is a write of a key.
+// A keyDot identifies one write to one key.
 type keyDot struct {
 	token uint64
 	dot   vclock.Dot
 }
 
-// These are the keys of the shadow.
+// These types are keys in the simulation's ghost state.
 type (
-	// wasSubmitted is the fact that some node has given a write to its log.
+	// wasSubmitted records that some node has submitted the write to its WAL.
 	wasSubmitted keyDot
-	// contentHashKey names the hash of what a coordinator has sent under a dot.
+	// contentHashKey is the key for the hash of the value that a coordinator sent with a dot.
 	contentHashKey keyDot
-	// wasNewest is the fact that a write has been the newest at an owner.
+	// wasNewest records that a write was at some point the newest version at an owner.
 	wasNewest struct {
 		store *Store
 		keyDot
 	}
-	// wasParentWrite is the fact that the newest record at an owner has been a strong one which began with a plain write.
+	// wasParentWrite records that an owner's newest version was at some point a strong write built on this plain
+	// write.
 	wasParentWrite wasNewest
-	// arrivedSuperseded is the fact that an owner had stored a higher dot when it took a write.
+	// arrivedSuperseded records that an owner already stored a higher dot when it accepted the write.
 	arrivedSuperseded wasNewest
-	// highestDotKey names the highest dot of a plain or strong write that an owner has stored for a key. A loss or an epoch
-	// may take records away, so it is of one moment.
+	// highestDotKey is the key for the highest dot of a plain or strong write that an owner has stored for a user
+	// key. It includes the generation, because a data loss or a new epoch may remove records.
 	highestDotKey struct {
 		store *Store
 		Moment
@@ -41,7 +42,8 @@ type (
 	}
 )
 
-// highestStored gives that dot for the present moment, or zero.
+// highestStored returns the highest dot stored for token in the current generation, or zero, together with its key
+// in the ghost state.
 func (s *Store) highestStored(token uint64) (name highestDotKey, dot vclock.Dot) {
 	shadow := invariants.CurrentShadow()
 	place := s.Place()
@@ -54,7 +56,8 @@ func (s *Store) highestStored(token uint64) (name highestDotKey, dot vclock.Dot)
 	return name, dot
 }
 
-// checkSubmitted checks that a dot names one write at all owners (I6), for a record on its way to the log.
+// checkSubmitted asserts, for a record on its way to the WAL, that its dot identifies the same write at all owners
+// (invariant I6).
 func (s *Store) checkSubmitted(w *Write, rec *lsm.Record) {
 	shadow := invariants.CurrentShadow()
 	if shadow == nil {
@@ -73,7 +76,7 @@ func (s *Store) checkSubmitted(w *Write, rec *lsm.Record) {
 	}
 }
 
-// checkStored checks the answer to a record that has just become visible. The key of rec may be gone.
+// checkStored verifies the reply to a write that has just become visible. rec.Key may no longer be valid.
 func (s *Store) checkStored(w *Write, rec *lsm.Record, n acceptedRecord, answer vclock.Dot) {
 	shadow := invariants.CurrentShadow()
 	if shadow == nil {
@@ -100,8 +103,9 @@ func (s *Store) checkStored(w *Write, rec *lsm.Record, n acceptedRecord, answer 
 	}
 }
 
-// checkNewer checks that the engine's answer Newer is exact for a write that gets a vote or an objection. If it were
-// too low an owner would vote for a write that it hides. If it were too high a write that reads have shown would be made again.
+// checkNewer asserts that the engine computed rec.Newer exactly for a write that is voted on. If Newer were too
+// low, the owner would accept a write that a newer record hides. If it were too high, a write that reads have
+// already returned would be retried.
 func (s *Store) checkNewer(shadow *invariants.Shadow, rec *lsm.Record) {
 	if rec.Newer.IsZero() {
 		late := shadow.Has(arrivedSuperseded{s, keyDot{rec.Token, rec.Max}})
@@ -115,7 +119,7 @@ func (s *Store) checkNewer(shadow *invariants.Shadow, rec *lsm.Record) {
 // A readCheck checks that no cache and no filter hides a write from a read.
 type readCheck struct {
 	highestDotKey
-	stored vclock.Dot // before the read
+	stored vclock.Dot // highest dot stored before the read
 }
 
 func (s *Store) beginReadCheck(token uint64) (check readCheck) {
@@ -125,7 +129,7 @@ func (s *Store) beginReadCheck(token uint64) (check readCheck) {
 	return check
 }
 
-// verify takes what the read has found.
+// verify asserts that the read result c is at least as new as what was stored before the read.
 func (r *readCheck) verify(c *Copy) {
 	if !c.Dot.Less(r.stored) || c.Causal {
 		return

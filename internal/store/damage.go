@@ -16,51 +16,53 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Damage knows what this node may have lost: a table or a part of the log that was set
-// aside, writes that were never synced, or all that an older copy of the directory lacks.
-// The engine keeps the damaged ranges across restarts and refuses reads of them. Of the
-// partitions they touch the node is an incomplete owner (rule: incomplete-owner):
+// Damage tracks the data that this node may have lost: a corrupt table or WAL segment that was quarantined, writes
+// that were never synced, or the writes missing from a stale directory. The engine persists the affected ranges and
+// rejects reads of them. The node is an incomplete owner of the partitions that they overlap (rule:
+// incomplete-owner):
 //
-//	          Found, MarkOlderCopy         Assess
-//	complete ─────────────> incomplete ───────────> horizons forgotten, new causal actor
-//	    ▲                                                    │
-//	    └────── Healed ────── package repair has exchanged with enough owners
+//	   NoteCorruption, MarkStaleDirectory          Assess
+//	complete ───────────────────────> incomplete ─────────> horizons reset, new causal actor
+//	    ▲                                                          │
+//	    └──── MarkRecovered ──── package repair has fetched the data from enough owners
 //
-// An incomplete owner still takes writes, unless it is replacing a lost directory.
+// An incomplete owner still accepts writes, unless it is replacing a lost directory.
 type Damage struct {
-	store      *Store
-	replicated bool // others have copies, so the node goes on without a damaged file
-	asyncSync  bool // keyAsyncSync is set
+	store *Store
+	// replicated is set if other nodes have replicas, so that this node can keep running without a corrupt file.
+	replicated bool
+	// asyncSync is set if writes are acknowledged before they are synced. keyAsyncSync records that on disk.
+	asyncSync bool
 
 	assessed    atomic.Pointer[Loss]
-	losses      atomic.Uint64 // counts the times that data was found to be lost
-	lossSignal  run.Signal    // set at each of them
-	quarantined run.Signal    // set when the engine has set a file aside
-	keysLost    atomic.Bool   // see KeysLost
-	// unwritable are the partitions that a replacement has not got back yet, or nil.
+	losses      atomic.Uint64 // number of times that data loss was detected
+	lossSignal  run.Signal    // set whenever data loss is detected
+	quarantined run.Signal    // set when the engine has quarantined a corrupt file
+	keysLost    atomic.Bool
+	// unwritable holds the partitions that a replacement node has not recovered yet, or nil.
 	unwritable atomic.Pointer[ring.Set]
 
-	markingStale run.Semaphore // held across the sync; guards doubted
+	markingStale run.Semaphore // held across the sync; guards markedStale
 	markedStale  bool
 }
 
-// A Loss is the damage that was known at one moment.
+// A Loss is a snapshot of the known data loss.
 type Loss struct {
-	// Partitions is how many owned partitions it touches.
+	// Partitions is the number of this node's partitions that are affected.
 	Partitions int
-	// UpTo is a stamp that no lost record is above.
+	// UpTo is an upper bound on the timestamps of the lost records.
 	UpTo uint64
 
 	ranges []lsm.Range
 	losses uint64
 }
 
-// HealsAfter is the least time between a loss and its healing. By then Loss.UpTo, which is
-// one MaxClockOffset ahead, is behind all clocks. A read that takes less may count on what
-// an owner answered at its beginning, so this is no shorter than reads usually take.
+// MinRecoveryDelay returns the minimum time between a data loss and its recovery. By then all clocks have passed
+// Loss.UpTo, which is set MaxClockOffset in the future. A read that takes less than this delay can rely on an
+// owner's earlier reply, so the delay is also longer than a typical read.
 func (d *Damage) HealsAfter() time.Duration { return max(2*d.store.life.MaxClockOffset, time.Second) }
 
-// Found is told by the engine that a range is damaged. It never blocks.
+// NoteCorruption is called by the engine when it finds a corrupt range. It never blocks.
 func (d *Damage) Found(lsm.Range) {
 	d.signalLoss()
 	d.quarantined.Set()
@@ -71,21 +73,22 @@ func (d *Damage) signalLoss() {
 	d.lossSignal.Set()
 }
 
-// News wakes the one goroutine that heals.
+// LossSignal returns the channel that wakes the recovery goroutine when data loss is detected. It supports only one
+// receiver.
 func (d *Damage) News() <-chan struct{} { return d.lossSignal }
 
-// Any reports whether there is anything to heal.
+// Any reports whether any data or metadata needs to be recovered.
 func (d *Damage) Any() bool { return len(d.store.tree.Damaged()) > 0 || d.KeysLost() }
 
-// Since reports whether more was lost after l was assessed. It is true of the zero Loss.
+// LostMoreSince reports whether more data was lost after l was assessed. It returns true for the zero Loss.
 func (d *Damage) Since(l Loss) bool { return l.losses != d.losses.Load() }
 
-// Incomplete are the partitions of which data may be missing, or nil if nothing is damaged.
+// Incomplete returns the partitions that may be missing data, or nil if there is no damage.
 func (d *Damage) Incomplete() ring.Set {
 	return partitionsInRanges(d.store.Place(), d.store.tree.Damaged())
 }
 
-// LostSynced is the part of Incomplete where more than unsynced writes may be missing.
+// LostSynced returns the incomplete partitions that may be missing more than just unsynced writes.
 func (d *Damage) LostSynced() ring.Set {
 	unsynced := func(r lsm.Range) bool { return r.File == 0 }
 	return partitionsInRanges(d.store.Place(), slices.DeleteFunc(slices.Clone(d.store.tree.Damaged()), unsynced))
@@ -104,7 +107,7 @@ func partitionsInRanges(place *Place, ranges []lsm.Range) ring.Set {
 	return set
 }
 
-// clipToPartitions gives the parts of the ranges that lie in the partitions.
+// clipToPartitions returns the parts of the ranges that lie within the partitions.
 func clipToPartitions(place *Place, ranges []lsm.Range, partitions ring.Set) (parts []lsm.Range) {
 	for _, r := range ranges {
 		for p := range partitions.All() {
@@ -120,8 +123,8 @@ func clipToPartitions(place *Place, ranges []lsm.Range, partitions ring.Set) (pa
 	return parts
 }
 
-// MarkOlderCopy makes all partitions incomplete, durably and once a start, because the directory
-// has turned out to be an older copy of itself (rule: older-copy).
+// MarkStaleDirectory durably marks all partitions as incomplete, because the data directory has turned out to be an
+// old copy (rule: older-copy). It takes effect at most once per run.
 func (d *Damage) MarkOlderCopy(why string) error {
 	d.markingStale.Lock()
 	defer d.markingStale.Unlock()
@@ -139,9 +142,9 @@ func (d *Damage) MarkOlderCopy(why string) error {
 	return nil
 }
 
-// Assess does, durably, what must precede any read of what is left: it forgets the
-// horizons of the damaged partitions and replaces the causal actor. Where only unsynced writes
-// are lost an owner keeps its horizon: a round has synced all behind it (rule: kept-horizon).
+// Assess must be called after a data loss, before the remaining data is read. It durably resets the horizons of the
+// affected partitions and replaces the causal actor. A partition that lost only unsynced writes keeps its horizon,
+// because all writes below a horizon have been synced (rule: kept-horizon).
 func (d *Damage) Assess() (Loss, error) {
 	s := d.store
 	l := Loss{losses: d.losses.Load(), ranges: s.tree.Damaged()}
@@ -153,7 +156,8 @@ func (d *Damage) Assess() (Loss, error) {
 	}
 	err := s.Horizons.Forget(partitions)
 	if err == nil && partitions.Len() > 0 {
-		// The archive's hold is void, since a heal does not bring back the deletes that others have purged.
+		// The archive's retention pin is now useless, because recovery cannot bring back tombstones that other
+		// owners have purged.
 		err = s.Hold.Release()
 	}
 	s.changing.Lock()
@@ -168,16 +172,16 @@ func (d *Damage) Assess() (Loss, error) {
 	return l, nil
 }
 
-// Assessed is the last result of Assess, or the zero Loss.
+// Assessed returns the last result of Assess, or the zero Loss.
 func (d *Damage) Assessed() Loss { return *cmp.Or(d.assessed.Load(), &Loss{}) }
 
-// HealsIn is how long the healing of l has to wait: others must not close what lies ahead of
-// their clocks.
+// RecoveryDelay returns how long recovery from l must still wait. The other owners must not set a closed timestamp
+// that is ahead of their clocks.
 func (d *Damage) HealsIn(l Loss) time.Duration {
 	return vclock.StampTime(l.UpTo).Add(d.HealsAfter() - d.store.life.MaxClockOffset).Sub(d.store.Clock.Time())
 }
 
-// DismissUnowned declares healed what was lost of partitions that this node does not own.
+// DismissUnowned clears the data loss markers of partitions that this node does not store.
 func (d *Damage) DismissUnowned() error {
 	d.store.changing.Lock() // Without the lock the node might gain one of the partitions meanwhile.
 	defer d.store.changing.Unlock()
@@ -193,8 +197,8 @@ func (d *Damage) DismissUnowned() error {
 	return err
 }
 
-// Healed makes this node a complete owner of the partitions again, with the horizons that
-// its sources had, unless something has changed since the healing began.
+// MarkRecovered makes this node a complete owner of the partitions again, adopting the horizons of the owners that
+// it recovered from. It fails if the epoch has changed or more data was lost since the generation began.
 func (d *Damage) Healed(l Loss, partitions ring.Set, horizons []vclock.Dot, began Moment) error {
 	s, t := d.store, d.store.Horizons.currentTable()
 	s.changing.Lock()
@@ -207,17 +211,19 @@ func (d *Damage) Healed(l Loss, partitions ring.Set, horizons []vclock.Dot, bega
 			return err
 		}
 	}
-	// No ballot or closed timestamp that this directory has lost is above l.UpTo; one of a predecessor may be.
+	// l.UpTo covers every ballot and closed timestamp that this node has lost. A node that it replaced may have had
+	// higher ones, so also use the sources' horizons.
 	for p := range partitions.All() {
 		t.closeUpTo(p, max(l.UpTo, horizons[p].Stamp))
 		t.recorded[p].Store(horizons[p].Stamp)
 	}
-	err := s.Horizons.saveLocked(partitions) // This also syncs the records that the heal has fetched.
+	err := s.Horizons.saveLocked(partitions) // also syncs the records fetched during recovery
 	if err == nil {
 		err = errs.FromEngine(s.tree.Healed(clipToPartitions(s.Place(), l.ranges, partitions)...))
 	}
 	if err != nil {
-		t.resetHorizons(partitions) // With these horizons Take would ignore the deletes of the next attempt.
+		// Reset the horizons. Otherwise Take would ignore the tombstones fetched by the next attempt.
+		t.resetHorizons(partitions)
 		return err
 	}
 	for p := range partitions.All() {
@@ -229,20 +235,20 @@ func (d *Damage) Healed(l Loss, partitions ring.Set, horizons []vclock.Dot, bega
 	return nil
 }
 
-// What follows is about losses that Open finds, and losses of the node's own state.
+// The rest of this file handles data loss found during Open, and loss of the node's system keys.
 
 const (
-	// maxSalvageAttempts bounds the damaged files that Open meets among the node's own keys.
+	// maxSalvageAttempts limits how often Open retries loading the system keys after hitting a corrupt file.
 	maxSalvageAttempts = 64
-	// quarantineTimeout is how long it waits for the engine to set one of them aside.
+	// quarantineTimeout is how long Open waits for the engine to quarantine a corrupt file.
 	quarantineTimeout = 10 * time.Second
 )
 
-// KeysLost reports whether some of the node's own state may be gone from both disk and
-// memory. That lasts until RestoreKeys.
+// KeysLost reports whether some of the node's system keys may be missing from both disk and memory. It stays true
+// until RestoreKeys succeeds.
 func (d *Damage) KeysLost() bool { return d.keysLost.Load() }
 
-// loadKeys reads the node's own state, or what is left of it.
+// loadKeys loads the node's system keys, salvaging what it can if files are corrupt.
 func (d *Damage) loadKeys() error {
 	s := d.store
 	d.signalLoss()
@@ -259,7 +265,8 @@ func (d *Damage) loadKeys() error {
 				return err
 			}
 		default:
-			// If the key's old dot cannot be read, the time is the best guess for a higher one.
+			// The new record must supersede the old one. If the old dot is unreadable, the current time is the best
+			// guess for a higher dot.
 			old, _, _ := s.tree.ReadToken(lsm.SystemToken, []byte(keySalvaged))
 			mark := keyRecord(flagSetting(keySalvaged), lsm.Value, max(old.Max.Stamp+1, vclock.NewStamp(s.life.Clock())))
 			if err := s.tree.ApplySync([]lsm.Record{mark}); err != nil {
@@ -273,7 +280,7 @@ func (d *Damage) loadKeys() error {
 	return fmt.Errorf("%w: the keys of the system cannot be read", lsm.ErrCorrupt)
 }
 
-// damagedSystemRanges are the parts of the damaged ranges that hold the node's own state.
+// damagedSystemRanges returns the parts of the corrupt ranges that hold the node's system keys and hints.
 func (d *Damage) damagedSystemRanges() (parts []lsm.Range) {
 	for _, r := range d.store.tree.Damaged() {
 		r.Lo = max(r.Lo, lsm.FirstSystemToken)
@@ -284,9 +291,9 @@ func (d *Damage) damagedSystemRanges() (parts []lsm.Range) {
 	return parts
 }
 
-// RestoreKeys writes the node's own state again if some of it was lost. What memory does
-// not have either may include a closed timestamp, so the node then closes all that it may have closed.
-// compensate makes up for what other packages lost; it gets that closed timestamp, or 0.
+// RestoreKeys rewrites the system keys if some were lost on disk. If they are missing from memory too, they may
+// have included closed timestamps, so it closes all partitions up to l.UpTo. compensate lets other packages repair
+// their own lost state. It receives that closed timestamp, or 0.
 func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error {
 	s, parts := d.store, d.damagedSystemRanges()
 	if len(parts) == 0 && !d.KeysLost() {
@@ -314,10 +321,11 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error
 	return err
 }
 
-// markUnsyncedLoss makes all partitions incomplete if the last start acknowledged writes
-// before their sync and ended without Close (rule: unsynced-lost). It records whether this
-// start acknowledges early. A checkpoint has not ended so: it is an older copy like any other, and
-// must keep its horizons, or the pooling of several would bring deleted keys back.
+// markUnsyncedLoss marks all partitions as incomplete if the previous run acknowledged writes before syncing them
+// and did not close cleanly (rule: unsynced-lost). It also records whether this run syncs asynchronously.
+//
+// A checkpoint does not count as a crash. It is treated like any other stale directory and must keep its horizons,
+// or merging several checkpoints would resurrect deleted keys.
 func (d *Damage) markUnsyncedLoss() (err error) {
 	s := d.store
 	lazy, wasLazy := s.cfg.Sync != lsm.SyncAlways, s.Keys.Get(keyAsyncSync) != nil
@@ -327,7 +335,7 @@ func (d *Damage) markUnsyncedLoss() (err error) {
 	if mayLackWrites && d.replicated && defences.DoubtUnsynced {
 		chain, err := s.storedChain()
 		hasOthers := err == nil && len(chain) > 0 && len(chain[len(chain)-1].Members) > 1
-		if hasOthers { // The only member has nobody to get the writes back from.
+		if hasOthers { // a single node has no peer to recover the writes from
 			err = s.tree.Doubt(0, LastToken, true)
 			d.signalLoss()
 		}
@@ -348,7 +356,7 @@ func (d *Damage) markUnsyncedLoss() (err error) {
 	return err
 }
 
-// close records that all acknowledged writes are synced. It is the last write to the log.
+// close records that all acknowledged writes are synced. It must be the last write to the WAL.
 func (d *Damage) close() error {
 	if !d.asyncSync {
 		return nil
@@ -356,10 +364,10 @@ func (d *Damage) close() error {
 	return errs.FromEngine(d.store.Keys.Remove(keyAsyncSync))
 }
 
-// Replacing reports whether this directory took the place of a lost one and has not got
-// all data back. It takes no writes of a partition until then: the old directory may be
-// alive after all, and the two copies must not both count. Once this node has exchanged
-// with enough owners, these are all in the epoch that excludes the old one.
+// Replacing reports whether this node replaces a member whose directory was lost, and has not recovered all data
+// yet. It rejects writes to a partition until that partition is recovered, because the old node may still be alive
+// and the two must not both count towards quorums. After recovery, enough owners are in the epoch that excludes the
+// old node.
 func (d *Damage) Replacing() bool { return d.unwritable.Load() != nil }
 
 func (d *Damage) refusesWrites(p int) bool {
@@ -367,7 +375,7 @@ func (d *Damage) refusesWrites(p int) bool {
 	return set != nil && set.Has(p)
 }
 
-// refuseWrites makes the incomplete partitions unwritable, and no others.
+// refuseWrites sets the unwritable partitions to exactly the incomplete ones.
 func (d *Damage) refuseWrites(place *Place) {
 	if lost := partitionsInRanges(place, d.store.tree.Damaged()); lost != nil && defences.RefuseWrites {
 		d.unwritable.Store(&lost)
@@ -376,8 +384,8 @@ func (d *Damage) refuseWrites(place *Place) {
 	}
 }
 
-// beginReplacing makes all partitions incomplete if this node joins in the place of a lost
-// directory. The settings must be saved with the epoch; until then it may be called again.
+// beginReplacing marks all partitions as incomplete if this node joins to replace a lost directory. The returned
+// settings must be saved together with the epoch. Until then it is safe to call beginReplacing again.
 func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 	s := d.store
 	if place.Predecessors(s.Self.UID) == nil || !defences.Replacement {
@@ -396,8 +404,8 @@ func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 	return []Setting{flagSetting(keyReplacing), flagSetting(keySalvaged)}, nil
 }
 
-// CheckReplacing goes on with a replacement that was begun, in an earlier start too, or
-// records that it is over. Where its key may have been lost it is presumed to be there.
+// CheckReplacing resumes an unfinished replacement of a lost directory, possibly from an earlier run, or records
+// that it has finished. If keyReplacing may have been lost, it is assumed to have been set.
 func (d *Damage) CheckReplacing() error {
 	s := d.store
 	begun := s.Keys.Get(keyReplacing) != nil

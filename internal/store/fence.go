@@ -9,20 +9,20 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A JoinFence stops reads and writes while the cluster agrees an epoch that presumes there
-// is no data: a member that has promised does not know whether the others already write
-// in the next epoch (rule: empty-join). One goroutine raises and lowers it.
+// A JoinFence blocks reads and writes while an empty cluster agrees on an epoch that adds a member without moving
+// data. A member that has promised to accept the epoch cannot know whether others are already writing in it (rule:
+// empty-join). Only one goroutine may raise and lower the fence.
 //
-// Invariant: either Raise sees data, or every later admit sees the fence raised. Both
-// write their own flag before they read the other's.
+// Invariant: either Raise sees hasData, or every later admitWrite sees the fence raised. Each sets its own flag
+// before it reads the other's.
 type JoinFence struct {
 	hasData, raised atomic.Bool
-	waiting         atomic.Int32 // calls of Await
-	// lowered is closed when the fence that is up, or was last, is lowered.
+	waiting         atomic.Int32 // number of goroutines in Await
+	// lowered is closed when the most recently raised fence is lowered.
 	lowered atomic.Pointer[chan struct{}]
 }
 
-// admitWrite notes that this node accepts data, and reports whether it may.
+// admitWrite reports whether a write may proceed, and records that the node has data.
 func (f *JoinFence) admitWrite() bool {
 	if !defences.JoinFence {
 		return true
@@ -36,15 +36,16 @@ func (f *JoinFence) admitWrite() bool {
 	return !f.raised.Load()
 }
 
-// HasData notes that this node holds data, so that it promises no join.
+// MarkHasData records that this node holds data, so that it never agrees to a join that assumes an empty cluster.
 func (f *JoinFence) HasData() { f.hasData.Store(true) }
 
 // Raised reports whether the fence is up.
 func (f *JoinFence) Raised() bool { return f.raised.Load() }
 
-// Raise raises the fence, unless this node ever accepted data, which it reports.
+// Raise raises the fence unless this node has ever accepted data. It reports whether the node has data.
 func (f *JoinFence) Raise() (hasData bool) {
-	if f.hasData.Load() { // That never changes back, so the writers need not be disturbed.
+	if f.hasData.Load() {
+		// hasData is never cleared, so there is no need to block writers.
 		return true
 	}
 	if !f.raised.Load() {
@@ -55,7 +56,7 @@ func (f *JoinFence) Raise() (hasData bool) {
 	return f.hasData.Load()
 }
 
-// Lower lowers the fence, and wakes those who wait for that.
+// Lower lowers the fence and wakes all goroutines in Await.
 func (f *JoinFence) Lower() {
 	if f.raised.CompareAndSwap(true, false) {
 		close(*f.lowered.Load())
@@ -72,5 +73,5 @@ func (f *JoinFence) Await(ctx context.Context, deadline time.Time) (err error) {
 	return err
 }
 
-// Awaited reports whether somebody waits for the fence to be lowered.
+// Awaited reports whether any goroutine is waiting for the fence to be lowered.
 func (f *JoinFence) Awaited() bool { return f.waiting.Load() > 0 }

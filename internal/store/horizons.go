@@ -20,11 +20,11 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Horizons holds two stamps for each partition (rule: horizon). Nothing new is taken at
-// or below the closed timestamp. The recorded horizon is the GC watermark: up to it all owners are proven to
-// hold the same, so that tombstones may be purged. Package repair raises both, in what it calls a round.
+// Horizons holds two timestamps per partition (rule: horizon). No new write is accepted at or below the closed
+// timestamp. The recorded horizon is the GC watermark: all owners are proven to hold the same writes up to it, so
+// older tombstones may be purged. Package repair advances both in periodic horizon rounds.
 type Horizons struct {
-	// Raised counts the times that horizons were recorded, also unchanged ones.
+	// Raised counts how often horizons were recorded, even if they did not change.
 	Raised atomic.Uint64
 
 	store  *Store
@@ -33,11 +33,12 @@ type Horizons struct {
 	opened time.Time
 }
 
-// A Moment names the epoch and the losses so far. Work that spans a change of either is
-// void.
+// A Generation combines an epoch number with this node's count of data losses. Work that spans a change of either
+// is invalid.
 type Moment struct{ Epoch, losses uint64 }
 
-// Moment is the present one, for work that is planned in the given epoch.
+// Generation returns the given epoch and this node's current count of data losses. Pass it to Unchanged before
+// committing work that begins now.
 func (s *Store) Moment(epoch uint64) Moment { return Moment{epoch, s.Damage.losses.Load()} }
 
 // Unchanged fails if data was lost, or the epoch has changed, since m.
@@ -51,7 +52,7 @@ func (s *Store) Unchanged(m Moment) error {
 	return nil
 }
 
-// HorizonDot is the highest dot that a horizon covers.
+// HorizonDot returns the highest dot at or below the horizon stamp.
 func HorizonDot(stamp uint64) vclock.Dot {
 	if stamp == 0 {
 		return vclock.Dot{}
@@ -59,17 +60,17 @@ func HorizonDot(stamp uint64) vclock.Dot {
 	return vclock.Dot{Stamp: stamp, Actor: math.MaxUint64}
 }
 
-// At gives the closed timestamp and the horizon of partition p.
+// At returns the closed timestamp and the horizon of partition p.
 func (h *Horizons) At(p int) replica.Horizon {
 	t := h.currentTable()
 	recorded := t.recorded[p].Load() // The horizon is read first, so that it is never above the closed timestamp.
 	return replica.Horizon{Promised: t.closed[p].Load(), Recorded: recorded}
 }
 
-// Dot is the horizon of partition p as a dot: the lower bound of what owners still have to compare.
+// Dot returns the horizon of partition p as a dot. Owners only need to compare records above it.
 func (h *Horizons) Dot(p int) vclock.Dot { return HorizonDot(h.currentTable().recorded[p].Load()) }
 
-// Dots is the Dot of every partition.
+// Dots returns the horizon of every partition as a dot.
 func (h *Horizons) Dots() []vclock.Dot {
 	horizons := make([]vclock.Dot, len(h.currentTable().recorded))
 	for p := range horizons {
@@ -78,12 +79,13 @@ func (h *Horizons) Dots() []vclock.Dot {
 	return horizons
 }
 
-// CloseUpTo raises the closed timestamp: from now on what is stamped at or below stamp is refused. When it returns,
-// all that was accepted before is durable, in every snapshot and in the sums. It gives the causal actor if
-// stamp covers all writes of this node's earlier actors, else 0.
+// CloseUpTo advances the closed timestamp of the partitions, so that new writes at or below stamp are rejected.
+// When it returns, all previously accepted writes are durable, visible to snapshots and included in the checksums.
+// It returns the current causal actor if stamp covers all writes by this node's earlier actors, and 0 otherwise.
 func (h *Horizons) CloseUpTo(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
-	// Stamps go on above the closed timestamp, or a clock that is put back would get local writes refused.
+	// Advance the clock past the closed timestamp. Otherwise local writes would be rejected if the wall clock were
+	// set back.
 	s.Clock.Adopt(stamp)
 	s.changing.Lock()
 	defer s.changing.Unlock()
@@ -95,16 +97,18 @@ func (h *Horizons) CloseUpTo(partitions ring.Set, stamp uint64) (actor uint64, e
 	return actor, h.saveLocked(partitions)
 }
 
-// Sync makes all that was taken so far durable, under every policy.
+// Sync makes all writes accepted so far durable, regardless of the sync policy.
 func (h *Horizons) Sync(partitions ring.Set) error {
 	h.store.changing.Lock()
 	defer h.store.changing.Unlock()
 	return h.saveLocked(partitions)
 }
 
-// Record raises the horizon to stamp, unless something has changed since the round began with CloseUpTo, or a ballot
-// is in the way. actors are the causal actors that the owners named then, or nil if not all did.
-// Compactions see the horizon last, when all that was judged by the old one is in memtables.
+// Record advances the horizon of the partitions to stamp. It fails if the generation has changed since the round
+// called CloseUpTo, or if an open ballot blocks the horizon. actors holds the causal actors that the owners'
+// CloseUpTo calls returned, or nil if any returned none.
+//
+// Compactions see the new horizon last, once all writes checked against the old horizon are in memtables.
 func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Moment, actors []uint64) error {
 	s, t := h.store, h.currentTable()
 	if s.Ballots.blocksHorizon(partitions, stamp) {
@@ -144,8 +148,8 @@ func (h *Horizons) Forget(partitions ring.Set) error {
 	return h.saveLocked(partitions)
 }
 
-// Ended tells which actors of partition p have ended, as the round found out that recorded
-// this horizon in this epoch. It is nil if none did, or if the next round has begun.
+// EndedActors returns which causal actors of partition p will write no more, according to the round that recorded
+// the given horizon in the given epoch. It returns nil if there was no such round or the next round has begun.
 func (h *Horizons) Ended(p int, epoch, recorded uint64) *replica.Ended {
 	e := h.currentTable().ended[p].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == recorded
@@ -155,9 +159,8 @@ func (h *Horizons) Ended(p int, epoch, recorded uint64) *replica.Ended {
 	return &e.Ended
 }
 
-// saveLocked makes the stamps of some partitions durable, behind all writes that were
-// judged by the old ones. It writes only those that have changed, and syncs the log in any
-// case. Store.changing is held.
+// saveLocked persists the closed timestamps and horizons of the partitions, after all writes that were checked
+// against the old values. It writes only changed values but always syncs the WAL. Store.changing must be held.
 func (h *Horizons) saveLocked(partitions ring.Set) error {
 	keys := &h.store.Keys
 	isSaved := func(x Setting) bool { return bytes.Equal(x.value, keys.Get(x.key)) }
@@ -166,7 +169,8 @@ func (h *Horizons) saveLocked(partitions ring.Set) error {
 	return errs.FromEngine(keys.Set(changed...))
 }
 
-// classifyWrite decides about a record of partition p by the closed timestamp and the horizon. The caller is inside the barrier.
+// classifyWrite decides how to handle a record of partition p, based on the closed timestamp and the horizon. The
+// caller must be inside the write barrier.
 func (h *Horizons) classifyWrite(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
 	if rec.Min.Stamp > h.currentTable().highest.Load() || !defences.ClosedStamp {
 		return replica.Take
@@ -176,8 +180,8 @@ func (h *Horizons) classifyWrite(p int, rec *lsm.Record, from replica.Source) re
 	return at.Judge(from, rec.Min, rec.Max, purgeable)
 }
 
-// horizonForToken is the horizon of a token's partition. It makes no dot of it, so that a read need not wait
-// for that memory before it goes on.
+// horizonForToken returns the horizon of the token's partition. It does not convert it to a dot, because that would
+// branch on the value and stall the read on a cache miss.
 func (h *Horizons) horizonForToken(token uint64) uint64 {
 	t := h.table.Load()
 	if t == nil {
@@ -186,10 +190,10 @@ func (h *Horizons) horizonForToken(token uint64) uint64 {
 	return t.recorded[token>>t.shift].Load()
 }
 
-// purgeableUpTo tells compactions up to which dot tombstones may go.
+// purgeableUpTo returns the dot up to which compactions may purge tombstones for the token.
 func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if token > LastToken || !defences.Purge {
-		return HorizonDot(math.MaxUint64) // The node's own keys have no other replicas.
+		return HorizonDot(math.MaxUint64) // system keys are not replicated
 	}
 	t := h.table.Load()
 	if t == nil {
@@ -199,30 +203,34 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if held := h.store.Hold.Point(); held != nil && len(held.Horizons) == len(t.purgeable) {
 		stamp = min(stamp, held.Horizons[token>>t.shift])
 	}
-	// What a running call may have read must not go before that call has ended.
+	// On a single node, use the wall-clock horizon only while idle, so that nothing is purged that a running call
+	// may have read.
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle
 	}
 	return HorizonDot(stamp)
 }
 
-// horizonChunk is the number of partitions whose horizons share one key.
+// horizonChunk is the number of partitions whose horizons are stored in one system key.
 const horizonChunk = 64
 
-// A horizonTable has the values of Horizons, by partition. Store.changing guards writes.
+// A horizonTable holds the per-partition state of Horizons. Writers must hold Store.changing.
 type horizonTable struct {
-	shift            int // from a token to its partition
+	shift            int // token >> shift is the token's partition
 	closed, recorded partitionStamps
-	purgeable        partitionStamps // recorded, as compactions see it
-	confirmed        partitionStamps // up to when the last round has found all owners equal: see Age
-	ended            []atomic.Pointer[endedActors]
-	// highest is the highest closed timestamp. A write above it need not fetch the stamps of its partition from memory.
+	// purgeable holds the horizons that compactions use. It is updated after recorded.
+	purgeable partitionStamps
+	// confirmed holds the time up to which the last horizon round found all owners equal. Age uses it.
+	confirmed partitionStamps
+	ended     []atomic.Pointer[endedActors]
+	// highest is the maximum closed timestamp of all partitions. A write above it skips the per-partition lookup,
+	// which is usually a cache miss.
 	highest atomic.Uint64
 }
 
 type partitionStamps []atomic.Uint64
 
-// endedActors is what a round found out about actors, and in which epoch.
+// endedActors records which causal actors a horizon round found to have stopped writing, and the round's epoch.
 type endedActors struct {
 	epoch uint64
 	replica.Ended
@@ -233,7 +241,7 @@ func newHorizonTable(n int) *horizonTable {
 		purgeable: make(partitionStamps, n), confirmed: make(partitionStamps, n), ended: make([]atomic.Pointer[endedActors], n)}
 }
 
-// currentTable gives the table. An epoch must be known.
+// currentTable returns the horizon table, creating it if necessary. An epoch must be installed.
 func (h *Horizons) currentTable() *horizonTable {
 	if h.table.Load() == nil {
 		h.table.CompareAndSwap(nil, newHorizonTable(h.store.Place().Ring.Partitions()))
@@ -241,10 +249,10 @@ func (h *Horizons) currentTable() *horizonTable {
 	return h.table.Load()
 }
 
-// horizonKey is the key that holds partition p.
+// horizonKey returns the system key that stores the horizon of partition p.
 func horizonKey(p int) string { return fmt.Sprintf("%s%05d", keyHorizon, p/horizonChunk) }
 
-// load reads the table, and has stamps go on above the closed timestamps.
+// load reads the horizon table and advances the clock past all closed timestamps.
 func (h *Horizons) load(partitions int) error {
 	t := newHorizonTable(partitions)
 	for first := 0; first < partitions; first += horizonChunk {
@@ -265,7 +273,8 @@ func (h *Horizons) load(partitions int) error {
 	return nil
 }
 
-// encodeSettings are the keys that hold the partitions, with a horizon of 0 for those in reset.
+// encodeSettings returns the system key updates that persist the given partitions. Partitions in reset are written
+// with a horizon of 0.
 func (t *horizonTable) encodeSettings(partitions, reset ring.Set) (settings []Setting) {
 	end := 0
 	for p := range partitions.All() {
@@ -291,7 +300,7 @@ func (t *horizonTable) encodeSettings(partitions, reset ring.Set) (settings []Se
 	return settings
 }
 
-// closeUpTo raises the closed timestamp of partition p. Nothing else may write one.
+// closeUpTo advances the closed timestamp of partition p. All updates of t.closed must go through it.
 func (t *horizonTable) closeUpTo(p int, stamp uint64) {
 	t.highest.Store(max(t.highest.Load(), stamp))
 	t.closed[p].Store(max(t.closed[p].Load(), stamp))
@@ -317,9 +326,9 @@ func (s partitionStamps) raise(partitions ring.Set, to uint64) {
 	}
 }
 
-// Age is how far the oldest horizon of an owned partition lies behind the time. An idle cluster repeats
-// its horizons, and then the age counts from the last repetition. Without any horizon it counts from
-// this node's start. It is 0 for a node that is alone, which needs no rounds.
+// Age returns how far the oldest horizon of an owned partition lags behind the current time. An idle cluster
+// reconfirms the same horizons, and the age then counts from the last confirmation. For a partition without a
+// horizon it counts from this node's start. Age returns 0 on a single node, which needs no horizon rounds.
 func (h *Horizons) Age() (age time.Duration) {
 	place := h.store.Place()
 	if place == nil || place.Alone() {
@@ -342,7 +351,7 @@ func (h *Horizons) Age() (age time.Duration) {
 	return max(age, vclock.StampTime(now).Sub(vclock.StampTime(oldest)))
 }
 
-// Lowest is the lowest horizon of an owned partition, or 0 if this node owns none.
+// Lowest returns the lowest horizon of an owned partition, or 0 if this node owns none.
 func (h *Horizons) Lowest() uint64 {
 	place := h.store.Place()
 	if place == nil || place.Owned.Len() == 0 {
@@ -356,7 +365,8 @@ func (h *Horizons) Lowest() uint64 {
 	return lowest
 }
 
-// noteRoundCompleted notes for Age that a round with this horizon is about to be recorded. Store.changing is held.
+// noteRoundCompleted updates the confirmation times that Age uses, just before horizon is recorded. Store.changing
+// must be held.
 func (h *Horizons) noteRoundCompleted(partitions ring.Set, horizon uint64) {
 	t := h.currentTable()
 	now := h.store.Clock.In(0)
@@ -369,23 +379,23 @@ func (h *Horizons) noteRoundCompleted(partitions ring.Set, horizon uint64) {
 	}
 }
 
-// singleNodeState is what AdvanceAlone keeps between its calls.
+// singleNodeState is the state that AdvanceAlone keeps between calls.
 type singleNodeState struct {
-	// stamp was the clock's last one at the time at. Store.changing guards both.
+	// stamp is the value that Clock.Last had at the time at. Store.changing guards both fields.
 	stamp uint64
 	at    time.Time
-	// idle is the horizon while nothing is stamped above the recorded one. It follows the
-	// wall clock, so that values expire from the disk although nobody writes.
+	// idle is the horizon to use while no timestamp has been issued above the recorded horizon. It follows the wall
+	// clock, so that expired values are purged even without writes.
 	idle atomic.Uint64
 }
 
-// AdvanceAlone raises the horizons of a node that is the only member. It needs no round
-// and writes nothing, so it also clears a full volume.
+// AdvanceAlone advances the horizons of a single-node cluster. It needs no horizon round and writes nothing, so it
+// can free space even on a full volume.
 //
-// All writes are local and none takes longer than MaxRequest, so nothing can arrive that
-// was stamped before then. Nor can anything of an earlier start, whose stamps lie at or
-// below the durable ceiling. Hence these horizons need not be durable: the next start
-// finds a higher one. They follow the stamps, so they rise when the wall clock was put back.
+// All writes are local and finish within MaxRequest, so no write with an older timestamp can still arrive. Nor can
+// a write from an earlier run, whose timestamps are at or below the clock's durable upper bound. These horizons
+// therefore need not be durable: the next start derives a higher one from that bound. They follow timestamps, so
+// they advance even if the wall clock is set back.
 func (h *Horizons) AdvanceAlone() {
 	s := h.store
 	if !s.JoinFence.hasData.Load() || s.Loading.Pending() != nil || !defences.Rounds {

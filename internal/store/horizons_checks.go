@@ -12,11 +12,11 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// These are the checks of horizons, and the ledger that they share with those of moves. They run only under
-// the build tag "invariants".
+// This file contains the invariant checks for horizons, and the write ledger that they share with the checks for
+// moves. They run only under the build tag "invariants".
 
-// checkOrder checks the stamps of partition p when they are about to be saved. A horizon above the closed
-// timestamp would let in a write whose tombstone has been purged.
+// checkOrder asserts that purgeable <= recorded <= closed for partition p before the values are saved. A horizon
+// above the closed timestamp would admit a write whose tombstone has been purged.
 func (t *horizonTable) checkOrder(p int) {
 	purgeable := t.purgeable[p].Load()
 	recorded := t.recorded[p].Load()
@@ -26,13 +26,14 @@ func (t *horizonTable) checkOrder(p int) {
 	}
 }
 
-// checkLogged checks that no new write has become visible where compactions already purge, and tells the ledger of w.
+// checkLogged asserts that no new write has become visible below the purge horizon, and adds w to the ledger. It
+// guards against this sequence:
 //
 //  1. A put is held up on its way to owner A.
 //  2. The key is deleted, a round passes the delete, and A purges the tombstone.
 //  3. The put arrives. If A stored it, the key would be back.
 //
-// The scenario lateHint of package repair stages that.
+// The test scenario lateHint in package repair reproduces it.
 func (w *Write) checkLogged(err error) {
 	s := w.store
 	isNew := err == nil && w.Source == replica.Fresh
@@ -57,14 +58,15 @@ func (w *Write) checkLogged(err error) {
 	})
 }
 
-// checkProven checks what a round claims when it raises a horizon to stamp: that it passes no write which one
-// owner has and another lacks.
+// checkProven asserts that advancing the horizon to stamp passes no write that one owner has and another lacks. It
+// guards against this sequence:
 //
 //  1. Owners A and B take a delete, which C misses.
 //  2. A round records a horizon above the delete, although C has not merged it.
 //  3. A and B purge the tombstone. The next exchange brings them C's old value.
 //
-// The scenario awhileAway of package repair stages that. A new owner is in C's place during a move, so then no round may run.
+// The test scenario awhileAway in package repair reproduces it. During a move a new owner is in C's position, so no
+// horizon round may run then.
 func (h *Horizons) checkProven(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	invariants.Check(!partitions.Overlaps(place.InMove), "joint-quorum", "a round raises the horizon of partitions that move")
@@ -87,7 +89,7 @@ func (h *Horizons) checkProven(partitions ring.Set, stamp uint64) {
 	h.pruneLedger(partitions, stamp)
 }
 
-// pruneLedger takes the writes behind a horizon out of the ledger, since they may be purged from now on.
+// pruneLedger removes the writes at or below a horizon from the ledger, because they may be purged from now on.
 func (h *Horizons) pruneLedger(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	h.store.withLedger(place, func(l *writeLedger, _ *nodeLedger) {
@@ -99,21 +101,22 @@ func (h *Horizons) pruneLedger(partitions ring.Set, stamp uint64) {
 	})
 }
 
-// A writeLedger says which directories of a cluster have which writes. It lies in the simulation's invariants.Shadow, so
-// that a check can look at other nodes without reading their disks. Where it cannot know, it errs towards no alarm.
+// A writeLedger records which nodes of a cluster have which writes. It lives in the simulation's ghost state, so
+// that a check can examine other nodes without reading their disks. When in doubt, it avoids false alarms.
 type writeLedger struct {
 	sync.Mutex
-	accounts map[uint64]*nodeLedger // by UID
+	accounts map[uint64]*nodeLedger // keyed by node UID
 }
 
-// An nodeLedger is what the ledger knows of one directory.
+// A nodeLedger is the part of a writeLedger for one data directory.
 type nodeLedger struct {
-	store *Store // the process that has opened it last
-	// writes are the new writes that this process has logged, and that no horizon has passed.
+	store *Store // the Store that opened the directory last
+	// writes holds the new writes that this process has stored and that no horizon has passed yet.
 	writes []loggedWrite
-	// seen has, by token, the highest dot that the directory may ever have stored. Blocks are left out: they lie behind a horizon.
+	// seen maps each token to the highest dot that the directory may ever have stored. Table blocks that were
+	// streamed whole are omitted, because they lie below a horizon.
 	seen map[uint64]vclock.Dot
-	// received are the partitions that it has pulled completely, and has held since.
+	// received holds the partitions that the node has streamed completely and has stored ever since.
 	received map[int]bool
 }
 
@@ -123,10 +126,11 @@ type loggedWrite struct {
 	generation Moment
 }
 
-// A ledgerKey names a cluster's ledger in the shadow.
+// A ledgerKey is the key of a cluster's writeLedger in the simulation's ghost state.
 type ledgerKey struct{ cluster [16]byte }
 
-// withLedger calls f with the locked ledger and this directory's account, if a shadow is kept.
+// withLedger calls f with the locked cluster ledger and this node's part of it. It does nothing outside a
+// simulation.
 func (s *Store) withLedger(place *Place, f func(l *writeLedger, own *nodeLedger)) {
 	shadow := invariants.CurrentShadow()
 	if shadow == nil {
@@ -163,7 +167,7 @@ func (a *nodeLedger) stillHas(w loggedWrite) bool {
 	return a.store.Damage.losses.Load() == w.generation.losses
 }
 
-// uids gives the UIDs of some members.
+// uids converts member indexes to UIDs.
 func (pl *Place) uids(members []int32) (uids []uint64) {
 	for _, i := range members {
 		uids = append(uids, pl.Members[i].UID)

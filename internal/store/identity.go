@@ -23,40 +23,40 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// Self is who this node is. Its exported fields do not change after Open.
+// Self is this node's identity. Its exported fields do not change after Open.
 type Self struct {
 	ID     string
-	UID    uint64 // of the directory
-	Starts uint64 // of the directory, this one included
-	// Actor is drawn anew by each start (I6). The dots of plain writes have it in the form of PlainActor.
+	UID    uint64 // random ID of the data directory
+	Starts uint64 // number of times the directory has been opened, including this run
+	// Actor is a random writer ID that is new for each run (invariant I6). Plain writes use it through PlainActor.
 	Actor uint64
-	// Named says that the options give the ID.
+	// Named is set if ID comes from the options rather than being generated.
 	Named bool
 	// Former is an epoch of the cluster that this node belongs to, if its data is gone or was set
 	// aside and it has not joined since. Such a node must not form a new cluster.
 	Former *topology.Epoch
-	// FromCopy says that the directory was a checkpoint or a backup, and no earlier start has
-	// called ConfirmCopy.
+	// FromCopy is set if the directory was a checkpoint or a backup, and no earlier run has called ConfirmCopy.
 	FromCopy bool
-	// Newcomer says that no earlier start of the directory was a member, so it has no data.
+	// Newcomer is set if the directory has never been a cluster member, and so has no data.
 	Newcomer bool
 
 	causalActor atomic.Uint64
-	// formerActorsUpTo is a stamp above which no earlier causal actor of this node wrote.
+	// formerActorsUpTo is an upper bound on the timestamps written by this node's earlier causal actors.
 	formerActorsUpTo atomic.Uint64
 	seed             uint64
 	listen           string
 }
 
-// PlainActor is the actor of a plain write.
+// PlainActor returns the actor for a plain write. Its low two bits encode the write's retry class.
 func (s *Self) PlainActor(finality paxos.Finality) uint64 { return s.Actor&^3 | uint64(finality) }
 
-// CausalActor is the actor of causal writes. It differs from Actor, because a version
-// vector claims all earlier dots of an actor, and it is replaced when data is lost.
+// CausalActor returns the actor for causal writes. It is separate from Actor because a version vector entry covers
+// all earlier dots of its actor. It is replaced whenever data is lost.
 func (s *Self) CausalActor() uint64 { return s.causalActor.Load() }
 
-// replaceCausalActor must precede any causal write to a copy that may lack this node's earlier
-// ones. It gives a stamp that none of those is above. Store.changing is held.
+// replaceCausalActor switches to a new causal actor. It must be called before any causal write to data that may be
+// missing this node's earlier causal writes. It returns an upper bound on the timestamps of those writes.
+// Store.changing must be held.
 func (s *Store) replaceCausalActor() (upTo uint64, err error) {
 	upTo = max(s.Clock.Current(), s.Clock.In(s.life.MaxClockOffset))
 	if !defences.FreshActors {
@@ -71,20 +71,21 @@ func (s *Store) replaceCausalActor() (upTo uint64, err error) {
 	return upTo, nil
 }
 
-// Rand is a stream of this node's random choices, repeatable if Options.Seed is set.
+// Rand returns a random number generator for the given stream. It is deterministic if Options.Seed is set.
 func (s *Self) Rand(stream uint64) *rand.Rand { return run.Rand(s.seed, s.ID+s.listen, stream) }
 
-// Jitter is a delay below a millisecond that keeps the timers of nodes which started
-// together from firing together.
+// Jitter returns a per-node delay of less than a millisecond, so that the timers of nodes that started together do
+// not fire together.
 func (s *Self) Jitter() time.Duration {
 	return time.Duration(run.Mix(s.UID) % uint64(time.Millisecond))
 }
 
-// startEmptyAdvice is the advice for a directory that no longer knows who it was. Under another
-// name it would be a new node, and the old one would have to be removed.
+// startEmptyAdvice is the advice for a directory that has lost its identity. The node must keep its name. Otherwise
+// it would be a new member, and the old member would have to be removed.
 const startEmptyAdvice = "start the node with an empty directory, the {NodeID|--node-id} that it had ({Status of|'kvctl status' at} another member shows it) and the others as {Seeds|--seeds}, and they bring its data back"
 
-// loadOrCreateIdentity reads who this node is, or decides it, and counts the start.
+// loadOrCreateIdentity loads this node's identity, or creates one for a new directory, and increments the start
+// counter.
 func (s *Store) loadOrCreateIdentity() error {
 	self := &s.Self
 	dir := s.cfg.Dir
@@ -104,7 +105,7 @@ func (s *Store) loadOrCreateIdentity() error {
 			return fmt.Errorf("%s: the identity of the node was lost with a damaged file, and its second copy cannot be read; %s: %w", dir, wording.Of(startEmptyAdvice), err)
 		}
 	}
-	// The time is mixed into all that is drawn, since Options.Seed may repeat.
+	// Mix the time into all random IDs, because Options.Seed may be reused.
 	set, wall := s.Keys.setOrDefer, uint64(s.life.Clock().UnixNano())
 	switch {
 	case id == nil:
@@ -120,7 +121,7 @@ func (s *Store) loadOrCreateIdentity() error {
 	self.UID = uid
 	self.Starts = starts + 1
 
-	draw := self.Rand(self.Starts) // rule: fresh-actors
+	draw := self.Rand(self.Starts) // each run gets new actors (rule: fresh-actors)
 	self.Actor = max(run.Mix(draw.Uint64()^wall), 2)
 	causal := run.Mix(draw.Uint64()^wall) | 1
 	if !defences.FreshActors {
@@ -135,8 +136,8 @@ func (s *Store) loadOrCreateIdentity() error {
 		Number(keyUID, uid), Number(keyStarts, self.Starts), Number(keyCausal, causal)))
 }
 
-// checkWiped notices a directory that has an identity file but no engine. Either the
-// other owners can bring its data back, or the operator has to know.
+// checkWiped detects a directory that has an identity file but no engine data. It returns an error unless other
+// owners can restore the data or the data is not needed.
 func (s *Store) checkWiped() error {
 	data := DataDir(s.cfg.Dir)
 	file := s.identityPath()
@@ -158,7 +159,8 @@ func (s *Store) checkWiped() error {
 	}
 	last := id.Chain[len(id.Chain)-1]
 	switch r := last.Ring; {
-	case isRemovedIn(last, id.UID): // Nobody misses the data of a node that is no member.
+	case isRemovedIn(last, id.UID):
+		// The node had been removed from its cluster, so its data is not needed.
 		return nil
 	case len(r.Nodes()) <= 1 || !r.Replicated():
 		return fmt.Errorf("%w: %s is empty, but %s says that node %q had its data there, and no other has a copy; put it back (is the volume mounted?), or remove that file to start anew", errs.Corrupt, data, file, id.ID)
@@ -169,8 +171,8 @@ func (s *Store) checkWiped() error {
 	return nil
 }
 
-// mayBeReplicated reports whether other nodes may have copies of this one's data. It is asked
-// before the engine is open.
+// mayBeReplicated reports whether other nodes may have replicas of this node's data. It is called before the engine
+// is open.
 func (s *Store) mayBeReplicated() bool {
 	if id, err := s.readIdentity(); err == nil && len(id.Chain) > 0 {
 		e := id.Chain[len(id.Chain)-1]
@@ -179,9 +181,8 @@ func (s *Store) mayBeReplicated() bool {
 	return s.cfg.Listen != "" && s.cfg.N > 1
 }
 
-// An Identity is a second copy, in a file of its own, of what a node cannot do without:
-// who it is and which epochs it knows. The copy in the engine counts unless it was lost.
-// The file is described in lsm/FORMAT.md.
+// An Identity is a second copy, in a separate file, of a node's essential metadata: its names and its known epochs.
+// It is used only if the primary copy in the engine is lost. The file is described in lsm/FORMAT.md.
 type Identity struct {
 	Cluster, ID string
 	UID         uint64
@@ -196,7 +197,7 @@ var (
 	errNoIdentity = fmt.Errorf("%w is not there", errIdentity)
 )
 
-// appendEncoded encodes it.
+// appendEncoded appends the contents of the identity file to dst. Sizes are in bytes:
 //
 //	"kvi1" | cluster length 1 | cluster | id length 1 | id | uid 8 | epochs 4 | (length 4 | epoch)* | CRC32C of all before
 func (id *Identity) appendEncoded(dst []byte) ([]byte, error) {
@@ -216,7 +217,7 @@ func (id *Identity) appendEncoded(dst []byte) ([]byte, error) {
 	return binary.LittleEndian.AppendUint32(dst, crc32.Checksum(dst, castagnoli)), nil
 }
 
-// DecodeIdentity decodes what append made.
+// DecodeIdentity decodes the contents of an identity file.
 func DecodeIdentity(b []byte) (id Identity, err error) {
 	if len(b) < len(identityMagic)+4 || string(b[:len(identityMagic)]) != identityMagic {
 		return Identity{}, errIdentity
@@ -269,8 +270,7 @@ func (s *Store) readIdentity() (Identity, error) {
 	return DecodeIdentity(b)
 }
 
-// SaveIdentity brings the file up to date. A failure is only logged, since the engine
-// has the first copy.
+// SaveIdentity updates the identity file. A failure is only logged, because the engine has the primary copy.
 func (s *Store) SaveIdentity(chain []*topology.Epoch) {
 	if err := s.writeIdentity(s.identityPath(), &Identity{s.cfg.Cluster, s.Self.ID, s.Self.UID, chain}); err != nil {
 		s.life.Logger.Warn("kvstore: the second copy of the node's identity is not up to date", "err", err)
@@ -293,7 +293,7 @@ func (s *Store) writeIdentity(name string, id *Identity) error {
 	return replaceFile(s.cfg.FS, name, text)
 }
 
-// replaceFile gives a small file new content, durably and in one step.
+// replaceFile atomically and durably replaces the contents of a small file.
 func replaceFile(fsys vfs.FS, name string, text []byte) error {
 	f, err := fsys.Create(name + ".tmp")
 	if err != nil {

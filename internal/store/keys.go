@@ -18,73 +18,73 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// LastToken is the highest token of a user key. The node's own state lies above it, in
-// the same engine.
+// LastToken is the highest token of a user key. The node's metadata is stored at higher tokens in the same engine.
 const LastToken = lsm.FirstSystemToken - 1
 
-// The keys of the node's own state. They are described in lsm/FORMAT.md.
+// These are the system keys, which hold the node's metadata. They are described in lsm/FORMAT.md.
 const (
 	keyNode        = "node/id"         // text
 	keyUID         = "node/uid"        // 8 bytes: identity of the directory
-	keyStarts      = "node/boots"      // 8 bytes: starts so far
-	keyCausal      = "node/causal"     // 8 bytes: the present actor of causal writes
-	keySalvaged    = "node/salvaged"   // 1 byte: some of these keys may be missing
-	keyReplacing   = "node/heir"       // 1 byte: it replaced a lost directory and is incomplete
-	keyAsyncSync   = "node/lazy"       // 1 byte, while open: writes are acknowledged before the sync
+	keyStarts      = "node/boots"      // 8 bytes: number of starts so far
+	keyCausal      = "node/causal"     // 8 bytes: the current actor for causal writes
+	keySalvaged    = "node/salvaged"   // flag: some system keys may have been lost
+	keyReplacing   = "node/heir"       // flag: the node replaces a lost directory and is still recovering
+	keyAsyncSync   = "node/lazy"       // flag, set while open: writes are acknowledged before the sync
 	keyCluster     = "cluster/name"    // text
-	keyCeiling     = "clock/ceiling"   // 8 bytes: no stamp above it was issued
-	keySlowLead    = "clock/lead"      // 8 bytes: see clock.Ceiling
-	keyBallots     = "ballots/floor"   // 8 bytes: see Ballots
+	keyCeiling     = "clock/ceiling"   // 8 bytes: upper bound on all issued timestamps
+	keySlowLead    = "clock/lead"      // 8 bytes: clock.Ceiling.SlowLead
+	keyBallots     = "ballots/floor"   // 8 bytes: the highest open promise at Close, or ballotsInUse
 	keyPromised    = "ballots/used"    // 8 bytes: 1 once the directory has promised a ballot
-	keyTopology    = "topology/state"  // the agent's, opaque
+	keyTopology    = "topology/state"  // the topology agent's opaque state
 	keyEpoch       = "epoch/"          // + number, 20 digits: topology.Epoch
-	keyNewest      = "topology/epoch"  // the newest topology.Epoch, once that is Movable
-	keyMoves       = "move/state"      // see moveState
-	KeyOptions     = "node/options"    // see package move
+	keyNewest      = "topology/epoch"  // the newest topology.Epoch, if its format supports moves
+	keyMoves       = "move/state"      // an encoded moveState
+	KeyOptions     = "node/options"    // owned by package move
 	keyHorizon     = "horizon/"        // + partition / 64, 5 digits: (closed 8, recorded 8)*
-	KeyHintsClosed = "node/hint-floor" // 8 bytes: see package hints
-	KeyExchange    = "exchange/"       // + partition, 5 digits; 8 bytes: the epoch of the need
+	KeyHintsClosed = "node/hint-floor" // 8 bytes: the closed timestamp for hints
+	KeyExchange    = "exchange/"       // + partition, 5 digits; 8 bytes: the epoch of a repair request
 )
 
-// Keys are the node's own state. Their writes are synced under every policy. Only one
+// Keys stores the node's metadata as system keys. Writes are always synced, regardless of the sync policy. Only one
 // goroutine at a time may write a given key.
 type Keys struct {
-	// SyncTime is measured by their writes, and so costs callers nothing. The waits for a disk follow it.
+	// SyncTime tracks the disk's sync latency, and is used to scale disk timeouts. It is measured on system key
+	// writes, so it adds no cost to user writes.
 	SyncTime pace.SyncTime
 
 	tree *lsm.Tree
 	mu   struct {
 		sync.Mutex
-		// records has the newest record of each key, tombstones too, so that what the disk
-		// loses can be written again.
+		// records holds the newest record of each key, including tombstones, so that keys lost on disk can be
+		// rewritten.
 		records map[string]lsm.Record
 	}
-	// deferred is what found no room when the node started, or nil. It goes with the next
-	// Set. No stamp is issued before a ceiling was set, so that precedes all local writes;
-	// for those of other nodes see Store.Accepts.
+	// deferred holds the settings that could not be written at startup because the volume was full, or nil. The
+	// next Set writes them. That happens before any local write, because the clock must save its upper bound before
+	// it issues a timestamp. For remote writes, see Store.Accepts.
 	deferred atomic.Pointer[[]Setting]
-	// flushing is held by the Set that carries deferred, so that no second one writes those
-	// values over newer ones.
+	// flushing is held by the Set call that writes the deferred settings, so that a concurrent Set does not write
+	// them again over newer values.
 	flushing run.Semaphore
 }
 
-// A Setting is a key and its new value.
+// A Setting is a system key and its new value.
 type Setting struct {
 	key   string
 	value []byte
 }
 
-// Number sets key to n.
+// Number returns a Setting that sets key to n.
 func Number(key string, n uint64) Setting {
 	return Setting{key, binary.LittleEndian.AppendUint64(nil, n)}
 }
 
-// Bytes sets key to b.
+// Bytes returns a Setting that sets key to b.
 func Bytes(key string, b []byte) Setting { return Setting{key, b} }
 
 func flagSetting(key string) Setting { return Setting{key, []byte{1}} }
 
-// load reads all keys. It fails if any of them, or of the outbox, is hidden by damage.
+// load reads all system keys into memory. It fails if corruption affects any system key or stored hint.
 func (k *Keys) load() error {
 	k.mu.records = map[string]lsm.Record{}
 	for rec, err := range k.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken) {
@@ -120,7 +120,7 @@ func (k *Keys) Number(key string) (uint64, error) {
 	return binary.LittleEndian.Uint64(b), nil
 }
 
-// Under lists the keys that begin with prefix, without it.
+// ListPrefix returns the keys that begin with prefix, with the prefix removed.
 func (k *Keys) Under(prefix string) (found []string) {
 	for _, rec := range k.sortedRecords() {
 		if rest, ok := strings.CutPrefix(string(rec.Key), prefix); ok && rec.Kind == lsm.Value {
@@ -130,14 +130,13 @@ func (k *Keys) Under(prefix string) (found []string) {
 	return found
 }
 
-// sortedRecords gives the records in the order of their keys.
 func (k *Keys) sortedRecords() []lsm.Record {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return slices.SortedFunc(maps.Values(k.mu.records), func(a, b lsm.Record) int { return bytes.Compare(a.Key, b.Key) })
 }
 
-// Set stores the settings in one group of the log.
+// Set stores the settings in a single synced WAL batch.
 func (k *Keys) Set(settings ...Setting) error {
 	if k.deferred.Load() != nil {
 		k.flushing.Lock()
@@ -158,7 +157,8 @@ func (k *Keys) Set(settings ...Setting) error {
 	return err
 }
 
-// setOrDefer is Set for a node that is being opened: on a full volume it can still read.
+// setOrDefer is like Set, but defers the write if the volume is full, so that the node can still open and serve
+// reads.
 func (k *Keys) setOrDefer(settings ...Setting) error {
 	if err := k.Set(settings...); !errors.Is(err, lsm.ErrNoSpace) {
 		return err
@@ -170,7 +170,7 @@ func (k *Keys) setOrDefer(settings ...Setting) error {
 	return nil
 }
 
-// Remove deletes keys in one group of the log.
+// Remove deletes the keys in a single synced WAL batch.
 func (k *Keys) Remove(keys ...string) error {
 	settings := make([]Setting, len(keys))
 	for i, key := range keys {
@@ -179,7 +179,7 @@ func (k *Keys) Remove(keys ...string) error {
 	return k.write(lsm.Tombstone, settings)
 }
 
-// write gives each key a dot above that of the value it replaces.
+// write stores the settings, giving each record a higher dot than the record that it replaces.
 func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
 	batch := make([]lsm.Record, len(settings))
 	k.mu.Lock()
@@ -200,7 +200,7 @@ func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
 	return nil
 }
 
-// rewrite stores every key again under the dot that it has, so a concurrent Set wins.
+// rewrite stores every key again with its existing dot, so that a concurrent Set takes precedence.
 func (k *Keys) rewrite() error {
 	for batch := range slices.Chunk(k.sortedRecords(), 256) {
 		if err := k.tree.ApplySync(batch); err != nil {

@@ -16,25 +16,26 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// Moves is this directory's part in moving data. A partition goes through these states:
+// Moves tracks the local state of partitions that move between nodes. A partition goes through these states:
 //
-//	        move begins           Ingest, Received           commit
+//	        move begins         Ingest, MarkReceived         commit
 //	empty ──────────────> gained ─────────────────> received ──────> owned
 //	  ▲                     │ cancel                    │ cancel       │ moves away
 //	  └── DropLeftover ── leftover <────────────────────┴──────────────┘
 //
-// One that is gained while it is leftover is neither read nor written before the drop: its
-// records may have been deleted and purged at the owners since (rule: drop-first).
+// If the node gains a partition that is still leftover, the partition is neither read nor written until the old
+// data is dropped. The owners may have deleted and purged those records in the meantime (rule: drop-first).
 //
-// Only one goroutine may call Received and DropLeftover.
+// Only one goroutine may call MarkReceived and DropLeftover.
 type Moves struct {
 	store *Store
-	state atomic.Pointer[moveState] // nil until the epoch is Movable; Store.changing guards writes
-	// tables is held by Ingest and DropLeftover, so that no table arrives after its drop.
+	state atomic.Pointer[moveState] // nil until the epoch's format supports moves; writers hold Store.changing
+	// tables serializes Ingest and DropLeftover, so that no table is ingested after its partition was dropped.
 	tables run.Semaphore
 }
 
-// A moveState is immutable, and durable together with its epoch.
+// A moveState records which partitions await dropping and which have been received. It is immutable, and is saved
+// together with its epoch as:
 //
 //	Place.MoveID 8 | leftover, a bit each | received, a bit each
 type moveState struct {
@@ -51,7 +52,8 @@ func (st *moveState) encodeSettings() []Setting {
 	return []Setting{{keyMoves, slices.Concat(b, none.Union(st.leftover), none.Union(st.received))}}
 }
 
-// load reads the state. If that was lost, anything but what is owned may be left over.
+// load reads the saved move state. If it was lost, every partition that the node does not own is assumed to contain
+// leftover data.
 func (m *Moves) load(place *Place) {
 	if !place.Movable() {
 		return
@@ -61,7 +63,8 @@ func (m *Moves) load(place *Place) {
 	size := len(place.Owned)
 	if len(b) == 8+2*size && binary.LittleEndian.Uint64(b) == place.MoveID() {
 		saved := ring.Set(b[8 : 8+size])
-		if m.store.Damage.KeysLost() { // The damage may have uncovered an older state.
+		if m.store.Damage.KeysLost() {
+			// Losing a corrupt table may have exposed an older version of the state.
 			saved = saved.Union(st.leftover.Without(place.Held))
 		}
 		st.leftover = st.leftover.Intersect(saved)
@@ -71,16 +74,16 @@ func (m *Moves) load(place *Place) {
 	m.store.JoinFence.HasData()
 }
 
-// stateForEpoch gives the state for a new epoch, and the partitions that the node begins to gain in it.
-// These are closed up to the move's stamp, and must start without a horizon. old may be nil, and any number
-// of epochs may lie between the two. Store.changing is held.
+// stateForEpoch returns the move state for a new epoch, and the partitions that the node starts to gain in it. It
+// advances their closed timestamps to the move's timestamp, and the caller must reset their horizons. old may be
+// nil or any number of epochs behind. Store.changing must be held.
 func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set, err error) {
 	s, before := m.store, cmp.Or(m.state.Load(), &moveState{})
 	st, gains = &moveState{place: place}, place.Gains()
 	switch {
 	case old == nil:
 	case old.Move != nil && old.MoveID() == place.MoveID():
-		// The same move goes on, so nothing is gained anew.
+		// The same move continues, so no further partitions are gained.
 		st.leftover = before.leftover
 		st.received = before.received
 		gains = nil
@@ -89,7 +92,7 @@ func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set,
 		if !defences.DropFirst {
 			st.leftover = nil
 		}
-		// Either of these shows that the directory is an older copy of itself.
+		// Either of the following conditions proves that the data directory is stale.
 		ownsUnreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
 		missedGrowth := old.missedClusterGrowth(place) && len(place.Ring.Owners(0)) > 1
 		if ownsUnreceived || missedGrowth {
@@ -107,8 +110,8 @@ func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set,
 	return st, gains, nil
 }
 
-// checkRead fails unless the node has held the tokens without a break since the state before.
-// A read that overlapped a drop would answer "not found".
+// checkRead returns an error unless the node has stored the tokens lo to hi continuously since the state before. A
+// read that overlapped with dropping the partition would wrongly report "not found".
 func (m *Moves) checkRead(before *moveState, lo, hi uint64) error {
 	now := m.state.Load()
 	if now == nil {
@@ -129,7 +132,7 @@ func (m *Moves) checkRead(before *moveState, lo, hi uint64) error {
 	return nil
 }
 
-// Leftover are the partitions that wait for DropLeftover.
+// Leftover returns the partitions whose obsolete data is waiting for DropLeftover.
 func (m *Moves) Leftover() ring.Set {
 	if st := m.state.Load(); st != nil {
 		return st.leftover
@@ -137,8 +140,8 @@ func (m *Moves) Leftover() ring.Set {
 	return nil
 }
 
-// Pending are the partitions that the node has yet to pull in the given epoch, or to pull again
-// because it lost some of them.
+// Pending returns the partitions that the node still has to stream in the given epoch, including those that it must
+// stream again after a data loss.
 func (m *Moves) Pending(place *Place) ring.Set {
 	st := m.state.Load()
 	if st == nil || st.place.MoveID() != place.MoveID() {
@@ -147,13 +150,14 @@ func (m *Moves) Pending(place *Place) ring.Set {
 	return place.Pulls.Without(st.received).Union(place.Gains().Intersect(m.store.Damage.Incomplete()))
 }
 
-// DropLeftover removes the records of partitions that have moved away, or never finished coming.
+// DropLeftover deletes the records of partitions that have moved away or whose incoming move was canceled.
 func (m *Moves) DropLeftover() error {
 	s, st := m.store, m.state.Load()
 	if st == nil || st.leftover.Len() == 0 {
 		return nil
 	}
-	if st.place.Self < 0 { // A node that is no member any more may have the last copy of something.
+	if st.place.Self < 0 {
+		// Keep the data of a removed node, because it may hold the last copy of some records.
 		return nil
 	}
 	if invariants.Enabled {
@@ -167,7 +171,8 @@ func (m *Moves) DropLeftover() error {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if st.leftover.Overlaps(s.Place().Owned) {
-		// Meanwhile enter has marked these partitions as incomplete, and the drop has cleared that mark.
+		// A concurrent epoch change made this node an incomplete owner of these partitions, and the drop erased
+		// that marker. Set it again.
 		if err := s.tree.Doubt(0, LastToken, false); err != nil {
 			return errs.FromEngine(err)
 		}
@@ -181,7 +186,7 @@ func (m *Moves) DropLeftover() error {
 	return m.saveLocked(&next, nil)
 }
 
-// tokenRanges gives the ranges of tokens that the partitions make up.
+// tokenRanges returns the token ranges of the partitions, merging adjacent ones.
 func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 	return func(yield func(lo, hi uint64) bool) {
 		var first uint64
@@ -197,16 +202,17 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 	}
 }
 
-// Received records that the node has all that the old owners had of some partitions. It takes
-// over their closed timestamps, and their horizons as far as it has refused what lies behind them. What it
-// had lost of them, in loss, is healed. It fails if more was lost since the pull began.
+// MarkReceived records that the node has streamed all data of some partitions from their old owners. It adopts
+// their closed timestamps. It adopts their horizons only up to the move's timestamp, below which it has been
+// rejecting writes. Any part of loss in the gained partitions counts as recovered. MarkReceived fails if more data
+// was lost since streaming began.
 func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Loss, began Moment) error {
 	s, t := m.store, m.store.Horizons.currentTable()
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	next := *m.state.Load()
 	if next.place.MoveID() == place.MoveID() {
-		began.Epoch = next.place.Number // New epochs within one move do not void the pull.
+		began.Epoch = next.place.Number // a new epoch within the same move does not invalidate the streamed data
 	}
 	if err := s.Unchanged(began); err != nil {
 		return err
@@ -223,8 +229,9 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 		m.checkStreamed(place, done)
 	}
 	gains := done.Without(place.Owned)
-	// The old owners' stamps, which their replies have brought, are above their ballots. Owners that stay
-	// need the blanket promise too: where there will be fewer, a majority may be left that was never asked.
+	// The clock has observed the old owners' replies, so it is above all ballots that they promised. Remaining
+	// owners need the range promise too. If the number of owners shrinks, the new majority may consist of owners
+	// that never saw a ballot.
 	if defences.MoveBlanket {
 		if err := s.Ballots.promiseRangesLocked(done, max(s.Clock.Last(), s.Clock.In(0)), s.Place().streamingMaySkipOwner(done)); err != nil {
 			return err
@@ -252,7 +259,7 @@ func (m *Moves) saveLocked(next *moveState, more []Setting) error {
 	return nil
 }
 
-// An Intake writes pulled records and blocks, each in the order of a scan, directly into tables.
+// An Intake writes streamed records and blocks directly into tables. Each must be added in scan order.
 type Intake struct {
 	store   *Store
 	engine  *lsm.Intake
@@ -260,9 +267,9 @@ type Intake struct {
 	allowed ring.Set
 }
 
-// Ingest stores all that fill gives to the Intake, or after an error nothing (rule: whole-pages). It must
-// be of partitions that place gains, or that are filled. These have no horizon, so no record has to be
-// judged; and if they go meanwhile, they are dropped next.
+// Ingest stores everything that fill adds to the Intake, or nothing if there is an error (rule: whole-pages). The
+// data must belong to partitions that the node is gaining or rebuilding. They have no horizon, so the records need
+// no horizon check. If they move away in the meantime, the next DropLeftover removes the data.
 func (m *Moves) Ingest(place *Place, fill func(*Intake) error) error {
 	m.tables.Lock()
 	defer m.tables.Unlock()
@@ -272,13 +279,13 @@ func (m *Moves) Ingest(place *Place, fill func(*Intake) error) error {
 		in.engine = engine
 		return fill(in)
 	})
-	if rebuilding.Len() > 0 { // A move reports its own trouble.
+	if rebuilding.Len() > 0 { // only for rebuilds: a move reports its own errors
 		m.store.noteNoSpace(err)
 	}
 	return errs.FromEngine(err)
 }
 
-// Add takes one record.
+// Add adds one record.
 func (in *Intake) Add(r *replica.KeyRecord) error {
 	rec, err := engineRecord(r)
 	if err != nil {
@@ -296,7 +303,7 @@ func (in *Intake) Add(r *replica.KeyRecord) error {
 	return in.engine.Add(rec)
 }
 
-// AddBlocks takes blocks of one partition, and tells how many records they had.
+// AddBlocks adds table blocks of one partition, and returns the number of records in them.
 func (in *Intake) AddBlocks(b lsm.Blocks) (records int, err error) {
 	if len(b.Encoded) == 0 {
 		return 0, nil

@@ -9,13 +9,15 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// These are the checks of moves. They run only under the build tag "invariants". The ledger is in horizons_checks.go.
+// This file contains the invariant checks for moves. They run only under the build tag "invariants", and use the
+// write ledger in horizons_checks.go.
 
-// checkNewEpoch checks that this node comes to own only what it has pulled, and tells the ledger what it holds
-// from now on. old is nil for the first epoch of a process.
+// checkNewEpoch asserts that this node becomes an owner only of partitions that it has streamed, and updates the
+// ledger for the new placement. old is nil for a process's first epoch.
 func (m *Moves) checkNewEpoch(old, place *Place) {
 	m.store.withLedger(place, func(_ *writeLedger, own *nodeLedger) {
-		if old == nil { // The last process may have lost writes without knowing.
+		if old == nil {
+			// Forget the previous process's writes, which it may have lost without noticing.
 			own.store = m.store
 			own.writes = nil
 		}
@@ -30,19 +32,19 @@ func (m *Moves) checkNewEpoch(old, place *Place) {
 	})
 }
 
-// noteStreamed tells the ledger of a record that passes the log by.
+// noteStreamed adds a streamed record, which bypasses the WAL, to the ledger.
 func (in *Intake) noteStreamed(rec lsm.Record) {
 	in.store.withLedger(in.place, func(_ *writeLedger, own *nodeLedger) { own.noteSeen(&rec) })
 }
 
-// checkStreamed checks what this node is about to claim of some partitions: that it has all that their old owners
-// had when the move began. Later writes have counted the new owners too.
+// checkStreamed asserts that this node has every write that the partitions' old owners had when the move began.
+// Later writes included the new owners in their quorums. It guards against this sequence:
 //
 //  1. Old owners A and B acknowledge a write, which C misses.
 //  2. New owners copy the partition from C alone, and the move ends.
 //  3. A and B drop the partition, and with it the only copies.
 //
-// The scenario missedPutsMove of package move stages that.
+// The test scenario missedPutsMove in package move reproduces it.
 func (m *Moves) checkStreamed(place *Place, partitions ring.Set) {
 	m.store.withLedger(place, func(l *writeLedger, own *nodeLedger) {
 		for i, member := range place.Members {
@@ -62,7 +64,7 @@ func (m *Moves) checkStreamed(place *Place, partitions ring.Set) {
 	})
 }
 
-// checkDroppable checks that the leftover partitions are none that other nodes count on finding here.
+// checkDroppable asserts that no partition about to be dropped is one that other nodes expect this node to have.
 func (st *moveState) checkDroppable() {
 	invariants.Check(!st.leftover.Overlaps(st.place.Owned), "drop-first", "partitions are dropped that epoch %d has this node own", st.place.Number)
 	invariants.Check(!st.leftover.Overlaps(st.received), "commit-on-word", "partitions are dropped that this node has reported as pulled")

@@ -10,20 +10,22 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// keyStaleDir holds a formerSelf. It is described in lsm/FORMAT.md.
+// keyStaleDir is the system key that holds a staleDirState. It is described in lsm/FORMAT.md.
 const keyStaleDir = "node/older"
 
-// A staleDirState is what a directory had proven before it turned out to be an older copy. It forgets
-// its horizons in order to heal. But it has lost nothing of what it had, so if all owners are older
-// copies and none can heal, Restore still tells by these horizons which keys were deleted.
+// A staleDirState preserves the horizons that a directory had before it was found to be stale. Recovery resets the
+// live horizons, but the directory has lost none of its old data. If all owners are stale and none can recover,
+// Restore uses the preserved horizons to determine which keys were deleted.
 //
-//	horizon 8, for each partition | age mark 8, any number
+//	horizon 8, for each partition | stale marker 8, any number
 type staleDirState struct {
-	horizons     []uint64
-	staleMarkers []uint64 // the lsm.Range.File of the ranges that stand for age, and for no loss
+	horizons []uint64
+	// staleMarkers holds the lsm.Range.File values of the damaged ranges that only mark the directory as stale,
+	// rather than real data loss.
+	staleMarkers []uint64
 }
 
-// loadStaleDirState reads it. A directory that never was an older copy has no staleMarkers.
+// loadStaleDirState decodes keyStaleDir. The result has no staleMarkers if the directory was never stale.
 func (s *Store) loadStaleDirState() staleDirState {
 	n := s.Place().Ring.Partitions()
 	var words []uint64
@@ -44,13 +46,13 @@ func (f staleDirState) encodeSetting() Setting {
 	return Setting{keyStaleDir, b}
 }
 
-// realLosses are those of the damaged ranges that stand for more than age.
+// realLosses returns the damaged ranges that represent lost data rather than a stale directory.
 func (f staleDirState) realLosses(damaged []lsm.Range) []lsm.Range {
 	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.staleMarkers, r.File) })
 }
 
-// provenHorizons gives, for each partition, the stamp up to which a key that the directory lacks was
-// deleted. It is 0 where the directory has lost something.
+// provenHorizons returns a timestamp for each partition. If the directory lacks a key written at or below it, the
+// key was deleted. The timestamp is 0 for partitions that have lost data.
 func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
 	place := s.Place()
 	former := s.loadStaleDirState()
@@ -67,8 +69,8 @@ func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
 	return former.horizons
 }
 
-// Proven is Dots, but an older copy that has not healed tells the horizons that it had. They expose
-// a copy that is older still, which it would otherwise take for complete and heal from.
+// Proven is like Dots, but a stale directory that has not recovered yet returns its former horizons. They expose a
+// peer with an even older directory, which this node would otherwise consider complete and recover from.
 func (h *Horizons) Proven() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.provenHorizons(h.store.tree.Damaged()) {
@@ -77,17 +79,19 @@ func (h *Horizons) Proven() []vclock.Dot {
 	return horizons
 }
 
-// lostSynced are the partitions of which the directory has less than some backup of it would have.
+// lostSynced returns the partitions that have lost synced data, as opposed to being stale or missing unsynced
+// writes.
 func (s *Store) lostSynced(damaged []lsm.Range) ring.Set {
 	unsynced := func(r lsm.Range) bool { return r.File == 0 }
 	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().realLosses(damaged), unsynced))
 }
 
-// markStale makes all partitions incomplete, and keeps the former self.
+// markStale marks all partitions as incomplete, and preserves the current horizons in keyStaleDir.
 func (s *Store) markStale() error {
 	before := s.tree.Damaged()
 	next := staleDirState{horizons: s.provenHorizons(before)}
-	if s.Place().Alone() { // The horizons of a lone node would delete what others have written since.
+	if s.Place().Alone() {
+		// The directory dates from a single-node cluster. Its horizons would delete what later members have written.
 		clear(next.horizons)
 	}
 	if err := s.tree.Doubt(0, LastToken, false); err != nil {
@@ -100,7 +104,8 @@ func (s *Store) markStale() error {
 			added = append(added, r.File)
 		}
 	}
-	if len(added) != 1 { // A file was lost at the same moment, and the two cannot be told apart.
+	if len(added) != 1 {
+		// A file was lost concurrently, and its damaged range cannot be distinguished from the stale marker.
 		return nil
 	}
 	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)
@@ -110,8 +115,8 @@ func (s *Store) markStale() error {
 	return nil
 }
 
-// AboveClosed reports whether another owner has a horizon, of one of the partitions, above this node's
-// closed timestamp. Then this node's directory is an older copy of itself (rule: older-copy).
+// AboveClosed reports whether another owner's horizon for any of the partitions is above this node's closed
+// timestamp. That proves that this node's directory is stale (rule: older-copy).
 func (h *Horizons) AboveClosed(partitions ring.Set, theirs []vclock.Dot) bool {
 	for p := range partitions.All() {
 		if theirs[p].Stamp > h.At(p).Promised {

@@ -9,8 +9,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An Entry is a record of the outbox: what this node keeps on disk for other nodes,
-// apart from its own data. Package hints is its only user.
+// An Entry is a record in the outbox, the key range in which this node stores hints for other nodes. Only package
+// hints uses it.
 type Entry struct {
 	Key, Value []byte
 	// Version rises with each write of the key.
@@ -19,11 +19,11 @@ type Entry struct {
 	Present bool
 }
 
-// Size is what the entry counts towards Options.HintBytes.
+// Size returns the number of bytes that the entry counts towards Options.HintBytes.
 func (e *Entry) Size() int64 { return int64(len(e.Key) + len(e.Value)) }
 
-// outboxToken spreads entries over the tokens between the user's and that of Keys. With
-// one token for all, neither filters nor the record cache could tell them apart.
+// outboxToken spreads entries over the tokens between LastToken and lsm.SystemToken. If all entries shared one
+// token, neither filters nor the record cache could distinguish them.
 func outboxToken(key []byte) uint64 {
 	return min(lsm.FirstSystemToken+lsm.Token(key)>>32, lsm.SystemToken-1)
 }
@@ -35,8 +35,8 @@ func (s *Store) ReadOutbox(key []byte) (Entry, error) {
 	return Entry{Key: key, Value: rec.Value, Version: rec.Max.Stamp, Present: present}, err
 }
 
-// ScanOutbox gives the entries that are present. Each is valid until the next. After an outage
-// it may have to pass a tombstone for each hint that was delivered; beside clients it pauses among those.
+// ScanOutbox iterates over the live entries. Each entry is valid only until the next iteration. After an outage the
+// scan may have to skip one tombstone per delivered hint, so it pauses periodically to yield to client requests.
 func (s *Store) ScanOutbox(yield func(Entry, error) bool) {
 	const pauseEvery = 256
 	const maxPaused = 100 * time.Millisecond // New hints wait for the scan, so its pauses are bounded.
@@ -60,8 +60,8 @@ func (s *Store) ScanOutbox(yield func(Entry, error) bool) {
 	}
 }
 
-// WriteOutbox stores and deletes entries with one sync. Each has the Version that was
-// read of its key.
+// WriteOutbox stores and deletes entries with a single sync. Each entry must carry the Version last read for its
+// key.
 func (s *Store) WriteOutbox(entries []Entry) error {
 	if len(entries) == 0 {
 		return nil

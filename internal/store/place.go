@@ -19,25 +19,26 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A Place is an epoch and this node's part in it. It is immutable.
+// A Place is this node's placement: an epoch and the partitions that the node stores in it. It is immutable.
 type Place struct {
 	*topology.Epoch
 	// Self is this node's index among the members, or -1 if it was replaced, dismissed or expelled.
 	Self int32
-	// Owned are the partitions of which it is an owner; during a move, an old one.
+	// Owned holds the partitions that this node owns. During a move, it reflects the old assignment.
 	Owned ring.Set
-	// Held are those that it stores writes of: Owned, and what it gains in the move.
+	// Held holds the partitions for which this node stores writes: Owned, plus those that it gains in the current
+	// move.
 	Held ring.Set
-	// Pulls are those that it has to copy from the old owners before the move can end.
+	// Pulls holds the partitions that this node must stream from the old owners before the move can finish.
 	Pulls ring.Set
-	// InMove are all partitions whose owners are changing.
+	// InMove holds all partitions whose owners are changing.
 	InMove ring.Set
-	// successors maps the UID of a lost directory to that of the member in its place.
+	// successors maps the UID of a lost directory to the UID of the member that replaced it.
 	successors map[uint64]uint64
 	sumKey     sums.Key
 }
 
-// newPlace is the place of the directory uid in the last epoch of chain.
+// newPlace returns the placement of the node uid in the last epoch of chain.
 func newPlace(chain []*topology.Epoch, uid uint64) *Place {
 	pl := &Place{Epoch: chain[len(chain)-1], successors: map[uint64]uint64{}}
 	pl.sumKey = sums.NewKey(pl.Cluster)
@@ -63,17 +64,17 @@ func newPlace(chain []*topology.Epoch, uid uint64) *Place {
 	return pl
 }
 
-// Gains are the partitions of which this node is a new owner and no old one.
+// Gains returns the partitions that this node is gaining in the current move.
 func (pl *Place) Gains() ring.Set { return pl.Held.Without(pl.Owned) }
 
-// recoveryMaySkipOwner reports whether a heal of one of the partitions can end without what another owner holds. It takes
-// N−W+1 sources, which are all the others only up to three owners.
+// recoveryMaySkipOwner reports whether recovery of any of the partitions can finish without reading from every
+// other owner. Recovery reads from N−W+1 owners, which covers all the others only if N is at most 3.
 func (pl *Place) recoveryMaySkipOwner(partitions ring.Set) bool {
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool { return len(pl.Ring.Owners(int(p))) > 3 })
 }
 
-// streamingMaySkipOwner reports whether a pull of one of the partitions can end without what another new owner holds. That one
-// may have pulled from an old owner which has been declared lost since.
+// streamingMaySkipOwner reports whether streaming any of the partitions can finish without data that another new
+// owner has. That owner may have streamed from an old owner that has since been declared lost.
 func (pl *Place) streamingMaySkipOwner(partitions ring.Set) bool {
 	isLost := func(member int32) bool { return pl.Standing(int(member)).Lost }
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool {
@@ -81,7 +82,7 @@ func (pl *Place) streamingMaySkipOwner(partitions ring.Set) bool {
 	})
 }
 
-// MoveID names the move that is under way, or is 0.
+// MoveID returns the ID of the move in progress, or 0 if there is none.
 func (pl *Place) MoveID() uint64 {
 	if pl.Move == nil {
 		return 0
@@ -97,14 +98,14 @@ func (pl *Place) Staying(i int32) bool {
 // Alone reports whether this node is the only member. pl may be nil.
 func (pl *Place) Alone() bool { return pl != nil && len(pl.Members) == 1 && pl.Self == 0 }
 
-// missedClusterGrowth reports whether next shows that this node only believed to be alone, being an older
-// copy: the only member makes the next epoch itself, and so skips none.
+// missedClusterGrowth reports whether next proves that this node only seemed to be the sole member because its
+// directory is stale. A true sole member creates the next epoch itself, so it never skips one.
 func (pl *Place) missedClusterGrowth(next *Place) bool {
 	return pl.Alone() && next.Number > pl.Number+1
 }
 
-// Admit says whether this node answers for partition p to a request sent in the given
-// epoch (rules: fence, own-only).
+// Admit returns OK if this node may serve a request for partition p that was sent in the given epoch (rules: fence,
+// own-only).
 func (pl *Place) Admit(epoch uint64, p int) replica.Status {
 	ownersChangedSince := epoch < pl.Ring.Epoch() && epoch < pl.Ring.Changed(p)
 	switch {
@@ -116,19 +117,19 @@ func (pl *Place) Admit(epoch uint64, p int) replica.Status {
 	return replica.OK
 }
 
-// Partition is that of a key.
+// Partition returns the partition that contains key.
 func (pl *Place) Partition(key []byte) int { return pl.Ring.Partition(lsm.Token(key)) }
 
-// Tokens is the range of the user keys of partition p.
+// Tokens returns the inclusive token range of the user keys in partition p.
 func (pl *Place) Tokens(p int) (lo, hi uint64) {
 	lo, hi = pl.Ring.Range(p)
 	return lo, min(hi, LastToken)
 }
 
-// Successor is the member that replaced the directory uid, or uid itself.
+// Successor returns the UID of the member that replaced the directory uid, or uid itself if it was not replaced.
 func (pl *Place) Successor(uid uint64) uint64 { return cmp.Or(pl.successors[uid], uid) }
 
-// Predecessors are the lost directories that the member uid has replaced.
+// Predecessors returns the UIDs of the lost directories that the member uid has replaced.
 func (pl *Place) Predecessors(uid uint64) (lost []uint64) {
 	for old, successor := range pl.successors {
 		if successor == uid {
@@ -138,8 +139,8 @@ func (pl *Place) Predecessors(uid uint64) (lost []uint64) {
 	return lost
 }
 
-// reassignedWithoutMove are the partitions that got a new owner without a move, in the epochs of chain
-// after old. A directory that replaced another one counts as the same owner.
+// reassignedWithoutMove returns the partitions that got a new owner without a data move in the epochs of chain
+// after old. A replacement directory counts as the same owner.
 func (pl *Place) reassignedWithoutMove(old *topology.Epoch, chain []*topology.Epoch) ring.Set {
 	if pl.Movable() {
 		return nil
@@ -163,13 +164,13 @@ func (pl *Place) reassignedWithoutMove(old *topology.Epoch, chain []*topology.Ep
 	})
 }
 
-// Place is the epoch in force, nil before one is known.
+// Place returns this node's placement in the current epoch, or nil if no epoch is known yet.
 func (s *Store) Place() *Place { return s.place.Load() }
 
-// Head is what every reply of this node begins with: a status, its stamp and its epoch.
+// Head returns the header for a reply: the given status, and this node's timestamp and epoch.
 func (s *Store) Head(status replica.Status) replica.Reply { return s.HeadAt(run.Now(), status) }
 
-// HeadAt is Head for a caller that has lately read run.Now.
+// HeadAt is like Head but reuses a recent result of run.Now.
 func (s *Store) HeadAt(now time.Time, status replica.Status) replica.Reply {
 	p := replica.Reply{Status: status, Stamp: s.Clock.At(now)}
 	if place := s.Place(); place != nil {
@@ -178,7 +179,7 @@ func (s *Store) HeadAt(now time.Time, status replica.Status) replica.Reply {
 	return p
 }
 
-// LoadEpochs reads the known epochs, oldest first, and the state of their agreement.
+// LoadEpochs reads the known epochs, oldest first, and the topology agent's saved state.
 func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) {
 	chain, err = s.storedChain()
 	if err != nil {
@@ -225,11 +226,11 @@ func (s *Store) storedChain() (chain []*topology.Epoch, err error) {
 
 func epochKey(n uint64) string { return fmt.Sprintf("%s%020d", keyEpoch, n) }
 
-// RaiseFormat has the versions refuse the directory that cannot read epochs of a format. It must
-// precede the first of these (rule: format-first).
+// RaiseFormat marks the directory so that versions that do not support the given epoch format refuse to open it. It
+// must be called before the first epoch in that format is saved (rule: format-first).
 func (s *Store) RaiseFormat(format int) error { return errs.FromEngine(s.tree.RaiseFormatTo(format)) }
 
-// SaveEpochs makes epochs durable, and the state of their agreement unless it is nil.
+// SaveEpochs durably stores epochs, and the topology agent's state unless it is nil.
 func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
 	if state == nil && epochs == nil {
 		return nil
@@ -237,7 +238,7 @@ func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
 	return errs.FromEngine(s.Keys.Set(epochSettings(state, epochs)...))
 }
 
-// SaveFirst makes the epoch durable with which this node forms a cluster of its own, before Resume.
+// SaveFirstEpoch durably stores the epoch with which this node bootstraps a cluster. It is called before Resume.
 func (s *Store) SaveFirst(chain []*topology.Epoch) error {
 	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, chain), s.Loading.begin(newPlace(chain, s.Self.UID))...)...))
 }
@@ -257,8 +258,8 @@ func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) 
 	return settings
 }
 
-// Resume puts the last epoch of a loaded chain in force, while the node is being opened. If
-// keys were lost it saves the chain and the state of its agreement again.
+// Resume installs the last epoch of a loaded chain while the node is opening. If system keys were lost, it saves
+// the chain and the topology agent's state again.
 func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 	s.SaveIdentity(chain)
 	s.place.Store(newPlace(chain, s.Self.UID))
@@ -279,15 +280,15 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 	return nil
 }
 
-// Enter makes the new epochs at the end of chain durable, together with the state of
-// their agreement, and puts the last one in force. It calls publish before any write is
-// taken or any horizon is recorded in that epoch.
+// InstallEpochs durably stores the new epochs at the end of chain, together with the topology agent's state, and
+// makes the last one current. It calls publish before any write is accepted or any horizon is recorded in that
+// epoch.
 //
-// Where a partition gains an owner before the first write, its horizon starts again at zero:
-// the new owner has no closed timestamp. For moves see Moves.enter.
+// If a partition gains an owner before the cluster's first write, its horizon is reset to zero, because the new
+// owner has no closed timestamp. For moves, see Moves.stateForEpoch.
 //
-// Invariant: what the log took in an earlier epoch is in every snapshot before this node
-// answers anything in the new one.
+// Invariant: every write accepted in an earlier epoch is visible to snapshots before this node answers any request
+// in the new epoch.
 func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (err error) {
 	old := s.Place()
 	place := newPlace(chain, s.Self.UID)
@@ -302,7 +303,9 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 	} else if !place.Movable() {
 		learned = chain[old.Number:]
 	}
-	defer s.Ballots.endStaleLeases(old) // This comes last, since the prepares that wait are refused while it enters.
+	// End the leases last, because the prepare requests that wait for them would be rejected during the epoch
+	// change.
+	defer s.Ballots.endStaleLeases(old)
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	s.Horizons.table.CompareAndSwap(nil, newHorizonTable(place.Ring.Partitions()))
@@ -319,7 +322,8 @@ func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (er
 			save = old.Owned
 			s.Horizons.alone.idle.Store(0)
 		}
-		if old.missedClusterGrowth(place) { // Its horizons would delete what the others have written since.
+		if old.missedClusterGrowth(place) {
+			// The directory is stale, and its horizons would delete what other members have written since.
 			reset = old.Owned
 		}
 	} else if old != nil {

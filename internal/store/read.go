@@ -16,25 +16,25 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// MaxReaders bounds the goroutines that read the disk for this node's own callers. Each
-// may take a thread while the disk does not answer.
+// MaxReaders limits the number of goroutines that read the disk for local callers. Each may occupy an OS thread
+// while the disk hangs.
 const MaxReaders = 4096
 
-// A Copy is what this node holds of a key.
+// A Copy is this node's replica of one key.
 type Copy struct {
 	replica.Record
-	// Horizon is that of the key's partition before the read. If there is no record,
-	// everything written up to it was deleted.
+	// Horizon is the horizon of the key's partition before the read. If there is no record, every write up to the
+	// horizon has been deleted.
 	Horizon vclock.Dot
-	// Doubts are why the answer is not firm, which means that a Paxos ballot may still contest it.
+	// Doubts holds the reasons why an open Paxos ballot may still change the result.
 	paxos.Doubts
 }
 
-// NotFirm reports whether a read at a majority must not take the copy as it is: it may be a value that
-// has lost, or a write that a ballot is about to replace with an older one.
+// MayBeContested reports whether a majority read must resolve the record before returning it. The record may be a
+// proposal that was not chosen, or a write that a ballot is about to replace with an older value.
 func (c *Copy) NotFirm() bool { return c.OpenTo(&replica.Request{}) }
 
-// OpenTo reports whether the copy is not as firm as a read asks for.
+// IsContestedFor reports whether open ballots make the record too uncertain to answer the read q.
 func (c *Copy) OpenTo(q *replica.Request) bool {
 	if q.Firm {
 		return c.Any()
@@ -42,15 +42,16 @@ func (c *Copy) OpenTo(q *replica.Request) bool {
 	if (c.Contested && defences.ContestedReads) || (c.Missed && !q.Repair) {
 		return true
 	}
-	// The remaining doubts matter only for a value that a ballot has proposed, since that may have lost.
+	// The remaining cases matter only for a value proposed by a ballot, because it may not have been chosen.
 	return (c.Contested || c.Swept) && paxos.Proposed(&c.Record)
 }
 
-// Peek calls use with the copy of a key if memory alone can tell it, and reports whether it did. It never
-// blocks, and nor must use. The value is the engine's own memory, which may be unmapped once use returns.
+// Peek calls use with the local replica of key if that needs no disk read, and reports whether it did. Peek never
+// blocks, and use must not block either. The value points into the engine's memory, which may be unmapped once use
+// returns.
 func (s *Store) Peek(key []byte, use func(Copy)) (used bool) {
 	token := lsm.Token(key)
-	// These three are taken before the record, so that a drop, a sweep or a purge during the read shows.
+	// Load this state before the record, to detect a partition drop, a promise sweep or a purge during the read.
 	moves := s.Moves.state.Load()
 	drops := s.Ballots.Drops()
 	horizon := s.Horizons.horizonForToken(token)
@@ -73,28 +74,28 @@ func (s *Store) Peek(key []byte, use func(Copy)) (used bool) {
 	return used
 }
 
-// Prefetch makes reads and writes of the tokens cheaper that follow within microseconds.
+// Prefetch warms the CPU cache for reads and writes of the tokens that follow within microseconds.
 func (s *Store) Prefetch(tokens ...uint64) { s.tree.Prefetch(tokens...) }
 
-// Lazy reports whether writes are confirmed before they are synced.
+// SyncsAsynchronously reports whether writes are acknowledged before they are synced.
 func (s *Store) Lazy() bool { return s.Damage.asyncSync }
 
-// Read reads the copy of a key, from the disk if need be. The value is the caller's.
+// Read returns the local replica of key, reading the disk if necessary. The caller owns the value.
 func (s *Store) Read(key []byte) (c Copy, err error) {
 	err = s.visit(key, c.cloneFrom)
 	return c, err
 }
 
-// cloneFrom makes c a copy of lent that has its own value.
+// cloneFrom sets c to a deep copy of borrowed.
 func (c *Copy) cloneFrom(borrowed Copy) {
 	*c = borrowed
 	c.Value = bytes.Clone(borrowed.Value)
 }
 
-// visit is Peek that goes to the disk if need be. It calls use unless it fails.
+// visit is like Peek but reads the disk if necessary. It calls use unless it returns an error.
 func (s *Store) visit(key []byte, use func(Copy)) error {
 	token := lsm.Token(key)
-	moves := s.Moves.state.Load() // The order is that of Peek.
+	moves := s.Moves.state.Load() // loaded before the record, as in Peek
 	drops := s.Ballots.Drops()
 	horizon := s.Horizons.horizonForToken(token)
 	check := s.beginReadCheck(token)
@@ -120,8 +121,9 @@ func (s *Store) visit(key []byte, use func(Copy)) error {
 	return moved
 }
 
-// VisitForCall is Peek that goes to the disk if need be, for a caller who waits until the deadline. It calls use unless
-// it fails. While the disk is swamped it waits for its turn, and fails with Overloaded if that comes too late.
+// VisitForCall is like Peek but reads the disk if necessary, for a caller with a deadline. It calls use unless it
+// returns an error. If the disk is saturated, the read is queued, and fails with Overloaded if it cannot start in
+// time.
 func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(Copy)) error {
 	turn, inTime := s.readQueue.Enter(run.Now(), deadline)
 	if !inTime {
@@ -131,7 +133,7 @@ func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(Copy)) err
 	return s.visit(key, use)
 }
 
-// ReadForCall is VisitForCall whose value is the caller's.
+// ReadForCall is like VisitForCall but returns a Copy whose value the caller owns.
 func (s *Store) ReadForCall(key []byte, deadline time.Time) (c Copy, err error) {
 	err = s.VisitForCall(key, deadline, c.cloneFrom)
 	return c, err
@@ -140,7 +142,7 @@ func (s *Store) ReadForCall(key []byte, deadline time.Time) (c Copy, err error) 
 // ReadsQuickly reports whether ReadForCall can be expected to return soon.
 func (s *Store) ReadsQuickly(now time.Time) bool { return s.readQueue.IsQuick(now) }
 
-// ReadWhole gives the record of a key that ScanAbove has found, with the siblings that this may have left out.
+// ReadWhole rereads a record found by ScanAbove, to include any siblings that the scan omitted.
 func (s *Store) ReadWhole(found lsm.Record) (lsm.Record, error) {
 	whole, exists, err := s.tree.ReadToken(found.Token, found.Key)
 	if !exists {
@@ -151,29 +153,30 @@ func (s *Store) ReadWhole(found lsm.Record) (lsm.Record, error) {
 	return whole, err
 }
 
-// BeginScan must precede a scan whose result counts as an owner's answer. The function that it
-// returns must follow, and fails if the node did not hold all of the tokens all the time.
+// BeginScan must be called before a scan whose result counts as an owner's reply. Call end after the scan. It
+// returns an error unless the node stored the whole token range throughout.
 func (s *Store) BeginScan(lo, hi uint64) (end func() error) {
 	moves := s.Moves.state.Load()
 	return func() error { return s.Moves.checkRead(moves, lo, hi) }
 }
 
-// Go runs reads on a goroutine of their own, so that the caller can give up on a disk
-// that hangs. It reports false if MaxReaders are at work.
+// Go runs read on a separate goroutine, so that the caller can time out if the disk hangs. It returns false if
+// MaxReaders reads are already running.
 func (s *Store) Go(read func()) bool { return s.readers.Run(read) }
 
-// GoForPeer is Go for the reads of other nodes, of which run.MaxWorkers may be at work. On the node's own
-// workers they would keep writes from a disk that they have swamped.
+// GoForPeer is like Go, for reads requested by other nodes. Up to run.MaxWorkers may run at once. They have their
+// own pool, so that reads waiting for a saturated disk do not take the workers that writes need.
 func (s *Store) GoForPeer(read func()) bool { return s.peerReaders.Run(read) }
 
-// hasRecordInMemory reports whether memory shows that rec, or a newer record, is stored, and no ballot may undo that.
-// newer is the dot of that record.
+// hasRecordInMemory reports, without reading the disk, whether rec or a newer record is stored and no open ballot
+// can undo it. newer is the dot of the newer record, if any.
 func (s *Store) hasRecordInMemory(rec *lsm.Record) (held bool, newer vclock.Dot) {
 	s.Peek(rec.Key, func(c Copy) { held, newer = c.coversRecord(Record(*rec)) })
 	return held, newer
 }
 
-// coversRecord is Store.holds for a copy that has been read.
+// coversRecord reports whether c is r or a newer record, and no open ballot can undo it. newer is the dot of the
+// newer record, if any.
 func (c *Copy) coversRecord(r replica.Record) (held bool, newer vclock.Dot) {
 	neitherCausal := !c.Causal && !r.Causal
 	overwritten := neitherCausal && r.Dot.Less(c.Dot) && !c.Dot.Strong()
@@ -184,14 +187,15 @@ func (c *Copy) coversRecord(r replica.Record) (held bool, newer vclock.Dot) {
 	return uncontested && (overwritten || c.Same(r)), newer
 }
 
-// isAllowedOnFullDisk reports whether a full volume takes a record of a ballot, so that reads and deletes go on.
+// isAllowedOnFullDisk reports whether r is a Paxos proposal that adds no data. A full volume still accepts those,
+// so that reads and deletes keep working.
 func isAllowedOnFullDisk(r *lsm.Record) bool {
 	set, err := Record(*r).Set()
 	ofBallot := err == nil && r.Max.Strong()
 	return ofBallot && paxos.AddsNothing(set) && defences.VitalBallots
 }
 
-// A Reader is the part of the engine that changes nothing. See lsm.Tree for its methods.
+// A Reader is the read-only interface of the storage engine. See lsm.Tree for its methods.
 type Reader interface {
 	Scan(lo, hi uint64) iter.Seq2[lsm.Record, error]
 	ScanAbove(lo, hi uint64, horizon vclock.Dot) iter.Seq2[lsm.Record, error]
@@ -208,5 +212,5 @@ type Reader interface {
 	Metrics() lsm.Metrics
 }
 
-// Engine is for scans and figures.
+// Engine returns read-only access to the storage engine, for scans and metrics.
 func (s *Store) Engine() Reader { return s.tree }

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// engineRecord is the engine's form of a record. It shares key and value. A causal
-// value that does not decode is an error.
+// engineRecord converts r to an lsm.Record that shares its key and value. It returns an error if a causal value
+// cannot be decoded.
 func engineRecord(r *replica.KeyRecord) (lsm.Record, error) {
 	rec := lsm.Record{Token: lsm.Token(r.Key), Key: r.Key, Min: r.Dot, Max: r.Dot, Kind: lsm.Value, Deadline: r.Deadline, Value: r.Value}
 	var err error
@@ -25,7 +25,7 @@ func engineRecord(r *replica.KeyRecord) (lsm.Record, error) {
 	return rec, err
 }
 
-// Record is the reverse of engineRecord.
+// Record converts an lsm.Record to a replica.Record that shares its value.
 func Record(rec lsm.Record) replica.Record {
 	return replica.Record{Dot: rec.Max, Causal: rec.Kind == lsm.Causal, Tombstone: rec.Kind == lsm.Tombstone, Deadline: rec.Deadline, Value: rec.Value}
 }
@@ -37,7 +37,7 @@ func CloneValue(value []byte) []byte {
 	return clone
 }
 
-// LowestStamp is the stamp of the oldest sibling in r. It fails if r does not decode.
+// LowestStamp returns the timestamp of the oldest sibling in r. It fails if r cannot be decoded.
 func LowestStamp(r *replica.KeyRecord) (uint64, error) {
 	rec, err := engineRecord(r)
 	return rec.Min.Stamp, err
@@ -48,15 +48,15 @@ func CompareKeys(a, b []byte) int {
 	return cmp.Or(cmp.Compare(lsm.Token(a), lsm.Token(b)), bytes.Compare(a, b))
 }
 
-// EngineRecord is engineRecord for those who fill an Idle store.
+// EngineRecord converts r to an lsm.Record, for callers that fill an Idle store.
 func EngineRecord(r *replica.KeyRecord) (lsm.Record, error) { return engineRecord(r) }
 
-// SetExpiredBefore lets the engine strip the values whose deadlines are before a time, in Unix
-// milliseconds. At 0, as after a start, it strips none (rule: deadline-stays).
+// SetExpiredBefore lets the engine discard the contents of values that expired before the given Unix time in
+// milliseconds. With 0, the initial value, it discards none (rule: deadline-stays).
 func (s *Store) SetExpiredBefore(millis int64) { s.expiredBefore.Store(millis) }
 
-// headerBytes is the part of a value that stays when it is stripped. The header of a strong write tells
-// proposers whether their writes took effect, and so outlives the value.
+// headerBytes returns how many bytes of an expired value to keep when its contents are discarded. The header of a
+// strong write is kept, because proposers use it to learn whether their writes took effect.
 func headerBytes(r *lsm.Record) int {
 	s := vclock.Sibling{Dot: r.Max, Deadline: r.Deadline, Value: r.Value}
 	return len(r.Value) - len(paxos.Shown(s).Value)

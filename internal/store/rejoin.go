@@ -14,27 +14,27 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// This file is about directories that make way for an empty one. What is left of them is the file
-// of the identity, which tells the new directory its name and its cluster, as after the loss of
-// an engine (rule: set-aside).
+// This file sets a node's data aside so that it can rejoin its cluster empty. Only the identity file stays in
+// place. It gives the empty node its name and cluster, just as if the engine's data had been lost (rule:
+// set-aside).
 
 const (
-	// formerDir has the directory that was last set aside.
+	// formerDir is the subdirectory that holds the data most recently set aside.
 	formerDir = "former"
-	// coldName is a file in it with the name of its part of Config.ColdDir.
+	// coldName is a file in formerDir that names the old engine's subdirectory of Config.ColdDir.
 	coldName = "cold"
-	// claimName is the file of a Claim, encoded as an Identity.
+	// claimName is the name of the file that stores a Claim, encoded as an Identity.
 	claimName = "claim"
 )
 
-// A Claim says that this directory has formed a cluster of its own by mistake: it was started
-// empty in the place of a member of another one.
+// A Claim records that this node bootstrapped its own cluster by mistake. It was started with an empty directory,
+// but another cluster lists it as a member.
 type Claim struct {
-	ID    string          // under which the node belongs there
-	Epoch *topology.Epoch // of that cluster
+	ID    string          // the node's ID in the other cluster
+	Epoch *topology.Epoch // an epoch of the other cluster
 }
 
-// ClaimPath is the file of the Claim.
+// ClaimPath returns the path of the file that SaveClaim writes.
 func (s *Store) ClaimPath() string { return path.Join(s.cfg.Dir, claimName) }
 
 // SaveClaim makes a Claim durable.
@@ -45,8 +45,8 @@ func (s *Store) SaveClaim(c Claim) error {
 	return s.writeIdentity(s.ClaimPath(), &Identity{s.cfg.Cluster, c.ID, s.Self.UID, []*topology.Epoch{c.Epoch}})
 }
 
-// Claim gives what SaveClaim has saved of this directory. If the file is damaged the members claim
-// the node anew.
+// Claim returns the Claim that SaveClaim stored for this directory. A corrupt file is ignored, because the conflict
+// is detected again when the other cluster's members dial this node.
 func (s *Store) Claim() (c Claim, ok bool) {
 	b, _ := readFile(s.cfg.FS, s.ClaimPath())
 	id, err := DecodeIdentity(b)
@@ -56,17 +56,17 @@ func (s *Store) Claim() (c Claim, ok bool) {
 	return Claim{id.ID, id.Chain[0]}, true
 }
 
-// Unwritten reports whether the directory holds no record of a user's key.
+// Unwritten reports whether the directory holds no user data.
 func (s *Store) Unwritten() bool { return !s.JoinFence.hasData.Load() }
 
-// isRemovedIn reports whether the directory uid is no member in e.
+// isRemovedIn reports whether the node uid is missing from e or has been expelled.
 func isRemovedIn(e *topology.Epoch, uid uint64) bool {
 	i := slices.IndexFunc(e.Members, func(m topology.Member) bool { return m.UID == uid })
 	return i < 0 || e.Standing(i).Expelled
 }
 
-// epochToRejoin gives an epoch of the cluster that the node is to join with an empty directory, or nil
-// if it keeps this one.
+// epochToRejoin returns an epoch of the cluster that the node should join with an empty directory, or nil if it
+// should keep its data.
 func (s *Store) epochToRejoin() *topology.Epoch {
 	chain, err := s.storedChain()
 	if err != nil || len(chain) == 0 || s.cfg.Listen == "" {
@@ -86,8 +86,8 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 	return nil
 }
 
-// setAside closes the store and moves its engine to formerDir. That one rename decides: after a
-// crash before it the next start does all again.
+// setAside closes the store and moves the engine's directory into formerDir. The rename is the commit point. After
+// a crash before it, the next start repeats all steps.
 func (s *Store) setAside(join *topology.Epoch) error {
 	former := path.Join(s.cfg.Dir, formerDir)
 	err := s.prepareFormerDir(former, join)
@@ -98,12 +98,13 @@ func (s *Store) setAside(join *topology.Epoch) error {
 	if err != nil {
 		return fmt.Errorf("setting the old data aside; if that cannot work here, start with an empty directory: %w", errs.FromOpen(s.cfg.Dir, err))
 	}
-	_ = s.cfg.FS.Remove(s.ClaimPath()) // A claim that stays is void for any other directory.
+	_ = s.cfg.FS.Remove(s.ClaimPath()) // a leftover file is ignored, because the new directory has another UID
 	s.life.Logger.Warn("kvstore: this node joins its cluster as an empty one; its old data is set aside, and may be deleted", "directory", former)
 	return nil
 }
 
-// prepareFormerDir makes room in former, and writes all that is to be in place after the rename.
+// prepareFormerDir removes previously set-aside data from former, and writes all files that must exist after the
+// rename.
 func (s *Store) prepareFormerDir(former string, join *topology.Epoch) error {
 	fsys, engine := s.cfg.FS, s.tree.Identity()
 	chain, err := s.storedChain()
@@ -128,16 +129,18 @@ func (s *Store) prepareFormerDir(former string, join *topology.Epoch) error {
 	return s.writeIdentity(s.identityPath(), &id)
 }
 
-// removeFormerEngine removes the engine that was set aside before, with its cold tables unless these
-// are the ones named keep.
+// removeFormerEngine deletes the engine data that was set aside earlier. It also deletes that engine's cold tables,
+// unless their directory is named keep.
 func (s *Store) removeFormerEngine(former, keep string) error {
 	fsys := s.cfg.FS
 	if _, err := fsys.Stat(DataDir(former)); errors.Is(err, fs.ErrNotExist) {
-		return nil // If somebody has taken the engine away, it still needs its cold tables.
+		// Keep the cold tables. An operator may have moved the engine's directory elsewhere, and it still needs
+		// them.
+		return nil
 	}
 	cold, _ := readFile(fsys, path.Join(former, coldName))
 	id, err := hex.DecodeString(string(cold))
-	namesEngine := err == nil && len(id) == 16 // Anything else must not become part of a path that is removed.
+	namesEngine := err == nil && len(id) == 16 // validate the name before using it in a path to delete
 	if namesEngine && string(cold) != keep && s.cfg.ColdDir != "" {
 		if err := RemoveAll(fsys, path.Join(s.cfg.ColdDir, string(cold))); err != nil {
 			return err
@@ -158,14 +161,16 @@ func (s *Store) moveEngine(former string) error {
 	}
 	err = fsys.Rename(data, DataDir(former))
 	_ = lock.Close()
-	if err != nil { // Windows moves no directory with an open file, be it this lock or another's
+	if err != nil {
+		// Retry without the lock, because Windows cannot rename a directory that contains an open file. Another
+		// process's lock still makes the rename fail.
 		err = fsys.Rename(data, DataDir(former))
 	}
 	return cmp.Or(err, fsys.SyncDir(former), fsys.SyncDir(s.cfg.Dir))
 }
 
-// loadFormerIdentity gives an engine that knows no epoch the name and the cluster of the one that was
-// here before it. That holds over any number of starts, until the node has joined.
+// loadFormerIdentity gives an empty engine the node ID and cluster from the identity file of the directory's
+// previous data. It does so at every start until the node has joined.
 func (s *Store) loadFormerIdentity() {
 	if chain, err := s.storedChain(); err != nil || len(chain) > 0 || s.Damage.KeysLost() {
 		return

@@ -19,14 +19,16 @@ import (
 )
 
 const (
-	// UnfinishedDir is where a restore builds the engine. One rename makes it the DataDir.
+	// UnfinishedDir is the subdirectory in which a restore builds the engine. It is renamed to DataDir when
+	// complete.
 	UnfinishedDir = "restore.tmp"
-	// IdleSlices is the number of slices of a new engine, as in every node.
+	// IdleSlices is the number of token slices in a restored engine, the same as in every node.
 	IdleSlices      = 8
 	idleMemoryBytes = 16 << 20
 )
 
-// An Idle store serves nobody and purges nothing. Package restore reads some and fills another.
+// An Idle is an offline store, which serves no requests and purges nothing. Package restore uses it for both its
+// sources and its target.
 type Idle struct{ Store *Store }
 
 // OpenIdle opens the engine in dir.
@@ -50,11 +52,11 @@ func OpenIdle(life *run.Life, cfg Config, dir string) (_ *Idle, err error) {
 	return &Idle{s}, nil
 }
 
-// Close closes the engine, and records nothing.
+// Close closes the engine without updating any system keys.
 func (s *Idle) Close() error { return s.Store.tree.Close() }
 
-// Describe gives the contents of a store that is to be read, whose note is on fsys. It empties the
-// memtables, so that only one source's log is in memory.
+// Describe returns the Contents of a restore source, reading its metadata file from fsys. It flushes the memtables,
+// so that only one source's WAL is in memory at a time.
 func (s *Idle) Describe(fsys vfs.FS) (*Contents, error) {
 	c, err := s.Store.loadContents(fsys, s.Store.tree.Damaged())
 	if err != nil {
@@ -63,16 +65,16 @@ func (s *Idle) Describe(fsys vfs.FS) (*Contents, error) {
 	return c, s.Store.tree.Flush()
 }
 
-// Format is that of the directory, which is never below that of its epochs.
+// Format returns the directory's format version, which is at least the format of its epochs.
 func (s *Idle) Format() int { return s.Store.tree.Format() }
 
-// Ceiling is above all that the store's node has stamped, closed or promised.
+// Ceiling returns an upper bound on all timestamps that the store's node has issued, closed or promised.
 func (s *Idle) Ceiling() uint64 { return s.Store.Clock.Resumed() }
 
-// Add stores records in any order, without judging them.
+// Add stores records, in any order, without checking them against horizons or ownership.
 func (s *Idle) Add(batch []lsm.Record) error { return s.Store.tree.Apply(batch) }
 
-// Compact must come between Add and Ingest, which may be refused otherwise.
+// Compact compacts the engine. It must be called between Add and Ingest, or Ingest may fail.
 func (s *Idle) Compact() error { return errs.FromEngine(s.Store.tree.Compact(context.Background())) }
 
 // Ingest writes records, in the engine's order, directly into tables.
@@ -80,8 +82,8 @@ func (s *Idle) Ingest(records iter.Seq[lsm.Record]) error {
 	return errs.FromEngine(s.Store.tree.Ingest(records))
 }
 
-// FoundLike makes the store the only member of a new cluster with the settings of old.
-// If that were left to Open, a node with Seeds would ask to join the old cluster.
+// BootstrapLike makes the store the only member of a new cluster with the same settings as old. If bootstrapping
+// were left to Open, a node with Seeds would try to join the old cluster.
 func (s *Idle) FoundLike(old *topology.Epoch, format int, ceiling uint64) error {
 	if err := s.Store.loadOrCreateIdentity(); err != nil {
 		return err
@@ -111,7 +113,7 @@ func RemoveAll(fsys vfs.FS, name string) error {
 	if errors.Is(err, fs.ErrPermission) { // The name may be a symbolic link, which List would follow.
 		return err
 	}
-	names, _ := fsys.List(name) // if it fails, so does the last Remove
+	names, _ := fsys.List(name) // if listing fails, the final Remove reports an error
 	var first error
 	for _, child := range names {
 		first = cmp.Or(first, RemoveAll(fsys, path.Join(name, child)))
@@ -125,18 +127,18 @@ func RemoveAll(fsys vfs.FS, name string) error {
 	return nil
 }
 
-// keyLoading holds the partitions that are Pending, a bit each.
+// keyLoading is the system key that holds the bitmap of partitions still to be restored.
 const keyLoading = "restore/pending"
 
-// Loading is the part of a restored cluster's data that this founder has yet to load. Until it has all, it takes no
-// writes and is not read (rule: load-first).
+// Loading tracks the partitions that an initial member of a restored cluster still has to load. Until all are
+// loaded, the node serves neither reads nor writes (rule: load-first).
 type Loading struct {
 	store   *Store
 	pending atomic.Pointer[ring.Set]
 	saving  run.Semaphore // held while pending is changed and saved
 }
 
-// Pending are the partitions that are left, or nil.
+// Pending returns the partitions that remain to be loaded, or nil.
 func (l *Loading) Pending() ring.Set {
 	if set := l.pending.Load(); set != nil {
 		return *set
@@ -152,8 +154,8 @@ func (l *Loading) set(pending ring.Set) {
 	}
 }
 
-// begin gives what has to be saved with a directory's first epoch. A restored cluster has data from the start, so
-// only its founders and the replacements of lost directories own anything then.
+// begin returns the settings to save with a directory's first epoch. A restored cluster has data from the start, so
+// only its initial members and replacement nodes own partitions in their first epoch.
 func (l *Loading) begin(first *Place) []Setting {
 	s := l.store
 	if first.Origin == "" {
@@ -167,8 +169,9 @@ func (l *Loading) begin(first *Place) []Setting {
 	return []Setting{{keyLoading, first.Owned}}
 }
 
-// resume takes up what an earlier start has left to load. If damage may have taken the note that all was loaded,
-// the node heals from the other owners instead: it may lack partitions, and loading again could bring deleted keys back.
+// resume continues loading where an earlier run stopped. If corruption may have destroyed the record that loading
+// finished, the node recovers from the other owners instead. It may be missing partitions, but loading again could
+// resurrect deleted keys.
 func (l *Loading) resume(place *Place) error {
 	s := l.store
 	if place.Origin == "" {
@@ -188,8 +191,8 @@ func (l *Loading) resume(place *Place) error {
 	return s.Keys.setOrDefer(Setting{keyLoading, place.Ring.NewSet()})
 }
 
-// Ingest stores all that fill gives to the intake, and then notes that the partitions which it names are loaded.
-// After a crash between the two they are loaded again, which changes nothing. Several calls may run at once.
+// Ingest stores everything that fill adds to the intake, and then marks the partitions that fill returns as loaded.
+// After a crash between the two steps they are loaded again, which is harmless. Ingest may be called concurrently.
 func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	s := l.store
 	var loaded ring.Set
@@ -200,7 +203,7 @@ func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	if err != nil {
 		return errs.FromEngine(err)
 	}
-	if err := s.Clock.CoverLast(); err != nil { // The loaded stamps are inherited ones.
+	if err := s.Clock.CoverLast(); err != nil { // the clock's saved upper bound must cover the restored timestamps
 		return err
 	}
 	l.saving.Lock()
@@ -210,6 +213,6 @@ func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 		return errs.FromEngine(err)
 	}
 	l.set(rest)
-	s.tree.HorizonMoved() // Compactions have waited for the last partition.
+	s.tree.HorizonMoved() // wake compactions, which wait until the last partition is loaded
 	return nil
 }

@@ -8,21 +8,23 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// maxNoOpChecks bounds the goroutines of checkNoOpProposals. Beyond it a seal goes unchecked.
+// maxNoOpChecks limits the goroutines started by checkNoOpProposals. At the limit, further records are not checked.
 const maxNoOpChecks = 256
 
-// checkNoOpProposals compares an arriving record with this node's copy, before the two are joined. If that copy has replaced
-// a value which the record has sealed, a second write takes the seal away (rule: missed-seal). It is a write of its
-// own because the same records must give the same bytes in any order (I2).
+// checkNoOpProposals compares an incoming record with the local record before the two are merged. The incoming
+// record may contain a no-op proposal of a value that the local record has already superseded. A second write then
+// removes that sibling (rule: missed-seal). The merge cannot do so itself, because it must yield the same bytes in
+// any order (invariant I2).
 //
-// checkNoOpProposals never blocks, so a read from the disk may come too late, and on a swamped disk it often does. The value then stays as a sibling.
+// checkNoOpProposals never blocks, so a disk read may happen too late, especially on a saturated disk. The value
+// then remains as a sibling.
 func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
 	if !paxos.HasSeal(&r.Record) {
 		return
 	}
 	var own Copy
 	inMemory := s.Peek(r.Key, func(c Copy) {
-		if c.Causal { // A plain record has no history that could tell what it has replaced.
+		if c.Causal { // only a causal record knows which values it has superseded
 			own = c
 			own.Value = bytes.Clone(c.Value)
 		}
@@ -34,16 +36,16 @@ func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
 	incoming.Key, incoming.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
 	s.noOpChecks.Run(func() {
 		if !inMemory {
-			// The read takes its turn with those of callers, or a burst of seals would fill the disk's queue before the log.
-			// After an error the copy has no record, and so has replaced nothing.
+			// Queue the read with client reads, or a burst of no-op proposals would delay WAL writes. After an
+			// error, own is empty and so supersedes nothing.
 			own, _ = s.ReadForCall(incoming.Key, run.Now().Add(s.life.MaxRequest))
 		}
 		s.dropSupersededNoOps(epoch, incoming, own)
 	})
 }
 
-// dropSupersededNoOps stores the join of a record and this node's copy without the seals that the copy has replaced, if
-// there are any. It stores nothing if the horizon has moved since the copy was read.
+// dropSupersededNoOps stores the merge of incoming and own, without the no-op proposals that own has superseded. It
+// does nothing if there are none, or if the horizon has moved since own was read.
 func (s *Store) dropSupersededNoOps(epoch uint64, incoming replica.KeyRecord, own Copy) {
 	merged, dropped := paxos.WithoutReplaced(incoming.Record, own.Record)
 	if !dropped {

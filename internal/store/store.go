@@ -17,19 +17,18 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// What the formats can hold.
+// These are the size limits of the storage and wire formats.
 const (
 	MaxKeyBytes    = 1<<16 - 1
 	MaxValueBytes  = 8 << 20
 	MaxRecordBytes = 2 * MaxValueBytes // all siblings of a key together
 )
 
-// scrubRate is how many bytes a second are read in the background to find damage that
-// no request has met: a terabyte takes 3 days.
+// scrubRate is the rate, in bytes per second, of the background scan for corruption. Scanning a terabyte takes 3
+// days.
 const scrubRate = 4 << 20
 
-// A Config has the options that concern the directory. Fields without a comment are
-// those of kvstore.Options.
+// A Config holds the storage options. Fields without a comment are documented in kvstore.Options.
 type Config struct {
 	Dir                     string
 	FS                      vfs.FS
@@ -42,13 +41,14 @@ type Config struct {
 	N                       int
 	Seed                    uint64
 	Rejoin                  bool
-	// Deserted says that the directory is no owner's, and that the owners of its cluster are gone. It is set aside.
+	// Abandoned is set if this node owns no data and its cluster's owners are gone. Open then sets the directory's
+	// contents aside.
 	Deserted bool
-	// HasSeeds says that there are nodes to get lost data back from.
+	// HasSeeds is set if seeds are configured, through which lost data can be recovered.
 	HasSeeds bool
-	// Volatile says that the directory ends with the store.
+	// Volatile is set if the directory is in memory and disappears when the store is closed.
 	Volatile bool
-	// GroupDone is called on the log's goroutine after the Done of all writes of a group.
+	// GroupDone is called on the WAL goroutine after the Done callbacks of all writes in a commit group.
 	GroupDone func()
 }
 
@@ -74,22 +74,26 @@ type Store struct {
 	peerReaders *run.Workers
 	readQueue   throttle.ReadQueue
 	noOpChecks  *run.Workers
-	tap         func(lsm.Record) // see Tap
+	tap         func(lsm.Record) // the archive's write observer
 
-	place         atomic.Pointer[Place]     // nil before the first epoch is known
-	noSpaceAt     atomic.Pointer[time.Time] // see LacksSpace
-	walActiveAt   atomic.Int64              // see walRecentlyActive; Unix nanoseconds
-	expiredBefore atomic.Int64              // see SetExpiredBefore
-	entering      atomic.Bool               // a new epoch is coming into force
-	// barrier counts the writes that were checked and are not in the log yet. Whoever changes what they
-	// were checked against drains it.
+	place atomic.Pointer[Place] // nil before the first epoch is known
+	// noSpaceAt is when the file system last reported no space although the engine saw free bytes.
+	noSpaceAt atomic.Pointer[time.Time]
+	// walActiveAt is the start time, in Unix nanoseconds, of the last client write that an asynchronous WAL
+	// completed.
+	walActiveAt   atomic.Int64
+	expiredBefore atomic.Int64 // set by SetExpiredBefore
+	// entering is set while a new epoch is being installed.
+	entering atomic.Bool
+	// barrier tracks the writes that have been validated but not yet submitted to the WAL. Code that changes the
+	// state that they were validated against must drain it.
 	barrier run.Passage
-	// changing is held, across the sync, by whoever changes the place or the horizons.
+	// changing serializes changes to the placement and the horizons. It is held across the sync.
 	changing run.Semaphore
 }
 
-// Open opens the directory, or creates it, and counts the start. One that is to make way for an
-// empty one is set aside first.
+// Open opens or creates the data directory and increments its start counter. If the node has to rejoin its cluster
+// empty, the old data is set aside first.
 func Open(life *run.Life, cfg Config) (*Store, error) {
 	s, err := openDir(life, cfg)
 	if err != nil {
@@ -120,7 +124,7 @@ func openDir(life *run.Life, cfg Config) (*Store, error) {
 	s.Loading.store, s.Loading.saving = s, run.NewSemaphore(1)
 	s.Horizons.opened = run.Now()
 	var cores *run.IdleMeter
-	if cfg.Seed == 0 { // With a seed the run has to be repeatable, whatever the machine does.
+	if cfg.Seed == 0 { // a seeded run must be deterministic, so it ignores CPU load
 		cores = run.NewIdleMeter()
 	}
 	s.Throttle.Init(cores)
@@ -154,7 +158,7 @@ func openDir(life *run.Life, cfg Config) (*Store, error) {
 	return s, nil
 }
 
-// DataDir is where the engine of the node in dir has its files.
+// DataDir returns the storage engine's subdirectory of the node directory dir.
 func DataDir(dir string) string { return path.Join(dir, "data") }
 
 func (s *Store) openEngine() (err error) {
@@ -162,9 +166,9 @@ func (s *Store) openEngine() (err error) {
 	o := &lsm.Options{
 		FS: s.cfg.FS, Sync: s.cfg.Sync, ColdDir: s.cfg.ColdDir, ColdAfter: s.cfg.ColdAfter, ColdBottom: s.cfg.ColdBottom, ZstdBottom: s.cfg.Zstd,
 		Now: s.life.Clock, Logger: s.life.Logger, GroupDone: s.cfg.GroupDone,
-		// The rest is for the queues to peers.
+		// A sixteenth of the memory budget is reserved for the send queues to peers.
 		MemoryBytes: s.cfg.MemoryBytes - s.cfg.MemoryBytes/16,
-		// Room for a burst of large values, before calls are refused.
+		// The WAL buffer absorbs a burst of large values before writes are rejected.
 		LogBufferBytes:      int(min(s.cfg.MemoryBytes/16, 2*MaxValueBytes)),
 		Horizon:             s.Horizons.purgeableUpTo,
 		Loading:             func() bool { return s.Loading.Pending() != nil },
@@ -188,7 +192,7 @@ func (s *Store) openEngine() (err error) {
 	return err
 }
 
-// load reads what earlier starts left.
+// load reads the state saved by earlier runs.
 func (s *Store) load() error {
 	s.Keys.tree, s.Keys.flushing = s.tree, run.NewSemaphore(1)
 	if err := s.Damage.loadKeys(); err != nil {
@@ -198,7 +202,7 @@ func (s *Store) load() error {
 	if err := s.Damage.markUnsyncedLoss(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
-	if err := s.adoptBackup(); err != nil { // This must precede identify, which may refuse the options.
+	if err := s.adoptBackup(); err != nil { // must precede loadOrCreateIdentity, which may reject the options
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
 	knowsEpoch := s.Keys.Get(epochKey(1)) != nil || s.Keys.Get(keyNewest) != nil
@@ -214,7 +218,7 @@ func (s *Store) load() error {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
 	s.Self.formerActorsUpTo.Store(s.Clock.OldCeiling())
-	// The first record, or the first damage that other owners can heal, shows that the node has data.
+	// The node has data if the scan finds any record, or a corrupt range that other owners can repair.
 	for _, err := range s.tree.Scan(0, LastToken) {
 		healable := s.Damage.replicated && errors.Is(err, lsm.ErrCorrupt)
 		if err != nil && !healable {
@@ -249,24 +253,25 @@ func (s *Store) saveCeiling(c clock.Ceiling) error {
 
 // Start begins the store's background work, once the node is open.
 func (s *Store) Start() {
-	if !s.Place().Alone() { // A lone node was the only proposer, so none of an earlier start is left.
+	if !s.Place().Alone() {
+		// A single node skips this step. It was the only proposer, so no ballot from an earlier run is still active.
 		s.Ballots.resume()
 	}
 	if s.Place().Alone() {
-		s.Horizons.alone.stamp = s.Clock.OldCeiling() // No earlier start has stamped above the ceiling.
+		s.Horizons.alone.stamp = s.Clock.OldCeiling() // no earlier run issued a higher timestamp
 		s.Horizons.AdvanceAlone()
 	}
 	s.life.Go(func() {
 		for s.Keys.deferred.Load() != nil && s.life.Pause(time.Second) {
-			_ = s.Keys.Set() // The deferred keys are tried until the volume has space for them.
+			_ = s.Keys.Set() // retry the deferred settings until the volume has space
 		}
 	})
 }
 
-// Dir is the node's directory.
+// Dir returns the node's directory.
 func (s *Store) Dir() string { return s.cfg.Dir }
 
-// Close records a clean end and closes the engine. Nobody may use the store any more.
+// Close records a clean shutdown and closes the engine. The store must not be used afterwards.
 func (s *Store) Close() error {
 	s.readers.Wait()
 	s.peerReaders.Wait()
@@ -274,7 +279,7 @@ func (s *Store) Close() error {
 	var failed []error
 	if s.Clock.Opened() {
 		for _, err := range []error{s.Ballots.close(), s.Clock.Close(), s.Damage.close()} {
-			if !errors.Is(err, errs.NoSpace) { // After a full volume the next start acts as after a crash.
+			if !errors.Is(err, errs.NoSpace) { // on a full volume, the next start simply recovers as after a crash
 				failed = append(failed, err)
 			}
 		}

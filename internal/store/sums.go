@@ -13,15 +13,15 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// slotsInFlight is how many slots span the time for which a write may be on its way.
+// slotsInFlight is the number of checksum time buckets that cover the longest time a write can be in flight.
 const slotsInFlight = 3
 
-// Sums add up, by partition, the records that the log has taken above the horizon. Owners with equal
-// sums have logged the same, and need not read it to know (rule: equal-sums).
+// Sums maintains a checksum per partition of the records written above the horizon. Owners with equal checksums
+// have written the same records, and need not read them to find out (rule: equal-sums).
 //
-// They are in memory, and belong to one Moment: a start, a loss or a new epoch empties them and
-// makes them unknown. The next round makes them known, since its merges bring every owner all
-// that was not counted. So no clock has to tell what that may be.
+// The checksums are kept in memory and are valid for one Generation. A restart, a data loss or a new epoch resets
+// them to unknown. The next horizon round makes them known again, because its anti-entropy exchanges give every
+// owner all uncounted records. Correctness therefore does not depend on clocks.
 type Sums struct {
 	store *Store
 	mu    struct {
@@ -29,21 +29,21 @@ type Sums struct {
 		moment Moment
 		table  *sums.Table
 		known  ring.Set
-		// uncountedUpTo is what the fastest clock showed when the sums were emptied.
+		// uncountedUpTo is the highest timestamp that any clock could have shown when the checksums were reset.
 		uncountedUpTo uint64
 	}
 }
 
-// A checksumDelta is what one Write adds to the sums once the log has it. It is made beforehand, because
-// keys and values do not outlast Take.
+// A checksumDelta is what one Write adds to the checksums once it is in the WAL. It is computed in advance, because
+// keys and values are invalid after Take returns.
 type checksumDelta struct {
 	generation Moment
 	terms      []sums.Term
 	state      [sums.Bytes]byte
 }
 
-// addRecord takes in a record that goes to the log; rec is the engine's form of r. A causal one counts
-// under the stamp of each sibling too, since a horizon may come to lie between them.
+// addRecord adds the checksum of r, whose engine form is rec. A causal record is also counted under each sibling's
+// timestamp, because a horizon may later fall between siblings.
 func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.Record) {
 	if place.Alone() {
 		return
@@ -62,13 +62,14 @@ func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.R
 	}
 }
 
-// Width is the span of stamps that share a slot.
+// Width returns the range of timestamps that share one checksum bucket.
 func (s *Sums) Width() uint64 {
 	life := s.store.life
 	return max(vclock.NewStamp(vclock.StampTime(0).Add(life.MaxRequest+life.MaxClockOffset))/slotsInFlight, 1)
 }
 
-// add counts what the log has taken. What was checked before a loss may have been lost.
+// add applies the checksums of a completed write. It ignores a write from an earlier generation, whose records may
+// have been lost.
 func (s *Sums) add(t *checksumDelta) {
 	if len(t.terms) == 0 {
 		return
@@ -81,15 +82,16 @@ func (s *Sums) add(t *checksumDelta) {
 	}
 }
 
-// A PartitionSum is what this node has logged of a partition above its horizon.
+// A PartitionSum is the checksum of the records that this node has written to a partition above its horizon.
 type PartitionSum struct {
 	Partition int
-	// Known is false if records may be missing from the Sum. It then equals that of no other owner.
+	// Known is false if Sum may not include all records. Sum then differs from every other owner's checksum.
 	Known bool
 	Sum   sums.Sum
 }
 
-// UpTo gives the sums of some partitions, from their horizons up to a stamp or a little further.
+// UpTo returns the checksums of the partitions, covering the timestamps from each horizon to stamp or slightly
+// beyond.
 func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 	all := make([]PartitionSum, 0, partitions.Len())
 	horizons := make([]uint64, 0, partitions.Len())
@@ -104,11 +106,11 @@ func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 		all = append(all, PartitionSum{Partition: p, Known: known, Sum: s.mu.table.Slots(p).Between(horizon, stamp, width)})
 		horizons = append(horizons, horizon)
 	}
-	// An unknown sum changes with the stamp for as long as that takes in more uncounted records.
+	// An unknown checksum varies with stamp as long as a higher stamp may cover more uncounted records.
 	unknown := run.Mix(s.store.Self.Actor+min(stamp, s.mu.uncountedUpTo)) | 1
 	s.mu.Unlock()
 
-	// These hashes are made without the lock, since the log would wait for them.
+	// Compute the hashes outside the lock, which the WAL goroutine also needs.
 	for i := range all {
 		var nonce uint64
 		if !all[i].Known {
@@ -119,7 +121,8 @@ func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 	return all
 }
 
-// noteHorizonRecorded takes in the end of a round, which began for this node at the given moment.
+// noteHorizonRecorded marks the partitions' checksums as known after a horizon round, and drops the buckets below
+// the horizon. It does nothing if the generation has changed since the round began.
 func (s *Sums) noteHorizonRecorded(partitions ring.Set, horizon uint64, began Moment) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -133,8 +136,9 @@ func (s *Sums) noteHorizonRecorded(partitions ring.Set, horizon uint64, began Mo
 	}
 }
 
-// noteNewEpoch takes in a new epoch, before any write is taken in it. A node that has never had data has left
-// nothing uncounted, so the first load of a cluster needs no merge either.
+// noteNewEpoch resets the checksums for a new epoch, before any write is accepted in it. A node that has never had
+// data has no uncounted records, so its checksums are known immediately, and a cluster's initial load needs no
+// anti-entropy exchange.
 func (s *Sums) noteNewEpoch() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,7 +148,7 @@ func (s *Sums) noteNewEpoch() {
 	}
 }
 
-// refreshLocked empties the sums if their moment has passed. mu is held.
+// refreshLocked resets the checksums if the generation has changed. s.mu must be held.
 func (s *Sums) refreshLocked() {
 	place := s.store.Place()
 	if now := s.store.Moment(place.Number); now != s.mu.moment {

@@ -21,64 +21,65 @@ import (
 type Origin uint8
 
 const (
-	// Background is for hints and repair, which yield to the other two.
+	// Background is for hinted handoff and repair, which yield to client writes.
 	Background Origin = iota
-	// Local is a client's write that this node coordinates. It has seen the stamps.
+	// Local is a client write that this node coordinates. The local clock has already observed its timestamps.
 	Local
 	// Remote is a client's write that another node coordinates.
 	Remote
 )
 
-// A Write is one or more records on their way into the log, as one group. It may be
-// used again after Done, and then allocates nothing.
+// A Write is a batch of records to be written to the WAL together. It may be reused after Done has been called,
+// which avoids allocations.
 type Write struct {
-	// Records are not needed after Take has returned.
+	// Records holds the records to write. Their memory is not used after Take returns.
 	Records []replica.KeyRecord
-	// Epoch is the one in which they were sent.
+	// Epoch is the epoch in which the records were sent.
 	Epoch  uint64
 	Origin Origin
 	Source replica.Source
-	// Began is when a client's write came, if the caller has just read the clock; else zero.
+	// Began is the arrival time of a client write. It may be zero if the caller has no recent clock reading.
 	Began time.Time
-	// Valid, if not nil, reports whether what a record of partition p was made from still
-	// holds. If not, the answer is Behind. It must not block.
+	// Valid, if not nil, reports whether the state from which a record of partition p was derived is still current.
+	// If it returns false, the record is answered with Behind. It must not block.
 	Valid func(p int) bool
 	// CanReread lets Take return Reread for a single record, instead of answering Behind.
 	CanReread bool
-	// CanWait lets Take return Held.
+	// CanWait allows Take to return KeyLeased.
 	CanWait bool
-	// Owed says that a round waits for these records of the background: see lsm.Record.
+	// Owed marks background records that a horizon round is waiting for. See lsm.Record.Owed.
 	Owed bool
-	// Done is called once, when every record is synced or refused, with the error that
-	// befell all of them, if any. It must not block.
+	// Done is called once, when every record has been synced or rejected. Its argument is the error that affected
+	// the whole batch, if any. It must not block.
 	Done func(error)
 
-	// Answers has the outcome of each record when Done is called.
+	// Answers holds the outcome of each record when Done is called.
 	Answers []replica.ManyAnswer
-	// Stored is how many records the log has synced.
+	// Stored is the number of records that were synced to the WAL.
 	Stored int
-	// InGroup says that Done runs on the log's goroutine, and that Config.GroupDone follows.
+	// InGroup is set if Done runs on the WAL goroutine, in which case Config.GroupDone is called afterwards.
 	InGroup bool
-	// Free is closed when the ballot for which Take has returned Held has had its turn.
+	// Free is set when Take returns KeyLeased. It is closed when the lease ends.
 	Free <-chan struct{}
 
 	store     *Store
 	batch     []lsm.Record     // the records that were accepted
 	accepted  []acceptedRecord // one for each record in batch
-	checksums checksumDelta    // what batch adds to the sums
+	checksums checksumDelta    // what batch adds to the partition checksums
 
 	logged func(error) // w.finish, bound once so that a write allocates nothing
 }
 
-// acceptedRecord is what finish must know of a record. The caller's memory may be gone when the log answers.
+// An acceptedRecord holds what finish needs to know about a record, because the caller's memory may be invalid by
+// the time the WAL write completes.
 type acceptedRecord struct {
-	index   int        // in Records
-	traced  bool       // see Store.tracksHistoryOf
-	parent  vclock.Dot // see paxos.BaseOf
-	carried vclock.Dot // see paxos.CarriedBy
+	index   int        // index in Write.Records
+	traced  bool       // the result of Store.tracksHistoryOf
+	parent  vclock.Dot // the plain write on which a strong write was built
+	carried vclock.Dot // the ballot whose value a causal write carries as a sibling
 }
 
-// accept adds the engine's form of Records[i] to the batch.
+// accept adds rec, the engine form of w.Records[i], to the batch.
 func (w *Write) accept(i int, rec lsm.Record, traced bool) {
 	n := acceptedRecord{index: i, traced: traced}
 	if traced && rec.Max.Strong() {
@@ -87,30 +88,31 @@ func (w *Write) accept(i int, rec lsm.Record, traced bool) {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		n.carried = paxos.CarriedBy(&w.Records[i].Record)
 	}
-	// An owner that objects to a write vouches that the record has never been the newest here. So the
-	// engine must find the newer record itself; the upper bound of a table's dots would not prove that.
+	// An owner that rejects a write as superseded guarantees that it was never the newest version here. The engine
+	// must therefore find the actual newer record. A table's upper bound on dots is not proof enough.
 	rec.Exact = traced && defences.ExactNewer
 	w.batch = append(w.batch, rec)
 	w.accepted = append(w.accepted, n)
 }
 
-// A Verdict says how Take ended.
+// A Verdict is the result of Store.Take.
 type Verdict uint8
 
 const (
 	// Handled means that Done was or will be called.
 	Handled Verdict = iota
-	// Shut means that an epoch is being agreed or entered. Nothing was done; see AwaitOpen.
+	// EpochChanging means that a new epoch is being agreed on or installed. Nothing was written. Call AwaitOpen and
+	// retry.
 	Shut
-	// Reread means that the record is so old that it may have been deleted and purged here. Nothing
-	// was done; the other owners must vouch for it (rule: refuse-closed).
+	// Reread means that the record is so old that it may have been deleted and purged here. Nothing was written.
+	// The other owners must confirm the record first (rule: refuse-closed).
 	Reread
-	// Held means that a Paxos ballot holds the key, and that the write would overtake it. Nothing was
-	// done; see Write.Free.
+	// KeyLeased means that a Paxos ballot holds a lease on the key, and the write would supersede that ballot.
+	// Nothing was written. Wait for Write.Free and retry.
 	Held
 )
 
-// Take gives the log those records of w that no rule is against. It never blocks.
+// Take validates the records of w and submits the acceptable ones to the WAL. It never blocks.
 func (s *Store) Take(w *Write) Verdict {
 	switch status := s.Accepts(); status {
 	case replica.OK:
@@ -165,8 +167,9 @@ func (s *Store) Take(w *Write) Verdict {
 	return Handled
 }
 
-// tracksHistoryOf reports whether this node may be asked if a record has been its newest (rule: plain-once). That
-// goes for plain writes and those of ballots, however they arrive, while their call may be under way.
+// tracksHistoryOf reports whether this node must remember if rec was ever its newest version, because the
+// coordinator may ask (rule: plain-once). That applies to plain and strong writes, however they arrive, while the
+// originating call may still be running.
 func (s *Store) tracksHistoryOf(w *Write, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
@@ -174,13 +177,13 @@ func (s *Store) tracksHistoryOf(w *Write, rec *lsm.Record) bool {
 	return w.Origin != Background || !s.callIsOver(rec.Max)
 }
 
-// callIsOver reports whether the call that has made a write has ended, by every clock.
+// callIsOver reports whether the call that issued the dot d must have ended, allowing for clock skew.
 func (s *Store) callIsOver(d vclock.Dot) bool {
 	return d.Stamp < s.Clock.In(-s.life.MaxRequest-2*s.life.MaxClockOffset)
 }
 
-// TakeAndWait is Take for background work that can give up. It returns when the records
-// are synced, and fails if one was refused.
+// TakeAndWait is a blocking Take for background work that can tolerate failure. It returns once the records are
+// synced, and returns an error if any was rejected.
 func (s *Store) TakeAndWait(w *Write) error {
 	synced := make(chan error, 1)
 	w.Done = func(err error) { synced <- err }
@@ -194,14 +197,14 @@ func (s *Store) TakeAndWait(w *Write) error {
 	return err
 }
 
-// Accepts says whether this node takes data now: OK, NotReady while the fence is up, or
-// NoSpace. After OK the node counts as having data.
+// Accepts returns OK if this node currently accepts writes, NotReady while the join fence is raised, or NoSpace.
+// After OK, the node is considered to have data.
 func (s *Store) Accepts() replica.Status {
 	s.Clock.Use()
 	lazyNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
 	if lazyNotRecorded && !s.Place().Alone() {
-		// Unsynced writes must not be acknowledged before keyAsyncSync is on disk, or the start after a
-		// crash would not know that it may have lost them.
+		// Unsynced writes must not be acknowledged before keyAsyncSync is on disk. Otherwise the node would not
+		// know after a crash that it may have lost them.
 		return replica.NoSpace
 	}
 	admitted := s.JoinFence.admitWrite()
@@ -211,7 +214,7 @@ func (s *Store) Accepts() replica.Status {
 	return replica.OK
 }
 
-// AwaitOpen waits until the reason why Take returned Shut has passed.
+// AwaitOpen waits for the end of the epoch change that made Take return EpochChanging.
 func (s *Store) AwaitOpen(ctx context.Context, deadline time.Time) error {
 	if err := s.JoinFence.Await(ctx, deadline); err != nil || !s.entering.Load() {
 		return err
@@ -223,7 +226,7 @@ func (s *Store) AwaitOpen(ctx context.Context, deadline time.Time) error {
 	return nil
 }
 
-// validateRecord applies the rules that do not depend on the closed timestamp.
+// validateRecord converts r to its engine form and applies all checks that do not depend on the closed timestamp.
 func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (lsm.Record, replica.Status) {
 	rec, err := engineRecord(r)
 	p := place.Ring.Partition(rec.Token)
@@ -235,7 +238,7 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 		return rec, status
 	}
 	if w.Origin != Local {
-		// This node's later stamps must lie above all that it stores.
+		// This node's future timestamps must be higher than those of all records that it stores.
 		if err := s.Clock.ObserveRecord(&r.Record); err != nil {
 			return rec, replica.ClockSkew
 		}
@@ -243,7 +246,7 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 	fresh := w.Source == replica.Fresh
 	switch {
 	case w.Source != replica.Exchanged && s.Damage.refusesWrites(p):
-		// The replacement of a lost directory takes only what its heal brings.
+		// A node that replaces a lost directory accepts only recovery writes until the partition is complete.
 		return rec, replica.NotReady
 	case s.Moves.Leftover().Has(p), s.Loading.Pending() != nil:
 		// The partition has yet to be dropped (rule: drop-first) or loaded (rule: load-first).
@@ -259,8 +262,8 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 	return rec, replica.OK
 }
 
-// answerIfStored answers a write-back whose record is already stored, or on its way to the disk, and
-// reports whether it has. A read asks too few owners to know that, so such write-backs are common.
+// answerIfStored completes a read repair without writing if its record is already stored or being written, and
+// reports whether it did. Such redundant repairs are common, because a read does not query all owners.
 func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 	if s.Damage.Incomplete() != nil {
 		return false
@@ -283,11 +286,12 @@ func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 	})
 }
 
-// ConfirmFromDisk answers a single write-back whose record is already stored, and reports whether it has. Unlike
-// Take it waits for the disk, and needs no room there.
+// ConfirmFromDisk completes a single read repair if its record is already stored, and reports whether it did.
+// Unlike Take, it may block on the disk and works on a full volume.
 func (s *Store) ConfirmFromDisk(w *Write) bool {
 	c, err := s.Read(w.Records[0].Key)
-	// The rules are checked after the read, so the record was here before any epoch that they would refuse it for.
+	// Validate after the read. That proves that the record was stored before any epoch in which it would be
+	// rejected.
 	if err != nil || s.Accepts() != replica.OK || s.entering.Load() || s.Damage.Incomplete() != nil {
 		return false
 	}
@@ -302,7 +306,8 @@ func (s *Store) ConfirmFromDisk(w *Write) bool {
 	return true
 }
 
-// readRepairAnswer is the answer to a write-back with the dot d that is stored. newer is as in lsm.Record.
+// readRepairAnswer returns the reply to a read repair whose record, with dot d, is stored. newer is the record's
+// lsm.Record.Newer.
 func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.ManyAnswer {
 	if s.ballotMaySupersede(token, d, newer) {
 		return replica.ManyAnswer{Status: replica.Superseded}
@@ -313,14 +318,14 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	return replica.ManyAnswer{Dot: s.Ballots.supersedingDot(token, d, newer)}
 }
 
-// BlanketObjection is the answer to a write-back with the dot d against which only a blanket promise stands. It names that very
-// dot, by which a read at a local level knows that it may go on.
+// RangePromiseRejection returns the reply to a read repair with dot d that conflicts only with a range promise. The
+// reply carries d itself, which tells a read at a local consistency level that it may proceed.
 func BlanketObjection(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
 
-// ballotMaySupersede reports whether a ballot that has not seen a write-back may take its place with an older
-// value. The reader must then not count this copy (rule: firm). newer is as in lsm.Record.
+// ballotMaySupersede reports whether a ballot that has not seen the read repair with dot d may replace it with an
+// older value. The reader must not count this replica then (rule: firm). newer is the record's lsm.Record.Newer.
 func (s *Store) ballotMaySupersede(token uint64, d, newer vclock.Dot) bool {
 	if d.Strong() {
 		return false
@@ -329,7 +334,7 @@ func (s *Store) ballotMaySupersede(token uint64, d, newer vclock.Dot) bool {
 	return ballotInTheWay && defences.ContestedReads
 }
 
-// submit hands the accepted records to the log. w may be in use again when it returns.
+// submit passes the accepted records to the WAL. w may already have been reused when submit returns.
 func (s *Store) submit(w *Write) {
 	if len(w.batch) == 0 {
 		w.Done(nil)
@@ -361,8 +366,9 @@ func (s *Store) submit(w *Write) {
 	s.tree.Submit(w.batch, w.logged)
 }
 
-// refuseValues takes the values out of a batch and answers them with NoSpace. A full engine would refuse the
-// whole batch, with the deletes that make room. A batch without deletes is left to it, as its error says more.
+// refuseValues removes the values from a batch and answers them with NoSpace. A full engine would otherwise reject
+// the whole batch, including the deletes that free space. A batch without deletes is left unchanged, because the
+// engine's error is more informative.
 func (s *Store) refuseValues(w *Write) {
 	isAllowed := func(rec lsm.Record) bool { return s.tree.AcceptsWhenFull(&rec) }
 	if !slices.ContainsFunc(w.batch, isAllowed) {
@@ -385,8 +391,8 @@ func (s *Store) refuseValues(w *Write) {
 	}
 }
 
-// mayAckImmediately reports whether a write may be confirmed without waiting for the log's goroutine.
-// Only a lazy SyncPolicy allows that, and only for the writes of clients.
+// mayAckImmediately reports whether a write may be acknowledged without waiting for the WAL goroutine. That is
+// allowed only for client writes under an asynchronous SyncPolicy.
 func (s *Store) mayAckImmediately(w *Write) bool {
 	if !s.Damage.asyncSync {
 		return false
@@ -397,17 +403,17 @@ func (s *Store) mayAckImmediately(w *Write) bool {
 	return w.Origin == Local
 }
 
-// walActiveWindow is how long after a write has passed a lazy log others are confirmed without
-// waiting for it. A node whose disk hangs then stops confirming.
+// walActiveWindow is how long after a write has passed through an asynchronous WAL that remote writes are
+// acknowledged without waiting for the WAL. The limit makes a node with a hung disk stop acknowledging.
 const walActiveWindow = 20 * time.Millisecond
 
-// walRecentlyActive reports whether the log was seen at work shortly before t.
+// walRecentlyActive reports whether the WAL completed a write that began within walActiveWindow of t.
 func (s *Store) walRecentlyActive(t time.Time) bool {
 	return time.Duration(t.UnixNano()-s.walActiveAt.Load()).Abs() < walActiveWindow
 }
 
-// finish takes the log's answer, and gives each record its own. The records are visible by now, so this
-// is where the owner votes on them (rule: vote-when-visible).
+// finish is the WAL's completion callback, and fills in each record's answer. The records are visible by now, so
+// this is where the owner votes on them (rule: vote-when-visible).
 func (w *Write) finish(err error) {
 	client := w.Origin != Background
 	if client {
@@ -415,7 +421,7 @@ func (w *Write) finish(err error) {
 		w.store.Throttle.Ended(w.Began, w.batch, err)
 	}
 	if err != nil {
-		w.InGroup = false // The log may refuse a write on any goroutine.
+		w.InGroup = false // the WAL may reject a write on any goroutine
 		w.store.noteNoSpace(err)
 	}
 	if w.InGroup && client && w.store.Damage.asyncSync {
@@ -443,7 +449,8 @@ func (w *Write) finish(err error) {
 			a.Dot = w.store.Ballots.vote(rec)
 		}
 		if !a.Dot.IsZero() {
-			a.Status = replica.Superseded // rules: superseded, vote-when-visible
+			// A newer write or a higher promise exists (rules: superseded, vote-when-visible).
+			a.Status = replica.Superseded
 		}
 		if client && w.Source == replica.WrittenBack {
 			*a = w.store.readRepairAnswer(rec.Token, rec.Max, rec.Newer)
@@ -464,7 +471,7 @@ func (w *Write) finish(err error) {
 	w.Done(errs.FromEngine(err))
 }
 
-// noSpaceWindow is for how long a write that the file system has refused counts for LacksSpace.
+// noSpaceWindow is how long LacksSpace returns true after the file system has rejected a write.
 const noSpaceWindow = 10 * time.Second
 
 func (s *Store) noteNoSpace(err error) {
@@ -473,14 +480,14 @@ func (s *Store) noteNoSpace(err error) {
 	}
 }
 
-// LacksSpace reports whether the file system has just refused a write although it shows free bytes. It does so
-// without inodes, beyond a quota, or when the tables of a fill do not fit and are deleted again.
+// LacksSpace reports whether the file system recently rejected a write although it shows free space. That happens
+// when inodes or a quota run out, or when the tables of a rebuild do not fit and are deleted again.
 func (s *Store) LacksSpace() bool {
 	at := s.noSpaceAt.Load()
 	return at != nil && run.Since(*at) < noSpaceWindow
 }
 
-// End ends a write that Take has not handled, with one status for all its records.
+// End completes a write that Take has not handled, giving all its records the same status.
 func (w *Write) End(status replica.Status) {
 	w.reset()
 	for i := range w.Answers {
@@ -489,7 +496,8 @@ func (w *Write) End(status replica.Status) {
 	w.Done(errs.FromStatus(status))
 }
 
-// Detach copies keys and values, so that w outlives the memory of its caller, and gives their size.
+// Detach copies the keys and values so that w no longer references the caller's memory. It returns their total
+// size.
 func (w *Write) Detach() (size int) {
 	for i := range w.Records {
 		r := &w.Records[i]

@@ -1,11 +1,11 @@
-// Package limits notices that a node nears a limit of its memory, descriptors or disk.
+// Package limits detects when a node is running out of memory, file descriptors or disk space.
 //
-//	Monitor  looks now and then, and logs what changes    monitor.go
-//	Gauges   what is measured, and what helps             gauges.go, memory.go
+//	Monitor  polls periodically and logs changes           monitor.go
+//	Gauges   the measurements, with advice for operators   gauges.go, memory.go
 //
 // Rules:
-//   - It only reads, and nothing decides by what it finds.
-//   - Its callers get the last look, so a volume that hangs holds none of them up.
+//   - The package only observes. The node's behavior never depends on its results.
+//   - Callers get the result of the last poll, so a hung volume does not block them.
 //
-// Only the root package calls it.
+// Only the root package imports it.
 package limits

@@ -9,20 +9,20 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Gauges are where the readings come from.
+// Gauges holds the sources from which resource usage is measured.
 type Gauges struct {
-	// FS has Dir and ColdDir, which may be empty.
+	// FS is the file system that contains Dir and ColdDir. ColdDir may be "".
 	FS           vfs.FS
 	Dir, ColdDir string
 	Engine       func() lsm.Metrics
-	// Watched gives the bytes that watches hold, of at most WatchBytes.
+	// Watched returns the memory used by watches, in bytes. WatchBytes is its limit.
 	Watched    func() int64
 	WatchBytes int64
-	// System has Linux's /proc, and MaxFiles is as in package vfs. Without them, or without /proc,
-	// the process is not measured.
+	// System provides access to Linux's /proc, and MaxFiles is like vfs.MaxFiles. If they are nil or /proc is
+	// missing, the process's memory and descriptors are not measured.
 	System   vfs.FS
 	MaxFiles func() int
-	// MemoryBytes is the node's budget.
+	// MemoryBytes is the node's memory budget.
 	MemoryBytes int64
 	// HandoverBytes is how much data the node can hand over when it stops, or 0 if it need not.
 	HandoverBytes int64
@@ -38,7 +38,7 @@ const (
 	descriptorsAdvice = "no connection or file can be opened at the limit; raise it (ulimit -n, LimitNOFILE of a systemd unit), or {close connections and files|lower --max-connections}"
 )
 
-// read gives the resources that have a known limit.
+// read measures every resource that has a known limit.
 func (g Gauges) read() (all []Reading) {
 	add := func(resource string, used, most int64, advice string) {
 		if most > 0 {
@@ -52,7 +52,8 @@ func (g Gauges) read() (all []Reading) {
 	if g.ColdDir != "" {
 		add("cold disk", cold+compactionReserve(hot+cold), g.volumeCapacity(g.ColdDir, cold), coldAdvice)
 	}
-	// The cache has what indexes and filters leave. Beyond 3/4 only some filters get room.
+	// Indexes and filters share a memory budget with the cache. Once they need more than 3/4 of it, only some
+	// filters are kept in memory.
 	add("indexes", e.MetadataBytes+e.LeftOutBytes, (e.MetadataBytes+e.CacheCapacity)/4*3, indexAdvice)
 	add("watches", g.Watched(), g.WatchBytes, watchAdvice)
 	add("handover", hot+cold+e.MemtableBytes, g.HandoverBytes, handoverAdvice)
@@ -71,7 +72,8 @@ func (g Gauges) read() (all []Reading) {
 	return all
 }
 
-// checkColdDir fails if there are cold tables, and their volume shows no directory. An empty one is a bare mount point.
+// checkColdDir returns an error if the engine has cold tables but ColdDir is missing or empty. An empty directory
+// suggests an unmounted volume.
 func (g Gauges) checkColdDir() error {
 	if g.ColdDir == "" || g.Engine().ColdTables == 0 {
 		return nil
@@ -86,12 +88,15 @@ func (g Gauges) checkColdDir() error {
 	return wording.Errorf("the tables in {Options.ColdDir|--cold-dir} cannot be found; mount its volume again: %w", err)
 }
 
-// compactionReserve and flushReserve are at least what the engine wants free to take puts: for merging an
-// eighth of its tables, and for all of its memtables.
+// compactionReserve returns an upper bound on the free space that the engine requires for compacting an eighth of
+// its tables. Without that space, the engine rejects puts.
 func compactionReserve(tables int64) int64 { return min(tables/5, 3<<29) }
-func flushReserve(budget int64) int64      { return min(budget, 1<<30) / 3 }
 
-// volumeCapacity is the room for the tables in dir, which take so much now; 0 if that is not known.
+// flushReserve returns an upper bound on the free space that the engine requires for flushing all its memtables.
+func flushReserve(budget int64) int64 { return min(budget, 1<<30) / 3 }
+
+// volumeCapacity returns the space available for tables in dir, which is their current size plus the free space. It
+// returns 0 if the free space is unknown.
 func (g Gauges) volumeCapacity(dir string, tables int64) int64 {
 	free, err := g.FS.Free(dir)
 	if err != nil || free > math.MaxInt64/2 {

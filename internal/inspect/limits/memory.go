@@ -8,11 +8,11 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// maxSystemFileBytes is how much is read of a file of /proc or /sys, which tells no size.
+// maxSystemFileBytes limits how much is read from a file in /proc or /sys. Such files do not report their size.
 const maxSystemFileBytes = 16 << 10
 
-// tightestMemoryLimit gives the use and the size of the limit of memory that is nearest; 0 if none is known. A
-// container's limit also counts its other processes, its sockets and its files in tmpfs.
+// tightestMemoryLimit returns the usage and size of the memory limit that is closest to being reached, or zeros if
+// none is known. A container's usage includes its other processes, its sockets and its tmpfs files.
 func tightestMemoryLimit(system vfs.FS) (used, most int64) {
 	read := func(name string) string { return readSystemFile(system, name) }
 	used, known := privateMemory(read("/proc/self/status"))
@@ -30,14 +30,15 @@ func tightestMemoryLimit(system vfs.FS) (used, most int64) {
 	return used, most
 }
 
-// privateMemory is what a process with that status has in memory that the system cannot write back to a file.
+// privateMemory parses the contents of /proc/self/status and returns the anonymous resident memory, which the
+// kernel cannot evict to a file.
 func privateMemory(status string) (bytes int64, known bool) {
 	_, rest, _ := strings.Cut(status, "\nRssAnon:")
 	_, err := fmt.Sscan(rest, &bytes)
 	return bytes << 10, err == nil
 }
 
-// readSystemFile gives nothing if the file cannot be read.
+// readSystemFile returns the contents of a file in /proc or /sys, or "" if it cannot be read.
 func readSystemFile(system vfs.FS, name string) string {
 	f, err := system.Open(name)
 	if err != nil {
@@ -45,6 +46,6 @@ func readSystemFile(system vfs.FS, name string) string {
 	}
 	defer f.Close()
 	text := make([]byte, maxSystemFileBytes)
-	n, _ := f.ReadAt(text, 0) // It is shorter.
+	n, _ := f.ReadAt(text, 0) // a short read is expected
 	return string(text[:n])
 }

@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// The odd nanoseconds keep these from falling due with other timers of a simulation.
+	// The extra nanoseconds keep the polls from coinciding with other timers in simulations.
 	firstPollDelay = time.Second + 71*time.Nanosecond
 	pollInterval   = 10*time.Second + 71*time.Nanosecond
-	// A limit is near from warnFraction on, and until the use falls below clearFraction.
+	// A resource counts as near its limit from when usage reaches warnFraction until it falls below clearFraction.
 	warnFraction, clearFraction = 0.85, 0.8
 )
 
@@ -21,7 +21,7 @@ type Reading struct {
 	Resource   string
 	Used, Most int64
 	Near       bool
-	// Advice has the choices of package wording.
+	// Advice is the message for operators, in the {Go|kvctl} syntax of package wording.
 	Advice string
 }
 
@@ -32,7 +32,7 @@ type Monitor struct {
 	coldDirErr atomic.Pointer[error]
 }
 
-// Start looks at the gauges until life ends.
+// Start polls the gauges in the background until the node closes.
 func (m *Monitor) Start(life *run.Life, g Gauges) {
 	if g.System != nil {
 		m.checkBudget(life, g.MemoryBytes, g.System.Memory())
@@ -47,7 +47,7 @@ func (m *Monitor) Start(life *run.Life, g Gauges) {
 
 const overBudgetMessage = "{Options.MemoryBytes|--memory-bytes} is more than the machine or container has, so the system may end the process; lower it"
 
-// checkBudget notes a budget beyond the memory that there is, which is 0 if it is not known.
+// checkBudget warns if the memory budget exceeds the available memory. available is 0 if unknown.
 func (m *Monitor) checkBudget(life *run.Life, budget, available int64) {
 	m.overBudget = available > 0 && budget > available
 	if m.overBudget {
@@ -55,7 +55,7 @@ func (m *Monitor) checkBudget(life *run.Life, budget, available int64) {
 	}
 }
 
-// Faults tells of resources that are not there as the options say.
+// SetupProblems returns an error for each configured resource that is not actually available.
 func (m *Monitor) Faults() (faults []error) {
 	if m.overBudget {
 		faults = append(faults, wording.Errorf(overBudgetMessage))
@@ -66,7 +66,7 @@ func (m *Monitor) Faults() (faults []error) {
 	return faults
 }
 
-// Readings are those of the last look. They must not be changed.
+// Readings returns the results of the last poll. The caller must not modify them.
 func (m *Monitor) Readings() []Reading {
 	if all := m.latest.Load(); all != nil {
 		return *all
@@ -74,7 +74,7 @@ func (m *Monitor) Readings() []Reading {
 	return nil
 }
 
-// recordReadings judges new readings, logs those that have become near or are so no longer, and keeps them.
+// recordReadings stores new readings, and logs each resource that has come near its limit or has recovered.
 func (m *Monitor) recordReadings(life *run.Life, all []Reading) {
 	wasNear := map[string]bool{}
 	for _, r := range m.Readings() {

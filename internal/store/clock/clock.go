@@ -17,60 +17,67 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// ceilingAhead is how far ahead of the time the ceiling is set. It costs one sync in
-// that time under load, and after a crash a wait of at most that long.
+// ceilingAhead is how far in the future the durable upper bound on timestamps is set. Under load that costs about
+// one sync per interval, and after a crash the node waits at most this long.
 const ceilingAhead = 2 * time.Second
 
-// On a slow disk the ceiling is set ahead by the time of ceilingAheadSyncs syncs, up to maxCeilingAhead. The next one is begun
-// when half of that is left, so it may take twice as long as the last before a write has to wait.
+// On a slow disk, the upper bound on timestamps is set ahead by the duration of ceilingAheadSyncs syncs, up to
+// maxCeilingAhead. The next update starts when half of that margin is left, so a sync may take twice as long as
+// usual before a write has to wait.
 const ceilingAheadSyncs, maxCeilingAhead = 4, 30 * time.Second
 
-// A Ceiling is what a Clock keeps on disk.
+// A Ceiling is the durable upper bound on the timestamps that a Clock issues.
 type Ceiling struct {
 	Stamp uint64
-	// SlowLead is by how much more than ceilingAhead it was set ahead, since the disk was slow. Without that the
-	// next start would take such a lead for a clock that was put back.
+	// SlowLead is the margin that was added to ceilingAhead because the disk was slow. Without it, the next start
+	// would mistake the larger margin for a wall clock that was set back.
 	SlowLead time.Duration
 }
 
-// minCeilingRaise is how far above the stamps a ceiling is set while these are a whole ceilingAhead ahead of the time.
+// minCeilingRaise is the minimum distance between the current timestamp and a new upper bound. It applies when
+// timestamps are already a whole ceilingAhead in the future.
 const minCeilingRaise = 10 * time.Millisecond
 
-// A Clock issues this node's stamps. It issues none above a durable ceiling, and after a
-// restart it begins at that ceiling. So stamps never run backwards, whatever the wall
-// clock did meanwhile (rule: clock-ceiling).
+// A Clock issues this node's timestamps. It never exceeds a durable upper bound, the ceiling, and resumes from that
+// bound after a restart. Timestamps therefore never go backwards, whatever happens to the wall clock (rule:
+// clock-ceiling).
 type Clock struct {
 	life     *run.Life
 	save     func(Ceiling) error
-	syncTime *pace.SyncTime // of save
+	syncTime *pace.SyncTime // measures how long save takes
 	stamps   *vclock.Clock
-	shared   atomic.Pointer[SharedTime] // nil until it is known
+	shared   atomic.Pointer[SharedTime] // nil until the shared time is known
 
-	oldCeiling  uint64        // the one that this start found
-	oldSlowLead time.Duration // its SlowLead
-	resumed     uint64        // where stamps went on from: that, or a higher closed timestamp
-	inherited   atomic.Uint64 // see Inherit
-	reached     atomic.Uint64 // see Reached
-	lastAtSave  atomic.Uint64 // the last stamp when the ceiling last rose
-	used        atomic.Bool   // stamps were issued, or writes taken, since the ceiling last rose
+	// oldCeiling and oldSlowLead are the fields of the Ceiling that was loaded at startup.
+	oldCeiling  uint64
+	oldSlowLead time.Duration
+	// resumed is the timestamp from which this run continued: oldCeiling, or a higher closed timestamp.
+	resumed uint64
+	// inherited is the upper bound on the timestamps of the cluster that this cluster was restored from.
+	inherited atomic.Uint64
+	reached   atomic.Uint64
+	// lastAtSave is the value that Last had when the ceiling was last saved.
+	lastAtSave atomic.Uint64
+	// used is set if timestamps were issued or writes accepted since the ceiling was last saved.
+	used atomic.Bool
 
 	saving  run.Semaphore // held across the sync; guards ceiling
 	ceiling uint64
 
 	mu struct {
 		sync.Mutex
-		raise *ceilingUpdate // the one that is running, or nil
+		raise *ceilingUpdate // the update in progress, or nil
 	}
 }
 
-// A ceilingUpdate is one raising of the ceiling, shared by all who wait for it.
+// A ceilingUpdate is an in-progress write of a higher Ceiling, shared by all goroutines that wait for it.
 type ceilingUpdate struct {
 	began time.Time
 	done  chan struct{} // closed when err is set
 	err   error
 }
 
-// Open starts the clock at the ceiling that was saved last. save makes a new one durable.
+// Open starts the clock at the last saved Ceiling. The clock calls save to make a new Ceiling durable.
 func (c *Clock) Open(life *run.Life, saved Ceiling, syncTime *pace.SyncTime, save func(Ceiling) error) {
 	old := saved.Stamp
 	if !defences.Ceiling {
@@ -93,45 +100,48 @@ func (c *Clock) Open(life *run.Life, saved Ceiling, syncTime *pace.SyncTime, sav
 // Opened reports whether Open was called.
 func (c *Clock) Opened() bool { return c.stamps != nil }
 
-// OldCeiling is the ceiling that this start found: no earlier one has stamped above it.
+// OldCeiling returns the upper bound loaded at startup. No earlier run of the node issued a higher timestamp.
 func (c *Clock) OldCeiling() uint64 { return c.oldCeiling }
 
-// Resume has stamps go on above a closed timestamp of an earlier start. It is part of opening.
+// Resume advances the clock past a closed timestamp saved by an earlier run. It may only be called while the node
+// is opening.
 func (c *Clock) Resume(closed uint64) {
 	c.resumed = max(c.resumed, closed)
 	c.stamps.Adopt(c.resumed)
 }
 
-// Inherit has stamps go on above those of the cluster that this one is restored from, whatever the clocks show.
+// Inherit advances the clock past all timestamps of the cluster that this cluster is restored from, regardless of
+// the wall clock.
 func (c *Clock) Inherit(ceiling uint64) {
 	c.inherited.Store(ceiling)
 	c.stamps.Adopt(ceiling)
 }
 
-// Resumed is where the stamps of this start went on from.
+// Resumed returns the timestamp from which the clock continued at startup.
 func (c *Clock) Resumed() uint64 { return c.resumed }
 
-// Adopt is Observe for a stamp that is never refused.
+// Adopt is like Observe but accepts the timestamp however far ahead it is.
 func (c *Clock) Adopt(stamp uint64) { c.stamps.Adopt(stamp) }
 
-// Current is where this node's own stamps stand, even if that is ahead of the time.
+// Current returns this node's current timestamp, even if it is ahead of the shared time.
 func (c *Clock) Current() uint64 { return c.stamps.Now() }
 
-// TryNext is Next that never waits. It reports false where that would wait or fail.
+// TryNext is a non-blocking Next that discards the timestamp. It returns false if Next would wait or fail.
 func (c *Clock) TryNext(above uint64) bool {
 	c.Use()
 	_, err := c.stamps.Next(above)
 	return err == nil
 }
 
-// Last is the highest stamp that was issued or observed.
+// Last returns the highest timestamp issued or observed so far.
 func (c *Clock) Last() uint64 { return c.stamps.Last() }
 
-// In is the stamp of the time d from now. d may be negative.
+// StampIn returns the timestamp for the time d from now. d may be negative.
 func (c *Clock) In(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
 
-// Ahead is In for a stamp that is to be issued. Until a time is shared, In counts from the last stamp, so the leads
-// of such stamps would add up.
+// StampAhead is like StampIn, for a future timestamp that will actually be issued. It counts from the wall clock if
+// possible. Until the shared time is known, StampIn counts from the last timestamp, so repeated offsets would
+// accumulate.
 func (c *Clock) Ahead(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.Time().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
@@ -139,8 +149,9 @@ func (c *Clock) Ahead(lead time.Duration) uint64 {
 	return c.In(lead)
 }
 
-// CrashLead is how far the last crash has left the stamps ahead of the time. A longer lead than crashes explain is
-// taken for a clock that was put back, and gives 0.
+// SkewAfterCrash returns how far timestamps are still ahead of the time because the clock resumed from its upper
+// bound after a crash. It returns 0 if the skew is larger than a crash can explain, which suggests that the wall
+// clock was set back.
 func (c *Clock) CrashLead() time.Duration {
 	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowLead {
 		return max(d, 0)
@@ -148,7 +159,8 @@ func (c *Clock) CrashLead() time.Duration {
 	return 0
 }
 
-// EndedBy is a stamp of a moment at which the last process had ended: the old ceiling, or the present if that is earlier.
+// PreviousRunEnd returns a timestamp by which the previous process had ended: OldCeiling, or the current time if
+// that is earlier.
 func (c *Clock) EndedBy() uint64 {
 	if lead := c.CrashLead(); lead > 0 {
 		return stampAfter(c.oldCeiling, -lead)
@@ -156,12 +168,12 @@ func (c *Clock) EndedBy() uint64 {
 	return c.oldCeiling
 }
 
-// Reached is a stamp that no later start will find its ceiling below. Other members
-// remember it, to expose an older copy of the directory: see RolledBack.
+// Reached returns a timestamp that the saved Ceiling will never fall below. Other members remember it in order to
+// detect a stale copy of this node's directory (see RolledBack).
 func (c *Clock) Reached() uint64 { return c.reached.Load() }
 
-// UsedUntil is a stamp above those of all writes that this node has stamped or taken. It
-// stays the same while the node is idle.
+// UsedUntil returns an upper bound on the timestamps of all writes that this node has issued or accepted. It does
+// not change while the node is idle.
 func (c *Clock) UsedUntil() uint64 {
 	if c.used.Load() {
 		return math.MaxUint64
@@ -169,12 +181,12 @@ func (c *Clock) UsedUntil() uint64 {
 	return stampAfter(c.lastAtSave.Load(), ceilingAhead)
 }
 
-// RolledBack reports whether the directory is older than an earlier start that had
-// reached this stamp.
+// RolledBack reports whether the data directory is stale, given a value that Reached returned in an earlier run.
 func (c *Clock) RolledBack(reached uint64) bool { return reached > c.oldCeiling }
 
-// StartsIn is how long a node waits after a crash for the time to pass its earlier stamps.
-// If that is longer than a ceiling explains it is 0: others coordinate its writes meanwhile.
+// StartupDelay returns how long the node must still wait after a crash for the time to pass its earlier timestamps.
+// It returns 0 if the wait would be longer than a crash can explain. Other nodes then coordinate its writes in the
+// meantime.
 func (c *Clock) StartsIn() time.Duration {
 	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowLead {
 		return max(d, 0)
@@ -182,16 +194,17 @@ func (c *Clock) StartsIn() time.Duration {
 	return 0
 }
 
-// Now is the stamp that messages carry. It is 0 while this node's stamps are ahead of the
-// time, so that others neither adopt them nor refuse the message.
+// Now returns the timestamp to put in outgoing messages. It returns 0 while this node's timestamps are too far
+// ahead, so that peers neither adopt them nor reject the message.
 func (c *Clock) Now() uint64 { return c.stampAt(run.Now()) }
 
-// At is Now for a caller that has lately read run.Now.
+// At is like Now but reuses a recent result of run.Now.
 func (c *Clock) At(now time.Time) uint64 {
 	if stamp := c.stampAt(now); stamp != 0 {
 		return stamp
 	}
-	return c.Now() // the stamps may be ahead only of that reading
+	// Retry with a fresh clock reading, because now may merely be out of date.
+	return c.Now()
 }
 
 func (c *Clock) stampAt(now time.Time) uint64 {
@@ -204,7 +217,8 @@ func (c *Clock) stampAt(now time.Time) uint64 {
 	return max(vclock.NewStamp(t), last)
 }
 
-// Observe takes in a stamp from elsewhere, or refuses one that is too far ahead.
+// Observe advances the clock to a timestamp from another node. It returns ClockSkew if the timestamp is too far
+// ahead.
 func (c *Clock) Observe(stamp uint64) error {
 	last := c.Last()
 	if stamp <= last {
@@ -220,20 +234,20 @@ func (c *Clock) Observe(stamp uint64) error {
 	return nil
 }
 
-// ObserveRecord observes the highest stamp in a record, whatever its head claims. If one
-// too far ahead were stored, nobody could overwrite it before that time had come.
+// ObserveRecord calls Observe with the highest timestamp in a record, including its siblings. If a record from the
+// far future were stored, it could not be overwritten until that time.
 func (c *Clock) ObserveRecord(r *replica.Record) error {
 	top := r.Dot.Stamp
 	if r.Causal && !r.Digest {
-		if _, hi, err := vclock.EncodedDots(r.Value); err == nil { // else it is refused as damaged
+		if _, hi, err := vclock.EncodedDots(r.Value); err == nil { // an undecodable value is rejected elsewhere
 			top = max(top, hi.Stamp)
 		}
 	}
 	return c.Observe(top)
 }
 
-// Next issues a stamp above the given one and above all that were issued or observed. It
-// waits if a higher ceiling has to be synced first.
+// Next issues a timestamp higher than above and than all timestamps issued or observed so far. It waits if a higher
+// Ceiling must be synced first.
 func (c *Clock) Next(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
 	for {
 		_ = c.Observe(above)
@@ -253,7 +267,8 @@ func (c *Clock) Next(ctx context.Context, above uint64, deadline time.Time) (uin
 		if _, err := run.Wait(ctx, deadline, r.done); err != nil {
 			return 0, err
 		}
-		if errors.Is(r.err, errs.Uncertain) { // the ceiling is; the caller's write was not begun
+		if errors.Is(r.err, errs.Uncertain) {
+			// Only the outcome of saving the Ceiling is unknown. The caller's write has not started.
 			return 0, fmt.Errorf("%w: the log failed before the write was stamped; check the disk and reopen the node", errs.ReadOnly)
 		}
 		if r.err != nil {
@@ -262,15 +277,16 @@ func (c *Clock) Next(ctx context.Context, above uint64, deadline time.Time) (uin
 	}
 }
 
-// Use notes that the node stamps or takes writes, so that Refresh keeps the ceiling ahead.
+// MarkInUse records that the node is issuing timestamps or accepting writes, so that Refresh keeps the Ceiling
+// ahead of the time.
 func (c *Clock) Use() {
-	if !c.used.Load() { // a load does not take the cache line from other cores
+	if !c.used.Load() { // load first to avoid cache line contention
 		c.used.Store(true)
 	}
 }
 
-// startCeilingUpdate calls raiseCeiling on a worker, or joins the raise that is running. It gives
-// nil if no worker is free.
+// startCeilingUpdate runs raiseCeiling on a worker, or returns the update that is already running. It returns nil
+// if no worker is free.
 func (c *Clock) startCeilingUpdate(raiseCeiling func() error) *ceilingUpdate {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -287,7 +303,7 @@ func (c *Clock) startCeilingUpdate(raiseCeiling func() error) *ceilingUpdate {
 	return c.mu.raise
 }
 
-// raiseCeilingAbove saves a ceiling above a stamp and above the present, unless there is one.
+// raiseCeilingAbove ensures that the saved Ceiling is above both stamp and the current timestamp.
 func (c *Clock) raiseCeilingAbove(stamp uint64) error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -298,8 +314,8 @@ func (c *Clock) raiseCeilingAbove(stamp uint64) error {
 	return c.saveCeilingLocked(c.nextCeiling(needed))
 }
 
-// Refresh raises the ceiling early if the node is in use, so that requests seldom wait. It waits for a disk that
-// hangs, but not for one that is as slow as it is known to be.
+// Refresh raises the Ceiling in advance if the node is in use, so that requests rarely wait for it. On a disk that
+// is known to be slow it does so in the background, and blocks only if the disk appears to hang.
 func (c *Clock) Refresh() error {
 	lead := c.ceilingMargin()
 	if lead == ceilingAhead {
@@ -313,7 +329,7 @@ func (c *Clock) Refresh() error {
 	return r.err
 }
 
-// raiseCeilingEarly saves a new ceiling if the node is in use, and half of the lead is gone.
+// raiseCeilingEarly saves a new Ceiling if the node is in use and half of the margin has been used up.
 func (c *Clock) raiseCeilingEarly() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -325,8 +341,8 @@ func (c *Clock) raiseCeilingEarly() error {
 	return c.saveCeilingLocked(next)
 }
 
-// CoverLast saves a ceiling above all stamps so far. It does not read the time, so it may be called before the
-// clocks are compared (rule: compared-first).
+// RaiseCeilingAboveLast saves a Ceiling above all timestamps seen so far. The new bound does not depend on the wall
+// clock, so it is safe before the clock has been compared with other members (rule: compared-first).
 func (c *Clock) CoverLast() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -337,19 +353,20 @@ func (c *Clock) CoverLast() error {
 	return c.saveCeilingLocked(Ceiling{stampAfter(last, minCeilingRaise), c.remainingSlowMargin()})
 }
 
-// nextCeiling is the one to save for a stamp. It leaves out the lead that the stamps have from the last ceiling.
-// Otherwise quick crashes would add up their leads, which after a restart of all members become the shared time.
+// nextCeiling returns the Ceiling to save for the given timestamp. It subtracts any skew left from the last crash.
+// Otherwise repeated crashes would accumulate skew, which becomes the shared time if all members restart.
 func (c *Clock) nextCeiling(stamp uint64) Ceiling {
 	lead := c.ceilingMargin()
 	return Ceiling{stampAfter(stamp, max(lead-c.CrashLead(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowMargin())}
 }
 
-// ceilingMargin is how far ahead of the time a ceiling is to be set.
+// ceilingMargin returns how far in the future to set a new Ceiling.
 func (c *Clock) ceilingMargin() time.Duration {
 	return min(max(c.syncTime.Of(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
 }
 
-// remainingSlowMargin is the SlowLead of the last start for as long as the stamps are still ahead by it, and then 0.
+// remainingSlowMargin returns the previous run's SlowLead while timestamps are still ahead because of it, and 0
+// afterwards.
 func (c *Clock) remainingSlowMargin() time.Duration {
 	if c.StartsIn() > 0 {
 		return c.oldSlowLead
@@ -361,17 +378,18 @@ func stampAfter(stamp uint64, d time.Duration) uint64 {
 	return vclock.NewStamp(vclock.StampTime(stamp).Add(d))
 }
 
-// Close lowers the ceiling to the last stamp, so that the next start need not wait. A
-// wrong wall clock then leaves no trace unless something was stamped by it.
+// Close lowers the Ceiling to the last timestamp, so that the next start need not wait. A wrong wall clock then has
+// no lasting effect unless a timestamp was issued from it.
 func (c *Clock) Close() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	return c.saveCeilingLocked(Ceiling{c.Last(), c.remainingSlowMargin()})
 }
 
-// saveCeilingLocked makes a ceiling durable and then lets stamps use it. saving is held.
+// saveCeilingLocked makes ceiling durable and then allows timestamps up to it. c.saving must be held.
 func (c *Clock) saveCeilingLocked(ceiling Ceiling) error {
-	reached := min(c.Last(), ceiling.Stamp) // not the ceiling itself, which Close lowers
+	// Reached must not advance to the ceiling itself, because Close may lower the ceiling again.
+	reached := min(c.Last(), ceiling.Stamp)
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)
 	}

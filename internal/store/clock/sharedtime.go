@@ -8,26 +8,26 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A SharedTime is the time that the stamps of most live members had reached at one
-// moment. It runs on from there. Stamps follow the wall clock while that is close to the
-// shared time, and otherwise the shared time (rule: clock-bound):
+// A SharedTime is the time that the timestamps of most live members had reached at the instant At. It is
+// extrapolated from there. Timestamps follow the wall clock while it is close to the shared time, and otherwise
+// follow the shared time (rule: clock-bound):
 //
-//   - One wrong clock moves no stamps, nor does putting it right.
-//   - When most clocks are put forward, the shared time follows them.
-//   - When most clocks are put back, stamps stay ahead of them. The shared time then runs
-//     a little slower until the clocks have caught up.
+//   - Neither one wrong clock nor correcting it affects timestamps.
+//   - When most clocks are set forward, the shared time follows them.
+//   - When most clocks are set back, timestamps stay ahead of them. The shared time then runs slightly slower until
+//     the clocks have caught up.
 //
 // TTLs always follow wall clocks.
 type SharedTime struct {
 	Time time.Time // without a monotonic reading
-	At   time.Time // by run.Now
+	At   time.Time // measured with run.Now
 }
 
 const (
-	// A shared time that is ahead of the wall clock loses one part in slewDivisor.
+	// While the shared time is ahead of the wall clock, it runs slower by 1/slewDivisor.
 	slewDivisor = 8
-	// restartSlack is how much more than MaxClockOffset members may disagree about such a
-	// time: after a restart of all of them they know it only from their last stamps.
+	// restartSlack is the skew tolerated in addition to MaxClockOffset while the shared time is ahead of the wall
+	// clock. After a full cluster restart, members can only estimate the shared time from their last timestamps.
 	restartSlack = 10 * time.Second
 )
 
@@ -50,11 +50,11 @@ func laterOf(a, b time.Time) time.Time {
 	return a
 }
 
-// Share sets the shared time to t.
+// SetSharedTime sets the cluster-wide time that timestamps follow.
 func (c *Clock) Share(t time.Time) { c.shared.Store(&SharedTime{t.Round(0), run.Now()}) }
 
-// Position is where this node's stamps stand, and whether others share that time. Until
-// they do it is where the stamps stood when the node last ended, or for a new node 0 or what it has inherited.
+// Position returns this node's current timestamp, and whether it is synchronized with other members. Until it is,
+// stamp estimates where the previous run ended. For a new node it is 0, or the value passed to Inherit.
 func (c *Clock) Position(ready bool) (stamp uint64, shared bool) {
 	switch {
 	case ready:
@@ -67,7 +67,7 @@ func (c *Clock) Position(ready bool) (stamp uint64, shared bool) {
 	return stampAfter(c.resumed, -ceilingAhead-c.oldSlowLead), false
 }
 
-// Time is the time that stamps follow.
+// Time returns the physical time on which timestamps are based.
 func (c *Clock) Time() time.Time {
 	now := run.Now()
 	return c.timeAt(now, c.life.WallAt(now))
@@ -90,7 +90,7 @@ func (c *Clock) timeAt(now, wall time.Time) time.Time {
 	return wall
 }
 
-// publicTime is timeAt without the local stamps that other nodes may not know of.
+// publicTime is like timeAt but ignores local timestamps, which other nodes may not have seen.
 func (c *Clock) publicTime(now, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall
@@ -98,8 +98,8 @@ func (c *Clock) publicTime(now, wall time.Time) time.Time {
 	return c.timeAt(now, wall)
 }
 
-// Sent is a stamp of the present moment that the others accept. Unlike Now it is never 0, so that
-// the receiver of a message can always tell its Age.
+// SendStamp returns a current timestamp that other nodes will accept. Unlike Now it never returns 0, so the
+// receiver of a message can always compute its Age.
 func (c *Clock) Sent() uint64 {
 	if stamp := c.Now(); stamp != 0 {
 		return stamp
@@ -107,14 +107,15 @@ func (c *Clock) Sent() uint64 {
 	return vclock.NewStamp(c.publicTime(run.Now(), c.life.Clock()))
 }
 
-// Age is how long ago, at least, another member has issued a stamp.
+// Age returns a lower bound on how long ago another member issued the timestamp.
 func (c *Clock) Age(stamp uint64) time.Duration {
 	t := laterOf(c.life.Clock(), c.Time().Add(-restartSlack))
 	return max(t.Sub(vclock.StampTime(stamp))-c.life.MaxClockOffset, 0)
 }
 
-// Excess is positive if a stamp is further ahead than a healthy member's can be, and says
-// by how much. Others may follow clocks that were put forward before this node does.
+// ExcessSkew returns how far stamp is beyond the latest timestamp that a healthy member could issue. The result is
+// not positive for an acceptable timestamp. It allows for other members following a forward clock jump before this
+// node does.
 func (c *Clock) Excess(stamp uint64) time.Duration {
 	now := run.Now()
 	wall := c.life.WallAt(now)

@@ -17,23 +17,24 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// The names that are no backups. They are hidden, so that a shell's * gives only backups.
+// These are the entries of a series directory that are not backups. They are hidden, so that a shell's * matches
+// only backups.
 const (
 	LockName        = ".backups.lock"
 	UnfinishedName  = ".unfinished"
 	discardedPrefix = ".discarded-"
 )
 
-// NoteName is the file in which a backup says what it is.
+// NoteName is the name of a backup's metadata file.
 const NoteName = "backup.json"
 
-// maxMetadataBytes bounds what is read of that file.
+// maxMetadataBytes limits how much of a backup's metadata file is read.
 const maxMetadataBytes = 16 << 20
 
-// timeLayout has no colon, which some volumes refuse.
+// timeLayout avoids colons, which some file systems do not allow in names.
 const timeLayout = "20060102T150405Z"
 
-// A Backup is one of a series.
+// A Backup describes one backup in a series.
 type Backup struct {
 	Dir    string
 	Number uint64
@@ -41,22 +42,23 @@ type Backup struct {
 	Note
 }
 
-// A Note is what the choice among backups needs of their file NoteName.
+// A Note is the part of a backup's metadata file that is needed to choose among backups.
 type Note struct {
-	// Numbering is the name of the backup with which the numbers began. They begin again in an empty
-	// directory, so only backups that agree in it can be compared by number. Earlier versions left it out.
+	// Numbering identifies the backup's number sequence by the name of its first backup. Numbers restart in an
+	// empty directory, so they are comparable only within one sequence. Earlier versions omit the field.
 	Numbering string   `json:"numbering,omitempty"`
 	ClusterID string   `json:"cluster_id"`
 	Members   []string `json:"members"`
-	// Ready says that a majority had told the node that its directory is no older copy.
+	// Ready is set if the node had confirmed with a majority that its data directory was not stale.
 	Ready   bool `json:"ready"`
 	Lacking int  `json:"lacking"`
 }
 
-// Complete reports whether the node was known to lack nothing.
+// Complete reports whether the node was known to have all its data when the backup was made.
 func (n Note) Complete() bool { return n.Ready && n.Lacking == 0 }
 
-// readMetadata is empty if the note cannot be read. Whoever uses the backup tells what is wrong with it.
+// readMetadata returns a backup's metadata, or the zero Note if it cannot be read. The error surfaces later, when
+// the backup is used.
 func readMetadata(fsys vfs.FS, dir string) (n Note) {
 	f, err := fsys.Open(path.Join(dir, NoteName))
 	if err != nil {
@@ -73,7 +75,7 @@ func backupName(number uint64, began time.Time) string {
 	return fmt.Sprintf("%06d-%s", number, began.UTC().Format(timeLayout))
 }
 
-// parseBackupNames gives those entries of dir that have the name of a backup, the highest number first.
+// parseBackupNames returns the entries of dir that are named like backups, highest number first.
 func parseBackupNames(dir string, entries []string) (all []Backup) {
 	for _, name := range entries {
 		digits, moment, _ := strings.Cut(name, "-")
@@ -87,13 +89,14 @@ func parseBackupNames(dir string, entries []string) (all []Backup) {
 	return all
 }
 
-// Holds reports whether dir is a series, or a copy of one. It may have no backup yet.
+// IsSeriesDir reports whether dir is a directory of incremental backups, or a copy of one. It need not contain a
+// backup yet.
 func Holds(fsys vfs.FS, dir string) bool {
-	entries, _ := fsys.List(dir) // whoever uses it learns why it cannot be listed
+	entries, _ := fsys.List(dir) // a listing error surfaces when the directory is used
 	return slices.Contains(entries, LockName) || parseBackupNames(dir, entries) != nil
 }
 
-// List gives the backups in dir, the newest first, and the directory for one that begins now.
+// List returns the backups in dir, newest first, and the path for a new backup that starts now.
 func List(fsys vfs.FS, dir string, now time.Time) (backups []Backup, next string, err error) {
 	entries, err := fsys.List(dir)
 	if err != nil {
@@ -111,8 +114,8 @@ func List(fsys vfs.FS, dir string, now time.Time) (backups []Backup, next string
 	return newestFirst(backups), path.Join(dir, backupName(number, now)), nil
 }
 
-// newestFirst sorts by time. The backups of one numbering then take their places among the others in
-// the order of their numbers, because a clock may have been set back.
+// newestFirst sorts backups by time, and then reorders the backups of each number sequence among themselves by
+// number, because the clock may have been set back.
 func newestFirst(byNumber []Backup) []Backup {
 	numberings := map[string][]Backup{}
 	for _, b := range byNumber {
@@ -127,7 +130,7 @@ func newestFirst(byNumber []Backup) []Backup {
 	return all
 }
 
-// Discarded gives the directories in dir that wait to be deleted, and a name for one more.
+// Discarded returns the subdirectories of dir that await deletion, and an unused path for the next such directory.
 func Discarded(fsys vfs.FS, dir string) (all []string, next string, err error) {
 	entries, err := fsys.List(dir)
 	if err != nil {
@@ -150,8 +153,8 @@ func wasOpenedAsNode(fsys vfs.FS, dir string) bool {
 	return err == nil
 }
 
-// IsEngine reports whether dir itself has the files of a node's engine, or of a finished copy of one.
-// A directory that is named like such a file does not count, since it may be a backup.
+// IsEngine reports whether dir directly contains a storage engine's files or a finished checkpoint. A subdirectory
+// named like one of those files does not count, because it may be a backup.
 func IsEngine(fsys vfs.FS, dir string) bool {
 	return slices.ContainsFunc([]string{"manifest", "checkpoint"}, func(name string) bool {
 		info, err := fsys.Stat(path.Join(dir, name))
@@ -159,15 +162,17 @@ func IsEngine(fsys vfs.FS, dir string) bool {
 	})
 }
 
-// Remains reports whether a backup that List gave has since been neither renamed nor opened as a node.
+// IsStillBackup reports whether a backup returned by List has been neither renamed nor opened as a node since.
 func Remains(fsys vfs.FS, dir string) bool {
 	_, err := fsys.Stat(dir)
 	return !errors.Is(err, fs.ErrNotExist) && !wasOpenedAsNode(fsys, dir)
 }
 
-// Choose puts in the place of each series its newest backup, or the newest that began before a
-// moment unless that is zero: see newest. A series without one is left out if another has one: its node may have
-// joined later, and whoever judges the copies tells if it is missed.
+// Choose replaces each series directory in dirs with its newest backup (see chooseNewest). If before is not zero,
+// only backups that started before it are considered.
+//
+// A series without a matching backup is skipped if another directory has one, because its node may have joined
+// later. The restore reports it if that node's data turns out to be needed.
 func Choose(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err error) {
 	var noBackupErr error
 	for _, dir := range dirs {
@@ -202,9 +207,9 @@ func Choose(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err 
 	return chosen, nil
 }
 
-// chooseNewest gives the first of some backups. If its node lacked data, it adds the newest that is
-// complete: the one has the latest writes, and the other counts as an owner. A single node has no
-// horizons, without which the older copy would bring deleted keys back.
+// chooseNewest returns the first of the backups. If its node was missing data, it adds the newest complete backup:
+// the first has the latest writes, and the second counts as a complete replica. That is not done for a single-node
+// cluster, which has no horizons to keep the older backup from resurrecting deleted keys.
 func chooseNewest(backups []Backup) (dirs []string, err error) {
 	first := backups[0]
 	later := slices.IndexFunc(backups, func(b Backup) bool { return b.Numbering == "" && b.Began.After(first.Began) })

@@ -1,5 +1,5 @@
-// Package sums has the arithmetic by which two owners prove that they have logged the same records,
-// without reading any. Package store keeps the sums, and package repair compares them.
+// Package sums implements incremental checksums with which two owners prove that they have written the same
+// records, without reading any. Package store maintains the checksums, and package repair compares them.
 package sums
 
 import (
@@ -22,18 +22,19 @@ const Bytes = 16
 // addition does not cancel a record that was logged twice (rule: equal-sums).
 type Sum struct{ lo, hi uint64 }
 
-// A Key makes the hashes of records. Whoever knows its secret can search for different sets with one sum.
+// A Key is the keyed hash function for records. Anyone who knows its secret can search for different sets with the
+// same Sum.
 type Key struct{ block cipher.Block }
 
-// NewKey returns the key of a secret.
+// NewKey returns a Key that uses the given secret.
 func NewKey(secret [16]byte) Key {
-	block, _ := aes.NewCipher(secret[:]) // it only fails for a wrong length
+	block, _ := aes.NewCipher(secret[:]) // fails only for a wrong key length
 	return Key{block}
 }
 
-// Sum is the sum of one record: its CBC-MAC, in which the lengths come before what they count. A dot names one
-// write, so values are left out, also those of a causal record.
-// The caller lends the state, since it escapes to the heap.
+// Sum returns the checksum of one record, a CBC-MAC over length-prefixed fields. Values, including the values of
+// siblings, are omitted because a dot uniquely identifies a write. The caller provides the scratch buffer state,
+// which would otherwise escape to the heap.
 func (k Key) Sum(r *replica.KeyRecord, state *[Bytes]byte) Sum {
 	var set []byte
 	if r.Causal {
@@ -59,20 +60,21 @@ func (k Key) absorb(state *[Bytes]byte, block Sum) {
 	k.block.Encrypt(state[:], state[:])
 }
 
-// Plus is the sum of both multisets together.
+// Plus returns the checksum of the two multisets combined.
 func (s Sum) Plus(t Sum) Sum {
 	lo, carry := bits.Add64(s.lo, t.lo, 0)
 	return Sum{lo, s.hi + t.hi + carry}
 }
 
-// Minus is what has to be added to t to get s.
+// Minus returns s − t modulo 2^128.
 func (s Sum) Minus(t Sum) Sum {
 	lo, borrow := bits.Sub64(s.lo, t.lo, 0)
 	return Sum{lo, s.hi - t.hi - borrow}
 }
 
-// Base is what the sum of a partition begins with, so that sums above different horizons differ. The
-// nonce is 0 if the owner has counted all its records above the horizon. Any other must be that owner's alone.
+// Initial returns the starting value of a partition's checksum, which makes checksums above different horizons
+// differ. nonce is 0 if the owner has counted all its records above the horizon. Otherwise it must be unique to
+// that owner.
 func Base(partition int, horizon, nonce uint64) Sum {
 	var buf [20]byte
 	b := binary.LittleEndian.AppendUint32(buf[:0], uint32(partition))
@@ -80,7 +82,7 @@ func Base(partition int, horizon, nonce uint64) Sum {
 	return Decode(h[:])
 }
 
-// Append encodes the sum.
+// Append appends the encoding of s to dst.
 func (s Sum) Append(dst []byte) []byte {
 	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(dst, s.lo), s.hi)
 }
@@ -90,21 +92,21 @@ func Decode(b []byte) Sum {
 	return Sum{binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])}
 }
 
-// maxSlots bounds the slots of one partition.
+// maxSlots limits the number of time buckets per partition.
 const maxSlots = 8
 
-// Slots are the sums of one partition by spans of stamps, ascending. All calls must give the same
-// width of a span. While the horizon stands still, the oldest slots are folded into one.
+// Slots holds the checksums of one partition, bucketed by timestamp in ascending order. All calls must pass the
+// same bucket width. If the horizon stalls, the oldest buckets are merged.
 type Slots []slot
 
-// A slot has the sum of records with stamps from low to high.
+// A slot holds the checksum of the records with timestamps from low to high.
 type slot struct {
 	low, high uint64
 	sum       Sum
 }
 
-// add counts a sum of one span. No slots are folded across the closed timestamp, where the sum of
-// the present round ends and that of the next one begins.
+// add adds x, which must lie within one time bucket. Slots are never merged across the closed timestamp, which
+// separates the checksums of the current and the next horizon round.
 func (s *Slots) add(x slot, width, closed uint64) {
 	first := x.low - x.low%width
 	i := len(*s)
@@ -127,17 +129,18 @@ func (a slot) mergedWith(b slot) slot {
 	return slot{min(a.low, b.low), max(a.high, b.high), a.sum.Plus(b.sum)}
 }
 
-// mergeOldest makes one slot of the oldest two that lie on the same side of the closed timestamp's span.
+// mergeOldest merges the two oldest adjacent slots that lie on the same side of the bucket containing the closed
+// timestamp.
 func (s *Slots) mergeOldest(width, closed uint64) {
 	i := 0
 	for (*s)[i].low/width <= closed/width && closed/width <= (*s)[i+1].high/width {
-		i++ // at most twice, since slots share no span
+		i++ // runs at most twice, because no two slots share a bucket
 	}
 	*s = slices.Replace(*s, i, i+2, (*s)[i].mergedWith((*s)[i+1]))
 }
 
-// Between adds up all that was counted above the horizon and up to a stamp, and what shares a slot
-// with that. Equal sums of more records prove no less.
+// Between returns the checksum of the records with timestamps in (horizon, upTo], plus any records that share a
+// slot with them. Including extra records is safe, because equal checksums then prove even more.
 func (s Slots) Between(horizon, upTo, width uint64) (sum Sum) {
 	for _, x := range s {
 		if x.high > horizon && x.low/width <= upTo/width {
@@ -147,7 +150,7 @@ func (s Slots) Between(horizon, upTo, width uint64) (sum Sum) {
 	return sum
 }
 
-// Drop removes the slots that lie behind a horizon.
+// Drop removes the slots that lie entirely at or below horizon.
 func (s *Slots) Drop(horizon uint64) {
 	*s = slices.DeleteFunc(*s, func(x slot) bool { return x.high <= horizon })
 	if len(*s) == 0 {
@@ -155,34 +158,36 @@ func (s *Slots) Drop(horizon uint64) {
 	}
 }
 
-// bufferTerms is how many terms a Table collects before it adds them up.
+// bufferTerms is how many record checksums a Table buffers before it adds them up.
 const bufferTerms = 256
 
-// A Term is the sum of one record, to be counted in a partition under a stamp.
+// A Term is the checksum of one record, with the partition and timestamp to count it under.
 type Term struct {
 	Partition int
 	Stamp     uint64
 	Sum       Sum
 }
 
-// A Table has the sums of all partitions. It is not safe for concurrent use.
+// A Table holds the checksums of all partitions. It is not safe for concurrent use.
 //
-// Every write passes it on the log's goroutine, and meets a partition that is not in the processor's cache. So
-// a term touches only one flat array, and many do so in one loop, where their cache misses overlap.
+// Every write updates the table on the WAL goroutine, usually for a partition that is not in the CPU cache. Each
+// update therefore touches only one flat array, and updates are batched so that their cache misses overlap.
 type Table struct {
 	width   uint64
 	horizon func(partition int) replica.Horizon
 	buffer  []Term
-	newest  []slot // by partition, what is not in its slots yet; all of it lies in one span
-	slots   []Slots
+	// newest holds, per partition, the checksum that has not been moved to slots yet. It covers a single time
+	// bucket.
+	newest []slot
+	slots  []Slots
 }
 
-// NewTable returns an empty table whose slots span width stamps.
+// NewTable returns an empty table in which each time bucket spans width timestamp units.
 func NewTable(partitions int, width uint64, horizon func(partition int) replica.Horizon) *Table {
 	return &Table{width: width, horizon: horizon, newest: make([]slot, partitions), slots: make([]Slots, partitions)}
 }
 
-// Add counts terms, whose stamps must be above 0.
+// Add adds record checksums to the table. Their timestamps must not be 0.
 func (t *Table) Add(terms []Term) {
 	t.buffer = append(t.buffer, terms...)
 	if len(t.buffer) >= bufferTerms {
@@ -190,7 +195,7 @@ func (t *Table) Add(terms []Term) {
 	}
 }
 
-// Slots gives all that has been counted in a partition.
+// Slots returns a partition's checksums, after flushing any buffered updates.
 func (t *Table) Slots(partition int) *Slots {
 	t.flushBuffer()
 	t.flushNewest(partition)
