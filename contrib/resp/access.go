@@ -9,32 +9,34 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// This file finds out who a client is, and asks the node's judge about its commands.
+// This file authenticates clients and checks their commands against the node's grants.
 
-// The classes of commands. One that has keys needs its right to each of them.
+// A command's class is the permission that it requires. A command with keys requires that permission for each key.
 const (
-	classOpen     = bridge.ClassOpen // also before AUTH
+	// classOpen commands are allowed even before AUTH.
+	classOpen     = bridge.ClassOpen
 	classAnyGrant = bridge.ClassStatus
 	classRead     = bridge.ClassRead
 	classWrite    = bridge.ClassWrite
-	// classReadWrite is for the writes whose replies tell what the key holds, or whether it exists.
+	// classReadWrite is for writes whose replies reveal the key's value or existence.
 	classReadWrite = bridge.ClassReadWrite
-	// classReadAny needs the right to read some keys, whichever they are.
+	// classReadAny requires permission to read at least some keys, no matter which.
 	classReadAny = bridge.ClassList
 )
 
-// unauthenticatedCaller is the caller of a connection that has not shown all credentials that are asked for.
+// unauthenticatedCaller is the identity of a connection that has not yet presented all required credentials.
 var unauthenticatedCaller bridge.Caller
 
 func (c *conn) isAuthenticated() bool { return c.caller.Load() != &unauthenticatedCaller }
 
-// authenticateAs takes the caller for the connection's, and reports whether it is admitted.
+// authenticateAs makes caller the connection's identity if caller is admitted, and reports whether it did.
 func (c *conn) authenticateAs(caller bridge.Caller) bool {
 	if !caller.Admitted() {
 		return false
 	}
 	before := c.caller.Swap(&caller)
-	if !caller.Admitted() { // disconnectRevokedLoop may have just looked at the earlier one
+	if !caller.Admitted() {
+		// The caller was revoked during the swap, and disconnectRevokedLoop may have seen only the previous identity.
 		c.caller.Store(before)
 		return false
 	}
@@ -45,18 +47,19 @@ func (c *conn) origin() bridge.Origin {
 	return bridge.Origin{Protocol: "redis", Addr: c.socket.RemoteAddr().String()}
 }
 
-// needsPassword reports whether the server knows any.
+// needsPassword reports whether a password or any grants are configured.
 func (s *Server) needsPassword() bool { return s.opts.hasPassword() || s.authorizer.HasGrants() }
 
-// authenticateWithoutPassword admits a client for its certificate, which may be nil, or else for its address.
+// authenticateWithoutPassword tries to authenticate the client by its certificate, which may be nil, or else by its
+// address.
 func (c *conn) authenticateWithoutPassword(cert *x509.Certificate) {
 	if !c.server.opts.hasPassword() || c.server.authorizer.HasGrants() {
 		c.authenticateAs(c.server.authorizer.WithoutToken(c.origin(), cert, true))
 	}
 }
 
-// verifiedClientCert gives the client's certificate if the given authorities, and not the public ones, have
-// verified it.
+// verifiedClientCert returns the client's certificate if it was verified against the given authorities, and nil
+// otherwise. The system's public roots do not count.
 func verifiedClientCert(stream *tls.Conn, authorities *x509.CertPool) *x509.Certificate {
 	if chains := stream.ConnectionState().VerifiedChains; authorities != nil && len(chains) > 0 {
 		return chains[0][0]
@@ -64,8 +67,8 @@ func verifiedClientCert(stream *tls.Conn, authorities *x509.CertPool) *x509.Cert
 	return nil
 }
 
-// logIn takes a token as the password of the user "default", or of the user that has its grant's name.
-// After a failure the connection is who it was.
+// logIn authenticates the connection with a password or token. The user must be "default" or the name of the
+// token's grant. On failure the connection keeps its previous identity.
 func (c *conn) logIn(user string, password []byte) error {
 	caller := c.server.authorizer.WithToken(c.origin(), string(password))
 	switch {
@@ -83,7 +86,7 @@ func (c *conn) logIn(user string, password []byte) error {
 	return errWrongPass
 }
 
-// authorize refuses a command unless its client has the right to all its keys.
+// authorize returns an error unless the client may run the command on all of its keys.
 func (r *request) authorize() error {
 	class, keys := r.cmd.class, r.keys()
 	if r.cmd.name == "set" && r.hasOption("KEEPTTL") {
@@ -94,7 +97,8 @@ func (r *request) authorize() error {
 		return r.checkAccess(classReadAny, "")
 	case len(keys) == 0:
 		return r.checkAccess(class, "")
-	case len(keys) == 1 && string(keys[0]) == r.key, r.caller.Load().HasAll(): // no key need be copied
+	case len(keys) == 1 && string(keys[0]) == r.key, r.caller.Load().HasAll():
+		// One check is enough here, which avoids copying the keys.
 		return r.checkAccess(class, r.key)
 	}
 	for _, key := range keys {
@@ -113,7 +117,7 @@ func (r *request) checkAccess(class bridge.Class, key string) error {
 	return err
 }
 
-// disconnectRevokedLoop ends the connections of the clients that a change of the grants has revoked.
+// disconnectRevokedLoop closes the connections of revoked clients whenever the grants change.
 func (s *Server) disconnectRevokedLoop(changed <-chan struct{}) {
 	for {
 		select {

@@ -14,19 +14,20 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// This file carries out the commands that must be one step in the order of their key: conditions,
-// scripts and transactions. They always take a ballot.
+// This file runs the commands that must update their key atomically: conditional commands, scripts and
+// transactions. They always use Paxos.
 
 const errCrossSlot replyError = "CROSSSLOT Keys in request don't hash to the same slot: " +
 	"kvstore runs a script or transaction on one key only; for several, use a plain pipeline (redis-py: transaction=False)"
 
-// A keyNeededError stops a step that began without a key, so that it starts again with this one.
+// A keyNeededError aborts a script or transaction that started without a key but then used one. The command is
+// restarted with that key.
 type keyNeededError string
 
 func (keyNeededError) Error() string { return "the step needs its key" }
 
-// runAtomicGroup carries out requests for one key, one after the other, in a single step. One that fails
-// leaves the draft as it has found it.
+// runAtomicGroup runs requests for one key in order, as a single atomic update. The changes of a failed request are
+// undone.
 func runAtomicGroup(rs []*request) error {
 	first := rs[0]
 	edit := func(pending *pendingValue) error {
@@ -37,13 +38,14 @@ func runAtomicGroup(rs []*request) error {
 	}
 	done, err := first.tryUpdateAtomically(first.key, edit)
 	if !done {
+		// The configured write level did not use Paxos, but these commands require it.
 		return first.updateAtomically(first.key, kvstore.Strong, edit)
 	}
 	return err
 }
 
-// runAtomic is atomically for a command that need not have named its key. It then runs without
-// one, and again if it turns out to use one.
+// runAtomic runs one command atomically. If the command has not declared a key, it first runs without one, and runs
+// again if it turns out to use a key.
 func runAtomic(r *request) error {
 	if r.key == "" {
 		r.editOrUndo(r.ctx, &pendingValue{now: r.server.db.Time()})
@@ -58,8 +60,8 @@ func runAtomic(r *request) error {
 	return r.err
 }
 
-// editOrUndo runs a command on a draft, in the time of ctx. Its reply must find room before anything is
-// written, since the command cannot run again afterwards.
+// editOrUndo runs the command on the pending value under ctx, and undoes its changes if it fails. It reserves
+// memory for the reply before anything is written, because the command cannot be rerun after the write.
 func (r *request) editOrUndo(ctx context.Context, pending *pendingValue) {
 	before := *pending
 	own := r.ctx
@@ -82,9 +84,9 @@ func (r *request) editOrUndo(ctx context.Context, pending *pendingValue) {
 	}
 }
 
-// halveTimeout leaves a script or transaction half of the time that its step still has. The step needs the
-// rest even if that is stopped: for the other commands in it, and to end without an error of its own,
-// which would blame the cluster and have clients send the script again.
+// halveTimeout limits a script or transaction to half of the time that its atomic update has left. Even if the
+// script times out, the update needs the other half to run its other commands and finish. If the update itself
+// timed out, the error would blame the cluster, and clients would resend the script.
 func (r *request) halveTimeout() (restore func()) {
 	whole := r.ctx
 	deadline, ok := whole.Deadline()
@@ -99,8 +101,8 @@ func (r *request) halveTimeout() (restore func()) {
 	}
 }
 
-// runNested carries out a command of a script or transaction on r's draft, and gives its reply, which may
-// be an error. An error of its own ends the whole of r, which then changes nothing.
+// runNested runs one command of the script or transaction r on r's pending value. The returned request holds that
+// command's reply or error. A non-nil error result aborts all of r, which then changes nothing.
 func (r *request) runNested(args [][]byte) (*request, error) {
 	inner := &request{conn: r.conn, args: args, ctx: r.ctx, pending: r.pending, key: r.pending.key, nested: true}
 	inner.err = inner.findCommand()
@@ -113,20 +115,23 @@ func (r *request) runNested(args [][]byte) (*request, error) {
 	denial := inner.authorize()
 	for _, key := range inner.keys() {
 		switch {
-		case r.pending.hasKey && string(key) != r.pending.key: // a second key ends r, whatever the rights to it
+		case r.pending.hasKey && string(key) != r.pending.key:
+			// Using a second key aborts r, whether or not the client may access that key.
 			return nil, cmp.Or[error](denial, errCrossSlot)
 		case !r.pending.hasKey && denial == nil:
 			return nil, keyNeededError(key)
 		}
 	}
 	switch {
-	case denial != nil && r.cmd.hasFlag(flagScript): // A script may catch the denial.
+	case denial != nil && r.cmd.hasFlag(flagScript):
+		// A script may catch the permission error.
 		inner.err = denial
 	case denial != nil: // The grants have changed since the command was queued.
 		return nil, denial
 	case inner.cmd.hasFlag(flagScript):
-		// As in Redis, a transaction goes on after a script that is unknown or malformed, or that raises an error.
-		// It ends with one that is stopped, since its other commands would be half of what the client has meant.
+		// As in Redis, a transaction continues after a script that is unknown, is malformed or raises an error. A
+		// script that the server stops aborts the transaction, because the other commands alone would do only part
+		// of what the client intended.
 		inner.err = inner.findScript()
 		if inner.err == nil {
 			return inner, runScript(inner)
@@ -137,7 +142,7 @@ func (r *request) runNested(args [][]byte) (*request, error) {
 	return inner, nil
 }
 
-// runOrUndo carries out a command of a script or transaction. One that fails leaves the draft as it has found it.
+// runOrUndo runs a command inside a script or transaction, and undoes its changes if it fails.
 func (r *request) runOrUndo() {
 	before := *r.pending
 	switch c := r.cmd; {
@@ -153,7 +158,7 @@ func (r *request) runOrUndo() {
 	}
 }
 
-// checkNestable says why a command cannot be part of a script or transaction.
+// checkNestable returns an error if the command is not allowed inside a script or transaction.
 func (r *request) checkNestable() error {
 	switch {
 	case r.cmd.hasFlag(flagUnsupported):
@@ -166,7 +171,7 @@ func (r *request) checkNestable() error {
 	return nil
 }
 
-// encodedReply gives the reply, or the error, in one piece.
+// encodedReply returns the request's reply or error in RESP encoding, as a single slice.
 func (r *request) encodedReply() []byte {
 	if r.err != nil {
 		return redcon.AppendError(nil, string(r.toReplyError(r.err, false)))

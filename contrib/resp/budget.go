@@ -8,39 +8,45 @@ import (
 )
 
 const (
-	// untrackedBytes is what a connection may buffer without telling the budget.
+	// untrackedBytes is how much a connection may buffer before it counts towards the memory budget.
 	untrackedBytes = 64 << 10
-	// stuckAfter is how long a connection may keep memory that others need while it waits for its client.
+	// stuckAfter is how long a connection may wait for its client while holding memory that other connections need.
 	stuckAfter = time.Second
-	// budgetPollInterval is how often a connection that found no room asks again.
+	// budgetPollInterval is how often a connection retries a failed memory reservation.
 	budgetPollInterval = 10 * time.Millisecond
 )
 
-// A memoryBudget bounds the memory that connections hold. One that finds no room waits and asks again.
-// That always ends: the connection that has held memory longest is never refused, and those that
-// are stuck on their clients are closed. No other is, since its client would send again what has
-// taken effect.
+// A memoryBudget limits the total memory that connections hold. A connection whose reservation fails waits and
+// retries.
+//
+// This cannot deadlock: the connection that has held memory longest is never refused, and connections that are
+// stuck waiting for their clients are closed. Other connections are never closed, because their clients would
+// resend commands that have already taken effect.
 type memoryBudget struct {
 	limit int
 	mu    struct {
 		sync.Mutex
 		used, evicted int
-		shares        list.List // of *share, oldest first
+		// shares holds *budgetShare values, oldest first.
+		shares list.List
 	}
 }
 
-// A budgetShare is one connection's part of the budget.
+// A budgetShare records how much of the memory budget one connection uses.
 type budgetShare struct {
 	closeConn func()
-	tracked   atomic.Bool // the budget knows of it
-	// The rest is under the budget's lock.
-	bytes        int
-	element      *list.Element
-	waitingSince time.Time // since when it waits for its client, or zero
+	// tracked is set while the share counts towards the budget.
+	tracked atomic.Bool
+	// The remaining fields are guarded by memoryBudget.mu.
+	bytes   int
+	element *list.Element
+	// waitingSince is when the connection began to wait for its client, or zero if it is not waiting.
+	waitingSince time.Time
 	evicted      bool
 }
 
-// tryReserve sets what a connection holds if there is room for that, and reports whether there is.
+// tryReserve sets a connection's total usage to bytes if the budget allows it, and reports whether it did. It may
+// close stuck connections to free memory.
 func (b *memoryBudget) tryReserve(s *budgetShare, bytes int) bool {
 	if bytes <= untrackedBytes && !s.tracked.Load() {
 		return true
@@ -58,7 +64,8 @@ func (b *memoryBudget) tryReserve(s *budgetShare, bytes int) bool {
 	return ok
 }
 
-// setUsage is try for memory that is there already, or is given back.
+// setUsage sets a connection's total usage without checking the limit. Use it for memory that is already allocated
+// or is being released.
 func (b *memoryBudget) setUsage(s *budgetShare, bytes int) {
 	if bytes > untrackedBytes || s.tracked.Load() {
 		b.mu.Lock()
@@ -67,7 +74,8 @@ func (b *memoryBudget) setUsage(s *budgetShare, bytes int) {
 	}
 }
 
-// setWaitingForClient says whether a connection waits for its client.
+// setWaitingForClient records whether a connection is waiting for its client. Only waiting connections can be
+// evicted.
 func (b *memoryBudget) setWaitingForClient(s *budgetShare, waiting bool) {
 	if !s.tracked.Load() {
 		return
@@ -85,7 +93,8 @@ func (b *memoryBudget) fitsLocked(s *budgetShare, bytes int) bool {
 	return bytes <= max(s.bytes, untrackedBytes) || b.mu.used-s.bytes+bytes <= b.limit || b.mu.shares.Front() == s.element
 }
 
-// evictLocked takes the shares of stuck connections, oldest first, until there is room for s.
+// evictLocked releases the shares of stuck connections, oldest first, until s fits. The caller must close the
+// victims.
 func (b *memoryBudget) evictLocked(s *budgetShare, bytes int) (victims []*budgetShare) {
 	for e := b.mu.shares.Front(); e != nil && !b.fitsLocked(s, bytes); {
 		other := e.Value.(*budgetShare)

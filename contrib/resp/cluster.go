@@ -8,7 +8,7 @@ import (
 
 const slotCount = 16384
 
-// slotOf is the slot that clients compute for a key: CRC-16/XMODEM of it, or of its {tag}.
+// slotOf returns the Redis Cluster hash slot of key, computed from the CRC-16/XMODEM of the key or of its {tag}.
 func slotOf(key string) int {
 	_, rest, _ := strings.Cut(key, "{")
 	if tag, _, closed := strings.Cut(rest, "}"); closed && tag != "" {
@@ -24,7 +24,7 @@ func slotOf(key string) int {
 	return int(crc % slotCount)
 }
 
-// movedError sends the client to the member that has the slot of its key.
+// movedError returns a MOVED reply that redirects the client to the member serving the slot of r.key.
 func (r *request) movedError(l *slotLayout) replyError {
 	r.server.redirects.Add(1)
 	slot := slotOf(r.key)
@@ -80,7 +80,7 @@ func clusterShards(c *conn, l *slotLayout) any {
 	return all
 }
 
-// knownMembers gives the members that have slots, and then this one if it has none.
+// knownMembers returns the members that serve slots, followed by the local member if it serves none.
 func (l *slotLayout) knownMembers() []member {
 	if slices.ContainsFunc(l.serving, func(m member) bool { return m.id == l.self.id }) {
 		return l.serving

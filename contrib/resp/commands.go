@@ -10,37 +10,51 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// A command says how requests of one name are carried out.
+// A command describes a Redis command and holds its handlers.
 type command struct {
 	name string
-	// arity counts the name and the arguments; -n is at least n.
+	// arity is the number of arguments, including the command name. A value of -n means at least n.
 	arity int
-	// class is the right that it needs. Each command within a script or transaction is judged too.
+	// class is the permission that the command requires. Commands inside a script or transaction are also checked
+	// individually.
 	class bridge.Class
 	flags commandFlags
-	// run answers one request.
+	// run executes one request.
 	run func(*request) error
-	// runCombined answers requests for one key with one write, or fails and answers none: see turns.
+	// runCombined executes several requests for the same key with one write. If it fails, none of them has a reply.
+	// See keyQueues.
 	runCombined func([]*request) error
-	// runBatch answers requests for any keys with one call, or reports that it cannot.
+	// runBatch executes requests for arbitrary keys with one call to the node. It returns false if they cannot be
+	// batched.
 	runBatch func([]*request) bool
-	// edit answers one request from its draft, and changes that. It comes with combine: atomically.
+	// edit executes one request against request.pending. Commands that set edit use runAtomicGroup as their
+	// runCombined.
 	edit func(*request) error
 }
 
 type commandFlags uint16
 
 const (
-	flagOneKey      commandFlags = 1 << iota // the first argument is a key
-	flagAllKeys                              // all are
-	flagPairKeys                             // every other one is
-	flagScript                               // the keys are counted by the second argument
-	flagTxKey                                // the key is that of the connection's transaction
-	flagWrites                               // it changes keys
-	flagFetches                              // its reply may be as large as a value
-	flagUnqueued                             // it is carried out at once after MULTI
-	flagNestable                             // it has no key, and is allowed in a script or transaction
-	flagUnsupported                          // it has no counterpart here
+	// flagOneKey means that the first argument is the only key.
+	flagOneKey commandFlags = 1 << iota
+	// flagAllKeys means that every argument is a key.
+	flagAllKeys
+	// flagPairKeys means that the arguments are key-value pairs.
+	flagPairKeys
+	// flagScript marks EVAL and its variants, whose second argument is the number of keys.
+	flagScript
+	// flagTxKey means that the command uses the key of the connection's transaction.
+	flagTxKey
+	// flagWrites means that the command may modify keys.
+	flagWrites
+	// flagFetches means that the reply may be as large as a stored value.
+	flagFetches
+	// flagUnqueued means that the command runs immediately, even after MULTI.
+	flagUnqueued
+	// flagNestable marks a command without keys that is allowed in a script or transaction.
+	flagNestable
+	// flagUnsupported marks a Redis command that kvstore does not implement.
+	flagUnsupported
 )
 
 func (c *command) hasFlag(flags commandFlags) bool { return c.flags&flags != 0 }
@@ -48,7 +62,7 @@ func (c *command) takesKeys() bool {
 	return c.hasFlag(flagOneKey | flagAllKeys | flagPairKeys | flagScript | flagTxKey)
 }
 
-// keys gives the arguments that are keys.
+// keys returns the arguments that are keys.
 func (r *request) keys() (keys [][]byte) {
 	switch {
 	case r.cmd.hasFlag(flagOneKey):
@@ -66,7 +80,7 @@ func (r *request) keys() (keys [][]byte) {
 	return keys
 }
 
-// commandsByName is filled by init, since COMMAND refers to it.
+// commandsByName is filled by init to avoid an initialization cycle with the COMMAND handler.
 var commandsByName = map[string]*command{}
 
 func init() {
@@ -158,7 +172,8 @@ func init() {
 		}
 		commandsByName[c.name] = c
 	}
-	// Cluster clients send only what COMMAND lists, so their users would not learn the reason otherwise.
+	// Register the unsupported commands too. Cluster clients send only what COMMAND lists, so their users would
+	// otherwise never see the explanation.
 	for _, f := range unsupportedCommands {
 		for name := range strings.FieldsSeq(f.names) {
 			c := &command{name: strings.ToLower(name), arity: -1, class: classAnyGrant, flags: f.flags | flagUnsupported, run: func(*request) error { return unsupportedError(name, f.reason) }}
@@ -170,7 +185,7 @@ func init() {
 	}
 }
 
-// lookUpCommand finds a command in any case of letters, without allocating.
+// lookUpCommand returns the named command, or nil. It ignores case and does not allocate.
 func lookUpCommand(name []byte) *command {
 	var buf [maxWordBytes]byte
 	lower := buf[:copy(buf[:], name)]
@@ -182,7 +197,7 @@ func lookUpCommand(name []byte) *command {
 	return commandsByName[string(lower)]
 }
 
-// A unsupportedGroup names commands of Redis that have no counterpart here.
+// An unsupportedGroup lists Redis commands that kvstore rejects for the same reason.
 type unsupportedGroup struct {
 	names, reason string
 	flags         commandFlags
@@ -211,7 +226,7 @@ func (r *request) unknownSubcommand(known string) error {
 	return errorf("unknown subcommand or wrong number of arguments for %+q; kvstore has %s %s", r.upperArg(1), r.upperArg(0), known)
 }
 
-// describeCommands is COMMAND, from which cluster clients learn which arguments are keys.
+// describeCommands implements COMMAND, from which cluster clients learn which arguments are keys.
 func describeCommands(r *request) error {
 	names := slices.Sorted(maps.Keys(commandsByName))
 	switch {
@@ -222,7 +237,8 @@ func describeCommands(r *request) error {
 		return r.answer(len(names))
 	case r.upperArg(1) == "LIST" && len(r.args) == 2:
 		return r.answer(names)
-	default: // also DOCS, so that redis-cli uses the help that it has built in
+	default:
+		// COMMAND DOCS is rejected too, so that redis-cli falls back to its built-in help.
 		return r.unknownSubcommand("INFO, COUNT and LIST")
 	}
 	r.reply = redcon.AppendArray(r.reply, len(names))

@@ -10,12 +10,12 @@ import (
 	"time"
 )
 
-// The commands of this file read a string and change it in one step. They work on r.draft.
+// The commands in this file atomically read and modify a string. They operate on request.pending.
 
-// conditionalSet takes the place of SET if that has NX, XX or GET.
+// conditionalSet handles a SET that has the NX, XX or GET option.
 var conditionalSet = &command{name: "set", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites | flagFetches, edit: setConditionally, runCombined: runAtomicGroup}
 
-// hasOption reports whether a SET has one of these.
+// hasOption reports whether a SET request has any of the named options.
 func (r *request) hasOption(names ...string) bool {
 	return slices.ContainsFunc(r.args[3:], func(arg []byte) bool {
 		return slices.ContainsFunc(names, func(name string) bool { return bytes.EqualFold(arg, []byte(name)) })
@@ -42,7 +42,7 @@ func setConditionally(r *request) error {
 	return r.applySet(a)
 }
 
-// setnx is also MSETNX, which may name its one key several times.
+// setnx implements SETNX and MSETNX. MSETNX is limited to one key, which it may name several times.
 func setnx(r *request) error {
 	if len(r.args)%2 == 0 {
 		return r.wrongArity()
@@ -111,7 +111,8 @@ func appendCommand(r *request) error {
 	return cmp.Or(checkString(text), r.answer(len(text)))
 }
 
-// incrByFloat reckons with the 64 bits of a long double and keeps 17 decimals, as Redis does.
+// incrByFloat implements INCRBYFLOAT. Like Redis, it uses the 64-bit mantissa of a C long double and keeps 17
+// decimal places.
 func incrByFloat(r *request) error {
 	text, err := r.pending.text()
 	if err != nil {
@@ -129,7 +130,8 @@ func incrByFloat(r *request) error {
 		if err != nil || math.IsNaN(f) || len(s) > maxFloatBytes {
 			return errNotFloat
 		}
-		if f == 0 { // whatever its exponent, which would take long to apply
+		if f == 0 {
+			// Skip zero terms, which may have a huge exponent that is slow to apply.
 			continue
 		}
 		term, _, err := big.ParseFloat(string(s), 10, 64, big.ToNearestEven)

@@ -14,42 +14,54 @@ import (
 )
 
 const (
-	// clientTimeout is how long a client may take to show its credentials, to go on with a command
-	// that it has begun, and to take maxWriteBytes of its replies.
+	// clientTimeout is how long a client may take to authenticate, to continue a partly sent command, or to read
+	// maxWriteBytes of replies.
 	clientTimeout = 10 * time.Second
-	// flushBytes of replies are sent without waiting for the rest of a pipeline.
+	// flushBytes is the amount of buffered output at which replies are sent without waiting for the rest of the
+	// pipeline.
 	flushBytes = 16 << 10
-	// maxWriteBytes is the most that one write sends.
+	// maxWriteBytes is the maximum size of one blocking socket write.
 	maxWriteBytes = 256 << 10
-	// stallAfter is how long a write blocks before the connection reads ahead.
+	// stallAfter is how long a socket write may block before the connection starts to read ahead.
 	stallAfter = 20 * time.Millisecond
-	// maxBacklogBytes bounds what is read ahead.
+	// maxBacklogBytes limits the input that is read ahead while a write is blocked.
 	maxBacklogBytes = 32 << 20
 )
 
-// A conn is one client's connection. Its fields belong to serve, which lends backlog and share to
-// readAhead while it writes.
+// A conn is a client connection. The serve goroutine owns its fields, except that readAhead uses backlog and share
+// while serve is blocked in a write.
 type conn struct {
 	server *Server
 	id     int64
 	socket net.Conn
-	stream net.Conn             // the socket, or TLS over it
-	direct *bridge.SocketWriter // of the stream, or nil
+	// stream is the socket itself, or a TLS connection on top of it.
+	stream net.Conn
+	// direct writes to the socket without blocking. It is nil where that is not possible, as with TLS.
+	direct *bridge.SocketWriter
 	opened time.Time
-	caller atomic.Pointer[bridge.Caller] // never nil
+	// caller is the client's identity. It is never nil.
+	caller atomic.Pointer[bridge.Caller]
 
-	in              inputBuffer
-	out             []byte
-	backlog         bytes.Buffer // comes after in
-	share           budgetShare
-	replies         replyMemory
-	retryReplies    retryReplies
-	timedOut        atomic.Bool   // a command of the present input has run out of time
-	writeDone       atomic.Bool   // the write during which readAhead runs is over
-	endingSince     time.Time     // when it was found that the connection has to end, or zero
-	stallTimer      *time.Timer   // runs readAhead
-	readAheadSignal chan struct{} // capacity 2: readAhead sends when it has set its deadline, and when it ends
-	ended           bool          // no more commands are carried out
+	in  inputBuffer
+	out []byte
+	// backlog holds input that was read ahead and has not yet been moved to the input buffer.
+	backlog      bytes.Buffer
+	share        budgetShare
+	replies      replyMemory
+	retryReplies retryReplies
+	// timedOut is set once a command in the current pipeline has timed out.
+	timedOut atomic.Bool
+	// writeDone tells readAhead that the blocked write has finished.
+	writeDone atomic.Bool
+	// endingSince is when the connection noticed that it must close, or zero.
+	endingSince time.Time
+	// stallTimer starts readAhead when a write has blocked for stallAfter.
+	stallTimer *time.Timer
+	// readAheadSignal has capacity 2. readAhead sends once after setting the socket deadline, and once when it
+	// returns.
+	readAheadSignal chan struct{}
+	// ended is set once the connection executes no more commands.
+	ended bool
 
 	pipeline
 	session
@@ -67,7 +79,7 @@ func newConn(s *Server, socket net.Conn) *conn {
 	return c
 }
 
-// closeSocket ends the connection from any goroutine.
+// closeSocket ends the connection. It may be called from any goroutine.
 func (c *conn) closeSocket() { _ = c.socket.Close() }
 
 func (c *conn) serve() {
@@ -83,7 +95,7 @@ func (c *conn) serve() {
 	}
 }
 
-// processInput carries out the whole commands that have arrived, and sends their replies.
+// processInput executes all complete commands in the input buffer and sends their replies.
 func (c *conn) processInput() {
 	for !c.ended {
 		l := &clientLimits
@@ -102,7 +114,8 @@ func (c *conn) processInput() {
 			r.free()
 			c.finishPipeline()
 			return
-		case r.err == errSkipping: // the client has its reply
+		case r.err == errSkipping:
+			// The client already has an error reply for the skipped command.
 			c.closeGracefully()
 		case c.in.skipping:
 			c.tx.aborted = c.tx.open
@@ -114,8 +127,8 @@ func (c *conn) processInput() {
 	}
 }
 
-// handshake reports whether the client may go on. Where certificates are the only credential it
-// needs a verified one, whatever GetConfigForClient has put in the place of Options.TLS.
+// handshake performs the TLS handshake and reports whether the client may continue. If certificates are the only
+// credential, it requires a verified certificate, regardless of the config that GetConfigForClient returns.
 func (c *conn) handshake() bool {
 	ctx, cancel := context.WithTimeout(c.server.ctx, clientTimeout)
 	defer cancel()
@@ -144,8 +157,8 @@ func (c *conn) handshake() bool {
 	return true
 }
 
-// closeGracefully sends the last replies and lets the client finish writing. To close a socket with unread
-// input would reset it, and the client might never see why.
+// closeGracefully sends the remaining replies and lets the client finish writing. Closing a socket with unread
+// input would reset it, and the client might never see the error.
 func (c *conn) closeGracefully() {
 	c.flush()
 	c.ended = true
@@ -155,7 +168,7 @@ func (c *conn) closeGracefully() {
 	}
 }
 
-// read waits for more input, and reports whether the connection goes on.
+// read waits for more input. It returns false if the connection should be closed.
 func (c *conn) read() bool {
 	size := c.in.nextCapacity()
 	if c.backlog.Len() == 0 {
@@ -182,19 +195,22 @@ func (c *conn) read() bool {
 	if c.socket.SetReadDeadline(deadline) != nil && c.backlog.Len() == 0 {
 		return false
 	}
-	// In this order, since Close sets closing and then a deadline. finishPipeline decides what follows.
+	// Check closing only after setting the deadline, because Close sets closing first and then its own deadline.
+	// finishPipeline decides when the connection ends.
 	if c.server.closing.Load() && c.endingSince.IsZero() {
 		return true
 	}
 	buf := c.in.buf
 	n, err := from.Read(buf[len(buf):cap(buf)])
 	c.in.buf = buf[:len(buf)+n]
-	// Close's deadline may come after the connection has seen closing by itself, and must not cut a pipeline then.
+	// Close may set its read deadline after the connection has already noticed the shutdown. That timeout must not
+	// cut off a pipeline.
 	wokenByClose := os.IsTimeout(err) && c.server.closing.Load() && (c.endingSince.IsZero() || time.Now().Before(deadline))
 	return n > 0 || wokenByClose
 }
 
-// pollInput moves input that arrives within the wait to the backlog. It fails if there is none.
+// pollInput waits up to the given time for input and adds it to the backlog. It returns an error if it read
+// nothing.
 func (c *conn) pollInput(wait time.Duration) error {
 	if c.backlogFull() || !c.reserveBacklog() {
 		return os.ErrDeadlineExceeded
@@ -203,8 +219,8 @@ func (c *conn) pollInput(wait time.Duration) error {
 	return c.readBacklog()
 }
 
-// reserveBacklog reports whether there is room for another read into the backlog. The first needs
-// none, so that it is always known whether the client has sent more.
+// reserveBacklog reserves memory for another read into the backlog and reports whether it succeeded. The first read
+// needs no reservation, so the server can always find out whether the client has sent more.
 func (c *conn) reserveBacklog() bool {
 	return c.backlog.Len() == 0 || c.backlog.Available() >= inputBytes || c.server.budget.tryReserve(&c.share, c.memoryUsage()+c.backlog.Cap()+inputBytes)
 }
@@ -222,7 +238,7 @@ func (c *conn) readBacklog() error {
 	return err
 }
 
-// flush sends the replies. No command is carried out meanwhile, so they never pile up.
+// flush sends the buffered replies. The connection runs no commands meanwhile, so replies cannot pile up.
 func (c *conn) flush() {
 	if len(c.out) == 0 {
 		return
@@ -235,6 +251,8 @@ func (c *conn) flush() {
 		c.stallTimer.Reset(stallAfter)
 		n, err := c.stream.Write(rest[:min(len(rest), maxWriteBytes)])
 		if !c.stallTimer.Stop() {
+			// readAhead has started. Wait until it has set its deadline, then interrupt it and wait for it to
+			// return.
 			<-c.readAheadSignal
 			c.writeDone.Store(true)
 			_ = c.socket.SetReadDeadline(time.Now())
@@ -252,8 +270,8 @@ func (c *conn) flush() {
 	c.server.budget.setWaitingForClient(&c.share, false)
 }
 
-// writeNonblocking sends what the socket takes without blocking, and gives the rest. That is mostly nothing, so most
-// replies need no timer.
+// writeNonblocking sends as much of b as the socket accepts without blocking, and returns the rest. Usually
+// everything is sent, so most replies need no timer.
 func (c *conn) writeNonblocking(b []byte) (rest []byte) {
 	if c.direct == nil || c.ended {
 		return b
@@ -271,7 +289,9 @@ func (c *conn) readAhead() {
 	c.readAheadSignal <- struct{}{}
 	for c.isAuthenticated() && !c.writeDone.Load() && !c.backlogFull() {
 		reserved := c.reserveBacklog()
-		c.server.budget.setWaitingForClient(&c.share, reserved) // without it, it may be the client that waits
+		// If the reservation failed, the client may be waiting for the server, so the connection does not count as
+		// stuck.
+		c.server.budget.setWaitingForClient(&c.share, reserved)
 		if !reserved {
 			time.Sleep(budgetPollInterval)
 		} else if c.readBacklog() != nil {

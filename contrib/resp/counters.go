@@ -6,8 +6,8 @@ import (
 	"example.com/kvstore/crdt"
 )
 
-// counterCommand gives INCR and INCRBY, or with the sign -1 DECR and DECRBY. They add their sum to the
-// counter, and each gets the count as it would have been after it.
+// counterCommand returns the handler for INCR and INCRBY, or for DECR and DECRBY if sign is -1. The handler adds
+// the sum of all deltas in one write, and replies as if the requests had run one by one.
 func counterCommand(sign int64) func([]*request) error {
 	return func(rs []*request) error {
 		deltas := make([]int64, len(rs))
@@ -17,9 +17,11 @@ func counterCommand(sign int64) func([]*request) error {
 			if err != nil {
 				return err
 			}
-			// With one sign no count in between overflows unless the last one does.
+			// Require all deltas to have the same sign. Then no intermediate count overflows unless the final count
+			// does.
 			if (d > 0 && (sum < 0 || sum+d < 0)) || (d < 0 && (sum > 0 || sum+d >= 0)) {
-				return errOverflow // so combine takes fewer at a time
+				// This error makes runCombined retry with fewer requests.
+				return errOverflow
 			}
 			deltas[i] = d
 			sum = sum + d
@@ -52,8 +54,8 @@ func (r *request) parseDelta(sign int64) (int64, error) {
 	return sign * n, err
 }
 
-// asCounter makes a counter of a string of digits. The number counts once however many nodes convert it at a
-// time: it has the dot of the string's own write.
+// asCounter converts a decimal string to a counter. The initial count uses the dot of the write that stored the
+// string, so it is counted once even if several nodes convert the string concurrently.
 func asCounter(v value) (crdt.State, error) {
 	if v.state.Kind() == crdt.CounterKind {
 		return v.state, nil
@@ -69,8 +71,8 @@ func asCounter(v value) (crdt.State, error) {
 	return crdt.State{}.Apply(m, v.Version.Clock().Max())
 }
 
-// initialCountMutation gives the mutation that counts the number of a string. It has a request id, since two nodes may
-// convert the string under different dots, as after an EXPIRE.
+// initialCountMutation returns the mutation that starts a counter at the number in text. It carries a request ID
+// for deduplication, because two nodes may convert the string under different dots, for example after an EXPIRE.
 func initialCountMutation(text []byte) (crdt.Mutation, error) {
 	n, err := parseInt(text)
 	return crdt.Mutation{Kind: crdt.CounterKind, Delta: n, Request: "\x00" + string(text)}, err

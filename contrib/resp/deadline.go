@@ -5,18 +5,20 @@ import (
 	"time"
 )
 
-// deadlineGranularity is the time within which commands that begin get the same deadline.
+// deadlineGranularity is the interval within which newly started commands share one deadline.
 const deadlineGranularity = 10 * time.Millisecond
 
-// A sharedDeadline spares each command a timer and a context of its own.
+// A sharedDeadline is a context that many commands share, to avoid a timer and a context per command.
 type sharedDeadline struct {
 	began time.Time
 	ctx   context.Context
-	// cancel is never called, since nobody knows when the last command is over. The timer or Close ends ctx.
+	// cancel is never called, because nothing tracks when the last command finishes. The deadline or Server.Close
+	// ends ctx.
 	cancel context.CancelFunc
 }
 
-// commandContext gives the context of a command that begins now. It ends after s.timeout, or up to deadlineGranularity sooner.
+// commandContext returns the context for a command that starts now. It expires after s.timeout, or up to
+// deadlineGranularity sooner.
 func (s *Server) commandContext() context.Context {
 	if d := s.deadline.Load(); d != nil && time.Since(d.began) < deadlineGranularity {
 		return d.ctx

@@ -1,4 +1,4 @@
-// Package resp serves a kvstore node over the Redis protocol, to plain and to cluster clients.
+// Package resp serves a kvstore node over the Redis protocol, to both standalone and cluster clients.
 //
 //	srv, err := resp.Listen("127.0.0.1:6379", db, nil)
 //	if err != nil {
@@ -6,10 +6,10 @@
 //	}
 //	defer srv.Close()
 //
-// Strings, counters and sets are the node's own values, with its guarantees. Any member serves
-// any key. Conditions such as SET NX, transactions and Lua scripts are atomic on one key, and
-// hold when a member dies. docs/redis.md lists the commands, the limits and the differences from Redis.
+// Strings, counters and sets are ordinary kvstore values, with the same guarantees. Any member serves any key.
+// Transactions, Lua scripts and conditional commands such as SET NX are atomic on one key, even if a member fails.
+// docs/redis.md lists the commands, the limits and the differences from Redis.
 //
-// redcon splits arrays and encodes replies. Its server loop is not used, since that buffers
-// input and output without bound.
+// The redcon library parses command arrays and encodes replies. Its server loop is not used, because it buffers
+// unlimited input and output.
 package resp

@@ -11,17 +11,22 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A pendingValue is what a key is to hold when a step is over. The commands of that step read and change it
-// in the place of the node: see request.draft. A copy of it is a state to go back to.
+// A pendingValue is the value that a key will hold when an atomic update commits. The commands in the update read
+// and modify it instead of calling the node. A shallow copy serves as a snapshot for rollback.
 type pendingValue struct {
 	value
-	key       string
-	hasKey    bool           // a step without one is not sent to the node
-	now       time.Time      // which stands still, so that nothing expires halfway
-	seen      vclock.History // by the version and the state that the step has found
-	changed   bool
-	deleted   bool // a command has deleted the key, and not only removed the elements that it has seen
-	ownsValue bool // APPEND has made the bytes, and may use the room behind them
+	key string
+	// hasKey is false for a script or transaction that has used no key. Such a command is not sent to the node.
+	hasKey bool
+	// now is fixed for the whole update, so that nothing expires halfway through.
+	now time.Time
+	// seen is the causal history of the version and the CRDT state that the update read.
+	seen    vclock.History
+	changed bool
+	// deleted is set if a command explicitly deleted the key, as opposed to removing the last elements of a set.
+	deleted bool
+	// ownsValue is set if APPEND allocated the value's bytes, so that it may use their spare capacity.
+	ownsValue bool
 }
 
 func (p *pendingValue) put(data []byte, expires time.Time) {
@@ -30,7 +35,7 @@ func (p *pendingValue) put(data []byte, expires time.Time) {
 		p.delete()
 		return
 	case len(data) > 0 && len(data) == len(p.Value) && &data[0] == &p.Value[0]:
-		// Only the expiry is new, so the state and its edits stay.
+		// Only the expiry changes, so keep the CRDT state and its pending edits.
 		p.Item = kvstore.NewItem(p.key, data)
 	default:
 		p.value = valueOf(kvstore.NewItem(p.key, p.encodeNewValue(data)))
@@ -45,14 +50,14 @@ func (p *pendingValue) delete() {
 	p.deleted = true
 }
 
-// clear leaves the draft without a value.
+// clear removes the value without marking the key as explicitly deleted.
 func (p *pendingValue) clear() {
 	p.value = value{}
 	p.changed = true
 	p.ownsValue = false
 }
 
-// expiry is that of the value. An empty set passes none on.
+// expiry returns the expiry that a replacement value inherits. It is zero for a missing key or an empty set.
 func (p *pendingValue) expiry() time.Time {
 	if !p.exists() {
 		return time.Time{}
@@ -60,11 +65,11 @@ func (p *pendingValue) expiry() time.Time {
 	return p.Expires
 }
 
-// lastUsableStamp is the highest that leaves a step room for its dots. No clock reaches it, but a SET may store bytes that
-// read as a counter with any stamp.
+// lastUsableStamp is the highest timestamp above which an update can still allocate its dots without overflow. No
+// clock reaches it, but a SET may store bytes that decode as a counter with any timestamp.
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
-// mutate changes a counter or set, which stays one that the node can merge.
+// mutate applies m to a counter or set. The result is still a CRDT that the node can merge.
 func (p *pendingValue) mutate(m crdt.Mutation) error {
 	state := p.state
 	changes := []crdt.Mutation{m}
@@ -80,7 +85,8 @@ func (p *pendingValue) mutate(m crdt.Mutation) error {
 		if p.exists() {
 			p.put(p.Value, p.Expires)
 		} else {
-			p.clear() // The expiry goes with the last element.
+			// Removing the last element also removes the expiry.
+			p.clear()
 		}
 		return nil
 	case state.Kind() == m.Kind:
@@ -102,7 +108,8 @@ func (p *pendingValue) mutate(m crdt.Mutation) error {
 	return err
 }
 
-// applyAndEncode encodes what some mutations make of a state. The node replaces their dots by that of its ballot.
+// applyAndEncode applies changes to state and returns the encoded result. The node later replaces their temporary
+// dots with the dot of its ballot.
 func (p *pendingValue) applyAndEncode(state crdt.State, changes ...crdt.Mutation) ([]byte, error) {
 	state = state.See(p.seen)
 	for _, m := range changes {
@@ -111,15 +118,17 @@ func (p *pendingValue) applyAndEncode(state crdt.State, changes ...crdt.Mutation
 		}
 		var err error
 		dot := vclock.Dot{Actor: vclock.StrongActor, Stamp: state.Context().Max().Stamp + 1}
-		if state, err = state.Apply(m, dot); err != nil { // its kind and its names are right
+		if state, err = state.Apply(m, dot); err != nil {
+			// The kind and the element names were already checked, so the error must be an overflow.
 			return nil, errOverflow
 		}
 	}
 	return state.Append(nil), nil
 }
 
-// encodeNewValue gives what to hold for a new string. A counter that is set to a number counts the difference, so that an
-// increment that was on its way is neither lost nor brings the old count back.
+// encodeNewValue returns the bytes to store when the key is set to data. A counter that is set to a number stays a
+// counter and is adjusted by the difference. That way an in-flight increment is not lost, and does not restore the
+// old count.
 func (p *pendingValue) encodeNewValue(data []byte) []byte {
 	if p.state.Kind() != crdt.CounterKind {
 		return data
@@ -140,20 +149,22 @@ func (p *pendingValue) encodeNewValue(data []byte) []byte {
 	return counted.Value
 }
 
-// bytesToStore gives the bytes to write when the step is over.
+// bytesToStore returns the bytes to write at the end of the update, with all set edits applied.
 func (p *pendingValue) bytesToStore() []byte {
 	if p.edits == nil {
 		return p.Value
 	}
 	data, err := p.applyAndEncode(p.state, p.edits.mutation())
-	if err != nil { // It cannot fail, since each edit was checked and a set cannot overflow.
+	if err != nil {
+		// This cannot happen, because each edit was checked and a set cannot overflow.
 		return p.Value
 	}
 	return data
 }
 
-// updateAtomically lets edit change the key as one step in its order, at a level. edit may run more than once, and
-// its error leaves the key as it is. Where that level takes no ballots the error is bridge.ErrNoBallot.
+// updateAtomically applies edit to key as one Paxos read-modify-write at the given level. edit may run more than
+// once. If it returns an error, the key is unchanged. If the level does not use Paxos, updateAtomically returns
+// bridge.ErrNoBallot.
 func (r *request) updateAtomically(key string, level kvstore.Consistency, edit func(*pendingValue) error) error {
 	var step bridge.Step
 	var editErr error
@@ -165,7 +176,8 @@ func (r *request) updateAtomically(key string, level kvstore.Consistency, edit f
 		case editErr != nil || !pending.changed:
 			return nil, errUnchanged
 		case !pending.exists():
-			step.SparesUnseen = !pending.deleted // A removal undoes only the additions that it has seen.
+			// Emptying a set must not remove concurrent additions that this update has not seen.
+			step.SparesUnseen = !pending.deleted
 			return nil, kvstore.DeleteKey
 		}
 		step.Expires = r.server.clampExpiry(pending.Expires)
@@ -178,7 +190,8 @@ func (r *request) updateAtomically(key string, level kvstore.Consistency, edit f
 		case err == nil:
 			return nil
 		case errors.Is(err, errUnchanged):
-			return editErr // an earlier attempt may have been seen, but a plain write has replaced it
+			// An earlier attempt may have been visible, but a plain write has replaced it since.
+			return editErr
 		case errors.Is(err, kvstore.ErrConflict):
 			outcomeUnknown = outcomeUnknown || kvstore.OutcomeOf(err) == kvstore.Unknown
 		case outcomeUnknown:
@@ -189,8 +202,9 @@ func (r *request) updateAtomically(key string, level kvstore.Consistency, edit f
 	}
 }
 
-// tryUpdateAtomically is step for the commands that work without ballots too. It reports whether it has dealt with
-// the command: not at a write level below a majority, nor before the cluster has begun format 3.
+// tryUpdateAtomically is like updateAtomically, for commands that can also work without Paxos. done is false if the
+// caller must use its fallback, because the write level is below a majority or the cluster does not use format 3
+// yet.
 func (r *request) tryUpdateAtomically(key string, edit func(*pendingValue) error) (done bool, err error) {
 	if r.pending != nil {
 		return true, edit(r.pending)
@@ -199,7 +213,7 @@ func (r *request) tryUpdateAtomically(key string, edit func(*pendingValue) error
 	return err != bridge.ErrNoBallot, err
 }
 
-// now is the time by which a command judges expiries.
+// now returns the time against which the command checks expiries.
 func (r *request) now() time.Time {
 	if r.pending != nil {
 		return r.pending.now

@@ -6,18 +6,19 @@ import (
 	"example.com/kvstore/crdt"
 )
 
-// setEdits are what the commands of a step have added to a set and removed from it. The state takes them
-// all at the end, since each change of it costs as much as the set is large.
+// setEdits records the elements that an atomic update has added to or removed from a set. They are applied to the
+// CRDT state once at the end, because each change of the state takes time proportional to the set's size.
 //
-// They are never changed, so a copy of a draft stays a state to go back to. Each layer is less than half
-// as large as the older one, which keeps the layers few.
+// The edits form a list of immutable layers, so a copy of a pendingValue remains valid for rollback. Each layer is
+// less than half the size of the next older layer, which keeps the list short.
 type setEdits struct {
 	present map[string]bool
 	older   *setEdits
-	growth  int // of the set, by this layer and all older ones
+	// growth is the net change in the set's size from this layer and all older layers.
+	growth int
 }
 
-// recordSetEdit notes a mutation of a set that exists.
+// recordSetEdit records a mutation of an existing set as a new layer of edits.
 func (v *value) recordSetEdit(m crdt.Mutation) {
 	e := &setEdits{map[string]bool{}, v.edits, v.setSize() - v.state.Len()}
 	for _, name := range m.Drop {
@@ -39,7 +40,7 @@ func (v *value) recordSetEdit(m crdt.Mutation) {
 	v.edits = e
 }
 
-// mergeOlderLayer takes the next older layer into one that nobody else has yet.
+// mergeOlderLayer merges the next older layer into e, which must not be shared yet.
 func (e *setEdits) mergeOlderLayer() {
 	for name, present := range e.older.present {
 		if _, newer := e.present[name]; !newer {
@@ -49,7 +50,7 @@ func (e *setEdits) mergeOlderLayer() {
 	e.older = e.older.older
 }
 
-// mutation gives all edits as one.
+// mutation returns the edits of all layers as one mutation.
 func (e *setEdits) mutation() crdt.Mutation {
 	all := setEdits{present: map[string]bool{}, older: e}
 	for all.older != nil {
@@ -66,7 +67,7 @@ func (e *setEdits) mutation() crdt.Mutation {
 	return m
 }
 
-// setSize counts the elements of a set.
+// setSize returns the number of elements in a set, including pending edits.
 func (v *value) setSize() int {
 	if v.edits == nil {
 		return v.state.Len()
@@ -83,7 +84,7 @@ func (v *value) contains(name string) bool {
 	return v.state.Contains(name)
 }
 
-// elements gives those of a set in ascending order.
+// elements returns the set's elements in ascending order.
 func (v *value) elements() []string {
 	if v.edits == nil {
 		return v.state.Elements()

@@ -10,12 +10,12 @@ import (
 	"example.com/kvstore"
 )
 
-// A replyError is an error as the client gets it. Its first word is a code.
+// A replyError is an error in the form sent to the client. Its first word is the error code.
 type replyError string
 
 func (e replyError) Error() string { return string(e) }
 
-// Clients compare these texts with those of Redis.
+// These messages must match Redis exactly, because clients compare them.
 const (
 	errSyntax     replyError = "ERR syntax error"
 	errNotInteger replyError = "ERR value is not an integer or out of range"
@@ -33,10 +33,11 @@ func (r *request) wrongArity() error {
 	return errorf("wrong number of arguments for '%s' command", r.cmd.name)
 }
 
-// errorReply gives the reply for r.err. Clients repeat a command after MOVED and TRYAGAIN, so those
-// are only for what did not happen.
+// errorReply returns the reply for r.err. Clients resend a command after MOVED and TRYAGAIN, so these codes are
+// used only if the command had no effect.
 //
-// EXEC never says TRYAGAIN: a client would repeat the transaction without its WATCH, or EXEC alone.
+// EXEC never returns TRYAGAIN, because a client would resend the transaction without its WATCH, or resend only the
+// EXEC.
 func (r *request) errorReply() replyError {
 	e := r.toReplyError(r.err, r.cmd != nil && r.cmd.hasFlag(flagWrites))
 	if r.cmd != nil && r.cmd.name == "exec" {
@@ -45,7 +46,8 @@ func (r *request) errorReply() replyError {
 	return e
 }
 
-// toReplyError gives the reply for an error. mayHaveWritten says whether its outcome matters.
+// toReplyError converts err to a Redis error reply. If mayHaveWritten is set, an unknown outcome is reported as
+// UNCERTAIN.
 func (r *request) toReplyError(err error, mayHaveWritten bool) replyError {
 	if e, ok := errors.AsType[replyError](err); ok {
 		return e
@@ -77,7 +79,7 @@ func (r *request) toReplyError(err error, mayHaveWritten bool) replyError {
 }
 
 func withCode(code, text string) replyError {
-	// The text may quote a key, and go-redis repeats a command if it finds this anywhere in it.
+	// The text may quote a key, and go-redis retries a command if "-READONLY " appears anywhere in the error.
 	return replyError(code + strings.ReplaceAll(text, "-READONLY ", "-readonly "))
 }
 
@@ -88,15 +90,17 @@ func withoutRetryCode(e replyError) replyError {
 	return e
 }
 
-// withUnknownOutcome makes the error of a step, if any, that of a command which has written something.
+// withUnknownOutcome marks a non-nil err as having an unknown outcome. Use it when a command fails after it may
+// have written something.
 func withUnknownOutcome(err error) error {
 	if err == nil {
 		return nil
 	}
-	return errors.New(err.Error()) // the outcome of a foreign error is unknown
+	// kvstore.OutcomeOf returns Unknown for errors that kvstore did not create.
+	return errors.New(err.Error())
 }
 
-// splitBatchError gives each of the n keys or operations of a GetMany or an Apply its part of the error.
+// splitBatchError returns one error for each of the n keys of a GetMany, or the n operations of an Apply.
 func splitBatchError(n int, err error) []error {
 	batch, ok := errors.AsType[*kvstore.BatchError](err)
 	if !ok {

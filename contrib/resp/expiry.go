@@ -5,13 +5,16 @@ import (
 	"time"
 )
 
-// maxTTL is some 290 years. A longer one is cut to it.
+// maxTTL is about 290 years. Longer TTLs are clamped to it.
 const maxTTL = time.Duration(math.MaxInt64)
 
-// A expiryFormat is a way to tell when a key expires.
+// An expiryFormat describes how a command expresses an expiry: in which unit, and whether as an absolute or a
+// relative time.
 type expiryFormat struct {
-	unit     int64 // in milliseconds
-	absolute bool  // counted from 1970, not from now
+	// unit is the length of the time unit in milliseconds.
+	unit int64
+	// absolute is set if times count from the Unix epoch instead of from now.
+	absolute bool
 }
 
 var (
@@ -26,7 +29,7 @@ func (s expiryFormat) originMillis(r *request) int64 {
 	return r.now().UnixMilli()
 }
 
-// parse reads argument i, which must be at least least.
+// parse parses argument i as an expiry. The number must be at least minValue.
 func (s expiryFormat) parse(r *request, i int, minValue int64) (time.Time, error) {
 	n, err := parseInt(r.args[i])
 	origin := s.originMillis(r)
@@ -36,12 +39,12 @@ func (s expiryFormat) parse(r *request, i int, minValue int64) (time.Time, error
 	return time.UnixMilli(max(origin+n*s.unit, 0)), err
 }
 
-// hasExpired reports whether an expiry has come. The zero time never does.
+// hasExpired reports whether the given expiry has been reached. The zero time never expires.
 func (r *request) hasExpired(expires time.Time) bool {
 	return !expires.IsZero() && !expires.After(r.now())
 }
 
-// clampExpiry cuts an expiry to maxTTL.
+// clampExpiry limits an expiry to maxTTL from now.
 func (s *Server) clampExpiry(expires time.Time) time.Time {
 	if latest := s.db.Time().Add(maxTTL); expires.After(latest) {
 		return latest
@@ -49,7 +52,7 @@ func (s *Server) clampExpiry(expires time.Time) time.Time {
 	return expires
 }
 
-// ttlCommand is TTL and its relatives.
+// ttlCommand implements TTL, PTTL, EXPIRETIME and PEXPIRETIME.
 func (s expiryFormat) ttlCommand(r *request) error {
 	switch v, err := r.load(r.key, r.readLevel()); {
 	case err != nil:
@@ -63,7 +66,7 @@ func (s expiryFormat) ttlCommand(r *request) error {
 	}
 }
 
-// An expiryChange is a new expiry, with the conditions of EXPIRE on the old one.
+// An expiryChange holds a new expiry and the NX, XX, GT and LT conditions under which EXPIRE applies it.
 type expiryChange struct {
 	to             time.Time
 	nx, xx, gt, lt bool
@@ -96,7 +99,7 @@ func (s expiryFormat) parseExpire(r *request) (c expiryChange, err error) {
 	return c, err
 }
 
-// expiryCommand makes a command that writes a value again, with another expiry.
+// expiryCommand returns a handler that rewrites a value with a new expiry, for commands such as EXPIRE and PERSIST.
 func expiryCommand(parse func(*request) (expiryChange, error)) func([]*request) error {
 	return func(rs []*request) (err error) {
 		changes := make([]expiryChange, len(rs))

@@ -7,24 +7,28 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// A sendCoalescer lets the commands of connections that wake together share the node's writes to other members.
+// A sendCoalescer lets connections that wake up together share the node's socket writes to other members.
 //
-// The node holds its messages back for the callers that it has woken itself. It knows nothing of those that the
-// network poller wakes, and would spend a write, a packet and a wake-up of the other member on each of their commands.
+// The node already batches messages for the callers that it wakes itself, but it does not know about goroutines
+// woken by the network poller. Each of their commands would otherwise cost a write, a packet and a wake-up of the
+// other member.
 type sendCoalescer struct {
-	busy     atomic.Int32 // connections that are carrying out commands for keys
-	yielding atomic.Bool  // one of them holds the messages back
+	// busy counts the connections that are running commands on keys.
+	busy atomic.Int32
+	// yielding is set while a connection is delaying the node's outgoing messages.
+	yielding atomic.Bool
 	yielder  bridge.Courtesy
 }
 
-// A messageHolder is a node, whose messages wait from Hold to Release.
+// A messageHolder is a node that delays its outgoing messages between Hold and Release.
 type messageHolder interface {
 	Hold()
 	Release()
 }
 
-// beginCommands is called before commands are carried out, and leave before their replies are sent. A connection that is busy
-// alone goes on at once. One that finds another busy holds the messages back and yields, so that the rest add theirs.
+// beginCommands must be called before running commands, and endCommands before sending their replies. If no other
+// connection is busy, beginCommands returns immediately. Otherwise it delays the node's messages and yields the
+// CPU, so that other connections can add their messages.
 func (s *sendCoalescer) beginCommands(node messageHolder) {
 	alone := s.busy.Add(1) == 1
 	if alone {

@@ -37,11 +37,12 @@ func infoCommand(r *request) error {
 		"rejected_connections", r.server.rejected.Load(), "evicted_clients", evicted, "total_redirects", r.server.redirects.Load())
 	add("Replication", "role", "master", "connected_slaves", 0)
 	add("Cluster", "cluster_enabled", 1)
-	add("Keyspace", "estimated_keys", r.server.db.EstimatedKeys()) // tools would take a line db0 as exact
+	// Avoid the usual db0 line, because tools would treat its key count as exact.
+	add("Keyspace", "estimated_keys", r.server.db.EstimatedKeys())
 	return r.answer(verbatimReply(strings.Join(sections, "\r\n")))
 }
 
-// formatInfoFields formats names and values, which are given in turn.
+// formatInfoFields formats alternating names and values as "name:value" lines.
 func formatInfoFields(fields ...any) string {
 	var b strings.Builder
 	for pair := range slices.Chunk(fields, 2) {
@@ -50,7 +51,7 @@ func formatInfoFields(fields ...any) string {
 	return b.String()
 }
 
-// configCommand tells the settings that tools and clients ask for when they start.
+// configCommand implements CONFIG GET for the settings that tools and clients query at startup.
 func configCommand(r *request) error {
 	if r.upperArg(1) != "GET" || len(r.args) < 3 {
 		return r.unknownSubcommand("GET")

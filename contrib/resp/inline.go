@@ -8,24 +8,27 @@ import (
 )
 
 const (
-	// separators end a word of an inline command. Any of blanks may stand between two words.
+	// separators are the bytes that end a word of an inline command.
 	separators = " \t\r\n"
-	blanks     = separators + "\v\f"
+	// blanks are the bytes that are skipped between words.
+	blanks = separators + "\v\f"
 
 	errUnbalanced protocolError = "unbalanced quotes in request"
 )
 
-// httpLine finds a request whose body a web page could have filled with commands.
+// httpLine matches a line of an HTTP request. HTTP is rejected because a web page could put Redis commands in a
+// request body.
 var httpLine = regexp.MustCompile(`^(?i:POST |Host:|\S+ [/*]\S* HTTP/\d)`)
 
-// splitInline splits a command that is a line of text, as Redis does. The words take the place of
-// the line, since none is longer than the way it is written.
+// splitInline splits an inline (plain text) command into arguments, as Redis does. It decodes in place, which is
+// safe because unquoting never makes a word longer.
 func splitInline(line []byte) (args [][]byte, err error) {
 	if httpLine.Match(line) {
 		return nil, protocolError("this port speaks the Redis protocol, not HTTP")
 	}
 	for rest := bytes.TrimLeft(line, blanks); len(rest) > 0; rest = bytes.TrimLeft(rest, blanks) {
-		n := bytes.IndexAny(rest, separators+`"'`) // the line ends with a separator
+		// The search always succeeds, because the line ends with a separator.
+		n := bytes.IndexAny(rest, separators+`"'`)
 		word := rest[:n]
 		rest = rest[n:]
 		if rest[0] == '"' || rest[0] == '\'' {
@@ -39,11 +42,12 @@ func splitInline(line []byte) (args [][]byte, err error) {
 	return args, nil
 }
 
-// appendQuoted appends what stands in the quotes with which text begins. They end the word.
+// appendQuoted decodes the quoted string at the start of text and appends it to word. White space must follow the
+// closing quote.
 func appendQuoted(word, text []byte) (_, rest []byte, err error) {
 	quote := text[0]
 	rest = text[1:]
-	for len(rest) > 1 { // the last byte is the line's end
+	for len(rest) > 1 { // The last byte is the line terminator.
 		if rest[0] != quote {
 			b, size := unescape(rest, quote)
 			word = append(word, b)
@@ -57,8 +61,8 @@ func appendQuoted(word, text []byte) (_, rest []byte, err error) {
 	return nil, nil, errUnbalanced
 }
 
-// unescape gives the first byte that text stands for, and how many it takes of the two or more
-// that text has. Between single quotes only the quote has an escape.
+// unescape decodes the first byte or escape sequence of text, and returns the byte and its encoded size. text must
+// have at least two bytes. Inside single quotes, only the quote can be escaped.
 func unescape(text []byte, quote byte) (b byte, size int) {
 	if text[0] != '\\' || (quote == '\'' && text[1] != quote) {
 		return text[0], 1

@@ -10,57 +10,64 @@ import (
 )
 
 const (
-	// inputBytes is the usual size of a connection's buffer.
+	// inputBytes is the default size of a connection's input buffer.
 	inputBytes = 16 << 10
-	// maxHeaderBytes bounds a line that gives a length.
+	// maxHeaderBytes is the maximum size of a length header, such as "$5\r\n".
 	maxHeaderBytes = 24
-	// maxInlineBytes bounds a command that is a line of text.
+	// maxInlineBytes is the maximum size of an inline (plain text) command.
 	maxInlineBytes = 64 << 10
 )
 
-// commandLimits bound one command.
+// commandLimits restricts the size of a single command.
 type commandLimits struct {
-	args, bytes   int
-	errorSuffix   string
-	skipOversized bool // a command beyond them fails alone, and does not end the connection
+	args, bytes int
+	errorSuffix string
+	// skipOversized makes an oversized command fail without closing the connection.
+	skipOversized bool
 }
 
 var (
-	clientLimits  = commandLimits{args: 1 << 17, bytes: 9 << 20, skipOversized: true} // the largest value of any node fits
+	// clientLimits applies to authenticated clients. It admits the largest value that any node can store.
+	clientLimits  = commandLimits{args: 1 << 17, bytes: 9 << 20, skipOversized: true}
 	preAuthLimits = commandLimits{args: 10, bytes: 4 << 10, errorSuffix: " before AUTH"}
 )
 
-// A protocolError ends a connection, since nobody knows where the next command begins.
+// A protocolError closes the connection, because the start of the next command is unknown.
 type protocolError string
 
 func (e protocolError) Error() string { return "ERR Protocol error: " + string(e) }
 
-// errSkipping is a protocolError in a command that was refused already.
+// errSkipping reports malformed input inside a command that was already rejected as too large.
 const errSkipping protocolError = "in a command that is skipped"
 
 func (l *commandLimits) exceededError() error {
 	return protocolError(fmt.Sprintf("a command has at most %d arguments and %d bytes%s", l.args, l.bytes, l.errorSuffix))
 }
 
-// An inputBuffer finds the commands in what a client has sent. It checks each length as it arrives, and
-// only once, and gives redcon whole commands within the limits.
+// An inputBuffer splits a client's input into commands. It validates each length header once, as it arrives, and
+// passes only complete commands within the limits to redcon.
 type inputBuffer struct {
-	buf           []byte
-	start         int // of the next command in buf
-	checked       int // bytes of that command, which need not have arrived yet
-	remainingArgs int // arguments behind those
-	// skipping says that the command was refused for its size, and is dropped as it arrives. If the
-	// connection ended instead, a client would send its pipeline again.
+	buf []byte
+	// start is the offset of the next command in buf.
+	start int
+	// checked is the number of bytes of the next command whose lengths have been validated. They may not all have
+	// arrived yet.
+	checked int
+	// remainingArgs counts the arguments of the next command that have not been validated yet.
+	remainingArgs int
+	// skipping is set while an oversized command is discarded as it arrives. Closing the connection instead would
+	// make the client resend its pipeline.
 	skipping bool
 }
 
-// pending is what has arrived and was not given out.
+// pending returns the input that has arrived but has not been consumed.
 func (in *inputBuffer) pending() []byte { return in.buf[in.start:] }
 
-// hasPartialCommand reports whether a command has begun to arrive.
+// hasPartialCommand reports whether part of another command has arrived.
 func (in *inputBuffer) hasPartialCommand() bool { return len(in.pending()) > 0 || in.skipping }
 
-// nextCapacity is the capacity of buf after prepareForRead. It follows what has arrived, not what was announced.
+// nextCapacity returns the capacity that buf will have after prepareForRead. It depends on the bytes received, not
+// on the lengths that the client announced.
 func (in *inputBuffer) nextCapacity() int {
 	rest := len(in.pending())
 	if size := max(inputBytes, min(2*rest, clientLimits.bytes+inputBytes)); rest == cap(in.buf) || size < cap(in.buf) {
@@ -69,7 +76,7 @@ func (in *inputBuffer) nextCapacity() int {
 	return cap(in.buf)
 }
 
-// prepareForRead leaves free capacity in buf. The arguments of earlier commands become invalid.
+// prepareForRead ensures that buf has spare capacity. It invalidates the arguments of earlier commands.
 func (in *inputBuffer) prepareForRead() {
 	if size := in.nextCapacity(); size != cap(in.buf) {
 		in.buf = append(make([]byte, 0, size), in.pending()...)
@@ -79,7 +86,8 @@ func (in *inputBuffer) prepareForRead() {
 	in.start = 0
 }
 
-// nextCommand gives the arguments of the next command, in room if they fit; none if more has to arrive.
+// nextCommand returns the arguments of the next command, using argsBuf if they fit. It returns no arguments if more
+// input is needed.
 func (in *inputBuffer) nextCommand(l *commandLimits, argsBuf [][]byte) (args [][]byte, err error) {
 	if in.skipping && in.skip() != nil {
 		return nil, errSkipping
@@ -121,7 +129,8 @@ func (in *inputBuffer) checkArray(l *commandLimits) (whole bool, err error) {
 			return false, err
 		}
 		if n > l.bytes-in.checked-size-len("\r\n") {
-			isName := in.checked == 1+bytes.IndexByte(b, '\n') // then this is no Redis client
+			// If even the command name is oversized, the peer is not a Redis client.
+			isName := in.checked == 1+bytes.IndexByte(b, '\n')
 			in.skipping = l.skipOversized && !isName
 			return false, l.exceededError()
 		}
@@ -130,7 +139,7 @@ func (in *inputBuffer) checkArray(l *commandLimits) (whole bool, err error) {
 	return in.remainingArgs == 0 && in.checked <= len(b), nil
 }
 
-// skip drops what has arrived of the command that is being skipped.
+// skip discards the buffered part of an oversized command.
 func (in *inputBuffer) skip() error {
 	for {
 		dropped := min(in.checked, len(in.pending()))
@@ -144,7 +153,8 @@ func (in *inputBuffer) skip() error {
 		if size == 0 {
 			return err
 		}
-		if n > math.MaxInt32-maxHeaderBytes-len("\r\n") { // the sum below has to fit any int
+		if n > math.MaxInt32-maxHeaderBytes-len("\r\n") {
+			// The sum below would overflow a 32-bit int.
 			return errSkipping
 		}
 		in.checked = size + n + len("\r\n")
@@ -152,7 +162,7 @@ func (in *inputBuffer) skip() error {
 	}
 }
 
-// parseLengthHeader reads a line such as "$5\r\n". Its size is 0 if it is wrong or not whole.
+// parseLengthHeader parses a line such as "$5\r\n". It returns size 0 if the line is invalid or incomplete.
 func parseLengthHeader(b []byte, typeByte byte) (n, size int, err error) {
 	if b[0] != typeByte {
 		return 0, 0, protocolError(fmt.Sprintf("expected %q, got %q", typeByte, b[0]))

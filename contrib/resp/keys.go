@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore"
 )
 
-// del deletes one key. It writes even if it finds no value, since an owner that was not asked
-// may have one.
+// del deletes one key. It writes a tombstone even if it finds no value, because an owner that was not read may have
+// a value.
 func del(rs []*request) error {
 	first := rs[0]
 	existed := false
@@ -32,7 +32,7 @@ func del(rs []*request) error {
 	return nil
 }
 
-// deleteWithoutPaxos deletes a key without a ballot.
+// deleteWithoutPaxos reads the key to find out whether it exists, and then deletes it with a plain write.
 func (r *request) deleteWithoutPaxos() (existed bool, err error) {
 	v, err := r.loadForWrite(r.key)
 	if err != nil && !errors.Is(err, kvstore.ErrDataLoss) {
@@ -49,7 +49,8 @@ func (r *request) deleteWithoutPaxos() (existed bool, err error) {
 
 var fingerprintSeed = maphash.MakeSeed()
 
-// fingerprint stands for the bytes of a value, which then need not stay in memory. It is 0 for none.
+// fingerprint returns a hash of v, so that v can be compared later without staying in memory. It returns 0 for a
+// missing value.
 func fingerprint(v value) uint64 {
 	if !v.Found() {
 		return 0
@@ -57,8 +58,8 @@ func fingerprint(v value) uint64 {
 	return maphash.Bytes(fingerprintSeed, v.Value) | 1
 }
 
-// deleteAgainIfRewritten deletes a value again if a concurrent rewrite has kept it. Both read after they
-// have written, so at least one of them notices the other.
+// deleteAgainIfRewritten deletes the key again if a concurrent rewrite, such as EXPIRE, has restored the value with
+// the given fingerprint. Both commands read after they write, so at least one of them notices the other.
 func (r *request) deleteAgainIfRewritten(deleted uint64) error {
 	if deleted == 0 {
 		return nil
@@ -68,7 +69,8 @@ func (r *request) deleteAgainIfRewritten(deleted uint64) error {
 		return err
 	}
 	if seen := now.Version.Clock(); seen.Max() == seen.Past.Floor {
-		return nil // a SET of the same value, after the delete
+		// A SET stored the same value after the delete, so keep it.
+		return nil
 	}
 	return r.server.db.Delete(r.ctx, r.key, r.server.opts.Write, kvstore.Replaces(now.Version))
 }

@@ -21,7 +21,7 @@ import (
 	"example.com/kvstore"
 )
 
-// long is what the tests wait for anything, on a machine that may be very busy.
+// long is the timeout for every wait in these tests. It allows for a very busy machine.
 const long = 2 * time.Minute
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m, goleak.IgnoreCurrent()) }
@@ -37,7 +37,8 @@ func openNode(t testing.TB, o kvstore.Options) *kvstore.DB {
 func listen(t testing.TB, db *kvstore.DB, o *Options) *Server {
 	s, err := Listen("127.0.0.1:0", db, o)
 	require.NoError(t, err)
-	s.pauses.Stop() // a busy machine would have writes refused as late; that rule is tested in virtual time
+	// On a busy machine, the pause detector would reject writes as late. That rule is tested in virtual time.
+	s.pauses.Stop()
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	return s
 }
@@ -63,14 +64,15 @@ func startCluster(t testing.TB, n int, o *Options) (servers []*Server) {
 	return servers
 }
 
-// pin waits for a layout in which n members serve, and has s keep it until unpin. On a busy machine
-// any later survey could miss a member, which gets only half a second to answer.
+// pin waits for a layout in which n members serve, and makes s keep it until unpin. On a busy machine a later poll
+// could miss a member, which has only half a second to answer.
 func pin(t testing.TB, s *Server, n int) {
 	t.Helper()
 	eventually(t, func() bool {
 		s.members.pollMembers(t.Context())
 		return changeLayout(s, func(l *slotLayout) bool {
-			l.pollNumber = math.MaxInt64 // newer than any that is asked for
+			// Make the layout look newer than any requested poll.
+			l.pollNumber = math.MaxInt64
 			return len(l.serving) == n
 		})
 	})
@@ -83,7 +85,7 @@ func unpin(s *Server) {
 	})
 }
 
-// changeLayout edits a copy of the layout between two surveys, and keeps it if edit says so.
+// changeLayout edits a copy of the layout between two polls, and publishes the copy if edit returns true.
 func changeLayout(s *Server, edit func(*slotLayout) bool) bool {
 	s.members.pollLock <- struct{}{}
 	defer func() { <-s.members.pollLock }()
@@ -100,7 +102,7 @@ func eventually(t testing.TB, condition func() bool) {
 	require.Eventually(t, condition, long, 5*time.Millisecond)
 }
 
-// need skips the test unless a program runs.
+// need skips the test unless the given program runs successfully.
 func need(t *testing.T, program string, args ...string) {
 	err := exec.Command(program, args...).Run()
 	if err != nil && os.Getenv("CI") == "" {
@@ -120,7 +122,7 @@ func run(t *testing.T, input, program string, args ...string) string {
 	return string(out)
 }
 
-// A wire is a client that shows what was sent.
+// A wire is a raw test client that shows replies as the server sent them.
 type wire struct {
 	net.Conn
 	in *bufio.Reader
@@ -138,7 +140,7 @@ func dial(t testing.TB, addr string) *wire {
 	return newWire(t, c)
 }
 
-// encode makes commands of lines, whose words may be quoted as in Go.
+// encode encodes each line as a command. Words may be quoted as in Go.
 func encode(lines ...string) (b []byte) {
 	for _, line := range lines {
 		words := strings.Fields(line)
@@ -152,7 +154,7 @@ func encode(lines ...string) (b []byte) {
 	return b
 }
 
-// reply reads one, as in "*2 $a :1"; or "closed".
+// reply reads one reply and returns it in a form such as "*2 $a :1", or returns "closed".
 func (w *wire) reply() string {
 	line, err := w.in.ReadString('\n')
 	if os.IsTimeout(err) {

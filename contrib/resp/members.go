@@ -15,17 +15,19 @@ import (
 )
 
 const (
-	// The pauses between the surveys of one epoch grow from minPollInterval to maxPollInterval.
+	// Within an epoch, the interval between polls of the members grows from minPollInterval to maxPollInterval.
 	minPollInterval, maxPollInterval = 50 * time.Millisecond, time.Minute
-	// maxPollWait is how long clients wait for a survey. One that takes longer has met a member that
-	// hangs, and they get the layout that the last one found.
+	// maxPollWait is how long a client waits for a poll of the members. A slower poll means that a member hangs, so
+	// the client gets the previous layout.
 	maxPollWait = 100 * time.Millisecond
 )
 
-// A member is a node with a Server.
+// A member is a cluster node that runs a Server.
 type member struct {
-	id   string // 40 hexadecimal digits, as clients expect
-	host string // "" is the one that the client has dialled
+	// id consists of 40 hexadecimal digits, as Redis clients expect.
+	id string
+	// host is empty if the client should use the host that it connected to.
+	host string
 	port int
 }
 
@@ -34,30 +36,38 @@ func newMember(m kvstore.MemberStatus, addr string) member {
 	if host == "" || net.ParseIP(host).IsUnspecified() {
 		host, _, _ = splitAddr(m.Addr)
 		if host == "localhost" || net.ParseIP(host).IsLoopback() {
-			host = "" // all members are on this machine
+			// A loopback address means that all members run on this machine.
+			host = ""
 		}
 	}
 	sum := sha256.Sum256([]byte(m.ID))
 	return member{hex.EncodeToString(sum[:20]), host, port}
 }
 
-// A slotLayout says which members coordinate which slots. It is never changed.
+// A slotLayout assigns the Redis Cluster hash slots to members. It is immutable.
 type slotLayout struct {
-	epoch        uint64 // as members.epoch gave it
-	pollNumber   int64  // the number of the one that found it
-	self         member
-	usable       bool     // the node is ready, and reaches enough members to be worth connecting to
-	failingSlots int      // slots, in proportion to the partitions without a quorum
-	leaving      bool     // or has left
-	serving      []member // share the slots evenly, in this order
+	// epoch is the node's epoch when the poll began, or 0 if the node was not a member.
+	epoch uint64
+	// pollNumber is the sequence number of the poll that produced this layout.
+	pollNumber int64
+	self       member
+	// usable is set if the node is ready and reaches enough members to serve clients.
+	usable bool
+	// failingSlots is the fraction of partitions without a quorum, expressed as a number of slots.
+	failingSlots int
+	// leaving is set if the local node is leaving or has left the cluster.
+	leaving bool
+	// serving lists the members that share the slots evenly, in slot order.
+	serving []member
 
-	replaced chan struct{} // closed when there is a newer one
+	// replaced is closed when a newer layout is published.
+	replaced chan struct{}
 }
 
-// shouldRedirect reports whether clients are to be sent to other members.
+// shouldRedirect reports whether clients should be sent to other members.
 func (l *slotLayout) shouldRedirect() bool { return l.leaving && l.serving[0] != l.self }
 
-// slotRange gives the range of serving[i].
+// slotRange returns the first and last slot assigned to l.serving[i].
 func (l *slotLayout) slotRange(i int) (first, last int) {
 	n := len(l.serving)
 	return (i*slotCount + n - 1) / n, ((i+1)*slotCount+n-1)/n - 1
@@ -65,22 +75,29 @@ func (l *slotLayout) slotRange(i int) (first, last int) {
 
 func (l *slotLayout) memberForSlot(slot int) member { return l.serving[slot*len(l.serving)/slotCount] }
 
-// memberTracker finds the layout. Members need not agree on it, since each serves any key.
+// A memberTracker polls the cluster to maintain the slot layout. Members need not agree on the layout, because each
+// of them serves any key.
 type memberTracker struct {
-	db            *kvstore.DB
-	addr          string              // as announced
-	readLevel     kvstore.Consistency // of reads
-	latest        atomic.Pointer[slotLayout]
-	pollsStarted  atomic.Int64              // that were begun
-	pollStartedAt atomic.Pointer[time.Time] // the survey that is under way, or nil
-	pollRequests  chan struct{}             // capacity 1; asks watch for a survey
+	db *kvstore.DB
+	// addr is the address that the local server advertises.
+	addr         string
+	readLevel    kvstore.Consistency
+	latest       atomic.Pointer[slotLayout]
+	pollsStarted atomic.Int64
+	// pollStartedAt is the start time of the running poll, or nil if no poll is running.
+	pollStartedAt atomic.Pointer[time.Time]
+	// pollRequests asks pollLoop for an immediate poll. It has capacity 1.
+	pollRequests chan struct{}
 
-	pollLock chan struct{}     // capacity 1; full during a survey, which owns addrs
-	addrs    map[string]string // by node; kept since one that has left cannot ask any more
+	// pollLock is a semaphore of capacity 1 that is held during a poll. It guards addrs.
+	pollLock chan struct{}
+	// addrs maps node IDs to Redis addresses. It is kept between polls, because a node that has left can no longer
+	// ask for them.
+	addrs map[string]string
 }
 
-// pollLoop keeps the layout recent enough for the node to notice that it leaves, and to know where
-// its clients can go then. It looks again after growing pauses, since servers start after their nodes.
+// pollLoop keeps the layout fresh enough for the server to notice that its node is leaving, and to know where to
+// redirect clients. It keeps polling at growing intervals within an epoch, because servers start after their nodes.
 func (m *memberTracker) pollLoop(ctx context.Context) {
 	var epoch uint64
 	var last time.Time
@@ -97,7 +114,8 @@ func (m *memberTracker) pollLoop(ctx context.Context) {
 			pause = min(max(4*pause, minPollInterval), maxPollInterval)
 			continue
 		}
-		if v == nil { // nothing tells of the first view
+		if v == nil {
+			// There is no notification for the first cluster view, so check again soon.
 			wait = min(wait, minPollInterval)
 		}
 		select {
@@ -110,9 +128,9 @@ func (m *memberTracker) pollLoop(ctx context.Context) {
 	}
 }
 
-// minBackgroundInterval is the least time between two surveys that no client has asked for. Every member makes them
-// and asks every other, so it grows with the square of their number, up to a minute. A node that
-// leaves, or has just ceased to, cannot wait.
+// minBackgroundInterval returns the minimum time between polls that no client requested. Every member polls every
+// other member, so the interval grows with the square of the cluster size, up to a minute. It is zero for a node
+// that is leaving or has just stopped leaving.
 func (m *memberTracker) minBackgroundInterval(v *bridge.View) time.Duration {
 	if v == nil || v.Self < 0 || v.Standing(int(v.Self)).Leaving || m.latest.Load().leaving {
 		return 0
@@ -120,13 +138,13 @@ func (m *memberTracker) minBackgroundInterval(v *bridge.View) time.Duration {
 	return min(time.Duration(len(v.Nodes)*len(v.Nodes))*minPollInterval, time.Minute)
 }
 
-// epoch is the node's, or 0 while it is no member.
+// epoch returns the node's current epoch, or 0 if the node is not a member.
 func (m *memberTracker) epoch(ctx context.Context) uint64 {
 	_, epoch, _ := bridge.MemberOf(m.db).Intent(ctx)
 	return epoch
 }
 
-// currentLayout gives a layout of the present epoch, if one can be had soon.
+// currentLayout returns a layout for the current epoch, or an older layout if polling takes too long.
 func (m *memberTracker) currentLayout(ctx context.Context) *slotLayout {
 	if l := m.latest.Load(); l.epoch == m.epoch(ctx) {
 		return l
@@ -134,8 +152,8 @@ func (m *memberTracker) currentLayout(ctx context.Context) *slotLayout {
 	return m.freshLayout(ctx)
 }
 
-// freshLayout gives the layout of a new survey, or the last one if that takes long. Only the first of
-// all is waited for, since there is nothing to tell before it.
+// freshLayout requests a new poll and returns its layout, or the previous layout if the poll takes too long. It
+// always waits for the very first poll, because there is no previous layout then.
 func (m *memberTracker) freshLayout(ctx context.Context) *slotLayout {
 	before := m.pollsStarted.Load()
 	wait := maxPollWait
@@ -164,7 +182,8 @@ func (m *memberTracker) freshLayout(ctx context.Context) *slotLayout {
 	}
 }
 
-// pollMembers asks the members. Callers that have waited together share one.
+// pollMembers asks the members for their status and addresses, and publishes a new layout. Callers that wait at the
+// same time share one poll.
 func (m *memberTracker) pollMembers(ctx context.Context) *slotLayout {
 	before := m.pollsStarted.Load()
 	m.pollLock <- struct{}{}
@@ -181,7 +200,8 @@ func (m *memberTracker) pollMembers(ctx context.Context) *slotLayout {
 			m.addrs = addrs
 		}
 	})
-	status, _ := m.db.Status(ctx) // a closed node has no members and is not ready
+	// Ignore the error: a closed node reports no members and is not ready.
+	status, _ := m.db.Status(ctx)
 	asking.Wait()
 
 	self := kvstore.MemberStatus{ID: status.NodeID, Leaving: len(status.Members) > 0}
@@ -202,8 +222,9 @@ func (m *memberTracker) pollMembers(ctx context.Context) *slotLayout {
 	return l
 }
 
-// assessHealth says whether clients should connect, which ioredis does only then, and how many slots fail.
-// Like Redis without full coverage it asks for most of the members, not for all keys.
+// assessHealth reports whether the cluster is usable, and how many slots are failing. ioredis connects only to a
+// usable cluster. Like Redis without cluster-require-full-coverage, it looks for a majority of members, and does
+// not require every key to be available.
 func (m *memberTracker) assessHealth(status *kvstore.Status, self *kvstore.MemberStatus) (usable bool, failing int) {
 	local := m.readLevel == kvstore.LocalOne || m.readLevel == kvstore.LocalQuorum
 	var partitions, holders, answering int

@@ -8,36 +8,41 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// Memory is counted in two steps. A value is read under a claim on Server.reading, which ends with
-// the command. What the reply keeps of it counts towards Server.budget until it is sent. A command
-// that finds no room there drops its reply, waits with no claim, and runs again.
+// Memory is accounted for in two stages. While a command runs, the values that it reads count towards
+// Server.readBudget. Its reply counts towards Server.budget until it is sent. If the reply does not fit, the
+// command drops it, releases its values, waits for memory and runs again.
 
 const (
-	// readBudgetDivisor says which part of Options.BufferBytes there is again for values that are being read.
+	// readBudgetDivisor sizes the additional budget for values being read, which is Options.BufferBytes divided by
+	// this number.
 	readBudgetDivisor = 4
-	// smallReplyBytes is the size of a reply that is not counted before it is in the output.
+	// smallReplyBytes is the size up to which a reply needs no reservation. It is counted once it is in the output
+	// buffer.
 	smallReplyBytes = 256
-	// maxReplyBytes bounds the reply to one command for many keys.
+	// maxReplyBytes limits the reply to a multi-key command.
 	maxReplyBytes = 32 << 20
-	// entryBytes is counted towards that for each key or element, beside its length.
+	// entryBytes is the memory overhead counted for each key or element, in addition to its length.
 	entryBytes = 32
 )
 
-// errNoReplyMemory ends a run of a command that only reads. It never reaches a client.
+// errNoReplyMemory aborts an attempt of a read-only command whose reply does not fit in the budget. It never
+// reaches a client.
 var errNoReplyMemory = errors.New("no room for the reply")
 
-// replyMemory are the bytes that a connection's commands keep, side by side, for their replies.
+// replyMemory counts the bytes that a connection's concurrent commands have reserved for their replies.
 type replyMemory struct {
 	sync.Mutex
 	bytes int
 }
 
-// memoryUsage is the memory of a connection. Commands that run side by side call it under c.replies.
+// memoryUsage returns the bytes that the connection holds. Commands that run concurrently must lock c.replies to
+// call it.
 func (c *conn) memoryUsage() int {
 	return cap(c.in.buf) + cap(c.out) + c.backlog.Cap() + c.replies.bytes + c.tx.bytes
 }
 
-// waitForMemory calls try until it succeeds, and reports whether that was in time.
+// waitForMemory calls try until it succeeds. It returns false if the deadline passes or the server shuts down
+// first.
 func (c *conn) waitForMemory(until time.Time, try func() bool) bool {
 	for !try() {
 		if c.server.ctx.Err() != nil || !time.Now().Before(until) {
@@ -48,7 +53,7 @@ func (c *conn) waitForMemory(until time.Time, try func() bool) bool {
 	return true
 }
 
-// reserveReply counts so many bytes for the reply, in the place of fewer, or fails with errNoReplyMemory.
+// reserveReply raises the reply's memory reservation to bytes, or returns errNoReplyMemory.
 func (r *request) reserveReply(bytes int) error {
 	if bytes <= max(r.reservedBytes, smallReplyBytes) || r.nested {
 		return nil
@@ -64,19 +69,20 @@ func (r *request) reserveReply(bytes int) error {
 	return nil
 }
 
-// reserveMultiKeyReply is keep for a reply that grows with each of many keys.
+// reserveMultiKeyReply is like reserveReply, for a reply that grows with each key. It also enforces maxReplyBytes.
 func (r *request) reserveMultiKeyReply(bytes int) error {
 	if bytes > maxReplyBytes {
 		return errorf("the reply would be larger than %d bytes; ask for fewer keys at a time, or use SCAN", maxReplyBytes)
 	}
 	err := r.reserveReply(bytes)
 	if err != nil {
-		r.neededBytes = min(4*bytes, maxReplyBytes) // so that it does not start again for each key
+		// Ask for extra memory, so that the command does not restart for every further key.
+		r.neededBytes = min(4*bytes, maxReplyBytes)
 	}
 	return err
 }
 
-// releaseExcessReservation gives back what is kept beyond the size of the reply.
+// releaseExcessReservation shrinks the reservation to the actual size of the reply.
 func (r *request) releaseExcessReservation() {
 	if r.reservedBytes <= r.replyBytes() {
 		return
@@ -88,7 +94,7 @@ func (r *request) releaseExcessReservation() {
 	r.server.budget.setUsage(&r.share, r.memoryUsage())
 }
 
-// dropReply gives back the reply and all room that the command has.
+// dropReply discards the reply and releases all memory that the command has reserved.
 func (r *request) dropReply() {
 	r.releaseValueMemory()
 	r.reply = nil
@@ -97,7 +103,7 @@ func (r *request) dropReply() {
 	r.releaseExcessReservation()
 }
 
-// valueMemoryClaim gives the context for the reads of a command for one key.
+// valueMemoryClaim returns the context for the command's reads, which charges the values to Server.readBudget.
 func (r *request) valueMemoryClaim() *bridge.Claim {
 	if r.claim == nil {
 		r.claim = r.server.readBudget.Claim(r.ctx)
@@ -105,13 +111,14 @@ func (r *request) valueMemoryClaim() *bridge.Claim {
 	return r.claim
 }
 
-// releaseValueMemory says that what the command has read is no longer in use.
+// releaseValueMemory returns the memory of the values that the command has read to Server.readBudget.
 func (r *request) releaseValueMemory() {
 	r.claim.Release()
 	r.claim = nil
 }
 
-// runWithinBudget runs a command, again if there was no room for its reply.
+// runWithinBudget runs the command. If the reply does not fit in the budget, it waits for memory and runs the
+// command again.
 func (r *request) runWithinBudget() error {
 	var until time.Time
 	for {

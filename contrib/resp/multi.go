@@ -10,17 +10,22 @@ import (
 	"example.com/kvstore"
 )
 
-// A transaction is what a connection has said with WATCH, and since MULTI.
+// A transaction holds a connection's WATCH and MULTI state.
 type transaction struct {
-	watched     *watchedKey
-	watchFailed bool // the node has failed the last WATCH, which a client that did not wait for it cannot know
+	watched *watchedKey
+	// watchFailed is set if the last WATCH failed at the node. EXEC must then abort, because a pipelining client
+	// has not seen the error.
+	watchFailed bool
 	open        bool
 	queued      [][][]byte
-	bytes       int  // of queued
-	aborted     bool // a command could not be queued
+	// bytes is the memory used by the queued commands.
+	bytes int
+	// aborted is set if a command could not be queued, which makes EXEC fail.
+	aborted bool
 }
 
-// watchedKey is what WATCH has found. Touch changes the expiry and keeps the version.
+// A watchedKey is the state of a key at the time of WATCH. It includes the expiry, because Touch changes the expiry
+// without changing the version.
 type watchedKey struct {
 	key     string
 	version kvstore.Version
@@ -59,8 +64,8 @@ func unwatch(r *request) error {
 	return r.answer(statusOK)
 }
 
-// readLevel is that of commands that only read. After WATCH none may show less than that has seen,
-// or a transaction could be made from an old value and succeed.
+// readLevel returns the consistency level for read-only commands. After WATCH, reads must be at least as recent as
+// the watched version, or a transaction based on a stale value could succeed.
 func (c *conn) readLevel() kvstore.Consistency {
 	if c.tx.watched != nil {
 		return kvstore.Strong
@@ -76,7 +81,7 @@ func multi(r *request) error {
 	return r.answer(statusOK)
 }
 
-// enqueue takes a command that comes after MULTI.
+// enqueue adds a command to the open MULTI transaction.
 func (r *request) enqueue() error {
 	size := 0
 	for _, arg := range r.args {
@@ -120,7 +125,8 @@ func execCommand(r *request) error {
 	return runAtomic(r)
 }
 
-// noteOutcome follows each command that has run alone, or has failed before it could.
+// noteOutcome updates the transaction state after EXEC or WATCH. It is called for each command that ran outside the
+// pipeline queue or failed before it could run.
 func (t *transaction) noteOutcome(r *request) {
 	switch _, refused := errors.AsType[replyError](r.err); {
 	case r.cmd == nil:

@@ -19,47 +19,47 @@ const (
 	minBufferBytes   = 1 << 20
 )
 
-// Options are the settings of a Server. The zero value of every field is its default, and Listen
-// works with nil.
+// Options configures a Server. The zero value of each field selects its default, and Listen accepts nil.
 type Options struct {
-	// Password is what clients must give to AUTH, as the user "default"; at most 1 KiB. An address
-	// that is not loopback needs it, or TLS with tls.RequireAndVerifyClientCert and ClientCAs.
-	// White space around it does not count.
+	// Password is the password that clients must send with AUTH, as the user "default". It may be up to 1 KiB long,
+	// and surrounding white space is ignored. A non-loopback address requires a password, grants, or TLS with
+	// tls.RequireAndVerifyClientCert and ClientCAs.
 	//
-	// If the node has grants, their tokens and certificates are taken as well, with their rights, and no
-	// client is served without credentials. Password has all rights.
+	// If the node has grants, their tokens and certificates are also accepted, with the grants' permissions, and
+	// every client must present credentials. Password gives full access.
 	Password string
-	// SecondPassword is taken as well as Password, while one replaces the other.
+	// SecondPassword is accepted in addition to Password, which allows passwords to be rotated.
 	SecondPassword string
 	// TLS encrypts all connections. Without it the password travels in the clear.
 	TLS *tls.Config
-	// Advertise is the "host:port" that cluster clients are told for this member; default: the
-	// address listened on. Port 0 stands for the port listened on, and a host that means all of
-	// the machine's addresses for the host at which the other members know the node.
+	// Advertise is the "host:port" that cluster clients are given for this member. The default is the listen
+	// address. Port 0 means the listen port. An unspecified host, such as 0.0.0.0, means the host at which the
+	// other members reach the node.
 	Advertise string
-	// Read and Write are the levels of commands; default: the node's. Commands that change what
-	// they have read, such as INCR, read at the node's level.
+	// Read and Write are the consistency levels of commands. They default to the node's levels. Read-modify-write
+	// commands, such as INCR, read at the node's level.
 	Read, Write kvstore.Consistency
-	// MaxConnections bounds the clients at a time; default 4,096, or an eighth of the process's
-	// limit of file descriptors if that is less. Each takes about 30 KiB.
+	// MaxConnections limits the number of open client connections. The default is 4,096, or an eighth of the
+	// process's file descriptor limit if that is less. Each connection uses about 30 KiB.
 	MaxConnections int
-	// BufferBytes bounds large commands, and replies that wait for their clients, over all
-	// connections; at least 1 MiB, and by default an eighth of the process's memory, from 16 to
-	// 128 MiB. Beyond it they wait, and connections whose clients hold memory up for a second are
-	// closed. Values that are being read may take a quarter as much again.
+	// BufferBytes limits the total memory for large commands and unsent replies across all connections. It must be
+	// at least 1 MiB. The default is an eighth of the process's memory, but between 16 and 128 MiB.
+	//
+	// At the limit, commands wait, and a connection is closed if its client keeps memory tied up for a second.
+	// Values that are being read may use an additional quarter of BufferBytes.
 	BufferBytes int
 }
 
 func (o *Options) hasPassword() bool { return o.Password != "" || o.SecondPassword != "" }
 func (o *Options) bufferBytes() int  { return cmp.Or(o.BufferBytes, int(buffers.Bound(128<<20))) }
 
-// maxConnections leaves most file descriptors to the node.
+// maxConnections returns MaxConnections or its default, which leaves most file descriptors to the node.
 func (o *Options) maxConnections() int {
 	return cmp.Or(o.MaxConnections, min(4096, cmp.Or(vfs.MaxFiles()/8, 4096)))
 }
 
-// verifiesClientCerts reports whether c asks for certificates that are credentials. Without ClientCAs any of
-// a public authority would pass.
+// verifiesClientCerts reports whether c requires client certificates that can serve as credentials. Without
+// ClientCAs, any certificate from a public authority would be accepted.
 func verifiesClientCerts(c *tls.Config) bool {
 	return c != nil && c.ClientAuth == tls.RequireAndVerifyClientCert && c.ClientCAs != nil
 }
@@ -85,7 +85,7 @@ func (o *Options) validate(addr *net.TCPAddr, grants bool) error {
 	return nil
 }
 
-// advertisedAddr is the address to announce for a server that listens on addr.
+// advertisedAddr returns the address to announce for a server that listens on addr.
 func (o *Options) advertisedAddr(addr *net.TCPAddr) string {
 	host, port, _ := splitAddr(cmp.Or(o.Advertise, addr.String()))
 	return net.JoinHostPort(host, strconv.Itoa(cmp.Or(port, addr.Port)))
@@ -97,7 +97,8 @@ func splitAddr(addr string) (host string, port int, ok bool) {
 	return host, int(n), err == nil && portErr == nil && isPrintableWord(host)
 }
 
-// isPrintableWord reports whether s can stand in a line whose fields are separated by spaces.
+// isPrintableWord reports whether s contains only printable ASCII and no spaces, so that it can be a field in a
+// space-separated line.
 func isPrintableWord(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' })
 }

@@ -11,39 +11,40 @@ import (
 )
 
 const (
-	// maxQueued bounds the commands of one connection that are carried out together.
+	// maxQueued limits how many pipelined commands of one connection are executed together.
 	maxQueued = 256
-	// maxParallel bounds the calls of the node that they make at a time.
+	// maxParallel limits the concurrent calls to the node that one connection makes.
 	maxParallel = 16
-	// maxFetched bounds the values that are read at once, and targetFetchBytes is the aim for their size.
+	// maxFetched limits the number of values that are read at once.
 	maxFetched, targetFetchBytes = 64, 256 << 10
 )
 
-// A pipeline holds the commands for single keys that have arrived together. Those for one key
-// take effect in their order, those for different keys side by side. Any other command waits for
-// all before it, and runs alone.
+// A pipeline queues the single-key commands that arrived together. Commands for the same key run in order, and
+// commands for different keys run concurrently. Any other command waits for the queue to drain and runs alone.
 type pipeline struct {
-	queue   []*request
-	fetches int // commands in queue whose reply has a value
+	queue []*request
+	// fetches counts the queued commands whose replies contain a stored value.
+	fetches int
 	window  fetchWindow
 }
 
-// A fetchWindow says how many values to read at once. Their size is not known beforehand, so it
-// begins with one and widens while they are small.
+// A fetchWindow is the number of values to read at once. Their sizes are not known in advance, so the window starts
+// at one and grows while the values are small.
 type fetchWindow int
 
 func (w fetchWindow) size() int { return max(int(w), 1) }
 
-// adapt adapts the window to n values of so many bytes together.
+// adapt resizes the window after reading n values with the given total size.
 func (w *fetchWindow) adapt(n, bytes int) {
 	*w = fetchWindow(min(w.size()+3*n, maxFetched, n*targetFetchBytes/max(bytes, 1)))
 }
 
-// dispatch queues a command or carries it out.
+// dispatch adds a command to the open transaction or the pipeline queue, or runs it immediately.
 func (c *conn) dispatch(r *request) {
 	c.server.budget.setWaitingForClient(&c.share, false)
 	r.err = r.prepare()
-	if c.tx.open && (r.err != nil || !r.cmd.hasFlag(flagUnqueued)) { // MULTI has emptied the queue
+	if c.tx.open && (r.err != nil || !r.cmd.hasFlag(flagUnqueued)) {
+		// MULTI has drained the pipeline queue, so replying now keeps the replies in order.
 		if r.err == nil {
 			r.err = r.enqueue()
 		}
@@ -72,7 +73,7 @@ func (c *conn) dispatch(r *request) {
 	}
 }
 
-// runAlone carries out a command that does not wait in the pipeline.
+// runAlone executes a command that cannot be queued in the pipeline.
 func (c *conn) runAlone(r *request) {
 	if r.cmd.takesKeys() {
 		c.server.coalescer.beginCommands(c.server.node)
@@ -81,12 +82,12 @@ func (c *conn) runAlone(r *request) {
 	r.execute((*request).runWithinBudget)
 }
 
-// hasOneKey reports whether a command may wait in the pipeline.
+// hasOneKey reports whether the command has a single known key, so that it can be queued in the pipeline.
 func (r *request) hasOneKey() bool {
 	return r.cmd.hasFlag(flagOneKey) || (r.cmd.runCombined != nil && r.key != "" && (len(r.args) == 2 || r.cmd.hasFlag(flagScript)))
 }
 
-// prepare finds the command and its key, and says why it must not run.
+// prepare looks up the command and its key. It returns an error if the command must not run.
 func (r *request) prepare() error {
 	err := r.findCommand()
 	if err == nil && r.tx.open && !r.cmd.hasFlag(flagUnqueued) {
@@ -128,7 +129,7 @@ func (r *request) findCommand() error {
 	return nil
 }
 
-// drainQueue carries out the queue.
+// drainQueue executes the queued commands and appends their replies to the output.
 func (c *conn) drainQueue() {
 	queue := c.queue
 	if len(queue) == 0 {
@@ -160,7 +161,7 @@ func (c *conn) drainQueue() {
 	c.fetches = 0
 }
 
-// finishRequests moves the replies to the output.
+// finishRequests appends the requests' replies to the output and frees the requests.
 func (c *conn) finishRequests(done ...*request) {
 	c.server.commands.Add(int64(len(done)))
 	for _, r := range done {
@@ -182,7 +183,8 @@ func (c *conn) appendReply(r *request) {
 		}
 		c.appendPart(r, r.reply)
 	case r.typeByteSent:
-		c.ended = true // no error can follow that byte
+		// checkClientConnected has already sent the first byte of a successful reply, so the error cannot be sent.
+		c.ended = true
 	default:
 		failure := r.errorReply()
 		c.server.failures.Add(1)
@@ -192,7 +194,8 @@ func (c *conn) appendReply(r *request) {
 	c.replies.bytes -= r.reservedBytes
 }
 
-// appendPart moves a part of a reply to the output. If it is large it takes the place of that.
+// appendPart appends part of a reply to the output. A large part becomes the output buffer itself, which avoids a
+// copy.
 func (c *conn) appendPart(r *request, part []byte) {
 	if r.typeByteSent {
 		part = part[1:]
@@ -211,7 +214,7 @@ func (c *conn) appendPart(r *request, part []byte) {
 	}
 }
 
-// execute gives one request its reply or its error.
+// execute calls run under the command's deadline and stores the result in r.err.
 func (r *request) execute(run func(*request) error) {
 	r.err = r.beginCommand()
 	if r.err == nil {
@@ -220,14 +223,15 @@ func (r *request) execute(run func(*request) error) {
 	r.endCommand(r.err != nil)
 }
 
-// runBatch carries out requests with one call, in the time of the first, or reports that it cannot.
+// runBatch executes the requests with one call to the node, under the first request's deadline. It returns false if
+// they cannot be batched.
 func runBatch(rs []*request) bool {
 	done := rs[0].beginCommand() == nil && rs[0].cmd.runBatch(rs)
 	rs[0].endCommand(slices.ContainsFunc(rs, func(r *request) bool { return r.err != nil }))
 	return done
 }
 
-// runInOrder carries out requests for one key.
+// runInOrder executes requests for one key in order, combining consecutive requests where possible.
 func runInOrder(lane []*request) {
 	for n := 0; len(lane) > 0; lane = lane[n:] {
 		if lane[0].cmd.runCombined != nil {
@@ -240,7 +244,8 @@ func runInOrder(lane []*request) {
 	}
 }
 
-// runInKeyQueue carries out requests that have one key and one command. All get the time of the first.
+// runInKeyQueue executes requests with the same key and command through the server's queue for that key. They all
+// share the first request's deadline.
 func runInKeyQueue(rs []*request) {
 	first := rs[0]
 	err := first.beginCommand()
@@ -254,7 +259,7 @@ func runInKeyQueue(rs []*request) {
 	first.endCommand(rs[len(rs)-1].err != nil)
 }
 
-// countLeadingSameCommand counts the requests at the beginning that have the same command.
+// countLeadingSameCommand returns how many requests at the start of rs have the same command.
 func countLeadingSameCommand(rs []*request) (n int) {
 	for n < len(rs) && rs[n].cmd == rs[0].cmd {
 		n++
@@ -276,7 +281,7 @@ func groupByKey(rs []*request) (lanes [][]*request) {
 	return lanes
 }
 
-// inParallel calls do with 0 to n-1, and waits for all.
+// inParallel calls do(0) to do(n-1) on up to maxParallel goroutines, and waits for all calls to return.
 func inParallel(n int, do func(i int)) {
 	var taken atomic.Int64
 	work := func() {
@@ -292,7 +297,7 @@ func inParallel(n int, do func(i int)) {
 	others.Wait()
 }
 
-// writeEach makes the n writes of one command. It begins no more after one has failed.
+// writeEach performs the n writes of a multi-key command concurrently. It starts no more writes after a failure.
 func writeEach(n int, write func(i int) error) error {
 	var failed atomic.Pointer[error]
 	var touched atomic.Bool

@@ -10,20 +10,23 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// This file keeps clients from sending again what has taken effect. They do so in three ways:
+// This file prevents clients from resending commands that have already taken effect. Clients retry in three
+// situations:
 //
-//   - go-redis repeats a whole pipeline whose first reply is TRYAGAIN. The cluster clients of
-//     ioredis and redis-py repeat that command alone, but after the writes that followed it.
-//   - Most repeat a pipeline, or all that has no reply, when the connection ends.
+//   - go-redis resends a whole pipeline if its first reply is TRYAGAIN. The cluster clients of ioredis and redis-py
+//     resend only that command, which then runs after the writes that followed it.
+//   - When the connection closes, most clients resend the pipeline, or all unanswered commands.
 //   - go-redis and redis-py do the same when a reply takes too long.
 
 const (
-	// codeTryAgain and rejected both say that nothing happened, but no client acts on the second by
-	// itself. They have one length, so that one can take the place of the other in the output.
+	// codeTryAgain and codeRejected both mean that the command had no effect, but clients do not automatically
+	// retry after codeRejected. The codes have the same length, so that one can overwrite the other in the output
+	// buffer.
 	codeTryAgain, codeRejected = "TRYAGAIN", "REJECTED"
-	// pipelineGapWait is how long the rest of a pipeline may be behind its beginning.
+	// pipelineGapWait is how long to wait for more input before assuming that a pipeline is complete.
 	pipelineGapWait = 5 * time.Millisecond
-	// minTimeout is below the 3 s after which many versions of go-redis give up and repeat.
+	// minTimeout is the minimum command timeout. It is below the 3 s after which many go-redis versions give up and
+	// retry.
 	minTimeout = 2500 * time.Millisecond
 )
 
@@ -32,16 +35,17 @@ var (
 	errClosing        = fmt.Errorf("%w: the server is closing", kvstore.ErrNotReady)
 )
 
-// commandTimeout gives the time for one command. It is minTimeout at a node with the default MaxRequest.
+// commandTimeout returns the timeout for one command. With the default MaxRequest it equals minTimeout.
 func commandTimeout(s kvstore.Settings) time.Duration { return max(minTimeout, s.MaxRequest/4) }
 
-// beginCommand gives a command its time, or says why it must not start. end must follow either way.
+// beginCommand sets the command's deadline, and returns an error if the command must not start. The caller must
+// call endCommand in either case.
 func (r *request) beginCommand() error {
 	if !r.cmd.takesKeys() {
 		r.ctx = r.conn.server.ctx
 		return nil
 	}
-	// The deadline comes first: it ends the command if the process stands still after the check.
+	// Set the deadline first, so that the command expires if the process is paused after the check below.
 	r.ctx = r.server.commandContext()
 	switch {
 	case r.cmd.hasFlag(flagWrites) && bridge.Late(r.socket):
@@ -54,8 +58,8 @@ func (r *request) beginCommand() error {
 	return nil
 }
 
-// endCommand follows begin. When a command has run out of time, those that arrived with it are not begun,
-// since their timeouts would add up.
+// endCommand releases the values that the command read. If the command timed out, the rest of its pipeline is
+// rejected, because the timeouts would otherwise add up.
 func (r *request) endCommand(failed bool) {
 	r.releaseValueMemory()
 	if deadline, limited := r.ctx.Deadline(); failed && limited && !time.Now().Before(deadline) {
@@ -63,14 +67,17 @@ func (r *request) endCommand(failed bool) {
 	}
 }
 
-// retryReplies are the TRYAGAIN replies in a connection's output. One is sent only if repeating its
-// command, or its whole pipeline, would neither repeat nor overtake another command.
+// retryReplies tracks the TRYAGAIN replies in a connection's output buffer. TRYAGAIN is sent only if a retry of the
+// command, or of its whole pipeline, cannot duplicate or reorder another command. Otherwise it is changed to
+// REJECTED.
 type retryReplies struct {
-	offsets  []int // in conn.out
-	hasWrite bool  // one of them is to a write
+	// offsets holds the position of each TRYAGAIN code in conn.out.
+	offsets []int
+	// hasWrite is set if any of the TRYAGAIN replies answers a write.
+	hasWrite bool
 }
 
-// noteReply is called before the reply to r is appended to the output; failure is "" for a success.
+// noteReply updates c.retryReplies before r's reply is appended to the output. failure is empty if r succeeded.
 func (c *conn) noteReply(r *request, failure replyError) {
 	switch {
 	case r.cmd == nil || (!r.cmd.takesKeys() && failure == ""):
@@ -82,6 +89,7 @@ func (c *conn) noteReply(r *request, failure replyError) {
 	}
 }
 
+// downgradeRetryReplies changes every TRYAGAIN reply in the output buffer to REJECTED.
 func (c *conn) downgradeRetryReplies() {
 	for _, i := range c.retryReplies.offsets {
 		copy(c.out[i:], codeRejected)
@@ -89,8 +97,8 @@ func (c *conn) downgradeRetryReplies() {
 	c.retryReplies = retryReplies{}
 }
 
-// finishPipeline sends the replies when all whole commands that have arrived are answered. A connection
-// that has to end does so here, between two pipelines.
+// finishPipeline sends the replies once all complete commands in the input have been answered. A connection that
+// must close does so here, between two pipelines.
 func (c *conn) finishPipeline() {
 	c.timedOut.Store(false)
 	if c.endingSince.IsZero() && (c.server.closing.Load() || bridge.Late(c.socket)) {
@@ -102,7 +110,8 @@ func (c *conn) finishPipeline() {
 	}
 	follows := c.in.hasPartialCommand() || c.backlog.Len() > 0 || c.pollInput(pipelineGapWait) == nil
 	if !follows {
-		c.retryReplies = retryReplies{} // they stand
+		// The pipeline is complete, so its TRYAGAIN replies are safe. Keep flush from downgrading them.
+		c.retryReplies = retryReplies{}
 	}
 	c.flush()
 	if !c.endingSince.IsZero() && (!follows || time.Since(c.endingSince) > closeWait) {

@@ -18,35 +18,46 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// maxWordBytes is more than any name of a command or an option has.
+// maxWordBytes exceeds the length of every command name and option name.
 const maxWordBytes = 64
 
-// A request is one command of a client and its reply.
+// A request holds one client command and its reply.
 type request struct {
 	*conn
-	cmd     *command
-	args    [][]byte // the name first; they point into the connection's input
-	key     string   // the first, if the command has any
-	reply   []byte
-	err     error // takes the place of reply
+	cmd *command
+	// args holds the command name and its arguments. The slices point into the connection's input buffer.
+	args [][]byte
+	// key is the command's first key, if it has any.
+	key   string
+	reply []byte
+	// err, if set, is sent instead of reply.
+	err     error
 	argsBuf [5][]byte
 
-	// pending takes the place of the node while the command is part of a step.
+	// pending is set while the command is part of an atomic update. The command then reads and writes pending
+	// instead of the node.
 	pending *pendingValue
-	nested  bool // it is part of a script or transaction, which counts its reply
-	script  *script.Script
+	// nested is set for a command inside a script or transaction. The outer request accounts for the reply's
+	// memory.
+	nested bool
+	script *script.Script
 
-	// parts come before reply, and have partBytes. A large reply in one piece would be copied each
-	// time it grows, and leave holes of all sizes in the heap.
+	// parts holds the chunks of a large reply that precede reply, and partBytes is their total size. A single
+	// buffer would be copied each time it grows, and would fragment the heap.
 	parts     [][]byte
 	partBytes int
 
-	ctx   context.Context // from begin to end
-	claim *bridge.Claim   // for the values that it has read, or nil
-	// reservedBytes bytes are counted for the reply, and wanted ones found no room.
+	// ctx is valid between beginCommand and endCommand.
+	ctx context.Context
+	// claim accounts for the memory of the values that the command has read. It may be nil.
+	claim *bridge.Claim
+	// reservedBytes is the memory reserved for the reply. neededBytes is the amount to wait for after a reservation
+	// has failed.
 	reservedBytes, neededBytes int
-	clientCheckedAt            time.Time // when the client was last known to be there
-	typeByteSent               bool      // the first byte of the reply was sent ahead
+	// clientCheckedAt is when the client was last known to be connected.
+	clientCheckedAt time.Time
+	// typeByteSent is set if checkClientConnected has already sent the first byte of the reply.
+	typeByteSent bool
 }
 
 var requestPool = sync.Pool{New: func() any { return new(request) }}
@@ -65,17 +76,17 @@ func (r *request) free() {
 	requestPool.Put(r)
 }
 
-// subrequest makes a request for one key of a command that writes several.
+// subrequest returns a request for one key of a multi-key write.
 func (r *request) subrequest(key string) *request {
 	return &request{conn: r.conn, cmd: r.cmd, key: key}
 }
 
-// upperArg gives an argument that is a name, in upper case.
+// upperArg returns argument i in upper case, truncated to maxWordBytes.
 func (r *request) upperArg(i int) string {
 	return strings.ToUpper(string(r.args[i][:min(len(r.args[i]), maxWordBytes)]))
 }
 
-// stringArgsFrom copies the arguments from i on.
+// stringArgsFrom returns copies of the arguments starting at index i.
 func (r *request) stringArgsFrom(i int) []string {
 	all := make([]string, len(r.args)-i)
 	for j := range all {
@@ -84,7 +95,7 @@ func (r *request) stringArgsFrom(i int) []string {
 	return all
 }
 
-// parseInt reads a number as Redis does, which knows one way to write each.
+// parseInt parses an integer as strictly as Redis, which accepts only the canonical decimal form.
 func parseInt(b []byte) (int64, error) {
 	var buf [20]byte
 	if len(b) <= len(buf) {
@@ -95,17 +106,20 @@ func parseInt(b []byte) (int64, error) {
 	return 0, errNotInteger
 }
 
-// Parts of replies, beside what redcon.AppendAny takes. RESP2 has arrays for the first two.
+// request.answer accepts these reply types in addition to the types of redcon.AppendAny. RESP2 encodes maps and
+// sets as arrays.
 type (
-	mapReply      []any // names and values in turn
-	setReply      []string
-	verbatimReply string // text to be shown as it is
+	// A mapReply holds alternating names and values.
+	mapReply []any
+	setReply []string
+	// A verbatimReply is text that clients display unchanged.
+	verbatimReply string
 	status        = redcon.SimpleString
 )
 
 const statusOK status = "OK"
 
-// answer appends v to the reply, in the protocol of the connection. It returns nil.
+// answer appends v to the reply, using the connection's protocol version. It always returns nil.
 func (r *request) answer(v any) error {
 	switch v := v.(type) {
 	case nil:
@@ -155,10 +169,11 @@ func answerCollection[T any](r *request, typeByte byte, n int, all []T) {
 	}
 }
 
-// replyBytes is the size of the reply so far.
+// replyBytes returns the current size of the reply.
 func (r *request) replyBytes() int { return r.partBytes + len(r.reply) }
 
-// growReply makes room in reply for a string of n bytes, in a new part if that would be too large.
+// growReply ensures that r.reply has capacity for a string of n bytes. It starts a new chunk if the current chunk
+// would become too large.
 func (r *request) growReply(n int) {
 	if len(r.reply) > 0 && len(r.reply)+n > maxWriteBytes {
 		r.parts, r.partBytes, r.reply = append(r.parts, r.reply), r.replyBytes(), nil
@@ -166,7 +181,7 @@ func (r *request) growReply(n int) {
 	r.reply = slices.Grow(r.reply, n+maxHeaderBytes)
 }
 
-// setReplyTypeByte is the first byte of elements.
+// setReplyTypeByte returns the first byte of an encoded setReply in the connection's protocol version.
 func (r *request) setReplyTypeByte() byte {
 	if r.resp3 {
 		return '~'
@@ -174,7 +189,7 @@ func (r *request) setReplyTypeByte() byte {
 	return '*'
 }
 
-// appendBulk appends a value, or the null for nil.
+// appendBulk appends b to the reply as a bulk string, or a null if b is nil.
 func (r *request) appendBulk(b []byte) {
 	switch {
 	case b != nil:
@@ -187,17 +202,17 @@ func (r *request) appendBulk(b []byte) {
 	}
 }
 
-// clientCheckInterval is how often a long command looks whether its client is still there.
+// clientCheckInterval is how often a long-running command checks that its client is still connected.
 const clientCheckInterval = 50 * time.Millisecond
 
-// errClientGone ends a command that nobody waits for.
+// errClientGone aborts a command whose client has disconnected.
 var errClientGone = errors.New("the client has gone")
 
-// checkClientConnected is called between the steps of a command that runs alone and may take long. mark is
-// the first byte of its reply.
+// checkClientConnected returns an error if the client has disconnected or the server is shutting down. Long
+// commands that run alone call it periodically. typeByte is the first byte of the command's reply.
 //
-// The end of the input does not tell whether a client has gone, or has only closed its sending
-// half and waits. So that byte is sent ahead: a closed socket answers it with a reset.
+// EOF does not show whether the client is gone, or has only closed its sending side and is waiting. So after EOF
+// typeByte is sent early, which a closed socket answers with a reset.
 func (r *request) checkClientConnected(typeByte byte) error {
 	if time.Since(r.clientCheckedAt) < clientCheckInterval {
 		return r.conn.server.ctx.Err()

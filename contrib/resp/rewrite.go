@@ -10,18 +10,18 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// maxAttempts bounds how often a command starts again because the key has changed under it.
+// maxAttempts limits how often a command is attempted when its key keeps changing concurrently.
 const maxAttempts = 16
 
 var (
-	// errUnchanged lets rewrite succeed without writing.
+	// errUnchanged is returned by a change function to make rewrite succeed without writing.
 	errUnchanged     = errors.New("unchanged")
 	errContended     = replyError(codeTryAgain + " other clients keep overwriting the key")
 	errExpiryChanged = errors.New("another expiry")
 )
 
-// rewrite replaces a value by what change makes of it, with an expiry or the zero time. If that
-// has passed it deletes the key. change may run more than once.
+// rewrite replaces the key's value and expiry with the results of change, which may run more than once. A zero time
+// means no expiry, and an expiry in the past deletes the key.
 func (r *request) rewrite(key string, change func(value) ([]byte, time.Time, error)) error {
 	done, err := r.tryUpdateAtomically(key, func(pending *pendingValue) error {
 		data, expires, err := change(pending.value)
@@ -39,18 +39,18 @@ func (r *request) rewrite(key string, change func(value) ([]byte, time.Time, err
 	return err
 }
 
-// rewriteCausally is rewrite without a ballot. A SET or DEL that comes meanwhile wins, as if the
-// rewrite had been just before it. Update alone would bring a deleted value back, and starve among
-// many SETs.
+// rewriteCausally implements rewrite without Paxos. A concurrent SET or DEL wins, as if the rewrite had happened
+// just before it. A bare DB.Update would resurrect a deleted value, and could starve under frequent SETs.
 func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.Time, error)) (failed error) {
-	stored := false // by an earlier attempt, so a failure must not say that nothing happened
+	// stored is set once an attempt may have written. After that, errors must report an unknown outcome.
+	stored := false
 	defer func() {
 		if stored {
 			failed = withUnknownOutcome(failed)
 		}
 	}()
-	// This read takes the room for those that follow, and finds the expiry. Update wants that before
-	// it reads, so it starts again for another.
+	// This read reserves memory for the later reads and determines the expiry. Update needs the expiry before it
+	// reads, so the loop restarts it if the expiry changes.
 	r.releaseValueMemory()
 	first, err := r.loadForWrite(key)
 	if err != nil {
@@ -62,7 +62,8 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 	} else if err != nil {
 		return err
 	}
-	lastRead := first.Item // what was shown last
+	// lastRead is the item that the most recent attempt was based on.
+	lastRead := first.Item
 	for range maxAttempts {
 		if r.hasExpired(expires) {
 			return r.server.db.Delete(r.ctx, key, r.server.opts.Write, kvstore.Replaces(lastRead.Version))
@@ -101,14 +102,15 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 	return errContended
 }
 
-// wasOverwritten reports whether a plain put or delete has come between two reads. The newest of those
-// is the floor of a version, unless that is a horizon.
+// wasOverwritten reports whether a plain put or delete happened between two reads. A version's floor is the dot of
+// the newest plain write, unless the floor is a horizon.
 func wasOverwritten(before, after kvstore.Item) bool {
 	floor := after.Version.Clock().Past.Floor
 	return before.Version.Clock().Max().Less(floor) && floor != bridge.HorizonDot(floor.Stamp)
 }
 
-// undoIfOverwritten deletes what an Update wrote if its base was overwritten or deleted meanwhile.
+// undoIfOverwritten deletes the value that an Update wrote if the value it was based on was concurrently
+// overwritten or deleted.
 func (r *request) undoIfOverwritten(lastRead, wrote kvstore.Item) error {
 	now, err := r.server.node.ReadBase(r.ctx, wrote.Key, r.server.opts.Write)
 	if err != nil || !now.Found() || !wasOverwritten(lastRead, now) || !now.Version.Clock().Past.Floor.Less(wrote.Version.Clock().Max()) {
@@ -117,11 +119,12 @@ func (r *request) undoIfOverwritten(lastRead, wrote kvstore.Item) error {
 	return r.server.db.Delete(r.ctx, wrote.Key, r.server.opts.Write, kvstore.Replaces(wrote.Version))
 }
 
-// deleteAbandonedSibling deletes the attempt that a stopped Update has left beside a string, which it might hide.
-// That is the sibling that the last item it has shown covers, but does not have.
+// deleteAbandonedSibling deletes the sibling that an aborted Update left next to a string, because it could hide
+// the string. That sibling is covered by lastRead's version but is not among lastRead's siblings.
 func (r *request) deleteAbandonedSibling(lastRead kvstore.Item) error {
 	if crdt.Encoded(valueOf(lastRead).Value) {
-		return nil // they merge, and the attempt may have changes that the other lacks
+		// CRDT siblings merge, and the abandoned sibling may contain changes that the others lack.
+		return nil
 	}
 	now, err := r.server.node.ReadBase(r.ctx, lastRead.Key, r.server.opts.Write)
 	for _, sibling := range now.Siblings() {
@@ -140,8 +143,8 @@ func (s *Server) putOptions(expires time.Time) []kvstore.PutOption {
 	return []kvstore.PutOption{s.opts.Write, kvstore.ExpiresAt(s.clampExpiry(expires))}
 }
 
-// mutate changes a counter or set, and gives what that made of it. If the key holds something else,
-// convert makes the right kind of that, or fails.
+// mutate applies m to a counter or set and returns the result. If the key holds another type, convert must convert
+// the value or return an error.
 func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.State, error)) (value, error) {
 	var made value
 	edit := func(pending *pendingValue) error {
@@ -153,11 +156,13 @@ func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.
 		err := edit(r.pending)
 		return made, err
 	}
-	if r.server.db.KeepsSiblings() { // no SET is a plain put there, so the node would take an empty string for none
+	if r.server.db.KeepsSiblings() {
+		// With KeepSiblings, SET is not a plain put, so the node would mistake an empty string for a missing value.
 		r.releaseValueMemory()
 		v, err := r.loadForWrite(key)
 		if err == nil && v.Found() && len(v.Value) == 0 {
-			_, err = convert(value{Item: kvstore.NewItem(key, nil)}) // which fails as for a plain one
+			// Fail with the same error as for an empty string stored by a plain put.
+			_, err = convert(value{Item: kvstore.NewItem(key, nil)})
 		}
 		if err != nil {
 			return value{}, err
@@ -171,7 +176,8 @@ func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.
 		if done, err := r.tryUpdateAtomically(key, edit); done {
 			return made, err
 		}
-		time.Sleep(time.Duration(attempt) * time.Millisecond) // to get out of step with other writers
+		// Back off to avoid colliding with other writers again.
+		time.Sleep(time.Duration(attempt) * time.Millisecond)
 		if err := r.rewriteCausally(key, func(v value) ([]byte, time.Time, error) {
 			if !v.Found() || (v.state.Kind() == m.Kind && v.Siblings() == nil) {
 				return nil, time.Time{}, errUnchanged
@@ -181,7 +187,8 @@ func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.
 				return nil, time.Time{}, err
 			}
 			if !v.exists() {
-				v.Expires = time.Time{} // it was that of an empty set
+				// Do not inherit the expiry of an empty set.
+				v.Expires = time.Time{}
 			}
 			return state.Append(nil), v.Expires, nil
 		}); err != nil {

@@ -13,27 +13,29 @@ import (
 )
 
 const (
-	// minLaterPageCount is the least COUNT after the first page. The node reads far ahead for each page,
-	// so small ones would make a long scan very slow.
+	// minLaterPageCount is the minimum COUNT for SCAN pages after the first. The node reads far ahead for each
+	// page, so small pages would make a long scan very slow.
 	minLaterPageCount = 1000
-	// maxCount is the most.
+	// maxCount is the maximum COUNT of a SCAN.
 	maxCount = 16 * minLaterPageCount
-	// maxPageTime ends a page of SCAN at the next chance, whatever it has found.
+	// maxPageTime is the time after which a SCAN page ends as soon as possible, even if it is empty.
 	maxPageTime = 100 * time.Millisecond
-	// maxPageBytes end a page of SCAN whatever its COUNT.
+	// maxPageBytes is the size at which a SCAN page ends, regardless of COUNT.
 	maxPageBytes = 1 << 20
-	// maxPatternBytes bounds a pattern, since matching takes its length times the key's.
+	// maxPatternBytes limits the size of a pattern, because matching takes time proportional to pattern length
+	// times key length.
 	maxPatternBytes = 1 << 10
 )
 
-// A scanQuery is what SCAN, SSCAN or KEYS asks for.
+// A scanQuery holds the parsed arguments of SCAN, SSCAN or KEYS.
 type scanQuery struct {
 	from              cursor
 	pattern, typeName string
-	count             int64 // of keys to look at
+	// count is the number of keys to examine.
+	count int64
 }
 
-// parseScanQuery reads a cursor, which is argument i, and the options behind it.
+// parseScanQuery parses the cursor in argument i and the options after it.
 func (r *request) parseScanQuery(i int) (scanQuery, error) {
 	from, err := strconv.ParseUint(r.upperArg(i), 10, cursorBits)
 	if err != nil {
@@ -66,8 +68,8 @@ func (r *request) patternArg(i int) (string, error) {
 	return string(r.args[i]), nil
 }
 
-// matches reports whether the query asks for an item. None asks for the keys of groups: the protocol has no
-// way to name them, and their bytes would break clients that take keys for text.
+// matches reports whether the item satisfies the query. Keys that belong to a group never match: the Redis protocol
+// cannot name them, and their encoding would break clients that treat keys as text.
 func (q *scanQuery) matches(it kvstore.Item) bool {
 	if _, _, grouped := kvstore.SplitKey(it.Key); grouped || !matchGlob(q.pattern, it.Key) {
 		return false
@@ -76,28 +78,32 @@ func (q *scanQuery) matches(it kvstore.Item) bool {
 	return v.exists() && (q.typeName == "" || q.typeName == v.typeName())
 }
 
-// forEachPage gives the node's pages for a query to visit, until that has had enough or the client has
-// gone. They have only the keys that the client may see. mark is the first byte of the reply.
+// forEachPage scans the node and calls visit for each page, until visit reports that it has enough or the client
+// disconnects. The pages contain only keys that the client may see. typeByte is the first byte of the reply.
 func (r *request) forEachPage(q scanQuery, typeByte byte, visit func(kvstore.Page) (enough bool, err error)) error {
 	claim := r.valueMemoryClaim()
 	caller := r.caller.Load()
 	from := q.from.token()
 	prefix, showsAny := caller.NarrowUngrouped(literalPrefix(q.pattern))
 	if !showsAny {
-		return r.authorize() // which tells a caller who was revoked just now
+		// No keys are visible. Return an error if that is because the client was just revoked.
+		return r.authorize()
 	}
 	r.clientCheckedAt = time.Now()
 	reached := from
-	withoutStrings := bridge.StatesOnly[kvstore.ScanOption]() // A set has to be seen, since an empty one is no key.
+	// Skip string values, but fetch CRDT states, because an empty set must not be listed as a key.
+	withoutStrings := bridge.StatesOnly[kvstore.ScanOption]()
 	for page, err := range r.server.db.Pages(claim, from, r.server.opts.Read, kvstore.Prefix(prefix), withoutStrings) {
-		if err := cmp.Or(r.authorize(), caller.Conceal(err)); err != nil { // a long walk may outlast its grant
+		if err := cmp.Or(r.authorize(), caller.Conceal(err)); err != nil {
+			// Authorize each page, because the grant may be revoked during a long scan.
 			return err
 		}
 		page.Items = slices.DeleteFunc(page.Items, func(it kvstore.Item) bool { return !caller.Sees(it.Key) })
 		began := reached
 		reached, page.Next = page.Next, caller.Blur(began, page.Next)
 		if began == from && page.Full && !caller.SeesAll() {
-			page.Next = from // this may be the page on which the last call has ended, so it is no place to stop
+			// The previous SCAN call may have ended on this same page, so stopping here might make no progress.
+			page.Next = from
 		}
 		if enough, err := visit(page); enough || err != nil || page.Last {
 			return err
@@ -110,7 +116,7 @@ func (r *request) forEachPage(q scanQuery, typeByte byte, visit func(kvstore.Pag
 	return nil
 }
 
-// scanPage gives a page of keys, and where the next begins; 0 after the last.
+// scanPage returns one page of keys and the cursor of the next page, which is 0 after the last page.
 func (r *request) scanPage(q scanQuery) (found []string, next cursor, err error) {
 	began := time.Now()
 	last := q.from
@@ -130,7 +136,7 @@ func (r *request) scanPage(q scanQuery) (found []string, next cursor, err error)
 				bytes = bytes + len(it.Key) + entryBytes
 			}
 		}
-		// Keys that are deleted, or lack the pattern's prefix, are work too, though no page shows them.
+		// Deleted keys and keys without the pattern's prefix also count as work, although they appear in no page.
 		if page.Full {
 			work -= minLaterPageCount
 		}
@@ -193,21 +199,21 @@ func dbsize(r *request) error {
 	return cmp.Or(err, r.answer(n))
 }
 
-// cursorBits is what fits into the numbers of JavaScript and Lua.
+// cursorBits is the size of a cursor. JavaScript and Lua numbers represent integers of this size exactly.
 const cursorBits = 53
 
-// A cursor is the upper bits of the token at which a SCAN goes on. The server remembers nothing,
-// so a cursor holds at every member and for any time.
+// A cursor holds the upper bits of the token at which a SCAN continues. The server keeps no scan state, so a cursor
+// works at any member and never expires.
 type cursor uint64
 
 func cursorAt(token uint64) cursor { return cursor(token >> (64 - cursorBits)) }
 func cursorOf(key string) cursor   { return cursorAt(ring.Token(key)) }
 
-// token is the first of c.
+// token returns the lowest token that maps to c.
 func (c cursor) token() uint64 { return uint64(c) << (64 - cursorBits) }
 
-// matchGlob reports whether s fits a pattern of Redis, with *, ?, [a-c], [^a] and \. It goes by bytes
-// and knows no separator, unlike path.Match. Only the last star is ever tried again.
+// matchGlob reports whether s matches a Redis glob pattern, with *, ?, [a-c], [^a] and \. Unlike path.Match, it
+// works on bytes and has no path separator. It backtracks only to the most recent star.
 func matchGlob(pattern, s string) bool {
 	var afterStar, skipped string
 	for s != "" {
@@ -232,7 +238,7 @@ func matchGlob(pattern, s string) bool {
 	return strings.TrimLeft(pattern, "*") == ""
 }
 
-// matchByte holds b against the first part of p, which is no star.
+// matchByte matches b against the first element of the pattern p, which must not be a star.
 func matchByte(p string, b byte) (rest string, fits bool) {
 	switch {
 	case p == "":
@@ -262,7 +268,8 @@ func matchByte(p string, b byte) (rest string, fits bool) {
 	return strings.TrimPrefix(p, "]"), fits != negated
 }
 
-// literalPrefix is what all that fits a pattern begins with.
+// literalPrefix returns the part of pattern before its first special character. Every match starts with this
+// prefix.
 func literalPrefix(pattern string) string {
 	return pattern[:strings.IndexAny(pattern+"*", `*?[\`)]
 }

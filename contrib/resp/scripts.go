@@ -14,10 +14,10 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// errNoScript has clients send the text. That is how a script gets to each member.
+// errNoScript makes clients send the script's source, which is how scripts reach each member.
 const errNoScript replyError = "NOSCRIPT No matching script. Please use EVAL."
 
-// scriptKeys gives the keys that EVAL or a relative has declared.
+// scriptKeys returns the keys declared by EVAL or one of its variants.
 func (r *request) scriptKeys() ([][]byte, error) {
 	switch n, err := parseInt(r.args[2]); {
 	case err != nil:
@@ -31,7 +31,8 @@ func (r *request) scriptKeys() ([][]byte, error) {
 	}
 }
 
-// findScript sets r.script, so that a script that cannot run takes no ballot.
+// findScript compiles or looks up the script and sets r.script. Doing this early avoids a Paxos round for a script
+// that cannot run.
 func (r *request) findScript() error {
 	keys, err := r.scriptKeys()
 	if err != nil {
@@ -64,7 +65,8 @@ func convertScriptError(err error) error {
 	return err
 }
 
-// runScript runs r.script on r.draft. An error means that the script was stopped, and that its changes must be dropped.
+// runScript runs r.script on r.pending. An error means that the script was stopped and its changes must be
+// discarded.
 func runScript(r *request) error {
 	defer r.halveTimeout()()
 	select {
@@ -81,7 +83,8 @@ func runScript(r *request) error {
 		return reply, err
 	})
 	if denied && isPermissionError(reply) {
-		err = reply.(script.Error) // NOPERM promises that nothing has happened
+		// NOPERM guarantees that the command had no effect, so discard the script's writes.
+		err = reply.(script.Error)
 	}
 	return cmp.Or(convertScriptError(err), r.answerScript(reply))
 }
@@ -112,11 +115,13 @@ func (r *request) runScriptCommand(args [][]byte) (any, error) {
 	return reply, nil
 }
 
-// stopAsUnsupported stops a script at a command that Redis may have carried out. A script that caught the error
-// would go on with another value, and one that did not would leave half of its writes.
+// stopAsUnsupported returns an error that stops a script at a command that Redis might have executed. An ordinary
+// Lua error would be unsafe: a script that caught it would diverge from Redis, and any other script would commit
+// only part of its writes.
 func stopAsUnsupported(why error) error { return script.Stop(strings.TrimPrefix(why.Error(), "ERR ")) }
 
-// cutReply reads a reply of this server. Scripts see those of RESP3 as those of RESP2.
+// cutReply decodes the first reply in b, which this server encoded. Scripts see RESP3 replies as their RESP2
+// equivalents.
 func cutReply(b []byte) (reply any, rest []byte) {
 	line, rest, _ := bytes.Cut(b[1:], []byte("\r\n"))
 	switch b[0] {
@@ -141,8 +146,8 @@ func cutReply(b []byte) (reply any, rest []byte) {
 	}
 }
 
-// answerScript appends what a script has returned. An error is a reply like another here, since what
-// the script has written stands.
+// answerScript appends a script's result to the reply. An error result is treated like any other reply, because the
+// script's writes are kept.
 func (r *request) answerScript(reply any) error {
 	switch v := reply.(type) {
 	case script.Status:
@@ -170,7 +175,7 @@ func (r *request) answerScript(reply any) error {
 	return nil
 }
 
-// answerNumber appends a number of RESP3, which is a string in RESP2.
+// answerNumber appends a RESP3 double or big number, or a string in RESP2.
 func (r *request) answerNumber(typeByte byte, text string) {
 	if r.resp3 {
 		r.reply = fmt.Appendf(r.reply, "%c%s\r\n", typeByte, text)
@@ -179,7 +184,7 @@ func (r *request) answerNumber(typeByte byte, text string) {
 	}
 }
 
-// answerScriptCollection appends a collection of RESP3 with n entries, which is an array in RESP2.
+// answerScriptCollection appends a RESP3 collection with n entries, or an array in RESP2.
 func (r *request) answerScriptCollection(typeByte byte, n int, all []any) {
 	if !r.resp3 {
 		typeByte = '*'
@@ -191,7 +196,7 @@ func (r *request) answerScriptCollection(typeByte byte, n int, all []any) {
 	}
 }
 
-// manageScripts is SCRIPT. It concerns this member only; cluster clients send it to all.
+// manageScripts implements SCRIPT. It affects only this member, and cluster clients send it to every member.
 func manageScripts(r *request) error {
 	sub := r.upperArg(1)
 	n := len(r.args)
@@ -214,14 +219,16 @@ func manageScripts(r *request) error {
 		}
 		return r.answer(known)
 	case sub == "FLUSH" && (n == 2 || (n == 3 && (r.upperArg(2) == "SYNC" || r.upperArg(2) == "ASYNC"))):
-		if err := r.checkAccess(bridge.ClassAdmin, ""); err != nil { // the scripts are those of all clients
+		if err := r.checkAccess(bridge.ClassAdmin, ""); err != nil {
+			// All clients share the script cache, so flushing it requires admin permission.
 			return err
 		}
 		ended := r.caller.Load().Administers("script flush")
 		r.server.scripts.Flush()
 		ended(nil)
 		return r.answer(statusOK)
-	case sub == "KILL" && n == 2: // their limits end them
+	case sub == "KILL" && n == 2:
+		// Scripts never need to be killed, because their limits stop them.
 		return replyError("NOTBUSY No scripts in execution right now.")
 	}
 	return r.unknownSubcommand("LOAD, EXISTS, FLUSH and KILL")

@@ -19,22 +19,23 @@ import (
 )
 
 const (
-	// serviceName is the name under which members announce their servers.
+	// serviceName is the name under which members announce their Redis addresses.
 	serviceName = "redis"
-	// closeWait is how long a connection that ends may take for what it has begun.
+	// closeWait is how long a closing connection may take to finish the commands in progress.
 	closeWait = time.Second
-	// replyWait is the part of that in which commands are only answered, and no longer carried out.
+	// replyWait is the final part of closeWait, in which commands are canceled and only their replies are sent.
 	replyWait = closeWait / 4
-	// acceptRetryDelay follows a failed accept, such as for lack of file descriptors.
+	// acceptRetryDelay is the delay after Accept fails, for example for lack of file descriptors.
 	acceptRetryDelay = 50 * time.Millisecond
-	// maxInterpreters bounds the scripts that run at a time.
+	// maxInterpreters limits the number of scripts that run concurrently.
 	maxInterpreters = 8
 )
 
-// A Server answers Redis clients for one node.
+// A Server serves one node to Redis clients.
 type Server struct {
-	db         *kvstore.DB
-	node       bridge.Node[kvstore.Item, kvstore.Consistency] // what db does not export
+	db *kvstore.DB
+	// node provides the operations that db does not export.
+	node       bridge.Node[kvstore.Item, kvstore.Consistency]
 	authorizer *bridge.Judge
 	opts       Options
 	listener   net.Listener
@@ -46,12 +47,15 @@ type Server struct {
 	readBudget *bridge.Budget
 	pauses     *bridge.PauseWatch
 	scripts    script.Cache
-	// interpreters has a token for each script that runs, and so bounds their memory.
+	// interpreters is a semaphore that limits the number of running scripts, and thus their memory.
 	interpreters chan struct{}
-	timeout      time.Duration                  // of one command
-	deadline     atomic.Pointer[sharedDeadline] // the latest, or nil
+	// timeout is the time limit for one command.
+	timeout time.Duration
+	// deadline is the most recent deadline that commands share, or nil.
+	deadline atomic.Pointer[sharedDeadline]
 
-	ctx                 context.Context // of all calls of the node
+	// ctx is the parent context of all calls to the node.
+	ctx                 context.Context
 	cancel              context.CancelFunc
 	closing             atomic.Bool
 	closeOnce           sync.Once
@@ -65,10 +69,10 @@ type Server struct {
 	}
 }
 
-// Listen serves db on addr, "host:port", in the background; port 0 picks one. The node need not
-// be ready yet. Close the server before the node.
+// Listen serves db on addr ("host:port") in the background. Port 0 selects a free port. The node need not be ready
+// yet. Close the server before closing the node.
 //
-// It fails with kvstore.ErrInvalid or kvstore.ErrListen.
+// Errors match kvstore.ErrInvalid or kvstore.ErrListen.
 func Listen(addr string, db *kvstore.DB, o *Options) (*Server, error) {
 	if db == nil {
 		return nil, invalidOptionError("the DB is nil")
@@ -113,11 +117,11 @@ func serve(listener net.Listener, db *kvstore.DB, o Options) *Server {
 	return s
 }
 
-// Addr is the address listened on.
+// Addr returns the address that the server listens on.
 func (s *Server) Addr() string { return s.listener.Addr().String() }
 
-// Close stops listening, gives pipelines that have begun to arrive a second to be answered, and ends
-// all connections. The node stays open. Close may be called again.
+// Close stops listening, waits up to a second to answer pipelines that have started to arrive, and closes all
+// connections. The node stays open. Close may be called more than once.
 func (s *Server) Close() (err error) {
 	s.closeOnce.Do(func() {
 		s.closing.Store(true)
@@ -176,8 +180,8 @@ func (s *Server) acceptLoop() {
 	}
 }
 
-// addConn adds c, and gives the connection that is one too many, if any. That is the oldest one
-// that has shown no credentials, so that strangers cannot lock clients out; else c itself.
+// addConn registers c. If that exceeds MaxConnections, it returns a connection to close. It prefers the oldest
+// unauthenticated connection, so that such connections cannot lock clients out, and otherwise returns c.
 func (s *Server) addConn(c *conn) (excess *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -201,16 +205,18 @@ func (s *Server) removeConn(c *conn) {
 	delete(s.mu.conns, c)
 }
 
-// Metrics tell what a Server has done since Listen.
+// Metrics describes a Server's activity since Listen.
 type Metrics struct {
-	// Commands were answered, Errors of them with an error. Redirects count among those.
+	// Commands counts the answered commands, and Errors counts the error replies. Redirects counts the MOVED
+	// replies, which are included in Errors.
 	Commands, Errors, Redirects int64
-	// Connections are open now. Rejected ones were beyond Options.MaxConnections.
+	// Connections is the number of open connections.
 	Connections int
-	Rejected    int64
+	// Rejected counts the connections that were closed because of Options.MaxConnections.
+	Rejected int64
 }
 
-// Metrics gives a snapshot. admin.Options.Metrics can pass it on to Prometheus.
+// Metrics returns a snapshot of the server's metrics. Use admin.Options.Metrics to export them to Prometheus.
 func (s *Server) Metrics() Metrics {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -3,18 +3,19 @@ package resp
 import "example.com/kvstore/contrib/resp/internal/script"
 
 const (
-	// maxWrongPasswords end a connection.
+	// maxWrongPasswords is the number of failed logins after which a connection is closed.
 	maxWrongPasswords = 10
-	// maxNameBytes bounds the name of a connection.
+	// maxNameBytes limits the length of the name set by CLIENT SETNAME.
 	maxNameBytes = 1 << 10
 )
 
-// A session is what a client has said about its connection.
+// A session holds the per-connection state that a client's commands set.
 type session struct {
-	resp3          bool
-	name           []byte
-	tx             transaction
-	quitting       bool // the present command is the last
+	resp3 bool
+	name  []byte
+	tx    transaction
+	// quitting is set if the connection closes after the current command.
+	quitting       bool
 	wrongPasswords int
 }
 
@@ -115,5 +116,5 @@ func selectDB(r *request) error {
 	return r.answer(statusOK)
 }
 
-// answerOK answers commands that ask for what is so anyway.
+// answerOK implements commands that are no-ops in kvstore, such as READONLY and ASKING.
 func answerOK(r *request) error { return r.answer(statusOK) }

@@ -13,8 +13,8 @@ import (
 func sadd(rs []*request) error { return changeSet(rs, true) }
 func srem(rs []*request) error { return changeSet(rs, false) }
 
-// changeSet adds or removes the elements of all requests. It looks at the set within the step that changes it,
-// so that the replies and the expiry are those of that moment.
+// changeSet adds or removes the elements of all requests. It reads and modifies the set in one atomic update, so
+// that the replies and the expiry are consistent with the write.
 func changeSet(rs []*request, add bool) error {
 	first := rs[0]
 	change := &setChange{requests: rs, add: add}
@@ -22,7 +22,8 @@ func changeSet(rs []*request, add bool) error {
 		return err
 	}
 	done, err := first.tryUpdateAtomically(first.key, change.edit)
-	// A step writes nothing above the size limit, but a set that a merge has made too large must be able to shrink.
+	// An atomic update cannot write a value above the size limit, but a set that a merge has made too large must be
+	// able to shrink.
 	tooLarge := !add && errors.Is(err, kvstore.ErrValueTooLarge) && kvstore.OutcomeOf(err) == kvstore.NotApplied
 	if !done || tooLarge {
 		err = change.readAndMutate()
@@ -36,7 +37,8 @@ func changeSet(rs []*request, add bool) error {
 	return nil
 }
 
-// repairMinorityWrites brings to a majority what the node's read level sees beyond one, since a step asks only a majority.
+// repairMinorityWrites reads the key if the node's read level can involve more than a majority of owners. The read
+// copies writes that only a minority has to a majority, which is all that an atomic update consults.
 func (r *request) repairMinorityWrites() error {
 	switch r.server.db.Settings().Read {
 	case kvstore.One, kvstore.LocalOne, kvstore.LocalQuorum, kvstore.Quorum, kvstore.Strong:
@@ -46,15 +48,16 @@ func (r *request) repairMinorityWrites() error {
 	return err
 }
 
-// A setChange is what the SADD or SREM commands of one turn do to their set.
+// A setChange is a group of SADD or SREM requests for one set that share a write.
 type setChange struct {
 	requests []*request
 	add      bool
-	counts   []int // the replies, by the last call of plan
+	// counts holds the reply to each request, as computed by the last call to plan.
+	counts []int
 }
 
-// plan counts the elements that each request changes in a set. It gives the mutation for all of them, and reports
-// whether that has to be made. An element that is there is added again, so that it survives a concurrent removal.
+// plan counts the elements that each request changes in set. It returns the combined mutation and whether it needs
+// to be written. Existing elements are added again, so that they survive a concurrent removal.
 func (c *setChange) plan(set value) (m crdt.Mutation, needed bool) {
 	var named []string
 	seen := map[string]bool{}
@@ -77,7 +80,7 @@ func (c *setChange) plan(set value) (m crdt.Mutation, needed bool) {
 	return crdt.Mutation{Kind: crdt.SetKind, Drop: named}, slices.Max(c.counts) > 0
 }
 
-// edit makes the change within a step.
+// edit applies the change inside an atomic update.
 func (c *setChange) edit(pending *pendingValue) error {
 	if _, err := asSet(pending.value); err != nil {
 		return errWrongType
@@ -89,14 +92,14 @@ func (c *setChange) edit(pending *pendingValue) error {
 	return pending.mutate(m)
 }
 
-// readAndMutate makes the change without a step. The set may change between the read and the mutation.
+// readAndMutate applies the change without Paxos. The set may change between the read and the mutation.
 func (c *setChange) readAndMutate() error {
 	r := c.requests[0]
 	r.releaseValueMemory()
 	before, err := r.loadForWrite(r.key)
 	_, typeErr := asSet(before)
 	if err == nil && c.add && !before.Expires.IsZero() && !before.exists() {
-		// To clients the key is new, so it must not expire with the empty set.
+		// Clients see the key as new, so it must not inherit the empty set's expiry.
 		err = r.deleteEmpty(before)
 	}
 	if err = cmp.Or(err, typeErr); err != nil {
@@ -108,17 +111,18 @@ func (c *setChange) readAndMutate() error {
 	}
 	after, err := r.mutate(r.key, m, asSet)
 	if err == nil && !after.exists() {
-		_ = r.deleteEmpty(after) // If this fails an empty set stays, which clients do not see.
+		// If the delete fails, an empty set remains, which Redis clients do not see.
+		_ = r.deleteEmpty(after)
 	}
 	return err
 }
 
-// deleteEmpty deletes an empty set, and nothing that was added since.
+// deleteEmpty deletes the empty set v. Elements that were added after v was read survive.
 func (r *request) deleteEmpty(v value) error {
 	return r.server.db.Delete(r.ctx, r.key, r.server.opts.Write, kvstore.Replaces(v.Version))
 }
 
-// asSet gives a set, which is empty if there is no value.
+// asSet returns v's set state, or ErrWrongType. A missing value counts as an empty set.
 func asSet(v value) (crdt.State, error) {
 	if v.Found() && v.state.Kind() != crdt.SetKind && !v.isPlaceholder() {
 		return crdt.State{}, kvstore.ErrWrongType
@@ -126,7 +130,7 @@ func asSet(v value) (crdt.State, error) {
 	return v.state, nil
 }
 
-// setReadCommand makes a command that reads one set.
+// setReadCommand returns a handler that reads one set and passes it to answer.
 func setReadCommand(answer func(*request, value) error) func(*request) error {
 	return func(r *request) error {
 		v, err := r.load(r.key, r.readLevel())
@@ -161,7 +165,7 @@ func smismember(r *request) error {
 	return r.answer(found)
 }
 
-// loadMembership reads a set in order to search it. A set without siblings is not decoded for that.
+// loadMembership reads a set and returns a membership test. It avoids decoding a set that has no siblings.
 func (r *request) loadMembership() (contains func(string) bool, err error) {
 	if r.pending != nil {
 		return membershipOf(r.pending.value)
@@ -183,7 +187,7 @@ func membershipOf(v value) (contains func(string) bool, err error) {
 	return v.contains, err
 }
 
-// sscan gives the whole set in one page, since it is read as a whole.
+// sscan implements SSCAN. It returns everything in one page, because the set is read as a whole anyway.
 func sscan(r *request, set value) error {
 	q, err := r.parseScanQuery(2)
 	if err != nil {
@@ -200,7 +204,8 @@ func sunion(r *request) error {
 		_, err := asSet(v)
 		for _, e := range v.elements() {
 			if !seen[e] {
-				e = strings.Clone(e) // or it might keep its whole set in memory
+				// Clone the element so that it does not keep its whole set in memory.
+				e = strings.Clone(e)
 				seen[e], all, bytes = true, append(all, e), bytes+len(e)+entryBytes
 			}
 		}
@@ -213,8 +218,7 @@ func sunion(r *request) error {
 	return r.answer(all)
 }
 
-// intersectOrDiffCommand gives SINTER, which keeps those elements of the first set that are in all others, or SDIFF,
-// which keeps those that are in none.
+// intersectOrDiffCommand returns the handler for SINTER if inOthers is set, and for SDIFF otherwise.
 func intersectOrDiffCommand(inOthers bool) func(*request) error {
 	return setReadCommand(func(r *request, first value) error {
 		kept := first.elements()

@@ -7,7 +7,7 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// A directListener gives sockets that are read as the node reads its own, without a word to Go's scheduler.
+// A directListener returns sockets whose reads bypass the Go scheduler, like the node's own sockets.
 type directListener struct{ net.Listener }
 
 func (l directListener) Accept() (net.Conn, error) {
@@ -25,7 +25,8 @@ type directSocket struct {
 
 func (s *directSocket) Read(b []byte) (int, error) { return s.reader.Read(b) }
 
-// directWriter gives the writer for a connection of Server.listener, or nil if it has only writes that may block.
+// directWriter returns a non-blocking writer for a connection accepted from Server.listener, or nil if the
+// connection does not support it.
 func directWriter(watched net.Conn) *bridge.SocketWriter {
 	return bridge.NewSocketWriter(watched.(interface{ NetConn() net.Conn }).NetConn())
 }

@@ -29,7 +29,8 @@ func (r *request) answerText(v value) error {
 	return err
 }
 
-// getBatch waits for no room. Where there is none the keys are read one by one.
+// getBatch executes several GETs with one GetMany. It does not wait for memory. If memory is short, it returns
+// false and the caller reads the keys one by one.
 func getBatch(rs []*request) bool {
 	first := rs[0]
 	keys, keyIndexes := distinctKeys(rs)
@@ -56,8 +57,9 @@ func getBatch(rs []*request) bool {
 	return fits
 }
 
-// distinctKeys gives each key of the requests once, and the place of each request's key among those. GetMany would
-// read a repeated key several times side by side, so a later GET could show an older value than an earlier one.
+// distinctKeys returns the requests' keys without duplicates, and the index of each request's key in that list.
+// GetMany would read a repeated key several times concurrently, so a later GET could return an older value than an
+// earlier GET.
 func distinctKeys(rs []*request) (keys []string, keyIndexes []int) {
 	keys = make([]string, 0, len(rs))
 	keyIndexes = make([]int, len(rs))
@@ -110,7 +112,8 @@ func mget(r *request) error {
 	r.reply = redcon.AppendArray(r.reply, len(r.args)-1)
 	return r.loadEach(r.stringArgsFrom(1), '*', func(v value) error {
 		text, err := v.text()
-		if err != nil && err != kvstore.ErrWrongType { // which is a null
+		if err != nil && err != kvstore.ErrWrongType {
+			// MGET returns a null for a value of the wrong type, so only other errors fail the command.
 			return err
 		}
 		err = r.reserveMultiKeyReply(r.replyBytes() + len(text))
@@ -121,11 +124,11 @@ func mget(r *request) error {
 	})
 }
 
-// An setArgs is what SET, SETEX or PSETEX asks for.
+// setArgs holds the parsed arguments of SET, SETEX or PSETEX.
 type setArgs struct {
 	data    []byte
 	expires time.Time
-	// The options of SET.
+	// These fields record which SET options were given.
 	keepTTL, nx, xx, get bool
 }
 
@@ -166,7 +169,7 @@ func (r *request) parseSetArgs() (a setArgs, err error) {
 	return a, cmp.Or(err, checkString(a.data))
 }
 
-// checkString refuses what would not be read back as it was written.
+// checkString rejects a string that is also a valid CRDT encoding, because it would not be read back as written.
 func checkString(data []byte) error {
 	if v := valueOf(kvstore.Item{Value: data}); v.state.Kind() != 0 {
 		return errorf("the value is kvstore's encoding of a %v, and would be read as one; put a byte in front of it", v.state.Kind())
@@ -216,7 +219,7 @@ func (r *request) applySet(a setArgs) error {
 	return err
 }
 
-// canBatch reports whether one Apply can carry out so many assignments.
+// canBatch reports whether one Apply can perform n SETs with the given total size.
 func (s *Server) canBatch(n, bytes int) bool {
 	return n <= kvstore.MaxBatch && bytes <= kvstore.MaxBatchBytes && !s.db.KeepsSiblings()
 }

@@ -10,25 +10,29 @@ import (
 	"example.com/kvstore"
 )
 
-// keyQueues lets the commands that read and change a key do so one after the other. All that wait
-// with the same command share one write, so a hot key takes a sync for each round of its clients,
-// not for each command. No connection has two turns at one key, so any order will do.
+// keyQueues serializes the read-modify-write commands on each key. Waiters with the same command share one write,
+// so a hot key costs one sync per group of clients instead of one per command. A connection has at most one waiter
+// per key, so waiters may run in any order.
 type keyQueues struct {
 	mu struct {
 		sync.Mutex
-		waiting map[string][]*keyWaiter // has a key while somebody changes it
+		// waiting has an entry, possibly empty, for each key that is being modified.
+		waiting map[string][]*keyWaiter
 	}
 }
 
-// A keyWaiter is a connection's next requests for one key, all with the same command.
+// A keyWaiter holds a connection's next requests for one key, all with the same command.
 type keyWaiter struct {
 	requests []*request
-	ctx      context.Context // that the requests came with
-	// lead has capacity 1. It gets the turns to carry out, or is closed by whoever has done that.
+	// ctx is the requests' original context.
+	ctx context.Context
+	// lead receives a group of waiters if this waiter must execute them. It is closed once this waiter's requests
+	// have been executed. It has capacity 1.
 	lead chan []*keyWaiter
 }
 
-// runInTurn returns when the requests have their replies, and not after their deadline.
+// runInTurn executes the requests once their key is free. It returns when they have their replies, and no later
+// than their deadline.
 func (q *keyQueues) runInTurn(rs []*request) {
 	key := rs[0].key
 	waiter := &keyWaiter{rs, rs[0].ctx, make(chan []*keyWaiter, 1)}
@@ -40,7 +44,8 @@ func (q *keyQueues) runInTurn(rs []*request) {
 	if group == nil {
 		return
 	}
-	// The write has the time of the turn that has least, so none takes effect after its client may have repeated it.
+	// The write uses the earliest deadline in the group, so that no command takes effect after its client may have
+	// resent it.
 	var all []*request
 	for _, g := range group {
 		all = append(all, g.requests...)
@@ -58,7 +63,7 @@ func (q *keyQueues) runInTurn(rs []*request) {
 	}
 }
 
-// waitForTurn gives the turns that mine is to carry out, or nil once its requests have their replies.
+// waitForTurn returns the group that waiter must execute, or nil once waiter's requests have their replies.
 func (q *keyQueues) waitForTurn(key string, waiter *keyWaiter) []*keyWaiter {
 	select {
 	case group := <-waiter.lead:
@@ -67,13 +72,15 @@ func (q *keyQueues) waitForTurn(key string, waiter *keyWaiter) []*keyWaiter {
 	}
 	withdrawn := q.removeWaiter(key, waiter)
 	if !withdrawn {
+		// The waiter has already been assigned to a group.
 		return <-waiter.lead
 	}
-	runCombined(waiter.requests) // The node refuses them at once, since their time is over.
+	// The deadline has passed, so the node rejects the requests immediately.
+	runCombined(waiter.requests)
 	return nil
 }
 
-// removeWaiter takes a turn out of the queue, and reports whether it was still there.
+// removeWaiter removes waiter from the key's queue and reports whether it was still queued.
 func (q *keyQueues) removeWaiter(key string, waiter *keyWaiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -89,7 +96,8 @@ func (w *keyWaiter) deadline() time.Time {
 	return deadline
 }
 
-// enqueueIfBusy reports whether the key is busy, so that mine has to wait.
+// enqueueIfBusy queues waiter and returns true if the key is busy. Otherwise it marks the key as busy and returns
+// false.
 func (q *keyQueues) enqueueIfBusy(key string, waiter *keyWaiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -101,9 +109,11 @@ func (q *keyQueues) enqueueIfBusy(key string, waiter *keyWaiter) bool {
 	return busy
 }
 
-// nextGroup takes the turn that has least time left, and those with its command and up to twice that time. The last write
-// took so long. Turns with hardly more time than that are passed over while others have far more. Otherwise, after a
-// stall, each write would fail for lack of time, and hold up the next until that had too little as well.
+// nextGroup dequeues the waiter with the least time left, and all waiters that have the same command and up to
+// twice as much time.
+//
+// It skips waiters with barely more time left than lastWriteTime while others have far more. Otherwise, after a
+// stall, each write would time out and delay the next write until that had too little time as well.
 func (q *keyQueues) nextGroup(key string, lastWriteTime time.Duration) (group []*keyWaiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -132,8 +142,8 @@ func (q *keyQueues) nextGroup(key string, lastWriteTime time.Duration) (group []
 	return group
 }
 
-// runCombined carries out requests in one write. If that is refused for what may be the fault of only
-// some, it tries each half.
+// runCombined executes the requests as one write. If the write is rejected for a reason that may apply to only some
+// requests, it retries each half separately.
 func runCombined(rs []*request) {
 	err := rs[0].cmd.runCombined(rs)
 	rs[0].releaseValueMemory()

@@ -12,23 +12,26 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// A value is what a key holds, as a Redis client sees it.
+// A value is a key's content as a Redis client sees it.
 type value struct {
 	kvstore.Item
-	state crdt.State // of no kind for a string
-	edits *setEdits  // are in neither the state nor the bytes yet; only a draft has any
-	// keyVersion is that of all siblings, also if the Item is only one of them.
+	// state is the decoded CRDT. Its kind is zero if the value is a string.
+	state crdt.State
+	// edits holds set changes that are not yet applied to state or Item.Value. Only a pendingValue has edits.
+	edits *setEdits
+	// keyVersion covers all siblings of the key, even if Item is only one of them.
 	keyVersion kvstore.Version
 }
 
 func valueOf(it kvstore.Item) value {
 	v := value{Item: it, keyVersion: it.Version}
 	if crdt.Encoded(it.Value) {
-		v.state, _ = crdt.Decode(it.Value) // what is malformed is a string
+		// A malformed encoding is treated as a string.
+		v.state, _ = crdt.Decode(it.Value)
 	}
-	// A SET that raced with a change or an EXPIRE wins, as if it had come last; the other way round
-	// it would have had no effect. It is a string that the counter or set has not seen, or among
-	// strings the plain put.
+	// A SET that raced with a CRDT mutation or an EXPIRE wins, as if it had come last. Otherwise the SET would have
+	// had no effect. Its sibling is the string that the counter or set has not seen or, if all siblings are
+	// strings, the plain put.
 	for _, s := range it.Siblings() {
 		dot := s.Version.Clock().Max()
 		plain := dot == it.Version.Clock().Past.Floor
@@ -39,19 +42,19 @@ func valueOf(it kvstore.Item) value {
 	return v
 }
 
-// exists reports whether there is a value. To Redis an empty set is none.
+// exists reports whether the key exists for Redis clients, to whom an empty set is a missing key.
 func (v *value) exists() bool {
 	return v.Found() && (v.state.Kind() != crdt.SetKind || v.setSize() > 0)
 }
 
-// isPlaceholder reports whether the value is the empty one that an Update leaves of an absent key.
-// Counters and sets take it for none.
+// isPlaceholder reports whether v is the empty value that an Update leaves on a missing key. Counters and sets
+// treat it as missing.
 func (v *value) isPlaceholder() bool {
 	seen := v.Version.Clock()
 	return len(v.Value) == 0 && !seen.Equal(bridge.PlainVersion(seen.Max()))
 }
 
-// typeName is the answer to TYPE.
+// typeName returns the reply to the TYPE command.
 func (v *value) typeName() string {
 	switch {
 	case !v.exists():
@@ -62,7 +65,7 @@ func (v *value) typeName() string {
 	return "string"
 }
 
-// text gives a string, the digits of a counter, or nil if there is no value.
+// text returns a string's bytes, a counter's decimal digits, or nil if the key does not exist.
 func (v *value) text() ([]byte, error) {
 	switch {
 	case !v.exists():
@@ -76,8 +79,8 @@ func (v *value) text() ([]byte, error) {
 	return strconv.AppendInt(nil, n, 10), err
 }
 
-// load reads a key, which need not have a value. That has room until releaseValueMemory, or the end of
-// the command.
+// load reads a key. A missing key is not an error. The value's memory stays reserved until releaseValueMemory is
+// called or the command ends.
 func (r *request) load(key string, level kvstore.Consistency) (value, error) {
 	if r.pending != nil {
 		return r.pending.value, nil
@@ -86,7 +89,7 @@ func (r *request) load(key string, level kvstore.Consistency) (value, error) {
 	return valueOf(it), err
 }
 
-// loadItem is the read of load at the node. It decodes nothing.
+// loadItem reads a key from the node without decoding its value. A missing key is not an error.
 func (r *request) loadItem(key string, level kvstore.Consistency) (kvstore.Item, error) {
 	it, err := r.server.db.Get(r.valueMemoryClaim(), key, level)
 	if errors.Is(err, kvstore.ErrNotFound) {
@@ -95,7 +98,8 @@ func (r *request) loadItem(key string, level kvstore.Consistency) (kvstore.Item,
 	return it, err
 }
 
-// loadForWrite is load for a command that goes on to write the key, and so must work wherever its write does.
+// loadForWrite reads a key that the command is about to write. The read works wherever a write at the server's
+// write level does.
 func (r *request) loadForWrite(key string) (value, error) {
 	if r.pending != nil {
 		return r.pending.value, nil
@@ -104,15 +108,17 @@ func (r *request) loadForWrite(key string) (value, error) {
 	return valueOf(it), err
 }
 
-// loadEach reads keys a window at a time, for a command that runs alone. What each keeps of a value
-// it has to gather. mark is the first byte of the reply.
+// loadEach reads keys in batches and passes every value to the callback. Only commands that run alone may use it.
+// The callback must call reserveMultiKeyReply for any data that it keeps. typeByte is the first byte of the reply.
 func (r *request) loadEach(keys []string, typeByte byte, each func(value) error) error {
 	if len(keys) == 0 {
 		return nil
 	}
-	r.releaseValueMemory() // nobody waits for room while holding some
+	// Never wait for memory while holding some, which could deadlock.
+	r.releaseValueMemory()
 	namesOneKeyAgain := len(keys) > 1 && !slices.ContainsFunc(keys, func(key string) bool { return key != keys[0] })
-	if r.pending != nil || namesOneKeyAgain { // A command on one key sees it at one moment.
+	if r.pending != nil || namesOneKeyAgain {
+		// Read a repeated key only once, so that the command sees a single version of it.
 		v, err := r.load(keys[0], r.readLevel())
 		for i := 0; i < len(keys) && err == nil; i++ {
 			err = each(v)

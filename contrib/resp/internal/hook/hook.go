@@ -1,4 +1,4 @@
-// Package hook gives the tests of this module what package resp does not export.
+// Package hook gives this module's tests access to unexported parts of package resp.
 package hook
 
 import (
@@ -8,5 +8,6 @@ import (
 	"example.com/kvstore"
 )
 
-// Serve is resp.Listen with default options on any listener, since a simulation cannot use sockets. Package resp sets it.
+// Serve is like resp.Listen with default options, but takes any listener, because simulations cannot use sockets.
+// Package resp sets it.
 var Serve func(net.Listener, *kvstore.DB) io.Closer

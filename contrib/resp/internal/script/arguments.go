@@ -2,8 +2,8 @@ package script
 
 import "math"
 
-// The methods of this file are for functions of the library. They count arguments from 1, and throw
-// the errors of Lua, whose texts a script can catch and compare.
+// Library functions use the methods in this file to read their arguments, which are numbered from 1. The error
+// messages match Lua's, because a script can catch and compare them.
 
 func (f *frame) arg(i int) any { return valueOrNil(f.args, i-1) }
 
@@ -63,7 +63,7 @@ func (f *frame) numberArg(i int) float64 {
 	return n
 }
 
-// intArg gives an int of C, which has the low 32 bits.
+// intArg returns argument i truncated to its low 32 bits, like a C int.
 func (f *frame) intArg(i int) int { return int(int32(truncate(f.numberArg(i)))) }
 
 func (f *frame) optionalIntArg(i, fallback int) int {
@@ -73,7 +73,7 @@ func (f *frame) optionalIntArg(i, fallback int) int {
 	return f.intArg(i)
 }
 
-// optionalPositionArg gives a position in s. A negative argument counts from the end.
+// optionalPositionArg returns argument i as a position in s. A negative argument counts from the end.
 func (f *frame) optionalPositionArg(i int, s string, fallback int) int {
 	n := int64(fallback)
 	if f.arg(i) != nil {
@@ -85,5 +85,5 @@ func (f *frame) optionalPositionArg(i int, s string, fallback int) int {
 	return int(min(max(n, 0), math.MaxInt32))
 }
 
-// results makes the list that a function of the library returns.
+// results builds the result list of a library function.
 func results(values ...any) []any { return values }

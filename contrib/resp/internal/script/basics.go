@@ -9,10 +9,10 @@ import (
 	"strings"
 )
 
-// nativeFunctions are functions of the library by their names.
+// nativeFunctions maps the names of Lua library functions to their Go implementations.
 type nativeFunctions map[string]func(*frame) []any
 
-// The library is read-only, as in Redis, so all runs share it.
+// The Lua library is read-only, as in Redis, so all script runs share it.
 var (
 	sharedGlobals   *table
 	stringMetatable *table
@@ -20,11 +20,11 @@ var (
 	ipairsIterator  *function
 )
 
-// unsupportedGlobals are those of Redis that scripts do not get here.
+// unsupportedGlobals lists the globals that Redis provides to scripts but this package does not.
 var unsupportedGlobals = strings.Fields("__redis__err__handler cmsgpack collectgarbage coroutine gcinfo getfenv load loadstring newproxy os setfenv struct")
 
-// withUnsupported adds the functions that only Redis has in a table of the library. They stop the script, which
-// would go another way than in Redis if it found nil there, or could catch their error.
+// withUnsupported returns a copy of n with stubs for the named functions, which only Redis implements. The stubs
+// stop the script. If it found nil instead, or could catch the error, it would take a different path than in Redis.
 func (n nativeFunctions) withUnsupported(table, names string) nativeFunctions {
 	all := maps.Clone(n)
 	for name := range strings.FieldsSeq(names) {
@@ -65,7 +65,7 @@ func (r *interpreter) newLibraryTable(functions nativeFunctions, values map[stri
 	return t
 }
 
-// initGlobals gives the run its globals.
+// initGlobals creates the table of globals, including KEYS and ARGV, and seeds math.random.
 func (r *interpreter) initGlobals(keys, args [][]byte) {
 	r.random, r.globals = rand.Uint64(), r.newTable(0, len(sharedGlobals.nodes))
 	for name, v := range r.entries(sharedGlobals, 0) {
@@ -143,7 +143,8 @@ var basicFunctions = nativeFunctions{
 			i += len(f.args)
 		}
 		f.checkArg(i >= 1, 1, "index out of range")
-		return slices.Clone(f.args[i:]) // or a few values would keep many in memory
+		// Clone the slice so that a few results do not keep all arguments in memory.
+		return slices.Clone(f.args[i:])
 	},
 	"setmetatable": func(f *frame) []any {
 		t := f.tableArg(1)
@@ -190,7 +191,8 @@ func luaError(f *frame) []any {
 		f.chargeSteps(1)
 		level -= 1 + blamed.tailCalls
 	}
-	if level < 1 { // that caller has left by a tail call
+	if level < 1 {
+		// The frame at the requested level was replaced by a tail call.
 		blamed = nil
 	}
 	f.throw(blamed.errorPrefix(), f.stringArg(1))

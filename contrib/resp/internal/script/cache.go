@@ -5,22 +5,24 @@ import (
 	"sync"
 )
 
-// maxCacheBytes bounds the memory of a Cache. That is enough for a thousand usual scripts.
+// maxCacheBytes limits the memory of a Cache. It is enough for a thousand typical scripts.
 const maxCacheBytes = 32 << 20
 
-// A Cache has the scripts that were used last. Its zero value is empty.
+// A Cache holds the most recently used scripts. The zero value is an empty cache.
 type Cache struct {
-	compiling sync.Mutex // so that new scripts take one processor at most
+	// compiling serializes compilation, so that new scripts use at most one CPU.
+	compiling sync.Mutex
 
 	mu struct {
 		sync.Mutex
 		bySHA map[string]*list.Element
-		lru   list.List // of *Script, the latest first
+		// lru holds *Script values, most recently used first.
+		lru   list.List
 		bytes int
 	}
 }
 
-// Load compiles a script, unless it has that already. Its error is an Error.
+// Load returns the cached script for source, compiling it if necessary. Any error has type Error.
 func (c *Cache) Load(source []byte) (*Script, error) {
 	if s := c.Find(shaOf(source)); s != nil {
 		return s, nil
@@ -48,7 +50,7 @@ func (c *Cache) Load(source []byte) (*Script, error) {
 	return s, nil
 }
 
-// Find gives the script with a SHA, or nil.
+// Find returns the script with the given SHA-1, or nil if it is not cached.
 func (c *Cache) Find(sha string) *Script {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -60,7 +62,7 @@ func (c *Cache) Find(sha string) *Script {
 	return e.Value.(*Script)
 }
 
-// Flush forgets all scripts.
+// Flush removes all scripts from the cache.
 func (c *Cache) Flush() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

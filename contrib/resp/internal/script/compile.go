@@ -8,48 +8,49 @@ import (
 )
 
 const (
-	// maxSourceBytes bounds a script.
+	// maxSourceBytes is the maximum size of a script's source.
 	maxSourceBytes = 64 << 10
-	// maxSyntaxLevels bounds the nesting of its syntax, and maxExpressionHeight that of the operators in an expression,
-	// where a + b + c counts too.
+	// maxSyntaxLevels limits how deeply blocks and expressions may nest.
 	maxSyntaxLevels, maxExpressionHeight = 198, 1000
-	// These bound the variables of a function, those that it uses of outer ones, and a list of
-	// expressions, as in Lua.
+	// maxLocals limits the local variables of a function, as in Lua.
 	maxLocals, maxUpvalues, maxListLength = 200, 60, 248
 
 	chunkName = "user_script"
 )
 
-// A Script is compiled, and may run any number of times at once.
+// A Script is a compiled Lua script. It is safe to run concurrently.
 type Script struct {
-	// SHA is the name by which clients call it.
+	// SHA is the hex-encoded SHA-1 of the source, which clients pass to EVALSHA.
 	SHA string
 
-	main        *prototype
-	memoryBytes int // about what it keeps in memory
+	main *prototype
+	// memoryBytes estimates the memory that the compiled script uses.
+	memoryBytes int
 }
 
-// A prototype is the code of a function.
+// A prototype is the compiled code of a Lua function, shared by all its closures.
 type prototype struct {
 	body        statement
 	parameters  []*variable
 	variadic    bool
 	usesVarargs bool
-	arg         *variable // has the further arguments as a table, unless the body uses "..."
-	upvalues    []upvalue
-	slots       int
-	depth       int // is what a call adds to run.depth
+	// arg is the implicit variable that holds the extra arguments as a table, unless the body uses "...".
+	arg      *variable
+	upvalues []upvalue
+	slots    int
+	// depth is the stack cost that a call of this function adds to interpreter.depth.
+	depth int
 }
 
-// A variable is a local one. Its slot in the frame has its value or, if an inner function shares it, an
-// *any. That is known only when its block has been compiled, so the code asks when it runs.
+// A variable is a Lua local variable. Its frame slot holds the value, or an *any if an inner function captures the
+// variable. Captures are only known once the whole block is compiled, so the code checks captured at run time.
 type variable struct {
 	name     string
 	slot     int
 	captured bool
 }
 
-// declare begins a new life of the variable.
+// declare creates a new instance of the variable in f. Existing closures keep the previous instance.
 func (v *variable) declare(f *frame, value any) {
 	if v.captured {
 		cell := value
@@ -66,35 +67,40 @@ func (v *variable) address(f *frame) *any {
 	return &f.slots[v.slot]
 }
 
-// An upvalue is a variable of an outer function. The function just outside has it in a slot, or else
-// among its own upvalues.
+// An upvalue is a variable captured from an outer function. The directly enclosing function holds it either in a
+// frame slot or as one of its own upvalues.
 type upvalue struct {
 	*variable
-	outerIndex int // is -1 for a slot
+	// outerIndex is the index among the enclosing function's upvalues, or -1 if the variable is local to that
+	// function.
+	outerIndex int
 }
 
-// A scope is a function while it is compiled.
+// A scope holds the compiler's state for the function being compiled.
 type scope struct {
 	*prototype
-	outer     *scope
-	locals    []*variable
-	loops     int
-	firstZero any // is the first constant that is 0 or -0, which Lua then takes for both
+	outer  *scope
+	locals []*variable
+	loops  int
+	// firstZero is the function's first constant that is 0 or -0. Lua uses that constant for all later zeros of
+	// either sign.
+	firstZero any
 }
 
-// A compiler parses a script and makes its code in the same pass.
+// A compiler parses a script and generates its code in a single pass.
 type compiler struct {
 	lexer
 	*scope
-	token    token
-	lastLine int // of the token before
+	token token
+	// lastLine is the line number of the previous token.
+	lastLine int
 	tokens   int
 	level    int
 }
 
 func shaOf(source []byte) string { return fmt.Sprintf("%x", sha1.Sum(source)) }
 
-// CheckSupported refuses a source that Redis may compile, but this package does not. Its error is an Error.
+// CheckSupported returns an Error for a script that Redis may accept but this package does not support.
 func CheckSupported(source []byte) error {
 	switch {
 	case len(source) > maxSourceBytes:
@@ -133,7 +139,7 @@ func (c *compiler) advance() (passed token) {
 	return passed
 }
 
-// accept passes over the token if it is of a kind.
+// accept consumes the current token if it has the given kind, and reports whether it did.
 func (c *compiler) accept(kind string) bool {
 	if c.token.kind != kind {
 		return false
@@ -161,7 +167,7 @@ func (c *compiler) enterLevel() {
 
 func (c *compiler) leaveLevel() { c.level-- }
 
-// addLocals makes variables visible from here on.
+// addLocals declares local variables, which are visible to the code compiled after this call.
 func (c *compiler) addLocals(names ...string) (added []*variable) {
 	for _, name := range names {
 		v := &variable{name: name, slot: len(c.locals)}
@@ -175,8 +181,8 @@ func (c *compiler) addLocals(names ...string) (added []*variable) {
 
 func (c *compiler) dropLocals(kept int) { c.locals = c.locals[:kept] }
 
-// resolveVariable gives the variable of a name, or nil for a global. If it belongs to an outer function, index is
-// its place among the upvalues, and otherwise -1.
+// resolveVariable returns the variable with the given name, or nil for a global. If the variable belongs to an
+// outer function, it is captured and index is its upvalue index. Otherwise index is -1.
 func (s *scope) resolveVariable(name string) (v *variable, index int) {
 	if s == nil {
 		return nil, -1
@@ -197,7 +203,7 @@ func (s *scope) resolveVariable(name string) (v *variable, index int) {
 	return v, slices.Index(s.upvalues, upvalue{v, outer})
 }
 
-// compileFunction compiles parameters and a body. names has self for a method.
+// compileFunction compiles a parameter list and a function body. For a method, names contains "self".
 func (c *compiler) compileFunction(names ...string) expression {
 	p := &prototype{}
 	c.scope = &scope{prototype: p, outer: c.scope}

@@ -1,28 +1,29 @@
-// Package script runs the Lua scripts of Redis clients within limits. A script sees its keys, its
-// arguments and the commands that it is given: no file, process or network, and no earlier run.
+// Package script runs the Lua scripts of Redis clients with limited time and memory. A script can access only its
+// keys, its arguments and the commands that the caller provides. It cannot access files, processes, the network or
+// the state of an earlier run.
 //
-// It is an interpreter of Lua 5.1 that gives the answers of Redis 7.0, also where the language leaves
-// them open, as for the order of a table's keys. The text is compiled in one pass into Go closures, which
-// count their steps and pay before they allocate. What cannot be done as in Redis stops the script in
-// a way that pcall does not catch, so that it never goes on with another value.
+// The package is a Lua 5.1 interpreter that returns the same results as Redis 7.0, even where the language leaves
+// them unspecified, such as the order of a table's keys. The source is compiled in one pass into Go closures, which
+// count their steps and account for memory before they allocate it. Any operation that cannot behave as in Redis
+// stops the script with an error that pcall cannot catch, so a script never continues with a different value.
 //
 // A value is nil, a bool, a float64, a string, a *table, a *function or null.
 //
-//	lexer.go        from text to tokens
-//	compile.go      functions and their variables
-//	statements.go   statements
-//	expressions.go  expressions
-//	run.go          one run, its limits, calls and errors
-//	operators.go    what operators do to values
-//	table.go        Lua's table
-//	number.go       numbers from and to text
-//	arguments.go    what the functions of the library take
-//	basics.go       the globals
-//	lists.go        the table table
-//	math.go         the tables math and bit
+//	lexer.go        the tokenizer
+//	compile.go      compilation of functions and variables
+//	statements.go   compilation of statements
+//	expressions.go  compilation of expressions
+//	run.go          the interpreter state, limits, calls and errors
+//	operators.go    operators and metamethods
+//	table.go        the Lua table type
+//	number.go       parsing and formatting of numbers
+//	arguments.go    argument checks for library functions
+//	basics.go       global variables and functions
+//	lists.go        the table library
+//	math.go         the math and bit libraries
 //	powers.go       powers and logarithms
-//	strings.go      the table string; format.go and pattern.go have its two languages
-//	json.go         the table cjson
-//	redis.go        the table redis, and replies
-//	cache.go        scripts by their SHA-1
+//	strings.go      the string library, with string.format in format.go and patterns in pattern.go
+//	json.go         the cjson library
+//	redis.go        the redis library and reply conversion
+//	cache.go        the cache of compiled scripts
 package script

@@ -6,27 +6,37 @@ import (
 	"math/bits"
 )
 
-// An expression is compiled code, with what the code around it must know.
+// An expression is a compiled Lua expression, with the metadata needed to compile the enclosing code.
 type expression struct {
-	value  func(*frame) any
-	values func(*frame) []any // of a call or "...", which may have any number
+	value func(*frame) any
+	// values evaluates a call or "...", which can yield any number of values. It is nil for other expressions.
+	values func(*frame) []any
 	height int
-	site   *sourceRef // names it in errors
+	// site names the expression in error messages.
+	site *sourceRef
 
-	local    *variable         // if it is one
-	address  func(*frame) *any // of a local variable or an upvalue
-	operands *[2]expression    // are the table and the key of a field
+	// local is set if the expression is a local variable.
+	local *variable
+	// address is set if the expression is a local variable or an upvalue. It returns a pointer to the value.
+	address func(*frame) *any
+	// operands holds the table and the key if the expression is a table access.
+	operands *[2]expression
 
-	callee   func(*frame) (called any, args []any) // of a call
+	// callee is set if the expression is a call. It evaluates the function and the arguments.
+	callee   func(*frame) (called any, args []any)
 	callSite *sourceRef
 
-	literal         any  // is the value of a constant
-	concatEndLine   int  // is the last line of a concatenation
-	endsInFirstZero bool // of its function
+	// literal is the value of the expression if it is a constant.
+	literal any
+	// concatEndLine is the last source line of the expression if it is a concatenation.
+	concatEndLine int
+	// endsInFirstZero is set if the expression ends with its function's first zero constant. See scope.firstZero.
+	endsInFirstZero bool
 }
 
-// reloadOperand gives an operand again that was worked out before others. Lua does not copy one that is a local
-// variable, so in a + f() it sees what f assigns to a. v is nil for other operands.
+// reloadOperand returns the current value of an operand that was evaluated earlier. Lua does not copy an operand
+// that is a local variable, so a + f() sees the value that f assigns to a. For all other operands v is nil, and the
+// result is earlier.
 func (v *variable) reloadOperand(f *frame, earlier any) any {
 	if v == nil {
 		return earlier
@@ -38,7 +48,7 @@ func constant(v any) expression {
 	return expression{value: func(*frame) any { return v }, literal: v}
 }
 
-// newCompoundExpression makes an expression that has others as its parts.
+// newCompoundExpression returns an expression with the given subexpressions, and enforces the nesting limit.
 func (c *compiler) newCompoundExpression(value func(*frame) any, parts ...expression) expression {
 	e := expression{value: value}
 	for _, part := range parts {
@@ -49,7 +59,8 @@ func (c *compiler) newCompoundExpression(value func(*frame) any, parts ...expres
 	return e
 }
 
-// internZeroConstant is for an expression that will not be folded into a larger constant.
+// internZeroConstant mimics Lua's constant table, in which 0 and -0 share one entry per function. Call it once e
+// can no longer be folded into a larger constant.
 func (c *compiler) internZeroConstant(e expression) expression {
 	if e.literal != 0.0 {
 		return e
@@ -62,7 +73,8 @@ func (c *compiler) internZeroConstant(e expression) expression {
 	return constant(c.firstZero)
 }
 
-// asCondition is for an expression of which only the truth counts. Lua keeps no constant for that.
+// asCondition records that e is used only for its truth value. Lua adds no entry to its constant table for such an
+// expression.
 func (c *compiler) asCondition(e expression) expression {
 	if e.endsInFirstZero {
 		c.firstZero = nil
@@ -77,14 +89,16 @@ func (c *compiler) compileExpression() expression {
 func (c *compiler) compileExpressionList() (all []expression) {
 	for more := true; more; more = c.accept(",") {
 		all = append(all, c.compileExpression())
-		all[len(all)-1].height += len(all) / 8 // for the values that wait meanwhile
+		// Account for the earlier values, which stay on the stack while this expression is evaluated.
+		all[len(all)-1].height += len(all) / 8
 	}
 	c.require(len(all) <= maxListLength, "function or expression too complex")
 	c.newCompoundExpression(nil, all...)
 	return all
 }
 
-// listEvaluator gives code for the values of a list, of whose expressions only the last may have several.
+// listEvaluator returns a function that evaluates an expression list. Only the last expression can yield multiple
+// values.
 func listEvaluator(list []expression) func(*frame) []any {
 	var single []func(*frame) any
 	var last func(*frame) []any
@@ -111,7 +125,7 @@ func listEvaluator(list []expression) func(*frame) []any {
 	}
 }
 
-// priorities tell how strongly an operator binds to its left and to its right.
+// priorities holds the left and right precedence of each binary operator.
 var priorities = map[string][2]int{
 	"or": {1, 1}, "and": {2, 2}, "<": {3, 3}, ">": {3, 3}, "<=": {3, 3}, ">=": {3, 3}, "==": {3, 3}, "~=": {3, 3},
 	"..": {5, 4}, "+": {6, 6}, "-": {6, 6}, "*": {7, 7}, "/": {7, 7}, "%": {7, 7}, "^": {10, 9},
@@ -119,7 +133,7 @@ var priorities = map[string][2]int{
 
 const unaryPriority = 8
 
-// compileSubexpression compiles an expression as far as its operators bind more strongly than limit.
+// compileSubexpression compiles an expression up to the first operator whose precedence does not exceed limit.
 func (c *compiler) compileSubexpression(limit int) (e expression) {
 	c.enterLevel()
 	defer c.leaveLevel()
@@ -196,6 +210,7 @@ func (c *compiler) compileBinary(op string, a, b expression) expression {
 	if o := arithmetic[op]; o != nil {
 		x, xIsNumber := a.literal.(float64)
 		y, yIsNumber := b.literal.(float64)
+		// Fold constants. Like Lua, leave division by zero and NaN results to run time.
 		if xIsNumber && yIsNumber && !(y == 0 && op == "/") {
 			if n := o.apply(x, y); !math.IsNaN(n) {
 				return constant(n)
@@ -206,7 +221,7 @@ func (c *compiler) compileBinary(op string, a, b expression) expression {
 	return c.newBinaryExpression(a, b, apply)
 }
 
-// newBinaryExpression makes an expression that applies a function to two others.
+// newBinaryExpression returns an expression that evaluates a and b and passes their values to apply.
 func (c *compiler) newBinaryExpression(a, b expression, apply func(r *interpreter, x, y any) any) expression {
 	right, left, local, line := c.internZeroConstant(b).value, c.internZeroConstant(a).value, a.local, c.lastLine
 	return c.newCompoundExpression(func(f *frame) any {
@@ -217,7 +232,7 @@ func (c *compiler) newBinaryExpression(a, b expression, apply func(r *interprete
 	}, a, b)
 }
 
-// compileConcatenation compiles a whole chain, so that it makes one string.
+// compileConcatenation compiles a whole chain of ".." operators, so that it builds no intermediate strings.
 func (c *compiler) compileConcatenation(first expression) expression {
 	parts := []expression{first}
 	sites := []*sourceRef{first.site}
@@ -229,7 +244,7 @@ func (c *compiler) compileConcatenation(first expression) expression {
 		sites = append(sites, e.site)
 	}
 	c.require(c.level+len(parts) <= maxSyntaxLevels, "chunk has too many syntax levels")
-	// Lua makes one operation of a .. (b .. c), on the line of the inner one.
+	// Lua treats a .. (b .. c) as one operation, and reports errors at the line of the inner concatenation.
 	values := listEvaluator(parts)
 	line := cmp.Or(parts[len(parts)-1].concatEndLine, c.lastLine)
 	e := c.newCompoundExpression(func(f *frame) any {
@@ -272,7 +287,7 @@ func (c *compiler) compileSimpleExpression() expression {
 	return c.compileSuffixedExpression()
 }
 
-// compileSuffixedExpression compiles a name or brackets, and the fields and calls that follow.
+// compileSuffixedExpression compiles a name or parenthesized expression, followed by any field accesses and calls.
 func (c *compiler) compileSuffixedExpression() (e expression) {
 	if c.accept("(") {
 		e = c.compileSubexpression(0)
@@ -333,7 +348,7 @@ func (c *compiler) compileIndex(object, key expression) expression {
 	return e
 }
 
-// compileCall compiles the arguments of a call of e, or of its method if that has a name.
+// compileCall compiles a call of e, or of e's method if method is not empty.
 func (c *compiler) compileCall(e expression, method string) expression {
 	from := &sourceRef{kind: "method", name: method, line: c.token.line}
 	var list []expression
@@ -380,15 +395,16 @@ func (c *compiler) compileCall(e expression, method string) expression {
 	return made
 }
 
-// constructorBatchSize is how many elements of a constructor Lua stores at once. That decides which stays of an
-// element and a field with the same key.
+// constructorBatchSize is the number of list elements that Lua stores at once in a table constructor. It determines
+// which value wins when a list element and an explicit field have the same key.
 const constructorBatchSize = 50
 
 func (c *compiler) compileTableConstructor() expression {
 	type item struct {
 		key, value func(*frame) any
-		local      *variable // is the key, if that is one
-		line       int
+		// local is set if the key is a local variable.
+		local *variable
+		line  int
 	}
 	var items []item
 	var parts []expression
@@ -447,7 +463,8 @@ func (c *compiler) compileTableConstructor() expression {
 	}, parts...)
 }
 
-// atFieldName looks one token ahead. Lua then counts a name to the line of that token.
+// atFieldName reports whether the next tokens are a name and "=". As in Lua, the lookahead gives the name the line
+// number of the token after it.
 func (c *compiler) atFieldName() bool {
 	if c.token.kind != nameToken {
 		return false
@@ -458,7 +475,8 @@ func (c *compiler) atFieldName() bool {
 	return next.kind == "="
 }
 
-// roundedSize rounds up to the four significant bits in which Lua keeps the sizes of a constructor.
+// roundedSize rounds n up to four significant bits, the precision with which Lua stores the sizes of a table
+// constructor.
 func roundedSize(n int) int {
 	unit := 1 << max(bits.Len(uint(n))-4, 0)
 	return (n + unit - 1) / unit * unit

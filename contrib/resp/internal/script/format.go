@@ -8,7 +8,8 @@ import (
 
 var quoter = strings.NewReplacer(`"`, `\"`, `\`, `\\`, "\n", "\\\n", "\r", `\r`, "\x00", `\000`)
 
-// stringFormat is string.format. Package fmt would count characters for bytes, and has other rules for flags.
+// stringFormat implements string.format. It avoids package fmt, which counts runes instead of bytes and treats
+// flags differently.
 func stringFormat(f *frame) []any {
 	rest := f.stringArg(1)
 	b := stringBuilder{run: f.interpreter}
@@ -39,17 +40,19 @@ func stringFormat(f *frame) []any {
 	}
 }
 
-// addReplaced goes piece by piece, so that it makes little before it pays.
+// addReplaced appends s with replacer applied. It works in small chunks, so that little is allocated before the
+// memory limit is checked.
 func (b *stringBuilder) addReplaced(replacer *strings.Replacer, s string) {
 	for ; s != ""; s = s[min(len(s), 1<<10):] {
 		b.add(replacer.Replace(s[:min(len(s), 1<<10)]))
 	}
 }
 
-// A formatDirective is what follows a % for printf of C.
+// A formatDirective is a parsed C printf conversion, such as %-5.2f.
 type formatDirective struct {
-	flags            string
-	width, precision int // the latter is -1 if there is none
+	flags string
+	// precision is -1 if the directive does not specify it.
+	width, precision int
 	verb             byte
 }
 
@@ -126,7 +129,7 @@ func (d formatDirective) sign(negative bool) string {
 	return ""
 }
 
-// padToPrecision gives a whole number as many digits as the precision asks for.
+// padToPrecision pads an integer with leading zeros to the directive's precision.
 func (d formatDirective) padToPrecision(digits string) string {
 	if d.precision == 0 && digits == "0" {
 		return ""
@@ -167,7 +170,8 @@ func (d formatDirective) formatFloat(n float64) string {
 		return formatNumber(n, 0)
 	case !d.hasFlag("#"):
 		return strconv.FormatFloat(n, verb, precision, 64)
-	case verb == 'g': // which then keeps its zeros
+	case verb == 'g':
+		// With the # flag, %g keeps trailing zeros.
 		verb = 'e'
 		precision = max(precision, 1) - 1
 		_, after, _ := strings.Cut(strconv.FormatFloat(n, verb, precision, 64), "e")

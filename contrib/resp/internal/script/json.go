@@ -9,10 +9,10 @@ import (
 	"unicode/utf8"
 )
 
-// maxNesting bounds the tables within each other in JSON, as in Redis, and in a reply.
+// maxNesting limits how deeply tables may nest in JSON, as in Redis, and in a script's reply.
 const maxNesting = 1000
 
-// jsonSettings are the functions of Redis that change how the others work.
+// jsonSettings lists the cjson configuration functions, which Redis supports but this package does not.
 const jsonSettings = "new decode_invalid_numbers decode_max_depth encode_invalid_numbers encode_keep_buffer encode_max_depth encode_number_precision encode_sparse_array"
 
 var jsonFunctions = nativeFunctions{
@@ -83,7 +83,7 @@ func (e *encoder) encodeNumber(n float64) {
 	e.out.add(toString(n))
 }
 
-// arrayLength is 0 unless all keys are whole numbers from 1 on.
+// arrayLength returns the largest key of t if all keys are positive integers, and 0 otherwise.
 func (e *encoder) arrayLength(t *table) int {
 	last, count := 0.0, 0.0
 	for key := range e.entries(t, 0) {
@@ -133,13 +133,15 @@ func (e *encoder) encodeObject(t *table, depth int) {
 	e.out.add("}")
 }
 
-// A decoder reads JSON as cjson does, which leaves bytes as they are and takes all numbers of C.
+// A decoder parses JSON like cjson, which does not validate UTF-8 and accepts any number that C can parse.
 type decoder struct {
 	*frame
-	text       string
-	start, end int    // of the token
-	kind       string // is cjson's name for the token, or for what is wrong with it
-	scalar     any
+	text string
+	// start and end are the offsets of the current token in text.
+	start, end int
+	// kind is cjson's name for the current token, or its error text if the token is invalid.
+	kind   string
+	scalar any
 }
 
 var jsonPunctuation = [256]string{0: "T_END", '{': "T_OBJ_BEGIN", '}': "T_OBJ_END", '[': "T_ARR_BEGIN", ']': "T_ARR_END", ',': "T_COMMA", ':': "T_COLON"}
@@ -253,7 +255,8 @@ func (d *decoder) scanString() {
 	}
 }
 
-// parseUnicodeEscape reads one \u escape, or two that are a pair of surrogates. The length is 0 for bad ones.
+// parseUnicodeEscape parses one \u escape, or two that form a surrogate pair. It returns length 0 for an invalid
+// escape.
 func parseUnicodeEscape(s string) (c rune, length int) {
 	const width = len(`\u0000`)
 	unit := func(s string) rune {

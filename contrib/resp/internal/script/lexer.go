@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// The kind of a keyword or a sign is its text. These are the other kinds.
+// These are the token kinds other than keywords and punctuation, which use their own text as their kind.
 const (
 	nameToken   = "<name>"
 	numberToken = "<number>"
@@ -19,11 +19,13 @@ var keywords = strings.Fields("and break do else elseif end false for function i
 
 type token struct {
 	kind string
-	text string // of a string, without quotes and escapes
-	line int    // on which it ends
+	// text is the token's text. For a string literal, the quotes are removed and escapes are decoded.
+	text string
+	// line is the source line on which the token ends.
+	line int
 }
 
-// A syntaxError is what the lexer and the compiler panic with.
+// A syntaxError is the panic value with which the lexer and the compiler reject a script.
 type syntaxError string
 
 type lexer struct {
@@ -40,7 +42,7 @@ func isLetter(c byte) bool   { return c|0x20-'a' < 26 || c == '_' }
 func isSpace(c byte) bool    { return c == ' ' || c-'\t' <= '\r'-'\t' }
 func isNameByte(c byte) bool { return isLetter(c) || isDigit(c) }
 
-// skipWhile gives the first place from i on whose byte is not of a class.
+// skipWhile returns the index of the first byte at or after i that does not match, or len(s).
 func skipWhile(s string, i int, matches func(byte) bool) int {
 	for i < len(s) && matches(s[i]) {
 		i++
@@ -48,7 +50,7 @@ func skipWhile(s string, i int, matches func(byte) bool) int {
 	return i
 }
 
-// byteAt gives 0 beyond the end of s.
+// byteAt returns s[i], or 0 if i is past the end of s.
 func byteAt(s string, i int) byte {
 	if i < len(s) {
 		return s[i]
@@ -62,7 +64,7 @@ func (l *lexer) take(n int) (taken string) {
 	return taken
 }
 
-// takeByte takes any of the four ends of a line as one \n.
+// takeByte consumes and returns the next byte. It returns each line ending (\n, \r, \r\n or \n\r) as a single \n.
 func (l *lexer) takeByte() byte {
 	c := l.take(1)[0]
 	if c != '\n' && c != '\r' {

@@ -101,8 +101,8 @@ func tableRemove(f *frame) []any {
 	return results(removed)
 }
 
-// A sorter is quicksort with the median of three. It is not stable, so it has to compare and swap just
-// as Lua does to leave equal elements in the same order.
+// A sorter implements table.sort as a median-of-three quicksort. The sort is not stable, so it must compare and
+// swap exactly as Lua does to leave equal elements in the same order.
 type sorter struct {
 	*frame
 	list  *table
@@ -126,7 +126,7 @@ func (s sorter) swap(i, j int) {
 	s.set(s.list, float64(j), a)
 }
 
-// swapIfUnordered swaps two elements that are out of order, and reports whether they were.
+// swapIfUnordered swaps elements i and j if they are out of order, and reports whether it did.
 func (s sorter) swapIfUnordered(i, j int) bool {
 	wrong := s.sortsBefore(s.element(j), s.element(i))
 	if wrong {
@@ -148,7 +148,7 @@ func (s sorter) sort(low, high int) {
 		if high-low == 2 {
 			return
 		}
-		// The smaller part comes first, which also bounds the recursion.
+		// Recurse into the smaller partition, which limits the recursion depth.
 		if i := s.partition(low, middle, high); i-low < high-i {
 			s.sort(low, i-1)
 			low = i + 1
@@ -159,7 +159,7 @@ func (s sorter) sort(low, high int) {
 	}
 }
 
-// partition gives the place to which it has brought the middle element.
+// partition partitions the range around its middle element and returns that element's final index.
 func (s sorter) partition(low, middle, high int) int {
 	pivot := s.element(middle)
 	s.swap(middle, high-1)

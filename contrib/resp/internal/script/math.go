@@ -59,7 +59,8 @@ func wrapUnary(apply func(float64) float64) func(*frame) []any {
 
 func wrapBinary(apply func(x, y float64) float64) func(*frame) []any {
 	return func(f *frame) []any {
-		y := f.numberArg(2) // Redis complains of this one first
+		// Redis reports an invalid second argument before an invalid first argument.
+		y := f.numberArg(2)
 		return results(apply(f.numberArg(1), y))
 	}
 }
@@ -71,12 +72,13 @@ func withPreciseMathCost(native func(*frame) []any) func(*frame) []any {
 	}
 }
 
-// sqrtOneMinusSquare is √(1 - x²). Go's Asin and Acos lose half of their digits near 1, which distances on a globe need.
+// sqrtOneMinusSquare returns √(1 - x²), from which asin and acos are computed. Go's Asin and Acos lose half of
+// their digits near 1, and great-circle distances need those digits.
 func sqrtOneMinusSquare(x float64) float64 { return math.Sqrt((1 - x) * (1 + x)) }
 
 func remainder(x, y float64) float64 { return fixNaNSign(math.Mod(x, y), x, y) }
 
-// fixNaNSign gives a result that is not a number the sign that it has in Redis, since tostring shows that.
+// fixNaNSign gives a NaN result the sign that it would have in Redis, because tostring shows the sign.
 func fixNaNSign(result float64, operands ...float64) float64 {
 	if !math.IsNaN(result) {
 		return result
@@ -101,7 +103,8 @@ func minMaxFunction(beats func(x, best float64) bool) func(*frame) []any {
 	}
 }
 
-// mathRandom has the generator lrand48 of POSIX, so that a seed gives the numbers of Redis.
+// mathRandom implements math.random with the POSIX lrand48 generator, so that a seed produces the same sequence as
+// in Redis.
 func mathRandom(f *frame) []any {
 	f.random = (f.random*0x5deece66d + 0xb) % (1 << 48)
 	x := float64(f.random>>17%math.MaxInt32) / math.MaxInt32
@@ -147,7 +150,8 @@ var bitFunctions = nativeFunctions{
 	},
 }
 
-// bitsArg rounds an argument to 32 bits. The sum has them at the end of its mantissa.
+// bitsArg returns argument i rounded to a 32-bit integer. Adding 2⁵² + 2⁵¹ moves the integer into the low bits of
+// the mantissa.
 func (f *frame) bitsArg(i int) uint32 {
 	return uint32(math.Float64bits(f.numberArg(i) + (1<<52 + 1<<51)))
 }

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// formatNumber is %g of C.
+// formatNumber formats n like C's %g with the given number of significant digits.
 func formatNumber(n float64, digits int) string {
 	var s string
 	switch {
@@ -23,7 +23,7 @@ func formatNumber(n float64, digits int) string {
 	return s
 }
 
-// parseNumber reads a string that has a number and blanks around it.
+// parseNumber parses a string that contains only a number and optional surrounding white space.
 func parseNumber(s string) (n float64, ok bool) {
 	s = truncateAtNUL(s)
 	s = s[skipWhile(s, 0, isSpace):]
@@ -39,7 +39,8 @@ func hasPrefixFold(s, prefix string) bool {
 	return len(s) >= len(prefix) && strings.EqualFold(s[:len(prefix)], prefix)
 }
 
-// parseNumberPrefix reads the number with which s begins, as strtod of C does. Its length is 0 if there is none.
+// parseNumberPrefix parses the number at the start of s, like C's strtod. It returns length 0 if there is no
+// number.
 func parseNumberPrefix(s string) (n float64, length int) {
 	start, sign := 0, 1.0
 	if isSign(byteAt(s, 0)) {
@@ -72,7 +73,8 @@ func parseUnsignedPrefix(s string) (n float64, length int) {
 		start = 2
 		digit = isHexDigit
 		mark = 'p'
-		suffix = "p0" // Go wants an exponent there
+		// strconv.ParseFloat requires an exponent in a hexadecimal number.
+		suffix = "p0"
 	}
 	end := skipWhile(s, start, digit)
 	if byteAt(s, end) == '.' {
@@ -90,11 +92,12 @@ func parseUnsignedPrefix(s string) (n float64, length int) {
 			suffix = ""
 		}
 	}
-	n, _ = strconv.ParseFloat(s[:end]+suffix, 64) // what is too large is infinite
+	// On overflow ParseFloat returns infinity, like strtod.
+	n, _ = strconv.ParseFloat(s[:end]+suffix, 64)
 	return n, end
 }
 
-// parseInBase is strtoul of C for a whole string, by which -1 is 2⁶⁴ - 1.
+// parseInBase parses all of s like C's strtoul, so "-1" yields 2⁶⁴ - 1.
 func parseInBase(s string, base int) (n float64, ok bool) {
 	s = strings.Trim(truncateAtNUL(s), " \t\n\v\f\r")
 	negative := byteAt(s, 0) == '-'
@@ -109,14 +112,15 @@ func parseInBase(s string, base int) (n float64, ok bool) {
 	}) < len(s) {
 		return 0, false
 	}
-	whole, err := strconv.ParseUint(s, base, 64) // what is too large is the largest
+	// On overflow ParseUint returns the maximum value, like strtoul.
+	whole, err := strconv.ParseUint(s, base, 64)
 	if negative && err == nil {
 		whole = -whole
 	}
 	return float64(whole), true
 }
 
-// truncate converts a number as Redis does on x86-64, where all that do not fit become the least.
+// truncate converts n to an integer like Redis on x86-64, where every out-of-range value becomes math.MinInt64.
 func truncate(n float64) int64 {
 	if !(math.Abs(n) < 1<<63) {
 		return math.MinInt64

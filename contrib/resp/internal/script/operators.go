@@ -9,7 +9,7 @@ import (
 // null is the value cjson.null.
 type null struct{}
 
-// maxMetatableChain bounds the metatables through which a key is sought.
+// maxMetatableChain limits the number of __index or __newindex tables that one table access follows.
 const maxMetatableChain = 100
 
 func isTruthy(v any) bool {
@@ -35,7 +35,7 @@ func typeOf(v any) string {
 	return "userdata"
 }
 
-// toString is what tostring makes of a value without a metatable.
+// toString formats v like Lua's tostring, ignoring metatables.
 func toString(v any) string {
 	switch v := v.(type) {
 	case nil:
@@ -54,7 +54,7 @@ func toString(v any) string {
 	return fmt.Sprint(v)
 }
 
-// isStringOrNumber reports whether a value counts as a string.
+// isStringOrNumber reports whether Lua accepts v where it expects a string.
 func isStringOrNumber(v any) bool {
 	switch v.(type) {
 	case string, float64:
@@ -63,7 +63,7 @@ func isStringOrNumber(v any) bool {
 	return false
 }
 
-// truncateAtNUL is what the functions of C see of a string.
+// truncateAtNUL returns s up to its first zero byte, which is all that a C function would see.
 func truncateAtNUL(s string) string {
 	s, _, _ = strings.Cut(s, "\x00")
 	return s
@@ -88,7 +88,7 @@ func metatableOf(v any) *table {
 	return nil
 }
 
-// metamethod gives a field of a value's metatable.
+// metamethod returns the named field of v's metatable, or nil.
 func (r *interpreter) metamethod(v, name any) any {
 	if meta := metatableOf(v); meta != nil {
 		return r.get(meta, name)
@@ -96,7 +96,7 @@ func (r *interpreter) metamethod(v, name any) any {
 	return nil
 }
 
-// callBinaryMetamethod leaves an operator to the metatable of one of its operands.
+// callBinaryMetamethod calls the named metamethod of a, or else of b. ok is false if neither has it.
 func (r *interpreter) callBinaryMetamethod(name, a, b any) (result any, ok bool) {
 	handler := r.metamethod(a, name)
 	if handler == nil {
@@ -115,7 +115,7 @@ func (r *interpreter) raiseOperandError(verb string, v any, from *sourceRef) {
 	r.raise("attempt to %s a %s value", verb, typeOf(v))
 }
 
-// index is object[key].
+// index evaluates object[key], following __index metamethods.
 func (r *interpreter) index(object, key any, from *sourceRef) any {
 	for range maxMetatableChain {
 		t, isTable := object.(*table)
@@ -141,7 +141,7 @@ func (r *interpreter) index(object, key any, from *sourceRef) any {
 	return nil
 }
 
-// assign is object[key] = value.
+// assign performs object[key] = value, following __newindex metamethods.
 func (r *interpreter) assign(object, key, value any, from *sourceRef) {
 	for range maxMetatableChain {
 		t, isTable := object.(*table)
@@ -175,10 +175,11 @@ func (r *interpreter) length(v any, from *sourceRef) any {
 	return nil
 }
 
-// An arithmeticOperator is one of arithmetic.
+// An arithmeticOperator describes a Lua operator such as + or ^.
 type arithmeticOperator struct {
 	metamethod any
-	extraSteps int // beyond the first
+	// extraSteps is the operator's cost in addition to the one step that every operator is charged.
+	extraSteps int
 	apply      func(x, y float64) float64
 }
 
@@ -210,7 +211,8 @@ func (r *interpreter) applyArithmetic(o *arithmeticOperator, a, b any, aSite, bS
 	return result
 }
 
-// concatenate joins values from the right, as many at once as are strings. It overwrites all.
+// concatenate joins the values from right to left, handling each run of strings and numbers at once. It overwrites
+// the slice.
 func (r *interpreter) concatenate(all []any, sites []*sourceRef) any {
 	for len(all) > 1 {
 		first := len(all)
@@ -247,7 +249,7 @@ var comparisons = map[string]func(r *interpreter, a, b any) any{
 	">=": func(r *interpreter, a, b any) any { return r.less(b, a, true) },
 }
 
-// rawEqual is equality without metatables.
+// rawEqual reports whether a equals b, ignoring metatables.
 func (r *interpreter) rawEqual(a, b any) bool {
 	if x, ok := a.(string); ok {
 		y, ok := b.(string)
@@ -294,7 +296,8 @@ func (r *interpreter) less(a, b any, orEqual bool) bool {
 	return false
 }
 
-// compareByMetamethod leaves a comparison to a function that both metatables have.
+// compareByMetamethod compares two tables with the named metamethod. ok is false unless both have the same
+// metamethod.
 func (r *interpreter) compareByMetamethod(name, a, b any) (holds, ok bool) {
 	if _, isTable := a.(*table); !isTable {
 		return false, false

@@ -4,21 +4,22 @@ import "strings"
 
 const (
 	maxCaptures = 32
-	// maxMatchDepth bounds the repetitions and captures of a pattern, for each of which it recurses.
+	// maxMatchDepth limits the matcher's recursion, which grows with each repetition and capture in a pattern.
 	maxMatchDepth = 200
 )
 
-// A matcher looks for a pattern of Lua by backtracking, and counts each try as a step.
+// A matcher searches for a Lua pattern by backtracking. Each attempt counts towards the script's step limit.
 type matcher struct {
 	*frame
 	text, pattern string
 	anchored      bool
 
-	start, end int // of the match
+	// start and end are the offsets of the match in text.
+	start, end int
 	captures   []capture
 }
 
-// A capture is a part of the text. Its end may be one of the two values below.
+// A capture is a captured range of the text. Its end is an offset, unfinishedCapture or positionCapture.
 type capture struct{ start, end int }
 
 const (
@@ -40,7 +41,7 @@ func (m *matcher) search(from int) bool {
 	return false
 }
 
-// captureValues gives the captures, or the whole match if there are none.
+// captureValues returns the captures, or the whole match if there are none.
 func (m *matcher) captureValues() []any {
 	all := make([]any, max(len(m.captures), 1))
 	for i := range all {
@@ -63,7 +64,7 @@ func (m *matcher) captureValue(i int) any {
 	return m.text[m.captures[i].start:m.captures[i].end]
 }
 
-// match reports whether p matches the text at a place, and sets m.end if so.
+// match reports whether the pattern p matches the text at the given offset, and sets m.end if it does.
 func (m *matcher) match(at int, p string, depth int) bool {
 	if depth > maxMatchDepth {
 		m.stop(limitError("a pattern is too complex"))
@@ -154,7 +155,8 @@ func (m *matcher) closeCapture(at int, rest string, depth int) bool {
 	return false
 }
 
-// matchBackReference matches what capture i has. Like the next two it gives the place after that, or -1.
+// matchBackReference matches the text of capture i. Like matchBalanced and matchFrontier, it returns the offset
+// after the match, or -1.
 func (m *matcher) matchBackReference(at, i int) int {
 	if i < 0 || i >= len(m.captures) || m.captures[i].end == unfinishedCapture {
 		m.raiseAtCaller("invalid capture index")
@@ -209,7 +211,7 @@ func (m *matcher) matchFrontier(at int, p string) (next int, rest string) {
 	return at, rest
 }
 
-// cutClass splits off what stands for one character.
+// cutClass splits p after its first character class, such as "a", "%d" or "[a-z]".
 func (m *matcher) cutClass(p string) (class, rest string) {
 	n := 1
 	switch p[0] {
@@ -235,7 +237,7 @@ func (m *matcher) cutClass(p string) (class, rest string) {
 	return p[:n], p[n:]
 }
 
-// matchesClassAt reports whether the text has a character of the class at a place.
+// matchesClassAt reports whether the byte at the given offset belongs to class.
 func (m *matcher) matchesClassAt(at int, class string) bool {
 	m.chargeSteps(1 + len(class)/8)
 	if at >= len(m.text) {
@@ -273,11 +275,12 @@ func inSet(c byte, set string) bool {
 	return negated
 }
 
-// classRanges has the first and the last character of each range.
+// classRanges maps a class letter, such as the d of %d, to its byte ranges. Each range is a pair of first and last
+// byte.
 var classRanges = [256]string{'a': "azAZ", 'c': "\x00\x1f\x7f\x7f", 'd': "09", 'l': "az", 'p': "!/:@[`{~", 's': "\t\r  ", 'u': "AZ",
 	'w': "azAZ09", 'x': "afAF09", 'z': "\x00\x00"}
 
-// inClass reports whether c matches % and a character.
+// inClass reports whether c matches the pattern item %name, such as %d. An upper-case letter negates the class.
 func inClass(c, name byte) bool {
 	negated := name-'A' < 26
 	ranges := classRanges[name]

@@ -2,14 +2,14 @@ package script
 
 import "math"
 
-// The powers and logarithms of Go's library are often off in the last bits, where those of C are not:
-// its logarithm of 1000 is below 3. The functions of this file work with twice the bits and round once.
+// Go's powers and logarithms are often inexact in the last bits where C's are not. For example, Go's decimal
+// logarithm of 1000 is less than 3. The functions in this file compute with twice the precision and round once.
 
-// preciseMathSteps is what one of them counts.
+// preciseMathSteps is the number of steps charged for an expensive math function, such as a power or logarithm.
 const preciseMathSteps = 20
 
-// A doubleDouble number is the sum of two, of which the first is that sum rounded (Dekker, "A floating-point
-// technique for extending the available precision").
+// A doubleDouble is an extended-precision number, stored as the sum high + low, where high is the rounded sum
+// (Dekker, "A floating-point technique for extending the available precision").
 type doubleDouble struct{ high, low float64 }
 
 var ln2 = doubleDouble{math.Ln2, 2.3190468138462996e-17}
@@ -35,7 +35,7 @@ func (a doubleDouble) dividedBy(b doubleDouble) doubleDouble {
 	return exactSum(quotient, a.plus(b.times(doubleDouble{high: -quotient})).high/b.high)
 }
 
-// exp takes out a power of two, and sums Taylor's series for the rest.
+// exp returns e to the power a. It factors out a power of two and sums the Taylor series for the remainder.
 func (a doubleDouble) exp() float64 {
 	twos := math.Round(a.high / math.Ln2)
 	rest := a.plus(ln2.times(doubleDouble{high: -twos}))
@@ -46,7 +46,8 @@ func (a doubleDouble) exp() float64 {
 	return math.Ldexp(sum.high, int(twos))
 }
 
-// preciseLog takes out a power of two, and sums the series of 2 artanh((x-1)/(x+1)) for the rest.
+// preciseLog returns the natural logarithm of x. It factors out a power of two and sums the series of 2
+// artanh((x-1)/(x+1)) for the remainder.
 func preciseLog(x float64) doubleDouble {
 	x, twos := math.Frexp(x)
 	if x < math.Sqrt2/2 {
@@ -61,7 +62,6 @@ func preciseLog(x float64) doubleDouble {
 	return sum.times(z).plus(ln2.times(doubleDouble{high: float64(twos)}))
 }
 
-// isFiniteNonZero reports whether a number is finite and not 0.
 func isFiniteNonZero(x float64) bool { return x != 0 && math.Abs(x) <= math.MaxFloat64 }
 
 func power(x, y float64) float64 {
@@ -69,7 +69,8 @@ func power(x, y float64) float64 {
 	switch {
 	case !isFiniteNonZero(rough) || !isFiniteNonZero(x) || !isFiniteNonZero(y) || math.Abs(x) == 1:
 		return fixNaNSign(rough, x, y)
-	case x == math.Trunc(x) && y == math.Trunc(y) && y > 0 && math.Abs(rough) < 1<<53: // which is exact
+	case x == math.Trunc(x) && y == math.Trunc(y) && y > 0 && math.Abs(rough) < 1<<53:
+		// math.Pow is exact for integer results below 2⁵³.
 		return rough
 	}
 	return math.Copysign(preciseLog(math.Abs(x)).times(doubleDouble{high: y}).exp(), rough)
@@ -89,8 +90,8 @@ func logarithm(x float64) float64 {
 	return preciseLog(x).high
 }
 
-// decimalLogarithm rounds where C's does, which is not always to the nearest. It has the logarithm of 2 in
-// two parts, of which the first is short enough for an exact product.
+// decimalLogarithm returns log10(x) with the same rounding as C, which is not always to the nearest value. It
+// splits log10(2) into two parts, and the high part has few enough bits to multiply exactly.
 func decimalLogarithm(x float64) float64 {
 	if x < 0 || !isFiniteNonZero(x) {
 		return math.Log(x)

@@ -5,39 +5,39 @@ import (
 	"strings"
 )
 
-// The replies that Go has no type for.
+// These types represent the Redis replies that have no natural Go type.
 type (
 	// A Status is a reply such as OK.
 	Status string
-	// An Error is a reply whose first word is a code.
+	// An Error is an error reply. Its first word is the error code.
 	Error string
-	// A Map has keys and values in turn.
+	// A Map is a map reply, stored as alternating keys and values.
 	Map []any
-	// A Set is a list without an order.
+	// A Set is an unordered collection reply.
 	Set []any
-	// A Double is the text of a number that need not be whole.
+	// A Double is a floating-point reply in text form.
 	Double string
-	// A BigNumber is the text of a whole number of any size.
+	// A BigNumber is an arbitrary-precision integer reply in text form.
 	BigNumber string
-	// A Verbatim is a text behind three bytes for its format and a colon.
+	// A Verbatim is a verbatim string reply: a three-byte format, a colon and the text.
 	Verbatim string
 )
 
 func (e Error) Error() string { return string(e) }
 
-// maxErrorBytes bounds what an Error repeats of a script's failure.
+// maxErrorBytes limits how much of a script's error message is included in an Error.
 const maxErrorBytes = 1 << 10
 
-// retryCodes make clients send a command again, or a whole transaction.
+// retryCodes are the error codes that make clients resend a command or a whole transaction.
 var retryCodes = []string{"TRYAGAIN", "MOVED", "ASK", "LOADING", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "NOSCRIPT", "NOREPLICAS"}
 
-// failureReply makes an Error of why a script has failed, and where.
+// failureReply builds an Error from the reason and the location of a script's failure.
 func failureReply(reason, where string) Error {
 	return errorReply(reason[:min(len(reason), maxErrorBytes)] + where)
 }
 
-// errorReply makes an Error of any text. The script may have written, so no client must take that for
-// a reason to run it again.
+// errorReply converts arbitrary text to an Error. It disguises codes that would make a client retry, because the
+// script may already have written.
 func errorReply(text string) Error {
 	begins := func(code string) bool { return strings.HasPrefix(text, code) }
 	if slices.ContainsFunc(retryCodes, begins) || begins("ERR max ") {
@@ -48,7 +48,7 @@ func errorReply(text string) Error {
 
 var oneLine = strings.NewReplacer("\r", " ", "\n", " ")
 
-// RedisVersion is the version whose replies the server gives. Clients and scripts choose their commands by it.
+// RedisVersion is the Redis version that the server emulates. Clients and scripts use it to choose their commands.
 const RedisVersion = "7.0.0"
 
 var redisConstants = map[string]any{
@@ -113,7 +113,7 @@ func replyConstructor(reply func(f *frame, text string) any) func(*frame) []any 
 	}
 }
 
-// runRedisCommand carries out the command in the arguments.
+// runRedisCommand executes the command given by the arguments of redis.call or redis.pcall.
 func runRedisCommand(f *frame) (reply any, failed bool) {
 	if len(f.args) == 0 {
 		return f.newTaggedTable("err", "ERR Please specify at least one argument for this redis lib call"), true
@@ -135,7 +135,8 @@ func runRedisCommand(f *frame) (reply any, failed bool) {
 	if err != nil {
 		f.stop(err)
 	}
-	f.checkLimits() // a command may take any time
+	// A command can take arbitrarily long, so check the deadline now.
+	f.checkLimits()
 	_, failed = reply.(Error)
 	return f.toLua(reply), failed
 }
@@ -170,7 +171,8 @@ func (r *interpreter) toLua(reply any) any {
 	return false
 }
 
-// toReply pays for a value as often as it occurs, since it is sent that often.
+// toReply converts a Lua value to a reply. It charges memory for every occurrence of a shared value, because each
+// occurrence is sent.
 func (r *interpreter) toReply(v any, depth int) any {
 	r.chargeMemory(1, slotBytes)
 	switch v := v.(type) {
@@ -199,14 +201,15 @@ func (r *interpreter) toReply(v any, depth int) any {
 	return nil
 }
 
-// stringField gives a field that is a string, and pays for it.
+// stringField returns the named field of t if it is a string, and charges its length to the memory limit.
 func (r *interpreter) stringField(t *table, name string) (text string, ok bool) {
 	text, ok = r.get(t, name).(string)
 	r.chargeMemory(len(text), 1)
 	return text, ok
 }
 
-// taggedReply gives the reply for a table with a field that names its type, and nil for a list.
+// taggedReply converts a table whose field names a reply type, such as {ok = ...} or {err = ...}. It returns nil
+// for any other table.
 func (r *interpreter) taggedReply(t *table, depth int) any {
 	if text, ok := r.stringField(t, "err"); ok {
 		return errorReply(truncateAtNUL(text))

@@ -6,37 +6,43 @@ import (
 	"strings"
 )
 
-// Limits of one run.
+// These limits apply to each run of a script.
 const (
-	// maxSteps counts statements and operators, and the work of library functions in the same coin.
+	// maxSteps limits the statements and operators that a script executes. The work of library functions also
+	// counts as steps.
 	maxSteps = 5_000_000
-	// maxBytes bounds the strings, tables and functions that are made, also those that have become garbage.
+	// maxBytes limits the total size of the strings, tables and functions that a script allocates, including
+	// garbage.
 	maxBytes = 32 << 20
-	// maxDepth bounds the stack. A call counts the levels of its function's syntax, and its values.
+	// maxDepth limits the stack. The cost of a call depends on the function's syntactic nesting and its number of
+	// values.
 	maxDepth = 30_000
-	// maxNestedCalls bounds the calls within each other that pcall, other functions of the library and
-	// metatables make. It is just below the bound of Redis.
+	// maxNestedCalls limits the nesting of calls made by pcall, other library functions and metamethods. It is just
+	// below Redis's limit.
 	maxNestedCalls = 190
-	// maxResults bounds the arguments and results of a function of the library, as in Redis.
+	// maxResults limits the arguments plus results of a library function, as in Redis.
 	maxResults = 8000
 
-	// stepsPerCheck is how often a run looks at its context.
+	// stepsPerCheck is the number of steps between checks of the step limit and the context.
 	stepsPerCheck = 1 << 10
 )
 
-// What things take, with the values that they keep alive.
+// These are the sizes charged to the memory limit. They include the values that each object keeps alive.
 const (
-	objectBytes = 128 // a table or a function
-	entryBytes  = 80  // a place among the keys of a table
-	slotBytes   = 32  // a place in its array
+	// objectBytes is the size of a table or function.
+	objectBytes = 128
+	// entryBytes is the size of a node in a table's hash part.
+	entryBytes = 80
+	// slotBytes is the size of a slot in a table's array part.
+	slotBytes = 32
 )
 
-// A limitError says why a script cannot go on. It stops the script, which cannot catch it.
+// A limitError stops a script that exceeds a limit or uses an unsupported feature. The script cannot catch it.
 type limitError string
 
 func (l limitError) Error() string { return string(l) }
 
-// Stop gives the error with which a Command stops the script as a limit does.
+// Stop returns an error that a Command can return to stop the script as if it had exceeded a limit.
 func Stop(reason string) error { return limitError(reason) }
 
 var (
@@ -46,11 +52,11 @@ var (
 
 const errDepth limitError = "stack overflow"
 
-// A Command carries out what a script asks for with redis.call, and gives a reply. Its error stops
-// the script, which cannot catch it.
+// A Command executes a script's redis.call and returns the reply. A non-nil error stops the script, which cannot
+// catch it.
 type Command func(args [][]byte) (reply any, err error)
 
-// A interpreter is a script that is running.
+// An interpreter holds the state of one run of a script.
 type interpreter struct {
 	ctx     context.Context
 	command Command
@@ -63,7 +69,8 @@ type interpreter struct {
 	stopped                                  error
 }
 
-// A function is one of the library, or code with the variables that it shares.
+// A function is a Lua function value: either a native library function, or compiled code with its captured
+// variables.
 type function struct {
 	native func(*frame) []any
 	*prototype
@@ -71,35 +78,40 @@ type function struct {
 	id    uint32
 }
 
-// A sourceRef is how the script names a value, which errors repeat. That of a call has its line.
+// A sourceRef describes how the source refers to a value, such as "local 'x'", for error messages. For a call it
+// also holds the line number.
 type sourceRef struct {
 	kind, name string
 	line       int
 }
 
-// A frame is a call that has not returned. Lists of arguments and results are shared, and never changed.
+// A frame is an active function call. Argument and result slices are shared between frames and must not be
+// modified.
 type frame struct {
 	*interpreter
-	caller    *frame
-	function  *function
-	callSite  *sourceRef // is nil if the library or a metatable has made the call
-	tailCalls int        // counts the callers that have left by a tail call
-	args      []any      // of a script's function, only those behind its parameters
-	slots     []any
-	line      int
-	results   []any
-	tailCall  *function // is to be called with results
+	caller   *frame
+	function *function
+	// callSite is nil for metamethod calls and for calls made by a library function.
+	callSite *sourceRef
+	// tailCalls counts the functions in this frame that were replaced by a tail call.
+	tailCalls int
+	// args holds the arguments. For a Lua function it holds only the extra arguments after the named parameters.
+	args    []any
+	slots   []any
+	line    int
+	results []any
+	// tailCall, if set, is called next in this frame, with results as its arguments.
+	tailCall *function
 }
 
-// thrownError is what an error of Lua panics with.
+// A thrownError is the panic value of a Lua error, which pcall can catch.
 type thrownError struct{ value any }
 
-// Run runs the script and gives its reply: nil, an int64, a string, one of this package's types for
-// replies, or a []any of those. A script that fails has an Error as its reply, and what it has done
-// until then stands.
+// Run runs the script and returns its reply: nil, an int64, a string, one of this package's reply types, or a []any
+// of these. If the script raises an error, the reply is an Error and the script's earlier writes remain valid.
 //
-// An error means that it was stopped, by a limit, by ctx or by command. The caller then drops what it
-// has done. That of a limit or of ctx is an Error.
+// A non-nil err means that a limit, ctx or command stopped the script, and the caller must discard its writes. If
+// the cause was a limit or ctx, err has type Error.
 func (s *Script) Run(ctx context.Context, keys, args [][]byte, command Command) (reply any, err error) {
 	r := &interpreter{ctx: ctx, command: command}
 	defer func() {
@@ -113,7 +125,8 @@ func (s *Script) Run(ctx context.Context, keys, args [][]byte, command Command) 
 			reply = failureReply(describeThrown(t.value), s.errorLocation(r))
 		} else if reason, ok := err.(limitError); ok {
 			err = failureReply("ERR the script was stopped and has changed nothing: "+string(reason)+";", s.errorLocation(r))
-		} else if err == nil { // a fault of this package must not end the process
+		} else if err == nil {
+			// A bug in this package must not crash the process.
 			err = failureReply(fmt.Sprint("ERR the script was stopped and has changed nothing: ", p, ";"), s.errorLocation(r))
 		}
 	}()
@@ -121,7 +134,7 @@ func (s *Script) Run(ctx context.Context, keys, args [][]byte, command Command) 
 	return r.toReply(valueOrNil(r.call(&function{prototype: s.main}), 0), 0), nil
 }
 
-// errorLocation names the script and the line at which it has ended.
+// errorLocation returns the suffix of an error message, which names the script and the line at which it stopped.
 func (s *Script) errorLocation(r *interpreter) string {
 	for f := r.top; f != nil; f = f.caller {
 		if f.line > 0 {
@@ -131,7 +144,7 @@ func (s *Script) errorLocation(r *interpreter) string {
 	return " script: " + s.SHA
 }
 
-// describeThrown counts no steps, since the run is over.
+// describeThrown returns the message for an uncaught Lua error. It charges no steps, because the script has ended.
 func describeThrown(v any) string {
 	t, ok := v.(*table)
 	if !ok {
@@ -145,13 +158,13 @@ func describeThrown(v any) string {
 	return "ERR unknown error"
 }
 
-// stop ends the script.
+// stop aborts the script with an error that pcall cannot catch.
 func (r *interpreter) stop(err error) {
 	r.stopped = err
 	panic(err)
 }
 
-// chargeSteps counts n steps.
+// chargeSteps counts n steps towards the step limit, and periodically checks the limit and the deadline.
 func (r *interpreter) chargeSteps(n int) {
 	r.steps += n
 	if r.steps >= r.nextCheckAt {
@@ -169,16 +182,16 @@ func (r *interpreter) checkLimits() {
 	r.nextCheckAt = r.steps + stepsPerCheck
 }
 
-// chargeStepAt counts an operator on a line.
+// chargeStepAt records the current source line and charges one step.
 func (f *frame) chargeStepAt(line int) {
 	f.line = line
 	f.chargeSteps(1)
 }
 
-// chargeScan counts a pass over so many bytes.
+// chargeScan charges the steps for scanning the given number of bytes.
 func (r *interpreter) chargeScan(bytes int) { r.chargeSteps(1 + bytes/64) }
 
-// chargeMemory must precede the allocation of n things of a size.
+// chargeMemory counts n objects of the given size towards the memory limit. Call it before allocating them.
 func (r *interpreter) chargeMemory(n, size int) {
 	if n > 0 && size > 0 && n > (maxBytes-r.bytes)/size {
 		r.stop(errMemory)
@@ -186,13 +199,13 @@ func (r *interpreter) chargeMemory(n, size int) {
 	r.bytes += max(n, 0) * size
 }
 
-// newID gives what stands for the address of a table or function.
+// newID returns an identifier that is used instead of the memory address of a table or function.
 func (r *interpreter) newID() uint32 {
 	r.lastID++
 	return r.lastID
 }
 
-// errorPrefix begins the text of an error in f.
+// errorPrefix returns the "user_script:line: " prefix for an error in f, or "" if f is not a Lua function.
 func (f *frame) errorPrefix() string {
 	if f == nil || f.function.native != nil {
 		return ""
@@ -200,12 +213,12 @@ func (f *frame) errorPrefix() string {
 	return fmt.Sprintf("%s:%d: ", chunkName, f.line)
 }
 
-// raise throws an error of the function that is running.
+// raise throws a Lua error at the current line of the running function.
 func (r *interpreter) raise(format string, args ...any) {
 	r.throw(r.top.errorPrefix(), fmt.Sprintf(format, args...))
 }
 
-// raiseAtCaller throws an error of a function of the library, for which its caller is to blame.
+// raiseAtCaller throws a Lua error from a library function, and attributes it to the caller's line.
 func (f *frame) raiseAtCaller(format string, args ...any) {
 	f.throw(f.caller.errorPrefix(), fmt.Sprintf(format, args...))
 }
@@ -215,7 +228,7 @@ func (r *interpreter) throw(position, text string) {
 	panic(thrownError{position + text})
 }
 
-// protectedCall is call, and catches an error.
+// protectedCall calls a value and catches any Lua error, like pcall.
 func (r *interpreter) protectedCall(called any, args ...any) (results []any, caught *thrownError) {
 	top := r.top
 	depth := r.depth
@@ -241,7 +254,7 @@ func (r *interpreter) protectedCall(called any, args ...any) (results []any, cau
 	return results, nil
 }
 
-// call calls a value for the library or a metatable.
+// call calls a value on behalf of a library function, or as a metamethod.
 func (r *interpreter) call(called any, args ...any) []any {
 	r.nested++
 	if r.nested > maxNestedCalls {
@@ -296,7 +309,8 @@ func (f *frame) execute(p *prototype) {
 	p.body(f)
 }
 
-// resolveCallable gives the function that a call of a value runs, and its arguments.
+// resolveCallable returns the function and arguments for calling a value. If the value is not a function, it uses
+// the __call metamethod.
 func (r *interpreter) resolveCallable(from *sourceRef, called any, args []any) (*function, []any) {
 	if f, ok := called.(*function); ok {
 		return f, args
@@ -308,7 +322,7 @@ func (r *interpreter) resolveCallable(from *sourceRef, called any, args []any) (
 	return f, append([]any{called}, args...)
 }
 
-// valueOrNil gives nil beyond the end of a list.
+// valueOrNil returns values[i], or nil if i is past the end.
 func valueOrNil(values []any, i int) any {
 	if i < len(values) {
 		return values[i]
@@ -316,7 +330,7 @@ func valueOrNil(values []any, i int) any {
 	return nil
 }
 
-// A stringBuilder makes a string, and pays for it.
+// A stringBuilder builds a string and charges its size to the script's memory limit.
 type stringBuilder struct {
 	run *interpreter
 	b   strings.Builder
@@ -324,7 +338,8 @@ type stringBuilder struct {
 
 func (b *stringBuilder) add(s string) {
 	b.run.chargeMemory(len(s), 1)
-	b.b.Grow(len(s)) // which doubles, and so leaves less garbage
+	// Grow doubles the capacity, which leaves less garbage than append would.
+	b.b.Grow(len(s))
 	b.b.WriteString(s)
 }
 

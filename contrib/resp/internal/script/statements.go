@@ -2,7 +2,7 @@ package script
 
 import "slices"
 
-// A statement is compiled code, which tells how to go on.
+// A statement is a compiled Lua statement. Its result says where execution continues.
 type statement func(*frame) controlFlow
 
 type controlFlow int
@@ -13,7 +13,7 @@ const (
 	flowReturn
 )
 
-// afterLoop is the flow behind a loop whose body has ended it.
+// afterLoop returns the control flow after a loop has ended. The loop consumes a break, but propagates a return.
 func (flow controlFlow) afterLoop() controlFlow {
 	if flow == flowBreak {
 		return flowNext
@@ -30,7 +30,7 @@ func (c *compiler) compileBlock() statement {
 	return c.compileStatements()
 }
 
-// compileStatements compiles a block, and leaves its variables visible.
+// compileStatements compiles a block but leaves its local variables in scope.
 func (c *compiler) compileStatements() statement {
 	c.enterLevel()
 	defer c.leaveLevel()
@@ -208,7 +208,7 @@ func (c *compiler) compileNumericFor(name string) statement {
 		}
 		limit := numbers[1]
 		step := numbers[2]
-		// Lua begins one step before the first value, which may round it.
+		// Lua subtracts the step from the initial value and adds it again, which may round the value.
 		for i := numbers[0] - step + step; (step > 0 && i <= limit) || (!(step > 0) && limit <= i); i += step {
 			counter.declare(f, i)
 			if flow := body(f); flow != flowNext {
@@ -286,12 +286,14 @@ func (c *compiler) compileReturn() statement {
 	}
 }
 
-// compileAssignment works out the tables and keys on the left, then the values, and assigns from right to left.
-// A table or key in a local variable is read only then, unless the statement has changed it by that time.
+// compileAssignment compiles an assignment. The code evaluates the tables and keys on the left, then the values,
+// and assigns from right to left. A table or key in a local variable is read at the moment of assignment, unless
+// the same statement has already assigned to that variable.
 func (c *compiler) compileAssignment(targets, list []expression) statement {
 	c.require(len(targets) <= maxSyntaxLevels, "too many variables in assignment")
 	c.depth = max(c.depth, c.level+len(targets))
-	var operands []expression // has the table and the key of each target
+	// operands holds the table and the key of each target.
+	var operands []expression
 	for i, t := range targets {
 		c.require(t.address != nil || t.operands != nil, "syntax error")
 		if t.operands == nil {
@@ -313,7 +315,8 @@ func (c *compiler) compileAssignment(targets, list []expression) statement {
 			early = append(early, operands[i].value(f))
 		}
 		all := values(f)
-		if len(all) > len(targets) { // the rest must not stay in memory while a metatable's function runs
+		if len(all) > len(targets) {
+			// Drop the surplus values, so that they do not stay in memory while a metamethod runs.
 			all = slices.Clone(all[:len(targets)])
 		}
 		f.line = line

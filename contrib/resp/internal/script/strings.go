@@ -20,6 +20,7 @@ var stringFunctions = nativeFunctions{
 	"reverse": byteTransformFunction(slices.Reverse),
 	"sub": func(f *frame) []any {
 		s := f.stringArg(1)
+		// The start position is required, so raise an error if it is missing.
 		f.numberArg(2)
 		return results(substring(s, f.optionalPositionArg(2, s, 1), f.optionalPositionArg(3, s, -1)))
 	},
@@ -71,7 +72,7 @@ func byteTransformFunction(edit func([]byte)) func(*frame) []any {
 	}
 }
 
-// caseConverter changes the case of ASCII's letters.
+// caseConverter returns a function that changes the case of ASCII letters in place.
 func caseConverter(from, to byte) func([]byte) {
 	return func(b []byte) {
 		for i, c := range b {
@@ -89,14 +90,15 @@ func stringRep(f *frame) []any {
 	return results(strings.Repeat(s, n))
 }
 
-// newMatcher takes the first two arguments. A pattern ends at a zero byte.
+// newMatcher returns a matcher for the text and pattern in the first two arguments. As in Lua 5.1, a zero byte ends
+// the pattern.
 func newMatcher(f *frame) *matcher {
 	m := &matcher{frame: f, text: f.stringArg(1), pattern: truncateAtNUL(f.stringArg(2))}
 	f.chargeScan(len(m.pattern))
 	return m
 }
 
-// findOrMatch is string.find, which tells where a match is, or string.match.
+// findOrMatch implements string.find if isFind is set, and string.match otherwise.
 func findOrMatch(f *frame, isFind bool) []any {
 	m := newMatcher(f)
 	from := min(max(f.optionalPositionArg(3, m.text, 1)-1, 0), len(m.text))
@@ -126,7 +128,8 @@ func gmatch(f *frame) []any {
 	f.chargeMemory(2, objectBytes)
 	m := newMatcher(f)
 	from := 0
-	m.frame = nil // or the function would keep all callers in memory
+	// Clear the frame, or the iterator would keep the whole call stack in memory.
+	m.frame = nil
 	return results(&function{id: f.newID(), native: func(f *frame) []any {
 		m.frame = f
 		defer func() { m.frame = nil }()
@@ -157,7 +160,7 @@ func gsub(f *frame) []any {
 	return results(b.value(), float64(n))
 }
 
-// appendReplacement adds what gsub makes of the match.
+// appendReplacement appends gsub's replacement for the current match to b.
 func (m *matcher) appendReplacement(b *stringBuilder, replacement any) {
 	switch replacement.(type) {
 	case *table:

@@ -7,30 +7,34 @@ import (
 	"slices"
 )
 
-// A table has an array for the keys from 1 on, and a chained scatter table for the others (Ierusalimschy
-// and others, "The Implementation of Lua 5.0", section 4).
+// A table is a Lua table. It has an array part for the keys 1 to n, and a chained scatter table for all other keys
+// (Ierusalimschy et al., "The Implementation of Lua 5.0", section 4).
 //
-// Scripts see its layout: in the order of pairs and cjson.encode, and in the length of a list with
-// holes. So hashes, sizes and the choice of free nodes must stay those of Redis.
+// Scripts can observe the layout through the order of pairs and cjson.encode, and the length of a list with holes.
+// Hashes, sizes and the choice of free nodes must therefore match Redis.
 type table struct {
-	array    []any
-	nodes    []hashNode // has no element, or a power of two
-	free     int        // no node from here on is free
+	array []any
+	// nodes is the hash part. Its length is zero or a power of two.
+	nodes []hashNode
+	// free is where the backward search for a free node starts. All of nodes[free:] are in use.
+	free     int
 	meta     *table
 	id       uint32
 	readOnly bool
 }
 
-// A hashNode keeps its key when its value becomes nil, so that a traversal can go on from it.
+// A hashNode is an entry in a table's hash part. It keeps its key when the value becomes nil, so that a traversal
+// can continue from that key.
 //
-// Invariant: a chain that begins at the home of a key with a value leads to that key.
+// Invariant: every key with a non-nil value is reachable by following next from the key's main node.
 type hashNode struct {
 	key, value any
 	next       *hashNode
-	index      int32 // in nodes
+	// index is the node's position in table.nodes.
+	index int32
 }
 
-// maxArrayBits bounds the keys that an array can have.
+// maxArrayBits limits a table's array part to 1<<maxArrayBits elements.
 const maxArrayBits = 26
 
 func (r *interpreter) newTable(elements, keys int) *table {
@@ -40,7 +44,7 @@ func (r *interpreter) newTable(elements, keys int) *table {
 	return t
 }
 
-// arrayPosition gives the number of a key that could be in an array, and otherwise 0.
+// arrayPosition returns key as an int if it could be stored in a table's array part, and 0 otherwise.
 func arrayPosition(key any) int {
 	if n, ok := key.(float64); ok && n >= 1 && n <= 1<<maxArrayBits && n == float64(int(n)) {
 		return int(n)
@@ -48,7 +52,7 @@ func arrayPosition(key any) int {
 	return 0
 }
 
-// mainNode gives the node at which the search for a key begins. The table must have nodes.
+// mainNode returns the node that key hashes to, where a lookup starts. t.nodes must not be empty.
 func (r *interpreter) mainNode(t *table, key any) *hashNode {
 	var hash uint32
 	mask := uint32(len(t.nodes) - 1)
@@ -75,7 +79,7 @@ func (r *interpreter) mainNode(t *table, key any) *hashNode {
 	return &t.nodes[hash&mask]
 }
 
-// findSlot gives where a table has the value of a key, or nil.
+// findSlot returns a pointer to the value of key in t, or nil if t has no slot for key.
 func (r *interpreter) findSlot(t *table, key any) *any {
 	if i := arrayPosition(key); i > 0 && i <= len(t.array) {
 		return &t.array[i-1]
@@ -119,7 +123,7 @@ func (r *interpreter) checkWritable(t *table) {
 	}
 }
 
-// findOrAddSlot is find for a write, and adds the key if that is new.
+// findOrAddSlot returns a pointer through which to write the value of key, adding the key if necessary.
 func (r *interpreter) findOrAddSlot(t *table, key any) *any {
 	r.checkWritable(t)
 	r.chargeSteps(1)
@@ -142,8 +146,8 @@ func (r *interpreter) findOrAddSlot(t *table, key any) *any {
 	return r.findOrAddSlot(t, key)
 }
 
-// allocateNode gives a node for a new key with a home, or nil if the table is full. A key that is there, and
-// not at its own home, has to move.
+// allocateNode returns a node for a new key that hashes to main, or nil if the table is full. If main is occupied
+// by a key that hashes elsewhere, that key is moved.
 func (r *interpreter) allocateNode(t *table, main *hashNode) *hashNode {
 	if main.value == nil {
 		return main
@@ -170,7 +174,8 @@ func (r *interpreter) allocateNode(t *table, main *hashNode) *hashNode {
 	return main
 }
 
-// rehash makes room for a key. The array becomes the largest power of two that is more than half full.
+// rehash resizes t so that key can be added. The array part gets the largest power-of-two size at which it is more
+// than half full.
 func (r *interpreter) rehash(t *table, key any) {
 	r.chargeSteps((len(t.array) + len(t.nodes)) / 4)
 	var byBits [maxArrayBits + 1]int
@@ -211,7 +216,8 @@ func (r *interpreter) resize(t *table, elements, keys int) {
 	if keys > 0 {
 		keys = 1 << bits.Len(uint(keys-1))
 	}
-	// A table pays for its growth only, so that a queue can go on. The rest counts as work.
+	// Charge memory only for growth, so that a table used as a queue does not exhaust the limit. The rebuild is
+	// charged as steps.
 	r.chargeMemory(keys-len(nodes), entryBytes)
 	r.chargeMemory(elements-len(array), slotBytes)
 	r.chargeSteps(keys / 4)
@@ -236,7 +242,7 @@ func (r *interpreter) resize(t *table, elements, keys int) {
 	}
 }
 
-// setList stores elements of a constructor behind those that it has stored.
+// setList copies values into t's array part, starting at the offset stored.
 func (r *interpreter) setList(t *table, stored int, values []any) {
 	if len(values) == 0 {
 		return
@@ -248,7 +254,7 @@ func (r *interpreter) setList(t *table, stored int, values []any) {
 	copy(t.array[stored:], values)
 }
 
-// listLength is the length of a list: a key with a value that is followed by none, or 0.
+// listLength implements the # operator. It returns an n for which t[n] is set and t[n+1] is nil, or 0.
 func (r *interpreter) listLength(t *table) int {
 	low := 0
 	high := len(t.array)
@@ -270,8 +276,8 @@ func (r *interpreter) listLength(t *table) int {
 	return low
 }
 
-// entries gives keys and values in the order of a traversal, from a place on. The places of the nodes
-// follow those of the array.
+// entries iterates over t's keys and values, starting at position from. Positions cover the array part first, then
+// the hash part.
 func (r *interpreter) entries(t *table, from int) iter.Seq2[any, any] {
 	return func(yield func(key, value any) bool) {
 		for i := from; i < len(t.array)+len(t.nodes); i++ {
@@ -287,7 +293,7 @@ func (r *interpreter) entries(t *table, from int) iter.Seq2[any, any] {
 	}
 }
 
-// positionAfter gives the place from which a traversal goes on behind a key.
+// positionAfter returns the position at which a traversal of t continues after key.
 func (r *interpreter) positionAfter(t *table, key any) int {
 	if i := arrayPosition(key); key == nil || (i > 0 && i <= len(t.array)) {
 		return i

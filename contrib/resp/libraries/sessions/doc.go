@@ -1,4 +1,4 @@
-// Package sessions has the recipes of docs/recipes.md for the session managers scs and gorilla/sessions.
-// They are to be copied. They lie in this module of tests so that no user of the store gets either
-// library as a dependency.
+// Package sessions contains the session stores for scs and gorilla/sessions that docs/recipes.md shows.
+// They are meant to be copied. They live in this test module so that users of kvstore do not depend on
+// either library.
 package sessions

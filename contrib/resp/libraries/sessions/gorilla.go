@@ -44,7 +44,7 @@ func (s *gorillaStore) New(r *http.Request, name string) (*sessions.Session, err
 	if err := decoder.Decode(&session.Values); err != nil {
 		return session, err
 	}
-	if err := decoder.Decode(&session.Options.MaxAge); err != io.EOF { // Without one, the store's holds.
+	if err := decoder.Decode(&session.Options.MaxAge); err != io.EOF { // If no MaxAge was saved, keep the default.
 		return session, err
 	}
 	return session, nil

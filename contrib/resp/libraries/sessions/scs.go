@@ -15,7 +15,7 @@ func useWithScs(manager *scs.SessionManager, db kvstore.KV) {
 	manager.Store = scsStore{db, manager.Lifetime}
 	fail := manager.ErrorFunc
 	manager.ErrorFunc = func(w http.ResponseWriter, r *http.Request, err error) {
-		// A request that a logout or login has overtaken gets its response, but not its old cookie.
+		// If a concurrent logout or login ended the session, send the response without the old cookie.
 		if !errors.Is(err, errLoggedOut) {
 			fail(w, r, err)
 		}
@@ -24,7 +24,7 @@ func useWithScs(manager *scs.SessionManager, db kvstore.KV) {
 
 type scsStore struct {
 	db       kvstore.KV
-	lifetime time.Duration // that of the manager
+	lifetime time.Duration // the session manager's Lifetime
 }
 
 func (s scsStore) Find(token string) (data []byte, found bool, err error) {
@@ -45,13 +45,13 @@ func (s scsStore) Commit(token string, data []byte, expiry time.Time) error {
 	return err
 }
 
-// Delete leaves an empty value, by which Commit tells an ended session from a new one.
+// Delete stores an empty value, so that Commit can distinguish an ended session from a new session.
 func (s scsStore) Delete(token string) error {
 	_, err := s.db.Put(context.Background(), sessionKey(token), nil, kvstore.Strong, kvstore.TTL(s.lifetime))
 	return err
 }
 
-// All has the manager's Iterate fail. It would panic without this method.
+// All makes SessionManager.Iterate return an error. Without this method, Iterate would panic.
 func (s scsStore) All() (map[string][]byte, error) {
 	return nil, errors.New("sessions cannot be listed, since only hashes of their tokens are stored")
 }

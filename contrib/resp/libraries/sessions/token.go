@@ -8,7 +8,7 @@ import (
 
 var errLoggedOut = errors.New("the session has ended")
 
-// sessionKey is a hash, so that nobody can take over a session by reading keys.
+// sessionKey hashes the token, so that nobody can hijack a session by reading the keys.
 func sessionKey(token string) string {
 	return fmt.Sprintf("sessions/%x", sha256.Sum256([]byte(token)))
 }
