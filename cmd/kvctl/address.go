@@ -18,8 +18,8 @@ const (
 	off               = "off"
 )
 
-// listenCandidates are the addresses that a node tries in turn. Several seeds on loopback are a
-// cluster on this machine, whose nodes take one each. A single seed is another node.
+// listenCandidates returns the addresses that a node tries to listen on, in order. Several loopback seeds describe
+// a local cluster in which each node takes one of the addresses. A single seed is always another node.
 func listenCandidates(o *kvstore.Options) []string {
 	switch {
 	case o.Listen != "":
@@ -32,7 +32,8 @@ func listenCandidates(o *kvstore.Options) []string {
 	return []string{anyPort}
 }
 
-// gatewayCandidates are those for a gateway. Only the node at the usual address tries the usual port.
+// gatewayCandidates returns the addresses to try for the HTTP or Redis port. Only a node on the default listen
+// address tries defaultAddr.
 func gatewayCandidates(requested, defaultAddr, listen string) []string {
 	if requested == "" && listen == defaultListenAddr {
 		return []string{defaultAddr, anyPort}
@@ -40,7 +41,7 @@ func gatewayCandidates(requested, defaultAddr, listen string) []string {
 	return []string{cmp.Or(requested, anyPort)}
 }
 
-// defaultExpect is the default of --expect: all seeds if this node is one of them, else none.
+// defaultExpect returns the default for --expect: the number of seeds if this node is one of them, and 0 otherwise.
 func defaultExpect(o *kvstore.Options) int {
 	if o.Bootstrap {
 		return 0

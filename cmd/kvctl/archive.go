@@ -36,16 +36,17 @@ func openBucket(flag, url string) (kvstore.Bucket, error) {
 	return kvstore.DirBucket(dir), nil
 }
 
-// containsArchive reports whether a directory has objects of one.
+// containsArchive reports whether dir contains any archive objects.
 func containsArchive(dir string) bool {
-	entries, _ := os.ReadDir(dir) // whoever reads the directory tells why it cannot
+	// Ignore the error, which is reported when the directory is actually read.
+	entries, _ := os.ReadDir(dir)
 	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
 		_, ok := archive.ParseName(e.Name())
 		return ok
 	})
 }
 
-// archiveFlags has the flags of all commands that take the URL of an archive.
+// archiveFlags holds the flags shared by all commands that take an archive URL.
 type archiveFlags struct {
 	key, secondKey, clusterID string
 	unencrypted               bool
@@ -86,7 +87,7 @@ func (a *archiveFlags) open(ctx context.Context, flag, url string) (*backup.Arch
 	return opened.Of(a.clusterID), nil
 }
 
-// archiveConfig has the flags of serve.
+// archiveConfig holds the archive and restore flags of 'kvctl serve'.
 type archiveConfig struct {
 	archiveFlags
 	to, from string
@@ -105,7 +106,7 @@ func (c *archiveConfig) addFlags(f *pflag.FlagSet) {
 	c.archiveFlags.addFlags(f)
 }
 
-// apply sets the node's options.
+// apply validates the flags and sets o.Archive and o.RestoreFrom.
 func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 	switch {
 	case c.from == "" && (c.restore.IfArchived || !c.restore.At.IsZero()):
@@ -133,7 +134,8 @@ func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 	return err
 }
 
-// backupDirsAt gives the copies of nodes that a directory or its URL stands for, or nil for an archive.
+// backupDirsAt returns the per-node backup directories that a path or URL refers to, or nil if it refers to an
+// archive.
 func backupDirsAt(source string) []string {
 	dir, err := settings.Directory(source)
 	if !isURL(source) {
@@ -150,7 +152,8 @@ func backupDirsAt(source string) []string {
 	return dirs
 }
 
-// withClusterOrArchive is withCluster for a command that only reads keys, and so can take them from an archive.
+// withClusterOrArchive is like withCluster for read-only commands. It adds --from, which reads from an archive
+// instead of the cluster.
 func withClusterOrArchive(cmd *cobra.Command, out *output, run func(ctx context.Context, r *remote, kv kvstore.KV, args []string) error) *cobra.Command {
 	var (
 		access archiveFlags

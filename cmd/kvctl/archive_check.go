@@ -13,13 +13,14 @@ import (
 	"example.com/kvstore/internal/backup/archive"
 )
 
-// checkArchive is kvctl check for a URL. cluster is nil without --compare.
+// checkArchive implements 'kvctl check' for an archive URL. cluster is nil unless --compare is given.
 func checkArchive(ctx context.Context, out *output, access *archiveFlags, url string, maxAge time.Duration, cluster *remote) error {
 	opened, err := access.open(ctx, "the check of an archive", url)
 	if err != nil {
 		return err
 	}
-	if cluster != nil { // first, so that a wrong address is told before all objects are read
+	if cluster != nil {
+		// Connect first, so that a wrong address is reported before all objects are read.
 		if err := cluster.connect(ctx); err != nil {
 			return err
 		}
@@ -38,7 +39,9 @@ func checkArchive(ctx context.Context, out *output, access *archiveFlags, url st
 		"gaps": gaps, "clusters": nonNilSlice(found.Clusters), "objects": found.Objects, "bytes": found.Bytes}
 	damaged := errors.Is(err, kvstore.ErrCorrupt)
 	advice := "if the cluster still runs, move any damaged object away, and the nodes make up for it"
-	if cluster != nil && (err == nil || damaged) { // a flaw stays until its time is pruned, and may not touch the latest state
+	if cluster != nil && (err == nil || damaged) {
+		// Compare even if an object is corrupt. The defect remains until it is pruned, and may not affect the latest
+		// state.
 		compared, differs := compareArchive(ctx, out, opened, cluster)
 		if err == nil || compared.Keys > 0 {
 			text += compared.String()
@@ -56,11 +59,12 @@ func checkArchive(ctx context.Context, out *output, access *archiveFlags, url st
 	return cmp.Or(err, out.printResult(result, text))
 }
 
-// compareArchive prints a line for each key that differs.
+// compareArchive compares the archive with the cluster and prints a line for each key that differs.
 func compareArchive(ctx context.Context, out *output, opened *backup.Archive, cluster *remote) (backup.Comparison, error) {
 	o := &backup.CompareOptions{Differs: func(d backup.Difference) {
 		named := itemToJSON(kvstore.Item{Key: d.Key})
-		out.printResult(struct { // if the output fails, so does the summary
+		// Ignore write errors, because printing the summary will fail too.
+		out.printResult(struct {
 			records.Object
 			Why string `json:"why"`
 		}{records.Object{Group: named.Group, Key: named.Key}, d.Why}, new(groupFlag).displayKey(d.Key)+"\t"+d.Why)

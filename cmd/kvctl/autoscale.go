@@ -13,7 +13,7 @@ import (
 
 const scalingExample = "max=12,cpu=0.25:0.6,disk=0.25:0.6"
 
-// parseScaling reads the value of --autoscale, whose names are those of the policy's fields.
+// parseScaling parses the value of --autoscale, a list of name=value pairs for the fields of autoscale.Policy.
 func parseScaling(text string) (_ *autoscale.Policy, err error) {
 	p := new(autoscale.Policy)
 	fields := map[string]any{"max": &p.Max, "calls": &p.Calls, "bytes": &p.Bytes, "cpu": &p.CPU, "queuedelay": &p.QueueDelay, "disk": &p.Disk,
@@ -50,7 +50,7 @@ func parseBand(text string) (autoscale.Band, error) {
 	return autoscale.Band{Low: low, High: high}, nil
 }
 
-// runAutoscaler does this node's part of --autoscale until ctx ends.
+// runAutoscaler runs the --autoscale policy on this node until ctx is done.
 func (s *server) runAutoscaler(ctx context.Context) {
 	policy := *s.config.scaling
 	policy.Logger = s.config.node.Logger

@@ -22,13 +22,15 @@ import (
 	"example.com/kvstore/internal/base/filename"
 )
 
-// A backupFunc has a node write a copy of one kind into a directory.
+// A backupFunc makes a node write a checkpoint or backup into a directory.
 type backupFunc func(context.Context, client.Node, string) (backupResult, error)
 
-// backupResult tells of a copy. Dir is empty if none was made.
+// A backupResult describes one node's checkpoint or backup. Dir is empty if nothing was written.
 type backupResult struct {
 	kvstore.BackupInfo
-	keep int // of an incremental backup, whose older ones wait for prune; else 0
+	// keep is the number of incremental backups that pruneOldBackups retains, or 0 if the backup is not
+	// incremental.
+	keep int
 }
 
 func fullBackupFunc(write func(client.Node, context.Context, string) error) backupFunc {
@@ -47,18 +49,19 @@ func incrementalBackupFunc(keep int) backupFunc {
 	}
 }
 
-// keepAll has a node remove no backup, since it cannot know whether the run will succeed.
+// keepAll tells a node not to prune old backups, because it cannot know whether the whole command will succeed.
 const keepAll = math.MaxInt32
 
-// pruneOldBackups removes the old backups once the run has succeeded. The new one is safe by then, so what goes
-// wrong here is a warning.
+// pruneOldBackups removes old incremental backups after a successful run. The new backup is already safe, so
+// failures are only warnings.
 func (result *backupResult) pruneOldBackups(ctx context.Context, node client.Node) {
 	if result.keep == 0 {
 		return
 	}
 	done, err := node.PruneBackups(ctx, result.Dir, result.keep)
 	if errors.Is(err, kvstore.ErrInvalid) {
-		// An older node prunes only after a backup. It thus makes two a run, and keeps twice as many.
+		// Older nodes can prune only as part of a backup. They therefore make two backups per run, and must keep
+		// twice as many.
 		done, err = node.BackupIncremental(ctx, path.Dir(result.Dir), 2*min(result.keep, keepAll/2))
 	}
 	if err != nil {
@@ -72,7 +75,7 @@ func (result *backupResult) pruneOldBackups(ctx context.Context, node client.Nod
 	}
 }
 
-// report prints the warnings of a copy, and gives its result as JSON and as text.
+// report prints the backup's warnings and returns its summary as JSON and as text.
 func (result backupResult) report(out *output, node, machine string, complete bool) (jsonObject, string) {
 	for _, warning := range result.Warnings {
 		out.notef("warning: %s", warning)
@@ -119,7 +122,8 @@ restored by itself.`,
 			return usagef("name the directory")
 		}
 		if dir[0] != '/' {
-			if dir, err = filepath.Abs(dir); err != nil { // the node has another working directory
+			if dir, err = filepath.Abs(dir); err != nil {
+				// Send an absolute path, because the node has a different working directory.
 				return err
 			}
 			warnIfWindowsPath(out, r.addrs, args[0], dir)
@@ -168,8 +172,8 @@ restored by itself.`,
 	})
 }
 
-// backUpNode copies a node, and gives its status of just before. It first gives the node
-// some time to catch up, since under load a few hints are often on their way.
+// backUpNode backs up a node and returns its status from just before the backup. It first waits up to
+// catchUpTimeout for the node to catch up, because under load a few hints are often in flight.
 func backUpNode(ctx context.Context, node client.Node, write backupFunc, dir string, catchUpTimeout time.Duration) (w backupResult, s kvstore.Status, err error) {
 	for began := time.Now(); ; {
 		s, err = node.Status(ctx)
@@ -188,7 +192,7 @@ func backUpNode(ctx context.Context, node client.Node, write backupFunc, dir str
 	}
 }
 
-// describeMissingData says what a copy of the node that gave the status would lack, or is empty.
+// describeMissingData explains why a backup of the node with status s would be incomplete, or returns "".
 func describeMissingData(s kvstore.Status) string {
 	i := slices.IndexFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.Self })
 	switch {
@@ -203,8 +207,8 @@ func describeMissingData(s kvstore.Status) string {
 	return ""
 }
 
-// backUpAllMembers copies all members at once, so that their moments are near each other. A member that
-// fails does not stop the others: most copies are better than none.
+// backUpAllMembers backs up all members concurrently, so that the backups are close in time. A failure on one
+// member does not stop the others, because a partial set of backups is better than none.
 func backUpAllMembers(ctx context.Context, out *output, r *remote, write backupFunc, dir string) error {
 	before, err := r.Node("").Status(ctx)
 	if err != nil {
@@ -260,7 +264,7 @@ func backUpAllMembers(ctx context.Context, out *output, r *remote, write backupF
 	return cmp.Or(err, out.printResult(jsonObject{"dir": dir, "copies": copies, "complete": err == nil}, strings.Join(lines, "\n")))
 }
 
-// checkOwnersUnchanged fails if the members, or their shares, are no longer those of before.
+// checkOwnersUnchanged returns an error if the members or their partition counts differ from the earlier status.
 func checkOwnersUnchanged(ctx context.Context, r *remote, before kvstore.Status) error {
 	after, err := r.Node("").Status(ctx)
 	same := func(a, b kvstore.MemberStatus) bool { return a.ID == b.ID && a.Partitions == b.Partitions }
@@ -270,8 +274,8 @@ func checkOwnersUnchanged(ctx context.Context, r *remote, before kvstore.Status)
 	return err
 }
 
-// memberDir is where a member writes its copy. Two slashes in front stay, since to a node on Windows they
-// begin the name of a network share.
+// memberDir returns the directory for a member's backup. It preserves a leading "//", which starts a network share
+// name on a Windows node.
 func memberDir(dir, id string) string {
 	joined := path.Join(dir, dirNameForNode(id))
 	if strings.HasPrefix(dir, "//") {
@@ -280,8 +284,8 @@ func memberDir(dir, id string) string {
 	return joined
 }
 
-// warnIfWindowsPath warns if kvctl has put its own drive before a name for nodes on other machines. A node
-// that does not run on Windows takes the result for a relative name.
+// warnIfWindowsPath warns if kvctl has added its own Windows drive to a path that is meant for remote nodes. A node
+// on another operating system would treat the result as a relative path.
 func warnIfWindowsPath(out *output, addrs []string, given, full string) {
 	isRemote := slices.ContainsFunc(addrs, func(addr string) bool { return !isLoopback(addr) })
 	if isRemote && filename.Windows.Volume(given) == "" && filename.Windows.Volume(full) != "" {
@@ -289,7 +293,7 @@ func warnIfWindowsPath(out *output, addrs []string, given, full string) {
 	}
 }
 
-// dirNameForNode makes the name of a visible directory of a node's id, which may be any text.
+// dirNameForNode converts a node ID, which may be any text, to a valid directory name that is not hidden.
 func dirNameForNode(id string) string {
 	name := strings.ReplaceAll(url.PathEscape(id), ":", "%3A")
 	if rest, hidden := strings.CutPrefix(name, "."); hidden {

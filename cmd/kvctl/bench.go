@@ -53,7 +53,8 @@ type bench struct {
 }
 
 func (b *bench) run(ctx context.Context, out *output) error {
-	noise := make([]byte, b.valueBytes+1<<20) // values are parts of it, so that they hardly compress
+	// Values are slices of this random data, so that they barely compress.
+	noise := make([]byte, b.valueBytes+1<<20)
 	rand.Read(noise)
 	ttl := kvstore.TTL(2*b.duration + 10*time.Minute)
 	puts := b.measure(ctx, func(i int64) error {
@@ -114,15 +115,16 @@ func (b *bench) cleanUp(ctx context.Context) error {
 	return nil
 }
 
-// bucketsPerDoubling makes latencies exact to about 2 %.
+// bucketsPerDoubling gives the latency histogram a resolution of about 2%.
 const bucketsPerDoubling = 32
 
-// A measurement has the latencies of the calls that succeeded.
+// A measurement holds call counts and a latency histogram of the successful calls.
 type measurement struct {
 	calls, failed atomic.Int64
 	buckets       [64 * bucketsPerDoubling]atomic.Int64
-	err           error // the first
-	took          time.Duration
+	// err is the error of the first failed call.
+	err  error
+	took time.Duration
 }
 
 func (m *measurement) add(d time.Duration, err error) {

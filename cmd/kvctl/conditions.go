@@ -9,7 +9,8 @@ import (
 	"example.com/kvstore"
 )
 
-// addIfVersionFlag gives an option that stays nil, which calls ignore, without the flag.
+// addIfVersionFlag adds --if-version to cmd. Without the flag the returned option stays nil, which the store
+// ignores.
 func addIfVersionFlag(cmd *cobra.Command) *kvstore.WriteOption {
 	option := new(kvstore.WriteOption)
 	cmd.Flags().Var(newParsedFlag(option, "version", func(s string) (kvstore.WriteOption, error) {
@@ -22,7 +23,7 @@ func addIfVersionFlag(cmd *cobra.Command) *kvstore.WriteOption {
 	return option
 }
 
-// optionIf gives the option, or nil, which calls ignore.
+// optionIf returns option if wanted is true. Otherwise it returns nil, which the store ignores.
 func optionIf(wanted bool, option kvstore.PutOption) kvstore.PutOption {
 	if !wanted {
 		return nil
@@ -30,7 +31,7 @@ func optionIf(wanted bool, option kvstore.PutOption) kvstore.PutOption {
 	return option
 }
 
-// wrapConditionError is wrapWriteError, but says what the key holds if a condition was false.
+// wrapConditionError is like wrapWriteError, but describes the key's current state if a write's condition failed.
 func wrapConditionError(err error, conditional bool) error {
 	conflict, ok := errors.AsType[*kvstore.ConflictError](err)
 	switch {

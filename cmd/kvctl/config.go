@@ -18,7 +18,7 @@ import (
 	"example.com/kvstore/internal/secret"
 )
 
-// A config is the settings of kvctl serve.
+// A config holds the settings of 'kvctl serve'.
 type config struct {
 	files                       []string
 	dir                         string
@@ -28,19 +28,23 @@ type config struct {
 	http, redis, redisAdvertise string
 	maxConnections              int
 	tls                         tlsFiles
-	currentTLS                  func() *tls.Config // nil without TLS
-	clientCA                    string
-	grants                      grantsFile
-	archive                     archiveConfig
-	scaling                     *autoscale.Policy // nil without --autoscale
-	drain                       time.Duration
-	logLevel                    slog.Level
-	pendingWarnings             []string        // warnings about all these, until they are told
-	statusWarnings              settings.Doubts // what the node's status tells of them
+	// currentTLS returns the TLS config from the current files. It is nil if TLS is disabled.
+	currentTLS func() *tls.Config
+	clientCA   string
+	grants     grantsFile
+	archive    archiveConfig
+	// scaling is nil unless --autoscale is given.
+	scaling  *autoscale.Policy
+	drain    time.Duration
+	logLevel slog.Level
+	// pendingWarnings holds warnings about the settings that have not been logged yet.
+	pendingWarnings []string
+	// statusWarnings holds the warnings that the node's status reports.
+	statusWarnings settings.Doubts
 }
 
-// flags leaves the node's options zero, so that the library applies its defaults and can tell
-// what was given.
+// flags returns the flags of 'kvctl serve'. Node options default to zero, so that the library applies its own
+// defaults and can tell which options were set.
 func (c *config) flags() *pflag.FlagSet {
 	f := pflag.NewFlagSet("serve", pflag.ContinueOnError)
 	o := &c.node
@@ -108,7 +112,7 @@ func (c *config) flags() *pflag.FlagSet {
 	return f
 }
 
-// load completes and checks the settings, before anything is created.
+// load fills in settings from the environment and config files, and validates them before anything is created.
 func (c *config) load(flags *pflag.FlagSet) (err error) {
 	c.warnDuplicateSecrets(flags, "the command line", func(f *pflag.Flag) bool { return f.Changed })
 	c.warnDuplicateSecrets(flags, "the environment", func(f *pflag.Flag) bool { return os.Getenv(envVariableOf(f)) != "" })
@@ -155,8 +159,8 @@ func (c *config) load(flags *pflag.FlagSet) (err error) {
 	return c.loadGrants()
 }
 
-// gatewayTokens are the token and the second token that the HTTP and Redis ports ask for. They do
-// not stay open at a node that takes only administrators.
+// gatewayTokens returns the token and second token that the HTTP and Redis ports accept. Without client credentials
+// it returns the admin tokens, so that these ports are not left open.
 func (c *config) gatewayTokens() [2]string {
 	o := &c.node
 	if c.clientCA != "" || o.ClientToken != "" {
@@ -167,15 +171,17 @@ func (c *config) gatewayTokens() [2]string {
 
 const defaultMaxConnections, defaultStopWithin = 4096, 30 * time.Second
 
-// capConnections lowers --max-connections to what a limit of open files leaves; 0 is no limit.
+// capConnections lowers --max-connections to fit the open file limit. A limit of 0 means unlimited.
 func (c *config) capConnections(maxOpenFiles int) {
 	ports := 2
 	if c.http == off || c.redis == off {
 		ports = 1
 	}
 	tables := min(maxOpenFiles/4, 1000)
-	listen := min(maxOpenFiles/8, 2048) + min(maxOpenFiles/16, 256) // its clients, and handshakes
-	rest := 32 + min(maxOpenFiles/8, 4096)                          // members, logs, flushes, compactions, backups
+	// Reserve descriptors for the clients and handshakes on the --listen port.
+	listen := min(maxOpenFiles/8, 2048) + min(maxOpenFiles/16, 256)
+	// Reserve descriptors for other members, WAL files, flushes, compactions and backups.
+	rest := 32 + min(maxOpenFiles/8, 4096)
 	available := max((maxOpenFiles-tables-listen-rest)/ports, 2)
 	if maxOpenFiles == 0 || c.maxConnections <= available || (c.http == off && c.redis == off) {
 		return

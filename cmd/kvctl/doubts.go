@@ -10,9 +10,9 @@ import (
 	"example.com/kvstore/internal/secret"
 )
 
-// This file warns of settings that work, but hardly as they were meant.
+// This file warns about settings that are valid but probably do not do what the user intended.
 
-// warnf notes a warning. Most come up before the settings of the log are known.
+// warnf queues a warning for flushWarnings. Most warnings arise before the logger is configured.
 func (c *config) warnf(format string, a ...any) {
 	c.pendingWarnings = append(c.pendingWarnings, fmt.Sprintf(format, a...))
 }
@@ -25,14 +25,14 @@ func (c *config) flushWarnings() {
 	c.pendingWarnings = nil
 }
 
-// secrets are the flags that have a twin with -file.
+// secrets returns the flag names and values of the cluster key and the tokens. Each flag also has a -file variant.
 func (c *config) secrets() []struct{ flag, value string } {
 	o := &c.node
 	return []struct{ flag, value string }{{"cluster-key", c.clusterKey}, {"token", o.ClientToken}, {"second-token", o.SecondClientToken},
 		{"admin-token", o.AdminToken}, {"second-admin-token", o.SecondAdminToken}}
 }
 
-// warnDuplicateSecrets notes each secret that one source gives both by itself and as a file.
+// warnDuplicateSecrets warns about each secret that one source of settings provides both directly and as a file.
 func (c *config) warnDuplicateSecrets(flags *pflag.FlagSet, source string, isSet func(*pflag.Flag) bool) {
 	for _, s := range c.secrets() {
 		if isSet(flags.Lookup(s.flag)) && isSet(flags.Lookup(s.flag+"-file")) {
@@ -41,7 +41,7 @@ func (c *config) warnDuplicateSecrets(flags *pflag.FlagSet, source string, isSet
 	}
 }
 
-// warnIneffectiveSettings notes what is given and has no effect.
+// warnIneffectiveSettings warns about settings that are given but have no effect.
 func (c *config) warnIneffectiveSettings(flags *pflag.FlagSet) {
 	o := &c.node
 	guards := append(c.secrets(), []struct{ flag, value string }{{"tls-cert", c.tls.cert}, {"tls-ca", c.tls.ca}, {"client-ca", c.clientCA}, {"grants", c.grants.name},
@@ -49,7 +49,8 @@ func (c *config) warnIneffectiveSettings(flags *pflag.FlagSet) {
 	for _, g := range guards {
 		_, variable := os.LookupEnv(envVariableOf(flags.Lookup(g.flag)))
 		switch {
-		case strings.HasPrefix(g.flag, "second-"): // empty between rotations
+		case strings.HasPrefix(g.flag, "second-"):
+			// The second tokens are normally empty between rotations.
 		case g.value == "" && (variable || flags.Changed(g.flag)):
 			c.warnf("--%s is given, but empty, so the node runs without it", g.flag)
 		case strings.HasSuffix(g.flag, "token") && strings.Contains(secret.Bare(g.value), "\n"):
@@ -87,13 +88,14 @@ func (c *config) warnIneffectiveSettings(flags *pflag.FlagSet) {
 	}
 }
 
-// warnSecuritySettings notes what protects less, or more, than it seems to.
+// warnSecuritySettings warns about credentials that restrict access less, or more, than they appear to.
 func (c *config) warnSecuritySettings() {
 	checksNodes, checksClients := c.clusterKey != "" || c.node.TLS != nil, c.gatewayTokens()[0] != "" || c.clientCA != "" || c.grants.name != ""
 	switch {
 	case checksClients && !checksNodes:
 		c.warnf("a token alone does not protect the data: any process on this machine can join as a node without it, and read, change and serve all keys; give every node the same --cluster-key")
-	case checksNodes && !checksClients: // That may well be meant, so the status does not tell it.
+	case checksNodes && !checksClients:
+		// This may be intentional, so log it but leave it out of the status.
 		c.node.Logger.Warn("with --cluster-key or TLS the node takes kvctl and Go clients only if it has a --token")
 	case c.clusterKey == "" && c.clientCA != "" && c.node.GetClientCAs().Equal(c.currentTLS().RootCAs):
 		c.warnf("--client-ca has the authorities of --tls-ca, so a client can pose as a member; use another authority, or give every node the same --cluster-key")

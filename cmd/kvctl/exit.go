@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// The exit codes. Scripts depend on the numbers.
+// These are kvctl's exit codes. Scripts depend on the numbers, so they must not change.
 const (
 	exitFailed      = 1
 	exitInvalid     = 2
@@ -29,7 +29,7 @@ const (
 	exitInterrupted = 130
 )
 
-// exitCodes are tried in order, since some errors match several.
+// exitCodes maps errors to exit codes. The order matters, because some errors match several rows.
 var exitCodes = []struct {
 	code int
 	errs []error
@@ -56,13 +56,13 @@ func exitCode(err error) int {
 	return exitFailed
 }
 
-// An exitError names its own exit code.
+// An exitError is an error with an explicit exit code.
 type exitError struct {
 	error
 	code int
 }
 
-// An exitStatus ends kvctl with a code and without a word, also after a signal.
+// An exitStatus makes kvctl exit with this code and print no message, even after a signal.
 type exitStatus int
 
 func (s exitStatus) Error() string { return fmt.Sprint("exit status ", int(s)) }
@@ -71,7 +71,7 @@ func exitf(code int, format string, a ...any) error { return exitError{fmt.Error
 
 func usagef(format string, a ...any) error { return exitf(exitInvalid, format, a...) }
 
-// wrapWriteError marks the error of a write that may have been applied.
+// wrapWriteError gives err the exit code exitUnknown if the write may have been applied.
 func wrapWriteError(err error) error {
 	if kvstore.OutcomeOf(err) == kvstore.Unknown {
 		return exitError{err, exitUnknown}

@@ -43,7 +43,8 @@ ends in .gz is compressed. Writes during the export may or may not be in it.`,
 		r.warnIfKeysHidden(ctx, out, selected, group)
 		name := cmp.Or(args...)
 		e := exporter{out: out, format: cmp.Or(format, records.FormatOf(name), records.JSONL), items: r.newRetrier(out).scan(ctx, r, *level, selected, "")}
-		if e.format != records.JSONL && *prefix == "" { // the header comes before the first key
+		if e.format != records.JSONL && *prefix == "" {
+			// The CSV header is written first, so find out now whether it needs a group column.
 			e.groupColumn = group.given || hasGroups(ctx, r, *level)
 		}
 		if name == "" || name == "-" || name == os.Stdout.Name() {
@@ -65,11 +66,12 @@ type exporter struct {
 	format records.Format
 	items  iter.Seq2[kvstore.Item, error]
 	keys   int
-	// groupColumn says that CSV has a column for groups.
+	// groupColumn is set if the CSV output has a column for groups.
 	groupColumn bool
 }
 
-// write goes on behind keys that are lost, so that a stream has all that is left.
+// write exports all items to file. It continues after lost keys, so that a stream still receives all remaining
+// data.
 func (e *exporter) write(file io.Writer) (failed error) {
 	newWriter := records.NewWriter
 	if e.groupColumn {
@@ -112,17 +114,18 @@ func (e *exporter) writeCompressed(file io.Writer) error {
 	return cmp.Or(e.write(z), z.Close())
 }
 
-// replaceFile writes under another name, and renames when all is durable. A new file is
-// for its owner only; an older one passes on its permissions.
+// replaceFile writes a temporary file, syncs it and renames it to name. A new file is accessible only to its owner.
+// A replaced file keeps its permissions.
 func replaceFile(name string, write func(io.Writer) error) error {
 	old, err := os.Stat(name)
 	if err == nil {
-		// Opening also finds out whether it is protected, which a rename would not heed.
+		// Opening the file also checks for write protection, which a rename would ignore.
 		f, err := os.OpenFile(name, os.O_WRONLY, 0)
 		if err != nil {
 			return err
 		}
-		if !old.Mode().IsRegular() { // a pipe or a device
+		if !old.Mode().IsRegular() {
+			// Write directly to a pipe or device.
 			return cmp.Or(write(f), f.Close())
 		}
 		f.Close()

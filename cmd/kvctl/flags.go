@@ -10,9 +10,10 @@ import (
 	"example.com/kvstore/internal/base/settings"
 )
 
-// A parsedFlag is set by a function, and never shows its value.
+// A parsedFlag is a pflag.Value that is set by a parse function. It never prints its value.
 type parsedFlag struct {
-	kind string // for the help: a word, or choices as "a|b"
+	// kind is the type name shown in the help: a word, or choices in the form "a|b".
+	kind string
 	set  func(string) error
 }
 
@@ -27,9 +28,10 @@ func newParsedFlag[T any](to *T, kind string, parse func(string) (T, error)) pfl
 	}}
 }
 
-// registerFlagCompletions lets the shell complete the flags that have a fixed set of values.
+// registerFlagCompletions enables shell completion for the flags that have a fixed set of values.
 func registerFlagCompletions(cmd *cobra.Command) {
-	cmd.InheritedFlags() // merges them into Flags
+	// As a side effect, InheritedFlags merges the parent's flags into cmd.Flags.
+	cmd.InheritedFlags()
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		choices := strings.Split(f.Value.Type(), "|")
 		if f.Value.Type() == "level" {
@@ -41,14 +43,14 @@ func registerFlagCompletions(cmd *cobra.Command) {
 	})
 }
 
-// listFlag collects addresses that commas or blanks separate.
+// listFlag returns a repeatable flag for addresses separated by commas or spaces.
 func listFlag(to *[]string) pflag.Value {
 	return newParsedFlag(to, "list", func(s string) ([]string, error) {
 		return append(*to, settings.List(s)...), nil
 	})
 }
 
-// addSecretFlags adds --name and --name-file.
+// addSecretFlags adds the flags --name and --name-file, which set the same secret.
 func addSecretFlags(f *pflag.FlagSet, to *string, name, usage string) {
 	f.StringVar(to, name, "", usage)
 	f.Var(newParsedFlag(to, "file", settings.Secret), name+"-file", "read --"+name+" from a file, which keeps it out of the process list")

@@ -21,26 +21,27 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// This file reads the file of --grants, and follows its changes. No error quotes the file, since any
-// part of a faulty one may be a token.
+// This file loads the --grants file and reloads it when it changes. Errors never quote the file, because any part
+// of a malformed file may be a token.
 
-// grantsPollInterval is how often the file is read. A change counts when two readings agree, so that a file which
-// is being written causes no warning.
+// grantsPollInterval is how often the grants file is read. A change is applied only when two consecutive reads
+// agree, so that a partly written file causes no warning.
 const grantsPollInterval = 200 * time.Millisecond
 
-// A grantsFile has the last grants of its file that could be used.
+// A grantsFile holds the most recent valid grants from the --grants file.
 type grantsFile struct {
-	name     string
-	reserved []string // the node's other secrets
+	name string
+	// reserved holds the node's other secrets, which grants must not reuse as tokens.
+	reserved []string
 	grants   []kvstore.Grant
-	// latest is the last reading, and judged the last one that was taken or refused.
+	// latest is the most recent snapshot of the file. processed is the last snapshot that was accepted or rejected.
 	latest, processed fileSnapshot
 }
 
-// A fileSnapshot is what a file held, or why it could not be read.
+// A fileSnapshot holds a file's content, or the error from reading it.
 type fileSnapshot struct{ text, failure string }
 
-// loadGrants reads the file for the first time. A node does not start with a faulty one.
+// loadGrants reads the grants file at startup. An invalid file prevents the node from starting.
 func (c *config) loadGrants() error {
 	f := &c.grants
 	if f.name == "" {
@@ -56,7 +57,8 @@ func (c *config) loadGrants() error {
 	return nil
 }
 
-// read opens the file by its name each time, since editors and Kubernetes replace it or a link to it.
+// read returns a snapshot of the file. It reopens the file each time, because editors and Kubernetes replace the
+// file or a link to it.
 func (f *grantsFile) read() fileSnapshot {
 	text, err := os.ReadFile(f.name)
 	if err != nil {
@@ -65,7 +67,7 @@ func (f *grantsFile) read() fileSnapshot {
 	return fileSnapshot{text: string(text)}
 }
 
-// loadLatest judges the latest reading.
+// loadLatest parses the latest snapshot and, if it is valid, replaces f.grants.
 func (f *grantsFile) loadLatest() error {
 	f.processed = f.latest
 	if f.latest.failure != "" {
@@ -79,7 +81,7 @@ func (f *grantsFile) loadLatest() error {
 	return nil
 }
 
-// poll reads the file, and reports whether it has brought other grants. It returns each fault once.
+// poll reads the file and reports whether it loaded new grants. It returns each error only once.
 func (f *grantsFile) poll() (changed bool, err error) {
 	before := f.latest
 	f.latest = f.read()
@@ -90,7 +92,7 @@ func (f *grantsFile) poll() (changed bool, err error) {
 	return err == nil, err
 }
 
-// reloadLoop gives db each good content of the file, until ctx ends.
+// reloadLoop applies each valid version of the file to db until ctx is done.
 func (f *grantsFile) reloadLoop(ctx context.Context, db *kvstore.DB, log *slog.Logger) {
 	for f.name != "" && sleepContext(ctx, grantsPollInterval) {
 		changed, err := f.poll()
@@ -112,7 +114,8 @@ func errorAtLine(line int, format string, a ...any) error {
 	return fmt.Errorf("line %d: %s", line, fmt.Sprintf(format, a...))
 }
 
-// parseGrants never gives nil grants without an error, since a node takes those for no file at all.
+// parseGrants parses and validates a grants file. On success the result is never nil, because to a node nil means
+// that no grants are configured.
 func parseGrants(text []byte, reserved []string) ([]kvstore.Grant, error) {
 	list, err := parseYAMLList(text)
 	if err != nil {
@@ -132,7 +135,7 @@ func parseGrants(text []byte, reserved []string) ([]kvstore.Grant, error) {
 	return grants, nil
 }
 
-// parseYAMLList gives the items of the one list that a file holds.
+// parseYAMLList returns the items of a file that must contain exactly one YAML list.
 func parseYAMLList(text []byte) ([]*yaml.Node, error) {
 	text = convertJSONEscapes(toUTF8(text))
 	lastLine := 1 + bytes.Count(bytes.TrimRight(text, "\r\n"), []byte("\n"))
@@ -158,9 +161,9 @@ func parseYAMLList(text []byte) ([]*yaml.Node, error) {
 	return doc.Content[0].Content, nil
 }
 
-// documentEnd is YAML's mark for the end of a document. A list without brackets needs it, since any part of
-// such a list is a list too. A part revokes the grants that it lacks, and a part of a prefix or of a token
-// grants more than the whole.
+// documentEnd matches YAML's end-of-document marker. A list without brackets must end with it, because a truncated
+// list would still parse. Truncation would revoke the missing grants, and a truncated prefix or token would grant
+// too much.
 var documentEnd = regexp.MustCompile(`(?m)^\.\.\.(\s|$)`)
 
 func resolveAlias(n *yaml.Node) *yaml.Node { return cmp.Or(n.Alias, n) }
@@ -205,8 +208,8 @@ func parseGrant(n *yaml.Node) (g kvstore.Grant, err error) {
 	return g, nil
 }
 
-// parseScalar refuses nothing at all: that is what YAML makes of a text that begins with # or !, and as a
-// prefix it would stand for all keys.
+// parseScalar returns the string in n. It rejects a missing value, which is how YAML parses unquoted text that
+// starts with # or !. As a prefix, that empty value would match all keys.
 func parseScalar(field string, n *yaml.Node) (string, error) {
 	texts, ok := yamlFlagValues(n)
 	if !ok || n.Kind != yaml.ScalarNode || (n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0 && texts[0] == "") {
@@ -216,7 +219,8 @@ func parseScalar(field string, n *yaml.Node) (string, error) {
 }
 
 func parseScalarList(field string, n *yaml.Node) (all []string, err error) {
-	if n.Kind == yaml.ScalarNode && n.Value == "null" { // as encoding/json writes an empty list
+	if n.Kind == yaml.ScalarNode && n.Value == "null" {
+		// encoding/json writes a nil slice as null.
 		return nil, nil
 	}
 	if n.Kind != yaml.SequenceNode {

@@ -9,8 +9,8 @@ import (
 	"example.com/kvstore"
 )
 
-// A groupFlag names a group. Any text does, so "" from a variable that is not set never stands for
-// all keys.
+// A groupFlag is the value of --group. The empty string is a valid group name, so an unset shell variable never
+// selects all keys.
 type groupFlag struct {
 	kvstore.Group
 	given bool
@@ -26,7 +26,7 @@ func addNamedGroupFlag(cmd *cobra.Command, name, usage string) *groupFlag {
 	return g
 }
 
-// key gives the key that an argument stands for.
+// key returns the full key for a command-line argument, which is a name within the group if --group is given.
 func (g *groupFlag) key(name string) string {
 	if !g.given {
 		return name
@@ -34,7 +34,7 @@ func (g *groupFlag) key(name string) string {
 	return g.Key(name)
 }
 
-// displayKey gives a key for a list: with its group, unless the flag has named that.
+// displayKey formats a key for a listing. It includes the key's group unless --group is given.
 func (g *groupFlag) displayKey(key string) string {
 	switch _, name, ok := kvstore.SplitKey(key); {
 	case !ok:
@@ -45,7 +45,7 @@ func (g *groupFlag) displayKey(key string) string {
 	return kvstore.QuoteKey(key)
 }
 
-// scanPrefix gives what the keys of a scan begin with.
+// scanPrefix returns the key prefix to scan: the group's prefix if --group is given, and prefix otherwise.
 func (g *groupFlag) scanPrefix(prefix string) (string, error) {
 	switch {
 	case !g.given:
@@ -57,8 +57,8 @@ func (g *groupFlag) scanPrefix(prefix string) (string, error) {
 	return call.Prefix, err
 }
 
-// hasGroups looks for a key that is in a group. All of those begin with the byte 0xff. A failure is
-// left for the scan that follows to report.
+// hasGroups reports whether any key belongs to a group. Such keys start with the byte 0xff. Errors are left for the
+// caller's own scan to report.
 func hasGroups(ctx context.Context, kv kvstore.KV, level kvstore.Consistency) bool {
 	for it, err := range kv.Scan(ctx, level, kvstore.Prefix("\xff"), kvstore.KeysOnly) {
 		if _, _, ok := kvstore.SplitKey(it.Key); ok || (err != nil && !errors.Is(err, kvstore.ErrDataLoss)) {

@@ -7,9 +7,9 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// limitHeap keeps the garbage collector from letting the heap double beyond what the machine or the container
-// has, unless GOMEMLIMIT is set. It returns a function that undoes that. Only serve may call it: the limit is
-// the whole process's, and the default of MemoryBytes follows it.
+// limitHeap sets a Go memory limit, unless GOMEMLIMIT is set, so that the heap does not outgrow the machine or
+// container. It returns a function that restores the previous limit. Only 'kvctl serve' may call it, because the
+// limit is process-wide and the default MemoryBytes depends on it.
 func limitHeap(memoryBytes int64) (undo func()) {
 	totalMemory := vfs.OS.Memory()
 	if totalMemory == 0 || os.Getenv("GOMEMLIMIT") != "" {
@@ -19,8 +19,9 @@ func limitHeap(memoryBytes int64) (undo func()) {
 	return func() { debug.SetMemoryLimit(before) }
 }
 
-// heapLimit is what the engine, which is mostly beside the heap, leaves of all memory, less a quarter for
-// the kernel's buffers. It has a floor, below which the collector would do little else but run.
+// heapLimit returns three quarters of the memory that the mostly off-heap storage engine leaves, keeping the rest
+// for kernel buffers. The result is at least a quarter of all memory, so that the garbage collector does not run
+// constantly.
 func heapLimit(totalMemory, memoryBytes int64) int64 {
 	return max((totalMemory-memoryBytes)/4*3, totalMemory/4)
 }

@@ -97,21 +97,22 @@ type importer struct {
 	ttl     time.Duration
 	retrier retrier
 	dryRun  bool
-	// keepsSiblings says that a put supersedes only what it names.
+	// keepsSiblings is set if the cluster keeps siblings, so that a put replaces only the version that it names.
 	keepsSiblings bool
-	// tokenIsValid asks whether the nodes still take the token.
+	// tokenIsValid reports whether the cluster still accepts the client's token.
 	tokenIsValid func(context.Context) bool
-	// denied says that the grant has forbidden some keys.
+	// denied is set if the client's grant forbade some of the keys.
 	denied bool
 
 	imported, expired, refused int
-	// skippedLines counts the lines of malformed records, without the first of each.
+	// skippedLines counts the lines of malformed records, excluding the first line of each.
 	skippedLines int
-	// firstUnconfirmedLine is the line of the first record that a node may still store, whenever it wakes up.
+	// firstUnconfirmedLine is the line of the first write with an unknown outcome, or 0. A hung node may still
+	// apply that write later.
 	firstUnconfirmedLine int
 }
 
-// readBatches hands the records of a file to take, in batches.
+// readBatches reads the named file and passes its records to handle in batches.
 func (im *importer) readBatches(ctx context.Context, name string, o records.Options, handle func(context.Context, []records.Record) error) error {
 	file, err := openInput(ctx, name)
 	if err != nil {
@@ -221,8 +222,8 @@ func (im *importer) storeBatch(ctx context.Context, batch []records.Record) (err
 	}
 }
 
-// tryBatch writes a batch once. It gives what must be written again, and why: the records that
-// failed, and later ones of the same keys, which those would otherwise overwrite.
+// tryBatch makes one attempt to write a batch, and returns the records to retry and the first error. The retry
+// includes later records with the same key as a failed record, which it would otherwise overwrite.
 func (im *importer) tryBatch(ctx context.Context, batch []records.Record) (retry []records.Record, cause error) {
 	var live []records.Record
 	for _, r := range batch {
@@ -259,7 +260,7 @@ func (im *importer) tryBatch(ctx context.Context, batch []records.Record) (retry
 	return retry, cause
 }
 
-// putBatch gives the error of each record.
+// putBatch writes the records and returns one error per record.
 func (im *importer) putBatch(ctx context.Context, batch []records.Record) []error {
 	writes := make([]importWrite, len(batch))
 	if im.keepsSiblings {
@@ -270,7 +271,8 @@ func (im *importer) putBatch(ctx context.Context, batch []records.Record) []erro
 	for i, r := range batch {
 		switch w := &writes[i]; {
 		case w.err != nil, w.repeated:
-		case len(batch) == 1: // it may be larger than a Batch
+		case len(batch) == 1:
+			// Use Put, because a single record may exceed the size limit of a Batch.
 			_, w.err = im.kv.Put(ctx, r.Key, []byte(r.Value), im.level, ttlOption(r.TTL), w.replaces)
 		default:
 			b.Put(r.Key, []byte(r.Value), ttlOption(r.TTL), w.replaces)
@@ -289,7 +291,7 @@ func (im *importer) putBatch(ctx context.Context, batch []records.Record) []erro
 	return errs
 }
 
-// splitBatchError spreads the error of a call over its n keys.
+// splitBatchError returns one error for each of the n keys of a batch call.
 func splitBatchError(n int, err error) []error {
 	some, ok := errors.AsType[*kvstore.BatchError](err)
 	if !ok {
@@ -304,8 +306,8 @@ func splitBatchError(n int, err error) []error {
 
 func isDenied(err error) bool { return errors.Is(err, client.ErrDenied) }
 
-// putPermittedRecords is put that leaves ErrDenied only to the records whose own keys are forbidden. A node
-// refuses a whole request for one such key, so what it has refused is tried again in halves.
+// putPermittedRecords is like putBatch, but returns ErrDenied only for records whose own keys are forbidden. A node
+// rejects a whole request for one forbidden key, so denied records are retried in halves.
 func (im *importer) putPermittedRecords(ctx context.Context, batch []records.Record) []error {
 	errs := im.putBatch(ctx, batch)
 	var denied []int
@@ -329,18 +331,21 @@ func (im *importer) putPermittedRecords(ctx context.Context, batch []records.Rec
 	return errs
 }
 
-// duplicateCheckBatchSize is how many keys are read at a time. Their values may be far larger than the file's.
+// duplicateCheckBatchSize is the number of keys that findDuplicateValues reads at once. It is small because the
+// stored values may be far larger than the imported values.
 const duplicateCheckBatchSize = 64
 
-// An importWrite is how one record is written, and what came of it.
+// An importWrite holds the write options and the result for one record.
 type importWrite struct {
-	replaces kvstore.PutOption // or nil
-	repeated bool              // a later record of the batch has the same key and value
+	// replaces, if not nil, makes the write replace an equal stored value.
+	replaces kvstore.PutOption
+	// repeated is set if a later record in the batch has the same key and value.
+	repeated bool
 	err      error
 }
 
-// findDuplicateValues lets each record replace its twin: an equal value that its key has already. Where
-// siblings are kept, a key would otherwise conflict with itself after a second import or a retry.
+// findDuplicateValues makes each record replace an equal value that its key already has. In a cluster that keeps
+// siblings, a retry or a second import would otherwise create identical siblings.
 func (im *importer) findDuplicateValues(ctx context.Context, batch []records.Record, writes []importWrite) {
 	later := map[[2]string]bool{}
 	for i, r := range slices.Backward(batch) {
@@ -364,7 +369,8 @@ func (im *importer) findDuplicateValues(ctx context.Context, batch []records.Rec
 	}
 }
 
-// replaceDuplicateOption gives the option that replaces a value of the item that equals the given one, or nil.
+// replaceDuplicateOption returns a put option that replaces the item's value or sibling equal to value, or nil if
+// none is equal.
 func replaceDuplicateOption(it kvstore.Item, value string) kvstore.PutOption {
 	values := it.Siblings()
 	if values == nil && it.Found() {

@@ -104,7 +104,8 @@ func tokenRangeTable(r *ring.Ring) (data []jsonObject, rows []string) {
 	return data, rows
 }
 
-// formatToken is text in JSON too, whose readers round large numbers.
+// formatToken formats a token in hexadecimal. JSON output uses this form too, because JSON parsers round large
+// numbers.
 func formatToken(t uint64) string { return fmt.Sprintf("%016x", t) }
 
 func explainCommand(out *output) *cobra.Command {

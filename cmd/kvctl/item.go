@@ -11,21 +11,24 @@ import (
 	"example.com/kvstore/internal/web/itemjson"
 )
 
-// An itemJSON is an item for programs: that of HTTP, and more. Import reads it too.
+// An itemJSON is an item as printed by -o json. It extends the HTTP gateway's format, and 'kvctl import' can read
+// it.
 type itemJSON struct {
-	// These two stand for those of the Item, since import needs a key also where that is empty.
+	// Group and Key override the fields of the embedded Item, because import needs the key even if it is empty.
 	Group any `json:"group,omitempty"`
 	Key   any `json:"key"`
 	itemjson.Item[jsonText]
-	// These two come behind the expiry, where scripts know them.
+	// Version and Modified are printed after the expiry, where existing scripts expect them.
 	Version  kvstore.Version `json:"version"`
 	Modified time.Time       `json:"modified"`
-	Type     string          `json:"type,omitempty"` // the Kind, by the name that scripts know
-	Content  any             `json:"content,omitempty"`
-	Siblings []itemJSON      `json:"siblings,omitempty"`
+	// Type repeats Item.Kind under the name that existing scripts use.
+	Type     string     `json:"type,omitempty"`
+	Content  any        `json:"content,omitempty"`
+	Siblings []itemJSON `json:"siblings,omitempty"`
 }
 
-// A jsonText is bytes in the form that export gives them.
+// A jsonText is a byte string that is marshaled as in an export: as a JSON string if it is text, and as base64
+// otherwise.
 type jsonText string
 
 func (t jsonText) MarshalJSON() ([]byte, error) {
@@ -53,10 +56,10 @@ func itemToRecord(it kvstore.Item) records.Record {
 	return records.Record{Key: it.Key, Value: string(it.Value), Expires: it.Expires}
 }
 
-// decodeCRDT decodes a counter, set or map.
+// decodeCRDT decodes the item's value if it is a counter, set or map.
 func decodeCRDT(it kvstore.Item) (crdt.State, bool) { return itemjson.State(it.Value) }
 
-// unmergedSiblings gives the concurrent values, unless they have merged by themselves.
+// unmergedSiblings returns the item's concurrent values, or nil if they are CRDT states that merge automatically.
 func unmergedSiblings(it kvstore.Item) []kvstore.Item {
 	for _, s := range it.Siblings() {
 		if merged := crdt.Encoded(s.Value) || (len(s.Value) == 0 && crdt.Encoded(it.Value)); !merged {
@@ -66,7 +69,7 @@ func unmergedSiblings(it kvstore.Item) []kvstore.Item {
 	return nil
 }
 
-// displayValue is an item's value for people, in one line.
+// displayValue formats an item's value as one human-readable line.
 func displayValue(it kvstore.Item) string {
 	text := it.Value
 	if s, ok := decodeCRDT(it); ok {

@@ -6,5 +6,5 @@ import "os"
 
 func executablePath() (string, error) { return os.Executable() }
 
-// runningPIDs cannot list the processes of a job here.
+// runningPIDs always returns ok == false, because a job's processes can be listed only on Linux.
 func (jobProcesses) runningPIDs() (pids []int, ok bool) { return nil, false }

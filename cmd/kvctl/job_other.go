@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// A job is the command of 'kvctl lock'. Here it cannot be asked to end, only killed, and has no watchdog.
+// A job is the child command run by 'kvctl lock'. On non-Unix systems it has no watchdog, and can only be killed,
+// not asked to exit.
 type job struct{ *exec.Cmd }
 
 func newJob(cmd *exec.Cmd, variable string, _ time.Duration) *job {
@@ -18,8 +19,12 @@ func newJob(cmd *exec.Cmd, variable string, _ time.Duration) *job {
 
 func (*job) interceptedSignals() []os.Signal { return []os.Signal{os.Interrupt} }
 func (j *job) start(*output) error           { return j.Start() }
-func (*job) forwardSignal(os.Signal)         {}                       // the console has sent it to both
-func (j *job) stop()                         { _ = j.Process.Kill() } // it fails only if the command has ended
+
+// forwardSignal does nothing, because the console sends interrupts to both kvctl and the command.
+func (*job) forwardSignal(os.Signal) {}
+
+// stop kills the command. Kill fails only if the command has already exited.
+func (j *job) stop()                         { _ = j.Process.Kill() }
 func (*job) stopWatchdog() (wasStopped bool) { return false }
 
 func shellExitCode(exit *exec.ExitError) int { return exit.ExitCode() }

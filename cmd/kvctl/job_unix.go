@@ -12,33 +12,35 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A job is the command of 'kvctl lock'. It has a process group of its own, so that what it starts is
-// stopped with it. But one that reads a terminal must stay in the group that has the terminal.
+// A job is the child command run by 'kvctl lock'. It gets its own process group, so that its children are stopped
+// with it. A job that reads from the terminal must stay in the foreground process group instead.
 type job struct {
 	*exec.Cmd
 	processes jobProcesses
-	watchdog  *watchdog // nil if it could not be started
+	// watchdog is nil if the watchdog process could not be started.
+	watchdog *watchdog
 }
 
-// newJob makes a job of a command. variable gives it the lock's token, as NAME=VALUE.
+// newJob returns a job that runs cmd. variable is the NAME=VALUE environment entry that holds the lock's token.
 func newJob(cmd *exec.Cmd, variable string, ttl time.Duration) *job {
 	cmd.Env = append(os.Environ(), variable)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: !isForeground(os.Stdin)}
 	return &job{Cmd: cmd, processes: jobProcesses{Variable: variable, TTL: ttl}}
 }
 
-// isForeground reports whether the file is the terminal of this process's group.
+// isForeground reports whether f is a terminal whose foreground process group is kvctl's.
 func isForeground(f *os.File) bool {
 	group, err := unix.IoctlGetInt(int(f.Fd()), unix.TIOCGPGRP)
 	return err == nil && group == currentProcessGroup()
 }
 
 func currentProcessGroup() int {
-	group, _ := unix.Getpgid(0) // it cannot fail for the caller
+	// Getpgid cannot fail for the calling process.
+	group, _ := unix.Getpgid(0)
 	return group
 }
 
-// interceptedSignals are those that kvctl takes in the job's place.
+// interceptedSignals returns the signals that kvctl catches on behalf of the job.
 func (j *job) interceptedSignals() []os.Signal {
 	all := []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2}
 	if j.SysProcAttr.Setpgid {
@@ -47,7 +49,7 @@ func (j *job) interceptedSignals() []os.Signal {
 	return all
 }
 
-// start starts the watchdog and then the command. Whatever it returns, finish must follow.
+// start starts the watchdog and then the command. The caller must call stopWatchdog even if start fails.
 func (j *job) start(out *output) error {
 	var err error
 	j.watchdog, err = startWatchdog()
@@ -70,31 +72,34 @@ func (j *job) start(out *output) error {
 
 func (j *job) forwardSignal(s os.Signal) {
 	switch {
-	case s == syscall.SIGTSTP: // it would stop the renewals and not the job
+	case s == syscall.SIGTSTP:
+		// Drop SIGTSTP, which would suspend the lock renewals but not the job.
 	case j.processes.hasOwnGroup():
 		j.processes.sendSignal(s.(syscall.Signal))
-	case s != syscall.SIGINT && s != syscall.SIGQUIT: // the terminal has sent those to both
-		_ = j.Process.Signal(s) // it fails only if the command has ended
+	case s != syscall.SIGINT && s != syscall.SIGQUIT:
+		// The terminal sends SIGINT and SIGQUIT to both processes, so forward only other signals.
+		_ = j.Process.Signal(s) // Signal fails only if the command has already exited.
 	}
 }
 
 func (j *job) stop() { j.processes.stop() }
 
-// stopWatchdog ends the watchdog, and reports whether that had begun to stop the job.
+// stopWatchdog stops the watchdog and reports whether it had already begun to stop the job.
 func (j *job) stopWatchdog() (wasStopped bool) { return j.watchdog != nil && j.watchdog.stop() }
 
-// The processes of a job are what kvctl or its watchdog has to stop. In a group that the job shares with
-// kvctl, they are the command and those that have inherited its variable.
+// jobProcesses identifies the processes that kvctl or its watchdog must stop. If the job shares kvctl's process
+// group, these are the command and all processes in the group that inherited its environment variable.
 type jobProcesses struct {
 	Command, Group int
 	Variable       string
-	TTL            time.Duration // of the lock
+	// TTL is the lock's time to live.
+	TTL time.Duration
 }
 
 func (p jobProcesses) hasOwnGroup() bool { return p.Group == p.Command }
 
-// stop asks the processes to end, and kills those that are left after a sixth of the TTL. That is half
-// of the time from the loss of a lock until another may have it.
+// stop sends SIGTERM to the processes, and SIGKILL to any that remain after a sixth of the TTL. That is half of the
+// time between losing a lock and another holder acquiring it.
 func (p jobProcesses) stop() {
 	grace, cancel := context.WithTimeout(context.Background(), p.TTL/6)
 	defer cancel()
@@ -104,9 +109,10 @@ func (p jobProcesses) stop() {
 	p.sendSignal(syscall.SIGKILL)
 }
 
-// sendSignal signals the processes, and reports whether there were any.
+// sendSignal sends s to the processes and reports whether it reached any.
 func (p jobProcesses) sendSignal(s syscall.Signal) bool {
-	if p.hasOwnGroup() && s != 0 { // One call reaches even a process that is just being started.
+	if p.hasOwnGroup() && s != 0 {
+		// Signaling the whole group also reaches a process that is just being started.
 		return syscall.Kill(-p.Group, s) == nil
 	}
 	pids, ok := p.runningPIDs()
@@ -125,7 +131,7 @@ func (p jobProcesses) sendSignal(s syscall.Signal) bool {
 	return reached
 }
 
-// shellExitCode gives the exit code as a shell does.
+// shellExitCode returns the exit code as a shell reports it, which is 128+n after signal n.
 func shellExitCode(exit *exec.ExitError) int {
 	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		return 128 + int(status.Signal())

@@ -17,23 +17,23 @@ import (
 )
 
 const (
-	// watchdogName is the name under which this program is a watchdog. It lacks the word kvctl, so that
-	// whoever kills kvctl by its name spares the watchdog.
+	// watchdogName is the argv[0] that makes this binary run as a watchdog. It does not contain "kvctl", so that
+	// killing kvctl by name spares the watchdog.
 	watchdogName = "lock-watchdog"
-	// watchdogFiredMessage is what a watchdog prints before it stops a job.
+	// watchdogFiredMessage is printed by the watchdog before it stops a job.
 	watchdogFiredMessage = "stopping\n"
 )
 
-// A watchdog branches off before main, which in the binary of the tests does not know its name.
+// The watchdog runs from init, because the test binary's main does not recognize watchdogName.
 func init() {
 	if len(os.Args) == 1 && os.Args[0] == watchdogName {
 		os.Exit(runWatchdog())
 	}
 }
 
-// A watchdog is a second process that stops a job if kvctl cannot, because it was killed or stands still.
-// Its input is the job's processes as JSON, and then heartbeats. The system closes that pipe however kvctl
-// ends. The watchdog prints a line before it acts, so that a kvctl that runs again knows why its job ended.
+// A watchdog is a separate process that stops a job if kvctl is killed or frozen. Its standard input carries the
+// jobProcesses as JSON, followed by heartbeats. The OS closes that pipe no matter how kvctl exits. The watchdog
+// prints a line before it stops the job, so that a resumed kvctl knows why the job ended.
 type watchdog struct {
 	cmd        *exec.Cmd
 	input      io.WriteCloser
@@ -52,7 +52,8 @@ func startWatchdog() (*watchdog, error) {
 	w.ctx, w.cancel = context.WithCancel(context.Background())
 	w.cmd = exec.CommandContext(w.ctx, program)
 	w.cmd.Args[0], w.cmd.Stdout = watchdogName, &w.output
-	w.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // A signal to kvctl's whole group must miss it.
+	// Use a new session, so that signals to kvctl's process group do not reach the watchdog.
+	w.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	w.input, err = w.cmd.StdinPipe()
 	if err == nil {
 		err = w.cmd.Start()
@@ -64,7 +65,8 @@ func startWatchdog() (*watchdog, error) {
 	return w, nil
 }
 
-// watch names the job and begins the heartbeats. A write fails only if the watchdog has ended.
+// watch sends the job's description to the watchdog and starts the heartbeats. Writes fail only if the watchdog has
+// exited.
 func (w *watchdog) watch(p jobProcesses) {
 	_ = json.NewEncoder(w.input).Encode(p)
 	w.heartbeats.Go(func() {
@@ -74,35 +76,40 @@ func (w *watchdog) watch(p jobProcesses) {
 	})
 }
 
-// stop kills the watchdog, and reports whether it had begun to act.
+// stop kills the watchdog and reports whether it had begun to stop the job.
 func (w *watchdog) stop() bool {
 	w.cancel()
-	_ = w.cmd.Wait() // The error is that it was killed.
+	// Ignore the error, which only says that the watchdog was killed.
+	_ = w.cmd.Wait()
 	w.heartbeats.Wait()
 	return w.output.String() == watchdogFiredMessage
 }
 
-// runWatchdog is the watchdog's process. It returns the exit code.
+// runWatchdog is the main function of the watchdog process. It returns the exit code.
 func runWatchdog() int {
-	// A service manager signals all processes of a service, and the output's reader may be dead.
+	// Ignore signals, because a service manager signals every process of a service. SIGPIPE occurs if kvctl has
+	// died.
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGPIPE)
 	var p jobProcesses
 	err := json.NewDecoder(os.Stdin).Decode(&p)
-	if err != nil || p.Command <= 1 { // To kill(2), lower numbers mean whole groups or all processes.
+	if err != nil || p.Command <= 1 {
+		// Reject PIDs below 2, which would make kill(2) signal the wrong group or all processes.
 		return 1
 	}
-	// A lock is renewed after a quarter of its TTL and lost after two thirds, so it lasts through this silence.
+	// A lock is renewed after 1/4 of its TTL and lost after 2/3, so it is still held for 5/12 of the TTL after
+	// kvctl stops.
 	waitForMissedHeartbeat(os.Stdin, p.TTL/12*5)
 	fmt.Print(watchdogFiredMessage)
 	p.stop()
 	return 0
 }
 
-// waitForMissedHeartbeat returns when the input ends, or has brought nothing for as long as the limit.
+// waitForMissedHeartbeat returns when input is closed or has been idle for the given limit.
 func waitForMissedHeartbeat(input io.Reader, limit time.Duration) {
 	silent, end := context.WithCancel(context.Background())
 	timer := time.AfterFunc(limit, end)
-	go func() { // It ends with the process.
+	// This goroutine may run until the process exits.
+	go func() {
 		defer end()
 		for beats := make([]byte, 64); ; timer.Reset(limit) {
 			if _, err := input.Read(beats); err != nil {

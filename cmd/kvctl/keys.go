@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/cmd/kvctl/internal/records"
 )
 
-// maxValueBytes is the most that any node can be set to take.
+// maxValueBytes is the largest value size that a node can be configured to accept.
 const maxValueBytes = 8 << 20
 
 func addLevelFlag(cmd *cobra.Command) *kvstore.Consistency {
@@ -31,7 +31,7 @@ func addTTLFlag(cmd *cobra.Command, usage string) *time.Duration {
 	return ttl
 }
 
-// addReplacesFlag gives an option that stays nil, which calls ignore, without the flag.
+// addReplacesFlag adds --replaces to cmd. Without the flag the returned option stays nil, which the store ignores.
 func addReplacesFlag(cmd *cobra.Command) *kvstore.WriteOption {
 	option := new(kvstore.WriteOption)
 	cmd.Flags().Var(newParsedFlag(option, "version", func(s string) (kvstore.WriteOption, error) {
@@ -126,7 +126,7 @@ func readValue(ctx context.Context, args []string, file string) ([]byte, error) 
 	return value, err
 }
 
-// openInput opens a file, or standard input for "-" and "". Reading ends with ctx.
+// openInput opens the named file, or standard input for "-" and "". Reads fail once ctx is done.
 func openInput(ctx context.Context, name string) (_ io.ReadCloser, err error) {
 	file := os.Stdin
 	if name == "" && isTerminal(file) {
@@ -139,7 +139,8 @@ func openInput(ctx context.Context, name string) (_ io.ReadCloser, err error) {
 	}
 	r, w := io.Pipe()
 	context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
-	go func() { // nobody waits for it: a read of standard input cannot be interrupted
+	// Nothing waits for this goroutine, because a read from standard input cannot be interrupted.
+	go func() {
 		defer file.Close()
 		_, err := io.Copy(w, file)
 		w.CloseWithError(err)

@@ -18,7 +18,7 @@ import (
 	"example.com/kvstore/lock"
 )
 
-// tokenVariable gives a command the token of its lock.
+// tokenVariable is the environment variable that passes the lock's fencing token to the command.
 const tokenVariable = variablePrefix + "LOCK_TOKEN"
 
 func lockCommand(out *output) *cobra.Command {
@@ -45,7 +45,8 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 	heldCode := f.Uint8("held-exit-code", exitConflict, "the exit `code` of --no-wait then")
 	group := addGroupFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
-		if _, err := exec.LookPath(args[1]); err != nil { // before a wait that may be long
+		if _, err := exec.LookPath(args[1]); err != nil {
+			// Report a missing command now, before a possibly long wait for the lock.
 			return wrapExecError(err)
 		}
 		name := group.key(args[0])
@@ -78,7 +79,7 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 	})
 }
 
-// runUnderLock runs a command until it ends, and stops it if the lock is lost.
+// runUnderLock runs a command until it exits, and stops it if the lock is lost.
 func runUnderLock(ctx context.Context, out *output, l *lock.Lock, ttl time.Duration, args []string) error {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Stdin = os.Stdin
@@ -86,10 +87,11 @@ func runUnderLock(ctx context.Context, out *output, l *lock.Lock, ttl time.Durat
 	cmd.Stderr = os.Stderr
 	j := newJob(cmd, fmt.Sprint(tokenVariable, "=", l.Token()), ttl)
 
-	// No signal may end kvctl while the command runs, not even a second one.
+	// Catch signals while the command runs, so that not even a repeated signal terminates kvctl.
 	signals := make(chan os.Signal, 8)
 	for _, s := range j.interceptedSignals() {
-		if !signal.Ignored(s) { // as under nohup
+		if !signal.Ignored(s) {
+			// Signals that are already ignored, for example under nohup, stay ignored.
 			signal.Notify(signals, s)
 		}
 	}
@@ -102,13 +104,15 @@ func runUnderLock(ctx context.Context, out *output, l *lock.Lock, ttl time.Durat
 		return wrapExecError(err)
 	}
 
-	// The job is stopped once, so that its grace runs from the first SIGTERM. A later call waits for that.
+	// Stop the job only once, so that its grace period starts at the first SIGTERM. Later calls wait for the first
+	// call to finish.
 	stop := sync.OnceFunc(j.stop)
 	cancelStop := context.AfterFunc(l.Context(), stop)
 	signalled, err := awaitJob(j, signals)
 	cancelStop()
 	if signalled || l.Context().Err() != nil {
-		stop() // What an interrupted command has left running would go on without the lock.
+		// Stop any children of the interrupted command, which would otherwise keep running without the lock.
+		stop()
 	}
 	wasStopped := j.stopWatchdog()
 	if wasStopped {
@@ -121,7 +125,7 @@ func runUnderLock(ctx context.Context, out *output, l *lock.Lock, ttl time.Durat
 	return err
 }
 
-// awaitJob passes signals on until the command has ended, and reports whether there were any.
+// awaitJob forwards signals until the command exits, and reports whether it received any.
 func awaitJob(j *job, signals <-chan os.Signal) (signalled bool, err error) {
 	ended := make(chan error, 1)
 	go func() { ended <- j.Wait() }()
@@ -136,7 +140,7 @@ func awaitJob(j *job, signals <-chan os.Signal) (signalled bool, err error) {
 	}
 }
 
-// wrapExecError has the exit codes of a shell.
+// wrapExecError gives a failure to start a command the exit code that a shell would use.
 func wrapExecError(err error) error {
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
 		return exitError{err, exitNoCommand}

@@ -23,7 +23,8 @@ import (
 func main() {
 	wording.SetOwn(wording.Kvctl)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	// Restore the default handlers after the first signal, so that a second signal terminates the process.
+	context.AfterFunc(ctx, stop)
 	out := &output{stdout: os.Stdout, stderr: os.Stderr}
 	parsed := false
 	root := rootCommand(out)
@@ -45,7 +46,8 @@ func main() {
 	code := exitCode(err)
 	if ctx.Err() != nil {
 		code = exitInterrupted
-		if strings.HasPrefix(err.Error(), context.Canceled.Error()) { // it has nothing else to tell
+		if strings.HasPrefix(err.Error(), context.Canceled.Error()) {
+			// The error says nothing beyond the cancellation.
 			err = errors.New("interrupted")
 		}
 	}
@@ -86,7 +88,7 @@ func rootCommand(out *output) *cobra.Command {
 	return root
 }
 
-// flagError rewords a mistake on the command line.
+// flagError rewrites a flag parsing error to be more helpful.
 func flagError(cmd *cobra.Command, err error) error {
 	if e, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
 		if want := flagTypeDescriptions[e.GetFlag().Value.Type()]; want != "" {
@@ -107,10 +109,10 @@ func suggestDashes(cmd *cobra.Command, err error) error {
 	return fmt.Errorf("%w\nAn argument that begins with - goes after --: %s [flags] -- %s", err, cmd.CommandPath(), args)
 }
 
-// unlimitedArgs is the most arguments of a command that takes any number.
+// unlimitedArgs is the maximum argument count for commands that accept any number of arguments.
 const unlimitedArgs = 1 << 30
 
-// argCountBetween checks the number of arguments, and shows what they are if it is wrong.
+// argCountBetween returns a validator for the number of arguments. Its error shows the command's usage.
 func argCountBetween(minArgs, maxArgs int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < minArgs || len(args) > maxArgs {
@@ -132,7 +134,8 @@ func versionCommand(out *output) *cobra.Command {
 	}
 }
 
-// A buildInfo says what a program was made from. Commit is empty if it was not built in a clone.
+// buildInfo identifies the source and toolchain of this binary. Commit is empty if it was not built from a Git
+// checkout.
 type buildInfo struct {
 	Version string `json:"version"`
 	Commit  string `json:"commit"`

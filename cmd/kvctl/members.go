@@ -18,7 +18,7 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// changeFlags describe a change, for plan and for change.
+// changeFlags holds the flags that describe a membership change, for 'kvctl plan' and 'kvctl change'.
 type changeFlags struct {
 	add, remove             []string
 	weights, zones, centres map[string]string
@@ -43,8 +43,8 @@ func addKeepReplicasFlag(cmd *cobra.Command) *bool {
 	return cmd.Flags().Bool("keep-replicas", false, "refuse a change that leaves fewer replicas than wanted")
 }
 
-// warnAboutRisks prints what a change endangers, before it begins. If there is no plan, the change itself
-// will tell why.
+// warnAboutRisks prints the risks of a change before it starts. It ignores planning errors, which the change itself
+// will report.
 func (r *remote) warnAboutRisks(ctx context.Context, out *output, c kvstore.Change) {
 	if len(c.Add)+len(c.Remove)+len(c.Weights)+len(c.Zones)+c.N == 0 {
 		return
@@ -55,7 +55,7 @@ func (r *remote) warnAboutRisks(ctx context.Context, out *output, c kvstore.Chan
 	}
 }
 
-// toChange gives added nodes without a --weight the weight given here.
+// toChange converts the flags to a Change. Added nodes without a --weight get defaultWeight.
 func (f *changeFlags) toChange(defaultWeight float64) (c kvstore.Change, err error) {
 	c = kvstore.Change{Remove: f.remove, Zones: maps.Clone(f.zones), N: f.replicas, Weights: map[string]float64{}, KeepReplicas: *f.keep}
 	centres := maps.Clone(f.centres)
@@ -115,7 +115,8 @@ that is for joining and removing in one move.`,
 	}
 	flags := addChangeFlags(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
-		c, err := flags.toChange(0) // the node's own
+		// A weight of 0 lets each added node use its own configured weight.
+		c, err := flags.toChange(0)
 		if err != nil {
 			return err
 		}
@@ -131,7 +132,8 @@ that is for joining and removing in one move.`,
 	})
 }
 
-// wrapChangeError says of a change that was not followed to its end that it may go on.
+// wrapChangeError explains that a membership change may continue if kvctl was interrupted or the outcome is
+// unknown.
 func wrapChangeError(ctx context.Context, err error) error {
 	const advice = "the change may go on: 'kvctl change' follows it, 'kvctl abort' stops it"
 	if ctx.Err() != nil {
@@ -172,14 +174,16 @@ func leaveCommand(out *output) *cobra.Command {
 	}
 	keep := addKeepReplicasFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
-		if args[0] == "" { // which would be whichever node answered
+		if args[0] == "" {
+			// An empty ID would select whichever node answers.
 			return errEmptyID
 		}
 		node := r.Node(args[0])
 		change := kvstore.Change{Remove: args, KeepReplicas: *keep}
 		r.warnAboutRisks(ctx, out, change)
 		leave := func(ctx context.Context) error {
-			if *keep && r.Ring() != nil && r.Ring().Index(args[0]) >= 0 { // else it may have left already
+			if *keep && r.Ring() != nil && r.Ring().Index(args[0]) >= 0 {
+				// Use Change only for a node in the ring. Any other node may have left already.
 				return waitForChange(node.Change(ctx, change))
 			}
 			return node.Leave(ctx)
@@ -191,7 +195,7 @@ func leaveCommand(out *output) *cobra.Command {
 	})
 }
 
-// addLeaveAdvice adds the way out to the error of a member that could not leave since it is not there.
+// addLeaveAdvice adds a suggested fix to err if the member could not leave because it is down.
 func (r *remote) addLeaveAdvice(ctx context.Context, id string, err error) error {
 	if !errors.Is(err, kvstore.ErrUnavailable) && !errors.Is(err, kvstore.ErrNotReady) {
 		return err
@@ -205,7 +209,7 @@ func (r *remote) addLeaveAdvice(ctx context.Context, id string, err error) error
 	return fmt.Errorf("%w\nonly a running member can leave; if it is gone for good, use 'kvctl remove %s'", err, id)
 }
 
-// waitForChange takes all steps of a change.
+// waitForChange waits until a membership change has finished, discarding its progress reports.
 func waitForChange(steps iter.Seq2[kvstore.Progress, error]) error {
 	for _, err := range steps {
 		if err != nil {
@@ -248,7 +252,8 @@ A member that answers is refused: use 'kvctl leave', or stop it first.`,
 	})
 }
 
-// stillRunningError is the error for a member that runs. Without a quorum its leave would stand still.
+// stillRunningError returns the error for an attempt to remove a running member. It does not suggest 'kvctl leave'
+// while the quorum is lost, because the leave would stall.
 func (r *remote) stillRunningError(ctx context.Context, id string) error {
 	if s, err := r.Status(ctx); err == nil && s.NoQuorum > 0 && s.Advice != "" {
 		return usagef("%s is running, and cannot leave while the quorum is lost; %s", id, s.Advice)
@@ -256,8 +261,8 @@ func (r *remote) stillRunningError(ctx context.Context, id string) error {
 	return usagef("%s is running; use 'kvctl leave %[1]s', or stop it first if it cannot hand its data over", id)
 }
 
-// isMemberReachable reports whether a member answers another one, or this command. What gossip says does
-// not count: it calls a member alive for some seconds after it was killed.
+// isMemberReachable reports whether a member responds to another member or to kvctl. It ignores gossip, which
+// reports a killed member as alive for several seconds.
 func (r *remote) isMemberReachable(ctx context.Context, id string) (bool, error) {
 	s, err := r.Node("").Status(ctx)
 	if err != nil {
@@ -266,12 +271,14 @@ func (r *remote) isMemberReachable(ctx context.Context, id string) (bool, error)
 	if slices.ContainsFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.ID == id && !m.Silent }) {
 		return true, nil
 	}
-	// It may be merely slow, or cut off from the others. An empty node under its name is not it.
+	// The member may only be slow or cut off from the others, so ask it directly. An empty node with the same ID
+	// does not count.
 	s, err = r.Node(id).Status(ctx)
 	return err == nil && s.Epoch > 0, ctx.Err()
 }
 
-// withProgress runs a change that tells of no steps, and prints each second what status says of it.
+// withProgress runs a change that reports no progress itself, and prints its progress from the cluster status every
+// second.
 func withProgress(ctx context.Context, out *output, status func(context.Context) (kvstore.Status, error), change func(context.Context) error) error {
 	watching, stop := context.WithCancel(ctx)
 	var watcher sync.WaitGroup

@@ -79,10 +79,11 @@ func (r *remote) awaitSafeToStop(ctx context.Context, out *output, id string) er
 	return out.printResult(jsonObject{"safe_to_stop": node.ID()}, node.ID()+" is safe to stop")
 }
 
-// maxReadyCheckTime keeps one connection that hangs from using up a long --timeout.
+// maxReadyCheckTime limits each readiness check, so that one hung connection cannot use up a long --timeout.
 const maxReadyCheckTime = 10 * time.Second
 
-// awaitReady connects anew for each look, since the node may not listen yet.
+// awaitReady polls until the node is ready. It reconnects for each check, because the node may not be listening
+// yet.
 func (r *remote) awaitReady(ctx context.Context, out *output, id string) error {
 	r.options.Timeout = min(r.options.Timeout, maxReadyCheckTime)
 	reported := false
@@ -101,7 +102,7 @@ func (r *remote) awaitReady(ctx context.Context, out *output, id string) error {
 	})
 }
 
-// checkReady gives the id of the node if it is ready now.
+// checkReady returns the node's ID if the node is ready, and an error otherwise.
 func (r *remote) checkReady(ctx context.Context, id string) (string, error) {
 	if err := r.connect(ctx); err != nil {
 		return "", err
@@ -113,7 +114,8 @@ func (r *remote) checkReady(ctx context.Context, id string) (string, error) {
 	}
 	s, err := node.Status(ctx)
 	switch {
-	case errors.Is(err, kvstore.ErrInvalid) && !errors.Is(err, client.ErrDenied): // it may be about to join
+	case errors.Is(err, kvstore.ErrInvalid) && !errors.Is(err, client.ErrDenied):
+		// The named node is not a member, but it may be about to join.
 		return "", exitError{err, exitRetry}
 	case err != nil:
 		return "", err

@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/admin"
 )
 
-// metrics are what a process of its own knows beyond its node.
+// metrics returns the metrics that 'kvctl serve' adds to the node's: Go runtime, certificates, HTTP and Redis.
 func (s *server) metrics() []admin.Metric {
 	all := append(admin.RuntimeMetrics(), s.config.certificateExpiryMetrics()...)
 	add := func(name string, value float64, help string) {
@@ -34,8 +34,8 @@ func (s *server) metrics() []admin.Metric {
 	return all
 }
 
-// certificateExpiryMetrics tell of the node's certificate, of the authority that has signed it, and of that for clients.
-// While one authority replaces another, a file has both, and the one that lasts longer counts.
+// certificateExpiryMetrics returns the expiry times of the node's certificate, its CA and the client CA. During a
+// CA rotation a file contains both CAs, and the later expiry is reported.
 func (c *config) certificateExpiryMetrics() []admin.Metric {
 	if c.currentTLS == nil {
 		return nil
@@ -49,7 +49,8 @@ func (c *config) certificateExpiryMetrics() []admin.Metric {
 		admin.CertificateExpiry("client authority", lastToExpire(readCertificates(c.clientCA))...))
 }
 
-// readCertificates gives those of a PEM file, or none if it cannot be read: a connection logs that.
+// readCertificates returns the certificates in a PEM file. It ignores read errors, which are logged when a
+// connection uses the file.
 func readCertificates(file string) []*x509.Certificate {
 	var encoded [][]byte
 	text, _ := os.ReadFile(file)
@@ -68,7 +69,8 @@ func parseCertificates(encoded [][]byte) (all []*x509.Certificate) {
 	return all
 }
 
-// lastToExpire gives one certificate, or none of none.
+// lastToExpire returns a slice with only the certificate that expires last, or an empty slice if there are no
+// certificates.
 func lastToExpire(all []*x509.Certificate) []*x509.Certificate {
 	slices.SortFunc(all, func(a, b *x509.Certificate) int { return b.NotAfter.Compare(a.NotAfter) })
 	return all[:min(len(all), 1)]

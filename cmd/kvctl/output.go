@@ -19,15 +19,16 @@ import (
 	"example.com/kvstore/internal/base/outlet"
 )
 
-// An output takes results, for stdout, and everything else, for stderr.
+// An output prints results to stdout, and notes and errors to stderr.
 type output struct {
 	stdout, stderr io.Writer
 	json           bool
 	lastProgressAt time.Time
-	nonBlocking    bool // see makeNonBlocking
+	// nonBlocking is set if printing must not hang on a stalled reader.
+	nonBlocking bool
 }
 
-// An jsonObject is a result in JSON.
+// A jsonObject is a command's result for -o json.
 type jsonObject = map[string]any
 
 func parseOutput(s string) (isJSON bool, err error) {
@@ -37,10 +38,10 @@ func parseOutput(s string) (isJSON bool, err error) {
 	return s == "json", nil
 }
 
-// printResult prints data for programs, or text for people.
+// printResult prints data as JSON if -o json is given, and text otherwise.
 func (o *output) printResult(data any, text string) error { return o.print(o.stdout, data, text) }
 
-// printToStderr is result for what accompanies one.
+// printToStderr is like printResult for notes and summaries that are not part of the result.
 func (o *output) printToStderr(data any, text string) { o.print(o.stderr, data, text) }
 
 func (o *output) notef(format string, a ...any) {
@@ -48,7 +49,7 @@ func (o *output) notef(format string, a ...any) {
 	o.printToStderr(jsonObject{"note": text}, text)
 }
 
-// progress prints a note about once a second, and none in the first.
+// progress prints a note at most once per second, and nothing during the first second.
 func (o *output) progress(format string, a ...any) {
 	if time.Since(o.lastProgressAt) < time.Second {
 		return
@@ -64,7 +65,7 @@ func (o *output) printError(err error, code int) {
 	o.printToStderr(jsonObject{"error": text, "code": code}, "kvctl: "+text)
 }
 
-// makeNonBlocking is for a node, which must neither end nor stand still when nobody reads its output.
+// makeNonBlocking keeps the process from exiting or hanging when nobody reads its output. 'kvctl serve' needs this.
 func (o *output) makeNonBlocking() {
 	signal.Ignore(syscall.SIGPIPE)
 	o.nonBlocking = true
@@ -92,7 +93,7 @@ func (o *output) write(w io.Writer, data any, text string) (err error) {
 	return err
 }
 
-// replaceControlChar replaces what could steer a terminal.
+// replaceControlChar replaces control characters, which could manipulate a terminal, with U+FFFD.
 func replaceControlChar(r rune) rune {
 	if unicode.IsControl(r) && r != '\n' && r != '\t' {
 		return utf8.RuneError
@@ -100,7 +101,7 @@ func replaceControlChar(r rune) rune {
 	return r
 }
 
-// quoteIfNeeded is a key or value as one unambiguous cell: itself if it is plain, else quoted.
+// quoteIfNeeded formats a key or value as a table cell, quoting it if it would be ambiguous or unprintable.
 func quoteIfNeeded(s string) string {
 	if s == "" || s[0] == '"' || strings.TrimSpace(s) != s || !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return strconv.Quote(s)
@@ -117,7 +118,7 @@ func formatTable(rows []string) string {
 	return b.String()
 }
 
-// nonNilSlice makes an empty slice [] in JSON, not null.
+// nonNilSlice returns a non-nil copy of s, so that an empty slice is marshaled as [] instead of null.
 func nonNilSlice[T any](s []T) []T { return append([]T{}, s...) }
 
 func isTerminal(stream any) bool {

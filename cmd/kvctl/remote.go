@@ -22,14 +22,14 @@ import (
 	"example.com/kvstore/client"
 )
 
-// A remote is the cluster that a command works with.
+// A remote is a command's connection to a cluster.
 type remote struct {
 	*client.Client
 	addrs   []string
 	options client.Options
 }
 
-// withCluster gives cmd the flags of a connection, and has it call run with one.
+// withCluster adds the connection flags to cmd, and makes cmd connect to the cluster and call run.
 func withCluster(cmd *cobra.Command, run func(ctx context.Context, r *remote, args []string) error) *cobra.Command {
 	return withRemote(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if err := r.connect(ctx); err != nil {
@@ -40,7 +40,7 @@ func withCluster(cmd *cobra.Command, run func(ctx context.Context, r *remote, ar
 	})
 }
 
-// withRemote is withCluster for a command that connects by itself.
+// withRemote is like withCluster, but leaves it to run to connect.
 func withRemote(cmd *cobra.Command, run func(ctx context.Context, r *remote, args []string) error) *cobra.Command {
 	var (
 		r          remote
@@ -75,11 +75,11 @@ func withRemote(cmd *cobra.Command, run func(ctx context.Context, r *remote, arg
 	return cmd
 }
 
-// probeDelay is how long a node gets to answer before its port is suspected to be another one.
+// probeDelay is how long to wait for a connection before probing whether the address is an HTTP or Redis port.
 const probeDelay = 250 * time.Millisecond
 
-// connect dials the addresses. If that does not succeed at once, it also asks each whether it is
-// an HTTP or Redis port.
+// connect dials the addresses. If that does not succeed quickly, it also probes whether each address is an HTTP or
+// Redis port.
 func (r *remote) connect(ctx context.Context) error {
 	if err := r.normalizeAddresses(); err != nil {
 		return err
@@ -88,7 +88,8 @@ func (r *remote) connect(ctx context.Context) error {
 	defer cancel()
 	dialing, stopDialing := context.WithCancel(ctx)
 	defer stopDialing()
-	ports := make(chan portInfo, len(r.addrs)) // one for each address; never closed
+	// ports receives one result per address and is never closed.
+	ports := make(chan portInfo, len(r.addrs))
 	probe := func() {
 		for _, addr := range r.addrs {
 			go func() {
@@ -114,7 +115,7 @@ func (r *remote) connect(ctx context.Context) error {
 		if p.Listen != "" {
 			return r.dialDiscoveredNodes(ctx, r.collectHTTPPorts(p, ports))
 		}
-		// This is asked only now, since a node without TLS warns of it.
+		// Probe for TLS only as a last resort, because a node without TLS logs a warning about the attempt.
 		if p.err == nil && r.options.TLS == nil && speaksTLS(ctx, p.addr) {
 			p.err = usagef("%s speaks TLS; give the authority that has signed its certificate as --tls-ca", p.addr)
 		}
@@ -123,7 +124,7 @@ func (r *remote) connect(ctx context.Context) error {
 	return err
 }
 
-// normalizeAddresses makes host:port of URLs.
+// normalizeAddresses validates r.addrs and converts HTTP URLs to host:port.
 func (r *remote) normalizeAddresses() error {
 	for i, addr := range r.addrs {
 		if strings.Contains(addr, "@") {
@@ -151,18 +152,21 @@ func (r *remote) normalizeAddresses() error {
 	return nil
 }
 
-// A portInfo is what answers at an address. The exported fields are what serve tells at nodePath.
+// A portInfo is the result of probing an address. Its exported fields are the JSON that 'kvctl serve' returns at
+// nodePath.
 type portInfo struct {
 	NodeID string `json:"node_id"`
 	Listen string `json:"listen"`
 
 	addr string
-	err  error // why it is of no use, if that is certain
+	// err is set if the address is definitely unusable.
+	err error
 }
 
 const nodePath = "/node"
 
-// probePort sends a request without credentials, which a Redis port refuses as a bad command.
+// probePort finds out what listens at addr. It sends an HTTP request without credentials, which a Redis port
+// rejects as a bad command.
 func (r *remote) probePort(ctx context.Context, addr string) portInfo {
 	p := portInfo{addr: addr}
 	dial := new(net.Dialer).DialContext
@@ -195,8 +199,8 @@ func (r *remote) probePort(ctx context.Context, addr string) portInfo {
 	return p
 }
 
-// certificateError is for a node's certificate that this command refuses. One that is out of date
-// is a reason to try again: the node takes up a renewed one while it runs.
+// certificateError returns the error for a node certificate that kvctl rejects. An expired certificate is
+// retryable, because a running node reloads a renewed certificate.
 func certificateError(addr string, err error) error {
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
 		return exitf(exitRetry, "%s: %v; renew the node's certificate, or set the clock of this machine right", addr, err)
@@ -204,7 +208,7 @@ func certificateError(addr string, err error) error {
 	return exitf(exitDenied, "%s: %v; give the authority of the nodes as --tls-ca, and as --addr a name that their certificates are for", addr, err)
 }
 
-// speaksTLS reports whether addr shows a certificate, whoever has signed it.
+// speaksTLS reports whether addr presents a TLS certificate, regardless of who signed it.
 func speaksTLS(ctx context.Context, addr string) bool {
 	trustNobody := &tls.Dialer{Config: &tls.Config{RootCAs: x509.NewCertPool()}}
 	conn, err := trustNobody.DialContext(ctx, "tcp", addr)
@@ -215,7 +219,8 @@ func speaksTLS(ctx context.Context, addr string) bool {
 	return shown
 }
 
-// collectHTTPPorts adds to an HTTP port those that answer soon after it, since its node may be no member.
+// collectHTTPPorts returns first and any other HTTP ports that respond shortly after it, because the first port's
+// node may not be a member.
 func (r *remote) collectHTTPPorts(first portInfo, others <-chan portInfo) []portInfo {
 	all := []portInfo{first}
 	late := time.After(probeDelay)
@@ -232,11 +237,11 @@ func (r *remote) collectHTTPPorts(first portInfo, others <-chan portInfo) []port
 	return all
 }
 
-// mayBeReachable is false if the node listens on the loopback of another machine.
+// mayBeReachable returns false if the node listens only on another machine's loopback interface.
 func (p portInfo) mayBeReachable() bool { return !isLoopback(p.Listen) || isLoopback(p.addr) }
 
-// dialDiscoveredNodes dials the nodes behind HTTP ports. Seen from another machine or through a tunnel, the
-// address that one tells may be that of a different cluster.
+// dialDiscoveredNodes connects to the node addresses that HTTP ports reported. It verifies the node ID, because
+// from another machine or through a tunnel such an address may lead to a different cluster.
 func (r *remote) dialDiscoveredNodes(ctx context.Context, ports []portInfo) (err error) {
 	p := ports[0]
 	elsewhere := usagef("the node behind %s listens at %s, which does not lead to it from here; give an --addr that reaches its --listen port", p.addr, p.Listen)
@@ -262,7 +267,7 @@ func redisPortError(addr string) error {
 	return usagef("%s is a Redis port; give the node's --listen or --http address as --addr", addr)
 }
 
-// targetNode gives the node that a command is about: the named one, or else that at the only address.
+// targetNode returns the node with the given ID or, if id is empty, the node at the only --addr.
 func (r *remote) targetNode(id string) (client.Node, error) {
 	if id == "" && (len(r.addrs) > 1 || !isAddress(r.addrs[0])) {
 		return client.Node{}, usagef("--addr stands for several nodes; name one with --node")
@@ -270,8 +275,8 @@ func (r *remote) targetNode(id string) (client.Node, error) {
 	return r.Node(id), nil
 }
 
-// warnIfKeysHidden warns if the caller's grant may leave keys out of a scan of a prefix. The scan of a
-// group is whole or refused. A failure is left for the scan to report.
+// warnIfKeysHidden warns if the caller's grant may hide keys from a prefix scan. A group scan needs no warning,
+// because it is either complete or rejected. Errors are left for the scan to report.
 func (r *remote) warnIfKeysHidden(ctx context.Context, out *output, prefix string, group *groupFlag) {
 	if group.given {
 		return

@@ -38,7 +38,8 @@ func restoreCommand(out *output) *cobra.Command {
 			if backupDirsAt(sources[0]) == nil {
 				return usagef("an archive is restored by the new nodes themselves: start them with 'kvctl serve --restore-from URL'")
 			}
-			signal.Reset() // Restore has no context, and is safe to kill
+			// Let signals kill the process. Restore takes no context, and is safe to kill.
+			signal.Reset()
 			o.Logger = out.logger(slog.LevelWarn)
 			if err := kvstore.Restore(dir, expandBackupSets(sources), &o); err != nil {
 				return err
@@ -63,7 +64,7 @@ func restoreCommand(out *output) *cobra.Command {
 
 const beforeHelp = "of incremental backups take the last that began before this time, or so long ago"
 
-// parseTimeOrAge reads a moment, or how long ago it was.
+// parseTimeOrAge parses an RFC 3339 time, or a duration that is subtracted from the current time.
 func parseTimeOrAge(s string) (time.Time, error) {
 	if ago, err := time.ParseDuration(s); err == nil && ago >= 0 {
 		return time.Now().Add(-ago), nil
@@ -75,10 +76,10 @@ func parseTimeOrAge(s string) (time.Time, error) {
 	return at, nil
 }
 
-// containsIncrementalBackups reports whether a directory, as the user has named it, has incremental backups.
+// containsIncrementalBackups reports whether a user-supplied directory contains incremental backups.
 func containsIncrementalBackups(dir string) bool { return series.Holds(vfs.OS, filename.Portable(dir)) }
 
-// expandBackupSets puts the copies in the place of a directory that 'backup --all' has filled.
+// expandBackupSets replaces each directory written by 'backup --all' with its per-member subdirectories.
 func expandBackupSets(dirs []string) (expanded []string) {
 	isCopy := func(dir string) bool {
 		_, err := os.Stat(filepath.Join(dir, "data"))
@@ -87,10 +88,11 @@ func expandBackupSets(dirs []string) (expanded []string) {
 	isMember := func(dir string) bool { return isCopy(dir) || containsIncrementalBackups(dir) }
 	for _, dir := range dirs {
 		var inside []string
-		entries, _ := os.ReadDir(dir) // whoever reads the copy tells why it cannot
+		// Ignore the error, which is reported when the backup is actually read.
+		entries, _ := os.ReadDir(dir)
 		for _, e := range entries {
 			name := filepath.Join(dir, e.Name())
-			// A link that leads nowhere counts too, so that a volume which is not mounted is reported.
+			// Include dangling symlinks, so that an unmounted volume is reported.
 			info, err := os.Stat(name)
 			if (err != nil || info.IsDir()) && e.Name() != "lost+found" && !strings.HasPrefix(e.Name(), ".") {
 				inside = append(inside, name)
@@ -135,7 +137,8 @@ that of 'backup --keep' for the newest backup of each node.`,
   kvctl check tonight --max-age 26h`,
 	}
 	check := func(ctx context.Context, r *remote, args []string) error {
-		signal.Reset() // the check of copies has no context, and all checks only read
+		// Let signals kill the process. backup.Check takes no context, and all checks are read-only.
+		signal.Reset()
 		if dir != "" && len(args) == 0 {
 			args = []string{dir}
 		}
@@ -174,12 +177,14 @@ that of 'backup --keep' for the newest backup of each node.`,
 		if compare {
 			return connected(cmd, args)
 		}
-		return check(cmd.Context(), nil, args) // the settings of a connection must not fail a check that needs none
+		// Skip the connection flags, so that invalid connection settings cannot fail an offline check.
+		return check(cmd.Context(), nil, args)
 	}
 	return cmd
 }
 
-// reportBackupSet fails unless the copies are sound, whole and young enough. err is that of Check.
+// reportBackupSet prints the result of backup.Check, whose error is err. It fails unless the backups are intact,
+// cover the whole cluster and are recent enough.
 func reportBackupSet(out *output, set backup.Set, err error, maxAge time.Duration) error {
 	copies := []jsonObject{}
 	for _, c := range set.Copies {
@@ -198,11 +203,13 @@ func reportBackupSet(out *output, set backup.Set, err error, maxAge time.Duratio
 	return cmp.Or(err, out.printResult(result, set.String()+strings.Join(set.Notes, "\n")))
 }
 
-// reportSingleBackup fails only if the files of the one copy are damaged, and warns of the rest.
+// reportSingleBackup prints the result of checking one directory. It fails only if the files are corrupt or cannot
+// be verified, and warns about other problems.
 func reportSingleBackup(out *output, set backup.Set, err error) error {
 	c := set.Copies[0]
 	if c.Files == nil && errors.Is(err, kvstore.ErrCorrupt) {
-		return exitError{err, exitFailed} // there was nothing to verify
+		// There were no files to verify, so do not report corruption.
+		return exitError{err, exitFailed}
 	} else if c.Files == nil {
 		return err
 	}
@@ -223,7 +230,8 @@ func reportSingleBackup(out *output, set backup.Set, err error) error {
 	return nil
 }
 
-// corruptionError fails if the copy has files that are damaged, or had some and has not healed.
+// corruptionError returns an error if the backup has corrupt files, or if its node had not yet recovered from data
+// loss.
 func corruptionError(c backup.Copy) error {
 	switch {
 	case len(c.Files.Problems) > 0 && c.Files.Checkpoint:

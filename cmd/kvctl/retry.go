@@ -13,18 +13,20 @@ import (
 
 const retryPause = 200 * time.Millisecond
 
-// A retrier lets long work outlast failures that pass, such as the restart of a node.
+// A retrier lets a long-running command survive transient failures, such as a node restart.
 type retrier struct {
-	out          *output
-	timeout      time.Duration
-	failingSince time.Time // of the first failure after the last success
+	out     *output
+	timeout time.Duration
+	// failingSince is the time of the first failure since the last success.
+	failingSince time.Time
 }
 
 func (r *remote) newRetrier(out *output) retrier {
 	return retrier{out: out, timeout: r.options.Timeout}
 }
 
-// waitToRetry takes the result of each step, and waits a little if it is worth repeating.
+// waitToRetry reports whether to retry after err, and sleeps briefly if so. Call it after successes too, which
+// resets the timeout.
 func (r *retrier) waitToRetry(ctx context.Context, err error) bool {
 	if !kvstore.Retryable(err) {
 		r.failingSince = time.Time{}
@@ -37,7 +39,7 @@ func (r *retrier) waitToRetry(ctx context.Context, err error) bool {
 	return time.Since(r.failingSince) < r.timeout && sleepContext(ctx, retryPause)
 }
 
-// scan goes on behind the last item after a failure.
+// scan is like kv.Scan, but resumes after the last item when a transient failure occurs.
 func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consistency, prefix, after string, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	return func(yield func(kvstore.Item, error) bool) {
 		for more := true; more; {
@@ -56,7 +58,7 @@ func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consiste
 	}
 }
 
-// suggestLevelOne adds the way out to the error of a read that too few replicas answered.
+// suggestLevelOne adds a hint about --level one to the error of a read that too few replicas answered.
 func suggestLevelOne(err error, level kvstore.Consistency) error {
 	if level == kvstore.One || errors.As(err, new(*archive.BucketError)) || (!errors.Is(err, kvstore.ErrUnavailable) && !errors.Is(err, kvstore.ErrTimeout)) {
 		return err
@@ -64,7 +66,7 @@ func suggestLevelOne(err error, level kvstore.Consistency) error {
 	return fmt.Errorf("%w\n--level one needs only one replica of a key, but may miss recent writes and deletions", err)
 }
 
-// sleepContext waits, and reports whether ctx lasted.
+// sleepContext sleeps for d. It returns false if ctx is done first.
 func sleepContext(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):

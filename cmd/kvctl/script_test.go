@@ -95,13 +95,13 @@ func start(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Fatalf("the node has ended: %s", ts.ReadFile(name+".log"))
 }
 
-// term NAME wants a node to end well on SIGTERM.
+// term NAME sends SIGTERM to a node and expects a clean exit.
 func term(ts *testscript.TestScript, _ bool, args []string) {
 	cmd := ts.Value("nodes").(map[string]*exec.Cmd)[args[0]]
 	ts.Check(errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()))
 }
 
-// exits CODE COMMAND... wants a command to fail with this code.
+// exits CODE COMMAND... expects a command to fail with the given exit code.
 func exits(ts *testscript.TestScript, _ bool, args []string) {
 	err := ts.Exec(args[1], args[2:]...)
 	if e, ok := errors.AsType[*exec.ExitError](err); !ok || strconv.Itoa(e.ExitCode()) != args[0] {
@@ -123,10 +123,10 @@ func now(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Setenv(args[0], time.Now().Format(time.RFC3339Nano))
 }
 
-// portsTried keeps scripts that run side by side from getting the same ports.
+// portsTried keeps concurrent scripts from getting the same ports.
 var portsTried atomic.Int32
 
-// freeAddr gives an address that is free, and below those that port 0 hands out.
+// freeAddr returns a free address with a port below the ephemeral range.
 func freeAddr() (string, error) {
 	for {
 		port := 20000 + os.Getpid()%1000*10 + int(portsTried.Add(1))
@@ -148,7 +148,7 @@ func ports(ts *testscript.TestScript, _ bool, names []string) {
 	}
 }
 
-// send ADDR LINE... prints the answer to some lines, up to the end of the connection.
+// send ADDR LINE... sends the lines and prints the response until the connection closes.
 func send(ts *testscript.TestScript, _ bool, args []string) {
 	conn, err := net.Dial("tcp", args[0])
 	ts.Check(err)

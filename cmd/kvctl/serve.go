@@ -29,8 +29,10 @@ import (
 )
 
 const (
-	readyPollInterval   = 2 * time.Second // how often a node that waits looks at the reason
-	httpShutdownTimeout = 5 * time.Second // for HTTP requests that are running
+	// readyPollInterval is how often the server checks whether the node is ready, and why not.
+	readyPollInterval = 2 * time.Second
+	// httpShutdownTimeout is how long running HTTP requests may take to finish at shutdown.
+	httpShutdownTimeout = 5 * time.Second
 )
 
 func serveCommand(out *output) *cobra.Command {
@@ -71,7 +73,7 @@ the --config file. Flags override variables, and those the file.`,
 	return cmd
 }
 
-// serve runs the node, and opens it again when that is how it joins its cluster.
+// serve runs the node. It reopens the node after kvstore.ErrReopen, which is sometimes needed to join the cluster.
 func serve(ctx context.Context, c *config, out *output) error {
 	for {
 		s := server{config: c, addrs: jsonObject{}}
@@ -87,20 +89,23 @@ func serve(ctx context.Context, c *config, out *output) error {
 	}
 }
 
-// A server is a node with its gateways. Parts that are not open are nil.
+// A server is a node with its HTTP and Redis gateways. Fields for parts that are not open are nil.
 type server struct {
 	config *config
 	db     *kvstore.DB
-	http   atomic.Pointer[gateway.Server] // /metrics may be asked while these two open
+	// http and redis are atomic because /metrics may be served while they are being opened.
+	http   atomic.Pointer[gateway.Server]
 	redis  atomic.Pointer[resp.Server]
 	id     string
 	listen string
-	addrs  jsonObject // what is printed, by the names of the flags
+	// addrs holds the node ID and the addresses that are printed at startup, keyed by flag name.
+	addrs jsonObject
 }
 
 func (s *server) run(ctx context.Context, out *output) error {
 	c := s.config
-	// A node without seeds decides on a restore within Open, which has no context. A signal must still prevent that.
+	// A node without seeds commits to a restore inside Open, which takes no context. Exit on a signal, so that the
+	// user can still prevent the restore.
 	opened := context.AfterFunc(ctx, func() {
 		if c.node.RestoreFrom != nil && len(c.node.Seeds) == 0 {
 			os.Exit(exitInterrupted)
@@ -113,7 +118,8 @@ func (s *server) run(ctx context.Context, out *output) error {
 	}
 	undo := limitHeap(cmp.Or(c.node.MemoryBytes, lsm.DefaultMemory()))
 	defer undo()
-	// Grants can be revoked also while the node waits for its cluster, and while it drains.
+	// Keep reloading grants while the node waits for its cluster and while it drains, so that they can always be
+	// revoked.
 	following, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var follower sync.WaitGroup
 	follower.Go(func() { c.grants.reloadLoop(following, s.db, c.node.Logger) })
@@ -122,7 +128,8 @@ func (s *server) run(ctx context.Context, out *output) error {
 	}
 	defer follower.Wait()
 	defer stop()
-	if len(c.node.Seeds) == 0 { // it is ready in a moment; spare its first callers an error
+	if len(c.node.Seeds) == 0 {
+		// A node without seeds is ready almost immediately. Wait for it, so that the first clients get no error.
 		s.pollReady(ctx)
 	}
 	openHTTP := func(addr string) error { return s.openHTTP(ctx, addr) }
@@ -136,7 +143,8 @@ func (s *server) run(ctx context.Context, out *output) error {
 	for _, name := range []string{"node", "listen", "http", "redis"} {
 		rows = append(rows, fmt.Sprint(name, "\t", cmp.Or[any](s.addrs[name], off)))
 	}
-	out.printResult(s.addrs, formatTable(rows)) // the node serves even if nobody can read this
+	// Ignore write errors, because the node must serve even if nobody reads its output.
+	out.printResult(s.addrs, formatTable(rows))
 	s.logConsoleURL()
 	c.warnSecuritySettings()
 	c.flushWarnings()
@@ -149,7 +157,8 @@ func (s *server) run(ctx context.Context, out *output) error {
 		}
 	}
 	c.node.Logger.Info("stopping")
-	grace, cancel := context.WithTimeout(following, s.db.Settings().StopWithin/10*9) // the rest is for closing
+	// Reserve the last tenth of the grace period for closing the node.
+	grace, cancel := context.WithTimeout(following, s.db.Settings().StopWithin/10*9)
 	defer cancel()
 	time.Sleep(c.drain)
 	if c.node.Owners == 0 {
@@ -158,7 +167,7 @@ func (s *server) run(ctx context.Context, out *output) error {
 	return errors.Join(s.closeGateways(), s.db.Shutdown(grace))
 }
 
-// openFirstFreeAddr opens a port at the first address that is not taken.
+// openFirstFreeAddr calls open with each address until it finds one that is not in use.
 func openFirstFreeAddr(flag string, addrs []string, open func(addr string) error) (err error) {
 	for _, addr := range addrs {
 		if err = open(addr); !errors.Is(err, kvstore.ErrListen) {
@@ -169,7 +178,8 @@ func openFirstFreeAddr(flag string, addrs []string, open func(addr string) error
 }
 
 func (s *server) openNode(addr string) (err error) {
-	if s.config.node.Listen == "" { // Open would find the port taken only after it has read its log
+	if s.config.node.Listen == "" {
+		// Test the port first, because Open would find it in use only after replaying the WAL.
 		l, err := net.Listen("tcp", addr)
 		if err != nil {
 			return fmt.Errorf("%w: %w", kvstore.ErrListen, err)
@@ -198,12 +208,14 @@ func (s *server) openHTTP(ctx context.Context, addr string) (err error) {
 	}
 	c, tokens, mux := s.config, s.config.gatewayTokens(), http.NewServeMux()
 	mux.Handle("/", admin.Handler(s.db, &admin.Options{Token: tokens[0], SecondToken: tokens[1], RequireCertificate: c.requiresClientCert(),
-		Keys:     &admin.Credentials{Token: tokens[0], SecondToken: tokens[1]}, // those of the gateway
+		// Access to keys requires the same tokens as the gateway.
+		Keys:     &admin.Credentials{Token: tokens[0], SecondToken: tokens[1]},
 		Draining: func() bool { return ctx.Err() != nil }, Metrics: s.metrics}))
 	mux.HandleFunc("/{$}", handleNoRoute)
 	mux.HandleFunc("GET "+nodePath, s.handleNodeInfo)
 	server, err := gateway.Listen(addr, s.db, &gateway.Options{Token: tokens[0], SecondToken: tokens[1], RequireCertificate: c.requiresClientCert(),
-		TLS:            c.gatewayTLS(tls.VerifyClientCertIfGiven), // probes have none
+		// The handshake cannot require a certificate, because health probes have none.
+		TLS:            c.gatewayTLS(tls.VerifyClientCertIfGiven),
 		MaxConnections: c.maxConnections, Logger: c.node.Logger, Next: mux})
 	if err == nil {
 		s.http.Store(server)
@@ -212,7 +224,7 @@ func (s *server) openHTTP(ctx context.Context, addr string) (err error) {
 	return err
 }
 
-// logConsoleURL logs where a browser finds the console.
+// logConsoleURL logs the URL of the web console.
 func (s *server) logConsoleURL() {
 	server := s.http.Load()
 	scheme := "http"
@@ -224,8 +236,9 @@ func (s *server) logConsoleURL() {
 	}
 }
 
-// handleNodeInfo asks for no token, so that kvctl need not send its own to a port that it does not know.
-// Showing a certificate gives nothing away, so one is needed here as on the other paths.
+// handleNodeInfo serves the node's ID and listen address. It requires no token, so that kvctl need not send its
+// token to an unknown port. Presenting a certificate reveals no secret, so certificates are required as on other
+// paths.
 func (s *server) handleNodeInfo(w http.ResponseWriter, r *http.Request) {
 	guard := web.Guard{Judge: bridge.JudgeOf(s.db), Authenticated: true, RequireCertificate: s.config.requiresClientCert()}
 	if _, admitted := guard.Admit(w, r); !admitted {
@@ -235,7 +248,7 @@ func (s *server) handleNodeInfo(w http.ResponseWriter, r *http.Request) {
 	json.NewEncoder(w).Encode(portInfo{NodeID: s.id, Listen: s.listen})
 }
 
-// handleNoRoute answers at the root, which is also where most clients send a request for /kv/.. .
+// handleNoRoute returns a helpful 404 for the root path, to which most clients also normalize "/kv/..".
 func handleNoRoute(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Outcome", kvstore.NotApplied.String())
@@ -258,7 +271,8 @@ func (s *server) openRedis(addr string) (err error) {
 	return err
 }
 
-// awaitReady logs what the node waits for. It fails if the cluster will never take it.
+// awaitReady waits until the node is ready, and logs what it is waiting for. It fails if the cluster rejects the
+// node permanently.
 func (s *server) awaitReady(ctx context.Context) error {
 	for log, last := s.config.node.Logger, ""; ; {
 		switch err := s.pollReady(ctx); {
@@ -288,7 +302,8 @@ func (s *server) closeGateways() (err error) {
 	if server := s.http.Load(); server != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), httpShutdownTimeout)
 		defer cancel()
-		server.Shutdown(ctx) // a caller that is too slow is no failure of the node
+		// Ignore a timeout, because a slow client is not a failure of the node.
+		server.Shutdown(ctx)
 		err = server.Close()
 	}
 	if server := s.redis.Load(); server != nil {

@@ -14,9 +14,9 @@ import (
 	"example.com/kvstore/internal/base/settings"
 )
 
-// This file fills in the flags that the command line left out.
+// This file sets the flags that the command line omits from environment variables and config files.
 
-// setFlagsFromEnv sets --node-id from KVSTORE_NODE_ID, and so on.
+// setFlagsFromEnv sets each unset flag from its environment variable, such as --node-id from KVSTORE_NODE_ID.
 func setFlagsFromEnv(flags *pflag.FlagSet) (err error) {
 	flags.VisitAll(func(f *pflag.Flag) {
 		name := envVariableOf(f)
@@ -33,7 +33,7 @@ const variablePrefix = settings.VariablePrefix
 
 func envVariableOf(f *pflag.Flag) string { return settings.VariableOf(f.Name) }
 
-// setFlagsFromFile reads YAML or JSON whose keys are the names of flags.
+// setFlagsFromFile sets unset flags from a YAML or JSON file whose keys are flag names.
 func (c *config) setFlagsFromFile(flags *pflag.FlagSet, file string) error {
 	pairs, err := readPairs(file)
 	if err != nil {
@@ -63,7 +63,7 @@ func (c *config) setFlagsFromFile(flags *pflag.FlagSet, file string) error {
 	return nil
 }
 
-// readPairs gives the keys and values of all documents in a file, in turns.
+// readPairs returns the alternating keys and values of all YAML documents in a file.
 func readPairs(file string) (pairs []*yaml.Node, err error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -86,8 +86,8 @@ func readPairs(file string) (pairs []*yaml.Node, err error) {
 	}
 }
 
-// yamlFlagValues gives a value, or those of a list, as they would stand on the command line. Nothing at
-// all is refused: that is what YAML makes of a secret that begins with # or !.
+// yamlFlagValues returns a YAML scalar or list as command-line values. It rejects a missing value, which is how
+// YAML parses an unquoted secret that starts with # or !.
 func yamlFlagValues(n *yaml.Node) (all []string, ok bool) {
 	n = cmp.Or(n.Alias, n)
 	items := []*yaml.Node{n}
@@ -104,7 +104,7 @@ func yamlFlagValues(n *yaml.Node) (all []string, ok bool) {
 	return all, true
 }
 
-// setFlagIfUnset sets a flag unless it is set. A secret and its file count as one.
+// setFlagIfUnset sets a flag unless it is already set. A secret flag and its -file variant count as one flag.
 func setFlagIfUnset(flags *pflag.FlagSet, f *pflag.Flag, value string) error {
 	if name := strings.TrimSuffix(f.Name, "-file"); flags.Changed(name) || flags.Changed(name+"-file") {
 		return nil
@@ -117,7 +117,7 @@ func setFlagIfUnset(flags *pflag.FlagSet, f *pflag.Flag, value string) error {
 	return err
 }
 
-// flagTypeDescriptions says what the types of flags take whose own errors speak of Go.
+// flagTypeDescriptions describes the expected input for the flag types whose own errors mention Go functions.
 var flagTypeDescriptions = map[string]string{
 	"int":      "a whole number",
 	"float64":  "a number",
@@ -125,7 +125,7 @@ var flagTypeDescriptions = map[string]string{
 	"duration": "a duration such as 500ms, 10s or 2h",
 }
 
-// lookUpFlag finds a flag by any spelling of its name, or by that of its option.
+// lookUpFlag finds a flag by any accepted spelling of its name, or by the name of the corresponding Go option.
 func lookUpFlag(flags *pflag.FlagSet, name string) (found *pflag.Flag) {
 	flags.VisitAll(func(f *pflag.Flag) {
 		if settings.Spells(name, f.Name) {

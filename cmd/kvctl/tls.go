@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/internal/base/settings"
 )
 
-// tlsFiles name the certificate of a node or a client, and the authorities of the nodes.
+// tlsFiles holds the paths of a node's or client's certificate and key, and of the CAs that sign node certificates.
 type tlsFiles struct{ cert, key, ca string }
 
 func (t *tlsFiles) addFlags(f *pflag.FlagSet) {
@@ -18,7 +18,7 @@ func (t *tlsFiles) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&t.key, "tls-key", "", "the PEM `file` of its private key")
 }
 
-// open reads the files, and gives a function that reads them anew. It is nil if no file is named.
+// open loads the files and returns a function that reloads them. It returns nil if no files are configured.
 func (t tlsFiles) open(log *slog.Logger, warnings *settings.Doubts) (func() *tls.Config, error) {
 	if t == (tlsFiles{}) {
 		return nil, nil
@@ -37,7 +37,7 @@ func (t tlsFiles) open(log *slog.Logger, warnings *settings.Doubts) (func() *tls
 	return func() *tls.Config { return &tls.Config{RootCAs: authorities(), Certificates: certificates()} }, nil
 }
 
-// read is for a command that connects once. It gives nil if no file is named.
+// read loads the files once, for a client command. It returns nil if no files are configured.
 func (t tlsFiles) read() (*tls.Config, error) {
 	current, err := t.open(slog.New(slog.DiscardHandler), nil)
 	if current == nil {
@@ -46,7 +46,7 @@ func (t tlsFiles) read() (*tls.Config, error) {
 	return current(), nil
 }
 
-// loadTLS has the node read all files of TLS for each connection, so that a renewal needs no restart.
+// loadTLS makes the node reread its TLS files for each connection, so that renewing a certificate needs no restart.
 func (c *config) loadTLS() (err error) {
 	o := &c.node
 	if c.currentTLS, err = c.tls.open(o.Logger, &c.statusWarnings); err != nil {
@@ -67,13 +67,14 @@ func (c *config) loadTLS() (err error) {
 	return nil
 }
 
-// requiresClientCert reports whether the HTTP and Redis ports insist on one. They do not if there are tokens.
+// requiresClientCert reports whether the HTTP and Redis ports require a client certificate. They do not if clients
+// can use tokens.
 func (c *config) requiresClientCert() bool {
 	return c.clientCA != "" && c.node.ClientToken == "" && c.grants.name == ""
 }
 
-// gatewayTLS is for the HTTP or the Redis port, with its way to ask for a certificate. Sessions are
-// not resumed, since that would keep in those whom a withdrawn authority has signed.
+// gatewayTLS returns the TLS config for the HTTP or Redis port. clientAuth applies if client certificates are
+// required. Session resumption is disabled, because it would keep admitting clients whose CA has been removed.
 func (c *config) gatewayTLS(clientAuth tls.ClientAuthType) *tls.Config {
 	if c.currentTLS == nil {
 		return nil
@@ -83,7 +84,8 @@ func (c *config) gatewayTLS(clientAuth tls.ClientAuthType) *tls.Config {
 		if c.requiresClientCert() {
 			config.ClientCAs = c.node.GetClientCAs()
 			config.ClientAuth = clientAuth
-		} else if c.clientCA != "" && c.grants.name != "" { // a grant may name it
+		} else if c.clientCA != "" && c.grants.name != "" {
+			// Accept an optional certificate, because a grant may name its subject.
 			config.ClientCAs = c.node.GetClientCAs()
 			config.ClientAuth = tls.VerifyClientCertIfGiven
 		}

@@ -65,7 +65,7 @@ and skipped, and so are counters, sets and maps. It is safe to repeat.`,
 	})
 }
 
-// printUndoResults prints a line for each key, and the counts aside.
+// printUndoResults prints a line for each key to stdout, and the totals to stderr.
 func printUndoResults(out *output, group *groupFlag, done []backup.Undone, dry bool) error {
 	w := bufio.NewWriter(out.stdout)
 	counts := map[backup.Action]int{}

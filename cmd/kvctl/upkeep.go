@@ -40,7 +40,8 @@ func repairCommand(out *output) *cobra.Command {
 		if failed != nil {
 			text += "; compared in full with " + cmp.Or(strings.Join(compared, ", "), "no member")
 		}
-		if missed != nil && exitCode(failed) == exitFailed { // a member that is down has no error of its own
+		if missed != nil && exitCode(failed) == exitFailed {
+			// The error for a member that is down maps to no specific exit code, so mark it as retryable.
 			failed = exitf(exitRetry, "%v\nrepair again when all members answer", failed)
 		}
 		return cmp.Or(failed, out.printResult(jsonObject{"differed": differed, "sent": sent, "received": received, "compared": nonNilSlice(compared), "failed": nonNilSlice(missed)}, text))

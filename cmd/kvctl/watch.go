@@ -63,7 +63,8 @@ With --prefix all keys of the cluster are read at first, with --group only that 
 				err = out.print(w, eventJSON(e), eventText(e, group))
 			}
 			caughtUp = caughtUp || e.Kind == kvstore.CaughtUp
-			if err == nil && (caughtUp || e.Kind != kvstore.Stored) { // the first state comes in one go
+			if err == nil && (caughtUp || e.Kind != kvstore.Stored) {
+				// Flush every event, except for the initial values, which arrive in bulk.
 				err = w.Flush()
 			}
 			if e.Key != "" {
@@ -77,7 +78,7 @@ With --prefix all keys of the cluster are read at first, with --group only that 
 	})
 }
 
-// eventJSON is an event for programs. That of Stored has the fields of an item.
+// eventJSON returns the -o json form of an event. A Stored event includes the fields of its item.
 func eventJSON(e kvstore.Event) any {
 	type head struct {
 		Event  string              `json:"event"`

@@ -14,15 +14,15 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// lineOfSyntaxError gives the first line at which a text can no longer become YAML. The parser's own error
-// is of no use for that: it may quote a secret, and it names the line before the one on which the enclosing
-// list or map begins.
+// lineOfSyntaxError returns the first line at which text stops being a prefix of valid YAML. The parser's own error
+// is unsuitable: it may quote a secret, and it reports the line before the start of the enclosing list or map.
 func lineOfSyntaxError(text []byte) int {
 	lines := slices.Collect(bytes.Lines(text))
 	return 1 + sort.Search(len(lines)-1, func(i int) bool { return !isYAMLPrefix(bytes.Join(lines[:i+1], nil)) })
 }
 
-// isYAMLPrefix reports whether a text is YAML once its brackets are closed. The files of kvctl nest three deep.
+// isYAMLPrefix reports whether text is valid YAML once its open brackets are closed. kvctl's files nest at most
+// three levels deep.
 func isYAMLPrefix(text []byte) bool {
 	return slices.ContainsFunc([]string{"", "]", "}", "]}", "}]", "]}]"}, func(closing string) bool {
 		return isYAML(slices.Concat(text, []byte(closing)))
@@ -37,19 +37,21 @@ func isYAML(text []byte) bool {
 	}
 }
 
-// toUTF8 decodes a file by its byte order mark, if it has one. PowerShell and Notepad write those.
+// toUTF8 decodes text according to its byte order mark, if it has one. PowerShell and Notepad write such marks.
 func toUTF8(text []byte) []byte {
 	decoded, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), text)
 	if err != nil || bytes.ContainsRune(decoded, '\ufffd') {
-		return text // the parser of YAML refuses what is no text
+		// Leave invalid text for the YAML parser to reject.
+		return text
 	}
 	return decoded
 }
 
-// jsonEscapes matches each escape in a string of JSON, and a surrogate pair as one.
+// jsonEscapes matches each escape sequence in a JSON string. A surrogate pair is one match.
 var jsonEscapes = regexp.MustCompile(`(?i)\\ud[89ab]..\\ud[c-f]..|\\.`)
 
-// convertJSONEscapes rewrites the escapes that only JSON has, if text is JSON: those of slashes, and surrogate pairs.
+// convertJSONEscapes makes JSON text acceptable to the YAML parser by rewriting escaped slashes and surrogate
+// pairs. Other text is returned unchanged.
 func convertJSONEscapes(text []byte) []byte {
 	if !json.Valid(text) {
 		return text
@@ -59,7 +61,8 @@ func convertJSONEscapes(text []byte) []byte {
 			return escape
 		}
 		var meant string
-		_ = json.Unmarshal([]byte(`"`+string(escape)+`"`), &meant) // it is part of valid JSON
+		// Unmarshal cannot fail, because the escape comes from valid JSON.
+		_ = json.Unmarshal([]byte(`"`+string(escape)+`"`), &meant)
 		return bytes.Trim([]byte(strconv.QuoteToASCII(meant)), `"`)
 	})
 }

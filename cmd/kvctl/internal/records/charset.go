@@ -15,15 +15,17 @@ import (
 	"golang.org/x/text/encoding/htmlindex"
 )
 
-// A decodedInput is the text of a file in UTF-8. What is no text in the file is none here either.
+// A decodedInput is a file's content converted to UTF-8. Invalid characters in the file remain detectable after the
+// conversion.
 type decodedInput struct {
-	in      *bufio.Reader
-	charset string // of the file; "" for UTF-8
-	// usesReplacementChar says that U+FFFD stands for bytes that the character set does not have.
+	in *bufio.Reader
+	// charset is the file's character set, or "" for UTF-8.
+	charset string
+	// usesReplacementChar is set if the decoder turns invalid bytes into U+FFFD.
 	usesReplacementChar bool
 }
 
-// decodeInput undoes compression and turns the text into UTF-8.
+// decodeInput decompresses the file if necessary and converts it to UTF-8.
 func decodeInput(file io.Reader, o *Options) (decodedInput, error) {
 	in := newBufferedReader(file)
 	if startsWith(in, "\x1f\x8b") {
@@ -37,7 +39,8 @@ func decodeInput(file io.Reader, o *Options) (decodedInput, error) {
 	if o.Charset != nil {
 		charset, _ = htmlindex.Name(o.Charset)
 	}
-	sample, _ := in.Peek(sampleBytes) // an error comes again when it is reached
+	// Ignore a read error here, because a later read returns it again.
+	sample, _ := in.Peek(sampleBytes)
 	switch {
 	case startsWith(in, "PK\x03\x04"), startsWith(in, "\xd0\xcf\x11\xe0"):
 		return decodedInput{}, errors.New("this is a workbook or an archive; save the sheet as CSV")
@@ -68,8 +71,8 @@ func decodeInput(file io.Reader, o *Options) (decodedInput, error) {
 	return decodedInput{in: newBufferedReader(o.Charset.NewDecoder().Reader(in)), charset: charset, usesReplacementChar: true}, nil
 }
 
-// guessCharset tells UTF-16 from UTF-8. Whatever its script, a file has delimiters and line ends,
-// and in UTF-16 each of these has a zero byte on the same side.
+// guessCharset distinguishes UTF-16 from UTF-8. Whatever its language, a file contains ASCII delimiters and line
+// endings, and in UTF-16 all of these have a zero byte on the same side.
 func guessCharset(sample []byte, delimiter byte) string {
 	marks := delimiters + "\r\n:" + strings.Trim(string(delimiter), "\x00")
 	charset := "utf-16le"
@@ -78,7 +81,7 @@ func guessCharset(sample []byte, delimiter byte) string {
 		charset = "utf-16be"
 		order = binary.BigEndian
 	}
-	// UTF-8 may have a zero byte beside a delimiter by chance. Its lines still end with one byte.
+	// A UTF-8 file may have a zero byte next to a delimiter by chance, but its newlines are still single bytes.
 	narrow := utf8.Valid(sample) && bytes.Contains(sample, []byte("\n")) && countUTF16Chars(sample, order, "\n") == 0
 	if narrow || countUTF16Chars(sample, order, marks) == 0 {
 		return "utf-8"
@@ -86,7 +89,7 @@ func guessCharset(sample []byte, delimiter byte) string {
 	return charset
 }
 
-// countUTF16Chars counts the given ASCII characters in what may be UTF-16.
+// countUTF16Chars counts how often the given ASCII characters occur in sample when it is read as UTF-16.
 func countUTF16Chars(sample []byte, order binary.ByteOrder, chars string) (n int) {
 	for ; len(sample) >= 2; sample = sample[2:] {
 		if strings.ContainsRune(chars, rune(order.Uint16(sample))) {
@@ -96,11 +99,11 @@ func countUTF16Chars(sample []byte, order binary.ByteOrder, chars string) (n int
 	return n
 }
 
-// invalidUTF8Byte is a byte that is in no UTF-8 text.
+// invalidUTF8Byte never occurs in valid UTF-8.
 const invalidUTF8Byte = 0xff
 
-// A utf16Reader gives invalidUTF8Byte for half a character. The decoder of package unicode gives U+FFFD,
-// which a file may have in its own right.
+// A utf16Reader converts UTF-16 to UTF-8, and emits invalidUTF8Byte for an incomplete character. The x/text decoder
+// would emit U+FFFD, which a file may also legitimately contain.
 type utf16Reader struct {
 	in      *bufio.Reader
 	order   binary.ByteOrder
@@ -121,7 +124,7 @@ func (u *utf16Reader) Read(p []byte) (int, error) {
 	return u.decoded.Read(p)
 }
 
-// decodeRune decodes the first character in b, and gives the number of its bytes.
+// decodeRune appends the first character in b to u.decoded and returns the number of bytes consumed.
 func (u *utf16Reader) decodeRune(b []byte) int {
 	if len(b) < 2 {
 		u.decoded.WriteByte(invalidUTF8Byte)

@@ -9,27 +9,34 @@ import (
 	"strings"
 )
 
-// maxColumns bounds the cells of a row; a spreadsheet has no more.
+// maxColumns limits the number of cells in a row. It equals the column limit of spreadsheets.
 const maxColumns = 1 << 14
 
-// A csvLayout is how one CSV file is written.
+// A csvLayout describes the dialect and columns of a CSV file, and parses its rows.
 //
-// Package csv does not do here: it keeps a record of any length in memory, changes CRLF inside
-// quotes, and takes a quote inside a bare cell only together with quotes that are never closed.
+// Package encoding/csv is unsuitable: it buffers records of unlimited length, rewrites CRLF inside quotes, and
+// accepts a quote in an unquoted cell only if it also accepts unterminated quotes.
 type csvLayout struct {
-	delimiter          byte
-	padded             bool     // blanks around cells are not part of them
-	dataLine           int      // the first one behind the header
-	header             []string // nil if there is none
-	columns            []string // the field that each stands for, or ""
-	named              bool     // the columns were found by the names in the header
-	minCells           int      // the fewest cells that a row has had, the header too
-	hasQuotedBackslash bool     // the present row has a backslash in quotes
-	// notes say what was assumed, omissions what is left out.
+	delimiter byte
+	// padded is set if spaces around cells should be trimmed.
+	padded bool
+	// dataLine is the number of the first line after the header.
+	dataLine int
+	// header is nil if the file has no header row.
+	header []string
+	// columns holds the record field for each column, or "" for an ignored column.
+	columns []string
+	// named is set if the columns were identified by their names in the header.
+	named bool
+	// minCells is the smallest number of cells in any row so far, including the header.
+	minCells int
+	// hasQuotedBackslash is set if a quoted cell in the current row contains a backslash.
+	hasQuotedBackslash bool
+	// notes describe the assumptions made about the file, and omissions describe the data that is ignored.
 	notes, omissions []string
 }
 
-// missingNewlineWarning is the doubt about a last row that looks whole.
+// missingNewlineWarning is reported for a last row that looks complete but has no line ending.
 const missingNewlineWarning = "the file ends without a line end, so it may have been cut off in this line"
 
 var errEscaped = errors.New("a backslash in quotes is an escape in the text of 'kvctl scan', and none in TSV; import the output of 'kvctl export', or say --no-header for TSV")
@@ -50,9 +57,11 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]fields, error) {
 		return nil, nil
 	case err != nil || n == 0:
 		return nil, err
-	case n > 2 && slices.EqualFunc(cells, l.header, sameName): // files were joined; two cells may be data
+	case n > 2 && slices.EqualFunc(cells, l.header, sameName):
+		// Skip a repeated header, as found in concatenated files. A row of only two cells might be data.
 		return nil, nil
-	case l.named && n > 2 && isHeaderRow(cells, o): // and one has other columns, as an export with groups does
+	case l.named && n > 2 && isHeaderRow(cells, o):
+		// A concatenated file may switch to different columns, for example in an export with groups.
 		l.header, l.columns, l.minCells = cells, o.fieldsForHeader(cells), n
 		return nil, nil
 	case l.hasQuotedBackslash && l.delimiter == '\t' && l.header == nil && !o.NoHeader:
@@ -85,16 +94,18 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]fields, error) {
 
 func sameName(a, b string) bool { return normalizeName(a) == normalizeName(b) }
 
-// isHeaderRow reports whether each cell names another field, the key and the value among them.
+// isHeaderRow reports whether every cell names a distinct record field, including the key and the value.
 func isHeaderRow(cells []string, o *Options) bool {
-	if o.fieldForColumn(cells[0]) == "" { // spares most rows the rest
+	if o.fieldForColumn(cells[0]) == "" {
+		// This fast path rejects most data rows.
 		return false
 	}
 	names := slices.Sorted(slices.Values(o.fieldsForHeader(cells)))
 	return names[0] != "" && slices.Contains(names, "key") && slices.Contains(names, "value") && len(slices.Compact(names)) == len(cells)
 }
 
-// isMissingPercentMarker reports whether a row is what a Writer writes before the word percent.
+// isMissingPercentMarker reports whether f looks like a percent-encoded row that was truncated just before its
+// encoding cell.
 func (f fields) isMissingPercentMarker() bool {
 	group, badGroup := url.PathUnescape(f["group"])
 	key, badKey := url.PathUnescape(f["key"])
@@ -106,7 +117,7 @@ func (f fields) isMissingPercentMarker() bool {
 	return encoding == percentEncoding && cells == [...]string{f["group"], f["key"], f["value"]}
 }
 
-// readRow reads to the end of a row, even of a bad one.
+// readRow reads one row. It consumes the whole row even if the row is malformed.
 func (l *csvLayout) readRow(t *textScanner) (cells []string, err error) {
 	t.beginRecord()
 	l.hasQuotedBackslash = false
@@ -133,7 +144,7 @@ var (
 	errAfterQuote = errors.New("text follows a closing quote; write a quote inside quotes twice")
 )
 
-// readCell reads one cell, and reports whether its row has more.
+// readCell reads one cell and reports whether more cells follow in the row.
 func (l *csvLayout) readCell(t *textScanner) (cell string, more bool, err error) {
 	for l.padded && t.skip(" ") {
 	}
@@ -169,7 +180,7 @@ func (l *csvLayout) readCell(t *textScanner) (cell string, more bool, err error)
 	return cell, c == l.delimiter, err
 }
 
-// countUsedCells is the number of cells without the blank ones at the end.
+// countUsedCells returns the number of cells, not counting trailing blank cells.
 func countUsedCells(cells []string) int {
 	n := len(cells)
 	for n > 0 && strings.Trim(cells[n-1], " \t\x1a") == "" {

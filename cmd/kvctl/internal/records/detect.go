@@ -16,24 +16,24 @@ const (
 )
 
 var (
-	// sepLine is Excel's way to name the delimiter.
+	// sepLine matches the "sep=" line with which Excel declares the delimiter.
 	sepLine = regexp.MustCompile(`^\x{feff}?"?sep=([[:punct:]\t])"?[\r\n]`)
-	// commonColumnName matches words that are more likely the name of a column than data.
+	// commonColumnName matches words that are more likely to be column names than data.
 	commonColumnName = regexp.MustCompile(`(?i)^\s*(keys?|values?|val|id|\w+_id|sku|name|data|content|text|email|description)\s*$`)
-	// expiryName matches what other programs call an expiry.
+	// expiryName matches the field names that other programs use for an expiry.
 	expiryName = regexp.MustCompile(`(?i)expir|^exp$|ttl|deadline|until|max.?age`)
-	// shellSafeName matches names that any shell takes in double quotes.
+	// shellSafeName matches names that need no escaping inside double quotes in any shell.
 	shellSafeName = regexp.MustCompile(`^\pL[\pL\d _.-]{0,39}$`)
 )
 
 // A sampleRow is a row near the start of a file that is neither blank nor malformed.
 type sampleRow struct {
 	cells               []string
-	firstLine, lastLine int // lines
+	firstLine, lastLine int
 }
 
-// detectLayout finds the delimiter under which the file has a header, or else the one under
-// which most rows are pairs.
+// detectLayout determines the delimiter and columns from the start of a file. It prefers a delimiter that yields a
+// header, and otherwise the delimiter that splits the most rows.
 func detectLayout(sample []byte, o *Options) (csvLayout, error) {
 	var best csvLayout
 	candidates := []byte(delimiters)
@@ -46,8 +46,8 @@ func detectLayout(sample []byte, o *Options) (csvLayout, error) {
 	} else if o.Format == TSV {
 		candidates = []byte{'\t'}
 	}
-	// Of two that do equally well the earlier one wins, as keys are plainer than values. A bar
-	// is usual in keys too, so it stays last.
+	// On a tie, the delimiter that occurs first in the file wins, because keys contain less punctuation than
+	// values. The bar is common in keys too, so it stays last.
 	slices.SortStableFunc(candidates[:len(candidates)-1], func(a, b byte) int {
 		return cmp.Compare(uint(bytes.IndexByte(sample, a)), uint(bytes.IndexByte(sample, b)))
 	})
@@ -59,7 +59,8 @@ func detectLayout(sample []byte, o *Options) (csvLayout, error) {
 			err := l.mapColumnsByName(rows[:i], rows[i], o)
 			return l, err
 		}
-		if s := delimiterScore(rows); s > bestScore || (s == bestScore && s > 0 && d == '\t') { // text has few tabs, and 'kvctl scan' prints them
+		if s := delimiterScore(rows); s > bestScore || (s == bestScore && s > 0 && d == '\t') {
+			// A tab wins a tie, because tabs are rare in text and 'kvctl scan' prints them.
 			best = l
 			bestScore = s
 		}
@@ -77,7 +78,8 @@ func (l *csvLayout) readSampleRows(sample []byte) (rows []sampleRow) {
 	return rows
 }
 
-// delimiterScore counts the rows that have several cells. That they are pairs only breaks a tie.
+// delimiterScore rates a delimiter by the number of rows that it splits into several cells. Rows with exactly two
+// cells break ties.
 func delimiterScore(rows []sampleRow) (n int) {
 	for _, r := range rows {
 		if len(r.cells) > 1 {
@@ -90,8 +92,8 @@ func delimiterScore(rows []sampleRow) (n int) {
 	return n
 }
 
-// findHeaderRow finds the row that names key and value, or gives -1. Only titles and comments
-// may be above it, unless the options say that there is a header.
+// findHeaderRow returns the index of the row that names the key and value columns, or -1. Only titles and comments
+// may precede that row, unless o.Header is set.
 func findHeaderRow(rows []sampleRow, o *Options) int {
 	for i, r := range rows {
 		has := func(field string) bool {
@@ -107,7 +109,8 @@ func findHeaderRow(rows []sampleRow, o *Options) int {
 	return -1
 }
 
-// fieldForColumn is field for the cell of a header. A number is a position, never a name.
+// fieldForColumn returns the record field that a header cell names, or "". A number is a column position, never a
+// name.
 func (o *Options) fieldForColumn(cell string) string {
 	if _, err := strconv.Atoi(cell); err == nil {
 		return ""
@@ -122,7 +125,7 @@ func (o *Options) fieldsForHeader(header []string) (names []string) {
 	return names
 }
 
-// mapColumnsByName takes the columns from a header.
+// mapColumnsByName assigns columns to record fields using the names in the header.
 func (l *csvLayout) mapColumnsByName(above []sampleRow, header sampleRow, o *Options) error {
 	l.setHeader(header)
 	if len(above) > 0 {
@@ -151,7 +154,7 @@ func (l *csvLayout) mapColumnsByName(above []sampleRow, header sampleRow, o *Opt
 	return nil
 }
 
-// mapColumnsByPosition takes the columns by their positions.
+// mapColumnsByPosition assigns columns to record fields in a file without a recognized header.
 func (l *csvLayout) mapColumnsByPosition(rows []sampleRow, o *Options) error {
 	l.columns = []string{"key", "value"}
 	if len(rows) == 0 {
@@ -194,7 +197,7 @@ func (l *csvLayout) mapColumnsByPosition(rows []sampleRow, o *Options) error {
 	return nil
 }
 
-// suggestFieldFlags are the flags that choose the first two columns of a header.
+// suggestFieldFlags returns the command-line flags that would select the first two columns of header.
 func suggestFieldFlags(header []string) string {
 	key := strings.TrimSpace(header[0])
 	value := strings.TrimSpace(header[1])
@@ -204,7 +207,8 @@ func suggestFieldFlags(header []string) string {
 	return fmt.Sprintf("--key-field %q --value-field %q", key, value)
 }
 
-// renameAdvice continues a note on names that are left out, if one of them seems to be an expiry or a group.
+// renameAdvice returns a hint to append to a warning about ignored fields, if any of their names looks like an
+// expiry or a group.
 func renameAdvice(names ...string) (advice string) {
 	if slices.ContainsFunc(names, expiryName.MatchString) {
 		advice = ` (an expiry must be named "expires" or "ttl")`

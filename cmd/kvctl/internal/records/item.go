@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore"
 )
 
-// An printedItem is a key as get, scan and watch print it with -o json, and as HTTP serves it. It differs
-// from a record: "group" is the key's group, null is no value, and there may be siblings.
+// A printedItem is the JSON that get, scan and watch print with -o json, and that the HTTP gateway serves. Unlike
+// in an exported record, "group" is the key's group, null means no value, and there may be siblings.
 type printedItem struct {
 	Value    json.RawMessage
 	Kind     string
@@ -21,7 +21,8 @@ type printedItem struct {
 	Siblings []printedItem
 }
 
-// parsePrintedItem gives nil unless a JSON object is an item. Its version tells it from the objects of other programs.
+// parsePrintedItem returns object as a printedItem, or nil if it is something else. The version field distinguishes
+// items from other programs' objects.
 func parsePrintedItem(object []byte) *printedItem {
 	var it printedItem
 	if !bytes.Contains(object, []byte(`"version"`)) || json.Unmarshal(object, &it) != nil {
@@ -35,15 +36,15 @@ func parsePrintedItem(object []byte) *printedItem {
 
 func (it printedItem) isAbsent() bool { return string(it.Value) == "null" }
 
-// isItemMetadata reports whether a field of an item says nothing that an import would keep.
+// isItemMetadata reports whether the named field of a printed item is metadata that import ignores.
 func isItemMetadata(name string) bool {
 	return slices.Contains([]string{"version", "modified", "kind", "type", "content", "siblings", "event", "cursor"}, name)
 }
 
 var errAbsent = errors.New("the key had no value when this was printed; leave the line out")
 
-// records gives the fields of each of the item's values, the newest last, as export would have written
-// them. f are those of the item itself.
+// records returns one record for each of the item's values, newest last, as export would write them. f holds the
+// item's top-level fields.
 func (it printedItem) records(f fields) (all []fields, err error) {
 	if it.isAbsent() {
 		return nil, errAbsent
@@ -76,8 +77,8 @@ func (it printedItem) records(f fields) (all []fields, err error) {
 	return all, nil
 }
 
-// isMergedValue reports whether the item's own value stands for all its siblings: it is the state that they
-// merge into, or the result of a merge function.
+// isMergedValue reports whether the item's value represents all its siblings, either as their merged CRDT state or
+// as the result of a merge function.
 func (it printedItem) isMergedValue() bool {
 	if it.Kind != "" {
 		return !slices.ContainsFunc(it.Siblings, func(s printedItem) bool { return s.Kind == "" && string(s.Value) != `""` })

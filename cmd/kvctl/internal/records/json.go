@@ -10,15 +10,15 @@ import (
 	"unicode/utf8"
 )
 
-// wholeObject is the ValueField that stands for the record itself.
+// wholeObject is the Options.ValueField that selects the entire JSON object as the value.
 const wholeObject = "."
 
 var (
-	// objectLine finds a line that begins a JSON object.
+	// objectLine matches a line that starts a JSON object.
 	objectLine = regexp.MustCompile(`(?m)^\x{feff}?[ \t]*\{\s*"[^"]+"\s*:`)
 	// documentStart matches the start of an array of objects, or of an indented object.
 	documentStart = regexp.MustCompile(`^\x{feff}?\s*(\[\s*(\{|\]\s*$)|\{[ \t]*[\r\n]\s*")`)
-	// escapes finds those of a JSON string; its group is half a surrogate pair.
+	// escapes matches the escape sequences in a JSON string. Its capture group matches an unpaired surrogate.
 	escapes = regexp.MustCompile(`(?i)\\ud[89ab]..\\ud[c-f]..|(\\ud[89a-f]..)|\\.`)
 )
 
@@ -26,8 +26,8 @@ func looksLikeJSON(sample []byte) bool {
 	return documentStart.Match(sample) || objectLine.Match(sample)
 }
 
-// A jsonReader reads an object from each line, so that a bad one spoils no other. In a document,
-// objects end where their braces do.
+// A jsonReader reads one object per line, so that a malformed line does not affect the others. In a JSON array or
+// indented document, it finds the end of each object by matching braces instead.
 type jsonReader struct {
 	scanner           *textScanner
 	options           *Options
@@ -61,7 +61,7 @@ func (r *jsonReader) nextRecords() ([]fields, error) {
 	}
 }
 
-// readElement reads one element of a document, or one byte of what is between them.
+// readElement reads one top-level element of a JSON document, or skips one separator byte.
 func (r *jsonReader) readElement() {
 	t := r.scanner
 	depth := 0
@@ -110,7 +110,8 @@ func (r *jsonReader) parseObject(object []byte) ([]fields, error) {
 	if r.options.fieldForName("key") == "key" {
 		printed = parsePrintedItem(object)
 	}
-	for d.Token(); d.More(); { // the object is valid, so the decoder cannot fail
+	for d.Token(); d.More(); {
+		// The object was validated above, so the decoder cannot fail.
 		var raw json.RawMessage
 		name, _ := d.Token()
 		d.Decode(&raw)
@@ -127,7 +128,8 @@ func (r *jsonReader) parseObject(object []byte) ([]fields, error) {
 			return nil, err
 		}
 	}
-	if printed != nil && f.has("group") && !f.has("key") { // HTTP leaves an empty name out
+	if printed != nil && f.has("group") && !f.has("key") {
+		// The HTTP gateway omits the key field if the name within the group is empty.
 		f["key"] = ""
 	}
 	if printed != nil && r.options.fieldForName("value") == "value" {
@@ -136,7 +138,8 @@ func (r *jsonReader) parseObject(object []byte) ([]fields, error) {
 	return []fields{f}, nil
 }
 
-// setJSON takes what Bytes makes as its content, and anything else as its JSON text.
+// setJSON sets a field from a JSON value. Strings and {"base64": ...} objects yield their content. Any other value
+// is stored as JSON text.
 func (f fields) setJSON(name string, raw []byte) error {
 	switch _, twice := f[name]; {
 	case name == "", name != "value" && string(raw) == "null":
@@ -162,7 +165,8 @@ func (f fields) setJSON(name string, raw []byte) error {
 	return nil
 }
 
-// hasUnpairedSurrogate finds what package json silently turns into U+FFFD.
+// hasUnpairedSurrogate reports whether a JSON string has an unpaired surrogate, which encoding/json silently
+// replaces with U+FFFD.
 func hasUnpairedSurrogate(raw []byte) bool {
 	for at := escapes.FindSubmatchIndex(raw); at != nil; at = escapes.FindSubmatchIndex(raw) {
 		if at[2] >= 0 {

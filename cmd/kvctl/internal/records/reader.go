@@ -14,14 +14,15 @@ import (
 )
 
 const (
-	// MaxRecordBytes bounds the text of one record. The largest value that a node can hold
-	// fits with every byte escaped. A longer record is refused without being kept.
+	// MaxRecordBytes limits the encoded size of one record. The largest value that a node can store fits even with
+	// every byte escaped. A longer record is rejected without being fully buffered.
 	MaxRecordBytes = 25 << 20
 
-	sampleBytes = 64 << 10 // the start of a file, by which its form is judged
+	// sampleBytes is how much of a file is examined to detect its format.
+	sampleBytes = 64 << 10
 	bom         = "\ufeff"
 
-	// maxNotes bounds the different doubts that are told of, since each record may have new names.
+	// maxNotes limits the number of distinct warnings, because every record may have new unknown fields.
 	maxNotes     = 32
 	moreNotes    = "more is left out, which is not named any more; --strict names each record"
 	strictSuffix = "--strict refuses that"
@@ -32,27 +33,29 @@ var (
 	errNotUTF8 = errors.New("the text is not UTF-8; name the file's character set, such as --charset windows-1252")
 )
 
-// Options describe a file. What is left zero is detected.
+// Options describes an input file. Settings that are left at zero are detected automatically.
 type Options struct {
 	Format  Format
 	Charset encoding.Encoding
-	// KeyField and ValueField are names of fields or columns, or numbers of columns from 1.
-	// The ValueField "." is the whole JSON object.
+	// KeyField and ValueField are field names, column names, or column numbers starting at 1. A ValueField of "."
+	// selects the whole JSON object.
 	KeyField, ValueField string
 	Delimiter            byte
-	// Header and NoHeader say that the first row of CSV has names, or data.
+	// Header declares that the first CSV row holds column names. NoHeader declares that it holds data.
 	Header, NoHeader bool
-	// Note is told what was assumed about the file, and what in it is left out or may be cut off.
-	// Strict refuses the file, or the record, in the latter two cases.
-	Note   func(string)
+	// Note is called with each assumption about the file, and with warnings about ignored or possibly truncated
+	// data.
+	Note func(string)
+	// Strict rejects the file or the record instead of warning about ignored or possibly truncated data.
 	Strict bool
 }
 
-// groupField has the group of a key. In the files of other programs a field "group" means something
-// else, and must not change their keys. Only that of an item does.
+// groupField is the name of the field that holds a key's group. It is not "group", because other programs' files
+// use that name for unrelated data, which must not change their keys. Only a printedItem uses "group" for the key's
+// group.
 const groupField = "key_group"
 
-// fieldForName gives the part of a record that a name in the file stands for, or "".
+// fieldForName returns the record field that a name in the file refers to, or "".
 func (o *Options) fieldForName(name string) string {
 	key := cmp.Or(normalizeName(o.KeyField), "key")
 	switch name = normalizeName(name); name {
@@ -72,22 +75,25 @@ func (o *Options) fieldForName(name string) string {
 	return ""
 }
 
-// normalizeName is a name without regard to its case and blanks: " Key  Group" is "key_group".
+// normalizeName lower-cases a name and joins its words with underscores, so " Key Group" becomes "key_group".
 func normalizeName(name string) string {
 	return strings.Join(strings.Fields(strings.ToLower(name)), "_")
 }
 
-// A Reader gives the records of a file.
+// A Reader reads records from a JSON or CSV file.
 type Reader struct {
 	options Options
 	scanner *textScanner
-	next    func() ([]fields, error) // nil and no error: something to skip
-	pending []Record                 // of the present line, which may have siblings
+	// next parses the next row or object. It returns nil, nil for input that should be skipped.
+	next func() ([]fields, error)
+	// pending holds the unread records of the current line. A line with siblings yields several records.
+	pending []Record
 	source  decodedInput
-	warned  map[string]bool // the doubts that Options.Note has got
+	// warned holds the warnings that were already passed to Options.Note.
+	warned map[string]bool
 }
 
-// NewReader judges a file by its start. It fails if no record could be read with certainty.
+// NewReader detects the format from the start of the file. It fails if the format is unsupported or ambiguous.
 func NewReader(file io.Reader, o Options) (*Reader, error) {
 	if o.Note == nil {
 		o.Note = func(string) {}
@@ -96,7 +102,8 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	sample, err := src.in.Peek(sampleBytes) // an error comes again when it is reached
+	// A read error need not be handled here, because a later read returns it again.
+	sample, err := src.in.Peek(sampleBytes)
 	if len(sample) == 0 {
 		o.Format = JSONL
 		if err == io.EOF {
@@ -125,12 +132,14 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 	return r, nil
 }
 
-// Read gives the next record, a *Refusal, or the error that ends the file: io.EOF if it is whole.
+// Read returns the next record, or a *Refusal for an invalid record. Any other error ends the file, and is io.EOF
+// if the file was read completely.
 func (r *Reader) Read() (Record, error) {
 	t := r.scanner
 	for len(r.pending) == 0 && t.err == nil {
 		all, err := r.next()
-		if t.err != nil && t.err != io.EOF { // half a record is none
+		if t.err != nil && t.err != io.EOF {
+			// Discard the partial record before a read error.
 			break
 		}
 		for i := 0; i < len(all) && err == nil; i++ {
@@ -169,7 +178,8 @@ func (r *Reader) parseRecord(f fields) (Record, error) {
 	return rec, err
 }
 
-// reportWarnings tells of each doubt about the present record once in a file, or refuses the record.
+// reportWarnings reports the current record's warnings, each at most once per file. In strict mode it returns an
+// error instead.
 func (r *Reader) reportWarnings() error {
 	for _, warning := range r.scanner.warnings {
 		switch {
@@ -210,7 +220,7 @@ func newBufferedReader(r io.Reader) *bufio.Reader {
 	return bufio.NewReaderSize(&stickyErrorReader{r: r}, sampleBytes)
 }
 
-// A stickyErrorReader reader repeats its first error, which a Peek would otherwise use up.
+// A stickyErrorReader keeps returning its first error, which bufio.Reader.Peek would otherwise consume.
 type stickyErrorReader struct {
 	r   io.Reader
 	err error
@@ -223,21 +233,25 @@ func (s *stickyErrorReader) Read(p []byte) (n int, err error) {
 	return n, s.err
 }
 
-// A textScanner is read byte by byte. It counts lines, which end with LF, CRLF or CR, and keeps the
-// bytes of the present record up to the limit.
+// A textScanner reads input byte by byte. It counts lines, which end with LF, CRLF or CR, and buffers up to
+// MaxRecordBytes of the current record.
 type textScanner struct {
-	in                  *bufio.Reader
-	err                 error
-	line                int // of the next byte
-	firstLine, lastLine int // lines of the present record
+	in  *bufio.Reader
+	err error
+	// line is the line number of the next byte.
+	line int
+	// firstLine and lastLine are the lines that the current record spans.
+	firstLine, lastLine int
 	record              bytes.Buffer
 	tooLong             bool
-	warnings            []string // what of the present record is left out, or may be missing
+	// warnings describe ignored or possibly truncated data in the current record.
+	warnings []string
 }
 
 func newTextScanner(in *bufio.Reader) *textScanner { return &textScanner{in: in, line: 1} }
 
-// beginRecord starts a record. Files that were joined have a byte order mark before any line.
+// beginRecord resets the scanner for a new record. It skips a byte order mark, which concatenated files can have
+// before any line.
 func (t *textScanner) beginRecord() {
 	t.skip(bom)
 	t.record.Reset()
@@ -265,7 +279,7 @@ func (t *textScanner) readByte() (c byte, ok bool) {
 	return c, true
 }
 
-// skip passes s, which has no end of line, if it comes next.
+// skip consumes s if it comes next in the input, and reports whether it did. s must not contain a line ending.
 func (t *textScanner) skip(s string) bool {
 	found := startsWith(t.in, s)
 	if found {
@@ -281,7 +295,8 @@ func (t *textScanner) appendBytes(b ...byte) {
 	}
 }
 
-// appendUntil is a shortcut: it keeps the buffered bytes before the next special one or end of line.
+// appendUntil is a fast path that appends buffered input to the record, stopping before the special byte or a line
+// ending.
 func (t *textScanner) appendUntil(special byte) {
 	ahead, _ := t.in.Peek(min(t.in.Buffered(), 256))
 	for _, c := range []byte{special, '\n', '\r'} {

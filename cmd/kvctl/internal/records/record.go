@@ -1,7 +1,7 @@
 // Package records reads and writes the files of kvctl import and export: JSON lines and CSV.
 //
-// Writing is strict and loses nothing. Reading takes files as editors, spreadsheets and other
-// programs save them, and refuses what is ambiguous. docs/kvctl.md specifies both.
+// Writing is strict and lossless. Reading accepts files as editors, spreadsheets and other programs save them, but
+// rejects ambiguous input. docs/kvctl.md specifies the formats.
 package records
 
 import (
@@ -17,38 +17,38 @@ import (
 	"example.com/kvstore"
 )
 
-// A Record is one key with its value. Both are any bytes.
+// A Record is a key and its value. Both may contain arbitrary bytes.
 type Record struct {
 	Key, Value string
-	// Expires is zero for never. A file may give a TTL instead.
+	// Expires is the expiry time, or zero for none. A file may specify TTL instead.
 	Expires time.Time
 	TTL     time.Duration
-	// Line is where the record begins in its file.
+	// Line is the line on which the record starts in its file.
 	Line int
 }
 
-// A Refusal is a record that cannot be used. Reading goes on behind it.
+// A Refusal is the error for a rejected record. Reading can continue with the next record.
 type Refusal struct {
 	Line   int    `json:"line"`
 	Reason string `json:"reason"`
-	// MoreLines is how many lines after Line went into a malformed record. After a quote that is
-	// never closed they are good records.
+	// MoreLines is the number of lines after Line that the malformed record consumed. After an unterminated quote,
+	// those lines may be valid records.
 	MoreLines int `json:"lines_left_out,omitempty"`
 }
 
 func (r *Refusal) Error() string { return fmt.Sprintf("line %d: %s", r.Line, r.Reason) }
 
-// A Format is a kind of file.
+// A Format is a file format for import and export.
 type Format string
 
-// The formats. TSV is CSV with tabs.
+// These are the supported formats. TSV is CSV with tabs as delimiters.
 const (
 	JSONL Format = "jsonl"
 	CSV   Format = "csv"
 	TSV   Format = "tsv"
 )
 
-// ParseFormat reads the name of a format.
+// ParseFormat parses the name of a format.
 func ParseFormat(name string) (Format, error) {
 	switch f := Format(strings.ToLower(name)); f {
 	case CSV, TSV:
@@ -59,13 +59,13 @@ func ParseFormat(name string) (Format, error) {
 	return "", errors.New("use jsonl, csv or tsv")
 }
 
-// FormatOf gives the format that a file's name suggests, or "".
+// FormatOf returns the format that a file name's extension implies, or "".
 func FormatOf(name string) Format {
 	f, _ := ParseFormat(strings.TrimPrefix(filepath.Ext(strings.TrimSuffix(name, ".gz")), "."))
 	return f
 }
 
-// ParseTTL reads a duration such as "90m", or a number of seconds.
+// ParseTTL parses a duration such as "90m", or a number of seconds.
 func ParseTTL(s string) (time.Duration, error) {
 	unit := ""
 	if strings.Trim(s, "0123456789.") == "" {
@@ -78,7 +78,7 @@ func ParseTTL(s string) (time.Duration, error) {
 	return d, nil
 }
 
-// parseTime reads RFC 3339, and the forms of it that databases write.
+// parseTime parses an RFC 3339 time, or one of the variants that databases write.
 func parseTime(s string) (time.Time, error) {
 	for _, zone := range []string{"Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " UTC"} {
 		for _, layout := range []string{"2006-01-02T15:04:05", time.DateTime} {
@@ -90,7 +90,7 @@ func parseTime(s string) (time.Time, error) {
 	return time.Time{}, fmt.Errorf("expires is %.40q; use a time with its zone, such as 2030-01-31T12:00:00Z", s)
 }
 
-// fields are the parts of a record as a file has them, by the names that Options.field gives.
+// fields holds the undecoded parts of a record, keyed by the names that Options.fieldForName returns.
 type fields map[string]string
 
 func (f fields) toRecord() (r Record, err error) {
@@ -124,7 +124,7 @@ func (f fields) has(name string) bool {
 	return isText || isCoded
 }
 
-// decodeField decodes the group, the key or the value.
+// decodeField returns the group, key or value, with any base64 or percent encoding removed.
 func (f fields) decodeField(name string) (string, error) {
 	text := f[name]
 	coded := f[name+"_base64"]

@@ -15,19 +15,21 @@ import (
 )
 
 const (
-	// percentEncoding is the encoding of a CSV row whose key and value have escapes such as %3D.
+	// percentEncoding in the encoding column marks a CSV row whose key and value use escapes such as %3D.
 	percentEncoding = "percent"
-	// failedExport is the last line of a file that lacks records.
+	// failedExport is written as the last line of an incomplete export.
 	failedExport = "kvctl: this export is incomplete"
 
 	bufferBytes = 64 << 10
-	// heldBackBytes are the line end and the byte before it, without which no record is read.
+	// heldBackBytes is the number of bytes that Write keeps buffered: the newline and the byte before it. Without
+	// them the last record cannot be read.
 	heldBackBytes = 2
 )
 
-// An Object is a record in JSON. Group, Key and Value are made by Bytes.
+// An Object is the JSON form of a record. Group, Key and Value hold results of Bytes.
 type Object struct {
-	// Group is nil, or Key is a name in it. A file that is to be imported has it as KeyGroup.
+	// Group is the key's group, or nil. If it is set, Key is the name within the group. Exported files use KeyGroup
+	// instead.
 	Group    any       `json:"group,omitempty"`
 	KeyGroup any       `json:"key_group,omitempty"`
 	Key      any       `json:"key"`
@@ -35,7 +37,7 @@ type Object struct {
 	Expires  time.Time `json:"expires,omitzero"`
 }
 
-// Object gives the record's JSON form.
+// Object returns the record's JSON form.
 func (r Record) Object() Object {
 	o := Object{Key: Bytes(r.Key), Value: Bytes(r.Value), Expires: r.Expires.UTC()}
 	if group, name, ok := kvstore.SplitKey(r.Key); ok {
@@ -44,14 +46,15 @@ func (r Record) Object() Object {
 	return o
 }
 
-// fileObject is Object as a file has it: see groupField.
+// fileObject returns the JSON form used in exported files, which store the group under groupField.
 func (r Record) fileObject() Object {
 	o := r.Object()
 	o.Group, o.KeyGroup = nil, o.Group
 	return o
 }
 
-// Bytes gives text as it is, and anything else as {"base64": "..."}, like the HTTP gateway.
+// Bytes returns the JSON value for s: a string if s is text, and {"base64": "..."} otherwise, like the HTTP
+// gateway.
 func Bytes(s string) any {
 	if utf8.ValidString(s) && !strings.ContainsFunc(s, isControl) {
 		return s
@@ -61,22 +64,22 @@ func Bytes(s string) any {
 
 func isControl(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\r' && r != '\t' }
 
-// A Writer writes records so that a Reader gives them back. Flush or Abort must follow the last.
-// Until then what it has written ends in the middle of a record, so the file of a process that
-// was killed does not look whole.
+// A Writer writes records in a form that a Reader can read back. Call Flush or Abort after the last record. Until
+// then the output ends in the middle of a record, so the file of a killed process does not look complete.
 type Writer struct {
 	file   io.Writer
 	buffer bytes.Buffer
 	json   *json.Encoder
 	csv    *csv.Writer
-	groups bool // the first column is that of groups
+	// groups is set if the first CSV column holds the key's group.
+	groups bool
 }
 
-// NewWriter begins a file.
+// NewWriter returns a Writer that writes to file in the given format.
 func NewWriter(file io.Writer, f Format) *Writer { return newWriter(file, f, false) }
 
-// NewGroupWriter is NewWriter, but gives CSV a column for groups. Without it the key of a group is
-// written as the bytes that it is.
+// NewGroupWriter is like NewWriter, but adds a group column to CSV. Without that column, keys in a group are
+// written in their raw encoding.
 func NewGroupWriter(file io.Writer, f Format) *Writer { return newWriter(file, f, true) }
 
 func newWriter(file io.Writer, f Format, groups bool) *Writer {
@@ -98,7 +101,8 @@ func newWriter(file io.Writer, f Format, groups bool) *Writer {
 func (w *Writer) Write(r Record) error {
 	if w.json == nil {
 		group, name, _ := kvstore.SplitKey(r.Key)
-		if !w.groups || group == "" { // an empty cell says that there is none
+		if !w.groups || group == "" {
+			// An empty group cell means that the key has no group, so write the full key.
 			group = ""
 			name = r.Key
 		}
@@ -118,7 +122,8 @@ func (w *Writer) Write(r Record) error {
 	return err
 }
 
-// writeRow takes the cell of the group first. It cannot fail, since it writes to the buffer.
+// writeRow writes a CSV row. The first cell is the group, which is dropped if there is no group column. Writing to
+// the buffer cannot fail.
 func (w *Writer) writeRow(cells ...string) {
 	if !w.groups {
 		cells = cells[1:]
@@ -127,20 +132,20 @@ func (w *Writer) writeRow(cells ...string) {
 	w.csv.Flush()
 }
 
-// Flush writes what is buffered.
+// Flush writes all buffered data to the file.
 func (w *Writer) Flush() error {
 	_, err := w.buffer.WriteTo(w.file)
 	return err
 }
 
-// Abort is Flush for a file that lacks records. The open quote of its last line is an error in
-// JSON and in CSV.
+// Abort marks the file as incomplete and flushes it. The marker line has an unterminated quote, which is an error
+// in both JSON and CSV.
 func (w *Writer) Abort() error {
 	w.buffer.WriteString(`"` + failedExport + "\n")
 	return w.Flush()
 }
 
-// encodeCells gives the cells of a group, a key and a value, and the name of their encoding.
+// encodeCells returns the CSV cells for a group, key and value, and the name of their encoding.
 func encodeCells(group, key, value string) (cells [3]string, encoding string) {
 	cells = [...]string{group, key, value}
 	if escapeCell(group) == group && escapeCell(key) == key && escapeCell(value) == value && countUsedCells([]string{key}) > 0 {
@@ -152,8 +157,9 @@ func encodeCells(group, key, value string) (cells [3]string, encoding string) {
 	return cells, percentEncoding
 }
 
-// escapeCell hides what is no text, and what would begin a formula in a spreadsheet: at the start
-// of the cell, or where one that expects another delimiter would split it.
+// escapeCell percent-encodes non-text bytes, and characters that would start a formula in a spreadsheet. A formula
+// can start at the beginning of the cell, or wherever a spreadsheet that expects another delimiter would split the
+// cell.
 func escapeCell(cell string) string {
 	var b strings.Builder
 	b.Grow(len(cell))
