@@ -1,14 +1,14 @@
-// Package kvotel gives each call of a kvstore.Store a span of OpenTelemetry.
+// Package kvotel records an OpenTelemetry span for each call to a kvstore.Store.
 //
 //	store := kvotel.Wrap(db)
 //
-// The spans follow the conventions for database clients. Each is named after its call: get, get_many,
-// put, delete, update, touch, apply, scan, watch, or mutate for a change of a counter, set or map. The span
-// of a scan lasts as long as its loop, and that of a watch until the watch has first caught up.
+// The spans follow the semantic conventions for database clients. Each span is named after its call: get, get_many,
+// put, delete, update, touch, apply, scan, watch, or mutate for a change to a counter, set or map. A scan's span
+// lasts until the iteration ends. A watch's span lasts until the watch first catches up.
 //
-// A span has no value, and no key unless WithKeys is given. Since the text of an error may quote either,
-// a span tells only which kind of error it was. A key that is not found, a condition that does not hold and
-// an error by which the function of an Update declines are answers, and no errors. A panic in an Update is one.
+// Spans never contain values, and contain keys only with WithKeys. Because error messages may quote keys or values,
+// a span records only the kind of error. A missing key, a failed condition and an error returned by an Update
+// callback are normal results, and are not recorded as errors. A panic in an Update is recorded as an error.
 package kvotel
 
 import (
@@ -23,7 +23,7 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// An Option is a setting of Wrap.
+// An Option configures Wrap.
 type Option func(*settings)
 
 type settings struct {
@@ -31,20 +31,21 @@ type settings struct {
 	keys     bool
 }
 
-// WithTracerProvider names the provider of the spans. The default is the global one, which may be set
-// after Wrap.
+// WithTracerProvider sets the provider that creates the spans. The default is the global provider, which may be set
+// after Wrap is called.
 func WithTracerProvider(p trace.TracerProvider) Option {
 	return func(s *settings) { s.provider = p }
 }
 
-// WithKeys puts the keys of each call into the attribute db.query.text, at most ten. Leave it out if keys
-// hold tokens or personal data.
+// WithKeys records up to ten keys of each call in the db.query.text attribute. Do not use it if keys contain tokens
+// or personal data.
 func WithKeys() Option {
 	return func(s *settings) { s.keys = true }
 }
 
-// Wrap gives a store that passes each call to s, in a span. It is a kvstore.Mutator or MutateGetter if s
-// is one, and a gateway in front of it heeds the grants of s. Keep s to close it.
+// Wrap returns a store that traces each call and forwards it to s. The result implements kvstore.Mutator or
+// kvstore.MutateGetter if s does, and a gateway that serves it enforces the grants of s. The caller must still
+// close s itself.
 func Wrap(s kvstore.Store, opts ...Option) kvstore.Store {
 	var given settings
 	for _, o := range opts {
@@ -98,7 +99,8 @@ func (s *tracedStore) Update(ctx context.Context, key string, fn func(kvstore.It
 		defer endSpan(span, &err)
 		return s.inner.Update(ctx, key, fn, opts...)
 	}
-	failure := errPanic // until the call returns
+	// Assume a panic until the call returns normally.
+	failure := errPanic
 	defer endSpan(span, &failure)
 	var declined error
 	it, err = s.inner.Update(ctx, key, func(it kvstore.Item) (value []byte, _ error) {
@@ -149,8 +151,8 @@ func (s *tracedStore) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter
 	}
 }
 
-// Watch ends its span early, because a watch may last as long as the process, and a span is exported only
-// when it has ended.
+// Watch traces a watch until it first catches up. The span ends early because a watch may last as long as the
+// process, and spans are exported only after they end.
 func (s *tracedStore) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
 	return func(yield func(kvstore.Event, error) bool) {
 		ctx, span := s.tracer.start(ctx, opWatch, keysFromOptions(opts)...)
@@ -166,9 +168,10 @@ func (s *tracedStore) Watch(ctx context.Context, opts ...kvstore.WatchOption) it
 	}
 }
 
-// keysFromOptions gives the key or the prefix that a scan or a watch is limited to, if there is one.
+// keysFromOptions returns the key or prefix to which a scan or watch is limited, or nil.
 func keysFromOptions[Option any](opts []Option) []string {
-	call, _ := kvstore.CallOf(opts) // the store refuses bad options itself
+	// Ignore the error, because the wrapped store rejects invalid options itself.
+	call, _ := kvstore.CallOf(opts)
 	if limit := call.Key + call.Prefix; limit != "" {
 		return []string{limit}
 	}

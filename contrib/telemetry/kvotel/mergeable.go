@@ -8,7 +8,8 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// The handles are those of the inner store, which need not be a Mutator, and may choose another key.
+// Counter, Set and Map wrap the inner store's handles, because the inner store need not be a Mutator and may
+// rewrite the key.
 
 func (s *tracedStore) Counter(key string) kvstore.Counter {
 	return bridge.Intercept(s.inner.Counter(key), s.wrapMutator)
@@ -22,7 +23,7 @@ func (s *tracedStore) Map(key string) kvstore.Map {
 	return bridge.Intercept(s.inner.Map(key), s.wrapMutator)
 }
 
-// wrapMutator gives m with spans, and with MutateAndGet only if m has it.
+// wrapMutator adds tracing to m. The result has MutateAndGet only if m does.
 func (s *tracedStore) wrapMutator(m kvstore.Mutator) kvstore.Mutator {
 	if getter, ok := m.(kvstore.MutateGetter); ok {
 		return mutateGetter{mutator{s.tracer, m}, getter}
@@ -64,19 +65,19 @@ type mutatorStore struct {
 	mutator
 }
 
-// Get chooses one of the two that are embedded.
+// Get resolves the ambiguity between the Get methods of the two embedded types.
 func (s *mutatorStore) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
 	return s.tracedStore.Get(ctx, key, opts...)
 }
 
-// A mutateGetterStore wraps a store that is a MutateGetter, as a node and a client are.
+// A mutateGetterStore wraps a store that implements MutateGetter, such as a node or a client.
 type mutateGetterStore struct {
 	*tracedStore
 	mutateGetter
 }
 
-// Get takes a short way while there is no provider. A node that is alone reads so fast that each further
-// call shows, since it copies the item.
+// Get bypasses the tracing wrapper while no provider is set. Reads on a single node are so fast that one extra
+// call, which copies the item, is measurable.
 func (s *mutateGetterStore) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
 	if s.tracedStore.tracer.shouldSkipSpan(ctx) {
 		return s.getter.Get(ctx, key, opts...)

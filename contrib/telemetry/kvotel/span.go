@@ -15,10 +15,10 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// maxKeys is how many keys of one call a span shows.
+// maxKeys is the maximum number of keys recorded in one span.
 const maxKeys = 10
 
-// An operation is a kind of call, with what all of its spans begin with.
+// An operation holds the span name and start options for one kind of call.
 type operation struct {
 	name    string
 	options []trace.SpanStartOption
@@ -47,8 +47,8 @@ var (
 type tracer struct {
 	spans trace.Tracer
 	keys  bool
-	// placeholder is what OpenTelemetry has as its global provider until one is set. It is nil if the
-	// provider was known at Wrap.
+	// placeholder is the no-op provider that OpenTelemetry uses until a global provider is set. It is nil if a real
+	// provider was available when Wrap was called.
 	placeholder trace.TracerProvider
 }
 
@@ -64,21 +64,22 @@ func newTracer(s settings) *tracer {
 	return t
 }
 
-// isPlaceholder goes by the provider's package, since OpenTelemetry has no call that tells. If that
-// package moves, calls only get slower, and a test fails.
+// isPlaceholder reports whether p is OpenTelemetry's default global provider. There is no API for this, so it
+// checks p's package path. If that package moves, calls only become slower, and a test fails.
 func isPlaceholder(p trace.TracerProvider) bool {
 	t := reflect.TypeOf(p)
 	return t.Kind() == reflect.Pointer && t.Elem().PkgPath() == "go.opentelemetry.io/otel/internal/global"
 }
 
-// shouldSkipSpan reports whether a call gets no span. The placeholder would allocate twice for a span that nobody
-// sees, which is a large share of a read from memory. A nil context is for the store to refuse.
+// shouldSkipSpan reports whether a call should not be traced. The placeholder provider would allocate twice for a
+// span that is discarded, which is a large part of the cost of an in-memory read. A nil context is passed on for
+// the store to reject.
 func (t *tracer) shouldSkipSpan(ctx context.Context) bool {
 	unset := t.placeholder != nil && otel.GetTracerProvider() == t.placeholder
 	return unset || ctx == nil
 }
 
-// start begins the span of a call. The span is nil if the call gets none.
+// start starts the span for a call. It returns a nil span if the call is not traced.
 func (t *tracer) start(ctx context.Context, op *operation, keys ...string) (context.Context, trace.Span) {
 	if t.shouldSkipSpan(ctx) {
 		return ctx, nil
@@ -101,14 +102,15 @@ func queryText(op *operation, keys []string) string {
 	return strings.Join(words, " ")
 }
 
-// setBatchSize leaves a call of one key alone, which the conventions do not count as a batch.
+// setBatchSize records the number of keys in a call. It skips single-key calls, which the semantic conventions do
+// not count as batches.
 func setBatchSize(span trace.Span, keys int) {
 	if span != nil && keys != 1 {
 		span.SetAttributes(semconv.DBOperationBatchSize(keys))
 	}
 }
 
-// endSpan ends a span, which may be nil or have ended, with the result of its call.
+// endSpan records the call's result and ends the span. The span may be nil or already ended.
 func endSpan(span trace.Span, result *error) {
 	if span == nil {
 		return
@@ -130,7 +132,7 @@ func isFailure(err error) bool {
 
 var errPanic = errors.New("the call has panicked")
 
-// errorTypes are the values of the attribute error.type. The first that matches counts.
+// errorTypes maps errors to values of the error.type attribute. The first match wins.
 var errorTypes = []struct {
 	name string
 	kind error
@@ -160,7 +162,7 @@ var errorTypes = []struct {
 	{"invalid", kvstore.ErrInvalid},
 }
 
-// classifyError describes an error in constant words.
+// classifyError returns a fixed name and description for err, which never contain keys or values.
 func classifyError(err error) (name, description string) {
 	for _, t := range errorTypes {
 		if errors.Is(err, t.kind) {

@@ -2,8 +2,8 @@
 //
 //	prometheus.MustRegister(kvprom.NewCollector(db))
 //
-// The series are those that package admin serves at /metrics, so the dashboard and the alerts in
-// contrib/monitoring work with either. docs/monitoring.md lists them.
+// It exports the same series that package admin serves at /metrics, so the dashboard and alerts in
+// contrib/monitoring work with both packages. docs/monitoring.md lists the series.
 package kvprom
 
 import (
@@ -19,27 +19,29 @@ import (
 	"example.com/kvstore/internal/web/metrics"
 )
 
-// collectTimeout bounds the wait for members that do not answer.
+// collectTimeout limits how long a scrape waits for unresponsive members.
 const collectTimeout = 30 * time.Second
 
-// A metricFamily is the samples of one name.
+// A metricFamily describes all samples with the same metric name.
 type metricFamily struct {
-	desc   *prometheus.Desc
-	kind   prometheus.ValueType
-	labels []string // in the order of desc
+	desc *prometheus.Desc
+	kind prometheus.ValueType
+	// labels holds the label names, in the same order as desc.
+	labels []string
 }
 
 type collector struct {
-	db       *kvstore.DB
-	families map[string]metricFamily // by name
+	db *kvstore.DB
+	// families is keyed by metric name.
+	families map[string]metricFamily
 	latency  *prometheus.Desc
 }
 
-// NewCollector gives a collector of db's metrics, and has db measure latencies from now on. Each scrape asks
-// the other members how they are. After db is closed, kvstore_ready is 0 and the counters keep their last values.
+// NewCollector returns a collector for db's metrics, and enables latency measurement in db. Each scrape queries the
+// health of the other members. After db is closed, kvstore_ready is 0 and the counters keep their last values.
 //
 // To register several nodes in one registry, give each a label such as "store" with prometheus.WrapRegistererWith.
-// The registry refuses one that a metric has already, such as "node", "cluster" or "zone".
+// The registry rejects a label that a metric already uses, such as "node", "cluster" or "zone".
 func NewCollector(db *kvstore.DB) prometheus.Collector {
 	db.MeasureLatencies()
 	c := &collector{
@@ -84,7 +86,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 func (f metricFamily) metric(s metrics.Sample) prometheus.Metric {
 	values := make([]string, len(f.labels))
 	for i, name := range f.labels {
-		// The name of a zone may be any bytes, and Prometheus takes only UTF-8.
+		// A zone name may contain arbitrary bytes, but Prometheus accepts only UTF-8.
 		values[i] = strings.ToValidUTF8(s.Labels[name], "\uFFFD")
 	}
 	return prometheus.MustNewConstMetric(f.desc, f.kind, s.Value, values...)
