@@ -50,7 +50,9 @@ func (c *Cluster) SendBulk(to *Node, op replica.Op, msg []byte, deadline time.Ti
 }
 
 // SendInto is like Send but appends the reply's body to buf. via must be to.Peer or to.Peer.Bulk().
-func (c *Cluster) SendInto(buf []byte, to *Node, via *transport.Peer, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
+func (c *Cluster) SendInto(
+	buf []byte, to *Node, via *transport.Peer, op replica.Op, head, body []byte, deadline time.Time, done func(Answer),
+) error {
 	err := via.Call(op, deadline, head, body, completionFunc(func(body []byte, err error) { done(c.AnswerOf(buf, to, body, err)) }), 0)
 	if err != nil {
 		return errs.FromSend(err)

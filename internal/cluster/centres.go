@@ -58,10 +58,13 @@ func (m *membership) updateConfinement() {
 	if v == nil || (!m.cluster.Confined() && m.admitted) {
 		return
 	}
-	confined := !m.admitted && m.isCurrentMember() && !m.cluster.isLoadingRestore() && m.fatal.Load() == nil && !m.cluster.isDeparting()
+	confined := !m.admitted && m.isCurrentMember() &&
+		!m.cluster.isLoadingRestore() && m.fatal.Load() == nil && !m.cluster.isDeparting()
 	if !m.cluster.Confined() {
-		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter && v.SpansCentres() && !m.cluster.store.Self.FromCopy &&
-			m.cluster.clocks.hasCentreQuorum(v) && m.cluster.clocks.uncomparedReadings() == nil // check last: new clock readings arrive concurrently
+		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
+			v.SpansCentres() && !m.cluster.store.Self.FromCopy &&
+			m.cluster.clocks.hasCentreQuorum(v) &&
+			m.cluster.clocks.uncomparedReadings() == nil // check last: new clock readings arrive concurrently
 	}
 	switch {
 	case confined != m.cluster.Confined():
@@ -69,7 +72,8 @@ func (m *membership) updateConfinement() {
 		m.cluster.confined.Store(confined)
 		m.confinedAt = run.Now()
 		m.publishView()
-	case confined && !m.cluster.Ready() && run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartsIn() == 0:
+	case confined && !m.cluster.Ready() &&
+		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartsIn() == 0:
 		// After two gossip intervals, this node has agreed on a time with its data centre, and the nodes that
 		// started at the same time are confined too.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; until it is, this node serves only the levels that its data centre can meet")
@@ -95,7 +99,7 @@ func (c *clockMonitor) hasCentreQuorum(v *View) bool {
 	agree := true
 	for i := range v.Nodes {
 		if r, read := c.mu.readings[v.Nodes[i].ID]; read && v.Nodes[i].Near {
-			others = others + 1
+			others++
 			kept = kept || r.shared
 			agree = agree && r.minSkew <= c.cluster.life.MaxClockOffset
 		}

@@ -24,7 +24,10 @@ import (
 // 0.2.0. A node that is still starting appends one more byte to a long reply. Versions up to 0.3.0 neither send nor
 // read that byte.
 
-const formLong, formWithHorizons = 1, 2
+const (
+	formLong         = 1
+	formWithHorizons = 2
+)
 
 // A memberRun identifies one run of a member's process, and records the highest timestamp (store.Clock.Reached)
 // that the run has reported.
@@ -68,13 +71,20 @@ func (c *clockMonitor) requestTime(n *Node, long bool) {
 
 func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duration) {
 	theirs := time.Unix(0, int64(uint64At(body, 0)))
-	r := clockReading{at: run.Now(), wall: theirs.Add(took / 2), uncertainty: took / 2, epoch: uint64At(body, 4), starting: len(body)%8 == 1}
+	r := clockReading{
+		at:          run.Now(),
+		wall:        theirs.Add(took / 2),
+		uncertainty: took / 2,
+		epoch:       uint64At(body, 4),
+		starting:    len(body)%8 == 1,
+	}
 	r.minSkew = max(r.wall.Sub(c.cluster.life.Clock()).Abs()-r.uncertainty, 0)
 	// Cap the estimated return latency, so that timestamps never follow a time that no member has reached. If
 	// either node was paused, the round trip was long, but it is unknown which direction was delayed.
 	wayBack := min(took, c.cluster.life.MaxClockOffset) / 2
 	if len(body) >= 32 {
-		r.stamps, r.shared = sharedTimeFromStamp(uint64At(body, 2), wayBack), uint64At(body, 3) != 0
+		r.stamps = sharedTimeFromStamp(uint64At(body, 2), wayBack)
+		r.shared = uint64At(body, 3) != 0
 	} else {
 		// The member runs an older version, whose timestamps follow its wall clock.
 		r.stamps = clock.SharedTime{Time: theirs.Add(wayBack), At: r.at}
@@ -167,7 +177,10 @@ func uint64At(b []byte, i int) uint64 {
 // In a cluster with more than sampleAbove voters, a node polls the clocks of only sampleSize voters at a time, in
 // rotation. It polls all voters while it is not ready, is rejected as a duplicate, or has no majority of the
 // sampled voters confirming its clock.
-const sampleAbove, sampleSize = 16, 4
+const (
+	sampleAbove = 16
+	sampleSize  = 4
+)
 
 // A voterSample tracks the rotation in which the voters' clocks are polled. It is guarded by clockMonitor.mu.
 type voterSample struct {
@@ -204,7 +217,8 @@ func (c *clockMonitor) pickVotersLocked(v *View, confirmed bool) map[int]bool {
 	for n := 0; n < len(s.order) && len(due) < size; n++ {
 		s.next = (s.next + 1) % len(s.order)
 		if i := s.order[s.next]; !v.Nodes[i].Local() && v.Standing(i).Votes() {
-			due[i], s.turns[v.Nodes[i].ID] = true, run.Now()
+			due[i] = true
+			s.turns[v.Nodes[i].ID] = run.Now()
 		}
 	}
 	return due

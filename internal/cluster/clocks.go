@@ -179,7 +179,9 @@ func (c *clockMonitor) pollClocks() {
 		if n.Local() || !v.Standing(i).Votes() {
 			continue
 		}
-		if connected := n.Peer.Remote().Node != ""; (connected && (due == nil || due[i])) || (!connected && !n.Dead) {
+		connected := n.Peer.Remote().Node != ""
+		isDue := due == nil || due[i]
+		if (connected && isDue) || (!connected && !n.Dead) {
 			c.requestTime(n, true)
 		}
 	}
@@ -273,7 +275,9 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 		}
 	}
 	slices.SortFunc(offsets, offsetEstimate.compare)
-	slowest, median, majority := offsets[0], offsets[len(offsets)/2], replica.Majority(len(offsets))
+	slowest := offsets[0]
+	median := offsets[len(offsets)/2]
+	majority := replica.Majority(len(offsets))
 	agree := slices.DeleteFunc(offsets, func(e offsetEstimate) bool { return (e.offset - median.offset).Abs() > bound })
 	best := median.refinedBy(agree)
 	offset := best.offset
@@ -373,7 +377,8 @@ func (c *clockMonitor) knownClockCount() int {
 		return c.cluster.View().Voters() - len(c.mu.sample.refusals)
 	}
 	unheard := func(n Node) bool {
-		return !n.Local() && !n.Dead && c.cluster.View().isVoter(n.ID) && c.mu.readings[n.ID].at.IsZero() && !c.neverHeardOf(n.ID)
+		isLiveVoter := !n.Local() && !n.Dead && c.cluster.View().isVoter(n.ID)
+		return isLiveVoter && c.mu.readings[n.ID].at.IsZero() && !c.neverHeardOf(n.ID)
 	}
 	if stamp, _ := c.cluster.store.Clock.Position(c.cluster.Ready()); stamp == 0 && slices.ContainsFunc(c.cluster.View().Nodes, unheard) {
 		return 0

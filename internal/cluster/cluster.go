@@ -152,11 +152,23 @@ func (c *Cluster) openMux() (err error) {
 	}
 	c.relays.init(c)
 	c.mux, err = transport.NewMux(t, transport.MuxConfig{
-		Listen: c.cfg.Listen, Advertise: c.cfg.Advertise, ClusterKey: c.cfg.ClusterKey, TLS: c.cfg.TLS,
-		Identity: c.identity, Handle: c.dispatch, Preview: c.prefetchKeys, Refused: m.rejected.record, Seed: c.randomSeed(),
-		Clients: c.cfg.clientAdmission(c.clients.Keeper()), GetClientCAs: c.cfg.GetClientCAs, Departed: c.clients.Departed, Arrived: m.queueInboundConn, Incognito: m.shouldHideClusterID,
-		NameOf: func(addr string) string { return m.seeds.hostnameFor(addr, c.cfg.Policy.Owners > 0) },
-		Pings:  true, Compress: c.cfg.shouldCompress,
+		Listen:       c.cfg.Listen,
+		Advertise:    c.cfg.Advertise,
+		ClusterKey:   c.cfg.ClusterKey,
+		TLS:          c.cfg.TLS,
+		Identity:     c.identity,
+		Handle:       c.dispatch,
+		Preview:      c.prefetchKeys,
+		Refused:      m.rejected.record,
+		Seed:         c.randomSeed(),
+		Clients:      c.cfg.clientAdmission(c.clients.Keeper()),
+		GetClientCAs: c.cfg.GetClientCAs,
+		Departed:     c.clients.Departed,
+		Arrived:      m.queueInboundConn,
+		Incognito:    m.shouldHideClusterID,
+		NameOf:       func(addr string) string { return m.seeds.hostnameFor(addr, c.cfg.Policy.Owners > 0) },
+		Pings:        true,
+		Compress:     c.cfg.shouldCompress,
 		Limits: transport.Limits{
 			FrameBytes: FrameBytes,
 			Handshakes: min(256, max(cmp.Or(vfs.MaxFiles(), 4096)/16, 16)), // unauthenticated peers must not exhaust file descriptors
@@ -186,7 +198,11 @@ func (c *Cluster) identity() transport.Identity {
 
 // Start starts the membership loop and begins serving requests.
 func (c *Cluster) Start() {
-	c.startedAt, c.awaitsBootstrap = run.Now(), c.members.firstEpoch != nil || c.isLoadingRestore() || !c.members.growthCheckUntil.IsZero() || (c.cfg.Rejoin && c.View() != nil)
+	c.startedAt = run.Now()
+	c.awaitsBootstrap = c.members.firstEpoch != nil ||
+		c.isLoadingRestore() ||
+		!c.members.growthCheckUntil.IsZero() ||
+		(c.cfg.Rejoin && c.View() != nil)
 	c.started.Store(true)
 	c.life.Go(c.members.loop)
 	c.members.seeds.startResolvers(c.life)
@@ -285,12 +301,14 @@ func (c *Config) validateClients() error {
 		return errs.Invalidf("{Options.SecondAdminToken|--second-admin-token} needs {AdminToken|--admin-token}; if there is one token, give it as that")
 	case secret.Matches(key, c.ClientToken, c.SecondClientToken, c.AdminToken, c.SecondAdminToken):
 		return errs.Invalidf("{Options.ClientToken|--token} or {AdminToken|--admin-token} is the {ClusterKey|--cluster-key}, with which a client could pose as a member; use another secret")
-	case secret.Matches(c.ClientToken, c.AdminToken, c.SecondAdminToken), secret.Matches(c.SecondClientToken, c.AdminToken, c.SecondAdminToken):
+	case secret.Matches(c.ClientToken, c.AdminToken, c.SecondAdminToken),
+		secret.Matches(c.SecondClientToken, c.AdminToken, c.SecondAdminToken):
 		return errs.Invalidf("{Options.ClientToken|--token} is the {AdminToken|--admin-token}; use two secrets, or set only {AdminToken|--admin-token}")
 	case c.ClientCAs == nil:
 	case c.TLS == nil:
 		return errs.Invalidf("{Options.ClientCAs|--client-ca} needs {TLS|--tls-cert}")
-	case key == "" && c.TLS.VerifyConnection == nil && c.TLS.VerifyPeerCertificate == nil && c.ClientCAs.Equal(cmp.Or(c.TLS.ClientCAs, c.TLS.RootCAs)):
+	case key == "" && c.TLS.VerifyConnection == nil && c.TLS.VerifyPeerCertificate == nil &&
+		c.ClientCAs.Equal(cmp.Or(c.TLS.ClientCAs, c.TLS.RootCAs)):
 		return errs.Invalidf("{Options.ClientCAs|--client-ca} are the authorities of the nodes, so a client could pose as a member; use another authority, or set {ClusterKey|--cluster-key} too")
 	}
 	return nil

@@ -71,7 +71,11 @@ func (c *Config) validateAddresses() error {
 			return errs.Invalidf("{Options.Seeds|--seeds}: %v", err)
 		}
 	}
-	for _, a := range []struct{ name, addr string }{{"{Options.Listen|--listen}", c.Listen}, {"{Options.Advertise|--advertise}", c.Advertise}} {
+	options := []struct{ name, addr string }{
+		{"{Options.Listen|--listen}", c.Listen},
+		{"{Options.Advertise|--advertise}", c.Advertise},
+	}
+	for _, a := range options {
 		if a.addr == "" || c.Transport != nil {
 			// The address is unset, or uses a custom transport's syntax.
 			continue
@@ -97,7 +101,8 @@ func (c *Config) validateProtection() error {
 			return errs.Invalidf("{Options.TLS|--tls-cert}: %v", err)
 		}
 	}
-	if c.Listen != "" && c.Transport == nil && len(c.ClusterKey) == 0 && c.TLS == nil && !isLoopbackAddr(c.Listen) {
+	unprotected := len(c.ClusterKey) == 0 && c.TLS == nil
+	if c.Listen != "" && c.Transport == nil && unprotected && !isLoopbackAddr(c.Listen) {
 		return errs.Invalidf("{Options.Listen|--listen} is %q, which is not a loopback address, without {ClusterKey|--cluster-key} or {TLS|--tls-cert}: anyone who reaches it could read and write; set {ClusterKey|--cluster-key} (a shared secret) or {TLS|--tls-cert}", c.Listen)
 	}
 	return nil

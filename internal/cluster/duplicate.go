@@ -55,7 +55,8 @@ func (c *Cluster) isAliveOnlyByGossip(n *Node) bool {
 	if n.Dead || n.Peer.Remote().Node != "" || isConnRefused(n.Peer.Err()) {
 		return false
 	}
-	g, connected := c.Gossip()[n.ID], time.Unix(0, n.Health.connectedAt.Load())
+	g := c.Gossip()[n.ID]
+	connected := time.Unix(0, n.Health.connectedAt.Load())
 	return g.Addr == n.Addr && run.Since(g.Seen) < c.cfg.SuspectAfter && g.Seen.Sub(connected) > gossipLagIntervals*c.cfg.GossipInterval
 }
 

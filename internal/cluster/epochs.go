@@ -61,10 +61,13 @@ func (m *membership) agentTime(now time.Time) time.Time {
 // applyEffects executes the topology agent's effects in order. If the disk is unwritable, the failed effect and all
 // later effects stay pending.
 func (m *membership) applyEffects(effects ...topology.Effects) error {
-	for m.pending = append(m.pending, effects...); len(m.pending) > 0; m.pending = m.pending[1:] {
-		if err := m.persistAndSend(m.pending[0]); isDiskUnwritable(err) {
+	m.pending = append(m.pending, effects...)
+	for ; len(m.pending) > 0; m.pending = m.pending[1:] {
+		err := m.persistAndSend(m.pending[0])
+		if isDiskUnwritable(err) {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return fmt.Errorf("kvstore: saving the cluster's state: %w", err)
 		}
 	}
@@ -304,10 +307,12 @@ func (e *monotonicTime) now(agreed *clock.SharedTime, horizon time.Time, firstSt
 	case e.At.IsZero() && firstStart:
 		e.SharedTime = *agreed
 	case e.At.IsZero():
-		e.Time, e.At = horizon, run.Now()
+		e.Time = horizon
+		e.At = run.Now()
 	}
 	if horizon.After(e.Time.Add(run.Since(e.At))) {
-		e.Time, e.At = horizon, run.Now()
+		e.Time = horizon
+		e.At = run.Now()
 	}
 	return e.Time.Add(run.Since(e.At))
 }

@@ -167,7 +167,9 @@ func errorPtrOrNil(err error) *error {
 const (
 	// An epoch inquiry is resent every inquireEvery until inquiryTimeout has passed. The same address is then not
 	// asked again for inquiryCooldown.
-	inquireEvery, inquiryTimeout, inquiryCooldown = 250 * time.Millisecond, 10 * time.Second, time.Minute
+	inquireEvery    = 250 * time.Millisecond
+	inquiryTimeout  = 10 * time.Second
+	inquiryCooldown = time.Minute
 	// maxInquiries limits the number of epoch inquiries that are open or cooling down. Further nodes are rejected
 	// without an inquiry.
 	maxInquiries = 64
@@ -255,7 +257,8 @@ func (m *membership) isInquiryOnly(addr string) bool {
 func (m *membership) queueInboundConn(c transport.Conn) {
 	id := c.Remote()
 	v := m.cluster.View()
-	if id.Role == transport.RoleNode && id.Cluster != [16]byte{} && id.Addr != "" && (v == nil || v.Voters() == 1 || v.isOtherCluster(&id)) {
+	isMember := id.Role == transport.RoleNode && id.Cluster != [16]byte{} && id.Addr != ""
+	if isMember && (v == nil || v.Voters() == 1 || v.isOtherCluster(&id)) {
 		m.enqueue(loopEvent{dialedBy: &id})
 	}
 }
@@ -381,8 +384,11 @@ func (m *membership) isListedByNameAndAddr(e *topology.Epoch) bool {
 // a member of e. It returns the ID that the node should use in that cluster. Names and addresses get reused, so a
 // match of only one of them needs further evidence.
 func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string, ok bool) {
-	self, seeds, unwritten := &m.cluster.store.Self, m.seeds.addrs(), m.cluster.store.Unwritten()
-	isSeed := slices.Contains(seeds, from) || slices.ContainsFunc(e.Members, func(o topology.Member) bool { return slices.Contains(seeds, o.Addr) })
+	self := &m.cluster.store.Self
+	seeds := m.seeds.addrs()
+	unwritten := m.cluster.store.Unwritten()
+	hasSeedAddr := func(o topology.Member) bool { return slices.Contains(seeds, o.Addr) }
+	isSeed := slices.Contains(seeds, from) || slices.ContainsFunc(e.Members, hasSeedAddr)
 	for i, member := range e.Members {
 		sameName := member.ID == self.ID
 		sameAddr := member.Addr == m.cluster.mux.Addr() && member.Addr == m.cluster.View().Members[0].Addr
@@ -472,7 +478,10 @@ type observedConflict struct {
 
 // A peer conflict is checked again after conflictRecheckAfter, and forgotten after conflictExpiresAfter. Handshakes
 // in between may be inconclusive, because a node hides its cluster ID during an epoch inquiry.
-const conflictRecheckAfter, conflictExpiresAfter = 5 * time.Second, 30 * time.Second
+const (
+	conflictRecheckAfter = 5 * time.Second
+	conflictExpiresAfter = 30 * time.Second
+)
 
 // findPeerConflicts checks the connections to seeds and members, and logs each new conflict.
 func (m *membership) findPeerConflicts(v *View, now time.Time) {
@@ -506,7 +515,9 @@ func (m *membership) findPeerConflicts(v *View, now time.Time) {
 }
 
 // checkPeerConflict examines the last handshake with addr. It returns the zero value if there is no conflict.
-func (m *membership) checkPeerConflict(v *View, addr string, ifForeign peerConflict, before observedConflict, now time.Time) observedConflict {
+func (m *membership) checkPeerConflict(
+	v *View, addr string, ifForeign peerConflict, before observedConflict, now time.Time,
+) observedConflict {
 	p := m.cluster.mux.Peer(addr)
 	id := p.Remote()
 	switch {

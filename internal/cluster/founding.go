@@ -43,7 +43,8 @@ func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, 
 	if err != nil {
 		return nil, errs.Invalidf("%w", err)
 	}
-	first.Ballots, first.Roles = m.cluster.Reads(3), m.cluster.Reads(4)
+	first.Ballots = m.cluster.Reads(3)
+	first.Roles = m.cluster.Reads(4)
 	first.Policy = m.cluster.cfg.Policy
 	if m.seeds.mayHaveOtherNodes() {
 		m.firstEpoch = first
@@ -99,14 +100,18 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 		return nil
 	}
 	first := m.firstEpoch
-	m.firstEpoch, first.Origin = nil, origin
+	m.firstEpoch = nil
+	first.Origin = origin
 	return m.applyEffects(m.agent.Found(m.agentTime(t), first))
 }
 
 // growthCheckTimeout is how long a sole voter checks at startup whether its cluster has gained members. A backup
 // that is opened for the first time waits for redialWait instead, which is long enough for running members to
 // redial it.
-const growthCheckTimeout, redialWait = bootstrapWait * 3 / 4, 3 * time.Second
+const (
+	growthCheckTimeout = bootstrapWait * 3 / 4
+	redialWait         = 3 * time.Second
+)
 
 // startGrowthCheck sets the deadline until which mayHaveGrown treats the stored epoch e as possibly out of date.
 func (m *membership) startGrowthCheck(e *topology.Epoch) {
@@ -127,7 +132,11 @@ func (m *membership) startGrowthCheck(e *topology.Epoch) {
 func (c *Cluster) AwaitFounding() error {
 	if c.awaitsBootstrap {
 		_, _ = run.Wait(c.life.Context(), run.Now().Add(bootstrapWait), c.members.startupDone)
-		if v := c.View(); v != nil && ((c.store.Self.FromCopy && v.Voters() == 1) || (c.cfg.Rejoin && !c.members.isCurrentMember()) || c.mayBeAbandoned(v)) {
+		v := c.View()
+		needsLongerWait := v != nil && ((c.store.Self.FromCopy && v.Voters() == 1) ||
+			(c.cfg.Rejoin && !c.members.isCurrentMember()) ||
+			c.mayBeAbandoned(v))
+		if needsLongerWait {
 			_, _ = run.Wait(c.life.Context(), run.Now().Add(redialWait), c.members.startupDone)
 		}
 	}
@@ -177,7 +186,13 @@ func (m *membership) bootstrapTerms() topology.Terms {
 	if m.formerEpoch() != nil {
 		return topology.Terms{}
 	}
-	return topology.Terms{Expect: m.cluster.cfg.Expect, Partitions: m.cluster.cfg.Partitions, N: m.cluster.cfg.N, Sloppy: m.cluster.cfg.SloppyQuorum, Policy: m.cluster.cfg.Policy}
+	return topology.Terms{
+		Expect:     m.cluster.cfg.Expect,
+		Partitions: m.cluster.cfg.Partitions,
+		N:          m.cluster.cfg.N,
+		Sloppy:     m.cluster.cfg.SloppyQuorum,
+		Policy:     m.cluster.cfg.Policy,
+	}
 }
 
 // describeSeeds summarizes the seeds' DNS results and handshakes for the topology agent.

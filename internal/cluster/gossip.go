@@ -185,7 +185,10 @@ func (m *membership) applyGossipChanges() {
 
 // A node becomes degraded when its WAL latency exceeds slowWALDelay for slowSamples consecutive gossip intervals.
 // It recovers when the latency is at most half that for as many intervals.
-const slowWALDelay, slowSamples = 100 * time.Millisecond, 3
+const (
+	slowWALDelay = 100 * time.Millisecond
+	slowSamples  = 3
+)
 
 // A slowWALDetector decides whether this node's WAL is slow. The result is gossiped, so that all nodes choose the
 // same owner to coordinate a key's causal writes.

@@ -22,7 +22,8 @@ const (
 	sampleEvery = 100 * time.Microsecond
 	// HangsAfter is how long a member may take to answer a probe, or to write to its WAL, before it is considered
 	// hung. A distant member gets more time for a probe, up to maxProbeTimeout.
-	HangsAfter, maxProbeTimeout = 200 * time.Millisecond, time.Second
+	HangsAfter      = 200 * time.Millisecond
+	maxProbeTimeout = time.Second
 	// stallPenaltyDuration is how long reads prefer equally near members to a member that stalled a read. Packet
 	// loss stalls too few reads to affect the mean latency, but enough to dominate p99.
 	stallPenaltyDuration = time.Minute
@@ -230,7 +231,8 @@ func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration)
 	p = h.mu.probe
 	h.mu.Unlock()
 	if first {
-		if err := peer.Call(replica.OpClock, now.Add(maxProbeTimeout), []byte{probeRequest}, nil, completionFunc(h.endProbe), 0); err != nil {
+		err := peer.Call(replica.OpClock, now.Add(maxProbeTimeout), []byte{probeRequest}, nil, completionFunc(h.endProbe), 0)
+		if err != nil {
 			h.endProbe(nil, err)
 		}
 	}

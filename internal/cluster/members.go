@@ -117,7 +117,11 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 	m.discovery.memberBoots = map[uint64]bool{}
 	m.inquiries.reset()
 	m.savingIdentity = run.NewSemaphore(1)
-	self := topology.Member{Addr: addr, UID: me.UID, Node: ring.Node{ID: me.ID, Zone: m.cluster.cfg.Zone, DataCenter: m.cluster.cfg.DataCenter, Weight: m.cluster.cfg.Weight}}
+	self := topology.Member{
+		Addr: addr,
+		UID:  me.UID,
+		Node: ring.Node{ID: me.ID, Zone: m.cluster.cfg.Zone, DataCenter: m.cluster.cfg.DataCenter, Weight: m.cluster.cfg.Weight},
+	}
 	if len(chain) == 0 {
 		if chain, err = m.prepareBootstrap(self); err != nil {
 			return err
@@ -133,7 +137,8 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 	}
 	if m.cluster.mux != nil {
 		m.gossip = gossip.New(gossip.Config{ID: me.ID, Addr: addr, Incarnation: me.Starts, Seeds: m.seeds.addrs(),
-			Interval: m.cluster.cfg.GossipInterval, SuspectAfter: m.cluster.cfg.SuspectAfter, Seed: m.cluster.randomSeed(), Meta: m.ownMeta()})
+			Interval: m.cluster.cfg.GossipInterval, SuspectAfter: m.cluster.cfg.SuspectAfter,
+			Seed: m.cluster.randomSeed(), Meta: m.ownMeta()})
 	}
 	if len(chain) == 0 {
 		m.agent.Join(m.agentTime(run.Now()))
@@ -183,10 +188,15 @@ func (m *membership) loop() {
 			err = m.tick()
 			due = m.nextTick()
 			backlog = len(m.inbox)
-		} else if in, none := run.Wait(m.cluster.life.Context(), due, m.inbox); none != nil {
-			continue
-		} else if err = m.handleEvent(in); in.op != replica.OpGossip {
-			due = run.Earlier(due, m.nextTick())
+		} else {
+			in, waitErr := run.Wait(m.cluster.life.Context(), due, m.inbox)
+			if waitErr != nil {
+				continue
+			}
+			err = m.handleEvent(in)
+			if in.op != replica.OpGossip {
+				due = run.Earlier(due, m.nextTick())
+			}
 		}
 		if err != nil {
 			m.setFatalError(err)

@@ -40,7 +40,8 @@ func (c *clockMonitor) appendHorizons(reply []byte, uid uint64) []byte {
 func decodeHorizons(b []byte) (runs []replica.FloorRun, fromCopy bool) {
 	fromCopy = uint64At(b, 0) != 0
 	for b = b[min(len(b), 8):]; len(b) >= 16 && len(runs) < replica.MaxFloors; b = b[16:] {
-		runs = append(runs, replica.FloorRun{Count: uint32(min(uint64At(b, 0), replica.MaxFloors)), Floor: vclock.Dot{Stamp: uint64At(b, 1)}})
+		count := uint32(min(uint64At(b, 0), replica.MaxFloors))
+		runs = append(runs, replica.FloorRun{Count: count, Floor: vclock.Dot{Stamp: uint64At(b, 1)}})
 	}
 	return runs, fromCopy
 }
@@ -77,10 +78,12 @@ func (c *clockMonitor) compareHorizons() {
 		if i < 0 || r.epoch > v.Number {
 			continue
 		}
-		if why := c.staleDirReason(v, v.Nodes[i].UID, &r); why != "" && c.cluster.store.Damage.MarkOlderCopy(why) != nil {
-			// Marking the directory as stale failed. Retry with the member's next reading.
-			c.dropReading(id)
-			continue
+		if why := c.staleDirReason(v, v.Nodes[i].UID, &r); why != "" {
+			if err := c.cluster.store.Damage.MarkOlderCopy(why); err != nil {
+				// Marking the directory as stale failed. Retry with the member's next reading.
+				c.dropReading(id)
+				continue
+			}
 		}
 		c.mu.Lock()
 		c.mu.horizonsCompared[id] = true

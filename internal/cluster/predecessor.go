@@ -57,7 +57,8 @@ func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout
 	for _, call := range calls {
 		addr := call.peer.Addr()
 		switch err := call.wait(ctx); {
-		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr): // seeds do not count: this node will join their cluster
+		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr):
+			// Seeds are excluded because this node will join their cluster.
 			return &SignOfLife{Addr: addr}, nil
 		case isRefusal(err):
 			return &SignOfLife{addr, err}, nil

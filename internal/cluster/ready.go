@@ -34,7 +34,9 @@ func (c *Cluster) Trusted() bool { return c.trusted.Load() }
 // detection timeout. It then serves reads at level One, which may be stale anyway, so that the surviving data can
 // be exported (rule: stranded).
 func (c *Cluster) Stranded() bool {
-	return !c.Ready() && !c.isLoadingRestore() && run.Since(c.startedAt) > c.cfg.deadAfter() && c.members.fatal.Load() == nil && c.members.isCurrentMember() && !c.isDeparting()
+	return !c.Ready() && !c.isLoadingRestore() &&
+		run.Since(c.startedAt) > c.cfg.deadAfter() &&
+		c.members.fatal.Load() == nil && c.members.isCurrentMember() && !c.isDeparting()
 }
 
 // isDeparting reports whether this node has handed over its data and is waiting to be removed from the cluster.
@@ -120,7 +122,8 @@ func (m *membership) checkReady() {
 	// Compare horizons even after the node is ready, because some members reply late.
 	m.cluster.clocks.compareHorizons()
 	v := m.cluster.View()
-	if (m.cluster.Ready() && !m.cluster.Confined()) || v == nil || v.Self < 0 || m.cluster.isLoadingRestore() || m.mayHaveGrown(v) {
+	fullyReady := m.cluster.Ready() && !m.cluster.Confined()
+	if fullyReady || v == nil || v.Self < 0 || m.cluster.isLoadingRestore() || m.mayHaveGrown(v) {
 		return
 	}
 	majority := replica.Majority(v.Voters())
@@ -330,7 +333,8 @@ func (r errorList) Unwrap() []error { return r }
 const (
 	// A rejected host is logged once per rejectionLogInterval. At most maxLoggedRejections hosts are logged per
 	// interval.
-	rejectionLogInterval, maxLoggedRejections = time.Minute, 16
+	rejectionLogInterval = time.Minute
+	maxLoggedRejections  = 16
 	// rejectionReportedFor is how long readiness errors mention a rejected connection.
 	rejectionReportedFor = 10 * time.Second
 )
@@ -403,7 +407,10 @@ func (l *rejectionLog) recentError() error {
 
 // reportEvery is the interval between checks for problems to log. A node that is not ready logs the reason every
 // notReadyEvery.
-const reportEvery, notReadyEvery = time.Second, 10 * time.Second
+const (
+	reportEvery   = time.Second
+	notReadyEvery = 10 * time.Second
+)
 
 const wrongClockMessage = "the clock of this node is far from most others'; set it right: until then other members coordinate its calls"
 
@@ -447,7 +454,9 @@ func (m *membership) logProblems(t time.Time) {
 	m.findPeerConflicts(v, t)
 	m.checkFixedSeeds(v, t)
 	for _, addr := range m.seeds.addrs() {
-		if p := m.cluster.mux.Peer(addr); v.Alone() && t.Sub(m.epochLearnedAt) < bootstrapSeedTimeout && p.Remote().Node != "" && m.isNonMember(addr) {
+		p := m.cluster.mux.Peer(addr)
+		justBootstrapped := v.Alone() && t.Sub(m.epochLearnedAt) < bootstrapSeedTimeout
+		if justBootstrapped && p.Remote().Node != "" && m.isNonMember(addr) {
 			// The seed may have bootstrapped its own cluster in the meantime. Reconnect to find out.
 			p.Close()
 		}

@@ -43,7 +43,8 @@ func (m *membership) formerEpoch() *topology.Epoch {
 // mayBeAbandoned reports whether this node is a standby in a cluster in which most owners have announced their
 // shutdown. v may be nil.
 func (c *Cluster) mayBeAbandoned(v *View) bool {
-	return c.cfg.ComesBack && c.mux != nil && v != nil && v.Self >= 0 && v.Members[v.Self].Weight == 0 && fleet.Deserted(v.Epoch)
+	isStandby := v != nil && v.Self >= 0 && v.Members[v.Self].Weight == 0
+	return c.cfg.ComesBack && c.mux != nil && isStandby && fleet.Deserted(v.Epoch)
 }
 
 // checkAbandoned returns ErrAbandoned once isAbandoned has been true for abandonedAfter.
@@ -106,7 +107,8 @@ func (m *membership) noSeedMatches(matches func(transport.Identity) bool) bool {
 		if id.Node == "" {
 			p.Dial()
 		}
-		none = none && ((id.Node != "" && !matches(id)) || (id.Node == "" && isConnRefused(p.Err())))
+		connected := id.Node != ""
+		none = none && ((connected && !matches(id)) || (!connected && isConnRefused(p.Err())))
 	}
 	return none
 }

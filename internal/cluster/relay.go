@@ -22,7 +22,11 @@ import (
 //	opRelay   call     id 8 | op 1 | owners 1 | UID 8 of each | request
 //	opPassOn  one-way  id 8 | op 1 | request
 //	opClaim   call     id 8
-const opRelay, opPassOn, opClaim replica.Op = 32, 33, 34
+const (
+	opRelay  replica.Op = 32
+	opPassOn replica.Op = 33
+	opClaim  replica.Op = 34
+)
 
 const (
 	// codeNotPassedOn is the error code of an opClaim call whose write has not arrived from the relay.
@@ -34,7 +38,8 @@ const (
 	requestWait = 8 * claimWait
 	// maxWaitingBytes limits the memory of all waiting claims and relayed writes. Each is charged its length plus
 	// partOverheadBytes.
-	maxWaitingBytes, partOverheadBytes = 32 << 20, 512
+	maxWaitingBytes   = 32 << 20
+	partOverheadBytes = 512
 )
 
 // A relayMatcher pairs each relayed write with the coordinator's opClaim call for it. They may arrive in either
@@ -120,7 +125,9 @@ func (rs *relayMatcher) serveOrWait(id uint64, h *pendingRelayPart) {
 		h, other = other, h
 	}
 	r := h.claim
-	r.Op, r.Body, r.Arrived = other.request[0], other.request[1:], run.Now()
+	r.Op = other.request[0]
+	r.Body = other.request[1:]
+	r.Arrived = run.Now()
 	rs.cluster.handlers[r.Op](r)
 }
 
@@ -136,7 +143,8 @@ func (rs *relayMatcher) matchOrStore(id uint64, h *pendingRelayPart) (other *pen
 	case other != nil, rs.mu.bytes+h.size() > maxWaitingBytes:
 		return nil, false
 	}
-	rs.mu.waiting[id], rs.mu.bytes = h, rs.mu.bytes+h.size()
+	rs.mu.waiting[id] = h
+	rs.mu.bytes += h.size()
 	wait := claimWait
 	if h.request != nil {
 		wait = requestWait
@@ -218,7 +226,8 @@ type multicast struct {
 // with the field for the target's UID, and Multicast retains it. done is called once per member, like a
 // transport.Completion, possibly before Multicast returns.
 func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline time.Time, done func(i int, reply []byte, err error)) {
-	m := &multicast{to: to, op: op, request: request, deadline: deadline, done: done, id: run.Mix(c.store.Self.Actor + c.relays.lastID.Add(1))}
+	id := run.Mix(c.store.Self.Actor + c.relays.lastID.Add(1))
+	m := &multicast{to: to, op: op, request: request, deadline: deadline, done: done, id: id}
 	var left []int
 	for i, n := range to {
 		kept := n.Health.far.unanswered.Add(int64(len(request)))
@@ -245,21 +254,24 @@ func (m *multicast) sendToRelay(targets []int) (left []int) {
 	if at < 0 || len(targets) == 1 {
 		return targets
 	}
-	relay, now := m.to[targets[at]], run.Now()
+	relay := m.to[targets[at]]
+	now := run.Now()
 	left = slices.Concat(targets[:at], targets[at+1:])
 	head := append(encodeUint64s(m.id), m.op, byte(len(left)))
 	for _, i := range left {
 		head = append(head, encodeUint64s(m.to[i].UID)...)
 	}
 	queued := time.Duration(relay.Health.far.unanswered.Load()) * time.Second / slowLinkBytesPerSecond
-	err := relay.Peer.Call(opRelay, m.deadline, append(head, encodeUint64s(relay.UID)...), m.request[8:], completionFunc(func(reply []byte, err error) {
+	head = append(head, encodeUint64s(relay.UID)...)
+	err := relay.Peer.Call(opRelay, m.deadline, head, m.request[8:], completionFunc(func(reply []byte, err error) {
 		m.answered.Store(true)
 		m.finish(targets[at], reply, err)
 	}), 0)
 	if err != nil {
 		return targets
 	}
-	m.relay, m.due = relay, now.Add(min(queued, m.deadline.Sub(now)/3))
+	m.relay = relay
+	m.due = now.Add(min(queued, m.deadline.Sub(now)/3))
 	return left
 }
 

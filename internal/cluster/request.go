@@ -70,7 +70,16 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	case holder != "":
 		r.Fail(uint8(replica.Duplicate), holder)
 	case serve != nil:
-		q := Request{Responder: r.Responder, Body: r.Body, Arrived: r.Arrived, Deadline: r.Deadline, From: r.From.Addr, Op: r.Op, sender: r.From.Node, cluster: c}
+		q := Request{
+			Responder: r.Responder,
+			Body:      r.Body,
+			Arrived:   r.Arrived,
+			Deadline:  r.Deadline,
+			From:      r.From.Addr,
+			Op:        r.Op,
+			sender:    r.From.Node,
+			cluster:   c,
+		}
 		q.TakesSkeletons = r.From.Features&featureSkeletons != 0
 		if limit := r.Arrived.Add(c.life.MaxRequest); limit.Before(q.Deadline) {
 			q.Deadline = limit

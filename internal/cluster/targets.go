@@ -17,7 +17,10 @@ const SpareAfter = 100 * time.Millisecond
 
 // An owner is slow if its read latency exceeds slowFactor times the fastest owner's latency, plus slowSlack. The
 // latencies exclude the network round trip, which is allowed to vary by a quarter.
-const slowFactor, slowSlack = 4, 5 * time.Millisecond
+const (
+	slowFactor = 4
+	slowSlack  = 5 * time.Millisecond
+)
 
 // Distant reports whether the round-trip time trip is significantly longer than shortest. For smaller differences
 // it is better to spread the load evenly. A zero duration means unknown.
@@ -66,7 +69,8 @@ func (v *View) Targets(dst []Target, p int) []Target {
 	for _, i := range v.Holders(p) {
 		t := v.Nodes[i].Target()
 		if v.Move != nil {
-			t.Incoming, t.Outgoing = !slices.Contains(v.Ring.Owners(p), i), !slices.Contains(v.Move.To.Owners(p), i)
+			t.Incoming = !slices.Contains(v.Ring.Owners(p), i)
+			t.Outgoing = !slices.Contains(v.Move.To.Owners(p), i)
 		}
 		if mean := t.Health.latency.Load(); mean > 0 && !t.Down {
 			quickest = min(quickest, mean)
@@ -78,7 +82,8 @@ func (v *View) Targets(dst []Target, p int) []Target {
 	}
 	for i := range dst { // a stable insertion sort
 		h := dst[i].Health
-		dst[i].Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack+dst[i].RoundTrip()/4) || h.silent.Load() || dst[i].diskIsSlow())
+		dst[i].Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack+dst[i].RoundTrip()/4) ||
+			h.silent.Load() || dst[i].diskIsSlow())
 		if worst.Latency {
 			dst[i].Slow = run.Mix(uint64(run.Now().UnixNano())+dst[i].UID)%2 == 0
 		}

@@ -47,7 +47,8 @@ func (v *View) carryTraffic(old *View) {
 	v.formerTraffic = map[Site]Traffic{}
 	maps.Copy(v.formerTraffic, old.formerTraffic)
 	for i := range old.Nodes {
-		before, site := &old.Nodes[i], old.siteOf(i)
+		before := &old.Nodes[i]
+		site := old.siteOf(i)
 		switch j := v.Ring.Index(before.ID); {
 		case j < 0 || v.Nodes[j].UID != before.UID || v.siteOf(j) != site:
 			v.formerTraffic[site] = v.formerTraffic[site].plus(before.Traffic())

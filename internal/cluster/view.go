@@ -175,7 +175,8 @@ func (v *View) computeGroups() (groups []Group) {
 		owners := v.Owners(p)
 		name := fmt.Sprint(owners)
 		if _, ok := index[name]; !ok {
-			index[name], groups = len(groups), append(groups, Group{owners, v.Ring.NewSet()})
+			index[name] = len(groups)
+			groups = append(groups, Group{owners, v.Ring.NewSet()})
 		}
 		groups[index[name]].Partitions.Add(p)
 	}
@@ -192,7 +193,8 @@ func (m *membership) publishView() {
 	v := &View{Place: place, replaced: make(chan struct{})}
 	newEpoch := old == nil || old.Place != place
 	if newEpoch {
-		v.Groups, v.shared = sync.OnceValue(v.computeGroups), sync.OnceValue(v.sharedByUID)
+		v.Groups = sync.OnceValue(v.computeGroups)
+		v.shared = sync.OnceValue(v.sharedByUID)
 	} else {
 		v.Groups = old.Groups
 		v.shared = old.shared
@@ -209,14 +211,24 @@ func (m *membership) publishView() {
 	}
 	states := m.cluster.Gossip()
 	for i, member := range place.Members {
-		n := Node{ID: member.ID, UID: member.UID, Addr: member.Addr, Centre: member.DataCenter, Near: member.DataCenter == m.cluster.cfg.DataCenter || int32(i) == place.Self, Health: &Health{}}
+		n := Node{
+			ID:     member.ID,
+			UID:    member.UID,
+			Addr:   member.Addr,
+			Centre: member.DataCenter,
+			Near:   member.DataCenter == m.cluster.cfg.DataCenter || int32(i) == place.Self,
+			Health: &Health{},
+		}
 		n.SameZone = n.Near && member.Zone == m.cluster.cfg.Zone
 		if before := old.Node(n.UID); before != nil {
 			n.Health = before.Health
 		}
 		if g, ok := states[n.ID]; ok && gossipMeta(g.Meta).matchesUID(n.UID) {
-			n.Addr, n.Dead, n.Degraded = g.Addr, g.State == gossip.Dead, gossipMeta(g.Meta).hasFlag(flagDegraded)
-			n.Full, n.SlowSyncs = gossipMeta(g.Meta).hasFlag(flagFull), gossipMeta(g.Meta).hasFlag(flagSlowSyncs)
+			n.Addr = g.Addr
+			n.Dead = g.State == gossip.Dead
+			n.Degraded = gossipMeta(g.Meta).hasFlag(flagDegraded)
+			n.Full = gossipMeta(g.Meta).hasFlag(flagFull)
+			n.SlowSyncs = gossipMeta(g.Meta).hasFlag(flagSlowSyncs)
 		}
 		n.Dead = n.Dead || place.Standing(i).Expelled
 		n.OffLimits = !n.Near && m.cluster.Confined()

@@ -72,7 +72,8 @@ func (in *Inspector) encodeCondition(v *cluster.View, key []byte) []byte {
 	p := replica.ConditionReply{Reply: in.store.Head(replica.OK), Refuses: refuses}
 	p.Keys = in.store.Engine().EstimatedKeys()
 	p.Counted = true
-	incomplete, needed := v.Held, v.Held.Intersect(in.repair.Needs().Union(in.store.Moves.Pending(v.Place)))
+	incomplete := v.Held
+	needed := v.Held.Intersect(in.repair.Needs().Union(in.store.Moves.Pending(v.Place)))
 	if in.cluster.TrustedHere() {
 		incomplete = v.Held.Intersect(in.store.Damage.Incomplete())
 	}
@@ -105,7 +106,8 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 		all[i].Replacement = v.Nodes[i].Replacement(a)
 		// A member that runs an older version counts as up, although it cannot report missing data.
 		if p, err := cluster.Decode(a, decodeConditionWithGrants); err == nil || err == errs.Older {
-			all[i].reply, all[i].OtherGrants = &p.ConditionReply, p.grants != in.grants()
+			all[i].reply = &p.ConditionReply
+			all[i].OtherGrants = p.grants != in.grants()
 			for _, k := range p.Kept {
 				waiting[v.Successor(k.Target)] += int(k.Hints) + int(k.Partitions)
 			}

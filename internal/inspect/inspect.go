@@ -31,7 +31,9 @@ type Inspector struct {
 }
 
 // New returns an Inspector and registers its request handlers with cl.
-func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges, grants func() uint64) *Inspector {
+func New(
+	life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges, grants func() uint64,
+) *Inspector {
 	in := &Inspector{life: life, store: st, cluster: cl, hints: hi, repair: re, gauges: g, grants: grants, started: run.Now()}
 	cl.HandleAll(replica.OpCondition, in.encodeCondition)
 	cl.HandleAll(replica.OpExplain, in.encodeKeyReport)
@@ -126,7 +128,8 @@ func (in *Inspector) Keys(v *cluster.View, all []Condition) int64 {
 			}
 			replicas++
 			if !seen[i] {
-				seen[i], keys = true, keys+float64(all[i].reply.Keys)
+				seen[i] = true
+				keys += float64(all[i].reply.Keys)
 			}
 		}
 	}

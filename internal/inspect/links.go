@@ -81,7 +81,8 @@ func markEssentialForLinks(v *cluster.View, all []Condition) {
 		}
 		for p := 0; cut != nil && p < v.Ring.Partitions(); p++ {
 			for _, owners := range v.Quorums(v.Ring.Owners(p)) {
-				reached := slices.DeleteFunc(slices.Clone(owners), func(i int32) bool { return !all[i].countsForQuorum(p) || slices.Contains(cut, i) })
+				isUnavailable := func(i int32) bool { return !all[i].countsForQuorum(p) || slices.Contains(cut, i) }
+				reached := slices.DeleteFunc(slices.Clone(owners), isUnavailable)
 				if len(owners) <= 2 || len(reached) != replica.Majority(len(owners)) {
 					continue
 				}

@@ -51,7 +51,8 @@ func (in *Inspector) encodeUsage(*cluster.View, []byte) []byte {
 	}}
 	if !in.gauges.NoCPU {
 		if used, known := run.CPUTime(); known {
-			p.CPU, p.Cores = used*millicoresPerCore, int64(math.Ceil(run.Cores()*millicoresPerCore))
+			p.CPU = used * millicoresPerCore
+			p.Cores = int64(math.Ceil(run.Cores() * millicoresPerCore))
 		}
 	}
 	if free, err := in.gauges.FreeBytes(); err == nil && free < math.MaxInt64 {

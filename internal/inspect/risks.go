@@ -19,7 +19,8 @@ func Risks(reader wording.Reader, v *cluster.View, after *ring.Ring, removed []s
 	bareQuorum := 0
 	for p := range v.Ring.Partitions() {
 		owners := v.Ring.Owners(p)
-		alive, stays := 0, 0
+		alive := 0
+		stays := 0
 		for _, i := range owners {
 			n := &v.Nodes[i]
 			if !n.Dead {

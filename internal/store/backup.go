@@ -341,7 +341,8 @@ func (s *Store) loadContents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err
 	c.Incomplete = partitionsInRanges(c.Place, damaged)
 	c.Lost = s.lostSynced(damaged)
 	if unloaded := ring.Set(s.Keys.Get(keyLoading)); unloaded.Len() > 0 {
-		c.Incomplete, c.Lost = c.Incomplete.Union(unloaded), c.Lost.Union(unloaded)
+		c.Incomplete = c.Incomplete.Union(unloaded)
+		c.Lost = c.Lost.Union(unloaded)
 	}
 
 	missed := c.Place.Ring.NewSet()

@@ -30,7 +30,8 @@ func (inc *Increment) warnf(format string, a ...any) {
 // BackupIncremental adds a backup to the series in dir, and then removes all but the newest keep backups. The node
 // must be a member. note is used as in Checkpoint.
 func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, note Note) (inc Increment, err error) {
-	fsys, work := s.cfg.FS, path.Join(dir, series.UnfinishedName)
+	fsys := s.cfg.FS
+	work := path.Join(dir, series.UnfinishedName)
 	if err := checkSeries(fsys, dir); err != nil {
 		return inc, err
 	}
@@ -80,7 +81,8 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 // given backup. Newer backups are neither removed nor counted, because they may belong to a run that will fail.
 func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc Increment, err error) {
 	backup = path.Clean(backup)
-	fsys, dir := s.cfg.FS, path.Dir(backup)
+	fsys := s.cfg.FS
+	dir := path.Dir(backup)
 	unknown := errs.Invalidf("%s is no incremental backup of this node; name the directory that {BackupIncremental|'kvctl backup --keep'} has added", backup)
 	if !series.Holds(fsys, dir) {
 		return inc, unknown

@@ -212,7 +212,10 @@ func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
 
 // A promise that survives its first sweeps usually stays open until the horizon passes it. So promises older than
 // youngPromiseAge are checked against the disk only once in fullSweepEvery sweeps, unless the table is crowded.
-const youngPromiseAge, fullSweepEvery = time.Second, 32
+const (
+	youngPromiseAge = time.Second
+	fullSweepEvery  = 32
+)
 
 // Sweep discards obsolete promises. If the table is over half full, it also replaces promises older than the
 // request timeout with range promises. It may block on the disk.
@@ -221,7 +224,8 @@ func (b *Ballots) Sweep() { b.sweep(b.sweeps.Add(1)%fullSweepEvery == 0) }
 // sweep implements Sweep. Unless thorough is set, it keeps old promises that it cannot check without reading the
 // disk.
 func (b *Ballots) sweep(thorough bool) {
-	s, promises := b.store, b.Promises()
+	s := b.store
+	promises := b.Promises()
 	crowded := len(promises) > paxos.MaxPromises/2 || worst.Blankets
 	abandoned := s.Clock.In(-s.life.MaxRequest)
 	young := s.Clock.In(-youngPromiseAge)

@@ -36,9 +36,9 @@ type (
 	// highestDotKey is the key for the highest dot of a plain or strong write that an owner has stored for a user
 	// key. It includes the generation, because a data loss or a new epoch may remove records.
 	highestDotKey struct {
-		store *Store
-		Moment
-		token uint64
+		store      *Store
+		generation Moment
+		token      uint64
 	}
 )
 
@@ -98,7 +98,7 @@ func (s *Store) checkStored(w *Write, rec *lsm.Record, n acceptedRecord, answer 
 		shadow.Note(wasParentWrite{s, keyDot{rec.Token, n.parent}})
 	}
 	name, highest := s.highestStored(rec.Token)
-	if rec.Kind != lsm.Causal && name.Moment == w.checksums.generation && highest.Less(rec.Max) {
+	if rec.Kind != lsm.Causal && name.generation == w.checksums.generation && highest.Less(rec.Max) {
 		shadow.Store(name, rec.Max)
 	}
 }

@@ -200,7 +200,8 @@ func (d *Damage) DismissUnowned() error {
 // MarkRecovered makes this node a complete owner of the partitions again, adopting the horizons of the owners that
 // it recovered from. It fails if the epoch has changed or more data was lost since the generation began.
 func (d *Damage) Healed(l Loss, partitions ring.Set, horizons []vclock.Dot, began Moment) error {
-	s, t := d.store, d.store.Horizons.currentTable()
+	s := d.store
+	t := d.store.Horizons.currentTable()
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if err := s.Unchanged(began); err != nil {
@@ -295,7 +296,8 @@ func (d *Damage) damagedSystemRanges() (parts []lsm.Range) {
 // have included closed timestamps, so it closes all partitions up to l.UpTo. compensate lets other packages repair
 // their own lost state. It receives that closed timestamp, or 0.
 func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error {
-	s, parts := d.store, d.damagedSystemRanges()
+	s := d.store
+	parts := d.damagedSystemRanges()
 	if len(parts) == 0 && !d.KeysLost() {
 		return nil
 	}
@@ -305,7 +307,8 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error
 		all := s.Place().Ring.Select(func(int) bool { return true })
 		s.changing.Lock()
 		s.Horizons.currentTable().closeAll(all, l.UpTo)
-		closed, err = l.UpTo, s.Horizons.saveLocked(all)
+		closed = l.UpTo
+		err = s.Horizons.saveLocked(all)
 		s.changing.Unlock()
 	}
 	if err == nil {
@@ -328,7 +331,8 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error
 // or merging several checkpoints would resurrect deleted keys.
 func (d *Damage) markUnsyncedLoss() (err error) {
 	s := d.store
-	lazy, wasLazy := s.cfg.Sync != lsm.SyncAlways, s.Keys.Get(keyAsyncSync) != nil
+	lazy := s.cfg.Sync != lsm.SyncAlways
+	wasLazy := s.Keys.Get(keyAsyncSync) != nil
 	crashedLazy := wasLazy && !s.Self.FromCopy
 	mayHaveLostFlag := lazy && d.KeysLost()
 	mayLackWrites := crashedLazy || mayHaveLostFlag

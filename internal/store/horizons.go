@@ -110,7 +110,8 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 //
 // Compactions see the new horizon last, once all writes checked against the old horizon are in memtables.
 func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Moment, actors []uint64) error {
-	s, t := h.store, h.currentTable()
+	s := h.store
+	t := h.currentTable()
 	if s.Ballots.blocksHorizon(partitions, stamp) {
 		return errs.Superseded
 	}
@@ -417,7 +418,8 @@ func (h *Horizons) AdvanceAlone() {
 		t.recorded.raise(partitions, h.alone.stamp)
 		s.barrier.Drain()
 		_ = s.tree.ApplySync(nil) // After this, all that was accepted is in a memtable or has failed.
-		h.alone.stamp, h.alone.at = s.Clock.Last(), run.Now()
+		h.alone.stamp = s.Clock.Last()
+		h.alone.at = run.Now()
 	}
 	for p := range partitions.All() {
 		t.purgeable[p].Store(t.recorded[p].Load())

@@ -106,11 +106,13 @@ func (s *Store) loadOrCreateIdentity() error {
 		}
 	}
 	// Mix the time into all random IDs, because Options.Seed may be reused.
-	set, wall := s.Keys.setOrDefer, uint64(s.life.Clock().UnixNano())
+	set := s.Keys.setOrDefer
+	wall := uint64(s.life.Clock().UnixNano())
 	switch {
 	case id == nil:
 		draw := self.Rand(0)
-		set, uid = s.Keys.Set, run.Mix(draw.Uint64()^wall)
+		set = s.Keys.Set
+		uid = run.Mix(draw.Uint64() ^ wall)
 		id = []byte(cmp.Or(self.ID, fmt.Sprintf("%016x", draw.Uint64())))
 	case string(name) != s.cfg.Cluster:
 		return wording.Errorf("%w: %s belongs to cluster %q, but {Options.Cluster|--cluster} is %q; set it to that name, or use another directory", errs.Incompatible, dir, name, s.cfg.Cluster)
@@ -189,7 +191,10 @@ type Identity struct {
 	Chain       []*topology.Epoch
 }
 
-const identityName, identityMagic = "identity", "kvi1"
+const (
+	identityName  = "identity"
+	identityMagic = "kvi1"
+)
 
 var (
 	castagnoli    = crc32.MakeTable(crc32.Castagnoli)

@@ -78,8 +78,10 @@ func (m *Moves) load(place *Place) {
 // advances their closed timestamps to the move's timestamp, and the caller must reset their horizons. old may be
 // nil or any number of epochs behind. Store.changing must be held.
 func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set, err error) {
-	s, before := m.store, cmp.Or(m.state.Load(), &moveState{})
-	st, gains = &moveState{place: place}, place.Gains()
+	s := m.store
+	before := cmp.Or(m.state.Load(), &moveState{})
+	st = &moveState{place: place}
+	gains = place.Gains()
 	switch {
 	case old == nil:
 	case old.Move != nil && old.MoveID() == place.MoveID():
@@ -152,7 +154,8 @@ func (m *Moves) Pending(place *Place) ring.Set {
 
 // DropLeftover deletes the records of partitions that have moved away or whose incoming move was canceled.
 func (m *Moves) DropLeftover() error {
-	s, st := m.store, m.state.Load()
+	s := m.store
+	st := m.state.Load()
 	if st == nil || st.leftover.Len() == 0 {
 		return nil
 	}
@@ -207,7 +210,8 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 // rejecting writes. Any part of loss in the gained partitions counts as recovered. MarkReceived fails if more data
 // was lost since streaming began.
 func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Loss, began Moment) error {
-	s, t := m.store, m.store.Horizons.currentTable()
+	s := m.store
+	t := m.store.Horizons.currentTable()
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	next := *m.state.Load()
@@ -233,7 +237,8 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 	// owners need the range promise too. If the number of owners shrinks, the new majority may consist of owners
 	// that never saw a ballot.
 	if defences.MoveBlanket {
-		if err := s.Ballots.promiseRangesLocked(done, max(s.Clock.Last(), s.Clock.In(0)), s.Place().streamingMaySkipOwner(done)); err != nil {
+		stamp := max(s.Clock.Last(), s.Clock.In(0))
+		if err := s.Ballots.promiseRangesLocked(done, stamp, s.Place().streamingMaySkipOwner(done)); err != nil {
 			return err
 		}
 	}

@@ -66,6 +66,7 @@ func (m *Moves) checkStreamed(place *Place, partitions ring.Set) {
 
 // checkDroppable asserts that no partition about to be dropped is one that other nodes expect this node to have.
 func (st *moveState) checkDroppable() {
-	invariants.Check(!st.leftover.Overlaps(st.place.Owned), "drop-first", "partitions are dropped that epoch %d has this node own", st.place.Number)
+	invariants.Check(!st.leftover.Overlaps(st.place.Owned), "drop-first",
+		"partitions are dropped that epoch %d has this node own", st.place.Number)
 	invariants.Check(!st.leftover.Overlaps(st.received), "commit-on-word", "partitions are dropped that this node has reported as pulled")
 }

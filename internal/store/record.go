@@ -27,7 +27,13 @@ func engineRecord(r *replica.KeyRecord) (lsm.Record, error) {
 
 // Record converts an lsm.Record to a replica.Record that shares its value.
 func Record(rec lsm.Record) replica.Record {
-	return replica.Record{Dot: rec.Max, Causal: rec.Kind == lsm.Causal, Tombstone: rec.Kind == lsm.Tombstone, Deadline: rec.Deadline, Value: rec.Value}
+	return replica.Record{
+		Dot:       rec.Max,
+		Causal:    rec.Kind == lsm.Causal,
+		Tombstone: rec.Kind == lsm.Tombstone,
+		Deadline:  rec.Deadline,
+		Value:     rec.Value,
+	}
 }
 
 // CloneValue copies a value into memory of just its size. The copy is never nil.

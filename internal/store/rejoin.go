@@ -106,7 +106,8 @@ func (s *Store) setAside(join *topology.Epoch) error {
 // prepareFormerDir removes previously set-aside data from former, and writes all files that must exist after the
 // rename.
 func (s *Store) prepareFormerDir(former string, join *topology.Epoch) error {
-	fsys, engine := s.cfg.FS, s.tree.Identity()
+	fsys := s.cfg.FS
+	engine := s.tree.Identity()
 	chain, err := s.storedChain()
 	if err != nil {
 		return err
@@ -154,7 +155,8 @@ func (s *Store) removeFormerEngine(former, keep string) error {
 
 // moveEngine moves the closed engine into former, unless another process has opened it meanwhile.
 func (s *Store) moveEngine(former string) error {
-	fsys, data := s.cfg.FS, DataDir(s.cfg.Dir)
+	fsys := s.cfg.FS
+	data := DataDir(s.cfg.Dir)
 	lock, err := fsys.Lock(path.Join(data, "lock"))
 	if err != nil {
 		return err

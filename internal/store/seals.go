@@ -33,7 +33,8 @@ func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
 		return
 	}
 	incoming := *r
-	incoming.Key, incoming.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+	incoming.Key = bytes.Clone(r.Key)
+	incoming.Value = bytes.Clone(r.Value)
 	s.noOpChecks.Run(func() {
 		if !inMemory {
 			// Queue the read with client reads, or a burst of no-op proposals would delay WAL writes. After an
@@ -51,7 +52,12 @@ func (s *Store) dropSupersededNoOps(epoch uint64, incoming replica.KeyRecord, ow
 	if !dropped {
 		return
 	}
-	w := &Write{Records: []replica.KeyRecord{{Key: incoming.Key, Record: merged}}, Epoch: epoch, Origin: Background, Source: replica.Exchanged}
+	w := &Write{
+		Records: []replica.KeyRecord{{Key: incoming.Key, Record: merged}},
+		Epoch:   epoch,
+		Origin:  Background,
+		Source:  replica.Exchanged,
+	}
 	w.Valid = func(p int) bool { return s.Horizons.At(p).Recorded == own.Horizon.Stamp }
 	_ = s.TakeAndWait(w)
 }

@@ -120,8 +120,10 @@ func openDir(life *run.Life, cfg Config) (*Store, error) {
 	s.Moves.store = s
 	s.Ballots.store = s
 	s.Damage = Damage{store: s, lossSignal: run.NewSignal(), quarantined: run.NewSignal(), markingStale: run.NewSemaphore(1)}
-	s.Hold.store, s.Hold.saving = s, run.NewSemaphore(1)
-	s.Loading.store, s.Loading.saving = s, run.NewSemaphore(1)
+	s.Hold.store = s
+	s.Hold.saving = run.NewSemaphore(1)
+	s.Loading.store = s
+	s.Loading.saving = run.NewSemaphore(1)
 	s.Horizons.opened = run.Now()
 	var cores *run.IdleMeter
 	if cfg.Seed == 0 { // a seeded run must be deterministic, so it ignores CPU load
@@ -164,8 +166,15 @@ func DataDir(dir string) string { return path.Join(dir, "data") }
 func (s *Store) openEngine() (err error) {
 	s.Damage.replicated = s.mayBeReplicated()
 	o := &lsm.Options{
-		FS: s.cfg.FS, Sync: s.cfg.Sync, ColdDir: s.cfg.ColdDir, ColdAfter: s.cfg.ColdAfter, ColdBottom: s.cfg.ColdBottom, ZstdBottom: s.cfg.Zstd,
-		Now: s.life.Clock, Logger: s.life.Logger, GroupDone: s.cfg.GroupDone,
+		FS:         s.cfg.FS,
+		Sync:       s.cfg.Sync,
+		ColdDir:    s.cfg.ColdDir,
+		ColdAfter:  s.cfg.ColdAfter,
+		ColdBottom: s.cfg.ColdBottom,
+		ZstdBottom: s.cfg.Zstd,
+		Now:        s.life.Clock,
+		Logger:     s.life.Logger,
+		GroupDone:  s.cfg.GroupDone,
 		// A sixteenth of the memory budget is reserved for the send queues to peers.
 		MemoryBytes: s.cfg.MemoryBytes - s.cfg.MemoryBytes/16,
 		// The WAL buffer absorbs a burst of large values before writes are rejected.
@@ -194,7 +203,8 @@ func (s *Store) openEngine() (err error) {
 
 // load reads the state saved by earlier runs.
 func (s *Store) load() error {
-	s.Keys.tree, s.Keys.flushing = s.tree, run.NewSemaphore(1)
+	s.Keys.tree = s.tree
+	s.Keys.flushing = run.NewSemaphore(1)
 	if err := s.Damage.loadKeys(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}

@@ -501,7 +501,8 @@ func (w *Write) End(status replica.Status) {
 func (w *Write) Detach() (size int) {
 	for i := range w.Records {
 		r := &w.Records[i]
-		r.Key, r.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+		r.Key = bytes.Clone(r.Key)
+		r.Value = bytes.Clone(r.Value)
 		size += len(r.Key) + len(r.Value)
 	}
 	return size
@@ -510,7 +511,8 @@ func (w *Write) Detach() (size int) {
 func (w *Write) reset() {
 	w.Answers = slices.Grow(w.Answers[:0], len(w.Records))[:len(w.Records)]
 	clear(w.Answers)
-	w.batch, w.accepted = slices.Grow(w.batch[:0], len(w.Records)), slices.Grow(w.accepted[:0], len(w.Records))
+	w.batch = slices.Grow(w.batch[:0], len(w.Records))
+	w.accepted = slices.Grow(w.accepted[:0], len(w.Records))
 	w.Stored = 0
 	w.InGroup = false
 	w.checksums.terms = w.checksums.terms[:0]

@@ -60,7 +60,8 @@ func (a Absences) After(tick time.Duration, e *topology.Epoch, away func(i int) 
 		}
 	}
 	for i, m := range e.Members {
-		if changed && e.Standing(i).Votes() && next[m.UID] > 0 && (longOneEnded || a[m.UID] <= briefAbsence) {
+		mayRestart := longOneEnded || a[m.UID] <= briefAbsence
+		if changed && e.Standing(i).Votes() && next[m.UID] > 0 && mayRestart {
 			next[m.UID] = tick
 		}
 	}

@@ -101,5 +101,6 @@ func AwaitsFullStop(e, next *topology.Epoch, members []Member) bool {
 		}
 	}
 	byOrdinal := func(a, b int) int { return compareOrdinals(e, a, b) }
-	return len(relieved) > 0 && len(successors) > 0 && byOrdinal(slices.MaxFunc(successors, byOrdinal), slices.MinFunc(relieved, byOrdinal)) > 0
+	return len(relieved) > 0 && len(successors) > 0 &&
+		byOrdinal(slices.MaxFunc(successors, byOrdinal), slices.MinFunc(relieved, byOrdinal)) > 0
 }

@@ -27,7 +27,7 @@ func (p *rolePlanner) chooseOwners(centre []int) {
 	ownerBytes := int64(0)
 	for _, i := range centre {
 		if p.isOwner(i) {
-			owners = owners + 1
+			owners++
 			ownerBytes = max(ownerBytes, p.members[i].UsedBytes)
 		}
 		// If an operator has added owners by changing weights, keep that number until the policy's owner count
@@ -48,7 +48,12 @@ func (p *rolePlanner) chooseOwners(centre []int) {
 		}
 	}
 	chosen := p.pickBestRanked(centre, ranks, [rankIneligible + 1]int{
-		rankStaying: max(wanted, minOwners), rankAvailable: max(wanted, minOwners), rankDemoted: minOwners, rankStopping: min(owners, kept), rankGone: min(owners, kept)})
+		rankStaying:   max(wanted, minOwners),
+		rankAvailable: max(wanted, minOwners),
+		rankDemoted:   minOwners,
+		rankStopping:  min(owners, kept),
+		rankGone:      min(owners, kept),
+	})
 	if owners == 0 && len(chosen) < minOwners { // one stray instance must not become a data centre's only replica
 		chosen = nil
 	}
@@ -84,12 +89,18 @@ func (p *rolePlanner) pickBestRanked(centre []int, ranks map[int]ownerRank, slot
 		i := slices.MinFunc(rest, func(a, b int) int {
 			x := p.next[a].Goal
 			y := p.next[b].Goal
-			return cmp.Or(cmp.Compare(ranks[a], ranks[b]), cmp.Compare(y.Weight, x.Weight), inZone[x.Zone]-inZone[y.Zone], p.compareExpectedLifetime(a, b))
+			return cmp.Or(
+				cmp.Compare(ranks[a], ranks[b]),
+				cmp.Compare(y.Weight, x.Weight),
+				inZone[x.Zone]-inZone[y.Zone],
+				p.compareExpectedLifetime(a, b),
+			)
 		})
 		if len(chosen) >= slots[ranks[i]] {
 			break
 		}
-		chosen, rest = append(chosen, i), slices.DeleteFunc(rest, func(j int) bool { return j == i })
+		chosen = append(chosen, i)
+		rest = slices.DeleteFunc(rest, func(j int) bool { return j == i })
 		inZone[p.next[i].Goal.Zone]++
 	}
 	return chosen

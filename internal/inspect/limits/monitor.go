@@ -13,7 +13,8 @@ const (
 	firstPollDelay = time.Second + 71*time.Nanosecond
 	pollInterval   = 10*time.Second + 71*time.Nanosecond
 	// A resource counts as near its limit from when usage reaches warnFraction until it falls below clearFraction.
-	warnFraction, clearFraction = 0.85, 0.8
+	warnFraction  = 0.85
+	clearFraction = 0.8
 )
 
 // A Reading is how much of a resource is used.
@@ -90,7 +91,8 @@ func (m *Monitor) recordReadings(life *run.Life, all []Reading) {
 		switch {
 		case r.Near == wasNear[r.Resource]:
 		case r.Near:
-			life.Logger.Warn("kvstore: this node nears a limit: "+r.Resource, "used", r.Used, "most", r.Most, "advice", wording.Of(r.Advice))
+			life.Logger.Warn("kvstore: this node nears a limit: "+r.Resource,
+				"used", r.Used, "most", r.Most, "advice", wording.Of(r.Advice))
 		default:
 			life.Logger.Info("kvstore: this node is clear of a limit again: "+r.Resource, "used", r.Used, "most", r.Most)
 		}

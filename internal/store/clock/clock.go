@@ -24,7 +24,10 @@ const ceilingAhead = 2 * time.Second
 // On a slow disk, the upper bound on timestamps is set ahead by the duration of ceilingAheadSyncs syncs, up to
 // maxCeilingAhead. The next update starts when half of that margin is left, so a sync may take twice as long as
 // usual before a write has to wait.
-const ceilingAheadSyncs, maxCeilingAhead = 4, 30 * time.Second
+const (
+	ceilingAheadSyncs = 4
+	maxCeilingAhead   = 30 * time.Second
+)
 
 // A Ceiling is the durable upper bound on the timestamps that a Clock issues.
 type Ceiling struct {
@@ -290,14 +293,18 @@ func (c *Clock) Use() {
 func (c *Clock) startCeilingUpdate(raiseCeiling func() error) *ceilingUpdate {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.mu.raise != nil {
+		return c.mu.raise
+	}
 	r := &ceilingUpdate{began: run.Now(), done: make(chan struct{})}
-	if c.mu.raise == nil && c.life.Workers.Run(func() {
+	started := c.life.Workers.Run(func() {
 		r.err = raiseCeiling()
 		c.mu.Lock()
 		c.mu.raise = nil
 		c.mu.Unlock()
 		close(r.done)
-	}) {
+	})
+	if started {
 		c.mu.raise = r
 	}
 	return c.mu.raise

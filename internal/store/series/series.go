@@ -125,7 +125,8 @@ func newestFirst(byNumber []Backup) []Backup {
 	slices.SortStableFunc(all, func(a, b Backup) int { return b.Began.Compare(a.Began) })
 	for i, b := range all {
 		rest := numberings[b.Numbering]
-		all[i], numberings[b.Numbering] = rest[0], rest[1:]
+		all[i] = rest[0]
+		numberings[b.Numbering] = rest[1:]
 	}
 	return all
 }
@@ -187,7 +188,8 @@ func Choose(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err 
 		if err != nil {
 			return nil, errs.FromOpen(dir, err)
 		}
-		early := slices.DeleteFunc(slices.Clone(backups), func(b Backup) bool { return !before.IsZero() && !b.Began.Before(before.Truncate(time.Second)) })
+		isTooNew := func(b Backup) bool { return !before.IsZero() && !b.Began.Before(before.Truncate(time.Second)) }
+		early := slices.DeleteFunc(slices.Clone(backups), isTooNew)
 		switch {
 		case len(early) > 0:
 			some, err := chooseNewest(early)
@@ -198,7 +200,8 @@ func Choose(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err 
 		case len(backups) == 0:
 			noBackupErr = cmp.Or(noBackupErr, errs.Invalidf("%s holds no finished backup; make one, or name another directory", dir))
 		default:
-			noBackupErr = errs.Invalidf("%s holds no backup from before %s; its oldest began at %s", dir, before.UTC().Format(time.RFC3339), backups[len(backups)-1].Began.Format(time.RFC3339))
+			noBackupErr = errs.Invalidf("%s holds no backup from before %s; its oldest began at %s",
+				dir, before.UTC().Format(time.RFC3339), backups[len(backups)-1].Began.Format(time.RFC3339))
 		}
 	}
 	if chosen == nil {
