@@ -273,7 +273,7 @@ func (m *membership) notMemberError() error {
 			return wording.Errorf("%w; if not, waiting helps only while another replacement still gets data: {Status|'kvctl status'} at a member tells "+
 				"whether it takes {DB.ForceRecoverWithDataLoss|'kvctl recover'}, and of which nodes", *p)
 		}
-		return fmt.Errorf("%w; this node asks on", *p)
+		return fmt.Errorf("%w; this node keeps asking", *p)
 	}
 	if err := m.unreachableError(); err != nil {
 		return err

@@ -183,7 +183,7 @@ func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (Note, error) {
 	}
 	var n Note
 	if json.Unmarshal(text, &n) != nil || n.UID != uid {
-		return Note{}, fmt.Errorf("%w: the %s of %s is cut off, damaged or of another node; copy it again, or delete that file to use the backup without knowing its moment",
+		return Note{}, fmt.Errorf("%w: the %s of %s is cut off, damaged or of another node; copy it again, or delete that file to use the backup without knowing when it was made",
 			errs.Corrupt, metadataFileName, dir)
 	}
 	return n, nil

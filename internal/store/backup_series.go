@@ -232,7 +232,7 @@ func deleteDiscarded(fsys vfs.FS, dir string) (warnings []string) {
 	}
 	for _, old := range discarded {
 		if err := RemoveAll(fsys, old); err != nil {
-			warnings = append(warnings, fmt.Sprintf("%s is left of an old backup and takes room; delete it, or let the node's user do so: %v", old, err))
+			warnings = append(warnings, fmt.Sprintf("%s is left of an old backup and uses disk space; delete it, or let the node's user do so: %v", old, err))
 		}
 	}
 	return warnings

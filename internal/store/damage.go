@@ -134,7 +134,7 @@ func (d *Damage) MarkOlderCopy(why string) error {
 	log := d.store.life.Logger
 	log.Error("kvstore: this node's directory is an older copy of itself; what it may lack comes from the other owners", "why", why)
 	if err := d.store.markStale(); err != nil {
-		log.Error("kvstore: the directory is not trusted, but that cannot be noted", "err", err)
+		log.Error("kvstore: the directory is not trusted, but that cannot be recorded on disk", "err", err)
 		return err
 	}
 	d.markedStale = true

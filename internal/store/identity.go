@@ -153,7 +153,7 @@ func (s *Store) checkWiped() error {
 	ofAnotherNode := s.cfg.NodeID != "" && s.cfg.NodeID != id.ID
 	switch {
 	case unreadable && !s.cfg.HasSeeds:
-		return fmt.Errorf("%w: %s is empty, and %s, which says whose data was there, cannot be read; put the data back (is the volume mounted?), or remove that file to start anew: %w", errs.Corrupt, data, file, err)
+		return fmt.Errorf("%w: %s is empty, and %s, which says whose data was there, cannot be read; put the data back (is the volume mounted?), or remove that file to start empty: %w", errs.Corrupt, data, file, err)
 	case err != nil, len(id.Chain) == 0, ofAnotherNode:
 		return nil
 	case id.Cluster != s.cfg.Cluster:
@@ -165,7 +165,7 @@ func (s *Store) checkWiped() error {
 		// The node had been removed from its cluster, so its data is not needed.
 		return nil
 	case len(r.Nodes()) <= 1 || !r.Replicated():
-		return fmt.Errorf("%w: %s is empty, but %s says that node %q had its data there, and no other has a copy; put it back (is the volume mounted?), or remove that file to start anew", errs.Corrupt, data, file, id.ID)
+		return fmt.Errorf("%w: %s is empty, but %s says that node %q had its data there, and no other has a copy; put it back (is the volume mounted?), or remove that file to start empty", errs.Corrupt, data, file, id.ID)
 	case !s.cfg.HasSeeds:
 		return wording.Errorf("%w: %s is empty, but %s says that node %q of %d had its data there; put it back (is the volume mounted?), or name the others in {Options.Seeds|--seeds} to get it from them", errs.Corrupt, data, file, id.ID, len(r.Nodes()))
 	}
