@@ -99,10 +99,13 @@ func (c *archiveConfig) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&c.to, "archive", "", "keep a continuous backup at this `URL`: "+urlForms)
 	f.DurationVar(&c.archive.Keep, "archive-keep", 0, "how far back any time can be restored (default 168h)")
 	f.DurationVar(&c.archive.Every, "archive-every", 0, "the time between uploads (default 1s)")
-	f.StringVar(&c.from, "restore-from", "", "give a new cluster the data of the archive at this `URL`, or of the backups in this directory")
-	f.Var(newParsedFlag(&c.restore.At, "time", settings.Time), "at", "with --restore-from: the time to go back to, such as 2026-01-02T09:00:00Z (default the latest)")
+	f.StringVar(&c.from, "restore-from", "",
+		"give a new cluster the data of the archive at this `URL`, or of the backups in this directory")
+	f.Var(newParsedFlag(&c.restore.At, "time", settings.Time), "at",
+		"with --restore-from: the time to go back to, such as 2026-01-02T09:00:00Z (default the latest)")
 	f.BoolVar(&c.restore.IfArchived, "if-archived", false, "with --restore-from: start empty if the archive is")
-	f.BoolVar(&c.restore.AllowPartial, "allow-partial", false, "with --restore-from: take all that is left, although some writes are known to be missing")
+	f.BoolVar(&c.restore.AllowPartial, "allow-partial", false,
+		"with --restore-from: take all that is left, although some writes are known to be missing")
 	c.archiveFlags.addFlags(f)
 }
 
@@ -125,7 +128,9 @@ func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 	if c.from == "" || err != nil {
 		return err
 	}
-	o.RestoreFrom, c.restore.ClusterID, c.restore.Backups = &c.restore, c.clusterID, backupDirsAt(c.from)
+	o.RestoreFrom = &c.restore
+	c.restore.ClusterID = c.clusterID
+	c.restore.Backups = backupDirsAt(c.from)
 	if c.restore.Backups != nil {
 		return nil
 	}
@@ -154,13 +159,16 @@ func backupDirsAt(source string) []string {
 
 // withClusterOrArchive is like withCluster for read-only commands. It adds --from, which reads from an archive
 // instead of the cluster.
-func withClusterOrArchive(cmd *cobra.Command, out *output, run func(ctx context.Context, r *remote, kv kvstore.KV, args []string) error) *cobra.Command {
+func withClusterOrArchive(
+	cmd *cobra.Command, out *output, run func(ctx context.Context, r *remote, kv kvstore.KV, args []string) error,
+) *cobra.Command {
 	var (
 		access archiveFlags
 		at     time.Time
 	)
 	from := cmd.Flags().String("from", "", "read the archive at this `URL`, without a node: "+urlForms)
-	cmd.Flags().Var(newParsedFlag(&at, "time", parseTimeOrAge), "at", "with --from: as it was at this time, or so long ago (default the latest)")
+	cmd.Flags().Var(newParsedFlag(&at, "time", parseTimeOrAge), "at",
+		"with --from: as it was at this time, or so long ago (default the latest)")
 	access.addFlags(cmd.Flags())
 	return withRemote(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if !cmd.Flags().Changed("from") {

@@ -28,7 +28,8 @@ func checkArchive(ctx context.Context, out *output, access *archiveFlags, url st
 	}
 	found, err := opened.Check(ctx)
 	if err == nil && maxAge > 0 && time.Since(found.RestorableUntil) > maxAge {
-		err = exitf(exitDamaged, "the archive is older than --max-age %v; see 'kvctl status', and allow an idle cluster %v", maxAge, archive.Heartbeat)
+		err = exitf(exitDamaged, "the archive is older than --max-age %v; see 'kvctl status', and allow an idle cluster %v",
+			maxAge, archive.Heartbeat)
 	}
 	gaps := []jsonObject{}
 	for _, g := range found.Gaps {
@@ -45,7 +46,12 @@ func checkArchive(ctx context.Context, out *output, access *archiveFlags, url st
 		compared, differs := compareArchive(ctx, out, opened, cluster)
 		if err == nil || compared.Keys > 0 {
 			text += compared.String()
-			result["compared"] = jsonObject{"at": compared.At, "keys": compared.Keys, "changed": compared.Changed, "differing": compared.Differing}
+			result["compared"] = jsonObject{
+				"at":        compared.At,
+				"keys":      compared.Keys,
+				"changed":   compared.Changed,
+				"differing": compared.Differing,
+			}
 		}
 		if differs == nil {
 			advice = "the latest state agrees with the cluster"

@@ -80,10 +80,15 @@ func (result backupResult) report(out *output, node, machine string, complete bo
 	for _, warning := range result.Warnings {
 		out.notef("warning: %s", warning)
 	}
-	o, text := jsonObject{"dir": result.Dir, "node": node, "complete": complete}, fmt.Sprintf("written to %s on %s machine", result.Dir, machine)
+	o := jsonObject{"dir": result.Dir, "node": node, "complete": complete}
+	text := fmt.Sprintf("written to %s on %s machine", result.Dir, machine)
 	if result.keep > 0 {
-		o["copied_bytes"], o["shared_bytes"], o["removed"], o["warnings"] = result.CopiedBytes, result.SharedBytes, nonNilSlice(result.Removed), nonNilSlice(result.Warnings)
-		text += fmt.Sprintf(": %s copied, %s shared, %d old removed", humanize.Bytes(uint64(result.CopiedBytes)), humanize.Bytes(uint64(result.SharedBytes)), len(result.Removed))
+		o["copied_bytes"] = result.CopiedBytes
+		o["shared_bytes"] = result.SharedBytes
+		o["removed"] = nonNilSlice(result.Removed)
+		o["warnings"] = nonNilSlice(result.Warnings)
+		text += fmt.Sprintf(": %s copied, %s shared, %d old removed",
+			humanize.Bytes(uint64(result.CopiedBytes)), humanize.Bytes(uint64(result.SharedBytes)), len(result.Removed))
 	}
 	return o, text
 }
@@ -94,7 +99,8 @@ func checkpointCommand(out *output) *cobra.Command {
 		keep        int
 	)
 	cmd := &cobra.Command{
-		Use: "checkpoint DIR", Aliases: []string{"backup"}, Args: argCountBetween(1, 1), Short: "Copy a running node's data, or each member's, to a new directory on its machine",
+		Use: "checkpoint DIR", Aliases: []string{"backup"}, Args: argCountBetween(1, 1),
+		Short: "Copy a running node's data, or each member's, to a new directory on its machine",
 		Long: `Copy a running node's data to a new directory on its machine.
 
 A checkpoint shares its tables with the node by hard links. Called as 'backup'
@@ -174,7 +180,9 @@ restored by itself.`,
 
 // backUpNode backs up a node and returns its status from just before the backup. It first waits up to
 // catchUpTimeout for the node to catch up, because under load a few hints are often in flight.
-func backUpNode(ctx context.Context, node client.Node, write backupFunc, dir string, catchUpTimeout time.Duration) (w backupResult, s kvstore.Status, err error) {
+func backUpNode(
+	ctx context.Context, node client.Node, write backupFunc, dir string, catchUpTimeout time.Duration,
+) (w backupResult, s kvstore.Status, err error) {
 	for began := time.Now(); ; {
 		s, err = node.Status(ctx)
 		if err != nil {
@@ -202,7 +210,8 @@ func describeMissingData(s kvstore.Status) string {
 		return fmt.Sprintf("%s is not ready, so it cannot tell what its copy lacks; its log says what it waits for", s.NodeID)
 	case s.Members[i].Lacking > 0:
 		m := s.Members[i]
-		return fmt.Sprintf("%s lacks data of %d of its %d partitions, and so does its copy; copy it again when 'kvctl status' shows it lacking 0", m.ID, m.Lacking, max(m.Lacking, m.Partitions))
+		return fmt.Sprintf("%s lacks data of %d of its %d partitions, and so does its copy; "+
+			"copy it again when 'kvctl status' shows it lacking 0", m.ID, m.Lacking, max(m.Lacking, m.Partitions))
 	}
 	return ""
 }
@@ -259,7 +268,8 @@ func backUpAllMembers(ctx context.Context, out *output, r *remote, write backupF
 		if slices.ContainsFunc(made, func(w backupResult) bool { return w.keep > 0 }) {
 			where = ""
 		}
-		err = fmt.Errorf("not every member has a complete copy:\n%w\ntake another backup%s when that is mended; 'kvctl check' tells whether these copies are enough", err, where)
+		err = fmt.Errorf("not every member has a complete copy:\n%w\ntake another backup%s when that is mended; "+
+			"'kvctl check' tells whether these copies are enough", err, where)
 	}
 	return cmp.Or(err, out.printResult(jsonObject{"dir": dir, "copies": copies, "complete": err == nil}, strings.Join(lines, "\n")))
 }

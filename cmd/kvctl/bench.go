@@ -38,7 +38,8 @@ by themselves if that fails.`,
 		if b.duration <= 0 || b.keys < 1 || b.callers < 1 || b.callers > maxCallers || b.valueBytes > maxValueBytes {
 			return usagef("use --duration and --keys above 0, 1 to %d --callers, and --value-bytes up to %d", maxCallers, maxValueBytes)
 		}
-		b.kv, b.level = r, *level
+		b.kv = r
+		b.level = *level
 		return b.run(ctx, out)
 	})
 }

@@ -40,7 +40,8 @@ func wrapConditionError(err error, conditional bool) error {
 	case !conflict.Item.Found():
 		return exitf(exitConflict, "the condition is false: %s has no value", kvstore.QuoteKey(conflict.Item.Key))
 	}
-	return exitf(exitConflict, "the condition is false: %s has a value, of version %v", kvstore.QuoteKey(conflict.Item.Key), conflict.Item.Version)
+	return exitf(exitConflict, "the condition is false: %s has a value, of version %v",
+		kvstore.QuoteKey(conflict.Item.Key), conflict.Item.Version)
 }
 
 func touchCommand(out *output) *cobra.Command {

@@ -50,11 +50,13 @@ func (c *config) flags() *pflag.FlagSet {
 	o := &c.node
 	f.SortFlags = false
 	f.StringVar(&c.dir, "dir", "", "the `directory` of the node's data (required)")
-	f.StringVar(&o.Listen, "listen", "", "the `address` for other nodes, kvctl and Go clients (default "+defaultListenAddr+" or a free port)")
+	f.StringVar(&o.Listen, "listen", "",
+		"the `address` for other nodes, kvctl and Go clients (default "+defaultListenAddr+" or a free port)")
 	f.StringVar(&c.http, "http", "", "the `address` for HTTP, or off (default "+defaultHTTPAddr+" or a free port)")
 	f.StringVar(&c.redis, "redis", "", "the `address` for Redis clients, or off (default "+defaultRedisAddr+" or a free port)")
 	f.Var(listFlag(&o.Seeds), "seeds", "nodes to join through: host:port, dns://name:port or srv://name")
-	f.StringArrayVar(&c.files, "config", nil, "a YAML or JSON `file` whose keys are the names of these flags; of several, the later overrides")
+	f.StringArrayVar(&c.files, "config", nil,
+		"a YAML or JSON `file` whose keys are the names of these flags; of several, the later overrides")
 	f.IntVar(&o.Expect, "expect", 0, "form a cluster when so many seeds see each other (default all, if this node is one)")
 	f.BoolVar(&o.Bootstrap, "bootstrap", false, "form a cluster if no seed is in one; for one node only")
 	f.BoolVar(&o.Rejoin, "rejoin", false, "join again if the node has left or was removed, and set its old data aside")
@@ -67,19 +69,23 @@ func (c *config) flags() *pflag.FlagSet {
 	f.BoolVar(&o.Persistent, "persistent", false, "with --owners: directories outlive their instances, so a stop moves no data")
 	f.DurationVar(&o.ReplaceAfter, "replace-after", 0, "with --owners: how long a dead member keeps its place (default 5m)")
 	f.DurationVar(&o.StopWithin, "stop-within", 0, "with --owners: the time from SIGTERM until the platform kills the node (default 30s)")
-	f.Var(newParsedFlag(&c.scaling, "policy", parseScaling), "autoscale", "with --owners: promote and demote standbys by load, as in "+scalingExample)
+	f.Var(newParsedFlag(&c.scaling, "policy", parseScaling), "autoscale",
+		"with --owners: promote and demote standbys by load, as in "+scalingExample)
 
 	c.archive.addFlags(f)
 
 	addSecretFlags(f, &c.clusterKey, "cluster-key", "the `secret` that nodes share, at least 16 bytes")
 	addSecretFlags(f, &o.ClientToken, "token", "the `secret` of clients, on all three ports")
-	addSecretFlags(f, &o.AdminToken, "admin-token", "the `secret` for changes of members, repairs and checkpoints; it does not replace a --token on --http and --redis")
+	addSecretFlags(f, &o.AdminToken, "admin-token",
+		"the `secret` for changes of members, repairs and checkpoints; it does not replace a --token on --http and --redis")
 	addSecretFlags(f, &o.SecondClientToken, "second-token", "a `secret` that is taken as well as --token, while one replaces the other")
 	addSecretFlags(f, &o.SecondAdminToken, "second-admin-token", "the same for the `secret` of administrators")
-	f.StringVar(&c.grants.name, "grants", "", "a YAML or JSON `file` of tokens with rights to some keys only, on all three ports; a change needs no restart")
+	f.StringVar(&c.grants.name, "grants", "",
+		"a YAML or JSON `file` of tokens with rights to some keys only, on all three ports; a change needs no restart")
 	c.tls.addFlags(f)
 	f.StringVar(&c.clientCA, "client-ca", "", "the PEM `file` of the authorities whose certificates admit clients")
-	f.IntVar(&c.maxConnections, "max-connections", defaultMaxConnections, "the most connections to --http, and to --redis; fewer if the limit of open files does not allow so many")
+	f.IntVar(&c.maxConnections, "max-connections", defaultMaxConnections,
+		"the most connections to --http, and to --redis; fewer if the limit of open files does not allow so many")
 
 	f.IntVar(&o.N, "replicas", 0, "replicas of a key in a new cluster (default 3)")
 	f.IntVar(&o.Partitions, "partitions", 0, "partitions of a new cluster (default 4096)")
@@ -90,7 +96,8 @@ func (c *config) flags() *pflag.FlagSet {
 	f.BoolVar(&o.Proxy, "proxy", false, "hold no data, only coordinate")
 	f.Var(levelFlag(&o.Read), "read", "the level of reads that name none (default quorum)")
 	f.Var(levelFlag(&o.Write), "write", "the level of writes that name none (default quorum)")
-	f.Var(newParsedFlag(&o.Conflicts, "rule", settings.OneOf(kvstore.LastWriterWins, kvstore.KeepSiblings)), "conflicts", "last-writer-wins (the default) or keep-siblings")
+	f.Var(newParsedFlag(&o.Conflicts, "rule", settings.OneOf(kvstore.LastWriterWins, kvstore.KeepSiblings)), "conflicts",
+		"last-writer-wins (the default) or keep-siblings")
 	f.Var(newParsedFlag(&o.Sync, "when", settings.Sync), "sync", "sync the log always (the default), never, or at an interval such as 1s")
 
 	f.Var(sizeFlag(&o.MemoryBytes), "memory-bytes", "the budget for caches and buffers (default a quarter of memory, at most 1GiB)")
@@ -133,7 +140,8 @@ func (c *config) load(flags *pflag.FlagSet) (err error) {
 	case c.scaling != nil && (o.Owners == 0 || o.Owners > c.scaling.Max):
 		return usagef("--autoscale needs --owners, the least number of owners, which must not be above its max")
 	case o.Owners > 0 && o.StopWithin >= 0 && c.drain > cmp.Or(o.StopWithin, defaultStopWithin)/2:
-		return usagef("--drain takes more than half of --stop-within, which leaves too little for a handover; shorten it, or lengthen the grace period")
+		return usagef("--drain takes more than half of --stop-within, which leaves too little for a handover; " +
+			"shorten it, or lengthen the grace period")
 	case c.maxConnections < 1:
 		return usagef("--max-connections must be at least 1")
 	case flags.Changed("weight") && o.Weight == 0 && !o.Proxy:
@@ -151,7 +159,8 @@ func (c *config) load(flags *pflag.FlagSet) (err error) {
 			return err
 		}
 	}
-	c.node.ClusterKey, c.expectGiven = []byte(c.clusterKey), flags.Changed("expect")
+	c.node.ClusterKey = []byte(c.clusterKey)
+	c.expectGiven = flags.Changed("expect")
 	c.warnIneffectiveSettings(flags)
 	if err := c.archive.apply(&c.node); err != nil {
 		return err
@@ -169,7 +178,10 @@ func (c *config) gatewayTokens() [2]string {
 	return [2]string{o.AdminToken, o.SecondAdminToken}
 }
 
-const defaultMaxConnections, defaultStopWithin = 4096, 30 * time.Second
+const (
+	defaultMaxConnections = 4096
+	defaultStopWithin     = 30 * time.Second
+)
 
 // capConnections lowers --max-connections to fit the open file limit. A limit of 0 means unlimited.
 func (c *config) capConnections(maxOpenFiles int) {
@@ -191,7 +203,9 @@ func (c *config) capConnections(maxOpenFiles int) {
 		level = slog.LevelInfo
 	}
 	c.maxConnections = available
-	c.node.Logger.Log(context.Background(), level, "--max-connections is lowered, so that the node keeps files for itself; for more, raise the limit of open files (ulimit -n, LimitNOFILE)", "to", available, "limit", maxOpenFiles)
+	c.node.Logger.Log(context.Background(), level,
+		"--max-connections is lowered, so that the node keeps files for itself; "+
+			"for more, raise the limit of open files (ulimit -n, LimitNOFILE)", "to", available, "limit", maxOpenFiles)
 }
 
 func (c *config) checkClientPort(flag, addr string) error {
@@ -200,7 +214,8 @@ func (c *config) checkClientPort(flag, addr string) error {
 	case !isAddress(addr):
 		return usagef("%s is %q; use host:port, or %s", flag, addr, off)
 	case !isLoopback(addr) && c.node.ClientToken == "" && c.clientCA == "" && c.grants.name == "":
-		return usagef("%s %s is not on loopback, so anyone who reaches it could read and write; set --token-file, KVSTORE_TOKEN or --client-ca, give --grants, or listen on 127.0.0.1", flag, addr)
+		return usagef("%s %s is not on loopback, so anyone who reaches it could read and write; "+
+			"set --token-file, KVSTORE_TOKEN or --client-ca, give --grants, or listen on 127.0.0.1", flag, addr)
 	}
 	return nil
 }

@@ -44,7 +44,8 @@ func (c *config) warnDuplicateSecrets(flags *pflag.FlagSet, source string, isSet
 // warnIneffectiveSettings warns about settings that are given but have no effect.
 func (c *config) warnIneffectiveSettings(flags *pflag.FlagSet) {
 	o := &c.node
-	guards := append(c.secrets(), []struct{ flag, value string }{{"tls-cert", c.tls.cert}, {"tls-ca", c.tls.ca}, {"client-ca", c.clientCA}, {"grants", c.grants.name},
+	guards := append(c.secrets(), []struct{ flag, value string }{{"tls-cert", c.tls.cert}, {"tls-ca", c.tls.ca},
+		{"client-ca", c.clientCA}, {"grants", c.grants.name},
 		{"archive", c.archive.to}}...)
 	for _, g := range guards {
 		_, variable := os.LookupEnv(envVariableOf(flags.Lookup(g.flag)))
@@ -61,7 +62,8 @@ func (c *config) warnIneffectiveSettings(flags *pflag.FlagSet) {
 		flag  string
 		value int64
 	}{
-		{"replicas", int64(o.N)}, {"partitions", int64(o.Partitions)}, {"memory-bytes", o.MemoryBytes}, {"hint-bytes", o.HintBytes}, {"watch-bytes", o.WatchBytes},
+		{"replicas", int64(o.N)}, {"partitions", int64(o.Partitions)}, {"memory-bytes", o.MemoryBytes}, {"hint-bytes", o.HintBytes},
+		{"watch-bytes", o.WatchBytes},
 		{"max-key-bytes", int64(o.MaxKeyBytes)}, {"max-value-bytes", int64(o.MaxValueBytes)}, {"cold-after", int64(o.ColdAfter)},
 		{"max-clock-offset", int64(o.MaxClockOffset)}, {"max-request", int64(o.MaxRequest)},
 		{"gossip-interval", int64(o.GossipInterval)}, {"suspect-after", int64(o.SuspectAfter)},
@@ -90,14 +92,17 @@ func (c *config) warnIneffectiveSettings(flags *pflag.FlagSet) {
 
 // warnSecuritySettings warns about credentials that restrict access less, or more, than they appear to.
 func (c *config) warnSecuritySettings() {
-	checksNodes, checksClients := c.clusterKey != "" || c.node.TLS != nil, c.gatewayTokens()[0] != "" || c.clientCA != "" || c.grants.name != ""
+	checksNodes := c.clusterKey != "" || c.node.TLS != nil
+	checksClients := c.gatewayTokens()[0] != "" || c.clientCA != "" || c.grants.name != ""
 	switch {
 	case checksClients && !checksNodes:
-		c.warnf("a token alone does not protect the data: any process on this machine can join as a node without it, and read, change and serve all keys; give every node the same --cluster-key")
+		c.warnf("a token alone does not protect the data: any process on this machine can join as a node without it, " +
+			"and read, change and serve all keys; give every node the same --cluster-key")
 	case checksNodes && !checksClients:
 		// This may be intentional, so log it but leave it out of the status.
 		c.node.Logger.Warn("with --cluster-key or TLS the node takes kvctl and Go clients only if it has a --token")
 	case c.clusterKey == "" && c.clientCA != "" && c.node.GetClientCAs().Equal(c.currentTLS().RootCAs):
-		c.warnf("--client-ca has the authorities of --tls-ca, so a client can pose as a member; use another authority, or give every node the same --cluster-key")
+		c.warnf("--client-ca has the authorities of --tls-ca, so a client can pose as a member; " +
+			"use another authority, or give every node the same --cluster-key")
 	}
 }

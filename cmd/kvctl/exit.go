@@ -35,13 +35,15 @@ var exitCodes = []struct {
 	errs []error
 }{
 	{exitDenied, []error{client.ErrDenied}},
-	{exitCannotOpen, []error{kvstore.ErrLocked, kvstore.ErrIncompatible, kvstore.ErrJoinRefused, kvstore.ErrListen, lsm.ErrLocked, lsm.ErrIncompatible}},
+	{exitCannotOpen, []error{kvstore.ErrLocked, kvstore.ErrIncompatible, kvstore.ErrJoinRefused, kvstore.ErrListen, lsm.ErrLocked,
+		lsm.ErrIncompatible}},
 	{exitDamaged, []error{kvstore.ErrDataLoss, kvstore.ErrCorrupt}},
 	{exitDisk, []error{kvstore.ErrNoSpace, kvstore.ErrReadOnly}},
 	{exitConflict, []error{kvstore.ErrConflict, kvstore.ErrTooManySiblings, kvstore.ErrWrongType, kvstore.ErrOverflow, kvstore.ErrAborted}},
 	{exitInvalid, []error{kvstore.ErrInvalid, kvstore.ErrKeyTooLarge, kvstore.ErrValueTooLarge, lsm.ErrInvalid}},
 	{exitNotFound, []error{kvstore.ErrNotFound}},
-	{exitRetry, []error{kvstore.ErrUnavailable, kvstore.ErrOverloaded, kvstore.ErrNotReady, kvstore.ErrClockSkew, kvstore.ErrClosed, kvstore.ErrTimeout, kvstore.ErrPartial}},
+	{exitRetry, []error{kvstore.ErrUnavailable, kvstore.ErrOverloaded, kvstore.ErrNotReady, kvstore.ErrClockSkew, kvstore.ErrClosed,
+		kvstore.ErrTimeout, kvstore.ErrPartial}},
 }
 
 func exitCode(err error) int {

@@ -33,7 +33,8 @@ ends in .gz is compressed. Writes during the export may or may not be in it.`,
 	var format records.Format
 	level := addLevelFlag(cmd)
 	group := addNamedGroupFlag(cmd, "group", "only the keys of this `group`")
-	cmd.Flags().Var(newParsedFlag(&format, "jsonl|csv|tsv", records.ParseFormat), "format", "the kind of file (default by its name, else jsonl)")
+	cmd.Flags().Var(newParsedFlag(&format, "jsonl|csv|tsv", records.ParseFormat), "format",
+		"the kind of file (default by its name, else jsonl)")
 	prefix := cmd.Flags().String("prefix", "", "only keys that begin with this")
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		selected, err := group.scanPrefix(*prefix)
@@ -42,7 +43,11 @@ ends in .gz is compressed. Writes during the export may or may not be in it.`,
 		}
 		r.warnIfKeysHidden(ctx, out, selected, group)
 		name := cmp.Or(args...)
-		e := exporter{out: out, format: cmp.Or(format, records.FormatOf(name), records.JSONL), items: r.newRetrier(out).scan(ctx, r, *level, selected, "")}
+		e := exporter{
+			out:    out,
+			format: cmp.Or(format, records.FormatOf(name), records.JSONL),
+			items:  r.newRetrier(out).scan(ctx, r, *level, selected, ""),
+		}
 		if e.format != records.JSONL && *prefix == "" {
 			// The CSV header is written first, so find out now whether it needs a group column.
 			e.groupColumn = group.given || hasGroups(ctx, r, *level)

@@ -152,7 +152,8 @@ func parseYAMLList(text []byte) ([]*yaml.Node, error) {
 	case err == nil:
 		return nil, errorAtLine(second.Line, "a second document begins; put all grants into one list")
 	case err != io.EOF:
-		return nil, errorAtLine(min(lineOfSyntaxError(text), lastLine), "the syntax is wrong here, or at the end of the line before; %s", grantsAdvice)
+		return nil, errorAtLine(min(lineOfSyntaxError(text), lastLine),
+			"the syntax is wrong here, or at the end of the line before; %s", grantsAdvice)
 	case doc.Content[0].Kind != yaml.SequenceNode:
 		return nil, errorAtLine(doc.Content[0].Line, "the file is no list of grants; %s", grantsAdvice)
 	case doc.Content[0].Style&yaml.FlowStyle == 0 && !documentEnd.Match(text):

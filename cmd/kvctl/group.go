@@ -22,7 +22,8 @@ func addGroupFlag(cmd *cobra.Command) *groupFlag {
 
 func addNamedGroupFlag(cmd *cobra.Command, name, usage string) *groupFlag {
 	g := new(groupFlag)
-	cmd.Flags().Var(newParsedFlag(g, "group", func(s string) (groupFlag, error) { return groupFlag{kvstore.Group(s), true}, nil }), name, usage)
+	cmd.Flags().Var(newParsedFlag(g, "group", func(s string) (groupFlag, error) { return groupFlag{kvstore.Group(s), true}, nil }),
+		name, usage)
 	return g
 }
 

@@ -43,7 +43,8 @@ warning, unless --strict refuses them.`,
 	f.StringVar(&o.ValueField, "value-field", "", "the `name` or number for the value; . is the whole JSON object")
 	f.BoolVar(&o.Header, "header", false, "the CSV has a row of names")
 	f.BoolVar(&o.NoHeader, "no-header", false, "all rows of the CSV are data")
-	f.Var(newParsedFlag(&o.Delimiter, "character", parseDelimiter), "delimiter", "what separates cells (default detected: comma, semicolon, tab or bar)")
+	f.Var(newParsedFlag(&o.Delimiter, "character", parseDelimiter), "delimiter",
+		"what separates cells (default detected: comma, semicolon, tab or bar)")
 	f.Var(newParsedFlag(&o.Charset, "name", htmlindex.Get), "charset", "such as windows-1252 (default detected: UTF-8 or UTF-16)")
 	f.BoolVar(&o.Strict, "strict", false, "refuse, and not only warn of, what would be left out or may be cut off")
 	dryRun := f.Bool("dry-run", false, "print the records that would be stored as JSON lines, and store nothing")
@@ -113,7 +114,9 @@ type importer struct {
 }
 
 // readBatches reads the named file and passes its records to handle in batches.
-func (im *importer) readBatches(ctx context.Context, name string, o records.Options, handle func(context.Context, []records.Record) error) error {
+func (im *importer) readBatches(
+	ctx context.Context, name string, o records.Options, handle func(context.Context, []records.Record) error,
+) error {
 	file, err := openInput(ctx, name)
 	if err != nil {
 		return err
@@ -143,7 +146,8 @@ func (im *importer) readBatches(ctx context.Context, name string, o records.Opti
 		switch {
 		case err == io.EOF && im.firstUnconfirmedLine > 0:
 			return exitf(exitUnknown, "the file was imported, but from line %d on some writes went unconfirmed and were sent again; "+
-				"a node that hung may yet store those over newer values, so import the file again when all members answer", im.firstUnconfirmedLine)
+				"a node that hung may yet store those over newer values, so import the file again when all members answer",
+				im.firstUnconfirmedLine)
 		case err == io.EOF && im.denied:
 			return fmt.Errorf("%v: %w", im.refusedError(), client.ErrDenied)
 		case err == io.EOF && im.refused > 0:
@@ -154,7 +158,7 @@ func (im *importer) readBatches(ctx context.Context, name string, o records.Opti
 			return fmt.Errorf("the file was not read to its end: %w", err)
 		}
 		batch = append(batch, rec)
-		size = size + n
+		size += n
 	}
 }
 
@@ -216,7 +220,8 @@ func (im *importer) printBatch(_ context.Context, batch []records.Record) error 
 func (im *importer) storeBatch(ctx context.Context, batch []records.Record) (err error) {
 	im.out.progress("%d imported so far", im.imported)
 	for {
-		if batch, err = im.tryBatch(ctx, batch); !im.retrier.waitToRetry(ctx, err) {
+		batch, err = im.tryBatch(ctx, batch)
+		if !im.retrier.waitToRetry(ctx, err) {
 			return wrapWriteError(err)
 		}
 	}
@@ -252,7 +257,9 @@ func (im *importer) tryBatch(ctx context.Context, batch []records.Record) (retry
 			im.denied = true
 			im.reportRefusal(&records.Refusal{Line: r.Line, Reason: err.Error()})
 		case err != nil || failed[r.Key]:
-			retry, cause, failed[r.Key] = append(retry, r), cmp.Or(cause, err), true
+			retry = append(retry, r)
+			cause = cmp.Or(cause, err)
+			failed[r.Key] = true
 		default:
 			im.imported++
 		}

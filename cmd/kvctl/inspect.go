@@ -43,7 +43,8 @@ its type and its meaning. Durations are in nanoseconds.`,
 		case !s.Ready:
 			return fmt.Errorf("%w: the log of %q says what it waits for", kvstore.ErrNotReady, s.NodeID)
 		case s.NoQuorum > 0:
-			return exitf(exitRetry, "the quorum is lost; start the members that do not answer, wait for those that lack data, or check the disks")
+			return exitf(exitRetry, "the quorum is lost; "+
+				"start the members that do not answer, wait for those that lack data, or check the disks")
 		}
 		return nil
 	})
@@ -71,7 +72,8 @@ func ringCommand(out *output) *cobra.Command {
 		if *each {
 			data["ranges"], rows = tokenRangeTable(placement)
 		}
-		return out.printResult(data, fmt.Sprintf("epoch %d, %d partitions, %d replicas\n%s", placement.Epoch(), placement.Partitions(), placement.N(), formatTable(rows)))
+		return out.printResult(data, fmt.Sprintf("epoch %d, %d partitions, %d replicas\n%s",
+			placement.Epoch(), placement.Partitions(), placement.N(), formatTable(rows)))
 	})
 }
 
@@ -85,7 +87,8 @@ func partitionShareTable(r *ring.Ring) (data []jsonObject, rows []string) {
 	rows = []string{"node\tdata centre\tzone\tweight\tpartitions\tof all keys"}
 	for i, n := range r.Nodes() {
 		data = append(data, jsonObject{"id": n.ID, "data_center": n.DataCenter, "zone": n.Zone, "weight": n.Weight, "partitions": owns[i]})
-		rows = append(rows, fmt.Sprintf("%s\t%s\t%s\t%g\t%d\t%.1f%%", n.ID, cmp.Or(n.DataCenter, "-"), cmp.Or(n.Zone, "-"), n.Weight, owns[i], 100*float64(owns[i])/float64(r.Partitions())))
+		rows = append(rows, fmt.Sprintf("%s\t%s\t%s\t%g\t%d\t%.1f%%",
+			n.ID, cmp.Or(n.DataCenter, "-"), cmp.Or(n.Zone, "-"), n.Weight, owns[i], 100*float64(owns[i])/float64(r.Partitions())))
 	}
 	return data, rows
 }
@@ -122,7 +125,13 @@ func explainCommand(out *output) *cobra.Command {
 		replicas := []jsonObject{}
 		silent := jsonObject{}
 		for _, s := range e.Replicas {
-			replica := jsonObject{"node": s.Node, "state": s.State, "version": s.Version, "hints": nonNilSlice(s.Hints), "marks": nonNilSlice(s.Marks)}
+			replica := jsonObject{
+				"node":    s.Node,
+				"state":   s.State,
+				"version": s.Version,
+				"hints":   nonNilSlice(s.Hints),
+				"marks":   nonNilSlice(s.Marks),
+			}
 			replicas = append(replicas, replica)
 			if s.Err != nil {
 				replica["error"] = s.Err.Error()
@@ -131,8 +140,9 @@ func explainCommand(out *output) *cobra.Command {
 		for _, s := range e.Silent {
 			silent[s.Node] = fmt.Sprint(s.Err)
 		}
-		data := jsonObject{"key": records.Bytes(args[0]), "token": formatToken(e.Token), "partition": e.Partition, "epoch": e.Epoch, "replicas": replicas,
-			"fallbacks": nonNilSlice(e.Fallbacks), "silent": silent, "promised": e.Promised.UTC(), "horizon": e.Horizon.UTC()}
+		data := jsonObject{"key": records.Bytes(args[0]), "token": formatToken(e.Token), "partition": e.Partition, "epoch": e.Epoch,
+			"replicas": replicas, "fallbacks": nonNilSlice(e.Fallbacks), "silent": silent,
+			"promised": e.Promised.UTC(), "horizon": e.Horizon.UTC()}
 		if group.given {
 			data["group"] = records.Bytes(string(group.Group))
 		}

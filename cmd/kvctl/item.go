@@ -44,7 +44,8 @@ func itemToJSON(it kvstore.Item) itemJSON {
 	j := itemJSON{Group: named.Group, Key: named.Key, Item: itemjson.Of[jsonText](it), Version: it.Version, Modified: it.Modified.UTC()}
 	j.Value = new(jsonText(it.Value))
 	if s, ok := decodeCRDT(it); ok {
-		j.Type, j.Content = j.Kind, itemjson.Content[jsonText](s)
+		j.Type = j.Kind
+		j.Content = itemjson.Content[jsonText](s)
 	}
 	for _, s := range unmergedSiblings(it) {
 		j.Siblings = append(j.Siblings, itemToJSON(s))

@@ -51,7 +51,8 @@ func startWatchdog() (*watchdog, error) {
 	w := &watchdog{}
 	w.ctx, w.cancel = context.WithCancel(context.Background())
 	w.cmd = exec.CommandContext(w.ctx, program)
-	w.cmd.Args[0], w.cmd.Stdout = watchdogName, &w.output
+	w.cmd.Args[0] = watchdogName
+	w.cmd.Stdout = &w.output
 	// Use a new session, so that signals to kvctl's process group do not reach the watchdog.
 	w.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	w.input, err = w.cmd.StdinPipe()

@@ -21,7 +21,8 @@ const maxValueBytes = 8 << 20
 
 func addLevelFlag(cmd *cobra.Command) *kvstore.Consistency {
 	level := new(kvstore.Consistency)
-	cmd.Flags().Var(levelFlag(level), "level", "how many replicas must answer: one, quorum, all, strong, local-quorum, ... (default the node's)")
+	cmd.Flags().Var(levelFlag(level), "level",
+		"how many replicas must answer: one, quorum, all, strong, local-quorum, ... (default the node's)")
 	return level
 }
 
@@ -150,7 +151,8 @@ func openInput(ctx context.Context, name string) (_ io.ReadCloser, err error) {
 
 func delCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "del KEY...", Aliases: []string{"delete"}, Args: argCountBetween(1, unlimitedArgs), Short: "Delete keys, whether or not they have a value",
+		Use: "del KEY...", Aliases: []string{"delete"}, Args: argCountBetween(1, unlimitedArgs),
+		Short:   "Delete keys, whether or not they have a value",
 		Example: "  kvctl del greeting balance",
 	}
 	level := addLevelFlag(cmd)

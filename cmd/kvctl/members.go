@@ -99,7 +99,17 @@ func planCommand(out *output) *cobra.Command {
 		for _, m := range p.Members {
 			members = append(members, jsonObject{"id": m.ID, "before": m.Before, "after": m.After, "dead": m.Dead})
 		}
-		return out.printResult(jsonObject{"epoch": p.Epoch, "moves": len(p.Moves), "compared": p.Compared, "bytes": p.Bytes, "seconds": p.Duration.Seconds(), "members": members, "replicas": p.Replicas, "wanted_replicas": p.WantedReplicas, "at_risk": nonNilSlice(p.AtRisk)}, p.String())
+		return out.printResult(jsonObject{
+			"epoch":           p.Epoch,
+			"moves":           len(p.Moves),
+			"compared":        p.Compared,
+			"bytes":           p.Bytes,
+			"seconds":         p.Duration.Seconds(),
+			"members":         members,
+			"replicas":        p.Replicas,
+			"wanted_replicas": p.WantedReplicas,
+			"at_risk":         nonNilSlice(p.AtRisk),
+		}, p.String())
 	})
 }
 
@@ -279,7 +289,9 @@ func (r *remote) isMemberReachable(ctx context.Context, id string) (bool, error)
 
 // withProgress runs a change that reports no progress itself, and prints its progress from the cluster status every
 // second.
-func withProgress(ctx context.Context, out *output, status func(context.Context) (kvstore.Status, error), change func(context.Context) error) error {
+func withProgress(
+	ctx context.Context, out *output, status func(context.Context) (kvstore.Status, error), change func(context.Context) error,
+) error {
 	watching, stop := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
@@ -296,7 +308,8 @@ func withProgress(ctx context.Context, out *output, status func(context.Context)
 
 func recoverCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "recover GONE...", Args: argCountBetween(1, unlimitedArgs), Short: "Go on without a majority that is gone for good, losing data",
+		Use: "recover GONE...", Args: argCountBetween(1, unlimitedArgs),
+		Short: "Go on without a majority that is gone for good, losing data",
 		Long: `Make the surviving members the cluster when a majority is gone for good.
 
 Start all survivors, which need not become ready, and name all members that are
@@ -308,7 +321,8 @@ offline, or with backups of the lost members, use 'kvctl restore' instead.`,
 	accepted := cmd.Flags().Bool("accept-data-loss", false, "confirm that the members are gone, not merely cut off")
 	return withCluster(cmd, func(ctx context.Context, r *remote, gone []string) error {
 		if !*accepted {
-			return usagef("what only %s had will be lost; if that is so, add --accept-data-loss (with an archive, restore that instead)", strings.Join(gone, " and "))
+			return usagef("what only %s had will be lost; "+
+				"if that is so, add --accept-data-loss (with an archive, restore that instead)", strings.Join(gone, " and "))
 		}
 		var loss kvstore.Recovery
 		if err := withProgress(ctx, out, r.Status, func(ctx context.Context) (err error) {
@@ -317,6 +331,10 @@ offline, or with backups of the lost members, use 'kvctl restore' instead.`,
 		}); err != nil {
 			return err
 		}
-		return out.printResult(jsonObject{"partitions": loss.Partitions, "unsure": nonNilSlice(loss.Unsure), "gone": nonNilSlice(loss.Gone)}, fmt.Sprint(loss))
+		return out.printResult(jsonObject{
+			"partitions": loss.Partitions,
+			"unsure":     nonNilSlice(loss.Unsure),
+			"gone":       nonNilSlice(loss.Gone),
+		}, fmt.Sprint(loss))
 	})
 }

@@ -29,7 +29,8 @@ func (s *server) metrics() []admin.Metric {
 		add("kvstore_redis_errors_total", float64(m.Errors), "Those that got an error, or a redirection.")
 		add("kvstore_redis_redirects_total", float64(m.Redirects), "Those that were sent to another node.")
 		add("kvstore_redis_connections", float64(m.Connections), "Open Redis connections.")
-		add("kvstore_redis_rejected_connections_total", float64(m.Rejected), "Redis connections that were refused because the server had as many as it allows.")
+		add("kvstore_redis_rejected_connections_total", float64(m.Rejected),
+			"Redis connections that were refused because the server had as many as it allows.")
 	}
 	return all
 }

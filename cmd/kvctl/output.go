@@ -103,7 +103,9 @@ func replaceControlChar(r rune) rune {
 
 // quoteIfNeeded formats a key or value as a table cell, quoting it if it would be ambiguous or unprintable.
 func quoteIfNeeded(s string) string {
-	if s == "" || s[0] == '"' || strings.TrimSpace(s) != s || !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
+	unprintable := func(r rune) bool { return !unicode.IsPrint(r) }
+	ambiguous := s == "" || s[0] == '"' || strings.TrimSpace(s) != s
+	if ambiguous || !utf8.ValidString(s) || strings.ContainsFunc(s, unprintable) {
 		return strconv.Quote(s)
 	}
 	return s

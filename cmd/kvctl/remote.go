@@ -48,12 +48,15 @@ func withRemote(cmd *cobra.Command, run func(ctx context.Context, r *remote, arg
 		adminToken string
 	)
 	f := pflag.NewFlagSet("connection", pflag.ContinueOnError)
-	f.Var(listFlag(&r.addrs), "addr", "the --listen or --http address of one or more nodes (default $KVSTORE_ADDR or "+defaultListenAddr+")")
+	f.Var(listFlag(&r.addrs), "addr",
+		"the --listen or --http address of one or more nodes (default $KVSTORE_ADDR or "+defaultListenAddr+")")
 	f.DurationVar(&r.options.Timeout, "timeout", 10*time.Second, "the longest time for connecting, and for one request")
 	addSecretFlags(f, &r.options.Token, "token", "the `secret` of clients (default $KVSTORE_TOKEN)")
-	addSecretFlags(f, &adminToken, "admin-token", "the `secret` of administrators, which this command sends in place of --token; HTTP and Redis clients need --token")
+	addSecretFlags(f, &adminToken, "admin-token",
+		"the `secret` of administrators, which this command sends in place of --token; HTTP and Redis clients need --token")
 	files.addFlags(f)
-	cmd.Flags().SortFlags, f.SortFlags = false, false
+	cmd.Flags().SortFlags = false
+	f.SortFlags = false
 	cmd.Flags().AddFlagSet(f)
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		given := cmp.Or(adminToken, r.options.Token)
@@ -191,9 +194,11 @@ func (r *remote) probePort(ctx context.Context, addr string) portInfo {
 		switch {
 		case p.Listen != "":
 		case answer.StatusCode == http.StatusForbidden && r.options.TLS != nil:
-			p.err = exitf(exitDenied, "%s is an HTTP port that asks for a client certificate; give --tls-cert and --tls-key, or the node's --listen address as --addr", addr)
+			p.err = exitf(exitDenied, "%s is an HTTP port that asks for a client certificate; "+
+				"give --tls-cert and --tls-key, or the node's --listen address as --addr", addr)
 		default:
-			p.err = usagef("%s speaks HTTP but names no node (%s); give a node's --listen address, and --tls-ca if it has TLS", addr, answer.Status)
+			p.err = usagef("%s speaks HTTP but names no node (%s); give a node's --listen address, and --tls-ca if it has TLS",
+				addr, answer.Status)
 		}
 	}
 	return p
@@ -205,7 +210,8 @@ func certificateError(addr string, err error) error {
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
 		return exitf(exitRetry, "%s: %v; renew the node's certificate, or set the clock of this machine right", addr, err)
 	}
-	return exitf(exitDenied, "%s: %v; give the authority of the nodes as --tls-ca, and as --addr a name that their certificates are for", addr, err)
+	return exitf(exitDenied, "%s: %v; "+
+		"give the authority of the nodes as --tls-ca, and as --addr a name that their certificates are for", addr, err)
 }
 
 // speaksTLS reports whether addr presents a TLS certificate, regardless of who signed it.
@@ -244,7 +250,8 @@ func (p portInfo) mayBeReachable() bool { return !isLoopback(p.Listen) || isLoop
 // from another machine or through a tunnel such an address may lead to a different cluster.
 func (r *remote) dialDiscoveredNodes(ctx context.Context, ports []portInfo) (err error) {
 	p := ports[0]
-	elsewhere := usagef("the node behind %s listens at %s, which does not lead to it from here; give an --addr that reaches its --listen port", p.addr, p.Listen)
+	elsewhere := usagef("the node behind %s listens at %s, which does not lead to it from here; "+
+		"give an --addr that reaches its --listen port", p.addr, p.Listen)
 	if !p.mayBeReachable() {
 		return elsewhere
 	}

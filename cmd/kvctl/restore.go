@@ -28,7 +28,8 @@ func restoreCommand(out *output) *cobra.Command {
 		o   kvstore.RestoreOptions
 	)
 	cmd := &cobra.Command{
-		Use: "restore --dir DIR SOURCE...", Args: argCountBetween(1, unlimitedArgs), Short: "Make a new cluster of one node from checkpoints or stopped nodes",
+		Use: "restore --dir DIR SOURCE...", Args: argCountBetween(1, unlimitedArgs),
+		Short: "Make a new cluster of one node from checkpoints or stopped nodes",
 		Example: `  kvctl restore --dir restored copy
   kvctl restore --strict --dir restored tonight`,
 		RunE: func(_ *cobra.Command, sources []string) error {
@@ -214,7 +215,8 @@ func reportSingleBackup(out *output, set backup.Set, err error) error {
 		return err
 	}
 	result := backupCopyToJSON(c)
-	result["whole"], result["gaps"] = err == nil, nonNilSlice(set.Gaps)
+	result["whole"] = err == nil
+	result["gaps"] = nonNilSlice(set.Gaps)
 	text := c.Files.String()
 	if c.Err == nil {
 		text += "\n" + set.String()
@@ -225,7 +227,8 @@ func reportSingleBackup(out *output, set backup.Set, err error) error {
 	if c.Err != nil {
 		out.notef("warning: %s", strings.TrimPrefix(c.Err.Error(), "kvstore: "))
 	} else if set.Gaps != nil {
-		out.notef("warning: by itself it is not a whole cluster: %s; check the copies of all members together", strings.Join(set.Gaps, "; "))
+		out.notef("warning: by itself it is not a whole cluster: %s; check the copies of all members together",
+			strings.Join(set.Gaps, "; "))
 	}
 	return nil
 }
@@ -235,11 +238,13 @@ func reportSingleBackup(out *output, set backup.Set, err error) error {
 func corruptionError(c backup.Copy) error {
 	switch {
 	case len(c.Files.Problems) > 0 && c.Files.Checkpoint:
-		return exitf(exitDamaged, "%q is a damaged backup; check its volume and make a new one, or restore from an earlier one or from those of the other members", c.Dir)
+		return exitf(exitDamaged, "%q is a damaged backup; "+
+			"check its volume and make a new one, or restore from an earlier one or from those of the other members", c.Dir)
 	case len(c.Files.Problems) > 0:
 		return exitf(exitDamaged, `%q is damaged; see "Damaged files" in docs/operations.md`, c.Dir)
 	case len(c.Files.Damaged) > 0:
-		return exitf(exitDamaged, "%q is of a node that had lost data, or was an older copy, and had not got it back yet; copy it again when 'kvctl status' shows it lacking 0", c.Dir)
+		return exitf(exitDamaged, "%q is of a node that had lost data, or was an older copy, and had not got it back yet; "+
+			"copy it again when 'kvctl status' shows it lacking 0", c.Dir)
 	}
 	return nil
 }
@@ -249,8 +254,14 @@ func backupCopyToJSON(c backup.Copy) jsonObject {
 	if c.Err != nil {
 		o["error"] = c.Err.Error()
 	} else {
-		o["node"], o["cluster"], o["cluster_id"], o["epoch"] = c.NodeID, c.Cluster, c.ClusterID, c.Epoch
-		o["taken"], o["estimated"], o["partitions"], o["lacking"] = c.Taken, c.Estimated, c.Partitions, c.Lacking
+		o["node"] = c.NodeID
+		o["cluster"] = c.Cluster
+		o["cluster_id"] = c.ClusterID
+		o["epoch"] = c.Epoch
+		o["taken"] = c.Taken
+		o["estimated"] = c.Estimated
+		o["partitions"] = c.Partitions
+		o["lacking"] = c.Lacking
 	}
 	if r := c.Files; r != nil {
 		problems := []string{}
@@ -260,8 +271,14 @@ func backupCopyToJSON(c backup.Copy) jsonObject {
 		for _, d := range r.Damaged {
 			problems = append(problems, "not healed: "+d.String())
 		}
-		o["checkpoint"], o["tables"], o["table_bytes"], o["table_records"] = r.Checkpoint, r.Tables, r.TableBytes, r.TableRecords
-		o["log_bytes"], o["log_records"], o["orphans"], o["problems"] = r.LogBytes, r.LogRecords, nonNilSlice(r.Orphans), problems
+		o["checkpoint"] = r.Checkpoint
+		o["tables"] = r.Tables
+		o["table_bytes"] = r.TableBytes
+		o["table_records"] = r.TableRecords
+		o["log_bytes"] = r.LogBytes
+		o["log_records"] = r.LogRecords
+		o["orphans"] = nonNilSlice(r.Orphans)
+		o["problems"] = problems
 	}
 	return o
 }

@@ -40,7 +40,9 @@ func (r *retrier) waitToRetry(ctx context.Context, err error) bool {
 }
 
 // scan is like kv.Scan, but resumes after the last item when a transient failure occurs.
-func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consistency, prefix, after string, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
+func (r retrier) scan(
+	ctx context.Context, kv kvstore.KV, level kvstore.Consistency, prefix, after string, opts ...kvstore.ScanOption,
+) iter.Seq2[kvstore.Item, error] {
 	return func(yield func(kvstore.Item, error) bool) {
 		for more := true; more; {
 			more = false
@@ -60,7 +62,10 @@ func (r retrier) scan(ctx context.Context, kv kvstore.KV, level kvstore.Consiste
 
 // suggestLevelOne adds a hint about --level one to the error of a read that too few replicas answered.
 func suggestLevelOne(err error, level kvstore.Consistency) error {
-	if level == kvstore.One || errors.As(err, new(*archive.BucketError)) || (!errors.Is(err, kvstore.ErrUnavailable) && !errors.Is(err, kvstore.ErrTimeout)) {
+	if level == kvstore.One || errors.As(err, new(*archive.BucketError)) {
+		return err
+	}
+	if !errors.Is(err, kvstore.ErrUnavailable) && !errors.Is(err, kvstore.ErrTimeout) {
 		return err
 	}
 	return fmt.Errorf("%w\n--level one needs only one replica of a key, but may miss recent writes and deletions", err)

@@ -197,8 +197,10 @@ func (s *server) openNode(addr string) (err error) {
 		return err
 	}
 	status, err := s.db.Status(context.Background())
-	s.id, s.listen = status.NodeID, s.db.Addr()
-	s.addrs["node"], s.addrs["listen"] = s.id, s.listen
+	s.id = status.NodeID
+	s.listen = s.db.Addr()
+	s.addrs["node"] = s.id
+	s.addrs["listen"] = s.listen
 	return err
 }
 
@@ -206,17 +208,25 @@ func (s *server) openHTTP(ctx context.Context, addr string) (err error) {
 	if addr == off {
 		return nil
 	}
-	c, tokens, mux := s.config, s.config.gatewayTokens(), http.NewServeMux()
+	c := s.config
+	tokens := s.config.gatewayTokens()
+	mux := http.NewServeMux()
 	mux.Handle("/", admin.Handler(s.db, &admin.Options{Token: tokens[0], SecondToken: tokens[1], RequireCertificate: c.requiresClientCert(),
 		// Access to keys requires the same tokens as the gateway.
 		Keys:     &admin.Credentials{Token: tokens[0], SecondToken: tokens[1]},
 		Draining: func() bool { return ctx.Err() != nil }, Metrics: s.metrics}))
 	mux.HandleFunc("/{$}", handleNoRoute)
 	mux.HandleFunc("GET "+nodePath, s.handleNodeInfo)
-	server, err := gateway.Listen(addr, s.db, &gateway.Options{Token: tokens[0], SecondToken: tokens[1], RequireCertificate: c.requiresClientCert(),
+	server, err := gateway.Listen(addr, s.db, &gateway.Options{
+		Token:              tokens[0],
+		SecondToken:        tokens[1],
+		RequireCertificate: c.requiresClientCert(),
 		// The handshake cannot require a certificate, because health probes have none.
 		TLS:            c.gatewayTLS(tls.VerifyClientCertIfGiven),
-		MaxConnections: c.maxConnections, Logger: c.node.Logger, Next: mux})
+		MaxConnections: c.maxConnections,
+		Logger:         c.node.Logger,
+		Next:           mux,
+	})
 	if err == nil {
 		s.http.Store(server)
 		s.addrs["http"] = server.Addr()
@@ -254,14 +264,16 @@ func handleNoRoute(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Outcome", kvstore.NotApplied.String())
 	w.WriteHeader(http.StatusNotFound)
 	json.NewEncoder(w).Encode(jsonObject{"error": "no_route", "outcome": kvstore.NotApplied.String(), "retryable": false,
-		"message": "no such path; keys are at /kv/{key}, or at /kv/?key={key} if they have . or .. between slashes; there are also /livez, /readyz, /status, /metrics, /console/ and /openapi.json"})
+		"message": "no such path; keys are at /kv/{key}, or at /kv/?key={key} if they have . or .. between slashes; " +
+			"there are also /livez, /readyz, /status, /metrics, /console/ and /openapi.json"})
 }
 
 func (s *server) openRedis(addr string) (err error) {
 	if addr == off {
 		return nil
 	}
-	c, tokens := s.config, s.config.gatewayTokens()
+	c := s.config
+	tokens := s.config.gatewayTokens()
 	server, err := resp.Listen(addr, s.db, &resp.Options{Password: tokens[0], SecondPassword: tokens[1],
 		TLS: c.gatewayTLS(tls.RequireAndVerifyClientCert), MaxConnections: c.maxConnections, Advertise: c.redisAdvertise})
 	if err == nil {

@@ -41,7 +41,8 @@ func (c *config) setFlagsFromFile(flags *pflag.FlagSet, file string) error {
 	}
 	seen := map[*pflag.Flag]bool{}
 	for ; len(pairs) > 0; pairs = pairs[2:] {
-		key, f := pairs[0], lookUpFlag(flags, pairs[0].Value)
+		key := pairs[0]
+		f := lookUpFlag(flags, pairs[0].Value)
 		switch values, ok := yamlFlagValues(pairs[1]); {
 		case f == nil || f.Name == "config":
 			err = usagef("no such setting; the names are those of 'kvctl serve --help'")

@@ -17,7 +17,8 @@ import (
 
 func undoCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "undo --from URL --since TIME --until TIME", Args: argCountBetween(0, 0), Short: "Take back the writes to a prefix or group, with the values of an archive",
+		Use: "undo --from URL --since TIME --until TIME", Args: argCountBetween(0, 0),
+		Short: "Take back the writes to a prefix or group, with the values of an archive",
 		Long: `Take back the writes to a prefix or group, with the values of an archive.
 
 Keys that were written between the two times get their earlier value again, or
@@ -31,7 +32,8 @@ and skipped, and so are counters, sets and maps. It is safe to repeat.`,
 	)
 	f := cmd.Flags()
 	from := f.String("from", "", "the `URL` of the cluster's archive: "+urlForms)
-	f.Var(newParsedFlag(&since, "time", parseTimeOrAge), "since", "when the bad writes began, such as 2026-01-02T09:00:00Z, or how long ago")
+	f.Var(newParsedFlag(&since, "time", parseTimeOrAge), "since",
+		"when the bad writes began, such as 2026-01-02T09:00:00Z, or how long ago")
 	f.Var(newParsedFlag(&until, "time", parseTimeOrAge), "until", "when they ended; 0s is now")
 	prefix := f.String("prefix", "", "the `text` that the keys begin with")
 	group := addGroupFlag(cmd)
@@ -76,13 +78,19 @@ func printUndoResults(out *output, group *groupFlag, done []backup.Undone, dry b
 			records.Object
 			Action backup.Action `json:"action"`
 			Why    string        `json:"why,omitempty"`
-		}{records.Object{Group: named.Group, Key: named.Key}, u.Action, u.Why}, strings.TrimSpace(fmt.Sprintf("%s\t%s\t%s", u.Action, group.displayKey(u.Key), u.Why)))
+		}{records.Object{Group: named.Group, Key: named.Key}, u.Action, u.Why}, strings.TrimSpace(fmt.Sprintf("%s\t%s\t%s",
+			u.Action, group.displayKey(u.Key), u.Why)))
 	}
 	err := w.Flush()
 	text := fmt.Sprintf("%d restored, %d deleted, %d skipped", counts[backup.Restored], counts[backup.Deleted], counts[backup.Skipped])
 	if dry {
 		text = "a dry run, which has written nothing; it would be " + text
 	}
-	out.printToStderr(jsonObject{"restored": counts[backup.Restored], "deleted": counts[backup.Deleted], "skipped": counts[backup.Skipped], "dry_run": dry}, text)
+	out.printToStderr(jsonObject{
+		"restored": counts[backup.Restored],
+		"deleted":  counts[backup.Deleted],
+		"skipped":  counts[backup.Skipped],
+		"dry_run":  dry,
+	}, text)
 	return err
 }

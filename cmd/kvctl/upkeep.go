@@ -30,7 +30,10 @@ func repairCommand(out *output) *cobra.Command {
 			case p.Node != "" && p.Partitions == p.Total:
 				compared = append(compared, p.Node)
 			}
-			differed, sent, received, failed = differed+p.Differed, sent+p.Sent, received+p.Received, errors.Join(failed, err)
+			differed += p.Differed
+			sent += p.Sent
+			received += p.Received
+			failed = errors.Join(failed, err)
 			out.progress("%v", p)
 		}
 		if failed != nil && compared == nil && missed == nil {
@@ -44,7 +47,13 @@ func repairCommand(out *output) *cobra.Command {
 			// The error for a member that is down maps to no specific exit code, so mark it as retryable.
 			failed = exitf(exitRetry, "%v\nrepair again when all members answer", failed)
 		}
-		return cmp.Or(failed, out.printResult(jsonObject{"differed": differed, "sent": sent, "received": received, "compared": nonNilSlice(compared), "failed": nonNilSlice(missed)}, text))
+		return cmp.Or(failed, out.printResult(jsonObject{
+			"differed": differed,
+			"sent":     sent,
+			"received": received,
+			"compared": nonNilSlice(compared),
+			"failed":   nonNilSlice(missed),
+		}, text))
 	})
 }
 

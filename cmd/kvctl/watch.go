@@ -30,7 +30,8 @@ With --prefix all keys of the cluster are read at first, with --group only that 
 	level := addLevelFlag(cmd)
 	group := addGroupFlag(cmd)
 	f := cmd.Flags()
-	f.Lookup("level").Usage = "how many replicas must answer: quorum, local-quorum, each-quorum or all (default quorum, or the node's if that is more)"
+	f.Lookup("level").Usage = "how many replicas must answer: quorum, local-quorum, each-quorum or all " +
+		"(default quorum, or the node's if that is more)"
 	key := f.String("key", "", "the same as the argument")
 	prefix := f.String("prefix", "", "follow the keys that begin with this; '' is all")
 	cursor := f.String("cursor", "", "go on behind the event that had this cursor in -o json")

@@ -77,8 +77,10 @@ func (c *conn) logIn(user string, password []byte) error {
 	case bridge.SecretMatches(string(password), c.server.opts.Password, c.server.opts.SecondPassword):
 		caller = c.server.authorizer.Trusted(c.origin(), true)
 	}
-	if (user == "default" || (user != "" && user == caller.Grant())) && c.authenticateAs(caller) {
-		return nil
+	if user == "default" || (user != "" && user == caller.Grant()) {
+		if admitted := c.authenticateAs(caller); admitted {
+			return nil
+		}
 	}
 	c.server.authorizer.TurnedAway(c.origin(), "auth", errWrongPass)
 	c.wrongPasswords++
@@ -88,7 +90,8 @@ func (c *conn) logIn(user string, password []byte) error {
 
 // authorize returns an error unless the client may run the command on all of its keys.
 func (r *request) authorize() error {
-	class, keys := r.cmd.class, r.keys()
+	class := r.cmd.class
+	keys := r.keys()
 	if r.cmd.name == "set" && r.hasOption("KEEPTTL") {
 		class = classReadWrite
 	}

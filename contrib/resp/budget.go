@@ -101,7 +101,8 @@ func (b *memoryBudget) evictLocked(s *budgetShare, bytes int) (victims []*budget
 		e = e.Next()
 		if other != s && !other.waitingSince.IsZero() && time.Since(other.waitingSince) >= stuckAfter {
 			b.setUsageLocked(other, 0)
-			other.evicted, victims = true, append(victims, other)
+			other.evicted = true
+			victims = append(victims, other)
 			b.mu.evicted++
 		}
 	}

@@ -74,7 +74,8 @@ func clusterShards(c *conn, l *slotLayout) any {
 	var all []any
 	for i, m := range l.serving {
 		first, last := l.slotRange(i)
-		node := mapReply{"id", m.id, port, m.port, "ip", c.hostOf(m), "endpoint", c.hostOf(m), "role", "master", "replication-offset", 0, "health", "online"}
+		node := mapReply{"id", m.id, port, m.port, "ip", c.hostOf(m), "endpoint", c.hostOf(m),
+			"role", "master", "replication-offset", 0, "health", "online"}
 		all = append(all, mapReply{"slots", []any{first, last}, "nodes", []any{node}})
 	}
 	return all
@@ -110,7 +111,8 @@ func clusterInfo(_ *conn, l *slotLayout) any {
 	if l.usable {
 		state = "ok"
 	}
-	return verbatimReply(formatInfoFields("cluster_state", state, "cluster_slots_assigned", slotCount, "cluster_slots_ok", slotCount-l.failingSlots,
-		"cluster_slots_pfail", 0, "cluster_slots_fail", l.failingSlots, "cluster_known_nodes", len(l.knownMembers()), "cluster_size", len(l.serving),
+	return verbatimReply(formatInfoFields("cluster_state", state, "cluster_slots_assigned", slotCount,
+		"cluster_slots_ok", slotCount-l.failingSlots, "cluster_slots_pfail", 0, "cluster_slots_fail", l.failingSlots,
+		"cluster_known_nodes", len(l.knownMembers()), "cluster_size", len(l.serving),
 		"cluster_current_epoch", l.epoch, "cluster_my_epoch", l.epoch))
 }

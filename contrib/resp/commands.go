@@ -139,8 +139,10 @@ func init() {
 
 		{name: "expire", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: expiryCommand(seconds.parseExpire)},
 		{name: "pexpire", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: expiryCommand(millis.parseExpire)},
-		{name: "expireat", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: expiryCommand(unixSeconds.parseExpire)},
-		{name: "pexpireat", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: expiryCommand(unixMillis.parseExpire)},
+		{name: "expireat", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites,
+			runCombined: expiryCommand(unixSeconds.parseExpire)},
+		{name: "pexpireat", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites,
+			runCombined: expiryCommand(unixMillis.parseExpire)},
 		{name: "persist", arity: 2, class: classReadWrite, flags: flagOneKey | flagWrites, runCombined: expiryCommand(parsePersist)},
 		{name: "ttl", arity: 2, class: classRead, flags: flagOneKey, run: seconds.ttlCommand},
 		{name: "pttl", arity: 2, class: classRead, flags: flagOneKey, run: millis.ttlCommand},
@@ -176,7 +178,13 @@ func init() {
 	// otherwise never see the explanation.
 	for _, f := range unsupportedCommands {
 		for name := range strings.FieldsSeq(f.names) {
-			c := &command{name: strings.ToLower(name), arity: -1, class: classAnyGrant, flags: f.flags | flagUnsupported, run: func(*request) error { return unsupportedError(name, f.reason) }}
+			c := &command{
+				name:  strings.ToLower(name),
+				arity: -1,
+				class: classAnyGrant,
+				flags: f.flags | flagUnsupported,
+				run:   func(*request) error { return unsupportedError(name, f.reason) },
+			}
 			commandsByName[c.name] = c
 			if c.takesKeys() {
 				c.arity = -2
@@ -204,9 +212,11 @@ type unsupportedGroup struct {
 }
 
 var unsupportedCommands = []unsupportedGroup{
-	{"RENAME RENAMENX SMOVE COPY SUNIONSTORE SINTERSTORE SDIFFSTORE", "no step covers two keys; read one and write the other", flagOneKey | flagWrites},
+	{"RENAME RENAMENX SMOVE COPY SUNIONSTORE SINTERSTORE SDIFFSTORE", "no step covers two keys; read one and write the other",
+		flagOneKey | flagWrites},
 	{"SPOP SETRANGE SETBIT", "a script can read the value and change it in one step; use EVAL", flagOneKey | flagWrites},
-	{"HSET HMSET HGET HMGET HGETALL HDEL HINCRBY LPUSH RPUSH LPOP RPOP BLPOP BRPOP LRANGE ZADD ZRANGE XADD PFADD", "kvstore serves strings, integer counters and sets only", flagOneKey},
+	{"HSET HMSET HGET HMGET HGETALL HDEL HINCRBY LPUSH RPUSH LPOP RPOP BLPOP BRPOP LRANGE ZADD ZRANGE XADD PFADD",
+		"kvstore serves strings, integer counters and sets only", flagOneKey},
 	{"FCALL FUNCTION", "members keep no libraries; use EVAL", 0},
 	{"SUBSCRIBE PSUBSCRIBE SSUBSCRIBE PUBLISH SPUBLISH MONITOR", "kvstore carries no messages between clients", 0},
 	{"FLUSHALL FLUSHDB", "keys cannot be deleted all at once; use SCAN and DEL", 0},

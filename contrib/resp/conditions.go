@@ -13,7 +13,14 @@ import (
 // The commands in this file atomically read and modify a string. They operate on request.pending.
 
 // conditionalSet handles a SET that has the NX, XX or GET option.
-var conditionalSet = &command{name: "set", arity: -3, class: classReadWrite, flags: flagOneKey | flagWrites | flagFetches, edit: setConditionally, runCombined: runAtomicGroup}
+var conditionalSet = &command{
+	name:        "set",
+	arity:       -3,
+	class:       classReadWrite,
+	flags:       flagOneKey | flagWrites | flagFetches,
+	edit:        setConditionally,
+	runCombined: runAtomicGroup,
+}
 
 // hasOption reports whether a SET request has any of the named options.
 func (r *request) hasOption(names ...string) bool {
@@ -52,7 +59,8 @@ func setnx(r *request) error {
 			return errCrossSlot
 		}
 	}
-	data, absent := r.args[len(r.args)-1], !r.pending.exists()
+	data := r.args[len(r.args)-1]
+	absent := !r.pending.exists()
 	if absent {
 		r.pending.put(data, time.Time{})
 	}

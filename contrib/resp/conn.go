@@ -68,7 +68,14 @@ type conn struct {
 }
 
 func newConn(s *Server, socket net.Conn) *conn {
-	c := &conn{server: s, id: s.accepted.Add(1), socket: socket, stream: socket, opened: time.Now(), readAheadSignal: make(chan struct{}, 2)}
+	c := &conn{
+		server:          s,
+		id:              s.accepted.Add(1),
+		socket:          socket,
+		stream:          socket,
+		opened:          time.Now(),
+		readAheadSignal: make(chan struct{}, 2),
+	}
 	if s.opts.TLS == nil {
 		c.direct = directWriter(socket)
 	}
@@ -222,7 +229,10 @@ func (c *conn) pollInput(wait time.Duration) error {
 // reserveBacklog reserves memory for another read into the backlog and reports whether it succeeded. The first read
 // needs no reservation, so the server can always find out whether the client has sent more.
 func (c *conn) reserveBacklog() bool {
-	return c.backlog.Len() == 0 || c.backlog.Available() >= inputBytes || c.server.budget.tryReserve(&c.share, c.memoryUsage()+c.backlog.Cap()+inputBytes)
+	if c.backlog.Len() == 0 || c.backlog.Available() >= inputBytes {
+		return true
+	}
+	return c.server.budget.tryReserve(&c.share, c.memoryUsage()+c.backlog.Cap()+inputBytes)
 }
 
 func (c *conn) backlogFull() bool { return c.backlog.Len()+inputBytes > maxBacklogBytes }

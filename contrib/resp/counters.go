@@ -24,7 +24,7 @@ func counterCommand(sign int64) func([]*request) error {
 				return errOverflow
 			}
 			deltas[i] = d
-			sum = sum + d
+			sum += d
 		}
 		v, err := rs[0].mutate(rs[0].key, crdt.Mutation{Kind: crdt.CounterKind, Delta: sum}, asCounter)
 		if err != nil {

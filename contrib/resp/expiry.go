@@ -18,8 +18,10 @@ type expiryFormat struct {
 }
 
 var (
-	seconds, unixSeconds = expiryFormat{1000, false}, expiryFormat{1000, true}
-	millis, unixMillis   = expiryFormat{1, false}, expiryFormat{1, true}
+	seconds     = expiryFormat{1000, false}
+	unixSeconds = expiryFormat{1000, true}
+	millis      = expiryFormat{1, false}
+	unixMillis  = expiryFormat{1, true}
 )
 
 func (s expiryFormat) originMillis(r *request) int64 {

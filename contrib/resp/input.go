@@ -104,7 +104,7 @@ func (in *inputBuffer) nextCommand(l *commandLimits, argsBuf [][]byte) (args [][
 			}
 		}
 		if whole {
-			in.start = in.start + in.checked
+			in.start += in.checked
 			in.checked = 0
 		}
 	}
@@ -143,8 +143,8 @@ func (in *inputBuffer) checkArray(l *commandLimits) (whole bool, err error) {
 func (in *inputBuffer) skip() error {
 	for {
 		dropped := min(in.checked, len(in.pending()))
-		in.start = in.start + dropped
-		in.checked = in.checked - dropped
+		in.start += dropped
+		in.checked -= dropped
 		in.skipping = in.checked > 0 || in.remainingArgs > 0
 		if !in.skipping || len(in.pending()) == 0 {
 			return nil
@@ -158,7 +158,7 @@ func (in *inputBuffer) skip() error {
 			return errSkipping
 		}
 		in.checked = size + n + len("\r\n")
-		in.remainingArgs = in.remainingArgs - 1
+		in.remainingArgs--
 	}
 }
 

@@ -16,7 +16,8 @@ import (
 
 const (
 	// Within an epoch, the interval between polls of the members grows from minPollInterval to maxPollInterval.
-	minPollInterval, maxPollInterval = 50 * time.Millisecond, time.Minute
+	minPollInterval = 50 * time.Millisecond
+	maxPollInterval = time.Minute
 	// maxPollWait is how long a client waits for a poll of the members. A slower poll means that a member hangs, so
 	// the client gets the previous layout.
 	maxPollWait = 100 * time.Millisecond
@@ -208,7 +209,8 @@ func (m *memberTracker) pollMembers(ctx context.Context) *slotLayout {
 	if i := slices.IndexFunc(status.Members, func(s kvstore.MemberStatus) bool { return s.Self }); i >= 0 {
 		self = status.Members[i]
 	}
-	l.self, l.leaving = newMember(self, m.addr), self.Leaving
+	l.self = newMember(self, m.addr)
+	l.leaving = self.Leaving
 	l.usable, l.failingSlots = m.assessHealth(&status, &self)
 	for _, s := range status.Members {
 		if _, _, valid := splitAddr(m.addrs[s.ID]); valid && !s.Leaving && !s.Joining {

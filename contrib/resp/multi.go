@@ -90,7 +90,8 @@ func (r *request) enqueue() error {
 	if r.tx.bytes+size > clientLimits.bytes {
 		return errorf("a transaction has at most %d bytes", clientLimits.bytes)
 	}
-	if !r.waitForMemory(time.Now().Add(r.server.timeout), func() bool { return r.server.budget.tryReserve(&r.share, r.memoryUsage()+size) }) {
+	reserve := func() bool { return r.server.budget.tryReserve(&r.share, r.memoryUsage()+size) }
+	if !r.waitForMemory(time.Now().Add(r.server.timeout), reserve) {
 		return replyError(codeRejected + " there is no room for the transaction now; send all of it again")
 	}
 	args := make([][]byte, len(r.args))
@@ -98,7 +99,7 @@ func (r *request) enqueue() error {
 		args[i] = bytes.Clone(arg)
 	}
 	r.tx.queued = append(r.tx.queued, args)
-	r.tx.bytes = r.tx.bytes + size
+	r.tx.bytes += size
 	return r.answer(status("QUEUED"))
 }
 

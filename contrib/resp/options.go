@@ -67,11 +67,13 @@ func verifiesClientCerts(c *tls.Config) bool {
 func (o *Options) validate(addr *net.TCPAddr, grants bool) error {
 	switch {
 	case !addr.IP.IsLoopback() && !grants && !o.hasPassword() && !verifiesClientCerts(o.TLS):
-		return invalidOptionError("%v is not loopback; set {Options.Password, or TLS with RequireAndVerifyClientCert and ClientCAs|--token or --client-ca}", addr)
+		return invalidOptionError("%v is not loopback; "+
+			"set {Options.Password, or TLS with RequireAndVerifyClientCert and ClientCAs|--token or --client-ca}", addr)
 	case len(o.Password) > maxPasswordBytes:
 		return invalidOptionError("{Options.Password|the token} has %d bytes; use at most %d", len(o.Password), maxPasswordBytes)
 	case len(o.SecondPassword) > maxPasswordBytes:
-		return invalidOptionError("{Options.SecondPassword|the second token} has %d bytes; use at most %d", len(o.SecondPassword), maxPasswordBytes)
+		return invalidOptionError("{Options.SecondPassword|the second token} has %d bytes; use at most %d",
+			len(o.SecondPassword), maxPasswordBytes)
 	case o.TLS != nil && len(o.TLS.Certificates) == 0 && o.TLS.GetCertificate == nil && o.TLS.GetConfigForClient == nil:
 		return invalidOptionError("Options.TLS has no certificate; set Certificates or GetCertificate")
 	case o.MaxConnections < 0:

@@ -16,7 +16,9 @@ const (
 	// maxParallel limits the concurrent calls to the node that one connection makes.
 	maxParallel = 16
 	// maxFetched limits the number of values that are read at once.
-	maxFetched, targetFetchBytes = 64, 256 << 10
+	maxFetched = 64
+	// targetFetchBytes is the desired total size of the values that are read at once.
+	targetFetchBytes = 256 << 10
 )
 
 // A pipeline queues the single-key commands that arrived together. Commands for the same key run in order, and
@@ -139,7 +141,11 @@ func (c *conn) drainQueue() {
 	switch {
 	case len(queue) == 1:
 		runInOrder(queue)
-	case queue[0].cmd.runBatch != nil && countLeadingSameCommand(queue) == len(queue) && runBatch(queue):
+	case queue[0].cmd.runBatch != nil && countLeadingSameCommand(queue) == len(queue):
+		if done := runBatch(queue); done {
+			break
+		}
+		fallthrough
 	default:
 		lanes := groupByKey(queue)
 		inParallel(len(lanes), func(i int) { runInOrder(lanes[i]) })
@@ -205,8 +211,8 @@ func (c *conn) appendPart(r *request, part []byte) {
 		c.flush()
 	}
 	moved := min(len(part), r.reservedBytes)
-	r.reservedBytes = r.reservedBytes - moved
-	c.replies.bytes = c.replies.bytes - moved
+	r.reservedBytes -= moved
+	c.replies.bytes -= moved
 	if len(part) > maxWriteBytes {
 		c.out = part
 	} else {

@@ -22,7 +22,8 @@ const (
 	// codeTryAgain and codeRejected both mean that the command had no effect, but clients do not automatically
 	// retry after codeRejected. The codes have the same length, so that one can overwrite the other in the output
 	// buffer.
-	codeTryAgain, codeRejected = "TRYAGAIN", "REJECTED"
+	codeTryAgain = "TRYAGAIN"
+	codeRejected = "REJECTED"
 	// pipelineGapWait is how long to wait for more input before assuming that a pipeline is complete.
 	pipelineGapWait = 5 * time.Millisecond
 	// minTimeout is the minimum command timeout. It is below the 3 s after which many go-redis versions give up and
@@ -31,8 +32,9 @@ const (
 )
 
 var (
-	errEarlierTimeout = fmt.Errorf("%w: an earlier command on this connection has run out of time, so this one was not begun", kvstore.ErrOverloaded)
-	errClosing        = fmt.Errorf("%w: the server is closing", kvstore.ErrNotReady)
+	errEarlierTimeout = fmt.Errorf("%w: an earlier command on this connection has run out of time, so this one was not begun",
+		kvstore.ErrOverloaded)
+	errClosing = fmt.Errorf("%w: the server is closing", kvstore.ErrNotReady)
 )
 
 // commandTimeout returns the timeout for one command. With the default MaxRequest it equals minTimeout.

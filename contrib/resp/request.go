@@ -176,7 +176,9 @@ func (r *request) replyBytes() int { return r.partBytes + len(r.reply) }
 // would become too large.
 func (r *request) growReply(n int) {
 	if len(r.reply) > 0 && len(r.reply)+n > maxWriteBytes {
-		r.parts, r.partBytes, r.reply = append(r.parts, r.reply), r.replyBytes(), nil
+		r.parts = append(r.parts, r.reply)
+		r.partBytes += len(r.reply)
+		r.reply = nil
 	}
 	r.reply = slices.Grow(r.reply, n+maxHeaderBytes)
 }

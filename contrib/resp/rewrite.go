@@ -73,9 +73,12 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 			var at time.Time
 			if lastRead.Found() && wasOverwritten(lastRead, it) {
 				stopped = errUnchanged
-			} else if data, at, stopped = change(valueOf(it)); stopped == nil && !at.Equal(expires) {
-				expires = at
-				stopped = errExpiryChanged
+			} else {
+				data, at, stopped = change(valueOf(it))
+				if stopped == nil && !at.Equal(expires) {
+					expires = at
+					stopped = errExpiryChanged
+				}
 			}
 			lastRead = it
 			return data, stopped
@@ -113,8 +116,12 @@ func wasOverwritten(before, after kvstore.Item) bool {
 // overwritten or deleted.
 func (r *request) undoIfOverwritten(lastRead, wrote kvstore.Item) error {
 	now, err := r.server.node.ReadBase(r.ctx, wrote.Key, r.server.opts.Write)
-	if err != nil || !now.Found() || !wasOverwritten(lastRead, now) || !now.Version.Clock().Past.Floor.Less(wrote.Version.Clock().Max()) {
+	if err != nil || !now.Found() || !wasOverwritten(lastRead, now) {
 		return err
+	}
+	if !now.Version.Clock().Past.Floor.Less(wrote.Version.Clock().Max()) {
+		// The plain write has already superseded the value that Update wrote.
+		return nil
 	}
 	return r.server.db.Delete(r.ctx, wrote.Key, r.server.opts.Write, kvstore.Replaces(wrote.Version))
 }

@@ -100,7 +100,8 @@ func (r *request) forEachPage(q scanQuery, typeByte byte, visit func(kvstore.Pag
 		}
 		page.Items = slices.DeleteFunc(page.Items, func(it kvstore.Item) bool { return !caller.Sees(it.Key) })
 		began := reached
-		reached, page.Next = page.Next, caller.Blur(began, page.Next)
+		reached = page.Next
+		page.Next = caller.Blur(began, page.Next)
 		if began == from && page.Full && !caller.SeesAll() {
 			// The previous SCAN call may have ended on this same page, so stopping here might make no progress.
 			page.Next = from
@@ -130,10 +131,10 @@ func (r *request) scanPage(q scanQuery) (found []string, next cursor, err error)
 				return true, nil
 			}
 			last = at
-			q.count = q.count - 1
+			q.count--
 			if q.matches(it) {
 				found = append(found, it.Key)
-				bytes = bytes + len(it.Key) + entryBytes
+				bytes += len(it.Key) + entryBytes
 			}
 		}
 		// Deleted keys and keys without the pattern's prefix also count as work, although they appear in no page.
@@ -141,7 +142,8 @@ func (r *request) scanPage(q scanQuery) (found []string, next cursor, err error)
 			work -= minLaterPageCount
 		}
 		if at := cursorAt(page.Next); !page.Last && at > q.from && (work <= 0 || time.Since(began) > maxPageTime) {
-			next, found = at, slices.DeleteFunc(found, func(key string) bool { return cursorOf(key) >= at })
+			next = at
+			found = slices.DeleteFunc(found, func(key string) bool { return cursorOf(key) >= at })
 			return true, nil
 		}
 		return false, r.reserveMultiKeyReply(bytes)
@@ -174,7 +176,7 @@ func keysCommand(r *request) error {
 		for _, it := range page.Items {
 			if q.matches(it) {
 				found = append(found, it.Key)
-				bytes = bytes + len(it.Key) + entryBytes
+				bytes += len(it.Key) + entryBytes
 			}
 		}
 		return false, r.reserveMultiKeyReply(bytes)

@@ -73,7 +73,8 @@ func runScript(r *request) error {
 	case r.server.interpreters <- struct{}{}:
 		defer func() { <-r.server.interpreters }()
 	case <-r.ctx.Done():
-		return errorf("the script was stopped and has changed nothing: it has run out of time behind other scripts; script: %s", r.script.SHA)
+		return errorf("the script was stopped and has changed nothing: it has run out of time behind other scripts; script: %s",
+			r.script.SHA)
 	}
 	keys, _ := r.scriptKeys()
 	denied := false

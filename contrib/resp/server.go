@@ -95,16 +95,26 @@ func Listen(addr string, db *kvstore.DB, o *Options) (*Server, error) {
 }
 
 func serve(listener net.Listener, db *kvstore.DB, o Options) *Server {
-	o.TLS, o.MaxConnections = o.TLS.Clone(), o.maxConnections()
-	s := &Server{db: db, authorizer: bridge.JudgeOf(db), opts: o, started: time.Now(), pauses: bridge.NewPauseWatch(), timeout: commandTimeout(db.Settings())}
+	o.TLS = o.TLS.Clone()
+	o.MaxConnections = o.maxConnections()
+	s := &Server{
+		db:         db,
+		authorizer: bridge.JudgeOf(db),
+		opts:       o,
+		started:    time.Now(),
+		pauses:     bridge.NewPauseWatch(),
+		timeout:    commandTimeout(db.Settings()),
+	}
 	s.node = bridge.NodeOf[kvstore.Item, kvstore.Consistency](db)
 	s.listener = s.pauses.Listener(directListener{listener})
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.interpreters = make(chan struct{}, min(runtime.GOMAXPROCS(0), maxInterpreters))
 	s.mu.conns = map[*conn]struct{}{}
 	s.keyQueues.mu.waiting = map[string][]*keyWaiter{}
-	s.budget.limit, s.readBudget = o.bufferBytes(), bridge.NewBudget(int64(o.bufferBytes()/readBudgetDivisor))
-	s.members.db, s.members.addr = db, o.advertisedAddr(listener.Addr().(*net.TCPAddr))
+	s.budget.limit = o.bufferBytes()
+	s.readBudget = bridge.NewBudget(int64(o.bufferBytes() / readBudgetDivisor))
+	s.members.db = db
+	s.members.addr = o.advertisedAddr(listener.Addr().(*net.TCPAddr))
 	s.members.readLevel = cmp.Or(o.Read, db.Settings().Read)
 	s.members.pollLock = make(chan struct{}, 1)
 	s.members.pollRequests = make(chan struct{}, 1)

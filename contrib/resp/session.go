@@ -48,10 +48,10 @@ func hello(r *request) (err error) {
 		switch {
 		case r.upperArg(i) == "AUTH" && i+2 < len(r.args):
 			err = r.logIn(string(r.args[i+1]), r.args[i+2])
-			i = i + 3
+			i += 3
 		case r.upperArg(i) == "SETNAME" && i+1 < len(r.args):
 			err = r.setName(r.args[i+1])
-			i = i + 2
+			i += 2
 		default:
 			err = errSyntax
 		}
@@ -67,7 +67,8 @@ func hello(r *request) (err error) {
 	if resp3 {
 		proto = 3
 	}
-	return r.answer(mapReply{"server", "redis", "version", script.RedisVersion, "proto", proto, "id", r.id, "mode", "cluster", "role", "master", "modules", []any{}})
+	return r.answer(mapReply{"server", "redis", "version", script.RedisVersion, "proto", proto, "id", r.id, "mode", "cluster",
+		"role", "master", "modules", []any{}})
 }
 
 func (s *session) setName(name []byte) error {

@@ -206,7 +206,9 @@ func sunion(r *request) error {
 			if !seen[e] {
 				// Clone the element so that it does not keep its whole set in memory.
 				e = strings.Clone(e)
-				seen[e], all, bytes = true, append(all, e), bytes+len(e)+entryBytes
+				seen[e] = true
+				all = append(all, e)
+				bytes += len(e) + entryBytes
 			}
 		}
 		return cmp.Or(err, r.reserveMultiKeyReply(bytes))

@@ -261,7 +261,7 @@ func mset(r *request) error {
 			keys = append(keys, key)
 		}
 		last[key] = data
-		bytes = bytes + len(key) + len(data)
+		bytes += len(key) + len(data)
 	}
 	if r.pending != nil {
 		return cmp.Or(r.applySet(setArgs{data: last[r.key]}), r.answer(statusOK))

@@ -152,7 +152,8 @@ func runCombined(rs []*request) {
 	}
 	_, malformed := errors.AsType[replyError](err)
 	refused := kvstore.OutcomeOf(err) == kvstore.NotApplied &&
-		slices.ContainsFunc([]error{kvstore.ErrOverflow, kvstore.ErrValueTooLarge, kvstore.ErrInvalid}, func(e error) bool { return errors.Is(err, e) })
+		slices.ContainsFunc([]error{kvstore.ErrOverflow, kvstore.ErrValueTooLarge, kvstore.ErrInvalid},
+			func(e error) bool { return errors.Is(err, e) })
 	if half := len(rs) / 2; half > 0 && (malformed || refused) {
 		runCombined(rs[:half])
 		runCombined(rs[half:])

@@ -93,7 +93,9 @@ func (s *tracedStore) Delete(ctx context.Context, key string, opts ...kvstore.De
 	return s.inner.Delete(ctx, key, opts...)
 }
 
-func (s *tracedStore) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (it kvstore.Item, err error) {
+func (s *tracedStore) Update(
+	ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption,
+) (it kvstore.Item, err error) {
 	ctx, span := s.tracer.start(ctx, opUpdate, key)
 	if span == nil || fn == nil {
 		defer endSpan(span, &err)

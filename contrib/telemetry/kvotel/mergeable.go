@@ -53,7 +53,9 @@ type mutateGetter struct {
 	getter kvstore.MutateGetter
 }
 
-func (m mutateGetter) MutateAndGet(ctx context.Context, key string, change crdt.Mutation, level kvstore.Consistency) (it kvstore.Item, err error) {
+func (m mutateGetter) MutateAndGet(
+	ctx context.Context, key string, change crdt.Mutation, level kvstore.Consistency,
+) (it kvstore.Item, err error) {
 	ctx, span := m.tracer.start(ctx, opMutate, key)
 	defer endSpan(span, &err)
 	return m.getter.MutateAndGet(ctx, key, change, level)

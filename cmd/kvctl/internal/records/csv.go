@@ -39,7 +39,8 @@ type csvLayout struct {
 // missingNewlineWarning is reported for a last row that looks complete but has no line ending.
 const missingNewlineWarning = "the file ends without a line end, so it may have been cut off in this line"
 
-var errEscaped = errors.New("a backslash in quotes is an escape in the text of 'kvctl scan', and none in TSV; import the output of 'kvctl export', or say --no-header for TSV")
+var errEscaped = errors.New("a backslash in quotes is an escape in the text of 'kvctl scan', and none in TSV; " +
+	"import the output of 'kvctl export', or say --no-header for TSV")
 
 var errTruncatedRow = errors.New("the file ends in the middle of this row, so it seems to be cut off; if it is whole, end its last line")
 
@@ -62,12 +63,15 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]fields, error) {
 		return nil, nil
 	case l.named && n > 2 && isHeaderRow(cells, o):
 		// A concatenated file may switch to different columns, for example in an export with groups.
-		l.header, l.columns, l.minCells = cells, o.fieldsForHeader(cells), n
+		l.header = cells
+		l.columns = o.fieldsForHeader(cells)
+		l.minCells = n
 		return nil, nil
 	case l.hasQuotedBackslash && l.delimiter == '\t' && l.header == nil && !o.NoHeader:
 		return nil, errEscaped
 	case n > len(l.columns):
-		return nil, fmt.Errorf("%d columns where %d are expected; put a value with %q in quotes, or name all columns in a header", n, len(l.columns), l.delimiter)
+		return nil, fmt.Errorf("%d columns where %d are expected; put a value with %q in quotes, or name all columns in a header",
+			n, len(l.columns), l.delimiter)
 	case t.err == io.EOF && len(cells) < l.minCells:
 		return nil, errTruncatedRow
 	case len(cells) == 1:

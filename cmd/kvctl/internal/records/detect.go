@@ -143,7 +143,8 @@ func (l *csvLayout) mapColumnsByName(above []sampleRow, header sampleRow, o *Opt
 		case strings.Contains(cell, "'"):
 			return fmt.Errorf("line %d has cells in single quotes; save the file with double quotes", header.firstLine)
 		}
-		l.columns, l.padded = append(l.columns, name), l.padded || strings.Trim(cell, " ") != cell
+		l.columns = append(l.columns, name)
+		l.padded = l.padded || strings.Trim(cell, " ") != cell
 	}
 	if l.padded {
 		l.note("the header has blanks around its names, so blanks around cells are left out")
@@ -167,7 +168,8 @@ func (l *csvLayout) mapColumnsByPosition(rows []sampleRow, o *Options) error {
 		for _, c := range [][2]string{{"key", cmp.Or(o.KeyField, "1")}, {"value", cmp.Or(o.ValueField, "2")}} {
 			n, err := strconv.Atoi(c[1])
 			if err != nil || n < 1 || n > len(l.columns) || l.columns[n-1] != "" {
-				return fmt.Errorf("%s lacks the column of the key or the value; give --key-field and --value-field as two names or two numbers", shown)
+				return fmt.Errorf("%s lacks the column of the key or the value; "+
+					"give --key-field and --value-field as two names or two numbers", shown)
 			}
 			l.columns[n-1] = c[0]
 		}
@@ -179,7 +181,8 @@ func (l *csvLayout) mapColumnsByPosition(rows []sampleRow, o *Options) error {
 	wide := countUsedCells(first.cells) > len(l.columns)
 	switch {
 	case wide && (o.Header || (likely && !o.NoHeader)):
-		return fmt.Errorf("%s has more than two columns; choose those of the key and the value, as in %s", shown, suggestFieldFlags(first.cells))
+		return fmt.Errorf("%s has more than two columns; choose those of the key and the value, as in %s",
+			shown, suggestFieldFlags(first.cells))
 	case wide && o.NoHeader:
 		l.note("%s has more than two columns; choose two, as in --key-field 1 --value-field 2", shown)
 	case o.Header:
@@ -190,7 +193,8 @@ func (l *csvLayout) mapColumnsByPosition(rows []sampleRow, o *Options) error {
 	case names > 0 && findHeaderRow(rows[names:], o) == 0:
 		return fmt.Errorf("line %d may be a header; say --header to begin there, or --no-header", rows[names].firstLine)
 	case wide:
-		l.note("%s is taken as data; if it is a header, choose two columns, as in %s; if not, give their numbers", shown, suggestFieldFlags(first.cells))
+		l.note("%s is taken as data; if it is a header, choose two columns, as in %s; if not, give their numbers",
+			shown, suggestFieldFlags(first.cells))
 	default:
 		l.note("%s is taken as data; if it is a header, say --header", shown)
 	}
@@ -220,7 +224,9 @@ func renameAdvice(names ...string) (advice string) {
 }
 
 func (l *csvLayout) setHeader(r sampleRow) {
-	l.header, l.dataLine, l.minCells = r.cells, r.lastLine+1, countUsedCells(r.cells)
+	l.header = r.cells
+	l.dataLine = r.lastLine + 1
+	l.minCells = countUsedCells(r.cells)
 }
 
 func (l *csvLayout) noteOmission(format string, a ...any) {

@@ -154,7 +154,8 @@ func (f fields) setJSON(name string, raw []byte) error {
 		}
 	default:
 		text := compactJSON(raw)
-		if rest, ok := strings.CutPrefix(text, `{"base64":"`); ok && strings.Count(rest, `"`) == 1 && (name == "group" || name == "key" || name == "value") {
+		allowsBase64 := name == "group" || name == "key" || name == "value"
+		if rest, ok := strings.CutPrefix(text, `{"base64":"`); ok && strings.Count(rest, `"`) == 1 && allowsBase64 {
 			return f.setJSON(name+"_base64", []byte(`"`+strings.TrimSuffix(rest, "}")))
 		}
 		f[name] = text

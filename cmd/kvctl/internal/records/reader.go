@@ -116,7 +116,8 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 		return r, nil
 	}
 	if o.ValueField == wholeObject {
-		return nil, errors.New("--value-field . stands for a whole object, and is for JSON only; for CSV give the name or number of a column")
+		return nil, errors.New("--value-field . stands for a whole object, and is for JSON only; " +
+			"for CSV give the name or number of a column")
 	}
 	l, err := detectLayout(sample, &o)
 	if err != nil {

@@ -130,7 +130,8 @@ func (f fields) decodeField(name string) (string, error) {
 	coded := f[name+"_base64"]
 	switch encoding := strings.TrimSpace(f["encoding"]); {
 	case !f.has(name) && name == "value":
-		return "", errors.New("there is no value; if it has another name, give that as --value-field, or --value-field . for a whole JSON object")
+		return "", errors.New("there is no value; " +
+			"if it has another name, give that as --value-field, or --value-field . for a whole JSON object")
 	case !f.has(name):
 		return "", fmt.Errorf("there is no %s; if it has another name, give that as --%[1]s-field", name)
 	case text != "" && coded != "":

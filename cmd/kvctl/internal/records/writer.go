@@ -41,7 +41,8 @@ type Object struct {
 func (r Record) Object() Object {
 	o := Object{Key: Bytes(r.Key), Value: Bytes(r.Value), Expires: r.Expires.UTC()}
 	if group, name, ok := kvstore.SplitKey(r.Key); ok {
-		o.Group, o.Key = Bytes(string(group)), Bytes(name)
+		o.Group = Bytes(string(group))
+		o.Key = Bytes(name)
 	}
 	return o
 }
@@ -49,7 +50,8 @@ func (r Record) Object() Object {
 // fileObject returns the JSON form used in exported files, which store the group under groupField.
 func (r Record) fileObject() Object {
 	o := r.Object()
-	o.Group, o.KeyGroup = nil, o.Group
+	o.KeyGroup = o.Group
+	o.Group = nil
 	return o
 }
 

@@ -21,7 +21,8 @@ var (
 )
 
 // unsupportedGlobals lists the globals that Redis provides to scripts but this package does not.
-var unsupportedGlobals = strings.Fields("__redis__err__handler cmsgpack collectgarbage coroutine gcinfo getfenv load loadstring newproxy os setfenv struct")
+var unsupportedGlobals = strings.Fields("__redis__err__handler cmsgpack collectgarbage coroutine gcinfo " +
+	"getfenv load loadstring newproxy os setfenv struct")
 
 // withUnsupported returns a copy of n with stubs for the named functions, which only Redis implements. The stubs
 // stop the script. If it found nil instead, or could catch the error, it would take a different path than in Redis.
@@ -38,17 +39,20 @@ func (n nativeFunctions) withUnsupported(table, names string) nativeFunctions {
 
 func init() {
 	r := &interpreter{ctx: context.Background(), lastID: 1 << 31}
-	nextFunction, ipairsIterator = &function{native: luaNext, id: r.newID()}, &function{native: ipairsNext, id: r.newID()}
+	nextFunction = &function{native: luaNext, id: r.newID()}
+	ipairsIterator = &function{native: ipairsNext, id: r.newID()}
 	texts := r.newLibraryTable(stringFunctions.withUnsupported("string", "dump"), nil)
 	stringMetatable = r.newLibraryTable(nil, map[string]any{"__index": texts})
 	sharedGlobals = r.newLibraryTable(basicFunctions, map[string]any{
 		"_VERSION": "Lua 5.1",
 		"bit":      r.newLibraryTable(bitFunctions, nil),
-		"cjson":    r.newLibraryTable(jsonFunctions.withUnsupported("cjson", jsonSettings), map[string]any{"null": null{}, "_NAME": "cjson", "_VERSION": "2.1.0"}),
-		"math":     r.newLibraryTable(mathFunctions, map[string]any{"pi": math.Pi, "huge": math.Inf(1)}),
-		"redis":    r.newLibraryTable(redisFunctions.withUnsupported("redis", "acl_check_cmd breakpoint debug set_repl setresp"), redisConstants),
-		"string":   texts,
-		"table":    r.newLibraryTable(tableFunctions.withUnsupported("table", "setn"), nil),
+		"cjson": r.newLibraryTable(jsonFunctions.withUnsupported("cjson", jsonSettings),
+			map[string]any{"null": null{}, "_NAME": "cjson", "_VERSION": "2.1.0"}),
+		"math": r.newLibraryTable(mathFunctions, map[string]any{"pi": math.Pi, "huge": math.Inf(1)}),
+		"redis": r.newLibraryTable(redisFunctions.withUnsupported("redis", "acl_check_cmd breakpoint debug set_repl setresp"),
+			redisConstants),
+		"string": texts,
+		"table":  r.newLibraryTable(tableFunctions.withUnsupported("table", "setn"), nil),
 	})
 	sharedGlobals.meta = r.newLibraryTable(nativeFunctions{"__index": raiseMissingGlobal}, nil)
 }
@@ -67,7 +71,8 @@ func (r *interpreter) newLibraryTable(functions nativeFunctions, values map[stri
 
 // initGlobals creates the table of globals, including KEYS and ARGV, and seeds math.random.
 func (r *interpreter) initGlobals(keys, args [][]byte) {
-	r.random, r.globals = rand.Uint64(), r.newTable(0, len(sharedGlobals.nodes))
+	r.random = rand.Uint64()
+	r.globals = r.newTable(0, len(sharedGlobals.nodes))
 	for name, v := range r.entries(sharedGlobals, 0) {
 		r.set(r.globals, name, v)
 	}

@@ -11,9 +11,15 @@ const (
 	// maxSourceBytes is the maximum size of a script's source.
 	maxSourceBytes = 64 << 10
 	// maxSyntaxLevels limits how deeply blocks and expressions may nest.
-	maxSyntaxLevels, maxExpressionHeight = 198, 1000
+	maxSyntaxLevels = 198
+	// maxExpressionHeight limits the height of an expression tree, which also grows in a chain such as a + b + c.
+	maxExpressionHeight = 1000
 	// maxLocals limits the local variables of a function, as in Lua.
-	maxLocals, maxUpvalues, maxListLength = 200, 60, 248
+	maxLocals = 200
+	// maxUpvalues limits the outer variables that a function captures, as in Lua.
+	maxUpvalues = 60
+	// maxListLength limits the length of an expression list, as in Lua.
+	maxListLength = 248
 
 	chunkName = "user_script"
 )
@@ -121,7 +127,8 @@ func compile(source []byte) (s *Script, err error) {
 	}
 	defer func() {
 		if p := recover(); p != nil {
-			s, err = nil, compileError(p)
+			s = nil
+			err = compileError(p)
 		}
 	}()
 	c := compiler{lexer: lexer{string(source), 1}, scope: &scope{prototype: &prototype{variadic: true}}}

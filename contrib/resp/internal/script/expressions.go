@@ -223,7 +223,11 @@ func (c *compiler) compileBinary(op string, a, b expression) expression {
 
 // newBinaryExpression returns an expression that evaluates a and b and passes their values to apply.
 func (c *compiler) newBinaryExpression(a, b expression, apply func(r *interpreter, x, y any) any) expression {
-	right, left, local, line := c.internZeroConstant(b).value, c.internZeroConstant(a).value, a.local, c.lastLine
+	// The order matters, because the first zero that is interned determines the sign of both.
+	right := c.internZeroConstant(b).value
+	left := c.internZeroConstant(a).value
+	local := a.local
+	line := c.lastLine
 	return c.newCompoundExpression(func(f *frame) any {
 		x := left(f)
 		y := right(f)
@@ -239,7 +243,7 @@ func (c *compiler) compileConcatenation(first expression) expression {
 	for more := true; more; more = c.accept("..") {
 		e := c.internZeroConstant(c.compileSubexpression(priorities[".."][0]))
 		e.values = nil
-		e.height = e.height + len(parts)/8
+		e.height += len(parts) / 8
 		parts = append(parts, e)
 		sites = append(sites, e.site)
 	}
@@ -326,7 +330,8 @@ func (c *compiler) compileVariable(name string) expression {
 		e.site.kind = "global"
 		return e
 	case index < 0:
-		return expression{value: func(f *frame) any { return *v.address(f) }, address: v.address, local: v, site: &sourceRef{kind: "local", name: name}}
+		return expression{value: func(f *frame) any { return *v.address(f) }, address: v.address, local: v,
+			site: &sourceRef{kind: "local", name: name}}
 	}
 	address := func(f *frame) *any { return f.function.cells[index] }
 	return expression{value: func(f *frame) any { return *address(f) }, address: address, site: &sourceRef{kind: "upvalue", name: name}}
@@ -369,7 +374,10 @@ func (c *compiler) compileCall(e expression, method string) expression {
 			from.name = e.site.name
 		}
 	}
-	first, firstSite, arguments, key := e.value, e.site, listEvaluator(list), any(method)
+	first := e.value
+	firstSite := e.site
+	arguments := listEvaluator(list)
+	key := any(method)
 	callee := func(f *frame) (called any, args []any) {
 		called = first(f)
 		if method == "" {
@@ -427,14 +435,14 @@ func (c *compiler) compileTableConstructor() expression {
 		parts = append(parts, key, e)
 		rest = nil
 		if key.value == nil {
-			elements = elements + 1
+			elements++
 			rest = e.values
 		}
 	}
 	c.expect("}")
 	if rest != nil {
 		items = items[:len(items)-1]
-		elements = elements - 1
+		elements--
 	}
 	return c.newCompoundExpression(func(f *frame) any {
 		t := f.newTable(roundedSize(elements), roundedSize(len(items)-elements))
@@ -452,7 +460,7 @@ func (c *compiler) compileTableConstructor() expression {
 			if len(batch) == constructorBatchSize {
 				f.setList(t, stored, batch)
 				batch = batch[:0]
-				stored = stored + constructorBatchSize
+				stored += constructorBatchSize
 			}
 		}
 		if rest != nil {

@@ -177,7 +177,7 @@ func (d formatDirective) formatFloat(n float64) string {
 		_, after, _ := strings.Cut(strconv.FormatFloat(n, verb, precision, 64), "e")
 		if exponent, _ := strconv.Atoi(after); exponent >= -4 && exponent <= precision {
 			verb = 'f'
-			precision = precision - exponent
+			precision -= exponent
 		}
 	}
 	s := strconv.FormatFloat(n, verb, precision, 64)

@@ -13,7 +13,8 @@ import (
 const maxNesting = 1000
 
 // jsonSettings lists the cjson configuration functions, which Redis supports but this package does not.
-const jsonSettings = "new decode_invalid_numbers decode_max_depth encode_invalid_numbers encode_keep_buffer encode_max_depth encode_number_precision encode_sparse_array"
+const jsonSettings = "new decode_invalid_numbers decode_max_depth encode_invalid_numbers encode_keep_buffer " +
+	"encode_max_depth encode_number_precision encode_sparse_array"
 
 var jsonFunctions = nativeFunctions{
 	"encode": func(f *frame) []any {
@@ -92,7 +93,7 @@ func (e *encoder) arrayLength(t *table) int {
 			return 0
 		}
 		last = max(last, n)
-		count = count + 1
+		count++
 	}
 	if last > math.MaxInt32 {
 		e.stop(limitError("cjson cannot encode a table whose keys are such large numbers; make strings of them"))
@@ -144,7 +145,8 @@ type decoder struct {
 	scalar any
 }
 
-var jsonPunctuation = [256]string{0: "T_END", '{': "T_OBJ_BEGIN", '}': "T_OBJ_END", '[': "T_ARR_BEGIN", ']': "T_ARR_END", ',': "T_COMMA", ':': "T_COLON"}
+var jsonPunctuation = [256]string{0: "T_END", '{': "T_OBJ_BEGIN", '}': "T_OBJ_END", '[': "T_ARR_BEGIN", ']': "T_ARR_END",
+	',': "T_COMMA", ':': "T_COLON"}
 
 func (d *decoder) expect(kind, described string) {
 	if d.kind != kind {
@@ -232,7 +234,9 @@ func (d *decoder) scanString() {
 		wrong := "invalid escape code"
 		switch escape := strings.IndexByte(`"\/bfnrt`, byteAt(rest, 1)); {
 		case byteAt(rest, 0) == '"':
-			d.kind, d.scalar, d.end = "T_STRING", b.value(), end+1
+			d.kind = "T_STRING"
+			d.scalar = b.value()
+			d.end = end + 1
 			return
 		case byteAt(rest, 0) == 0:
 			wrong = "unexpected end of string"

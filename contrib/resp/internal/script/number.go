@@ -42,7 +42,8 @@ func hasPrefixFold(s, prefix string) bool {
 // parseNumberPrefix parses the number at the start of s, like C's strtod. It returns length 0 if there is no
 // number.
 func parseNumberPrefix(s string) (n float64, length int) {
-	start, sign := 0, 1.0
+	start := 0
+	sign := 1.0
 	if isSign(byteAt(s, 0)) {
 		start++
 	}

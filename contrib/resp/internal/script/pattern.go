@@ -98,7 +98,7 @@ func (m *matcher) match(at int, p string, depth int) bool {
 			if !m.matchesClassAt(at, class) {
 				return false
 			}
-			at = at + 1
+			at++
 			p = rest
 		}
 	}

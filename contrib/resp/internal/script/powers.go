@@ -52,7 +52,7 @@ func preciseLog(x float64) doubleDouble {
 	x, twos := math.Frexp(x)
 	if x < math.Sqrt2/2 {
 		x = 2 * x
-		twos = twos - 1
+		twos--
 	}
 	z := exactSum(x, -1).dividedBy(exactSum(x, 1))
 	sum := doubleDouble{}
@@ -100,7 +100,7 @@ func decimalLogarithm(x float64) float64 {
 	x, twos := math.Frexp(x)
 	if twos > 0 {
 		x = 2 * x
-		twos = twos - 1
+		twos--
 	}
 	n := float64(twos)
 	return float64(n*low) + float64(math.Log10E*preciseLog(x).high) + float64(n*high)

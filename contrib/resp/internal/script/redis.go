@@ -74,7 +74,8 @@ var redisFunctions = nativeFunctions{
 		f.chargeScan(len(text))
 		code, message, found := strings.Cut(strings.TrimPrefix(truncateAtNUL(text), "-"), " ")
 		if !found {
-			code, message = "ERR", code
+			message = code
+			code = "ERR"
 		}
 		return f.newTaggedTable("err", code+" "+strings.Trim(message, "\r\n"))
 	}),

@@ -65,8 +65,15 @@ type interpreter struct {
 	random  uint64
 	lastID  uint32
 
-	steps, nextCheckAt, bytes, depth, nested int
-	stopped                                  error
+	steps  int // limited by maxSteps
+	bytes  int // limited by maxBytes
+	depth  int // limited by maxDepth
+	nested int // limited by maxNestedCalls
+
+	// nextCheckAt is the step count at which checkLimits runs next.
+	nextCheckAt int
+	// stopped is the error that aborted the script, if any.
+	stopped error
 }
 
 // A function is a Lua function value: either a native library function, or compiled code with its captured

@@ -99,7 +99,8 @@ func (c *compiler) compileIf() statement {
 		bodies = append(bodies, c.compileBlock())
 	}
 	if c.accept("else") {
-		conditions, bodies = append(conditions, constant(true).value), append(bodies, c.compileBlock())
+		conditions = append(conditions, constant(true).value)
+		bodies = append(bodies, c.compileBlock())
 	}
 	c.expect("end")
 	return func(f *frame) controlFlow {
@@ -194,7 +195,8 @@ func (c *compiler) compileNumericFor(name string) statement {
 	bounds := c.compileExpressionList()
 	c.require(len(bounds) == 2 || len(bounds) == 3, "'for' takes two or three values")
 	bounds = append(bounds, constant(1.0))
-	line, counter := c.token.line, c.addLocals(name)[0]
+	line := c.token.line
+	counter := c.addLocals(name)[0]
 	body := c.compileLoopBody()
 	return func(f *frame) controlFlow {
 		var numbers [3]float64
@@ -326,7 +328,8 @@ func (c *compiler) compileAssignment(targets, list []expression) statement {
 			} else {
 				object := &operands[2*i]
 				key := &operands[2*i+1]
-				f.assign(object.local.reloadOperand(f, early[2*i]), key.local.reloadOperand(f, early[2*i+1]), valueOrNil(all, i), object.site)
+				f.assign(object.local.reloadOperand(f, early[2*i]), key.local.reloadOperand(f, early[2*i+1]), valueOrNil(all, i),
+					object.site)
 			}
 		}
 		return flowNext

@@ -142,10 +142,13 @@ func gmatch(f *frame) []any {
 }
 
 func gsub(f *frame) []any {
-	m, b, replacement := newMatcher(f), stringBuilder{run: f.interpreter}, f.arg(3)
+	m := newMatcher(f)
+	b := stringBuilder{run: f.interpreter}
+	replacement := f.arg(3)
 	m.pattern, m.anchored = strings.CutPrefix(m.pattern, "^")
 	maxReplacements := f.optionalIntArg(4, len(m.text)+1)
-	f.checkArg(isStringOrNumber(replacement) || typeOf(replacement) == "table" || typeOf(replacement) == "function", 3, "string/function/table expected")
+	validType := isStringOrNumber(replacement) || typeOf(replacement) == "table" || typeOf(replacement) == "function"
+	f.checkArg(validType, 3, "string/function/table expected")
 	if m.anchored {
 		maxReplacements = min(maxReplacements, 1)
 	}

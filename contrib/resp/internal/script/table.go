@@ -159,9 +159,11 @@ func (r *interpreter) allocateNode(t *table, main *hashNode) *hashNode {
 		return nil
 	}
 	t.free--
-	spare, before := &t.nodes[t.free], r.mainNode(t, main.key)
+	spare := &t.nodes[t.free]
+	before := r.mainNode(t, main.key)
 	if before == main {
-		spare.next, main.next = main.next, spare
+		spare.next = main.next
+		main.next = spare
 		return spare
 	}
 	for ; before.next != main; before = before.next {
@@ -170,7 +172,8 @@ func (r *interpreter) allocateNode(t *table, main *hashNode) *hashNode {
 	spare.key = main.key
 	spare.value = main.value
 	spare.next = main.next
-	before.next, main.next = spare, nil
+	before.next = spare
+	main.next = nil
 	return main
 }
 
