@@ -76,7 +76,8 @@ func (m *membership) updateConfinement() {
 		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartsIn() == 0:
 		// After two gossip intervals, this node has agreed on a time with its data centre, and the nodes that
 		// started at the same time are confined too.
-		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; until it is, this node serves only the levels that its data centre can meet")
+		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; " +
+			"until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)
 	}
 	if m.cluster.ReadyAtDefaults() {

@@ -151,7 +151,8 @@ func (c *Cluster) CheckWallClock() error {
 	if !c.ClockWrong() || c.View().Alone() {
 		return nil
 	}
-	return wording.Errorf("%w: this node's wall clock is more than {Options.MaxClockOffset|--max-clock-offset} (%v) from most of the other live members' clocks; set it right", errs.ClockSkew, c.life.MaxClockOffset)
+	return wording.Errorf("%w: this node's wall clock is more than {Options.MaxClockOffset|--max-clock-offset} (%v) from most of "+
+		"the other live members' clocks; set it right", errs.ClockSkew, c.life.MaxClockOffset)
 }
 
 // CheckStamps returns an error if this node must not coordinate writes, because its wall clock is wrong or other
@@ -161,7 +162,8 @@ func (c *Cluster) CheckStamps() error {
 		return c.CheckWallClock()
 	}
 	if lead := c.store.Clock.Excess(c.store.Clock.Last()); lead > 0 {
-		return fmt.Errorf("%w: this node's stamps are ahead of the other members', as its clock was wrong; it coordinates writes again in %v", errs.ClockSkew, lead)
+		return fmt.Errorf("%w: this node's stamps are ahead of the other members', as its clock was wrong; "+
+			"it coordinates writes again in %v", errs.ClockSkew, lead)
 	}
 	return nil
 }

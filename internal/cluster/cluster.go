@@ -132,11 +132,13 @@ func (c *Cluster) Listen() error {
 			c.life.Pause(lead)
 		}
 		if err := c.openMux(); err != nil {
-			return fmt.Errorf("%w on %q: %w; choose an address of this machine on which no other process listens", errs.Listen, c.cfg.Listen, err)
+			return fmt.Errorf("%w on %q: %w; choose an address of this machine on which no other process listens",
+				errs.Listen, c.cfg.Listen, err)
 		}
 		addr = c.mux.Addr()
 	} else if n := len(chain); n > 0 && (len(chain[n-1].Members) > 1 || chain[n-1].Members[0].UID != c.store.Self.UID) {
-		return errs.Invalidf("{Options.Listen|--listen} is empty, but the node is a member of a cluster of %d nodes; set the address that they reach it at", len(chain[n-1].Members))
+		return errs.Invalidf("{Options.Listen|--listen} is empty, but the node is a member of a cluster of %d nodes; "+
+			"set the address that they reach it at", len(chain[n-1].Members))
 	}
 	if err := c.members.open(addr, chain, state); err != nil {
 		return err
@@ -296,20 +298,25 @@ func (c *Config) clientAdmission(keeper transport.Keeper) transport.Clients {
 func (c *Config) validateClients() error {
 	switch key := string(c.ClusterKey); {
 	case c.SecondClientToken != "" && c.ClientToken == "":
-		return errs.Invalidf("{Options.SecondClientToken|--second-token} needs {ClientToken|--token}; if there is one token, give it as that")
+		return errs.Invalidf("{Options.SecondClientToken|--second-token} needs {ClientToken|--token}; " +
+			"if there is one token, give it as that")
 	case c.SecondAdminToken != "" && c.AdminToken == "":
-		return errs.Invalidf("{Options.SecondAdminToken|--second-admin-token} needs {AdminToken|--admin-token}; if there is one token, give it as that")
+		return errs.Invalidf("{Options.SecondAdminToken|--second-admin-token} needs {AdminToken|--admin-token}; " +
+			"if there is one token, give it as that")
 	case secret.Matches(key, c.ClientToken, c.SecondClientToken, c.AdminToken, c.SecondAdminToken):
-		return errs.Invalidf("{Options.ClientToken|--token} or {AdminToken|--admin-token} is the {ClusterKey|--cluster-key}, with which a client could pose as a member; use another secret")
+		return errs.Invalidf("{Options.ClientToken|--token} or {AdminToken|--admin-token} is the {ClusterKey|--cluster-key}, " +
+			"with which a client could pose as a member; use another secret")
 	case secret.Matches(c.ClientToken, c.AdminToken, c.SecondAdminToken),
 		secret.Matches(c.SecondClientToken, c.AdminToken, c.SecondAdminToken):
-		return errs.Invalidf("{Options.ClientToken|--token} is the {AdminToken|--admin-token}; use two secrets, or set only {AdminToken|--admin-token}")
+		return errs.Invalidf("{Options.ClientToken|--token} is the {AdminToken|--admin-token}; " +
+			"use two secrets, or set only {AdminToken|--admin-token}")
 	case c.ClientCAs == nil:
 	case c.TLS == nil:
 		return errs.Invalidf("{Options.ClientCAs|--client-ca} needs {TLS|--tls-cert}")
 	case key == "" && c.TLS.VerifyConnection == nil && c.TLS.VerifyPeerCertificate == nil &&
 		c.ClientCAs.Equal(cmp.Or(c.TLS.ClientCAs, c.TLS.RootCAs)):
-		return errs.Invalidf("{Options.ClientCAs|--client-ca} are the authorities of the nodes, so a client could pose as a member; use another authority, or set {ClusterKey|--cluster-key} too")
+		return errs.Invalidf("{Options.ClientCAs|--client-ca} are the authorities of the nodes, " +
+			"so a client could pose as a member; use another authority, or set {ClusterKey|--cluster-key} too")
 	}
 	return nil
 }

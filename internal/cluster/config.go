@@ -45,11 +45,15 @@ func (c *Config) validateExpect() error {
 	case c.Expect < 0:
 		return errs.Invalidf("{Options.Expect|--expect} is %d; use the number of nodes that form the cluster, or leave it out", c.Expect)
 	case c.Bootstrap:
-		return errs.Invalidf("{Options.Expect|--expect} and {Bootstrap|--bootstrap} are two ways to form a cluster; leave {Bootstrap|--bootstrap} out")
+		return errs.Invalidf("{Options.Expect|--expect} and {Bootstrap|--bootstrap} are two ways to form a cluster; " +
+			"leave {Bootstrap|--bootstrap} out")
 	case c.Expect <= fixed/2 && c.Policy.Owners == 0:
-		return errs.Invalidf("{Options.Expect|--expect} is %d and {Seeds|--seeds} has %d addresses, which could form two clusters; use %d to %d, or leave {Expect|--expect} out if the cluster exists", c.Expect, fixed, fixed/2+1, fixed)
+		return errs.Invalidf("{Options.Expect|--expect} is %d and {Seeds|--seeds} has %d addresses, "+
+			"which could form two clusters; use %d to %d, or leave {Expect|--expect} out if the cluster exists",
+			c.Expect, fixed, fixed/2+1, fixed)
 	case c.Expect > max(fixed, 1) && !slices.ContainsFunc(c.Seeds, isName):
-		return errs.Invalidf("{Options.Expect|--expect} is %d, but only {Seeds|--seeds} count and there are %d; list all nodes, this one too, or use dns://name:port for a name of several", c.Expect, fixed)
+		return errs.Invalidf("{Options.Expect|--expect} is %d, but only {Seeds|--seeds} count and there are %d; "+
+			"list all nodes, this one too, or use dns://name:port for a name of several", c.Expect, fixed)
 	}
 	return nil
 }
@@ -92,7 +96,8 @@ func (c *Config) validateAddresses() error {
 func (c *Config) validateProtection() error {
 	switch {
 	case (len(c.ClusterKey) > 0 || c.TLS != nil) && c.Listen == "":
-		return errs.Invalidf("{Options.ClusterKey|--cluster-key} and {TLS|--tls-cert} need {Listen|--listen}: there is no connection to protect")
+		return errs.Invalidf("{Options.ClusterKey|--cluster-key} and {TLS|--tls-cert} need {Listen|--listen}: " +
+			"there is no connection to protect")
 	case len(c.ClusterKey) > 0 && len(c.ClusterKey) < 16:
 		return errs.Invalidf("{Options.ClusterKey|--cluster-key} has %d bytes; use at least 16 random ones", len(c.ClusterKey))
 	}
@@ -103,7 +108,9 @@ func (c *Config) validateProtection() error {
 	}
 	unprotected := len(c.ClusterKey) == 0 && c.TLS == nil
 	if c.Listen != "" && c.Transport == nil && unprotected && !isLoopbackAddr(c.Listen) {
-		return errs.Invalidf("{Options.Listen|--listen} is %q, which is not a loopback address, without {ClusterKey|--cluster-key} or {TLS|--tls-cert}: anyone who reaches it could read and write; set {ClusterKey|--cluster-key} (a shared secret) or {TLS|--tls-cert}", c.Listen)
+		return errs.Invalidf("{Options.Listen|--listen} is %q, which is not a loopback address, "+
+			"without {ClusterKey|--cluster-key} or {TLS|--tls-cert}: anyone who reaches it could read and write; "+
+			"set {ClusterKey|--cluster-key} (a shared secret) or {TLS|--tls-cert}", c.Listen)
 	}
 	return nil
 }
@@ -111,10 +118,12 @@ func (c *Config) validateProtection() error {
 // validateAdvertised returns an error if the node would advertise a wildcard address, which peers cannot dial.
 func (c *Config) validateAdvertised() error {
 	if c.Transport == nil && c.Advertise != "" && isWildcardAddr(c.Advertise) {
-		return errs.Invalidf("{Options.Advertise|--advertise} is %q, which names no host: peers would look for this node on their own machine; set it to this machine's name or address", c.Advertise)
+		return errs.Invalidf("{Options.Advertise|--advertise} is %q, which names no host: "+
+			"peers would look for this node on their own machine; set it to this machine's name or address", c.Advertise)
 	}
 	if c.Transport == nil && c.Advertise == "" && isWildcardAddr(c.Listen) {
-		return errs.Invalidf("{Options.Listen|--listen} is %q, every address of this machine: set {Advertise|--advertise} to the one that peers can reach", c.Listen)
+		return errs.Invalidf("{Options.Listen|--listen} is %q, every address of this machine: "+
+			"set {Advertise|--advertise} to the one that peers can reach", c.Listen)
 	}
 	return nil
 }

@@ -106,7 +106,8 @@ func (m *membership) currentDuplicate() *duplicateError {
 
 // Error describes the conflict and how to resolve it.
 func (r *duplicateError) Error() string {
-	return fmt.Sprintf("the members know a running node of this name at %s, so this directory may be a copy of its; stop this node, or stop that one and start this one again", r.addr)
+	return fmt.Sprintf("the members know a running node of this name at %s, so this directory may be a copy of its; "+
+		"stop this node, or stop that one and start this one again", r.addr)
 }
 
 // retireIfDuplicate permanently takes this node out of service if it has been unready, and rejected as a duplicate,

@@ -106,7 +106,9 @@ func (m *membership) persistAndSend(e topology.Effects) (err error) {
 		m.send(msg.Addr, replica.OpTopology, msg.Body)
 	}
 	if errors.Is(e.Refused, topology.ErrNameTaken) {
-		m.setFatalError(wording.Errorf("%w: %w, and the node of that one runs; end it, or choose another {Options.NodeID|--node-id} and an empty directory; if that directory is lost, {Status|'kvctl status'} at a member says what to do", errs.JoinRefused, e.Refused))
+		m.setFatalError(wording.Errorf("%w: %w, and the node of that one runs; "+
+			"end it, or choose another {Options.NodeID|--node-id} and an empty directory; "+
+			"if that directory is lost, {Status|'kvctl status'} at a member says what to do", errs.JoinRefused, e.Refused))
 	} else if e.Refused != nil {
 		m.setFatalError(fmt.Errorf("%w: %w", errs.JoinRefused, e.Refused))
 	}
@@ -173,7 +175,9 @@ func (m *membership) checkMembership() {
 	case m.cluster.cfg.Rejoin && m.cluster.mux != nil && m.shouldRejoin():
 		m.setFatalError(fmt.Errorf("%w: this node is no member any more; %w", errs.JoinRefused, ErrReopen))
 	case v.Successor(uid) != uid:
-		m.setFatalError(wording.Errorf("%w: %w; it has taken this one's place while this node was away, and has its data: this directory is not needed any more; if that node is gone too, start this one with {Options.Rejoin|--rejoin}", errs.JoinRefused, topology.ErrNameTaken))
+		m.setFatalError(wording.Errorf("%w: %w; it has taken this one's place while this node was away, and has its data: "+
+			"this directory is not needed any more; if that node is gone too, start this one with {Options.Rejoin|--rejoin}",
+			errs.JoinRefused, topology.ErrNameTaken))
 	default:
 		m.setFatalError(errDismissed)
 	}
@@ -217,7 +221,9 @@ func (m *membership) forgetDismissed(old *View) {
 	}
 }
 
-var errDismissed = wording.Errorf("%w: this node has left the cluster or was removed; to join again as an empty node, start it with {Options.Rejoin|--rejoin}, which sets its old data aside, or with an empty directory", errs.JoinRefused)
+var errDismissed = wording.Errorf("%w: this node has left the cluster or was removed; "+
+	"to join again as an empty node, start it with {Options.Rejoin|--rejoin}, which sets its old data aside, or with an empty directory",
+	errs.JoinRefused)
 
 // ErrReopen means that the node must be closed and reopened to join as an empty node. It is exported as
 // kvstore.ErrReopen.

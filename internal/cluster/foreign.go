@@ -133,10 +133,12 @@ func (d *seedDiscovery) conflictError() error {
 		groups = append(groups, fmt.Sprintf("%s in cluster %x", strings.Join(addrs, " and "), cluster[:4]))
 	}
 	slices.Sort(groups)
-	return wording.Errorf("the seeds belong to %d different clusters, so this node joins none: %s; start it with the {Options.Seeds|--seeds} of one", len(groups), strings.Join(groups, ", "))
+	return wording.Errorf("the seeds belong to %d different clusters, so this node joins none: %s; "+
+		"start it with the {Options.Seeds|--seeds} of one", len(groups), strings.Join(groups, ", "))
 }
 
-var errAlreadyInCluster = wording.Errorf("this node belongs to a cluster and forms no other; start the members, or name one in {Options.Seeds|--seeds}, or if all are gone for good, start with an empty directory")
+var errAlreadyInCluster = wording.Errorf("this node belongs to a cluster and forms no other; " +
+	"start the members, or name one in {Options.Seeds|--seeds}, or if all are gone for good, start with an empty directory")
 
 // recordWhyNotMember saves the reason why this node has not joined yet, for NotReady to report.
 func (m *membership) recordWhyNotMember() {
@@ -414,7 +416,8 @@ func (m *membership) retireForClaim(c store.Claim) error {
 	if err := m.cluster.store.SaveClaim(c); err != nil {
 		m.cluster.life.Logger.Warn("kvstore: the directory does not remember that another cluster has claimed this node", "err", err)
 	} else if c.ID == m.cluster.store.Self.ID && m.cluster.store.Unwritten() {
-		return wording.Errorf("%w: this node was started empty and has formed a cluster, but the members at %s know it as one of theirs; %w",
+		return wording.Errorf("%w: this node was started empty and has formed a cluster, "+
+			"but the members at %s know it as one of theirs; %w",
 			errs.JoinRefused, strings.Join(m.someMemberAddrs(c.Epoch), ","), ErrReopen)
 	}
 	return m.claimError(c)
@@ -425,7 +428,8 @@ func (m *membership) retireForClaim(c store.Claim) error {
 func (m *membership) claimError(c store.Claim) error {
 	writes := ""
 	if !m.cluster.store.Unwritten() {
-		writes = wording.Of(" The writes that it has taken are only in this directory: move it away, and {Restore|'kvctl restore'} makes a node of it to export them from.")
+		writes = wording.Of(" The writes that it has taken are only in this directory: " +
+			"move it away, and {Restore|'kvctl restore'} makes a node of it to export them from.")
 	}
 	return wording.Errorf("%w: this node was started empty and has formed a second cluster, where another one expects its member %q. "+
 		"To join that one, start it with an empty directory, {Options.NodeID|--node-id} %s and {Options.Seeds|--seeds} %s.%s "+
@@ -464,8 +468,10 @@ const (
 var peerConflictAdvice = map[peerConflict]string{
 	foreignSeed: "a seed belongs to another cluster than this directory does: correct {Options.Seeds|--seeds}. " +
 		"To leave this cluster and join that one, start with an empty directory",
-	foreignMember: "at a member's address answers a node of another cluster. If that member has lost its directory, and was started without seeds, " +
-		"it is a cluster of its own: stop it, and start it with an empty directory, its {NodeID|--node-id} and the other nodes as {Seeds|--seeds}",
+	foreignMember: "at a member's address answers a node of another cluster. " +
+		"If that member has lost its directory, and was started without seeds, " +
+		"it is a cluster of its own: stop it, and start it with an empty directory, " +
+		"its {NodeID|--node-id} and the other nodes as {Seeds|--seeds}",
 	duplicateSeed: "a seed runs under this node's name, on a copy of the same directory, and the two share no writes. " +
 		"Keep one, and start the other with an empty directory and a {NodeID|--node-id} of its own",
 }
@@ -546,7 +552,8 @@ func (c *Cluster) Faults() (faults []error) {
 		// While the node is not ready, NotReady reports the seed and handshake problems instead.
 		faults = append(faults, c.members.seeds.lookupErrors()...)
 		if c.members.reported.seedsGone.Load() {
-			faults = append(faults, wording.Errorf("no seed of this node leads to a member (%s), so a new node with these seeds cannot join; "+
+			faults = append(faults, wording.Errorf("no seed of this node leads to a member (%s), "+
+				"so a new node with these seeds cannot join; "+
 				"set {Options.Seeds|--seeds} to addresses of present members", strings.Join(c.members.seeds.fixed, ", ")))
 		}
 		if err := c.members.rejected.recentError(); err != nil {

@@ -27,7 +27,8 @@ const bootstrapWait = time.Second
 func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, error) {
 	switch former := m.formerEpoch(); {
 	case former != nil && m.cluster.mux == nil:
-		return nil, errs.Invalidf("{Options.Listen|--listen} is empty, but the node has yet to join its cluster again; set the address that the members reach it at")
+		return nil, errs.Invalidf("{Options.Listen|--listen} is empty, but the node has yet to join its cluster again; " +
+			"set the address that the members reach it at")
 	case former != nil:
 		m.seeds.homeEpoch.Store(former)
 		return nil, nil

@@ -223,10 +223,12 @@ func (c *Cluster) NotReady() error {
 		return fmt.Errorf("%w: %w", errs.NotReady, r)
 	}
 	if newest := c.clocks.newestEpoch(); newest > v.Number {
-		return fmt.Errorf("%w: the cluster is in epoch %d, which this node has yet to fetch and store; if that lasts, see that its volume has room", errs.NotReady, newest)
+		return fmt.Errorf("%w: the cluster is in epoch %d, which this node has yet to fetch and store; "+
+			"if that lasts, see that its volume has room", errs.NotReady, newest)
 	}
 	if wait := c.store.Clock.StartsIn(); wait > 0 {
-		return fmt.Errorf("%w: the clock must first pass stamps that this node issued before it was last stopped, in %v", errs.NotReady, wait)
+		return fmt.Errorf("%w: the clock must first pass stamps that this node issued before it was last stopped, in %v",
+			errs.NotReady, wait)
 	}
 	var why errorList
 	if err := m.unreachableError(); err != nil {
@@ -244,7 +246,8 @@ func (c *Cluster) NotReady() error {
 	}
 	waiting := fmt.Errorf("%w: waiting to hear from a majority of the %d members", errs.NotReady, v.Voters())
 	if c.Stranded() {
-		waiting = wording.Errorf("%w (meanwhile reads at level One are served; if the others are gone for good, %w)", waiting, c.lostMajorityAdvice())
+		waiting = wording.Errorf("%w (meanwhile reads at level One are served; if the others are gone for good, %w)",
+			waiting, c.lostMajorityAdvice())
 	}
 	why = append(why, m.seeds.unresolvedErrors()...)
 	if why != nil {
@@ -257,7 +260,8 @@ func (c *Cluster) NotReady() error {
 // there is one, because the archive contains writes that a forced recovery would lose.
 func (c *Cluster) lostMajorityAdvice() error {
 	if c.cfg.Archives {
-		return wording.Errorf("restore the archive, which loses less than {DB.ForceRecoverWithDataLoss|'kvctl recover'}; {Status|'kvctl status'} tells how")
+		return wording.Errorf("restore the archive, which loses less than {DB.ForceRecoverWithDataLoss|'kvctl recover'}; " +
+			"{Status|'kvctl status'} tells how")
 	}
 	return wording.Errorf("see {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
 }
@@ -266,11 +270,15 @@ func (c *Cluster) lostMajorityAdvice() error {
 func (m *membership) notMemberError() error {
 	if p := m.denied.Load(); p != nil {
 		if errors.Is(*p, topology.ErrNameTaken) {
-			return wording.Errorf("%w; if that directory is lost, wait: this node takes its place when the members take the old one for dead and most of them are up (if they never will be, as with one of two, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor); else choose another {Options.NodeID|--node-id} and a new directory", *p)
+			return wording.Errorf("%w; if that directory is lost, wait: "+
+				"this node takes its place when the members take the old one for dead and most of them are up (if they never "+
+				"will be, as with one of two, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor); "+
+				"else choose another {Options.NodeID|--node-id} and a new directory", *p)
 		}
 		if errors.Is(*p, topology.ErrTooManyLost) {
 			// Waiting may not help, because the other replacement nodes may need this node's old directory to recover.
-			return wording.Errorf("%w; if not, waiting helps only while another replacement still gets data: {Status|'kvctl status'} at a member tells "+
+			return wording.Errorf("%w; if not, waiting helps only while another replacement still gets data: "+
+				"{Status|'kvctl status'} at a member tells "+
 				"whether it takes {DB.ForceRecoverWithDataLoss|'kvctl recover'}, and of which nodes", *p)
 		}
 		return fmt.Errorf("%w; this node keeps asking", *p)
@@ -287,7 +295,9 @@ func (m *membership) notMemberError() error {
 		why = append(why, err)
 	}
 	if len(addrs) == 0 && why == nil && len(m.seeds.names) == 0 {
-		return wording.Errorf("{Options.Seeds|--seeds} has no other address than %s, which is what this node tells as its own; correct {Advertise or Listen|--advertise or --listen} if another node is there, else add a seed, or leave {Seeds|--seeds} out to form a new cluster", m.seeds.ownAddr)
+		return wording.Errorf("{Options.Seeds|--seeds} has no other address than %s, which is what this node tells as its own; "+
+			"correct {Advertise or Listen|--advertise or --listen} if another node is there, else add a seed, "+
+			"or leave {Seeds|--seeds} out to form a new cluster", m.seeds.ownAddr)
 	}
 	outside := 0
 	for _, addr := range addrs {
@@ -300,15 +310,20 @@ func (m *membership) notMemberError() error {
 		case m.isNonMember(addr):
 			outside++
 		default:
-			return wording.Errorf("%s is asked; it lets a new node in when most members are up (all, before the first write), and one that lost its directory when they take the old one for dead; if half of them or more are gone for good, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor", addr)
+			return wording.Errorf("%s is asked; it lets a new node in when most members are up (all, before the first write), "+
+				"and one that lost its directory when they take the old one for dead; "+
+				"if half of them or more are gone for good, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor", addr)
 		}
 	}
 	switch allOutside := outside > 0 && outside == len(addrs) && why == nil; {
 	case allOutside && m.cluster.cfg.Policy.Owners > 0:
 		// Do not suggest Bootstrap, which cannot be combined with a policy.
-		return wording.Errorf("all seeds answer, and none is a member of a cluster; if there is none yet, or its instances have all stopped, start all of these nodes with {Options.Expect|--expect}")
+		return wording.Errorf("all seeds answer, and none is a member of a cluster; " +
+			"if there is none yet, or its instances have all stopped, start all of these nodes with {Options.Expect|--expect}")
 	case allOutside && !m.cluster.cfg.Bootstrap:
-		return wording.Errorf("all seeds answer, and none is a member of a cluster; if there is none yet, start one of these nodes, and only one, with {Options.Bootstrap|--bootstrap}, or all of them with {Options.Expect|--expect}")
+		return wording.Errorf("all seeds answer, and none is a member of a cluster; " +
+			"if there is none yet, start one of these nodes, and only one, with {Options.Bootstrap|--bootstrap}, " +
+			"or all of them with {Options.Expect|--expect}")
 	case why != nil && outside == 0:
 		return fmt.Errorf("no seed answers: %w", why)
 	case why != nil:

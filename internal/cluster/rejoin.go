@@ -24,7 +24,8 @@ const abandonedAfter = 2 * time.Second
 
 // ErrAbandoned means that the cluster's owners have stopped. It wraps ErrReopen. The data directory must be set
 // aside before reopening, although its epoch still lists this node as a member.
-var ErrDeserted = fmt.Errorf("%w: the owners of the cluster that this node has met have stopped, and it is to come back from the archive; %w", errs.JoinRefused, ErrReopen)
+var ErrDeserted = fmt.Errorf("%w: the owners of the cluster that this node has met have stopped, "+
+	"and it is to come back from the archive; %w", errs.JoinRefused, ErrReopen)
 
 // RestoresAutomatically reports whether empty nodes with this node's options restore the cluster from the archive
 // automatically.

@@ -175,7 +175,8 @@ func (s *seedList) lookupErrors() (all []error) {
 		err := n.mu.err
 		n.mu.Unlock()
 		if err != nil {
-			all = append(all, wording.Errorf("the seed %s is not found, so no node can meet the cluster through it; correct {Options.Seeds|--seeds} or the DNS: %w", n.seed, err))
+			all = append(all, wording.Errorf("the seed %s is not found, so no node can meet the cluster through it; "+
+				"correct {Options.Seeds|--seeds} or the DNS: %w", n.seed, err))
 		}
 	}
 	return all
@@ -434,7 +435,8 @@ func (m *membership) unreachableError() error {
 		return nil
 	}
 	slices.Sort(all)
-	return wording.Errorf("others cannot reach this node at %s, the address that it tells them; set {Options.Advertise|--advertise} to one at which they can (%s)", m.cluster.mux.Addr(), strings.Join(all, "; "))
+	return wording.Errorf("others cannot reach this node at %s, the address that it tells them; "+
+		"set {Options.Advertise|--advertise} to one at which they can (%s)", m.cluster.mux.Addr(), strings.Join(all, "; "))
 }
 
 // disconnectReason returns the text of a connection error without the common transport.ErrDown prefix.

@@ -50,7 +50,8 @@ func Risks(reader wording.Reader, v *cluster.View, after *ring.Ring, removed []s
 		{lost, "have no live owner: the change cannot be carried out"},
 		{minority, "keep less than a majority of their owners: those that go must stay up until the change has ended"},
 		{bareQuorum, "have a dead owner, and lose their quorum if another one goes meanwhile"},
-		{fewer, fmt.Sprintf(reader.Of("would have fewer replicas than now: calls at {AtLeast(|level }%d{)|} or more fail from the start of the change"), len(after.Owners(0))+1)},
+		{fewer, fmt.Sprintf(reader.Of("would have fewer replicas than now: "+
+			"calls at {AtLeast(|level }%d{)|} or more fail from the start of the change"), len(after.Owners(0))+1)},
 	} {
 		if r.partitions > 0 {
 			sentences = append(sentences, fmt.Sprintf("%d partitions %s", r.partitions, r.text))
@@ -58,7 +59,8 @@ func Risks(reader wording.Reader, v *cluster.View, after *ring.Ring, removed []s
 	}
 	for _, n := range v.Nodes {
 		if n.Dead && !slices.Contains(removed, n.ID) {
-			sentences = append(sentences, fmt.Sprintf("%s is dead: if partitions of it move, the change waits until it is back or removed", n.ID))
+			sentences = append(sentences, fmt.Sprintf("%s is dead: if partitions of it move, "+
+				"the change waits until it is back or removed", n.ID))
 		}
 	}
 	return sentences

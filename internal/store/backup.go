@@ -63,7 +63,8 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note
 		return err
 	}
 	if series.Holds(s.cfg.FS, dir) {
-		return errs.Invalidf("%s holds incremental backups; {call BackupIncremental|run 'kvctl backup' with --keep} to add one, or name a new directory", dir)
+		return errs.Invalidf("%s holds incremental backups; "+
+			"{call BackupIncremental|run 'kvctl backup' with --keep} to add one, or name a new directory", dir)
 	}
 	err := vfs.MakeDir(s.cfg.FS, dir)
 	if err == nil && !hasEngine(s.cfg.FS, dir) { // keep an existing backup's metadata; the engine refuses to overwrite it below
@@ -183,7 +184,8 @@ func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (Note, error) {
 	}
 	var n Note
 	if json.Unmarshal(text, &n) != nil || n.UID != uid {
-		return Note{}, fmt.Errorf("%w: the %s of %s is cut off, damaged or of another node; copy it again, or delete that file to use the backup without knowing when it was made",
+		return Note{}, fmt.Errorf("%w: the %s of %s is cut off, damaged or of another node; "+
+			"copy it again, or delete that file to use the backup without knowing when it was made",
 			errs.Corrupt, metadataFileName, dir)
 	}
 	return n, nil
@@ -198,7 +200,8 @@ func CheckFinished(fsys vfs.FS, dir string) error {
 	if _, err := fsys.List(DataDir(dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return errs.FromOpen(dir, err)
 	}
-	return fmt.Errorf("%w: %s is a backup that was cut short, or only partly copied; copy it again or use another one, or empty the directory to start without data", errs.Corrupt, dir)
+	return fmt.Errorf("%w: %s is a backup that was cut short, or only partly copied; "+
+		"copy it again or use another one, or empty the directory to start without data", errs.Corrupt, dir)
 }
 
 // checkNotBackupParent returns an error if the directory holds no node but has backups in its subdirectories. It
@@ -213,11 +216,13 @@ func (s *Store) checkNotBackupParent() error {
 		return nil
 	}
 	if series.Holds(fsys, dir) {
-		return errs.Invalidf("%s holds no node, but incremental backups; to put the node back into its cluster, {open|give as --dir} a copy of the last subdirectory; "+
+		return errs.Invalidf("%s holds no node, but incremental backups; "+
+			"to put the node back into its cluster, {open|give as --dir} a copy of the last subdirectory; "+
 			"for a cluster of its own, {call Restore with |run 'kvctl restore --dir NEW }%s{|'}", dir, dir)
 	}
 	if inside := findBackupSubdir(fsys, dir); inside != "" {
-		return errs.Invalidf("%s holds no node, but backups such as %s; to put a node back into its cluster, {open|give as --dir} a copy of its subdirectory; "+
+		return errs.Invalidf("%s holds no node, but backups such as %s; "+
+			"to put a node back into its cluster, {open|give as --dir} a copy of its subdirectory; "+
 			"for a cluster of its own, {call Restore with the subdirectories of |run 'kvctl restore --dir NEW }%s{|'}", dir, inside, dir)
 	}
 	return nil
@@ -385,13 +390,15 @@ func Inspect(life *run.Life, fsys vfs.FS, dir, cold string) (c *Contents, files 
 	case errors.Is(err, lsm.ErrLocked):
 		return nil, nil, fmt.Errorf("%w: %s; stop the node, or check a checkpoint of it", errs.Locked, dir)
 	case errors.Is(err, fs.ErrNotExist) && !hasEngine(fsys, dir):
-		return nil, nil, fmt.Errorf("%w: %s has neither a manifest nor a finished checkpoint; it was cut short, or only partly copied", errs.Corrupt, dir)
+		return nil, nil, fmt.Errorf("%w: %s has neither a manifest nor a finished checkpoint; it was cut short, or only partly copied",
+			errs.Corrupt, dir)
 	case err != nil:
 		return nil, nil, errs.FromOpen(dir, err)
 	case len(report.Problems) > 0:
 		return nil, &report, ExplainSource(dir, fmt.Errorf("%w: %w", lsm.ErrCorrupt, report.Problems[0]))
 	case report.Checkpoint && len(report.Orphans) > 0: // The engine would refuse to open such a checkpoint.
-		return nil, &report, fmt.Errorf("%w: %s has files that are not of its checkpoint, such as %s; was one backup copied over another? Copy it again, into an empty directory", errs.Corrupt, dir, report.Orphans[0])
+		return nil, &report, fmt.Errorf("%w: %s has files that are not of its checkpoint, such as %s; "+
+			"was one backup copied over another? Copy it again, into an empty directory", errs.Corrupt, dir, report.Orphans[0])
 	}
 	s := &Store{life: life, cfg: Config{Dir: dir, FS: fsys}}
 	s.Horizons.store = s
@@ -415,11 +422,13 @@ func Inspect(life *run.Life, fsys vfs.FS, dir, cold string) (c *Contents, files 
 func ExplainSource(dir string, err error) error {
 	switch {
 	case err == ErrNoMember:
-		return errs.Invalidf("source %q: %w; leave it out if the node had not joined yet, or else name a directory that was given to {Backup, Checkpoint or Open|backup, checkpoint or serve}", dir, err)
+		return errs.Invalidf("source %q: %w; leave it out if the node had not joined yet, "+
+			"or else name a directory that was given to {Backup, Checkpoint or Open|backup, checkpoint or serve}", dir, err)
 	case errors.Is(err, lsm.ErrCorrupt):
 		return fmt.Errorf("%w: source %s is damaged; leave it out, or use another copy: %w", errs.Corrupt, dir, err)
 	case errors.Is(err, lsm.ErrInvalid):
-		return errs.Invalidf("source %s cannot be read by itself; name the directory of its cold tables {as RestoreOptions.ColdDir|with --cold-dir}", dir)
+		return errs.Invalidf("source %s cannot be read by itself; "+
+			"name the directory of its cold tables {as RestoreOptions.ColdDir|with --cold-dir}", dir)
 	case errs.Is(err, errs.Corrupt, errs.Incompatible, errs.Invalid):
 		return err
 	case errs.Is(err, lsm.ErrLocked, lsm.ErrIncompatible):

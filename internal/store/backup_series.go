@@ -83,7 +83,8 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 	backup = path.Clean(backup)
 	fsys := s.cfg.FS
 	dir := path.Dir(backup)
-	unknown := errs.Invalidf("%s is no incremental backup of this node; name the directory that {BackupIncremental|'kvctl backup --keep'} has added", backup)
+	unknown := errs.Invalidf("%s is no incremental backup of this node; "+
+		"name the directory that {BackupIncremental|'kvctl backup --keep'} has added", backup)
 	if !series.Holds(fsys, dir) {
 		return inc, unknown
 	}
@@ -154,7 +155,8 @@ func checkSeries(fsys vfs.FS, dir string) error {
 		return errs.Invalidf("%s holds a node or a plain backup; incremental backups need a directory of their own", dir)
 	}
 	if inside := findBackupSubdir(fsys, dir); inside != "" {
-		return errs.Invalidf("%s holds other backups, such as %s; the incremental ones of each node need a directory of their own{|, which --all gives them}", dir, inside)
+		return errs.Invalidf("%s holds other backups, such as %s; "+
+			"the incremental ones of each node need a directory of their own{|, which --all gives them}", dir, inside)
 	}
 	return nil
 }
@@ -170,7 +172,8 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own Note, inc *Increme
 		case err != nil:
 			inc.warnf("%s is neither used nor removed, since its %s cannot be read: %v", b.Dir, metadataFileName, err)
 		case n.Node != own.Node || n.ClusterID != own.ClusterID:
-			return nil, errs.Invalidf("%s is of node %s in cluster %s (%.8s), and this is %s in %s (%.8s); each needs a directory of its own, so name another",
+			return nil, errs.Invalidf("%s is of node %s in cluster %s (%.8s), and this is %s in %s (%.8s); "+
+				"each needs a directory of its own, so name another",
 				b.Dir, n.Node, n.Cluster, n.ClusterID, own.Node, own.Cluster, own.ClusterID)
 		default:
 			b.Ready = n.Ready
@@ -232,7 +235,8 @@ func deleteDiscarded(fsys vfs.FS, dir string) (warnings []string) {
 	}
 	for _, old := range discarded {
 		if err := RemoveAll(fsys, old); err != nil {
-			warnings = append(warnings, fmt.Sprintf("%s is left of an old backup and uses disk space; delete it, or let the node's user do so: %v", old, err))
+			warnings = append(warnings, fmt.Sprintf("%s is left of an old backup and uses disk space; "+
+				"delete it, or let the node's user do so: %v", old, err))
 		}
 	}
 	return warnings

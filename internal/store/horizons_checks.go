@@ -22,7 +22,8 @@ func (t *horizonTable) checkOrder(p int) {
 	recorded := t.recorded[p].Load()
 	closed := t.closed[p].Load()
 	if purgeable > recorded || recorded > closed {
-		invariants.Check(false, "horizon", "partition %d is purged up to %d, with the horizon %d, and closed up to %d", p, purgeable, recorded, closed)
+		invariants.Check(false, "horizon", "partition %d is purged up to %d, with the horizon %d, and closed up to %d",
+			p, purgeable, recorded, closed)
 	}
 }
 

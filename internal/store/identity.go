@@ -82,7 +82,9 @@ func (s *Self) Jitter() time.Duration {
 
 // startEmptyAdvice is the advice for a directory that has lost its identity. The node must keep its name. Otherwise
 // it would be a new member, and the old member would have to be removed.
-const startEmptyAdvice = "start the node with an empty directory, the {NodeID|--node-id} that it had ({Status of|'kvctl status' at} another member shows it) and the others as {Seeds|--seeds}, and they bring its data back"
+const startEmptyAdvice = "start the node with an empty directory, " +
+	"the {NodeID|--node-id} that it had ({Status of|'kvctl status' at} another member shows it) and the others as " +
+	"{Seeds|--seeds}, and they bring its data back"
 
 // loadOrCreateIdentity loads this node's identity, or creates one for a new directory, and increments the start
 // counter.
@@ -102,7 +104,8 @@ func (s *Store) loadOrCreateIdentity() error {
 			name = []byte(second.Cluster)
 			uid = second.UID
 		} else if id == nil || name == nil || uid == 0 {
-			return fmt.Errorf("%s: the identity of the node was lost with a damaged file, and its second copy cannot be read; %s: %w", dir, wording.Of(startEmptyAdvice), err)
+			return fmt.Errorf("%s: the identity of the node was lost with a damaged file, and its second copy cannot be read; %s: %w",
+				dir, wording.Of(startEmptyAdvice), err)
 		}
 	}
 	// Mix the time into all random IDs, because Options.Seed may be reused.
@@ -115,9 +118,12 @@ func (s *Store) loadOrCreateIdentity() error {
 		uid = run.Mix(draw.Uint64() ^ wall)
 		id = []byte(cmp.Or(self.ID, fmt.Sprintf("%016x", draw.Uint64())))
 	case string(name) != s.cfg.Cluster:
-		return wording.Errorf("%w: %s belongs to cluster %q, but {Options.Cluster|--cluster} is %q; set it to that name, or use another directory", errs.Incompatible, dir, name, s.cfg.Cluster)
+		return wording.Errorf("%w: %s belongs to cluster %q, but {Options.Cluster|--cluster} is %q; "+
+			"set it to that name, or use another directory", errs.Incompatible, dir, name, s.cfg.Cluster)
 	case self.ID != "" && string(id) != self.ID:
-		return wording.Errorf("%w: %s belongs to node %q, {Options.NodeID|--node-id} is %q; a node keeps its id: set that one, or leave {NodeID|--node-id} out, and for another node use another directory", errs.Incompatible, dir, id, self.ID)
+		return wording.Errorf("%w: %s belongs to node %q, {Options.NodeID|--node-id} is %q; a node keeps its id: "+
+			"set that one, or leave {NodeID|--node-id} out, and for another node use another directory",
+			errs.Incompatible, dir, id, self.ID)
 	}
 	self.ID = string(id)
 	self.UID = uid
@@ -153,11 +159,13 @@ func (s *Store) checkWiped() error {
 	ofAnotherNode := s.cfg.NodeID != "" && s.cfg.NodeID != id.ID
 	switch {
 	case unreadable && !s.cfg.HasSeeds:
-		return fmt.Errorf("%w: %s is empty, and %s, which says whose data was there, cannot be read; put the data back (is the volume mounted?), or remove that file to start empty: %w", errs.Corrupt, data, file, err)
+		return fmt.Errorf("%w: %s is empty, and %s, which says whose data was there, cannot be read; "+
+			"put the data back (is the volume mounted?), or remove that file to start empty: %w", errs.Corrupt, data, file, err)
 	case err != nil, len(id.Chain) == 0, ofAnotherNode:
 		return nil
 	case id.Cluster != s.cfg.Cluster:
-		return wording.Errorf("%w: %s says that this directory belongs to cluster %q, {Options.Cluster|--cluster} is %q; set it to that name, or use another directory", errs.Incompatible, file, id.Cluster, s.cfg.Cluster)
+		return wording.Errorf("%w: %s says that this directory belongs to cluster %q, {Options.Cluster|--cluster} is %q; "+
+			"set it to that name, or use another directory", errs.Incompatible, file, id.Cluster, s.cfg.Cluster)
 	}
 	last := id.Chain[len(id.Chain)-1]
 	switch r := last.Ring; {
@@ -165,9 +173,12 @@ func (s *Store) checkWiped() error {
 		// The node had been removed from its cluster, so its data is not needed.
 		return nil
 	case len(r.Nodes()) <= 1 || !r.Replicated():
-		return fmt.Errorf("%w: %s is empty, but %s says that node %q had its data there, and no other has a copy; put it back (is the volume mounted?), or remove that file to start empty", errs.Corrupt, data, file, id.ID)
+		return fmt.Errorf("%w: %s is empty, but %s says that node %q had its data there, and no other has a copy; "+
+			"put it back (is the volume mounted?), or remove that file to start empty", errs.Corrupt, data, file, id.ID)
 	case !s.cfg.HasSeeds:
-		return wording.Errorf("%w: %s is empty, but %s says that node %q of %d had its data there; put it back (is the volume mounted?), or name the others in {Options.Seeds|--seeds} to get it from them", errs.Corrupt, data, file, id.ID, len(r.Nodes()))
+		return wording.Errorf("%w: %s is empty, but %s says that node %q of %d had its data there; "+
+			"put it back (is the volume mounted?), or name the others in {Options.Seeds|--seeds} to get it from them",
+			errs.Corrupt, data, file, id.ID, len(r.Nodes()))
 	}
 	s.life.Logger.Warn("kvstore: the data of this node is gone, the other members have to bring it back", "directory", data, "node", id.ID)
 	return nil

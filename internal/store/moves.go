@@ -98,7 +98,8 @@ func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set,
 		ownsUnreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
 		missedGrowth := old.missedClusterGrowth(place) && len(place.Ring.Owners(0)) > 1
 		if ownsUnreceived || missedGrowth {
-			s.life.Logger.Error("kvstore: this directory does not remember a move that it took part in; the other owners bring its data back")
+			s.life.Logger.Error("kvstore: this directory does not remember a move that it took part in; " +
+				"the other owners bring its data back")
 			if err := s.tree.Doubt(0, LastToken, false); err != nil {
 				return nil, nil, errs.FromEngine(err)
 			}

@@ -24,7 +24,8 @@ func (m *Moves) checkNewEpoch(old, place *Place) {
 		counts := place.Self >= 0 && !place.Standing(int(place.Self)).Lost
 		if old != nil && old.Movable() && counts {
 			for p := range place.Owned.Without(old.Owned).All() {
-				invariants.Check(own.received[p], "commit-on-word", "epoch %d makes %016x an owner of partition %d, which it has not pulled", place.Number, m.store.Self.UID, p)
+				invariants.Check(own.received[p], "commit-on-word", "epoch %d makes %016x an owner of partition %d, "+
+					"which it has not pulled", place.Number, m.store.Self.UID, p)
 			}
 		}
 		own.writes = slices.DeleteFunc(own.writes, func(w loggedWrite) bool { return !place.Held.Has(place.Ring.Partition(w.token)) })

@@ -191,7 +191,8 @@ func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) 
 			chain = id.Chain
 		}
 		if len(chain) == 0 {
-			return nil, nil, fmt.Errorf("%s: what the node knew of its cluster was lost with a damaged file; %s: %w", s.cfg.Dir, wording.Of(startEmptyAdvice), errors.Join(errs.Corrupt, err))
+			return nil, nil, fmt.Errorf("%s: what the node knew of its cluster was lost with a damaged file; %s: %w",
+				s.cfg.Dir, wording.Of(startEmptyAdvice), errors.Join(errs.Corrupt, err))
 		}
 		s.JoinFence.HasData() // The node may have had data, so it must not promise that it has none.
 	}

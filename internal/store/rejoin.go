@@ -96,10 +96,12 @@ func (s *Store) setAside(join *topology.Epoch) error {
 		err = s.moveEngine(former)
 	}
 	if err != nil {
-		return fmt.Errorf("setting the old data aside; if that cannot work here, start with an empty directory: %w", errs.FromOpen(s.cfg.Dir, err))
+		return fmt.Errorf("setting the old data aside; if that cannot work here, start with an empty directory: %w",
+			errs.FromOpen(s.cfg.Dir, err))
 	}
 	_ = s.cfg.FS.Remove(s.ClaimPath()) // a leftover file is ignored, because the new directory has another UID
-	s.life.Logger.Warn("kvstore: this node joins its cluster as an empty one; its old data is set aside, and may be deleted", "directory", former)
+	s.life.Logger.Warn("kvstore: this node joins its cluster as an empty one; its old data is set aside, and may be deleted",
+		"directory", former)
 	return nil
 }
 

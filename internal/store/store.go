@@ -136,7 +136,8 @@ func openDir(life *run.Life, cfg Config) (*Store, error) {
 		return nil, errs.BadDirectory(cfg.Dir, err)
 	}
 	if _, err := cfg.FS.Stat(path.Join(cfg.Dir, UnfinishedDir)); err == nil {
-		return nil, wording.Errorf("%w: a {Restore|restore} into %s has not finished; {call it|run 'kvctl restore'} again", errs.Corrupt, cfg.Dir)
+		return nil, wording.Errorf("%w: a {Restore|restore} into %s has not finished; {call it|run 'kvctl restore'} again",
+			errs.Corrupt, cfg.Dir)
 	}
 	if err := CheckFinished(cfg.FS, cfg.Dir); err != nil {
 		return nil, err

@@ -201,9 +201,11 @@ func (p *rolePlanner) checkReplaceable(i int) error {
 	case (p.stopsWithEphemeralDisk(i) || p.anyMember(p.waitsToStop) || p.anyMember(holdsBack)) && p.missedByMajority(i, urgentReplaceAfter):
 		return nil
 	case !p.anyMember(answersInZone):
-		return wording.Errorf("%s is not replaced while nobody in its %s answers; start an instance there, or if that is gone for good, use {DB.Remove|'kvctl remove'}", owner.ID, describeLocation(owner))
+		return wording.Errorf("%s is not replaced while nobody in its %s answers; "+
+			"start an instance there, or if that is gone for good, use {DB.Remove|'kvctl remove'}", owner.ID, describeLocation(owner))
 	case !p.missedByMajority(i, p.policy.ReplaceAfter):
-		return fmt.Errorf("%s does not answer; a standby takes its place once most owners have missed it for %v", owner.ID, p.policy.ReplaceAfter)
+		return fmt.Errorf("%s does not answer; a standby takes its place once most owners have missed it for %v",
+			owner.ID, p.policy.ReplaceAfter)
 	}
 	return nil
 }

@@ -46,7 +46,8 @@ func (m *Monitor) Start(life *run.Life, g Gauges) {
 	})
 }
 
-const overBudgetMessage = "{Options.MemoryBytes|--memory-bytes} is more than the machine or container has, so the system may end the process; lower it"
+const overBudgetMessage = "{Options.MemoryBytes|--memory-bytes} is more than the machine or container has, " +
+	"so the system may end the process; lower it"
 
 // checkBudget warns if the memory budget exceeds the available memory. available is 0 if unknown.
 func (m *Monitor) checkBudget(life *run.Life, budget, available int64) {

@@ -179,7 +179,8 @@ func Choose(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err 
 	for _, dir := range dirs {
 		if !Holds(fsys, dir) {
 			if !before.IsZero() {
-				return nil, errs.Invalidf("{Before|--before} chooses among incremental backups, and %s holds none; name the directory that was given to {BackupIncremental|'kvctl backup --keep'}", dir)
+				return nil, errs.Invalidf("{Before|--before} chooses among incremental backups, and %s holds none; "+
+					"name the directory that was given to {BackupIncremental|'kvctl backup --keep'}", dir)
 			}
 			chosen = append(chosen, dir)
 			continue
@@ -217,7 +218,8 @@ func chooseNewest(backups []Backup) (dirs []string, err error) {
 	first := backups[0]
 	later := slices.IndexFunc(backups, func(b Backup) bool { return b.Numbering == "" && b.Began.After(first.Began) })
 	if first.Numbering == "" && later >= 0 {
-		return nil, errs.Invalidf("%s has the higher number and %s the later time, so a clock was set back or the numbers began again; name the one to use in the place of %s",
+		return nil, errs.Invalidf("%s has the higher number and %s the later time, "+
+			"so a clock was set back or the numbers began again; name the one to use in the place of %s",
 			first.Dir, backups[later].Dir, path.Dir(first.Dir))
 	}
 	complete := slices.IndexFunc(backups, Backup.Complete)
