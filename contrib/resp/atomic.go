@@ -24,7 +24,7 @@ const errCrossSlot replyError = "CROSSSLOT Keys in request don't hash to the sam
 // restarted with that key.
 type keyNeededError string
 
-func (keyNeededError) Error() string { return "the step needs its key" }
+func (keyNeededError) Error() string { return "the command must restart with its key" }
 
 // runAtomicGroup runs requests for one key in order, as a single atomic update. The changes of a failed request are
 // undone.

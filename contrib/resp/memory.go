@@ -27,7 +27,7 @@ const (
 
 // errNoReplyMemory aborts an attempt of a read-only command whose reply does not fit in the budget. It never
 // reaches a client.
-var errNoReplyMemory = errors.New("no room for the reply")
+var errNoReplyMemory = errors.New("the reply does not fit in the memory budget")
 
 // replyMemory counts the bytes that a connection's concurrent commands have reserved for their replies.
 type replyMemory struct {

@@ -208,7 +208,7 @@ func (r *request) appendBulk(b []byte) {
 const clientCheckInterval = 50 * time.Millisecond
 
 // errClientGone aborts a command whose client has disconnected.
-var errClientGone = errors.New("the client has gone")
+var errClientGone = errors.New("the client has disconnected")
 
 // checkClientConnected returns an error if the client has disconnected or the server is shutting down. Long
 // commands that run alone call it periodically. typeByte is the first byte of the command's reply.

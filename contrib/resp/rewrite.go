@@ -17,7 +17,7 @@ var (
 	// errUnchanged is returned by a change function to make rewrite succeed without writing.
 	errUnchanged     = errors.New("unchanged")
 	errContended     = replyError(codeTryAgain + " other clients keep overwriting the key")
-	errExpiryChanged = errors.New("another expiry")
+	errExpiryChanged = errors.New("the expiry has changed")
 )
 
 // rewrite replaces the key's value and expiry with the results of change, which may run more than once. A zero time
