@@ -130,7 +130,7 @@ func (p *rolePlanner) rankMember(i int, ownerBytes int64) ownerRank {
 	case !m.Answered:
 		// An unresponsive successor keeps its role, and the data that it has copied, unless a stopping owner cannot
 		// wait for it.
-		if st.Goal.Weight > 0 && !(p.missedByMajority(i, successorTimeout) && p.anyMember(p.waitsToStop)) {
+		if st.Goal.Weight > 0 && !(p.missedByMajority(i, successorTimeout) && p.anyMember(p.isWaitingToStop)) {
 			return rankStaying
 		}
 		return rankIneligible
@@ -155,10 +155,10 @@ func (p *rolePlanner) rankOwner(i int) ownerRank {
 	// stopping or missing owner would delay that turn.
 	blocksTurn := func(j int) bool {
 		missingOwner := p.isOwner(j) && p.missedByMajority(j, urgentReplaceAfter)
-		return j != i && (p.waitsToStop(j) || missingOwner)
+		return j != i && (p.isWaitingToStop(j) || missingOwner)
 	}
 	switch {
-	case p.stopsWithEphemeralDisk(i), p.waitsToStop(i) && p.anyMember(blocksTurn), m.Answered && m.Weight == 0:
+	case p.stopsWithEphemeralDisk(i), p.isWaitingToStop(i) && p.anyMember(blocksTurn), m.Answered && m.Weight == 0:
 		return rankStopping
 	case p.next[i].Goal.Weight == 0:
 		return rankDemoted

@@ -49,9 +49,9 @@ const (
 
 // read measures every resource that has a known limit.
 func (g Gauges) read() (all []Reading) {
-	add := func(resource string, used, most int64, advice string) {
-		if most > 0 {
-			all = append(all, Reading{Resource: resource, Used: used, Most: most, Advice: advice})
+	add := func(resource string, used, capacity int64, advice string) {
+		if capacity > 0 {
+			all = append(all, Reading{Resource: resource, Used: used, Most: capacity, Advice: advice})
 		}
 	}
 	e := g.Engine()
@@ -71,12 +71,12 @@ func (g Gauges) read() (all []Reading) {
 	}
 	used, memory := tightestMemoryLimit(g.System)
 	add("memory", used, memory, memoryAdvice)
-	most := int64(g.MaxFiles())
+	capacity := int64(g.MaxFiles())
 	switch open, err := g.System.List("/proc/self/fd"); {
 	case err == nil:
-		add("descriptors", int64(len(open)), most, descriptorsAdvice)
+		add("descriptors", int64(len(open)), capacity, descriptorsAdvice)
 	case errors.Is(err, vfs.ErrExhausted):
-		add("descriptors", most, most, descriptorsAdvice)
+		add("descriptors", capacity, capacity, descriptorsAdvice)
 	}
 	return all
 }

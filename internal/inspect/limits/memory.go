@@ -13,21 +13,21 @@ const maxSystemFileBytes = 16 << 10
 
 // tightestMemoryLimit returns the usage and size of the memory limit that is closest to being reached, or zeros if
 // none is known. A container's usage includes its other processes, its sockets and its tmpfs files.
-func tightestMemoryLimit(system vfs.FS) (used, most int64) {
+func tightestMemoryLimit(system vfs.FS) (used, capacity int64) {
 	read := func(name string) string { return readSystemFile(system, name) }
 	used, known := privateMemory(read("/proc/self/status"))
-	most = system.Memory()
-	if !known || most == 0 {
+	capacity = system.Memory()
+	if !known || capacity == 0 {
 		return 0, 0
 	}
 	for _, limit := range cgroup.Limits(read) {
 		held := limit.Held(read)
-		if float64(held)/float64(limit.Bytes) > float64(used)/float64(most) {
+		if float64(held)/float64(limit.Bytes) > float64(used)/float64(capacity) {
 			used = held
-			most = limit.Bytes
+			capacity = limit.Bytes
 		}
 	}
-	return used, most
+	return used, capacity
 }
 
 // privateMemory parses the contents of /proc/self/status and returns the anonymous resident memory, which the

@@ -69,7 +69,7 @@ type Clock struct {
 
 	mu struct {
 		sync.Mutex
-		raise *ceilingUpdate // the update in progress, or nil
+		update *ceilingUpdate // the update in progress, or nil
 	}
 }
 
@@ -293,21 +293,21 @@ func (c *Clock) Use() {
 func (c *Clock) startCeilingUpdate(raiseCeiling func() error) *ceilingUpdate {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.raise != nil {
-		return c.mu.raise
+	if c.mu.update != nil {
+		return c.mu.update
 	}
 	r := &ceilingUpdate{began: run.Now(), done: make(chan struct{})}
 	started := c.life.Workers.Run(func() {
 		r.err = raiseCeiling()
 		c.mu.Lock()
-		c.mu.raise = nil
+		c.mu.update = nil
 		c.mu.Unlock()
 		close(r.done)
 	})
 	if started {
-		c.mu.raise = r
+		c.mu.update = r
 	}
-	return c.mu.raise
+	return c.mu.update
 }
 
 // raiseCeilingAbove ensures that the saved Ceiling is above both stamp and the current timestamp.

@@ -153,8 +153,8 @@ func (p *rolePlanner) stopsWithEphemeralDisk(i int) bool {
 	return p.next[i].Stop != 0 && !p.policy.Persistent
 }
 
-// waitsToStop reports whether member i is an owner that is shutting down and may not close yet.
-func (p *rolePlanner) waitsToStop(i int) bool {
+// isWaitingToStop reports whether member i is an owner that is shutting down and may not close yet.
+func (p *rolePlanner) isWaitingToStop(i int) bool {
 	return p.isOwner(i) && p.members[i].Stop != 0 && !p.next[i].Turn
 }
 
@@ -198,7 +198,7 @@ func (p *rolePlanner) checkReplaceable(i int) error {
 	switch {
 	case !p.canSpare(unavailable):
 		return fmt.Errorf("%s is not replaced while other owners of its keys are away or lack data; start them", owner.ID)
-	case (p.stopsWithEphemeralDisk(i) || p.anyMember(p.waitsToStop) || p.anyMember(holdsBack)) && p.missedByMajority(i, urgentReplaceAfter):
+	case (p.stopsWithEphemeralDisk(i) || p.anyMember(p.isWaitingToStop) || p.anyMember(holdsBack)) && p.missedByMajority(i, urgentReplaceAfter):
 		return nil
 	case !p.anyMember(answersInZone):
 		return wording.Errorf("%s is not replaced while nobody in its %s answers; "+
