@@ -81,33 +81,33 @@ With --prefix all keys of the cluster are read at first, with --group only that 
 
 // eventJSON returns the -o json form of an event. A Stored event includes the fields of its item.
 func eventJSON(e kvstore.Event) any {
-	type head struct {
+	type eventHeader struct {
 		Event  string              `json:"event"`
 		Cursor kvstore.WatchCursor `json:"cursor"`
 	}
-	h := head{e.Kind.String(), e.Cursor()}
+	h := eventHeader{e.Kind.String(), e.Cursor()}
 	item := itemToJSON(e.Item)
 	switch {
 	case e.Kind == kvstore.Stored:
 		return struct {
-			head
+			eventHeader
 			itemJSON
 		}{h, item}
 	case e.Key != "":
 		return struct {
-			head
+			eventHeader
 			records.Object
 		}{h, records.Object{Group: item.Group, Key: item.Key}}
 	}
-	proof := struct {
-		head
+	progress := struct {
+		eventHeader
 		AsOf  time.Time `json:"as_of,omitzero"`
 		Error string    `json:"error,omitempty"`
-	}{head: h, AsOf: e.AsOf.UTC()}
+	}{eventHeader: h, AsOf: e.AsOf.UTC()}
 	if e.Cause != nil {
-		proof.Error = causeOf(e)
+		progress.Error = eventErrorText(e)
 	}
-	return proof
+	return progress
 }
 
 func eventText(e kvstore.Event, group *groupFlag) string {
@@ -118,9 +118,9 @@ func eventText(e kvstore.Event, group *groupFlag) string {
 	case e.Key != "":
 		cells = append(cells, group.displayKey(e.Key))
 	case e.Cause != nil:
-		cells = append(cells, causeOf(e))
+		cells = append(cells, eventErrorText(e))
 	}
 	return strings.Join(cells, "\t")
 }
 
-func causeOf(e kvstore.Event) string { return strings.TrimPrefix(e.Cause.Error(), "kvstore: ") }
+func eventErrorText(e kvstore.Event) string { return strings.TrimPrefix(e.Cause.Error(), "kvstore: ") }

@@ -95,9 +95,9 @@ func TestPipelinesShareWritesButNotFailures(t *testing.T) {
 
 func TestWritesThatMayHaveHappenedAreNotRepeated(t *testing.T) {
 	r := request{cmd: commandsByName["incr"], err: context.DeadlineExceeded}
-	require.Regexp(t, "^UNCERTAIN", r.errorReply())
+	require.Regexp(t, "^UNCERTAIN", r.clientErrorReply())
 	r.cmd = commandsByName["get"]
-	require.Regexp(t, "^TRYAGAIN", r.errorReply())
+	require.Regexp(t, "^TRYAGAIN", r.clientErrorReply())
 }
 
 func TestSuccessesAreNotCountedAsFailures(t *testing.T) {

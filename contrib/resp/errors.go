@@ -33,12 +33,12 @@ func (r *request) wrongArity() error {
 	return errorf("wrong number of arguments for '%s' command", r.cmd.name)
 }
 
-// errorReply returns the reply for r.err. Clients resend a command after MOVED and TRYAGAIN, so these codes are
+// clientErrorReply returns the reply for r.err. Clients resend a command after MOVED and TRYAGAIN, so these codes are
 // used only if the command had no effect.
 //
 // EXEC never returns TRYAGAIN, because a client would resend the transaction without its WATCH, or resend only the
 // EXEC.
-func (r *request) errorReply() replyError {
+func (r *request) clientErrorReply() replyError {
 	e := r.toReplyError(r.err, r.cmd != nil && r.cmd.hasFlag(flagWrites))
 	if r.cmd != nil && r.cmd.name == "exec" {
 		return withoutRetryCode(e)

@@ -89,16 +89,16 @@ func (in *inputBuffer) prepareForRead() {
 // nextCommand returns the arguments of the next command, using argsBuf if they fit. It returns no arguments if more
 // input is needed.
 func (in *inputBuffer) nextCommand(l *commandLimits, argsBuf [][]byte) (args [][]byte, err error) {
-	if in.skipping && in.skip() != nil {
+	if in.skipping && in.skipOversizedCommand() != nil {
 		return nil, errSkipping
 	}
 	for whole := !in.skipping; whole && err == nil && len(args) == 0 && len(in.pending()) > 0; {
 		if b := in.pending(); b[0] != '*' {
-			whole, err = in.checkLine(l)
+			whole, err = in.scanInlineCommand(l)
 			if whole {
 				args, err = splitInline(b[:in.checked])
 			}
-		} else if whole, err = in.checkArray(l); whole {
+		} else if whole, err = in.scanArrayCommand(l); whole {
 			if _, args, _, _, err = redcon.ReadNextCommand(b[:in.checked], argsBuf); err != nil {
 				err = protocolError("an argument is longer than announced")
 			}
@@ -111,7 +111,7 @@ func (in *inputBuffer) nextCommand(l *commandLimits, argsBuf [][]byte) (args [][
 	return args, err
 }
 
-func (in *inputBuffer) checkArray(l *commandLimits) (whole bool, err error) {
+func (in *inputBuffer) scanArrayCommand(l *commandLimits) (whole bool, err error) {
 	b := in.pending()
 	if in.checked == 0 {
 		in.remainingArgs, in.checked, err = parseLengthHeader(b, '*')
@@ -139,8 +139,8 @@ func (in *inputBuffer) checkArray(l *commandLimits) (whole bool, err error) {
 	return in.remainingArgs == 0 && in.checked <= len(b), nil
 }
 
-// skip discards the buffered part of an oversized command.
-func (in *inputBuffer) skip() error {
+// skipOversizedCommand discards the buffered part of an oversized command.
+func (in *inputBuffer) skipOversizedCommand() error {
 	for {
 		dropped := min(in.checked, len(in.pending()))
 		in.start += dropped
@@ -179,7 +179,7 @@ func parseLengthHeader(b []byte, typeByte byte) (n, size int, err error) {
 	return 0, 0, protocolError("invalid length")
 }
 
-func (in *inputBuffer) checkLine(l *commandLimits) (whole bool, err error) {
+func (in *inputBuffer) scanInlineCommand(l *commandLimits) (whole bool, err error) {
 	text, _, whole := bytes.Cut(in.pending()[in.checked:], []byte("\n"))
 	in.checked += len(text)
 	if whole {

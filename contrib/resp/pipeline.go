@@ -192,7 +192,7 @@ func (c *conn) appendReply(r *request) {
 		// checkClientConnected has already sent the first byte of a successful reply, so the error cannot be sent.
 		c.ended = true
 	default:
-		failure := r.errorReply()
+		failure := r.clientErrorReply()
 		c.server.failures.Add(1)
 		c.noteReply(r, failure)
 		c.out = redcon.AppendError(c.out, string(failure))

@@ -142,11 +142,11 @@ func (r *request) answer(v any) error {
 			r.answer(s)
 		}
 	case []any:
-		answerCollection(r, '*', len(v), v)
+		appendCollection(r, '*', len(v), v)
 	case mapReply:
-		answerCollection(r, '%', len(v)/2, v)
+		appendCollection(r, '%', len(v)/2, v)
 	case setReply:
-		answerCollection(r, '~', len(v), v)
+		appendCollection(r, '~', len(v), v)
 	case verbatimReply:
 		if !r.resp3 {
 			return r.answer(string(v))
@@ -158,7 +158,7 @@ func (r *request) answer(v any) error {
 	return nil
 }
 
-func answerCollection[T any](r *request, typeByte byte, n int, all []T) {
+func appendCollection[T any](r *request, typeByte byte, n int, all []T) {
 	if r.resp3 {
 		r.reply = fmt.Appendf(r.reply, "%c%d\r\n", typeByte, n)
 	} else {

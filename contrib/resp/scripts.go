@@ -87,7 +87,7 @@ func runScript(r *request) error {
 		// NOPERM guarantees that the command had no effect, so discard the script's writes.
 		err = reply.(script.Error)
 	}
-	return cmp.Or(convertScriptError(err), r.answerScript(reply))
+	return cmp.Or(convertScriptError(err), r.appendScriptReply(reply))
 }
 
 func isPermissionError(reply any) bool {
@@ -147,37 +147,37 @@ func cutReply(b []byte) (reply any, rest []byte) {
 	}
 }
 
-// answerScript appends a script's result to the reply. An error result is treated like any other reply, because the
+// appendScriptReply appends a script's result to the reply. An error result is treated like any other reply, because the
 // script's writes are kept.
-func (r *request) answerScript(reply any) error {
+func (r *request) appendScriptReply(reply any) error {
 	switch v := reply.(type) {
 	case script.Status:
 		r.reply = redcon.AppendString(r.reply, string(v))
 	case script.Error:
 		r.reply = redcon.AppendError(r.reply, string(v))
 	case script.Double:
-		r.answerNumber(',', string(v))
+		r.appendNumberReply(',', string(v))
 	case script.BigNumber:
-		r.answerNumber('(', string(v))
+		r.appendNumberReply('(', string(v))
 	case script.Verbatim:
 		if !r.resp3 {
 			return r.answer(string(v[len("txt:"):]))
 		}
 		r.reply = fmt.Appendf(r.reply, "=%d\r\n%s\r\n", len(v), v)
 	case script.Map:
-		r.answerScriptCollection('%', len(v)/2, v)
+		r.appendScriptCollection('%', len(v)/2, v)
 	case script.Set:
-		r.answerScriptCollection('~', len(v), v)
+		r.appendScriptCollection('~', len(v), v)
 	case []any:
-		r.answerScriptCollection('*', len(v), v)
+		r.appendScriptCollection('*', len(v), v)
 	default:
 		r.answer(v)
 	}
 	return nil
 }
 
-// answerNumber appends a RESP3 double or big number, or a string in RESP2.
-func (r *request) answerNumber(typeByte byte, text string) {
+// appendNumberReply appends a RESP3 double or big number, or a string in RESP2.
+func (r *request) appendNumberReply(typeByte byte, text string) {
 	if r.resp3 {
 		r.reply = fmt.Appendf(r.reply, "%c%s\r\n", typeByte, text)
 	} else {
@@ -185,15 +185,15 @@ func (r *request) answerNumber(typeByte byte, text string) {
 	}
 }
 
-// answerScriptCollection appends a RESP3 collection with n entries, or an array in RESP2.
-func (r *request) answerScriptCollection(typeByte byte, n int, all []any) {
+// appendScriptCollection appends a RESP3 collection with n entries, or an array in RESP2.
+func (r *request) appendScriptCollection(typeByte byte, n int, all []any) {
 	if !r.resp3 {
 		typeByte = '*'
 		n = len(all)
 	}
 	r.reply = fmt.Appendf(r.reply, "%c%d\r\n", typeByte, n)
 	for _, e := range all {
-		r.answerScript(e)
+		r.appendScriptReply(e)
 	}
 }
 

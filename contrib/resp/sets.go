@@ -52,13 +52,13 @@ func (r *request) repairMinorityWrites() error {
 type setChange struct {
 	requests []*request
 	add      bool
-	// counts holds the reply to each request, as computed by the last call to plan.
+	// counts holds the reply to each request, as computed by the last call to buildMutation.
 	counts []int
 }
 
-// plan counts the elements that each request changes in set. It returns the combined mutation and whether it needs
+// buildMutation counts the elements that each request changes in set. It returns the combined mutation and whether it needs
 // to be written. Existing elements are added again, so that they survive a concurrent removal.
-func (c *setChange) plan(set value) (m crdt.Mutation, needed bool) {
+func (c *setChange) buildMutation(set value) (m crdt.Mutation, needed bool) {
 	var named []string
 	seen := map[string]bool{}
 	c.counts = make([]int, len(c.requests))
@@ -85,7 +85,7 @@ func (c *setChange) edit(pending *pendingValue) error {
 	if _, err := asSet(pending.value); err != nil {
 		return errWrongType
 	}
-	m, needed := c.plan(pending.value)
+	m, needed := c.buildMutation(pending.value)
 	if !needed {
 		return nil
 	}
@@ -105,7 +105,7 @@ func (c *setChange) readAndMutate() error {
 	if err = cmp.Or(err, typeErr); err != nil {
 		return err
 	}
-	m, needed := c.plan(before)
+	m, needed := c.buildMutation(before)
 	if !needed {
 		return nil
 	}

@@ -15,10 +15,10 @@ func get(r *request) error {
 	if err != nil {
 		return err
 	}
-	return r.answerText(v)
+	return r.appendStringReply(v)
 }
 
-func (r *request) answerText(v value) error {
+func (r *request) appendStringReply(v value) error {
 	text, err := v.text()
 	if err == nil {
 		err = r.reserveReply(len(text))
@@ -44,7 +44,7 @@ func getBatch(rs []*request) bool {
 		index := keyIndexes[i]
 		r.err = failures[index]
 		if r.err == nil {
-			r.err = r.answerText(valueOf(items[index]))
+			r.err = r.appendStringReply(valueOf(items[index]))
 		}
 		fits = r.err != errNoReplyMemory
 	}

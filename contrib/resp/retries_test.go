@@ -65,7 +65,7 @@ func TestTryAgainIsOnlyForWhatMayBeRepeated(t *testing.T) {
 func TestNoKeyMakesAnErrorLookPassing(t *testing.T) {
 	const text = "-READONLY You can't write against a read only replica"
 	r := request{cmd: commandsByName["incr"], err: withUnknownOutcome(errorf("key %q", text))}
-	require.False(t, redis.IsReadOnlyError(r.errorReply()))
+	require.False(t, redis.IsReadOnlyError(r.clientErrorReply()))
 }
 
 func TestRepliesComeBeforeClientsGiveUp(t *testing.T) {
