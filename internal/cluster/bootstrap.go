@@ -114,7 +114,7 @@ const (
 	redialWait         = 3 * time.Second
 )
 
-// startGrowthCheck sets the deadline until which mayHaveGrown treats the stored epoch e as possibly out of date.
+// startGrowthCheck sets the deadline until which clusterMayHaveGrown treats the stored epoch e as possibly out of date.
 func (m *membership) startGrowthCheck(e *topology.Epoch) {
 	switch {
 	case e.Voters() > 1 || m.cluster.mux == nil:
@@ -147,9 +147,9 @@ func (c *Cluster) AwaitFounding() error {
 	return nil
 }
 
-// mayHaveGrown reports whether this node must still wait before acting as the only voter. Its directory may be a
+// clusterMayHaveGrown reports whether this node must still wait before acting as the only voter. Its directory may be a
 // backup from before other nodes joined (rule: current-epoch).
-func (m *membership) mayHaveGrown(v *View) (may bool) {
+func (m *membership) clusterMayHaveGrown(v *View) (may bool) {
 	if v.Voters() > 1 || !run.Now().Before(m.growthCheckUntil) {
 		return false
 	}

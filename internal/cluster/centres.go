@@ -29,7 +29,7 @@ func (r Request) Trusts() bool {
 	return (r.cluster.Confined() && r.Near()) || r.cluster.Trusted()
 }
 
-// Near reports whether the sender is a member in this node's data centre.
+// FromSameCentre reports whether the sender is a member in this node's data centre.
 func (r Request) Near() bool {
 	v := r.cluster.View()
 	i := v.Ring.Index(r.sender)

@@ -29,7 +29,7 @@ const (
 	formWithHorizons = 2
 )
 
-// A memberRun identifies one run of a member's process, and records the highest timestamp (store.Clock.Reached)
+// A memberRun identifies one run of a member's process, and records the highest timestamp (store.Clock.DurableStamp)
 // that the run has reported.
 type memberRun struct{ actor, reached uint64 }
 

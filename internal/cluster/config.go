@@ -21,7 +21,7 @@ func (c *Config) Validate() error {
 	return cmp.Or(c.validateAddresses(), c.validateProtection(), c.validateAdvertised(), c.validateExpect(), c.validateClients())
 }
 
-// Advertised resolves the Advertise option, which may be "auto", to an address.
+// AdvertisedAddr resolves the Advertise option, which may be "auto", to an address.
 func Advertised(advertise, listen string) (string, error) {
 	switch {
 	case advertise != "auto":

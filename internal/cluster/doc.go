@@ -22,7 +22,7 @@
 //   - One goroutine, the membership loop, owns the gossip and topology state machines. It makes their state durable
 //     before it sends their messages, and publishes an immutable View.
 //   - Handlers run on a connection's reader goroutine and must not block (rule: never-block). Work that may block
-//     goes through Request.Later.
+//     goes through Request.ServeOnWorker.
 //
 // The package depends on store and does not interpret requests. Higher packages register their operations with
 // Handle before Listen is called.

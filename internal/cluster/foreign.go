@@ -274,7 +274,7 @@ func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
 		m.openInquiry(now, id.Addr)
 		m.tickInquiries(now)
 	case v != nil && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0:
-		// An unknown member of this cluster suggests that the local epoch is out of date (see mayHaveGrown).
+		// An unknown member of this cluster suggests that the local epoch is out of date (see clusterMayHaveGrown).
 		m.notePeerEpoch(id.Addr, v.Number+1)
 	}
 	m.disconnectOtherClusters()
@@ -557,7 +557,8 @@ func (c *Cluster) Faults() (faults []error) {
 				"set {Options.Seeds|--seeds} to addresses of present members", strings.Join(c.members.seeds.fixed, ", ")))
 		}
 		if err := c.members.rejected.recentError(); err != nil {
-			faults = append(faults, wording.Errorf("%w; give all nodes the same {ClusterKey and authorities in TLS|--cluster-key and --tls-ca}, or stop that one", err))
+			faults = append(faults, wording.Errorf("%w; give all nodes the same "+
+				"{ClusterKey and authorities in TLS|--cluster-key and --tls-ca}, or stop that one", err))
 		}
 	}
 	found := c.members.reported.conflicts.Load()

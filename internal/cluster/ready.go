@@ -26,11 +26,12 @@ import (
 func (c *Cluster) Ready() bool { return c.ready.Load() }
 
 // Trusted reports whether this node has checked with a majority that its data directory is not stale, using their
-// horizons and the timestamps that they remember from it. Until then, quorum reads do not use this node (rule:
-// older-copy).
+// horizons and the timestamps that they remember from it. Until then, quorum reads do not use this node
+// (rule: older-copy).
 func (c *Cluster) Trusted() bool { return c.trusted.Load() }
 
-// Stranded reports whether this member has failed to reach a majority since it started, for longer than the failure
+// IsStrandedWithoutMajority reports whether this member has failed to reach a majority since it started,
+// for longer than the failure
 // detection timeout. It then serves reads at level One, which may be stale anyway, so that the surviving data can
 // be exported (rule: stranded).
 func (c *Cluster) Stranded() bool {
@@ -123,7 +124,7 @@ func (m *membership) checkReady() {
 	m.cluster.clocks.compareHorizons()
 	v := m.cluster.View()
 	fullyReady := m.cluster.Ready() && !m.cluster.Confined()
-	if fullyReady || v == nil || v.Self < 0 || m.cluster.isLoadingRestore() || m.mayHaveGrown(v) {
+	if fullyReady || v == nil || v.Self < 0 || m.cluster.isLoadingRestore() || m.clusterMayHaveGrown(v) {
 		return
 	}
 	majority := replica.Majority(v.Voters())

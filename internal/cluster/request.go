@@ -18,7 +18,7 @@ import (
 // that it stays on the stack.
 type Request struct {
 	transport.Responder
-	// Body is valid until the handler returns, unless the handler was called by Later.
+	// Body is valid until the handler returns, unless the handler was called by ServeOnWorker.
 	Body     []byte
 	Arrived  time.Time // measured with run.Now
 	Deadline time.Time
@@ -115,11 +115,11 @@ func (r Request) Answer(s replica.Status) {
 	r.Reply(p.AppendHead(head[:0]), nil)
 }
 
-// Later calls serve on a worker, with a request that has its own copy of the body. If all
+// ServeOnWorker calls serve on a worker, with a request that has its own copy of the body. If all
 // workers are busy it answers Overloaded.
 func (r Request) Later(serve func(Request)) { r.runOnWorker(serve, r.cluster.life.Workers.Run) }
 
-// ReadLater is like Later, for an application read that may have to queue for the disk.
+// ReadLater is like ServeOnWorker, for an application read that may have to queue for the disk.
 func (r Request) ReadLater(serve func(Request)) { r.runOnWorker(serve, r.cluster.store.GoForPeer) }
 
 func (r Request) runOnWorker(serve func(Request), start func(func()) bool) {

@@ -7,8 +7,8 @@ import (
 
 // This file detects a stale data directory, such as a restored disk snapshot. Every owner advances a partition's
 // closed timestamp before any owner advances the horizon to it. A node that sees a horizon above its own closed
-// timestamp therefore runs on a stale directory, and may hold values that the others have deleted and purged (rule:
-// older-copy). After each start, a node requests every voter's horizons once, together with its time. It does not
+// timestamp therefore runs on a stale directory, and may hold values that the others have deleted and purged
+// (rule: older-copy). After each start, a node requests every voter's horizons once, together with its time. It does not
 // become Trusted until it has compared them.
 
 // A backup may be so recent that no horizon has passed it. However, a backup is marked as such, and the node treats

@@ -13,7 +13,7 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// A Hold is a retention pin. It keeps compactions from purging tombstones that the archive may not have yet, even
+// A RetentionPin keeps compactions from purging tombstones that the archive may not have yet, even
 // across restarts (rule: archive-hold). It is stored in a separate file, which backups omit and which can be
 // dropped if the volume is full.
 type Hold struct {
@@ -22,8 +22,8 @@ type Hold struct {
 	point  atomic.Pointer[HoldPoint]
 }
 
-// A HoldPoint records how far this node's writes had been archived at some time. It must not be modified after it
-// is passed to Hold.MoveTo.
+// A PinPoint records how far this node's writes had been archived at some time. It must not be modified after it
+// is passed to RetentionPin.MoveTo.
 type HoldPoint struct {
 	HoldTail
 	// Horizons holds each partition's horizon when the point was taken. All later writes have higher timestamps.
@@ -32,7 +32,7 @@ type HoldPoint struct {
 	losses uint64
 }
 
-// A HoldTail identifies the last log segment (tail) that had been archived at a HoldPoint. See package archive.
+// A HoldTail identifies the last log segment (tail) that had been archived at a PinPoint. See package archive.
 type HoldTail struct {
 	Stream, Epoch  uint64
 	Began, Through int64
@@ -73,7 +73,7 @@ func (h *Hold) Resume() (left HoldTail) {
 // Point returns the currently pinned point, or nil.
 func (h *Hold) Point() *HoldPoint { return h.point.Load() }
 
-// CurrentPoint returns a HoldPoint with the current horizons. The caller fills in the tail once it has been
+// CurrentPoint returns a PinPoint with the current horizons. The caller fills in the tail once it has been
 // uploaded. CurrentPoint returns nil while the node is missing data, because recovery cannot bring back tombstones
 // that other owners have purged.
 func (h *Hold) Now() *HoldPoint {

@@ -30,8 +30,8 @@ const metadataFileName = series.NoteName
 // keyCopied is the system key that keeps Self.FromCopy set across restarts.
 const keyCopied = "node/copied"
 
-// A Note is the metadata file of a checkpoint. Most fields are for human readers, because the engine's files
-// contain the same information. The Note is written first, so a Note without a finished engine directory indicates
+// BackupMetadata is the metadata file of a checkpoint. Most fields are for human readers, because the engine's files
+// contain the same information. It is written first, so metadata without a finished engine directory indicates
 // an interrupted backup or copy.
 type Note struct {
 	Node      string    `json:"node"`
@@ -171,7 +171,7 @@ func loadMetadata(fsys vfs.FS, dir string) (n Note, err error) {
 	return n, err
 }
 
-// readCheckpointMetadata returns the metadata of a checkpoint of the node uid. It returns the zero Note for
+// readCheckpointMetadata returns the metadata of a checkpoint of the node uid. It returns the zero BackupMetadata for
 // checkpoints from versions up to 0.2.0, which have none, and for a checkpoint that has been opened as a node. The
 // file is synced before the engine's files are written, so an unparsable file indicates later corruption.
 func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (Note, error) {

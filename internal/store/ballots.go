@@ -21,8 +21,8 @@ import (
 )
 
 // Ballots holds the promises that this node has made to Paxos proposers. They are kept only in memory. After a
-// restart they are replaced by a range promise, a single ballot that counts as promised for all keys (rule:
-// blanket-promise).
+// restart they are replaced by a range promise, a single ballot that counts as promised for all keys
+// (rule: blanket-promise).
 //
 // Close stores that ballot, the highest open promise, in keyBallots. While the node runs, the key holds
 // ballotsInUse, so after a crash the clock's durable upper bound is used instead.
@@ -196,8 +196,8 @@ func (b *Ballots) vote(rec *lsm.Record) vclock.Dot {
 }
 
 // supersedingDot is used when a read repair with dot d finds the local record newer above it. It returns newer if
-// this node's answer could make the original writer retry with a new timestamp, and zero otherwise (rule:
-// read-once).
+// this node's answer could make the original writer retry with a new timestamp, and zero otherwise
+// (rule: read-once).
 func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
 	finality := paxos.FinalityOf(d)
 	mayBeStampedAgain := !d.Strong() && finality != paxos.Low

@@ -83,7 +83,7 @@ func (s *Store) checkStored(w *Write, rec *lsm.Record, n acceptedRecord, answer 
 		return
 	}
 	here := wasNewest{s, keyDot{rec.Token, rec.Max}}
-	if n.traced && rec.Kind != lsm.Causal && !s.Damage.Any() {
+	if n.tracksHistory && rec.Kind != lsm.Causal && !s.Damage.Any() {
 		s.checkNewer(shadow, rec)
 	}
 	if w.Source == replica.Fresh && answer.Strong() {

@@ -18,8 +18,8 @@ import (
 
 // Damage tracks the data that this node may have lost: a corrupt table or WAL segment that was quarantined, writes
 // that were never synced, or the writes missing from a stale directory. The engine persists the affected ranges and
-// rejects reads of them. The node is an incomplete owner of the partitions that they overlap (rule:
-// incomplete-owner):
+// rejects reads of them. The node is an incomplete owner of the partitions that they overlap
+// (rule: incomplete-owner):
 //
 //	   NoteCorruption, MarkStaleDirectory          Assess
 //	complete ───────────────────────> incomplete ─────────> horizons reset, new causal actor

@@ -10,12 +10,12 @@
 //	Damage            data that may be missing locally                 damage.go, staledir.go
 //	Moves             gaining and dropping partitions                  moves.go
 //	                  cross-node checks of horizons and moves          horizons_checks.go, moves_checks.go
-//	Entry             hints stored for other owners                    outbox.go
+//	OutboxEntry       hints stored for other owners                    outbox.go
 //	Self, Keys        the node's identity and metadata                 identity.go, keys.go
 //	Claim             setting a directory aside to rejoin              rejoin.go
 //	Checkpoint        backups and their metadata                       backup.go, backup_series.go
-//	Idle, Loading     engines that a restore reads and fills           restore.go
-//	Tap, Hold         the archive's write feed and retention pin       archive.go
+//	OfflineStore      engines that a restore reads and fills           restore.go
+//	RetentionPin      the archive's write feed and retention pin       archive.go
 //	(checks)          test-only checks of replies against stored data  checks.go
 //	Clock             timestamps that never go backwards               package clock
 //	Throttle          pacing of background work                        package throttle
@@ -28,7 +28,7 @@
 //     this node may have forgotten.
 //
 // Rules:
-//   - No other package writes to the engine, and every user record enters it through Take. The exceptions are Idle,
+//   - No other package writes to the engine, and every user record enters it through Take. The exceptions are OfflineStore,
 //     Loading and Moves.Ingest, which write tables directly for partitions that have no horizon.
 //   - Take validates a record and submits it to the write-ahead log (WAL) inside a write barrier. Code that changes
 //     an epoch, a closed timestamp or a horizon drains the barrier and then syncs. Every write accepted under the

@@ -10,8 +10,8 @@ import (
 )
 
 // A JoinFence blocks reads and writes while an empty cluster agrees on an epoch that adds a member without moving
-// data. A member that has promised to accept the epoch cannot know whether others are already writing in it (rule:
-// empty-join). Only one goroutine may raise and lower the fence.
+// data. A member that has promised to accept the epoch cannot know whether others are already writing in it
+// (rule: empty-join). Only one goroutine may raise and lower the fence.
 //
 // Invariant: either Raise sees hasData, or every later admitWrite sees the fence raised. Each sets its own flag
 // before it reads the other's.

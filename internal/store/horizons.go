@@ -37,11 +37,11 @@ type Horizons struct {
 // is invalid.
 type Moment struct{ Epoch, losses uint64 }
 
-// Generation returns the given epoch and this node's current count of data losses. Pass it to Unchanged before
+// Generation returns the given epoch and this node's current count of data losses. Pass it to CheckGeneration before
 // committing work that begins now.
 func (s *Store) Moment(epoch uint64) Moment { return Moment{epoch, s.Damage.losses.Load()} }
 
-// Unchanged fails if data was lost, or the epoch has changed, since m.
+// CheckGeneration fails if data was lost, or the epoch has changed, since m.
 func (s *Store) Unchanged(m Moment) error {
 	switch {
 	case m.losses != s.Damage.losses.Load():
@@ -121,7 +121,7 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Moment, actor
 		return err
 	}
 	if invariants.Enabled {
-		h.checkProven(partitions, stamp)
+		h.checkOwnersAgree(partitions, stamp)
 	}
 	h.noteRoundCompleted(partitions, stamp)
 	t.recorded.raise(partitions, stamp)

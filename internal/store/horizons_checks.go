@@ -59,7 +59,7 @@ func (w *Write) checkLogged(err error) {
 	})
 }
 
-// checkProven asserts that advancing the horizon to stamp passes no write that one owner has and another lacks. It
+// checkOwnersAgree asserts that advancing the horizon to stamp passes no write that one owner has and another lacks. It
 // guards against this sequence:
 //
 //  1. Owners A and B take a delete, which C misses.
@@ -68,7 +68,7 @@ func (w *Write) checkLogged(err error) {
 //
 // The test scenario awhileAway in package repair reproduces it. During a move a new owner is in C's position, so no
 // horizon round may run then.
-func (h *Horizons) checkProven(partitions ring.Set, stamp uint64) {
+func (h *Horizons) checkOwnersAgree(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	invariants.Check(!partitions.Overlaps(place.InMove), "joint-quorum", "a round raises the horizon of partitions that move")
 	h.store.withLedger(place, func(l *writeLedger, _ *nodeLedger) {

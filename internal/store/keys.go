@@ -61,7 +61,7 @@ type Keys struct {
 	}
 	// deferred holds the settings that could not be written at startup because the volume was full, or nil. The
 	// next Set writes them. That happens before any local write, because the clock must save its upper bound before
-	// it issues a timestamp. For remote writes, see Store.Accepts.
+	// it issues a timestamp. For remote writes, see Store.WriteAdmission.
 	deferred atomic.Pointer[[]Setting]
 	// flushing is held by the Set call that writes the deferred settings, so that a concurrent Set does not write
 	// them again over newer values.

@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An Entry is a record in the outbox, the key range in which this node stores hints for other nodes. Only package
+// An OutboxEntry is a record in the outbox, the key range in which this node stores hints for other nodes. Only package
 // hints uses it.
 type Entry struct {
 	Key, Value []byte

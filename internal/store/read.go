@@ -20,7 +20,7 @@ import (
 // while the disk hangs.
 const MaxReaders = 4096
 
-// A Copy is this node's replica of one key.
+// A LocalRecord is this node's replica of one key.
 type Copy struct {
 	replica.Record
 	// Horizon is the horizon of the key's partition before the read. If there is no record, every write up to the
@@ -133,7 +133,7 @@ func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(Copy)) err
 	return s.visit(key, use)
 }
 
-// ReadForCall is like VisitForCall but returns a Copy whose value the caller owns.
+// ReadForCall is like VisitForCall but returns a LocalRecord whose value the caller owns.
 func (s *Store) ReadForCall(key []byte, deadline time.Time) (c Copy, err error) {
 	err = s.VisitForCall(key, deadline, c.cloneFrom)
 	return c, err

@@ -54,7 +54,7 @@ func CompareKeys(a, b []byte) int {
 	return cmp.Or(cmp.Compare(lsm.Token(a), lsm.Token(b)), bytes.Compare(a, b))
 }
 
-// EngineRecord converts r to an lsm.Record, for callers that fill an Idle store.
+// EngineRecord converts r to an lsm.Record, for callers that fill an OfflineStore.
 func EngineRecord(r *replica.KeyRecord) (lsm.Record, error) { return engineRecord(r) }
 
 // SetExpiredBefore lets the engine discard the contents of values that expired before the given Unix time in

@@ -15,8 +15,8 @@ import (
 )
 
 // This file sets a node's data aside so that it can rejoin its cluster empty. Only the identity file stays in
-// place. It gives the empty node its name and cluster, just as if the engine's data had been lost (rule:
-// set-aside).
+// place. It gives the empty node its name and cluster, just as if the engine's data had been lost
+// (rule: set-aside).
 
 const (
 	// formerDir is the subdirectory that holds the data most recently set aside.
@@ -56,7 +56,7 @@ func (s *Store) Claim() (c Claim, ok bool) {
 	return Claim{id.ID, id.Chain[0]}, true
 }
 
-// Unwritten reports whether the directory holds no user data.
+// HasNoUserData reports whether the directory holds no user data.
 func (s *Store) Unwritten() bool { return !s.JoinFence.hasData.Load() }
 
 // isRemovedIn reports whether the node uid is missing from e or has been expelled.

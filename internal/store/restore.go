@@ -27,11 +27,11 @@ const (
 	idleMemoryBytes = 16 << 20
 )
 
-// An Idle is an offline store, which serves no requests and purges nothing. Package restore uses it for both its
+// An OfflineStore serves no requests and purges nothing. Package restore uses it for both its
 // sources and its target.
 type Idle struct{ Store *Store }
 
-// OpenIdle opens the engine in dir.
+// OpenOffline opens the engine in dir.
 func OpenIdle(life *run.Life, cfg Config, dir string) (_ *Idle, err error) {
 	s := &Store{life: life, cfg: cfg, Self: Self{ID: cfg.NodeID}}
 	o := &lsm.Options{FS: cfg.FS, MemoryBytes: idleMemoryBytes, Slices: IdleSlices, ColdDir: cfg.ColdDir, ColdAfter: cfg.ColdAfter,

@@ -69,7 +69,7 @@ func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
 	return former.horizons
 }
 
-// Proven is like Dots, but a stale directory that has not recovered yet returns its former horizons. They expose a
+// ProvenDots is like Dots, but a stale directory that has not recovered yet returns its former horizons. They expose a
 // peer with an even older directory, which this node would otherwise consider complete and recover from.
 func (h *Horizons) Proven() []vclock.Dot {
 	var horizons []vclock.Dot

@@ -73,16 +73,16 @@ type Write struct {
 // An acceptedRecord holds what finish needs to know about a record, because the caller's memory may be invalid by
 // the time the WAL write completes.
 type acceptedRecord struct {
-	index   int        // index in Write.Records
-	traced  bool       // the result of Store.tracksHistoryOf
-	parent  vclock.Dot // the plain write on which a strong write was built
-	carried vclock.Dot // the ballot whose value a causal write carries as a sibling
+	index         int        // index in Write.Records
+	tracksHistory bool       // the result of Store.tracksHistoryOf
+	parent        vclock.Dot // the plain write on which a strong write was built
+	carried       vclock.Dot // the ballot whose value a causal write carries as a sibling
 }
 
 // accept adds rec, the engine form of w.Records[i], to the batch.
-func (w *Write) accept(i int, rec lsm.Record, traced bool) {
-	n := acceptedRecord{index: i, traced: traced}
-	if traced && rec.Max.Strong() {
+func (w *Write) accept(i int, rec lsm.Record, tracksHistory bool) {
+	n := acceptedRecord{index: i, tracksHistory: tracksHistory}
+	if tracksHistory && rec.Max.Strong() {
 		n.parent = paxos.BaseOf(&w.Records[i].Record)
 	}
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
@@ -90,12 +90,12 @@ func (w *Write) accept(i int, rec lsm.Record, traced bool) {
 	}
 	// An owner that rejects a write as superseded guarantees that it was never the newest version here. The engine
 	// must therefore find the actual newer record. A table's upper bound on dots is not proof enough.
-	rec.Exact = traced && defences.ExactNewer
+	rec.Exact = tracksHistory && defences.ExactNewer
 	w.batch = append(w.batch, rec)
 	w.accepted = append(w.accepted, n)
 }
 
-// A Verdict is the result of Store.Take.
+// A WriteResult is the result of Store.Take.
 type Verdict uint8
 
 const (
@@ -197,7 +197,7 @@ func (s *Store) TakeAndWait(w *Write) error {
 	return err
 }
 
-// Accepts returns OK if this node currently accepts writes, NotReady while the join fence is raised, or NoSpace.
+// WriteAdmission returns OK if this node currently accepts writes, NotReady while the join fence is raised, or NoSpace.
 // After OK, the node is considered to have data.
 func (s *Store) Accepts() replica.Status {
 	s.Clock.Use()
@@ -455,7 +455,7 @@ func (w *Write) finish(err error) {
 		if client && w.Source == replica.WrittenBack {
 			*a = w.store.readRepairAnswer(rec.Token, rec.Max, rec.Newer)
 		}
-		if w.Source != replica.Fresh && n.traced && isNewest {
+		if w.Source != replica.Fresh && n.tracksHistory && isNewest {
 			w.store.Ballots.NoteCopy(rec.Token, rec.Max)
 		}
 		if !n.carried.IsZero() && !w.store.callIsOver(n.carried) {

@@ -42,8 +42,8 @@ type Ceiling struct {
 const minCeilingRaise = 10 * time.Millisecond
 
 // A Clock issues this node's timestamps. It never exceeds a durable upper bound, the ceiling, and resumes from that
-// bound after a restart. Timestamps therefore never go backwards, whatever happens to the wall clock (rule:
-// clock-ceiling).
+// bound after a restart. Timestamps therefore never go backwards, whatever happens to the wall clock
+// (rule: clock-ceiling).
 type Clock struct {
 	life     *run.Life
 	save     func(Ceiling) error
@@ -120,7 +120,7 @@ func (c *Clock) Inherit(ceiling uint64) {
 	c.stamps.Adopt(ceiling)
 }
 
-// Resumed returns the timestamp from which the clock continued at startup.
+// ResumedFrom returns the timestamp from which the clock continued at startup.
 func (c *Clock) Resumed() uint64 { return c.resumed }
 
 // Adopt is like Observe but accepts the timestamp however far ahead it is.
@@ -171,7 +171,7 @@ func (c *Clock) EndedBy() uint64 {
 	return c.oldCeiling
 }
 
-// Reached returns a timestamp that the saved Ceiling will never fall below. Other members remember it in order to
+// DurableStamp returns a timestamp that the saved Ceiling will never fall below. Other members remember it in order to
 // detect a stale copy of this node's directory (see RolledBack).
 func (c *Clock) Reached() uint64 { return c.reached.Load() }
 
@@ -184,7 +184,7 @@ func (c *Clock) UsedUntil() uint64 {
 	return stampAfter(c.lastAtSave.Load(), ceilingAhead)
 }
 
-// RolledBack reports whether the data directory is stale, given a value that Reached returned in an earlier run.
+// RolledBack reports whether the data directory is stale, given a value that DurableStamp returned in an earlier run.
 func (c *Clock) RolledBack(reached uint64) bool { return reached > c.oldCeiling }
 
 // StartupDelay returns how long the node must still wait after a crash for the time to pass its earlier timestamps.
@@ -395,7 +395,7 @@ func (c *Clock) Close() error {
 
 // saveCeilingLocked makes ceiling durable and then allows timestamps up to it. c.saving must be held.
 func (c *Clock) saveCeilingLocked(ceiling Ceiling) error {
-	// Reached must not advance to the ceiling itself, because Close may lower the ceiling again.
+	// DurableStamp must not advance to the ceiling itself, because Close may lower the ceiling again.
 	reached := min(c.Last(), ceiling.Stamp)
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)
