@@ -16,20 +16,20 @@ import (
 	"example.com/kvstore/internal/test/effort"
 )
 
-// A nameServer answers the questions of this process while tests need it, on loopback.
+// A nameServer is a fake DNS server on loopback that answers this process's queries during tests.
 type nameServer struct {
 	conn net.PacketConn
-	done chan struct{} // closed when it has stopped
+	done chan struct{} // closed when the server has stopped
 	mu   sync.Mutex
-	host map[string][]string // IPv4 addresses by name; none: there is no such name
+	host map[string][]string // IPv4 addresses by name; a name without any does not exist
 	srv  map[string]service
-	mute map[string]bool // names about which it is silent
-	seen map[string]int  // questions
+	mute map[string]bool // names whose queries are dropped
+	seen map[string]int  // number of queries by name
 }
 
-// A service is what an SRV record says.
+// A service holds the target and port of an SRV record.
 type service struct {
-	target string // ended by a dot
+	target string // ends with a dot
 	port   uint16
 }
 
@@ -39,11 +39,10 @@ var nameUsers struct {
 	n int
 }
 
-// names is the name server that answers now, if there is one.
+// names is the running name server, or nil.
 var names atomic.Pointer[nameServer]
 
-// Questions may outlive the test that they are of, so the resolver of this process is changed
-// once, before anything runs.
+// A DNS query may outlive its test, so the process's resolver is replaced only once, before any test runs.
 func init() {
 	dialer := net.Dialer{Resolver: net.DefaultResolver}
 	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -55,8 +54,7 @@ func init() {
 	}}
 }
 
-// serveNames gives the name server. Tests that run at the same time share it, so each has
-// names of its own.
+// serveNames returns the name server. Parallel tests share it, so each must use distinct names.
 func serveNames(t *testing.T) *nameServer {
 	effort.NotUnderWine(t, "Wine lacks a call with which Go opens a socket for UDP")
 	nameUsers.Lock()
@@ -82,28 +80,28 @@ func serveNames(t *testing.T) *nameServer {
 	return s
 }
 
-// setService gives a name an SRV record.
+// setService sets the SRV record of a name.
 func (s *nameServer) setService(name string, to service) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.srv[name] = to
 }
 
-// ignore leaves questions about a name without an answer.
+// ignore makes the server drop queries for a name.
 func (s *nameServer) ignore(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mute[name] = true
 }
 
-// set gives a name addresses.
+// set sets the addresses of a name.
 func (s *nameServer) set(name string, addrs ...string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.host[name] = addrs
 }
 
-// asked is how many questions about a name came.
+// asked returns the number of queries received for a name.
 func (s *nameServer) asked(name string) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -124,7 +122,7 @@ func (s *nameServer) serve() {
 	}
 }
 
-// answer builds the answer to a question (RFC 1035, section 4): nil is silence.
+// answer builds the response to a query (RFC 1035, section 4). It returns nil to drop the query.
 func (s *nameServer) answer(q []byte) []byte {
 	const a, srv = 1, 33
 	end, labels := 12, []string(nil)
