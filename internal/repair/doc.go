@@ -6,7 +6,7 @@
 //	catch-up   exchanges of the records above the horizon              catchup.go
 //	deletes    a node with a full disk fetches the deletes it missed   fulldisk.go
 //	verify     the daily exchange of all records                       exchange.go
-//	round      all owners prove a horizon, so tombstones can be purged round*.go
+//	round      all owners prove a horizon, to allow purging deletes    round*.go
 //	recovery   an owner that lost data gets it back                    recovery.go, recovery_fetch.go
 //	batch      an owner stores the records that any of these sends     batch.go
 //

@@ -276,7 +276,8 @@ func (h *Hints) runInLoop(deadline time.Time, f func() (uint64, error)) (uint64,
 	return r.n, cmp.Or(err, r.err)
 }
 
-// loop stores and delivers hints until the node stops. It processes the inbox once more before it returns.
+// loop stores and delivers hints until the node stops. If the node stops while loop is waiting, the queued hints are
+// still stored.
 func (h *Hints) loop() {
 	for h.processInbox(); !h.life.Stopped(); h.processInbox() {
 		h.awaitWork()
