@@ -43,7 +43,8 @@ func (l load) arrive(draw func() int) *arrivals {
 
 // call is one caller.
 func (a *arrivals) call(l load, draw func() int) (waits []wait) {
-	buf, key := make([]byte, l.valueBytes), 0
+	buf := make([]byte, l.valueBytes)
+	key := 0
 	put := func(ctx context.Context) error { return l.store.put(ctx, l.key(key), l.value(buf, key), quorum) }
 	if l.Mix.Call == callUpdate {
 		put = func(ctx context.Context) error { return l.update(ctx, buf, key) }

@@ -41,7 +41,9 @@ func runProgram(ctx context.Context, command, dir string) (outcome, error) {
 	defer watch.Close()
 	defer alive.Close()
 	cmd := exec.CommandContext(ctx, "sh", "-c", watched, "sh", command)
-	cmd.Env, cmd.ExtraFiles, cmd.WaitDelay = append(os.Environ(), "TMPDIR="+dir), []*os.File{watch}, 5*time.Second
+	cmd.Env = append(os.Environ(), "TMPDIR="+dir)
+	cmd.ExtraFiles = []*os.File{watch}
+	cmd.WaitDelay = 5 * time.Second
 	confine(cmd)
 	out, err := cmd.CombinedOutput()
 	var r outcome

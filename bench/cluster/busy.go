@@ -21,8 +21,11 @@ const (
 )
 
 func init() {
-	ours, released := []string{"kvstore"}, []string{releasedSystem}
-	reads, increments, adds := mix{Gets: 100}, mix{Call: callGetAndSwap}, mix{Call: callAdd}
+	ours := []string{"kvstore"}
+	released := []string{releasedSystem}
+	reads := mix{Gets: 100}
+	increments := mix{Call: callGetAndSwap}
+	adds := mix{Call: callAdd}
 	suites["busy"] = suite{
 		workloads: []workload{
 			// The key is filled at all owners: after an Update one lags, and the first readers would not be quiet.
@@ -56,7 +59,8 @@ func init() {
 
 // besideUpdates is steady while Updates arrive at a fixed rate, at one node after the other.
 func (c *cluster) besideUpdates(ctx context.Context, o options, w workload) (outcome, error) {
-	began, gap := time.Now(), time.Second/updateRate
+	began := time.Now()
+	gap := time.Second / updateRate
 	if _, err := c.all(func(i int) command {
 		return command{Do: "arrive", Mix: mix{Call: callUpdate}, Callers: updatersOfNode,
 			Rate: updateRate / float64(len(c.nodes)), From: began.Add(time.Duration(i) * gap)}

@@ -16,7 +16,8 @@ func init() {
 	calls := suite{warm: 75 * time.Millisecond, time: 300 * time.Millisecond, deadline: 10 * time.Second,
 		keys: plainKeys, sideBySide: true, measure: (*cluster).burst}
 	redis := calls
-	redis.warm, redis.time = 250*time.Millisecond, time.Second
+	redis.warm = 250 * time.Millisecond
+	redis.time = time.Second
 	for _, w := range callWorkloads {
 		calls.workloads = append(calls.workloads, workload{name: w.name})
 		for _, p := range []pair{{w.name, "kvstore", "dragonboat"}, {w.name, "kvstore", "etcd"}, {w.name, "client", "valkey-primary"}, {w.name, "client", "postgres"}} {
@@ -109,7 +110,8 @@ func (c *cluster) burst(_ context.Context, o options, w workload) (outcome, erro
 	}
 	var took time.Duration
 	for i := range answers {
-		answers[i].Before, answers[i].After = before[i].After, after[i].After
+		answers[i].Before = before[i].After
+		answers[i].After = after[i].After
 		took = max(took, answers[i].Took)
 	}
 	r := summarize(took, answers)
@@ -177,7 +179,8 @@ func (c *child) begin(ctx context.Context) error {
 
 // burst has each caller make one call after the other, and at least one, until the time is over.
 func (c crew) burst(d, deadline time.Duration) (sum tally, took time.Duration) {
-	tallies, start := make([]tally, len(c.calls)), time.Now()
+	tallies := make([]tally, len(c.calls))
+	start := time.Now()
 	_ = together(len(c.calls), func(i int) error {
 		for calls, began := 1, time.Since(start); ; calls++ {
 			err := within(context.Background(), deadline, c.calls[i])

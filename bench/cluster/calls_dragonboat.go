@@ -43,7 +43,8 @@ func (s *dragonboatState) apply(c dragonboatCommand, index uint64) (result uint6
 	rest := c[2:]
 	next := func() (word []byte) {
 		length, n := binary.Uvarint(rest)
-		word, rest = rest[n:][:length], rest[n:][length:]
+		word = rest[n:][:length]
+		rest = rest[n:][length:]
 		return word
 	}
 	switch key := string(next()); c[1] {

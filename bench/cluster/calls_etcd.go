@@ -26,7 +26,8 @@ func (s etcdStore) update(ctx context.Context, key string, _ bool) error {
 	var value []byte
 	var revision int64
 	if len(r.Kvs) > 0 {
-		value, revision = r.Kvs[0].Value, r.Kvs[0].ModRevision
+		value = r.Kvs[0].Value
+		revision = r.Kvs[0].ModRevision
 	}
 	for err = errRefused; err == errRefused; {
 		value, revision, err = s.putIf(ctx, key, incremented(value), revision)

@@ -162,7 +162,8 @@ func (s plainRedis) scan(ctx context.Context) (found int, _ error) {
 		if err == nil && len(keys) > 0 {
 			err = s.any().MGet(ctx, keys...).Err()
 		}
-		found, cursor = found+len(keys), next
+		found = found + len(keys)
+		cursor = next
 		if err != nil || cursor == 0 {
 			return found, err
 		}

@@ -24,7 +24,8 @@ func seriesOf(waits []wait, spans []span) *series {
 	if len(spans) != 3 || spans[1].name != phaseKill {
 		return nil
 	}
-	from, kill := spans[0].from, spans[1]
+	from := spans[0].from
+	kill := spans[1]
 	tallies := make([]tally, (spans[2].until-from)/seriesStep)
 	for _, w := range waits {
 		if i := int((w.Due - from) / seriesStep); w.Due >= from && i < len(tallies) {

@@ -16,7 +16,9 @@ func encodeEntry(keys []string, values [][]byte) []byte {
 
 // applyEntry stores the pairs of an entry. The values share its memory.
 func applyEntry(values map[string][]byte, entry []byte) {
-	count, keyBytes, pairs := int(entry[0]), entry[1], entry[2:]
+	count := int(entry[0])
+	keyBytes := entry[1]
+	pairs := entry[2:]
 	for pair := range slices.Chunk(pairs, len(pairs)/count) {
 		values[string(pair[:keyBytes])] = pair[keyBytes:]
 	}

@@ -30,7 +30,9 @@ func (d *ordeal) merge(o ordeal) {
 // failure kills or freezes the first node, which leads if any does, while callers elsewhere put.
 func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, error) {
 	victim, callers := c.nodes[0], c.survivors()
-	fault, before, n := time.Now().Add(lead+o.warm), o.warm*2/3, len(callers.nodes)
+	fault := time.Now().Add(lead + o.warm)
+	before := o.warm * 2 / 3
+	n := len(callers.nodes)
 	if err := callers.send(func(i int) command {
 		return command{Do: "endure", Profile: o.profileOf(callers.nodes[i], w.name), Mix: w.mix, Share: share{i, n}, Callers: portion(o.callers, i, n), From: fault.Add(-before), Fault: fault, Until: fault.Add(o.time)}
 	}); err != nil {
@@ -71,7 +73,8 @@ func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, 
 
 // endure runs callers and probes through a failure, and gives the keys that each caller wrote.
 func (l load) endure() (sum ordeal, acked [][]int, err error) {
-	ordeals, acked := make([]ordeal, l.Callers+probes), make([][]int, l.Callers)
+	ordeals := make([]ordeal, l.Callers+probes)
+	acked = make([][]int, l.Callers)
 	err = together(len(ordeals), func(i int) error {
 		l, keys := l, l.Share.split(i, len(ordeals))
 		if l.Mix.Call == callSwap {
@@ -108,7 +111,8 @@ func (l load) attempt(o *ordeal, i int, since time.Time) bool {
 func (l load) insert(o *ordeal, keys share) (acked []int) {
 	for i, now := keys.Part, time.Now(); now.Before(l.Until); i += keys.Parts {
 		ok := l.attempt(o, i, now)
-		if now = time.Now(); !ok {
+		now = time.Now()
+		if !ok {
 			continue
 		}
 		switch acked = append(acked, i); {
@@ -143,7 +147,7 @@ func (l load) verify(ctx context.Context, acked [][]int) (ordeal, error) {
 		for _, i := range acked[caller] {
 			if err := persist(ctx, l.deadline, func(ctx context.Context) error {
 				err := l.read(ctx, l.store, nil, i, quorum)
-				if errors.Is(err, errWrong) || err == errMissing && time.Since(began) > time.Second {
+				if errors.Is(err, errWrong) || (err == errMissing && time.Since(began) > time.Second) {
 					lost.Add(1)
 					return nil
 				}

@@ -20,7 +20,8 @@ func init() {
 // held compares the rate of a long load with that of its first lap. The nodes get all their commands
 // beforehand, so that they have no rest between laps.
 func (c *cluster) held(_ context.Context, o options, w workload) (outcome, error) {
-	from, lap := time.Now().Add(lead+o.warm), o.time/heldLaps
+	from := time.Now().Add(lead + o.warm)
+	lap := o.time / heldLaps
 	o.profiles = ""
 	for range heldLaps {
 		if err := c.send(c.spread(o, command{Do: "run", Mix: w.mix, From: from, Until: from.Add(lap)}, w.name)); err != nil {
@@ -35,15 +36,18 @@ func (c *cluster) held(_ context.Context, o options, w workload) (outcome, error
 		if err != nil {
 			return outcome{}, err
 		}
-		all, rates = append(all, answers...), append(rates, summarize(lap, answers).OpsPerSecond)
+		all = append(all, answers...)
+		rates = append(rates, summarize(lap, answers).OpsPerSecond)
 	}
-	r, first := summarize(o.time, all), rates[0]
+	r := summarize(o.time, all)
+	first := rates[0]
 	if first == 0 {
 		return r, r.nothingDone()
 	}
 	r.note("held / first lap", r.OpsPerSecond/first)
 	r.note("slowest lap / first", meter.SpreadOf(rates).Low/first)
 	r.note("p99 ms", r.P99/1e3)
-	r.OpsPerSecond, r.Peak = first, 0 // The table shows the rate before. The peak would be a sum over all laps.
+	r.OpsPerSecond = first
+	r.Peak = 0 // The table shows the rate before. The peak would be a sum over all laps.
 	return r, nil
 }

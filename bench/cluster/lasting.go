@@ -43,14 +43,15 @@ type ledger struct {
 // lasting overwrites stored keys at the workload's part of the peak rate. The cluster is at rest before and
 // after, so all that it spends in between is due to these puts.
 func (c *cluster) lasting(ctx context.Context, o options, w workload) (r outcome, err error) {
-	if !c.system.ours && !c.system.released || c.system.dial != nil {
+	if (!c.system.ours && !c.system.released) || c.system.dial != nil {
 		return r, errors.New("this suite is for kvstore with callers in its nodes")
 	}
 	if err := c.fill(w); err != nil {
 		return r, err
 	}
 	lap, rate := o, 0.0
-	lap.time, lap.profiles = o.time/laps, ""
+	lap.time = o.time / laps
+	lap.profiles = ""
 	if w.load > 0 {
 		peak, err := c.steady(ctx, lap, w)
 		if err != nil {
@@ -74,9 +75,11 @@ func (c *cluster) lasting(ctx context.Context, o options, w workload) (r outcome
 		if err != nil {
 			return r, err
 		}
-		all, looks = append(all, answers...), append(looks, look)
+		all = append(all, answers...)
+		looks = append(looks, look)
 	}
-	if r = summarize(o.time, all); r.Ops == 0 {
+	r = summarize(o.time, all)
+	if r.Ops == 0 {
 		return r, r.nothingDone()
 	}
 	r.Peak = 0 // it is the sum over all laps
@@ -87,7 +90,8 @@ func (c *cluster) lasting(ctx context.Context, o options, w workload) (r outcome
 
 // noteLasting adds the figures of a load, from the ledgers at rest before it, after each lap, and at rest again.
 func (r *outcome) noteLasting(before ledger, looks []ledger, after ledger) {
-	last, puts := looks[len(looks)-1], float64(r.Ops)
+	last := looks[len(looks)-1]
+	puts := float64(r.Ops)
 	highest := func(looks []ledger, of func(ledger) float64) (most float64) {
 		for _, l := range looks {
 			most = max(most, of(l))
@@ -117,7 +121,7 @@ func (c *cluster) awaitRest(ctx context.Context) (ledger, error) {
 	for last := (ledger{}); ; {
 		now, err := c.ledger()
 		idle := !last.At.IsZero() && (now.CPU-last.CPU).Seconds() < restCores*now.At.Sub(last.At).Seconds()
-		if err != nil || idle && !now.Owes && now.Horizon.After(began) {
+		if err != nil || (idle && !now.Owes && now.Horizon.After(began)) {
 			return now, err
 		}
 		if err := sleepUntil(ctx, now.At.Add(restLook)); err != nil {
@@ -133,8 +137,13 @@ func (c *cluster) ledger() (ledger, error) {
 	sum := ledger{At: time.Now(), Horizon: time.Now()}
 	for _, a := range answers {
 		l := a.Ledger
-		sum.CPU, sum.Read, sum.Compacted, sum.Written = sum.CPU+l.CPU, sum.Read+l.Read, sum.Compacted+l.Compacted, sum.Written+l.Written
-		sum.Tables, sum.Resident, sum.Owes = sum.Tables+l.Tables, sum.Resident+l.Resident, sum.Owes || l.Owes
+		sum.CPU = sum.CPU + l.CPU
+		sum.Read = sum.Read + l.Read
+		sum.Compacted = sum.Compacted + l.Compacted
+		sum.Written = sum.Written + l.Written
+		sum.Tables = sum.Tables + l.Tables
+		sum.Resident = sum.Resident + l.Resident
+		sum.Owes = sum.Owes || l.Owes
 		sum.Horizon = slices.MinFunc([]time.Time{sum.Horizon, l.Horizon}, time.Time.Compare)
 	}
 	return sum, err

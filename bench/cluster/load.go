@@ -60,7 +60,8 @@ func (l load) call(t *tally, draw func() int) error {
 	}
 	// Times count from start, since time.Since reads one clock where time.Now reads two.
 	start := time.Now()
-	from, until := l.From.Sub(start), l.Until.Sub(start)
+	from := l.From.Sub(start)
+	until := l.Until.Sub(start)
 	var began, every time.Duration
 	if l.Rate > 0 {
 		every = max(time.Duration(float64(l.Callers)/l.Rate*float64(time.Second)), 1)

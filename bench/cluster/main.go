@@ -78,12 +78,14 @@ func parse(args []string) (o options) {
 	label := f.String("label", "", "name of the result files, which a run replaces; default path for embedded, else the suite")
 	f.BoolVar(&o.resume, "resume", false, "keep the cells that -out has, and measure those that are missing or failed")
 	f.StringVar(&o.tables, "tables", "", "measure nothing: print the tables of a suite's .jsonl `file`")
-	if _ = f.Parse(args); f.NArg() > 0 {
+	_ = f.Parse(args)
+	if f.NArg() > 0 {
 		fmt.Fprintf(os.Stderr, "cluster: %q is not a flag; see -help\n", f.Arg(0))
 		os.Exit(2)
 	}
 
-	name, s := o.suite, suites[o.suite]
+	name := o.suite
+	s := suites[o.suite]
 	if name == "embedded" {
 		name = "path"
 	}

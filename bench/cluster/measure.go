@@ -55,9 +55,11 @@ func (t turn) take(ctx context.Context, o options, j *journal, stages stages) er
 		if err != nil {
 			return err
 		}
-		began, limit := time.Now(), o.warm+8*o.time+o.patience
+		began := time.Now()
+		limit := o.warm + 8*o.time + o.patience
 		timer := time.AfterFunc(limit, s.cancel)
-		if r.outcome, err = s.run(o, t, w); !timer.Stop() {
+		r.outcome, err = s.run(o, t, w)
+		if !timer.Stop() {
 			err = fmt.Errorf("not done after %v: %v", limit, err)
 		}
 		if ctx.Err() != nil {

@@ -159,7 +159,8 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 	case "state":
 		if n, ok := c.node.(kvNode); ok {
 			m := n.db.Metrics()
-			a.Hints, a.Flushing = m.PendingHints+m.NeedExchange, m.Engine.Memtables > 1
+			a.Hints = m.PendingHints + m.NeedExchange
+			a.Flushing = m.Engine.Memtables > 1
 		}
 	case "ledger":
 		a.Ledger, err = c.ledger(ctx)
@@ -232,7 +233,9 @@ func (c *child) count(ctx context.Context, to *counters) (err error) {
 	switch n := c.node.(type) {
 	case kvNode:
 		m := n.db.Metrics()
-		to.SocketWrites, to.LogWrites, to.LogSyncs = m.Transport.Writes, m.Engine.Groups, m.Engine.Syncs
+		to.SocketWrites = m.Transport.Writes
+		to.LogWrites = m.Engine.Groups
+		to.LogSyncs = m.Engine.Syncs
 		to.Hints = m.HintsKept + m.HintsYielded
 	case keeper:
 		to.CPU, err = n.cpuTime(ctx)

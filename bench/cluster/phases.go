@@ -46,13 +46,15 @@ func (c *cluster) phases(ctx context.Context, o options, w workload) (r outcome,
 		return r, err
 	}
 	brief := o
-	brief.time, brief.profiles = o.time*2/3, ""
+	brief.time = o.time * 2 / 3
+	brief.profiles = ""
 	full, err := c.steady(ctx, brief, w)
 	if err != nil {
 		return r, err
 	}
 	r.OpsPerSecond = max(full.OpsPerSecond/2, 100) // so that every phase has calls
-	callers, began := c.survivors(), time.Now().Add(lead)
+	callers := c.survivors()
+	began := time.Now().Add(lead)
 	n := len(callers.nodes)
 	if _, err := callers.all(func(i int) command {
 		return command{Do: "arrive", Callers: portion(openCallers*o.callers, i, n), Rate: r.OpsPerSecond / float64(n), From: began}
@@ -128,7 +130,9 @@ func (c *cluster) join(ctx context.Context) error {
 		return err
 	}
 	config := c.nodes[0].config
-	config.ID, config.Listen, config.Joins = nodeID(len(config.Seeds)), addrs[0], true
+	config.ID = nodeID(len(config.Seeds))
+	config.Listen = addrs[0]
+	config.Joins = true
 	config.Dir = filepath.Join(filepath.Dir(config.Dir), config.ID)
 	p, err := startNode(ctx, config)
 	if err != nil {

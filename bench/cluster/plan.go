@@ -50,7 +50,8 @@ func plan(o options) (groups [][]turn, err error) {
 				turns = append(turns, turn{p.name, p.command, []workload{w}})
 			}
 		}
-		groups[len(groups)-1], last = turns, w
+		groups[len(groups)-1] = turns
+		last = w
 	}
 	if len(slices.Concat(groups...)) == 0 {
 		return nil, errors.New("none of these systems runs any of these workloads")

@@ -34,7 +34,8 @@ func init() {
 // second is steady. A fault needs more time, to have a rate before it and to show what piles up.
 func (c *cluster) second(ctx context.Context, o options, w workload) (outcome, error) {
 	if w.fault != nil {
-		o.warm, o.time = o.warm+o.time*3/2, 3*o.time
+		o.warm = o.warm + o.time*3/2
+		o.time = 3 * o.time
 		return c.failure(ctx, o, w)
 	}
 	if w.inside && c.system.dial != nil {

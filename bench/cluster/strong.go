@@ -80,7 +80,8 @@ func plusOne(count []byte) []byte {
 
 // strongCaller gives the operation of one caller of Mix.Call.
 func (l load) strongCaller(draw func() int) (func(context.Context) error, error) {
-	own, buf := fmt.Sprintf("%016x", rand.Uint64()), make([]byte, l.valueBytes)
+	own := fmt.Sprintf("%016x", rand.Uint64())
+	buf := make([]byte, l.valueBytes)
 	swapper, swaps := l.store.(swapper)
 	strong, isStrong := l.store.(strongStore)
 	switch call := l.Mix.Call; {
@@ -137,7 +138,8 @@ func (s *conditionalPuts) put(ctx context.Context, key string, value []byte, _ l
 		return errors.New("this system has no conditional writes")
 	}
 	if key != s.key {
-		s.key, s.version = key, nil
+		s.key = key
+		s.version = nil
 	}
 	err := swapOn(ctx, swapper, key, value, &s.version)
 	if err == errRefused { // an attempt without an answer has taken effect

@@ -51,7 +51,8 @@ func (s etcdStore) getAndSwap(ctx context.Context, key string) error {
 		var count []byte
 		var revision int64
 		if len(r.Kvs) > 0 {
-			count, revision = r.Kvs[0].Value, r.Kvs[0].ModRevision
+			count = r.Kvs[0].Value
+			revision = r.Kvs[0].ModRevision
 		}
 		put, err := s.kv.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", revision)).
 			Then(clientv3.OpPut(key, string(plusOne(count)))).Commit()

@@ -40,7 +40,9 @@ func openDragonboat(c nodeConfig) (node, error) {
 	hostOptions := config.NodeHostConfig{NodeHostDir: c.Dir, RaftAddress: c.Listen, RTTMillisecond: 50, Expert: config.ExpertConfig{LogDBFactory: tan.Factory}}
 	options := config.Config{ShardID: dragonboatShard, ReplicaID: uint64(c.index() + 1), ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true}
 	if c.SideBySide {
-		hostOptions.RTTMillisecond, options.ElectionRTT, options.CheckQuorum = 100, 20, false
+		hostOptions.RTTMillisecond = 100
+		options.ElectionRTT = 20
+		options.CheckQuorum = false
 		// One group needs only one worker of each kind. The others would tick during the cells of other systems.
 		hostOptions.Expert.Engine = config.EngineConfig{ExecShards: 1, CommitShards: 1, ApplyShards: 1, SnapshotShards: 1, CloseShards: 1}
 	}

@@ -60,8 +60,10 @@ func openEtcd(c nodeConfig) (node, error) {
 	peer, front := []url.URL{{Scheme: "http", Host: c.Listen}}, []url.URL{{Scheme: "http", Host: c.front()}}
 	o := embed.NewConfig()
 	o.Name, o.Dir, o.InitialCluster = c.ID, c.Dir, strings.Join(members, ",")
-	o.ListenPeerUrls, o.AdvertisePeerUrls = peer, peer
-	o.ListenClientUrls, o.AdvertiseClientUrls = front, front
+	o.ListenPeerUrls = peer
+	o.AdvertisePeerUrls = peer
+	o.ListenClientUrls = front
+	o.AdvertiseClientUrls = front
 	// etcd advises a port for gRPC alone in production.
 	o.ListenClientHttpUrls = []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
 	o.QuotaBackendBytes = 8 << 30

@@ -78,7 +78,8 @@ type natsNode struct {
 }
 
 func openNATS(c nodeConfig) (node, error) {
-	front, peer := netip.MustParseAddrPort(c.front()), netip.MustParseAddrPort(c.Listen)
+	front := netip.MustParseAddrPort(c.front())
+	peer := netip.MustParseAddrPort(c.Listen)
 	o := &server.Options{
 		ServerName: c.ID, Host: front.Addr().String(), Port: int(front.Port()), NoLog: true, NoSigs: true,
 		JetStream: true, StoreDir: c.Dir, SyncAlways: c.Every == 0, SyncInterval: c.Every,
@@ -91,7 +92,8 @@ func openNATS(c nodeConfig) (node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.Start(); !s.ReadyForConnections(maxStart) {
+	s.Start()
+	if !s.ReadyForConnections(maxStart) {
 		return nil, errors.New("the NATS server has not started")
 	}
 	return &natsNode{server: s, first: c.index() == 0}, nil

@@ -37,8 +37,10 @@ func openRaft(c nodeConfig) (node, error) {
 	n := &raftNode{config: c, members: map[raft.ServerID]*rpc.Client{}}
 	n.state.mu.values = raftValues{}
 	o := raft.DefaultConfig()
-	o.LocalID, o.LogLevel = raft.ServerID(c.ID), "off"
-	o.BatchApplyCh, o.MaxAppendEntries = true, 256
+	o.LocalID = raft.ServerID(c.ID)
+	o.LogLevel = "off"
+	o.BatchApplyCh = true
+	o.MaxAppendEntries = 256
 	bolt, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(c.Dir, "raft.db"),
 		BoltOptions: &bbolt.Options{NoFreelistSync: true, FreelistType: bbolt.FreelistMapType}})
 	if err != nil {

@@ -102,7 +102,8 @@ func (s redisServer) cpuTime(ctx context.Context) (sum time.Duration, err error)
 	info, err := s.own.InfoMap(ctx, "cpu").Result()
 	for _, name := range []string{"sys", "user", "sys_children", "user_children"} {
 		seconds, errParse := strconv.ParseFloat(info["CPU"]["used_cpu_"+name], 64)
-		sum, err = sum+time.Duration(seconds*1e9), errors.Join(err, errParse)
+		sum = sum + time.Duration(seconds*1e9)
+		err = errors.Join(err, errParse)
 	}
 	return sum, err
 }

@@ -26,7 +26,8 @@ func (rs rounds) rates() []float64 { return rs.of(rateOf) }
 func (rs rounds) byCPU() rounds {
 	rs = slices.Clone(rs)
 	for i := range rs {
-		rs[i].Workload, rs[i].OpsPerSecond = rs[i].Workload+" by CPU", 1e6/rs[i].CPU
+		rs[i].Workload = rs[i].Workload + " by CPU"
+		rs[i].OpsPerSecond = 1e6 / rs[i].CPU
 	}
 	return rs
 }
@@ -149,5 +150,6 @@ func (t *table) begin(rs rounds, rate string) {
 // extend adds a column to the last row.
 func (t *table) extend(name, value string) {
 	last := len(t.Rows) - 1
-	t.Head, t.Rows[last] = append(t.Head, name), append(t.Rows[last], value)
+	t.Head = append(t.Head, name)
+	t.Rows[last] = append(t.Rows[last], value)
 }

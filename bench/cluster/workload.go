@@ -38,7 +38,7 @@ func (w workload) shares(next workload) bool {
 	if w.keys != next.keys {
 		return false
 	}
-	return next.follows && w.name != "" && w.unsynced == next.unsynced || w.Gets == 100 && next.Gets > 0 && w.valueBytes == next.valueBytes && w.updated == next.updated
+	return (next.follows && w.name != "" && w.unsynced == next.unsynced) || (w.Gets == 100 && next.Gets > 0 && w.valueBytes == next.valueBytes && w.updated == next.updated)
 }
 
 var syncedPuts = workload{name: "put-quorum-synced"}

@@ -250,9 +250,12 @@ func (j job) measure(p peer) (r result, err error) {
 	liveBytes := float64(max(live, 1)) * float64(keyBytes+w.ValueBytes)
 	all, tables := diskBytes(j.Dir, p.logs)
 	s.note(tables)
-	r.Space, r.Tables, r.TablesWorst = float64(all)/liveBytes, float64(tables)/liveBytes, float64(s.worst)/liveBytes
+	r.Space = float64(all) / liveBytes
+	r.Tables = float64(tables) / liveBytes
+	r.TablesWorst = float64(s.worst) / liveBytes
 	peak := meter.Self.Peak()
-	r.PeakRSS, r.AnonymousRSS = float64(peak)-float64(base), float64(s.anonymous)
+	r.PeakRSS = float64(peak) - float64(base)
+	r.AnonymousRSS = float64(s.anonymous)
 	if s, ok := e.(shaped); ok && w.Large {
 		r.Shape = s.shape()
 	}
@@ -261,7 +264,8 @@ func (j job) measure(p peer) (r result, err error) {
 	}
 
 	began = time.Now()
-	err, e = e.close(), nil
+	err = e.close()
+	e = nil
 	r.CloseSeconds = time.Since(began).Seconds()
 	if err == nil && j.Verify {
 		err = j.verify(p, n)
@@ -314,8 +318,10 @@ func (j job) drain(e engine, disk func() uint64) (time.Duration, error) {
 		pollCost  = float64(3 * time.Millisecond) // of CPU, at most, on a slow machine
 	)
 	poll := j.Quiet / polls
-	busy, changed := time.Now(), time.Now()
-	cpu, size := meter.Self.CPU(), disk()
+	busy := time.Now()
+	changed := time.Now()
+	cpu := meter.Self.CPU()
+	size := disk()
 	written := meter.Self.DeviceWritten()
 	for time.Since(changed) < j.Quiet {
 		if time.Since(began) > maxDrain {
@@ -327,12 +333,15 @@ func (j job) drain(e engine, disk func() uint64) (time.Duration, error) {
 		nowWritten := meter.Self.DeviceWritten()
 		nowCPU := meter.Self.CPU()
 		if float64(nowCPU-cpu) > max(busyShare*float64(poll), pollCost) || nowWritten-written > busyBytes {
-			busy, changed = now, now
+			busy = now
+			changed = now
 		}
 		if nowSize != size {
 			changed = now
 		}
-		cpu, size, written = nowCPU, nowSize, nowWritten
+		cpu = nowCPU
+		size = nowSize
+		written = nowWritten
 	}
 	return busy.Sub(began), nil
 }

@@ -126,16 +126,20 @@ func (c *caller) step() (bool, error) {
 		return true, c.write(number, 0)
 	}
 	die := c.rng.IntN(100)
-	if die -= c.w.Reads; die < 0 {
+	die -= c.w.Reads
+	if die < 0 {
 		return true, c.read(c.next())
 	}
-	if die -= c.w.Updates; die < 0 {
+	die -= c.w.Updates
+	if die < 0 {
 		return true, c.write(c.next(), c.rng.Uint64())
 	}
-	if die -= c.w.Inserts; die < 0 {
+	die -= c.w.Inserts
+	if die < 0 {
 		return true, c.write(c.insert(), 0)
 	}
-	if die -= c.w.Scans; die < 0 {
+	die -= c.w.Scans
+	if die < 0 {
 		return true, c.scan(c.next(), 1+c.rng.IntN(maxScan))
 	}
 	number := c.next()
@@ -195,7 +199,8 @@ type verifier struct {
 
 func (v *verifier) check(number uint64) (err error) {
 	if v.key == nil {
-		v.key, v.scratch = make([]byte, keyBytes), make([]byte, v.valueBytes)
+		v.key = make([]byte, keyBytes)
+		v.scratch = make([]byte, v.valueBytes)
 	}
 	putKey(v.key, number)
 	var found bool

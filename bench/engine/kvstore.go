@@ -52,7 +52,8 @@ func (e kvstoreEngine) grow(from, to uint64, valueBytes int) error {
 			if err != nil {
 				return err
 			}
-			r.Token, r.Max = lsm.Token(r.Key), vclock.Dot{Stamp: stamp, Actor: lsm.LocalActor}
+			r.Token = lsm.Token(r.Key)
+			r.Max = vclock.Dot{Stamp: stamp, Actor: lsm.LocalActor}
 			r.Min = r.Max
 			from++
 		}

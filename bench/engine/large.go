@@ -38,7 +38,8 @@ type shape struct {
 // largeWorkloads gives uniform gets with ample memory, with a sixteenth of it, with descriptors for a
 // tenth of the tables, and with both limits. One more reads from the device, with little memory.
 func largeWorkloads(o options) []workload {
-	ample, little := 16*o.largeMemory, o.largeMemory
+	ample := 16 * o.largeMemory
+	little := o.largeMemory
 	all := []workload{
 		{Name: "large/ample", MemoryBytes: ample},
 		{Name: "large/little", MemoryBytes: little},
@@ -49,8 +50,14 @@ func largeWorkloads(o options) []workload {
 	raw := o.large * uint64(keyBytes+o.largeValue)
 	for i := range all {
 		w := &all[i]
-		w.Large, w.Keys, w.ValueBytes = true, o.large, o.largeValue
-		w.Reads, w.Draw, w.Callers, w.Time, w.Warm = 100, "uniform", 16, o.time, o.warm
+		w.Large = true
+		w.Keys = o.large
+		w.ValueBytes = o.largeValue
+		w.Reads = 100
+		w.Draw = "uniform"
+		w.Callers = 16
+		w.Time = o.time
+		w.Warm = o.warm
 		// So few that hardly any record is read twice, and from the device hardly any block.
 		w.Ops = max(raw/(128<<10), 1)
 		if w.Cold {
@@ -62,7 +69,8 @@ func largeWorkloads(o options) []workload {
 
 // grow brings a large data set to its size. A file beside the store has the number of its keys.
 func (j job) grow(p peer) error {
-	w, note := j.Workload, j.Dir+".keys"
+	w := j.Workload
+	note := j.Dir + ".keys"
 	var have uint64
 	text, err := os.ReadFile(note)
 	if err == nil {
@@ -130,11 +138,13 @@ func tabulateLarge(b *strings.Builder, results []result) {
 			if r.Error != "" {
 				continue
 			}
-			cpu, reads = append(cpu, r.CPU), append(reads, r.Reads)
+			cpu = append(cpu, r.CPU)
+			reads = append(reads, r.Reads)
 			if base := ample[r.Engine][r.Round]; base > 0 {
 				ratios = append(ratios, r.CPU/base)
 			}
-			s, compacted = r.Shape, max(compacted, r.Shape.Compacted)
+			s = r.Shape
+			compacted = max(compacted, r.Shape.Compacted)
 		}
 		cells := []string{g[0].Workload, g[0].Engine, fmt.Sprintf("%.2f", meter.SpreadOf(cpu).Median), "", fmt.Sprintf("%.2f", meter.SpreadOf(reads).Median)}
 		if len(ratios) > 0 {

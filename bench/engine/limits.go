@@ -13,7 +13,8 @@ const diskPoll = time.Second
 // watch kills the process of a job that takes too long or too much disk. Call ended
 // once the process is gone: if it broke a limit, ended drops its engine and says why.
 func (m *measurement) watch(p *os.Process, j job) (ended func() error) {
-	done, broken := make(chan struct{}), make(chan error)
+	done := make(chan struct{})
+	broken := make(chan error)
 	go func() {
 		err := m.awaitLimit(j.Dir, done)
 		if err != nil {

@@ -43,7 +43,7 @@ func measure(ctx context.Context, o options) ([]result, error) {
 		ctx, cancel = context.WithTimeoutCause(ctx, o.deadline, fmt.Errorf("the run reached -deadline %v", o.deadline))
 		defer cancel()
 	}
-	if o.rounds < 1 && o.keep == "" || o.keys < 1 || o.many < 1 || o.most < 1 || o.fillBytes < 1<<20 || o.bigBytes < 1<<20 {
+	if (o.rounds < 1 && o.keep == "") || o.keys < 1 || o.many < 1 || o.most < 1 || o.fillBytes < 1<<20 || o.bigBytes < 1<<20 {
 		return nil, errors.New("at least one round, one key, and 1 MiB of data")
 	}
 	if o.large > 0 && (o.largeValue < 2*headerBytes || o.largeValue > poolBytes || o.largeMemory < 1<<20) {
@@ -190,7 +190,9 @@ func (m *measurement) one(round int, p peer, w workload) (result, error) {
 
 // command gives the process that does a job, to be started.
 func (m *measurement) command(j job) (*exec.Cmd, error) {
-	j.Quiet, j.CacheBytes, j.MemtableBytes = m.quiet, m.cacheBytes, m.memtableBytes
+	j.Quiet = m.quiet
+	j.CacheBytes = m.cacheBytes
+	j.MemtableBytes = m.memtableBytes
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -211,7 +213,8 @@ func (m *measurement) child(j job) (r result, err error) {
 		return r, err
 	}
 	var out, complaints bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &complaints
+	cmd.Stdout = &out
+	cmd.Stderr = &complaints
 	if err := cmd.Start(); err != nil {
 		return r, err
 	}

@@ -56,7 +56,8 @@ func openPebbleWith(c config, blobs bool) (engine, error) {
 		Logger:                      silentPebble{},
 	}
 	if c.memoryBytes > 0 { // Pebble takes its memtables out of the cache
-		o.CacheSize, o.MemTableSize = c.memoryBytes, uint64(c.memoryBytes/16)
+		o.CacheSize = c.memoryBytes
+		o.MemTableSize = uint64(c.memoryBytes / 16)
 	}
 	if c.openFiles > 0 {
 		o.MaxOpenFiles = c.openFiles
@@ -127,7 +128,8 @@ func (e *pebbleEngine) grow(from, to uint64, valueBytes int) error {
 	o := e.o.Clone()
 	o.EnsureDefaults()
 	path := filepath.Join(e.dir, "next")
-	key, value := make([]byte, keyBytes), make([]byte, valueBytes)
+	key := make([]byte, keyBytes)
+	value := make([]byte, valueBytes)
 	for numbers := inKeyOrder(to); len(numbers) > 0; {
 		f, err := vfs.Default.Create(path, vfs.WriteCategoryUnspecified)
 		if err != nil {

@@ -61,7 +61,8 @@ func lines(name string, rs []result) []byte {
 	t := meter.Timeline{Title: name + ": operations per second in each half second, first round", Every: sampleEvery}
 	highest := 0.0
 	for _, r := range rs {
-		highest, t.Seconds = max(highest, slices.Max(r.Samples)), max(t.Seconds, float64(len(r.Samples))*sampleEvery.Seconds())
+		highest = max(highest, slices.Max(r.Samples))
+		t.Seconds = max(t.Seconds, float64(len(r.Samples))*sampleEvery.Seconds())
 		t.Series = append(t.Series, meter.Series{Name: r.Engine, Colour: colour(r.Engine), Values: r.Samples})
 	}
 	step := roundUp(highest / steps)

@@ -32,7 +32,8 @@ func (j job) reopen(p peer) (r result, err error) {
 		return r, err
 	}
 	base := meter.Self.Peak()
-	before, began := snapshot(), time.Now()
+	before := snapshot()
+	began := time.Now()
 	e, err := j.open(p)
 	if err != nil {
 		return r, err
@@ -40,11 +41,15 @@ func (j job) reopen(p peer) (r result, err error) {
 	r.OpenSeconds = time.Since(began).Seconds()
 	v := verifier{e: e, valueBytes: w.ValueBytes}
 	err = v.check(w.Keys / 2)
-	took, after := time.Since(began), snapshot()
+	took := time.Since(began)
+	after := snapshot()
 	r.Seconds, r.OpsPerSecond = took.Seconds(), 1/took.Seconds()
-	r.CPU, r.DeviceReads = micros(after.cpu-before.cpu), float64(after.read-before.read)
-	peak, anonymous := meter.Self.Peak(), meter.Self.Anonymous()
-	r.PeakRSS, r.AnonymousRSS = float64(peak)-float64(base), float64(anonymous)
+	r.CPU = micros(after.cpu - before.cpu)
+	r.DeviceReads = float64(after.read - before.read)
+	peak := meter.Self.Peak()
+	anonymous := meter.Self.Anonymous()
+	r.PeakRSS = float64(peak) - float64(base)
+	r.AnonymousRSS = float64(anonymous)
 	began = time.Now()
 	err = errors.Join(err, e.close())
 	r.CloseSeconds = time.Since(began).Seconds()

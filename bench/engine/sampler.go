@@ -49,7 +49,8 @@ func (s *sampler) loop() {
 		}
 		now := time.Now()
 		s.rates = append(s.rates, float64(ops-last)/now.Sub(at).Seconds())
-		last, at = ops, now
+		last = ops
+		at = now
 		s.disk()
 	}
 }

@@ -63,9 +63,11 @@ func workloads(p profile) []workload {
 	fill := func(synced bool, value, callers int) {
 		w := workload{Fill: true, Synced: synced, ValueBytes: value, Callers: callers, Drain: true}
 		if synced {
-			w.Name, w.Time = "fill-sync", p.time
+			w.Name = "fill-sync"
+			w.Time = p.time
 		} else {
-			w.Name, w.Time = "fill", p.limit
+			w.Name = "fill"
+			w.Time = p.limit
 			w.Ops = uint64(p.fillBytes) / uint64(keyBytes+value)
 		}
 		w.Name = fmt.Sprintf("%s/%s-%d", w.Name, sizeName(value), callers)
@@ -89,17 +91,24 @@ func workloads(p profile) []workload {
 		read("read-absent/"+countName(keys), "absent", 100, keys)
 	}
 	first := read("read-first/"+countName(p.keys), "uniform", 100, p.keys) // the first second after opening
-	first.Warm, first.Time = 0, min(p.time, time.Second)
+	first.Warm = 0
+	first.Time = min(p.time, time.Second)
 	early := read("read-early/"+countName(p.keys), "uniform", 100, p.keys) // and the two after it
-	early.Warm, early.Time = min(p.time, time.Second), 2*min(p.time, time.Second)
+	early.Warm = min(p.time, time.Second)
+	early.Time = 2 * min(p.time, time.Second)
 	big := uint64(p.bigBytes) / (keyBytes + 1<<10)
 	cold := read("beyond-cache/cold", "uniform", 1<<10, big)
-	cold.Cold, cold.Warm = true, 0
+	cold.Cold = true
+	cold.Warm = 0
 	// So few that hardly any block is read twice.
 	cold.Ops = uint64(p.bigBytes) / (32 << 10)
 	read("beyond-cache/warm", "uniform", 1<<10, big)
 	for _, w := range ycsb {
-		w.ValueBytes, w.Keys, w.Callers, w.Time, w.Warm = 1<<10, big, 16, p.time, p.warm
+		w.ValueBytes = 1 << 10
+		w.Keys = big
+		w.Callers = 16
+		w.Time = p.time
+		w.Warm = p.warm
 		all = append(all, w)
 	}
 	for _, killed := range []bool{false, true} {
@@ -169,7 +178,8 @@ func countName(n uint64) string {
 
 // mainRows names the workloads of the default run.
 func mainRows(p profile) []string {
-	small, large := countName(p.keys), countName(p.many)
+	small := countName(p.keys)
+	large := countName(p.many)
 	return []string{
 		"fill-sync/100B-1", "fill-sync/100B-16", "fill-sync/100B-64", "fill-sync/100B-256",
 		"fill/100B-16", "fill/1KiB-16", "fill/8KiB-16",

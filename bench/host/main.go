@@ -130,7 +130,8 @@ func measure(j job) (figures []figure, err error) {
 		return nil, err
 	}
 	child := exec.Command(os.Args[0])
-	child.Env, child.Stderr = append(os.Environ(), jobVariable+"="+string(text)), os.Stderr
+	child.Env = append(os.Environ(), jobVariable+"="+string(text))
+	child.Stderr = os.Stderr
 	answer, err := child.Output()
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", j.Trial, err)
@@ -154,12 +155,14 @@ func addRows(table *meter.Table, trial string, ours, theirs [][]figure) {
 			continue
 		}
 		for round := range theirs {
-			a, b := our[round], theirs[round][i].Value
+			a := our[round]
+			b := theirs[round][i].Value
 			ratio := b / a
 			if f.MoreIsBetter {
 				ratio = a / b
 			}
-			their, ratios = append(their, b), append(ratios, ratio)
+			their = append(their, b)
+			ratios = append(ratios, ratio)
 		}
 		table.Add(trial, f.Unit, meter.Short(meter.Median(our)), meter.Short(meter.Median(their)), meter.Ranged(ratios))
 	}

@@ -18,7 +18,8 @@ func underPressure(j job, c cluster, work func()) []figure {
 	if !j.Yardstick {
 		defer keepBusy()()
 	}
-	done, stopped := make(chan struct{}), make(chan struct{})
+	done := make(chan struct{})
+	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		for tick := time.Tick(10 * time.Millisecond); ; {

@@ -103,7 +103,9 @@ func (v service) run(j job) []figure {
 
 // request gives how long its two calls have taken.
 func request(s store) time.Duration {
-	k, v, began := key(rand.IntN(smallKeys)), value(), time.Now()
+	k := key(rand.IntN(smallKeys))
+	v := value()
+	began := time.Now()
 	s.get(k)
 	got := time.Now()
 	for time.Since(got) < requestWork {
@@ -119,7 +121,8 @@ func openBriefly(j job) []figure {
 	s := j.open("store", 1)
 	fill(s, j.BriefKeys, 16)
 	s.close()
-	began, written := time.Now(), meter.Self.DeviceWritten()
+	began := time.Now()
+	written := meter.Self.DeviceWritten()
 	for i := range runs {
 		s = j.open("store", 1)
 		s.get(key(i))

@@ -28,7 +28,8 @@ func (r *run) backups(ctx context.Context) error {
 		return err
 	}
 	var full, copied float64
-	start, step := time.Now(), max(r.keys/100, 1)
+	start := time.Now()
+	step := max(r.keys/100, 1)
 	for night := range nights + 1 {
 		if night > 0 {
 			if err := n.do(order{Op: "put", From: r.keys + (night-1)*step, To: r.keys + night*step, Value: r.value}); err != nil {
@@ -38,7 +39,8 @@ func (r *run) backups(ctx context.Context) error {
 		if err := r.awaitRest(ctx, n); err != nil {
 			return err
 		}
-		began, cpu := time.Now(), cpuOf(n)
+		began := time.Now()
+		cpu := cpuOf(n)
 		if err := n.do(order{Op: "backup", Dir: filepath.Join(r.dir, "backups"), Count: 2}); err != nil {
 			return err
 		}

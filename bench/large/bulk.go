@@ -33,7 +33,8 @@ func (r *run) bulkFill(ctx context.Context, p progress, nodes ...*node) (progres
 			return p, err
 		}
 	}
-	began, written := time.Now(), vclock.NewStamp(time.Now().Add(-time.Hour))
+	began := time.Now()
+	written := vclock.NewStamp(time.Now().Add(-time.Hour))
 	before := meter.Self.CPU()
 	for _, n := range nodes {
 		tree, err := lsm.Open(filepath.Join(n.dir, "data"), &lsm.Options{Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }})
@@ -47,7 +48,8 @@ func (r *run) bulkFill(ctx context.Context, p progress, nodes ...*node) (progres
 	}
 	after := meter.Self.CPU()
 	r.row("bulk", time.Since(began), after-before, "%d keys, written straight into tables", to-p.Keys)
-	p.Bulk, p.Keys = p.Bulk+to-p.Keys, to
+	p.Bulk = p.Bulk + to - p.Keys
+	p.Keys = to
 	return p, r.note(p)
 }
 
@@ -63,7 +65,8 @@ func inOrder(ctx context.Context, from, to, size int, written uint64) iter.Seq[l
 		for b := range buckets {
 			buckets[b] = make([]uint32, 0, (to-from)>>bucketBits*33/32)
 		}
-		name, buf := make([]byte, keyBytes), make([]byte, size)
+		name := make([]byte, keyBytes)
+		buf := make([]byte, size)
 		for i := from; i < to; i++ {
 			b := lsm.Token(spell(i, name)) >> (64 - bucketBits)
 			buckets[b] = append(buckets[b], uint32(i))

@@ -47,7 +47,8 @@ func (r *run) copyRow(id string) (time.Duration, error) {
 		return 0, err
 	}
 
-	began, sent := time.Now(), make(chan error, 1)
+	began := time.Now()
+	sent := make(chan error, 1)
 	before := meter.Self.CPU()
 	go func() { sent <- errors.Join(sendFiles(out, tables), out.Close()) }()
 	bytes, err := receivePieces(to, in)
@@ -81,7 +82,8 @@ func sendFiles(to io.Writer, names []string) error {
 }
 
 func receivePieces(to io.Writer, from io.Reader) (bytes int64, err error) {
-	head, buf := make([]byte, 8), make([]byte, pieceBytes)
+	head := make([]byte, 8)
+	buf := make([]byte, pieceBytes)
 	for {
 		if _, err := io.ReadFull(from, head); err == io.EOF {
 			return bytes, nil

@@ -46,7 +46,8 @@ func value(i int, buf []byte) []byte {
 // calls time out on a crowded machine.
 func putKeys(ctx context.Context, kv kvstore.KV, from, to, size int) error {
 	var b kvstore.Batch
-	buf, most := make([]byte, size), min(max(batchBytes/(16+size), 1), kvstore.MaxBatch)
+	buf := make([]byte, size)
+	most := min(max(batchBytes/(16+size), 1), kvstore.MaxBatch)
 	for i := from; i < to; b.Reset() {
 		for ; i < to && b.Len() < most; i++ {
 			b.Put(key(i), value(i, buf))
@@ -93,7 +94,9 @@ func getKey(ctx context.Context, kv kvstore.KV, i int, buf []byte) (failed bool,
 
 // getKeys reads count random keys below keys, one after the other.
 func getKeys(ctx context.Context, kv kvstore.KV, keys, size, count int) (tally, error) {
-	buf, took, failures := make([]byte, size), new(meter.Histogram), 0
+	buf := make([]byte, size)
+	took := new(meter.Histogram)
+	failures := 0
 	for range count {
 		began := time.Now()
 		failed, err := getKey(ctx, kv, rand.N(keys), buf)
@@ -113,9 +116,13 @@ func load(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-chan 
 	tick := time.NewTicker(max(time.Second/time.Duration(rate), 1))
 	defer tick.Stop()
 	took := new(meter.Histogram)
-	buf, failures := make([]byte, size), 0
+	buf := make([]byte, size)
+	failures := 0
 	for n := 0; ; n++ {
-		i, began, failed, err := rand.N(keys), time.Now(), false, error(nil)
+		i := rand.N(keys)
+		began := time.Now()
+		failed := false
+		err := error(nil)
 		if n%2 == 0 {
 			failed, err = getKey(ctx, kv, i, buf)
 		} else {
@@ -143,7 +150,8 @@ func startLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int) (result
 		t   tally
 		err error
 	)
-	stop, done := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		t, err = load(ctx, kv, keys, size, rate, stop)

@@ -67,19 +67,22 @@ func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
 		if err != nil {
 			return err
 		}
-		if float64(free) < r.spare*1e9 || r.fillFor > 0 && time.Since(began) > r.fillFor {
+		if float64(free) < r.spare*1e9 || (r.fillFor > 0 && time.Since(began) > r.fillFor) {
 			fmt.Fprintf(r.out, "the fill ends at %d keys by -spare or -fill-for, with %.1f GB free\n", p.Keys, float64(free)/1e9)
 			break
 		}
 		to := p.Keys + min(max(stepBytes/(16+r.value), 1), r.keys-p.Keys)
-		start, cpu, before := time.Now(), cpuOf(nodes...), n.last.Engine
+		start := time.Now()
+		cpu := cpuOf(nodes...)
+		before := n.last.Engine
 		if err := n.do(order{Op: "put", From: p.Keys, To: to, Value: r.value}); err != nil {
 			return errors.Join(err, ctx.Err())
 		}
 		p.Keys, p.Wall, p.CPU = to, p.Wall+time.Since(start), p.CPU+cpuOf(nodes...)-cpu
 		p.Flushed += n.last.Engine.FlushedBytes - before.FlushedBytes
 		p.Compacted += n.last.Engine.CompactedBytes - before.CompactedBytes
-		p.PeakMB, p.Ended = max(p.PeakMB, n.usage().peak), time.Now()
+		p.PeakMB = max(p.PeakMB, n.usage().peak)
+		p.Ended = time.Now()
 		if err := r.note(p); err != nil {
 			return err
 		}
@@ -91,7 +94,8 @@ func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
 	if p.Keys == 0 {
 		return errors.New("no key was written; make room, or lower -spare")
 	}
-	r.keys, r.filled = p.Keys, p.Ended
+	r.keys = p.Keys
+	r.filled = p.Ended
 	r.fillRow("fill", p, n)
 	return nil
 }

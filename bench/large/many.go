@@ -35,7 +35,8 @@ func (r *run) many(ctx context.Context) error {
 	}
 	f := &fleet{run: r}
 	defer f.stop()
-	more, fewer := max(r.nodes/10, 1), max(r.nodes/20, 1)
+	more := max(r.nodes/10, 1)
+	fewer := max(r.nodes/20, 1)
 	for _, step := range []struct {
 		name   string
 		loaded bool
@@ -65,15 +66,18 @@ func (f *fleet) measure(ctx context.Context, name string, loaded bool, do func(c
 	if loaded {
 		endLoad = startLoad(ctx, f.client, f.keys, f.value, f.rate)
 	}
-	began, before := time.Now(), f.usages()
+	began := time.Now()
+	before := f.usages()
 	note, err := do(ctx)
-	took, cpu := time.Since(began), time.Duration(0)
+	took := time.Since(began)
+	cpu := time.Duration(0)
 	for m, u := range f.usages() {
 		cpu += u.cpu - before[m].cpu
 	}
 	if loaded {
 		calls, failed := endLoad()
-		note, err = fmt.Sprintf("%s; the load: %v", note, calls), errors.Join(err, failed)
+		note = fmt.Sprintf("%s; the load: %v", note, calls)
+		err = errors.Join(err, failed)
 	}
 	if err == nil {
 		f.row(name, took, cpu, "%s", note)
@@ -205,7 +209,8 @@ func (f *fleet) watchIdle(ctx context.Context) (string, error) {
 	var cpu, resident, private, descriptors []float64
 	for m, u := range f.usages() {
 		cpu = append(cpu, 100*(u.cpu-before[m].cpu).Seconds()/f.idle.Seconds())
-		resident, private = append(resident, u.resident), append(private, u.private)
+		resident = append(resident, u.resident)
+		private = append(private, u.private)
 		descriptors = append(descriptors, float64(u.descriptors))
 	}
 	return fmt.Sprintf("each, median (most): %s %% of a core, %s MB of which %s private, %s descriptors",

@@ -52,7 +52,8 @@ type server struct {
 
 func serveOrders() (exitCode int) {
 	var s server
-	in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+	in := json.NewDecoder(os.Stdin)
+	out := json.NewEncoder(os.Stdout)
 	for {
 		var (
 			o order
@@ -86,7 +87,8 @@ func (s *server) obey(ctx context.Context, o order, a *answer) (err error) {
 		a.Horizon, err = s.horizon(ctx)
 	case "put":
 		var writing sync.WaitGroup
-		failed, keys := make([]error, writers), int64(o.To-o.From)
+		failed := make([]error, writers)
+		keys := int64(o.To - o.From)
 		for i := range int64(writers) {
 			writing.Go(func() {
 				failed[i] = putKeys(ctx, s.db, o.From+int(keys*i/writers), o.From+int(keys*(i+1)/writers), o.Value)

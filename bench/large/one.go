@@ -31,7 +31,8 @@ func (r *run) one(ctx context.Context) error {
 	if err := r.fill(ctx, p, n); err != nil {
 		return err
 	}
-	began, cpu := time.Now(), cpuOf(n)
+	began := time.Now()
+	cpu := cpuOf(n)
 	if err := n.do(order{Op: "close"}); err != nil {
 		return err
 	}
@@ -82,11 +83,14 @@ func (r *run) reopen(ctx context.Context, old *node, name string) (*node, error)
 
 // getRow reads random keys and checks their values. Its CPU time includes the node's background work.
 func (r *run) getRow(name string, n *node) error {
-	began, cpu, before := time.Now(), cpuOf(n), n.last.Engine
+	began := time.Now()
+	cpu := cpuOf(n)
+	before := n.last.Engine
 	if err := n.do(order{Op: "get", To: r.keys, Value: r.value, Count: r.gets}); err != nil {
 		return err
 	}
-	u, e := n.usage(), n.last.Engine
+	u := n.usage()
+	e := n.last.Engine
 	reads := e.TableReads - before.TableReads + e.PageReads - before.PageReads
 	r.row(name, time.Since(began), u.cpu-cpu, "%v, %.2f reads each; memory %.0f MB, of which indexes and filters %.1f, outlines %.2f; %d descriptors",
 		n.last.Calls, float64(reads)/float64(r.gets), u.resident, float64(e.MetadataBytes)/1e6, float64(e.OutlineBytes)/1e6, u.descriptors)

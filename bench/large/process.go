@@ -29,7 +29,8 @@ type process struct {
 
 func startProcess(ctx context.Context, log io.Writer, env []string, program string, args ...string) (*process, error) {
 	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Env, cmd.Stderr = append(os.Environ(), env...), log
+	cmd.Env = append(os.Environ(), env...)
+	cmd.Stderr = log
 	tie(cmd)
 	in, err := cmd.StdinPipe()
 	if err != nil {

@@ -30,7 +30,8 @@ func (r *run) three(ctx context.Context) error {
 			return err
 		}
 		defer n.kill()
-		nodes, seeds = append(nodes, n), append(seeds, n.last.Addr)
+		nodes = append(nodes, n)
+		seeds = append(seeds, n.last.Addr)
 	}
 	if err := r.awaitWhole(ctx, nodes[0]); err != nil {
 		return err
@@ -76,7 +77,8 @@ func (r *run) three(ctx context.Context) error {
 
 // restRow waits until the rounds have passed all keys and nothing is left to merge.
 func (r *run) restRow(ctx context.Context, nodes []*node) error {
-	began, cpu := time.Now(), cpuOf(nodes...)
+	began := time.Now()
+	cpu := cpuOf(nodes...)
 	for _, n := range nodes {
 		err := r.await(ctx, time.Second, func() error {
 			if err := n.do(order{Op: "horizon"}); err != nil {
@@ -97,7 +99,8 @@ func (r *run) restRow(ctx context.Context, nodes []*node) error {
 
 // replace starts the third node with an empty directory, while the first is under load.
 func (r *run) replace(ctx context.Context, first, second *node, copied time.Duration) error {
-	began, cpu := time.Now(), cpuOf(first, second)
+	began := time.Now()
+	cpu := cpuOf(first, second)
 	third, err := r.open(ctx, "n3", true, first.last.Addr, second.last.Addr)
 	if err != nil {
 		return err
@@ -114,7 +117,8 @@ func (r *run) replace(ctx context.Context, first, second *node, copied time.Dura
 	}
 	r.row("an empty n3 is admitted", time.Since(began), cpuOf(first, second, third)-cpu, "")
 
-	began, cpu = time.Now(), cpuOf(first, second, third)
+	began = time.Now()
+	cpu = cpuOf(first, second, third)
 	if err := r.awaitWhole(ctx, third); err != nil {
 		return err
 	}

@@ -10,7 +10,8 @@ type Spread struct{ Low, Median, High float64 }
 
 // SpreadOf takes values in any order. Without any it gives zeros.
 func SpreadOf(values []float64) Spread {
-	sorted, n := slices.Sorted(slices.Values(values)), len(values)
+	sorted := slices.Sorted(slices.Values(values))
+	n := len(values)
 	if n == 0 {
 		return Spread{}
 	}

@@ -42,7 +42,8 @@ func GroupBy[S ~[]T, T any, K comparable](items S, key func(T) K) (groups []S) {
 		i, seen := places[key(item)]
 		if !seen {
 			i = len(groups)
-			places[key(item)], groups = i, append(groups, nil)
+			places[key(item)] = i
+			groups = append(groups, nil)
 		}
 		groups[i] = append(groups[i], item)
 	}
