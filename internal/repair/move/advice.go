@@ -27,13 +27,13 @@ type Sighting struct {
 	Incomplete           ring.Set
 }
 
-// Advice says what the operator has to do, given a sighting of each member, or is nil. archiveInDoubt says that the
+// Advice says what the operator has to do, given a sighting of each member, or is nil. archiveMayLag says that the
 // archive may lack much of what the members have.
-func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting, archiveInDoubt bool) error {
-	s := &survey{View: v, told: make([]replica.Report, len(seen)), epochs: make([]uint64, len(seen)),
-		archives: m.cluster.Archives(), archiveInDoubt: archiveInDoubt}
+func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting, archiveMayLag bool) error {
+	s := &memberPoll{View: v, replies: make([]replica.Report, len(seen)), epochs: make([]uint64, len(seen)),
+		archives: m.cluster.Archives(), archiveMayLag: archiveMayLag}
 	for i, member := range seen {
-		s.told[i].Incomplete = member.Incomplete
+		s.replies[i].Incomplete = member.Incomplete
 		if member.Answers {
 			s.epochs[i] = v.Number
 		} else if member.Replacement {
@@ -42,27 +42,27 @@ func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting, ar
 	}
 	switch advice := cmp.Or(m.adviseRestore(ctx, s), s.adviseRecovery()); {
 	case advice != nil:
-		return s.withSilentCentre(advice)
+		return s.withLinkOutageWarning(advice)
 	case v.Policy.Owners > 0:
-		return cmp.Or(s.withSilentCentre(m.adviseRoles(ctx, v)), s.adviseCentreName(), s.adviseCentreSpelling(), s.adviseZones())
+		return cmp.Or(s.withLinkOutageWarning(m.adviseRoles(ctx, v)), s.adviseCentreName(), s.adviseCentreSpelling(), s.adviseZones())
 	}
-	return cmp.Or(s.withSilentCentre(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName(), s.adviseCentreSpelling(), s.adviseZones())
+	return cmp.Or(s.withLinkOutageWarning(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName(), s.adviseCentreSpelling(), s.adviseZones())
 }
 
-// missing are the members that do not answer and that the others still count on.
-func (s *survey) missing() []string {
-	return slices.DeleteFunc(s.absent(s.ids()), func(id string) bool { return s.Standing(s.Ring.Index(id)).Expelled })
+// missingMembers are the members that do not answer and that the others still count on.
+func (s *memberPoll) missingMembers() []string {
+	return slices.DeleteFunc(s.unresponsiveAmong(s.memberIDs()), func(id string) bool { return s.Standing(s.Ring.Index(id)).Expelled })
 }
 
-// needsForce reports whether going on without these members takes a recovery.
-func (s *survey) needsForce(gone []string) bool {
-	return !s.hasMajority(1) || s.unsure(s.Ring, gone).Len() > 0
+// needsForcedRecovery reports whether going on without these members takes a recovery.
+func (s *memberPoll) needsForcedRecovery(gone []string) bool {
+	return !s.hasMajority(1) || s.partitionsAtRisk(s.Ring, gone).Len() > 0
 }
 
 // adviseRecovery is nil unless members are missing that cannot be removed.
-func (s *survey) adviseRecovery() error {
-	gone := s.missing()
-	if len(gone) == 0 || !s.needsForce(gone) {
+func (s *memberPoll) adviseRecovery() error {
+	gone := s.missingMembers()
+	if len(gone) == 0 || !s.needsForcedRecovery(gone) {
 		return nil
 	}
 	recovery := wording.Errorf("use {DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, which may lose acknowledged writes", strings.Join(gone, " "))
@@ -72,7 +72,7 @@ func (s *survey) adviseRecovery() error {
 		recovery = errUseArchive
 	case refused != nil:
 		recovery = fmt.Errorf("no recovery is possible: %w", refused)
-	case s.archiveInDoubt:
+	case s.archiveMayLag:
 		recovery = wording.Errorf("%w; otherwise %w", errCheckArchive, recovery)
 	case s.archives:
 		recovery = wording.Errorf("%w; only if the archive is of no use, %w, also from the archive's latest state", errUseArchive, recovery)
@@ -90,8 +90,8 @@ var errCheckArchive = wording.Errorf("the archive may lack much, so stop no memb
 	"restore it only if that is the time of the loss")
 
 // adviseRemoval is for missing members that the others can do without.
-func (s *survey) adviseRemoval() error {
-	gone := slices.DeleteFunc(s.missing(), func(id string) bool { return s.Standing(s.Ring.Index(id)).Lost })
+func (s *memberPoll) adviseRemoval() error {
+	gone := slices.DeleteFunc(s.missingMembers(), func(id string) bool { return s.Standing(s.Ring.Index(id)).Lost })
 	if len(gone) == 0 {
 		return nil
 	}
@@ -111,17 +111,17 @@ func (s *survey) adviseRemoval() error {
 	return wording.Errorf("no answer from %s: start %s, with an empty directory if its own is lost; if gone for good, use %w", strings.Join(down, ", "), each, removal)
 }
 
-// lossWait is how long adviseRestore waits for the members, which have just answered.
-const lossWait = 400 * time.Millisecond
+// lossReportTimeout is how long adviseRestore waits for the members, which have just answered.
+const lossReportTimeout = 400 * time.Millisecond
 
-// askSynced is the key of an OpReport whose Incomplete is to leave out partitions of which only
+// syncedLossesKey is the key of an OpReport whose Incomplete is to leave out partitions of which only
 // unsynced writes may be lost.
-const askSynced = "s"
+const syncedLossesKey = "s"
 
 // adviseRestore is nil unless all owners of some partitions are there and none can heal. They do
 // not pool what they have by themselves: without their horizons, deleted keys would be back.
-func (m *Mover) adviseRestore(ctx context.Context, s *survey) error {
-	orphans := func(incomplete, lostSynced []replica.Report) int {
+func (m *Mover) adviseRestore(ctx context.Context, s *memberPoll) error {
+	countUnrecoverable := func(incomplete, lostSynced []replica.Report) int {
 		return s.Ring.Select(func(p int) bool {
 			owners := s.Ring.Owners(p)
 			expelledOrWhole := func(i int32) bool { return s.Standing(int(i)).Expelled || !ring.Set(incomplete[i].Incomplete).Has(p) }
@@ -129,31 +129,31 @@ func (m *Mover) adviseRestore(ctx context.Context, s *survey) error {
 			return !slices.ContainsFunc(owners, expelledOrWhole) && slices.ContainsFunc(owners, hasLostSynced)
 		}).Len()
 	}
-	if orphans(s.told, s.told) == 0 {
+	if countUnrecoverable(s.replies, s.replies) == 0 {
 		return nil
 	}
 	// A member that has only just started counts as incomplete too, and after a power cut all heal.
-	incomplete := m.askLosses(s.View, "*")
-	lostSynced := m.askLosses(s.View, askSynced)
-	n := orphans(incomplete(ctx), lostSynced(ctx))
+	incomplete := m.requestLossReports(s.View, "*")
+	lostSynced := m.requestLossReports(s.View, syncedLossesKey)
+	n := countUnrecoverable(incomplete(ctx), lostSynced(ctx))
 	if n == 0 {
 		return nil
 	}
-	way := wording.Errorf("stop all members, make one node of their directories with {Restore|'kvctl restore --dir NEW DIR...'}, and add the others with empty directories")
+	remedy := wording.Errorf("stop all members, make one node of their directories with {Restore|'kvctl restore --dir NEW DIR...'}, and add the others with empty directories")
 	switch {
-	case s.archiveInDoubt:
-		way = wording.Errorf("%w; otherwise %w", errCheckArchive, way)
+	case s.archiveMayLag:
+		remedy = wording.Errorf("%w; otherwise %w", errCheckArchive, remedy)
 	case s.archives:
-		way = wording.Errorf("%w; or else %w", errUseArchive, way)
+		remedy = wording.Errorf("%w; or else %w", errUseArchive, remedy)
 	}
-	return wording.Errorf("no owner has all of %d partitions, as when backups of different moments were put back; %w", n, way)
+	return wording.Errorf("no owner has all of %d partitions, as when backups of different moments were put back; %w", n, remedy)
 }
 
-// askLosses asks all members for their reports, and gives a function that waits for them.
-func (m *Mover) askLosses(v *cluster.View, key string) func(context.Context) []replica.Report {
+// requestLossReports asks all members for their reports, and gives a function that waits for them.
+func (m *Mover) requestLossReports(v *cluster.View, key string) func(context.Context) []replica.Report {
 	own := make(chan cluster.Answer, 1)
-	wait := m.cluster.AskAll(v, replica.OpReport, []byte(key), own, run.Now().Add(lossWait))
-	own <- cluster.Answer{Body: m.ownReport(v, []byte(key))}
+	wait := m.cluster.AskAll(v, replica.OpReport, []byte(key), own, run.Now().Add(lossReportTimeout))
+	own <- cluster.Answer{Body: m.encodeLocalReport(v, []byte(key))}
 	return func(ctx context.Context) (reports []replica.Report) {
 		for _, a := range wait(ctx) {
 			r, _ := cluster.Decode(a, replica.DecodeReport) // who does not tell has lost nothing
@@ -163,10 +163,10 @@ func (m *Mover) askLosses(v *cluster.View, key string) func(context.Context) []r
 	}
 }
 
-// withSilentCentre puts a warning before the advice if a whole data centre does not answer. That is more often a
+// withLinkOutageWarning puts a warning before the advice if a whole data centre does not answer. That is more often a
 // broken link than a loss, and a centre that is given up while it runs goes on acknowledging writes.
-func (s *survey) withSilentCentre(advice error) error {
-	gone := s.missing()
+func (s *memberPoll) withLinkOutageWarning(advice error) error {
+	gone := s.missingMembers()
 	for _, n := range s.Nodes {
 		answers := func(other cluster.Node) bool { return other.Centre == n.Centre && !slices.Contains(gone, other.ID) }
 		if advice != nil && !slices.ContainsFunc(s.Nodes, answers) {
@@ -178,7 +178,7 @@ func (s *survey) withSilentCentre(advice error) error {
 }
 
 // adviseCentreName is for an owner that names no data centre although others do, and so is one by itself.
-func (s *survey) adviseCentreName() error {
+func (s *memberPoll) adviseCentreName() error {
 	var unnamed []string
 	for i, n := range s.Nodes {
 		if n.Centre == "" && s.HoldsData(i) && !s.Standing(i).Leaving {
@@ -193,7 +193,7 @@ func (s *survey) adviseCentreName() error {
 }
 
 // adviseCentreSpelling is for an owner in a data centre with too few replicas, whose name is that of a larger one but for its case.
-func (s *survey) adviseCentreSpelling() error {
+func (s *memberPoll) adviseCentreSpelling() error {
 	owners := map[string][]string{}
 	for i, n := range s.Nodes {
 		if s.HoldsData(i) && !s.Standing(i).Leaving {
@@ -213,7 +213,7 @@ func (s *survey) adviseCentreSpelling() error {
 }
 
 // adviseZones is for three or more data centres of which none has all its replicas. Those are mostly meant as zones.
-func (s *survey) adviseZones() error {
+func (s *memberPoll) adviseZones() error {
 	owners := map[string]int{}
 	for i, n := range s.Nodes {
 		if s.Standing(i).Goal.Weight > 0 {

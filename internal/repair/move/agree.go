@@ -19,54 +19,54 @@ import (
 )
 
 const (
-	// looks is how often members are asked before they count as away.
-	looks = 3
-	// agreeWithin is how long a caller's proposal is repeated, if the disk is quick.
-	agreeWithin = 30 * time.Second
-	// upgradeWithin is how long it may take to hear of the members' versions.
-	upgradeWithin = 3 * time.Second
+	// maxPollAttempts is how often members are asked before they count as away.
+	maxPollAttempts = 3
+	// agreeTimeout is how long a caller's proposal is repeated, if the disk is quick.
+	agreeTimeout = 30 * time.Second
+	// versionWaitTimeout is how long it may take to hear of the members' versions.
+	versionWaitTimeout = 3 * time.Second
 )
 
-// view gives the view of a node that may ask for changes.
-func (m *Mover) view() (*cluster.View, error) {
+// memberView gives the view of a node that may ask for changes.
+func (m *Mover) memberView() (*cluster.View, error) {
 	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.cluster.Trusted() {
 		return v, nil
 	}
 	return nil, m.cluster.NotReady()
 }
 
-// look surveys the members, a few times if most voters or any of the named ones are not there. It
+// pollForMajority surveys the members, a few times if most voters or any of the named ones are not there. It
 // fails if no epoch could be agreed.
-func (m *Mover) look(ctx context.Context, ids []string) (s *survey, away []string, err error) {
+func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPoll, away []string, err error) {
 	away = ids
 	for n := 1; ; n++ {
-		v, err := m.view()
+		v, err := m.memberView()
 		err = cmp.Or(run.Ended(ctx), err)
 		if err != nil {
 			return nil, nil, err
 		}
-		s = m.survey(ctx, v)
-		away = s.absent(away)
+		s = m.pollMembers(ctx, v)
+		away = s.unresponsiveAmong(away)
 		switch {
-		case s.hasMajority(1) && (n == looks || len(away) == 0):
+		case s.hasMajority(1) && (n == maxPollAttempts || len(away) == 0):
 			return s, away, run.Ended(ctx)
-		case n == looks:
+		case n == maxPollAttempts:
 			return nil, nil, fmt.Errorf("%w: most of the %d members do not answer, so no change can be agreed; %w", errs.Unavailable, v.Voters(), cmp.Or(s.adviseRecovery(), errStartOrRecover))
 		}
-		_ = run.Pause(ctx, askAgain)
+		_ = run.Pause(ctx, repollDelay)
 	}
 }
 
 // Agree proposes what step makes of the newest epoch, again and again, until step gives nil: that
 // is when it finds its wish fulfilled. An error of step ends it. For despite see topology.Agent.Propose.
 func (m *Mover) Agree(ctx context.Context, step func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
-	return m.agree(ctx, upgradeWithin, step, despite...)
+	return m.proposeUntilAgreed(ctx, versionWaitTimeout, step, despite...)
 }
 
-// agree is Agree that waits so long to hear of the members' versions.
-func (m *Mover) agree(ctx context.Context, patience time.Duration, step func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
+// proposeUntilAgreed is Agree that waits so long to hear of the members' versions.
+func (m *Mover) proposeUntilAgreed(ctx context.Context, versionTimeout time.Duration, step func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
 	for began := run.Now(); ; {
-		v, err := m.view()
+		v, err := m.memberView()
 		if err != nil {
 			return err
 		}
@@ -77,23 +77,23 @@ func (m *Mover) agree(ctx context.Context, patience time.Duration, step func(*cl
 		err = m.cluster.Propose(ctx, v, next, despite...)
 		switch {
 		case errors.Is(err, topology.ErrOlderMembers):
-			if run.Since(began) > patience {
-				return m.olderMembers(ctx, v, err)
+			if run.Since(began) > versionTimeout {
+				return m.olderMembersError(ctx, v, err)
 			}
-			interrupted := run.Pause(ctx, pollSoon) != nil
+			interrupted := run.Pause(ctx, minPollInterval) != nil
 			if interrupted {
-				return m.olderMembers(ctx, v, err)
+				return m.olderMembersError(ctx, v, err)
 			}
-		case err != nil && (ctx.Err() != nil || run.Since(began) > m.store.Keys.SyncTime.Stretch(agreeWithin)):
+		case err != nil && (ctx.Err() != nil || run.Since(began) > m.store.Keys.SyncTime.Stretch(agreeTimeout)):
 			return wording.Errorf("%w: the members have not agreed on the change so far, but still may; {Status|'kvctl status'} tells", err)
 		}
 	}
 }
 
-// olderMembers adds advice to that refusal. The version of a member that was never heard of is not
+// olderMembersError adds advice to that refusal. The version of a member that was never heard of is not
 // known, so of two such members each would have to be removed before the other.
-func (m *Mover) olderMembers(ctx context.Context, v *cluster.View, refused error) error {
-	s := m.survey(ctx, v)
+func (m *Mover) olderMembersError(ctx context.Context, v *cluster.View, refused error) error {
+	s := m.pollMembers(ctx, v)
 	if advice := cmp.Or(s.adviseRecovery(), s.adviseRemoval()); advice != nil && ctx.Err() == nil {
 		return fmt.Errorf("%w: %w; %w", errs.NotReady, refused, advice)
 	}
@@ -103,32 +103,32 @@ func (m *Mover) olderMembers(ctx context.Context, v *cluster.View, refused error
 // errStartOrRecover is the advice where no survey tells who is missing.
 var errStartOrRecover = wording.Errorf("start the members that are down; if they are gone for good, restore the archive if there is one, or else stop what is left of them and name them to {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
 
-// majorityLost refuses to do without some members. advice may be nil.
-func majorityLost(advice error) error {
+// majorityLostError refuses to do without some members. advice may be nil.
+func majorityLostError(advice error) error {
 	return fmt.Errorf("%w: %w, and acknowledged writes with them; %w", errs.Unavailable, topology.ErrMajorityLost, cmp.Or(advice, errStartOrRecover))
 }
 
-// refusal gives a reason of package topology its kind.
-func refusal(next *topology.Epoch, err error) (*topology.Epoch, error) {
+// classifyTopologyError gives a reason of package topology its kind.
+func classifyTopologyError(next *topology.Epoch, err error) (*topology.Epoch, error) {
 	switch {
 	case errors.Is(err, topology.ErrMajorityLost):
-		err = majorityLost(nil)
+		err = majorityLostError(nil)
 	case err != nil:
 		err = errs.Invalidf("%w", err)
 	}
 	return next, err
 }
 
-// spread waits briefly until the members know this node's epoch. A node that was dismissed waits
+// propagateEpoch waits briefly until the members know this node's epoch. A node that was dismissed waits
 // for a majority however long it takes: without it the others might never learn of that epoch.
-func (m *Mover) spread(ctx context.Context) error {
+func (m *Mover) propagateEpoch(ctx context.Context) error {
 	epoch := m.cluster.View().Number
 	for {
 		v := m.cluster.View()
-		if s := m.survey(ctx, v); v.Self >= 0 || s.hasMajority(epoch) {
+		if s := m.pollMembers(ctx, v); v.Self >= 0 || s.hasMajority(epoch) {
 			return nil
 		}
-		if err := run.Pause(ctx, askAgain); err != nil {
+		if err := run.Pause(ctx, repollDelay); err != nil {
 			return err
 		}
 	}
@@ -136,7 +136,7 @@ func (m *Mover) spread(ctx context.Context) error {
 
 // Abort gives up all changes that have not ended, and gives their joiners a moment to be dismissed.
 func (m *Mover) Abort(ctx context.Context) error {
-	if _, _, err := m.look(ctx, nil); err != nil {
+	if _, _, err := m.pollForMajority(ctx, nil); err != nil {
 		return err
 	}
 	err := m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
@@ -148,20 +148,20 @@ func (m *Mover) Abort(ctx context.Context) error {
 		if !open {
 			return nil, nil
 		}
-		return refusal(v.Abort())
+		return classifyTopologyError(v.Abort())
 	})
 	if err != nil {
 		return err
 	}
 	if v := m.cluster.View(); !v.Settled() {
-		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(pollLate)) // dead ones take longer
+		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(maxPollInterval)) // dead ones take longer
 	}
-	return m.spread(ctx)
+	return m.propagateEpoch(ctx)
 }
 
 // Intent gives the number of the newest epoch that is known, and a copy of its intent.
 func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
-	v, err := m.view()
+	v, err := m.memberView()
 	if err != nil {
 		return nil, 0, err
 	}
@@ -180,40 +180,40 @@ func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (sw
 			return nil, nil
 		}
 		proposed = true
-		return refusal(v.WithIntent(intent))
+		return classifyTopologyError(v.WithIntent(intent))
 	})
 	return swapped, err
 }
 
-// callPatience is upgradeWithin for a call, which a client may repeat at one node after the other.
-const callPatience = time.Second
+// callVersionWaitTimeout is versionWaitTimeout for a call, which a client may repeat at one node after the other.
+const callVersionWaitTimeout = time.Second
 
 // Upgrade begins the newest format that all members read, at least 3, and gives the members that are up a moment to learn of it.
 func (m *Mover) Upgrade(ctx context.Context) error {
-	if err := m.agree(ctx, upgradeWithin, withBallots); err != nil {
+	if err := m.proposeUntilAgreed(ctx, versionWaitTimeout, enableBallotsFormat); err != nil {
 		return err
 	}
-	if err := m.agree(ctx, callPatience, withRoles); err != nil && !errors.Is(err, topology.ErrOlderMembers) {
+	if err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, enableRolesFormat); err != nil && !errors.Is(err, topology.ErrOlderMembers) {
 		return err
 	}
-	return m.spread(ctx)
+	return m.propagateEpoch(ctx)
 }
 
-// withRoles is the step to format 4. Proxies lose their votes by it, so the owners must have a majority without them.
-func withRoles(v *cluster.View) (*topology.Epoch, error) {
+// enableRolesFormat is the step to format 4. Proxies lose their votes by it, so the owners must have a majority without them.
+func enableRolesFormat(v *cluster.View) (*topology.Epoch, error) {
 	if v.Roles {
 		return nil, nil
 	}
-	next, err := refusal(v.WithRoles())
+	next, err := classifyTopologyError(v.WithRoles())
 	if err == nil && !fleet.HasMajority(next, func(i int) bool { return v.Nodes[i].Up() }) {
 		return nil, fmt.Errorf("%w: format 4 can begin only while most members with data are up; start or remove the others first", errs.Unavailable)
 	}
 	return next, err
 }
 
-// withBallots is the step to format 3. A member that is down is not needed for it: whichever version
+// enableBallotsFormat is the step to format 3. A member that is down is not needed for it: whichever version
 // it comes back with, the others serve no request of it before it has learned the epoch.
-func withBallots(v *cluster.View) (*topology.Epoch, error) {
+func enableBallotsFormat(v *cluster.View) (*topology.Epoch, error) {
 	if v.Ballots {
 		return nil, nil
 	}
@@ -226,11 +226,11 @@ func withBallots(v *cluster.View) (*topology.Epoch, error) {
 	if v.Voters()-len(down) < replica.Majority(v.Voters()) {
 		return nil, fmt.Errorf("%w: format 3 can begin only while most members are up; start %s", errs.Unavailable, strings.Join(down, ", "))
 	}
-	return refusal(v.WithBallots())
+	return classifyTopologyError(v.WithBallots())
 }
 
-// A beginning is one call's attempt to begin format 3, for which the others at this node wait.
-type beginning struct {
+// A upgradeAttempt is one call's attempt to begin format 3, for which the others at this node wait.
+type upgradeAttempt struct {
 	done chan struct{} // closed when err is set
 	err  error         // nil also if its caller gave up
 }
@@ -243,21 +243,21 @@ func (m *Mover) NeedBallots(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	err = m.life.Background(ctx, m.awaitBallots)
+	err = m.life.Background(ctx, m.awaitBallotsFormat)
 	if err == nil || errs.NotApplied(err) {
 		return err
 	}
 	return fmt.Errorf("%w: the call needs format 3, on which the members have not agreed so far; see that most are up and have room on their volumes, and call again", errs.NotReady)
 }
 
-func (m *Mover) awaitBallots(ctx context.Context) (err error) {
+func (m *Mover) awaitBallotsFormat(ctx context.Context) (err error) {
 	for err == nil {
 		if v := m.cluster.View(); v != nil && v.Ballots {
 			return nil
 		}
-		b, own := m.joinBeginning()
+		b, own := m.joinUpgradeAttempt()
 		if own {
-			err = m.begin(ctx, b)
+			err = m.runUpgradeAttempt(ctx, b)
 			continue
 		}
 		_, err = run.Wait(ctx, run.Forever, b.done)
@@ -268,25 +268,25 @@ func (m *Mover) awaitBallots(ctx context.Context) (err error) {
 	return err
 }
 
-// joinBeginning gives the one that is under way, or else a new one for the caller to carry out.
-func (m *Mover) joinBeginning() (b *beginning, own bool) {
+// joinUpgradeAttempt gives the one that is under way, or else a new one for the caller to carry out.
+func (m *Mover) joinUpgradeAttempt() (b *upgradeAttempt, own bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	own = m.mu.beginning == nil
+	own = m.mu.upgrade == nil
 	if own {
-		m.mu.beginning = &beginning{done: make(chan struct{})}
+		m.mu.upgrade = &upgradeAttempt{done: make(chan struct{})}
 	}
-	return m.mu.beginning, own
+	return m.mu.upgrade, own
 }
 
-func (m *Mover) begin(ctx context.Context, b *beginning) error {
-	err := m.agree(ctx, callPatience, withBallots)
+func (m *Mover) runUpgradeAttempt(ctx context.Context, b *upgradeAttempt) error {
+	err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, enableBallotsFormat)
 	if ctx.Err() == nil || errors.Is(err, topology.ErrOlderMembers) {
 		b.err = err
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.mu.beginning = nil
+	m.mu.upgrade = nil
 	close(b.done)
 	return err
 }

@@ -28,14 +28,14 @@ type Change struct {
 	// if they are at the beginning.
 	Insist bool
 
-	began    time.Time
-	since    uint64   // moves of later epochs belong to it
-	removed  []uint64 // the UIDs of request.Remove
-	holding  []string
-	agreed   bool
-	heard    time.Time // when all that are to be removed last kept up with the epochs
-	progress Progress
-	deadEnd  error // why it cannot end whoever is started or removed, or nil
+	began          time.Time
+	sinceEpoch     uint64   // moves of later epochs belong to it
+	removed        []uint64 // the UIDs of request.Remove
+	holding        []string
+	agreed         bool
+	lastCaughtUpAt time.Time // when all that are to be removed last kept up with the epochs
+	progress       Progress
+	unrecoverable  error // why it cannot end whoever is started or removed, or nil
 }
 
 // NewChange does nothing before Step. Close must follow.
@@ -44,76 +44,76 @@ func (m *Mover) NewChange(r Request) *Change { return &Change{mover: m, request:
 // Step waits a moment, carries the change on, and tells how far it has come.
 func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	if c.began.IsZero() {
-		err = c.begin(ctx)
+		err = c.validateAndHoldJoiners(ctx)
 	} else {
-		_ = c.mover.cluster.AwaitEpoch(ctx, c.mover.cluster.View().Number+1, run.Now().Add(2*pollAfter(run.Since(c.began))))
+		_ = c.mover.cluster.AwaitEpoch(ctx, c.mover.cluster.View().Number+1, run.Now().Add(2*pollInterval(run.Since(c.began))))
 	}
 	err = cmp.Or(err, run.Ended(ctx))
 	if err == nil && !c.agreed {
-		err = c.agreeIfGathered(ctx)
+		err = c.proposeIfJoinersReady(ctx)
 	}
 	v := c.mover.cluster.View()
 	if err == nil && c.agreed {
-		done, err = c.ended(v)
+		done, err = c.goalsReached(v)
 	}
 	switch {
 	case err != nil && ctx.Err() != nil && c.agreed:
-		return c.progress, false, wording.Errorf("%w; the change goes on until it ends or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waits())
+		return c.progress, false, wording.Errorf("%w; the change goes on until it ends or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waitingSuffix())
 	case err != nil && ctx.Err() != nil:
-		return c.progress, false, fmt.Errorf("%w%s", err, c.waits())
+		return c.progress, false, fmt.Errorf("%w%s", err, c.waitingSuffix())
 	case err != nil:
 		return c.progress, false, err
 	case done:
-		c.note(ctx, c.mover.survey(ctx, v))
+		c.updateProgress(ctx, c.mover.pollMembers(ctx, v))
 		p = Progress{Partitions: c.progress.Total, Total: c.progress.Total, Received: c.progress.Received, Bytes: c.progress.Bytes}
-		return p, true, c.mover.spread(ctx)
+		return p, true, c.mover.propagateEpoch(ctx)
 	}
-	s := c.mover.survey(ctx, v)
+	s := c.mover.pollMembers(ctx, v)
 	if ctx.Err() == nil {
-		c.note(ctx, s)
-		c.deadEnd = c.mover.adviseRestore(ctx, s)
+		c.updateProgress(ctx, s)
+		c.unrecoverable = c.mover.adviseRestore(ctx, s)
 	}
-	if c.deadEnd != nil {
-		c.progress.Waiting = wording.For(ctx).Tell(c.deadEnd)
+	if c.unrecoverable != nil {
+		c.progress.Waiting = wording.For(ctx).Tell(c.unrecoverable)
 	}
 	if c.Insist {
-		err = c.insist(ctx, s)
+		err = c.declareUnresponsiveLost(ctx, s)
 	}
 	return c.progress, false, err
 }
 
-// insist declares members lost that are to be removed and have died, or that stay behind the
+// declareUnresponsiveLost declares members lost that are to be removed and have died, or that stay behind the
 // epoch, as one does whose disk has failed.
-func (c *Change) insist(ctx context.Context, s *survey) error {
-	behind := slices.DeleteFunc(c.remaining(s.View), func(id string) bool {
+func (c *Change) declareUnresponsiveLost(ctx context.Context, s *memberPoll) error {
+	behind := slices.DeleteFunc(c.pendingRemovals(s.View), func(id string) bool {
 		i := s.Ring.Index(id)
 		return s.epochs[i] >= s.Number || s.Standing(i).Lost
 	})
 	switch {
 	case len(behind) == 0:
-		c.heard = run.Now()
-	case run.Since(c.heard) > c.mover.cluster.DeadAfter():
-		return c.agree(ctx, behind...)
+		c.lastCaughtUpAt = run.Now()
+	case run.Since(c.lastCaughtUpAt) > c.mover.cluster.DeadAfter():
+		return c.proposeGoals(ctx, behind...)
 	case slices.ContainsFunc(behind, func(id string) bool { return s.reports[s.Ring.Index(id)].Dead }):
-		return c.agree(ctx)
+		return c.proposeGoals(ctx)
 	}
 	return nil
 }
 
-func (c *Change) waits() string {
+func (c *Change) waitingSuffix() string {
 	if c.progress.Waiting == "" {
 		return ""
 	}
 	return "; " + c.progress.Waiting
 }
 
-// note takes in a survey. Between moves the figures are those of the last one.
-func (c *Change) note(ctx context.Context, s *survey) {
+// updateProgress takes in a survey. Between moves the figures are those of the last one.
+func (c *Change) updateProgress(ctx context.Context, s *memberPoll) {
 	p := s.progress(wording.For(ctx))
 	if s.Move == nil {
 		p.Total = c.progress.Total
-		for i := range s.told {
-			if r := &s.told[i]; r.Move > c.since {
+		for i := range s.replies {
+			if r := &s.replies[i]; r.Move > c.sinceEpoch {
 				p.add(r)
 			}
 		}
@@ -133,9 +133,9 @@ func (c *Change) Close() {
 	c.holding = nil
 }
 
-func (c *Change) begin(ctx context.Context) error {
-	c.began, c.heard = run.Now(), run.Now()
-	v, err := c.mover.view()
+func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
+	c.began, c.lastCaughtUpAt = run.Now(), run.Now()
+	v, err := c.mover.memberView()
 	if err == nil {
 		trial := c.request
 		trial.Add = slices.Clone(trial.Add)
@@ -148,7 +148,7 @@ func (c *Change) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.since = cmp.Or(v.MoveID(), v.Number+1) - 1
+	c.sinceEpoch = cmp.Or(v.MoveID(), v.Number+1) - 1
 	for _, id := range c.request.Remove {
 		c.removed = append(c.removed, v.Members[v.Ring.Index(id)].UID)
 	}
@@ -158,49 +158,49 @@ func (c *Change) begin(ctx context.Context) error {
 	if !c.mover.cluster.Listens() {
 		return errs.Invalidf("no node can join this one, which has no {Options.Listen; open|--listen; start} it with an address")
 	}
-	_, away, err := c.mover.look(ctx, c.request.Remove)
+	_, away, err := c.mover.pollForMajority(ctx, c.request.Remove)
 	if err != nil {
 		return err
 	}
 	c.mover.mu.Lock()
-	c.holding = c.request.added()
+	c.holding = c.request.addedIDs()
 	c.mover.mu.holds = append(c.mover.mu.holds, c.holding...)
 	c.mover.mu.Unlock()
 	return c.mover.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
 		if !slices.ContainsFunc(c.holding, func(id string) bool { return !v.OnHold(id) }) {
 			return nil, nil
 		}
-		return refusal(v.WithHolds(c.mover.store.Self.UID, distinct(append(ownHolds(v), c.holding...))))
+		return classifyTopologyError(v.WithHolds(c.mover.store.Self.UID, sortedUnique(append(ownJoinHolds(v), c.holding...))))
 	}, away...)
 }
 
-// agreeIfGathered sets the goals, once all nodes that are to be added can take data.
-func (c *Change) agreeIfGathered(ctx context.Context) error {
+// proposeIfJoinersReady sets the goals, once all nodes that are to be added can take data.
+func (c *Change) proposeIfJoinersReady(ctx context.Context) error {
 	v := c.mover.cluster.View()
 	gathered := true
-	var s *survey
+	var s *memberPoll
 	for _, id := range c.holding {
 		i := v.Ring.Index(id)
 		switch {
 		case v.Self < 0, i < 0 && !v.OnHold(id), i >= 0 && v.Standing(i).Leaving:
 			return errs.Aborted
 		case i >= 0 && s == nil:
-			s = c.mover.survey(ctx, v)
+			s = c.mover.pollMembers(ctx, v)
 		}
 		gathered = gathered && i >= 0 && s.reports[i].Fit()
 	}
 	if !gathered {
 		return nil
 	}
-	return c.agree(ctx)
+	return c.proposeGoals(ctx)
 }
 
-// agree sets the goals. Of the members to be removed, those that are away or behind become lost.
-func (c *Change) agree(ctx context.Context, behind ...string) error {
-	s, away, err := c.mover.look(ctx, c.remaining(c.mover.cluster.View()))
-	away = distinct(append(away, behind...))
-	if err == nil && s.unsure(s.Ring, away).Len() > s.unsure(s.Ring, nil).Len() {
-		err = majorityLost(s.adviseRecovery())
+// proposeGoals sets the goals. Of the members to be removed, those that are away or behind become lost.
+func (c *Change) proposeGoals(ctx context.Context, behind ...string) error {
+	s, away, err := c.mover.pollForMajority(ctx, c.pendingRemovals(c.mover.cluster.View()))
+	away = sortedUnique(append(away, behind...))
+	if err == nil && s.partitionsAtRisk(s.Ring, away).Len() > s.partitionsAtRisk(s.Ring, nil).Len() {
+		err = majorityLostError(s.adviseRecovery())
 	}
 	if err != nil {
 		return err
@@ -223,16 +223,16 @@ func (c *Change) agree(ctx context.Context, behind ...string) error {
 // withGoals gives the epoch to propose. The replicas are judged here once more, and so in the epoch
 // that the change is agreed on: of two that are asked for at once, the second sees the first.
 func (c *Change) withGoals(v *cluster.View, goals topology.Change) (*topology.Epoch, error) {
-	next, err := refusal(v.WithChange(goals))
+	next, err := classifyTopologyError(v.WithChange(goals))
 	if err != nil {
 		return nil, err
 	}
 	return next, c.mover.judgeReplicas(next, c.request.KeepReplicas)
 }
 
-// remaining are the members that are to be removed and are still there. A node that has joined
+// pendingRemovals are the members that are to be removed and are still there. A node that has joined
 // under such a name since is another one.
-func (c *Change) remaining(v *cluster.View) (ids []string) {
+func (c *Change) pendingRemovals(v *cluster.View) (ids []string) {
 	for _, uid := range c.removed {
 		if n := v.Node(v.Successor(uid)); n != nil {
 			ids = append(ids, n.ID)
@@ -243,12 +243,12 @@ func (c *Change) remaining(v *cluster.View) (ids []string) {
 
 func (c *Change) goals(v *cluster.View) topology.Change {
 	goals := c.request.goals(v.Epoch)
-	goals.Leave = c.remaining(v)
+	goals.Leave = c.pendingRemovals(v)
 	return goals
 }
 
-// ended reports whether the goals are reached. An empty request ends when all others have.
-func (c *Change) ended(v *cluster.View) (done bool, err error) {
+// goalsReached reports whether the goals are reached. An empty request ends when all others have.
+func (c *Change) goalsReached(v *cluster.View) (done bool, err error) {
 	goals := c.goals(v)
 	if !v.Pursues(goals) {
 		return false, errs.Aborted
@@ -288,7 +288,7 @@ func (m *Mover) Leave(ctx context.Context) error {
 	case v != nil && v.Self < 0 && m.store.Moves.Leftover().Len() > 0:
 		return fmt.Errorf("%w; it has not handed its data over, so its directory may have writes that the cluster lacks", m.cluster.NotReady())
 	case v != nil && v.Self < 0:
-		return m.spread(ctx)
+		return m.propagateEpoch(ctx)
 	}
 	return m.NewChange(Request{Remove: []string{m.store.Self.ID}}).Finish(ctx)
 }
@@ -307,7 +307,7 @@ type Request struct {
 // Plan gives an epoch that moves to the placement after the request and all changes that are under
 // way, and how data moves to get there. It fails if the request makes no sense.
 func (r *Request) Plan(e *topology.Epoch) (*topology.Epoch, ring.Report, error) {
-	if err := r.check(e); err != nil {
+	if err := r.validate(e); err != nil {
 		return nil, ring.Report{}, err
 	}
 	var joiners []topology.Member
@@ -316,9 +316,9 @@ func (r *Request) Plan(e *topology.Epoch) (*topology.Epoch, ring.Report, error) 
 			joiners = append(joiners, topology.Member{Node: n, UID: 1})
 		}
 	}
-	e, err := refusal(e.Admit(joiners...))
+	e, err := classifyTopologyError(e.Admit(joiners...))
 	if err == nil {
-		e, err = refusal(e.WithChange(r.goals(e)))
+		e, err = classifyTopologyError(e.WithChange(r.goals(e)))
 	}
 	if err != nil {
 		return nil, ring.Report{}, err
@@ -334,7 +334,7 @@ func errOnlyMember() error {
 	return errs.Invalidf("the only member cannot leave, since nobody would have the data; {Close|stop} it, or let another node join first")
 }
 
-func (r *Request) check(e *topology.Epoch) error {
+func (r *Request) validate(e *topology.Epoch) error {
 	if len(r.Add) > topology.MaxJoiners {
 		return errs.Invalidf("{Change.Add|--add} names %d nodes; add at most %d at a time", len(r.Add), topology.MaxJoiners)
 	}
@@ -349,12 +349,12 @@ func (r *Request) check(e *topology.Epoch) error {
 	case all:
 		return errs.Invalidf("the members cannot all be removed, since nobody would have the data; keep one, or add a node in the same change")
 	}
-	for _, id := range r.altered() {
+	for _, id := range r.alteredIDs() {
 		if e.Ring.Index(id) < 0 || slices.Contains(r.Remove, id) {
 			return errs.Invalidf("{Change.Weights or Zones|--weight or --zone} names %q, which is no member that stays", id)
 		}
 	}
-	added := r.added()
+	added := r.addedIDs()
 	for n, id := range added {
 		i := e.Ring.Index(id)
 		isMember := i >= 0 && !e.Standing(i).Joining
@@ -365,24 +365,24 @@ func (r *Request) check(e *topology.Epoch) error {
 	return nil
 }
 
-func (r *Request) added() (ids []string) {
+func (r *Request) addedIDs() (ids []string) {
 	for _, n := range r.Add {
 		ids = append(ids, n.ID)
 	}
 	return ids
 }
 
-// altered are the members that get another weight or zone.
-func (r *Request) altered() []string {
-	return distinct(slices.AppendSeq(slices.Collect(maps.Keys(r.Weights)), maps.Keys(r.Zones)))
+// alteredIDs are the members that get another weight or zone.
+func (r *Request) alteredIDs() []string {
+	return sortedUnique(slices.AppendSeq(slices.Collect(maps.Keys(r.Weights)), maps.Keys(r.Zones)))
 }
 
-func distinct(ids []string) []string { return slices.Compact(slices.Sorted(slices.Values(ids))) }
+func sortedUnique(ids []string) []string { return slices.Compact(slices.Sorted(slices.Values(ids))) }
 
 // goals is the request in terms of an epoch that has all the nodes to be added.
 func (r *Request) goals(e *topology.Epoch) topology.Change {
-	c, added := topology.Change{Leave: r.Remove, N: r.N}, r.added()
-	for _, id := range distinct(append(r.altered(), added...)) {
+	c, added := topology.Change{Leave: r.Remove, N: r.N}, r.addedIDs()
+	for _, id := range sortedUnique(append(r.alteredIDs(), added...)) {
 		goal := ring.Node{ID: id}
 		if i := e.Ring.Index(id); i >= 0 {
 			goal = e.Standing(i).Goal

@@ -12,19 +12,21 @@ import (
 )
 
 const (
-	// While a change is under way members are surveyed every pollSoon at first, and less often,
-	// down to every pollLate, the longer an epoch lasts.
-	pollSoon, pollLate = 50 * time.Millisecond, time.Second
-	// The first drivers voters that are up propose the next step, each standInAfter later than
+	// While a change is under way members are surveyed every minPollInterval at first, and less often,
+	// down to every maxPollInterval, the longer an epoch lasts.
+	minPollInterval, maxPollInterval = 50 * time.Millisecond, time.Second
+	// The first drivers voters that are up propose the next step, each driverStagger later than
 	// the one before, if their disks are quick. More would only get in each other's way.
-	drivers, standInAfter = 3, 3 * time.Second
-	// A joiner's move begins gatherFor after the last epoch, so that nodes which were started
-	// together get their data in one move; or after gatherAtMost, if some are not ready.
-	gatherFor, gatherAtMost = 300 * time.Millisecond, 3 * time.Second
+	maxDrivers, driverStagger = 3, 3 * time.Second
+	// A joiner's move begins minJoinBatchDelay after the last epoch, so that nodes which were started
+	// together get their data in one move; or after maxJoinBatchDelay, if some are not ready.
+	minJoinBatchDelay, maxJoinBatchDelay = 300 * time.Millisecond, 3 * time.Second
 )
 
-// pollAfter is the time to the next survey of an epoch of that age.
-func pollAfter(age time.Duration) time.Duration { return min(max(age/8, pollSoon), pollLate) }
+// pollInterval is the time to the next survey of an epoch of that age.
+func pollInterval(age time.Duration) time.Duration {
+	return min(max(age/8, minPollInterval), maxPollInterval)
+}
 
 // driveLoop brings the members to their goals. It sleeps while they are there, unless roles may have to change.
 func (m *Mover) driveLoop() {
@@ -33,36 +35,36 @@ func (m *Mover) driveLoop() {
 	for {
 		v := m.cluster.View()
 		until := run.Forever
-		if v != nil && v.Self >= 0 && (!v.Settled() || m.steers(v)) {
+		if v != nil && v.Self >= 0 && (!v.Settled() || m.managesRoles(v)) {
 			if v.Number != epoch {
 				epoch, learned = v.Number, run.Now()
 				m.queue.Note(learned, v.Epoch)
-			} else if next := m.nextStep(v, run.Since(learned)); next != nil {
+			} else if next := m.nextEpochToPropose(v, run.Since(learned)); next != nil {
 				_ = m.cluster.Propose(m.life.Context(), v, next) // else it is worked out again
 			}
-			until = run.Now().Add(pollAfter(run.Since(learned)) + m.store.Self.Jitter())
+			until = run.Now().Add(pollInterval(run.Since(learned)) + m.store.Self.Jitter())
 		}
-		if !m.awaitNext(v, until) {
+		if !m.awaitNextEpoch(v, until) {
 			return
 		}
 	}
 }
 
-// nextStep is the epoch that this node should propose now, or nil.
-func (m *Mover) nextStep(v *cluster.View, age time.Duration) *topology.Epoch {
-	if next := m.releaseHolds(v); next != nil {
+// nextEpochToPropose is the epoch that this node should propose now, or nil.
+func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology.Epoch {
+	if next := m.withoutStaleJoinHolds(v); next != nil {
 		return next
 	}
 	rank := driverRank(v)
-	hasTurn := rank >= 0 && age >= time.Duration(rank)*m.store.Keys.SyncTime.Stretch(standInAfter)
+	hasTurn := rank >= 0 && age >= time.Duration(rank)*m.store.Keys.SyncTime.Stretch(driverStagger)
 	if !hasTurn || !m.cluster.Trusted() || m.cluster.ClockWrong() {
 		return nil
 	}
-	if v.Settled() && !m.rolesInDoubt(v) {
+	if v.Settled() && !m.rolesMayChange(v) {
 		return nil
 	}
-	s := m.survey(m.life.Context(), v)
-	switch next, _, err := s.steer(); {
+	s := m.pollMembers(m.life.Context(), v)
+	switch next, _, err := s.planRoles(); {
 	case next != nil && !v.Roles: // an older member may rule format 4 out, which must not hold up the moves
 		err = m.cluster.Propose(m.life.Context(), v, next)
 		if !errors.Is(err, topology.ErrOlderMembers) {
@@ -71,13 +73,13 @@ func (m *Mover) nextStep(v *cluster.View, age time.Duration) *topology.Epoch {
 	case next != nil || err != nil:
 		return next
 	}
-	if v.Move == nil && v.Policy.Owners > 0 && age < gatherFor { // owners that stop together share one move
+	if v.Move == nil && v.Policy.Owners > 0 && age < minJoinBatchDelay { // owners that stop together share one move
 		return nil
 	}
 	for i, r := range s.reports {
 		joins := v.Standing(i).Joining && !v.Standing(i).Leaving
-		mayBecomeFit := age < gatherAtMost && !r.Dead && !r.Fit()
-		if v.Move == nil && joins && (age < gatherFor || mayBecomeFit) {
+		mayBecomeFit := age < maxJoinBatchDelay && !r.Dead && !r.Fit()
+		if v.Move == nil && joins && (age < minJoinBatchDelay || mayBecomeFit) {
 			return nil
 		}
 	}
@@ -98,7 +100,7 @@ func (m *Mover) nextStep(v *cluster.View, age time.Duration) *topology.Epoch {
 // driverRank is this node's place among the drivers, or -1.
 func driverRank(v *cluster.View) int {
 	rank := 0
-	for i := 0; i < len(v.Nodes) && rank < drivers; i++ {
+	for i := 0; i < len(v.Nodes) && rank < maxDrivers; i++ {
 		if n := &v.Nodes[i]; n.Up() && v.Standing(i).Votes() && !v.Departing(i) {
 			if n.Local() {
 				return rank
@@ -109,10 +111,10 @@ func driverRank(v *cluster.View) int {
 	return -1
 }
 
-// releaseHolds gives an epoch without those of this node's holds that no call waits for any more,
+// withoutStaleJoinHolds gives an epoch without those of this node's holds that no call waits for any more,
 // or nil if there are none.
-func (m *Mover) releaseHolds(v *cluster.View) (next *topology.Epoch) {
-	own := ownHolds(v)
+func (m *Mover) withoutStaleJoinHolds(v *cluster.View) (next *topology.Epoch) {
+	own := ownJoinHolds(v)
 	m.mu.Lock()
 	wanted := slices.DeleteFunc(slices.Clone(own), func(id string) bool { return !slices.Contains(m.mu.holds, id) })
 	m.mu.Unlock()
@@ -122,7 +124,7 @@ func (m *Mover) releaseHolds(v *cluster.View) (next *topology.Epoch) {
 	return next
 }
 
-func ownHolds(v *cluster.View) (ids []string) {
+func ownJoinHolds(v *cluster.View) (ids []string) {
 	for _, h := range v.Holds {
 		if h.By == v.Members[v.Self].UID {
 			ids = append(ids, h.ID)

@@ -11,17 +11,17 @@ import (
 // only a few times as many pages as its records need.
 func TestDensityEndsPartition(t *testing.T) {
 	const tokens, records, heads = 1 << 52, 1000, 200
-	for _, pageSize := range []uint64{1, 200, leastFull, smallPageBytes, pageBytes} {
+	for _, pageSize := range []uint64{1, 200, minSplitPageBytes, smallPageBytes, pageBytes} {
 		for _, recordSize := range []int{10, 1000, 1 << 20} {
 			random, at := rand.New(rand.NewPCG(1, 2)), make([]uint64, records)
 			for i := range at {
 				at[i] = uint64(i)*(tokens/records) + random.Uint64N(tokens/records)
 			}
 			perPage := max(int(pageSize)/recordSize, 1)
-			var d density
+			var d densityEstimator
 			for lo, pages := uint64(0), 0; lo < tokens; pages++ {
 				require.Less(t, pages, 10+4*records/perPage, "pages of %d bytes, records of %d", pageSize, recordSize)
-				hi, n := d.cut(lo, tokens-1, pageSize), 0
+				hi, n := d.firstRangeEnd(lo, tokens-1, pageSize), 0
 				for n < min(perPage, len(at)) && at[n] <= hi {
 					n++
 				}

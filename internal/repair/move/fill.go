@@ -20,8 +20,8 @@ import (
 // A directory that replaces a lost one gets its partitions by the pages of a move, though no
 // partition moves (rule: fill). Package repair decides which, and from whom.
 
-// maxUnproven bounds the bytes of a chunk that are kept out of its tables.
-const maxUnproven = 16 << 20
+// maxDivertedBytes bounds the bytes of a chunk that are kept out of its tables.
+const maxDivertedBytes = 16 << 20
 
 // A Fill is a heal by pages.
 type Fill struct {
@@ -40,20 +40,20 @@ func CannotFill(err error) bool { return errs.Is(err, errs.NotOwner, errs.Invali
 // Fill heals the partitions of job. After an error the next call goes on where this one was,
 // unless the epoch has changed or more was lost. Only one goroutine may call it.
 func (m *Mover) Fill(v *cluster.View, job *Fill) error {
-	x := &m.filling
+	x := &m.rebuildPass
 	x.mover = m
 	x.view = v
 	x.began = job.Began
-	x.fill = job
-	if x.valid != job.Began {
-		x.cursors = map[int]cursor{}
-		x.valid = job.Began
+	x.rebuild = job
+	if x.cursorGeneration != job.Began {
+		x.cursors = map[int]partitionCursor{}
+		x.cursorGeneration = job.Began
 	}
-	f := x.newFeed(v.Ring.Select(func(p int) bool { return job.Sources[p] != nil }))
+	f := x.newPrefetcher(v.Ring.Select(func(p int) bool { return job.Sources[p] != nil }))
 	defer f.close()
-	for f.more() && !CannotFill(f.failed) {
-		if err := x.fillChunk(f); errs.Is(err, errs.Overloaded) { // compactions are behind
-			m.life.Pause(pullRetry)
+	for f.hasMore() && !CannotFill(f.failed) {
+		if err := x.rebuildChunk(f); errs.Is(err, errs.Overloaded) { // compactions are behind
+			m.life.Pause(streamRetryDelay)
 		} else if err != nil {
 			return err
 		}
@@ -65,27 +65,27 @@ func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 // damaged owner may bring purged values, which only a page that is held against them takes away again.
 func (m *Mover) RewindFill(partitions ring.Set) {
 	for p := range partitions.All() {
-		delete(m.filling.cursors, p)
+		delete(m.rebuildPass.cursors, p)
 	}
 }
 
-// fillSources is sources for a fill. The one with the UID first comes first.
-func (x *pass) fillSources(p int, first uint64) []cluster.Target {
-	from := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !slices.Contains(x.fill.Sources[p], t.UID) })
+// rebuildSources is sources for a fill. The one with the UID first comes first.
+func (x *streamPass) rebuildSources(p int, first uint64) []cluster.Target {
+	from := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !slices.Contains(x.rebuild.Sources[p], t.UID) })
 	if i := slices.IndexFunc(from, func(t cluster.Target) bool { return t.UID == first }); i > 0 {
 		from[0], from[i] = from[i], from[0]
 	}
 	return from
 }
 
-// fillChunk stores pages for a while, and then declares the partitions healed that are whole. Only
+// rebuildChunk stores pages for a while, and then declares the partitions healed that are whole. Only
 // if it has taken no page does it fail with Overloaded.
-func (x *pass) fillChunk(f *feed) error {
-	reached := map[int]cursor{}
+func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
+	reached := map[int]partitionCursor{}
 	until := run.Now().Add(chunkTime)
-	aside := unproven{above: math.MaxUint64}
+	aside := recordsAboveHorizon{above: math.MaxUint64}
 	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.Intake) error {
-		for size := 0; size < chunkBytes && run.Now().Before(until) && f.more() && !CannotFill(f.failed); {
+		for size := 0; size < chunkBytes && run.Now().Before(until) && f.hasMore() && !CannotFill(f.failed); {
 			pg := f.next()
 			if pg == nil {
 				continue
@@ -96,14 +96,14 @@ func (x *pass) fillChunk(f *feed) error {
 			if err != nil {
 				return err
 			}
-			x.fill.Stored(records, pg.bytes)
+			x.rebuild.Stored(records, pg.bytes)
 			worked := run.Since(began)
-			f.stored(pg, worked, x.restAfter(pg, worked))
+			f.finishPage(pg, worked, x.pauseAfterPage(pg, worked))
 		}
 		return nil
 	})
 	for i := 0; err == nil && i < len(aside.batches); i++ {
-		err = x.take(aside.batches[i])
+		err = x.writeThroughWAL(aside.batches[i])
 	}
 	if errs.Is(err, errs.Overloaded) && len(reached) > 0 { // the feed has gone past pages that are not stored
 		return errs.NotReady
@@ -123,28 +123,28 @@ func (x *pass) fillChunk(f *feed) error {
 	if done.Len() == 0 {
 		return nil
 	}
-	if err := x.mover.store.Damage.Healed(x.fill.Loss, done, horizons, x.began); errs.Is(err, errs.Overloaded) {
+	if err := x.mover.store.Damage.Healed(x.rebuild.Loss, done, horizons, x.began); errs.Is(err, errs.Overloaded) {
 		return errs.NotReady
 	} else if err != nil {
 		return err
 	}
-	x.fill.Healed(done.Len())
+	x.rebuild.Healed(done.Len())
 	return nil
 }
 
-// unproven are the records of a chunk that lie above the horizon. They go through the log: a single one
+// recordsAboveHorizon are the records of a chunk that lie above the horizon. They go through the log: a single one
 // in a table would have the next exchanges and rounds read all of it.
-type unproven struct {
+type recordsAboveHorizon struct {
 	above       uint64 // the lowest horizon so far
 	batches     [][]replica.KeyRecord
 	bytes, last int // of all batches, and of the last one
 }
 
-// add takes a copy of r, whose partition has the given horizon, if it belongs here and there is room.
-func (u *unproven) add(r *replica.KeyRecord, horizon uint64) bool {
+// tryAdd takes a copy of r, whose partition has the given horizon, if it belongs here and there is room.
+func (u *recordsAboveHorizon) tryAdd(r *replica.KeyRecord, horizon uint64) bool {
 	u.above = min(u.above, horizon)
 	aboveHorizon := u.above > 0 && r.Dot.Stamp > u.above
-	if !aboveHorizon || u.bytes+r.Size() > maxUnproven {
+	if !aboveHorizon || u.bytes+r.Size() > maxDivertedBytes {
 		return false
 	}
 	if n := len(u.batches); n == 0 || u.last+r.Size() > replica.BatchBytes || len(u.batches[n-1]) == replica.BatchRecords {
@@ -160,22 +160,22 @@ func (u *unproven) add(r *replica.KeyRecord, horizon uint64) bool {
 	return true
 }
 
-// maxForgotten bounds the records that one page deletes here.
-const maxForgotten = 1 << 14
+// maxDeletesPerPage bounds the records that one page deletes here.
+const maxDeletesPerPage = 1 << 14
 
-// holds reports whether this node may have a record with a token from lo to hi.
-func (x *pass) holds(lo, hi uint64) bool {
+// hasLocalRecords reports whether this node may have a record with a token from lo to hi.
+func (x *streamPass) hasLocalRecords(lo, hi uint64) bool {
 	for range x.mover.store.Engine().Salvage(lo, hi) {
 		return true
 	}
 	return false
 }
 
-// forget adds to a page, which has the tokens from lo on, the deletes of what this node holds and
+// addDeletesForPurged adds to a page, which has the tokens from lo on, the deletes of what this node holds and
 // the page lacks behind its horizon. An older copy of a directory that was half filled holds such
 // records, and so may one that has lost the table with their deletes. If there are many, the page
 // ends earlier.
-func (x *pass) forget(pg *page, lo uint64, horizon vclock.Dot) error {
+func (x *streamPass) addDeletesForPurged(pg *page, lo uint64, horizon vclock.Dot) error {
 	if horizon.IsZero() || !defences.HealDrop {
 		return nil
 	}
@@ -186,7 +186,7 @@ func (x *pass) forget(pg *page, lo uint64, horizon vclock.Dot) error {
 		if err != nil {
 			return errs.FromEngine(err)
 		}
-		if len(deletes) >= maxForgotten && rec.Token != last {
+		if len(deletes) >= maxDeletesPerPage && rec.Token != last {
 			end = last
 			pg.after.next = last + 1
 			pg.after.done = false

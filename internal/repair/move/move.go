@@ -42,37 +42,37 @@ type Mover struct {
 	hints   *hints.Hints
 	cfg     Config
 
-	optionsAgreed chan struct{} // closed when new options are goals; nil if there are none
-	closed        atomic.Uint64 // a closed timestamp that this node has made durable for a Pull
-	reading       run.Semaphore // held while a page is read
-	filling       pass          // of Fill
-	queue         fleet.Queue   // owned by driveLoop
-	pulling       pace.Debt
-	surveys       pace.Allowance
-	started       time.Time
-	stop          atomic.Uint64             // names this process once it is shutting down
-	patientUntil  atomic.Pointer[time.Time] // see fleet.Instance; nil until it is shutting down
-	heldBack      atomic.Bool               // see fleet.Instance
-	optionsFault  atomic.Pointer[error]     // why new options have not become goals so far
+	optionsAgreed      chan struct{} // closed when new options are goals; nil if there are none
+	closedStamp        atomic.Uint64 // a closed timestamp that this node has made durable for a Pull
+	reading            run.Semaphore // held while a page is read
+	rebuildPass        streamPass    // of Fill
+	queue              fleet.Queue   // owned by driveLoop
+	streaming          pace.Debt
+	pollAllowance      pace.Allowance
+	started            time.Time
+	stopID             atomic.Uint64             // names this process once it is shutting down
+	awaitFullStopUntil atomic.Pointer[time.Time] // see fleet.Instance; nil until it is shutting down
+	heldBack           atomic.Bool               // see fleet.Instance
+	optionsErr         atomic.Pointer[error]     // why new options have not become goals so far
 
 	mu struct {
 		sync.Mutex
-		meter     meter
-		holds     []string             // nodes that running calls wait for, once for each call
-		silent    map[uint64]time.Time // since when members have not answered, by UID
-		missed    fleet.Absences       // it is replaced, never modified
-		departing time.Time            // since when this node takes no calls
-		beginning *beginning           // of format 3, for calls; nil if none is under way
-		full      time.Time            // when it last had no room for what it pulled
+		stats          streamStats
+		holds          []string             // nodes that running calls wait for, once for each call
+		silentSince    map[uint64]time.Time // since when members have not answered, by UID
+		missed         fleet.Absences       // it is replaced, never modified
+		departingSince time.Time            // since when this node takes no calls
+		upgrade        *upgradeAttempt      // of format 3, for calls; nil if none is under way
+		diskFullAt     time.Time            // when it last had no room for what it pulled
 	}
 }
 
 // New registers the handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
-	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, started: run.Now(), reading: run.NewSemaphore(maxReading)}
+	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, started: run.Now(), reading: run.NewSemaphore(maxConcurrentPageReads)}
 	if cl.Reads(2) {
 		cl.HandleQueued(replica.OpPull, m.servePull)
-		cl.HandleAll(replica.OpReport, m.ownReport)
+		cl.HandleAll(replica.OpReport, m.encodeLocalReport)
 		cl.HandleAll(replica.OpSizes, m.ownSizes)
 	}
 	return m
@@ -81,24 +81,24 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, 
 // Start begins the background work.
 func (m *Mover) Start() {
 	m.life.Go(m.driveLoop)
-	m.life.Go(m.pullLoop)
+	m.life.Go(m.streamLoop)
 	m.life.Go(m.absenceLoop)
 	var last Options
 	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.optionsAreNew(v) {
-		last = m.last(v)
+		last = m.lastAppliedOptions(v)
 		m.optionsAgreed = make(chan struct{})
 	}
 	m.life.Go(func() { m.applyOptions(last) })
 }
 
 // Age is for how long this node has had partitions to pull, without a break.
-func (m *Mover) Age() time.Duration { return m.pulling.Age(run.Now()) }
+func (m *Mover) Age() time.Duration { return m.streaming.Age(run.Now()) }
 
-// awaitNext waits for an epoch after that of v, which may be nil, or until the given time. It
+// awaitNextEpoch waits for an epoch after that of v, which may be nil, or until the given time. It
 // reports false when the node stops.
-func (m *Mover) awaitNext(v *cluster.View, until time.Time) bool {
+func (m *Mover) awaitNextEpoch(v *cluster.View, until time.Time) bool {
 	if v == nil {
-		return m.life.Pause(pollSoon + m.store.Self.Jitter())
+		return m.life.Pause(minPollInterval + m.store.Self.Jitter())
 	}
 	_ = m.cluster.AwaitEpoch(m.life.Context(), v.Number+1, until)
 	return !m.life.Stopped()

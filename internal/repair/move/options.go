@@ -24,12 +24,12 @@ type Options struct {
 	N                int // 0 if it was not given
 }
 
-// optionsRetry is the pause before new options are proposed again.
-const optionsRetry = 5 * time.Second
+// optionsRetryDelay is the pause before new options are proposed again.
+const optionsRetryDelay = 5 * time.Second
 
-// last gives the options that were last put into effect. Version 0.1.0 stored none, but did not
+// lastAppliedOptions gives the options that were last put into effect. Version 0.1.0 stored none, but did not
 // start with others than the epoch had.
-func (m *Mover) last(v *cluster.View) (o Options) {
+func (m *Mover) lastAppliedOptions(v *cluster.View) (o Options) {
 	switch self := v.Members[v.Self]; {
 	case json.Unmarshal(m.store.Keys.Get(store.KeyOptions), &o) == nil:
 		return o
@@ -39,8 +39,8 @@ func (m *Mover) last(v *cluster.View) (o Options) {
 	return m.cfg.Options
 }
 
-// wanted is the goal that this node's options ask for.
-func (m *Mover) wanted(v *cluster.View, last Options) topology.Change {
+// changeForOptions is the goal that this node's options ask for.
+func (m *Mover) changeForOptions(v *cluster.View, last Options) topology.Change {
 	o, goal := m.cfg.Options, v.Standing(int(v.Self)).Goal
 	if o.Zone != last.Zone {
 		goal.Zone = o.Zone
@@ -57,13 +57,13 @@ func (m *Mover) wanted(v *cluster.View, last Options) topology.Change {
 
 // CheckOptions refuses new options that cannot be put into effect at a member.
 func (m *Mover) CheckOptions(v *cluster.View) error {
-	last := m.last(v)
+	last := m.lastAppliedOptions(v)
 	n := m.cfg.Options.N
 	isNew := n != 0 && n != last.N
 	if isNew && n != v.Ring.N() && n != v.GoalN {
 		return errs.Invalidf("{Options.N|--replicas} is %d, but the cluster was formed with, or changed to, %d, which only {DB.Change|'kvctl change'} changes; leave {N|it} out", n, v.Ring.N())
 	}
-	if wanted := m.wanted(v, last); wanted.Goals != nil {
+	if wanted := m.changeForOptions(v, last); wanted.Goals != nil {
 		if _, err := v.WithChange(wanted); err != nil {
 			return errs.Invalidf("{Options.DataCenter, Zone, Weight or Proxy|--data-center, --zone, --weight or --proxy} are not those of the last start: %w", err)
 		}
@@ -72,21 +72,21 @@ func (m *Mover) CheckOptions(v *cluster.View) error {
 }
 
 func (m *Mover) optionsAreNew(v *cluster.View) bool {
-	o, last := m.cfg.Options, m.last(v)
-	return o.Zone != last.Zone || o.Weight != last.Weight || m.wanted(v, last).Goals != nil
+	o, last := m.cfg.Options, m.lastAppliedOptions(v)
+	return o.Zone != last.Zone || o.Weight != last.Weight || m.changeForOptions(v, last).Goals != nil
 }
 
 // AwaitOptions waits briefly until what is new in this node's options shows as a change.
 func (m *Mover) AwaitOptions(ctx context.Context) {
 	if m.optionsAgreed != nil {
-		_, _ = run.Wait(ctx, run.Now().Add(optionsRetry), m.optionsAgreed)
+		_, _ = run.Wait(ctx, run.Now().Add(optionsRetryDelay), m.optionsAgreed)
 	}
 }
 
 // applyOptions has the members agree on what is new in this node's options, and then stores them.
 func (m *Mover) applyOptions(last Options) {
 	for m.cluster.View() == nil {
-		if !m.awaitNext(nil, run.Forever) {
+		if !m.awaitNextEpoch(nil, run.Forever) {
 			return
 		}
 	}
@@ -96,7 +96,7 @@ func (m *Mover) applyOptions(last Options) {
 	b, _ := json.Marshal(m.cfg.Options)
 	for !bytes.Equal(b, m.store.Keys.Get(store.KeyOptions)) {
 		err := m.store.Keys.Set(store.Bytes(store.KeyOptions, b))
-		if err != nil && !m.life.Pause(optionsRetry) {
+		if err != nil && !m.life.Pause(optionsRetryDelay) {
 			return
 		}
 	}
@@ -106,7 +106,7 @@ const notInEffect = "the new {Zone, Weight or Proxy|--zone, --weight or --proxy}
 
 // Faults tells why this node's new options are not in effect, if they are not.
 func (m *Mover) Faults() []error {
-	if fault := m.optionsFault.Load(); fault != nil {
+	if fault := m.optionsErr.Load(); fault != nil {
 		return []error{*fault}
 	}
 	return nil
@@ -115,11 +115,11 @@ func (m *Mover) Faults() []error {
 // agreeOnOptions tries until it succeeds, or the node is out of service.
 func (m *Mover) agreeOnOptions(last Options) bool {
 	defer close(m.optionsAgreed)
-	defer m.optionsFault.Store(nil)
+	defer m.optionsErr.Store(nil)
 
-	for ctx, told := m.life.Context(), false; m.cluster.AwaitReady(ctx) == nil; told = true {
+	for ctx, logged := m.life.Context(), false; m.cluster.AwaitReady(ctx) == nil; logged = true {
 		err := m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
-			wanted := m.wanted(v, last)
+			wanted := m.changeForOptions(v, last)
 			if wanted.Goals == nil {
 				return nil, nil
 			}
@@ -130,13 +130,13 @@ func (m *Mover) agreeOnOptions(last Options) bool {
 			return next, m.judgeReplicas(next, false)
 		})
 		if err == nil {
-			return m.spread(ctx) == nil
+			return m.propagateEpoch(ctx) == nil
 		}
-		if !told && !m.life.Stopped() {
+		if !logged && !m.life.Stopped() {
 			m.life.Logger.Warn("kvstore: "+wording.Of(notInEffect), "err", err)
 		}
-		m.optionsFault.Store(new(wording.Errorf(notInEffect+": %w", err)))
-		m.life.Pause(optionsRetry)
+		m.optionsErr.Store(new(wording.Errorf(notInEffect+": %w", err)))
+		m.life.Pause(optionsRetryDelay)
 	}
 	return false
 }

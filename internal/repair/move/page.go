@@ -18,8 +18,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A cursor is how far the pull of one partition has come.
-type cursor struct {
+// A partitionCursor is how far the pull of one partition has come.
+type partitionCursor struct {
 	next uint64 // the first token that is missing
 	done bool
 	// first is the source that has turned out to have the highest horizon in a fill, or 0.
@@ -32,36 +32,36 @@ type cursor struct {
 // A page is what the old owners together have in a range of tokens: the join of its records and blocks.
 type page struct {
 	partition int
-	after     cursor              // behind this page
+	after     partitionCursor     // behind this page
 	records   []replica.KeyRecord // in the order of a scan, each key once
 	blocks    lsm.Blocks          // of the first source
 	bytes     int                 // of the messages
 	pause     time.Duration       // the longest that an owner asks for
 	took      time.Duration       // to fetch
 	step      pace.Step           // in which it was fetched
-	bulk      *memory             // of the first source's answer
+	bulk      *replyBuffer        // of the first source's answer
 }
 
-// A memory holds an answer and its records.
-type memory struct {
+// A replyBuffer holds an answer and its records.
+type replyBuffer struct {
 	body    []byte
 	records []replica.KeyRecord
 }
 
-// memories are those of pages that were stored. A new node has a small heap, so without them the
+// replyBufferPool are those of pages that were stored. A new node has a small heap, so without them the
 // collector would run every few pages.
-var memories = sync.Pool{New: func() any { return new(memory) }}
+var replyBufferPool = sync.Pool{New: func() any { return new(replyBuffer) }}
 
 // free ends the use of the page's records.
 func (pg *page) free() {
 	if cap(pg.bulk.body) <= 2*pageBytes {
-		memories.Put(pg.bulk)
+		replyBufferPool.Put(pg.bulk)
 	}
 }
 
-// sources are the old owners of partition p in the order in which they are asked. The first one
+// streamSources are the old owners of partition p in the order in which they are asked. The first one
 // sends the bulk: this node if it is one, else a near one, and of those one that gives p up.
-func sources(v *cluster.View, p int) []cluster.Target {
+func streamSources(v *cluster.View, p int) []cluster.Target {
 	lost := func(t cluster.Target) bool { return v.Standing(v.Ring.Index(t.ID)).Lost }
 	rank := func(t cluster.Target) int {
 		switch {
@@ -80,9 +80,9 @@ func sources(v *cluster.View, p int) []cluster.Target {
 	return all
 }
 
-// firstPuller gives the new owner in this data centre that pulls partition p first, and then sends the bulk to the
+// localRelaySource gives the new owner in this data centre that pulls partition p first, and then sends the bulk to the
 // others, so that it crosses the link once. There is none if an old owner is near, or if it is this node's turn.
-func (x *pass) firstPuller(p int, old []cluster.Target) (puller cluster.Target, ok bool) {
+func (x *streamPass) localRelaySource(p int, old []cluster.Target) (puller cluster.Target, ok bool) {
 	if x.damaged.Has(p) || slices.ContainsFunc(old, func(t cluster.Target) bool { return t.Near }) {
 		return puller, false
 	}
@@ -108,19 +108,19 @@ type pageRequest struct {
 	step           pace.Step
 }
 
-// fetch gets a page, with a cursor that has the horizons of this page alone. The first source sends all its
+// fetchPage gets a page, with a cursor that has the horizons of this page alone. The first source sends all its
 // records. Behind its horizon all owners are proven to be equal, so the others send only what they have
 // above it and the first has not.
-func (x *pass) fetch(r pageRequest) (*page, error) {
+func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 	p := r.partition
 	q := replica.Pull{Epoch: x.view.Number, Lo: r.lo, Hi: r.hi, Bytes: r.bytes, Largest: r.largest}
 	if x.damaged.Has(p) {
 		q.Promise = x.loss.UpTo
 	}
-	pg, from := &page{partition: p, step: r.step, after: cursor{first: r.first}, bulk: memories.Get().(*memory)}, sources(x.view, p)
-	if x.fill != nil {
-		from = x.fillSources(p, r.first)
-	} else if puller, ok := x.firstPuller(p, from); ok {
+	pg, from := &page{partition: p, step: r.step, after: partitionCursor{first: r.first}, bulk: replyBufferPool.Get().(*replyBuffer)}, streamSources(x.view, p)
+	if x.rebuild != nil {
+		from = x.rebuildSources(p, r.first)
+	} else if puller, ok := x.localRelaySource(p, from); ok {
 		from = slices.Insert(from, 0, puller)
 	}
 	for _, source := range from {
@@ -129,25 +129,25 @@ func (x *pass) fetch(r pageRequest) (*page, error) {
 		}
 	}
 	// Blocks go into tables unread, so only where this node has nothing to compare them with.
-	heals := x.fill != nil || (x.damaged.Has(p) && defences.PullForgets)
-	forgets := heals && x.holds(r.lo, r.hi)
-	q.Blocks = !forgets && (x.fill != nil || !x.view.Owned.Has(p))
+	recovers := x.rebuild != nil || (x.damaged.Has(p) && defences.PullForgets)
+	checksPurged := recovers && x.hasLocalRecords(r.lo, r.hi)
+	q.Blocks = !checksPurged && (x.rebuild != nil || !x.view.Owned.Has(p))
 	if len(from) > 0 {
-		if err := x.askFirst(from, &q, pg); err != nil {
+		if err := x.fetchFromFirstSource(from, &q, pg); err != nil {
 			return nil, err
 		}
 	}
 	var more []replica.KeyRecord
-	for _, a := range x.askOthers(from, q, pg) {
+	for _, a := range x.fetchFromOtherSources(from, q, pg) {
 		if a.err != nil {
 			return nil, a.err
 		}
-		if x.fill != nil && a.Horizon.Recorded > q.Above && defences.FillHighest {
+		if x.rebuild != nil && a.Horizon.Recorded > q.Above && defences.FillHighest {
 			pg.free() // the first may be an older copy, with values that this one has purged
 			r.first = a.source.UID
-			return x.fetch(r)
+			return x.fetchPage(r)
 		}
-		pg.charge(&a)
+		pg.accountReply(&a)
 		q.Hi = min(q.Hi, a.End)
 		more = append(more, a.Records...)
 	}
@@ -155,20 +155,20 @@ func (x *pass) fetch(r pageRequest) (*page, error) {
 	pg.after.next = q.Hi + 1
 	pg.after.done = q.Hi == last
 	pg.blocks.Hi = q.Hi
-	if err := pg.merge(more, q.Hi); err != nil || !forgets {
+	if err := pg.merge(more, q.Hi); err != nil || !checksPurged {
 		return pg, err
 	}
-	return pg, x.forget(pg, q.Lo, store.HorizonDot(q.Above))
+	return pg, x.addDeletesForPurged(pg, q.Lo, store.HorizonDot(q.Above))
 }
 
-// askFirst gets the bulk of a page from the first of the sources, and turns q into the request for the others.
-func (x *pass) askFirst(from []cluster.Target, q *replica.Pull, pg *page) error {
-	a := answer{source: from[0].Node}
-	x.ask(&a, *q, pg, pg.bulk)
+// fetchFromFirstSource gets the bulk of a page from the first of the sources, and turns q into the request for the others.
+func (x *streamPass) fetchFromFirstSource(from []cluster.Target, q *replica.Pull, pg *page) error {
+	a := sourceReply{source: from[0].Node}
+	x.fetchFromSource(&a, *q, pg, pg.bulk)
 	if a.err != nil {
 		return a.err
 	}
-	pg.charge(&a)
+	pg.accountReply(&a)
 	pg.after.horizon.Recorded = a.Horizon.Recorded
 	q.Hi = a.End
 	q.Above = a.Horizon.Recorded
@@ -185,31 +185,31 @@ func (x *pass) askFirst(from []cluster.Target, q *replica.Pull, pg *page) error 
 	return nil
 }
 
-// askOthers asks all sources but the first at once.
-func (x *pass) askOthers(from []cluster.Target, q replica.Pull, pg *page) []answer {
+// fetchFromOtherSources asks all sources but the first at once.
+func (x *streamPass) fetchFromOtherSources(from []cluster.Target, q replica.Pull, pg *page) []sourceReply {
 	if len(from) < 2 {
 		return nil
 	}
-	answers := make([]answer, len(from)-1)
+	answers := make([]sourceReply, len(from)-1)
 	var asking sync.WaitGroup
 	for i := range answers {
 		answers[i].source = from[i+1].Node
-		asking.Go(func() { x.ask(&answers[i], q, pg, new(memory)) })
+		asking.Go(func() { x.fetchFromSource(&answers[i], q, pg, new(replyBuffer)) })
 	}
 	asking.Wait()
 	return answers
 }
 
-// An answer is that of one source.
-type answer struct {
+// An sourceReply is that of one source.
+type sourceReply struct {
 	source *cluster.Node
 	replica.Pulled
 	bytes int // that came over the network
 	err   error
 }
 
-// ask fills in the answer of a's source for a page.
-func (x *pass) ask(a *answer, q replica.Pull, pg *page, into *memory) {
+// fetchFromSource fills in the answer of a's source for a page.
+func (x *streamPass) fetchFromSource(a *sourceReply, q replica.Pull, pg *page, into *replyBuffer) {
 	p := pg.partition
 	var got cluster.Answer
 	deadline := run.Now().Add(pg.step.Time(x.mover.life.MaxRequest))
@@ -235,8 +235,8 @@ func (x *pass) ask(a *answer, q replica.Pull, pg *page, into *memory) {
 	}
 }
 
-// charge notes the cost of an answer, and its source's closed timestamp.
-func (pg *page) charge(a *answer) {
+// accountReply notes the cost of an answer, and its source's closed timestamp.
+func (pg *page) accountReply(a *sourceReply) {
 	pg.bytes = pg.bytes + a.bytes
 	pg.pause = max(pg.pause, a.Pause)
 	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)
@@ -275,11 +275,11 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 }
 
 // store gives the page to an intake, but for the records that aside takes. It counts all of them.
-func (pg *page) store(in *store.Intake, aside *unproven) (records int, err error) {
+func (pg *page) store(in *store.Intake, aside *recordsAboveHorizon) (records int, err error) {
 	records, err = in.AddBlocks(pg.blocks)
 	for i := 0; i < len(pg.records) && err == nil; i++ {
 		r := &pg.records[i]
-		if aside != nil && aside.add(r, pg.after.horizon.Recorded) {
+		if aside != nil && aside.tryAdd(r, pg.after.horizon.Recorded) {
 			continue
 		}
 		err = in.Add(r)

@@ -110,7 +110,7 @@ func (m *Mover) Sizes(ctx context.Context, v *cluster.View, partitions ring.Set)
 		if !ok {
 			size = mean
 		}
-		sizes[p] = size + int64(pageHead*len(sources(v, p)))
+		sizes[p] = size + int64(pageHead*len(streamSources(v, p)))
 	}
 	return sizes
 }

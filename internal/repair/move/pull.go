@@ -19,82 +19,82 @@ const (
 	// What was pulled is made durable after chunkBytes or chunkTime. Each chunk begins a new run,
 	// which the engine has to merge later.
 	chunkBytes, chunkTime = 256 << 20, 5 * time.Second
-	// pullRetry is the pause after a pass that left something to do.
-	pullRetry = 500 * time.Millisecond
-	// pauseAbove is the least pause that is worth a timer. Shorter ones add up.
-	pauseAbove = time.Millisecond
-	// maxOverslept bounds how much of a pause that took too long counts towards the next ones. In a busy
+	// streamRetryDelay is the pause after a pass that left something to do.
+	streamRetryDelay = 500 * time.Millisecond
+	// minPause is the least pause that is worth a timer. Shorter ones add up.
+	minPause = time.Millisecond
+	// maxOversleepCredit bounds how much of a pause that took too long counts towards the next ones. In a busy
 	// program each takes 10 ms or more, since the goroutine then has to wait for a core.
-	maxOverslept = 100 * time.Millisecond
+	maxOversleepCredit = 100 * time.Millisecond
 )
 
-// pullLoop drops what has moved away, and pulls what moves here.
-func (m *Mover) pullLoop() {
-	x := &pass{mover: m}
+// streamLoop drops what has moved away, and pulls what moves here.
+func (m *Mover) streamLoop() {
+	x := &streamPass{mover: m}
 	for {
 		v := m.cluster.View()
 		until := run.Forever
-		m.pulling.Set(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.Pending(v.Place).Len() > 0)
+		m.streaming.Set(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.Pending(v.Place).Len() > 0)
 		if v != nil && v.Self >= 0 && v.Movable() {
 			m.life.Pause(m.store.Self.Jitter())
 			err := m.store.Moves.DropLeftover()
 			if err == nil && v.Pulls.Len() > 0 {
 				err = x.run(v)
 			}
-			m.noteOutcome(v, err)
+			m.recordStreamResult(v, err)
 			if err != nil || v.Pulls.Len() > 0 { // it may lose some again
-				until = run.Now().Add(pullRetry)
+				until = run.Now().Add(streamRetryDelay)
 			}
 		}
-		if !m.awaitNext(v, until) {
+		if !m.awaitNextEpoch(v, until) {
 			return
 		}
 	}
 }
 
-// noteOutcome keeps the error of a pass for reports.
-func (m *Mover) noteOutcome(v *cluster.View, err error) {
+// recordStreamResult keeps the error of a pass for reports.
+func (m *Mover) recordStreamResult(v *cluster.View, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.mu.meter.stuck = ""
+	m.mu.stats.lastError = ""
 	if err != nil && !errs.Is(err, errs.Stale, errs.Overloaded) {
-		m.mu.meter.stuck = err.Error()
+		m.mu.stats.lastError = err.Error()
 	}
 	if errors.Is(err, errs.NoSpace) && v.Pulls.Len() > 0 {
-		m.mu.full = run.Now()
+		m.mu.diskFullAt = run.Now()
 	}
 }
 
-// A pass goes once over the partitions that are pending, in the order of their tokens.
-type pass struct {
-	mover   *Mover
-	view    *cluster.View
-	began   store.Moment
-	loss    store.Loss
-	damaged ring.Set      // gained partitions that loss touches
-	rest    time.Duration // pauses that are due
-	fill    *Fill         // nil in a move
+// A streamPass goes once over the partitions that are pending, in the order of their tokens.
+type streamPass struct {
+	mover     *Mover
+	view      *cluster.View
+	began     store.Moment
+	loss      store.Loss
+	damaged   ring.Set      // gained partitions that loss touches
+	pauseOwed time.Duration // pauses that are due
+	rebuild   *Fill         // nil in a move
 
 	allowance pace.Allowance // lasts from pass to pass
 
 	// cursors are those of partitions of which a part is durable. They last from pass to pass, as
 	// long as the move is the same and no more is lost.
-	cursors map[int]cursor
-	valid   store.Moment
+	cursors          map[int]partitionCursor
+	cursorGeneration store.Moment
 }
 
-func (x *pass) run(v *cluster.View) error {
+func (x *streamPass) run(v *cluster.View) error {
 	damage := &x.mover.store.Damage
 	x.view = v
 	x.began = x.mover.store.Moment(v.Number)
 	x.loss = damage.Assessed()
-	if valid := x.mover.store.Moment(v.MoveID()); valid != x.valid {
-		x.cursors = map[int]cursor{}
-		x.valid = valid
+	if valid := x.mover.store.Moment(v.MoveID()); valid != x.cursorGeneration {
+		x.cursors = map[int]partitionCursor{}
+		x.cursorGeneration = valid
 	}
-	x.mover.measure(func(t *meter) {
+	x.mover.updateStats(func(t *streamStats) {
 		if t.move != v.MoveID() {
-			*t = meter{move: v.MoveID(), began: run.Now()}
+			*t = streamStats{move: v.MoveID(), began: run.Now()}
 		}
 	})
 	x.damaged = v.Gains().Intersect(damage.Incomplete())
@@ -107,24 +107,24 @@ func (x *pass) run(v *cluster.View) error {
 	if todo.Len() == 0 || !x.mover.cluster.Trusted() {
 		return nil
 	}
-	f := x.newFeed(todo)
+	f := x.newPrefetcher(todo)
 	defer f.close()
-	for f.more() {
-		if err := x.chunk(f); err != nil {
+	for f.hasMore() {
+		if err := x.streamChunk(f); err != nil {
 			return err
 		}
 	}
 	return f.failed
 }
 
-// chunk stores pages for a while, and then records how far it came.
-func (x *pass) chunk(f *feed) error {
-	defer x.mover.measure(func(t *meter) { t.unsaved = 0 })
-	reached := map[int]cursor{}
+// streamChunk stores pages for a while, and then records how far it came.
+func (x *streamPass) streamChunk(f *pagePrefetcher) error {
+	defer x.mover.updateStats(func(t *streamStats) { t.unsaved = 0 })
+	reached := map[int]partitionCursor{}
 	until := run.Now().Add(chunkTime)
 	var failed error
 	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.Intake) (err error) {
-		for size := 0; size < chunkBytes && run.Now().Before(until) && f.more(); {
+		for size := 0; size < chunkBytes && run.Now().Before(until) && f.hasMore(); {
 			pg := f.next()
 			if pg == nil {
 				continue
@@ -132,7 +132,7 @@ func (x *pass) chunk(f *feed) error {
 			began := run.Now()
 			records := len(pg.records)
 			if x.view.Owned.Has(pg.partition) { // it has a horizon, so the records must be judged
-				failed = x.take(pg.records)
+				failed = x.writeThroughWAL(pg.records)
 			} else if defences.PullAgain || !x.damaged.Has(pg.partition) {
 				records, err = pg.store(in, nil)
 			}
@@ -140,30 +140,30 @@ func (x *pass) chunk(f *feed) error {
 				return err
 			}
 			reached[pg.partition], size = pg.after, size+pg.bytes
-			x.account(pg, records)
+			x.countStoredPage(pg, records)
 			worked := run.Since(began)
-			f.stored(pg, worked, max(x.restAfter(pg, worked), atRate(int64(pg.bytes), x.mover.cfg.BytesPerSecond)))
+			f.finishPage(pg, worked, max(x.pauseAfterPage(pg, worked), transferTime(int64(pg.bytes), x.mover.cfg.BytesPerSecond)))
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	return cmp.Or(x.record(reached), failed)
+	return cmp.Or(x.recordProgress(reached), failed)
 }
 
-// take joins what other old owners have into a partition that this node keeps.
-func (x *pass) take(records []replica.KeyRecord) error {
+// writeThroughWAL joins what other old owners have into a partition that this node keeps.
+func (x *streamPass) writeThroughWAL(records []replica.KeyRecord) error {
 	if len(records) == 0 {
 		return nil
 	}
 	return x.mover.store.TakeAndWait(&store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
 }
 
-// account counts a page that is stored.
-func (x *pass) account(pg *page, records int) {
+// countStoredPage counts a page that is stored.
+func (x *streamPass) countStoredPage(pg *page, records int) {
 	x.mover.Counts.BytesIn.Add(uint64(pg.bytes))
-	x.mover.measure(func(t *meter) {
+	x.mover.updateStats(func(t *streamStats) {
 		t.records = t.records + int64(records)
 		t.bytes = t.bytes + int64(pg.bytes)
 		if pg.after.done {
@@ -174,16 +174,16 @@ func (x *pass) account(pg *page, records int) {
 }
 
 // pause rests, as soon as enough is due.
-func (x *pass) pause(d time.Duration) {
-	x.rest += d
-	if began := run.Now(); x.rest > pauseAbove {
-		x.mover.awaitNext(x.view, began.Add(x.rest))
-		x.rest = max(x.rest-run.Since(began), -maxOverslept) // a new epoch only puts the rest off
+func (x *streamPass) pause(d time.Duration) {
+	x.pauseOwed += d
+	if began := run.Now(); x.pauseOwed > minPause {
+		x.mover.awaitNextEpoch(x.view, began.Add(x.pauseOwed))
+		x.pauseOwed = max(x.pauseOwed-run.Since(began), -maxOversleepCredit) // a new epoch only puts the rest off
 	}
 }
 
-// record notes the cursors of durable pages, and tells the store of partitions that are complete.
-func (x *pass) record(reached map[int]cursor) error {
+// recordProgress notes the cursors of durable pages, and tells the store of partitions that are complete.
+func (x *streamPass) recordProgress(reached map[int]partitionCursor) error {
 	done := map[int]replica.Horizon{}
 	for p, at := range reached {
 		x.cursors[p] = at
@@ -201,9 +201,9 @@ func (x *pass) record(reached map[int]cursor) error {
 		var r replica.Report
 		pending := x.mover.store.Moves.Pending(x.view.Place)
 		own := Progress{Total: x.view.Pulls.Len()}
-		x.mover.measure(func(t *meter) {
+		x.mover.updateStats(func(t *streamStats) {
 			t.unsaved = 0
-			t.tell(&r, x.view, pending)
+			t.fillReport(&r, x.view, pending)
 		})
 		own.add(&r)
 		x.mover.cfg.Moved(own)

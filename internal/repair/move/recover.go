@@ -30,21 +30,21 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		if v == nil || v.Self < 0 {
 			return loss, m.cluster.NotReady()
 		}
-		if done, err := checkGone(v, gone, loss.Ring != nil); err != nil {
+		if done, err := checkMembersToExpel(v, gone, loss.Ring != nil); err != nil {
 			return loss, err
 		} else if done {
 			if loss.Ring == nil { // an earlier call has expelled them
-				loss = m.survey(ctx, v).loss(gone)
+				loss = m.pollMembers(ctx, v).lossWithout(gone)
 			}
 			break
 		}
-		s := m.survey(ctx, v)
+		s := m.pollMembers(ctx, v)
 		if rest := s.withoutReplacements(gone); len(rest) > 0 && len(rest) < len(gone) {
 			gone = rest
 			continue
 		}
 		waiting, err := s.checkRecovery(gone)
-		loss = s.loss(gone) // also if this call waits: one at another member may do all the rest meanwhile
+		loss = s.lossWithout(gone) // also if this call waits: one at another member may do all the rest meanwhile
 		if err == nil && waiting == nil {
 			err = m.expel(ctx, s, gone)
 			if err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
@@ -58,7 +58,7 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		if waiting == nil {
 			continue
 		}
-		interrupted := run.Pause(ctx, askAgain) != nil
+		interrupted := run.Pause(ctx, repollDelay) != nil
 		if interrupted || run.Since(began) > 4*m.cluster.DeadAfter() {
 			return Loss{}, errors.Join(waiting, run.Ended(ctx))
 		}
@@ -75,8 +75,8 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		if err != nil {
 			return loss, err
 		}
-		if c.deadEnd != nil {
-			return loss, fmt.Errorf("%w: %w", errs.DataLoss, c.deadEnd)
+		if c.unrecoverable != nil {
+			return loss, fmt.Errorf("%w: %w", errs.DataLoss, c.unrecoverable)
 		}
 	}
 	return loss, m.cluster.AwaitReady(ctx)
@@ -84,21 +84,21 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 
 // withoutReplacements leaves out members whose directory is gone indeed, but in whose place an
 // empty one has been admitted. That one stays, and gets its data once the others are expelled.
-func (s *survey) withoutReplacements(gone []string) []string {
+func (s *memberPoll) withoutReplacements(gone []string) []string {
 	return slices.DeleteFunc(slices.Clone(gone), func(id string) bool {
 		i := s.Ring.Index(id)
 		if i < 0 || s.epochs[i] == 0 {
 			return false
 		}
 		replaces := s.Predecessors(s.Members[i].UID) != nil
-		mayLackData := !s.reports[i].Answered || ring.Set(s.told[i].Incomplete).Len() > 0
+		mayLackData := !s.reports[i].Answered || ring.Set(s.replies[i].Incomplete).Len() > 0
 		return replaces && mayLackData
 	})
 }
 
-// checkGone fails unless gone names other members, and reports whether all are expelled. Once a
+// checkMembersToExpel fails unless gone names other members, and reports whether all are expelled. Once a
 // survey has seen them, they may be dismissed already.
-func checkGone(v *cluster.View, gone []string, surveyed bool) (expelled bool, err error) {
+func checkMembersToExpel(v *cluster.View, gone []string, polled bool) (expelled bool, err error) {
 	if len(gone) == 0 {
 		return false, errs.Invalidf("name the members that are gone for good; {Status|'kvctl status'} lists them")
 	}
@@ -107,7 +107,7 @@ func checkGone(v *cluster.View, gone []string, surveyed bool) (expelled bool, er
 		i := v.Ring.Index(id)
 		dismissed := i < 0 || (v.Standing(i).Joining && v.Standing(i).Leaving)
 		switch {
-		case surveyed && dismissed:
+		case polled && dismissed:
 		case i < 0 || int32(i) == v.Self:
 			return false, errs.Invalidf("%q is no other member; {Status|'kvctl status'} lists them", id)
 		default:
@@ -120,7 +120,7 @@ func checkGone(v *cluster.View, gone []string, surveyed bool) (expelled bool, er
 var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing to recover from; {Status|'kvctl status'} tells if anything else is to be done")
 
 // checkRecovery refuses a recovery that is not needed, or says why it is too early for one.
-func (s *survey) checkRecovery(gone []string) (waiting, refused error) {
+func (s *memberPoll) checkRecovery(gone []string) (waiting, refused error) {
 	for i, n := range s.Nodes {
 		switch named, r := slices.Contains(gone, n.ID), s.reports[i]; {
 		case named && s.epochs[i] > 0:
@@ -133,28 +133,28 @@ func (s *survey) checkRecovery(gone []string) (waiting, refused error) {
 			waiting = fmt.Errorf("%w: %s does not answer; all that are left must run this version and reach each other", errs.NotReady, n.ID)
 		}
 	}
-	if !s.needsForce(gone) && (waiting == nil || len(s.absent(s.ids())) == len(gone)) {
+	if !s.needsForcedRecovery(gone) && (waiting == nil || len(s.unresponsiveAmong(s.memberIDs())) == len(gone)) {
 		return nil, errs.Invalidf("most members, and enough owners of every key, are there, so no write made at {Quorum|quorum} need be lost; %w", cmp.Or(s.adviseRemoval(), errNobodyMissing))
 	}
 	return waiting, nil
 }
 
-func (s *survey) ids() (ids []string) {
+func (s *memberPoll) memberIDs() (ids []string) {
 	for _, n := range s.Nodes {
 		ids = append(ids, n.ID)
 	}
 	return ids
 }
 
-// loss counts the new owners of a move as well: those that are gone may have ended it.
-func (s *survey) loss(gone []string) Loss {
+// lossWithout counts the new owners of a move as well: those that are gone may have ended it.
+func (s *memberPoll) lossWithout(gone []string) Loss {
 	left := func(i int32) bool { return !s.Standing(int(i)).Lost && !slices.Contains(gone, s.Nodes[i].ID) }
-	return Loss{s.Ring, s.unsure(s.Ring, gone).Union(s.unsure(s.Target(), gone)),
+	return Loss{s.Ring, s.partitionsAtRisk(s.Ring, gone).Union(s.partitionsAtRisk(s.Target(), gone)),
 		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}
 }
 
 // expel also does without the votes of lost members that do not answer, named or not.
-func (m *Mover) expel(ctx context.Context, s *survey, gone []string) error {
+func (m *Mover) expel(ctx context.Context, s *memberPoll, gone []string) error {
 	v, gone := s.View, slices.Clone(gone)
 	for i, n := range v.Nodes {
 		if v.Standing(i).Lost && !s.reports[i].Answered {

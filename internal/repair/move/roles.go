@@ -27,7 +27,7 @@ func (m *Mover) absenceLoop() {
 		v := m.cluster.View()
 		if v != nil && v.Self >= 0 && v.Policy.Owners > 0 && v.Standing(int(v.Self)).Votes() {
 			heardOf := m.cluster.Gossip()
-			missed = missed.After(absenceTick, v.Epoch, func(i int) bool { return isAway(&v.Nodes[i], heardOf) })
+			missed = missed.After(absenceTick, v.Epoch, func(i int) bool { return mayBeDown(&v.Nodes[i], heardOf) })
 		} else {
 			missed = nil
 		}
@@ -37,13 +37,13 @@ func (m *Mover) absenceLoop() {
 		if missed != nil {
 			running = m.life.Pause(absenceTick + m.store.Self.Jitter())
 		} else {
-			running = m.awaitNext(v, run.Forever)
+			running = m.awaitNextEpoch(v, run.Forever)
 		}
 	}
 }
 
-// isAway reports whether the connection to a member, or gossip, leaves any doubt that it runs.
-func isAway(n *cluster.Node, heardOf map[string]gossip.Member) bool {
+// mayBeDown reports whether the connection to a member, or gossip, leaves any doubt that it runs.
+func mayBeDown(n *cluster.Node, heardOf map[string]gossip.Member) bool {
 	g, known := heardOf[n.ID]
 	return !n.Local() && (!n.Up() || !known || g.State != gossip.Alive)
 }
@@ -61,7 +61,7 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 			continue
 		}
 		// A peer counts as up while the first attempt to connect takes its seconds, and if another instance has its address.
-		if isAway(n, heardOf) || n.Peer.Remote().Node != n.ID || v.Standing(i).Lost {
+		if mayBeDown(n, heardOf) || n.Peer.Remote().Node != n.ID || v.Standing(i).Lost {
 			return n.ID
 		}
 	}
@@ -78,9 +78,9 @@ func (m *Mover) missed() fleet.Absences {
 	return m.mu.missed
 }
 
-// ownInstance is the part of this node's report that package fleet reads. It is empty while that has nothing to decide.
-func (m *Mover) ownInstance(v *cluster.View) string {
-	if !m.steers(v) && !m.Stopping() {
+// encodeFleetInstance is the part of this node's report that package fleet reads. It is empty while that has nothing to decide.
+func (m *Mover) encodeFleetInstance(v *cluster.View) string {
+	if !m.managesRoles(v) && !m.Stopping() {
 		return ""
 	}
 	engine := m.store.Engine().Metrics()
@@ -88,63 +88,63 @@ func (m *Mover) ownInstance(v *cluster.View) string {
 	if err != nil {
 		free = -1
 	}
-	b, _ := json.Marshal(fleet.Instance{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stop.Load(), Ready: m.cluster.Ready(),
+	b, _ := json.Marshal(fleet.Instance{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stopID.Load(), Ready: m.cluster.Ready(),
 		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.missed(),
-		HeldBack: m.heldBack.Load(), Patient: m.isPatient()})
+		HeldBack: m.heldBack.Load(), Patient: m.mayAwaitFullStop()})
 	return string(b)
 }
 
-// steers reports whether roles may have to change without a caller asking for it.
-func (m *Mover) steers(v *cluster.View) bool {
-	return v.Policy.Owners > 0 || m.cfg.Policy.Owners > 0 || anyStop(v)
+// managesRoles reports whether roles may have to change without a caller asking for it.
+func (m *Mover) managesRoles(v *cluster.View) bool {
+	return v.Policy.Owners > 0 || m.cfg.Policy.Owners > 0 || anyMemberStopping(v)
 }
 
-func anyStop(v *cluster.View) bool {
+func anyMemberStopping(v *cluster.View) bool {
 	return slices.ContainsFunc(v.Standings, func(s topology.Standing) bool { return s.Stop != 0 })
 }
 
-// rolesInDoubt reports whether a survey may lead to other roles. A cluster in which all is well needs none.
-func (m *Mover) rolesInDoubt(v *cluster.View) bool {
+// rolesMayChange reports whether a survey may lead to other roles. A cluster in which all is well needs none.
+func (m *Mover) rolesMayChange(v *cluster.View) bool {
 	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.Vacant(v.Epoch, n.Centre) }
-	membersChange := anyStop(v) || len(m.missed()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
+	membersChange := anyMemberStopping(v) || len(m.missed()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
 	return v.Policy != m.cfg.Policy || membersChange || fleet.Displaced(v.Epoch)
 }
 
-// instances is what the members have said, for package fleet.
-func (s *survey) instances() ([]fleet.Member, error) {
+// fleetMembers is what the members have said, for package fleet.
+func (s *memberPoll) fleetMembers() ([]fleet.Member, error) {
 	members := make([]fleet.Member, len(s.reports))
 	for i, r := range s.reports {
 		members[i] = fleet.Member{Report: r, Silent: s.epochs[i] == 0}
-		if err := json.Unmarshal([]byte(cmp.Or(s.told[i].Instance, "{}")), &members[i].Instance); err != nil {
+		if err := json.Unmarshal([]byte(cmp.Or(s.replies[i].Instance, "{}")), &members[i].Instance); err != nil {
 			return nil, err
 		}
 	}
 	return members, nil
 }
 
-// steer is fleet.Steer of what the members have said.
-func (s *survey) steer() (next *topology.Epoch, waiting, err error) {
-	members, err := s.instances()
+// planRoles is fleet.Steer of what the members have said.
+func (s *memberPoll) planRoles() (next *topology.Epoch, waiting, err error) {
+	members, err := s.fleetMembers()
 	if err != nil {
 		return nil, nil, err
 	}
-	return fleet.Steer(s.Epoch, members, func(ids []string) bool { return s.unsure(s.Ring, ids).Len() == 0 })
+	return fleet.Steer(s.Epoch, members, func(ids []string) bool { return s.partitionsAtRisk(s.Ring, ids).Len() == 0 })
 }
 
 // awaitsFullStop is fleet.AwaitsFullStop of what the members have said.
-func (s *survey) awaitsFullStop(next *topology.Epoch) bool {
-	members, err := s.instances()
+func (s *memberPoll) awaitsFullStop(next *topology.Epoch) bool {
+	members, err := s.fleetMembers()
 	return err == nil && fleet.AwaitsFullStop(s.Epoch, next, members)
 }
 
 // adviseRoles tells why an owner that is away or stopping still has its place, or is nil.
 func (m *Mover) adviseRoles(ctx context.Context, v *cluster.View) error {
-	if !m.rolesInDoubt(v) {
+	if !m.rolesMayChange(v) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, progressWait+m.cluster.Distance(v))
+	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.Distance(v))
 	defer cancel()
-	_, waiting, err := m.survey(ctx, v).steer()
+	_, waiting, err := m.pollMembers(ctx, v).planRoles()
 	return cmp.Or(err, waiting, m.advisePolicy(v))
 }
 
@@ -155,19 +155,19 @@ func (m *Mover) advisePolicy(v *cluster.View) error {
 	return wording.Errorf("this node's {Owners, Persistent and ReplaceAfter|--owners, --persistent and --replace-after} are not in force; give all members the same")
 }
 
-// standbyWithin is how long a node without data tries to tell of its stop and to deliver its hints.
+// standbyStopTimeout is how long a node without data tries to tell of its stop and to deliver its hints.
 // Nothing is lost if it fails.
-const standbyWithin = 3 * time.Second
+const standbyStopTimeout = 3 * time.Second
 
-// A stop that takes longer than tellAfter logs what it waits for, and again every tellEvery.
-const tellAfter, tellEvery = 2 * time.Second, 10 * time.Second
+// A stop that takes longer than firstStopLogDelay logs what it waits for, and again every stopLogInterval.
+const firstStopLogDelay, stopLogInterval = 2 * time.Second, 10 * time.Second
 
 // Stopping reports whether PrepareStop was called.
-func (m *Mover) Stopping() bool { return m.stop.Load() != 0 }
+func (m *Mover) Stopping() bool { return m.stopID.Load() != 0 }
 
-// patience is how long a stop that has to end with ctx lets its handover wait for a full stop. A handover that waits has
+// fullStopTimeout is how long a stop that has to end with ctx lets its handover wait for a full stop. A handover that waits has
 // taken less than that, so the other two thirds are enough to end it, or even to begin it again.
-func (m *Mover) patience(ctx context.Context) time.Duration {
+func (m *Mover) fullStopTimeout(ctx context.Context) time.Duration {
 	within := m.cfg.StopWithin
 	if deadline, bounded := ctx.Deadline(); bounded {
 		within = min(within, deadline.Sub(run.Now()))
@@ -175,8 +175,8 @@ func (m *Mover) patience(ctx context.Context) time.Duration {
 	return within / 3
 }
 
-func (m *Mover) isPatient() bool {
-	until := m.patientUntil.Load()
+func (m *Mover) mayAwaitFullStop() bool {
+	until := m.awaitFullStopUntil.Load()
 	return until != nil && run.Now().Before(*until)
 }
 
@@ -184,10 +184,10 @@ func (m *Mover) isPatient() bool {
 // it was waiting for. The view, which may be nil, is the one that it has judged last. checkSafe is
 // kvstore.Status.CheckSafeToStop of this node.
 func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context) error) (*cluster.View, error) {
-	m.patientUntil.Store(new(run.Now().Add(m.patience(ctx))))
-	m.stop.Store(m.store.Self.Actor | 1)
+	m.awaitFullStopUntil.Store(new(run.Now().Add(m.fullStopTimeout(ctx))))
+	m.stopID.Store(m.store.Self.Actor | 1)
 	var waiting error
-	tellAt := run.Now().Add(tellAfter)
+	logAt := run.Now().Add(firstStopLogDelay)
 	for began, needed := run.Now(), false; ; {
 		v := m.cluster.View()
 		if v == nil || v.Self < 0 || v.Alone() {
@@ -199,17 +199,17 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		if errors.Is(err, cluster.ErrReopen) {
 			return nil, nil
 		}
-		why := m.stepToStop(ctx, v, checkSafe)
+		why := m.advanceShutdown(ctx, v, checkSafe)
 		// A step can take seconds, in which this node may have been made a successor.
 		latest := m.cluster.View()
 		if why == nil && latest.Number != v.Number {
 			why = errors.New("the members are changing")
 		}
-		needed = needed || isNeeded(v) || isNeeded(latest)
+		needed = needed || holdsDataOrVotes(v) || holdsDataOrVotes(latest)
 		if ctx.Err() == nil || waiting == nil { // a step that was cut short tells nothing new
 			waiting = WithOwnersHint(latest, why)
 		}
-		late := ctx.Err() != nil || run.Since(began) > standbyWithin
+		late := ctx.Err() != nil || run.Since(began) > standbyStopTimeout
 		mayClose := why == nil && (late || !m.hasHintsToDeliver(v))
 		switch {
 		case mayClose, late && !needed:
@@ -217,37 +217,37 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		case ctx.Err() != nil:
 			return latest, fmt.Errorf("%w; %w", waiting, run.Ended(ctx))
 		}
-		if waiting != nil && !run.Now().Before(tellAt) {
-			tellAt = run.Now().Add(tellEvery)
+		if waiting != nil && !run.Now().Before(logAt) {
+			logAt = run.Now().Add(stopLogInterval)
 			m.life.Logger.Info("kvstore: this node waits until the cluster can do without it", "reason", waiting)
 		}
-		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(min(pollAfter(run.Since(began)), askAgain)+m.store.Self.Jitter()))
+		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(min(pollInterval(run.Since(began)), repollDelay)+m.store.Self.Jitter()))
 	}
 }
 
 // WithOwnersHint adds to trouble, which may be nil, that Options.Owners exists, if a cluster without it
 // waits for a member that has shut down. After a deploy with new names that member never comes back.
-func WithOwnersHint(v *cluster.View, trouble error) error {
-	if trouble == nil || v.Policy.Owners > 0 {
-		return trouble
+func WithOwnersHint(v *cluster.View, err error) error {
+	if err == nil || v.Policy.Owners > 0 {
+		return err
 	}
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
 		hasShutDown := !n.Local() && !n.Up() && v.Standing(i).Stop != 0
 		if hasShutDown && v.HoldsData(i) {
-			return wording.Errorf("%w; if instances do not come back with their names and directories, set {Options.Owners|--owners}, so that they hand their data over", trouble)
+			return wording.Errorf("%w; if instances do not come back with their names and directories, set {Options.Owners|--owners}, so that they hand their data over", err)
 		}
 	}
-	return trouble
+	return err
 }
 
-// isNeeded reports whether this node holds data or votes.
-func isNeeded(v *cluster.View) bool {
+// holdsDataOrVotes reports whether this node holds data or votes.
+func holdsDataOrVotes(v *cluster.View) bool {
 	return v.Self >= 0 && (v.HoldsData(int(v.Self)) || v.Standing(int(v.Self)).Votes())
 }
 
-// stepToStop does what is due. It returns nil if the node may close, and else what it waits for.
-func (m *Mover) stepToStop(ctx context.Context, v *cluster.View, checkSafe func(context.Context) error) error {
+// advanceShutdown does what is due. It returns nil if the node may close, and else what it waits for.
+func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe func(context.Context) error) error {
 	self := int(v.Self)
 	switch {
 	case !v.Roles:
@@ -255,15 +255,15 @@ func (m *Mover) stepToStop(ctx context.Context, v *cluster.View, checkSafe func(
 	case v.Policy.Owners == 0 && !v.HoldsData(self): // nobody will make it an owner
 		return nil
 	}
-	switch fleet.NextStep(v.Epoch, self, m.stop.Load(), func(i int) bool { return v.Nodes[i].Up() }) {
+	switch fleet.NextStep(v.Epoch, self, m.stopID.Load(), func(i int) bool { return v.Nodes[i].Up() }) {
 	case fleet.Announce:
-		if next, _, _ := m.survey(ctx, v).steer(); next != nil && m.cluster.Trusted() {
+		if next, _, _ := m.pollMembers(ctx, v).planRoles(); next != nil && m.cluster.Trusted() {
 			_ = m.cluster.Propose(ctx, v, next) // the next step sees what was agreed
 		}
 		return errors.New("most owners have yet to agree that it stops")
 	case fleet.HandOver:
-		s := m.survey(ctx, v)
-		_, waiting, _ := s.steer()
+		s := m.pollMembers(ctx, v)
+		_, waiting, _ := s.planRoles()
 		p := s.progress(wording.For(ctx))
 		return fmt.Errorf("it has not handed its data over: %w", cmp.Or(waiting, errors.New(cmp.Or(p.Waiting, fmt.Sprintf("%d of %d replicas are copied", p.Partitions, p.Total)))))
 	case fleet.AwaitTurn:
@@ -279,7 +279,7 @@ func (m *Mover) stepToStop(ctx context.Context, v *cluster.View, checkSafe func(
 		_ = m.cluster.Propose(ctx, v, next)
 		return errors.New("most owners have yet to agree that it is its turn")
 	case fleet.Retire:
-		if !m.survey(ctx, v).hasMajority(v.Number) {
+		if !m.pollMembers(ctx, v).hasMajority(v.Number) {
 			return errors.New("most of the new owners have yet to learn that they have taken over")
 		}
 	}

@@ -14,13 +14,13 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// maxReading bounds the scans for pages. Each holds a record of every run.
-const maxReading = 4
+// maxConcurrentPageReads bounds the scans for pages. Each holds a record of every run.
+const maxConcurrentPageReads = 4
 
 // pageBuffers hold a page while it is sent; the transport copies it.
 type pageBuffers struct{ records, blocks []byte }
 
-var pageMemory = sync.Pool{New: func() any { return new(pageBuffers) }}
+var pageBufferPool = sync.Pool{New: func() any { return new(pageBuffers) }}
 
 func (m *Mover) servePull(r cluster.Request) {
 	q, err := replica.DecodePull(r.Body)
@@ -28,10 +28,10 @@ func (m *Mover) servePull(r cluster.Request) {
 	if v == nil {
 		return
 	}
-	buf := pageMemory.Get().(*pageBuffers)
+	buf := pageBufferPool.Get().(*pageBuffers)
 	head, body, err := m.readPage(v, &q, buf, r.Deadline)
 	if cap(buf.records) <= 2*pageBytes {
-		defer pageMemory.Put(buf)
+		defer pageBufferPool.Put(buf)
 	}
 	if err != nil {
 		r.Answer(errs.Status(err))
@@ -56,11 +56,11 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 		return nil, nil, err
 	}
 	began := run.Now()
-	page := outgoing{Pulled: replica.Pulled{Reply: m.store.Head(replica.OK), End: q.Hi, Horizon: m.store.Horizons.At(p)}}
-	job := jobOf(!v.Moving(p))
+	page := outgoingPage{Pulled: replica.Pulled{Reply: m.store.Head(replica.OK), End: q.Hi, Horizon: m.store.Horizons.At(p)}}
+	job := pacingJob(!v.Moving(p))
 	size := m.pageSize(job)
 	page.limit = int(min(q.Bytes, size))
-	page.looks = int(size / lookBytes)
+	page.maxScanned = int(size / bytesPerScannedRecord)
 	page.deadline = deadline
 	page.records = buf.records[:0]
 	page.Blocks = buf.blocks[:0]
@@ -99,21 +99,21 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	return page.AppendBlocksHead(append(head, page.records...)), page.Blocks, end()
 }
 
-// An outgoing page is one that is being read.
-type outgoing struct {
+// An outgoingPage page is one that is being read.
+type outgoingPage struct {
 	replica.Pulled
-	records []byte // encoded
-	count   int
-	limit   int // for the bytes of records and blocks
-	looks   int // how many records its scan may pass
+	records    []byte // encoded
+	count      int
+	limit      int // for the bytes of records and blocks
+	maxScanned int // how many records its scan may pass
 
 	deadline time.Time // of the request
 }
 
 // readRecords adds those records of a scan that the asker needs. If the page is full first, it ends earlier. So it does
 // after a quarter of the time that is left at its first record, since on a slow disk a full one would never arrive.
-func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], page *outgoing) error {
-	looks := page.looks
+func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], page *outgoingPage) error {
+	scansLeft := page.maxScanned
 	last := uint64(0)
 	var until time.Time
 	for rec, err := range scan {
@@ -131,12 +131,12 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 			return err
 		}
 		full := page.count > 0 && len(page.Blocks)+len(page.records)+r.Size() > page.limit
-		late := looks < page.looks && run.Since(until) > 0
-		if rec.Token != last && (looks <= 0 || full || late) {
+		late := scansLeft < page.maxScanned && run.Since(until) > 0
+		if rec.Token != last && (scansLeft <= 0 || full || late) {
 			page.End = rec.Token - 1
 			return nil
 		}
-		looks = looks - 1
+		scansLeft = scansLeft - 1
 		last = rec.Token
 		askerLacks := r.Dot.Stamp > q.Above && !q.Has(rec.Token, &r)
 		if askerLacks && (!r.Tombstone || defences.PullDeletes) {
@@ -158,7 +158,7 @@ func (m *Mover) admitPull(v *cluster.View, q *replica.Pull, p int) error {
 		return errs.Stale
 	case !v.Owned.Has(p) && (!v.Held.Has(p) || q.Promise > 0):
 		return errs.NotOwner
-	case !v.Owned.Has(p) && m.store.Moves.Pending(v.Place).Has(p): // see firstPuller
+	case !v.Owned.Has(p) && m.store.Moves.Pending(v.Place).Has(p): // see localRelaySource
 		return errs.Overloaded
 	case !m.cluster.Trusted():
 		return errs.NotReady
@@ -166,12 +166,12 @@ func (m *Mover) admitPull(v *cluster.View, q *replica.Pull, p int) error {
 		return errs.Damaged
 	case q.Promise > m.store.Clock.In(0):
 		return errs.ClockSkew
-	case q.Promise > min(m.closed.Load(), m.store.Horizons.At(p).Promised):
+	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.At(p).Promised):
 		// As in a heal: else a write could count the asker's lost copy and, after the pull, this one.
 		if _, err := m.store.Horizons.CloseUpTo(v.Owned.Intersect(v.InMove), q.Promise); err != nil {
 			return err
 		}
-		m.closed.Store(q.Promise)
+		m.closedStamp.Store(q.Promise)
 	}
 	return nil
 }
