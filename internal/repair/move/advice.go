@@ -16,19 +16,19 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// This file says what brings a cluster with missing members back. Status, and every change that
-// is refused or stands still, take their advice from here and by the rules that refuse, so that
-// none of them names a call that another turns down.
+// This file produces the advice for an operator whose cluster has missing members. Status, and every rejected or
+// stalled change, take their advice from here. The advice uses the same checks as the calls themselves, so it never
+// recommends a call that would be rejected.
 
-// A Sighting is what is known of a member: whether it answers, or an empty node does in its place,
-// and of what it has lost data.
+// A MemberHealth records whether a member answers, whether an empty node answers in its place, and in which
+// partitions the member has lost data.
 type Sighting struct {
 	Answers, Replacement bool
 	Incomplete           ring.Set
 }
 
-// Advice says what the operator has to do, given a sighting of each member, or is nil. archiveMayLag says that the
-// archive may lack much of what the members have.
+// Advice returns an error that tells the operator what to do, or nil if nothing is needed. seen has one entry per
+// member. archiveMayLag is true if the archive may lack much of the members' data.
 func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting, archiveMayLag bool) error {
 	s := &memberPoll{View: v, replies: make([]replica.Report, len(seen)), epochs: make([]uint64, len(seen)),
 		archives: m.cluster.Archives(), archiveMayLag: archiveMayLag}
@@ -49,24 +49,26 @@ func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting, ar
 	return cmp.Or(s.withLinkOutageWarning(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName(), s.adviseCentreSpelling(), s.adviseZones())
 }
 
-// missingMembers are the members that do not answer and that the others still count on.
+// missingMembers returns the IDs of the members that did not answer and are not expelled.
 func (s *memberPoll) missingMembers() []string {
 	return slices.DeleteFunc(s.unresponsiveAmong(s.memberIDs()), func(id string) bool { return s.Standing(s.Ring.Index(id)).Expelled })
 }
 
-// needsForcedRecovery reports whether going on without these members takes a recovery.
+// needsForcedRecovery reports whether the cluster can continue without these members only by a forced recovery,
+// which may lose writes.
 func (s *memberPoll) needsForcedRecovery(gone []string) bool {
 	return !s.hasMajority(1) || s.partitionsAtRisk(s.Ring, gone).Len() > 0
 }
 
-// adviseRecovery is nil unless members are missing that cannot be removed.
+// adviseRecovery returns advice if members are missing that cannot safely be removed, and nil otherwise.
 func (s *memberPoll) adviseRecovery() error {
 	gone := s.missingMembers()
 	if len(gone) == 0 || !s.needsForcedRecovery(gone) {
 		return nil
 	}
 	recovery := wording.Errorf("use {DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, which may lose acknowledged writes", strings.Join(gone, " "))
-	_, _, refused := s.Expel(gone...) // It fails if only proxies or standbys are left.
+	// Expel fails if only proxies or standbys would remain.
+	_, _, refused := s.Expel(gone...)
 	switch {
 	case refused != nil && s.archives:
 		recovery = errUseArchive
@@ -80,16 +82,18 @@ func (s *memberPoll) adviseRecovery() error {
 	return wording.Errorf("the cluster cannot do without %s: start each with its own directory; if those are gone for good, %w", strings.Join(gone, ", "), recovery)
 }
 
-// errUseArchive comes before a recovery, since the archive has the writes that only the lost members had. The survivors
-// may take writes until they are stopped, for which too few owners can testify, and only a partial restore keeps those.
+// errUseArchive advises a restore, which is preferred to a forced recovery because the archive contains the writes
+// that only the lost members had. The survivors may accept writes until they are stopped. Too few owners archive
+// those writes to cover them, so only a partial restore keeps them.
 var errUseArchive = wording.Errorf("stop all members and restore the archive, by starting empty nodes with {Options.RestoreFrom|--restore-from} and " +
 	"{AllowPartial|--allow-partial}, which also keeps the writes since the loss, and keep the old directories until that has worked")
 
-// errCheckArchive takes its place if a restore may lose more than the members have.
+// errCheckArchive replaces errUseArchive if a restore may lose more data than a forced recovery.
 var errCheckArchive = wording.Errorf("the archive may lack much, so stop no member before {backup.Archive.Check|'kvctl check'} has told how far it reaches: " +
 	"restore it only if that is the time of the loss")
 
-// adviseRemoval is for missing members that the others can do without.
+// adviseRemoval returns advice to restart or remove the missing members, or nil if there are none. It assumes that
+// removing them is safe.
 func (s *memberPoll) adviseRemoval() error {
 	gone := slices.DeleteFunc(s.missingMembers(), func(id string) bool { return s.Standing(s.Ring.Index(id)).Lost })
 	if len(gone) == 0 {
@@ -97,7 +101,8 @@ func (s *memberPoll) adviseRemoval() error {
 	}
 	removal := wording.Errorf("{DB.Remove of|'kvctl remove} %s{|'}", gone[0])
 	each := "it"
-	if len(gone) > 1 { // one at a time, the first removal would wait for the others
+	if len(gone) > 1 {
+		// Remove the members together, because removing just one would wait for the other missing members.
 		removal = wording.Errorf("{DB.Change with Remove of|'kvctl change --remove} %s{|'}", strings.Join(gone, ","))
 	}
 	down := slices.DeleteFunc(slices.Clone(gone), func(id string) bool { return slices.Contains(s.replaced, id) })
@@ -111,15 +116,17 @@ func (s *memberPoll) adviseRemoval() error {
 	return wording.Errorf("no answer from %s: start %s, with an empty directory if its own is lost; if gone for good, use %w", strings.Join(down, ", "), each, removal)
 }
 
-// lossReportTimeout is how long adviseRestore waits for the members, which have just answered.
+// lossReportTimeout is how long adviseRestore waits for the members' reports. It is short because they have just
+// answered another request.
 const lossReportTimeout = 400 * time.Millisecond
 
-// syncedLossesKey is the key of an OpReport whose Incomplete is to leave out partitions of which only
-// unsynced writes may be lost.
+// syncedLossesKey is the key of an OpReport request that asks only about lost synced writes. The reply's Incomplete
+// omits partitions that lost only unsynced writes.
 const syncedLossesKey = "s"
 
-// adviseRestore is nil unless all owners of some partitions are there and none can heal. They do
-// not pool what they have by themselves: without their horizons, deleted keys would be back.
+// adviseRestore returns advice if all owners of some partitions are up but have lost data, so that none can
+// recover. They do not merge their remaining data automatically, because without their horizons deleted keys would
+// reappear.
 func (m *Mover) adviseRestore(ctx context.Context, s *memberPoll) error {
 	countUnrecoverable := func(incomplete, lostSynced []replica.Report) int {
 		return s.Ring.Select(func(p int) bool {
@@ -132,7 +139,8 @@ func (m *Mover) adviseRestore(ctx context.Context, s *memberPoll) error {
 	if countUnrecoverable(s.replies, s.replies) == 0 {
 		return nil
 	}
-	// A member that has only just started counts as incomplete too, and after a power cut all heal.
+	// Ask for details. A member that has just started also appears incomplete, and owners that lost only unsynced
+	// writes recover on their own.
 	incomplete := m.requestLossReports(s.View, "*")
 	lostSynced := m.requestLossReports(s.View, syncedLossesKey)
 	n := countUnrecoverable(incomplete(ctx), lostSynced(ctx))
@@ -149,22 +157,24 @@ func (m *Mover) adviseRestore(ctx context.Context, s *memberPoll) error {
 	return wording.Errorf("no owner has all of %d partitions, as when backups of different moments were put back; %w", n, remedy)
 }
 
-// requestLossReports asks all members for their reports, and gives a function that waits for them.
+// requestLossReports asks all members for their reports, and returns a function that waits for the replies.
 func (m *Mover) requestLossReports(v *cluster.View, key string) func(context.Context) []replica.Report {
 	own := make(chan cluster.Answer, 1)
 	wait := m.cluster.AskAll(v, replica.OpReport, []byte(key), own, run.Now().Add(lossReportTimeout))
 	own <- cluster.Answer{Body: m.encodeLocalReport(v, []byte(key))}
 	return func(ctx context.Context) (reports []replica.Report) {
 		for _, a := range wait(ctx) {
-			r, _ := cluster.Decode(a, replica.DecodeReport) // who does not tell has lost nothing
+			// A member that does not answer is assumed to have lost nothing.
+			r, _ := cluster.Decode(a, replica.DecodeReport)
 			reports = append(reports, r)
 		}
 		return reports
 	}
 }
 
-// withLinkOutageWarning puts a warning before the advice if a whole data centre does not answer. That is more often a
-// broken link than a loss, and a centre that is given up while it runs goes on acknowledging writes.
+// withLinkOutageWarning prefixes the advice with a warning if a whole data centre does not answer. The cause is
+// more often a broken link than lost nodes, and a data centre that is removed while it runs keeps acknowledging
+// writes.
 func (s *memberPoll) withLinkOutageWarning(advice error) error {
 	gone := s.missingMembers()
 	for _, n := range s.Nodes {
@@ -177,7 +187,8 @@ func (s *memberPoll) withLinkOutageWarning(advice error) error {
 	return advice
 }
 
-// adviseCentreName is for an owner that names no data centre although others do, and so is one by itself.
+// adviseCentreName returns advice if an owner has no data centre name although others do, so that it forms a data
+// centre of its own.
 func (s *memberPoll) adviseCentreName() error {
 	var unnamed []string
 	for i, n := range s.Nodes {
@@ -192,7 +203,8 @@ func (s *memberPoll) adviseCentreName() error {
 		"if that was forgotten, have it leave, and start it with that setting and an empty directory", unnamed[0])
 }
 
-// adviseCentreSpelling is for an owner in a data centre with too few replicas, whose name is that of a larger one but for its case.
+// adviseCentreSpelling returns advice if a data centre has too few owners and its name differs from a larger data
+// centre's only in case.
 func (s *memberPoll) adviseCentreSpelling() error {
 	owners := map[string][]string{}
 	for i, n := range s.Nodes {
@@ -212,7 +224,8 @@ func (s *memberPoll) adviseCentreSpelling() error {
 	return nil
 }
 
-// adviseZones is for three or more data centres of which none has all its replicas. Those are mostly meant as zones.
+// adviseZones returns advice if there are three or more data centres and none has N owners. The operator probably
+// meant them to be zones.
 func (s *memberPoll) adviseZones() error {
 	owners := map[string]int{}
 	for i, n := range s.Nodes {

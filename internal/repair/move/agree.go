@@ -19,15 +19,16 @@ import (
 )
 
 const (
-	// maxPollAttempts is how often members are asked before they count as away.
+	// maxPollAttempts is how often members are polled before they are considered down.
 	maxPollAttempts = 3
-	// agreeTimeout is how long a caller's proposal is repeated, if the disk is quick.
+	// agreeTimeout is how long a caller's proposal is retried. It is extended on a slow disk.
 	agreeTimeout = 30 * time.Second
-	// versionWaitTimeout is how long it may take to hear of the members' versions.
+	// versionWaitTimeout is how long a proposal waits to learn that all members run a recent enough version.
 	versionWaitTimeout = 3 * time.Second
 )
 
-// memberView gives the view of a node that may ask for changes.
+// memberView returns the current view. It fails unless this node is a member whose data directory is known to be
+// current.
 func (m *Mover) memberView() (*cluster.View, error) {
 	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.cluster.Trusted() {
 		return v, nil
@@ -35,8 +36,8 @@ func (m *Mover) memberView() (*cluster.View, error) {
 	return nil, m.cluster.NotReady()
 }
 
-// pollForMajority surveys the members, a few times if most voters or any of the named ones are not there. It
-// fails if no epoch could be agreed.
+// pollForMajority polls the members, and retries a few times if a majority of voters or any member in ids does not
+// answer. away lists the members in ids that never answered. It fails if no majority answers.
 func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPoll, away []string, err error) {
 	away = ids
 	for n := 1; ; n++ {
@@ -57,13 +58,13 @@ func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPol
 	}
 }
 
-// Agree proposes what step makes of the newest epoch, again and again, until step gives nil: that
-// is when it finds its wish fulfilled. An error of step ends it. For despite see topology.Agent.Propose.
+// Agree repeatedly calls step with the newest view and proposes the epoch that step returns. It stops when step
+// returns an error, or a nil epoch to show that its goal is reached. See topology.Agent.Propose for despite.
 func (m *Mover) Agree(ctx context.Context, step func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
 	return m.proposeUntilAgreed(ctx, versionWaitTimeout, step, despite...)
 }
 
-// proposeUntilAgreed is Agree that waits so long to hear of the members' versions.
+// proposeUntilAgreed implements Agree. It waits up to versionTimeout to learn the members' versions.
 func (m *Mover) proposeUntilAgreed(ctx context.Context, versionTimeout time.Duration, step func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
 	for began := run.Now(); ; {
 		v, err := m.memberView()
@@ -90,8 +91,8 @@ func (m *Mover) proposeUntilAgreed(ctx context.Context, versionTimeout time.Dura
 	}
 }
 
-// olderMembersError adds advice to that refusal. The version of a member that was never heard of is not
-// known, so of two such members each would have to be removed before the other.
+// olderMembersError adds advice about missing members to a topology.ErrOlderMembers. A member that was never heard
+// from has an unknown version, so two such members would each block the other's separate removal.
 func (m *Mover) olderMembersError(ctx context.Context, v *cluster.View, refused error) error {
 	s := m.pollMembers(ctx, v)
 	if advice := cmp.Or(s.adviseRecovery(), s.adviseRemoval()); advice != nil && ctx.Err() == nil {
@@ -100,15 +101,17 @@ func (m *Mover) olderMembersError(ctx context.Context, v *cluster.View, refused 
 	return fmt.Errorf("%w: %w", errs.NotReady, refused)
 }
 
-// errStartOrRecover is the advice where no survey tells who is missing.
+// errStartOrRecover is the generic advice for when the missing members are not known.
 var errStartOrRecover = wording.Errorf("start the members that are down; if they are gone for good, restore the archive if there is one, or else stop what is left of them and name them to {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
 
-// majorityLostError refuses to do without some members. advice may be nil.
+// majorityLostError returns the error for a removal that would lose a majority of some partition's owners. advice
+// may be nil.
 func majorityLostError(advice error) error {
 	return fmt.Errorf("%w: %w, and acknowledged writes with them; %w", errs.Unavailable, topology.ErrMajorityLost, cmp.Or(advice, errStartOrRecover))
 }
 
-// classifyTopologyError gives a reason of package topology its kind.
+// classifyTopologyError wraps an error from package topology in the matching public error kind. It returns next
+// unchanged.
 func classifyTopologyError(next *topology.Epoch, err error) (*topology.Epoch, error) {
 	switch {
 	case errors.Is(err, topology.ErrMajorityLost):
@@ -119,8 +122,8 @@ func classifyTopologyError(next *topology.Epoch, err error) (*topology.Epoch, er
 	return next, err
 }
 
-// propagateEpoch waits briefly until the members know this node's epoch. A node that was dismissed waits
-// for a majority however long it takes: without it the others might never learn of that epoch.
+// propagateEpoch polls the members so that they learn this node's epoch. A node that has left the cluster keeps
+// polling until a majority knows the epoch, because the others might otherwise never learn it.
 func (m *Mover) propagateEpoch(ctx context.Context) error {
 	epoch := m.cluster.View().Number
 	for {
@@ -134,7 +137,7 @@ func (m *Mover) propagateEpoch(ctx context.Context) error {
 	}
 }
 
-// Abort gives up all changes that have not ended, and gives their joiners a moment to be dismissed.
+// Abort cancels all unfinished membership changes, and waits briefly for their joining nodes to be removed.
 func (m *Mover) Abort(ctx context.Context) error {
 	if _, _, err := m.pollForMajority(ctx, nil); err != nil {
 		return err
@@ -154,12 +157,13 @@ func (m *Mover) Abort(ctx context.Context) error {
 		return err
 	}
 	if v := m.cluster.View(); !v.Settled() {
-		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(maxPollInterval)) // dead ones take longer
+		// Ignore a timeout, because removing a dead joiner takes longer.
+		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(maxPollInterval))
 	}
 	return m.propagateEpoch(ctx)
 }
 
-// Intent gives the number of the newest epoch that is known, and a copy of its intent.
+// Intent returns a copy of the intent stored in the newest known epoch, and that epoch's number.
 func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
 	v, err := m.memberView()
 	if err != nil {
@@ -168,7 +172,8 @@ func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
 	return bytes.Clone(v.Intent), v.Number, nil
 }
 
-// SwapIntent proposes an intent for the epoch after the given one, and for no later one.
+// SwapIntent is a compare-and-swap of the cluster's intent. It proposes the new intent only while the given epoch
+// is the newest.
 func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (swapped bool, err error) {
 	if err := run.Ended(ctx); err != nil {
 		return false, err
@@ -185,10 +190,12 @@ func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (sw
 	return swapped, err
 }
 
-// callVersionWaitTimeout is versionWaitTimeout for a call, which a client may repeat at one node after the other.
+// callVersionWaitTimeout is a shorter versionWaitTimeout for client calls, which a client may retry at one node
+// after another.
 const callVersionWaitTimeout = time.Second
 
-// Upgrade begins the newest format that all members read, at least 3, and gives the members that are up a moment to learn of it.
+// Upgrade enables the newest cluster format that all members support, which must be at least 3. It then waits
+// briefly for the live members to learn of it.
 func (m *Mover) Upgrade(ctx context.Context) error {
 	if err := m.proposeUntilAgreed(ctx, versionWaitTimeout, enableBallotsFormat); err != nil {
 		return err
@@ -199,7 +206,8 @@ func (m *Mover) Upgrade(ctx context.Context) error {
 	return m.propagateEpoch(ctx)
 }
 
-// enableRolesFormat is the step to format 4. Proxies lose their votes by it, so the owners must have a majority without them.
+// enableRolesFormat returns the epoch that enables format 4, or nil if it is enabled. Proxies lose their votes in
+// that format, so a majority of the owners must be up.
 func enableRolesFormat(v *cluster.View) (*topology.Epoch, error) {
 	if v.Roles {
 		return nil, nil
@@ -211,8 +219,9 @@ func enableRolesFormat(v *cluster.View) (*topology.Epoch, error) {
 	return next, err
 }
 
-// enableBallotsFormat is the step to format 3. A member that is down is not needed for it: whichever version
-// it comes back with, the others serve no request of it before it has learned the epoch.
+// enableBallotsFormat returns the epoch that enables format 3, or nil if it is enabled. A member that is down does
+// not block this. Whichever version it restarts with, the others reject its requests until it has learned the
+// epoch.
 func enableBallotsFormat(v *cluster.View) (*topology.Epoch, error) {
 	if v.Ballots {
 		return nil, nil
@@ -229,13 +238,15 @@ func enableBallotsFormat(v *cluster.View) (*topology.Epoch, error) {
 	return classifyTopologyError(v.WithBallots())
 }
 
-// A upgradeAttempt is one call's attempt to begin format 3, for which the others at this node wait.
+// An upgradeAttempt is one call's attempt to enable format 3. Other calls on this node wait for its result.
 type upgradeAttempt struct {
 	done chan struct{} // closed when err is set
-	err  error         // nil also if its caller gave up
+	// err is nil if the attempt succeeded or its caller gave up.
+	err error
 }
 
-// NeedBallots begins format 3 for a call that needs it. Its errors say that the call was not applied.
+// EnsureBallotsFormat enables format 3 for a client call that needs it. All its errors indicate that the call was
+// not applied.
 func (m *Mover) NeedBallots(ctx context.Context) error {
 	deadline, err := m.life.Deadline(ctx)
 	if err != nil {
@@ -268,7 +279,8 @@ func (m *Mover) awaitBallotsFormat(ctx context.Context) (err error) {
 	return err
 }
 
-// joinUpgradeAttempt gives the one that is under way, or else a new one for the caller to carry out.
+// joinUpgradeAttempt returns the attempt in progress. If there is none, it creates one and returns own = true, and
+// the caller must run it.
 func (m *Mover) joinUpgradeAttempt() (b *upgradeAttempt, own bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

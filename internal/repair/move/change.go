@@ -16,32 +16,36 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A Change follows one request from its checks to its end:
+// A Change tracks one membership change from validation to completion:
 //
-//	check ──> hold the nodes to be added, until all are there ──> agree on the goals ──> watch
+//	validate ──> hold the new nodes until all have arrived ──> agree on the goals ──> watch progress
 //
-// Once the goals are agreed the members reach them without it.
+// Once the goals are agreed, the members complete the change even if the caller goes away.
 type Change struct {
 	mover   *Mover
 	request Request
-	// Insist has members that are to be removed declared lost whenever they are down, and not only
-	// if they are at the beginning.
+	// Insist makes the change declare a member lost if it goes down at any time during its removal. By default this
+	// happens only if the member is down at the start.
 	Insist bool
 
-	began          time.Time
-	sinceEpoch     uint64   // moves of later epochs belong to it
-	removed        []uint64 // the UIDs of request.Remove
-	holding        []string
-	agreed         bool
-	lastCaughtUpAt time.Time // when all that are to be removed last kept up with the epochs
+	began time.Time
+	// sinceEpoch is the epoch after which moves count towards this change's progress.
+	sinceEpoch uint64
+	removed    []uint64 // the UIDs of request.Remove
+	holding    []string
+	agreed     bool
+	// lastCaughtUpAt is the last time at which all members being removed knew the current epoch.
+	lastCaughtUpAt time.Time
 	progress       Progress
-	unrecoverable  error // why it cannot end whoever is started or removed, or nil
+	// unrecoverable is the reason why the change cannot finish no matter which members are started or removed, or
+	// nil.
+	unrecoverable error
 }
 
-// NewChange does nothing before Step. Close must follow.
+// NewChange returns a Change that starts with the first call of Step. The caller must close it.
 func (m *Mover) NewChange(r Request) *Change { return &Change{mover: m, request: r} }
 
-// Step waits a moment, carries the change on, and tells how far it has come.
+// Step waits briefly for a new epoch, advances the change, and returns its progress.
 func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	if c.began.IsZero() {
 		err = c.validateAndHoldJoiners(ctx)
@@ -82,8 +86,8 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	return c.progress, false, err
 }
 
-// declareUnresponsiveLost declares members lost that are to be removed and have died, or that stay behind the
-// epoch, as one does whose disk has failed.
+// declareUnresponsiveLost declares a member that is being removed lost if it has died or stays in an old epoch, for
+// example because its disk has failed.
 func (c *Change) declareUnresponsiveLost(ctx context.Context, s *memberPoll) error {
 	behind := slices.DeleteFunc(c.pendingRemovals(s.View), func(id string) bool {
 		i := s.Ring.Index(id)
@@ -107,7 +111,7 @@ func (c *Change) waitingSuffix() string {
 	return "; " + c.progress.Waiting
 }
 
-// updateProgress takes in a survey. Between moves the figures are those of the last one.
+// updateProgress sets c.progress from a poll. Between moves it reports the figures of the last move.
 func (c *Change) updateProgress(ctx context.Context, s *memberPoll) {
 	p := s.progress(wording.For(ctx))
 	if s.Move == nil {
@@ -122,7 +126,8 @@ func (c *Change) updateProgress(ctx context.Context, s *memberPoll) {
 	c.progress = p
 }
 
-// Close lets go of the nodes that were held. Those that have come then join by themselves.
+// Close releases the new nodes that the change was holding back. Nodes that have already arrived then join
+// individually.
 func (c *Change) Close() {
 	c.mover.mu.Lock()
 	defer c.mover.mu.Unlock()
@@ -139,7 +144,8 @@ func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
 	if err == nil {
 		trial := c.request
 		trial.Add = slices.Clone(trial.Add)
-		for i := range trial.Add { // their options are not known yet
+		for i := range trial.Add {
+			// The new nodes' own weights are not known yet, so validate with a default.
 			trial.Add[i].Weight = cmp.Or(trial.Add[i].Weight, 1)
 		}
 		_, _, err = trial.Plan(v.Epoch)
@@ -174,7 +180,7 @@ func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
 	}, away...)
 }
 
-// proposeIfJoinersReady sets the goals, once all nodes that are to be added can take data.
+// proposeIfJoinersReady proposes the change's goals once all new nodes are ready to receive data.
 func (c *Change) proposeIfJoinersReady(ctx context.Context) error {
 	v := c.mover.cluster.View()
 	gathered := true
@@ -195,7 +201,8 @@ func (c *Change) proposeIfJoinersReady(ctx context.Context) error {
 	return c.proposeGoals(ctx)
 }
 
-// proposeGoals sets the goals. Of the members to be removed, those that are away or behind become lost.
+// proposeGoals makes the cluster agree on the change's goals. Members being removed are declared lost if they do
+// not answer or are listed in behind.
 func (c *Change) proposeGoals(ctx context.Context, behind ...string) error {
 	s, away, err := c.mover.pollForMajority(ctx, c.pendingRemovals(c.mover.cluster.View()))
 	away = sortedUnique(append(away, behind...))
@@ -213,15 +220,16 @@ func (c *Change) proposeGoals(ctx context.Context, behind ...string) error {
 		}
 		return c.withGoals(v, goals)
 	})
-	if c.mover.cluster.View().Self < 0 { // this node's own leave has already ended
+	if c.mover.cluster.View().Self < 0 {
+		// This node has already finished leaving, so an error only means that it is no longer a member.
 		err = nil
 	}
 	c.agreed = c.agreed || err == nil
 	return err
 }
 
-// withGoals gives the epoch to propose. The replicas are judged here once more, and so in the epoch
-// that the change is agreed on: of two that are asked for at once, the second sees the first.
+// withGoals returns the epoch to propose. It rechecks the replica count against the current epoch, so that the
+// second of two concurrent changes takes the first into account.
 func (c *Change) withGoals(v *cluster.View, goals topology.Change) (*topology.Epoch, error) {
 	next, err := classifyTopologyError(v.WithChange(goals))
 	if err != nil {
@@ -230,8 +238,8 @@ func (c *Change) withGoals(v *cluster.View, goals topology.Change) (*topology.Ep
 	return next, c.mover.judgeReplicas(next, c.request.KeepReplicas)
 }
 
-// pendingRemovals are the members that are to be removed and are still there. A node that has joined
-// under such a name since is another one.
+// pendingRemovals returns the IDs of the members that this change has yet to remove. It ignores a new node that has
+// since joined under the same ID.
 func (c *Change) pendingRemovals(v *cluster.View) (ids []string) {
 	for _, uid := range c.removed {
 		if n := v.Node(v.Successor(uid)); n != nil {
@@ -247,7 +255,7 @@ func (c *Change) goals(v *cluster.View) topology.Change {
 	return goals
 }
 
-// goalsReached reports whether the goals are reached. An empty request ends when all others have.
+// goalsReached reports whether the change is complete. An empty request is complete when all other changes are.
 func (c *Change) goalsReached(v *cluster.View) (done bool, err error) {
 	goals := c.goals(v)
 	if !v.Pursues(goals) {
@@ -258,7 +266,8 @@ func (c *Change) goalsReached(v *cluster.View) (done bool, err error) {
 	for _, g := range goals.Goals {
 		done = done && v.AtGoal(v.Ring.Index(g.ID))
 	}
-	for _, id := range goals.Leave { // a node that is out cannot watch the others go
+	for _, id := range goals.Leave {
+		// A node that has left cannot watch other members leave, so it is done once they are departing.
 		done = done && v.Self < 0 && v.Departing(v.Ring.Index(id))
 	}
 	if goals.N == 0 && goals.Goals == nil && c.removed == nil {
@@ -270,7 +279,7 @@ func (c *Change) goalsReached(v *cluster.View) (done bool, err error) {
 	return done, nil
 }
 
-// Finish takes all steps of the change, and closes it.
+// Finish runs the change to completion and closes it.
 func (c *Change) Finish(ctx context.Context) error {
 	defer c.Close()
 	for {
@@ -280,7 +289,7 @@ func (c *Change) Finish(ctx context.Context) error {
 	}
 }
 
-// Leave removes this node, unless it is no member any more.
+// Leave removes this node from the cluster, unless it has already left.
 func (m *Mover) Leave(ctx context.Context) error {
 	switch v := m.cluster.View(); {
 	case v != nil && v.Alone():
@@ -293,7 +302,7 @@ func (m *Mover) Leave(ctx context.Context) error {
 	return m.NewChange(Request{Remove: []string{m.store.Self.ID}}).Finish(ctx)
 }
 
-// A Request is a kvstore.Change, which documents the fields.
+// A Request describes a membership change. See kvstore.Change for its fields.
 type Request struct {
 	Add     []ring.Node
 	Remove  []string
@@ -304,8 +313,8 @@ type Request struct {
 	KeepReplicas bool
 }
 
-// Plan gives an epoch that moves to the placement after the request and all changes that are under
-// way, and how data moves to get there. It fails if the request makes no sense.
+// Plan returns the epoch whose move would carry out the request and all changes in progress, and a report of the
+// data that would move. It fails if the request is invalid.
 func (r *Request) Plan(e *topology.Epoch) (*topology.Epoch, ring.Report, error) {
 	if err := r.validate(e); err != nil {
 		return nil, ring.Report{}, err
@@ -372,14 +381,14 @@ func (r *Request) addedIDs() (ids []string) {
 	return ids
 }
 
-// alteredIDs are the members that get another weight or zone.
+// alteredIDs returns the IDs of the members whose weight or zone changes.
 func (r *Request) alteredIDs() []string {
 	return sortedUnique(slices.AppendSeq(slices.Collect(maps.Keys(r.Weights)), maps.Keys(r.Zones)))
 }
 
 func sortedUnique(ids []string) []string { return slices.Compact(slices.Sorted(slices.Values(ids))) }
 
-// goals is the request in terms of an epoch that has all the nodes to be added.
+// goals converts the request to a topology.Change. The epoch e must already contain the nodes to be added.
 func (r *Request) goals(e *topology.Epoch) topology.Change {
 	c, added := topology.Change{Leave: r.Remove, N: r.N}, r.addedIDs()
 	for _, id := range sortedUnique(append(r.alteredIDs(), added...)) {
@@ -392,7 +401,8 @@ func (r *Request) goals(e *topology.Epoch) topology.Change {
 			goal.Zone, goal.DataCenter, goal.Weight = cmp.Or(n.Zone, goal.Zone), cmp.Or(n.DataCenter, goal.DataCenter), cmp.Or(n.Weight, goal.Weight)
 		}
 		if weight, ok := r.Weights[id]; ok {
-			goal.Weight = cmp.Or(weight, 0) // not −0
+			// cmp.Or turns a negative zero into a positive zero.
+			goal.Weight = cmp.Or(weight, 0)
 		}
 		if zone, ok := r.Zones[id]; ok {
 			goal.Zone = zone

@@ -12,23 +12,24 @@ import (
 )
 
 const (
-	// While a change is under way members are surveyed every minPollInterval at first, and less often,
-	// down to every maxPollInterval, the longer an epoch lasts.
+	// During a change, members are polled every minPollInterval at first. The interval grows to maxPollInterval as
+	// the epoch ages.
 	minPollInterval, maxPollInterval = 50 * time.Millisecond, time.Second
-	// The first drivers voters that are up propose the next step, each driverStagger later than
-	// the one before, if their disks are quick. More would only get in each other's way.
+	// Only the first maxDrivers live voters propose the next epoch, because more would just conflict. Each waits
+	// driverStagger longer than the previous one, or more on a slow disk.
 	maxDrivers, driverStagger = 3, 3 * time.Second
-	// A joiner's move begins minJoinBatchDelay after the last epoch, so that nodes which were started
-	// together get their data in one move; or after maxJoinBatchDelay, if some are not ready.
+	// The move for a joining node starts minJoinBatchDelay after the last epoch, so that nodes started together
+	// share one move. It waits up to maxJoinBatchDelay for joiners that are not ready.
 	minJoinBatchDelay, maxJoinBatchDelay = 300 * time.Millisecond, 3 * time.Second
 )
 
-// pollInterval is the time to the next survey of an epoch of that age.
+// pollInterval returns the time until the next poll, for an epoch of the given age.
 func pollInterval(age time.Duration) time.Duration {
 	return min(max(age/8, minPollInterval), maxPollInterval)
 }
 
-// driveLoop brings the members to their goals. It sleeps while they are there, unless roles may have to change.
+// driveLoop proposes the epochs that bring the members to their goals. It sleeps while all goals are reached,
+// unless roles are managed automatically.
 func (m *Mover) driveLoop() {
 	var epoch uint64
 	var learned time.Time
@@ -40,7 +41,8 @@ func (m *Mover) driveLoop() {
 				epoch, learned = v.Number, run.Now()
 				m.queue.Note(learned, v.Epoch)
 			} else if next := m.nextEpochToPropose(v, run.Since(learned)); next != nil {
-				_ = m.cluster.Propose(m.life.Context(), v, next) // else it is worked out again
+				// If the proposal fails, the next iteration computes it again.
+				_ = m.cluster.Propose(m.life.Context(), v, next)
 			}
 			until = run.Now().Add(pollInterval(run.Since(learned)) + m.store.Self.Jitter())
 		}
@@ -50,7 +52,8 @@ func (m *Mover) driveLoop() {
 	}
 }
 
-// nextEpochToPropose is the epoch that this node should propose now, or nil.
+// nextEpochToPropose returns the epoch that this node should propose now, or nil. age is how long it has known the
+// current epoch.
 func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology.Epoch {
 	if next := m.withoutStaleJoinHolds(v); next != nil {
 		return next
@@ -65,7 +68,9 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	}
 	s := m.pollMembers(m.life.Context(), v)
 	switch next, _, err := s.planRoles(); {
-	case next != nil && !v.Roles: // an older member may rule format 4 out, which must not hold up the moves
+	case next != nil && !v.Roles:
+		// The proposal needs format 4. If a member's version is too old for that, continue below, so that moves are not
+		// blocked.
 		err = m.cluster.Propose(m.life.Context(), v, next)
 		if !errors.Is(err, topology.ErrOlderMembers) {
 			return nil
@@ -73,7 +78,8 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	case next != nil || err != nil:
 		return next
 	}
-	if v.Move == nil && v.Policy.Owners > 0 && age < minJoinBatchDelay { // owners that stop together share one move
+	if v.Move == nil && v.Policy.Owners > 0 && age < minJoinBatchDelay {
+		// Wait a moment, so that owners that stop together share one move.
 		return nil
 	}
 	for i, r := range s.reports {
@@ -83,7 +89,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 			return nil
 		}
 	}
-	// No round has a horizon above this stamp, and no write that is under way lies below it.
+	// No horizon round has a horizon above this timestamp, and no write in flight is below it.
 	next, _ := v.Advance(s.reports, m.store.Clock.In(-m.life.MaxRequest))
 	if next != nil && s.awaitsFullStop(next) {
 		next = nil
@@ -97,7 +103,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	return next
 }
 
-// driverRank is this node's place among the drivers, or -1.
+// driverRank returns this node's position among the voters that propose epochs, or -1 if it is not one of them.
 func driverRank(v *cluster.View) int {
 	rank := 0
 	for i := 0; i < len(v.Nodes) && rank < maxDrivers; i++ {
@@ -111,8 +117,8 @@ func driverRank(v *cluster.View) int {
 	return -1
 }
 
-// withoutStaleJoinHolds gives an epoch without those of this node's holds that no call waits for any more,
-// or nil if there are none.
+// withoutStaleJoinHolds returns an epoch that releases the joining nodes that this node holds back for calls that
+// have ended. It returns nil if there are none.
 func (m *Mover) withoutStaleJoinHolds(v *cluster.View) (next *topology.Epoch) {
 	own := ownJoinHolds(v)
 	m.mu.Lock()

@@ -17,53 +17,62 @@ import (
 )
 
 const (
-	// minPagesInFlight is how many pages are fetched at a time even from near sources.
+	// minPagesInFlight is the number of pages that are fetched concurrently even from nearby sources.
 	minPagesInFlight = 4
-	// windowBytes is shared by the pages of a window, and maxReservedBytes bounds all that are fetched and not
-	// yet stored. They must fit into an owner's send queue, or it closes the connection.
+	// windowBytes is divided among the pages in flight. maxReservedBytes limits all pages that are requested but
+	// not yet stored. They must fit into a source's send queue, or it closes the connection.
 	windowBytes, maxReservedBytes = 8 << 20, 12 << 20
-	// prefetchRecordBytes is the size of a record that any page may have, although it is fetched before its turn.
+	// prefetchRecordBytes is the record size that a prefetched page may always contain, however small the page.
 	prefetchRecordBytes = 256 << 10
-	// minSplitPageBytes is the smallest page for which partitions are cut. The heads of its messages could fill
-	// a smaller one, and then the pieces would shrink without end.
+	// minSplitPageBytes is the smallest page size for which partitions are split into ranges. Message headers could
+	// fill a smaller page, and the ranges would then shrink forever.
 	minSplitPageBytes = 16 << 10
 )
 
-// A pagePrefetcher gives the pages of a pass in the order of their tokens, and keeps a window of them on their way.
-// Where a page ends is known only when it has come, so the feed cuts partitions into pieces that are
-// expected to fit into one. Only one goroutine may use it.
+// A pagePrefetcher returns the pages of a streamPass in token order, while keeping several requests in flight. The
+// end of a page is known only when it arrives, so partitions are split into ranges that are each expected to fit
+// into one page. It is not safe for concurrent use.
 type pagePrefetcher struct {
 	*streamPass
 	ctx      context.Context
 	cancel   context.CancelFunc
 	fetching sync.WaitGroup
 
-	queue    []*pendingRange         // all that is left to give, in order
-	returned map[int]partitionCursor // behind the last page of each partition that is under way
-	reserved uint64                  // the sum of the pieces' held
+	// queue holds the ranges that are not returned yet, in token order.
+	queue []*pendingRange
+	// returned holds, for each started partition, the position after the last returned page.
+	returned map[int]partitionCursor
+	// reserved is the total memory reserved for the ranges in queue.
+	reserved uint64
 	window   pace.Window
 	density  densityEstimator
-	failed   error // why the first partition was left out
+	// failed is the first error that caused a partition to be skipped.
+	failed error
 }
 
-// A pendingRange is a range of tokens in one partition.
+// A pendingRange is a token range, within one partition, that has yet to be streamed.
 type pendingRange struct {
 	partition int
 	lo, hi    uint64
-	result    chan fetchResult // of capacity 1; nil until it is being fetched
-	reserved  uint64           // the most that the first source sends for it
-	step      pace.Step        // in which it was asked for
-	unwanted  bool             // a piece before it in the partition has failed
+	// result has capacity 1. It is nil until the fetch starts.
+	result chan fetchResult
+	// reserved is the maximum number of bytes that the first source sends for the range.
+	reserved uint64
+	// step is the timeout step with which the range was requested.
+	step pace.Step
+	// unwanted is set if an earlier range of the same partition has failed.
+	unwanted bool
 }
 
 type fetchResult struct {
 	page     *page
 	err      error
-	timedOut bool         // it has failed for lack of time
-	rest     *fetchResult // the page behind this one, if that has been fetched with it
+	timedOut bool
+	// rest is the following page, if it was fetched together with this page.
+	rest *fetchResult
 }
 
-// newPrefetcher begins each of the partitions at its cursor. The caller has to close the feed.
+// newPrefetcher returns a prefetcher that resumes each partition at its cursor. The caller must close it.
 func (x *streamPass) newPrefetcher(partitions ring.Set) *pagePrefetcher {
 	f := &pagePrefetcher{streamPass: x, returned: maps.Clone(x.cursors), window: pace.NewWindow(minPagesInFlight)}
 	f.ctx, f.cancel = context.WithCancel(x.mover.life.Context())
@@ -80,17 +89,18 @@ func (f *pagePrefetcher) close() {
 	f.fetching.Wait()
 }
 
-// hasMore reports whether the pass goes on. It ends with its epoch.
+// hasMore reports whether there are more pages to fetch. A new epoch or a data loss ends the pass.
 func (f *pagePrefetcher) hasMore() bool {
 	return len(f.queue) > 0 && f.ctx.Err() == nil && f.mover.store.Unchanged(f.began) == nil
 }
 
-// next gives the next page, or nil if it could not be had. Then the rest of its partition is left out.
+// next returns the next page. If the fetch failed, it returns nil and skips the rest of that partition.
 func (f *pagePrefetcher) next() *page {
 	f.fetchAhead()
 	head := f.queue[0]
 	got := <-head.result
-	if !head.unwanted && errs.Is(got.err, errs.Overloaded) { // a large record, or a busy owner
+	if !head.unwanted && errs.Is(got.err, errs.Overloaded) {
+		// The source was busy, or a record was too large to prefetch. Retry without a limit on the record size.
 		got = f.fetchRange(f.requestFor(head))
 	}
 	f.queue = f.queue[1:]
@@ -127,17 +137,20 @@ func (f *pagePrefetcher) next() *page {
 	return pg
 }
 
-// finishPage ends the use of a page that took this node so long to store, and pauses.
+// finishPage releases a page, adapts the window to the time that fetching and storing it took, and pauses.
 func (f *pagePrefetcher) finishPage(pg *page, worked, pause time.Duration) {
 	f.window.Answered(pg.took, worked+pause, f.mover.store.Throttle.Crowded())
-	if pg.took <= f.mover.life.MaxRequest/4 { // Twice the bytes then still leave room for gossip, however much time a page has.
+	if pg.took <= f.mover.life.MaxRequest/4 {
+		// Let pages grow only if twice the bytes would still leave time for gossip on the link, however long the page's
+		// timeout is.
 		f.allowance.Answered(pg.step, pg.took, f.mover.life.MaxRequest)
 	}
 	pg.free()
 	f.pause(pause)
 }
 
-// skipPartition gives up the pieces of partition p, which are the first in the queue. A cursor must not pass a gap.
+// skipPartition discards the queued ranges of partition p after a failure, because its cursor must not advance past
+// a gap.
 func (f *pagePrefetcher) skipPartition(p int) {
 	f.queue = slices.DeleteFunc(f.queue, func(pc *pendingRange) bool {
 		pc.unwanted = pc.unwanted || pc.partition == p
@@ -145,8 +158,8 @@ func (f *pagePrefetcher) skipPartition(p int) {
 	})
 }
 
-// fetchAhead begins to fetch the pieces in the window, as far as there is memory for them. The first one is
-// always fetched.
+// fetchAhead starts to fetch the ranges in the window, as far as the memory limit allows. It always fetches the
+// first range.
 func (f *pagePrefetcher) fetchAhead() {
 	pages, _ := f.windowAndPageSize()
 	for i := 0; i < min(pages, len(f.queue)); i++ {
@@ -177,7 +190,7 @@ func (f *pagePrefetcher) requestFor(pc *pendingRange) pageRequest {
 	return pageRequest{partition: pc.partition, lo: pc.lo, hi: pc.hi, first: f.returned[pc.partition].first, bytes: size, step: f.allowance.Next()}
 }
 
-// windowAndPageSize gives how many pages may be on their way now, and their size.
+// windowAndPageSize returns how many pages may be in flight now, and their size.
 func (f *pagePrefetcher) windowAndPageSize() (pages int, size uint64) {
 	size = min(f.mover.pageSize(pacingJob(f.rebuild != nil)), windowBytes/uint64(f.window.Size()))
 	if f.mover.cfg.BytesPerSecond > 0 && f.rebuild == nil {
@@ -187,13 +200,14 @@ func (f *pagePrefetcher) windowAndPageSize() (pages int, size uint64) {
 	return pages, uint64(bytes)
 }
 
-// fetchRange gets the first page of a piece. Small pages often end short by chance, and the whole window would
-// then wait for the rest. So it goes on while another page fits into the memory that is held for the piece.
+// fetchRange fetches the first page of a range. Small pages often end early by chance, which would stall the whole
+// window. So it fetches further pages as long as they fit into the memory reserved for the range.
 func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	began := run.Now()
 	pg, err := f.fetchPage(r)
 	if err != nil {
-		// Pages that fill a link for long also hold gossip up, and the source is then given up before they time out.
+		// Treat any slow failure as a timeout. Pages that saturate a link also delay gossip, so the source may be
+		// declared down before they time out.
 		return fetchResult{err: err, timedOut: errs.Is(err, errs.Timeout) || run.Since(began) >= f.mover.life.MaxRequest}
 	}
 	pg.took = run.Since(began)
@@ -209,15 +223,17 @@ func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	return got
 }
 
-// A densityEstimator predicts how many tokens fit into a page. Tokens are hashes, so it changes only at the keys of
-// a large group, which lie together.
+// A densityEstimator predicts how many tokens fit into a page. Tokens are hashes, so the density is uniform except
+// at a large key group, whose keys are adjacent.
 type densityEstimator struct {
-	tokens, bytes float64 // of the last pages; each earlier one counts less
-	fullPageBytes float64 // the size at which sources end a page, which may be below the one asked for
+	// tokens and bytes are exponentially decaying sums over the recent pages.
+	tokens, bytes float64
+	// fullPageBytes is the size at which sources end a page. It may be below the requested size.
+	fullPageBytes float64
 }
 
-// add takes in a page of so many bytes. If that has left a part of its piece, the earlier ones have misled.
-// A record that is larger than the page that was asked for still takes only one, and counts as that.
+// add updates the estimate with one page. short is true if the page ended before its range did, which discards the
+// earlier samples. An oversized record still takes only one page, so bytes is capped at the requested size.
 func (d *densityEstimator) add(tokens, bytes, asked uint64, short bool) {
 	const kept, recovery = 0.75, 1.02
 	bytes = min(bytes, asked)
@@ -229,13 +245,14 @@ func (d *densityEstimator) add(tokens, bytes, asked uint64, short bool) {
 	d.fullPageBytes = min(recovery*d.fullPageBytes, pageBytes)
 }
 
-// firstRangeEnd gives the last token of the first piece from lo to hi, for pages of so many bytes. The pieces are
-// equally wide, and no wider than the last pages together.
+// firstRangeEnd splits the tokens from lo to hi into equal ranges that should each fit into a page of the given
+// size, and returns the end of the first. No range is wider than the recent pages together.
 func (d *densityEstimator) firstRangeEnd(lo, hi, bytes uint64) uint64 {
 	if d.tokens == 0 || bytes < minSplitPageBytes {
 		return hi
 	}
-	// Blocks take two thirds of a page, and the rest of the margin allows for chance.
+	// Aim for half a page. Table blocks fill at most two thirds of a page, and the remaining margin allows for
+	// random variation.
 	target := min(float64(bytes)/2, cmp.Or(d.fullPageBytes, pageBytes)*3/4)
 	pieces := math.Ceil(float64(hi-lo) / max(1, d.tokens*min(1, target/d.bytes)))
 	if pieces < 2 {
@@ -247,18 +264,18 @@ func (d *densityEstimator) firstRangeEnd(lo, hi, bytes uint64) uint64 {
 const (
 	// pageBytes is the size of a page at full speed.
 	pageBytes = 768 << 10
-	// smallPageBytes is the least that a page counts as, for its pause and for its memory.
+	// smallPageBytes is the minimum size that a page is charged for, in pacing and in memory accounting.
 	smallPageBytes = 64 << 10
-	// A page may look at one record for every bytesPerScannedRecord of its size.
+	// A source scans at most one record for every bytesPerScannedRecord bytes of the page size.
 	bytesPerScannedRecord = 16
-	// minBytesPerSecond is the bytes a second below which pauses do not slow full pages. On a crowded machine
-	// most of the time that a page takes is spent waiting for a core, and pauses multiply that.
+	// minBytesPerSecond is the rate below which pacing does not slow full pages. On a busy machine a page spends
+	// most of its time waiting for a core, and proportional pauses would multiply that wait.
 	minBytesPerSecond = 4 << 20
-	// assumedBytesPerSecond is the bytes a second that Takes reckons with for one node under load.
+	// assumedBytesPerSecond is the streaming rate that EstimateDuration assumes for one node under load.
 	assumedBytesPerSecond = 32 << 20
 )
 
-// pacingJob is what pages are paced as.
+// pacingJob returns the job type that the throttle charges pages to.
 func pacingJob(isRebuild bool) pace.Job {
 	if isRebuild {
 		return pace.Heal
@@ -266,13 +283,14 @@ func pacingJob(isRebuild bool) pace.Job {
 	return pace.Move
 }
 
-// isMoveUrgent reports whether a move has to end within a grace period, and so must not yield to callers.
+// isMoveUrgent reports whether a move must finish within a stopping node's grace period, and so must not yield to
+// clients.
 func (m *Mover) isMoveUrgent() bool {
 	v := m.cluster.View()
 	return fleet.Stopping(v.Epoch, func(i int) bool { return v.Nodes[i].Up() }) != ""
 }
 
-// pageSize is the most that this node wants to send or get at once.
+// pageSize returns the largest page that this node currently wants to send or receive.
 func (m *Mover) pageSize(job pace.Job) uint64 {
 	if m.isMoveUrgent() {
 		return pageBytes
@@ -280,7 +298,8 @@ func (m *Mover) pageSize(job pace.Job) uint64 {
 	return uint64(m.store.Throttle.Grant(job).Step(pageBytes))
 }
 
-// pauseAfterPage is the pause after a page that took this node so long to store. The sources rest during it too.
+// pauseAfterPage returns how long to pause after a page that took the duration worked to store. The pause also
+// relieves the sources.
 func (x *streamPass) pauseAfterPage(pg *page, worked time.Duration) time.Duration {
 	if x.mover.isMoveUrgent() {
 		return 0
@@ -289,12 +308,12 @@ func (x *streamPass) pauseAfterPage(pg *page, worked time.Duration) time.Duratio
 	return min(rest, transferTime(int64(max(pg.bytes, smallPageBytes)), minBytesPerSecond))
 }
 
-// Takes estimates how long a node takes to pull so many bytes while clients are at work.
+// EstimateDuration estimates how long a node takes to receive the given number of bytes under client load.
 func (m *Mover) Takes(bytes int64) time.Duration {
 	return transferTime(bytes, min(cmp.Or(m.cfg.BytesPerSecond, assumedBytesPerSecond), assumedBytesPerSecond)).Round(time.Second) + time.Second
 }
 
-// transferTime is how long bytes take at a rate; 0 is any rate.
+// transferTime returns how long the bytes take at the given rate. A rate of 0 means unlimited.
 func transferTime(bytes, perSecond int64) time.Duration {
 	if perSecond == 0 {
 		return 0

@@ -17,28 +17,30 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A directory that replaces a lost one gets its partitions by the pages of a move, though no
-// partition moves (rule: fill). Package repair decides which, and from whom.
+// A node that replaces a lost data directory rebuilds its partitions with the streaming protocol of a move,
+// although no partition changes owners (rule: fill). Package repair chooses the partitions and their sources.
 
-// maxDivertedBytes bounds the bytes of a chunk that are kept out of its tables.
+// maxDivertedBytes limits how many bytes of a chunk are written through the WAL instead of directly into tables.
 const maxDivertedBytes = 16 << 20
 
-// A Fill is a heal by pages.
+// A RebuildJob describes lost partitions to recover by streaming.
 type Fill struct {
-	// Sources are, for each partition, enough complete owners. They have closed it up to Loss.UpTo since Began.
+	// Sources lists, for each partition, the UIDs of enough complete owners. They must have raised its closed
+	// timestamp to Loss.UpTo after Began was taken.
 	Sources map[int][]uint64
 	Loss    store.Loss
 	Began   store.Moment
-	// Stored is told of each page, and Healed of partitions that are complete again.
+	// Stored is called for each stored page, and Healed when partitions are complete again.
 	Stored func(records, bytes int)
 	Healed func(partitions int)
 }
 
-// CannotFill reports whether an error of Fill says that a source is too old to send pages.
+// IsRebuildUnsupported reports whether an error from Rebuild means that a source's version is too old to send
+// pages.
 func CannotFill(err error) bool { return errs.Is(err, errs.NotOwner, errs.Invalid) }
 
-// Fill heals the partitions of job. After an error the next call goes on where this one was,
-// unless the epoch has changed or more was lost. Only one goroutine may call it.
+// Rebuild streams the partitions of job. After an error, the next call resumes where this call stopped, unless the
+// epoch has changed or more data was lost. It is not safe for concurrent use.
 func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 	x := &m.rebuildPass
 	x.mover = m
@@ -52,7 +54,8 @@ func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 	f := x.newPrefetcher(v.Ring.Select(func(p int) bool { return job.Sources[p] != nil }))
 	defer f.close()
 	for f.hasMore() && !CannotFill(f.failed) {
-		if err := x.rebuildChunk(f); errs.Is(err, errs.Overloaded) { // compactions are behind
+		if err := x.rebuildChunk(f); errs.Is(err, errs.Overloaded) {
+			// Compactions are behind, so give them time.
 			m.life.Pause(streamRetryDelay)
 		} else if err != nil {
 			return err
@@ -61,15 +64,17 @@ func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 	return cmp.Or(f.failed, m.store.Unchanged(job.Began))
 }
 
-// RewindFill has a later Fill begin the partitions at their first token. That must precede an exchange of them: one with a
-// damaged owner may bring purged values, which only a page that is held against them takes away again.
+// RewindRebuild makes a later Rebuild restart the partitions from their first token. Call it before running
+// anti-entropy on them. An exchange with a damaged owner may bring back purged values, which are removed only when
+// a page covers them again.
 func (m *Mover) RewindFill(partitions ring.Set) {
 	for p := range partitions.All() {
 		delete(m.rebuildPass.cursors, p)
 	}
 }
 
-// rebuildSources is sources for a fill. The one with the UID first comes first.
+// rebuildSources returns the owners from which to rebuild partition p. The owner whose UID is first is moved to the
+// front.
 func (x *streamPass) rebuildSources(p int, first uint64) []cluster.Target {
 	from := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !slices.Contains(x.rebuild.Sources[p], t.UID) })
 	if i := slices.IndexFunc(from, func(t cluster.Target) bool { return t.UID == first }); i > 0 {
@@ -78,8 +83,8 @@ func (x *streamPass) rebuildSources(p int, first uint64) []cluster.Target {
 	return from
 }
 
-// rebuildChunk stores pages for a while, and then declares the partitions healed that are whole. Only
-// if it has taken no page does it fail with Overloaded.
+// rebuildChunk stores pages up to a size or time limit, and then marks the finished partitions as recovered. It
+// returns errs.Overloaded only if it has consumed no page.
 func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 	reached := map[int]partitionCursor{}
 	until := run.Now().Add(chunkTime)
@@ -105,7 +110,8 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 	for i := 0; err == nil && i < len(aside.batches); i++ {
 		err = x.writeThroughWAL(aside.batches[i])
 	}
-	if errs.Is(err, errs.Overloaded) && len(reached) > 0 { // the feed has gone past pages that are not stored
+	if errs.Is(err, errs.Overloaded) && len(reached) > 0 {
+		// The prefetcher has advanced past pages that were not stored, so the caller must not retry with it.
 		return errs.NotReady
 	} else if err != nil {
 		return err
@@ -132,15 +138,17 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 	return nil
 }
 
-// recordsAboveHorizon are the records of a chunk that lie above the horizon. They go through the log: a single one
-// in a table would have the next exchanges and rounds read all of it.
+// recordsAboveHorizon collects the records of a chunk that are newer than the horizon. They are written through the
+// WAL, because even one of them in a large table would make later exchanges and rounds read the whole table.
 type recordsAboveHorizon struct {
-	above       uint64 // the lowest horizon so far
-	batches     [][]replica.KeyRecord
-	bytes, last int // of all batches, and of the last one
+	above   uint64 // the lowest horizon so far
+	batches [][]replica.KeyRecord
+	// bytes is the size of all batches, and last is the size of the last batch.
+	bytes, last int
 }
 
-// tryAdd takes a copy of r, whose partition has the given horizon, if it belongs here and there is room.
+// tryAdd copies r if it is above the lowest horizon seen and fits within maxDivertedBytes. It reports whether it
+// did. horizon is the horizon of r's partition.
 func (u *recordsAboveHorizon) tryAdd(r *replica.KeyRecord, horizon uint64) bool {
 	u.above = min(u.above, horizon)
 	aboveHorizon := u.above > 0 && r.Dot.Stamp > u.above
@@ -160,7 +168,7 @@ func (u *recordsAboveHorizon) tryAdd(r *replica.KeyRecord, horizon uint64) bool 
 	return true
 }
 
-// maxDeletesPerPage bounds the records that one page deletes here.
+// maxDeletesPerPage limits the number of local records that one page deletes.
 const maxDeletesPerPage = 1 << 14
 
 // hasLocalRecords reports whether this node may have a record with a token from lo to hi.
@@ -171,10 +179,9 @@ func (x *streamPass) hasLocalRecords(lo, hi uint64) bool {
 	return false
 }
 
-// addDeletesForPurged adds to a page, which has the tokens from lo on, the deletes of what this node holds and
-// the page lacks behind its horizon. An older copy of a directory that was half filled holds such
-// records, and so may one that has lost the table with their deletes. If there are many, the page
-// ends earlier.
+// addDeletesForPurged adds to a page, which starts at the token lo, a delete for each local record below the
+// horizon that the page lacks. Such records exist in a stale copy of a half-rebuilt directory, or after the loss of
+// the table with their tombstones. If there are too many, the page is shortened.
 func (x *streamPass) addDeletesForPurged(pg *page, lo uint64, horizon vclock.Dot) error {
 	if horizon.IsZero() || !defences.HealDrop {
 		return nil
@@ -202,7 +209,7 @@ func (x *streamPass) addDeletesForPurged(pg *page, lo uint64, horizon vclock.Dot
 	return pg.merge(deletes, end)
 }
 
-// find gives the page's record of the key of rec, or none.
+// find returns the page's record for rec's key, or the zero Record.
 func (pg *page) find(rec lsm.Record) replica.Record {
 	i, found := slices.BinarySearchFunc(pg.records, rec.Key, func(r replica.KeyRecord, key []byte) int { return store.CompareKeys(r.Key, key) })
 	if !found {

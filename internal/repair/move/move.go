@@ -15,25 +15,25 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A Config has what concerns changes of members.
+// A Config holds the settings of a Mover.
 type Config struct {
-	// Options are this node's, of this start.
+	// Options holds the options with which this node was started.
 	Options Options
-	// BytesPerSecond caps what this node pulls; 0 is no cap.
+	// BytesPerSecond limits the rate at which this node receives data in a move. Zero means no limit.
 	BytesPerSecond int64
-	// Policy is what this node's options ask for.
+	// Policy is the policy for assigning owner roles that this node's options request.
 	Policy topology.Policy
-	// StopWithin is the platform's grace period.
+	// StopWithin is how long the platform lets a stopping process run before it kills it.
 	StopWithin time.Duration
-	// FreeBytes gives the room on the volume.
+	// FreeBytes returns the free space on the data volume.
 	FreeBytes func() (int64, error)
-	// Moved is an event. It must not block.
+	// Moved is called with this node's progress whenever streamed data has become durable. It must not block.
 	Moved func(Progress)
 }
 
-// A Mover does one node's part in changes.
+// A Mover performs one node's part in membership changes and rebalancing.
 type Mover struct {
-	// Counts are for kvstore.Metrics.
+	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct{ BytesIn, BytesOut atomic.Uint64 }
 
 	life    *run.Life
@@ -42,32 +42,46 @@ type Mover struct {
 	hints   *hints.Hints
 	cfg     Config
 
-	optionsAgreed      chan struct{} // closed when new options are goals; nil if there are none
-	closedStamp        atomic.Uint64 // a closed timestamp that this node has made durable for a Pull
-	reading            run.Semaphore // held while a page is read
-	rebuildPass        streamPass    // of Fill
-	queue              fleet.Queue   // owned by driveLoop
-	streaming          pace.Debt
-	pollAllowance      pace.Allowance
-	started            time.Time
-	stopID             atomic.Uint64             // names this process once it is shutting down
-	awaitFullStopUntil atomic.Pointer[time.Time] // see fleet.Instance; nil until it is shutting down
-	heldBack           atomic.Bool               // see fleet.Instance
-	optionsErr         atomic.Pointer[error]     // why new options have not become goals so far
+	// optionsAgreed is closed when the attempt to agree on this node's changed options has ended. It is nil if no
+	// option changed.
+	optionsAgreed chan struct{}
+	// closedStamp is the last closed timestamp that this node stored for a replica.Pull request.
+	closedStamp atomic.Uint64
+	// reading limits the number of concurrent scans for pages.
+	reading       run.Semaphore
+	rebuildPass   streamPass  // owned by Rebuild
+	queue         fleet.Queue // owned by driveLoop
+	streaming     pace.Debt
+	pollAllowance pace.Allowance
+	started       time.Time
+	// stopID is 0 until the node starts to shut down, and then identifies this process.
+	stopID atomic.Uint64
+	// awaitFullStopUntil is the time until which this node's handover may wait to see whether all instances stop.
+	// It is nil before shutdown.
+	awaitFullStopUntil atomic.Pointer[time.Time]
+	heldBack           atomic.Bool // set by SetHeldBack
+	// optionsErr is the reason why this node's changed options are not agreed yet.
+	optionsErr atomic.Pointer[error]
 
 	mu struct {
 		sync.Mutex
-		stats          streamStats
-		holds          []string             // nodes that running calls wait for, once for each call
-		silentSince    map[uint64]time.Time // since when members have not answered, by UID
-		missed         fleet.Absences       // it is replaced, never modified
-		departingSince time.Time            // since when this node takes no calls
-		upgrade        *upgradeAttempt      // of format 3, for calls; nil if none is under way
-		diskFullAt     time.Time            // when it last had no room for what it pulled
+		stats streamStats
+		// holds lists the IDs of the new nodes that running calls wait for, with one entry per call and node.
+		holds []string
+		// silentSince maps the UID of each unresponsive member to the time of its first missed poll.
+		silentSince map[uint64]time.Time
+		// missed records how long members have been away. It is replaced, never modified in place.
+		missed fleet.Absences
+		// departingSince is when this node, while leaving, was first seen to accept no more calls.
+		departingSince time.Time
+		// upgrade is the running attempt to enable format 3 for client calls, or nil.
+		upgrade *upgradeAttempt
+		// diskFullAt is when streaming last failed for lack of disk space.
+		diskFullAt time.Time
 	}
 }
 
-// New registers the handlers.
+// New returns a Mover and registers its message handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
 	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, started: run.Now(), reading: run.NewSemaphore(maxConcurrentPageReads)}
 	if cl.Reads(2) {
@@ -91,11 +105,11 @@ func (m *Mover) Start() {
 	m.life.Go(func() { m.applyOptions(last) })
 }
 
-// Age is for how long this node has had partitions to pull, without a break.
+// Age returns how long this node has continuously had partitions left to receive.
 func (m *Mover) Age() time.Duration { return m.streaming.Age(run.Now()) }
 
-// awaitNextEpoch waits for an epoch after that of v, which may be nil, or until the given time. It
-// reports false when the node stops.
+// awaitNextEpoch waits for an epoch newer than v's, or until the given time. If v is nil, it only pauses briefly.
+// It returns false if the node has stopped.
 func (m *Mover) awaitNextEpoch(v *cluster.View, until time.Time) bool {
 	if v == nil {
 		return m.life.Pause(minPollInterval + m.store.Self.Jitter())

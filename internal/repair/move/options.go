@@ -15,20 +15,20 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// Options are those of a node that a change can override. Each acts only where it differs from
-// the node's last start, so a restart with the same configuration undoes no change. They are
-// stored as JSON.
+// Options holds the node options that a membership change can override. An option takes effect only if it differs
+// from the node's previous start, so a restart with the same configuration undoes no change. Options are stored as
+// JSON.
 type Options struct {
 	Zone, DataCenter string
 	Weight           float64
 	N                int // 0 if it was not given
 }
 
-// optionsRetryDelay is the pause before new options are proposed again.
+// optionsRetryDelay is the delay before changed options are proposed again.
 const optionsRetryDelay = 5 * time.Second
 
-// lastAppliedOptions gives the options that were last put into effect. Version 0.1.0 stored none, but did not
-// start with others than the epoch had.
+// lastAppliedOptions returns the options that were last put into effect. Version 0.1.0 did not store them, but it
+// refused to start unless they matched the epoch.
 func (m *Mover) lastAppliedOptions(v *cluster.View) (o Options) {
 	switch self := v.Members[v.Self]; {
 	case json.Unmarshal(m.store.Keys.Get(store.KeyOptions), &o) == nil:
@@ -39,13 +39,15 @@ func (m *Mover) lastAppliedOptions(v *cluster.View) (o Options) {
 	return m.cfg.Options
 }
 
-// changeForOptions is the goal that this node's options ask for.
+// changeForOptions returns the change that applies this node's changed options. It is empty if there is nothing to
+// change.
 func (m *Mover) changeForOptions(v *cluster.View, last Options) topology.Change {
 	o, goal := m.cfg.Options, v.Standing(int(v.Self)).Goal
 	if o.Zone != last.Zone {
 		goal.Zone = o.Zone
 	}
-	if o.Weight != last.Weight && (v.Policy.Owners == 0 || goal.Weight > 0) { // a standby gets its weight when it is promoted
+	if o.Weight != last.Weight && (v.Policy.Owners == 0 || goal.Weight > 0) {
+		// A standby is excluded here, because it gets its weight only when it is promoted.
 		goal.Weight = o.Weight
 	}
 	goal.DataCenter = o.DataCenter
@@ -55,7 +57,7 @@ func (m *Mover) changeForOptions(v *cluster.View, last Options) topology.Change 
 	return topology.Change{Goals: []ring.Node{goal}}
 }
 
-// CheckOptions refuses new options that cannot be put into effect at a member.
+// CheckOptions returns an error if this node's changed options cannot be applied to an existing member.
 func (m *Mover) CheckOptions(v *cluster.View) error {
 	last := m.lastAppliedOptions(v)
 	n := m.cfg.Options.N
@@ -76,14 +78,14 @@ func (m *Mover) optionsAreNew(v *cluster.View) bool {
 	return o.Zone != last.Zone || o.Weight != last.Weight || m.changeForOptions(v, last).Goals != nil
 }
 
-// AwaitOptions waits briefly until what is new in this node's options shows as a change.
+// AwaitOptions waits briefly for the cluster to agree on this node's changed options.
 func (m *Mover) AwaitOptions(ctx context.Context) {
 	if m.optionsAgreed != nil {
 		_, _ = run.Wait(ctx, run.Now().Add(optionsRetryDelay), m.optionsAgreed)
 	}
 }
 
-// applyOptions has the members agree on what is new in this node's options, and then stores them.
+// applyOptions makes the cluster agree on this node's changed options, and then stores them.
 func (m *Mover) applyOptions(last Options) {
 	for m.cluster.View() == nil {
 		if !m.awaitNextEpoch(nil, run.Forever) {
@@ -104,7 +106,7 @@ func (m *Mover) applyOptions(last Options) {
 
 const notInEffect = "the new {Zone, Weight or Proxy|--zone, --weight or --proxy} is not in effect yet"
 
-// Faults tells why this node's new options are not in effect, if they are not.
+// OptionErrors returns the reason why this node's changed options are not in effect, or nil.
 func (m *Mover) Faults() []error {
 	if fault := m.optionsErr.Load(); fault != nil {
 		return []error{*fault}
@@ -112,7 +114,8 @@ func (m *Mover) Faults() []error {
 	return nil
 }
 
-// agreeOnOptions tries until it succeeds, or the node is out of service.
+// agreeOnOptions proposes the changed options until they are agreed or the node goes out of service. It reports
+// whether it succeeded.
 func (m *Mover) agreeOnOptions(last Options) bool {
 	defer close(m.optionsAgreed)
 	defer m.optionsErr.Store(nil)

@@ -18,49 +18,57 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A partitionCursor is how far the pull of one partition has come.
+// A partitionCursor records how far one partition has been streamed.
 type partitionCursor struct {
-	next uint64 // the first token that is missing
+	next uint64 // the first token that is not streamed yet
 	done bool
-	// first is the source that has turned out to have the highest horizon in a fill, or 0.
+	// first is the UID of the source that a rebuild found to have the highest horizon, or 0.
 	first uint64
-	// horizon has the highest closed timestamp of the old owners, and the lowest horizon of those that have
-	// sent whole pages.
+	// horizon holds the highest closed timestamp of all sources, and the lowest horizon of the sources that sent
+	// full pages.
 	horizon replica.Horizon
 }
 
-// A page is what the old owners together have in a range of tokens: the join of its records and blocks.
+// A page is the unit of streaming. It holds the merged data of all old owners for one token range, as records and
+// table blocks.
 type page struct {
 	partition int
-	after     partitionCursor     // behind this page
-	records   []replica.KeyRecord // in the order of a scan, each key once
-	blocks    lsm.Blocks          // of the first source
-	bytes     int                 // of the messages
-	pause     time.Duration       // the longest that an owner asks for
-	took      time.Duration       // to fetch
-	step      pace.Step           // in which it was fetched
-	bulk      *replyBuffer        // of the first source's answer
+	// after is the position that follows this page.
+	after   partitionCursor
+	records []replica.KeyRecord // in scan order, one per key
+	// blocks holds the compressed table blocks from the first source.
+	blocks lsm.Blocks
+	bytes  int // total size of the replies
+	// pause is the longest pause that any source requested.
+	pause time.Duration
+	// took is how long the fetch took.
+	took time.Duration
+	// step is the timeout step with which the page was fetched.
+	step pace.Step
+	// bulk is the buffer that holds the first source's reply.
+	bulk *replyBuffer
 }
 
-// A replyBuffer holds an answer and its records.
+// A replyBuffer holds a source's encoded reply and the records decoded from it.
 type replyBuffer struct {
 	body    []byte
 	records []replica.KeyRecord
 }
 
-// replyBufferPool are those of pages that were stored. A new node has a small heap, so without them the
-// collector would run every few pages.
+// replyBufferPool recycles the buffers of stored pages. A new node has a small heap, so without the pool the
+// garbage collector would run every few pages.
 var replyBufferPool = sync.Pool{New: func() any { return new(replyBuffer) }}
 
-// free ends the use of the page's records.
+// free recycles the page's buffer. The page's records must not be used afterwards.
 func (pg *page) free() {
 	if cap(pg.bulk.body) <= 2*pageBytes {
 		replyBufferPool.Put(pg.bulk)
 	}
 }
 
-// streamSources are the old owners of partition p in the order in which they are asked. The first one
-// sends the bulk: this node if it is one, else a near one, and of those one that gives p up.
+// streamSources returns the old owners of partition p that are not lost, in the order in which to ask them. The
+// first sends most of the data. This node is preferred, then an owner in this data centre that is handing p over,
+// then other nearby owners.
 func streamSources(v *cluster.View, p int) []cluster.Target {
 	lost := func(t cluster.Target) bool { return v.Standing(v.Ring.Index(t.ID)).Lost }
 	rank := func(t cluster.Target) int {
@@ -80,8 +88,9 @@ func streamSources(v *cluster.View, p int) []cluster.Target {
 	return all
 }
 
-// localRelaySource gives the new owner in this data centre that pulls partition p first, and then sends the bulk to the
-// others, so that it crosses the link once. There is none if an old owner is near, or if it is this node's turn.
+// localRelaySource returns the new owner in this data centre that streams partition p first and then serves it to
+// the other new owners, so that the data crosses between data centres once. ok is false if an old owner is nearby,
+// or if this node is the relay.
 func (x *streamPass) localRelaySource(p int, old []cluster.Target) (puller cluster.Target, ok bool) {
 	if x.damaged.Has(p) || slices.ContainsFunc(old, func(t cluster.Target) bool { return t.Near }) {
 		return puller, false
@@ -91,11 +100,13 @@ func (x *streamPass) localRelaySource(p int, old []cluster.Target) (puller clust
 		return puller, false
 	}
 	slices.SortFunc(near, func(a, b cluster.Target) int { return cmp.Compare(a.UID, b.UID) })
-	puller = near[p*len(near)/x.view.Ring.Partitions()] // runs of partitions make fewer tables
+	// Give each relay consecutive partitions, which results in fewer tables.
+	puller = near[p*len(near)/x.view.Ring.Partitions()]
 	if puller.Local() || !puller.Up() {
 		return puller, false
 	}
-	connecting := puller.Peer.Remote().Node == "" // as nodes are that have joined together
+	// Nodes that joined together may still be connecting, so the relay's capabilities may be unknown.
+	connecting := puller.Peer.Remote().Node == ""
 	return puller, connecting || puller.SparesLinks()
 }
 
@@ -103,14 +114,14 @@ func (x *streamPass) localRelaySource(p int, old []cluster.Target) (puller clust
 type pageRequest struct {
 	partition      int
 	lo, hi         uint64
-	bytes, largest uint64 // as in a replica.Pull
-	first          uint64 // as in a cursor
+	bytes, largest uint64 // see replica.Pull
+	first          uint64 // see partitionCursor.first
 	step           pace.Step
 }
 
-// fetchPage gets a page, with a cursor that has the horizons of this page alone. The first source sends all its
-// records. Behind its horizon all owners are proven to be equal, so the others send only what they have
-// above it and the first has not.
+// fetchPage fetches one page from all sources. The first source sends all its records. Below its horizon all owners
+// are proven equal, so the others send only the newer records that the first lacks. The returned cursor holds the
+// horizons of this page only.
 func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 	p := r.partition
 	q := replica.Pull{Epoch: x.view.Number, Lo: r.lo, Hi: r.hi, Bytes: r.bytes, Largest: r.largest}
@@ -124,11 +135,13 @@ func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 		from = slices.Insert(from, 0, puller)
 	}
 	for _, source := range from {
-		if !source.Local() && x.mover.cluster.View().Reach(source.UID) == nil { // before the bulk is sent in vain
+		if !source.Local() && x.mover.cluster.View().Reach(source.UID) == nil {
+			// Fail now, before the first source sends data that would be discarded.
 			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, errs.Down)
 		}
 	}
-	// Blocks go into tables unread, so only where this node has nothing to compare them with.
+	// Table blocks are stored without merging, so request them only if this node has no records to compare them
+	// with.
 	recovers := x.rebuild != nil || (x.damaged.Has(p) && defences.PullForgets)
 	checksPurged := recovers && x.hasLocalRecords(r.lo, r.hi)
 	q.Blocks = !checksPurged && (x.rebuild != nil || !x.view.Owned.Has(p))
@@ -143,7 +156,9 @@ func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 			return nil, a.err
 		}
 		if x.rebuild != nil && a.Horizon.Recorded > q.Above && defences.FillHighest {
-			pg.free() // the first may be an older copy, with values that this one has purged
+			// The first source may be a stale copy with values that this source has purged. Start again with this
+			// source first.
+			pg.free()
 			r.first = a.source.UID
 			return x.fetchPage(r)
 		}
@@ -161,7 +176,8 @@ func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 	return pg, x.addDeletesForPurged(pg, q.Lo, store.HorizonDot(q.Above))
 }
 
-// fetchFromFirstSource gets the bulk of a page from the first of the sources, and turns q into the request for the others.
+// fetchFromFirstSource fetches the main part of a page from from[0], and turns q into the request for the other
+// sources.
 func (x *streamPass) fetchFromFirstSource(from []cluster.Target, q *replica.Pull, pg *page) error {
 	a := sourceReply{source: from[0].Node}
 	x.fetchFromSource(&a, *q, pg, pg.bulk)
@@ -185,7 +201,7 @@ func (x *streamPass) fetchFromFirstSource(from []cluster.Target, q *replica.Pull
 	return nil
 }
 
-// fetchFromOtherSources asks all sources but the first at once.
+// fetchFromOtherSources sends q concurrently to all sources except the first.
 func (x *streamPass) fetchFromOtherSources(from []cluster.Target, q replica.Pull, pg *page) []sourceReply {
 	if len(from) < 2 {
 		return nil
@@ -200,15 +216,15 @@ func (x *streamPass) fetchFromOtherSources(from []cluster.Target, q replica.Pull
 	return answers
 }
 
-// An sourceReply is that of one source.
+// A sourceReply is one source's reply to a request for a page.
 type sourceReply struct {
 	source *cluster.Node
 	replica.Pulled
-	bytes int // that came over the network
+	bytes int // bytes received over the network
 	err   error
 }
 
-// fetchFromSource fills in the answer of a's source for a page.
+// fetchFromSource sends q to a.source, and stores the reply in a.
 func (x *streamPass) fetchFromSource(a *sourceReply, q replica.Pull, pg *page, into *replyBuffer) {
 	p := pg.partition
 	var got cluster.Answer
@@ -235,14 +251,14 @@ func (x *streamPass) fetchFromSource(a *sourceReply, q replica.Pull, pg *page, i
 	}
 }
 
-// accountReply notes the cost of an answer, and its source's closed timestamp.
+// accountReply adds a reply's size, requested pause and closed timestamp to the page.
 func (pg *page) accountReply(a *sourceReply) {
 	pg.bytes = pg.bytes + a.bytes
 	pg.pause = max(pg.pause, a.Pause)
 	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)
 }
 
-// merge joins more records into the page, and leaves out all behind the token end.
+// merge merges more records into the page, and drops all records after the token end.
 func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 	if len(more) > 0 {
 		order := func(a, b replica.KeyRecord) int { return store.CompareKeys(a.Key, b.Key) }
@@ -274,7 +290,8 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 	return nil
 }
 
-// store gives the page to an intake, but for the records that aside takes. It counts all of them.
+// store adds the page to the intake, except for the records that aside accepts. The returned count includes those
+// records.
 func (pg *page) store(in *store.Intake, aside *recordsAboveHorizon) (records int, err error) {
 	records, err = in.AddBlocks(pg.blocks)
 	for i := 0; i < len(pg.records) && err == nil; i++ {

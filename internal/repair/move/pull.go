@@ -16,19 +16,19 @@ import (
 )
 
 const (
-	// What was pulled is made durable after chunkBytes or chunkTime. Each chunk begins a new run,
-	// which the engine has to merge later.
+	// Streamed data is made durable in chunks, after chunkBytes or chunkTime. Each chunk starts a new sorted run,
+	// which the engine must compact later.
 	chunkBytes, chunkTime = 256 << 20, 5 * time.Second
-	// streamRetryDelay is the pause after a pass that left something to do.
+	// streamRetryDelay is the delay after a pass that left work to do.
 	streamRetryDelay = 500 * time.Millisecond
-	// minPause is the least pause that is worth a timer. Shorter ones add up.
+	// minPause is the shortest pause that is worth a timer. Shorter pauses are accumulated.
 	minPause = time.Millisecond
-	// maxOversleepCredit bounds how much of a pause that took too long counts towards the next ones. In a busy
-	// program each takes 10 ms or more, since the goroutine then has to wait for a core.
+	// maxOversleepCredit limits how much of an overlong pause is deducted from later pauses. In a busy program
+	// every pause takes 10 ms or more, because the goroutine must wait for a core.
 	maxOversleepCredit = 100 * time.Millisecond
 )
 
-// streamLoop drops what has moved away, and pulls what moves here.
+// streamLoop deletes the partitions that have moved away, and streams the partitions that are moving to this node.
 func (m *Mover) streamLoop() {
 	x := &streamPass{mover: m}
 	for {
@@ -42,7 +42,8 @@ func (m *Mover) streamLoop() {
 				err = x.run(v)
 			}
 			m.recordStreamResult(v, err)
-			if err != nil || v.Pulls.Len() > 0 { // it may lose some again
+			if err != nil || v.Pulls.Len() > 0 {
+				// Keep checking until the move ends, because this node may lose data that it has already received.
 				until = run.Now().Add(streamRetryDelay)
 			}
 		}
@@ -52,7 +53,7 @@ func (m *Mover) streamLoop() {
 	}
 }
 
-// recordStreamResult keeps the error of a pass for reports.
+// recordStreamResult stores the error of a streaming pass for this node's reports.
 func (m *Mover) recordStreamResult(v *cluster.View, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -65,20 +66,23 @@ func (m *Mover) recordStreamResult(v *cluster.View, err error) {
 	}
 }
 
-// A streamPass goes once over the partitions that are pending, in the order of their tokens.
+// A streamPass streams each pending partition once, in token order.
 type streamPass struct {
-	mover     *Mover
-	view      *cluster.View
-	began     store.Moment
-	loss      store.Loss
-	damaged   ring.Set      // gained partitions that loss touches
-	pauseOwed time.Duration // pauses that are due
-	rebuild   *Fill         // nil in a move
+	mover *Mover
+	view  *cluster.View
+	began store.Moment
+	loss  store.Loss
+	// damaged holds the incoming partitions that are affected by loss.
+	damaged ring.Set
+	// pauseOwed is the accumulated pause that has not been taken yet.
+	pauseOwed time.Duration
+	rebuild   *Fill // nil in a move
 
-	allowance pace.Allowance // lasts from pass to pass
+	// allowance adapts the size and timeout of pages. It is kept from one pass to the next.
+	allowance pace.Allowance
 
-	// cursors are those of partitions of which a part is durable. They last from pass to pass, as
-	// long as the move is the same and no more is lost.
+	// cursors holds the durable progress of partly streamed partitions. It is kept from one pass to the next, as
+	// long as the move is the same and no more data is lost.
 	cursors          map[int]partitionCursor
 	cursorGeneration store.Moment
 }
@@ -101,7 +105,8 @@ func (x *streamPass) run(v *cluster.View) error {
 	if x.damaged.Len() == 0 {
 		x.loss = store.Loss{}
 	} else if damage.Since(x.loss) || damage.HealsIn(x.loss) > 0 {
-		return nil // package repair assesses it first
+		// Wait until package repair has assessed the loss and recovery may start.
+		return nil
 	}
 	todo := x.mover.store.Moves.Pending(v.Place).Without(x.mover.store.Moves.Leftover())
 	if todo.Len() == 0 || !x.mover.cluster.Trusted() {
@@ -117,7 +122,7 @@ func (x *streamPass) run(v *cluster.View) error {
 	return f.failed
 }
 
-// streamChunk stores pages for a while, and then records how far it came.
+// streamChunk stores pages up to a size or time limit, and then records its progress.
 func (x *streamPass) streamChunk(f *pagePrefetcher) error {
 	defer x.mover.updateStats(func(t *streamStats) { t.unsaved = 0 })
 	reached := map[int]partitionCursor{}
@@ -131,7 +136,8 @@ func (x *streamPass) streamChunk(f *pagePrefetcher) error {
 			}
 			began := run.Now()
 			records := len(pg.records)
-			if x.view.Owned.Has(pg.partition) { // it has a horizon, so the records must be judged
+			if x.view.Owned.Has(pg.partition) {
+				// This node already owns the partition, so the records must be checked against its horizon.
 				failed = x.writeThroughWAL(pg.records)
 			} else if defences.PullAgain || !x.damaged.Has(pg.partition) {
 				records, err = pg.store(in, nil)
@@ -152,7 +158,7 @@ func (x *streamPass) streamChunk(f *pagePrefetcher) error {
 	return cmp.Or(x.recordProgress(reached), failed)
 }
 
-// writeThroughWAL joins what other old owners have into a partition that this node keeps.
+// writeThroughWAL merges records into the local replica through the normal write path.
 func (x *streamPass) writeThroughWAL(records []replica.KeyRecord) error {
 	if len(records) == 0 {
 		return nil
@@ -160,7 +166,7 @@ func (x *streamPass) writeThroughWAL(records []replica.KeyRecord) error {
 	return x.mover.store.TakeAndWait(&store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
 }
 
-// countStoredPage counts a page that is stored.
+// countStoredPage adds a stored page to the metrics and the move's statistics.
 func (x *streamPass) countStoredPage(pg *page, records int) {
 	x.mover.Counts.BytesIn.Add(uint64(pg.bytes))
 	x.mover.updateStats(func(t *streamStats) {
@@ -173,16 +179,17 @@ func (x *streamPass) countStoredPage(pg *page, records int) {
 	})
 }
 
-// pause rests, as soon as enough is due.
+// pause adds d to the pause that is owed, and sleeps once that exceeds minPause.
 func (x *streamPass) pause(d time.Duration) {
 	x.pauseOwed += d
 	if began := run.Now(); x.pauseOwed > minPause {
 		x.mover.awaitNextEpoch(x.view, began.Add(x.pauseOwed))
-		x.pauseOwed = max(x.pauseOwed-run.Since(began), -maxOversleepCredit) // a new epoch only puts the rest off
+		// If a new epoch cut the sleep short, the remainder is still owed.
+		x.pauseOwed = max(x.pauseOwed-run.Since(began), -maxOversleepCredit)
 	}
 }
 
-// recordProgress notes the cursors of durable pages, and tells the store of partitions that are complete.
+// recordProgress saves the cursors of durable pages, and reports finished partitions to the store.
 func (x *streamPass) recordProgress(reached map[int]partitionCursor) error {
 	done := map[int]replica.Horizon{}
 	for p, at := range reached {

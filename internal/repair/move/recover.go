@@ -15,15 +15,15 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A Loss is what a recovery has done without.
+// A Loss describes the data that a forced recovery may have lost.
 type Loss struct {
 	Ring *ring.Ring
-	// Unsure partitions may have lost writes. Of the Gone ones among them no owner was left.
+	// Unsure holds the partitions that may have lost writes. Gone is the subset that had no owner left.
 	Unsure, Gone ring.Set
 }
 
-// Recover expels members that are gone for good although that may lose writes, and waits until
-// the others have copied what is left. See kvstore.DB.ForceRecoverWithDataLoss.
+// Recover expels permanently lost members, even though that may lose writes, and waits until the remaining data is
+// replicated again. See kvstore.DB.ForceRecoverWithDataLoss.
 func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err error) {
 	for began := run.Now(); ; {
 		v := m.cluster.View()
@@ -33,7 +33,8 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		if done, err := checkMembersToExpel(v, gone, loss.Ring != nil); err != nil {
 			return loss, err
 		} else if done {
-			if loss.Ring == nil { // an earlier call has expelled them
+			if loss.Ring == nil {
+				// An earlier call has already expelled the members.
 				loss = m.pollMembers(ctx, v).lossWithout(gone)
 			}
 			break
@@ -44,7 +45,9 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 			continue
 		}
 		waiting, err := s.checkRecovery(gone)
-		loss = s.lossWithout(gone) // also if this call waits: one at another member may do all the rest meanwhile
+		// Compute the loss even if this call has to wait, because a call at another member may finish the recovery
+		// in the meantime.
+		loss = s.lossWithout(gone)
 		if err == nil && waiting == nil {
 			err = m.expel(ctx, s, gone)
 			if err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
@@ -82,8 +85,8 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 	return loss, m.cluster.AwaitReady(ctx)
 }
 
-// withoutReplacements leaves out members whose directory is gone indeed, but in whose place an
-// empty one has been admitted. That one stays, and gets its data once the others are expelled.
+// withoutReplacements removes from gone the members that an empty node has already replaced. The replacement stays,
+// and gets its data once the other members are expelled.
 func (s *memberPoll) withoutReplacements(gone []string) []string {
 	return slices.DeleteFunc(slices.Clone(gone), func(id string) bool {
 		i := s.Ring.Index(id)
@@ -96,8 +99,8 @@ func (s *memberPoll) withoutReplacements(gone []string) []string {
 	})
 }
 
-// checkMembersToExpel fails unless gone names other members, and reports whether all are expelled. Once a
-// survey has seen them, they may be dismissed already.
+// checkMembersToExpel returns an error unless gone names only other members, and reports whether all of them are
+// expelled. If polled is true, an earlier poll has seen them, and they may have been removed since.
 func checkMembersToExpel(v *cluster.View, gone []string, polled bool) (expelled bool, err error) {
 	if len(gone) == 0 {
 		return false, errs.Invalidf("name the members that are gone for good; {Status|'kvctl status'} lists them")
@@ -119,7 +122,8 @@ func checkMembersToExpel(v *cluster.View, gone []string, polled bool) (expelled 
 
 var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing to recover from; {Status|'kvctl status'} tells if anything else is to be done")
 
-// checkRecovery refuses a recovery that is not needed, or says why it is too early for one.
+// checkRecovery returns refused if a forced recovery is unnecessary or names the wrong members, and waiting if it
+// is too early for one.
 func (s *memberPoll) checkRecovery(gone []string) (waiting, refused error) {
 	for i, n := range s.Nodes {
 		switch named, r := slices.Contains(gone, n.ID), s.reports[i]; {
@@ -146,14 +150,16 @@ func (s *memberPoll) memberIDs() (ids []string) {
 	return ids
 }
 
-// lossWithout counts the new owners of a move as well: those that are gone may have ended it.
+// lossWithout returns the data that may be lost without the given members. It also considers the new owners of a
+// move, because the lost members may have completed that move.
 func (s *memberPoll) lossWithout(gone []string) Loss {
 	left := func(i int32) bool { return !s.Standing(int(i)).Lost && !slices.Contains(gone, s.Nodes[i].ID) }
 	return Loss{s.Ring, s.partitionsAtRisk(s.Ring, gone).Union(s.partitionsAtRisk(s.Target(), gone)),
 		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}
 }
 
-// expel also does without the votes of lost members that do not answer, named or not.
+// expel proposes, or forces, the epoch that expels the members in gone. It also expels unresponsive members that
+// were declared lost earlier.
 func (m *Mover) expel(ctx context.Context, s *memberPoll, gone []string) error {
 	v, gone := s.View, slices.Clone(gone)
 	for i, n := range v.Nodes {

@@ -17,10 +17,11 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// absenceTick is how often a voter notes whom it misses.
+// absenceTick is how often a voter checks which members are away.
 const absenceTick = 500 * time.Millisecond
 
-// absenceLoop counts for how long members have been away. It sleeps unless this node votes under a policy.
+// absenceLoop tracks how long members have been away. It sleeps unless this node is a voter and the cluster assigns
+// owner roles automatically.
 func (m *Mover) absenceLoop() {
 	var missed fleet.Absences
 	for running := true; running; {
@@ -42,14 +43,14 @@ func (m *Mover) absenceLoop() {
 	}
 }
 
-// mayBeDown reports whether the connection to a member, or gossip, leaves any doubt that it runs.
+// mayBeDown reports whether the connection state or gossip leaves any doubt that a member is running.
 func mayBeDown(n *cluster.Node, heardOf map[string]gossip.Member) bool {
 	g, known := heardOf[n.ID]
 	return !n.Local() && (!n.Up() || !known || g.State != gossip.Alive)
 }
 
-// MissingOwner names an owner of this data centre that does not answer or was given up, and whose disk a platform may
-// delete at any moment. It gives "" if there is none.
+// MissingOwner returns the ID of an owner in this data centre that does not answer or was declared lost, and whose
+// disk the platform may delete at any moment. It returns "" if there is none.
 func (m *Mover) MissingOwner(v *cluster.View) string {
 	if v.Policy.Owners == 0 || v.Policy.Persistent {
 		return ""
@@ -60,7 +61,8 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 		if v.Members[i].Weight == 0 || !n.Near || n.Local() {
 			continue
 		}
-		// A peer counts as up while the first attempt to connect takes its seconds, and if another instance has its address.
+		// Also check the peer's ID. A peer appears up during the first connection attempt, and when another
+		// instance has taken its address.
 		if mayBeDown(n, heardOf) || n.Peer.Remote().Node != n.ID || v.Standing(i).Lost {
 			return n.ID
 		}
@@ -68,8 +70,8 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 	return ""
 }
 
-// SetHeldBack notes whether this node turns its platform away because of a MissingOwner. The members then replace that
-// owner at once, since a deploy or a scaling waits for it.
+// SetHeldBack records whether this node tells its platform that it is not ready because of a MissingOwner. The
+// members then replace that owner immediately, because a deployment or scaling step is waiting.
 func (m *Mover) SetHeldBack(held bool) { m.heldBack.Store(held) }
 
 func (m *Mover) missed() fleet.Absences {
@@ -78,7 +80,8 @@ func (m *Mover) missed() fleet.Absences {
 	return m.mu.missed
 }
 
-// encodeFleetInstance is the part of this node's report that package fleet reads. It is empty while that has nothing to decide.
+// encodeFleetInstance returns this node's fleet.Instance as JSON, for its report. It returns "" if package fleet
+// has nothing to decide.
 func (m *Mover) encodeFleetInstance(v *cluster.View) string {
 	if !m.managesRoles(v) && !m.Stopping() {
 		return ""
@@ -94,7 +97,7 @@ func (m *Mover) encodeFleetInstance(v *cluster.View) string {
 	return string(b)
 }
 
-// managesRoles reports whether roles may have to change without a caller asking for it.
+// managesRoles reports whether the members' roles may change automatically, without a caller's request.
 func (m *Mover) managesRoles(v *cluster.View) bool {
 	return v.Policy.Owners > 0 || m.cfg.Policy.Owners > 0 || anyMemberStopping(v)
 }
@@ -103,14 +106,14 @@ func anyMemberStopping(v *cluster.View) bool {
 	return slices.ContainsFunc(v.Standings, func(s topology.Standing) bool { return s.Stop != 0 })
 }
 
-// rolesMayChange reports whether a survey may lead to other roles. A cluster in which all is well needs none.
+// rolesMayChange reports whether polling the members could lead to a role change. A healthy cluster needs no polls.
 func (m *Mover) rolesMayChange(v *cluster.View) bool {
 	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.Vacant(v.Epoch, n.Centre) }
 	membersChange := anyMemberStopping(v) || len(m.missed()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
 	return v.Policy != m.cfg.Policy || membersChange || fleet.Displaced(v.Epoch)
 }
 
-// fleetMembers is what the members have said, for package fleet.
+// fleetMembers converts the members' reports to the input of package fleet.
 func (s *memberPoll) fleetMembers() ([]fleet.Member, error) {
 	members := make([]fleet.Member, len(s.reports))
 	for i, r := range s.reports {
@@ -122,7 +125,7 @@ func (s *memberPoll) fleetMembers() ([]fleet.Member, error) {
 	return members, nil
 }
 
-// planRoles is fleet.Steer of what the members have said.
+// planRoles calls fleet.Steer with the members' reports to compute the next assignment of roles.
 func (s *memberPoll) planRoles() (next *topology.Epoch, waiting, err error) {
 	members, err := s.fleetMembers()
 	if err != nil {
@@ -131,13 +134,14 @@ func (s *memberPoll) planRoles() (next *topology.Epoch, waiting, err error) {
 	return fleet.Steer(s.Epoch, members, func(ids []string) bool { return s.partitionsAtRisk(s.Ring, ids).Len() == 0 })
 }
 
-// awaitsFullStop is fleet.AwaitsFullStop of what the members have said.
+// awaitsFullStop reports whether the epoch next should be delayed because all instances may be about to stop. See
+// fleet.AwaitsFullStop.
 func (s *memberPoll) awaitsFullStop(next *topology.Epoch) bool {
 	members, err := s.fleetMembers()
 	return err == nil && fleet.AwaitsFullStop(s.Epoch, next, members)
 }
 
-// adviseRoles tells why an owner that is away or stopping still has its place, or is nil.
+// adviseRoles returns the reason why an absent or stopping owner has not been replaced yet, or nil.
 func (m *Mover) adviseRoles(ctx context.Context, v *cluster.View) error {
 	if !m.rolesMayChange(v) {
 		return nil
@@ -155,18 +159,19 @@ func (m *Mover) advisePolicy(v *cluster.View) error {
 	return wording.Errorf("this node's {Owners, Persistent and ReplaceAfter|--owners, --persistent and --replace-after} are not in force; give all members the same")
 }
 
-// standbyStopTimeout is how long a node without data tries to tell of its stop and to deliver its hints.
-// Nothing is lost if it fails.
+// standbyStopTimeout is how long a node without data tries to announce its shutdown and deliver its hints. No data
+// is lost if it fails.
 const standbyStopTimeout = 3 * time.Second
 
-// A stop that takes longer than firstStopLogDelay logs what it waits for, and again every stopLogInterval.
+// A shutdown logs what it is waiting for after firstStopLogDelay, and then every stopLogInterval.
 const firstStopLogDelay, stopLogInterval = 2 * time.Second, 10 * time.Second
 
 // Stopping reports whether PrepareStop was called.
 func (m *Mover) Stopping() bool { return m.stopID.Load() != 0 }
 
-// fullStopTimeout is how long a stop that has to end with ctx lets its handover wait for a full stop. A handover that waits has
-// taken less than that, so the other two thirds are enough to end it, or even to begin it again.
+// fullStopTimeout returns how long a stopping node's handover may wait to see whether all instances stop. It is a
+// third of the available time. A waiting handover took less than that, so the rest is enough to finish it, or even
+// to repeat it.
 func (m *Mover) fullStopTimeout(ctx context.Context) time.Duration {
 	within := m.cfg.StopWithin
 	if deadline, bounded := ctx.Deadline(); bounded {
@@ -180,9 +185,9 @@ func (m *Mover) mayAwaitFullStop() bool {
 	return until != nil && run.Now().Before(*until)
 }
 
-// PrepareStop returns no error when this node may close: see kvstore.DB.Shutdown. If ctx ends first it tells what
-// it was waiting for. The view, which may be nil, is the one that it has judged last. checkSafe is
-// kvstore.Status.CheckSafeToStop of this node.
+// PrepareStop blocks until this node may safely close. See kvstore.DB.Shutdown. If ctx ends first, the error says
+// what it was waiting for. It also returns the last view that it checked, which may be nil. checkSafe must call
+// kvstore.Status.CheckSafeToStop for this node.
 func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context) error) (*cluster.View, error) {
 	m.awaitFullStopUntil.Store(new(run.Now().Add(m.fullStopTimeout(ctx))))
 	m.stopID.Store(m.store.Self.Actor | 1)
@@ -193,20 +198,21 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		if v == nil || v.Self < 0 || v.Alone() {
 			return v, nil
 		}
-		// A node that has to be opened again has no data that counts, and no member will answer it. Its platform
-		// restarts it only when it has ended.
+		// A node that must be reopened may close at once. The cluster does not rely on its data and will not answer
+		// it, and its platform restarts it only after it exits.
 		_, err := m.cluster.Serving()
 		if errors.Is(err, cluster.ErrReopen) {
 			return nil, nil
 		}
 		why := m.advanceShutdown(ctx, v, checkSafe)
-		// A step can take seconds, in which this node may have been made a successor.
+		// advanceShutdown can take seconds, during which this node may have been chosen to succeed an owner.
 		latest := m.cluster.View()
 		if why == nil && latest.Number != v.Number {
 			why = errors.New("the members are changing")
 		}
 		needed = needed || holdsDataOrVotes(v) || holdsDataOrVotes(latest)
-		if ctx.Err() == nil || waiting == nil { // a step that was cut short tells nothing new
+		if ctx.Err() == nil || waiting == nil {
+			// Keep the previous reason if ctx interrupted this step.
 			waiting = WithOwnersHint(latest, why)
 		}
 		late := ctx.Err() != nil || run.Since(began) > standbyStopTimeout
@@ -225,8 +231,9 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 	}
 }
 
-// WithOwnersHint adds to trouble, which may be nil, that Options.Owners exists, if a cluster without it
-// waits for a member that has shut down. After a deploy with new names that member never comes back.
+// WithOwnersHint appends a recommendation of Options.Owners to err, which may be nil, if a cluster without that
+// option is waiting for a member that has shut down. After a deployment with new node names, that member never
+// returns.
 func WithOwnersHint(v *cluster.View, err error) error {
 	if err == nil || v.Policy.Owners > 0 {
 		return err
@@ -241,24 +248,26 @@ func WithOwnersHint(v *cluster.View, err error) error {
 	return err
 }
 
-// holdsDataOrVotes reports whether this node holds data or votes.
 func holdsDataOrVotes(v *cluster.View) bool {
 	return v.Self >= 0 && (v.HoldsData(int(v.Self)) || v.Standing(int(v.Self)).Votes())
 }
 
-// advanceShutdown does what is due. It returns nil if the node may close, and else what it waits for.
+// advanceShutdown performs the next step of a graceful shutdown. It returns nil if the node may close, and
+// otherwise an error that says what it is waiting for.
 func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe func(context.Context) error) error {
 	self := int(v.Self)
 	switch {
 	case !v.Roles:
 		return checkSafe(ctx)
-	case v.Policy.Owners == 0 && !v.HoldsData(self): // nobody will make it an owner
+	case v.Policy.Owners == 0 && !v.HoldsData(self):
+		// Without automatic roles, nothing will promote this node to an owner.
 		return nil
 	}
 	switch fleet.NextStep(v.Epoch, self, m.stopID.Load(), func(i int) bool { return v.Nodes[i].Up() }) {
 	case fleet.Announce:
 		if next, _, _ := m.pollMembers(ctx, v).planRoles(); next != nil && m.cluster.Trusted() {
-			_ = m.cluster.Propose(ctx, v, next) // the next step sees what was agreed
+			// The next call sees whether the proposal succeeded.
+			_ = m.cluster.Propose(ctx, v, next)
 		}
 		return errors.New("most owners have yet to agree that it stops")
 	case fleet.HandOver:
@@ -286,7 +295,7 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 	return nil
 }
 
-// hasHintsToDeliver reports whether this node keeps writes for a member that is up.
+// hasHintsToDeliver reports whether this node holds hints for a member that is up.
 func (m *Mover) hasHintsToDeliver(v *cluster.View) bool {
 	for uid, kept := range m.hints.Pending() {
 		if kept.Hints > 0 && v.Reach(uid) != nil {

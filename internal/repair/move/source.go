@@ -14,10 +14,11 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// maxConcurrentPageReads bounds the scans for pages. Each holds a record of every run.
+// maxConcurrentPageReads limits concurrent scans for pages. Each scan holds one record of every sorted run in
+// memory.
 const maxConcurrentPageReads = 4
 
-// pageBuffers hold a page while it is sent; the transport copies it.
+// pageBuffers holds an outgoing page until the transport has copied it.
 type pageBuffers struct{ records, blocks []byte }
 
 var pageBufferPool = sync.Pool{New: func() any { return new(pageBuffers) }}
@@ -43,8 +44,9 @@ func (m *Mover) servePull(r cluster.Request) {
 	r.Reply(head, body)
 }
 
-// readPage answers a Pull with the two parts of a Pulled. This node has entered the asker's epoch,
-// so the page has all that it ever acknowledged without the new owners, or with a lost directory.
+// readPage reads the page that q requests, and returns the head and body of an encoded replica.Pulled. This node
+// has entered the requester's epoch, so the page contains every write that it acknowledged before the new owners,
+// or a replacement node, took part in writes.
 func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, deadline time.Time) (head, body []byte, err error) {
 	if err := m.reading.LockBefore(m.life.Context(), deadline); err != nil {
 		return nil, nil, err
@@ -66,7 +68,8 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	page.Blocks = buf.blocks[:0]
 	withBlocks := q.Blocks && q.Above == 0
 	if withBlocks {
-		// The horizon proves that all owners have what is in the blocks. Records are larger on their way.
+		// Only data below the horizon is sent as blocks, because all owners are proven to have it. Leave a third of
+		// the page for records, which are larger on the wire.
 		want := lsm.Blocks{Lo: q.Lo, Hi: q.Hi, Floor: store.HorizonDot(page.Horizon.Recorded), Encoded: page.Blocks}
 		err = m.store.Engine().Export(want, page.limit*2/3, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) error {
 			page.Blocks = got.Encoded
@@ -74,7 +77,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 			return m.readRecords(q, rest, &page)
 		})
 	}
-	// The largest record needs a whole frame.
+	// A record of the maximum size needs a whole frame, so it cannot be sent together with blocks.
 	tooLarge := len(page.Blocks) > 0 && len(page.Blocks)+len(page.records) > store.MaxRecordBytes
 	if !withBlocks || tooLarge {
 		page.End = q.Hi
@@ -88,7 +91,9 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	if err != nil {
 		return nil, nil, err
 	}
-	if m.store.Horizons.At(p).Recorded > page.Horizon.Recorded { // it may have purged more than it tells
+	if m.store.Horizons.At(p).Recorded > page.Horizon.Recorded {
+		// The horizon advanced during the scan, so more may have been purged than the reply's horizon shows. The
+		// requester retries.
 		return nil, nil, errs.Overloaded
 	}
 	page.Pause = m.store.Throttle.Rest(job, run.Since(began))
@@ -99,19 +104,22 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	return page.AppendBlocksHead(append(head, page.records...)), page.Blocks, end()
 }
 
-// An outgoingPage page is one that is being read.
+// An outgoingPage is a page that a source is reading for a new owner.
 type outgoingPage struct {
 	replica.Pulled
-	records    []byte // encoded
-	count      int
-	limit      int // for the bytes of records and blocks
-	maxScanned int // how many records its scan may pass
+	records []byte // the encoded records
+	count   int
+	// limit is the maximum total size of the records and blocks.
+	limit int
+	// maxScanned is the maximum number of records that the scan examines.
+	maxScanned int
 
-	deadline time.Time // of the request
+	deadline time.Time // the request's deadline
 }
 
-// readRecords adds those records of a scan that the asker needs. If the page is full first, it ends earlier. So it does
-// after a quarter of the time that is left at its first record, since on a slow disk a full one would never arrive.
+// readRecords adds the scanned records that the requester lacks to the page. It ends the page early when it is
+// full, or after a quarter of the time that remained at the first record. On a slow disk a full page would always
+// time out.
 func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], page *outgoingPage) error {
 	scansLeft := page.maxScanned
 	last := uint64(0)
@@ -158,7 +166,8 @@ func (m *Mover) admitPull(v *cluster.View, q *replica.Pull, p int) error {
 		return errs.Stale
 	case !v.Owned.Has(p) && (!v.Held.Has(p) || q.Promise > 0):
 		return errs.NotOwner
-	case !v.Owned.Has(p) && m.store.Moves.Pending(v.Place).Has(p): // see localRelaySource
+	case !v.Owned.Has(p) && m.store.Moves.Pending(v.Place).Has(p):
+		// This node is asked as a relay (see localRelaySource), but has not received the partition yet.
 		return errs.Overloaded
 	case !m.cluster.Trusted():
 		return errs.NotReady
@@ -167,7 +176,8 @@ func (m *Mover) admitPull(v *cluster.View, q *replica.Pull, p int) error {
 	case q.Promise > m.store.Clock.In(0):
 		return errs.ClockSkew
 	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.At(p).Promised):
-		// As in a heal: else a write could count the asker's lost copy and, after the pull, this one.
+		// The requester has lost data, so reject older writes from now on. Otherwise a delayed write could reach
+		// its quorum with the lost copy and a copy that arrives here after this page.
 		if _, err := m.store.Horizons.CloseUpTo(v.Owned.Intersect(v.InMove), q.Promise); err != nil {
 			return err
 		}

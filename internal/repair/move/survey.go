@@ -19,32 +19,33 @@ import (
 )
 
 const (
-	// pollTimeout is how long members usually may take to answer, and repollDelay the pause before a caller
-	// asks those once more that did not.
+	// pollTimeout is the normal timeout for the members' reports. repollDelay is the delay before a caller polls
+	// unresponsive members again.
 	pollTimeout, repollDelay = 2 * time.Second, 500 * time.Millisecond
-	// overdueAfter is how long a move waits for a joiner that is away, if nothing else waits.
+	// overdueAfter is how long a move waits for a dead joining node, if no other change is waiting.
 	overdueAfter = 10 * time.Minute
-	// diskFullCooldown is how long a node takes no new data after its volume was full. Dropping what it
-	// got makes room, but only for the same again.
+	// diskFullCooldown is how long a node accepts no new partitions after its disk was full. Deleting the received
+	// data frees space, but an immediate retry would fill it again.
 	diskFullCooldown = time.Minute
 )
 
-// A memberPoll is what the members have said in one epoch. Its slices are in the order of Nodes.
+// A memberPoll holds the members' reports from one poll. reports, replies and epochs are in the order of Nodes.
 type memberPoll struct {
 	*cluster.View
 	reports []topology.Report
 	replies []replica.Report
-	// epochs are those that the members named, even in a refusal; 0 for one that is not there.
+	// epochs holds the epoch number in each member's reply, even if that was a rejection. It is 0 for a member that
+	// did not answer.
 	epochs []uint64
-	// replaced names the members in whose place an empty node has answered.
+	// replaced lists the members in whose place an empty node answered.
 	replaced []string
-	// archives says that this node keeps an archive, as all members then should.
+	// archives is set if this node writes to an archive, in which case all members should.
 	archives bool
-	// archiveMayLag is known only to Advice.
+	// archiveMayLag is set if the archive may lack much of the members' data. Only Advice sets it.
 	archiveMayLag bool
 }
 
-// encodeLocalReport is this node's answer to a survey.
+// encodeLocalReport returns this node's reply to a poll.
 func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
 	r := replica.Report{Reply: m.store.Head(replica.OK), Incomplete: m.store.Damage.Incomplete()}
 	r.Epoch = v.Number
@@ -53,7 +54,8 @@ func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
 	}
 	pending := m.store.Moves.Pending(v.Place)
 	lacking := v.Held.Intersect(v.InMove)
-	if m.cluster.Trusted() { // else it may be an older copy
+	if m.cluster.Trusted() {
+		// Only a data directory that is known not to be stale may report moving partitions as complete.
 		lacking = lacking.Intersect(m.store.Damage.Incomplete()).Union(pending)
 	}
 	if defences.AwaitPulls {
@@ -79,7 +81,7 @@ func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
 	return r.Append(nil)
 }
 
-// notReadyReason says why a joiner or standby must not become part of any quorum yet, or is "".
+// notReadyReason returns why a joining or standby node must not join a quorum yet, or "" if it may.
 func (m *Mover) notReadyReason() string {
 	switch {
 	case m.cluster.ClockWrong():
@@ -90,7 +92,7 @@ func (m *Mover) notReadyReason() string {
 	return ""
 }
 
-// pollMembers asks all members.
+// pollMembers asks all members for their reports.
 func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
 	n := len(v.Nodes)
 	own := make(chan cluster.Answer, 1)
@@ -117,12 +119,14 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
 		switch reply, err := cluster.Decode(a, replica.DecodeReport); {
 		case err == errs.Older:
 			s.epochs[i], r.Unfit = v.Number, "it runs version 0.1.0; upgrade it"
-		case a.Epoch == 0 || err == errs.NotOwner: // that is another directory
+		case a.Epoch == 0 || err == errs.NotOwner:
+			// The member did not answer, or a node with a different data directory answered in its place.
 			since := cmp.Or(m.mu.silentSince[node.UID], run.Now())
 			if node.Replacement(a) {
 				s.replaced = append(s.replaced, node.ID)
 			}
-			// A member that hangs would be dead by now, so this one is only slow to reach.
+			// A hanging member would have been declared dead by now, so this member is just slow to reach. Raise
+			// the timeout.
 			if err == errs.Timeout && hadItsTime && run.Since(since) > m.cluster.DeadAfter() {
 				m.pollAllowance.TimedOut(step)
 			}
@@ -143,7 +147,7 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
 	return s
 }
 
-// hasMajority reports whether most voters know at least the given epoch.
+// hasMajority reports whether a majority of voters answered with the given epoch or a later one.
 func (s *memberPoll) hasMajority(epoch uint64) bool {
 	votes := 0
 	for i := range s.Nodes {
@@ -154,7 +158,7 @@ func (s *memberPoll) hasMajority(epoch uint64) bool {
 	return votes >= replica.Majority(s.Voters())
 }
 
-// unresponsiveAmong are those of the named members that did not answer.
+// unresponsiveAmong returns the members in ids that did not answer.
 func (s *memberPoll) unresponsiveAmong(ids []string) []string {
 	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool {
 		i := s.Ring.Index(id)
@@ -162,8 +166,9 @@ func (s *memberPoll) unresponsiveAmong(ids []string) []string {
 	})
 }
 
-// partitionsAtRisk are the partitions of which most owners in r are lost, are among gone, or have lost data
-// that they can get back only with the help of those; overall, or in a data centre with several.
+// partitionsAtRisk returns the partitions that may lose acknowledged writes. In these, a majority of the owners in
+// r is lost, is listed in gone, or has lost data that it cannot recover without such owners. It checks all owners
+// together, and each data centre with several owners.
 func (s *memberPoll) partitionsAtRisk(r *ring.Ring, gone []string) ring.Set {
 	mostGone := func(owners []int32, p int) bool {
 		away := 0
@@ -184,7 +189,7 @@ func (s *memberPoll) partitionsAtRisk(r *ring.Ring, gone []string) ring.Set {
 	})
 }
 
-// A Progress is how far the changes have come. Its fields are those of kvstore.Progress.
+// A Progress describes how far the membership changes have advanced. See kvstore.Progress for its fields.
 type Progress struct {
 	Partitions, Total int
 	Received, Bytes   int
@@ -193,16 +198,17 @@ type Progress struct {
 	Waiting           string
 }
 
-// A streamStats measures what this node has pulled in one move, since its start.
+// streamStats counts the data that this node has received in one move since the process started.
 type streamStats struct {
 	move                       uint64
 	began                      time.Time
 	partitions, records, bytes int64
-	unsaved                    int // of the partitions: not durable yet
-	lastError                  string
+	// unsaved is the number of received partitions that are not durable yet.
+	unsaved   int
+	lastError string
 }
 
-// fillReport puts the measures into a report.
+// fillReport copies the statistics into r, and estimates the rate and the remaining time.
 func (t *streamStats) fillReport(r *replica.Report, v *cluster.View, pending ring.Set) {
 	r.Move, r.Pulls, r.Pending = v.MoveID(), uint64(v.Pulls.Len()), uint64(pending.Len())
 	if v.Move == nil {
@@ -232,17 +238,17 @@ func (m *Mover) updateStats(f func(*streamStats)) {
 
 func (p *Progress) add(r *replica.Report) {
 	p.Partitions += int(r.Pulls - r.Pending)
-	// The public fields are ints, which a move outgrows on 32 bits.
+	// Saturate, because the public fields are ints, which a move can overflow on 32-bit platforms.
 	p.Received = int(min(uint64(p.Received)+r.Records, math.MaxInt))
 	p.Bytes = int(min(uint64(p.Bytes)+r.Bytes, math.MaxInt))
 	p.Rate += int64(r.Rate)
 	p.Left = max(p.Left, r.Left)
 }
 
-// progressTimeout is how long Progress waits for a member.
+// progressTimeout is how long Progress waits for a member's report.
 const progressTimeout = 500 * time.Millisecond
 
-// Progress asks all members how far they are.
+// Progress polls all members and returns their combined progress.
 func (m *Mover) Progress(ctx context.Context, v *cluster.View) Progress {
 	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.Distance(v))
 	defer cancel()
@@ -252,11 +258,13 @@ func (m *Mover) Progress(ctx context.Context, v *cluster.View) Progress {
 func (s *memberPoll) progress(reader wording.Reader) (p Progress) {
 	reports := slices.Clone(s.reports)
 	for i, r := range reports {
-		if !r.Answered && !r.Dead { // too early for advice
+		if !r.Answered && !r.Dead {
+			// The member is not known to be dead, so it is too early to advise removing it.
 			reports[i].Unfit = cmp.Or(r.Unfit, "no answer so far")
 		}
 	}
-	if slices.Max(s.epochs) <= s.Number { // else the change has gone on
+	if slices.Max(s.epochs) <= s.Number {
+		// Explain the wait only if no member knows a newer epoch. Otherwise the change has already advanced.
 		_, p.Waiting = s.Advance(reports, 0)
 	}
 	silent := slices.ContainsFunc(s.missingMembers(), func(id string) bool {
@@ -264,7 +272,8 @@ func (s *memberPoll) progress(reader wording.Reader) (p Progress) {
 		return !s.reports[i].Dead && !s.Standing(i).Lost
 	})
 	expelled := slices.ContainsFunc(s.Standings, func(s topology.Standing) bool { return s.Expelled })
-	if advice := s.adviseRecovery(); advice != nil && !silent { // "remove it" would be refused
+	if advice := s.adviseRecovery(); advice != nil && !silent {
+		// Replace the default advice to remove the missing member, because that removal would be rejected.
 		p.Waiting = reader.Tell(advice)
 	} else if !expelled && s.partitionsAtRisk(s.Ring, nil).Len() > 0 {
 		p.Waiting = "an owner has lost data that only a removed member has; " + reader.Tell(errStartOrRecover)
