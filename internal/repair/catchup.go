@@ -428,7 +428,7 @@ func (r *Repair) removeFinishedRequests() {
 		return
 	}
 	if err := r.store.Keys.Remove(keys...); err != nil {
-		r.life.Logger.Warn("kvstore: partitions that were exchanged are exchanged again", "err", err)
+		r.life.Logger.Warn("kvstore: finished repair requests could not be removed, so their partitions may be repaired again", "err", err)
 		return
 	}
 	r.requests.mu.Lock()

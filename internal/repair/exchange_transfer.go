@@ -268,6 +268,6 @@ func (x *exchange) checkRetainedHorizons() error {
 // resetHorizons discards the horizons of the partitions. It always returns an error, which is errHorizonReset on
 // success.
 func (x *exchange) resetHorizons(partitions ring.Set) error {
-	x.repair.life.Logger.Info("kvstore: the other owners have gone on since this directory was last synced; all of its records are compared", "partitions", partitions.Len())
+	x.repair.life.Logger.Info("kvstore: the other owners' horizons have changed since this directory was last synced; all of its records are compared", "partitions", partitions.Len())
 	return cmp.Or(x.repair.store.Horizons.Forget(partitions), errHorizonReset)
 }

@@ -279,7 +279,7 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 		}
 		reply, err := r.AskStep(v.Nodes[i].UID, m)
 		if err != nil {
-			return 0, fmt.Errorf("the floor of %s: %w", v.Nodes[i].ID, err)
+			return 0, fmt.Errorf("closing the hints of %s: %w", v.Nodes[i].ID, err)
 		}
 		m.Horizon = min(m.Horizon, reply.Dot.Stamp)
 	}

@@ -96,12 +96,12 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	isDeleted := func(u *Upload) bool { return toDelete[u.String()] }
 	for _, u := range c.uploads {
 		for i := range u.Parts {
-			invariants.Check(isDeleted(u) || !toDelete[u.partName(i).String()], "archive-keeps", "part %d of %v goes, and its head stays", i, u.Name)
+			invariants.Check(isDeleted(u) || !toDelete[u.partName(i).String()], "archive-keeps", "part %d of %v is deleted, but its head is not", i, u.Name)
 		}
 	}
 	for _, n := range c.compactedTails {
 		isReplaced := slices.ContainsFunc(c.uploads, func(fold *Upload) bool { return fold.includes(n) && p.verified[fold.Name] != 0 })
-		invariants.Check(isReplaced || !toDelete[n.String()], "archive-keeps", "%v goes, and no fold of it was read", n)
+		invariants.Check(isReplaced || !toDelete[n.String()], "archive-keeps", "%v is deleted, but no compacted tail that includes it was verified", n)
 	}
 	if !slices.ContainsFunc(c.uploads, isDeleted) {
 		return
@@ -157,7 +157,7 @@ func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted fun
 			}
 			byNewer = union(byNewer, times)
 			for _, s := range h.classOf[c.partition].sourcesAboveBase(&b, times.Last()) {
-				invariants.Check(!isDeleted(s.Upload), "archive-keeps", "%v goes, but has records above the horizon %d of a base that readers take", s.Name, Millis(b.horizon))
+				invariants.Check(!isDeleted(s.Upload), "archive-keeps", "%v is deleted, but has records above the horizon %d of a base that readers take", s.Name, Millis(b.horizon))
 			}
 		}
 	}
@@ -167,6 +167,6 @@ func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted fun
 // output's name claims their whole time span.
 func checkTailsContiguous(tails []*Upload) {
 	for i, next := range tails[1:] {
-		invariants.Check(next.Stream == tails[i].Stream && next.From <= tails[i].Through, "archive-covers", "a fold hides the gap between %v and %v", tails[i].Name, next.Name)
+		invariants.Check(next.Stream == tails[i].Stream && next.From <= tails[i].Through, "archive-covers", "a compacted tail hides the gap between %v and %v", tails[i].Name, next.Name)
 	}
 }

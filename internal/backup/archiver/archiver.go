@@ -145,7 +145,7 @@ func (a *Archiver) releasePinOnLowDisk() {
 		stuck := held != nil && held == before && (a.stageError(stageSend) != nil || held.Stream != a.lastTail().Stream)
 		if stuck && a.DiskIsShort() {
 			err := a.store.Hold.Release()
-			a.life.Logger.Warn("kvstore: the disk runs short while the archive is behind; deleted keys are purged, and the archive will need new bases", "err", err)
+			a.life.Logger.Warn("kvstore: disk space is low while the archive is behind; deleted keys are purged, and the archive will need new bases", "err", err)
 		}
 		before = held
 	}

@@ -232,7 +232,7 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 // as a result.
 func (l *loader) logPartialRestore() {
 	for _, defect := range l.view.Flaws() {
-		l.restorer.Life.Logger.Error("kvstore: the restore has done without a flawed object, or some pages of it", "err", defect)
+		l.restorer.Life.Logger.Error("kvstore: the restore skipped an unusable object, or some of its pages", "err", defect)
 	}
 	var lacking []int
 	for p := range l.place.Owned.All() {

@@ -251,7 +251,7 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 	began := run.Now()
 	wasQuiet := r.quietCatalog != nil && !hasNewTails(r.catalog, r.quietCatalog)
 	if !wasQuiet && r.choice.Load().err == nil {
-		r.choice.Store(&originChoice{err: notReadyError{errors.New("it is looking whether a cluster still writes to the archive")}})
+		r.choice.Store(&originChoice{err: notReadyError{errors.New("it is checking whether a cluster still writes to the archive")}})
 	}
 	if !wasQuiet && r.Store.Place() == nil {
 		r.Life.Logger.Info("kvstore: watching whether a cluster still writes to the archive", "for", r.catalog.Silence())

@@ -183,7 +183,7 @@ func (h *Hints) commit(g *outboxBatch, marks map[replica.Mark]bool) error {
 	}
 	if err := h.store.WriteOutbox(g.entries); err != nil {
 		h.Counts.Dropped.Add(uint64(len(g.entries)))
-		h.life.Logger.Warn("kvstore: hints could not be stored; exchanges will find what they were for", "hints", len(g.entries), "err", err)
+		h.life.Logger.Warn("kvstore: hints could not be stored; anti-entropy will repair the missed writes", "hints", len(g.entries), "err", err)
 		h.subtractFromBacklogs(g.deltas)
 		h.minSloppyIsStale = true
 		return err
