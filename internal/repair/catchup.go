@@ -125,7 +125,8 @@ func (r *Repair) exchangeUnequal(v *cluster.View, peer *peerState) {
 	first := v.Ring.Partition(x.remaining.From)
 	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.Incomplete())
 	unequal, found := r.findUnequalPartitions(v, peer.uid, ahead, r.currentCutoff()-r.store.Sums.Width(), peer.harmless)
-	x.remaining.Partitions, x.differed = unequal, v.Ring.NewSet()
+	x.remaining.Partitions = unequal
+	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
 		// The start of this partition was compared before these checksums were taken, so the exchange cannot prove
 		// their difference harmless.

@@ -25,7 +25,9 @@ type checksumOffsets map[int]sums.Sum
 //
 // Checksums that differ by exactly their offset in harmless count as equal, and outdated offsets are deleted from
 // harmless. A horizon round needs stronger proof, and passes nil. found holds the offsets of the unequal checksums.
-func (r *Repair) findUnequalPartitions(v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, harmless checksumOffsets) (_ ring.Set, found checksumOffsets) {
+func (r *Repair) findUnequalPartitions(
+	v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, harmless checksumOffsets,
+) (_ ring.Set, found checksumOffsets) {
 	if !defences.Sums {
 		return partitions, nil
 	}
@@ -88,7 +90,9 @@ func addPartitions(set ring.Set, chunk []store.PartitionSum) {
 
 // requestChecksums asks a member for its checksums of the partitions in own. It returns one total for every chunk
 // partitions.
-func (r *Repair) requestChecksums(v *cluster.View, uid uint64, own []store.PartitionSum, upTo uint64, chunk int) (theirs []sums.Sum, err error) {
+func (r *Repair) requestChecksums(
+	v *cluster.View, uid uint64, own []store.PartitionSum, upTo uint64, chunk int,
+) (theirs []sums.Sum, err error) {
 	partitions := v.Ring.NewSet()
 	addPartitions(partitions, own)
 	q := replica.AskSums{To: uid, Epoch: v.Number, Stamp: r.store.Clock.Now(), UpTo: upTo, Chunk: uint32(chunk), Partitions: partitions}

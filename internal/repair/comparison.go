@@ -33,13 +33,15 @@ const (
 	bytesPerClockCheck = 32 << 10
 	// recoveryCutoff and roundMergeCutoff are cutoffs that exclude no record. They also tell the peer that the
 	// exchange is part of a recovery or of a horizon round.
-	recoveryCutoff, roundMergeCutoff = math.MaxUint64 - 1, math.MaxUint64
+	recoveryCutoff   = math.MaxUint64 - 1
+	roundMergeCutoff = math.MaxUint64
 	// lookupsPerPause is the number of single-token reads between two pauses.
 	lookupsPerPause = 32
 	// While clients are active, a routine comparison spans at most maxRoutineTokens, and works on one message for
 	// at most MaxRequest/routineTimeDivisor. Scans must be short, because a key that is overwritten between the two
 	// sides' scans shows up as a difference.
-	maxRoutineTokens, routineTimeDivisor = 1 << 60, 40
+	maxRoutineTokens   = 1 << 60
+	routineTimeDivisor = 40
 )
 
 // A comparison describes which records two owners compare in one anti-entropy exchange. Each side has its own copy.
@@ -166,9 +168,11 @@ func (c *comparison) yield(ctx context.Context, since *time.Time) error {
 func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 	engine := c.repair.store.Engine()
 	hi := min(c.Hi, store.LastToken)
-	read, skipped := engine.SalvageAbove, c.view.Held.Without(c.partitions)
+	read := engine.SalvageAbove
+	skipped := c.view.Held.Without(c.partitions)
 	if !c.salvage {
-		read, skipped = engine.ScanAbove, skipped.Union(c.incomplete)
+		read = engine.ScanAbove
+		skipped = skipped.Union(c.incomplete)
 	}
 	return func(yield func(lsm.Record, error) bool) {
 		// Use one engine scan for each run of consecutive partitions.
@@ -369,6 +373,7 @@ func (c *comparison) reportMissing(received []replica.KeyRecord) {
 	}
 	c.repair.Counts.Damages.Add(1)
 	c.repair.Counts.Missing.Add(uint64(records))
-	c.repair.life.Logger.Error("kvstore: records that this node had are gone, though no file of it is known to be damaged; another owner has them, and brings them back", "records", records)
+	c.repair.life.Logger.Error("kvstore: records that this node had are gone, though no file of it is known to be damaged; "+
+		"another owner has them, and brings them back", "records", records)
 	c.repair.events.Damaged(Event{Missing: records})
 }

@@ -123,9 +123,10 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Piece) (Result,
 	defer r.outgoingSlots.Unlock()
 	v := r.cluster.View()
 	named := chunk.Partitions
-	x := &exchange{ctx: ctx, peer: v.Reach(uid), purpose: chunk.Purpose, forRepairRequests: chunk.forRepairRequests, credit: replica.BatchBytes, comparison: comparison{
-		repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.currentCutoff(),
-		aboveHorizon: chunk.AboveHorizon, routine: chunk.Purpose == Routine, salvage: chunk.Purpose >= recoverFromComplete}}
+	x := &exchange{ctx: ctx, peer: v.Reach(uid), purpose: chunk.Purpose, forRepairRequests: chunk.forRepairRequests,
+		credit: replica.BatchBytes, comparison: comparison{
+			repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.currentCutoff(),
+			aboveHorizon: chunk.AboveHorizon, routine: chunk.Purpose == Routine, salvage: chunk.Purpose >= recoverFromComplete}}
 	switch chunk.Purpose {
 	case roundMerge:
 		x.cutoff = roundMergeCutoff
@@ -216,7 +217,9 @@ func (x *exchange) run(named ring.Set) error {
 	}
 	if x.routine {
 		// Leave keys that were overwritten after the cutoff to the next exchange.
-		tokens = slices.DeleteFunc(tokens, func(t uint64) bool { return x.repair.store.Engine().Overwritten(t, store.HorizonDot(x.cutoff)) })
+		tokens = slices.DeleteFunc(tokens, func(t uint64) bool {
+			return x.repair.store.Engine().Overwritten(t, store.HorizonDot(x.cutoff))
+		})
 	}
 	if x.purpose == fetchDeletes {
 		tokens, err = x.filterStoredTokens(tokens)
@@ -224,7 +227,8 @@ func (x *exchange) run(named ring.Set) error {
 			return err
 		}
 	}
-	x.result.Tokens, x.result.differed = len(tokens), x.view.Ring.NewSet().Union(opened.Lost)
+	x.result.Tokens = len(tokens)
+	x.result.differed = x.view.Ring.NewSet().Union(opened.Lost)
 	for _, token := range tokens {
 		x.result.differed.Add(x.view.Ring.Partition(token))
 	}
@@ -275,7 +279,8 @@ func (x *exchange) openSession(named ring.Set) (own digestSnapshot, opened repli
 		if err != nil {
 			return nil, opened, err
 		}
-		x.session, x.result.horizons = opened.Session, replica.Floors(opened.Floors, len(x.horizons))
+		x.session = opened.Session
+		x.result.horizons = replica.Floors(opened.Floors, len(x.horizons))
 		if err := x.checkRetainedHorizons(); err != nil {
 			return nil, opened, err
 		}
@@ -292,7 +297,8 @@ func (x *exchange) openSession(named ring.Set) (own digestSnapshot, opened repli
 		case opened.Shape.Lo != x.Lo || opened.Shape.Hi > x.Hi:
 			return nil, opened, replica.ErrMalformed
 		}
-		x.Range, x.partitions = opened.Shape.Range, x.partitions.Without(opened.Lost)
+		x.Range = opened.Shape.Range
+		x.partitions = x.partitions.Without(opened.Lost)
 		outside := func(l merkleLeaf) bool { return l.token > x.Hi || !x.partitions.Has(x.view.Ring.Partition(l.token)) }
 		return slices.DeleteFunc(own, outside), opened, nil
 	}

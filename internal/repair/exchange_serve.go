@@ -61,7 +61,17 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 			r.sessions.slots.Unlock()
 		}
 	}()
-	s := &session{comparison: comparison{repair: r, view: v, Range: o.Range, cutoff: o.Cut, aboveHorizon: o.Above, routine: o.Patient, salvage: o.Rest}}
+	s := &session{
+		comparison: comparison{
+			repair:       r,
+			view:         v,
+			Range:        o.Range,
+			cutoff:       o.Cut,
+			aboveHorizon: o.Above,
+			routine:      o.Patient,
+			salvage:      o.Rest,
+		},
+	}
 	if err := s.selectPartitions(o.From, o.Partitions); err != nil {
 		return nil, err
 	}
@@ -94,7 +104,8 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	if !s.salvage {
 		p.Lost = s.incomplete
 	}
-	p.Root, p.Shape = s.tree.Root(), s.tree.Shape()
+	p.Root = s.tree.Root()
+	p.Shape = s.tree.Shape()
 	p.Session = r.sessions.add(s)
 	return p.Append(nil), nil
 }
@@ -174,7 +185,8 @@ func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error)
 const (
 	// maxSessions limits incoming and outgoing exchanges separately, because each holds a snapshot in memory.
 	// maxSessionQueue limits the incoming exchanges that wait for a slot.
-	maxSessions, maxSessionQueue = 8, 64
+	maxSessions     = 8
+	maxSessionQueue = 64
 	// sessionGrace is added to the request timeout to get the time after which an inactive session expires.
 	sessionGrace = 5 * time.Second
 )
@@ -223,7 +235,8 @@ func (ss *sessionTable) add(s *session) uint64 {
 	defer ss.mu.Unlock()
 	ss.mu.lastID++
 	id := ss.mu.lastID
-	ss.mu.open[id], s.expiry = s, time.AfterFunc(ss.life.MaxRequest+sessionGrace, func() { ss.end(id) })
+	ss.mu.open[id] = s
+	s.expiry = time.AfterFunc(ss.life.MaxRequest+sessionGrace, func() { ss.end(id) })
 	return id
 }
 

@@ -24,7 +24,8 @@ const (
 	maxVersionBytes = 64 << 10
 	// initialBytesPerToken is the estimated size of one token's records before the first reply. Later estimates are
 	// at least minBytesPerToken.
-	initialBytesPerToken, minBytesPerToken = 4 << 10, 128
+	initialBytesPerToken = 4 << 10
+	minBytesPerToken     = 128
 )
 
 // transferRecords transfers the records at the differing tokens for about MaxRequest. It returns the number of
@@ -106,7 +107,8 @@ func (x *exchange) encodeLocalVersions(tokens []uint64) (msg []byte, n int, err 
 		}
 		t := replica.TokenVersions{Token: tokens[n]}
 		for i := range own {
-			t.Keys, t.Versions = append(t.Keys, own[i].Key), append(t.Versions, own[i].Version())
+			t.Keys = append(t.Keys, own[i].Key)
+			t.Versions = append(t.Versions, own[i].Version())
 		}
 		msg = replica.AppendTokenVersions(msg, &t)
 	}
@@ -143,7 +145,13 @@ func (x *exchange) storeRecords(records []replica.KeyRecord) (int, error) {
 	if len(records) == 0 {
 		return 0, nil
 	}
-	w := store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged, Valid: x.horizonUnmoved, Owed: x.purpose == roundMerge}
+	w := store.Write{
+		Records: records,
+		Epoch:   x.view.Number,
+		Source:  replica.Exchanged,
+		Valid:   x.horizonUnmoved,
+		Owed:    x.purpose == roundMerge,
+	}
 	err := x.repair.store.TakeAndWait(&w)
 	return w.Stored, err
 }
@@ -268,6 +276,7 @@ func (x *exchange) checkRetainedHorizons() error {
 // resetHorizons discards the horizons of the partitions. It always returns an error, which is errHorizonReset on
 // success.
 func (x *exchange) resetHorizons(partitions ring.Set) error {
-	x.repair.life.Logger.Info("kvstore: the other owners' horizons have changed since this directory was last synced; all of its records are compared", "partitions", partitions.Len())
+	x.repair.life.Logger.Info("kvstore: the other owners' horizons have changed since this directory was last synced; "+
+		"all of its records are compared", "partitions", partitions.Len())
 	return cmp.Or(x.repair.store.Horizons.Forget(partitions), errHorizonReset)
 }

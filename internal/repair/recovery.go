@@ -21,7 +21,8 @@ import (
 const (
 	// recoveryRetryDelay is the delay after a recovery that did not finish. viewRetryDelay is the polling interval
 	// until the node has an epoch and a checked clock.
-	recoveryRetryDelay, viewRetryDelay = 5 * time.Second, 100 * time.Millisecond
+	recoveryRetryDelay = 5 * time.Second
+	viewRetryDelay     = 100 * time.Millisecond
 	// recoveryTries is how often one chunk is tried before recovery moves on to the next group of partitions.
 	recoveryTries = 4
 )
@@ -135,7 +136,8 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 // has retained, and then recovers those without a horizon.
 func (r *Repair) recoverGroup(v *cluster.View, g cluster.Group, loss store.Loss) error {
 	recoverWhere := func(horizonKept bool) error {
-		part, incomplete := g, r.store.Damage.Incomplete()
+		part := g
+		incomplete := r.store.Damage.Incomplete()
 		part.Partitions = v.Ring.Select(func(p int) bool {
 			if !g.Partitions.Has(p) || !incomplete.Has(p) {
 				return false
@@ -175,12 +177,20 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	case complete == nil && !h.expelled:
 		g.Partitions = h.onlyUnsynced
 		if g.Partitions.Len() == 0 {
-			return wording.Errorf("no owner has all of them; stop all members, and make one node of their directories with {Restore|'kvctl restore'}")
+			return wording.Errorf("no owner has all of them; stop all members, " +
+				"and make one node of their directories with {Restore|'kvctl restore'}")
 		}
 	}
 	// Fetch from the damaged owners first, so that the exchanges with complete owners then delete any purged
 	// values.
-	f := r.resumeFetch(&recoveryFetch{began: began, closedUpTo: loss.UpTo, damaged: damaged, complete: complete, partitions: g.Partitions, horizonKept: horizonKept})
+	f := r.resumeFetch(&recoveryFetch{
+		began:       began,
+		closedUpTo:  loss.UpTo,
+		damaged:     damaged,
+		complete:    complete,
+		partitions:  g.Partitions,
+		horizonKept: horizonKept,
+	})
 	horizons, err := r.fetchFromSources(f)
 	if horizonKept {
 		// checkRetainedHorizons has verified that all sources have this node's horizons.
@@ -194,7 +204,8 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	}
 	e := Event{Partitions: g.Partitions.Len(), Lost: complete == nil && len(g.Owners) > 1}
 	if e.Lost {
-		r.life.Logger.Error("kvstore: no owner was whole, after all had crashed or in a forced recovery; writes that none of those left had synced are lost", "partitions", e.Partitions)
+		r.life.Logger.Error("kvstore: no owner was whole, after all had crashed or in a forced recovery; "+
+			"writes that none of those left had synced are lost", "partitions", e.Partitions)
 	}
 	r.Counts.Healed.Add(uint64(e.Partitions))
 	r.events.Healed(e)
@@ -228,7 +239,8 @@ func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss s
 		case err == nil:
 			h.complete = append(h.complete, uid)
 		case errors.Is(err, errs.Damaged):
-			h.damaged, h.onlyUnsynced = append(h.damaged, uid), h.onlyUnsynced.Without(reply.Lost)
+			h.damaged = append(h.damaged, uid)
+			h.onlyUnsynced = h.onlyUnsynced.Without(reply.Lost)
 		default:
 			h.absent = fmt.Errorf("%016x: %w", uid, err)
 		}

@@ -22,7 +22,9 @@ const (
 	// roundInterval is the time between two horizon rounds for the same partitions. singleNodeInterval replaces it
 	// in a cluster of one node. firstRoundDelay keeps rounds from coinciding with the exchanges every 5 seconds, so
 	// that simulations are deterministic.
-	firstRoundDelay, roundInterval, singleNodeInterval = 17 * time.Second, 30 * time.Second, 11 * time.Second
+	firstRoundDelay    = 17 * time.Second
+	roundInterval      = 30 * time.Second
+	singleNodeInterval = 11 * time.Second
 	// secondRoundDelay is the time between the two rounds that follow the last write. It ensures that their
 	// horizons differ.
 	secondRoundDelay = 3 * time.Millisecond
@@ -36,7 +38,8 @@ const (
 	maxNoSpaceRestarts = 4
 	// While one owner merges, the driver contacts the other owners every keepAliveInterval, well within
 	// roundIdleTimeout. It contacts them again before the last step if a merge took longer than recheckAfter.
-	keepAliveInterval, recheckAfter = 2 * time.Minute, 100 * time.Millisecond
+	keepAliveInterval = 2 * time.Minute
+	recheckAfter      = 100 * time.Millisecond
 	// retryPause is the delay before retrying a round's step, or a chunk of a merge or recovery.
 	retryPause = time.Second
 )
@@ -48,7 +51,8 @@ func (r *Repair) roundLoop() {
 	if r.store.Place().Alone() {
 		pause = singleNodeInterval
 	}
-	for pause += r.store.Self.Jitter(); r.life.Pause(pause); {
+	pause += r.store.Self.Jitter()
+	for r.life.Pause(pause) {
 		pause = roundInterval
 		if r.store.Place().Alone() {
 			pause = singleNodeInterval
@@ -266,7 +270,8 @@ func (r *Repair) keepRoundAlive(m replica.RoundStep, except uint64) error {
 
 // chooseHorizon returns a timestamp below all writes and sloppy-quorum hints that may still be in flight.
 func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, error) {
-	m.Step, m.Horizon = replica.RoundFloor, r.store.Clock.In(-r.life.MaxClockOffset-r.life.MaxRequest)
+	m.Step = replica.RoundFloor
+	m.Horizon = r.store.Clock.In(-r.life.MaxClockOffset - r.life.MaxRequest)
 	if len(m.Owners) == 1 {
 		// No other owner checks this node's clock, so keep the horizon below all timestamps that the node may still
 		// issue.
@@ -288,7 +293,8 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 
 // RequestStep makes a member, which may be this node, perform one step of a horizon round. Steps may be repeated.
 func (r *Repair) AskStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
-	m.To, m.Stamp = uid, r.store.Clock.Now()
+	m.To = uid
+	m.Stamp = r.store.Clock.Now()
 	if uid == r.store.Self.UID {
 		reply := r.doStep(&m, r.requestDeadline())
 		return reply, errs.FromStatus(reply.Status)
@@ -306,7 +312,8 @@ func (r *Repair) sendStep(uid uint64, m *replica.RoundStep) cluster.Answer {
 	if to == nil || m.Step == replica.RoundMerge {
 		return r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.requestDeadline())
 	}
-	allowance, began := &to.Health.Allowances.Rounds, run.Now()
+	allowance := &to.Health.Allowances.Rounds
+	began := run.Now()
 	step := allowance.Next()
 	a := r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), began.Add(step.Time(r.life.MaxRequest)))
 	a.Took = run.Since(began)
@@ -340,7 +347,8 @@ func (h *recentHorizons) record(v *cluster.View, partitions ring.Set, horizon ui
 	}
 	for p := range partitions.All() {
 		if horizon > h.last[p] {
-			h.previous[p], h.last[p] = h.last[p], horizon
+			h.previous[p] = h.last[p]
+			h.last[p] = horizon
 		}
 	}
 }
@@ -365,13 +373,17 @@ func (h *recentHorizons) lowest(v *cluster.View, partitions ring.Set) (last, bef
 // idleRoundsPerInterval is how many rounds for idle groups a node drives per roundInterval. With several data
 // centres a node has hundreds of groups. It then drives enough rounds to reach each group within maxIdleIntervals,
 // so that the horizon's age raises no alarm.
-const idleRoundsPerInterval, maxIdleIntervals = 6, 20
+const (
+	idleRoundsPerInterval = 6
+	maxIdleIntervals      = 20
+)
 
 // dueGroups returns the groups for the next rounds: all groups whose horizon should advance, and some idle groups
 // in rotation.
 func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
 	groups := r.Driven(v)
-	first, idle := *turn, 0
+	first := *turn
+	idle := 0
 	for i := range groups {
 		at := (first + i) % len(groups)
 		switch g := groups[at]; {
@@ -424,7 +436,8 @@ func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
 const (
 	// targetMergeTime is how long one owner's merge should take. A merge of several partitions is abandoned once
 	// its estimated remaining time exceeds longMergeTime.
-	targetMergeTime, longMergeTime = 20 * time.Second, time.Minute
+	targetMergeTime = 20 * time.Second
+	longMergeTime   = time.Minute
 	// roundSizeFactor is the largest factor by which a round grows from one run to the next. A round shrinks by
 	// this factor after a merge that neither finished nor reported progress.
 	roundSizeFactor = 8

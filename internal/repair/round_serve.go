@@ -109,7 +109,13 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 // closeForRound performs a round's first step, which raises the closed timestamps. It returns this node's causal
 // actor if all its earlier actors ended below the horizon, and 0 otherwise.
 func (r *Repair) closeForRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
-	x := &roundState{horizon: m.Horizon, partitions: partitions, generation: r.store.Moment(m.Epoch), began: run.Now(), merged: make(chan struct{})}
+	x := &roundState{
+		horizon:    m.Horizon,
+		partitions: partitions,
+		generation: r.store.Moment(m.Epoch),
+		began:      run.Now(),
+		merged:     make(chan struct{}),
+	}
 	x.extendExpiry()
 	switch {
 	case m.Horizon > r.store.Clock.In(-r.life.MaxRequest):
@@ -140,7 +146,9 @@ func (r *Repair) closeForRound(m *replica.RoundStep, partitions ring.Set) (actor
 
 // continueRound performs a round's merge or record step. For a merge it returns the progress, and the partitions
 // that did not fit on the disk.
-func (r *Repair) continueRound(m *replica.RoundStep, partitions ring.Set, deadline time.Time) (progress uint64, unstored ring.Set, err error) {
+func (r *Repair) continueRound(
+	m *replica.RoundStep, partitions ring.Set, deadline time.Time,
+) (progress uint64, unstored ring.Set, err error) {
 	r.rounds.Lock()
 	x := r.rounds.byID[m.Round]
 	r.rounds.Unlock()

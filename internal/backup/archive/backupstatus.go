@@ -7,7 +7,10 @@ import (
 
 // A base is renewed when the uploads that a new base would replace cost more to read than the base plus slackBytes.
 // The cost of an upload is its size plus requestBytes.
-const slackBytes, requestBytes = 8 << 20, 64 << 10
+const (
+	slackBytes   = 8 << 20
+	requestBytes = 64 << 10
+)
 
 // A BackupStatus describes a partition's newest base backup. An owner uses it to decide what to upload.
 type Need struct {
@@ -93,7 +96,9 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest key
 	}
 	// Tails cannot be pruned until a base's horizon passes them. Until then they retain deleted values and may
 	// require an old encryption key.
-	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool { return u.Through >= Millis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id) })
+	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool {
+		return u.Through >= Millis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id)
+	})
 	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || (b.upload == nil && c.history.parent != nil))
 	n.Outdated = (horizon > b.horizon && (spared > cost+slackBytes || n.Stale)) || (n.Stale && rekey)
 	return n

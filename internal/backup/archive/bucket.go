@@ -30,7 +30,8 @@ const (
 	// maxGets limits concurrent reads, so that some request slots stay free for uploading tails.
 	maxGets = maxRequests * 3 / 4
 	// The delay between two tries of a request starts at minRetryDelay and doubles up to maxRetryDelay.
-	minRetryDelay, maxRetryDelay = 50 * time.Millisecond, 2 * time.Second
+	minRetryDelay = 50 * time.Millisecond
+	maxRetryDelay = 2 * time.Second
 )
 
 // These constants set how often a request is tried before its error is returned.
@@ -84,7 +85,8 @@ type BucketError struct {
 
 func (e *BucketError) Error() string {
 	if e.cause == errSlowLink {
-		return fmt.Sprintf("kvstore: the archive cannot be %s yet: %v; the next try gets more time; if this lasts, check the link's bandwidth", e.verb, e.cause)
+		return fmt.Sprintf("kvstore: the archive cannot be %s yet: %v; the next try gets more time; "+
+			"if this lasts, check the link's bandwidth", e.verb, e.cause)
 	}
 	return fmt.Sprintf("kvstore: the archive cannot be %s: %v; check its address, its credentials and its free space", e.verb, e.cause)
 }
@@ -136,7 +138,9 @@ func (r *Remote) readTries() int {
 }
 
 // callWithTimeout runs call once. It returns errNoAnswer if the timeout expires or ctx ends first.
-func callWithTimeout[T any](ctx context.Context, r *Remote, timeout time.Duration, call func(context.Context) (T, error)) (none T, err error) {
+func callWithTimeout[T any](
+	ctx context.Context, r *Remote, timeout time.Duration, call func(context.Context) (T, error),
+) (none T, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if ctx.Err() != nil {

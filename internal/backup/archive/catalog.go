@@ -46,7 +46,8 @@ func (c *Catalog) Refresh(ctx context.Context) (*Catalog, error) {
 	const listings = 4
 	for i := 1; ; i++ {
 		next, err := c.load(ctx)
-		if err != nil || i == listings || len(next.Flaws) == 0 || slices.EqualFunc(c.Flaws, next.Flaws, func(a, b *Flaw) bool { return a.text == b.text }) {
+		sameText := func(a, b *Flaw) bool { return a.text == b.text }
+		if err != nil || i == listings || len(next.Flaws) == 0 || slices.EqualFunc(c.Flaws, next.Flaws, sameText) {
 			return next, err
 		}
 		c = next
@@ -141,7 +142,8 @@ func (r *Remote) listThrough(ctx context.Context, name string) (*Catalog, error)
 		}
 	}
 	if len(c.listed) == 0 && misnamed != "" {
-		return nil, classifiedErrorf(errs.Incompatible, "there is no archive here, but the object %q looks like part of one; name the directory or prefix that has the objects as they were written", misnamed)
+		return nil, classifiedErrorf(errs.Incompatible, "there is no archive here, but the object %q looks like part of one; "+
+			"name the directory or prefix that has the objects as they were written", misnamed)
 	}
 	return c, nil
 }
@@ -173,7 +175,8 @@ func (c *Catalog) headNames() []Name {
 	slices.SortFunc(names, func(a, b Name) int {
 		if a.Kind == Placement && b.Kind == Placement {
 			// Sort the newest copy of a placement first, because it uses the newest encryption key.
-			a.From, b.From = 0, 0
+			a.From = 0
+			b.From = 0
 		}
 		return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Stream, b.Stream),
 			cmp.Compare(a.From, b.From), cmp.Compare(b.Through, a.Through), cmp.Compare(a.Random, b.Random))
@@ -246,7 +249,8 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 	byCluster := map[string][]*Upload{}
 	latest := int64(0)
 	for _, u := range uploads {
-		byCluster[u.Cluster], latest = append(byCluster[u.Cluster], u), u.Through
+		byCluster[u.Cluster] = append(byCluster[u.Cluster], u)
+		latest = u.Through
 	}
 	for _, clusterUploads := range byCluster {
 		if h := newHistory(clusterUploads); len(h.Tails) > 0 {
@@ -260,7 +264,9 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 	})
 	for _, h := range c.Histories {
 		// The sort puts a parent cluster before the clusters restored from it, so its coverage is computed first.
-		if parent := c.History(h.Origin.Cluster); parent != nil && h.Origin.Generation > 0 && parent.Covered.latestUpTo(h.Origin.At) >= h.Origin.Reached && parent.Covered.contains(h.Origin.Reached) {
+		parent := c.History(h.Origin.Cluster)
+		continuesParent := parent != nil && h.Origin.Generation > 0
+		if continuesParent && parent.Covered.latestUpTo(h.Origin.At) >= h.Origin.Reached && parent.Covered.contains(h.Origin.Reached) {
 			h.parent = parent
 		}
 		h.computeCoverage()
@@ -294,7 +300,8 @@ func (c *Catalog) IsHarmless(f *Flaw) bool {
 	if !f.missing || h == nil || h.Covered == nil || f.name.Kind == Placement {
 		return false
 	}
-	from, through := f.name.Through, h.Covered.Last()
+	from := f.name.Through
+	through := h.Covered.Last()
 	if f.name.Kind == Tail {
 		// A cluster's first tails begin before the first covered time, so ignore that part.
 		from = max(f.name.From, h.Covered[0].From)
@@ -321,7 +328,8 @@ func (c *Catalog) Forked() error {
 			describe := func(h *History) string {
 				return fmt.Sprintf("%s (with node %s, until %s)", h.Cluster, h.Epoch.Members[0].ID, Format(h.endTime()))
 			}
-			return classifiedErrorf(errs.Incompatible, "two clusters have written to this archive side by side, %s and %s; give each that still runs an archive of its own, "+
+			return classifiedErrorf(errs.Incompatible, "two clusters have written to this archive side by side, %s and %s; "+
+				"give each that still runs an archive of its own, "+
 				"and to read or restore one, name it {as ClusterID|with --cluster-id}", describe(h), describe(newest))
 		}
 	}
@@ -336,7 +344,8 @@ func (c *Catalog) Admits(ctx context.Context, cluster string, origin Origin) err
 	})
 	if own.Cluster == "" {
 		if other := c.Newest(func(Name) bool { return true }); other.Cluster != "" {
-			return classifiedErrorf(errs.Incompatible, "the archive belongs to another cluster, %s; to go on with its data, start empty nodes that also have it as "+
+			return classifiedErrorf(errs.Incompatible, "the archive belongs to another cluster, %s; "+
+				"to go on with its data, start empty nodes that also have it as "+
 				"{Options.RestoreFrom|--restore-from}, or else name an empty directory or prefix", other.Cluster)
 		}
 		return nil

@@ -138,7 +138,9 @@ func (c *partitionClass) heldDataArchivedSince(ch *tailChain, t *ownershipInterv
 //  3. The patch has the second write and not the first, and does not record when either was logged.
 //
 // TestAPatchBridgesAGapFromItsEndOn reproduces this.
-func (c *partitionClass) applyBridgingPatches(from chainStartTimes, ch *tailChain, t *ownershipInterval, earlier []chainStartTimes) chainStartTimes {
+func (c *partitionClass) applyBridgingPatches(
+	from chainStartTimes, ch *tailChain, t *ownershipInterval, earlier []chainStartTimes,
+) chainStartTimes {
 	chains := c.history.chains[ch.first.UID]
 	for _, patch := range c.patches {
 		if !ch.spansUpload(patch, t) || !patch.extentOf(c.partition).Bridges {

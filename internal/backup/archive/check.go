@@ -36,8 +36,8 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 			u, err = r.Head(ctx, n)
 		}
 		if err == nil {
-			objects = objects + 1 + len(u.Parts)
-			bytes = bytes + u.Bytes + int64(preambleBytes+n.N)
+			objects += 1 + len(u.Parts)
+			bytes += u.Bytes + int64(preambleBytes+n.N)
 			err = r.verifyPages(ctx, u, 0, func(int) error { return ctx.Err() })
 		}
 		if defect, ok := errors.AsType[*Flaw](err); ok {

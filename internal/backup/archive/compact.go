@@ -15,7 +15,8 @@ const (
 	FoldTails = 16
 	// maxCompactionBytes limits the total input of a tail compaction, and compactionReadAheadBytes limits how much
 	// it prefetches.
-	maxCompactionBytes, compactionReadAheadBytes = 1 << 30, 4 << 20
+	maxCompactionBytes       = 1 << 30
+	compactionReadAheadBytes = 4 << 20
 )
 
 // GracePeriod returns how much longer than keep the archive retains history. It also limits the time span of a
@@ -66,7 +67,15 @@ func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, pause
 	defer f.Close()
 	w.ReadBack = true
 	w.Rest = pause
-	w.Header = Header{Began: last.Began, Idle: last.Idle, Closed: last.Closed, Every: last.Every, Scanned: last.Scanned, Start: last.Start, Reached: last.Reached}
+	w.Header = Header{
+		Began:   last.Began,
+		Idle:    last.Idle,
+		Closed:  last.Closed,
+		Every:   last.Every,
+		Scanned: last.Scanned,
+		Start:   last.Start,
+		Reached: last.Reached,
+	}
 	w.Level = 1 + slices.MaxFunc(tails, func(a, b *Upload) int { return cmp.Compare(a.Level, b.Level) }).Level
 	var cursors []*cursor
 	for _, u := range tails {

@@ -172,7 +172,8 @@ func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed tailAssumpt
 		// noneMissing open-ended. Each iteration overwrites counting, so the last interval's owners are returned.
 		hasEarlierIntervals := noneMissing.contains(never)
 		counting = c.countingOwners(t, held, logged, hasEarlierIntervals)
-		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held), intersection(c.timesWithReadQuorum(t.epoch.Ring, logged), noneMissing))
+		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
+			intersection(c.timesWithReadQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced {
 			// A forced recovery may discard acknowledged writes. See ownershipInterval.invalidatesBase.
 			noneMissing = nil

@@ -125,7 +125,8 @@ func (d *Dir) exists() (bool, error) {
 	isDeadLink := slices.Contains(beside, path.Base(dir))
 	isRoot := dir == "" || filename.Here().IsVolume(dir)
 	if err != nil || isDeadLink || isRoot || d.seen.Load() {
-		return false, dirError{fmt.Errorf("the directory %q is not there (is its volume mounted?); to begin a new archive there, create it", d.Path)}
+		return false, dirError{fmt.Errorf("the directory %q is not there (is its volume mounted?); "+
+			"to begin a new archive there, create it", d.Path)}
 	}
 	return false, nil
 }

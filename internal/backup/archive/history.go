@@ -69,7 +69,12 @@ type missingPlacement struct {
 
 // newHistory builds the History of one cluster from its uploads. It does not compute coverage.
 func newHistory(uploads []*Upload) *History {
-	h := &History{Cluster: uploads[0].Cluster, placements: map[uint64]*topology.Epoch{}, placementByEpoch: map[uint64]uint64{}, chains: map[uint64][]*tailChain{}}
+	h := &History{
+		Cluster:          uploads[0].Cluster,
+		placements:       map[uint64]*topology.Epoch{},
+		placementByEpoch: map[uint64]uint64{},
+		chains:           map[uint64][]*tailChain{},
+	}
 	for _, u := range uploads {
 		if u.Kind != Placement || (h.Epoch != nil && h.Epoch.Ring.Partitions() != u.epoch.Ring.Partitions()) {
 			continue
@@ -129,7 +134,8 @@ func (h *History) addTail(u *Upload) {
 		h.chains[u.UID] = append(h.chains[u.UID], &tailChain{first: u})
 	}
 	c := h.chains[u.UID][i]
-	c.last, c.markers = u, appendMarkers(c.markers, marks)
+	c.last = u
+	c.markers = appendMarkers(c.markers, marks)
 	for _, m := range marks {
 		if m.Epoch > 0 {
 			h.placementByEpoch[m.Epoch] = m.Placement
@@ -144,14 +150,17 @@ func (h *History) addTail(u *Upload) {
 func (h *History) computeCoverage() {
 	placements := slices.Compact(slices.Sorted(maps.Values(h.placementByEpoch)))
 	bySignature := map[uint64]*partitionClass{}
-	h.Covered, h.coveredIfIdle = spanBetween(1, never), spanBetween(1, never)
+	h.Covered = spanBetween(1, never)
+	h.coveredIfIdle = spanBetween(1, never)
 	for p := range h.Epoch.Ring.Partitions() {
 		signature := h.partitionSignature(p, placements)
 		c := bySignature[signature]
 		if c == nil {
 			c = h.newClass(p, placements)
-			bySignature[signature], h.classes = c, append(h.classes, c)
-			h.Covered, h.coveredIfIdle = intersection(h.Covered, c.covered), intersection(h.coveredIfIdle, c.coveredIfIdle)
+			bySignature[signature] = c
+			h.classes = append(h.classes, c)
+			h.Covered = intersection(h.Covered, c.covered)
+			h.coveredIfIdle = intersection(h.coveredIfIdle, c.coveredIfIdle)
 		}
 		h.classOf = append(h.classOf, c)
 	}
@@ -203,7 +212,8 @@ func (h *History) findMissingUploads(now int64) (defects []*Flaw) {
 	for uid, chains := range h.chains {
 		for i, c := range chains {
 			n := c.first.Name
-			n.From, n.Through = c.first.Began, c.first.From
+			n.From = c.first.Began
+			n.Through = c.first.From
 			prunedUntil := prunable
 			if i > 0 {
 				// Pruning deletes the oldest tails first, but a late compaction can bring some of them back.
@@ -211,14 +221,17 @@ func (h *History) findMissingUploads(now int64) (defects []*Flaw) {
 				prunedUntil = min(prunable, now-chains[i-1].last.Keep)
 			}
 			if n.From < n.Through && n.Through >= prunedUntil {
-				defects = append(defects, &Flaw{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
-					n.Cluster, uid, h.nodeID(uid), Format(n.From), Format(n.Through)), errs.Corrupt, true})
+				defects = append(defects,
+					&Flaw{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
+						n.Cluster, uid, h.nodeID(uid), Format(n.From), Format(n.Through)), errs.Corrupt, true})
 			}
 		}
 		scanned := chains[len(chains)-1].last.Scanned
-		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.basesAndPatches, func(u *Upload) bool { return u.UID == uid && u.Through == scanned }) {
+		isLatestUpload := func(u *Upload) bool { return u.UID == uid && u.Through == scanned }
+		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.basesAndPatches, isLatestUpload) {
 			n := Name{Cluster: h.Cluster, Kind: Base, UID: uid, Through: scanned}
-			defects = append(defects, &Flaw{n, fmt.Sprintf("the object with the data that node %s had at %s is missing", h.nodeID(uid), Format(scanned)), errs.Corrupt, true})
+			defects = append(defects, &Flaw{n, fmt.Sprintf("the object with the data that node %s had at %s is missing",
+				h.nodeID(uid), Format(scanned)), errs.Corrupt, true})
 		}
 	}
 	return defects

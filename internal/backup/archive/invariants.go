@@ -51,7 +51,8 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 		}
 		hasQuorum = hasQuorum || !hasMajority(restore.Quorums(t.epoch.Ring, c.partition), isSilent)
 	}
-	invariants.Check(hasQuorum, "archive-covers", "partition %d is covered at %d, which the tails of a majority do not reach", c.partition, at)
+	invariants.Check(hasQuorum, "archive-covers", "partition %d is covered at %d, which the tails of a majority do not reach",
+		c.partition, at)
 }
 
 // checkCountingOwners asserts that every time that the status could derive from History.CountingOwners is really
@@ -60,7 +61,9 @@ func (c *partitionClass) checkCountingOwners() {
 	if len(c.intervals) == 0 {
 		return
 	}
-	e, counting, lastChange := c.intervals[len(c.intervals)-1].epoch, c.history.Counting(c.partition), c.history.LastChange()
+	e := c.intervals[len(c.intervals)-1].epoch
+	counting := c.history.Counting(c.partition)
+	lastChange := c.history.LastChange()
 	groups := slices.Concat(restore.Quorums(e.Ring, c.partition), restore.Quorums(e.Target(), c.partition))
 	for _, uid := range counting {
 		at := c.history.LastTail(uid).Through
@@ -96,12 +99,14 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	isDeleted := func(u *Upload) bool { return toDelete[u.String()] }
 	for _, u := range c.uploads {
 		for i := range u.Parts {
-			invariants.Check(isDeleted(u) || !toDelete[u.partName(i).String()], "archive-keeps", "part %d of %v is deleted, but its head is not", i, u.Name)
+			invariants.Check(isDeleted(u) || !toDelete[u.partName(i).String()], "archive-keeps",
+				"part %d of %v is deleted, but its head is not", i, u.Name)
 		}
 	}
 	for _, n := range c.compactedTails {
 		isReplaced := slices.ContainsFunc(c.uploads, func(fold *Upload) bool { return fold.includes(n) && p.verified[fold.Name] != 0 })
-		invariants.Check(isReplaced || !toDelete[n.String()], "archive-keeps", "%v is deleted, but no compacted tail that includes it was verified", n)
+		invariants.Check(isReplaced || !toDelete[n.String()], "archive-keeps",
+			"%v is deleted, but no compacted tail that includes it was verified", n)
 	}
 	if !slices.ContainsFunc(c.uploads, isDeleted) {
 		return
@@ -141,7 +146,8 @@ func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted fun
 	if left != nil {
 		covered = left.Covered
 	}
-	invariants.Check(covered.includes(kept), "archive-keeps", "cluster %s is to keep %v, but the bases that stay and were read cover %v", h.Cluster, kept, covered)
+	invariants.Check(covered.includes(kept), "archive-keeps", "cluster %s is to keep %v, but the bases that stay and were read cover %v",
+		h.Cluster, kept, covered)
 	if left == nil {
 		return
 	}
@@ -157,7 +163,8 @@ func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted fun
 			}
 			byNewer = union(byNewer, times)
 			for _, s := range h.classOf[c.partition].sourcesAboveBase(&b, times.Last()) {
-				invariants.Check(!isDeleted(s.Upload), "archive-keeps", "%v is deleted, but has records above the horizon %d of a base that readers take", s.Name, Millis(b.horizon))
+				invariants.Check(!isDeleted(s.Upload), "archive-keeps",
+					"%v is deleted, but has records above the horizon %d of a base that readers take", s.Name, Millis(b.horizon))
 			}
 		}
 	}
@@ -167,6 +174,7 @@ func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted fun
 // output's name claims their whole time span.
 func checkTailsContiguous(tails []*Upload) {
 	for i, next := range tails[1:] {
-		invariants.Check(next.Stream == tails[i].Stream && next.From <= tails[i].Through, "archive-covers", "a compacted tail hides the gap between %v and %v", tails[i].Name, next.Name)
+		invariants.Check(next.Stream == tails[i].Stream && next.From <= tails[i].Through, "archive-covers",
+			"a compacted tail hides the gap between %v and %v", tails[i].Name, next.Name)
 	}
 }

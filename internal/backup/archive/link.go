@@ -12,7 +12,8 @@ import (
 const (
 	// A request's timeout is baseRequestTimeout plus the time to transfer its data at expectedBytesPerSecond. The
 	// transfer time is scaled up on a slow link.
-	baseRequestTimeout, expectedBytesPerSecond = 10 * time.Second, 128 << 10
+	baseRequestTimeout     = 10 * time.Second
+	expectedBytesPerSecond = 128 << 10
 	// probeTimeout is the timeout of the small request that checks whether the bucket still answers. The probe
 	// starts this long before a large request's normal timeout.
 	probeTimeout = 8 * time.Second
@@ -49,7 +50,8 @@ func callWithAdaptiveTimeout[T any](ctx context.Context, r *Remote, t *bucketReq
 		release := r.acquireReadSlots(ctx)
 		defer release()
 	}
-	step, began := max(t.minStep, t.link.Next()), run.Now()
+	step := max(t.minStep, t.link.Next())
+	began := run.Now()
 	try, endTry := context.WithCancel(ctx)
 	var probing sync.WaitGroup
 	var bucketAnswers bool

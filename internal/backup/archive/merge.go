@@ -68,7 +68,8 @@ func (c *cursor) advance(from uint64) error {
 		c.rest = c.records
 		c.token = 0
 	}
-	for c.pageUnopened = false; ; {
+	c.pageUnopened = false
+	for {
 		for len(c.rest) == 0 || c.hi < from {
 			if c.done || c.upload.Kind == Base {
 				c.token = endToken

@@ -27,7 +27,10 @@ const (
 	part Kind = "part"
 )
 
-const suffix, unfinishedSuffix = ".kva", ".tmp"
+const (
+	suffix           = ".kva"
+	unfinishedSuffix = ".tmp"
+)
 
 // A Name is a parsed object name. It carries enough information to skip redundant uploads without reading their
 // headers.
@@ -48,7 +51,8 @@ type Name struct {
 // String returns the object's name in the bucket. A compacted tail sorts after its inputs, so a listing that misses
 // the deleted inputs still finds the compacted tail.
 func (n Name) String() string {
-	return fmt.Sprintf("%s-%s-%012x-%012x-%016x-%016x-%016x-%x%s", n.Cluster, n.Kind, n.Through, n.Through-n.From, n.UID, n.Stream, n.Random, n.N, suffix)
+	return fmt.Sprintf("%s-%s-%012x-%012x-%016x-%016x-%016x-%x%s", n.Cluster, n.Kind, n.Through, n.Through-n.From, n.UID,
+		n.Stream, n.Random, n.N, suffix)
 }
 
 // ParseName parses the result of Name.String.
@@ -62,7 +66,15 @@ func ParseName(s string) (n Name, ok bool) {
 		x, _ := strconv.ParseUint(fields[i], 16, bits)
 		return x
 	}
-	n = Name{Cluster: fields[0], Kind: Kind(fields[1]), Through: int64(number(2, 48)), UID: number(4, 64), Stream: number(5, 64), Random: number(6, 64), N: int(number(7, 24))}
+	n = Name{
+		Cluster: fields[0],
+		Kind:    Kind(fields[1]),
+		Through: int64(number(2, 48)),
+		UID:     number(4, 64),
+		Stream:  number(5, 64),
+		Random:  number(6, 64),
+		N:       int(number(7, 24)),
+	}
 	n.From = n.Through - int64(number(3, 48))
 	return n, n.From >= 0 && n.String() == s
 }
@@ -85,7 +97,10 @@ type Flaw struct {
 	missing bool
 }
 
-const isMissing, isDamaged = "is missing", "is damaged, or was swapped with another"
+const (
+	isMissing = "is missing"
+	isDamaged = "is damaged, or was swapped with another"
+)
 
 func newDefect(n Name, what string) *Flaw {
 	return &Flaw{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}

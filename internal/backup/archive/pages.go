@@ -46,8 +46,11 @@ func (r *Remote) fetchPages(ctx context.Context, u *Upload, firstPart int, wante
 			w := fetchWindow{name: name, part: i, err: err}
 			if err == nil {
 				n, end := countPagesInWindow(entries, size)
-				w.offset, w.entries, entries = entries[0].offset, entries[:n], entries[n:]
-				offset, length := start+w.offset, end-w.offset
+				w.offset = entries[0].offset
+				w.entries = entries[:n]
+				entries = entries[n:]
+				offset := start + w.offset
+				length := end - w.offset
 				w.fetchData = func() ([]byte, error) { return r.get(ctx, name, offset, length) }
 				if length <= max(size, 2*PageBytes) {
 					w.data, w.err = w.fetchData()
@@ -72,7 +75,7 @@ func countPagesInWindow(entries []indexEntry, size int) (n, end int) {
 		if n > 0 && (e.offset+e.size-entries[0].offset > size || e.offset-end > maxSkippedBytes) {
 			break
 		}
-		n = n + 1
+		n++
 		end = e.offset + e.size
 	}
 	return n, end

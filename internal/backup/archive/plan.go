@@ -69,7 +69,8 @@ func (c *partitionClass) planFromBase(b *baseBackup, token uint64, at int64) rea
 		p = (&View{At: c.history.Origin.At, Reached: c.history.Origin.Reached, history: c.history.parent}).planRead(token)
 	}
 	_, hi := c.history.Epoch.Ring.Range(c.history.Epoch.Ring.Partition(token))
-	p.hi, p.sources = min(p.hi, hi), append(p.sources, c.sourcesAboveBase(b, at)...)
+	p.hi = min(p.hi, hi)
+	p.sources = append(p.sources, c.sourcesAboveBase(b, at)...)
 	return p
 }
 

@@ -138,7 +138,8 @@ func (c *Catalog) mayBePrunedBy(cluster string) bool {
 // TestAShorterKeepOrALeapOfTheClockPrunesNoHistory in package archiver reproduces both.
 func (p *Pruner) KeepFrom(c *Catalog, now int64) int64 {
 	if p.firstCallMillis == 0 {
-		p.firstCallMillis, p.firstCallAt = now, run.Now()
+		p.firstCallMillis = now
+		p.firstCallAt = run.Now()
 	}
 	now = min(now, p.firstCallMillis+run.Since(p.firstCallAt).Milliseconds())
 	before := func(keep time.Duration) int64 { return now - (keep + Grace(keep)).Milliseconds() }

@@ -58,7 +58,8 @@ func (v *View) NewReader(ctx context.Context, wanted Wanted) *Reader {
 // Read passes the keys with tokens from lo to hi to the sink.
 func (r *Reader) Read(lo, hi uint64, sink Sink) error {
 	r.sink = sink
-	for hi = min(hi, store.LastToken); lo <= hi; {
+	hi = min(hi, store.LastToken)
+	for lo <= hi {
 		plan := r.view.planRead(lo)
 		if err := r.executePlan(&plan, lo, min(hi, plan.hi)); err != nil {
 			return err
@@ -85,9 +86,11 @@ func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 	var tails []*cursor
 	for _, s := range p.sources {
 		c := r.cursorFor(s.Upload, len(p.sources))
-		c.cutoff, tails = s.cutoff, append(tails, c)
+		c.cutoff = s.cutoff
+		tails = append(tails, c)
 	}
-	for r.horizon = p.horizon; lo <= hi; {
+	r.horizon = p.horizon
+	for lo <= hi {
 		cursors := tails
 		last := hi
 		r.blocks = lsm.Blocks{}
@@ -152,7 +155,9 @@ func (r *Reader) seekBasePage(c *cursor, token uint64) error {
 	for _, encoded := range r.sorter.sorted {
 		c.records = append(c.records, encoded...)
 	}
-	c.rest, c.record, c.blocks = c.records, record{}, nil
+	c.rest = c.records
+	c.record = record{}
+	c.blocks = nil
 	return err
 }
 
@@ -198,7 +203,8 @@ func (r *Reader) versionsOf(key []byte) *keyVersions {
 	r.keys = slices.Grow(r.keys, 1)[:len(r.keys)+1]
 	k := &r.keys[len(r.keys)-1]
 	k.all.Key = append(k.all.Key[:0], key...)
-	k.all.Record, k.base = replica.Record{Value: k.all.Value[:0]}, replica.Record{Value: k.base.Value[:0]}
+	k.all.Record = replica.Record{Value: k.all.Value[:0]}
+	k.base = replica.Record{Value: k.base.Value[:0]}
 	return k
 }
 

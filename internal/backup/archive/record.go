@@ -93,7 +93,10 @@ type recordSlot struct {
 	chunk, offset uint16
 }
 
-const chunkBytes, slotBytes = 64 << 10, 16
+const (
+	chunkBytes = 64 << 10
+	slotBytes  = 16
+)
 
 // Add copies a record that was logged at the given time.
 func (b *Buffer) Add(r *lsm.Record, logged int64) {

@@ -68,7 +68,9 @@ func findSalvageSet(all []*salvageSet, cluster string) *salvageSet {
 
 func (r *salvageSet) add(u *Upload) {
 	if u.Kind == Placement {
-		r.hasPlacement, r.partitions, r.members = true, u.epoch.Ring.Partitions(), len(u.epoch.Members)
+		r.hasPlacement = true
+		r.partitions = u.epoch.Ring.Partitions()
+		r.members = len(u.epoch.Members)
 		r.origin, _ = ParseOrigin(u.epoch.Origin) // Upload.decode has validated the origin.
 		for i, m := range u.epoch.Members {
 			if u.epoch.Standing(i).Expelled {
@@ -141,7 +143,9 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	}
 	isBeyondHelp := errors.Is(err, errs.Incompatible) || (at != 0 && !errors.Is(err, errs.Corrupt))
 	upTo := cmp.Or(at, never)
-	all := slices.DeleteFunc(c.salvageClusters(), func(r *salvageSet) bool { return !strings.HasPrefix(r.cluster, cluster) || r.begin > upTo })
+	all := slices.DeleteFunc(c.salvageClusters(), func(r *salvageSet) bool {
+		return !strings.HasPrefix(r.cluster, cluster) || r.begin > upTo
+	})
 	if isBeyondHelp || len(all) == 0 {
 		return nil, err
 	}
@@ -156,7 +160,8 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 // withoutLostPages returns a catalog that marks the unreadable pages of the defective upload as lost. It checks the
 // whole upload, so that each defective upload causes at most one retry of a partial read.
 func (v *View) withoutLostPages(ctx context.Context, defect *Flaw) (*Catalog, error) {
-	next, upload := *v.catalog, defect.name.partName(0)
+	next := *v.catalog
+	upload := defect.name.partName(0)
 	next.lost = map[Name]lostTokens{upload: {{0, endToken}}}
 	_, wasRead := v.catalog.lost[upload]
 	for _, u := range v.catalog.heads {
@@ -195,7 +200,8 @@ func (v *View) Lacks(lo, hi uint64) bool {
 	isHit := false
 	for _, f := range c.Flaws {
 		if u := c.heads[f.name]; u != nil {
-			known[f.text], isHit = true, isHit || c.lostTokensOf(u).overlaps(lo, hi)
+			known[f.text] = true
+			isHit = isHit || c.lostTokensOf(u).overlaps(lo, hi)
 		}
 	}
 	return isHit || len(known) == 0 || slices.ContainsFunc(c.Flaws, func(f *Flaw) bool { return !known[f.text] })

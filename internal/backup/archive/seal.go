@@ -17,7 +17,8 @@ import (
 const (
 	minKeyBytes = 32
 	// A head object begins with a preamble: the magic (4 bytes), the key ID (8) and a CRC32C (4).
-	magic, preambleBytes = "kva1", 16
+	magic         = "kva1"
+	preambleBytes = 16
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

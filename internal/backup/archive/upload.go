@@ -199,7 +199,12 @@ func (e indexEntry) append(index []byte) []byte {
 func decodeIndex(index []byte) (entries []indexEntry, ok bool) {
 	var last indexEntry
 	for ; len(index) >= entryBytes; index = index[entryBytes:] {
-		e := indexEntry{binary.LittleEndian.Uint64(index), binary.LittleEndian.Uint64(index[8:]), last.offset + last.size, int(binary.LittleEndian.Uint32(index[16:]))}
+		e := indexEntry{
+			lo:     binary.LittleEndian.Uint64(index),
+			hi:     binary.LittleEndian.Uint64(index[8:]),
+			offset: last.offset + last.size,
+			size:   int(binary.LittleEndian.Uint32(index[16:])),
+		}
 		if e.lo < last.hi || e.hi < e.lo || e.size <= 0 || e.size > maxPageBytes || e.offset > maxObjectBytes {
 			return nil, false
 		}

@@ -67,7 +67,8 @@ func (c *Catalog) coveredView(cluster string, at, now int64) (*View, error) {
 			return &View{At: at, Reached: at, catalog: c, history: h, exact: true}, nil
 		}
 	}
-	h, upTo := histories[len(histories)-1], cmp.Or(at, never)
+	h := histories[len(histories)-1]
+	upTo := cmp.Or(at, never)
 	v := &View{At: min(upTo, h.endTime()), Reached: h.Covered.latestUpTo(upTo), catalog: c, history: h}
 	if v.Reached == 0 || (at != 0 && (at > now || !h.coveredIfIdle.contains(at))) {
 		return nil, c.notCoveredError(histories, at)
@@ -117,8 +118,10 @@ func (v *View) checkLag() error {
 			return b.timesSinceRead(complete).Last() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
-			return classifiedErrorf(errs.DataLoss, "in the archive, there are writes until %s, but too few owners have archived theirs; if the others are lost, "+
-				"restore {with AllowPartial|with --allow-partial}, which keeps these writes; without it the nearest time that works is %s, which gives them up",
+			return classifiedErrorf(errs.DataLoss, "in the archive, there are writes until %s, "+
+				"but too few owners have archived theirs; if the others are lost, "+
+				"restore {with AllowPartial|with --allow-partial}, which keeps these writes; "+
+				"without it the nearest time that works is %s, which gives them up",
 				Format(written), Format(v.Reached))
 		}
 	}
@@ -133,13 +136,15 @@ func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 	case c.IsEmpty():
 		return nil, classifiedErrorf(errs.Invalid, "the archive is empty, or not there; check its address")
 	case len(c.Flaws) == 0 && c.Newest(func(n Name) bool { return n.Kind != Placement }).Cluster == "":
-		return nil, classifiedErrorf(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; if its cluster has just started, try again in a few seconds; if the cluster has ended in its first second, empty the archive")
+		return nil, classifiedErrorf(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; "+
+			"if its cluster has just started, try again in a few seconds; if the cluster has ended in its first second, empty the archive")
 	case len(c.Histories) == 0:
 		return nil, c.notCoveredError(nil, 0)
 	case cluster == "":
 		return c.Histories, c.Forked()
 	case len(named) != 1:
-		return nil, classifiedErrorf(errs.Incompatible, "the archive has %d clusters with the id %s; its newest is another cluster, %s", len(named), cluster, c.Histories[len(c.Histories)-1].Cluster)
+		return nil, classifiedErrorf(errs.Incompatible, "the archive has %d clusters with the id %s; its newest is another cluster, %s",
+			len(named), cluster, c.Histories[len(c.Histories)-1].Cluster)
 	}
 	return named, nil
 }
@@ -192,7 +197,8 @@ func (c *Catalog) notCoveredError(histories []*History, at int64) error {
 		nearest += " with this key"
 	}
 	if kind == errs.Corrupt && len(c.salvageClusters()) > 0 {
-		return classifiedErrorf(kind, "the archive cannot give %s: %s; %s, or restore all that is left {with AllowPartial|with --allow-partial}", what, cause, nearest)
+		return classifiedErrorf(kind, "the archive cannot give %s: %s; "+
+			"%s, or restore all that is left {with AllowPartial|with --allow-partial}", what, cause, nearest)
 	}
 	return classifiedErrorf(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
 }
@@ -255,7 +261,8 @@ func (c *Catalog) coveredViewOf(o Origin) (*View, error) {
 // time.
 func (c *Catalog) Onwards(v *View, cluster string) (views []*View, err error) {
 	at := int64(never)
-	for h := c.History(cmp.Or(cluster, v.history.Cluster)); h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
+	newest := c.History(cmp.Or(cluster, v.history.Cluster))
+	for h := newest; h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
 		if since := intersection(h.Covered, spanBetween(v.Reached, at)); since != nil {
 			views = append(views, &View{At: at, Reached: since[0].From, catalog: c, history: h, partial: true, usesEarliestBase: true})
 		}
@@ -264,7 +271,8 @@ func (c *Catalog) Onwards(v *View, cluster string) (views []*View, err error) {
 		}
 		at = h.Origin.At
 	}
-	return nil, classifiedErrorf(errs.Invalid, "the state of %s is not one that this cluster had, since a restore has gone back before it; name another time", Format(v.At))
+	return nil, classifiedErrorf(errs.Invalid, "the state of %s is not one that this cluster had, "+
+		"since a restore has gone back before it; name another time", Format(v.At))
 }
 
 // Defects returns the missing or unusable objects that the view skips.

@@ -116,7 +116,8 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 		w.part.Lo = w.page.lo
 	}
 	w.object = w.sealer.seal(slices.Grow(w.object, w.page.size), w.plain, encodePosition(len(w.Parts), len(w.object)))
-	w.part.Hi, w.Index = w.page.hi, w.page.append(w.Index)
+	w.part.Hi = w.page.hi
+	w.Index = w.page.append(w.Index)
 	w.Bytes += int64(w.page.size)
 	w.records = w.records[:0]
 	return w.Rest()
@@ -124,7 +125,8 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 
 func (w *Writer) endPart() error {
 	number := len(w.Parts)
-	w.part.Bytes, w.part.IndexBytes = len(w.object), len(w.Index)+w.sealer.overhead()
+	w.part.Bytes = len(w.object)
+	w.part.IndexBytes = len(w.Index) + w.sealer.overhead()
 	object := w.sealer.seal(w.object, w.Index, encodePosition(number, len(w.object)))
 	w.Parts = append(w.Parts, w.part)
 	w.Index = nil

@@ -82,7 +82,13 @@ const (
 // cluster.Listen.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
 	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
-	a.tails = tailUploader{archiver: a, busy: run.NewSemaphore(1), wake: run.NewSignal(), previousRun: st.Hold.Resume(), free: new(tailBatch)}
+	a.tails = tailUploader{
+		archiver:    a,
+		busy:        run.NewSemaphore(1),
+		wake:        run.NewSignal(),
+		previousRun: st.Hold.Resume(),
+		free:        new(tailBatch),
+	}
 	a.maintenance = maintenance{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.Empty(), pruner: archive.Pruner{Keep: cfg.Keep}}
 	cfg.Remote.KnowsDirectory(cfg.LocalState.get().Directory)
 	a.collector.init(a, a.tails.previousRun.Through)
@@ -130,7 +136,8 @@ func (a *Archiver) Close(ctx context.Context) error {
 	}
 }
 
-var errWritesDropped = errors.New("kvstore: the bucket has not kept up with the writes, and this node could not make up for them before it stopped")
+var errWritesDropped = errors.New("kvstore: the bucket has not kept up with the writes, " +
+	"and this node could not make up for them before it stopped")
 
 // StopRetrying makes Close return at its next error.
 func (a *Archiver) StopRetrying() { a.noRetries.Store(true) }
@@ -145,7 +152,8 @@ func (a *Archiver) releasePinOnLowDisk() {
 		stuck := held != nil && held == before && (a.stageError(stageSend) != nil || held.Stream != a.lastTail().Stream)
 		if stuck && a.DiskIsShort() {
 			err := a.store.Hold.Release()
-			a.life.Logger.Warn("kvstore: disk space is low while the archive is behind; deleted keys are purged, and the archive will need new bases", "err", err)
+			a.life.Logger.Warn("kvstore: disk space is low while the archive is behind; "+
+				"deleted keys are purged, and the archive will need new bases", "err", err)
 		}
 		before = held
 	}
@@ -156,7 +164,10 @@ func (a *Archiver) releasePinOnLowDisk() {
 func (a *Archiver) newPacer(ctx context.Context) func(pace.Job) error {
 	// A step shorter than shortestStep is not worth a timer. Time beyond longestStep was spent waiting for the
 	// bucket, and is not counted as work.
-	const shortestStep, longestStep = 250 * time.Microsecond, 4 * time.Millisecond
+	const (
+		shortestStep = 250 * time.Microsecond
+		longestStep  = 4 * time.Millisecond
+	)
 	since := run.Now()
 	return func(job pace.Job) error {
 		if worked := run.Since(since); worked >= shortestStep && !a.life.Stopped() {
@@ -171,7 +182,15 @@ func (a *Archiver) newPacer(ctx context.Context) func(pace.Job) error {
 func (a *Archiver) newRandomID() uint64 { return run.Mix(a.store.Self.Actor + a.idCounter.Add(1)) }
 
 func (a *Archiver) newUploadName(kind archive.Kind, stream uint64, from int64) archive.Name {
-	return archive.Name{Cluster: archive.ClusterOf(a.store.Place().Epoch), Kind: kind, From: from, Through: from, UID: a.store.Self.UID, Stream: stream, Random: a.newRandomID()}
+	return archive.Name{
+		Cluster: archive.ClusterOf(a.store.Place().Epoch),
+		Kind:    kind,
+		From:    from,
+		Through: from,
+		UID:     a.store.Self.UID,
+		Stream:  stream,
+		Random:  a.newRandomID(),
+	}
 }
 
 // lastTail returns the newest tail uploaded since the node started, or an empty Upload.

@@ -23,7 +23,8 @@ const (
 	waitForOtherOwners = 2 * time.Second
 	// A store larger than smallStoreBytes waits up to maxHorizonWait for the horizon to advance before it uploads
 	// its first base. Data below the horizon needs to be uploaded by only one owner.
-	smallStoreBytes, maxHorizonWait = 4 << 20, time.Minute
+	smallStoreBytes = 4 << 20
+	maxHorizonWait  = time.Minute
 )
 
 // An auditSnapshot is the state of the archive and of the members that one audit of the bucket found.
@@ -75,7 +76,10 @@ func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports 
 	last := m.archiver.lastTail()
 	now := auditScope{last.Stream, archive.PlacementOf(v.Epoch)}
 	if now != m.audited {
-		m.audited, m.uncountedSince, m.patched, m.ownTails = now, run.Now(), nil, nil
+		m.audited = now
+		m.uncountedSince = run.Now()
+		m.patched = nil
+		m.ownTails = nil
 	}
 	m.unfinished = false
 	if err != nil {
@@ -117,7 +121,8 @@ func (s *auditSnapshot) findAbleUploaders(reports []memberReport) (err error) {
 		case n.Local() || r.Through == 0 || !s.HoldsData(i):
 		case last == nil || last.Through < r.Through:
 			s.bucketIsShared = false
-			err = wording.Errorf("kvstore: what %s has archived cannot be read here; give all members the same {Options.Archive|--archive and key}, on a volume that they share", n.ID)
+			err = wording.Errorf("kvstore: what %s has archived cannot be read here; "+
+				"give all members the same {Options.Archive|--archive and key}, on a volume that they share", n.ID)
 		case r.Able:
 			s.ableUploaders = append(s.ableUploaders, n.UID)
 		}
@@ -159,7 +164,8 @@ func (m *maintenance) checkArchiveHealth(h *archive.History) error {
 		switch {
 		case c.IsHarmless(f):
 		case errors.Is(f, errs.Corrupt):
-			return wording.Errorf("%w; put back what is missing, and move away what is damaged; if this fault stays, wait until those times are pruned, "+
+			return wording.Errorf("%w; put back what is missing, and move away what is damaged; "+
+				"if this fault stays, wait until those times are pruned, "+
 				"or give all members an empty directory or prefix as {Options.Archive|--archive} and keep the old one", f)
 		default:
 			return f
@@ -178,7 +184,8 @@ func (m *maintenance) logHarmlessDefect() {
 	newest := m.catalog.Flaws[len(m.catalog.Flaws)-1]
 	if newest.Error() != m.lastLoggedDefect {
 		m.lastLoggedDefect = newest.Error()
-		m.archiver.life.Logger.Warn("kvstore: the archive does without a missing object; unless you have moved it away, see that nothing else deletes there", "err", newest)
+		m.archiver.life.Logger.Warn("kvstore: the archive does without a missing object; "+
+			"unless you have moved it away, see that nothing else deletes there", "err", newest)
 	}
 }
 
@@ -369,7 +376,13 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, allCount bo
 	for p := range s.Owned.All() {
 		horizon := m.archiver.store.Horizons.At(p).Recorded
 		need := needOf(p, horizon)
-		state := partitionState{Need: need, partition: p, ownHorizon: horizon, counting: s.history.Counting(p), leftBehind: need.Term > s.Number}
+		state := partitionState{
+			Need:       need,
+			partition:  p,
+			ownHorizon: horizon,
+			counting:   s.history.Counting(p),
+			leftBehind: need.Term > s.Number,
+		}
 		counts := need.Based && slices.Contains(state.counting, s.self)
 		if !counts {
 			allCount = false
@@ -436,7 +449,8 @@ func (m *maintenance) publishAuditResult(s *auditSnapshot, allCount bool) {
 	}
 	m.uncountedSince = cmp.Or(m.uncountedSince, run.Now())
 	if allCount {
-		m.uncountedSince, next.since = time.Time{}, s.history.LastChange()
+		m.uncountedSince = time.Time{}
+		next.since = s.history.LastChange()
 		next.countingStreams, _ = s.countingStreams()
 		m.archiver.LocalState.update(func(r *savedState) { r.PutBack = 0 })
 	}

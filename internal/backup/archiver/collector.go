@@ -133,7 +133,9 @@ func (c *recordCollector) markEpochLocked() {
 		b.markers = append(b.markers, archive.Mark{})
 		b.epochs = append(b.epochs, nil)
 	}
-	c.mu.place, c.mu.placement, c.mu.everStoredPartitions = place, archive.PlacementOf(place.Epoch), c.mu.everStoredPartitions || place.Held.Len() > 0
+	c.mu.place = place
+	c.mu.placement = archive.PlacementOf(place.Epoch)
+	c.mu.everStoredPartitions = c.mu.everStoredPartitions || place.Held.Len() > 0
 	// Make the next record read the clock, which dates the new marker.
 	c.mu.readAt = time.Time{}
 	if len(b.markers) >= maxEpochMarkers {
@@ -152,7 +154,8 @@ func (c *recordCollector) markEpochLocked() {
 // endBatchLocked closes the current batch to new records. A batch spans at least a millisecond, so that the names
 // of tails are strictly ascending.
 func (c *recordCollector) endBatchLocked() {
-	b, now := c.mu.batch, c.nowLocked()
+	b := c.mu.batch
+	now := c.nowLocked()
 	c.mu.time = max(now, b.markers[0].Time+1)
 	b.through = cmp.Or(b.through, c.mu.time)
 }

@@ -25,8 +25,9 @@ import (
 const (
 	// A restore commits partitions in chunks. A chunk ends after chunkBytes or chunkTime, and a crash loses only
 	// the unfinished chunk.
-	chunkBytes, chunkTime = 256 << 20, 2 * time.Second
-	loadRetryDelay        = time.Second
+	chunkBytes     = 256 << 20
+	chunkTime      = 2 * time.Second
+	loadRetryDelay = time.Second
 	// loaderBytes is the memory budgeted for each concurrent loader. Caches and memtables are empty during a
 	// restore, so their memory is available.
 	loaderBytes = 64 << 20
@@ -67,7 +68,9 @@ func (r *Restorer) Start() {
 			return
 		}
 		if err := r.load(ctx); err != nil && !r.Life.Stopped() {
-			r.Cluster.FailRestore(wording.Errorf("%w (the restore goes on at the next start; for another time or source, or for {AllowPartial|--allow-partial}, start all nodes with empty directories)", errs.Public(err)))
+			r.Cluster.FailRestore(wording.Errorf("%w (the restore goes on at the next start; "+
+				"for another time or source, or for {AllowPartial|--allow-partial}, start all nodes with empty directories)",
+				errs.Public(err)))
 		}
 	})
 }
@@ -77,16 +80,19 @@ func (r *Restorer) warnIfNotRestoring() {
 	switch place := r.Store.Place(); {
 	case r.Source == nil || (place.Origin != "" && r.Store.Self.Newcomer):
 	case !r.Source.IfArchived:
-		r.Life.Logger.Warn(wording.Of("kvstore: nothing is restored, since this node is a member of a cluster; {Options.RestoreFrom|--restore-from} is for empty nodes that form a new one"))
+		r.Life.Logger.Warn(wording.Of("kvstore: nothing is restored, since this node is a member of a cluster; " +
+			"{Options.RestoreFrom|--restore-from} is for empty nodes that form a new one"))
 	case r.Store.Self.Newcomer && place.Number == 1:
-		r.Life.Logger.Warn("kvstore: the archive is empty, so this cluster begins without data; unless this is its first deploy, check the archive's address and volume")
+		r.Life.Logger.Warn("kvstore: the archive is empty, so this cluster begins without data; " +
+			"unless this is its first deploy, check the archive's address and volume")
 	}
 }
 
 // CheckLeftoverSettings returns an error if a restore setting is still in place that would roll the cluster back if
 // all nodes started empty.
 func (r *Restorer) Fault() error {
-	const danger = "if all nodes ever start empty, they go back there and lose all later writes; remove it from the settings, and restart the nodes"
+	const danger = "if all nodes ever start empty, they go back there and lose all later writes; " +
+		"remove it from the settings, and restart the nodes"
 	if r.Source == nil || !r.Cluster.Ready() {
 		return nil
 	}
@@ -96,7 +102,8 @@ func (r *Restorer) Fault() error {
 	case r.Source.At != 0 && r.Source.At == origin.Asked:
 		return wording.Errorf("the restore to %s is done, but {RestoreFrom.At|--at} is still set: "+danger, archive.Format(r.Source.At))
 	case r.Source.At != 0:
-		return wording.Errorf("{RestoreFrom.At|--at} is set to %s, but this cluster did not begin with that restore: "+danger, archive.Format(r.Source.At))
+		return wording.Errorf("{RestoreFrom.At|--at} is set to %s, but this cluster did not begin with that restore: "+danger,
+			archive.Format(r.Source.At))
 	case r.Source.ClusterID != "":
 		return wording.Errorf("{RestoreFrom.ClusterID|--cluster-id} is still set to the earlier cluster %s: "+danger, r.Source.ClusterID)
 	}
@@ -110,10 +117,13 @@ func (r *Restorer) load(ctx context.Context) error {
 		return err
 	}
 	if r.Source == nil || r.Source.At != origin.Asked || (r.Source.Remote == nil) != (origin.At == 0) {
-		return errs.Invalidf("this node's cluster is being restored to %s; start the node with the {Options.RestoreFrom|--restore-from and --at} that the restore began with, also if it had no time, or else with an empty directory", archive.Format(origin.Reached))
+		return errs.Invalidf("this node's cluster is being restored to %s; "+
+			"start the node with the {Options.RestoreFrom|--restore-from and --at} that the restore began with, "+
+			"also if it had no time, or else with an empty directory", archive.Format(origin.Reached))
 	}
 	l := loader{restorer: r, place: r.Store.Place(), origin: origin, began: run.Now()}
-	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.Format(origin.Reached), "partitions", r.Store.Loading.Pending().Len(), "of", l.place.Owned.Len())
+	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.Format(origin.Reached),
+		"partitions", r.Store.Loading.Pending().Len(), "of", l.place.Owned.Len())
 	for {
 		if r.Source.Remote == nil {
 			err = r.withBackups(func(c *restore.Copies) error { return l.loadFromBackups(ctx, c) })
@@ -131,13 +141,16 @@ func (r *Restorer) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.Life.Logger.Info("kvstore: restored", "reached", archive.Format(origin.Reached), "bytes", l.bytes.Load(), "took", run.Since(l.began).Round(time.Millisecond))
+	r.Life.Logger.Info("kvstore: restored", "reached", archive.Format(origin.Reached), "bytes", l.bytes.Load(),
+		"took", run.Since(l.began).Round(time.Millisecond))
 	switch {
 	case origin.At == 0 || origin.Reached >= origin.Asked:
 	case origin.Partial:
-		r.Life.Logger.Warn("kvstore: the restore is partial; writes after the time that it has reached may be missing", "reached", archive.Format(origin.Reached))
+		r.Life.Logger.Warn("kvstore: the restore is partial; writes after the time that it has reached may be missing",
+			"reached", archive.Format(origin.Reached))
 	default:
-		r.Life.Logger.Warn("kvstore: the archive ends before the time that was asked for, with nodes that were idle; any writes since then have not reached it", "reached", archive.Format(origin.Reached))
+		r.Life.Logger.Warn("kvstore: the archive ends before the time that was asked for, with nodes that were idle; "+
+			"any writes since then have not reached it", "reached", archive.Format(origin.Reached))
 	}
 	return nil
 }
@@ -192,7 +205,7 @@ func (l *loader) loadFromBackups(ctx context.Context, copies *restore.Copies) er
 		var highest uint64
 		err = copies.Read(lo, hi, func(rec lsm.Record) error {
 			highest = max(highest, rec.Max.Stamp)
-			bytes = bytes + len(rec.Key) + len(rec.Value)
+			bytes += len(rec.Key) + len(rec.Value)
 			return in.Add(rec)
 		})
 		l.restorer.Store.Clock.Adopt(highest)
@@ -243,7 +256,8 @@ func (l *loader) logPartialRestore() {
 	if lacking == nil {
 		return
 	}
-	text := fmt.Sprintf("the restore was partial: keys of any age may be missing or outdated in %d of %d partitions (%s); the log names the objects",
+	text := fmt.Sprintf("the restore was partial: keys of any age may be missing or outdated in %d of %d partitions (%s); "+
+		"the log names the objects",
 		len(lacking), l.place.Ring.Partitions(), formatRanges(lacking))
 	l.restorer.partialWarning.Store(&text)
 	l.restorer.Life.Logger.Error("kvstore: " + text)

@@ -111,7 +111,8 @@ func (r savedState) isOlderThan(tail *archive.Upload) bool {
 	return tail.Through >= r.Since
 }
 
-var errStaleDirectory = errors.New("kvstore: this node runs on an older copy of its directory, so its uploads count only after new bases; " +
+var errStaleDirectory = errors.New("kvstore: this node runs on an older copy of its directory, " +
+	"so its uploads count only after new bases; " +
 	"these follow within minutes if all owners are up")
 
 // detectStaleDirectory checks, once per run, whether the data directory was replaced by an older copy. last names
@@ -180,10 +181,13 @@ func (t *tailUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster s
 	switch {
 	case listing.HasCluster(cluster) || (!known.Stored && t.previousRun.Stream == 0):
 	case dir != "" && dir == known.Directory:
-		t.archiver.recordStageResult(stageFindEarlierUploads, fmt.Errorf("kvstore: all that was archived to %s has gone, and is written there anew; "+
-			"if its volume is not mounted, stop this node, move the new files onto the volume, mount it, and start the node; if it is lost, restart this node", dir))
+		t.archiver.recordStageResult(stageFindEarlierUploads, fmt.Errorf("kvstore: all that was archived to %s has gone, "+
+			"and is written there anew; "+
+			"if its volume is not mounted, stop this node, move the new files onto the volume, mount it, and start the node; "+
+			"if it is lost, restart this node", dir))
 	default:
-		t.archiver.life.Logger.Warn("kvstore: the archive has nothing of what this node has archived before, and begins anew; unless that is meant, check its address and volume")
+		t.archiver.life.Logger.Warn("kvstore: the archive has nothing of what this node has archived before, and begins anew; " +
+			"unless that is meant, check its address and volume")
 	}
 }
 
@@ -197,7 +201,9 @@ func (m *maintenance) checkRestoreSource(ctx context.Context, last *archive.Uplo
 		m.sourceCompared = true
 		m.archiver.recordStageResult(stageCheckRestoreSource, nil)
 	} else if _, isDefect := errors.AsType[*archive.Flaw](err); isDefect {
-		m.archiver.recordStageResult(stageCheckRestoreSource, wording.Errorf("kvstore: {Options.RestoreFrom|--restore-from} cannot read what this node archives, so the cluster would not come back "+
-			"after a stop of all instances; give it the same bucket and keys as {Options.Archive|--archive}"))
+		m.archiver.recordStageResult(stageCheckRestoreSource,
+			wording.Errorf("kvstore: {Options.RestoreFrom|--restore-from} cannot read what this node archives, "+
+				"so the cluster would not come back "+
+				"after a stop of all instances; give it the same bucket and keys as {Options.Archive|--archive}"))
 	}
 }

@@ -19,10 +19,12 @@ import (
 const (
 	// The time between two audits is one of these intervals multiplied by the number of owners, because an audit
 	// reads the new headers of all owners.
-	busyAuditInterval, idleAuditInterval = 15 * time.Second, 8 * time.Hour
+	busyAuditInterval = 15 * time.Second
+	idleAuditInterval = 8 * time.Hour
 	// minRecheckDelay and maxRecheckDelay limit the backoff of a node that is not fully archived, or that waits for
 	// a member's tail.
-	minRecheckDelay, maxRecheckDelay = 250 * time.Millisecond, time.Minute
+	minRecheckDelay = 250 * time.Millisecond
+	maxRecheckDelay = time.Minute
 	// busyFor is how long a node is considered busy after a write. By then the horizon has normally passed the
 	// write.
 	busyFor = 2 * time.Minute
@@ -126,7 +128,8 @@ func (m *maintenance) pollForBucketChanges(ctx context.Context) (changed bool) {
 	gone := m.catalog.Newest(func(n archive.Name) bool {
 		return n.Cluster == last.Cluster && n.Kind != archive.Tail && !listing.Has(n)
 	})
-	return foreign.Cluster != "" || gone.Cluster != "" || slices.ContainsFunc(m.ownTails, func(t *archive.Upload) bool { return !listing.Has(t.Name) })
+	isUnlisted := func(t *archive.Upload) bool { return !listing.Has(t.Name) }
+	return foreign.Cluster != "" || gone.Cluster != "" || slices.ContainsFunc(m.ownTails, isUnlisted)
 }
 
 func (m *maintenance) nextAuditTime() time.Time {

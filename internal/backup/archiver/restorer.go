@@ -153,7 +153,8 @@ func (r *Restorer) checkTarget(ctx context.Context, origin archive.Origin) error
 func (r *Restorer) withBackups(use func(*restore.Copies) error) error {
 	r.backups.Lock()
 	defer r.backups.Unlock()
-	copies, err := restore.OpenWhole(r.Life, r.Source.FS, r.Source.Backups, archive.Time(r.Source.At), path.Join(r.Store.Dir(), "sources.tmp"))
+	copies, err := restore.OpenWhole(r.Life, r.Source.FS, r.Source.Backups, archive.Time(r.Source.At),
+		path.Join(r.Store.Dir(), "sources.tmp"))
 	if errors.Is(err, errs.Locked) {
 		// Another initial member may be reading the same stopped node's directory.
 		return notReadyError{err}
@@ -173,7 +174,12 @@ func (r *Restorer) originFromBackups() (o archive.Origin, err error) {
 }
 
 func (r *Restorer) originOf(c *restore.Copies) archive.Origin {
-	return archive.Origin{Cluster: archive.ClusterOf(c.Epoch), Asked: r.Source.At, Reached: max(c.AsOf.UnixMilli(), 0), Ceiling: c.Ceiling()}
+	return archive.Origin{
+		Cluster: archive.ClusterOf(c.Epoch),
+		Asked:   r.Source.At,
+		Reached: max(c.AsOf.UnixMilli(), 0),
+		Ceiling: c.Ceiling(),
+	}
 }
 
 func (r *Restorer) originFromArchive(ctx context.Context) (o archive.Origin, err error) {
@@ -228,14 +234,16 @@ func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Cat
 	if err != nil || end(target) <= end(source) {
 		return err
 	}
-	return wording.Errorf("%w: {Options.RestoreFrom|--restore-from} ends at %s, but the cluster has gone on in {Options.Archive|--archive} until %s; restore from that one, "+
+	return wording.Errorf("%w: {Options.RestoreFrom|--restore-from} ends at %s, "+
+		"but the cluster has gone on in {Options.Archive|--archive} until %s; restore from that one, "+
 		"or else archive to an empty directory or prefix", errs.Incompatible, archive.Format(end(source)), archive.Format(end(target)))
 }
 
 // checkOldClusterStopped returns an error if the archived cluster is still running, that is, if one of its members
 // answers or a new tail arrives.
 func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
-	const advice = "it is not restored a second time: stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}, " +
+	const advice = "it is not restored a second time: " +
+		"stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}, " +
 		"or none if this is a rehearsal"
 	if len(r.catalog.Histories) == 0 {
 		// A partial restore found no placement. A running cluster would have uploaded it again.

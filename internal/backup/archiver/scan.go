@@ -19,10 +19,12 @@ const (
 	// uploadBytes is the size at which a base or patch stops adding partitions, so that an error wastes little
 	// work. The limit shrinks when uploads are interrupted, and grows again when they take a small fraction of
 	// uploadTime.
-	uploadBytes, uploadTime = 256 << 20, 10 * time.Second
+	uploadBytes = 256 << 20
+	uploadTime  = 10 * time.Second
 	// basePageBytes is the size of a base's pages. The table blocks at both ends of a page are stored twice, so
 	// partitions smaller than minBytesForBlocks are uploaded as individual records.
-	basePageBytes, minBytesForBlocks = 512 << 10, 48 << 10
+	basePageBytes     = 512 << 10
+	minBytesForBlocks = 48 << 10
 	// maxRecordsScannedPerPage limits the number of records that one engine scan examines.
 	maxRecordsScannedPerPage = 4096
 )
@@ -39,7 +41,10 @@ type partitionScanner struct {
 // runUploadTask uploads one base or patch with the first partitions of a task, and returns the partitions that it
 // included.
 func (m *maintenance) runUploadTask(ctx context.Context, place *store.Place, c uploadTask) (ring.Set, error) {
-	s := partitionScanner{Writer: m.archiver.Remote.NewWriter(ctx, m.archiver.newUploadName(c.kind, m.audited.stream, m.archiver.collector.now())), store: m.archiver.store}
+	s := partitionScanner{
+		Writer: m.archiver.Remote.NewWriter(ctx, m.archiver.newUploadName(c.kind, m.audited.stream, m.archiver.collector.now())),
+		store:  m.archiver.store,
+	}
 	defer s.Abandon()
 	step := m.uploads.Next()
 	began := run.Now()
@@ -72,8 +77,12 @@ func (m *maintenance) shrinkUploads(failedAt int64) {
 }
 
 // uploadPartitions adds the task's partitions to s until it has limit bytes, and then finishes the upload.
-func (m *maintenance) uploadPartitions(ctx context.Context, s *partitionScanner, place *store.Place, c uploadTask, limit int64) (ring.Set, error) {
-	s.Epoch, s.Rest, s.ReadBack = place.Number, m.newInterruptiblePacer(ctx, c.job), true
+func (m *maintenance) uploadPartitions(
+	ctx context.Context, s *partitionScanner, place *store.Place, c uploadTask, limit int64,
+) (ring.Set, error) {
+	s.Epoch = place.Number
+	s.Rest = m.newInterruptiblePacer(ctx, c.job)
+	s.ReadBack = true
 	if m.archiver.store.Engine().Metrics().TableBytes >= minBytesForBlocks*uint64(place.Held.Len()) {
 		s.blockBytes = basePageBytes
 	}
@@ -92,10 +101,12 @@ func (m *maintenance) uploadPartitions(ctx context.Context, s *partitionScanner,
 		}
 		done.Add(p)
 	}
-	if m.archiver.store.Moment(0) != began || done.Overlaps(m.archiver.store.Damage.Incomplete()) || (c.gap != nil && m.archiver.store.Hold.Point() != c.held) {
+	lostData := m.archiver.store.Moment(0) != began || done.Overlaps(m.archiver.store.Damage.Incomplete())
+	if lostData || (c.gap != nil && m.archiver.store.Hold.Point() != c.held) {
 		return nil, errInterrupted
 	}
-	s.Through, s.Clock = m.archiver.collector.now(), m.archiver.store.Clock.Last()
+	s.Through = m.archiver.collector.now()
+	s.Clock = m.archiver.store.Clock.Last()
 	if _, err := s.Finish(); err != nil {
 		return nil, err
 	}
@@ -177,7 +188,7 @@ func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon
 		if rec.Max.Stamp > horizon {
 			s.Add(&rec)
 		}
-		recordsLeft = recordsLeft - 1
+		recordsLeft--
 		last = rec.Token
 	}
 	return hi, nil

@@ -71,7 +71,9 @@ func (a *Archiver) localReport() memberReport {
 	if failed == nil && a.LocalState.get().PutBack != 0 {
 		failed = errStaleDirectory
 	}
-	if fault := cmp.Or(failed, a.stageError(stageFindEarlierUploads), a.stageError(stageAudit), a.stageError(stageCheckRestoreSource), a.stageError(stageCleanup)); fault != nil {
+	fault := cmp.Or(failed, a.stageError(stageFindEarlierUploads), a.stageError(stageAudit),
+		a.stageError(stageCheckRestoreSource), a.stageError(stageCleanup))
+	if fault != nil {
 		r.Fault = strings.TrimPrefix(fault.Error(), "kvstore: ")
 	}
 	return r
@@ -168,14 +170,17 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	}
 	a.mu.reportedUntil = max(a.mu.reportedUntil, until)
 	a.mu.streams = streams
-	s.Until, s.Gaps = max(a.mu.reportedUntil, covered.Last()), covered.Gaps()
+	s.Until = max(a.mu.reportedUntil, covered.Last())
+	s.Gaps = covered.Gaps()
 	a.mu.Unlock()
-	s.From, s.Behind = min(since, s.Until), max(a.store.Clock.Time().Sub(archive.Time(s.Until)), 0)
+	s.From = min(since, s.Until)
+	s.Behind = max(a.store.Clock.Time().Sub(archive.Time(s.Until)), 0)
 	if len(covered) > 0 {
 		s.From = covered[0].From
 	}
 	if ahead := archive.Time(s.Until).Sub(a.cluster.Time()); ahead > time.Minute {
-		s.Fault = cmp.Or(s.Fault, fmt.Sprintf("its times are %v ahead, since clocks were put back; until they have caught up, add that to a time that you ask for", ahead.Round(time.Second)))
+		s.Fault = cmp.Or(s.Fault, fmt.Sprintf("its times are %v ahead, since clocks were put back; "+
+			"until they have caught up, add that to a time that you ask for", ahead.Round(time.Second)))
 	}
 	if s.Until == 0 {
 		s.Behind = run.Since(a.opened)

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	minRetryDelay, maxRetryDelay = 100 * time.Millisecond, 2 * time.Second
+	minRetryDelay = 100 * time.Millisecond
+	maxRetryDelay = 2 * time.Second
 	// refusedRetryDelay is the delay after an error that needs an operator, such as a wrong key.
 	refusedRetryDelay = time.Minute
 	// emptyTailsUntilIdle is the number of empty tails that are uploaded after the last write, at doubling
@@ -199,7 +200,8 @@ func (t *tailUploader) send(ctx context.Context, closed bool) error {
 	defer w.Abandon()
 	w.Through = b.through
 	w.Header = archive.Header{Began: t.stream.Began, Marks: b.markers, Idle: empty == emptyTailsUntilIdle && !closed, Closed: closed,
-		Every: t.archiver.Every.Milliseconds(), Keep: t.archiver.Keep.Milliseconds(), Scanned: t.scanned.Load(), Clock: t.archiver.store.Clock.Last(),
+		Every: t.archiver.Every.Milliseconds(), Keep: t.archiver.Keep.Milliseconds(), Scanned: t.scanned.Load(),
+		Clock: t.archiver.store.Clock.Last(),
 		Start: t.archiver.store.Self.Actor, Reached: t.archiver.store.Clock.Reached()}
 	pause := t.archiver.newPacer(ctx)
 	w.Rest = func() error {
@@ -218,7 +220,10 @@ func (t *tailUploader) send(ctx context.Context, closed bool) error {
 	}
 	t.stream.Through = b.through
 	t.stream.Closed = closed
-	t.sending, t.free, t.emptyTailCount, t.sentAt = nil, b, empty, run.Now()
+	t.sending = nil
+	t.free = b
+	t.emptyTailCount = empty
+	t.sentAt = run.Now()
 	if u.Idle {
 		t.free = new(tailBatch)
 	}
@@ -229,7 +234,11 @@ func (t *tailUploader) send(ctx context.Context, closed bool) error {
 	t.archiver.collector.markBatchSent(u.Idle)
 	t.archiver.maintenance.wake.Set()
 	t.advanceRetentionPin(b.pinPoint)
-	t.archiver.LocalState.update(func(r *savedState) { r.Stored, r.Missed, r.Directory = true, false, t.archiver.Remote.Directory() })
+	t.archiver.LocalState.update(func(r *savedState) {
+		r.Stored = true
+		r.Missed = false
+		r.Directory = t.archiver.Remote.Directory()
+	})
 	return nil
 }
 

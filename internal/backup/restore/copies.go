@@ -48,7 +48,8 @@ func OpenWhole(life *run.Life, fsys vfs.FS, from []string, before time.Time, wor
 	err = c.open(life, fsys, hints, from, work, "", func(contents []*store.Contents) error {
 		v, err := Judge(contents)
 		if err == nil && v.Gaps != nil {
-			return wording.Errorf("%w; add copies of other nodes, or make one directory of what there is with {Restore|'kvctl restore'}, and name that", v.Err())
+			return wording.Errorf("%w; add copies of other nodes, "+
+				"or make one directory of what there is with {Restore|'kvctl restore'}, and name that", v.Err())
 		}
 		c.AsOf = v.AsOf
 		return err
@@ -63,7 +64,9 @@ func OpenWhole(life *run.Life, fsys vfs.FS, from []string, before time.Time, wor
 // open opens the sources, with working directories under work, and fails if checkSources rejects them. Hints are
 // not stored in key order, so open sorts them by copying them into the empty store hints. That store becomes one
 // more source, so that horizons apply to hints too.
-func (c *Copies) open(life *run.Life, fsys vfs.FS, hints *store.Idle, from []string, work, cold string, checkSources func([]*store.Contents) error) error {
+func (c *Copies) open(
+	life *run.Life, fsys vfs.FS, hints *store.Idle, from []string, work, cold string, checkSources func([]*store.Contents) error,
+) error {
 	var contents []*store.Contents
 	for i, dir := range Distinct(from) {
 		src := &source{dir: dir}

@@ -39,12 +39,14 @@ func Judge(copies []*store.Contents) (Verdict, error) {
 	for _, c := range copies {
 		differs := func(e *topology.Epoch) bool { return e.Number == c.Place.Number && e.Hash() != c.Place.Hash() }
 		if c.Place.Cluster != v.newest.Place.Cluster || slices.ContainsFunc(newest.Chain, differs) {
-			return Verdict{}, fmt.Errorf("%w: %s and %s are of different clusters; restore each cluster by itself", errs.Incompatible, c.Dir, newest.Dir)
+			return Verdict{}, fmt.Errorf("%w: %s and %s are of different clusters; restore each cluster by itself",
+				errs.Incompatible, c.Dir, newest.Dir)
 		}
 	}
 	if v.newest.Place.Alone() && len(copies) > 1 {
 		// A single node stores no horizons, so a restore could not tell which keys were deleted.
-		return Verdict{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; name only the newest")
+		return Verdict{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; " +
+			"name only the newest")
 	}
 	byMember := make([][]*store.Contents, len(v.newest.Place.Members))
 	for _, c := range copies {
@@ -138,7 +140,8 @@ func (v *Verdict) describeGaps(copies []*store.Contents, byMember [][]*store.Con
 		v.addGapf("%d of %d partitions have no complete owner among the sources, so their keys may be missing", v.Missing, total)
 	}
 	if v.Short > 0 {
-		v.addGapf("%d of %d partitions have only a minority of their owners complete among the sources, so acknowledged writes may be missing, and deleted keys back", v.Short, total)
+		v.addGapf("%d of %d partitions have only a minority of their owners complete among the sources, "+
+			"so acknowledged writes may be missing, and deleted keys back", v.Short, total)
 	}
 	switch {
 	case absent == nil:
@@ -157,7 +160,8 @@ func (v *Verdict) describeGaps(copies []*store.Contents, byMember [][]*store.Con
 			v.addNotef("%s lacks data of %d of its %d partitions", c.Dir, c.Lacking, max(c.Lacking, c.Place.Held.Len()))
 		}
 		if c.Place.Number < v.newest.Place.Number {
-			v.addNotef("%s is of epoch %d, not %d; it counts for the partitions that %s owned in both", c.Dir, c.Place.Number, v.newest.Place.Number, c.Node)
+			v.addNotef("%s is of epoch %d, not %d; it counts for the partitions that %s owned in both",
+				c.Dir, c.Place.Number, v.newest.Place.Number, c.Node)
 		}
 	}
 	if v.newest.Place.Move != nil {
@@ -183,9 +187,11 @@ func checkSourcesSuffice(copies []*store.Contents, o Options, log *slog.Logger) 
 	case v.Gaps != nil && o.Strict:
 		return wording.Errorf("%w; add copies of other nodes, or leave out {RestoreOptions.Strict|--strict}", v.Err())
 	case v.Missing > 0 && !o.AllowPartial:
-		return wording.Errorf("%w; add copies of other nodes, or {set RestoreOptions.AllowPartial|give --allow-partial} to restore what there is", v.Err())
+		return wording.Errorf("%w; add copies of other nodes, "+
+			"or {set RestoreOptions.AllowPartial|give --allow-partial} to restore what there is", v.Err())
 	case v.Gaps != nil:
-		log.Warn("kvstore: the restore may be partial: "+strings.Join(v.Gaps, "; "), "minority", v.Short, "missing", v.Missing, "partitions", v.newest.Place.Ring.Partitions())
+		log.Warn("kvstore: the restore may be partial: "+strings.Join(v.Gaps, "; "), "minority", v.Short,
+			"missing", v.Missing, "partitions", v.newest.Place.Ring.Partitions())
 	}
 	for _, note := range v.Notes {
 		log.Warn("kvstore: restore: " + note)

@@ -94,7 +94,9 @@ func Run(life *run.Life, cfg store.Config, from []string, o Options) error {
 func populateStore(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies string, o Options) error {
 	var c Copies
 	defer c.Close()
-	err := c.open(life, fsys, s, from, copies, o.ColdDir, func(contents []*store.Contents) error { return checkSourcesSuffice(contents, o, life.Logger) })
+	err := c.open(life, fsys, s, from, copies, o.ColdDir, func(contents []*store.Contents) error {
+		return checkSourcesSuffice(contents, o, life.Logger)
+	})
 	if err != nil {
 		return err
 	}

@@ -110,8 +110,12 @@ func (src *source) close() {
 func (src *cursor) advance() (err error) {
 	for {
 		src.head, err, src.hasHead = src.next()
-		if err != nil || !src.hasHead || src.handedOver == nil || !src.handedOver.Has(src.store.Store.Place().Ring.Partition(src.head.Token)) {
+		if err != nil || !src.hasHead || src.handedOver == nil {
 			return err
+		}
+		partition := src.store.Store.Place().Ring.Partition(src.head.Token)
+		if !src.handedOver.Has(partition) {
+			return nil
 		}
 	}
 }
@@ -141,7 +145,7 @@ func (src *source) copyHints(to *store.Idle) error {
 			return fmt.Errorf("%w: %s: %w", lsm.ErrCorrupt, group.Quote(string(e.Key)), err)
 		}
 		batch = append(batch, rec)
-		size = size + e.Size()
+		size += e.Size()
 		if size >= hintBatchBytes {
 			if err := to.Add(batch); err != nil {
 				return err

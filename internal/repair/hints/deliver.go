@@ -102,7 +102,8 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 		q := replica.Needs{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
 		for _, m := range sortedMarks(h.marks) {
 			if m.Target == owner {
-				d.marks[m], q.Partitions = h.marks[m], append(q.Partitions, m.Partition)
+				d.marks[m] = h.marks[m]
+				q.Partitions = append(q.Partitions, m.Partition)
 			}
 		}
 		op = replica.OpNeeds
@@ -129,7 +130,8 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	d.bytes = len(msg)
 	sent := run.Now()
 	err := h.cluster.SendBulk(to, op, msg, began.Add(d.step.Time(h.life.MaxRequest)), func(a cluster.Answer) {
-		d.answer, d.answer.Took = a, run.Since(sent)
+		d.answer = a
+		d.answer.Took = run.Since(sent)
 		h.postToInbox(true, func(in *inbox) { in.answers = append(in.answers, d) })
 	})
 	if err != nil {
@@ -149,7 +151,8 @@ func (h *Hints) fillBatch(d *delivery, q *replica.Batch, credit int) bool {
 	if !resumed {
 		c = &hintCursor{}
 		c.next, c.stop = iter.Pull2(h.store.ScanOutbox)
-		h.cursors[d.owner], h.inFlightTo(d.owner).unreached = c, nil
+		h.cursors[d.owner] = c
+		h.inFlightTo(d.owner).unreached = nil
 	}
 	for size := 0; len(q.Records) < replica.BatchRecords; c.ahead = (store.Entry{}) {
 		hint, err := c.peek(d.owner)
@@ -165,7 +168,8 @@ func (h *Hints) fillBatch(d *delivery, q *replica.Batch, credit int) bool {
 		if len(q.Records) > 0 && !fitsBatch {
 			break
 		}
-		q.Counted, d.sloppy = hint.Counted, hint.Counted
+		q.Counted = hint.Counted
+		d.sloppy = hint.Counted
 		q.Records = append(q.Records, hint.KeyRecord)
 		d.hints = append(d.hints, store.Entry{Key: c.ahead.Key, Version: c.ahead.Version})
 	}
@@ -190,7 +194,8 @@ func (c *hintCursor) peek(owner uint64) (replica.Hint, error) {
 			return replica.Hint{}, err
 		}
 		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && hint.Target == owner {
-			e.Key, e.Value = bytes.Clone(e.Key), bytes.Clone(e.Value)
+			e.Key = bytes.Clone(e.Key)
+			e.Value = bytes.Clone(e.Value)
 			c.ahead = e
 		}
 	}

@@ -26,7 +26,8 @@ const (
 	pollEvery = 250 * time.Millisecond
 	// batchDelay is how long hints are collected so that they share one sync. urgentBatchDelay applies if a caller
 	// is waiting. The delay also keeps the loop from racing with the WAL in a simulation.
-	batchDelay, urgentBatchDelay = 20 * time.Millisecond, 2 * time.Millisecond
+	batchDelay       = 20 * time.Millisecond
+	urgentBatchDelay = 2 * time.Millisecond
 	// yieldEvery is how many hints are stored or deleted before other goroutines get a turn.
 	yieldEvery = 16
 )
@@ -279,8 +280,10 @@ func (h *Hints) runInLoop(deadline time.Time, f func() (uint64, error)) (uint64,
 // loop stores and delivers hints until the node stops. If the node stops while loop is waiting, the queued hints are
 // still stored.
 func (h *Hints) loop() {
-	for h.processInbox(); !h.life.Stopped(); h.processInbox() {
+	h.processInbox()
+	for !h.life.Stopped() {
 		h.awaitWork()
+		h.processInbox()
 	}
 	for owner := range h.cursors {
 		h.closeCursor(owner)
@@ -359,7 +362,10 @@ func (h *Hints) forwardToFallback(w *missedWrite) bool {
 			// A hint stored in a third data centre would cross between data centres twice.
 			continue
 		}
-		q := replica.HintRequest{Targets: w.owners, Request: replica.Request{To: n.UID, Epoch: w.epoch, Stamp: h.store.Clock.Now(), Key: w.Key, Record: w.Record}}
+		q := replica.HintRequest{
+			Targets: w.owners,
+			Request: replica.Request{To: n.UID, Epoch: w.epoch, Stamp: h.store.Clock.Now(), Key: w.Key, Record: w.Record},
+		}
 		if !n.Up() {
 			continue
 		}

@@ -41,7 +41,11 @@ type backlogDelta struct {
 
 // save writes hints and dirty marks to disk. Each hint is merged with any existing hint for the same key and owner.
 func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
-	g := outboxBatch{entries: make([]store.Entry, 0, len(writes)), index: make(map[string]int, len(writes)), deltas: make([]backlogDelta, 0, len(writes))}
+	g := outboxBatch{
+		entries: make([]store.Entry, 0, len(writes)),
+		index:   make(map[string]int, len(writes)),
+		deltas:  make([]backlogDelta, 0, len(writes)),
+	}
 	busy := h.walIsBusy()
 	place := h.store.Place()
 	for i, w := range writes {
@@ -183,7 +187,8 @@ func (h *Hints) commit(g *outboxBatch, marks map[replica.Mark]bool) error {
 	}
 	if err := h.store.WriteOutbox(g.entries); err != nil {
 		h.Counts.Dropped.Add(uint64(len(g.entries)))
-		h.life.Logger.Warn("kvstore: hints could not be stored; anti-entropy will repair the missed writes", "hints", len(g.entries), "err", err)
+		h.life.Logger.Warn("kvstore: hints could not be stored; anti-entropy will repair the missed writes",
+			"hints", len(g.entries), "err", err)
 		h.subtractFromBacklogs(g.deltas)
 		h.minSloppyIsStale = true
 		return err

@@ -119,7 +119,8 @@ func (h *Hints) readdress() {
 	hintsErr := h.readdressAll(v, gone)
 	marksErr := h.dropDirtyMarks(gone)
 	if hintsErr != nil || marksErr != nil {
-		h.addressedFor, h.readdressAfter = 0, run.Now().Add(readdressRetryDelay)
+		h.addressedFor = 0
+		h.readdressAfter = run.Now().Add(readdressRetryDelay)
 	}
 	for _, owner := range slices.Sorted(maps.Keys(h.cursors)) {
 		h.closeCursor(owner)
@@ -137,7 +138,7 @@ func (h *Hints) readdressAll(v *cluster.View, gone func(uint64) bool) (failed er
 		}
 		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && (gone(hint.Target) || needsReaddressing(v.Place, &hint)) {
 			keys = append(keys, bytes.Clone(e.Key))
-			size = size + e.Size()
+			size += e.Size()
 		}
 		if size >= readdressBytes {
 			failed = cmp.Or(h.readdressBatch(v, keys), failed)

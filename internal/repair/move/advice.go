@@ -46,7 +46,8 @@ func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting, ar
 	case v.Policy.Owners > 0:
 		return cmp.Or(s.withLinkOutageWarning(m.adviseRoles(ctx, v)), s.adviseCentreName(), s.adviseCentreSpelling(), s.adviseZones())
 	}
-	return cmp.Or(s.withLinkOutageWarning(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName(), s.adviseCentreSpelling(), s.adviseZones())
+	return cmp.Or(s.withLinkOutageWarning(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName(),
+		s.adviseCentreSpelling(), s.adviseZones())
 }
 
 // missingMembers returns the IDs of the members that did not answer and are not expelled.
@@ -66,7 +67,8 @@ func (s *memberPoll) adviseRecovery() error {
 	if len(gone) == 0 || !s.needsForcedRecovery(gone) {
 		return nil
 	}
-	recovery := wording.Errorf("use {DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, which may lose acknowledged writes", strings.Join(gone, " "))
+	recovery := wording.Errorf("use {DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, "+
+		"which may lose acknowledged writes", strings.Join(gone, " "))
 	// Expel fails if only proxies or standbys would remain.
 	_, _, refused := s.Expel(gone...)
 	switch {
@@ -79,17 +81,20 @@ func (s *memberPoll) adviseRecovery() error {
 	case s.archives:
 		recovery = wording.Errorf("%w; only if the archive is of no use, %w, also from the archive's latest state", errUseArchive, recovery)
 	}
-	return wording.Errorf("the cluster cannot do without %s: start each with its own directory; if those are gone for good, %w", strings.Join(gone, ", "), recovery)
+	return wording.Errorf("the cluster cannot do without %s: start each with its own directory; if those are gone for good, %w",
+		strings.Join(gone, ", "), recovery)
 }
 
 // errUseArchive advises a restore, which is preferred to a forced recovery because the archive contains the writes
 // that only the lost members had. The survivors may accept writes until they are stopped. Too few owners archive
 // those writes to cover them, so only a partial restore keeps them.
-var errUseArchive = wording.Errorf("stop all members and restore the archive, by starting empty nodes with {Options.RestoreFrom|--restore-from} and " +
+var errUseArchive = wording.Errorf("stop all members and restore the archive, " +
+	"by starting empty nodes with {Options.RestoreFrom|--restore-from} and " +
 	"{AllowPartial|--allow-partial}, which also keeps the writes since the loss, and keep the old directories until that has worked")
 
 // errCheckArchive replaces errUseArchive if a restore may lose more data than a forced recovery.
-var errCheckArchive = wording.Errorf("the archive may lack much, so stop no member before {backup.Archive.Check|'kvctl check'} has told how far it reaches: " +
+var errCheckArchive = wording.Errorf("the archive may lack much, so stop no member before {backup.Archive.Check|'kvctl check'} " +
+	"has told how far it reaches: " +
 	"restore it only if that is the time of the loss")
 
 // adviseRemoval returns advice to restart or remove the missing members, or nil if there are none. It assumes that
@@ -110,10 +115,12 @@ func (s *memberPoll) adviseRemoval() error {
 		each = "each"
 	}
 	if len(down) == 0 {
-		return wording.Errorf("wait for %s, started with an empty directory: such a node takes its old place once the members count the old one as dead, "+
+		return wording.Errorf("wait for %s, started with an empty directory: "+
+			"such a node takes its old place once the members count the old one as dead, "+
 			"or its log says why not; to do without it, stop it and use %w", strings.Join(gone, ", "), removal)
 	}
-	return wording.Errorf("no answer from %s: start %s, with an empty directory if its own is lost; if gone for good, use %w", strings.Join(down, ", "), each, removal)
+	return wording.Errorf("no answer from %s: start %s, with an empty directory if its own is lost; if gone for good, use %w",
+		strings.Join(down, ", "), each, removal)
 }
 
 // lossReportTimeout is how long adviseRestore waits for the members' reports. It is short because they have just
@@ -147,7 +154,8 @@ func (m *Mover) adviseRestore(ctx context.Context, s *memberPoll) error {
 	if n == 0 {
 		return nil
 	}
-	remedy := wording.Errorf("stop all members, make one node of their directories with {Restore|'kvctl restore --dir NEW DIR...'}, and add the others with empty directories")
+	remedy := wording.Errorf("stop all members, make one node of their directories with {Restore|'kvctl restore --dir NEW DIR...'}, " +
+		"and add the others with empty directories")
 	switch {
 	case s.archiveMayLag:
 		remedy = wording.Errorf("%w; otherwise %w", errCheckArchive, remedy)
@@ -180,7 +188,8 @@ func (s *memberPoll) withLinkOutageWarning(advice error) error {
 	for _, n := range s.Nodes {
 		answers := func(other cluster.Node) bool { return other.Centre == n.Centre && !slices.Contains(gone, other.ID) }
 		if advice != nil && !slices.ContainsFunc(s.Nodes, answers) {
-			return wording.Errorf("all of data centre %q is silent, so check the link first: calls at {LocalQuorum|level local_quorum} do not need it, "+
+			return wording.Errorf("all of data centre %q is silent, so check the link first: "+
+				"calls at {LocalQuorum|level local_quorum} do not need it, "+
 				"and go on there too; give its nodes up only if they are stopped and stay so; %w", n.Centre, advice)
 		}
 	}
@@ -216,8 +225,10 @@ func (s *memberPoll) adviseCentreSpelling() error {
 	for _, odd := range centres {
 		for _, usual := range centres {
 			if strings.EqualFold(odd, usual) && len(owners[odd]) < min(s.Ring.N(), len(owners[usual])) {
-				return wording.Errorf("%s is in the data centre %q, which has too few replicas, and others are in %q; if that is misspelt, "+
-					"have it leave, and start it with the right {Options.DataCenter|--data-center} and an empty directory", owners[odd][0], odd, usual)
+				return wording.Errorf("%s is in the data centre %q, which has too few replicas, and others are in %q; "+
+					"if that is misspelt, "+
+					"have it leave, and start it with the right {Options.DataCenter|--data-center} and an empty directory",
+					owners[odd][0], odd, usual)
 			}
 		}
 	}
@@ -236,7 +247,9 @@ func (s *memberPoll) adviseZones() error {
 	if len(owners) < 3 || !s.Settled() || slices.Max(slices.Collect(maps.Values(owners))) >= s.Ring.N() {
 		return nil
 	}
-	return wording.Errorf("none of the %d data centres has the %d owners that each needs; start more nodes in each, or if they are meant as zones, "+
-		"have the members outside %q leave one at a time, and start each with that {Options.DataCenter|--data-center}, a {Zone|--zone} and an empty directory",
+	return wording.Errorf("none of the %d data centres has the %d owners that each needs; "+
+		"start more nodes in each, or if they are meant as zones, "+
+		"have the members outside %q leave one at a time, and start each with that {Options.DataCenter|--data-center}, "+
+		"a {Zone|--zone} and an empty directory",
 		len(owners), s.Ring.N(), slices.Min(slices.Collect(maps.Keys(owners))))
 }

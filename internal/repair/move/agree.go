@@ -52,7 +52,8 @@ func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPol
 		case s.hasMajority(1) && (n == maxPollAttempts || len(away) == 0):
 			return s, away, run.Ended(ctx)
 		case n == maxPollAttempts:
-			return nil, nil, fmt.Errorf("%w: most of the %d members do not answer, so no change can be agreed; %w", errs.Unavailable, v.Voters(), cmp.Or(s.adviseRecovery(), errStartOrRecover))
+			return nil, nil, fmt.Errorf("%w: most of the %d members do not answer, so no change can be agreed; %w",
+				errs.Unavailable, v.Voters(), cmp.Or(s.adviseRecovery(), errStartOrRecover))
 		}
 		_ = run.Pause(ctx, repollDelay)
 	}
@@ -65,7 +66,9 @@ func (m *Mover) Agree(ctx context.Context, step func(*cluster.View) (*topology.E
 }
 
 // proposeUntilAgreed implements Agree. It waits up to versionTimeout to learn the members' versions.
-func (m *Mover) proposeUntilAgreed(ctx context.Context, versionTimeout time.Duration, step func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
+func (m *Mover) proposeUntilAgreed(
+	ctx context.Context, versionTimeout time.Duration, step func(*cluster.View) (*topology.Epoch, error), despite ...string,
+) error {
 	for began := run.Now(); ; {
 		v, err := m.memberView()
 		if err != nil {
@@ -102,12 +105,15 @@ func (m *Mover) olderMembersError(ctx context.Context, v *cluster.View, refused 
 }
 
 // errStartOrRecover is the generic advice for when the missing members are not known.
-var errStartOrRecover = wording.Errorf("start the members that are down; if they are gone for good, restore the archive if there is one, or else stop what is left of them and name them to {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
+var errStartOrRecover = wording.Errorf("start the members that are down; " +
+	"if they are gone for good, restore the archive if there is one, " +
+	"or else stop what is left of them and name them to {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
 
 // majorityLostError returns the error for a removal that would lose a majority of some partition's owners. advice
 // may be nil.
 func majorityLostError(advice error) error {
-	return fmt.Errorf("%w: %w, and acknowledged writes with them; %w", errs.Unavailable, topology.ErrMajorityLost, cmp.Or(advice, errStartOrRecover))
+	return fmt.Errorf("%w: %w, and acknowledged writes with them; %w", errs.Unavailable, topology.ErrMajorityLost,
+		cmp.Or(advice, errStartOrRecover))
 }
 
 // classifyTopologyError wraps an error from package topology in the matching public error kind. It returns next
@@ -200,7 +206,8 @@ func (m *Mover) Upgrade(ctx context.Context) error {
 	if err := m.proposeUntilAgreed(ctx, versionWaitTimeout, enableBallotsFormat); err != nil {
 		return err
 	}
-	if err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, enableRolesFormat); err != nil && !errors.Is(err, topology.ErrOlderMembers) {
+	err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, enableRolesFormat)
+	if err != nil && !errors.Is(err, topology.ErrOlderMembers) {
 		return err
 	}
 	return m.propagateEpoch(ctx)
@@ -214,7 +221,8 @@ func enableRolesFormat(v *cluster.View) (*topology.Epoch, error) {
 	}
 	next, err := classifyTopologyError(v.WithRoles())
 	if err == nil && !fleet.HasMajority(next, func(i int) bool { return v.Nodes[i].Up() }) {
-		return nil, fmt.Errorf("%w: format 4 can begin only while most members with data are up; start or remove the others first", errs.Unavailable)
+		return nil, fmt.Errorf("%w: format 4 can begin only while most members with data are up; start or remove the others first",
+			errs.Unavailable)
 	}
 	return next, err
 }
@@ -233,7 +241,8 @@ func enableBallotsFormat(v *cluster.View) (*topology.Epoch, error) {
 		}
 	}
 	if v.Voters()-len(down) < replica.Majority(v.Voters()) {
-		return nil, fmt.Errorf("%w: format 3 can begin only while most members are up; start %s", errs.Unavailable, strings.Join(down, ", "))
+		return nil, fmt.Errorf("%w: format 3 can begin only while most members are up; start %s",
+			errs.Unavailable, strings.Join(down, ", "))
 	}
 	return classifyTopologyError(v.WithBallots())
 }
@@ -258,7 +267,8 @@ func (m *Mover) NeedBallots(ctx context.Context) error {
 	if err == nil || errs.NotApplied(err) {
 		return err
 	}
-	return fmt.Errorf("%w: the call needs format 3, on which the members have not agreed so far; see that most are up and have room on their volumes, and call again", errs.NotReady)
+	return fmt.Errorf("%w: the call needs format 3, on which the members have not agreed so far; "+
+		"see that most are up and have room on their volumes, and call again", errs.NotReady)
 }
 
 func (m *Mover) awaitBallotsFormat(ctx context.Context) (err error) {

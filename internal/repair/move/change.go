@@ -62,7 +62,8 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	}
 	switch {
 	case err != nil && ctx.Err() != nil && c.agreed:
-		return c.progress, false, wording.Errorf("%w; the change goes on until it ends or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waitingSuffix())
+		return c.progress, false, wording.Errorf("%w; the change goes on until it ends "+
+			"or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waitingSuffix())
 	case err != nil && ctx.Err() != nil:
 		return c.progress, false, fmt.Errorf("%w%s", err, c.waitingSuffix())
 	case err != nil:
@@ -139,7 +140,8 @@ func (c *Change) Close() {
 }
 
 func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
-	c.began, c.lastCaughtUpAt = run.Now(), run.Now()
+	c.began = run.Now()
+	c.lastCaughtUpAt = run.Now()
 	v, err := c.mover.memberView()
 	if err == nil {
 		trial := c.request
@@ -295,7 +297,8 @@ func (m *Mover) Leave(ctx context.Context) error {
 	case v != nil && v.Alone():
 		return errOnlyMember()
 	case v != nil && v.Self < 0 && m.store.Moves.Leftover().Len() > 0:
-		return fmt.Errorf("%w; it has not handed its data over, so its directory may have writes that the cluster lacks", m.cluster.NotReady())
+		return fmt.Errorf("%w; it has not handed its data over, so its directory may have writes that the cluster lacks",
+			m.cluster.NotReady())
 	case v != nil && v.Self < 0:
 		return m.propagateEpoch(ctx)
 	}
@@ -356,7 +359,8 @@ func (r *Request) validate(e *topology.Epoch) error {
 	case all && len(r.Remove) == 1:
 		return errOnlyMember()
 	case all:
-		return errs.Invalidf("the members cannot all be removed, since nobody would have the data; keep one, or add a node in the same change")
+		return errs.Invalidf("the members cannot all be removed, since nobody would have the data; " +
+			"keep one, or add a node in the same change")
 	}
 	for _, id := range r.alteredIDs() {
 		if e.Ring.Index(id) < 0 || slices.Contains(r.Remove, id) {
@@ -368,7 +372,8 @@ func (r *Request) validate(e *topology.Epoch) error {
 		i := e.Ring.Index(id)
 		isMember := i >= 0 && !e.Standing(i).Joining
 		if isMember || slices.Contains(added[:n], id) {
-			return errs.Invalidf("{Change.Add|--add} names %q, which is a member already or is named twice; {call Change|begin the change} before the node starts, or leave it out", id)
+			return errs.Invalidf("{Change.Add|--add} names %q, which is a member already or is named twice; "+
+				"{call Change|begin the change} before the node starts, or leave it out", id)
 		}
 	}
 	return nil
@@ -390,7 +395,8 @@ func sortedUnique(ids []string) []string { return slices.Compact(slices.Sorted(s
 
 // goals converts the request to a topology.Change. The epoch e must already contain the nodes to be added.
 func (r *Request) goals(e *topology.Epoch) topology.Change {
-	c, added := topology.Change{Leave: r.Remove, N: r.N}, r.addedIDs()
+	c := topology.Change{Leave: r.Remove, N: r.N}
+	added := r.addedIDs()
 	for _, id := range sortedUnique(append(r.alteredIDs(), added...)) {
 		goal := ring.Node{ID: id}
 		if i := e.Ring.Index(id); i >= 0 {
@@ -398,7 +404,9 @@ func (r *Request) goals(e *topology.Epoch) topology.Change {
 		}
 		if i := slices.Index(added, id); i >= 0 {
 			n := r.Add[i]
-			goal.Zone, goal.DataCenter, goal.Weight = cmp.Or(n.Zone, goal.Zone), cmp.Or(n.DataCenter, goal.DataCenter), cmp.Or(n.Weight, goal.Weight)
+			goal.Zone = cmp.Or(n.Zone, goal.Zone)
+			goal.DataCenter = cmp.Or(n.DataCenter, goal.DataCenter)
+			goal.Weight = cmp.Or(n.Weight, goal.Weight)
 		}
 		if weight, ok := r.Weights[id]; ok {
 			// cmp.Or turns a negative zero into a positive zero.

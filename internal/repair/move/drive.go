@@ -14,13 +14,16 @@ import (
 const (
 	// During a change, members are polled every minPollInterval at first. The interval grows to maxPollInterval as
 	// the epoch ages.
-	minPollInterval, maxPollInterval = 50 * time.Millisecond, time.Second
+	minPollInterval = 50 * time.Millisecond
+	maxPollInterval = time.Second
 	// Only the first maxDrivers live voters propose the next epoch, because more would just conflict. Each waits
 	// driverStagger longer than the previous one, or more on a slow disk.
-	maxDrivers, driverStagger = 3, 3 * time.Second
+	maxDrivers    = 3
+	driverStagger = 3 * time.Second
 	// The move for a joining node starts minJoinBatchDelay after the last epoch, so that nodes started together
 	// share one move. It waits up to maxJoinBatchDelay for joiners that are not ready.
-	minJoinBatchDelay, maxJoinBatchDelay = 300 * time.Millisecond, 3 * time.Second
+	minJoinBatchDelay = 300 * time.Millisecond
+	maxJoinBatchDelay = 3 * time.Second
 )
 
 // pollInterval returns the time until the next poll, for an epoch of the given age.
@@ -38,7 +41,8 @@ func (m *Mover) driveLoop() {
 		until := run.Forever
 		if v != nil && v.Self >= 0 && (!v.Settled() || m.managesRoles(v)) {
 			if v.Number != epoch {
-				epoch, learned = v.Number, run.Now()
+				epoch = v.Number
+				learned = run.Now()
 				m.queue.Note(learned, v.Epoch)
 			} else if next := m.nextEpochToPropose(v, run.Since(learned)); next != nil {
 				// If the proposal fails, the next iteration computes it again.

@@ -83,7 +83,15 @@ type Mover struct {
 
 // New returns a Mover and registers its message handlers.
 func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
-	m := &Mover{life: life, store: st, cluster: cl, hints: hi, cfg: cfg, started: run.Now(), reading: run.NewSemaphore(maxConcurrentPageReads)}
+	m := &Mover{
+		life:    life,
+		store:   st,
+		cluster: cl,
+		hints:   hi,
+		cfg:     cfg,
+		started: run.Now(),
+		reading: run.NewSemaphore(maxConcurrentPageReads),
+	}
 	if cl.Reads(2) {
 		cl.HandleQueued(replica.OpPull, m.servePull)
 		cl.HandleAll(replica.OpReport, m.encodeLocalReport)

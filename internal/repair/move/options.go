@@ -42,7 +42,8 @@ func (m *Mover) lastAppliedOptions(v *cluster.View) (o Options) {
 // changeForOptions returns the change that applies this node's changed options. It is empty if there is nothing to
 // change.
 func (m *Mover) changeForOptions(v *cluster.View, last Options) topology.Change {
-	o, goal := m.cfg.Options, v.Standing(int(v.Self)).Goal
+	o := m.cfg.Options
+	goal := v.Standing(int(v.Self)).Goal
 	if o.Zone != last.Zone {
 		goal.Zone = o.Zone
 	}
@@ -63,18 +64,21 @@ func (m *Mover) CheckOptions(v *cluster.View) error {
 	n := m.cfg.Options.N
 	isNew := n != 0 && n != last.N
 	if isNew && n != v.Ring.N() && n != v.GoalN {
-		return errs.Invalidf("{Options.N|--replicas} is %d, but the cluster was formed with, or changed to, %d, which only {DB.Change|'kvctl change'} changes; leave {N|it} out", n, v.Ring.N())
+		return errs.Invalidf("{Options.N|--replicas} is %d, but the cluster was formed with, or changed to, %d, "+
+			"which only {DB.Change|'kvctl change'} changes; leave {N|it} out", n, v.Ring.N())
 	}
 	if wanted := m.changeForOptions(v, last); wanted.Goals != nil {
 		if _, err := v.WithChange(wanted); err != nil {
-			return errs.Invalidf("{Options.DataCenter, Zone, Weight or Proxy|--data-center, --zone, --weight or --proxy} are not those of the last start: %w", err)
+			return errs.Invalidf("{Options.DataCenter, Zone, Weight or Proxy|--data-center, --zone, --weight or --proxy} "+
+				"are not those of the last start: %w", err)
 		}
 	}
 	return nil
 }
 
 func (m *Mover) optionsAreNew(v *cluster.View) bool {
-	o, last := m.cfg.Options, m.lastAppliedOptions(v)
+	o := m.cfg.Options
+	last := m.lastAppliedOptions(v)
 	return o.Zone != last.Zone || o.Weight != last.Weight || m.changeForOptions(v, last).Goals != nil
 }
 

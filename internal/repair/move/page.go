@@ -128,7 +128,8 @@ func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 	if x.damaged.Has(p) {
 		q.Promise = x.loss.UpTo
 	}
-	pg, from := &page{partition: p, step: r.step, after: partitionCursor{first: r.first}, bulk: replyBufferPool.Get().(*replyBuffer)}, streamSources(x.view, p)
+	pg := &page{partition: p, step: r.step, after: partitionCursor{first: r.first}, bulk: replyBufferPool.Get().(*replyBuffer)}
+	from := streamSources(x.view, p)
 	if x.rebuild != nil {
 		from = x.rebuildSources(p, r.first)
 	} else if puller, ok := x.localRelaySource(p, from); ok {
@@ -229,7 +230,8 @@ func (x *streamPass) fetchFromSource(a *sourceReply, q replica.Pull, pg *page, i
 	p := pg.partition
 	var got cluster.Answer
 	deadline := run.Now().Add(pg.step.Time(x.mover.life.MaxRequest))
-	q.To, q.Stamp = a.source.UID, x.mover.store.Clock.Now()
+	q.To = a.source.UID
+	q.Stamp = x.mover.store.Clock.Now()
 	if a.source.Local() {
 		q.Above = x.mover.store.Horizons.At(p).Recorded
 		head, body, err := x.mover.readPage(x.view, &q, new(pageBuffers), deadline)
@@ -253,7 +255,7 @@ func (x *streamPass) fetchFromSource(a *sourceReply, q replica.Pull, pg *page, i
 
 // accountReply adds a reply's size, requested pause and closed timestamp to the page.
 func (pg *page) accountReply(a *sourceReply) {
-	pg.bytes = pg.bytes + a.bytes
+	pg.bytes += a.bytes
 	pg.pause = max(pg.pause, a.Pause)
 	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)
 }

@@ -21,7 +21,8 @@ import (
 const (
 	// pollTimeout is the normal timeout for the members' reports. repollDelay is the delay before a caller polls
 	// unresponsive members again.
-	pollTimeout, repollDelay = 2 * time.Second, 500 * time.Millisecond
+	pollTimeout = 2 * time.Second
+	repollDelay = 500 * time.Millisecond
 	// overdueAfter is how long a move waits for a dead joining node, if no other change is waiting.
 	overdueAfter = 10 * time.Minute
 	// diskFullCooldown is how long a node accepts no new partitions after its disk was full. Deleting the received
@@ -96,7 +97,13 @@ func (m *Mover) notReadyReason() string {
 func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
 	n := len(v.Nodes)
 	own := make(chan cluster.Answer, 1)
-	s := &memberPoll{View: v, reports: make([]topology.Report, n), replies: make([]replica.Report, n), epochs: make([]uint64, n), archives: m.cluster.Archives()}
+	s := &memberPoll{
+		View:     v,
+		reports:  make([]topology.Report, n),
+		replies:  make([]replica.Report, n),
+		epochs:   make([]uint64, n),
+		archives: m.cluster.Archives(),
+	}
 	step := m.pollAllowance.Next()
 	began := run.Now()
 	within := min(step.Time(pollTimeout), max(m.life.MaxRequest, pollTimeout))
@@ -118,7 +125,8 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
 		r := &s.reports[i]
 		switch reply, err := cluster.Decode(a, replica.DecodeReport); {
 		case err == errs.Older:
-			s.epochs[i], r.Unfit = v.Number, "it runs version 0.1.0; upgrade it"
+			s.epochs[i] = v.Number
+			r.Unfit = "it runs version 0.1.0; upgrade it"
 		case a.Epoch == 0 || err == errs.NotOwner:
 			// The member did not answer, or a node with a different data directory answered in its place.
 			since := cmp.Or(m.mu.silentSince[node.UID], run.Now())
@@ -136,7 +144,13 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
 			r.Overdue = r.Dead && run.Since(since) > overdueAfter
 			silent[node.UID] = since
 		case err == nil && a.Epoch == v.Number:
-			*r = topology.Report{Answered: true, Unfit: reply.Unfit, Lacking: int(min(reply.Lacking, ring.MaxPartitions)), Keeps: reply.Keeps, Serving: reply.Serving}
+			*r = topology.Report{
+				Answered: true,
+				Unfit:    reply.Unfit,
+				Lacking:  int(min(reply.Lacking, ring.MaxPartitions)),
+				Keeps:    reply.Keeps,
+				Serving:  reply.Serving,
+			}
 			s.replies[i] = reply
 			fallthrough
 		default:
@@ -210,7 +224,9 @@ type streamStats struct {
 
 // fillReport copies the statistics into r, and estimates the rate and the remaining time.
 func (t *streamStats) fillReport(r *replica.Report, v *cluster.View, pending ring.Set) {
-	r.Move, r.Pulls, r.Pending = v.MoveID(), uint64(v.Pulls.Len()), uint64(pending.Len())
+	r.Move = v.MoveID()
+	r.Pulls = uint64(v.Pulls.Len())
+	r.Pending = uint64(pending.Len())
 	if v.Move == nil {
 		r.Move = t.move
 		r.Pulls = uint64(t.partitions)

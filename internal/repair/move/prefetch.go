@@ -21,7 +21,8 @@ const (
 	minPagesInFlight = 4
 	// windowBytes is divided among the pages in flight. maxReservedBytes limits all pages that are requested but
 	// not yet stored. They must fit into a source's send queue, or it closes the connection.
-	windowBytes, maxReservedBytes = 8 << 20, 12 << 20
+	windowBytes      = 8 << 20
+	maxReservedBytes = 12 << 20
 	// prefetchRecordBytes is the record size that a prefetched page may always contain, however small the page.
 	prefetchRecordBytes = 256 << 10
 	// minSplitPageBytes is the smallest page size for which partitions are split into ranges. Message headers could
@@ -104,7 +105,7 @@ func (f *pagePrefetcher) next() *page {
 		got = f.fetchRange(f.requestFor(head))
 	}
 	f.queue = f.queue[1:]
-	f.reserved = f.reserved - head.reserved
+	f.reserved -= head.reserved
 	if got.timedOut {
 		f.allowance.TimedOut(head.step)
 	}
@@ -121,7 +122,9 @@ func (f *pagePrefetcher) next() *page {
 	if short {
 		rest := &pendingRange{partition: head.partition, lo: pg.after.next, hi: head.hi}
 		if got.rest != nil {
-			rest.result, rest.reserved, f.reserved = make(chan fetchResult, 1), head.reserved, f.reserved+head.reserved
+			rest.result = make(chan fetchResult, 1)
+			rest.reserved = head.reserved
+			f.reserved += head.reserved
 			rest.step = head.step
 			rest.result <- *got.rest
 		}
@@ -187,7 +190,14 @@ func (f *pagePrefetcher) fetchAhead() {
 
 func (f *pagePrefetcher) requestFor(pc *pendingRange) pageRequest {
 	_, size := f.windowAndPageSize()
-	return pageRequest{partition: pc.partition, lo: pc.lo, hi: pc.hi, first: f.returned[pc.partition].first, bytes: size, step: f.allowance.Next()}
+	return pageRequest{
+		partition: pc.partition,
+		lo:        pc.lo,
+		hi:        pc.hi,
+		first:     f.returned[pc.partition].first,
+		bytes:     size,
+		step:      f.allowance.Next(),
+	}
 }
 
 // windowAndPageSize returns how many pages may be in flight now, and their size.
@@ -215,7 +225,7 @@ func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	used := max(uint64(pg.bytes), smallPageBytes)
 	if pg.after.next <= r.hi && used+r.bytes <= r.largest {
 		r.lo = pg.after.next
-		r.largest = r.largest - used
+		r.largest -= used
 		r.first = pg.after.first
 		rest := f.fetchRange(r)
 		got.rest = &rest
@@ -235,7 +245,10 @@ type densityEstimator struct {
 // add updates the estimate with one page. short is true if the page ended before its range did, which discards the
 // earlier samples. An oversized record still takes only one page, so bytes is capped at the requested size.
 func (d *densityEstimator) add(tokens, bytes, asked uint64, short bool) {
-	const kept, recovery = 0.75, 1.02
+	const (
+		kept     = 0.75
+		recovery = 1.02
+	)
 	bytes = min(bytes, asked)
 	if short {
 		*d = densityEstimator{fullPageBytes: float64(max(bytes, minSplitPageBytes))}
@@ -310,7 +323,8 @@ func (x *streamPass) pauseAfterPage(pg *page, worked time.Duration) time.Duratio
 
 // EstimateDuration estimates how long a node takes to receive the given number of bytes under client load.
 func (m *Mover) Takes(bytes int64) time.Duration {
-	return transferTime(bytes, min(cmp.Or(m.cfg.BytesPerSecond, assumedBytesPerSecond), assumedBytesPerSecond)).Round(time.Second) + time.Second
+	rate := min(cmp.Or(m.cfg.BytesPerSecond, assumedBytesPerSecond), assumedBytesPerSecond)
+	return transferTime(bytes, rate).Round(time.Second) + time.Second
 }
 
 // transferTime returns how long the bytes take at the given rate. A rate of 0 means unlimited.

@@ -96,7 +96,8 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 				continue
 			}
 			began := run.Now()
-			reached[pg.partition], size = pg.after, size+pg.bytes
+			reached[pg.partition] = pg.after
+			size += pg.bytes
 			records, err := pg.store(in, &aside)
 			if err != nil {
 				return err
@@ -161,7 +162,8 @@ func (u *recordsAboveHorizon) tryAdd(r *replica.KeyRecord, horizon uint64) bool 
 	}
 	kept := *r
 	batch := &u.batches[len(u.batches)-1]
-	kept.Key, kept.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+	kept.Key = bytes.Clone(r.Key)
+	kept.Value = bytes.Clone(r.Value)
 	*batch = append(*batch, kept)
 	u.bytes += r.Size()
 	u.last += r.Size()
@@ -211,7 +213,9 @@ func (x *streamPass) addDeletesForPurged(pg *page, lo uint64, horizon vclock.Dot
 
 // find returns the page's record for rec's key, or the zero Record.
 func (pg *page) find(rec lsm.Record) replica.Record {
-	i, found := slices.BinarySearchFunc(pg.records, rec.Key, func(r replica.KeyRecord, key []byte) int { return store.CompareKeys(r.Key, key) })
+	i, found := slices.BinarySearchFunc(pg.records, rec.Key, func(r replica.KeyRecord, key []byte) int {
+		return store.CompareKeys(r.Key, key)
+	})
 	if !found {
 		return replica.Record{}
 	}

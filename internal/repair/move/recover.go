@@ -66,8 +66,10 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 			return Loss{}, errors.Join(waiting, run.Ended(ctx))
 		}
 	}
-	m.life.Logger.Error("kvstore: members were expelled by force; acknowledged writes may be lost", "members", gone, "partitions", loss.Unsure.Len(), "without any copy", loss.Gone.Len())
-	c, v := &Change{mover: m, began: run.Now(), agreed: true}, m.cluster.View()
+	m.life.Logger.Error("kvstore: members were expelled by force; acknowledged writes may be lost",
+		"members", gone, "partitions", loss.Unsure.Len(), "without any copy", loss.Gone.Len())
+	c := &Change{mover: m, began: run.Now(), agreed: true}
+	v := m.cluster.View()
 	for i, member := range v.Members {
 		if v.Standing(i).Expelled {
 			c.removed = append(c.removed, member.UID)
@@ -120,7 +122,8 @@ func checkMembersToExpel(v *cluster.View, gone []string, polled bool) (expelled 
 	return expelled, nil
 }
 
-var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing to recover from; {Status|'kvctl status'} tells if anything else is to be done")
+var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing to recover from; " +
+	"{Status|'kvctl status'} tells if anything else is to be done")
 
 // checkRecovery returns refused if a forced recovery is unnecessary or names the wrong members, and waiting if it
 // is too early for one.
@@ -128,17 +131,20 @@ func (s *memberPoll) checkRecovery(gone []string) (waiting, refused error) {
 	for i, n := range s.Nodes {
 		switch named, r := slices.Contains(gone, n.ID), s.reports[i]; {
 		case named && s.epochs[i] > 0:
-			return nil, errs.Invalidf("%s is not gone: it answers; %w", n.ID, cmp.Or(s.adviseRecovery(), s.adviseRemoval(), errNobodyMissing))
+			return nil, errs.Invalidf("%s is not gone: it answers; %w", n.ID,
+				cmp.Or(s.adviseRecovery(), s.adviseRemoval(), errNobodyMissing))
 		case named && !r.Dead:
 			waiting = fmt.Errorf("%w: %s has not been silent for long, or other members hear from it", errs.NotReady, n.ID)
 		case !named && r.Dead && !s.Standing(i).Lost:
 			return nil, errs.Invalidf("%s is dead too; %w", n.ID, cmp.Or(s.adviseRecovery(), s.adviseRemoval()))
 		case !named && !r.Answered && !s.Standing(i).Lost:
-			waiting = fmt.Errorf("%w: %s does not answer; all that are left must run this version and reach each other", errs.NotReady, n.ID)
+			waiting = fmt.Errorf("%w: %s does not answer; all that are left must run this version and reach each other",
+				errs.NotReady, n.ID)
 		}
 	}
 	if !s.needsForcedRecovery(gone) && (waiting == nil || len(s.unresponsiveAmong(s.memberIDs())) == len(gone)) {
-		return nil, errs.Invalidf("most members, and enough owners of every key, are there, so no write made at {Quorum|quorum} need be lost; %w", cmp.Or(s.adviseRemoval(), errNobodyMissing))
+		return nil, errs.Invalidf("most members, and enough owners of every key, are there, "+
+			"so no write made at {Quorum|quorum} need be lost; %w", cmp.Or(s.adviseRemoval(), errNobodyMissing))
 	}
 	return waiting, nil
 }
@@ -161,7 +167,8 @@ func (s *memberPoll) lossWithout(gone []string) Loss {
 // expel proposes, or forces, the epoch that expels the members in gone. It also expels unresponsive members that
 // were declared lost earlier.
 func (m *Mover) expel(ctx context.Context, s *memberPoll, gone []string) error {
-	v, gone := s.View, slices.Clone(gone)
+	v := s.View
+	gone = slices.Clone(gone)
 	for i, n := range v.Nodes {
 		if v.Standing(i).Lost && !s.reports[i].Answered {
 			gone = append(gone, n.ID)

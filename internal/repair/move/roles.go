@@ -156,7 +156,8 @@ func (m *Mover) advisePolicy(v *cluster.View) error {
 	if v.Policy == m.cfg.Policy {
 		return nil
 	}
-	return wording.Errorf("this node's {Owners, Persistent and ReplaceAfter|--owners, --persistent and --replace-after} are not in force; give all members the same")
+	return wording.Errorf("this node's {Owners, Persistent and ReplaceAfter|--owners, --persistent and --replace-after} " +
+		"are not in force; give all members the same")
 }
 
 // standbyStopTimeout is how long a node without data tries to announce its shutdown and deliver its hints. No data
@@ -164,7 +165,10 @@ func (m *Mover) advisePolicy(v *cluster.View) error {
 const standbyStopTimeout = 3 * time.Second
 
 // A shutdown logs what it is waiting for after firstStopLogDelay, and then every stopLogInterval.
-const firstStopLogDelay, stopLogInterval = 2 * time.Second, 10 * time.Second
+const (
+	firstStopLogDelay = 2 * time.Second
+	stopLogInterval   = 10 * time.Second
+)
 
 // Stopping reports whether PrepareStop was called.
 func (m *Mover) Stopping() bool { return m.stopID.Load() != 0 }
@@ -242,7 +246,8 @@ func WithOwnersHint(v *cluster.View, err error) error {
 		n := &v.Nodes[i]
 		hasShutDown := !n.Local() && !n.Up() && v.Standing(i).Stop != 0
 		if hasShutDown && v.HoldsData(i) {
-			return wording.Errorf("%w; if instances do not come back with their names and directories, set {Options.Owners|--owners}, so that they hand their data over", err)
+			return wording.Errorf("%w; if instances do not come back with their names and directories, set {Options.Owners|--owners}, "+
+				"so that they hand their data over", err)
 		}
 	}
 	return err
@@ -274,7 +279,8 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 		s := m.pollMembers(ctx, v)
 		_, waiting, _ := s.planRoles()
 		p := s.progress(wording.For(ctx))
-		return fmt.Errorf("it has not handed its data over: %w", cmp.Or(waiting, errors.New(cmp.Or(p.Waiting, fmt.Sprintf("%d of %d replicas are copied", p.Partitions, p.Total)))))
+		return fmt.Errorf("it has not handed its data over: %w",
+			cmp.Or(waiting, errors.New(cmp.Or(p.Waiting, fmt.Sprintf("%d of %d replicas are copied", p.Partitions, p.Total)))))
 	case fleet.AwaitTurn:
 		return errors.New("another owner has stopped, and is not back yet")
 	case fleet.TakeTurn:

@@ -144,7 +144,7 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 			page.End = rec.Token - 1
 			return nil
 		}
-		scansLeft = scansLeft - 1
+		scansLeft--
 		last = rec.Token
 		askerLacks := r.Dot.Stamp > q.Above && !q.Has(rec.Token, &r)
 		if askerLacks && (!r.Tombstone || defences.PullDeletes) {

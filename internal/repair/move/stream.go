@@ -18,7 +18,8 @@ import (
 const (
 	// Streamed data is made durable in chunks, after chunkBytes or chunkTime. Each chunk starts a new sorted run,
 	// which the engine must compact later.
-	chunkBytes, chunkTime = 256 << 20, 5 * time.Second
+	chunkBytes = 256 << 20
+	chunkTime  = 5 * time.Second
 	// streamRetryDelay is the delay after a pass that left work to do.
 	streamRetryDelay = 500 * time.Millisecond
 	// minPause is the shortest pause that is worth a timer. Shorter pauses are accumulated.
@@ -145,7 +146,8 @@ func (x *streamPass) streamChunk(f *pagePrefetcher) error {
 			if failed != nil || err != nil {
 				return err
 			}
-			reached[pg.partition], size = pg.after, size+pg.bytes
+			reached[pg.partition] = pg.after
+			size += pg.bytes
 			x.countStoredPage(pg, records)
 			worked := run.Since(began)
 			f.finishPage(pg, worked, max(x.pauseAfterPage(pg, worked), transferTime(int64(pg.bytes), x.mover.cfg.BytesPerSecond)))
@@ -170,11 +172,11 @@ func (x *streamPass) writeThroughWAL(records []replica.KeyRecord) error {
 func (x *streamPass) countStoredPage(pg *page, records int) {
 	x.mover.Counts.BytesIn.Add(uint64(pg.bytes))
 	x.mover.updateStats(func(t *streamStats) {
-		t.records = t.records + int64(records)
-		t.bytes = t.bytes + int64(pg.bytes)
+		t.records += int64(records)
+		t.bytes += int64(pg.bytes)
 		if pg.after.done {
-			t.partitions = t.partitions + 1
-			t.unsaved = t.unsaved + 1
+			t.partitions++
+			t.unsaved++
 		}
 	})
 }
