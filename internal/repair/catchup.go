@@ -235,10 +235,10 @@ func (r *Repair) exchangePeers(v *cluster.View) (uids []uint64) {
 // repairRequests tracks the partitions in which this node is known to have missed writes. A request stays on disk
 // until its partition has been exchanged with all other owners.
 type repairRequests struct {
-	saving    run.Semaphore // held while requests are written to disk
-	recovered run.Signal    // signalled when all lost data is recovered
-	debt      pace.Debt     // updated while mu is held
-	mu        struct {
+	saving     run.Semaphore // held while requests are written to disk
+	recovered  run.Signal    // signalled when all lost data is recovered
+	pendingAge pace.Debt     // updated while mu is held
+	mu         struct {
 		sync.Mutex
 		byPartition map[int]repairRequest
 	}
@@ -282,7 +282,7 @@ func (rs *repairRequests) add(p int, upTo uint64, near bool) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	rs.mu.byPartition[p] = repairRequest{upTo: upTo, behindLocalOwners: near || rs.mu.byPartition[p].behindLocalOwners}
-	rs.debt.Set(run.Now(), true)
+	rs.pendingAge.Set(run.Now(), true)
 }
 
 // resolveUnknownStamps sets upTo in the requests that were added with unknownStamp.
@@ -435,7 +435,7 @@ func (r *Repair) removeFinishedRequests() {
 	r.requests.mu.Lock()
 	defer r.requests.mu.Unlock()
 	maps.DeleteFunc(r.requests.mu.byPartition, func(p int, _ repairRequest) bool { return partitions.Has(p) })
-	r.requests.debt.Set(run.Now(), len(r.requests.mu.byPartition) > 0)
+	r.requests.pendingAge.Set(run.Now(), len(r.requests.mu.byPartition) > 0)
 }
 
 // serveRepairRequests handles a message in which another node lists the partitions whose writes this node has

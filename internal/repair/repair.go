@@ -83,7 +83,7 @@ func (r *Repair) Start() {
 // CatchUpAge returns how long this node has continuously had lost data or pending repair requests.
 func (r *Repair) CatchUpAge() time.Duration {
 	now := run.Now()
-	return max(r.recovering.Age(now), r.requests.debt.Age(now))
+	return max(r.recovering.Age(now), r.requests.pendingAge.Age(now))
 }
 
 // newRandomID returns an ID that is very likely unique across all nodes.

@@ -52,7 +52,7 @@ func (c *Catalog) Needs(h *History, now int64, keep time.Duration) func(p int, h
 	}
 }
 
-func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest key) Need {
+func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest encryptionKey) Need {
 	if len(c.intervals) == 0 {
 		return Need{}
 	}

@@ -54,7 +54,7 @@ type Pruner struct {
 	// orphans records when each orphaned object was first seen.
 	orphans map[string]int64
 	// placementCopies caches the encryption keys of retained placement copies, so that each copy is read only once.
-	placementCopies map[Name]key
+	placementCopies map[Name]encryptionKey
 	// deleted holds the uploads that the last call of Prune deleted.
 	deleted map[Name]bool
 }
@@ -159,7 +159,7 @@ func (p *Pruner) KeepFrom(c *Catalog, now int64) int64 {
 // copy with a different encryption key, which would otherwise be needed forever
 // (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
 func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
-	copies := map[Name]key{}
+	copies := map[Name]encryptionKey{}
 	for _, n := range obsolete {
 		i := slices.IndexFunc(replacements, func(u *Upload) bool {
 			return n.Kind == Placement && u.includes(n) && u.Through-n.Through < Grace(p.Keep).Milliseconds()
@@ -183,16 +183,16 @@ func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolet
 }
 
 // keyOfCopy returns the encryption key of a placement copy. isIntact is false if the copy is defective.
-func (p *Pruner) keyOfCopy(ctx context.Context, c *Catalog, n Name) (k key, isIntact bool, err error) {
+func (p *Pruner) keyOfCopy(ctx context.Context, c *Catalog, n Name) (k encryptionKey, isIntact bool, err error) {
 	if known, ok := p.placementCopies[n]; ok {
 		return known, true, nil
 	}
 	u, err := c.remote.Head(ctx, n)
 	if _, isDefect := errors.AsType[*Flaw](err); isDefect {
-		return key{}, false, nil
+		return encryptionKey{}, false, nil
 	}
 	if err != nil {
-		return key{}, false, err
+		return encryptionKey{}, false, err
 	}
 	return u.key, true, nil
 }

@@ -24,9 +24,9 @@ const (
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Keys holds the encryption keys of an archive. It is never empty: an unencrypted archive has one zero key.
-type Keys []key
+type Keys []encryptionKey
 
-type key struct {
+type encryptionKey struct {
 	id     [8]byte
 	secret []byte
 }
@@ -37,7 +37,7 @@ func NewKeys(secrets [][]byte) (keys Keys, err error) {
 		if len(s) < minKeyBytes {
 			return nil, errs.Invalidf("a key of the archive has %d bytes; use a random secret of %d or more", len(s), minKeyBytes)
 		}
-		k := key{secret: []byte(secret.Bare(string(s)))}
+		k := encryptionKey{secret: []byte(secret.Bare(string(s)))}
 		copy(k.id[:], k.derive("key id"))
 		keys = append(keys, k)
 	}
@@ -47,7 +47,7 @@ func NewKeys(secrets [][]byte) (keys Keys, err error) {
 	return keys, nil
 }
 
-func (k key) derive(purpose string) []byte {
+func (k encryptionKey) derive(purpose string) []byte {
 	derived, err := hkdf.Key(sha256.New, k.secret, []byte(magic), purpose, 32)
 	if err != nil {
 		panic(err) // hkdf.Key fails only for an invalid length.
@@ -55,14 +55,14 @@ func (k key) derive(purpose string) []byte {
 	return derived
 }
 
-func (k key) appendPreamble(b []byte) []byte {
+func (k encryptionKey) appendPreamble(b []byte) []byte {
 	b = append(append(b, magic...), k.id[:]...)
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[len(b)-12:], castagnoli))
 }
 
 // find returns the key that a preamble identifies. The preamble's checksum distinguishes a wrong key from
 // corruption. A reader with keys rejects unencrypted objects, because anybody could have written them.
-func (keys Keys) find(n Name, preamble []byte) (key, error) {
+func (keys Keys) find(n Name, preamble []byte) (encryptionKey, error) {
 	for _, k := range keys {
 		if bytes.Equal(k.appendPreamble(nil), preamble) {
 			return k, nil
@@ -71,7 +71,7 @@ func (keys Keys) find(n Name, preamble []byte) (key, error) {
 	why := "was sealed with another key; give the key that the archive was written with {in Keys|as --archive-key-file}"
 	switch {
 	case crc32.Checksum(preamble[:12], castagnoli) != binary.LittleEndian.Uint32(preamble[12:]):
-		return key{}, newDefect(n, isDamaged)
+		return encryptionKey{}, newDefect(n, isDamaged)
 	case string(preamble[:4]) != magic:
 		why = "is of a newer format; use a newer version"
 	case keys[0].secret == nil:
@@ -81,7 +81,7 @@ func (keys Keys) find(n Name, preamble []byte) (key, error) {
 	}
 	defect := newDefect(n, wording.Of(why))
 	defect.kind = errs.Incompatible
-	return key{}, defect
+	return encryptionKey{}, defect
 }
 
 // A sealer encrypts the header, pages and indexes of one upload, and binds each to its position. Without a key it
@@ -92,7 +92,7 @@ type sealer struct {
 	checksumSeed uint32
 }
 
-func (k key) sealer(n Name) sealer {
+func (k encryptionKey) sealer(n Name) sealer {
 	upload := n.partName(0).String()
 	if k.secret == nil {
 		return sealer{checksumSeed: crc32.Checksum([]byte(upload), castagnoli)}

@@ -27,7 +27,7 @@ type Upload struct {
 	Name
 	Header
 
-	key    key
+	key    encryptionKey
 	sealer sealer
 	epoch  *topology.Epoch // set only for a Placement
 }

@@ -15,8 +15,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A delivery is one message to an owner. It carries either hints or dirty marks.
-type delivery struct {
+// A hintDelivery is one message to an owner. It carries either hints or dirty marks.
+type hintDelivery struct {
 	owner uint64
 	// hints holds the outbox keys of the hints, and their versions when they were read.
 	hints []store.Entry
@@ -31,7 +31,7 @@ type delivery struct {
 	allowance *pace.Allowance
 	answer    cluster.Answer
 	// shared lists the identical hints for other owners that this message also delivers. See addSharedHints.
-	shared []*delivery
+	shared []*hintDelivery
 }
 
 // A hintCursor iterates once over the hints for one owner.
@@ -92,7 +92,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	}
 	began := run.Now()
 	head := h.store.Head(replica.OK)
-	d := &delivery{owner: owner, marks: map[replica.Mark]uint64{}}
+	d := &hintDelivery{owner: owner, marks: map[replica.Mark]uint64{}}
 	d.allowance = &to.Health.Allowances.Hints
 	d.step = d.allowance.Next()
 	f.step = d.step
@@ -146,7 +146,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 
 // fillBatch reads hints into q up to credit bytes. It reads at least one, unless all remaining hints are in flight.
 // It returns false after a read error, or if the owner has no hints.
-func (h *Hints) fillBatch(d *delivery, q *replica.Batch, credit int) bool {
+func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, credit int) bool {
 	c, resumed := h.cursors[d.owner]
 	if !resumed {
 		c = &hintCursor{}
@@ -223,7 +223,7 @@ func (h *Hints) handleDeliveryFailure(owner uint64) {
 
 // handleDeliveryReply deletes the hints and dirty marks that an owner has confirmed, unless they were rewritten in
 // the meantime. It also records the owner's flow-control credit.
-func (h *Hints) handleDeliveryReply(d *delivery) {
+func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 	f := h.inFlightTo(d.owner)
 	f.remove(d)
 	if len(d.hints) > 0 {
@@ -276,7 +276,7 @@ func (h *Hints) handleDeliveryReply(d *delivery) {
 
 // collectConfirmed returns the outbox entries that delete the delivered or permanently rejected hints, and the size
 // of these hints. retry is true if other hints must be sent again.
-func (h *Hints) collectConfirmed(d *delivery, statuses []replica.Status) (deletes []store.Entry, size int64, retry bool) {
+func (h *Hints) collectConfirmed(d *hintDelivery, statuses []replica.Status) (deletes []store.Entry, size int64, retry bool) {
 	for i, sent := range d.hints {
 		if i%yieldEvery == 0 {
 			h.yielder.Yield()
@@ -347,7 +347,7 @@ func (f *inFlightState) windowOpen() bool {
 	return !f.failed && f.messages < window && f.bytes < maxInFlightBytes
 }
 
-func (f *inFlightState) add(d *delivery) {
+func (f *inFlightState) add(d *hintDelivery) {
 	f.messages++
 	f.bytes += d.bytes
 	if len(d.hints) == 0 {
@@ -355,7 +355,7 @@ func (f *inFlightState) add(d *delivery) {
 	}
 }
 
-func (f *inFlightState) remove(d *delivery) {
+func (f *inFlightState) remove(d *hintDelivery) {
 	f.messages--
 	f.bytes -= d.bytes
 	if len(d.hints) == 0 {
@@ -393,7 +393,7 @@ func (h *Hints) isDeliveringTo(owner uint64) bool {
 
 // addSharedHints finds the other owners in the recipient's data centre that have hints identical to records in q.
 // It adds a delivery to d.shared for each such owner, and returns their shares of the batch in the same order.
-func (h *Hints) addSharedHints(d *delivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
+func (h *Hints) addSharedHints(d *hintDelivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
 	canPassOn := !to.Near && !to.Degraded && to.SparesLinks()
 	if !canPassOn || q.Counted {
 		return nil
@@ -415,7 +415,7 @@ func (h *Hints) addSharedHints(d *delivery, to *cluster.Node, q *replica.Batch) 
 			if at < 0 {
 				at = len(shares)
 				shares = append(shares, replica.BatchShare{To: n.UID})
-				d.shared = append(d.shared, &delivery{owner: n.UID})
+				d.shared = append(d.shared, &hintDelivery{owner: n.UID})
 			}
 			shares[at].Add(i)
 			d.shared[at].hints = append(d.shared[at].hints, twin)
@@ -436,7 +436,7 @@ func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (twin store
 }
 
 // hintCount returns the number of hints in d, including the shared hints for other owners.
-func (d *delivery) hintCount() int {
+func (d *hintDelivery) hintCount() int {
 	n := len(d.hints)
 	for _, s := range d.shared {
 		n += len(s.hints)
@@ -447,7 +447,7 @@ func (d *delivery) hintCount() int {
 // collectConfirmedShares returns the outbox entries that delete the confirmed shared hints, and the amounts to
 // subtract from their owners' backlogs. An owner that failed gets no more shared hints during this scan, because it
 // may be hanging.
-func (h *Hints) collectConfirmedShares(d *delivery, statuses []replica.Status) (deletes []store.Entry, counts []backlogDelta) {
+func (h *Hints) collectConfirmedShares(d *hintDelivery, statuses []replica.Status) (deletes []store.Entry, counts []backlogDelta) {
 	for _, s := range d.shared {
 		done, size, retry := h.collectConfirmed(s, statuses)
 		statuses = statuses[len(s.hints):]

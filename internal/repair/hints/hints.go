@@ -76,7 +76,7 @@ type inbox struct {
 	writes  []*missedWrite
 	bytes   int // total size of writes
 	marks   map[replica.Mark]bool
-	answers []*delivery
+	answers []*hintDelivery
 	calls   []func() // queued by runInLoop
 }
 

@@ -70,8 +70,8 @@ type Mover struct {
 		holds []string
 		// silentSince maps the UID of each unresponsive member to the time of its first missed poll.
 		silentSince map[uint64]time.Time
-		// missed records how long members have been away. It is replaced, never modified in place.
-		missed fleet.Absences
+		// currentAbsences records how long members have been away. It is replaced, never modified in place.
+		currentAbsences fleet.Absences
 		// departingSince is when this node, while leaving, was first seen to accept no more calls.
 		departingSince time.Time
 		// upgrade is the running attempt to enable format 3 for client calls, or nil.

@@ -33,7 +33,7 @@ func (m *Mover) absenceLoop() {
 			missed = nil
 		}
 		m.mu.Lock()
-		m.mu.missed = missed
+		m.mu.currentAbsences = missed
 		m.mu.Unlock()
 		if missed != nil {
 			running = m.life.Pause(absenceTick + m.store.Self.Jitter())
@@ -74,10 +74,10 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 // members then replace that owner immediately, because a deployment or scaling step is waiting.
 func (m *Mover) SetHeldBack(held bool) { m.heldBack.Store(held) }
 
-func (m *Mover) missed() fleet.Absences {
+func (m *Mover) currentAbsences() fleet.Absences {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.mu.missed
+	return m.mu.currentAbsences
 }
 
 // encodeFleetInstance returns this node's fleet.Instance as JSON, for its report. It returns "" if package fleet
@@ -92,7 +92,7 @@ func (m *Mover) encodeFleetInstance(v *cluster.View) string {
 		free = -1
 	}
 	b, _ := json.Marshal(fleet.Instance{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stopID.Load(), Ready: m.cluster.Ready(),
-		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.missed(),
+		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.currentAbsences(),
 		HeldBack: m.heldBack.Load(), Patient: m.mayAwaitFullStop()})
 	return string(b)
 }
@@ -109,7 +109,7 @@ func anyMemberStopping(v *cluster.View) bool {
 // rolesMayChange reports whether polling the members could lead to a role change. A healthy cluster needs no polls.
 func (m *Mover) rolesMayChange(v *cluster.View) bool {
 	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.Vacant(v.Epoch, n.Centre) }
-	membersChange := anyMemberStopping(v) || len(m.missed()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
+	membersChange := anyMemberStopping(v) || len(m.currentAbsences()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
 	return v.Policy != m.cfg.Policy || membersChange || fleet.Displaced(v.Epoch)
 }
 

@@ -54,7 +54,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	defer m.reading.Unlock()
 	p := v.Ring.Partition(q.Lo)
 	end := m.store.BeginScan(q.Lo, q.Hi)
-	if err := m.admitPull(v, q, p); err != nil {
+	if err := m.admitPageRequest(v, q, p); err != nil {
 		return nil, nil, err
 	}
 	began := run.Now()
@@ -158,7 +158,7 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 	return nil
 }
 
-func (m *Mover) admitPull(v *cluster.View, q *replica.Pull, p int) error {
+func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error {
 	switch _, hi := v.Tokens(p); {
 	case q.Hi > hi:
 		return errs.Invalid
