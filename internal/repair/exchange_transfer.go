@@ -256,7 +256,7 @@ func (x *exchange) dropPurged(keys [][]byte) error {
 
 // errHorizonReset aborts a recovery that compared only records above the horizons, because some of these horizons
 // had to be reset.
-var errHorizonReset = errors.New("a kept horizon was given up")
+var errHorizonReset = errors.New("a horizon from before the crash was reset")
 
 // checkRetainedHorizons resets the horizons that this node retained across a crash if the peer's horizons differ.
 // The data directory may then be a snapshot with values that the other owners have purged (rule: kept-horizon).

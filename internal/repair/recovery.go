@@ -204,8 +204,8 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	}
 	e := Event{Partitions: g.Partitions.Len(), Lost: complete == nil && len(g.Owners) > 1}
 	if e.Lost {
-		r.life.Logger.Error("kvstore: no owner was whole, after all had crashed or in a forced recovery; "+
-			"writes that none of those left had synced are lost", "partitions", e.Partitions)
+		r.life.Logger.Error("kvstore: no owner had complete data, after all had crashed or in a forced recovery; "+
+			"writes that no remaining owner had synced are lost", "partitions", e.Partitions)
 	}
 	r.Counts.Healed.Add(uint64(e.Partitions))
 	r.events.Healed(e)

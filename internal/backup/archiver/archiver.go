@@ -221,7 +221,7 @@ func (a *Archiver) recordStageResult(s workStage, err error) {
 	switch log := a.life.Logger; {
 	case (err == nil) == (before == nil):
 	case err == nil:
-		log.Info("kvstore: a trouble of the archive is over", "was", before)
+		log.Info("kvstore: a problem with the archive is resolved", "was", before)
 	case s == stageCleanup:
 		log.Warn("kvstore: the archive keeps more objects than it needs", "err", err)
 	default:

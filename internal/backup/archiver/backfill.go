@@ -184,7 +184,7 @@ func (m *maintenance) logHarmlessDefect() {
 	newest := m.catalog.Flaws[len(m.catalog.Flaws)-1]
 	if newest.Error() != m.lastLoggedDefect {
 		m.lastLoggedDefect = newest.Error()
-		m.archiver.life.Logger.Warn("kvstore: the archive does without a missing object; "+
+		m.archiver.life.Logger.Warn("kvstore: the archive is missing an object that it does not need; "+
 			"unless you have moved it away, see that nothing else deletes there", "err", newest)
 	}
 }

@@ -236,7 +236,7 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 		return nil
 	}
 	for _, defect := range l.view.Flaws() {
-		l.restorer.Life.Logger.Error("kvstore: the archive has a flaw; other objects had all that the restore needed", "err", defect)
+		l.restorer.Life.Logger.Error("kvstore: the archive has a defect; other objects had all that the restore needed", "err", defect)
 	}
 	return nil
 }
