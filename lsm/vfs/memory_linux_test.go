@@ -33,6 +33,9 @@ func TestContainerLimit(t *testing.T) {
 			"sys/fs/cgroup/cpu,cpuacct/x/memory.limit_in_bytes": "1\n"}, 512 * mib},
 		"version 1, from within, under the name outside": {map[string]string{
 			"proc/self/cgroup": "4:memory:/docker/0123\n", "sys/fs/cgroup/memory/memory.limit_in_bytes": "536870912\n"}, 512 * mib},
+		"version 1, limited by a hidden group above": {map[string]string{
+			"sys/fs/cgroup/memory/memory.limit_in_bytes": "9223372036854771712\n",
+			"sys/fs/cgroup/memory/memory.stat":           "rss 4096\nhierarchical_memory_limit 268435456\n"}, 256 * mib},
 		"nonsense": {map[string]string{
 			"proc/self/cgroup": "what\n::\n0::/../..\n", "sys/fs/cgroup/memory.max": "12 MB", "sys/fs/cgroup/memory.high": "-1",
 			"sys/fs/cgroup/memory/memory.limit_in_bytes": "0"}, 0},

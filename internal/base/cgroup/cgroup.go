@@ -23,6 +23,9 @@ type Limit struct {
 type version struct {
 	root   string
 	limits []string // files
+	// inherited is the line of memory.stat, if any, with the lowest limit of the group and all groups above
+	// it. A container cannot see those groups, such as that of an ECS task.
+	inherited []string
 	// held are the lines of memory.stat that count towards the limit, and that the system cannot free
 	// by writing or dropping cached files. They include the groups below.
 	held []string
@@ -30,9 +33,10 @@ type version struct {
 
 var (
 	version1 = version{
-		root:   "/sys/fs/cgroup/memory",
-		limits: []string{"memory.limit_in_bytes"},
-		held:   []string{"total_rss", "total_shmem"}, // Sockets have a limit of their own.
+		root:      "/sys/fs/cgroup/memory",
+		limits:    []string{"memory.limit_in_bytes"},
+		inherited: []string{"hierarchical_memory_limit"},
+		held:      []string{"total_rss", "total_shmem"}, // Sockets have a limit of their own.
 	}
 	version2 = version{
 		root:   "/sys/fs/cgroup",
@@ -62,10 +66,16 @@ func Limits(read Reader) []Limit {
 }
 
 // Held is what all processes of the group have in memory that only swapping could free.
-func (l Limit) Held(read Reader) (bytes int64) {
-	for line := range strings.Lines(read(path.Join(l.dir, "memory.stat"))) {
+func (l Limit) Held(read Reader) int64 { return sumStat(read, l.dir, l.kind.held) }
+
+// sumStat returns the sum of the named lines of a group's memory.stat.
+func sumStat(read Reader, dir string, names []string) (bytes int64) {
+	if len(names) == 0 {
+		return 0
+	}
+	for line := range strings.Lines(read(path.Join(dir, "memory.stat"))) {
 		name, number, _ := strings.Cut(line, " ")
-		if slices.Contains(l.kind.held, name) {
+		if slices.Contains(names, name) {
 			bytes += parse(number)
 		}
 	}
@@ -86,6 +96,9 @@ func (v *version) limitsOf(read Reader, group string) (all []Limit) {
 		if bytes := parse(read(path.Join(dir, name))); bytes > 0 {
 			all = append(all, Limit{Bytes: bytes, dir: dir, kind: v})
 		}
+	}
+	if bytes := sumStat(read, dir, v.inherited); bytes > 0 {
+		all = append(all, Limit{Bytes: bytes, dir: dir, kind: v})
 	}
 	return all
 }
