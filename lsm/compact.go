@@ -112,6 +112,7 @@ type job struct {
 	span  base.Span  // all tokens, or those of a piece: see inPieces
 	into  uint64     // the number of the run, one of runs, that a piece adds to; 0: a new one
 	whole bool       // nothing else is in the slice's tables
+	group bool       // span is the range of a group: see clutter.go
 	cold  bool       // it writes to the cold directory
 	frees bool       // it makes room, and may use what is held for that
 	claim int64      // what it has added to space.claimed
@@ -234,7 +235,8 @@ func (t *Tree) slack(room int64) uint64 { return uint64(min(2*t.o.MemtableBytes,
 
 // beginLocked: what Compact asked for comes first. The picker leaves alone the
 // slices that still wait for that. A trim, if there is one, begins when nothing else
-// runs: on a nearly full volume before the picker's choice, else after it.
+// runs: on a nearly full volume before the picker's choice, else after it. The compaction
+// of a group comes last.
 func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, c compaction.Conditions, room int64, trim *job) (*job, error) {
 	for i, s := range v.slices {
 		for k, r := range s {
@@ -249,8 +251,13 @@ func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, c compaction.C
 			j = trim
 		case trim != nil && t.space.tight.Load():
 			return nil, nil // the room is for the job that runs, and then for the trim
-		case err != nil || len(chosen.Runs) == 0:
+		case err != nil:
 			return nil, err
+		case len(chosen.Runs) == 0:
+			j = t.takeGroupJobLocked(v, room)
+			if j == nil {
+				return nil, nil
+			}
 		default:
 			j = &job{slice: chosen.Slice, level: chosen.Level, frees: makesRoom(shapes, chosen)}
 			for _, i := range chosen.Runs {
@@ -258,8 +265,12 @@ func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, c compaction.C
 			}
 		}
 	}
-	j.v, j.span, j.cold = v, base.AllTokens, c.Cold && j.level == compaction.Bottom
-	if j.merge == nil && j.table == nil && t.inPieces(j.bytes()) {
+	j.v = v
+	j.cold = c.Cold && j.level == compaction.Bottom
+	if !j.group {
+		j.span = base.AllTokens
+	}
+	if j.merge == nil && j.table == nil && !j.group && t.inPieces(j.bytes()) {
 		t.cutLocked(j)
 	}
 	j.whole = len(j.runs) == len(v.slices[j.slice])
@@ -378,11 +389,34 @@ func (t *Tree) finish(j *job, err error) {
 	}
 }
 
+// inputs returns the runs that the job changes. For a group these are only the runs with records in its
+// range. Otherwise a bottom would collect a dropped range for every group that was ever compacted.
+func (j *job) inputs() ([]*run, error) {
+	if !j.group {
+		return j.runs, nil
+	}
+	var inputs []*run
+	for _, r := range j.runs {
+		c := runCursor{v: j.v, files: r.between(j.span.Lo, j.span.Hi), lo: j.span.Lo, hi: j.span.Hi}
+		if c.Next() {
+			inputs = append(inputs, r)
+		}
+		if err := errors.Join(c.Err(), c.Close()); err != nil {
+			return nil, err
+		}
+	}
+	return inputs, nil
+}
+
 // compact replaces the runs of a job, or a piece of them, by their join.
 func (t *Tree) compact(j *job) error {
+	inputs, err := j.inputs()
+	if err != nil || len(inputs) == 0 {
+		return err
+	}
 	var cursors []cursor
 	var gone drop
-	for _, r := range j.runs {
+	for _, r := range inputs {
 		files := r.between(j.span.Lo, j.span.Hi)
 		cursors = append(cursors, &runCursor{v: j.v, files: files, lo: j.span.Lo, hi: j.span.Hi})
 		for _, f := range files {
@@ -390,16 +424,19 @@ func (t *Tree) compact(j *job) error {
 		}
 	}
 	t.stats.readBytes.Add(j.bytes())
-	i := CompactionInfo{Slice: j.slice, Runs: len(j.runs), Level: int(j.level), ReadBytes: j.bytes()}
+	i := CompactionInfo{Slice: j.slice, Runs: len(inputs), Level: int(j.level), ReadBytes: j.bytes()}
 	began := t.elapsed()
 	before := t.horizons(j.runs)
 	m := t.newMerger(cursors)
 	out := output{t: t, level: j.level, cold: j.cold, bytes: j.runBytes(), slice: j.slice, run: j.into}
+	if j.group {
+		out.bytes = j.bytes()
+	}
 	purged := nothingStale()
 	strayed := slices.ContainsFunc(j.runs, (*run).strayed)
 	p := t.newPacer(j.bytes())
 	p.patient, p.raw = j.merge == nil && !j.frees, j.rawBytes()
-	err := t.mergeInto(&out, m, j, false, &purged, p)
+	err = t.mergeInto(&out, m, j, false, &purged, p)
 	p.done()
 	err = errors.Join(err, m.Close())
 	if err != nil {
@@ -417,7 +454,7 @@ func (t *Tree) compact(j *job) error {
 		t.stats.compactedBytes.Add(f.Bytes)
 		i.WrittenBytes += f.Bytes
 	}
-	if err := t.swap(j.runs, result, &gone, purged); err != nil {
+	if err := t.swap(inputs, result, &gone, purged); err != nil {
 		return out.abandon(err)
 	}
 	if !defences.HoldFiles {
@@ -599,19 +636,7 @@ func (t *Tree) sliceSpan(slice int) base.Span {
 }
 
 // bytesIn estimates what the runs of a job hold of some tokens.
-func (j *job) bytesIn(span base.Span) uint64 {
-	bytes := 0.0
-	for _, r := range j.runs {
-		for _, f := range r.between(span.Lo, span.Hi) {
-			tokens := 0.0
-			for _, x := range f.left(j.v.dropped[f.ID]).Meeting(span) {
-				tokens += float64(min(x.Hi, span.Hi)-max(x.Lo, span.Lo)) + 1
-			}
-			bytes += float64(f.Bytes) * tokens / (float64(f.MaxToken-f.MinToken) + 1)
-		}
-	}
-	return uint64(bytes)
-}
+func (j *job) bytesIn(span base.Span) uint64 { return j.v.bytesIn(j.runs, span) }
 
 // A merge is a call of Compact. Its fields are guarded by Tree.mu until ready is
 // closed.

@@ -145,15 +145,6 @@ func (f *tableFile) left(dropped base.Spans) base.Spans {
 	return base.Spans{f.span()}.Without(dropped...)
 }
 
-// droppedShare is the part of a table's token range that was dropped.
-func (v *version) droppedShare(f *tableFile) float64 {
-	gone := 0.0
-	for _, x := range v.dropped[f.ID].Meeting(f.span()) {
-		gone += float64(min(x.Hi, f.MaxToken)-max(x.Lo, f.MinToken)) + 1
-	}
-	return gone / (float64(f.MaxToken-f.MinToken) + 1)
-}
-
 // droppedIn estimates the records of a table that were dropped.
 func (v *version) droppedIn(f *tableFile) uint64 {
 	return uint64(float64(f.Count) * v.droppedShare(f))
@@ -162,6 +153,16 @@ func (v *version) droppedIn(f *tableFile) uint64 {
 // hides reports whether the token's records in the table were dropped.
 func (v *version) hides(f *tableFile, token uint64) bool {
 	return v.dropped != nil && v.dropped[f.ID].Contains(token)
+}
+
+// firstVisible returns the first token from lo to hi that was not dropped from the table. It reports
+// false if all of them were.
+func (v *version) firstVisible(f *tableFile, lo, hi uint64) (uint64, bool) {
+	dropped := v.dropped[f.ID].Meeting(base.Span{Lo: lo, Hi: lo})
+	if len(dropped) == 0 {
+		return lo, true
+	}
+	return dropped[0].Hi + 1, dropped[0].Hi < hi
 }
 
 // hidesAny reports whether any of the table's tokens from lo to hi were dropped.
@@ -173,8 +174,7 @@ func (v *version) hidesAny(f *tableFile, lo, hi uint64) bool {
 // takes the table's place in its run. So space comes back even where a merge of the
 // slice would not fit.
 
-// trimShare is the part of a table's tokens that must be dropped for an idle tree to trim
-// it. It is low since a node of a large cluster has records in few of the tokens.
+// trimShare is the share of a table's bytes that must be dropped for an idle tree to trim it.
 const trimShare = 0.01
 
 // pickTrim gives the trim that frees most and fits, or nil if none is due. What a trim leaves of a table is

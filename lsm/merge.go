@@ -92,10 +92,15 @@ func (c *runCursor) Next() bool {
 		if len(c.files) == 0 {
 			return false
 		}
+		lo, ok := c.v.firstVisible(c.files[0], c.lo, c.hi)
+		if !ok {
+			c.files = c.files[1:]
+			continue
+		}
 		if c.in, c.err = c.files[0].open(); c.err != nil {
 			return false
 		}
-		c.it = c.in.Iter(c.lo, c.hi)
+		c.it = c.in.Iter(lo, c.hi)
 	}
 }
 

@@ -247,7 +247,7 @@ func (t *Tree) EstimatedKeys() int64 {
 				if alive != nil {
 					keys += n * *alive
 				} else {
-					keys += n - 2*float64(f.Tombstones)
+					keys += n * (1 - 2*float64(f.Tombstones)/float64(max(f.Count, 1)))
 				}
 			}
 		}

@@ -419,21 +419,24 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 			}
 		}
 	}
-	m, narrow, dead := t.newMerger(cursors), isNarrow(lo, hi), int64(0)
-	defer func() { t.noteClutter(lo, dead) }()
+	m := t.newMerger(cursors)
+	withinGroup := isWithinGroup(lo, hi)
+	var tally scanTally
+	defer t.noteClutter(&tally)
 	for m.Next() {
 		if t.closing.Load() {
 			yield(Record{}, ErrClosed)
 			return
 		}
 		r := m.Record()
-		if narrow && t.dead(r) {
-			dead += int64(recordWeight + len(r.Key) + len(r.Value))
+		if withinGroup {
+			tally.add(r, t.dead(r))
 		}
 		if !yield(*r, nil) {
 			return
 		}
 	}
+	tally.reached = hi
 	switch err := m.Err(); {
 	case err != nil:
 		yield(Record{}, err)

@@ -6,25 +6,22 @@ import (
 	"slices"
 	"time"
 
+	work "example.com/kvstore/internal/base/run"
+	"example.com/kvstore/lsm/internal/base"
 	"example.com/kvstore/lsm/internal/compaction"
 	"example.com/kvstore/vclock"
 )
 
 // Table properties do not show how much of a table is garbage: which values were
 // deleted or overwritten in newer runs, their sizes, or how many have expired. The
-// tree therefore estimates it by sampling. Tokens are hashes, so a trial merge of any
-// token range predicts the result for the whole slice. If enough would be reclaimed,
+// tree therefore estimates it by sampling. A trial merge of a few token ranges (see
+// sample.go) predicts the result for the whole slice. If enough would be reclaimed,
 // the slice is merged; at rest the memtable is flushed first.
 
 const (
 	// surveyEvery is the interval between surveys. The odd nanoseconds avoid ties with
 	// other timers, whose order a simulation could not reproduce.
 	surveyEvery = 10*time.Second + 37*time.Nanosecond
-	// A sample has so many bytes of tables, or so many records if that is more, within
-	// limits.
-	sampleBytes, sampleRecords, maxSampleBytes = 1 << 20, 32, 4 << 20
-	// busySampleBytes replaces sampleBytes under load, where a rough estimate decides as well.
-	busySampleBytes = sampleBytes / 4
 	// samples is how many are taken of a slice that stays as it is: one may have missed the
 	// few large values. Under load one is taken, and none for writes that are only in memtables: the
 	// tables soon change, and much garbage is tolerated.
@@ -34,8 +31,6 @@ const (
 	// expirySteps is in how many steps, at most, the horizon is asked to follow the expiry of
 	// a whole tree.
 	expirySteps = 32
-	// recordWeight is what a record takes beyond its key and value, about.
-	recordWeight = 24
 )
 
 // A waste is the part of the bytes of a slice that a merge of its runs would not write again.
@@ -59,7 +54,8 @@ type surveys struct {
 	stripFrom int64
 	// expiries are the steps that all surveys of this state have found.
 	expiries []int64
-	clutter  []clutter // by slice
+	// breather paces the sample that is being read, across all of its token ranges.
+	breather *work.Breather
 }
 
 // A pending is a number of bytes that may be dropped from a time on, in milliseconds.
@@ -155,6 +151,7 @@ func (t *Tree) surveyLoop() {
 			_ = t.shrinkReserve() // A reserve that stays too large does its job all the same.
 		}
 		t.removeLeftovers()
+		t.removeClutter()
 		timer.Reset(surveyEvery)
 	}
 }
@@ -167,8 +164,9 @@ func (t *Tree) surveyOnce() (again bool) {
 		return false
 	}
 	w, batches := &t.surveys, t.stats.batches.Load()
-	moves, cluttered, calm := t.horizonMoves.Load(), t.weighClutter(v), t.calm()
-	if cluttered || calm && batches != w.batches || moves != w.moves && t.o.Now().UnixMilli() > w.until || t.expiredBefore() > w.stripFrom ||
+	moves := t.horizonMoves.Load()
+	calm := t.calm()
+	if (calm && batches != w.batches) || (moves != w.moves && t.o.Now().UnixMilli() > w.until) || t.expiredBefore() > w.stripFrom ||
 		!slices.EqualFunc(v.slices, w.slices, func(a, b []*run) bool { return slices.Equal(a, b) }) {
 		w.slices, w.batches, w.moves, w.alike = v.slices, batches, moves, 0
 	}
@@ -178,7 +176,6 @@ func (t *Tree) surveyOnce() (again bool) {
 	}
 	w.n, w.alike = w.n+1, w.alike+1
 	found, err := t.survey(v, calm)
-	t.markCluttered(v, found.slices)
 	t.release(v, 0)
 	if err != nil {
 		return false // the next reader or compaction meets it too, and says so
@@ -194,7 +191,7 @@ func (t *Tree) surveyOnce() (again bool) {
 	}
 	w.expiries = append(w.expiries, steps(found.pending, max(leastWaste, found.read/expirySteps))...)
 	switch {
-	case found.strayed || cluttered: // the log may still hold what a merge would drop
+	case found.strayed: // the log may still hold what a merge would drop
 		again = t.flushStrays() == nil
 	case found.above >= leastWaste && found.vain >= t.worth()*found.read:
 		again = t.flushAll(&rotation{patient: true}) == nil
@@ -234,12 +231,16 @@ type findings struct {
 func (t *Tree) survey(v *version, calm bool) (f findings, err error) {
 	f.slices = make([]waste, len(v.slices))
 	balance, added := v.balance(), 0.0
+	var mems []memSample
+	if calm {
+		mems = v.sampleMemtables()
+	}
 	for s, runs := range v.slices {
 		least, worth := float64(leastWaste), t.worth()
 		if !calm {
 			least, worth = t.tolerated(runs, len(v.slices))
 		}
-		all, tables, err := t.sample(v, s, calm)
+		all, tables, err := t.sample(v, s, mems, calm)
 		if err != nil {
 			return f, err
 		}
@@ -288,80 +289,78 @@ type measure struct {
 
 func (m *measure) vain() float64 { return m.read - m.written }
 
-// sample measures a part of a slice: with the memtables, and the tables alone. A tree that is
-// not calm will soon flush by itself or come to rest, and its memtables are left out.
-func (t *Tree) sample(v *version, s int, calm bool) (all, tables measure, err error) {
-	var bytes, records uint64
-	for _, r := range v.slices[s] {
-		bytes += r.bytes
-		for _, f := range r.files {
-			records += f.Count
-		}
-	}
-	least := uint64(busySampleBytes)
-	if calm {
-		least = sampleBytes
-	}
-	most := min(max(least, sampleRecords*bytes/max(records, 1)), maxSampleBytes)
-	lo, hi, scale := t.sampleRange(s, float64(most)/float64(max(bytes, 1)))
-	all, tables, err = t.sampleTokens(v, s, lo, hi, scale, calm)
-	missedSystem := s == len(v.slices)-1 && hi < FirstSystemToken
-	if err == nil && missedSystem && t.space.tight.Load() {
-		err = t.addSystem(v, &all, &tables)
-	}
-	return all, tables, err
+// add adds the measure of another token range to m.
+func (m *measure) add(other *measure) {
+	m.read += other.read
+	m.written += other.written
+	m.pending = append(m.pending, other.pending...)
+	m.whole = append(m.whole, other.whole...)
+	m.records += other.records
+	m.alive += other.alive
+	m.stored += other.stored
+	m.added += other.added
 }
 
-// sampleTokens is sample for the tokens from lo to hi, of which the slice has scale times as many.
-func (t *Tree) sampleTokens(v *version, s int, lo, hi uint64, scale float64, calm bool) (all, tables measure, err error) {
-	var bytes uint64
-	for _, r := range v.slices[s] {
-		bytes += r.bytes
-	}
-	tables = measure{read: float64(bytes), written: float64(bytes)}
-	if !v.tidy(v.slices[s]) {
-		tables, err = t.measure(v, v.runCursors(s, lo, hi), scale, func(r *Record) bool { return t.purgeable(r, v.slices[s], calm) })
+// sample measures a part of a slice: with the memtables, and the tables alone. A tree that is
+// not calm will soon flush by itself or come to rest, and its memtables are left out.
+func (t *Tree) sample(v *version, s int, mems []memSample, calm bool) (all, tables measure, err error) {
+	runs := v.slices[s]
+	d := distribution{span: t.sliceSpan(s), runs: runs, mems: mems}
+	t.surveys.breather = t.surveyBreather(v)
+	if s == len(v.slices)-1 && t.space.tight.Load() {
+		// Delivered hints may be most of the garbage. Many system records can share one token, which a
+		// sample cannot divide, so they are all read while space is short.
+		all, tables, err = t.sampleSpan(v, s, base.Span{Lo: FirstSystemToken, Hi: math.MaxUint64}, 1, calm)
 		if err != nil {
 			return all, tables, err
 		}
-		if tables.records > 0 {
-			alive := float64(tables.alive) / float64(tables.records)
-			for _, r := range v.slices[s] {
-				r.alive.Store(&alive)
-			}
+		d.span.Hi = FirstSystemToken - 1
+	}
+	spans, scale := d.chooseSample(t.surveys.n, calm)
+	for _, span := range spans {
+		spanAll, spanTables, err := t.sampleSpan(v, s, span, scale, calm)
+		if err != nil {
+			return all, tables, err
 		}
-		if only := v.slices[s][0]; len(v.slices[s]) == 1 && tables.pending == nil && tables.vain() == 0 {
-			only.cleanSamples++
+		all.add(&spanAll)
+		tables.add(&spanTables)
+	}
+	if tables.records > 0 {
+		alive := float64(tables.alive) / float64(tables.records)
+		for _, r := range runs {
+			r.alive.Store(&alive)
 		}
 	}
-	if !calm {
-		return tables, tables, nil
+	if len(runs) == 1 && !v.tidy(runs) && tables.pending == nil && tables.vain() == 0 {
+		runs[0].cleanSamples++
 	}
-	views := v.memCursors(lo, hi)
+	return all, tables, nil
+}
+
+// sampleSpan measures one token range of a sample, which represents scale times as much data.
+func (t *Tree) sampleSpan(v *version, s int, span base.Span, scale float64, calm bool) (all, tables measure, err error) {
+	runs := v.slices[s]
+	if v.tidy(runs) {
+		bytes := scale * float64(v.bytesIn(runs, span))
+		tables = measure{read: bytes, written: bytes}
+	} else {
+		purgeable := func(r *Record) bool { return t.purgeable(r, runs, calm) }
+		tables, err = t.measure(v, v.runCursors(s, span.Lo, span.Hi), scale, purgeable)
+	}
+	if err != nil || !calm {
+		return tables, tables, err
+	}
+	views := v.memCursors(span.Lo, span.Hi)
 	if len(views) == 0 {
 		return tables, tables, nil
 	}
-	all, err = t.measure(v, append(views, v.runCursors(s, lo, hi)...), scale, t.dead)
+	all, err = t.measure(v, append(views, v.runCursors(s, span.Lo, span.Hi)...), scale, t.dead)
 	below := float64(all.stored) // of a tidy run each is a key
 	if tables.records > 0 {
 		below = float64(tables.alive)
 	}
 	all.added = scale * (float64(all.alive) - below)
 	return all, tables, err
-}
-
-// addSystem adds the records of system tokens to the measures of the last slice. These tokens are no hashes, so a
-// sample misses them, although delivered hints may be most of the garbage.
-func (t *Tree) addSystem(v *version, all, tables *measure) error {
-	s, lo, hi := len(v.slices)-1, uint64(FirstSystemToken), uint64(math.MaxUint64)
-	stored, err := t.measure(v, v.runCursors(s, lo, hi), 1, func(r *Record) bool { return t.purgeable(r, v.slices[s], true) })
-	if err != nil {
-		return err
-	}
-	joined, err := t.measure(v, append(v.memCursors(lo, hi), v.runCursors(s, lo, hi)...), 1, t.dead)
-	tables.read, tables.written = tables.read+stored.read, tables.written+stored.written
-	all.read, all.written = all.read+joined.read, all.written+joined.written
-	return err
 }
 
 // runCursors gives a cursor over some tokens for each run of a slice.
@@ -393,21 +392,6 @@ func (v *version) tidy(runs []*run) bool {
 	})
 }
 
-// sampleRange gives a part of a slice's tokens, another one each time, and how many times the
-// slice is as large.
-func (t *Tree) sampleRange(s int, part float64) (lo, hi uint64, scale float64) {
-	width := math.Exp2(float64(t.sliceShift))
-	whole := t.sliceSpan(s)
-	lo, end := whole.Lo, whole.Hi
-	if part >= 1 {
-		return lo, end, 1
-	}
-	const golden = 0.6180339887498949
-	_, place := math.Modf(float64(t.surveys.n) * golden)
-	lo += uint64(place * (1 - part) * width)
-	return lo, min(lo+uint64(part*width), end), 1 / part
-}
-
 // measure merges the records of some cursors over v, and counts what is left of them.
 func (t *Tree) measure(v *version, cursors []cursor, scale float64, purgeable func(*Record) bool) (m measure, err error) {
 	read := 0
@@ -416,11 +400,11 @@ func (t *Tree) measure(v *version, cursors []cursor, scale float64, purgeable fu
 		cursors[i] = &countedCursor{c, ofTables, &read, &m}
 	}
 	merged, written, now := t.newMerger(cursors), 0, t.o.Now().UnixMilli()
-	breather, expiredBefore := t.surveyBreather(v), t.expiredBefore()
+	expiredBefore := t.expiredBefore()
 	for n := 1; merged.Next() && !t.stopped.Load(); n++ {
 		r := merged.Record()
 		if n%yieldRecords == 0 || len(r.Value) > stepBytes/yieldRecords {
-			breather.Breathe()
+			t.surveys.breather.Breathe()
 		}
 		if purgeable(r) {
 			continue
@@ -429,7 +413,7 @@ func (t *Tree) measure(v *version, cursors []cursor, scale float64, purgeable fu
 		if n := t.strippable(r); n > 0 {
 			m.whole = append(m.whole, pending{r.Deadline, scale * float64(n)})
 		}
-		bytes := recordWeight + len(r.Key) + len(r.Value)
+		bytes := weightOf(r)
 		written += bytes
 		from, ends := endOf(r)
 		if ends {
@@ -464,85 +448,6 @@ func (c *countedCursor) Next() bool {
 	if c.ofTables && r.Token < FirstSystemToken {
 		c.sum.stored++
 	}
-	*c.bytes += recordWeight + len(r.Key) + len(r.Value)
+	*c.bytes += weightOf(r)
 	return true
-}
-
-// The deleted keys of a group lie side by side, so each listing of it passes over all of them. A survey
-// does not see that: they may be few bytes of their slice, and its samples miss so narrow a range.
-// The scans themselves therefore count this clutter. When it has cost about as much as to remove it,
-// the memtables are flushed, and if it goes on the slice is merged.
-
-const (
-	// leastClutter is how many bytes of dead records a scan must pass over for them to count.
-	leastClutter = 16 << 10
-	// clutterWeight is how many bytes are rewritten in the background to spare scans one.
-	clutterWeight = 8
-)
-
-// clutter is that of one slice. surveyLoop owns it.
-type clutter struct {
-	bytes   int64 // that scans have passed over since the last remedy
-	flushed bool  // that remedy was a flush
-	largest *run  // of the slice when it was to be merged; that holds until the run is gone
-}
-
-// isNarrow reports whether a range is that of a group, or a part of one.
-func isNarrow(lo, hi uint64) bool { return lo < hi && lo>>32 == hi>>32 && lo < FirstSystemToken }
-
-// noteClutter takes in the bytes of dead records that a scan has passed over near a token.
-func (t *Tree) noteClutter(token uint64, bytes int64) {
-	if bytes < leastClutter {
-		return
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.mu.clutter == nil {
-		t.mu.clutter = map[int]int64{}
-	}
-	t.mu.clutter[t.slice(token)] += bytes
-}
-
-// weighClutter decides which slices are to be merged for their clutter, and reports whether the memtables
-// are to be flushed for it.
-func (t *Tree) weighClutter(v *version) (flush bool) {
-	t.mu.Lock()
-	passed := t.mu.clutter
-	t.mu.clutter = nil
-	t.mu.Unlock()
-	if t.surveys.clutter == nil {
-		t.surveys.clutter = make([]clutter, len(v.slices))
-	}
-	for s, bytes := range passed {
-		c, cost := &t.surveys.clutter[s], int64(0)
-		c.bytes += bytes
-		for _, m := range v.mems {
-			cost += m.raw.Load()
-		}
-		merge := c.flushed && len(v.slices[s]) > 0
-		if merge {
-			for _, r := range v.slices[s] {
-				cost += int64(r.bytes)
-			}
-		}
-		if clutterWeight*c.bytes < cost {
-			continue
-		}
-		*c, flush = clutter{flushed: !merge}, true
-		if merge {
-			c.largest = largestOf(v.slices[s])
-		}
-	}
-	return flush
-}
-
-// markCluttered adds the slices that are to be merged for their clutter to those that a survey has found.
-func (t *Tree) markCluttered(v *version, found []waste) {
-	for s := range t.surveys.clutter {
-		if c := &t.surveys.clutter[s]; !slices.Contains(v.slices[s], c.largest) {
-			c.largest = nil
-		} else if found[s].largest == nil {
-			found[s].largest = c.largest
-		}
-	}
 }

@@ -99,14 +99,15 @@ type Tree struct {
 
 	mu struct {
 		sync.Mutex
-		rotations []*rotation   // asked for by Flush
-		refused   chan struct{} // closed, and replaced, when a flush finds no space
-		merges    []*merge      // asked for by Compact
-		busy      map[*run]bool // inputs of the compactions that run
-		bottoms   int           // how many of those make a bottom
-		waste     []waste       // by slice, as the last survey found it
-		expiries  []int64       // steps of expiry that surveys have found; see Expired
-		clutter   map[int]int64 // by slice: what scans have passed over since the last survey
+		rotations []*rotation        // asked for by Flush
+		refused   chan struct{}      // closed, and replaced, when a flush finds no space
+		merges    []*merge           // asked for by Compact
+		busy      map[*run]bool      // inputs of the compactions that run
+		bottoms   int                // how many of those make a bottom
+		waste     []waste            // by slice, as the last survey found it
+		expiries  []int64            // steps of expiry that surveys have found; see Expired
+		clutter   map[uint64]clutter // by the first token of each group
+		dueGroups []clutter          // groups that wait for their compaction
 		dead      []*tableFile
 		suspects  []*tableFile // damaged, to be set aside
 		sick      []sickTable  // that could not be read

@@ -1,0 +1,96 @@
+package lsm
+
+import (
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/internal/table"
+)
+
+// The width of a token range says little about its size: all keys of a group lie within 2³² tokens,
+// and so do the system keys. The estimates in this file use the indexes of the tables instead.
+
+// EstimatedBytes estimates the uncompressed size of the records with tokens from lo to hi, inclusive.
+// Overwritten and deleted records count until they are compacted. It does no I/O, so it assumes
+// evenly spread tokens within a table that has not been read since Open.
+func (t *Tree) EstimatedBytes(lo, hi uint64) int64 {
+	if lo > hi {
+		return 0
+	}
+	v := t.acquire(0)
+	if v == nil {
+		return 0
+	}
+	defer t.release(v, 0)
+	bytes := 0.0
+	for _, c := range v.memCursors(lo, hi) {
+		for c.Next() {
+			bytes += float64(weightOf(c.Record()))
+		}
+		c.Close()
+	}
+	for _, runs := range v.slices[t.slice(lo) : t.slice(hi)+1] {
+		for _, r := range runs {
+			for _, f := range r.between(lo, hi) {
+				bytes += float64(f.RawBytes+recordWeight*f.Count) * v.visibleShare(f, base.Span{Lo: lo, Hi: hi})
+			}
+		}
+	}
+	return int64(bytes)
+}
+
+// recordWeight is the approximate size of a record without its key and value.
+const recordWeight = 24
+
+// weightOf returns the approximate uncompressed size of a record.
+func weightOf(r *Record) int { return recordWeight + len(r.Key) + len(r.Value) }
+
+// bytesIn estimates the bytes on disk that runs hold in span, without dropped ranges.
+func (v *version) bytesIn(runs []*run, span base.Span) uint64 {
+	bytes := 0.0
+	for _, r := range runs {
+		for _, f := range r.between(span.Lo, span.Hi) {
+			bytes += float64(f.Bytes) * v.visibleShare(f, span)
+		}
+	}
+	return uint64(bytes)
+}
+
+// visibleShare estimates the share of a table's bytes that lies in span and has not been dropped.
+func (v *version) visibleShare(f *tableFile, span base.Span) (share float64) {
+	for _, x := range (base.Spans{span}).Without(v.dropped[f.ID].Meeting(span)...) {
+		share += f.shareIn(x)
+	}
+	return share
+}
+
+// droppedShare estimates the share of a table's bytes that has been dropped.
+func (v *version) droppedShare(f *tableFile) (share float64) {
+	for _, x := range v.dropped[f.ID].Meeting(f.span()) {
+		share += f.shareIn(x)
+	}
+	return share
+}
+
+// shareIn estimates the share of the table's bytes that lies in span.
+func (f *tableFile) shareIn(span base.Span) float64 {
+	if span.Lo <= f.MinToken {
+		return f.shareUpTo(span.Hi)
+	}
+	// The difference can be negative if the index is loaded or evicted between the two calls.
+	return max(f.shareUpTo(span.Hi)-f.shareUpTo(span.Lo-1), 0)
+}
+
+// shareUpTo estimates the share of the table's bytes whose tokens are at most token. It uses whatever
+// metadata is in memory and never blocks.
+func (f *tableFile) shareUpTo(token uint64) float64 {
+	outline := f.outline.Load()
+	if outline == nil {
+		return f.span().ShareUpTo(token)
+	}
+	in := f.t.metadata.grace.enter(0)
+	defer leave(in)
+	var index *table.Index
+	if p := f.index.Load(); p != nil {
+		index = p.index
+	}
+	return outline.ShareUpTo(index, token)
+}

@@ -1,0 +1,36 @@
+package table
+
+import (
+	"sort"
+
+	"example.com/kvstore/lsm/internal/base"
+)
+
+// ShareUpTo estimates the share of the table's data, from 0 to 1, whose tokens are at most token.
+// It does no I/O. The result is accurate to one block if index is the table's index, and to one
+// page of the index if index is nil.
+func (o *Outline) ShareUpTo(index *Index, token uint64) float64 {
+	if token >= o.meta.MaxToken {
+		return 1
+	}
+	x := index
+	if x == nil {
+		x = &o.pages.Index
+	}
+	n := len(x.first)
+	i := sort.Search(n, func(i int) bool { return x.first[i] > token }) - 1
+	if i < 0 {
+		return 0
+	}
+	last := o.meta.MaxToken
+	if i+1 < n {
+		last = x.first[i+1] - 1
+	}
+	// A large block holds one record, so all of its bytes belong to its first token. Elsewhere the
+	// records are assumed to be spread evenly.
+	bytes := float64(x.offset[i+1] - x.offset[i])
+	if index == nil || bytes <= largestBlockBytes {
+		bytes *= base.Span{Lo: x.first[i], Hi: last}.ShareUpTo(token)
+	}
+	return (float64(x.offset[i]-x.offset[0]) + bytes) / float64(x.offset[n]-x.offset[0])
+}

@@ -1,0 +1,151 @@
+package lsm
+
+import (
+	"math"
+	"sort"
+
+	"example.com/kvstore/lsm/internal/base"
+)
+
+// This file chooses the token ranges that a survey reads. A slice is divided into strata that hold
+// equal amounts of data, and each stratum into equal cells. A sample is one cell of each stratum:
+//
+//	| . . x . | x . . . | . . . x | . x . . |
+//
+// The cells cover the slice without overlap, so every record is equally likely to be read. The strata
+// ensure that a large group appears in each sample, in proportion to its size.
+
+const (
+	// A sample reads about sampleBytes of tables, or sampleRecords records if that is more, up to
+	// maxSampleBytes.
+	sampleBytes    = 1 << 20
+	sampleRecords  = 32
+	maxSampleBytes = 4 << 20
+	// busySampleBytes replaces sampleBytes under load, where a rough estimate is good enough.
+	busySampleBytes = sampleBytes / 4
+	// Each stratum costs a read of at least minReadBytes in every run, so a slice with many runs or
+	// large records gets fewer strata.
+	minStrata    = 4
+	maxStrata    = 16
+	minReadBytes = 8 << 10
+	// memSampleTokens is the number of tokens that represent a memtable in a distribution.
+	memSampleTokens = 2048
+)
+
+// A memSample describes where the records of a memtable lie.
+type memSample struct {
+	tokens  []uint64 // ascending
+	bytes   float64  // represented by each token
+	records float64  // represented by each token
+}
+
+// sampleMemtables returns a sample of each memtable that has records.
+func (v *version) sampleMemtables() (all []memSample) {
+	for _, m := range v.mems {
+		tokens := m.SampleTokens(memSampleTokens)
+		if n := float64(len(tokens)); n > 0 {
+			all = append(all, memSample{tokens: tokens, bytes: float64(m.size()) / n, records: float64(m.Count()) / n})
+		}
+	}
+	return all
+}
+
+// countUpTo returns how many of the sample's tokens are at most token. It interpolates between them,
+// since the records that were not sampled lie there.
+func (m *memSample) countUpTo(token uint64) float64 {
+	n := sort.Search(len(m.tokens), func(i int) bool { return m.tokens[i] > token })
+	if n == 0 || n == len(m.tokens) {
+		return float64(n)
+	}
+	return float64(n) + float64(token-m.tokens[n-1])/float64(m.tokens[n]-m.tokens[n-1])
+}
+
+// A distribution describes how the data of a slice is spread over its tokens.
+type distribution struct {
+	span base.Span
+	runs []*run
+	mems []memSample
+}
+
+// upTo estimates the bytes and the records of the slice whose tokens are at most token.
+func (d *distribution) upTo(token uint64) (bytes, records float64) {
+	for _, r := range d.runs {
+		for _, f := range r.between(d.span.Lo, token) {
+			share := 1.0
+			if token < f.MaxToken {
+				share = f.shareUpTo(token)
+			}
+			bytes += share * float64(f.Bytes)
+			records += share * float64(f.Count)
+		}
+	}
+	for _, m := range d.mems {
+		n := m.countUpTo(token) - m.countUpTo(d.span.Lo)
+		bytes += n * m.bytes
+		records += n * m.records
+	}
+	return bytes, records
+}
+
+// quantile returns the token below which the share q of the data lies, give or take tolerance. Bytes
+// and records count equally, because a survey estimates both the garbage and the number of keys.
+func (d *distribution) quantile(q, tolerance float64) uint64 {
+	allBytes, allRecords := d.upTo(d.span.Hi)
+	rest := d.span
+	qLo := 0.0
+	qHi := 1.0
+	for rest.Lo < rest.Hi && qHi-qLo > tolerance {
+		mid := rest.Lo + (rest.Hi-rest.Lo)/2
+		bytes, records := d.upTo(mid)
+		if qMid := (bytes/allBytes + records/allRecords) / 2; qMid < q {
+			rest.Lo = mid + 1
+			qLo = qMid
+		} else {
+			rest.Hi = mid
+			qHi = qMid
+		}
+	}
+	return rest.Lo
+}
+
+// cell returns the tokens of the i-th of n equal parts of the data. It reports false if that part lies
+// within one large record, which belongs to a single cell.
+func (d *distribution) cell(i, n uint64) (base.Span, bool) {
+	width := 1 / float64(n)
+	tolerance := width / 64
+	span := base.Span{Lo: d.quantile(float64(i)*width, tolerance), Hi: d.span.Hi}
+	if i == n-1 {
+		return span, true
+	}
+	next := d.quantile(float64(i+1)*width, tolerance)
+	span.Hi = next - 1
+	return span, next > span.Lo
+}
+
+// chooseSample returns the token ranges of the n-th sample, and how many times larger the slice is.
+func (d *distribution) chooseSample(n int, calm bool) (spans []base.Span, scale float64) {
+	// Only the tables decide the size of a sample, since memtables cost no I/O.
+	tables := distribution{span: d.span, runs: d.runs}
+	tableBytes, records := tables.upTo(d.span.Hi)
+	bytes := uint64(tableBytes)
+	size := uint64(busySampleBytes)
+	if calm {
+		size = sampleBytes
+	}
+	meanRecord := uint64(tableBytes / max(records, 1))
+	size = min(max(size, sampleRecords*meanRecord), maxSampleBytes)
+	if bytes <= size {
+		return []base.Span{d.span}, 1
+	}
+	stratumCost := uint64(len(d.runs)) * max(meanRecord, minReadBytes)
+	strata := min(max(size/stratumCost, minStrata), maxStrata)
+	cells := (bytes + size - 1) / size // in each stratum
+	for i := range strata {
+		// Irrational steps spread successive samples evenly, and keep the strata out of step.
+		_, place := math.Modf(float64(n)*math.Phi + float64(i)*math.Sqrt2)
+		if span, ok := d.cell(i*cells+uint64(place*float64(cells)), strata*cells); ok {
+			spans = append(spans, span)
+		}
+	}
+	return spans, float64(cells)
+}
