@@ -18,7 +18,7 @@ const (
 // A Depth bounds the reads that are at a disk at once, from the moment that they queue there. No deadline takes a read
 // out of the kernel's queue, and the syncs of the log wait in it too.
 //
-// A read that has queued halves the depth, and a time without one doubles it. A disk that is slow, but serves many
+// Sustained queueing halves the depth, and a time without it doubles the depth. A disk that is slow, but serves many
 // reads side by side, keeps its depth: there a read takes no longer among many than alone.
 //
 // The zero Depth bounds nothing. It is not safe for concurrent use.
@@ -28,6 +28,7 @@ type Depth struct {
 	// alone is the longest that a read has lately taken which began with fewer than LeastDepth others.
 	alone   time.Duration
 	aloneAt time.Time
+	check   queueCheck
 }
 
 // Limit is how many reads may be at the disk now, or 0 for any number.
@@ -47,17 +48,77 @@ func (d *Depth) Read(now time.Time, took time.Duration, beside int, waiting bool
 		d.alone, d.aloneAt = took, now
 	}
 	limit := d.Limit(now)
-	switch {
-	case IsSlow(took) && took > 2*d.alone:
-		half := max(beside/2, LeastDepth)
-		if limit == 0 || half < limit {
-			limit = half
+	queued := IsSlow(took) && took > 2*d.alone
+	if queued && !d.IsChecking() {
+		d.check = queueCheck{from: now, minBeside: beside}
+		if limit == 0 {
+			// After a single stall of the disk, all reads that it held up end together. They do not count.
+			d.check.from = now.Add(slowRead)
 		}
-		d.reads, d.set = limit, now
-	case waiting && limit > 0 && now.Sub(d.set) > max(slowRead, 2*d.alone):
-		d.reads, d.set = 2*limit, now
+	}
+	sustained := false
+	if d.IsChecking() {
+		d.check.add(now, took, beside, queued)
+		sustained = d.check.isMostlyQueued()
+	}
+	switch {
+	case sustained && d.check.isComplete(now):
+		d.reads = max(d.check.minBeside/2, LeastDepth)
+		if limit > 0 {
+			d.reads = min(d.reads, limit)
+		}
+		d.set = now
+	case !sustained && waiting && limit > 0 && now.Sub(d.set) > max(slowRead, 2*d.alone):
+		d.reads = 2 * limit
+		d.set = now
+	}
+	if d.check.isComplete(now) || (!queued && now.Sub(d.check.from) > checkTimeout) {
+		d.check = queueCheck{}
 	}
 }
 
-// IsSlow reports whether a read that took so long can begin a limit. While there is none, a Depth needs no other reads.
+// IsChecking reports whether d is finding out if a slow read was a sign of queueing.
+func (d *Depth) IsChecking() bool { return !d.check.from.IsZero() }
+
+// IsSlow reports whether a read that took so long may have queued. A Depth needs to know of quicker reads only
+// while it has a limit or is checking.
 func IsSlow(took time.Duration) bool { return took > slowRead }
+
+const (
+	// A queueCheck is complete once it has lasted for slowRead and has seen minQueuedReads.
+	minQueuedReads = 4
+	// checkTimeout is the time after which a quick read ends a queueCheck that is still incomplete.
+	checkTimeout = time.Second
+	// queuedShare is the share of all read time that queued reads must take for a limit to be lowered.
+	queuedShare = 0.9
+)
+
+// A queueCheck observes the reads that follow a slow one, to tell a queue from an outlier. It compares their
+// time rather than their number, because hits in the page cache stay quick even on a throttled volume.
+type queueCheck struct {
+	from        time.Time // reads that end earlier do not count
+	totalTime   time.Duration
+	queuedTime  time.Duration
+	queuedReads int
+	minBeside   int // the fewest concurrent reads with which one has queued
+}
+
+func (c *queueCheck) add(now time.Time, took time.Duration, beside int, queued bool) {
+	if now.Before(c.from) {
+		return
+	}
+	c.totalTime += took
+	if queued {
+		c.queuedTime += took
+		c.queuedReads++
+		c.minBeside = min(c.minBeside, beside)
+	}
+}
+
+func (c *queueCheck) isMostlyQueued() bool {
+	return float64(c.queuedTime) > queuedShare*float64(c.totalTime)
+}
+
+func (c *queueCheck) isComplete(now time.Time) bool {
+	return c.queuedReads >= minQueuedReads && now.Sub(c.from) >= slowRead
+}

@@ -45,7 +45,10 @@ func TestDepthUsesADiskThatIsSlowButParallel(t *testing.T) {
 func TestDepthEndsWithItsCause(t *testing.T) {
 	var d Depth
 	now := time.Unix(1e9, 0)
-	d.Read(now, time.Second, 100, false)
+	for range 1 + minQueuedReads {
+		now = now.Add(slowRead)
+		d.Read(now, time.Second, 100, false)
+	}
 	require.Equal(t, 50, d.Limit(now))
 	require.Zero(t, d.Limit(now.Add(depthFor+1)))
 }

@@ -15,6 +15,8 @@ type ReadQueue struct {
 	atDisk atomic.Int32
 	// limited says that there may be a limit. Until then a read takes no lock.
 	limited atomic.Bool
+	// checking mirrors Depth.IsChecking. While it is set, every read reports its duration.
+	checking atomic.Bool
 	// moved is when a read last ended, or began at an idle disk, in Unix nanoseconds. slow says that the last one took long.
 	moved atomic.Int64
 	slow  atomic.Bool
@@ -68,12 +70,13 @@ func (q *ReadQueue) Leave(t Turn) {
 	q.moved.Store(now.UnixNano())
 	q.slow.Store(slow)
 	hasQueued := slow && t.beside >= pace.LeastDepth
-	if !q.limited.Load() && !hasQueued {
+	if !q.limited.Load() && !q.checking.Load() && !hasQueued {
 		return
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.mu.depth.Read(now, took, t.beside, len(q.mu.waiting) > 0)
+	q.checking.Store(q.mu.depth.IsChecking())
 	q.admitLocked(now)
 }
 
