@@ -70,13 +70,15 @@ var errNoSource = errors.New("there is no key or role in the profile, and an ins
 // findSource has Amazon's library choose among the sources of a profile and of a container. It makes no request.
 func (f sharedFiles) findSource(tokenService func(*sts.Options)) (aws.CredentialsProvider, error) {
 	var needsMetadata bool
+	var process credentialProcess
+	useProcess := func(o *sts.Options) { o.Credentials = process.replace(o.Credentials) }
 	found, err := f.load(
 		config.WithEC2RoleCredentialOptions(func(*ec2rolecreds.Options) { needsMetadata = true }),
 		config.WithEndpointCredentialOptions(func(o *endpointcreds.Options) { o.HTTPClient = newHTTPClient() }),
 		// The library calls these two also before it has made a client.
 		config.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) {
 			if client, ok := o.Client.(*sts.Client); ok {
-				o.Client = sts.New(client.Options(), tokenService)
+				o.Client = sts.New(client.Options(), tokenService, useProcess)
 			}
 		}),
 		config.WithWebIdentityRoleCredentialOptions(func(o *stscreds.WebIdentityRoleOptions) {
@@ -91,7 +93,8 @@ func (f sharedFiles) findSource(tokenService func(*sts.Options)) (aws.Credential
 	if needsMetadata {
 		return nil, cmp.Or(err, errNoSource)
 	}
-	return found.Credentials, err
+	process.command = processCommand(sourceOf[config.SharedConfig](found))
+	return process.replace(found.Credentials), err
 }
 
 // A lenientFile is a credentials file in which Amazon's library has found nothing. The S3 client's own reader takes

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
-	"github.com/aws/aws-sdk-go-v2/credentials/processcreds"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
@@ -105,12 +104,9 @@ func cacheOf(source aws.CredentialsProvider) *aws.CredentialsCache {
 	return aws.NewCredentialsCache(source)
 }
 
-// withoutSecrets words an error of Amazon's library, which reaches the log and the status. That library quotes what a
-// process has printed, and a faulty setting along with the lines that seem to continue it.
+// withoutSecrets words an error of Amazon's library, which reaches the log and the status. That library quotes
+// a faulty setting along with the lines that seem to continue it.
 func withoutSecrets(err error) string {
-	if errors.As(err, new(*processcreds.ProviderError)) {
-		return "the credential_process of the profile has failed, or has not printed credentials; run it by hand to see why"
-	}
 	text := strings.ReplaceAll(err.Error(), ": \n ", ": ")
 	text, _, _ = strings.Cut(text, "\n")
 	text, _, _ = strings.Cut(text, `\n`)

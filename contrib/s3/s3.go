@@ -30,6 +30,8 @@ type Bucket struct {
 	client       *minio.Client
 	name, prefix string
 	creds        *credentials.Credentials // nil with a client of the caller's
+	// settingsProblem says why Open has ignored some AWS settings, or is empty.
+	settingsProblem string
 }
 
 var _ kvstore.Bucket = (*Bucket)(nil)
@@ -142,6 +144,9 @@ func (b *Bucket) explain(err error) error {
 	}
 	if isForeign404(err) {
 		err = errors.New("the answer is a 404 that does not come from S3; check the endpoint, and any proxy in front of it")
+	}
+	if b.settingsProblem != "" {
+		err = fmt.Errorf("%w (some AWS settings are ignored: %s)", err, b.settingsProblem)
 	}
 	return fmt.Errorf("s3://%s/%s at %s: %w", b.name, b.prefix, b.client.EndpointURL().Host, err)
 }

@@ -3,6 +3,8 @@ package s3
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
+	"net/http"
 	"os"
 	"time"
 
@@ -39,31 +41,65 @@ func newHTTPClient() *awshttp.BuildableClient {
 	return awshttp.NewBuildableClient().WithTimeout(30 * time.Second)
 }
 
-// loadSettings gives all but the credentials. If the profile cannot be read, it goes by the environment alone: that
-// may have the credentials too, and otherwise their error tells.
-func loadSettings() aws.Config {
-	settings, err := findFiles().load(config.WithCredentialsProvider(aws.AnonymousCredentials{}))
-	if err != nil {
-		environment, _ := config.NewEnvConfig() // It has the region and the services' endpoints also after an error.
-		return aws.Config{Region: environment.Region, HTTPClient: newHTTPClient(), ConfigSources: []any{environment}}
+// loadSettings returns everything except the credentials. If a setting is unusable, it returns the error
+// together with the settings that can still be read, since the bucket may work without the others.
+func loadSettings() (aws.Config, error) {
+	files := findFiles()
+	settings, err := files.load(config.WithCredentialsProvider(aws.AnonymousCredentials{}))
+	if err == nil {
+		return settings, nil
 	}
-	return settings
+	environment, _ := config.NewEnvConfig() // It has the region and the services' endpoints also after an error.
+	name := cmp.Or(environment.SharedConfigProfile, config.DefaultSharedConfigProfile)
+	profile, _ := config.LoadSharedConfigProfile(context.Background(), name, func(o *config.LoadSharedConfigOptions) {
+		o.CredentialsFiles = []string{files.credentials}
+		o.ConfigFiles = []string{files.config}
+	})
+	settings = aws.Config{Region: cmp.Or(environment.Region, profile.Region), ConfigSources: []any{environment, profile}}
+	settings.HTTPClient = newHTTPClient().WithTransportOptions(func(t *http.Transport) { trustCABundle(t, settings) })
+	return settings, err
+}
+
+// sourceOf returns the environment or the profile from which the settings were loaded, or its zero value.
+func sourceOf[T config.EnvConfig | config.SharedConfig](settings aws.Config) (zero T) {
+	for _, source := range settings.ConfigSources {
+		if source, ok := source.(T); ok {
+			return source
+		}
+	}
+	return zero
 }
 
 // endpointsOf gives the address that the settings have for one service, such as "S3", and the one for all services
 // that counts if there is none. The environment comes before the profile.
 func endpointsOf(settings aws.Config, service string) (own, common string) {
-	common = cmp.Or(os.Getenv("AWS_ENDPOINT_URL"), aws.ToString(settings.BaseEndpoint))
-	for _, source := range settings.ConfigSources {
-		switch source := source.(type) {
-		case config.EnvConfig:
-			own, _, _ = source.GetServiceBaseEndpoint(context.Background(), service) // it never fails
-		case config.SharedConfig:
-			ignored, _, _ := config.GetIgnoreConfiguredEndpoints(context.Background(), settings.ConfigSources) // nor does this
-			if own == "" && !ignored && os.Getenv("AWS_ENDPOINT_URL") == "" {
-				own, _, _ = source.GetServiceBaseEndpoint(context.Background(), service)
-			}
-		}
+	ctx := context.Background() // The getters below do no I/O and never fail.
+	if ignored, _, _ := config.GetIgnoreConfiguredEndpoints(ctx, settings.ConfigSources); ignored {
+		return "", ""
 	}
-	return own, common
+	own, _, _ = sourceOf[config.EnvConfig](settings).GetServiceBaseEndpoint(ctx, service)
+	common = os.Getenv("AWS_ENDPOINT_URL")
+	if own != "" || common != "" {
+		return own, common
+	}
+	profile := sourceOf[config.SharedConfig](settings)
+	own, _, _ = profile.GetServiceBaseEndpoint(ctx, service)
+	return own, profile.BaseEndpoint
+}
+
+// trustCABundle makes a transport trust the certificates of $AWS_CA_BUNDLE or of the profile's ca_bundle. The
+// system's certificates stay trusted, because the bundle may be meant only for the token service.
+func trustCABundle(t *http.Transport, settings aws.Config) {
+	name := cmp.Or(os.Getenv("AWS_CA_BUNDLE"), sourceOf[config.SharedConfig](settings).CustomCABundle)
+	if name == "" || t.TLSClientConfig == nil {
+		return
+	}
+	bundle, err := os.ReadFile(name)
+	if err != nil {
+		return // loadSettings reports it.
+	}
+	system, _ := x509.SystemCertPool() // An image may have no certificates of its own.
+	roots := cmp.Or(t.TLSClientConfig.RootCAs, system, x509.NewCertPool())
+	roots.AppendCertsFromPEM(bundle)
+	t.TLSClientConfig.RootCAs = roots
 }

@@ -3,6 +3,7 @@ package s3
 import (
 	"cmp"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/url"
 	"os"
@@ -22,7 +23,8 @@ import (
 // What the URL leaves out, and the credentials, are found as Amazon's tools find them: in the variables that begin with
 // AWS_, and in the profile $AWS_PROFILE of ~/.aws/credentials and ~/.aws/config. docs/archive.md lists the sources.
 // Credentials are renewed in time, and read again when one of those files changes. An instance's metadata service is
-// never asked; for that, use New.
+// never asked; for that, use New. A setting that cannot be used, such as a missing profile, is ignored. It is
+// reported to the default slog logger, and in the error of each request that fails.
 //
 // An endpoint without a scheme has TLS, unless it is on loopback. If neither the URL nor a variable names the region,
 // Amazon is asked for it, and other servers get the profile's or us-east-1. Amazon's dual-stack hosts are used only if
@@ -41,7 +43,7 @@ func Open(address string) (*Bucket, error) {
 			return nil, invalidf("the parameter %q of the bucket is empty or unknown; there are endpoint and region", name)
 		}
 	}
-	settings := loadSettings()
+	settings, settingsErr := loadSettings()
 	own, common := endpointsOf(settings, "S3")
 	endpoint, err := parseEndpoint(cmp.Or(query.Get("endpoint"), own, common, "s3.amazonaws.com"))
 	if err != nil {
@@ -57,8 +59,13 @@ func Open(address string) (*Bucket, error) {
 	if err != nil {
 		return nil, err
 	}
+	transport, err := minio.DefaultTransport(endpoint.Scheme == "https")
+	if err != nil {
+		return nil, invalidf("the transport of the bucket: %v", err)
+	}
+	trustCABundle(transport, settings)
 	client, err := minio.New(endpoint.Host, &minio.Options{
-		Creds: creds, Secure: endpoint.Scheme == "https", Region: region,
+		Creds: creds, Secure: endpoint.Scheme == "https", Region: region, Transport: transport,
 		MaxRetries: 1, // the archive repeats its requests itself
 	})
 	if err != nil {
@@ -68,6 +75,10 @@ func Open(address string) (*Bucket, error) {
 	client.SetS3EnableDualstack(strings.Contains(endpoint.Host, ".dualstack.") || os.Getenv("AWS_USE_DUALSTACK_ENDPOINT") == "true")
 	b := New(client, u.Host, u.Path)
 	b.creds = creds
+	if settingsErr != nil {
+		b.settingsProblem = withoutSecrets(settingsErr)
+		slog.Warn("s3: some AWS settings are ignored", "endpoint", endpoint.String(), "error", b.settingsProblem)
+	}
 	return b, nil
 }
 
