@@ -209,6 +209,7 @@ type Reader interface {
 	Spare() bool
 	Expired() int64
 	EstimatedKeys() int64
+	EstimatedBytes(lo, hi uint64) int64
 	Metrics() lsm.Metrics
 }
 

@@ -58,9 +58,13 @@ func (m *Mover) judgeReplicas(next *topology.Epoch, refuse bool) error {
 	return nil
 }
 
-// A member reads at most sampleBytes, or for sampleFor, to tell the sizes of its partitions. Keys
-// are spread evenly, so what it has read stands for the rest.
-const sampleBytes, sampleFor = 128 << 20, time.Second
+const (
+	// A member reads about sampleBytes, for at most sampleFor, to estimate the sizes of its partitions.
+	sampleBytes = 128 << 20
+	sampleFor   = time.Second
+	// Each partition gets an equal part of sampleBytes, but at least minPartitionSample.
+	minPartitionSample = 1 << 20
+)
 
 // pageHead is the size of a page without records.
 var pageHead = len(new(replica.Pulled).AppendHead(nil, 0))
@@ -126,7 +130,9 @@ func (m *Mover) ownSizes(v *cluster.View, asked []byte) []byte {
 	return reply.Append(nil)
 }
 
-// sample measures as many of the partitions as the bounds allow, but none that lacks data.
+// sample estimates the sizes of the partitions, except those that lack data. A group can make one partition
+// far larger than the others, so each estimate starts from what the engine stores of that partition.
+// Reading some records shows how much of that is current.
 func (m *Mover) sample(v *cluster.View, partitions ring.Set) (sizes []replica.Size) {
 	ctx, cancel := context.WithTimeout(m.life.Context(), sampleFor)
 	defer cancel()
@@ -134,33 +140,59 @@ func (m *Mover) sample(v *cluster.View, partitions ring.Set) (sizes []replica.Si
 		return nil
 	}
 	defer m.reading.Unlock()
-	read := uint64(0)
+	s := sizeSampler{engine: m.store.Engine(), budget: sampleBytes}
+	limit := int64(max(sampleBytes/max(partitions.Len(), 1), minPartitionSample))
 	for p := range partitions.Without(m.store.Damage.Incomplete()).All() {
-		size, whole, err := m.sizeOf(ctx, v, p)
-		onlyEstimate := sizes == nil && size > 0
-		if err == nil && (whole || onlyEstimate) {
-			sizes = append(sizes, replica.Size{Partition: uint64(p), Bytes: size})
-		}
-		read += size
-		if read >= sampleBytes || ctx.Err() != nil {
-			break
+		lo, hi := v.Tokens(p)
+		size, err := s.estimate(ctx, lo, hi, limit)
+		if err == nil {
+			sizes = append(sizes, replica.Size{Partition: uint64(p), Bytes: uint64(size)})
 		}
 	}
 	return sizes
 }
 
-// sizeOf reads partition p. If the bounds end that early, it concludes from the tokens it has passed.
-func (m *Mover) sizeOf(ctx context.Context, v *cluster.View, p int) (size uint64, whole bool, err error) {
-	lo, hi := v.Tokens(p)
-	for rec, err := range m.store.Engine().Scan(lo, hi) {
-		if err != nil {
-			return 0, false, err
+// A sizeSampler estimates the bytes that a move sends for token ranges.
+type sizeSampler struct {
+	engine store.Reader
+	budget int64 // bytes that may still be read
+	// shareSum adds up the share of stored bytes that was current, over the sampled ranges.
+	shareSum float64
+	sampled  int
+}
+
+// estimate reads about limit bytes of the tokens from lo to hi, and extrapolates to the rest. Once the budget
+// or the time is used up, it reads nothing and uses the mean share of the earlier ranges.
+func (s *sizeSampler) estimate(ctx context.Context, lo, hi uint64, limit int64) (int64, error) {
+	if s.budget <= 0 || ctx.Err() != nil {
+		share := 1.0
+		if s.sampled > 0 {
+			share = s.shareSum / float64(s.sampled)
 		}
-		if size >= sampleBytes || ctx.Err() != nil {
-			return uint64(float64(size) * float64(hi-lo) / float64(max(rec.Token-lo, 1))), false, nil
+		return int64(share * float64(s.engine.EstimatedBytes(lo, hi))), nil
+	}
+	var read int64
+	reached := hi
+	for rec, err := range s.engine.Scan(lo, hi) {
+		if err != nil {
+			return 0, err
 		}
 		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
-		size += uint64(r.Size())
+		read += int64(r.Size())
+		if read >= limit || ctx.Err() != nil {
+			reached = rec.Token
+			break
+		}
 	}
-	return size, true, nil
+	if read == 0 {
+		return 0, nil
+	}
+	share := float64(read) / float64(max(s.engine.EstimatedBytes(lo, reached), read))
+	s.budget -= read
+	s.shareSum += share
+	s.sampled++
+	if reached == hi {
+		return read, nil
+	}
+	return read + int64(share*float64(s.engine.EstimatedBytes(reached+1, hi))), nil
 }
