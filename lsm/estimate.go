@@ -70,6 +70,15 @@ func (v *version) droppedShare(f *tableFile) (share float64) {
 	return share
 }
 
+// weightedTombstones returns the size of the table's tombstones as a number of average records, which is the
+// unit of the compaction picker. Beside large values, tombstones are a far smaller share of the bytes
+// than of the records.
+func (f *tableFile) weightedTombstones() uint64 {
+	const maxTombstoneBytes = 256 // Samples notice if the keys are longer.
+	meanRecord := f.RawBytes / max(f.Count, 1)
+	return f.Tombstones * maxTombstoneBytes / max(meanRecord, maxTombstoneBytes)
+}
+
 // shareIn estimates the share of the table's bytes that lies in span.
 func (f *tableFile) shareIn(span base.Span) float64 {
 	if span.Lo <= f.MinToken {

@@ -142,3 +142,18 @@ func TestOutboxIsCompactedWithoutItsSlice(t *testing.T) {
 		})
 	}
 }
+
+// Tombstones may be most of the records of a bottom, but hardly any of its bytes.
+func TestTombstonesBesideLargeValuesCauseNoCompaction(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tree := openForGroups(t, vfs.NewMem(1), SyncAlways)
+		putUngrouped(t, tree, 200, 20_000)
+		deleteGroup(t, tree, "outbox", 0, 300)
+		require.NoError(t, tree.Compact(t.Context())) // The horizon has not passed the tombstones yet.
+		before := tree.Metrics().Compactions
+		time.Sleep(time.Minute)
+		tree.HorizonMoved()
+		time.Sleep(time.Minute)
+		require.Equal(t, before, tree.Metrics().Compactions)
+	})
+}

@@ -466,13 +466,13 @@ func (t *Tree) purgeableIn(f *tableFile) uint64 {
 		return 0
 	}
 	if t.o.Horizon == nil {
-		return f.Tombstones
+		return f.weightedTombstones()
 	}
 	h := t.horizon(&f.Table)
 	if h.Less(f.MaxDot) {
 		return 0
 	}
-	n := f.Tombstones
+	n := f.weightedTombstones()
 	if f.Expiring > 0 && t.passed(f.MaxDeadline, h) {
 		n += f.Expiring
 	}
