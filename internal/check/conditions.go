@@ -11,18 +11,18 @@ import (
 // its key. So it finds less than a search of all orders would, and needs none.
 func Conditions(history []Op) []Violation {
 	var violations []Violation
-	for _, ops := range byKey(history) {
+	for _, ops := range groupByKey(history) {
 		if !slices.ContainsFunc(ops, func(o Op) bool { return o.IfAbsent || o.IfUnchanged != nil || o.Kind == Touch }) {
 			continue
 		}
 		writes := slices.DeleteFunc(withRenewals(ops), func(o Op) bool { return o.Kind == Get || o.Outcome == NotApplied })
 		for i := range writes {
-			if why := writes[i].unfounded(writes); why != "" {
+			if why := writes[i].checkCondition(writes); why != "" {
 				violations = append(violations, Violation{"K10", writes[i], why})
 			}
 		}
 		for _, o := range ops {
-			if o.Kind == Touch && o.Outcome == Applied && !slices.ContainsFunc(writes, func(p Op) bool { return p.mayBeThere(writes, &o) }) {
+			if o.Kind == Touch && o.Outcome == Applied && !slices.ContainsFunc(writes, func(p Op) bool { return p.mayBeFoundByTouch(writes, &o) }) {
 				violations = append(violations, Violation{"K10", o, "there was no value to renew"})
 			}
 		}
@@ -30,8 +30,8 @@ func Conditions(history []Op) []Violation {
 	return violations
 }
 
-// unfounded tells why the condition of o, which is one of the writes, cannot have held.
-func (o *Op) unfounded(writes []Op) string {
+// checkCondition tells why the condition of o, which is one of the writes, cannot have held.
+func (o *Op) checkCondition(writes []Op) string {
 	for i := range writes {
 		p := &writes[i]
 		if p == o || o.Outcome != Applied || p.Outcome != Applied || !p.Strict {
@@ -39,45 +39,45 @@ func (o *Op) unfounded(writes []Op) string {
 		}
 		switch v := o.IfUnchanged; {
 		case o.IfAbsent || (v != nil && v.Max().IsZero()):
-			earlier := p.before(o) || (p.Strong && o.Kind == Put && p.Version.Less(o.Version))
-			if p.Kind == Put && earlier && !p.mayBeGone(writes, o) {
+			earlier := p.ackedBefore(o) || (p.Strong && o.Kind == Put && p.Version.Less(o.Version))
+			if p.Kind == Put && earlier && !p.mayBeGoneBefore(writes, o) {
 				return fmt.Sprintf("the key had a value: %v", p)
 			}
 		case v == nil:
 		case p.IfUnchanged != nil && p.IfUnchanged.Equal(*v):
 			return fmt.Sprintf("the same version was replaced by %v", p)
-		case p.Kind == Put && p.before(o) && !v.Contains(p.Version):
+		case p.Kind == Put && p.ackedBefore(o) && !v.Contains(p.Version):
 			return fmt.Sprintf("the key had been changed by %v", p)
-		case p.Kind == Delete && p.before(o) && p.removes(writes, v.Max()):
+		case p.Kind == Delete && p.ackedBefore(o) && p.definitelyDeletes(writes, v.Max()):
 			return fmt.Sprintf("the key had been deleted by %v", p)
 		}
 	}
 	return ""
 }
 
-// removes reports whether the acknowledged delete o has certainly come after the Put of a version.
-func (o *Op) removes(writes []Op, version vclock.Dot) bool {
-	return slices.ContainsFunc(writes, func(p Op) bool { return p.Kind == Put && p.Version == version && o.follows(&p) })
+// definitelyDeletes reports whether the acknowledged delete o has certainly come after the Put of a version.
+func (o *Op) definitelyDeletes(writes []Op, version vclock.Dot) bool {
+	return slices.ContainsFunc(writes, func(p Op) bool { return p.Kind == Put && p.Version == version && o.definitelyReplaces(&p) })
 }
 
-// follows reports whether the write o has certainly replaced the Put p.
-func (o *Op) follows(p *Op) bool {
-	return o.Outcome == Applied && o.Strict && p.Strict && p.before(o) && (o.Replaces == nil || o.Replaces.Contains(p.Version))
+// definitelyReplaces reports whether the write o has certainly replaced the Put p.
+func (o *Op) definitelyReplaces(p *Op) bool {
+	return o.Outcome == Applied && o.Strict && p.Strict && p.ackedBefore(o) && (o.Replaces == nil || o.Replaces.Contains(p.Version))
 }
 
-// mayBeGone reports whether the key may have been without a value between the Put o and another write.
-func (o *Op) mayBeGone(writes []Op, next *Op) bool {
+// mayBeGoneBefore reports whether the key may have been without a value between the Put o and another write.
+func (o *Op) mayBeGoneBefore(writes []Op, next *Op) bool {
 	for i := range writes {
 		w := &writes[i]
-		if w != next && !next.before(w) && !w.before(o) && (w.Kind == Delete || w.MayBeExpired(next.End)) {
+		if w != next && !next.ackedBefore(w) && !w.ackedBefore(o) && (w.Kind == Delete || w.MayBeExpired(next.End)) {
 			return true
 		}
 	}
 	return false
 }
 
-// mayBeThere reports whether o may have put a value that a Touch has found.
-func (o *Op) mayBeThere(writes []Op, touch *Op) bool {
-	return o.Kind == Put && !touch.before(o) &&
-		!slices.ContainsFunc(writes, func(w Op) bool { return w.before(touch) && w.follows(o) })
+// mayBeFoundByTouch reports whether o may have put a value that a Touch has found.
+func (o *Op) mayBeFoundByTouch(writes []Op, touch *Op) bool {
+	return o.Kind == Put && !touch.ackedBefore(o) &&
+		!slices.ContainsFunc(writes, func(w Op) bool { return w.ackedBefore(touch) && w.definitelyReplaces(o) })
 }

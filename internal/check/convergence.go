@@ -68,7 +68,7 @@ func Convergence(nodes []Remains, owners func(key string) []string, after Settle
 			}
 			if first == nil {
 				first = n
-			} else if a := first.Held[key]; a.visible() != h.visible() {
+			} else if a := first.Held[key]; a.comparableBytes() != h.comparableBytes() {
 				broken(key, "node %s has %q, and node %s %q", first.Node, a.Bytes, n.Node, h.Bytes)
 			}
 		}
@@ -76,8 +76,8 @@ func Convergence(nodes []Remains, owners func(key string) []string, after Settle
 	return violations
 }
 
-// visible is what all owners must have alike.
-func (h Holding) visible() string {
+// comparableBytes is what all owners must have alike.
+func (h Holding) comparableBytes() string {
 	if h.Tombstone {
 		return ""
 	}

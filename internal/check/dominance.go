@@ -22,8 +22,8 @@ import (
 // concurrent.
 func Dominance(history []Op) []Violation {
 	var violations []Violation
-	for _, ops := range byKey(history) {
-		violations = append(violations, forward("K2", ops, ops, func(o *Op) bool { return o.Strict })...)
+	for _, ops := range groupByKey(history) {
+		violations = append(violations, checkMonotonic("K2", ops, ops, func(o *Op) bool { return o.Strict })...)
 	}
 	return violations
 }
@@ -33,7 +33,7 @@ func Dominance(history []Op) []Violation {
 // above both.
 func Sessions(history []Op) []Violation {
 	var violations []Violation
-	for _, ops := range byKey(history) {
+	for _, ops := range groupByKey(history) {
 		clients := map[int][]Op{}
 		var order []int
 		for _, o := range ops {
@@ -45,21 +45,21 @@ func Sessions(history []Op) []Violation {
 			}
 		}
 		for _, client := range order {
-			violations = append(violations, forward("K3", ops, clients[client], func(*Op) bool { return true })...)
+			violations = append(violations, checkMonotonic("K3", ops, clients[client], func(*Op) bool { return true })...)
 		}
 	}
 	return violations
 }
 
-// An established is what calls that ended have seen: an entry of a history claims
+// An observedVersions is what calls that ended have seen: an entry of a history claims
 // earlier dots of its actor, so the dots of authors that could not make that claim
 // stand apart.
-type established struct {
+type observedVersions struct {
 	past vclock.History
 	own  []vclock.Dot
 }
 
-func (e established) add(v vclock.Version) established {
+func (e observedVersions) add(v vclock.Version) observedVersions {
 	e.past = e.past.Join(v.Past)
 	if !v.Own.IsZero() {
 		e.own = append(slices.Clone(e.own), v.Own)
@@ -67,22 +67,22 @@ func (e established) add(v vclock.Version) established {
 	return e
 }
 
-// within reports whether v has seen all of it.
-func (e *established) within(v vclock.Version) bool {
+// coveredBy reports whether v has seen all of it.
+func (e *observedVersions) coveredBy(v vclock.Version) bool {
 	return v.Past.Covers(e.past) && !slices.ContainsFunc(e.own, func(d vclock.Dot) bool { return !v.Contains(d) })
 }
 
-func (e *established) max() vclock.Dot {
+func (e *observedVersions) max() vclock.Dot {
 	top := e.past.Max()
 	for _, d := range e.own {
-		top = newer(top, d)
+		top = maxDot(top, d)
 	}
 	return top
 }
 
-// forward checks that calls of one key only go forward, those of ops that count. All
+// checkMonotonic checks that calls of one key only go forward, those of ops that count. All
 // are the calls of the key.
-func forward(rule string, all, ops []Op, counts func(*Op) bool) []Violation {
+func checkMonotonic(rule string, all, ops []Op, counts func(*Op) bool) []Violation {
 	type event struct {
 		i   int
 		end bool
@@ -111,8 +111,8 @@ func forward(rule string, all, ops []Op, counts func(*Op) bool) []Violation {
 		return cmp.Compare(ta, tb)
 	})
 	var violations []Violation
-	var now established
-	atStart := make([]established, len(ops))
+	var now observedVersions
+	atStart := make([]observedVersions, len(ops))
 	var ended []int
 	for _, e := range events {
 		o := &ops[e.i]
@@ -120,21 +120,21 @@ func forward(rule string, all, ops []Op, counts func(*Op) bool) []Violation {
 			atStart[e.i] = now
 			continue
 		}
-		seen := o.seen()
-		least := atStart[e.i]
+		seen := o.returnedVersion()
+		required := atStart[e.i]
 		broken := false
 		switch {
 		case o.Kind == Get:
-			broken = !least.within(seen) && !purged(all, o) && !o.touched(all)
+			broken = !required.coveredBy(seen) && !purgeExplainsMiss(all, o) && !o.mayShowTouchedSibling(all)
 		case o.Replaces != nil && o.Kind == Delete:
 			seen = *o.Replaces
 		case o.Kind == Delete:
-			seen = vclock.Version{Past: vclock.History{Floor: after(least.max())}}
+			seen = vclock.Version{Past: vclock.History{Floor: nextDot(required.max())}}
 		case o.Replaces == nil:
-			broken = o.Version.Compare(least.max()) <= 0 && least.max() != vclock.Dot{}
+			broken = o.Version.Compare(required.max()) <= 0 && required.max() != vclock.Dot{}
 		}
 		if broken {
-			violations = append(violations, Violation{rule, *o, "began after this ended: " + culprit(ops, ended, o)})
+			violations = append(violations, Violation{rule, *o, "began after this ended: " + describeContradictedOp(ops, ended, o)})
 		}
 		now = now.add(seen)
 		ended = append(ended, e.i)
@@ -142,20 +142,20 @@ func forward(rule string, all, ops []Op, counts func(*Op) bool) []Violation {
 	return violations
 }
 
-// culprit is the last call that ended before o began and that o contradicts.
-func culprit(ops []Op, ended []int, o *Op) string {
+// describeContradictedOp is the last call that ended before o began and that o contradicts.
+func describeContradictedOp(ops []Op, ended []int, o *Op) string {
 	for _, i := range slices.Backward(ended) {
 		p := &ops[i]
-		one := established{}.add(p.seen())
-		if p.End < o.Start && ((o.Kind == Get && !one.within(o.seen())) || (o.Kind != Get && o.Version.Compare(one.max()) <= 0)) {
+		one := observedVersions{}.add(p.returnedVersion())
+		if p.End < o.Start && ((o.Kind == Get && !one.coveredBy(o.returnedVersion())) || (o.Kind != Get && o.Version.Compare(one.max()) <= 0)) {
 			return p.String()
 		}
 	}
 	return "a delete, or several calls"
 }
 
-// byKey groups a history, in the order of the keys.
-func byKey(history []Op) [][]Op {
+// groupByKey groups a history, in the order of the keys.
+func groupByKey(history []Op) [][]Op {
 	keys := map[string][]Op{}
 	for _, o := range history {
 		keys[o.Key] = append(keys[o.Key], o)

@@ -19,11 +19,11 @@ func Durability(history, final []Op) []Violation {
 	for _, o := range final {
 		reads[o.Key] = append(reads[o.Key], o)
 	}
-	for _, ops := range byKey(history) {
-		contradiction := func(r Op) string { return kept(ops, r) }
-		if !causal(ops) {
-			s := settle(ops)
-			contradiction = s.contradiction
+	for _, ops := range groupByKey(history) {
+		contradiction := func(r Op) string { return checkCausalDurability(ops, r) }
+		if !hasCausalWrites(ops) {
+			s := computeFinalState(ops)
+			contradiction = s.checkFinalRead
 		}
 		key := ops[0].Key
 		answered := false
@@ -32,7 +32,7 @@ func Durability(history, final []Op) []Violation {
 				continue
 			}
 			answered = true
-			if why := contradiction(r); why != "" && !purged(ops, &r) {
+			if why := contradiction(r); why != "" && !purgeExplainsMiss(ops, &r) {
 				violations = append(violations, Violation{"K1", r, why})
 			}
 		}
@@ -43,8 +43,8 @@ func Durability(history, final []Op) []Violation {
 	return violations
 }
 
-// A settled is what the calls of one key leave when all have ended.
-type settled struct {
+// A expectedFinalState is what the calls of one key leave when all have ended.
+type expectedFinalState struct {
 	last      Op         // the acknowledged Put with the highest version
 	floor     vclock.Dot // no final version is below it
 	deletable bool       // some delete was applied, or may have been
@@ -52,8 +52,8 @@ type settled struct {
 	expiring  []Op // the Puts with a TTL and an unknown outcome
 }
 
-func settle(ops []Op) settled {
-	s := settled{unknown: map[string]bool{}}
+func computeFinalState(ops []Op) expectedFinalState {
+	s := expectedFinalState{unknown: map[string]bool{}}
 	for _, o := range ops {
 		switch {
 		case o.Kind == Put && o.Outcome == Applied:
@@ -62,7 +62,7 @@ func settle(ops []Op) settled {
 			}
 		case o.Kind == Put && o.Outcome == Unknown:
 			s.unknown[string(o.Value)] = true
-			if o.firstExpiry() != never {
+			if o.earliestExpiry() != never {
 				s.expiring = append(s.expiring, o)
 			}
 		case o.Kind == Delete && o.Outcome != NotApplied:
@@ -76,15 +76,15 @@ func settle(ops []Op) settled {
 		}
 		for _, o := range ops {
 			if o.Kind == Put && o.Outcome == Applied && o.Strict && o.End < d.Start {
-				s.floor = newer(s.floor, after(o.Version))
+				s.floor = maxDot(s.floor, nextDot(o.Version))
 			}
 		}
 	}
 	return s
 }
 
-// contradiction tells why a final read cannot be.
-func (s *settled) contradiction(r Op) string {
+// checkFinalRead tells why a final read cannot be.
+func (s *expectedFinalState) checkFinalRead(r Op) string {
 	switch {
 	case r.Version.Less(s.floor):
 		return fmt.Sprintf("lost: %v, or a delete after it", s.last)
@@ -94,14 +94,14 @@ func (s *settled) contradiction(r Op) string {
 		}
 	case r.Found && !s.unknown[string(r.Value)]:
 		return fmt.Sprintf("a value that no call with an unknown outcome wrote, above the last acknowledged %v", s.last)
-	case !r.Found && !s.deletable && !s.last.Version.IsZero() && !s.expired(r):
+	case !r.Found && !s.deletable && !s.last.Version.IsZero() && !s.mayHaveExpired(r):
 		return fmt.Sprintf("nobody deleted what this wrote: %v", s.last)
 	}
 	return ""
 }
 
-// expired reports whether the write whose version a read has found may have expired.
-func (s *settled) expired(r Op) bool {
+// mayHaveExpired reports whether the write whose version a read has found may have expired.
+func (s *expectedFinalState) mayHaveExpired(r Op) bool {
 	if r.Version == s.last.Version {
 		return s.last.MayBeExpired(r.End)
 	}

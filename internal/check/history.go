@@ -82,7 +82,7 @@ type Op struct {
 	IfUnchanged *vclock.Version
 
 	// renewed is when the value of a Put may expire, if other calls have a say in that.
-	renewed *span
+	renewed *expiryWindow
 }
 
 // A Sibling is one of several values of a key.
@@ -91,16 +91,16 @@ type Sibling struct {
 	Value []byte
 }
 
-// seen is the version that the call returned.
-func (o *Op) seen() vclock.Version {
+// returnedVersion is the version that the call returned.
+func (o *Op) returnedVersion() vclock.Version {
 	if o.Seen.Own.IsZero() && o.Seen.Past.Equal(vclock.History{}) {
 		return vclock.Version{Past: vclock.History{Floor: o.Version}}
 	}
 	return o.Seen
 }
 
-// shows gives the values that a Get returned.
-func (o *Op) shows() [][]byte {
+// returnedValues gives the values that a Get returned.
+func (o *Op) returnedValues() [][]byte {
 	if len(o.Siblings) == 0 {
 		if !o.Found {
 			return nil
@@ -114,8 +114,8 @@ func (o *Op) shows() [][]byte {
 	return all
 }
 
-// causal reports whether a key's calls include causal writes.
-func causal(ops []Op) bool {
+// hasCausalWrites reports whether a key's calls include causal writes.
+func hasCausalWrites(ops []Op) bool {
 	return slices.ContainsFunc(ops, func(o Op) bool { return o.Replaces != nil })
 }
 
@@ -123,7 +123,7 @@ func causal(ops []Op) bool {
 func (o Op) String() string {
 	s := fmt.Sprintf("%v-%v client %d node %d %v %s", o.Start, o.End, o.Client, o.Node, o.Kind, group.Quote(o.Key))
 	if o.Kind == Put || o.Found {
-		s += fmt.Sprintf(" %s", describe(o.Value))
+		s += fmt.Sprintf(" %s", abbreviateValue(o.Value))
 	}
 	if !o.Version.IsZero() {
 		s += fmt.Sprintf(" version %v", o.Version)
@@ -144,7 +144,7 @@ func (o Op) String() string {
 		s += fmt.Sprintf(" if unchanged since %v", o.IfUnchanged)
 	}
 	for _, b := range o.Siblings {
-		s += fmt.Sprintf(" sibling %v %s", b.Dot, describe(b.Value))
+		s += fmt.Sprintf(" sibling %v %s", b.Dot, abbreviateValue(b.Value))
 	}
 	if o.Outcome != Applied {
 		s += fmt.Sprintf(": %v", o.Outcome)
@@ -187,11 +187,11 @@ func All(history, final []Op) []Violation {
 	return append(v, Outcomes(all)...)
 }
 
-// purged reports whether a Get that found nothing at all, not even the version of a
+// purgeExplainsMiss reports whether a Get that found nothing at all, not even the version of a
 // delete, is explained by a delete that was forgotten since, as kvstore does when all
 // owners have it: some delete began before the Get ended, and had not ended when the
 // last of the writes began that the Get should have seen. Expired values are forgotten too.
-func purged(ops []Op, get *Op) bool {
+func purgeExplainsMiss(ops []Op, get *Op) bool {
 	if get.Kind != Get || get.Found || !get.Version.IsZero() {
 		return false
 	}
@@ -201,13 +201,13 @@ func purged(ops []Op, get *Op) bool {
 			last = max(last, o.Start)
 		}
 	}
-	return allExpired(ops, get) || slices.ContainsFunc(ops, func(d Op) bool {
+	return expiryExplainsMiss(ops, get) || slices.ContainsFunc(ops, func(d Op) bool {
 		return d.Kind == Delete && d.Start < get.End && (d.Outcome == Unknown || (d.Outcome == Applied && d.End >= last))
 	})
 }
 
-// after is the least dot above d: "at or above after(d)" is "above d".
-func after(d vclock.Dot) vclock.Dot {
+// nextDot is the least dot above d: "at or above after(d)" is "above d".
+func nextDot(d vclock.Dot) vclock.Dot {
 	if d.IsZero() {
 		return vclock.Dot{Actor: 1}
 	}
@@ -218,8 +218,8 @@ func after(d vclock.Dot) vclock.Dot {
 	return d
 }
 
-// newer gives the greater of two dots.
-func newer(a, b vclock.Dot) vclock.Dot {
+// maxDot gives the greater of two dots.
+func maxDot(a, b vclock.Dot) vclock.Dot {
 	if a.Less(b) {
 		return b
 	}

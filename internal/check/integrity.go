@@ -10,18 +10,18 @@ import (
 // began before the read ended, and has not expired; and a dot names one write only (I6).
 func Integrity(history []Op) []Violation {
 	var violations []Violation
-	for _, ops := range byKey(history) {
+	for _, ops := range groupByKey(history) {
 		wrote := map[string]Op{}
-		gone := goneBy(ops)
+		gone := latestExpiryByValue(ops)
 		for _, o := range ops {
 			if first, again := wrote[string(o.Value)]; o.Kind == Put && (!again || o.Start < first.Start) {
 				wrote[string(o.Value)] = o
 			}
 		}
-		named := map[vclock.Dot]naming{}
+		named := map[vclock.Dot]dottedValue{}
 		for _, o := range ops {
 			if o.Kind == Get {
-				for _, value := range o.shows() {
+				for _, value := range o.returnedValues() {
 					w, ok := wrote[string(value)]
 					switch {
 					case !ok && Intact(o.Key, value):
@@ -35,7 +35,7 @@ func Integrity(history []Op) []Violation {
 					}
 				}
 			}
-			for _, n := range namings(o) {
+			for _, n := range dottedValues(o) {
 				first, again := named[n.dot]
 				switch {
 				case !again:
@@ -49,23 +49,23 @@ func Integrity(history []Op) []Violation {
 	return violations
 }
 
-// A naming is a dot and the value that a call says it names.
-type naming struct {
+// A dottedValue is a dot and the value that a call says it names.
+type dottedValue struct {
 	dot   vclock.Dot
 	value []byte
 	op    Op
 }
 
-// namings gives the dots that a call tells. A read of one value that a causal
+// dottedValues gives the dots that a call tells. A read of one value that a causal
 // write made does not tell that write's.
-func namings(o Op) []naming {
-	var all []naming
+func dottedValues(o Op) []dottedValue {
+	var all []dottedValue
 	for _, s := range o.Siblings {
-		all = append(all, naming{s.Dot, s.Value, o})
+		all = append(all, dottedValue{s.Dot, s.Value, o})
 	}
 	plain := len(o.Seen.Past.V) == 0
 	if o.Outcome == Applied && !o.Version.IsZero() && (o.Kind == Put || (o.Kind == Get && o.Found && plain && len(all) == 0)) {
-		all = append(all, naming{o.Version, o.Value, o})
+		all = append(all, dottedValue{o.Version, o.Value, o})
 	}
 	return all
 }

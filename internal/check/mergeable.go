@@ -31,7 +31,7 @@ func (c Change) String() string {
 	case m.Kind == crdt.SetKind || m.Field.Kind == crdt.SetKind:
 		what = fmt.Sprintf("added %q, removed %q", m.Add, m.Drop)
 	default:
-		what = fmt.Sprintf("put %s", describe(m.Value))
+		what = fmt.Sprintf("put %s", abbreviateValue(m.Value))
 	}
 	return fmt.Sprintf("%v-%v %s %q %s: %v", c.Start, c.End, group.Quote(c.Key), c.Mutation.Field.Name, what, c.Outcome)
 }
@@ -72,11 +72,11 @@ func Merged(changes []Change, final map[string]crdt.State, deleted func(key stri
 		why := ""
 		switch kind {
 		case crdt.CounterKind:
-			why = miscounted(places[p], s)
+			why = checkCounter(places[p], s)
 		case crdt.SetKind:
-			why = misplaced(places[p], s)
+			why = checkSet(places[p], s)
 		case crdt.RegisterKind:
-			why = misassigned(places[p], s)
+			why = checkRegister(places[p], s)
 		}
 		if why != "" {
 			violations = append(violations, Violation{"K9", Op{Key: p.key}, why})
@@ -85,20 +85,20 @@ func Merged(changes []Change, final map[string]crdt.State, deleted func(key stri
 	return violations
 }
 
-// miscounted tells why a count cannot be.
-func miscounted(changes []Change, s crdt.State) string {
+// checkCounter tells why a count cannot be.
+func checkCounter(changes []Change, s crdt.State) string {
 	type request struct {
 		delta   int64
 		applied bool
 	}
 	requests := map[string]request{}
-	var least, most int64
+	var minCount, maxCount int64
 	count := func(delta int64, applied bool) {
 		if applied || delta < 0 {
-			least += delta
+			minCount += delta
 		}
 		if applied || delta > 0 {
-			most += delta
+			maxCount += delta
 		}
 	}
 	for _, c := range changes {
@@ -114,14 +114,14 @@ func miscounted(changes []Change, s crdt.State) string {
 		count(r.delta, r.applied)
 	}
 	n, err := s.Count()
-	if err != nil || n < least || n > most {
-		return fmt.Sprintf("a count of %d (%v), where acknowledged calls and those of unknown outcome make %d to %d", n, err, least, most)
+	if err != nil || n < minCount || n > maxCount {
+		return fmt.Sprintf("a count of %d (%v), where acknowledged calls and those of unknown outcome make %d to %d", n, err, minCount, maxCount)
 	}
 	return ""
 }
 
-// misplaced tells which element a set should have, or should not.
-func misplaced(changes []Change, s crdt.State) string {
+// checkSet tells which element a set should have, or should not.
+func checkSet(changes []Change, s crdt.State) string {
 	elements := map[string]bool{}
 	for _, c := range changes {
 		for _, e := range append(slices.Clone(c.Mutation.Add), c.Mutation.Drop...) {
@@ -132,9 +132,9 @@ func misplaced(changes []Change, s crdt.State) string {
 		adds := func(c *Change) bool { return slices.Contains(c.Mutation.Add, e) }
 		drops := func(c *Change) bool { return !adds(c) && slices.Contains(c.Mutation.Drop, e) }
 		switch {
-		case !s.Contains(e) && settledBy(changes, adds, drops):
+		case !s.Contains(e) && definitelyCameLast(changes, adds, drops):
 			return fmt.Sprintf("element %q was added, and nobody removed it later", e)
-		case s.Contains(e) && settledBy(changes, drops, adds):
+		case s.Contains(e) && definitelyCameLast(changes, drops, adds):
 			return fmt.Sprintf("element %q was removed, and nobody added it later", e)
 		case s.Contains(e) && !slices.ContainsFunc(changes, func(c Change) bool { return c.Outcome != NotApplied && adds(&c) }):
 			return fmt.Sprintf("element %q was never added", e)
@@ -143,9 +143,9 @@ func misplaced(changes []Change, s crdt.State) string {
 	return ""
 }
 
-// settledBy reports whether an acknowledged change of one kind began after all of the other
+// definitelyCameLast reports whether an acknowledged change of one kind began after all of the other
 // that may have been applied had ended.
-func settledBy(changes []Change, last, others func(*Change) bool) bool {
+func definitelyCameLast(changes []Change, last, others func(*Change) bool) bool {
 	began := time.Duration(-1)
 	ended := time.Duration(-1)
 	for i := range changes {
@@ -162,18 +162,18 @@ func settledBy(changes []Change, last, others func(*Change) bool) bool {
 	return began > ended
 }
 
-// misassigned tells why a register cannot have what it has.
-func misassigned(changes []Change, s crdt.State) string {
+// checkRegister tells why a register cannot have what it has.
+func checkRegister(changes []Change, s crdt.State) string {
 	for _, v := range s.Values() {
 		if !slices.ContainsFunc(changes, func(c Change) bool { return c.Outcome != NotApplied && bytes.Equal(c.Mutation.Value, v) }) {
-			return fmt.Sprintf("%s was never put", describe(v))
+			return fmt.Sprintf("%s was never put", abbreviateValue(v))
 		}
 	}
 	for i := range changes {
 		c := &changes[i]
-		if settledBy(changes, func(x *Change) bool { return x == c }, func(x *Change) bool { return x != c }) &&
+		if definitelyCameLast(changes, func(x *Change) bool { return x == c }, func(x *Change) bool { return x != c }) &&
 			!slices.ContainsFunc(s.Values(), func(v []byte) bool { return bytes.Equal(v, c.Mutation.Value) }) {
-			return fmt.Sprintf("%s was put last, and is not there", describe(c.Mutation.Value))
+			return fmt.Sprintf("%s was put last, and is not there", abbreviateValue(c.Mutation.Value))
 		}
 	}
 	return ""

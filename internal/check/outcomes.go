@@ -6,7 +6,7 @@ import "fmt"
 // read.
 func Outcomes(history []Op) []Violation {
 	var violations []Violation
-	for _, ops := range byKey(history) {
+	for _, ops := range groupByKey(history) {
 		refused := map[string]Op{}
 		for _, o := range ops {
 			if o.Kind == Put && o.Outcome == NotApplied {
@@ -22,7 +22,7 @@ func Outcomes(history []Op) []Violation {
 			if o.Kind != Get {
 				continue
 			}
-			for _, value := range o.shows() {
+			for _, value := range o.returnedValues() {
 				if put, ok := refused[string(value)]; ok {
 					violations = append(violations, Violation{"K7", o, fmt.Sprintf("this was not applied: %v", put)})
 				}

@@ -13,10 +13,10 @@ func Value(key string, id, size int) []byte {
 	for i := len(b); i < size-17; i++ {
 		b = append(b, "0123456789abcdef"[(i*7+id)&15])
 	}
-	return fmt.Appendf(b, "=%016x", sum(b))
+	return fmt.Appendf(b, "=%016x", checksum(b))
 }
 
-func sum(b []byte) uint64 {
+func checksum(b []byte) uint64 {
 	h := fnv.New64a()
 	h.Write(b)
 	return h.Sum64()
@@ -26,19 +26,19 @@ func sum(b []byte) uint64 {
 // this key.
 func Intact(key string, b []byte) bool {
 	i := len(b) - 17
-	return i >= 0 && bytes.Equal(b[i:], fmt.Appendf(nil, "=%016x", sum(b[:i]))) && bytes.HasPrefix(b, []byte(key+" #"))
+	return i >= 0 && bytes.Equal(b[i:], fmt.Appendf(nil, "=%016x", checksum(b[:i]))) && bytes.HasPrefix(b, []byte(key+" #"))
 }
 
-// describe shortens a value to what tells it from others.
-func describe(b []byte) string {
-	const most = 40
-	if i := bytes.IndexByte(b, '#'); i >= 0 && i < most {
+// abbreviateValue shortens a value to what tells it from others.
+func abbreviateValue(b []byte) string {
+	const maxBytes = 40
+	if i := bytes.IndexByte(b, '#'); i >= 0 && i < maxBytes {
 		if j := bytes.IndexByte(b[i:], ' '); j > 0 {
 			return fmt.Sprintf("%q…(%d bytes)", b[:i+j], len(b))
 		}
 	}
-	if len(b) > most {
-		return fmt.Sprintf("%q…(%d bytes)", b[:most], len(b))
+	if len(b) > maxBytes {
+		return fmt.Sprintf("%q…(%d bytes)", b[:maxBytes], len(b))
 	}
 	return fmt.Sprintf("%q", b)
 }

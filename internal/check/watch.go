@@ -69,14 +69,14 @@ func Watched(history []Op, steps []Told) (found []Violation) {
 			report("", fmt.Sprintf("that began at %v has caught up as of %v", began, s.AsOf))
 		case s.Step == CaughtUp:
 			for _, key := range keys {
-				report(key, byKey[key].outdated(s.AsOf, s.At))
+				report(key, byKey[key].checkFreshness(s.AsOf, s.At))
 			}
 		case k == nil:
 			report(s.Key, "tells of a key that it does not follow")
 		case s.Step == Stored:
-			report(s.Key, k.store(&s, began))
+			report(s.Key, k.checkStored(&s, began))
 		default:
-			report(s.Key, k.end(s.At))
+			report(s.Key, k.checkGone(s.At))
 		}
 	}
 	return found
@@ -93,7 +93,7 @@ type watchedKey struct {
 
 // The methods give what is wrong, or "".
 
-func (k *watchedKey) store(s *Told, began time.Duration) string {
+func (k *watchedKey) checkStored(s *Told, began time.Duration) string {
 	i := slices.IndexFunc(k.ops, func(o *Op) bool { return o.Kind == Put && o.Start <= s.At && bytes.Equal(o.Value, s.Value) })
 	if i < 0 {
 		return fmt.Sprintf("tells %q, which no write has stored", s.Value)
@@ -111,27 +111,27 @@ func (k *watchedKey) store(s *Told, began time.Duration) string {
 		if o.Kind != Get || !o.Strict || o.Outcome != Applied || o.Start <= s.At {
 			continue
 		}
-		if (o.Found && o.Version.Less(s.Version)) || (!o.Found && !k.mayEnd(k.put, o.End)) {
+		if (o.Found && o.Version.Less(s.Version)) || (!o.Found && !k.mayHaveBeenAbsent(k.put, o.End)) {
 			return fmt.Sprintf("tells %q, and a later read is older: %v", s.Value, o)
 		}
 	}
-	return k.outdated(began, s.At)
+	return k.checkFreshness(began, s.At)
 }
 
-func (k *watchedKey) end(at time.Duration) string {
+func (k *watchedKey) checkGone(at time.Duration) string {
 	if !k.live {
 		return "tells the end of a value that it has not told"
 	}
 	k.live = false
 	k.ended = true
-	if !k.mayEnd(k.put, at) {
+	if !k.mayHaveBeenAbsent(k.put, at) {
 		return fmt.Sprintf("tells the end of %q, for which there is no cause", k.put.Value)
 	}
 	return ""
 }
 
-// outdated judges the state that was told by a time, which is to reflect all that ended before asOf.
-func (k *watchedKey) outdated(asOf, at time.Duration) string {
+// checkFreshness judges the state that was told by a time, which is to reflect all that ended before asOf.
+func (k *watchedKey) checkFreshness(asOf, at time.Duration) string {
 	var newest *Op // of the puts
 	for _, o := range k.ops {
 		if !o.Strict || o.Outcome != Applied || o.End >= asOf {
@@ -147,14 +147,14 @@ func (k *watchedKey) outdated(asOf, at time.Duration) string {
 	switch p := k.put; {
 	case k.live && p.TTL > 0 && p.Outcome == Applied && p.End+p.TTL+p.Skew < asOf:
 		return fmt.Sprintf("has %q as of %v, which had expired", p.Value, asOf)
-	case !k.live && newest != nil && !k.mayEnd(newest, at):
+	case !k.live && newest != nil && !k.mayHaveBeenAbsent(newest, at):
 		return fmt.Sprintf("has nothing as of %v, in spite of %v", asOf, newest)
 	}
 	return ""
 }
 
-// mayEnd reports whether the key may have had no value at some time between a put and at.
-func (k *watchedKey) mayEnd(put *Op, at time.Duration) bool {
+// mayHaveBeenAbsent reports whether the key may have had no value at some time between a put and at.
+func (k *watchedKey) mayHaveBeenAbsent(put *Op, at time.Duration) bool {
 	return slices.ContainsFunc(k.ops, func(o *Op) bool {
 		if o.Kind == Get || o.Start > at || precedes(o, put) {
 			return false

@@ -23,8 +23,8 @@ func (l *listener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	c := &conn{Conn: socket, watch: l.watch}
-	if now, b := l.watch.look(Longest); !b.justResumed(now) {
-		c.cleared.Store(b.pauses)
+	if now, b := l.watch.checkHeartbeat(Longest); !b.justResumed(now) {
+		c.checkedPauses.Store(b.pauses)
 	}
 	return c, nil
 }
@@ -32,22 +32,22 @@ func (l *listener) Accept() (net.Conn, error) {
 type conn struct {
 	net.Conn
 	watch *Watch
-	// cleared is the number of pauses of which Read has found out whether input waited in them.
-	cleared atomic.Uint64
-	late    atomic.Bool // it stays set
+	// checkedPauses is the number of pauses of which Read has found out whether input waited in them.
+	checkedPauses atomic.Uint64
+	late          atomic.Bool // it stays set
 }
 
 // Read finds out, with the first input after a pause, whether that input came after it.
 func (c *conn) Read(p []byte) (int, error) {
 	began := c.watch.now()
 	n, err := c.Conn.Read(p)
-	now, b := c.watch.look(Longest)
-	if n > 0 && c.cleared.Load() != b.pauses {
+	now, b := c.watch.checkHeartbeat(Longest)
+	if n > 0 && c.checkedPauses.Load() != b.pauses {
 		waited := min(now.Sub(began), now.Sub(b.resumed))
-		if waited < quiet {
+		if waited < quietPeriod {
 			c.late.Store(true)
 		}
-		c.cleared.Store(b.pauses)
+		c.checkedPauses.Store(b.pauses)
 	}
 	return n, err
 }
@@ -78,7 +78,7 @@ func Late(c net.Conn) bool {
 	if !ok {
 		return false
 	}
-	_, b := watched.watch.look(Longest)
+	_, b := watched.watch.checkHeartbeat(Longest)
 	// In this order: Read sets late before it clears the pause.
-	return watched.cleared.Load() != b.pauses || watched.late.Load()
+	return watched.checkedPauses.Load() != b.pauses || watched.late.Load()
 }

@@ -70,7 +70,7 @@ func TestRunningProcessIsNeverLate(t *testing.T) {
 		for _, wait := range []time.Duration{0, Longest, time.Hour} {
 			require.False(t, lateAfter(c, raw, wait))
 		}
-		s.standStill(Longest - beatEvery - time.Millisecond)
+		s.standStill(Longest - heartbeatInterval - time.Millisecond)
 		require.False(t, lateAfter(c, raw, 0), "a short pause")
 		require.False(t, s.watch.Lately())
 	})
@@ -100,7 +100,7 @@ func TestIdleConnectionOutlivesAPause(t *testing.T) {
 	simulate(t, func(t *testing.T, s *server) {
 		c, raw := s.accept(0)
 		s.standStill(time.Hour)
-		require.False(t, lateAfter(c, raw, quiet+beatEvery))
+		require.False(t, lateAfter(c, raw, quietPeriod+heartbeatInterval))
 		require.False(t, lateAfter(c, raw, 0))
 	})
 }
@@ -113,7 +113,7 @@ func TestQueuedConnectionsAreLate(t *testing.T) {
 			require.True(t, lateAfter(c, raw, time.Millisecond))
 		}
 		require.True(t, s.watch.Lately())
-		for _, wait := range []time.Duration{quiet, 0} {
+		for _, wait := range []time.Duration{quietPeriod, 0} {
 			c, raw := s.accept(wait)
 			require.False(t, lateAfter(c, raw, 0), "it was made after the pause")
 		}
@@ -125,7 +125,7 @@ func TestBusyPortGetsOverAPause(t *testing.T) {
 		s.watch.Pretend()
 		late := 0
 		for range 100 {
-			c, _ := s.accept(quiet / 50)
+			c, _ := s.accept(quietPeriod / 50)
 			if Late(c) {
 				late++
 			}
@@ -139,7 +139,7 @@ func TestWatchesBeatTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first := NewWatch()
 		defer first.Stop()
-		time.Sleep(beatEvery / 3)
+		time.Sleep(heartbeatInterval / 3)
 		second := NewWatch()
 		defer second.Stop()
 		time.Sleep(Longest)

@@ -6,7 +6,7 @@ func (w *Watch) Pretend() {
 	for {
 		last := w.last.Load()
 		now := w.now()
-		if w.last.CompareAndSwap(last, &beat{at: now, pauses: last.pauses + 1, resumed: now}) {
+		if w.last.CompareAndSwap(last, &heartbeat{at: now, pauses: last.pauses + 1, resumed: now}) {
 			return
 		}
 	}

@@ -22,12 +22,12 @@ import (
 const (
 	// Longest is the longest time for which a process can stand still unnoticed.
 	Longest = time.Second
-	// beatEvery is how often a Watch shows that the process runs.
-	beatEvery = Longest / 4
-	// quiet is how long a socket must be empty after a pause to have held nothing during it. It
+	// heartbeatInterval is how often a Watch shows that the process runs.
+	heartbeatInterval = Longest / 4
+	// quietPeriod is how long a socket must be empty after a pause to have held nothing during it. It
 	// is also the time that the process gets to wake the readers of those that did, and to accept
 	// the connections that were queued.
-	quiet = 500 * time.Millisecond
+	quietPeriod = 500 * time.Millisecond
 )
 
 // ErrLate is the answer to a write that may have waited through a pause. It is an ErrNotReady.
@@ -37,37 +37,39 @@ var ErrLate = fmt.Errorf("%w: the server stood still, and this write may have wa
 // nothing refers to it.
 type Watch struct {
 	now     func() time.Time
-	last    atomic.Pointer[beat]
+	last    atomic.Pointer[heartbeat]
 	stopped atomic.Bool
 }
 
-// A beat is what was known when the process was last seen running.
-type beat struct {
+// A heartbeat is what was known when the process was last seen running.
+type heartbeat struct {
 	at      time.Time
 	pauses  uint64    // so far
 	resumed time.Time // when the last of them was noticed
 }
 
-func (b *beat) justResumed(now time.Time) bool { return b.pauses > 0 && now.Sub(b.resumed) < quiet }
+func (b *heartbeat) justResumed(now time.Time) bool {
+	return b.pauses > 0 && now.Sub(b.resumed) < quietPeriod
+}
 
 // NewWatch begins to watch.
 func NewWatch() *Watch { return newWatch(run.Now) }
 
 func newWatch(now func() time.Time) *Watch {
 	w := &Watch{now: now}
-	w.last.Store(&beat{at: now()})
-	keepBeating(weak.Make(w))
+	w.last.Store(&heartbeat{at: now()})
+	scheduleHeartbeat(weak.Make(w))
 	return w
 }
 
-// keepBeating sets the timer to the next multiple of beatEvery, so that all watches of a process
+// scheduleHeartbeat sets the timer to the next multiple of heartbeatInterval, so that all watches of a process
 // wake it together.
-func keepBeating(ref weak.Pointer[Watch]) {
+func scheduleHeartbeat(ref weak.Pointer[Watch]) {
 	now := run.Now()
-	time.AfterFunc(now.Truncate(beatEvery).Add(beatEvery).Sub(now), func() {
+	time.AfterFunc(now.Truncate(heartbeatInterval).Add(heartbeatInterval).Sub(now), func() {
 		if w := ref.Value(); w != nil && !w.stopped.Load() {
-			w.look(0)
-			keepBeating(ref)
+			w.checkHeartbeat(0)
+			scheduleHeartbeat(ref)
 		}
 	})
 }
@@ -75,9 +77,9 @@ func keepBeating(ref weak.Pointer[Watch]) {
 // Stop ends the timer. No more pauses are noticed.
 func (w *Watch) Stop() { w.stopped.Store(true) }
 
-// look gives the time and the last beat, which it renews if that is at least so old. After a pause
+// checkHeartbeat gives the time and the last beat, which it renews if that is at least so old. After a pause
 // a request may run before the timer does, so whoever looks first notes it.
-func (w *Watch) look(renewAfter time.Duration) (time.Time, *beat) {
+func (w *Watch) checkHeartbeat(renewAfter time.Duration) (time.Time, *heartbeat) {
 	for {
 		last := w.last.Load()
 		now := w.now()
@@ -86,7 +88,7 @@ func (w *Watch) look(renewAfter time.Duration) (time.Time, *beat) {
 		if gap < renewAfter || w.stopped.Load() {
 			return now, last
 		}
-		next := &beat{at: now, pauses: last.pauses, resumed: last.resumed}
+		next := &heartbeat{at: now, pauses: last.pauses, resumed: last.resumed}
 		if gap >= Longest {
 			next.pauses = last.pauses + 1
 			next.resumed = now
@@ -100,6 +102,6 @@ func (w *Watch) look(renewAfter time.Duration) (time.Time, *beat) {
 // Lately reports whether a pause has ended so shortly ago that a request which begins now may have
 // waited through it. It is for servers that cannot use a Listener.
 func (w *Watch) Lately() bool {
-	now, b := w.look(Longest)
+	now, b := w.checkHeartbeat(Longest)
 	return b.justResumed(now)
 }

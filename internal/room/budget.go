@@ -17,44 +17,44 @@ import (
 // A Budget hands out bytes in the order in which they are asked for. One claim alone may go beyond
 // the limit.
 type Budget struct {
-	limit                    int64
-	claimed, beside, waiting atomic.Int64
-	first                    run.Semaphore // held by the one who has waited longest
-	freed                    run.Signal    // wakes that one
+	limit                       int64
+	claimed, unclaimed, waiting atomic.Int64
+	queueHead                   run.Semaphore // held by the one who has waited longest
+	freed                       run.Signal    // wakes that one
 }
 
 // NewBudget returns a budget of so many bytes.
 func NewBudget(limit int64) *Budget {
-	return &Budget{limit: limit, first: run.NewSemaphore(1), freed: run.NewSignal()}
+	return &Budget{limit: limit, queueHead: run.NewSemaphore(1), freed: run.NewSignal()}
 }
 
 // Add counts n bytes, or gives -n back, that are held beside the claims, and returns all that is
 // held. They leave less for the claims, but never keep the last one waiting.
 func (b *Budget) Add(n int64) (all int64) {
-	all = b.beside.Add(n) + b.claimed.Load()
+	all = b.unclaimed.Add(n) + b.claimed.Load()
 	if n < 0 {
-		b.wake()
+		b.wakeWaiter()
 	}
 	return all
 }
 
 // Load is all that is held, and Beside what Add has counted of that.
 func (b *Budget) Load() int64   { return b.Add(0) }
-func (b *Budget) Beside() int64 { return b.beside.Load() }
+func (b *Budget) Beside() int64 { return b.unclaimed.Load() }
 
 // Acquire waits for as many bytes as need says, which may change meanwhile. Free must follow.
 func (b *Budget) Acquire(ctx context.Context, deadline time.Time, need func() int64) (n int64, err error) {
 	n = need()
-	if b.try(n, 0) {
+	if b.reserveIfNoWaiters(n, 0) {
 		return n, nil
 	}
 	b.waiting.Add(1)
 	defer b.waiting.Add(-1)
-	if err := b.first.LockBefore(ctx, deadline); err != nil {
+	if err := b.queueHead.LockBefore(ctx, deadline); err != nil {
 		return 0, err
 	}
-	defer b.first.Unlock()
-	for n = need(); !b.fit(n, 0); n = need() {
+	defer b.queueHead.Unlock()
+	for n = need(); !b.reserveIfFits(n, 0); n = need() {
 		if _, err := run.Wait(ctx, deadline, b.freed); err != nil {
 			return 0, err
 		}
@@ -63,22 +63,24 @@ func (b *Budget) Acquire(ctx context.Context, deadline time.Time, need func() in
 }
 
 // TryAcquire is Acquire that does not wait.
-func (b *Budget) TryAcquire(n int64) bool { return b.try(n, 0) }
+func (b *Budget) TryAcquire(n int64) bool { return b.reserveIfNoWaiters(n, 0) }
 
 // Free gives n bytes back.
 func (b *Budget) Free(n int64) {
 	b.claimed.Add(-n)
-	b.wake()
+	b.wakeWaiter()
 }
 
-// try is fit that passes nobody who waits.
-func (b *Budget) try(n, own int64) bool { return b.waiting.Load() == 0 && b.fit(n, own) }
+// reserveIfNoWaiters is fit that passes nobody who waits.
+func (b *Budget) reserveIfNoWaiters(n, own int64) bool {
+	return b.waiting.Load() == 0 && b.reserveIfFits(n, own)
+}
 
-// fit takes n bytes for one who has own already, if they are free or nobody else has any.
-func (b *Budget) fit(n, own int64) bool {
+// reserveIfFits takes n bytes for one who has own already, if they are free or nobody else has any.
+func (b *Budget) reserveIfFits(n, own int64) bool {
 	for {
 		claimed := b.claimed.Load()
-		if claimed > own && claimed+b.beside.Load()+n > b.limit {
+		if claimed > own && claimed+b.unclaimed.Load()+n > b.limit {
 			return false
 		}
 		if b.claimed.CompareAndSwap(claimed, claimed+n) {
@@ -87,7 +89,7 @@ func (b *Budget) fit(n, own int64) bool {
 	}
 }
 
-func (b *Budget) wake() {
+func (b *Budget) wakeWaiter() {
 	if b.waiting.Load() > 0 {
 		b.freed.Set()
 	}

@@ -17,8 +17,8 @@ const (
 	FreeBytes = 32 << 10
 	// tinyBytes is the size of a value that is not worth the search for a claim.
 	tinyBytes = 1 << 10
-	// A claim that does not wait gets at most mostAtOnce, and one part in shareAtOnce of its budget.
-	mostAtOnce, shareAtOnce = 8 << 20, 8
+	// A claim that does not wait gets at most maxNoWaitBytes, and one part in noWaitBudgetDivisor of its budget.
+	maxNoWaitBytes, noWaitBudgetDivisor = 8 << 20, 8
 	// windowBytes is what Windows aims at once it knows the size of the values.
 	windowBytes = 1 << 20
 )
@@ -33,10 +33,10 @@ type Claim struct {
 	budget *Budget
 	mu     struct {
 		sync.Mutex
-		used, held int64 // by values, and of the budget
-		granted    bool  // it has waited, and what it then reads is not refused
-		hurried    bool  // it does not wait
-		short      bool  // it would have had to
+		used, held      int64 // by values, and of the budget
+		granted         bool  // it has waited, and what it then reads is not refused
+		noWait          bool  // it does not wait
+		wouldHaveWaited bool  // it would have had to
 	}
 }
 
@@ -84,7 +84,7 @@ func (c *Claim) Cover(n int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ok := c.growLocked(max(c.mu.used, int64(n)))
-	c.mu.short = c.mu.short || (!ok && c.mu.hurried)
+	c.mu.wouldHaveWaited = c.mu.wouldHaveWaited || (!ok && c.mu.noWait)
 	return ok
 }
 
@@ -94,7 +94,7 @@ func (c *Claim) growLocked(used int64) bool {
 	case c.mu.granted:
 		c.budget.claimed.Add(more)
 		c.mu.held = used
-	case c.mu.hurried && used > min(mostAtOnce, c.budget.limit/shareAtOnce), !c.budget.try(more, c.mu.held):
+	case c.mu.noWait && used > min(maxNoWaitBytes, c.budget.limit/noWaitBudgetDivisor), !c.budget.reserveIfNoWaiters(more, c.mu.held):
 		return false
 	default:
 		c.mu.held = used
@@ -107,10 +107,10 @@ func (c *Claim) growLocked(used int64) bool {
 // the claim holds and waits for n bytes. The read that follows is not refused, whatever it needs.
 func (c *Claim) Wait(ctx context.Context, deadline time.Time, n int) error {
 	c.mu.Lock()
-	hurried := c.mu.hurried
-	c.mu.short = hurried
+	noWait := c.mu.noWait
+	c.mu.wouldHaveWaited = noWait
 	c.mu.Unlock()
-	if hurried {
+	if noWait {
 		return ErrFull
 	}
 	c.Release()
@@ -152,7 +152,7 @@ func (c *Claim) Keep(n int) {
 	c.mu.used = int64(n)
 	c.mu.held = held
 	c.mu.granted = false
-	c.mu.short = false
+	c.mu.wouldHaveWaited = false
 }
 
 // Release gives all back. The claim may be used again.
@@ -167,10 +167,10 @@ func (c *Claim) Held() int64 {
 
 // Hurry says whether the next reads are to fail rather than wait. They must if they are of several
 // keys, or if what was read before is still in use.
-func (c *Claim) Hurry(hurried bool) {
+func (c *Claim) Hurry(noWait bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.hurried = hurried
+	c.mu.noWait = noWait
 	c.mu.granted = false
 }
 
@@ -181,7 +181,7 @@ func (c *Claim) Hurried() bool {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.hurried
+	return c.mu.noWait
 }
 
 // Short reports whether a read has failed since Release because it was not to wait.
@@ -191,17 +191,17 @@ func (c *Claim) Short() bool {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.short
+	return c.mu.wouldHaveWaited
 }
 
 // Windows gives the keys, up to most at a time, for GetMany. It releases the claim after each
 // window. If the claim is Short the caller must drop what it got: those keys come again, the first
 // of them alone, which waits for room.
-func (c *Claim) Windows(keys []string, most int) iter.Seq[[]string] {
+func (c *Claim) Windows(keys []string, maxKeys int) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {
 		defer c.Hurry(false)
 		c.Release()
-		for n, rest := most, keys; len(rest) > 0; c.Release() {
+		for n, rest := maxKeys, keys; len(rest) > 0; c.Release() {
 			n = min(n, len(rest))
 			c.Hurry(n > 1)
 			if !yield(rest[:n:n]) {
@@ -213,7 +213,7 @@ func (c *Claim) Windows(keys []string, most int) iter.Seq[[]string] {
 			}
 			fitting := int(int64(n) * windowBytes / max(c.Held(), FreeBytes))
 			rest = rest[n:]
-			n = max(min(fitting, 4*n, most), 1)
+			n = max(min(fitting, 4*n, maxKeys), 1)
 		}
 	}
 }

@@ -86,7 +86,7 @@ func TestWindowsFollowTheSizes(t *testing.T) {
 		for _, key := range some {
 			_ = read(c, map[string]int{"small": 100, "large": mib}[key]) // Short tells
 		}
-		require.LessOrEqual(t, b.Add(0), int64(mostAtOnce))
+		require.LessOrEqual(t, b.Add(0), int64(maxNoWaitBytes))
 		if !c.Short() {
 			got, windows = append(got, some...), append(windows, len(some))
 		}

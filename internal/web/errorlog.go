@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// Of the failed handshakes, which anybody can cause, one is logged in handshakeEvery.
-const handshakeEvery = time.Minute
+// Of the failed handshakes, which anybody can cause, one is logged in handshakeLogInterval.
+const handshakeLogInterval = time.Minute
 
 // ErrorLog is the log for an http.Server. Strangers cannot fill it, and its reader cannot stall it.
 func ErrorLog(to *slog.Logger) *log.Logger {
@@ -23,9 +23,9 @@ func ErrorLog(to *slog.Logger) *log.Logger {
 type errorLog struct {
 	to *slog.Logger
 
-	mu      sync.Mutex
-	said    time.Time
-	skipped int
+	mu         sync.Mutex
+	lastLogged time.Time
+	skipped    int
 }
 
 func (l *errorLog) Write(b []byte) (int, error) {
@@ -36,22 +36,22 @@ func (l *errorLog) Write(b []byte) (int, error) {
 	case strings.HasSuffix(line, ": EOF"), strings.HasSuffix(line, "connection reset by peer"):
 		// A load balancer has checked the port.
 	default:
-		if skipped, ok := l.due(); ok {
+		if skipped, ok := l.allowLine(); ok {
 			l.to.Warn(line, "not logged since the last", skipped)
 		}
 	}
 	return len(b), nil
 }
 
-// due reports whether a line may be logged now, and how many were not since the last.
-func (l *errorLog) due() (skipped int, ok bool) {
+// allowLine reports whether a line may be logged now, and how many were not since the last.
+func (l *errorLog) allowLine() (skipped int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := run.Now()
-	if now.Sub(l.said) < handshakeEvery {
+	if now.Sub(l.lastLogged) < handshakeLogInterval {
 		l.skipped++
 		return 0, false
 	}
-	skipped, l.skipped, l.said = l.skipped, 0, now
+	skipped, l.skipped, l.lastLogged = l.skipped, 0, now
 	return skipped, true
 }

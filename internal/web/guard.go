@@ -43,7 +43,7 @@ func (g Guard) Refuse(w http.ResponseWriter, r *http.Request, p *Problem) {
 
 // Check tells who has sent r, or why it must not be served.
 func (g Guard) Check(r *http.Request) (access.Caller, *Problem) {
-	if g.RequireCertificate && !certified(r) {
+	if g.RequireCertificate && !hasTrustedClientCert(r) {
 		return access.Caller{}, forbidden("this path needs a client certificate")
 	}
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
@@ -53,11 +53,11 @@ func (g Guard) Check(r *http.Request) (access.Caller, *Problem) {
 	case g.HasToken() && bearer && secret.Matches(token, g.Token, g.SecondToken):
 		return g.Judge.Trusted(from, false), nil
 	case !g.HasToken() && g.Authenticated:
-		return g.Judge.Trusted(from, false), g.checkPlace(r)
+		return g.Judge.Trusted(from, false), g.checkTokenlessRequest(r)
 	case grants && bearer:
 		caller = g.Judge.WithToken(from, token)
-	case grants && certified(r), !grants && !g.HasToken():
-		if p := g.checkPlace(r); p != nil {
+	case grants && hasTrustedClientCert(r), !grants && !g.HasToken():
+		if p := g.checkTokenlessRequest(r); p != nil {
 			return caller, p
 		}
 		caller = g.Judge.WithoutToken(from, certificateOf(r), false)
@@ -71,18 +71,18 @@ func (g Guard) Check(r *http.Request) (access.Caller, *Problem) {
 // HasToken reports whether the guard has one of its own.
 func (g Guard) HasToken() bool { return g.Token != "" || g.SecondToken != "" }
 
-// checkPlace tells why a request without a token must not be served, or returns nil.
-func (g Guard) checkPlace(r *http.Request) *Problem {
+// checkTokenlessRequest tells why a request without a token must not be served, or returns nil.
+func (g Guard) checkTokenlessRequest(r *http.Request) *Problem {
 	// A browser adds cookies and certificates to the requests of any page, but never a token.
 	if sameOrigin.Check(r) != nil {
 		return forbidden("a page of another origin needs a token to write; give the server one")
 	}
 	local, overTCP := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	switch {
-	case g.Authenticated, !overTCP, certified(r):
+	case g.Authenticated, !overTCP, hasTrustedClientCert(r):
 	case !local.IP.IsLoopback():
 		return forbidden(wording.Of("without credentials only loopback is served; give the server {a token, have it verify client certificates against ClientCAs, or set Options.Authenticated if it checks callers itself|--token or --client-ca}"))
-	case rebindable(r.Host):
+	case allowsDNSRebinding(r.Host):
 		return forbidden("without credentials the Host must be localhost or an IP address; use one of these, or give the server a token")
 	}
 	return nil
@@ -94,14 +94,14 @@ func originOf(r *http.Request) access.Origin {
 
 // certificateOf gives the certificate that is a credential of r, or nil.
 func certificateOf(r *http.Request) *x509.Certificate {
-	if !certified(r) || len(r.TLS.VerifiedChains[0]) == 0 {
+	if !hasTrustedClientCert(r) || len(r.TLS.VerifiedChains[0]) == 0 {
 		return nil
 	}
 	return r.TLS.VerifiedChains[0][0]
 }
 
-// certified reports whether r came with a certificate that is a credential.
-func certified(r *http.Request) bool {
+// hasTrustedClientCert reports whether r came with a certificate that is a credential.
+func hasTrustedClientCert(r *http.Request) bool {
 	if r.TLS == nil || len(r.TLS.VerifiedChains) == 0 {
 		return false
 	}
@@ -127,9 +127,9 @@ func Denied(err error) *Problem {
 
 func forbidden(why string) *Problem { return Refusal(http.StatusForbidden, "forbidden", why) }
 
-// rebindable reports whether host is a name that a stranger's DNS could point at loopback, which
+// allowsDNSRebinding reports whether host is a name that a stranger's DNS could point at loopback, which
 // would give the stranger's pages the origin of this server.
-func rebindable(host string) bool {
+func allowsDNSRebinding(host string) bool {
 	name := strings.TrimSuffix(strings.ToLower((&url.URL{Host: host}).Hostname()), ".")
 	return name != "" && name != "localhost" && !strings.HasSuffix(name, ".localhost") && net.ParseIP(name) == nil
 }

@@ -26,13 +26,13 @@ const (
 	Kvctl
 )
 
-var own atomic.Uint32
+var processReader atomic.Uint32
 
 // Own is the reader of this process: Go, unless SetOwn says otherwise.
-func Own() Reader { return Reader(own.Load()) }
+func Own() Reader { return Reader(processReader.Load()) }
 
 // SetOwn is for kvctl, which calls it before all else.
-func SetOwn(r Reader) { own.Store(uint32(r)) }
+func SetOwn(r Reader) { processReader.Store(uint32(r)) }
 
 type contextKey struct{}
 
@@ -49,11 +49,11 @@ func For(ctx context.Context) Reader {
 	return Own()
 }
 
-var choice = regexp.MustCompile(`\{([^{}|]*)\|([^{}|]*)\}`)
+var choicePattern = regexp.MustCompile(`\{([^{}|]*)\|([^{}|]*)\}`)
 
 // Of words a constant text for this reader.
 func (r Reader) Of(text string) string {
-	return choice.ReplaceAllString(text, [...]string{Go: "${1}", Kvctl: "${2}"}[r])
+	return choicePattern.ReplaceAllString(text, [...]string{Go: "${1}", Kvctl: "${2}"}[r])
 }
 
 // Of words a constant text for the reader of this process.
@@ -65,12 +65,12 @@ func Errorf(format string, a ...any) error {
 	if !strings.Contains(format, "|") {
 		return fmt.Errorf(format, a...)
 	}
-	e := &worded{wrapper: fmt.Errorf(Go.Of(format), a...)}
+	e := &dualTextError{wrapper: fmt.Errorf(Go.Of(format), a...)}
 	for _, r := range []Reader{Go, Kvctl} {
 		args := append([]any(nil), a...)
 		for i, arg := range args {
 			if err, ok := arg.(error); ok {
-				args[i] = text(r.Tell(err))
+				args[i] = textError(r.Tell(err))
 			}
 		}
 		e.texts[r] = fmt.Errorf(r.Of(format), args...).Error()
@@ -78,29 +78,29 @@ func Errorf(format string, a ...any) error {
 	return e
 }
 
-type worded struct {
+type dualTextError struct {
 	wrapper error // of the errors that the format wraps
 	texts   [2]string
 }
 
-func (e *worded) Error() string   { return e.texts[Own()] }
-func (e *worded) Unwrap() []error { return wrapped(e.wrapper) }
+func (e *dualTextError) Error() string   { return e.texts[Own()] }
+func (e *dualTextError) Unwrap() []error { return unwrapAll(e.wrapper) }
 
-type text string
+type textError string
 
-func (t text) Error() string { return string(t) }
+func (t textError) Error() string { return string(t) }
 
 // Tell gives the text of err for this reader. An error that wraps others has their whole texts in
 // its own, and each gives way to its other wording.
 func (r Reader) Tell(err error) string {
-	if e, ok := err.(*worded); ok {
+	if e, ok := err.(*dualTextError); ok {
 		return e.texts[r]
 	}
 	all := err.Error()
 	if r == Own() {
 		return all
 	}
-	for _, inner := range wrapped(err) {
+	for _, inner := range unwrapAll(err) {
 		if inner != nil {
 			all = strings.Replace(all, inner.Error(), r.Tell(inner), 1)
 		}
@@ -108,7 +108,7 @@ func (r Reader) Tell(err error) string {
 	return all
 }
 
-func wrapped(err error) []error {
+func unwrapAll(err error) []error {
 	switch e := err.(type) {
 	case interface{ Unwrap() error }:
 		return []error{e.Unwrap()}

@@ -89,8 +89,8 @@ func (c *checker) check(target string) error {
 	return nil
 }
 
-// listed is a package as "go list" describes it.
-type listed struct {
+// listedPackage is a package as "go list" describes it.
+type listedPackage struct {
 	ImportPath, Dir string
 	GoFiles         []string
 	ImportMap       map[string]string
@@ -99,13 +99,13 @@ type listed struct {
 }
 
 // isRepeated reports whether the package is listed once more only because it imports one with its tests.
-func (p listed) isRepeated() bool {
+func (p listedPackage) isRepeated() bool {
 	path, _, _ := strings.Cut(p.ImportPath, " ")
 	return p.ForTest != "" && strings.TrimSuffix(path, "_test") != p.ForTest
 }
 
 // list returns the packages and their dependencies, each after those that it imports.
-func (c *checker) list(goos, goarch string) ([]listed, error) {
+func (c *checker) list(goos, goarch string) ([]listedPackage, error) {
 	var stdout, stderr bytes.Buffer
 	cmd := exec.Command("go", "list", "-deps", "-test", "-json=ImportPath,Dir,GoFiles,ImportMap,Standard,ForTest", "./...")
 	cmd.Dir = c.dir
@@ -115,9 +115,9 @@ func (c *checker) list(goos, goarch string) ([]listed, error) {
 	if err := cmd.Run(); err != nil {
 		return nil, fmt.Errorf("go list: %w\n%s", err, &stderr)
 	}
-	var packages []listed
+	var packages []listedPackage
 	for d := json.NewDecoder(&stdout); d.More(); {
-		var p listed
+		var p listedPackage
 		if err := d.Decode(&p); err != nil {
 			return nil, fmt.Errorf("go list: %w", err)
 		}
@@ -129,7 +129,7 @@ func (c *checker) list(goos, goarch string) ([]listed, error) {
 	return packages, nil
 }
 
-func (c *checker) parse(p listed) ([]*ast.File, error) {
+func (c *checker) parse(p listedPackage) ([]*ast.File, error) {
 	var files []*ast.File
 	for _, name := range p.GoFiles {
 		path := filepath.Join(p.Dir, name)

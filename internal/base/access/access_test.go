@@ -90,13 +90,13 @@ func TestPrefixesAgainstASearchOfAll(t *testing.T) {
 		given, name := rapid.SliceOfN(word, 0, 6).Draw(t, "prefixes"), word.Draw(t, "name")
 		covers := slices.ContainsFunc(given, func(p string) bool { return strings.HasPrefix(name, p) })
 		longer := slices.ContainsFunc(given, func(p string) bool { return strings.HasPrefix(p, name) })
-		require.Equal(t, covers, newPrefixes(given).cover(name))
-		require.Equal(t, covers || longer, newPrefixes(given).meet(name))
+		require.Equal(t, covers, newPrefixTree(given).covers(name))
+		require.Equal(t, covers || longer, newPrefixTree(given).overlapsPrefix(name))
 
-		narrowed, _ := newPrefixes(given).narrow(name)
+		narrowed, _ := newPrefixTree(given).narrowPrefix(name)
 		require.True(t, strings.HasPrefix(narrowed, name))
 		key := name + word.Draw(t, "rest")
-		require.True(t, !newPrefixes(given).cover(key) || strings.HasPrefix(key, narrowed), "a visible key is left out")
+		require.True(t, !newPrefixTree(given).covers(key) || strings.HasPrefix(key, narrowed), "a visible key is left out")
 	})
 }
 

@@ -37,12 +37,12 @@ const (
 )
 
 // ErrDenied is client.ErrDenied.
-var ErrDenied error = denied{}
+var ErrDenied error = deniedError{}
 
-type denied struct{}
+type deniedError struct{}
 
-func (denied) Error() string { return "kvstore: access denied" }
-func (denied) Unwrap() error { return errs.Invalid }
+func (deniedError) Error() string { return "kvstore: access denied" }
+func (deniedError) Unwrap() error { return errs.Invalid }
 
 // ErrRevoked is the ErrDenied of a caller whom no grant knows any more.
 var ErrRevoked = fmt.Errorf("%w: the node's grants no longer admit this caller; connect with a token that they have", ErrDenied)
@@ -51,7 +51,7 @@ var ErrRevoked = fmt.Errorf("%w: the node's grants no longer admit this caller; 
 type Caller struct {
 	judge    *Judge
 	from     Origin
-	token    digest
+	token    tokenDigest
 	subjects []string // of its certificate, the most specific first
 	fallback *rights  // while the node has no grants, or always if it is trusted
 	trusted  bool
@@ -99,7 +99,7 @@ func (c *Caller) Readable() []string {
 // HasAll reports whether the caller may read and write every key.
 func (c *Caller) HasAll() bool {
 	r := c.rights()
-	return r != nil && r.read.coverAll() && r.write.coverAll()
+	return r != nil && r.read.coversAll() && r.write.coversAll()
 }
 
 // Sees reports whether a listing may show the caller a key.
@@ -122,16 +122,16 @@ func (c *Caller) NarrowUngrouped(prefix string) (longer string, ok bool) {
 	if r == nil {
 		return prefix, false
 	}
-	return r.read.narrow(prefix)
+	return r.read.narrowPrefix(prefix)
 }
 
 // May reports whether the caller has the right of a class. The target is a key, or for List and Follow
 // a prefix, which may be that of a group.
 func (c *Caller) May(class Class, target string) bool {
-	return class == Open || c.rights().allow(class, target)
+	return class == Open || c.rights().allows(class, target)
 }
 
-func (r *rights) allow(class Class, target string) bool {
+func (r *rights) allows(class Class, target string) bool {
 	if r == nil {
 		return false
 	}
@@ -139,38 +139,38 @@ func (r *rights) allow(class Class, target string) bool {
 	case Status:
 		return true
 	case Read:
-		return r.read.coverKey(target)
+		return r.read.coversKey(target)
 	case Write:
-		return r.write.coverKey(target)
+		return r.write.coversKey(target)
 	case ReadWrite:
-		return r.read.coverKey(target) && r.write.coverKey(target)
+		return r.read.coversKey(target) && r.write.coversKey(target)
 	case List, Follow:
 		if name, ok := group.OfPrefix(target); ok {
-			return r.read.cover(name)
+			return r.read.covers(name)
 		}
-		return r.read.cover(target) || (class == List && r.read.meet(target))
+		return r.read.covers(target) || (class == List && r.read.overlapsPrefix(target))
 	case Admin:
 		return r.admin
 	}
 	return false
 }
 
-// coverKey judges a key of a group by the group's name, and any other key by itself.
-func (p *prefixes) coverKey(key string) bool {
-	if p.coverAll() {
+// coversKey judges a key of a group by the group's name, and any other key by itself.
+func (p *prefixTree) coversKey(key string) bool {
+	if p.coversAll() {
 		return true
 	}
 	if name, _, ok := group.Split(key); ok {
-		return p.cover(name)
+		return p.covers(name)
 	}
-	return p.cover(key)
+	return p.covers(key)
 }
 
 // Check is May for a call that is refused without the right. It then writes to the audit log, and
 // returns an ErrDenied that says what is missing, and what to do.
 func (c *Caller) Check(operation string, class Class, target string) error {
 	r := c.rights()
-	if class == Open || r.allow(class, target) {
+	if class == Open || r.allows(class, target) {
 		return nil
 	}
 	return c.refuse(r, operation, class, target)
@@ -178,11 +178,11 @@ func (c *Caller) Check(operation string, class Class, target string) error {
 
 // The advice of refusals. The audit log leaves it out, since its reader has not made the call.
 const (
-	addRead     = "add the prefix to {Grant.Read|the grant's read} at every node, or use a token that has the right"
-	addWrite    = "add the prefix to {Grant.Write|the grant's write} at every node, or use a token that has the right"
-	watchLess   = "watch a prefix or a group that it may read, or add this prefix to {Grant.Read|the grant's read} at every node"
-	becomeAdmin = "set {Options.AdminToken|--admin-token} at the nodes, and give it as {the client's Token|--admin-token here}, or use a grant with {Admin|admin: true}"
-	reportBug   = "report this as a bug"
+	adviceAddRead     = "add the prefix to {Grant.Read|the grant's read} at every node, or use a token that has the right"
+	adviceAddWrite    = "add the prefix to {Grant.Write|the grant's write} at every node, or use a token that has the right"
+	adviceWatchLess   = "watch a prefix or a group that it may read, or add this prefix to {Grant.Read|the grant's read} at every node"
+	adviceBecomeAdmin = "set {Options.AdminToken|--admin-token} at the nodes, and give it as {the client's Token|--admin-token here}, or use a grant with {Admin|admin: true}"
+	adviceReportBug   = "report this as a bug"
 )
 
 // refuse logs that a caller with these rights, which may be nil, lacks that of a class, and gives the error.
@@ -190,61 +190,61 @@ func (c *Caller) refuse(r *rights, operation string, class Class, target string)
 	why := ErrRevoked
 	err := ErrRevoked
 	if r != nil {
-		lack, advice := r.lack(class, target)
-		why = fmt.Errorf("%w: %s", ErrDenied, lack)
+		missing, advice := r.describeMissingRight(class, target)
+		why = fmt.Errorf("%w: %s", ErrDenied, missing)
 		err = wording.Errorf("%w; "+advice, why)
 	}
 	if c.judge != nil {
-		c.judge.audit.refused(c.from, cmp.Or(r, &rights{name: "(revoked)"}).name, operation, why)
+		c.judge.audit.logRefusal(c.from, cmp.Or(r, &rights{name: "(revoked)"}).name, operation, why)
 	}
 	return err
 }
 
-// lack says which right is missing, and how to get it.
-func (r *rights) lack(class Class, target string) (lack, advice string) {
+// describeMissingRight says which right is missing, and how to get it.
+func (r *rights) describeMissingRight(class Class, target string) (missing, advice string) {
 	mayNotRead := fmt.Sprintf("the grant %q may not read ", r.name)
 	switch {
 	case class == Admin:
-		return "this call is for administrators", becomeAdmin
+		return "this call is for administrators", adviceBecomeAdmin
 	case class == Read:
-		return mayNotRead + quoteKey(target), addRead
-	case class == Write, class == ReadWrite && !r.write.coverKey(target):
-		return fmt.Sprintf("the grant %q may not write %s", r.name, quoteKey(target)), addWrite
+		return mayNotRead + quoteKey(target), adviceAddRead
+	case class == Write, class == ReadWrite && !r.write.coversKey(target):
+		return fmt.Sprintf("the grant %q may not write %s", r.name, quoteKey(target)), adviceAddWrite
 	case class == ReadWrite:
-		return mayNotRead + quoteKey(target) + ", and the answer to this write would tell what it holds", addRead
+		return mayNotRead + quoteKey(target) + ", and the answer to this write would tell what it holds", adviceAddRead
 	case class != List && class != Follow:
-		return "the operation has no class, so nobody has the right to it", reportBug
+		return "the operation has no class, so nobody has the right to it", adviceReportBug
 	}
 	name, ofGroup := group.OfPrefix(target)
 	switch {
 	case ofGroup:
-		return mayNotRead + fmt.Sprintf("the group %.*q", quotedRunes, name), addRead
+		return mayNotRead + fmt.Sprintf("the group %.*q", maxQuotedRunes, name), adviceAddRead
 	case r.read == nil:
-		return mayNotRead + "any key", addRead
+		return mayNotRead + "any key", adviceAddRead
 	case class == List:
-		return mayNotRead + fmt.Sprintf("any key that begins with %.*q", quotedRunes, target), addRead
+		return mayNotRead + fmt.Sprintf("any key that begins with %.*q", maxQuotedRunes, target), adviceAddRead
 	}
-	return mayNotRead + fmt.Sprintf("all keys that begin with %.*q", quotedRunes, target), watchLess
+	return mayNotRead + fmt.Sprintf("all keys that begin with %.*q", maxQuotedRunes, target), adviceWatchLess
 }
 
-// quotedRunes bounds a name in a refusal, since the caller chooses it and the log keeps it.
-const quotedRunes = 128
+// maxQuotedRunes bounds a name in a refusal, since the caller chooses it and the log keeps it.
+const maxQuotedRunes = 128
 
 func quoteKey(key string) string {
 	if of, name, ok := group.Split(key); ok {
-		return fmt.Sprintf("the key %.*q of group %.*q", quotedRunes, name, quotedRunes, of)
+		return fmt.Sprintf("the key %.*q of group %.*q", maxQuotedRunes, name, maxQuotedRunes, of)
 	}
-	return fmt.Sprintf("the key %.*q", quotedRunes, key)
+	return fmt.Sprintf("the key %.*q", maxQuotedRunes, key)
 }
 
 // A listing passes over keys that its caller may not see. The functions below keep them out of its
 // errors and its cursors.
 
-// quoted also matches what is left of a quotation in a message that was cut short.
-var quoted = regexp.MustCompile(`"(?:[^"\\]|\\.?)*(?:"|$)`)
+// quotedString also matches what is left of a quotation in a message that was cut short.
+var quotedString = regexp.MustCompile(`"(?:[^"\\]|\\.?)*(?:"|$)`)
 
 // WithoutKeys blanks all that may be a key in a message. Messages always quote those.
-func WithoutKeys(text string) string { return quoted.ReplaceAllString(text, `"…"`) }
+func WithoutKeys(text string) string { return quotedString.ReplaceAllString(text, `"…"`) }
 
 // Conceal gives the error of a scan or a watch as the caller may have it. That error may name the key at
 // which the node was reading.
@@ -252,15 +252,15 @@ func (c *Caller) Conceal(err error) error {
 	if err == nil || c.SeesAll() {
 		return err
 	}
-	return concealed{err}
+	return redactedError{err}
 }
 
-// A concealed error travels to a client as its text and its kinds. The error that it wraps still has the
+// A redactedError error travels to a client as its text and its kinds. The error that it wraps still has the
 // key in its fields, so nothing that answers a caller may take those from errors.As.
-type concealed struct{ error }
+type redactedError struct{ error }
 
-func (e concealed) Error() string { return WithoutKeys(e.error.Error()) }
-func (e concealed) Unwrap() error { return e.error }
+func (e redactedError) Error() string { return WithoutKeys(e.error.Error()) }
+func (e redactedError) Unwrap() error { return e.error }
 
 // Blur gives a token at which a scan can go on that has read from one token to another. The latter may be
 // the hash of a key that the caller must not see, and a short key can be computed from its hash. So Blur

@@ -58,24 +58,24 @@ func Check(grants []Grant, reserved ...string) error {
 // rights are what one grant allows.
 type rights struct {
 	name        string
-	read, write *prefixes
+	read, write *prefixTree
 	admin       bool
 }
 
 // A policy is a set of grants, arranged for lookups. It is immutable.
 type policy struct {
 	tokens    []string
-	byToken   holders
+	byToken   tokenTable
 	bySubject map[string]*rights
-	// sum is the same for policies that allow the same, whatever their order. It is never 0.
-	sum uint64
+	// checksum is the same for policies that allow the same, whatever their order. It is never 0.
+	checksum uint64
 }
 
 func newPolicy(grants []Grant, reserved []string) (*policy, error) {
 	p := &policy{tokens: []string{}, bySubject: map[string]*rights{}}
 	names := map[string]bool{}
 	for i, g := range grants {
-		r := &rights{name: g.Name, read: newPrefixes(g.Read), write: newPrefixes(g.Write), admin: g.Admin}
+		r := &rights{name: g.Name, read: newPrefixTree(g.Read), write: newPrefixTree(g.Write), admin: g.Admin}
 		fault := checkFields(&g)
 		switch {
 		case fault != nil:
@@ -94,17 +94,17 @@ func newPolicy(grants []Grant, reserved []string) (*policy, error) {
 		if g.Subject != "" {
 			p.bySubject[g.Subject] = r
 		}
-		p.sum += sumOf(&g)
+		p.checksum += grantChecksum(&g)
 	}
-	p.sum |= 1
+	p.checksum |= 1
 	return p, nil
 }
 
 func checkFields(g *Grant) *Fault {
-	if g.Name == "" || len(g.Name) > maxNameBytes || !isLine(g.Name) {
+	if g.Name == "" || len(g.Name) > maxNameBytes || !isPrintableLine(g.Name) {
 		return &Fault{Field: "name", Why: fmt.Sprintf("give a name of 1 to %d bytes, in printable characters and without blanks at either end", maxNameBytes)}
 	}
-	if !isLine(g.Subject) {
+	if !isPrintableLine(g.Subject) {
 		return &Fault{Field: "subject", Why: "use printable characters, without blanks at either end"}
 	}
 	return cmp.Or(checkPrefixes("read", g.Read), checkPrefixes("write", g.Write))
@@ -125,9 +125,9 @@ func checkPrefixes(field string, given []string) *Fault {
 func (p *policy) addTokens(tokens []string, r *rights, reserved []string) *Fault {
 	for i, token := range tokens {
 		token = strings.TrimSpace(token)
-		fault, d := &Fault{Field: "tokens", Item: i}, digestOf(token)
+		fault, d := &Fault{Field: "tokens", Item: i}, hashToken(token)
 		switch holder := p.byToken.find(&d); {
-		case token == "" || len(token) > maxTokenBytes || !isLine(token):
+		case token == "" || len(token) > maxTokenBytes || !isPrintableLine(token):
 			fault.Why = fmt.Sprintf("a token is one line of 1 to %d bytes, in printable characters", maxTokenBytes)
 		case holder == r:
 			continue
@@ -147,47 +147,47 @@ func (p *policy) addTokens(tokens []string, r *rights, reserved []string) *Fault
 	return nil
 }
 
-// isLine reports whether s can stand in a header and in a log.
-func isLine(s string) bool {
+// isPrintableLine reports whether s can stand in a header and in a log.
+func isPrintableLine(s string) bool {
 	return utf8.ValidString(s) && strings.TrimSpace(s) == s && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
-// sumOf is a grant's part of policy.sum.
-func sumOf(g *Grant) uint64 {
+// grantChecksum is a grant's part of policy.sum.
+func grantChecksum(g *Grant) uint64 {
 	var tokens []string
 	for _, token := range g.Tokens {
 		tokens = append(tokens, secret.Bare(token))
 	}
 	slices.Sort(tokens)
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q %q %t", g.Name, slices.Compact(tokens), g.Subject, shortest(g.Read), shortest(g.Write), g.Admin))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q %q %t", g.Name, slices.Compact(tokens), g.Subject, minimalPrefixes(g.Read), minimalPrefixes(g.Write), g.Admin))
 	return binary.LittleEndian.Uint64(sum[:])
 }
 
-// A digest stands for a token. The time of a lookup by it tells nothing of the token.
-type digest [sha256.Size]byte
+// A tokenDigest stands for a token. The time of a lookup by it tells nothing of the token.
+type tokenDigest [sha256.Size]byte
 
-func digestOf(token string) digest { return sha256.Sum256([]byte(secret.Bare(token))) }
+func hashToken(token string) tokenDigest { return sha256.Sum256([]byte(secret.Bare(token))) }
 
-// holders is a hash table of the rights of tokens. A digest is a hash already, and a map that hashed it
+// tokenTable is a hash table of the rights of tokens. A digest is a hash already, and a map that hashed it
 // again would take half the time of a verdict.
-type holders [MaxTokens / 4][]holder
+type tokenTable [MaxTokens / 4][]tokenEntry
 
-type holder struct {
-	token  digest
+type tokenEntry struct {
+	token  tokenDigest
 	rights *rights
 }
 
-func (h *holders) bucket(token *digest) *[]holder {
+func (h *tokenTable) bucket(token *tokenDigest) *[]tokenEntry {
 	return &h[int(binary.LittleEndian.Uint16(token[:]))%len(h)]
 }
 
-func (h *holders) add(token *digest, r *rights) {
+func (h *tokenTable) add(token *tokenDigest, r *rights) {
 	bucket := h.bucket(token)
-	*bucket = append(*bucket, holder{*token, r})
+	*bucket = append(*bucket, tokenEntry{*token, r})
 }
 
 // find gives nil for a token that was not added.
-func (h *holders) find(token *digest) *rights {
+func (h *tokenTable) find(token *tokenDigest) *rights {
 	bucket := *h.bucket(token)
 	for i := range bucket {
 		if bucket[i].token == *token {

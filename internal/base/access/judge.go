@@ -16,7 +16,7 @@ import (
 // A node has none until the first Set. From then on it knows no anonymous callers, also if the set of
 // grants becomes empty: revoking the last one must not open the node.
 type Judge struct {
-	audit    audit
+	audit    auditLog
 	reserved []string
 	policy   atomic.Pointer[policy] // nil before the first Set
 
@@ -51,8 +51,8 @@ func (j *Judge) Set(grants []Grant) error {
 	close(j.mu.changed)
 	j.mu.changed = make(chan struct{})
 	j.mu.Unlock()
-	if before == nil || before.sum != p.sum {
-		j.audit.grantsSet(grants)
+	if before == nil || before.checksum != p.checksum {
+		j.audit.logGrantsSet(grants)
 	}
 	return nil
 }
@@ -89,7 +89,7 @@ func (j *Judge) HasGrants() bool { return j.policy.Load() != nil }
 // Sum is the same at nodes that have the same grants. It is 0 before the first Set.
 func (j *Judge) Sum() uint64 {
 	if p := j.policy.Load(); p != nil {
-		return p.sum
+		return p.checksum
 	}
 	return 0
 }
@@ -111,33 +111,33 @@ type Origin struct {
 
 // The rights that no grant gives. Their names stand in the audit log.
 var (
-	ofToken          = &rights{name: "(token)", read: everything, write: everything}
-	ofAdminToken     = &rights{name: "(token)", read: everything, write: everything, admin: true}
-	ofAnonymous      = &rights{name: "(no token)", read: everything, write: everything}
-	ofAnonymousAdmin = &rights{name: "(no token)", read: everything, write: everything, admin: true}
+	tokenRights          = &rights{name: "(token)", read: allKeys, write: allKeys}
+	adminTokenRights     = &rights{name: "(token)", read: allKeys, write: allKeys, admin: true}
+	anonymousRights      = &rights{name: "(no token)", read: allKeys, write: allKeys}
+	anonymousAdminRights = &rights{name: "(no token)", read: allKeys, write: allKeys, admin: true}
 )
 
 // Trusted is a caller with a credential from the options of the node or of one of its servers, such as
 // ClientToken. It has all keys, whatever the grants say.
 func (j *Judge) Trusted(from Origin, admin bool) Caller {
-	c := Caller{judge: j, from: from, trusted: true, fallback: ofToken}
+	c := Caller{judge: j, from: from, trusted: true, fallback: tokenRights}
 	if admin {
-		c.fallback = ofAdminToken
+		c.fallback = adminTokenRights
 	}
 	return c
 }
 
 // WithToken is a caller who has the rights of the grant with this token, as long as there is one.
 func (j *Judge) WithToken(from Origin, token string) Caller {
-	return Caller{judge: j, from: from, token: digestOf(token)}
+	return Caller{judge: j, from: from, token: hashToken(token)}
 }
 
 // WithoutToken is a caller whom a server takes for its address, or for a verified certificate, which may
 // be nil. It has all keys while the node has no grants, and then what these give to the certificate.
 func (j *Judge) WithoutToken(from Origin, cert *x509.Certificate, admin bool) Caller {
-	c := Caller{judge: j, from: from, fallback: ofAnonymous}
+	c := Caller{judge: j, from: from, fallback: anonymousRights}
 	if admin {
-		c.fallback = ofAnonymousAdmin
+		c.fallback = anonymousAdminRights
 	}
 	if cert != nil {
 		for _, uri := range cert.URIs {

@@ -5,21 +5,21 @@ import (
 	"strings"
 )
 
-// prefixes are a set of them as a PATRICIA tree, so that a verdict compares a name with only one, however
+// prefixTree are a set of them as a PATRICIA tree, so that a verdict compares a name with only one, however
 // many a grant has. None begins with another, so each is a leaf. The empty set is nil.
-type prefixes struct {
+type prefixTree struct {
 	shared string // what all of them begin with; in a leaf, the one prefix
 	// branches divide the set by the byte that follows shared, and next has that byte for each of them.
-	branches []*prefixes
-	next     []byte
+	branches    []*prefixTree
+	branchBytes []byte
 }
 
-var everything = &prefixes{}
+var allKeys = &prefixTree{}
 
-func newPrefixes(given []string) *prefixes { return treeOf(shortest(given)) }
+func newPrefixTree(given []string) *prefixTree { return buildPrefixTree(minimalPrefixes(given)) }
 
-// shortest sorts prefixes, and leaves out those that begin with another.
-func shortest(given []string) (kept []string) {
+// minimalPrefixes sorts prefixes, and leaves out those that begin with another.
+func minimalPrefixes(given []string) (kept []string) {
 	for _, prefix := range slices.Sorted(slices.Values(given)) {
 		if len(kept) == 0 || !strings.HasPrefix(prefix, kept[len(kept)-1]) {
 			kept = append(kept, prefix)
@@ -28,13 +28,13 @@ func shortest(given []string) (kept []string) {
 	return kept
 }
 
-// treeOf takes a result of shortest.
-func treeOf(sorted []string) *prefixes {
+// buildPrefixTree takes a result of shortest.
+func buildPrefixTree(sorted []string) *prefixTree {
 	switch len(sorted) {
 	case 0:
 		return nil
 	case 1:
-		return &prefixes{shared: sorted[0]}
+		return &prefixTree{shared: sorted[0]}
 	}
 	first := sorted[0]
 	last := sorted[len(sorted)-1]
@@ -42,26 +42,26 @@ func treeOf(sorted []string) *prefixes {
 	for first[at] == last[at] {
 		at++
 	}
-	p := &prefixes{shared: first[:at]}
+	p := &prefixTree{shared: first[:at]}
 	for len(sorted) > 0 {
 		n := 1
 		for n < len(sorted) && sorted[n][at] == sorted[0][at] {
 			n++
 		}
-		p.branches = append(p.branches, treeOf(sorted[:n]))
-		p.next = append(p.next, sorted[0][at])
+		p.branches = append(p.branches, buildPrefixTree(sorted[:n]))
+		p.branchBytes = append(p.branchBytes, sorted[0][at])
 		sorted = sorted[n:]
 	}
 	return p
 }
 
-func (p *prefixes) isLeaf() bool { return p != nil && p.branches == nil }
+func (p *prefixTree) isLeaf() bool { return p != nil && p.branches == nil }
 
-// nearest gives the only part of the set that may cover name, or begin with it. It looks at no bytes but
+// candidateSubtree gives the only part of the set that may cover name, or begin with it. It looks at no bytes but
 // those at which the tree branches, so its caller has to compare the others.
-func (p *prefixes) nearest(name string) *prefixes {
+func (p *prefixTree) candidateSubtree(name string) *prefixTree {
 	for p != nil && !p.isLeaf() && len(name) > len(p.shared) {
-		i := slices.Index(p.next, name[len(p.shared)])
+		i := slices.Index(p.branchBytes, name[len(p.shared)])
 		if i < 0 {
 			return nil
 		}
@@ -70,31 +70,31 @@ func (p *prefixes) nearest(name string) *prefixes {
 	return p
 }
 
-// cover reports whether name begins with one of the prefixes.
-func (p *prefixes) cover(name string) bool {
-	p = p.nearest(name)
+// covers reports whether name begins with one of the prefixes.
+func (p *prefixTree) covers(name string) bool {
+	p = p.candidateSubtree(name)
 	return p.isLeaf() && strings.HasPrefix(name, p.shared)
 }
 
-// narrow gives what all names begin with that begin with prefix and that they cover. If there are none, it
+// narrowPrefix gives what all names begin with that begin with prefix and that they cover. If there are none, it
 // is not ok and gives prefix.
-func (p *prefixes) narrow(prefix string) (longer string, ok bool) {
-	p = p.nearest(prefix)
+func (p *prefixTree) narrowPrefix(prefix string) (longer string, ok bool) {
+	p = p.candidateSubtree(prefix)
 	if p != nil && strings.HasPrefix(p.shared, prefix) {
 		return p.shared, true
 	}
-	return prefix, p.cover(prefix)
+	return prefix, p.covers(prefix)
 }
 
-// meet reports whether they cover any name that begins with prefix.
-func (p *prefixes) meet(prefix string) bool {
-	_, ok := p.narrow(prefix)
+// overlapsPrefix reports whether they cover any name that begins with prefix.
+func (p *prefixTree) overlapsPrefix(prefix string) bool {
+	_, ok := p.narrowPrefix(prefix)
 	return ok
 }
 
-func (p *prefixes) coverAll() bool { return p.isLeaf() && p.shared == "" }
+func (p *prefixTree) coversAll() bool { return p.isLeaf() && p.shared == "" }
 
-func (p *prefixes) list() (all []string) {
+func (p *prefixTree) list() (all []string) {
 	switch {
 	case p == nil:
 		return nil

@@ -10,20 +10,22 @@ import (
 )
 
 const (
-	// ample is the memory from which on all buffers have their full size.
-	ample = 1 << 30
-	// leastShare is the part of its full size, as a divisor, that a buffer always has.
-	leastShare = 8
+	// fullSizeMemory is the memory from which on all buffers have their full size.
+	fullSizeMemory = 1 << 30
+	// maxShrinkFactor is the part of its full size, as a divisor, that a buffer always has.
+	maxShrinkFactor = 8
 )
 
 // Bound gives the size of a buffer that has so many bytes in a process with ample memory.
-func Bound(full int64) int64 { return boundIn(full, memory()) }
+func Bound(full int64) int64 { return scaleToMemory(full, memoryLimit()) }
 
-func boundIn(full, memory int64) int64 { return max(full*min(memory, ample)/ample, full/leastShare) }
+func scaleToMemory(full, memory int64) int64 {
+	return max(full*min(memory, fullSizeMemory)/fullSizeMemory, full/maxShrinkFactor)
+}
 
-// memory is the least of the machine's memory, the container's limit and GOMEMLIMIT. It is read once, so
+// memoryLimit is the least of the machine's memory, the container's limit and GOMEMLIMIT. It is read once, so
 // a limit that kvctl later derives from it does not shrink the buffers again.
-var memory = sync.OnceValue(func() int64 {
+var memoryLimit = sync.OnceValue(func() int64 {
 	limit := debug.SetMemoryLimit(-1)
 	if all := vfs.OS.Memory(); all > 0 {
 		return min(limit, all)

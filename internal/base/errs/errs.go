@@ -13,30 +13,30 @@ import (
 
 // The kinds of error that callers see. The root package documents them.
 var (
-	NotFound        = kind("key not found")
-	Invalid         = kind("invalid argument")
-	KeyTooLarge     = kind("key too large")
-	ValueTooLarge   = kind("value too large")
-	Unavailable     = kind("not enough live owners")
-	Conflict        = kind("conflicting concurrent writes")
-	TooManySiblings = kind("too many siblings")
-	WrongType       = kind("the key holds something else")
-	Overflow        = kind("the count does not fit into 64 bits")
-	Overloaded      = kind("overloaded")
-	NotReady        = kind("not ready")
-	ClockSkew       = kind("clock skew")
+	NotFound        = newPublicError("key not found")
+	Invalid         = newPublicError("invalid argument")
+	KeyTooLarge     = newPublicError("key too large")
+	ValueTooLarge   = newPublicError("value too large")
+	Unavailable     = newPublicError("not enough live owners")
+	Conflict        = newPublicError("conflicting concurrent writes")
+	TooManySiblings = newPublicError("too many siblings")
+	WrongType       = newPublicError("the key holds something else")
+	Overflow        = newPublicError("the count does not fit into 64 bits")
+	Overloaded      = newPublicError("overloaded")
+	NotReady        = newPublicError("not ready")
+	ClockSkew       = newPublicError("clock skew")
 	Timeout         = run.ErrTimeout
-	Partial         = kind("too few replicas confirmed")
-	NoSpace         = kind("no space left on the volume")
-	ReadOnly        = kind("read-only after a failed sync")
+	Partial         = newPublicError("too few replicas confirmed")
+	NoSpace         = newPublicError("no space left on the volume")
+	ReadOnly        = newPublicError("read-only after a failed sync")
 	DataLoss        = wording.Errorf("kvstore: no undamaged copy is left (the way out is {Restore|'kvctl restore'}, from the stopped members if older copies were put back, else from a backup)")
 	Closed          = run.ErrClosed
-	Locked          = kind("data directory is in use")
-	Incompatible    = kind("incompatible data directory")
-	Corrupt         = kind("corrupt file")
-	JoinRefused     = kind("join refused")
-	Listen          = kind("cannot listen")
-	Aborted         = kind("the change was aborted, or another one has taken its place")
+	Locked          = newPublicError("data directory is in use")
+	Incompatible    = newPublicError("incompatible data directory")
+	Corrupt         = newPublicError("corrupt file")
+	JoinRefused     = newPublicError("join refused")
+	Listen          = newPublicError("cannot listen")
+	Aborted         = newPublicError("the change was aborted, or another one has taken its place")
 )
 
 // DeleteKey is what the function of an Update returns to delete its key.
@@ -46,24 +46,24 @@ var DeleteKey = errors.New("kvstore: delete the key")
 
 // Why one node did not do its part. In an error's text they follow the node's name.
 var (
-	NoAnswer     = reason("no answer yet")
-	Superseded   = reason("holds a newer write")
-	Damaged      = reason("copy damaged")
-	NotOwner     = reason("owns no copy of the key")
-	Stale        = reason("knows a newer epoch")
-	Disconnected = reason("connection lost")
-	Uncertain    = reason("may or may not have it: its log failed")
-	Behind       = reason("promised the other owners that nothing so old will follow")
-	Down         = reason("dead or not reachable")
-	Older        = reason("an older version, which does not know the question")
+	NoAnswer     = newReasonError("no answer yet")
+	Superseded   = newReasonError("holds a newer write")
+	Damaged      = newReasonError("copy damaged")
+	NotOwner     = newReasonError("owns no copy of the key")
+	Stale        = newReasonError("knows a newer epoch")
+	Disconnected = newReasonError("connection lost")
+	Uncertain    = newReasonError("may or may not have it: its log failed")
+	Behind       = newReasonError("promised the other owners that nothing so old will follow")
+	Down         = newReasonError("dead or not reachable")
+	Older        = newReasonError("an older version, which does not know the question")
 )
 
 // Replaced is matched by the Unavailable of a client that finds another cluster at its nodes' addresses, and
 // none of its own. To try again does not help.
-var Replaced = reason("the cluster was replaced")
+var Replaced = newReasonError("the cluster was replaced")
 
-func kind(text string) error   { return errors.New("kvstore: " + text) }
-func reason(text string) error { return errors.New(text) }
+func newPublicError(text string) error { return errors.New("kvstore: " + text) }
+func newReasonError(text string) error { return errors.New(text) }
 
 // Invalidf is Invalid with an explanation, which may have the choices of package wording.
 func Invalidf(format string, a ...any) error {
@@ -87,7 +87,7 @@ func NotApplied(err error) bool {
 func Public(err error) error {
 	var as error
 	switch {
-	case err == nil || hasKind(err):
+	case err == nil || isPublic(err):
 		return err
 	case errors.Is(err, lsm.ErrReadOnly), errors.Is(err, Uncertain):
 		as = ReadOnly
@@ -109,12 +109,12 @@ func PublicOfKey(err error) error {
 	if !Is(err, Uncertain, Disconnected, NoAnswer) {
 		err = Public(err)
 	}
-	if err == nil || hasKind(err) {
+	if err == nil || isPublic(err) {
 		return err
 	}
 	return fmt.Errorf("%w: %w", Partial, err)
 }
 
-func hasKind(err error) bool {
+func isPublic(err error) bool {
 	return NotApplied(err) || Is(err, Conflict, Partial, Aborted, context.DeadlineExceeded, context.Canceled)
 }

@@ -13,7 +13,7 @@ import (
 // have been stored never passes for the opposite.
 func TestPublic(t *testing.T) {
 	all := []error{NoAnswer, Disconnected, Down, Older}
-	for _, row := range table {
+	for _, row := range translations {
 		all = append(all, row.err)
 		for _, err := range row.engine {
 			all = append(all, FromEngine(err))
@@ -21,7 +21,7 @@ func TestPublic(t *testing.T) {
 	}
 	for _, err := range all {
 		for _, public := range []error{Public(err), PublicOfKey(err)} {
-			require.True(t, hasKind(public), "%v", err)
+			require.True(t, isPublic(public), "%v", err)
 			require.ErrorIs(t, public, err)
 		}
 	}

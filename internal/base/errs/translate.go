@@ -13,10 +13,10 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// table relates each error to its status in an owner's reply, its fault in a
+// translations relates each error to its status in an owner's reply, its fault in a
 // coordinator's reply, and the engine's errors that mean it. 0 is none. The first row
 // that matches counts.
-var table = []struct {
+var translations = []struct {
 	err    error
 	status replica.Status
 	fault  replica.Fault
@@ -50,7 +50,7 @@ func Status(err error) replica.Status {
 	if err == nil {
 		return replica.OK
 	}
-	for _, row := range table {
+	for _, row := range translations {
 		if row.status != 0 && (errors.Is(err, row.err) || Is(err, row.engine...)) {
 			return row.status
 		}
@@ -63,7 +63,7 @@ func FromStatus(s replica.Status) error {
 	if s == replica.OK {
 		return nil
 	}
-	for _, row := range table {
+	for _, row := range translations {
 		if row.status == s {
 			return row.err
 		}
@@ -73,7 +73,7 @@ func FromStatus(s replica.Status) error {
 
 // Fault is what the coordinator of a forwarded call answers for err, which is not nil.
 func Fault(err error) replica.Fault {
-	for _, row := range table {
+	for _, row := range translations {
 		if row.fault != 0 && errors.Is(err, row.err) {
 			return row.fault
 		}
@@ -83,7 +83,7 @@ func Fault(err error) replica.Fault {
 
 // FromFault is the reverse of Fault.
 func FromFault(f replica.Fault) error {
-	for _, row := range table {
+	for _, row := range translations {
 		if row.fault == f {
 			return row.err
 		}
@@ -96,13 +96,13 @@ func FromEngine(err error) error {
 	if err == nil {
 		return nil
 	}
-	for _, row := range table {
+	for _, row := range translations {
 		switch {
 		case !Is(err, row.engine...):
 		case row.err == Closed:
 			return Closed
 		case row.err == NoSpace:
-			return spaceError{err}
+			return noSpaceError{err}
 		default:
 			return fmt.Errorf("%w: %w", row.err, engineError{err})
 		}
@@ -120,18 +120,18 @@ func (e engineError) Error() string {
 
 func (e engineError) Unwrap() error { return e.error }
 
-// A spaceError is the engine's ErrNoSpace, worded so that it does not say so twice.
-type spaceError struct{ error }
+// A noSpaceError is the engine's ErrNoSpace, worded so that it does not say so twice.
+type noSpaceError struct{ error }
 
 // Error is one line.
-func (e spaceError) Error() string {
+func (e noSpaceError) Error() string {
 	if where, ok := strings.CutSuffix(e.error.Error(), ": "+lsm.ErrNoSpace.Error()); ok {
 		return fmt.Sprintf("%v: %s", NoSpace, where)
 	}
 	return NoSpace.Error()
 }
 
-func (e spaceError) Unwrap() []error { return []error{NoSpace, e.error} }
+func (e noSpaceError) Unwrap() []error { return []error{NoSpace, e.error} }
 
 // FromOpen translates an error that was met while dir was being opened.
 func FromOpen(dir string, err error) error {
@@ -139,7 +139,7 @@ func FromOpen(dir string, err error) error {
 	case errors.Is(err, lsm.ErrLocked): // which names the file only
 		return fmt.Errorf("%w, by this process or another; close that first: %s", Locked, dir)
 	case errors.Is(err, lsm.ErrNoSpace):
-		return fmt.Errorf("%w, in %s", spaceError{err}, dir)
+		return fmt.Errorf("%w, in %s", noSpaceError{err}, dir)
 	}
 	for _, m := range []struct{ leaf, root error }{
 		{lsm.ErrIncompatible, Incompatible}, {lsm.ErrCorrupt, Corrupt}, {lsm.ErrInvalid, Invalid},

@@ -15,7 +15,7 @@ import (
 
 // TestRoundTrip: what crosses the wire as a status or a fault arrives as the same error.
 func TestRoundTrip(t *testing.T) {
-	for _, row := range table {
+	for _, row := range translations {
 		sent, want := fmt.Errorf("wrapped: %w", row.err), row.err
 		if want == Closed {
 			want = NotReady // the node that hears it is not closed

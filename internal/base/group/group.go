@@ -27,28 +27,28 @@ import (
 )
 
 const (
-	mark        = 0xff // no UTF-8 text has it
-	rangeEnd    = 1 + 4
-	word        = 8
-	stripe      = 32
-	smallBuffer = 128 // keys up to this length are put together on the stack
+	markerByte       = 0xff // no UTF-8 text has it
+	rangeEnd         = 1 + 4
+	wordBytes        = 8
+	stripeBytes      = 32
+	stackBufferBytes = 128 // keys up to this length are put together on the stack
 )
 
 // Key gives the key of a name in a group.
 func Key(group, name string) string {
-	return string(appendKey(make([]byte, 0, smallBuffer), group, name))
+	return string(appendKey(make([]byte, 0, stackBufferBytes), group, name))
 }
 
 // Split is the reverse of Key. It is not ok for a key that Key does not make. Each call of a client with a
 // grant comes here, so it checks the key where it lies instead of making it again.
 func Split(key string) (group, name string, ok bool) {
 	group, rest, ok := cutPrefix(key)
-	if !ok || len(rest) <= word {
+	if !ok || len(rest) <= wordBytes {
 		return "", "", false
 	}
-	padded := rest[:len(rest)-word]
+	padded := rest[:len(rest)-wordBytes]
 	padding := int(padded[len(padded)-1])
-	if padding > len(padded) || padding != paddingBehind(len(key)-word-padding) || !isSteered(key) {
+	if padding > len(padded) || padding != paddingLen(len(key)-wordBytes-padding) || !hasValidSteeringWord(key) {
 		return "", "", false
 	}
 	for i := len(padded) - padding; i < len(padded); i++ {
@@ -107,13 +107,13 @@ func Quote(key string) string {
 func firstToken(group string) uint64 { return ring.Token(group) &^ math.MaxUint32 }
 
 func appendPrefix(b []byte, group string) []byte {
-	b = binary.BigEndian.AppendUint32(append(b, mark), uint32(firstToken(group)>>32))
+	b = binary.BigEndian.AppendUint32(append(b, markerByte), uint32(firstToken(group)>>32))
 	return append(binary.AppendUvarint(b, uint64(len(group))), group...)
 }
 
 // cutPrefix is the reverse of appendPrefix, for what may be a key or a prefix.
 func cutPrefix(s string) (group, rest string, ok bool) {
-	if len(s) <= rangeEnd || s[0] != mark {
+	if len(s) <= rangeEnd || s[0] != markerByte {
 		return "", "", false
 	}
 	rest = s[rangeEnd:]
@@ -123,20 +123,22 @@ func cutPrefix(s string) (group, rest string, ok bool) {
 	}
 	group = rest[n:][:length]
 	rest = rest[n:][length:]
-	if rangeIn(s) != firstToken(group) {
+	if decodeRangeStart(s) != firstToken(group) {
 		return "", "", false
 	}
 	return group, rest, true
 }
 
-// rangeIn gives the first token of the range that a key or a prefix names.
-func rangeIn(s string) uint64 { return uint64(binary.BigEndian.Uint32([]byte(s[1:rangeEnd]))) << 32 }
+// decodeRangeStart gives the first token of the range that a key or a prefix names.
+func decodeRangeStart(s string) uint64 {
+	return uint64(binary.BigEndian.Uint32([]byte(s[1:rangeEnd]))) << 32
+}
 
-// paddingBehind is the length of the padding that follows n bytes.
-func paddingBehind(n int) int {
-	padding := word - n%word
-	if (n+padding+word)%stripe == 0 {
-		padding += word
+// paddingLen is the length of the padding that follows n bytes.
+func paddingLen(n int) int {
+	padding := wordBytes - n%wordBytes
+	if (n+padding+wordBytes)%stripeBytes == 0 {
+		padding += wordBytes
 	}
 	return padding
 }
@@ -144,22 +146,22 @@ func paddingBehind(n int) int {
 // appendKey makes the key in b, which is empty.
 func appendKey(b []byte, group, name string) []byte {
 	b = append(appendPrefix(b, group), name...)
-	padding := paddingBehind(len(b))
+	padding := paddingLen(len(b))
 	for range padding {
 		b = append(b, byte(padding))
 	}
 	b = binary.LittleEndian.AppendUint64(b, 0)
 	unsteered := xxhash.Sum64(b)
 	token := firstToken(group) | unsteered&math.MaxUint32
-	return binary.LittleEndian.AppendUint64(b[:len(b)-word], steering(unsteered, token))
+	return binary.LittleEndian.AppendUint64(b[:len(b)-wordBytes], steeringWord(unsteered, token))
 }
 
-// isSteered reports whether the last word of a key is the one that appendKey computes.
-func isSteered(key string) bool {
+// hasValidSteeringWord reports whether the last word of a key is the one that appendKey computes.
+func hasValidSteeringWord(key string) bool {
 	token := xxhash.Sum64String(key)
-	last := binary.LittleEndian.Uint64([]byte(key[len(key)-word:]))
-	unsteered := hashOfState(stateBehindLastWord(token) ^ bits.RotateLeft64(last*prime2, 31)*prime1)
-	return token == rangeIn(key)|unsteered&math.MaxUint32
+	last := binary.LittleEndian.Uint64([]byte(key[len(key)-wordBytes:]))
+	unsteered := finalizeHash(unfinalizeHash(token) ^ bits.RotateLeft64(last*prime2, 31)*prime1)
+	return token == decodeRangeStart(key)|unsteered&math.MaxUint32
 }
 
 // The primes of xxHash64, and the inverses of the first three modulo 2⁶⁴.
@@ -173,23 +175,23 @@ const (
 	inverse3 = 0xe9e9f4c41d6df849
 )
 
-// steering gives the last word that turns the hash of a key whose last word is zero into another.
+// steeringWord gives the last word that turns the hash of a key whose last word is zero into another.
 // xxHash64 scrambles that word, which leaves zero as it is, and xors it into its state.
-func steering(from, to uint64) uint64 {
-	scrambled := stateBehindLastWord(from) ^ stateBehindLastWord(to)
+func steeringWord(from, to uint64) uint64 {
+	scrambled := unfinalizeHash(from) ^ unfinalizeHash(to)
 	return bits.RotateLeft64(scrambled*inverse1, -31) * inverse2
 }
 
-// stateBehindLastWord undoes all that xxHash64 does after that xor.
-func stateBehindLastWord(h uint64) uint64 {
+// unfinalizeHash undoes all that xxHash64 does after that xor.
+func unfinalizeHash(h uint64) uint64 {
 	h = (h ^ h>>32) * inverse3
 	h = (h ^ h>>29 ^ h>>58) * inverse2
 	h ^= h >> 33
 	return bits.RotateLeft64((h-prime4)*inverse1, -27)
 }
 
-// hashOfState is the reverse of stateBehindLastWord.
-func hashOfState(h uint64) uint64 {
+// finalizeHash is the reverse of unfinalizeHash.
+func finalizeHash(h uint64) uint64 {
 	h = bits.RotateLeft64(h, 27)*prime1 + prime4
 	h = (h ^ h>>33) * prime2
 	h = (h ^ h>>29) * prime3

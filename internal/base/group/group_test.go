@@ -65,8 +65,8 @@ func TestWhatOnlyLooksLikeAGroup(t *testing.T) {
 // These keys are steered into their range, so that only their layout is at fault.
 func TestSteeringAloneMakesNoKey(t *testing.T) {
 	steered := func(unsteered string) string {
-		from := xxhash.Sum64String(unsteered + strings.Repeat("\x00", word))
-		return string(binary.LittleEndian.AppendUint64([]byte(unsteered), steering(from, rangeIn(unsteered)|from&math.MaxUint32)))
+		from := xxhash.Sum64String(unsteered + strings.Repeat("\x00", wordBytes))
+		return string(binary.LittleEndian.AppendUint64([]byte(unsteered), steeringWord(from, decodeRangeStart(unsteered)|from&math.MaxUint32)))
 	}
 	head := Prefix("flags")[:rangeEnd]
 	require.Equal(t, Key("flags", "a"), steered(head+"\x05flagsa\x04\x04\x04\x04"))

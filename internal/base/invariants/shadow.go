@@ -11,17 +11,17 @@ import (
 // Its keys are comparable values of a type that the checking package declares, so packages cannot clash.
 type Shadow struct{ sync.Map }
 
-var shadow atomic.Pointer[Shadow]
+var ghostState atomic.Pointer[Shadow]
 
 // KeepShadow begins an empty Shadow, and keeps it until stop is called. It must precede the start of the first node,
 // and no node outside the simulation may run meanwhile.
 func KeepShadow() (stop func()) {
-	shadow.Store(new(Shadow))
-	return func() { shadow.Store(nil) }
+	ghostState.Store(new(Shadow))
+	return func() { ghostState.Store(nil) }
 }
 
 // CurrentShadow gives the Shadow, or nil if none is kept.
-func CurrentShadow() *Shadow { return shadow.Load() }
+func CurrentShadow() *Shadow { return ghostState.Load() }
 
 // Note remembers a fact.
 func (s *Shadow) Note(fact any) { s.Store(fact, nil) }

@@ -15,29 +15,29 @@ const (
 	// Timeout bounds one look-up. The system's resolver waits 5 s for each silent server of
 	// its list, and often asks all of them twice.
 	Timeout = 20 * time.Second
-	// againEvery is the time after which the same question goes out once more: the resolver
+	// resendInterval is the time after which the same question goes out once more: the resolver
 	// does that only after those 5 s.
-	againEvery = time.Second
-	// mostAsked bounds the questions of one look-up.
-	mostAsked = 10
+	resendInterval = time.Second
+	// maxQueries bounds the questions of one look-up.
+	maxQueries = 10
 )
 
 // Hosts gives the IP addresses of a host. An IP address is its own.
 func Hosts(ctx context.Context, host string) ([]string, error) {
-	return first(ctx, func(ctx context.Context) ([]string, error) { return resolver().LookupHost(ctx, host) })
+	return queryUntilAnswered(ctx, func(ctx context.Context) ([]string, error) { return newResolver().LookupHost(ctx, host) })
 }
 
 // Services gives the targets of an SRV record, the most wanted first.
 func Services(ctx context.Context, name string) ([]*net.SRV, error) {
-	return first(ctx, func(ctx context.Context) ([]*net.SRV, error) {
-		_, found, err := resolver().LookupSRV(ctx, "", "", name)
+	return queryUntilAnswered(ctx, func(ctx context.Context) ([]*net.SRV, error) {
+		_, found, err := newResolver().LookupSRV(ctx, "", "", name)
 		return found, err
 	})
 }
 
-// resolver is the default one, except that a question to it is never joined with one that
+// newResolver is the default one, except that a question to it is never joined with one that
 // waits, and ends with its context, not at the next timeout.
-func resolver() *net.Resolver {
+func newResolver() *net.Resolver {
 	d := net.DefaultResolver
 	dial := d.Dial
 	if dial == nil {
@@ -52,22 +52,22 @@ func resolver() *net.Resolver {
 	}}
 }
 
-// first asks, again and again, until one of the questions is answered: also by "there is no
+// queryUntilAnswered asks, again and again, until one of the questions is answered: also by "there is no
 // such name". That nobody answers is no answer while another question is under way. The
 // questions that are left end soon after.
-func first[T any](ctx context.Context, ask func(context.Context) (T, error)) (T, error) {
+func queryUntilAnswered[T any](ctx context.Context, ask func(context.Context) (T, error)) (T, error) {
 	type answer struct {
 		found T
 		err   error
 	}
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
-	answers := make(chan answer, mostAsked)
-	again := time.NewTicker(againEvery)
+	answers := make(chan answer, maxQueries)
+	again := time.NewTicker(resendInterval)
 	defer again.Stop()
 	asked, waiting := 0, 0
 	for {
-		if asked < mostAsked {
+		if asked < maxQueries {
 			asked++
 			waiting++
 			go func() {

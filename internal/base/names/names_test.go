@@ -52,11 +52,11 @@ func TestFirst(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var asked atomic.Int32
 				began := time.Now()
-				found, err := first(context.Background(), func(ctx context.Context) (string, error) { return tt.ask(ctx, int(asked.Add(1))-1) })
+				found, err := queryUntilAnswered(context.Background(), func(ctx context.Context) (string, error) { return tt.ask(ctx, int(asked.Add(1))-1) })
 				require.Equal(t, tt.found, found)
 				require.True(t, errors.Is(err, tt.err), "%v", err)
 				require.Equal(t, tt.took, time.Since(began))
-				require.LessOrEqual(t, asked.Load(), int32(mostAsked))
+				require.LessOrEqual(t, asked.Load(), int32(maxQueries))
 			})
 		})
 	}

@@ -20,7 +20,7 @@ type Journal struct {
 
 // Tap gives a logger that writes to l and to the journal.
 func (j *Journal) Tap(l *slog.Logger) *slog.Logger {
-	return slog.New(tap{next: l.Handler(), journal: j})
+	return slog.New(journalHandler{next: l.Handler(), journal: j})
 }
 
 // Recent gives the lines that are kept, the oldest first.
@@ -40,7 +40,7 @@ func (j *Journal) add(r slog.Record) {
 	j.lines = append(j.lines, r)
 	alike := 0
 	for i, line := range slices.Backward(j.lines) {
-		if warns(line) == warns(r) {
+		if isWarningOrError(line) == isWarningOrError(r) {
 			alike++
 		}
 		if alike > JournalLines {
@@ -50,29 +50,29 @@ func (j *Journal) add(r slog.Record) {
 	}
 }
 
-func warns(r slog.Record) bool { return r.Level >= slog.LevelWarn }
+func isWarningOrError(r slog.Record) bool { return r.Level >= slog.LevelWarn }
 
-// A tap is a handler that copies lines to a journal.
-type tap struct {
+// A journalHandler is a handler that copies lines to a journal.
+type journalHandler struct {
 	next    slog.Handler
 	journal *Journal
 	attrs   []slog.Attr
 }
 
-func (h tap) Enabled(ctx context.Context, l slog.Level) bool {
+func (h journalHandler) Enabled(ctx context.Context, l slog.Level) bool {
 	return l >= slog.LevelInfo || h.next.Enabled(ctx, l)
 }
 
-func (h tap) WithAttrs(a []slog.Attr) slog.Handler {
-	return tap{h.next.WithAttrs(a), h.journal, slices.Concat(h.attrs, a)}
+func (h journalHandler) WithAttrs(a []slog.Attr) slog.Handler {
+	return journalHandler{h.next.WithAttrs(a), h.journal, slices.Concat(h.attrs, a)}
 }
 
 // WithGroup leaves the attributes of the journal's lines flat.
-func (h tap) WithGroup(name string) slog.Handler {
-	return tap{h.next.WithGroup(name), h.journal, h.attrs}
+func (h journalHandler) WithGroup(name string) slog.Handler {
+	return journalHandler{h.next.WithGroup(name), h.journal, h.attrs}
 }
 
-func (h tap) Handle(ctx context.Context, r slog.Record) error {
+func (h journalHandler) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level >= slog.LevelInfo {
 		// Values become text now, so that the journal keeps nothing alive and sees no later change.
 		line := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)

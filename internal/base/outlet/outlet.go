@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	// patience is how long a caller waits for its item. So a healthy reader has each line before
+	// sendTimeout is how long a caller waits for its item. So a healthy reader has each line before
 	// the work goes on, in order with the program's other lines, and before any crash.
-	patience = 25 * time.Millisecond
-	// flushTime is how long Flush waits.
-	flushTime = 2 * time.Second
+	sendTimeout = 25 * time.Millisecond
+	// flushTimeout is how long Flush waits.
+	flushTimeout = 2 * time.Second
 	// maxWaiting bounds the items that wait for a reader which is behind.
 	maxWaiting = 4096
 )
@@ -25,19 +25,19 @@ type Outlet struct {
 
 	mu struct {
 		sync.Mutex
-		waiting []item // the first is being delivered
-		behind  bool   // a caller has given up, and the others need not try until waiting is empty
+		waiting []delivery // the first is being delivered
+		behind  bool       // a caller has given up, and the others need not try until waiting is empty
 	}
 }
 
-type item struct {
+type delivery struct {
 	deliver func()
 	done    chan struct{}
 }
 
 // Send has deliver called, unless too many items wait. It returns when that is done, or after a moment.
 func (o *Outlet) Send(deliver func()) {
-	it := item{deliver, make(chan struct{})}
+	it := delivery{deliver, make(chan struct{})}
 	o.mu.Lock()
 	before := len(o.mu.waiting)
 	behind := o.mu.behind
@@ -50,9 +50,9 @@ func (o *Outlet) Send(deliver func()) {
 		o.dropped.Add(1)
 		return
 	case 0:
-		go o.run(it)
+		go o.deliverAll(it)
 	}
-	if behind || closesWithin(it.done, patience) {
+	if behind || closesWithin(it.done, sendTimeout) {
 		return
 	}
 	o.mu.Lock()
@@ -60,8 +60,8 @@ func (o *Outlet) Send(deliver func()) {
 	o.mu.Unlock()
 }
 
-// run delivers the first item, and then the others until none waits.
-func (o *Outlet) run(it item) {
+// deliverAll delivers the first item, and then the others until none waits.
+func (o *Outlet) deliverAll(it delivery) {
 	more := true
 	defer func() {
 		if !more {
@@ -69,41 +69,41 @@ func (o *Outlet) run(it item) {
 		}
 		// The reader has ended this goroutine, as a test's Fatal does.
 		o.dropped.Add(1)
-		it, more = o.finish(it)
+		it, more = o.finishDelivery(it)
 		if more {
-			go o.run(it)
+			go o.deliverAll(it)
 		}
 	}()
 	for more {
 		it.deliver()
-		it, more = o.finish(it)
+		it, more = o.finishDelivery(it)
 	}
 }
 
-// finish ends the delivery of the first item, and gives the next if there is one.
-func (o *Outlet) finish(first item) (next item, more bool) {
+// finishDelivery ends the delivery of the first item, and gives the next if there is one.
+func (o *Outlet) finishDelivery(first delivery) (next delivery, more bool) {
 	defer close(first.done)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.mu.waiting[0] = item{}
+	o.mu.waiting[0] = delivery{}
 	o.mu.waiting = o.mu.waiting[1:]
 	if len(o.mu.waiting) == 0 {
 		o.mu.behind = false
-		return item{}, false
+		return delivery{}, false
 	}
 	return o.mu.waiting[0], true
 }
 
 // Flush waits for the items that were sent, but not long. The rest follow if the reader comes back.
 func (o *Outlet) Flush() {
-	var last item
+	var last delivery
 	o.mu.Lock()
 	if n := len(o.mu.waiting); n > 0 {
 		last = o.mu.waiting[n-1]
 	}
 	o.mu.Unlock()
 	if last.done != nil {
-		closesWithin(last.done, flushTime)
+		closesWithin(last.done, flushTimeout)
 	}
 }
 

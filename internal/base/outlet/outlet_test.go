@@ -54,10 +54,10 @@ func TestAStalledReaderCostsOnlyLines(t *testing.T) {
 		for i := range maxWaiting + 7 {
 			log.Info(fmt.Sprint(i))
 		}
-		require.Equal(t, patience, time.Since(began))
+		require.Equal(t, sendTimeout, time.Since(began))
 		require.EqualValues(t, 7, o.Dropped())
 		o.Flush()
-		require.Equal(t, patience+flushTime, time.Since(began))
+		require.Equal(t, sendTimeout+flushTimeout, time.Since(began))
 
 		close(back)
 		o.Flush()

@@ -26,8 +26,8 @@ func ToWrite[T any](p *T) { lineToWrite(unsafe.Pointer(p)) }
 
 // ToAppend asks for the first lines that an append of n bytes to b will change, as far as b has room.
 func ToAppend(b []byte, n int) {
-	room := b[len(b):cap(b)]
-	for i := lineBytes - 1; i < min(len(room), n+lineBytes, (headLines+1)*lineBytes); i += lineBytes {
-		ToWrite(&room[i])
+	spare := b[len(b):cap(b)]
+	for i := lineBytes - 1; i < min(len(spare), n+lineBytes, (headLines+1)*lineBytes); i += lineBytes {
+		ToWrite(&spare[i])
 	}
 }

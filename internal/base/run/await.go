@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// Await is silent for Quietly, and then reports every awaitEvery.
+// Await is silent for Quietly, and then reports every reportInterval.
 const (
-	Quietly    = 5 * time.Second
-	awaitEvery = time.Minute
+	Quietly        = 5 * time.Second
+	reportInterval = time.Minute
 )
 
 // Await calls wait, and calls say now and then while that takes long.
-func Await(wait, say func()) {
+func Await(wait, report func()) {
 	done := make(chan struct{})
-	var saying sync.WaitGroup
-	saying.Go(func() {
+	var reporter sync.WaitGroup
+	reporter.Go(func() {
 		timer := time.NewTimer(Quietly)
 		defer timer.Stop()
 		for {
@@ -23,12 +23,12 @@ func Await(wait, say func()) {
 			case <-done:
 				return
 			case <-timer.C:
-				say()
-				timer.Reset(awaitEvery)
+				report()
+				timer.Reset(reportInterval)
 			}
 		}
 	})
 	wait()
 	close(done)
-	saying.Wait()
+	reporter.Wait()
 }

@@ -18,11 +18,11 @@ func TestBreather(t *testing.T) {
 			b.Breathe()
 			return time.Since(began)
 		}
-		require.Zero(t, pauseAfter(longestBreath/2))
-		require.Equal(t, 3*longestBreath, pauseAfter(longestBreath/2), "short stretches add up")
-		require.Equal(t, 6*longestBreath, pauseAfter(time.Minute), "a wait is no work")
+		require.Zero(t, pauseAfter(maxWorkBetweenPauses/2))
+		require.Equal(t, 3*maxWorkBetweenPauses, pauseAfter(maxWorkBetweenPauses/2), "short stretches add up")
+		require.Equal(t, 6*maxWorkBetweenPauses, pauseAfter(time.Minute), "a wait is no work")
 		factor = 0
-		require.Zero(t, pauseAfter(longestBreath))
-		require.Equal(t, 9*longestBreath, b.Paused)
+		require.Zero(t, pauseAfter(maxWorkBetweenPauses))
+		require.Equal(t, 9*maxWorkBetweenPauses, b.Paused)
 	})
 }

@@ -25,7 +25,7 @@ func Cores() float64 {
 // number of its cores when it started, which has to do where those files are absent.
 func coresAllowed(root fs.FS, atStart int) float64 {
 	cores := float64(atStart)
-	if bound := strings.Count(affinity(root).Text(2), "1"); bound > 0 {
+	if bound := strings.Count(cpuAffinityMask(root).Text(2), "1"); bound > 0 {
 		cores = float64(bound)
 	}
 	for line := range strings.Lines(readText(root, "proc/self/cgroup")) {
@@ -37,7 +37,7 @@ func coresAllowed(root fs.FS, atStart int) float64 {
 		// The limit of any group above holds too. Within a container the container's own group is
 		// the topmost one, whatever path the kernel names.
 		for group := path.Join("/", parts[2]); ; group = path.Dir(group) {
-			cores = min(cores, groupLimit(root, parts[1], group))
+			cores = min(cores, cgroupCPULimit(root, parts[1], group))
 			if group == "/" {
 				break
 			}
@@ -46,8 +46,8 @@ func coresAllowed(root fs.FS, atStart int) float64 {
 	return cores
 }
 
-// affinity has a bit for each core that the process is bound to, or none if that is unknown.
-func affinity(root fs.FS) *big.Int {
+// cpuAffinityMask has a bit for each core that the process is bound to, or none if that is unknown.
+func cpuAffinityMask(root fs.FS) *big.Int {
 	_, rest, _ := strings.Cut(readText(root, "proc/self/status"), "\nCpus_allowed:")
 	text, _, _ := strings.Cut(rest, "\n")
 	mask, ok := new(big.Int).SetString(strings.ReplaceAll(strings.TrimSpace(text), ",", ""), 16)
@@ -57,8 +57,8 @@ func affinity(root fs.FS) *big.Int {
 	return mask
 }
 
-// groupLimit is the limit of one control group in cores. What cannot be read or understood is none.
-func groupLimit(root fs.FS, controllers, group string) float64 {
+// cgroupCPULimit is the limit of one control group in cores. What cannot be read or understood is none.
+func cgroupCPULimit(root fs.FS, controllers, group string) float64 {
 	dir := path.Join("sys/fs/cgroup", controllers, group)
 	quota, period, _ := strings.Cut(readText(root, path.Join(dir, "cpu.max")), " ")
 	if controllers != "" {

@@ -40,7 +40,7 @@ func TestCourtesy(t *testing.T) {
 			require.Less(t, lost, offers*work/40)
 		}
 
-		time.Sleep(maxRest)
+		time.Sleep(maxBackoff)
 		yields, _ = offer(&c, every(1, 0))
 		require.Equal(t, offers, yields, "the others have stopped computing")
 	})

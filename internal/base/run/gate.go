@@ -25,7 +25,7 @@ func (g *Gate) Enter() bool {
 // Leave ends what Enter began.
 func (g *Gate) Leave() {
 	if g.state.Add(-2) == 1 {
-		g.signal()
+		g.signalDrained()
 	}
 }
 
@@ -42,16 +42,16 @@ func (g *Gate) Shut() bool {
 		}
 		if g.state.CompareAndSwap(s, s|1) {
 			if s == 0 {
-				g.signal()
+				g.signalDrained()
 			}
 			return true
 		}
 	}
 }
 
-// signal closes Drained, once: a refused Enter can bring the count back to zero
+// signalDrained closes Drained, once: a refused Enter can bring the count back to zero
 // again later.
-func (g *Gate) signal() {
+func (g *Gate) signalDrained() {
 	if g.signalled.CompareAndSwap(false, true) {
 		close(g.Drained)
 	}

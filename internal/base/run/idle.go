@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// An IdleMeter looks at most every idleEvery, and follows a change within about idleLag. Linux counts
+	// An IdleMeter looks at most every idleSampleInterval, and follows a change within about idleSmoothingTime. Linux counts
 	// in ticks, so single looks are coarse, and work that follows them at once would swing.
-	idleEvery, idleLag = 200 * time.Millisecond, time.Second
+	idleSampleInterval, idleSmoothingTime = 200 * time.Millisecond, time.Second
 	// statTick is the unit of /proc/stat on all architectures.
 	statTick = 10 * time.Millisecond
 )
@@ -20,13 +20,13 @@ const (
 // An IdleMeter tells how many of the process's cores have lately had nothing to do. It looks only when it is
 // asked. It is safe for concurrent use, and no caller waits for another.
 type IdleMeter struct {
-	look    func() coreTimes
-	looking sync.Mutex
-	last    atomic.Pointer[coreTimes]
+	sample   func() cpuSample
+	sampling sync.Mutex
+	last     atomic.Pointer[cpuSample]
 }
 
-// coreTimes are what one look has found.
-type coreTimes struct {
+// cpuSample are what one look has found.
+type cpuSample struct {
 	at    time.Time
 	cores float64
 	// used is the CPU time of the process, and idle that for which its cores had no work from any process.
@@ -37,33 +37,33 @@ type coreTimes struct {
 
 // NewIdleMeter returns a meter that measures from now on.
 func NewIdleMeter() *IdleMeter {
-	return newIdleMeter(func() coreTimes {
+	return newIdleMeter(func() cpuSample {
 		used, _ := CPUTime()
-		return coreTimes{at: Now(), cores: Cores(), used: used, idle: idleTime(systemFiles)}
+		return cpuSample{at: Now(), cores: Cores(), used: used, idle: idleTime(systemFiles)}
 	})
 }
 
-func newIdleMeter(look func() coreTimes) *IdleMeter {
-	m := &IdleMeter{look: look}
-	m.last.Store(new(look()))
+func newIdleMeter(sample func() cpuSample) *IdleMeter {
+	m := &IdleMeter{sample: sample}
+	m.last.Store(new(sample()))
 	return m
 }
 
 // Read gives Cores, and how many of them are idle.
 func (m *IdleMeter) Read() (cores, idle float64) {
-	if m.looking.TryLock() {
-		if last := m.last.Load(); Since(last.at) >= idleEvery {
-			m.last.Store(last.followedBy(m.look()))
+	if m.sampling.TryLock() {
+		if last := m.last.Load(); Since(last.at) >= idleSampleInterval {
+			m.last.Store(last.estimateIdleCores(m.sample()))
 		}
-		m.looking.Unlock()
+		m.sampling.Unlock()
 	}
 	last := m.last.Load()
 	return last.cores, last.idleCores
 }
 
-// followedBy fills in the idle cores of the next look. They must be free both within the limit of the process
+// estimateIdleCores fills in the idle cores of the next look. They must be free both within the limit of the process
 // and on the machine, which other processes use too.
-func (c *coreTimes) followedBy(next coreTimes) *coreTimes {
+func (c *cpuSample) estimateIdleCores(next cpuSample) *cpuSample {
 	passed := float64(next.at.Sub(c.at))
 	idle := 0.0
 	if next.used > 0 {
@@ -72,14 +72,14 @@ func (c *coreTimes) followedBy(next coreTimes) *coreTimes {
 	if next.idle > 0 {
 		idle = min(idle, float64(next.idle-c.idle)/passed)
 	}
-	next.idleCores = c.idleCores + (max(idle, 0)-c.idleCores)*min(passed/float64(idleLag), 1)
+	next.idleCores = c.idleCores + (max(idle, 0)-c.idleCores)*min(passed/float64(idleSmoothingTime), 1)
 	return &next
 }
 
 // idleTime is for how long the cores that the process is bound to have been idle, by the files of Linux in root.
 func idleTime(root fs.FS) (idle time.Duration) {
 	const idleField, waitField = 4, 5 // a core that waits for a disk is free too
-	bound := affinity(root)
+	bound := cpuAffinityMask(root)
 	for line := range strings.Lines(readText(root, "proc/stat")) {
 		if !strings.HasPrefix(line, "cpu") {
 			break

@@ -23,15 +23,15 @@ func TestIdleMeter(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began, looks := time.Now(), 0
-			m := newIdleMeter(func() coreTimes {
+			m := newIdleMeter(func() cpuSample {
 				looks++
 				passed := float64(time.Since(began))
-				return coreTimes{at: time.Now(), cores: c.cores, used: time.Duration(c.used * passed), idle: time.Duration(c.idle * passed)}
+				return cpuSample{at: time.Now(), cores: c.cores, used: time.Duration(c.used * passed), idle: time.Duration(c.idle * passed)}
 			})
 			cores, idle := m.Read()
 			require.Zero(t, idle, "%s: before it has measured", c.name)
 			for range 1000 {
-				time.Sleep(idleEvery / 10)
+				time.Sleep(idleSampleInterval / 10)
 				cores, idle = m.Read()
 			}
 			require.Equal(t, c.cores, cores, c.name)

@@ -8,10 +8,10 @@ import (
 
 // Poll looks twice a second until nothing is left to wait for, or a look fails. If ctx ends first,
 // the error has the last reason to wait.
-func Poll(ctx context.Context, look func() (waiting, failed error)) error {
+func Poll(ctx context.Context, check func() (waiting, failed error)) error {
 	var last error
 	for {
-		waiting, failed := look()
+		waiting, failed := check()
 		if ctx.Err() == nil { // else the look was cut short, and tells nothing
 			if failed != nil || waiting == nil {
 				return failed

@@ -74,7 +74,7 @@ func TestPassage(t *testing.T) {
 			drained.Store(true)
 		})
 		<-started
-		for p.turn.Load() == before {
+		for p.generation.Load() == before {
 			runtime.Gosched()
 		}
 		after := p.Enter()

@@ -6,16 +6,16 @@ import "sync"
 // for each key, which would otherwise be garbage. The zero Slices is ready.
 type Slices[T any] struct{ free sync.Pool }
 
-// mostSpare is how many more elements than twice those asked for a slice may have. A larger one is dropped, or small
+// maxExtraCapacity is how many more elements than twice those asked for a slice may have. A larger one is dropped, or small
 // calls would keep the memory of the largest one alive.
-const mostSpare = 256
+const maxExtraCapacity = 256
 
 // Get gives n elements that are zero. They are left to the collector unless Put follows.
 func (p *Slices[T]) Get(n int) []T {
 	if n == 0 {
 		return nil
 	}
-	if s, ok := p.free.Get().(*[]T); ok && n <= cap(*s) && cap(*s) <= 2*n+mostSpare {
+	if s, ok := p.free.Get().(*[]T); ok && n <= cap(*s) && cap(*s) <= 2*n+maxExtraCapacity {
 		return (*s)[:n]
 	}
 	return make([]T, n)

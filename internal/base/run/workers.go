@@ -13,24 +13,24 @@ type Workers struct {
 }
 
 // All requests in flight may have to wait for an epoch at the same moment. There is room for
-// maxWaiting of them beyond the bound, of up to waitingBytes each.
-const maxWaiting, waitingBytes = 4096, 4 << 10
+// maxWaiting of them beyond the bound, of up to maxWaitingRequestBytes each.
+const maxWaiting, maxWaitingRequestBytes = 4096, 4 << 10
 
 // NewWorkers returns workers for so many functions at a time.
-func NewWorkers(bound int) *Workers {
-	return &Workers{slots: make(chan struct{}, bound), waiting: make(chan struct{}, maxWaiting)}
+func NewWorkers(limit int) *Workers {
+	return &Workers{slots: make(chan struct{}, limit), waiting: make(chan struct{}, maxWaiting)}
 }
 
 // Run starts fn on its own goroutine, or reports that all are busy or that Wait was called. It never
 // blocks.
-func (w *Workers) Run(fn func()) bool { return w.runIn(w.slots, fn) }
+func (w *Workers) Run(fn func()) bool { return w.tryStart(w.slots, fn) }
 
 // RunWaiting is Run for a request of some bytes that has to wait for an epoch.
 func (w *Workers) RunWaiting(bytes int, fn func()) bool {
-	return (bytes <= waitingBytes && w.runIn(w.waiting, fn)) || w.Run(fn)
+	return (bytes <= maxWaitingRequestBytes && w.tryStart(w.waiting, fn)) || w.Run(fn)
 }
 
-func (w *Workers) runIn(slots chan struct{}, fn func()) bool {
+func (w *Workers) tryStart(slots chan struct{}, fn func()) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.ended {
@@ -57,14 +57,14 @@ func (w *Workers) Wait() {
 }
 
 // Each calls f for each of all, so many at a time, and waits.
-func Each[T any](atOnce int, all []T, f func(T)) {
+func Each[T any](concurrency int, all []T, f func(T)) {
 	if len(all) == 1 {
 		f(all[0])
 		return
 	}
 	var wg sync.WaitGroup
 	next := make(chan T)
-	for range min(atOnce, len(all)) {
+	for range min(concurrency, len(all)) {
 		wg.Go(func() {
 			for x := range next {
 				f(x)

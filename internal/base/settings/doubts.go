@@ -10,23 +10,23 @@ import (
 type Doubts struct {
 	mu struct {
 		sync.Mutex
-		asks []func() string
+		checks []func() string
 	}
 }
 
 // Add notes a doubt that lasts as long as the process.
 func (d *Doubts) Add(text string) {
-	d.watch(func() string { return text })
+	d.addCheck(func() string { return text })
 }
 
-// watch notes one that comes and goes. ask gives "" while there is none.
-func (d *Doubts) watch(ask func() string) {
+// addCheck notes one that comes and goes. ask gives "" while there is none.
+func (d *Doubts) addCheck(check func() string) {
 	if d == nil {
 		return
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.mu.asks = append(d.mu.asks, ask)
+	d.mu.checks = append(d.mu.checks, check)
 }
 
 // All gives those that hold now, each once.
@@ -35,10 +35,10 @@ func (d *Doubts) All() (all []string) {
 		return nil
 	}
 	d.mu.Lock()
-	asks := d.mu.asks
+	checks := d.mu.checks
 	d.mu.Unlock()
-	for _, ask := range asks {
-		text := ask()
+	for _, check := range checks {
+		text := check()
 		if text != "" && !slices.Contains(all, text) {
 			all = append(all, text)
 		}

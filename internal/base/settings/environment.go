@@ -45,15 +45,15 @@ func Overrides[T any](field T, name string, parse func(string) (T, error)) bool 
 }
 
 // Twins has a sentence for each secret that is given both by itself and as a file.
-func Twins() (doubts []string) {
+func Twins() (warnings []string) {
 	for _, name := range Names {
 		secret, isFile := strings.CutSuffix(VariableOf(name), "_FILE")
 		rest := strings.TrimPrefix(secret, VariablePrefix)
 		if isFile && Variable(rest) != "" && Variable(rest+"_FILE") != "" {
-			doubts = append(doubts, fmt.Sprintf("%s_FILE is ignored, since %[1]s is set too; leave one of them out", secret))
+			warnings = append(warnings, fmt.Sprintf("%s_FILE is ignored, since %[1]s is set too; leave one of them out", secret))
 		}
 	}
-	return doubts
+	return warnings
 }
 
 // FillSecret is Fill from the variable, or else from the file that the variable with _FILE names.
@@ -69,13 +69,13 @@ func Text(s string) (string, error) { return s, nil }
 
 // These parsers are those of the standard library, whose own errors speak of Go.
 var (
-	Int      = wanting("a whole number", strconv.Atoi)
-	Float    = wanting("a number", func(s string) (float64, error) { return strconv.ParseFloat(s, 64) })
-	Bool     = wanting("true or false", strconv.ParseBool)
-	Duration = wanting("a duration such as 500ms, 10s or 2h", time.ParseDuration)
+	Int      = withPlainError("a whole number", strconv.Atoi)
+	Float    = withPlainError("a number", func(s string) (float64, error) { return strconv.ParseFloat(s, 64) })
+	Bool     = withPlainError("true or false", strconv.ParseBool)
+	Duration = withPlainError("a duration such as 500ms, 10s or 2h", time.ParseDuration)
 )
 
-func wanting[T any](what string, parse func(string) (T, error)) func(string) (T, error) {
+func withPlainError[T any](what string, parse func(string) (T, error)) func(string) (T, error) {
 	return func(s string) (T, error) {
 		value, err := parse(s)
 		if err != nil {
@@ -105,22 +105,22 @@ var Names = strings.Fields(`
 var serveOnly = strings.Fields("autoscale drain max-connections redis redis-advertise")
 
 // ServeOnly has a sentence for each variable that asks for what only 'kvctl serve' does.
-func ServeOnly() (doubts []string) {
+func ServeOnly() (warnings []string) {
 	for _, name := range serveOnly {
 		variable := VariableOf(name)
 		if value := os.Getenv(variable); value != "" && value != "off" {
-			doubts = append(doubts, fmt.Sprintf("%s is ignored, since only 'kvctl serve' reads it; leave it out, or give it another name if the program reads it", variable))
+			warnings = append(warnings, fmt.Sprintf("%s is ignored, since only 'kvctl serve' reads it; leave it out, or give it another name if the program reads it", variable))
 		}
 	}
-	return doubts
+	return warnings
 }
 
-// otherNames are the library's options whose flags have another name.
-var otherNames = map[string]string{"n": "replicas", "clienttoken": "token", "secondclienttoken": "secondtoken", "clientcas": "clientca", "tls": "tlscert"}
+// flagByOptionName are the library's options whose flags have another name.
+var flagByOptionName = map[string]string{"n": "replicas", "clienttoken": "token", "secondclienttoken": "secondtoken", "clientcas": "clientca", "tls": "tlscert"}
 
-// notForNodes matches the variables of kvctl's other commands and of tests, and those that Kubernetes sets
+// unrelatedVariable matches the variables of kvctl's other commands and of tests, and those that Kubernetes sets
 // for a service whose name begins with kvstore.
-var notForNodes = regexp.MustCompile(`^KVSTORE_(ADDR|TIMEOUT|OUTPUT|LOCK_TOKEN|THOROUGH|TORTURE)=|^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
+var unrelatedVariable = regexp.MustCompile(`^KVSTORE_(ADDR|TIMEOUT|OUTPUT|LOCK_TOKEN|THOROUGH|TORTURE)=|^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
 
 // VariableOf gives KVSTORE_NODE_ID for node-id.
 func VariableOf(name string) string {
@@ -131,27 +131,27 @@ func VariableOf(name string) string {
 func Spells(spelling, name string) bool {
 	spelling = Fold(spelling)
 	name = Fold(name)
-	return spelling == name || otherNames[spelling] == name
+	return spelling == name || flagByOptionName[spelling] == name
 }
 
 // Unknown has a sentence for each variable that looks like a setting and is none. It quotes no value,
 // since that may be a secret.
-func Unknown() (doubts []string) {
+func Unknown() (warnings []string) {
 	all := environment()
 	for _, pair := range slices.Sorted(slices.Values(all)) {
 		variable, value, _ := strings.Cut(pair, "=")
 		rest, ours := strings.CutPrefix(strings.ToUpper(variable), VariablePrefix)
-		if !ours || value == "" || notForNodes.MatchString(pair) {
+		if !ours || value == "" || unrelatedVariable.MatchString(pair) {
 			continue
 		}
 		i := slices.IndexFunc(Names, func(name string) bool { return Spells(rest, name) })
 		if i < 0 {
-			doubts = append(doubts, fmt.Sprintf("%s is no setting and is ignored; the names are those of 'kvctl serve --help'", variable))
+			warnings = append(warnings, fmt.Sprintf("%s is no setting and is ignored; the names are those of 'kvctl serve --help'", variable))
 			continue
 		}
 		if right := VariableOf(Names[i]); Variable(strings.TrimPrefix(right, VariablePrefix)) != value {
-			doubts = append(doubts, fmt.Sprintf("%s is no setting and is ignored; use %s", variable, right))
+			warnings = append(warnings, fmt.Sprintf("%s is no setting and is ignored; use %s", variable, right))
 		}
 	}
-	return doubts
+	return warnings
 }

@@ -16,7 +16,7 @@ import (
 // node would otherwise begin empty.
 func Place(log *slog.Logger, fsys vfs.FS, given string) string {
 	full := vfs.Abs(fsys, given)
-	former := formerPlace(filename.Here(), fsys, given, full)
+	former := legacyShareDir(filename.Here(), fsys, given, full)
 	if former == "" {
 		return full
 	}
@@ -26,8 +26,8 @@ func Place(log *slog.Logger, fsys vfs.FS, given string) string {
 	return former
 }
 
-// formerPlace gives the directory with the files that were meant for a share, or "" if there is none.
-func formerPlace(system filename.Rules, fsys vfs.FS, given, full string) string {
+// legacyShareDir gives the directory with the files that were meant for a share, or "" if there is none.
+func legacyShareDir(system filename.Rules, fsys vfs.FS, given, full string) string {
 	wasMisread := strings.HasPrefix(system.Volume(full), `\\`) && !strings.HasPrefix(given, `\\`)
 	if !wasMisread {
 		return ""

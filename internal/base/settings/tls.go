@@ -16,13 +16,13 @@ import (
 
 // Certificates gives a function that tells what the files of a certificate and its key hold now.
 // Messages name the setting.
-func Certificates(log *slog.Logger, doubts *Doubts, setting, cert, key string) (func() []tls.Certificate, error) {
-	return renewing(log, doubts, setting, parseCertificate, cert, key)
+func Certificates(log *slog.Logger, warnings *Doubts, setting, cert, key string) (func() []tls.Certificate, error) {
+	return newPEMReloader(log, warnings, setting, parseCertificate, cert, key)
 }
 
 // Authorities is Certificates for a file of authorities.
-func Authorities(log *slog.Logger, doubts *Doubts, setting, file string) (func() *x509.CertPool, error) {
-	return renewing(log, doubts, setting, parseAuthorities, file)
+func Authorities(log *slog.Logger, warnings *Doubts, setting, file string) (func() *x509.CertPool, error) {
+	return newPEMReloader(log, warnings, setting, parseAuthorities, file)
 }
 
 func parseCertificate(pems [][]byte) ([]tls.Certificate, error) {
@@ -38,55 +38,55 @@ func parseAuthorities(pems [][]byte) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// renewing gives a function that tells what some PEM files hold now, or nothing if they have no
+// newPEMReloader gives a function that tells what some PEM files hold now, or nothing if they have no
 // names. While they are missing, half written or do not fit, it tells what they held before, and
 // doubts has the reason.
-func renewing[T any](log *slog.Logger, doubts *Doubts, setting string, parse func([][]byte) (T, error), files ...string) (func() T, error) {
-	r := &renewal[T]{parse: parse}
+func newPEMReloader[T any](log *slog.Logger, warnings *Doubts, setting string, parse func([][]byte) (T, error), files ...string) (func() T, error) {
+	r := &pemFiles[T]{parse: parse}
 	for _, file := range files {
 		r.files = append(r.files, filepath.FromSlash(vfs.Abs(vfs.OS, file)))
 	}
 	if files[0] == "" {
 		return func() (none T) { return none }, nil
 	}
-	if err := r.read(); err != nil {
+	if err := r.reload(); err != nil {
 		return nil, fmt.Errorf("%s: %w", setting, err)
 	}
 	var mu sync.Mutex
 	failing := false
 	unusable := setting + ": what is there now cannot be used; the node goes on with what it has read before"
-	renew := func() (T, error) {
+	reload := func() (T, error) {
 		mu.Lock()
 		defer mu.Unlock()
-		err := r.read()
+		err := r.reload()
 		if err != nil && !failing {
 			log.Warn(unusable, "err", err)
 		}
 		failing = err != nil
 		return r.value, err
 	}
-	doubts.watch(func() string {
-		_, err := renew()
+	warnings.addCheck(func() string {
+		_, err := reload()
 		if err == nil {
 			return ""
 		}
 		return fmt.Sprintf("%s, but would not start again: %v", unusable, err)
 	})
 	return func() T {
-		value, _ := renew() // The log and the doubts have the error.
+		value, _ := reload() // The log and the doubts have the error.
 		return value
 	}, nil
 }
 
-// A renewal has the last content of its files that could be used.
-type renewal[T any] struct {
+// A pemFiles has the last content of its files that could be used.
+type pemFiles[T any] struct {
 	files []string
 	parse func([][]byte) (T, error)
 	pems  [][]byte
 	value T
 }
 
-func (r *renewal[T]) read() (err error) {
+func (r *pemFiles[T]) reload() (err error) {
 	pems := make([][]byte, len(r.files))
 	for i, file := range r.files {
 		if pems[i], err = readFile(file); err != nil {
@@ -97,7 +97,7 @@ func (r *renewal[T]) read() (err error) {
 		return nil
 	}
 	// The parsers take what is whole of a chain or a bundle that is cut off.
-	if i := slices.IndexFunc(pems, isCutOff); i >= 0 && r.pems != nil {
+	if i := slices.IndexFunc(pems, isTruncatedPEM); i >= 0 && r.pems != nil {
 		return fmt.Errorf("%s is cut off", r.files[i])
 	}
 	value, err := r.parse(pems)
@@ -109,6 +109,6 @@ func (r *renewal[T]) read() (err error) {
 	return nil
 }
 
-func isCutOff(pem []byte) bool {
+func isTruncatedPEM(pem []byte) bool {
 	return bytes.Count(pem, []byte("-----BEGIN")) > bytes.Count(pem, []byte("-----END"))
 }

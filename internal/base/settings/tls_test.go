@@ -14,7 +14,7 @@ func TestRenewalOutlastsChdir(t *testing.T) {
 	t.Chdir(first)
 	require.NoError(t, os.WriteFile("file.pem", []byte("old"), 0o600))
 	text := func(pems [][]byte) (string, error) { return string(pems[0]), nil }
-	current, err := renewing(slog.New(slog.DiscardHandler), nil, "setting", text, "file.pem")
+	current, err := newPEMReloader(slog.New(slog.DiscardHandler), nil, "setting", text, "file.pem")
 	require.NoError(t, err)
 
 	t.Chdir(t.TempDir())
@@ -28,7 +28,7 @@ func TestAFileThatCannotBeUsedIsDoubtedWhileThatLasts(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte("old"), 0o600))
 	text := func(pems [][]byte) (string, error) { return string(pems[0]), nil }
 	var doubts Doubts
-	_, err := renewing(slog.New(slog.DiscardHandler), &doubts, "setting", text, file)
+	_, err := newPEMReloader(slog.New(slog.DiscardHandler), &doubts, "setting", text, file)
 	require.NoError(t, err)
 	require.Empty(t, doubts.All())
 

@@ -107,9 +107,9 @@ func sameAddress(a, b string) bool {
 }
 
 // Directory reads a URL such as file:///mnt/archive. Its error does not repeat the text, which may have credentials.
-func Directory(s string) (string, error) { return directoryOn(filename.Here(), s) }
+func Directory(s string) (string, error) { return parseDirectoryURL(filename.Here(), s) }
 
-func directoryOn(system filename.Rules, s string) (string, error) {
+func parseDirectoryURL(system filename.Rules, s string) (string, error) {
 	advice := "write a directory as file:///DIR, with three slashes and its whole path"
 	if system == filename.Windows {
 		advice = "write a directory with its whole path, as file:///C:/DIR or file://SERVER/SHARE/DIR"

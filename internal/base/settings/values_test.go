@@ -42,11 +42,11 @@ func TestDirectory(t *testing.T) {
 		{`C:\kv`, refused, refused},
 	} {
 		for system, want := range map[filename.Rules]string{filename.Unix: c.unix, filename.Windows: c.windows} {
-			got, err := directoryOn(system, c.url)
+			got, err := parseDirectoryURL(system, c.url)
 			require.Equal(t, want, got, c.url)
 			require.Equal(t, want == refused, err != nil, c.url)
 		}
 	}
-	_, err := directoryOn(filename.Windows, "file://archive")
+	_, err := parseDirectoryURL(filename.Windows, "file://archive")
 	require.ErrorContains(t, err, "file:///C:/DIR")
 }

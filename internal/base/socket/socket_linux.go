@@ -10,12 +10,12 @@ import (
 	"unsafe"
 )
 
-// writePart is the most that one system call writes, since nothing can preempt it.
-const writePart = 256 << 10
+// maxWriteBytes is the most that one system call writes, since nothing can preempt it.
+const maxWriteBytes = 256 << 10
 
 // writeSocket writes as much of b as fits now.
 func writeSocket(fd uintptr, b []byte) (int, error) {
-	n, _, errno := syscall.RawSyscall(syscall.SYS_WRITE, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(min(len(b), writePart)))
+	n, _, errno := syscall.RawSyscall(syscall.SYS_WRITE, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(min(len(b), maxWriteBytes)))
 	if errno != 0 {
 		return 0, errno
 	}

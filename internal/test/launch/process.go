@@ -19,7 +19,7 @@ import (
 // shownLogBytes is how much of the end of a process's log a failed test shows.
 const shownLogBytes = 32 << 10
 
-var crashed = regexp.MustCompile(`(?m)^(panic|fatal error): .*`)
+var crashPattern = regexp.MustCompile(`(?m)^(panic|fatal error): .*`)
 
 // A Process is one run of a program.
 type Process struct {
@@ -44,13 +44,13 @@ func Start(t testing.TB, name string, cmd *exec.Cmd) *Process {
 	p := &Process{Process: cmd.Process, In: in, Out: out, Wait: sync.OnceValue(cmd.Wait)}
 	t.Cleanup(func() {
 		p.Kill()
-		said, err := os.ReadFile(log.Name())
+		output, err := os.ReadFile(log.Name())
 		require.NoError(t, err)
-		if crash := crashed.Find(said); crash != nil {
+		if crash := crashPattern.Find(output); crash != nil {
 			t.Errorf("%s: %s", name, crash)
 		}
-		if t.Failed() && len(said) > 0 {
-			t.Logf("the log of %s:\n%s", name, said[max(0, len(said)-shownLogBytes):])
+		if t.Failed() && len(output) > 0 {
+			t.Logf("the log of %s:\n%s", name, output[max(0, len(output)-shownLogBytes):])
 		}
 	})
 	return p

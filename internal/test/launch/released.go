@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// noHistory is the exit status of tools/released.sh in a clone that lacks the release.
-const noHistory = 3
+// exitNoHistory is the exit status of tools/released.sh in a clone that lacks the release.
+const exitNoHistory = 3
 
 // BuildReleased is Build with a released version. All tests that use it share what is compiled of that version,
 // since -trimpath keeps the build cache from telling their directories apart. No test depends on the speed of a release,
@@ -50,11 +50,11 @@ func Released(t testing.TB, version string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	root := Go(t, ".", "list", "-m", "-f", "{{.Dir}}", "example.com/kvstore")
-	said, err := exec.Command("bash", filepath.Join(root, "tools", "released.sh"), dir, version).CombinedOutput()
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == noHistory {
-		t.Skipf("%s", said)
+	output, err := exec.Command("bash", filepath.Join(root, "tools", "released.sh"), dir, version).CombinedOutput()
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == exitNoHistory {
+		t.Skipf("%s", output)
 	}
-	require.NoError(t, err, "%s", said)
+	require.NoError(t, err, "%s", output)
 	return dir
 }
 
@@ -65,11 +65,11 @@ func Go(t testing.TB, dir string, args ...string) string {
 	if _, err := exec.LookPath("go"); err != nil && runtime.GOOS == "windows" {
 		t.Skip("Wine has no go command:", err)
 	}
-	var complaints strings.Builder
+	var stderr strings.Builder
 	cmd := exec.Command("go", args...)
 	cmd.Dir = dir
-	cmd.Stderr = &complaints
+	cmd.Stderr = &stderr
 	printed, err := cmd.Output()
-	require.NoError(t, err, "go %s: %s", strings.Join(args, " "), &complaints)
+	require.NoError(t, err, "go %s: %s", strings.Join(args, " "), &stderr)
 	return strings.TrimSpace(string(printed))
 }

@@ -22,7 +22,7 @@ type ThinBucket struct {
 
 // Put is that of kvstore.Bucket.
 func (b *ThinBucket) Put(ctx context.Context, name string, data []byte) error {
-	if err := b.carry(ctx, len(data)); err != nil {
+	if err := b.simulateTransfer(ctx, len(data)); err != nil {
 		return err
 	}
 	return b.Bucket.Put(ctx, name, data)
@@ -34,14 +34,14 @@ func (b *ThinBucket) Get(ctx context.Context, name string, offset int64, length 
 	if err != nil {
 		return nil, err
 	}
-	if err := b.carry(ctx, len(data)); err != nil {
+	if err := b.simulateTransfer(ctx, len(data)); err != nil {
 		return nil, err
 	}
 	return data, nil
 }
 
-// carry waits until so many bytes have crossed the link. A request's share is set anew each second.
-func (b *ThinBucket) carry(ctx context.Context, bytes int) error {
+// simulateTransfer waits until so many bytes have crossed the link. A request's share is set anew each second.
+func (b *ThinBucket) simulateTransfer(ctx context.Context, bytes int) error {
 	b.requests.Add(1)
 	defer b.requests.Add(-1)
 	for left := int64(bytes); left > 0; {

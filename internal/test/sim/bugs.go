@@ -17,8 +17,8 @@ import (
 	"example.com/kvstore/internal/test/effort"
 )
 
-// mostSeeds is how many seeds may pass before a seeded bug is found.
-const mostSeeds = 200
+// maxSeeds is how many seeds may pass before a seeded bug is found.
+const maxSeeds = 200
 
 // A Bug is a defence switched off, or a setting that promises less.
 type Bug struct {
@@ -50,7 +50,7 @@ func Find(t *testing.T, bugs []Bug) {
 			for _, backup := range b.Backups {
 				Off(t, backup)
 			}
-			for i := range mostSeeds + 1 {
+			for i := range maxSeeds + 1 {
 				seed := uint64(i)
 				switch {
 				case i == 0 && torture:
@@ -58,7 +58,7 @@ func Find(t *testing.T, bugs []Bug) {
 				case i == 0: // a change elsewhere makes other traces of the seeds
 					seed = b.Seed
 				}
-				found, checkFailed := b.withBug(t, seed)
+				found, checkFailed := b.runWithBug(t, seed)
 				if v := slices.IndexFunc(found, func(v check.Violation) bool { return v.Rule == b.Rule }); v >= 0 {
 					t.Logf("seed %d: %v", seed, found[v])
 					require.True(t, b.Check == "" || checkFailed, "no check of %s has failed", b.Check)
@@ -67,14 +67,14 @@ func Find(t *testing.T, bugs []Bug) {
 					return
 				}
 			}
-			t.Errorf("%s holds for %d seeds", b.Rule, mostSeeds)
+			t.Errorf("%s holds for %d seeds", b.Rule, maxSeeds)
 		})
 	}
 	t.Logf("%d seeded bugs, what they break, and the seed that shows it:\n%s", len(table), strings.Join(table, "\n"))
 }
 
-// withBug runs the bug's scenario while the defence is off.
-func (b *Bug) withBug(t *testing.T, seed uint64) (found []check.Violation, checkFailed bool) {
+// runWithBug runs the bug's scenario while the defence is off.
+func (b *Bug) runWithBug(t *testing.T, seed uint64) (found []check.Violation, checkFailed bool) {
 	var failed atomic.Bool
 	if b.Check != "" {
 		defer invariants.KeepShadow()()

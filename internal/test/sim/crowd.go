@@ -17,18 +17,18 @@ import (
 // A Crowd is a number of clients that call nodes at random until they are told
 // to go.
 type Crowd struct {
-	C       *kvtest.Cluster
-	clients sync.WaitGroup
-	gone    atomic.Bool
+	C        *kvtest.Cluster
+	clients  sync.WaitGroup
+	stopping atomic.Bool
 	// OK and Failed count the calls by kind.
 	OK, Failed [3]atomic.Int64
 	// Nodes are those that the clients call.
 	Nodes []int
 	Keys  int
 	// First is the number of the first client: they differ between crowds.
-	First int
-	turns int           // how often the clients have come
-	Think time.Duration // on average between calls
+	First  int
+	starts int           // how often the clients have come
+	Think  time.Duration // on average between calls
 	// Sloppy lets writes count hints.
 	Sloppy bool
 	// Alone gives each client a key that only it writes, and others read.
@@ -37,26 +37,26 @@ type Crowd struct {
 
 // Start lets n clients begin. It may be called again when they are gone.
 func (w *Crowd) Start(n int) {
-	w.gone.Store(false)
-	turn := w.turns
-	w.turns++
+	w.stopping.Store(false)
+	turn := w.starts
+	w.starts++
 	for client := w.First; client < w.First+n; client++ {
 		w.clients.Go(func() {
-			draw := rand.New(rand.NewPCG(w.C.Seed, uint64(turn)<<32|uint64(client)))
+			rng := rand.New(rand.NewPCG(w.C.Seed, uint64(turn)<<32|uint64(client)))
 			ctx := kvtest.WithClient(ctx, client)
-			doubt := turn > 0 // what the client's own key has
-			for i := turn << 16; !w.gone.Load(); i++ {
-				time.Sleep(time.Duration(draw.ExpFloat64() * float64(w.Think)))
-				node := w.C.Node(w.Nodes[draw.IntN(len(w.Nodes))])
-				key := fmt.Sprint("key", draw.IntN(w.Keys))
+			outcomeUnknown := turn > 0 // what the client's own key has
+			for i := turn << 16; !w.stopping.Load(); i++ {
+				time.Sleep(time.Duration(rng.ExpFloat64() * float64(w.Think)))
+				node := w.C.Node(w.Nodes[rng.IntN(len(w.Nodes))])
+				key := fmt.Sprint("key", rng.IntN(w.Keys))
 				owner := -1
-				if w.Alone && draw.IntN(4) == 0 {
-					owner = w.First + draw.IntN(n)
+				if w.Alone && rng.IntN(4) == 0 {
+					owner = w.First + rng.IntN(n)
 					key = fmt.Sprint("own", owner)
 				}
-				kind, err := w.call(ctx, draw, node, key, client<<20|i, owner < 0 || (owner == client && !doubt))
+				kind, err := w.makeRandomCall(ctx, rng, node, key, client<<20|i, owner < 0 || (owner == client && !outcomeUnknown))
 				if owner == client {
-					doubt = err != nil && (doubt || kvstore.OutcomeOf(err) == kvstore.Unknown)
+					outcomeUnknown = err != nil && (outcomeUnknown || kvstore.OutcomeOf(err) == kvstore.Unknown)
 				}
 				if err != nil {
 					w.Failed[kind].Add(1)
@@ -68,13 +68,13 @@ func (w *Crowd) Start(n int) {
 	}
 }
 
-func (w *Crowd) call(ctx context.Context, draw *rand.Rand, n *kvtest.Node, key string, id int, writes bool) (kind check.Kind, err error) {
-	if draw.IntN(4) == 0 {
+func (w *Crowd) makeRandomCall(ctx context.Context, rng *rand.Rand, n *kvtest.Node, key string, id int, writes bool) (kind check.Kind, err error) {
+	if rng.IntN(4) == 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, time.Duration(draw.Int64N(int64(500*time.Millisecond))))
+		ctx, cancel = context.WithTimeout(ctx, time.Duration(rng.Int64N(int64(500*time.Millisecond))))
 		defer cancel()
 	}
-	switch p := draw.IntN(100); {
+	switch p := rng.IntN(100); {
 	case p < 45 || !writes:
 		kind = check.Get
 		if _, err = n.Get(ctx, key); errors.Is(err, kvstore.ErrNotFound) {
@@ -86,7 +86,7 @@ func (w *Crowd) call(ctx context.Context, draw *rand.Rand, n *kvtest.Node, key s
 		if w.Sloppy {
 			opts = append(opts, kvstore.Sloppy)
 		}
-		_, err = n.Put(ctx, key, check.Value(key, id, 40+draw.IntN(2000)), opts...)
+		_, err = n.Put(ctx, key, check.Value(key, id, 40+rng.IntN(2000)), opts...)
 	default:
 		kind = check.Delete
 		var opts []kvstore.DeleteOption
@@ -100,7 +100,7 @@ func (w *Crowd) call(ctx context.Context, draw *rand.Rand, n *kvtest.Node, key s
 
 // Leave waits until all clients are gone. It may be called again.
 func (w *Crowd) Leave() {
-	w.gone.Store(true)
+	w.stopping.Store(true)
 	w.clients.Wait()
 }
 
@@ -111,19 +111,19 @@ func CausalCrowdEvery(c *kvtest.Cluster, n int, plain bool, think time.Duration)
 	over := make(chan struct{})
 	for client := range n {
 		clients.Go(func() {
-			draw := rand.New(rand.NewPCG(c.Seed, uint64(client)))
+			rng := rand.New(rand.NewPCG(c.Seed, uint64(client)))
 			ctx := kvtest.WithClient(ctx, client)
 			versions := map[string]kvstore.Version{}
 			for i := 0; ; i++ {
 				select {
 				case <-over:
 					return
-				case <-time.After(time.Duration(draw.ExpFloat64() * float64(think))):
+				case <-time.After(time.Duration(rng.ExpFloat64() * float64(think))):
 				}
-				node := c.Node(draw.IntN(len(c.Nodes())))
-				key := fmt.Sprint("key", draw.IntN(4))
-				value := check.Value(key, client<<20|i, 40+draw.IntN(200))
-				switch p := draw.IntN(100); {
+				node := c.Node(rng.IntN(len(c.Nodes())))
+				key := fmt.Sprint("key", rng.IntN(4))
+				value := check.Value(key, client<<20|i, 40+rng.IntN(200))
+				switch p := rng.IntN(100); {
 				case p < 35:
 					if it, err := node.Get(ctx, key); err == nil || errors.Is(err, kvstore.ErrNotFound) {
 						versions[key] = it.Version

@@ -131,8 +131,8 @@ func SameTables(c *kvtest.Cluster, keys int) {
 type ThrottledDisk struct {
 	mu struct {
 		sync.Mutex
-		iops int       // 0 is any number
-		free time.Time // when all that has come is served
+		iops      int       // 0 is any number
+		busyUntil time.Time // when all that has come is served
 	}
 }
 
@@ -157,7 +157,7 @@ func (d *ThrottledDisk) Wrap(o *kvstore.Options) {
 func (d *ThrottledDisk) Queue() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return max(time.Until(d.mu.free), 0)
+	return max(time.Until(d.mu.busyUntil), 0)
 }
 
 // enqueue gives how long an operation takes that comes now.
@@ -167,7 +167,7 @@ func (d *ThrottledDisk) enqueue() time.Duration {
 	if d.mu.iops == 0 {
 		return 0
 	}
-	wait := max(time.Until(d.mu.free), 0) + time.Second/time.Duration(d.mu.iops)
-	d.mu.free = time.Now().Add(wait)
+	wait := max(time.Until(d.mu.busyUntil), 0) + time.Second/time.Duration(d.mu.iops)
+	d.mu.busyUntil = time.Now().Add(wait)
 	return wait
 }

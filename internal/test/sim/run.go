@@ -26,7 +26,7 @@ func Main(m *testing.M) {
 	}
 	flag.Func("without", "switch this `rule` of package defences off", switchOff)
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
-		tellSimulated()
+		printSummary()
 		os.Exit(code)
 	}))
 }
@@ -38,7 +38,7 @@ func Run(t *testing.T, seed uint64, o *kvtest.Options, scenario func(c *kvtest.C
 		t.Skip("a simulation")
 	}
 	kvtest.Run(t, seed, o, func(c *kvtest.Cluster) {
-		defer func() { simulated(t, c) }()
+		defer func() { recordRun(t, c) }()
 		scenario(c)
 	})
 }

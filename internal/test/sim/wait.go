@@ -25,15 +25,15 @@ const Redialed = 6 * time.Second
 const SettleEvery = time.Second + 37
 
 // Until waits for a condition, in virtual time.
-func Until(c *kvtest.Cluster, most time.Duration, what string, met func() bool) {
+func Until(c *kvtest.Cluster, timeout time.Duration, what string, met func() bool) {
 	c.T.Helper()
 	for start := c.Now(); !met(); time.Sleep(min(10*time.Millisecond+(c.Now()-start)/10, time.Second) + 13) {
-		if c.Now()-start > most {
+		if c.Now()-start > timeout {
 			for _, n := range c.Running() {
 				s, _ := n.DB().Status(ctx)
 				c.T.Logf("ready: %v\n%v", s.Ready, s)
 			}
-			c.T.Fatalf("waited %v for %s", most, what)
+			c.T.Fatalf("waited %v for %s", timeout, what)
 		}
 	}
 }
@@ -89,7 +89,7 @@ func Unchanging(c *kvtest.Cluster) bool {
 }
 
 // AwaitHints waits until nobody keeps a hint and gives how long that took.
-func AwaitHints(c *kvtest.Cluster, most time.Duration) time.Duration {
+func AwaitHints(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 	c.T.Helper()
 	start := c.Now()
 	for {
@@ -97,25 +97,25 @@ func AwaitHints(c *kvtest.Cluster, most time.Duration) time.Duration {
 		if hints+partitions == 0 {
 			return c.Now() - start
 		}
-		if c.Now()-start > most {
-			c.T.Fatalf("after %v: %d hints and %d marked partitions are kept", most, hints, partitions)
+		if c.Now()-start > timeout {
+			c.T.Fatalf("after %v: %d hints and %d marked partitions are kept", timeout, hints, partitions)
 		}
 		time.Sleep(50*time.Millisecond + 31*time.Nanosecond)
 	}
 }
 
 // AwaitComplete waits until no node lacks anything.
-func AwaitComplete(c *kvtest.Cluster, most time.Duration) {
+func AwaitComplete(c *kvtest.Cluster, timeout time.Duration) {
 	c.T.Helper()
 	for start := c.Now(); Incomplete(c) > 0; time.Sleep(time.Second + 37) {
-		if c.Now()-start > most {
-			c.T.Fatalf("after %v %d partitions are incomplete", most, Incomplete(c))
+		if c.Now()-start > timeout {
+			c.T.Fatalf("after %v %d partitions are incomplete", timeout, Incomplete(c))
 		}
 	}
 }
 
 // Converge waits until K5 holds, and gives how long that took.
-func Converge(c *kvtest.Cluster, most time.Duration) time.Duration {
+func Converge(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 	c.T.Helper()
 	start := c.Now()
 	for {
@@ -123,8 +123,8 @@ func Converge(c *kvtest.Cluster, most time.Duration) time.Duration {
 		if len(violations) == 0 {
 			return c.Now() - start
 		}
-		if c.Now()-start > most {
-			c.T.Fatalf("after %v %d violations: %v", most, len(violations), violations[0])
+		if c.Now()-start > timeout {
+			c.T.Fatalf("after %v %d violations: %v", timeout, len(violations), violations[0])
 		}
 		time.Sleep(SettleEvery)
 	}

@@ -74,7 +74,7 @@ func Content[T ~string](s crdt.State) any {
 		}
 		return n
 	case crdt.SetKind:
-		return texts[T](s.Elements())
+		return toTexts[T](s.Elements())
 	case crdt.MapKind:
 		fields := map[string]any{}
 		for _, f := range s.Fields() {
@@ -83,10 +83,10 @@ func Content[T ~string](s crdt.State) any {
 		}
 		return fields
 	}
-	return texts[T](s.Values())
+	return toTexts[T](s.Values())
 }
 
-func texts[T ~string, V string | []byte](values []V) []T {
+func toTexts[T ~string, V string | []byte](values []V) []T {
 	all := make([]T, len(values))
 	for i, v := range values {
 		all[i] = T(v)

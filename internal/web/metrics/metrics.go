@@ -43,14 +43,14 @@ func IsCounter(name string) bool { return strings.HasSuffix(name, "_total") }
 // tells nothing of its cluster.
 func Read(ctx context.Context, db *kvstore.DB, health func(context.Context) error) ([]Sample, []kvstore.Latency) {
 	var (
-		trouble error
-		asking  sync.WaitGroup // both may wait for a member that is frozen
+		healthErr error
+		asking    sync.WaitGroup // both may wait for a member that is frozen
 	)
-	asking.Go(func() { trouble = health(access.AsObserver(ctx)) })
+	asking.Go(func() { healthErr = health(access.AsObserver(ctx)) })
 	s, err := db.Status(ctx)
 	asking.Wait()
 
-	all := []Sample{readiness(trouble)}
+	all := []Sample{readinessSample(healthErr)}
 	if err == nil {
 		all = append(all, nodeInfo(&s))
 		all = append(all, OfCluster(&s)...)
@@ -65,11 +65,11 @@ func Read(ctx context.Context, db *kvstore.DB, health func(context.Context) erro
 func Kinds() []Sample {
 	s := &kvstore.Status{Members: make([]kvstore.MemberStatus, 1)}
 	m := &kvstore.Metrics{Limits: make([]kvstore.Limit, 1)}
-	return slices.Concat([]Sample{readiness(nil), nodeInfo(s)}, OfCluster(s), ofTraffic(map[cluster.Site]cluster.Traffic{{}: {}}), OfNode(m))
+	return slices.Concat([]Sample{readinessSample(nil), nodeInfo(s)}, OfCluster(s), trafficSamples(map[cluster.Site]cluster.Traffic{{}: {}}), OfNode(m))
 }
 
-func readiness(trouble error) Sample {
-	return Sample{Name: prefix + "ready", Help: "Whether /readyz succeeds.", Value: number(trouble == nil)}
+func readinessSample(healthErr error) Sample {
+	return Sample{Name: prefix + "ready", Help: "Whether /readyz succeeds.", Value: toFloat(healthErr == nil)}
 }
 
 func nodeInfo(s *kvstore.Status) Sample {
@@ -83,10 +83,10 @@ func OfNode(m *kvstore.Metrics) []Sample {
 	var near, used []Sample
 	for _, l := range m.Limits {
 		labels := map[string]string{"resource": l.Resource}
-		near = append(near, Sample{prefix + "limit_near", "Whether the node is near a limit; its status says what to change.", labels, number(l.Near)})
+		near = append(near, Sample{prefix + "limit_near", "Whether the node is near a limit; its status says what to change.", labels, toFloat(l.Near)})
 		used = append(used, Sample{prefix + "limit_used_ratio", "The share that is used of something that can run out.", labels, float64(l.Used) / float64(l.Most)})
 	}
-	return slices.Concat(take(nodeRows, m), []Sample{buildInfo()}, near, used)
+	return slices.Concat(sampleRows(nodeRows, m), []Sample{buildInfo()}, near, used)
 }
 
 func readCluster(s *kvstore.Status) *clusterReading {
@@ -111,7 +111,7 @@ func OfCluster(s *kvstore.Status) (all []Sample) {
 	for _, state := range []string{"alive", "suspect", "dead", "unknown"} {
 		all = append(all, Sample{prefix + "members", "Members, by their state as this node sees it.", map[string]string{"state": state}, in[state]})
 	}
-	return slices.Concat(all, take(clusterRows, readCluster(s)), ofLinks(s))
+	return slices.Concat(all, sampleRows(clusterRows, readCluster(s)), linkSamples(s))
 }
 
 func buildInfo() Sample {
@@ -119,9 +119,9 @@ func buildInfo() Sample {
 	return Sample{prefix + "build_info", "The versions of kvstore and Go; always 1.", labels, 1}
 }
 
-// ofLinks adds up this node's links by the zone that they lead to. A series for each member would make
+// linkSamples adds up this node's links by the zone that they lead to. A series for each member would make
 // their number squared.
-func ofLinks(s *kvstore.Status) (all []Sample) {
+func linkSamples(s *kvstore.Status) (all []Sample) {
 	type total struct{ down, trip float64 }
 	siteOf := map[string]cluster.Site{}
 	totals := map[cluster.Site]*total{}
@@ -131,16 +131,16 @@ func ofLinks(s *kvstore.Status) (all []Sample) {
 	}
 	for _, l := range s.Links {
 		if t := totals[siteOf[l.To]]; l.From == s.NodeID {
-			*t = total{t.down + number(!l.Up), max(t.trip, l.RoundTrip.Seconds())}
+			*t = total{t.down + toFloat(!l.Up), max(t.trip, l.RoundTrip.Seconds())}
 		}
 	}
 	for to, t := range totals {
-		labels := labelsOf(to)
+		labels := siteLabels(to)
 		all = append(all,
 			Sample{prefix + "links_down", "Members that this node does not reach, by their zone.", labels, t.down},
 			Sample{prefix + "link_round_trip_seconds", "The longest round trip to a member, by its zone.", labels, t.trip})
 	}
-	return sorted(all)
+	return sortSamples(all)
 }
 
 // OfTraffic gives the bytes by the zone that they went to. A status cannot tell them, since it lacks former members.
@@ -149,40 +149,40 @@ func OfTraffic(db *kvstore.DB) []Sample {
 	if v == nil {
 		return nil
 	}
-	return ofTraffic(v.Traffic())
+	return trafficSamples(v.Traffic())
 }
 
-func ofTraffic(sites map[cluster.Site]cluster.Traffic) (all []Sample) {
+func trafficSamples(sites map[cluster.Site]cluster.Traffic) (all []Sample) {
 	for to, t := range sites {
-		labels := labelsOf(to)
+		labels := siteLabels(to)
 		all = append(all,
 			Sample{prefix + "link_sent_bytes_total", "Requests of this node to the members of a zone.", labels, float64(t.Sent)},
 			Sample{prefix + "link_received_bytes_total", "Replies to this node from the members of a zone.", labels, float64(t.Received)})
 	}
-	return sorted(all)
+	return sortSamples(all)
 }
 
-func labelsOf(to cluster.Site) map[string]string {
+func siteLabels(to cluster.Site) map[string]string {
 	return map[string]string{"to_data_center": to.Centre, "to_zone": to.Zone}
 }
 
-func sorted(all []Sample) []Sample {
+func sortSamples(all []Sample) []Sample {
 	slices.SortFunc(all, func(a, b Sample) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(fmt.Sprint(a.Labels), fmt.Sprint(b.Labels)))
 	})
 	return all
 }
 
-func take[Reading any](rows []row[Reading], r Reading) []Sample {
+func sampleRows[Reading any](rows []row[Reading], r Reading) []Sample {
 	all := make([]Sample, len(rows))
 	for i, row := range rows {
-		all[i] = Sample{Name: prefix + row.name, Help: row.help, Value: number(row.value(r))}
+		all[i] = Sample{Name: prefix + row.name, Help: row.help, Value: toFloat(row.value(r))}
 	}
 	return all
 }
 
-// number is any kind of number as a float, or a bool as 0 or 1.
-func number(value any) float64 {
+// toFloat is any kind of number as a float, or a bool as 0 or 1.
+func toFloat(value any) float64 {
 	switch value {
 	case true:
 		return 1
