@@ -8,41 +8,41 @@ import (
 	"time"
 )
 
-// openCallers is how many times -callers share a fixed rate, so that one seldom waits for its last call.
-const openCallers = 4
+// openLoopCallerFactor is how many times -callers share a fixed rate, so that one seldom waits for its last call.
+const openLoopCallerFactor = 4
 
 // Arrivals are puts, or Updates if the mix says so, that come at a fixed rate, whatever became of
 // the earlier ones. The next free caller takes each, and repeats it until it succeeds.
-type arrivals struct {
-	next    atomic.Int64 // the number of the next put
-	end     atomic.Int64 // and of the first that is not made
-	every   time.Duration
-	from    time.Time
-	waits   [][]wait // by caller
-	callers sync.WaitGroup
+type openLoopLoad struct {
+	next     atomic.Int64 // the number of the next put
+	end      atomic.Int64 // and of the first that is not made
+	interval time.Duration
+	from     time.Time
+	timings  [][]callTiming // by caller
+	callers  sync.WaitGroup
 }
 
-// A wait is what became of one put.
-type wait struct {
+// A callTiming is what became of one put.
+type callTiming struct {
 	Due    time.Duration `json:"d"`          // since the load began
 	Took   time.Duration `json:"t"`          // from then until it was acknowledged
 	Failed int           `json:"f,omitzero"` // attempts
 }
 
-// arrive begins the load at From.
-func (l load) arrive(draw func() int) *arrivals {
-	a := &arrivals{every: time.Duration(float64(time.Second) / l.Rate), from: time.Now().Add(time.Until(l.From)), waits: make([][]wait, l.Callers)}
+// startOpenLoop begins the load at From.
+func (l load) startOpenLoop(draw func() int) *openLoopLoad {
+	a := &openLoopLoad{interval: time.Duration(float64(time.Second) / l.Rate), from: time.Now().Add(time.Until(l.From)), timings: make([][]callTiming, l.Callers)}
 	a.end.Store(math.MaxInt64)
 	for i := range l.Callers {
 		l := l
-		l.store = storeOf(l.store, i)
-		a.callers.Go(func() { a.waits[i] = a.call(l, draw) })
+		l.store = storeForCaller(l.store, i)
+		a.callers.Go(func() { a.timings[i] = a.runCaller(l, draw) })
 	}
 	return a
 }
 
-// call is one caller.
-func (a *arrivals) call(l load, draw func() int) (waits []wait) {
+// runCaller is one caller.
+func (a *openLoopLoad) runCaller(l load, draw func() int) (timings []callTiming) {
 	buf := make([]byte, l.valueBytes)
 	key := 0
 	put := func(ctx context.Context) error { return l.store.put(ctx, l.key(key), l.value(buf, key), quorum) }
@@ -50,23 +50,23 @@ func (a *arrivals) call(l load, draw func() int) (waits []wait) {
 		put = func(ctx context.Context) error { return l.update(ctx, buf, key) }
 	}
 	for n := a.next.Add(1) - 1; n < a.end.Load(); n = a.next.Add(1) - 1 {
-		w := wait{Due: time.Duration(n) * a.every}
+		w := callTiming{Due: time.Duration(n) * a.interval}
 		time.Sleep(w.Due - time.Since(a.from))
-		for key = draw(); within(context.Background(), l.deadline, put) != nil; w.Failed++ {
+		for key = draw(); callWithTimeout(context.Background(), l.deadline, put) != nil; w.Failed++ {
 			time.Sleep(errorPause)
 		}
 		w.Took = time.Since(a.from) - w.Due
-		waits = append(waits, w)
+		timings = append(timings, w)
 	}
-	return waits
+	return timings
 }
 
-// cease waits for the puts that are due before a time.
-func (a *arrivals) cease(until time.Time) (all []wait) {
-	a.end.Store(int64(until.Sub(a.from) / a.every))
+// stopAt waits for the puts that are due before a time.
+func (a *openLoopLoad) stopAt(until time.Time) (all []callTiming) {
+	a.end.Store(int64(until.Sub(a.from) / a.interval))
 	a.callers.Wait()
-	for _, waits := range a.waits {
-		all = append(all, waits...)
+	for _, timings := range a.timings {
+		all = append(all, timings...)
 	}
 	return all
 }

@@ -12,23 +12,23 @@ import (
 	"time"
 )
 
-// A program is a command that takes its turn in each round as if it were a system.
-type program struct{ name, workload, command string }
+// A externalProgram is a command that takes its turn in each round as if it were a system.
+type externalProgram struct{ name, workload, command string }
 
-func parseProgram(text string) (program, error) {
+func parseProgram(text string) (externalProgram, error) {
 	parts := strings.SplitN(text, ":", 3)
 	if len(parts) < 3 || parts[0] == "" || parts[2] == "" {
-		return program{}, errors.New("write it as name:workload:command")
+		return externalProgram{}, errors.New("write it as name:workload:command")
 	}
 	if _, taken := systems[parts[0]]; taken {
-		return program{}, fmt.Errorf("%s is a system; choose another name", parts[0])
+		return externalProgram{}, fmt.Errorf("%s is a system; choose another name", parts[0])
 	}
-	return program{parts[0], parts[1], parts[2]}, nil
+	return externalProgram{parts[0], parts[1], parts[2]}, nil
 }
 
-// watched runs the command $1, and kills its whole process group when descriptor 3 ends. That
+// watchdogScript runs the command $1, and kills its whole process group when descriptor 3 ends. That
 // happens however the benchmark dies.
-const watched = `(read _ <&3; kill -9 0) >&- 2>&- & sh -c "$1"`
+const watchdogScript = `(read _ <&3; kill -9 0) >&- 2>&- & sh -c "$1"`
 
 var printedRate = regexp.MustCompile(`(\d[\d,]*(?:\.\d+)?(?:e\+?\d+)?) *ops/s`)
 
@@ -40,11 +40,11 @@ func runProgram(ctx context.Context, command, dir string) (outcome, error) {
 	}
 	defer watch.Close()
 	defer alive.Close()
-	cmd := exec.CommandContext(ctx, "sh", "-c", watched, "sh", command)
+	cmd := exec.CommandContext(ctx, "sh", "-c", watchdogScript, "sh", command)
 	cmd.Env = append(os.Environ(), "TMPDIR="+dir)
 	cmd.ExtraFiles = []*os.File{watch}
 	cmd.WaitDelay = 5 * time.Second
-	confine(cmd)
+	setProcessGroup(cmd)
 	out, err := cmd.CombinedOutput()
 	var r outcome
 	for _, match := range printedRate.FindAllStringSubmatch(string(out), -1) {

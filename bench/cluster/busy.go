@@ -16,8 +16,8 @@ const (
 
 	// updateRate is how many Updates a second arrive beside the readers, at all nodes together.
 	updateRate = 100
-	// updatersOfNode take those Updates. They are enough for the rate while each takes half a second.
-	updatersOfNode = 16
+	// updatersPerNode take those Updates. They are enough for the rate while each takes half a second.
+	updatersPerNode = 16
 )
 
 func init() {
@@ -30,18 +30,18 @@ func init() {
 		workloads: []workload{
 			// The key is filled at all owners: after an Update one lags, and the first readers would not be quiet.
 			{name: "read-quiet", mix: reads, keys: 1, systems: ours},
-			{name: "read-updated", mix: reads, keys: 1, systems: ours, measure: (*cluster).besideUpdates},
+			{name: "read-updated", mix: reads, keys: 1, systems: ours, measure: (*cluster).measureDuringUpdates},
 			{name: "update-shared", mix: increments, keys: 1},
 			{name: "add-untouched", mix: adds, keys: 1, systems: released},
-			{name: "add-touched", mix: adds, keys: 1, follows: true, systems: ours, measure: (*cluster).afterTouch},
-			{name: "update-running", mix: increments, keys: 1, systems: ours, measure: (*cluster).besideVictim},
-			{name: "update-frozen", mix: increments, keys: 1, follows: true, systems: ours, measure: (*cluster).besideVictim, fault: freeze},
+			{name: "add-touched", mix: adds, keys: 1, reusesCluster: true, systems: ours, measure: (*cluster).measureAfterTouch},
+			{name: "update-running", mix: increments, keys: 1, systems: ours, measure: (*cluster).measureWithVictim},
+			{name: "update-frozen", mix: increments, keys: 1, reusesCluster: true, systems: ours, measure: (*cluster).measureWithVictim, fault: freeze},
 			{name: "put-many"},
 			{name: "get-many", mix: reads},
 			{name: "add-many", mix: adds},
 		},
-		warm: 500 * time.Millisecond, time: 2 * time.Second, deadline: 5 * time.Second, measure: (*cluster).steady,
-		pairs: []pair{
+		warm: 500 * time.Millisecond, time: 2 * time.Second, deadline: 5 * time.Second, measure: (*cluster).measureSteady,
+		pairs: []peerComparison{
 			{"update-shared", "kvstore", "etcd"},
 			{"put-many", "kvstore", releasedSystem},
 			{"get-many", "kvstore", releasedSystem},
@@ -49,30 +49,30 @@ func init() {
 		},
 	}
 	our := func(workload string) cell { return cell{Workload: workload, System: "kvstore"} }
-	contrasts = append(contrasts,
-		contrast{"p99 of readers beside Updates, against none", our("read-updated"), our("read-quiet"), p99Of},
-		contrast{"rate of Adds to a touched counter, against an untouched one of the release",
+	selfComparisons = append(selfComparisons,
+		selfComparison{"p99 of readers beside Updates, against none", our("read-updated"), our("read-quiet"), p99Of},
+		selfComparison{"rate of Adds to a touched counter, against an untouched one of the release",
 			our("add-touched"), cell{Workload: "add-untouched", System: releasedSystem}, rateOf},
-		contrast{"rate of Updates with one owner frozen, against none", our("update-frozen"), our("update-running"), rateOf},
+		selfComparison{"rate of Updates with one owner frozen, against none", our("update-frozen"), our("update-running"), rateOf},
 	)
 }
 
-// besideUpdates is steady while Updates arrive at a fixed rate, at one node after the other.
-func (c *cluster) besideUpdates(ctx context.Context, o options, w workload) (outcome, error) {
+// measureDuringUpdates is steady while Updates arrive at a fixed rate, at one node after the other.
+func (c *cluster) measureDuringUpdates(ctx context.Context, o options, w workload) (outcome, error) {
 	began := time.Now()
 	gap := time.Second / updateRate
-	if _, err := c.all(func(i int) command {
-		return command{Do: "arrive", Mix: mix{Call: callUpdate}, Callers: updatersOfNode,
+	if _, err := c.runOnAll(func(i int) command {
+		return command{Do: "arrive", Mix: mix{Call: callUpdate}, Callers: updatersPerNode,
 			Rate: updateRate / float64(len(c.nodes)), From: began.Add(time.Duration(i) * gap)}
 	}); err != nil {
 		return outcome{}, err
 	}
-	from := time.Since(began) + lead + o.warm // as steady has it
-	r, err := c.steady(ctx, o, w)
+	from := time.Since(began) + startDelay + o.warm // as steady has it
+	r, err := c.measureSteady(ctx, o, w)
 	if err != nil {
 		return r, err
 	}
-	answers, err := c.all(func(int) command { return command{Do: "cease", Until: began.Add(from + o.time)} })
+	answers, err := c.runOnAll(func(int) command { return command{Do: "cease", Until: began.Add(from + o.time)} })
 	updates := 0
 	for i, a := range answers {
 		for _, u := range a.Waits {
@@ -90,17 +90,17 @@ func (c *cluster) besideUpdates(ctx context.Context, o options, w workload) (out
 	return r, err
 }
 
-// afterTouch is steady on a counter that was touched.
-func (c *cluster) afterTouch(ctx context.Context, o options, w workload) (outcome, error) {
-	if _, err := tell(c.nodes[:1], "touch"); err != nil {
+// measureAfterTouch is steady on a counter that was touched.
+func (c *cluster) measureAfterTouch(ctx context.Context, o options, w workload) (outcome, error) {
+	if _, err := runCommand(c.nodes[:1], "touch"); err != nil {
 		return outcome{}, err
 	}
-	return c.steady(ctx, o, w)
+	return c.measureSteady(ctx, o, w)
 }
 
-// besideVictim is steady with the callers in all nodes but one, which suffers the workload's fault if it
+// measureWithVictim is steady with the callers in all nodes but one, which suffers the workload's fault if it
 // has one. Each round takes another node, since the owners of a key are not asked equally often.
-func (c *cluster) besideVictim(ctx context.Context, o options, w workload) (outcome, error) {
+func (c *cluster) measureWithVictim(ctx context.Context, o options, w workload) (outcome, error) {
 	if c.system.dial != nil || len(c.nodes) < 3 {
 		return outcome{}, errors.New("this takes 3 nodes or more, with the callers in them")
 	}
@@ -111,13 +111,13 @@ func (c *cluster) besideVictim(ctx context.Context, o options, w workload) (outc
 		}
 	}
 	others := &cluster{system: c.system, nodes: slices.Delete(slices.Clone(c.nodes), victim, victim+1)}
-	return others.steady(ctx, o, w)
+	return others.measureSteady(ctx, o, w)
 }
 
 // counterKey keeps counters apart from the plain values that a cluster may have.
 func (l load) counterKey(i int) string { return "#" + l.key(i) }
 
-func (l load) add(ctx context.Context, i int) error {
+func (l load) addToCounter(ctx context.Context, i int) error {
 	n, ok := l.store.(kvNode)
 	if !ok {
 		return fmt.Errorf("this system has no %s", callAdd)
@@ -133,7 +133,7 @@ func (l load) touchCounter(ctx context.Context) error {
 	if !ok {
 		return errors.New("this system has no Touch")
 	}
-	if err := retry(ctx, func() error { return l.add(ctx, 0) }); err != nil {
+	if err := retry(ctx, func() error { return l.addToCounter(ctx, 0) }); err != nil {
 		return err
 	}
 	return retry(ctx, func() error { return n.touch(ctx, l.counterKey(0)) })

@@ -14,20 +14,20 @@ import (
 
 func init() {
 	calls := suite{warm: 75 * time.Millisecond, time: 300 * time.Millisecond, deadline: 10 * time.Second,
-		keys: plainKeys, sideBySide: true, measure: (*cluster).burst}
+		keys: plainKeys, sideBySide: true, measure: (*cluster).measureBurst}
 	redis := calls
 	redis.warm = 250 * time.Millisecond
 	redis.time = time.Second
 	for _, w := range callWorkloads {
 		calls.workloads = append(calls.workloads, workload{name: w.name})
-		for _, p := range []pair{{w.name, "kvstore", "dragonboat"}, {w.name, "kvstore", "etcd"}, {w.name, "client", "valkey-primary"}, {w.name, "client", "postgres"}} {
-			if !slices.Contains(w.without, p.peer) {
+		for _, p := range []peerComparison{{w.name, "kvstore", "dragonboat"}, {w.name, "kvstore", "etcd"}, {w.name, "client", "valkey-primary"}, {w.name, "client", "postgres"}} {
+			if !slices.Contains(w.unsupportedBy, p.peer) {
 				calls.pairs = append(calls.pairs, p)
 			}
 		}
 		if w.overRedis {
 			redis.workloads = append(redis.workloads, workload{name: w.name})
-			redis.pairs = append(redis.pairs, pair{w.name, "resp-any", "valkey-primary"})
+			redis.pairs = append(redis.pairs, peerComparison{w.name, "resp-any", "valkey-primary"})
 		}
 	}
 	calls.systems = []string{"kvstore", "client"} // The client also runs what neither of its peers can.
@@ -65,13 +65,13 @@ type service interface {
 	watch(ctx context.Context, key string, begun func(), seen func(value []byte)) error
 }
 
-// pollingLocker makes a lock of two conditional writes, for a system that has none. take gives errRefused
+// pollingLocker makes a lock of two conditional writes, for a system that has none. take gives errConditionFailed
 // while another caller holds the lock.
 func pollingLocker(take, release func(ctx context.Context, holder string) error) func(context.Context) error {
-	holder := unique()
+	holder := randomID()
 	return func(ctx context.Context) error {
 		err := take(ctx, holder)
-		for err == errRefused && ctx.Err() == nil {
+		for err == errConditionFailed && ctx.Err() == nil {
 			time.Sleep(time.Millisecond)
 			err = take(ctx, holder)
 		}
@@ -82,29 +82,29 @@ func pollingLocker(take, release func(ctx context.Context, holder string) error)
 	}
 }
 
-// burst measures a cell from the first call to the end of the last, since some calls take a good part of
+// measureBurst measures a cell from the first call to the end of the last, since some calls take a good part of
 // its time. The callers are made and warmed up before the first round, and stay for the others.
-func (c *cluster) burst(_ context.Context, o options, w workload) (outcome, error) {
-	o.callers = cmp.Or(callWorkloadOf(w.name).callers, o.callers)
+func (c *cluster) measureBurst(_ context.Context, o options, w workload) (outcome, error) {
+	o.callers = cmp.Or(callWorkloadNamed(w.name).callers, o.callers)
 	order := func(do string, d time.Duration) ([]answer, error) {
-		return c.all(c.spread(o, command{Do: do, Mix: mix{Call: w.name}, Time: d}, w.name))
+		return c.runOnAll(c.distributeCallers(o, command{Do: do, Mix: mix{Call: w.name}, Time: d}, w.name))
 	}
-	if c.begun != w.name {
+	if c.activeWorkload != w.name {
 		filler := &cluster{nodes: c.nodes[:1]}
 		if c.system.dial != nil {
-			filler = c.survivors()
+			filler = c.survivingCallers()
 		}
-		if _, err := filler.all(func(int) command { return command{Do: "prepare", Mix: mix{Call: w.name}} }); err != nil {
+		if _, err := filler.runOnAll(func(int) command { return command{Do: "prepare", Mix: mix{Call: w.name}} }); err != nil {
 			return outcome{}, fmt.Errorf("filling: %w", err)
 		}
 		if _, err := order("begin", o.warm); err != nil {
 			return outcome{}, err
 		}
-		c.begun = w.name
+		c.activeWorkload = w.name
 	}
-	before, errBefore := tell(c.nodes, "count")
+	before, errBefore := runCommand(c.nodes, "count")
 	answers, errBurst := order("burst", o.time)
-	after, errAfter := tell(c.nodes, "count")
+	after, errAfter := runCommand(c.nodes, "count")
 	if err := cmp.Or(errBefore, errBurst, errAfter); err != nil {
 		return outcome{}, err
 	}
@@ -116,31 +116,31 @@ func (c *cluster) burst(_ context.Context, o options, w workload) (outcome, erro
 	}
 	r := summarize(took, answers)
 	if r.Ops == 0 {
-		return r, r.nothingDone()
+		return r, r.noSuccessError()
 	}
 	return r, nil
 }
 
-// A crew is the callers that one process has for a workload.
-type crew struct {
-	calls []func(context.Context) error
-	most  int    // see callWorkload
-	end   func() // ends the callers' watches, and waits for them
+// A callerGroup is the callers that one process has for a workload.
+type callerGroup struct {
+	calls    []func(context.Context) error
+	maxCalls int    // see callWorkload
+	stop     func() // ends the callers' watches, and waits for them
 }
 
-// scene gives what the callers of the command's workload work on.
-func (c *child) scene() (callWorkload, scene, error) {
+// workloadFixture gives what the callers of the command's workload work on.
+func (c *childProcess) workloadFixture() (callWorkload, fixture, error) {
 	s, ok := c.store.(service)
 	if !ok {
-		return callWorkload{}, scene{}, errors.New("this system cannot run the suites calls and redis")
+		return callWorkload{}, fixture{}, errors.New("this system cannot run the suites calls and redis")
 	}
-	w := callWorkloadOf(c.Mix.Call)
-	return w, w.data.sceneOf(s, len(c.keys), c.valueBytes), nil
+	w := callWorkloadNamed(c.Mix.Call)
+	return w, w.data.newFixture(s, len(c.keys), c.valueBytes), nil
 }
 
-// prepare stores the data of a workload, unless an earlier one has had the same.
-func (c *child) prepare(ctx context.Context) error {
-	w, s, err := c.scene()
+// prepareDataset stores the data of a workload, unless an earlier one has had the same.
+func (c *childProcess) prepareDataset(ctx context.Context) error {
+	w, s, err := c.workloadFixture()
 	if err != nil || slices.Contains(c.prepared, w.data.prefix) {
 		return err
 	}
@@ -148,16 +148,16 @@ func (c *child) prepare(ctx context.Context) error {
 	return w.data.fill(ctx, s)
 }
 
-// begin replaces the crew by one for the command's workload, and warms that up.
-func (c *child) begin(ctx context.Context) error {
-	if c.crew.end != nil {
-		c.crew.end()
+// startCallers replaces the crew by one for the command's workload, and warms that up.
+func (c *childProcess) startCallers(ctx context.Context) error {
+	if c.callerGroup.stop != nil {
+		c.callerGroup.stop()
 	}
-	c.crew = crew{}
+	c.callerGroup = callerGroup{}
 	if c.Callers == 0 {
 		return nil
 	}
-	w, s, err := c.scene()
+	w, s, err := c.workloadFixture()
 	if err != nil {
 		return err
 	}
@@ -166,31 +166,31 @@ func (c *child) begin(ctx context.Context) error {
 		cancel()
 		s.watchers.Wait()
 	}
-	c.crew = crew{make([]func(context.Context) error, c.Callers), w.most, end}
-	err = together(c.Callers, func(i int) (err error) {
-		c.crew.calls[i], err = w.caller(ctx, s)
+	c.callerGroup = callerGroup{make([]func(context.Context) error, c.Callers), w.maxCalls, end}
+	err = runConcurrently(c.Callers, func(i int) (err error) {
+		c.callerGroup.calls[i], err = w.caller(ctx, s)
 		return err
 	})
 	if err == nil {
-		c.crew.burst(c.Time, c.deadline)
+		c.callerGroup.runBurst(c.Time, c.deadline)
 	}
 	return err
 }
 
-// burst has each caller make one call after the other, and at least one, until the time is over.
-func (c crew) burst(d, deadline time.Duration) (sum tally, took time.Duration) {
+// runBurst has each caller make one call after the other, and at least one, until the time is over.
+func (c callerGroup) runBurst(d, deadline time.Duration) (sum tally, took time.Duration) {
 	tallies := make([]tally, len(c.calls))
 	start := time.Now()
-	_ = together(len(c.calls), func(i int) error {
+	_ = runConcurrently(len(c.calls), func(i int) error {
 		for calls, began := 1, time.Since(start); ; calls++ {
-			err := within(context.Background(), deadline, c.calls[i])
+			err := callWithTimeout(context.Background(), deadline, c.calls[i])
 			ended := time.Since(start)
 			if err != nil {
-				tallies[i].fail(err)
+				tallies[i].addError(err)
 			} else {
 				tallies[i].Add(ended - began)
 			}
-			if ended >= d || calls == c.most {
+			if ended >= d || calls == c.maxCalls {
 				return nil
 			}
 			began = ended

@@ -15,8 +15,8 @@ const (
 	plainPrefix = "user/"
 	// plainKeys is the default of -keys in the suites of calls. The other datasets grow and shrink with that flag too.
 	plainKeys = 20_000
-	// manyKeys is the size of a batch, of a call for many keys, and of a group.
-	manyKeys = 100
+	// keysPerBatch is the size of a batch, of a call for many keys, and of a group.
+	keysPerBatch = 100
 )
 
 // A dataset is the keys that a workload draws from. Workloads with the same prefix share them.
@@ -25,19 +25,19 @@ type dataset struct {
 	keys       int
 	valueBytes int // 0: as -value says
 	// store makes some of the keys, at most batch at a time. Without it the keys begin without values.
-	store func(ctx context.Context, s scene, keys []string) error
+	store func(ctx context.Context, s fixture, keys []string) error
 	batch int
 }
 
 var (
-	plainValues = dataset{prefix: plainPrefix, keys: plainKeys, batch: 1000, store: func(ctx context.Context, s scene, keys []string) error {
+	plainValues = dataset{prefix: plainPrefix, keys: plainKeys, batch: 1000, store: func(ctx context.Context, s fixture, keys []string) error {
 		return s.putMany(ctx, keys, s.value)
 	}}
-	groups = dataset{prefix: "group100/", keys: 200, batch: 1, store: func(ctx context.Context, s scene, keys []string) error {
-		return s.putGroup(ctx, keys[0], numbered("name/", manyKeys), s.value)
+	groups = dataset{prefix: "group100/", keys: 200, batch: 1, store: func(ctx context.Context, s fixture, keys []string) error {
+		return s.putGroup(ctx, keys[0], numberedNames("name/", keysPerBatch), s.value)
 	}}
 	// A counter of kvstore carries its last request ids, so these begin with as many as it keeps. The peers keep them apart.
-	usedCounters = dataset{prefix: "once/", keys: 200, batch: 1000, store: func(ctx context.Context, s scene, keys []string) error {
+	usedCounters = dataset{prefix: "once/", keys: 200, batch: 1000, store: func(ctx context.Context, s fixture, keys []string) error {
 		if ours, ok := s.service.(interface {
 			putUsedCounters(context.Context, []string) error
 		}); ok {
@@ -47,22 +47,22 @@ var (
 	}}
 )
 
-func elementsOfSet(size int) []string { return numbered("elem/", size) }
+func elementsOfSet(size int) []string { return numberedNames("elem/", size) }
 
-func sets(keys, size int) dataset {
-	return dataset{prefix: fmt.Sprint("set", size, "/"), keys: keys, batch: 1, store: func(ctx context.Context, s scene, keys []string) error {
+func setDataset(keys, size int) dataset {
+	return dataset{prefix: fmt.Sprint("set", size, "/"), keys: keys, batch: 1, store: func(ctx context.Context, s fixture, keys []string) error {
 		return s.add(ctx, keys[0], elementsOfSet(size)...)
 	}}
 }
 
-func largeValues(keys, bytes int) dataset {
-	return dataset{prefix: fmt.Sprint("large", bytes, "/"), keys: keys, valueBytes: bytes, batch: 1, store: func(ctx context.Context, s scene, keys []string) error {
+func largeValueDataset(keys, bytes int) dataset {
+	return dataset{prefix: fmt.Sprint("large", bytes, "/"), keys: keys, valueBytes: bytes, batch: 1, store: func(ctx context.Context, s fixture, keys []string) error {
 		return s.put(ctx, keys[0], s.value, quorum)
 	}}
 }
 
-// A scene is a dataset in one system. All its keys get the same value.
-type scene struct {
+// A fixture is a dataset in one system. All its keys get the same value.
+type fixture struct {
 	service
 	keys  []string
 	value []byte
@@ -70,22 +70,22 @@ type scene struct {
 	watchers *sync.WaitGroup // counts the goroutines that callers leave running
 }
 
-// sceneOf takes the values of -keys and -value.
-func (d dataset) sceneOf(s service, keys, valueBytes int) scene {
+// newFixture takes the values of -keys and -value.
+func (d dataset) newFixture(s service, keys, valueBytes int) fixture {
 	value := newData(0, cmp.Or(d.valueBytes, valueBytes)).value(nil, 0)
-	return scene{s, numbered(d.prefix, max(d.keys*keys/plainKeys, 1)), value, new(sync.WaitGroup)}
+	return fixture{s, numberedNames(d.prefix, max(d.keys*keys/plainKeys, 1)), value, new(sync.WaitGroup)}
 }
 
-func (d dataset) fill(ctx context.Context, s scene) error {
+func (d dataset) fill(ctx context.Context, s fixture) error {
 	if d.store == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, 45*time.Second) // to tell the error before -patience is over
 	defer cancel()
 	batches := slices.Collect(slices.Chunk(s.keys, d.batch))
-	return together(fillers, func(filler int) error {
+	return runConcurrently(fillers, func(filler int) error {
 		for i := filler; i < len(batches); i += fillers {
-			if err := persist(ctx, 15*time.Second, func(ctx context.Context) error { return d.store(ctx, s, batches[i]) }); err != nil {
+			if err := retryUntilSuccess(ctx, 15*time.Second, func(ctx context.Context) error { return d.store(ctx, s, batches[i]) }); err != nil {
 				return err
 			}
 		}
@@ -93,17 +93,17 @@ func (d dataset) fill(ctx context.Context, s scene) error {
 	})
 }
 
-func (s scene) anyKey() string { return oneOf(s.keys) }
+func (s fixture) randomKey() string { return randomElement(s.keys) }
 
-// someKeys gives manyKeys neighbours, or all keys if there are fewer.
-func (s scene) someKeys() []string {
-	n := min(manyKeys, len(s.keys))
+// randomKeyRange gives keysPerBatch neighbours, or all keys if there are fewer.
+func (s fixture) randomKeyRange() []string {
+	n := min(keysPerBatch, len(s.keys))
 	return s.keys[rand.IntN(len(s.keys)-n+1):][:n]
 }
 
-func oneOf(all []string) string { return all[rand.IntN(len(all))] }
+func randomElement(all []string) string { return all[rand.IntN(len(all))] }
 
-func numbered(prefix string, n int) []string {
+func numberedNames(prefix string, n int) []string {
 	all := make([]string, n)
 	for i := range all {
 		all[i] = fmt.Sprintf("%s%011d", prefix, i)
@@ -111,8 +111,8 @@ func numbered(prefix string, n int) []string {
 	return all
 }
 
-// unique gives 32 hexadecimal digits, about as many as a UUID has.
-func unique() string { return fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64()) }
+// randomID gives 32 hexadecimal digits, about as many as a UUID has.
+func randomID() string { return fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64()) }
 
 // incremented is the function of all updates. It adds 1 to the number in the first 8 bytes of a copy, and
 // takes a missing value for 100 zeros.

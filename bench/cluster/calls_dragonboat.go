@@ -29,12 +29,12 @@ const (
 )
 
 // newCommand leaves room for so many more bytes.
-func newCommand(letter byte, key string, room int) dragonboatCommand {
+func newCommand(letter byte, key string, extraBytes int) dragonboatCommand {
 	const lengths = 3 * binary.MaxVarintLen32
-	return withWord(append(make([]byte, 0, 2+lengths+len(key)+room), 0, letter), key)
+	return appendWord(append(make([]byte, 0, 2+lengths+len(key)+extraBytes), 0, letter), key)
 }
 
-func withWord[W string | []byte](c dragonboatCommand, word W) dragonboatCommand {
+func appendWord[W string | []byte](c dragonboatCommand, word W) dragonboatCommand {
 	return append(binary.AppendUvarint(c, uint64(len(word))), word...)
 }
 
@@ -87,7 +87,7 @@ func (s *dragonboatState) apply(c dragonboatCommand, index uint64) (result uint6
 func (n *dragonboatNode) propose(ctx context.Context, c dragonboatCommand) error {
 	r, err := n.host.SyncPropose(ctx, n.session, c)
 	if err == nil && r.Value == 0 {
-		return errRefused
+		return errConditionFailed
 	}
 	return err
 }
@@ -100,7 +100,7 @@ func (n *dragonboatNode) fetch(ctx context.Context, query func(*dragonboatState)
 }
 
 func (n *dragonboatNode) replace(ctx context.Context, key string, old, value []byte) error {
-	return n.propose(ctx, withWord(withWord(newCommand(commandSwap, key, len(old)+len(value)), old), value))
+	return n.propose(ctx, appendWord(appendWord(newCommand(commandSwap, key, len(old)+len(value)), old), value))
 }
 
 func (n *dragonboatNode) create(ctx context.Context, key string, value []byte) error {
@@ -113,7 +113,7 @@ func (n *dragonboatNode) update(ctx context.Context, key string, _ bool) error {
 		if err == nil {
 			err = n.replace(ctx, key, old, incremented(old))
 		}
-		if err != errRefused {
+		if err != errConditionFailed {
 			return err
 		}
 	}
@@ -134,7 +134,7 @@ func (n *dragonboatNode) count(ctx context.Context, key string) error {
 }
 
 func (n *dragonboatNode) countOnce(ctx context.Context, key, request string) error {
-	return n.propose(ctx, withWord(newCommand(commandCount, key, len(request)), request))
+	return n.propose(ctx, appendWord(newCommand(commandCount, key, len(request)), request))
 }
 
 func (n *dragonboatNode) add(ctx context.Context, set string, elements ...string) error {
@@ -142,7 +142,7 @@ func (n *dragonboatNode) add(ctx context.Context, set string, elements ...string
 }
 
 func (n *dragonboatNode) remove(ctx context.Context, set, element string) error {
-	return n.propose(ctx, withWord(newCommand(commandRemove, set, len(element)), element))
+	return n.propose(ctx, appendWord(newCommand(commandRemove, set, len(element)), element))
 }
 
 func (n *dragonboatNode) contains(ctx context.Context, set, element string) (bool, error) {
@@ -156,17 +156,17 @@ func (n *dragonboatNode) contains(ctx context.Context, set, element string) (boo
 }
 
 func (n *dragonboatNode) putMany(ctx context.Context, keys []string, value []byte) error {
-	c := withWord(newCommand(commandPut, keys[0], len(keys)*(len(keys[0])+len(value)+4)), value)
+	c := appendWord(newCommand(commandPut, keys[0], len(keys)*(len(keys[0])+len(value)+4)), value)
 	for _, key := range keys[1:] {
-		c = withWord(withWord(c, key), value)
+		c = appendWord(appendWord(c, key), value)
 	}
 	return n.propose(ctx, c)
 }
 
 func (n *dragonboatNode) putGroup(ctx context.Context, group string, names []string, value []byte) error {
-	c := withWord(newCommand(commandAdd, group, len(value)+len(names)*(len(names[0])+1)), value)
+	c := appendWord(newCommand(commandAdd, group, len(value)+len(names)*(len(names[0])+1)), value)
 	for _, name := range names {
-		c = withWord(c, name)
+		c = appendWord(c, name)
 	}
 	return n.propose(ctx, c)
 }

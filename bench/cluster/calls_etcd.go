@@ -29,7 +29,7 @@ func (s etcdStore) update(ctx context.Context, key string, _ bool) error {
 		value = r.Kvs[0].Value
 		revision = r.Kvs[0].ModRevision
 	}
-	for err = errRefused; err == errRefused; {
+	for err = errConditionFailed; err == errConditionFailed; {
 		value, revision, err = s.putIf(ctx, key, incremented(value), revision)
 	}
 	return err

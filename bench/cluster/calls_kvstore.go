@@ -14,8 +14,8 @@ import (
 
 var _ service = kvStore{}
 
-// whole gives all the calls that a node and a client have.
-func (s kvStore) whole() kvstore.Store { return s.kv.(kvstore.Store) }
+// fullStore gives all the calls that a node and a client have.
+func (s kvStore) fullStore() kvstore.Store { return s.kv.(kvstore.Store) }
 
 func (s kvStore) create(ctx context.Context, key string, value []byte) error {
 	_, err := s.swap(ctx, key, value, nil)
@@ -28,23 +28,23 @@ func (s kvStore) update(ctx context.Context, key string, _ bool) error {
 }
 
 func (s kvStore) touch(ctx context.Context, key string) error {
-	return s.whole().Touch(ctx, key, time.Hour)
+	return s.fullStore().Touch(ctx, key, time.Hour)
 }
 
 func (s kvStore) count(ctx context.Context, key string) error {
-	_, err := s.whole().Counter(key).AddAndGet(ctx, 1)
+	_, err := s.fullStore().Counter(key).AddAndGet(ctx, 1)
 	return err
 }
 
 func (s kvStore) countOnce(ctx context.Context, key, request string) error {
-	return s.whole().Counter(key).Add(ctx, 1, kvstore.RequestID(request))
+	return s.fullStore().Counter(key).Add(ctx, 1, kvstore.RequestID(request))
 }
 
 // putUsedCounters stores counters that remember as many request ids as they can. So many real calls would take minutes.
 func (s kvStore) putUsedCounters(ctx context.Context, keys []string) (err error) {
 	var state crdt.State
 	for i := range uint64(crdt.MaxRequests) {
-		add := crdt.Mutation{Kind: crdt.CounterKind, Delta: 1, Request: unique()}
+		add := crdt.Mutation{Kind: crdt.CounterKind, Delta: 1, Request: randomID()}
 		state, err = state.Apply(add, vclock.Dot{Stamp: i + 1, Actor: vclock.StrongActor})
 		if err != nil {
 			return err
@@ -54,15 +54,15 @@ func (s kvStore) putUsedCounters(ctx context.Context, keys []string) (err error)
 }
 
 func (s kvStore) add(ctx context.Context, set string, elements ...string) error {
-	return s.whole().Set(set).Update(ctx, elements, nil)
+	return s.fullStore().Set(set).Update(ctx, elements, nil)
 }
 
 func (s kvStore) remove(ctx context.Context, set, element string) error {
-	return s.whole().Set(set).Remove(ctx, element)
+	return s.fullStore().Set(set).Remove(ctx, element)
 }
 
 func (s kvStore) contains(ctx context.Context, set, element string) (bool, error) {
-	return s.whole().Set(set).Contains(ctx, element)
+	return s.fullStore().Set(set).Contains(ctx, element)
 }
 
 func (s kvStore) putMany(ctx context.Context, keys []string, value []byte) error {
@@ -70,7 +70,7 @@ func (s kvStore) putMany(ctx context.Context, keys []string, value []byte) error
 	for _, key := range keys {
 		b.Put(key, value)
 	}
-	return s.whole().Apply(ctx, &b)
+	return s.fullStore().Apply(ctx, &b)
 }
 
 func (s kvStore) putGroup(ctx context.Context, group string, names []string, value []byte) error {
@@ -82,7 +82,7 @@ func (s kvStore) putGroup(ctx context.Context, group string, names []string, val
 }
 
 func (s kvStore) getMany(ctx context.Context, keys []string) (found int, err error) {
-	items, err := s.whole().GetMany(ctx, keys)
+	items, err := s.fullStore().GetMany(ctx, keys)
 	for i := range items {
 		if items[i].Found() {
 			found++
@@ -108,7 +108,7 @@ func countItems(items iter.Seq2[kvstore.Item, error]) (n int, _ error) {
 }
 
 func (s kvStore) watch(ctx context.Context, key string, begun func(), seen func([]byte)) error {
-	for e, err := range s.whole().Watch(ctx, kvstore.Key(key)) {
+	for e, err := range s.fullStore().Watch(ctx, kvstore.Key(key)) {
 		switch {
 		case err != nil:
 			return err

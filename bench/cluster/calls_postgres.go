@@ -30,11 +30,11 @@ type postgresStore struct{ pool *pgxpool.Pool }
 
 var _ service = postgresStore{}
 
-// exec gives errRefused if the statement has changed no row.
+// exec gives errConditionFailed if the statement has changed no row.
 func (s postgresStore) exec(ctx context.Context, sql string, args ...any) error {
 	tag, err := s.pool.Exec(ctx, sql, args...)
 	if err == nil && tag.RowsAffected() == 0 {
-		return errRefused
+		return errConditionFailed
 	}
 	return err
 }
@@ -60,7 +60,7 @@ func (s postgresStore) put(ctx context.Context, key string, value []byte, _ leve
 
 func (s postgresStore) get(ctx context.Context, key string, _ level) (value []byte, err error) {
 	err = s.pool.QueryRow(ctx, `select v from kv where k = $1`, key).Scan(&value)
-	return value, missingIf(err, pgx.ErrNoRows)
+	return value, translateNotFound(err, pgx.ErrNoRows)
 }
 
 func (s postgresStore) create(ctx context.Context, key string, value []byte) error {
@@ -86,7 +86,7 @@ func (s postgresStore) update(ctx context.Context, key string, hot bool) error {
 		if err == nil {
 			err = s.exec(ctx, write+` and version = $3`, key, incremented(old), version)
 		}
-		if err != errRefused {
+		if err != errConditionFailed {
 			return err
 		}
 	}

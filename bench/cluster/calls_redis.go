@@ -42,14 +42,14 @@ func (s plainRedis) loadScripts(ctx context.Context) (err error) {
 	return err
 }
 
-func (s plainRedis) any() *redis.Client { return s.clients[rand.IntN(len(s.clients))] }
+func (s plainRedis) randomClient() *redis.Client { return s.clients[rand.IntN(len(s.clients))] }
 
 // write sends WAIT in the same round trip and on the same connection, since it knows only of that connection's writes.
 func (s plainRedis) write(ctx context.Context, args ...any) *redis.Cmd {
 	if !s.wait {
-		return s.any().Do(ctx, args...)
+		return s.randomClient().Do(ctx, args...)
 	}
-	p := s.any().Pipeline()
+	p := s.randomClient().Pipeline()
 	cmd := p.Do(ctx, args...)
 	p.Do(ctx, "WAIT", 1, 0)
 	if _, err := p.Exec(ctx); err != nil {
@@ -63,8 +63,8 @@ func (s plainRedis) put(ctx context.Context, key string, value []byte, _ level) 
 }
 
 func (s plainRedis) get(ctx context.Context, key string, _ level) ([]byte, error) {
-	value, err := s.any().Get(ctx, key).Bytes()
-	return value, missingIf(err, redis.Nil)
+	value, err := s.randomClient().Get(ctx, key).Bytes()
+	return value, translateNotFound(err, redis.Nil)
 }
 
 func (s plainRedis) create(ctx context.Context, key string, value []byte) error {
@@ -92,7 +92,7 @@ func (s plainRedis) locker(name string) (func(context.Context) error, error) {
 	take := func(ctx context.Context, holder string) error {
 		err := s.write(ctx, "SET", name, holder, "NX", "PX", lockTTL.Milliseconds()).Err()
 		if err == redis.Nil {
-			return errRefused
+			return errConditionFailed
 		}
 		return err
 	}
@@ -123,18 +123,18 @@ func (s plainRedis) remove(ctx context.Context, set, element string) error {
 }
 
 func (s plainRedis) contains(ctx context.Context, set, element string) (bool, error) {
-	return s.any().SIsMember(ctx, set, element).Result()
+	return s.randomClient().SIsMember(ctx, set, element).Result()
 }
 
 func (s plainRedis) putMany(ctx context.Context, keys []string, value []byte) error {
-	return s.write(ctx, withPairs([]any{"MSET"}, keys, value)...).Err()
+	return s.write(ctx, appendPairs([]any{"MSET"}, keys, value)...).Err()
 }
 
 func (s plainRedis) putGroup(ctx context.Context, group string, names []string, value []byte) error {
-	return s.write(ctx, withPairs([]any{"HSET", group}, names, value)...).Err()
+	return s.write(ctx, appendPairs([]any{"HSET", group}, names, value)...).Err()
 }
 
-func withPairs(args []any, keys []string, value []byte) []any {
+func appendPairs(args []any, keys []string, value []byte) []any {
 	for _, key := range keys {
 		args = append(args, key, value)
 	}
@@ -142,7 +142,7 @@ func withPairs(args []any, keys []string, value []byte) []any {
 }
 
 func (s plainRedis) getMany(ctx context.Context, keys []string) (found int, err error) {
-	values, err := s.any().MGet(ctx, keys...).Result()
+	values, err := s.randomClient().MGet(ctx, keys...).Result()
 	for _, value := range values {
 		if value != nil {
 			found++
@@ -152,15 +152,15 @@ func (s plainRedis) getMany(ctx context.Context, keys []string) (found int, err 
 }
 
 func (s plainRedis) list(ctx context.Context, group string) (int, error) {
-	namesAndValues, err := s.any().Do(ctx, "HGETALL", group).Slice()
+	namesAndValues, err := s.randomClient().Do(ctx, "HGETALL", group).Slice()
 	return len(namesAndValues) / 2, err
 }
 
 func (s plainRedis) scan(ctx context.Context) (found int, _ error) {
 	for cursor := uint64(0); ; {
-		keys, next, err := s.any().Scan(ctx, cursor, "", 1000).Result()
+		keys, next, err := s.randomClient().Scan(ctx, cursor, "", 1000).Result()
 		if err == nil && len(keys) > 0 {
-			err = s.any().MGet(ctx, keys...).Err()
+			err = s.randomClient().MGet(ctx, keys...).Err()
 		}
 		found = found + len(keys)
 		cursor = next

@@ -22,10 +22,10 @@ import (
 // A trial is one caller of a workload, at a node in memory and in simulated time.
 type trial struct {
 	*testing.T
-	db    *kvstore.DB
-	data  dataset
-	scene scene
-	call  func(context.Context) error
+	db      *kvstore.DB
+	data    dataset
+	fixture fixture
+	call    func(context.Context) error
 }
 
 // trialCalls is odd, so that a caller of sets ends with an add.
@@ -41,14 +41,14 @@ func TestWorkloadsDoWhatTheySay(t *testing.T) {
 		"batch-100":      func(t trial) { t.writes(100, 100) },
 		"create":         trial.creates,
 		"touch":          trial.touches,
-		"update":         func(t trial) { t.updates(t.scene.keys) },
-		"update-hot":     func(t trial) { t.updates(t.scene.keys[:1]) },
-		"count":          func(t trial) { t.counts(t.scene.keys, 0) },
-		"count-hot":      func(t trial) { t.counts(t.scene.keys[:1], 0) },
-		"count-id":       func(t trial) { t.counts(t.scene.keys, crdt.MaxRequests) },
-		"set-add-10":     func(t trial) { t.changesSets(t.scene.keys, 10) },
-		"set-add-1000":   func(t trial) { t.changesSets(t.scene.keys, 1000) },
-		"set-hot-1000":   func(t trial) { t.changesSets(t.scene.keys[:1], 1000) },
+		"update":         func(t trial) { t.updates(t.fixture.keys) },
+		"update-hot":     func(t trial) { t.updates(t.fixture.keys[:1]) },
+		"count":          func(t trial) { t.counts(t.fixture.keys, 0) },
+		"count-hot":      func(t trial) { t.counts(t.fixture.keys[:1], 0) },
+		"count-id":       func(t trial) { t.counts(t.fixture.keys, crdt.MaxRequests) },
+		"set-add-10":     func(t trial) { t.changesSets(t.fixture.keys, 10) },
+		"set-add-1000":   func(t trial) { t.changesSets(t.fixture.keys, 1000) },
+		"set-hot-1000":   func(t trial) { t.changesSets(t.fixture.keys[:1], 1000) },
 		"lock":           func(t trial) { t.locks(false) },
 		"lock-shared-8":  func(t trial) { t.locks(true) },
 		"watch-each-100": func(t trial) { t.watches(4, 1) },
@@ -60,7 +60,7 @@ func TestWorkloadsDoWhatTheySay(t *testing.T) {
 				db, err := kvstore.Open("", nil)
 				require.NoError(t, err)
 				defer db.Close()
-				s := w.data.sceneOf(&watchedStore{kvStore: kvStore{db}}, 800, 100)
+				s := w.data.newFixture(&watchedStore{kvStore: kvStore{db}}, 800, 100)
 				call, err := w.caller(t.Context(), s)
 				require.NoError(t, err)
 				checks[w.name](trial{t, db, w.data, s, call})
@@ -84,7 +84,7 @@ func (s *watchedStore) watch(ctx context.Context, key string, begun func(), seen
 	})
 }
 
-func (t trial) fill() { require.NoError(t, t.data.fill(t.Context(), t.scene)) }
+func (t trial) fill() { require.NoError(t, t.data.fill(t.Context(), t.fixture)) }
 
 func (t trial) calls(n int) {
 	for range n {
@@ -111,7 +111,7 @@ func (t trial) writes(keys, valueBytes int) {
 	items := t.items()
 	require.Len(t, items, keys)
 	for _, item := range items {
-		require.Contains(t, t.scene.keys, item.Key)
+		require.Contains(t, t.fixture.keys, item.Key)
 		require.Len(t, item.Value, valueBytes)
 	}
 }
@@ -120,7 +120,7 @@ func (t trial) creates() {
 	t.calls(trialCalls)
 	items := t.items()
 	require.Len(t, items, trialCalls)
-	require.ErrorIs(t, t.scene.create(t.Context(), items[0].Key, nil), errRefused)
+	require.ErrorIs(t, t.fixture.create(t.Context(), items[0].Key, nil), errConditionFailed)
 }
 
 func (t trial) touches() {
@@ -128,7 +128,7 @@ func (t trial) touches() {
 	t.calls(1)
 	touched := slices.DeleteFunc(t.items(), func(item kvstore.Item) bool { return item.Expires.IsZero() })
 	require.Len(t, touched, 1)
-	require.Equal(t, t.scene.value, touched[0].Value)
+	require.Equal(t, t.fixture.value, touched[0].Value)
 }
 
 func (t trial) updates(keys []string) {
@@ -138,8 +138,8 @@ func (t trial) updates(keys []string) {
 	for _, key := range keys {
 		item, err := t.db.Get(t.Context(), key)
 		require.NoError(t, err)
-		require.Len(t, item.Value, len(t.scene.value))
-		increments += binary.LittleEndian.Uint64(item.Value) - binary.LittleEndian.Uint64(t.scene.value)
+		require.Len(t, item.Value, len(t.fixture.value))
+		increments += binary.LittleEndian.Uint64(item.Value) - binary.LittleEndian.Uint64(t.fixture.value)
 	}
 	require.EqualValues(t, trialCalls, increments)
 }
@@ -155,7 +155,7 @@ func (t trial) counts(keys []string, requestsBefore int) {
 	}
 	require.EqualValues(t, len(keys)*requestsBefore+trialCalls, sum)
 	for _, item := range t.items() {
-		require.Greater(t, len(item.Value), requestsBefore*len(unique()), "the counter carries its request ids")
+		require.Greater(t, len(item.Value), requestsBefore*len(randomID()), "the counter carries its request ids")
 	}
 }
 
@@ -183,12 +183,12 @@ func (t trial) locks(shared bool) {
 	held, err := lock.Try(t.Context(), t.db, sharedLock, lockTTL)
 	require.NoError(t, err)
 	defer held.Release(t.Context())
-	err = within(t.Context(), time.Second, t.call)
+	err = callWithTimeout(t.Context(), time.Second, t.call)
 	require.Equal(t, shared, err != nil, "%v", err)
 }
 
 func (t trial) watches(watches, seenInCall int) {
-	s := t.scene.service.(*watchedStore)
+	s := t.fixture.service.(*watchedStore)
 	require.EqualValues(t, watches, s.watches.Load())
 	t.calls(trialCalls)
 	require.EqualValues(t, trialCalls*seenInCall, s.seen.Load())
@@ -197,13 +197,13 @@ func (t trial) watches(watches, seenInCall int) {
 func TestBurstEndsByTimeOrByCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		call := func(context.Context) error { time.Sleep(40 * time.Millisecond); return nil }
-		c := crew{calls: []func(context.Context) error{call, call}}
-		sum, took := c.burst(100*time.Millisecond, time.Second)
+		c := callerGroup{calls: []func(context.Context) error{call, call}}
+		sum, took := c.runBurst(100*time.Millisecond, time.Second)
 		require.EqualValues(t, 6, sum.Count())
 		require.Equal(t, 120*time.Millisecond, took)
 
-		c.most = 2
-		sum, took = c.burst(100*time.Millisecond, time.Second)
+		c.maxCalls = 2
+		sum, took = c.runBurst(100*time.Millisecond, time.Second)
 		require.EqualValues(t, 4, sum.Count())
 		require.Equal(t, 80*time.Millisecond, took)
 	})
@@ -226,7 +226,7 @@ func TestCallSuites(t *testing.T) {
 			if name == "resp-any" {
 				suite = "redis"
 			}
-			able := slices.DeleteFunc(suites[suite].workloadNames(), func(w string) bool { return slices.Contains(callWorkloadOf(w).without, name) })
+			able := slices.DeleteFunc(suites[suite].workloadNames(), func(w string) bool { return slices.Contains(callWorkloadNamed(w).unsupportedBy, name) })
 			results, err := brief(t, t.TempDir(), "-suite", suite, "-systems", name, "-workloads", strings.Join(able, ","), "-time", "1ms")
 			require.NoError(t, err)
 			require.Len(t, results, len(able))

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// A series is the p99 of puts through an outage, in ms, by the time at which they were due.
-type series struct {
+// A latencySeries is the p99 of puts through an outage, in ms, by the time at which they were due.
+type latencySeries struct {
 	Kill   float64   `json:"kill_s"` // since the first point
 	Return float64   `json:"return_s"`
 	P99    []float64 `json:"p99_ms"` // one for each seriesStep
@@ -19,28 +19,28 @@ type series struct {
 
 const seriesStep = 100 * time.Millisecond
 
-// seriesOf gives nil unless the spans are those of the workload outage.
-func seriesOf(waits []wait, spans []span) *series {
+// outageSeries gives nil unless the spans are those of the workload outage.
+func outageSeries(timings []callTiming, spans []phaseSpan) *latencySeries {
 	if len(spans) != 3 || spans[1].name != phaseKill {
 		return nil
 	}
 	from := spans[0].from
 	kill := spans[1]
 	tallies := make([]tally, (spans[2].until-from)/seriesStep)
-	for _, w := range waits {
+	for _, w := range timings {
 		if i := int((w.Due - from) / seriesStep); w.Due >= from && i < len(tallies) {
 			tallies[i].Add(w.Took)
 		}
 	}
-	s := &series{Kill: (kill.from - from).Seconds(), Return: (kill.until - from).Seconds()}
+	s := &latencySeries{Kill: (kill.from - from).Seconds(), Return: (kill.until - from).Seconds()}
 	for i := range tallies {
 		s.P99 = append(s.P99, milliseconds(tallies[i].Quantile(0.99)))
 	}
 	return s
 }
 
-// chart draws, for each system, the round whose peak is the median. It gives "" if no result has a series.
-func chart(results []result) string {
+// drawOutageChart draws, for each system, the round whose peak is the median. It gives "" if no result has a series.
+func drawOutageChart(results []result) string {
 	results = slices.DeleteFunc(slices.Clone(results), func(r result) bool { return r.Series == nil || len(r.Series.P99) == 0 })
 	if len(results) == 0 {
 		return ""

@@ -17,15 +17,15 @@ import (
 	"time"
 )
 
-// lead is the time until every node has its command.
-const lead = 50 * time.Millisecond
+// startDelay is the time until every node has its command.
+const startDelay = 50 * time.Millisecond
 
 // A cluster is the processes of one system.
 type cluster struct {
-	system system
-	nodes  []*process // first the leader, if there is one; last those of the callers, if they have their own
-	filled bool
-	begun  string // the workload of the suites calls and redis whose callers it has
+	system         system
+	nodes          []*process // first the leader, if there is one; last those of the callers, if they have their own
+	filled         bool
+	activeWorkload string // the workload of the suites calls and redis whose callers it has
 }
 
 // A process is one node, seen from the parent.
@@ -54,7 +54,7 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 		config.Program = o.released
 	}
 	if w.unsynced {
-		config.Every = o.every
+		config.Every = o.syncInterval
 	}
 	add := func(id, listen string) error {
 		config.ID, config.Dir, config.Listen = id, filepath.Join(dir, id), listen
@@ -71,7 +71,7 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 	}
 	var answers []answer
 	for _, step := range []string{"open", "ready", "leads"} {
-		if answers, err = tell(c.nodes, step); err != nil {
+		if answers, err = runCommand(c.nodes, step); err != nil {
 			return err
 		}
 	}
@@ -86,7 +86,7 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 			return err
 		}
 	}
-	_, err = tell(c.nodes[n:], "open")
+	_, err = runCommand(c.nodes[n:], "open")
 	return err
 }
 
@@ -100,12 +100,12 @@ func (c *cluster) fill(w workload) error {
 	if w.updated {
 		do = "update"
 	}
-	_, err := tell(c.nodes[:1], do)
+	_, err := runCommand(c.nodes[:1], do)
 	return err
 }
 
-// survivors are the processes that have the callers while the first node fails.
-func (c *cluster) survivors() *cluster {
+// survivingCallers are the processes that have the callers while the first node fails.
+func (c *cluster) survivingCallers() *cluster {
 	if c.system.dial != nil {
 		return &cluster{nodes: c.nodes[len(c.nodes)-c.system.callerProcesses():]}
 	}
@@ -124,7 +124,7 @@ func startNode(ctx context.Context, config nodeConfig) (*process, error) {
 	cmd := exec.CommandContext(ctx, cmp.Or(config.Program, self))
 	cmd.Env = append(os.Environ(), nodeVariable+"="+string(text))
 	cmd.Stderr = os.Stderr
-	confine(cmd)
+	setProcessGroup(cmd)
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err
@@ -148,62 +148,62 @@ func (p *process) kill() {
 	}
 }
 
-// spread gives each process a command with its portion of the callers. Profiles get the label.
-func (c *cluster) spread(o options, cmd command, label string) func(int) command {
+// distributeCallers gives each process a command with its portion of the callers. Profiles get the label.
+func (c *cluster) distributeCallers(o options, cmd command, label string) func(int) command {
 	return func(i int) command {
 		switch last := len(c.nodes) - 1; {
 		case c.system.dial != nil:
-			cmd.Callers = portion(o.callers, last-i, c.system.callerProcesses())
+			cmd.Callers = evenShare(o.callers, last-i, c.system.callerProcesses())
 		case c.system.atLeader:
-			cmd.Callers = portion(o.callers, i, 1)
+			cmd.Callers = evenShare(o.callers, i, 1)
 		default:
-			cmd.Callers = portion(o.callers, i, len(c.nodes))
+			cmd.Callers = evenShare(o.callers, i, len(c.nodes))
 		}
-		cmd.Profile = o.profileOf(c.nodes[i], label)
+		cmd.Profile = o.profilePath(c.nodes[i], label)
 		return cmd
 	}
 }
 
-// profileOf names the file for a CPU profile, or gives "" if none is wanted.
-func (o options) profileOf(p *process, label string) string {
+// profilePath names the file for a CPU profile, or gives "" if none is wanted.
+func (o options) profilePath(p *process, label string) string {
 	if o.profiles == "" {
 		return ""
 	}
 	return filepath.Join(o.profiles, fmt.Sprintf("%s.%s.%d.%s.prof", p.config.System, label, o.round, p.config.ID))
 }
 
-// portion is what the i-th gets when the first n share a total.
-func portion(total, i, n int) int {
+// evenShare is what the i-th gets when the first n share a total.
+func evenShare(total, i, n int) int {
 	if i >= n {
 		return 0
 	}
 	return (total + n - 1 - i) / n
 }
 
-// tell gives some nodes a command that has no arguments.
-func tell(nodes []*process, do string) ([]answer, error) {
-	return (&cluster{nodes: nodes}).all(func(int) command { return command{Do: do} })
+// runCommand gives some nodes a command that has no arguments.
+func runCommand(nodes []*process, do string) ([]answer, error) {
+	return (&cluster{nodes: nodes}).runOnAll(func(int) command { return command{Do: do} })
 }
 
-// all gives every node its command at once and collects the answers.
-func (c *cluster) all(make func(node int) command) ([]answer, error) {
-	if err := c.send(make); err != nil {
+// runOnAll gives every node its command at once and collects the answers.
+func (c *cluster) runOnAll(commandFor func(node int) command) ([]answer, error) {
+	if err := c.send(commandFor); err != nil {
 		return nil, err
 	}
-	return c.collect()
+	return c.collectAnswers()
 }
 
-func (c *cluster) send(make func(node int) command) error {
+func (c *cluster) send(commandFor func(node int) command) error {
 	for i, p := range c.nodes {
-		if err := p.enc.Encode(make(i)); err != nil {
+		if err := p.enc.Encode(commandFor(i)); err != nil {
 			return fmt.Errorf("%s: %w", p.config.ID, err)
 		}
 	}
 	return nil
 }
 
-// collect waits for one answer of each node. After an error the cluster is of no more use.
-func (c *cluster) collect() ([]answer, error) {
+// collectAnswers waits for one answer of each node. After an error the cluster is of no more use.
+func (c *cluster) collectAnswers() ([]answer, error) {
 	answers := make([]answer, len(c.nodes))
 	for i, p := range c.nodes {
 		if err := p.answers.Decode(&answers[i]); err != nil {
@@ -216,7 +216,7 @@ func (c *cluster) collect() ([]answer, error) {
 }
 
 func (c *cluster) kill() {
-	_ = together(len(c.nodes), func(i int) error { c.nodes[i].kill(); return nil })
+	_ = runConcurrently(len(c.nodes), func(i int) error { c.nodes[i].kill(); return nil })
 }
 
 func sleepUntil(ctx context.Context, t time.Time) error {

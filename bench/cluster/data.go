@@ -17,7 +17,7 @@ const (
 	fillers      = 8
 )
 
-var errWrong = errors.New("wrong value")
+var errWrongValue = errors.New("wrong value")
 
 // data is the keys and values, the same in every process. A value is its key followed by random
 // bytes that depend on the key's number, so that it does not compress and can be checked whole.
@@ -38,13 +38,13 @@ func newData(keys, valueBytes int) *data {
 
 func keyName(i int) string { return fmt.Sprintf("key-%012d", i) }
 
-func noise(key int) uint64 { return uint64(key) * 0x9e3779b97f4a7c15 }
+func hashKeyNumber(key int) uint64 { return uint64(key) * 0x9e3779b97f4a7c15 }
 
-// A share is the keys whose number modulo Parts is Part.
-type share struct{ Part, Parts int }
+// A keyShare is the keys whose number modulo Parts is Part.
+type keyShare struct{ Part, Parts int }
 
 // split gives the i-th of n shares of a share.
-func (s share) split(i, n int) share { return share{s.Part + i*s.Parts, n * s.Parts} }
+func (s keyShare) split(i, n int) keyShare { return keyShare{s.Part + i*s.Parts, n * s.Parts} }
 
 func (d *data) key(i int) string {
 	if i < len(d.keys) {
@@ -56,14 +56,14 @@ func (d *data) key(i int) string {
 // value overwrites buf.
 func (d *data) value(buf []byte, i int) []byte {
 	key := d.key(i)
-	return append(append(buf[:0], key...), d.random[noise(i)%valueOffsets:][:d.valueBytes-len(key)]...)
+	return append(append(buf[:0], key...), d.random[hashKeyNumber(i)%valueOffsets:][:d.valueBytes-len(key)]...)
 }
 
-// read gets a key and checks its value. It overwrites buf.
-func (d *data) read(ctx context.Context, s store, buf []byte, i int, l level) error {
+// getAndCheck gets a key and checks its value. It overwrites buf.
+func (d *data) getAndCheck(ctx context.Context, s store, buf []byte, i int, l level) error {
 	value, err := s.get(ctx, d.key(i), l)
 	if err == nil && !bytes.Equal(value, d.value(buf, i)) {
-		return fmt.Errorf("%w of %s: %.40q", errWrong, d.key(i), value)
+		return fmt.Errorf("%w of %s: %.40q", errWrongValue, d.key(i), value)
 	}
 	return err
 }
@@ -71,7 +71,7 @@ func (d *data) read(ctx context.Context, s store, buf []byte, i int, l level) er
 // fill stores all keys.
 func (d *data) fill(ctx context.Context, n node) error {
 	batch := max(1, min(fillBatch, 512<<10/d.valueBytes))
-	return together(fillers, func(filler int) error {
+	return runConcurrently(fillers, func(filler int) error {
 		for from := filler * batch; from < len(d.keys); from += fillers * batch {
 			keys := d.keys[from:min(from+batch, len(d.keys))]
 			values := make([][]byte, len(keys))
@@ -86,9 +86,9 @@ func (d *data) fill(ctx context.Context, n node) error {
 	})
 }
 
-// zipfian gives numbers of keys, each as often as YCSB's distribution (exponent 0.99) has it, to
+// zipfianKeyTable gives numbers of keys, each as often as YCSB's distribution (exponent 0.99) has it, to
 // within one entry. Drawing from a list costs callers next to nothing.
-func zipfian(keys int) []int32 {
+func zipfianKeyTable(keys int) []int32 {
 	sums := make([]float64, keys+1)
 	for rank := 1; rank <= keys; rank++ {
 		sums[rank] = sums[rank-1] + math.Pow(float64(rank), -0.99)
@@ -102,8 +102,8 @@ func zipfian(keys int) []int32 {
 	return list
 }
 
-// together runs n calls at once and gives one of their errors.
-func together(n int, call func(i int) error) error {
+// runConcurrently runs n calls at once and gives one of their errors.
+func runConcurrently(n int, call func(i int) error) error {
 	errs := make([]error, n)
 	var wg sync.WaitGroup
 	for i := range n {

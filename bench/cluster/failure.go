@@ -9,32 +9,32 @@ import (
 )
 
 const (
-	probes     = 32                    // keys that each process with callers watches
-	probePause = 20 * time.Millisecond // between the puts of a probe
-	errorPause = 5 * time.Millisecond  // after a put that failed
-	maxFailure = 30 * time.Second      // from the end of the measured time until all keys must be writable
+	probes          = 32                    // keys that each process with callers watches
+	probePause      = 20 * time.Millisecond // between the puts of a probe
+	errorPause      = 5 * time.Millisecond  // after a put that failed
+	recoveryTimeout = 30 * time.Second      // from the end of the measured time until all keys must be writable
 )
 
-// An ordeal is what callers went through when a node failed.
-type ordeal struct {
+// An outageStats is what callers went through when a node failed.
+type outageStats struct {
 	Before, After int           // puts acknowledged between From and Fault, and from then to Until
 	Failed        int           // puts
 	Longest       time.Duration // from the first attempt at a key until a put of it was acknowledged
 	Acked, Lost   int
 }
 
-func (d *ordeal) merge(o ordeal) {
-	*d = ordeal{d.Before + o.Before, d.After + o.After, d.Failed + o.Failed, max(d.Longest, o.Longest), d.Acked + o.Acked, d.Lost + o.Lost}
+func (d *outageStats) merge(o outageStats) {
+	*d = outageStats{d.Before + o.Before, d.After + o.After, d.Failed + o.Failed, max(d.Longest, o.Longest), d.Acked + o.Acked, d.Lost + o.Lost}
 }
 
-// failure kills or freezes the first node, which leads if any does, while callers elsewhere put.
-func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, error) {
-	victim, callers := c.nodes[0], c.survivors()
-	fault := time.Now().Add(lead + o.warm)
+// measureFailure kills or freezes the first node, which leads if any does, while callers elsewhere put.
+func (c *cluster) measureFailure(ctx context.Context, o options, w workload) (outcome, error) {
+	victim, callers := c.nodes[0], c.survivingCallers()
+	fault := time.Now().Add(startDelay + o.warm)
 	before := o.warm * 2 / 3
 	n := len(callers.nodes)
 	if err := callers.send(func(i int) command {
-		return command{Do: "endure", Profile: o.profileOf(callers.nodes[i], w.name), Mix: w.mix, Share: share{i, n}, Callers: portion(o.callers, i, n), From: fault.Add(-before), Fault: fault, Until: fault.Add(o.time)}
+		return command{Do: "endure", Profile: o.profilePath(callers.nodes[i], w.name), Mix: w.mix, Share: keyShare{i, n}, Callers: evenShare(o.callers, i, n), From: fault.Add(-before), Fault: fault, Until: fault.Add(o.time)}
 	}); err != nil {
 		return outcome{}, err
 	}
@@ -44,16 +44,16 @@ func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, 
 	if err := w.fault(victim.cmd); err != nil {
 		return outcome{}, err
 	}
-	answers, err := callers.collect()
+	answers, err := callers.collectAnswers()
 	if err != nil {
 		return outcome{}, err
 	}
 	victim.kill() // or reads of NATS would keep waiting for a frozen one
-	verified, err := tell(callers.nodes, "verify")
+	verified, err := runCommand(callers.nodes, "verify")
 	if err != nil {
 		return outcome{}, err
 	}
-	var sum ordeal
+	var sum outageStats
 	for _, a := range append(answers, verified...) {
 		sum.merge(a.Ordeal)
 	}
@@ -61,40 +61,40 @@ func (c *cluster) failure(ctx context.Context, o options, w workload) (outcome, 
 		return outcome{}, errors.New("no call succeeded before the fault; give a longer -warm")
 	}
 	r := outcome{OpsPerSecond: float64(sum.Before) / before.Seconds()}
-	r.note("longest unwritable, ms", sum.Longest.Seconds()*1e3)
-	r.note("rate that goes on, %", 100*float64(sum.After)/o.time.Seconds()/r.OpsPerSecond)
+	r.addFigure("longest unwritable, ms", sum.Longest.Seconds()*1e3)
+	r.addFigure("rate that goes on, %", 100*float64(sum.After)/o.time.Seconds()/r.OpsPerSecond)
 	used := summarize(o.time, answers) // it has counted no calls, so its figures are sums
-	r.note("CPU us/put then, where the callers are", used.CPU/float64(max(sum.After, 1)))
-	r.note("puts failed", float64(sum.Failed))
-	r.note("acknowledged", float64(sum.Acked))
-	r.note("lost", float64(sum.Lost))
+	r.addFigure("CPU us/put then, where the callers are", used.CPU/float64(max(sum.After, 1)))
+	r.addFigure("puts failed", float64(sum.Failed))
+	r.addFigure("acknowledged", float64(sum.Acked))
+	r.addFigure("lost", float64(sum.Lost))
 	return r, nil
 }
 
-// endure runs callers and probes through a failure, and gives the keys that each caller wrote.
-func (l load) endure() (sum ordeal, acked [][]int, err error) {
-	ordeals := make([]ordeal, l.Callers+probes)
+// runThroughFailure runs callers and probes through a failure, and gives the keys that each caller wrote.
+func (l load) runThroughFailure() (sum outageStats, acked [][]int, err error) {
+	stats := make([]outageStats, l.Callers+probes)
 	acked = make([][]int, l.Callers)
-	err = together(len(ordeals), func(i int) error {
-		l, keys := l, l.Share.split(i, len(ordeals))
+	err = runConcurrently(len(stats), func(i int) error {
+		l, keys := l, l.Share.split(i, len(stats))
 		if l.Mix.Call == callSwap {
 			l.store = &conditionalPuts{store: l.store}
 		}
 		if i >= l.Callers {
-			return l.probe(&ordeals[i], keys.Part)
+			return l.probeKey(&stats[i], keys.Part)
 		}
-		acked[i] = l.insert(&ordeals[i], keys)
+		acked[i] = l.insertKeys(&stats[i], keys)
 		return nil
 	})
-	for _, o := range ordeals {
+	for _, o := range stats {
 		sum.merge(o)
 	}
 	return sum, acked, err
 }
 
-// attempt puts a key that has been waiting since a time, and tells whether that was acknowledged.
-func (l load) attempt(o *ordeal, i int, since time.Time) bool {
-	err := within(context.Background(), l.deadline, func(ctx context.Context) error {
+// attemptPut puts a key that has been waiting since a time, and tells whether that was acknowledged.
+func (l load) attemptPut(o *outageStats, i int, since time.Time) bool {
+	err := callWithTimeout(context.Background(), l.deadline, func(ctx context.Context) error {
 		return l.store.put(ctx, l.key(i), l.value(nil, i), quorum)
 	})
 	if now := time.Now(); now.After(l.Fault) {
@@ -107,10 +107,10 @@ func (l load) attempt(o *ordeal, i int, since time.Time) bool {
 	return err == nil
 }
 
-// insert puts each key once, so that no later put can hide a loss.
-func (l load) insert(o *ordeal, keys share) (acked []int) {
+// insertKeys puts each key once, so that no later put can hide a loss.
+func (l load) insertKeys(o *outageStats, keys keyShare) (acked []int) {
 	for i, now := keys.Part, time.Now(); now.Before(l.Until); i += keys.Parts {
-		ok := l.attempt(o, i, now)
+		ok := l.attemptPut(o, i, now)
 		now = time.Now()
 		if !ok {
 			continue
@@ -127,11 +127,11 @@ func (l load) insert(o *ordeal, keys share) (acked []int) {
 	return acked
 }
 
-// probe puts one key again and again, beyond Until if it is unwritable then.
-func (l load) probe(o *ordeal, i int) error {
+// probeKey puts one key again and again, beyond Until if it is unwritable then.
+func (l load) probeKey(o *outageStats, i int) error {
 	for ; time.Now().Before(l.Until); time.Sleep(probePause) {
-		for since := time.Now(); !l.attempt(o, i, since); {
-			if time.Since(l.Until) > maxFailure {
+		for since := time.Now(); !l.attemptPut(o, i, since); {
+			if time.Since(l.Until) > recoveryTimeout {
 				return fmt.Errorf("a key is still unwritable %v after the fault", time.Since(l.Fault).Round(time.Second))
 			}
 		}
@@ -139,15 +139,15 @@ func (l load) probe(o *ordeal, i int) error {
 	return nil
 }
 
-// verify counts the keys that are lost. A replica that is only behind has a second to catch up.
-func (l load) verify(ctx context.Context, acked [][]int) (ordeal, error) {
+// countLostKeys counts the keys that are lost. A replica that is only behind has a second to catch up.
+func (l load) countLostKeys(ctx context.Context, acked [][]int) (outageStats, error) {
 	var lost atomic.Int64
 	began := time.Now()
-	err := together(len(acked), func(caller int) error {
+	err := runConcurrently(len(acked), func(caller int) error {
 		for _, i := range acked[caller] {
-			if err := persist(ctx, l.deadline, func(ctx context.Context) error {
-				err := l.read(ctx, l.store, nil, i, quorum)
-				if errors.Is(err, errWrong) || (err == errMissing && time.Since(began) > time.Second) {
+			if err := retryUntilSuccess(ctx, l.deadline, func(ctx context.Context) error {
+				err := l.getAndCheck(ctx, l.store, nil, i, quorum)
+				if errors.Is(err, errWrongValue) || (err == errMissing && time.Since(began) > time.Second) {
 					lost.Add(1)
 					return nil
 				}
@@ -158,5 +158,5 @@ func (l load) verify(ctx context.Context, acked [][]int) (ordeal, error) {
 		}
 		return nil
 	})
-	return ordeal{Lost: int(lost.Load())}, err
+	return outageStats{Lost: int(lost.Load())}, err
 }

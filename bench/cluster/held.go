@@ -13,18 +13,18 @@ const heldLaps = 60
 func init() {
 	suites["held"] = suite{
 		workloads: []workload{syncedPuts}, systems: []string{"kvstore"},
-		warm: time.Second, time: 3 * time.Minute, deadline: 5 * time.Second, measure: (*cluster).held,
+		warm: time.Second, time: 3 * time.Minute, deadline: 5 * time.Second, measure: (*cluster).measureSustainedRate,
 	}
 }
 
-// held compares the rate of a long load with that of its first lap. The nodes get all their commands
+// measureSustainedRate compares the rate of a long load with that of its first lap. The nodes get all their commands
 // beforehand, so that they have no rest between laps.
-func (c *cluster) held(_ context.Context, o options, w workload) (outcome, error) {
-	from := time.Now().Add(lead + o.warm)
+func (c *cluster) measureSustainedRate(_ context.Context, o options, w workload) (outcome, error) {
+	from := time.Now().Add(startDelay + o.warm)
 	lap := o.time / heldLaps
 	o.profiles = ""
 	for range heldLaps {
-		if err := c.send(c.spread(o, command{Do: "run", Mix: w.mix, From: from, Until: from.Add(lap)}, w.name)); err != nil {
+		if err := c.send(c.distributeCallers(o, command{Do: "run", Mix: w.mix, From: from, Until: from.Add(lap)}, w.name)); err != nil {
 			return outcome{}, err
 		}
 		from = from.Add(lap)
@@ -32,7 +32,7 @@ func (c *cluster) held(_ context.Context, o options, w workload) (outcome, error
 	var all []answer
 	var rates []float64
 	for range heldLaps {
-		answers, err := c.collect()
+		answers, err := c.collectAnswers()
 		if err != nil {
 			return outcome{}, err
 		}
@@ -42,11 +42,11 @@ func (c *cluster) held(_ context.Context, o options, w workload) (outcome, error
 	r := summarize(o.time, all)
 	first := rates[0]
 	if first == 0 {
-		return r, r.nothingDone()
+		return r, r.noSuccessError()
 	}
-	r.note("held / first lap", r.OpsPerSecond/first)
-	r.note("slowest lap / first", meter.SpreadOf(rates).Low/first)
-	r.note("p99 ms", r.P99/1e3)
+	r.addFigure("held / first lap", r.OpsPerSecond/first)
+	r.addFigure("slowest lap / first", meter.SpreadOf(rates).Low/first)
+	r.addFigure("p99 ms", r.P99/1e3)
 	r.OpsPerSecond = first
 	r.Peak = 0 // The table shows the rate before. The peak would be a sum over all laps.
 	return r, nil

@@ -52,8 +52,8 @@ func openJournal(name string, resume bool) (j *journal, err error) {
 	return j, err
 }
 
-// has tells whether a cell was measured with success.
-func (j *journal) has(c cell) bool {
+// hasSucceeded tells whether a cell was measured with success.
+func (j *journal) hasSucceeded(c cell) bool {
 	return slices.ContainsFunc(j.results, func(r result) bool { return r.cell == c && r.Failure == "" })
 }
 
@@ -61,7 +61,7 @@ func (j *journal) add(r result) error {
 	j.results = append(j.results, r)
 	err := save(j.name, j.results, tabulate(j.results))
 	if err == nil && j.name != "" && r.Series != nil {
-		err = replaceFile(j.name+".svg", []byte(chart(j.results)))
+		err = replaceFile(j.name+".svg", []byte(drawOutageChart(j.results)))
 	}
 	return err
 }

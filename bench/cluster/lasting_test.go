@@ -19,11 +19,11 @@ func TestLasting(t *testing.T) {
 func TestLastingCountsLaterWork(t *testing.T) {
 	at := func(seconds int64) time.Time { return time.Unix(seconds, 0) }
 	r := outcome{Ops: 1000}
-	r.noteLasting(ledger{At: at(100), CPU: time.Second, Horizon: at(1)}, []ledger{
+	r.addDeferredWorkFigures(resourceUsage{At: at(100), CPU: time.Second, Horizon: at(1)}, []resourceUsage{
 		{At: at(110), Horizon: at(1), Tables: 5},
 		{At: at(150), Horizon: at(105), Tables: 10},
 		{At: at(160), Horizon: at(140), Tables: 15, CPU: 5 * time.Second},
-	}, ledger{At: at(190), CPU: 6 * time.Second, Read: 9000, Compacted: 2000})
+	}, resourceUsage{At: at(190), CPU: 6 * time.Second, Read: 9000, Compacted: 2000})
 	for name, want := range map[string]float64{"oldest horizon, s": 45, "tables, last third / middle": 1.5, "until rest, s": 30,
 		"CPU after / during": 0.25, "all CPU, us/put": 5000, "read besides compaction, B/put": 7} {
 		require.Equal(t, []float64{want}, r.Figures.values("", name), name)

@@ -7,29 +7,29 @@ import (
 
 func init() {
 	suites["light"] = suite{
-		workloads: []workload{{name: "put-tenth", load: 0.1}, {name: "get-tenth", mix: mix{Gets: 100}, load: 0.1, follows: true}},
+		workloads: []workload{{name: "put-tenth", load: 0.1}, {name: "get-tenth", mix: mix{Gets: 100}, load: 0.1, reusesCluster: true}},
 		systems:   []string{"kvstore"},
-		warm:      time.Second, deadline: 5 * time.Second, measure: (*cluster).light,
+		warm:      time.Second, deadline: 5 * time.Second, measure: (*cluster).measureLightLoad,
 	}
 }
 
-// light finds the peak rate, and then measures at the workload's part of it. Latency counts from when
+// measureLightLoad finds the peak rate, and then measures at the workload's part of it. Latency counts from when
 // a call was due, so it includes how late the caller's timer fires.
-func (c *cluster) light(ctx context.Context, o options, w workload) (outcome, error) {
-	peak, err := c.steady(ctx, o, w)
+func (c *cluster) measureLightLoad(ctx context.Context, o options, w workload) (outcome, error) {
+	peak, err := c.measureSteady(ctx, o, w)
 	if err != nil {
 		return peak, err
 	}
-	from := time.Now().Add(lead)
-	commandOf := c.spread(o, command{Do: "run", Mix: w.mix, From: from, Until: from.Add(o.time)}, w.name)
-	answers, err := c.all(func(i int) command {
+	from := time.Now().Add(startDelay)
+	commandOf := c.distributeCallers(o, command{Do: "run", Mix: w.mix, From: from, Until: from.Add(o.time)}, w.name)
+	answers, err := c.runOnAll(func(i int) command {
 		cmd := commandOf(i)
 		cmd.Rate = w.load * peak.OpsPerSecond * float64(cmd.Callers) / float64(o.callers)
 		return cmd
 	})
 	r := summarize(o.time, answers)
 	if err == nil && r.Ops == 0 {
-		err = r.nothingDone()
+		err = r.noSuccessError()
 	}
 	return r, err
 }

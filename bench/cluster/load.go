@@ -21,14 +21,14 @@ type load struct {
 func (l load) run() (sum tally, err error) {
 	draw := func() int { return rand.IntN(len(l.keys)) }
 	if l.Mix.Zipf && l.Callers > 0 {
-		list := zipfian(len(l.keys))
+		list := zipfianKeyTable(len(l.keys))
 		draw = func() int { return int(list[rand.IntN(len(list))]) }
 	}
 	tallies := make([]tally, l.Callers)
-	err = together(l.Callers, func(i int) error {
+	err = runConcurrently(l.Callers, func(i int) error {
 		l := l
-		l.store = storeOf(l.store, i)
-		return l.call(&tallies[i], draw)
+		l.store = storeForCaller(l.store, i)
+		return l.runCaller(&tallies[i], draw)
 	})
 	for i := range tallies {
 		sum.merge(&tallies[i])
@@ -36,13 +36,13 @@ func (l load) run() (sum tally, err error) {
 	return sum, err
 }
 
-// call is one caller.
-func (l load) call(t *tally, draw func() int) error {
+// runCaller is one caller.
+func (l load) runCaller(t *tally, draw func() int) error {
 	buf := make([]byte, l.valueBytes)
 	op := func(ctx context.Context) error {
 		i := draw()
 		if rand.IntN(100) < l.Mix.Gets {
-			return l.read(ctx, l.store, buf, i, l.Mix.Level)
+			return l.getAndCheck(ctx, l.store, buf, i, l.Mix.Level)
 		}
 		return l.store.put(ctx, l.key(i), l.value(buf, i), l.Mix.Level)
 	}
@@ -51,7 +51,7 @@ func (l load) call(t *tally, draw func() int) error {
 	case callUpdate:
 		op = func(ctx context.Context) error { return l.update(ctx, buf, draw()) }
 	case callAdd:
-		op = func(ctx context.Context) error { return l.add(ctx, draw()) }
+		op = func(ctx context.Context) error { return l.addToCounter(ctx, draw()) }
 	default:
 		var err error
 		if op, err = l.strongCaller(draw); err != nil {
@@ -71,14 +71,14 @@ func (l load) call(t *tally, draw func() int) error {
 		if began > ended {
 			time.Sleep(began - time.Since(start))
 		}
-		err := within(context.Background(), l.deadline, op)
+		err := callWithTimeout(context.Background(), l.deadline, op)
 		ended = time.Since(start)
 		switch {
-		case errors.Is(err, errWrong):
+		case errors.Is(err, errWrongValue):
 			return err
 		case ended < from || ended >= until:
 		case err != nil:
-			t.fail(err)
+			t.addError(err)
 		default:
 			t.Add(ended - began)
 		}

@@ -23,10 +23,10 @@ const suiteNames = "embedded, client, failure, seconds, phases, lasting, held, l
 // options are the settings of a whole measurement.
 type options struct {
 	nodes, callers, keys, valueBytes, rounds int
-	time, warm, every                        time.Duration
-	deadline, patience                       time.Duration
+	time, warm, syncInterval                 time.Duration
+	deadline, cellTimeout                    time.Duration
 	suite, systems, workloads                string
-	beside                                   []program
+	externalPrograms                         []externalProgram
 	dir, profiles, tables                    string
 	released                                 string // the program for the nodes of that system
 	saveAs                                   string // -out and -label
@@ -40,7 +40,7 @@ func main() {
 	}
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // a run goes on when nobody reads its progress
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	tables, err := run(ctx, parse(os.Args[1:]))
+	tables, err := run(ctx, parseFlags(os.Args[1:]))
 	stop()
 	fmt.Print(tables)
 	if err != nil {
@@ -49,15 +49,15 @@ func main() {
 	}
 }
 
-// parse ends the process if it cannot read the arguments.
-func parse(args []string) (o options) {
+// parseFlags ends the process if it cannot read the arguments.
+func parseFlags(args []string) (o options) {
 	f := flag.NewFlagSet("cluster", flag.ExitOnError)
 	f.StringVar(&o.suite, "suite", "embedded", "one of "+suiteNames)
 	f.StringVar(&o.systems, "systems", "default", "comma-separated; default stands for the suite's own cells, these run every workload: "+systemNames())
 	f.StringVar(&o.workloads, "workloads", "", "comma-separated, default all of the suite; embedded has "+strings.Join(suites["embedded"].workloadNames(), ", "))
 	f.Func("beside", "`name:workload:command` of a program that runs in each round and prints \"N ops/s\"; may be repeated", func(text string) error {
 		p, err := parseProgram(text)
-		o.beside = append(o.beside, p)
+		o.externalPrograms = append(o.externalPrograms, p)
 		return err
 	})
 	f.StringVar(&o.released, "released", "", "this benchmark built against an earlier version: the `program` for the nodes of the system released")
@@ -69,8 +69,8 @@ func parse(args []string) (o options) {
 	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 300ms for calls, 1s for seconds and redis, 2s for busy, 3m for lasting and held, 3s for phases")
 	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure, 75ms for calls, 250ms for redis, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held and light")
 	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases, 10s for calls and redis")
-	f.DurationVar(&o.patience, "patience", 0, "a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and lasting")
-	f.DurationVar(&o.every, "every", time.Second, "sync interval of the unsynced workload")
+	f.DurationVar(&o.cellTimeout, "patience", 0, "a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and lasting")
+	f.DurationVar(&o.syncInterval, "every", time.Second, "sync interval of the unsynced workload")
 	f.StringVar(&o.profiles, "profiles", "", "directory for CPU profiles of each process in the measured time")
 	f.StringVar(&o.dir, "dir", "", "where the nodes keep their data, default a temporary directory; use a real disk")
 	f.BoolVar(&o.perf, "perf", false, "count kvstore's system calls with perf stat (Linux, needs permission)")
@@ -101,7 +101,7 @@ func parse(args []string) (o options) {
 	if !given["deadline"] {
 		o.deadline = s.deadline
 	}
-	o.patience = cmp.Or(o.patience, s.patience, time.Minute)
+	o.cellTimeout = cmp.Or(o.cellTimeout, s.cellTimeout, time.Minute)
 	if *out != "" {
 		o.saveAs = filepath.Join(*out, cmp.Or(*label, name))
 	}
@@ -119,7 +119,7 @@ func run(ctx context.Context, o options) (tables string, err error) {
 		results, err := readResults(o.tables)
 		return tabulate(results), err
 	}
-	groups, err := plan(o)
+	groups, err := planRound(o)
 	if err != nil {
 		return "", err
 	}
@@ -137,10 +137,10 @@ func run(ctx context.Context, o options) (tables string, err error) {
 	return tabulate(j.results), err
 }
 
-// setting tells how the cells of a suite are measured.
-func (o options) setting() string {
+// describeSettings tells how the cells of a suite are measured.
+func (o options) describeSettings() string {
 	return fmt.Sprintf("Suite %s: %d nodes, N=3, %d callers in all, keys 16 B, values %d B, %d keys, "+
 		"%v measured after %v, deadline %v, sync interval %v where unsynced. %s, %s/%s, %d CPUs.",
-		o.suite, o.nodes, o.callers, o.valueBytes, o.keys, o.time, o.warm, o.deadline, o.every,
+		o.suite, o.nodes, o.callers, o.valueBytes, o.keys, o.time, o.warm, o.deadline, o.syncInterval,
 		runtime.Version(), runtime.GOOS, runtime.GOARCH, runtime.NumCPU())
 }

@@ -36,8 +36,8 @@ type nodeConfig struct {
 	SideBySide      bool // other clusters take the CPU for seconds, which must not bring about an election
 }
 
-func (c nodeConfig) index() int    { return slices.Index(c.Seeds, c.Listen) }
-func (c nodeConfig) front() string { return c.Fronts[c.index()] }
+func (c nodeConfig) index() int         { return slices.Index(c.Seeds, c.Listen) }
+func (c nodeConfig) clientAddr() string { return c.Fronts[c.index()] }
 
 // A command goes to a node's standard input, one JSON object per line; each gets
 // one answer on its standard output.
@@ -50,7 +50,7 @@ type command struct {
 	Rate        float64       // arrive, run: calls a second of all callers; run takes 0 for no limit
 	ValueBytes  int           // run: of values from now on; 0 leaves them as they are
 	Profile     string        // run, endure, burst: a file for a CPU profile
-	Share       share         // endure: the keys of this process
+	Share       keyShare      // endure: the keys of this process
 	Fault       time.Time     // endure: when another node fails
 }
 
@@ -62,12 +62,12 @@ type answer struct {
 	Before   counters
 	After    counters
 	Peak     int64 // resident bytes of a node, warm-up included
-	Ordeal   ordeal
+	Ordeal   outageStats
 	Leads    bool
 	Hints    int // that the node keeps for others, and partitions that need an exchange
 	Flushing bool
-	Waits    []wait
-	Ledger   ledger
+	Waits    []callTiming
+	Ledger   resourceUsage
 }
 
 // counters only grow; the difference of two snapshots belongs to a workload.
@@ -98,29 +98,29 @@ func runAsNode() bool {
 	return true
 }
 
-// A child is a process of a cluster, seen from within.
-type child struct {
+// A childProcess is a process of a cluster, seen from within.
+type childProcess struct {
 	load
-	id     string
-	node   node          // nil if it has only callers
-	holder meter.Process // of the data
-	acked  [][]int       // from "endure" for "verify"
+	id          string
+	node        node          // nil if it has only callers
+	dataProcess meter.Process // of the data
+	acked       [][]int       // from "endure" for "verify"
 
-	arrivals *arrivals // from "arrive" to "cease"
+	openLoop *openLoopLoad // from "arrive" to "cease"
 
-	prepared []string // the prefixes of the datasets that it has stored
-	crew     crew     // from "begin" for "burst"
+	prepared    []string    // the prefixes of the datasets that it has stored
+	callerGroup callerGroup // from "begin" for "burst"
 }
 
 // serve opens a node or a client and does what it is told until its input ends, which it
 // also does when the parent dies. Nothing is closed, since the data is thrown away.
 func serve(config nodeConfig, in io.Reader, out io.Writer) error {
-	c := &child{load: load{data: newData(config.Keys, config.ValueBytes), deadline: config.Deadline}, id: config.ID, holder: meter.Self}
+	c := &childProcess{load: load{data: newData(config.Keys, config.ValueBytes), deadline: config.Deadline}, id: config.ID, dataProcess: meter.Self}
 	if err := c.open(config); err != nil {
 		return json.NewEncoder(out).Encode(answer{Error: err.Error()})
 	}
 	if n, ok := c.node.(interface{ process() *os.Process }); ok {
-		c.holder = meter.Process(n.process().Pid)
+		c.dataProcess = meter.Process(n.process().Pid)
 		defer n.process().Kill()
 	}
 	for commands := json.NewDecoder(in); ; {
@@ -130,7 +130,7 @@ func serve(config nodeConfig, in io.Reader, out io.Writer) error {
 			return err
 		}
 		var a answer
-		if err := c.do(context.Background(), &a); err != nil {
+		if err := c.handleCommand(context.Background(), &a); err != nil {
 			a.Error = err.Error()
 		}
 		if err := json.NewEncoder(out).Encode(a); err != nil {
@@ -139,7 +139,7 @@ func serve(config nodeConfig, in io.Reader, out io.Writer) error {
 	}
 }
 
-func (c *child) open(config nodeConfig) (err error) {
+func (c *childProcess) open(config nodeConfig) (err error) {
 	if s := systems[config.System]; config.Listen == "" {
 		c.store, err = s.dial(context.Background(), config)
 	} else if err = os.MkdirAll(config.Dir, 0o700); err == nil {
@@ -149,13 +149,13 @@ func (c *child) open(config nodeConfig) (err error) {
 	return err
 }
 
-func (c *child) do(ctx context.Context, a *answer) (err error) {
+func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error) {
 	switch c.Do {
 	case "open": // the answer says that it is
 	case "ready":
-		return within(ctx, maxStart, c.node.ready)
+		return callWithTimeout(ctx, startTimeout, c.node.ready)
 	case "leads":
-		a.Leads = c.node.leads()
+		a.Leads = c.node.isLeader()
 	case "state":
 		if n, ok := c.node.(kvNode); ok {
 			m := n.db.Metrics()
@@ -163,7 +163,7 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 			a.Flushing = m.Engine.Memtables > 1
 		}
 	case "ledger":
-		a.Ledger, err = c.ledger(ctx)
+		a.Ledger, err = c.readUsage(ctx)
 	case "fill":
 		return c.fill(ctx, c.node)
 	case "update":
@@ -173,61 +173,61 @@ func (c *child) do(ctx context.Context, a *answer) (err error) {
 	case "close":
 		return c.node.(kvNode).db.Close()
 	case "joined":
-		return await(ctx, func() bool { return c.node.(kvNode).owns(c.id) })
+		return await(ctx, func() bool { return c.node.(kvNode).ownsPartitions(c.id) })
 	case "arrive":
-		c.arrivals = c.arrive(func() int { return rand.IntN(len(c.keys)) })
+		c.openLoop = c.startOpenLoop(func() int { return rand.IntN(len(c.keys)) })
 	case "cease":
-		a.Waits = c.arrivals.cease(c.Until)
+		a.Waits = c.openLoop.stopAt(c.Until)
 	case "run":
 		if c.ValueBytes > 0 && c.ValueBytes != c.valueBytes {
 			c.data = newData(len(c.keys), c.ValueBytes)
 		}
 		observed := make(chan error, 1)
-		go func() { observed <- c.observe(ctx, c.From, a) }()
+		go func() { observed <- c.recordUsage(ctx, c.From, a) }()
 		a.Tally, err = c.run()
 		return errors.Join(err, <-observed)
 	case "prepare":
-		return c.prepare(ctx)
+		return c.prepareDataset(ctx)
 	case "begin":
-		return c.begin(ctx)
+		return c.startCallers(ctx)
 	case "burst":
 		if c.Profile != "" {
 			err = startProfile(c.Profile)
 			defer pprof.StopCPUProfile()
 		}
-		a.Tally, a.Took = c.crew.burst(c.Time, c.deadline)
+		a.Tally, a.Took = c.callerGroup.runBurst(c.Time, c.deadline)
 	case "count":
-		return c.count(ctx, &a.After)
+		return c.readCounters(ctx, &a.After)
 	case "endure":
 		observed := make(chan error, 1)
-		go func() { observed <- c.observe(ctx, c.Fault, a) }()
-		a.Ordeal, c.acked, err = c.endure()
+		go func() { observed <- c.recordUsage(ctx, c.Fault, a) }()
+		a.Ordeal, c.acked, err = c.runThroughFailure()
 		return errors.Join(err, <-observed)
 	case "verify":
-		a.Ordeal, err = c.verify(ctx, c.acked)
+		a.Ordeal, err = c.countLostKeys(ctx, c.acked)
 	default:
 		return fmt.Errorf("no command %q", c.Do)
 	}
 	return err
 }
 
-// observe notes what the process uses between a time and Until.
-func (c *child) observe(ctx context.Context, from time.Time, a *answer) (err error) {
-	c.holder.ResetPeak()
+// recordUsage notes what the process uses between a time and Until.
+func (c *childProcess) recordUsage(ctx context.Context, from time.Time, a *answer) (err error) {
+	c.dataProcess.ResetPeak()
 	time.Sleep(time.Until(from))
 	if c.Profile != "" {
 		err = startProfile(c.Profile)
 		defer pprof.StopCPUProfile()
 	}
-	err = errors.Join(err, c.count(ctx, &a.Before))
+	err = errors.Join(err, c.readCounters(ctx, &a.Before))
 	time.Sleep(time.Until(c.Until))
 	if c.node != nil {
-		a.Peak = int64(c.holder.Peak())
+		a.Peak = int64(c.dataProcess.Peak())
 	}
-	return errors.Join(err, c.count(ctx, &a.After))
+	return errors.Join(err, c.readCounters(ctx, &a.After))
 }
 
-func (c *child) count(ctx context.Context, to *counters) (err error) {
+func (c *childProcess) readCounters(ctx context.Context, to *counters) (err error) {
 	to.CPU = meter.Self.CPU()
 	to.Mallocs = meter.Mallocs()
 	switch n := c.node.(type) {
@@ -237,7 +237,7 @@ func (c *child) count(ctx context.Context, to *counters) (err error) {
 		to.LogWrites = m.Engine.Groups
 		to.LogSyncs = m.Engine.Syncs
 		to.Hints = m.HintsKept + m.HintsYielded
-	case keeper:
+	case externalServer:
 		to.CPU, err = n.cpuTime(ctx)
 	}
 	return err

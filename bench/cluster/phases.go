@@ -16,7 +16,7 @@ const (
 	phaseKill, phaseReturn  = "kill", "return"
 	phaseJoin, phaseJoined  = "join", "joined"
 
-	lookEvery = 100 * time.Millisecond // at the nodes, for the end of a phase
+	phasePollInterval = 100 * time.Millisecond // at the nodes, for the end of a phase
 )
 
 func init() {
@@ -26,19 +26,19 @@ func init() {
 			{name: "outage", phases: []string{phaseSteady, phaseKill, phaseReturn}, systems: []string{"kvstore", "etcd", "nats"}},
 			{name: "join", phases: []string{phaseSteady, phaseJoin, phaseJoined}, systems: []string{"kvstore"}},
 		},
-		warm: time.Second, time: 3 * time.Second, deadline: 500 * time.Millisecond, patience: 5 * time.Minute, measure: (*cluster).phases,
+		warm: time.Second, time: 3 * time.Second, deadline: 500 * time.Millisecond, cellTimeout: 5 * time.Minute, measure: (*cluster).measurePhases,
 	}
 }
 
-// A span is the time of a phase, since the load began.
-type span struct {
+// A phaseSpan is the time of a phase, since the load began.
+type phaseSpan struct {
 	name        string
 	from, until time.Duration
 }
 
-// phases measures the cluster's rate, and then has puts arrive at half of it. The first node, which
+// measurePhases measures the cluster's rate, and then has puts arrive at half of it. The first node, which
 // leads if any does, has no callers then: it is the one that is killed.
-func (c *cluster) phases(ctx context.Context, o options, w workload) (r outcome, err error) {
+func (c *cluster) measurePhases(ctx context.Context, o options, w workload) (r outcome, err error) {
 	if !c.system.ours && (slices.Contains(w.phases, phaseFlush) || slices.Contains(w.phases, phaseJoin)) {
 		return r, errors.New("only kvstore has a flush and a join here; choose the workload outage")
 	}
@@ -48,56 +48,56 @@ func (c *cluster) phases(ctx context.Context, o options, w workload) (r outcome,
 	brief := o
 	brief.time = o.time * 2 / 3
 	brief.profiles = ""
-	full, err := c.steady(ctx, brief, w)
+	full, err := c.measureSteady(ctx, brief, w)
 	if err != nil {
 		return r, err
 	}
 	r.OpsPerSecond = max(full.OpsPerSecond/2, 100) // so that every phase has calls
-	callers := c.survivors()
-	began := time.Now().Add(lead)
+	callers := c.survivingCallers()
+	began := time.Now().Add(startDelay)
 	n := len(callers.nodes)
-	if _, err := callers.all(func(i int) command {
-		return command{Do: "arrive", Callers: portion(openCallers*o.callers, i, n), Rate: r.OpsPerSecond / float64(n), From: began}
+	if _, err := callers.runOnAll(func(i int) command {
+		return command{Do: "arrive", Callers: evenShare(openLoopCallerFactor*o.callers, i, n), Rate: r.OpsPerSecond / float64(n), From: began}
 	}); err != nil {
 		return r, err
 	}
 	if err := sleepUntil(ctx, began.Add(o.warm)); err != nil {
 		return r, err
 	}
-	var spans []span
+	var spans []phaseSpan
 	for _, name := range w.phases {
 		if name == phaseFlush { // it comes when a memtable is full, and until then all is steady
 			if err := c.awaitAny(ctx, func(a answer) bool { return a.Flushing }); err != nil {
 				return r, fmt.Errorf("waiting for a flush: %w", err)
 			}
-			spans[len(spans)-1].until = time.Since(began) - lookEvery
+			spans[len(spans)-1].until = time.Since(began) - phasePollInterval
 		}
-		s := span{name: name, from: o.warm}
+		s := phaseSpan{name: name, from: o.warm}
 		if len(spans) > 0 {
 			s.from = spans[len(spans)-1].until
 		}
-		if err := c.phase(ctx, o, name); err != nil {
+		if err := c.runPhase(ctx, o, name); err != nil {
 			return r, fmt.Errorf("phase %s: %w", name, err)
 		}
 		s.until = time.Since(began)
 		spans = append(spans, s)
 	}
 	until := time.Now()
-	answers, err := callers.all(func(int) command { return command{Do: "cease", Until: until} })
+	answers, err := callers.runOnAll(func(int) command { return command{Do: "cease", Until: until} })
 	if err != nil {
 		return r, err
 	}
-	var waits []wait
+	var timings []callTiming
 	for _, a := range answers {
-		waits = append(waits, a.Waits...)
+		timings = append(timings, a.Waits...)
 	}
-	blameKill(waits, spans)
-	r.Figures, r.Series = phaseFigures(waits, spans), seriesOf(waits, spans)
+	attributeInFlightToKill(timings, spans)
+	r.Figures, r.Series = phaseFigures(timings, spans), outageSeries(timings, spans)
 	return r, nil
 }
 
-// phase does what begins a phase, and returns at its end.
-func (c *cluster) phase(ctx context.Context, o options, name string) (err error) {
+// runPhase does what begins a phase, and returns at its end.
+func (c *cluster) runPhase(ctx context.Context, o options, name string) (err error) {
 	began := time.Now()
 	switch name {
 	case phaseFlush:
@@ -111,20 +111,20 @@ func (c *cluster) phase(ctx context.Context, o options, name string) (err error)
 			return err
 		}
 		c.nodes[0] = back
-		if _, err := tell(c.nodes[:1], "open"); err != nil {
+		if _, err := runCommand(c.nodes[:1], "open"); err != nil {
 			return err
 		}
 		if err := c.awaitNone(ctx, func(a answer) bool { return a.Hints > 0 }); err != nil {
 			return err
 		}
 	case phaseJoin:
-		return c.join(ctx)
+		return c.addNode(ctx)
 	}
 	return sleepUntil(ctx, began.Add(o.time))
 }
 
-// join starts one more node, and returns when that owns its share.
-func (c *cluster) join(ctx context.Context) error {
+// addNode starts one more node, and returns when that owns its share.
+func (c *cluster) addNode(ctx context.Context) error {
 	addrs, err := freeAddrs(1)
 	if err != nil {
 		return err
@@ -139,7 +139,7 @@ func (c *cluster) join(ctx context.Context) error {
 		return err
 	}
 	c.nodes = append(c.nodes, p)
-	_, err = tell([]*process{p}, "joined")
+	_, err = runCommand([]*process{p}, "joined")
 	return err
 }
 
@@ -154,31 +154,31 @@ func (c *cluster) awaitNone(ctx context.Context, holds func(answer) bool) error 
 
 func (c *cluster) await(ctx context.Context, done func([]answer) bool) error {
 	for {
-		answers, err := tell(c.nodes, "state")
+		answers, err := runCommand(c.nodes, "state")
 		if err != nil || done(answers) {
 			return err
 		}
-		if err := sleepUntil(ctx, time.Now().Add(lookEvery)); err != nil {
+		if err := sleepUntil(ctx, time.Now().Add(phasePollInterval)); err != nil {
 			return err
 		}
 	}
 }
 
-// blameKill lets the puts that a kill has caught in flight count as due at its beginning.
-func blameKill(waits []wait, spans []span) {
+// attributeInFlightToKill lets the puts that a kill has caught in flight count as due at its beginning.
+func attributeInFlightToKill(timings []callTiming, spans []phaseSpan) {
 	for _, s := range spans {
-		for i, w := range waits {
+		for i, w := range timings {
 			if s.name == phaseKill && w.Due < s.from && w.Due+w.Took > s.from {
-				waits[i].Due = s.from
+				timings[i].Due = s.from
 			}
 		}
 	}
 }
 
-// during sums up the puts that were due in a span.
-func during(waits []wait, s span) (t *tally, longest time.Duration) {
+// tallyPhase sums up the puts that were due in a span.
+func tallyPhase(timings []callTiming, s phaseSpan) (t *tally, longest time.Duration) {
 	t = &tally{}
-	for _, w := range waits {
+	for _, w := range timings {
 		if w.Due >= s.from && w.Due < s.until {
 			t.Add(w.Took)
 			t.Errors += uint64(w.Failed)
@@ -191,10 +191,10 @@ func during(waits []wait, s span) (t *tally, longest time.Duration) {
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1e3 }
 
 // phaseFigures compares each phase with the first.
-func phaseFigures(waits []wait, spans []span) (all figures) {
-	steady, _ := during(waits, spans[0])
+func phaseFigures(timings []callTiming, spans []phaseSpan) (all figures) {
+	steady, _ := tallyPhase(timings, spans[0])
 	for _, s := range spans {
-		t, longest := during(waits, s)
+		t, longest := tallyPhase(timings, s)
 		all = append(all,
 			figure{s.name, "lasts, s", (s.until - s.from).Seconds()},
 			figure{s.name, "p50 ms", milliseconds(t.Quantile(0.5))},

@@ -15,9 +15,9 @@ func TestSeconds(t *testing.T) {
 	t.Parallel()
 	results, err := brief(t, t.TempDir(), "-suite", "seconds", "-systems", "clients", "-workloads", "lazy-first,lazy-later")
 	require.NoError(t, err)
-	require.Contains(t, tabulate(results), contrasts[0].name)
+	require.Contains(t, tabulate(results), selfComparisons[0].name)
 
-	groups, err := plan(parse([]string{"-suite", "seconds", "-systems", "kvstore"}))
+	groups, err := planRound(parseFlags([]string{"-suite", "seconds", "-systems", "kvstore"}))
 	require.NoError(t, err)
 	require.Len(t, groups, 3, "clusters")
 }
@@ -50,12 +50,12 @@ func TestArrivalsCountFromWhenTheyWereDue(t *testing.T) {
 		now := time.Now()
 		l := load{data: newData(10, 100), store: &badStore{down: now.Add(time.Second + time.Millisecond), up: now.Add(2 * time.Second)},
 			command: command{Callers: 4, Rate: 100, From: now}}
-		a := l.arrive(func() int { return 2 })
+		a := l.startOpenLoop(func() int { return 2 })
 		time.Sleep(4 * time.Second)
-		waits := a.cease(time.Now())
+		waits := a.stopAt(time.Now())
 		require.InDelta(t, 400, len(waits), 5)
-		spans := []span{{phaseSteady, 0, time.Second + time.Millisecond}, {phaseKill, time.Second + time.Millisecond, 2 * time.Second}}
-		blameKill(waits, spans)
+		spans := []phaseSpan{{phaseSteady, 0, time.Second + time.Millisecond}, {phaseKill, time.Second + time.Millisecond, 2 * time.Second}}
+		attributeInFlightToKill(waits, spans)
 		got := phaseFigures(waits, spans)
 		require.Equal(t, []float64{10}, got.values(phaseSteady, "max ms"))
 		require.InDelta(t, 630, got.values(phaseKill, "p50 ms")[0], 40)

@@ -8,20 +8,20 @@ import (
 	"strings"
 )
 
-// A turn is the cells that one cluster, or one program, runs one after the other.
-type turn struct {
+// A systemRun is the cells that one cluster, or one program, runs one after the other.
+type systemRun struct {
 	system    string
 	command   string // of a program
 	workloads []workload
 }
 
-// plan gives the turns of a round. Those that are compared with each other form a group.
-func plan(o options) (groups [][]turn, err error) {
+// planRound gives the turns of a round. Those that are compared with each other form a group.
+func planRound(o options) (groups [][]systemRun, err error) {
 	s, ok := suites[o.suite]
 	switch {
 	case !ok:
 		return nil, fmt.Errorf("no suite %q; there are %s", o.suite, suiteNames)
-	case o.valueBytes < 16 || min(o.nodes, o.callers, o.keys, o.rounds) < 1 || min(o.time, o.every, o.patience) <= 0 || o.warm < 0:
+	case o.valueBytes < 16 || min(o.nodes, o.callers, o.keys, o.rounds) < 1 || min(o.time, o.syncInterval, o.cellTimeout) <= 0 || o.warm < 0:
 		return nil, errors.New("-value is at least 16, -warm at least 0, and -nodes, -callers, -keys, -rounds, -time, -every and -patience are above 0")
 	case (strings.HasSuffix(o.suite, "failure") || o.suite == "phases") && (o.nodes < 3 || o.deadline <= 0):
 		return nil, errors.New("a failure takes 3 nodes or more, and a -deadline")
@@ -31,23 +31,23 @@ func plan(o options) (groups [][]turn, err error) {
 	}
 	var last workload
 	for _, w := range s.workloads {
-		if o.workloads != "" && !slices.Contains(list(o.workloads), w.name) {
+		if o.workloads != "" && !slices.Contains(splitCommas(o.workloads), w.name) {
 			continue
 		}
-		if !last.shares(w) {
+		if !last.sharesClusterWith(w) {
 			groups = append(groups, nil)
 		}
 		turns := groups[len(groups)-1]
 		for _, name := range s.systemsOf(o, w) {
-			if i := slices.IndexFunc(turns, func(t turn) bool { return t.system == name }); i >= 0 && !systems[name].fixedLevel {
+			if i := slices.IndexFunc(turns, func(t systemRun) bool { return t.system == name }); i >= 0 && !systems[name].fixedLevel {
 				turns[i].workloads = append(turns[i].workloads, w)
 			} else {
-				turns = append(turns, turn{name, "", []workload{w}})
+				turns = append(turns, systemRun{name, "", []workload{w}})
 			}
 		}
-		for _, p := range o.beside {
+		for _, p := range o.externalPrograms {
 			if p.workload == w.name {
-				turns = append(turns, turn{p.name, p.command, []workload{w}})
+				turns = append(turns, systemRun{p.name, p.command, []workload{w}})
 			}
 		}
 		groups[len(groups)-1] = turns
@@ -60,13 +60,13 @@ func plan(o options) (groups [][]turn, err error) {
 }
 
 func (s suite) checkNames(o options) error {
-	for _, name := range list(o.systems) {
+	for _, name := range splitCommas(o.systems) {
 		if _, ok := systems[name]; !ok && name != "default" {
 			return fmt.Errorf("no system %q; there are %s (others need a build with -tags peers,dragonboat)", name, systemNames())
 		}
 	}
-	names := list(o.workloads)
-	for _, p := range o.beside {
+	names := splitCommas(o.workloads)
+	for _, p := range o.externalPrograms {
 		names = append(names, p.workload)
 	}
 	for _, name := range names {
@@ -86,7 +86,7 @@ func (s suite) workloadNames() (names []string) {
 
 // systemsOf gives the systems that run a workload, and tells of those that cannot.
 func (s suite) systemsOf(o options, w workload) (able []string) {
-	names := list(o.systems)
+	names := splitCommas(o.systems)
 	if i := slices.Index(names, "default"); i >= 0 {
 		usual := slices.Concat(s.systems, w.systems)
 		for _, p := range s.pairs {
@@ -112,5 +112,5 @@ func (s suite) systemsOf(o options, w workload) (able []string) {
 	return able
 }
 
-// list splits a flag at its commas.
-func list(text string) []string { return strings.Fields(strings.ReplaceAll(text, ",", " ")) }
+// splitCommas splits a flag at its commas.
+func splitCommas(text string) []string { return strings.Fields(strings.ReplaceAll(text, ",", " ")) }

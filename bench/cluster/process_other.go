@@ -7,7 +7,7 @@ import (
 	"os/exec"
 )
 
-// confine does nothing: there are no process groups.
-func confine(*exec.Cmd) {}
+// setProcessGroup does nothing: there are no process groups.
+func setProcessGroup(*exec.Cmd) {}
 
 func freeze(*exec.Cmd) error { return errors.New("only on Unix can a process be frozen") }

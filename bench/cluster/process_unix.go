@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// confine gives a command a process group, all of which its Cancel kills.
-func confine(cmd *exec.Cmd) {
+// setProcessGroup gives a command a process group, all of which its Cancel kills.
+func setProcessGroup(cmd *exec.Cmd) {
 	dieWithParent(cmd)
 	cmd.SysProcAttr.Setpgid = true
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

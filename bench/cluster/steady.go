@@ -12,47 +12,47 @@ import (
 // An outcome is what was measured in a cell, over all processes. Per-operation figures
 // divide by the operations of all callers; 0 also stands for a figure that was not taken.
 type outcome struct {
-	Seconds      float64 `json:"seconds,omitzero"`
-	Ops          uint64  `json:"ops,omitzero"`
-	Errors       uint64  `json:"errors,omitzero"`
-	OpsPerSecond float64 `json:"ops_per_second,omitzero"`
-	P50          float64 `json:"p50_us,omitzero"`
-	P99          float64 `json:"p99_us,omitzero"`
-	CPU          float64 `json:"cpu_us_per_op,omitzero"`
-	Allocs       float64 `json:"allocs_per_op,omitzero"`
-	SocketWrites float64 `json:"socket_writes_per_op,omitzero"`
-	LogWrites    float64 `json:"log_writes_per_op,omitzero"`
-	LogSyncs     float64 `json:"log_syncs_per_op,omitzero"`
-	Hints        float64 `json:"hints_per_op,omitzero"`
-	Syscalls     float64 `json:"syscalls_per_op,omitzero"`
-	Peak         float64 `json:"peak_resident_mb,omitzero"` // sum of the nodes' peaks
-	AnError      string  `json:"an_error,omitzero"`
-	Figures      figures `json:"figures,omitzero"` // of a failure or phases
-	Series       *series `json:"series,omitzero"`
+	Seconds      float64        `json:"seconds,omitzero"`
+	Ops          uint64         `json:"ops,omitzero"`
+	Errors       uint64         `json:"errors,omitzero"`
+	OpsPerSecond float64        `json:"ops_per_second,omitzero"`
+	P50          float64        `json:"p50_us,omitzero"`
+	P99          float64        `json:"p99_us,omitzero"`
+	CPU          float64        `json:"cpu_us_per_op,omitzero"`
+	Allocs       float64        `json:"allocs_per_op,omitzero"`
+	SocketWrites float64        `json:"socket_writes_per_op,omitzero"`
+	LogWrites    float64        `json:"log_writes_per_op,omitzero"`
+	LogSyncs     float64        `json:"log_syncs_per_op,omitzero"`
+	Hints        float64        `json:"hints_per_op,omitzero"`
+	Syscalls     float64        `json:"syscalls_per_op,omitzero"`
+	Peak         float64        `json:"peak_resident_mb,omitzero"` // sum of the nodes' peaks
+	AnError      string         `json:"an_error,omitzero"`
+	Figures      figures        `json:"figures,omitzero"` // of a failure or phases
+	Series       *latencySeries `json:"series,omitzero"`
 }
 
-func (r *outcome) note(name string, value float64) {
+func (r *outcome) addFigure(name string, value float64) {
 	r.Figures = append(r.Figures, figure{Name: name, Value: value})
 }
 
-func (r *outcome) nothingDone() error {
+func (r *outcome) noSuccessError() error {
 	return fmt.Errorf("no call succeeded in the measured time, and %d failed %s", r.Errors, r.AnError)
 }
 
-// steady drives one workload in all processes over the same stretch of time.
-func (c *cluster) steady(ctx context.Context, o options, w workload) (outcome, error) {
-	from := time.Now().Add(lead + o.warm)
-	if err := c.send(c.spread(o, command{Do: "run", Mix: w.mix, ValueBytes: w.valueBytes, From: from, Until: from.Add(o.time)}, w.name)); err != nil {
+// measureSteady drives one workload in all processes over the same stretch of time.
+func (c *cluster) measureSteady(ctx context.Context, o options, w workload) (outcome, error) {
+	from := time.Now().Add(startDelay + o.warm)
+	if err := c.send(c.distributeCallers(o, command{Do: "run", Mix: w.mix, ValueBytes: w.valueBytes, From: from, Until: from.Add(o.time)}, w.name)); err != nil {
 		return outcome{}, err
 	}
 	var syscalls float64
 	if o.perf && c.system.ours && sleepUntil(ctx, from) == nil {
 		syscalls = c.countSyscalls(ctx, o.time)
 	}
-	answers, err := c.collect()
+	answers, err := c.collectAnswers()
 	r := summarize(o.time, answers)
 	if err == nil && r.Ops == 0 {
-		err = r.nothingDone()
+		err = r.noSuccessError()
 	}
 	r.Syscalls = syscalls / float64(max(r.Ops, 1))
 	return r, err
@@ -98,7 +98,7 @@ func (c *cluster) countSyscalls(ctx context.Context, d time.Duration) float64 {
 	}
 	cmd := exec.CommandContext(ctx, "perf", "stat", "-x", ",", "-e", "raw_syscalls:sys_enter", "-p", strings.Join(pids, ","),
 		"sleep", strconv.FormatFloat(d.Seconds(), 'f', 3, 64))
-	confine(cmd)
+	setProcessGroup(cmd)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return 0

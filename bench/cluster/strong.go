@@ -27,8 +27,8 @@ func init() {
 	calling := func(call string, gets int) workload { return workload{name: call, mix: mix{Call: call, Gets: gets}} }
 	suites["strong"] = suite{
 		workloads: []workload{calling(callSwap, 0), calling(callCreate, 0), calling(callIncrement, 0), calling(callStrongGet, 100), calling(callLock, 0)},
-		warm:      3 * time.Second, deadline: 5 * time.Second, measure: (*cluster).steady,
-		pairs: []pair{
+		warm:      3 * time.Second, deadline: 5 * time.Second, measure: (*cluster).measureSteady,
+		pairs: []peerComparison{
 			{callSwap, "kvstore", "etcd"},
 			{callSwap, "kvstore", "nats"},
 			{callCreate, "kvstore", "etcd"},
@@ -43,7 +43,7 @@ func init() {
 		warm: 3 * time.Second, deadline: 500 * time.Millisecond,
 		measure: func(c *cluster, ctx context.Context, o options, w workload) (outcome, error) {
 			w.Call = callSwap
-			return c.failure(ctx, o, w)
+			return c.measureFailure(ctx, o, w)
 		},
 	}
 }
@@ -51,11 +51,11 @@ func init() {
 // A version is a system's own token of a write. nil is that of a key without a value.
 type version any
 
-var errRefused = errors.New("the condition is false")
+var errConditionFailed = errors.New("the condition is false")
 
 // A swapper is a store with conditional writes.
 type swapper interface {
-	// swap writes if the key has the version, and gives the new one. With errRefused it gives the
+	// swap writes if the key has the version, and gives the new one. With errConditionFailed it gives the
 	// present one.
 	swap(ctx context.Context, key string, value []byte, v version) (version, error)
 }
@@ -87,7 +87,9 @@ func (l load) strongCaller(draw func() int) (func(context.Context) error, error)
 	switch call := l.Mix.Call; {
 	case call == callSwap && swaps:
 		var v version
-		return func(ctx context.Context) error { return swapOn(ctx, swapper, own, l.value(buf, draw()), &v) }, nil
+		return func(ctx context.Context) error {
+			return swapAndTrackVersion(ctx, swapper, own, l.value(buf, draw()), &v)
+		}, nil
 	case call == callCreate && swaps:
 		return func(ctx context.Context) error {
 			_, err := swapper.swap(ctx, fmt.Sprintf("%016x", rand.Uint64()), l.value(buf, draw()), nil)
@@ -98,17 +100,19 @@ func (l load) strongCaller(draw func() int) (func(context.Context) error, error)
 	case call == callGetAndSwap && isStrong:
 		return func(ctx context.Context) error { return strong.getAndSwap(ctx, "count") }, nil
 	case call == callStrongGet && isStrong:
-		return func(ctx context.Context) error { return l.read(ctx, strongReads{l.store, strong}, buf, draw(), quorum) }, nil
+		return func(ctx context.Context) error {
+			return l.getAndCheck(ctx, strongReads{l.store, strong}, buf, draw(), quorum)
+		}, nil
 	case call == callLock && isStrong:
 		return strong.locker(own)
 	}
 	return nil, fmt.Errorf("this system has no %s", l.Mix.Call)
 }
 
-// swapOn swaps, and keeps the version for the next time.
-func swapOn(ctx context.Context, s swapper, key string, value []byte, v *version) error {
+// swapAndTrackVersion swaps, and keeps the version for the next time.
+func swapAndTrackVersion(ctx context.Context, s swapper, key string, value []byte, v *version) error {
 	next, err := s.swap(ctx, key, value, *v)
-	if err == nil || err == errRefused {
+	if err == nil || err == errConditionFailed {
 		*v = next
 	}
 	return err
@@ -141,9 +145,9 @@ func (s *conditionalPuts) put(ctx context.Context, key string, value []byte, _ l
 		s.key = key
 		s.version = nil
 	}
-	err := swapOn(ctx, swapper, key, value, &s.version)
-	if err == errRefused { // an attempt without an answer has taken effect
-		err = swapOn(ctx, swapper, key, value, &s.version)
+	err := swapAndTrackVersion(ctx, swapper, key, value, &s.version)
+	if err == errConditionFailed { // an attempt without an answer has taken effect
+		err = swapAndTrackVersion(ctx, swapper, key, value, &s.version)
 	}
 	return err
 }

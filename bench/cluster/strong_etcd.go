@@ -20,9 +20,9 @@ func (s etcdStore) putIf(ctx context.Context, key string, value []byte, revision
 		return nil, r.Header.Revision, nil
 	}
 	if found := r.Responses[0].GetResponseRange().Kvs; len(found) > 0 {
-		return found[0].Value, found[0].ModRevision, errRefused
+		return found[0].Value, found[0].ModRevision, errConditionFailed
 	}
-	return nil, 0, errRefused
+	return nil, 0, errConditionFailed
 }
 
 func (s etcdStore) swap(ctx context.Context, key string, value []byte, v version) (version, error) {
@@ -35,7 +35,7 @@ func (s etcdStore) swap(ctx context.Context, key string, value []byte, v version
 func (s etcdStore) increment(ctx context.Context, key string) (err error) {
 	var count []byte
 	var revision int64
-	for err = errRefused; err == errRefused; {
+	for err = errConditionFailed; err == errConditionFailed; {
 		count, revision, err = s.putIf(ctx, key, plusOne(count), revision)
 	}
 	return err

@@ -17,7 +17,7 @@ func (s kvStore) swap(ctx context.Context, key string, value []byte, v version) 
 	}
 	next, err := s.kv.Put(ctx, key, value, condition)
 	if conflict, ok := errors.AsType[*kvstore.ConflictError](err); ok {
-		return conflict.Item.Version, errRefused
+		return conflict.Item.Version, errConditionFailed
 	}
 	return next, err
 }
@@ -34,7 +34,7 @@ var getStrong = []kvstore.GetOption{kvstore.Strong}
 
 func (s kvStore) strongGet(ctx context.Context, key string) ([]byte, error) {
 	item, err := s.kv.Get(ctx, key, getStrong...)
-	return item.Value, missingIf(err, kvstore.ErrNotFound)
+	return item.Value, translateNotFound(err, kvstore.ErrNotFound)
 }
 
 func (s kvStore) locker(name string) (func(context.Context) error, error) {

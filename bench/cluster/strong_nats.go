@@ -19,5 +19,5 @@ func (s *natsStore) swap(ctx context.Context, key string, value []byte, v versio
 	if err != nil {
 		return nil, err
 	}
-	return entry.Revision(), errRefused
+	return entry.Revision(), errConditionFailed
 }

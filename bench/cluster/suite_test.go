@@ -20,7 +20,7 @@ import (
 func brief(t *testing.T, out string, args ...string) ([]result, error) {
 	dir := t.TempDir()
 	base := strings.Fields("-callers 4 -keys 200 -rounds 1 -time 250ms -warm 0 -label test")
-	o := parse(slices.Concat(base, []string{"-dir", dir, "-out", out}, args))
+	o := parseFlags(slices.Concat(base, []string{"-dir", dir, "-out", out}, args))
 	tables, err := run(t.Context(), o)
 	for strings.Contains(tables, "no call succeeded") && o.time < 4*time.Second { // a busy machine
 		o.time, o.warm = 4*o.time, 4*o.warm
@@ -127,10 +127,10 @@ func TestEndureSeesLossAndDowntime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fault := time.Now().Add(time.Second)
 		l := load{data: newData(10, 100), store: &badStore{down: fault, up: fault.Add(3 * time.Second)},
-			command: command{Callers: 2, Share: share{0, 1}, From: time.Now(), Fault: fault, Until: fault.Add(time.Second)}}
-		got, acked, err := l.endure()
+			command: command{Callers: 2, Share: keyShare{0, 1}, From: time.Now(), Fault: fault, Until: fault.Add(time.Second)}}
+		got, acked, err := l.runThroughFailure()
 		require.NoError(t, err)
-		verified, err := l.verify(t.Context(), acked)
+		verified, err := l.countLostKeys(t.Context(), acked)
 		require.NoError(t, err)
 		require.Equal(t, 2, verified.Lost)
 		require.InDelta(t, 3, got.Longest.Seconds(), 0.05, "though the measured time is shorter")
@@ -150,7 +150,7 @@ func TestRatiosAreOfOneRound(t *testing.T) {
 }
 
 func TestZipfian(t *testing.T) {
-	list, counts := zipfian(100_000), make([]float64, 100_000)
+	list, counts := zipfianKeyTable(100_000), make([]float64, 100_000)
 	for _, key := range list {
 		counts[key]++
 	}

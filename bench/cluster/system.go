@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	poll     = 20 * time.Millisecond // between attempts
-	maxStart = 3 * time.Minute       // until a node is ready
+	pollInterval = 20 * time.Millisecond // between attempts
+	startTimeout = 3 * time.Minute       // until a node is ready
 )
 
 // A system is a kind of cluster and the way in which callers reach it.
@@ -51,20 +51,20 @@ type node interface {
 	store
 	// ready is called on all nodes at once when all are open, and before any other method.
 	ready(context.Context) error
-	leads() bool
+	isLeader() bool
 	// fill stores up to fillBatch values in the quickest way.
 	fill(ctx context.Context, keys []string, values [][]byte) error
 }
 
-// A keeper is a node that only looks after a server, which is another program.
-type keeper interface {
+// A externalServer is a node that only looks after a server, which is another program.
+type externalServer interface {
 	cpuTime(context.Context) (time.Duration, error)
 }
 
 var errMissing = errors.New("the key has no value")
 
-// missingIf replaces a system's own error for a key without a value.
-func missingIf(err, notFound error) error {
+// translateNotFound replaces a system's own error for a key without a value.
+func translateNotFound(err, notFound error) error {
 	if errors.Is(err, notFound) {
 		return errMissing
 	}
@@ -81,10 +81,10 @@ func (s system) callerProcesses() int {
 
 func systemNames() string { return strings.Join(slices.Sorted(maps.Keys(systems)), ", ") }
 
-// persist repeats a call, with so much time for each attempt, until it succeeds or ctx ends.
-func persist(ctx context.Context, attempt time.Duration, call func(context.Context) error) error {
-	for ; ; time.Sleep(poll) {
-		err := within(ctx, attempt, call)
+// retryUntilSuccess repeats a call, with so much time for each attempt, until it succeeds or ctx ends.
+func retryUntilSuccess(ctx context.Context, attemptTimeout time.Duration, call func(context.Context) error) error {
+	for ; ; time.Sleep(pollInterval) {
+		err := callWithTimeout(ctx, attemptTimeout, call)
 		if err == nil {
 			return nil
 		}
@@ -97,13 +97,13 @@ func persist(ctx context.Context, attempt time.Duration, call func(context.Conte
 // await returns when done reports true, or ctx ends.
 func await(ctx context.Context, done func() bool) error {
 	for ctx.Err() == nil && !done() {
-		time.Sleep(poll)
+		time.Sleep(pollInterval)
 	}
 	return ctx.Err()
 }
 
-// within gives a call a deadline, unless d is 0.
-func within(ctx context.Context, d time.Duration, call func(context.Context) error) error {
+// callWithTimeout gives a call a deadline, unless d is 0.
+func callWithTimeout(ctx context.Context, d time.Duration, call func(context.Context) error) error {
 	if d > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, d)

@@ -23,7 +23,7 @@ func init() {
 	systems["apart"] = system{open: openKV(nil), dial: dialClient(client.Options{}), dialers: 3, ours: true}
 	// A client whose reads are weak by default makes no bundles. The callers name their levels anyway.
 	systems["apart-unbundled"] = system{open: openKV(nil), dial: dialClient(client.Options{Read: kvstore.One}), dialers: 3, ours: true}
-	contrasts = append(contrasts, contrast{"rate of puts from three processes without bundles, against with them",
+	selfComparisons = append(selfComparisons, selfComparison{"rate of puts from three processes without bundles, against with them",
 		cell{Workload: syncedPuts.name, System: "apart-unbundled"}, cell{Workload: syncedPuts.name, System: "apart"}, rateOf})
 	systems["http"] = system{open: openKV(listenHTTP), dial: dialHTTP, ours: true}
 	systems["resp"] = system{open: openKV(listenRESP), dial: dialRESP, ours: true, fixedLevel: true}
@@ -52,8 +52,8 @@ func dialClients(ctx context.Context, c nodeConfig) (_ store, err error) {
 	return s, err
 }
 
-// storeOf gives the store that the i-th caller uses.
-func storeOf(s store, i int) store {
+// storeForCaller gives the store that the i-th caller uses.
+func storeForCaller(s store, i int) store {
 	if several, ok := s.(*severalClients); ok {
 		return several.all[i%len(several.all)]
 	}
@@ -65,14 +65,14 @@ func listenRESP(c nodeConfig, db *kvstore.DB) error {
 	if c.Level == one {
 		o.Read = kvstore.One
 	}
-	_, err := resp.Listen(c.front(), db, &o)
+	_, err := resp.Listen(c.clientAddr(), db, &o)
 	return err
 }
 
 // dialRESP waits until every node names all as masters, or the client would use only some.
 func dialRESP(ctx context.Context, c nodeConfig) (store, error) {
 	for _, addr := range c.Fronts {
-		if _, err := askRedis(ctx, addr, "master", len(c.Fronts), "CLUSTER", "NODES"); err != nil {
+		if _, err := awaitRedisReply(ctx, addr, "master", len(c.Fronts), "CLUSTER", "NODES"); err != nil {
 			return nil, err
 		}
 	}
@@ -86,7 +86,7 @@ func dialAnyRESP(ctx context.Context, c nodeConfig) (store, error) {
 }
 
 func listenHTTP(c nodeConfig, db *kvstore.DB) error {
-	_, err := gateway.Listen(c.front(), db, nil)
+	_, err := gateway.Listen(c.clientAddr(), db, nil)
 	return err
 }
 

@@ -62,10 +62,10 @@ func openDragonboat(c nodeConfig) (node, error) {
 }
 
 func (n *dragonboatNode) ready(ctx context.Context) error {
-	return persist(ctx, time.Second, func(ctx context.Context) error { return n.put(ctx, "ready", nil, quorum) })
+	return retryUntilSuccess(ctx, time.Second, func(ctx context.Context) error { return n.put(ctx, "ready", nil, quorum) })
 }
 
-func (n *dragonboatNode) leads() bool {
+func (n *dragonboatNode) isLeader() bool {
 	leader, _, known, err := n.host.GetLeaderID(dragonboatShard)
 	return err == nil && known && leader == n.replica
 }
@@ -76,7 +76,7 @@ func (n *dragonboatNode) put(ctx context.Context, key string, value []byte, _ le
 }
 
 func (n *dragonboatNode) fill(ctx context.Context, keys []string, values [][]byte) error {
-	return within(ctx, time.Minute, func(ctx context.Context) error {
+	return callWithTimeout(ctx, time.Minute, func(ctx context.Context) error {
 		_, err := n.host.SyncPropose(ctx, n.session, encodeEntry(keys, values))
 		return err
 	})

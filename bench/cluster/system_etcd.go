@@ -57,7 +57,7 @@ func openEtcd(c nodeConfig) (node, error) {
 	for i, addr := range c.Seeds {
 		members = append(members, nodeID(i)+"=http://"+addr)
 	}
-	peer, front := []url.URL{{Scheme: "http", Host: c.Listen}}, []url.URL{{Scheme: "http", Host: c.front()}}
+	peer, front := []url.URL{{Scheme: "http", Host: c.Listen}}, []url.URL{{Scheme: "http", Host: c.clientAddr()}}
 	o := embed.NewConfig()
 	o.Name, o.Dir, o.InitialCluster = c.ID, c.Dir, strings.Join(members, ",")
 	o.ListenPeerUrls = peer
@@ -86,7 +86,7 @@ func (n *etcdNode) ready(ctx context.Context) error {
 	}
 }
 
-func (n *etcdNode) leads() bool { return n.etcd.Server.Leader() == n.etcd.Server.MemberID() }
+func (n *etcdNode) isLeader() bool { return n.etcd.Server.Leader() == n.etcd.Server.MemberID() }
 
 func (n *etcdNode) fill(ctx context.Context, keys []string, values [][]byte) error {
 	var puts []clientv3.Op

@@ -36,7 +36,7 @@ func (s kvStore) get(ctx context.Context, key string, l level) ([]byte, error) {
 		opts = getOne
 	}
 	item, err := s.kv.Get(ctx, key, opts...)
-	return item.Value, missingIf(err, kvstore.ErrNotFound)
+	return item.Value, translateNotFound(err, kvstore.ErrNotFound)
 }
 
 type kvNode struct {
@@ -73,7 +73,7 @@ func (n kvNode) ready(ctx context.Context) error {
 	})
 }
 
-func (kvNode) leads() bool { return false }
+func (kvNode) isLeader() bool { return false }
 
 func (n kvNode) fill(ctx context.Context, keys []string, values [][]byte) error {
 	var b kvstore.Batch
@@ -83,8 +83,8 @@ func (n kvNode) fill(ctx context.Context, keys []string, values [][]byte) error 
 	return retry(ctx, func() error { return n.db.Apply(ctx, &b, kvstore.All) })
 }
 
-// owns reports whether a move to the named node has been committed.
-func (n kvNode) owns(id string) bool {
+// ownsPartitions reports whether a move to the named node has been committed.
+func (n kvNode) ownsPartitions(id string) bool {
 	r := n.db.Ring()
 	if r == nil {
 		return false
@@ -95,7 +95,7 @@ func (n kvNode) owns(id string) bool {
 
 // retry repeats a call while its error says that this may help.
 func retry(ctx context.Context, call func() error) error {
-	for ; ; time.Sleep(poll) {
+	for ; ; time.Sleep(pollInterval) {
 		if err := call(); err == nil || !kvstore.Retryable(err) || ctx.Err() != nil {
 			return err
 		}

@@ -21,8 +21,8 @@ func init() {
 }
 
 const (
-	natsBucket  = "bench"
-	natsAttempt = 500 * time.Millisecond // a request that comes before an election is never answered
+	natsBucket         = "bench"
+	natsAttemptTimeout = 500 * time.Millisecond // a request that comes before an election is never answered
 )
 
 type natsStore struct {
@@ -44,7 +44,7 @@ func (s *natsStore) connect(ctx context.Context, create bool, urls string, o nat
 	if s.js, err = jetstream.New(conn); err != nil {
 		return err
 	}
-	return persist(ctx, natsAttempt, func(ctx context.Context) (err error) {
+	return retryUntilSuccess(ctx, natsAttemptTimeout, func(ctx context.Context) (err error) {
 		if create {
 			s.kv, err = s.js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: natsBucket, Replicas: 3, Storage: jetstream.FileStorage})
 		} else {
@@ -66,7 +66,7 @@ func (s *natsStore) put(ctx context.Context, key string, value []byte, _ level) 
 func (s *natsStore) get(ctx context.Context, key string, _ level) ([]byte, error) {
 	entry, err := s.kv.Get(ctx, key)
 	if err != nil {
-		return nil, missingIf(err, jetstream.ErrKeyNotFound)
+		return nil, translateNotFound(err, jetstream.ErrKeyNotFound)
 	}
 	return entry.Value(), nil
 }
@@ -78,7 +78,7 @@ type natsNode struct {
 }
 
 func openNATS(c nodeConfig) (node, error) {
-	front := netip.MustParseAddrPort(c.front())
+	front := netip.MustParseAddrPort(c.clientAddr())
 	peer := netip.MustParseAddrPort(c.Listen)
 	o := &server.Options{
 		ServerName: c.ID, Host: front.Addr().String(), Port: int(front.Port()), NoLog: true, NoSigs: true,
@@ -93,7 +93,7 @@ func openNATS(c nodeConfig) (node, error) {
 		return nil, err
 	}
 	s.Start()
-	if !s.ReadyForConnections(maxStart) {
+	if !s.ReadyForConnections(startTimeout) {
 		return nil, errors.New("the NATS server has not started")
 	}
 	return &natsNode{server: s, first: c.index() == 0}, nil
@@ -106,7 +106,7 @@ func (n *natsNode) ready(ctx context.Context) error {
 	return n.connect(ctx, n.first, n.server.ClientURL(), nats.InProcessServer(n.server))
 }
 
-func (n *natsNode) leads() bool {
+func (n *natsNode) isLeader() bool {
 	return n.server.JetStreamIsStreamLeader(server.DEFAULT_GLOBAL_ACCOUNT, "KV_"+natsBucket)
 }
 

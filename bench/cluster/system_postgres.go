@@ -33,9 +33,9 @@ func dialPostgres(ctx context.Context, c nodeConfig) (store, error) {
 }
 
 // connectPostgres gives a pool for the primary, which keeps at least so many connections.
-func connectPostgres(ctx context.Context, c nodeConfig, least int) (postgresStore, error) {
+func connectPostgres(ctx context.Context, c nodeConfig, minConns int) (postgresStore, error) {
 	pool, err := pgxpool.New(ctx, fmt.Sprintf("postgres://bench@%s/postgres?sslmode=disable&pool_max_conns=%d&pool_min_conns=%d",
-		c.Fronts[0], postgresConnections, least))
+		c.Fronts[0], postgresConnections, minConns))
 	return postgresStore{pool}, err
 }
 
@@ -51,7 +51,7 @@ type postgresNode struct {
 func openPostgres(c nodeConfig) (_ node, err error) {
 	n := &postgresNode{config: c}
 	if os.Getuid() == 0 {
-		if n.user, err = giveToPostgres(c.Dir); err != nil {
+		if n.user, err = chownToPostgres(c.Dir); err != nil {
 			return nil, err
 		}
 	}
@@ -59,8 +59,8 @@ func openPostgres(c nodeConfig) (_ node, err error) {
 	return n, err
 }
 
-// giveToPostgres has the user postgres own a node's directory, and pass through that of the cluster.
-func giveToPostgres(dir string) (*syscall.Credential, error) {
+// chownToPostgres has the user postgres own a node's directory, and pass through that of the cluster.
+func chownToPostgres(dir string) (*syscall.Credential, error) {
 	u, err := user.Lookup("postgres")
 	if err != nil {
 		return nil, fmt.Errorf("%w; add that user, or do not run as root", err)
@@ -85,8 +85,8 @@ func (n *postgresNode) command(program string, args ...string) *exec.Cmd {
 // ready makes the data directory and starts the server. A standby begins with a copy of the primary.
 func (n *postgresNode) ready(ctx context.Context) error {
 	create := n.command("initdb", "-U", "bench", "-A", "trust", "--locale=C", "--no-sync")
-	if !n.leads() {
-		if err := persist(ctx, time.Second, n.pool.Ping); err != nil {
+	if !n.isLeader() {
+		if err := retryUntilSuccess(ctx, time.Second, n.pool.Ping); err != nil {
 			return err
 		}
 		host, port, _ := net.SplitHostPort(n.config.Fronts[0])
@@ -95,7 +95,7 @@ func (n *postgresNode) ready(ctx context.Context) error {
 	if out, err := create.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w; put the programs of Postgres into the path, and -dir where they can reach it: %s", err, out)
 	}
-	host, port, _ := net.SplitHostPort(n.config.front())
+	host, port, _ := net.SplitHostPort(n.config.clientAddr())
 	n.server = n.command("postgres", "-h", host, "-p", port, "-k", "", "-c", "synchronous_commit=on", "-c", "synchronous_standby_names=ANY 1 (*)",
 		"-c", "shared_buffers=256MB", "-c", "hot_standby=off", "-c", "jit=off", "-c", "wal_keep_size=512MB",
 		"-c", "enable_seqscan=off") // Plans that were made for empty tables would stay.
@@ -103,10 +103,10 @@ func (n *postgresNode) ready(ctx context.Context) error {
 		return err
 	}
 	defer n.pool.Reset() // so that only the callers have connections
-	if !n.leads() {
+	if !n.isLeader() {
 		return nil
 	}
-	return persist(ctx, 15*time.Second, n.createTables)
+	return retryUntilSuccess(ctx, 15*time.Second, n.createTables)
 }
 
 // createTables fails until both standbys follow.
@@ -123,7 +123,7 @@ func (n *postgresNode) createTables(ctx context.Context) error {
 	return err
 }
 
-func (n *postgresNode) leads() bool { return n.config.index() == 0 }
+func (n *postgresNode) isLeader() bool { return n.config.index() == 0 }
 
 func (n *postgresNode) fill(ctx context.Context, keys []string, values [][]byte) error {
 	return n.exec(ctx, `insert into kv select unnest($1::text[]), unnest($2::bytea[])`+orOverwrite, keys, values)

@@ -33,11 +33,11 @@ func openPrimary(program string) func(nodeConfig) (node, error) {
 }
 
 func (n *primaryNode) ready(ctx context.Context) error {
-	_, err := askRedis(ctx, n.config.Fronts[0], "state=online", len(n.config.Fronts)-1, "INFO", "replication")
+	_, err := awaitRedisReply(ctx, n.config.Fronts[0], "state=online", len(n.config.Fronts)-1, "INFO", "replication")
 	return err
 }
 
-func (n *primaryNode) leads() bool { return n.config.index() == 0 }
+func (n *primaryNode) isLeader() bool { return n.config.index() == 0 }
 
 func (n *primaryNode) fill(ctx context.Context, keys []string, values [][]byte) error {
 	args := []any{"MSET"}

@@ -49,7 +49,7 @@ func openRaft(c nodeConfig) (node, error) {
 	log, errLog := raft.NewLogCache(512, bolt)
 	snapshots, errSnapshots := raft.NewFileSnapshotStore(c.Dir, 2, io.Discard)
 	transport, errTransport := raft.NewTCPTransport(c.Listen, nil, 3, 10*time.Second, io.Discard)
-	front, errFront := net.Listen("tcp", c.front())
+	front, errFront := net.Listen("tcp", c.clientAddr())
 	if err := errors.Join(errLog, errSnapshots, errTransport, errFront, rpc.RegisterName("Leader", n)); err != nil {
 		return nil, err
 	}
@@ -73,10 +73,10 @@ func (n *raftNode) ready(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	return persist(ctx, time.Second, func(ctx context.Context) error { return n.put(ctx, "ready", nil, quorum) })
+	return retryUntilSuccess(ctx, time.Second, func(ctx context.Context) error { return n.put(ctx, "ready", nil, quorum) })
 }
 
-func (n *raftNode) leads() bool { return n.raft.State() == raft.Leader }
+func (n *raftNode) isLeader() bool { return n.raft.State() == raft.Leader }
 
 func (n *raftNode) put(ctx context.Context, key string, value []byte, _ level) error {
 	return n.fill(ctx, []string{key}, [][]byte{value})
@@ -84,7 +84,7 @@ func (n *raftNode) put(ctx context.Context, key string, value []byte, _ level) e
 
 func (n *raftNode) fill(ctx context.Context, keys []string, values [][]byte) error {
 	entry := encodeEntry(keys, values)
-	if n.leads() {
+	if n.isLeader() {
 		return n.Write(entry, nil)
 	}
 	_, err := n.forward(ctx, "Leader.Write", entry)
@@ -95,7 +95,7 @@ func (n *raftNode) get(ctx context.Context, key string, l level) (value []byte, 
 	switch {
 	case l == one:
 		value = n.state.get(key)
-	case n.leads():
+	case n.isLeader():
 		err = n.Read(key, &value)
 	default:
 		value, err = n.forward(ctx, "Leader.Read", key)

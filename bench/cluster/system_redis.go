@@ -70,7 +70,7 @@ func (s redisStore) setAndWait(ctx context.Context, key string, value []byte) er
 
 func (s redisStore) get(ctx context.Context, key string, _ level) ([]byte, error) {
 	value, err := s.cluster.Get(ctx, key).Bytes()
-	return value, missingIf(err, redis.Nil)
+	return value, translateNotFound(err, redis.Nil)
 }
 
 // A redisServer is a process of Redis or of Valkey, which take the same options.
@@ -92,7 +92,7 @@ func startRedis(program string, c nodeConfig, options ...string) (redisServer, e
 	if err := cmd.Start(); err != nil {
 		return redisServer{}, fmt.Errorf("%w; install version 7 or later", err)
 	}
-	return redisServer{cmd, redis.NewClient(&redis.Options{Addr: c.front()})}, nil
+	return redisServer{cmd, redis.NewClient(&redis.Options{Addr: c.clientAddr()})}, nil
 }
 
 func (s redisServer) process() *os.Process { return s.cmd.Process }
@@ -132,10 +132,10 @@ func redisAddress(c nodeConfig, i int) (host, port, bus string) {
 
 // ready does this node's part of "redis-cli --cluster create".
 func (n *redisNode) ready(ctx context.Context) (err error) {
-	own := n.config.front()
+	own := n.config.clientAddr()
 	ask := func(addr, want string, times int, command ...any) (got string) {
 		if err == nil {
-			got, err = askRedis(ctx, addr, want, times, command...)
+			got, err = awaitRedisReply(ctx, addr, want, times, command...)
 		}
 		return got
 	}
@@ -144,7 +144,7 @@ func (n *redisNode) ready(ctx context.Context) (err error) {
 		host, port, bus := redisAddress(n.config, i)
 		ask(own, "OK", 1, "CLUSTER", "MEET", host, port, bus)
 	}
-	if i := n.config.index(); n.leads() {
+	if i := n.config.index(); n.isLeader() {
 		ask(own, "OK", 1, "CLUSTER", "ADDSLOTSRANGE", i*redisSlots/redisMasters, (i+1)*redisSlots/redisMasters-1)
 		ask(own, "state=online", 1, "INFO", "replication")
 	} else {
@@ -158,11 +158,11 @@ func (n *redisNode) ready(ctx context.Context) (err error) {
 	return err
 }
 
-// askRedis repeats a command until its answer holds a text so many times.
-func askRedis(ctx context.Context, addr, want string, times int, command ...any) (got string, err error) {
+// awaitRedisReply repeats a command until its answer holds a text so many times.
+func awaitRedisReply(ctx context.Context, addr, want string, times int, command ...any) (got string, err error) {
 	server := redis.NewClient(&redis.Options{Addr: addr})
 	defer server.Close()
-	err = persist(ctx, 0, func(ctx context.Context) (err error) {
+	err = retryUntilSuccess(ctx, 0, func(ctx context.Context) (err error) {
 		if got, err = server.Do(ctx, command...).Text(); err == nil && strings.Count(got, want) < times {
 			err = fmt.Errorf("%v gives %q", command, got)
 		}
@@ -171,7 +171,7 @@ func askRedis(ctx context.Context, addr, want string, times int, command ...any)
 	return got, err
 }
 
-func (n *redisNode) leads() bool { return n.config.index() < redisMasters }
+func (n *redisNode) isLeader() bool { return n.config.index() < redisMasters }
 
 func (n *redisNode) fill(ctx context.Context, keys []string, values [][]byte) error {
 	p := n.cluster.Pipeline()

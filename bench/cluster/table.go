@@ -9,21 +9,21 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// rounds are the results of one system on one workload.
-type rounds []result
+// roundResults are the results of one system on one workload.
+type roundResults []result
 
-// of gives a figure of each round.
-func (rs rounds) of(figure func(result) float64) (all []float64) {
+// values gives a figure of each round.
+func (rs roundResults) values(figure func(result) float64) (all []float64) {
 	for _, r := range rs {
 		all = append(all, figure(r))
 	}
 	return all
 }
 
-func (rs rounds) rates() []float64 { return rs.of(rateOf) }
+func (rs roundResults) rates() []float64 { return rs.values(rateOf) }
 
 // byCPU gives the same results with their calls in a second of CPU time as the rate.
-func (rs rounds) byCPU() rounds {
+func (rs roundResults) byCPU() roundResults {
 	rs = slices.Clone(rs)
 	for i := range rs {
 		rs[i].Workload = rs[i].Workload + " by CPU"
@@ -32,8 +32,8 @@ func (rs rounds) byCPU() rounds {
 	return rs
 }
 
-// costs are the columns beside the rate of a steady workload.
-var costs = []struct {
+// costColumns are the columns beside the rate of a steady workload.
+var costColumns = []struct {
 	name string
 	of   func(result) float64
 }{
@@ -50,23 +50,23 @@ var costs = []struct {
 }
 
 // tabulate shows, for each setting, the ratios, the figures of each cell, and what went wrong.
-func tabulate(results rounds) string {
+func tabulate(results roundResults) string {
 	var b strings.Builder
 	for _, all := range meter.GroupBy(results, func(r result) string { return r.Setting }) {
 		fmt.Fprintf(&b, "%s Medians, with the lowest and highest round.\n\n", all[0].Setting)
 		good := slices.DeleteFunc(slices.Clone(all), func(r result) bool { return r.Failure != "" })
 		var ratios, contrasts, steady, events table
-		contrasts.addContrasts(good)
+		contrasts.addSelfComparisons(good)
 		for _, row := range meter.GroupBy(good, func(r result) string { return r.Workload }) {
 			cells := meter.GroupBy(row, func(r result) string { return r.System })
 			for _, rs := range cells {
 				if rs[0].Figures != nil {
-					events.addEvent(rs)
+					events.addFigureRows(rs)
 					continue
 				}
 				steady.addCosts(rs)
 				for _, peer := range cells {
-					compared := suites[rs[0].Suite].compares(pair{rs[0].Workload, rs[0].System, peer[0].System})
+					compared := suites[rs[0].Suite].compares(peerComparison{rs[0].Workload, rs[0].System, peer[0].System})
 					if systems[rs[0].System].ours && !systems[peer[0].System].ours && compared {
 						ratios.addRatio(rs, peer)
 					}
@@ -93,9 +93,9 @@ func tabulate(results rounds) string {
 // A table is one of those that tabulate shows.
 type table struct{ meter.Table }
 
-// over gives the ratios of a figure. It divides within a round only, since the
+// ratiosTo gives the ratios of a figure. It divides within a round only, since the
 // machine changes between rounds.
-func (rs rounds) over(others rounds, figure func(result) float64) (ratios []float64) {
+func (rs roundResults) ratiosTo(others roundResults, figure func(result) float64) (ratios []float64) {
 	for _, r := range rs {
 		if i := slices.IndexFunc(others, func(p result) bool { return p.Round == r.Round }); i >= 0 {
 			ratios = append(ratios, figure(r)/figure(others[i]))
@@ -104,8 +104,8 @@ func (rs rounds) over(others rounds, figure func(result) float64) (ratios []floa
 	return ratios
 }
 
-func (t *table) addRatio(ours, peer rounds) {
-	ratios := ours.over(peer, rateOf)
+func (t *table) addRatio(ours, peer roundResults) {
+	ratios := ours.ratiosTo(peer, rateOf)
 	if len(ratios) == 0 {
 		return
 	}
@@ -113,42 +113,42 @@ func (t *table) addRatio(ours, peer rounds) {
 	t.Add(ours[0].Workload, ours[0].System, meter.Short(meter.Median(ours.rates())), peer[0].System, meter.Short(meter.Median(peer.rates())), meter.Ranged(ratios))
 }
 
-func (t *table) addCosts(rs rounds) {
-	t.begin(rs, "ops/s")
-	for _, c := range costs {
-		if m := meter.Median(rs.of(c.of)); m == 0 {
-			t.extend(c.name, "-")
+func (t *table) addCosts(rs roundResults) {
+	t.beginRow(rs, "ops/s")
+	for _, c := range costColumns {
+		if m := meter.Median(rs.values(c.of)); m == 0 {
+			t.addColumn(c.name, "-")
 		} else {
-			t.extend(c.name, meter.Short(math.Round(m*1e3)/1e3))
+			t.addColumn(c.name, meter.Short(math.Round(m*1e3)/1e3))
 		}
 	}
 }
 
-// addEvent gives each phase a row, if there are any.
-func (t *table) addEvent(rs rounds) {
+// addFigureRows gives each phase a row, if there are any.
+func (t *table) addFigureRows(rs roundResults) {
 	var all figures
 	for _, r := range rs {
 		all = append(all, r.Figures...)
 	}
 	for i, f := range rs[0].Figures {
 		if f.Of == "" && i == 0 {
-			t.begin(rs, "ops/s before")
+			t.beginRow(rs, "ops/s before")
 		} else if i == 0 || f.Of != rs[0].Figures[i-1].Of {
-			t.begin(rs, "ops/s")
-			t.extend("phase", f.Of)
+			t.beginRow(rs, "ops/s")
+			t.addColumn("phase", f.Of)
 		}
-		t.extend(f.Name, meter.Ranged(all.values(f.Of, f.Name)))
+		t.addColumn(f.Name, meter.Ranged(all.values(f.Of, f.Name)))
 	}
 }
 
-// begin starts the row of a cell.
-func (t *table) begin(rs rounds, rate string) {
+// beginRow starts the row of a cell.
+func (t *table) beginRow(rs roundResults, rate string) {
 	t.Head = []string{"workload", "system", "rounds", rate}
 	t.Rows = append(t.Rows, []string{rs[0].Workload, rs[0].System, fmt.Sprint(len(rs)), meter.Ranged(rs.rates())})
 }
 
-// extend adds a column to the last row.
-func (t *table) extend(name, value string) {
+// addColumn adds a column to the last row.
+func (t *table) addColumn(name, value string) {
 	last := len(t.Rows) - 1
 	t.Head = append(t.Head, name)
 	t.Rows[last] = append(t.Rows[last], value)

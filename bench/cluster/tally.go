@@ -13,7 +13,7 @@ type tally struct {
 	AnError string // one of them, to show
 }
 
-func (t *tally) fail(err error) {
+func (t *tally) addError(err error) {
 	t.Errors++
 	if t.AnError == "" {
 		t.AnError = err.Error()

@@ -31,23 +31,23 @@ func init() {
 			{name: "get-plain", mix: mix{Gets: 100}},
 		},
 		systems: []string{"kvstore", releasedSystem},
-		warm:    3 * time.Second, deadline: 5 * time.Second, measure: (*cluster).afterUpdates,
+		warm:    3 * time.Second, deadline: 5 * time.Second, measure: (*cluster).measureAfterUpdates,
 	}
 }
 
-// afterUpdates is steady, after what the workload wants to have happened to its keys.
-func (c *cluster) afterUpdates(ctx context.Context, o options, w workload) (outcome, error) {
+// measureAfterUpdates is steady, after what the workload wants to have happened to its keys.
+func (c *cluster) measureAfterUpdates(ctx context.Context, o options, w workload) (outcome, error) {
 	if w.restarted {
 		if err := c.restart(ctx); err != nil {
 			return outcome{}, fmt.Errorf("restarting: %w", err)
 		}
 	}
-	return c.steady(ctx, o, w)
+	return c.measureSteady(ctx, o, w)
 }
 
 // restart closes all nodes, and starts them again in new processes.
 func (c *cluster) restart(ctx context.Context) error {
-	if _, err := tell(c.nodes, "close"); err != nil {
+	if _, err := runCommand(c.nodes, "close"); err != nil {
 		return err
 	}
 	c.kill()
@@ -58,10 +58,10 @@ func (c *cluster) restart(ctx context.Context) error {
 		}
 		c.nodes[i] = p
 	}
-	if _, err := tell(c.nodes, "open"); err != nil {
+	if _, err := runCommand(c.nodes, "open"); err != nil {
 		return err
 	}
-	_, err := tell(c.nodes, "ready")
+	_, err := runCommand(c.nodes, "ready")
 	return err
 }
 
@@ -77,7 +77,7 @@ func (l load) update(ctx context.Context, buf []byte, i int) error {
 
 // updateAll stores all keys by Update.
 func (l load) updateAll(ctx context.Context) error {
-	return together(updaters, func(updater int) error {
+	return runConcurrently(updaters, func(updater int) error {
 		for i := updater; i < len(l.keys); i += updaters {
 			if err := retry(ctx, func() error { return l.update(ctx, nil, i) }); err != nil {
 				return err

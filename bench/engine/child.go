@@ -34,22 +34,22 @@ type job struct {
 
 // A result is one workload with one engine in one round.
 type result struct {
-	Round        int     `json:"round"`
-	Workload     string  `json:"workload"`
-	Engine       string  `json:"engine"`
-	Error        string  `json:"error,omitempty"`
-	Seconds      float64 `json:"seconds"`
-	Ops          uint64  `json:"ops"`
-	OpsPerSecond float64 `json:"ops_per_second"`
-	P50          float64 `json:"p50_us"`
-	P99          float64 `json:"p99_us"`
-	P999         float64 `json:"p999_us"`
-	Longest      float64 `json:"longest_us"`
-	CPU          float64 `json:"cpu_us_per_op"` // of the process, background work and garbage collection included
-	Allocs       float64 `json:"allocs_per_op"`
-	DeviceReads  float64 `json:"device_read_bytes_per_op"`
-	Reads        float64 `json:"reads_per_op,omitempty"` // system calls
-	Shape        shape   `json:"shape,omitzero"`
+	Round        int       `json:"round"`
+	Workload     string    `json:"workload"`
+	Engine       string    `json:"engine"`
+	Error        string    `json:"error,omitempty"`
+	Seconds      float64   `json:"seconds"`
+	Ops          uint64    `json:"ops"`
+	OpsPerSecond float64   `json:"ops_per_second"`
+	P50          float64   `json:"p50_us"`
+	P99          float64   `json:"p99_us"`
+	P999         float64   `json:"p999_us"`
+	Longest      float64   `json:"longest_us"`
+	CPU          float64   `json:"cpu_us_per_op"` // of the process, background work and garbage collection included
+	Allocs       float64   `json:"allocs_per_op"`
+	DeviceReads  float64   `json:"device_read_bytes_per_op"`
+	Reads        float64   `json:"reads_per_op,omitempty"` // system calls
+	Shape        treeShape `json:"shape,omitzero"`
 
 	// After the background work was done, for workloads that wait for it:
 	Drained  float64 `json:"drained_ops_per_second,omitempty"`
@@ -75,8 +75,8 @@ type result struct {
 	Steadiness   float64   `json:"steadiness,omitempty"` // the worst sample by their median
 }
 
-// ofBudget is the share of the budget that was used, 0 for an engine without one.
-func (r result) ofBudget() float64 {
+// budgetFractionUsed is the share of the budget that was used, 0 for an engine without one.
+func (r result) budgetFractionUsed() float64 {
 	if r.MemoryBudget == 0 {
 		return 0
 	}
@@ -105,7 +105,7 @@ func runAsChild() bool {
 }
 
 func (j job) run() (result, error) {
-	p, err := peerNamed(j.Engine)
+	p, err := engineNamed(j.Engine)
 	if err != nil {
 		return result{}, err
 	}
@@ -120,12 +120,12 @@ func (j job) run() (result, error) {
 	case j.Write:
 		return result{}, j.writeUntilKilled(p)
 	case j.Workload.Reopen:
-		return j.reopen(p)
+		return j.measureReopen(p)
 	}
 	return j.measure(p)
 }
 
-func (j job) open(p peer) (engine, error) {
+func (j job) open(p engineSpec) (engine, error) {
 	w := j.Workload
 	c := config{dir: j.Dir, synced: w.Synced, cacheBytes: j.CacheBytes, memtableBytes: j.MemtableBytes,
 		memoryBytes: w.MemoryBytes}
@@ -140,7 +140,7 @@ func (j job) open(p peer) (engine, error) {
 }
 
 // load makes a data set and leaves no background work to do.
-func (j job) load(p peer) error {
+func (j job) load(p engineSpec) error {
 	e, err := j.open(p)
 	if err != nil {
 		return err
@@ -153,7 +153,7 @@ func (j job) load(p peer) error {
 	return errors.Join(err, e.close())
 }
 
-func (j job) measure(p peer) (r result, err error) {
+func (j job) measure(p engineSpec) (r result, err error) {
 	w := j.Workload
 	r = result{Workload: w.Name, Engine: j.Engine}
 	d := driveOptions{seed: j.Seed, verify: j.Verify}
@@ -161,7 +161,7 @@ func (j job) measure(p peer) (r result, err error) {
 		d.zipf = newZipf(w.Keys)
 	}
 	if !w.Cold {
-		if err := readPages(j.Dir); err != nil {
+		if err := warmPageCache(j.Dir); err != nil {
 			return r, err
 		}
 	}
@@ -190,7 +190,7 @@ func (j job) measure(p peer) (r result, err error) {
 		d.seed++
 	}
 	if w.Cold { // now, as some engines read much when they open
-		if err := dropPages(j.Dir); err != nil {
+		if err := evictDirFromCache(j.Dir); err != nil {
 			return r, err
 		}
 	}
@@ -206,12 +206,12 @@ func (j job) measure(p peer) (r result, err error) {
 		defer pprof.StopCPUProfile()
 	}
 
-	s := startSampler(j.Dir, p.logs)
-	d.done = make([]counter, w.Callers)
-	s.watch(d.done)
-	before := snapshot()
+	s := newSampler(j.Dir, p.logSuffixes)
+	d.done = make([]paddedCounter, w.Callers)
+	s.start(d.done)
+	before := readCounters()
 	n, err := drive(e, w, d)
-	after := snapshot()
+	after := readCounters()
 	s.stop()
 	if err != nil {
 		return r, err
@@ -231,11 +231,11 @@ func (j job) measure(p peer) (r result, err error) {
 		r.Steadiness = slices.Min(r.Samples) / max(meter.Median(r.Samples), 1)
 	}
 	if w.Drain {
-		took, err := j.drain(e, s.disk)
+		took, err := j.drain(e, s.sampleDisk)
 		if err != nil {
 			return r, err
 		}
-		end := snapshot()
+		end := readCounters()
 		r.Drained = ops / (n.took + took).Seconds()
 		r.DrainCPU = micros(end.cpu-before.cpu) / ops
 		r.WriteAmp = float64(end.written-before.written) / float64(max(n.userBytes, 1))
@@ -248,18 +248,18 @@ func (j job) measure(p peer) (r result, err error) {
 		live = r.Ops
 	}
 	liveBytes := float64(max(live, 1)) * float64(keyBytes+w.ValueBytes)
-	all, tables := diskBytes(j.Dir, p.logs)
-	s.note(tables)
+	all, tables := diskBytes(j.Dir, p.logSuffixes)
+	s.updatePeaks(tables)
 	r.Space = float64(all) / liveBytes
 	r.Tables = float64(tables) / liveBytes
-	r.TablesWorst = float64(s.worst) / liveBytes
+	r.TablesWorst = float64(s.peakTableBytes) / liveBytes
 	peak := meter.Self.Peak()
 	r.PeakRSS = float64(peak) - float64(base)
-	r.AnonymousRSS = float64(s.anonymous)
-	if s, ok := e.(shaped); ok && w.Large {
+	r.AnonymousRSS = float64(s.peakAnonymousBytes)
+	if s, ok := e.(shapeReporter); ok && w.Large {
 		r.Shape = s.shape()
 	}
-	if b, ok := e.(budgeted); ok {
+	if b, ok := e.(memoryBudgeter); ok {
 		r.MemoryBudget = float64(b.memoryBudget())
 	}
 
@@ -274,7 +274,7 @@ func (j job) measure(p peer) (r result, err error) {
 }
 
 // verify opens the store again and compares every key that it must have.
-func (j job) verify(p peer, n driven) (err error) {
+func (j job) verify(p engineSpec, n driveResult) (err error) {
 	e, err := j.open(p)
 	if err != nil {
 		return err
@@ -291,7 +291,7 @@ func (j job) verify(p peer, n driven) (err error) {
 	for c, inserted := range n.inserted {
 		s.caller = uint64(c)
 		for i := range inserted {
-			if err := v.check(s.insertion(i)); err != nil {
+			if err := v.check(s.insertedKeyNumber(i)); err != nil {
 				return err
 			}
 		}
@@ -354,14 +354,14 @@ type counters struct {
 	read, written uint64
 }
 
-func snapshot() counters {
+func readCounters() counters {
 	c := counters{cpu: meter.Self.CPU(), mallocs: meter.Mallocs(), reads: meter.Self.ReadCalls()}
 	c.read, c.written = meter.Self.DeviceRead(), meter.Self.DeviceWritten()
 	return c
 }
 
-// A counter has a cache line of its own.
-type counter struct {
+// A paddedCounter has a cache line of its own.
+type paddedCounter struct {
 	atomic.Uint64
 	_ [56]byte
 }

@@ -60,7 +60,7 @@ func (s *keyspace) next() uint64 {
 		// were there before. So a key that is drawn is one that was written.
 		rank := s.zipf.rank(s.rng)
 		if rank < s.inserted {
-			return s.insertion(s.inserted - 1 - rank)
+			return s.insertedKeyNumber(s.inserted - 1 - rank)
 		}
 		return s.keys - 1 - min(rank-s.inserted, s.keys-1)
 	case "absent":
@@ -72,7 +72,7 @@ func (s *keyspace) next() uint64 {
 // insert gives the number of a new key.
 func (s *keyspace) insert() uint64 {
 	s.inserted++
-	return s.insertion(s.inserted - 1)
+	return s.insertedKeyNumber(s.inserted - 1)
 }
 
-func (s *keyspace) insertion(i uint64) uint64 { return s.keys + i*s.callers + s.caller }
+func (s *keyspace) insertedKeyNumber(i uint64) uint64 { return s.keys + i*s.callers + s.caller }

@@ -14,13 +14,13 @@ import (
 type driveOptions struct {
 	seed     uint64
 	zipf     *zipf
-	verify   bool      // compare every value
-	inserted []uint64  // by each caller before
-	done     []counter // nil, or where each caller counts its operations
+	verify   bool            // compare every value
+	inserted []uint64        // by each caller before
+	done     []paddedCounter // nil, or where each caller counts its operations
 }
 
-// driven is what the callers did.
-type driven struct {
+// driveResult is what the callers did.
+type driveResult struct {
 	tally     meter.Histogram
 	took      time.Duration
 	userBytes uint64   // of keys and values that were put
@@ -39,7 +39,7 @@ type caller struct {
 	keyspace
 	key, value, got, scratch []byte
 	verify                   bool
-	put                      uint64         // writes
+	putCount                 uint64         // writes
 	chunk, chunkEnd          uint64         // of a fill
 	taken                    *atomic.Uint64 // by all callers of a fill
 	tally                    meter.Histogram
@@ -48,7 +48,7 @@ type caller struct {
 
 // drive runs a workload with all its callers and waits for them. The first wrong
 // answer of the engine ends it.
-func drive(e engine, w workload, o driveOptions) (driven, error) {
+func drive(e engine, w workload, o driveOptions) (driveResult, error) {
 	var taken atomic.Uint64
 	callers := make([]*caller, w.Callers)
 	for i := range callers {
@@ -94,13 +94,13 @@ func drive(e engine, w workload, o driveOptions) (driven, error) {
 		})
 	}
 	wg.Wait()
-	d := driven{took: time.Since(start), filled: taken.Load()}
+	d := driveResult{took: time.Since(start), filled: taken.Load()}
 	if w.Ops > 0 {
 		d.filled = min(d.filled, w.Ops)
 	}
 	for _, c := range callers {
 		d.tally.Merge(&c.tally)
-		d.userBytes += c.put * uint64(keyBytes+w.ValueBytes)
+		d.userBytes += c.putCount * uint64(keyBytes+w.ValueBytes)
 		d.inserted = append(d.inserted, c.inserted)
 	}
 	for _, c := range callers {
@@ -150,14 +150,14 @@ func (c *caller) step() (bool, error) {
 }
 
 func (c *caller) write(number, seed uint64) error {
-	putKey(c.key, number)
-	putValue(c.value, number, seed)
-	c.put++
+	encodeKey(c.key, number)
+	generateValue(c.value, number, seed)
+	c.putCount++
 	return c.e.put(c.key, c.value)
 }
 
 func (c *caller) read(number uint64) (err error) {
-	putKey(c.key, number)
+	encodeKey(c.key, number)
 	var found bool
 	c.got, found, err = c.e.get(c.got[:0], c.key)
 	switch {
@@ -176,7 +176,7 @@ func (c *caller) scan(from uint64, n int) error {
 	if !ok {
 		return errNoScan
 	}
-	putKey(c.key, from)
+	encodeKey(c.key, from)
 	seen, wrong := 0, false
 	c.got = c.got[:0]
 	err := s.scan(c.key, n, func(key, value []byte) {
@@ -202,7 +202,7 @@ func (v *verifier) check(number uint64) (err error) {
 		v.key = make([]byte, keyBytes)
 		v.scratch = make([]byte, v.valueBytes)
 	}
-	putKey(v.key, number)
+	encodeKey(v.key, number)
 	var found bool
 	v.got, found, err = v.e.get(v.got[:0], v.key)
 	if err != nil {

@@ -27,8 +27,8 @@ type scanner interface {
 	scan(from []byte, n int, visit func(key, value []byte)) error
 }
 
-// A budgeted engine keeps its memory below so many bytes.
-type budgeted interface{ memoryBudget() int64 }
+// A memoryBudgeter engine keeps its memory below so many bytes.
+type memoryBudgeter interface{ memoryBudget() int64 }
 
 // A config is what every adapter translates into the options of its engine. All
 // engines get the same memory.
@@ -41,49 +41,49 @@ type config struct {
 	openFiles     int   // if set, bounds the open tables
 }
 
-// A peer is one row of the register of engines.
-type peer struct {
+// A engineSpec is one row of the register of engines.
+type engineSpec struct {
 	name string
 	open func(config) (engine, error)
-	// logs are the suffixes of the files that are not tables: what is in them is
+	// logSuffixes are the suffixes of the files that are not tables: what is in them is
 	// in a table as well, or soon will be, or they keep space free.
-	logs  []string
-	scans bool // it is a scanner
+	logSuffixes []string
+	canScan     bool // it is a scanner
 	// extra engines run only when named.
 	extra bool
 }
 
-// ours is the engine that the others are compared with.
-const ours = "kvstore"
+// ourEngine is the engine that the others are compared with.
+const ourEngine = "kvstore"
 
-// peers gets Pebble from its file, which takes a minute to compile and is behind the build tag "peers".
-var peers = []peer{
-	{name: ours, open: openKvstore, logs: []string{".log", "reserve"}},
-	{name: "nothing", open: openNothing, extra: true},
+// engineSpecs gets Pebble from its file, which takes a minute to compile and is behind the build tag "peers".
+var engineSpecs = []engineSpec{
+	{name: ourEngine, open: openKvstore, logSuffixes: []string{".log", "reserve"}},
+	{name: "nothing", open: openNoop, extra: true},
 }
 
-func peerNames() []string {
+func engineNames() []string {
 	var names []string
-	for _, p := range peers {
+	for _, p := range engineSpecs {
 		names = append(names, p.name)
 	}
 	return names
 }
 
-func peerNamed(name string) (peer, error) {
-	for _, p := range peers {
+func engineNamed(name string) (engineSpec, error) {
+	for _, p := range engineSpecs {
 		if p.name == name {
 			return p, nil
 		}
 	}
-	return peer{}, fmt.Errorf("no engine %q; there are %s (Pebble needs a build with -tags peers)", name, strings.Join(peerNames(), ", "))
+	return engineSpec{}, fmt.Errorf("no engine %q; there are %s (Pebble needs a build with -tags peers)", name, strings.Join(engineNames(), ", "))
 }
 
-// chosenPeers gives the engines of a comma-separated list, or all that are not extra.
-func chosenPeers(list string) ([]peer, error) {
-	var some []peer
+// selectEngines gives the engines of a comma-separated list, or all that are not extra.
+func selectEngines(list string) ([]engineSpec, error) {
+	var some []engineSpec
 	if list == "" {
-		for _, p := range peers {
+		for _, p := range engineSpecs {
 			if !p.extra {
 				some = append(some, p)
 			}
@@ -91,7 +91,7 @@ func chosenPeers(list string) ([]peer, error) {
 		return some, nil
 	}
 	for name := range strings.SplitSeq(list, ",") {
-		p, err := peerNamed(name)
+		p, err := engineNamed(name)
 		if err != nil {
 			return nil, err
 		}
@@ -100,17 +100,17 @@ func chosenPeers(list string) ([]peer, error) {
 	return some, nil
 }
 
-// nothing is an engine that does nothing: its row is what the measurement itself
+// noopEngine is an engine that does nothing: its row is what the measurement itself
 // costs. Reads find an empty value, so that it cannot be verified.
-type nothing struct{}
+type noopEngine struct{}
 
-func openNothing(config) (engine, error) { return nothing{}, nil }
+func openNoop(config) (engine, error) { return noopEngine{}, nil }
 
-func (nothing) get(dst, _ []byte) ([]byte, bool, error) { return dst, true, nil }
-func (nothing) put(_, _ []byte) error                   { return nil }
-func (nothing) delete([]byte) error                     { return nil }
-func (nothing) flush() error                            { return nil }
-func (nothing) close() error                            { return nil }
+func (noopEngine) get(dst, _ []byte) ([]byte, bool, error) { return dst, true, nil }
+func (noopEngine) put(_, _ []byte) error                   { return nil }
+func (noopEngine) delete([]byte) error                     { return nil }
+func (noopEngine) flush() error                            { return nil }
+func (noopEngine) close() error                            { return nil }
 
 // errNoScan is what a workload with scans gives for an engine without.
 var errNoScan = errors.New("not applicable: the engine cannot scan a range of keys")

@@ -36,17 +36,17 @@ func isLog(path string, suffixes []string) bool {
 	return slices.ContainsFunc(suffixes, func(suffix string) bool { return strings.HasSuffix(path, suffix) })
 }
 
-// dropPages makes the page cache forget the files of a directory, which this
+// evictDirFromCache makes the page cache forget the files of a directory, which this
 // process may have open and mapped.
-func dropPages(dir string) error {
+func evictDirFromCache(dir string) error {
 	if err := unmapPages(dir); err != nil {
 		return err
 	}
-	return eachFile(dir, func(path string, _ fs.FileInfo) error { return dropFile(path) })
+	return eachFile(dir, func(path string, _ fs.FileInfo) error { return evictFileFromCache(path) })
 }
 
-// readPages brings the files of a directory into the page cache.
-func readPages(dir string) error {
+// warmPageCache brings the files of a directory into the page cache.
+func warmPageCache(dir string) error {
 	return eachFile(dir, func(path string, _ fs.FileInfo) error {
 		f, err := os.Open(path)
 		if err != nil {

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dropFile makes the page cache forget a file.
-func dropFile(path string) error {
+// evictFileFromCache makes the page cache forget a file.
+func evictFileFromCache(path string) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err

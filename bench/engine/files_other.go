@@ -10,9 +10,9 @@ import (
 
 // The page cache cannot be emptied on this system, and sizes of files stand for the space that they take up.
 
-func dropFile(string) error     { return errors.ErrUnsupported }
-func unmapPages(string) error   { return errors.ErrUnsupported }
-func syncData(f *os.File) error { return f.Sync() }
+func evictFileFromCache(string) error { return errors.ErrUnsupported }
+func unmapPages(string) error         { return errors.ErrUnsupported }
+func syncData(f *os.File) error       { return f.Sync() }
 
 func diskBytes(dir string, logs []string) (all, tables uint64) {
 	eachFile(dir, func(path string, info fs.FileInfo) error {

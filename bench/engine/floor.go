@@ -11,18 +11,18 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// machine is the engine of the rows that say what the machine can do at best.
-const machine = "machine"
+// machineEngine is the engine of the rows that say what the machine can do at best.
+const machineEngine = "machine"
 
 const (
-	floorFile = 8 << 20   // written before its blocks are written again and synced
-	floorRead = 256 << 20 // at most
+	baselineSyncFileBytes = 8 << 20   // written before its blocks are written again and synced
+	maxBaselineReadBytes  = 256 << 20 // at most
 )
 
-// measureFloor measures a bare synced write of one block, one after the other, on
+// measureDiskBaseline measures a bare synced write of one block, one after the other, on
 // a file whose blocks are all there, and a sequential read from the device. The
 // rate of the read is in MiB.
-func measureFloor(dir string, d time.Duration, size int64) ([]result, error) {
+func measureDiskBaseline(dir string, d time.Duration, size int64) ([]result, error) {
 	name := filepath.Join(dir, "floor")
 	defer os.Remove(name)
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
@@ -30,21 +30,21 @@ func measureFloor(dir string, d time.Duration, size int64) ([]result, error) {
 		return nil, err
 	}
 	defer f.Close()
-	syncs, err := floorSyncs(f, d)
+	syncs, err := measureRawSyncs(f, d)
 	if err != nil {
 		return nil, fmt.Errorf("floor: %w", err)
 	}
-	read, err := floorReads(f, size)
+	read, err := measureRawReads(f, size)
 	if err != nil {
 		return nil, fmt.Errorf("floor: %w", err)
 	}
 	return []result{syncs, read}, nil
 }
 
-func floorSyncs(f *os.File, d time.Duration) (result, error) {
-	r := result{Workload: "floor/fdatasync", Engine: machine}
-	for off := int64(0); off < floorFile; off += poolBytes {
-		if _, err := f.WriteAt(pool, off); err != nil {
+func measureRawSyncs(f *os.File, d time.Duration) (result, error) {
+	r := result{Workload: "floor/fdatasync", Engine: machineEngine}
+	for off := int64(0); off < baselineSyncFileBytes; off += poolBytes {
+		if _, err := f.WriteAt(randomPool, off); err != nil {
 			return r, err
 		}
 	}
@@ -54,8 +54,8 @@ func floorSyncs(f *os.File, d time.Duration) (result, error) {
 	var t meter.Histogram
 	start := time.Now()
 	for began := time.Duration(0); began < d; {
-		off := int64(t.Count()) * 4096 % floorFile
-		if _, err := f.WriteAt(pool[:4096], off); err != nil {
+		off := int64(t.Count()) * 4096 % baselineSyncFileBytes
+		if _, err := f.WriteAt(randomPool[:4096], off); err != nil {
 			return r, err
 		}
 		if err := syncData(f); err != nil {
@@ -71,14 +71,14 @@ func floorSyncs(f *os.File, d time.Duration) (result, error) {
 	return r, nil
 }
 
-func floorReads(f *os.File, size int64) (result, error) {
-	r := result{Workload: "floor/sequential-read MiB", Engine: machine}
+func measureRawReads(f *os.File, size int64) (result, error) {
+	r := result{Workload: "floor/sequential-read MiB", Engine: machineEngine}
 	for off := int64(0); off < size; off += poolBytes {
-		if _, err := f.WriteAt(pool, off); err != nil {
+		if _, err := f.WriteAt(randomPool, off); err != nil {
 			return r, err
 		}
 	}
-	if err := dropFile(f.Name()); err != nil {
+	if err := evictFileFromCache(f.Name()); err != nil {
 		return r, err
 	}
 	buf := make([]byte, 1<<20)

@@ -46,8 +46,8 @@ func (e kvstoreEngine) grow(from, to uint64, valueBytes int) error {
 		batch = batch[:min(uint64(len(batch)), to-from)]
 		for i := range batch {
 			r := &batch[i]
-			putKey(r.Key, from)
-			putValue(r.Value, from, 0)
+			encodeKey(r.Key, from)
+			generateValue(r.Value, from, 0)
 			stamp, err := clock.Next(0)
 			if err != nil {
 				return err
@@ -72,9 +72,9 @@ func (e kvstoreEngine) grow(from, to uint64, valueBytes int) error {
 	return nil
 }
 
-func (e kvstoreEngine) shape() shape {
+func (e kvstoreEngine) shape() treeShape {
 	m := e.t.Metrics()
-	s := shape{Tables: m.Tables, OpenTables: m.OpenTables, Runs: m.MaxRuns, RawBytes: m.TableRawBytes,
+	s := treeShape{Tables: m.Tables, OpenTables: m.OpenTables, Runs: m.MaxRuns, RawBytes: m.TableRawBytes,
 		Metadata: m.MetadataBytes, Outlines: m.OutlineBytes, Compacted: m.CompactedBytes}
 	for _, l := range m.Levels {
 		if l.Level != lsm.MaxLevel {

@@ -14,17 +14,17 @@ import (
 // The family "large" reads stores whose indexes and filters exceed the memory of the engine. Small
 // memory stands in for much data. These workloads run only with -large, with kvstore and Pebble.
 
-// A grower is an engine with a cheap way to a large data set.
-type grower interface {
+// A bulkLoader is an engine with a cheap way to a large data set.
+type bulkLoader interface {
 	// grow adds the keys with the numbers from one up to another, and leaves no work that is due.
 	grow(from, to uint64, valueBytes int) error
 }
 
-// A shaped engine tells what its tables and their metadata are like.
-type shaped interface{ shape() shape }
+// A shapeReporter engine tells what its tables and their metadata are like.
+type shapeReporter interface{ shape() treeShape }
 
-// A shape is the state of a store after a measurement.
-type shape struct {
+// A treeShape is the state of a store after a measurement.
+type treeShape struct {
 	Tables     int     `json:"tables"`
 	OpenTables int     `json:"open_tables"`
 	Runs       int     `json:"runs"`           // the most that a get may have to ask
@@ -68,11 +68,11 @@ func largeWorkloads(o options) []workload {
 }
 
 // grow brings a large data set to its size. A file beside the store has the number of its keys.
-func (j job) grow(p peer) error {
+func (j job) grow(p engineSpec) error {
 	w := j.Workload
-	note := j.Dir + ".keys"
+	countFile := j.Dir + ".keys"
 	var have uint64
-	text, err := os.ReadFile(note)
+	text, err := os.ReadFile(countFile)
 	if err == nil {
 		have, err = strconv.ParseUint(string(text), 10, 64)
 	}
@@ -88,14 +88,14 @@ func (j job) grow(p peer) error {
 	if err != nil {
 		return err
 	}
-	g, ok := e.(grower)
+	g, ok := e.(bulkLoader)
 	if !ok {
 		return errors.Join(errors.New("the engine has no large data set"), e.close())
 	}
 	if err := errors.Join(g.grow(have, w.Keys, w.ValueBytes), e.close()); err != nil {
 		return err
 	}
-	return os.WriteFile(note, strconv.AppendUint(nil, w.Keys, 10), 0o644)
+	return os.WriteFile(countFile, strconv.AppendUint(nil, w.Keys, 10), 0o644)
 }
 
 // countTables gives the number of table files of a store.
@@ -113,7 +113,7 @@ func countTables(dir string) (n int, err error) {
 func tabulateLarge(b *strings.Builder, results []result) {
 	var large [][]result
 	ample := map[string]map[int]float64{} // CPU by engine and round
-	for _, g := range groups(results) {
+	for _, g := range groupResults(results) {
 		if strings.HasPrefix(g[0].Workload, "large/") {
 			large = append(large, g)
 		}
@@ -132,7 +132,7 @@ func tabulateLarge(b *strings.Builder, results []result) {
 	t := meter.NewTable("workload", "engine", "CPU us", "of large/ample", "reads", "tables", "open", "runs", "upper", "metadata MiB", "resident MB", "compacted MB")
 	for _, g := range large {
 		var cpu, ratios, reads []float64
-		var s shape
+		var s treeShape
 		var compacted uint64
 		for _, r := range g {
 			if r.Error != "" {

@@ -10,9 +10,9 @@ import (
 // diskPoll is how often the size of a store is compared with its limit.
 const diskPoll = time.Second
 
-// watch kills the process of a job that takes too long or too much disk. Call ended
+// enforceLimits kills the process of a job that takes too long or too much disk. Call ended
 // once the process is gone: if it broke a limit, ended drops its engine and says why.
-func (m *measurement) watch(p *os.Process, j job) (ended func() error) {
+func (m *measurement) enforceLimits(p *os.Process, j job) (ended func() error) {
 	done := make(chan struct{})
 	broken := make(chan error)
 	go func() {
@@ -26,7 +26,7 @@ func (m *measurement) watch(p *os.Process, j job) (ended func() error) {
 		close(done)
 		err := <-broken
 		if err != nil {
-			m.drop(j.Engine, j.Workload.Name, err)
+			m.dropEngine(j.Engine, j.Workload.Name, err)
 		}
 		return err
 	}
@@ -55,9 +55,9 @@ func (m *measurement) awaitLimit(dir string, done <-chan struct{}) error {
 	}
 }
 
-// drop takes an engine out of the run, so that one that hangs costs one timeout and
+// dropEngine takes an engine out of the run, so that one that hangs costs one timeout and
 // not one for each row and round, and frees the space of its data sets.
-func (m *measurement) drop(engine, during string, why error) {
+func (m *measurement) dropEngine(engine, during string, why error) {
 	m.dropped[engine] = fmt.Errorf("dropped in %s: %w", during, why)
 	os.RemoveAll(filepath.Join(m.dir, engine))
 }

@@ -39,24 +39,24 @@ import (
 
 // A profile says how much and how long.
 type profile struct {
-	rounds                    int
-	time, warm, overwrite     time.Duration
-	limit                     time.Duration // of a fill
-	quiet                     time.Duration // how long the process must idle until background work counts as done
-	keys, many, most          uint64        // of the small, the large and the largest data set with values of 100 B
-	fillBytes, bigBytes       int64         // of a fill; of the data set with values of 1 KiB
-	cacheBytes, memtableBytes int64         // of every engine
-	mainOnly                  bool          // only mainRows, unless workloads are named
+	rounds                     int
+	time, warm, overwrite      time.Duration
+	fillTimeout                time.Duration // of a fill
+	quiet                      time.Duration // how long the process must idle until background work counts as done
+	keys, manyKeys, reopenKeys uint64        // of the small, the large and the largest data set with values of 100 B
+	fillBytes, bigBytes        int64         // of a fill; of the data set with values of 1 KiB
+	cacheBytes, memtableBytes  int64         // of every engine
+	mainOnly                   bool          // only mainRows, unless workloads are named
 }
 
-var standard = profile{rounds: 5, time: 1500 * time.Millisecond, warm: 3 * time.Second, overwrite: 20 * time.Second, limit: time.Minute, mainOnly: true,
-	quiet: time.Second, keys: 1_000_000, many: 5_000_000, most: 10_000_000, fillBytes: 512 << 20, bigBytes: 1 << 30, cacheBytes: 256 << 20, memtableBytes: 64 << 20}
+var standard = profile{rounds: 5, time: 1500 * time.Millisecond, warm: 3 * time.Second, overwrite: 20 * time.Second, fillTimeout: time.Minute, mainOnly: true,
+	quiet: time.Second, keys: 1_000_000, manyKeys: 5_000_000, reopenKeys: 10_000_000, fillBytes: 512 << 20, bigBytes: 1 << 30, cacheBytes: 256 << 20, memtableBytes: 64 << 20}
 
-var long = profile{rounds: 5, time: 5 * time.Second, warm: 6 * time.Second, overwrite: time.Minute, limit: 2 * time.Minute,
-	quiet: time.Second, keys: 1_000_000, many: 5_000_000, most: 10_000_000, fillBytes: 512 << 20, bigBytes: 1 << 30, cacheBytes: 256 << 20, memtableBytes: 64 << 20}
+var long = profile{rounds: 5, time: 5 * time.Second, warm: 6 * time.Second, overwrite: time.Minute, fillTimeout: 2 * time.Minute,
+	quiet: time.Second, keys: 1_000_000, manyKeys: 5_000_000, reopenKeys: 10_000_000, fillBytes: 512 << 20, bigBytes: 1 << 30, cacheBytes: 256 << 20, memtableBytes: 64 << 20}
 
-var quick = profile{rounds: 1, time: 100 * time.Millisecond, warm: 50 * time.Millisecond, overwrite: time.Second, limit: time.Second,
-	quiet: 100 * time.Millisecond, keys: 5_000, many: 20_000, most: 30_000, fillBytes: 2 << 20, bigBytes: 8 << 20, cacheBytes: 2 << 20, memtableBytes: 1 << 20}
+var quick = profile{rounds: 1, time: 100 * time.Millisecond, warm: 50 * time.Millisecond, overwrite: time.Second, fillTimeout: time.Second,
+	quiet: 100 * time.Millisecond, keys: 5_000, manyKeys: 20_000, reopenKeys: 30_000, fillBytes: 2 << 20, bigBytes: 8 << 20, cacheBytes: 2 << 20, memtableBytes: 1 << 20}
 
 // options are the settings of a whole measurement.
 type options struct {
@@ -99,11 +99,11 @@ func main() {
 	flag.DurationVar(&o.time, "time", o.time, "time of one measurement")
 	flag.DurationVar(&o.warm, "warm", o.warm, "time before it that is not counted")
 	flag.DurationVar(&o.overwrite, "overwrite", o.overwrite, "time of the steady overwrite")
-	flag.DurationVar(&o.limit, "limit", o.limit, "a fill that takes longer ends early")
+	flag.DurationVar(&o.fillTimeout, "limit", o.fillTimeout, "a fill that takes longer ends early")
 	flag.DurationVar(&o.quiet, "quiet", o.quiet, "a process that idles this long has done its background work")
 	flag.Uint64Var(&o.keys, "keys", o.keys, "keys of the small data set, values of 100 B")
-	flag.Uint64Var(&o.many, "many", o.many, "keys of the large data set, values of 100 B")
-	flag.Uint64Var(&o.most, "most", o.most, "keys of the data set that is opened again, values of 100 B")
+	flag.Uint64Var(&o.manyKeys, "many", o.manyKeys, "keys of the large data set, values of 100 B")
+	flag.Uint64Var(&o.reopenKeys, "most", o.reopenKeys, "keys of the data set that is opened again, values of 100 B")
 	flag.Int64Var(&o.fillBytes, "fill", o.fillBytes, "bytes of keys and values that a fill writes")
 	flag.Int64Var(&o.bigBytes, "big", o.bigBytes, "bytes of the data set with values of 1 KiB; four times the cache")
 	flag.Int64Var(&o.cacheBytes, "cache", o.cacheBytes, "bytes of each engine's cache")
@@ -127,7 +127,7 @@ func main() {
 		os.Exit(2)
 	}
 	if *list {
-		fmt.Println(peerNames())
+		fmt.Println(engineNames())
 		for _, w := range workloads(o.profile) {
 			fmt.Println(w.Name)
 		}
@@ -147,7 +147,7 @@ func main() {
 func report(o options, from string) error {
 	var results []result
 	var err error
-	head := command(os.Args[1:]) + "\n"
+	head := commandLine(os.Args[1:]) + "\n"
 	if from != "" {
 		if results, err = readResults(strings.Split(from, ",")); err != nil {
 			return err
@@ -157,7 +157,7 @@ func report(o options, from string) error {
 		defer stop()
 		began := time.Now()
 		results, err = measure(ctx, o)
-		head += describe(o) + fmt.Sprintf("Run on %s in %v.\n\n", began.UTC().Format(time.DateOnly), time.Since(began).Round(time.Second))
+		head += describeSettings(o) + fmt.Sprintf("Run on %s in %v.\n\n", began.UTC().Format(time.DateOnly), time.Since(began).Round(time.Second))
 		if err != nil {
 			head += "The run is incomplete: some rows have fewer rounds, or none.\n\n"
 		}
@@ -173,8 +173,8 @@ func report(o options, from string) error {
 	return err
 }
 
-// command gives the line that a shell takes to do the same again, as a paragraph of code.
-func command(args []string) string {
+// commandLine gives the line that a shell takes to do the same again, as a paragraph of code.
+func commandLine(args []string) string {
 	line := "    go run -tags peers ."
 	for _, arg := range args {
 		if strings.ContainsAny(arg, " *?[") {
@@ -185,8 +185,8 @@ func command(args []string) string {
 	return line + "\n"
 }
 
-// describe tells what the tables were measured on, and with.
-func describe(o options) string {
+// describeSettings tells what the tables were measured on, and with.
+func describeSettings(o options) string {
 	return fmt.Sprintf("%d rounds of %v after %v warm. Cache %d MiB, memtable %d MiB, fills of %d MiB. %s, %s/%s, %d CPUs.\n",
 		o.rounds, o.time, o.warm, o.cacheBytes>>20, o.memtableBytes>>20, o.fillBytes>>20,
 		runtime.Version(), runtime.GOOS, runtime.GOARCH, runtime.NumCPU())

@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 // Every adapter must do what the benchmark takes for granted.
 func TestAdapters(t *testing.T) {
 	t.Parallel()
-	for _, p := range peers {
+	for _, p := range engineSpecs {
 		if p.name == "nothing" {
 			continue
 		}
@@ -46,15 +46,15 @@ func TestAdapters(t *testing.T) {
 	}
 }
 
-func testAdapter(t *testing.T, p peer, synced bool) {
+func testAdapter(t *testing.T, p engineSpec, synced bool) {
 	const keys, size = 200, 100
 	c := config{dir: t.TempDir(), synced: synced, cacheBytes: 1 << 20, memtableBytes: 1 << 20}
 	e, err := p.open(c)
 	require.NoError(t, err)
 	key, value, scratch := make([]byte, keyBytes), make([]byte, size), make([]byte, size)
 	write := func(i, seed uint64) {
-		putKey(key, i)
-		putValue(value, i, seed)
+		encodeKey(key, i)
+		generateValue(value, i, seed)
 		require.NoError(t, e.put(key, value))
 		clear(value) // is ours again
 	}
@@ -65,13 +65,13 @@ func testAdapter(t *testing.T, p peer, synced bool) {
 		write(i, i+1) // an older value must not show
 	}
 	for i := uint64(0); i < keys; i += 10 {
-		putKey(key, i)
+		encodeKey(key, i)
 		require.NoError(t, e.delete(key))
 	}
 	check := func() {
 		t.Helper()
 		for i := range uint64(keys) {
-			putKey(key, i)
+			encodeKey(key, i)
 			got, found, err := e.get([]byte("before"), key)
 			require.NoError(t, err)
 			require.Equal(t, i%10 != 0, found, "key %d", i)
@@ -84,10 +84,10 @@ func testAdapter(t *testing.T, p peer, synced bool) {
 			if i%2 == 0 {
 				seed = i + 1
 			}
-			putValue(value, i, seed)
+			generateValue(value, i, seed)
 			require.Equal(t, value, got[6:])
 		}
-		putKey(key, absentKeys)
+		encodeKey(key, absentKeys)
 		_, found, err := e.get(nil, key)
 		require.NoError(t, err)
 		require.False(t, found)
@@ -101,12 +101,12 @@ func testAdapter(t *testing.T, p peer, synced bool) {
 	check()
 
 	s, ok := e.(scanner)
-	require.Equal(t, p.scans, ok, "the register must know")
+	require.Equal(t, p.canScan, ok, "the register must know")
 	if ok {
 		var want, got []string
 		for i := range uint64(keys) {
 			if i%10 != 0 {
-				putKey(key, i)
+				encodeKey(key, i)
 				want = append(want, string(key))
 			}
 		}
@@ -124,8 +124,8 @@ func testAdapter(t *testing.T, p peer, synced bool) {
 }
 
 // tiny is a profile that shows that everything runs.
-var tiny = profile{rounds: 1, time: 30 * time.Millisecond, warm: 5 * time.Millisecond, overwrite: 600 * time.Millisecond, limit: time.Second,
-	quiet: 20 * time.Millisecond, keys: 2_000, many: 3_000, most: 4_000, fillBytes: 1 << 20, bigBytes: 1 << 20, cacheBytes: 1 << 20, memtableBytes: 1 << 20}
+var tiny = profile{rounds: 1, time: 30 * time.Millisecond, warm: 5 * time.Millisecond, overwrite: 600 * time.Millisecond, fillTimeout: time.Second,
+	quiet: 20 * time.Millisecond, keys: 2_000, manyKeys: 3_000, reopenKeys: 4_000, fillBytes: 1 << 20, bigBytes: 1 << 20, cacheBytes: 1 << 20, memtableBytes: 1 << 20}
 
 // Workloads run with each engine that is built in, and all its answers are right, also after
 // it was closed and opened again. With KVSTORE_TORTURE=1 that covers every workload.
@@ -139,13 +139,13 @@ func TestRound(t *testing.T) {
 	results, err := measure(t.Context(), o)
 	require.NoError(t, err)
 	for _, r := range results {
-		if r.Workload == "ycsb/E" && r.Engine == ours {
+		if r.Workload == "ycsb/E" && r.Engine == ourEngine {
 			require.Equal(t, errNoScan.Error(), r.Error)
 			continue
 		}
 		require.Empty(t, r.Error)
 		require.NotZero(t, r.Ops, r.Workload)
-		if drains(r.Workload) {
+		if hasDrainedRate(r.Workload) {
 			require.NotZero(t, r.Drained)
 			require.LessOrEqual(t, r.Drained, r.OpsPerSecond)
 			require.NotZero(t, r.Tables)
@@ -162,7 +162,7 @@ func TestRound(t *testing.T) {
 	require.Equal(t, results, again[:len(results)])
 	require.Equal(t, 2*tiny.rounds, again[len(again)-1].Round)
 	require.NoError(t, save(out, results, report))
-	for family, svg := range plots(results) {
+	for family, svg := range drawPlots(results) {
 		file, err := os.Open(out + "-" + family + ".svg")
 		require.NoError(t, err)
 		defer file.Close()
@@ -181,12 +181,12 @@ func TestLarge(t *testing.T) {
 	o.large, o.rounds = 2000, 1
 	results, err := measure(t.Context(), o)
 	require.NoError(t, err)
-	engines, err := chosenPeers("")
+	engines, err := selectEngines("")
 	require.NoError(t, err)
 	require.Len(t, results, len(engines)*len(largeWorkloads(o)))
 	for _, r := range results {
 		require.NotZero(t, r.Ops, r.Workload)
-		require.Equal(t, r.Engine == ours, r.Shape.Outlines > 0, r.Workload)
+		require.Equal(t, r.Engine == ourEngine, r.Shape.Outlines > 0, r.Workload)
 	}
 	require.Contains(t, tabulate(results), "| resident MB ")
 	o.large = 1000
@@ -197,7 +197,7 @@ func TestLarge(t *testing.T) {
 // The default is the main rows; flags reach all others.
 func TestPlan(t *testing.T) {
 	names := func(o options) (names []string) {
-		steps, err := plan(o)
+		steps, err := planRound(o)
 		require.NoError(t, err)
 		for _, w := range steps {
 			names = append(names, w.Name)
@@ -246,16 +246,16 @@ func wellFormed(r io.Reader) error {
 // A wrong answer fails the run: the benchmark of a broken engine has no result.
 func TestLies(t *testing.T) {
 	w := workload{Reads: 100, Draw: "uniform", Keys: 100, ValueBytes: 100, Callers: 2, Time: time.Second}
-	_, err := drive(nothing{}, w, driveOptions{verify: true})
+	_, err := drive(noopEngine{}, w, driveOptions{verify: true})
 	require.ErrorContains(t, err, "wrong value")
 	w.Draw = "absent"
-	_, err = drive(nothing{}, w, driveOptions{})
+	_, err = drive(noopEngine{}, w, driveOptions{})
 	require.ErrorContains(t, err, "found is true")
 }
 
 // Result pages begin with the command that made them.
 func TestCommand(t *testing.T) {
-	require.Equal(t, "    go run -tags peers . -quick -workloads 'fill/*,ycsb'\n", command([]string{"-quick", "-workloads", "fill/*,ycsb"}))
+	require.Equal(t, "    go run -tags peers . -quick -workloads 'fill/*,ycsb'\n", commandLine([]string{"-quick", "-workloads", "fill/*,ycsb"}))
 }
 
 // The zipfian draw is as frequent as its definition says.

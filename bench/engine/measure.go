@@ -30,11 +30,11 @@ type measurement struct {
 // come; those there are when it fails or is interrupted are returned as well. An
 // engine that fails keeps its row; the others go on.
 func measure(ctx context.Context, o options) ([]result, error) {
-	steps, err := plan(o)
+	steps, err := planRound(o)
 	if err != nil {
 		return nil, err
 	}
-	engines, err := chosenPeers(o.engines)
+	engines, err := selectEngines(o.engines)
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +43,7 @@ func measure(ctx context.Context, o options) ([]result, error) {
 		ctx, cancel = context.WithTimeoutCause(ctx, o.deadline, fmt.Errorf("the run reached -deadline %v", o.deadline))
 		defer cancel()
 	}
-	if (o.rounds < 1 && o.keep == "") || o.keys < 1 || o.many < 1 || o.most < 1 || o.fillBytes < 1<<20 || o.bigBytes < 1<<20 {
+	if (o.rounds < 1 && o.keep == "") || o.keys < 1 || o.manyKeys < 1 || o.reopenKeys < 1 || o.fillBytes < 1<<20 || o.bigBytes < 1<<20 {
 		return nil, errors.New("at least one round, one key, and 1 MiB of data")
 	}
 	if o.large > 0 && (o.largeValue < 2*headerBytes || o.largeValue > poolBytes || o.largeMemory < 1<<20) {
@@ -70,24 +70,24 @@ func measure(ctx context.Context, o options) ([]result, error) {
 		return nil, err
 	}
 	defer os.RemoveAll(m.dir)
-	if err := m.load(steps, engines); err != nil {
+	if err := m.loadDataSets(steps, engines); err != nil {
 		return nil, err
 	}
 	for round := range o.rounds {
-		if err := m.floor(round); err != nil {
+		if err := m.addDiskBaseline(round); err != nil {
 			return m.results, err
 		}
 		for i, w := range steps {
 			for k := range engines {
 				p := engines[(k+i+round)%len(engines)] // nobody is always first
-				r, err := m.one(round, p, w)
+				r, err := m.runWorkload(round, p, w)
 				if ctx.Err() != nil {
 					return m.results, context.Cause(ctx)
 				}
 				if err != nil {
 					r = result{Workload: w.Name, Engine: p.name, Error: err.Error()}
 				}
-				if err := m.add(round, r); err != nil {
+				if err := m.addResult(round, r); err != nil {
 					return m.results, err
 				}
 			}
@@ -96,22 +96,22 @@ func measure(ctx context.Context, o options) ([]result, error) {
 	if o.rounds < 1 {
 		return nil, errors.Join(slices.Collect(maps.Values(m.dropped))...)
 	}
-	return m.results, failures(m.results)
+	return m.results, joinFailures(m.results)
 }
 
-// floor measures the machine. Synced writes and sequential reads say nothing of the family "large".
-func (m *measurement) floor(round int) error {
+// addDiskBaseline measures the machine. Synced writes and sequential reads say nothing of the family "large".
+func (m *measurement) addDiskBaseline(round int) error {
 	if m.large > 0 {
 		return nil
 	}
-	floors, err := measureFloor(m.dir, m.time, min(floorRead, m.fillBytes))
+	floors, err := measureDiskBaseline(m.dir, m.time, min(maxBaselineReadBytes, m.fillBytes))
 	for _, r := range floors {
-		err = errors.Join(err, m.add(round, r))
+		err = errors.Join(err, m.addResult(round, r))
 	}
 	return err
 }
 
-func (m *measurement) add(round int, r result) error {
+func (m *measurement) addResult(round int, r result) error {
 	r.Round = round + 1
 	m.results = append(m.results, r)
 	line := fmt.Sprintf("%12.0f /s", r.OpsPerSecond)
@@ -122,25 +122,25 @@ func (m *measurement) add(round int, r result) error {
 	return m.lines.Encode(r)
 }
 
-// load makes every data set that some step starts from. An engine that cannot load
+// loadDataSets makes every data set that some step starts from. An engine that cannot load
 // one is dropped.
-func (m *measurement) load(steps []workload, engines []peer) error {
+func (m *measurement) loadDataSets(steps []workload, engines []engineSpec) error {
 	var made []string
 	for _, s := range steps {
 		w := workload{Name: "load", Keys: s.Keys, ValueBytes: s.ValueBytes, Callers: 16, Large: s.Large}
 		for _, p := range engines {
-			home := m.home(p, w)
+			home := m.dataSetDir(p, w)
 			if s.Fill || slices.Contains(made, home) || m.dropped[p.name] != nil {
 				continue
 			}
 			made = append(made, home)
 			began := time.Now()
-			_, err := m.child(job{Engine: p.name, Dir: home, Load: true, Workload: w})
+			_, err := m.runInChild(job{Engine: p.name, Dir: home, Load: true, Workload: w})
 			if m.ctx.Err() != nil {
 				return context.Cause(m.ctx)
 			}
 			if err != nil {
-				m.drop(p.name, "load of "+w.dataSet(), err)
+				m.dropEngine(p.name, "load of "+w.dataSet(), err)
 				continue
 			}
 			fmt.Fprintf(os.Stderr, "loaded   %-20s %-12s %12.1f s\n", w.dataSet(), p.name, time.Since(began).Seconds())
@@ -149,17 +149,17 @@ func (m *measurement) load(steps []workload, engines []peer) error {
 	return nil
 }
 
-// home is where an engine's data set is.
-func (m *measurement) home(p peer, w workload) string {
+// dataSetDir is where an engine's data set is.
+func (m *measurement) dataSetDir(p engineSpec, w workload) string {
 	if w.Large && m.keep != "" {
 		return filepath.Join(m.keep, p.name+"-"+sizeName(w.ValueBytes))
 	}
 	return filepath.Join(m.dir, p.name, w.dataSet())
 }
 
-// one runs one workload with one engine.
-func (m *measurement) one(round int, p peer, w workload) (result, error) {
-	if w.Scans > 0 && !p.scans {
+// runWorkload runs one workload with one engine.
+func (m *measurement) runWorkload(round int, p engineSpec, w workload) (result, error) {
+	if w.Scans > 0 && !p.canScan {
 		return result{}, errNoScan
 	}
 	if err := m.dropped[p.name]; err != nil {
@@ -174,18 +174,18 @@ func (m *measurement) one(round int, p peer, w workload) (result, error) {
 	switch {
 	case w.Fill:
 	case w.writes(), w.Killed:
-		if err := copyFiles(j.Dir, m.home(p, w)); err != nil {
+		if err := copyFiles(j.Dir, m.dataSetDir(p, w)); err != nil {
 			return result{}, err
 		}
 	default:
-		j.Dir = m.home(p, w)
+		j.Dir = m.dataSetDir(p, w)
 	}
 	if w.Killed {
-		if err := m.kill(j); err != nil {
+		if err := m.startAndKillWriter(j); err != nil {
 			return result{}, err
 		}
 	}
-	return m.child(j)
+	return m.runInChild(j)
 }
 
 // command gives the process that does a job, to be started.
@@ -206,32 +206,32 @@ func (m *measurement) command(j job) (*exec.Cmd, error) {
 	return cmd, nil
 }
 
-// child does a job in a process of its own.
-func (m *measurement) child(j job) (r result, err error) {
+// runInChild does a job in a process of its own.
+func (m *measurement) runInChild(j job) (r result, err error) {
 	cmd, err := m.command(j)
 	if err != nil {
 		return r, err
 	}
-	var out, complaints bytes.Buffer
+	var out, stderr bytes.Buffer
 	cmd.Stdout = &out
-	cmd.Stderr = &complaints
+	cmd.Stderr = &stderr
 	if err := cmd.Start(); err != nil {
 		return r, err
 	}
-	ended := m.watch(cmd.Process, j)
+	ended := m.enforceLimits(cmd.Process, j)
 	err = cmd.Wait()
 	if err := ended(); err != nil {
 		return r, err
 	}
 	if err != nil {
-		first, _, _ := strings.Cut(strings.TrimSpace(complaints.String()), "\n")
+		first, _, _ := strings.Cut(strings.TrimSpace(stderr.String()), "\n")
 		return r, fmt.Errorf("%w: %s", err, first)
 	}
 	return r, json.Unmarshal(out.Bytes(), &r)
 }
 
-// failures joins what went wrong, other than scans that an engine does not have.
-func failures(results []result) error {
+// joinFailures joins what went wrong, other than scans that an engine does not have.
+func joinFailures(results []result) error {
 	var errs []error
 	for _, r := range results {
 		if r.Error != "" && r.Error != errNoScan.Error() {

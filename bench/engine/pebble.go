@@ -18,9 +18,9 @@ import (
 )
 
 func init() {
-	peers = slices.Insert(peers, 1,
-		peer{name: "pebble", open: openPebble, scans: true, logs: []string{".log"}},
-		peer{name: "pebble-blobs", open: openPebbleBlobs, scans: true, logs: []string{".log"}, extra: true})
+	engineSpecs = slices.Insert(engineSpecs, 1,
+		engineSpec{name: "pebble", open: openPebble, canScan: true, logSuffixes: []string{".log"}},
+		engineSpec{name: "pebble-blobs", open: openPebbleBlobs, canScan: true, logSuffixes: []string{".log"}, extra: true})
 }
 
 // pebbleEngine is Pebble with the settings of its authors' own benchmark
@@ -137,8 +137,8 @@ func (e *pebbleEngine) grow(from, to uint64, valueBytes int) error {
 		}
 		w := sstable.NewWriter(objstorageprovider.NewFileWritable(f), o.MakeWriterOptions(len(o.Levels)-1, e.db.TableFormat()))
 		for ; err == nil && len(numbers) > 0 && w.Raw().EstimatedSize() < pebbleTableBytes; numbers = numbers[1:] {
-			putKey(key, numbers[0])
-			putValue(value, numbers[0], 0)
+			encodeKey(key, numbers[0])
+			generateValue(value, numbers[0], 0)
 			err = w.Set(key, value)
 		}
 		if err := errors.Join(err, w.Close()); err != nil {

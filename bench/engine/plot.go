@@ -9,15 +9,15 @@ import (
 )
 
 // colour follows the order of the register, so ours stands out.
-func colour(engine string) meter.Colour { return meter.Colour(slices.Index(peerNames(), engine)) }
+func colour(engine string) meter.Colour { return meter.Colour(slices.Index(engineNames(), engine)) }
 
-// plots draws bars for each family of workloads, and lines over time for those
+// drawPlots draws bars for each family of workloads, and lines over time for those
 // that were sampled. The values are SVG files.
-func plots(results []result) map[string][]byte {
+func drawPlots(results []result) map[string][]byte {
 	results = slices.DeleteFunc(slices.Clone(results), func(r result) bool { return r.Engine == "nothing" })
 	families := map[string][]row{}
-	for _, r := range rows(results) {
-		if r.engines[machine] != nil {
+	for _, r := range buildRows(results) {
+		if r.engines[machineEngine] != nil {
 			continue
 		}
 		family, _, _ := strings.Cut(r.name, "/")
@@ -25,7 +25,7 @@ func plots(results []result) map[string][]byte {
 	}
 	all := map[string][]byte{}
 	for family, rs := range families {
-		all[family] = bars(family, rs)
+		all[family] = drawBars(family, rs)
 	}
 	sampled := map[string][]result{}
 	for _, r := range results {
@@ -36,27 +36,27 @@ func plots(results []result) map[string][]byte {
 	}
 	for name, rs := range sampled {
 		family, _, _ := strings.Cut(name, "/")
-		all[family+"-over-time"] = lines(name, rs)
+		all[family+"-over-time"] = drawTimeline(name, rs)
 	}
 	return all
 }
 
-// bars draws a panel for each row, with a bar for each engine.
-func bars(family string, rs []row) []byte {
+// drawBars draws a panel for each row, with a bar for each engine.
+func drawBars(family string, rs []row) []byte {
 	panels := make([]meter.Panel, len(rs))
 	for i, r := range rs {
 		_, panels[i].Title, _ = strings.Cut(r.name, "/")
-		for _, name := range peerNames() {
+		for _, name := range engineNames() {
 			if rates := r.rates(name); len(rates) > 0 {
 				panels[i].Series = append(panels[i].Series, meter.Series{Name: name, Colour: colour(name), Values: rates})
 			}
 		}
 	}
-	return meter.Bars(family+": operations per second", panels, rate)
+	return meter.Bars(family+": operations per second", panels, formatRate)
 }
 
-// lines draws the samples of each engine over time.
-func lines(name string, rs []result) []byte {
+// drawTimeline draws the samples of each engine over time.
+func drawTimeline(name string, rs []result) []byte {
 	const steps = 4
 	t := meter.Timeline{Title: name + ": operations per second in each half second, first round", Every: sampleEvery}
 	highest := 0.0
@@ -67,7 +67,7 @@ func lines(name string, rs []result) []byte {
 	}
 	step := roundUp(highest / steps)
 	for i := range steps + 1 {
-		t.Grid = append(t.Grid, rate(float64(i)*step))
+		t.Grid = append(t.Grid, formatRate(float64(i)*step))
 	}
 	t.Height = func(v float64) float64 { return v / (step * steps) }
 	return t.SVG()

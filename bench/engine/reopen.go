@@ -16,23 +16,23 @@ import (
 // The page cache has forgotten the files, so that what opening reads comes from
 // the device: the floor's sequential read stands beside it.
 
-// killAfter is how much is written before the kill, in memtables: enough that
+// memtablesBeforeKill is how much is written before the kill, in memtables: enough that
 // memtables wait to be flushed.
-const killAfter = 3
+const memtablesBeforeKill = 3
 
 // readyLine is what a writer says when it may be killed.
 const readyLine = "ready"
 
-// reopen measures from before opening until the first key was read. The rate is
+// measureReopen measures from before opening until the first key was read. The rate is
 // that of opening.
-func (j job) reopen(p peer) (r result, err error) {
+func (j job) measureReopen(p engineSpec) (r result, err error) {
 	w := j.Workload
 	r = result{Workload: w.Name, Engine: j.Engine, Ops: 1}
-	if err := dropPages(j.Dir); err != nil {
+	if err := evictDirFromCache(j.Dir); err != nil {
 		return r, err
 	}
 	base := meter.Self.Peak()
-	before := snapshot()
+	before := readCounters()
 	began := time.Now()
 	e, err := j.open(p)
 	if err != nil {
@@ -42,7 +42,7 @@ func (j job) reopen(p peer) (r result, err error) {
 	v := verifier{e: e, valueBytes: w.ValueBytes}
 	err = v.check(w.Keys / 2)
 	took := time.Since(began)
-	after := snapshot()
+	after := readCounters()
 	r.Seconds, r.OpsPerSecond = took.Seconds(), 1/took.Seconds()
 	r.CPU = micros(after.cpu - before.cpu)
 	r.DeviceReads = float64(after.read - before.read)
@@ -54,21 +54,21 @@ func (j job) reopen(p peer) (r result, err error) {
 	err = errors.Join(err, e.close())
 	r.CloseSeconds = time.Since(began).Seconds()
 	if err == nil && j.Verify {
-		err = j.verify(p, driven{})
+		err = j.verify(p, driveResult{})
 	}
 	return r, err
 }
 
 // writeUntilKilled overwrites keys without end, and says when it has written
 // enough for the kill.
-func (j job) writeUntilKilled(p peer) error {
+func (j job) writeUntilKilled(p engineSpec) error {
 	e, err := j.open(p)
 	if err != nil {
 		return err
 	}
 	w := j.Workload
-	enough := killAfter * uint64(j.MemtableBytes) / uint64(keyBytes+w.ValueBytes)
-	done := make([]counter, w.Callers)
+	enough := memtablesBeforeKill * uint64(j.MemtableBytes) / uint64(keyBytes+w.ValueBytes)
+	done := make([]paddedCounter, w.Callers)
 	go func() {
 		for {
 			var n uint64
@@ -87,8 +87,8 @@ func (j job) writeUntilKilled(p peer) error {
 	return errors.Join(err, e.close(), errors.New("a writer that nobody killed"))
 }
 
-// kill starts a writer and kills it when it is ready.
-func (m *measurement) kill(j job) error {
+// startAndKillWriter starts a writer and kills it when it is ready.
+func (m *measurement) startAndKillWriter(j job) error {
 	j.Write = true
 	cmd, err := m.command(j)
 	if err != nil {
@@ -102,7 +102,7 @@ func (m *measurement) kill(j job) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	ended := m.watch(cmd.Process, j)
+	ended := m.enforceLimits(cmd.Process, j)
 	line, readErr := bufio.NewReader(out).ReadString('\n')
 	killErr := cmd.Process.Kill()
 	waitErr := cmd.Wait()

@@ -12,22 +12,22 @@ const sampleEvery = 500 * time.Millisecond
 // A sampler looks at a running measurement every half second. Its fields may be
 // read after stop.
 type sampler struct {
-	dir       string
-	logs      []string
-	rates     []float64 // ops/s of each full half second
-	worst     uint64    // bytes of tables
-	anonymous uint64    // bytes of memory
-	done      []counter
-	quit      chan struct{} // closed by stop
-	ended     chan struct{} // closed by the loop
+	dir                string
+	logSuffixes        []string
+	rates              []float64 // ops/s of each full half second
+	peakTableBytes     uint64    // bytes of tables
+	peakAnonymousBytes uint64    // bytes of memory
+	done               []paddedCounter
+	quit               chan struct{} // closed by stop
+	ended              chan struct{} // closed by the loop
 }
 
-func startSampler(dir string, logs []string) *sampler {
-	return &sampler{dir: dir, logs: logs, quit: make(chan struct{}), ended: make(chan struct{})}
+func newSampler(dir string, logs []string) *sampler {
+	return &sampler{dir: dir, logSuffixes: logs, quit: make(chan struct{}), ended: make(chan struct{})}
 }
 
-// watch begins the samples of what counts its operations in done.
-func (s *sampler) watch(done []counter) {
+// start begins the samples of what counts its operations in done.
+func (s *sampler) start(done []paddedCounter) {
 	s.done = done
 	go s.loop()
 }
@@ -51,25 +51,25 @@ func (s *sampler) loop() {
 		s.rates = append(s.rates, float64(ops-last)/now.Sub(at).Seconds())
 		last = ops
 		at = now
-		s.disk()
+		s.sampleDisk()
 	}
 }
 
 func (s *sampler) stop() {
 	close(s.quit)
 	<-s.ended
-	s.disk()
+	s.sampleDisk()
 }
 
-// disk notes the space that is taken up, and gives all of it.
-func (s *sampler) disk() uint64 {
-	all, tables := diskBytes(s.dir, s.logs)
-	s.note(tables)
+// sampleDisk notes the space that is taken up, and gives all of it.
+func (s *sampler) sampleDisk() uint64 {
+	all, tables := diskBytes(s.dir, s.logSuffixes)
+	s.updatePeaks(tables)
 	return all
 }
 
-func (s *sampler) note(tables uint64) {
-	s.worst = max(s.worst, tables)
+func (s *sampler) updatePeaks(tables uint64) {
+	s.peakTableBytes = max(s.peakTableBytes, tables)
 	anonymous := meter.Self.Anonymous()
-	s.anonymous = max(s.anonymous, anonymous)
+	s.peakAnonymousBytes = max(s.peakAnonymousBytes, anonymous)
 }

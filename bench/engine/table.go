@@ -20,9 +20,9 @@ type row struct {
 	engines map[string][]float64
 }
 
-// rows gives a row for each workload, and one more for each whose background work
+// buildRows gives a row for each workload, and one more for each whose background work
 // was waited for: "drained" divides by the time until that was done.
-func rows(results []result) []row {
+func buildRows(results []result) []row {
 	var all []row
 	at := map[string]int{}
 	add := func(name string, r result, rate float64) {
@@ -44,7 +44,7 @@ func rows(results []result) []row {
 			continue
 		}
 		add(r.Workload, r, r.OpsPerSecond)
-		if drains(r.Workload) {
+		if hasDrainedRate(r.Workload) {
 			family, variant, _ := strings.Cut(r.Workload, "/")
 			add(family+"-drained/"+variant, r, r.Drained)
 		}
@@ -52,9 +52,9 @@ func rows(results []result) []row {
 	return all
 }
 
-// drains tells for which workloads the drained rate says something: a synced fill
+// hasDrainedRate tells for which workloads the drained rate says something: a synced fill
 // is over before background work counts.
-func drains(name string) bool {
+func hasDrainedRate(name string) bool {
 	return strings.HasPrefix(name, "fill/") || strings.HasPrefix(name, "overwrite/")
 }
 
@@ -67,7 +67,7 @@ func (r row) rates(engine string) []float64 {
 func (r row) ratios(engine string) []float64 {
 	var all []float64
 	for i, rate := range r.engines[engine] {
-		if mine := r.engines[ours]; i < len(mine) && rate > 0 && mine[i] > 0 {
+		if mine := r.engines[ourEngine]; i < len(mine) && rate > 0 && mine[i] > 0 {
 			all = append(all, mine[i]/rate)
 		}
 	}
@@ -77,21 +77,21 @@ func (r row) ratios(engine string) []float64 {
 // tabulate shows the floor of the machine, the ratios and all figures.
 func tabulate(results []result) string {
 	var b strings.Builder
-	all := rows(results)
+	all := buildRows(results)
 	names := enginesOf(results)
-	if slices.Contains(names, ours) {
-		b.WriteString("Throughput of " + ours + " divided by that of the others; above 1 it is faster. Median of the rounds (lowest to highest).\n" +
-			"Empty: not run. n/a: it failed, or it cannot scan a range of keys, as " + ours + " itself, whose tree is in the order of hashes.\n\n")
-		t := meter.NewTable(append([]string{"workload", ours + " /s"}, without(names, ours)...)...)
+	if slices.Contains(names, ourEngine) {
+		b.WriteString("Throughput of " + ourEngine + " divided by that of the others; above 1 it is faster. Median of the rounds (lowest to highest).\n" +
+			"Empty: not run. n/a: it failed, or it cannot scan a range of keys, as " + ourEngine + " itself, whose tree is in the order of hashes.\n\n")
+		t := meter.NewTable(append([]string{"workload", ourEngine + " /s"}, without(names, ourEngine)...)...)
 		for _, r := range all {
-			if r.engines[machine] != nil {
+			if r.engines[machineEngine] != nil {
 				continue
 			}
 			cells := []string{r.name, "n/a"}
-			if mine := r.rates(ours); len(mine) > 0 {
-				cells[1] = rate(meter.Median(mine))
+			if mine := r.rates(ourEngine); len(mine) > 0 {
+				cells[1] = formatRate(meter.Median(mine))
 			}
-			for _, name := range without(names, ours) {
+			for _, name := range without(names, ourEngine) {
 				cell := "n/a"
 				if r.engines[name] == nil {
 					cell = ""
@@ -111,15 +111,15 @@ func tabulate(results []result) string {
 		"option; anon: the highest seen without files. Open: data in the page cache. Steady: the worst half second by the median one.\n\n")
 	t := meter.NewTable("workload", "engine", "/s", "slowest, fastest", "drained /s", "p50 us", "p99 us", "p99.9 us", "max ms", "CPU us/op", "allocs/op", "device B read/op",
 		"write", "space", "tables", "worst", "RSS MiB", "of budget", "anon MiB", "open ms", "steady")
-	for _, g := range groups(results) {
-		figures(t, g)
+	for _, g := range groupResults(results) {
+		addFiguresRow(t, g)
 	}
 	b.WriteString(t.String())
 	tabulateLarge(&b, results)
 	return b.String()
 }
 
-func figures(t *meter.Table, g []result) {
+func addFiguresRow(t *meter.Table, g []result) {
 	var good []result
 	for _, r := range g {
 		if r.Error == "" {
@@ -150,8 +150,8 @@ func figures(t *meter.Table, g []result) {
 	}
 	rates := of(func(r result) float64 { return r.OpsPerSecond })
 	drained := "-"
-	if m := of(func(r result) float64 { return r.Drained }).Median; m > 0 && drains(first.Workload) {
-		drained = rate(m)
+	if m := of(func(r result) float64 { return r.Drained }).Median; m > 0 && hasDrainedRate(first.Workload) {
+		drained = formatRate(m)
 	}
 	note := ""
 	if slices.ContainsFunc(good, func(r result) bool { return r.Capped }) {
@@ -160,7 +160,7 @@ func figures(t *meter.Table, g []result) {
 	if len(good) < len(g) {
 		note += fmt.Sprintf(" (%d failed)", len(g)-len(good))
 	}
-	t.Add(first.Workload, first.Engine, rate(rates.Median)+note, rate(rates.Low)+", "+rate(rates.High), drained,
+	t.Add(first.Workload, first.Engine, formatRate(rates.Median)+note, formatRate(rates.Low)+", "+formatRate(rates.High), drained,
 		show("%.1f", func(r result) float64 { return r.P50 }),
 		show("%.1f", func(r result) float64 { return r.P99 }),
 		show("%.0f", func(r result) float64 { return r.P999 }),
@@ -173,15 +173,15 @@ func figures(t *meter.Table, g []result) {
 		show("%.2f", func(r result) float64 { return r.Tables }),
 		show("%.2f", func(r result) float64 { return r.TablesWorst }),
 		show("%.0f", func(r result) float64 { return r.PeakRSS / (1 << 20) }),
-		show("%.2f", func(r result) float64 { return r.ofBudget() }),
+		show("%.2f", func(r result) float64 { return r.budgetFractionUsed() }),
 		show("%.0f", func(r result) float64 { return r.AnonymousRSS / (1 << 20) }),
 		show("%.1f", func(r result) float64 { return r.OpenSeconds * 1e3 }),
 		show("%.2f", func(r result) float64 { return r.Steadiness }))
 }
 
-// groups gives the rounds of each workload and engine, in the order of workloads
+// groupResults gives the rounds of each workload and engine, in the order of workloads
 // first and of the register of engines second.
-func groups(results []result) [][]result {
+func groupResults(results []result) [][]result {
 	var workloads []string
 	of := map[[2]string][]result{}
 	for _, r := range results {
@@ -193,7 +193,7 @@ func groups(results []result) [][]result {
 	}
 	var all [][]result
 	for _, w := range workloads {
-		for _, e := range append([]string{machine}, peerNames()...) {
+		for _, e := range append([]string{machineEngine}, engineNames()...) {
 			if g := of[[2]string{w, e}]; g != nil {
 				all = append(all, g)
 			}
@@ -205,7 +205,7 @@ func groups(results []result) [][]result {
 // enginesOf gives the engines that have results, in the order of the register.
 func enginesOf(results []result) []string {
 	var names []string
-	for _, name := range peerNames() {
+	for _, name := range engineNames() {
 		if slices.ContainsFunc(results, func(r result) bool { return r.Engine == name }) {
 			names = append(names, name)
 		}
@@ -217,8 +217,8 @@ func without(names []string, one string) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == one })
 }
 
-// rate shows four digits at least.
-func rate(f float64) string {
+// formatRate shows four digits at least.
+func formatRate(f float64) string {
 	switch {
 	case f >= 1e7:
 		return fmt.Sprintf("%.1fM", f/1e6)
@@ -236,7 +236,7 @@ func save(name string, results []result, report string) error {
 		return err
 	}
 	errs := []error{os.WriteFile(name+".md", []byte(report), 0o644)}
-	for family, svg := range plots(results) {
+	for family, svg := range drawPlots(results) {
 		errs = append(errs, os.WriteFile(name+"-"+family+".svg", svg, 0o644))
 	}
 	return errors.Join(errs...)

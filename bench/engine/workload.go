@@ -67,7 +67,7 @@ func workloads(p profile) []workload {
 			w.Time = p.time
 		} else {
 			w.Name = "fill"
-			w.Time = p.limit
+			w.Time = p.fillTimeout
 			w.Ops = uint64(p.fillBytes) / uint64(keyBytes+value)
 		}
 		w.Name = fmt.Sprintf("%s/%s-%d", w.Name, sizeName(value), callers)
@@ -85,7 +85,7 @@ func workloads(p profile) []workload {
 			Callers: 16, Time: p.time, Warm: p.warm})
 		return &all[len(all)-1]
 	}
-	for _, keys := range slices.Compact([]uint64{p.keys, p.many}) {
+	for _, keys := range slices.Compact([]uint64{p.keys, p.manyKeys}) {
 		read("read-uniform/"+countName(keys), "uniform", 100, keys)
 		read("read-zipf/"+countName(keys), "zipf", 100, keys)
 		read("read-absent/"+countName(keys), "absent", 100, keys)
@@ -112,7 +112,7 @@ func workloads(p profile) []workload {
 		all = append(all, w)
 	}
 	for _, killed := range []bool{false, true} {
-		w := workload{Name: "reopen/closed", Reopen: true, Killed: killed, ValueBytes: 100, Keys: p.most, Callers: 16}
+		w := workload{Name: "reopen/closed", Reopen: true, Killed: killed, ValueBytes: 100, Keys: p.reopenKeys, Callers: 16}
 		if killed {
 			w.Name = "reopen/killed"
 		}
@@ -133,10 +133,10 @@ func (w workload) dataSet() string {
 // family is what shares a plot.
 func (w workload) family() string { return path.Dir(w.Name) }
 
-// chosenWorkloads gives those whose name matches one of the comma-separated
+// selectWorkloads gives those whose name matches one of the comma-separated
 // patterns, such as "ycsb/*,fill-sync/100B-1" or a whole family "fill"; all if
 // there are none.
-func chosenWorkloads(all []workload, patterns string) ([]workload, error) {
+func selectWorkloads(all []workload, patterns string) ([]workload, error) {
 	if patterns == "" {
 		return all, nil
 	}
@@ -179,7 +179,7 @@ func countName(n uint64) string {
 // mainRows names the workloads of the default run.
 func mainRows(p profile) []string {
 	small := countName(p.keys)
-	large := countName(p.many)
+	large := countName(p.manyKeys)
 	return []string{
 		"fill-sync/100B-1", "fill-sync/100B-16", "fill-sync/100B-64", "fill-sync/100B-256",
 		"fill/100B-16", "fill/1KiB-16", "fill/8KiB-16",
@@ -192,15 +192,15 @@ func mainRows(p profile) []string {
 	}
 }
 
-// plan gives the workloads of a round. One that a flag names is never left out.
-func plan(o options) ([]workload, error) {
+// planRound gives the workloads of a round. One that a flag names is never left out.
+func planRound(o options) ([]workload, error) {
 	if o.large > 0 {
-		return chosenWorkloads(largeWorkloads(o), o.workloads)
+		return selectWorkloads(largeWorkloads(o), o.workloads)
 	}
 	all := workloads(o.profile)
 	if o.mainOnly && o.workloads == "" {
 		wanted := mainRows(o.profile)
 		all = slices.DeleteFunc(all, func(w workload) bool { return !slices.Contains(wanted, w.Name) })
 	}
-	return chosenWorkloads(all, o.workloads)
+	return selectWorkloads(all, o.workloads)
 }

@@ -60,12 +60,12 @@ func main() {
 	pattern := flag.String("trials", "", "a regular expression for the names of the trials to run")
 	flag.Parse()
 	wanted, err := regexp.Compile(*pattern)
-	check(err)
-	check(compare(os.Stdout, wanted, s, *rounds))
+	exitOnError(err)
+	exitOnError(compare(os.Stdout, wanted, s, *rounds))
 }
 
-// check ends the process on an error, since a figure of a store that has failed means nothing.
-func check(err error) {
+// exitOnError ends the process on an error, since a figure of a store that has failed means nothing.
+func exitOnError(err error) {
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -78,10 +78,10 @@ func runAsChild() bool {
 		return false
 	}
 	var j job
-	check(json.Unmarshal([]byte(text), &j))
+	exitOnError(json.Unmarshal([]byte(text), &j))
 	for _, t := range trials {
 		if t.name == j.Trial {
-			check(json.NewEncoder(os.Stdout).Encode(t.run(j)))
+			exitOnError(json.NewEncoder(os.Stdout).Encode(t.run(j)))
 		}
 	}
 	return true

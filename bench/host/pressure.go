@@ -13,8 +13,8 @@ import (
 // These trials copy a replica in a busy program, in which one caller goes on writing. Their yardstick is
 // the same work in an idle program.
 
-// underPressure gives how long work takes.
-func underPressure(j job, c cluster, work func()) []figure {
+// timeUnderLoad gives how long work takes.
+func timeUnderLoad(j job, c cluster, work func()) []figure {
 	if !j.Yardstick {
 		defer keepBusy()()
 	}
@@ -25,7 +25,7 @@ func underPressure(j job, c cluster, work func()) []figure {
 		for tick := time.Tick(10 * time.Millisecond); ; {
 			select {
 			case <-tick:
-				c.put(key(0), value())
+				c.put(key(0), randomValue())
 			case <-done:
 				return
 			}
@@ -44,21 +44,21 @@ func restoreReplica(j job) []figure {
 	c := openCluster(j.Dir, 3)
 	defer c.close()
 	fill(c, j.MovedKeys, 256)
-	check(c[2].Close())
-	check(os.RemoveAll(filepath.Join(j.Dir, nodeName(2))))
-	return underPressure(j, c, func() {
+	exitOnError(c[2].Close())
+	exitOnError(os.RemoveAll(filepath.Join(j.Dir, nodeName(2))))
+	return timeUnderLoad(j, c, func() {
 		c[2] = c.start(j.Dir, 2)
-		check(c[2].Ready(context.Background()))
-		for !isWhole(c[2]) {
+		exitOnError(c[2].Ready(context.Background()))
+		for !isFullyReplicated(c[2]) {
 			time.Sleep(20 * time.Millisecond)
 		}
 	})
 }
 
-// isWhole reports whether no member lacks data, as far as a node knows.
-func isWhole(db *kvstore.DB) bool {
+// isFullyReplicated reports whether no member lacks data, as far as a node knows.
+func isFullyReplicated(db *kvstore.DB) bool {
 	status, err := db.Status(context.Background())
-	check(err)
+	exitOnError(err)
 	lacks := func(m kvstore.MemberStatus) bool { return m.Lacking > 0 || m.Silent }
 	return status.Change == nil && !slices.ContainsFunc(status.Members, lacks)
 }
@@ -68,5 +68,5 @@ func handOver(j job) []figure {
 	c := openCluster(j.Dir, 4)
 	defer c.close()
 	fill(c, j.MovedKeys*4/3, 256)
-	return underPressure(j, c, func() { check(c[3].Leave(context.Background())) })
+	return timeUnderLoad(j, c, func() { exitOnError(c[3].Leave(context.Background())) })
 }

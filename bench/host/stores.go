@@ -35,12 +35,12 @@ type cluster []*kvstore.DB
 func openCluster(dir string, nodes int) (c cluster) {
 	if nodes == 1 {
 		db, err := kvstore.Open(dir, nil)
-		check(err)
+		exitOnError(err)
 		return cluster{db}
 	}
 	for i := range nodes {
 		c = append(c, c.start(dir, i))
-		check(c[i].Ready(context.Background()))
+		exitOnError(c[i].Ready(context.Background()))
 	}
 	return c
 }
@@ -52,7 +52,7 @@ func (c cluster) start(dir string, i int) *kvstore.DB {
 		o.Seeds = []string{c[0].Addr()}
 	}
 	db, err := kvstore.Open(filepath.Join(dir, o.NodeID), o)
-	check(err)
+	exitOnError(err)
 	return db
 }
 
@@ -60,24 +60,24 @@ func nodeName(i int) string { return fmt.Sprint("n", i) }
 
 func (c cluster) put(key string, value []byte) {
 	_, err := c[0].Put(context.Background(), key, value)
-	check(err)
+	exitOnError(err)
 }
 
 func (c cluster) get(key string) {
 	_, err := c[0].Get(context.Background(), key)
-	check(err)
+	exitOnError(err)
 }
 
 func (c cluster) close() {
 	for _, db := range c {
-		check(db.Close())
+		exitOnError(db.Close())
 	}
 }
 
 func key(i int) string { return fmt.Sprintf("user/%011d", i) }
 
-// value gives 100 bytes that do not compress.
-func value() []byte {
+// randomValue gives 100 bytes that do not compress.
+func randomValue() []byte {
 	v := make([]byte, 100)
 	rand.Read(v)
 	return v
@@ -89,7 +89,7 @@ func fill(s store, keys, writers int) {
 	for first := range writers {
 		all.Go(func() {
 			for i := first; i < keys; i += writers {
-				s.put(key(i), value())
+				s.put(key(i), randomValue())
 			}
 		})
 	}

@@ -16,13 +16,13 @@ var trials = []struct {
 	name string
 	run  func(job) []figure
 }{
-	{"idle, 1 writer", writing{nodes: 1, writers: 1}.run},
-	{"idle, 4 writers", writing{nodes: 1, writers: 4}.run},
-	{"busy, 4 writers", writing{nodes: 1, writers: 4, busy: true}.run},
-	{"busy, 64 writers", writing{nodes: 1, writers: 64, busy: true}.run},
-	{"busy, 64 writers, three nodes", writing{nodes: 3, writers: 64, busy: true}.run},
-	{"service", service{nodes: 1}.run},
-	{"service, three nodes", service{nodes: 3}.run},
+	{"idle, 1 writer", writeTrial{nodes: 1, writers: 1}.run},
+	{"idle, 4 writers", writeTrial{nodes: 1, writers: 4}.run},
+	{"busy, 4 writers", writeTrial{nodes: 1, writers: 4, busy: true}.run},
+	{"busy, 64 writers", writeTrial{nodes: 1, writers: 64, busy: true}.run},
+	{"busy, 64 writers, three nodes", writeTrial{nodes: 3, writers: 64, busy: true}.run},
+	{"service", serviceTrial{nodes: 1}.run},
+	{"service, three nodes", serviceTrial{nodes: 3}.run},
 	{"brief", openBriefly},
 	{"small", openSmallStores},
 	{"pressure, lost replica", restoreReplica},
@@ -44,13 +44,13 @@ func keepBusy() (stop func()) {
 	return func() { stopped.Store(true) }
 }
 
-// writing measures the rate of synced puts.
-type writing struct {
+// writeTrial measures the rate of synced puts.
+type writeTrial struct {
 	nodes, writers int
 	busy           bool
 }
 
-func (w writing) run(j job) []figure {
+func (w writeTrial) run(j job) []figure {
 	s := j.open("store", w.nodes)
 	defer s.close()
 	fill(s, smallKeys, 16)
@@ -62,7 +62,7 @@ func (w writing) run(j job) []figure {
 	began := time.Now()
 	for range w.writers {
 		writers.Go(func() {
-			for v := value(); time.Since(began) < j.Time; puts.Add(1) {
+			for v := randomValue(); time.Since(began) < j.Time; puts.Add(1) {
 				s.put(key(rand.IntN(100_000)), v)
 			}
 		})
@@ -71,14 +71,14 @@ func (w writing) run(j job) []figure {
 	return []figure{{"puts/s", float64(puts.Load()) / time.Since(began).Seconds(), true}}
 }
 
-// A service has requests that arrive at random. Each gets a key, computes, and puts the key. It measures
+// A serviceTrial has requests that arrive at random. Each gets a key, computes, and puts the key. It measures
 // the time that a request spends in the store.
-type service struct{ nodes int }
+type serviceTrial struct{ nodes int }
 
 // A request computes for requestWork, and all requests together take serviceLoad of the processors.
 const requestWork, serviceLoad = 2 * time.Millisecond, 0.7
 
-func (v service) run(j job) []figure {
+func (v serviceTrial) run(j job) []figure {
 	s := j.open("store", v.nodes)
 	defer s.close()
 	fill(s, smallKeys, 16)
@@ -91,7 +91,7 @@ func (v service) run(j job) []figure {
 	for due := time.Duration(0); due < j.Time; due += time.Duration(arrivals.ExpFloat64() * meanGap) {
 		time.Sleep(time.Until(began.Add(due)))
 		requests.Go(func() {
-			took := request(s)
+			took := serveRequest(s)
 			mu.Lock()
 			defer mu.Unlock()
 			inStore.Add(took)
@@ -101,10 +101,10 @@ func (v service) run(j job) []figure {
 	return []figure{{Unit: "p50 ms", Value: inStore.Micros(0.5) / 1000}, {Unit: "p99 ms", Value: inStore.Micros(0.99) / 1000}}
 }
 
-// request gives how long its two calls have taken.
-func request(s store) time.Duration {
+// serveRequest gives how long its two calls have taken.
+func serveRequest(s store) time.Duration {
 	k := key(rand.IntN(smallKeys))
-	v := value()
+	v := randomValue()
 	began := time.Now()
 	s.get(k)
 	got := time.Now()

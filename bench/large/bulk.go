@@ -29,7 +29,7 @@ func (r *run) bulkFill(ctx context.Context, p progress, nodes ...*node) (progres
 		return p, fmt.Errorf("-bulk is at most %d", uint32(math.MaxUint32))
 	}
 	for _, n := range nodes {
-		if err := n.do(order{Op: "close"}); err != nil {
+		if err := n.do(command{Op: "close"}); err != nil {
 			return p, err
 		}
 	}
@@ -41,21 +41,21 @@ func (r *run) bulkFill(ctx context.Context, p progress, nodes ...*node) (progres
 		if err != nil {
 			return p, err
 		}
-		err = tree.Ingest(inOrder(ctx, p.Keys, to, r.value, written))
+		err = tree.Ingest(sortedRecords(ctx, p.Keys, to, r.value, written))
 		if err := errors.Join(err, tree.Close(), ctx.Err()); err != nil {
 			return p, err
 		}
 	}
 	after := meter.Self.CPU()
-	r.row("bulk", time.Since(began), after-before, "%d keys, written straight into tables", to-p.Keys)
+	r.printRow("bulk", time.Since(began), after-before, "%d keys, written straight into tables", to-p.Keys)
 	p.Bulk = p.Bulk + to - p.Keys
 	p.Keys = to
-	return p, r.note(p)
+	return p, r.saveProgress(p)
 }
 
-// inOrder gives the records of the keys from from up to to, in the order of a table. It takes 4 bytes of
+// sortedRecords gives the records of the keys from from up to to, in the order of a table. It takes 4 bytes of
 // memory for each. Their stamps are just below written.
-func inOrder(ctx context.Context, from, to, size int, written uint64) iter.Seq[lsm.Record] {
+func sortedRecords(ctx context.Context, from, to, size int, written uint64) iter.Seq[lsm.Record] {
 	type entry struct {
 		token  uint64
 		number int
@@ -68,14 +68,14 @@ func inOrder(ctx context.Context, from, to, size int, written uint64) iter.Seq[l
 		name := make([]byte, keyBytes)
 		buf := make([]byte, size)
 		for i := from; i < to; i++ {
-			b := lsm.Token(spell(i, name)) >> (64 - bucketBits)
+			b := lsm.Token(formatKey(i, name)) >> (64 - bucketBits)
 			buckets[b] = append(buckets[b], uint32(i))
 		}
 		var entries []entry
 		for b := 0; b < len(buckets) && ctx.Err() == nil; b++ {
 			entries = entries[:0]
 			for _, i := range buckets[b] {
-				entries = append(entries, entry{lsm.Token(spell(int(i), name)), int(i)})
+				entries = append(entries, entry{lsm.Token(formatKey(int(i), name)), int(i)})
 			}
 			slices.SortFunc(entries, func(x, y entry) int {
 				if x.token != y.token {
@@ -85,7 +85,7 @@ func inOrder(ctx context.Context, from, to, size int, written uint64) iter.Seq[l
 			})
 			for _, e := range entries {
 				dot := vclock.Dot{Stamp: written - uint64(e.number), Actor: 1 << 40}
-				if !yield(lsm.Record{Token: e.token, Key: spell(e.number, name), Min: dot, Max: dot, Kind: lsm.Value, Value: value(e.number, buf)}) {
+				if !yield(lsm.Record{Token: e.token, Key: formatKey(e.number, name), Min: dot, Max: dot, Kind: lsm.Value, Value: value(e.number, buf)}) {
 					return
 				}
 			}

@@ -15,13 +15,13 @@ import (
 
 // This file is the measure for a lost disk: a plain copy of a node's tables.
 
-const pieceBytes = 256 << 10
+const chunkBytes = 256 << 10
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// copyRow sends the tables of a node at rest over loopback, with a checksum for each piece, and syncs
+// measureTableCopy sends the tables of a node at rest over loopback, with a checksum for each piece, and syncs
 // them. It gives the CPU time of both ends.
-func (r *run) copyRow(id string) (time.Duration, error) {
+func (r *run) measureTableCopy(id string) (time.Duration, error) {
 	tables, err := filepath.Glob(filepath.Join(r.dir, id, "data", "*.table"))
 	if err != nil {
 		return 0, err
@@ -51,18 +51,18 @@ func (r *run) copyRow(id string) (time.Duration, error) {
 	sent := make(chan error, 1)
 	before := meter.Self.CPU()
 	go func() { sent <- errors.Join(sendFiles(out, tables), out.Close()) }()
-	bytes, err := receivePieces(to, in)
+	bytes, err := receiveChunks(to, in)
 	if err := errors.Join(err, in.Close(), <-sent, to.Sync()); err != nil {
 		return 0, err
 	}
 	after := meter.Self.CPU()
-	r.row("a copy of the tables", time.Since(began), after-before, "%d MB over loopback, with checksums", bytes/1e6)
+	r.printRow("a copy of the tables", time.Since(began), after-before, "%d MB over loopback, with checksums", bytes/1e6)
 	return after - before, nil
 }
 
 // sendFiles sends pieces: length u32 | checksum u32 | bytes.
 func sendFiles(to io.Writer, names []string) error {
-	buf := make([]byte, 8+pieceBytes)
+	buf := make([]byte, 8+chunkBytes)
 	for _, name := range names {
 		f, err := os.Open(name)
 		for err == nil {
@@ -81,25 +81,25 @@ func sendFiles(to io.Writer, names []string) error {
 	return nil
 }
 
-func receivePieces(to io.Writer, from io.Reader) (bytes int64, err error) {
+func receiveChunks(to io.Writer, from io.Reader) (bytes int64, err error) {
 	head := make([]byte, 8)
-	buf := make([]byte, pieceBytes)
+	buf := make([]byte, chunkBytes)
 	for {
 		if _, err := io.ReadFull(from, head); err == io.EOF {
 			return bytes, nil
 		} else if err != nil {
 			return bytes, err
 		}
-		piece := buf[:min(binary.LittleEndian.Uint32(head), pieceBytes)]
-		if _, err := io.ReadFull(from, piece); err != nil {
+		chunk := buf[:min(binary.LittleEndian.Uint32(head), chunkBytes)]
+		if _, err := io.ReadFull(from, chunk); err != nil {
 			return bytes, err
 		}
-		if crc32.Checksum(piece, castagnoli) != binary.LittleEndian.Uint32(head[4:]) {
+		if crc32.Checksum(chunk, castagnoli) != binary.LittleEndian.Uint32(head[4:]) {
 			return bytes, errors.New("a piece of the copy has a wrong checksum")
 		}
-		if _, err := to.Write(piece); err != nil {
+		if _, err := to.Write(chunk); err != nil {
 			return bytes, err
 		}
-		bytes += int64(len(piece))
+		bytes += int64(len(chunk))
 	}
 }

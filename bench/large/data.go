@@ -17,10 +17,10 @@ import (
 const batchBytes, keyBytes = 256 << 10, 16
 
 // key gives a key for each number.
-func key(i int) string { return string(spell(i, make([]byte, keyBytes))) }
+func key(i int) string { return string(formatKey(i, make([]byte, keyBytes))) }
 
-// spell is key into b.
-func spell(i int, b []byte) []byte {
+// formatKey is key into b.
+func formatKey(i int, b []byte) []byte {
 	copy(b, "key/000000000000")
 	for at := len(b) - 1; i > 0; at, i = at-1, i/10 {
 		b[at] = '0' + byte(i%10)
@@ -47,9 +47,9 @@ func value(i int, buf []byte) []byte {
 func putKeys(ctx context.Context, kv kvstore.KV, from, to, size int) error {
 	var b kvstore.Batch
 	buf := make([]byte, size)
-	most := min(max(batchBytes/(16+size), 1), kvstore.MaxBatch)
+	batchKeys := min(max(batchBytes/(16+size), 1), kvstore.MaxBatch)
 	for i := from; i < to; b.Reset() {
-		for ; i < to && b.Len() < most; i++ {
+		for ; i < to && b.Len() < batchKeys; i++ {
 			b.Put(key(i), value(i, buf))
 		}
 		err := kv.Apply(ctx, &b)
@@ -63,18 +63,18 @@ func putKeys(ctx context.Context, kv kvstore.KV, from, to, size int) error {
 	return nil
 }
 
-// A tally is how some calls went.
-type tally struct {
+// A callStats is how some calls went.
+type callStats struct {
 	Calls, Failed int
 	P50, P99      time.Duration
 }
 
-func (t tally) String() string {
+func (t callStats) String() string {
 	return fmt.Sprintf("%d calls, %d failed, p50 %v, p99 %v", t.Calls, t.Failed, t.P50.Round(time.Microsecond), t.P99.Round(time.Microsecond))
 }
 
-func tallyOf(took *meter.Histogram, failed int) tally {
-	return tally{Calls: int(took.Count()), Failed: failed, P50: took.Quantile(0.5), P99: took.Quantile(0.99)}
+func newCallStats(took *meter.Histogram, failed int) callStats {
+	return callStats{Calls: int(took.Count()), Failed: failed, P50: took.Quantile(0.5), P99: took.Quantile(0.99)}
 }
 
 // getKey reads a key at Quorum. A call that may be tried again has failed; a key that is missing
@@ -93,7 +93,7 @@ func getKey(ctx context.Context, kv kvstore.KV, i int, buf []byte) (failed bool,
 }
 
 // getKeys reads count random keys below keys, one after the other.
-func getKeys(ctx context.Context, kv kvstore.KV, keys, size, count int) (tally, error) {
+func getKeys(ctx context.Context, kv kvstore.KV, keys, size, count int) (callStats, error) {
 	buf := make([]byte, size)
 	took := new(meter.Histogram)
 	failures := 0
@@ -101,18 +101,18 @@ func getKeys(ctx context.Context, kv kvstore.KV, keys, size, count int) (tally, 
 		began := time.Now()
 		failed, err := getKey(ctx, kv, rand.N(keys), buf)
 		if err != nil {
-			return tally{}, err
+			return callStats{}, err
 		}
 		took.Add(time.Since(began))
 		if failed {
 			failures++
 		}
 	}
-	return tallyOf(took, failures), nil
+	return newCallStats(took, failures), nil
 }
 
-// load makes rate calls a second on random keys below keys, gets and puts in turns, until stop is closed.
-func load(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-chan struct{}) (tally, error) {
+// runLoad makes rate calls a second on random keys below keys, gets and puts in turns, until stop is closed.
+func runLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-chan struct{}) (callStats, error) {
 	tick := time.NewTicker(max(time.Second/time.Duration(rate), 1))
 	defer tick.Stop()
 	took := new(meter.Histogram)
@@ -130,7 +130,7 @@ func load(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-chan 
 			failed = refusal != nil
 		}
 		if err != nil {
-			return tally{}, err
+			return callStats{}, err
 		}
 		took.Add(time.Since(began))
 		if failed {
@@ -138,25 +138,25 @@ func load(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-chan 
 		}
 		select {
 		case <-stop:
-			return tallyOf(took, failures), nil
+			return newCallStats(took, failures), nil
 		case <-tick.C:
 		}
 	}
 }
 
 // startLoad runs load until the result is asked for, which must be done once.
-func startLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int) (result func() (tally, error)) {
+func startLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int) (result func() (callStats, error)) {
 	var (
-		t   tally
+		t   callStats
 		err error
 	)
 	stop := make(chan struct{})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		t, err = load(ctx, kv, keys, size, rate, stop)
+		t, err = runLoad(ctx, kv, keys, size, rate, stop)
 	}()
-	return func() (tally, error) {
+	return func() (callStats, error) {
 		close(stop)
 		<-done
 		return t, err

@@ -32,8 +32,8 @@ type progress struct {
 
 func (r *run) progressFile() string { return filepath.Join(r.dir, "progress.json") }
 
-// resume reads what earlier runs have filled in.
-func (r *run) resume(nodes int) (progress, error) {
+// loadProgress reads what earlier runs have filled in.
+func (r *run) loadProgress(nodes int) (progress, error) {
 	p := progress{Nodes: nodes, Value: r.value}
 	text, err := os.ReadFile(r.progressFile())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -48,7 +48,7 @@ func (r *run) resume(nodes int) (progress, error) {
 	return p, err
 }
 
-func (r *run) note(p progress) error {
+func (r *run) saveProgress(p progress) error {
 	text, err := json.Marshal(p)
 	if err != nil {
 		return err
@@ -62,33 +62,33 @@ func (r *run) note(p progress) error {
 // fill writes the keys that are missing through the first node, and sets r.keys to those that there are.
 func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
 	n := nodes[0]
-	for began, told := time.Now(), time.Now(); p.Keys < r.keys; {
+	for began, lastReport := time.Now(), time.Now(); p.Keys < r.keys; {
 		free, err := vfs.OS.Free(r.dir)
 		if err != nil {
 			return err
 		}
-		if float64(free) < r.spare*1e9 || (r.fillFor > 0 && time.Since(began) > r.fillFor) {
+		if float64(free) < r.minFreeGB*1e9 || (r.fillFor > 0 && time.Since(began) > r.fillFor) {
 			fmt.Fprintf(r.out, "the fill ends at %d keys by -spare or -fill-for, with %.1f GB free\n", p.Keys, float64(free)/1e9)
 			break
 		}
 		to := p.Keys + min(max(stepBytes/(16+r.value), 1), r.keys-p.Keys)
 		start := time.Now()
-		cpu := cpuOf(nodes...)
+		cpu := totalCPU(nodes...)
 		before := n.last.Engine
-		if err := n.do(order{Op: "put", From: p.Keys, To: to, Value: r.value}); err != nil {
+		if err := n.do(command{Op: "put", From: p.Keys, To: to, Value: r.value}); err != nil {
 			return errors.Join(err, ctx.Err())
 		}
-		p.Keys, p.Wall, p.CPU = to, p.Wall+time.Since(start), p.CPU+cpuOf(nodes...)-cpu
+		p.Keys, p.Wall, p.CPU = to, p.Wall+time.Since(start), p.CPU+totalCPU(nodes...)-cpu
 		p.Flushed += n.last.Engine.FlushedBytes - before.FlushedBytes
 		p.Compacted += n.last.Engine.CompactedBytes - before.CompactedBytes
 		p.PeakMB = max(p.PeakMB, n.usage().peak)
 		p.Ended = time.Now()
-		if err := r.note(p); err != nil {
+		if err := r.saveProgress(p); err != nil {
 			return err
 		}
-		if time.Since(told) > reportEvery {
-			told = time.Now()
-			r.fillRow("filling", p, n)
+		if time.Since(lastReport) > reportEvery {
+			lastReport = time.Now()
+			r.printFillRow("filling", p, n)
 		}
 	}
 	if p.Keys == 0 {
@@ -96,12 +96,12 @@ func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
 	}
 	r.keys = p.Keys
 	r.filled = p.Ended
-	r.fillRow("fill", p, n)
+	r.printFillRow("fill", p, n)
 	return nil
 }
 
-func (r *run) fillRow(name string, p progress, n *node) {
+func (r *run) printFillRow(name string, p progress, n *node) {
 	e := n.last.Engine
-	r.row(name, p.Wall, p.CPU, "%d keys, %d of them put, %.1f µs each; %d MB in %d tables, each byte written %.1f times; memory at most %.0f MB",
+	r.printRow(name, p.Wall, p.CPU, "%d keys, %d of them put, %.1f µs each; %d MB in %d tables, each byte written %.1f times; memory at most %.0f MB",
 		p.Keys, p.Keys-p.Bulk, p.CPU.Seconds()*1e6/float64(max(p.Keys-p.Bulk, 1)), e.TableBytes/1e6, e.Tables, 1+float64(p.Compacted)/float64(max(p.Flushed, 1)), p.PeakMB)
 }

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// evict takes the files below dir out of the page cache.
-func evict(dir string) error {
+// evictFromPageCache takes the files below dir out of the page cache.
+func evictFromPageCache(dir string) error {
 	return filepath.WalkDir(dir, func(name string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err
@@ -25,5 +25,5 @@ func evict(dir string) error {
 	})
 }
 
-// tie makes a child end with this process, however that ends.
-func tie(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} }
+// dieWithParent makes a child end with this process, however that ends.
+func dieWithParent(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} }

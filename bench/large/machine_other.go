@@ -7,5 +7,5 @@ import (
 	"os/exec"
 )
 
-func evict(string) error { return errors.ErrUnsupported }
-func tie(*exec.Cmd)      {}
+func evictFromPageCache(string) error { return errors.ErrUnsupported }
+func dieWithParent(*exec.Cmd)         {}

@@ -24,15 +24,15 @@ import (
 
 // A run is one use of the command: its flags, and where its rows go.
 type run struct {
-	dir      string
-	keys     int
-	bulk     int
-	value    int
-	gets     int
-	rate     int
-	spare    float64
-	fillFor  time.Duration
-	patience time.Duration
+	dir       string
+	keys      int
+	bulk      int
+	value     int
+	gets      int
+	rate      int
+	minFreeGB float64
+	fillFor   time.Duration
+	timeout   time.Duration
 
 	kvctl  string
 	nodes  int
@@ -45,7 +45,7 @@ type run struct {
 
 func main() {
 	if os.Getenv(nodeVariable) != "" {
-		os.Exit(serveOrders())
+		os.Exit(serveCommands())
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := execute(ctx, os.Args[1:], os.Stdout)
@@ -58,7 +58,7 @@ func main() {
 
 func execute(ctx context.Context, args []string, out io.Writer) error {
 	r := &run{out: out}
-	trials := map[string]func(context.Context) error{"one": r.one, "three": r.three, "many": r.many, "backups": r.backups}
+	trials := map[string]func(context.Context) error{"one": r.measureOneNode, "three": r.measureThreeNodes, "many": r.measureManyNodes, "backups": r.measureBackups}
 	if len(args) == 0 || trials[args[0]] == nil {
 		return errors.New("begin with one, three, many or backups; -h after it lists the flags")
 	}
@@ -69,9 +69,9 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 	f.IntVar(&r.value, "value", 8, "bytes of a value, at least 8; beyond those, half of them compress")
 	f.IntVar(&r.gets, "gets", 20_000, "gets for each row that measures them")
 	f.IntVar(&r.rate, "rate", 200, "three, many: calls a second while data moves")
-	f.Float64Var(&r.spare, "spare", 8, "end the fill when fewer `GB` of the volume are free")
+	f.Float64Var(&r.minFreeGB, "spare", 8, "end the fill when fewer `GB` of the volume are free")
 	f.DurationVar(&r.fillFor, "fill-for", 0, "end the fill after so long, and measure with the keys that there are")
-	f.DurationVar(&r.patience, "patience", 12*time.Hour, "the longest wait for a node or a cluster")
+	f.DurationVar(&r.timeout, "patience", 12*time.Hour, "the longest wait for a node or a cluster")
 	f.StringVar(&r.kvctl, "kvctl", "kvctl", "many: the `program` that serves")
 	f.IntVar(&r.nodes, "nodes", 10, "many: the processes that form the cluster")
 	f.StringVar(&r.memory, "memory", "16MiB", "many: the --memory-bytes of each")
@@ -92,18 +92,18 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 	return trials[args[0]](ctx)
 }
 
-// row prints one result.
-func (r *run) row(name string, wall, cpu time.Duration, format string, a ...any) {
+// printRow prints one result.
+func (r *run) printRow(name string, wall, cpu time.Duration, format string, a ...any) {
 	fmt.Fprintf(r.out, "%-24s %9.2f s %9.2f s of CPU   %s\n", name, wall.Seconds(), cpu.Seconds(), fmt.Sprintf(format, a...))
 }
 
 // await asks until nothing is missing. check says what is, or gives nil.
 func (r *run) await(ctx context.Context, every time.Duration, check func() error) error {
-	ctx, cancel := context.WithTimeout(ctx, r.patience)
+	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
 	for {
 		missing := check()
-		if missing == nil || errors.Is(missing, errGone) {
+		if missing == nil || errors.Is(missing, errProcessExited) {
 			return missing
 		}
 		if err := pause(ctx, every); err != nil {
@@ -112,8 +112,8 @@ func (r *run) await(ctx context.Context, every time.Duration, check func() error
 	}
 }
 
-// errGone ends a wait at once.
-var errGone = errors.New("the process has ended")
+// errProcessExited ends a wait at once.
+var errProcessExited = errors.New("the process has ended")
 
 func pause(ctx context.Context, d time.Duration) error {
 	select {

@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) {
 	if os.Getenv(nodeVariable) != "" {
-		os.Exit(serveOrders())
+		os.Exit(serveCommands())
 	}
 	os.Exit(m.Run())
 }

@@ -26,8 +26,8 @@ type member struct {
 	Node, Listen string
 }
 
-// many forms a cluster of processes, fills it, adds a tenth of them and kills and removes a twentieth.
-func (r *run) many(ctx context.Context) error {
+// measureManyNodes forms a cluster of processes, fills it, adds a tenth of them and kills and removes a twentieth.
+func (r *run) measureManyNodes(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if entries, err := os.ReadDir(r.dir); err != nil || len(entries) > 0 {
@@ -42,16 +42,16 @@ func (r *run) many(ctx context.Context) error {
 		loaded bool
 		do     func(context.Context) (string, error)
 	}{
-		{fmt.Sprint("form ", r.nodes), false, f.form},
-		{"idle and empty", false, f.watchIdle},
+		{fmt.Sprint("form ", r.nodes), false, f.bootstrap},
+		{"idle and empty", false, f.measureIdle},
 		{"fill", false, func(ctx context.Context) (string, error) {
 			return fmt.Sprint(r.keys, " keys"), putKeys(ctx, f.client, 0, r.keys, r.value)
 		}},
-		{"gets", false, f.get},
-		{fmt.Sprint("add ", more), true, func(ctx context.Context) (string, error) { return f.grow(ctx, more) }},
-		{fmt.Sprint("lose ", fewer), true, func(ctx context.Context) (string, error) { return f.lose(ctx, fewer) }},
-		{"all keys", false, f.count},
-		{"idle", false, f.watchIdle},
+		{"gets", false, f.measureGets},
+		{fmt.Sprint("add ", more), true, func(ctx context.Context) (string, error) { return f.addMembers(ctx, more) }},
+		{fmt.Sprint("lose ", fewer), true, func(ctx context.Context) (string, error) { return f.killAndRemoveMembers(ctx, fewer) }},
+		{"all keys", false, f.checkKeyCount},
+		{"idle", false, f.measureIdle},
 	} {
 		if err := f.measure(ctx, step.name, step.loaded, step.do); err != nil {
 			return fmt.Errorf("%s: %w", step.name, err)
@@ -62,7 +62,7 @@ func (r *run) many(ctx context.Context) error {
 
 // measure prints the row of a step. The CPU time is that of the members that are left after it.
 func (f *fleet) measure(ctx context.Context, name string, loaded bool, do func(context.Context) (string, error)) error {
-	var endLoad func() (tally, error)
+	var endLoad func() (callStats, error)
 	if loaded {
 		endLoad = startLoad(ctx, f.client, f.keys, f.value, f.rate)
 	}
@@ -80,7 +80,7 @@ func (f *fleet) measure(ctx context.Context, name string, loaded bool, do func(c
 		err = errors.Join(err, failed)
 	}
 	if err == nil {
-		f.row(name, took, cpu, "%s", note)
+		f.printRow(name, took, cpu, "%s", note)
 	}
 	return err
 }
@@ -102,8 +102,8 @@ func (f *fleet) stop() {
 	}
 }
 
-// start starts a process that joins through the first, and writes its log beside its directory.
-func (f *fleet) start(ctx context.Context) error {
+// startMember starts a process that joins through the first, and writes its log beside its directory.
+func (f *fleet) startMember(ctx context.Context) error {
 	const anyPort = "127.0.0.1:0"
 	id := fmt.Sprintf("n%03d", len(f.members)+1)
 	dir := filepath.Join(f.dir, id)
@@ -128,31 +128,31 @@ func (f *fleet) start(ctx context.Context) error {
 	return nil
 }
 
-// form starts the first process, and then the others.
-func (f *fleet) form(ctx context.Context) (note string, err error) {
-	if err := f.start(ctx); err != nil {
+// bootstrap starts the first process, and then the others.
+func (f *fleet) bootstrap(ctx context.Context) (note string, err error) {
+	if err := f.startMember(ctx); err != nil {
 		return "", err
 	}
 	f.client, err = client.Dial(ctx, []string{f.members[0].Listen}, nil)
 	if err != nil {
 		return "", err
 	}
-	return f.grow(ctx, f.nodes-1)
+	return f.addMembers(ctx, f.nodes-1)
 }
 
-// grow starts more processes, and waits until they have their shares.
-func (f *fleet) grow(ctx context.Context, more int) (note string, err error) {
+// addMembers starts more processes, and waits until they have their shares.
+func (f *fleet) addMembers(ctx context.Context, more int) (note string, err error) {
 	for range more {
-		if err := f.start(ctx); err != nil {
+		if err := f.startMember(ctx); err != nil {
 			return "", err
 		}
 	}
-	return f.awaitWhole(ctx)
+	return f.awaitHealthy(ctx)
 }
 
-// lose kills members and removes them, one after the other: in a large cluster nearly any two have
+// killAndRemoveMembers kills members and removes them, one after the other: in a large cluster nearly any two have
 // a partition in common, which would be without a quorum.
-func (f *fleet) lose(ctx context.Context, count int) (note string, err error) {
+func (f *fleet) killAndRemoveMembers(ctx context.Context, count int) (note string, err error) {
 	for range count {
 		last := f.members[len(f.members)-1]
 		f.members = f.members[:len(f.members)-1]
@@ -160,7 +160,7 @@ func (f *fleet) lose(ctx context.Context, count int) (note string, err error) {
 		if err := f.await(ctx, time.Second, func() error { return f.client.Remove(ctx, last.Node) }); err != nil {
 			return "", err
 		}
-		note, err = f.awaitWhole(ctx)
+		note, err = f.awaitHealthy(ctx)
 		if err != nil {
 			return "", err
 		}
@@ -168,25 +168,25 @@ func (f *fleet) lose(ctx context.Context, count int) (note string, err error) {
 	return note, nil
 }
 
-func (f *fleet) awaitWhole(ctx context.Context) (note string, err error) {
+func (f *fleet) awaitHealthy(ctx context.Context) (note string, err error) {
 	var s kvstore.Status
 	err = f.await(ctx, time.Duration(len(f.members))*20*time.Millisecond, func() (err error) {
 		s, err = f.client.Node(f.members[0].Node).Status(ctx)
 		if err != nil {
 			return err
 		}
-		return whole(s, len(f.members))
+		return checkHealthy(s, len(f.members))
 	})
 	return fmt.Sprintf("%d members in epoch %d", len(s.Members), s.Epoch), err
 }
 
-func (f *fleet) get(ctx context.Context) (string, error) {
+func (f *fleet) measureGets(ctx context.Context) (string, error) {
 	calls, err := getKeys(ctx, f.client, f.keys, f.value, f.gets)
 	return calls.String(), err
 }
 
-// count fails unless a scan finds as many keys as were written.
-func (f *fleet) count(ctx context.Context) (string, error) {
+// checkKeyCount fails unless a scan finds as many keys as were written.
+func (f *fleet) checkKeyCount(ctx context.Context) (string, error) {
 	found := 0
 	for _, err := range f.client.Scan(ctx) {
 		if err != nil {
@@ -200,8 +200,8 @@ func (f *fleet) count(ctx context.Context) (string, error) {
 	return fmt.Sprintf("a scan finds all %d", found), nil
 }
 
-// watchIdle tells the median and the most that a member uses while nothing is asked of it.
-func (f *fleet) watchIdle(ctx context.Context) (string, error) {
+// measureIdle tells the median and the most that a member uses while nothing is asked of it.
+func (f *fleet) measureIdle(ctx context.Context) (string, error) {
 	before := f.usages()
 	if err := pause(ctx, f.idle); err != nil {
 		return "", err
@@ -214,10 +214,10 @@ func (f *fleet) watchIdle(ctx context.Context) (string, error) {
 		descriptors = append(descriptors, float64(u.descriptors))
 	}
 	return fmt.Sprintf("each, median (most): %s %% of a core, %s MB of which %s private, %s descriptors",
-		spread(cpu, 2), spread(resident, 0), spread(private, 0), spread(descriptors, 0)), nil
+		formatMedianAndMax(cpu, 2), formatMedianAndMax(resident, 0), formatMedianAndMax(private, 0), formatMedianAndMax(descriptors, 0)), nil
 }
 
-func spread(values []float64, digits int) string {
+func formatMedianAndMax(values []float64, digits int) string {
 	slices.Sort(values)
 	return fmt.Sprintf("%.*f (%.*f)", digits, values[len(values)/2], digits, values[len(values)-1])
 }

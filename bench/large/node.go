@@ -23,8 +23,8 @@ const nodeVariable = "KVSTORE_BENCH_NODE"
 // writers fill a node at once, so that one sync serves several batches.
 const writers = 4
 
-// An order is one thing for a node to do.
-type order struct {
+// An command is one thing for a node to do.
+type command struct {
 	Op string
 
 	Dir, ID, Listen string
@@ -37,7 +37,7 @@ type order struct {
 type answer struct {
 	Err    string
 	Addr   string
-	Calls  tally
+	Calls  callStats
 	Status kvstore.Status
 	Backup kvstore.BackupInfo
 	Engine lsm.Metrics
@@ -46,23 +46,23 @@ type answer struct {
 }
 
 type server struct {
-	db   *kvstore.DB
-	load func() (tally, error)
+	db       *kvstore.DB
+	stopLoad func() (callStats, error)
 }
 
-func serveOrders() (exitCode int) {
+func serveCommands() (exitCode int) {
 	var s server
 	in := json.NewDecoder(os.Stdin)
 	out := json.NewEncoder(os.Stdout)
 	for {
 		var (
-			o order
+			o command
 			a answer
 		)
 		if in.Decode(&o) != nil {
 			return 0
 		}
-		if err := s.obey(context.Background(), o, &a); err != nil {
+		if err := s.handleCommand(context.Background(), o, &a); err != nil {
 			a.Err = err.Error()
 		}
 		if s.db != nil {
@@ -74,7 +74,7 @@ func serveOrders() (exitCode int) {
 	}
 }
 
-func (s *server) obey(ctx context.Context, o order, a *answer) (err error) {
+func (s *server) handleCommand(ctx context.Context, o command, a *answer) (err error) {
 	switch o.Op {
 	case "open":
 		log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
@@ -84,7 +84,7 @@ func (s *server) obey(ctx context.Context, o order, a *answer) (err error) {
 	case "status":
 		a.Status, err = s.db.Status(ctx)
 	case "horizon":
-		a.Horizon, err = s.horizon(ctx)
+		a.Horizon, err = s.oldestHorizon(ctx)
 	case "put":
 		var writing sync.WaitGroup
 		failed := make([]error, writers)
@@ -99,9 +99,9 @@ func (s *server) obey(ctx context.Context, o order, a *answer) (err error) {
 	case "get":
 		a.Calls, err = getKeys(ctx, s.db, o.To, o.Value, o.Count)
 	case "begin load":
-		s.load = startLoad(ctx, s.db, o.To, o.Value, o.Count)
+		s.stopLoad = startLoad(ctx, s.db, o.To, o.Value, o.Count)
 	case "end load":
-		a.Calls, err = s.load()
+		a.Calls, err = s.stopLoad()
 	case "backup":
 		a.Backup, err = s.db.BackupIncremental(ctx, o.Dir, o.Count)
 	case "close":
@@ -112,7 +112,7 @@ func (s *server) obey(ctx context.Context, o order, a *answer) (err error) {
 	return err
 }
 
-func (s *server) horizon(ctx context.Context) (time.Time, error) {
+func (s *server) oldestHorizon(ctx context.Context) (time.Time, error) {
 	lowest := time.Now()
 	for i := range 64 {
 		e, err := s.db.Explain(ctx, key(i))

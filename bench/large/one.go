@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// rewritten are the keys that are written again just before the kill, so that there is a log to replay.
-const rewritten = 500_000
+// rewrittenKeys are the keys that are written again just before the kill, so that there is a log to replay.
+const rewrittenKeys = 500_000
 
-// one fills a single node, opens it again and reads it, and then kills it and does the same.
-func (r *run) one(ctx context.Context) error {
+// measureOneNode fills a single node, opens it again and reads it, and then kills it and does the same.
+func (r *run) measureOneNode(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	p, err := r.resume(1)
+	p, err := r.loadProgress(1)
 	if err != nil {
 		return err
 	}
-	n, err := r.open(ctx, "n1", false)
+	n, err := r.startNode(ctx, "n1", false)
 	if err != nil {
 		return err
 	}
@@ -26,17 +26,17 @@ func (r *run) one(ctx context.Context) error {
 		if _, err := r.bulkFill(ctx, p, n); err != nil {
 			return err
 		}
-		return r.one(ctx)
+		return r.measureOneNode(ctx)
 	}
 	if err := r.fill(ctx, p, n); err != nil {
 		return err
 	}
 	began := time.Now()
-	cpu := cpuOf(n)
-	if err := n.do(order{Op: "close"}); err != nil {
+	cpu := totalCPU(n)
+	if err := n.do(command{Op: "close"}); err != nil {
 		return err
 	}
-	r.row("Close", time.Since(began), cpuOf(n)-cpu, "")
+	r.printRow("Close", time.Since(began), totalCPU(n)-cpu, "")
 
 	n, err = r.reopen(ctx, n, "Open after Close")
 	if err != nil {
@@ -44,12 +44,12 @@ func (r *run) one(ctx context.Context) error {
 	}
 	defer n.kill()
 	for _, name := range []string{"first gets", "further gets"} {
-		if err := r.getRow(name, n); err != nil {
+		if err := r.measureNodeGets(name, n); err != nil {
 			return err
 		}
 	}
-	last := r.keys - min(r.keys, rewritten)
-	if err := n.do(order{Op: "put", From: last, To: r.keys, Value: r.value}); err != nil {
+	last := r.keys - min(r.keys, rewrittenKeys)
+	if err := n.do(command{Op: "put", From: last, To: r.keys, Value: r.value}); err != nil {
 		return err
 	}
 
@@ -58,41 +58,41 @@ func (r *run) one(ctx context.Context) error {
 		return err
 	}
 	defer n.kill()
-	return r.getRow("gets after the kill", n)
+	return r.measureNodeGets("gets after the kill", n)
 }
 
 // reopen kills a node's process, takes its files out of the page cache, and starts it until it is ready.
 func (r *run) reopen(ctx context.Context, old *node, name string) (*node, error) {
 	old.kill()
-	if err := evict(filepath.Join(r.dir, "n1")); err != nil {
+	if err := evictFromPageCache(filepath.Join(r.dir, "n1")); err != nil {
 		return nil, err
 	}
 	began := time.Now()
-	n, err := r.open(ctx, "n1", false)
+	n, err := r.startNode(ctx, "n1", false)
 	if err != nil {
 		return nil, err
 	}
-	if err := n.do(order{Op: "ready"}); err != nil {
+	if err := n.do(command{Op: "ready"}); err != nil {
 		n.kill()
 		return nil, err
 	}
 	u := n.usage()
-	r.row(name, time.Since(began), u.cpu, "%d MB of log replayed; memory %.0f MB", n.last.Engine.ReplayedBytes/1e6, u.resident)
+	r.printRow(name, time.Since(began), u.cpu, "%d MB of log replayed; memory %.0f MB", n.last.Engine.ReplayedBytes/1e6, u.resident)
 	return n, nil
 }
 
-// getRow reads random keys and checks their values. Its CPU time includes the node's background work.
-func (r *run) getRow(name string, n *node) error {
+// measureNodeGets reads random keys and checks their values. Its CPU time includes the node's background work.
+func (r *run) measureNodeGets(name string, n *node) error {
 	began := time.Now()
-	cpu := cpuOf(n)
+	cpu := totalCPU(n)
 	before := n.last.Engine
-	if err := n.do(order{Op: "get", To: r.keys, Value: r.value, Count: r.gets}); err != nil {
+	if err := n.do(command{Op: "get", To: r.keys, Value: r.value, Count: r.gets}); err != nil {
 		return err
 	}
 	u := n.usage()
 	e := n.last.Engine
 	reads := e.TableReads - before.TableReads + e.PageReads - before.PageReads
-	r.row(name, time.Since(began), u.cpu-cpu, "%v, %.2f reads each; memory %.0f MB, of which indexes and filters %.1f, outlines %.2f; %d descriptors",
+	r.printRow(name, time.Since(began), u.cpu-cpu, "%v, %.2f reads each; memory %.0f MB, of which indexes and filters %.1f, outlines %.2f; %d descriptors",
 		n.last.Calls, float64(reads)/float64(r.gets), u.resident, float64(e.MetadataBytes)/1e6, float64(e.OutlineBytes)/1e6, u.descriptors)
 	return nil
 }

@@ -31,7 +31,7 @@ func startProcess(ctx context.Context, log io.Writer, env []string, program stri
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Env = append(os.Environ(), env...)
 	cmd.Stderr = log
-	tie(cmd)
+	dieWithParent(cmd)
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err
@@ -62,8 +62,8 @@ type node struct {
 	last answer
 }
 
-// open starts a node in the subdirectory id. With listen it is reached on a port of the system's choice.
-func (r *run) open(ctx context.Context, id string, listen bool, seeds ...string) (*node, error) {
+// startNode starts a node in the subdirectory id. With listen it is reached on a port of the system's choice.
+func (r *run) startNode(ctx context.Context, id string, listen bool, seeds ...string) (*node, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -73,7 +73,7 @@ func (r *run) open(ctx context.Context, id string, listen bool, seeds ...string)
 		return nil, err
 	}
 	n := &node{process: p, dir: filepath.Join(r.dir, id)}
-	o := order{Op: "open", Dir: n.dir, ID: id, Seeds: seeds}
+	o := command{Op: "open", Dir: n.dir, ID: id, Seeds: seeds}
 	if listen {
 		o.Listen = "127.0.0.1:0"
 	}
@@ -85,10 +85,10 @@ func (r *run) open(ctx context.Context, id string, listen bool, seeds ...string)
 }
 
 // do has the node obey an order, and leaves the answer in last.
-func (n *node) do(o order) error {
+func (n *node) do(o command) error {
 	n.last = answer{}
 	if n.in.Encode(o) != nil || n.out.Decode(&n.last) != nil {
-		return fmt.Errorf("%s: %w", o.Op, errGone)
+		return fmt.Errorf("%s: %w", o.Op, errProcessExited)
 	}
 	if n.last.Err != "" {
 		return fmt.Errorf("%s: %s", o.Op, n.last.Err)
@@ -96,8 +96,8 @@ func (n *node) do(o order) error {
 	return nil
 }
 
-// cpuOf is what some nodes have used together.
-func cpuOf(nodes ...*node) (sum time.Duration) {
+// totalCPU is what some nodes have used together.
+func totalCPU(nodes ...*node) (sum time.Duration) {
 	for _, n := range nodes {
 		sum += n.usage().cpu
 	}

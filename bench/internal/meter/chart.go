@@ -57,7 +57,7 @@ func Bars(title string, panels []Panel, label func(float64) string) []byte {
 		}
 		y += gap
 	}
-	return c.file(title, y+10)
+	return c.finishSVG(title, y+10)
 }
 
 // A Timeline is a chart of samples over time.
@@ -108,7 +108,7 @@ func (t Timeline) SVG() []byte {
 		c.box(legend, bottom+28, 12, 12, s.Colour)
 		c.text(legend+16, bottom+38, "", s.Name)
 	}
-	return c.file(t.Title, bottom+50)
+	return c.finishSVG(t.Title, bottom+50)
 }
 
 // A canvas collects the elements of a drawing.
@@ -126,8 +126,8 @@ func (c *canvas) box(x, y, width, height float64, fill Colour) {
 	fmt.Fprintf(c, `<rect x="%.0f" y="%.0f" width="%.1f" height="%.0f" fill="%s"/>`+"\n", x, y, width, height, fill)
 }
 
-// file ends the drawing. It brings its own background, for readers whose page is dark.
-func (c *canvas) file(title string, height float64) []byte {
+// finishSVG ends the drawing. It brings its own background, for readers whose page is dark.
+func (c *canvas) finishSVG(title string, height float64) []byte {
 	c.text(10, 24, `font-size="15" font-weight="bold"`, title)
 	return fmt.Appendf(nil, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %.0f" font-family="sans-serif" font-size="12">
 <rect width="100%%" height="100%%" fill="#fff"/>

@@ -16,11 +16,11 @@ const subBuckets = 32
 
 // Add counts one operation.
 func (h *Histogram) Add(d time.Duration) {
-	h.Buckets[bucket(uint64(max(d, 0)))]++
+	h.Buckets[bucketIndex(uint64(max(d, 0)))]++
 }
 
-// bucket gives the place of a number of nanoseconds.
-func bucket(ns uint64) int {
+// bucketIndex gives the place of a number of nanoseconds.
+func bucketIndex(ns uint64) int {
 	if ns < subBuckets {
 		return int(ns)
 	}
@@ -29,8 +29,8 @@ func bucket(ns uint64) int {
 	return min(b, 40*subBuckets-1)
 }
 
-// floor gives the smallest number of nanoseconds in a bucket.
-func floor(b int) uint64 {
+// bucketLowerBound gives the smallest number of nanoseconds in a bucket.
+func bucketLowerBound(b int) uint64 {
 	if b < subBuckets {
 		return uint64(b)
 	}
@@ -62,7 +62,7 @@ func (h *Histogram) Quantile(q float64) time.Duration {
 	for b, c := range h.Buckets {
 		n += c
 		if n > rank {
-			return time.Duration(floor(b))
+			return time.Duration(bucketLowerBound(b))
 		}
 	}
 	return 0

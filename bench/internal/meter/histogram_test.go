@@ -35,9 +35,9 @@ func TestQuantiles(t *testing.T) {
 
 func TestBuckets(t *testing.T) {
 	for b := range 35 * subBuckets {
-		require.Equal(t, b, bucket(floor(b)))
+		require.Equal(t, b, bucketIndex(bucketLowerBound(b)))
 		if b > 0 {
-			require.Equal(t, b-1, bucket(floor(b)-1))
+			require.Equal(t, b-1, bucketIndex(bucketLowerBound(b)-1))
 		}
 	}
 }
