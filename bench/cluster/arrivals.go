@@ -8,28 +8,34 @@ import (
 	"time"
 )
 
-// openLoopCallerFactor is how many times -callers share a fixed rate, so that one seldom waits for its last call.
+// openLoopCallerFactor multiplies -callers for a fixed-rate load, so that a call that is due rarely has to wait for
+// a free caller.
 const openLoopCallerFactor = 4
 
-// Arrivals are puts, or Updates if the mix says so, that come at a fixed rate, whatever became of
-// the earlier ones. The next free caller takes each, and repeats it until it succeeds.
+// An openLoopLoad issues puts (or Updates, depending on the mix) at a fixed rate, whether or not earlier calls have
+// finished. The next free caller takes each call and retries it until it succeeds.
 type openLoopLoad struct {
-	next     atomic.Int64 // the number of the next put
-	end      atomic.Int64 // and of the first that is not made
+	// next is the sequence number of the next call.
+	next atomic.Int64
+	// end is the sequence number at which the callers stop.
+	end      atomic.Int64
 	interval time.Duration
 	from     time.Time
-	timings  [][]callTiming // by caller
+	timings  [][]callTiming // indexed by caller
 	callers  sync.WaitGroup
 }
 
-// A callTiming is what became of one put.
+// A callTiming records the latency and retries of one call of an openLoopLoad.
 type callTiming struct {
-	Due    time.Duration `json:"d"`          // since the load began
-	Took   time.Duration `json:"t"`          // from then until it was acknowledged
-	Failed int           `json:"f,omitzero"` // attempts
+	// Due is the call's scheduled time, relative to the start of the load.
+	Due time.Duration `json:"d"`
+	// Took is the time from Due until the call was acknowledged.
+	Took time.Duration `json:"t"`
+	// Failed is the number of failed attempts.
+	Failed int `json:"f,omitzero"`
 }
 
-// startOpenLoop begins the load at From.
+// startOpenLoop starts a fixed-rate load whose first call is due at l.From.
 func (l load) startOpenLoop(draw func() int) *openLoopLoad {
 	a := &openLoopLoad{interval: time.Duration(float64(time.Second) / l.Rate), from: time.Now().Add(time.Until(l.From)), timings: make([][]callTiming, l.Callers)}
 	a.end.Store(math.MaxInt64)
@@ -41,7 +47,7 @@ func (l load) startOpenLoop(draw func() int) *openLoopLoad {
 	return a
 }
 
-// runCaller is one caller.
+// runCaller makes calls as they become due until the load is stopped, and returns their timings.
 func (a *openLoopLoad) runCaller(l load, draw func() int) (timings []callTiming) {
 	buf := make([]byte, l.valueBytes)
 	key := 0
@@ -61,7 +67,7 @@ func (a *openLoopLoad) runCaller(l load, draw func() int) (timings []callTiming)
 	return timings
 }
 
-// stopAt waits for the puts that are due before a time.
+// stopAt ends the load. It waits for the calls that are due before until, and returns the timings of all calls.
 func (a *openLoopLoad) stopAt(until time.Time) (all []callTiming) {
 	a.end.Store(int64(until.Sub(a.from) / a.interval))
 	a.callers.Wait()

@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// A externalProgram is a command that takes its turn in each round as if it were a system.
+// An externalProgram is a shell command, given with -beside, that runs in each round and is reported like a system
+// under test.
 type externalProgram struct{ name, workload, command string }
 
 func parseProgram(text string) (externalProgram, error) {
@@ -26,13 +27,13 @@ func parseProgram(text string) (externalProgram, error) {
 	return externalProgram{parts[0], parts[1], parts[2]}, nil
 }
 
-// watchdogScript runs the command $1, and kills its whole process group when descriptor 3 ends. That
-// happens however the benchmark dies.
+// watchdogScript runs the command $1 and kills its whole process group when descriptor 3 reaches EOF. The kernel
+// closes that pipe no matter how the benchmark dies.
 const watchdogScript = `(read _ <&3; kill -9 0) >&- 2>&- & sh -c "$1"`
 
 var printedRate = regexp.MustCompile(`(\d[\d,]*(?:\.\d+)?(?:e\+?\d+)?) *ops/s`)
 
-// runProgram gives the last rate that a command prints. Its temporary files go to dir.
+// runProgram runs a shell command with TMPDIR set to dir, and returns the last rate that the command prints.
 func runProgram(ctx context.Context, command, dir string) (outcome, error) {
 	watch, alive, err := os.Pipe()
 	if err != nil {

@@ -8,15 +8,17 @@ import (
 	"time"
 )
 
-// This file has the suite in which all callers want one key, and the calls of many keys that must not
-// pay for that.
+// This file contains the "busy" suite, in which all callers contend for one key. It also runs workloads over many
+// keys, to check that the handling of contention does not slow them down.
 
 const (
-	callAdd = "add" // to a random counter
+	// callAdd increments a random counter.
+	callAdd = "add"
 
-	// updateRate is how many Updates a second arrive beside the readers, at all nodes together.
+	// updateRate is the number of background Updates per second, across all nodes, while reads are measured.
 	updateRate = 100
-	// updatersPerNode take those Updates. They are enough for the rate while each takes half a second.
+	// updatersPerNode is the number of callers in each node that make the background Updates. They can sustain
+	// updateRate even if each Update takes half a second.
 	updatersPerNode = 16
 )
 
@@ -28,7 +30,8 @@ func init() {
 	adds := mix{Call: callAdd}
 	suites["busy"] = suite{
 		workloads: []workload{
-			// The key is filled at all owners: after an Update one lags, and the first readers would not be quiet.
+			// The key is written to all owners first. An Update would leave one owner behind, which would disturb
+			// the first reads.
 			{name: "read-quiet", mix: reads, keys: 1, systems: ours},
 			{name: "read-updated", mix: reads, keys: 1, systems: ours, measure: (*cluster).measureDuringUpdates},
 			{name: "update-shared", mix: increments, keys: 1},
@@ -57,7 +60,7 @@ func init() {
 	)
 }
 
-// measureDuringUpdates is steady while Updates arrive at a fixed rate, at one node after the other.
+// measureDuringUpdates runs measureSteady while the nodes take turns issuing Updates at a fixed rate.
 func (c *cluster) measureDuringUpdates(ctx context.Context, o options, w workload) (outcome, error) {
 	began := time.Now()
 	gap := time.Second / updateRate
@@ -67,7 +70,8 @@ func (c *cluster) measureDuringUpdates(ctx context.Context, o options, w workloa
 	}); err != nil {
 		return outcome{}, err
 	}
-	from := time.Since(began) + startDelay + o.warm // as steady has it
+	// This offset must match the start of the measurement in measureSteady.
+	from := time.Since(began) + startDelay + o.warm
 	r, err := c.measureSteady(ctx, o, w)
 	if err != nil {
 		return r, err
@@ -90,7 +94,7 @@ func (c *cluster) measureDuringUpdates(ctx context.Context, o options, w workloa
 	return r, err
 }
 
-// measureAfterTouch is steady on a counter that was touched.
+// measureAfterTouch calls Touch on the workload's counter and then runs measureSteady.
 func (c *cluster) measureAfterTouch(ctx context.Context, o options, w workload) (outcome, error) {
 	if _, err := runCommand(c.nodes[:1], "touch"); err != nil {
 		return outcome{}, err
@@ -98,8 +102,9 @@ func (c *cluster) measureAfterTouch(ctx context.Context, o options, w workload) 
 	return c.measureSteady(ctx, o, w)
 }
 
-// measureWithVictim is steady with the callers in all nodes but one, which suffers the workload's fault if it
-// has one. Each round takes another node, since the owners of a key are not asked equally often.
+// measureWithVictim runs measureSteady with callers in all nodes except one, the victim, to which it applies the
+// workload's fault, if any. Each round picks a different victim, because the owners of a key do not receive equal
+// numbers of requests.
 func (c *cluster) measureWithVictim(ctx context.Context, o options, w workload) (outcome, error) {
 	if c.system.dial != nil || len(c.nodes) < 3 {
 		return outcome{}, errors.New("this takes 3 nodes or more, with the callers in them")
@@ -114,7 +119,7 @@ func (c *cluster) measureWithVictim(ctx context.Context, o options, w workload) 
 	return others.measureSteady(ctx, o, w)
 }
 
-// counterKey keeps counters apart from the plain values that a cluster may have.
+// counterKey returns the key of counter i. Its prefix avoids collisions with the keys of plain values.
 func (l load) counterKey(i int) string { return "#" + l.key(i) }
 
 func (l load) addToCounter(ctx context.Context, i int) error {

@@ -9,8 +9,9 @@ import (
 	"time"
 )
 
-// This file has the suites of the calls that services make, and measures their cells. calls_workloads.go says what
-// the callers do, and each other calls_*.go how one system does it.
+// This file contains the "calls" and "redis" suites, which measure the operations that applications typically use.
+// calls_workloads.go defines the workloads, calls_data.go their data, and each other calls_*.go file implements the
+// operations for one system.
 
 func init() {
 	calls := suite{warm: 75 * time.Millisecond, time: 300 * time.Millisecond, deadline: 10 * time.Second,
@@ -30,24 +31,26 @@ func init() {
 			redis.pairs = append(redis.pairs, peerComparison{w.name, "resp-any", "valkey-primary"})
 		}
 	}
-	calls.systems = []string{"kvstore", "client"} // The client also runs what neither of its peers can.
+	// Listing the client here makes it also run the workloads that neither Valkey nor Postgres supports.
+	calls.systems = []string{"kvstore", "client"}
 	suites["calls"], suites["redis"] = calls, redis
 }
 
-// A service is a store with the calls of these suites, each made as a user of that system would make it. A call that
-// the system lacks gives errors.ErrUnsupported.
+// A service is a store that supports the operations of the "calls" and "redis" suites, each implemented in the way
+// that is idiomatic for the system. An operation that the system lacks returns errors.ErrUnsupported.
 type service interface {
 	store
-	// create writes unless the key has a value.
+	// create writes the value only if the key does not exist.
 	create(ctx context.Context, key string, value []byte) error
-	// update reads a value, gives it to incremented, and writes the result unless somebody else has written meanwhile.
-	// hot says that all callers want this key.
+	// update atomically replaces the key's value with incremented(value). hot indicates that all callers contend
+	// for this key.
 	update(ctx context.Context, key string, hot bool) error
 	touch(ctx context.Context, key string) error
 	locker(name string) (func(context.Context) error, error)
 
-	// count adds 1 and learns the sum. countOnce adds 1 unless that request has done so before.
+	// count increments a counter and fetches its new value.
 	count(ctx context.Context, key string) error
+	// countOnce increments a counter unless a call with the same request ID has already done so.
 	countOnce(ctx context.Context, key, request string) error
 
 	add(ctx context.Context, set string, elements ...string) error
@@ -56,17 +59,19 @@ type service interface {
 
 	putMany(ctx context.Context, keys []string, value []byte) error
 	putGroup(ctx context.Context, group string, names []string, value []byte) error
-	// These three fetch values, and tell how many they have found. scan fetches at least the plain keys.
+	// getMany, list and scan fetch values and return the number found. scan fetches at least the keys that start
+	// with plainPrefix.
 	getMany(ctx context.Context, keys []string) (int, error)
 	list(ctx context.Context, group string) (int, error)
 	scan(ctx context.Context) (int, error)
 
-	// watch calls begun once no write can escape it, and seen for each value that is written. It ends with ctx.
+	// watch watches a key until ctx is done. It calls begun once the watch is established, and seen for each value
+	// that is written.
 	watch(ctx context.Context, key string, begun func(), seen func(value []byte)) error
 }
 
-// pollingLocker makes a lock of two conditional writes, for a system that has none. take gives errConditionFailed
-// while another caller holds the lock.
+// pollingLocker builds a lock from two conditional writes, for systems without native locks. The returned function
+// acquires and releases the lock. take must return errConditionFailed while another caller holds it.
 func pollingLocker(take, release func(ctx context.Context, holder string) error) func(context.Context) error {
 	holder := randomID()
 	return func(ctx context.Context) error {
@@ -82,8 +87,9 @@ func pollingLocker(take, release func(ctx context.Context, holder string) error)
 	}
 }
 
-// measureBurst measures a cell from the first call to the end of the last, since some calls take a good part of
-// its time. The callers are made and warmed up before the first round, and stay for the others.
+// measureBurst measures a workload from the start of its first call to the end of its last, because a single call
+// can take much of the short measurement time. The callers are created and warmed up before the first round, and
+// reused in later rounds.
 func (c *cluster) measureBurst(_ context.Context, o options, w workload) (outcome, error) {
 	o.callers = cmp.Or(callWorkloadNamed(w.name).callers, o.callers)
 	order := func(do string, d time.Duration) ([]answer, error) {
@@ -121,14 +127,15 @@ func (c *cluster) measureBurst(_ context.Context, o options, w workload) (outcom
 	return r, nil
 }
 
-// A callerGroup is the callers that one process has for a workload.
+// A callerGroup holds the callers that run a workload in one process.
 type callerGroup struct {
 	calls    []func(context.Context) error
-	maxCalls int    // see callWorkload
-	stop     func() // ends the callers' watches, and waits for them
+	maxCalls int // per caller and burst; 0 means no limit
+	// stop cancels the callers' watches and waits for them to end.
+	stop func()
 }
 
-// workloadFixture gives what the callers of the command's workload work on.
+// workloadFixture returns the workload that the current command names, and the fixture that its callers use.
 func (c *childProcess) workloadFixture() (callWorkload, fixture, error) {
 	s, ok := c.store.(service)
 	if !ok {
@@ -138,7 +145,7 @@ func (c *childProcess) workloadFixture() (callWorkload, fixture, error) {
 	return w, w.data.newFixture(s, len(c.keys), c.valueBytes), nil
 }
 
-// prepareDataset stores the data of a workload, unless an earlier one has had the same.
+// prepareDataset stores the workload's dataset, unless an earlier workload has already stored it.
 func (c *childProcess) prepareDataset(ctx context.Context) error {
 	w, s, err := c.workloadFixture()
 	if err != nil || slices.Contains(c.prepared, w.data.prefix) {
@@ -148,7 +155,7 @@ func (c *childProcess) prepareDataset(ctx context.Context) error {
 	return w.data.fill(ctx, s)
 }
 
-// startCallers replaces the crew by one for the command's workload, and warms that up.
+// startCallers stops the previous workload's callers, creates callers for the current workload, and warms them up.
 func (c *childProcess) startCallers(ctx context.Context) error {
 	if c.callerGroup.stop != nil {
 		c.callerGroup.stop()
@@ -177,7 +184,8 @@ func (c *childProcess) startCallers(ctx context.Context) error {
 	return err
 }
 
-// runBurst has each caller make one call after the other, and at least one, until the time is over.
+// runBurst has each caller make calls back to back until d has passed or it reaches maxCalls. Every caller makes at
+// least one call.
 func (c callerGroup) runBurst(d, deadline time.Duration) (sum tally, took time.Duration) {
 	tallies := make([]tally, len(c.calls))
 	start := time.Now()

@@ -13,18 +13,19 @@ import (
 
 const (
 	plainPrefix = "user/"
-	// plainKeys is the default of -keys in the suites of calls. The other datasets grow and shrink with that flag too.
+	// plainKeys is the default of -keys in the "calls" and "redis" suites. All datasets scale in proportion to that
+	// flag.
 	plainKeys = 20_000
-	// keysPerBatch is the size of a batch, of a call for many keys, and of a group.
+	// keysPerBatch is the number of keys in a batch write, a multi-key get or a group.
 	keysPerBatch = 100
 )
 
-// A dataset is the keys that a workload draws from. Workloads with the same prefix share them.
+// A dataset describes the keys that a workload uses. Datasets with the same prefix are stored only once.
 type dataset struct {
 	prefix     string
 	keys       int
-	valueBytes int // 0: as -value says
-	// store makes some of the keys, at most batch at a time. Without it the keys begin without values.
+	valueBytes int // 0 means the -value flag
+	// store writes the initial values of up to batch keys. If store is nil, the keys do not exist at first.
 	store func(ctx context.Context, s fixture, keys []string) error
 	batch int
 }
@@ -36,7 +37,8 @@ var (
 	groups = dataset{prefix: "group100/", keys: 200, batch: 1, store: func(ctx context.Context, s fixture, keys []string) error {
 		return s.putGroup(ctx, keys[0], numberedNames("name/", keysPerBatch), s.value)
 	}}
-	// A counter of kvstore carries its last request ids, so these begin with as many as it keeps. The peers keep them apart.
+	// usedCounters is a dataset of counters whose history of request IDs is already full. That matters only for
+	// kvstore, which stores the IDs inside the counter. The other systems store them separately.
 	usedCounters = dataset{prefix: "once/", keys: 200, batch: 1000, store: func(ctx context.Context, s fixture, keys []string) error {
 		if ours, ok := s.service.(interface {
 			putUsedCounters(context.Context, []string) error
@@ -61,16 +63,17 @@ func largeValueDataset(keys, bytes int) dataset {
 	}}
 }
 
-// A fixture is a dataset in one system. All its keys get the same value.
+// A fixture binds a dataset to the system under test. All of its keys are written with the same value.
 type fixture struct {
 	service
 	keys  []string
 	value []byte
 
-	watchers *sync.WaitGroup // counts the goroutines that callers leave running
+	// watchers tracks the background goroutines that callers start.
+	watchers *sync.WaitGroup
 }
 
-// newFixture takes the values of -keys and -value.
+// newFixture returns the dataset's fixture for s, scaled by the values of the -keys and -value flags.
 func (d dataset) newFixture(s service, keys, valueBytes int) fixture {
 	value := newData(0, cmp.Or(d.valueBytes, valueBytes)).value(nil, 0)
 	return fixture{s, numberedNames(d.prefix, max(d.keys*keys/plainKeys, 1)), value, new(sync.WaitGroup)}
@@ -80,7 +83,8 @@ func (d dataset) fill(ctx context.Context, s fixture) error {
 	if d.store == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 45*time.Second) // to tell the error before -patience is over
+	// Give up before the -patience timeout kills the process, so that the actual error is reported.
+	ctx, cancel := context.WithTimeout(ctx, 45*time.Second)
 	defer cancel()
 	batches := slices.Collect(slices.Chunk(s.keys, d.batch))
 	return runConcurrently(fillers, func(filler int) error {
@@ -95,7 +99,7 @@ func (d dataset) fill(ctx context.Context, s fixture) error {
 
 func (s fixture) randomKey() string { return randomElement(s.keys) }
 
-// randomKeyRange gives keysPerBatch neighbours, or all keys if there are fewer.
+// randomKeyRange returns keysPerBatch consecutive keys from a random position, or all keys if there are fewer.
 func (s fixture) randomKeyRange() []string {
 	n := min(keysPerBatch, len(s.keys))
 	return s.keys[rand.IntN(len(s.keys)-n+1):][:n]
@@ -111,11 +115,11 @@ func numberedNames(prefix string, n int) []string {
 	return all
 }
 
-// randomID gives 32 hexadecimal digits, about as many as a UUID has.
+// randomID returns 32 random hexadecimal digits, about the size of a UUID.
 func randomID() string { return fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64()) }
 
-// incremented is the function of all updates. It adds 1 to the number in the first 8 bytes of a copy, and
-// takes a missing value for 100 zeros.
+// incremented returns a copy of old in which the number in the first 8 bytes is increased by 1. It treats a missing
+// value as 100 zero bytes. Every system's update method applies this function.
 func incremented(old []byte) []byte {
 	next := slices.Clone(old)
 	if len(next) == 0 {

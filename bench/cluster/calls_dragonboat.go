@@ -11,24 +11,29 @@ import (
 	"slices"
 )
 
-// With Dragonboat each call is a command of the state machine, as its users would write it. Only an update needs
-// a read and a compare-and-set.
+// With Dragonboat, each write is a single state machine command, as its users would implement it. Only update needs
+// a read followed by a compare-and-set.
 var _ service = (*dragonboatNode)(nil)
 
-// A dragonboatCommand is a zero, which no entry of encodeEntry begins with, one of the letters below, and
-// words, each behind its length. The first word is a key.
+// A dragonboatCommand is an encoded state machine command: a zero byte, an opcode letter, and length-prefixed
+// words, of which the first is the key. The zero byte distinguishes it from the entries of encodeEntry.
 type dragonboatCommand []byte
 
 const (
-	commandPut    = 'p' // and the value, and further pairs
-	commandSwap   = 's' // and the old and the new value; an empty one is none
-	commandCount  = 'c' // and the request, which may be empty
-	commandTouch  = 't'
-	commandAdd    = 'a' // and a value, and the names that get it in the group
-	commandRemove = 'r' // and a name of the group
+	// commandPut takes one or more pairs of key and value.
+	commandPut = 'p'
+	// commandSwap takes a key, the old value and the new value. An empty value means that the key is absent.
+	commandSwap = 's'
+	// commandCount takes a key and a request ID, which may be empty.
+	commandCount = 'c'
+	commandTouch = 't'
+	// commandAdd takes a group's key, a value, and the member names under which to store the value.
+	commandAdd = 'a'
+	// commandRemove takes a group's key and the name of the member to remove.
+	commandRemove = 'r'
 )
 
-// newCommand leaves room for so many more bytes.
+// newCommand encodes the opcode and key of a command, and reserves capacity for extraBytes of arguments.
 func newCommand(letter byte, key string, extraBytes int) dragonboatCommand {
 	const lengths = 3 * binary.MaxVarintLen32
 	return appendWord(append(make([]byte, 0, 2+lengths+len(key)+extraBytes), 0, letter), key)
@@ -38,7 +43,7 @@ func appendWord[W string | []byte](c dragonboatCommand, word W) dragonboatComman
 	return append(binary.AppendUvarint(c, uint64(len(word))), word...)
 }
 
-// apply gives 0 if the command is refused.
+// apply executes a command. It returns 0 if the command's condition is false.
 func (s *dragonboatState) apply(c dragonboatCommand, index uint64) (result uint64) {
 	rest := c[2:]
 	next := func() (word []byte) {
@@ -92,7 +97,8 @@ func (n *dragonboatNode) propose(ctx context.Context, c dragonboatCommand) error
 	return err
 }
 
-// fetch tells how many values a query has found. Those are the state's own, without a copy, which is in Dragonboat's favour.
+// fetch runs a linearizable query and returns the number of values found. The values are not copied out of the
+// state machine, which favours Dragonboat.
 func (n *dragonboatNode) fetch(ctx context.Context, query func(*dragonboatState) [][]byte) (int, error) {
 	found, err := n.host.SyncRead(ctx, dragonboatShard, query)
 	values, _ := found.([][]byte)

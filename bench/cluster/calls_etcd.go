@@ -9,7 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// In etcd a set or a group is the keys with a prefix, and a counter is a value that is updated.
+// In etcd, a set or group is stored as keys with a common prefix, and a counter is incremented by compare-and-set.
 var _ service = etcdStore{}
 
 func (s etcdStore) create(ctx context.Context, key string, value []byte) error {
@@ -17,7 +17,7 @@ func (s etcdStore) create(ctx context.Context, key string, value []byte) error {
 	return err
 }
 
-// update takes the value for each further attempt from the answer to the one before.
+// update reads the key only once. Each retry uses the value that the failed transaction returned.
 func (s etcdStore) update(ctx context.Context, key string, _ bool) error {
 	r, err := s.kv.Get(ctx, key)
 	if err != nil {
@@ -95,7 +95,7 @@ func (s etcdStore) scan(ctx context.Context) (int, error) {
 	return s.fetch(ctx, plainPrefix, clientv3.WithPrefix())
 }
 
-// fetch tells how many values a get has brought.
+// fetch performs a Get and returns the number of values found.
 func (s etcdStore) fetch(ctx context.Context, key string, opts ...clientv3.OpOption) (int, error) {
 	r, err := s.kv.Get(ctx, key, opts...)
 	if err != nil {
@@ -104,8 +104,8 @@ func (s etcdStore) fetch(ctx context.Context, key string, opts ...clientv3.OpOpt
 	return len(r.Kvs), nil
 }
 
-// watch leaves etcd's watch open, since the client within a server may hang when many end at once. Its key is
-// never written again.
+// watch never closes the etcd watch, because etcd's in-process client can hang when many watches end at once. The
+// watched key is never written again.
 func (s etcdStore) watch(ctx context.Context, key string, begun func(), seen func([]byte)) error {
 	responses := s.kv.(*clientv3.Client).Watch(context.WithoutCancel(ctx), key, clientv3.WithCreatedNotify())
 	for {

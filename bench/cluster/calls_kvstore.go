@@ -14,7 +14,7 @@ import (
 
 var _ service = kvStore{}
 
-// fullStore gives all the calls that a node and a client have.
+// fullStore returns the node or client as a kvstore.Store, which has more methods than kvstore.KV.
 func (s kvStore) fullStore() kvstore.Store { return s.kv.(kvstore.Store) }
 
 func (s kvStore) create(ctx context.Context, key string, value []byte) error {
@@ -40,7 +40,8 @@ func (s kvStore) countOnce(ctx context.Context, key, request string) error {
 	return s.fullStore().Counter(key).Add(ctx, 1, kvstore.RequestID(request))
 }
 
-// putUsedCounters stores counters that remember as many request ids as they can. So many real calls would take minutes.
+// putUsedCounters stores counters that already hold the maximum number of request IDs. Building them with real Add
+// calls would take minutes.
 func (s kvStore) putUsedCounters(ctx context.Context, keys []string) (err error) {
 	var state crdt.State
 	for i := range uint64(crdt.MaxRequests) {

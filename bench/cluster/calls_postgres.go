@@ -10,7 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// postgresTables leave room in their pages for updates in place, and do not try to compress random values.
+// postgresTables is the schema. It leaves free space in pages for in-place updates, and turns off compression of
+// the random values.
 const postgresTables = `
 	create table if not exists kv (k text primary key, v bytea, version bigint default 0, expires timestamptz) with (fillfactor = 70);
 	alter table kv alter v set storage external;
@@ -19,18 +20,18 @@ const postgresTables = `
 	create table if not exists locks (k text primary key, holder text, expires timestamptz);
 	create table if not exists members (k text, name text, v bytea, primary key (k, name))`
 
-// These end an insert into kv, and one into counters.
+// These clauses turn an insert into an upsert: orOverwrite for the kv table, and orIncrement for counters.
 const (
 	orOverwrite = ` on conflict (k) do update set v = excluded.v`
 	orIncrement = ` on conflict (k) do update set n = counters.n + 1 returning n`
 )
 
-// A postgresStore calls the primary by prepared statements. A set or a group has a row for each member.
+// A postgresStore sends prepared statements to the primary. A set or group is stored as one row per member.
 type postgresStore struct{ pool *pgxpool.Pool }
 
 var _ service = postgresStore{}
 
-// exec gives errConditionFailed if the statement has changed no row.
+// exec runs a statement and returns errConditionFailed if no row changed.
 func (s postgresStore) exec(ctx context.Context, sql string, args ...any) error {
 	tag, err := s.pool.Exec(ctx, sql, args...)
 	if err == nil && tag.RowsAffected() == 0 {
@@ -39,7 +40,7 @@ func (s postgresStore) exec(ctx context.Context, sql string, args ...any) error 
 	return err
 }
 
-// fetch reads rows of a name and a value, and tells how many there were.
+// fetch runs a query for (name, value) rows and returns the number of rows.
 func (s postgresStore) fetch(ctx context.Context, sql string, args ...any) (found int, err error) {
 	rows, err := s.pool.Query(ctx, sql, args...)
 	if err != nil {
@@ -67,7 +68,7 @@ func (s postgresStore) create(ctx context.Context, key string, value []byte) err
 	return s.exec(ctx, `insert into kv values ($1, $2) on conflict do nothing`, key, value)
 }
 
-// update locks a hot row, which is much faster than attempts.
+// update locks the row if the key is hot, which is much faster under contention than optimistic retries.
 func (s postgresStore) update(ctx context.Context, key string, hot bool) error {
 	const write = `update kv set v = $2, version = version + 1 where k = $1`
 	var old []byte
@@ -96,7 +97,7 @@ func (s postgresStore) touch(ctx context.Context, key string) error {
 	return s.exec(ctx, `update kv set expires = now() + interval '1 hour' where k = $1`, key)
 }
 
-// locker takes a row, since an advisory lock would not survive a failover.
+// locker implements a lock as a table row, because an advisory lock would not survive a failover.
 func (s postgresStore) locker(name string) (func(context.Context) error, error) {
 	take := func(ctx context.Context, holder string) error {
 		return s.exec(ctx, `insert into locks values ($1, $2, now() + interval '30 s') on conflict do nothing`, name, holder)

@@ -15,10 +15,12 @@ var (
 	onceScript    = redis.NewScript(`if redis.call('set', KEYS[2], 1, 'NX', 'EX', 600) then return redis.call('incr', KEYS[1]) end return 0`)
 )
 
-// A plainRedis sends each command to any of its servers, by clients that know of no cluster. A group is a hash.
+// A plainRedis sends each command to a random server, using clients that are not cluster-aware. A group is stored
+// as a Redis hash.
 type plainRedis struct {
 	clients []*redis.Client
-	wait    bool // for a replica, in each write
+	// wait makes each write wait for one replica.
+	wait bool
 }
 
 var _ service = plainRedis{}
@@ -44,7 +46,8 @@ func (s plainRedis) loadScripts(ctx context.Context) (err error) {
 
 func (s plainRedis) randomClient() *redis.Client { return s.clients[rand.IntN(len(s.clients))] }
 
-// write sends WAIT in the same round trip and on the same connection, since it knows only of that connection's writes.
+// write sends a write command. If s.wait is set, it pipelines a WAIT on the same connection, because WAIT only
+// covers that connection's writes.
 func (s plainRedis) write(ctx context.Context, args ...any) *redis.Cmd {
 	if !s.wait {
 		return s.randomClient().Do(ctx, args...)

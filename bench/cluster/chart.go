@@ -10,16 +10,18 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// A latencySeries is the p99 of puts through an outage, in ms, by the time at which they were due.
+// A latencySeries is the p99 latency of puts over the course of an outage. Puts are bucketed by their scheduled
+// time.
 type latencySeries struct {
-	Kill   float64   `json:"kill_s"` // since the first point
+	// Kill and Return are the times at which the node was killed and restarted, in seconds since the first point.
+	Kill   float64   `json:"kill_s"`
 	Return float64   `json:"return_s"`
-	P99    []float64 `json:"p99_ms"` // one for each seriesStep
+	P99    []float64 `json:"p99_ms"` // one point per seriesStep
 }
 
 const seriesStep = 100 * time.Millisecond
 
-// outageSeries gives nil unless the spans are those of the workload outage.
+// outageSeries computes the latency series of the "outage" workload. It returns nil for other workloads.
 func outageSeries(timings []callTiming, spans []phaseSpan) *latencySeries {
 	if len(spans) != 3 || spans[1].name != phaseKill {
 		return nil
@@ -39,7 +41,8 @@ func outageSeries(timings []callTiming, spans []phaseSpan) *latencySeries {
 	return s
 }
 
-// drawOutageChart draws, for each system, the round whose peak is the median. It gives "" if no result has a series.
+// drawOutageChart returns an SVG chart that shows, for each system, the round with the median peak latency. It
+// returns "" if no result has a series.
 func drawOutageChart(results []result) string {
 	results = slices.DeleteFunc(slices.Clone(results), func(r result) bool { return r.Series == nil || len(r.Series.P99) == 0 })
 	if len(results) == 0 {
@@ -47,8 +50,9 @@ func drawOutageChart(results []result) string {
 	}
 	first := results[0].Series
 	t := meter.Timeline{
-		Title:   "p99 of synced puts at half of each system's rate, from when they were due",
-		Seconds: first.Return + first.Kill, // as long after the return as before the kill
+		Title: "p99 of synced puts at half of each system's rate, from when they were due",
+		// Show as much time after the restart as before the kill.
+		Seconds: first.Return + first.Kill,
 		Every:   seriesStep,
 		Grid:    []string{"1 ms", "10 ms", "100 ms", "1 s", "10 s"},
 		Height:  func(ms float64) float64 { return math.Log10(ms) / 4 },

@@ -17,18 +17,20 @@ import (
 	"time"
 )
 
-// startDelay is the time until every node has its command.
+// startDelay is how far ahead a measurement is scheduled, so that every node receives its command in time.
 const startDelay = 50 * time.Millisecond
 
-// A cluster is the processes of one system.
+// A cluster is the set of running processes of one system under test.
 type cluster struct {
-	system         system
-	nodes          []*process // first the leader, if there is one; last those of the callers, if they have their own
-	filled         bool
-	activeWorkload string // the workload of the suites calls and redis whose callers it has
+	system system
+	// nodes lists the processes. The leader, if any, is first, and client-only processes are last.
+	nodes  []*process
+	filled bool
+	// activeWorkload names the workload for which measureBurst last started callers.
+	activeWorkload string
 }
 
-// A process is one node, seen from the parent.
+// A process is the parent's handle on a child process that runs a node or clients.
 type process struct {
 	config  nodeConfig
 	cmd     *exec.Cmd
@@ -39,8 +41,8 @@ type process struct {
 
 func nodeID(i int) string { return fmt.Sprint("n", i+1) }
 
-// start forms a cluster for a workload. Its processes end with ctx
-// or kill, also after an error.
+// start launches the named system's cluster for a workload. Even if start fails, the processes run until ctx is
+// done or kill is called.
 func (c *cluster) start(ctx context.Context, o options, name string, w workload, dir string) error {
 	c.system = systems[name]
 	n := cmp.Or(c.system.nodes, o.nodes)
@@ -77,7 +79,8 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 	}
 	if i := slices.IndexFunc(answers, func(a answer) bool { return a.Leads }); i >= 0 {
 		c.nodes[0], c.nodes[i] = c.nodes[i], c.nodes[0]
-		config.Fronts = slices.Concat(config.Fronts[i:], config.Fronts[:i]) // for a client with one connection
+		// Put the leader's address first, for clients that use a single connection.
+		config.Fronts = slices.Concat(config.Fronts[i:], config.Fronts[:i])
 	} else if !c.system.ours && !c.system.released {
 		return errors.New("no node leads")
 	}
@@ -90,7 +93,7 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 	return err
 }
 
-// fill stores all keys, unless it has already.
+// fill stores all keys. Only the first call has an effect.
 func (c *cluster) fill(w workload) error {
 	if c.filled {
 		return nil
@@ -104,7 +107,7 @@ func (c *cluster) fill(w workload) error {
 	return err
 }
 
-// survivingCallers are the processes that have the callers while the first node fails.
+// survivingCallers returns the processes that generate load while the first node fails.
 func (c *cluster) survivingCallers() *cluster {
 	if c.system.dial != nil {
 		return &cluster{nodes: c.nodes[len(c.nodes)-c.system.callerProcesses():]}
@@ -143,12 +146,13 @@ func startNode(ctx context.Context, config nodeConfig) (*process, error) {
 
 func (p *process) kill() {
 	if p.cmd != nil && p.cmd.ProcessState == nil {
-		_ = p.cmd.Cancel() // it may have ended
+		_ = p.cmd.Cancel() // The process may have exited already.
 		_ = p.cmd.Wait()
 	}
 }
 
-// distributeCallers gives each process a command with its portion of the callers. Profiles get the label.
+// distributeCallers returns a function that builds the command for process i: cmd with that process's share of the
+// callers. label is used in the names of CPU profiles.
 func (c *cluster) distributeCallers(o options, cmd command, label string) func(int) command {
 	return func(i int) command {
 		switch last := len(c.nodes) - 1; {
@@ -164,7 +168,7 @@ func (c *cluster) distributeCallers(o options, cmd command, label string) func(i
 	}
 }
 
-// profilePath names the file for a CPU profile, or gives "" if none is wanted.
+// profilePath returns the path for p's CPU profile, or "" if profiling is off.
 func (o options) profilePath(p *process, label string) string {
 	if o.profiles == "" {
 		return ""
@@ -172,7 +176,7 @@ func (o options) profilePath(p *process, label string) string {
 	return filepath.Join(o.profiles, fmt.Sprintf("%s.%s.%d.%s.prof", p.config.System, label, o.round, p.config.ID))
 }
 
-// evenShare is what the i-th gets when the first n share a total.
+// evenShare divides total evenly into n shares and returns share i, or 0 if i >= n.
 func evenShare(total, i, n int) int {
 	if i >= n {
 		return 0
@@ -180,12 +184,12 @@ func evenShare(total, i, n int) int {
 	return (total + n - 1 - i) / n
 }
 
-// runCommand gives some nodes a command that has no arguments.
+// runCommand sends a command without arguments to the nodes and returns their answers.
 func runCommand(nodes []*process, do string) ([]answer, error) {
 	return (&cluster{nodes: nodes}).runOnAll(func(int) command { return command{Do: do} })
 }
 
-// runOnAll gives every node its command at once and collects the answers.
+// runOnAll sends every node its command and then waits for all answers.
 func (c *cluster) runOnAll(commandFor func(node int) command) ([]answer, error) {
 	if err := c.send(commandFor); err != nil {
 		return nil, err
@@ -202,7 +206,7 @@ func (c *cluster) send(commandFor func(node int) command) error {
 	return nil
 }
 
-// collectAnswers waits for one answer of each node. After an error the cluster is of no more use.
+// collectAnswers waits for one answer from each node. After an error, the cluster is unusable.
 func (c *cluster) collectAnswers() ([]answer, error) {
 	answers := make([]answer, len(c.nodes))
 	for i, p := range c.nodes {
@@ -227,14 +231,15 @@ func sleepUntil(ctx context.Context, t time.Time) error {
 	return ctx.Err()
 }
 
-// starting is held while a port is tried or a node is started, which would inherit the listener.
+// starting serializes port probes and process starts, because a new process could inherit a probe's listener.
 var starting struct {
 	sync.Mutex
-	tried int64 // ports, so that two clusters do not get the same
+	// tried counts the ports probed so far, so that two clusters do not get the same port.
+	tried int64
 }
 
-// freeAddrs finds n loopback addresses that nobody listens on. Their ports lie below those that
-// the kernel hands out, so that it gives none away before its node has started.
+// freeAddrs finds n unused loopback addresses. The ports are below the ephemeral range, so the kernel cannot assign
+// them elsewhere before the nodes start.
 func freeAddrs(n int) (addrs []string, err error) {
 	const first, ports = 24000, 8000
 	starting.Lock()

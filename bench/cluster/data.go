@@ -13,14 +13,14 @@ import (
 
 const (
 	valueOffsets = 1 << 18
-	fillBatch    = 128 // the most that a transaction of etcd takes by default
+	fillBatch    = 128 // etcd's default limit on operations per transaction
 	fillers      = 8
 )
 
 var errWrongValue = errors.New("wrong value")
 
-// data is the keys and values, the same in every process. A value is its key followed by random
-// bytes that depend on the key's number, so that it does not compress and can be checked whole.
+// data generates the keys and values, identically in every process. A value is its key followed by pseudorandom
+// bytes that depend on the key's number, so it is incompressible and every byte can be verified.
 type data struct {
 	keys       []string
 	valueBytes int
@@ -40,10 +40,10 @@ func keyName(i int) string { return fmt.Sprintf("key-%012d", i) }
 
 func hashKeyNumber(key int) uint64 { return uint64(key) * 0x9e3779b97f4a7c15 }
 
-// A keyShare is the keys whose number modulo Parts is Part.
+// A keyShare is the subset of keys whose number modulo Parts equals Part.
 type keyShare struct{ Part, Parts int }
 
-// split gives the i-th of n shares of a share.
+// split divides s into n disjoint shares and returns share i.
 func (s keyShare) split(i, n int) keyShare { return keyShare{s.Part + i*s.Parts, n * s.Parts} }
 
 func (d *data) key(i int) string {
@@ -53,13 +53,13 @@ func (d *data) key(i int) string {
 	return keyName(i)
 }
 
-// value overwrites buf.
+// value returns the value of key i, reusing buf.
 func (d *data) value(buf []byte, i int) []byte {
 	key := d.key(i)
 	return append(append(buf[:0], key...), d.random[hashKeyNumber(i)%valueOffsets:][:d.valueBytes-len(key)]...)
 }
 
-// getAndCheck gets a key and checks its value. It overwrites buf.
+// getAndCheck reads key i and verifies its value. It uses buf as scratch space.
 func (d *data) getAndCheck(ctx context.Context, s store, buf []byte, i int, l level) error {
 	value, err := s.get(ctx, d.key(i), l)
 	if err == nil && !bytes.Equal(value, d.value(buf, i)) {
@@ -86,8 +86,8 @@ func (d *data) fill(ctx context.Context, n node) error {
 	})
 }
 
-// zipfianKeyTable gives numbers of keys, each as often as YCSB's distribution (exponent 0.99) has it, to
-// within one entry. Drawing from a list costs callers next to nothing.
+// zipfianKeyTable returns a table in which each key number appears as often as YCSB's Zipfian distribution
+// (exponent 0.99) requires, to within one entry. Sampling from a table adds almost no cost to a call.
 func zipfianKeyTable(keys int) []int32 {
 	sums := make([]float64, keys+1)
 	for rank := 1; rank <= keys; rank++ {
@@ -102,7 +102,7 @@ func zipfianKeyTable(keys int) []int32 {
 	return list
 }
 
-// runConcurrently runs n calls at once and gives one of their errors.
+// runConcurrently runs call in n goroutines, waits for them, and returns one of their errors, if any.
 func runConcurrently(n int, call func(i int) error) error {
 	errs := make([]error, n)
 	var wg sync.WaitGroup

@@ -4,8 +4,8 @@ package main
 
 import "slices"
 
-// encodeEntry makes one entry of a Raft log: the number of pairs, the length of a key, and the pairs,
-// which are all of one size.
+// encodeEntry encodes a Raft log entry: the number of key-value pairs, the key length, and the pairs, which must
+// all have the same size.
 func encodeEntry(keys []string, values [][]byte) []byte {
 	entry := append(make([]byte, 0, 2+len(keys)*(len(keys[0])+len(values[0]))), byte(len(keys)), byte(len(keys[0])))
 	for i, key := range keys {
@@ -14,7 +14,7 @@ func encodeEntry(keys []string, values [][]byte) []byte {
 	return entry
 }
 
-// applyEntry stores the pairs of an entry. The values share its memory.
+// applyEntry stores the key-value pairs of a log entry in values. The stored values alias entry.
 func applyEntry(values map[string][]byte, entry []byte) {
 	count := int(entry[0])
 	keyBytes := entry[1]

@@ -9,25 +9,33 @@ import (
 )
 
 const (
-	probes          = 32                    // keys that each process with callers watches
-	probePause      = 20 * time.Millisecond // between the puts of a probe
-	errorPause      = 5 * time.Millisecond  // after a put that failed
-	recoveryTimeout = 30 * time.Second      // from the end of the measured time until all keys must be writable
+	// probes is the number of keys that each load-generating process writes repeatedly to measure unavailability.
+	probes = 32
+	// probePause is the delay between two puts of a probe key.
+	probePause = 20 * time.Millisecond
+	// errorPause is the delay after a failed put.
+	errorPause = 5 * time.Millisecond
+	// recoveryTimeout is how long a key may remain unwritable after the measurement has ended.
+	recoveryTimeout = 30 * time.Second
 )
 
-// An outageStats is what callers went through when a node failed.
+// outageStats summarizes what callers observed during a node failure.
 type outageStats struct {
-	Before, After int           // puts acknowledged between From and Fault, and from then to Until
-	Failed        int           // puts
-	Longest       time.Duration // from the first attempt at a key until a put of it was acknowledged
-	Acked, Lost   int
+	// Before and After count the puts acknowledged in the measured time before and after the fault.
+	Before, After int
+	// Failed is the number of failed puts.
+	Failed int
+	// Longest is the longest time from the first attempt to put a key until the put was acknowledged or abandoned.
+	Longest     time.Duration
+	Acked, Lost int
 }
 
 func (d *outageStats) merge(o outageStats) {
 	*d = outageStats{d.Before + o.Before, d.After + o.After, d.Failed + o.Failed, max(d.Longest, o.Longest), d.Acked + o.Acked, d.Lost + o.Lost}
 }
 
-// measureFailure kills or freezes the first node, which leads if any does, while callers elsewhere put.
+// measureFailure kills or freezes the first node (the leader, if there is one) while callers in other processes
+// keep writing.
 func (c *cluster) measureFailure(ctx context.Context, o options, w workload) (outcome, error) {
 	victim, callers := c.nodes[0], c.survivingCallers()
 	fault := time.Now().Add(startDelay + o.warm)
@@ -48,7 +56,8 @@ func (c *cluster) measureFailure(ctx context.Context, o options, w workload) (ou
 	if err != nil {
 		return outcome{}, err
 	}
-	victim.kill() // or reads of NATS would keep waiting for a frozen one
+	// Kill the victim before verifying, because NATS reads would keep waiting for a frozen node.
+	victim.kill()
 	verified, err := runCommand(callers.nodes, "verify")
 	if err != nil {
 		return outcome{}, err
@@ -63,7 +72,8 @@ func (c *cluster) measureFailure(ctx context.Context, o options, w workload) (ou
 	r := outcome{OpsPerSecond: float64(sum.Before) / before.Seconds()}
 	r.addFigure("longest unwritable, ms", sum.Longest.Seconds()*1e3)
 	r.addFigure("rate that goes on, %", 100*float64(sum.After)/o.time.Seconds()/r.OpsPerSecond)
-	used := summarize(o.time, answers) // it has counted no calls, so its figures are sums
+	// The answers contain no call counts, so the per-operation figures of the summary are totals.
+	used := summarize(o.time, answers)
 	r.addFigure("CPU us/put then, where the callers are", used.CPU/float64(max(sum.After, 1)))
 	r.addFigure("puts failed", float64(sum.Failed))
 	r.addFigure("acknowledged", float64(sum.Acked))
@@ -71,7 +81,8 @@ func (c *cluster) measureFailure(ctx context.Context, o options, w workload) (ou
 	return r, nil
 }
 
-// runThroughFailure runs callers and probes through a failure, and gives the keys that each caller wrote.
+// runThroughFailure runs the callers and probes while another node fails. It returns their statistics and each
+// caller's acknowledged keys.
 func (l load) runThroughFailure() (sum outageStats, acked [][]int, err error) {
 	stats := make([]outageStats, l.Callers+probes)
 	acked = make([][]int, l.Callers)
@@ -92,7 +103,7 @@ func (l load) runThroughFailure() (sum outageStats, acked [][]int, err error) {
 	return sum, acked, err
 }
 
-// attemptPut puts a key that has been waiting since a time, and tells whether that was acknowledged.
+// attemptPut puts key i once and reports whether the put was acknowledged. since is the time of the first attempt.
 func (l load) attemptPut(o *outageStats, i int, since time.Time) bool {
 	err := callWithTimeout(context.Background(), l.deadline, func(ctx context.Context) error {
 		return l.store.put(ctx, l.key(i), l.value(nil, i), quorum)
@@ -107,7 +118,8 @@ func (l load) attemptPut(o *outageStats, i int, since time.Time) bool {
 	return err == nil
 }
 
-// insertKeys puts each key once, so that no later put can hide a loss.
+// insertKeys puts new keys until l.Until and returns the acknowledged keys. Each key is written only once, so that
+// no later put can hide a lost write.
 func (l load) insertKeys(o *outageStats, keys keyShare) (acked []int) {
 	for i, now := keys.Part, time.Now(); now.Before(l.Until); i += keys.Parts {
 		ok := l.attemptPut(o, i, now)
@@ -127,7 +139,8 @@ func (l load) insertKeys(o *outageStats, keys keyShare) (acked []int) {
 	return acked
 }
 
-// probeKey puts one key again and again, beyond Until if it is unwritable then.
+// probeKey puts key i repeatedly until l.Until. If the key is unwritable at that time, probeKey continues until a
+// put succeeds or recoveryTimeout has passed.
 func (l load) probeKey(o *outageStats, i int) error {
 	for ; time.Now().Before(l.Until); time.Sleep(probePause) {
 		for since := time.Now(); !l.attemptPut(o, i, since); {
@@ -139,7 +152,8 @@ func (l load) probeKey(o *outageStats, i int) error {
 	return nil
 }
 
-// countLostKeys counts the keys that are lost. A replica that is only behind has a second to catch up.
+// countLostKeys counts the acknowledged keys that are missing or have a wrong value. Lagging replicas get one
+// second to catch up.
 func (l load) countLostKeys(ctx context.Context, acked [][]int) (outageStats, error) {
 	var lost atomic.Int64
 	began := time.Now()

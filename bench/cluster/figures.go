@@ -2,7 +2,7 @@ package main
 
 import "slices"
 
-// A figure is one measure of one round.
+// A figure is a named measurement from one round. Of names the phase that it belongs to, if any.
 type figure struct {
 	Of    string  `json:"of,omitzero"`
 	Name  string  `json:"name"`
@@ -11,7 +11,7 @@ type figure struct {
 
 type figures []figure
 
-// values gives those of one figure in all rounds, in ascending order.
+// values returns all values of the figure with the given phase and name, in ascending order.
 func (fs figures) values(of, name string) (all []float64) {
 	for _, f := range fs {
 		if f.Of == of && f.Name == name {

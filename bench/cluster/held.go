@@ -7,7 +7,8 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// heldLaps is how many equal parts a held load has. By default each lasts three seconds.
+// heldLaps is the number of equal intervals (laps) into which the "held" suite divides its load. By default, a lap
+// lasts three seconds.
 const heldLaps = 60
 
 func init() {
@@ -17,8 +18,8 @@ func init() {
 	}
 }
 
-// measureSustainedRate compares the rate of a long load with that of its first lap. The nodes get all their commands
-// beforehand, so that they have no rest between laps.
+// measureSustainedRate compares the throughput of a long load with the throughput of its first lap. All commands
+// are sent in advance, so that the nodes do not pause between laps.
 func (c *cluster) measureSustainedRate(_ context.Context, o options, w workload) (outcome, error) {
 	from := time.Now().Add(startDelay + o.warm)
 	lap := o.time / heldLaps
@@ -47,7 +48,9 @@ func (c *cluster) measureSustainedRate(_ context.Context, o options, w workload)
 	r.addFigure("held / first lap", r.OpsPerSecond/first)
 	r.addFigure("slowest lap / first", meter.SpreadOf(rates).Low/first)
 	r.addFigure("p99 ms", r.P99/1e3)
+	// The table shows this rate in the column "ops/s before".
 	r.OpsPerSecond = first
-	r.Peak = 0 // The table shows the rate before. The peak would be a sum over all laps.
+	// Omit the peak memory, which summarize has added up over all laps.
+	r.Peak = 0
 	return r, nil
 }

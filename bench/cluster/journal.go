@@ -11,15 +11,16 @@ import (
 	"slices"
 )
 
-// A cell is one system on one workload in one round.
+// A cell identifies one measurement: one system running one workload in one round.
 type cell struct {
 	Round    int    `json:"round"`
 	Workload string `json:"workload"`
 	System   string `json:"system"`
-	Setting  string `json:"setting"` // only cells that agree in it are compared
+	// Setting describes the benchmark's parameters. Only cells with the same Setting are compared.
+	Setting string `json:"setting"`
 }
 
-// A result is one line of a journal.
+// A result is the outcome of one measurement, stored as one JSON line in the journal.
 type result struct {
 	cell
 	outcome
@@ -29,11 +30,13 @@ type result struct {
 
 // A journal holds results, and saves them and their tables whenever one is added.
 type journal struct {
-	name    string // of the files, without extension; "" saves nothing
+	// name is the path of the output files without their extension. If it is empty, nothing is saved.
+	name    string
 	results []result
 }
 
-// openJournal goes on with the lines of an earlier run, or else sets them aside.
+// openJournal opens the named journal. If resume is true, it loads the results of an earlier run. Otherwise it
+// renames the earlier file to *.old.
 func openJournal(name string, resume bool) (j *journal, err error) {
 	j = &journal{name: name}
 	switch {
@@ -52,7 +55,7 @@ func openJournal(name string, resume bool) (j *journal, err error) {
 	return j, err
 }
 
-// hasSucceeded tells whether a cell was measured with success.
+// hasSucceeded reports whether the journal contains a successful measurement for c.
 func (j *journal) hasSucceeded(c cell) bool {
 	return slices.ContainsFunc(j.results, func(r result) bool { return r.cell == c && r.Failure == "" })
 }
@@ -96,7 +99,7 @@ func save(name string, results []result, table string) error {
 	return errors.Join(replaceFile(name+".jsonl", lines.Bytes()), replaceFile(name+".md", []byte(table)))
 }
 
-// replaceFile leaves the old content or the new, whenever it is interrupted.
+// replaceFile atomically replaces the content of a file.
 func replaceFile(name string, content []byte) error {
 	f, err := os.Create(name + ".new")
 	if err != nil {

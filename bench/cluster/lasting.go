@@ -10,14 +10,16 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// This file has the suite that keeps a load up for minutes, and counts the work that it leaves for later.
+// This file contains the "lasting" suite, which sustains a load for minutes and measures the background work that
+// the load leaves behind.
 
 const (
-	// laps is how often the nodes are looked at under the load. Thirds of them are compared.
+	// laps is the number of times that resource usage is sampled during the load. The last third of the samples is
+	// compared with the middle third.
 	laps = 18
-	// Nodes are at rest when they owe nothing, and together use less than maxIdleCores for a look.
+	// The nodes count as idle if together they use less than maxIdleCores of CPU over one idlePollInterval.
 	maxIdleCores, idlePollInterval = 0.1, time.Second
-	// horizonProbes is how many keys stand for all partitions.
+	// horizonProbes is the number of keys that are sampled to estimate the oldest horizon of all partitions.
 	horizonProbes = 64
 )
 
@@ -29,19 +31,24 @@ func init() {
 	}
 }
 
-// A resourceUsage is what nodes have spent so far, and what they hold and owe now.
+// A resourceUsage is a snapshot of the cumulative CPU time and I/O, the current size, and the pending work of one
+// or more nodes.
 type resourceUsage struct {
-	At               time.Time
-	CPU              time.Duration
-	Read, Compacted  int64 // bytes from files, and the part of them that compactions took
-	Written          int64 // bytes to the device
+	At  time.Time
+	CPU time.Duration
+	// Read counts the bytes read from files, and Compacted the part that compactions read.
+	Read, Compacted  int64
+	Written          int64 // bytes written to the device
 	Tables, Resident int64
-	Owes             bool      // hints, comparisons or compactions
-	Horizon          time.Time // the oldest; zero if there is none yet
+	// Owes is true if hints, anti-entropy exchanges or compactions are pending.
+	Owes bool
+	// Horizon is the oldest sampled horizon (the time up to which all owners have every write), or zero if there is
+	// none yet.
+	Horizon time.Time
 }
 
-// measureDeferredWork overwrites stored keys at the workload's part of the peak rate. The cluster is at rest before and
-// after, so all that it spends in between is due to these puts.
+// measureDeferredWork overwrites existing keys at the workload's fraction of the peak rate. It waits for the
+// cluster to be idle before and after, so that all resources used in between can be attributed to the puts.
 func (c *cluster) measureDeferredWork(ctx context.Context, o options, w workload) (r outcome, err error) {
 	if (!c.system.ours && !c.system.released) || c.system.dial != nil {
 		return r, errors.New("this suite is for kvstore with callers in its nodes")
@@ -82,13 +89,15 @@ func (c *cluster) measureDeferredWork(ctx context.Context, o options, w workload
 	if r.Ops == 0 {
 		return r, r.noSuccessError()
 	}
-	r.Peak = 0 // it is the sum over all laps
+	// Omit the peak memory, which summarize has added up over all laps.
+	r.Peak = 0
 	after, err := c.awaitIdle(ctx)
 	r.addDeferredWorkFigures(before, samples, after)
 	return r, err
 }
 
-// addDeferredWorkFigures adds the figures of a load, from the ledgers at rest before it, after each lap, and at rest again.
+// addDeferredWorkFigures derives figures from the resource usage before the load, after each lap, and once the
+// cluster is idle again.
 func (r *outcome) addDeferredWorkFigures(before resourceUsage, samples []resourceUsage, after resourceUsage) {
 	last := samples[len(samples)-1]
 	puts := float64(r.Ops)
@@ -98,13 +107,15 @@ func (r *outcome) addDeferredWorkFigures(before resourceUsage, samples []resourc
 		}
 		return peak
 	}
-	growth := func(of func(resourceUsage) float64) float64 { // the first third is left out, since memory fills in it
+	// Ignore the first third of the samples, during which memory is still filling up.
+	growth := func(of func(resourceUsage) float64) float64 {
 		third := len(samples) / 3
 		return highest(samples[2*third:], of) / max(highest(samples[third:2*third], of), 1)
 	}
 	r.addFigure("p99 ms", r.P99/1e3)
 	r.addFigure("oldest horizon, s", highest(samples, func(l resourceUsage) float64 {
-		return min(l.At.Sub(l.Horizon), l.At.Sub(before.At)).Seconds() // nothing was unproven before the load
+		// Cap the age at the duration of the load, because the horizon already covered all earlier writes.
+		return min(l.At.Sub(l.Horizon), l.At.Sub(before.At)).Seconds()
 	}))
 	r.addFigure("tables, last third / middle", growth(func(l resourceUsage) float64 { return float64(l.Tables) }))
 	r.addFigure("memory, last third / middle", growth(func(l resourceUsage) float64 { return float64(l.Resident) }))
@@ -115,7 +126,8 @@ func (r *outcome) addDeferredWorkFigures(before resourceUsage, samples []resourc
 	r.addFigure("written, B/put", float64(after.Written-before.Written)/puts)
 }
 
-// awaitIdle waits until the horizon has passed all writes so far, nothing is owed, and the nodes are nearly idle.
+// awaitIdle waits until the horizon has passed all writes so far, no background work is pending, and the nodes use
+// almost no CPU.
 func (c *cluster) awaitIdle(ctx context.Context) (resourceUsage, error) {
 	began := time.Now()
 	for last := (resourceUsage{}); ; {
@@ -131,7 +143,7 @@ func (c *cluster) awaitIdle(ctx context.Context) (resourceUsage, error) {
 	}
 }
 
-// totalUsage adds up those of the nodes.
+// totalUsage returns the combined resource usage of all nodes.
 func (c *cluster) totalUsage() (resourceUsage, error) {
 	answers, err := runCommand(c.nodes, "ledger")
 	sum := resourceUsage{At: time.Now(), Horizon: time.Now()}
@@ -149,7 +161,8 @@ func (c *cluster) totalUsage() (resourceUsage, error) {
 	return sum, err
 }
 
-// readUsage is this node's. It asks Explain for the horizon, since released versions have no metric of it.
+// readUsage returns this node's resource usage. It gets the horizon from Explain, because older releases have no
+// metric for it.
 func (c *childProcess) readUsage(ctx context.Context) (resourceUsage, error) {
 	db := c.node.(kvNode).db
 	m := db.Metrics()
@@ -158,7 +171,8 @@ func (c *childProcess) readUsage(ctx context.Context) (resourceUsage, error) {
 		Written: int64(meter.Self.DeviceWritten()), Tables: int64(m.Engine.TableBytes), Resident: int64(meter.Self.Resident()),
 		Owes: m.PendingHints+m.NeedExchange > 0 || m.Engine.DebtBytes > 0, Horizon: time.Now(),
 	}
-	for i := 0; i < horizonProbes && c.id == nodeID(0); i++ { // one node learns them from all owners
+	for i := 0; i < horizonProbes && c.id == nodeID(0); i++ {
+		// Only the first node samples horizons, because Explain queries all owners of a key.
 		e, err := db.Explain(ctx, fmt.Sprint("probe", i))
 		if err != nil {
 			return l, err

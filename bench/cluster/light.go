@@ -13,8 +13,8 @@ func init() {
 	}
 }
 
-// measureLightLoad finds the peak rate, and then measures at the workload's part of it. Latency counts from when
-// a call was due, so it includes how late the caller's timer fires.
+// measureLightLoad finds the peak rate and then measures at the workload's fraction of that rate. Latency is
+// measured from a call's scheduled time, so it includes the delay of the caller's timer.
 func (c *cluster) measureLightLoad(ctx context.Context, o options, w workload) (outcome, error) {
 	peak, err := c.measureSteady(ctx, o, w)
 	if err != nil {

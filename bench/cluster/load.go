@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// A load keeps callers busy with one operation each at a time and counts those
-// that end between From and Until.
+// A load runs concurrent callers, each making one call at a time, and records the calls that finish between From
+// and Until.
 type load struct {
 	command
 	*data
 	store    store
-	deadline time.Duration // of each call; 0: none
+	deadline time.Duration // timeout per call; 0 means none
 }
 
 // run returns when Until has passed and all callers have stopped. Calls that fail are counted;
@@ -36,7 +36,7 @@ func (l load) run() (sum tally, err error) {
 	return sum, err
 }
 
-// runCaller is one caller.
+// runCaller makes one call after another until l.Until, and records the results in t.
 func (l load) runCaller(t *tally, draw func() int) error {
 	buf := make([]byte, l.valueBytes)
 	op := func(ctx context.Context) error {
@@ -58,7 +58,7 @@ func (l load) runCaller(t *tally, draw func() int) error {
 			return err
 		}
 	}
-	// Times count from start, since time.Since reads one clock where time.Now reads two.
+	// Times are offsets from start, because time.Since reads one clock while time.Now reads two.
 	start := time.Now()
 	from := l.From.Sub(start)
 	until := l.Until.Sub(start)
@@ -82,7 +82,8 @@ func (l load) runCaller(t *tally, draw func() int) error {
 		default:
 			t.Add(ended - began)
 		}
-		if every > 0 { // the next call counts from when it is due
+		if every > 0 {
+			// At a fixed rate, latency is measured from the call's scheduled time.
 			began += every
 		} else {
 			began = ended

@@ -1,6 +1,6 @@
-// Cluster measures the whole path of a request, in kvstore and in its peers: each node is a
-// process with its own directory, joined to the others over loopback. README.md has the
-// commands and says how each system is set up.
+// Cluster is an end-to-end benchmark of kvstore and comparable systems (its peers). Each node is a separate process
+// with its own directory, and the nodes communicate over loopback. README.md lists the commands and describes how
+// each system is configured.
 package main
 
 import (
@@ -20,7 +20,7 @@ import (
 
 const suiteNames = "embedded, client, failure, seconds, phases, lasting, held, light, strong, strong-failure, released, busy, calls, redis"
 
-// options are the settings of a whole measurement.
+// options holds the settings of a benchmark run.
 type options struct {
 	nodes, callers, keys, valueBytes, rounds int
 	time, warm, syncInterval                 time.Duration
@@ -28,17 +28,20 @@ type options struct {
 	suite, systems, workloads                string
 	externalPrograms                         []externalProgram
 	dir, profiles, tables                    string
-	released                                 string // the program for the nodes of that system
-	saveAs                                   string // -out and -label
-	perf, resume                             bool
-	round                                    int // that is running
+	// released is the executable that runs the nodes of the "released" system.
+	released string
+	// saveAs is the path of the result files without their extension, built from -out and -label.
+	saveAs       string
+	perf, resume bool
+	round        int // the current round, starting at 1
 }
 
 func main() {
 	if runAsNode() {
 		return
 	}
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // a run goes on when nobody reads its progress
+	// Catch SIGPIPE, so that the run continues if the reader of its progress output goes away.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	tables, err := run(ctx, parseFlags(os.Args[1:]))
 	stop()
@@ -49,7 +52,7 @@ func main() {
 	}
 }
 
-// parseFlags ends the process if it cannot read the arguments.
+// parseFlags parses the command line, and exits the process if the arguments are invalid.
 func parseFlags(args []string) (o options) {
 	f := flag.NewFlagSet("cluster", flag.ExitOnError)
 	f.StringVar(&o.suite, "suite", "embedded", "one of "+suiteNames)
@@ -108,7 +111,8 @@ func parseFlags(args []string) (o options) {
 	return o
 }
 
-// run measures and saves. It may give tables together with an error.
+// run runs the benchmark, saves the results and returns them as tables. It may return partial tables together with
+// an error.
 func run(ctx context.Context, o options) (tables string, err error) {
 	for _, dir := range []string{o.dir, o.profiles} {
 		if err := os.MkdirAll(cmp.Or(dir, "."), 0o755); err != nil {
@@ -137,7 +141,7 @@ func run(ctx context.Context, o options) (tables string, err error) {
 	return tabulate(j.results), err
 }
 
-// describeSettings tells how the cells of a suite are measured.
+// describeSettings returns a description of the benchmark's parameters and platform.
 func (o options) describeSettings() string {
 	return fmt.Sprintf("Suite %s: %d nodes, N=3, %d callers in all, keys 16 B, values %d B, %d keys, "+
 		"%v measured after %v, deadline %v, sync interval %v where unsynced. %s, %s/%s, %d CPUs.",

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// measure runs the cells of all rounds that the journal does not have yet. A cell that fails is
-// recorded as that, and is no error here. Neither processes nor data are left behind.
+// measure runs all measurements that the journal does not contain yet. A failed measurement is recorded in the
+// journal, not returned as an error. All processes and data are removed before measure returns.
 func measure(ctx context.Context, o options, groups [][]systemRun, j *journal) error {
 	deployed := deployments{}
 	defer deployed.clear()
@@ -27,7 +27,8 @@ func measureRounds(ctx context.Context, o options, groups [][]systemRun, j *jour
 	for o.round = 1; o.round <= o.rounds; o.round++ {
 		for _, turns := range groups {
 			for i := range turns {
-				t := turns[(i+o.round-1)%len(turns)] // another one is first in each round
+				// Rotate the order, so that a different system goes first in each round.
+				t := turns[(i+o.round-1)%len(turns)]
 				if err := t.runWorkloads(ctx, o, j, deployed); err != nil {
 					return err
 				}
@@ -44,7 +45,8 @@ func (t systemRun) cell(o options, w workload) cell {
 	return cell{Setting: o.describeSettings(), Round: o.round, Workload: w.name, System: t.system}
 }
 
-// runWorkloads runs the workloads that the journal lacks. After one has failed, the next gets a new cluster.
+// runWorkloads runs the workloads that have no successful result in the journal. After a failure, the next workload
+// gets a new cluster.
 func (t systemRun) runWorkloads(ctx context.Context, o options, j *journal, deployed deployments) error {
 	for _, w := range t.workloads {
 		r := result{cell: t.cell(o, w), Suite: o.suite}
@@ -77,18 +79,19 @@ func (t systemRun) runWorkloads(ctx context.Context, o options, j *journal, depl
 	return nil
 }
 
-// A deployment is the directory of one system, and its cluster once a workload has started that.
+// A deployment holds the data directory and cluster of one system. The first workload starts the cluster.
 type deployment struct {
 	cluster cluster
 	dir     string
 	ctx     context.Context
-	cancel  context.CancelFunc // kills the processes, which ends every wait for them
+	// cancel kills the processes, which unblocks everything that waits for them.
+	cancel context.CancelFunc
 }
 
-// deployments are those that exist at one time, by the name of the system.
+// deployments maps system names to their current deployments.
 type deployments map[string]*deployment
 
-// getOrCreate gives the stage of a system, and makes it if there is none.
+// getOrCreate returns the system's deployment, creating it if necessary.
 func (ss deployments) getOrCreate(ctx context.Context, o options, system string) (*deployment, error) {
 	if ss[system] == nil {
 		dir, err := os.MkdirTemp(o.dir, "kvstore-bench-")
@@ -105,7 +108,7 @@ func (ss deployments) remove(system string) {
 	s := ss[system]
 	s.cancel()
 	s.cluster.kill()
-	_ = os.RemoveAll(s.dir) // What is left harms no figure.
+	_ = os.RemoveAll(s.dir) // Leftover files do not affect the results.
 	delete(ss, system)
 }
 

@@ -15,72 +15,95 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// nodeVariable in the environment makes the process a node; its value is the
-// configuration.
+// nodeVariable is the environment variable that makes this program run as a node. Its value is a nodeConfig in
+// JSON.
 const nodeVariable = "KVSTORE_BENCH_NODE"
 
-// A nodeConfig is what a node is started with.
+// A nodeConfig is the configuration that the parent passes to a child process.
 type nodeConfig struct {
-	System          string
-	Program         string        // that runs the node; "" is this one
-	ID, Dir, Listen string        // a process without Listen has only callers
-	Seeds           []string      // where the nodes listen for each other
-	Fronts          []string      // and for clients, where that takes a second port
-	Every           time.Duration // sync interval, 0 syncs always
-	Deadline        time.Duration // of a call
-	Level           level         // of reads, where a call cannot choose it
-	Callers         int           // of all processes
-	Keys            int
-	ValueBytes      int
-	Joins           bool // the cluster of Seeds, which has formed
-	SideBySide      bool // other clusters take the CPU for seconds, which must not bring about an election
+	System string
+	// Program is the executable that runs the node. Empty means the current executable.
+	Program string
+	// ID, Dir and Listen are the node's name, directory and address. If Listen is empty, the process only runs
+	// clients.
+	ID, Dir, Listen string
+	// Seeds lists the addresses on which the nodes listen for each other.
+	Seeds []string
+	// Fronts lists the nodes' client addresses, for systems that serve clients on a second port.
+	Fronts []string
+	// Every is the sync interval. Zero syncs every write.
+	Every time.Duration
+	// Deadline is the timeout of each call.
+	Deadline time.Duration
+	// Level is the consistency level of reads, for systems that cannot choose it per call.
+	Level level
+	// Callers is the total number of callers in all processes.
+	Callers    int
+	Keys       int
+	ValueBytes int
+	// Joins makes the node join the existing cluster at Seeds instead of bootstrapping one.
+	Joins bool
+	// SideBySide is set if other clusters run on the same machine. They can occupy the CPU for seconds, which must
+	// not trigger an election.
+	SideBySide bool
 }
 
 func (c nodeConfig) index() int         { return slices.Index(c.Seeds, c.Listen) }
 func (c nodeConfig) clientAddr() string { return c.Fronts[c.index()] }
 
-// A command goes to a node's standard input, one JSON object per line; each gets
-// one answer on its standard output.
+// A command is a request from the parent, sent as one JSON line to a node's standard input. The node writes one
+// answer to its standard output.
 type command struct {
-	Do          string
-	Callers     int
-	From, Until time.Time     // what is counted
-	Time        time.Duration // begin, burst: how long the callers call
-	Mix         mix           // run; prepare, begin: Call names the workload
-	Rate        float64       // arrive, run: calls a second of all callers; run takes 0 for no limit
-	ValueBytes  int           // run: of values from now on; 0 leaves them as they are
-	Profile     string        // run, endure, burst: a file for a CPU profile
-	Share       keyShare      // endure: the keys of this process
-	Fault       time.Time     // endure: when another node fails
+	Do      string
+	Callers int
+	// From and Until delimit the measured time.
+	From, Until time.Time
+	// Time is how long the callers run for the "begin" and "burst" commands.
+	Time time.Duration
+	// Mix selects the operations. For the "prepare" and "begin" commands, Mix.Call names the workload.
+	Mix mix
+	// Rate is the process's calls per second for the "arrive" and "run" commands. For "run", zero means unlimited.
+	Rate float64
+	// ValueBytes, if nonzero, changes the value size for this "run" command and all later commands.
+	ValueBytes int
+	// Profile is the file to which the "run", "endure" and "burst" commands write a CPU profile.
+	Profile string
+	// Share selects the keys that this process writes for the "endure" command.
+	Share keyShare
+	// Fault is the time at which another node fails during the "endure" command.
+	Fault time.Time
 }
 
-// An answer is what a node measured between From and Until.
+// An answer is a node's response to a command, including any measurements.
 type answer struct {
-	Error    string
-	Tally    tally
-	Took     time.Duration // of a burst
-	Before   counters
-	After    counters
-	Peak     int64 // resident bytes of a node, warm-up included
-	Ordeal   outageStats
-	Leads    bool
-	Hints    int // that the node keeps for others, and partitions that need an exchange
+	Error  string
+	Tally  tally
+	Took   time.Duration // duration of a "burst" command
+	Before counters
+	After  counters
+	// Peak is the node's peak resident memory in bytes, including the warm-up.
+	Peak   int64
+	Ordeal outageStats
+	Leads  bool
+	// Hints is the number of pending hints plus the number of partitions that need anti-entropy.
+	Hints    int
 	Flushing bool
 	Waits    []callTiming
 	Ledger   resourceUsage
 }
 
-// counters only grow; the difference of two snapshots belongs to a workload.
+// counters is a snapshot of cumulative counters. The difference between two snapshots is the cost of a workload.
 type counters struct {
-	CPU          time.Duration // user and system, this process
+	CPU          time.Duration // user plus system time
 	Mallocs      uint64
 	SocketWrites uint64
 	LogWrites    uint64
 	LogSyncs     uint64
-	Hints        uint64 // kept, or turned into marks
+	// Hints counts the hints that were stored or replaced by dirty marks.
+	Hints uint64
 }
 
-// runAsNode serves as a node if the process was started as one.
+// runAsNode runs a node if nodeVariable is set, and reports whether it did.
 func runAsNode() bool {
 	text := os.Getenv(nodeVariable)
 	if text == "" {
@@ -98,22 +121,27 @@ func runAsNode() bool {
 	return true
 }
 
-// A childProcess is a process of a cluster, seen from within.
+// A childProcess is the state of a process that runs a node or clients on the parent's behalf.
 type childProcess struct {
 	load
-	id          string
-	node        node          // nil if it has only callers
-	dataProcess meter.Process // of the data
-	acked       [][]int       // from "endure" for "verify"
+	id   string
+	node node // nil in a client-only process
+	// dataProcess is the process that stores the data: this process or an external server.
+	dataProcess meter.Process
+	// acked lists each caller's acknowledged keys. The "endure" command sets it and "verify" checks it.
+	acked [][]int
 
-	openLoop *openLoopLoad // from "arrive" to "cease"
+	// openLoop is the load that the "arrive" command starts and "cease" stops.
+	openLoop *openLoopLoad
 
-	prepared    []string    // the prefixes of the datasets that it has stored
-	callerGroup callerGroup // from "begin" for "burst"
+	// prepared lists the prefixes of the datasets that this process has stored.
+	prepared []string
+	// callerGroup holds the callers that the "begin" command creates and "burst" runs.
+	callerGroup callerGroup
 }
 
-// serve opens a node or a client and does what it is told until its input ends, which it
-// also does when the parent dies. Nothing is closed, since the data is thrown away.
+// serve opens a node or client and executes commands until its input ends, which also happens if the parent dies.
+// It does not close the store, because the data is discarded.
 func serve(config nodeConfig, in io.Reader, out io.Writer) error {
 	c := &childProcess{load: load{data: newData(config.Keys, config.ValueBytes), deadline: config.Deadline}, id: config.ID, dataProcess: meter.Self}
 	if err := c.open(config); err != nil {
@@ -151,7 +179,8 @@ func (c *childProcess) open(config nodeConfig) (err error) {
 
 func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error) {
 	switch c.Do {
-	case "open": // the answer says that it is
+	case "open":
+		// The store is already open. The parent only needs the answer as confirmation.
 	case "ready":
 		return callWithTimeout(ctx, startTimeout, c.node.ready)
 	case "leads":
@@ -211,7 +240,7 @@ func (c *childProcess) handleCommand(ctx context.Context, a *answer) (err error)
 	return err
 }
 
-// recordUsage notes what the process uses between a time and Until.
+// recordUsage records in a the process's resource usage between from and c.Until.
 func (c *childProcess) recordUsage(ctx context.Context, from time.Time, a *answer) (err error) {
 	c.dataProcess.ResetPeak()
 	time.Sleep(time.Until(from))

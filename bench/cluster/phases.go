@@ -9,14 +9,16 @@ import (
 	"time"
 )
 
-// This file has the suite that takes a cluster at half of its rate through what may stall it.
+// This file contains the "phases" suite. It loads a cluster at half its peak rate and measures latency during
+// events that could stall it: a flush, a crash, a restart and a join.
 
 const (
 	phaseSteady, phaseFlush = "steady", "flush"
 	phaseKill, phaseReturn  = "kill", "return"
 	phaseJoin, phaseJoined  = "join", "joined"
 
-	phasePollInterval = 100 * time.Millisecond // at the nodes, for the end of a phase
+	// phasePollInterval is how often the nodes are polled to detect the end of a phase.
+	phasePollInterval = 100 * time.Millisecond
 )
 
 func init() {
@@ -30,14 +32,14 @@ func init() {
 	}
 }
 
-// A phaseSpan is the time of a phase, since the load began.
+// A phaseSpan is the time range of a phase, relative to the start of the load.
 type phaseSpan struct {
 	name        string
 	from, until time.Duration
 }
 
-// measurePhases measures the cluster's rate, and then has puts arrive at half of it. The first node, which
-// leads if any does, has no callers then: it is the one that is killed.
+// measurePhases measures the cluster's peak rate and then issues puts at half that rate through all phases. The
+// first node (the leader, if there is one) issues no puts, because it is the node that gets killed.
 func (c *cluster) measurePhases(ctx context.Context, o options, w workload) (r outcome, err error) {
 	if !c.system.ours && (slices.Contains(w.phases, phaseFlush) || slices.Contains(w.phases, phaseJoin)) {
 		return r, errors.New("only kvstore has a flush and a join here; choose the workload outage")
@@ -52,7 +54,8 @@ func (c *cluster) measurePhases(ctx context.Context, o options, w workload) (r o
 	if err != nil {
 		return r, err
 	}
-	r.OpsPerSecond = max(full.OpsPerSecond/2, 100) // so that every phase has calls
+	// The minimum rate ensures that every phase contains calls.
+	r.OpsPerSecond = max(full.OpsPerSecond/2, 100)
 	callers := c.survivingCallers()
 	began := time.Now().Add(startDelay)
 	n := len(callers.nodes)
@@ -66,7 +69,8 @@ func (c *cluster) measurePhases(ctx context.Context, o options, w workload) (r o
 	}
 	var spans []phaseSpan
 	for _, name := range w.phases {
-		if name == phaseFlush { // it comes when a memtable is full, and until then all is steady
+		if name == phaseFlush {
+			// A flush starts only when a memtable is full, so extend the steady phase until then.
 			if err := c.awaitAny(ctx, func(a answer) bool { return a.Flushing }); err != nil {
 				return r, fmt.Errorf("waiting for a flush: %w", err)
 			}
@@ -96,7 +100,7 @@ func (c *cluster) measurePhases(ctx context.Context, o options, w workload) (r o
 	return r, nil
 }
 
-// runPhase does what begins a phase, and returns at its end.
+// runPhase triggers the event that starts the named phase, and returns when the phase is over.
 func (c *cluster) runPhase(ctx context.Context, o options, name string) (err error) {
 	began := time.Now()
 	switch name {
@@ -123,7 +127,7 @@ func (c *cluster) runPhase(ctx context.Context, o options, name string) (err err
 	return sleepUntil(ctx, began.Add(o.time))
 }
 
-// addNode starts one more node, and returns when that owns its share.
+// addNode starts an additional node and waits until it owns partitions.
 func (c *cluster) addNode(ctx context.Context) error {
 	addrs, err := freeAddrs(1)
 	if err != nil {
@@ -143,11 +147,12 @@ func (c *cluster) addNode(ctx context.Context) error {
 	return err
 }
 
-// awaitAny returns as soon as something holds for one of the nodes, and awaitNone when it holds for none.
+// awaitAny polls the nodes until holds returns true for at least one of them.
 func (c *cluster) awaitAny(ctx context.Context, holds func(answer) bool) error {
 	return c.await(ctx, func(all []answer) bool { return slices.ContainsFunc(all, holds) })
 }
 
+// awaitNone polls the nodes until holds returns false for all of them.
 func (c *cluster) awaitNone(ctx context.Context, holds func(answer) bool) error {
 	return c.await(ctx, func(all []answer) bool { return !slices.ContainsFunc(all, holds) })
 }
@@ -164,7 +169,7 @@ func (c *cluster) await(ctx context.Context, done func([]answer) bool) error {
 	}
 }
 
-// attributeInFlightToKill lets the puts that a kill has caught in flight count as due at its beginning.
+// attributeInFlightToKill moves the puts that were in flight when a node was killed to the start of the kill phase.
 func attributeInFlightToKill(timings []callTiming, spans []phaseSpan) {
 	for _, s := range spans {
 		for i, w := range timings {
@@ -175,7 +180,7 @@ func attributeInFlightToKill(timings []callTiming, spans []phaseSpan) {
 	}
 }
 
-// tallyPhase sums up the puts that were due in a span.
+// tallyPhase returns the latencies and errors of the puts that were scheduled during s.
 func tallyPhase(timings []callTiming, s phaseSpan) (t *tally, longest time.Duration) {
 	t = &tally{}
 	for _, w := range timings {
@@ -190,7 +195,7 @@ func tallyPhase(timings []callTiming, s phaseSpan) (t *tally, longest time.Durat
 
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1e3 }
 
-// phaseFigures compares each phase with the first.
+// phaseFigures returns the latency figures of each phase, including its p99 relative to the first, steady phase.
 func phaseFigures(timings []callTiming, spans []phaseSpan) (all figures) {
 	steady, _ := tallyPhase(timings, spans[0])
 	for _, s := range spans {

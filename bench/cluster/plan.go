@@ -8,14 +8,15 @@ import (
 	"strings"
 )
 
-// A systemRun is the cells that one cluster, or one program, runs one after the other.
+// A systemRun is a sequence of workloads that runs on one cluster or with one external program.
 type systemRun struct {
 	system    string
-	command   string // of a program
+	command   string // set only for an external program
 	workloads []workload
 }
 
-// planRound gives the turns of a round. Those that are compared with each other form a group.
+// planRound validates the options and returns the runs of one round. Runs that are compared with each other form a
+// group.
 func planRound(o options) (groups [][]systemRun, err error) {
 	s, ok := suites[o.suite]
 	switch {
@@ -84,7 +85,7 @@ func (s suite) workloadNames() (names []string) {
 	return names
 }
 
-// systemsOf gives the systems that run a workload, and tells of those that cannot.
+// systemsOf returns the selected systems that can run w, and prints a notice for each that cannot.
 func (s suite) systemsOf(o options, w workload) (able []string) {
 	names := splitCommas(o.systems)
 	if i := slices.Index(names, "default"); i >= 0 {
@@ -112,5 +113,5 @@ func (s suite) systemsOf(o options, w workload) (able []string) {
 	return able
 }
 
-// splitCommas splits a flag at its commas.
+// splitCommas splits a comma-separated flag value.
 func splitCommas(text string) []string { return strings.Fields(strings.ReplaceAll(text, ",", " ")) }

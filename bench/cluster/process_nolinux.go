@@ -7,5 +7,6 @@ import (
 	"syscall"
 )
 
-// dieWithParent has no help from the kernel here. A node still ends when its input does.
+// dieWithParent only initializes SysProcAttr, because the parent-death signal is used only on Linux. A node still
+// exits when its input is closed.
 func dieWithParent(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{} }

@@ -7,7 +7,7 @@ import (
 	"os/exec"
 )
 
-// setProcessGroup does nothing: there are no process groups.
+// setProcessGroup does nothing, because this platform has no process groups.
 func setProcessGroup(*exec.Cmd) {}
 
 func freeze(*exec.Cmd) error { return errors.New("only on Unix can a process be frozen") }

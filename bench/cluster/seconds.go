@@ -8,8 +8,8 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// This file has the suite that measures briefly, one workload after the other on the same cluster,
-// so that each meets what those before it left behind.
+// This file contains the "seconds" suite. It runs short workloads back to back on one cluster, so that each is
+// affected by the background work of its predecessors.
 
 func init() {
 	suites["seconds"] = suite{
@@ -31,7 +31,8 @@ func init() {
 	}
 }
 
-// measureBriefly is steady. A fault needs more time, to have a rate before it and to show what piles up.
+// measureBriefly runs a workload of the "seconds" suite. A workload with a fault gets more time, to establish the
+// rate before the fault and to reveal any backlog after it.
 func (c *cluster) measureBriefly(ctx context.Context, o options, w workload) (outcome, error) {
 	if w.fault != nil {
 		o.warm = o.warm + o.time*3/2
@@ -44,7 +45,7 @@ func (c *cluster) measureBriefly(ctx context.Context, o options, w workload) (ou
 	return c.measureSteady(ctx, o, w)
 }
 
-// A selfComparison compares two workloads of kvstore.
+// A selfComparison is the ratio of one figure between two measurements of kvstore.
 type selfComparison struct {
 	name              string
 	subject, baseline cell
@@ -62,7 +63,7 @@ func rateOf(r result) float64 { return r.OpsPerSecond }
 func p99Of(r result) float64  { return r.P99 }
 func cpuOf(r result) float64  { return r.CPU }
 
-// addSelfComparisons adds those whose cells are among the results.
+// addSelfComparisons adds a row for each selfComparison whose two measurements are both in results.
 func (t *table) addSelfComparisons(results roundResults) {
 	only := func(c cell) roundResults {
 		return slices.DeleteFunc(slices.Clone(results), func(r result) bool { return r.Workload != c.Workload || r.System != c.System })

@@ -9,26 +9,27 @@ import (
 	"time"
 )
 
-// An outcome is what was measured in a cell, over all processes. Per-operation figures
-// divide by the operations of all callers; 0 also stands for a figure that was not taken.
+// An outcome holds the figures of one measurement, summed over all processes. Per-operation figures are divided by
+// the operations of all callers. A figure that was not measured is 0.
 type outcome struct {
-	Seconds      float64        `json:"seconds,omitzero"`
-	Ops          uint64         `json:"ops,omitzero"`
-	Errors       uint64         `json:"errors,omitzero"`
-	OpsPerSecond float64        `json:"ops_per_second,omitzero"`
-	P50          float64        `json:"p50_us,omitzero"`
-	P99          float64        `json:"p99_us,omitzero"`
-	CPU          float64        `json:"cpu_us_per_op,omitzero"`
-	Allocs       float64        `json:"allocs_per_op,omitzero"`
-	SocketWrites float64        `json:"socket_writes_per_op,omitzero"`
-	LogWrites    float64        `json:"log_writes_per_op,omitzero"`
-	LogSyncs     float64        `json:"log_syncs_per_op,omitzero"`
-	Hints        float64        `json:"hints_per_op,omitzero"`
-	Syscalls     float64        `json:"syscalls_per_op,omitzero"`
-	Peak         float64        `json:"peak_resident_mb,omitzero"` // sum of the nodes' peaks
-	AnError      string         `json:"an_error,omitzero"`
-	Figures      figures        `json:"figures,omitzero"` // of a failure or phases
-	Series       *latencySeries `json:"series,omitzero"`
+	Seconds      float64 `json:"seconds,omitzero"`
+	Ops          uint64  `json:"ops,omitzero"`
+	Errors       uint64  `json:"errors,omitzero"`
+	OpsPerSecond float64 `json:"ops_per_second,omitzero"`
+	P50          float64 `json:"p50_us,omitzero"`
+	P99          float64 `json:"p99_us,omitzero"`
+	CPU          float64 `json:"cpu_us_per_op,omitzero"`
+	Allocs       float64 `json:"allocs_per_op,omitzero"`
+	SocketWrites float64 `json:"socket_writes_per_op,omitzero"`
+	LogWrites    float64 `json:"log_writes_per_op,omitzero"`
+	LogSyncs     float64 `json:"log_syncs_per_op,omitzero"`
+	Hints        float64 `json:"hints_per_op,omitzero"`
+	Syscalls     float64 `json:"syscalls_per_op,omitzero"`
+	Peak         float64 `json:"peak_resident_mb,omitzero"` // sum of the nodes' peaks
+	AnError      string  `json:"an_error,omitzero"`
+	// Figures holds additional figures that are specific to the suite.
+	Figures figures        `json:"figures,omitzero"`
+	Series  *latencySeries `json:"series,omitzero"`
 }
 
 func (r *outcome) addFigure(name string, value float64) {
@@ -39,7 +40,7 @@ func (r *outcome) noSuccessError() error {
 	return fmt.Errorf("no call succeeded in the measured time, and %d failed %s", r.Errors, r.AnError)
 }
 
-// measureSteady drives one workload in all processes over the same stretch of time.
+// measureSteady runs one workload in all processes during the same time window.
 func (c *cluster) measureSteady(ctx context.Context, o options, w workload) (outcome, error) {
 	from := time.Now().Add(startDelay + o.warm)
 	if err := c.send(c.distributeCallers(o, command{Do: "run", Mix: w.mix, ValueBytes: w.valueBytes, From: from, Until: from.Add(o.time)}, w.name)); err != nil {
@@ -89,8 +90,8 @@ func summarize(d time.Duration, answers []answer) outcome {
 	}
 }
 
-// countSyscalls counts the system calls of all nodes with perf. It gives 0
-// where perf is missing or may not.
+// countSyscalls counts the system calls of all nodes with perf. It returns 0 if perf is missing or lacks
+// permission.
 func (c *cluster) countSyscalls(ctx context.Context, d time.Duration) float64 {
 	var pids []string
 	for _, p := range c.nodes {

@@ -9,7 +9,8 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-// putIf is the transaction of a compare-and-set. If that fails it gives the key's value and revision.
+// putIf writes value if the key is at the given revision. Otherwise it returns the key's current value and revision
+// with errConditionFailed.
 func (s etcdStore) putIf(ctx context.Context, key string, value []byte, revision int64) ([]byte, int64, error) {
 	r, err := s.kv.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", revision)).
 		Then(clientv3.OpPut(key, string(value))).Else(clientv3.OpGet(key)).Commit()
@@ -31,7 +32,7 @@ func (s etcdStore) swap(ctx context.Context, key string, value []byte, v version
 	return revision, err
 }
 
-// increment takes the value for each attempt from the answer to the one before.
+// increment needs no separate get, because each failed transaction returns the value for the next attempt.
 func (s etcdStore) increment(ctx context.Context, key string) (err error) {
 	var count []byte
 	var revision int64
@@ -41,7 +42,8 @@ func (s etcdStore) increment(ctx context.Context, key string) (err error) {
 	return err
 }
 
-// getAndSwap increments by a linearizable get and a transaction on its revision, until one succeeds.
+// getAndSwap increments a key with a linearizable get followed by a conditional transaction, and retries both on
+// conflict.
 func (s etcdStore) getAndSwap(ctx context.Context, key string) error {
 	for {
 		r, err := s.kv.Get(ctx, key)
@@ -66,7 +68,7 @@ func (s etcdStore) strongGet(ctx context.Context, key string) ([]byte, error) {
 	return s.get(ctx, key, quorum)
 }
 
-// locker keeps one session, and so one lease, for all the locks of a caller.
+// locker reuses one etcd session, and therefore one lease, each time the caller takes its lock.
 func (s etcdStore) locker(name string) (func(context.Context) error, error) {
 	session, err := concurrency.NewSession(s.kv.(*clientv3.Client), concurrency.WithTTL(int(lockTTL.Seconds())))
 	return func(ctx context.Context) error {

@@ -27,7 +27,7 @@ func (s kvStore) increment(ctx context.Context, key string) error {
 	return err
 }
 
-// getAndSwap is increment, since Update does both steps.
+// getAndSwap is the same as increment, because Update performs both the read and the conditional write.
 func (s kvStore) getAndSwap(ctx context.Context, key string) error { return s.increment(ctx, key) }
 
 var getStrong = []kvstore.GetOption{kvstore.Strong}

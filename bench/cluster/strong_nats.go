@@ -10,7 +10,8 @@ import (
 )
 
 func (s *natsStore) swap(ctx context.Context, key string, value []byte, v version) (version, error) {
-	revision, _ := v.(uint64) // with 0 this is what Create does first
+	// A nil version becomes revision 0. An Update at revision 0 is also the first step of NATS's Create.
+	revision, _ := v.(uint64)
 	revision, err := s.kv.Update(ctx, key, value, revision)
 	if !errors.Is(err, jetstream.ErrKeyExists) {
 		return revision, err

@@ -11,59 +11,69 @@ import (
 )
 
 const (
-	pollInterval = 20 * time.Millisecond // between attempts
-	startTimeout = 3 * time.Minute       // until a node is ready
+	// pollInterval is the delay between retries or polls.
+	pollInterval = 20 * time.Millisecond
+	// startTimeout is how long a node may take to become ready.
+	startTimeout = 3 * time.Minute
 )
 
-// A system is a kind of cluster and the way in which callers reach it.
+// A system describes a database under test: how to start its nodes and how callers reach them.
 type system struct {
 	open func(nodeConfig) (node, error)
-	// dial connects callers that have a process of their own. Without it they are in the nodes.
-	dial        func(context.Context, nodeConfig) (store, error)
-	dialers     int  // processes that dial; 0: one
-	nodes       int  // 0: as -nodes says
-	ours        bool // the nodes are kvstore's
-	released    bool // the nodes are run by the program of -released
-	atLeader    bool // all callers are in the leader's process
-	alwaysSyncs bool // it has no sync interval
-	fixedLevel  bool // the level is an option of the node, not of a call
+	// dial connects callers that run in a separate process. If dial is nil, the callers run inside the nodes.
+	dial func(context.Context, nodeConfig) (store, error)
+	// dialers is the number of client processes if dial is set. Zero means one.
+	dialers int
+	// nodes, if nonzero, overrides the -nodes flag.
+	nodes int
+	// ours is set if the nodes run the current version of kvstore.
+	ours bool
+	// released is set if the nodes run the executable given with -released.
+	released bool
+	// atLeader is set if all callers run in the leader's process.
+	atLeader bool
+	// alwaysSyncs is set if the system syncs every write and has no sync interval.
+	alwaysSyncs bool
+	// fixedLevel is set if the consistency level is configured per node, not per call.
+	fixedLevel bool
 }
 
-// systems gets its entries from the file of each system. Those that take minutes to compile
-// are behind the build tags "peers" and "dragonboat".
+// systems is the registry of systems by name, filled by init functions. Systems that take minutes to compile
+// require the build tag "peers" or "dragonboat".
 var systems = map[string]system{}
 
-// A level is how many copies take part in a call. Each system gives the nearest that it has.
+// A level is a consistency level: a quorum or one replica. Each system uses its closest equivalent.
 type level bool
 
 const quorum, one level = false, true
 
-// A store is what callers call.
+// A store is the key-value interface that every system under test implements.
 type store interface {
-	// put may not keep value.
+	// put writes a key. It must not retain value.
 	put(ctx context.Context, key string, value []byte, l level) error
-	// get gives errMissing for a key without a value.
+	// get reads a key. It returns errMissing if the key does not exist.
 	get(ctx context.Context, key string, l level) ([]byte, error)
 }
 
 // A node is a member of a cluster, seen from its own process.
 type node interface {
 	store
-	// ready is called on all nodes at once when all are open, and before any other method.
+	// ready waits until the node can serve requests. It is called concurrently on all nodes once they are open,
+	// before any other method.
 	ready(context.Context) error
 	isLeader() bool
 	// fill stores up to fillBatch values in the quickest way.
 	fill(ctx context.Context, keys []string, values [][]byte) error
 }
 
-// A externalServer is a node that only looks after a server, which is another program.
+// An externalServer is a node that only supervises a separate server program, such as Redis.
 type externalServer interface {
 	cpuTime(context.Context) (time.Duration, error)
 }
 
 var errMissing = errors.New("the key has no value")
 
-// translateNotFound replaces a system's own error for a key without a value.
+// translateNotFound returns errMissing if err matches the system's notFound error, and err otherwise.
 func translateNotFound(err, notFound error) error {
 	if errors.Is(err, notFound) {
 		return errMissing
@@ -71,7 +81,7 @@ func translateNotFound(err, notFound error) error {
 	return err
 }
 
-// callerProcesses is how many processes have only callers.
+// callerProcesses returns the number of client-only processes.
 func (s system) callerProcesses() int {
 	if s.dial == nil {
 		return 0
@@ -81,7 +91,7 @@ func (s system) callerProcesses() int {
 
 func systemNames() string { return strings.Join(slices.Sorted(maps.Keys(systems)), ", ") }
 
-// retryUntilSuccess repeats a call, with so much time for each attempt, until it succeeds or ctx ends.
+// retryUntilSuccess repeats call until it succeeds or ctx is done.
 func retryUntilSuccess(ctx context.Context, attemptTimeout time.Duration, call func(context.Context) error) error {
 	for ; ; time.Sleep(pollInterval) {
 		err := callWithTimeout(ctx, attemptTimeout, call)
@@ -102,7 +112,7 @@ func await(ctx context.Context, done func() bool) error {
 	return ctx.Err()
 }
 
-// callWithTimeout gives a call a deadline, unless d is 0.
+// callWithTimeout runs call with the timeout d. Zero means no timeout.
 func callWithTimeout(ctx context.Context, d time.Duration, call func(context.Context) error) error {
 	if d > 0 {
 		var cancel context.CancelFunc

@@ -14,14 +14,15 @@ import (
 	"example.com/kvstore/gateway"
 )
 
-// The ways to reach kvstore from another process.
+// init registers the systems that reach kvstore from a separate client process.
 func init() {
 	for name, connections := range map[string]int{"client": 0, "client-1": 1, "client-4": 4, "client-8": 8} {
 		systems[name] = system{open: openKV(nil), dial: dialClient(client.Options{Connections: connections}), ours: true}
 	}
 	systems["clients"] = system{open: openKV(nil), dial: dialClients, ours: true}
 	systems["apart"] = system{open: openKV(nil), dial: dialClient(client.Options{}), dialers: 3, ours: true}
-	// A client whose reads are weak by default makes no bundles. The callers name their levels anyway.
+	// A default read level of One stops the client from bundling calls. It has no other effect here, because the
+	// callers pass a level with every call.
 	systems["apart-unbundled"] = system{open: openKV(nil), dial: dialClient(client.Options{Read: kvstore.One}), dialers: 3, ours: true}
 	selfComparisons = append(selfComparisons, selfComparison{"rate of puts from three processes without bundles, against with them",
 		cell{Workload: syncedPuts.name, System: "apart-unbundled"}, cell{Workload: syncedPuts.name, System: "apart"}, rateOf})
@@ -37,7 +38,7 @@ func dialClient(o client.Options) func(context.Context, nodeConfig) (store, erro
 	}
 }
 
-// severalClients are in one process. As a store they are the first of them.
+// severalClients holds several kvstore clients in one process. The embedded store is the first client.
 type severalClients struct {
 	store
 	all [3]store
@@ -52,7 +53,7 @@ func dialClients(ctx context.Context, c nodeConfig) (_ store, err error) {
 	return s, err
 }
 
-// storeForCaller gives the store that the i-th caller uses.
+// storeForCaller returns the store that caller i should use.
 func storeForCaller(s store, i int) store {
 	if several, ok := s.(*severalClients); ok {
 		return several.all[i%len(several.all)]
@@ -69,7 +70,8 @@ func listenRESP(c nodeConfig, db *kvstore.DB) error {
 	return err
 }
 
-// dialRESP waits until every node names all as masters, or the client would use only some.
+// dialRESP connects a Redis Cluster client. It first waits until every node lists all nodes as masters, because the
+// client would otherwise use only some of them.
 func dialRESP(ctx context.Context, c nodeConfig) (store, error) {
 	for _, addr := range c.Fronts {
 		if _, err := awaitRedisReply(ctx, addr, "master", len(c.Fronts), "CLUSTER", "NODES"); err != nil {

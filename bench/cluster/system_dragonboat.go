@@ -25,8 +25,8 @@ func init() {
 // dragonboatShard is the only Raft group.
 const dragonboatShard = 1
 
-// A dragonboatNode is a map in memory behind Dragonboat. It never takes a snapshot, which is in its favour.
-// Dragonboat refuses calls without a deadline.
+// A dragonboatNode is an in-memory map replicated by Dragonboat. It never takes snapshots, which favours
+// Dragonboat. Dragonboat rejects calls without a deadline.
 type dragonboatNode struct {
 	host    *dragonboat.NodeHost
 	session *client.Session
@@ -43,7 +43,8 @@ func openDragonboat(c nodeConfig) (node, error) {
 		hostOptions.RTTMillisecond = 100
 		options.ElectionRTT = 20
 		options.CheckQuorum = false
-		// One group needs only one worker of each kind. The others would tick during the cells of other systems.
+		// One Raft group needs only one worker of each kind. Additional workers would use CPU while other systems
+		// are measured.
 		hostOptions.Expert.Engine = config.EngineConfig{ExecShards: 1, CommitShards: 1, ApplyShards: 1, SnapshotShards: 1, CloseShards: 1}
 	}
 	host, err := dragonboat.NewNodeHost(hostOptions)
@@ -98,8 +99,9 @@ func (n *dragonboatNode) get(ctx context.Context, key string, l level) (_ []byte
 
 // dragonboatState is a statemachine.IStateMachine, which Dragonboat guards with a lock of its own.
 type dragonboatState struct {
-	Values  map[string][]byte
-	Numbers map[string]uint64 // counts, expiries, and the requests that were counted
+	Values map[string][]byte
+	// Numbers holds counters, expiry times, and the request IDs that were already counted.
+	Numbers map[string]uint64
 	Groups  map[string]map[string][]byte
 }
 
@@ -111,7 +113,7 @@ func (s *dragonboatState) Update(e statemachine.Entry) (statemachine.Result, err
 	return statemachine.Result{}, nil
 }
 
-// Lookup takes a key, or the query of a fetch.
+// Lookup answers a read. query is either a key or a function passed to fetch.
 func (s *dragonboatState) Lookup(query any) (any, error) {
 	if key, ok := query.(string); ok {
 		return s.Values[key], nil

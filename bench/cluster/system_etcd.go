@@ -64,7 +64,7 @@ func openEtcd(c nodeConfig) (node, error) {
 	o.AdvertisePeerUrls = peer
 	o.ListenClientUrls = front
 	o.AdvertiseClientUrls = front
-	// etcd advises a port for gRPC alone in production.
+	// Serve HTTP on a separate port, because etcd recommends a dedicated gRPC port in production.
 	o.ListenClientHttpUrls = []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
 	o.QuotaBackendBytes = 8 << 30
 	o.MaxTxnOps = 4096

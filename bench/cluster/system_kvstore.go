@@ -15,7 +15,8 @@ func init() {
 // A kvStore calls an embedded node or a client.
 type kvStore struct{ kv kvstore.KV }
 
-// A list of options that is made in a call through an interface would be allocated each time.
+// The option slices are built once, because variadic arguments of an interface method would be allocated on every
+// call.
 var (
 	putQuorum, putOne = []kvstore.PutOption{kvstore.Quorum}, []kvstore.PutOption{kvstore.One}
 	getQuorum, getOne = []kvstore.GetOption{kvstore.Quorum}, []kvstore.GetOption{kvstore.One}
@@ -44,7 +45,8 @@ type kvNode struct {
 	db *kvstore.DB
 }
 
-// openKV gives the function that opens a node. Unless it is nil, listen puts a gateway before it.
+// openKV returns a function that opens a kvstore node. If listen is not nil, it is called to start a gateway for
+// the node.
 func openKV(listen func(nodeConfig, *kvstore.DB) error) func(nodeConfig) (node, error) {
 	return func(c nodeConfig) (node, error) {
 		o := &kvstore.Options{NodeID: c.ID, Listen: c.Listen, Seeds: c.Seeds, Expect: len(c.Seeds)}
@@ -62,7 +64,7 @@ func openKV(listen func(nodeConfig, *kvstore.DB) error) func(nodeConfig) (node, 
 	}
 }
 
-// ready also waits until this node sees the others up.
+// ready waits until the node is ready and a write to all replicas succeeds.
 func (n kvNode) ready(ctx context.Context) error {
 	if err := n.db.Ready(ctx); err != nil {
 		return err
@@ -83,7 +85,7 @@ func (n kvNode) fill(ctx context.Context, keys []string, values [][]byte) error 
 	return retry(ctx, func() error { return n.db.Apply(ctx, &b, kvstore.All) })
 }
 
-// ownsPartitions reports whether a move to the named node has been committed.
+// ownsPartitions reports whether the committed ring assigns any partition to the named node.
 func (n kvNode) ownsPartitions(id string) bool {
 	r := n.db.Ring()
 	if r == nil {
@@ -93,7 +95,7 @@ func (n kvNode) ownsPartitions(id string) bool {
 	return r.Select(func(p int) bool { return slices.Contains(r.Owners(p), i) }).Len() > 0
 }
 
-// retry repeats a call while its error says that this may help.
+// retry repeats call as long as it fails with a retryable error and ctx is not done.
 func retry(ctx context.Context, call func() error) error {
 	for ; ; time.Sleep(pollInterval) {
 		if err := call(); err == nil || !kvstore.Retryable(err) || ctx.Err() != nil {

@@ -21,8 +21,9 @@ func init() {
 }
 
 const (
-	natsBucket         = "bench"
-	natsAttemptTimeout = 500 * time.Millisecond // a request that comes before an election is never answered
+	natsBucket = "bench"
+	// natsAttemptTimeout is short because NATS never answers a request that arrives before a leader is elected.
+	natsAttemptTimeout = 500 * time.Millisecond
 )
 
 type natsStore struct {
@@ -35,7 +36,7 @@ func dialNATS(ctx context.Context, c nodeConfig) (store, error) {
 	return s, s.connect(ctx, false, strings.Join(c.Fronts, ","), nats.DontRandomize())
 }
 
-// connect creates the bucket, or waits until it is there.
+// connect connects to NATS, creates the bucket if create is true, and waits until the bucket accepts writes.
 func (s *natsStore) connect(ctx context.Context, create bool, urls string, o nats.Option) error {
 	conn, err := nats.Connect(urls, o)
 	if err != nil {
@@ -62,7 +63,7 @@ func (s *natsStore) put(ctx context.Context, key string, value []byte, _ level) 
 	return err
 }
 
-// get is answered by any one replica: a bucket has no stronger read.
+// get reads from any single replica, because a NATS bucket offers no stronger read.
 func (s *natsStore) get(ctx context.Context, key string, _ level) ([]byte, error) {
 	entry, err := s.kv.Get(ctx, key)
 	if err != nil {

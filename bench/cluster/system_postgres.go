@@ -32,19 +32,21 @@ func dialPostgres(ctx context.Context, c nodeConfig) (store, error) {
 	return connectPostgres(ctx, c, postgresConnections)
 }
 
-// connectPostgres gives a pool for the primary, which keeps at least so many connections.
+// connectPostgres returns a store whose pool keeps at least minConns connections to the primary.
 func connectPostgres(ctx context.Context, c nodeConfig, minConns int) (postgresStore, error) {
 	pool, err := pgxpool.New(ctx, fmt.Sprintf("postgres://bench@%s/postgres?sslmode=disable&pool_max_conns=%d&pool_min_conns=%d",
 		c.Fronts[0], postgresConnections, minConns))
 	return postgresStore{pool}, err
 }
 
-// A postgresNode looks after the primary, if it is the first node, or else a standby. It calls the primary.
-// A commit waits until one standby has synced it.
+// A postgresNode supervises one Postgres server: the primary on the first node, and a standby on the others. All
+// calls go to the primary. A commit waits until one standby has synced it.
 type postgresNode struct {
 	postgresStore
 	config nodeConfig
-	user   *syscall.Credential // nil unless this process is root's, for whom Postgres refuses to run
+	// user is the account that runs the server. It is set only if this process is root, because Postgres refuses to
+	// run as root.
+	user   *syscall.Credential
 	server *exec.Cmd
 }
 
@@ -59,7 +61,8 @@ func openPostgres(c nodeConfig) (_ node, err error) {
 	return n, err
 }
 
-// chownToPostgres has the user postgres own a node's directory, and pass through that of the cluster.
+// chownToPostgres makes the postgres user the owner of dir, lets it traverse the parent directory, and returns its
+// credentials.
 func chownToPostgres(dir string) (*syscall.Credential, error) {
 	u, err := user.Lookup("postgres")
 	if err != nil {
@@ -73,8 +76,9 @@ func chownToPostgres(dir string) (*syscall.Credential, error) {
 	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, errors.Join(os.Chown(dir, uid, gid), os.Chmod(filepath.Dir(dir), 0o711))
 }
 
-// command prepares one of Postgres's programs. When this process ends it gets SIGQUIT, and not the SIGKILL of the
-// node's process group, so that a server ends its children and frees its shared memory.
+// command prepares a Postgres program to run in its own process group. When this process exits, the program
+// receives SIGQUIT instead of the node's SIGKILL, so that a server can stop its children and free its shared
+// memory.
 func (n *postgresNode) command(program string, args ...string) *exec.Cmd {
 	cmd := exec.Command(program, append([]string{"-D", "."}, args...)...)
 	cmd.Dir = n.config.Dir
@@ -98,18 +102,19 @@ func (n *postgresNode) ready(ctx context.Context) error {
 	host, port, _ := net.SplitHostPort(n.config.clientAddr())
 	n.server = n.command("postgres", "-h", host, "-p", port, "-k", "", "-c", "synchronous_commit=on", "-c", "synchronous_standby_names=ANY 1 (*)",
 		"-c", "shared_buffers=256MB", "-c", "hot_standby=off", "-c", "jit=off", "-c", "wal_keep_size=512MB",
-		"-c", "enable_seqscan=off") // Plans that were made for empty tables would stay.
+		"-c", "enable_seqscan=off") // Otherwise, plans made for empty tables would stay cached.
 	if err := n.server.Start(); err != nil {
 		return err
 	}
-	defer n.pool.Reset() // so that only the callers have connections
+	// Close the setup connections, so that only the callers are connected during the measurement.
+	defer n.pool.Reset()
 	if !n.isLeader() {
 		return nil
 	}
 	return retryUntilSuccess(ctx, 15*time.Second, n.createTables)
 }
 
-// createTables fails until both standbys follow.
+// createTables creates the schema. It fails unless both standbys are replicating.
 func (n *postgresNode) createTables(ctx context.Context) error {
 	const countStandbys = `select count(*) from pg_stat_replication where sync_state = 'quorum' and application_name <> 'pg_basebackup'`
 	var standbys int
@@ -129,7 +134,7 @@ func (n *postgresNode) fill(ctx context.Context, keys []string, values [][]byte)
 	return n.exec(ctx, `insert into kv select unnest($1::text[]), unnest($2::bytea[])`+orOverwrite, keys, values)
 }
 
-// cpuTime is that of the server and of its present children.
+// cpuTime returns the CPU time of the server and its running child processes.
 func (n *postgresNode) cpuTime(context.Context) (time.Duration, error) {
 	server := n.server.Process.Pid
 	sum := meter.Process(server).CPU()

@@ -2,7 +2,7 @@ package main
 
 import "context"
 
-// Redis and Valkey without a cluster: one primary and two replicas, so that there are three copies.
+// init registers Redis and Valkey without cluster mode. One primary and two replicas hold three copies of the data.
 func init() {
 	systems["redis-primary"] = system{open: openPrimary("redis-server"), dial: dialPrimary, nodes: 3, alwaysSyncs: true}
 	systems["valkey-primary"] = system{open: openPrimary("valkey-server"), dial: dialPrimary, nodes: 3, alwaysSyncs: true}
@@ -13,7 +13,8 @@ func dialPrimary(ctx context.Context, c nodeConfig) (store, error) {
 	return s, s.loadScripts(ctx)
 }
 
-// A primaryNode looks after the primary, if it is the first node, or else a replica. It calls the primary.
+// A primaryNode supervises one Redis server: the primary on the first node, and a replica on the others. All calls
+// go to the primary.
 type primaryNode struct {
 	plainRedis
 	redisServer

@@ -24,8 +24,8 @@ func init() {
 	systems["raft-spread"] = system{open: openRaft, alwaysSyncs: true}
 }
 
-// A raftNode is a map in memory behind hashicorp/raft. Followers forward calls to the leader
-// over net/rpc, which the system raft-spread and the failure suite need.
+// A raftNode is an in-memory map replicated by hashicorp/raft. Followers forward calls to the leader over net/rpc,
+// which the "raft-spread" system and the "failure" suite need.
 type raftNode struct {
 	config  nodeConfig
 	raft    *raft.Raft
@@ -63,7 +63,7 @@ func openRaft(c nodeConfig) (node, error) {
 	if n.raft, err = raft.NewRaft(o, &n.state, log, bolt, snapshots, transport); err != nil {
 		return nil, err
 	}
-	go rpc.Accept(front) // until the process ends
+	go rpc.Accept(front) // runs until the process exits
 	return n, nil
 }
 
@@ -106,12 +106,12 @@ func (n *raftNode) get(ctx context.Context, key string, l level) (value []byte, 
 	return value, err
 }
 
-// Write commits an entry, at the leader.
+// Write commits a log entry. It must be called on the leader.
 func (n *raftNode) Write(entry []byte, _ *[]byte) error {
 	return n.raft.Apply(entry, n.config.Deadline).Error()
 }
 
-// Read gives a value once a majority has confirmed that this node leads.
+// Read reads a key after a majority has confirmed that this node is the leader.
 func (n *raftNode) Read(key string, value *[]byte) error {
 	err := n.raft.VerifyLeader().Error()
 	*value = n.state.get(key)
@@ -125,7 +125,7 @@ func (n *raftNode) forward(ctx context.Context, method string, arg any) ([]byte,
 	}
 	var value []byte
 	done := make(chan error, 1)
-	// Even sending blocks when a frozen leader's socket is full.
+	// Use a goroutine, because even sending the request blocks when a frozen leader's socket buffer is full.
 	go func() { done <- n.members[id].Call(method, arg, &value) }()
 	select {
 	case err := <-done:

@@ -27,10 +27,12 @@ const redisMasters, redisSlots = 3, 16384
 
 type redisStore struct {
 	cluster *redis.ClusterClient
-	wait    bool // for the replica, in each put
+	// wait makes each put wait for the replica.
+	wait bool
 }
 
-// dialRedis gives the function that connects callers. Only synced puts ever wait.
+// dialRedis returns a function that connects a Redis Cluster client. Puts wait for a replica only if wait is true
+// and every write is synced.
 func dialRedis(wait bool) func(context.Context, nodeConfig) (store, error) {
 	return func(ctx context.Context, c nodeConfig) (store, error) {
 		s := redisStore{redis.NewClusterClient(redisOptions(c)), wait && c.Every == 0}
@@ -50,12 +52,13 @@ func (s redisStore) put(ctx context.Context, key string, value []byte, _ level) 
 		err = s.cluster.Set(ctx, key, value, 0).Err()
 	}
 	if err != nil {
-		s.cluster.ReloadState(ctx) // a dead master sends no MOVED
+		// Reload the slot map explicitly, because a dead master sends no MOVED redirect.
+		s.cluster.ReloadState(ctx)
 	}
 	return err
 }
 
-// setAndWait takes one round trip on one connection: WAIT knows only of that connection's writes.
+// setAndWait pipelines SET and WAIT on one connection, because WAIT only covers that connection's writes.
 func (s redisStore) setAndWait(ctx context.Context, key string, value []byte) error {
 	master, err := s.cluster.MasterForKey(ctx, key)
 	if err != nil {
@@ -63,7 +66,8 @@ func (s redisStore) setAndWait(ctx context.Context, key string, value []byte) er
 	}
 	p := master.Pipeline()
 	p.Set(ctx, key, value, 0)
-	p.Do(ctx, "WAIT", 1, 0) // without a timeout it answers only when the replica has
+	// With a timeout of 0, WAIT blocks until the replica has acknowledged the write.
+	p.Do(ctx, "WAIT", 1, 0)
 	_, err = p.Exec(ctx)
 	return err
 }
@@ -97,7 +101,7 @@ func startRedis(program string, c nodeConfig, options ...string) (redisServer, e
 
 func (s redisServer) process() *os.Process { return s.cmd.Process }
 
-// cpuTime is that of the server and of the children that rewrite its log.
+// cpuTime returns the CPU time of the server and of the child processes that rewrite its append-only file.
 func (s redisServer) cpuTime(ctx context.Context) (sum time.Duration, err error) {
 	info, err := s.own.InfoMap(ctx, "cpu").Result()
 	for _, name := range []string{"sys", "user", "sys_children", "user_children"} {
@@ -108,7 +112,8 @@ func (s redisServer) cpuTime(ctx context.Context) (sum time.Duration, err error)
 	return sum, err
 }
 
-// A redisNode looks after one server of a cluster. The first nodes are masters, the rest their replicas.
+// A redisNode supervises one server of a Redis Cluster. The first redisMasters nodes are masters, and the rest are
+// their replicas.
 type redisNode struct {
 	redisStore
 	redisServer
@@ -125,7 +130,8 @@ func openRedis(program string) func(nodeConfig) (node, error) {
 }
 
 func redisAddress(c nodeConfig, i int) (host, port, bus string) {
-	host, port, _ = net.SplitHostPort(c.Fronts[i]) // both come from a listener
+	// Both addresses come from freeAddrs, so they are well formed.
+	host, port, _ = net.SplitHostPort(c.Fronts[i])
 	_, bus, _ = net.SplitHostPort(c.Seeds[i])
 	return host, port, bus
 }
@@ -140,7 +146,8 @@ func (n *redisNode) ready(ctx context.Context) (err error) {
 		return got
 	}
 	for i, front := range n.config.Fronts {
-		ask(front, "PONG", 1, "PING") // Redis gives up a MEET that is not answered soon.
+		// Wait until the other server is up, because Redis abandons a MEET that is not answered quickly.
+		ask(front, "PONG", 1, "PING")
 		host, port, bus := redisAddress(n.config, i)
 		ask(own, "OK", 1, "CLUSTER", "MEET", host, port, bus)
 	}
@@ -158,7 +165,7 @@ func (n *redisNode) ready(ctx context.Context) (err error) {
 	return err
 }
 
-// awaitRedisReply repeats a command until its answer holds a text so many times.
+// awaitRedisReply repeats a command until the reply contains want at least the given number of times.
 func awaitRedisReply(ctx context.Context, addr, want string, times int, command ...any) (got string, err error) {
 	server := redis.NewClient(&redis.Options{Addr: addr})
 	defer server.Close()

@@ -9,10 +9,10 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// roundResults are the results of one system on one workload.
+// roundResults is a list of results, usually the rounds of one system on one workload.
 type roundResults []result
 
-// values gives a figure of each round.
+// values returns the given figure of each round.
 func (rs roundResults) values(figure func(result) float64) (all []float64) {
 	for _, r := range rs {
 		all = append(all, figure(r))
@@ -22,7 +22,7 @@ func (rs roundResults) values(figure func(result) float64) (all []float64) {
 
 func (rs roundResults) rates() []float64 { return rs.values(rateOf) }
 
-// byCPU gives the same results with their calls in a second of CPU time as the rate.
+// byCPU returns a copy of the results in which the rate is operations per second of CPU time.
 func (rs roundResults) byCPU() roundResults {
 	rs = slices.Clone(rs)
 	for i := range rs {
@@ -32,7 +32,7 @@ func (rs roundResults) byCPU() roundResults {
 	return rs
 }
 
-// costColumns are the columns beside the rate of a steady workload.
+// costColumns lists the latency and resource columns that follow the throughput in a result table.
 var costColumns = []struct {
 	name string
 	of   func(result) float64
@@ -49,7 +49,8 @@ var costColumns = []struct {
 	{"syscalls/op", func(r result) float64 { return r.Syscalls }},
 }
 
-// tabulate shows, for each setting, the ratios, the figures of each cell, and what went wrong.
+// tabulate formats results as Markdown. For each benchmark setting, it lists the ratios between systems, the
+// individual measurements and any failures.
 func tabulate(results roundResults) string {
 	var b strings.Builder
 	for _, all := range meter.GroupBy(results, func(r result) string { return r.Setting }) {
@@ -90,11 +91,11 @@ func tabulate(results roundResults) string {
 	return b.String()
 }
 
-// A table is one of those that tabulate shows.
+// A table is a Markdown table of benchmark results.
 type table struct{ meter.Table }
 
-// ratiosTo gives the ratios of a figure. It divides within a round only, since the
-// machine changes between rounds.
+// ratiosTo divides a figure of rs by the same figure of others. It only pairs results of the same round, because
+// the machine's speed varies between rounds.
 func (rs roundResults) ratiosTo(others roundResults, figure func(result) float64) (ratios []float64) {
 	for _, r := range rs {
 		if i := slices.IndexFunc(others, func(p result) bool { return p.Round == r.Round }); i >= 0 {
@@ -124,7 +125,7 @@ func (t *table) addCosts(rs roundResults) {
 	}
 }
 
-// addFigureRows gives each phase a row, if there are any.
+// addFigureRows adds the suite-specific figures of rs: one row per phase, or a single row if there are no phases.
 func (t *table) addFigureRows(rs roundResults) {
 	var all figures
 	for _, r := range rs {
@@ -141,7 +142,8 @@ func (t *table) addFigureRows(rs roundResults) {
 	}
 }
 
-// beginRow starts the row of a cell.
+// beginRow starts a row with the workload, system, number of rounds and throughput. rate is the heading of the
+// throughput column.
 func (t *table) beginRow(rs roundResults, rate string) {
 	t.Head = []string{"workload", "system", "rounds", rate}
 	t.Rows = append(t.Rows, []string{rs[0].Workload, rs[0].System, fmt.Sprint(len(rs)), meter.Ranged(rs.rates())})

@@ -6,11 +6,11 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// A tally has the latencies of the calls that succeeded, and counts the others.
+// A tally records the latencies of successful calls and counts failed calls.
 type tally struct {
 	meter.Histogram
 	Errors  uint64
-	AnError string // one of them, to show
+	AnError string // a sample error message for the report
 }
 
 func (t *tally) addError(err error) {

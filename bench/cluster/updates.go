@@ -8,16 +8,17 @@ import (
 	"example.com/kvstore"
 )
 
-// This file has the suite that compares this version with an earlier one. It uses nothing that 0.2.0
-// lacks, so that the same benchmark can be built against that: see README.md.
+// This file contains the "released" suite, which compares this version with an earlier release. It uses only the
+// API of 0.2.0, so that the benchmark can also be built against that release. See README.md.
 
 const (
-	callUpdate = "update" // of a random key, with default options
-	// updaters fill a cluster.
+	// callUpdate calls Update on a random key with default options.
+	callUpdate = "update"
+	// updaters is the number of goroutines with which updateAll writes the keys.
 	updaters = 64
 )
 
-// releasedSystem is kvstore with nodes from the program that -released names.
+// releasedSystem names the system whose nodes run the older kvstore build given with -released.
 const releasedSystem = "released"
 
 func init() {
@@ -35,7 +36,7 @@ func init() {
 	}
 }
 
-// measureAfterUpdates is steady, after what the workload wants to have happened to its keys.
+// measureAfterUpdates restarts the cluster if the workload requires it, and then runs measureSteady.
 func (c *cluster) measureAfterUpdates(ctx context.Context, o options, w workload) (outcome, error) {
 	if w.restarted {
 		if err := c.restart(ctx); err != nil {
@@ -65,7 +66,7 @@ func (c *cluster) restart(ctx context.Context) error {
 	return err
 }
 
-// update gives a key its value by Update. It overwrites buf.
+// update writes the value of key i with DB.Update. It uses buf as scratch space.
 func (l load) update(ctx context.Context, buf []byte, i int) error {
 	n, ok := l.store.(kvNode)
 	if !ok {
@@ -75,7 +76,7 @@ func (l load) update(ctx context.Context, buf []byte, i int) error {
 	return err
 }
 
-// updateAll stores all keys by Update.
+// updateAll writes all keys with DB.Update.
 func (l load) updateAll(ctx context.Context) error {
 	return runConcurrently(updaters, func(updater int) error {
 		for i := updater; i < len(l.keys); i += updaters {

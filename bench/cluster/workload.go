@@ -7,33 +7,47 @@ import (
 	"time"
 )
 
-// A mix is what callers do.
+// A mix describes the operations that callers perform.
 type mix struct {
-	Gets  int // of a hundred calls; the others are puts
+	// Gets is the percentage of calls that are gets. The rest are puts.
+	Gets  int
 	Level level
-	Call  string // what callers do in the place of puts and gets, such as callSwap
-	Zipf  bool   // keys are drawn by rank, not evenly
+	// Call, if set, names an operation that replaces the puts and gets, such as callSwap.
+	Call string
+	// Zipf selects a Zipfian key distribution instead of a uniform one.
+	Zipf bool
 }
 
-// A workload is one kind of request against one kind of cluster.
+// A workload is a mix of operations together with the cluster setup that it runs against.
 type workload struct {
 	name string
 	mix
-	unsynced       bool                                                                // the log is synced at an interval, not for each write
-	updated        bool                                                                // the keys are stored by Update
-	restarted      bool                                                                // and then all nodes start again
-	keys           int                                                                 // 0: as -keys says
-	valueBytes     int                                                                 // 0: as -value says
-	load           float64                                                             // of the suites lasting and light: the part of the peak rate; 0 is all
-	fault          func(*exec.Cmd) error                                               // of the failure suite
-	phases         []string                                                            // of the suite of that name
-	measure        func(*cluster, context.Context, options, workload) (outcome, error) // nil: that of the suite
-	reusesCluster  bool                                                                // it runs on the cluster that the workload before it leaves behind
-	callersInNodes bool                                                                // its callers are in the nodes, whatever the system
-	systems        []string                                                            // that run it by default, beside those of the suite
+	// unsynced makes the nodes sync the write-ahead log periodically instead of on every write.
+	unsynced bool
+	// updated makes the initial fill write the keys with Update.
+	updated bool
+	// restarted restarts all nodes after the initial fill.
+	restarted  bool
+	keys       int // 0 means the -keys flag
+	valueBytes int // 0 means the -value flag
+	// load is the fraction of the peak rate at which the "lasting" and "light" suites run. Zero means the full
+	// rate.
+	load float64
+	// fault, if set, injects a failure into a node's process.
+	fault func(*exec.Cmd) error
+	// phases lists the phases of a workload in the "phases" suite.
+	phases []string
+	// measure, if set, overrides the suite's measure function.
+	measure func(*cluster, context.Context, options, workload) (outcome, error)
+	// reusesCluster makes the workload run on the previous workload's cluster.
+	reusesCluster bool
+	// callersInNodes runs the callers inside the nodes, even if the system has client processes.
+	callersInNodes bool
+	// systems lists the systems that run this workload by default, in addition to the suite's systems.
+	systems []string
 }
 
-// sharesClusterWith tells whether next may run on the cluster that w leaves behind.
+// sharesClusterWith reports whether next may reuse the cluster on which w has run.
 func (w workload) sharesClusterWith(next workload) bool {
 	if w.keys != next.keys {
 		return false
@@ -43,7 +57,7 @@ func (w workload) sharesClusterWith(next workload) bool {
 
 var syncedPuts = workload{name: "put-quorum-synced"}
 
-// steadyWorkloads has those side by side that share a cluster.
+// steadyWorkloads is ordered so that workloads that can share a cluster are adjacent.
 var steadyWorkloads = []workload{
 	syncedPuts,
 	{name: "put-quorum-unsynced", unsynced: true},
@@ -55,26 +69,28 @@ var steadyWorkloads = []workload{
 	{name: "get-quorum-1k", mix: mix{Gets: 100}, valueBytes: 1024},
 }
 
-// A peerComparison is one of our systems and the peer that it is compared with on a workload.
+// A peerComparison names a workload, a kvstore system, and the other system to compare it with.
 type peerComparison struct{ workload, ours, peer string }
 
-// A suite is a table of workloads and systems. By default it measures the cells that its pairs
-// name, and its systems on every workload.
+// A suite is a set of workloads and the systems that run them. By default, it measures the combinations in pairs,
+// and runs each entry of systems on every workload.
 type suite struct {
-	workloads                         []workload
-	pairs                             []peerComparison
-	systems                           []string
-	warm, time, deadline, cellTimeout time.Duration // defaults of the flags
-	keys                              int           // the same
+	workloads []workload
+	pairs     []peerComparison
+	systems   []string
+	// These durations are the suite's defaults for -warm, -time, -deadline and -patience.
+	warm, time, deadline, cellTimeout time.Duration
+	keys                              int // default for -keys
 	measure                           func(*cluster, context.Context, options, workload) (outcome, error)
 
-	// sideBySide says that the clusters of all systems last for the whole run, and that a workload has all its rounds
-	// before the next one begins. The cells of a ratio are then only moments apart, so they may be short.
+	// sideBySide keeps the clusters of all systems running for the whole benchmark, and runs all rounds of a
+	// workload before the next workload. Measurements that are compared are then only moments apart, so they can be
+	// short.
 	sideBySide bool
 }
 
-// compares tells whether the tables have a ratio for the pair. Side by side, callers in the nodes and clients run the
-// same workloads, and a peer is compared only with its own kind.
+// compares reports whether the tables should show a ratio for p. A side-by-side suite runs embedded and
+// client-server systems on the same workloads, but compares only systems of the same kind.
 func (s suite) compares(p peerComparison) bool {
 	isPaired := slices.ContainsFunc(s.pairs, func(q peerComparison) bool { return q.peer == p.peer })
 	return !s.sideBySide || !isPaired || slices.Contains(s.pairs, p)

@@ -14,15 +14,17 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// jobVariable in the environment makes the process do one job.
+// jobVariable is the environment variable that makes this program run as a child process. Its value is a job in
+// JSON.
 const jobVariable = "KVSTORE_BENCH_JOB"
 
-// A job is one store, opened once: to load a data set, or to run a workload.
+// A job is the task of one child process: to open a store and either load a data set or run a workload.
 type job struct {
-	Engine   string
-	Dir      string
-	Load     bool
-	Write    bool // until it is killed
+	Engine string
+	Dir    string
+	Load   bool
+	// Write makes the process write continuously until it is killed.
+	Write    bool
 	Workload workload
 	Verify   bool
 	Profile  string // file for a CPU profile
@@ -32,50 +34,57 @@ type job struct {
 	CacheBytes, MemtableBytes int64
 }
 
-// A result is one workload with one engine in one round.
+// A result holds the measurements of one engine on one workload in one round.
 type result struct {
-	Round        int       `json:"round"`
-	Workload     string    `json:"workload"`
-	Engine       string    `json:"engine"`
-	Error        string    `json:"error,omitempty"`
-	Seconds      float64   `json:"seconds"`
-	Ops          uint64    `json:"ops"`
-	OpsPerSecond float64   `json:"ops_per_second"`
-	P50          float64   `json:"p50_us"`
-	P99          float64   `json:"p99_us"`
-	P999         float64   `json:"p999_us"`
-	Longest      float64   `json:"longest_us"`
-	CPU          float64   `json:"cpu_us_per_op"` // of the process, background work and garbage collection included
-	Allocs       float64   `json:"allocs_per_op"`
-	DeviceReads  float64   `json:"device_read_bytes_per_op"`
-	Reads        float64   `json:"reads_per_op,omitempty"` // system calls
-	Shape        treeShape `json:"shape,omitzero"`
+	Round        int     `json:"round"`
+	Workload     string  `json:"workload"`
+	Engine       string  `json:"engine"`
+	Error        string  `json:"error,omitempty"`
+	Seconds      float64 `json:"seconds"`
+	Ops          uint64  `json:"ops"`
+	OpsPerSecond float64 `json:"ops_per_second"`
+	P50          float64 `json:"p50_us"`
+	P99          float64 `json:"p99_us"`
+	P999         float64 `json:"p999_us"`
+	Longest      float64 `json:"longest_us"`
+	// CPU covers the whole process, including background work and garbage collection.
+	CPU         float64   `json:"cpu_us_per_op"`
+	Allocs      float64   `json:"allocs_per_op"`
+	DeviceReads float64   `json:"device_read_bytes_per_op"`
+	Reads       float64   `json:"reads_per_op,omitempty"` // read system calls
+	Shape       treeShape `json:"shape,omitzero"`
 
-	// After the background work was done, for workloads that wait for it:
+	// Drained, DrainCPU and WriteAmp include the background work that remains after the load. They are set only for
+	// workloads that wait for that work.
 	Drained  float64 `json:"drained_ops_per_second,omitempty"`
 	DrainCPU float64 `json:"drained_cpu_us_per_op,omitempty"`
-	WriteAmp float64 `json:"write_amplification,omitempty"` // bytes to the device for each byte of keys and values
+	// WriteAmp is the number of bytes written to the device per byte of keys and values.
+	WriteAmp float64 `json:"write_amplification,omitempty"`
 
-	// Space for each byte of live keys and values: all files, and tables alone; at
-	// the end, and the worst of the samples.
+	// Space is the final disk usage per byte of live keys and values. Tables is the same ratio for table files
+	// only, and TablesWorst is its highest sample.
 	Space       float64 `json:"space_amplification"`
 	Tables      float64 `json:"table_space"`
 	TablesWorst float64 `json:"table_space_worst"`
 
-	// Resident memory: the highest, less what the process had before it opened
-	// the store, mapped files included; and the highest sample without files.
-	PeakRSS      float64 `json:"peak_rss_bytes"`
+	// PeakRSS is the peak resident memory, including mapped files, minus the peak before the store was opened.
+	PeakRSS float64 `json:"peak_rss_bytes"`
+	// AnonymousRSS is the highest sample of resident memory, excluding mapped files.
 	AnonymousRSS float64 `json:"anonymous_rss_bytes"`
-	MemoryBudget float64 `json:"memory_budget_bytes,omitempty"` // what the engine promises for all its memory
+	// MemoryBudget is the engine's own limit on its total memory, if it has one.
+	MemoryBudget float64 `json:"memory_budget_bytes,omitempty"`
 
-	OpenSeconds  float64   `json:"open_seconds"`
-	CloseSeconds float64   `json:"close_seconds"`
-	Capped       bool      `json:"capped,omitempty"`     // a fill that ended early
-	Samples      []float64 `json:"samples,omitempty"`    // ops/s of each half second
-	Steadiness   float64   `json:"steadiness,omitempty"` // the worst sample by their median
+	OpenSeconds  float64 `json:"open_seconds"`
+	CloseSeconds float64 `json:"close_seconds"`
+	// Capped is set if a fill hit its time limit before it had written all keys.
+	Capped bool `json:"capped,omitempty"`
+	// Samples holds the operations per second in each half second.
+	Samples []float64 `json:"samples,omitempty"`
+	// Steadiness is the lowest throughput sample divided by the median sample.
+	Steadiness float64 `json:"steadiness,omitempty"`
 }
 
-// budgetFractionUsed is the share of the budget that was used, 0 for an engine without one.
+// budgetFractionUsed returns the peak memory as a fraction of the memory budget, or 0 if the engine has no budget.
 func (r result) budgetFractionUsed() float64 {
 	if r.MemoryBudget == 0 {
 		return 0
@@ -83,7 +92,7 @@ func (r result) budgetFractionUsed() float64 {
 	return r.PeakRSS / r.MemoryBudget
 }
 
-// runAsChild does a job if the process was started for one.
+// runAsChild runs the job in jobVariable, if that is set, and reports whether it did.
 func runAsChild() bool {
 	text := os.Getenv(jobVariable)
 	if text == "" {
@@ -139,7 +148,7 @@ func (j job) open(p engineSpec) (engine, error) {
 	return p.open(c)
 }
 
-// load makes a data set and leaves no background work to do.
+// load writes a data set and waits until the engine's background work has finished.
 func (j job) load(p engineSpec) error {
 	e, err := j.open(p)
 	if err != nil {
@@ -189,7 +198,8 @@ func (j job) measure(p engineSpec) (r result, err error) {
 		d.inserted = dry.inserted
 		d.seed++
 	}
-	if w.Cold { // now, as some engines read much when they open
+	if w.Cold {
+		// Evict the files after opening, because some engines read a lot of data when they open.
 		if err := evictDirFromCache(j.Dir); err != nil {
 			return r, err
 		}
@@ -273,7 +283,7 @@ func (j job) measure(p engineSpec) (r result, err error) {
 	return r, err
 }
 
-// verify opens the store again and compares every key that it must have.
+// verify reopens the store and checks the value of every key that was written.
 func (j job) verify(p engineSpec, n driveResult) (err error) {
 	e, err := j.open(p)
 	if err != nil {
@@ -282,7 +292,8 @@ func (j job) verify(p engineSpec, n driveResult) (err error) {
 	defer func() { err = errors.Join(err, e.close()) }()
 	w := j.Workload
 	v := verifier{e: e, valueBytes: w.ValueBytes}
-	for i := range max(w.Keys, n.filled) { // one of them is 0
+	for i := range max(w.Keys, n.filled) {
+		// Either w.Keys or n.filled is 0, depending on whether the workload is a fill.
 		if err := v.check(i); err != nil {
 			return err
 		}
@@ -299,23 +310,25 @@ func (j job) verify(p engineSpec, n driveResult) (err error) {
 	return nil
 }
 
-// maxDrain bounds the wait for background work.
+// maxDrain is the longest time to wait for background work to finish.
 const maxDrain = 10 * time.Minute
 
-// drain has the engine flush and waits until the process does nothing: what
-// background work is, and when it is over, is the same for every engine. It gives
-// the time until the process last did something. Files that are still being
-// deleted are waited for too, but deleting is not work.
+// drain flushes the engine, waits until the process is idle, and returns the time until its last activity. It
+// observes CPU time and disk writes, so that all engines are judged alike. It also waits for pending file
+// deletions, but does not count them as activity.
 func (j job) drain(e engine, disk func() uint64) (time.Duration, error) {
 	began := time.Now()
 	if err := e.flush(); err != nil {
 		return 0, err
 	}
 	const (
-		polls     = 5
-		busyShare = 0.10                          // of one CPU
-		busyBytes = 256 << 10                     // written between two polls
-		pollCost  = float64(3 * time.Millisecond) // of CPU, at most, on a slow machine
+		polls = 5
+		// The process is busy if it uses more than busyShare of one CPU, or writes more than busyBytes between two
+		// polls.
+		busyShare = 0.10
+		busyBytes = 256 << 10
+		// pollCost is the most CPU time that a poll itself takes on a slow machine.
+		pollCost = float64(3 * time.Millisecond)
 	)
 	poll := j.Quiet / polls
 	busy := time.Now()
@@ -346,11 +359,11 @@ func (j job) drain(e engine, disk func() uint64) (time.Duration, error) {
 	return busy.Sub(began), nil
 }
 
-// counters only grow; the difference of two snapshots belongs to what ran between.
+// counters is a snapshot of the process's cumulative resource usage.
 type counters struct {
 	cpu           time.Duration
 	mallocs       uint64
-	reads         uint64 // system calls
+	reads         uint64 // read system calls
 	read, written uint64
 }
 
@@ -360,7 +373,7 @@ func readCounters() counters {
 	return c
 }
 
-// A paddedCounter has a cache line of its own.
+// A paddedCounter is an atomic counter that fills a cache line, to avoid false sharing.
 type paddedCounter struct {
 	atomic.Uint64
 	_ [56]byte

@@ -7,14 +7,18 @@ import (
 )
 
 const (
-	keyBytes    = 16
-	keyOffset   = 0x9e3779b97f4a7c15
-	headerBytes = 16      // of a value: its seed, and a check of seed and key
-	absentKeys  = 1 << 62 // numbers from here on are of keys that nobody writes
-	poolBytes   = 1 << 20 // random bytes that values are cut from
+	keyBytes  = 16
+	keyOffset = 0x9e3779b97f4a7c15
+	// headerBytes is the size of a value's header, which holds a seed and a hash of the seed and key.
+	headerBytes = 16
+	// absentKeys is the start of the range of key numbers that are never written.
+	absentKeys = 1 << 62
+	// poolBytes is the size of randomPool.
+	poolBytes = 1 << 20
 )
 
-// randomPool is the same in every process: a value follows from key, seed and size.
+// randomPool holds the random bytes from which values are copied. It is identical in every process, so a value
+// depends only on its key, seed and size.
 var randomPool = func() []byte {
 	p := make([]byte, poolBytes)
 	src := rand.NewChaCha8([32]byte{1})
@@ -31,16 +35,16 @@ func mix(x uint64) uint64 {
 	return x ^ x>>33
 }
 
-// encodeKey writes the key of a number: 16 hexadecimal digits. Consecutive numbers
-// are far apart in the order of keys, different numbers have different keys.
+// encodeKey writes the key for number into key, as 16 hexadecimal digits. Different numbers have different keys,
+// and consecutive numbers are far apart in key order.
 func encodeKey(key []byte, number uint64) {
 	var b [8]byte
 	binary.BigEndian.PutUint64(b[:], mix(number+keyOffset))
 	hex.Encode(key, b[:])
 }
 
-// generateValue fills value with what belongs to a key and a seed. The second half is
-// a copy of the first, which is random: it compresses to about a half.
+// generateValue fills value deterministically from a key number and a seed. The first half is random and the second
+// half repeats it, so the value compresses by about 50%.
 func generateValue(value []byte, number, seed uint64) {
 	check := mix(seed ^ mix(number))
 	half := (len(value) + 1) / 2
@@ -51,8 +55,8 @@ func generateValue(value []byte, number, seed uint64) {
 	copy(value[half:], value)
 }
 
-// validValue tells whether a value is one that generateValue makes for a key. It
-// builds the value again in scratch and compares every byte.
+// validValue reports whether generateValue could have produced value for the key number. It regenerates the value
+// in scratch and compares every byte.
 func validValue(value []byte, number uint64, size int, scratch []byte) bool {
 	if len(value) != size {
 		return false

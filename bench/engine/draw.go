@@ -38,26 +38,26 @@ func (z *zipf) rank(rng *rand.Rand) uint64 {
 	return min(uint64(float64(z.n)*math.Pow(z.eta*u-z.eta+1, z.alpha)), z.n-1)
 }
 
-// A keyspace tells a caller which key is next. Every caller has its own.
+// A keyspace chooses the keys that one caller accesses.
 type keyspace struct {
 	draw     string // "uniform", "zipf", "latest", "absent"
 	rng      *rand.Rand
-	zipf     *zipf // for zipf and latest
+	zipf     *zipf // used by the "zipf" and "latest" distributions
 	keys     uint64
 	caller   uint64
 	callers  uint64
-	inserted uint64 // by this caller
+	inserted uint64 // number of keys that this caller has inserted
 }
 
-// next gives the number of a key to read or to update. Ranks are scattered, so
-// that frequent keys are of all ages.
+// next returns the number of a key to read or update. Zipfian ranks are hashed, so that a key's popularity is
+// independent of its age.
 func (s *keyspace) next() uint64 {
 	switch s.draw {
 	case "zipf":
 		return mix(s.zipf.rank(s.rng)) % s.keys
 	case "latest":
-		// The latest as this caller knows it: its own inserts, then the keys that
-		// were there before. So a key that is drawn is one that was written.
+		// Rank this caller's own inserts first, followed by the preloaded keys. Ignoring other callers' inserts
+		// guarantees that the chosen key exists.
 		rank := s.zipf.rank(s.rng)
 		if rank < s.inserted {
 			return s.insertedKeyNumber(s.inserted - 1 - rank)
@@ -69,7 +69,7 @@ func (s *keyspace) next() uint64 {
 	return s.rng.Uint64N(s.keys)
 }
 
-// insert gives the number of a new key.
+// insert returns the number of a new key.
 func (s *keyspace) insert() uint64 {
 	s.inserted++
 	return s.insertedKeyNumber(s.inserted - 1)

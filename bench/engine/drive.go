@@ -10,44 +10,51 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// driveOptions are what a workload does not say itself.
+// driveOptions holds the parameters of drive that are not part of the workload.
 type driveOptions struct {
-	seed     uint64
-	zipf     *zipf
-	verify   bool            // compare every value
-	inserted []uint64        // by each caller before
-	done     []paddedCounter // nil, or where each caller counts its operations
+	seed uint64
+	zipf *zipf
+	// verify enables checking every value that is read.
+	verify bool
+	// inserted is the number of keys that each caller inserted earlier, during the warm-up.
+	inserted []uint64
+	// done, if not nil, receives each caller's running count of operations.
+	done []paddedCounter
 }
 
-// driveResult is what the callers did.
+// A driveResult summarizes the operations of all callers.
 type driveResult struct {
-	tally     meter.Histogram
-	took      time.Duration
-	userBytes uint64   // of keys and values that were put
-	inserted  []uint64 // by each caller, since the data set was loaded
-	filled    uint64   // a fill has put all keys below
+	tally meter.Histogram
+	took  time.Duration
+	// userBytes is the total size of the keys and values written.
+	userBytes uint64
+	// inserted is the number of keys that each caller has inserted since the data set was loaded.
+	inserted []uint64
+	// filled is the number of keys that a fill wrote. They are numbered consecutively from 0.
+	filled uint64
 }
 
-// fillChunk is how many keys a caller of a fill takes at once. It puts them all
-// before it stops, so that a fill has put all keys below some number.
+// fillChunk is the number of keys that a caller claims at a time during a fill. A caller finishes its chunk before
+// it stops, so the written key numbers have no gaps.
 const fillChunk = 8
 
-// A caller does one operation at a time.
+// A caller is the state of one goroutine that issues operations sequentially.
 type caller struct {
 	e engine
 	w workload
 	keyspace
 	key, value, got, scratch []byte
 	verify                   bool
-	putCount                 uint64         // writes
-	chunk, chunkEnd          uint64         // of a fill
-	taken                    *atomic.Uint64 // by all callers of a fill
-	tally                    meter.Histogram
-	failure                  error
+	putCount                 uint64
+	// [chunk, chunkEnd) are the key numbers that this caller has claimed for a fill and not yet written.
+	chunk, chunkEnd uint64
+	// taken counts the keys that all callers of a fill have claimed.
+	taken   *atomic.Uint64
+	tally   meter.Histogram
+	failure error
 }
 
-// drive runs a workload with all its callers and waits for them. The first wrong
-// answer of the engine ends it.
+// drive runs a workload with all its callers and waits for them. It stops at the first error or wrong result.
 func drive(e engine, w workload, o driveOptions) (driveResult, error) {
 	var taken atomic.Uint64
 	callers := make([]*caller, w.Callers)
@@ -69,7 +76,8 @@ func drive(e engine, w workload, o driveOptions) (driveResult, error) {
 			var n uint64
 			quota := (w.Ops + uint64(w.Callers) - 1) / uint64(w.Callers)
 			if w.Fill {
-				quota = 0 // shared, see step
+				// The callers of a fill share one limit, which step enforces.
+				quota = 0
 			}
 			for began := time.Duration(0); !failed.Load() && (quota == 0 || n < quota); {
 				more, err := c.step()
@@ -111,7 +119,7 @@ func drive(e engine, w workload, o driveOptions) (driveResult, error) {
 	return d, nil
 }
 
-// step does one operation. It gives false when a fill has no more keys.
+// step performs one operation. It returns false when a fill has no keys left to write.
 func (c *caller) step() (bool, error) {
 	if c.w.Fill {
 		if c.chunk == c.chunkEnd {
@@ -190,7 +198,7 @@ func (c *caller) scan(from uint64, n int) error {
 	return err
 }
 
-// A verifier reads single keys that must be there.
+// A verifier checks that keys exist and have valid values.
 type verifier struct {
 	e                 engine
 	valueBytes        int

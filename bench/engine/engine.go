@@ -6,57 +6,60 @@ import (
 	"strings"
 )
 
-// An engine is a store under test. Its methods are for any goroutine. A write is
-// as durable on return as config.synced says. Keys and values are the caller's
-// to reuse after the call.
+// An engine is a storage engine under test. Its methods are safe for concurrent use and do not retain keys or
+// values. Writes are durable on return if config.synced is set.
 type engine interface {
 	// get appends the value to dst.
 	get(dst, key []byte) (value []byte, found bool, err error)
 	put(key, value []byte) error
 	delete(key []byte) error
-	// flush starts writing what is only in memory and the log to tables, where
-	// the engine has such a call.
+	// flush starts writing the memtables to table files, if the engine supports that.
 	flush() error
 	close() error
 }
 
-// A scanner is an engine whose keys are ordered: visit gets up to n values of
-// the keys from a key on. kvstore's tree orders keys by their hash, so it
-// cannot scan a range of keys.
+// A scanner is an engine that supports range scans: scan visits up to n keys in order, starting at from. kvstore is
+// not a scanner, because it orders keys by their hash.
 type scanner interface {
 	scan(from []byte, n int, visit func(key, value []byte)) error
 }
 
-// A memoryBudgeter engine keeps its memory below so many bytes.
+// A memoryBudgeter is an engine that limits its total memory and reports the limit in bytes.
 type memoryBudgeter interface{ memoryBudget() int64 }
 
-// A config is what every adapter translates into the options of its engine. All
-// engines get the same memory.
+// A config holds the settings that each adapter translates into its engine's options. All engines get the same
+// amount of memory.
 type config struct {
-	dir           string
-	synced        bool  // a write is durable when it returns
-	cacheBytes    int64 // for blocks or records, where the engine has a cache
-	memtableBytes int64 // where it has memtables
-	memoryBytes   int64 // if set, for everything, instead of these two
-	openFiles     int   // if set, bounds the open tables
+	dir string
+	// synced makes each write durable before it returns.
+	synced bool
+	// cacheBytes is the size of the block or record cache, if the engine has one.
+	cacheBytes int64
+	// memtableBytes is the size of a memtable, if the engine has memtables.
+	memtableBytes int64
+	// memoryBytes, if set, is a total memory budget that replaces cacheBytes and memtableBytes.
+	memoryBytes int64
+	// openFiles, if set, limits the number of open table files.
+	openFiles int
 }
 
-// A engineSpec is one row of the register of engines.
+// An engineSpec describes an engine that can be benchmarked.
 type engineSpec struct {
 	name string
 	open func(config) (engine, error)
-	// logSuffixes are the suffixes of the files that are not tables: what is in them is
-	// in a table as well, or soon will be, or they keep space free.
+	// logSuffixes identifies the files that do not count as table space: write-ahead logs and files that reserve
+	// disk space.
 	logSuffixes []string
-	canScan     bool // it is a scanner
-	// extra engines run only when named.
+	canScan     bool // whether the engine implements scanner
+	// extra is set for engines that run only if -engines names them.
 	extra bool
 }
 
 // ourEngine is the engine that the others are compared with.
 const ourEngine = "kvstore"
 
-// engineSpecs gets Pebble from its file, which takes a minute to compile and is behind the build tag "peers".
+// engineSpecs lists the available engines. Pebble takes a minute to compile, so it is added only with the build tag
+// "peers".
 var engineSpecs = []engineSpec{
 	{name: ourEngine, open: openKvstore, logSuffixes: []string{".log", "reserve"}},
 	{name: "nothing", open: openNoop, extra: true},
@@ -79,7 +82,7 @@ func engineNamed(name string) (engineSpec, error) {
 	return engineSpec{}, fmt.Errorf("no engine %q; there are %s (Pebble needs a build with -tags peers)", name, strings.Join(engineNames(), ", "))
 }
 
-// selectEngines gives the engines of a comma-separated list, or all that are not extra.
+// selectEngines returns the engines in a comma-separated list, or the default engines if the list is empty.
 func selectEngines(list string) ([]engineSpec, error) {
 	var some []engineSpec
 	if list == "" {
@@ -100,8 +103,8 @@ func selectEngines(list string) ([]engineSpec, error) {
 	return some, nil
 }
 
-// noopEngine is an engine that does nothing: its row is what the measurement itself
-// costs. Reads find an empty value, so that it cannot be verified.
+// noopEngine does nothing, so its results show the overhead of the benchmark itself. Every read returns an empty
+// value, so it cannot pass -verify.
 type noopEngine struct{}
 
 func openNoop(config) (engine, error) { return noopEngine{}, nil }
@@ -112,5 +115,5 @@ func (noopEngine) delete([]byte) error                     { return nil }
 func (noopEngine) flush() error                            { return nil }
 func (noopEngine) close() error                            { return nil }
 
-// errNoScan is what a workload with scans gives for an engine without.
+// errNoScan is returned when a workload needs range scans and the engine does not support them.
 var errNoScan = errors.New("not applicable: the engine cannot scan a range of keys")

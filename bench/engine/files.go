@@ -10,8 +10,7 @@ import (
 	"strings"
 )
 
-// eachFile visits the regular files below a directory. Files that vanish
-// meanwhile are passed over.
+// eachFile calls visit for each regular file under dir. It skips files that are deleted during the walk.
 func eachFile(dir string, visit func(path string, info fs.FileInfo) error) error {
 	return filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
@@ -31,13 +30,12 @@ func eachFile(dir string, visit func(path string, info fs.FileInfo) error) error
 	})
 }
 
-// isLog tells whether the name of a file ends in one of the suffixes.
+// isLog reports whether path ends in one of the suffixes.
 func isLog(path string, suffixes []string) bool {
 	return slices.ContainsFunc(suffixes, func(suffix string) bool { return strings.HasSuffix(path, suffix) })
 }
 
-// evictDirFromCache makes the page cache forget the files of a directory, which this
-// process may have open and mapped.
+// evictDirFromCache removes the files under dir from the page cache, even if this process has them open or mapped.
 func evictDirFromCache(dir string) error {
 	if err := unmapPages(dir); err != nil {
 		return err
@@ -58,8 +56,8 @@ func warmPageCache(dir string) error {
 	})
 }
 
-// copyFiles copies a directory, holes in its files included, and syncs the copy,
-// so that its writing is over before the measurement begins.
+// copyFiles copies a directory, preserving holes in sparse files. It syncs the copy, so that no writeback disturbs
+// the measurement.
 func copyFiles(to, from string) error {
 	return eachFile(from, func(path string, info fs.FileInfo) error {
 		rel, err := filepath.Rel(from, path)
@@ -84,7 +82,7 @@ func copyFiles(to, from string) error {
 	})
 }
 
-// copySparse copies all but the megabytes that are zero.
+// copySparse copies src to dst, skipping 1 MiB blocks that contain only zeros.
 func copySparse(dst io.WriterAt, src io.ReaderAt) error {
 	buf := make([]byte, 1<<20)
 	zero := make([]byte, len(buf))

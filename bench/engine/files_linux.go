@@ -11,21 +11,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// evictFileFromCache makes the page cache forget a file.
+// evictFileFromCache removes a file from the page cache.
 func evictFileFromCache(path string) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	if err := f.Sync(); err != nil { // dirty pages would stay
+	// Sync first, because the kernel does not evict dirty pages.
+	if err := f.Sync(); err != nil {
 		return err
 	}
 	return unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 }
 
-// unmapPages gives up this process's hold on the pages of the files of a
-// directory that it has mapped. The mappings stay, and so do the changes in them.
+// unmapPages releases the pages of this process's shared mappings of files under dir, so that the pages can be
+// evicted. The mappings remain valid, and no changes are lost.
 func unmapPages(dir string) error {
 	dir, err := filepath.EvalSymlinks(dir)
 	if err != nil {
@@ -36,7 +37,8 @@ func unmapPages(dir string) error {
 		return err
 	}
 	for line := range strings.Lines(string(maps)) {
-		words := strings.Fields(line) // range, rights, offset, device, inode, path
+		// The fields are the address range, permissions, offset, device, inode and path.
+		words := strings.Fields(line)
 		if len(words) != 6 || !strings.HasPrefix(words[5], dir+"/") || !strings.HasSuffix(words[1], "s") {
 			continue
 		}
@@ -54,8 +56,7 @@ func unmapPages(dir string) error {
 // syncData makes what was written to a file durable.
 func syncData(f *os.File) error { return unix.Fdatasync(int(f.Fd())) }
 
-// diskBytes gives the space that the files of a directory take up, and those that
-// are not logs.
+// diskBytes returns the disk space allocated to the files under dir, in total and excluding logs.
 func diskBytes(dir string, logs []string) (all, tables uint64) {
 	eachFile(dir, func(path string, info fs.FileInfo) error {
 		stat, ok := info.Sys().(*syscall.Stat_t)

@@ -8,7 +8,8 @@ import (
 	"os"
 )
 
-// The page cache cannot be emptied on this system, and sizes of files stand for the space that they take up.
+// On this platform, files cannot be evicted from the page cache, and file sizes approximate the allocated disk
+// space.
 
 func evictFileFromCache(string) error { return errors.ErrUnsupported }
 func unmapPages(string) error         { return errors.ErrUnsupported }

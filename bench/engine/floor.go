@@ -11,17 +11,18 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// machineEngine is the engine of the rows that say what the machine can do at best.
+// machineEngine is the engine name under which the raw disk baseline is reported.
 const machineEngine = "machine"
 
 const (
-	baselineSyncFileBytes = 8 << 20   // written before its blocks are written again and synced
-	maxBaselineReadBytes  = 256 << 20 // at most
+	// baselineSyncFileBytes is the size of the prewritten file in which synced writes are measured.
+	baselineSyncFileBytes = 8 << 20
+	// maxBaselineReadBytes limits the size of the file that is read sequentially.
+	maxBaselineReadBytes = 256 << 20
 )
 
-// measureDiskBaseline measures a bare synced write of one block, one after the other, on
-// a file whose blocks are all there, and a sequential read from the device. The
-// rate of the read is in MiB.
+// measureDiskBaseline measures the disk without an engine: synced overwrites of one block at a time, and a
+// sequential read from the device. The read rate is in MiB/s.
 func measureDiskBaseline(dir string, d time.Duration, size int64) ([]result, error) {
 	name := filepath.Join(dir, "floor")
 	defer os.Remove(name)

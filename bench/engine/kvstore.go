@@ -7,9 +7,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// kvstoreEngine is package lsm of this repository, with its defaults. Without
-// sync its log is written at once and synced every second, which promises more
-// than the unsynced modes of most peers: they sync when a segment ends, or never.
+// kvstoreEngine adapts package lsm with its default options. In unsynced mode, the WAL is written immediately and
+// synced every second. That is a stronger guarantee than in most other engines, which sync at the end of a segment
+// or never.
 type kvstoreEngine struct{ t *lsm.Tree }
 
 func openKvstore(c config) (engine, error) {
@@ -35,7 +35,8 @@ func (e kvstoreEngine) flush() error                              { return e.t.F
 func (e kvstoreEngine) memoryBudget() int64                       { return e.t.Metrics().MemoryBudget }
 func (e kvstoreEngine) close() error                              { return e.t.Close() }
 
-// grow writes batches in no order of tokens, and leaves the tree as writers do: with its upper runs.
+// grow writes the keys in unsorted batches. It does not force a full compaction, so the tree keeps the upper-level
+// runs that a real workload would leave.
 func (e kvstoreEngine) grow(from, to uint64, valueBytes int) error {
 	batch := make([]lsm.Record, 256)
 	for i := range batch {

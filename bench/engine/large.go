@@ -11,32 +11,38 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// The family "large" reads stores whose indexes and filters exceed the memory of the engine. Small
-// memory stands in for much data. These workloads run only with -large, with kvstore and Pebble.
+// The "large" workloads read stores whose indexes and filters exceed the engine's memory. A small memory budget
+// simulates a much larger data set. These workloads run only with -large, for kvstore and Pebble.
 
-// A bulkLoader is an engine with a cheap way to a large data set.
+// A bulkLoader is an engine that can build a large data set cheaply.
 type bulkLoader interface {
-	// grow adds the keys with the numbers from one up to another, and leaves no work that is due.
+	// grow adds the keys numbered [from, to) and leaves no compactions pending.
 	grow(from, to uint64, valueBytes int) error
 }
 
-// A shapeReporter engine tells what its tables and their metadata are like.
+// A shapeReporter is an engine that reports statistics about its tables and their metadata.
 type shapeReporter interface{ shape() treeShape }
 
-// A treeShape is the state of a store after a measurement.
+// A treeShape holds statistics about an LSM tree after a measurement.
 type treeShape struct {
-	Tables     int     `json:"tables"`
-	OpenTables int     `json:"open_tables"`
-	Runs       int     `json:"runs"`           // the most that a get may have to ask
-	RawBytes   uint64  `json:"raw_bytes"`      // of keys and values in the tables
-	Upper      float64 `json:"upper_share"`    // of the records, above the bottoms
-	Metadata   int64   `json:"metadata_bytes"` // in memory
-	Outlines   int64   `json:"outline_bytes"`  // of those, what must be
-	Compacted  uint64  `json:"compacted_bytes"`
+	Tables     int `json:"tables"`
+	OpenTables int `json:"open_tables"`
+	// Runs is the maximum number of sorted runs that a get may have to search.
+	Runs int `json:"runs"`
+	// RawBytes is the uncompressed size of the keys and values in the tables.
+	RawBytes uint64 `json:"raw_bytes"`
+	// Upper is the fraction of records above the bottom level.
+	Upper float64 `json:"upper_share"`
+	// Metadata is the size of the indexes and filters in memory.
+	Metadata int64 `json:"metadata_bytes"`
+	// Outlines is the size of the top-level indexes, the part of Metadata that must stay in memory.
+	Outlines  int64  `json:"outline_bytes"`
+	Compacted uint64 `json:"compacted_bytes"`
 }
 
-// largeWorkloads gives uniform gets with ample memory, with a sixteenth of it, with descriptors for a
-// tenth of the tables, and with both limits. One more reads from the device, with little memory.
+// largeWorkloads returns workloads of uniform gets: with ample memory, with a sixteenth of that memory, with file
+// descriptors for a tenth of the tables, and with both limits. A fifth workload uses little memory and a cold page
+// cache.
 func largeWorkloads(o options) []workload {
 	ample := 16 * o.largeMemory
 	little := o.largeMemory
@@ -58,7 +64,7 @@ func largeWorkloads(o options) []workload {
 		w.Callers = 16
 		w.Time = o.time
 		w.Warm = o.warm
-		// So few that hardly any record is read twice, and from the device hardly any block.
+		// Limit the gets so that hardly any record, or with a cold cache hardly any block, is read twice.
 		w.Ops = max(raw/(128<<10), 1)
 		if w.Cold {
 			w.Ops = max(w.Ops/4, 1)
@@ -67,7 +73,8 @@ func largeWorkloads(o options) []workload {
 	return all
 }
 
-// grow brings a large data set to its size. A file beside the store has the number of its keys.
+// grow extends a large data set to the workload's number of keys. A file next to the store records how many keys it
+// already has.
 func (j job) grow(p engineSpec) error {
 	w := j.Workload
 	countFile := j.Dir + ".keys"
@@ -98,7 +105,7 @@ func (j job) grow(p engineSpec) error {
 	return os.WriteFile(countFile, strconv.AppendUint(nil, w.Keys, 10), 0o644)
 }
 
-// countTables gives the number of table files of a store.
+// countTables returns the number of table files under dir.
 func countTables(dir string) (n int, err error) {
 	err = eachFile(dir, func(path string, _ fs.FileInfo) error {
 		if strings.HasSuffix(path, ".table") || strings.HasSuffix(path, ".sst") {
@@ -109,7 +116,7 @@ func countTables(dir string) (n int, err error) {
 	return n, err
 }
 
-// tabulateLarge shows what a get of the large workloads costs, and the shape of our store.
+// tabulateLarge writes a table with the cost of a get in each "large" workload, and kvstore's tree statistics.
 func tabulateLarge(b *strings.Builder, results []result) {
 	var large [][]result
 	ample := map[string]map[int]float64{} // CPU by engine and round

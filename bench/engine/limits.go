@@ -10,8 +10,8 @@ import (
 // diskPoll is how often the size of a store is compared with its limit.
 const diskPoll = time.Second
 
-// enforceLimits kills the process of a job that takes too long or too much disk. Call ended
-// once the process is gone: if it broke a limit, ended drops its engine and says why.
+// enforceLimits kills a job's process if it exceeds -timeout or -disk. The caller must call ended after the process
+// has exited. If a limit was exceeded, ended drops the engine from the run and returns the reason.
 func (m *measurement) enforceLimits(p *os.Process, j job) (ended func() error) {
 	done := make(chan struct{})
 	broken := make(chan error)
@@ -32,7 +32,7 @@ func (m *measurement) enforceLimits(p *os.Process, j job) (ended func() error) {
 	}
 }
 
-// awaitLimit gives the first limit that is broken before done is closed, or nil.
+// awaitLimit returns an error as soon as the time or disk limit is exceeded, or nil when done is closed.
 func (m *measurement) awaitLimit(dir string, done <-chan struct{}) error {
 	var timeout, poll <-chan time.Time
 	if m.timeout > 0 {
@@ -55,8 +55,8 @@ func (m *measurement) awaitLimit(dir string, done <-chan struct{}) error {
 	}
 }
 
-// dropEngine takes an engine out of the run, so that one that hangs costs one timeout and
-// not one for each row and round, and frees the space of its data sets.
+// dropEngine excludes an engine from the rest of the run and deletes its data sets. An engine that hangs thus costs
+// one timeout, not one per workload and round.
 func (m *measurement) dropEngine(engine, during string, why error) {
 	m.dropped[engine] = fmt.Errorf("dropped in %s: %w", during, why)
 	os.RemoveAll(filepath.Join(m.dir, engine))

@@ -1,8 +1,8 @@
-// Engine measures the storage engine of kvstore, package lsm, beside Pebble. How each is
-// configured, and why, stands in the comment of its adapter. Pebble needs the build tag "peers".
+// Engine benchmarks kvstore's storage engine, package lsm, against Pebble. The comment on each adapter explains how
+// the engine is configured. Pebble needs the build tag "peers".
 //
 //	go build -tags peers .
-//	./engine -quick                             # a look at everything, about a minute: tiny sizes, no claim
+//	./engine -quick                             # a smoke test of everything with tiny sizes, about a minute
 //	./engine -out results                       # the main rows, under an hour on two cores
 //	./engine -long                              # every workload, and longer: hours
 //	./engine -from results/a.jsonl,results/b.jsonl -out results -label both
@@ -10,17 +10,16 @@
 //	./engine -verify -quick                     # every read is compared with what was written
 //	./engine -large 50000000 -keep /big         # gets from a store whose indexes exceed the memory
 //
-// Every measurement runs in a process of its own that opens one store. A round
-// runs every workload with its engines, one right after the other and in another
-// order each time, so that a noisy minute hurts all alike. Tables show medians.
+// Every measurement runs in a separate process that opens one store. A round runs each workload on all engines back
+// to back, in rotating order, so that noise affects all engines alike. The tables show medians.
 //
-// Keys have 16 bytes, values are half compressible. A workload that reads starts
-// from a data set that was loaded, and had its background work done, before the
-// first round; one that writes too gets a copy of it.
+// Keys are 16 bytes long, and values compress by half. A workload that reads starts from a data set that was loaded
+// before the first round and has no background work pending. A workload that also writes gets a copy of the data
+// set.
 //
-// With -large, kvstore and Pebble get 64 MiB for everything, and 1 GiB to compare. kvstore keeps
-// the upper runs that its fill leaves. Pebble gets one sorted run, its best shape for gets. With
-// -keep the stores stay, and a later run grows them to its -large; delete them afterwards.
+// With -large, kvstore and Pebble get 64 MiB of memory in total, and 1 GiB for comparison. kvstore keeps the
+// upper-level runs that loading leaves behind. Pebble gets a single sorted run, its best layout for gets. With
+// -keep, the stores are kept, and a later run extends them to its -large size. Delete them afterwards.
 package main
 
 import (
@@ -37,16 +36,20 @@ import (
 	"time"
 )
 
-// A profile says how much and how long.
+// A profile is a preset of data sizes and durations.
 type profile struct {
-	rounds                     int
-	time, warm, overwrite      time.Duration
-	fillTimeout                time.Duration // of a fill
-	quiet                      time.Duration // how long the process must idle until background work counts as done
-	keys, manyKeys, reopenKeys uint64        // of the small, the large and the largest data set with values of 100 B
-	fillBytes, bigBytes        int64         // of a fill; of the data set with values of 1 KiB
-	cacheBytes, memtableBytes  int64         // of every engine
-	mainOnly                   bool          // only mainRows, unless workloads are named
+	rounds                int
+	time, warm, overwrite time.Duration
+	fillTimeout           time.Duration
+	// quiet is how long the process must be idle before its background work counts as finished.
+	quiet time.Duration
+	// These are the key counts of the small, large and reopened data sets, which have 100-byte values.
+	keys, manyKeys, reopenKeys uint64
+	// fillBytes is the amount that a fill writes, and bigBytes the size of the data set with 1 KiB values.
+	fillBytes, bigBytes       int64
+	cacheBytes, memtableBytes int64 // the same for every engine
+	// mainOnly restricts the run to mainRows, unless -workloads is given.
+	mainOnly bool
 }
 
 var standard = profile{rounds: 5, time: 1500 * time.Millisecond, warm: 3 * time.Second, overwrite: 20 * time.Second, fillTimeout: time.Minute, mainOnly: true,
@@ -58,23 +61,26 @@ var long = profile{rounds: 5, time: 5 * time.Second, warm: 6 * time.Second, over
 var quick = profile{rounds: 1, time: 100 * time.Millisecond, warm: 50 * time.Millisecond, overwrite: time.Second, fillTimeout: time.Second,
 	quiet: 100 * time.Millisecond, keys: 5_000, manyKeys: 20_000, reopenKeys: 30_000, fillBytes: 2 << 20, bigBytes: 8 << 20, cacheBytes: 2 << 20, memtableBytes: 1 << 20}
 
-// options are the settings of a whole measurement.
+// options holds the settings of a benchmark run.
 type options struct {
 	profile
 	workloads, engines string
-	dir, profiles, out string // out: the results' files without their endings, or ""
+	// dir and profiles are the directories for stores and CPU profiles. out is the path of the result files without
+	// their extension, or "" to save nothing.
+	dir, profiles, out string
 	verify             bool
 
-	// Of the family "large", which runs instead of all others if large is set.
-	large       uint64 // keys
+	// large is the number of keys for the "large" workloads. If it is set, only those workloads run.
+	large       uint64
 	largeValue  int
 	largeMemory int64
-	keep        string // where its data sets stay, or ""
+	// keep, if set, is the directory in which large data sets are kept between runs.
+	keep string
 
-	// Limits; 0 is none.
-	deadline time.Duration // of the whole run
-	timeout  time.Duration // of one process
-	diskGiB  float64       // of one store
+	// A zero value disables each of the following limits.
+	deadline time.Duration // time limit for the whole run
+	timeout  time.Duration // time limit for one child process
+	diskGiB  float64       // size limit for one store
 }
 
 func main() {
@@ -82,7 +88,8 @@ func main() {
 		return
 	}
 	o := options{profile: standard}
-	for _, arg := range os.Args[1:] { // flags change the profile, wherever they stand
+	for _, arg := range os.Args[1:] {
+		// Select the profile before parsing, so that other flags override it regardless of their position.
 		switch arg {
 		case "-quick", "--quick":
 			o.profile = quick
@@ -142,8 +149,8 @@ func main() {
 	}
 }
 
-// report measures, or reads what was measured, and shows and saves it: after an
-// interrupt, what there is.
+// report runs the benchmark, or reads earlier results from the files in from, and prints and saves the tables.
+// After an interrupt, it reports the partial results.
 func report(o options, from string) error {
 	var results []result
 	var err error
@@ -173,7 +180,7 @@ func report(o options, from string) error {
 	return err
 }
 
-// commandLine gives the line that a shell takes to do the same again, as a paragraph of code.
+// commandLine returns the shell command that repeats this run, as a Markdown code block.
 func commandLine(args []string) string {
 	line := "    go run -tags peers ."
 	for _, arg := range args {
@@ -185,7 +192,7 @@ func commandLine(args []string) string {
 	return line + "\n"
 }
 
-// describeSettings tells what the tables were measured on, and with.
+// describeSettings returns a description of the benchmark's parameters and platform.
 func describeSettings(o options) string {
 	return fmt.Sprintf("%d rounds of %v after %v warm. Cache %d MiB, memtable %d MiB, fills of %d MiB. %s, %s/%s, %d CPUs.\n",
 		o.rounds, o.time, o.warm, o.cacheBytes>>20, o.memtableBytes>>20, o.fillBytes>>20,

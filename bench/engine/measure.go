@@ -16,19 +16,20 @@ import (
 	"time"
 )
 
-// A measurement is the parent of all children.
+// A measurement is the state of the parent process, which starts the jobs and collects their results.
 type measurement struct {
 	options
 	ctx     context.Context
 	dir     string
 	results []result
-	lines   *json.Encoder    // results as they come
-	dropped map[string]error // engines that run no more, and why
+	// lines writes each result to the output file as soon as it is available.
+	lines *json.Encoder
+	// dropped maps the engines that were excluded from the run to the reason.
+	dropped map[string]error
 }
 
-// measure loads the data sets and runs all rounds. Results are written as they
-// come; those there are when it fails or is interrupted are returned as well. An
-// engine that fails keeps its row; the others go on.
+// measure loads the data sets and runs all rounds, saving each result immediately. After an error or interrupt, it
+// also returns the results so far. If an engine fails, the failure is recorded and the other engines continue.
 func measure(ctx context.Context, o options) ([]result, error) {
 	steps, err := planRound(o)
 	if err != nil {
@@ -79,7 +80,8 @@ func measure(ctx context.Context, o options) ([]result, error) {
 		}
 		for i, w := range steps {
 			for k := range engines {
-				p := engines[(k+i+round)%len(engines)] // nobody is always first
+				// Rotate the order, so that no engine always runs first.
+				p := engines[(k+i+round)%len(engines)]
 				r, err := m.runWorkload(round, p, w)
 				if ctx.Err() != nil {
 					return m.results, context.Cause(ctx)
@@ -99,7 +101,8 @@ func measure(ctx context.Context, o options) ([]result, error) {
 	return m.results, joinFailures(m.results)
 }
 
-// addDiskBaseline measures the machine. Synced writes and sequential reads say nothing of the family "large".
+// addDiskBaseline measures the raw disk and records the results. It does nothing with -large, where synced writes
+// and sequential reads are irrelevant.
 func (m *measurement) addDiskBaseline(round int) error {
 	if m.large > 0 {
 		return nil
@@ -122,8 +125,8 @@ func (m *measurement) addResult(round int, r result) error {
 	return m.lines.Encode(r)
 }
 
-// loadDataSets makes every data set that some step starts from. An engine that cannot load
-// one is dropped.
+// loadDataSets creates the initial data sets of all workloads. An engine that fails to load one is dropped from the
+// run.
 func (m *measurement) loadDataSets(steps []workload, engines []engineSpec) error {
 	var made []string
 	for _, s := range steps {
@@ -149,7 +152,7 @@ func (m *measurement) loadDataSets(steps []workload, engines []engineSpec) error
 	return nil
 }
 
-// dataSetDir is where an engine's data set is.
+// dataSetDir returns the directory of an engine's data set for w.
 func (m *measurement) dataSetDir(p engineSpec, w workload) string {
 	if w.Large && m.keep != "" {
 		return filepath.Join(m.keep, p.name+"-"+sizeName(w.ValueBytes))
@@ -188,7 +191,7 @@ func (m *measurement) runWorkload(round int, p engineSpec, w workload) (result, 
 	return m.runInChild(j)
 }
 
-// command gives the process that does a job, to be started.
+// command returns the command that runs j in a child process. It does not start the command.
 func (m *measurement) command(j job) (*exec.Cmd, error) {
 	j.Quiet = m.quiet
 	j.CacheBytes = m.cacheBytes
@@ -206,7 +209,7 @@ func (m *measurement) command(j job) (*exec.Cmd, error) {
 	return cmd, nil
 }
 
-// runInChild does a job in a process of its own.
+// runInChild runs j in a child process and returns its result.
 func (m *measurement) runInChild(j job) (r result, err error) {
 	cmd, err := m.command(j)
 	if err != nil {
@@ -230,7 +233,7 @@ func (m *measurement) runInChild(j job) (r result, err error) {
 	return r, json.Unmarshal(out.Bytes(), &r)
 }
 
-// joinFailures joins what went wrong, other than scans that an engine does not have.
+// joinFailures combines the errors in results, ignoring errNoScan.
 func joinFailures(results []result) error {
 	var errs []error
 	for _, r := range results {

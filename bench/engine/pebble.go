@@ -23,12 +23,12 @@ func init() {
 		engineSpec{name: "pebble-blobs", open: openPebbleBlobs, canScan: true, logSuffixes: []string{".log"}, extra: true})
 }
 
-// pebbleEngine is Pebble with the settings of its authors' own benchmark
-// (cmd/pebble) and of CockroachDB: newest format, 64 MiB memtables of which four
-// may wait, compaction from two sublevels of L0 on, writes hardly ever stopped,
-// Bloom filters of 10 bits per key. Unlike there, blocks have the default 4 KiB
-// instead of 32 KiB, all levels have filters, and as many compactions may run as
-// there are CPUs: better for point reads, and for keys that are absent.
+// pebbleEngine adapts Pebble with the settings of its own benchmark (cmd/pebble) and of CockroachDB: the newest
+// format, up to four memtables of 64 MiB, compaction at two L0 sublevels, almost no write stalls, and Bloom filters
+// with 10 bits per key.
+//
+// Three settings differ, to favour point reads and absent keys: blocks have the default 4 KiB instead of 32 KiB,
+// all levels have filters, and one compaction may run per CPU.
 type pebbleEngine struct {
 	db    *pebble.DB
 	write *pebble.WriteOptions
@@ -38,8 +38,8 @@ type pebbleEngine struct {
 
 func openPebble(c config) (engine, error) { return openPebbleWith(c, false) }
 
-// openPebbleBlobs adds the separation of values from 512 B on, which is
-// experimental and off by default; the authors' benchmark has it.
+// openPebbleBlobs opens Pebble with value separation for values of 512 bytes or more. The feature is experimental
+// and off by default, but Pebble's own benchmark enables it.
 func openPebbleBlobs(c config) (engine, error) { return openPebbleWith(c, true) }
 
 func openPebbleWith(c config, blobs bool) (engine, error) {
@@ -55,7 +55,8 @@ func openPebbleWith(c config, blobs bool) (engine, error) {
 		CompactionConcurrencyRange:  func() (int, int) { return 1, max(2, runtime.NumCPU()) },
 		Logger:                      silentPebble{},
 	}
-	if c.memoryBytes > 0 { // Pebble takes its memtables out of the cache
+	if c.memoryBytes > 0 {
+		// Pebble charges its memtables to the cache, so the cache gets the whole budget.
 		o.CacheSize = c.memoryBytes
 		o.MemTableSize = uint64(c.memoryBytes / 16)
 	}
@@ -114,11 +115,11 @@ func (e *pebbleEngine) scan(from []byte, n int, visit func(key, value []byte)) e
 	return it.Close()
 }
 
-// pebbleTableBytes is the size that Pebble gives the tables of its last level at some gigabytes.
+// pebbleTableBytes is the size of Pebble's bottom-level tables in a store of a few gigabytes.
 const pebbleTableBytes = 16 << 20
 
-// grow replaces all by one sorted run in the last level, as a full compaction leaves it. That is
-// the best shape for gets, and better than any that Pebble has while it is written to.
+// grow replaces all data with one sorted run in the bottom level, as after a full compaction. That is the best
+// layout for gets, and better than any that Pebble reaches under writes.
 func (e *pebbleEngine) grow(from, to uint64, valueBytes int) error {
 	if from > 0 {
 		if err := e.db.Excise(context.Background(), pebble.KeyRange{Start: []byte("0"), End: []byte("g")}); err != nil {
@@ -151,7 +152,7 @@ func (e *pebbleEngine) grow(from, to uint64, valueBytes int) error {
 	return nil
 }
 
-// silentPebble drops what Pebble tells while it runs, except what ends it.
+// silentPebble is a Pebble logger that discards all messages except fatal errors.
 type silentPebble struct{}
 
 func (silentPebble) Infof(string, ...any)              {}
@@ -167,7 +168,7 @@ func unmix(x uint64) uint64 {
 	return x ^ x>>33
 }
 
-// inKeyOrder gives the numbers below n in the order of their keys.
+// inKeyOrder returns the numbers below n, sorted by their keys.
 func inKeyOrder(n uint64) []uint64 {
 	all := make([]uint64, n)
 	for i := range all {

@@ -8,11 +8,11 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// colour follows the order of the register, so ours stands out.
+// colour returns an engine's chart colour. kvstore is first in engineSpecs, so it gets the highlight colour.
 func colour(engine string) meter.Colour { return meter.Colour(slices.Index(engineNames(), engine)) }
 
-// drawPlots draws bars for each family of workloads, and lines over time for those
-// that were sampled. The values are SVG files.
+// drawPlots returns SVG files by name: a bar chart for each family of workloads, and a timeline for each workload
+// with throughput samples.
 func drawPlots(results []result) map[string][]byte {
 	results = slices.DeleteFunc(slices.Clone(results), func(r result) bool { return r.Engine == "nothing" })
 	families := map[string][]row{}
@@ -73,7 +73,7 @@ func drawTimeline(name string, rs []result) []byte {
 	return t.SVG()
 }
 
-// roundUp gives the next 1, 2, 2.5 or 5 times a power of ten.
+// roundUp rounds v up to 1, 2, 2.5 or 5 times a power of ten.
 func roundUp(v float64) float64 {
 	if v <= 0 {
 		return 1

@@ -11,20 +11,19 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// This file measures how soon a store answers after it is opened: one that was
-// closed, and one whose process was killed while it wrote as fast as it could.
-// The page cache has forgotten the files, so that what opening reads comes from
-// the device: the floor's sequential read stands beside it.
+// This file measures how soon a store serves reads after it is opened, both after a clean close and after a kill
+// under full write load. The files are evicted from the page cache first, so the results can be compared with the
+// disk's sequential read baseline.
 
-// memtablesBeforeKill is how much is written before the kill, in memtables: enough that
-// memtables wait to be flushed.
+// memtablesBeforeKill is how many memtables' worth of data is written before the kill. It is large enough that some
+// memtables are still waiting to be flushed.
 const memtablesBeforeKill = 3
 
-// readyLine is what a writer says when it may be killed.
+// readyLine is the line that the writer process prints when it has written enough to be killed.
 const readyLine = "ready"
 
-// measureReopen measures from before opening until the first key was read. The rate is
-// that of opening.
+// measureReopen measures the time to open the store and read one key. The reported rate is the inverse of that
+// time.
 func (j job) measureReopen(p engineSpec) (r result, err error) {
 	w := j.Workload
 	r = result{Workload: w.Name, Engine: j.Engine, Ops: 1}
@@ -59,8 +58,7 @@ func (j job) measureReopen(p engineSpec) (r result, err error) {
 	return r, err
 }
 
-// writeUntilKilled overwrites keys without end, and says when it has written
-// enough for the kill.
+// writeUntilKilled overwrites keys forever, and prints readyLine once it has written enough data.
 func (j job) writeUntilKilled(p engineSpec) error {
 	e, err := j.open(p)
 	if err != nil {
@@ -87,7 +85,7 @@ func (j job) writeUntilKilled(p engineSpec) error {
 	return errors.Join(err, e.close(), errors.New("a writer that nobody killed"))
 }
 
-// startAndKillWriter starts a writer and kills it when it is ready.
+// startAndKillWriter starts a writer process and kills it when it prints readyLine.
 func (m *measurement) startAndKillWriter(j job) error {
 	j.Write = true
 	cmd, err := m.command(j)

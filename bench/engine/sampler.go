@@ -6,17 +6,17 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// sampleEvery is the length of the stretches whose rates are compared.
+// sampleEvery is the interval between throughput samples.
 const sampleEvery = 500 * time.Millisecond
 
-// A sampler looks at a running measurement every half second. Its fields may be
-// read after stop.
+// A sampler records throughput, disk usage and memory every half second during a measurement. Its fields may be
+// read after stop has returned.
 type sampler struct {
 	dir                string
 	logSuffixes        []string
 	rates              []float64 // ops/s of each full half second
-	peakTableBytes     uint64    // bytes of tables
-	peakAnonymousBytes uint64    // bytes of memory
+	peakTableBytes     uint64
+	peakAnonymousBytes uint64
 	done               []paddedCounter
 	quit               chan struct{} // closed by stop
 	ended              chan struct{} // closed by the loop
@@ -26,7 +26,7 @@ func newSampler(dir string, logs []string) *sampler {
 	return &sampler{dir: dir, logSuffixes: logs, quit: make(chan struct{}), ended: make(chan struct{})}
 }
 
-// start begins the samples of what counts its operations in done.
+// start begins sampling. done holds the callers' operation counters.
 func (s *sampler) start(done []paddedCounter) {
 	s.done = done
 	go s.loop()
@@ -61,7 +61,7 @@ func (s *sampler) stop() {
 	s.sampleDisk()
 }
 
-// sampleDisk notes the space that is taken up, and gives all of it.
+// sampleDisk updates the peak table size and peak memory, and returns the store's total disk usage.
 func (s *sampler) sampleDisk() uint64 {
 	all, tables := diskBytes(s.dir, s.logSuffixes)
 	s.updatePeaks(tables)

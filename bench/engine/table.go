@@ -13,15 +13,14 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// A row is what the tables and plots show of one figure of one workload: the
-// rounds of each engine by their number, and 0 for one that failed or was not run.
+// A row holds one workload's throughput for each engine, indexed by round. A round that failed or did not run is 0.
 type row struct {
 	name    string
 	engines map[string][]float64
 }
 
-// buildRows gives a row for each workload, and one more for each whose background work
-// was waited for: "drained" divides by the time until that was done.
+// buildRows returns a row for each workload. If hasDrainedRate is true for a workload, it gets a second row whose
+// rate includes the time to finish background work.
 func buildRows(results []result) []row {
 	var all []row
 	at := map[string]int{}
@@ -52,18 +51,19 @@ func buildRows(results []result) []row {
 	return all
 }
 
-// hasDrainedRate tells for which workloads the drained rate says something: a synced fill
-// is over before background work counts.
+// hasDrainedRate reports whether the rate including background work is meaningful for a workload. A synced fill
+// ends before background work matters.
 func hasDrainedRate(name string) bool {
 	return strings.HasPrefix(name, "fill/") || strings.HasPrefix(name, "overwrite/")
 }
 
-// rates gives the rounds of an engine that did not fail.
+// rates returns an engine's throughput in each successful round.
 func (r row) rates(engine string) []float64 {
 	return slices.DeleteFunc(slices.Clone(r.engines[engine]), func(rate float64) bool { return rate == 0 })
 }
 
-// ratios divides round by round, so that a slow minute of the machine cancels.
+// ratios divides kvstore's throughput by another engine's, round by round, so that changes in the machine's speed
+// cancel out.
 func (r row) ratios(engine string) []float64 {
 	var all []float64
 	for i, rate := range r.engines[engine] {
@@ -74,7 +74,7 @@ func (r row) ratios(engine string) []float64 {
 	return all
 }
 
-// tabulate shows the floor of the machine, the ratios and all figures.
+// tabulate formats the throughput ratios, the disk baseline and all other figures as Markdown.
 func tabulate(results []result) string {
 	var b strings.Builder
 	all := buildRows(results)
@@ -179,8 +179,8 @@ func addFiguresRow(t *meter.Table, g []result) {
 		show("%.2f", func(r result) float64 { return r.Steadiness }))
 }
 
-// groupResults gives the rounds of each workload and engine, in the order of workloads
-// first and of the register of engines second.
+// groupResults groups results by workload and engine. Workloads keep their order, and engines follow the order of
+// engineSpecs.
 func groupResults(results []result) [][]result {
 	var workloads []string
 	of := map[[2]string][]result{}
@@ -202,7 +202,7 @@ func groupResults(results []result) [][]result {
 	return all
 }
 
-// enginesOf gives the engines that have results, in the order of the register.
+// enginesOf returns the names of the engines that have results, in the order of engineSpecs.
 func enginesOf(results []result) []string {
 	var names []string
 	for _, name := range engineNames() {
@@ -217,7 +217,7 @@ func without(names []string, one string) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == one })
 }
 
-// formatRate shows four digits at least.
+// formatRate formats a rate compactly, such as 9500, 12.3k or 1.25M.
 func formatRate(f float64) string {
 	switch {
 	case f >= 1e7:
@@ -242,8 +242,8 @@ func save(name string, results []result, report string) error {
 	return errors.Join(errs...)
 }
 
-// readResults reads files of JSON lines. The rounds of each come after those of
-// the one before.
+// readResults reads results from files of JSON lines. It renumbers each file's rounds to follow the previous
+// file's.
 func readResults(names []string) ([]result, error) {
 	var all []result
 	before := 0

@@ -8,39 +8,47 @@ import (
 	"time"
 )
 
-// A workload is one kind of load from one state of a store. Its name is
-// "family/variant"; a family shares a plot.
+// A workload describes a store's initial state and the operations to run on it. Its name has the form
+// "family/variant", and the workloads of a family share a plot.
 type workload struct {
 	Name       string
 	ValueBytes int
 	Callers    int
 	Synced     bool
 
-	// A fill starts with an empty store and puts keys that were not there, in no
-	// order. All others start from a data set of as many keys.
+	// Fill makes the workload start with an empty store and insert new keys in random order.
 	Fill bool
+	// Keys is the size of the initial data set if Fill is not set.
 	Keys uint64
 
-	// What a caller does next, in percent, and to which keys.
+	// These fields are the percentages of each operation. Modifies is a read followed by a write.
 	Reads, Updates, Inserts, Scans, Modifies int
-	Draw                                     string // see keyspace
+	// Draw names the key distribution. See keyspace.
+	Draw string
 
-	// It ends after a time, or after a number of operations, whichever is set and
-	// comes first. Warm comes before it and does not count.
+	// The measurement ends after Time or after Ops operations, whichever comes first. Zero means no limit. Warm is
+	// the unmeasured warm-up time.
 	Time, Warm time.Duration
 	Ops        uint64
 
-	Reopen bool // measure opening, not what comes after
-	Killed bool // the process that had it open was killed while it wrote
+	// Reopen measures the time to open the store instead of running operations.
+	Reopen bool
+	// Killed makes the store recover from a process that was killed while writing.
+	Killed bool
 
-	// Of the family "large":
-	Large       bool
-	MemoryBytes int64 // for all of the engine, instead of a cache and memtables
-	FewFiles    bool  // descriptors for a tenth of the tables
+	// Large marks the workloads that run with -large.
+	Large bool
+	// MemoryBytes, if set, is a total memory budget that replaces the cache and memtable sizes.
+	MemoryBytes int64
+	// FewFiles limits the open files to a tenth of the tables.
+	FewFiles bool
 
-	Cold    bool // the page cache has forgotten the data set
-	Drain   bool // the background work that it leaves is waited for
-	Samples bool // the rate of every half second is kept
+	// Cold evicts the data set from the page cache before the measurement.
+	Cold bool
+	// Drain waits for the remaining background work after the measurement.
+	Drain bool
+	// Samples keeps the throughput of every half second in the result.
+	Samples bool
 }
 
 // ycsb are the six core workloads of Cooper et al., "Benchmarking Cloud Serving
@@ -54,10 +62,10 @@ var ycsb = []workload{
 	{Name: "ycsb/F", Reads: 50, Modifies: 50, Draw: "zipf"},
 }
 
-// maxScan bounds the length of a scan; lengths are uniform from 1 on.
+// maxScan is the maximum length of a scan. Lengths are uniformly distributed from 1 to maxScan.
 const maxScan = 100
 
-// workloads lists all that there is, in the sizes of a profile.
+// workloads returns all workloads except the "large" family, sized according to p.
 func workloads(p profile) []workload {
 	var all []workload
 	fill := func(synced bool, value, callers int) {
@@ -90,17 +98,19 @@ func workloads(p profile) []workload {
 		read("read-zipf/"+countName(keys), "zipf", 100, keys)
 		read("read-absent/"+countName(keys), "absent", 100, keys)
 	}
-	first := read("read-first/"+countName(p.keys), "uniform", 100, p.keys) // the first second after opening
+	// "read-first" measures the first second after the store is opened.
+	first := read("read-first/"+countName(p.keys), "uniform", 100, p.keys)
 	first.Warm = 0
 	first.Time = min(p.time, time.Second)
-	early := read("read-early/"+countName(p.keys), "uniform", 100, p.keys) // and the two after it
+	// "read-early" measures the second and third seconds after the store is opened.
+	early := read("read-early/"+countName(p.keys), "uniform", 100, p.keys)
 	early.Warm = min(p.time, time.Second)
 	early.Time = 2 * min(p.time, time.Second)
 	big := uint64(p.bigBytes) / (keyBytes + 1<<10)
 	cold := read("beyond-cache/cold", "uniform", 1<<10, big)
 	cold.Cold = true
 	cold.Warm = 0
-	// So few that hardly any block is read twice.
+	// Limit the reads so that hardly any block is read twice.
 	cold.Ops = uint64(p.bigBytes) / (32 << 10)
 	read("beyond-cache/warm", "uniform", 1<<10, big)
 	for _, w := range ycsb {
@@ -122,20 +132,19 @@ func workloads(p profile) []workload {
 		Callers: 16, Time: p.overwrite, Samples: true, Drain: true})
 }
 
-// writes tells whether the workload changes its data set.
+// writes reports whether the workload modifies its data set.
 func (w workload) writes() bool { return w.Updates+w.Inserts+w.Modifies > 0 }
 
-// dataSet names what the workload starts from.
+// dataSet returns the name of the workload's initial data set.
 func (w workload) dataSet() string {
 	return fmt.Sprintf("%s-%s", countName(w.Keys), sizeName(w.ValueBytes))
 }
 
-// family is what shares a plot.
+// family returns the part of the workload's name before the slash.
 func (w workload) family() string { return path.Dir(w.Name) }
 
-// selectWorkloads gives those whose name matches one of the comma-separated
-// patterns, such as "ycsb/*,fill-sync/100B-1" or a whole family "fill"; all if
-// there are none.
+// selectWorkloads returns the workloads that match one of the comma-separated patterns, such as
+// "ycsb/*,fill-sync/100B-1" or the family name "fill". An empty string selects all workloads.
 func selectWorkloads(all []workload, patterns string) ([]workload, error) {
 	if patterns == "" {
 		return all, nil
@@ -192,7 +201,7 @@ func mainRows(p profile) []string {
 	}
 }
 
-// planRound gives the workloads of a round. One that a flag names is never left out.
+// planRound returns the workloads of one round. The -workloads flag can also select workloads outside mainRows.
 func planRound(o options) ([]workload, error) {
 	if o.large > 0 {
 		return selectWorkloads(largeWorkloads(o), o.workloads)

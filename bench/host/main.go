@@ -1,10 +1,10 @@
-// Host measures kvstore through its root package in a program that is busy, small or brief.
+// Host measures how embedded kvstore performs in a host program that is CPU-bound, small or short-lived.
 //
 //	go run -C bench/host -tags peers . -trials 'busy|service'
 //
-// Each trial has a yardstick, which is Pebble or the same work in an idle program. The two take turns, each
-// in a process of its own. A ratio above 1 says that the trial did better than its yardstick.
-// Without the build tag "peers" only kvstore is measured.
+// Each trial has a baseline, called its yardstick: either Pebble or the same work in an idle program. The trial and
+// its baseline run alternately, each in a separate process. A ratio above 1 means that the trial beat its baseline.
+// Without the build tag "peers", only kvstore is measured.
 package main
 
 import (
@@ -22,7 +22,7 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// jobVariable has the job of a child process.
+// jobVariable is the environment variable that passes a job to a child process, as JSON.
 const jobVariable = "KVSTORE_BENCH_HOST"
 
 // settings are the same for all trials of a run.
@@ -32,7 +32,7 @@ type settings struct {
 	MovedKeys int
 }
 
-// A job is one side of one trial.
+// A job is one run of a trial, or of the trial's baseline if Yardstick is set.
 type job struct {
 	settings
 	Trial     string
@@ -64,14 +64,14 @@ func main() {
 	exitOnError(compare(os.Stdout, wanted, s, *rounds))
 }
 
-// exitOnError ends the process on an error, since a figure of a store that has failed means nothing.
+// exitOnError exits the process if err is not nil, because measurements of a failing store are meaningless.
 func exitOnError(err error) {
 	if err != nil {
 		log.Fatal(err)
 	}
 }
 
-// runAsChild does the job of this process, and reports whether it has one.
+// runAsChild runs the job in jobVariable, if that is set, and reports whether it did.
 func runAsChild() bool {
 	text := os.Getenv(jobVariable)
 	if text == "" {
@@ -87,7 +87,7 @@ func runAsChild() bool {
 	return true
 }
 
-// compare runs the trials that are wanted, and prints their table.
+// compare runs the trials whose names match wanted, and prints a table of the results.
 func compare(out io.Writer, wanted *regexp.Regexp, s settings, rounds int) error {
 	table := meter.NewTable("trial", "unit", "kvstore", "yardstick", "ratio")
 	for _, t := range trials {
@@ -119,7 +119,7 @@ func compare(out io.Writer, wanted *regexp.Regexp, s settings, rounds int) error
 	return err
 }
 
-// measure has a child process do a job in a directory of its own.
+// measure runs j in a child process with a new temporary directory.
 func measure(j job) (figures []figure, err error) {
 	if j.Dir, err = os.MkdirTemp("", "host"); err != nil {
 		return nil, err
@@ -140,7 +140,8 @@ func measure(j job) (figures []figure, err error) {
 	return figures, err
 }
 
-// addRows adds a row for each figure of a trial. ours and theirs have the figures of each round.
+// addRows adds a row for each figure of a trial. ours and theirs hold the figures of kvstore and of the baseline,
+// indexed by round.
 func addRows(table *meter.Table, trial string, ours, theirs [][]figure) {
 	if len(ours) == 0 {
 		return

@@ -10,10 +10,11 @@ import (
 	"example.com/kvstore"
 )
 
-// These trials copy a replica in a busy program, in which one caller goes on writing. Their yardstick is
-// the same work in an idle program.
+// The trials in this file copy a replica's data in a CPU-bound program while one caller keeps writing. Their
+// baseline is the same work in an idle program.
 
-// timeUnderLoad gives how long work takes.
+// timeUnderLoad measures how long work takes while a background caller writes. Except in the baseline run, it also
+// keeps all CPUs busy.
 func timeUnderLoad(j job, c cluster, work func()) []figure {
 	if !j.Yardstick {
 		defer keepBusy()()
@@ -39,7 +40,8 @@ func timeUnderLoad(j job, c cluster, work func()) []figure {
 	return []figure{{Unit: "s", Value: took.Seconds()}}
 }
 
-// restoreReplica starts one of three nodes again with an empty directory, and waits until it has its data.
+// restoreReplica restarts one of three nodes with an empty directory, and measures how long the node takes to
+// rebuild its data.
 func restoreReplica(j job) []figure {
 	c := openCluster(j.Dir, 3)
 	defer c.close()
@@ -55,7 +57,8 @@ func restoreReplica(j job) []figure {
 	})
 }
 
-// isFullyReplicated reports whether no member lacks data, as far as a node knows.
+// isFullyReplicated reports whether db sees every member responding and holding all its data, with no membership
+// change in progress.
 func isFullyReplicated(db *kvstore.DB) bool {
 	status, err := db.Status(context.Background())
 	exitOnError(err)
@@ -63,7 +66,8 @@ func isFullyReplicated(db *kvstore.DB) bool {
 	return status.Change == nil && !slices.ContainsFunc(status.Members, lacks)
 }
 
-// handOver has one of four nodes leave. It holds three quarters of the keys.
+// handOver measures how long one of four nodes takes to leave the cluster. That node holds three quarters of the
+// keys.
 func handOver(j job) []figure {
 	c := openCluster(j.Dir, 4)
 	defer c.close()

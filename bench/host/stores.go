@@ -10,14 +10,14 @@ import (
 	"example.com/kvstore"
 )
 
-// A store has its default options, so it syncs each put. Any error ends the process.
+// A store is a database under test. It uses default options and syncs every put. Any error exits the process.
 type store interface {
 	put(key string, value []byte)
 	get(key string)
 	close()
 }
 
-// open opens the store of a job. Pebble is one local store, whatever the number of nodes.
+// open opens a kvstore cluster with the given number of nodes, or a single Pebble store for a baseline job.
 func (j job) open(name string, nodes int) store {
 	dir := filepath.Join(j.Dir, name)
 	if !j.Yardstick {
@@ -29,7 +29,7 @@ func (j job) open(name string, nodes int) store {
 // openPebble is nil unless the build has the tag "peers".
 var openPebble func(dir string) store
 
-// A cluster is nodes in this process. The first one takes all calls.
+// A cluster is a set of nodes in this process. All calls go to the first node.
 type cluster []*kvstore.DB
 
 func openCluster(dir string, nodes int) (c cluster) {
@@ -45,7 +45,7 @@ func openCluster(dir string, nodes int) (c cluster) {
 	return c
 }
 
-// start opens the i-th node. It joins the first one, if there is one.
+// start opens node i, which joins the cluster through the first node if that is already open.
 func (c cluster) start(dir string, i int) *kvstore.DB {
 	o := &kvstore.Options{NodeID: nodeName(i), Listen: "127.0.0.1:0"}
 	if len(c) > 0 {
@@ -76,14 +76,14 @@ func (c cluster) close() {
 
 func key(i int) string { return fmt.Sprintf("user/%011d", i) }
 
-// randomValue gives 100 bytes that do not compress.
+// randomValue returns 100 incompressible bytes.
 func randomValue() []byte {
 	v := make([]byte, 100)
 	rand.Read(v)
 	return v
 }
 
-// fill puts the first keys, with so many writers.
+// fill puts the keys numbered [0, keys), using the given number of concurrent writers.
 func fill(s store, keys, writers int) {
 	var all sync.WaitGroup
 	for first := range writers {

@@ -32,7 +32,7 @@ var trials = []struct {
 // smallKeys is how many keys a small store has.
 const smallKeys = 1000
 
-// keepBusy runs two goroutines for each processor that only compute, until stop is called.
+// keepBusy runs two spinning goroutines per processor until stop is called.
 func keepBusy() (stop func()) {
 	var stopped atomic.Bool
 	for range 2 * runtime.GOMAXPROCS(0) {
@@ -71,11 +71,12 @@ func (w writeTrial) run(j job) []figure {
 	return []figure{{"puts/s", float64(puts.Load()) / time.Since(began).Seconds(), true}}
 }
 
-// A serviceTrial has requests that arrive at random. Each gets a key, computes, and puts the key. It measures
-// the time that a request spends in the store.
+// A serviceTrial simulates a service whose requests arrive at random times. Each request gets a key, computes, and
+// puts the key. The trial measures the time that requests spend in the store.
 type serviceTrial struct{ nodes int }
 
-// A request computes for requestWork, and all requests together take serviceLoad of the processors.
+// requestWork is the compute time of one request, and serviceLoad is the fraction of all processors that the
+// requests use.
 const requestWork, serviceLoad = 2 * time.Millisecond, 0.7
 
 func (v serviceTrial) run(j job) []figure {
@@ -101,7 +102,7 @@ func (v serviceTrial) run(j job) []figure {
 	return []figure{{Unit: "p50 ms", Value: inStore.Micros(0.5) / 1000}, {Unit: "p99 ms", Value: inStore.Micros(0.99) / 1000}}
 }
 
-// serveRequest gives how long its two calls have taken.
+// serveRequest simulates one request and returns the time spent in its get and put.
 func serveRequest(s store) time.Duration {
 	k := key(rand.IntN(smallKeys))
 	v := randomValue()
@@ -115,7 +116,7 @@ func serveRequest(s store) time.Duration {
 	return time.Since(began) - computed
 }
 
-// openBriefly opens a store, gets one key and closes it, as a command does.
+// openBriefly measures opening a store, getting one key and closing the store, as a command-line tool would.
 func openBriefly(j job) []figure {
 	const runs = 10
 	s := j.open("store", 1)

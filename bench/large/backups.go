@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// incrementalBackups is how many backups follow the first.
+// incrementalBackups is the number of backups after the first, full backup.
 const incrementalBackups = 20
 
-// measureBackups fills a node, and makes an incremental backup after each further hundredth of its keys.
-// Merges come in bursts, so one night says little.
+// measureBackups fills a node, and then repeatedly adds 1% more keys and takes an incremental backup. Compactions
+// come in bursts, so a single backup would not be representative.
 func (r *run) measureBackups(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -56,7 +56,7 @@ func (r *run) measureBackups(ctx context.Context) error {
 	return nil
 }
 
-// awaitCompactions waits until a node has no merges to do.
+// awaitCompactions waits until a node has no compactions pending.
 func (r *run) awaitCompactions(ctx context.Context, n *node) error {
 	return r.await(ctx, 250*time.Millisecond, func() error {
 		if err := n.do(command{Op: "ready"}); err != nil || n.last.Engine.DebtBytes == 0 {

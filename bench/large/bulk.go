@@ -18,11 +18,12 @@ import (
 
 // This file writes keys straight into the tables of a closed node, for a fraction of the cost of puts.
 
-// bucketBits cuts the tokens into ranges that are sorted one at a time.
+// bucketBits is the number of leading token bits by which keys are split into buckets. The buckets are sorted one
+// at a time.
 const bucketBits = 12
 
-// bulkFill gives each of the nodes the keys that are missing below r.bulk. It closes the nodes. Their
-// horizons must have passed, or they would compare all of it.
+// bulkFill closes the nodes and ingests the missing keys below r.bulk into each node's tables. The nodes' horizons
+// must already be past the records' timestamps, or anti-entropy would compare all of the ingested data.
 func (r *run) bulkFill(ctx context.Context, p progress, nodes ...*node) (progress, error) {
 	to := min(r.bulk, r.keys)
 	if int64(to) > math.MaxUint32 {
@@ -53,8 +54,8 @@ func (r *run) bulkFill(ctx context.Context, p progress, nodes ...*node) (progres
 	return p, r.saveProgress(p)
 }
 
-// sortedRecords gives the records of the keys from from up to to, in the order of a table. It takes 4 bytes of
-// memory for each. Their stamps are just below written.
+// sortedRecords returns the records of the keys numbered [from, to) in table order. It uses 4 bytes of memory per
+// key. The records' timestamps are just below written.
 func sortedRecords(ctx context.Context, from, to, size int, written uint64) iter.Seq[lsm.Record] {
 	type entry struct {
 		token  uint64
@@ -81,7 +82,7 @@ func sortedRecords(ctx context.Context, from, to, size int, written uint64) iter
 				if x.token != y.token {
 					return cmp.Compare(x.token, y.token)
 				}
-				return cmp.Compare(x.number, y.number) // as their keys do
+				return cmp.Compare(x.number, y.number) // Keys sort in the same order as their numbers.
 			})
 			for _, e := range entries {
 				dot := vclock.Dot{Stamp: written - uint64(e.number), Actor: 1 << 40}

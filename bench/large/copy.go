@@ -13,14 +13,14 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// This file is the measure for a lost disk: a plain copy of a node's tables.
+// This file measures a plain copy of a node's tables, as the baseline for rebuilding a node that has lost its disk.
 
 const chunkBytes = 256 << 10
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// measureTableCopy sends the tables of a node at rest over loopback, with a checksum for each piece, and syncs
-// them. It gives the CPU time of both ends.
+// measureTableCopy sends an idle node's tables over loopback in checksummed chunks, and syncs the copy. It returns
+// the CPU time of sender and receiver together.
 func (r *run) measureTableCopy(id string) (time.Duration, error) {
 	tables, err := filepath.Glob(filepath.Join(r.dir, id, "data", "*.table"))
 	if err != nil {
@@ -60,7 +60,7 @@ func (r *run) measureTableCopy(id string) (time.Duration, error) {
 	return after - before, nil
 }
 
-// sendFiles sends pieces: length u32 | checksum u32 | bytes.
+// sendFiles writes the named files as chunks of the form: length u32 | checksum u32 | bytes.
 func sendFiles(to io.Writer, names []string) error {
 	buf := make([]byte, 8+chunkBytes)
 	for _, name := range names {

@@ -12,14 +12,14 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// This file has the keys and values, and the calls that are made with them.
+// This file generates the keys and values, and the puts and gets that use them.
 
 const batchBytes, keyBytes = 256 << 10, 16
 
-// key gives a key for each number.
+// key returns the key with the number i.
 func key(i int) string { return string(formatKey(i, make([]byte, keyBytes))) }
 
-// formatKey is key into b.
+// formatKey writes the key with the number i into b, and returns b.
 func formatKey(i int, b []byte) []byte {
 	copy(b, "key/000000000000")
 	for at := len(b) - 1; i > 0; at, i = at-1, i/10 {
@@ -28,7 +28,7 @@ func formatKey(i int, b []byte) []byte {
 	return b
 }
 
-// value gives the value of a key, in buf. The first half, and at least 8 bytes, is random.
+// value writes the value of key i into buf and returns buf. The first half, and at least 8 bytes, is pseudorandom.
 func value(i int, buf []byte) []byte {
 	var (
 		source rand.PCG
@@ -42,8 +42,8 @@ func value(i int, buf []byte) []byte {
 	return buf
 }
 
-// putKeys writes the keys from from up to to in batches. One that fails is tried again, since
-// calls time out on a crowded machine.
+// putKeys writes the keys numbered [from, to) in batches. It retries failed batches, because calls can time out on
+// an overloaded machine.
 func putKeys(ctx context.Context, kv kvstore.KV, from, to, size int) error {
 	var b kvstore.Batch
 	buf := make([]byte, size)
@@ -63,7 +63,7 @@ func putKeys(ctx context.Context, kv kvstore.KV, from, to, size int) error {
 	return nil
 }
 
-// A callStats is how some calls went.
+// callStats summarizes the failures and latencies of a series of calls.
 type callStats struct {
 	Calls, Failed int
 	P50, P99      time.Duration
@@ -77,8 +77,8 @@ func newCallStats(took *meter.Histogram, failed int) callStats {
 	return callStats{Calls: int(took.Count()), Failed: failed, P50: took.Quantile(0.5), P99: took.Quantile(0.99)}
 }
 
-// getKey reads a key at Quorum. A call that may be tried again has failed; a key that is missing
-// or has another value is an error.
+// getKey reads key i at Quorum and checks its value. A retryable error only sets failed. A missing key or wrong
+// value is returned as an error.
 func getKey(ctx context.Context, kv kvstore.KV, i int, buf []byte) (failed bool, err error) {
 	it, err := kv.Get(ctx, key(i), kvstore.Quorum)
 	switch {
@@ -92,7 +92,7 @@ func getKey(ctx context.Context, kv kvstore.KV, i int, buf []byte) (failed bool,
 	return false, nil
 }
 
-// getKeys reads count random keys below keys, one after the other.
+// getKeys sequentially reads count random keys with numbers in [0, keys).
 func getKeys(ctx context.Context, kv kvstore.KV, keys, size, count int) (callStats, error) {
 	buf := make([]byte, size)
 	took := new(meter.Histogram)
@@ -111,7 +111,7 @@ func getKeys(ctx context.Context, kv kvstore.KV, keys, size, count int) (callSta
 	return newCallStats(took, failures), nil
 }
 
-// runLoad makes rate calls a second on random keys below keys, gets and puts in turns, until stop is closed.
+// runLoad alternates gets and puts of random keys, at rate calls per second, until stop is closed.
 func runLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-chan struct{}) (callStats, error) {
 	tick := time.NewTicker(max(time.Second/time.Duration(rate), 1))
 	defer tick.Stop()
@@ -144,7 +144,8 @@ func runLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-ch
 	}
 }
 
-// startLoad runs load until the result is asked for, which must be done once.
+// startLoad starts runLoad in the background. The returned function stops the load and returns its statistics. It
+// must be called exactly once.
 func startLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int) (result func() (callStats, error)) {
 	var (
 		t   callStats

@@ -14,25 +14,27 @@ import (
 )
 
 const (
-	stepBytes   = 16 << 20 // of keys and values, between two notes of progress
+	// stepBytes is the amount of keys and values written between two saves of the progress file.
+	stepBytes   = 16 << 20
 	reportEvery = 5 * time.Minute
 )
 
-// A progress is how far the fills of a directory have come, and what they cost together.
+// A progress records how many keys have been loaded into a directory, and at what total cost, so that a later run
+// can resume.
 type progress struct {
 	Nodes, Value, Keys int
-	// Bulk are those of the keys that were not put, and are not in the costs.
+	// Bulk is the number of keys that were ingested directly into tables. The cost figures exclude them.
 	Bulk      int
 	Wall, CPU time.Duration
 	// Flushed and Compacted are the bytes of tables that the first node wrote.
 	Flushed, Compacted uint64
 	PeakMB             float64
-	Ended              time.Time // the last put
+	Ended              time.Time // time of the last put
 }
 
 func (r *run) progressFile() string { return filepath.Join(r.dir, "progress.json") }
 
-// loadProgress reads what earlier runs have filled in.
+// loadProgress reads the progress that earlier runs have saved, and checks that it matches this run's settings.
 func (r *run) loadProgress(nodes int) (progress, error) {
 	p := progress{Nodes: nodes, Value: r.value}
 	text, err := os.ReadFile(r.progressFile())
@@ -59,7 +61,8 @@ func (r *run) saveProgress(p progress) error {
 	return os.Rename(r.progressFile()+".tmp", r.progressFile())
 }
 
-// fill writes the keys that are missing through the first node, and sets r.keys to those that there are.
+// fill writes the remaining keys through the first node. It may stop early, so it sets r.keys to the number of keys
+// actually stored.
 func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
 	n := nodes[0]
 	for began, lastReport := time.Now(), time.Now(); p.Keys < r.keys; {

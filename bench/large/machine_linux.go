@@ -25,5 +25,5 @@ func evictFromPageCache(dir string) error {
 	})
 }
 
-// dieWithParent makes a child end with this process, however that ends.
+// dieWithParent makes the kernel kill cmd's process when this process exits for any reason.
 func dieWithParent(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} }

@@ -1,4 +1,4 @@
-// Command large runs kvstore at sizes that no test reaches, and tells what that costs.
+// Command large runs kvstore at sizes that no test reaches, and reports the time and resources used.
 //
 //	go run . one -dir DIR -keys 1e9      # fill, Open, gets, a kill and a restart
 //	go run . three -dir DIR -keys 1e8    # one of three loses its disk under load
@@ -22,7 +22,7 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// A run is one use of the command: its flags, and where its rows go.
+// A run holds the flags and output of one invocation of the command.
 type run struct {
 	dir       string
 	keys      int
@@ -97,7 +97,7 @@ func (r *run) printRow(name string, wall, cpu time.Duration, format string, a ..
 	fmt.Fprintf(r.out, "%-24s %9.2f s %9.2f s of CPU   %s\n", name, wall.Seconds(), cpu.Seconds(), fmt.Sprintf(format, a...))
 }
 
-// await asks until nothing is missing. check says what is, or gives nil.
+// await polls check until it returns nil or errProcessExited. On timeout, the error includes check's last error.
 func (r *run) await(ctx context.Context, every time.Duration, check func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
@@ -112,7 +112,7 @@ func (r *run) await(ctx context.Context, every time.Duration, check func() error
 	}
 }
 
-// errProcessExited ends a wait at once.
+// errProcessExited means that a node's process has exited, so there is no point in waiting for the node.
 var errProcessExited = errors.New("the process has ended")
 
 func pause(ctx context.Context, d time.Duration) error {

@@ -13,20 +13,20 @@ import (
 	"example.com/kvstore/client"
 )
 
-// A fleet is some processes of kvctl serve, and a client of theirs.
+// A fleet is a cluster of "kvctl serve" processes and a client connected to them.
 type fleet struct {
 	*run
 	members []*member
 	client  *client.Client
 }
 
-// A member is one of them. The fields are named as in what it prints when it has started.
+// A member is one "kvctl serve" process. Node and Listen are decoded from the JSON that it prints at startup.
 type member struct {
 	*process
 	Node, Listen string
 }
 
-// measureManyNodes forms a cluster of processes, fills it, adds a tenth of them and kills and removes a twentieth.
+// measureManyNodes starts and fills a cluster, adds 10% more nodes, and then kills and removes 5% of the nodes.
 func (r *run) measureManyNodes(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -60,7 +60,8 @@ func (r *run) measureManyNodes(ctx context.Context) error {
 	return nil
 }
 
-// measure prints the row of a step. The CPU time is that of the members that are left after it.
+// measure runs one step, under background load if loaded is true, and prints the result. The CPU time covers only
+// the members that remain afterwards.
 func (f *fleet) measure(ctx context.Context, name string, loaded bool, do func(context.Context) (string, error)) error {
 	var endLoad func() (callStats, error)
 	if loaded {
@@ -102,7 +103,8 @@ func (f *fleet) stop() {
 	}
 }
 
-// startMember starts a process that joins through the first, and writes its log beside its directory.
+// startMember starts a process that joins the cluster through the first member. Its log file is next to its data
+// directory.
 func (f *fleet) startMember(ctx context.Context) error {
 	const anyPort = "127.0.0.1:0"
 	id := fmt.Sprintf("n%03d", len(f.members)+1)
@@ -128,7 +130,7 @@ func (f *fleet) startMember(ctx context.Context) error {
 	return nil
 }
 
-// bootstrap starts the first process, and then the others.
+// bootstrap starts the first member, connects the client, and then adds the other members.
 func (f *fleet) bootstrap(ctx context.Context) (note string, err error) {
 	if err := f.startMember(ctx); err != nil {
 		return "", err
@@ -140,7 +142,7 @@ func (f *fleet) bootstrap(ctx context.Context) (note string, err error) {
 	return f.addMembers(ctx, f.nodes-1)
 }
 
-// addMembers starts more processes, and waits until they have their shares.
+// addMembers starts more members and waits until rebalancing has finished.
 func (f *fleet) addMembers(ctx context.Context, more int) (note string, err error) {
 	for range more {
 		if err := f.startMember(ctx); err != nil {
@@ -150,8 +152,8 @@ func (f *fleet) addMembers(ctx context.Context, more int) (note string, err erro
 	return f.awaitHealthy(ctx)
 }
 
-// killAndRemoveMembers kills members and removes them, one after the other: in a large cluster nearly any two have
-// a partition in common, which would be without a quorum.
+// killAndRemoveMembers kills and removes count members, one at a time. In a large cluster almost any two members
+// share a partition, which would lose its quorum if both were down.
 func (f *fleet) killAndRemoveMembers(ctx context.Context, count int) (note string, err error) {
 	for range count {
 		last := f.members[len(f.members)-1]
@@ -200,7 +202,7 @@ func (f *fleet) checkKeyCount(ctx context.Context) (string, error) {
 	return fmt.Sprintf("a scan finds all %d", found), nil
 }
 
-// measureIdle tells the median and the most that a member uses while nothing is asked of it.
+// measureIdle reports the median and maximum resource usage of the members while they receive no requests.
 func (f *fleet) measureIdle(ctx context.Context) (string, error) {
 	before := f.usages()
 	if err := pause(ctx, f.idle); err != nil {

@@ -14,16 +14,16 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// This file is the process of a node that is embedded in this program. It takes orders as lines of
-// JSON and answers each, until its input ends.
+// This file implements the child process that runs an embedded node. It reads commands as JSON lines and answers
+// each until its input ends.
 
-// nodeVariable is set in the environment of such a process.
+// nodeVariable is the environment variable that makes this program run as a node.
 const nodeVariable = "KVSTORE_BENCH_NODE"
 
-// writers fill a node at once, so that one sync serves several batches.
+// writers is the number of goroutines that fill a node concurrently, so that several batches share one sync.
 const writers = 4
 
-// An command is one thing for a node to do.
+// A command is a request from the parent to a node process.
 type command struct {
 	Op string
 
@@ -33,7 +33,7 @@ type command struct {
 	From, To, Value, Count int
 }
 
-// An answer tells how an order ended, and the state of the node.
+// An answer holds the result of a command and the node's current state.
 type answer struct {
 	Err    string
 	Addr   string
@@ -41,7 +41,7 @@ type answer struct {
 	Status kvstore.Status
 	Backup kvstore.BackupInfo
 	Engine lsm.Metrics
-	// Horizon is the lowest of some keys.
+	// Horizon is the oldest horizon (the time up to which all owners have every write) among a sample of keys.
 	Horizon time.Time
 }
 

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// rewrittenKeys are the keys that are written again just before the kill, so that there is a log to replay.
+// rewrittenKeys is the number of keys that are overwritten just before the kill, so that there is a WAL to replay.
 const rewrittenKeys = 500_000
 
-// measureOneNode fills a single node, opens it again and reads it, and then kills it and does the same.
+// measureOneNode fills a single node and measures Open and gets, first after a clean Close and then after a kill.
 func (r *run) measureOneNode(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -61,7 +61,8 @@ func (r *run) measureOneNode(ctx context.Context) error {
 	return r.measureNodeGets("gets after the kill", n)
 }
 
-// reopen kills a node's process, takes its files out of the page cache, and starts it until it is ready.
+// reopen kills a node's process, evicts its files from the page cache, restarts the node and prints how long it
+// took to become ready.
 func (r *run) reopen(ctx context.Context, old *node, name string) (*node, error) {
 	old.kill()
 	if err := evictFromPageCache(filepath.Join(r.dir, "n1")); err != nil {
@@ -81,7 +82,8 @@ func (r *run) reopen(ctx context.Context, old *node, name string) (*node, error)
 	return n, nil
 }
 
-// measureNodeGets reads random keys and checks their values. Its CPU time includes the node's background work.
+// measureNodeGets reads and verifies random keys, and prints the result. The CPU time includes the node's
+// background work.
 func (r *run) measureNodeGets(name string, n *node) error {
 	began := time.Now()
 	cpu := totalCPU(n)

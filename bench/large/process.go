@@ -13,14 +13,15 @@ import (
 	"example.com/kvstore/bench/internal/meter"
 )
 
-// A usage is what a process has used. Memory is in MB; private leaves out the program's own file.
+// A usage is the resource usage of a process. Memory is in MB, and private excludes mapped files such as the
+// executable.
 type usage struct {
 	cpu                     time.Duration
 	resident, private, peak float64
 	descriptors             int
 }
 
-// A process is a child that ends with its context at the latest.
+// A process is a child process that is killed when its context is done.
 type process struct {
 	cmd *exec.Cmd
 	in  *json.Encoder
@@ -43,26 +44,28 @@ func startProcess(ctx context.Context, log io.Writer, env []string, program stri
 	return &process{cmd, json.NewEncoder(in), json.NewDecoder(out)}, cmd.Start()
 }
 
-// kill may be called more than once.
+// kill kills the process and waits for it to exit. It may be called more than once.
 func (p *process) kill() {
 	p.cmd.Process.Kill()
 	p.cmd.Wait()
 }
 
-// usage is zero once the process has ended, which the next call to it reports.
+// usage returns the process's resource usage, or zeros if the process has exited. The next command sent to the
+// process reports the exit.
 func (p *process) usage() usage {
 	m := meter.Process(p.cmd.Process.Pid)
 	return usage{m.CPU(), float64(m.Resident()) / 1e6, float64(m.Anonymous()) / 1e6, float64(m.Peak()) / 1e6, m.Descriptors()}
 }
 
-// A node is an embedded one in a process of its own, with default options.
+// A node is a child process that runs an embedded kvstore node with default options.
 type node struct {
 	*process
 	dir  string
 	last answer
 }
 
-// startNode starts a node in the subdirectory id. With listen it is reached on a port of the system's choice.
+// startNode starts a node in the subdirectory id. If listen is true, the node listens on an ephemeral loopback
+// port.
 func (r *run) startNode(ctx context.Context, id string, listen bool, seeds ...string) (*node, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -84,7 +87,7 @@ func (r *run) startNode(ctx context.Context, id string, listen bool, seeds ...st
 	return n, nil
 }
 
-// do has the node obey an order, and leaves the answer in last.
+// do sends a command to the node and stores the answer in n.last.
 func (n *node) do(o command) error {
 	n.last = answer{}
 	if n.in.Encode(o) != nil || n.out.Decode(&n.last) != nil {
@@ -96,7 +99,7 @@ func (n *node) do(o command) error {
 	return nil
 }
 
-// totalCPU is what some nodes have used together.
+// totalCPU returns the combined CPU time of the nodes.
 func totalCPU(nodes ...*node) (sum time.Duration) {
 	for _, n := range nodes {
 		sum += n.usage().cpu

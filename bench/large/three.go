@@ -12,7 +12,8 @@ import (
 	"example.com/kvstore"
 )
 
-// measureThreeNodes fills three nodes, takes the disk of one under load, and waits until it has everything again.
+// measureThreeNodes fills three nodes, wipes one node's directory under load, and measures how that node is
+// rebuilt.
 func (r *run) measureThreeNodes(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -37,8 +38,9 @@ func (r *run) measureThreeNodes(ctx context.Context) error {
 		return err
 	}
 	if p.Keys < min(r.bulk, r.keys) {
+		// Write one key to make the horizon advance, as bulkFill requires.
 		r.filled = time.Now()
-		if err := nodes[0].do(command{Op: "put", To: 1, Value: r.value}); err != nil { // which raises the horizon
+		if err := nodes[0].do(command{Op: "put", To: 1, Value: r.value}); err != nil {
 			return err
 		}
 		if err := r.measureUntilIdle(ctx, nodes); err != nil {
@@ -75,7 +77,8 @@ func (r *run) measureThreeNodes(ctx context.Context) error {
 	return r.measureRebuild(ctx, nodes[0], nodes[1], copied)
 }
 
-// measureUntilIdle waits until the rounds have passed all keys and nothing is left to merge.
+// measureUntilIdle waits until the horizon has passed all writes and no compactions are pending, and prints the
+// time taken.
 func (r *run) measureUntilIdle(ctx context.Context, nodes []*node) error {
 	began := time.Now()
 	cpu := totalCPU(nodes...)
@@ -97,7 +100,8 @@ func (r *run) measureUntilIdle(ctx context.Context, nodes []*node) error {
 	return nil
 }
 
-// measureRebuild starts the third node with an empty directory, while the first is under load.
+// measureRebuild starts the third node with an empty directory while the first is under load, and measures the
+// rebuild. copied is the CPU time of a plain file copy, for comparison.
 func (r *run) measureRebuild(ctx context.Context, first, second *node, copied time.Duration) error {
 	began := time.Now()
 	cpu := totalCPU(first, second)
@@ -138,11 +142,12 @@ func (r *run) measureRebuild(ctx context.Context, first, second *node, copied ti
 	}
 	r.printRow("it has everything", took, spent, "with its merges %.2f µs a key, or %.1f copies; %d MB of tables; its memory at most %.0f MB; the load: %v",
 		spent.Seconds()*1e6/float64(r.keys), float64(spent)/float64(copied), third.last.Engine.TableBytes/1e6, third.usage().peak, first.last.Calls)
-	second.kill() // so that every quorum needs the third
+	// Kill the second node, so that every quorum includes the rebuilt node.
+	second.kill()
 	return r.measureNodeGets("gets at n3 without n2", third)
 }
 
-// awaitHealthy waits until a node sees three members that lack nothing.
+// awaitHealthy waits until n sees three responding members that have all their data.
 func (r *run) awaitHealthy(ctx context.Context, n *node) error {
 	return r.await(ctx, 250*time.Millisecond, func() error {
 		if err := n.do(command{Op: "status"}); err != nil {
@@ -152,7 +157,8 @@ func (r *run) awaitHealthy(ctx context.Context, n *node) error {
 	})
 }
 
-// checkHealthy fails unless the cluster has so many members, and all of them answer and have their data.
+// checkHealthy returns an error unless the cluster has the given number of members, and all of them respond and
+// have their data.
 func checkHealthy(s kvstore.Status, members int) error {
 	behind := func(m kvstore.MemberStatus) bool { return m.Silent || m.Joining || m.Leaving || m.Lacking > 0 }
 	if !s.Ready || s.Change != nil || len(s.Members) != members || slices.ContainsFunc(s.Members, behind) {

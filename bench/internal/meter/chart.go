@@ -10,7 +10,7 @@ import (
 
 const chartWidth = 760
 
-// A Colour is a place in the palette. The first one stands out.
+// A Colour is an index into the chart palette. Colour 0 is the highlight colour.
 type Colour int
 
 func (c Colour) String() string {
@@ -18,20 +18,21 @@ func (c Colour) String() string {
 	return palette[int(c)%len(palette)]
 }
 
-// A Series is the values of one subject: its rounds in a Panel, its samples in a Timeline.
+// A Series is a named list of values: one per round in a Panel, or one per sample in a Timeline.
 type Series struct {
 	Name   string
 	Colour Colour
 	Values []float64
 }
 
-// A Panel is some bars with a common scale.
+// A Panel is a group of bars with a common scale.
 type Panel struct {
 	Title  string
 	Series []Series
 }
 
-// Bars draws a bar for the median of each series, and a thin line between its extremes. label words a median.
+// Bars returns an SVG chart with a bar for the median of each series and a thin line from its minimum to its
+// maximum. label formats the median.
 func Bars(title string, panels []Panel, label func(float64) string) []byte {
 	const left, right, bar, gap = 110.0, chartWidth - 130.0, 16.0, 4.0
 	var c canvas
@@ -62,17 +63,20 @@ func Bars(title string, panels []Panel, label func(float64) string) []byte {
 
 // A Timeline is a chart of samples over time.
 type Timeline struct {
-	Title   string
-	Seconds float64       // Later samples are left out.
-	Every   time.Duration // Each sample stands for so much time.
-	Grid    []string      // These label two or more evenly spaced lines, from the bottom.
-	// Height places a value between 0, the lowest line, and 1, the highest.
+	Title string
+	// Seconds is the length of the time axis. Later samples are not drawn.
+	Seconds float64
+	// Every is the interval between samples.
+	Every time.Duration
+	// Grid holds the labels of two or more evenly spaced grid lines, from bottom to top.
+	Grid []string
+	// Height maps a value to a vertical position between 0 (the lowest grid line) and 1 (the highest).
 	Height func(float64) float64
 	Events []Event
 	Series []Series
 }
 
-// An Event is marked by a vertical line.
+// An Event is a point in time that a Timeline marks with a vertical line.
 type Event struct {
 	Second float64
 	Name   string
@@ -126,7 +130,7 @@ func (c *canvas) box(x, y, width, height float64, fill Colour) {
 	fmt.Fprintf(c, `<rect x="%.0f" y="%.0f" width="%.1f" height="%.0f" fill="%s"/>`+"\n", x, y, width, height, fill)
 }
 
-// finishSVG ends the drawing. It brings its own background, for readers whose page is dark.
+// finishSVG adds the title and returns the SVG document. A white background keeps it readable on dark pages.
 func (c *canvas) finishSVG(title string, height float64) []byte {
 	c.text(10, 24, `font-size="15" font-weight="bold"`, title)
 	return fmt.Appendf(nil, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %.0f" font-family="sans-serif" font-size="12">

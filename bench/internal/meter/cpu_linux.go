@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// CPU gives the user and system time. It asks the clock of the process, which counts nanoseconds
-// where the file stat has hundredths of a second.
+// CPU returns the user plus system time. It reads the process's CPU clock, which has nanosecond resolution, whereas
+// /proc/PID/stat has only 10 ms.
 func (p Process) CPU() time.Duration {
 	const scheduled = 2
 	var spent unix.Timespec

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// CPU gives the user and system time.
+// CPU returns the user plus system time of Self, and 0 for any other process.
 func (p Process) CPU() time.Duration {
 	var u syscall.Rusage
 	if p == Self {

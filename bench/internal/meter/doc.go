@@ -1,4 +1,4 @@
-// Package meter is what the benchmark programs measure and report with.
+// Package meter provides the measurement and reporting tools that the benchmark programs share.
 //
 //	histogram.go  latencies and their quantiles
 //	spread.go     the median and the extremes of several rounds

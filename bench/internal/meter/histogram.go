@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// A Histogram counts operations by latency, in buckets that are at most 1/32 wide
-// of their value. Its size is fixed, so that measuring allocates nothing.
+// A Histogram counts operations by latency, with a relative error of at most 1/32. Its size is fixed, so recording
+// does not allocate.
 type Histogram struct {
 	Buckets [40 * subBuckets]uint64
 }
@@ -19,7 +19,7 @@ func (h *Histogram) Add(d time.Duration) {
 	h.Buckets[bucketIndex(uint64(max(d, 0)))]++
 }
 
-// bucketIndex gives the place of a number of nanoseconds.
+// bucketIndex returns the index of the bucket for a latency in nanoseconds.
 func bucketIndex(ns uint64) int {
 	if ns < subBuckets {
 		return int(ns)
@@ -29,7 +29,7 @@ func bucketIndex(ns uint64) int {
 	return min(b, 40*subBuckets-1)
 }
 
-// bucketLowerBound gives the smallest number of nanoseconds in a bucket.
+// bucketLowerBound returns the smallest latency in bucket b, in nanoseconds.
 func bucketLowerBound(b int) uint64 {
 	if b < subBuckets {
 		return uint64(b)
@@ -45,7 +45,7 @@ func (h *Histogram) Merge(o *Histogram) {
 	}
 }
 
-// Count is the number of operations.
+// Count returns the number of recorded operations.
 func (h *Histogram) Count() uint64 {
 	var n uint64
 	for _, b := range h.Buckets {
@@ -54,7 +54,7 @@ func (h *Histogram) Count() uint64 {
 	return n
 }
 
-// Quantile gives the latency that a share q of the operations did not exceed.
+// Quantile returns the latency that a fraction q of the operations did not exceed.
 func (h *Histogram) Quantile(q float64) time.Duration {
 	count := h.Count()
 	rank := min(uint64(q*float64(count)), count-1)

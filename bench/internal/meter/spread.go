@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// A Spread is the median of some rounds, between their extremes.
+// A Spread is the minimum, median and maximum of a set of values.
 type Spread struct{ Low, Median, High float64 }
 
-// SpreadOf takes values in any order. Without any it gives zeros.
+// SpreadOf returns the Spread of values, which need not be sorted. It returns zeros if values is empty.
 func SpreadOf(values []float64) Spread {
 	sorted := slices.Sorted(slices.Values(values))
 	n := len(values)
@@ -18,10 +18,10 @@ func SpreadOf(values []float64) Spread {
 	return Spread{sorted[0], (sorted[(n-1)/2] + sorted[n/2]) / 2, sorted[n-1]}
 }
 
-// Median is that of SpreadOf.
+// Median returns the median of values, or 0 if there are none.
 func Median(values []float64) float64 { return SpreadOf(values).Median }
 
-// Ranged shows the median of some values, and the extremes if they differ.
+// Ranged formats values as "median (min to max)", or as one number if all are equal.
 func Ranged(values []float64) string {
 	s := SpreadOf(values)
 	if s.Low == s.High {
@@ -30,7 +30,7 @@ func Ranged(values []float64) string {
 	return fmt.Sprintf("%s (%s to %s)", Short(s.Median), Short(s.Low), Short(s.High))
 }
 
-// Short shows three digits of a number, or all that stand before the point.
+// Short formats v with three significant digits, or as a whole number if v is at least 100.
 func Short(v float64) string {
 	if v >= 100 {
 		return fmt.Sprintf("%.0f", v)

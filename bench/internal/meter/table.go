@@ -16,10 +16,10 @@ type Table struct {
 // NewTable returns a table with these columns.
 func NewTable(head ...string) *Table { return &Table{Head: head} }
 
-// Add appends a row. One that is shorter than the head gets empty cells.
+// Add appends a row. A row that is shorter than the header is padded with empty cells.
 func (t *Table) Add(cells ...string) { t.Rows = append(t.Rows, cells) }
 
-// String gives the table and an empty line, or "" if there are no rows.
+// String returns the table followed by a blank line, or "" if there are no rows.
 func (t *Table) String() string {
 	if len(t.Rows) == 0 {
 		return ""
