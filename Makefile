@@ -1,19 +1,19 @@
-# The targets are short names; what CI runs is in .ci/run, step by step.
+# These targets are shortcuts. The CI steps themselves are defined in .ci/run.
 
 .PHONY: check test race fuzz sim hunt thorough bench bench-engine torture cover ci
 
-# Before a commit: the steps of CI that find most.
+# Runs the CI steps that find the most bugs. Use it before a commit.
 check:
 	CI_WHOLE=1 bash .ci/run format vet staticcheck imports race fuzz simulation thorough
 
-# The tests of "go test ./...", with the invariant checks turned on.
+# Runs "go test ./..." with the invariant checks turned on.
 test:
 	go test -tags=invariants ./...
 
 race:
 	bash .ci/run race
 
-# FUZZ_SECONDS=600 make fuzz looks longer; ten minutes are shared by all targets.
+# Runs all fuzz targets. FUZZ_SECONDS=600 make fuzz divides ten minutes among them.
 fuzz:
 	CI_WHOLE=1 bash .ci/run fuzz
 
@@ -21,33 +21,33 @@ fuzz:
 sim:
 	CI_WHOLE=1 bash .ci/run simulation
 
-# All simulations on new seeds, until it is stopped. Failures are kept in hunt/.
+# Runs all simulations with new seeds until interrupted. Failures are saved in hunt/.
 hunt:
 	nice tools/hunt.sh
 
-# Every crash point of the engine, the state searches, the rolling upgrade.
+# Tests every crash point of the engine, and runs the state searches and the rolling upgrade.
 thorough:
 	CI_WHOLE=1 bash .ci/run thorough
 
-# The demo and the tests under Wine, on arm64 under qemu, and on 386. ONLY="windows ./lsm/..." runs a part.
+# Runs the demo and tests under Wine, on arm64 under qemu, and on 386. ONLY="windows ./lsm/..." selects a subset.
 .PHONY: elsewhere
 elsewhere:
 	tools/elsewhere.sh $(ONLY)
 
-# Micro-benchmarks beside the code. Comparisons with other stores are in bench/.
+# Runs the packages' micro-benchmarks. Comparisons with other stores are in bench/.
 bench:
 	go test -run '^$$' -bench . -benchmem ./...
 
-# The engine beside Pebble: under an hour on two quiet cores; replaces
-# bench/engine/results. Other flags only print, unless they include -out: ENGINE=-quick
-# takes a minute, ENGINE=-long hours, ENGINE="-workloads fill,ycsb" measures a part.
+# Benchmarks the engine against Pebble and replaces bench/engine/results. It takes under an hour on two idle cores.
+# With custom flags, results are only printed unless -out is given: ENGINE=-quick takes a minute, ENGINE=-long takes
+# hours, and ENGINE="-workloads fill,ycsb" measures a subset.
 bench-engine: ENGINE ?= -deadline 50m -timeout 3m -disk 8 -out results
 bench-engine:
 	cd bench/engine && go run -tags peers . $(ENGINE)
 
-# The long forms of the tests: all crash points, many seeds, large clusters, real
-# processes, power cuts. Takes hours; prints what it did, and says what it could not run on this machine.
-# First what CI abridges: builds for other platforms, a trial release, the demo, guided fuzzing, the long tests under the detector.
+# Runs the long versions of the tests: all crash points, many seeds, large clusters, real processes and power cuts. It
+# takes hours, and reports what it ran and what the machine could not run. It starts with the checks that CI shortens:
+# cross-builds, a trial release, the demo, guided fuzzing, and the long tests under the race detector.
 torture:
 	CI_WHOLE=1 DEMO_FILES=0 bash .ci/run crossbuild release demo fuzz
 	go test -race -count=1 -timeout 2h -run . ./lsm/...
@@ -68,8 +68,8 @@ cover:
 ci:
 	bash .ci/run
 
-# Three real nodes under a steady load, for two hours or as in SOAK=8h. Fails unless memory,
-# disk, bucket, goroutines and descriptors are level in the second half.
+# Runs three real nodes under a steady load for two hours, or for example with SOAK=8h. It fails unless memory, disk
+# usage, bucket size, goroutines and file descriptors are stable in the second half.
 .PHONY: soak
 soak: SOAK ?= 2h
 soak:

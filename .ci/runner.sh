@@ -1,6 +1,6 @@
-# Runs steps, times them, and tells what has failed.
+# Runs the CI steps, times them, and reports failures.
 
-# run_all runs the named steps, or all, and tells which have not passed.
+# run_all runs the named steps, or all steps if none is named, and reports which failed.
 run_all() {
 	local failed=()
 	make_work
@@ -8,7 +8,7 @@ run_all() {
 	if (($# > 0)); then
 		run_steps 0 "$@"
 	else
-		# A pipeline, unlike a job in the background, ends as a whole on Ctrl-C.
+		# Use a pipeline instead of a background job, so that Ctrl-C stops both lists of steps.
 		run_steps 5 "${computing[@]}" >"$work/computing" | run_steps 0 "${waiting[@]}"
 		cat "$work/computing"
 		run_steps 0 test
@@ -28,7 +28,7 @@ run_all() {
 	echo "all steps ok, $SECONDS s"
 }
 
-# run_steps runs the steps $2... in turn with the niceness $1, in CI under what is left of the budget.
+# run_steps runs the steps $2... in order with the niceness $1. In CI, each step times out when CI_BUDGET is used up.
 run_steps() {
 	local step status limit TIMEFORMAT='%0R s, %P %% of a core'
 	for step in "${@:2}"; do
@@ -47,7 +47,7 @@ run_steps() {
 	done
 }
 
-# failures picks from the log of a step the lines that name what has failed, for the end of the whole log.
+# failures extracts the failure messages from a step's log, for the summary at the end of the run.
 failures() {
 	awk '/^ *--- FAIL|^panic: |DATA RACE/ {left = 8} /^FAIL./ && !left {left = 1} left && shown++ < 60 {print substr($0, 1, 200)} left {left--}'
 }

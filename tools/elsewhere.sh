@@ -7,10 +7,10 @@
 # The default is all platforms, with the demo and ./... on each. It prints the packages that passed and the
 # tests that were skipped, with their reasons. The exit status is 1 if anything failed.
 #
-# It needs linux/amd64 with user namespaces, for arm64 Linux 6.7, and these packages of Debian 12:
+# It needs linux/amd64 with user namespaces (Linux 6.7 for the arm64 run), and these Debian 12 packages:
 #   apt-get install --no-install-recommends wine64 binutils-mingw-w64-x86-64 qemu-user-static iproute2 jq
 #
-# Settings from the environment: ELSEWHERE_FLAGS (more flags of go test, such as -run), DEMO_FILES (default 2000).
+# Environment variables: ELSEWHERE_FLAGS (extra go test flags, such as -run) and DEMO_FILES (default 2000).
 set -euo pipefail
 self=$(realpath "${BASH_SOURCE[0]}")
 cd "$(dirname "$self")/.."
@@ -26,20 +26,21 @@ need() {
 	done
 }
 
-# start_wine makes a new installation of Windows, and supplies what Go needs and Wine 8 lacks.
+# start_wine creates a new Wine prefix and adds ProcessPrng, which Go needs and Wine 8 lacks.
 start_wine() {
 	export WINEPREFIX=$work/wine WINEDEBUG=-all WINEDLLOVERRIDES="mscoree,mshtml="
 	mkdir "$WINEPREFIX"
 	trap '"$wineserver" -k; "$wineserver" -w' EXIT
-	# Wine's own programs start once and here, since go test waits for whoever has inherited a test's output.
+	# Start Wine's background programs now. If a test started them, they would inherit its output and go test would wait
+	# for them.
 	"$wineserver" -p
 	"$wine" wineboot -i >"$work/wineboot.log" 2>&1 </dev/null || { cat "$work/wineboot.log"; exit 2; }
 	printf 'EXPORTS\nProcessPrng = advapi32.SystemFunction036\n' >"$work/prng.def"
 	x86_64-w64-mingw32-ld --shared -e 0 -o "$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll" "$work/prng.def"
 }
 
-# older_removal prints an overlay that has os.RemoveAll work in its older way in the tests of each package.
-# Wine 8 lacks the newer one, so t.TempDir would fail every test that uses it.
+# older_removal prints a build overlay that makes os.RemoveAll use its fallback for older Windows in all tests. Wine 8
+# lacks the newer deletion API, so every test that uses t.TempDir would fail.
 older_removal() {
 	go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.Name}} {{.Dir}}{{end}}' "${packages[@]}" | while read -r name dir; do
 		cat >"$work/$name.go" <<-EOF
@@ -67,7 +68,8 @@ run_demo() {
 	return 1
 }
 
-# report reads the events of go test. It shows all that a failed test has printed, and of a skipped one the last line.
+# report summarizes the events of go test -json. It prints all output of a failed test and the last line of a skipped
+# test.
 report() {
 	jq -nr --unbuffered --arg platform "$platform" '
 		foreach inputs as $e ({};
@@ -94,8 +96,8 @@ run_tests() {
 	go test -json -trimpath -vet=off -count=1 -timeout 2h "${flags[@]}" "${more[@]}" "${packages[@]}" | report
 }
 
-# isolate is root in new namespaces, whose network has only loopback. It has the kernel start programs for arm64
-# under qemu, in these namespaces alone, so that a test can start processes. Then it becomes an ordinary user.
+# isolate runs as root in new namespaces whose only network is loopback. For arm64 it registers qemu with binfmt_misc,
+# in these namespaces only, so that tests can start subprocesses. It then continues as an ordinary user.
 isolate() {
 	ip link set lo up
 	if [[ $platform == arm64 ]]; then
@@ -145,7 +147,7 @@ esac
 need go jq ip unshare
 [[ " ${platforms[*]} " != *" windows "* ]] || need "$wine" x86_64-w64-mingw32-ld
 [[ " ${platforms[*]} " != *" arm64 "* ]] || need qemu-aarch64-static
-go mod download # The namespaces have no way to the network.
+go mod download # The namespaces have no network access.
 top=$(mktemp -d)
 trap 'rm -rf "$top"' EXIT
 status=0

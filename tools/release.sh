@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tags the present commit as a release of the store, of the modules in contrib and of kvctl.
+# Tags the current commit as a release of the store, the contrib modules and kvctl.
 #
 #   tools/release.sh v0.6.0
 #
@@ -30,8 +30,8 @@ for tag in "${tags[@]}"; do
 	! git show-ref -q --verify "refs/tags/$tag" || fail "the tag $tag exists; Go keeps what it has fetched, so take a new version"
 done
 
-# In a clone the nested modules find the others by replace directives, which go install refuses
-# and go get ignores. So their tags get a commit of their own, where they require this version.
+# In a clone, the nested modules use replace directives, which go install rejects and go get ignores. Their tags
+# therefore point to a separate commit in which they require the released version instead.
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 export GIT_INDEX_FILE=$work/index
@@ -48,7 +48,7 @@ for dir in "${nested[@]}"; do
 done
 commit=$(git commit-tree -p HEAD -m "release: the nested modules require $version" "$(git write-tree)")
 
-# All tags are made, or none.
+# Create all tags atomically.
 {
 	echo "create refs/tags/$version $(git rev-parse HEAD)"
 	printf "create refs/tags/%s $commit\n" "${tags[@]:1}"

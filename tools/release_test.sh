@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Renames a copy of the work tree, releases it to a local git repository, and installs from there
-# as a user would. Other modules come from this machine's cache, so nothing is asked of any host.
+# Renames the module in a copy of the work tree, releases it to a local git repository, and installs from there as a
+# user would. Dependencies come from the local module cache, so the installation needs no network.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -9,14 +9,14 @@ fail() {
 	exit 1
 }
 
-# refuses wants a release of the version $2 to fail with the words $1.
+# refuses checks that releasing version $2 fails with a message that contains $1.
 refuses() {
 	local said
 	! said=$(tools/release.sh "$2" 2>&1) && [[ $said == *"$1"* ]] || fail "the release of $2 was not refused with \"$1\": $said"
 }
 
 old=$(awk '$1 == "module" {print $2; exit}' go.mod)
-module=release.invalid/team/store.git # the suffix spares Go asking the host what it is
+module=release.invalid/team/store.git # The .git suffix stops Go from asking the host for the repository type.
 version=v0.9.0
 go mod download -C cmd/kvctl
 go mod download -C contrib/resp
@@ -56,11 +56,11 @@ refuses exists "$version"
 $push -q
 
 export GOPROXY=file://$cache GONOPROXY=$module GOSUMDB=off GOMODCACHE=$work/modules GOBIN=$work/bin GOWORK=off
-# With -trimpath the build cache has the other modules from the last run, although they are unpacked anew.
+# With -trimpath, dependencies hit the build cache of the last run, although they are unpacked to a new directory.
 GOFLAGS="$(go env GOFLAGS) -modcacherw -trimpath"
 export GOFLAGS
 
-# A clone of the release builds from its own files.
+# Check that a clone of the release builds from its own files.
 [[ -z $(git status --porcelain) && $(git rev-parse HEAD) == $(git rev-parse "$version") ]] || fail "the release has changed the clone"
 [[ $(go list -C cmd/kvctl -f '{{.Dir}}' "$module") -ef . ]] || fail "kvctl in a clone is not built from that clone"
 

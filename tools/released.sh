@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Puts the source of a released version, whose programs and data every later one serves,
-# into the directory DIR, under this module's present path. The default is the newest.
+# Extracts the source of a released version into DIR, under the current module path. The default is the newest
+# release. Later versions must stay compatible with its programs and data.
 #
 #   tools/released.sh DIR [VERSION]
 #
-# It comes from git's history. Where that is not complete the exit status is 3.
+# The source comes from the git history. The exit status is 3 if the clone lacks the release's commit.
 set -euo pipefail
 case ${2:-0.6.0} in
 0.1.0) commit=fd5693a ;;
@@ -27,7 +27,7 @@ if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
 fi
 git archive "$commit" | tar -x -C "$dir"
 path=$(awk '$1 == "module" {print $2; exit}' go.mod)
-if ! grep -qx "module $path" "$dir/go.mod"; then # it was renamed
+if ! grep -qx "module $path" "$dir/go.mod"; then # The module was renamed after the release.
 	git -C "$dir" init -q
 	git -C "$dir" add -A
 	"$dir/tools/set-module-path.sh" "$path"

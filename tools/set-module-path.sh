@@ -14,11 +14,11 @@ if [[ ! $new =~ ^[A-Za-z0-9][A-Za-z0-9._~-]*(/[A-Za-z0-9._~-]+)*$ ]]; then
 	exit 2
 fi
 
-# Only the path itself: neither a longer name that begins like it nor one that ends so.
-# A dot and a capital behind it name something in the package, as for go doc.
+# Replace only the exact path, not longer names that start or end with it. A path followed by a dot and a capital
+# letter is replaced too, because it names a symbol, as in go doc.
 export old new
 git ls-files -z | while IFS= read -r -d '' file; do
-	# A symbolic link is followed by nobody, a binary file names no module.
+	# Skip symbolic links and binary files.
 	if [[ -f $file && ! -L $file ]] && grep -qIF -- "$old" "$file"; then
 		perl -pi -e 's{(?<![\w./~-])\Q$ENV{old}\E(?![\w~-]|\.[a-z0-9_])}{$ENV{new}}g' -- "$file"
 	fi

@@ -1,4 +1,4 @@
-# The steps that read the code and run none of it.
+# The static analysis steps.
 
 platforms=(darwin/arm64 windows/amd64 linux/arm64 linux/386 linux/arm)
 
@@ -32,17 +32,17 @@ step_staticcheck() {
 	done
 }
 
-# The import graph, the banned calls, the list of dependencies.
+# step_imports checks the import graph, the banned calls and the list of dependencies.
 step_imports() {
 	show go test -vet=off -count=1 ./internal/test/archtest
 }
 
-# Types only: a build compiles the standard library again for each platform.
+# step_cross only type-checks for other platforms, because a build would recompile the standard library for each.
 step_cross() {
 	show go run tools/crosscheck/main.go "${platforms[@]}"
 }
 
-# The real builds, for `make torture`.
+# step_crossbuild builds for all other platforms. `make torture` runs it.
 step_crossbuild() {
 	local target
 	for target in "${platforms[@]}"; do

@@ -1,8 +1,8 @@
 # A short run of every fuzz target.
 
-# Every fuzz target for a second or more, on one core. Their committed inputs are part of
-# every `go test`; this looks a little further. Only CI_WHOLE adds the tag and the guidance by coverage,
-# since compiling for them takes longer than all of CI's short runs.
+# step_fuzz runs every fuzz target on one core for at least a second, to go a little beyond the committed inputs that
+# `go test` runs. The invariants tag and coverage guidance are used only with CI_WHOLE, because compiling for them
+# takes longer than all the short runs together.
 step_fuzz() {
 	local packages package counters flags seconds
 	packages=$(packages_with '^func Fuzz' $CI_ONLY)
@@ -12,14 +12,14 @@ step_fuzz() {
 		return
 	fi
 	make_work
-	# Only a target's package and those below it get the coverage counters; with -fuzz all
-	# that it imports would be compiled once more. -l saves more in compiling than it costs these short runs.
+	# Instrument only the target's package and its subpackages, because -fuzz would recompile all of its imports.
+	# Disabling inlining (-l) saves more compile time than it costs in these short runs.
 	counters='-gcflags=./...=-d=libfuzzer -l -dwarf=false'
 	for package in $packages; do
 		if [[ -z $CI_WHOLE ]]; then
 			flags=()
 		elif [[ $package == ./cmd/* || $package == ./contrib/* ]]; then
-			flags=("$counters") # These modules have the store compiled without the tag.
+			flags=("$counters") # For these modules, the store is already compiled without the tag.
 		else
 			flags=("$counters" "$tags")
 		fi
@@ -38,8 +38,8 @@ fuzz() {
 	if log=$("$(binary "$1")" -test.run='^$' -test.fuzz="^$2\$" -test.fuzztime="$3s" -test.fuzzminimizetime=10x \
 		-test.fuzzcachedir="$(go env GOCACHE)/fuzz/$(go list)" -test.parallel=1 -test.timeout=5m 2>&1); then
 		echo "ok $1 $2, $3 s, $(grep -o 'execs: [0-9]*' <<<"$log" | tail -n 1 || true)"
-	# Up to Go 1.26 the end of -fuzztime itself may be reported as a failure
-	# (go.dev/issue/75804): that one message, and no failing input.
+	# Up to Go 1.26, reaching -fuzztime can be reported as a failure (go.dev/issue/75804). In that case the log contains
+	# only the deadline message and no failing input.
 	elif grep -q '^ *context deadline exceeded$' <<<"$log" && ! grep -qE 'Failing input|panic|hung or terminated' <<<"$log"; then
 		echo "ok $1 $2 ended with go.dev/issue/75804, no failing input"
 	else

@@ -1,6 +1,6 @@
-# The steps that try the product with other programs, which they install.
+# The steps that install third-party programs and test kvstore with them.
 
-# The programs that the gateways and the alerts are tested with.
+# step_install installs the programs that the gateway and alert tests need.
 step_install() {
 	local sudo= package=prometheus
 	((EUID == 0)) || sudo=sudo
@@ -12,21 +12,21 @@ step_install() {
 	# The package is only unpacked, since installing it would start a server.
 	if ! command -v promtool >/dev/null; then
 		show $sudo apt-get update -qq
-		[[ -z "$(apt-cache show promtool 2>/dev/null)" ]] || package=promtool # from Debian 13 on
+		[[ -z "$(apt-cache show promtool 2>/dev/null)" ]] || package=promtool # Debian 13 and later package it separately.
 		make_work
 		(cd "$work" && show apt-get download -qq "$package" && dpkg-deb -x ./*.deb unpacked)
 		show $sudo install "$work/unpacked/usr/bin/promtool" /usr/local/bin
 	fi
 }
 
-# Each alert fires when it should, and not on a healthy cluster.
+# step_alerts checks that each alert fires when it should, and not on a healthy cluster.
 step_alerts() {
 	show promtool check rules contrib/monitoring/alerts.yml
 	show promtool test rules contrib/monitoring/alerts_test.yml
 }
 
-# Libraries of Redis in three languages, against three processes. They run in a copy, since
-# node_modules has Go files that the other steps would find.
+# step_libraries tests Redis client libraries in three languages against three kvstore processes. It works in a copy,
+# because node_modules contains Go files that other steps would pick up.
 step_libraries() {
 	make_work
 	show go build -C cmd/kvctl -o "$work/kvctl" .
@@ -38,7 +38,7 @@ step_libraries() {
 	KVCTL=$work/kvctl show "$work/libraries.test" -test.v -test.timeout=5m
 }
 
-# The archive against a real S3 server on loopback, SeaweedFS from conda-forge.
+# step_s3 tests the backup archive against a real S3 server on loopback (SeaweedFS from conda-forge).
 step_s3() {
 	local dir tools=${XDG_CACHE_HOME:-$HOME/.cache}/kvstore-s3-tools
 	if ! command -v weed >/dev/null && [[ ! -e $tools/complete ]]; then
@@ -51,8 +51,8 @@ step_s3() {
 	done
 }
 
-# The files in deploy, and the commands of docs/deploy.md, with nodes in network namespaces. That
-# takes root. Compose and an API server of Kubernetes come from conda-forge.
+# step_deploy tests the files in deploy and the commands in docs/deploy.md, with nodes in network namespaces. It needs
+# root. Compose and a Kubernetes API server come from conda-forge.
 step_deploy() {
 	local sudo= tools=${XDG_CACHE_HOME:-$HOME/.cache}/kvstore-deploy-tools
 	((EUID == 0)) || sudo=sudo
@@ -68,14 +68,14 @@ step_deploy() {
 		show micromamba create -q -y -p "$tools" -c conda-forge docker-compose kubernetes-server kubernetes-client etcd
 		touch "$tools/complete"
 	fi
-	# The tests mostly wait, so many run at once. KVSTORE_TORTURE adds the other actions on the shop.
-	# Pods have deadlines in real time and ask for CPU, so they come before the steps that run beside them.
+	# The tests mostly wait, so many run in parallel. KVSTORE_TORTURE adds the remaining scenarios for the shop example.
+	# Pods have real-time deadlines and request CPU, so this step gets priority over concurrent steps.
 	show $sudo nice -n -10 env PATH="$tools/bin:$PATH:/usr/sbin:/sbin" KVSTORE_DEPLOY=1 KVSTORE_TORTURE="${KVSTORE_TORTURE-}" \
 		go test ${KVSTORE_TORTURE:+-v} -vet=off -count=1 -parallel 10 -timeout 30m ./deploy/test
 }
 
-# Power cuts under ext4, XFS and btrfs. That takes root, /dev/fuse and loop devices. A test that lacks
-# anything says so and is skipped, so the step goes on without root and after an installation has failed.
+# step_power simulates power cuts on ext4, XFS and btrfs. It needs root, /dev/fuse and loop devices. A test that lacks
+# a prerequisite reports it and is skipped, so the step continues without root or after a failed installation.
 step_power() {
 	local sudo= path=$PATH:/usr/sbin:/sbin timeout=10m
 	if ((EUID != 0)) && sudo -n true 2>/dev/null; then
@@ -88,7 +88,7 @@ step_power() {
 	[[ -z "${KVSTORE_TORTURE-}" ]] || timeout=4h
 	make_work
 	show go test -c -vet=off -o "$work/power.test" ./internal/test/power
-	[[ -e $work/power.test ]] || return 0 # There are no tests but on Linux.
+	[[ -e $work/power.test ]] || return 0 # The tests exist only on Linux.
 	show $sudo env PATH="$path" KVSTORE_POWER=1 KVSTORE_TORTURE="${KVSTORE_TORTURE-}" "$work/power.test" -test.v -test.timeout="$timeout"
 }
 
@@ -97,8 +97,8 @@ step_demo() {
 	show go run ./examples/cluster -headless -files "$DEMO_FILES"
 }
 
-# The console and the demo's buttons, in Chromium. The scripts are checked and run in a copy, so that
-# no node_modules gets into the tree.
+# step_console tests the web console and the demo's buttons in Chromium. It lints and runs the scripts in a copy, to
+# keep node_modules out of the work tree.
 step_console() {
 	local sudo=
 	((EUID == 0)) || sudo=sudo

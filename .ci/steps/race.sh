@@ -1,14 +1,16 @@
 # The tests under the race detector.
 
-# These tests have one caller, and are about amounts of data or about answering as Redis does. Others take the
-# same paths under the race detector and with the tag, and `make torture` runs these so too.
+# unraced lists the tests that this step skips. They have a single caller and check data volumes or Redis
+# compatibility. Other tests cover the same code with the race detector and the invariants tag, and `make torture`
+# runs these tests that way too.
 unraced='TooLargeIsRefusedAtOnce|CostOfFirstState|OpenFilesStay|ScanDoesBoundedWork|AStepCostsWhatItsCommandsDo'
 unraced+='|ScriptsAnswerAsInRedis|GeneratedScriptsAnswerAsInRedis|EditsOfASetInOneStepAreThoseOfRedis'
 
-# These packages share little memory of their own, or only through packages whose tests run here. `make torture` has them.
+# unraced_packages lists the packages that this step leaves to `make torture`. They share little memory between
+# goroutines, or only through packages that are tested here.
 unraced_packages='autoscale|backup|deploy/test|examples/.*|vclock|lsm/internal/(table|manifest)'
 unraced_packages+='|internal/(backup/archive|paxos|test/.*)'
-# Nearly all tests of these are simulations, which this step would compile and then leave out.
+# Nearly all tests in these packages are simulations, which this step would compile and then skip.
 unraced_packages+='|internal/(coord/owner|inspect/integration|repair/integration|repair/hints)'
 # This package takes minutes under the detector, so the step runs a selection of its tests.
 unraced_packages+='|internal/backup/archiver/integration'
@@ -17,12 +19,12 @@ unraced_packages+='|internal/backup/archiver/integration'
 concurrent_code='^[[:space:]]+go [[:alpha:]]|\.Go\(|^package integration_test$'
 concurrent_code+='|^(import|[[:space:]]).*"(sync|sync/atomic|testing/synctest)"$'
 
-# The race detector is for packages that start goroutines or share memory, themselves or in
-# their tests. -short leaves out the simulations, which have their own step, and the sweeps
-# of lsm. The tests of contrib/resp/internal/script start no goroutine; those of contrib/resp share its cache.
+# step_race runs the race detector on packages whose code or tests start goroutines or share memory. -short skips the
+# simulations, which have their own step, and lsm's exhaustive sweeps. The tests of contrib/resp/internal/script start
+# no goroutines, but the tests of contrib/resp use its cache concurrently.
 step_race() {
 	local packages race=(-race -short "$in_place" -vet=off "$tags" -count=1)
-	[[ $CI_ONLY == ./... ]] || unraced_packages= # Who names a package wants it tested.
+	[[ $CI_ONLY == ./... ]] || unraced_packages= # Never skip a package that CI_ONLY names.
 	packages=$(packages_with "$concurrent_code" $CI_ONLY |
 		awk -v left_out="^./($unraced_packages)\$" '$0 !~ left_out' | longest_first)
 	if [[ -z "$packages" ]]; then
@@ -35,7 +37,7 @@ step_race() {
 	export CGO_ENABLED=1
 	show go test "${race[@]}" -timeout 20m -skip "^Test(Sim[A-Z]|(SearchDefences|SeededBugs|$unraced)\$)" $packages
 	[[ $CI_ONLY == ./... ]] || return 0
-	# Of the long tests, these share the most memory between goroutines.
+	# Also run the long tests that share the most memory between goroutines.
 	show go test "${race[@]}" -run '^Test(Checkpoint|BrokenStreams|ManyWatches|Expect|ChangeOverTCP)$' \
 		./transport ./internal/backup/restore ./internal/{watch,cluster,repair/move}/integration
 	show go test "${race[@]}" -run '^Test(WritesNeverWaitForTheBucket|AServiceSurvivesAFullStop|RestoreResumes)$' \

@@ -1,20 +1,20 @@
-# The steps that hold this version to the released ones, and try a release.
+# The steps that check compatibility with released versions and rehearse a release.
 
-# Programs written against the newest release, and so against all, build with this version: no
-# exported name of the store or of a module in contrib is gone or means something else.
+# step_released checks that programs written for the newest release, and thus for any release, still build. No
+# exported name of the store or a contrib module may be removed or changed incompatibly.
 step_released() {
 	local status=0 dir module changes flags
 	make_work
 	mkdir "$work/released"
 	tools/released.sh "$work/released" || status=$?
-	((status != 3)) || return 0 # a clone without history
+	((status != 3)) || return 0 # Skip the step in a clone without history.
 	((status == 0))
 	show go build -C tools -o "$work/apidiff" golang.org/x/exp/cmd/apidiff
 	for dir in . contrib/resp contrib/s3 contrib/telemetry; do
 		module=$(go list -C "$dir" -m)
 		flags=
 		if [[ $dir != . ]]; then
-			# On the present store, all that the module imports is compiled for other steps anyway.
+			# Build the released module against the current store, which other steps compile anyway.
 			flags=-mod=mod
 			go mod edit -C "$work/released/$dir" -replace "$(go list -m)=$PWD"
 			cat "$dir/go.sum" >>"$work/released/$dir/go.sum"
@@ -28,8 +28,8 @@ step_released() {
 	done
 }
 
-# A renamed copy is released, and kvctl and contrib/resp are installed from it. This step is for
-# `make torture`, and for the day of a release.
+# step_release releases a renamed copy of the repository and installs kvctl and contrib/resp from it. It runs in `make
+# torture` and before a real release.
 step_release() {
 	show tools/release_test.sh
 }

@@ -1,8 +1,8 @@
-# The simulations, and the seeded bugs.
+# The step that runs the simulations and the tests with deliberately seeded bugs.
 
-# Whole clusters in simulated time, in full: the tests that are named TestSim. A simulation
-# has one thread, so each gets a process. The test of freed memory runs here, since it needs the tag too.
-# The seeded bugs test the checkers and not the store, so they run only with CI_WHOLE.
+# step_simulation runs the full TestSim* tests, which run whole clusters in simulated time. A simulation is
+# single-threaded, so each gets its own process. The use-after-free test runs here because it also needs the
+# invariants tag. The seeded bugs test the checkers, not the store, so they run only with CI_WHOLE.
 step_simulation() {
 	local package test status=0 defaults=./contrib/resp/internal/defaults
 	local seeded='Defences$|^TestSeededBugs$' others=(./lsm/internal/offheap) left_out=^$
@@ -13,7 +13,7 @@ step_simulation() {
 	fi
 	make_work
 	for package in $(printf '%s\n' "${others[@]}" $defaults $(packages_with '^func TestSim[A-Z]' ./...) | awk '!seen[$0]++'); do
-		if [[ $package == ./internal/test/simulation || $package == "$defaults" ]]; then # so that a seed which fails here fails again
+		if [[ $package == ./internal/test/simulation || $package == "$defaults" ]]; then # Make failing seeds reproducible.
 			show tools/replayable.sh "$in_place" -c -ldflags=-w -o "$(binary "$package")" "$package"
 		else
 			show go test -c -vet=off -ldflags=-w "$tags" -o "$(binary "$package")" "$package"
@@ -33,8 +33,8 @@ step_simulation() {
 simulate() {
 	local seeds=
 	case $2 in
-	TestSimCountsTakenOver) seeds=-seeds=$(((SEEDS + 3) / 4)) ;; # six storms for each seed
-	TestSimEverything | TestSimService) seeds=-seeds=$((SEEDS * 20)) ;; # the latter has a scenario for each seed
+	TestSimCountsTakenOver) seeds=-seeds=$(((SEEDS + 3) / 4)) ;; # Each seed runs six fault storms.
+	TestSimEverything | TestSimService) seeds=-seeds=$((SEEDS * 20)) ;; # TestSimService runs one scenario per seed.
 	TestSimDefaults) seeds=-seeds=$((SEEDS * 30)) ;;
 	TestSimMoves | TestSimBallotsThatLose) seeds=-seeds=$((SEEDS * 2)) ;;
 	TestSim*) seeds=-seeds=$SEEDS ;;
@@ -47,13 +47,13 @@ simulate() {
 	echo "ok $1 $2, $SECONDS s"
 }
 
-# digest drops from the log of "go test -v" that tests begin and pass, but for the
-# names of those that say something. Failures stay whole.
+# digest removes the start, pass and skip lines from the output of "go test -v". It keeps the names of tests that log
+# something, and all output of failures.
 digest() {
 	awk '/^=== / {name = $0 "\n"; next} /^ *--- (PASS|SKIP)/ {next} /^ / {printf "%s", name; name = ""} {print; fflush()}'
 }
 
-# one_table joins the tables in which processes tell what they simulated, at the end of the log.
+# one_table merges the summary tables of all simulation processes and prints the result at the end of the log.
 one_table() {
 	awk '/^scenario / {head = $0; next}
 		/^TestSim[[:alnum:]]* +[0-9]/ {rows = rows $0 "\n"; seeds += $2; calls += $3; failed += $5; next}

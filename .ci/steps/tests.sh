@@ -1,7 +1,7 @@
-# The steps that run "go test" as it is, in this module and in the nested ones.
+# The steps that run plain "go test" in this module and the nested modules.
 
 step_nested() {
-	show go mod download -C contrib/s3 # TestTutorial runs "go mod tidy" off the network.
+	show go mod download -C contrib/s3 # TestTutorial runs "go mod tidy" offline.
 	for module in $(modules); do
 		echo "in $module:"
 		if has_packages "$module"; then
@@ -12,11 +12,12 @@ step_nested() {
 	show go mod verify -C tools
 }
 
-# The long tests of these packages search models or small structures, which seldom change. CI runs only their other tests.
+# The long tests of these packages search the states of models or small data structures that rarely change. CI skips
+# those tests unless CI_WHOLE is set.
 searched='^./(crdt|gossip|merkle|replica|ring|topology|internal/(check|paxos|test/scaletest))$'
 
-# The packages whose tests take only a sample in a plain `go test`: here they have every crash point
-# of the engine, the long tests and the rolling upgrade. CI_WHOLE adds the searched packages.
+# step_thorough runs in full the tests that a plain `go test` only samples: every crash point of the engine, the long
+# tests and the rolling upgrade. CI_WHOLE adds the packages in $searched.
 step_thorough() {
 	local packages
 	packages=$(packages_with 'effort\.(Of|Long|Thorough)' ./... | longest_first)
@@ -24,7 +25,7 @@ step_thorough() {
 	show env KVSTORE_THOROUGH=1 go test -vet=off -count=1 -timeout 20m -skip '^TestSim[A-Z]' $packages
 }
 
-# What the README tells a newcomer to run. Last, so that its results close the log.
+# step_test runs the test command from the README. It runs last, so that its results end the log.
 step_test() {
 	show go test -vet=off -count=1 -timeout 10m $CI_ONLY
 }

@@ -1,5 +1,5 @@
-// What the tests in a browser share. `.ci/run console` runs them, and the files of this directory
-// that configure its tools are meant for the root of the copy that it works in.
+// Helpers for the browser tests. `.ci/run console` runs the tests in a copy of the sources, and moves this directory's
+// tool configuration files to the root of that copy.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -8,14 +8,15 @@ import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { chromium } from "playwright-core";
 
-/** How long anything may take, in milliseconds. */
+/** The timeout for every wait, in milliseconds. */
 export const patience = 60_000;
 
-/** The tests whose programs are being ended. */
+/** The tests whose programs are being shut down. */
 const ending = new WeakSet();
 
 /**
- * Starts a program, waits until it prints something, and ends it with its children after the test.
+ * Starts a program and waits until its output matches pattern. The program and its children are stopped after the
+ * test.
  * @param {import("node:test").TestContext} t
  * @param {string | undefined} program
  * @param {string[]} args
@@ -31,7 +32,7 @@ export async function start(t, program, args, pattern) {
     try {
       process.kill(-Number(child.pid), name);
     } catch {
-      // All have ended.
+      // All processes of the group have already exited.
     }
   };
   const stop = async () => {
@@ -69,8 +70,8 @@ function findChromium() {
 }
 
 /**
- * Opens a page in a browser of its own. The test fails if the page logs an error that allow does not
- * match, or asks another origin for anything.
+ * Opens a page in a new browser. The test fails if the page logs an error that does not match allow, or sends a
+ * request to another origin.
  * @param {import("node:test").TestContext} t
  * @param {string} url
  * @param {{ width?: number, height?: number, dark?: boolean, allow?: RegExp, prepare?: (page: import("playwright-core").Page) => Promise<unknown> }} [options]
@@ -87,7 +88,7 @@ export async function openPage(t, url, { width = 1280, height = 900, dark = fals
   page.setDefaultTimeout(patience);
   page.on("pageerror", (error) => errors.push(String(error.stack)));
   page.on("console", (message) => {
-    // A program that the test has ended refuses the last requests of a page that is still open.
+    // Ignore errors during shutdown, when requests from the open page fail because the server has stopped.
     if (message.type() === "error" && !ending.has(t)) errors.push(`${message.text()} (${message.location().url})`);
   });
   page.on("request", (request) => {

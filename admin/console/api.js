@@ -1,4 +1,4 @@
-// What the node answers, and how it is asked. The Go files of package admin explain the fields.
+// The client for the node's API, and the response types. The Go files of package admin document the fields.
 
 /**
  * @typedef {"good" | "busy" | "warn" | "bad"} Tone
@@ -30,7 +30,7 @@
  * @typedef {{ items: Item[], next?: string, partial?: boolean }} Listing
  */
 
-/** An answer other than success. Its status is 0 if none came. */
+/** The error for a failed API request. Its status is 0 if no response arrived. */
 export class Refusal extends Error {
   /**
    * @param {number} status
@@ -42,7 +42,7 @@ export class Refusal extends Error {
   }
 }
 
-/** How long the node may take, in milliseconds. */
+/** The request timeout in milliseconds. */
 const patience = 10_000;
 
 /** @param {"status" | "keys"} use */
@@ -58,7 +58,7 @@ export function setToken(use, token) {
 }
 
 /**
- * The token for keys is that for the status, unless another was given.
+ * Returns the stored access token. Requests for keys fall back to the status token.
  * @param {"status" | "keys"} use
  */
 export function tokenFor(use) {
@@ -66,14 +66,15 @@ export function tokenFor(use) {
 }
 
 /**
- * @param {string} path below api/
- * @param {"status" | "keys"} [use] says which token goes with it
+ * Sends a GET request to the node and returns the JSON response.
+ * @param {string} path the path relative to api/
+ * @param {"status" | "keys"} [use] selects the access token to send
  * @returns {Promise<any>}
  */
 export async function ask(path, use = "status") {
   const token = tokenFor(use);
   const headers = new Headers();
-  // A header has bytes, not characters.
+  // Header values are byte strings, so encode the token as UTF-8.
   if (token) headers.set("Authorization", `Bearer ${String.fromCharCode(...new TextEncoder().encode(token))}`);
   const giveUp = new AbortController();
   const timer = setTimeout(() => giveUp.abort(), patience);

@@ -22,7 +22,7 @@ const latencies = [
 ];
 
 /**
- * The next round number.
+ * Rounds n up to a round number for the top of a chart's axis.
  * @param {number} n
  */
 function ceiling(n) {
@@ -35,7 +35,7 @@ function ceiling(n) {
  * @param {Line[]} lines
  * @param {{ time: number, calls: Calls[] }[]} steps
  * @param {(n: number) => string} format
- * @param {number} least is the top of the chart while all values are lower
+ * @param {number} least the minimum value for the top of the axis
  */
 function chart(title, lines, steps, format, least) {
   const values = lines.map((line) => steps.map((step) => line.of(step.calls)));

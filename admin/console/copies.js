@@ -1,4 +1,4 @@
-// What the owners of one key hold, in words and as cards.
+// Renders the replicas of one key, as a text summary and as one card per owner.
 
 import { h } from "./dom.js";
 import { bytes, duration, listed, plural, text, time } from "./format.js";
@@ -6,23 +6,23 @@ import { colourOf } from "./ring.js";
 
 /** @typedef {import("./api.js").Copy} Copy */
 
-/** What an owner holds if it is no value. @type {Record<string, string>} */
+/** The text for each state in which an owner has no value. @type {Record<string, string>} */
 const lacking = { absent: "Holds nothing.", tombstone: "Holds a mark that the key was deleted.", expired: "Holds a value that has expired." };
 
-/** How many siblings and entries of a clock a card shows. */
+/** The maximum number of siblings or vector clock entries on a card. */
 const shownLines = 6;
 
 /** @param {import("./api.js").Item} item */
 export const valueOf = (item) => [item.kind && h("span", { class: "muted" }, `${item.kind} `), text(item.value ?? ""), item.cut && "…"];
 
 /**
- * The copy that has seen most, if any owner has answered.
+ * Returns the most up-to-date copy, or undefined if no owner responded.
  * @param {Copy[]} copies
  */
 export const newest = (copies) => copies.find((c) => !c.error && !c.behindSince) ?? copies.find((c) => !c.error);
 
 /**
- * One or two sentences about all owners.
+ * Summarizes the state of all owners in one or two sentences.
  * @param {Copy[]} copies
  */
 export function summary(copies) {

@@ -1,4 +1,4 @@
-// Making and changing elements. Strings only ever become text.
+// Helpers that create and update DOM elements. Strings are always inserted as text, never as HTML.
 
 /** @typedef {Node | string | false | null | undefined} Child */
 /** @typedef {Record<string, string | number | boolean | null | undefined | ((event: any) => void)>} Attributes */
@@ -40,7 +40,7 @@ export function svg(tag, attributes, ...children) {
 }
 
 /**
- * Finds an element that index.html has.
+ * Returns the element of index.html that matches the selector, or throws if there is none.
  * @template {Element} [E=HTMLElement]
  * @param {string} selector
  * @returns {E}
@@ -52,8 +52,8 @@ export function find(selector) {
 }
 
 /**
- * Gives a parent these children, by changing only what differs. So the focus, a selection and the
- * place of a screen reader outlast a refresh. Listeners are not carried over.
+ * Updates a parent to have these children, changing only what differs, so that the focus, selection and screen reader
+ * position survive a refresh. Event listeners are not copied to reused elements.
  * @param {Element} parent
  * @param {...(Child | Child[])} children
  */
@@ -80,7 +80,7 @@ function copy(from, to) {
 }
 
 /**
- * A bar of parts that are laid side by side. It only repeats what a text beside it says.
+ * Draws a horizontal stacked bar. It is decorative, because adjacent text contains the same information.
  * @param {number} whole
  * @param {[amount: number, colour: string][]} parts
  */

@@ -1,4 +1,4 @@
-// What the node has logged lately, and all its metrics.
+// Renders the node's recent log events and its metrics.
 
 import { find, h, show } from "./dom.js";
 import { time } from "./format.js";

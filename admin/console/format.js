@@ -1,8 +1,8 @@
-// Numbers, times and users' bytes, in words for people.
+// Formats numbers, times, keys and values for display.
 
 import { h } from "./dom.js";
 
-/** What stands where there is no figure. */
+/** The placeholder for a missing number. */
 export const none = "–";
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
@@ -45,7 +45,7 @@ export function duration(seconds) {
 }
 
 /**
- * The local time, with the day unless that is today.
+ * Formats a time in the local time zone, with the date unless it is today.
  * @param {number | string} when
  * @param {boolean} [exact] adds the milliseconds
  */
@@ -59,8 +59,8 @@ export function time(when, exact) {
 export const listed = (names) => new Intl.ListFormat("en-GB").format(names);
 
 /**
- * A key or a value as text. Bytes that are no text, and characters that would hide or turn the
- * rest around, are spelled out.
+ * Renders a key or value as text. It escapes binary data, and characters that are invisible or change the text
+ * direction.
  * @param {import("./api.js").Bytes} value
  */
 export function text(value) {

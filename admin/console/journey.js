@@ -1,5 +1,5 @@
-// Following one key, and browsing many. What is shown is in the address, as #key=NAME&group=GROUP,
-// so that it can be sent to others. It goes to the node as it is, since a key may be any bytes.
+// The panel for inspecting one key and browsing keys. The selection is stored in the URL as #key=NAME&group=GROUP, so
+// that it can be shared. It is sent to the node undecoded, because a key may contain any bytes.
 
 import { ask, Refusal, setToken } from "./api.js";
 import { cards, newest, summary, valueOf } from "./copies.js";
@@ -14,16 +14,16 @@ const form = /** @type {HTMLFormElement} */ (find("#journey .ask"));
 const unlock = /** @type {HTMLFormElement} */ (find("#journey .unlock"));
 const input = (/** @type {string} */ name) => /** @type {HTMLInputElement} */ (form.elements.namedItem(name));
 
-/** Whether the node shows values to anybody; undefined until it has told. @type {boolean | undefined} */
+/** Whether the node allows showing values, or undefined before its first response. @type {boolean | undefined} */
 let showsKeys;
-/** Why it shows none to this page, until another token is given. */
+/** The reason why the node denied this page access to values, or "" if it has not. */
 let refused = "";
 /** The versions of the key that were seen, the newest first. @type {{ time: number, copy: import("./api.js").Copy }[]} */
 let changes = [];
-/** Counts the questions, so that a late answer to an earlier one is dropped. */
+/** Counts requests, so that a late response to an earlier request can be ignored. */
 let asked = 0;
 let waiting = false;
-/** Whether the last question failed for a reason that may pass. */
+/** Whether the last request failed with an error that may be temporary. */
 let failed = false;
 
 const query = () => location.hash.slice(1);
@@ -77,8 +77,8 @@ function drawListing({ items, next, partial }) {
 }
 
 /**
- * Asks for what the address names.
- * @returns {Promise<() => void>} what draws the answer
+ * Fetches the key or listing that the URL selects.
+ * @returns {Promise<() => void>} a function that renders the response
  */
 async function read() {
   const allowed = showsKeys && !refused;
@@ -121,12 +121,12 @@ async function refresh() {
 
 function follow() {
   changes = [];
-  // A grant that lacks one key may have the next.
+  // A token that was denied access to the previous key may have access to this key.
   refused = "";
   unlock.hidden = true;
   input("key").value = wanted().get("key") ?? "";
   input("group").value = wanted().get("group") ?? "";
-  // A link in the list is about to go, and the focus with it.
+  // The focused link is about to be removed, so move the focus to the heading.
   if (find("#journey .body").contains(document.activeElement)) find("#journey h2").focus();
   void refresh();
 }
@@ -140,7 +140,8 @@ function go(fields) {
 }
 
 /**
- * Called with each state. A key is read again; a list stays as it is, so that one can choose from it.
+ * Handles a new node state. It reloads the selected key, but leaves a listing unchanged so that the user can pick from
+ * it.
  * @param {import("./api.js").State} state
  */
 export function showJourney(state) {

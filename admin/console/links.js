@@ -1,4 +1,4 @@
-// Who reaches whom, added up for each pair of zones. Without zones each member stands for itself.
+// Renders the connectivity between members, aggregated by pair of zones. A member without a zone is listed by itself.
 
 import { find, h, show } from "./dom.js";
 import { bytes, duration, none } from "./format.js";

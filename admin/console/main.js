@@ -1,5 +1,5 @@
-// The console asks its node for the state at the node's pace, and hands it to the panels. It asks
-// nothing while it is paused or cannot be seen.
+// The console polls the node's state at the interval that the node specifies, and passes it to the panels. Polling
+// stops while the console is paused or the tab is hidden.
 
 import { ask, membersOf, Refusal, setToken, tokenFor } from "./api.js";
 import { showCalls } from "./calls.js";
@@ -16,7 +16,7 @@ import { showFigures, showFindings } from "./verdict.js";
 
 /** @typedef {import("./api.js").State} State */
 /**
- * What the default export of the module that admin.Options.ConsoleModule names is called with.
+ * The argument passed to the default export of the extension module (admin.Options.ConsoleModule).
  * @typedef {{ panel: HTMLElement, h: typeof h, onState: (listener: (state: State) => void) => void }} Extension
  */
 
@@ -86,11 +86,11 @@ function showRefusal({ status, message }) {
   }], latest?.status.Cluster);
 }
 
-/** Has the node measure the members. The figures come with the next state. */
+/** Asks the node to measure the members' load. The results arrive with the next state. */
 async function measure() {
   if (measuring) return;
   measuring = true;
-  await ask("loads").catch(() => {}); // the state tells what is wrong
+  await ask("loads").catch(() => {}); // The next poll of the state reports any problem.
   measuring = false;
 }
 
@@ -106,7 +106,7 @@ async function refresh() {
     showRefusal(error);
   } finally {
     asking = false;
-    // The second state comes sooner, since it brings the first rates and loads.
+    // Poll sooner the second time, because rates and loads appear only with the second state.
     const pace = (latest?.pace ?? 2000) * (past.samples.length === 1 ? 0.6 : 1);
     if (signIn.hidden) timer = window.setTimeout(refresh, pace);
   }

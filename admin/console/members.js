@@ -1,4 +1,4 @@
-// The table of members, and a change of them.
+// Renders the table of members and the progress of a membership change.
 
 import { find, h, show } from "./dom.js";
 import { bytes, count, duration, figure, listed, none, percent, plural } from "./format.js";
@@ -6,13 +6,13 @@ import { colourOf } from "./ring.js";
 
 /** @typedef {import("./api.js").Member} Member */
 
-/** From so many members on they can be searched, and those that need attention come first. */
+/** With at least this many members, the table gets a search box and lists unhealthy members first. */
 const many = 9;
 const worstFirst = ["bad", "warn", "busy", "good"];
 
 /** @type {Member[]} */
 let members = [];
-/** Whether keys have too few copies to do without one. */
+/** Whether keys have so few replicas that stopping one owner causes downtime. */
 let fewCopies = false;
 const search = /** @type {HTMLInputElement} */ (find("#members input"));
 
@@ -40,7 +40,7 @@ function safety(m) {
 const whereabouts = (m) => [m.DataCenter, m.Zone, m.Addr].filter(Boolean).join(" · ");
 
 /**
- * The roles are spelled out, since a narrow page lays the table out as cards.
+ * Renders a member's row. The ARIA roles are explicit, because a narrow page lays the table out as cards.
  * @param {Member} m
  */
 function row(m) {

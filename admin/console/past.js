@@ -1,11 +1,11 @@
-// The latest states of one node, and the rates and percentiles that follow from them.
+// Keeps a node's recent states and computes rates and percentiles from them.
 
 /** @typedef {{ time: number, metrics: Map<string, number>, latencies: import("./api.js").Latency[] }} Sample */
 /** @typedef {{ call: string, level: string, rate: number, calls: number, bounds: number[], within: number[] }} Calls */
 
 /** How many samples are kept. */
 const kept = 90;
-/** Rates and percentiles are those of so many milliseconds. */
+/** The time window for rates and percentiles, in milliseconds. */
 export const recently = 10_000;
 
 export class Past {
@@ -14,7 +14,7 @@ export class Past {
   node = "";
 
   /**
-   * Adds a state. The past of another node, of one that has restarted, or from before a long pause is dropped.
+   * Adds a state. Earlier samples are dropped if the node has changed or restarted, or after a long pause.
    * @param {import("./api.js").State} state
    */
   add(state) {
@@ -30,7 +30,7 @@ export class Past {
     this.samples = [...this.samples.slice(1 - kept), sample];
   }
 
-  /** @returns {[Sample, Sample]} the ends of the recent time, which are the same at first */
+  /** @returns {[Sample, Sample]} the first and last sample of the recent window, which are initially the same */
   recent() {
     const now = this.samples[this.samples.length - 1];
     return [this.samples.findLast((s) => now.time - s.time >= recently) ?? this.samples[0], now];
@@ -50,7 +50,7 @@ export class Past {
 }
 
 /**
- * The calls between two samples, by call and level. Kinds that were never used are left out.
+ * Returns the calls made between two samples, by operation and level. Combinations never used are omitted.
  * @param {Sample} then
  * @param {Sample} now
  * @returns {Calls[]}
@@ -68,7 +68,7 @@ export function callsBetween(then, now) {
 export const rateOf = (all) => all.reduce((sum, c) => sum + c.rate, 0);
 
 /**
- * The seconds within which a share of the calls ended, as far as the buckets tell; NaN without calls.
+ * Estimates a latency quantile in seconds from the histogram buckets. Returns NaN if there were no calls.
  * @param {Calls[]} all
  * @param {number} share
  */

@@ -1,11 +1,11 @@
-// The ring: a band for the first owners of all partitions, and one further in for each further copy.
+// Draws the ring. The outer band shows the first owner of each partition, and each inner band one more replica.
 
 import { ask } from "./api.js";
 import { find, h, show, svg } from "./dom.js";
 import { count, listed, plural } from "./format.js";
 
 const outerRadius = 172, innerRadius = 96, bandGap = 3;
-/** With more members than colours, colour is kept for those that matter. */
+/** The size of the palette. In larger clusters, only highlighted members get a distinct colour. */
 const colours = 8;
 
 /** @type {import("./api.js").Layout} */
@@ -20,7 +20,7 @@ let place;
 let pointedAt;
 
 /**
- * The classes that give a member its colour, here and in other panels.
+ * Returns the CSS classes for a member's colour, which all panels share.
  * @param {string} id
  */
 export function colourOf(id) {
@@ -35,7 +35,7 @@ export function colourOf(id) {
 const point = (turn, radius) => [radius * Math.sin(2 * Math.PI * turn), -radius * Math.cos(2 * Math.PI * turn)].map((n) => n.toFixed(2));
 
 /**
- * The outer and the inner radius of a band.
+ * Returns the outer and inner radius of a band.
  * @param {number} band
  */
 function radii(band) {
@@ -78,7 +78,7 @@ function drawBands() {
   find("#ring .bands").replaceChildren(...bands);
 }
 
-/** Names members along the outside: all if they are few, else those that matter and have room. */
+/** Labels the members around the ring. Large clusters label only unhealthy or selected members. Labels never overlap. */
 function labels() {
   /** @type {[number, number][]} */
   const taken = [];
@@ -96,7 +96,7 @@ function labels() {
   });
 }
 
-/** A line through the owners of the key that is followed. */
+/** Draws a radial line through the owners of the selected key. */
 function needle() {
   if (!place || layout.runs.length === 0) return [];
   const turn = (place.position + 0.5) / layout.partitions;
@@ -108,7 +108,7 @@ function needle() {
   return [svg("g", { class: "needle" }, svg("path", { d: `M${point(turn, innerRadius - 14)}L${point(turn, outerRadius + 6)}` }), dots)];
 }
 
-/** The same in words. */
+/** Lists the selected key's hash, partition and owners as text. */
 function route() {
   if (!place) return [];
   /** @type {[string, ...import("./dom.js").Child[]][]} */
@@ -156,7 +156,7 @@ export async function showRing(epoch, now) {
   draw();
 }
 
-/** @param {import("./api.js").Place | undefined} at where the key that is followed lives */
+/** @param {import("./api.js").Place | undefined} at the location of the selected key */
 export function markKey(at) {
   place = at;
   draw();

@@ -1,4 +1,4 @@
-// The disk, memory, compaction and repair of this node.
+// Renders this node's disk, memory, compaction and repair statistics.
 
 import { bar, find, h, show } from "./dom.js";
 import { bytes, count, duration, percent } from "./format.js";

@@ -1,10 +1,10 @@
-// The top of the page: is it well?
+// Renders the health summary at the top of the page.
 
 import { find, h, show } from "./dom.js";
 import { count, duration, figure, none } from "./format.js";
 import { callsBetween, percentile, rateOf } from "./past.js";
 
-/** Each tone has a sign, so that nothing is told by colour alone. */
+/** Each severity has a symbol, so that no information is conveyed by colour alone. */
 const signs = { good: "✓", busy: "↻", warn: "!", bad: "✕" };
 
 /** @param {import("./api.js").Tone} tone */
