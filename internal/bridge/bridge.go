@@ -1,7 +1,7 @@
-// Package bridge is the way to what the root package does not export. It is all that contrib/resp and
-// kvotel use of the store beyond its public names. Their modules have versions of their own, and the
-// released ones must build with every later store: so a name that they use is never removed or changed,
-// while the packages behind it are free to change.
+// Package bridge gives other packages access to what the root package does not export. Apart from the public API,
+// contrib/resp and kvotel use only this package. Those modules are versioned separately, and their releases must
+// build with every later version of the store. A name that they use is therefore never removed or changed, while
+// the packages behind it are free to change.
 package bridge
 
 import (
@@ -20,18 +20,20 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// A Node has the calls of a *kvstore.DB that it does not export. The type parameters stand for
-// kvstore.Item and kvstore.Consistency, since the root package imports this one.
+// A Node exposes internal operations of a *kvstore.DB. The type parameters stand for kvstore.Item and
+// kvstore.Consistency, which cannot be named here because the root package imports this one.
 type Node[Item, Level any] interface {
-	// View gives the members and the ring, or nil before the node has joined.
+	// View returns the current members and ring, or nil before the node has joined a cluster.
 	View() *View
-	// Step is DB.Update as a Step.
+	// Step is like DB.Update, but always uses Paxos and lets fn set the expiry time in step.
 	Step(ctx context.Context, key string, step *Step, fn func(Item) ([]byte, error), level Level) error
-	// ReadBase reads what a write at the level is made from, as DB.Mutate does. A key without a value is no error.
+	// ReadBase reads the item that a write at the given level would modify, as DB.Mutate does. A missing value is
+	// not an error.
 	ReadBase(ctx context.Context, key string, level Level) (Item, error)
-	// Mutate is DB.MutateAndGet, but an empty value that a put has stored is of the wrong type.
+	// Mutate is like DB.MutateAndGet, but treats an empty value stored by a put as having the wrong type.
 	Mutate(ctx context.Context, key string, m crdt.Mutation, level Level) (Item, error)
-	// Hold keeps the node's messages back until Release, so that they share writes: see transport.Mux.Hold.
+	// Hold delays the node's outgoing messages until Release, so that they share socket writes. See
+	// transport.Mux.Hold.
 	Hold()
 	Release()
 }
@@ -40,7 +42,7 @@ type Node[Item, Level any] interface {
 // nil. The root package sets it. Call it through the functions of this package, which know the types.
 var Wrap func(value any) any
 
-// NodeOf gives the Node of a *kvstore.DB.
+// NodeOf returns the internal operations of db, which must be a *kvstore.DB.
 func NodeOf[Item, Level any](db any) Node[Item, Level] { return Wrap(db).(Node[Item, Level]) }
 
 // These types are documented where they are defined.
@@ -69,8 +71,8 @@ const (
 	ClassAdmin     = access.Admin
 )
 
-// JudgeOf gives the Judge of a *kvstore.DB, or of a store that embeds or observes one. That of any other
-// store has no grants.
+// JudgeOf returns the access control of a *kvstore.DB, or of a store that embeds one or wraps one with an Observer.
+// For any other store it returns a Judge without grants.
 func JudgeOf(store any) *Judge {
 	if node, ok := Wrap(Observed(store)).(interface{ Judge() *Judge }); ok {
 		return node.Judge()
@@ -78,13 +80,14 @@ func JudgeOf(store any) *Judge {
 	return access.None()
 }
 
-// An Observer is embedded by a store that passes each call to Store unchanged. Those who treat a node in
-// a way of its own then do the same for the observer: a gateway must not lose the node's grants.
+// An Observer is embedded in a wrapper, such as a tracer, that passes every call to Store unchanged. Code that
+// treats a *kvstore.DB specially can then see through the wrapper. For example, a gateway must still enforce the
+// node's grants.
 type Observer struct{ Store any }
 
 func (o Observer) observed() any { return o.Store }
 
-// Observed gives the store behind any Observers.
+// Observed unwraps any Observers and returns the underlying store.
 func Observed(store any) any {
 	if o, ok := store.(interface{ observed() any }); ok {
 		return Observed(o.observed())
@@ -92,16 +95,15 @@ func Observed(store any) any {
 	return store
 }
 
-// Intercept gives a kvstore.Counter, Set or Map like handle, whose calls go to what via makes of the
-// handle's kvstore.Mutator.
+// Intercept returns a copy of a kvstore.Counter, Set or Map whose kvstore.Mutator is wrapped by via.
 func Intercept[Handle, Mutator any](handle Handle, via func(Mutator) Mutator) Handle {
 	by := Wrap(&handle).(*Mutator)
 	*by = via(*by)
 	return handle
 }
 
-// StatesOnly gives a kvstore.ScanOption for the scans of a *kvstore.DB. It is like kvstore.KeysOnly, but counters,
-// sets and maps keep their values. Of any other value only the first byte is left.
+// StatesOnly returns a kvstore.ScanOption for scans of a *kvstore.DB. It is like kvstore.KeysOnly, but counters,
+// sets and maps keep their values. Other values are truncated to their first byte.
 func StatesOnly[ScanOption any]() ScanOption { return Wrap(new(ScanOption)).(ScanOption) }
 
 // These errors and functions are documented where they are defined.

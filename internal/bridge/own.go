@@ -9,9 +9,10 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// This file has what the store's own packages and kvctl need of the root package.
+// This file contains the parts of the bridge that mainly serve this module's own packages and kvctl.
 
-// A Member has the calls of a *kvstore.DB that serve those packages. Its methods of the same names document them.
+// A Member exposes the cluster-level operations of a *kvstore.DB that the project's other packages need. See the DB
+// methods of the same names.
 type Member interface {
 	Intent(ctx context.Context) (intent []byte, epoch uint64, err error)
 	SwapIntent(ctx context.Context, epoch uint64, intent []byte) (swapped bool, err error)
@@ -20,25 +21,26 @@ type Member interface {
 	RecentLog() []slog.Record
 }
 
-// MemberOf gives the Member of a *kvstore.DB.
+// MemberOf returns the cluster-level operations of db, which must be a *kvstore.DB.
 func MemberOf(db any) Member { return Wrap(db).(interface{ Member() Member }).Member() }
 
-// Options has the settings of a *kvstore.Options that it does not export.
+// Options sets unexported fields of a *kvstore.Options.
 type Options interface {
-	// GiveDoubts has the nodes that are opened with the options tell these doubts.
+	// GiveDoubts sets the configuration warnings that nodes opened with these options show in their status.
 	GiveDoubts(*settings.Doubts)
-	// UpToFormat is documented in package older.
+	// UpToFormat makes the node imitate an earlier version in tests. See older.UpToFormat.
 	UpToFormat(format int)
 }
 
-// OptionsOf gives the Options of a *kvstore.Options.
+// OptionsOf returns setters for the unexported fields of options, which must be a *kvstore.Options.
 func OptionsOf(options any) Options { return Wrap(options).(Options) }
 
-// AdviceBeyondFields gives the Advice of a *kvstore.Status without what its other fields tell, for a reader
-// who is shown those in other words.
+// AdviceBeyondFields returns the Advice of a *kvstore.Status without the parts that repeat its other fields. It is
+// for displays that show those fields separately.
 func AdviceBeyondFields(status any) string { return Wrap(status).(func() string)() }
 
-// ItemOf gives the kvstore.Item of a record at a time. The item shares no memory with the record.
+// ItemOf converts a record to a kvstore.Item, evaluating expiry at the given time. The item shares no memory with
+// the record.
 func ItemOf[Item any](r *replica.KeyRecord, at time.Time) (Item, error) {
 	return Wrap(r).(func(time.Time) (Item, error))(at)
 }

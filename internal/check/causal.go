@@ -6,11 +6,15 @@ import (
 	"slices"
 )
 
-// checkCausalDurability is K1 where there are causal writes: it tells why a final read cannot be.
-// Every acknowledged value is there, or has expired, or some write that may have been applied has
-// superseded it: a causal one whose author had seen it, or a plain one that had not
-// ended before. And none is there that an acknowledged causal write has superseded;
-// but for the author's own last write, which the coordinator may not have heard of.
+// checkCausalDurability checks the final read of a key that has causal writes. It returns a description of the
+// violation, or "".
+//
+// Every acknowledged value must be present, expired, or superseded by a write that may have been applied. A causal
+// write supersedes the values that its author had seen. A plain write may supersede a value unless it ended before
+// that value's write began.
+//
+// No value may be present that an acknowledged causal write has superseded. The exception is the author's own last
+// write, which the coordinator may not have known about.
 func checkCausalDurability(ops []Op, final Op) string {
 	shown := final.returnedValues()
 	for i := range ops {
@@ -37,12 +41,12 @@ func checkCausalDurability(ops []Op, final Op) string {
 	return ""
 }
 
-// maySupersede reports whether y, another write of x's key, may have superseded x.
+// maySupersede reports whether y may have deleted the value of x or replaced it with a different one.
 func (y *Op) maySupersede(x *Op) bool {
 	return y.mayOverwrite(x) && (y.Kind != Put || !bytes.Equal(y.Value, x.Value))
 }
 
-// mayOverwrite is supersedes, but y may also have put the same value again.
+// mayOverwrite reports whether y may have deleted or replaced the value of x, possibly with an equal value.
 func (y *Op) mayOverwrite(x *Op) bool {
 	switch {
 	case y.Kind == Get || y.Outcome == NotApplied:
@@ -57,8 +61,8 @@ func (y *Op) mayOverwrite(x *Op) bool {
 	return y.Outcome == Unknown || y.End >= x.Start
 }
 
-// mayShowTouchedSibling reports whether a Get may show one of several causal writes that a Touch has left alone
-// under its own version, which tells nothing of the others.
+// mayShowTouchedSibling reports whether the Get o may have returned the one sibling that a Touch kept. That value
+// keeps its own version, which does not include the other siblings.
 func (o *Op) mayShowTouchedSibling(ops []Op) bool {
 	return len(o.Seen.Past.V) == 0 && slices.ContainsFunc(ops, func(p Op) bool {
 		return p.renewed != nil && p.Replaces != nil && p.Outcome != NotApplied && (p.Version == o.Version || p.Outcome == Unknown)

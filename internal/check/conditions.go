@@ -7,8 +7,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Conditions is K10. It looks for a call that rules out what a successful condition or Touch says of
-// its key. So it finds less than a search of all orders would, and needs none.
+// Conditions checks that each successful conditional write or Touch could have succeeded (K10). It looks for a
+// single contradicting call, which is cheaper than searching all orders but finds fewer violations.
 func Conditions(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
@@ -30,7 +30,7 @@ func Conditions(history []Op) []Violation {
 	return violations
 }
 
-// checkCondition tells why the condition of o, which is one of the writes, cannot have held.
+// checkCondition returns why the condition of o cannot have held, or "" if it may have. o must point into writes.
 func (o *Op) checkCondition(writes []Op) string {
 	for i := range writes {
 		p := &writes[i]
@@ -55,17 +55,18 @@ func (o *Op) checkCondition(writes []Op) string {
 	return ""
 }
 
-// definitelyDeletes reports whether the acknowledged delete o has certainly come after the Put of a version.
+// definitelyDeletes reports whether the acknowledged delete o is certain to have come after the Put that wrote
+// version.
 func (o *Op) definitelyDeletes(writes []Op, version vclock.Dot) bool {
 	return slices.ContainsFunc(writes, func(p Op) bool { return p.Kind == Put && p.Version == version && o.definitelyReplaces(&p) })
 }
 
-// definitelyReplaces reports whether the write o has certainly replaced the Put p.
+// definitelyReplaces reports whether the write o is certain to have replaced the Put p.
 func (o *Op) definitelyReplaces(p *Op) bool {
 	return o.Outcome == Applied && o.Strict && p.Strict && p.ackedBefore(o) && (o.Replaces == nil || o.Replaces.Contains(p.Version))
 }
 
-// mayBeGoneBefore reports whether the key may have been without a value between the Put o and another write.
+// mayBeGoneBefore reports whether the key may have been deleted or expired between the Put o and the write next.
 func (o *Op) mayBeGoneBefore(writes []Op, next *Op) bool {
 	for i := range writes {
 		w := &writes[i]
@@ -76,7 +77,7 @@ func (o *Op) mayBeGoneBefore(writes []Op, next *Op) bool {
 	return false
 }
 
-// mayBeFoundByTouch reports whether o may have put a value that a Touch has found.
+// mayBeFoundByTouch reports whether o may have written the value that touch found.
 func (o *Op) mayBeFoundByTouch(writes []Op, touch *Op) bool {
 	return o.Kind == Put && !touch.ackedBefore(o) &&
 		!slices.ContainsFunc(writes, func(w Op) bool { return w.ackedBefore(touch) && w.definitelyReplaces(o) })

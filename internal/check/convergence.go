@@ -7,35 +7,39 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Holding is what one node has of a key on its own disk.
+// A StoredRecord describes one node's local record of a key.
 type Holding struct {
-	Dot       vclock.Dot // the highest in it
-	Tombstone bool       // plain or a ballot's, so that it may be forgotten
-	Bytes     string     // all of it: equal if, and only if, the records are
+	// Dot is the highest dot in the record.
+	Dot vclock.Dot
+	// Tombstone is true for a plain or strong delete, which may be purged.
+	Tombstone bool
+	// Bytes encodes the whole record. Two records are equal if and only if their Bytes are.
+	Bytes string
 }
 
-// Remains are what a node has when all faults are over and time has passed.
+// NodeContents is what one node stores after all faults have ended and repair has had time to run.
 type Remains struct {
 	Node string
-	Held map[string]Holding // by key
-	// Hints are kept for other nodes, and so are Marks of partitions that they
-	// should compare.
+	// Held maps each key to the node's record.
+	Held map[string]Holding
+	// Hints is the number of hints kept for other nodes. Marks is the number of partitions marked as needing
+	// anti-entropy.
 	Hints, Marks int
 }
 
-// Settled says how much time has passed since the last fault.
+// A RepairStage says how far background repair should have progressed since the last fault.
 type Settled uint8
 
 const (
-	// Exchanged: the owners have had the time to compare what they have.
+	// Exchanged means that the owners have had time to complete anti-entropy.
 	Exchanged Settled = iota
-	// Purged: two rounds have been taken, and what may be purged was.
+	// Purged means that two horizon rounds have completed and all eligible tombstones have been purged.
 	Purged
 )
 
-// Convergence is K5: all owners of a key have the same of it (I3), nobody else has
-// anything, no hint is left. A tombstone may be forgotten by one owner before
-// another, and is gone once the nodes are Purged.
+// Convergence checks that all owners of a key store the same record (I3), that no other node stores the key, and
+// that no hints remain (K5). Owners may purge a tombstone at different times, but all must have done so at the
+// stage Purged.
 func Convergence(nodes []Remains, owners func(key string) []string, after Settled) []Violation {
 	var violations []Violation
 	broken := func(key, format string, args ...any) {
@@ -76,7 +80,8 @@ func Convergence(nodes []Remains, owners func(key string) []string, after Settle
 	return violations
 }
 
-// comparableBytes is what all owners must have alike.
+// comparableBytes returns the contents that must be equal at all owners. A tombstone compares equal to a missing
+// record.
 func (h Holding) comparableBytes() string {
 	if h.Tombstone {
 		return ""

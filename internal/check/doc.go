@@ -1,23 +1,24 @@
-// Package check decides whether a history of operations keeps what kvstore
-// promises. It knows nothing of how the history came about.
+// Package check verifies a history of operations against kvstore's guarantees. It does not depend on how the
+// history was produced. Each checker has an ID, which appears in Violation.Rule:
 //
 //	Durability      K1  no acknowledged write is lost
-//	Dominance       K2  reads and writes at levels that intersect never go back (I4)
-//	Sessions        K3  the calls of one session never go back, at any level
-//	Linearizability K4  a key with one writer is a register
-//	Convergence     K5  after faults owners hold the same (I3), and nobody else anything
-//	Integrity       K6  what is read was written, to this key, and a version names
+//	Dominance       K2  calls with overlapping quorums never go back to an older version (I4)
+//	Sessions        K3  the calls of one session never go back, at any consistency level
+//	Linearizability K4  a key with one writer behaves like a linearizable register
+//	Convergence     K5  after faults, a key's owners agree (I3) and no other node stores it
+//	Integrity       K6  every value read was written to that key, and a version identifies
 //	                    one write
-//	Outcomes        K7  what a call said to be not applied is never seen
-//	Liveness        K8  calls succeed in time, bounds hold, and the faults did happen
-//	Merged          K9  counters, sets and registers have what was done to them
-//	Conditions      K10 a write with a condition succeeds only if that may have held, and
+//	Outcomes        K7  a write that was reported as not applied is never read
+//	Liveness        K8  calls succeed in time, limits hold, and the planned faults occurred
+//	Merged          K9  counters, sets and registers reflect their mutations
+//	Conditions      K10 a conditional write succeeds only if its condition may have held, and
 //	                    a Touch only if there may have been a value
-//	Watched         K11 a watch tells only what was written, never goes back, and has caught
-//	                    up when it says so
+//	Watched         K11 a watch reports only written values, never goes back, and is up to
+//	                    date when it says so
 //
-// Writes are plain, or causal: then they say which version they replace. A value with
-// a TTL must be there until its earliest possible end, and gone after its latest. The
-// checkers cost n log n of the operations of one key; Durability, Linearizability and
-// Conditions, in the worst case, their square, and renewals their cube.
+// A write is either plain (last writer wins) or causal, in which case it names the version that it replaces. A
+// value with a TTL must be present until its earliest possible expiry, and absent after its latest.
+//
+// For a key with n operations, the checkers take O(n log n) time. In the worst case Durability, Linearizability and
+// Conditions take O(n²), and TTL renewals O(n³).
 package check

@@ -7,19 +7,15 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Dominance is K2, the claim of levels that intersect (I4): what a read has seen
-// contains what every write and read of the key had seen that ended before it
-// began; a plain write is stamped above all of that.
+// Dominance checks the guarantee of overlapping quorums (K2, I4). A read's version must include the versions of all
+// reads and writes of the key that ended before it began. A plain write must get a higher timestamp than all of
+// those.
 //
-// A plain delete does not tell its version, only that it is above all that ended
-// before it began.
+// A plain delete returns no version, so it is only known to be newer than the calls that ended before it began. A
+// read that finds nothing, not even a tombstone, is allowed if a tombstone may have been purged.
 //
-// A read that finds nothing at all, not even the version of a delete, may come after
-// one that was forgotten.
-//
-// For each key the calls are swept in the order of their times, with what those
-// which ended have established. Calls that touch at one instant count as
-// concurrent.
+// The calls of each key are processed in time order, accumulating the versions of those that have ended. A call
+// that starts at the instant when another ends counts as concurrent with it.
 func Dominance(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
@@ -28,9 +24,8 @@ func Dominance(history []Op) []Violation {
 	return violations
 }
 
-// Sessions is K3: within a session reads see the session's own writes, and what
-// its earlier reads have seen, at every level; and its plain writes are stamped
-// above both.
+// Sessions checks read-your-writes and monotonic reads within each session, at every consistency level (K3). It
+// also checks that a session's plain writes get higher timestamps than everything it has read or written.
 func Sessions(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
@@ -51,9 +46,8 @@ func Sessions(history []Op) []Violation {
 	return violations
 }
 
-// An observedVersions is what calls that ended have seen: an entry of a history claims
-// earlier dots of its actor, so the dots of authors that could not make that claim
-// stand apart.
+// observedVersions is the union of the versions that completed calls have returned. An entry in a version vector
+// implies all earlier dots of its actor, so dots that do not imply them are kept separately in own.
 type observedVersions struct {
 	past vclock.History
 	own  []vclock.Dot
@@ -67,7 +61,7 @@ func (e observedVersions) add(v vclock.Version) observedVersions {
 	return e
 }
 
-// coveredBy reports whether v has seen all of it.
+// coveredBy reports whether v includes all the observed versions.
 func (e *observedVersions) coveredBy(v vclock.Version) bool {
 	return v.Past.Covers(e.past) && !slices.ContainsFunc(e.own, func(d vclock.Dot) bool { return !v.Contains(d) })
 }
@@ -80,8 +74,8 @@ func (e *observedVersions) max() vclock.Dot {
 	return top
 }
 
-// checkMonotonic checks that calls of one key only go forward, those of ops that count. All
-// are the calls of the key.
+// checkMonotonic checks that versions never go backwards among the calls in ops for which counts returns true. all
+// must contain every call of the key.
 func checkMonotonic(rule string, all, ops []Op, counts func(*Op) bool) []Violation {
 	type event struct {
 		i   int
@@ -102,7 +96,8 @@ func checkMonotonic(rule string, all, ops []Op, counts func(*Op) bool) []Violati
 		if b.end {
 			tb = ops[b.i].End
 		}
-		if ta == tb && a.end != b.end { // starts first
+		if ta == tb && a.end != b.end {
+			// At equal times, starts sort before ends, so the calls count as concurrent.
 			if a.end {
 				return 1
 			}
@@ -142,7 +137,7 @@ func checkMonotonic(rule string, all, ops []Op, counts func(*Op) bool) []Violati
 	return violations
 }
 
-// describeContradictedOp is the last call that ended before o began and that o contradicts.
+// describeContradictedOp describes the last call that ended before o began and that o contradicts.
 func describeContradictedOp(ops []Op, ended []int, o *Op) string {
 	for _, i := range slices.Backward(ended) {
 		p := &ops[i]
@@ -154,7 +149,7 @@ func describeContradictedOp(ops []Op, ended []int, o *Op) string {
 	return "a delete, or several calls"
 }
 
-// groupByKey groups a history, in the order of the keys.
+// groupByKey returns the operations of each key, sorted by key.
 func groupByKey(history []Op) [][]Op {
 	keys := map[string][]Op{}
 	for _, o := range history {

@@ -7,10 +7,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Durability is K1. For plain writes: a final read of a key shows the
-// acknowledged write with the highest version, or a later one, which can only
-// be of a call whose outcome is unknown, or a delete; or nothing, if that has expired. For keys with causal writes
-// see kept.
+// Durability checks that no acknowledged write is lost (K1). With plain writes, a key's final read must return the
+// acknowledged write with the highest version, or a newer write of unknown outcome, or a newer delete. It may find
+// nothing if the value has expired. For keys with causal writes, see checkCausalDurability.
 //
 // Every key that was ever written must have a final read that succeeded.
 func Durability(history, final []Op) []Violation {
@@ -43,13 +42,18 @@ func Durability(history, final []Op) []Violation {
 	return violations
 }
 
-// A expectedFinalState is what the calls of one key leave when all have ended.
+// An expectedFinalState describes what a key may contain after all its calls have ended.
 type expectedFinalState struct {
-	last      Op         // the acknowledged Put with the highest version
-	floor     vclock.Dot // no final version is below it
-	deletable bool       // some delete was applied, or may have been
-	unknown   map[string]bool
-	expiring  []Op // the Puts with a TTL and an unknown outcome
+	// last is the acknowledged Put with the highest version.
+	last Op
+	// floor is the lowest version that a final read may return.
+	floor vclock.Dot
+	// deletable is true if a delete may have been applied.
+	deletable bool
+	// unknown is the set of values written by Puts of unknown outcome.
+	unknown map[string]bool
+	// expiring lists the Puts of unknown outcome that have a TTL.
+	expiring []Op
 }
 
 func computeFinalState(ops []Op) expectedFinalState {
@@ -70,7 +74,8 @@ func computeFinalState(ops []Op) expectedFinalState {
 		}
 	}
 	s.floor = s.last.Version
-	for _, d := range ops { // an acknowledged delete is above what ended before it
+	for _, d := range ops {
+		// An acknowledged delete is newer than every Put that ended before it began.
 		if d.Kind != Delete || d.Outcome != Applied || !d.Strict {
 			continue
 		}
@@ -83,7 +88,7 @@ func computeFinalState(ops []Op) expectedFinalState {
 	return s
 }
 
-// checkFinalRead tells why a final read cannot be.
+// checkFinalRead returns why the result of the final read r is impossible, or "" if it is possible.
 func (s *expectedFinalState) checkFinalRead(r Op) string {
 	switch {
 	case r.Version.Less(s.floor):
@@ -105,7 +110,8 @@ func (s *expectedFinalState) mayHaveExpired(r Op) bool {
 	if r.Version == s.last.Version {
 		return s.last.MayBeExpired(r.End)
 	}
-	if r.Version.Strong() && s.last.MayBeExpired(r.End) { // a strong call deletes what it finds expired
+	if r.Version.Strong() && s.last.MayBeExpired(r.End) {
+		// A strong call replaces an expired value with a tombstone, which has a new version.
 		return true
 	}
 	return slices.ContainsFunc(s.expiring, func(o Op) bool { return o.MayBeExpired(r.End) })

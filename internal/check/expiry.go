@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// expiryResolution is what a deadline may be off by, since it is kept in whole milliseconds.
+// expiryResolution is the possible rounding error of an expiry time, which is stored in whole milliseconds.
 const expiryResolution = time.Millisecond
 
 // MayBeExpired reports whether o may have put a value that had expired by the given time.
@@ -13,7 +13,7 @@ func (o *Op) MayBeExpired(by time.Duration) bool {
 	return o.Kind == Put && o.Outcome != NotApplied && o.earliestExpiry() <= by
 }
 
-// earliestExpiry is the earliest time at which a node may take the value of a Put for expired.
+// earliestExpiry returns the earliest time at which a node may consider the Put's value expired.
 func (o *Op) earliestExpiry() time.Duration {
 	if o.renewed != nil {
 		return o.renewed.first
@@ -24,7 +24,8 @@ func (o *Op) earliestExpiry() time.Duration {
 	return saturatingAdd(o.Start-o.Skew-expiryResolution, o.TTL)
 }
 
-// latestExpiry is the latest such time. A Put that was not acknowledged may be stamped at any time.
+// latestExpiry returns the time by which every node must consider the Put's value expired. An unacknowledged Put
+// has no such limit, because it may get its timestamp at any later time.
 func (o *Op) latestExpiry() time.Duration {
 	if o.renewed != nil {
 		return o.renewed.last
@@ -35,11 +36,11 @@ func (o *Op) latestExpiry() time.Duration {
 	return saturatingAdd(o.End+o.Skew+expiryResolution, o.TTL)
 }
 
-// A expiryWindow is the earliest and the latest time at which a value expires.
+// An expiryWindow is the earliest and the latest time at which a value may expire.
 type expiryWindow struct{ first, last time.Duration }
 
-// withRenewals gives the history without its touches, and has each Put know what these and KeepTTL
-// may have made of its deadline.
+// withRenewals returns the history without its Touch calls. It annotates each Put with the expiry window that Touch
+// and KeepTTL may have given its value.
 func withRenewals(history []Op) (renewed []Op) {
 	for _, ops := range groupByKey(history) {
 		moves := slices.ContainsFunc(ops, func(o Op) bool { return o.Kind == Touch || o.KeepTTL })
@@ -55,8 +56,8 @@ func withRenewals(history []Op) (renewed []Op) {
 	return renewed
 }
 
-// possibleExpiryWindow joins the deadlines that the value of a Put may get. One does not count towards the earliest
-// if a Touch has certainly taken its place in time.
+// possibleExpiryWindow returns a window that spans all expiry times that the value of put may get. An expiry time
+// does not lower the window's start if a Touch is certain to have replaced it in time.
 func possibleExpiryWindow(ops []Op, put *Op) *expiryWindow {
 	window := expiryWindow{first: never}
 	for i := range ops {
@@ -83,7 +84,7 @@ func (o *Op) ackedBefore(p *Op) bool { return o.Outcome == Applied && o.End < p.
 // saturatingAdd adds a TTL to a time without overflowing.
 func saturatingAdd(t, ttl time.Duration) time.Duration { return min(t, never-ttl) + ttl }
 
-// latestExpiryByValue gives for each value of a key the time after which no Put of it is alive.
+// latestExpiryByValue maps each value of a key to the time by which all Puts of that value have expired.
 func latestExpiryByValue(ops []Op) map[string]time.Duration {
 	gone := map[string]time.Duration{}
 	for i := range ops {
@@ -94,9 +95,9 @@ func latestExpiryByValue(ops []Op) map[string]time.Duration {
 	return gone
 }
 
-// expiryExplainsMiss reports whether expiry explains that a Get finds nothing: something may have expired,
-// and each Put that the Get should have seen has done so itself, or has given way to a write that
-// leaves nothing or is explained in the same way.
+// expiryExplainsMiss reports whether expiry can explain why get found nothing. At least one value must possibly
+// have expired. Each Put that get should have seen must possibly have expired too, or have been overwritten by a
+// delete or by a Put that is explained in the same way.
 func expiryExplainsMiss(ops []Op, get *Op) bool {
 	if !slices.ContainsFunc(ops, func(o Op) bool { return o.MayBeExpired(get.End) }) {
 		return false

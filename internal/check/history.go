@@ -9,33 +9,33 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Kind is what an operation does.
+// Kind is the type of an operation, such as Get or Put.
 type Kind uint8
 
 const (
 	Get Kind = iota
 	Put
 	Delete
-	// Touch gives the value that is there the call's TTL.
+	// Touch sets a new TTL on the key's current value.
 	Touch
 )
 
-// String gives the kind as a verb.
+// String returns the operation's name in lower case.
 func (k Kind) String() string { return [...]string{"get", "put", "delete", "touch"}[k] }
 
-// Outcome is what the caller was told.
+// Outcome says whether a call took effect, as reported to its caller.
 type Outcome uint8
 
 const (
-	// Applied: the call succeeded; for a Get, there was an answer.
+	// Applied means that the call succeeded. For a Get, this includes finding no value.
 	Applied Outcome = iota
-	// NotApplied: the call failed and left nothing behind.
+	// NotApplied means that the call failed and had no effect.
 	NotApplied
-	// Unknown: the call failed and may have left something.
+	// Unknown means that the call failed but may have taken effect.
 	Unknown
 )
 
-// String gives the outcome in words.
+// String returns "applied", "not applied" or "unknown".
 func (o Outcome) String() string { return [...]string{"applied", "not applied", "unknown"}[o] }
 
 // An Op is one call as its caller saw it.
@@ -43,45 +43,43 @@ type Op struct {
 	Client, Node int
 	Key          string
 	Kind         Kind
-	// Start and End are real times, of one clock: the call took effect between
-	// them, if it did.
+	// Start and End are when the call began and returned, on a clock shared by the whole history. A successful call
+	// took effect between them.
 	Start, End time.Duration
-	// Strict says that the call's level intersects with every other strict one:
-	// R + W > N.
+	// Strict is true if the call's quorum overlaps with the quorum of every other strict call (R + W > N).
 	Strict  bool
 	Outcome Outcome
 	Err     string
-	// Session says that the call belongs to its client's session.
+	// Session is true if the call was made within its client's session.
 	Session bool
-	// Version is the dot written, for an acknowledged Put, or read: the greatest
-	// that the read has seen. It is zero for a Get of a key never written, and for
-	// a Delete, which does not tell.
+	// Version is the dot that an acknowledged Put wrote, or the highest dot that a Get saw. It is zero for a Get of
+	// a key that was never written, and for a Delete, which returns no version.
 	Version vclock.Dot
-	// Seen is the whole version that the call returned. Zero stands for a plain
-	// one of the dot Version.
+	// Seen is the full version that the call returned. If it is zero, the call returned a plain version with the
+	// dot in Version.
 	Seen vclock.Version
-	// Replaces is what a causal write supersedes, nil for a plain one.
+	// Replaces is the version that a causal write supersedes. It is nil for a plain write.
 	Replaces *vclock.Version
-	// Siblings are what a Get gave when there were several values.
+	// Siblings holds the concurrent values that a Get returned, if there were several.
 	Siblings []Sibling
-	// Found says that a Get gave a value.
+	// Found is true if a Get returned a value.
 	Found bool
-	// Value was written or read. A value must be written once only in a history,
-	// see Value.
+	// Value is the value written or read. Each value must be written only once in a history. The function Value
+	// creates unique values.
 	Value []byte
-	// TTL is that of a Put, or zero. Its end is known only within Skew, by which the clocks of
-	// the nodes may differ from each other.
+	// TTL is a Put's time to live, or zero. Skew is the maximum difference between the nodes' clocks, and therefore
+	// the uncertainty of the expiry time.
 	TTL, Skew time.Duration
-	// KeepTTL says that a Put keeps the deadline of the value that it replaces, if there is one.
+	// KeepTTL is true if a Put keeps the expiry time of the value that it replaces.
 	KeepTTL bool
-	// Strong says that the call was at that level, or is an Update that may have taken a ballot.
+	// Strong is true if the call used the Strong consistency level, or is an Update that may have used Paxos.
 	Strong bool
-	// IfAbsent and IfUnchanged are the conditions of a write. One that does not hold makes the call
-	// NotApplied, and what it has found instead is a Get of its own.
+	// IfAbsent and IfUnchanged are a write's conditions. If a condition fails, the write is recorded as NotApplied,
+	// and the value that it found is recorded as a separate Get.
 	IfAbsent    bool
 	IfUnchanged *vclock.Version
 
-	// renewed is when the value of a Put may expire, if other calls have a say in that.
+	// renewed is the expiry window of a Put's value if Touch or KeepTTL may have affected it, and nil otherwise.
 	renewed *expiryWindow
 }
 
@@ -91,7 +89,6 @@ type Sibling struct {
 	Value []byte
 }
 
-// returnedVersion is the version that the call returned.
 func (o *Op) returnedVersion() vclock.Version {
 	if o.Seen.Own.IsZero() && o.Seen.Past.Equal(vclock.History{}) {
 		return vclock.Version{Past: vclock.History{Floor: o.Version}}
@@ -99,7 +96,7 @@ func (o *Op) returnedVersion() vclock.Version {
 	return o.Seen
 }
 
-// returnedValues gives the values that a Get returned.
+// returnedValues returns all values that a Get found, including siblings.
 func (o *Op) returnedValues() [][]byte {
 	if len(o.Siblings) == 0 {
 		if !o.Found {
@@ -114,12 +111,11 @@ func (o *Op) returnedValues() [][]byte {
 	return all
 }
 
-// hasCausalWrites reports whether a key's calls include causal writes.
 func hasCausalWrites(ops []Op) bool {
 	return slices.ContainsFunc(ops, func(o Op) bool { return o.Replaces != nil })
 }
 
-// String is one line.
+// String describes the operation in one line.
 func (o Op) String() string {
 	s := fmt.Sprintf("%v-%v client %d node %d %v %s", o.Start, o.End, o.Client, o.Node, o.Kind, group.Quote(o.Key))
 	if o.Kind == Put || o.Found {
@@ -155,14 +151,15 @@ func (o Op) String() string {
 	return s
 }
 
-// A Violation is one operation that contradicts the promises.
+// A Violation describes an operation that contradicts one of kvstore's guarantees.
 type Violation struct {
-	Rule string // "K1" and so on
+	// Rule is the ID of the checker that failed, such as "K1".
+	Rule string
 	Op   Op
 	Why  string
 }
 
-// String tells the operation, or the key, and what it contradicts.
+// String describes the offending operation or key, and the reason for the violation.
 func (v Violation) String() string {
 	switch {
 	case v.Op.End == 0 && v.Op.Key == "":
@@ -173,8 +170,8 @@ func (v Violation) String() string {
 	return fmt.Sprintf("%s: %v\n\t%s", v.Rule, v.Op, v.Why)
 }
 
-// All runs the checkers of histories, K1 to K4, K6, K7 and K10. final are reads of every key after
-// all faults were healed and all calls of the history had ended.
+// All runs every checker that needs only a history (K1 to K4, K6, K7 and K10). final must contain reads of every
+// key, made after all faults and all calls in the history had ended.
 func All(history, final []Op) []Violation {
 	v := Conditions(history)
 	history = withRenewals(history)
@@ -187,10 +184,9 @@ func All(history, final []Op) []Violation {
 	return append(v, Outcomes(all)...)
 }
 
-// purgeExplainsMiss reports whether a Get that found nothing at all, not even the version of a
-// delete, is explained by a delete that was forgotten since, as kvstore does when all
-// owners have it: some delete began before the Get ended, and had not ended when the
-// last of the writes began that the Get should have seen. Expired values are forgotten too.
+// purgeExplainsMiss reports whether get found nothing, not even a tombstone, and purging can explain that. kvstore
+// purges tombstones and expired values once all owners have them. A delete explains the result if it began before
+// get ended, and had not yet ended at the start of the last Put that get should have seen.
 func purgeExplainsMiss(ops []Op, get *Op) bool {
 	if get.Kind != Get || get.Found || !get.Version.IsZero() {
 		return false
@@ -206,7 +202,7 @@ func purgeExplainsMiss(ops []Op, get *Op) bool {
 	})
 }
 
-// nextDot is the least dot above d: "at or above after(d)" is "above d".
+// nextDot returns the smallest dot that is greater than d.
 func nextDot(d vclock.Dot) vclock.Dot {
 	if d.IsZero() {
 		return vclock.Dot{Actor: 1}
@@ -218,7 +214,6 @@ func nextDot(d vclock.Dot) vclock.Dot {
 	return d
 }
 
-// maxDot gives the greater of two dots.
 func maxDot(a, b vclock.Dot) vclock.Dot {
 	if a.Less(b) {
 		return b

@@ -6,8 +6,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Integrity is K6: every value read was written to this very key by a call that
-// began before the read ended, and has not expired; and a dot names one write only (I6).
+// Integrity checks that every value read had not expired, and was written to the same key by a call that began
+// before the read ended (K6). It also checks that each dot identifies only one write (I6).
 func Integrity(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
@@ -49,15 +49,15 @@ func Integrity(history []Op) []Violation {
 	return violations
 }
 
-// A dottedValue is a dot and the value that a call says it names.
+// A dottedValue is a value together with the dot (write ID) that an operation reported for it.
 type dottedValue struct {
 	dot   vclock.Dot
 	value []byte
 	op    Op
 }
 
-// dottedValues gives the dots that a call tells. A read of one value that a causal
-// write made does not tell that write's.
+// dottedValues returns the pairs of dot and value that o reveals. A read that returns a single value from a causal
+// write does not reveal that write's dot.
 func dottedValues(o Op) []dottedValue {
 	var all []dottedValue
 	for _, s := range o.Siblings {

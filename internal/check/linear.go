@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// Linearizability is K4: each call of a key seems to take effect at one point between its
-// start and its end. What racing writers store is no register, so that only keys with
-// one writer are judged: all writes are plain, strict, of one client, one after the other,
-// and after an unknown outcome it has read the key before it writes again.
+// Linearizability checks that each call on a key appears to take effect at one instant between its start and its
+// end (K4). Racing writers have no such guarantee, so only keys with a single writer are checked. That client's
+// writes must be plain, strict and sequential, and after a write of unknown outcome it must read the key before
+// writing again.
 //
-// It is decided by values alone, where K2 looks at versions. A write with an unknown outcome
-// takes effect once, at any time after its start, or never.
+// Unlike Dominance, this check compares only values, not versions. A write of unknown outcome may take effect once
+// at any time after its start, or never.
 func Linearizability(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
@@ -29,7 +29,7 @@ func Linearizability(history []Op) []Violation {
 	return violations
 }
 
-// hasSingleWriter reports whether the calls of a key are those of a register with one writer.
+// hasSingleWriter reports whether a key's calls meet the single-writer conditions of Linearizability.
 func hasSingleWriter(ops []Op) bool {
 	ops = slices.Clone(ops)
 	slices.SortStableFunc(ops, func(a, b Op) int { return cmp.Compare(a.Start, b.Start) })
@@ -51,19 +51,25 @@ func hasSingleWriter(ops []Op) bool {
 	return last != nil
 }
 
-// A linearizationSearch looks for an order in which the calls of one key can have taken effect (Wing and
-// Gong). The next one is a call that began before all others had ended. Reads of the
-// present value go first, since they change nothing; and nothing may be written over one that
-// has still to be read, unless it will be written again.
+// A linearizationSearch looks for a valid sequential order of one key's calls, by Wing and Gong's backtracking
+// algorithm. A call can come next if it began before any other remaining call ended. Reads of the current value go
+// first, because they change nothing. A value that has yet to be read may be overwritten only if it will be written
+// again.
 type linearizationSearch struct {
-	ops          []Op // by their start; those that never need to take effect end never
-	done         []bool
-	remaining    int             // have to take effect
-	pendingReads map[string]int  // of a value that was put, still to come
-	pendingPuts  map[string]int  // of a value, still to come
-	deadEnds     map[string]bool // dead ends
+	// ops is sorted by start time. Calls that need not take effect have End set to never.
+	ops  []Op
+	done []bool
+	// remaining is the number of calls that must still take effect.
+	remaining int
+	// pendingReads counts the remaining reads of each value.
+	pendingReads map[string]int
+	// pendingPuts counts the remaining writes of each value.
+	pendingPuts map[string]int
+	// deadEnds is the set of search states that have already been explored.
+	deadEnds map[string]bool
 
-	// The least that was left, the call that was due then, and the write before it.
+	// These fields describe the furthest point that the search reached, for the error message: the number of
+	// remaining calls, the call that could not be placed, and the write before it.
 	minRemaining     int
 	stuck            *Op
 	writeBeforeStuck string
@@ -84,9 +90,10 @@ func newSearch(ops []Op) *linearizationSearch {
 			continue
 		case o.Kind == Put && o.Outcome == Unknown && s.pendingReads[string(o.Value)] == 0:
 			if o.TTL == 0 {
-				continue // as if it had never taken effect
+				// No read saw the value, so assume that the write never took effect.
+				continue
 			}
-			// Nobody saw it alive, so it is as good as a delete from its expiry on.
+			// No read saw the value, so the write is equivalent to an optional delete at or after its expiry.
 			o.Kind, o.Start, o.End = Delete, max(o.Start, o.earliestExpiry()), never
 		case o.Outcome == Unknown:
 			o.End = never
@@ -103,8 +110,7 @@ func newSearch(ops []Op) *linearizationSearch {
 	return s
 }
 
-// run reports whether there is an order for the calls that are left, after the write last,
-// which is nil before the first one.
+// run reports whether the remaining calls can be ordered after the write last. last is nil before the first write.
 func (s *linearizationSearch) run(last *Op) bool {
 	taken := s.applyMatchingReads(last)
 	if s.remaining == 0 {
@@ -118,7 +124,8 @@ func (s *linearizationSearch) run(last *Op) bool {
 		for _, i := range next {
 			o := &s.ops[i]
 			if o.Kind == Get || (deleted && o.Kind == Delete && o.End == never) {
-				continue // one such delete is like another
+				// Reads were handled above. Optional deletes are interchangeable, so trying one is enough.
+				continue
 			}
 			deleted = deleted || (o.Kind == Delete && o.End == never)
 			s.apply(i)
@@ -134,7 +141,7 @@ func (s *linearizationSearch) run(last *Op) bool {
 	return false
 }
 
-// applyMatchingReads lets all reads take effect that can after the write last, and gives them.
+// applyMatchingReads applies every read that can directly follow the write last, and returns their indexes.
 func (s *linearizationSearch) applyMatchingReads(last *Op) (taken []int) {
 	for {
 		before := len(taken)
@@ -150,7 +157,7 @@ func (s *linearizationSearch) applyMatchingReads(last *Op) (taken []int) {
 	}
 }
 
-// matchesWrite reports whether a Get gives what the write last left.
+// matchesWrite reports whether the result of the Get o is consistent with last being the most recent write.
 func (o *Op) matchesWrite(last *Op) bool {
 	if last == nil || last.Kind == Delete {
 		return !o.Found
@@ -161,7 +168,7 @@ func (o *Op) matchesWrite(last *Op) bool {
 	return bytes.Equal(o.Value, last.Value)
 }
 
-// candidates gives the calls that may be the next one.
+// candidates returns the indexes of the calls that may take effect next.
 func (s *linearizationSearch) candidates() (next []int) {
 	end := never
 	for i := range s.ops {
@@ -176,7 +183,7 @@ func (s *linearizationSearch) candidates() (next []int) {
 	return slices.DeleteFunc(next, func(i int) bool { return s.ops[i].Start > end })
 }
 
-// recordProgress keeps hold of how far the search came.
+// recordProgress remembers the furthest point that the search has reached, for the error message.
 func (s *linearizationSearch) recordProgress(next []int, last *Op) {
 	if s.remaining >= s.minRemaining {
 		return
@@ -188,7 +195,7 @@ func (s *linearizationSearch) recordProgress(next []int, last *Op) {
 	}
 }
 
-// stateKey is what the further search depends on.
+// stateKey encodes the set of applied calls and the current value, which together determine the rest of the search.
 func (s *linearizationSearch) stateKey(last *Op) string {
 	state := make([]byte, 0, len(s.done)+16)
 	for _, d := range s.done {

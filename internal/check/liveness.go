@@ -6,35 +6,36 @@ import (
 	"time"
 )
 
-// A Phase is a stretch of a history, and what the calls that began in it achieve.
+// A Phase is a time interval of a history, with requirements for the calls that start in it.
 type Phase struct {
 	Name     string
 	From, To time.Duration // To is excluded
-	Calls    int           // at least so many
-	Success  float64       // at least this share of them has an answer, or was applied
-	// Within is what the share Quantile of those that succeed takes at most; zero
-	// is no bound.
+	// Calls is the minimum number of calls in the phase.
+	Calls int
+	// Success is the minimum fraction of calls that must succeed.
+	Success float64
+	// Within is the maximum latency of the successful calls at the given Quantile. Zero means no limit.
 	Within   time.Duration
 	Quantile float64
 }
 
-// A Peak is the most that was seen of something, and its bound.
+// A Peak is the highest observed Value of a quantity. Most is the allowed maximum.
 type Peak struct {
 	Name        string
 	Value, Most int64
 }
 
-// Expected is what Liveness looks for.
+// LivenessGoals holds the requirements that Liveness checks.
 type Expected struct {
 	Phases []Phase
 	Peaks  []Peak
-	// Sometimes counts what has to happen now and then in a history that is worth
-	// its name: a fault, or a defence at work.
+	// Sometimes counts events that must occur at least once for the test to be meaningful, such as an injected
+	// fault or a safety rule taking effect.
 	Sometimes map[string]uint64
 }
 
-// Liveness is K8: calls succeed, in time, as far as each phase lets them; what is
-// bounded stays in its bounds; and what should happen sometimes did.
+// Liveness checks that each phase meets its success rate and latency, that no peak exceeds its limit, and that
+// every required event occurred (K8).
 func Liveness(history []Op, e Expected) []Violation {
 	var violations []Violation
 	broken := func(format string, args ...any) {

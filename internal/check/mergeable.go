@@ -20,7 +20,7 @@ type Change struct {
 	Err        string
 }
 
-// String is one line.
+// String describes the change in one line.
 func (c Change) String() string {
 	what := ""
 	switch m := c.Mutation; {
@@ -36,12 +36,12 @@ func (c Change) String() string {
 	return fmt.Sprintf("%v-%v %s %q %s: %v", c.Start, c.End, group.Quote(c.Key), c.Mutation.Field.Name, what, c.Outcome)
 }
 
-// Merged is K9: when all faults were healed and all calls have ended, a counter has every
-// acknowledged change and none that was not applied, a request id counts once, and a set and a
-// register have what the last of their changes left. final are the states by key.
+// Merged checks the final states of CRDTs, read after all faults and calls have ended (K9). A counter must include
+// every acknowledged change and no change that was reported as not applied, and must count each request ID once. A
+// set or register must reflect its last change.
 //
-// Of values that were removed, or whose key was deleted, overwritten or has expired, which deleted
-// tells, nothing is said.
+// Merged skips removed fields and the keys for which deleted returns true. deleted must do so for keys that were
+// deleted, overwritten or expired.
 func Merged(changes []Change, final map[string]crdt.State, deleted func(key string) bool) []Violation {
 	type place struct {
 		key   string
@@ -85,7 +85,7 @@ func Merged(changes []Change, final map[string]crdt.State, deleted func(key stri
 	return violations
 }
 
-// checkCounter tells why a count cannot be.
+// checkCounter returns why the changes cannot have produced the counter's value, or "" if they can.
 func checkCounter(changes []Change, s crdt.State) string {
 	type request struct {
 		delta   int64
@@ -120,7 +120,7 @@ func checkCounter(changes []Change, s crdt.State) string {
 	return ""
 }
 
-// checkSet tells which element a set should have, or should not.
+// checkSet describes an element that is wrongly present in or missing from the set, or returns "".
 func checkSet(changes []Change, s crdt.State) string {
 	elements := map[string]bool{}
 	for _, c := range changes {
@@ -143,8 +143,8 @@ func checkSet(changes []Change, s crdt.State) string {
 	return ""
 }
 
-// definitelyCameLast reports whether an acknowledged change of one kind began after all of the other
-// that may have been applied had ended.
+// definitelyCameLast reports whether an acknowledged change that matches last began after the end of every possibly
+// applied change that matches others.
 func definitelyCameLast(changes []Change, last, others func(*Change) bool) bool {
 	began := time.Duration(-1)
 	ended := time.Duration(-1)
@@ -153,7 +153,8 @@ func definitelyCameLast(changes []Change, last, others func(*Change) bool) bool 
 		case c.Outcome == NotApplied:
 		case last(c) && c.Outcome == Applied:
 			began = max(began, c.Start)
-		case others(c) && c.Outcome == Unknown: // it may take effect at any time
+		case others(c) && c.Outcome == Unknown:
+			// A change of unknown outcome may take effect at any later time.
 			return false
 		case others(c):
 			ended = max(ended, c.End)
@@ -162,7 +163,7 @@ func definitelyCameLast(changes []Change, last, others func(*Change) bool) bool 
 	return began > ended
 }
 
-// checkRegister tells why a register cannot have what it has.
+// checkRegister returns why the changes cannot have produced the register's values, or "" if they can.
 func checkRegister(changes []Change, s crdt.State) string {
 	for _, v := range s.Values() {
 		if !slices.ContainsFunc(changes, func(c Change) bool { return c.Outcome != NotApplied && bytes.Equal(c.Mutation.Value, v) }) {

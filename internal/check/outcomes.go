@@ -2,8 +2,7 @@ package check
 
 import "fmt"
 
-// Outcomes is K7: a value whose every Put said that nothing was applied is never
-// read.
+// Outcomes checks that a value is never read if every Put of it was reported as not applied (K7).
 func Outcomes(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {

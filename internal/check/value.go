@@ -6,8 +6,8 @@ import (
 	"hash/fnv"
 )
 
-// Value makes a value that tells what it is: the key it belongs to, a number
-// that no other value of the history has, and a checksum. It is padded to size.
+// Value returns a self-describing test value that contains key, id and a checksum, padded to size bytes. id must be
+// unique within the history.
 func Value(key string, id, size int) []byte {
 	b := fmt.Appendf(nil, "%s #%d ", key, id)
 	for i := len(b); i < size-17; i++ {
@@ -29,7 +29,7 @@ func Intact(key string, b []byte) bool {
 	return i >= 0 && bytes.Equal(b[i:], fmt.Appendf(nil, "=%016x", checksum(b[:i]))) && bytes.HasPrefix(b, []byte(key+" #"))
 }
 
-// abbreviateValue shortens a value to what tells it from others.
+// abbreviateValue quotes just enough of a value to identify it in a message.
 func abbreviateValue(b []byte) string {
 	const maxBytes = 40
 	if i := bytes.IndexByte(b, '#'); i >= 0 && i < maxBytes {

@@ -10,22 +10,23 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Step is what a consumer of a watch has done or been told.
+// A WatchEventKind identifies something that the consumer of a watch did or received.
 type Step uint8
 
 const (
-	// Began: it has begun a watch, perhaps one that goes on from another.
+	// Began means that the consumer started a watch or resumed an earlier one.
 	Began Step = iota
-	// Stored and Gone: a key has a value, or has none any more.
+	// Stored means that the watch reported a value for a key.
 	Stored
+	// Gone means that the watch reported that a key no longer has a value.
 	Gone
-	// CaughtUp: all writes that ended before AsOf are reflected.
+	// CaughtUp means that the watch claimed to reflect all writes that ended before AsOf.
 	CaughtUp
-	// Reset: all values are to be forgotten.
+	// Reset means that the watch told the consumer to discard all values.
 	Reset
 )
 
-// A Told is one step, at a time of the history's clock.
+// A WatchEvent is one event at the consumer of a watch. Its times use the same clock as the history.
 type Told struct {
 	Step     Step
 	At, AsOf time.Duration
@@ -34,12 +35,13 @@ type Told struct {
 	Version  vclock.Dot
 }
 
-// Watched judges what one consumer was told of the keys in a history (K11). Each value was written,
-// and each end of one has a cause. No key goes back, for the consumer or for later reads. A new watch
-// tells nothing older than its beginning, and at CaughtUp nothing is older than AsOf.
+// Watched checks the events that one watch consumer received against the history (K11). Every reported value must
+// have been written, and every removal must have a cause. No key may go back to an older version, for the consumer
+// or for later reads. A new watch must report no value that was outdated when it began, and at CaughtUp all keys
+// must be current as of AsOf.
 //
-// The history must have all writes of its keys, and they must be plain or conditional. It costs
-// the number of steps times that of operations.
+// The history must contain all writes of the watched keys, and those must be plain or conditional. The cost is
+// proportional to the number of events times the number of operations.
 func Watched(history []Op, steps []Told) (found []Violation) {
 	byKey := map[string]*watchedKey{}
 	for _, o := range history {
@@ -82,17 +84,18 @@ func Watched(history []Op, steps []Told) (found []Violation) {
 	return found
 }
 
-// A watchedKey is the calls of a key that may have had an effect, and what was last told of it.
+// A watchedKey holds the calls that may have affected a key, and the key's state as last reported by the watch.
 type watchedKey struct {
-	ops     []*Op
-	put     *Op // of the last value, if any
+	ops []*Op
+	// put is the write of the last reported value, or nil.
+	put     *Op
 	version vclock.Dot
 	live    bool
-	ended   bool // the value was told to be gone
+	// ended is true if the watch has reported the removal of the last value.
+	ended bool
 }
 
-// The methods give what is wrong, or "".
-
+// checkStored applies a Stored event. It returns a description of the violation, or "".
 func (k *watchedKey) checkStored(s *Told, began time.Duration) string {
 	i := slices.IndexFunc(k.ops, func(o *Op) bool { return o.Kind == Put && o.Start <= s.At && bytes.Equal(o.Value, s.Value) })
 	if i < 0 {
@@ -103,7 +106,7 @@ func (k *watchedKey) checkStored(s *Told, began time.Duration) string {
 	k.version = s.Version
 	k.live = true
 	k.ended = false
-	// By another node's clock a value may not have expired yet.
+	// A value with a TTL may reappear, because it may not have expired yet by another node's clock.
 	if s.Version.Less(before.version) || (s.Version == before.version && before.ended && k.put.TTL == 0) {
 		return fmt.Sprintf("goes back to %q", s.Value)
 	}
@@ -118,6 +121,7 @@ func (k *watchedKey) checkStored(s *Told, began time.Duration) string {
 	return k.checkFreshness(began, s.At)
 }
 
+// checkGone applies a Gone event. It returns a description of the violation, or "".
 func (k *watchedKey) checkGone(at time.Duration) string {
 	if !k.live {
 		return "tells the end of a value that it has not told"
@@ -130,9 +134,11 @@ func (k *watchedKey) checkGone(at time.Duration) string {
 	return ""
 }
 
-// checkFreshness judges the state that was told by a time, which is to reflect all that ended before asOf.
+// checkFreshness checks that the state reported by time at reflects all calls that ended before asOf. It returns a
+// description of the violation, or "".
 func (k *watchedKey) checkFreshness(asOf, at time.Duration) string {
-	var newest *Op // of the puts
+	// newest is the Put that started last.
+	var newest *Op
 	for _, o := range k.ops {
 		if !o.Strict || o.Outcome != Applied || o.End >= asOf {
 			continue

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 )
 
-// Listener wraps l so that Late works for its connections. TLS goes on top of it.
+// Listener wraps l so that Late works for its connections. A TLS listener must wrap the result, not l.
 func (w *Watch) Listener(l net.Listener) net.Listener { return &listener{Listener: l, watch: w} }
 
 type listener struct {
@@ -15,8 +15,8 @@ type listener struct {
 	watch *Watch
 }
 
-// Accept treats a connection that the system may have queued during a pause like one that was open
-// before it.
+// Accept returns the next connection. Just after a process pause, the connection may have been waiting in the
+// kernel's accept queue, so it is treated as if it had been open during the pause.
 func (l *listener) Accept() (net.Conn, error) {
 	socket, err := l.Listener.Accept()
 	if err != nil {
@@ -32,12 +32,14 @@ func (l *listener) Accept() (net.Conn, error) {
 type conn struct {
 	net.Conn
 	watch *Watch
-	// checkedPauses is the number of pauses of which Read has found out whether input waited in them.
+	// checkedPauses is the number of process pauses for which Read has checked whether input was waiting.
 	checkedPauses atomic.Uint64
-	late          atomic.Bool // it stays set
+	// late is set, permanently, once input may have waited through a process pause.
+	late atomic.Bool
 }
 
-// Read finds out, with the first input after a pause, whether that input came after it.
+// Read reads from the socket. If the first input after a process pause is available within quietPeriod, it may have
+// arrived during the pause, so Read marks the connection as late.
 func (c *conn) Read(p []byte) (int, error) {
 	began := c.watch.now()
 	n, err := c.Conn.Read(p)
@@ -52,7 +54,7 @@ func (c *conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// CloseWrite is that of the socket. Servers use it to end a connection without a reset.
+// CloseWrite shuts down the writing side of the socket. Servers use it to end a connection without a TCP reset.
 func (c *conn) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
@@ -60,16 +62,17 @@ func (c *conn) CloseWrite() error {
 	return errors.ErrUnsupported
 }
 
-// NetConn is the socket.
+// NetConn returns the underlying connection.
 func (c *conn) NetConn() net.Conn { return c.Conn }
 
-// Late reports whether what was read from c may have waited through a pause, in the socket or in
-// the server's buffers. A server asks just before it carries out a write, and answers ErrLate.
+// Late reports whether input from c may have waited through a process pause, in the socket or in the server's
+// buffers. A server calls it just before executing a write, and responds with ErrLate if it returns true.
 //
-// Nobody knows where such input ends, so a connection stays late. The server closes it when it has
-// answered what it has read, and the client makes a new one.
+// There is no way to tell where the delayed input ends, so a connection stays late. The server closes it after
+// answering the requests it has read, and the client reconnects.
 //
-// c comes from a Listener, or is TLS over such a connection. Any other is never late.
+// c should come from Watch.Listener, or be a TLS connection on top of one. Late returns false for any other
+// connection.
 func Late(c net.Conn) bool {
 	if secured, ok := c.(*tls.Conn); ok {
 		c = secured.NetConn()
@@ -79,6 +82,6 @@ func Late(c net.Conn) bool {
 		return false
 	}
 	_, b := watched.watch.checkHeartbeat(Longest)
-	// In this order: Read sets late before it clears the pause.
+	// The order of the loads matters: Read sets late before it updates checkedPauses.
 	return watched.checkedPauses.Load() != b.pauses || watched.late.Load()
 }

@@ -1,7 +1,7 @@
 package pause
 
-// Pretend makes w act as if the process had stood still until now. It is for tests of servers,
-// which cannot stop their own process.
+// Pretend makes w act as if the process had just resumed from a pause. It is for server tests, which cannot stop
+// their own process.
 func (w *Watch) Pretend() {
 	for {
 		last := w.last.Load()

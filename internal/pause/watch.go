@@ -1,12 +1,10 @@
-// Package pause tells which requests lay in a socket while the process stood still: stopped by
-// a signal or a debugger, swapped out, or on a machine that was suspended.
+// Package pause detects requests that waited in a socket while the process was paused: stopped by a signal or
+// debugger, swapped out, or on a suspended machine.
 //
-// Callers by HTTP and the Redis protocol tell no deadline. One that has given up may have written
-// a newer value through another node, which its old request would overwrite. So servers refuse
-// such writes (rule: not-late).
+// HTTP and Redis clients send no deadline. A client that has timed out may have written a newer value through
+// another node, which its old request would overwrite. Servers therefore reject such writes (rule: not-late).
 //
-// A Watch notices that the process stood still. Its Listener gives connections that know whether
-// their input may be from that time.
+// A Watch detects the pauses. Connections from its Listener track whether their input may have waited through one.
 package pause
 
 import (
@@ -20,39 +18,41 @@ import (
 )
 
 const (
-	// Longest is the longest time for which a process can stand still unnoticed.
+	// Longest is the longest process pause that can go undetected.
 	Longest = time.Second
-	// heartbeatInterval is how often a Watch shows that the process runs.
+	// heartbeatInterval is how often a Watch records that the process is running.
 	heartbeatInterval = Longest / 4
-	// quietPeriod is how long a socket must be empty after a pause to have held nothing during it. It
-	// is also the time that the process gets to wake the readers of those that did, and to accept
-	// the connections that were queued.
+	// quietPeriod is how long a socket must stay empty after a pause to show that no input was waiting in it.
+	// Within this time the process must also wake the readers of sockets that do have input, and accept the queued
+	// connections.
 	quietPeriod = 500 * time.Millisecond
 )
 
-// ErrLate is the answer to a write that may have waited through a pause. It is an ErrNotReady.
+// ErrLate rejects a write that may have waited through a process pause. It wraps kvstore.ErrNotReady.
 var ErrLate = fmt.Errorf("%w: the server stood still, and this write may have waited for it longer than its caller did; it was not applied, send it again", errs.NotReady)
 
-// A Watch notices pauses by a timer that comes late. It has no goroutine, and ends by itself when
-// nothing refers to it.
+// A Watch detects process pauses by noticing that a periodic timer fires late. It has no goroutine, and its timer
+// stops once the Watch is garbage collected.
 type Watch struct {
 	now     func() time.Time
 	last    atomic.Pointer[heartbeat]
 	stopped atomic.Bool
 }
 
-// A heartbeat is what was known when the process was last seen running.
+// A heartbeat records when the process was last seen running.
 type heartbeat struct {
-	at      time.Time
-	pauses  uint64    // so far
-	resumed time.Time // when the last of them was noticed
+	at time.Time
+	// pauses is the number of process pauses detected so far.
+	pauses uint64
+	// resumed is when the most recent pause was detected.
+	resumed time.Time
 }
 
 func (b *heartbeat) justResumed(now time.Time) bool {
 	return b.pauses > 0 && now.Sub(b.resumed) < quietPeriod
 }
 
-// NewWatch begins to watch.
+// NewWatch returns a Watch that detects process pauses from now on.
 func NewWatch() *Watch { return newWatch(run.Now) }
 
 func newWatch(now func() time.Time) *Watch {
@@ -62,8 +62,8 @@ func newWatch(now func() time.Time) *Watch {
 	return w
 }
 
-// scheduleHeartbeat sets the timer to the next multiple of heartbeatInterval, so that all watches of a process
-// wake it together.
+// scheduleHeartbeat sets a timer for the next multiple of heartbeatInterval, so that all Watches in a process share
+// one wakeup.
 func scheduleHeartbeat(ref weak.Pointer[Watch]) {
 	now := run.Now()
 	time.AfterFunc(now.Truncate(heartbeatInterval).Add(heartbeatInterval).Sub(now), func() {
@@ -74,11 +74,11 @@ func scheduleHeartbeat(ref weak.Pointer[Watch]) {
 	})
 }
 
-// Stop ends the timer. No more pauses are noticed.
+// Stop stops the timer and the detection of pauses.
 func (w *Watch) Stop() { w.stopped.Store(true) }
 
-// checkHeartbeat gives the time and the last beat, which it renews if that is at least so old. After a pause
-// a request may run before the timer does, so whoever looks first notes it.
+// checkHeartbeat returns the current time and the latest heartbeat, which it first renews if it is at least
+// renewAfter old. After a pause a request may run before the timer does, so the first caller records the pause.
 func (w *Watch) checkHeartbeat(renewAfter time.Duration) (time.Time, *heartbeat) {
 	for {
 		last := w.last.Load()
@@ -99,8 +99,8 @@ func (w *Watch) checkHeartbeat(renewAfter time.Duration) (time.Time, *heartbeat)
 	}
 }
 
-// Lately reports whether a pause has ended so shortly ago that a request which begins now may have
-// waited through it. It is for servers that cannot use a Listener.
+// Lately reports whether a process pause ended so recently that a request starting now may have waited through it.
+// It is for servers that cannot use Listener.
 func (w *Watch) Lately() bool {
 	now, b := w.checkHeartbeat(Longest)
 	return b.justResumed(now)

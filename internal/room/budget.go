@@ -1,9 +1,9 @@
-// Package room bounds the memory of the values that a node reads for callers outside its process.
+// Package room limits the memory used by values that a node reads for remote clients.
 //
-// A server has a Budget, and makes each read with a Claim on it as the context. The size of a value
-// is known only where it is about to be copied, so that is where it is counted. A read that finds
-// no room drops what it has, waits, and reads again. Nobody waits while holding room, so there is no
-// deadlock, and nothing is guessed, so small values never wait.
+// A server has a Budget, and passes a Claim on it as the context of each read. A value is charged just before it is
+// copied, because only then is its size known. A read that exceeds the budget drops its results, waits, and reads
+// again. No read waits while it holds memory, so there is no deadlock. Sizes are never estimated, so small values
+// never wait.
 package room
 
 import (
@@ -14,22 +14,24 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A Budget hands out bytes in the order in which they are asked for. One claim alone may go beyond
-// the limit.
+// A Budget grants bytes of memory in first-come, first-served order. A claim may exceed the limit if it is the only
+// one.
 type Budget struct {
 	limit                       int64
 	claimed, unclaimed, waiting atomic.Int64
-	queueHead                   run.Semaphore // held by the one who has waited longest
-	freed                       run.Signal    // wakes that one
+	// queueHead is held by the goroutine that has waited longest for memory.
+	queueHead run.Semaphore
+	// freed wakes the holder of queueHead when memory is released.
+	freed run.Signal
 }
 
-// NewBudget returns a budget of so many bytes.
+// NewBudget returns a Budget of limit bytes.
 func NewBudget(limit int64) *Budget {
 	return &Budget{limit: limit, queueHead: run.NewSemaphore(1), freed: run.NewSignal()}
 }
 
-// Add counts n bytes, or gives -n back, that are held beside the claims, and returns all that is
-// held. They leave less for the claims, but never keep the last one waiting.
+// Add charges n bytes that belong to no claim, or releases them if n is negative. It returns the total number of
+// bytes in use. These bytes leave less memory for claims, but never block a claim that is the only one.
 func (b *Budget) Add(n int64) (all int64) {
 	all = b.unclaimed.Add(n) + b.claimed.Load()
 	if n < 0 {
@@ -38,11 +40,14 @@ func (b *Budget) Add(n int64) (all int64) {
 	return all
 }
 
-// Load is all that is held, and Beside what Add has counted of that.
-func (b *Budget) Load() int64   { return b.Add(0) }
+// Load returns the total number of bytes in use.
+func (b *Budget) Load() int64 { return b.Add(0) }
+
+// Beside returns the number of bytes charged with Add, outside of any claim.
 func (b *Budget) Beside() int64 { return b.unclaimed.Load() }
 
-// Acquire waits for as many bytes as need says, which may change meanwhile. Free must follow.
+// Acquire waits until it can reserve need() bytes, and returns that amount. The result of need may change during
+// the wait. The caller must release the bytes with Free.
 func (b *Budget) Acquire(ctx context.Context, deadline time.Time, need func() int64) (n int64, err error) {
 	n = need()
 	if b.reserveIfNoWaiters(n, 0) {
@@ -62,21 +67,22 @@ func (b *Budget) Acquire(ctx context.Context, deadline time.Time, need func() in
 	return n, nil
 }
 
-// TryAcquire is Acquire that does not wait.
+// TryAcquire reserves n bytes if that is possible without waiting, and reports whether it did.
 func (b *Budget) TryAcquire(n int64) bool { return b.reserveIfNoWaiters(n, 0) }
 
-// Free gives n bytes back.
+// Free releases n reserved bytes.
 func (b *Budget) Free(n int64) {
 	b.claimed.Add(-n)
 	b.wakeWaiter()
 }
 
-// reserveIfNoWaiters is fit that passes nobody who waits.
+// reserveIfNoWaiters is like reserveIfFits, but fails rather than overtake a waiting goroutine.
 func (b *Budget) reserveIfNoWaiters(n, own int64) bool {
 	return b.waiting.Load() == 0 && b.reserveIfFits(n, own)
 }
 
-// reserveIfFits takes n bytes for one who has own already, if they are free or nobody else has any.
+// reserveIfFits reserves n more bytes for a caller that already holds own bytes. It succeeds if they fit within the
+// limit or no other claim holds any memory.
 func (b *Budget) reserveIfFits(n, own int64) bool {
 	for {
 		claimed := b.claimed.Load()

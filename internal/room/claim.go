@@ -13,51 +13,57 @@ import (
 )
 
 const (
-	// FreeBytes is what a claim may hold without counting, so that large reads cannot starve small ones.
+	// FreeBytes is how much a claim may use without charging the budget, so that large reads cannot starve small
+	// ones.
 	FreeBytes = 32 << 10
-	// tinyBytes is the size of a value that is not worth the search for a claim.
+	// tinyBytes is the value size up to which Take skips looking up the claim in the context.
 	tinyBytes = 1 << 10
-	// A claim that does not wait gets at most maxNoWaitBytes, and one part in noWaitBudgetDivisor of its budget.
+	// A claim in no-wait mode may use at most maxNoWaitBytes, and at most 1/noWaitBudgetDivisor of the budget.
 	maxNoWaitBytes, noWaitBudgetDivisor = 8 << 20, 8
-	// windowBytes is what Windows aims at once it knows the size of the values.
+	// windowBytes is the target size of the values in one batch of Claim.Windows.
 	windowBytes = 1 << 20
 )
 
-// ErrFull is the error of a read that has found no room.
+// ErrFull means that a read failed because the memory budget is exhausted.
 var ErrFull = fmt.Errorf("%w: other callers hold all the memory for values that are being sent; try again", errs.Overloaded)
 
-// A Claim is one caller's part of a budget, and the context of its reads, of which it makes one at
-// a time. The methods that reads call take a nil Claim for one without limits.
+// A Claim tracks one caller's share of a Budget. It is also the context of that caller's reads, which must run one
+// at a time. The methods called during a read treat a nil Claim as unlimited.
 type Claim struct {
 	context.Context
 	budget *Budget
 	mu     struct {
 		sync.Mutex
-		used, held      int64 // by values, and of the budget
-		granted         bool  // it has waited, and what it then reads is not refused
-		noWait          bool  // it does not wait
-		wouldHaveWaited bool  // it would have had to
+		// used is the size of the values read, and held is the number of bytes reserved in the budget.
+		used, held int64
+		// granted is set after a successful Wait. The next read may then exceed the budget.
+		granted bool
+		// noWait makes reads fail instead of waiting for memory.
+		noWait bool
+		// wouldHaveWaited is set when a read has failed because of noWait.
+		wouldHaveWaited bool
 	}
 }
 
 type claimKey struct{}
 
-// Claim returns an empty claim whose reads end with ctx.
+// Claim returns an empty claim on b that wraps ctx.
 func (b *Budget) Claim(ctx context.Context) *Claim { return &Claim{Context: ctx, budget: b} }
 
-// Begin is Budget.Claim for a claim that is part of something else. It must hold nothing.
+// Begin initializes c in place, as an alternative to Budget.Claim for an embedded Claim. c must not hold any
+// memory.
 func (c *Claim) Begin(ctx context.Context, b *Budget) {
 	c.Context = ctx
 	c.budget = b
 }
 
-// Of gives the claim that ctx carries, or nil.
+// Of returns the claim that ctx carries, or nil.
 func Of(ctx context.Context) *Claim {
 	c, _ := ctx.Value(claimKey{}).(*Claim)
 	return c
 }
 
-// Value lets Of find the claim.
+// Value implements context.Context, and lets Of find the claim in derived contexts.
 func (c *Claim) Value(key any) any {
 	if key == (claimKey{}) {
 		return c
@@ -65,10 +71,10 @@ func (c *Claim) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// Take is Claim.Take for the claim of ctx, and a single value.
+// Take charges one value of n bytes to the claim in ctx, and reports whether it fits. Tiny values are not charged.
 func Take(ctx context.Context, n int) bool { return n <= tinyBytes || Of(ctx).Take(n) }
 
-// Take counts n more bytes if there is room for them. It never blocks.
+// Take charges n more bytes if they fit in the budget, and reports whether they did. It never blocks.
 func (c *Claim) Take(n int) bool {
 	if c == nil {
 		return true
@@ -78,8 +84,8 @@ func (c *Claim) Take(n int) bool {
 	return c.growLocked(c.mu.used + int64(n))
 }
 
-// Cover is for the caller of a store that may know nothing of claims. It reports whether there is
-// room for the n bytes that were read since Release.
+// Cover ensures that the n bytes read since Release are charged to the claim, and reports whether they fit. Use it
+// after reading from a store that may not charge claims itself.
 func (c *Claim) Cover(n int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -103,8 +109,8 @@ func (c *Claim) growLocked(used int64) bool {
 	return true
 }
 
-// Wait follows a Take that has failed, when all that was read has been dropped. It gives back what
-// the claim holds and waits for n bytes. The read that follows is not refused, whatever it needs.
+// Wait releases the claim's memory and waits until it can reserve n bytes. Call it after a failed Take, once all
+// values read so far have been dropped. The next read then succeeds however much memory it needs.
 func (c *Claim) Wait(ctx context.Context, deadline time.Time, n int) error {
 	c.mu.Lock()
 	noWait := c.mu.noWait
@@ -127,7 +133,8 @@ func (c *Claim) Wait(ctx context.Context, deadline time.Time, n int) error {
 	return nil
 }
 
-// Reserve is Wait for a read that needs n bytes at worst, and mostly far fewer. Keep must follow.
+// Reserve is like Wait, for a read that needs at most n bytes but usually far fewer. It reserves at most a quarter
+// of the budget. The caller must call Keep after the read.
 func (c *Claim) Reserve(ctx context.Context, deadline time.Time, n int) error {
 	if c == nil {
 		return nil
@@ -135,7 +142,7 @@ func (c *Claim) Reserve(ctx context.Context, deadline time.Time, n int) error {
 	return c.Wait(ctx, deadline, int(min(int64(n), c.budget.limit/4)))
 }
 
-// Keep ends a read, of which n bytes stay in use.
+// Keep ends a read and adjusts the reservation to the n bytes that remain in use.
 func (c *Claim) Keep(n int) {
 	if c == nil {
 		return
@@ -155,18 +162,18 @@ func (c *Claim) Keep(n int) {
 	c.mu.wouldHaveWaited = false
 }
 
-// Release gives all back. The claim may be used again.
+// Release returns all of the claim's memory to the budget. The claim may be reused.
 func (c *Claim) Release() { c.Keep(0) }
 
-// Held is what the claim has of its budget.
+// Held returns the number of bytes that the claim has reserved in the budget.
 func (c *Claim) Held() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.held
 }
 
-// Hurry says whether the next reads are to fail rather than wait. They must if they are of several
-// keys, or if what was read before is still in use.
+// Hurry sets whether later reads fail instead of waiting for memory. This no-wait mode is required for multi-key
+// reads, and while earlier results are still in use.
 func (c *Claim) Hurry(noWait bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -174,7 +181,7 @@ func (c *Claim) Hurry(noWait bool) {
 	c.mu.granted = false
 }
 
-// Hurried reports what Hurry has said.
+// Hurried reports whether reads fail instead of waiting for memory. See Hurry.
 func (c *Claim) Hurried() bool {
 	if c == nil {
 		return false
@@ -184,7 +191,7 @@ func (c *Claim) Hurried() bool {
 	return c.mu.noWait
 }
 
-// Short reports whether a read has failed since Release because it was not to wait.
+// Short reports whether a read has failed since the last Release because it was not allowed to wait for memory.
 func (c *Claim) Short() bool {
 	if c == nil {
 		return false
@@ -194,9 +201,9 @@ func (c *Claim) Short() bool {
 	return c.mu.wouldHaveWaited
 }
 
-// Windows gives the keys, up to most at a time, for GetMany. It releases the claim after each
-// window. If the claim is Short the caller must drop what it got: those keys come again, the first
-// of them alone, which waits for room.
+// Windows yields the keys in batches of up to maxKeys for GetMany, and releases the claim after each batch. If
+// Short is true after a batch, the caller must drop its results. The same keys are then yielded again, starting
+// with a single key whose read may wait for memory.
 func (c *Claim) Windows(keys []string, maxKeys int) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {
 		defer c.Hurry(false)

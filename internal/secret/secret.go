@@ -1,5 +1,5 @@
-// Package secret says when two tokens or keys are the same. White space around one does not count:
-// it comes from the file or the shell that carried it, and a header of HTTP cannot have it.
+// Package secret compares access tokens and secret keys. It ignores surrounding white space, which files and shells
+// tend to add and HTTP headers cannot carry.
 package secret
 
 import (
@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Bare is s without the white space around it. A secret that is nothing else stays as it is, so
-// that it does not become "no secret".
+// Bare returns s without surrounding white space. If s is only white space it is returned unchanged, because an
+// empty string would mean that no secret is set.
 func Bare(s string) string {
 	if bare := strings.TrimSpace(s); bare != "" {
 		return bare
@@ -17,8 +17,8 @@ func Bare(s string) string {
 	return s
 }
 
-// Matches reports whether given is one of the secrets. Empty ones match nothing. The time that it
-// takes tells neither their content nor their length.
+// Matches reports whether given equals one of the secrets. Empty secrets never match. It compares hashes in
+// constant time, so that the comparison reveals neither a secret's content nor its length.
 func Matches(given string, secrets ...string) bool {
 	got := sha256.Sum256([]byte(Bare(given)))
 	found := 0

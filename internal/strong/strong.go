@@ -8,20 +8,20 @@ import (
 	"example.com/kvstore/internal/coord"
 )
 
-// A Step is a coord.Step.
+// Step is an alias of coord.Step, kept for contrib/resp 0.3.0.
 type Step = coord.Step
 
-// ErrNoBallot is coord.ErrNoBallot.
+// ErrNoBallot is the same error as coord.ErrNoBallot, kept for contrib/resp 0.3.0.
 var ErrNoBallot = coord.ErrNoBallot
 
 type stepKey struct{}
 
-// WithStep gives a context in which DB.Update is that step.
+// WithStep returns a context that passes s to DB.Update.
 func WithStep(ctx context.Context, s *Step) context.Context {
 	return context.WithValue(ctx, stepKey{}, s)
 }
 
-// StepOf gives the Step of a context, or nil.
+// StepOf returns the Step that WithStep stored in ctx, or nil.
 func StepOf(ctx context.Context) *Step {
 	s, _ := ctx.Value(stepKey{}).(*Step)
 	return s

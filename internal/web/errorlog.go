@@ -11,10 +11,12 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// Of the failed handshakes, which anybody can cause, one is logged in handshakeLogInterval.
+// handshakeLogInterval is the minimum time between log lines about failed TLS handshakes or accepts, which anyone
+// can cause.
 const handshakeLogInterval = time.Minute
 
-// ErrorLog is the log for an http.Server. Strangers cannot fill it, and its reader cannot stall it.
+// ErrorLog returns a logger for http.Server.ErrorLog. Unauthenticated clients cannot flood it, and a slow log
+// handler cannot stall the server.
 func ErrorLog(to *slog.Logger) *log.Logger {
 	to, _ = outlet.Logger(to)
 	return log.New(&errorLog{to: to}, "", 0)
@@ -34,7 +36,7 @@ func (l *errorLog) Write(b []byte) (int, error) {
 	case !strings.HasPrefix(line, "http: TLS handshake error") && !strings.HasPrefix(line, "http: Accept error"):
 		l.to.Warn(line)
 	case strings.HasSuffix(line, ": EOF"), strings.HasSuffix(line, "connection reset by peer"):
-		// A load balancer has checked the port.
+		// This is typically a load balancer's TCP health check, so do not log it.
 	default:
 		if skipped, ok := l.allowLine(); ok {
 			l.to.Warn(line, "not logged since the last", skipped)
@@ -43,7 +45,8 @@ func (l *errorLog) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// allowLine reports whether a line may be logged now, and how many were not since the last.
+// allowLine reports whether the rate limit allows a log line now. If so, it also returns how many lines were
+// skipped since the last one.
 func (l *errorLog) allowLine() (skipped int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,4 +1,4 @@
-// Package web has what the HTTP handlers share: who is let in, and the form of an error.
+// Package web provides the authentication and error responses that all HTTP handlers share.
 package web
 
 import (
@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// A Guard decides who is served. Its fields but Judge are those of gateway.Options.
+// A Guard authenticates HTTP requests. Except for Judge, its fields are documented in gateway.Options.
 type Guard struct {
 	Judge              *access.Judge
 	Token, SecondToken string
@@ -26,7 +26,7 @@ type Guard struct {
 
 var sameOrigin http.CrossOriginProtection
 
-// Admit tells who has sent r, if that may be served. If not, it has answered.
+// Admit authenticates r and returns its caller. On failure it sends the error response and returns false.
 func (g Guard) Admit(w http.ResponseWriter, r *http.Request) (_ access.Caller, ok bool) {
 	caller, p := g.Check(r)
 	if p != nil {
@@ -35,13 +35,14 @@ func (g Guard) Admit(w http.ResponseWriter, r *http.Request) (_ access.Caller, o
 	return caller, p == nil
 }
 
-// Refuse answers with a problem of Check, and writes it to the audit log.
+// Refuse sends a Problem returned by Check as the response, and records it in the audit log.
 func (g Guard) Refuse(w http.ResponseWriter, r *http.Request, p *Problem) {
-	g.Judge.TurnedAway(originOf(r), fmt.Sprintf("%.16s", r.Method), p) // a stranger's URL may hold a token
+	// Log only the method, because the URL may contain a token.
+	g.Judge.TurnedAway(originOf(r), fmt.Sprintf("%.16s", r.Method), p)
 	p.Send(w)
 }
 
-// Check tells who has sent r, or why it must not be served.
+// Check authenticates r. It returns the caller, or a Problem if the request must be rejected.
 func (g Guard) Check(r *http.Request) (access.Caller, *Problem) {
 	if g.RequireCertificate && !hasTrustedClientCert(r) {
 		return access.Caller{}, forbidden("this path needs a client certificate")
@@ -68,12 +69,14 @@ func (g Guard) Check(r *http.Request) (access.Caller, *Problem) {
 	return caller, nil
 }
 
-// HasToken reports whether the guard has one of its own.
+// HasToken reports whether the guard is configured with a token, apart from those in grants.
 func (g Guard) HasToken() bool { return g.Token != "" || g.SecondToken != "" }
 
-// checkTokenlessRequest tells why a request without a token must not be served, or returns nil.
+// checkTokenlessRequest returns a Problem if r must not be served without a token because of its origin, local
+// address or Host header.
 func (g Guard) checkTokenlessRequest(r *http.Request) *Problem {
-	// A browser adds cookies and certificates to the requests of any page, but never a token.
+	// Prevent cross-site request forgery: a browser attaches cookies and certificates to any page's requests, but
+	// never a token.
 	if sameOrigin.Check(r) != nil {
 		return forbidden("a page of another origin needs a token to write; give the server one")
 	}
@@ -92,7 +95,7 @@ func originOf(r *http.Request) access.Origin {
 	return access.Origin{Protocol: "http", Addr: r.RemoteAddr}
 }
 
-// certificateOf gives the certificate that is a credential of r, or nil.
+// certificateOf returns the trusted client certificate of r, or nil.
 func certificateOf(r *http.Request) *x509.Certificate {
 	if !hasTrustedClientCert(r) || len(r.TLS.VerifiedChains[0]) == 0 {
 		return nil
@@ -100,7 +103,8 @@ func certificateOf(r *http.Request) *x509.Certificate {
 	return r.TLS.VerifiedChains[0][0]
 }
 
-// hasTrustedClientCert reports whether r came with a certificate that is a credential.
+// hasTrustedClientCert reports whether r has a verified client certificate. Verification against the system's
+// public CAs does not count.
 func hasTrustedClientCert(r *http.Request) bool {
 	if r.TLS == nil || len(r.TLS.VerifiedChains) == 0 {
 		return false
@@ -109,15 +113,16 @@ func hasTrustedClientCert(r *http.Request) bool {
 	return s == nil || s.TLSConfig == nil || s.TLSConfig.GetConfigForClient != nil || !TrustsPublic(s.TLSConfig)
 }
 
-// TrustsPublic reports whether c verifies clients against the system's authorities, from which
-// anybody can get a certificate.
+// TrustsPublicCAs reports whether c verifies clients against the system's CAs, from which anyone can get a
+// certificate.
 func TrustsPublic(c *tls.Config) bool {
 	return c.ClientAuth >= tls.VerifyClientCertIfGiven && c.ClientCAs == nil
 }
 
 var errUnauthorized = Refusal(http.StatusUnauthorized, "unauthorized", "the token is missing or wrong; send the header Authorization: Bearer TOKEN")
 
-// Denied is the problem of an access.ErrDenied. A caller who was revoked has to bring another token.
+// Denied converts an access.ErrDenied to a 403 response, or to a 401 if the caller's access was revoked and it
+// needs a new token.
 func Denied(err error) *Problem {
 	if errors.Is(err, access.ErrRevoked) {
 		return Refusal(http.StatusUnauthorized, "unauthorized", err.Error())
@@ -127,8 +132,8 @@ func Denied(err error) *Problem {
 
 func forbidden(why string) *Problem { return Refusal(http.StatusForbidden, "forbidden", why) }
 
-// allowsDNSRebinding reports whether host is a name that a stranger's DNS could point at loopback, which
-// would give the stranger's pages the origin of this server.
+// allowsDNSRebinding reports whether host is a name that an attacker's DNS server could point at loopback. The
+// attacker's pages would then have the same origin as this server.
 func allowsDNSRebinding(host string) bool {
 	name := strings.TrimSuffix(strings.ToLower((&url.URL{Host: host}).Hostname()), ".")
 	return name != "" && name != "localhost" && !strings.HasSuffix(name, ".localhost") && net.ParseIP(name) == nil

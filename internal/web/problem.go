@@ -5,7 +5,7 @@ import (
 	"net/http"
 )
 
-// A Problem is an error as callers see it.
+// A Problem is the status code and JSON body of an HTTP error response.
 type Problem struct {
 	Status    int    `json:"-"`
 	Code      string `json:"error"`
@@ -16,12 +16,12 @@ type Problem struct {
 	Failed any `json:"failed,omitempty"`
 }
 
-// Refusal is the problem of a request that did nothing, and would fail again.
+// Refusal returns a Problem for a request that had no effect and should not be retried.
 func Refusal(status int, code, message string) *Problem {
 	return &Problem{Status: status, Code: code, Message: message, Outcome: "not applied"}
 }
 
-// WrongMethod is the problem of a method that is not among the allowed ones, which it tells w.
+// WrongMethod sets the Allow header on w and returns a Problem with status 405.
 func WrongMethod(w http.ResponseWriter, allowed string) *Problem {
 	w.Header().Set("Allow", allowed)
 	return Refusal(http.StatusMethodNotAllowed, "method_not_allowed", "this path takes "+allowed)
@@ -29,7 +29,7 @@ func WrongMethod(w http.ResponseWriter, allowed string) *Problem {
 
 func (p *Problem) Error() string { return p.Message }
 
-// Send answers with the problem.
+// Send writes p as the HTTP response.
 func (p *Problem) Send(w http.ResponseWriter) {
 	SetType(w, JSON)
 	w.Header().Set("Outcome", p.Outcome)
@@ -40,16 +40,18 @@ func (p *Problem) Send(w http.ResponseWriter) {
 		w.Header().Set("WWW-Authenticate", `Bearer realm="kvstore"`)
 	}
 	w.WriteHeader(p.Status)
-	_ = json.NewEncoder(w).Encode(p) // it fails if the caller is gone
+	// Ignore the error, which means that the client has disconnected.
+	_ = json.NewEncoder(w).Encode(p)
 }
 
-// JSON is the media type.
+// JSON is the media type of JSON responses.
 const JSON = "application/json"
 
-// SetType names the type of an answer. Browsers may not guess another one, and caches must ask
-// before they use it again.
+// SetType sets the response's Content-Type. It also disables content sniffing and makes caches revalidate the
+// response.
 func SetType(w http.ResponseWriter, mediaType string) {
 	h := w.Header()
-	v := []string{mediaType, "nosniff", "no-cache"} // one allocation
+	// The three headers share one allocation.
+	v := []string{mediaType, "nosniff", "no-cache"}
 	h["Content-Type"], h["X-Content-Type-Options"], h["Cache-Control"] = v[0:1:1], v[1:2:2], v[2:]
 }

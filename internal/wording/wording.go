@@ -1,12 +1,12 @@
 // Package wording lets a message name things as its reader knows them: options and methods for a Go
 // program, flags and commands for kvctl.
 //
-// A message gives both in braces, first Go's words and then those of kvctl:
+// A message lists both alternatives in braces, first for Go and then for kvctl:
 //
 //	wording.Errorf("%s answers; use {DB.Remove|'kvctl remove'}", id)
 //
-// The choice is made in the constant text, before any key, path or name is put in, so these stay
-// as they are. Either side may be empty. Verbs such as %s stand outside of the braces.
+// The alternative is chosen in the format string before arguments are inserted, so braces in keys, paths and names
+// are left alone. Either alternative may be empty. Verbs such as %s must be outside the braces.
 package wording
 
 import (
@@ -17,10 +17,10 @@ import (
 	"sync/atomic"
 )
 
-// A Reader is whom a message is for.
+// A Reader is the audience of a message: a Go programmer or a kvctl user.
 type Reader uint8
 
-// The readers, in the order of their words in braces.
+// The readers are numbered in the order of their alternatives within braces.
 const (
 	Go Reader = iota
 	Kvctl
@@ -28,20 +28,21 @@ const (
 
 var processReader atomic.Uint32
 
-// Own is the reader of this process: Go, unless SetOwn says otherwise.
+// Own returns the audience of this process's messages. It is Go unless SetOwn has changed it.
 func Own() Reader { return Reader(processReader.Load()) }
 
-// SetOwn is for kvctl, which calls it before all else.
+// SetOwn sets the audience of this process's messages. kvctl calls it at startup.
 func SetOwn(r Reader) { processReader.Store(uint32(r)) }
 
 type contextKey struct{}
 
-// Context gives a context for a call whose results r will read.
+// Context returns a context that selects r as the audience of a call's results.
 func (r Reader) Context(ctx context.Context) context.Context {
 	return context.WithValue(ctx, contextKey{}, r)
 }
 
-// For is the reader of a call's results, who may be a client. It is for texts in plans and statuses.
+// For returns the audience stored in ctx, which may be a remote client, or else Own. It is used for the texts in
+// plans and statuses.
 func For(ctx context.Context) Reader {
 	if r, ok := ctx.Value(contextKey{}).(Reader); ok {
 		return r
@@ -51,16 +52,17 @@ func For(ctx context.Context) Reader {
 
 var choicePattern = regexp.MustCompile(`\{([^{}|]*)\|([^{}|]*)\}`)
 
-// Of words a constant text for this reader.
+// Of replaces each pair of alternatives in text with the one for r. text should be a constant.
 func (r Reader) Of(text string) string {
 	return choicePattern.ReplaceAllString(text, [...]string{Go: "${1}", Kvctl: "${2}"}[r])
 }
 
-// Of words a constant text for the reader of this process.
+// Of replaces each pair of alternatives in text with the one for this process's audience. text should be a
+// constant.
 func Of(text string) string { return Own().Of(text) }
 
-// Errorf is fmt.Errorf for a format with choices. The error keeps both wordings, so it may be made
-// before SetOwn, and be told to a reader in another process.
+// Errorf is like fmt.Errorf, for a format with alternatives. The error keeps both wordings, so it can be created
+// before SetOwn is called, or be sent to a process with a different audience.
 func Errorf(format string, a ...any) error {
 	if !strings.Contains(format, "|") {
 		return fmt.Errorf(format, a...)
@@ -79,7 +81,8 @@ func Errorf(format string, a ...any) error {
 }
 
 type dualTextError struct {
-	wrapper error // of the errors that the format wraps
+	// wrapper wraps the format's %w arguments. Only Unwrap uses it.
+	wrapper error
 	texts   [2]string
 }
 
@@ -90,8 +93,8 @@ type textError string
 
 func (t textError) Error() string { return string(t) }
 
-// Tell gives the text of err for this reader. An error that wraps others has their whole texts in
-// its own, and each gives way to its other wording.
+// Tell returns the text of err as worded for r. If err wraps other errors, Tell finds their texts within err's text
+// and rewords each one.
 func (r Reader) Tell(err error) string {
 	if e, ok := err.(*dualTextError); ok {
 		return e.texts[r]

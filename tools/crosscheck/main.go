@@ -98,7 +98,8 @@ type listedPackage struct {
 	ForTest         string
 }
 
-// isRepeated reports whether the package is listed once more only because it imports one with its tests.
+// isRepeated reports whether p is a duplicate that "go list -test" reports only because p imports a package under
+// test.
 func (p listedPackage) isRepeated() bool {
 	path, _, _ := strings.Cut(p.ImportPath, " ")
 	return p.ForTest != "" && strings.TrimSuffix(path, "_test") != p.ForTest

@@ -11,24 +11,25 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// At most maxRefusals are logged in each refusalWindow, since strangers can cause them and must not
-// fill the disk, or crowd out the lines about administration.
+// At most maxRefusals refusals are logged per refusalWindow. Unauthenticated clients can cause refusals, and must
+// not be able to fill the disk or drown out the lines about administration.
 const maxRefusals, refusalWindow = 1000, time.Minute
 
-// An auditLog is the log of administration and refusals. It never has a token or a value.
+// An auditLog records administrative operations and refused requests. It never logs a token or a stored value.
 type auditLog struct {
 	log               *slog.Logger
 	refusals, omitted atomic.Uint64
 
 	mu struct {
 		sync.Mutex
-		windowStart        time.Time // the beginning of the window
-		loggedInWindow     int       // in the window
-		omittedSinceLogged int       // refusals that were omitted since the last one that was logged
+		windowStart        time.Time
+		loggedInWindow     int
+		omittedSinceLogged int
 	}
 }
 
-// Refusals counts the refused calls and credentials, and how many of them were not logged.
+// Refusals returns the number of refused calls and logins, and how many of those the rate limit kept out of the
+// log.
 func (j *Judge) Refusals() (all, omitted uint64) {
 	return j.audit.refusals.Load(), j.audit.omitted.Load()
 }
@@ -38,7 +39,7 @@ func (j *Judge) TurnedAway(from Origin, operation string, why error) {
 	j.audit.logRefusal(from, "(unknown)", operation, why)
 }
 
-// Administers logs that the caller begins administration. The function that it returns logs the end.
+// Administers logs the start of an administrative operation. The returned function logs the result.
 func (c *Caller) Administers(operation string, arguments ...string) (ended func(error)) {
 	name := cmp.Or(c.rights(), &rights{name: "(revoked)"}).name
 	log := c.judge.audit.log.With(auditAttrs(c.from, name, operation)...)
@@ -52,7 +53,7 @@ func (c *Caller) Administers(operation string, arguments ...string) (ended func(
 	}
 }
 
-// Disconnected logs that the connection of a caller is closed because it is no longer admitted.
+// Disconnected logs that the caller's connection is being closed because its access was revoked.
 func (c *Caller) Disconnected() {
 	c.judge.audit.logRefusal(c.from, "(revoked)", "connection", ErrRevoked)
 }
@@ -79,7 +80,8 @@ func (a *auditLog) logRefusal(from Origin, name, operation string, why error) {
 	a.log.Warn("kvstore: audit: access denied", line...)
 }
 
-// allowRefusalLine reports whether a refusal may be logged, and how many before it were not.
+// allowRefusalLine reports whether the rate limit allows logging a refusal now. If so, it also returns how many
+// refusals were omitted since the last logged one.
 func (a *auditLog) allowRefusalLine(now time.Time) (omitted int, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -12,31 +12,33 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// A Class says which right an operation needs. The zero Class is refused to everybody, so an
-// operation that was given none is of no use until it has one.
+// A Class identifies the right that an operation requires. The zero Class is denied to every caller, so an
+// operation whose class was forgotten fails closed.
 type Class uint8
 
-// The classes.
+// These are the classes of operations.
 const (
-	// Open needs nothing. It is for what tells nothing, or continues a call that is judged itself.
+	// Open requires no right. It is for operations that reveal nothing, or that continue a call which is authorized
+	// separately.
 	Open Class = iota + 1
-	// Status needs any grant. It shows no key.
+	// Status is allowed by any grant. Operations of this class must not reveal keys.
 	Status
-	// Read, Write and ReadWrite need those rights to a key. A write whose answer depends on what the key
-	// holds is ReadWrite.
+	// Read, Write and ReadWrite require the corresponding rights to a key. A write whose response depends on the
+	// key's current value is ReadWrite.
 	Read
 	Write
 	ReadWrite
-	// List needs the right to read some of the keys with a prefix. Its results go through Caller.Sees.
+	// List requires the right to read at least some keys with a prefix. The results must be filtered with
+	// Caller.Sees.
 	List
-	// Follow needs the right to read all keys with a prefix. A watch is not filtered as a List is, since its
-	// cursor and its memory would still depend on the other keys.
+	// Follow is the class of watches, and requires the right to read all keys with a prefix. A watch cannot be
+	// filtered like a listing, because its cursor and memory use would still depend on the hidden keys.
 	Follow
-	// Admin needs Grant.Admin.
+	// Admin requires a grant whose Admin field is set.
 	Admin
 )
 
-// ErrDenied is client.ErrDenied.
+// ErrDenied means that the caller lacks a required right. Package client exports it under the same name.
 var ErrDenied error = deniedError{}
 
 type deniedError struct{}
@@ -44,20 +46,22 @@ type deniedError struct{}
 func (deniedError) Error() string { return "kvstore: access denied" }
 func (deniedError) Unwrap() error { return errs.Invalid }
 
-// ErrRevoked is the ErrDenied of a caller whom no grant knows any more.
+// ErrRevoked means that the caller's credentials no longer match any grant. It wraps ErrDenied.
 var ErrRevoked = fmt.Errorf("%w: the node's grants no longer admit this caller; connect with a token that they have", ErrDenied)
 
-// A Caller is who has sent a request. It is immutable. The zero Caller has no rights.
+// A Caller identifies the sender of a request. It is immutable. The zero Caller has no rights.
 type Caller struct {
-	judge    *Judge
-	from     Origin
-	token    tokenDigest
-	subjects []string // of its certificate, the most specific first
-	fallback *rights  // while the node has no grants, or always if it is trusted
+	judge *Judge
+	from  Origin
+	token tokenDigest
+	// subjects lists the names in the client's certificate, most specific first.
+	subjects []string
+	// fallback holds the rights that apply while the node has no grants. For a trusted caller they always apply.
+	fallback *rights
 	trusted  bool
 }
 
-// rights is nil for a caller who is not admitted.
+// rights returns the caller's current rights, or nil if the caller is not allowed to connect.
 func (c *Caller) rights() *rights {
 	if c.trusted || c.judge == nil {
 		return c.fallback
@@ -77,7 +81,7 @@ func (c *Caller) rights() *rights {
 // Admitted reports whether the caller may be connected at all.
 func (c *Caller) Admitted() bool { return c.rights() != nil }
 
-// Grant is the name of the grant that gives the caller its rights, or "" if none does.
+// Grant returns the name of the grant that the caller's rights come from, or "" if there is none.
 func (c *Caller) Grant() string {
 	if r := c.rights(); r != nil && r != c.fallback {
 		return r.name
@@ -88,7 +92,7 @@ func (c *Caller) Grant() string {
 // SeesAll reports whether the caller may read every key.
 func (c *Caller) SeesAll() bool { return c.May(Follow, "") }
 
-// Readable gives the prefixes of the keys that the caller may read, sorted.
+// Readable returns the sorted key prefixes that the caller may read.
 func (c *Caller) Readable() []string {
 	if r := c.rights(); r != nil {
 		return r.read.list()
@@ -105,9 +109,10 @@ func (c *Caller) HasAll() bool {
 // Sees reports whether a listing may show the caller a key.
 func (c *Caller) Sees(key string) bool { return c.May(Read, key) }
 
-// Narrow gives the prefix for which a listing should ask the owners, so that they leave out as many hidden
-// keys as one prefix can. Its results still go through Sees. A listing of all keys stays one, since the keys
-// of groups do not begin with the names by which they are judged.
+// Narrow extends the prefix of a listing as far as possible without excluding a key that the caller may read, so
+// that the owners send fewer hidden keys. The results must still be filtered with Sees.
+//
+// The empty prefix is never extended: keys in a group are authorized by the group's name, but do not start with it.
 func (c *Caller) Narrow(prefix string) string {
 	if prefix == "" {
 		return ""
@@ -116,7 +121,8 @@ func (c *Caller) Narrow(prefix string) string {
 	return longer
 }
 
-// NarrowUngrouped is Narrow for a listing that leaves groups out. It is not ok if that can show nothing.
+// NarrowUngrouped is like Narrow, for a listing that skips keys in groups. ok is false if the caller may read no
+// key with the prefix.
 func (c *Caller) NarrowUngrouped(prefix string) (longer string, ok bool) {
 	r := c.rights()
 	if r == nil {
@@ -125,8 +131,8 @@ func (c *Caller) NarrowUngrouped(prefix string) (longer string, ok bool) {
 	return r.read.narrowPrefix(prefix)
 }
 
-// May reports whether the caller has the right of a class. The target is a key, or for List and Follow
-// a prefix, which may be that of a group.
+// May reports whether the caller may perform an operation of the given class on target. For List and Follow, target
+// is a key prefix or a group's prefix. Otherwise it is a key.
 func (c *Caller) May(class Class, target string) bool {
 	return class == Open || c.rights().allows(class, target)
 }
@@ -155,7 +161,7 @@ func (r *rights) allows(class Class, target string) bool {
 	return false
 }
 
-// coversKey judges a key of a group by the group's name, and any other key by itself.
+// coversKey reports whether the set covers key. A key that belongs to a group is matched by the group's name.
 func (p *prefixTree) coversKey(key string) bool {
 	if p.coversAll() {
 		return true
@@ -166,8 +172,8 @@ func (p *prefixTree) coversKey(key string) bool {
 	return p.covers(key)
 }
 
-// Check is May for a call that is refused without the right. It then writes to the audit log, and
-// returns an ErrDenied that says what is missing, and what to do.
+// Check returns nil if May allows the operation. Otherwise it writes to the audit log and returns an ErrDenied that
+// names the missing right and explains how to get it.
 func (c *Caller) Check(operation string, class Class, target string) error {
 	r := c.rights()
 	if class == Open || r.allows(class, target) {
@@ -176,7 +182,8 @@ func (c *Caller) Check(operation string, class Class, target string) error {
 	return c.refuse(r, operation, class, target)
 }
 
-// The advice of refusals. The audit log leaves it out, since its reader has not made the call.
+// These texts tell a denied caller how to get access. The audit log omits them, because its reader did not make the
+// call.
 const (
 	adviceAddRead     = "add the prefix to {Grant.Read|the grant's read} at every node, or use a token that has the right"
 	adviceAddWrite    = "add the prefix to {Grant.Write|the grant's write} at every node, or use a token that has the right"
@@ -185,7 +192,7 @@ const (
 	adviceReportBug   = "report this as a bug"
 )
 
-// refuse logs that a caller with these rights, which may be nil, lacks that of a class, and gives the error.
+// refuse logs a denied operation and returns the error for the caller. r is nil if the caller's access was revoked.
 func (c *Caller) refuse(r *rights, operation string, class Class, target string) error {
 	why := ErrRevoked
 	err := ErrRevoked
@@ -200,7 +207,7 @@ func (c *Caller) refuse(r *rights, operation string, class Class, target string)
 	return err
 }
 
-// describeMissingRight says which right is missing, and how to get it.
+// describeMissingRight returns a text that names the missing right, and advice on how to get it.
 func (r *rights) describeMissingRight(class Class, target string) (missing, advice string) {
 	mayNotRead := fmt.Sprintf("the grant %q may not read ", r.name)
 	switch {
@@ -227,7 +234,8 @@ func (r *rights) describeMissingRight(class Class, target string) (missing, advi
 	return mayNotRead + fmt.Sprintf("all keys that begin with %.*q", maxQuotedRunes, target), adviceWatchLess
 }
 
-// maxQuotedRunes bounds a name in a refusal, since the caller chooses it and the log keeps it.
+// maxQuotedRunes limits the length of a key or prefix quoted in a refusal, because the client controls that text
+// and it is logged.
 const maxQuotedRunes = 128
 
 func quoteKey(key string) string {
@@ -237,17 +245,18 @@ func quoteKey(key string) string {
 	return fmt.Sprintf("the key %.*q", maxQuotedRunes, key)
 }
 
-// A listing passes over keys that its caller may not see. The functions below keep them out of its
-// errors and its cursors.
+// A listing also reads keys that its caller may not see. The functions below keep those keys from leaking through
+// errors and cursors.
 
-// quotedString also matches what is left of a quotation in a message that was cut short.
+// quotedString matches a double-quoted string, even if a truncated message lacks the closing quote.
 var quotedString = regexp.MustCompile(`"(?:[^"\\]|\\.?)*(?:"|$)`)
 
-// WithoutKeys blanks all that may be a key in a message. Messages always quote those.
+// RedactKeys replaces every quoted string in a message with an ellipsis. This removes all keys, because messages
+// always quote them.
 func WithoutKeys(text string) string { return quotedString.ReplaceAllString(text, `"…"`) }
 
-// Conceal gives the error of a scan or a watch as the caller may have it. That error may name the key at
-// which the node was reading.
+// Conceal redacts keys from the error of a scan or watch, unless the caller may read all keys. Such an error may
+// name the key that the node was reading.
 func (c *Caller) Conceal(err error) error {
 	if err == nil || c.SeesAll() {
 		return err
@@ -255,16 +264,17 @@ func (c *Caller) Conceal(err error) error {
 	return redactedError{err}
 }
 
-// A redactedError error travels to a client as its text and its kinds. The error that it wraps still has the
-// key in its fields, so nothing that answers a caller may take those from errors.As.
+// A redactedError hides keys in the text of an error. Clients receive only that text and the matching sentinel
+// errors. The wrapped error's fields still contain the key, so code that responds to a client must not extract them
+// with errors.As.
 type redactedError struct{ error }
 
 func (e redactedError) Error() string { return WithoutKeys(e.error.Error()) }
 func (e redactedError) Unwrap() error { return e.error }
 
-// Blur gives a token at which a scan can go on that has read from one token to another. The latter may be
-// the hash of a key that the caller must not see, and a short key can be computed from its hash. So Blur
-// rounds it down, by less than a sixteenth of the way, which is then read again.
+// Blur returns the token at which to resume a scan that has read the tokens between from and to. The token to may
+// be the hash of a hidden key, and a short key can be recovered from its hash. Unless the caller may read all keys,
+// Blur therefore rounds it down by less than 1/16 of the scanned range. The scan reads that part again.
 func (c *Caller) Blur(from, to uint64) uint64 {
 	if to <= from || c.SeesAll() {
 		return to
@@ -274,7 +284,8 @@ func (c *Caller) Blur(from, to uint64) uint64 {
 
 type observerKey struct{}
 
-// AsObserver marks a call as one of monitoring, which must not change what it looks at.
+// AsObserver returns a context that marks a call as made by monitoring. Such a call must not change the state that
+// it inspects.
 func AsObserver(ctx context.Context) context.Context {
 	return context.WithValue(ctx, observerKey{}, true)
 }

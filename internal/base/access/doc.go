@@ -1,12 +1,11 @@
-// Package access judges what a client may do, in the same way for the client protocol, HTTP, Redis and
-// the console. Each of these finds out who calls, gives each of its operations a Class, and asks the
-// Caller. The process that embeds the node is trusted, and its own calls do not come here.
+// Package access authorizes clients, in the same way for the client protocol, HTTP, Redis and the console. Each
+// server authenticates a Caller, assigns a Class to each operation, and checks whether the Caller has that right.
+// The process that embeds the node is trusted, so its own calls bypass this package.
 //
-//	the grants, and their checks           grant.go, prefixes.go
-//	the grants of a node, now              judge.go
-//	the verdict on a call, and its words   caller.go
-//	the log of grants and refusals         audit.go
+//	grants and their validation            grant.go, prefixes.go
+//	a node's current grants                judge.go
+//	authorization checks and their errors  caller.go
+//	the audit log                          audit.go
 //
-// A Caller keeps what it has proved and not what it was granted, so each verdict follows the grants
-// that the node has at that moment.
+// A Caller stores its credentials rather than its rights, so every check uses the node's current grants.
 package access

@@ -15,16 +15,16 @@ import (
 )
 
 const (
-	// MaxTokens bounds the tokens of all grants, since a handshake tries each of them.
+	// MaxTokens limits the total number of access tokens in all grants, because a handshake tries each of them.
 	MaxTokens = 4096
-	// maxTokenBytes is what Redis takes of a client that has not logged in yet.
+	// maxTokenBytes limits an access token to the size that the Redis server accepts from a client before login.
 	maxTokenBytes = 1 << 10
 	maxNameBytes  = 128
-	// anySubject stands for the certificates that no other grant names.
+	// anySubject is the wildcard subject. It matches any certificate that no other grant names.
 	anySubject = "*"
 )
 
-// A Grant is a kvstore.Grant.
+// A Grant gives rights to the holders of certain tokens or certificates. See kvstore.Grant for its fields.
 type Grant struct {
 	Name        string
 	Tokens      []string
@@ -33,23 +33,26 @@ type Grant struct {
 	Admin       bool
 }
 
-// A Fault says which part of which grant cannot be used, so that a file's reader can name the line.
-// It never quotes a token.
+// A Fault is a validation error that locates the invalid part of a grant, so that the parser of a grants file can
+// report the line. It never quotes a token.
 type Fault struct {
-	Grant int    // an index
-	Field string // in lower case
-	Item  int    // an index, if the field is a list
-	Why   string
+	// Grant is the index of the invalid grant.
+	Grant int
+	// Field is the lower-case name of the invalid field.
+	Field string
+	// Item is the index of the invalid element, if the field is a list.
+	Item int
+	Why  string
 }
 
 func (f *Fault) Error() string {
 	return fmt.Sprintf("%v: grant %d: %s: %s", errs.Invalid, f.Grant+1, f.Field, f.Why)
 }
 
-// Unwrap gives ErrInvalid.
+// Unwrap returns errs.Invalid.
 func (f *Fault) Unwrap() error { return errs.Invalid }
 
-// Check returns a *Fault if the grants cannot be used. Their tokens must be none of the reserved secrets.
+// Check returns a *Fault if the grants are invalid or use one of the reserved secrets as a token.
 func Check(grants []Grant, reserved ...string) error {
 	_, err := newPolicy(grants, reserved)
 	return err
@@ -67,7 +70,7 @@ type policy struct {
 	tokens    []string
 	byToken   tokenTable
 	bySubject map[string]*rights
-	// checksum is the same for policies that allow the same, whatever their order. It is never 0.
+	// checksum is equal for policies with equivalent grants, in any order. It is never 0.
 	checksum uint64
 }
 
@@ -113,7 +116,8 @@ func checkFields(g *Grant) *Fault {
 func checkPrefixes(field string, given []string) *Fault {
 	for i, prefix := range given {
 		switch {
-		case strings.HasPrefix(prefix, "\xff"): // it would cut through the binary keys of groups
+		case strings.HasPrefix(prefix, "\xff"):
+			// Group keys start with this byte, and a prefix must not match part of their binary encoding.
 			return &Fault{Field: field, Item: i, Why: "a prefix must not begin with the byte 0xff; for a group give its name"}
 		case strings.Contains(prefix, "*"):
 			return &Fault{Field: field, Item: i, Why: `a prefix is no pattern, and covers all that begins with it; end it before the *, as in "cart/", or give "" for all keys`}
@@ -147,12 +151,12 @@ func (p *policy) addTokens(tokens []string, r *rights, reserved []string) *Fault
 	return nil
 }
 
-// isPrintableLine reports whether s can stand in a header and in a log.
+// isPrintableLine reports whether s is safe to use in an HTTP header and in a log line.
 func isPrintableLine(s string) bool {
 	return utf8.ValidString(s) && strings.TrimSpace(s) == s && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
-// grantChecksum is a grant's part of policy.sum.
+// grantChecksum returns one grant's contribution to policy.checksum.
 func grantChecksum(g *Grant) uint64 {
 	var tokens []string
 	for _, token := range g.Tokens {
@@ -163,13 +167,14 @@ func grantChecksum(g *Grant) uint64 {
 	return binary.LittleEndian.Uint64(sum[:])
 }
 
-// A tokenDigest stands for a token. The time of a lookup by it tells nothing of the token.
+// A tokenDigest is the SHA-256 hash of an access token. Lookups use it so that their timing reveals nothing about
+// the token.
 type tokenDigest [sha256.Size]byte
 
 func hashToken(token string) tokenDigest { return sha256.Sum256([]byte(secret.Bare(token))) }
 
-// tokenTable is a hash table of the rights of tokens. A digest is a hash already, and a map that hashed it
-// again would take half the time of a verdict.
+// A tokenTable is a hash table from token digests to rights. A Go map would hash the digest again, which would take
+// half the time of an authorization check.
 type tokenTable [MaxTokens / 4][]tokenEntry
 
 type tokenEntry struct {
@@ -186,7 +191,7 @@ func (h *tokenTable) add(token *tokenDigest, r *rights) {
 	*bucket = append(*bucket, tokenEntry{*token, r})
 }
 
-// find gives nil for a token that was not added.
+// find returns the token's rights, or nil if the token is unknown.
 func (h *tokenTable) find(token *tokenDigest) *rights {
 	bucket := *h.bucket(token)
 	for i := range bucket {

@@ -11,10 +11,10 @@ import (
 	"example.com/kvstore/internal/base/errs"
 )
 
-// A Judge holds the grants of one node.
+// A Judge holds one node's grants and creates the Callers that are checked against them.
 //
-// A node has none until the first Set. From then on it knows no anonymous callers, also if the set of
-// grants becomes empty: revoking the last one must not open the node.
+// A node has no grants until the first Set. After that it rejects anonymous callers even if the set of grants
+// becomes empty, because revoking the last grant must not open the node to everyone.
 type Judge struct {
 	audit    auditLog
 	reserved []string
@@ -23,11 +23,12 @@ type Judge struct {
 	mu struct {
 		sync.Mutex
 		changed chan struct{} // closed and replaced by Set
-		refusal error         // of the last change, if it could not be used
+		// refusal is why the last attempt to change the grants failed, or nil if it succeeded.
+		refusal error
 	}
 }
 
-// New makes a judge without grants. No grant may have one of the reserved secrets as a token.
+// New returns a Judge that has no grants yet. It rejects grants that use a reserved secret as a token.
 func New(log *slog.Logger, reserved ...string) *Judge {
 	j := &Judge{reserved: reserved}
 	j.audit.log = log
@@ -35,10 +36,10 @@ func New(log *slog.Logger, reserved ...string) *Judge {
 	return j
 }
 
-// None gives a judge that never has grants, and logs nothing.
+// NewWithoutGrants returns a Judge for a store without access control. It logs nothing.
 func None() *Judge { return New(slog.New(slog.DiscardHandler)) }
 
-// Set replaces the grants. If it returns a *Fault, the earlier ones stay.
+// Set replaces the grants. If they are invalid, it returns a *Fault and keeps the previous grants.
 func (j *Judge) Set(grants []Grant) error {
 	p, err := newPolicy(grants, j.reserved)
 	if err != nil {
@@ -57,15 +58,15 @@ func (j *Judge) Set(grants []Grant) error {
 	return nil
 }
 
-// RefuseChange notes why a change of the grants could not be used, until the next Set succeeds. Every
-// caller may learn the reason, so it must not quote a token.
+// RefuseChange records why new grants were rejected, until the next successful Set. Any client can read the reason,
+// so it must not quote a token.
 func (j *Judge) RefuseChange(why error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.mu.refusal = why
 }
 
-// RefusedChange says why the grants in force are not the last ones that were given, or is empty.
+// RefusedChange returns why the last change of the grants was rejected, or "" if it was not.
 func (j *Judge) RefusedChange() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -75,8 +76,8 @@ func (j *Judge) RefusedChange() string {
 	return strings.TrimPrefix(j.mu.refusal.Error(), errs.Invalid.Error()+": ")
 }
 
-// Changed is closed by the next Set. Who waits for it takes it before looking at any rights, and so
-// misses no change.
+// Changed returns a channel that the next successful Set closes. To avoid missing a change, call Changed before
+// checking rights.
 func (j *Judge) Changed() <-chan struct{} {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -86,7 +87,7 @@ func (j *Judge) Changed() <-chan struct{} {
 // HasGrants reports whether Set has ever succeeded.
 func (j *Judge) HasGrants() bool { return j.policy.Load() != nil }
 
-// Sum is the same at nodes that have the same grants. It is 0 before the first Set.
+// Sum returns a checksum of the grants, for comparison between nodes. It returns 0 before the first Set.
 func (j *Judge) Sum() uint64 {
 	if p := j.policy.Load(); p != nil {
 		return p.checksum
@@ -94,8 +95,8 @@ func (j *Judge) Sum() uint64 {
 	return 0
 }
 
-// Tokens are those of all grants, for a handshake in which the client does not send its own. They are
-// nil only before the first Set, and must not be changed.
+// Tokens returns the access tokens of all grants, for a handshake in which the client proves its token without
+// sending it. The result is nil only before the first Set, and must not be modified.
 func (j *Judge) Tokens() []string {
 	if p := j.policy.Load(); p != nil {
 		return p.tokens
@@ -103,13 +104,13 @@ func (j *Judge) Tokens() []string {
 	return nil
 }
 
-// An Origin is where a caller comes from.
+// An Origin describes a caller's connection for the audit log.
 type Origin struct {
 	Protocol string // "client", "http" or "redis"
 	Addr     string
 }
 
-// The rights that no grant gives. Their names stand in the audit log.
+// These rights apply to callers that are admitted without a grant. Their names appear in the audit log.
 var (
 	tokenRights          = &rights{name: "(token)", read: allKeys, write: allKeys}
 	adminTokenRights     = &rights{name: "(token)", read: allKeys, write: allKeys, admin: true}
@@ -117,8 +118,8 @@ var (
 	anonymousAdminRights = &rights{name: "(no token)", read: allKeys, write: allKeys, admin: true}
 )
 
-// Trusted is a caller with a credential from the options of the node or of one of its servers, such as
-// ClientToken. It has all keys, whatever the grants say.
+// Trusted returns a Caller that has presented a credential from the node's or server's options, such as
+// ClientToken. It may access all keys regardless of the grants.
 func (j *Judge) Trusted(from Origin, admin bool) Caller {
 	c := Caller{judge: j, from: from, trusted: true, fallback: tokenRights}
 	if admin {
@@ -127,13 +128,14 @@ func (j *Judge) Trusted(from Origin, admin bool) Caller {
 	return c
 }
 
-// WithToken is a caller who has the rights of the grant with this token, as long as there is one.
+// WithToken returns a Caller that has the rights of whichever grant currently lists the token.
 func (j *Judge) WithToken(from Origin, token string) Caller {
 	return Caller{judge: j, from: from, token: hashToken(token)}
 }
 
-// WithoutToken is a caller whom a server takes for its address, or for a verified certificate, which may
-// be nil. It has all keys while the node has no grants, and then what these give to the certificate.
+// WithoutToken returns a Caller that a server has accepted because of its address or its verified certificate. cert
+// may be nil. The Caller may access all keys while the node has no grants. Afterwards it has the rights granted to
+// the certificate.
 func (j *Judge) WithoutToken(from Origin, cert *x509.Certificate, admin bool) Caller {
 	c := Caller{judge: j, from: from, fallback: anonymousRights}
 	if admin {

@@ -5,11 +5,13 @@ import (
 	"strings"
 )
 
-// prefixTree are a set of them as a PATRICIA tree, so that a verdict compares a name with only one, however
-// many a grant has. None begins with another, so each is a leaf. The empty set is nil.
+// A prefixTree is a set of key prefixes stored as a PATRICIA tree, so a lookup compares a key with only one prefix
+// however large the set is. No prefix in the set starts with another, so each is a leaf. A nil tree is the empty
+// set.
 type prefixTree struct {
-	shared string // what all of them begin with; in a leaf, the one prefix
-	// branches divide the set by the byte that follows shared, and next has that byte for each of them.
+	// shared is the common start of all prefixes in this subtree. In a leaf it is the whole prefix.
+	shared string
+	// branches splits the subtree by the byte that follows shared. branchBytes[i] is that byte for branches[i].
 	branches    []*prefixTree
 	branchBytes []byte
 }
@@ -18,7 +20,7 @@ var allKeys = &prefixTree{}
 
 func newPrefixTree(given []string) *prefixTree { return buildPrefixTree(minimalPrefixes(given)) }
 
-// minimalPrefixes sorts prefixes, and leaves out those that begin with another.
+// minimalPrefixes returns the prefixes in sorted order, without those that start with another prefix in the list.
 func minimalPrefixes(given []string) (kept []string) {
 	for _, prefix := range slices.Sorted(slices.Values(given)) {
 		if len(kept) == 0 || !strings.HasPrefix(prefix, kept[len(kept)-1]) {
@@ -28,7 +30,7 @@ func minimalPrefixes(given []string) (kept []string) {
 	return kept
 }
 
-// buildPrefixTree takes a result of shortest.
+// buildPrefixTree builds a tree from the result of minimalPrefixes.
 func buildPrefixTree(sorted []string) *prefixTree {
 	switch len(sorted) {
 	case 0:
@@ -57,8 +59,8 @@ func buildPrefixTree(sorted []string) *prefixTree {
 
 func (p *prefixTree) isLeaf() bool { return p != nil && p.branches == nil }
 
-// candidateSubtree gives the only part of the set that may cover name, or begin with it. It looks at no bytes but
-// those at which the tree branches, so its caller has to compare the others.
+// candidateSubtree returns the only subtree whose prefixes can cover name or start with it, or nil. It examines
+// only the bytes at which the tree branches, so the caller must compare the rest.
 func (p *prefixTree) candidateSubtree(name string) *prefixTree {
 	for p != nil && !p.isLeaf() && len(name) > len(p.shared) {
 		i := slices.Index(p.branchBytes, name[len(p.shared)])
@@ -76,8 +78,8 @@ func (p *prefixTree) covers(name string) bool {
 	return p.isLeaf() && strings.HasPrefix(name, p.shared)
 }
 
-// narrowPrefix gives what all names begin with that begin with prefix and that they cover. If there are none, it
-// is not ok and gives prefix.
+// narrowPrefix returns the longest common prefix of all names that start with prefix and are covered by the set. If
+// there are no such names, it returns prefix and false.
 func (p *prefixTree) narrowPrefix(prefix string) (longer string, ok bool) {
 	p = p.candidateSubtree(prefix)
 	if p != nil && strings.HasPrefix(p.shared, prefix) {
@@ -86,7 +88,7 @@ func (p *prefixTree) narrowPrefix(prefix string) (longer string, ok bool) {
 	return prefix, p.covers(prefix)
 }
 
-// overlapsPrefix reports whether they cover any name that begins with prefix.
+// overlapsPrefix reports whether the set covers any name that starts with prefix.
 func (p *prefixTree) overlapsPrefix(prefix string) bool {
 	_, ok := p.narrowPrefix(prefix)
 	return ok

@@ -1,5 +1,5 @@
-// Package buffers sizes what the servers of a node may hold for their clients, so that a node in a
-// small container refuses requests before the kernel ends it.
+// Package buffers scales the servers' client buffers to the available memory, so that a node in a small container
+// rejects requests before the kernel kills it.
 package buffers
 
 import (
@@ -10,21 +10,22 @@ import (
 )
 
 const (
-	// fullSizeMemory is the memory from which on all buffers have their full size.
+	// fullSizeMemory is the amount of memory at or above which all buffers have their full size.
 	fullSizeMemory = 1 << 30
-	// maxShrinkFactor is the part of its full size, as a divisor, that a buffer always has.
+	// maxShrinkFactor keeps every buffer at no less than 1/8 of its full size.
 	maxShrinkFactor = 8
 )
 
-// Bound gives the size of a buffer that has so many bytes in a process with ample memory.
+// Bound returns the size in bytes to use for a buffer. It scales full down if the process has less than 1 GiB of
+// memory.
 func Bound(full int64) int64 { return scaleToMemory(full, memoryLimit()) }
 
 func scaleToMemory(full, memory int64) int64 {
 	return max(full*min(memory, fullSizeMemory)/fullSizeMemory, full/maxShrinkFactor)
 }
 
-// memoryLimit is the least of the machine's memory, the container's limit and GOMEMLIMIT. It is read once, so
-// a limit that kvctl later derives from it does not shrink the buffers again.
+// memoryLimit returns the minimum of the machine's memory, the container's limit and GOMEMLIMIT. It is computed
+// once, so that the lower limit that kvctl later derives from it does not shrink the buffers further.
 var memoryLimit = sync.OnceValue(func() int64 {
 	limit := debug.SetMemoryLimit(-1)
 	if all := vfs.OS.Memory(); all > 0 {

@@ -1,11 +1,11 @@
-// Package errs says what can go wrong in a node, and what the errors of the engine, the
-// transport and other nodes mean.
+// Package errs defines a node's errors, and translates the errors of the storage engine, the transport and other
+// nodes.
 //
 // Rules:
-//   - The root package exports the kinds under its own names. They are the same values,
-//     so errors.Is works on what any package returns.
-//   - An error, its status and fault in a reply, and the engine's errors behind it are
-//     one row of one table. Nothing else translates between them.
+//   - The root package re-exports the public sentinel errors. They are the same values, so errors.Is works on an
+//     error from any package.
+//   - One table maps each error to its codes in replies and to the corresponding engine errors. No other code
+//     translates between them.
 //
-// Every package of the node may use it.
+// Every package of the node may import it.
 package errs

@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// The kinds of error that callers see. The root package documents them.
+// These are the public sentinel errors. The root package exports and documents them.
 var (
 	NotFound        = newPublicError("key not found")
 	Invalid         = newPublicError("invalid argument")
@@ -39,12 +39,13 @@ var (
 	Aborted         = newPublicError("the change was aborted, or another one has taken its place")
 )
 
-// DeleteKey is what the function of an Update returns to delete its key.
+// DeleteKey is returned by an Update callback to delete the key.
 //
 //lint:ignore ST1012 Like fs.SkipDir it tells what to do, and no call returns it.
 var DeleteKey = errors.New("kvstore: delete the key")
 
-// Why one node did not do its part. In an error's text they follow the node's name.
+// These internal errors give the reason why one node failed its part of a call. In error messages they follow the
+// node's name.
 var (
 	NoAnswer     = newReasonError("no answer yet")
 	Superseded   = newReasonError("holds a newer write")
@@ -58,14 +59,15 @@ var (
 	Older        = newReasonError("an older version, which does not know the question")
 )
 
-// Replaced is matched by the Unavailable of a client that finds another cluster at its nodes' addresses, and
-// none of its own. To try again does not help.
+// Replaced means that a client has found only a different cluster at its nodes' addresses, so retrying does not
+// help. The client's error matches both Replaced and Unavailable.
 var Replaced = newReasonError("the cluster was replaced")
 
 func newPublicError(text string) error { return errors.New("kvstore: " + text) }
 func newReasonError(text string) error { return errors.New(text) }
 
-// Invalidf is Invalid with an explanation, which may have the choices of package wording.
+// Invalidf returns an error that wraps Invalid with a formatted explanation. The format may contain the
+// alternatives of package wording.
 func Invalidf(format string, a ...any) error {
 	return wording.Errorf("%w: "+format, append([]any{Invalid}, a...)...)
 }
@@ -75,15 +77,15 @@ func Is(err error, targets ...error) bool {
 	return slices.ContainsFunc(targets, func(t error) bool { return errors.Is(err, t) })
 }
 
-// NotApplied reports whether err is of a kind which promises that nothing was stored.
+// NotApplied reports whether err guarantees that nothing was stored.
 func NotApplied(err error) bool {
 	return Is(err, NotFound, Invalid, KeyTooLarge, ValueTooLarge, Unavailable, Overloaded, NotReady,
 		ClockSkew, TooManySiblings, WrongType, Overflow, NoSpace, ReadOnly, DataLoss, Closed,
 		Locked, Incompatible, Corrupt, JoinRefused, Listen)
 }
 
-// Public gives a kind to an error that is only a reason, which callers cannot name. Other
-// errors, such as those of the file system, stay as they are.
+// ToPublic wraps an internal error in the corresponding public sentinel, so that users can match it. It returns
+// other errors, such as file system errors, unchanged.
 func Public(err error) error {
 	var as error
 	switch {
@@ -103,8 +105,8 @@ func Public(err error) error {
 	return fmt.Errorf("%w: %w", as, err)
 }
 
-// PublicOfKey is Public for a call that reads or writes keys. Its error always has a kind,
-// and that is Partial unless it is certain that nothing was stored.
+// ToPublicForKeyCall is like ToPublic, for a call that reads or writes keys. A non-nil result always matches a
+// public sentinel. An internal error becomes Partial unless it is certain that nothing was stored.
 func PublicOfKey(err error) error {
 	if !Is(err, Uncertain, Disconnected, NoAnswer) {
 		err = Public(err)

@@ -13,9 +13,8 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// translations relates each error to its status in an owner's reply, its fault in a
-// coordinator's reply, and the engine's errors that mean it. 0 is none. The first row
-// that matches counts.
+// translations maps each error to its status code in an owner's reply, its fault code in a coordinator's reply, and
+// the equivalent storage engine errors. A code of 0 means that there is none. The first matching row wins.
 var translations = []struct {
 	err    error
 	status replica.Status
@@ -45,7 +44,8 @@ var translations = []struct {
 	{DataLoss, 0, replica.FaultDataLoss, nil},
 }
 
-// Status is what an owner answers for err: OK for nil, Uncertain for an unknown error.
+// Status returns the code that represents err in an owner's reply. It returns OK for nil and Uncertain for an
+// unknown error.
 func Status(err error) replica.Status {
 	if err == nil {
 		return replica.OK
@@ -58,7 +58,7 @@ func Status(err error) replica.Status {
 	return replica.Uncertain
 }
 
-// FromStatus is the reverse of Status.
+// FromStatus returns the error for a status code in an owner's reply, or nil for OK.
 func FromStatus(s replica.Status) error {
 	if s == replica.OK {
 		return nil
@@ -71,7 +71,7 @@ func FromStatus(s replica.Status) error {
 	return errors.New(s.String())
 }
 
-// Fault is what the coordinator of a forwarded call answers for err, which is not nil.
+// Fault returns the code that represents err in the reply to a forwarded call. err must not be nil.
 func Fault(err error) replica.Fault {
 	for _, row := range translations {
 		if row.fault != 0 && errors.Is(err, row.err) {
@@ -81,7 +81,7 @@ func Fault(err error) replica.Fault {
 	return replica.FaultPartial
 }
 
-// FromFault is the reverse of Fault.
+// FromFault returns the error for a fault code in the reply to a forwarded call.
 func FromFault(f replica.Fault) error {
 	for _, row := range translations {
 		if row.fault == f {
@@ -91,7 +91,7 @@ func FromFault(f replica.Fault) error {
 	return fmt.Errorf("fault %d, of a newer version", f)
 }
 
-// FromEngine gives an error of the local engine its kind. nil stays nil.
+// FromEngine wraps a storage engine error in the corresponding sentinel of this package. It returns nil for nil.
 func FromEngine(err error) error {
 	if err == nil {
 		return nil
@@ -110,20 +110,21 @@ func FromEngine(err error) error {
 	return err
 }
 
-// An engineError is one of the engine that follows our own kind, which it must not say again.
+// An engineError wraps a storage engine error whose text is printed after a sentinel's text and should not repeat
+// it.
 type engineError struct{ error }
 
-// Error leaves out the engine's words for Invalid.
+// Error returns the engine's message without the text of lsm.ErrInvalid.
 func (e engineError) Error() string {
 	return strings.Replace(e.error.Error(), lsm.ErrInvalid.Error()+": ", "", 1)
 }
 
 func (e engineError) Unwrap() error { return e.error }
 
-// A noSpaceError is the engine's ErrNoSpace, worded so that it does not say so twice.
+// A noSpaceError wraps lsm.ErrNoSpace so that it also matches NoSpace.
 type noSpaceError struct{ error }
 
-// Error is one line.
+// Error returns a one-line message that mentions the lack of space only once.
 func (e noSpaceError) Error() string {
 	if where, ok := strings.CutSuffix(e.error.Error(), ": "+lsm.ErrNoSpace.Error()); ok {
 		return fmt.Sprintf("%v: %s", NoSpace, where)
@@ -133,10 +134,11 @@ func (e noSpaceError) Error() string {
 
 func (e noSpaceError) Unwrap() []error { return []error{NoSpace, e.error} }
 
-// FromOpen translates an error that was met while dir was being opened.
+// FromOpen translates an error that occurred while opening the data directory dir.
 func FromOpen(dir string, err error) error {
 	switch {
-	case errors.Is(err, lsm.ErrLocked): // which names the file only
+	case errors.Is(err, lsm.ErrLocked):
+		// The engine's error names only the lock file, so replace it.
 		return fmt.Errorf("%w, by this process or another; close that first: %s", Locked, dir)
 	case errors.Is(err, lsm.ErrNoSpace):
 		return fmt.Errorf("%w, in %s", noSpaceError{err}, dir)
@@ -154,12 +156,12 @@ func FromOpen(dir string, err error) error {
 	return fmt.Errorf("kvstore: open %s: %w", dir, err)
 }
 
-// BadDirectory is the error of a place that cannot hold a node's data.
+// BadDirectory returns an Invalid error saying that dir cannot be used as the data directory.
 func BadDirectory(dir string, err error) error {
 	return Invalidf("%s cannot be the data directory: %w", dir, err)
 }
 
-// FromSend translates an error of Peer.Call, after which nothing was sent.
+// FromSend translates an error returned by Peer.Call. Such an error means that the request was not sent.
 func FromSend(err error) error {
 	switch {
 	case errors.Is(err, transport.ErrBusy):
@@ -196,7 +198,7 @@ func MayHaveActed(err error) bool {
 	return !errors.As(err, &remote) || remote.Code == transport.CodeTooLarge
 }
 
-// neverSent reports whether a call ended since its connection was never open.
+// neverSent reports whether a call failed because its connection never opened.
 func neverSent(err error) bool {
 	return errors.Is(err, transport.ErrDown) && !errors.Is(err, transport.ErrClosed)
 }
@@ -208,7 +210,8 @@ func FromCRDT(key string, err error) error {
 		return fmt.Errorf("%w: key %s", Overflow, group.Quote(key))
 	case errors.Is(err, crdt.ErrLimit):
 		return Invalidf("%v", err)
-	case errors.Is(err, crdt.ErrMalformed): // no damage: checksums find that earlier
+	case errors.Is(err, crdt.ErrMalformed):
+		// This is not corruption, which a checksum would have caught earlier.
 		err = errors.New("it has a plain value, not a counter, set or map")
 	}
 	return fmt.Errorf("%w than the call wants: key %s: %v; use another key, or delete this one first", WrongType, group.Quote(key), err)

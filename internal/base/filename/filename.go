@@ -1,14 +1,14 @@
-// Package filename spells the names of files so that package path works on them, also on Windows.
+// Package filename normalizes file names so that package path can handle them, even on Windows.
 //
-// A name that a user has written passes Portable once, where it enters the store. From there on its
-// elements are separated by slashes. The volume of Windows keeps its backslashes, so that package path
-// takes it for one element, and does not make one slash of the two in front of a share:
+// A name from the user passes through Portable once, where it enters the store. After that its elements are
+// separated by slashes. A Windows volume name keeps its backslashes, so that package path treats it as one element
+// and does not collapse the two separators that start a network share:
 //
 //	N:\kv\archive            N:/kv/archive
 //	//nas/share/app/data     \\nas\share/app/data
 //
-// The path.Dir of N:/kv is then N:, which stands for the root of that drive. Native gives the name that
-// the system is called with.
+// The path.Dir of N:/kv is then N:, which stands for the root of that drive. Native converts a name back for system
+// calls.
 package filename
 
 import (
@@ -17,17 +17,18 @@ import (
 	"strings"
 )
 
-// Rules are how a system writes names. They are a value, so that each system can test those of the other.
+// Rules selects an operating system's file name syntax. It is a run-time value so that both syntaxes can be tested
+// on any system.
 type Rules int
 
 const (
-	// Unix has names that are portable as they are.
+	// Unix file names need no conversion.
 	Unix Rules = iota
-	// Windows has volumes, and takes both kinds of slashes.
+	// Windows file names may start with a volume, and may use slashes or backslashes.
 	Windows
 )
 
-// Here gives the rules of this system.
+// HostRules returns the file name syntax of the running operating system.
 func Here() Rules {
 	if runtime.GOOS == "windows" {
 		return Windows
@@ -35,10 +36,10 @@ func Here() Rules {
 	return Unix
 }
 
-// Portable is Rules.Portable on this system.
+// Portable converts a user's file name to slash-separated form, using the syntax of the running operating system.
 func Portable(name string) string { return Here().Portable(name) }
 
-// AllPortable gives a new slice with each of the names made portable.
+// AllPortable returns a new slice with Portable applied to each name.
 func AllPortable(names []string) (portable []string) {
 	for _, name := range names {
 		portable = append(portable, Portable(name))
@@ -46,7 +47,8 @@ func AllPortable(names []string) (portable []string) {
 	return portable
 }
 
-// Portable spells a name as a user writes it for package path. A relative name stays relative.
+// Portable converts a user's file name to the slash-separated form that package path expects. A relative name stays
+// relative.
 func (r Rules) Portable(name string) string {
 	if r == Unix {
 		return name
@@ -55,14 +57,15 @@ func (r Rules) Portable(name string) string {
 	rest := strings.ReplaceAll(name[len(volume):], `\`, "/")
 	switch {
 	case strings.HasPrefix(rest, "/"):
-		rest = path.Clean(rest) // A later path.Clean would let ".." take the volume away.
+		// Clean the rest now. A later path.Clean of the whole name would let ".." remove the volume.
+		rest = path.Clean(rest)
 	case rest == "" && isDrive(volume):
 		rest = "." // The user means the working directory of that drive, not its root.
 	}
 	return volume + rest
 }
 
-// Native spells a portable name for the system.
+// Native converts a portable name to the form that the operating system expects.
 func (r Rules) Native(name string) string {
 	if r == Unix {
 		return name
@@ -73,7 +76,7 @@ func (r Rules) Native(name string) string {
 	return strings.ReplaceAll(name, "/", `\`)
 }
 
-// Volume gives the drive or the share that a name begins with, with backslashes, or "" if it has none.
+// Volume returns the drive or network share at the start of name, written with backslashes, or "" if there is none.
 func (r Rules) Volume(name string) string {
 	if r == Unix {
 		return ""
@@ -86,14 +89,16 @@ func (r Rules) Volume(name string) string {
 		return ""
 	}
 	elements := strings.Split(rest, `\`)
-	count := 2 // These are a server and a share, or the ? and the drive of a long name.
+	// The volume has two elements, as in \\server\share and \\?\C:, or four, as in \\?\UNC\server\share.
+	count := 2
 	if len(elements) > 2 && (elements[0] == "?" || elements[0] == ".") && strings.EqualFold(elements[1], "UNC") {
 		count = 4
 	}
 	return `\\` + strings.Join(elements[:min(count, len(elements))], `\`)
 }
 
-// IsVolume reports whether a portable name is only a volume. No directory is above it, whatever path.Dir says.
+// IsVolume reports whether a portable name consists only of a volume. Such a name has no parent directory, whatever
+// path.Dir returns.
 func (r Rules) IsVolume(name string) bool { return name != "" && len(r.Volume(name)) == len(name) }
 
 func isDrive(s string) bool {

@@ -1,16 +1,15 @@
-// Package group lays out the keys of a group, so that they share the upper 32 bits of their tokens.
-// They then lie in one partition, and side by side in every table.
+// Package group encodes the keys of a group so that their tokens (key hashes) share the upper 32 bits. The keys
+// then fall into one partition and are adjacent in every table.
 //
 //	0xff | range 4 | length of group, uvarint | group | name | padding | steering 8
 //
-// The range is the upper half of the group's token, big-endian. The padding is 1 to 16 bytes, each
-// holding that count: the fewest that make the key's length a multiple of 8 but not of 32. Then
-// xxHash64 takes the last word in a step that can be reversed, and the steering bytes are computed
-// so that the hash has the range as its upper half. Its lower half is that of the same key with
-// steering bytes of zero.
+// The range is the upper half of the group's token, big-endian. The padding is 1 to 16 bytes, each holding the
+// padding's length. It is the shortest padding that makes the key's length a multiple of 8 but not of 32. At such a
+// length, xxHash64 mixes in the last 8 bytes with a reversible step. Those bytes, the steering word, are chosen so
+// that the upper half of the hash equals the range. The lower half is the same as with a steering word of zero.
 //
-// The hash is the ordinary one, so nothing else needs to know of groups. Stored data has this layout:
-// it is final.
+// Group keys are hashed like any other key, so no other code needs to know about groups. The layout is part of
+// stored data and must never change.
 package group
 
 import (
@@ -27,20 +26,22 @@ import (
 )
 
 const (
-	markerByte       = 0xff // no UTF-8 text has it
-	rangeEnd         = 1 + 4
-	wordBytes        = 8
-	stripeBytes      = 32
-	stackBufferBytes = 128 // keys up to this length are put together on the stack
+	// markerByte starts every group key. It never occurs in valid UTF-8.
+	markerByte  = 0xff
+	rangeEnd    = 1 + 4
+	wordBytes   = 8
+	stripeBytes = 32
+	// stackBufferBytes is the length of the longest key that is built on the stack.
+	stackBufferBytes = 128
 )
 
-// Key gives the key of a name in a group.
+// Key returns the encoded key for a name in a group.
 func Key(group, name string) string {
 	return string(appendKey(make([]byte, 0, stackBufferBytes), group, name))
 }
 
-// Split is the reverse of Key. It is not ok for a key that Key does not make. Each call of a client with a
-// grant comes here, so it checks the key where it lies instead of making it again.
+// Split decodes a key made by Key. ok is false for any other key. Split runs in every authorization check against a
+// grant, so it validates the key in place instead of encoding it again.
 func Split(key string) (group, name string, ok bool) {
 	group, rest, ok := cutPrefix(key)
 	if !ok || len(rest) <= wordBytes {
@@ -59,11 +60,12 @@ func Split(key string) (group, name string, ok bool) {
 	return group, padded[:len(padded)-padding], true
 }
 
-// Prefix is what all keys of a group begin with, and those of no other group.
+// Prefix returns the prefix that all keys of the group share. No key of another group starts with it.
 func Prefix(group string) string { return string(appendPrefix(nil, group)) }
 
-// NameHasPrefix reports whether a key is of a group, and has a name that begins with prefix. Every key has the
-// empty prefix. The key's first bytes alone do not tell, since the padding of a shorter name may look like more of it.
+// NameHasPrefix reports whether key belongs to a group and its name starts with prefix. The empty prefix matches
+// every key. Comparing the key's raw bytes would not work, because the padding after a shorter name could match the
+// rest of the prefix.
 func NameHasPrefix(key, prefix string) bool {
 	if prefix == "" {
 		return true
@@ -72,7 +74,7 @@ func NameHasPrefix(key, prefix string) bool {
 	return ok && strings.HasPrefix(name, prefix)
 }
 
-// OfPrefix is the reverse of Prefix. It is not ok for a prefix that Prefix does not make.
+// ParsePrefix returns the group of a prefix made by Prefix. ok is false for any other string.
 func OfPrefix(prefix string) (group string, ok bool) {
 	group, rest, ok := cutPrefix(prefix)
 	if !ok || rest != "" {
@@ -81,8 +83,8 @@ func OfPrefix(prefix string) (group string, ok bool) {
 	return group, true
 }
 
-// Tokens gives the first and the last token that a scan of a prefix has to look at: those of the
-// group if it is the Prefix of one, and otherwise all.
+// TokenRange returns the first and last token that a scan for prefix must read. This is the group's range if prefix
+// was made by Prefix, and the whole token space otherwise.
 func Tokens(prefix string) (lo, hi uint64) {
 	if group, ok := OfPrefix(prefix); ok {
 		lo = firstToken(group)
@@ -91,8 +93,8 @@ func Tokens(prefix string) (lo, hi uint64) {
 	return 0, math.MaxUint64
 }
 
-// Quote words any key for a message: `"cart"`, or `"phone" of group "sessions/ann"`. The Prefix of a group
-// gives `group "sessions/ann"`.
+// Quote formats a key for messages, such as `"cart"` or `"phone" of group "sessions/ann"`. It formats a group's
+// Prefix as `group "sessions/ann"`.
 func Quote(key string) string {
 	if group, ok := OfPrefix(key); ok {
 		return fmt.Sprintf("group %q", group)
@@ -103,7 +105,8 @@ func Quote(key string) string {
 	return strconv.Quote(key)
 }
 
-// firstToken is never in the last range, which ring.Token leaves to the node's own keys.
+// firstToken returns the start of the group's token range. This is never the last range, which ring.Token reserves
+// for system keys.
 func firstToken(group string) uint64 { return ring.Token(group) &^ math.MaxUint32 }
 
 func appendPrefix(b []byte, group string) []byte {
@@ -111,14 +114,15 @@ func appendPrefix(b []byte, group string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(group))), group...)
 }
 
-// cutPrefix is the reverse of appendPrefix, for what may be a key or a prefix.
+// cutPrefix decodes the group prefix at the start of s, and returns the group and the remaining bytes.
 func cutPrefix(s string) (group, rest string, ok bool) {
 	if len(s) <= rangeEnd || s[0] != markerByte {
 		return "", "", false
 	}
 	rest = s[rangeEnd:]
 	length, n := binary.Uvarint([]byte(rest[:min(len(rest), binary.MaxVarintLen64)]))
-	if n <= 0 || (n > 1 && rest[n-1] == 0) || length > uint64(len(rest)-n) { // a length has no leading zero
+	if n <= 0 || (n > 1 && rest[n-1] == 0) || length > uint64(len(rest)-n) {
+		// The length is malformed, not minimally encoded, or too large.
 		return "", "", false
 	}
 	group = rest[n:][:length]
@@ -129,12 +133,12 @@ func cutPrefix(s string) (group, rest string, ok bool) {
 	return group, rest, true
 }
 
-// decodeRangeStart gives the first token of the range that a key or a prefix names.
+// decodeRangeStart returns the first token of the range encoded in a group key or prefix.
 func decodeRangeStart(s string) uint64 {
 	return uint64(binary.BigEndian.Uint32([]byte(s[1:rangeEnd]))) << 32
 }
 
-// paddingLen is the length of the padding that follows n bytes.
+// paddingLen returns the length of the padding that follows n bytes of prefix and name.
 func paddingLen(n int) int {
 	padding := wordBytes - n%wordBytes
 	if (n+padding+wordBytes)%stripeBytes == 0 {
@@ -143,7 +147,7 @@ func paddingLen(n int) int {
 	return padding
 }
 
-// appendKey makes the key in b, which is empty.
+// appendKey appends the encoded key to b, which must be empty.
 func appendKey(b []byte, group, name string) []byte {
 	b = append(appendPrefix(b, group), name...)
 	padding := paddingLen(len(b))
@@ -156,7 +160,7 @@ func appendKey(b []byte, group, name string) []byte {
 	return binary.LittleEndian.AppendUint64(b[:len(b)-wordBytes], steeringWord(unsteered, token))
 }
 
-// hasValidSteeringWord reports whether the last word of a key is the one that appendKey computes.
+// hasValidSteeringWord reports whether the last 8 bytes of key are the ones that appendKey would compute.
 func hasValidSteeringWord(key string) bool {
 	token := xxhash.Sum64String(key)
 	last := binary.LittleEndian.Uint64([]byte(key[len(key)-wordBytes:]))
@@ -175,14 +179,16 @@ const (
 	inverse3 = 0xe9e9f4c41d6df849
 )
 
-// steeringWord gives the last word that turns the hash of a key whose last word is zero into another.
-// xxHash64 scrambles that word, which leaves zero as it is, and xors it into its state.
+// steeringWord returns the last 8 bytes that make a key hash to the value to, given that it hashes to from when
+// those bytes are zero. xxHash64 scrambles the last word, which maps zero to zero, and XORs the result into its
+// state.
 func steeringWord(from, to uint64) uint64 {
 	scrambled := unfinalizeHash(from) ^ unfinalizeHash(to)
 	return bits.RotateLeft64(scrambled*inverse1, -31) * inverse2
 }
 
-// unfinalizeHash undoes all that xxHash64 does after that xor.
+// unfinalizeHash takes an xxHash64 result and returns the internal state just after the last input word was XORed
+// in.
 func unfinalizeHash(h uint64) uint64 {
 	h = (h ^ h>>32) * inverse3
 	h = (h ^ h>>29 ^ h>>58) * inverse2
@@ -190,7 +196,7 @@ func unfinalizeHash(h uint64) uint64 {
 	return bits.RotateLeft64((h-prime4)*inverse1, -27)
 }
 
-// finalizeHash is the reverse of unfinalizeHash.
+// finalizeHash computes the xxHash64 result from the internal state. It is the inverse of unfinalizeHash.
 func finalizeHash(h uint64) uint64 {
 	h = bits.RotateLeft64(h, 27)*prime1 + prime4
 	h = (h ^ h>>33) * prime2

@@ -18,7 +18,8 @@ var (
 	tolerated          atomic.Int32
 )
 
-// Check panics with a Violation unless the rule holds, or a test has asked for something else.
+// Check panics with a Violation if holds is false. Tests can replace the panic with Tolerate, ReportInsteadOfPanic
+// or Observe.
 func Check(holds bool, rule, format string, args ...any) {
 	if holds {
 		return
@@ -35,22 +36,23 @@ func Check(holds bool, rule, format string, args ...any) {
 	}
 }
 
-// Tolerate has violations ignored until resume is called, unless they are observed. It is for tests that break a rule on purpose.
+// Tolerate makes Check ignore violations until resume is called. A function registered with Observe still receives
+// them. It is for tests that break a rule on purpose.
 func Tolerate() (resume func()) {
 	tolerated.Add(1)
 	return func() { tolerated.Add(-1) }
 }
 
-// InsteadOfPanic hands the violations that are neither observed nor tolerated to report, until restore is called. Of tests
-// that ask for that at the same time, the first one gets them all.
+// ReportInsteadOfPanic passes violations that would cause a panic to report, until restore is called. If several
+// tests call it concurrently, the first one receives all violations.
 func InsteadOfPanic(report func(Violation)) (restore func()) {
 	fallback.CompareAndSwap(nil, &report)
 	return func() { fallback.CompareAndSwap(&report, nil) }
 }
 
-// Observe hands all violations in the process to report until restore is called, and lets the code go on after them.
-// A test can so require that a check notices a rule that it has switched off.
-// Report may be called from any goroutine, and with any lock held.
+// Observe passes all violations in the process to report until restore is called, and lets execution continue. A
+// test can use it to verify that a check fails when a safety rule is disabled. report may be called from any
+// goroutine, with any lock held.
 func Observe(report func(Violation)) (restore func()) {
 	before := observer.Swap(&report)
 	return func() { observer.Store(before) }

@@ -1,13 +1,16 @@
-// Package invariants lets code check a rule at the place that relies on it, so that a test notices a broken
-// rule at once, and not only when further accidents carry it to a caller.
+// Package invariants provides assertions. Code checks a rule where it relies on it, so that a test notices a
+// violation immediately, even if no caller would have seen a wrong result.
 //
-// Enabled is a constant, and true only with the build tag "invariants". A check stands behind it, so programs pay nothing:
+// Enabled is a constant that is true only with the build tag "invariants". Guard each check with it, so that normal
+// builds pay nothing:
 //
 //	if invariants.Enabled {
 //		invariants.Check(rec.Max.Less(held), "plain-once", "objects to %v, but holds %v", rec.Max, held)
 //	}
 //
-// A check draws no random number, waits for nothing and changes no state of the node, so a seed has the same history with and without it.
+// A check must not draw random numbers, block or change the node's state, so that a seed produces the same history
+// with and without checks.
 //
-// A check that needs the past, or what other nodes have done, takes that from the Shadow, which only simulations keep.
+// A check that depends on past events or on other nodes reads them from the GhostState, which exists only in
+// simulations.
 package invariants

@@ -2,5 +2,5 @@
 
 package invariants
 
-// Enabled says that the rules are checked.
+// Enabled reports whether invariant checks are compiled in.
 const Enabled = true

@@ -5,28 +5,29 @@ import (
 	"sync/atomic"
 )
 
-// A Shadow remembers exactly what nodes remember in part or not at all, and for all nodes of a simulation together.
-// Checks compare the nodes' answers with it. It only grows, so it is kept only for the length of one simulation.
+// A GhostState is an exact record of events across all nodes of a simulation, including those that the nodes
+// themselves forget. Invariant checks compare the nodes' answers with it. It never shrinks, so it is kept for only
+// one simulation.
 //
-// Its keys are comparable values of a type that the checking package declares, so packages cannot clash.
+// Each package uses its own comparable key types, so keys from different packages cannot collide.
 type Shadow struct{ sync.Map }
 
 var ghostState atomic.Pointer[Shadow]
 
-// KeepShadow begins an empty Shadow, and keeps it until stop is called. It must precede the start of the first node,
-// and no node outside the simulation may run meanwhile.
+// StartGhostState installs an empty GhostState until stop is called. Call it before starting the first node. No
+// node outside the simulation may run in the meantime.
 func KeepShadow() (stop func()) {
 	ghostState.Store(new(Shadow))
 	return func() { ghostState.Store(nil) }
 }
 
-// CurrentShadow gives the Shadow, or nil if none is kept.
+// CurrentGhostState returns the running simulation's GhostState, or nil if there is none.
 func CurrentShadow() *Shadow { return ghostState.Load() }
 
-// Note remembers a fact.
+// Note records a fact, which may be any comparable value.
 func (s *Shadow) Note(fact any) { s.Store(fact, nil) }
 
-// Has reports whether a fact has been noted.
+// Has reports whether the fact was passed to Note.
 func (s *Shadow) Has(fact any) bool {
 	_, noted := s.Load(fact)
 	return noted

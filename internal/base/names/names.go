@@ -1,5 +1,5 @@
-// Package names looks up hosts and services in the DNS, for callers that must have the answer
-// soon after some server gives it.
+// Package names looks up hosts and services in the DNS. It resends queries sooner than the system resolver, so that
+// a lost query causes little delay.
 package names
 
 import (
@@ -12,22 +12,21 @@ import (
 )
 
 const (
-	// Timeout bounds one look-up. The system's resolver waits 5 s for each silent server of
-	// its list, and often asks all of them twice.
+	// Timeout limits one lookup. The system resolver waits 5 s for each unresponsive server, and often tries every
+	// server twice.
 	Timeout = 20 * time.Second
-	// resendInterval is the time after which the same question goes out once more: the resolver
-	// does that only after those 5 s.
+	// resendInterval is how often an unanswered query is sent again. The system resolver would wait 5 s.
 	resendInterval = time.Second
-	// maxQueries bounds the questions of one look-up.
+	// maxQueries limits how many queries one lookup sends.
 	maxQueries = 10
 )
 
-// Hosts gives the IP addresses of a host. An IP address is its own.
+// LookupHost returns the IP addresses of a host. An IP address resolves to itself.
 func Hosts(ctx context.Context, host string) ([]string, error) {
 	return queryUntilAnswered(ctx, func(ctx context.Context) ([]string, error) { return newResolver().LookupHost(ctx, host) })
 }
 
-// Services gives the targets of an SRV record, the most wanted first.
+// LookupSRV returns the targets of an SRV record in order of priority.
 func Services(ctx context.Context, name string) ([]*net.SRV, error) {
 	return queryUntilAnswered(ctx, func(ctx context.Context) ([]*net.SRV, error) {
 		_, found, err := newResolver().LookupSRV(ctx, "", "", name)
@@ -35,8 +34,8 @@ func Services(ctx context.Context, name string) ([]*net.SRV, error) {
 	})
 }
 
-// newResolver is the default one, except that a question to it is never joined with one that
-// waits, and ends with its context, not at the next timeout.
+// newResolver returns a resolver with the default settings. Its query is never merged with one that is already in
+// flight, and ends as soon as its context does rather than at the next timeout.
 func newResolver() *net.Resolver {
 	d := net.DefaultResolver
 	dial := d.Dial
@@ -52,9 +51,8 @@ func newResolver() *net.Resolver {
 	}}
 }
 
-// queryUntilAnswered asks, again and again, until one of the questions is answered: also by "there is no
-// such name". That nobody answers is no answer while another question is under way. The
-// questions that are left end soon after.
+// queryUntilAnswered starts ask every resendInterval and returns the first answer, including "no such host". It
+// ignores a timeout while another query is in flight. The remaining queries are canceled when it returns.
 func queryUntilAnswered[T any](ctx context.Context, ask func(context.Context) (T, error)) (T, error) {
 	type answer struct {
 		found T
@@ -90,7 +88,8 @@ func queryUntilAnswered[T any](ctx context.Context, ask func(context.Context) (T
 	}
 }
 
-// Own gives the address at which other machines reach this one. It fails if there are several to choose from.
+// LocalAddress returns the IP address at which other machines can reach this one. It fails unless there is exactly
+// one candidate.
 func Own() (string, error) {
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
@@ -99,7 +98,7 @@ func Own() (string, error) {
 	return soleAddress(addrs)
 }
 
-// soleAddress leaves out loopback and link-local addresses, and those of IPv6 if there is one of IPv4.
+// soleAddress returns the only global unicast address in addrs. It ignores IPv6 addresses if there is an IPv4 one.
 func soleAddress(addrs []net.Addr) (string, error) {
 	var ips []net.IP
 	for _, a := range addrs {

@@ -7,23 +7,23 @@ import (
 	"sync"
 )
 
-// JournalLines is how many lines are kept of warnings and errors, and how many of the rest. So a cluster
-// that starts, and tells of each member, pushes no warning out.
+// JournalLines is how many warnings and errors a Journal keeps, and separately how many other lines. With separate
+// limits, the many informational lines of a starting cluster cannot evict a warning.
 const JournalLines = 50
 
-// A Journal remembers the latest lines of a log, of the level Info and above, whether or not anybody
-// reads that log. The zero value works.
+// A Journal keeps the most recent log lines of level Info and above in memory, even if the logger discards them.
+// The zero value is ready to use.
 type Journal struct {
 	mu    sync.Mutex
 	lines []slog.Record // the oldest first
 }
 
-// Tap gives a logger that writes to l and to the journal.
+// Tap returns a logger that writes to both l and the journal.
 func (j *Journal) Tap(l *slog.Logger) *slog.Logger {
 	return slog.New(journalHandler{next: l.Handler(), journal: j})
 }
 
-// Recent gives the lines that are kept, the oldest first.
+// Recent returns a copy of the retained log lines, oldest first.
 func (j *Journal) Recent() []slog.Record {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -52,7 +52,7 @@ func (j *Journal) add(r slog.Record) {
 
 func isWarningOrError(r slog.Record) bool { return r.Level >= slog.LevelWarn }
 
-// A journalHandler is a handler that copies lines to a journal.
+// A journalHandler copies log lines to a Journal and passes them on to the next handler.
 type journalHandler struct {
 	next    slog.Handler
 	journal *Journal
@@ -67,7 +67,7 @@ func (h journalHandler) WithAttrs(a []slog.Attr) slog.Handler {
 	return journalHandler{h.next.WithAttrs(a), h.journal, slices.Concat(h.attrs, a)}
 }
 
-// WithGroup leaves the attributes of the journal's lines flat.
+// WithGroup applies the group only to the next handler. Attributes in the journal stay ungrouped.
 func (h journalHandler) WithGroup(name string) slog.Handler {
 	return journalHandler{h.next.WithGroup(name), h.journal, h.attrs}
 }

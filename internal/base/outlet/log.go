@@ -7,8 +7,8 @@ import (
 	"runtime/debug"
 )
 
-// Logger gives a logger whose lines reach l through an outlet. One that has an outlet keeps it, so
-// that the parts of a process share one order and one count.
+// Logger returns a logger that passes its lines to l through an Outlet. If l already uses an Outlet it is returned
+// unchanged, so that all parts of a process share one queue and one count of dropped lines.
 func Logger(l *slog.Logger) (*slog.Logger, *Outlet) {
 	if h, ok := l.Handler().(queueingHandler); ok {
 		return l, &h.log.Outlet
@@ -19,7 +19,9 @@ func Logger(l *slog.Logger) (*slog.Logger, *Outlet) {
 
 type logOutlet struct {
 	Outlet
-	dropsReported uint64 // how many of the dropped lines the reader knows of; only deliveries use it
+	// dropsReported is the number of dropped lines that a warning has already reported. Only the delivering
+	// goroutine uses it.
+	dropsReported uint64
 }
 
 type queueingHandler struct {
@@ -54,7 +56,7 @@ func (h queueingHandler) Handle(ctx context.Context, r slog.Record) error {
 	return nil
 }
 
-// Guard gives a logger that loses a line when the handler of l panics, and nothing else.
+// RecoverPanics returns a logger that recovers from a panic in l's handler and loses only the affected line.
 func Guard(l *slog.Logger) *slog.Logger {
 	switch l.Handler().(type) {
 	case recoveringHandler, queueingHandler:
@@ -63,7 +65,8 @@ func Guard(l *slog.Logger) *slog.Logger {
 	return slog.New(recoveringHandler{l.Handler()})
 }
 
-// Tell calls a listener of the user. If that panics, the log says so and the caller goes on.
+// CallListener calls a user's event listener. If the listener panics, CallListener logs the panic and returns
+// normally.
 func Tell[Info any](log *slog.Logger, listener func(Info), info Info) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -75,7 +78,7 @@ func Tell[Info any](log *slog.Logger, listener func(Info), info Info) {
 
 type recoveringHandler struct{ next slog.Handler }
 
-// Enabled says yes after a panic, so that Handle gets its chance, or counts the line as lost.
+// Enabled returns true if the wrapped handler panics, so that Handle either writes the line or reports it as lost.
 func (g recoveringHandler) Enabled(ctx context.Context, l slog.Level) (enabled bool) {
 	defer func() { enabled = recover() != nil || enabled }()
 	return g.next.Enabled(ctx, l)
@@ -98,7 +101,7 @@ func (g recoveringHandler) WithGroup(name string) slog.Handler {
 	return g.derive(func() slog.Handler { return g.next.WithGroup(name) })
 }
 
-// derive guards the handler that with gives, and stays with g if it panics.
+// derive calls with and wraps the resulting handler. If with panics, derive returns g.
 func (g recoveringHandler) derive(with func() slog.Handler) (h slog.Handler) {
 	defer func() {
 		if recover() != nil {

@@ -1,5 +1,5 @@
-// Package outlet passes log lines and events to code of the user, which may be slow, hang or panic. That
-// costs lines or events, which are counted, and nothing else.
+// Package outlet delivers log lines and events to user code that may be slow, hang or panic. At worst some lines or
+// events are dropped and counted. The node keeps running.
 package outlet
 
 import (
@@ -9,24 +9,26 @@ import (
 )
 
 const (
-	// sendTimeout is how long a caller waits for its item. So a healthy reader has each line before
-	// the work goes on, in order with the program's other lines, and before any crash.
+	// sendTimeout is how long Send waits for its delivery. By waiting, it ensures that a healthy consumer gets each
+	// log line in order with the program's other output, and before a crash that may follow.
 	sendTimeout = 25 * time.Millisecond
 	// flushTimeout is how long Flush waits.
 	flushTimeout = 2 * time.Second
-	// maxWaiting bounds the items that wait for a reader which is behind.
+	// maxWaiting limits the number of deliveries queued for a slow consumer.
 	maxWaiting = 4096
 )
 
-// An Outlet delivers items one at a time, in order. It has a goroutine only while there are some.
-// The zero value works.
+// An Outlet is a bounded queue that runs deliveries one at a time, in order. It has a goroutine only while the
+// queue is not empty. The zero value is ready to use.
 type Outlet struct {
 	dropped atomic.Uint64
 
 	mu struct {
 		sync.Mutex
-		waiting []delivery // the first is being delivered
-		behind  bool       // a caller has given up, and the others need not try until waiting is empty
+		// waiting is the queue of deliveries. Its first element is in progress.
+		waiting []delivery
+		// behind is set when a Send times out. Later calls then do not wait, until the queue has drained.
+		behind bool
 	}
 }
 
@@ -35,7 +37,8 @@ type delivery struct {
 	done    chan struct{}
 }
 
-// Send has deliver called, unless too many items wait. It returns when that is done, or after a moment.
+// Send queues a call to deliver, or drops it if the queue is full. It waits up to sendTimeout for the call to
+// finish.
 func (o *Outlet) Send(deliver func()) {
 	it := delivery{deliver, make(chan struct{})}
 	o.mu.Lock()
@@ -60,14 +63,14 @@ func (o *Outlet) Send(deliver func()) {
 	o.mu.Unlock()
 }
 
-// deliverAll delivers the first item, and then the others until none waits.
+// deliverAll runs the given delivery and the following ones until the queue is empty.
 func (o *Outlet) deliverAll(it delivery) {
 	more := true
 	defer func() {
 		if !more {
 			return
 		}
-		// The reader has ended this goroutine, as a test's Fatal does.
+		// The consumer called runtime.Goexit, for example through t.Fatal. Continue on a new goroutine.
 		o.dropped.Add(1)
 		it, more = o.finishDelivery(it)
 		if more {
@@ -80,7 +83,7 @@ func (o *Outlet) deliverAll(it delivery) {
 	}
 }
 
-// finishDelivery ends the delivery of the first item, and gives the next if there is one.
+// finishDelivery removes the completed delivery from the queue and returns the next one, if any.
 func (o *Outlet) finishDelivery(first delivery) (next delivery, more bool) {
 	defer close(first.done)
 	o.mu.Lock()
@@ -94,7 +97,7 @@ func (o *Outlet) finishDelivery(first delivery) (next delivery, more bool) {
 	return o.mu.waiting[0], true
 }
 
-// Flush waits for the items that were sent, but not long. The rest follow if the reader comes back.
+// Flush waits up to flushTimeout for the queued deliveries. Any that remain still run if the consumer recovers.
 func (o *Outlet) Flush() {
 	var last delivery
 	o.mu.Lock()
@@ -107,7 +110,7 @@ func (o *Outlet) Flush() {
 	}
 }
 
-// Dropped counts the items that found no room, and the log lines that could not be written.
+// Dropped returns the number of deliveries that were lost because the queue was full or the consumer failed.
 func (o *Outlet) Dropped() uint64 { return o.dropped.Load() }
 
 func closesWithin(done <-chan struct{}, d time.Duration) bool {

@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// Await is silent for Quietly, and then reports every reportInterval.
+// WaitWithReports first reports after FirstReportDelay, and then every reportInterval.
 const (
 	Quietly        = 5 * time.Second
 	reportInterval = time.Minute
 )
 
-// Await calls wait, and calls say now and then while that takes long.
+// WaitWithReports calls wait. If that takes long, it calls report periodically until wait returns.
 func Await(wait, report func()) {
 	done := make(chan struct{})
 	var reporter sync.WaitGroup

@@ -2,31 +2,31 @@ package run
 
 import "time"
 
-// maxWorkBetweenPauses is about how long a Breather lets work go on.
+// maxWorkBetweenPauses is roughly how long a Pacer lets work run without a pause.
 const maxWorkBetweenPauses = 250 * time.Microsecond
 
-// A Breather cuts background work into short stretches, with pauses between them.
-// Yielding does not do that: a goroutine that yields runs again before its processor has looked at
-// the network, and its thread keeps the core.
+// A Pacer splits background work into short bursts with pauses between them. runtime.Gosched is not enough: a
+// goroutine that yields runs again before its processor polls the network, and its thread keeps the core.
 type Breather struct {
 	pauseFor     func(worked time.Duration) time.Duration
 	workingSince time.Time
-	// Paused is the sum of the pauses.
+	// Paused is the total time spent in pauses.
 	Paused time.Duration
 }
 
-// NewBreather returns one that asks rest how long to pause after each stretch of work.
+// NewPacer returns a Pacer that calls pauseFor after each burst of work to get the length of the pause.
 func NewBreather(pauseFor func(worked time.Duration) time.Duration) *Breather {
 	return &Breather{pauseFor: pauseFor, workingSince: Now()}
 }
 
-// Breathe pauses if the work has gone on for long enough. The caller holds no lock.
+// MaybePause sleeps if the work has run long enough since the last pause. The caller must not hold a lock.
 func (b *Breather) Breathe() {
 	worked := Since(b.workingSince)
 	if worked < maxWorkBetweenPauses {
 		return
 	}
-	if pause := b.pauseFor(min(worked, 2*maxWorkBetweenPauses)); pause > 0 { // what took longer was waiting for something
+	if pause := b.pauseFor(min(worked, 2*maxWorkBetweenPauses)); pause > 0 {
+		// The work time is capped above, because a much longer burst was blocked rather than using the CPU.
 		<-time.After(pause)
 		b.Paused += Since(b.workingSince) - worked
 	}

@@ -12,30 +12,30 @@ import (
 	"strings"
 )
 
-// systemFiles has what Linux tells of the process and the machine.
+// systemFiles is the root file system, for reading /proc and /sys on Linux.
 var systemFiles = os.DirFS("/")
 
-// Cores is how many cores the process can keep busy; it may be a fraction. GOMAXPROCS alone does
-// not tell: Go rounds a container's limit up, to two at least, and users may set any number.
+// Cores returns how many cores the process can keep busy, which may be a fraction. GOMAXPROCS alone is not
+// accurate: Go rounds a container's limit up, to at least two, and users may set any value.
 func Cores() float64 {
 	return min(float64(runtime.GOMAXPROCS(0)), coresAllowed(systemFiles, runtime.NumCPU()))
 }
 
-// coresAllowed is what Linux, whose files are in root, lets the process use now. atStart is the
-// number of its cores when it started, which has to do where those files are absent.
+// coresAllowed returns how many cores the CPU affinity and cgroup limits allow, according to /proc and /sys under
+// root. It falls back to atStart, the number of cores at startup, if those files are missing.
 func coresAllowed(root fs.FS, atStart int) float64 {
 	cores := float64(atStart)
 	if bound := strings.Count(cpuAffinityMask(root).Text(2), "1"); bound > 0 {
 		cores = float64(bound)
 	}
 	for line := range strings.Lines(readText(root, "proc/self/cgroup")) {
-		// A number, the controllers (none: version 2), and the path.
+		// Each line has the form ID:controllers:path. The controllers are empty for cgroup v2.
 		parts := strings.SplitN(strings.TrimSpace(line), ":", 3)
 		if len(parts) < 3 || (parts[1] != "" && !slices.Contains(strings.Split(parts[1], ","), "cpu")) {
 			continue
 		}
-		// The limit of any group above holds too. Within a container the container's own group is
-		// the topmost one, whatever path the kernel names.
+		// The limits of all ancestor cgroups apply too. Inside a container, the container's cgroup is mounted as
+		// the root, whatever path the kernel reports.
 		for group := path.Join("/", parts[2]); ; group = path.Dir(group) {
 			cores = min(cores, cgroupCPULimit(root, parts[1], group))
 			if group == "/" {
@@ -46,7 +46,7 @@ func coresAllowed(root fs.FS, atStart int) float64 {
 	return cores
 }
 
-// cpuAffinityMask has a bit for each core that the process is bound to, or none if that is unknown.
+// cpuAffinityMask returns a mask with a bit for each core that the process may run on, or zero if that is unknown.
 func cpuAffinityMask(root fs.FS) *big.Int {
 	_, rest, _ := strings.Cut(readText(root, "proc/self/status"), "\nCpus_allowed:")
 	text, _, _ := strings.Cut(rest, "\n")
@@ -57,7 +57,7 @@ func cpuAffinityMask(root fs.FS) *big.Int {
 	return mask
 }
 
-// cgroupCPULimit is the limit of one control group in cores. What cannot be read or understood is none.
+// cgroupCPULimit returns one cgroup's CPU quota in cores, or +Inf if it has none or the quota cannot be read.
 func cgroupCPULimit(root fs.FS, controllers, group string) float64 {
 	dir := path.Join("sys/fs/cgroup", controllers, group)
 	quota, period, _ := strings.Cut(readText(root, path.Join(dir, "cpu.max")), " ")

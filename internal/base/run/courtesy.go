@@ -7,30 +7,34 @@ import (
 )
 
 const (
-	// maxMeanYieldTime is what a yield may take on average.
+	// maxMeanYieldTime is the highest average duration of a yield at which yielding continues.
 	maxMeanYieldTime = 1200 * time.Microsecond
-	// maxCredit is the delay that quick yields can make up for. It outlasts a garbage collection, or a
-	// moment in which the system runs something else.
+	// maxCredit limits the time that fast yields can save up to pay for a slow one. It is enough to cover a garbage
+	// collection or a brief preemption by the operating system.
 	maxCredit = 100 * time.Millisecond
-	// A yield that overdraws the credit is the last for backoffFactor times as long as it took, up to maxBackoff.
+	// When a slow yield exhausts the credit, yielding stops for backoffFactor times that yield's duration, up to
+	// maxBackoff.
 	backoffFactor = 100
 	maxBackoff    = 10 * time.Second
 )
 
-// A Courtesy lets others run, as long as they soon give the processor back. Callers of the store do, and
-// often add to a write or a sync meanwhile. A goroutine or process that computes keeps it for 10 ms or
-// more, so beside those a Courtesy yields only for a hundredth of the time, to see whether they are still there.
+// A Courtesy yields the processor, but backs off when yielding becomes expensive. Other callers of the store return
+// the processor quickly, and often add to a batched write or sync in the meantime. CPU-bound goroutines or
+// processes keep it for 10 ms or more. While those are running, a Courtesy spends only 1% of the time yielding, to
+// detect when they are gone.
 //
-// The zero value works, and is safe for concurrent use. Under simulated time it always yields.
+// The zero value is ready to use and is safe for concurrent use. In simulated time it always yields.
 type Courtesy struct {
-	credit       atomic.Int64              // nanoseconds; an update that a concurrent one undoes does no harm
-	backoffUntil atomic.Pointer[time.Time] // when yields begin again; nil if they never stopped
+	// credit is the time saved up by fast yields, in nanoseconds. Losing a concurrent update is harmless.
+	credit atomic.Int64
+	// backoffUntil is when yielding resumes, or nil if it has never been suspended.
+	backoffUntil atomic.Pointer[time.Time]
 }
 
-// Yield lets other goroutines run, unless that has lately cost too much.
+// Yield lets other goroutines run, unless recent yields took too long.
 func (c *Courtesy) Yield() { c.Offer(runtime.Gosched) }
 
-// Offer is Yield with another way to step back.
+// Offer is like Yield, but calls the given function instead of runtime.Gosched.
 func (c *Courtesy) Offer(yield func()) {
 	began := Now()
 	if until := c.backoffUntil.Load(); until != nil && began.Before(*until) {

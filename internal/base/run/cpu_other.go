@@ -4,5 +4,5 @@ package run
 
 import "time"
 
-// CPUTime is not known here.
+// CPUTime returns false, because the process's CPU time is not available on this platform.
 func CPUTime() (used time.Duration, known bool) { return 0, false }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// CPUTime is what the process has used so far, in the kernel too.
+// CPUTime returns the user and system CPU time that the process has used.
 func CPUTime() (used time.Duration, known bool) {
 	var created, exited, kernel, user syscall.Filetime
 	process, err := syscall.GetCurrentProcess()

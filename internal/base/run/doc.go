@@ -1,14 +1,15 @@
-// Package run bounds what a node does at a time, and ends what waits.
+// Package run provides a node's concurrency tools: limits on concurrent work, cancelable waits and orderly
+// shutdown.
 //
-// A Life spans a node from Open to Close. Gates count callers, Workers bound goroutines,
-// Pools bound the states of calls, and a Passage lets a change wait for those who acted
-// on the old state. Slices and GrowStack spare calls for many keys the runtime's work.
+// A Lifecycle tracks a node from Open to Close. A Gate counts active calls, Workers limits goroutines, and a Pool
+// limits per-call state objects. A Barrier lets a state change wait for operations that saw the old state.
+// SlicePool and GrowStack reduce the runtime's overhead in multi-key calls.
 //
 // Rules:
-//   - A goroutine that outlives its caller is started by a Life or Workers, so Close waits for it.
-//   - A wait for one channel goes through Wait, so it ends with the same errors everywhere.
-//   - A lock held across I/O is a Semaphore: under simulated time a goroutine that is
-//     blocked on a mutex stops the clock.
+//   - Start a goroutine that outlives its caller with a Lifecycle or Workers, so that Close waits for it.
+//   - Wait for a single channel with Wait, so that all waits return the same errors.
+//   - Use a Semaphore for a lock that is held across I/O. In simulated time, a goroutine that is blocked on a mutex
+//     stops the clock.
 //
-// It knows nothing of what is done, so every package may use it.
+// The package knows nothing about the store, so every package may import it.
 package run

@@ -2,18 +2,21 @@ package run
 
 import "sync/atomic"
 
-// A Gate counts the calls inside and lets Close wait for them. Unlike a
-// sync.WaitGroup it may be entered while somebody waits: then it refuses.
+// A Gate counts active calls so that shutdown can wait for them. Unlike with a sync.WaitGroup, a call may safely
+// try to enter during that wait, and is refused.
 type Gate struct {
-	state     atomic.Int64 // calls inside << 1 | shut
+	// state holds the number of active calls shifted left by one. Its low bit is set once the gate is shut.
+	state     atomic.Int64
 	signalled atomic.Bool
-	Drained   chan struct{} // closed when shut and empty
+	// Drained is closed once the gate is shut and all calls have left.
+	Drained chan struct{}
 }
 
 // NewGate returns an open gate.
 func NewGate() *Gate { return &Gate{Drained: make(chan struct{})} }
 
-// Enter reports whether the gate is open; if so, Leave must follow.
+// Enter registers a call, or returns false if the gate is shut. After a successful Enter, the caller must call
+// Leave.
 func (g *Gate) Enter() bool {
 	if g.state.Add(2)&1 == 1 {
 		g.Leave()
@@ -22,18 +25,18 @@ func (g *Gate) Enter() bool {
 	return true
 }
 
-// Leave ends what Enter began.
+// Leave unregisters a call that Enter has admitted.
 func (g *Gate) Leave() {
 	if g.state.Add(-2) == 1 {
 		g.signalDrained()
 	}
 }
 
-// Inside is the number of calls inside.
+// Inside returns the number of active calls.
 func (g *Gate) Inside() int64 { return g.state.Load() >> 1 }
 
-// Shut closes the gate and reports whether this call did. Drained is closed
-// when the last call inside has left.
+// Shut makes the gate refuse new calls, and reports whether it was still open. Drained is closed when the last
+// active call leaves.
 func (g *Gate) Shut() bool {
 	for {
 		s := g.state.Load()
@@ -49,8 +52,8 @@ func (g *Gate) Shut() bool {
 	}
 }
 
-// signalDrained closes Drained, once: a refused Enter can bring the count back to zero
-// again later.
+// signalDrained closes Drained exactly once. It can be called repeatedly, because a refused Enter brings the count
+// back to zero again.
 func (g *Gate) signalDrained() {
 	if g.signalled.CompareAndSwap(false, true) {
 		close(g.Drained)

@@ -10,29 +10,31 @@ import (
 )
 
 const (
-	// An IdleMeter looks at most every idleSampleInterval, and follows a change within about idleSmoothingTime. Linux counts
-	// in ticks, so single looks are coarse, and work that follows them at once would swing.
+	// An IdleMeter takes at most one sample per idleSampleInterval, and smooths the samples over about
+	// idleSmoothingTime. Linux counts in ticks, so single samples are coarse and would make the rate of background
+	// work oscillate.
 	idleSampleInterval, idleSmoothingTime = 200 * time.Millisecond, time.Second
 	// statTick is the unit of /proc/stat on all architectures.
 	statTick = 10 * time.Millisecond
 )
 
-// An IdleMeter tells how many of the process's cores have lately had nothing to do. It looks only when it is
-// asked. It is safe for concurrent use, and no caller waits for another.
+// An IdleMeter estimates how many of the process's cores have recently been idle. It takes samples only when Read
+// is called. It is safe for concurrent use, and callers never block each other.
 type IdleMeter struct {
 	sample   func() cpuSample
 	sampling sync.Mutex
 	last     atomic.Pointer[cpuSample]
 }
 
-// cpuSample are what one look has found.
+// A cpuSample is one reading of the CPU time counters.
 type cpuSample struct {
 	at    time.Time
 	cores float64
-	// used is the CPU time of the process, and idle that for which its cores had no work from any process.
-	// Each is 0 if the system does not tell it.
+	// used is the process's CPU time, and idle is the time in which its cores had no work from any process. Each is
+	// 0 if the system does not report it.
 	used, idle time.Duration
-	idleCores  float64 // smoothed over the looks so far
+	// idleCores is the moving average of the number of idle cores.
+	idleCores float64
 }
 
 // NewIdleMeter returns a meter that measures from now on.
@@ -49,7 +51,7 @@ func newIdleMeter(sample func() cpuSample) *IdleMeter {
 	return m
 }
 
-// Read gives Cores, and how many of them are idle.
+// Read returns the number of cores available to the process, and how many of them are idle.
 func (m *IdleMeter) Read() (cores, idle float64) {
 	if m.sampling.TryLock() {
 		if last := m.last.Load(); Since(last.at) >= idleSampleInterval {
@@ -61,8 +63,8 @@ func (m *IdleMeter) Read() (cores, idle float64) {
 	return last.cores, last.idleCores
 }
 
-// estimateIdleCores fills in the idle cores of the next look. They must be free both within the limit of the process
-// and on the machine, which other processes use too.
+// estimateIdleCores returns the sample next with idleCores computed from the change since c. A core counts as idle
+// only if it is within the process's unused quota and other processes are not using it.
 func (c *cpuSample) estimateIdleCores(next cpuSample) *cpuSample {
 	passed := float64(next.at.Sub(c.at))
 	idle := 0.0
@@ -76,16 +78,18 @@ func (c *cpuSample) estimateIdleCores(next cpuSample) *cpuSample {
 	return &next
 }
 
-// idleTime is for how long the cores that the process is bound to have been idle, by the files of Linux in root.
+// idleTime returns the total idle time of the cores that the process may run on, from /proc/stat under root.
 func idleTime(root fs.FS) (idle time.Duration) {
-	const idleField, waitField = 4, 5 // a core that waits for a disk is free too
+	// Time spent waiting for I/O counts as idle too.
+	const idleField, waitField = 4, 5
 	bound := cpuAffinityMask(root)
 	for line := range strings.Lines(readText(root, "proc/stat")) {
 		if !strings.HasPrefix(line, "cpu") {
 			break
 		}
 		fields := strings.Fields(line)
-		core, err := strconv.ParseUint(strings.TrimPrefix(fields[0], "cpu"), 10, 16) // the first line is the sum
+		// The first line, "cpu", is the total of all cores. It fails to parse and is skipped.
+		core, err := strconv.ParseUint(strings.TrimPrefix(fields[0], "cpu"), 10, 16)
 		if err != nil || len(fields) <= waitField || bound.Bit(int(core)) == 0 {
 			continue
 		}

@@ -9,18 +9,20 @@ import (
 	"time"
 )
 
-// MaxWorkers bounds the goroutines that wait, or touch the disk, for other nodes.
+// MaxWorkers limits the goroutines that do blocking work or disk I/O for requests from other nodes.
 const MaxWorkers = 256
 
 // Settings are the options of a node that all its parts read.
 type Settings struct {
-	Clock                      func() time.Time
-	SystemClock                bool // Clock is Now
+	Clock func() time.Time
+	// SystemClock is true if Clock is the system clock, so that a result of Now can be used in its place.
+	SystemClock                bool
 	Logger                     *slog.Logger
 	MaxRequest, MaxClockOffset time.Duration
 }
 
-// WallAt is the time of Clock, for a caller that has read Now.
+// WallAt returns the current time of Clock. now must be a recent result of Now, and saves reading the system clock
+// again.
 func (s *Settings) WallAt(now time.Time) time.Time {
 	if s.SystemClock {
 		return now
@@ -28,15 +30,15 @@ func (s *Settings) WallAt(now time.Time) time.Time {
 	return s.Clock()
 }
 
-// A Life is a node's time from Open to Close. It ends in steps: Calls is shut, Closing
-// is set, and when the last call has left Stop ends the background work.
+// A Lifecycle tracks a node's calls and background goroutines from Open to Close. Shutdown first shuts Calls and
+// then sets Closing. When the last call has left, Stop ends the background work.
 type Life struct {
 	Settings
-	// Calls are those that Close lets run to their end.
+	// Calls counts the active calls, which Close lets finish.
 	Calls *Gate
-	// Closing says that requests of other nodes are refused.
+	// Closing is set once the node refuses requests from other nodes.
 	Closing atomic.Bool
-	// Workers do what a connection's reader or the log's goroutine must not wait for.
+	// Workers runs work that must not block a connection's reader or the write-ahead log's goroutine.
 	Workers *Workers
 
 	ctx    context.Context
@@ -44,30 +46,31 @@ type Life struct {
 	loops  sync.WaitGroup
 }
 
-// errStopped is the cause of a Life's context. It is private so that no caller's
-// context can have it.
+// errStopped is the cancellation cause of a Lifecycle's context. It is unexported so that no user's context can
+// have the same cause.
 var errStopped = errors.New("the node is closed")
 
-// NewLife begins a life.
+// NewLifecycle returns the Lifecycle of a node that is starting.
 func NewLife(s Settings) *Life {
 	l := &Life{Settings: s, Calls: NewGate(), Workers: NewWorkers(MaxWorkers)}
 	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	return l
 }
 
-// Context ends with Stop.
+// Context returns a context that Stop cancels.
 func (l *Life) Context() context.Context { return l.ctx }
 
 // Stopped reports whether Stop was called.
 func (l *Life) Stopped() bool { return l.ctx.Err() != nil }
 
-// Pause waits for d. It reports false if Stop came first.
+// Pause sleeps for d. It returns false if Stop is called first.
 func (l *Life) Pause(d time.Duration) bool { return Pause(l.ctx, d) == nil }
 
-// Go starts a loop, which must return when Context ends.
+// Go runs loop in a goroutine that Stop waits for. loop must return when Context is canceled.
 func (l *Life) Go(loop func()) { l.loops.Go(loop) }
 
-// Background runs a caller's long work, which Stop interrupts and then waits for.
+// Background runs long work on the calling goroutine. Unlike an ordinary call, the work is not allowed to finish at
+// shutdown: Stop cancels its context and waits for it to return.
 func (l *Life) Background(ctx context.Context, work func(context.Context) error) error {
 	if !l.Calls.Enter() {
 		return ErrClosed
@@ -81,11 +84,11 @@ func (l *Life) Background(ctx context.Context, work func(context.Context) error)
 	return work(ctx)
 }
 
-// Deadline is when a call that begins now must be over: at the deadline of ctx or
-// after MaxRequest, whichever is sooner. It fails if ctx is over.
+// Deadline returns the deadline for a call that starts now: ctx's deadline or MaxRequest from now, whichever is
+// earlier. It returns an error if ctx is done.
 func (l *Life) Deadline(ctx context.Context) (time.Time, error) { return l.DeadlineAt(ctx, Now()) }
 
-// DeadlineAt is Deadline for a caller that has read Now.
+// DeadlineAt is like Deadline, but takes the current time as an argument.
 func (l *Life) DeadlineAt(ctx context.Context, now time.Time) (time.Time, error) {
 	d := now.Add(l.MaxRequest)
 	if t, ok := ctx.Deadline(); ok && t.Before(d) {
@@ -94,7 +97,7 @@ func (l *Life) DeadlineAt(ctx context.Context, now time.Time) (time.Time, error)
 	return d, Ended(ctx)
 }
 
-// Stop ends Context and waits for the loops and the background work.
+// Stop cancels Context and waits for the work started with Go and Background.
 func (l *Life) Stop() {
 	l.Closing.Store(true)
 	l.cancel(errStopped)

@@ -5,16 +5,16 @@ import (
 	"sync/atomic"
 )
 
-// A Passage is for decisions that must be carried out before what they rest on changes.
-// Writers, say, call Enter before they look at a promise, and Leave when the log has the record;
-// who makes a new promise calls Drain, which waits for all who saw the old one. Nobody may block
-// between Enter and Leave.
+// A Barrier lets a state change wait for all operations that may have seen the old state, like an RCU grace period.
+// For example, a writer calls Enter before it checks a promise, and Leave once the write-ahead log has its record.
+// Code that makes a new promise then calls Drain. A goroutine must not block between Enter and Leave.
 type Passage struct {
 	generation atomic.Uint64
-	inside     [2]atomic.Int64 // of even and odd turns
+	// inside counts the active operations that entered in even and in odd generations.
+	inside [2]atomic.Int64
 }
 
-// Enter begins a passage; Leave ends it.
+// Enter registers an operation and returns the generation to pass to Leave.
 func (p *Passage) Enter() (generation uint64) {
 	for {
 		generation = p.generation.Load()
@@ -26,14 +26,14 @@ func (p *Passage) Enter() (generation uint64) {
 	}
 }
 
-// Leave is told what Enter gave.
+// Leave unregisters an operation. generation must be the result of its Enter.
 func (p *Passage) Leave(generation uint64) { p.inside[generation&1].Add(-1) }
 
-// Drain returns when everybody who entered before it was called has left. Calls take
-// turns.
+// Drain waits until all operations that entered before the call have left. Calls to Drain must not overlap.
 func (p *Passage) Drain() {
 	generation := p.generation.Add(1) - 1
 	for p.inside[generation&1].Load() > 0 {
-		runtime.Gosched() // they do not block, so it is soon
+		// Operations inside the barrier never block, so this spin is short.
+		runtime.Gosched()
 	}
 }

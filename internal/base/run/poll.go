@@ -6,13 +6,14 @@ import (
 	"time"
 )
 
-// Poll looks twice a second until nothing is left to wait for, or a look fails. If ctx ends first,
-// the error has the last reason to wait.
+// Poll calls check twice a second until it returns a failure or no reason to keep waiting. If ctx ends first, the
+// error includes the last reason for waiting.
 func Poll(ctx context.Context, check func() (waiting, failed error)) error {
 	var last error
 	for {
 		waiting, failed := check()
-		if ctx.Err() == nil { // else the look was cut short, and tells nothing
+		if ctx.Err() == nil {
+			// The result counts only if ctx did not interrupt the check.
 			if failed != nil || waiting == nil {
 				return failed
 			}

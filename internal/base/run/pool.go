@@ -2,8 +2,8 @@ package run
 
 import "sync"
 
-// A Pool hands out states, at most limit at a time, and keeps them for
-// ever, so that those in use can be visited without registering each.
+// A Pool hands out at most limit reusable objects. It never frees them, so the objects in use can be visited
+// without registering each use.
 type Pool[T any] struct {
 	limit int
 	make  func() *T
@@ -14,10 +14,10 @@ type Pool[T any] struct {
 	}
 }
 
-// NewPool returns a pool whose states make makes.
+// NewPool returns a pool that calls make to create up to limit objects.
 func NewPool[T any](limit int, make func() *T) *Pool[T] { return &Pool[T]{limit: limit, make: make} }
 
-// Get returns a free state, or nil at the limit.
+// Get returns a free object, or nil if the maximum number is in use.
 func (p *Pool[T]) Get() *T {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -34,14 +34,14 @@ func (p *Pool[T]) Get() *T {
 	return c
 }
 
-// Put takes a state back.
+// Put returns an object to the pool.
 func (p *Pool[T]) Put(c *T) {
 	p.mu.Lock()
 	p.mu.free = append(p.mu.free, c)
 	p.mu.Unlock()
 }
 
-// Every gives all states ever made, in use or not.
+// All returns every object that the pool has created, whether or not it is in use.
 func (p *Pool[T]) Every() []*T {
 	p.mu.Lock()
 	defer p.mu.Unlock()

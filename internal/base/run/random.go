@@ -2,8 +2,8 @@ package run
 
 import "math/rand/v2"
 
-// Rand returns one stream of a node's random choices. The same seed, name and stream
-// give the same numbers; seed 0 gives numbers that do not repeat.
+// Rand returns a random number generator that is determined by seed, name and stream. If seed is 0, the generator
+// is seeded randomly.
 func Rand(seed uint64, name string, stream uint64) *rand.Rand {
 	if seed == 0 {
 		return rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))

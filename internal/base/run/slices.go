@@ -2,15 +2,15 @@ package run
 
 import "sync"
 
-// Slices is a pool of slices, for calls with many keys. Each step of such a call needs a hundred bytes or more
-// for each key, which would otherwise be garbage. The zero Slices is ready.
+// A SlicePool reuses slices for multi-key calls. Each step of such a call needs 100 bytes or more per key, which
+// would otherwise become garbage. The zero value is ready to use.
 type Slices[T any] struct{ free sync.Pool }
 
-// maxExtraCapacity is how many more elements than twice those asked for a slice may have. A larger one is dropped, or small
-// calls would keep the memory of the largest one alive.
+// maxExtraCapacity is how far a reused slice's capacity may exceed twice the requested length. Get drops larger
+// slices, so that small calls do not keep a large call's memory alive.
 const maxExtraCapacity = 256
 
-// Get gives n elements that are zero. They are left to the collector unless Put follows.
+// Get returns a zeroed slice of length n. Returning it with Put is optional.
 func (p *Slices[T]) Get(n int) []T {
 	if n == 0 {
 		return nil
@@ -21,7 +21,7 @@ func (p *Slices[T]) Get(n int) []T {
 	return make([]T, n)
 }
 
-// Put ends the use of s, whose elements beyond its length must be zero.
+// Put returns s to the pool. The elements between its length and its capacity must be zero.
 func (p *Slices[T]) Put(s []T) {
 	if cap(s) > 0 {
 		clear(s)

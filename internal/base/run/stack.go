@@ -2,8 +2,8 @@ package run
 
 import "runtime"
 
-// GrowStack gives a new goroutine the stack that it needs to read from the engine and to reply. Otherwise the stack
-// doubles three times on the way, and each time the runtime has to adjust all the frames that are on it by then.
+// GrowStack grows a new goroutine's stack, in one step, to the size needed to read from the engine and reply.
+// Otherwise the stack would double three times, and the runtime would adjust all its frames each time.
 //
 //go:noinline
 func GrowStack() {

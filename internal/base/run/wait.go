@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The errors with which a wait ends, besides context.Canceled.
+// A wait fails with one of these errors or with context.Canceled.
 var (
 	ErrTimeout error = timeoutError{}
 	ErrClosed        = errors.New("kvstore: closed")
@@ -19,16 +19,17 @@ func (timeoutError) Error() string   { return "kvstore: deadline exceeded" }
 func (timeoutError) Timeout() bool   { return true }
 func (timeoutError) Is(t error) bool { return t == context.DeadlineExceeded }
 
-// Forever is the deadline of a wait that has none.
+// Forever is the zero time. As a deadline it means no deadline.
 var Forever time.Time
 
-// Now is the time for durations and deadlines. Stamps and TTLs use Settings.Clock.
+// Now returns the current time for measuring durations and deadlines. Timestamps and TTLs use Settings.Clock
+// instead.
 func Now() time.Time { return time.Now() }
 
-// Since is the time that has passed since t.
+// Since returns the time elapsed since t.
 func Since(t time.Time) time.Duration { return time.Since(t) }
 
-// Earlier is the earlier of two times.
+// Earlier returns the earlier of two times.
 func Earlier(a, b time.Time) time.Time {
 	if b.Before(a) {
 		return b
@@ -36,8 +37,8 @@ func Earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// Ended tells why ctx is over: ErrTimeout, ErrClosed or context.Canceled. Before that
-// it is nil.
+// ContextErr returns nil if ctx is not done. Otherwise it returns ErrTimeout, ErrClosed or context.Canceled,
+// depending on the cause.
 func Ended(ctx context.Context) error {
 	err := ctx.Err()
 	switch {
@@ -50,8 +51,8 @@ func Ended(ctx context.Context) error {
 	return err
 }
 
-// Wait receives from c, unless ctx ends or the deadline passes first. A value that is
-// already there wins over both.
+// Wait receives from c, or fails if ctx ends or the deadline passes first. If a value is already available, Wait
+// always returns it.
 func Wait[T any](ctx context.Context, deadline time.Time, c <-chan T) (value T, err error) {
 	select {
 	case value = <-c:
@@ -61,7 +62,8 @@ func Wait[T any](ctx context.Context, deadline time.Time, c <-chan T) (value T, 
 	var timeout <-chan time.Time
 	if !deadline.IsZero() {
 		left := deadline.Sub(Now())
-		if left <= 0 { // timers that are due at once crash the race detector in synctest: go.dev/issue/78156
+		if left <= 0 {
+			// Avoid a timer that is already due, which crashes the race detector under synctest (go.dev/issue/78156).
 			return value, cmp.Or(Ended(ctx), ErrTimeout)
 		}
 		timer := time.NewTimer(left)
@@ -100,7 +102,7 @@ func (s Signal) Set() {
 	}
 }
 
-// Clear takes back a Set that nobody has received.
+// Clear discards a pending signal, if there is one.
 func (s Signal) Clear() {
 	select {
 	case <-s:
@@ -111,7 +113,7 @@ func (s Signal) Clear() {
 // A Semaphore is a lock for n holders at a time, served in the order of their arrival.
 type Semaphore chan struct{}
 
-// NewSemaphore returns a semaphore with n free places.
+// NewSemaphore returns a semaphore with n free slots.
 func NewSemaphore(n int) Semaphore {
 	s := make(Semaphore, n)
 	for range n {
@@ -120,14 +122,14 @@ func NewSemaphore(n int) Semaphore {
 	return s
 }
 
-// Lock waits for a place.
+// Lock blocks until it acquires a slot.
 func (s Semaphore) Lock() { <-s }
 
-// LockBefore is Lock that gives up as Wait does.
+// LockBefore is like Lock, but fails if ctx ends or the deadline passes first.
 func (s Semaphore) LockBefore(ctx context.Context, deadline time.Time) error {
 	_, err := Wait(ctx, deadline, s)
 	return err
 }
 
-// Unlock frees a place. It never blocks.
+// Unlock releases a slot. It never blocks.
 func (s Semaphore) Unlock() { s <- struct{}{} }

@@ -4,28 +4,32 @@ import "sync"
 
 // Workers run functions on a bounded number of goroutines.
 type Workers struct {
-	slots   chan struct{} // its capacity is the bound: one per running goroutine
-	waiting chan struct{} // likewise, for RunWaiting
+	// slots holds one element per running goroutine, so its capacity limits their number.
+	slots chan struct{}
+	// waiting provides additional slots that only RunWaiting uses.
+	waiting chan struct{}
 
-	mu    sync.Mutex // orders the start of a function with Wait
+	// mu ensures that no function starts after Wait has begun.
+	mu    sync.Mutex
 	ended bool
 	wg    sync.WaitGroup
 }
 
-// All requests in flight may have to wait for an epoch at the same moment. There is room for
-// maxWaiting of them beyond the bound, of up to maxWaitingRequestBytes each.
+// During a membership change, all requests in flight may have to wait for the new epoch at once. Up to maxWaiting
+// such requests, of at most maxWaitingRequestBytes each, may run in addition to the normal limit.
 const maxWaiting, maxWaitingRequestBytes = 4096, 4 << 10
 
-// NewWorkers returns workers for so many functions at a time.
+// NewWorkers returns a Workers that runs up to limit functions concurrently.
 func NewWorkers(limit int) *Workers {
 	return &Workers{slots: make(chan struct{}, limit), waiting: make(chan struct{}, maxWaiting)}
 }
 
-// Run starts fn on its own goroutine, or reports that all are busy or that Wait was called. It never
+// Run starts fn in a new goroutine. It returns false if the limit is reached or Wait has been called. It never
 // blocks.
 func (w *Workers) Run(fn func()) bool { return w.tryStart(w.slots, fn) }
 
-// RunWaiting is Run for a request of some bytes that has to wait for an epoch.
+// RunWaiting is like Run, for a request of the given size that must wait for a new epoch. Small requests use
+// additional slots first.
 func (w *Workers) RunWaiting(bytes int, fn func()) bool {
 	return (bytes <= maxWaitingRequestBytes && w.tryStart(w.waiting, fn)) || w.Run(fn)
 }
@@ -48,7 +52,8 @@ func (w *Workers) tryStart(slots chan struct{}, fn func()) bool {
 	return true
 }
 
-// Wait returns when the last function has. Run refuses from now on, since the log may still answer writes.
+// Wait waits for all running functions and makes later calls to Run fail. Such calls can occur because the
+// write-ahead log may still complete writes.
 func (w *Workers) Wait() {
 	w.mu.Lock()
 	w.ended = true
@@ -56,7 +61,8 @@ func (w *Workers) Wait() {
 	w.wg.Wait()
 }
 
-// Each calls f for each of all, so many at a time, and waits.
+// ForEachParallel calls f for each element of all, on up to concurrency goroutines, and waits for the calls to
+// finish.
 func Each[T any](concurrency int, all []T, f func(T)) {
 	if len(all) == 1 {
 		f(all[0])

@@ -1,3 +1,3 @@
-// Package settings reads a node's options from text and files. Options.FromEnv and kvctl share it, so
-// that a variable means the same to both.
+// Package settings parses a node's options from environment variables, flags and files. Options.FromEnv and kvctl
+// share it, so that a variable means the same to both.
 package settings

@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Doubts are what is wrong with the settings of a node that runs all the same. Its status tells them for as long as they
-// last. The zero value has none, and a nil one keeps none.
+// Doubts collects warnings about configuration problems that do not stop a node from running. The node's status
+// shows each warning while it applies. The zero value is empty, and a nil *Doubts discards warnings.
 type Doubts struct {
 	mu struct {
 		sync.Mutex
@@ -14,12 +14,13 @@ type Doubts struct {
 	}
 }
 
-// Add notes a doubt that lasts as long as the process.
+// Add records a permanent warning.
 func (d *Doubts) Add(text string) {
 	d.addCheck(func() string { return text })
 }
 
-// addCheck notes one that comes and goes. ask gives "" while there is none.
+// addCheck registers a warning that can come and go. check returns the warning's text, or "" while it does not
+// apply.
 func (d *Doubts) addCheck(check func() string) {
 	if d == nil {
 		return
@@ -29,7 +30,7 @@ func (d *Doubts) addCheck(check func() string) {
 	d.mu.checks = append(d.mu.checks, check)
 }
 
-// All gives those that hold now, each once.
+// All returns the current warnings, without duplicates.
 func (d *Doubts) All() (all []string) {
 	if d == nil {
 		return nil

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// Variable is the value of KVSTORE_ and the name. An empty one counts as not set.
+// Variable returns the value of the environment variable KVSTORE_<name>. An empty variable is treated as unset.
 func Variable(name string) string { return os.Getenv(VariablePrefix + name) }
 
 // IsEmpty reports whether a variable is set to the empty string.
@@ -22,7 +22,8 @@ func environment() []string { return os.Environ() }
 
 func readFile(name string) ([]byte, error) { return os.ReadFile(name) }
 
-// Fill sets a field that is zero from a variable, if that is set.
+// Fill parses the environment variable KVSTORE_<name> into *field, if the variable is set and the field is still
+// zero.
 func Fill[T any](field *T, name string, parse func(string) (T, error)) error {
 	if Variable(name) == "" || !reflect.ValueOf(field).Elem().IsZero() {
 		return nil
@@ -35,7 +36,8 @@ func Fill[T any](field *T, name string, parse func(string) (T, error)) error {
 	return nil
 }
 
-// Overrides reports whether Fill leaves a field at another value than its variable has.
+// Overrides reports whether field and the variable KVSTORE_<name> are both set and disagree, in which case Fill
+// ignores the variable.
 func Overrides[T any](field T, name string, parse func(string) (T, error)) bool {
 	if Variable(name) == "" || reflect.ValueOf(&field).Elem().IsZero() {
 		return false
@@ -44,7 +46,8 @@ func Overrides[T any](field T, name string, parse func(string) (T, error)) bool 
 	return err != nil || !reflect.DeepEqual(value, field)
 }
 
-// Twins has a sentence for each secret that is given both by itself and as a file.
+// DuplicateSecretWarnings returns a warning for each secret that is set both directly and through its _FILE
+// variable.
 func Twins() (warnings []string) {
 	for _, name := range Names {
 		secret, isFile := strings.CutSuffix(VariableOf(name), "_FILE")
@@ -56,7 +59,8 @@ func Twins() (warnings []string) {
 	return warnings
 }
 
-// FillSecret is Fill from the variable, or else from the file that the variable with _FILE names.
+// FillSecret sets an empty field from the variable KVSTORE_<name>, or else from the file named by
+// KVSTORE_<name>_FILE.
 func FillSecret(field *string, name string) error {
 	if v := Variable(name); v != "" && strings.TrimSpace(v) == "" {
 		return fmt.Errorf("KVSTORE_%s is only white space; give a secret, or leave it out", name)
@@ -64,10 +68,10 @@ func FillSecret(field *string, name string) error {
 	return errors.Join(Fill(field, name, Text), Fill(field, name+"_FILE", Secret))
 }
 
-// Text is the parser that takes a value as it is.
+// Text is the parser for string settings. It returns s unchanged.
 func Text(s string) (string, error) { return s, nil }
 
-// These parsers are those of the standard library, whose own errors speak of Go.
+// These parsers wrap the standard library's, and replace its Go-specific errors with messages for operators.
 var (
 	Int      = withPlainError("a whole number", strconv.Atoi)
 	Float    = withPlainError("a number", func(s string) (float64, error) { return strconv.ParseFloat(s, 64) })
@@ -85,10 +89,10 @@ func withPlainError[T any](what string, parse func(string) (T, error)) func(stri
 	}
 }
 
-// VariablePrefix begins the name of each variable.
+// VariablePrefix is the prefix of all of kvstore's environment variables.
 const VariablePrefix = "KVSTORE_"
 
-// Names are the flags of 'kvctl serve'. Each has a variable.
+// Names lists the flags of 'kvctl serve'. Each flag has a corresponding environment variable.
 var Names = strings.Fields(`
 	admin-token admin-token-file advertise allow-partial archive archive-every archive-keep archive-key
 	archive-key-file archive-unencrypted at autoscale bootstrap client-ca cluster cluster-id cluster-key
@@ -100,11 +104,11 @@ var Names = strings.Fields(`
 	second-token-file seeds sloppy-quorum stop-within suspect-after sync tls-ca tls-cert tls-key token
 	token-file watch-bytes weight write zone zstd`)
 
-// serveOnly are the Names for the process around a node, which have no option. http and log-level are left out: every
-// service has a port and a log, and may well read those two itself.
+// serveOnly lists the flags that configure the kvctl process and have no library option. It omits http and
+// log-level, because an embedding service may well read those two variables for its own port and log.
 var serveOnly = strings.Fields("autoscale drain max-connections redis redis-advertise")
 
-// ServeOnly has a sentence for each variable that asks for what only 'kvctl serve' does.
+// ServeOnly returns a warning for each variable that is set but only has an effect in 'kvctl serve'.
 func ServeOnly() (warnings []string) {
 	for _, name := range serveOnly {
 		variable := VariableOf(name)
@@ -115,27 +119,27 @@ func ServeOnly() (warnings []string) {
 	return warnings
 }
 
-// flagByOptionName are the library's options whose flags have another name.
+// flagByOptionName maps a library option to its flag where their names differ. Both names are normalized with Fold.
 var flagByOptionName = map[string]string{"n": "replicas", "clienttoken": "token", "secondclienttoken": "secondtoken", "clientcas": "clientca", "tls": "tlscert"}
 
-// unrelatedVariable matches the variables of kvctl's other commands and of tests, and those that Kubernetes sets
-// for a service whose name begins with kvstore.
+// unrelatedVariable matches KVSTORE_ variables that are not node settings. They belong to kvctl's other commands or
+// to tests, or Kubernetes sets them for a service whose name starts with kvstore.
 var unrelatedVariable = regexp.MustCompile(`^KVSTORE_(ADDR|TIMEOUT|OUTPUT|LOCK_TOKEN|THOROUGH|TORTURE)=|^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
 
-// VariableOf gives KVSTORE_NODE_ID for node-id.
+// VariableOf returns the environment variable for a flag, such as KVSTORE_NODE_ID for node-id.
 func VariableOf(name string) string {
 	return VariablePrefix + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 }
 
-// Spells reports whether spelling is some way to write the name of a flag, or that of its option.
+// Spells reports whether spelling matches the flag name or the flag's library option, ignoring case and separators.
 func Spells(spelling, name string) bool {
 	spelling = Fold(spelling)
 	name = Fold(name)
 	return spelling == name || flagByOptionName[spelling] == name
 }
 
-// Unknown has a sentence for each variable that looks like a setting and is none. It quotes no value,
-// since that may be a secret.
+// Unknown returns a warning for each KVSTORE_ variable that is not a known setting. The warnings omit the values,
+// which may be secrets.
 func Unknown() (warnings []string) {
 	all := environment()
 	for _, pair := range slices.Sorted(slices.Values(all)) {

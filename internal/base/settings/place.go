@@ -9,11 +9,11 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Place gives the full name of a node's directory, as vfs.Abs does.
+// ResolveDir returns the absolute path of a node's directory, like vfs.Abs.
 //
-// On Windows, versions up to 0.5.0 have put the files of //nas/share/app into \nas\share\app of the current
-// drive. While they are there and the share has none, Place gives that directory and warns, since the
-// node would otherwise begin empty.
+// On Windows, versions up to 0.5.0 mistakenly stored the files for //nas/share/app in \nas\share\app on the current
+// drive. If files are there and the share has none, ResolveDir logs a warning and returns that local directory,
+// because the node would otherwise start empty.
 func Place(log *slog.Logger, fsys vfs.FS, given string) string {
 	full := vfs.Abs(fsys, given)
 	former := legacyShareDir(filename.Here(), fsys, given, full)
@@ -26,14 +26,16 @@ func Place(log *slog.Logger, fsys vfs.FS, given string) string {
 	return former
 }
 
-// legacyShareDir gives the directory with the files that were meant for a share, or "" if there is none.
+// legacyShareDir returns the local directory in which an older version stored the files meant for a network share,
+// or "" if there is none to use.
 func legacyShareDir(system filename.Rules, fsys vfs.FS, given, full string) string {
 	wasMisread := strings.HasPrefix(system.Volume(full), `\\`) && !strings.HasPrefix(given, `\\`)
 	if !wasMisread {
 		return ""
 	}
 	former := path.Clean(strings.ReplaceAll(full, `\`, "/"))
-	there, _ := fsys.List(former) // What cannot be listed holds nothing of use.
+	// Treat a directory that cannot be listed as empty.
+	there, _ := fsys.List(former)
 	here, _ := fsys.List(full)
 	if len(there) == 0 || len(here) > 0 {
 		return ""

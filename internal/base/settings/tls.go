@@ -14,13 +14,13 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Certificates gives a function that tells what the files of a certificate and its key hold now.
-// Messages name the setting.
+// Certificates returns a function that reloads a TLS certificate and its key from their files on every call.
+// setting is the name used in errors and warnings.
 func Certificates(log *slog.Logger, warnings *Doubts, setting, cert, key string) (func() []tls.Certificate, error) {
 	return newPEMReloader(log, warnings, setting, parseCertificate, cert, key)
 }
 
-// Authorities is Certificates for a file of authorities.
+// Authorities is like Certificates, for a file of CA certificates.
 func Authorities(log *slog.Logger, warnings *Doubts, setting, file string) (func() *x509.CertPool, error) {
 	return newPEMReloader(log, warnings, setting, parseAuthorities, file)
 }
@@ -38,9 +38,9 @@ func parseAuthorities(pems [][]byte) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// newPEMReloader gives a function that tells what some PEM files hold now, or nothing if they have no
-// names. While they are missing, half written or do not fit, it tells what they held before, and
-// doubts has the reason.
+// newPEMReloader returns a function that rereads the PEM files and returns their parsed contents, or the zero value
+// if no file is named. While the files are missing, partly written or mismatched, the function returns the last
+// valid contents and warnings reports the problem.
 func newPEMReloader[T any](log *slog.Logger, warnings *Doubts, setting string, parse func([][]byte) (T, error), files ...string) (func() T, error) {
 	r := &pemFiles[T]{parse: parse}
 	for _, file := range files {
@@ -73,12 +73,13 @@ func newPEMReloader[T any](log *slog.Logger, warnings *Doubts, setting string, p
 		return fmt.Sprintf("%s, but would not start again: %v", unusable, err)
 	})
 	return func() T {
-		value, _ := reload() // The log and the doubts have the error.
+		// The error is already reported in the log and in the status warnings.
+		value, _ := reload()
 		return value
 	}, nil
 }
 
-// A pemFiles has the last content of its files that could be used.
+// pemFiles caches the last valid contents of a set of PEM files.
 type pemFiles[T any] struct {
 	files []string
 	parse func([][]byte) (T, error)
@@ -96,7 +97,7 @@ func (r *pemFiles[T]) reload() (err error) {
 	if slices.EqualFunc(pems, r.pems, bytes.Equal) {
 		return nil
 	}
-	// The parsers take what is whole of a chain or a bundle that is cut off.
+	// The parsers would silently accept the complete blocks of a truncated chain or bundle.
 	if i := slices.IndexFunc(pems, isTruncatedPEM); i >= 0 && r.pems != nil {
 		return fmt.Errorf("%s is cut off", r.files[i])
 	}

@@ -16,12 +16,13 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// List splits addresses that commas or blanks separate.
+// List splits a list of addresses at commas and white space.
 func List(s string) []string {
 	return strings.FieldsFunc(s, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }
 
-// Secret reads a file, without the white space and the byte order mark that editors add.
+// Secret reads a secret from a file, and strips the surrounding white space and byte order mark that editors may
+// add.
 func Secret(file string) (string, error) {
 	b, err := readFile(file)
 	secret := strings.TrimSpace(strings.TrimPrefix(string(b), "\ufeff"))
@@ -58,7 +59,7 @@ func Size[T int | int64](s string) (T, error) {
 	return T(size), nil
 }
 
-// Sync parses a policy of syncing.
+// Sync parses a sync policy: "always", "never" or an interval.
 func Sync(s string) (lsm.SyncPolicy, error) {
 	switch d, err := time.ParseDuration(s); {
 	case s == "always":
@@ -71,7 +72,7 @@ func Sync(s string) (lsm.SyncPolicy, error) {
 	return lsm.SyncAlways, errors.New("use always, never, or an interval such as 1s")
 }
 
-// OneOf gives a parser that finds a choice by any spelling of its name.
+// OneOf returns a parser that selects one of the choices by name, ignoring case and separators.
 func OneOf[T fmt.Stringer](choices ...T) func(string) (T, error) {
 	return func(s string) (none T, err error) {
 		var names []string
@@ -85,12 +86,13 @@ func OneOf[T fmt.Stringer](choices ...T) func(string) (T, error) {
 	}
 }
 
-// Fold makes node-id, NODE_ID and NodeID one name.
+// Fold normalizes a setting's name so that node-id, NODE_ID and NodeID compare equal.
 func Fold(name string) string {
 	return strings.ToLower(strings.NewReplacer("-", "", "_", "", " ", "").Replace(name))
 }
 
-// Expect is the default of that setting: all seeds if they are fixed and this node is one of them, else none.
+// Expect returns the default for Options.Expect. That is the number of distinct seeds if all are fixed addresses
+// and this node is among them, and 0 otherwise.
 func Expect(seeds []string, listen, advertise string) int {
 	seeds = slices.Compact(slices.Sorted(slices.Values(seeds)))
 	isName := func(s string) bool { return strings.Contains(s, "://") }
@@ -106,7 +108,8 @@ func sameAddress(a, b string) bool {
 	return strings.EqualFold(plain.Replace(a), plain.Replace(b))
 }
 
-// Directory reads a URL such as file:///mnt/archive. Its error does not repeat the text, which may have credentials.
+// Directory returns the path in a URL such as file:///mnt/archive. Its error does not quote the URL, which may
+// contain credentials.
 func Directory(s string) (string, error) { return parseDirectoryURL(filename.Here(), s) }
 
 func parseDirectoryURL(system filename.Rules, s string) (string, error) {
@@ -120,7 +123,8 @@ func parseDirectoryURL(system filename.Rules, s string) (string, error) {
 		return "", errors.New(advice)
 	}
 	if u.Host != "" && u.Host != "localhost" {
-		isServer := strings.Trim(u.Host, ".") != "" // One or two dots begin a relative name.
+		// A host of "." or ".." is really the start of a relative path.
+		isServer := strings.Trim(u.Host, ".") != ""
 		namesShare := system == filename.Windows && u.User == nil && !strings.Contains(u.Host, ":") && u.Path != "/" && isServer
 		if !namesShare {
 			return "", errors.New(advice)
@@ -133,7 +137,8 @@ func parseDirectoryURL(system filename.Rules, s string) (string, error) {
 	return u.Path, nil
 }
 
-// withEmptyHost adds the third slash to file://C:/dir, which is what a shell of Windows makes of file://$PWD.
+// withEmptyHost adds the missing third slash to a URL like file://C:/dir, which a Windows shell produces from
+// file://$PWD.
 func withEmptyHost(s string) string {
 	name, isFile := strings.CutPrefix(s, "file://")
 	if isFile && filename.Windows.Volume(name) != "" {
@@ -142,7 +147,7 @@ func withEmptyHost(s string) string {
 	return s
 }
 
-// Time reads one in RFC 3339.
+// Time parses a time in RFC 3339 format.
 func Time(s string) (time.Time, error) {
 	at, err := time.Parse(time.RFC3339, s)
 	if err != nil || at.IsZero() {
@@ -151,7 +156,7 @@ func Time(s string) (time.Time, error) {
 	return at, nil
 }
 
-// Keys are those of the secrets that are given.
+// Keys returns the non-empty secrets as byte slices.
 func Keys(secrets ...string) (keys [][]byte) {
 	for _, s := range secrets {
 		if s != "" {

@@ -1,10 +1,10 @@
-// Package socket reads and writes connections at the least cost that the platform allows.
+// Package socket reads and writes sockets with as little overhead as the platform allows.
 //
-//	writer_unix.go, writer_other.go  Writer, for writes that never wait
-//	socket_linux.go                  NewReader and the write of a Writer, past the runtime
-//	socket_other.go, socket_unix.go  the same by ordinary calls
+//	writer_unix.go, writer_other.go  Writer, for non-blocking writes
+//	socket_linux.go                  raw system calls that bypass the Go scheduler
+//	socket_other.go, socket_unix.go  fallbacks that use ordinary system calls
 //
-// Reads and writes of a socket never wait, so on Linux the runtime is not told of them. Told, it wakes
-// its monitor thread, which then polls every 20 us and hands the processor to another thread
-// whenever the kernel runs the receiver first.
+// System calls on a non-blocking socket never wait, so on Linux this package does not notify the Go runtime of
+// them. If notified, the runtime wakes its monitor thread, which then polls every 20 us and hands the processor to
+// another thread whenever the kernel runs the receiver first.
 package socket

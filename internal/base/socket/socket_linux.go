@@ -10,10 +10,10 @@ import (
 	"unsafe"
 )
 
-// maxWriteBytes is the most that one system call writes, since nothing can preempt it.
+// maxWriteBytes limits the size of one raw write, because the Go runtime cannot preempt it.
 const maxWriteBytes = 256 << 10
 
-// writeSocket writes as much of b as fits now.
+// writeSocket writes as much of b as the socket accepts without blocking, up to maxWriteBytes.
 func writeSocket(fd uintptr, b []byte) (int, error) {
 	n, _, errno := syscall.RawSyscall(syscall.SYS_WRITE, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(min(len(b), maxWriteBytes)))
 	if errno != 0 {
@@ -22,16 +22,17 @@ func writeSocket(fd uintptr, b []byte) (int, error) {
 	return int(n), nil
 }
 
-// A reader reads a TCP connection, and heeds its deadline.
+// A reader reads a TCP connection with raw system calls. It respects the connection's deadline.
 type reader struct {
-	raw   syscall.RawConn
-	do    func(fd uintptr) bool // bound once, so that a read allocates nothing
+	raw syscall.RawConn
+	// do caches the method value readFrom, so that Read does not allocate.
+	do    func(fd uintptr) bool
 	b     []byte
 	n     uintptr
 	errno syscall.Errno
 }
 
-// NewReader gives the cheapest way to read nc.
+// NewReader returns a low-overhead reader for a TCP connection, or nc itself for any other connection.
 func NewReader(nc net.Conn) io.Reader {
 	tcp, ok := nc.(*net.TCPConn)
 	if !ok {
@@ -46,7 +47,7 @@ func NewReader(nc net.Conn) io.Reader {
 	return d
 }
 
-// Read needs room in b.
+// Read implements io.Reader. b must not be empty.
 func (d *reader) Read(b []byte) (int, error) {
 	d.b = b
 	switch err := d.raw.Read(d.do); {

@@ -7,6 +7,6 @@ import (
 	"net"
 )
 
-// NewReader gives the cheapest way to read nc. The race detector learns from ordinary
-// system calls that a message was sent before it was received.
+// NewReader returns nc itself. Race builds use this version even on Linux, because the race detector needs ordinary
+// system calls to see that sending a message happens before receiving it.
 func NewReader(nc net.Conn) io.Reader { return nc }

@@ -4,11 +4,11 @@ package socket
 
 import "net"
 
-// A Writer does not exist on this platform, where every write may block.
+// Writer is a placeholder on this platform, where every write may block.
 type Writer struct{}
 
-// NewWriter gives nil.
+// NewWriter returns nil, because this platform has no non-blocking writes.
 func NewWriter(net.Conn) *Writer { return nil }
 
-// TryWrite must not be called.
+// TryWrite panics, because this platform has no non-blocking writes.
 func (*Writer) TryWrite([]byte) (int, error) { panic("socket: no direct writes here") }

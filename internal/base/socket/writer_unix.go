@@ -7,17 +7,18 @@ import (
 	"syscall"
 )
 
-// A Writer writes to a socket without ever waiting for it. The runtime has
-// made the socket non-blocking, so a plain write system call says how much fits.
+// A Writer writes to a socket without blocking. The Go runtime has made the socket non-blocking, so the write
+// system call accepts only as much as fits in the send buffer.
 type Writer struct {
 	raw syscall.RawConn
-	do  func(fd uintptr) // bound once, so that a write allocates nothing
+	// do caches the method value writeTo, so that TryWrite does not allocate.
+	do  func(fd uintptr)
 	b   []byte
 	n   int
 	err error
 }
 
-// NewWriter gives nil if nc is not a socket: TLS, or a stream in memory.
+// NewWriter returns a Writer for nc, or nil if nc is not a plain socket, such as a TLS or in-memory connection.
 func NewWriter(nc net.Conn) *Writer {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
@@ -32,8 +33,8 @@ func NewWriter(nc net.Conn) *Writer {
 	return d
 }
 
-// TryWrite writes as much of b as fits now. It takes no lock and looks at no deadline, so its
-// caller must be the only one that writes to the socket.
+// TryWrite writes as much of b as the socket accepts without blocking. It takes no lock and ignores deadlines. The
+// caller must be the socket's only writer.
 func (d *Writer) TryWrite(b []byte) (int, error) {
 	d.b = b
 	d.n = 0

@@ -1,7 +1,7 @@
-// Package worst lets a simulation push each answer that may be inexact or late as far as it may go, in
-// the manner of FoundationDB's BUGGIFY. Such answers are nearly always right, so a rule that relies on one
-// by mistake would seldom be found out. docs/internals/rules.md lists them.
+// Package worst lets a simulation force approximate components, such as filters and caches, to give their worst
+// permitted answers, like FoundationDB's BUGGIFY. These components are nearly always right, so tests would
+// otherwise rarely catch code that wrongly relies on them. docs/internals/rules.md lists them.
 //
-// In every program the switches are constants, and off. With the build tag "invariants" they are
-// variables: see Push.
+// In normal builds the switches are false constants. With the build tag "invariants" they are variables: see
+// Enable.
 package worst

@@ -3,25 +3,25 @@
 package worst
 
 const (
-	// Bounds has a table seem to hold a higher dot for one write in two.
+	// Bounds makes the tables appear to hold a newer version for half of all writes.
 	Bounds = false
-	// Filters admit every key.
+	// Filters makes every table filter report a possible match for every key.
 	Filters = false
-	// Caches has memory tell no key for certain, so that every read goes the way of the disk.
+	// Caches makes memory-only lookups inconclusive, so that every read takes the disk path.
 	Caches = false
-	// Slots leaves an owner two slots for each kind of write that it remembers.
+	// Slots shrinks the hash tables in which a Paxos acceptor remembers recent writes to two slots each.
 	Slots = false
-	// Leases of ballots end at once.
+	// Leases makes the leases of Paxos ballots expire immediately.
 	Leases = false
-	// Blankets has blanket promises stand for all keys, and take the place of open promises as early as they may.
+	// Blankets makes each Paxos range promise cover all keys, and replace per-key promises as early as allowed.
 	Blankets = false
-	// Sums are equal to no others.
+	// Sums treats all partition checksums as unknown, so that they never prove two replicas equal.
 	Sums = false
-	// Digests stand for values of any size.
+	// Digests makes owners answer digest reads with a digest even for small values.
 	Digests = false
-	// Latency has any owner seem slow or quick, from one call to the next.
+	// Latency randomly marks each owner as slow or fast on every call.
 	Latency = false
 )
 
-// Push does nothing in this build.
+// Enable does nothing without the build tag "invariants".
 func Push(...string) (restore func()) { return func() {} }

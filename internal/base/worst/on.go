@@ -2,7 +2,7 @@
 
 package worst
 
-// The switches, as in off.go.
+// Each variable forces one kind of worst-case answer. off.go documents them.
 var Bounds, Filters, Caches, Slots, Leases, Blankets, Sums, Digests, Latency bool
 
 var switches = map[string]*bool{
@@ -10,7 +10,7 @@ var switches = map[string]*bool{
 	"Leases": &Leases, "Blankets": &Blankets, "Sums": &Sums, "Digests": &Digests, "Latency": &Latency,
 }
 
-// Push turns the named switches on until restore is called. No node or tree may be open at either moment.
+// Enable turns the named switches on until restore is called. No node or LSM tree may be open during either call.
 func Push(names ...string) (restore func()) {
 	set := func(on bool) {
 		for _, name := range names {

@@ -1,4 +1,4 @@
-// Package archtest holds the tests that guard the shape of the module: who may
-// import whom, which calls may reach the world outside, that every
-// dependency is explained, and that the manual fits the code. It has no code of its own.
+// Package archtest contains only tests, which guard the module's structure. They check the import graph, which
+// files may use the operating system, that every dependency is justified, and that the documentation matches the
+// code.
 package archtest

@@ -10,13 +10,13 @@ import (
 	"testing"
 )
 
-// Torture reports whether tests are to take their longest form.
+// Torture reports whether tests should run in their longest form.
 func Torture() bool { return os.Getenv("KVSTORE_TORTURE") != "" }
 
-// Thorough reports whether tests are to do at least what they do in CI.
+// Thorough reports whether tests should do at least as much work as in CI.
 func Thorough() bool { return Torture() || os.Getenv("KVSTORE_THOROUGH") != "" }
 
-// Of chooses the value for the size that was asked for.
+// Of returns the argument that corresponds to the selected level of test effort.
 func Of[T any](plain, thorough, torture T) T {
 	switch {
 	case Torture():
@@ -27,8 +27,8 @@ func Of[T any](plain, thorough, torture T) T {
 	return plain
 }
 
-// Long leaves a test out of a plain "go test", unless -run or -seeds asks for it. It is for
-// tests that take more than half a second even in their smallest form.
+// Long skips the test in a plain "go test", unless -run, -seed or -seeds is given. Use it for tests that take more
+// than half a second even in their smallest form.
 func Long(t testing.TB) {
 	t.Helper()
 	if !Thorough() && !Given("test.run", "seeds", "seed") {
@@ -36,7 +36,8 @@ func Long(t testing.TB) {
 	}
 }
 
-// Given reports whether the command line has one of the flags. Those of kvtest go by their short names.
+// Given reports whether any of the named flags was set on the command line. Name kvtest's flags without their
+// "kvtest." prefix.
 func Given(names ...string) (given bool) {
 	flag.Visit(func(f *flag.Flag) { given = given || slices.Contains(names, strings.TrimPrefix(f.Name, "kvtest.")) })
 	return given

@@ -2,5 +2,5 @@
 
 package effort
 
-// Race says that the race detector is on, which makes large tests slow.
+// Race reports whether the race detector is enabled, which makes large tests slow.
 const Race = true

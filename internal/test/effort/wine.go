@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// NotUnderWine skips a test that needs what Windows has and Wine lacks. Wine sets the variable for every process.
+// NotUnderWine skips the test under Wine, which sets WINEHOMEDIR in every process. Use it for Windows features that
+// Wine lacks.
 func NotUnderWine(t testing.TB, reason string) {
 	t.Helper()
 	if runtime.GOOS == "windows" && os.Getenv("WINEHOMEDIR") != "" {

@@ -1,4 +1,4 @@
-// Package launch is how the project's own tests start real nodes, with real sockets and disks: in
-// the test's process, or as processes that can be killed and frozen. All of them end with the test.
-// It also has the source of released versions, for their nodes. Package sim simulates nodes.
+// Package launch starts nodes with real sockets and disks for the project's own tests, either in the test process
+// or as child processes that can be killed and frozen. All nodes stop when the test ends. The package also builds
+// programs against released versions. For simulated nodes, see package sim.
 package launch

@@ -17,11 +17,11 @@ import (
 	"example.com/kvstore/client"
 )
 
-// nodeVariable in the environment makes the test's binary a node. It holds a Node as JSON.
+// nodeVariable is the environment variable that makes the test binary run as a node. Its value is a Node in JSON.
 const nodeVariable = "KVSTORE_TEST_NODE"
 
-// A Node is a place in a cluster, and the process that has it now. That process is the test's own
-// binary, which must call ServeIfNode.
+// A Node holds a cluster member's configuration and its current process. The process runs the test binary, which
+// must call ServeIfNode.
 type Node struct {
 	ID, Dir, Addr string
 	Seeds         []string
@@ -50,8 +50,8 @@ func (n *Node) Start(t testing.TB) {
 	n.Process = Start(t, n.ID, cmd)
 }
 
-// ServeIfNode returns at once, unless Node.Start has started this process. Then it opens the node,
-// calls serve, which may be nil, and exits when its input ends, so also when the test dies.
+// ServeIfNode returns immediately unless this process was started by Node.Start. In that case it opens the node,
+// calls serve if it is not nil, and exits when standard input closes, which also happens if the test dies.
 func ServeIfNode(serve func(*kvstore.DB) error) {
 	settings := os.Getenv(nodeVariable)
 	if settings == "" {

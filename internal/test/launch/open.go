@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore"
 )
 
-// Open opens a node that is closed with the test.
+// Open opens a node and closes it when the test ends.
 func Open(t testing.TB, dir string, o *kvstore.Options) *kvstore.DB {
 	t.Helper()
 	db, err := kvstore.Open(dir, o)
@@ -37,7 +37,7 @@ func OpenThree(t testing.TB, configure func(*kvstore.Options)) []*kvstore.DB {
 	var seeds []string
 	for i := range 3 {
 		o := &kvstore.Options{NodeID: fmt.Sprint("n", i), Listen: "127.0.0.1:0", Seeds: seeds, GossipInterval: 50 * time.Millisecond,
-			MaxRequest: time.Minute} // for a disk that others keep busy
+			MaxRequest: time.Minute} // allows for a disk that other tests keep busy
 		if configure != nil {
 			configure(o)
 		}
@@ -51,7 +51,7 @@ func OpenThree(t testing.TB, configure func(*kvstore.Options)) []*kvstore.DB {
 	return dbs
 }
 
-// AddrOf is the address of the first member that a node knows.
+// AddrOf returns the address of the first member in db's status.
 func AddrOf(t *testing.T, db *kvstore.DB) string {
 	s, err := db.Status(t.Context())
 	require.NoError(t, err)

@@ -26,12 +26,12 @@ type Process struct {
 	*os.Process
 	In  io.WriteCloser
 	Out io.Reader
-	// Wait returns how the process has ended. It may be called more than once.
+	// Wait waits for the process to exit and returns its exit error. It may be called more than once.
 	Wait func() error
 }
 
-// Start starts a program, which is killed at the end of the test. The test fails if the program
-// has panicked, and a failed test shows the program's standard error under the name.
+// Start starts cmd and kills it when the test ends. The test fails if the program panics. A failed test prints the
+// program's standard error, labeled with name.
 func Start(t testing.TB, name string, cmd *exec.Cmd) *Process {
 	t.Helper()
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
@@ -65,8 +65,8 @@ func (p *Process) Kill() {
 // hosts counts the loopback addresses that FreeAddr has used.
 var hosts atomic.Uint32
 
-// FreeAddr returns a loopback address at which nobody listens. Where the system allows it, that
-// is not on 127.0.0.1, so that no outgoing connection takes the port while its node is down.
+// FreeAddr returns an unused loopback address. It avoids 127.0.0.1 where possible, so that no outgoing connection
+// takes the port while the node is down.
 func FreeAddr(t testing.TB) string {
 	t.Helper()
 	l, err := net.Listen("tcp", fmt.Sprintf("127.0.%d.%d:0", 1+os.Getpid()%250, 1+hosts.Add(1)%250))

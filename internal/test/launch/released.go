@@ -16,17 +16,17 @@ import (
 // exitNoHistory is the exit status of tools/released.sh in a clone that lacks the release.
 const exitNoHistory = 3
 
-// BuildReleased is Build with a released version. All tests that use it share what is compiled of that version,
-// since -trimpath keeps the build cache from telling their directories apart. No test depends on the speed of a release,
-// and without inlining it compiles in a quarter less time.
+// BuildReleased is like Build, but uses a released version of kvstore. -trimpath lets all tests share that
+// version's build cache entries although their directories differ. Inlining is disabled, which cuts compile time by
+// a quarter, because no test depends on a release's speed.
 func BuildReleased(t testing.TB, source, version string, files ...string) (program string) {
 	t.Helper()
 	flags := []string{"-trimpath", "-gcflags=example.com/kvstore/...=-l -dwarf=false"}
 	return Build(t, source, Released(t, version), append(flags, files...)...)
 }
 
-// Build builds the program in the directory source as a module of its own, with the version of kvstore in the
-// directory store. args are flags of the build, and then the files.
+// Build compiles the program in the directory source as a separate module, against the kvstore source in the
+// directory store. It returns the binary's path. args lists build flags followed by file names.
 func Build(t testing.TB, source, store string, args ...string) (program string) {
 	t.Helper()
 	store, err := filepath.Abs(store)
@@ -44,8 +44,8 @@ func Build(t testing.TB, source, store string, args ...string) (program string) 
 	return filepath.Join(at, name)
 }
 
-// Released unpacks the source of a released version into a directory that ends with the test. It
-// skips the test in a clone whose history does not reach back to that version.
+// Released unpacks the source of a released version into a temporary directory. It skips the test if the Git
+// history does not contain that version.
 func Released(t testing.TB, version string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -58,8 +58,8 @@ func Released(t testing.TB, version string) (dir string) {
 	return dir
 }
 
-// Go runs the go command in a directory and returns what it prints. The test fails if the command does,
-// and is skipped under Wine, which has none.
+// Go runs the go command in dir and returns its output. It fails the test if the command fails, and skips the test
+// under Wine, which has no go command.
 func Go(t testing.TB, dir string, args ...string) string {
 	t.Helper()
 	if _, err := exec.LookPath("go"); err != nil && runtime.GOOS == "windows" {

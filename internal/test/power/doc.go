@@ -1,6 +1,6 @@
-// Package power tests nodes on real file systems: ext4, XFS and btrfs. It cuts the power of their disks
-// at random requests, and requires that they open again and have every acknowledged write. The other
-// tests cut the power of vfs.Mem, which is only our own idea of what a kernel does.
+// Package power tests nodes on real file systems: ext4, XFS and btrfs. It simulates power loss at random disk
+// requests, and requires that the nodes reopen with every acknowledged write. Other tests simulate power loss with
+// vfs.Mem, which only models what we believe a kernel does.
 //
 //	test                      namespaces for mounts and the network
 //	 |-- starts, kills -----> node, a process
@@ -9,19 +9,19 @@
 //	 |                        loop device
 //	 `-- disk <---- FUSE ---- image file
 //
-// The test serves the disks, and stays outside the namespaces. So it never waits for its own disks, and
-// when it dies they fail, which lets all else end.
+// The test process serves the disks and stays outside the namespaces, so it never blocks on its own disks. If it
+// dies, the disks fail, which lets all other processes exit.
 //
 // The tests need Linux, root, /dev/fuse, loop devices and each file system's mkfs. They are skipped
 // where one of these is lacking, and unless KVSTORE_POWER is set. "bash .ci/run power" runs them.
 //
-//	power       the tests, and the faults that they draw
+//	power       the tests, and the faults that they inject
 //	full        deletes on a volume that another program has filled
-//	world       the machines of one test, and the loop that hears their nodes
+//	world       the machines of one test, and the loop that reads their nodes' reports
 //	machine     a disk, its mount and its node
-//	history     what a read may give
+//	history     what a read may return
 //	node        the process that uses the store, and what it reports
 //	namespaces  the process that holds the namespaces, and commands in them
 //	disk        a disk with a write cache, which loses power or fails
-//	fuse        the protocol that makes a file of that disk
+//	fuse        the protocol that exposes that disk as a file
 package power

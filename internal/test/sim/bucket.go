@@ -9,18 +9,20 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// A ThinBucket lies behind a link whose bandwidth the requests share evenly, as TCP connections do.
+// A ThinBucket is a bucket behind a slow network link. Concurrent requests share the bandwidth evenly, as TCP
+// connections do.
 type ThinBucket struct {
 	*kvtest.Bucket
-	// BytesPerSecond is the bandwidth. 0 is any.
+	// BytesPerSecond is the link's bandwidth. Zero means unlimited.
 	BytesPerSecond atomic.Int64
-	// Carried counts the bytes that have crossed the link, also those of requests that were given up.
+	// Carried counts the bytes that have crossed the link, including those of canceled requests.
 	Carried atomic.Int64
 
-	requests atomic.Int64 // under way
+	// requests is the number of transfers in progress.
+	requests atomic.Int64
 }
 
-// Put is that of kvstore.Bucket.
+// Put stores an object after the simulated transfer time.
 func (b *ThinBucket) Put(ctx context.Context, name string, data []byte) error {
 	if err := b.simulateTransfer(ctx, len(data)); err != nil {
 		return err
@@ -28,7 +30,7 @@ func (b *ThinBucket) Put(ctx context.Context, name string, data []byte) error {
 	return b.Bucket.Put(ctx, name, data)
 }
 
-// Get is that of kvstore.Bucket.
+// Get reads from an object and returns after the simulated transfer time.
 func (b *ThinBucket) Get(ctx context.Context, name string, offset int64, length int) ([]byte, error) {
 	data, err := b.Bucket.Get(ctx, name, offset, length)
 	if err != nil {
@@ -40,7 +42,8 @@ func (b *ThinBucket) Get(ctx context.Context, name string, offset int64, length 
 	return data, nil
 }
 
-// simulateTransfer waits until so many bytes have crossed the link. A request's share is set anew each second.
+// simulateTransfer waits for as long as the bytes take to cross the link. It recomputes the request's share of the
+// bandwidth every second.
 func (b *ThinBucket) simulateTransfer(ctx context.Context, bytes int) error {
 	b.requests.Add(1)
 	defer b.requests.Add(-1)

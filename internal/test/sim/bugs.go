@@ -17,30 +17,32 @@ import (
 	"example.com/kvstore/internal/test/effort"
 )
 
-// maxSeeds is how many seeds may pass before a seeded bug is found.
+// maxSeeds is how many seeds Find tries before it gives up on detecting a bug.
 const maxSeeds = 200
 
-// A Bug is a defence switched off, or a setting that promises less.
+// A Bug is a deliberate defect that a simulation must detect: a disabled safety rule, or an option that weakens a
+// guarantee.
 type Bug struct {
 	Name string
 	Find Scenario
-	// Off are the defences that are off, but for those that back up the first: these
-	// are off as well when nothing may be found.
-	Off     string
+	// Off names the safety rule to disable.
+	Off string
+	// Backups names other safety rules that would mask the bug. They are disabled in the control run too.
 	Backups []string
 	Set     func(*kvstore.Options)
-	Rule    string // is broken
-	Seed    uint64 // by this seed, that is known
-	// Check is the rule of a check under the tag "invariants" that has to fail too, if any.
+	// Rule is the ID of the checker that must report a violation, such as "K1".
+	Rule string
+	// Seed is a seed that is known to expose the bug.
+	Seed uint64
+	// Check optionally names an invariant whose assertion must fail too.
 	Check string
 }
 
-// Find requires that with one defence switched off, the scenarios that are survived with
-// all of them break the promise that the defence is for, and the checkers notice.
+// Find asserts that each bug's scenario violates the expected guarantee with the bug, and passes with the same seed
+// without it.
 //
-// Each bug is looked for with the seed that was known to find it when it was written
-// down, then with the others; under KVSTORE_TORTURE=1 with the seeds from 1 on, and
-// the number that it takes is printed.
+// It tries the bug's known seed first, and then the seeds from 1 upwards. With KVSTORE_TORTURE=1 it skips the known
+// seed, so the output shows how many seeds were needed.
 func Find(t *testing.T, bugs []Bug) {
 	effort.Long(t)
 	torture := effort.Torture()
@@ -55,7 +57,9 @@ func Find(t *testing.T, bugs []Bug) {
 				switch {
 				case i == 0 && torture:
 					continue
-				case i == 0: // a change elsewhere makes other traces of the seeds
+				case i == 0:
+					// Try the known seed first. It may no longer work, because unrelated changes alter what a seed
+					// does.
 					seed = b.Seed
 				}
 				found, checkFailed := b.runWithBug(t, seed)
@@ -73,7 +77,7 @@ func Find(t *testing.T, bugs []Bug) {
 	t.Logf("%d seeded bugs, what they break, and the seed that shows it:\n%s", len(table), strings.Join(table, "\n"))
 }
 
-// runWithBug runs the bug's scenario while the defence is off.
+// runWithBug runs the bug's scenario with its safety rule disabled and its options applied.
 func (b *Bug) runWithBug(t *testing.T, seed uint64) (found []check.Violation, checkFailed bool) {
 	var failed atomic.Bool
 	if b.Check != "" {
@@ -92,7 +96,7 @@ func (b *Bug) runWithBug(t *testing.T, seed uint64) (found []check.Violation, ch
 	return found, failed.Load()
 }
 
-// switchOff is the flag -without.
+// switchOff disables a safety rule for the whole process. It implements the -without flag.
 func switchOff(rule string) error {
 	if defences.Switch(rule) == nil {
 		return errors.New("rules can be switched off only with -tags=invariants")
@@ -101,14 +105,13 @@ func switchOff(rule string) error {
 	return nil
 }
 
-// Off switches a rule of the product off until the test ends. In a build in which rules are
-// constants the test is left out.
+// Off disables a safety rule until the test ends. Without the build tag "invariants" it skips the test.
 func Off(t testing.TB, rule string) {
 	NeedSwitches(t)
 	t.Cleanup(defences.Off(rule))
 }
 
-// NeedSwitches leaves a test out that switches rules of the product off, where that cannot be.
+// NeedSwitches skips the test unless this build can disable safety rules.
 func NeedSwitches(t testing.TB) {
 	if defences.Switch("Hints") == nil {
 		t.Skip("go test -tags=invariants runs it: a rule is switched off")

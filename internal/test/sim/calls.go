@@ -23,7 +23,7 @@ import (
 
 var ctx = context.Background()
 
-// Put stores a value that tells its key and number, at Quorum, without an error.
+// Put writes a test value derived from key and id at Quorum, and fails the test on an error.
 func Put(c *kvtest.Cluster, node int, key string, id int) kvstore.Version {
 	c.T.Helper()
 	v, err := c.Node(node).Put(ctx, key, check.Value(key, id, 80))
@@ -31,8 +31,7 @@ func Put(c *kvtest.Cluster, node int, key string, id int) kvstore.Version {
 	return v
 }
 
-// Get reads, at Quorum if not told otherwise, and expects a value that Put
-// stored.
+// Get reads key, by default at Quorum, and asserts that it has the value that Put wrote for id.
 func Get(c *kvtest.Cluster, node int, key string, id int, opts ...kvstore.GetOption) {
 	c.T.Helper()
 	it, err := c.Node(node).Get(ctx, key, opts...)
@@ -40,7 +39,7 @@ func Get(c *kvtest.Cluster, node int, key string, id int, opts ...kvstore.GetOpt
 	require.Equal(c.T, string(check.Value(key, id, 80)), string(it.Value))
 }
 
-// Status is what node i says of the cluster.
+// Status returns the cluster status as reported by node i.
 func Status(c *kvtest.Cluster, i int) kvstore.Status {
 	c.T.Helper()
 	s, err := c.Node(i).DB().Status(ctx)
@@ -48,7 +47,7 @@ func Status(c *kvtest.Cluster, i int) kvstore.Status {
 	return s
 }
 
-// UnsafeToStop are the members that must not be stopped now.
+// UnsafeToStop returns the space-separated IDs of the members that must not be stopped now.
 func UnsafeToStop(s kvstore.Status) string {
 	var names []string
 	for _, m := range s.Members {
@@ -59,14 +58,14 @@ func UnsafeToStop(s kvstore.Status) string {
 	return strings.Join(names, " ")
 }
 
-// ReadyError is what Ready of a node returns within a minute.
+// ReadyError returns the result of a node's Ready method, with a timeout of one minute.
 func ReadyError(c *kvtest.Cluster, node int) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	return c.Node(node).DB().Ready(ctx)
 }
 
-// Repair runs DB.Repair on a node and adds up what it tells.
+// Repair runs DB.Repair on a node and returns the totals of its progress reports.
 func Repair(c *kvtest.Cluster, node int, opts ...kvstore.RepairOption) (sum kvstore.Progress) {
 	c.T.Helper()
 	for p, err := range c.Node(node).DB().Repair(ctx, opts...) {
@@ -109,7 +108,7 @@ func Fill(t testing.TB, db *kvstore.DB, name string, n, size int, opts ...kvstor
 	}
 }
 
-// ApplyAll has each key from one number to before another put with a text, or deleted.
+// ApplyAll writes the keys numbered in [from, to) in batches, or deletes them if put is false.
 func ApplyAll(t testing.TB, db *kvstore.DB, from, to int, put bool) {
 	for from < to {
 		var b kvstore.Batch
@@ -124,7 +123,7 @@ func ApplyAll(t testing.TB, db *kvstore.DB, from, to int, put bool) {
 	}
 }
 
-// Values gives an item's siblings as text, sorted newest first, or its one value.
+// Values returns the item's value, or all its siblings with the newest first, as strings.
 func Values(it kvstore.Item) []string {
 	if !it.Found() {
 		return nil
@@ -159,7 +158,7 @@ func Increment(it kvstore.Item) ([]byte, error) {
 	return strconv.AppendInt(nil, int64(n+1), 10), nil
 }
 
-// KeyOf is a key with these nodes among its owners.
+// KeyOf returns a key whose owners include all the given nodes.
 func KeyOf(db *kvstore.DB, nodes ...string) string {
 	r := db.Ring()
 	for i := 0; ; i++ {
@@ -174,7 +173,7 @@ func KeyOf(db *kvstore.DB, nodes ...string) string {
 	}
 }
 
-// OwnersOf gives the owners of a key as indexes of nodes, the first owner first.
+// OwnersOf returns the node indexes of the key's owners, in the ring's order.
 func OwnersOf(c *kvtest.Cluster, key string) (owners []int) {
 	up := slices.IndexFunc(c.Nodes(), (*kvtest.Node).Runs)
 	r := c.Node(up).DB().Ring()
@@ -188,7 +187,7 @@ func OwnersOf(c *kvtest.Cluster, key string) (owners []int) {
 	return owners
 }
 
-// OwnerIDs are the owners of a key.
+// OwnerIDs returns a function that maps a key to the node IDs of its owners in the current ring.
 func OwnerIDs(c *kvtest.Cluster) func(key string) []string {
 	r := c.Running()[0].DB().Ring()
 	return func(key string) (ids []string) {
@@ -199,7 +198,7 @@ func OwnerIDs(c *kvtest.Cluster) func(key string) []string {
 	}
 }
 
-// actorOf is the actor in a version that one plain write made.
+// ActorOf returns the actor ID in the version of a plain write.
 func ActorOf(t *testing.T, v kvstore.Version) uint64 {
 	t.Helper()
 	text, err := v.MarshalText()
@@ -210,7 +209,7 @@ func ActorOf(t *testing.T, v kvstore.Version) uint64 {
 	return seen.Past.Floor.Actor
 }
 
-// batchError is the error of the i-th operation.
+// BatchError returns the error of a batch's i-th operation. If err is not a *kvstore.BatchError, it returns err.
 func BatchError(err error, i int) error {
 	var e *kvstore.BatchError
 	if !errors.As(err, &e) {
@@ -224,8 +223,7 @@ func BatchError(err error, i int) error {
 	return nil
 }
 
-// keysLike gives one key after the other that has the same owners as a given one, in
-// the same order.
+// KeysLike returns a generator of keys that have the same owners as key, in the same order.
 func KeysLike(c *kvtest.Cluster, key string) (next func() string) {
 	owners := OwnersOf(c, key)
 	i := 0

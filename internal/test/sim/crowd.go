@@ -14,28 +14,29 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// A Crowd is a number of clients that call nodes at random until they are told
-// to go.
+// A Crowd is a group of simulated clients that make random calls until Leave is called.
 type Crowd struct {
 	C        *kvtest.Cluster
 	clients  sync.WaitGroup
 	stopping atomic.Bool
 	// OK and Failed count the calls by kind.
 	OK, Failed [3]atomic.Int64
-	// Nodes are those that the clients call.
+	// Nodes lists the indexes of the nodes that the clients call.
 	Nodes []int
 	Keys  int
-	// First is the number of the first client: they differ between crowds.
-	First  int
-	starts int           // how often the clients have come
-	Think  time.Duration // on average between calls
-	// Sloppy lets writes count hints.
+	// First is the ID of the first client. Different crowds must use different IDs.
+	First int
+	// starts counts the calls to Start.
+	starts int
+	// Think is the mean pause between a client's calls.
+	Think time.Duration
+	// Sloppy makes writes use a sloppy quorum.
 	Sloppy bool
 	// Alone gives each client a key that only it writes, and others read.
 	Alone bool
 }
 
-// Start lets n clients begin. It may be called again when they are gone.
+// Start starts n clients. It may be called again after Leave.
 func (w *Crowd) Start(n int) {
 	w.stopping.Store(false)
 	turn := w.starts
@@ -44,7 +45,8 @@ func (w *Crowd) Start(n int) {
 		w.clients.Go(func() {
 			rng := rand.New(rand.NewPCG(w.C.Seed, uint64(turn)<<32|uint64(client)))
 			ctx := kvtest.WithClient(ctx, client)
-			outcomeUnknown := turn > 0 // what the client's own key has
+			// While outcomeUnknown is set, the client must read its own key before it writes that key again.
+			outcomeUnknown := turn > 0
 			for i := turn << 16; !w.stopping.Load(); i++ {
 				time.Sleep(time.Duration(rng.ExpFloat64() * float64(w.Think)))
 				node := w.C.Node(w.Nodes[rng.IntN(len(w.Nodes))])
@@ -78,7 +80,8 @@ func (w *Crowd) makeRandomCall(ctx context.Context, rng *rand.Rand, n *kvtest.No
 	case p < 45 || !writes:
 		kind = check.Get
 		if _, err = n.Get(ctx, key); errors.Is(err, kvstore.ErrNotFound) {
-			err = nil // no value is an answer too
+			// A missing key counts as a successful read.
+			err = nil
 		}
 	case p < 92:
 		kind = check.Put
@@ -98,7 +101,7 @@ func (w *Crowd) makeRandomCall(ctx context.Context, rng *rand.Rand, n *kvtest.No
 	return kind, err
 }
 
-// Leave waits until all clients are gone. It may be called again.
+// Leave stops the clients and waits for them. It may be called more than once.
 func (w *Crowd) Leave() {
 	w.stopping.Store(true)
 	w.clients.Wait()

@@ -16,9 +16,10 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A SickDisk is full, or fails to sync, while it is told to.
+// A SickDisk injects disk faults. Writes fail while Full is set, and syncs fail while Broken is set.
 type SickDisk struct{ Full, Broken atomic.Bool }
 
+// Hook returns the injected error for op, if any. Pass it to vfs.Faulty.
 func (s *SickDisk) Hook(op vfs.Op) error {
 	switch {
 	case s.Full.Load() && (op.Kind == vfs.OpWrite || op.Kind == vfs.OpAllocate || op.Kind == vfs.OpCreate):
@@ -29,7 +30,7 @@ func (s *SickDisk) Hook(op vfs.Op) error {
 	return nil
 }
 
-// Disk puts the sickness into node i of a simulated cluster.
+// Disk returns a Configure function that injects the faults into node i of a simulated cluster.
 func (s *SickDisk) Disk(i int) func(int, *kvstore.Options) {
 	return func(j int, o *kvstore.Options) {
 		if i == j {
@@ -41,7 +42,7 @@ func (s *SickDisk) Disk(i int) func(int, *kvstore.Options) {
 // ErrDisk is the error of a sync that fails.
 var ErrDisk = errors.New("input/output error")
 
-// SlowReads has every read of a table take d, once the node is told so.
+// SlowReads delays every read of a table file by the current value of d, in nanoseconds.
 func SlowReads(o *kvstore.Options, d *atomic.Int64) {
 	o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
 		if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") {
@@ -51,7 +52,7 @@ func SlowReads(o *kvstore.Options, d *atomic.Int64) {
 	})
 }
 
-// LoseDisk has node i start with an empty disk.
+// LoseDisk restarts node i with an empty disk.
 func LoseDisk(c *kvtest.Cluster, i int) {
 	c.T.Helper()
 	if c.Node(i).Runs() {
@@ -61,7 +62,7 @@ func LoseDisk(c *kvtest.Cluster, i int) {
 	c.Restart(i)
 }
 
-// Tables are the names of a node's table files.
+// Tables returns the paths of a node's table files.
 func Tables(c *kvtest.Cluster, node int) (names []string) {
 	c.T.Helper()
 	dir := probe.DataDir("/node")
@@ -75,7 +76,7 @@ func Tables(c *kvtest.Cluster, node int) (names []string) {
 	return names
 }
 
-// Flush brings all that the nodes hold to tables.
+// Flush flushes the memtables of the given nodes.
 func Flush(c *kvtest.Cluster, nodes ...int) {
 	c.T.Helper()
 	for _, i := range nodes {
@@ -83,7 +84,7 @@ func Flush(c *kvtest.Cluster, nodes ...int) {
 	}
 }
 
-// ThrottleReads has a file system read tables at so many bytes a second, whenever slow says so.
+// ThrottleReads returns a file system that limits reads of table files to bytesPerSecond while slow returns true.
 func ThrottleReads(fs vfs.FS, bytesPerSecond int64, slow func() bool) vfs.FS {
 	return vfs.Faulty(fs, func(op vfs.Op) error {
 		if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") && slow() {
@@ -103,7 +104,7 @@ func Rot(c *kvtest.Cluster, node int, name string) {
 	}
 }
 
-// ReadFile gives a file of a disk.
+// ReadFile returns the contents of a file on a simulated disk.
 func ReadFile(c *kvtest.Cluster, disk *vfs.Mem, name string) []byte {
 	c.T.Helper()
 	f, err := disk.Open(name)
@@ -117,7 +118,7 @@ func ReadFile(c *kvtest.Cluster, disk *vfs.Mem, name string) []byte {
 	return text
 }
 
-// sameTables gives all nodes the same keys, in tables.
+// SameTables stores the same keys on every node and compacts them into tables.
 func SameTables(c *kvtest.Cluster, keys int) {
 	c.T.Helper()
 	now := time.Now()
@@ -127,23 +128,24 @@ func SameTables(c *kvtest.Cluster, keys int) {
 	}
 }
 
-// A ThrottledDisk serves so many reads and syncs a second, in the order in which they come, as a cloud volume does.
+// A ThrottledDisk serves a limited number of reads and syncs per second, in arrival order, like a cloud volume.
 type ThrottledDisk struct {
 	mu struct {
 		sync.Mutex
-		iops      int       // 0 is any number
-		busyUntil time.Time // when all that has come is served
+		iops int // 0 means unlimited
+		// busyUntil is when all queued operations will have completed.
+		busyUntil time.Time
 	}
 }
 
-// SetIOPS changes the limit. 0 lifts it.
+// SetIOPS sets the limit on operations per second. Zero removes the limit.
 func (d *ThrottledDisk) SetIOPS(iops int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.iops = iops
 }
 
-// Wrap puts the limit before the file system of a node.
+// Wrap applies the limit to the file system in o.
 func (d *ThrottledDisk) Wrap(o *kvstore.Options) {
 	o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
 		if op.Kind == vfs.OpRead || op.Kind.Syncs() {
@@ -153,14 +155,14 @@ func (d *ThrottledDisk) Wrap(o *kvstore.Options) {
 	})
 }
 
-// Queue is how long the disk needs for what has come.
+// Queue returns how long the disk needs to complete the queued operations.
 func (d *ThrottledDisk) Queue() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return max(time.Until(d.mu.busyUntil), 0)
 }
 
-// enqueue gives how long an operation takes that comes now.
+// enqueue queues one operation and returns the time until it completes.
 func (d *ThrottledDisk) enqueue() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()

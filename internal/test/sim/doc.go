@@ -1,7 +1,7 @@
-// Package sim is how the project's own tests simulate nodes. It adds to kvtest what they have in
-// common: the number of seeds, crowds of callers, waits in virtual time, a look at what the
-// replicas hold, and the search for seeded bugs. Package launch starts real nodes.
+// Package sim extends kvtest with helpers for the project's own simulation tests: seed counts, random clients,
+// waits in virtual time, inspection of replicas, and the search for deliberately seeded bugs. For real nodes, see
+// package launch.
 //
-// Tests named TestSim have a step of CI to themselves, and -short leaves them out. A plain
-// "go test" leaves out the long ones, and most seeds. With the flag -seeds they all run.
+// Tests whose names start with TestSim run in their own CI step, and -short skips them. A plain "go test" skips the
+// long ones and most seeds. With the -seeds flag they all run.
 package sim

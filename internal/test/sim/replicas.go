@@ -13,7 +13,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// Holds is what a node's own copy has.
+// Holds returns a node's local records by key.
 func Holds(c *kvtest.Cluster, node int) map[string]check.Holding {
 	c.T.Helper()
 	all, err := probe.Holds(c.Node(node).DB())
@@ -21,8 +21,7 @@ func Holds(c *kvtest.Cluster, node int) map[string]check.Holding {
 	return all
 }
 
-// Remains are what the nodes that run have on their disks, and keep for each
-// other.
+// Remains returns the local records and the number of pending hints of each running node.
 func Remains(c *kvtest.Cluster) (all []check.Remains) {
 	c.T.Helper()
 	for _, n := range c.Running() {
@@ -38,13 +37,13 @@ func Remains(c *kvtest.Cluster) (all []check.Remains) {
 	return all
 }
 
-// Differences is what K5 finds wrong with what the nodes have.
+// Differences runs check.Convergence on the running nodes and returns the violations.
 func Differences(c *kvtest.Cluster, after check.Settled) []check.Violation {
 	c.T.Helper()
 	return check.Convergence(Remains(c), OwnerIDs(c), after)
 }
 
-// RequireSame requires that two nodes hold the same.
+// RequireSame asserts that nodes a and b store identical records.
 func RequireSame(c *kvtest.Cluster, a, b int) {
 	c.T.Helper()
 	left, err := probe.HoldsSum(c.Node(a).DB())
@@ -54,7 +53,7 @@ func RequireSame(c *kvtest.Cluster, a, b int) {
 	require.Equal(c.T, left, right)
 }
 
-// Stale counts the keys of which a node's own copy is not the given version.
+// Stale counts the keys for which a read at level One on the node does not return the value with the given ID.
 func Stale(c *kvtest.Cluster, node int, ids map[string]int) (n int) {
 	for key, id := range ids {
 		it, err := c.Node(node).DB().Get(ctx, key, kvstore.One)
@@ -65,7 +64,7 @@ func Stale(c *kvtest.Cluster, node int, ids map[string]int) (n int) {
 	return n
 }
 
-// Alive counts those of the keys of which a node holds a value.
+// Alive returns how many of the keys key0, key1, ... have a local record on the node that is not a tombstone.
 func Alive(c *kvtest.Cluster, node, keys int) (n int) {
 	c.T.Helper()
 	for i := range keys {
@@ -78,8 +77,7 @@ func Alive(c *kvtest.Cluster, node, keys int) (n int) {
 	return n
 }
 
-// Tombstones counts the deletes that the running nodes still have, after they purged
-// what they may.
+// Tombstones compacts all running nodes and returns the number of tombstones that remain.
 func Tombstones(c *kvtest.Cluster) (n int) {
 	c.T.Helper()
 	for i, node := range c.Nodes() {
@@ -96,7 +94,7 @@ func Tombstones(c *kvtest.Cluster) (n int) {
 	return n
 }
 
-// Incomplete is the number of partitions of which the running nodes lack data.
+// Incomplete returns the number of partitions that may be missing data, summed over the running nodes.
 func Incomplete(c *kvtest.Cluster) (n int) {
 	for _, node := range c.Nodes() {
 		if db := node.DB(); db != nil {
@@ -106,7 +104,7 @@ func Incomplete(c *kvtest.Cluster) (n int) {
 	return n
 }
 
-// PendingHints are the hints, and partitions marked, that all nodes keep.
+// PendingHints returns the total number of hints and of partitions marked for repair on the running nodes.
 func PendingHints(c *kvtest.Cluster) (hints, partitions int) {
 	for _, n := range c.Nodes() {
 		if n.DB() == nil {
@@ -130,7 +128,7 @@ func Report(c *kvtest.Cluster, violations []check.Violation) {
 	}
 }
 
-// holders counts the running nodes whose own copy of key has a value.
+// Holders counts the running nodes whose local record of key contains value.
 func Holders(c *kvtest.Cluster, key string, value []byte) (n int) {
 	c.T.Helper()
 	for _, node := range c.Nodes() {
@@ -145,7 +143,7 @@ func Holders(c *kvtest.Cluster, key string, value []byte) (n int) {
 	return n
 }
 
-// diverged counts keys that the owners do not hold alike, whatever hints there are.
+// Diverged counts the keys that have not converged at their owners. It ignores pending hints.
 func Diverged(c *kvtest.Cluster) int {
 	c.T.Helper()
 	keys := map[string]bool{}
@@ -157,14 +155,14 @@ func Diverged(c *kvtest.Cluster) int {
 	return len(keys)
 }
 
-// treesAgree has every node compare its hash trees with those of each other owner,
-// and again until there is no difference: at once, but for deletes that have not
-// reached all owners.
+// TreesAgree runs a repair between each pair of nodes until their Merkle trees are equal. The first attempt should
+// find no difference, except for deletes that have not reached all owners.
 func TreesAgree(c *kvtest.Cluster) {
 	c.T.Helper()
 	for _, n := range c.Nodes() {
 		for _, mate := range c.Nodes() {
-			for try, agreed := 0, mate == n; !agreed; try++ { // messages may be lost
+			for try, agreed := 0, mate == n; !agreed; try++ {
+				// Retry, because messages may be lost.
 				require.Less(c.T, try, 30, "%s and %s", n.ID(), mate.ID())
 				agreed = true
 				for p, err := range n.DB().Repair(ctx, kvstore.RepairWith(mate.ID())) {

@@ -16,11 +16,12 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// Main runs the tests of a package, fails if they leave a goroutine behind, and tells what they simulated.
+// Main runs a package's tests, fails if they leak a goroutine, and prints a summary of the simulations.
 func Main(m *testing.M) {
-	debug.SetGCPercent(400) // Heaps are small, and each file has a large buffer.
-	// The parallel tests wait for real time and need no core each. The command line, which is
-	// parsed later, may say otherwise.
+	// Collect garbage less often: the heap is small, and each open file allocates a large buffer.
+	debug.SetGCPercent(400)
+	// Parallel tests mostly sleep, so they do not need a core each. The command line is parsed later and can
+	// override this.
 	if err := flag.Set("test.parallel", "12"); err != nil {
 		panic(err)
 	}
@@ -52,11 +53,11 @@ func Settled(t *testing.T, o *kvtest.Options, scenario func(t *testing.T, c *kvt
 	})
 }
 
-// A Scenario makes a history with a seed, and judges it. set changes the options of
-// the nodes, and may be nil.
+// A Scenario runs one simulation with the given seed and returns the violations in its history. set, if not nil,
+// modifies each node's options.
 type Scenario func(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation
 
-// Play runs a scenario on a cluster, and gives what it found.
+// Play runs scene on a simulated cluster and returns the violations that it found.
 func Play(t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Options), scene func(c *kvtest.Cluster) []check.Violation) (found []check.Violation) {
 	each := o.Configure
 	o.Configure = func(i int, o *kvstore.Options) {
@@ -72,7 +73,7 @@ func Play(t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Options
 	return found
 }
 
-// Also runs set after more.
+// Also returns a function that modifies options with more and then with set, which may be nil.
 func Also(set, more func(*kvstore.Options)) func(*kvstore.Options) {
 	return func(o *kvstore.Options) {
 		more(o)
@@ -82,7 +83,7 @@ func Also(set, more func(*kvstore.Options)) func(*kvstore.Options) {
 	}
 }
 
-// RunFar runs a cluster whose nodes are 80 ms apart, there and back, unless they are at the same site.
+// RunFar runs test on a cluster with a round-trip time of 80 ms between nodes at different sites.
 func RunFar(t *testing.T, o kvtest.Options, site func(node int) int, test func(c *kvtest.Cluster)) {
 	o.MinDelay = 100 * time.Microsecond
 	o.MaxDelay = 200 * time.Microsecond

@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// A scenarioStats is what the runs of one scenario add up to.
+// scenarioStats holds the totals of all runs of one scenario.
 type scenarioStats struct {
 	scenario      string // the test's name
 	seeds, failed int
@@ -19,13 +19,13 @@ type scenarioStats struct {
 	virtual       time.Duration
 }
 
-// summary are those of all scenarios so far, in their order.
+// summary holds the totals of each scenario, in the order in which they first ran.
 var summary struct {
 	sync.Mutex
 	all []scenarioStats
 }
 
-// recordRun takes in a run that ends.
+// recordRun adds a finished simulation to the summary.
 func recordRun(t *testing.T, c *kvtest.Cluster) {
 	name, _, _ := strings.Cut(t.Name(), "/")
 	summary.Lock()
@@ -44,7 +44,7 @@ func recordRun(t *testing.T, c *kvtest.Cluster) {
 	}
 }
 
-// printSummary prints what was simulated, if tests print at all.
+// printSummary prints the totals of each scenario, if the tests run with -v.
 func printSummary() {
 	if !testing.Verbose() || len(summary.all) == 0 {
 		return

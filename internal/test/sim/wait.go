@@ -11,17 +11,18 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// NoticeClock is how long after a jump of a clock its node surely knows.
+// NoticeClock is the maximum time that a node takes to notice a jump of its clock.
 const NoticeClock = 5 * time.Second
 
-// TwoRounds is within what two rounds take, the margin of the horizon included.
+// TwoRounds is enough time for two horizon rounds, which allow tombstones to be purged. It includes the horizon's
+// safety margin.
 const TwoRounds = 90 * time.Second
 
-// Redialed is when a node has a connection to another one again at the latest, if no
-// message is lost: an attempt that was made in vain takes 5 s.
+// Redialed is the maximum time that a node takes to reconnect to another if no message is lost. A failed attempt
+// takes 5 s.
 const Redialed = 6 * time.Second
 
-// SettleEvery is the pause between two looks at a cluster that comes to rest.
+// SettleEvery is the polling interval while waiting for a cluster to converge.
 const SettleEvery = time.Second + 37
 
 // Until waits for a condition, in virtual time.
@@ -38,7 +39,7 @@ func Until(c *kvtest.Cluster, timeout time.Duration, what string, met func() boo
 	}
 }
 
-// AwaitMembers waits until all nodes know one epoch of n members.
+// AwaitMembers waits until all nodes agree on an epoch with n members.
 func AwaitMembers(c *kvtest.Cluster, n int) {
 	c.T.Helper()
 	for deadline := c.Now() + 2*time.Minute; ; time.Sleep(50 * time.Millisecond) {
@@ -57,7 +58,7 @@ func AwaitMembers(c *kvtest.Cluster, n int) {
 	}
 }
 
-// AwaitRunning waits until the first n nodes are the members.
+// AwaitRunning waits until each of the first n nodes reports n members.
 func AwaitRunning(c *kvtest.Cluster, n int) {
 	c.T.Helper()
 	for deadline := c.Now() + time.Minute; ; time.Sleep(50 * time.Millisecond) {
@@ -74,12 +75,14 @@ func AwaitRunning(c *kvtest.Cluster, n int) {
 	}
 }
 
-// AwaitChanges waits until the nodes that run are the members, are ready, and change no more.
+// AwaitChanges waits until all membership changes have finished. See Unchanging.
 func AwaitChanges(c *kvtest.Cluster) {
 	c.T.Helper()
 	Until(c, 10*time.Minute, "the end of all changes", func() bool { return Unchanging(c) })
 }
 
+// Unchanging reports whether the running nodes are exactly the members, are ready, and agree on an epoch with no
+// change in progress.
 func Unchanging(c *kvtest.Cluster) bool {
 	first := probe.Store(c.Running()[0].DB()).Place()
 	return !slices.ContainsFunc(c.Running(), func(n *kvtest.Node) bool {
@@ -88,7 +91,7 @@ func Unchanging(c *kvtest.Cluster) bool {
 	})
 }
 
-// AwaitHints waits until nobody keeps a hint and gives how long that took.
+// AwaitHints waits until no node has pending hints, and returns how long that took.
 func AwaitHints(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 	c.T.Helper()
 	start := c.Now()
@@ -104,7 +107,7 @@ func AwaitHints(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 	}
 }
 
-// AwaitComplete waits until no node lacks anything.
+// AwaitComplete waits until all running nodes have recovered from any data loss.
 func AwaitComplete(c *kvtest.Cluster, timeout time.Duration) {
 	c.T.Helper()
 	for start := c.Now(); Incomplete(c) > 0; time.Sleep(time.Second + 37) {
@@ -114,7 +117,7 @@ func AwaitComplete(c *kvtest.Cluster, timeout time.Duration) {
 	}
 }
 
-// Converge waits until K5 holds, and gives how long that took.
+// Converge waits until check.Convergence finds no violation, and returns how long that took.
 func Converge(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 	c.T.Helper()
 	start := c.Now()
@@ -130,7 +133,7 @@ func Converge(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 	}
 }
 
-// Closed reports whether a channel is closed, to which nobody sends.
+// Closed reports whether c is closed. Nothing may be sent on c.
 func Closed(c <-chan struct{}) bool {
 	select {
 	case <-c:

@@ -1,6 +1,6 @@
-// Package soak runs three nodes with default options and an archive for hours of real time, each in a
-// process of its own. The rate of calls is fixed and the live data is level, so whatever still grows in the
-// second half of the run is a leak.
+// Package soak runs three nodes with default options and an archive for hours of real time, each in its own
+// process. The call rate and the amount of live data are constant, so anything that still grows in the second half
+// of the run is a leak.
 //
 // The run needs Linux, and is skipped without the flag -soak. "make soak" runs it.
 //
@@ -8,5 +8,5 @@
 //	node      the process of one node, and what it measures of itself
 //	load      the counters, locks and watches of a node, and the checks of their answers
 //	sessions  the same for sessions, which are most of the data
-//	levels    the table of a run, and the judge of what is level
+//	levels    a run's table of samples, and the check that nothing keeps growing
 package soak

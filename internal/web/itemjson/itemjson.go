@@ -1,4 +1,4 @@
-// Package itemjson is the form of a kvstore.Item in JSON, for HTTP, the console and kvctl.
+// Package itemjson defines the JSON form of a kvstore.Item for the HTTP gateway, the console and kvctl.
 package itemjson
 
 import (
@@ -11,10 +11,10 @@ import (
 	"example.com/kvstore/crdt"
 )
 
-// A Text is any bytes. In JSON it is a string if it is UTF-8, and else {"base64": "..."}.
+// A Text holds arbitrary bytes. Its JSON form is a string if it is valid UTF-8, and {"base64": "..."} otherwise.
 type Text string
 
-// MarshalJSON gives one of the two forms.
+// MarshalJSON encodes t as a string, or as a base64 object if it is not valid UTF-8.
 func (t Text) MarshalJSON() ([]byte, error) {
 	if utf8.ValidString(string(t)) {
 		return json.Marshal(string(t))
@@ -22,19 +22,23 @@ func (t Text) MarshalJSON() ([]byte, error) {
 	return json.Marshal(map[string][]byte{"base64": []byte(t)})
 }
 
-// An Item has the fields of one value. T is Text, or a type like it. Those who embed an Item add
-// its siblings, in their own type.
+// An Item is the JSON form of one value. T is Text or a similar type. Types that embed Item add their own field for
+// siblings.
 type Item[T ~string] struct {
-	Group    *T              `json:"group,omitempty"` // Key is then the name in it
-	Key      T               `json:"key,omitempty"`
-	Value    *T              `json:"value"`          // null if the key has none
-	Kind     string          `json:"kind,omitempty"` // of a Value that is an encoded state
+	// Group is set for a key in a group. Key is then the name within that group.
+	Group *T `json:"group,omitempty"`
+	Key   T  `json:"key,omitempty"`
+	// Value is null if the key has no value.
+	Value *T `json:"value"`
+	// Kind is set if Value is an encoded counter, set or map.
+	Kind     string          `json:"kind,omitempty"`
 	Version  kvstore.Version `json:"version"`
 	Modified time.Time       `json:"modified,omitzero"`
 	Expires  time.Time       `json:"expires,omitzero"`
 }
 
-// Of gives all but the Value, which is left to the caller: it may be too large to copy.
+// Of converts an item to its JSON form. It leaves Value for the caller to set, because the value may be too large
+// to copy.
 func Of[T ~string](it kvstore.Item) Item[T] {
 	out := Item[T]{Version: it.Version}
 	out.Group, out.Key = Split[T](it.Key)
@@ -47,7 +51,8 @@ func Of[T ~string](it kvstore.Item) Item[T] {
 	return out
 }
 
-// Split gives the group of a key, or nil, and its name.
+// Split returns a key's group and its name within the group. For a key outside any group it returns nil and the
+// key.
 func Split[T ~string](key string) (group *T, name T) {
 	if g, name, ok := kvstore.SplitKey(key); ok {
 		return new(T(g)), T(name)
@@ -57,14 +62,16 @@ func Split[T ~string](key string) (group *T, name T) {
 
 // State decodes a value that is a counter, set or map.
 func State(value []byte) (crdt.State, bool) {
-	if !crdt.Encoded(value) { // spares plain values the cost of an error
+	if !crdt.Encoded(value) {
+		// Return early to avoid building a decoding error for every plain value.
 		return crdt.State{}, false
 	}
 	s, err := crdt.Decode(value)
 	return s, err == nil
 }
 
-// Content is what a state holds: a count, elements, values, or fields with theirs.
+// Content returns a CRDT's contents for JSON encoding: a counter's value, a set's elements, a register's values or
+// a map's fields.
 func Content[T ~string](s crdt.State) any {
 	switch s.Kind() {
 	case crdt.CounterKind:

@@ -1,6 +1,6 @@
-// Package metrics says which series a node has, for /metrics, the console and contrib/telemetry/kvprom.
-// That module has versions of its own, and its released ones must build with every later store: so this
-// path and its exported names stay.
+// Package metrics defines a node's metric series for /metrics, the console and contrib/telemetry/kvprom. That
+// module is versioned separately, and its releases must build with every later version of the store, so this
+// package's path and exported names must not change.
 package metrics
 
 import (
@@ -23,7 +23,7 @@ import (
 // prefix begins the names of a node's own metrics.
 const prefix = "kvstore_"
 
-// These describe the one histogram, which is made of kvstore.Metrics.Latencies.
+// These constants describe the latency histogram, which is built from kvstore.Metrics.Latencies.
 const (
 	LatencyName = prefix + "call_duration_seconds"
 	LatencyHelp = "Duration of the calls to this node, by call and level."
@@ -39,12 +39,13 @@ type Sample struct {
 // IsCounter reports whether the metric of that name is a counter, rather than a gauge.
 func IsCounter(name string) bool { return strings.HasSuffix(name, "_total") }
 
-// Read gives all that a node has to tell. health says whether the node is ready. A node that is closed
-// tells nothing of its cluster.
+// Read returns all of a node's samples and latency histograms. health must return nil if the node is ready. The
+// cluster metrics are omitted if the node is closed.
 func Read(ctx context.Context, db *kvstore.DB, health func(context.Context) error) ([]Sample, []kvstore.Latency) {
 	var (
 		healthErr error
-		asking    sync.WaitGroup // both may wait for a member that is frozen
+		// The health and status calls run concurrently, because each may wait for an unresponsive member.
+		asking sync.WaitGroup
 	)
 	asking.Go(func() { healthErr = health(access.AsObserver(ctx)) })
 	s, err := db.Status(ctx)
@@ -60,8 +61,8 @@ func Read(ctx context.Context, db *kvstore.DB, health func(context.Context) erro
 	return append(all, OfNode(&m)...), m.Latencies
 }
 
-// Kinds gives at least one sample of each name that Read can give, with the names of its labels. The
-// values mean nothing.
+// Kinds returns at least one placeholder sample for each metric that Read can return. Only the names, help texts
+// and label names are meaningful.
 func Kinds() []Sample {
 	s := &kvstore.Status{Members: make([]kvstore.MemberStatus, 1)}
 	m := &kvstore.Metrics{Limits: make([]kvstore.Limit, 1)}
@@ -78,7 +79,7 @@ func nodeInfo(s *kvstore.Status) Sample {
 	return Sample{prefix + "node_info", "The names of this node; always 1.", labels, 1}
 }
 
-// OfNode gives the samples that need no other member.
+// OfNode returns the node's local samples, which need no request to another member.
 func OfNode(m *kvstore.Metrics) []Sample {
 	var near, used []Sample
 	for _, l := range m.Limits {
@@ -102,7 +103,7 @@ func readCluster(s *kvstore.Status) *clusterReading {
 	return r
 }
 
-// OfCluster gives what a status tells.
+// OfCluster returns the samples derived from the cluster status s.
 func OfCluster(s *kvstore.Status) (all []Sample) {
 	in := map[string]float64{}
 	for _, m := range s.Members {
@@ -119,8 +120,8 @@ func buildInfo() Sample {
 	return Sample{prefix + "build_info", "The versions of kvstore and Go; always 1.", labels, 1}
 }
 
-// linkSamples adds up this node's links by the zone that they lead to. A series for each member would make
-// their number squared.
+// linkSamples aggregates this node's links by destination zone. With one series per member, the cluster's total
+// would grow quadratically.
 func linkSamples(s *kvstore.Status) (all []Sample) {
 	type total struct{ down, trip float64 }
 	siteOf := map[string]cluster.Site{}
@@ -143,7 +144,8 @@ func linkSamples(s *kvstore.Status) (all []Sample) {
 	return sortSamples(all)
 }
 
-// OfTraffic gives the bytes by the zone that they went to. A status cannot tell them, since it lacks former members.
+// OfTraffic returns the bytes sent to and received from each zone. A Status cannot provide these totals, because it
+// omits former members.
 func OfTraffic(db *kvstore.DB) []Sample {
 	v := bridge.NodeOf[kvstore.Item, kvstore.Consistency](db).View()
 	if v == nil {
@@ -181,7 +183,7 @@ func sampleRows[Reading any](rows []row[Reading], r Reading) []Sample {
 	return all
 }
 
-// toFloat is any kind of number as a float, or a bool as 0 or 1.
+// toFloat converts any numeric value to a float64, and a bool to 0 or 1.
 func toFloat(value any) float64 {
 	switch value {
 	case true:

@@ -4,20 +4,21 @@ import "example.com/kvstore"
 
 // This file lists the metrics that have one sample.
 
-// A row is one metric, without the prefix of its name, and how to take it from a reading.
+// A row defines one metric: its name without the prefix, its help text, and a function that extracts its value.
 type row[Reading any] struct {
 	name, help string
 	value      func(Reading) any
 }
 
-// A clusterReading is a Status, with what several metrics need of its members.
+// A clusterReading is a Status plus this node's own entry and the number of unresponsive members.
 type clusterReading struct {
 	*kvstore.Status
 	self   kvstore.MemberStatus
 	silent int
 }
 
-// clusterRows have no series for each member: all nodes together would have their number squared.
+// clusterRows defines the cluster metrics. None has a series per member, because the cluster's total would grow
+// quadratically.
 var clusterRows = []row[*clusterReading]{
 	{"silent_members", "Members that did not answer this node just now.", func(r *clusterReading) any { return r.silent }},
 	{"epoch", "The newest epoch that this node knows.", func(r *clusterReading) any { return r.Epoch }},
@@ -38,7 +39,7 @@ var clusterRows = []row[*clusterReading]{
 }
 
 var nodeRows = []row[*kvstore.Metrics]{
-	// Calls.
+	// These metrics describe calls.
 	{"reads_total", "Keys that callers asked this node for.", func(r *kvstore.Metrics) any { return r.Gets }},
 	{"writes_total", "Keys that callers asked this node to change.", func(r *kvstore.Metrics) any { return r.Puts + r.Deletes + r.Updates }},
 	{"read_failures_total", "Reads that failed; an absent key is no failure.", func(r *kvstore.Metrics) any { return r.FailedGets }},
@@ -54,7 +55,7 @@ var nodeRows = []row[*kvstore.Metrics]{
 	{"update_reruns_total", "Updates that ran their function again.", func(r *kvstore.Metrics) any { return r.Reruns }},
 	{"expired_requests_total", "Requests dropped since nobody waited any more.", func(r *kvstore.Metrics) any { return r.Expired }},
 
-	// Watches and repair.
+	// These metrics describe watches and repair.
 	{"read_repairs_total", "Reads that found their owners different.", func(r *kvstore.Metrics) any { return r.WriteBacks }},
 	{"watches", "Watches that run at this node, those of clients among them.", func(r *kvstore.Metrics) any { return r.Watches }},
 	{"stale_watches", "Watches that have been unable to confirm for 3 s that they are up to date.", func(r *kvstore.Metrics) any { return r.StaleWatches }},
@@ -84,7 +85,7 @@ var nodeRows = []row[*kvstore.Metrics]{
 	{"move_received_bytes_total", "Data received in changes of the members.", func(r *kvstore.Metrics) any { return r.MovedInBytes }},
 	{"move_sent_bytes_total", "Data sent in changes of the members.", func(r *kvstore.Metrics) any { return r.MovedOutBytes }},
 
-	// The engine.
+	// These metrics describe the storage engine.
 	{"log_syncs_total", "Syncs of the commit log.", func(r *kvstore.Metrics) any { return r.Engine.Syncs }},
 	{"log_written_bytes_total", "Data written to the commit log.", func(r *kvstore.Metrics) any { return r.Engine.LogBytes }},
 	{"log_stall_seconds_total", "Time that the log waited for a flush.", func(r *kvstore.Metrics) any { return r.Engine.StallTime.Seconds() }},
@@ -105,7 +106,7 @@ var nodeRows = []row[*kvstore.Metrics]{
 	{"cache_hits_total", "Reads that the cache answered.", func(r *kvstore.Metrics) any { return r.Engine.CacheHits }},
 	{"cache_misses_total", "Reads that went on to tables.", func(r *kvstore.Metrics) any { return r.Engine.CacheMisses }},
 
-	// The network.
+	// These metrics describe the network transport.
 	{"transport_connections", "Open connections in the nodes' own protocol.", func(r *kvstore.Metrics) any { return r.Transport.Open }},
 	{"transport_sent_bytes_total", "Data sent over them.", func(r *kvstore.Metrics) any { return r.Transport.BytesOut }},
 	{"transport_received_bytes_total", "Data received over them.", func(r *kvstore.Metrics) any { return r.Transport.BytesIn }},

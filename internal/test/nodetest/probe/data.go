@@ -21,7 +21,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Holds tells what this node's own copy has of each key.
+// Holds returns the node's local records by key.
 func Holds(db *kvstore.DB) (map[string]check.Holding, error) {
 	all := map[string]check.Holding{}
 	for rec, err := range tree(db).Scan(0, store.LastToken) {
@@ -35,14 +35,13 @@ func Holds(db *kvstore.DB) (map[string]check.Holding, error) {
 	return all, nil
 }
 
-// HoldsOf gives what this node's own copy has of one key: the value, or siblings as
-// they are stored.
+// HoldsOf returns the stored bytes of the node's local record of key: the value or the encoded siblings.
 func HoldsOf(db *kvstore.DB, key string) ([]byte, error) {
 	rec, _, err := tree(db).Read([]byte(key))
 	return rec.Value, err
 }
 
-// HoldsSum is a hash of all that this node's own copy has.
+// HoldsSum returns a hash of all the node's local records.
 func HoldsSum(db *kvstore.DB) (sum [sha256.Size]byte, err error) {
 	h := sha256.New()
 	for rec, err := range tree(db).Scan(0, store.LastToken) {
@@ -55,8 +54,8 @@ func HoldsSum(db *kvstore.DB) (sum [sha256.Size]byte, err error) {
 	return [sha256.Size]byte(h.Sum(nil)), nil
 }
 
-// Fill joins n values of size bytes into a node's own copy, as if it had taken part
-// in writing them before now. change may alter the stamp of each, or leave it out with 0.
+// Fill writes n values of size bytes directly into the node's engine, with timestamps a minute before now. change
+// may alter each timestamp, or return 0 to skip that key.
 func Fill(db *kvstore.DB, now time.Time, n, size int, change func(i int, stamp uint64) uint64) error {
 	defer forgetSums(db)
 	stamp := vclock.NewStamp(now.Add(-time.Minute)) - uint64(n)
@@ -78,14 +77,14 @@ func Fill(db *kvstore.DB, now time.Time, n, size int, change func(i int, stamp u
 	return nil
 }
 
-// Take has a node log a value under a stamp, as it does for a write that has reached it.
+// Take stores a value with the given timestamp on one node, as if a coordinator had sent it the write.
 func Take(db *kvstore.DB, key string, value []byte, stamp uint64) error {
 	r := replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: vclock.Dot{Stamp: stamp, Actor: 1}, Value: value}}
 	return Store(db).TakeAndWait(&store.Write{Records: []replica.KeyRecord{r}, Epoch: Store(db).Place().Number})
 }
 
-// forgetSums makes a node's sums unknown, as a start does. They would vouch for a copy that holds records
-// which they have not counted.
+// forgetSums marks the node's partition checksums as unknown, as a restart does. The checksums do not include
+// records written directly to the engine, so they could wrongly prove two replicas equal.
 func forgetSums(db *kvstore.DB) {
 	sums := &Store(db).Sums
 	mu := field[sync.Mutex](sums, "mu", "Mutex")
@@ -94,13 +93,13 @@ func forgetSums(db *kvstore.DB) {
 	*field[store.Moment](sums, "mu", "moment") = store.Moment{}
 }
 
-// Compact has a node's engine purge what it may.
+// Compact runs a full compaction on the node, which purges all eligible tombstones.
 func Compact(db *kvstore.DB) error { return tree(db).Compact(context.Background()) }
 
-// Flush has a node's engine bring what is in memory to tables.
+// Flush writes the node's memtables to tables.
 func Flush(db *kvstore.DB) error { return tree(db).Flush() }
 
-// Scrub has a node's engine read all of its tables, and gives what is no damage.
+// Scrub makes the node verify all its tables. It returns only errors other than corruption.
 func Scrub(db *kvstore.DB) error {
 	if err := tree(db).Scrub(context.Background()); err != nil && !errors.Is(err, lsm.ErrCorrupt) {
 		return err
@@ -108,8 +107,8 @@ func Scrub(db *kvstore.DB) error {
 	return nil
 }
 
-// Lose has a node take its data of a key's partition for lost. It tells how many of the
-// other keys are in that partition.
+// Lose marks the key's partition as lost on the node, without deleting any data. It returns how many of the other
+// keys are in that partition.
 func Lose(db *kvstore.DB, key string, others ...string) (with int, err error) {
 	r := Cluster(db).View().Ring
 	p := r.Partition(ring.Token(key))
@@ -126,8 +125,8 @@ func Lose(db *kvstore.DB, key string, others ...string) (with int, err error) {
 	return with, nil
 }
 
-// Forget deletes what a node that is alone holds of a key, as another owner would,
-// and forgets it behind a horizon.
+// Forget deletes key on a single-node cluster as if another owner had sent the delete, and then purges the
+// tombstone.
 func Forget(db *kvstore.DB, key string) error {
 	rec, _, err := tree(db).Read([]byte(key))
 	if err != nil {
@@ -143,16 +142,17 @@ func Forget(db *kvstore.DB, key string) error {
 	return Compact(db)
 }
 
-// DataDir is where the engine of the node in dir has its files.
+// DataDir returns the storage engine's directory within the node directory dir.
 func DataDir(dir string) string { return store.DataDir(dir) }
 
-// DecodeIdentity reads the second copy of a node's identity.
+// DecodeIdentity decodes the redundant copy of a node's identity.
 func DecodeIdentity(b []byte) (id string, uid uint64, epochs int, err error) {
 	k, err := store.DecodeIdentity(b)
 	return k.ID, k.UID, len(k.Chain), err
 }
 
-// FillNoise is Fill with values that do not compress and are stamped just before now. All nodes get the same.
+// FillNoise is like Fill, but writes incompressible values with timestamps just before now. Every node gets the
+// same values.
 func FillNoise(db *kvstore.DB, now time.Time, n, size int) error {
 	defer forgetSums(db)
 	noise := rand.NewChaCha8([32]byte{})
@@ -168,8 +168,8 @@ func FillNoise(db *kvstore.DB, now time.Time, n, size int) error {
 	return nil
 }
 
-// LoseStopped has the stopped node in dir, on o.FS, lose a key as if to damage. Its
-// horizons stay as they were.
+// LoseStopped removes key from the stopped node in dir and marks it as lost, as corruption would. The node's
+// horizons do not change.
 func LoseStopped(dir string, o *kvstore.Options, key string) error {
 	tree, err := lsm.Open(DataDir(dir), &lsm.Options{FS: o.FS, MemoryBytes: 1 << 20})
 	if err != nil {
@@ -179,8 +179,8 @@ func LoseStopped(dir string, o *kvstore.Options, key string) error {
 	return errors.Join(tree.DropRange(token, token), tree.Doubt(token, token, false), tree.Close())
 }
 
-// StripStopped has the stopped node in dir strip all plain values that have a deadline, as if these had
-// passed while its horizon stood still. It is not for strong writes, whose headers would go too.
+// StripStopped discards the contents of all values with a TTL on the stopped node in dir, as if they had expired
+// while the horizon did not advance. Do not use it with strong writes, whose headers would be discarded too.
 func StripStopped(dir string) error {
 	tree, err := lsm.Open(DataDir(dir), &lsm.Options{
 		MemoryBytes:   1 << 20,
@@ -193,8 +193,8 @@ func StripStopped(dir string) error {
 	return errors.Join(tree.Flush(), tree.Compact(context.Background()), tree.Close())
 }
 
-// DeleteQuietly gives some owners a delete of a key, just above the value that they hold. No hint
-// tells the others.
+// DeleteQuietly writes a tombstone for key to the given owners, just newer than their value. It leaves no hint for
+// the other owners.
 func DeleteQuietly(key string, owners ...*kvstore.DB) error {
 	for _, db := range owners {
 		rec, _, err := tree(db).Read([]byte(key))
@@ -212,8 +212,8 @@ func DeleteQuietly(key string, owners ...*kvstore.DB) error {
 	return nil
 }
 
-// EndRound does at once what a round does for a key that DeleteQuietly has deleted: the owner that
-// has missed the delete gets it, and all record a horizon above it.
+// EndRound imitates a horizon round for a key that DeleteQuietly has deleted. The stale owner gets the tombstone,
+// and all owners record a horizon that covers it.
 func EndRound(key string, stale *kvstore.DB, others ...*kvstore.DB) error {
 	if err := DeleteQuietly(key, stale); err != nil {
 		return err

@@ -23,41 +23,41 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// RaiseFence raises a member's fence, as a promise for a join does, and gives
-// what lowers it.
+// RaiseFence raises the node's join fence, which blocks writes while a join is being agreed. It returns a function
+// that lowers the fence.
 func RaiseFence(db *kvstore.DB) (lower func()) {
 	Store(db).JoinFence.Raise()
 	return Store(db).JoinFence.Lower
 }
 
-// Observe has a node take in the stamps of a record from elsewhere.
+// Observe passes the timestamps of r to the node's clock, as if r had come from another node.
 func Observe(db *kvstore.DB, r replica.Record) error { return Store(db).Clock.ObserveRecord(&r) }
 
-// Stamp issues a stamp for nothing.
+// Stamp makes the node's clock issue a timestamp, and discards it.
 func Stamp(db *kvstore.DB) {
 	if _, err := Store(db).Clock.Next(context.Background(), 0, run.Now().Add(time.Second)); err != nil {
 		panic(err)
 	}
 }
 
-// Miss has a node keep a write of a key for an owner, as if that had missed it.
+// Miss makes the node keep a hint for key, as if the given owner had missed a write.
 func Miss(db *kvstore.DB, key string, owner uint64) {
 	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.Now(), Actor: 1}, Value: []byte("v")}
 	(*field[*hints.Hints](db, "hints")).KeepHere(replica.KeyRecord{Key: []byte(key), Record: rec}, []uint64{owner})
 }
 
-// Strain has a node find that a client's write to its disk took so long.
+// Strain reports a client write with the given latency to the node's throttle for background work.
 func Strain(db *kvstore.DB, took time.Duration) {
 	t := &Store(db).Throttle
 	t.Began(run.Now(), nil)
 	t.Ended(run.Now().Add(-took), nil, nil)
 }
 
-// Charge has a node count so many bytes of background work.
+// Charge counts bytes of background work against the node's throttle.
 func Charge(db *kvstore.DB, bytes int) { Store(db).Throttle.Charge(pace.Routine, bytes) }
 
-// TakeRound carries a node that is alone through a round for all partitions, repeats
-// its last step, and gives what came of each.
+// TakeRound runs a horizon round for all partitions of a single-node cluster, and repeats the last step. It returns
+// each step's status.
 func TakeRound(db *kvstore.DB) (statuses []replica.Status) {
 	v := Cluster(db).View()
 	life := lifeOf(db)
@@ -69,7 +69,7 @@ func TakeRound(db *kvstore.DB) (statuses []replica.Status) {
 	return statuses
 }
 
-// DriveRounds has a node drive the rounds that are its own now.
+// DriveRounds immediately runs the horizon rounds that the node is responsible for, and returns their errors.
 func DriveRounds(db *kvstore.DB) (failed []error) {
 	v := Cluster(db).View()
 	for _, g := range repairOf(db).Driven(v) {
@@ -78,8 +78,8 @@ func DriveRounds(db *kvstore.DB) (failed []error) {
 	return failed
 }
 
-// AddLate adds an element to the set at a key, of which it has read what was deleted and
-// forgotten before it writes.
+// AddLate adds an element to the set at key, but deletes and purges the set between reading it and writing the
+// change.
 func AddLate(db *kvstore.DB, key, element string) error {
 	ctx := context.Background()
 	base, err := coordOf(db).Get(ctx, key, coord.Quorum)
@@ -90,7 +90,7 @@ func AddLate(db *kvstore.DB, key, element string) error {
 	return failed
 }
 
-// Exchange runs one routine exchange with each peer and gives the bytes moved.
+// Exchange runs one routine anti-entropy exchange with each peer, and returns the number of bytes transferred.
 func Exchange(db *kvstore.DB) (bytes int, err error) {
 	v := Cluster(db).View()
 	for _, n := range v.Nodes {
@@ -105,8 +105,8 @@ func Exchange(db *kvstore.DB) (bytes int, err error) {
 	return bytes, nil
 }
 
-// ExchangeWith has a node compare the partition of a key with another one, and then ask
-// that one for it without looking at who owns it.
+// ExchangeWith runs an anti-entropy exchange of the key's partition with node uid. It then sends that node a raw
+// exchange request, which bypasses the local ownership check. It returns the errors of both.
 func ExchangeWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
 	v := Cluster(db).View()
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
@@ -116,7 +116,8 @@ func ExchangeWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
 	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
 }
 
-// Lag remembers a node's epoch. lag puts the node back into it, until catchUp.
+// Lag saves the node's current epoch. The returned function puts the node back into that epoch until catchUp is
+// called.
 func Lag(db *kvstore.DB) (lag func() (catchUp func())) {
 	view := field[atomic.Pointer[cluster.View]](Cluster(db), "view")
 	place := field[atomic.Pointer[store.Place]](Store(db), "place")
@@ -133,7 +134,7 @@ func Lag(db *kvstore.DB) (lag func() (catchUp func())) {
 	}
 }
 
-// EnterEpoch has a node enter its epoch once more, and stay in the middle of that until end.
+// EnterEpoch makes the node install its current epoch again, and blocks it midway until end is called.
 func EnterEpoch(db *kvstore.DB) (end func()) {
 	chain := slices.Repeat([]*topology.Epoch{Store(db).Place().Epoch}, int(Store(db).Place().Number))
 	step := make(chan struct{})
@@ -151,10 +152,10 @@ func EnterEpoch(db *kvstore.DB) (end func()) {
 	}
 }
 
-// A Place is an epoch and a node's part in it.
+// A Place is a placement: an epoch together with the partitions that a node owns in it.
 type Place = store.Place
 
-// Erase is Lose, and the key is really gone from the node's copy.
+// Erase is like Lose, but also removes the key from the node's engine.
 func Erase(db *kvstore.DB, key string) error {
 	if err := tree(db).DropRange(ring.Token(key), ring.Token(key)); err != nil {
 		return err
@@ -163,12 +164,13 @@ func Erase(db *kvstore.DB, key string) error {
 	return err
 }
 
-// KeepHint has a node keep a record, however old, for an owner.
+// KeepHint makes the node keep r as a hint for the given owner, regardless of r's age.
 func KeepHint(db *kvstore.DB, r replica.KeyRecord, owner uint64) {
 	(*field[*hints.Hints](db, "hints")).KeepHere(r, []uint64{owner})
 }
 
-// KeepCounted has a node keep a counted hint of a key for a member, stamped so far ahead, and gives whether it has.
+// KeepCounted asks the node to keep a sloppy-quorum hint for member, timestamped ahead into the future. It returns
+// the node's response.
 func KeepCounted(db *kvstore.DB, key string, member uint64, ahead time.Duration) replica.Status {
 	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.In(ahead), Actor: 1}, Value: []byte("v")}
 	kept := make(chan replica.Status, 1)
@@ -177,7 +179,8 @@ func KeepCounted(db *kvstore.DB, key string, member uint64, ahead time.Duration)
 	return <-kept
 }
 
-// RoundByHand plans a round for the partitions of a node's first group. It gives what has an owner do one step of it.
+// RoundByHand prepares a horizon round for the node's first group of partitions. It returns a function that runs
+// one step of the round at one owner.
 func RoundByHand(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error) {
 	v := Cluster(db).View()
 	life := lifeOf(db)

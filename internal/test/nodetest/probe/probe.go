@@ -21,8 +21,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// field gives the address of a field, exported or not, below the struct that p points to. It
-// panics if there is none of that type.
+// field returns the address of a nested, possibly unexported field of the struct that p points to. It panics if the
+// field does not exist or its type is not T.
 func field[T any](p any, names ...string) *T {
 	v := reflect.ValueOf(p)
 	for _, name := range names {
@@ -31,21 +31,21 @@ func field[T any](p any, names ...string) *T {
 	return reflect.NewAt(v.Type(), v.Addr().UnsafePointer()).Interface().(*T)
 }
 
-// Store is that of a node.
+// Store returns the node's local store.
 func Store(db *kvstore.DB) *store.Store { return *field[*store.Store](db, "store") }
 
-// Cluster is that of a node.
+// Cluster returns the node's membership and messaging component.
 func Cluster(db *kvstore.DB) *cluster.Cluster { return *field[*cluster.Cluster](db, "cluster") }
 
-// ForgetOperation has a node refuse an operation between nodes, as a version does that is too old to know it.
+// ForgetOperation makes the node reject an inter-node operation, like a version that is too old to know it.
 func ForgetOperation(db *kvstore.DB, op replica.Op) {
 	field[[256]func(cluster.Request)](Cluster(db), "handlers")[op] = nil
 }
 
-// Owner is that of a node.
+// Owner returns the component that serves the node's replica reads and writes.
 func Owner(db *kvstore.DB) *owner.Owner { return coordOf(db).Owner() }
 
-// Mover is the part of a node that changes the members.
+// Mover returns the component that carries out membership changes.
 func Mover(db *kvstore.DB) *move.Mover { return *field[*move.Mover](db, "move") }
 
 func lifeOf(db *kvstore.DB) *run.Life           { return *field[*run.Life](db, "life") }
@@ -53,7 +53,7 @@ func repairOf(db *kvstore.DB) *repair.Repair    { return *field[*repair.Repair](
 func coordOf(db *kvstore.DB) *coord.Coordinator { return *field[*coord.Coordinator](db, "coord") }
 func tree(db *kvstore.DB) *lsm.Tree             { return Store(db).Engine().(*lsm.Tree) }
 
-// Bounds of the queues of a node.
+// These constants expose the limits of a node's queues to tests.
 const (
 	MaxInFlight   = coord.MaxInFlight
 	MaxKeyWaiters = keylock.MaxWaiters
@@ -62,24 +62,24 @@ const (
 	MaxReaders    = store.MaxReaders
 )
 
-// Seals is how many seals a node has sent.
+// Seals returns the number of Paxos no-op proposals that the node has sent.
 func Seals(db *kvstore.DB) uint64 { return coordOf(db).Counts.Seals.Load() }
 
-// UID is that of a node's directory.
+// UID returns the unique ID of the node's data directory.
 func UID(db *kvstore.DB) uint64 { return Store(db).Self.UID }
 
-// CausalActor is the present actor of a node's causal writes.
+// CausalActor returns the actor ID that the node currently uses for causal writes.
 func CausalActor(db *kvstore.DB) uint64 { return Store(db).Self.CausalActor() }
 
-// Replacing reports whether a node took a lost one's place and lacks data.
+// Replacing reports whether the node has replaced a lost node and is still missing data.
 func Replacing(db *kvstore.DB) bool { return Store(db).Damage.Replacing() }
 
-// HorizonOf is what a node knows of the horizon of a key.
+// HorizonOf returns the node's horizon for the partition that contains key.
 func HorizonOf(db *kvstore.DB, key string) replica.Horizon {
 	return Store(db).Horizons.At(Store(db).Place().Partition([]byte(key)))
 }
 
-// Ceiling is the highest stamp that a node may issue without a sync.
+// Ceiling returns the highest timestamp that the node may issue without first syncing a new upper bound to disk.
 func Ceiling(db *kvstore.DB) uint64 {
 	saving := field[run.Semaphore](&Store(db).Clock, "saving")
 	saving.Lock()
@@ -87,7 +87,7 @@ func Ceiling(db *kvstore.DB) uint64 {
 	return *field[uint64](&Store(db).Clock, "ceiling")
 }
 
-// Reached is the highest stamp that one node remembers of another.
+// Reached returns the highest timestamp of the second node that the first node has recorded.
 func Reached(at, of *kvstore.DB) (reached uint64) {
 	mu := field[sync.Mutex](Cluster(at), "clocks", "mu", "Mutex")
 	mu.Lock()
@@ -99,7 +99,7 @@ func Reached(at, of *kvstore.DB) (reached uint64) {
 	return reached
 }
 
-// StampedAt is the time that the stamp of a write tells.
+// StampedAt returns the wall-clock time of a version's newest timestamp.
 func StampedAt(v kvstore.Version) time.Time {
 	return vclock.StampTime(field[vclock.Version](&v, "seen").Max().Stamp)
 }
