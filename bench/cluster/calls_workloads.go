@@ -9,23 +9,29 @@ import (
 	"sync"
 )
 
-// A callWorkload is a row of the suite calls.
+// A callWorkload is one workload of the "calls" suite.
 type callWorkload struct {
-	name          string
-	data          dataset
-	caller        callerFactory
-	callers       int      // 0: as -callers says
-	maxCalls      int      // calls of one caller in a cell, since the peers keep all that is written; 0 is any number
-	unsupportedBy []string // the peers that lack its call
-	overRedis     bool     // it is a row of the suite redis too
+	name    string
+	data    dataset
+	caller  callerFactory
+	callers int // 0 means the -callers flag
+	// maxCalls limits each caller's calls in one measurement, because the other systems retain all data that is
+	// written. Zero means no limit.
+	maxCalls int
+	// unsupportedBy lists the systems that lack the operation.
+	unsupportedBy []string
+	// overRedis adds the workload to the "redis" suite as well.
+	overRedis bool
 }
 
-// A callerFactory gives the call that one goroutine repeats. What it leaves running ends with ctx.
+// A callerFactory returns the operation that one goroutine repeats. Any goroutines that the factory starts exit
+// when ctx is done.
 type callerFactory func(ctx context.Context, s fixture) (call func(context.Context) error, err error)
 
 var withoutWatches = []string{"dragonboat", "valkey-primary", "postgres"}
 
-// callWorkloads run in this order on one cluster. The scan is first, so that it meets only the plain keys.
+// callWorkloads lists the workloads in the order in which they run on one cluster. The scan comes first, so that it
+// sees no keys of other datasets.
 var callWorkloads = []callWorkload{
 	{name: "scan", data: plainValues, caller: statelessCaller(scanAll), callers: 3},
 	{name: "put", data: plainValues, caller: statelessCaller(putRandomKey), overRedis: true},
@@ -54,12 +60,12 @@ var callWorkloads = []callWorkload{
 	{name: "get-1m", data: largeValueDataset(12, 1<<20), caller: statelessCaller(getRandomKey), callers: 6},
 }
 
-// callWorkloadNamed takes the name of one of callWorkloads.
+// callWorkloadNamed returns the entry of callWorkloads with the given name, which must exist.
 func callWorkloadNamed(name string) callWorkload {
 	return callWorkloads[slices.IndexFunc(callWorkloads, func(w callWorkload) bool { return w.name == name })]
 }
 
-// statelessCaller makes a caller that remembers nothing between its calls.
+// statelessCaller returns a factory for callers that repeat call and keep no state between calls.
 func statelessCaller(call func(context.Context, fixture) error) callerFactory {
 	return func(_ context.Context, s fixture) (func(context.Context) error, error) {
 		return func(ctx context.Context) error { return call(ctx, s) }, nil
@@ -106,7 +112,7 @@ func scanAll(ctx context.Context, s fixture) error {
 	return cmp.Or(err, checkAllFound(found, len(s.keys)))
 }
 
-// checkAllFound fails a read that has fetched fewer bytes or values than were written.
+// checkAllFound returns an error if a read fetched fewer bytes or values than were written.
 func checkAllFound(found, written int) error {
 	if found < written {
 		return fmt.Errorf("a read has found %d of %d", found, written)
@@ -114,8 +120,8 @@ func checkAllFound(found, written int) error {
 	return nil
 }
 
-// addRemoveCaller adds an element of the caller's own to a set, and removes it with the next call. So the sets keep
-// their size. If hot, all callers take the first set.
+// addRemoveCaller creates callers that alternately add a unique element to a set and remove it, so that the sets
+// keep their size. If hot is true, all callers use the same set.
 func addRemoveCaller(size int, hot bool) callerFactory {
 	return func(_ context.Context, s fixture) (func(context.Context) error, error) {
 		if hot {
@@ -128,13 +134,14 @@ func addRemoveCaller(size int, hot bool) callerFactory {
 				own = ""
 				return s.remove(ctx, set, added)
 			}
-			set, own = s.randomKey(), randomElement(elements)+randomID()[:6] // It sorts anywhere among the others.
+			// Extending a random element makes the new element sort at a random position in the set.
+			set, own = s.randomKey(), randomElement(elements)+randomID()[:6]
 			return s.add(ctx, set, own)
 		}, nil
 	}
 }
 
-// setLookupCaller asks a set for one of its elements.
+// setLookupCaller creates callers that look up a random existing element in a random set.
 func setLookupCaller(size int) callerFactory {
 	return func(_ context.Context, s fixture) (func(context.Context) error, error) {
 		elements := elementsOfSet(size)
@@ -158,13 +165,15 @@ func sharedLockCaller(_ context.Context, s fixture) (func(context.Context) error
 	return s.locker(sharedLock)
 }
 
-// watchCaller gives the caller keys of its own, with so many watchers each. A call puts one of the keys, and waits
-// until all its watchers have seen that.
+// watchCaller creates callers that each have their own keys, with the given number of watchers per key. A call puts
+// one key and waits until all of the key's watchers have seen the value.
 func watchCaller(keys, watchers int) callerFactory {
 	return func(ctx context.Context, s fixture) (func(context.Context) error, error) {
 		own := numberedNames("watched/"+randomID()[:10]+"/", keys)
-		seen := make(chan string, 4*watchers)      // It has room for what calls that timed out have left.
-		begun := make(chan error, 2*keys*watchers) // Each watcher sends nil when it has begun, and an error when it ends.
+		// The buffer has spare capacity for notifications left over from calls that timed out.
+		seen := make(chan string, 4*watchers)
+		// Each watcher sends nil when its watch is established, and an error when the watch ends.
+		begun := make(chan error, 2*keys*watchers)
 		onValue := func(value []byte) {
 			select {
 			case seen <- string(value):
@@ -194,7 +203,7 @@ func watchCaller(keys, watchers int) callerFactory {
 	}
 }
 
-// awaitSeen receives until a value has come so many times.
+// awaitSeen receives from seen until value has arrived the given number of times.
 func awaitSeen(ctx context.Context, seen <-chan string, value string, times int) error {
 	for times > 0 {
 		select {

@@ -9,16 +9,21 @@ import (
 	"time"
 )
 
-// This file has the suites of conditional writes and locks. Each call is made by a caller that
-// remembers what it needs, such as the version of its key.
+// This file contains the suites for conditional writes and locks. Their callers keep state between calls, such as
+// the version of their key.
 
 const (
-	callSwap       = "swap"         // compare-and-set of the caller's own key, with the version of its last write
-	callCreate     = "create"       // a key that nobody has written
-	callIncrement  = "increment"    // of one key, which all callers share
-	callGetAndSwap = "get-and-swap" // the same, where each attempt begins with a get
+	// callSwap is a compare-and-set of the caller's own key, using the version of its last write.
+	callSwap = "swap"
+	// callCreate creates a new key on the condition that it is absent.
+	callCreate = "create"
+	// callIncrement atomically increments one key that all callers share.
+	callIncrement = "increment"
+	// callGetAndSwap is like callIncrement, but each attempt starts with a get.
+	callGetAndSwap = "get-and-swap"
 	callStrongGet  = "strong-get"
-	callLock       = "lock" // and unlock, of the caller's own name
+	// callLock acquires and releases an uncontended lock.
+	callLock = "lock"
 )
 
 const lockTTL = 30 * time.Second
@@ -48,28 +53,28 @@ func init() {
 	}
 }
 
-// A version is a system's own token of a write. nil is that of a key without a value.
+// A version is a system-specific identifier of a write. A missing key has the version nil.
 type version any
 
 var errConditionFailed = errors.New("the condition is false")
 
 // A swapper is a store with conditional writes.
 type swapper interface {
-	// swap writes if the key has the version, and gives the new one. With errConditionFailed it gives the
-	// present one.
+	// swap writes value if the key's version is v, and returns the new version. Otherwise it returns the current
+	// version and errConditionFailed.
 	swap(ctx context.Context, key string, value []byte, v version) (version, error)
 }
 
-// A strongStore also has the other calls.
+// A strongStore supports atomic increments, linearizable reads and locks.
 type strongStore interface {
 	increment(ctx context.Context, key string) error
 	getAndSwap(ctx context.Context, key string) error
 	strongGet(ctx context.Context, key string) ([]byte, error)
-	// locker gives the function by which one caller takes a lock and gives it back.
+	// locker returns a function that acquires and releases the named lock for one caller.
 	locker(name string) (func(context.Context) error, error)
 }
 
-// plusOne increments a count of 8 bytes, or makes one of nothing.
+// plusOne returns an 8-byte counter incremented by 1. A missing counter counts as 0.
 func plusOne(count []byte) []byte {
 	n := uint64(0)
 	if len(count) == 8 {
@@ -78,7 +83,7 @@ func plusOne(count []byte) []byte {
 	return binary.BigEndian.AppendUint64(nil, n+1)
 }
 
-// strongCaller gives the operation of one caller of Mix.Call.
+// strongCaller returns the operation that one caller repeats, as selected by l.Mix.Call.
 func (l load) strongCaller(draw func() int) (func(context.Context) error, error) {
 	own := fmt.Sprintf("%016x", rand.Uint64())
 	buf := make([]byte, l.valueBytes)
@@ -109,7 +114,8 @@ func (l load) strongCaller(draw func() int) (func(context.Context) error, error)
 	return nil, fmt.Errorf("this system has no %s", l.Mix.Call)
 }
 
-// swapAndTrackVersion swaps, and keeps the version for the next time.
+// swapAndTrackVersion performs a compare-and-set against *v, and stores the key's latest version in *v for the next
+// call.
 func swapAndTrackVersion(ctx context.Context, s swapper, key string, value []byte, v *version) error {
 	next, err := s.swap(ctx, key, value, *v)
 	if err == nil || err == errConditionFailed {
@@ -128,8 +134,8 @@ func (s strongReads) get(ctx context.Context, key string, _ level) ([]byte, erro
 	return s.strong.strongGet(ctx, key)
 }
 
-// conditionalPuts is a store for one caller, whose puts are conditional: the first of a key creates it,
-// and those that follow without another key between compare the version.
+// conditionalPuts wraps a store for a single caller and makes its puts conditional. The first put of a key creates
+// the key, and consecutive puts of the same key compare its version.
 type conditionalPuts struct {
 	store
 	key     string
@@ -146,7 +152,8 @@ func (s *conditionalPuts) put(ctx context.Context, key string, value []byte, _ l
 		s.version = nil
 	}
 	err := swapAndTrackVersion(ctx, swapper, key, value, &s.version)
-	if err == errConditionFailed { // an attempt without an answer has taken effect
+	if err == errConditionFailed {
+		// An earlier attempt took effect although its response was lost. Retry with the current version.
 		err = swapAndTrackVersion(ctx, swapper, key, value, &s.version)
 	}
 	return err

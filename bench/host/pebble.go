@@ -26,7 +26,7 @@ func (s pebbleStore) get(key string) {
 
 func (s pebbleStore) close() { exitOnError(s.db.Close()) }
 
-// quietLogger leaves out what Pebble tells at each start.
+// quietLogger suppresses the informational messages that Pebble logs at startup.
 type quietLogger struct{ pebble.Logger }
 
 func (quietLogger) Infof(string, ...any) {}
