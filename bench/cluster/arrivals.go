@@ -37,7 +37,11 @@ type callTiming struct {
 
 // startOpenLoop starts a fixed-rate load whose first call is due at l.From.
 func (l load) startOpenLoop(draw func() int) *openLoopLoad {
-	a := &openLoopLoad{interval: time.Duration(float64(time.Second) / l.Rate), from: time.Now().Add(time.Until(l.From)), timings: make([][]callTiming, l.Callers)}
+	a := &openLoopLoad{
+		interval: time.Duration(float64(time.Second) / l.Rate),
+		from:     time.Now().Add(time.Until(l.From)),
+		timings:  make([][]callTiming, l.Callers),
+	}
 	a.end.Store(math.MaxInt64)
 	for i := range l.Callers {
 		l := l
@@ -58,7 +62,9 @@ func (a *openLoopLoad) runCaller(l load, draw func() int) (timings []callTiming)
 	for n := a.next.Add(1) - 1; n < a.end.Load(); n = a.next.Add(1) - 1 {
 		w := callTiming{Due: time.Duration(n) * a.interval}
 		time.Sleep(w.Due - time.Since(a.from))
-		for key = draw(); callWithTimeout(context.Background(), l.deadline, put) != nil; w.Failed++ {
+		key = draw()
+		for callWithTimeout(context.Background(), l.deadline, put) != nil {
+			w.Failed++
 			time.Sleep(errorPause)
 		}
 		w.Took = time.Since(a.from) - w.Due

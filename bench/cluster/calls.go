@@ -21,7 +21,12 @@ func init() {
 	redis.time = time.Second
 	for _, w := range callWorkloads {
 		calls.workloads = append(calls.workloads, workload{name: w.name})
-		for _, p := range []peerComparison{{w.name, "kvstore", "dragonboat"}, {w.name, "kvstore", "etcd"}, {w.name, "client", "valkey-primary"}, {w.name, "client", "postgres"}} {
+		for _, p := range []peerComparison{
+			{w.name, "kvstore", "dragonboat"},
+			{w.name, "kvstore", "etcd"},
+			{w.name, "client", "valkey-primary"},
+			{w.name, "client", "postgres"},
+		} {
 			if !slices.Contains(w.unsupportedBy, p.peer) {
 				calls.pairs = append(calls.pairs, p)
 			}
@@ -33,7 +38,8 @@ func init() {
 	}
 	// Listing the client here makes it also run the workloads that neither Valkey nor Postgres supports.
 	calls.systems = []string{"kvstore", "client"}
-	suites["calls"], suites["redis"] = calls, redis
+	suites["calls"] = calls
+	suites["redis"] = redis
 }
 
 // A service is a store that supports the operations of the "calls" and "redis" suites, each implemented in the way

@@ -52,15 +52,17 @@ var (
 func elementsOfSet(size int) []string { return numberedNames("elem/", size) }
 
 func setDataset(keys, size int) dataset {
-	return dataset{prefix: fmt.Sprint("set", size, "/"), keys: keys, batch: 1, store: func(ctx context.Context, s fixture, keys []string) error {
-		return s.add(ctx, keys[0], elementsOfSet(size)...)
-	}}
+	return dataset{prefix: fmt.Sprint("set", size, "/"), keys: keys, batch: 1,
+		store: func(ctx context.Context, s fixture, keys []string) error {
+			return s.add(ctx, keys[0], elementsOfSet(size)...)
+		}}
 }
 
 func largeValueDataset(keys, bytes int) dataset {
-	return dataset{prefix: fmt.Sprint("large", bytes, "/"), keys: keys, valueBytes: bytes, batch: 1, store: func(ctx context.Context, s fixture, keys []string) error {
-		return s.put(ctx, keys[0], s.value, quorum)
-	}}
+	return dataset{prefix: fmt.Sprint("large", bytes, "/"), keys: keys, valueBytes: bytes, batch: 1,
+		store: func(ctx context.Context, s fixture, keys []string) error {
+			return s.put(ctx, keys[0], s.value, quorum)
+		}}
 }
 
 // A fixture binds a dataset to the system under test. All of its keys are written with the same value.

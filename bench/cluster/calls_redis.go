@@ -165,7 +165,7 @@ func (s plainRedis) scan(ctx context.Context) (found int, _ error) {
 		if err == nil && len(keys) > 0 {
 			err = s.randomClient().MGet(ctx, keys...).Err()
 		}
-		found = found + len(keys)
+		found += len(keys)
 		cursor = next
 		if err != nil || cursor == 0 {
 			return found, err

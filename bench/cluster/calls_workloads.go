@@ -135,7 +135,8 @@ func addRemoveCaller(size int, hot bool) callerFactory {
 				return s.remove(ctx, set, added)
 			}
 			// Extending a random element makes the new element sort at a random position in the set.
-			set, own = s.randomKey(), randomElement(elements)+randomID()[:6]
+			set = s.randomKey()
+			own = randomElement(elements) + randomID()[:6]
 			return s.add(ctx, set, own)
 		}, nil
 	}

@@ -61,7 +61,8 @@ func drawOutageChart(results []result) string {
 	for i, rs := range meter.GroupBy(results, func(r result) string { return r.System }) {
 		slices.SortFunc(rs, func(a, b result) int { return cmp.Compare(slices.Max(a.Series.P99), slices.Max(b.Series.P99)) })
 		r := rs[len(rs)/2]
-		t.Series = append(t.Series, meter.Series{Name: fmt.Sprintf("%s, %.0f puts/s", r.System, r.OpsPerSecond), Colour: meter.Colour(i), Values: r.Series.P99})
+		t.Series = append(t.Series, meter.Series{Name: fmt.Sprintf("%s, %.0f puts/s", r.System, r.OpsPerSecond),
+			Colour: meter.Colour(i), Values: r.Series.P99})
 	}
 	return string(t.SVG())
 }

@@ -51,7 +51,8 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 		return err
 	}
 	config := nodeConfig{System: name, Seeds: addrs[:n], Fronts: addrs[n:], Callers: o.callers, Deadline: o.deadline,
-		Level: w.Level, Keys: cmp.Or(w.keys, o.keys), ValueBytes: cmp.Or(w.valueBytes, o.valueBytes), SideBySide: suites[o.suite].sideBySide}
+		Level: w.Level, Keys: cmp.Or(w.keys, o.keys), ValueBytes: cmp.Or(w.valueBytes, o.valueBytes),
+		SideBySide: suites[o.suite].sideBySide}
 	if c.system.released {
 		config.Program = o.released
 	}
@@ -59,7 +60,9 @@ func (c *cluster) start(ctx context.Context, o options, name string, w workload,
 		config.Every = o.syncInterval
 	}
 	add := func(id, listen string) error {
-		config.ID, config.Dir, config.Listen = id, filepath.Join(dir, id), listen
+		config.ID = id
+		config.Dir = filepath.Join(dir, id)
+		config.Listen = listen
 		p, err := startNode(ctx, config)
 		if err == nil {
 			c.nodes = append(c.nodes, p)

@@ -31,18 +31,29 @@ type outageStats struct {
 }
 
 func (d *outageStats) merge(o outageStats) {
-	*d = outageStats{d.Before + o.Before, d.After + o.After, d.Failed + o.Failed, max(d.Longest, o.Longest), d.Acked + o.Acked, d.Lost + o.Lost}
+	*d = outageStats{d.Before + o.Before, d.After + o.After, d.Failed + o.Failed,
+		max(d.Longest, o.Longest), d.Acked + o.Acked, d.Lost + o.Lost}
 }
 
 // measureFailure kills or freezes the first node (the leader, if there is one) while callers in other processes
 // keep writing.
 func (c *cluster) measureFailure(ctx context.Context, o options, w workload) (outcome, error) {
-	victim, callers := c.nodes[0], c.survivingCallers()
+	victim := c.nodes[0]
+	callers := c.survivingCallers()
 	fault := time.Now().Add(startDelay + o.warm)
 	before := o.warm * 2 / 3
 	n := len(callers.nodes)
 	if err := callers.send(func(i int) command {
-		return command{Do: "endure", Profile: o.profilePath(callers.nodes[i], w.name), Mix: w.mix, Share: keyShare{i, n}, Callers: evenShare(o.callers, i, n), From: fault.Add(-before), Fault: fault, Until: fault.Add(o.time)}
+		return command{
+			Do:      "endure",
+			Profile: o.profilePath(callers.nodes[i], w.name),
+			Mix:     w.mix,
+			Share:   keyShare{i, n},
+			Callers: evenShare(o.callers, i, n),
+			From:    fault.Add(-before),
+			Fault:   fault,
+			Until:   fault.Add(o.time),
+		}
 	}); err != nil {
 		return outcome{}, err
 	}
@@ -87,7 +98,8 @@ func (l load) runThroughFailure() (sum outageStats, acked [][]int, err error) {
 	stats := make([]outageStats, l.Callers+probes)
 	acked = make([][]int, l.Callers)
 	err = runConcurrently(len(stats), func(i int) error {
-		l, keys := l, l.Share.split(i, len(stats))
+		l := l
+		keys := l.Share.split(i, len(stats))
 		if l.Mix.Call == callSwap {
 			l.store = &conditionalPuts{store: l.store}
 		}
@@ -127,7 +139,8 @@ func (l load) insertKeys(o *outageStats, keys keyShare) (acked []int) {
 		if !ok {
 			continue
 		}
-		switch acked = append(acked, i); {
+		acked = append(acked, i)
+		switch {
 		case now.Before(l.From):
 		case now.Before(l.Fault):
 			o.Before++

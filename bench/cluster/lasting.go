@@ -18,7 +18,8 @@ const (
 	// compared with the middle third.
 	laps = 18
 	// The nodes count as idle if together they use less than maxIdleCores of CPU over one idlePollInterval.
-	maxIdleCores, idlePollInterval = 0.1, time.Second
+	maxIdleCores     = 0.1
+	idlePollInterval = time.Second
 	// horizonProbes is the number of keys that are sampled to estimate the oldest horizon of all partitions.
 	horizonProbes = 64
 )
@@ -27,7 +28,8 @@ func init() {
 	suites["lasting"] = suite{
 		workloads: []workload{{name: "half-rate", load: 0.5}, {name: "full-rate"}},
 		systems:   []string{"kvstore"},
-		warm:      time.Second, time: 3 * time.Minute, deadline: 5 * time.Second, cellTimeout: 5 * time.Minute, measure: (*cluster).measureDeferredWork,
+		warm:      time.Second, time: 3 * time.Minute, deadline: 5 * time.Second,
+		cellTimeout: 5 * time.Minute, measure: (*cluster).measureDeferredWork,
 	}
 }
 
@@ -56,7 +58,8 @@ func (c *cluster) measureDeferredWork(ctx context.Context, o options, w workload
 	if err := c.fill(w); err != nil {
 		return r, err
 	}
-	lap, rate := o, 0.0
+	lap := o
+	rate := 0.0
 	lap.time = o.time / laps
 	lap.profiles = ""
 	if w.load > 0 {
@@ -74,7 +77,8 @@ func (c *cluster) measureDeferredWork(ctx context.Context, o options, w workload
 	var samples []resourceUsage
 	for range laps {
 		from := time.Now().Add(startDelay)
-		answers, err := c.runOnAll(c.distributeCallers(lap, command{Do: "run", Rate: rate / float64(len(c.nodes)), From: from, Until: from.Add(lap.time)}, w.name))
+		cmd := command{Do: "run", Rate: rate / float64(len(c.nodes)), From: from, Until: from.Add(lap.time)}
+		answers, err := c.runOnAll(c.distributeCallers(lap, cmd, w.name))
 		if err != nil {
 			return r, err
 		}
@@ -149,12 +153,12 @@ func (c *cluster) totalUsage() (resourceUsage, error) {
 	sum := resourceUsage{At: time.Now(), Horizon: time.Now()}
 	for _, a := range answers {
 		l := a.Ledger
-		sum.CPU = sum.CPU + l.CPU
-		sum.Read = sum.Read + l.Read
-		sum.Compacted = sum.Compacted + l.Compacted
-		sum.Written = sum.Written + l.Written
-		sum.Tables = sum.Tables + l.Tables
-		sum.Resident = sum.Resident + l.Resident
+		sum.CPU += l.CPU
+		sum.Read += l.Read
+		sum.Compacted += l.Compacted
+		sum.Written += l.Written
+		sum.Tables += l.Tables
+		sum.Resident += l.Resident
 		sum.Owes = sum.Owes || l.Owes
 		sum.Horizon = slices.MinFunc([]time.Time{sum.Horizon, l.Horizon}, time.Time.Compare)
 	}

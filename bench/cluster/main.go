@@ -56,8 +56,10 @@ func main() {
 func parseFlags(args []string) (o options) {
 	f := flag.NewFlagSet("cluster", flag.ExitOnError)
 	f.StringVar(&o.suite, "suite", "embedded", "one of "+suiteNames)
-	f.StringVar(&o.systems, "systems", "default", "comma-separated; default stands for the suite's own cells, these run every workload: "+systemNames())
-	f.StringVar(&o.workloads, "workloads", "", "comma-separated, default all of the suite; embedded has "+strings.Join(suites["embedded"].workloadNames(), ", "))
+	f.StringVar(&o.systems, "systems", "default",
+		"comma-separated; default stands for the suite's own cells, these run every workload: "+systemNames())
+	f.StringVar(&o.workloads, "workloads", "",
+		"comma-separated, default all of the suite; embedded has "+strings.Join(suites["embedded"].workloadNames(), ", "))
 	f.Func("beside", "`name:workload:command` of a program that runs in each round and prints \"N ops/s\"; may be repeated", func(text string) error {
 		p, err := parseProgram(text)
 		o.externalPrograms = append(o.externalPrograms, p)
@@ -69,10 +71,13 @@ func parseFlags(args []string) (o options) {
 	f.IntVar(&o.keys, "keys", 0, "keys of 16 bytes; default 100000, 20000 for calls and redis")
 	f.IntVar(&o.valueBytes, "value", 100, "bytes of a value, at least 16")
 	f.IntVar(&o.rounds, "rounds", 5, "interleaved rounds; the table shows medians")
-	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 300ms for calls, 1s for seconds and redis, 2s for busy, 3m for lasting and held, 3s for phases")
-	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure, 75ms for calls, 250ms for redis, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held and light")
+	f.DurationVar(&o.time, "time", 0, "time of one measurement; default 5s, 300ms for calls, "+
+		"1s for seconds and redis, 2s for busy, 3m for lasting and held, 3s for phases")
+	f.DurationVar(&o.warm, "warm", 0, "time before it that is not counted; default 10s, 3s for failure, 75ms for calls, "+
+		"250ms for redis, 300ms for seconds, 500ms for busy, 1s for phases, lasting, held and light")
 	f.DurationVar(&o.deadline, "deadline", 0, "of each call, 0 for none; default 5s, 500ms for failure and phases, 10s for calls and redis")
-	f.DurationVar(&o.cellTimeout, "patience", 0, "a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and lasting")
+	f.DurationVar(&o.cellTimeout, "patience", 0,
+		"a cell has failed after this, -warm and 8 times -time; default 1m, 5m for phases and lasting")
 	f.DurationVar(&o.syncInterval, "every", time.Second, "sync interval of the unsynced workload")
 	f.StringVar(&o.profiles, "profiles", "", "directory for CPU profiles of each process in the measured time")
 	f.StringVar(&o.dir, "dir", "", "where the nodes keep their data, default a temporary directory; use a real disk")

@@ -68,10 +68,12 @@ func (t systemRun) runWorkloads(ctx context.Context, o options, j *journal, depl
 			return context.Cause(ctx)
 		}
 		if err != nil {
-			r.outcome, r.Failure = outcome{}, err.Error()
+			r.outcome = outcome{}
+			r.Failure = err.Error()
 			deployed.remove(t.system)
 		}
-		fmt.Fprintf(os.Stderr, "round %d %-20s %-14s %9.0f ops/s (%.1f s) %s\n", r.Round, r.Workload, r.System, r.OpsPerSecond, time.Since(began).Seconds(), r.Failure)
+		fmt.Fprintf(os.Stderr, "round %d %-20s %-14s %9.0f ops/s (%.1f s) %s\n", r.Round, r.Workload,
+			r.System, r.OpsPerSecond, time.Since(began).Seconds(), r.Failure)
 		if err := j.add(r); err != nil {
 			return err
 		}

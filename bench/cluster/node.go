@@ -143,7 +143,8 @@ type childProcess struct {
 // serve opens a node or client and executes commands until its input ends, which also happens if the parent dies.
 // It does not close the store, because the data is discarded.
 func serve(config nodeConfig, in io.Reader, out io.Writer) error {
-	c := &childProcess{load: load{data: newData(config.Keys, config.ValueBytes), deadline: config.Deadline}, id: config.ID, dataProcess: meter.Self}
+	c := &childProcess{load: load{data: newData(config.Keys, config.ValueBytes), deadline: config.Deadline},
+		id: config.ID, dataProcess: meter.Self}
 	if err := c.open(config); err != nil {
 		return json.NewEncoder(out).Encode(answer{Error: err.Error()})
 	}

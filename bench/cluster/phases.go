@@ -13,9 +13,12 @@ import (
 // events that could stall it: a flush, a crash, a restart and a join.
 
 const (
-	phaseSteady, phaseFlush = "steady", "flush"
-	phaseKill, phaseReturn  = "kill", "return"
-	phaseJoin, phaseJoined  = "join", "joined"
+	phaseSteady = "steady"
+	phaseFlush  = "flush"
+	phaseKill   = "kill"
+	phaseReturn = "return"
+	phaseJoin   = "join"
+	phaseJoined = "joined"
 
 	// phasePollInterval is how often the nodes are polled to detect the end of a phase.
 	phasePollInterval = 100 * time.Millisecond
@@ -24,11 +27,13 @@ const (
 func init() {
 	suites["phases"] = suite{
 		workloads: []workload{
-			{name: "all", phases: []string{phaseSteady, phaseFlush, phaseKill, phaseReturn, phaseJoin, phaseJoined}, systems: []string{"kvstore", "clients"}},
+			{name: "all", phases: []string{phaseSteady, phaseFlush, phaseKill, phaseReturn, phaseJoin, phaseJoined},
+				systems: []string{"kvstore", "clients"}},
 			{name: "outage", phases: []string{phaseSteady, phaseKill, phaseReturn}, systems: []string{"kvstore", "etcd", "nats"}},
 			{name: "join", phases: []string{phaseSteady, phaseJoin, phaseJoined}, systems: []string{"kvstore"}},
 		},
-		warm: time.Second, time: 3 * time.Second, deadline: 500 * time.Millisecond, cellTimeout: 5 * time.Minute, measure: (*cluster).measurePhases,
+		warm: time.Second, time: 3 * time.Second, deadline: 500 * time.Millisecond,
+		cellTimeout: 5 * time.Minute, measure: (*cluster).measurePhases,
 	}
 }
 
@@ -60,7 +65,12 @@ func (c *cluster) measurePhases(ctx context.Context, o options, w workload) (r o
 	began := time.Now().Add(startDelay)
 	n := len(callers.nodes)
 	if _, err := callers.runOnAll(func(i int) command {
-		return command{Do: "arrive", Callers: evenShare(openLoopCallerFactor*o.callers, i, n), Rate: r.OpsPerSecond / float64(n), From: began}
+		return command{
+			Do:      "arrive",
+			Callers: evenShare(openLoopCallerFactor*o.callers, i, n),
+			Rate:    r.OpsPerSecond / float64(n),
+			From:    began,
+		}
 	}); err != nil {
 		return r, err
 	}
@@ -96,7 +106,8 @@ func (c *cluster) measurePhases(ctx context.Context, o options, w workload) (r o
 		timings = append(timings, a.Waits...)
 	}
 	attributeInFlightToKill(timings, spans)
-	r.Figures, r.Series = phaseFigures(timings, spans), outageSeries(timings, spans)
+	r.Figures = phaseFigures(timings, spans)
+	r.Series = outageSeries(timings, spans)
 	return r, nil
 }
 

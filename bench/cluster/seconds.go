@@ -23,7 +23,8 @@ func init() {
 			{name: "lazy-first", unsynced: true, systems: []string{"clients"}},
 			{name: "lazy-one", mix: mix{Level: one}, unsynced: true, reusesCluster: true, systems: []string{"clients"}},
 			{name: "lazy-later", unsynced: true, reusesCluster: true, systems: []string{"clients"}},
-			{name: "lazy-one-inside", mix: mix{Level: one}, unsynced: true, reusesCluster: true, callersInNodes: true, systems: []string{"clients"}},
+			{name: "lazy-one-inside", mix: mix{Level: one}, unsynced: true, reusesCluster: true,
+				callersInNodes: true, systems: []string{"clients"}},
 			{name: "lazy-last", unsynced: true, reusesCluster: true, systems: []string{"clients"}},
 			{name: "frozen", fault: freeze, systems: []string{"kvstore"}},
 		},
@@ -35,7 +36,7 @@ func init() {
 // rate before the fault and to reveal any backlog after it.
 func (c *cluster) measureBriefly(ctx context.Context, o options, w workload) (outcome, error) {
 	if w.fault != nil {
-		o.warm = o.warm + o.time*3/2
+		o.warm += o.time * 3 / 2
 		o.time = 3 * o.time
 		return c.measureFailure(ctx, o, w)
 	}
@@ -53,9 +54,12 @@ type selfComparison struct {
 }
 
 var selfComparisons = []selfComparison{
-	{"rate of lazy puts after puts at One, against before", cell{Workload: "lazy-later", System: "clients"}, cell{Workload: "lazy-first", System: "clients"}, rateOf},
-	{"the same after embedded puts at One", cell{Workload: "lazy-last", System: "clients"}, cell{Workload: "lazy-first", System: "clients"}, rateOf},
-	{"CPU of a put through clients, against an embedded one", cell{Workload: "put-first", System: "clients"}, cell{Workload: "put-first", System: "kvstore"}, cpuOf},
+	{"rate of lazy puts after puts at One, against before", cell{Workload: "lazy-later", System: "clients"},
+		cell{Workload: "lazy-first", System: "clients"}, rateOf},
+	{"the same after embedded puts at One", cell{Workload: "lazy-last", System: "clients"},
+		cell{Workload: "lazy-first", System: "clients"}, rateOf},
+	{"CPU of a put through clients, against an embedded one", cell{Workload: "put-first", System: "clients"},
+		cell{Workload: "put-first", System: "kvstore"}, cpuOf},
 	{"the same after other work", cell{Workload: "put-later", System: "clients"}, cell{Workload: "put-later", System: "kvstore"}, cpuOf},
 }
 

@@ -31,8 +31,9 @@ const lockTTL = 30 * time.Second
 func init() {
 	calling := func(call string, gets int) workload { return workload{name: call, mix: mix{Call: call, Gets: gets}} }
 	suites["strong"] = suite{
-		workloads: []workload{calling(callSwap, 0), calling(callCreate, 0), calling(callIncrement, 0), calling(callStrongGet, 100), calling(callLock, 0)},
-		warm:      3 * time.Second, deadline: 5 * time.Second, measure: (*cluster).measureSteady,
+		workloads: []workload{calling(callSwap, 0), calling(callCreate, 0),
+			calling(callIncrement, 0), calling(callStrongGet, 100), calling(callLock, 0)},
+		warm: 3 * time.Second, deadline: 5 * time.Second, measure: (*cluster).measureSteady,
 		pairs: []peerComparison{
 			{callSwap, "kvstore", "etcd"},
 			{callSwap, "kvstore", "nats"},

@@ -45,7 +45,10 @@ var systems = map[string]system{}
 // A level is a consistency level: a quorum or one replica. Each system uses its closest equivalent.
 type level bool
 
-const quorum, one level = false, true
+const (
+	quorum level = false
+	one    level = true
+)
 
 // A store is the key-value interface that every system under test implements.
 type store interface {

@@ -37,8 +37,10 @@ func openDragonboat(c nodeConfig) (node, error) {
 	for _, name := range []string{"config", "dragonboat", "logdb", "raft", "raftpb", "registry", "rsm", "settings", "tan", "transport"} {
 		logger.GetLogger(name).SetLevel(logger.CRITICAL)
 	}
-	hostOptions := config.NodeHostConfig{NodeHostDir: c.Dir, RaftAddress: c.Listen, RTTMillisecond: 50, Expert: config.ExpertConfig{LogDBFactory: tan.Factory}}
-	options := config.Config{ShardID: dragonboatShard, ReplicaID: uint64(c.index() + 1), ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true}
+	hostOptions := config.NodeHostConfig{NodeHostDir: c.Dir, RaftAddress: c.Listen,
+		RTTMillisecond: 50, Expert: config.ExpertConfig{LogDBFactory: tan.Factory}}
+	options := config.Config{ShardID: dragonboatShard, ReplicaID: uint64(c.index() + 1),
+		ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true}
 	if c.SideBySide {
 		hostOptions.RTTMillisecond = 100
 		options.ElectionRTT = 20

@@ -57,9 +57,12 @@ func openEtcd(c nodeConfig) (node, error) {
 	for i, addr := range c.Seeds {
 		members = append(members, nodeID(i)+"=http://"+addr)
 	}
-	peer, front := []url.URL{{Scheme: "http", Host: c.Listen}}, []url.URL{{Scheme: "http", Host: c.clientAddr()}}
+	peer := []url.URL{{Scheme: "http", Host: c.Listen}}
+	front := []url.URL{{Scheme: "http", Host: c.clientAddr()}}
 	o := embed.NewConfig()
-	o.Name, o.Dir, o.InitialCluster = c.ID, c.Dir, strings.Join(members, ",")
+	o.Name = c.ID
+	o.Dir = c.Dir
+	o.InitialCluster = strings.Join(members, ",")
 	o.ListenPeerUrls = peer
 	o.AdvertisePeerUrls = peer
 	o.ListenClientUrls = front

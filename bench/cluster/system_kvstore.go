@@ -18,8 +18,10 @@ type kvStore struct{ kv kvstore.KV }
 // The option slices are built once, because variadic arguments of an interface method would be allocated on every
 // call.
 var (
-	putQuorum, putOne = []kvstore.PutOption{kvstore.Quorum}, []kvstore.PutOption{kvstore.One}
-	getQuorum, getOne = []kvstore.GetOption{kvstore.Quorum}, []kvstore.GetOption{kvstore.One}
+	putQuorum = []kvstore.PutOption{kvstore.Quorum}
+	putOne    = []kvstore.PutOption{kvstore.One}
+	getQuorum = []kvstore.GetOption{kvstore.Quorum}
+	getOne    = []kvstore.GetOption{kvstore.One}
 )
 
 func (s kvStore) put(ctx context.Context, key string, value []byte, l level) error {

@@ -94,13 +94,15 @@ func (n *postgresNode) ready(ctx context.Context) error {
 			return err
 		}
 		host, port, _ := net.SplitHostPort(n.config.Fronts[0])
-		create = n.command("pg_basebackup", "-U", "bench", "-h", host, "-p", port, "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
+		create = n.command("pg_basebackup", "-U", "bench", "-h", host, "-p", port,
+			"--write-recovery-conf", "--checkpoint=fast", "--no-sync")
 	}
 	if out, err := create.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w; put the programs of Postgres into the path, and -dir where they can reach it: %s", err, out)
 	}
 	host, port, _ := net.SplitHostPort(n.config.clientAddr())
-	n.server = n.command("postgres", "-h", host, "-p", port, "-k", "", "-c", "synchronous_commit=on", "-c", "synchronous_standby_names=ANY 1 (*)",
+	n.server = n.command("postgres", "-h", host, "-p", port, "-k", "",
+		"-c", "synchronous_commit=on", "-c", "synchronous_standby_names=ANY 1 (*)",
 		"-c", "shared_buffers=256MB", "-c", "hot_standby=off", "-c", "jit=off", "-c", "wal_keep_size=512MB",
 		"-c", "enable_seqscan=off") // Otherwise, plans made for empty tables would stay cached.
 	if err := n.server.Start(); err != nil {

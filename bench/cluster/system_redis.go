@@ -23,7 +23,10 @@ func init() {
 	systems["redis-nowait"] = system{open: openRedis("redis-server"), dial: dialRedis(false), nodes: 2 * redisMasters}
 }
 
-const redisMasters, redisSlots = 3, 16384
+const (
+	redisMasters = 3
+	redisSlots   = 16384
+)
 
 type redisStore struct {
 	cluster *redis.ClusterClient
@@ -106,7 +109,7 @@ func (s redisServer) cpuTime(ctx context.Context) (sum time.Duration, err error)
 	info, err := s.own.InfoMap(ctx, "cpu").Result()
 	for _, name := range []string{"sys", "user", "sys_children", "user_children"} {
 		seconds, errParse := strconv.ParseFloat(info["CPU"]["used_cpu_"+name], 64)
-		sum = sum + time.Duration(seconds*1e9)
+		sum += time.Duration(seconds * 1e9)
 		err = errors.Join(err, errParse)
 	}
 	return sum, err

@@ -26,7 +26,7 @@ func (rs roundResults) rates() []float64 { return rs.values(rateOf) }
 func (rs roundResults) byCPU() roundResults {
 	rs = slices.Clone(rs)
 	for i := range rs {
-		rs[i].Workload = rs[i].Workload + " by CPU"
+		rs[i].Workload += " by CPU"
 		rs[i].OpsPerSecond = 1e6 / rs[i].CPU
 	}
 	return rs
@@ -84,7 +84,8 @@ func tabulate(results roundResults) string {
 			if r.Failure != "" {
 				fmt.Fprintf(&b, "- Round %d, %s, %s FAILED: %q\n", r.Round, r.Workload, r.System, r.Failure)
 			} else if r.Errors > 0 {
-				fmt.Fprintf(&b, "- Round %d, %s, %s: %d calls gave errors, such as %q\n", r.Round, r.Workload, r.System, r.Errors, r.AnError)
+				fmt.Fprintf(&b, "- Round %d, %s, %s: %d calls gave errors, such as %q\n",
+					r.Round, r.Workload, r.System, r.Errors, r.AnError)
 			}
 		}
 	}
@@ -111,7 +112,8 @@ func (t *table) addRatio(ours, peer roundResults) {
 		return
 	}
 	t.Head = []string{"workload", "system", "ops/s", "peer", "ops/s", "ratio"}
-	t.Add(ours[0].Workload, ours[0].System, meter.Short(meter.Median(ours.rates())), peer[0].System, meter.Short(meter.Median(peer.rates())), meter.Ranged(ratios))
+	t.Add(ours[0].Workload, ours[0].System, meter.Short(meter.Median(ours.rates())),
+		peer[0].System, meter.Short(meter.Median(peer.rates())), meter.Ranged(ratios))
 }
 
 func (t *table) addCosts(rs roundResults) {

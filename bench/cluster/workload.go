@@ -52,7 +52,9 @@ func (w workload) sharesClusterWith(next workload) bool {
 	if w.keys != next.keys {
 		return false
 	}
-	return (next.reusesCluster && w.name != "" && w.unsynced == next.unsynced) || (w.Gets == 100 && next.Gets > 0 && w.valueBytes == next.valueBytes && w.updated == next.updated)
+	wantsReuse := next.reusesCluster && w.name != "" && w.unsynced == next.unsynced
+	readsSameData := w.Gets == 100 && next.Gets > 0 && w.valueBytes == next.valueBytes && w.updated == next.updated
+	return wantsReuse || readsSameData
 }
 
 var syncedPuts = workload{name: "put-quorum-synced"}

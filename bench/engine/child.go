@@ -227,9 +227,12 @@ func (j job) measure(p engineSpec) (r result, err error) {
 		return r, err
 	}
 	ops := float64(max(n.tally.Count(), 1))
-	r.Ops, r.Seconds = n.tally.Count(), n.took.Seconds()
+	r.Ops = n.tally.Count()
+	r.Seconds = n.took.Seconds()
 	r.OpsPerSecond = ops / r.Seconds
-	r.P50, r.P99, r.P999 = n.tally.Micros(0.50), n.tally.Micros(0.99), n.tally.Micros(0.999)
+	r.P50 = n.tally.Micros(0.50)
+	r.P99 = n.tally.Micros(0.99)
+	r.P999 = n.tally.Micros(0.999)
 	r.Longest = n.tally.Micros(1)
 	r.CPU = micros(after.cpu-before.cpu) / ops
 	r.Allocs = float64(after.mallocs-before.mallocs) / ops
@@ -369,7 +372,8 @@ type counters struct {
 
 func readCounters() counters {
 	c := counters{cpu: meter.Self.CPU(), mallocs: meter.Mallocs(), reads: meter.Self.ReadCalls()}
-	c.read, c.written = meter.Self.DeviceRead(), meter.Self.DeviceWritten()
+	c.read = meter.Self.DeviceRead()
+	c.written = meter.Self.DeviceWritten()
 	return c
 }
 

@@ -185,7 +185,8 @@ func (c *caller) scan(from uint64, n int) error {
 		return errNoScan
 	}
 	encodeKey(c.key, from)
-	seen, wrong := 0, false
+	seen := 0
+	wrong := false
 	c.got = c.got[:0]
 	err := s.scan(c.key, n, func(key, value []byte) {
 		seen++

@@ -79,7 +79,8 @@ func engineNamed(name string) (engineSpec, error) {
 			return p, nil
 		}
 	}
-	return engineSpec{}, fmt.Errorf("no engine %q; there are %s (Pebble needs a build with -tags peers)", name, strings.Join(engineNames(), ", "))
+	return engineSpec{}, fmt.Errorf("no engine %q; there are %s (Pebble needs a build with -tags peers)",
+		name, strings.Join(engineNames(), ", "))
 }
 
 // selectEngines returns the engines in a comma-separated list, or the default engines if the list is empty.

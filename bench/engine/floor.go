@@ -66,9 +66,12 @@ func measureRawSyncs(f *os.File, d time.Duration) (result, error) {
 		t.Add(ended - began)
 		began = ended
 	}
-	r.Ops, r.Seconds = t.Count(), time.Since(start).Seconds()
+	r.Ops = t.Count()
+	r.Seconds = time.Since(start).Seconds()
 	r.OpsPerSecond = float64(r.Ops) / r.Seconds
-	r.P50, r.P99, r.P999 = t.Micros(0.50), t.Micros(0.99), t.Micros(0.999)
+	r.P50 = t.Micros(0.50)
+	r.P99 = t.Micros(0.99)
+	r.P999 = t.Micros(0.999)
 	return r, nil
 }
 
@@ -89,7 +92,8 @@ func measureRawReads(f *os.File, size int64) (result, error) {
 			return r, err
 		}
 	}
-	r.Ops, r.Seconds = uint64(size)>>20, time.Since(start).Seconds()
+	r.Ops = uint64(size) >> 20
+	r.Seconds = time.Since(start).Seconds()
 	r.OpsPerSecond = float64(r.Ops) / r.Seconds
 	return r, nil
 }

@@ -134,9 +134,11 @@ func tabulateLarge(b *strings.Builder, results []result) {
 	if len(large) == 0 {
 		return
 	}
-	b.WriteString("A get from a large store. Reads are system calls. Upper: the share of the records above the bottoms. Resident: the outlines,\n" +
+	b.WriteString("A get from a large store. Reads are system calls. " +
+		"Upper: the share of the records above the bottoms. Resident: the outlines,\n" +
 		"scaled to 10 TB of such keys and values. Compacted: what background work wrote meanwhile, in the worst round; it should be 0.\n\n")
-	t := meter.NewTable("workload", "engine", "CPU us", "of large/ample", "reads", "tables", "open", "runs", "upper", "metadata MiB", "resident MB", "compacted MB")
+	t := meter.NewTable("workload", "engine", "CPU us", "of large/ample", "reads", "tables",
+		"open", "runs", "upper", "metadata MiB", "resident MB", "compacted MB")
 	for _, g := range large {
 		var cpu, ratios, reads []float64
 		var s treeShape
@@ -153,7 +155,8 @@ func tabulateLarge(b *strings.Builder, results []result) {
 			s = r.Shape
 			compacted = max(compacted, r.Shape.Compacted)
 		}
-		cells := []string{g[0].Workload, g[0].Engine, fmt.Sprintf("%.2f", meter.SpreadOf(cpu).Median), "", fmt.Sprintf("%.2f", meter.SpreadOf(reads).Median)}
+		cells := []string{g[0].Workload, g[0].Engine, fmt.Sprintf("%.2f", meter.SpreadOf(cpu).Median),
+			"", fmt.Sprintf("%.2f", meter.SpreadOf(reads).Median)}
 		if len(ratios) > 0 {
 			cells[3] = meter.Ranged(ratios)
 		}

@@ -52,14 +52,18 @@ type profile struct {
 	mainOnly bool
 }
 
-var standard = profile{rounds: 5, time: 1500 * time.Millisecond, warm: 3 * time.Second, overwrite: 20 * time.Second, fillTimeout: time.Minute, mainOnly: true,
-	quiet: time.Second, keys: 1_000_000, manyKeys: 5_000_000, reopenKeys: 10_000_000, fillBytes: 512 << 20, bigBytes: 1 << 30, cacheBytes: 256 << 20, memtableBytes: 64 << 20}
+var standard = profile{rounds: 5, time: 1500 * time.Millisecond, warm: 3 * time.Second,
+	overwrite: 20 * time.Second, fillTimeout: time.Minute, mainOnly: true,
+	quiet: time.Second, keys: 1_000_000, manyKeys: 5_000_000, reopenKeys: 10_000_000, fillBytes: 512 << 20,
+	bigBytes: 1 << 30, cacheBytes: 256 << 20, memtableBytes: 64 << 20}
 
 var long = profile{rounds: 5, time: 5 * time.Second, warm: 6 * time.Second, overwrite: time.Minute, fillTimeout: 2 * time.Minute,
-	quiet: time.Second, keys: 1_000_000, manyKeys: 5_000_000, reopenKeys: 10_000_000, fillBytes: 512 << 20, bigBytes: 1 << 30, cacheBytes: 256 << 20, memtableBytes: 64 << 20}
+	quiet: time.Second, keys: 1_000_000, manyKeys: 5_000_000, reopenKeys: 10_000_000, fillBytes: 512 << 20,
+	bigBytes: 1 << 30, cacheBytes: 256 << 20, memtableBytes: 64 << 20}
 
 var quick = profile{rounds: 1, time: 100 * time.Millisecond, warm: 50 * time.Millisecond, overwrite: time.Second, fillTimeout: time.Second,
-	quiet: 100 * time.Millisecond, keys: 5_000, manyKeys: 20_000, reopenKeys: 30_000, fillBytes: 2 << 20, bigBytes: 8 << 20, cacheBytes: 2 << 20, memtableBytes: 1 << 20}
+	quiet: 100 * time.Millisecond, keys: 5_000, manyKeys: 20_000, reopenKeys: 30_000, fillBytes: 2 << 20,
+	bigBytes: 8 << 20, cacheBytes: 2 << 20, memtableBytes: 1 << 20}
 
 // options holds the settings of a benchmark run.
 type options struct {
@@ -118,12 +122,15 @@ func main() {
 	flag.Uint64Var(&o.large, "large", 0, "keys of a data set whose indexes exceed -memory: run the family large instead of all others")
 	flag.IntVar(&o.largeValue, "value", 100, "bytes of a value with -large")
 	flag.Int64Var(&o.largeMemory, "memory", 64<<20, "bytes of all the memory of an engine with -large; ample is 16 times that")
-	flag.StringVar(&o.keep, "keep", "", "directory in which the data sets of -large stay, to be used again or grown; -rounds 0 only fills them")
-	flag.StringVar(&o.workloads, "workloads", "", "comma-separated names, patterns or families; default the main ones, with -long or -quick all")
+	flag.StringVar(&o.keep, "keep", "",
+		"directory in which the data sets of -large stay, to be used again or grown; -rounds 0 only fills them")
+	flag.StringVar(&o.workloads, "workloads", "",
+		"comma-separated names, patterns or families; default the main ones, with -long or -quick all")
 	flag.StringVar(&o.engines, "engines", "", "comma-separated engines; default kvstore, and pebble if it is built in")
 	flag.StringVar(&o.dir, "dir", "", "where the stores are, default a temporary directory; use a real disk")
 	flag.StringVar(&o.profiles, "profiles", "", "directory for a CPU profile of each measurement; default none")
-	flag.BoolVar(&o.verify, "verify", false, "check every value that is read, and all of them after closing and opening again; not for figures")
+	flag.BoolVar(&o.verify, "verify", false,
+		"check every value that is read, and all of them after closing and opening again; not for figures")
 	list := flag.Bool("list", false, "show engines and workloads, measure nothing")
 	from := flag.String("from", "", "comma-separated files of JSON lines: show what they hold, measure nothing")
 	out := flag.String("out", "", "directory for the results: JSON lines, tables, a plot for each family; default none")
@@ -164,7 +171,8 @@ func report(o options, from string) error {
 		defer stop()
 		began := time.Now()
 		results, err = measure(ctx, o)
-		head += describeSettings(o) + fmt.Sprintf("Run on %s in %v.\n\n", began.UTC().Format(time.DateOnly), time.Since(began).Round(time.Second))
+		head += describeSettings(o) + fmt.Sprintf("Run on %s in %v.\n\n",
+			began.UTC().Format(time.DateOnly), time.Since(began).Round(time.Second))
 		if err != nil {
 			head += "The run is incomplete: some rows have fewer rounds, or none.\n\n"
 		}

@@ -80,8 +80,10 @@ func tabulate(results []result) string {
 	all := buildRows(results)
 	names := enginesOf(results)
 	if slices.Contains(names, ourEngine) {
-		b.WriteString("Throughput of " + ourEngine + " divided by that of the others; above 1 it is faster. Median of the rounds (lowest to highest).\n" +
-			"Empty: not run. n/a: it failed, or it cannot scan a range of keys, as " + ourEngine + " itself, whose tree is in the order of hashes.\n\n")
+		b.WriteString("Throughput of " + ourEngine + " divided by that of the others; " +
+			"above 1 it is faster. Median of the rounds (lowest to highest).\n" +
+			"Empty: not run. n/a: it failed, or it cannot scan a range of keys, " +
+			"as " + ourEngine + " itself, whose tree is in the order of hashes.\n\n")
 		t := meter.NewTable(append([]string{"workload", ourEngine + " /s"}, without(names, ourEngine)...)...)
 		for _, r := range all {
 			if r.engines[machineEngine] != nil {
@@ -105,11 +107,15 @@ func tabulate(results []result) string {
 		}
 		b.WriteString(t.String())
 	}
-	b.WriteString("All figures, medians of the rounds. CPU and allocations are of the whole process. Write: bytes to the device for each byte put, background work\n" +
-		"included. Space: bytes on disk for each byte of keys and values, all files; tables: without logs, at the end and at worst. RSS: peak above that of the\n" +
-		"process without a store, mapped files included; of budget: the same divided by the memory that the engine was told to keep to, where it takes such an\n" +
+	b.WriteString("All figures, medians of the rounds. CPU and allocations are of the whole process. " +
+		"Write: bytes to the device for each byte put, background work\n" +
+		"included. Space: bytes on disk for each byte of keys and values, all files; " +
+		"tables: without logs, at the end and at worst. RSS: peak above that of the\n" +
+		"process without a store, mapped files included; " +
+		"of budget: the same divided by the memory that the engine was told to keep to, where it takes such an\n" +
 		"option; anon: the highest seen without files. Open: data in the page cache. Steady: the worst half second by the median one.\n\n")
-	t := meter.NewTable("workload", "engine", "/s", "slowest, fastest", "drained /s", "p50 us", "p99 us", "p99.9 us", "max ms", "CPU us/op", "allocs/op", "device B read/op",
+	t := meter.NewTable("workload", "engine", "/s", "slowest, fastest", "drained /s", "p50 us",
+		"p99 us", "p99.9 us", "max ms", "CPU us/op", "allocs/op", "device B read/op",
 		"write", "space", "tables", "worst", "RSS MiB", "of budget", "anon MiB", "open ms", "steady")
 	for _, g := range groupResults(results) {
 		addFiguresRow(t, g)

@@ -77,7 +77,10 @@ type serviceTrial struct{ nodes int }
 
 // requestWork is the compute time of one request, and serviceLoad is the fraction of all processors that the
 // requests use.
-const requestWork, serviceLoad = 2 * time.Millisecond, 0.7
+const (
+	requestWork = 2 * time.Millisecond
+	serviceLoad = 0.7
+)
 
 func (v serviceTrial) run(j job) []figure {
 	s := j.open("store", v.nodes)

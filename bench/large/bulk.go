@@ -49,7 +49,7 @@ func (r *run) bulkFill(ctx context.Context, p progress, nodes ...*node) (progres
 	}
 	after := meter.Self.CPU()
 	r.printRow("bulk", time.Since(began), after-before, "%d keys, written straight into tables", to-p.Keys)
-	p.Bulk = p.Bulk + to - p.Keys
+	p.Bulk += to - p.Keys
 	p.Keys = to
 	return p, r.saveProgress(p)
 }

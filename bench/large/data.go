@@ -14,7 +14,10 @@ import (
 
 // This file generates the keys and values, and the puts and gets that use them.
 
-const batchBytes, keyBytes = 256 << 10, 16
+const (
+	batchBytes = 256 << 10
+	keyBytes   = 16
+)
 
 // key returns the key with the number i.
 func key(i int) string { return string(formatKey(i, make([]byte, keyBytes))) }
@@ -70,7 +73,8 @@ type callStats struct {
 }
 
 func (t callStats) String() string {
-	return fmt.Sprintf("%d calls, %d failed, p50 %v, p99 %v", t.Calls, t.Failed, t.P50.Round(time.Microsecond), t.P99.Round(time.Microsecond))
+	return fmt.Sprintf("%d calls, %d failed, p50 %v, p99 %v", t.Calls, t.Failed,
+		t.P50.Round(time.Microsecond), t.P99.Round(time.Microsecond))
 }
 
 func newCallStats(took *meter.Histogram, failed int) callStats {
@@ -122,7 +126,7 @@ func runLoad(ctx context.Context, kv kvstore.KV, keys, size, rate int, stop <-ch
 		i := rand.N(keys)
 		began := time.Now()
 		failed := false
-		err := error(nil)
+		var err error
 		if n%2 == 0 {
 			failed, err = getKey(ctx, kv, i, buf)
 		} else {

@@ -81,7 +81,9 @@ func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
 		if err := n.do(command{Op: "put", From: p.Keys, To: to, Value: r.value}); err != nil {
 			return errors.Join(err, ctx.Err())
 		}
-		p.Keys, p.Wall, p.CPU = to, p.Wall+time.Since(start), p.CPU+totalCPU(nodes...)-cpu
+		p.Keys = to
+		p.Wall += time.Since(start)
+		p.CPU += totalCPU(nodes...) - cpu
 		p.Flushed += n.last.Engine.FlushedBytes - before.FlushedBytes
 		p.Compacted += n.last.Engine.CompactedBytes - before.CompactedBytes
 		p.PeakMB = max(p.PeakMB, n.usage().peak)
@@ -105,6 +107,8 @@ func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
 
 func (r *run) printFillRow(name string, p progress, n *node) {
 	e := n.last.Engine
-	r.printRow(name, p.Wall, p.CPU, "%d keys, %d of them put, %.1f µs each; %d MB in %d tables, each byte written %.1f times; memory at most %.0f MB",
-		p.Keys, p.Keys-p.Bulk, p.CPU.Seconds()*1e6/float64(max(p.Keys-p.Bulk, 1)), e.TableBytes/1e6, e.Tables, 1+float64(p.Compacted)/float64(max(p.Flushed, 1)), p.PeakMB)
+	r.printRow(name, p.Wall, p.CPU,
+		"%d keys, %d of them put, %.1f µs each; %d MB in %d tables, each byte written %.1f times; memory at most %.0f MB",
+		p.Keys, p.Keys-p.Bulk, p.CPU.Seconds()*1e6/float64(max(p.Keys-p.Bulk, 1)), e.TableBytes/1e6,
+		e.Tables, 1+float64(p.Compacted)/float64(max(p.Flushed, 1)), p.PeakMB)
 }

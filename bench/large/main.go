@@ -58,7 +58,12 @@ func main() {
 
 func execute(ctx context.Context, args []string, out io.Writer) error {
 	r := &run{out: out}
-	trials := map[string]func(context.Context) error{"one": r.measureOneNode, "three": r.measureThreeNodes, "many": r.measureManyNodes, "backups": r.measureBackups}
+	trials := map[string]func(context.Context) error{
+		"one":     r.measureOneNode,
+		"three":   r.measureThreeNodes,
+		"many":    r.measureManyNodes,
+		"backups": r.measureBackups,
+	}
 	if len(args) == 0 || trials[args[0]] == nil {
 		return errors.New("begin with one, three, many or backups; -h after it lists the flags")
 	}
@@ -79,7 +84,8 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 	if err := f.Parse(args[1:]); err != nil {
 		return err
 	}
-	r.keys, r.bulk = int(*keys), int(*bulk)
+	r.keys = int(*keys)
+	r.bulk = int(*bulk)
 	if r.dir == "" || f.NArg() > 0 || r.keys < 1 || r.value < 8 || r.gets < 1 || r.rate < 1 || r.nodes < 3 || r.idle <= 0 {
 		return errors.New("give -dir and no argument; -value is at least 8, -nodes at least 3, and other numbers are positive")
 	}

@@ -109,7 +109,8 @@ func (f *fleet) startMember(ctx context.Context) error {
 	const anyPort = "127.0.0.1:0"
 	id := fmt.Sprintf("n%03d", len(f.members)+1)
 	dir := filepath.Join(f.dir, id)
-	args := []string{"serve", "--output", "json", "--dir", dir, "--node-id", id, "--memory-bytes", f.memory, "--listen", anyPort, "--http", anyPort, "--redis", anyPort}
+	args := []string{"serve", "--output", "json", "--dir", dir, "--node-id", id,
+		"--memory-bytes", f.memory, "--listen", anyPort, "--http", anyPort, "--redis", anyPort}
 	if len(f.members) > 0 {
 		args = append(args, "--seeds", f.members[0].Listen)
 	}
@@ -216,7 +217,8 @@ func (f *fleet) measureIdle(ctx context.Context) (string, error) {
 		descriptors = append(descriptors, float64(u.descriptors))
 	}
 	return fmt.Sprintf("each, median (most): %s %% of a core, %s MB of which %s private, %s descriptors",
-		formatMedianAndMax(cpu, 2), formatMedianAndMax(resident, 0), formatMedianAndMax(private, 0), formatMedianAndMax(descriptors, 0)), nil
+		formatMedianAndMax(cpu, 2), formatMedianAndMax(resident, 0),
+		formatMedianAndMax(private, 0), formatMedianAndMax(descriptors, 0)), nil
 }
 
 func formatMedianAndMax(values []float64, digits int) string {

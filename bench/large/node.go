@@ -66,7 +66,8 @@ func serveCommands() (exitCode int) {
 			a.Err = err.Error()
 		}
 		if s.db != nil {
-			a.Addr, a.Engine = s.db.Addr(), s.db.Metrics().Engine
+			a.Addr = s.db.Addr()
+			a.Engine = s.db.Metrics().Engine
 		}
 		if out.Encode(a) != nil {
 			return 1

@@ -94,7 +94,8 @@ func (r *run) measureNodeGets(name string, n *node) error {
 	u := n.usage()
 	e := n.last.Engine
 	reads := e.TableReads - before.TableReads + e.PageReads - before.PageReads
-	r.printRow(name, time.Since(began), u.cpu-cpu, "%v, %.2f reads each; memory %.0f MB, of which indexes and filters %.1f, outlines %.2f; %d descriptors",
+	r.printRow(name, time.Since(began), u.cpu-cpu,
+		"%v, %.2f reads each; memory %.0f MB, of which indexes and filters %.1f, outlines %.2f; %d descriptors",
 		n.last.Calls, float64(reads)/float64(r.gets), u.resident, float64(e.MetadataBytes)/1e6, float64(e.OutlineBytes)/1e6, u.descriptors)
 	return nil
 }

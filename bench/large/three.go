@@ -140,8 +140,10 @@ func (r *run) measureRebuild(ctx context.Context, first, second *node, copied ti
 	if err := first.do(command{Op: "end load"}); err != nil {
 		return err
 	}
-	r.printRow("it has everything", took, spent, "with its merges %.2f µs a key, or %.1f copies; %d MB of tables; its memory at most %.0f MB; the load: %v",
-		spent.Seconds()*1e6/float64(r.keys), float64(spent)/float64(copied), third.last.Engine.TableBytes/1e6, third.usage().peak, first.last.Calls)
+	r.printRow("it has everything", took, spent,
+		"with its merges %.2f µs a key, or %.1f copies; %d MB of tables; its memory at most %.0f MB; the load: %v",
+		spent.Seconds()*1e6/float64(r.keys), float64(spent)/float64(copied),
+		third.last.Engine.TableBytes/1e6, third.usage().peak, first.last.Calls)
 	// Kill the second node, so that every quorum includes the rebuilt node.
 	second.kill()
 	return r.measureNodeGets("gets at n3 without n2", third)
