@@ -54,10 +54,10 @@ type service interface {
 	touch(ctx context.Context, key string) error
 	locker(name string) (func(context.Context) error, error)
 
-	// count increments a counter and fetches its new value.
-	count(ctx context.Context, key string) error
-	// countOnce increments a counter unless a call with the same request ID has already done so.
-	countOnce(ctx context.Context, key, request string) error
+	// incrementCounter increments a counter and fetches its new value.
+	incrementCounter(ctx context.Context, key string) error
+	// incrementCounterOnce increments a counter unless a call with the same request ID has already done so.
+	incrementCounterOnce(ctx context.Context, key, request string) error
 
 	add(ctx context.Context, set string, elements ...string) error
 	remove(ctx context.Context, set, element string) error
@@ -65,10 +65,10 @@ type service interface {
 
 	putMany(ctx context.Context, keys []string, value []byte) error
 	putGroup(ctx context.Context, group string, names []string, value []byte) error
-	// getMany, list and scan fetch values and return the number found. scan fetches at least the keys that start
+	// getMany, listGroup and scan fetch values and return the number found. scan fetches at least the keys that start
 	// with plainPrefix.
 	getMany(ctx context.Context, keys []string) (int, error)
-	list(ctx context.Context, group string) (int, error)
+	listGroup(ctx context.Context, group string) (int, error)
 	scan(ctx context.Context) (int, error)
 
 	// watch watches a key until ctx is done. It calls begun once the watch is established, and seen for each value

@@ -135,11 +135,11 @@ func (n *dragonboatNode) locker(name string) (func(context.Context) error, error
 	return pollingLocker(take, release), nil
 }
 
-func (n *dragonboatNode) count(ctx context.Context, key string) error {
-	return n.countOnce(ctx, key, "")
+func (n *dragonboatNode) incrementCounter(ctx context.Context, key string) error {
+	return n.incrementCounterOnce(ctx, key, "")
 }
 
-func (n *dragonboatNode) countOnce(ctx context.Context, key, request string) error {
+func (n *dragonboatNode) incrementCounterOnce(ctx context.Context, key, request string) error {
 	return n.propose(ctx, appendWord(newCommand(commandCount, key, len(request)), request))
 }
 
@@ -189,7 +189,7 @@ func (n *dragonboatNode) getMany(ctx context.Context, keys []string) (int, error
 	})
 }
 
-func (n *dragonboatNode) list(ctx context.Context, group string) (int, error) {
+func (n *dragonboatNode) listGroup(ctx context.Context, group string) (int, error) {
 	return n.fetch(ctx, func(s *dragonboatState) [][]byte { return valuesOf(s.Groups[group]) })
 }
 

@@ -37,9 +37,13 @@ func (s etcdStore) update(ctx context.Context, key string, _ bool) error {
 
 func (etcdStore) touch(context.Context, string) error { return errors.ErrUnsupported }
 
-func (s etcdStore) count(ctx context.Context, key string) error { return s.update(ctx, key, false) }
+func (s etcdStore) incrementCounter(ctx context.Context, key string) error {
+	return s.update(ctx, key, false)
+}
 
-func (etcdStore) countOnce(context.Context, string, string) error { return errors.ErrUnsupported }
+func (etcdStore) incrementCounterOnce(context.Context, string, string) error {
+	return errors.ErrUnsupported
+}
 
 func (s etcdStore) add(ctx context.Context, set string, elements ...string) error {
 	return s.putGroup(ctx, set, elements, nil)
@@ -87,7 +91,7 @@ func (s etcdStore) getMany(ctx context.Context, keys []string) (found int, _ err
 	return found, nil
 }
 
-func (s etcdStore) list(ctx context.Context, group string) (int, error) {
+func (s etcdStore) listGroup(ctx context.Context, group string) (int, error) {
 	return s.fetch(ctx, group+"/", clientv3.WithPrefix())
 }
 

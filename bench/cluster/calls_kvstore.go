@@ -31,12 +31,12 @@ func (s kvStore) touch(ctx context.Context, key string) error {
 	return s.fullStore().Touch(ctx, key, time.Hour)
 }
 
-func (s kvStore) count(ctx context.Context, key string) error {
+func (s kvStore) incrementCounter(ctx context.Context, key string) error {
 	_, err := s.fullStore().Counter(key).AddAndGet(ctx, 1)
 	return err
 }
 
-func (s kvStore) countOnce(ctx context.Context, key, request string) error {
+func (s kvStore) incrementCounterOnce(ctx context.Context, key, request string) error {
 	return s.fullStore().Counter(key).Add(ctx, 1, kvstore.RequestID(request))
 }
 
@@ -92,7 +92,7 @@ func (s kvStore) getMany(ctx context.Context, keys []string) (found int, err err
 	return found, err
 }
 
-func (s kvStore) list(ctx context.Context, group string) (int, error) {
+func (s kvStore) listGroup(ctx context.Context, group string) (int, error) {
 	return countItems(s.kv.Scan(ctx, kvstore.Group(group)))
 }
 

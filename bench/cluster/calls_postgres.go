@@ -108,11 +108,11 @@ func (s postgresStore) locker(name string) (func(context.Context) error, error) 
 	return pollingLocker(take, release), nil
 }
 
-func (s postgresStore) count(ctx context.Context, key string) error {
+func (s postgresStore) incrementCounter(ctx context.Context, key string) error {
 	return s.pool.QueryRow(ctx, `insert into counters values ($1, 1)`+orIncrement, key).Scan(new(int64))
 }
 
-func (s postgresStore) countOnce(ctx context.Context, key, request string) error {
+func (s postgresStore) incrementCounterOnce(ctx context.Context, key, request string) error {
 	return s.exec(ctx, `with first as (insert into requests values ($2) on conflict do nothing returning 1)
 		insert into counters select $1, 1 from first`+orIncrement, key, request)
 }
@@ -143,7 +143,7 @@ func (s postgresStore) getMany(ctx context.Context, keys []string) (int, error) 
 	return s.fetch(ctx, `select k, v from kv where k = any($1)`, keys)
 }
 
-func (s postgresStore) list(ctx context.Context, group string) (int, error) {
+func (s postgresStore) listGroup(ctx context.Context, group string) (int, error) {
 	return s.fetch(ctx, `select name, v from members where k = $1`, group)
 }
 

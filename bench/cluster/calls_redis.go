@@ -105,11 +105,11 @@ func (s plainRedis) locker(name string) (func(context.Context) error, error) {
 	return pollingLocker(take, release), nil
 }
 
-func (s plainRedis) count(ctx context.Context, key string) error {
+func (s plainRedis) incrementCounter(ctx context.Context, key string) error {
 	return s.write(ctx, "INCR", key).Err()
 }
 
-func (s plainRedis) countOnce(ctx context.Context, key, request string) error {
+func (s plainRedis) incrementCounterOnce(ctx context.Context, key, request string) error {
 	return s.write(ctx, "EVALSHA", onceScript.Hash(), 2, key, request).Err()
 }
 
@@ -154,7 +154,7 @@ func (s plainRedis) getMany(ctx context.Context, keys []string) (found int, err 
 	return found, err
 }
 
-func (s plainRedis) list(ctx context.Context, group string) (int, error) {
+func (s plainRedis) listGroup(ctx context.Context, group string) (int, error) {
 	namesAndValues, err := s.randomClient().Do(ctx, "HGETALL", group).Slice()
 	return len(namesAndValues) / 2, err
 }

@@ -84,11 +84,13 @@ func createNew(ctx context.Context, s fixture) error {
 func updateRandomKey(ctx context.Context, s fixture) error {
 	return s.update(ctx, s.randomKey(), false)
 }
-func updateHotKey(ctx context.Context, s fixture) error           { return s.update(ctx, s.keys[0], true) }
-func touchRandomKey(ctx context.Context, s fixture) error         { return s.touch(ctx, s.randomKey()) }
-func incrementRandomCounter(ctx context.Context, s fixture) error { return s.count(ctx, s.randomKey()) }
+func updateHotKey(ctx context.Context, s fixture) error   { return s.update(ctx, s.keys[0], true) }
+func touchRandomKey(ctx context.Context, s fixture) error { return s.touch(ctx, s.randomKey()) }
+func incrementRandomCounter(ctx context.Context, s fixture) error {
+	return s.incrementCounter(ctx, s.randomKey())
+}
 func incrementWithRequestID(ctx context.Context, s fixture) error {
-	return s.countOnce(ctx, s.randomKey(), randomID())
+	return s.incrementCounterOnce(ctx, s.randomKey(), randomID())
 }
 
 func getRandomKey(ctx context.Context, s fixture) error {
@@ -103,7 +105,7 @@ func getBatch(ctx context.Context, s fixture) error {
 }
 
 func listRandomGroup(ctx context.Context, s fixture) error {
-	found, err := s.list(ctx, s.randomKey())
+	found, err := s.listGroup(ctx, s.randomKey())
 	return cmp.Or(err, checkAllFound(found, keysPerBatch))
 }
 
