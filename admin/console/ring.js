@@ -5,7 +5,7 @@ import { find, h, show, svg } from "./dom.js";
 import { count, listed, plural } from "./format.js";
 
 const outerRadius = 172, innerRadius = 96, bandGap = 3;
-/** The size of the palette. In larger clusters, only highlighted members get a distinct colour. */
+/** The size of the palette. In larger clusters, colour only highlights selected or unhealthy members. */
 const colours = 8;
 
 /** @type {import("./api.js").Layout} */
