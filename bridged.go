@@ -15,30 +15,36 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// This file has all that other packages reach through package bridge.
+// This file implements everything that other packages reach through package bridge.
 
 func init() {
-	bridge.Wrap = inside
+	bridge.UnwrapDB = unwrapDB
+	bridge.UnwrapOptions = func(options any) bridge.Options { return bridgedOptions{options.(*Options)} }
+	bridge.StatusAdvice = func(status any) string { return status.(*Status).adviceBeyondFields() }
+	bridge.RecordToItem = copyRecordToItem
+	bridge.MutatorField = mutatorField
+	bridge.StatesOnlyOption = statesOnly
 	cluster.ViewOf = func(db any) *cluster.View { return bridged{db.(*DB)}.View() }
 }
 
-// inside is bridge.Wrap.
-func inside(value any) any {
-	switch v := value.(type) {
-	case interface{ bridged() bridged }: // a DB, or a type that embeds one
-		return v.bridged()
-	case *Options:
-		return bridgedOptions{v}
-	case *Status:
-		return v.adviceBeyondFields
-	case *replica.KeyRecord:
-		return func(at time.Time) (Item, error) {
-			rec := v.Record
-			rec.Value = bytes.Clone(rec.Value)
-			return LastWriterWins.item(string(v.Key), rec, func() time.Time { return at })
-		}
-	case *ScanOption:
-		return statesOnly
+// unwrapDB returns the internals of a *DB or of a type that embeds one, and nil for any other store.
+func unwrapDB(store any) bridge.DB {
+	if db, ok := store.(interface{ bridged() bridged }); ok {
+		return db.bridged()
+	}
+	return nil
+}
+
+// copyRecordToItem converts r to an Item that shares no memory with it. Expiry is evaluated at the given time.
+func copyRecordToItem(r *replica.KeyRecord, at time.Time) (item any, err error) {
+	rec := r.Record
+	rec.Value = bytes.Clone(rec.Value)
+	return LastWriterWins.item(string(r.Key), rec, func() time.Time { return at })
+}
+
+// mutatorField returns a pointer to the Mutator inside a *Counter, *Set or *Map.
+func mutatorField(handle any) (mutator any) {
+	switch v := handle.(type) {
 	case *Counter:
 		return &v.at.by
 	case *Set:
@@ -57,7 +63,7 @@ func (b bridgedOptions) GiveDoubts(d *settings.Doubts) { b.o.doubts = d }
 
 func (b bridgedOptions) UpToFormat(format int) { b.o.upToFormat = format }
 
-// bridged is a DB as package bridge gives it.
+// bridged adapts a DB to the interfaces bridge.DB and bridge.Node.
 type bridged struct{ db *DB }
 
 var _ bridge.Node[Item, Consistency] = bridged{}

@@ -38,12 +38,8 @@ type Node[Item, Level any] interface {
 	Release()
 }
 
-// Wrap gives what only the root package can make of a value, such as the Node of a *kvstore.DB, or else
-// nil. The root package sets it. Call it through the functions of this package, which know the types.
-var Wrap func(value any) any
-
 // NodeOf returns the internal operations of db, which must be a *kvstore.DB.
-func NodeOf[Item, Level any](db any) Node[Item, Level] { return Wrap(db).(Node[Item, Level]) }
+func NodeOf[Item, Level any](db any) Node[Item, Level] { return UnwrapDB(db).(Node[Item, Level]) }
 
 // These types are documented where they are defined.
 type (
@@ -74,8 +70,8 @@ const (
 // JudgeOf returns the access control of a *kvstore.DB, or of a store that embeds one or wraps one with an Observer.
 // For any other store it returns a Judge without grants.
 func JudgeOf(store any) *Judge {
-	if node, ok := Wrap(Observed(store)).(interface{ Judge() *Judge }); ok {
-		return node.Judge()
+	if db := UnwrapDB(Observed(store)); db != nil {
+		return db.Judge()
 	}
 	return access.None()
 }
@@ -97,14 +93,14 @@ func Observed(store any) any {
 
 // Intercept returns a copy of a kvstore.Counter, Set or Map whose kvstore.Mutator is wrapped by via.
 func Intercept[Handle, Mutator any](handle Handle, via func(Mutator) Mutator) Handle {
-	by := Wrap(&handle).(*Mutator)
-	*by = via(*by)
+	mutator := MutatorField(&handle).(*Mutator)
+	*mutator = via(*mutator)
 	return handle
 }
 
 // StatesOnly returns a kvstore.ScanOption for scans of a *kvstore.DB. It is like kvstore.KeysOnly, but counters,
 // sets and maps keep their values. Other values are truncated to their first byte.
-func StatesOnly[ScanOption any]() ScanOption { return Wrap(new(ScanOption)).(ScanOption) }
+func StatesOnly[ScanOption any]() ScanOption { return StatesOnlyOption.(ScanOption) }
 
 // These errors and functions are documented where they are defined.
 var (

@@ -22,7 +22,7 @@ type Member interface {
 }
 
 // MemberOf returns the cluster-level operations of db, which must be a *kvstore.DB.
-func MemberOf(db any) Member { return Wrap(db).(interface{ Member() Member }).Member() }
+func MemberOf(db any) Member { return UnwrapDB(db).Member() }
 
 // Options sets unexported fields of a *kvstore.Options.
 type Options interface {
@@ -33,14 +33,15 @@ type Options interface {
 }
 
 // OptionsOf returns setters for the unexported fields of options, which must be a *kvstore.Options.
-func OptionsOf(options any) Options { return Wrap(options).(Options) }
+func OptionsOf(options any) Options { return UnwrapOptions(options) }
 
 // AdviceBeyondFields returns the Advice of a *kvstore.Status without the parts that repeat its other fields. It is
 // for displays that show those fields separately.
-func AdviceBeyondFields(status any) string { return Wrap(status).(func() string)() }
+func AdviceBeyondFields(status any) string { return StatusAdvice(status) }
 
 // ItemOf converts a record to a kvstore.Item, evaluating expiry at the given time. The item shares no memory with
 // the record.
 func ItemOf[Item any](r *replica.KeyRecord, at time.Time) (Item, error) {
-	return Wrap(r).(func(time.Time) (Item, error))(at)
+	item, err := RecordToItem(r, at)
+	return item.(Item), err
 }
