@@ -2,8 +2,8 @@ package defences
 
 import "example.com/kvstore/internal/base/invariants"
 
-// Off switches a rule off until restore is called. Checks are bound to fail meanwhile, and so end no test by a panic.
-// It must be called only if Switch gives a rule.
+// Off disables the named rule until restore is called. Invariant checks are expected to fail in the meantime, so
+// they do not panic. Off requires the build tag "invariants".
 func Off(name string) (restore func()) {
 	rule := Switch(name)
 	before := *rule

@@ -2,158 +2,325 @@
 
 package defences
 
+// These rules govern reads (I4).
 const (
-	// Reads: what a quorum read joined is written back, before it returns, unless the
-	// digests say that all have it, and beyond the quorum without being waited for
-	// (ReadRepair); one more owner is asked when the first are slow, and slow ones are
-	// asked last (SlowLast); a read that took long to write back looks again (I4).
-	WriteBack, WaitBack, ReadRepair, Digests = true, true, true, true
-	SpareReads, SlowLast, LookAgain          = true, true, true
-	// Disputed: a value that an owner lacks behind its horizon is not returned on the word of a
-	// minority (I5).
+	// WriteBack makes a quorum read send the merged record to the owners that lack it (read repair).
+	WriteBack = true
+	// WaitBack makes a read wait until read repair has stored the record on enough owners.
+	WaitBack = true
+	// ReadRepair extends read repair to all owners that are behind, beyond those that the quorum needs.
+	ReadRepair = true
+	// Digests keeps a read from returning while an owner's digest may stand for a value that the read has not fetched.
+	Digests = true
+	// SpareReads makes a read or scan ask another owner when the first ones are slow (a hedged read).
+	SpareReads = true
+	// SlowLast makes the coordinator ask slow or unresponsive owners last.
+	SlowLast = true
+	// LookAgain repeats a read whose read repair took so long that an owner may have lost the record and recovered
+	// since.
+	LookAgain = true
+	// Disputed keeps a read from trusting a minority for a value that another owner may have deleted and purged (I5).
 	Disputed = true
-	// Writes: one that an owner calls superseded is stamped again; a failed one says
-	// that it may have been stored.
-	Restamp, Outcomes = true, true
-	// Causal writes: each start has actors of its own (I6), other ones for plain
-	// writes; those to a key take turns, are synced before they are sent, keep what
-	// their author has not seen, and go to the next owner when one refuses, or hangs (Probe).
-	FreshActors, CausalActors, KeyLocks, SyncFirst = true, true, true, true
-	KeepUnseen, SiblingLimit, NextOwner, Probe     = true, true, true, true
-	// Sessions: reads cover what was seen, plain writes are stamped above it.
-	Sessions, SessionStamps = true, true
-	// Stamps: those too far ahead are refused, and none runs back over a restart. HandOver:
-	// a member whose clock is right coordinates the calls of one whose clock is not.
-	// SharedTime: they follow the time of most members, whatever the own clock does.
-	FutureStamps, Ceiling, HandOver, SharedTime = true, true, true, true
-	// TTL is judged by reads.
+	// SpannedRound repeats a read that found nothing if a horizon may have advanced between the owners' answers.
+	SpannedRound = true
+	// TTL makes reads treat an expired value as missing.
 	TTL = true
-	// Batches: each key has an answer of its own.
-	BatchStatus = true
-	// JoinFence: no data is taken while an epoch is agreed that presumes there is none.
-	JoinFence = true
-	// Hints for owners that missed a write (I3): joined with those there are, kept
-	// over a restart, until the owner has just this.
-	Hints, HintJoin, HintLoad, HintStamps = true, true, true, true
-	HintAck                               = true
-	// HintYield: and replaced by marks while the log is behind.
-	HintYield = true
-	// Hints that count: refused without room for them; no horizon is above the closed timestamp of
-	// any member's hints (I1).
-	CountedRoom, ClosedHints = true, true
-	// Exchange between owners (I3). NeedCut: a need waits until a comparison covers what
-	// it was noted for.
-	Exchange, NeedCut = true, true
-	// Expiry: what waits for its turn is not begun when nobody waits for it any more.
-	Expiry = true
-	// Yield: hints and exchanges go slower while clients' writes are slow.
-	Yield = true
-	// Rounds, so that tombstones go: with all owners, who merge before they record a
-	// horizon. Purge: not before that. ClosedStamp: what comes late is refused; Late: also by
-	// the coordinator of a causal write. ForgottenBase: a change is made of what was read
-	// without what this owner has forgotten (I5).
-	Rounds, AllOwners, Merge, Purge  = true, true, true, true
-	ClosedStamp, Late, ForgottenBase = true, true, true
-	// ShortRounds: a round takes as many partitions as end in time, and waits for a merge that advances.
-	ShortRounds = true
-	// Sums: owners whose sums are equal do not read their records to compare them. UnknownSums: after a
-	// start, a loss or a new epoch they prove nothing until a round has merged (I5).
-	Sums, UnknownSums = true, true
-	// SameHorizon: a node that lost unsynced writes keeps only those horizons that the others have too (I5).
-	SameHorizon = true
-	// FillHighest: the bulk of a fill comes from the source with the highest horizon (I5).
-	FillHighest = true
-	// Incomplete: what this node lost is refused until it has exchanged with enough
-	// others (HealQuorum), which closed the partition first (HealCloses), and has dropped what they
-	// have forgotten (HealDrop); and an older copy of the directory is found out (I1, I4,
-	// I5, I8).
-	Incomplete, HealQuorum, HealCloses, HealDrop = true, true, true, true
-	OldCopy                                      = true
-	// Replacement: a directory that replaces a lost one starts incomplete. RefuseWrites: it
-	// takes no writes until it has healed. OneReplacement: such directories are never a
-	// majority of a partition's owners (I1, I4).
-	Replacement, RefuseWrites, OneReplacement = true, true, true
-	// ComparedClock: no loss or need is dated before the clocks are compared.
-	ComparedClock = true
-	// DoubtUnsynced: a node that crashed with acknowledged, unsynced writes is incomplete (I4).
-	DoubtUnsynced = true
-
-	// Moves (I1, I4, I7): while a partition moves, writes, reads and write-backs need their level
-	// among the new owners too, and reads among the old ones (OldOwners). MoveFence: requests of
-	// before the move, or of before its end, are refused.
-	JointWrites, JointReads, JointWriteBack, OldOwners = true, true, true, true
-	MoveFence                                          = true
-	// A new owner pulls from all old ones (PullAll), deletes too, and again what it lost meanwhile
-	// (PullAgain); where there will be fewer owners, all of them pull (PullStayers). The move ends
-	// when they have said that they are done (AwaitPulls).
-	PullAll, PullDeletes, PullAgain, PullStayers = true, true, true, true
-	AwaitPulls                                   = true
-	// PullForgets: a new owner that pulls again drops what the old ones have purged meanwhile (I5).
-	PullForgets = true
-	// DropFirst: what is left of an earlier ownership is dropped before a partition is gained
-	// again. MovePause: no round runs for a moving partition (I5). CausalOwners: only old owners
-	// coordinate causal writes. Readdress: counted hints follow their keys.
-	DropFirst, MovePause, CausalOwners, Readdress = true, true, true, true
-
-	// Ballots (I11): none is promised twice (StrictBallots); a write below a promise gets no vote,
-	// nor a causal one beside an open promise; reads need firm answers, and look again if they took
-	// long (SlowRead).
-	StrictBallots, Votes, CausalVotes, Firm, SlowRead = true, true, true, true, true
-	// A call answers only from what is chosen (Seal). A seal keeps the version, goes with it under a
-	// causal write (SeenSeals), and deletes what has expired (SealExpiry).
-	Seal, SealVersion, SeenSeals, SealExpiry = true, true, true, true
-	// A seal also goes under a causal write that has not met it.
-	MissedSeals = true
-	// An owner objects to the write-back of a causal record that has missed a ballot.
-	MissedBallots = true
-	// A seal takes the lowest ballot that it can (LowSeals). A promise is no longer firm for a strong call
-	// once its lease is over (Lapsed). Owners remember the plain writes that strong ones began with (Bases).
-	// A write judges expiry by the time that most clocks show (AgreedTime).
-	LowSeals, Lapsed, Bases, AgreedTime = true, true, true, true
-	// A seal brings all siblings above the lower ballots (SealSiblings). An answer without a record is
-	// another one under another horizon (ShownHorizon). A read at a majority does not rest on a write
-	// that a ballot has not seen (ContestedReads).
-	SealSiblings, ShownHorizon, ContestedReads = true, true, true
-	// A read at a majority shows no plain write that its call may stamp again.
-	ReadOnce = true
-	// A read that finds nothing is made again if a round may have ended between its answers
-	// (SpannedRound). A causal delete heeds a blanket promise, even if its key has never met a ballot (DeleteBlanket).
-	SpannedRound, DeleteBlanket = true, true
-	// A write in doubt is looked for in the receipts, as far as they reach (Since), and a plain one
-	// that a strong write was built on is not made again (PlainOnce).
-	Receipts, Since, PlainOnce = true, true, true
-	// A ballot replaces a causal write only once it is chosen (Beside). An owner objects only for a dot
-	// of the very key (ExactNewer). A batch waits for as long as any of its calls does (SharedPhases).
-	Beside, ExactNewer, SharedPhases = true, true, true
-	// LastRun: the function of an Update runs again only when its earlier write is lost for good.
-	LastRun = true
-	// Renewal: a change that a later ballot has brought into effect gets a new dot.
-	Renewal = true
-	// SentExpiry: no call writes in a batch whose calls were shown the delete of an expired value.
-	SentExpiry = true
-	// LatePlain: nobody sees a plain write that has come too late for the causal record of a ballot.
-	LatePlain = true
-	// ReadBlankets: a read at a majority does not rest on a record that a forgotten ballot may have missed.
-	ReadBlankets = true
-	// MissedRecords: no horizon passes a record that an open ballot has missed.
-	MissedRecords = true
-	// ReadExpiry: a read at a majority deletes a value that has just expired.
-	ReadExpiry = true
-	// A full volume takes seals and strong deletes.
-	VitalBallots = true
-	// Blanket promises stand for promises that a start, a heal or a move cannot know.
-	StartBlanket, HealBlanket, MoveBlanket = true, true, true
-
-	// Watches: a proof needs a quorum of owners, each listed since it began to report (WatchListed).
-	// It waits for the keys that are open, as each is until a read covers its reports.
-	WatchQuorum, WatchListed, WatchOpen, WatchCover = true, true, true, true
-	// A key that a listing lacks is read. Owners are listed again on a new link, drop links with the
-	// epoch, and send reports again until they are confirmed.
-	WatchMissing, WatchRelist, WatchEpoch, WatchResend = true, true, true, true
-	// A new watcher waits for a proof of its start, a read decides whether a value has expired, and
-	// a watcher that has fallen off the log compares all keys.
-	WatchStart, WatchRenewal, WatchLog = true, true, true
 )
 
-// Switch gives nil: in this build no rule can be switched off.
+// These rules govern writes and sessions.
+const (
+	// Restamp retries a write with a higher timestamp when an owner reports that it is superseded.
+	Restamp = true
+	// Outcomes reports a failed write's outcome as unknown if an owner may have stored it.
+	Outcomes = true
+	// BatchStatus evaluates an owner's status separately for each key of a batch.
+	BatchStatus = true
+	// Expiry drops queued work whose deadline has passed, instead of starting it.
+	Expiry = true
+	// JoinFence rejects writes while the cluster agrees on an epoch that assumes that there is no data yet.
+	JoinFence = true
+	// Sessions makes a session's reads include every version that the session has already seen.
+	Sessions = true
+	// SessionStamps gives a session's plain write a timestamp above every version of the key that the session has seen.
+	SessionStamps = true
+)
+
+// These rules govern causal writes.
+const (
+	// FreshActors gives a node a new actor ID for causal writes at each start and after data loss, so that no dot is
+	// reused (I6).
+	FreshActors = true
+	// CausalActors uses different actor IDs for causal and plain writes.
+	CausalActors = true
+	// KeyLocks serializes the causal writes to a key at their coordinator.
+	KeyLocks = true
+	// SyncFirst sends a causal write to other owners only if the coordinator has synced it locally.
+	SyncFirst = true
+	// KeepUnseen makes a causal write keep the siblings that its author has not seen.
+	KeepUnseen = true
+	// SiblingLimit enforces the limits on a key's siblings.
+	SiblingLimit = true
+	// NextOwner forwards a causal write to the next owner if one refuses to coordinate it.
+	NextOwner = true
+	// Probe sends health probes, so that calls are not forwarded to an owner that hangs.
+	Probe = true
+)
+
+// These rules govern clocks and timestamps.
+const (
+	// FutureStamps rejects timestamps that are too far in the future.
+	FutureStamps = true
+	// Ceiling restarts the clock above its saved upper bound, so that timestamps never go back across a restart.
+	Ceiling = true
+	// HandOver makes a node whose clock is wrong forward its calls to another member.
+	HandOver = true
+	// SharedTime derives timestamps from the time that most members agree on, rather than from the local clock.
+	SharedTime = true
+	// ComparedClock makes a node compare its clock with the other members before it timestamps a data loss or repair
+	// request.
+	ComparedClock = true
+)
+
+// These rules govern hinted handoff and anti-entropy (I3).
+const (
+	// Hints keeps a hint for each owner that has missed a write.
+	Hints = true
+	// HintJoin merges a new hint with the existing hint for the same key and owner, instead of overwriting it.
+	HintJoin = true
+	// HintLoad reloads the stored hints when a node restarts.
+	HintLoad = true
+	// HintStamps keeps a delivered hint if it was updated during the delivery.
+	HintStamps = true
+	// HintAck keeps hints whose delivery was not acknowledged.
+	HintAck = true
+	// HintYield marks partitions for repair instead of storing hints while the write-ahead log is busy.
+	HintYield = true
+	// CountedRoom refuses a sloppy-quorum hint that cannot be stored, instead of only marking its partition for repair.
+	CountedRoom = true
+	// ClosedHints keeps horizons at or below every member's closed timestamp for sloppy-quorum hints, and rejects older
+	// hints (I1).
+	ClosedHints = true
+	// Exchange enables background anti-entropy between owners.
+	Exchange = true
+	// NeedCut keeps a repair request pending until anti-entropy has covered the timestamps of the missed writes.
+	NeedCut = true
+	// Yield slows down hint delivery and anti-entropy while client writes are slow.
+	Yield = true
+	// Sums lets owners with equal partition checksums skip comparing their records.
+	Sums = true
+	// UnknownSums distrusts partition checksums after a restart, data loss or new epoch, until a horizon round has
+	// merged the owners' records (I5).
+	UnknownSums = true
+)
+
+// These rules govern the purging of tombstones (I5). A horizon is the timestamp up to which all owners have every
+// write, and a round is one attempt to advance it.
+const (
+	// Rounds runs the background rounds that advance horizons, so that tombstones can be purged.
+	Rounds = true
+	// AllOwners makes a horizon round fail unless every owner takes part.
+	AllOwners = true
+	// Merge makes the owners merge their records before they record a new horizon.
+	Merge = true
+	// Purge lets compactions purge only the tombstones at or below the horizon.
+	Purge = true
+	// ClosedStamp makes an owner reject new writes at or below its closed timestamp.
+	ClosedStamp = true
+	// Late makes a coordinator reject its own causal write if the closed timestamp has passed it or the horizon has
+	// moved.
+	Late = true
+	// ForgottenBase removes values that this owner has since purged from the record that a CRDT mutation starts from.
+	ForgottenBase = true
+	// ShortRounds limits a horizon round to as many partitions as can finish in time, and keeps waiting for a merge
+	// that makes progress.
+	ShortRounds = true
+	// SameHorizon makes a node that lost unsynced writes keep only the horizons that the other owners have too.
+	SameHorizon = true
+)
+
+// These rules govern recovery from data loss (I1, I4, I5, I8).
+const (
+	// Incomplete keeps an owner's lost ranges marked as incomplete until it has recovered them.
+	Incomplete = true
+	// HealQuorum completes a recovery only after anti-entropy with enough other owners.
+	HealQuorum = true
+	// HealCloses makes the other owners stop accepting old timestamps for a partition before a node recovers it from
+	// them.
+	HealCloses = true
+	// HealDrop makes a recovering owner drop the values that the other owners have deleted and purged.
+	HealDrop = true
+	// FillHighest rebuilds a partition mainly from the owner with the highest horizon.
+	FillHighest = true
+	// OldCopy detects a stale data directory, such as a restored disk snapshot.
+	OldCopy = true
+	// Replacement marks all partitions as incomplete on a node that replaces a lost one.
+	Replacement = true
+	// RefuseWrites makes a replacement node reject writes to a partition until it has recovered that partition.
+	RefuseWrites = true
+	// OneReplacement keeps replacement nodes that are still recovering from forming a majority of a partition's owners.
+	OneReplacement = true
+	// DoubtUnsynced marks a node as incomplete after a crash that may have lost acknowledged but unsynced writes.
+	DoubtUnsynced = true
+)
+
+// These rules govern moves, during which a partition has both old and new owners (I1, I4, I7).
+const (
+	// JointWrites makes a write to a moving partition meet its consistency level among the new owners too.
+	JointWrites = true
+	// JointReads makes a read of a moving partition meet its consistency level among the new owners too.
+	JointReads = true
+	// JointWriteBack makes read repair in a moving partition reach enough of the new owners too.
+	JointWriteBack = true
+	// OldOwners makes a read of a moving partition meet its consistency level among the old owners.
+	OldOwners = true
+	// MoveFence rejects requests from an epoch before the last change of the partition's owners.
+	MoveFence = true
+	// PullAll makes a new owner stream a partition from all old owners rather than just one.
+	PullAll = true
+	// PullDeletes includes tombstones in the data streamed to a new owner.
+	PullDeletes = true
+	// PullAgain makes a new owner store streamed data again if it lost that data during the move.
+	PullAgain = true
+	// PullStayers makes the remaining owners stream a partition too when its number of owners shrinks.
+	PullStayers = true
+	// AwaitPulls ends a move only after all receiving owners report that streaming is complete.
+	AwaitPulls = true
+	// PullForgets makes a new owner that streams a partition again drop what the old owners have purged meanwhile (I5).
+	PullForgets = true
+	// DropFirst drops data left over from an earlier ownership before a node gains the partition again.
+	DropFirst = true
+	// MovePause suspends horizon rounds for moving partitions (I5).
+	MovePause = true
+	// CausalOwners lets only the old owners of a moving partition coordinate causal writes.
+	CausalOwners = true
+	// Readdress redirects sloppy-quorum hints to a key's new owners after a move.
+	Readdress = true
+)
+
+// These rules govern Paxos promises and votes (I11). A range promise is one ballot that counts as promised for a
+// range of keys, in place of per-key promises that an owner no longer knows.
+const (
+	// StrictBallots keeps an owner from promising the same ballot twice.
+	StrictBallots = true
+	// Votes makes an owner withhold its vote from a write below a ballot that it has promised.
+	Votes = true
+	// CausalVotes does not count an owner's acknowledgement of a causal write while that owner has an open promise for
+	// the key.
+	CausalVotes = true
+	// Lapsed makes strong calls treat an owner's answer as contested once the lease of its open promise has expired.
+	Lapsed = true
+	// ShownHorizon treats two "not found" answers as different if the horizon changed, because a delete may have been
+	// purged in between.
+	ShownHorizon = true
+	// ExactNewer makes an owner reject a write only for a newer record of the same key, not for a table's upper bound
+	// on versions.
+	ExactNewer = true
+	// MissedBallots makes an owner reject the read repair of a causal record that has missed a ballot.
+	MissedBallots = true
+	// MissedRecords keeps the horizon from passing a record that an open ballot has not seen.
+	MissedRecords = true
+	// VitalBallots lets a full volume accept no-op proposals and strong deletes.
+	VitalBallots = true
+	// StartBlanket makes a range promise at startup, to cover the promises that the restart has erased.
+	StartBlanket = true
+	// HealBlanket makes a range promise after recovery from data loss, to cover promises that may have been lost.
+	HealBlanket = true
+	// MoveBlanket makes a range promise after streaming a partition, to cover the old owners' promises.
+	MoveBlanket = true
+	// DeleteBlanket makes a causal delete respect a range promise even if Paxos has never been used on its key.
+	DeleteBlanket = true
+)
+
+// These rules keep reads consistent with Paxos ballots (I11).
+const (
+	// Firm makes a strong read count only the answers that no open ballot can undo.
+	Firm = true
+	// SlowRead keeps a strong read from trusting answers so old that an owner may have lost the record and recovered
+	// since.
+	SlowRead = true
+	// ContestedReads keeps a majority read from relying on a write that a ballot has not seen.
+	ContestedReads = true
+	// ReadOnce keeps a majority read from returning a plain write that may still be retried with a new timestamp.
+	ReadOnce = true
+	// ReadBlankets keeps a majority read from relying on a record that a ballot behind a range promise may have missed.
+	ReadBlankets = true
+	// ReadExpiry makes a majority read delete a value that has just expired.
+	ReadExpiry = true
+	// LatePlain hides a plain write that arrived too late to be seen by a higher ballot that wrote a causal record.
+	LatePlain = true
+)
+
+// These rules govern no-op proposals, which propose the current value again under a new ballot (I11).
+const (
+	// Seal makes a strong call answer only from a chosen record, and send a no-op proposal first if necessary.
+	Seal = true
+	// SealVersion makes a no-op proposal keep the value's version.
+	SealVersion = true
+	// SeenSeals makes a causal write also replace the re-proposed copies of the values that its author has seen.
+	SeenSeals = true
+	// MissedSeals drops a re-proposed value if an owner has a causal write that replaced the original without seeing
+	// the copy.
+	MissedSeals = true
+	// SealExpiry makes a no-op proposal delete a value that has expired.
+	SealExpiry = true
+	// LowSeals makes a no-op proposal use the lowest possible ballot.
+	LowSeals = true
+	// SealSiblings makes a no-op proposal give every sibling a dot above all lower ballots.
+	SealSiblings = true
+)
+
+// These rules govern strong writes and their retries (I11).
+const (
+	// Receipts resolves a strong write of unknown outcome by looking for its receipt in the key's current record.
+	Receipts = true
+	// Since tracks how far back a record's receipts reach, so that a discarded receipt is not mistaken for a lost
+	// write.
+	Since = true
+	// Bases makes owners remember the plain writes that strong writes were built on.
+	Bases = true
+	// PlainOnce orders majority writes with ballots, so that a plain write is not repeated after a strong write was
+	// built on it.
+	PlainOnce = true
+	// AgreedTime makes a strong write evaluate expiry by the time that most members' clocks show.
+	AgreedTime = true
+	// Beside keeps causal writes as siblings of a proposal that includes them, until they are known to be chosen.
+	Beside = true
+	// SharedPhases lets a Paxos phase for a batch of calls continue as long as any of those calls is still waiting.
+	SharedPhases = true
+	// LastRun calls an Update's function again only when its earlier write can no longer take effect.
+	LastRun = true
+	// Renewal gives a mutation a new dot if it took effect only through a later ballot.
+	Renewal = true
+	// SentExpiry postpones a write if other calls in its batch were already shown the deletion of an expired value.
+	SentExpiry = true
+)
+
+// These rules govern watches.
+const (
+	// WatchQuorum makes a watch consider itself up to date only when a quorum of owners confirms it.
+	WatchQuorum = true
+	// WatchListed counts an owner's confirmation only if the watch has listed that owner's keys since it began
+	// reporting changes.
+	WatchListed = true
+	// WatchOpen keeps a watch from advancing past a reported change whose key it has not read yet.
+	WatchOpen = true
+	// WatchCover makes a watch reread a changed key until the result includes all reported versions.
+	WatchCover = true
+	// WatchMissing makes a watch reread a known key that is missing from an owner's listing.
+	WatchMissing = true
+	// WatchRelist makes a watch list an owner's keys again after reconnecting to that owner.
+	WatchRelist = true
+	// WatchEpoch drops a watch's links to owners when the epoch changes.
+	WatchEpoch = true
+	// WatchResend makes an owner resend change reports until the watching node confirms them.
+	WatchResend = true
+	// WatchStart makes a new watcher wait until the watch is confirmed to be up to date as of the watcher's start.
+	WatchStart = true
+	// WatchRenewal makes a watch reread a value before reporting its expiry, because the TTL may have been renewed.
+	WatchRenewal = true
+	// WatchLog makes a watcher compare all keys if it has fallen behind the retained log of changes.
+	WatchLog = true
+)
+
+// Switch returns nil, because rules cannot be disabled without the build tag "invariants".
 func Switch(string) *bool { return nil }

@@ -2,83 +2,289 @@
 
 package defences
 
-// The rules, as in rules.go.
+// Each variable enables the safety rule of the same name, which rules.go documents.
 var (
-	WriteBack, WaitBack, ReadRepair, Digests               = true, true, true, true
-	ShortRounds, FillHighest, SameHorizon                  = true, true, true
-	Sums, UnknownSums                                      = true, true
-	SpareReads, SlowLast, LookAgain, Restamp               = true, true, true, true
-	Outcomes, FreshActors, CausalActors, KeyLocks          = true, true, true, true
-	SyncFirst, KeepUnseen, SiblingLimit, NextOwner         = true, true, true, true
-	Probe, Sessions, SessionStamps, FutureStamps           = true, true, true, true
-	Ceiling, HandOver, SharedTime, TTL                     = true, true, true, true
-	BatchStatus, JoinFence, Hints, HintJoin                = true, true, true, true
-	HintLoad, HintStamps, HintAck, HintYield               = true, true, true, true
-	CountedRoom, ClosedHints, Exchange, NeedCut            = true, true, true, true
-	Expiry, Yield, Rounds, AllOwners                       = true, true, true, true
-	Merge, Purge, ClosedStamp, Late                        = true, true, true, true
-	ForgottenBase, Incomplete, HealQuorum, HealCloses      = true, true, true, true
-	HealDrop, OldCopy, Replacement, RefuseWrites           = true, true, true, true
-	OneReplacement, DoubtUnsynced, JointWrites, JointReads = true, true, true, true
-	JointWriteBack, OldOwners, MoveFence, PullAll          = true, true, true, true
-	PullDeletes, PullAgain, PullStayers, AwaitPulls        = true, true, true, true
-	DropFirst, MovePause, CausalOwners, Readdress          = true, true, true, true
-	Disputed, PullForgets                                  = true, true
-	StrictBallots, Votes, Firm, Seal                       = true, true, true, true
-	SealVersion, Receipts, Since, PlainOnce                = true, true, true, true
-	SealExpiry, StartBlanket, HealBlanket, MoveBlanket     = true, true, true, true
-	LowSeals, Lapsed, Bases, AgreedTime                    = true, true, true, true
-	SpannedRound, DeleteBlanket                            = true, true
-	SealSiblings, ShownHorizon, ContestedReads             = true, true, true
-	VitalBallots, ReadOnce, Beside                         = true, true, true
-	ExactNewer, SharedPhases, ComparedClock, LastRun       = true, true, true, true
-	Renewal, MissedSeals, MissedBallots                    = true, true, true
-	CausalVotes, SeenSeals, SlowRead                       = true, true, true
-	SentExpiry, LatePlain, ReadExpiry                      = true, true, true
-	ReadBlankets, MissedRecords                            = true, true
-	WatchQuorum, WatchOpen, WatchCover, WatchListed        = true, true, true, true
-	WatchMissing, WatchRelist, WatchEpoch, WatchResend     = true, true, true, true
-	WatchStart, WatchRenewal, WatchLog                     = true, true, true
+	WriteBack    = true
+	WaitBack     = true
+	ReadRepair   = true
+	Digests      = true
+	SpareReads   = true
+	SlowLast     = true
+	LookAgain    = true
+	Disputed     = true
+	SpannedRound = true
+	TTL          = true
+
+	Restamp       = true
+	Outcomes      = true
+	BatchStatus   = true
+	Expiry        = true
+	JoinFence     = true
+	Sessions      = true
+	SessionStamps = true
+
+	FreshActors  = true
+	CausalActors = true
+	KeyLocks     = true
+	SyncFirst    = true
+	KeepUnseen   = true
+	SiblingLimit = true
+	NextOwner    = true
+	Probe        = true
+
+	FutureStamps  = true
+	Ceiling       = true
+	HandOver      = true
+	SharedTime    = true
+	ComparedClock = true
+
+	Hints       = true
+	HintJoin    = true
+	HintLoad    = true
+	HintStamps  = true
+	HintAck     = true
+	HintYield   = true
+	CountedRoom = true
+	ClosedHints = true
+	Exchange    = true
+	NeedCut     = true
+	Yield       = true
+	Sums        = true
+	UnknownSums = true
+
+	Rounds        = true
+	AllOwners     = true
+	Merge         = true
+	Purge         = true
+	ClosedStamp   = true
+	Late          = true
+	ForgottenBase = true
+	ShortRounds   = true
+	SameHorizon   = true
+
+	Incomplete     = true
+	HealQuorum     = true
+	HealCloses     = true
+	HealDrop       = true
+	FillHighest    = true
+	OldCopy        = true
+	Replacement    = true
+	RefuseWrites   = true
+	OneReplacement = true
+	DoubtUnsynced  = true
+
+	JointWrites    = true
+	JointReads     = true
+	JointWriteBack = true
+	OldOwners      = true
+	MoveFence      = true
+	PullAll        = true
+	PullDeletes    = true
+	PullAgain      = true
+	PullStayers    = true
+	AwaitPulls     = true
+	PullForgets    = true
+	DropFirst      = true
+	MovePause      = true
+	CausalOwners   = true
+	Readdress      = true
+
+	StrictBallots = true
+	Votes         = true
+	CausalVotes   = true
+	Lapsed        = true
+	ShownHorizon  = true
+	ExactNewer    = true
+	MissedBallots = true
+	MissedRecords = true
+	VitalBallots  = true
+	StartBlanket  = true
+	HealBlanket   = true
+	MoveBlanket   = true
+	DeleteBlanket = true
+
+	Firm           = true
+	SlowRead       = true
+	ContestedReads = true
+	ReadOnce       = true
+	ReadBlankets   = true
+	ReadExpiry     = true
+	LatePlain      = true
+
+	Seal         = true
+	SealVersion  = true
+	SeenSeals    = true
+	MissedSeals  = true
+	SealExpiry   = true
+	LowSeals     = true
+	SealSiblings = true
+
+	Receipts     = true
+	Since        = true
+	Bases        = true
+	PlainOnce    = true
+	AgreedTime   = true
+	Beside       = true
+	SharedPhases = true
+	LastRun      = true
+	Renewal      = true
+	SentExpiry   = true
+
+	WatchQuorum  = true
+	WatchListed  = true
+	WatchOpen    = true
+	WatchCover   = true
+	WatchMissing = true
+	WatchRelist  = true
+	WatchEpoch   = true
+	WatchResend  = true
+	WatchStart   = true
+	WatchRenewal = true
+	WatchLog     = true
 )
 
 var switches = map[string]*bool{
-	"WriteBack": &WriteBack, "WaitBack": &WaitBack, "ReadRepair": &ReadRepair, "Digests": &Digests,
-	"ShortRounds": &ShortRounds, "FillHighest": &FillHighest, "SameHorizon": &SameHorizon,
-	"Sums": &Sums, "UnknownSums": &UnknownSums,
-	"SpareReads": &SpareReads, "SlowLast": &SlowLast, "LookAgain": &LookAgain, "Restamp": &Restamp,
-	"Outcomes": &Outcomes, "FreshActors": &FreshActors, "CausalActors": &CausalActors, "KeyLocks": &KeyLocks,
-	"SyncFirst": &SyncFirst, "KeepUnseen": &KeepUnseen, "SiblingLimit": &SiblingLimit, "NextOwner": &NextOwner,
-	"Probe": &Probe, "Sessions": &Sessions, "SessionStamps": &SessionStamps, "FutureStamps": &FutureStamps,
-	"Ceiling": &Ceiling, "HandOver": &HandOver, "SharedTime": &SharedTime, "TTL": &TTL,
-	"BatchStatus": &BatchStatus, "JoinFence": &JoinFence, "Hints": &Hints, "HintJoin": &HintJoin,
-	"HintLoad": &HintLoad, "HintStamps": &HintStamps, "HintAck": &HintAck, "HintYield": &HintYield,
-	"CountedRoom": &CountedRoom, "ClosedHints": &ClosedHints, "Exchange": &Exchange, "NeedCut": &NeedCut,
-	"Expiry": &Expiry, "Yield": &Yield, "Rounds": &Rounds, "AllOwners": &AllOwners,
-	"Merge": &Merge, "Purge": &Purge, "ClosedStamp": &ClosedStamp, "Late": &Late,
-	"ForgottenBase": &ForgottenBase, "Incomplete": &Incomplete, "HealQuorum": &HealQuorum, "HealCloses": &HealCloses,
-	"HealDrop": &HealDrop, "OldCopy": &OldCopy, "Replacement": &Replacement, "RefuseWrites": &RefuseWrites,
-	"OneReplacement": &OneReplacement, "DoubtUnsynced": &DoubtUnsynced, "JointWrites": &JointWrites, "JointReads": &JointReads,
-	"JointWriteBack": &JointWriteBack, "OldOwners": &OldOwners, "MoveFence": &MoveFence, "PullAll": &PullAll,
-	"PullDeletes": &PullDeletes, "PullAgain": &PullAgain, "PullStayers": &PullStayers, "AwaitPulls": &AwaitPulls,
-	"DropFirst": &DropFirst, "MovePause": &MovePause, "CausalOwners": &CausalOwners, "Readdress": &Readdress,
-	"Disputed": &Disputed, "PullForgets": &PullForgets,
-	"StrictBallots": &StrictBallots, "Votes": &Votes, "Firm": &Firm, "Seal": &Seal,
-	"SealVersion": &SealVersion, "Receipts": &Receipts, "Since": &Since, "PlainOnce": &PlainOnce,
-	"SealExpiry": &SealExpiry, "StartBlanket": &StartBlanket, "HealBlanket": &HealBlanket, "MoveBlanket": &MoveBlanket,
-	"LowSeals": &LowSeals, "Lapsed": &Lapsed, "Bases": &Bases, "AgreedTime": &AgreedTime,
-	"SpannedRound": &SpannedRound, "DeleteBlanket": &DeleteBlanket,
-	"SealSiblings": &SealSiblings, "ShownHorizon": &ShownHorizon, "ContestedReads": &ContestedReads, "VitalBallots": &VitalBallots,
-	"ExactNewer": &ExactNewer, "SharedPhases": &SharedPhases, "ComparedClock": &ComparedClock, "LastRun": &LastRun, "Renewal": &Renewal,
-	"CausalVotes": &CausalVotes, "SeenSeals": &SeenSeals, "SlowRead": &SlowRead, "ReadOnce": &ReadOnce, "Beside": &Beside, "MissedSeals": &MissedSeals,
-	"MissedBallots": &MissedBallots, "MissedRecords": &MissedRecords, "ReadBlankets": &ReadBlankets,
-	"SentExpiry": &SentExpiry, "LatePlain": &LatePlain, "ReadExpiry": &ReadExpiry,
-	"WatchQuorum": &WatchQuorum, "WatchOpen": &WatchOpen, "WatchCover": &WatchCover, "WatchListed": &WatchListed,
-	"WatchMissing": &WatchMissing, "WatchRelist": &WatchRelist, "WatchEpoch": &WatchEpoch, "WatchResend": &WatchResend,
-	"WatchStart": &WatchStart, "WatchRenewal": &WatchRenewal, "WatchLog": &WatchLog,
+	"WriteBack":    &WriteBack,
+	"WaitBack":     &WaitBack,
+	"ReadRepair":   &ReadRepair,
+	"Digests":      &Digests,
+	"SpareReads":   &SpareReads,
+	"SlowLast":     &SlowLast,
+	"LookAgain":    &LookAgain,
+	"Disputed":     &Disputed,
+	"SpannedRound": &SpannedRound,
+	"TTL":          &TTL,
+
+	"Restamp":       &Restamp,
+	"Outcomes":      &Outcomes,
+	"BatchStatus":   &BatchStatus,
+	"Expiry":        &Expiry,
+	"JoinFence":     &JoinFence,
+	"Sessions":      &Sessions,
+	"SessionStamps": &SessionStamps,
+
+	"FreshActors":  &FreshActors,
+	"CausalActors": &CausalActors,
+	"KeyLocks":     &KeyLocks,
+	"SyncFirst":    &SyncFirst,
+	"KeepUnseen":   &KeepUnseen,
+	"SiblingLimit": &SiblingLimit,
+	"NextOwner":    &NextOwner,
+	"Probe":        &Probe,
+
+	"FutureStamps":  &FutureStamps,
+	"Ceiling":       &Ceiling,
+	"HandOver":      &HandOver,
+	"SharedTime":    &SharedTime,
+	"ComparedClock": &ComparedClock,
+
+	"Hints":       &Hints,
+	"HintJoin":    &HintJoin,
+	"HintLoad":    &HintLoad,
+	"HintStamps":  &HintStamps,
+	"HintAck":     &HintAck,
+	"HintYield":   &HintYield,
+	"CountedRoom": &CountedRoom,
+	"ClosedHints": &ClosedHints,
+	"Exchange":    &Exchange,
+	"NeedCut":     &NeedCut,
+	"Yield":       &Yield,
+	"Sums":        &Sums,
+	"UnknownSums": &UnknownSums,
+
+	"Rounds":        &Rounds,
+	"AllOwners":     &AllOwners,
+	"Merge":         &Merge,
+	"Purge":         &Purge,
+	"ClosedStamp":   &ClosedStamp,
+	"Late":          &Late,
+	"ForgottenBase": &ForgottenBase,
+	"ShortRounds":   &ShortRounds,
+	"SameHorizon":   &SameHorizon,
+
+	"Incomplete":     &Incomplete,
+	"HealQuorum":     &HealQuorum,
+	"HealCloses":     &HealCloses,
+	"HealDrop":       &HealDrop,
+	"FillHighest":    &FillHighest,
+	"OldCopy":        &OldCopy,
+	"Replacement":    &Replacement,
+	"RefuseWrites":   &RefuseWrites,
+	"OneReplacement": &OneReplacement,
+	"DoubtUnsynced":  &DoubtUnsynced,
+
+	"JointWrites":    &JointWrites,
+	"JointReads":     &JointReads,
+	"JointWriteBack": &JointWriteBack,
+	"OldOwners":      &OldOwners,
+	"MoveFence":      &MoveFence,
+	"PullAll":        &PullAll,
+	"PullDeletes":    &PullDeletes,
+	"PullAgain":      &PullAgain,
+	"PullStayers":    &PullStayers,
+	"AwaitPulls":     &AwaitPulls,
+	"PullForgets":    &PullForgets,
+	"DropFirst":      &DropFirst,
+	"MovePause":      &MovePause,
+	"CausalOwners":   &CausalOwners,
+	"Readdress":      &Readdress,
+
+	"StrictBallots": &StrictBallots,
+	"Votes":         &Votes,
+	"CausalVotes":   &CausalVotes,
+	"Lapsed":        &Lapsed,
+	"ShownHorizon":  &ShownHorizon,
+	"ExactNewer":    &ExactNewer,
+	"MissedBallots": &MissedBallots,
+	"MissedRecords": &MissedRecords,
+	"VitalBallots":  &VitalBallots,
+	"StartBlanket":  &StartBlanket,
+	"HealBlanket":   &HealBlanket,
+	"MoveBlanket":   &MoveBlanket,
+	"DeleteBlanket": &DeleteBlanket,
+
+	"Firm":           &Firm,
+	"SlowRead":       &SlowRead,
+	"ContestedReads": &ContestedReads,
+	"ReadOnce":       &ReadOnce,
+	"ReadBlankets":   &ReadBlankets,
+	"ReadExpiry":     &ReadExpiry,
+	"LatePlain":      &LatePlain,
+
+	"Seal":         &Seal,
+	"SealVersion":  &SealVersion,
+	"SeenSeals":    &SeenSeals,
+	"MissedSeals":  &MissedSeals,
+	"SealExpiry":   &SealExpiry,
+	"LowSeals":     &LowSeals,
+	"SealSiblings": &SealSiblings,
+
+	"Receipts":     &Receipts,
+	"Since":        &Since,
+	"Bases":        &Bases,
+	"PlainOnce":    &PlainOnce,
+	"AgreedTime":   &AgreedTime,
+	"Beside":       &Beside,
+	"SharedPhases": &SharedPhases,
+	"LastRun":      &LastRun,
+	"Renewal":      &Renewal,
+	"SentExpiry":   &SentExpiry,
+
+	"WatchQuorum":  &WatchQuorum,
+	"WatchListed":  &WatchListed,
+	"WatchOpen":    &WatchOpen,
+	"WatchCover":   &WatchCover,
+	"WatchMissing": &WatchMissing,
+	"WatchRelist":  &WatchRelist,
+	"WatchEpoch":   &WatchEpoch,
+	"WatchResend":  &WatchResend,
+	"WatchStart":   &WatchStart,
+	"WatchRenewal": &WatchRenewal,
+	"WatchLog":     &WatchLog,
 }
 
-// Switch gives the rule of that name, for a test to switch it off before any node or tree is opened.
-// It panics if there is none.
+// Switch returns the variable that enables the named rule, so that a test can disable the rule before it opens any
+// node or LSM tree. It panics if the name is unknown.
 func Switch(name string) *bool {
 	rule := switches[name]
 	if rule == nil {
