@@ -22,7 +22,8 @@ func Conditions(history []Op) []Violation {
 			}
 		}
 		for _, o := range ops {
-			if o.Kind == Touch && o.Outcome == Applied && !slices.ContainsFunc(writes, func(p Op) bool { return p.mayBeFoundByTouch(writes, &o) }) {
+			mayBeFound := func(p Op) bool { return p.mayBeFoundByTouch(writes, &o) }
+			if o.Kind == Touch && o.Outcome == Applied && !slices.ContainsFunc(writes, mayBeFound) {
 				violations = append(violations, Violation{"K10", o, "there was no value to renew"})
 			}
 		}

@@ -142,7 +142,12 @@ func describeContradictedOp(ops []Op, ended []int, o *Op) string {
 	for _, i := range slices.Backward(ended) {
 		p := &ops[i]
 		one := observedVersions{}.add(p.returnedVersion())
-		if p.End < o.Start && ((o.Kind == Get && !one.coveredBy(o.returnedVersion())) || (o.Kind != Get && o.Version.Compare(one.max()) <= 0)) {
+		if p.End >= o.Start {
+			continue
+		}
+		staleRead := o.Kind == Get && !one.coveredBy(o.returnedVersion())
+		staleWrite := o.Kind != Get && o.Version.Compare(one.max()) <= 0
+		if staleRead || staleWrite {
 			return p.String()
 		}
 	}

@@ -64,7 +64,8 @@ func dottedValues(o Op) []dottedValue {
 		all = append(all, dottedValue{s.Dot, s.Value, o})
 	}
 	plain := len(o.Seen.Past.V) == 0
-	if o.Outcome == Applied && !o.Version.IsZero() && (o.Kind == Put || (o.Kind == Get && o.Found && plain && len(all) == 0)) {
+	readsPlainValue := o.Kind == Get && o.Found && plain && len(all) == 0
+	if o.Outcome == Applied && !o.Version.IsZero() && (o.Kind == Put || readsPlainValue) {
 		all = append(all, dottedValue{o.Version, o.Value, o})
 	}
 	return all

@@ -23,7 +23,8 @@ func Linearizability(history []Op) []Violation {
 			continue
 		}
 		if s := newSearch(ops); !s.run(nil) {
-			violations = append(violations, Violation{"K4", *s.stuck, "in no order of the calls; the last write before it was " + s.writeBeforeStuck})
+			why := "in no order of the calls; the last write before it was " + s.writeBeforeStuck
+			violations = append(violations, Violation{"K4", *s.stuck, why})
 		}
 	}
 	return violations
@@ -78,7 +79,13 @@ type linearizationSearch struct {
 const never = time.Duration(math.MaxInt64)
 
 func newSearch(ops []Op) *linearizationSearch {
-	s := &linearizationSearch{pendingReads: map[string]int{}, pendingPuts: map[string]int{}, deadEnds: map[string]bool{}, minRemaining: math.MaxInt, writeBeforeStuck: "none"}
+	s := &linearizationSearch{
+		pendingReads:     map[string]int{},
+		pendingPuts:      map[string]int{},
+		deadEnds:         map[string]bool{},
+		minRemaining:     math.MaxInt,
+		writeBeforeStuck: "none",
+	}
 	for _, o := range ops {
 		if o.Kind == Get && o.Strict && o.Outcome == Applied && o.Found {
 			s.pendingReads[string(o.Value)]++
@@ -94,7 +101,9 @@ func newSearch(ops []Op) *linearizationSearch {
 				continue
 			}
 			// No read saw the value, so the write is equivalent to an optional delete at or after its expiry.
-			o.Kind, o.Start, o.End = Delete, max(o.Start, o.earliestExpiry()), never
+			o.Start = max(o.Start, o.earliestExpiry())
+			o.End = never
+			o.Kind = Delete
 		case o.Outcome == Unknown:
 			o.End = never
 		default:
@@ -118,7 +127,8 @@ func (s *linearizationSearch) run(last *Op) bool {
 	}
 	next := s.candidates()
 	s.recordProgress(next, last)
-	if state := s.stateKey(last); !s.deadEnds[state] && (last == nil || last.Kind == Delete || s.pendingReads[string(last.Value)] == 0 || s.pendingPuts[string(last.Value)] > 0) {
+	mayOverwrite := last == nil || last.Kind == Delete || s.pendingReads[string(last.Value)] == 0 || s.pendingPuts[string(last.Value)] > 0
+	if state := s.stateKey(last); !s.deadEnds[state] && mayOverwrite {
 		s.deadEnds[state] = true
 		deleted := false
 		for _, i := range next {

@@ -115,7 +115,8 @@ func checkCounter(changes []Change, s crdt.State) string {
 	}
 	n, err := s.Count()
 	if err != nil || n < minCount || n > maxCount {
-		return fmt.Sprintf("a count of %d (%v), where acknowledged calls and those of unknown outcome make %d to %d", n, err, minCount, maxCount)
+		return fmt.Sprintf("a count of %d (%v), where acknowledged calls and those of unknown outcome make %d to %d",
+			n, err, minCount, maxCount)
 	}
 	return ""
 }

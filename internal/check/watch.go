@@ -143,7 +143,9 @@ func (k *watchedKey) checkFreshness(asOf, at time.Duration) string {
 		if !o.Strict || o.Outcome != Applied || o.End >= asOf {
 			continue
 		}
-		if k.live && ((k.version.Less(o.Version) && (o.Kind == Put || o.Found)) || (o.Kind == Delete && precedes(k.put, o))) {
+		missesValue := k.live && k.version.Less(o.Version) && (o.Kind == Put || o.Found)
+		missesDelete := k.live && o.Kind == Delete && precedes(k.put, o)
+		if missesValue || missesDelete {
 			return fmt.Sprintf("has %q as of %v, in spite of %v", k.put.Value, asOf, o)
 		}
 		if o.Kind == Put && (newest == nil || newest.Start < o.Start) {

@@ -17,8 +17,13 @@ import (
 // A Budget grants bytes of memory in first-come, first-served order. A claim may exceed the limit if it is the only
 // one.
 type Budget struct {
-	limit                       int64
-	claimed, unclaimed, waiting atomic.Int64
+	limit int64
+	// claimed is the number of bytes reserved by claims and by Acquire.
+	claimed atomic.Int64
+	// unclaimed is the number of bytes charged with Add.
+	unclaimed atomic.Int64
+	// waiting is the number of goroutines blocked in Acquire.
+	waiting atomic.Int64
 	// queueHead is held by the goroutine that has waited longest for memory.
 	queueHead run.Semaphore
 	// freed wakes the holder of queueHead when memory is released.

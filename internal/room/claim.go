@@ -19,7 +19,8 @@ const (
 	// tinyBytes is the value size up to which Take skips looking up the claim in the context.
 	tinyBytes = 1 << 10
 	// A claim in no-wait mode may use at most maxNoWaitBytes, and at most 1/noWaitBudgetDivisor of the budget.
-	maxNoWaitBytes, noWaitBudgetDivisor = 8 << 20, 8
+	maxNoWaitBytes      = 8 << 20
+	noWaitBudgetDivisor = 8
 	// windowBytes is the target size of the values in one batch of Claim.Windows.
 	windowBytes = 1 << 20
 )
@@ -100,9 +101,12 @@ func (c *Claim) growLocked(used int64) bool {
 	case c.mu.granted:
 		c.budget.claimed.Add(more)
 		c.mu.held = used
-	case c.mu.noWait && used > min(maxNoWaitBytes, c.budget.limit/noWaitBudgetDivisor), !c.budget.reserveIfNoWaiters(more, c.mu.held):
+	case c.mu.noWait && used > min(maxNoWaitBytes, c.budget.limit/noWaitBudgetDivisor):
 		return false
 	default:
+		if !c.budget.reserveIfNoWaiters(more, c.mu.held) {
+			return false
+		}
 		c.mu.held = used
 	}
 	c.mu.used = used
@@ -128,7 +132,7 @@ func (c *Claim) Wait(ctx context.Context, deadline time.Time, n int) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.held = c.mu.held + held
+	c.mu.held += held
 	c.mu.granted = true
 	return nil
 }

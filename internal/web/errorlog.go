@@ -55,6 +55,8 @@ func (l *errorLog) allowLine() (skipped int, ok bool) {
 		l.skipped++
 		return 0, false
 	}
-	skipped, l.skipped, l.lastLogged = l.skipped, 0, now
+	skipped = l.skipped
+	l.skipped = 0
+	l.lastLogged = now
 	return skipped, true
 }

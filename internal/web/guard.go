@@ -50,7 +50,9 @@ func (g Guard) Check(r *http.Request) (access.Caller, *Problem) {
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	bearer := strings.EqualFold(scheme, "Bearer")
 	var caller access.Caller
-	switch from, grants := originOf(r), g.Judge.HasGrants(); {
+	from := originOf(r)
+	grants := g.Judge.HasGrants()
+	switch {
 	case g.HasToken() && bearer && secret.Matches(token, g.Token, g.SecondToken):
 		return g.Judge.Trusted(from, false), nil
 	case !g.HasToken() && g.Authenticated:
@@ -84,7 +86,8 @@ func (g Guard) checkTokenlessRequest(r *http.Request) *Problem {
 	switch {
 	case g.Authenticated, !overTCP, hasTrustedClientCert(r):
 	case !local.IP.IsLoopback():
-		return forbidden(wording.Of("without credentials only loopback is served; give the server {a token, have it verify client certificates against ClientCAs, or set Options.Authenticated if it checks callers itself|--token or --client-ca}"))
+		return forbidden(wording.Of("without credentials only loopback is served; give the server " +
+			"{a token, have it verify client certificates against ClientCAs, or set Options.Authenticated if it checks callers itself|--token or --client-ca}"))
 	case allowsDNSRebinding(r.Host):
 		return forbidden("without credentials the Host must be localhost or an IP address; use one of these, or give the server a token")
 	}
@@ -119,7 +122,8 @@ func TrustsPublic(c *tls.Config) bool {
 	return c.ClientAuth >= tls.VerifyClientCertIfGiven && c.ClientCAs == nil
 }
 
-var errUnauthorized = Refusal(http.StatusUnauthorized, "unauthorized", "the token is missing or wrong; send the header Authorization: Bearer TOKEN")
+var errUnauthorized = Refusal(http.StatusUnauthorized, "unauthorized",
+	"the token is missing or wrong; send the header Authorization: Bearer TOKEN")
 
 // Denied converts an access.ErrDenied to a 403 response, or to a 401 if the caller's access was revoked and it
 // needs a new token.

@@ -53,5 +53,7 @@ func SetType(w http.ResponseWriter, mediaType string) {
 	h := w.Header()
 	// The three headers share one allocation.
 	v := []string{mediaType, "nosniff", "no-cache"}
-	h["Content-Type"], h["X-Content-Type-Options"], h["Cache-Control"] = v[0:1:1], v[1:2:2], v[2:]
+	h["Content-Type"] = v[0:1:1]
+	h["X-Content-Type-Options"] = v[1:2:2]
+	h["Cache-Control"] = v[2:]
 }

@@ -11,9 +11,12 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// At most maxRefusals refusals are logged per refusalWindow. Unauthenticated clients can cause refusals, and must
-// not be able to fill the disk or drown out the lines about administration.
-const maxRefusals, refusalWindow = 1000, time.Minute
+const (
+	// maxRefusals limits the refusals logged per refusalWindow. Unauthenticated clients can cause refusals, and must
+	// not be able to fill the disk or drown out the lines about administration.
+	maxRefusals   = 1000
+	refusalWindow = time.Minute
+)
 
 // An auditLog records administrative operations and refused requests. It never logs a token or a stored value.
 type auditLog struct {

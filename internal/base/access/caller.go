@@ -188,8 +188,9 @@ const (
 	adviceAddRead     = "add the prefix to {Grant.Read|the grant's read} at every node, or use a token that has the right"
 	adviceAddWrite    = "add the prefix to {Grant.Write|the grant's write} at every node, or use a token that has the right"
 	adviceWatchLess   = "watch a prefix or a group that it may read, or add this prefix to {Grant.Read|the grant's read} at every node"
-	adviceBecomeAdmin = "set {Options.AdminToken|--admin-token} at the nodes, and give it as {the client's Token|--admin-token here}, or use a grant with {Admin|admin: true}"
-	adviceReportBug   = "report this as a bug"
+	adviceBecomeAdmin = "set {Options.AdminToken|--admin-token} at the nodes, " +
+		"and give it as {the client's Token|--admin-token here}, or use a grant with {Admin|admin: true}"
+	adviceReportBug = "report this as a bug"
 )
 
 // refuse logs a denied operation and returns the error for the caller. r is nil if the caller's access was revoked.

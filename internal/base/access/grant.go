@@ -105,7 +105,8 @@ func newPolicy(grants []Grant, reserved []string) (*policy, error) {
 
 func checkFields(g *Grant) *Fault {
 	if g.Name == "" || len(g.Name) > maxNameBytes || !isPrintableLine(g.Name) {
-		return &Fault{Field: "name", Why: fmt.Sprintf("give a name of 1 to %d bytes, in printable characters and without blanks at either end", maxNameBytes)}
+		return &Fault{Field: "name",
+			Why: fmt.Sprintf("give a name of 1 to %d bytes, in printable characters and without blanks at either end", maxNameBytes)}
 	}
 	if !isPrintableLine(g.Subject) {
 		return &Fault{Field: "subject", Why: "use printable characters, without blanks at either end"}
@@ -120,7 +121,8 @@ func checkPrefixes(field string, given []string) *Fault {
 			// Group keys start with this byte, and a prefix must not match part of their binary encoding.
 			return &Fault{Field: field, Item: i, Why: "a prefix must not begin with the byte 0xff; for a group give its name"}
 		case strings.Contains(prefix, "*"):
-			return &Fault{Field: field, Item: i, Why: `a prefix is no pattern, and covers all that begins with it; end it before the *, as in "cart/", or give "" for all keys`}
+			return &Fault{Field: field, Item: i,
+				Why: `a prefix is no pattern, and covers all that begins with it; end it before the *, as in "cart/", or give "" for all keys`}
 		}
 	}
 	return nil
@@ -129,7 +131,8 @@ func checkPrefixes(field string, given []string) *Fault {
 func (p *policy) addTokens(tokens []string, r *rights, reserved []string) *Fault {
 	for i, token := range tokens {
 		token = strings.TrimSpace(token)
-		fault, d := &Fault{Field: "tokens", Item: i}, hashToken(token)
+		fault := &Fault{Field: "tokens", Item: i}
+		d := hashToken(token)
 		switch holder := p.byToken.find(&d); {
 		case token == "" || len(token) > maxTokenBytes || !isPrintableLine(token):
 			fault.Why = fmt.Sprintf("a token is one line of 1 to %d bytes, in printable characters", maxTokenBytes)
@@ -163,7 +166,8 @@ func grantChecksum(g *Grant) uint64 {
 		tokens = append(tokens, secret.Bare(token))
 	}
 	slices.Sort(tokens)
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q %q %t", g.Name, slices.Compact(tokens), g.Subject, minimalPrefixes(g.Read), minimalPrefixes(g.Write), g.Admin))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q %q %t",
+		g.Name, slices.Compact(tokens), g.Subject, minimalPrefixes(g.Read), minimalPrefixes(g.Write), g.Admin))
 	return binary.LittleEndian.Uint64(sum[:])
 }
 

@@ -42,13 +42,14 @@ func newResolver() *net.Resolver {
 	if dial == nil {
 		dial = new(net.Dialer).DialContext
 	}
-	return &net.Resolver{PreferGo: d.PreferGo, StrictErrors: d.StrictErrors, Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
+	dialUntilDone := func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)
 		if err == nil {
 			context.AfterFunc(ctx, func() { conn.Close() })
 		}
 		return conn, err
-	}}
+	}
+	return &net.Resolver{PreferGo: d.PreferGo, StrictErrors: d.StrictErrors, Dial: dialUntilDone}
 }
 
 // queryUntilAnswered starts ask every resendInterval and returns the first answer, including "no such host". It

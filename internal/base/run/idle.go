@@ -10,10 +10,11 @@ import (
 )
 
 const (
-	// An IdleMeter takes at most one sample per idleSampleInterval, and smooths the samples over about
-	// idleSmoothingTime. Linux counts in ticks, so single samples are coarse and would make the rate of background
-	// work oscillate.
-	idleSampleInterval, idleSmoothingTime = 200 * time.Millisecond, time.Second
+	// idleSampleInterval is the minimum time between an IdleMeter's samples.
+	idleSampleInterval = 200 * time.Millisecond
+	// idleSmoothingTime is roughly how long an IdleMeter takes to follow a change. Linux counts in ticks, so single
+	// samples are coarse and would make the rate of background work oscillate.
+	idleSmoothingTime = time.Second
 	// statTick is the unit of /proc/stat on all architectures.
 	statTick = 10 * time.Millisecond
 )

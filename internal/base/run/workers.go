@@ -15,9 +15,13 @@ type Workers struct {
 	wg    sync.WaitGroup
 }
 
-// During a membership change, all requests in flight may have to wait for the new epoch at once. Up to maxWaiting
-// such requests, of at most maxWaitingRequestBytes each, may run in addition to the normal limit.
-const maxWaiting, maxWaitingRequestBytes = 4096, 4 << 10
+const (
+	// maxWaiting is how many requests may wait for a new epoch, in addition to the normal worker limit. During a
+	// membership change, all requests in flight may have to wait at once.
+	maxWaiting = 4096
+	// maxWaitingRequestBytes is the size of the largest request that may use one of the maxWaiting extra slots.
+	maxWaitingRequestBytes = 4 << 10
+)
 
 // NewWorkers returns a Workers that runs up to limit functions concurrently.
 func NewWorkers(limit int) *Workers {

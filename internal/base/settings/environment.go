@@ -113,18 +113,27 @@ func ServeOnly() (warnings []string) {
 	for _, name := range serveOnly {
 		variable := VariableOf(name)
 		if value := os.Getenv(variable); value != "" && value != "off" {
-			warnings = append(warnings, fmt.Sprintf("%s is ignored, since only 'kvctl serve' reads it; leave it out, or give it another name if the program reads it", variable))
+			warnings = append(warnings, fmt.Sprintf(
+				"%s is ignored, since only 'kvctl serve' reads it; leave it out, or give it another name if the program reads it",
+				variable))
 		}
 	}
 	return warnings
 }
 
 // flagByOptionName maps a library option to its flag where their names differ. Both names are normalized with Fold.
-var flagByOptionName = map[string]string{"n": "replicas", "clienttoken": "token", "secondclienttoken": "secondtoken", "clientcas": "clientca", "tls": "tlscert"}
+var flagByOptionName = map[string]string{
+	"n":                 "replicas",
+	"clienttoken":       "token",
+	"secondclienttoken": "secondtoken",
+	"clientcas":         "clientca",
+	"tls":               "tlscert",
+}
 
 // unrelatedVariable matches KVSTORE_ variables that are not node settings. They belong to kvctl's other commands or
 // to tests, or Kubernetes sets them for a service whose name starts with kvstore.
-var unrelatedVariable = regexp.MustCompile(`^KVSTORE_(ADDR|TIMEOUT|OUTPUT|LOCK_TOKEN|THOROUGH|TORTURE)=|^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
+var unrelatedVariable = regexp.MustCompile(`^KVSTORE_(ADDR|TIMEOUT|OUTPUT|LOCK_TOKEN|THOROUGH|TORTURE)=|` +
+	`^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
 
 // VariableOf returns the environment variable for a flag, such as KVSTORE_NODE_ID for node-id.
 func VariableOf(name string) string {

@@ -41,7 +41,9 @@ func parseAuthorities(pems [][]byte) (*x509.CertPool, error) {
 // newPEMReloader returns a function that rereads the PEM files and returns their parsed contents, or the zero value
 // if no file is named. While the files are missing, partly written or mismatched, the function returns the last
 // valid contents and warnings reports the problem.
-func newPEMReloader[T any](log *slog.Logger, warnings *Doubts, setting string, parse func([][]byte) (T, error), files ...string) (func() T, error) {
+func newPEMReloader[T any](
+	log *slog.Logger, warnings *Doubts, setting string, parse func([][]byte) (T, error), files ...string,
+) (func() T, error) {
 	r := &pemFiles[T]{parse: parse}
 	for _, file := range files {
 		r.files = append(r.files, filepath.FromSlash(vfs.Abs(vfs.OS, file)))

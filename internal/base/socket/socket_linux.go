@@ -15,7 +15,8 @@ const maxWriteBytes = 256 << 10
 
 // writeSocket writes as much of b as the socket accepts without blocking, up to maxWriteBytes.
 func writeSocket(fd uintptr, b []byte) (int, error) {
-	n, _, errno := syscall.RawSyscall(syscall.SYS_WRITE, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(min(len(b), maxWriteBytes)))
+	size := min(len(b), maxWriteBytes)
+	n, _, errno := syscall.RawSyscall(syscall.SYS_WRITE, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(size))
 	if errno != 0 {
 		return 0, errno
 	}

@@ -70,7 +70,9 @@ func (w *Crowd) Start(n int) {
 	}
 }
 
-func (w *Crowd) makeRandomCall(ctx context.Context, rng *rand.Rand, n *kvtest.Node, key string, id int, writes bool) (kind check.Kind, err error) {
+func (w *Crowd) makeRandomCall(
+	ctx context.Context, rng *rand.Rand, n *kvtest.Node, key string, id int, writes bool,
+) (kind check.Kind, err error) {
 	if rng.IntN(4) == 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, time.Duration(rng.Int64N(int64(500*time.Millisecond))))

@@ -58,7 +58,9 @@ func Settled(t *testing.T, o *kvtest.Options, scenario func(t *testing.T, c *kvt
 type Scenario func(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation
 
 // Play runs scene on a simulated cluster and returns the violations that it found.
-func Play(t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Options), scene func(c *kvtest.Cluster) []check.Violation) (found []check.Violation) {
+func Play(
+	t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Options), scene func(c *kvtest.Cluster) []check.Violation,
+) (found []check.Violation) {
 	each := o.Configure
 	o.Configure = func(i int, o *kvstore.Options) {
 		o.MaxRequest = time.Second

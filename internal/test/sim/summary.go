@@ -52,10 +52,10 @@ func printSummary() {
 	sum := scenarioStats{scenario: "all"}
 	fmt.Printf("%-32s %6s %8s %14s %s\n", "scenario", "seeds", "calls", "virtual time", "seeds with violations")
 	for _, r := range summary.all {
-		sum.seeds = sum.seeds + r.seeds
-		sum.failed = sum.failed + r.failed
-		sum.calls = sum.calls + r.calls
-		sum.virtual = sum.virtual + r.virtual
+		sum.seeds += r.seeds
+		sum.failed += r.failed
+		sum.calls += r.calls
+		sum.virtual += r.virtual
 	}
 	for _, r := range append(summary.all, sum) {
 		fmt.Printf("%-32s %6d %8d %14v %d\n", r.scenario, r.seeds, r.calls, r.virtual.Round(time.Second), r.failed)

@@ -66,7 +66,8 @@ func Read(ctx context.Context, db *kvstore.DB, health func(context.Context) erro
 func Kinds() []Sample {
 	s := &kvstore.Status{Members: make([]kvstore.MemberStatus, 1)}
 	m := &kvstore.Metrics{Limits: make([]kvstore.Limit, 1)}
-	return slices.Concat([]Sample{readinessSample(nil), nodeInfo(s)}, OfCluster(s), trafficSamples(map[cluster.Site]cluster.Traffic{{}: {}}), OfNode(m))
+	traffic := map[cluster.Site]cluster.Traffic{{}: {}}
+	return slices.Concat([]Sample{readinessSample(nil), nodeInfo(s)}, OfCluster(s), trafficSamples(traffic), OfNode(m))
 }
 
 func readinessSample(healthErr error) Sample {
@@ -84,8 +85,10 @@ func OfNode(m *kvstore.Metrics) []Sample {
 	var near, used []Sample
 	for _, l := range m.Limits {
 		labels := map[string]string{"resource": l.Resource}
-		near = append(near, Sample{prefix + "limit_near", "Whether the node is near a limit; its status says what to change.", labels, toFloat(l.Near)})
-		used = append(used, Sample{prefix + "limit_used_ratio", "The share that is used of something that can run out.", labels, float64(l.Used) / float64(l.Most)})
+		near = append(near, Sample{prefix + "limit_near", "Whether the node is near a limit; its status says what to change.",
+			labels, toFloat(l.Near)})
+		used = append(used, Sample{prefix + "limit_used_ratio", "The share that is used of something that can run out.",
+			labels, float64(l.Used) / float64(l.Most)})
 	}
 	return slices.Concat(sampleRows(nodeRows, m), []Sample{buildInfo()}, near, used)
 }
@@ -110,7 +113,8 @@ func OfCluster(s *kvstore.Status) (all []Sample) {
 		in[m.State]++
 	}
 	for _, state := range []string{"alive", "suspect", "dead", "unknown"} {
-		all = append(all, Sample{prefix + "members", "Members, by their state as this node sees it.", map[string]string{"state": state}, in[state]})
+		all = append(all, Sample{prefix + "members", "Members, by their state as this node sees it.",
+			map[string]string{"state": state}, in[state]})
 	}
 	return slices.Concat(all, sampleRows(clusterRows, readCluster(s)), linkSamples(s))
 }

@@ -65,7 +65,8 @@ func Fill(db *kvstore.DB, now time.Time, n, size int, change func(i int, stamp u
 		if stamp > 0 {
 			key := fmt.Appendf(nil, "key-%012d", i)
 			dot := vclock.Dot{Stamp: stamp, Actor: 1}
-			batch = append(batch, lsm.Record{Token: lsm.Token(key), Key: key, Min: dot, Max: dot, Kind: lsm.Value, Value: bytes.Repeat([]byte{byte(i)}, size)})
+			batch = append(batch, lsm.Record{Token: lsm.Token(key), Key: key, Min: dot, Max: dot, Kind: lsm.Value,
+				Value: bytes.Repeat([]byte{byte(i)}, size)})
 		}
 		if len(batch) == 10_000 || (i == n-1 && len(batch) > 0) {
 			if err := tree(db).Apply(batch); err != nil {

@@ -61,7 +61,8 @@ func Charge(db *kvstore.DB, bytes int) { Store(db).Throttle.Charge(pace.Routine,
 func TakeRound(db *kvstore.DB) (statuses []replica.Status) {
 	v := Cluster(db).View()
 	life := lifeOf(db)
-	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: []uint64{UID(db)}, Partitions: v.Owned, Horizon: vclock.NewStamp(life.Clock().Add(-life.MaxRequest))}
+	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: []uint64{UID(db)}, Partitions: v.Owned,
+		Horizon: vclock.NewStamp(life.Clock().Add(-life.MaxRequest))}
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord, replica.RoundRecord} {
 		reply, _ := repairOf(db).AskStep(UID(db), m)
 		statuses = append(statuses, reply.Status)
@@ -86,7 +87,8 @@ func AddLate(db *kvstore.DB, key, element string) error {
 	if err = cmp.Or(err, Forget(db, key)); err != nil {
 		return err
 	}
-	_, failed := coordOf(db).MutateCausal(ctx, coord.Write{Key: key, Mutation: &crdt.Mutation{Kind: crdt.SetKind, Add: []string{element}}, Options: coord.Options{Level: coord.LocalQuorum}}, base.Record)
+	_, failed := coordOf(db).MutateCausal(ctx, coord.Write{Key: key, Mutation: &crdt.Mutation{Kind: crdt.SetKind, Add: []string{element}},
+		Options: coord.Options{Level: coord.LocalQuorum}}, base.Record)
 	return failed
 }
 
