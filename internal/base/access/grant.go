@@ -54,7 +54,7 @@ func (f *Fault) Unwrap() error { return errs.Invalid }
 
 // Check returns a *Fault if the grants are invalid or use one of the reserved secrets as a token.
 func Check(grants []Grant, reserved ...string) error {
-	_, err := newPolicy(grants, reserved)
+	_, err := newGrantIndex(grants, reserved)
 	return err
 }
 
@@ -65,17 +65,17 @@ type rights struct {
 	admin       bool
 }
 
-// A policy is a set of grants, arranged for lookups. It is immutable.
-type policy struct {
+// A grantIndex is a set of grants, arranged for lookups. It is immutable.
+type grantIndex struct {
 	tokens    []string
 	byToken   tokenTable
 	bySubject map[string]*rights
-	// checksum is equal for policies with equivalent grants, in any order. It is never 0.
+	// checksum is equal for equivalent sets of grants, in any order. It is never 0.
 	checksum uint64
 }
 
-func newPolicy(grants []Grant, reserved []string) (*policy, error) {
-	p := &policy{tokens: []string{}, bySubject: map[string]*rights{}}
+func newGrantIndex(grants []Grant, reserved []string) (*grantIndex, error) {
+	p := &grantIndex{tokens: []string{}, bySubject: map[string]*rights{}}
 	names := map[string]bool{}
 	for i, g := range grants {
 		r := &rights{name: g.Name, read: newPrefixTree(g.Read), write: newPrefixTree(g.Write), admin: g.Admin}
@@ -128,7 +128,7 @@ func checkPrefixes(field string, given []string) *Fault {
 	return nil
 }
 
-func (p *policy) addTokens(tokens []string, r *rights, reserved []string) *Fault {
+func (p *grantIndex) addTokens(tokens []string, r *rights, reserved []string) *Fault {
 	for i, token := range tokens {
 		token = strings.TrimSpace(token)
 		fault := &Fault{Field: "tokens", Item: i}
@@ -159,7 +159,7 @@ func isPrintableLine(s string) bool {
 	return utf8.ValidString(s) && strings.TrimSpace(s) == s && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
-// grantChecksum returns one grant's contribution to policy.checksum.
+// grantChecksum returns one grant's contribution to grantIndex.checksum.
 func grantChecksum(g *Grant) uint64 {
 	var tokens []string
 	for _, token := range g.Tokens {
@@ -186,18 +186,18 @@ type tokenEntry struct {
 	rights *rights
 }
 
-func (h *tokenTable) bucket(token *tokenDigest) *[]tokenEntry {
-	return &h[int(binary.LittleEndian.Uint16(token[:]))%len(h)]
+func (t *tokenTable) bucket(token *tokenDigest) *[]tokenEntry {
+	return &t[int(binary.LittleEndian.Uint16(token[:]))%len(t)]
 }
 
-func (h *tokenTable) add(token *tokenDigest, r *rights) {
-	bucket := h.bucket(token)
+func (t *tokenTable) add(token *tokenDigest, r *rights) {
+	bucket := t.bucket(token)
 	*bucket = append(*bucket, tokenEntry{*token, r})
 }
 
 // find returns the token's rights, or nil if the token is unknown.
-func (h *tokenTable) find(token *tokenDigest) *rights {
-	bucket := *h.bucket(token)
+func (t *tokenTable) find(token *tokenDigest) *rights {
+	bucket := *t.bucket(token)
 	for i := range bucket {
 		if bucket[i].token == *token {
 			return bucket[i].rights

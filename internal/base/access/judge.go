@@ -18,7 +18,7 @@ import (
 type Judge struct {
 	audit    auditLog
 	reserved []string
-	policy   atomic.Pointer[policy] // nil before the first Set
+	policy   atomic.Pointer[grantIndex] // nil before the first Set
 
 	mu struct {
 		sync.Mutex
@@ -41,7 +41,7 @@ func None() *Judge { return New(slog.New(slog.DiscardHandler)) }
 
 // Set replaces the grants. If they are invalid, it returns a *Fault and keeps the previous grants.
 func (j *Judge) Set(grants []Grant) error {
-	p, err := newPolicy(grants, j.reserved)
+	p, err := newGrantIndex(grants, j.reserved)
 	if err != nil {
 		j.RefuseChange(err)
 		return err

@@ -20,15 +20,15 @@ func NewBreather(pauseFor func(worked time.Duration) time.Duration) *Breather {
 }
 
 // MaybePause sleeps if the work has run long enough since the last pause. The caller must not hold a lock.
-func (b *Breather) Breathe() {
-	worked := Since(b.workingSince)
+func (p *Breather) Breathe() {
+	worked := Since(p.workingSince)
 	if worked < maxWorkBetweenPauses {
 		return
 	}
-	if pause := b.pauseFor(min(worked, 2*maxWorkBetweenPauses)); pause > 0 {
+	if pause := p.pauseFor(min(worked, 2*maxWorkBetweenPauses)); pause > 0 {
 		// The work time is capped above, because a much longer burst was blocked rather than using the CPU.
 		<-time.After(pause)
-		b.Paused += Since(b.workingSince) - worked
+		p.Paused += Since(p.workingSince) - worked
 	}
-	b.workingSince = Now()
+	p.workingSince = Now()
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestBreather(t *testing.T) {
+func TestPacer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		factor := time.Duration(3)
 		b := NewBreather(func(worked time.Duration) time.Duration { return factor * worked })

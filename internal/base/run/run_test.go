@@ -60,8 +60,8 @@ func TestPool(t *testing.T) {
 	require.Equal(t, []*int{a, b}, p.Every())
 }
 
-// TestPassage: Drain waits for who entered before it, and not for who enters after it.
-func TestPassage(t *testing.T) {
+// TestBarrier: Drain waits for who entered before it, and not for who enters after it.
+func TestBarrier(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p Passage
 		before := p.Enter()
