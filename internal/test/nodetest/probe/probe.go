@@ -92,10 +92,10 @@ func Reached(at, of *kvstore.DB) (reached uint64) {
 	mu := field[sync.Mutex](Cluster(at), "clocks", "mu", "Mutex")
 	mu.Lock()
 	defer mu.Unlock()
-	starts := reflect.ValueOf(Cluster(at)).Elem().FieldByName("clocks").FieldByName("mu").FieldByName("starts").
+	runs := reflect.ValueOf(Cluster(at)).Elem().FieldByName("clocks").FieldByName("mu").FieldByName("runs").
 		MapIndex(reflect.ValueOf(UID(of)))
-	for i := 0; starts.IsValid() && i < starts.Len(); i++ {
-		reached = max(reached, starts.Index(i).FieldByName("reached").Uint())
+	for i := 0; runs.IsValid() && i < runs.Len(); i++ {
+		reached = max(reached, runs.Index(i).FieldByName("reached").Uint())
 	}
 	return reached
 }
