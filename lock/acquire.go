@@ -27,7 +27,7 @@ const repeats = 3
 
 // Acquire waits until it has the lock, or ctx ends. It also waits while the cluster is unavailable.
 // Waiters are served in the order in which they came, and a holder that asks again waits like any other.
-// They queue in the key name+".lock-queue"; one that dies there delays the others by five seconds at most.
+// They queue in keys that begin with name+".lock-queue"; one that dies delays the others by five seconds at most.
 // They watch if kv is a kvstore.Watcher, and else look up to eight times a second.
 //
 // ttl is how long the lock stays taken after its holder has died. The holder outlasts a pause or an outage
@@ -50,17 +50,26 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 	if err != nil {
 		return nil, err
 	}
+	c.endArrival, err = beginArrival(ctx, kv, name)
+	if err != nil {
+		return nil, c.giveUp(ctx, fmt.Errorf("%w while waiting behind other callers", err))
+	}
+	defer c.endArrival()
 	var obstacle error
-	for attempt := c.takeUnlessAwaited; ; attempt = c.take {
+	for attempt := c.takeUnlessAwaited; ; {
 		l, err := attempt(ctx)
 		switch {
 		case err == nil:
-			l.leftQueue = c.queue.leaveInBackground(ctx)
+			l.leftQueue = c.leaveInBackground(ctx)
 			return l, nil
 		case ctx.Err() == nil && !errors.Is(err, ErrHeld) && !kvstore.Retryable(err):
 			return nil, c.giveUp(ctx, err)
 		case ctx.Err() == nil:
 			obstacle = err
+		}
+		// Any other failure leaves the caller a newcomer, which must not overtake the waiters.
+		if errors.Is(err, ErrHeld) || c.inDoubt {
+			attempt = c.take
 		}
 		if err := c.awaitChance(ctx, err); err != nil {
 			if obstacle != nil {
@@ -95,7 +104,13 @@ func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Durat
 // A claim is one call of Acquire or Try.
 type claim struct {
 	*key
-	queue   *queue
+	place
+	began      time.Time
+	endArrival func() // lets the next caller of Acquire look for a place
+
+	predecessor   predecessor
+	orderFailures int // how often in a row the waiter could not find out whether its segment is next
+
 	pauses  int  // how often it has paused, which makes the next pause longer
 	hurried bool // it has once tried again without a pause, although no watch had shown the lock's end
 	checked bool // the KV keeps conditions
@@ -114,7 +129,7 @@ func newClaim(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration
 		return nil, errs.Invalidf("the note of a lock has %d bytes; use at most %d, and keep the rest in a key of its own", len(note), maxNoteBytes)
 	}
 	k := newKey(kv, name, ttl, note)
-	return &claim{key: k, queue: newQueue(k)}, nil
+	return &claim{key: k, place: newPlace(k), began: run.Now()}, nil
 }
 
 // checkArguments checks what every call about a lock has.
@@ -137,8 +152,8 @@ func (c *claim) takeUnlessAwaited(ctx context.Context) (*Lock, error) {
 	if err := c.prepare(ctx); err != nil {
 		return nil, err
 	}
-	c.queue.read(ctx)
-	if c.queue.ahead > 0 {
+	c.findEnd(ctx)
+	if c.queue.ahead > 0 || c.queue.full {
 		return nil, errAwaited
 	}
 	return c.take(ctx)
@@ -230,7 +245,7 @@ func (c *claim) giveUp(ctx context.Context, err error) error {
 		_, failed := c.remove(ctx, kvstore.IfAbsent)
 		left = failed != nil || c.stray
 	}
-	c.queue.leave(ctx)
+	c.leave(ctx)
 	subject := "lock " + kvstore.QuoteKey(c.name)
 	if left {
 		subject += fmt.Sprintf(" may stay taken for %v", c.ttl)

@@ -12,8 +12,8 @@
 //	return work(held, l.Token())
 //
 // A lock is the key of its name, with a TTL. Its holder renews it in the background. If the holder dies
-// the lock is free after the TTL; if it cannot renew, Lost tells it before that. Waiters queue in a second
-// key, and are served in turn. AcquireWithNote stores a note with the lock, and Holder tells it to others.
+// the lock is free after the TTL; if it cannot renew, Lost tells it before that. Waiters queue in further
+// keys, and are served in turn. AcquireWithNote stores a note with the lock, and Holder tells it to others.
 //
 // No lock with a time limit can stop a holder that was paused for longer, and goes on as if nothing had
 // happened. Where that would do harm, send Token with each request, and let the receiver refuse a token

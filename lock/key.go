@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -45,6 +46,9 @@ func newKey(kv kvstore.KV, name string, ttl time.Duration, note []byte) *key {
 	r := run.Rand(0, "", 0)
 	return &key{kv: kv, name: name, ttl: ttl, note: string(note), contender: fmt.Sprintf("lock %016x%016x ", r.Uint64(), r.Uint64())}
 }
+
+// id returns the random name of the contender.
+func (k *key) id() string { return strings.Fields(k.contender)[1] }
 
 // nextLine gives the first line of a value, which no other write has.
 func (k *key) nextLine(token uint64) []byte {

@@ -1,6 +1,7 @@
 package lock
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -10,24 +11,32 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 )
 
 const (
-	// maxQueued bounds the entries of a queue. Later waiters enter it when there is room.
+	// maxQueued bounds the entries of a queue. Later waiters go to the overflow.
 	maxQueued = 128
 	// minLease and maxLease bound the TTL of a queue, which is how long dead waiters delay the others.
 	minLease, maxLease = time.Second, 5 * time.Second
 	// queueHeader begins the value of a queue, so that a user's value under its name is left alone.
 	queueHeader = "queue for "
+	// servingFlag and rebuiltFlag stand for the queueFlags at the end of the header, where older versions ignore them.
+	servingFlag = " serving"
+	rebuiltFlag = " rebuilt"
+	// queueSuffix follows the lock's name in the keys of all its queues.
+	queueSuffix = ".lock-queue"
 )
+
+var newline = []byte("\n")
 
 var (
 	errUnchanged = errors.New("lock: the queue needs no change")
 	errNoQueue   = errors.New("lock: the queue's key has another value")
 )
 
-// A queue is the key beside a lock that lists its waiters, as one of them sees it. The value has a header,
+// A queue is a key beside a lock that lists its waiters, as one of them sees it. The value has a header,
 // and a line for each waiter, in the order of their tickets:
 //
 //	TICKET CONTENDER
@@ -39,32 +48,44 @@ var (
 // The queue only decides whose turn it is. Exclusion rests on the lock's key alone, so a contender that
 // cannot use the queue goes on without it, as those of version 0.3.0 do.
 type queue struct {
-	lock *key
-	name string
-	self entry
+	lock  *key
+	name  string
+	self  entry
+	lease time.Duration // the TTL that this waiter gives to the queue
 
+	queueFlags
+	full    bool      // the queue has no place for this waiter
 	ahead   int       // how many waiters come before this one
 	listed  bool      // the queue has this waiter's entry
 	inDoubt bool      // a write has made an entry, or may have
 	renewed time.Time // when this waiter last saw to the TTL
 }
 
+// queueFlags are what the waiters of a queue tell each other and the next segment. No flag is ever cleared.
+type queueFlags struct {
+	serving bool // no earlier queue has waiters, so the first waiter of this one may take the lock
+	rebuilt bool // the waiters have had to enter again, which has dropped the dead ones
+}
+
 // An entry stands for a waiter. Its ticket is the stamp of the write that first made it wait. Stamps grow,
-// so only a finite number of waiters can come before it.
+// so only a finite number of waiters can come before it. In a segment, tickets come from the overflow's counter.
 type entry struct {
 	ticket    uint64
 	contender string
 }
 
-func newQueue(k *key) *queue {
-	return &queue{lock: k, name: k.beside(".lock-queue"), self: entry{contender: strings.Fields(k.contender)[1]}}
+func newFrontQueue(k *key) *queue {
+	return &queue{
+		lock:       k,
+		name:       k.beside(queueSuffix),
+		self:       entry{contender: k.id()},
+		lease:      min(max(k.ttl/2, minLease), maxLease),
+		queueFlags: queueFlags{serving: true},
+	}
 }
 
-// lease is the TTL that this waiter gives to the queue.
-func (q *queue) lease() time.Duration { return min(max(q.lock.ttl/2, minLease), maxLease) }
-
 // untilRenewal is how long the first waiter may leave the queue alone.
-func (q *queue) untilRenewal() time.Duration { return q.lease()/3 - run.Since(q.renewed) }
+func (q *queue) untilRenewal() time.Duration { return q.lease/3 - run.Since(q.renewed) }
 
 // drawTicket gives the waiter its ticket, unless it has one. obstacle is the item that it has to wait for.
 func (q *queue) drawTicket(obstacle kvstore.Item) {
@@ -78,29 +99,46 @@ func (q *queue) needsWrite() bool {
 	if q.ahead == 0 {
 		return q.untilRenewal() <= 0
 	}
-	return !q.listed && q.ahead < maxQueued
+	return !q.listed
 }
 
-// see notes the waiter's place in a state of the queue, and returns the entries with the waiter among them.
-func (q *queue) see(it kvstore.Item) ([]entry, error) {
-	entries, err := decodeQueue(it)
+// see notes the waiter's place in a state of the queue. A value that is no queue has no waiters.
+func (q *queue) see(it kvstore.Item) {
+	if !isQueue(it) {
+		it = kvstore.Item{}
+	}
+	// Every waiter sees every change, so one that is listed finds its line without decoding the others.
+	offset := bytes.Index(it.Value, q.self.append(nil))
+	flags := decodeFlags(it)
+	q.serving = q.serving || flags.serving
+	q.rebuilt = q.rebuilt || flags.rebuilt || (q.listed && offset < 0)
+	q.listed = offset >= 0
+	if q.listed {
+		wasBehind := q.ahead > 0
+		q.ahead = bytes.Count(it.Value[:offset], newline)
+		q.full = false
+		if wasBehind && q.ahead == 0 {
+			q.renewed = run.Now() // The waiter that has just left has renewed the queue for this one.
+		}
+		return
+	}
+	entries, _ := decodeQueue(it)
 	if len(entries) > 0 {
 		q.drawTicket(it)
 	}
-	wasBehind := q.ahead > 0
-	q.ahead = slices.Index(entries, q.self)
-	q.listed = q.ahead >= 0
-	if !q.listed {
-		q.ahead = 0
-		for q.ahead < len(entries) && entries[q.ahead].ticket <= q.self.ticket {
-			q.ahead++
-		}
-		entries = slices.Insert(entries, q.ahead, q.self)
-		q.renewed = time.Time{}
-	} else if wasBehind && q.ahead == 0 {
-		q.renewed = run.Now() // The waiter that has just left has renewed the queue for this one.
+	q.ahead = countUpTo(entries, q.self.ticket)
+	// Only a waiter that returns to its old place may push the last one out.
+	q.full = q.ahead >= maxQueued || (len(entries) >= maxQueued && !q.inDoubt)
+	q.renewed = time.Time{}
+}
+
+// countUpTo returns how many entries come before a new one with the given ticket.
+func countUpTo(entries []entry, ticket uint64) int {
+	n := 0
+	for n < len(entries) && entries[n].ticket <= ticket {
+		n++
 	}
-	return entries, err
+	return n
 }
 
 // read finds the waiter's place. A queue that cannot be read counts as empty.
@@ -111,46 +149,74 @@ func (q *queue) read(ctx context.Context) {
 	if err != nil {
 		it = kvstore.Item{}
 	}
-	_, _ = q.see(it) // A value that is no queue has no waiters.
+	q.see(it)
 }
 
 // enter sees to it that the queue lists the waiter, and renews it if that is the first. If it fails,
-// the waiter acts as the first until the next renewal is due.
-func (q *queue) enter(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, q.lease())
+// the waiter acts as the first until the next renewal is due. It reports whether too many writes may be the cause.
+func (q *queue) enter(ctx context.Context) (congested bool) {
+	ctx, cancel := context.WithTimeout(ctx, q.lease)
 	defer cancel()
 	first := q.ahead == 0
 	err := q.update(ctx, first, func(it kvstore.Item) ([]entry, error) {
-		entries, err := q.see(it)
+		q.see(it)
+		entries, err := decodeQueue(it)
 		switch {
 		case err != nil:
 			return nil, err
-		case q.ahead >= maxQueued, q.ahead > 0 && (q.listed || first):
+		case q.full, q.ahead > 0 && (q.listed || first):
 			return nil, errUnchanged // Only the first waiter may renew, so another has to write again.
+		}
+		if !q.listed {
+			entries = slices.Insert(entries, q.ahead, q.self)
 		}
 		q.inDoubt = true
 		return entries[:min(len(entries), maxQueued)], nil
 	})
 	if errors.Is(err, kvstore.ErrConflict) {
 		// Quicker waiters keep overtaking the update. This write cannot be overtaken, and they enter again.
-		_, err = q.lock.kv.Put(ctx, q.name, q.encode([]entry{q.self}), kvstore.Strong, kvstore.TTL(q.lease()))
-		q.ahead, q.inDoubt = 0, true
+		_, err = q.lock.kv.Put(ctx, q.name, q.encode([]entry{q.self}), kvstore.Strong, kvstore.TTL(q.lease))
+		q.ahead = 0
+		q.full = false
+		q.inDoubt = true
 	}
 	switch {
 	case errors.Is(err, errUnchanged):
 	case err != nil:
-		q.ahead, q.listed, q.renewed = 0, false, run.Now()
+		q.ahead = 0
+		q.listed = false
+		q.renewed = run.Now()
 	case first:
 		q.listed, q.renewed = true, run.Now()
 	default:
 		q.listed, q.renewed = true, time.Time{}
 	}
+	return errs.Is(err, context.DeadlineExceeded, kvstore.ErrOverloaded)
 }
 
-// leave removes the waiter's entry. One that stays after a failure expires like that of a dead waiter.
-func (q *queue) leave(ctx context.Context) {
+// rebuild drops all other waiters from the queue, and gives the live ones time to enter again.
+func (q *queue) rebuild(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, grace)
+	defer cancel()
+	began := run.Now()
+	q.rebuilt = true
+	err := q.update(ctx, true, func(it kvstore.Item) ([]entry, error) {
+		if !isQueue(it) || decodeFlags(it).rebuilt {
+			return nil, errUnchanged
+		}
+		return []entry{q.self}, nil
+	})
+	if err == nil {
+		const writesToReenter = 8                            // The waiters' writes share ballots.
+		_ = run.Pause(ctx, writesToReenter*run.Since(began)) // The caller checks ctx.
+	}
+}
+
+// leave removes the waiter's entry, and reports whether it was the only one. An entry that stays after a failure
+// expires like that of a dead waiter.
+func (q *queue) leave(ctx context.Context) (emptied bool) {
 	if !q.inDoubt {
-		return
+		return false
 	}
 	_ = q.update(ctx, q.listed && q.ahead == 0, func(it kvstore.Item) ([]entry, error) {
 		entries, _ := decodeQueue(it) // A value that is no queue has no entry to remove.
@@ -158,30 +224,19 @@ func (q *queue) leave(ctx context.Context) {
 		if i < 0 {
 			return nil, errUnchanged
 		}
+		q.see(it) // The write must keep the flags that others have set.
+		emptied = len(entries) == 1
 		return slices.Delete(entries, i, i+1), nil
 	})
-}
-
-// leaveInBackground is leave for a waiter that has got the lock, and need not wait for that. It gives a channel that is
-// closed when the waiter has left or has given that up, or nil if it has never entered.
-func (q *queue) leaveInBackground(ctx context.Context) <-chan struct{} {
-	if !q.inDoubt {
-		return nil
-	}
-	left := make(chan struct{})
-	go func() {
-		defer close(left)
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
-		defer cancel()
-		q.leave(ctx)
-	}()
-	return left
+	q.inDoubt = false
+	q.listed = false
+	return emptied
 }
 
 // update replaces the entries. Unless it is to renew the queue, it keeps the expiry. It repeats a write
 // whose outcome is unknown, so a change must do no harm if it is made twice.
 func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item) ([]entry, error)) error {
-	opts := []kvstore.PutOption{kvstore.Strong, kvstore.TTL(q.lease())}
+	opts := []kvstore.PutOption{kvstore.Strong, kvstore.TTL(q.lease)}
 	if !renew {
 		opts = append(opts, kvstore.KeepTTL)
 	}
@@ -206,21 +261,46 @@ func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item
 // encode gives a value that no other write has, since its header names the writer and numbers the write.
 func (q *queue) encode(entries []entry) []byte {
 	value := append([]byte(queueHeader), q.lock.nextLine(0)...)
+	if q.serving {
+		value = append(value, servingFlag...)
+	}
+	if q.rebuilt {
+		value = append(value, rebuiltFlag...)
+	}
 	for _, e := range entries {
-		value = fmt.Appendf(value, "\n%d %s", e.ticket, e.contender)
+		value = e.append(value)
 	}
 	return value
 }
 
-// decodeQueue refuses a value that never expires, since a dead waiter in it would block the lock for good.
+// append appends the entry's line, with the line break before it.
+func (e entry) append(value []byte) []byte {
+	return fmt.Appendf(value, "\n%d %s", e.ticket, e.contender)
+}
+
+// isQueue reports whether an item holds a queue. A value that never expires does not count, since a dead waiter in
+// it would block the lock permanently.
+func isQueue(it kvstore.Item) bool {
+	return bytes.HasPrefix(it.Value, []byte(queueHeader)) && !it.Expires.IsZero()
+}
+
+func decodeFlags(it kvstore.Item) queueFlags {
+	header, _, _ := bytes.Cut(it.Value, newline)
+	return queueFlags{
+		serving: bytes.Contains(header, []byte(servingFlag)),
+		rebuilt: bytes.Contains(header, []byte(rebuiltFlag)),
+	}
+}
+
+// decodeQueue returns the entries of a queue, and none for a key without a value.
 func decodeQueue(it kvstore.Item) ([]entry, error) {
 	if !it.Found() {
 		return nil, nil
 	}
-	lines := strings.Split(string(it.Value), "\n")
-	if !strings.HasPrefix(lines[0], queueHeader) || it.Expires.IsZero() {
+	if !isQueue(it) {
 		return nil, errNoQueue
 	}
+	lines := strings.Split(string(it.Value), "\n")
 	entries := make([]entry, 0, len(lines))
 	for _, line := range lines[1:] {
 		number, contender, _ := strings.Cut(line, " ")

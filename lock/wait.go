@@ -20,13 +20,24 @@ func (c *claim) awaitChance(ctx context.Context, failure error) error {
 	if holder, ok := conflictOf(failure); ok {
 		c.queue.drawTicket(holder)
 	}
-	for q := c.queue; ctx.Err() == nil; {
+	for ctx.Err() == nil {
+		q := c.queue
+		if c.inSegment() || (!q.full && !q.needsWrite()) {
+			c.endArrival() // The waiter's place in the order is settled.
+		}
 		switch {
+		case q.full:
+			c.moveToOverflow(ctx)
 		case q.needsWrite():
-			q.enter(ctx)
+			c.enterOrRenew(ctx)
 		case q.ahead > 0:
 			c.awaitMove(ctx)
-			if q.ahead == 0 && q.listed { // A brief holder is done by the time that it has left the queue.
+			if q.ahead == 0 && q.listed && q.serving { // A brief holder is done by the time that it has left the queue.
+				return nil
+			}
+		case !q.serving:
+			mayTry := c.awaitPredecessor(ctx)
+			if mayTry {
 				return nil
 			}
 		default:
@@ -56,7 +67,7 @@ func (c *claim) awaitMove(ctx context.Context) {
 	q, before := c.queue, c.queue.ahead
 	stays := func() bool { return q.ahead > 0 && !q.needsWrite() }
 	c.watchWhile(ctx, q.name, func(it kvstore.Item) bool {
-		_, _ = q.see(it) // A value that is no queue has no waiters.
+		q.see(it)
 		return stays()
 	})
 	if stays() && c.pause(ctx) == nil {

@@ -1,0 +1,149 @@
+package lock
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/base/run"
+)
+
+const (
+	// segmentSize is how many consecutive numbers share a segment. Contenders of all versions must agree on it.
+	segmentSize = 64
+	// maxSegments limits how far back a waiter searches for earlier waiters. It may overtake those beyond that.
+	maxSegments = 256
+	// frontIndex stands for the front queue among the indexes of segments.
+	frontIndex = -1
+	// counterTTL is how long the counter stays after its waiters have died.
+	counterTTL = time.Hour
+	// counterFormat is the counter's value, which contains the next number to be drawn.
+	counterFormat = "next waiter %d"
+)
+
+// An overflow is one waiter's handle on the keys that order the waiters for whom the front queue has no room.
+// Each of them draws a number from a counter, and waits in the segment for that number, which is a queue of its own:
+//
+//	lock <- front queue <- segment 0 <- segment 1 <- ...
+//
+// A hand-over changes one queue and wakes only the waiters in it, so its cost does not depend on the backlog.
+type overflow struct {
+	lock    *key
+	number  int64     // the number that this waiter has drawn
+	renewed time.Time // when this waiter last wrote the counter
+}
+
+func (o *overflow) counterName() string { return o.lock.beside(queueSuffix + ".next") }
+
+// queueName returns the key of a segment, or of the front queue.
+func (o *overflow) queueName(index int64) string {
+	if index == frontIndex {
+		return o.lock.beside(queueSuffix)
+	}
+	return o.lock.beside(queueSuffix + "." + strconv.FormatInt(index, 10))
+}
+
+// index returns the index of the waiter's own segment.
+func (o *overflow) index() int64 { return o.number / segmentSize }
+
+// draw takes the next number. It returns the waiter's segment, which does not list it yet, and the counter's new item.
+func (o *overflow) draw(ctx context.Context) (*queue, kvstore.Item, error) {
+	counter, err := o.updateCounter(ctx, func(next int64) int64 { return next + 1 })
+	if err != nil {
+		return nil, counter, err
+	}
+	next, err := decodeCounter(counter)
+	if err != nil {
+		return nil, counter, err
+	}
+	o.number = next - 1
+	// The ticket is unique until the counter starts again, so a part of the contender's ID is enough.
+	self := entry{ticket: uint64(next), contender: o.lock.id()[:8]}
+	segment := &queue{lock: o.lock, name: o.queueName(o.index()), self: self, lease: maxLease}
+	segment.ahead = int(o.number % segmentSize) // Entering corrects this guess.
+	return segment, counter, nil
+}
+
+// renewCounterIfDue keeps the counter from expiring during a long wait in which nobody else arrives.
+func (o *overflow) renewCounterIfDue(ctx context.Context) {
+	if run.Since(o.renewed) < counterTTL/3 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, grace)
+	defer cancel()
+	_, _ = o.updateCounter(ctx, func(next int64) int64 { return max(next, o.number+1) }) // A failure leaves it due.
+}
+
+func (o *overflow) updateCounter(ctx context.Context, change func(next int64) int64) (kvstore.Item, error) {
+	counter, err := o.lock.kv.Update(ctx, o.counterName(), func(it kvstore.Item) ([]byte, error) {
+		next, err := decodeCounter(it)
+		if err != nil {
+			return nil, err
+		}
+		return fmt.Appendf(nil, counterFormat, change(next)), nil
+	}, kvstore.Strong, kvstore.TTL(counterTTL))
+	if err == nil {
+		o.renewed = run.Now()
+	}
+	return counter, err
+}
+
+// deleteCounterIfIdle deletes the counter if no segment has a waiter, which sends newcomers to the front queue again.
+// It reports false if it has found waiters.
+func (o *overflow) deleteCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
+	next, _ := decodeCounter(counter) // A value that is no counter has no waiters.
+	if next == 0 {
+		return true
+	}
+	_, last, err := o.lastQueue(ctx, 0, (next-1)/segmentSize)
+	if last.Found() {
+		return false
+	}
+	if err == nil {
+		err = o.lock.kv.Delete(ctx, o.counterName(), kvstore.IfUnchanged(counter.Version))
+	}
+	newer, _ := conflictOf(err)
+	return !newer.Found()
+}
+
+// lastQueue returns the last queue that exists from the index low to the index high. The item is not Found if there
+// is none.
+func (o *overflow) lastQueue(ctx context.Context, low, high int64) (int64, kvstore.Item, error) {
+	low = max(low, high-maxSegments)
+	// The first key usually exists, so the batches start small.
+	for batch := int64(1); high >= low; batch *= 16 {
+		var names []string
+		for index := high; index >= low && index > high-batch; index-- {
+			names = append(names, o.queueName(index))
+		}
+		items, err := o.lock.kv.GetMany(ctx, names, kvstore.Quorum)
+		if err != nil {
+			return 0, kvstore.Item{}, err
+		}
+		for i, it := range items {
+			if isQueue(it) {
+				return high - int64(i), it, nil
+			}
+		}
+		high -= batch
+	}
+	return 0, kvstore.Item{}, nil
+}
+
+var errNoCounter = errors.New("lock: the key of the queue's counter has another value")
+
+// decodeCounter returns the next number to be drawn, which is 0 if there is no counter.
+func decodeCounter(it kvstore.Item) (int64, error) {
+	if !it.Found() {
+		return 0, nil
+	}
+	var next int64
+	_, err := fmt.Sscanf(string(it.Value), counterFormat, &next)
+	if err != nil || next < 0 {
+		return 0, errNoCounter
+	}
+	return next, nil
+}
