@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"cmp"
 	"iter"
 	"time"
 
@@ -8,7 +9,6 @@ import (
 	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
-	"example.com/kvstore/internal/store"
 	"example.com/kvstore/vclock"
 )
 
@@ -27,7 +27,7 @@ type Call struct {
 	KeepTTL     bool
 	// Prefix, Cursor and KeysOnly are those of a Scan. A Group is given as the prefix that just its keys have.
 	Prefix   string
-	Cursor   Cursor
+	Cursor   Cursor // always a key, also if the option was in the form of Cursor.Text
 	KeysOnly bool
 	// NamePrefix is a Prefix that was given beside a Group. The field Prefix is then the group's, followed by this.
 	// Padding follows the name in a key, so a key with that Prefix counts only if its name begins with NamePrefix.
@@ -41,7 +41,7 @@ type Call struct {
 }
 
 // CallOf reads the options of any call, for those who implement KV. It fails with ErrInvalid for a
-// TTL that is too short, a Cursor that is longer than any key, and options that do not go together.
+// TTL that is too short, a Cursor that is corrupted or of another group, and options that do not go together.
 func CallOf[Option any](opts []Option) (Call, error) {
 	var w coord.Write
 	err := applyOptions(&w, opts)
@@ -64,9 +64,6 @@ func CallOf[Option any](opts []Option) (Call, error) {
 			ofGroup = group.Prefix(string(o))
 		case Cursor:
 			c.Cursor = o
-			if len(o) > store.MaxKeyBytes {
-				err = errs.Invalidf("the cursor has %d bytes, which is more than any key; use that of an item", len(o))
-			}
 		case detailOption:
 			c.KeysOnly = o == KeysOnly
 		case keyOption:
@@ -81,6 +78,11 @@ func CallOf[Option any](opts []Option) (Call, error) {
 		case repairWith:
 			c.RepairWith = append(c.RepairWith, string(o))
 		}
+	}
+	if c.Cursor != "" {
+		key, bad := c.Cursor.decode(cmp.Or(ofGroup, c.Prefix))
+		c.Cursor = Cursor(key)
+		err = cmp.Or(err, bad)
 	}
 	if ofGroup != "" {
 		c.Prefix, c.NamePrefix = ofGroup+c.Prefix, c.Prefix

@@ -11,18 +11,6 @@ import (
 	"example.com/kvstore/internal/coord/owner"
 )
 
-// A Cursor is a place in the order of a Scan: that of the item it was taken from.
-// As an option it lets a Scan go on behind that place, in another process too. The
-// zero Cursor is the beginning.
-//
-// It is the item's key; that of a key which is no item's goes on behind its token.
-type Cursor string
-
-func (Cursor) scanOption() {}
-
-// Cursor is the item's place in the order of a Scan.
-func (it Item) Cursor() Cursor { return Cursor(it.Key) }
-
 type prefixOption string
 
 func (prefixOption) scanOption() {}
@@ -70,6 +58,7 @@ func queryOf(call *Call, opts []ScanOption) coord.Query {
 func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, error] {
 	call, bad := CallOf(opts)
 	query := queryOf(&call, opts)
+	query.ShortStart = true
 	return func(yield func(Item, error) bool) {
 		level, err := belowStrong("scans", call.Level, db.opts.Read)
 		if err = cmp.Or(bad, err); err != nil {

@@ -15,12 +15,14 @@ import (
 
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/cursor"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/ring"
 )
 
 // served is a DB as the serve.Node of its clients: it makes calls of their requests.
@@ -138,6 +140,13 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	if q.KeysOnly {
 		query.Detail = owner.Keys
 	}
+	if q.Number == 0 { // Only the first request of a scan has no token.
+		query.ShortStart = true
+		err := cursor.CheckGroup(q.Key, string(q.Value)) // Clients up to version 0.6.0 do not check it.
+		if err != nil {
+			return replyOf(Item{}, err)
+		}
+	}
 	scan := s.db.coord.NewScan(coord.Level(level), query)
 	scan.Resume(q.Number)
 	watch := s.db.timed(callScan, level)
@@ -147,6 +156,7 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	added := page.Add(results)
 	if added < len(results) {
 		page.More, page.Body = true, []byte(results[added-1].Item.Key)
+		page.Number = ring.Token(results[added-1].Item.Key)
 		return page.Reply
 	}
 	after, token := scan.Position()

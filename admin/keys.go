@@ -242,7 +242,7 @@ func (h *handler) readKeyList(r *http.Request) (keyListPage, error) {
 		listed.Query = queryForKey(it.Key)
 		listed.Siblings = nil
 		l.Items = append(l.Items, listed)
-		q.Set("after", it.Key)
+		q.Set("after", string(it.Cursor()))
 	}
 	return l, nil
 }

@@ -7,6 +7,7 @@ import (
 	"net/url"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/cursor"
 	"example.com/kvstore/internal/web/itemjson"
 )
 
@@ -50,7 +51,7 @@ func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 			return nil, invalidf("give a group or a prefix, not both")
 		}
 		opts = append(opts, kvstore.Group(*p.group))
-		if cursorGroup == nil && p.cursor != "" {
+		if cursorGroup == nil && p.cursor != "" && !cursor.IsText(p.cursor) {
 			cursorGroup = p.group
 		}
 	}

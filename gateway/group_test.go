@@ -42,10 +42,18 @@ func TestGroups(t *testing.T) {
 				next += "&cursor_group=" + url.QueryEscape(string(*last.Group))
 			}
 			require.Equal(t, all[i+1:i+2], c.items(200, "GET /scan?"+next, ""))
+			key := string(last.Key)
+			if last.Group != nil {
+				key = kvstore.Group(*last.Group).Key(key)
+			}
+			next = query + "&limit=1&cursor=" + kvstore.Cursor(key).Text()
+			require.Equal(t, all[i+1:i+2], c.items(200, "GET /scan?"+next, ""))
+			c.want(400, "GET /scan?"+next[:len(next)-2], "")
 		}
 	}
 
 	c.want(400, "GET /scan?group=a&prefix=b", "")
+	c.want(400, "GET /scan?group=a&cursor=x&cursor_group=b", "")
 	c.want(400, "DELETE /kv/?group=sessions/ann", "")
 	c.want(204, "DELETE /kv/phone?group=sessions/ann", "")
 	c.want(404, "GET /kv/phone?group=sessions/ann", "")

@@ -14,6 +14,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/cmd/kvctl/internal/records"
+	"example.com/kvstore/internal/base/cursor"
 )
 
 // maxValueBytes is the largest value size that a node can be configured to accept.
@@ -195,7 +196,7 @@ With --group only that group is read. With a prefix all keys of the cluster are.
 		if err != nil {
 			return err
 		}
-		if !afterGroup.given && *after != "" {
+		if !afterGroup.given && *after != "" && !cursor.IsText(*after) {
 			afterGroup = group
 		}
 		if !f.Changed("from") {

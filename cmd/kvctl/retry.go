@@ -53,7 +53,7 @@ func (r retrier) scan(
 					break
 				}
 				if err == nil {
-					after = it.Key
+					after = string(it.Cursor())
 				}
 			}
 		}

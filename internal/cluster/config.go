@@ -183,6 +183,8 @@ func isLoopbackAddr(addr string) bool {
 // These are the optional feature bits of the handshake. They include the node's location, because a connection may
 // be opened before the node knows any epoch.
 const (
+	// featureShortPages means that the node understands a request for a short page of a scan.
+	featureShortPages = 1 << 5
 	// featureSkeletons means that the node accepts read replies in the digest form of
 	// replica.Record.AsSkeletonDigest.
 	featureSkeletons = 1 << 6
@@ -194,13 +196,18 @@ const (
 )
 
 func (c *Config) features() uint64 {
-	return featureSkeletons | featureLinks | ring.Token(c.DataCenter+"\x00"+c.Zone)&siteBits
+	return featureShortPages | featureSkeletons | featureLinks | ring.Token(c.DataCenter+"\x00"+c.Zone)&siteBits
 }
 
 // shouldCompress reports whether to compress the connection to another node. Traffic between zones is compressed
 // because it costs money. Both ends reach the same decision.
 func (c *Config) shouldCompress(other transport.Identity) bool {
 	return other.Role == transport.RoleNode && other.Features&featureLinks != 0 && (other.Features^c.features())&siteBits != 0
+}
+
+// SendsShortPages reports whether a member understands a request for a short page of a scan.
+func (n *Node) SendsShortPages() bool {
+	return n.Local() || n.Peer.Remote().Features&featureShortPages != 0
 }
 
 // SparesLinks reports whether the remote member n is up and its version can relay data within its data centre,

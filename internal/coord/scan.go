@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -47,6 +48,7 @@ type Scan struct {
 	end     uint64 // the last token that may have the prefix
 	span    int    // how many partitions it may have
 	wait    time.Duration
+	short   bool // the next page is to be short
 	// strikes counts, by UID, how often an owner has failed or kept the scan waiting.
 	strikes map[uint64]int
 	// older has the UIDs of the owners that do not know owner.OpScanKeys.
@@ -65,6 +67,8 @@ type Query struct {
 	Detail owner.Detail
 	// Packing is that of the keys and values of each page.
 	Packing Packing
+	// ShortStart makes the first page of a group short, for a caller that may want only a few items.
+	ShortStart bool
 }
 
 // NewScan begins a scan.
@@ -76,6 +80,7 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 	s.older = map[uint64]bool{}
 	s.lo, s.end = group.Tokens(q.Prefix)
 	s.end = min(s.end, store.LastToken)
+	s.short = q.ShortStart && s.end-s.lo <= math.MaxUint32 // Only a group has so few tokens.
 	if q.After != "" {
 		s.lo = max(s.lo, ring.Token(q.After))
 	}
@@ -101,6 +106,7 @@ func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err erro
 		return nil, false, nil
 	}
 	records, more, err = s.page(ctx, f, deadline)
+	s.short = false
 	if s.name != "" {
 		records = slices.DeleteFunc(records, func(r Scanned) bool { return !group.NameHasPrefix(r.Key, s.name) })
 	}

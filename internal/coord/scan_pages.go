@@ -62,7 +62,9 @@ func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int6
 		tr.asked = run.Now()
 		tr.replies = make(chan pageReply, len(tr.owners))
 		tr.step = s.stepFor(tr.owners)
-		form := owner.Form{Detail: s.detail, Step: tr.step}
+		// The shortest page decides how much of the others is used, so either all are short or none is.
+		s.short = s.short && s.allSendShortPages(tr.owners)
+		form := owner.Form{Detail: s.detail, Step: tr.step, Short: s.short}
 		for i, t := range tr.owners {
 			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.coord.store.Clock.Now(), Lo: tr.lo, Hi: tr.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
 			memory := pageMemory(len(stretches))
@@ -130,6 +132,15 @@ func (s *Scan) stepFor(owners []cluster.Target) (step pace.Step) {
 		step = max(step, t.Health.Allowances.Pages.Next())
 	}
 	return step
+}
+
+func (s *Scan) allSendShortPages(owners []cluster.Target) bool {
+	for _, t := range owners {
+		if !t.SendsShortPages() {
+			return false
+		}
+	}
+	return !s.coord.Stranded(s.level)
 }
 
 // send asks another node for a page, which it puts into m. Somebody waits for the listing of a group as for any call, so
@@ -232,7 +243,7 @@ func (s *Scan) merge(ctx context.Context, tr *tokenRange, pages []page) (records
 			clear(records[good:]) // for FreePage
 			return records[:good], []byte(records[good-1].Key), nil
 		}
-	case err == nil && last != nil:
+	case err == nil && last != nil && !s.short:
 		tr.noteFull()
 	}
 	if err != nil {

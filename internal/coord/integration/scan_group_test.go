@@ -46,7 +46,7 @@ func TestSimListing(t *testing.T) {
 			require.ElementsMatch(t, names, all)
 			require.Equal(t, all[8:], list(t, kv, g, kvstore.Cursor(g.Key(all[7]))))
 			for i := range 8 { // before the group and behind it
-				require.Contains(t, []int{0, len(all)}, len(list(t, kv, g, kvstore.Cursor(fmt.Sprint(i)))))
+				require.ErrorIs(t, scanError(kv, g, kvstore.Cursor(fmt.Sprint(i))), kvstore.ErrInvalid)
 			}
 			require.Len(t, list(t, kv, kvstore.Prefix("\xff")), 254, "a prefix that only looks like a group's")
 			require.Len(t, list(t, kv, kvstore.Prefix(g.Key("name0"))), 2)

@@ -18,6 +18,8 @@ const (
 	PageRecords = 1024
 	PageBytes   = 1 << 20 // and one more record
 	pageLooks   = 1 << 14
+	// shortPageValues is enough for a list of 100 items, and for the one more that shows whether the list goes on.
+	shortPageValues = 101
 	// wholeBytes bounds the values of a page before they are abridged, which a repair may have to read and write.
 	wholeBytes = 16 * PageBytes
 	// A page reads the clock after each clockBytes of records, which is less than a block of the disk. A small record may
@@ -70,7 +72,7 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time
 			p.Dot = horizon
 		}
 	}
-	var looks, size, wholeSize, unclocked int
+	var looks, live, size, wholeSize, unclocked int
 	var passed []byte // memory for a key that the page leaves out
 	most := form.Bytes()
 	mostWhole := form.shortened(wholeBytes)
@@ -93,7 +95,7 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time
 			late = looks > 0 && run.Since(until) > 0
 			unclocked = 0
 		}
-		if err != nil || full || late {
+		if err != nil || full || late || live == shortPageValues {
 			p.More = true
 			break
 		}
@@ -108,6 +110,9 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time
 		}
 		kept := m.add(&rec, form.Detail)
 		p.Last = kept.Key
+		if form.Short && !kept.Gone(now) {
+			live++
+		}
 		wholeSize += len(rec.Value)
 		size += len(kept.Key) + len(kept.Value)
 	}

@@ -18,7 +18,12 @@ type Form struct {
 	Detail Detail
 	// Step shortens the page, after longer ones have not come in time.
 	Step pace.Step
+	// Short ends the page after shortPageValues live values. Versions up to 0.6.0 refuse it.
+	Short bool
 }
+
+// shortFlag encodes Form.Short in the byte of the detail.
+const shortFlag = 1 << 7
 
 // Bytes is how many bytes of keys and values the page may have before its last record.
 func (f Form) Bytes() int { return f.shortened(PageBytes) }
@@ -29,7 +34,13 @@ func (f Form) shortened(full int) int {
 }
 
 // Append encodes the beginning of an OpScanKeys.
-func (f Form) Append(dst []byte) []byte { return append(dst, byte(f.Detail), byte(f.Step)) }
+func (f Form) Append(dst []byte) []byte {
+	detail := byte(f.Detail)
+	if f.Short {
+		detail |= shortFlag
+	}
+	return append(dst, detail, byte(f.Step))
+}
 
 // A Detail says how much of the values a scan needs. The numbers are those of OpScanKeys.
 type Detail uint8
@@ -83,10 +94,10 @@ func abridgedValue(s vclock.Sibling, keepStates bool) []byte {
 func decodeScan(op replica.Op, b []byte) (replica.ScanRequest, Form, error) {
 	var form Form
 	if op == OpScanKeys {
-		if len(b) < 2 || Detail(b[0]) > Keys {
+		if len(b) < 2 || Detail(b[0]&^shortFlag) > Keys {
 			return replica.ScanRequest{}, form, replica.ErrMalformed
 		}
-		form = Form{Detail(b[0]), pace.Step(b[1])}
+		form = Form{Detail: Detail(b[0] &^ shortFlag), Step: pace.Step(b[1]), Short: b[0]&shortFlag != 0}
 		b = b[2:]
 	}
 	q, err := replica.DecodeScan(b)

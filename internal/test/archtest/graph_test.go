@@ -95,6 +95,7 @@ var graph = map[string]edges{
 
 	// The parts of a node, from the bottom up.
 	"internal/base/errs":       {imports: []string{"crdt", "internal/base/group", "internal/base/run", "lsm", "replica", "transport"}},
+	"internal/base/cursor":     {imports: []string{"internal/base/errs", "internal/base/group"}},
 	"internal/base/access":     {imports: []string{"internal/base/errs", "internal/base/group", "internal/base/run", "internal/secret"}},
 	"internal/room":            {imports: []string{"internal/base/errs", "internal/base/run"}},
 	"internal/store":           {imports: part("internal/base/filename", "internal/store/clock", "internal/base/pace", "internal/store/series", "internal/store/sums", "internal/store/throttle", "lsm", "lsm/vfs", "topology")},
@@ -127,7 +128,7 @@ var graph = map[string]edges{
 	"internal/serve":           {imports: part("internal/base/buffers", "internal/base/access", "internal/coord/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.
-	".": {imports: part("internal/base/filename", "internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
+	".": {imports: part("internal/base/cursor", "internal/base/filename", "internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
 		"internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.
@@ -135,7 +136,7 @@ var graph = map[string]edges{
 	"admin":        {imports: []string{".", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/base/release", "internal/test/sim", "kvtest"}},
 	"backup":       {imports: part(".", "internal/base/filename", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
 	"autoscale":    {imports: []string{".", "internal/bridge", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/check", "internal/test/sim", "kvtest"}},
-	"gateway":      {imports: []string{".", "internal/base/buffers", "internal/bridge", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
+	"gateway":      {imports: []string{".", "internal/base/cursor", "internal/base/buffers", "internal/bridge", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
 	"lock":         {imports: []string{".", "internal/bridge", "client", "internal/coord", "internal/base/errs", "internal/base/run"}, tests: []string{"internal/test/nodetest/probe", "internal/test/sim", "internal/test/launch", "kvtest"}},
 	"typed":        {imports: []string{".", "internal/base/run"}, tests: []string{"internal/test/sim", "kvtest"}},
 	"internal/web": {imports: []string{"internal/base/access", "internal/base/outlet", "internal/base/run", "internal/secret"}},

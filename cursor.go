@@ -1,0 +1,67 @@
+package kvstore
+
+import (
+	"encoding/json"
+	"unicode/utf8"
+
+	"example.com/kvstore/internal/base/cursor"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/store"
+)
+
+// A Cursor is a position in the order of a Scan. As an option it resumes a Scan after that position, also in
+// another process. The zero Cursor is the beginning.
+//
+// A Cursor is a key, which may be binary, or the result of [Cursor.Text]. A field of this type survives JSON. A Scan
+// fails with ErrInvalid if it finds its cursor corrupted, or if the cursor does not belong to the scanned Group.
+type Cursor string
+
+func (Cursor) scanOption() {}
+
+// Cursor returns the item's position in the order of a Scan.
+func (it Item) Cursor() Cursor { return Cursor(cursor.Of(it.Key)) }
+
+// Text returns the cursor in a form for URLs, which has only ASCII letters, digits, '-' and '_'. Convert it back with
+// Cursor(text). The text includes a checksum, but does not hide the key. It is empty for the zero Cursor.
+func (c Cursor) Text() string {
+	key, err := cursor.Key(string(c))
+	if err != nil {
+		return cursor.Corrupted // A valid checksum would hide the damage.
+	}
+	return cursor.Encode(key)
+}
+
+// MarshalText implements [encoding.TextMarshaler]. It returns the result of [Cursor.Text].
+func (c Cursor) MarshalText() ([]byte, error) { return []byte(c.Text()), nil }
+
+// MarshalJSON implements [json.Marshaler]. It writes [Cursor.Text] for a binary cursor, and any other cursor
+// unchanged, so that programs built with older versions can still use it.
+func (c Cursor) MarshalJSON() ([]byte, error) {
+	if utf8.ValidString(string(c)) {
+		return json.Marshal(string(c))
+	}
+	return json.Marshal(c.Text())
+}
+
+// UnmarshalText implements [encoding.TextUnmarshaler]. It accepts a key or the result of [Cursor.Text], and returns
+// ErrInvalid if that is corrupted.
+func (c *Cursor) UnmarshalText(text []byte) error {
+	key, err := cursor.Key(string(text))
+	if err != nil {
+		return err
+	}
+	*c = Cursor(cursor.Of(key))
+	return nil
+}
+
+// decode returns the key after which a scan of the given prefix resumes.
+func (c Cursor) decode(prefix string) (string, error) {
+	key, err := cursor.Key(string(c))
+	if err != nil {
+		return "", err
+	}
+	if len(key) > store.MaxKeyBytes {
+		return "", errs.Invalidf("the cursor has %d bytes, which is more than any key; use that of an item", len(key))
+	}
+	return key, cursor.CheckGroup(key, prefix)
+}

@@ -1,0 +1,89 @@
+// Package cursor encodes and checks the cursors of scans. A cursor is either a key, or the text form of one:
+//
+//	"kvcur1-" | base64url(key | CRC-32 of the key, big-endian), without padding
+//
+// Users store both forms, so they are final.
+package cursor
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"hash/crc32"
+	"strings"
+	"unicode/utf8"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/group"
+)
+
+const marker = "kvcur1-"
+
+// Corrupted is a text form that Key refuses.
+const Corrupted = marker + "corrupted"
+
+var encoding = base64.RawURLEncoding.Strict()
+
+// Of returns the cursor of a key. That is the key itself, unless Key would take it for something else.
+func Of(key string) string {
+	if IsText(key) || isMangled(key) {
+		return Encode(key)
+	}
+	return key
+}
+
+// Encode returns the text form of a key, which is empty for the empty key.
+func Encode(key string) string {
+	if key == "" {
+		return ""
+	}
+	b := []byte(key)
+	return marker + encoding.EncodeToString(binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b)))
+}
+
+// IsText reports whether a cursor is in the text form, which may be corrupted.
+func IsText(cursor string) bool { return strings.HasPrefix(cursor, marker) }
+
+// Key returns the key that a cursor of either form stands for.
+func Key(cursor string) (string, error) {
+	if isMangled(cursor) {
+		return "", errs.Invalidf("the cursor is corrupted: JSON or a similar format has replaced its binary bytes; " +
+			"start the scan again without it{, and pass cursors on with the type Cursor or as Cursor.Text|}")
+	}
+	if !IsText(cursor) {
+		return cursor, nil
+	}
+	b, err := encoding.DecodeString(cursor[len(marker):])
+	end := len(b) - crc32.Size
+	if err != nil || end <= 0 || crc32.ChecksumIEEE(b[:end]) != binary.BigEndian.Uint32(b[end:]) {
+		return "", errs.Invalidf("the cursor is corrupted or cut short; pass it on unchanged, or start the scan again without it")
+	}
+	return string(b[:end]), nil
+}
+
+// isMangled reports whether s looks like a group's key in which all that is not UTF-8 has been replaced. The first byte
+// of such a key is always replaced, and its padding of bytes from 1 to 16 never is.
+func isMangled(s string) bool {
+	isPadding := func(r rune) bool { return r >= 1 && r <= 16 }
+	return strings.HasPrefix(s, "\ufffd") && utf8.ValidString(s) && strings.ContainsFunc(s, isPadding)
+}
+
+// CheckGroup returns an error if the prefix selects a group and a cursor's key is not in it. Such a scan would
+// return either nothing or the whole group again.
+func CheckGroup(key, prefix string) error {
+	if key == "" {
+		return nil
+	}
+	scanned, ok := group.OfPrefix(prefix)
+	if !ok {
+		return nil
+	}
+	const advice = "use the cursor of an item of that group, or start the scan again without one"
+	found, _, ok := group.Split(key)
+	if !ok {
+		return errs.Invalidf("the cursor is corrupted, or does not belong to group %q; "+advice, scanned)
+	}
+	if found != scanned {
+		return errs.Invalidf("the cursor belongs to group %q, but the scan is of group %q; "+advice, found, scanned)
+	}
+	return nil
+}
