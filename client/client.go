@@ -42,9 +42,7 @@ type Client struct {
 	members *members
 	calls   *run.Pool[call]
 	sweeper sweeper
-	// opening is held by Updates that wait for their key, so that they leave room on the
-	// connection for the one that has it.
-	opening run.Semaphore
+	opening *openingLimit
 	close   func() error
 
 	subscriptions subscriptions
@@ -74,7 +72,7 @@ func Dial(ctx context.Context, seeds []string, o *Options) (*Client, error) {
 	if err := o.validate(seeds); err != nil {
 		return nil, err
 	}
-	c := &Client{opts: o.withDefaults(), calls: run.NewPool(maxCalls, newCall), opening: run.NewSemaphore(wire.MaxCalls / 2)}
+	c := &Client{opts: o.withDefaults(), calls: run.NewPool(maxCalls, newCall), opening: newOpeningLimit()}
 	c.life, c.close = run.NewLife(run.Settings{MaxRequest: c.opts.Timeout}), sync.OnceValue(c.release)
 	c.members, c.sweeper.alarm = newMembers(c.life, &c.opts, seeds, c.jitter), run.NewSignal()
 	c.recording, _ = c.opts.Transport.(recording)

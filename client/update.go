@@ -65,7 +65,7 @@ func (u *update) explain(err error) error {
 
 // attempt has the conversation with one node.
 func (u *update) attempt(r *route) error {
-	if err := u.client.opening.LockBefore(u.ctx, u.deadline); err != nil {
+	if err := u.client.opening.acquire(u.ctx, u.key, u.deadline); err != nil {
 		return u.failure(nil, err, false)
 	}
 	if end := run.Now().Add(r.MaxRequest); end.Before(u.deadline) {
@@ -81,7 +81,7 @@ func (u *update) attempt(r *route) error {
 	}()
 	var p wire.Reply
 	err := u.exchange(r, &u.first, &p)
-	u.client.opening.Unlock()
+	u.client.opening.release(u.key)
 	// Once the node has had a value, only its last reply can say that nothing was stored.
 	for hadValue := false; err == nil && p.More; {
 		u.item = itemOf(u.key, &p.Item)
