@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/replica"
@@ -38,14 +39,78 @@ func (db *DB) mustSettleExpiry(level Consistency, it *Item, rec *replica.Record)
 // but for causal writes that have come since, and those take effect at no single moment anyway.
 const maxRereads = 4
 
-// settleExpiry gives the item with which such a read answers instead. If the last value has expired, it has that deleted,
-// so that no later read finds it. If one of several has, it reads again.
-func (db *DB) settleExpiry(ctx context.Context, level Consistency, it Item, got coord.Found) (_ Item, err error) {
+// maxConfirmations limits how often a read asks the owners to confirm an expiry before it takes a ballot.
+const maxConfirmations = 4
+
+// expiringReads are the results of a Get or a GetMany, by the index of the key, while their expiries are settled.
+type expiringReads struct {
+	level  Consistency
+	keys   []string
+	got    []coord.Found
+	items  []Item
+	failed []error
+}
+
+// settleExpiry is settleExpiries for a read of one key.
+func (db *DB) settleExpiry(ctx context.Context, level Consistency, it Item, got coord.Found) (Item, error) {
+	r := expiringReads{level, []string{it.Key}, []coord.Found{got}, []Item{it}, []error{nil}}
+	db.settleExpiries(ctx, &r, []int{0}, db.coord.DeadlineAfter(&got))
+	return r.items[0], r.failed[0]
+}
+
+// settleExpiries corrects the results at the indexes in open, for which mustSettleExpiry holds. Usually the owners
+// confirm all expiries at once. A key that they do not confirm may have been written meanwhile, and is read again.
+func (db *DB) settleExpiries(ctx context.Context, r *expiringReads, open []int, deadline time.Time) {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	for attempt := 0; attempt < maxConfirmations && db.coord.CanConfirmExpiries(); attempt++ {
+		var expired, thinned []int
+		for _, i := range open {
+			if r.items[i].found {
+				thinned = append(thinned, i)
+			} else {
+				expired = append(expired, i)
+			}
+		}
+		if len(expired) == 0 {
+			break
+		}
+		unconfirmed := db.coord.ConfirmExpiries(ctx, r.keys, r.got, expired, attempt)
+		open = append(thinned, db.reread(ctx, r, unconfirmed)...)
+	}
+	run.Each(coord.OneByOne, open, func(i int) {
+		r.items[i], r.failed[i] = db.deleteOrReread(ctx, r.level, r.items[i], r.got[i])
+	})
+}
+
+// reread replaces the results at some indexes by a new read. It returns those for which mustSettleExpiry still holds.
+func (db *DB) reread(ctx context.Context, r *expiringReads, indexes []int) (open []int) {
+	for _, i := range indexes {
+		r.got[i] = coord.Found{}
+		r.items[i] = Item{Key: r.keys[i]}
+	}
+	db.coord.ReadMany(ctx, r.keys, coord.Level(r.level), coord.Apart, indexes, r.got, r.failed)
+	for _, i := range indexes {
+		if r.failed[i] != nil {
+			r.failed[i] = db.outward(r.failed[i])
+			continue
+		}
+		r.items[i], r.failed[i] = db.itemAt(r.level, r.keys[i], r.got[i].Record, db.cluster.Time)
+		if r.failed[i] == nil && db.mustSettleExpiry(r.level, &r.items[i], &r.got[i].Record) {
+			open = append(open, i)
+		}
+	}
+	return open
+}
+
+// deleteOrReread settles the expiry of one key without a confirmation. If the last value has expired, it has that
+// deleted, so that no later read finds it. If one of several has, it reads again.
+func (db *DB) deleteOrReread(ctx context.Context, level Consistency, it Item, got coord.Found) (_ Item, err error) {
 	key := it.Key
 	for attempt := 1; ; attempt++ {
 		began, readAt := db.cluster.Time(), level
 		if it.found {
-			got, err = db.coord.ReadAgain(ctx, key, coord.Level(level), got)
+			got, err = db.coord.ReadAgain(ctx, key, coord.Level(level))
 		} else {
 			got, err = db.coord.DeleteExpired(ctx, key, got)
 			readAt = Strong

@@ -69,9 +69,7 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, pac
 		}
 	}
 	if len(expired) > 0 {
-		ctx, cancel := context.WithDeadline(ctx, began.Add(db.life.MaxRequest))
-		defer cancel()
-		run.Each(coord.OneByOne, expired, func(i int) { items[i], failed[i] = db.settleExpiry(ctx, level, items[i], got[i]) })
+		db.settleExpiries(ctx, &expiringReads{level, keys, got, items, failed}, expired, began.Add(db.life.MaxRequest))
 	}
 	return items, db.batchError(keys, failed, true)
 }

@@ -66,6 +66,7 @@ func (c *Cluster) AnswerOf(buf []byte, from *Node, body []byte, err error) Answe
 	if err != nil {
 		return Answer{Err: errs.FromCall(err), Unsure: errs.MayHaveActed(err)}
 	}
+	body = c.TakeWatermark(body)
 	p, _, err := replica.CutReply(body)
 	if err != nil {
 		return Answer{Err: err, Unsure: true}

@@ -114,8 +114,11 @@ func (c *Cluster) ClockCompared() bool {
 // ClockWrong reports whether this node's wall clock is far from most others.
 func (c *Cluster) ClockWrong() bool { return c.clocks.wrong.Load() }
 
-// Time returns the wall time used to evaluate TTLs. It is corrected if the local clock is known to be wrong.
-func (c *Cluster) Time() time.Time {
+// Time returns the time used to evaluate TTLs: the wall time, or the expiry watermark if that is later.
+func (c *Cluster) Time() time.Time { return c.atLeastWatermark(c.wallTime()) }
+
+// wallTime reads the wall clock, and corrects it if it is known to be wrong.
+func (c *Cluster) wallTime() time.Time {
 	if c.ClockWrong() {
 		return c.life.Clock().Add(time.Duration(c.clocks.offset.Load()))
 	}
@@ -125,8 +128,11 @@ func (c *Cluster) Time() time.Time {
 // AgreedTime returns the time that watches and writes use to check and set expiry times. It equals Time, unless the
 // wall clock has jumped and a majority has not confirmed the jump yet. No single clock can therefore make a value
 // expire more than MaxClockOffset early or late (rule: agreed-expiry).
-func (c *Cluster) AgreedTime() time.Time {
-	wall := c.Time()
+func (c *Cluster) AgreedTime() time.Time { return c.atLeastWatermark(c.agreedWallTime()) }
+
+// agreedWallTime is AgreedTime without the expiry watermark.
+func (c *Cluster) agreedWallTime() time.Time {
+	wall := c.wallTime()
 	agreed := c.clocks.agreed.Load()
 	if agreed == nil || c.View().Alone() || !defences.AgreedTime {
 		return wall

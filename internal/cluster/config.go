@@ -183,6 +183,8 @@ func isLoopbackAddr(addr string) bool {
 // These are the optional feature bits of the handshake. They include the node's location, because a connection may
 // be opened before the node knows any epoch.
 const (
+	// featureWatermarks means that the node adopts an expiry watermark in front of a reply.
+	featureWatermarks = 1 << 4
 	// featureShortPages means that the node understands a request for a short page of a scan.
 	featureShortPages = 1 << 5
 	// featureSkeletons means that the node accepts read replies in the digest form of
@@ -196,7 +198,8 @@ const (
 )
 
 func (c *Config) features() uint64 {
-	return featureShortPages | featureSkeletons | featureLinks | ring.Token(c.DataCenter+"\x00"+c.Zone)&siteBits
+	const supported = featureWatermarks | featureShortPages | featureSkeletons | featureLinks
+	return supported | ring.Token(c.DataCenter+"\x00"+c.Zone)&siteBits
 }
 
 // shouldCompress reports whether to compress the connection to another node. Traffic between zones is compressed

@@ -16,6 +16,7 @@
 //	duplicates       two processes that claim to be one member      duplicate.go
 //	ErrAbandoned     a new node whose owners have all stopped       rejoin.go
 //	clocks           detecting a wrong wall clock                   clocks.go, clockquery.go
+//	watermark        deadlines that other clocks have passed        watermark.go
 //	stale data       detecting a stale data directory               staledir.go
 //
 // Rules:

@@ -18,7 +18,7 @@ import (
 // gossipMeta is the metadata that a node publishes about itself through gossip. Later versions may append fields.
 // Sizes are in bytes:
 //
-//	epoch 8 | UID 8 | flags 1
+//	epoch 8 | UID 8 | flags 1 | more flags 1, after version 0.6.0
 type gossipMeta []byte
 
 const metaLen = 17
@@ -44,6 +44,14 @@ const (
 	flagSlowSyncs
 )
 
+// moreFlagWatermarks says that the node respects expiry watermarks, and knows the deletes of emptied sets and maps.
+const moreFlagWatermarks = 1
+
+// isBeforeWatermarks reports whether b comes from a node without moreFlagWatermarks.
+func (b gossipMeta) isBeforeWatermarks() bool {
+	return len(b) > 0 && (len(b) <= metaLen || b[metaLen]&moreFlagWatermarks == 0)
+}
+
 func (b gossipMeta) hasFlag(flag byte) bool { return len(b) >= metaLen && b[metaLen-1]&flag != 0 }
 
 // matchesUID reports whether b was published by the node with this UID, rather than by another node of the same
@@ -55,7 +63,7 @@ func (m *membership) ownMeta() gossipMeta {
 	if place := m.cluster.store.Place(); place != nil {
 		epoch = place.Number
 	}
-	var flags byte
+	var flags, moreFlags byte
 	if m.cluster.Reads(2) {
 		flags |= flagFormat2
 	}
@@ -64,6 +72,7 @@ func (m *membership) ownMeta() gossipMeta {
 	}
 	if m.cluster.Reads(4) {
 		flags |= flagFormat4
+		moreFlags |= moreFlagWatermarks
 	}
 	if m.cluster.store.Damage.Replacing() {
 		flags |= flagReplacing
@@ -72,7 +81,7 @@ func (m *membership) ownMeta() gossipMeta {
 		flags |= flagDegraded
 	}
 	flags |= m.volumeFlags
-	return append(encodeUint64s(epoch, m.cluster.store.Self.UID), flags)
+	return append(encodeUint64s(epoch, m.cluster.store.Self.UID), flags, moreFlags)
 }
 
 // advertiseMeta publishes this node's metadata through gossip if it has changed.

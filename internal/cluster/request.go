@@ -26,6 +26,8 @@ type Request struct {
 	Op       replica.Op
 	// TakesSkeletons is set if the sender's version supports replica.Record.AsSkeletonDigest.
 	TakesSkeletons bool
+	// TakesWatermarks says that the sender adopts an expiry watermark in front of the reply.
+	TakesWatermarks bool
 
 	sender   string // the sender's node ID
 	onWorker bool
@@ -81,6 +83,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 			cluster:   c,
 		}
 		q.TakesSkeletons = r.From.Features&featureSkeletons != 0
+		q.TakesWatermarks = r.From.Features&featureWatermarks != 0
 		if limit := r.Arrived.Add(c.life.MaxRequest); limit.Before(q.Deadline) {
 			q.Deadline = limit
 		}

@@ -23,6 +23,8 @@ type View struct {
 	// AnyFull is set if any member's volume is full. FullSince is when AnyFull last became true.
 	AnyFull   bool
 	FullSince time.Time
+	// AnyBeforeWatermarks is true if a member was last seen running version 0.6.0 or an older one.
+	AnyBeforeWatermarks bool
 	// Groups returns this node's partitions, grouped by their owners. The result is computed once per epoch and
 	// must not be modified.
 	Groups func() []Group
@@ -229,6 +231,7 @@ func (m *membership) publishView() {
 			n.Degraded = gossipMeta(g.Meta).hasFlag(flagDegraded)
 			n.Full = gossipMeta(g.Meta).hasFlag(flagFull)
 			n.SlowSyncs = gossipMeta(g.Meta).hasFlag(flagSlowSyncs)
+			v.AnyBeforeWatermarks = v.AnyBeforeWatermarks || gossipMeta(g.Meta).isBeforeWatermarks()
 		}
 		n.Dead = n.Dead || place.Standing(i).Expelled
 		n.OffLimits = !n.Near && m.cluster.Confined()

@@ -2,7 +2,7 @@
 // records and versions; the root package makes items of them. DESIGN.md and BALLOTS.md have the reasons.
 //
 //	reads           get.go, readcall.go, writeback.go; readstep.go has their decisions
-//	                settle.go ends one by a ballot, as expiry.go does for a value that has just expired
+//	                settle.go ends one by a ballot; expiry.go and confirm.go keep an expired value from coming back
 //	                fullread.go goes on when full volumes refuse the write-back
 //	writes          write.go chooses the plain, causal or ballot path for each
 //	                fullwrite.go holds back a value that too few owners have room for

@@ -16,10 +16,11 @@ import (
 )
 
 // A value that has expired can be found again for a while: by a node whose clock is behind, or through a strong call that
-// has found it alive and is still under way, such as a Touch. A read at a majority therefore has such a value deleted before
-// it answers, as a strong call does (rule: read-expiry).
+// has found it alive and is still under way, such as a Touch. A read at a majority therefore has the owners confirm the
+// expiry before it answers. If they cannot, it has the value deleted, as a strong call does (rule: read-expiry).
 
-// HasJustExpired reports whether a read at the level, which has found no value in rec, must call DeleteExpired.
+// HasJustExpired reports whether a read at the level, which has found no value in rec, must call ConfirmExpiries
+// or DeleteExpired.
 func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record) bool {
 	mayExpire := rec.Causal || rec.Deadline > 0
 	if !mayExpire || level == Strong || !c.store.Place().Strong() || !defences.ReadExpiry {
@@ -57,13 +58,16 @@ func (c *Coordinator) HasJustThinnedOut(key string, level Level, rec *replica.Re
 	return siblings.ThinsOut(set, c.oldestCall(), c.cluster.Time()) && c.asksMajority(key, level)
 }
 
-// ReadAgain repeats a read, in the time that it has left over.
-func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level, read Found) (Found, error) {
-	if !read.deadline.IsZero() {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, read.deadline)
-		defer cancel()
+// DeadlineAfter returns the deadline for the work that follows a read of one key.
+func (c *Coordinator) DeadlineAfter(read *Found) time.Time {
+	if read.deadline.IsZero() {
+		return run.Now().Add(c.life.MaxRequest)
 	}
+	return read.deadline
+}
+
+// ReadAgain repeats a read.
+func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level) (Found, error) {
 	got, err := c.Read(ctx, key, level)
 	if err != nil && !room.Of(ctx).Short() { // A call that is short of memory is made again.
 		c.Counts.FailedGets.Add(1)
@@ -82,15 +86,12 @@ func (c *Coordinator) asksMajority(key string, level Level) bool {
 }
 
 // DeleteExpired has the value that a read has found deleted, unless it has been replaced or renewed. It gives what the key
-// then holds, whose expiry is judged as in a Strong read. It has only the time that the read has left over.
+// then holds, whose expiry is judged as in a Strong read.
 func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found) (Found, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
 		f := Failure{Op: OpGet, Key: key, Level: Quorum}
 		return Found{}, f.Because(err)
-	}
-	if !read.deadline.IsZero() {
-		deadline = run.Earlier(deadline, read.deadline)
 	}
 	got, err := readByBallot(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
@@ -105,7 +106,6 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 		return Found{}, err
 	}
 	session.NoteRecord(ctx, key, got.Record)
-	got.deadline = deadline
 	return got, nil
 }
 
@@ -115,7 +115,7 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 func deleteIfExpired(f *paxos.Found, now time.Time) decision {
 	d := withoutWrite(f.Set, now, nil)
 	if d.expire && !f.IsPlain() && !siblings.HidesSome(f.Set) {
-		return decision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true}}
+		return decision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
 	}
 	return d
 }

@@ -24,6 +24,11 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, p
 		}
 	}
 	c.Counts.FailedGets.Add(uint64(len(keys) - len(todo)))
+	c.ReadMany(ctx, keys, level, packing, todo, got, failed)
+}
+
+// ReadMany reads the keys at the indexes in todo as GetMany does, but as part of a call that is already counted.
+func (c *Coordinator) ReadMany(ctx context.Context, keys []string, level Level, packing Packing, todo []int, got []Found, failed []error) {
 	oneByOne := level == Strong || session.Of(ctx) != nil || len(todo) <= 1
 	if !oneByOne && !c.mustReadElsewhere() && !c.Stranded(level) {
 		todo = c.getTogether(ctx, keys, level, packing, todo, got)

@@ -317,7 +317,7 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 		c.note(int(tag), store.Copy{}, 0, errs.FromCall(err))
 		return
 	}
-	p, err := replica.DecodeReadReply(body)
+	p, err := replica.DecodeReadReply(c.coord.cluster.TakeWatermark(body))
 	if err == nil {
 		c.coord.cluster.Heard(&p, c.targets[tag].Node)
 		err = errs.FromStatus(p.Status)
@@ -335,7 +335,7 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 	}
 	c.mu.Lock()
 	// Another owner has left out the doubts that the request does not ask for. Those of this node go here.
-	if held.Any() && (!c.targets[i].Local() || held.OpenTo(&c.asks)) {
+	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.OpenTo(&c.asks)) {
 		c.open |= 1 << i
 	}
 	if err == errs.Superseded {

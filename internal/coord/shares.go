@@ -97,7 +97,7 @@ func (s *share) room() (n int) {
 	return n
 }
 
-// sendShares sends each share by OpReadMany or OpWriteMany. Each comes back on answered, which
+// sendShares sends each share by OpReadMany, OpWriteMany or OpConfirmExpiry. Each comes back on answered, which
 // must have room, unless the local disk hangs.
 func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, answered chan<- *share, deadline time.Time) {
 	now := run.Now()
@@ -128,7 +128,11 @@ func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, ans
 		default:
 			started := c.store.Go(func() {
 				run.GrowStack()
-				s.reply = c.owner.ReadMany(s.memory, q, deadline)
+				if op == owner.OpConfirmExpiry {
+					s.reply = c.owner.ConfirmExpiry(q, deadline)
+				} else {
+					s.reply = c.owner.ReadMany(s.memory, q, deadline)
+				}
 				s.deliver(op, answered)
 			})
 			if !started {
@@ -145,7 +149,7 @@ func (c *Coordinator) sendShares(v *cluster.View, op replica.Op, all shares, ans
 func (c *Coordinator) sendShare(s *share, op replica.Op, deadline time.Time, done func(cluster.Answer)) error {
 	request := owner.NewMemory()
 	defer request.Free()
-	if op == replica.OpWriteMany {
+	if op != replica.OpReadMany {
 		request.Message = s.request.AppendWrite(request.Message)
 	} else {
 		request.Message = s.request.AppendRead(request.Message)

@@ -70,6 +70,8 @@ type entry struct {
 	// with a newer one. See asShown.
 	shown    vclock.Dot
 	hasShown bool
+	// shownExpired says that all proposers that were shown that record find it expired.
+	shownExpired bool
 	// reading says that the record for the prepare that has the ballot is yet to be read.
 	reading bool
 
@@ -86,6 +88,8 @@ type Prepare struct {
 	ID uint64
 	// Lease is how long the ballot is to hold the key.
 	Lease time.Duration
+	// FindsExpired says that the proposer is certain to find the record expired. The owner sets it before NoteShown.
+	FindsExpired bool
 	// Decided is called once, at once or when the prepare has had its turn, and without a lock. With
 	// OK the ballot is promised, and the key must be read for NoteShown next. With Superseded, higher is
 	// the promise that stands against it. It must not block.
@@ -219,6 +223,7 @@ func (a *Acceptor) NoteShown(p *Prepare, r *replica.Record, horizon uint64) (fir
 	//  3. A stores a put, and the read for P finds that. Q has not seen the put, so A's answer with it is not firm.
 	if e != nil && e.ballot == p.Ballot && e.id == p.ID {
 		e.shown, e.hasShown = asShown(r, horizon), earlierObsolete || earlierShown
+		e.shownExpired = p.FindsExpired && (earlierObsolete || e.shownExpired)
 		e.reading = false
 		if invariants.Enabled {
 			a.checkPromiseLocked(p)

@@ -16,6 +16,7 @@
 //	finality.go  what the dot of a plain write tells of its level
 //	objection.go what an owner says against a write, and whether that write was used before
 //	acceptor.go  an owner's promises, its votes, and whether its answer is firm
+//	renewal.go   whether a ballot may still renew a value that has expired
 //	proposal.go  the records that a proposer sends, and what has become of those that it has sent
 //	late.go      plain writes that have come too late for the causal record of a ballot
 //	replaced.go  seals of values that a causal write has replaced without meeting them

@@ -221,6 +221,8 @@ type Value struct {
 	// Causal leaves causal writes that were not found beside the value. Otherwise it supersedes all
 	// that is stamped below the ballot.
 	Causal bool
+	// Expiry marks the delete of a value that has expired.
+	Expiry bool
 }
 
 // Write gives the record to send under f's ballot, and notes that it is in doubt from now on.
@@ -233,7 +235,7 @@ func (p *Proposal) Write(f *Found, v Value) vclock.Set {
 func (p *Proposal) record(f *Found, v Value) vclock.Set {
 	var room receiptRoom
 	h := f.sinceIn(room[:])
-	h.Version, h.Expiry = v.Dot, false
+	h.Version, h.Expiry = v.Dot, v.Expiry
 	if v.Dot.IsZero() {
 		h.Version = Dot(f.Ballot)
 	}

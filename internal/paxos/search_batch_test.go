@@ -52,6 +52,8 @@ func (s *search) prepare(w *world, c, i int) (promised bool) {
 	if p.Ballot <= max(w.horizon(), held.Dot.Stamp) {
 		return false
 	}
+	w.calls[c].watermark = w.calls[c].watermark || o.watermark
+	p.FindsExpired = o.watermark && Product.AllExpired(s.sets[o.record], deadline)
 	s.with(o, func(a *Acceptor) {
 		p.Decided = func(status replica.Status, _ uint64) { promised = status == replica.OK }
 		if a.Prepare(now, p); promised {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"example.com/kvstore/vclock"
 )
@@ -20,6 +21,8 @@ type past struct {
 	}
 	last    uint16 // a record
 	expired bool
+	// watermark says that the ballot which finds the last record is told that the first value has expired.
+	watermark bool
 }
 
 // A register is that one copy.
@@ -44,6 +47,10 @@ func (s *search) judge(w *world) {
 			continue
 		}
 		p.last = s.joinOf(w, owners)
+		p.watermark = false
+		for i := range w.owners {
+			p.watermark = p.watermark || (owners>>i&1 == 1 && w.owners[i].watermark)
+		}
 		ok, known := s.judged[p]
 		if !known {
 			ok = s.linearizable(p, 0, register{textOf(s.first, now), expires(s.first)})
@@ -74,7 +81,7 @@ func (s *search) linearizable(p past, done uint8, r register) bool {
 			return true
 		}
 	}
-	return complete && s.alike(r.text, textOf(s.sets[p.last], now))
+	return complete && s.alike(r.text, textOf(s.sets[p.last], p.slowestTime()))
 }
 
 // apply is a call on the register.
@@ -104,4 +111,12 @@ func (s *search) apply(p *past, c int, r register) (next register, result string
 // value that it replaces may stand beside it, where an update finds both.
 func (s *search) alike(want, found string) bool {
 	return want == found || s.calls[0].kind == causalPut && ("0,"+want == found || "0+"+want == found)
+}
+
+// slowestTime is the earliest time by which a ballot may judge the last record.
+func (p past) slowestTime() time.Time {
+	if p.watermark {
+		return deadline
+	}
+	return now
 }

@@ -97,6 +97,7 @@ func (s *search) doubts(w *world, o owner) Doubts {
 // read has owner i answer the read of a call. The inquiry of a plain write is a read at Quorum.
 func (s *search) read(w *world, c, i int) bool {
 	k, o, strong := &w.calls[c], &w.owners[i], s.calls[c].kind == get
+	k.watermark = k.watermark || o.watermark
 	open := Product.OpenTo(s.records[o.record], s.doubts(w, *o), &replica.Request{Firm: strong})
 	o.answers[c] = answer{record: o.record, given: true, open: open, recorded: o.recorded && o.record == 0}
 	if !w.isMajority(w.gave(c)) { // An open answer ends no read, unless a move leaves enough others.
@@ -170,10 +171,35 @@ func (s *search) endRead(w *world, c int, set vclock.Set) bool {
 	switch kind := s.calls[c].kind; {
 	case kind.isPlain():
 		return s.endInquiry(w, c, set)
+	case kind == quorumGet && defences.ReadExpiry && Product.AllExpired(set, at):
+		w.enter(c, confirming)
+		k.sending = s.recordOf(set)
+		return true
 	case kind.deletesExpired() && Product.AllExpired(set, at):
 		return false
 	}
 	k.result = s.texts.number(textOf(set, at))
 	w.enter(c, answered)
+	return true
+}
+
+// confirmExpiry asks owner i to confirm that what a read has found stays expired, after confirm.go of package coord. It
+// is ok if the owner does.
+func (s *search) confirmExpiry(w *world, c, i int) (ok bool) {
+	o := &w.owners[i]
+	o.watermark = true
+	s.with(o, func(a *Acceptor) {
+		mayRenew := a.MayRenew(a.Drops(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded))
+		ok = o.record == w.calls[c].sending && !mayRenew
+	})
+	isIncoming := w.epoch == 1 && i > 2
+	if !ok && !isIncoming {
+		return false
+	}
+	o.answers[c].given = true
+	if w.isMajority(w.gave(c)) {
+		w.calls[c].result = s.texts.number("")
+		w.enter(c, answered)
+	}
 	return true
 }

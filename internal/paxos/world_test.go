@@ -17,7 +17,7 @@ import (
 
 const mostOwners, mostCalls, mostSent, mostStamps = 5, 3, 10, 3
 
-// A world is a small value: records and promises are numbers in the tables of a search.
+// A world is a small value: records and promises are numbers in the tables of a search. Its hash must meet no padding.
 type world struct {
 	owners                [mostOwners]owner
 	calls                 [mostCalls]call
@@ -31,6 +31,10 @@ type owner struct {
 	recorded, pulled bool   // the horizon; what a new owner needs
 	used             uint16 // a bit for each call whose plain write is Used there
 	answers          [mostCalls]answer
+	// watermark says that the owner's watermark covers the first value. It outlasts a crash, after which the real owner
+	// counts for that value only when all clocks have passed it.
+	watermark bool
+	_         uint8
 }
 
 // An answer is what an owner has said to the present phase of a call.
@@ -45,6 +49,7 @@ const (
 	idle phase = iota
 	reading
 	writingBack // what a read has found
+	confirming  // the expiry of what a read has found
 	writing     // a plain or causal write
 	between     // ballots
 	preparing
@@ -64,7 +69,7 @@ type call struct {
 	early                bool  // it was reading when the round began
 	again, remade        bool  // a plain or causal write has been superseded unseen; a plain one has been so before
 	postponed            bool  // it decides again when the record of its batch is chosen
-	_                    uint8 // The hash of a world must meet no padding.
+	watermark            bool  // an owner has sent it a watermark that covers the first value
 }
 
 const key, token = "key", 0
@@ -92,6 +97,7 @@ type promises struct {
 	ballot, before, id uint64
 	shown              vclock.Dot
 	has, hasShown      bool
+	shownExpired       bool
 }
 
 // now is a time before the deadline of any value.
@@ -99,7 +105,7 @@ var now = time.Unix(1, 0)
 
 // timeOf is the time by which a call judges expiry.
 func (s *search) timeOf(w *world, c int) time.Time {
-	isSlow := s.skewed && c == len(s.calls)-1
+	isSlow := s.skewed && c == len(s.calls)-1 && !w.calls[c].watermark
 	if w.expired && !isSlow {
 		return deadline
 	}
@@ -118,11 +124,13 @@ func (s *search) with(o *owner, act func(a *Acceptor)) {
 	if p.has {
 		e := a.addLocked(nil, token, key)
 		e.ballot, e.before, e.id, e.shown, e.hasShown = p.ballot, p.before, p.id, p.shown, p.hasShown
+		e.shownExpired = p.shownExpired
 	}
 	act(a)
 	p = promises{blanket: a.Blanket(token), ownFloor: a.OwnBlanket()}
 	if e := a.shards[0].entries[token]; e != nil {
 		p.has, p.ballot, p.before, p.id, p.shown, p.hasShown = true, e.ballot, e.before, e.id, e.shown, e.hasShown
+		p.shownExpired = e.shownExpired
 	}
 	if !p.hasShown {
 		p.shown = vclock.Dot{}
@@ -273,6 +281,9 @@ func (s *search) stepsOfOwner(w *world, i int, yield step) {
 			})
 		}
 	}
+	if w.expired && s.has(quorumGet) {
+		try("owner %d raises its watermark over value %d", 1, func(_ *world, o *owner) { o.watermark = true })
+	}
 	if w.crashes < s.crashes {
 		try("owner %d is the %d. to crash", int(w.crashes)+1, func(next *world, o *owner) {
 			next.crashes++
@@ -313,6 +324,9 @@ func (s *search) pull(w *world, o *owner, sources uint64) {
 	o.pulled, o.record = true, s.join(o.record, s.joinOf(w, sources))
 	var blanket uint64
 	for i := range w.owners {
+		if sources>>i&1 == 1 && w.owners[i].watermark {
+			o.watermark = true
+		}
 		if sources>>i&1 == 1 && defences.MoveBlanket {
 			blanket = max(blanket, s.highest(&w.owners[i]))
 		}
@@ -366,7 +380,7 @@ func (s *search) stepsOfCall(w *world, c int, yield step) {
 		}
 	}
 	k, kind := &w.calls[c], s.calls[c].kind
-	isReading := k.phase == reading || k.phase == writingBack
+	isReading := k.phase == reading || k.phase == writingBack || k.phase == confirming
 	for n := uint8(1); n <= s.stamps; n++ {
 		switch {
 		case (k.phase == idle || k.again) && kind.isPlain():
@@ -399,6 +413,8 @@ func (s *search) stepsOfCall(w *world, c int, yield step) {
 			try("call %d reads owner %d", i, func(next *world) bool { return s.read(next, c, i) })
 		case k.phase == writingBack:
 			try("call %d writes back to owner %d", i, func(next *world) bool { return s.writeBack(next, c, i) })
+		case k.phase == confirming:
+			try("call %d has the expiry confirmed by owner %d", i, func(next *world) bool { return s.confirmExpiry(next, c, i) })
 		case k.phase == preparing:
 			try("call %d has the promise of owner %d", i, func(next *world) bool { return s.prepare(next, c, i) })
 		case k.phase == accepting, k.phase == writing:

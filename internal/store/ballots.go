@@ -76,8 +76,14 @@ func (b *Ballots) resume() {
 // compared with other members. Until then, the end of the previous process is estimated from the clock's saved
 // upper bound, which may be far ahead, or behind a write that an idle node accepted just before crashing.
 func (b *Ballots) DateStart(ago time.Duration) {
-	if b.restarted.Load() {
-		b.NoteStart(b.store.Clock.In(-ago))
+	if !b.restarted.Load() {
+		return
+	}
+	s := b.store
+	began := s.Clock.In(-ago)
+	b.NoteStart(began)
+	if !s.Place().Alone() {
+		s.Watermark.noteRestart(ago, max(began, s.Clock.Last()))
 	}
 }
 

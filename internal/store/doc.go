@@ -7,6 +7,7 @@
 //	Horizons          closed timestamps and GC watermarks              horizons.go
 //	Sums              checksums of the writes above the horizons       sums.go
 //	Ballots           the Paxos acceptor's state across restarts       ballots.go
+//	Watermark         the latest deadline known to have passed         watermark.go
 //	Damage            data that may be missing locally                 damage.go, staledir.go
 //	Moves             gaining and dropping partitions                  moves.go
 //	                  cross-node checks of horizons and moves          horizons_checks.go, moves_checks.go

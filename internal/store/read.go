@@ -28,6 +28,8 @@ type Copy struct {
 	Horizon vclock.Dot
 	// Doubts holds the reasons why an open Paxos ballot may still change the result.
 	paxos.Doubts
+	// MayHaveExpired says that a read may have been told that the record has expired: see Watermark.MayHaveForgotten.
+	MayHaveExpired bool
 }
 
 // MayBeContested reports whether a majority read must resolve the record before returning it. The record may be a
@@ -36,6 +38,9 @@ func (c *Copy) NotFirm() bool { return c.OpenTo(&replica.Request{}) }
 
 // IsContestedFor reports whether open ballots make the record too uncertain to answer the read q.
 func (c *Copy) OpenTo(q *replica.Request) bool {
+	if c.MayHaveExpired {
+		return true
+	}
 	if q.Firm {
 		return c.Any()
 	}
@@ -65,6 +70,7 @@ func (s *Store) Peek(key []byte, use func(Copy)) (used bool) {
 			c.Record = Record(rec)
 		}
 		c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+		c.MayHaveExpired = s.Watermark.MayHaveForgotten(&c.Record)
 		if invariants.Enabled {
 			check.verify(&c)
 		}
@@ -110,6 +116,7 @@ func (s *Store) visit(key []byte, use func(Copy)) error {
 			c.Record = Record(rec)
 		}
 		c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+		c.MayHaveExpired = s.Watermark.MayHaveForgotten(&c.Record)
 		if invariants.Enabled {
 			check.verify(&c)
 		}

@@ -63,6 +63,7 @@ type Store struct {
 	Damage    Damage
 	Moves     Moves
 	Ballots   Ballots
+	Watermark Watermark
 	Hold      Hold
 	Loading   Loading
 	Throttle  throttle.Throttle
@@ -119,6 +120,7 @@ func openDir(life *run.Life, cfg Config) (*Store, error) {
 	s.Sums.store = s
 	s.Moves.store = s
 	s.Ballots.store = s
+	s.Watermark.life = s.life
 	s.Damage = Damage{store: s, lossSignal: run.NewSignal(), quarantined: run.NewSignal(), markingStale: run.NewSemaphore(1)}
 	s.Hold.store = s
 	s.Hold.saving = run.NewSemaphore(1)

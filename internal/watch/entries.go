@@ -166,7 +166,11 @@ func (h *Hub) expireLocked(now instant) time.Duration {
 		if !defences.WatchRenewal && f.storeLocked(e, Read{e.state.Load().Value.Record, at}) {
 			f.announceLocked(now)
 		}
-		f.reportLocked(e.key, nil, now+left, now)
+		// A read at a node with a faster clock may have missed the value that much earlier. A watcher that has begun
+		// since must not be told the value, so the last read proves nothing from then on.
+		since := now + left - h.life.MaxClockOffset
+		e.readAt = min(e.readAt, max(since, 1))
+		f.reportLocked(e.key, nil, since, now)
 	}
 	return tick
 }

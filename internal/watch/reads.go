@@ -238,7 +238,13 @@ func expiredAt(old *State[Read], r Read) int64 {
 		if !newest.Tombstone {
 			return vclock.Expiry(newest.Deadline)
 		}
-		if !newest.Dot.IsZero() && !paxos.IsExpiry(set.Siblings[0]) { // a zero dot is the seal of nothing
+		if paxos.IsExpiry(set.Siblings[0]) { // The clock that has judged the value may be ahead of this node's.
+			if old != nil && old.Deadline != 0 {
+				return min(old.Deadline, r.At.UnixMilli())
+			}
+			return r.At.UnixMilli()
+		}
+		if !newest.Dot.IsZero() { // a zero dot is the seal of nothing
 			gone = vclock.StampTime(newest.Dot.Stamp)
 		}
 	}

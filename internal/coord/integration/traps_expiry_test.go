@@ -139,6 +139,8 @@ func TestSimExpiryOnFullVolumes(t *testing.T) {
 		_, err := kv.Put(ctx, "other", []byte("value"))
 		require.ErrorIs(t, err, kvstore.ErrNoSpace)
 		for i := range 3 {
+			abandonRenewal(t, c, fmt.Sprint("causal", i), 0, 1)
+			abandonRenewal(t, c, fmt.Sprint("counter", i), 0, 1)
 			absent(t, db(c, i), fmt.Sprint("causal", i))
 			absent(t, db(c, i), fmt.Sprint("counter", i))
 		}
@@ -157,6 +159,9 @@ func TestSimExpiryWithinMaxRequest(t *testing.T) {
 		}
 		c.Crash(2)
 		time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(2 * time.Minute)))
+		for _, key := range keys {
+			abandonRenewal(t, c, key, 0, 1)
+		}
 		c.SlowDisk(1, time.Minute)
 		defer c.SlowDisk(1, 0)
 		c.Freeze(1, maxRequest/4) // The reads use up a part of the time.
@@ -213,6 +218,8 @@ func TestSimReadOfExpiredValueKeepsUnseenOnes(t *testing.T) {
 		put(t, db(c, 0), "key", "near", blind, ttl)
 		require.NoError(t, db(c, 0).Counter("count").Add(ctx, 1, ttl))
 		time.Sleep(1100 * time.Millisecond)
+		abandonRenewal(t, c, "key", 0, 1)
+		abandonRenewal(t, c, "count", 0, 1)
 		absent(t, db(c, 0), "key")
 		absent(t, db(c, 0), "count")
 		c.Heal()

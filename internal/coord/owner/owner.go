@@ -43,6 +43,7 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, replies *transpor
 	cl.Handle(paxos.OpPrepare, o.servePrepare)
 	cl.Handle(paxos.OpRelease, o.serveRelease)
 	cl.Handle(replica.OpReadMany, func(r cluster.Request) { r.ReadLater(o.serveReadMany) })
+	cl.Handle(OpConfirmExpiry, func(r cluster.Request) { r.ReadLater(o.serveConfirmExpiry) })
 	cl.HandleQueued(OpList, o.serveScan)
 	cl.HandleQueued(replica.OpScan, o.serveScan)
 	cl.HandleQueued(OpScanKeys, o.serveScan)

@@ -194,6 +194,15 @@ func (p *preparing) show(c store.Copy) {
 		p.refuse(replica.Superseded, c.Dot.Stamp)
 		return
 	}
+	if c.Causal || c.Deadline > 0 {
+		takesWatermark := p.local != nil || p.request.TakesWatermarks
+		p.FindsExpired = takesWatermark && p.owner.coverIfExpired(&c.Record)
+	}
+	if c.MayHaveExpired && !p.FindsExpired { // The proposer asks the other owners, or tries again.
+		p.refuse(replica.Behind, 0)
+		return
+	}
+	c.MayHaveExpired = false
 	c.Doubts = paxos.Doubts{Contested: !p.owner.store.Ballots.NoteShown(&p.Prepare, &c.Record, c.Horizon.Stamp)}
 	p.answer(replica.OK, c, 0)
 }

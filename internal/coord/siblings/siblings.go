@@ -9,6 +9,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/wording"
+	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
 )
 
@@ -145,6 +146,19 @@ func LastDeadline(values []vclock.Sibling) (last int64) {
 		last = max(last, s.Deadline)
 	}
 	return last
+}
+
+// FinalDeadline returns the deadline from which a record has no value. It returns 0 if a value never expires, or if
+// the record has only deletes.
+func FinalDeadline(r *replica.Record) int64 {
+	if !r.Causal {
+		return max(paxos.ShownRecord(*r).Deadline, 0)
+	}
+	set, _ := r.Set() // A damaged record has no values.
+	if len(set.Siblings) == 1 {
+		return paxos.Shown(set.Siblings[0]).Deadline
+	}
+	return LastDeadline(Alive(set, time.UnixMilli(1)))
 }
 
 // MergeStates merges values that are counters, sets or maps. An empty value counts as none: an

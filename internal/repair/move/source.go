@@ -41,7 +41,7 @@ func (m *Mover) servePull(r cluster.Request) {
 	if v.Moving(v.Ring.Partition(q.Lo)) {
 		m.Counts.BytesOut.Add(uint64(len(buf.records) + len(buf.blocks)))
 	}
-	r.Reply(head, body)
+	r.Reply(r.WithWatermark(nil, head), body) // The new owner must know which expiries this one has confirmed.
 }
 
 // readPage reads the page that q requests, and returns the head and body of an encoded replica.Pulled. This node

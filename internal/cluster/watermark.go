@@ -1,0 +1,58 @@
+package cluster
+
+import (
+	"encoding/binary"
+	"time"
+)
+
+// An owner that has an expiry watermark sends it in front of its replies to reads (rule: read-expiry):
+//
+//	0xFF | watermark 8 | reply
+//
+// A reply begins with its status, which is never 0xFF.
+const (
+	watermarkTag   = 0xff
+	watermarkBytes = 1 + 8
+)
+
+// RaiseWatermark records that a deadline, in Unix milliseconds, has passed by some member's clock. It reports false if
+// the deadline is too far ahead for that.
+func (c *Cluster) RaiseWatermark(deadline int64) bool {
+	return deadline <= c.store.Watermark.Load() || c.store.Watermark.Raise(deadline, c.agreedWallTime())
+}
+
+// atLeastWatermark returns the later of t and the expiry watermark.
+func (c *Cluster) atLeastWatermark(t time.Time) time.Time {
+	if watermark := c.store.Watermark.Load(); watermark != 0 && watermark > t.UnixMilli() {
+		return time.UnixMilli(watermark)
+	}
+	return t
+}
+
+// TakeWatermark adopts the watermark in front of a reply, if there is one, and returns the reply without it.
+func (c *Cluster) TakeWatermark(reply []byte) []byte {
+	if len(reply) < watermarkBytes || reply[0] != watermarkTag {
+		return reply
+	}
+	c.RaiseWatermark(int64(binary.LittleEndian.Uint64(reply[1:]))) // The watermark of a wrong clock is ignored.
+	return reply[watermarkBytes:]
+}
+
+// WithWatermark returns the head of a reply with this node's watermark in front, if it has one and the sender
+// understands it. It uses the memory of scratch for that.
+func (r *Request) WithWatermark(scratch, head []byte) []byte {
+	watermark := r.cluster.store.Watermark.Load()
+	if watermark == 0 || !r.TakesWatermarks {
+		return head
+	}
+	b := append(scratch[:0], watermarkTag)
+	b = binary.LittleEndian.AppendUint64(b, uint64(watermark))
+	return append(b, head...)
+}
+
+// TryReply is like transport.Responder.TryReply, but also sends the watermark. All reads, prepares, scans and links
+// are answered by it.
+func (r *Request) TryReply(head, body []byte) bool {
+	var scratch [96]byte
+	return r.Responder.TryReply(r.WithWatermark(scratch[:], head), body)
+}

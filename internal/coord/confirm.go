@@ -1,0 +1,109 @@
+package coord
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/coord/owner"
+	"example.com/kvstore/internal/coord/siblings"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/replica"
+)
+
+// A confirmation counts the owners that have confirmed the expiry of one key. Its sets have a bit for each target.
+type confirmation struct {
+	index              int // of the key in the call
+	targets            []cluster.Target
+	need               replica.Need
+	confirmed, refused uint64
+	answered           uint64 // the owners that have raised their watermark and looked at their copy
+}
+
+// note counts the answer of target i.
+func (k *confirmation) note(i int, status replica.Status) {
+	answered := status == replica.OK || status == replica.Behind || status == replica.Superseded
+	if answered {
+		k.answered |= 1 << i
+	}
+	// A new owner only has to raise its watermark, since no write succeeds without a majority of the old ones.
+	if status == replica.OK || (answered && k.targets[i].Incoming) {
+		k.confirmed |= 1 << i
+	} else {
+		k.refused |= 1 << i
+	}
+}
+
+// pending reports whether further answers can still confirm the expiry.
+func (k confirmation) pending() bool {
+	return !k.need.Met(k.confirmed) && k.need.Possible(k.refused, len(k.targets))
+}
+
+// CanConfirmExpiries reports whether all members respect the watermark on which ConfirmExpiries relies.
+func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBeforeWatermarks }
+
+// ConfirmExpiries asks the owners to confirm that the records at the indexes in expired, for which HasJustExpired holds,
+// cannot come back (rule: read-expiry). It takes one round trip, and returns the indexes that no majority has confirmed.
+// attempt counts from 0, and each one waits twice as long for silent owners.
+func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []Found, expired []int, attempt int) (left []int) {
+	deadline, ended := c.life.Deadline(ctx)
+	v, err := c.Readable(ctx, Quorum, deadline)
+	if ended != nil || err != nil {
+		return expired
+	}
+	now := c.cluster.AgreedTime().UnixMilli() // One wrong clock must not raise the watermark (rule: agreed-expiry).
+	confirmations := make([]confirmation, 0, len(expired))
+	var all shares
+	for _, i := range expired {
+		record := replica.Record{Dot: paxos.Fingerprint(&got[i].Record), Deadline: siblings.FinalDeadline(&got[i].Record)}
+		targets, need, err := choose(v, v.Partition(bytesOf(keys[i])), &Failure{Op: OpGet, Level: Quorum}, nil)
+		if err != nil || record.Deadline == 0 || record.Deadline > now {
+			left = append(left, i)
+			continue
+		}
+		k := confirmation{index: i, targets: targets, need: need}
+		for j, t := range targets {
+			if t.Down || all.of(t.Node, 0).keyBytes+len(keys[i]) > replica.ManyBytes {
+				k.note(j, replica.NotReady)
+				continue
+			}
+			all.of(t.Node, 0).add(slot{len(confirmations), j}, keys[i], record)
+		}
+		confirmations = append(confirmations, k)
+	}
+	answered := make(chan *share, len(all))
+	c.sendShares(v, owner.OpConfirmExpiry, all, answered, deadline)
+	awaitConfirmations(ctx, confirmations, answered, run.Earlier(deadline, run.Now().Add(all.patience()<<attempt)))
+	for _, k := range confirmations {
+		if !k.need.Met(k.confirmed) {
+			left = append(left, k.index)
+		}
+	}
+	return left
+}
+
+// awaitConfirmations counts the owners' answers until all keys are decided or the deadline has passed.
+func awaitConfirmations(ctx context.Context, confirmations []confirmation, answered <-chan *share, deadline time.Time) {
+	began := run.Now()
+	lacksAnswers := func(k confirmation) bool { return k.pending() && !k.need.Met(k.answered) }
+	for slices.ContainsFunc(confirmations, confirmation.pending) {
+		if !slices.ContainsFunc(confirmations, lacksAnswers) {
+			// A majority has answered and disagrees. The other owners may hang, and the read can do without them.
+			deadline = run.Earlier(deadline, run.Now().Add(spareVoterAfter+run.Since(began)))
+		}
+		s, err := run.Wait(ctx, deadline, answered)
+		if err != nil {
+			return
+		}
+		for n, at := range s.slots {
+			status := replica.NotReady
+			if s.failed.err == nil {
+				status = s.reply.Answers[n].Status
+			}
+			confirmations[at.key].note(at.target, status)
+		}
+		s.free()
+	}
+}

@@ -1,0 +1,83 @@
+package owner
+
+import (
+	"time"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/internal/coord/siblings"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// OpConfirmExpiry asks an owner to confirm that some records have expired permanently (rule: read-expiry). It is encoded
+// like replica.OpWriteMany. Each record has only a paxos.Fingerprint as its dot, and the deadline of its last value.
+//
+// The answer for a key is OK, Behind if the owner holds another record, or Superseded if a ballot may renew the value.
+// In all three cases the owner's watermark covers the deadline. Versions up to 0.6.0 have no handler for it.
+const OpConfirmExpiry replica.Op = 29
+
+func (o *Owner) serveConfirmExpiry(r cluster.Request) {
+	q, err := replica.DecodeWriteMany(r.Body)
+	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil || !o.readable(r) {
+		return
+	}
+	p := o.ConfirmExpiry(&q, r.Deadline)
+	o.insist(r, nil, p.Append(nil))
+}
+
+// ConfirmExpiry answers an OpConfirmExpiry. It writes nothing, but may read the disk.
+func (o *Owner) ConfirmExpiry(q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
+	answers := make([]replica.ManyAnswer, len(q.Records))
+	for i := range q.Records {
+		answers[i].Status = o.confirmExpiryOf(&q.Records[i], q.Epoch, deadline)
+	}
+	return replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: answers}
+}
+
+func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadline time.Time) replica.Status {
+	// The watermark rises first, so that it reaches every ballot and every new owner that the checks below miss.
+	raised := o.cluster.RaiseWatermark(expired.Deadline)
+	if !raised {
+		return replica.ClockSkew
+	}
+	place := o.store.Place()
+	token := lsm.Token(expired.Key)
+	status := place.Admit(epoch, place.Ring.Partition(token))
+	if status != replica.OK {
+		return status
+	}
+	drops := o.store.Ballots.Drops()
+	check := func(c store.Copy) {
+		switch {
+		case paxos.Fingerprint(&c.Record) != expired.Dot:
+			status = replica.Behind
+		case o.store.Ballots.MayRenew(drops, token, expired.Key, &c.Record, c.Horizon.Stamp):
+			status = replica.Superseded
+		}
+	}
+	inMemory := o.store.Peek(expired.Key, check)
+	if inMemory {
+		return status
+	}
+	if run.Now().After(deadline) {
+		return replica.Overloaded
+	}
+	if err := o.store.VisitForCall(expired.Key, deadline, check); err != nil {
+		return errs.Status(err)
+	}
+	return status
+}
+
+// coverIfExpired raises the watermark over a record whose values have all expired, and reports whether it has. The
+// proposer that is shown the record then finds it expired too, so reads need not wait for its ballot.
+func (o *Owner) coverIfExpired(r *replica.Record) bool {
+	deadline := siblings.FinalDeadline(r)
+	if deadline == 0 || o.cluster.ClockWrong() || deadline > o.cluster.AgreedTime().UnixMilli() {
+		return false
+	}
+	return o.cluster.RaiseWatermark(deadline)
+}
