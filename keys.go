@@ -165,7 +165,8 @@ var _ Store = (*DB)(nil)
 // returns a ConflictError with the current Item. So fn should have no side effects. Updates of a key
 // run one at a time, and one that waits fails with ErrTimeout at its deadline. One whose fn is slow
 // holds up the others for 100 ms, or half a second if it is causal, and in a second run for twice as long
-// as the first took. fn may call the DB, but must not write the same key.
+// as the first took. After other slow functions of the key it may do so for up to 4 s.
+// fn may call the DB, but must not write the same key.
 //
 // By default an Update is one step in the order of its key, like a call at Strong: it never undoes an
 // acknowledged delete, and fn takes effect once in the value that survives, so increments add up. That

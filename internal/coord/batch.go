@@ -145,7 +145,7 @@ func (p *phase) beginBatch(b *batch) error {
 	return nil
 }
 
-// nextBatch appends the oldest call of the queue, and those that can share a ballot with it. It must precede the prepare,
+// nextBatch appends the first call of the queue, and those that can share a ballot with it. It must precede the prepare,
 // and no call may join later (I11). TestSimLateCallAwaitsTheNextBallot stages why:
 //
 //  1. Owners A and B promise the ballot, and show the old value.
@@ -154,6 +154,7 @@ func (p *phase) beginBatch(b *batch) error {
 func (p *phase) nextBatch(calls []*strongCall) []*strongCall {
 	p.coord.queues.Lock()
 	defer p.coord.queues.Unlock()
+	p.queue.reorderLocked()
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]
 		if (c.settles == nil) != (first.settles == nil) { // See strongCall.settles.
@@ -163,8 +164,8 @@ func (p *phase) nextBatch(calls []*strongCall) []*strongCall {
 			continue
 		}
 		// A call with a longer lease has a slow function, which would keep the others waiting.
-		slow := c != first && c.lease != firstLease
-		if slow || len(calls) == paxos.MaxBatch {
+		slow := c.lease != firstLease || (c.leaseIn(p.queue) != firstLease && !anyInDoubt(p.queue.calls))
+		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
 		}
 		c.batched = len(p.queue.calls) > 1

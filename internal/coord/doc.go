@@ -10,6 +10,7 @@
 //	causal writes   causal.go, update_causal.go
 //	strong calls    conditions.go, update.go; mutate.go for counters, sets and maps; stopwatch.go times an Update's function
 //	ballots         propose.go is one call, and queue.go the calls that wait for one key
+//	                slowfunctions.go orders a queue whose Updates have slow functions
 //	                batch.go lets those that share a ballot decide, and conclude.go has their result chosen
 //	                retries.go picks each ballot and its lease, phase.go who waits for the owners,
 //	                and ballot.go has the messages; ../paxos/batch.go has the states

@@ -65,6 +65,8 @@ type strongCall struct {
 	above uint64
 	// lease is how long it may keep the key from others.
 	lease time.Duration
+	// overran is how long the function took when it last outlasted its lease, or 0.
+	overran time.Duration
 	// closed says that the node was closed while the caller's function ran, outside run.Life.Calls.
 	closed bool
 

@@ -23,7 +23,7 @@ type queues struct {
 	byKey map[string]*queue
 }
 
-// A queue is the calls that need a ballot for one key, in the order of their arrival. One of them has
+// A queue is the calls that need a ballot for one key, usually in the order of their arrival. One of them has
 // the turn: it begins a batch, or makes the next decision in it, or has the result sent. A caller's function
 // runs on that caller's goroutine, so its call is handed the turn. Any call may leave at any time.
 type queue struct {
@@ -34,8 +34,13 @@ type queue struct {
 	active *strongCall        // has the turn; nil while a phase that is shared has it
 	cancel context.CancelFunc // ends that phase
 	batch  *batch             // nil unless a ballot is promised; only the active call changes it
+	// hasRejoined says that a call has come back from a slow function since the queue was last reordered.
+	hasRejoined bool
+
+	runTime runTime // needs no lock
 
 	// The rest belongs to the active call.
+	lastPrepare time.Duration // how long it took, with its wait for the ballots of other nodes
 	retries
 	// busy says that the key has had a ballot since the queue began.
 	busy bool
@@ -51,8 +56,12 @@ func (c *strongCall) joinLocked() error {
 		q = &queue{key: c.failure.Key, active: c}
 		q.calls = q.oneCall[:0]
 		c.coord.queues.byKey[c.failure.Key] = q
-	case len(q.calls) > keylock.MaxWaiters:
+	case len(q.calls) > keylock.MaxWaiters && c.overran == 0:
 		return errQueueFull
+	}
+	if c.overran > 0 {
+		q.runTime.note(c.overran)
+		q.hasRejoined = true
 	}
 	q.calls = append(q.calls, c)
 	c.queue = q
@@ -168,17 +177,28 @@ func (c *strongCall) leaveLocked() (abandoned *batch) {
 func (c *strongCall) runOutside(function func()) {
 	began := run.Now()
 	left := make(chan struct{})
-	timer := time.AfterFunc(min(c.lease, c.deadline.Sub(began)), func() {
+	q := c.queue
+	lease := c.leaseIn(q)
+	remaining := c.deadline.Sub(began)
+	if remaining < q.runTime.load() { // The function is unlikely to finish in time, so it must not hold up the others.
+		lease = firstLease
+	}
+	timer := time.AfterFunc(min(lease, remaining), func() {
 		c.leave()
 		close(left)
 	})
 	c.coord.life.Calls.Leave()
 	defer func() { // also if the function panics
 		c.closed = !c.coord.life.Calls.Enter()
-		if !timer.Stop() {
+		took := run.Since(began)
+		stopped := timer.Stop()
+		if stopped {
+			q.runTime.note(took)
+		} else {
 			<-left
+			c.overran = took
 		}
-		c.lease = max(c.lease, 2*run.Since(began)) // it has not hung, so a second run is worth waiting for
+		c.lease = max(c.lease, 2*took) // it has not hung, so a second run is worth waiting for
 	}()
 	function()
 }

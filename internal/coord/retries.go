@@ -97,7 +97,7 @@ func (p *phase) chooseBallot(b *batch) {
 		above = max(above, call.above)
 		b.waitsForAll = b.waitsForAll || call.waitsForAll
 	}
-	lease := min(max(q.lease, b.calls[0].lease), paxos.MaxLease)
+	lease := min(max(q.lease, b.calls[0].leaseIn(q)), paxos.MaxLease)
 	p.coord.queues.Unlock()
 	b.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.coord.draw(), Lease: lease}
 	b.asksAll = q.busy || p.coord.store.Ballots.Held(b.Token, key)
@@ -130,6 +130,7 @@ func (p *phase) getPromises(b *batch) (err error) {
 	asked := run.Now()
 	b.found, err = p.coord.prepare(p.ctx, &b.ballot, p.failure, p.deadline)
 	took := run.Since(asked)
+	q.lastPrepare = took
 	if err == nil && (q.trip == 0 || took < q.trip) {
 		q.trip = took
 	}

@@ -244,7 +244,7 @@ const (
 	ReadOnce = true
 	// ReadBlankets keeps a majority read from relying on a record that a ballot behind a range promise may have missed.
 	ReadBlankets = true
-	// ReadExpiry makes a majority read delete a value that has just expired.
+	// ReadExpiry makes a majority read have a recent expiry confirmed, or delete the value.
 	ReadExpiry = true
 	// LatePlain hides a plain write that arrived too late to be seen by a higher ballot that wrote a causal record.
 	LatePlain = true

@@ -1,0 +1,71 @@
+package coord
+
+import (
+	"cmp"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/base/run"
+)
+
+// reorderAbove is the run time of functions from which a queue no longer serves its calls in the order of their arrival.
+const reorderAbove = batchTime / 5
+
+// maxSharedLease limits the lease that a function gets because earlier ones were slow.
+const maxSharedLease = 4 * time.Second
+
+// A runTime estimates how long the functions of a key's Updates take. It follows a slower run at once.
+type runTime struct{ nanos atomic.Int64 }
+
+func (r *runTime) load() time.Duration { return time.Duration(r.nanos.Load()) }
+
+// note records the time of a function that has returned.
+func (r *runTime) note(took time.Duration) { r.nanos.Store(int64(max(took, r.load()/2))) }
+
+// lease returns how long the next function is worth waiting for, before it is assumed to hang.
+func (r *runTime) lease() time.Duration { return min(max(2*r.load(), firstLease), maxSharedLease) }
+
+// reorderLocked sorts a queue with slow functions, so that the key's time goes to the calls that can still succeed.
+// First come the calls that have a result, which the next write would invalidate. Last come those with too little time
+// left, since in an overloaded queue every call would otherwise get its turn too late.
+func (q *queue) reorderLocked() {
+	took := q.runTime.load()
+	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
+		return
+	}
+	// A call that is in doubt must stay in front, or it could lose its receipt: see sendWritesLocked.
+	if anyInDoubt(q.calls) {
+		return
+	}
+	q.hasRejoined = false
+	const hasResult, hasTime, lacksTime = 0, 1, 2
+	needed := run.Now().Add(2 * (q.lastPrepare + took))
+	rank := func(c *strongCall) int {
+		switch {
+		case c.lease > firstLease: // Its function has run, and was slow.
+			return hasResult
+		case c.runsFunction && c.deadline.Before(needed):
+			return lacksTime
+		}
+		return hasTime
+	}
+	slices.SortStableFunc(q.calls, func(a, b *strongCall) int {
+		if rank(a) == lacksTime && rank(b) == lacksTime {
+			return b.deadline.Compare(a.deadline)
+		}
+		return cmp.Compare(rank(a), rank(b))
+	})
+}
+
+// leaseIn returns how long the call may keep the other calls of its queue waiting.
+func (c *strongCall) leaseIn(q *queue) time.Duration {
+	if !c.runsFunction {
+		return c.lease
+	}
+	return max(c.lease, q.runTime.lease())
+}
+
+func anyInDoubt(calls []*strongCall) bool {
+	return slices.ContainsFunc(calls, func(c *strongCall) bool { return c.proposal.InDoubt() })
+}
