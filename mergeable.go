@@ -67,14 +67,15 @@ var (
 // At a level of a majority it is one step in the key's order, like an Update. At a lower one it reads
 // key at Options.Read, or at its own level while that cannot be had, and an owner applies m to that joined
 // with its own copy. The value keeps its expiry unless m has a TTL. One that is empty or has expired counts as none.
-// A removal from a key without a value leaves it without one.
+// Removing the last element of a set, or the last field of a map, deletes the key and with it the expiry. A removal
+// from a key without a value leaves it without one.
 func (db *DB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error {
 	_, err := db.mutate(ctx, coord.Write{Key: key, Mutation: &m}, level)
 	return err
 }
 
-// MutateAndGet is Mutate, and gives the value as m left it, without later changes. After a removal from a key
-// without a value that is an empty set or map, which is not stored.
+// MutateAndGet is Mutate, and gives the value as m left it, without later changes. If a removal leaves the key
+// without a value, that is an empty set or map.
 func (db *DB) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
 	return db.mutateAndGet(ctx, coord.Write{Key: key, Mutation: &m, StrictType: coord.IsForRedis(ctx)}, level)
 }
@@ -216,7 +217,7 @@ func (c Counter) count(s crdt.State, err error) (int64, error) {
 // A Set is a set of byte strings that all nodes change, also while they do not hear of each
 // other. What was added on either side of a partition is in it when they meet; a Remove
 // removes what its author could see, so an element that is removed and added concurrently
-// stays. DB.Delete empties it.
+// stays. DB.Delete empties it, and removing its last element deletes its key.
 //
 // A Set is a handle, cheap to make and not to be kept up to date.
 type Set struct{ at place }

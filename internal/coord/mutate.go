@@ -222,15 +222,27 @@ func renewed(w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibl
 }
 
 // mutated gives the value and the deadline that w's mutation makes of all that a key holds. A removal from a key
-// without a value gives a tombstone, since an empty value would never expire. The value is appended to dst.
+// without a value gives a tombstone, and one that empties the value a delete that keeps the empty state.
+// The value is appended to dst.
 func (c *Coordinator) mutated(dst []byte, w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibling, error) {
 	if w.StrictType && isEmptyPut(set, now) {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
 	m, alive := w.Mutation, siblings.Alive(set, now)
 	next, err := applyMutation(dst, w, alive, set.History, issue)
-	if err != nil || next.Tombstone {
+	if err != nil {
 		return next, err
+	}
+	if next.Tombstone {
+		// A second removal must not lose what the first has removed. A ballot writes nothing in that case.
+		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsEmptied)
+		switch {
+		case len(alive) == 0 && !keepsEarlier:
+			return vclock.Sibling{Dot: next.Dot, Tombstone: true}, nil
+		case len(alive) == 0, !c.cluster.View().AnyBeforeWatermarks:
+			return paxos.DeleteKeeping(next.Dot, next.Value), nil
+		}
+		next.Tombstone = false // An older member would not merge the state that a delete keeps.
 	}
 	// What two sides have made too large together may still be made smaller.
 	n := len(next.Value)
@@ -245,7 +257,8 @@ func (c *Coordinator) mutated(dst []byte, w *Write, set vclock.Set, now time.Tim
 	return next, nil
 }
 
-// applyMutation is mutated without the limits and the deadline. seen is the history of the key.
+// applyMutation is mutated without the limits and the deadline. seen is the history of the key. If the value is
+// an empty set or map, the result has Tombstone set as well.
 func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.History, issue issuer) (vclock.Sibling, error) {
 	if len(alive) == 1 && w.Mutation.Kind == crdt.SetKind {
 		if before, err := crdt.ParseSet(alive[0].Value); err == nil {
@@ -269,10 +282,8 @@ func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.His
 	if err != nil {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
 	}
-	if len(alive) == 0 && isEmptyCollection(after) {
-		return vclock.Sibling{Dot: dot, Tombstone: true}, nil
-	}
-	return vclock.Sibling{Dot: dot, Value: after.Append(dst)}, nil
+	mayEmpty := !addsItem(w.Mutation)
+	return vclock.Sibling{Dot: dot, Value: after.Append(dst), Tombstone: mayEmpty && siblings.IsEmptyCollection(after)}, nil
 }
 
 // applyToEncodedSet is applyMutation for a set that has nothing to merge with, and so need not be decoded.
@@ -281,11 +292,13 @@ func applyToEncodedSet(dst []byte, w *Write, before crdt.EncodedSet, seen vclock
 	if err != nil {
 		return vclock.Sibling{}, err
 	}
-	value, err := before.See(seen).AppendApplied(dst, *w.Mutation, dot)
+	before = before.See(seen)
+	value, err := before.AppendApplied(dst, *w.Mutation, dot)
 	if err != nil {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
 	}
-	return vclock.Sibling{Dot: dot, Value: value}, nil
+	isEmpty := !addsItem(w.Mutation) && isEmptySet(value[len(dst):], before.Context(), dot)
+	return vclock.Sibling{Dot: dot, Value: value, Tombstone: isEmpty}, nil
 }
 
 // applyToEncodedCounter is applyMutation for a counter that has nothing to merge with, and so need not be decoded.
@@ -307,9 +320,11 @@ func mergedBytes(values []vclock.Sibling) int {
 	return len(state.Append(nil))
 }
 
-// isEmptyCollection reports whether s is a set without elements or a map without fields.
-func isEmptyCollection(s crdt.State) bool {
-	return s.Kind() != crdt.CounterKind && len(s.Elements()) == 0 && len(s.Fields()) == 0
+// isEmptySet reports whether value is the encoding of a set without elements, which the change with the given dot has
+// made of one with the given context. It does not decode the value.
+func isEmptySet(value []byte, context vclock.History, dot vclock.Dot) bool {
+	empty, err := crdt.State{}.See(context).Apply(crdt.Mutation{Kind: crdt.SetKind}, dot)
+	return err == nil && len(value) <= len(empty.Append(nil))
 }
 
 // endedActors tells the dots whose counts a step in partition p may take over, or is nil. That

@@ -107,11 +107,11 @@ func (c *strongChange) renew(f *paxos.Found, now time.Time, applied vclock.Dot) 
 	return decision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
 }
 
-// leavesItem reports whether the change leaves anything under its dot. A removal does not.
-func (c *strongChange) leavesItem() bool {
-	if c.Mutation == nil {
-		return false
-	}
-	ofSet := c.Kind == crdt.SetKind || c.Field.Kind == crdt.SetKind
-	return !c.Remove && (!ofSet || len(c.Add) > 0)
+// leavesItem reports whether the change leaves anything under its dot.
+func (c *strongChange) leavesItem() bool { return c.Mutation != nil && addsItem(c.Mutation) }
+
+// addsItem reports whether a mutation adds a count, an element or a value. A removal does not.
+func addsItem(m *crdt.Mutation) bool {
+	ofSet := m.Kind == crdt.SetKind || m.Field.Kind == crdt.SetKind
+	return !m.Remove && (!ofSet || len(m.Add) > 0)
 }

@@ -23,6 +23,12 @@ func BallotAbove(stamp, skip uint64) uint64 { return (stamp/ballotStamps + 1 + s
 // a value that expired long ago, and is purged like one.
 const deleted = 1
 
+// DeleteKeeping returns a delete that keeps some bytes until it is purged. Shown returns them as the value of a
+// tombstone, and the seal of a causal record preserves them.
+func DeleteKeeping(d vclock.Dot, kept []byte) vclock.Sibling {
+	return vclock.Sibling{Dot: d, Deadline: deleted, Value: kept}
+}
+
 // maxReceipts bounds the receipts of one header.
 const maxReceipts = 64
 
@@ -120,8 +126,12 @@ func headerWithoutReceipts(s *vclock.Sibling) Header {
 func Shown(s vclock.Sibling) vclock.Sibling {
 	n := headerLen(&s)
 	switch {
+	case n == 0 && s.Deadline == deleted:
+		return vclock.Sibling{Dot: s.Dot, Tombstone: true, Value: s.Value}
 	case n == 0:
 		return s
+	case s.Deadline == deleted && len(s.Value) > n: // See DeleteKeeping.
+		return vclock.Sibling{Dot: dotAt(s.Value[1:]), Tombstone: true, Value: s.Value[n:]}
 	case s.Deadline == deleted:
 		return vclock.Sibling{Dot: dotAt(s.Value[1:]), Tombstone: true}
 	}

@@ -88,6 +88,9 @@ func (f *Found) sealCausal(h Header) vclock.Set {
 	sealed := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinct(WithoutLate(f.Set).Siblings)}
 	for i := 0; i < min(len(sealed.Siblings), ballotStamps) && defences.SealSiblings; i++ {
 		shown := Shown(sealed.Siblings[i])
+		if shown.Tombstone && len(shown.Value) > 0 {
+			shown = DeleteKeeping(shown.Dot, shown.Value)
+		}
 		h.Version = shown.Dot
 		sealed.Siblings[i] = f.sibling(&h, shown)
 		sealed.Siblings[i].Dot.Stamp -= uint64(i)

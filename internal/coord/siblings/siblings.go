@@ -42,7 +42,7 @@ func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	merged := mergerOf(set)
 	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.hasTakenIn(s) && !Expired(s, now) })
 	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool {
-		stays := hidesSome && s.Dot == merged.dot
+		stays := (hidesSome && s.Dot == merged.dot) || IsEmptied(s)
 		return Expired(s, now) && !stays
 	})
 	return set
@@ -71,6 +71,9 @@ func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 		if !s.Tombstone && !Expired(s, now) && !merged.hasTakenIn(s) {
 			alive = append(alive, paxos.Shown(s))
 		}
+	}
+	if len(alive) > 0 && len(alive) < len(set.Siblings) {
+		alive = appendEmptied(alive, set, merged)
 	}
 	if len(alive) < 2 {
 		return alive

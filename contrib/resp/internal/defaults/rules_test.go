@@ -136,6 +136,9 @@ func changing(k kind, change func(*op, *value)) rule {
 		if v.kind == absent && next.empty() {
 			return answers(done)
 		}
+		if next.empty() {
+			return writes(value{}, done)
+		}
 		if o.ttl != 0 && !(o.keepsTTL && v.expiry.isSet()) {
 			next.expiry = o.expiry()
 		}

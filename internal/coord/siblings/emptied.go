@@ -1,0 +1,54 @@
+package siblings
+
+import (
+	"slices"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/vclock"
+)
+
+// The change that empties a set or a map deletes its key. A concurrent change at a low level still contains the removed
+// elements, and a tombstone could not tell which they are. So the delete keeps the empty state (paxos.DeleteKeeping),
+// which counts as a value only while there is another one to merge it with.
+
+// IsEmptyCollection reports whether s is a set without elements or a map without fields.
+func IsEmptyCollection(s crdt.State) bool {
+	return s.Kind() != crdt.CounterKind && len(s.Elements()) == 0 && len(s.Fields()) == 0
+}
+
+// IsEmptied reports whether a sibling is the delete of an emptied set or map.
+func IsEmptied(s vclock.Sibling) bool { return emptiedKind(s) != 0 }
+
+// emptiedKind returns the kind of the empty state that a delete keeps, or 0 if the sibling is anything else.
+func emptiedKind(s vclock.Sibling) crdt.Kind {
+	shown := paxos.Shown(s)
+	if !shown.Tombstone || len(shown.Value) == 0 {
+		return 0
+	}
+	state, err := crdt.Decode(shown.Value)
+	if err != nil || !IsEmptyCollection(state) {
+		return 0
+	}
+	return state.Kind()
+}
+
+// appendEmptied appends to the live values of a set the empty states that merge with them. These expire with the last
+// of those values.
+func appendEmptied(alive []vclock.Sibling, set vclock.Set, merged merger) []vclock.Sibling {
+	if !slices.ContainsFunc(set.Siblings, IsEmptied) {
+		return alive
+	}
+	state, err := MergeStates(alive)
+	if err != nil || state.Kind() == 0 {
+		return alive
+	}
+	deadline := LastDeadline(alive)
+	for _, s := range set.Siblings {
+		if emptiedKind(s) == state.Kind() && !merged.hasTakenIn(s) {
+			shown := paxos.Shown(s)
+			alive = append(alive, vclock.Sibling{Dot: shown.Dot, Deadline: deadline, Value: shown.Value})
+		}
+	}
+	return alive
+}
