@@ -139,11 +139,15 @@ func (h *Hub) tickLocked(now instant) {
 	h.hurryLocked()
 }
 
-// followEpochLocked begins all links and listings anew when the epoch has changed: an owner may
+// followEpochLocked begins all links and listings anew when a new epoch has changed the owners. An owner may
 // have got tables since, of which it reports nothing (rule: watch-epoch).
 func (h *Hub) followEpochLocked() {
 	v := h.cluster.View()
 	if v == nil || (h.mu.view != nil && (h.mu.view.Number == v.Number || !defences.WatchEpoch)) {
+		return
+	}
+	if h.mu.view != nil && keepsOwnersSince(v.Place, h.mu.view.Number) {
+		h.mu.view = v
 		return
 	}
 	for _, l := range h.mu.links {
@@ -157,6 +161,13 @@ func (h *Hub) followEpochLocked() {
 			f.connectLocked()
 		}
 	}
+}
+
+// keepsOwnersSince reports whether no partition has changed its owners, or moved, between an earlier epoch and the one
+// of place. That is so when standbys come and go, or when a member gets its turn to restart.
+func keepsOwnersSince(place *store.Place, epoch uint64) bool {
+	changed := place.Ring.Select(func(p int) bool { return place.Ring.Changed(p) > epoch })
+	return epoch <= place.Number && place.Self >= 0 && place.Move == nil && changed.Len() == 0
 }
 
 // nextSerialLocked gives a number that no earlier start of the node has used either.

@@ -20,12 +20,12 @@ const (
 )
 
 // A link is this node's end of the one call that it keeps pending at an owner, for all its feeds.
-// It lasts for an epoch at most, and has one goroutine. Hub.mu guards it.
+// It lasts until the owners change at most, and has one goroutine. Hub.mu guards it.
 type link struct {
-	hub        *Hub
-	uid, epoch uint64
-	news       run.Signal
-	closed     bool
+	hub    *Hub
+	uid    uint64
+	news   run.Signal
+	closed bool
 
 	id            wire.LinkID
 	number, after uint64 // as in wire.LinkRequest
@@ -39,8 +39,8 @@ type link struct {
 	busyAt        instant             // the latest of its sources
 	failure       error
 
-	unlisted []*source // they wait for their listing
-	listers  int
+	// The sources wait here for their listing: those of feeds that are known to be small, and all others.
+	small, large listingQueue
 }
 
 // An outcome is what came of a request.
@@ -52,7 +52,7 @@ type outcome struct {
 func (h *Hub) linkLocked(uid uint64) *link {
 	l := h.mu.links[uid]
 	if l == nil {
-		l = &link{hub: h, uid: uid, epoch: h.mu.view.Number, news: run.NewSignal(), sources: map[uint64]*source{}}
+		l = &link{hub: h, uid: uid, news: run.NewSignal(), sources: map[uint64]*source{}}
 		l.id = wire.LinkID{Node: h.store.Self.UID, Serial: h.nextSerialLocked()}
 		h.mu.links[uid] = l
 		h.start(l.run)
@@ -63,7 +63,8 @@ func (h *Hub) linkLocked(uid uint64) *link {
 func (l *link) closeLocked() {
 	delete(l.hub.mu.links, l.uid)
 	l.closed = true
-	l.unlisted = nil
+	l.small.waiting = nil
+	l.large.waiting = nil
 	l.news.Set()
 }
 
@@ -174,7 +175,7 @@ func (l *link) request() (q wire.LinkRequest, ok bool) {
 		size += len(l.changes[n].Key)
 	}
 	l.number++
-	q = wire.LinkRequest{To: l.uid, Epoch: l.epoch, Link: l.id, Number: l.number, After: l.after, Changes: l.changes[:n:n]}
+	q = wire.LinkRequest{To: l.uid, Epoch: h.mu.view.Number, Link: l.id, Number: l.number, After: l.after, Changes: l.changes[:n:n]}
 	if n == 0 && !l.hurried && l.failure == nil {
 		q.Wait = tick
 	}

@@ -19,6 +19,10 @@ import (
 const (
 	// maxListers bounds the listings that run at one owner, beside the loads.
 	maxListers = 4
+	// Up to maxSmallListers further listings are of feeds that hold at most smallFeedBytes. Together they fetch at most
+	// 2 MiB, and thousands of such feeds are listed again before they become stale.
+	maxSmallListers = 128
+	smallFeedBytes  = 16 << 10
 	// A listing that has failed goes on at the first tick after relistAfter. An owner that cannot report is listed
 	// again after that time, or after relistFactor times as long as the listing took.
 	relistAfter, relistFactor = 900 * time.Millisecond, 10
@@ -33,7 +37,7 @@ type source struct {
 	// confirmed says that the owner reports for the feed, and listed that a listing has begun and
 	// ended since. Only then has nothing slipped between the two (rule: watch-listed).
 	confirmed, listed bool
-	listing           bool    // it is among the unlisted, or being listed
+	listing           bool    // it waits for its listing, or is being listed
 	listedAt          instant // the feed knows all that the owner stored before
 	due               instant // of the next listing
 	failure           error   // of the last one
@@ -57,6 +61,12 @@ type listing struct {
 	partition int      // the first of the run that is being listed
 	after     []byte   // the last key that was listed of that run, or nil
 	entries   []*entry // of all keys so far
+}
+
+// A listingQueue holds the sources of one link that wait for their listing.
+type listingQueue struct {
+	waiting []*source
+	listers int // the goroutines that work on it
 }
 
 // proven is the instant up to which the feed has been told all that the owner stored.
@@ -92,20 +102,34 @@ func (s *source) listIfDueLocked(now instant) {
 	}
 	s.listing = true
 	s.behind = &l.busyAt
-	l.unlisted = append(l.unlisted, s)
-	if l.listers < maxListers && l.hub.start(l.list) {
-		l.listers++
+	if s.feed.asOf > 0 && s.feed.bytes <= smallFeedBytes {
+		l.enqueueLocked(&l.small, s, maxSmallListers)
+	} else {
+		l.enqueueLocked(&l.large, s, maxListers)
 	}
 }
 
-// list carries out the listings that wait.
-func (l *link) list() {
+// enqueueLocked adds a source to one of the link's queues, and starts a lister unless that queue has its limit.
+func (l *link) enqueueLocked(q *listingQueue, s *source, limit int) {
+	q.waiting = append(q.waiting, s)
+	if q.listers == limit {
+		return
+	}
+	started := l.hub.start(func() { l.list(q) })
+	if started {
+		q.listers++
+	}
+}
+
+// list carries out the listings that wait in a queue.
+func (l *link) list(q *listingQueue) {
 	h := l.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for len(l.unlisted) > 0 && !h.life.Stopped() {
-		s := l.unlisted[0]
-		l.unlisted[0], l.unlisted = nil, l.unlisted[1:]
+	for len(q.waiting) > 0 && !h.life.Stopped() {
+		s := q.waiting[0]
+		q.waiting[0] = nil
+		q.waiting = q.waiting[1:]
 		turn := h.now()
 		v := h.mu.view
 		pl := s.feed.plan
@@ -133,7 +157,7 @@ func (l *link) list() {
 		}
 		s.feed.hurryLocked()
 	}
-	l.listers--
+	q.listers--
 }
 
 // nextListingLocked gives the listing that was interrupted, or a new one. If the link has begun anew since, the old
@@ -167,7 +191,7 @@ func (s *source) list(v *cluster.View, pl *plan, ls *listing) error {
 			p++
 		}
 		_, last := v.Ring.Range(p)
-		if err := s.listRange(max(lo, first), min(hi, last), ls); err != nil {
+		if err := s.listRange(v.Number, max(lo, first), min(hi, last), ls); err != nil {
 			return err
 		}
 		ls.after = nil
@@ -175,13 +199,13 @@ func (s *source) list(v *cluster.View, pl *plan, ls *listing) error {
 	return nil
 }
 
-func (s *source) listRange(lo, hi uint64, ls *listing) error {
+func (s *source) listRange(epoch, lo, hi uint64, ls *listing) error {
 	f := s.feed
 	h := s.feed.hub
 	if ls.after != nil {
 		lo = ring.Token(string(ls.after))
 	}
-	q := replica.ScanRequest{To: s.link.uid, Epoch: s.link.epoch, Lo: lo, Hi: hi, After: ls.after, Prefix: []byte(f.Key)}
+	q := replica.ScanRequest{To: s.link.uid, Epoch: epoch, Lo: lo, Hi: hi, After: ls.after, Prefix: []byte(f.Key)}
 	size := newForecast(f.Key, lo, hi)
 	for {
 		page, err := s.page(q)

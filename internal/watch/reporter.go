@@ -206,6 +206,9 @@ func (o *reporter) attend(l *servedLink) {
 		now := run.Now()
 		asked, p, next := l.collect(now)
 		// This comes after the reports, so that it holds for the time that they prove.
+		if place := o.store.Place(); place.Number != l.moment.Epoch && keepsOwnersSince(place, l.moment.Epoch) {
+			l.moment.Epoch = place.Number
+		}
 		void := (o.store.Unchanged(l.moment) != nil && defences.WatchEpoch) || !next.After(now)
 		switch {
 		case asked == nil:
