@@ -46,6 +46,8 @@ type Target struct {
 	Down bool
 	// Slow is set if the member answers reads much more slowly than the other owners.
 	Slow bool
+	// SlightlySlow is set if the member is Slow, but has recently answered well within SpareAfter.
+	SlightlySlow bool
 	// While the partition is moving, Incoming is set if the member is gaining it, and Outgoing if the member is
 	// losing it.
 	Incoming, Outgoing bool
@@ -84,6 +86,10 @@ func (v *View) Targets(dst []Target, p int) []Target {
 		h := dst[i].Health
 		dst[i].Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack+dst[i].RoundTrip()/4) ||
 			h.silent.Load() || dst[i].diskIsSlow())
+		if dst[i].Slow {
+			hasStalled := h.silent.Load() || h.stalledAt.Load() != 0 || dst[i].Degraded
+			dst[i].SlightlySlow = !hasStalled && h.latency.Load() < int64(SpareAfter/5)
+		}
 		if worst.Latency {
 			dst[i].Slow = run.Mix(uint64(run.Now().UnixNano())+dst[i].UID)%2 == 0
 		}
@@ -93,6 +99,9 @@ func (v *View) Targets(dst []Target, p int) []Target {
 	}
 	return dst
 }
+
+// AnswersSoon reports whether the target's answer is worth a short wait.
+func (t *Target) AnswersSoon() bool { return !t.Down && (!t.Slow || t.SlightlySlow) }
 
 // Rank returns the target's sort key. The order is: this node, members in the same data centre, remote members,
 // slow members, and members that are down.

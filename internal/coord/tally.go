@@ -206,7 +206,7 @@ func (t *tally) mayYetSucceed(targets []cluster.Target) bool {
 	votes := t.votes()
 	hopeful := votes
 	for i, a := range t.answers {
-		if !a.Done && !targets[i].Slow && !targets[i].Down {
+		if !a.Done && targets[i].AnswersSoon() {
 			hopeful |= 1 << i
 		}
 	}
@@ -395,7 +395,7 @@ func (t *tally) mayYetTellUse(targets []cluster.Target) bool {
 		return false
 	}
 	for i, a := range t.answers {
-		if !a.Done && !targets[i].Slow && !targets[i].Down {
+		if !a.Done && targets[i].AnswersSoon() {
 			return true
 		}
 	}
