@@ -100,7 +100,7 @@ var graph = map[string]edges{
 	"internal/room":            {imports: []string{"internal/base/errs", "internal/base/run"}},
 	"internal/store":           {imports: part("internal/base/filename", "internal/store/clock", "internal/base/pace", "internal/store/series", "internal/store/sums", "internal/store/throttle", "lsm", "lsm/vfs", "topology")},
 	"internal/cluster":         {imports: part("internal/base/pace", "internal/cluster/fleet", "internal/store/clock", "gossip", "internal/base/names", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology", "transport")},
-	"internal/coord/owner":     {imports: part("crdt", "internal/base/pace", "internal/cluster", "internal/store", "lsm", "transport"), tests: wholeNodes},
+	"internal/coord/owner":     {imports: part("crdt", "internal/base/pace", "internal/cluster", "internal/coord/siblings", "internal/store", "lsm", "transport"), tests: wholeNodes},
 	"internal/base/pace":       {},
 	"internal/store/sums":      {imports: []string{"internal/base/prefetch", "replica", "vclock"}},
 	"internal/repair/hints":    {imports: part("internal/base/pace", "internal/cluster", "internal/store", "lsm"), tests: wholeNodes},
