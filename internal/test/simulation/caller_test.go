@@ -114,6 +114,7 @@ func (c *caller) begin(name string, k *key) *op {
 	c.s.made++
 	k.open++
 	o := &op{name: name, id: c.s.made, key: k, node: c.node, level: oneOf(c.dice, c.act.levels...), start: c.s.Now()}
+	o.incomplete = c.s.incompleteNodes(k)
 	if c.session != 0 {
 		o.session = c
 	}

@@ -89,6 +89,8 @@ type op struct {
 	// callbacks is how long the call's function has run.
 	callbacks time.Duration
 	owners    []int // known only for a call that was slow
+	// incomplete are the nodes that lacked data of the key's partition when the call began.
+	incomplete []int
 }
 
 const byClient = -1

@@ -51,6 +51,11 @@ func (s *sim) reaches(o *op, until time.Duration) bool {
 		return false
 	}
 	reached := slices.DeleteFunc(slices.Clone(o.owners), func(i int) bool { return slices.Contains(away, i) })
+	if s.lostUnsynced {
+		// An owner that has lost unsynced writes counts for no level until it has healed (rule: unsynced-lost).
+		// Healing needs the other owners, so further faults can delay it long after the crash.
+		reached = slices.DeleteFunc(reached, func(i int) bool { return slices.Contains(o.incomplete, i) })
+	}
 	needed := len(o.owners)
 	switch {
 	case o.level == kvstore.One && o.key.kind == register && o.session == nil:
@@ -88,4 +93,20 @@ func (s *sim) ownersOf(k *key) (owners []int) {
 		break
 	}
 	return owners
+}
+
+// incompleteNodes returns the running nodes that may have lost data of a key's partition.
+func (s *sim) incompleteNodes(k *key) (nodes []int) {
+	for _, n := range s.Nodes() {
+		db := n.DB()
+		if db == nil {
+			continue
+		}
+		store := probe.Store(db)
+		place := store.Place()
+		if place != nil && store.Damage.Incomplete().Has(place.Ring.Partition(ring.Token(k.name))) {
+			nodes = append(nodes, n.Index)
+		}
+	}
+	return nodes
 }
