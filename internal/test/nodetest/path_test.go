@@ -47,26 +47,48 @@ func each(t testing.TB, dbs []*kvstore.DB, n int, op func(db *kvstore.DB, i int)
 	wg.Wait()
 }
 
-// pathCost gives what op costs in the best of some runs: an exchange may fall into one.
-func pathCost(t *testing.T, dbs []*kvstore.DB, op func(*kvstore.DB, int) error) (writes, calls, allocs float64) {
-	const runs, n = 6, 3000
-	writes, calls, allocs = math.Inf(1), math.Inf(1), math.Inf(1)
-	for range runs {
-		var before, after runtime.MemStats
-		writes0, calls0 := counters(dbs)
-		runtime.ReadMemStats(&before)
-		each(t, dbs, n, op)
-		runtime.ReadMemStats(&after)
-		writes1, calls1 := counters(dbs)
-		writes, calls = min(writes, float64(writes1-writes0)/n), min(calls, float64(calls1-calls0)/n)
-		allocs = min(allocs, float64(after.Mallocs-before.Mallocs)/n)
+// A cost depends on how much is batched and on how far the pools have grown, so the best of a few runs counts.
+const (
+	maxRuns     = 6
+	callsPerRun = 3000
+)
+
+// checkSystemCalls bounds the socket writes of op, and all its system calls for data (network and log).
+func checkSystemCalls(t *testing.T, dbs []*kvstore.DB, op func(*kvstore.DB, int) error, maxWrites, maxCalls float64) {
+	writes := math.Inf(1)
+	calls := math.Inf(1)
+	for run := 0; run < maxRuns && (writes >= maxWrites || calls >= maxCalls); run++ {
+		writesBefore, callsBefore := counters(dbs)
+		each(t, dbs, callsPerRun, op)
+		writesAfter, callsAfter := counters(dbs)
+		writes = min(writes, float64(writesAfter-writesBefore)/callsPerRun)
+		calls = min(calls, float64(callsAfter-callsBefore)/callsPerRun)
 	}
-	return writes, calls, allocs
+	t.Logf("%.2f socket writes, %.2f system calls", writes, calls)
+	assert.Less(t, writes, maxWrites, "socket writes")
+	assert.Less(t, calls, maxCalls, "system calls")
 }
 
-// TestPathCost bounds what one call costs three nodes together: socket writes, system calls for
-// data (network and log), and allocations. These depend on how much is batched. The allocations also
-// include those of background work, which grow with the time that the calls take.
+// checkAllocs bounds the allocations of op. It needs runs of its own, because profiling makes batches smaller.
+func checkAllocs(t *testing.T, dbs []*kvstore.DB, op func(*kvstore.DB, int) error, maxAllocs float64) {
+	counter := newAllocCounter()
+	defer counter.close()
+	allocs := math.Inf(1)
+	for run := 0; run < maxRuns && allocs >= maxAllocs; run++ {
+		total := counter.count(func() { each(t, dbs, callsPerRun, op) })
+		allocs = min(allocs, float64(total)/callsPerRun)
+	}
+	t.Logf("%.2f allocations", allocs)
+	assert.Less(t, allocs, maxAllocs, "allocations")
+}
+
+// quiet reduces the messages and syncs of background work.
+func quiet(o *kvstore.Options) {
+	o.GossipInterval = time.Second
+	o.Partitions = 64
+}
+
+// TestPathCost bounds what one call costs three nodes together.
 func TestPathCost(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // with a core for each caller there is nothing to batch
 	value, keys := make([]byte, 100), make([]string, 1000)
@@ -83,39 +105,36 @@ func TestPathCost(t *testing.T) {
 			return err
 		}
 	}
-	synced := launch.OpenThree(t, func(o *kvstore.Options) { o.GossipInterval = time.Second }) // which allocates, too
-	lazy := launch.OpenThree(t, func(o *kvstore.Options) { o.GossipInterval, o.Sync = time.Second, kvstore.SyncEvery(time.Second) })
-	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection empties the pools
-	const longestRuns = 3 * time.Second              // several times what the puts take on two idle cores
-	var slow []string
+	lazy := func(o *kvstore.Options) {
+		quiet(o)
+		o.Sync = kvstore.SyncEvery(time.Second)
+	}
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // Two collections in a row empty the pools.
 	for _, c := range []struct {
 		name                  string
-		dbs                   []*kvstore.DB
+		configure             func(*kvstore.Options)
 		op                    func(*kvstore.DB, int) error
 		writes, calls, allocs float64
 	}{
-		{"synced put", synced, put, 0.4, 1.1, 0.5},
+		{"synced put", quiet, put, 0.4, 1.1, 0.5},
 		{"unsynced put", lazy, put, 0.35, 0.8, 0.5},
-		{"get at Quorum", synced, get(kvstore.Quorum), 0.18, 0.36, 1.5},
-		{"get at One", synced, get(kvstore.One), 0.02, 0.04, 1.5},
+		{"get at Quorum", quiet, get(kvstore.Quorum), 0.18, 0.36, 1.5},
+		{"get at One", quiet, get(kvstore.One), 0.02, 0.04, 1.5},
 	} {
-		each(t, c.dbs, 3000, c.op) // the pools fill
-		if effort.Race {           // goroutines run in another rhythm, and pools drop what they hold
-			continue
-		}
-		began := time.Now()
-		writes, calls, allocs := pathCost(t, c.dbs, c.op)
-		t.Logf("%s: %.2f socket writes, %.2f system calls, %.2f allocations", c.name, writes, calls, allocs)
-		assert.Less(t, writes, c.writes, "socket writes of a %s", c.name)
-		assert.Less(t, calls, c.calls, "system calls of a %s", c.name)
-		if allocs >= c.allocs && time.Since(began) > longestRuns {
-			slow = append(slow, c.name)
-			continue
-		}
-		assert.Less(t, allocs, c.allocs, "allocations of a %s", c.name)
-	}
-	if len(slow) > 0 {
-		t.Skipf("this machine is too slow, as an emulator is, to tell the allocations of %q from those of background work", slow)
+		t.Run(c.name, func(t *testing.T) {
+			// A new cluster is usually measured before its first anti-entropy round and its first flush.
+			dbs := launch.OpenThree(t, c.configure)
+			each(t, dbs, len(keys), func(db *kvstore.DB, i int) error {
+				_, err := db.Put(ctx, keys[i%len(keys)], value, kvstore.All)
+				return err
+			})
+			each(t, dbs, callsPerRun, c.op) // the pools fill
+			if effort.Race {                // goroutines run in another rhythm, and pools drop what they hold
+				return
+			}
+			checkSystemCalls(t, dbs, c.op, c.writes, c.calls)
+			checkAllocs(t, dbs, c.op, c.allocs)
+		})
 	}
 }
 
@@ -125,16 +144,16 @@ func TestHintCost(t *testing.T) {
 		t.Skip("pools drop what they hold")
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
-	dbs := launch.OpenThree(t, func(o *kvstore.Options) { o.GossipInterval = time.Second })
+	dbs := launch.OpenThree(t, quiet)
 	require.NoError(t, dbs[2].Close())
 	value := make([]byte, 100)
 	var keys atomic.Uint64
-	_, _, allocs := pathCost(t, dbs[:2], func(db *kvstore.DB, _ int) error {
+	put := func(db *kvstore.DB, _ int) error {
 		_, err := db.Put(ctx, strconv.FormatUint(keys.Add(1), 10), value, kvstore.Quorum)
 		return err
-	})
-	t.Logf("%.2f allocations", allocs)
-	require.Less(t, allocs, 10.0)
+	}
+	each(t, dbs[:2], callsPerRun, put) // the pools fill
+	checkAllocs(t, dbs[:2], put, 10)
 }
 
 func BenchmarkPutQuorum(b *testing.B) {
