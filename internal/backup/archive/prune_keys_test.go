@@ -1,0 +1,38 @@
+package archive
+
+import (
+	"bytes"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// While keys are rotated, one node may upload with a key that another does not have yet. The second node cannot
+// tell what that upload holds or depends on, so it must not delete anything.
+func TestPrunerThatLacksAKeyDeletesNothing(t *testing.T) {
+	oldSecret := bytes.Repeat([]byte("o"), minKeyBytes)
+	newSecret := bytes.Repeat([]byte("n"), minKeyBytes)
+	bothKeys, err := NewKeys([][]byte{newSecret, oldSecret})
+	require.NoError(t, err)
+	r := trio{newLone(t, oldSecret)}
+	withOldKey := r.Remote
+	withBothKeys := NewRemote(r.bucket, bothKeys)
+
+	record := plain("k", 12, nil)
+	r.scan(ownerA, Base, 11, 11)
+	obsolete := r.tail(ownerA, 10, 20, record)
+	r.tail(ownerA, 20, 100)
+	r.scan(ownerA, Base, 40, 35, record)
+	r.Remote = withBothKeys
+	r.tail(ownerA, 100, 110, plain("rotated", 105, nil))
+	before := r.objects()
+
+	r.Remote = withOldKey
+	require.NoError(t, r.prune(50))
+	require.Equal(t, before, r.objects())
+
+	r.Remote = withBothKeys
+	require.NoError(t, r.prune(50))
+	require.NotContains(t, r.objects(), obsolete.String(), "a pruner with both keys has something to delete")
+	require.Equal(t, []string{"k", "rotated"}, r.keysAt(110))
+}
