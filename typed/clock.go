@@ -57,7 +57,8 @@ func (c *clock) look() (awake time.Duration, s *sleeps) {
 		}
 		next := &sleeps{lead: wall - awake, total: last.total, woke: last.woke}
 		if jump > 0 {
-			next.total, next.woke = last.total+jump, awake
+			next.total = last.total + jump
+			next.woke = awake
 		}
 		if c.state.CompareAndSwap(last, next) {
 			return awake, next

@@ -247,7 +247,8 @@ func (m *Mirror[T]) prove(asOf time.Time) {
 // codec's error out, which may quote the value.
 func (m *Mirror[T]) warn(e *Event[T]) {
 	m.mu.Lock()
-	known, others := m.mu.bad[e.Name()] != nil, len(m.mu.bad)
+	known := m.mu.bad[e.Name()] != nil
+	others := len(m.mu.bad)
 	m.mu.Unlock()
 	if known || others >= mostWarnings {
 		return
@@ -264,7 +265,8 @@ func (m *Mirror[T]) warn(e *Event[T]) {
 func (m *Mirror[T]) store(e *Event[T], bad error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	name, next := e.Name(), &entry[T]{value: e.Value, expires: never}
+	name := e.Name()
+	next := &entry[T]{value: e.Value, expires: never}
 	if !e.Expires.IsZero() {
 		now := m.clock.now()
 		next.expires = now + min(e.Expires.Sub(run.Now()), never-now)
