@@ -16,13 +16,13 @@ func TestAMirrorNoticesSleep(t *testing.T) {
 		m, lead := newMirror[int](), time.Duration(0)
 		m.clock.read = func() (awake, wall time.Duration) { return time.Since(m.began), time.Since(m.began) + lead }
 		shows := func() bool {
-			m.soon.Store(int64(m.clock.now() + lookAhead)) // as keepTime does
+			m.nearFuture.Store(int64(m.clock.now() + expiryLookahead)) // as pollClock does
 			_, ok := m.Get("brief")
 			return ok
 		}
 		brief := kvstore.Item{Key: kvstore.Group("g").Key("brief"), Expires: time.Now().Add(time.Minute)}
-		m.store(&Event[int]{Event: kvstore.Event{Item: brief}}, nil)
-		m.prove(time.Now())
+		m.storeEntry(&Event[int]{Event: kvstore.Event{Item: brief}}, nil)
+		m.noteCaughtUp(time.Now())
 		time.Sleep(time.Second)
 		require.Equal(t, time.Second, m.Age())
 		require.True(t, shows())
@@ -33,11 +33,11 @@ func TestAMirrorNoticesSleep(t *testing.T) {
 		before := time.Now()
 		time.Sleep(time.Second)
 		lead += time.Hour
-		m.prove(before)
+		m.noteCaughtUp(before)
 		require.Equal(t, time.Hour+2*time.Second, m.Age(), "a proof from before the sleep is not recent")
 		require.False(t, shows())
 
-		m.prove(time.Now())
+		m.noteCaughtUp(time.Now())
 		time.Sleep(time.Second)
 		require.Equal(t, time.Second, m.Age())
 		require.True(t, shows(), "the watch vouches for the value, so the wall clock was set ahead")

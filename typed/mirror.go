@@ -21,15 +21,15 @@ import (
 const (
 	// retryAfter is the pause before a mirror asks again a node that had no room for its watch.
 	retryAfter = 5 * time.Second
-	// Every lookEvery a mirror notes the time that is lookAhead away. A value that lasts beyond that is
+	// Every clockPollInterval a mirror notes the time that is expiryLookahead away. A value that lasts beyond that is
 	// read without a look at the clock, which would cost more than the rest of the read.
-	lookEvery, lookAhead = 500 * time.Millisecond, 2 * time.Second
-	// skewAllowed is how far the clock of this process may be ahead of the cluster's and still judge expiry.
-	skewAllowed = time.Second
-	// staleFor is the age from which a stale mirror counts as failed, whatever the cause.
-	staleFor = time.Minute
-	// mostWarnings is how many bad values of a mirror are in the log at a time, since a whole group may be bad.
-	mostWarnings = 10
+	clockPollInterval, expiryLookahead = 500 * time.Millisecond, 2 * time.Second
+	// maxClockSkew is how far the clock of this process may be ahead of the cluster's and still judge expiry.
+	maxClockSkew = time.Second
+	// maxStaleAge is the age from which a stale mirror counts as failed, whatever the cause.
+	maxStaleAge = time.Minute
+	// maxWarnings is how many bad values of a mirror are in the log at a time, since a whole group may be bad.
+	maxWarnings = 10
 	// never is the end of a value that does not expire.
 	never = time.Duration(math.MaxInt64)
 )
@@ -37,14 +37,14 @@ const (
 // A Mirror is a group as a map in this process, which a watch keeps fresh. Each value is decoded once,
 // and shared by all who read it: do not modify what it points to. A Mirror is for concurrent use.
 type Mirror[T any] struct {
-	entries atomic.Pointer[table[T]] // only follow changes it
-	began   time.Time
-	clock   *clock       // since began; soon, asOf and the ends of values are by it
-	soon    atomic.Int64 // a time that has not come yet
-	asOf    atomic.Pointer[time.Duration]
-	stop    context.CancelCauseFunc
-	whole   chan struct{} // closed at the first CaughtUp
-	ended   chan struct{} // closed when follow has returned
+	entries    atomic.Pointer[table[T]] // only follow changes it
+	began      time.Time
+	clock      *clock       // since began; soon, asOf and the ends of values are by it
+	nearFuture atomic.Int64 // a time that has not come yet
+	asOf       atomic.Pointer[time.Duration]
+	stop       context.CancelCauseFunc
+	loaded     chan struct{} // closed at the first CaughtUp
+	ended      chan struct{} // closed when follow has returned
 
 	mu struct {
 		sync.Mutex
@@ -59,23 +59,23 @@ type entry[T any] struct {
 	expires time.Duration // by the mirror's clock
 }
 
-func (m *Mirror[T]) shows(e *entry[T]) bool {
-	return e.expires > time.Duration(m.soon.Load()) || !m.passed(e.expires)
+func (m *Mirror[T]) isLive(e *entry[T]) bool {
+	return e.expires > time.Duration(m.nearFuture.Load()) || !m.hasExpired(e.expires)
 }
 
-// passed reports whether the end of a value has come. It has not if the watch has vouched for the value
+// hasExpired reports whether the end of a value has come. It has not if the watch has vouched for the value
 // well after that: the clock of this process is wrong then, and the watch tells when it is over.
-func (m *Mirror[T]) passed(expires time.Duration) bool {
+func (m *Mirror[T]) hasExpired(expires time.Duration) bool {
 	asOf := m.asOf.Load()
-	return m.clock.now() >= expires && (asOf == nil || *asOf-skewAllowed < expires)
+	return m.clock.now() >= expires && (asOf == nil || *asOf-maxClockSkew < expires)
 }
 
-// keepTime moves soon on until ctx ends. From then on each read of a value that expires looks at the clock.
-func (m *Mirror[T]) keepTime(ctx context.Context) {
+// pollClock moves soon on until ctx ends. From then on each read of a value that expires looks at the clock.
+func (m *Mirror[T]) pollClock(ctx context.Context) {
 	for {
-		m.soon.Store(int64(m.clock.now() + lookAhead))
-		if run.Pause(ctx, lookEvery) != nil {
-			m.soon.Store(int64(never - 1))
+		m.nearFuture.Store(int64(m.clock.now() + expiryLookahead))
+		if run.Pause(ctx, clockPollInterval) != nil {
+			m.nearFuture.Store(int64(never - 1))
 			return
 		}
 	}
@@ -95,9 +95,9 @@ func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group 
 	m := newMirror[T]()
 	life, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	m.stop = stop
-	go m.follow(life, New(kv, codec), group)
+	go m.watchLoop(life, New(kv, codec), group)
 	select {
-	case <-m.whole:
+	case <-m.loaded:
 		return m, nil
 	case <-m.ended:
 	case <-ctx.Done():
@@ -111,9 +111,9 @@ func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group 
 }
 
 func newMirror[T any]() *Mirror[T] {
-	m := &Mirror[T]{began: run.Now(), whole: make(chan struct{}), ended: make(chan struct{})}
+	m := &Mirror[T]{began: run.Now(), loaded: make(chan struct{}), ended: make(chan struct{})}
 	m.clock = newClock(m.began)
-	m.soon.Store(int64(lookAhead))
+	m.nearFuture.Store(int64(expiryLookahead))
 	m.entries.Store(newTable[T]())
 	m.mu.bad = map[string]error{}
 	return m
@@ -123,7 +123,7 @@ func newMirror[T any]() *Mirror[T] {
 // takes no lock. Right after the process has stood still for seconds, it may for a moment give a value
 // that has expired meanwhile.
 func (m *Mirror[T]) Get(name string) (value T, ok bool) {
-	if e := m.entries.Load().get(name); e != nil && m.shows(e) {
+	if e := m.entries.Load().get(name); e != nil && m.isLive(e) {
 		return e.value, true
 	}
 	return value, false
@@ -137,7 +137,7 @@ func (m *Mirror[T]) All() iter.Seq2[string, T] {
 			if current := m.entries.Load(); current != walked { // which no longer changes then
 				e = current.get(name)
 			}
-			if e != nil && m.shows(e) && !yield(name, e.value) {
+			if e != nil && m.isLive(e) && !yield(name, e.value) {
 				return
 			}
 		}
@@ -159,7 +159,7 @@ func (m *Mirror[T]) Err() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	failed := m.mu.failed
-	if stale := m.mu.stale; failed == nil && stale != nil && (!kvstore.Retryable(stale) || m.Age() >= staleFor) {
+	if stale := m.mu.stale; failed == nil && stale != nil && (!kvstore.Retryable(stale) || m.Age() >= maxStaleAge) {
 		failed = fmt.Errorf("typed: the mirror is %v old: %w", m.Age().Round(time.Second), stale)
 	}
 	if len(m.mu.bad) == 0 {
@@ -179,15 +179,15 @@ func (m *Mirror[T]) Close() error {
 	return nil
 }
 
-// follow watches, and does so again after an error that passes.
-func (m *Mirror[T]) follow(ctx context.Context, values *Values[T], group kvstore.Group) {
+// watchLoop watches, and does so again after an error that passes.
+func (m *Mirror[T]) watchLoop(ctx context.Context, values *Values[T], group kvstore.Group) {
 	defer close(m.ended)
 	var keeper sync.WaitGroup
-	keeper.Go(func() { m.keepTime(ctx) })
+	keeper.Go(func() { m.pollClock(ctx) })
 	defer keeper.Wait()
 	defer m.stop(nil)
 	for {
-		err := m.apply(values.Watch(ctx, group, kvstore.Heartbeat))
+		err := m.applyEvents(values.Watch(ctx, group, kvstore.Heartbeat))
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
@@ -199,58 +199,58 @@ func (m *Mirror[T]) follow(ctx context.Context, values *Values[T], group kvstore
 	}
 }
 
-// apply takes the events of one watch, and gives the error that has ended it.
-func (m *Mirror[T]) apply(events iter.Seq2[Event[T], error]) error {
-	untold := m.names() // what an earlier watch has left, until this one has told all there is
+// applyEvents takes the events of one watch, and gives the error that has ended it.
+func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
+	unconfirmed := m.knownNames() // what an earlier watch has left, until this one has told all there is
 	for e, err := range events {
 		switch {
 		case e.Kind == kvstore.Stored:
-			if len(untold) > 0 {
-				delete(untold, e.Name())
+			if len(unconfirmed) > 0 {
+				delete(unconfirmed, e.Name())
 			}
 			if err != nil {
-				m.warn(&e)
+				m.warnOfBadValue(&e)
 			}
-			m.store(&e, err)
+			m.storeEntry(&e, err)
 		case err != nil:
 			return err
 		case e.Kind == kvstore.Deleted, e.Kind == kvstore.Expired:
-			m.remove(e.Name())
+			m.removeEntry(e.Name())
 		case e.Kind == kvstore.Stale:
 			m.setStale(e.Cause)
 		case e.Kind == kvstore.CaughtUp:
-			for name := range untold {
-				m.remove(name)
+			for name := range unconfirmed {
+				m.removeEntry(name)
 			}
-			untold = nil
+			unconfirmed = nil
 			m.setFailed(nil)
 			m.setStale(nil)
-			m.prove(e.AsOf)
+			m.noteCaughtUp(e.AsOf)
 		}
 	}
 	return errors.New("typed: the watch has ended without an error")
 }
 
-// prove takes in the time of a CaughtUp. One from before a sleep would seem recent, so the next one counts.
-func (m *Mirror[T]) prove(asOf time.Time) {
-	at, ok := m.clock.at(asOf.Sub(m.began))
+// noteCaughtUp takes in the time of a CaughtUp. One from before a sleep would seem recent, so the next one counts.
+func (m *Mirror[T]) noteCaughtUp(asOf time.Time) {
+	at, ok := m.clock.fromMonotonic(asOf.Sub(m.began))
 	if !ok {
 		return
 	}
 	if m.asOf.Swap(&at) == nil {
 		m.entries.Load().shared = true
-		close(m.whole)
+		close(m.loaded)
 	}
 }
 
-// warn logs a value that has turned bad, since readers just see an old value or none. It leaves the
+// warnOfBadValue logs a value that has turned bad, since readers just see an old value or none. It leaves the
 // codec's error out, which may quote the value.
-func (m *Mirror[T]) warn(e *Event[T]) {
+func (m *Mirror[T]) warnOfBadValue(e *Event[T]) {
 	m.mu.Lock()
 	known := m.mu.bad[e.Name()] != nil
 	others := len(m.mu.bad)
 	m.mu.Unlock()
-	if known || others >= mostWarnings {
+	if known || others >= maxWarnings {
 		return
 	}
 	trouble := "cannot decode a value"
@@ -261,8 +261,8 @@ func (m *Mirror[T]) warn(e *Event[T]) {
 		"key", kvstore.QuoteKey(e.Key), "type", reflect.TypeFor[T]().String())
 }
 
-// store takes a value, or else why it is bad. The last good one then stays as long as the bad one does.
-func (m *Mirror[T]) store(e *Event[T], bad error) {
+// storeEntry takes a value, or else why it is bad. The last good one then stays as long as the bad one does.
+func (m *Mirror[T]) storeEntry(e *Event[T], decodeErr error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	name := e.Name()
@@ -272,8 +272,8 @@ func (m *Mirror[T]) store(e *Event[T], bad error) {
 		next.expires = now + min(e.Expires.Sub(run.Now()), never-now)
 	}
 	delete(m.mu.bad, name)
-	if bad != nil {
-		m.mu.bad[name] = bad
+	if decodeErr != nil {
+		m.mu.bad[name] = decodeErr
 		last, ok := m.Get(name)
 		if !ok {
 			return
@@ -283,11 +283,11 @@ func (m *Mirror[T]) store(e *Event[T], bad error) {
 	m.entries.Load().set(name, next)
 }
 
-func (m *Mirror[T]) remove(name string) {
+func (m *Mirror[T]) removeEntry(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.mu.bad, name)
-	m.entries.Store(m.entries.Load().without(name))
+	m.entries.Store(m.entries.Load().removeAndCompact(name))
 }
 
 func (m *Mirror[T]) setFailed(err error) {
@@ -302,8 +302,8 @@ func (m *Mirror[T]) setStale(cause error) {
 	m.mu.stale = cause
 }
 
-// names are all that the mirror knows of, with a good value or a bad one.
-func (m *Mirror[T]) names() map[string]bool {
+// knownNames are all that the mirror knows of, with a good value or a bad one.
+func (m *Mirror[T]) knownNames() map[string]bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	names := map[string]bool{}

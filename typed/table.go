@@ -9,11 +9,11 @@ import (
 // read it without a lock. The names that it had by then are in a plain map, since a sync.Map takes several
 // times as long to fill.
 type table[T any] struct {
-	shared bool           // places and slots no longer grow
-	places map[string]int // in slots
-	slots  []slot[T]
-	empty  int      // how many slots have no entry
-	later  sync.Map // of *entry[T], for the names that have no slot
+	shared      bool           // places and slots no longer grow
+	slotIndex   map[string]int // in slots
+	slots       []slot[T]
+	emptySlots  int      // how many slots have no entry
+	lateEntries sync.Map // of *entry[T], for the names that have no slot
 }
 
 type slot[T any] struct {
@@ -21,14 +21,14 @@ type slot[T any] struct {
 	entry atomic.Pointer[entry[T]]
 }
 
-func newTable[T any]() *table[T] { return &table[T]{places: map[string]int{}} }
+func newTable[T any]() *table[T] { return &table[T]{slotIndex: map[string]int{}} }
 
 // get gives the entry of a name, or nil.
 func (t *table[T]) get(name string) *entry[T] {
-	if i, ok := t.places[name]; ok {
+	if i, ok := t.slotIndex[name]; ok {
 		return t.slots[i].entry.Load()
 	}
-	found, _ := t.later.Load(name)
+	found, _ := t.lateEntries.Load(name)
 	e, _ := found.(*entry[T])
 	return e
 }
@@ -39,37 +39,37 @@ func (t *table[T]) all(yield func(string, *entry[T]) bool) {
 			return
 		}
 	}
-	t.later.Range(func(name, e any) bool { return yield(name.(string), e.(*entry[T])) })
+	t.lateEntries.Range(func(name, e any) bool { return yield(name.(string), e.(*entry[T])) })
 }
 
 func (t *table[T]) set(name string, e *entry[T]) {
-	i, ok := t.places[name]
+	i, ok := t.slotIndex[name]
 	switch {
 	case !ok && t.shared:
-		t.later.Store(name, e)
+		t.lateEntries.Store(name, e)
 		return
 	case !ok:
 		i = len(t.slots)
-		t.places[name], t.slots = i, append(t.slots, slot[T]{name: name})
+		t.slotIndex[name], t.slots = i, append(t.slots, slot[T]{name: name})
 	case t.slots[i].entry.Load() == nil:
-		t.empty--
+		t.emptySlots--
 	}
 	t.slots[i].entry.Store(e)
 }
 
-// without removes the entry of a name, and gives the table to go on with. That is a new one when most
+// removeAndCompact removes the entry of a name, and gives the table to go on with. That is a new one when most
 // slots are empty, so that the names of deleted keys do not stay in memory.
-func (t *table[T]) without(name string) *table[T] {
-	i, ok := t.places[name]
+func (t *table[T]) removeAndCompact(name string) *table[T] {
+	i, ok := t.slotIndex[name]
 	if !ok {
-		t.later.Delete(name)
+		t.lateEntries.Delete(name)
 		return t
 	}
 	old := t.slots[i].entry.Swap(nil)
 	if old != nil {
-		t.empty++
+		t.emptySlots++
 	}
-	if t.empty <= len(t.slots)/2 {
+	if t.emptySlots <= len(t.slots)/2 {
 		return t
 	}
 	next := newTable[T]()

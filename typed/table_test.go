@@ -24,7 +24,7 @@ func TestTableAgainstAMap(t *testing.T) {
 			table.set(name, want[name])
 		} else {
 			delete(want, name)
-			table = table.without(name)
+			table = table.removeAndCompact(name)
 		}
 		require.Equal(t, want[name], table.get(name))
 		require.Equal(t, want, maps.Collect(table.all))
