@@ -7,23 +7,26 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// minSuspension is the shortest sleep that a clock notices. Less may be a pause between reading the two clocks.
+// minSuspension is the shortest suspension of the machine that a clock detects. A smaller difference between the
+// wall clock and the monotonic clock may be just a delay between reading the two.
 const minSuspension = time.Second
 
-// A clock tells the time since it was started, with that for which the machine has slept. The monotonic
-// clock stands still then, and the wall clock does not. A wall clock that is set ahead looks the same, and
-// makes a mirror seem older than it is until its next proof.
+// A clock measures the time since its creation, including time during which the machine was suspended. It detects a
+// suspension because the monotonic clock stops while the wall clock keeps running. Setting the wall clock forward
+// looks the same, and makes a mirror seem older than it is until its next CaughtUp event.
 type clock struct {
-	// read gives the time since the start by the monotonic clock and by the wall clock.
+	// read returns the elapsed time according to the monotonic clock and to the wall clock.
 	read  func() (awake, wall time.Duration)
 	state atomic.Pointer[suspensions]
 }
 
-// suspensions are what a clock has noticed. They are immutable.
+// suspensions is an immutable summary of the machine suspensions that a clock has detected.
 type suspensions struct {
-	wallOffset time.Duration // of the wall clock over the monotonic one
+	// wallOffset is how far the wall clock is ahead of the monotonic clock.
+	wallOffset time.Duration
 	total      time.Duration
-	lastWake   time.Duration // when the last one was noticed, by the monotonic clock; 0 if there was none
+	// lastWake is the monotonic time at which the last suspension was detected, or 0 if there was none.
+	lastWake time.Duration
 }
 
 func newClock(began time.Time) *clock {
@@ -40,13 +43,14 @@ func (c *clock) now() time.Duration {
 	return awake + s.total
 }
 
-// fromMonotonic converts a past reading of the monotonic clock. It is not ok if the machine may have slept since.
+// fromMonotonic converts a past reading of the monotonic clock to this clock's time. ok is false if the machine may
+// have been suspended since that reading.
 func (c *clock) fromMonotonic(awake time.Duration) (t time.Duration, ok bool) {
 	_, s := c.readAndDetectSuspension()
 	return awake + s.total, s.lastWake == 0 || awake >= s.lastWake
 }
 
-// readAndDetectSuspension reads the monotonic clock, and notes whether the wall clock has jumped.
+// readAndDetectSuspension reads the monotonic clock, and records a forward jump of the wall clock as a suspension.
 func (c *clock) readAndDetectSuspension() (awake time.Duration, s *suspensions) {
 	for {
 		last := c.state.Load()

@@ -19,58 +19,66 @@ import (
 )
 
 const (
-	// retryAfter is the pause before a mirror asks again a node that had no room for its watch.
+	// retryAfter is the pause before a mirror restarts its watch after a retryable error, such as an overloaded
+	// node.
 	retryAfter = 5 * time.Second
-	// Every clockPollInterval a mirror notes the time that is expiryLookahead away. A value that lasts beyond that is
-	// read without a look at the clock, which would cost more than the rest of the read.
+	// clockPollInterval is how often a mirror updates Mirror.nearFuture.
 	clockPollInterval, expiryLookahead = 500 * time.Millisecond, 2 * time.Second
-	// maxClockSkew is how far the clock of this process may be ahead of the cluster's and still judge expiry.
+	// maxClockSkew is how far the local clock may be ahead of the cluster's and still be trusted to expire values.
 	maxClockSkew = time.Second
-	// maxStaleAge is the age from which a stale mirror counts as failed, whatever the cause.
+	// maxStaleAge is the age at which Err reports a stale mirror, even if the cause is retryable.
 	maxStaleAge = time.Minute
-	// maxWarnings is how many bad values of a mirror are in the log at a time, since a whole group may be bad.
+	// maxWarnings is the number of bad values at which a mirror stops logging further ones, since a whole group may
+	// be bad.
 	maxWarnings = 10
-	// never is the end of a value that does not expire.
+	// never is the expiry time of a value without a TTL.
 	never = time.Duration(math.MaxInt64)
 )
 
-// A Mirror is a group as a map in this process, which a watch keeps fresh. Each value is decoded once,
-// and shared by all who read it: do not modify what it points to. A Mirror is for concurrent use.
+// A Mirror is an in-memory copy of a group, which a watch keeps up to date. Each value is decoded once and shared
+// by all readers, so do not modify anything that it points to. A Mirror is safe for concurrent use.
 type Mirror[T any] struct {
-	entries    atomic.Pointer[table[T]] // only follow changes it
-	began      time.Time
-	clock      *clock       // since began; soon, asOf and the ends of values are by it
-	nearFuture atomic.Int64 // a time that has not come yet
-	asOf       atomic.Pointer[time.Duration]
-	stop       context.CancelCauseFunc
-	loaded     chan struct{} // closed at the first CaughtUp
-	ended      chan struct{} // closed when follow has returned
+	entries atomic.Pointer[table[T]] // modified only by watchLoop
+	began   time.Time
+	// clock measures the time since began. It is the time base of nearFuture, asOf and the entries' expiry times.
+	clock *clock
+	// nearFuture is a time slightly ahead of the clock. A value that expires after it is returned without reading
+	// the clock, which would cost more than the rest of Get.
+	nearFuture atomic.Int64
+	// asOf is the time up to which the mirror is known to reflect all writes. It is nil until the group is loaded.
+	asOf   atomic.Pointer[time.Duration]
+	stop   context.CancelCauseFunc
+	loaded chan struct{} // closed at the first CaughtUp
+	ended  chan struct{} // closed when watchLoop has returned
 
 	mu struct {
 		sync.Mutex
-		bad    map[string]error // by name: why the present value is not the entry's
-		failed error            // why there is no watch
-		stale  error            // the cause of the last Stale, until the watch has caught up
+		// bad contains an error for each name whose current value cannot be decoded or has a conflict.
+		bad map[string]error
+		// failed is the error that ended the last watch. It is cleared when a new watch has caught up.
+		failed error
+		// stale is the cause of the last Stale event. It is cleared when the watch has caught up.
+		stale error
 	}
 }
 
 type entry[T any] struct {
 	value   T
-	expires time.Duration // by the mirror's clock
+	expires time.Duration // measured by Mirror.clock
 }
 
 func (m *Mirror[T]) isLive(e *entry[T]) bool {
 	return e.expires > time.Duration(m.nearFuture.Load()) || !m.hasExpired(e.expires)
 }
 
-// hasExpired reports whether the end of a value has come. It has not if the watch has vouched for the value
-// well after that: the clock of this process is wrong then, and the watch tells when it is over.
+// hasExpired reports whether a value's expiry time has passed. If the watch still confirmed the value well after
+// that time, the local clock must be wrong. The value then stays until the watch reports its expiry.
 func (m *Mirror[T]) hasExpired(expires time.Duration) bool {
 	asOf := m.asOf.Load()
 	return m.clock.now() >= expires && (asOf == nil || *asOf-maxClockSkew < expires)
 }
 
-// pollClock moves soon on until ctx ends. From then on each read of a value that expires looks at the clock.
+// pollClock advances nearFuture until ctx ends. After that, every read of a value with a TTL checks the clock.
 func (m *Mirror[T]) pollClock(ctx context.Context) {
 	for {
 		m.nearFuture.Store(int64(m.clock.now() + expiryLookahead))
@@ -81,13 +89,13 @@ func (m *Mirror[T]) pollClock(ctx context.Context) {
 	}
 }
 
-// NewMirror returns when the mirror has the whole group. A nil codec is JSON. kv must be a
-// kvstore.Watcher.
+// NewMirror starts a mirror of a group, and returns once the whole group is loaded. A nil codec means JSON. kv must
+// be a kvstore.Watcher.
 //
-// ctx bounds that wait only. The mirror goes on until it is closed, or kv is.
+// ctx limits only the initial load. The mirror keeps running until it or kv is closed.
 //
-// A value that does not decode is no error here, so that one bad write cannot keep a service from starting.
-// The mirror warns of it in slog.Default, and Err tells why it is bad.
+// A value that cannot be decoded does not make NewMirror fail, so that one bad write cannot keep a service from
+// starting. The mirror logs a warning to slog.Default, and Err returns the cause.
 func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group kvstore.Group) (*Mirror[T], error) {
 	if ctx == nil {
 		return nil, fmt.Errorf("%w: nil context", kvstore.ErrInvalid)
@@ -119,9 +127,9 @@ func newMirror[T any]() *Mirror[T] {
 	return m
 }
 
-// Get gives the value with a name, unless there is none or it has expired. It makes no call, and
-// takes no lock. Right after the process has stood still for seconds, it may for a moment give a value
-// that has expired meanwhile.
+// Get returns the value with the given name. ok is false if there is none or it has expired. Get makes no call to
+// the store and takes no lock. Right after the process has been paused for seconds, Get may briefly return a value
+// that expired during the pause.
 func (m *Mirror[T]) Get(name string) (value T, ok bool) {
 	if e := m.entries.Load().get(name); e != nil && m.isLive(e) {
 		return e.value, true
@@ -129,12 +137,14 @@ func (m *Mirror[T]) Get(name string) (value T, ok bool) {
 	return value, false
 }
 
-// All gives the names and their values, in no order. It is no snapshot: changes go on meanwhile.
+// All iterates over the names and their values in no particular order. It is not a snapshot, so it may reflect
+// changes made during the iteration.
 func (m *Mirror[T]) All() iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
 		walked := m.entries.Load()
 		for name, e := range walked.all {
-			if current := m.entries.Load(); current != walked { // which no longer changes then
+			if current := m.entries.Load(); current != walked {
+				// The table has been replaced, and the old one no longer receives updates.
 				e = current.get(name)
 			}
 			if e != nil && m.isLive(e) && !yield(name, e.value) {
@@ -144,17 +154,17 @@ func (m *Mirror[T]) All() iter.Seq2[string, T] {
 	}
 }
 
-// Age tells how fresh the mirror is: it reflects every write at Quorum that was acknowledged longer
-// ago. Without faults that is under two seconds. Cut off, it keeps its last state while Age grows.
-// Time for which the machine has slept counts too.
+// Age returns how far the mirror may be behind: it reflects every Quorum write that was acknowledged longer ago
+// than that. On a healthy cluster the age is under two seconds. A disconnected mirror keeps its last state while
+// its age grows. Time during which the machine was suspended counts too.
 func (m *Mirror[T]) Age() time.Duration { return m.clock.now() - *m.asOf.Load() }
 
-// Err tells why the mirror has stopped, such as kvstore.ErrClosed. It also tells why the mirror is stale, if
-// that has lasted for a minute or is not kvstore.Retryable, as when a client's cluster was restored from a
-// backup. The mirror keeps trying then, and Err is nil again if it catches up.
+// Err returns the reason why the mirror has stopped, such as kvstore.ErrClosed. It also returns the reason why the
+// mirror is stale, if that has lasted for a minute or is not kvstore.Retryable, as when a client's cluster was
+// restored from a backup. A stale mirror keeps retrying, and Err returns nil again once it catches up.
 //
-// Err also tells of values that do not decode or have a conflict. Their names keep their last good value, if
-// they had one. It is nil again when they were replaced or deleted.
+// Err also reports values that cannot be decoded or have a conflict, until they are replaced or deleted. Meanwhile
+// their names keep their last good value, if they had one.
 func (m *Mirror[T]) Err() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -172,14 +182,14 @@ func (m *Mirror[T]) Err() error {
 	return errors.Join(failed, first)
 }
 
-// Close ends the watch, and waits for that. The last state can still be read. The error is nil.
+// Close stops the watch and waits for it to end. The last state can still be read. Close always returns nil.
 func (m *Mirror[T]) Close() error {
 	m.stop(kvstore.ErrClosed)
 	<-m.ended
 	return nil
 }
 
-// watchLoop watches, and does so again after an error that passes.
+// watchLoop watches the group. Once the group has been loaded, it restarts the watch after retryable errors.
 func (m *Mirror[T]) watchLoop(ctx context.Context, values *Values[T], group kvstore.Group) {
 	defer close(m.ended)
 	var keeper sync.WaitGroup
@@ -195,13 +205,14 @@ func (m *Mirror[T]) watchLoop(ctx context.Context, values *Values[T], group kvst
 		if ctx.Err() != nil || m.asOf.Load() == nil || !kvstore.Retryable(err) {
 			return
 		}
-		_ = run.Pause(ctx, retryAfter) // if ctx ends, so does the next watch
+		_ = run.Pause(ctx, retryAfter) // If ctx ends, the next watch fails.
 	}
 }
 
-// applyEvents takes the events of one watch, and gives the error that has ended it.
+// applyEvents applies the events of one watch to the mirror, and returns the error that ended the watch.
 func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
-	unconfirmed := m.knownNames() // what an earlier watch has left, until this one has told all there is
+	// Names from an earlier watch are removed unless this watch reports them again before it has caught up.
+	unconfirmed := m.knownNames()
 	for e, err := range events {
 		switch {
 		case e.Kind == kvstore.Stored:
@@ -231,7 +242,8 @@ func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
 	return errors.New("typed: the watch has ended without an error")
 }
 
-// noteCaughtUp takes in the time of a CaughtUp. One from before a sleep would seem recent, so the next one counts.
+// noteCaughtUp records the time of a CaughtUp event. It ignores a time from before a suspension of the machine,
+// which would make the mirror seem fresher than it is.
 func (m *Mirror[T]) noteCaughtUp(asOf time.Time) {
 	at, ok := m.clock.fromMonotonic(asOf.Sub(m.began))
 	if !ok {
@@ -243,8 +255,8 @@ func (m *Mirror[T]) noteCaughtUp(asOf time.Time) {
 	}
 }
 
-// warnOfBadValue logs a value that has turned bad, since readers just see an old value or none. It leaves the
-// codec's error out, which may quote the value.
+// warnOfBadValue logs that a value has become unusable, since readers just see an old value or none. It omits the
+// codec's error, which may quote the value.
 func (m *Mirror[T]) warnOfBadValue(e *Event[T]) {
 	m.mu.Lock()
 	known := m.mu.bad[e.Name()] != nil
@@ -261,7 +273,8 @@ func (m *Mirror[T]) warnOfBadValue(e *Event[T]) {
 		"key", kvstore.QuoteKey(e.Key), "type", reflect.TypeFor[T]().String())
 }
 
-// storeEntry takes a value, or else why it is bad. The last good one then stays as long as the bad one does.
+// storeEntry stores the event's value. If decodeErr is not nil, it records that error instead, and keeps the last
+// good value with the bad value's expiry time.
 func (m *Mirror[T]) storeEntry(e *Event[T], decodeErr error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -302,7 +315,7 @@ func (m *Mirror[T]) setStale(cause error) {
 	m.mu.stale = cause
 }
 
-// knownNames are all that the mirror knows of, with a good value or a bad one.
+// knownNames returns all names in the mirror, including those with a bad value.
 func (m *Mirror[T]) knownNames() map[string]bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

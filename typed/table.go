@@ -5,15 +5,17 @@ import (
 	"sync/atomic"
 )
 
-// A table has the entries of a mirror by name. One goroutine changes it, and once it is shared any other may
-// read it without a lock. The names that it had by then are in a plain map, since a sync.Map takes several
-// times as long to fill.
+// A table maps names to a mirror's entries. One goroutine modifies it, and once it is shared, others may read it
+// without a lock. Names added before the table is shared go into a plain map, since a sync.Map takes several times
+// as long to fill.
 type table[T any] struct {
-	shared      bool           // places and slots no longer grow
-	slotIndex   map[string]int // in slots
-	slots       []slot[T]
-	emptySlots  int      // how many slots have no entry
-	lateEntries sync.Map // of *entry[T], for the names that have no slot
+	// shared is set once other goroutines may read the table. From then on, slotIndex and slots do not grow.
+	shared     bool
+	slotIndex  map[string]int
+	slots      []slot[T]
+	emptySlots int
+	// lateEntries maps the names that were added after sharing to their *entry[T].
+	lateEntries sync.Map
 }
 
 type slot[T any] struct {
@@ -23,7 +25,7 @@ type slot[T any] struct {
 
 func newTable[T any]() *table[T] { return &table[T]{slotIndex: map[string]int{}} }
 
-// get gives the entry of a name, or nil.
+// get returns the entry for a name, or nil.
 func (t *table[T]) get(name string) *entry[T] {
 	if i, ok := t.slotIndex[name]; ok {
 		return t.slots[i].entry.Load()
@@ -57,8 +59,8 @@ func (t *table[T]) set(name string, e *entry[T]) {
 	t.slots[i].entry.Store(e)
 }
 
-// removeAndCompact removes the entry of a name, and gives the table to go on with. That is a new one when most
-// slots are empty, so that the names of deleted keys do not stay in memory.
+// removeAndCompact removes the entry for a name, and returns the table to use from now on. It builds a new table
+// when most slots are empty, so that the names of deleted keys do not stay in memory.
 func (t *table[T]) removeAndCompact(name string) *table[T] {
 	i, ok := t.slotIndex[name]
 	if !ok {

@@ -1,13 +1,13 @@
-// Package typed keeps values of a Go type in any kvstore.KV, as JSON unless it is given a Codec.
+// Package typed stores values of a Go type in any kvstore.KV, as JSON or with a custom Codec.
 //
 //	carts := typed.New[Cart](db, nil)
 //	cart, err := carts.Update(ctx, key, func(c *Cart) error { c.Add(milk); return nil })
 //
-// It hides no trouble behind a zero value. Bytes that do not decode are kvstore.ErrWrongType, and
-// concurrent values that are left to the caller are a *kvstore.ConflictError. Options and all other
-// errors are those of the KV.
+// A failure is never hidden behind a zero value. Bytes that cannot be decoded cause kvstore.ErrWrongType, and
+// unresolved concurrent values cause a *kvstore.ConflictError. Options and all other errors are passed through
+// unchanged.
 //
-// A Mirror is a local map of a group that keeps itself fresh.
+// A Mirror is an in-memory copy of a group that keeps itself up to date.
 package typed
 
 import (
@@ -22,13 +22,13 @@ import (
 	"example.com/kvstore"
 )
 
-// Values are the keys of a KV, with values of type T. They are for concurrent use.
+// Values is a view of a KV in which values have the type T. It is safe for concurrent use.
 type Values[T any] struct {
 	kv    kvstore.KV
 	codec Codec[T]
 }
 
-// New gives the values of kv. A nil codec is JSON, which ignores fields that T lacks.
+// New returns a typed view of kv. A nil codec means JSON, which ignores fields that T lacks.
 func New[T any](kv kvstore.KV, codec Codec[T]) *Values[T] {
 	if codec == nil {
 		codec = jsonCodec[T]{}
@@ -36,7 +36,7 @@ func New[T any](kv kvstore.KV, codec Codec[T]) *Values[T] {
 	return &Values[T]{kv, codec}
 }
 
-// An Item is a kvstore.Item with its Value decoded. Item.Value has the bytes.
+// An Item is a kvstore.Item with its Value decoded. The embedded item's Value contains the raw bytes.
 type Item[T any] struct {
 	kvstore.Item
 	Value T
@@ -48,7 +48,7 @@ func (v *Values[T]) Get(ctx context.Context, key string, opts ...kvstore.GetOpti
 	return it.Value, err
 }
 
-// GetItem is Get, with the version and the expiry.
+// GetItem is like Get, but also returns the version and the expiry time.
 func (v *Values[T]) GetItem(ctx context.Context, key string, opts ...kvstore.GetOption) (Item[T], error) {
 	it, err := v.kv.Get(ctx, key, opts...)
 	if err != nil {
@@ -57,7 +57,7 @@ func (v *Values[T]) GetItem(ctx context.Context, key string, opts ...kvstore.Get
 	return v.decode(it)
 }
 
-// Put stores value under key. One that cannot be encoded is kvstore.ErrInvalid.
+// Put stores value under key. It returns kvstore.ErrInvalid if the value cannot be encoded.
 func (v *Values[T]) Put(ctx context.Context, key string, value T, opts ...kvstore.PutOption) (kvstore.Version, error) {
 	b, err := v.encode(key, value)
 	if err != nil {
@@ -71,9 +71,9 @@ func (v *Values[T]) Delete(ctx context.Context, key string, opts ...kvstore.Dele
 	return v.kv.Delete(ctx, key, opts...)
 }
 
-// Update lets fn change the key's value, which is the zero T if there is none, and returns what it
-// has written. As with [kvstore.DB.Update], fn may run several times, each time on a value of its
-// own, and may return kvstore.DeleteKey; and the value expires only if opts say so.
+// Update calls fn to modify the key's value, and returns the value that was written. If the key has no value, fn
+// receives the zero T. As with [kvstore.DB.Update], fn may run several times, each time on a fresh value, and may
+// return kvstore.DeleteKey. The new value expires only if opts say so.
 func (v *Values[T]) Update(ctx context.Context, key string, fn func(*T) error, opts ...kvstore.PutOption) (T, error) {
 	var none T
 	if fn == nil {
@@ -93,17 +93,18 @@ func (v *Values[T]) Update(ctx context.Context, key string, fn func(*T) error, o
 		return none, err
 	}
 	it, err := v.decode(written)
-	if err != nil { // not wrapped: ErrWrongType would say that nothing was written
+	if err != nil {
+		// The error is not wrapped, because ErrWrongType would imply that nothing was written.
 		return none, fmt.Errorf("typed: the codec cannot read what it has written: %v", err)
 	}
 	return it.Value, nil
 }
 
-// Scan gives the items of a kvstore.Group, or others: see [kvstore.DB.Scan]. One that does not decode,
-// or has a conflict, comes with its error and its key, and the scan goes on if the caller does. With
-// kvstore.KeysOnly nothing is decoded, and each Value is the zero T.
+// Scan is like [kvstore.DB.Scan], but decodes the values. An item that cannot be decoded or has a conflict is
+// yielded with its key and an error, and the caller may continue the scan. With kvstore.KeysOnly nothing is
+// decoded, and each Value is the zero T.
 func (v *Values[T]) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[Item[T], error] {
-	call, _ := kvstore.CallOf(opts) // the store refuses bad options itself
+	call, _ := kvstore.CallOf(opts) // The KV reports invalid options itself.
 	return func(yield func(Item[T], error) bool) {
 		for raw, err := range v.kv.Scan(ctx, opts...) {
 			it := Item[T]{Item: raw}
@@ -125,7 +126,7 @@ func (v *Values[T]) encode(key string, value T) ([]byte, error) {
 	return b, nil
 }
 
-// decode gives the zero T for an item that is not Found.
+// decode decodes an item's value. An item that is not Found gets the zero T.
 func (v *Values[T]) decode(it kvstore.Item) (Item[T], error) {
 	switch {
 	case !it.Found():
@@ -147,13 +148,14 @@ type Codec[T any] interface {
 	Decode([]byte) (T, error)
 }
 
-// jsonCodec is the codec in place of nil.
+// jsonCodec is the default codec.
 type jsonCodec[T any] struct{}
 
-// Encode passes a pointer, so that a MarshalJSON of *T counts, as its UnmarshalJSON does.
+// Encode marshals a pointer, so that a MarshalJSON method on *T is used, just as UnmarshalJSON is.
 func (jsonCodec[T]) Encode(value T) ([]byte, error) { return json.Marshal(&value) }
 
-// Decode refuses a null that no T is written as. Package json would leave the zero value.
+// Decode rejects a JSON null unless the zero T is encoded as null. Package json would silently return the zero
+// value.
 func (c jsonCodec[T]) Decode(b []byte) (value T, err error) {
 	if isNull(b) {
 		if zero, _ := c.Encode(value); !isNull(zero) {
@@ -166,15 +168,15 @@ func (c jsonCodec[T]) Decode(b []byte) (value T, err error) {
 
 func isNull(b []byte) bool { return string(bytes.TrimSpace(b)) == "null" }
 
-// An Event is a kvstore.Event with its Value decoded, if it is of the kind Stored.
+// An Event is a kvstore.Event with a decoded Value, which is set only for the kind Stored.
 type Event[T any] struct {
 	kvstore.Event
 	Value T
 }
 
-// Watch follows a kvstore.Key, a Group or a Prefix: see [kvstore.DB.Watch]. A value that does not
-// decode, or has a conflict, comes as a Stored event with its error, and the watch goes on if the caller
-// does. Over a KV that is no kvstore.Watcher it is ErrInvalid.
+// Watch is like [kvstore.DB.Watch], but decodes the values. A value that cannot be decoded or has a conflict is
+// yielded as a Stored event with an error, and the caller may continue the watch. Watch fails with
+// kvstore.ErrInvalid if the KV is not a kvstore.Watcher.
 func (v *Values[T]) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[Event[T], error] {
 	return func(yield func(Event[T], error) bool) {
 		watcher, ok := v.kv.(kvstore.Watcher)
