@@ -23,7 +23,9 @@ const (
 	// node.
 	retryAfter = 5 * time.Second
 	// clockPollInterval is how often a mirror updates Mirror.nearFuture.
-	clockPollInterval, expiryLookahead = 500 * time.Millisecond, 2 * time.Second
+	clockPollInterval = 500 * time.Millisecond
+	// expiryLookahead is how far ahead of the clock Mirror.nearFuture is set.
+	expiryLookahead = 2 * time.Second
 	// maxClockSkew is how far the local clock may be ahead of the cluster's and still be trusted to expire values.
 	maxClockSkew = time.Second
 	// maxStaleAge is the age at which Err reports a stale mirror, even if the cause is retryable.
@@ -249,7 +251,8 @@ func (m *Mirror[T]) noteCaughtUp(asOf time.Time) {
 	if !ok {
 		return
 	}
-	if m.asOf.Swap(&at) == nil {
+	previous := m.asOf.Swap(&at)
+	if previous == nil {
 		m.entries.Load().shared = true
 		close(m.loaded)
 	}

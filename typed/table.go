@@ -52,7 +52,8 @@ func (t *table[T]) set(name string, e *entry[T]) {
 		return
 	case !ok:
 		i = len(t.slots)
-		t.slotIndex[name], t.slots = i, append(t.slots, slot[T]{name: name})
+		t.slotIndex[name] = i
+		t.slots = append(t.slots, slot[T]{name: name})
 	case t.slots[i].entry.Load() == nil:
 		t.emptySlots--
 	}

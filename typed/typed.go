@@ -136,7 +136,8 @@ func (v *Values[T]) decode(it kvstore.Item) (Item[T], error) {
 	}
 	value, err := v.codec.Decode(it.Value)
 	if err != nil {
-		return Item[T]{Item: it}, fmt.Errorf("%w than %v: key %s: %w", kvstore.ErrWrongType, reflect.TypeFor[T](), kvstore.QuoteKey(it.Key), err)
+		return Item[T]{Item: it}, fmt.Errorf("%w than %v: key %s: %w",
+			kvstore.ErrWrongType, reflect.TypeFor[T](), kvstore.QuoteKey(it.Key), err)
 	}
 	return Item[T]{it, value}, nil
 }
