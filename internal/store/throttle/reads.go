@@ -1,6 +1,7 @@
 package throttle
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -8,6 +9,9 @@ import (
 	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 )
+
+// rapidGrowth is the factor by which the reads at the disk must grow during one slow read for a ReadQueue to set a ceiling.
+const rapidGrowth = 3
 
 // A ReadQueue keeps callers' reads from a disk at which they would only queue: see pace.Depth. Of those that wait
 // the newest goes first, since the callers of the oldest are about to give up. The zero ReadQueue is ready.
@@ -25,6 +29,9 @@ type ReadQueue struct {
 		sync.Mutex
 		depth   pace.Depth
 		waiting []waiter // the oldest first
+		// ceiling, if not 0, keeps a rapidly growing backlog at its size while depth is still checking it.
+		// The next quick read lifts it.
+		ceiling int
 	}
 }
 
@@ -64,7 +71,7 @@ func (q *ReadQueue) begin(now time.Time) Turn {
 
 // Leave ends a turn.
 func (q *ReadQueue) Leave(t Turn) {
-	q.atDisk.Add(-1)
+	others := int(q.atDisk.Add(-1))
 	took := run.Since(t.began)
 	now, slow := t.began.Add(took), pace.IsSlow(took)
 	q.moved.Store(now.UnixNano())
@@ -77,6 +84,10 @@ func (q *ReadQueue) Leave(t Turn) {
 	defer q.mu.Unlock()
 	q.mu.depth.Read(now, took, t.beside, len(q.mu.waiting) > 0)
 	q.checking.Store(q.mu.depth.IsChecking())
+	q.mu.ceiling = 0
+	if hasQueued && q.mu.depth.IsChecking() && others > rapidGrowth*t.beside {
+		q.mu.ceiling = others + 1
+	}
 	q.admitLocked(now)
 }
 
@@ -88,7 +99,8 @@ func (q *ReadQueue) IsQuick(now time.Time) bool {
 
 // admitLocked gives as many turns as the limit allows, and sends away the oldest reads if they are too late.
 func (q *ReadQueue) admitLocked(now time.Time) {
-	limit, waiting := q.mu.depth.Limit(now), q.mu.waiting
+	limit := cmp.Or(q.mu.depth.Limit(now), q.mu.ceiling)
+	waiting := q.mu.waiting
 	// The flag is set before atDisk is read, so a read that leaves meanwhile is either counted out or comes here.
 	q.limited.Store(limit > 0)
 	for len(waiting) > 0 && now.After(waiting[0].deadline) {
