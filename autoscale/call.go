@@ -11,9 +11,9 @@ import (
 // maxTries limits the number of provisioner calls for one step of an order.
 const maxTries = 5
 
-// mayCallProvisioner reports whether this member may call the provisioner now. The backoff after a failure must be
+// canCallProvisioner reports whether this member may call the provisioner now. The backoff after a failure must be
 // over, and any other member that has claimed the call must be gone or have timed out.
-func (s *scaler) mayCallProvisioner(status kvstore.Status) bool {
+func (s *scaler) canCallProvisioner(status kvstore.Status) bool {
 	in := s.intent
 	age := run.Since(s.intentSeen)
 	if in.Actor == "" {
@@ -60,11 +60,11 @@ func (s *scaler) callProvisioner(ctx context.Context) error {
 }
 
 // callWithTimeout calls do and waits for at most Policy.Timeout, even if do ignores its context.
-func (s *scaler) callWithTimeout(ctx context.Context, do func(context.Context, Order) error, o Order) error {
+func (s *scaler) callWithTimeout(ctx context.Context, fn func(context.Context, Order) error, o Order) error {
 	ctx, done := context.WithTimeout(ctx, s.Timeout)
 	defer done()
 	result := make(chan error, 1) // never closed
-	s.calls.Go(func() { result <- do(ctx, o) })
+	s.calls.Go(func() { result <- fn(ctx, o) })
 	failure, err := run.Wait(ctx, run.Forever, result)
 	return cmp.Or(failure, err)
 }

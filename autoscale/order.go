@@ -22,7 +22,7 @@ func (s *scaler) continueOrder(ctx context.Context) error {
 		return s.awaitJoin(ctx, status, m)
 	case step == stepLeave:
 		return s.awaitLeave(ctx, status, m)
-	case !s.mayCallProvisioner(status):
+	case !s.canCallProvisioner(status):
 		return nil
 	case m == nil:
 		return s.callProvisioner(ctx)

@@ -19,16 +19,16 @@ type loadTrend struct {
 
 // updateTrend adds a measurement to t and returns it. It starts a new trend if t is nil or called for a different
 // action.
-func (p Policy) updateTrend(t *loadTrend, began time.Time, nodes []nodeLoad, n int) *loadTrend {
-	want, reason := p.recommendStep(nodes, n)
+func (p Policy) updateTrend(t *loadTrend, began time.Time, nodes []nodeLoad, replicas int) *loadTrend {
+	want, reason := p.recommendStep(nodes, replicas)
 	if t == nil || t.want != want {
 		t = &loadTrend{want: want, since: began, sums: map[[2]string]float64{}}
 	}
 	t.reason = reason
 	t.measurements++
 	for _, f := range p.enabledMetrics() {
-		for _, n := range nodes {
-			t.sums[[2]string{f.name, n.ID}] += f.read(n.load)
+		for _, replicas := range nodes {
+			t.sums[[2]string{f.name, replicas.ID}] += f.read(replicas.load)
 		}
 	}
 	return t

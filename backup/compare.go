@@ -60,7 +60,7 @@ func (a *Archive) Compare(ctx context.Context, kv kvstore.KV, o *CompareOptions)
 	if ctx == nil || kv == nil {
 		return Comparison{}, errs.Invalidf("Compare needs a context and the cluster")
 	}
-	c := &comparer{archive: a, CompareOptions: *cmp.Or(o, &CompareOptions{}), kv: kv}
+	c := &archiveComparer{archive: a, CompareOptions: *cmp.Or(o, &CompareOptions{}), kv: kv}
 	err := c.run(ctx)
 	if err == nil && c.Differing > 0 {
 		err = archiveMismatchError{c.Differing}
@@ -79,7 +79,7 @@ func (e archiveMismatchError) Error() string {
 
 func (archiveMismatchError) Unwrap() error { return kvstore.ErrDataLoss }
 
-type comparer struct {
+type archiveComparer struct {
 	archive *Archive
 	CompareOptions
 	Comparison
@@ -93,7 +93,7 @@ type comparer struct {
 	readAllFailed bool
 }
 
-func (c *comparer) run(ctx context.Context) error {
+func (c *archiveComparer) run(ctx context.Context) error {
 	latest := c.archive.At(time.Time{})
 	reached, err := latest.Reached(ctx)
 	if err != nil {
@@ -130,7 +130,7 @@ func (c *comparer) run(ctx context.Context) error {
 }
 
 // archiveStatus returns the cluster's archive status, if c.kv can report it.
-func (c *comparer) archiveStatus(ctx context.Context) (_ kvstore.ArchiveStatus, known bool) {
+func (c *archiveComparer) archiveStatus(ctx context.Context) (_ kvstore.ArchiveStatus, known bool) {
 	node, ok := c.kv.(statusProvider)
 	if !ok {
 		return kvstore.ArchiveStatus{}, false
@@ -143,7 +143,7 @@ func (c *comparer) archiveStatus(ctx context.Context) (_ kvstore.ArchiveStatus, 
 const expiryMargin = time.Minute
 
 // mayHaveChanged reports whether an item was written after the archive's time, or may count as expired on one side.
-func (c *comparer) mayHaveChanged(it kvstore.Item) bool {
+func (c *archiveComparer) mayHaveChanged(it kvstore.Item) bool {
 	return it.Modified.After(c.Comparison.At) || (it.Found() && !it.Expires.IsZero() && it.Expires.Before(run.Now().Add(expiryMargin)))
 }
 
@@ -175,7 +175,7 @@ func waitToRetry(ctx context.Context, err error, failures int) bool {
 }
 
 // scanLive scans the cluster. After a transient error it resumes from the last key.
-func (c *comparer) scanLive(ctx context.Context) iter.Seq2[kvstore.Item, error] {
+func (c *archiveComparer) scanLive(ctx context.Context) iter.Seq2[kvstore.Item, error] {
 	return func(yield func(kvstore.Item, error) bool) {
 		var after kvstore.Cursor
 		for failures := 1; ; failures++ {
@@ -204,7 +204,7 @@ func (c *comparer) scanLive(ctx context.Context) iter.Seq2[kvstore.Item, error] 
 
 // readLive reads keys from the cluster. It reads all owners while that works, because the archive may contain a
 // write that only one owner has.
-func (c *comparer) readLive(ctx context.Context, keys []string) ([]kvstore.Item, error) {
+func (c *archiveComparer) readLive(ctx context.Context, keys []string) ([]kvstore.Item, error) {
 	if !c.readAllFailed {
 		items, err := c.kv.GetMany(ctx, keys, kvstore.All)
 		if err == nil {

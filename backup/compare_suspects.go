@@ -41,7 +41,7 @@ type suspectKey struct {
 }
 
 // recheckSuspects rereads the keys that appeared to differ, reports the real differences, and clears c.suspects.
-func (c *comparer) recheckSuspects(ctx context.Context) error {
+func (c *archiveComparer) recheckSuspects(ctx context.Context) error {
 	suspects, err := c.filterUnchanged(ctx, c.suspects)
 	c.suspects = nil
 	c.suspectBytes = 0
@@ -82,7 +82,7 @@ func (c *comparer) recheckSuspects(ctx context.Context) error {
 }
 
 // readSuspects reads the suspect keys from the cluster.
-func (c *comparer) readSuspects(ctx context.Context, suspects []suspectKey) ([]kvstore.Item, error) {
+func (c *archiveComparer) readSuspects(ctx context.Context, suspects []suspectKey) ([]kvstore.Item, error) {
 	keys := make([]string, len(suspects))
 	for i, s := range suspects {
 		keys[i] = s.key
@@ -92,7 +92,7 @@ func (c *comparer) readSuspects(ctx context.Context, suspects []suspectKey) ([]k
 
 // filterUnchanged drops the suspects that have changed in the cluster, and returns the rest with their current
 // versions.
-func (c *comparer) filterUnchanged(ctx context.Context, suspects []suspectKey) (left []suspectKey, err error) {
+func (c *archiveComparer) filterUnchanged(ctx context.Context, suspects []suspectKey) (left []suspectKey, err error) {
 	for batch := range slices.Chunk(suspects, suspectBatchSize) {
 		items, err := c.readSuspects(ctx, batch)
 		if err != nil {
@@ -111,7 +111,7 @@ func (c *comparer) filterUnchanged(ctx context.Context, suspects []suspectKey) (
 
 // waitForArchive waits until the archive contains all current writes or is known to be stalled, and returns its
 // latest state.
-func (c *comparer) waitForArchive(ctx context.Context) (*archive.View, error) {
+func (c *archiveComparer) waitForArchive(ctx context.Context) (*archive.View, error) {
 	const poll = 200 * time.Millisecond
 	s, known := c.archiveStatus(ctx)
 	now := run.Now()
@@ -139,7 +139,7 @@ func (c *comparer) waitForArchive(ctx context.Context) (*archive.View, error) {
 }
 
 // reportDifferences reports the suspects that are still unchanged in the cluster but differ in the archive.
-func (c *comparer) reportDifferences(ctx context.Context, suspects []suspectKey, archivedItems map[string]kvstore.Item) error {
+func (c *archiveComparer) reportDifferences(ctx context.Context, suspects []suspectKey, archivedItems map[string]kvstore.Item) error {
 	items, err := c.readSuspects(ctx, suspects)
 	if err != nil {
 		return err
@@ -163,7 +163,7 @@ func (c *comparer) reportDifferences(ctx context.Context, suspects []suspectKey,
 	return nil
 }
 
-func (c *comparer) describeDifference(archived, live kvstore.Item) string {
+func (c *archiveComparer) describeDifference(archived, live kvstore.Item) string {
 	written := func(it kvstore.Item) string { return archive.Format(archive.MillisOf(it.Modified)) }
 	switch {
 	case !archived.Found():

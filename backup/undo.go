@@ -48,13 +48,13 @@ type Undone struct {
 //
 // Undo is not atomic. After an error it returns what it has done so far, and it is safe to repeat. It holds the
 // names of the keys in memory.
-func (a *Archive) Undo(ctx context.Context, kv kvstore.KV, since, until time.Time, keys kvstore.ScanOption) ([]Undone, error) {
-	return (&undoOperation{archive: a, kv: kv, since: since, until: until}).run(ctx, keys)
+func (a *Archive) Undo(ctx context.Context, kv kvstore.KV, since, until time.Time, scope kvstore.ScanOption) ([]Undone, error) {
+	return (&undoOperation{archive: a, kv: kv, since: since, until: until}).run(ctx, scope)
 }
 
 // PlanUndo is a dry run of Undo. It makes the same reads, but writes nothing.
-func (a *Archive) PlanUndo(ctx context.Context, kv kvstore.KV, since, until time.Time, keys kvstore.ScanOption) ([]Undone, error) {
-	return (&undoOperation{archive: a, kv: kv, since: since, until: until, dryRun: true}).run(ctx, keys)
+func (a *Archive) PlanUndo(ctx context.Context, kv kvstore.KV, since, until time.Time, scope kvstore.ScanOption) ([]Undone, error) {
+	return (&undoOperation{archive: a, kv: kv, since: since, until: until, dryRun: true}).run(ctx, scope)
 }
 
 type undoOperation struct {
@@ -94,7 +94,7 @@ func (u *undoOperation) run(ctx context.Context, keys kvstore.ScanOption) ([]Und
 	if err != nil {
 		return nil, err
 	}
-	cluster, err := u.checkCluster(ctx, reached)
+	cluster, err := u.checkArchiveMatchesCluster(ctx, reached)
 	if err == nil {
 		err = u.findLaterDeletes(ctx, before, cluster, call)
 	}
@@ -122,9 +122,9 @@ type statusProvider interface {
 	Status(context.Context) (kvstore.Status, error)
 }
 
-// checkCluster returns the cluster's ID, or "" if u.kv cannot report a status. It fails if the archive belongs to
+// checkArchiveMatchesCluster returns the cluster's ID, or "" if u.kv cannot report a status. It fails if the archive belongs to
 // another cluster, or if the archive appears idle but is really lagging.
-func (u *undoOperation) checkCluster(ctx context.Context, reached time.Time) (string, error) {
+func (u *undoOperation) checkArchiveMatchesCluster(ctx context.Context, reached time.Time) (string, error) {
 	node, ok := u.kv.(statusProvider)
 	if !ok {
 		return "", nil

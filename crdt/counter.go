@@ -69,11 +69,11 @@ func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext)
 		})
 	}
 	switch {
-	case !seenA.lostBallots:
+	case !seenA.mayHaveLosingBallots:
 	case prevails(a, b):
-		requests = insertAll(requests, lostA)
+		requests = insertAllByDot(requests, lostA)
 	case prevails(b, a):
-		requests = insertAll(requests, lostB)
+		requests = insertAllByDot(requests, lostB)
 	}
 	return counter{totals, requests}
 }
@@ -135,11 +135,11 @@ func (c *counter) findDuplicates() (found []duplicateRequest) {
 // add returns the counter with delta added under dot d, unless the request id was already counted. An empty id
 // disables that check. A count that is already outside the int64 range may be moved back towards it. If ended is
 // not nil, the totals of ended actors are folded into this actor's total, unless that would overflow.
-func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot) bool) (counter, error) {
+func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vclock.Dot) bool) (counter, error) {
 	var own int128
 	var totals []actorTotal
 	for _, t := range c.totals {
-		if t.dot.Actor == d.Actor || (ended != nil && ended(t.dot)) {
+		if t.dot.Actor == d.Actor || (actorEnded != nil && actorEnded(t.dot)) {
 			own.add(t.n)
 		} else {
 			totals = append(totals, t)
@@ -153,7 +153,7 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 	}
 	for _, at := range slices.Backward(duplicates) {
 		r := requests[at.again]
-		if r.dot.Actor == d.Actor || (ended != nil && ended(r.dot) && !hasTotal(totals, r.dot.Actor)) {
+		if r.dot.Actor == d.Actor || (actorEnded != nil && actorEnded(r.dot) && !hasTotal(totals, r.dot.Actor)) {
 			// The duplicate is part of this actor's total, so no other actor will remove it.
 			own.sub(r.delta)
 			requests = slices.Delete(requests, at.again, at.again+1)
@@ -166,9 +166,9 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 		}
 	}
 	n, err := own.int64()
-	next := counter{insert(totals, actorTotal{d, n}), requests}
+	next := counter{insertByDot(totals, actorTotal{d, n}), requests}
 	switch {
-	case err != nil && ended != nil:
+	case err != nil && actorEnded != nil:
 		return c.add(d, delta, id, nil)
 	case err != nil && known:
 		next = c.addInSeparateTotal(d, 0, "")
@@ -180,7 +180,7 @@ func (c counter) add(d vclock.Dot, delta int64, id string, ended func(vclock.Dot
 		duplicates = next.duplicates()
 	}
 	sum := next.valueWithoutDuplicates(duplicates)
-	if _, err := sum.int64(); err != nil && !known && sum.negative() == (delta < 0) {
+	if _, err := sum.int64(); err != nil && !known && sum.isNegative() == (delta < 0) {
 		return counter{}, err
 	}
 	return next.trimRequests(duplicates), nil
@@ -200,9 +200,9 @@ func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, id string) counte
 			n = sum
 		}
 	}
-	next.totals = insert(next.totals, actorTotal{d, n})
+	next.totals = insertByDot(next.totals, actorTotal{d, n})
 	if id != "" {
-		next.requests = insert(next.requests, countedRequest{d, id, delta})
+		next.requests = insertByDot(next.requests, countedRequest{d, id, delta})
 	}
 	return next
 }
@@ -254,7 +254,7 @@ func (x *int128) sub(n int64) {
 	x.hi, _ = bits.Sub64(x.hi, uint64(n>>63), borrow)
 }
 
-func (x *int128) negative() bool { return int64(x.hi) < 0 }
+func (x *int128) isNegative() bool { return int64(x.hi) < 0 }
 
 func (x *int128) int64() (int64, error) {
 	switch {

@@ -51,21 +51,21 @@ func ParseCounter(b []byte) (c EncodedCounter, ok bool) {
 func (c EncodedCounter) Context() vclock.History { return c.context }
 
 // See returns c with h merged into its causal context, like State.See.
-func (c EncodedCounter) See(h vclock.History) EncodedCounter {
-	c.context = c.context.Join(h)
+func (c EncodedCounter) See(seen vclock.History) EncodedCounter {
+	c.context = c.context.Join(seen)
 	return c
 }
 
 // AppendApplied applies m like State.TakeOver and appends the encoded result to dst. It fails or panics in the same
 // cases as TakeOver. The counter must come from ParseCounter.
-func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) ([]byte, error) {
+func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) ([]byte, error) {
 	if err := checkApply(CounterKind, c.context, &m, d); err != nil {
 		return nil, err
 	}
 	if b, ok := c.applyWithoutDecoding(dst, m.Delta, m.Request, d); ok {
 		return b, nil
 	}
-	return appendApplied(dst, c.b, c.context, m, d, ended)
+	return decodeApplyAndAppend(dst, c.b, c.context, m, d, actorEnded)
 }
 
 // applyWithoutDecoding copies the encoding with a new total and with the new request appended. It returns false if

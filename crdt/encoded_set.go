@@ -41,8 +41,8 @@ func ParseSet(b []byte) (EncodedSet, error) {
 func (s EncodedSet) Context() vclock.History { return s.context }
 
 // See returns s with h merged into its causal context, like State.See.
-func (s EncodedSet) See(h vclock.History) EncodedSet {
-	s.context = s.context.Join(h)
+func (s EncodedSet) See(seen vclock.History) EncodedSet {
+	s.context = s.context.Join(seen)
 	return s
 }
 
@@ -61,15 +61,15 @@ func (s EncodedSet) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte,
 	if b, ok := s.applyWithoutDecoding(dst, sortedSetChanges(d, m.Add, m.Drop), d); ok {
 		return b, nil
 	}
-	return appendApplied(dst, s.b, s.context, m, d, nil)
+	return decodeApplyAndAppend(dst, s.b, s.context, m, d, nil)
 }
 
-// appendApplied is the slow path of AppendApplied. It decodes the state, merges context into it, applies m, and
+// decodeApplyAndAppend is the slow path of AppendApplied. It decodes the state, merges context into it, applies m, and
 // encodes the result.
-func appendApplied(dst, encoded []byte, context vclock.History, m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) ([]byte, error) {
+func decodeApplyAndAppend(dst, encoded []byte, context vclock.History, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) ([]byte, error) {
 	state, err := Decode(encoded)
 	if err == nil {
-		state, err = state.See(context).TakeOver(m, d, ended)
+		state, err = state.See(context).TakeOver(m, d, actorEnded)
 	}
 	if err != nil {
 		return nil, err

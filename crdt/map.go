@@ -27,12 +27,12 @@ func setField(fields []field, f field) []field {
 	i, ok := findField(fields, f.name, f.kind)
 	out := slices.Clone(fields)
 	switch {
-	case ok && f.store.empty():
+	case ok && f.store.isEmpty():
 		return slices.Delete(out, i, i+1)
 	case ok:
 		out[i] = f
 		return out
-	case f.store.empty():
+	case f.store.isEmpty():
 		return out
 	}
 	return slices.Insert(out, i, f)
@@ -60,7 +60,7 @@ func mergeFields(a []field, seenA mergeContext, b []field, seenB mergeContext) [
 			b = b[1:]
 		}
 		f.store = mergeStores(x, seenA, y, seenB)
-		if !f.store.empty() {
+		if !f.store.isEmpty() {
 			j = append(j, f)
 		}
 	}

@@ -84,14 +84,14 @@ func (s State) Apply(m Mutation, d vclock.Dot) (State, error) { return s.TakeOve
 //
 // Counts stay exact only if s includes all mutations of the ended actors, and takeovers
 // are sequential: each must have seen the previous one.
-func (s State) TakeOver(m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) (State, error) {
+func (s State) TakeOver(m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) (State, error) {
 	if err := checkApply(s.kind, s.context, &m, d); err != nil {
 		return State{}, err
 	}
 	next := State{m.Kind, s.context.Add(d), s.store}
 	var err error
 	if m.Kind != MapKind {
-		if next.store, err = s.store.apply(&m, d, ended); err != nil {
+		if next.store, err = s.store.apply(&m, d, actorEnded); err != nil {
 			return State{}, err
 		}
 		return next, nil
@@ -101,7 +101,7 @@ func (s State) TakeOver(m Mutation, d vclock.Dot, ended func(vclock.Dot) bool) (
 		if i, ok := findField(s.store.fields, f.name, f.kind); ok {
 			f.store = s.store.fields[i].store
 		}
-		if f.store, err = f.store.apply(&m, d, ended); err != nil {
+		if f.store, err = f.store.apply(&m, d, actorEnded); err != nil {
 			return State{}, err
 		}
 	}
@@ -125,11 +125,11 @@ func checkApply(kind Kind, context vclock.History, m *Mutation, d vclock.Dot) er
 }
 
 // apply returns s with m applied to its counter, set or register.
-func (s store) apply(m *Mutation, d vclock.Dot, ended func(vclock.Dot) bool) (store, error) {
+func (s store) apply(m *Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) (store, error) {
 	var err error
 	switch m.targetKind() {
 	case CounterKind:
-		s.counter, err = s.counter.add(d, m.Delta, m.Request, ended)
+		s.counter, err = s.counter.add(d, m.Delta, m.Request, actorEnded)
 	case SetKind:
 		s.set = s.set.addAndRemove(d, m.Add, m.Drop)
 	case RegisterKind:

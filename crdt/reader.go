@@ -246,7 +246,7 @@ func (r *reader) readField() field {
 		r.fail("unknown kind of a field")
 	}
 	f.store = r.readStore(f.kind)
-	if f.store.empty() {
+	if f.store.isEmpty() {
 		r.fail("an empty field")
 	}
 	return f

@@ -12,16 +12,16 @@ import (
 //
 // A later mutation by the same actor may have absorbed m, by adding to the same counter or adding the same element.
 // Its total or element then gets the dot d. The result found reports whether any item had one of the old dots.
-func (s State) Renew(m Mutation, old []vclock.Dot, d vclock.Dot) (next State, found bool) {
-	r := dotRenewal{m: m, old: slices.SortedFunc(slices.Values(old), vclock.Dot.Compare)}
-	next = State{s.kind, s.context.Add(d), r.renewStore(s.store, Field{}, d)}
+func (s State) Renew(m Mutation, oldDots []vclock.Dot, newDot vclock.Dot) (next State, found bool) {
+	r := dotRenewal{m: m, old: slices.SortedFunc(slices.Values(oldDots), vclock.Dot.Compare)}
+	next = State{s.kind, s.context.Add(newDot), r.renewStore(s.store, Field{}, newDot)}
 	return next, r.found
 }
 
 // AddedByBallots returns the dots of the additions to a counter or set that were made by vclock.StrongActor and are
 // not in h. The returned mutation represents all these additions in a call of Renew.
-func (s State) AddedByBallots(h vclock.History) (m Mutation, dots []vclock.Dot) {
-	isNew := func(d vclock.Dot) bool { return d.Strong() && !h.Contains(d) }
+func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Dot) {
+	isNew := func(d vclock.Dot) bool { return d.Strong() && !seen.Contains(d) }
 	m.Kind = s.kind
 	for _, t := range s.store.counter.totals {
 		if isNew(t.dot) {
@@ -77,7 +77,7 @@ func (r *dotRenewal) renewStore(s store, target Field, d vclock.Dot) store {
 
 // renewItemDot applies renewed to the item that has one of the old dots. If there is no such item and orLater is
 // set, it renews a later item of the same actor.
-func renewItemDot[T dottedItem[T]](r *dotRenewal, items []T, orLater bool, renewed func(T) T) []T {
+func renewItemDot[T dottedItem[T]](r *dotRenewal, items []T, orLater bool, withNewDot func(T) T) []T {
 	i := slices.IndexFunc(items, func(it T) bool {
 		_, isOld := slices.BinarySearchFunc(r.old, it.itemDot(), vclock.Dot.Compare)
 		return isOld
@@ -90,5 +90,5 @@ func renewItemDot[T dottedItem[T]](r *dotRenewal, items []T, orLater bool, renew
 	if i < 0 {
 		return items
 	}
-	return insert(slices.Delete(slices.Clone(items), i, i+1), renewed(items[i]))
+	return insertByDot(slices.Delete(slices.Clone(items), i, i+1), withNewDot(items[i]))
 }

@@ -99,17 +99,17 @@ func (s State) merge(t State, siblings bool) (State, error) {
 
 // See returns s with h merged into its causal context. In later merges, items that h covers and s lacks count as
 // removed.
-func (s State) See(h vclock.History) State {
-	s.context = s.context.Join(h)
+func (s State) See(seen vclock.History) State {
+	s.context = s.context.Join(seen)
 	return s
 }
 
 // A mergeContext is the causal context of one side of a merge.
 type mergeContext struct {
 	vclock.History
-	// lostBallots is set if the context may contain Paxos ballots that lost, and so are not ancestors of the other
+	// mayHaveLosingBallots is set if the context may contain Paxos ballots that lost, and so are not ancestors of the other
 	// side's ballots.
-	lostBallots bool
+	mayHaveLosingBallots bool
 }
 
 // mergeStores merges two stores of one kind.
@@ -122,8 +122,8 @@ func mergeStores(a store, seenA mergeContext, b store, seenB mergeContext) store
 	}
 }
 
-// empty reports whether the store has no content.
-func (s *store) empty() bool {
+// isEmpty reports whether the store has no content.
+func (s *store) isEmpty() bool {
 	return len(s.counter.totals) == 0 && len(s.counter.requests) == 0 && len(s.set) == 0 && len(s.register) == 0 && len(s.fields) == 0
 }
 
@@ -138,7 +138,7 @@ type dottedItem[T any] interface {
 // mergeItems merges two lists in ascending order of dots.
 func mergeItems[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
 	j, lostA, lostB := mergeByDots(a, seenA, b, seenB)
-	return insertAll(j, itemsOfLaterBallot(lostA, seenA, lostB, seenB))
+	return insertAllByDot(j, itemsOfLaterBallot(lostA, seenA, lostB, seenB))
 }
 
 // mergeByDots keeps the items that both sides have, and the items that the other side has not seen. In lostA and
@@ -180,7 +180,7 @@ func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeC
 // nothing would remain. Sequential mutations never cause this. The later ballot wins, because it has seen
 // everything that was chosen.
 func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
-	if !seenA.lostBallots || len(a) == 0 || len(b) == 0 {
+	if !seenA.mayHaveLosingBallots || len(a) == 0 || len(b) == 0 {
 		return nil
 	}
 	if cmp.Or(cmp.Compare(lastBallot(seenA), lastBallot(seenB)), a[len(a)-1].itemDot().Compare(b[len(b)-1].itemDot())) > 0 {
@@ -199,8 +199,8 @@ func lastBallot(s mergeContext) uint64 {
 	return s.Floor.Stamp
 }
 
-// insertAll returns items with more added, sorted by dot.
-func insertAll[T dottedItem[T]](items, more []T) []T {
+// insertAllByDot returns items with more added, sorted by dot.
+func insertAllByDot[T dottedItem[T]](items, more []T) []T {
 	if len(more) == 0 {
 		return items
 	}
@@ -209,8 +209,8 @@ func insertAll[T dottedItem[T]](items, more []T) []T {
 	return all
 }
 
-// insert returns a copy of items with i inserted in dot order.
-func insert[T dottedItem[T]](items []T, i T) []T {
+// insertByDot returns a copy of items with i inserted in dot order.
+func insertByDot[T dottedItem[T]](items []T, i T) []T {
 	n := insertionIndex(items, i.itemDot())
 	out := make([]T, 0, len(items)+1)
 	return append(append(append(out, items[:n]...), i), items[n:]...)

@@ -44,8 +44,8 @@ type localHealth struct {
 	score int
 	// lostTime is set if the process has stalled or the clock has jumped since the last round.
 	lostTime bool
-	// off disables the mechanism, so that tests can show its effect.
-	off bool
+	// disabled disables the mechanism, so that tests can show its effect.
+	disabled bool
 }
 
 func (h *localHealth) worsen()  { h.score = min(h.score+1, maxHealth) }
@@ -53,7 +53,7 @@ func (h *localHealth) improve() { h.score = max(h.score-1, 0) }
 
 // scaleTimeout lengthens the timeout d according to the health score.
 func (h *localHealth) scaleTimeout(d time.Duration) time.Duration {
-	if h.off {
+	if h.disabled {
 		return d
 	}
 	return d * time.Duration(1+h.score)

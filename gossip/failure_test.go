@@ -111,7 +111,7 @@ func TestStarvedNodeDoesNotAccuse(t *testing.T) {
 			w := newWorld(3)
 			w.cluster(60)
 			for _, n := range w.nodes {
-				n.health.off = off
+				n.health.disabled = off
 			}
 			slow := w.nodes[0]
 			apply(slow)
@@ -138,7 +138,7 @@ func TestLateInput(t *testing.T) {
 		w := newWorld(3)
 		w.cluster(20)
 		late := w.nodes[0]
-		late.health.off = off
+		late.health.disabled = off
 		accusations := 0
 		w.onChange = func(n *node, c Change) {
 			if c.State != Alive && c.ID != late.self.id {
@@ -174,13 +174,13 @@ func TestPartitionHeals(t *testing.T) {
 	w.cut = func(from, to *node) bool { return from.index%2 != to.index%2 }
 	w.run(2 * time.Minute)
 	for _, n := range w.nodes {
-		require.Equal(t, 20, n.count[Alive])
-		require.Equal(t, 20, n.count[Dead])
+		require.Equal(t, 20, n.countByState[Alive])
+		require.Equal(t, 20, n.countByState[Dead])
 	}
 	w.cut = nil
 	took := w.runUntil(t, 20*time.Second, 100*time.Millisecond, func() bool {
 		for _, n := range w.nodes {
-			if n.count[Alive] != len(w.nodes) {
+			if n.countByState[Alive] != len(w.nodes) {
 				return false
 			}
 		}
@@ -289,8 +289,8 @@ func TestRestart(t *testing.T) {
 		w.start(c)
 		took := w.runUntil(t, 10*time.Second, 100*time.Millisecond, func() bool {
 			for _, n := range w.nodes {
-				m := n.find([]byte(id))
-				if m == nil || m.state != Alive || m.addr != c.Addr || string(m.meta) != "back" || len(n.sorted) != 30 {
+				m := n.findMember([]byte(id))
+				if m == nil || m.state != Alive || m.addr != c.Addr || string(m.meta) != "back" || len(n.members) != 30 {
 					return false
 				}
 			}
@@ -312,13 +312,13 @@ func TestSeeds(t *testing.T) {
 	}
 	w.run(10 * time.Minute)
 	for _, n := range w.nodes {
-		require.Len(t, n.sorted, 1)
+		require.Len(t, n.members, 1)
 	}
 	seed.Incarnation = uint64(w.now.UnixMilli())
 	w.start(seed)
 	took := w.runUntil(t, 20*time.Second, 100*time.Millisecond, func() bool {
 		for _, n := range w.nodes {
-			if n.count[Alive] != 100 {
+			if n.countByState[Alive] != 100 {
 				return false
 			}
 		}
@@ -338,12 +338,12 @@ func TestIslandsMeet(t *testing.T) {
 	w.cut = func(from, to *node) bool { return from.index/3 != to.index/3 }
 	w.run(time.Minute)
 	for _, n := range w.nodes {
-		require.Len(t, n.sorted, 3)
+		require.Len(t, n.members, 3)
 	}
 	w.cut = nil
 	w.runUntil(t, 30*time.Second, time.Second, func() bool {
 		for _, n := range w.nodes {
-			if n.count[Alive] != 6 {
+			if n.countByState[Alive] != 6 {
 				return false
 			}
 		}
@@ -366,7 +366,7 @@ func TestForget(t *testing.T) {
 	w.start(c)
 	w.run(time.Minute)
 	for i, n := range w.nodes[:9] {
-		require.Equal(t, i >= 5, n.find([]byte(id)) != nil, n.self.id)
+		require.Equal(t, i >= 5, n.findMember([]byte(id)) != nil, n.self.id)
 		require.Equal(t, Alive, n.state(w.nodes[8].self.id))
 	}
 }
@@ -397,7 +397,7 @@ func TestRestrict(t *testing.T) {
 	w.run(10 * time.Second)
 	require.True(t, w.everywhere(id, Alive))
 	for _, n := range w.nodes {
-		require.Equal(t, c.Addr, n.find([]byte(id)).addr)
+		require.Equal(t, c.Addr, n.findMember([]byte(id)).addr)
 	}
 }
 

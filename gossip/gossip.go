@@ -78,11 +78,11 @@ type Gossip struct {
 	now time.Time
 
 	self *member
-	// sorted is the member table, sorted by ID. It includes this node.
-	sorted []*member
-	// count holds the number of members in each state.
-	count     [Dead + 1]int
-	forgotten map[string]bool
+	// members is the member table, sorted by ID. It includes this node.
+	members []*member
+	// countByState holds the number of members in each state.
+	countByState [Dead + 1]int
+	forgotten    map[string]bool
 	// allowed is the filter set by Restrict. If it is nil, all members are allowed.
 	allowed func(id string) bool
 
@@ -103,8 +103,8 @@ type Gossip struct {
 	// foundAt is the index in sorted of the member that find returned last.
 	foundAt int
 	changed []*member
-	// accused is set if a peer has reported this node as suspect or dead since the last round.
-	accused bool
+	// suspectedByPeer is set if a peer has reported this node as suspect or dead since the last round.
+	suspectedByPeer bool
 
 	out     []Message
 	metrics Metrics
@@ -132,7 +132,7 @@ func New(c Config) *Gossip {
 		id: c.ID, version: version{incarnation: max(c.Incarnation, 1), heartbeat: 1, state: Alive},
 		bodyAt: 1, memberBody: memberBody{c.Addr, slices.Clone(c.Meta)},
 	}
-	g.insert(g.self)
+	g.insertMember(g.self)
 	return g
 }
 
@@ -170,7 +170,7 @@ func (g *Gossip) nextDeadline() time.Duration {
 func (g *Gossip) advanceClock(now time.Time) {
 	g.now = now
 	limit := max(g.clock.elapsed, g.nextDeadline()+g.config.interval()/2)
-	if g.health.off {
+	if g.health.disabled {
 		limit = 1<<63 - 1
 	}
 	if g.clock.advance(now, limit) {
@@ -186,10 +186,10 @@ func (g *Gossip) runRound() {
 
 	first := g.nextProbeTarget()
 	if first != nil {
-		g.ping(first, digestBytes)
+		g.ping(first, maxDigestBytes)
 	}
 	if second := g.randomMember(first); second != nil {
-		g.ping(second, shortDigestBytes)
+		g.ping(second, maxShortDigestBytes)
 	}
 	g.pingDead()
 	g.pingSeeds()
@@ -209,17 +209,17 @@ func (g *Gossip) runRound() {
 // pingDead occasionally pings a dead member, so that the sides of a healed network partition find each other. The
 // rate grows with the fraction of dead members.
 func (g *Gossip) pingDead() {
-	dead := g.count[Dead]
-	if dead == 0 || g.random.IntN(len(g.sorted)) >= dead {
+	dead := g.countByState[Dead]
+	if dead == 0 || g.random.IntN(len(g.members)) >= dead {
 		return
 	}
 	nth := g.random.IntN(dead)
-	for _, m := range g.sorted {
+	for _, m := range g.members {
 		if m.state != Dead {
 			continue
 		}
 		if nth == 0 {
-			g.ping(m, digestBytes)
+			g.ping(m, maxDigestBytes)
 			return
 		}
 		nth--
@@ -234,8 +234,8 @@ const seedsPerRound = 3
 func (g *Gossip) pingSeeds() {
 	seeds := g.config.Seeds
 	n := min(seedsPerRound, len(seeds))
-	if g.count[Alive] > 1 {
-		if g.random.IntN(len(g.sorted)) >= len(seeds) {
+	if g.countByState[Alive] > 1 {
+		if g.random.IntN(len(g.members)) >= len(seeds) {
 			return
 		}
 		n = 1
@@ -245,14 +245,14 @@ func (g *Gossip) pingSeeds() {
 	}
 	for i, at := 0, g.random.IntN(len(seeds)); i < n; i++ {
 		if addr := seeds[(at+i)%len(seeds)]; !g.hasLiveMemberAt(addr) {
-			g.send(addr, g.appendDigest(g.newMessage(kindPing, 0, ""), digestBytes, nil))
+			g.send(addr, g.appendDigest(g.newMessage(kindPing, 0, ""), maxDigestBytes, nil))
 		}
 	}
 }
 
 // hasLiveMemberAt reports whether addr belongs to this node or to another live member.
 func (g *Gossip) hasLiveMemberAt(addr string) bool {
-	for _, m := range g.sorted {
+	for _, m := range g.members {
 		if m.addr == addr && m.state == Alive {
 			return true
 		}
@@ -265,7 +265,7 @@ func (g *Gossip) hasLiveMemberAt(addr string) bool {
 // few seconds between changes.
 func (g *Gossip) SetMeta(meta []byte) error {
 	if len(meta) > MaxMetaBytes {
-		return errMeta
+		return errMetaTooLarge
 	}
 	g.markChanged(g.self)
 	g.self.meta = slices.Clone(meta)
@@ -277,7 +277,7 @@ func (g *Gossip) SetMeta(meta []byte) error {
 // Greet returns the messages that introduce this node to the node at addr, as if that node were a seed.
 func (g *Gossip) Greet(now time.Time, addr string) []Message {
 	g.advanceClock(now)
-	g.send(addr, g.appendDigest(g.newMessage(kindPing, 0, ""), digestBytes, nil))
+	g.send(addr, g.appendDigest(g.newMessage(kindPing, 0, ""), maxDigestBytes, nil))
 	return g.takeOutgoing()
 }
 
@@ -291,8 +291,8 @@ func (g *Gossip) Forget(id string) {
 		return
 	}
 	g.forgotten[strings.Clone(id)] = true
-	if m := g.find([]byte(id)); m != nil {
-		g.remove(m)
+	if m := g.findMember([]byte(id)); m != nil {
+		g.removeMember(m)
 	}
 }
 
@@ -300,21 +300,21 @@ func (g *Gossip) Forget(id string) {
 // called again. Unlike with Forget, their IDs can be reused.
 func (g *Gossip) Restrict(allowed func(id string) bool) {
 	g.allowed = allowed
-	for _, m := range slices.Clone(g.sorted) {
+	for _, m := range slices.Clone(g.members) {
 		if m != g.self && !allowed(m.id) {
-			g.remove(m)
+			g.removeMember(m)
 		}
 	}
 }
 
-func (g *Gossip) ignores(id []byte) bool {
+func (g *Gossip) isIgnored(id []byte) bool {
 	return g.forgotten[string(id)] || (g.allowed != nil && !g.allowed(string(id)))
 }
 
 // Members returns all known members, including this node, sorted by ID.
 func (g *Gossip) Members() []Member {
-	s := make([]Member, len(g.sorted))
-	for i, m := range g.sorted {
+	s := make([]Member, len(g.members))
+	for i, m := range g.members {
 		s[i] = m.snapshot()
 	}
 	return s
@@ -343,9 +343,9 @@ func (g *Gossip) markChanged(m *member) {
 	}
 }
 
-// position returns where id is in sorted, or would be.
-func (g *Gossip) position(id []byte) (at int, found bool) {
-	return slices.BinarySearchFunc(g.sorted, id, func(m *member, id []byte) int {
+// searchMembers returns where id is in sorted, or would be.
+func (g *Gossip) searchMembers(id []byte) (at int, found bool) {
+	return slices.BinarySearchFunc(g.members, id, func(m *member, id []byte) int {
 		switch {
 		case m.id < string(id): // compares without allocating
 			return -1
@@ -356,35 +356,35 @@ func (g *Gossip) position(id []byte) (at int, found bool) {
 	})
 }
 
-// find returns the member with that id, or nil. Digests go through the table in
+// findMember returns the member with that id, or nil. Digests go through the table in
 // order, so the members after the one found last are tried first.
-func (g *Gossip) find(id []byte) *member {
-	for i := g.foundAt; i < min(g.foundAt+4, len(g.sorted)); i++ {
-		if m := g.sorted[i]; m.id == string(id) {
+func (g *Gossip) findMember(id []byte) *member {
+	for i := g.foundAt; i < min(g.foundAt+4, len(g.members)); i++ {
+		if m := g.members[i]; m.id == string(id) {
 			g.foundAt = i
 			return m
 		}
 	}
-	i, found := g.position(id)
+	i, found := g.searchMembers(id)
 	if !found {
 		return nil
 	}
 	g.foundAt = i
-	return g.sorted[i]
+	return g.members[i]
 }
 
-// insert adds m to the table.
-func (g *Gossip) insert(m *member) {
-	i, _ := g.position([]byte(m.id))
-	g.sorted = slices.Insert(g.sorted, i, m)
-	g.count[m.state]++
+// insertMember adds m to the table.
+func (g *Gossip) insertMember(m *member) {
+	i, _ := g.searchMembers([]byte(m.id))
+	g.members = slices.Insert(g.members, i, m)
+	g.countByState[m.state]++
 }
 
-// remove deletes m from the member table and from all queues.
-func (g *Gossip) remove(m *member) {
-	i, _ := g.position([]byte(m.id))
-	g.sorted = slices.Delete(g.sorted, i, i+1)
-	g.count[m.state]--
+// removeMember deletes m from the member table and from all queues.
+func (g *Gossip) removeMember(m *member) {
+	i, _ := g.searchMembers([]byte(m.id))
+	g.members = slices.Delete(g.members, i, i+1)
+	g.countByState[m.state]--
 	m.removed = true
 	gone := func(m *member) bool { return m.removed }
 	g.probeOrder = slices.DeleteFunc(g.probeOrder, gone)
@@ -394,10 +394,10 @@ func (g *Gossip) remove(m *member) {
 }
 
 // newMessage returns a buffer that contains a message header.
-func (g *Gossip) newMessage(k kind, nonce uint64, about string) []byte {
+func (g *Gossip) newMessage(k messageKind, nonce uint64, about string) []byte {
 	s := g.self
 	return appendHeader(make([]byte, 0, 256), &header{
-		kind: k, nonce: nonce, members: uint64(len(g.sorted)), about: []byte(about),
+		kind: k, nonce: nonce, members: uint64(len(g.members)), about: []byte(about),
 		from: entry{id: []byte(s.id), addr: []byte(s.addr), version: s.version, bodyAt: s.bodyAt},
 	})
 }
@@ -432,9 +432,9 @@ type Metrics struct {
 func (g *Gossip) Metrics() Metrics {
 	m := g.metrics
 	m.Health = g.health.score
-	m.Alive = g.count[Alive]
-	m.Suspect = g.count[Suspect]
-	m.Dead = g.count[Dead]
+	m.Alive = g.countByState[Alive]
+	m.Suspect = g.countByState[Suspect]
+	m.Dead = g.countByState[Dead]
 	return m
 }
 

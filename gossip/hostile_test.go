@@ -19,7 +19,7 @@ import (
 )
 
 // forge builds a message that claims to come from the given member.
-func forge(k kind, from *member, about ...*member) []byte {
+func forge(k messageKind, from *member, about ...*member) []byte {
 	b := appendHeader(nil, &header{kind: k, nonce: 7, members: 9, from: entry{
 		id: []byte(from.id), addr: []byte(from.addr), version: from.version, bodyAt: from.bodyAt,
 	}})
@@ -89,9 +89,9 @@ func liar(t *testing.T, seed uint64, skew time.Duration) (alive, agreed time.Dur
 				msg = heard[random.IntN(len(heard))]
 				msg = msg[:random.IntN(len(msg))]
 			case 2:
-				msg = forge(kind(random.IntN(7)), from.self, lie(about), lie(about), lie(w.nodes[random.IntN(20)]))
+				msg = forge(messageKind(random.IntN(7)), from.self, lie(about), lie(about), lie(w.nodes[random.IntN(20)]))
 			case 3:
-				msg = forge(kind(random.IntN(7)), lie(from), lie(about))
+				msg = forge(messageKind(random.IntN(7)), lie(from), lie(about))
 			}
 			w.push(event{at: w.now, to: to, body: msg})
 		}
@@ -101,7 +101,7 @@ func liar(t *testing.T, seed uint64, skew time.Duration) (alive, agreed time.Dur
 		return func() bool {
 			for _, n := range w.nodes {
 				for _, o := range w.nodes {
-					if m := n.find([]byte(o.self.id)); m == nil || !ok(n, o, m) {
+					if m := n.findMember([]byte(o.self.id)); m == nil || !ok(n, o, m) {
 						return false
 					}
 				}
@@ -133,7 +133,7 @@ func TestForgedCounters(t *testing.T) {
 		w.push(event{at: w.now, to: w.nodes[0], body: forge(kindDelta, liar, &victim)})
 		w.run(10 * time.Second)
 		for _, n := range w.nodes {
-			m := n.find([]byte(victim.id))
+			m := n.findMember([]byte(victim.id))
 			require.Equal(t, Alive, m.state, "%v", v)
 			require.Equal(t, w.nodes[3].self.addr, m.addr)
 		}
@@ -166,22 +166,22 @@ func TestAllocationBounded(t *testing.T) {
 	for range 5 {
 		msg := ghosts()
 		n := allocated(msg)
-		t.Logf("%d bytes of unknown members: %d bytes allocated, %d members", len(msg), n, len(g.sorted))
+		t.Logf("%d bytes of unknown members: %d bytes allocated, %d members", len(msg), n, len(g.members))
 		require.LessOrEqual(t, n, uint64(20*len(msg)))
 	}
-	require.Len(t, g.sorted, MaxMembers)
+	require.Len(t, g.members, MaxMembers)
 	require.LessOrEqual(t, allocated(ghosts()), uint64(4*MaxMessageBytes))
 	require.Less(t, allocated(bytes.Repeat([]byte{255}, MaxMessageBytes)), uint64(4096))
 	require.Less(t, allocated(make([]byte, MaxMessageBytes+1)), uint64(4096))
 
 	// The dead make room for the new.
-	g.setVersion(g.find([]byte("17")), version{6, 6, Dead})
+	g.setVersion(g.findMember([]byte("17")), version{6, 6, Dead})
 	m := *liar
 	m.id = "new"
 	g.Step(epoch, forge(kindDelta, liar, &m))
-	require.NotNil(t, g.find([]byte("new")))
-	require.Nil(t, g.find([]byte("17")))
-	require.Len(t, g.sorted, MaxMembers)
+	require.NotNil(t, g.findMember([]byte("new")))
+	require.Nil(t, g.findMember([]byte("17")))
+	require.Len(t, g.members, MaxMembers)
 }
 
 // Fields added by later versions are skipped.
@@ -218,9 +218,9 @@ func TestLimits(t *testing.T) {
 	c := w.config(200)
 	c.Seeds = []string{w.nodes[0].self.addr}
 	joiner := w.start(c) // its last members come by digest
-	took := w.runUntil(t, time.Minute, 100*time.Millisecond, func() bool { return joiner.count[Alive] == 201 })
+	took := w.runUntil(t, time.Minute, 100*time.Millisecond, func() bool { return joiner.countByState[Alive] == 201 })
 	t.Logf("a joiner knows 201 members of 0.7 KiB after %v; longest message %d bytes", took, longest)
-	require.LessOrEqual(t, longest, replyBytes+MaxIDBytes+MaxAddrBytes+MaxMetaBytes+digestBytes)
+	require.LessOrEqual(t, longest, maxReplyBytes+MaxIDBytes+MaxAddrBytes+MaxMetaBytes+maxDigestBytes)
 }
 
 // Merging full entries gives the same table in any order, any number of times.
@@ -241,7 +241,7 @@ func TestMergeIsAJoin(t *testing.T) {
 			for _, e := range order {
 				g.Step(epoch, e)
 			}
-			m := *g.find([]byte("m"))
+			m := *g.findMember([]byte("m"))
 			return member{id: m.id, version: m.version, bodyAt: m.bodyAt, memberBody: m.memberBody}
 		}
 		want := table(entries)
@@ -266,13 +266,13 @@ func FuzzStep(f *testing.F) {
 		require.Equal(t, Alive, g.self.state)
 		require.GreaterOrEqual(t, g.self.version.compare(before), 0)
 		sum := 0
-		for i, m := range g.sorted {
-			require.True(t, i == 0 || g.sorted[i-1].id < m.id)
+		for i, m := range g.members {
+			require.True(t, i == 0 || g.members[i-1].id < m.id)
 			require.NotZero(t, m.state)
 			sum++
 		}
-		require.Equal(t, sum, g.count[Alive]+g.count[Suspect]+g.count[Dead])
-		require.NotNil(t, g.find([]byte(nodeID(1))))
+		require.Equal(t, sum, g.countByState[Alive]+g.countByState[Suspect]+g.countByState[Dead])
+		require.NotNil(t, g.findMember([]byte(nodeID(1))))
 		w.send(w.nodes[0], g.Tick(w.now))
 		w.run(2 * time.Second)
 	})
@@ -294,7 +294,7 @@ func TestWriteCorpus(t *testing.T) {
 	w.cluster(4, func(c *Config) { c.Meta = []byte("meta") })
 	w.nodes[2].down = true
 	w.cut = func(from, to *node) bool { return from.index == 0 && to.index == 1 }
-	kinds := map[kind]int{}
+	kinds := map[messageKind]int{}
 	w.trace = func(_ *node, body []byte) {
 		h, _, err := decode(body)
 		require.NoError(t, err)

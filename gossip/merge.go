@@ -24,12 +24,12 @@ const (
 type mergeResult uint8
 
 const (
-	// equal means that no reply is needed, because the entry was already known, was applied, or was rejected.
-	equal mergeResult = iota
-	// behind means that this node lacks the address and metadata to which the entry refers.
-	behind
-	// ahead means that this node has newer information than the entry.
-	ahead
+	// noReplyNeeded means that no reply is needed, because the entry was already known, was applied, or was rejected.
+	noReplyNeeded mergeResult = iota
+	// localIsBehind means that this node lacks the address and metadata to which the entry refers.
+	localIsBehind
+	// localIsAhead means that this node has newer information than the entry.
+	localIsAhead
 )
 
 // Step handles a message and returns what to send. A malformed message changes
@@ -39,7 +39,7 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 	g.metrics.MessagesIn++
 	g.metrics.BytesIn += uint64(len(msg))
 	h, entries, err := decode(msg)
-	if err != nil || string(h.from.id) == g.self.id || g.ignores(h.from.id) {
+	if err != nil || string(h.from.id) == g.self.id || g.isIgnored(h.from.id) {
 		g.metrics.Rejected++
 		return nil
 	}
@@ -56,7 +56,7 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 	found := g.mergeAndAppendReply(nil, &h.from, h.kind)
 	g.noteSenderAlive(&h)
 	var e entry
-	for entries.entry(&e) {
+	for entries.readEntry(&e) {
 		found = g.mergeAndAppendReply(found, &e, h.kind)
 	}
 
@@ -71,10 +71,10 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 	if answer == kindAck || len(found) > 0 {
 		b := append(g.newMessage(answer, h.nonce, ""), found...)
 		if h.kind == kindPing {
-			if known := uint64(len(g.sorted)); h.members < known-known/16 {
-				b = g.appendMembers(b, replyBytes)
+			if known := uint64(len(g.members)); h.members < known-known/16 {
+				b = g.appendMembers(b, maxReplyBytes)
 			} else {
-				b = g.appendUpdates(b, digestBytes, nil)
+				b = g.appendUpdates(b, maxDigestBytes, nil)
 			}
 		}
 		g.send(string(h.from.addr), b)
@@ -86,7 +86,7 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 // exceeds the plausibility limits. The probe contained the version known here. A reply below that version shows
 // that it was forged, and was too high for the member to refute.
 func (g *Gossip) trustDirectAck(h *header) {
-	m := g.find(h.from.id)
+	m := g.findMember(h.from.id)
 	v := h.from.version
 	if m == nil || m.nonce == 0 || m.nonce != h.nonce {
 		return
@@ -105,7 +105,7 @@ func (g *Gossip) trustDirectAck(h *header) {
 // an unexpected incarnation or address, the sender is probed, because either the message or the local record is
 // wrong.
 func (g *Gossip) noteSenderAlive(h *header) {
-	m := g.find(h.from.id)
+	m := g.findMember(h.from.id)
 	switch {
 	case m == nil:
 	case h.kind == kindPing && (h.from.incarnation != m.incarnation || string(h.from.addr) != m.addr):
@@ -130,13 +130,13 @@ func (g *Gossip) verifyDirectly(m *member, addr string, claimed version) {
 // mergeAndAppendReply merges e and appends to b what the sender should learn about that member. A ping is answered
 // with newer versions, bodies and requests, a direct or indirect ack with bodies and requests, and a delta with
 // bodies only. Every exchange therefore ends.
-func (g *Gossip) mergeAndAppendReply(b []byte, e *entry, k kind) []byte {
+func (g *Gossip) mergeAndAppendReply(b []byte, e *entry, k messageKind) []byte {
 	rel := g.mergeEntry(e)
-	if rel == equal || len(b) > replyBytes {
+	if rel == noReplyNeeded || len(b) > maxReplyBytes {
 		return b
 	}
-	m := g.find(e.id)
-	if rel == behind {
+	m := g.findMember(e.id)
+	if rel == localIsBehind {
 		switch {
 		case k == kindDelta:
 			return b
@@ -154,46 +154,46 @@ func (g *Gossip) mergeAndAppendReply(b []byte, e *entry, k kind) []byte {
 
 // mergeEntry applies e to the member table if e is new and plausible.
 func (g *Gossip) mergeEntry(e *entry) mergeResult {
-	m := g.find(e.id)
+	m := g.findMember(e.id)
 	switch {
 	case m == g.self:
 		return g.mergeEntryAboutSelf(e)
-	case g.ignores(e.id):
-		return equal
+	case g.isIgnored(e.id):
+		return noReplyNeeded
 	case m == nil && e.incarnation == 0:
 		// The sender is asking about a member that this node does not know either.
-		return equal
+		return noReplyNeeded
 	case !g.isPlausible(m, e):
 		g.metrics.Rejected++
 		if m != nil {
 			g.verifyDirectly(m, cmp.Or(string(e.addr), m.addr), e.version)
 		}
-		return equal
-	case m == nil && !e.full:
-		return behind
+		return noReplyNeeded
+	case m == nil && !e.hasBody:
+		return localIsBehind
 	case m == nil:
 		g.addMember(e)
-		return equal
+		return noReplyNeeded
 	}
 
 	fresh := e.incarnation > m.incarnation || (e.incarnation == m.incarnation && e.bodyAt > m.bodyAt)
 	order := e.compare(m.version)
-	if fresh && e.full {
+	if fresh && e.hasBody {
 		g.markChanged(m)
 		m.memberBody = memberBody{string(e.addr), slices.Clone(e.meta)}
 		m.bodyAt = e.bodyAt
 		g.queueUpdate(m)
 	}
-	if order > 0 && (e.full || e.incarnation == m.incarnation) {
+	if order > 0 && (e.hasBody || e.incarnation == m.incarnation) {
 		g.setVersion(m, e.version)
 	}
 	switch {
-	case fresh && !e.full:
-		return behind
+	case fresh && !e.hasBody:
+		return localIsBehind
 	case order < 0 || m.hasNewerBody(e.incarnation, e.bodyAt):
-		return ahead
+		return localIsAhead
 	}
-	return equal
+	return noReplyNeeded
 }
 
 // isPlausible reports whether e's counters are within the allowed distance of m's. The member m may be nil.
@@ -220,7 +220,7 @@ func (g *Gossip) isPlausible(m *member, e *entry) bool {
 func (g *Gossip) mergeEntryAboutSelf(e *entry) mergeResult {
 	s := g.self
 	if e.state != Alive {
-		g.accused = true
+		g.suspectedByPeer = true
 	}
 	above := e.compare(s.version) > 0 || (e.incarnation == s.incarnation && e.bodyAt > s.bodyAt)
 	switch {
@@ -232,34 +232,34 @@ func (g *Gossip) mergeEntryAboutSelf(e *entry) mergeResult {
 		s.bodyAt = 1
 		g.metrics.Refutations++
 	case e.version == s.version && e.bodyAt == s.bodyAt:
-		return equal
+		return noReplyNeeded
 	}
-	return ahead
+	return localIsAhead
 }
 
 // addMember adds a previously unknown member to the table.
 func (g *Gossip) addMember(e *entry) {
-	if len(g.sorted) >= MaxMembers && !g.evictOldestDead() {
+	if len(g.members) >= MaxMembers && !g.evictOldestDead() {
 		return
 	}
 	m := &member{
 		id: string(e.id), memberBody: memberBody{string(e.addr), slices.Clone(e.meta)}, bodyAt: e.bodyAt,
 		version: version{e.incarnation, e.heartbeat, 0}, seen: g.now,
 	}
-	g.insert(m)
+	g.insertMember(m)
 	g.setVersion(m, e.version)
 }
 
 // evictOldestDead removes the dead member that was suspected longest ago, and reports whether there was one.
 func (g *Gossip) evictOldestDead() bool {
 	var oldest *member
-	for _, m := range g.sorted {
+	for _, m := range g.members {
 		if m.state == Dead && (oldest == nil || m.suspectAt < oldest.suspectAt) {
 			oldest = m
 		}
 	}
 	if oldest != nil {
-		g.remove(oldest)
+		g.removeMember(oldest)
 	}
 	return oldest != nil
 }
@@ -273,8 +273,8 @@ func (g *Gossip) setVersion(m *member, v version) {
 	}
 	if v.state != old.state || v.incarnation != old.incarnation {
 		g.markChanged(m)
-		g.count[old.state]--
-		g.count[v.state]++
+		g.countByState[old.state]--
+		g.countByState[v.state]++
 	}
 	m.version = v
 	if v.state == Suspect {

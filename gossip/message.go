@@ -12,29 +12,29 @@ const (
 	MaxMetaBytes    = 512
 	MaxMessageBytes = 64 << 10
 
-	// digestBytes limits the first ping of a round, so that it fits in one packet.
-	digestBytes = 1000
-	// shortDigestBytes limits the second ping of a round. It is enough for recent updates and the whole table of a
+	// maxDigestBytes limits the first ping of a round, so that it fits in one packet.
+	maxDigestBytes = 1000
+	// maxShortDigestBytes limits the second ping of a round. It is enough for recent updates and the whole table of a
 	// small cluster.
-	shortDigestBytes = 400
-	// replyBytes limits a reply that carries addresses and metadata.
-	replyBytes = 32 << 10
+	maxShortDigestBytes = 400
+	// maxReplyBytes limits a reply that carries addresses and metadata.
+	maxReplyBytes = 32 << 10
 
 	formatVersion = 1
 )
 
-// A kind identifies the type of a message. New kinds may only be appended.
+// A messageKind identifies the type of a message. New kinds may only be appended.
 //
 //	A                     B        A          H          M
 //	| -- ping: digest --> |        | -- ask about M --> |          |
 //	| <- ack: newer,      |        | <- ack ----------- | - ping > |
 //	|         wanted ---- |        |                    | < ack -- |
 //	| -- delta: bodies -> |        | <- vouch for M --- |          |
-type kind uint8
+type messageKind uint8
 
 const (
 	// kindPing is a probe with a digest. It is answered by an ack with the same nonce.
-	kindPing kind = 1 + iota
+	kindPing messageKind = 1 + iota
 	// kindAck answers a ping with newer entries, requests for missing entries, and recent updates.
 	kindAck
 	// kindDelta carries the addresses and metadata that the peer requested.
@@ -54,7 +54,7 @@ const (
 // other fields are uvarints, and entries fill the rest of the message. A header is merged like an entry about its
 // sender.
 type header struct {
-	kind  kind
+	kind  messageKind
 	nonce uint64
 	// from holds the sender's id, addr, version and bodyAt.
 	from entry
@@ -75,17 +75,17 @@ type entry struct {
 	version
 	id     []byte
 	bodyAt uint64
-	// full is set if addr and meta are present.
-	full bool
-	addr []byte
-	meta []byte
+	// hasBody is set if addr and meta are present.
+	hasBody bool
+	addr    []byte
+	meta    []byte
 }
 
 const flagBody = 1 << 2
 
 var (
-	errMalformed = errors.New("gossip: malformed message")
-	errMeta      = errors.New("gossip: meta exceeds 512 bytes; store less in it")
+	errMalformed    = errors.New("gossip: malformed message")
+	errMetaTooLarge = errors.New("gossip: meta exceeds 512 bytes; store less in it")
 )
 
 func appendString[T string | []byte](b []byte, s T) []byte {
@@ -107,10 +107,10 @@ func appendHeader(b []byte, h *header) []byte {
 }
 
 // appendEntry appends m's version and, if full, its body.
-func appendEntry(b []byte, m *member, full bool) []byte {
+func appendEntry(b []byte, m *member, withBody bool) []byte {
 	start := len(b)
 	flags := byte(m.state)
-	if full {
+	if withBody {
 		flags |= flagBody
 	}
 	b = append(b, 0, 0, flags)
@@ -118,7 +118,7 @@ func appendEntry(b []byte, m *member, full bool) []byte {
 	b = binary.BigEndian.AppendUint64(b, m.incarnation)
 	b = binary.AppendUvarint(b, m.heartbeat)
 	b = binary.AppendUvarint(b, m.bodyAt)
-	if full {
+	if withBody {
 		b = appendString(b, m.addr)
 		b = binary.BigEndian.AppendUint16(b, uint16(len(m.meta)))
 		b = append(b, m.meta...)
@@ -200,11 +200,11 @@ func (r *reader) string(low, high int) []byte {
 	return s
 }
 
-func (r *reader) header(h *header) {
+func (r *reader) readHeader(h *header) {
 	if r.byte() != formatVersion {
 		r.bad = true
 	}
-	h.kind = kind(r.byte())
+	h.kind = messageKind(r.byte())
 	if h.kind < kindPing || h.kind > kindIndirectAck {
 		r.bad = true
 	}
@@ -223,22 +223,22 @@ func (r *reader) header(h *header) {
 	}
 }
 
-// entry reads the next entry, if there is one.
-func (r *reader) entry(e *entry) bool {
+// readEntry reads the next entry, if there is one.
+func (r *reader) readEntry(e *entry) bool {
 	if r.bad || len(r.b) == 0 {
 		return false
 	}
 	f := reader{b: r.bytes(r.uint16())}
 	flags := f.byte()
 	e.state = State(flags & 3)
-	e.full = flags&flagBody != 0
+	e.hasBody = flags&flagBody != 0
 	e.id = f.string(1, MaxIDBytes)
 	e.incarnation = f.uint64()
 	e.heartbeat = f.uvarint()
 	e.bodyAt = f.uvarint()
 	e.addr = nil
 	e.meta = nil
-	if e.full {
+	if e.hasBody {
 		e.addr = f.string(1, MaxAddrBytes)
 		n := f.uint16()
 		if n > MaxMetaBytes {
@@ -246,7 +246,7 @@ func (r *reader) entry(e *entry) bool {
 		}
 		e.meta = f.bytes(n)
 	}
-	if f.bad || e.state == 0 || e.bodyAt > e.heartbeat || (e.full && e.bodyAt == 0) {
+	if f.bad || e.state == 0 || e.bodyAt > e.heartbeat || (e.hasBody && e.bodyAt == 0) {
 		r.bad = true
 	}
 	return !r.bad
@@ -259,10 +259,10 @@ func decode(msg []byte) (h header, entries reader, err error) {
 		return h, entries, errMalformed
 	}
 	r := reader{b: msg}
-	r.header(&h)
+	r.readHeader(&h)
 	entries = r
 	var e entry
-	for r.entry(&e) {
+	for r.readEntry(&e) {
 	}
 	if r.bad {
 		return header{}, reader{}, errMalformed

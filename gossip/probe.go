@@ -77,7 +77,7 @@ func (g *Gossip) nextProbeTarget() *member {
 				return m
 			}
 		}
-		for _, m := range g.sorted {
+		for _, m := range g.members {
 			if m != g.self && m.state != Dead {
 				g.probeOrder = append(g.probeOrder, m)
 			}
@@ -91,7 +91,7 @@ func (g *Gossip) nextProbeTarget() *member {
 // nil when a few draws find none.
 func (g *Gossip) randomMember(skip ...*member) *member {
 	for range 8 {
-		m := g.sorted[g.random.IntN(len(g.sorted))]
+		m := g.members[g.random.IntN(len(g.members))]
 		if m != g.self && m.state == Alive && !slices.Contains(skip, m) {
 			return m
 		}
@@ -122,9 +122,9 @@ func (g *Gossip) sendIndirectProbes() {
 // evaluateProbes processes the pending probes at the end of a round. It drops the answered probes, keeps the others
 // for retry, and suspects members that have been silent for too long.
 func (g *Gossip) evaluateProbes() {
-	worse := g.health.lostTime || g.accused
+	worse := g.health.lostTime || g.suspectedByPeer
 	g.health.lostTime = false
-	g.accused = false
+	g.suspectedByPeer = false
 	timeout := g.health.scaleTimeout(g.config.suspectAfter())
 	g.probing = slices.DeleteFunc(g.probing, func(m *member) bool {
 		switch {
@@ -150,12 +150,12 @@ func (g *Gossip) evaluateProbes() {
 // expireSuspects declares members dead that have been suspected for too long. The timeout grows with the cluster
 // size, as does the time that a refutation needs to spread.
 func (g *Gossip) expireSuspects() {
-	if g.count[Suspect] == 0 {
+	if g.countByState[Suspect] == 0 {
 		return
 	}
-	factor := max(1, math.Log10(float64(len(g.sorted))))
+	factor := max(1, math.Log10(float64(len(g.members))))
 	wait := g.health.scaleTimeout(time.Duration(float64(g.config.suspectAfter()) * factor))
-	for _, m := range g.sorted {
+	for _, m := range g.members {
 		if m.state == Suspect && g.clock.elapsed-m.suspectAt >= wait {
 			g.setVersion(m, version{m.incarnation, m.heartbeat, Dead})
 		}
@@ -164,7 +164,7 @@ func (g *Gossip) expireSuspects() {
 
 // relayProbe probes the member named in a ping request on behalf of the requester.
 func (g *Gossip) relayProbe(h *header) {
-	m := g.find(h.about)
+	m := g.findMember(h.about)
 	if m == nil || m == g.self {
 		return
 	}
@@ -182,7 +182,7 @@ func (g *Gossip) handleAck(h *header) {
 		if r.nonce == h.nonce && r.target == string(h.from.id) {
 			g.relays = slices.Delete(g.relays, i, i+1)
 			b := g.newMessage(kindIndirectAck, r.requesterNonce, r.target)
-			if m := g.find(h.from.id); m != nil {
+			if m := g.findMember(h.from.id); m != nil {
 				b = appendEntry(b, m, m.bodyAt > 0)
 			}
 			g.send(r.requesterAddr, b)
@@ -198,7 +198,7 @@ func (g *Gossip) handleAck(h *header) {
 
 // handleIndirectAck handles a helper's report that a probed member has answered.
 func (g *Gossip) handleIndirectAck(h *header) {
-	if m := g.find(h.about); m != nil && m.waiting && m.nonce == h.nonce {
+	if m := g.findMember(h.about); m != nil && m.waiting && m.nonce == h.nonce {
 		g.markAnswered(m)
 	}
 }

@@ -121,11 +121,11 @@ func (g *Gossip) introduce(other *Gossip) {
 	}
 	o := other.self
 	m := &member{id: o.id, version: o.version, memberBody: o.memberBody, bodyAt: o.bodyAt, seen: g.clock.last}
-	g.sorted = append(g.sorted, m)
-	if len(g.sorted) > 1 && g.sorted[len(g.sorted)-2].id > m.id {
-		slices.SortFunc(g.sorted, func(a, b *member) int { return strings.Compare(a.id, b.id) })
+	g.members = append(g.members, m)
+	if len(g.members) > 1 && g.members[len(g.members)-2].id > m.id {
+		slices.SortFunc(g.members, func(a, b *member) int { return strings.Compare(a.id, b.id) })
 	}
-	g.count[Alive]++
+	g.countByState[Alive]++
 }
 
 func (w *world) push(e event) {
@@ -218,7 +218,7 @@ func (w *world) runUntil(t *testing.T, limit, step time.Duration, done func() bo
 
 // state returns what n believes about id.
 func (n *node) state(id string) State {
-	if m := n.find([]byte(id)); m != nil {
+	if m := n.findMember([]byte(id)); m != nil {
 		return m.state
 	}
 	return 0

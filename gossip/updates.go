@@ -16,7 +16,7 @@ func (g *Gossip) queueUpdate(m *member) {
 		// Every message header already carries this node's version.
 		return
 	}
-	m.sendsLeft = sendsPerDoubling * bits.Len(uint(len(g.sorted)))
+	m.sendsLeft = sendsPerDoubling * bits.Len(uint(len(g.members)))
 	if !m.queued {
 		m.queued = true
 		g.updates = slices.Insert(g.updates, 0, m)
@@ -48,12 +48,12 @@ func (g *Gossip) appendUpdates(b []byte, limit int, skip *member) []byte {
 // round-robin order. Successive digests thus cover the whole table.
 func (g *Gossip) appendDigest(b []byte, limit int, skip *member) []byte {
 	b = g.appendUpdates(b, (len(b)+limit)/2, skip)
-	for range len(g.sorted) {
-		if g.digestAt >= len(g.sorted) {
+	for range len(g.members) {
+		if g.digestAt >= len(g.members) {
 			g.digestAt = 0
 		}
 		mark := len(b)
-		if m := g.sorted[g.digestAt]; m != g.self && m != skip && !m.queued {
+		if m := g.members[g.digestAt]; m != g.self && m != skip && !m.queued {
 			b = appendEntry(b, m, false)
 			if len(b) > limit {
 				return b[:mark]
@@ -67,9 +67,9 @@ func (g *Gossip) appendDigest(b []byte, limit int, skip *member) []byte {
 // appendMembers appends full member entries for a peer that knows too few. It starts at
 // a random position, so that successive answers cover different members.
 func (g *Gossip) appendMembers(b []byte, limit int) []byte {
-	start := g.random.IntN(len(g.sorted))
-	for i := range g.sorted {
-		m := g.sorted[(start+i)%len(g.sorted)]
+	start := g.random.IntN(len(g.members))
+	for i := range g.members {
+		m := g.members[(start+i)%len(g.members)]
 		mark := len(b)
 		if m.bodyAt > 0 {
 			b = appendEntry(b, m, true)

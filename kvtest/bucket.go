@@ -73,7 +73,7 @@ func (b *Bucket) Objects() map[string][]byte {
 func (b *Bucket) Clone() *Bucket { return &Bucket{objects: b.Objects()} }
 
 // runRequest applies the injected faults to a request that uploads size bytes, and calls do with b.mu held.
-func (b *Bucket) runRequest(ctx context.Context, mutates bool, size int, do func() error) error {
+func (b *Bucket) runRequest(ctx context.Context, mutates bool, size int, fn func() error) error {
 	b.mu.Lock()
 	delay := b.faults.Delay
 	if rate := b.faults.BytesPerSecond; rate > 0 {
@@ -101,7 +101,7 @@ func (b *Bucket) runRequest(ctx context.Context, mutates bool, size int, do func
 	if limit := b.faults.RequestsPerSecond; limit > 0 && b.requestsInWindow > limit {
 		return errors.New("kvtest: the bucket asks to slow down")
 	}
-	err := do()
+	err := fn()
 	if mutates && b.faults.LosesAnswers {
 		return errors.New("kvtest: the bucket's answer is lost")
 	}
@@ -164,17 +164,17 @@ func (b *Bucket) Delete(ctx context.Context, name string) error {
 // and fail once the node has crashed.
 type nodeBucket struct {
 	kvstore.Bucket
-	node *Node
-	boot *nodeProcess
+	node    *Node
+	process *nodeProcess
 }
 
-func (b nodeBucket) runIfAlive(do func() error) error {
-	b.boot.countCrashPoint()
+func (b nodeBucket) runIfAlive(fn func() error) error {
+	b.process.countCrashPoint()
 	time.Sleep(b.node.remainingFreeze())
-	if b.boot.dead.Load() {
+	if b.process.dead.Load() {
 		return errPowerOff
 	}
-	return do()
+	return fn()
 }
 
 func (b nodeBucket) Put(ctx context.Context, name string, data []byte) error {

@@ -91,14 +91,14 @@ func WithSession(ctx context.Context) context.Context {
 }
 
 // callDB runs do on the node's DB, simulating the client's latency and the node's freezes and crashes.
-func (n *Node) callDB(ctx context.Context, op *pendingOp, do func(context.Context, kvstore.KV) error) error {
+func (n *Node) callDB(ctx context.Context, op *pendingOp, fn func(context.Context, kvstore.KV) error) error {
 	time.Sleep(n.remainingFreeze())
 	n.sleepClientLatency(op, "there")
 	err := ErrDown
-	if b := n.boot.Load(); b != nil {
+	if b := n.process.Load(); b != nil {
 		ctx, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(b.crashed, cancel)
-		err = do(ctx, b.db)
+		err = fn(ctx, b.db)
 		if b.dead.Load() {
 			err = ErrCrashed
 		}
@@ -120,7 +120,7 @@ func (n *Node) sleepClientLatency(op *pendingOp, direction string) {
 func (n *Node) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
 	return func(yield func(kvstore.Event, error) bool) {
 		ctx := ctx
-		b := n.boot.Load()
+		b := n.process.Load()
 		if b == nil {
 			yield(kvstore.Event{}, ErrDown)
 			return

@@ -13,10 +13,10 @@ type skewedClock struct {
 }
 
 // Skew sets the clock of node i to the true time plus d, and stops its drift.
-func (c *Cluster) Skew(i int, d time.Duration) {
+func (c *Cluster) Skew(i int, clockOffset time.Duration) {
 	k := &c.nodes[i].clock
 	k.drift.Store(0)
-	k.offset.Store(int64(d))
+	k.offset.Store(int64(clockOffset))
 }
 
 // Drift makes the clock of node i run fast by ppm parts per million from now on.

@@ -66,7 +66,7 @@ func Run(t *testing.T, seed uint64, o *Options, scenario func(c *Cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		c.T = t
 		c.start = time.Now()
-		c.net = transport.NewNetwork(&transport.NetworkOptions{Fate: c.decideMessageFate, Queue: c.queueingDelay, Schedule: c.schedule})
+		c.net = transport.NewNetwork(&transport.NetworkOptions{Fate: c.decideMessageFate, Queue: c.queueingDelay, Schedule: c.scheduleDelivery})
 		for i := range c.o.Nodes + c.o.Spares {
 			c.nodes = append(c.nodes, newNode(c, i))
 			c.nodes[i].spare = i >= c.o.Nodes
@@ -87,11 +87,11 @@ func (c *Cluster) stop() {
 		_ = cl.Close()
 	}
 	for _, n := range c.nodes {
-		if b := n.boot.Swap(nil); b != nil {
+		if b := n.process.Swap(nil); b != nil {
 			_ = b.db.Close()
 			close(b.ended)
 		}
-		<-n.lastBoot.Load().ended
+		<-n.lastProcess.Load().ended
 	}
 	if c.T.Failed() {
 		c.T.Logf("seed %d; replay: %s", c.Seed, replayCommand(c.T.Name(), c.Seed))

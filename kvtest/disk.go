@@ -46,6 +46,6 @@ func (c *Cluster) PutDisk(i int, disk *vfs.Mem) {
 	if n.Runs() {
 		c.T.Fatalf("node %d runs: stop or crash it before its disk is replaced", i)
 	}
-	<-n.lastBoot.Load().ended
+	<-n.lastProcess.Load().ended
 	n.disk = disk
 }

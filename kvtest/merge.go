@@ -16,16 +16,16 @@ const mergeCases = 20_000
 //
 // Replicas merge values in any order and any number of times, so a function that lacks these properties produces
 // different values on different nodes.
-func CheckMerge(t testing.TB, merge func(a, b []byte) []byte, draw func(r *rand.Rand) []byte) {
+func CheckMerge(t testing.TB, merge func(a, b []byte) []byte, randomValue func(r *rand.Rand) []byte) {
 	t.Helper()
-	if found := mergeCounterExample(merge, draw); found != "" {
+	if found := mergeCounterExample(merge, randomValue); found != "" {
 		t.Errorf("kvtest: the merge function is not fit for kvstore.MergeFunc:\n%s", found)
 	}
 }
 
 // mergeCounterExample describes the shortest input found for which merge violates a required property, or returns
 // "".
-func mergeCounterExample(merge func(a, b []byte) []byte, draw func(r *rand.Rand) []byte) string {
+func mergeCounterExample(merge func(a, b []byte) []byte, randomValue func(r *rand.Rand) []byte) string {
 	m := mergeChecker{merge: merge}
 	r := rand.New(rand.NewPCG(1, 2))
 	pool := [][]byte{}
@@ -36,7 +36,7 @@ func mergeCounterExample(merge func(a, b []byte) []byte, draw func(r *rand.Rand)
 			if len(pool) > 0 && r.IntN(2) == 0 {
 				v[i] = pool[r.IntN(len(pool))]
 			} else {
-				v[i] = bytes.Clone(draw(r))
+				v[i] = bytes.Clone(randomValue(r))
 			}
 		}
 		m.checkLaws(v[0], v[1], v[2])

@@ -98,17 +98,17 @@ func mayDiscardMutations(o *Op, now time.Duration) bool {
 
 // checkMergeables verifies the final states of counters, sets and maps against their mutations. others is the rest
 // of the history.
-func (c *Cluster) checkMergeables(runs []*Node, changes []check.Change, others []Op) []Violation {
+func (c *Cluster) checkMergeables(nodes []*Node, changes []check.Change, otherOps []Op) []Violation {
 	final := map[string]crdt.State{}
 	unread := map[string]error{}
 	for i, change := range changes {
 		if _, ok := final[change.Key]; !ok {
-			final[change.Key], unread[change.Key] = c.finalState(runs[i%len(runs)], change.Key)
+			final[change.Key], unread[change.Key] = c.readFinalState(nodes[i%len(nodes)], change.Key)
 		}
 	}
 	undone := map[string]bool{}
-	for i := range others {
-		o := &others[i]
+	for i := range otherOps {
+		o := &otherOps[i]
 		undone[o.Key] = undone[o.Key] || mayDiscardMutations(o, c.Now())
 	}
 	for _, change := range changes {
@@ -126,8 +126,8 @@ func (c *Cluster) checkMergeables(runs []*Node, changes []check.Change, others [
 	return append(violations, check.Merged(changes, final, func(key string) bool { return undone[key] || unread[key] != nil })...)
 }
 
-// finalState reads a counter, set or map from all its owners.
-func (c *Cluster) finalState(n *Node, key string) (crdt.State, error) {
+// readFinalState reads a counter, set or map from all its owners.
+func (c *Cluster) readFinalState(n *Node, key string) (crdt.State, error) {
 	var it kvstore.Item
 	err := c.retryTransient(func() (err error) {
 		it, err = recordingMutator{n.recorder()}.Get(context.Background(), key, kvstore.All)

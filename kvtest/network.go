@@ -20,7 +20,7 @@ func (c *Cluster) Partition(groups ...[]int) {
 }
 
 // Cut drops every message from one node to another, in that direction only.
-func (c *Cluster) Cut(from, to int) { c.net.Cut(c.nodes[from].name, c.nodes[to].name) }
+func (c *Cluster) Cut(fromNode, toNode int) { c.net.Cut(c.nodes[fromNode].name, c.nodes[toNode].name) }
 
 // Heal ends the partition and all cuts.
 func (c *Cluster) Heal() {
@@ -33,7 +33,7 @@ func (c *Cluster) Heal() {
 // decideMessageFate decides whether the n-th message on a link is dropped, delayed or duplicated.
 func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 	from, to, isClientLink := c.linkEndpoints(l)
-	b := from.lastBoot.Load()
+	b := from.lastProcess.Load()
 	if l.From == from.name {
 		b.countCrashPoint()
 	}
@@ -54,7 +54,7 @@ func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 		f.Delay += c.o.Distance(from.Index, to.Index)
 	}
 	f.Delay += c.paddingToLinkSlot(from.Index*len(c.nodes)+to.Index, f.Delay)
-	if to.lastBoot.Load().dead.Load() || (isClientLink && to.cutFromClients.Load()) {
+	if to.lastProcess.Load().dead.Load() || (isClientLink && to.cutFromClients.Load()) {
 		f.Drop = true
 	}
 	c.trace.add(c.Now(), "message %s>%s #%d lost %v copies %d delay %d", l.From, l.To, n, f.Drop, f.Copies, f.Delay)
@@ -79,8 +79,8 @@ func (c *Cluster) nodeByName(name string) *Node {
 	panic("kvtest: no node " + name)
 }
 
-// schedule runs one delivery at its time.
-func (c *Cluster) schedule(at time.Time, run func()) {
+// scheduleDelivery runs one delivery at its time.
+func (c *Cluster) scheduleDelivery(at time.Time, run func()) {
 	wait := time.Until(at)
 	if raceEnabled && wait <= 0 { // Timers that are due at once crash the race detector in synctest: go.dev/issue/78156.
 		go run()

@@ -20,7 +20,7 @@ func TestDeliveriesThatAreDueAtOnce(t *testing.T) {
 		for range senders {
 			sending.Go(func() {
 				for range each {
-					c.schedule(time.Now(), func() { delivered.Add(1) })
+					c.scheduleDelivery(time.Now(), func() { delivered.Add(1) })
 				}
 			})
 		}

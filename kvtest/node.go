@@ -44,10 +44,10 @@ type Node struct {
 	// conflicts is the conflict resolver that the node was last started with.
 	conflicts atomic.Pointer[kvstore.Resolver]
 
-	// boot is the running process, or nil while the node is down.
-	boot atomic.Pointer[nodeProcess]
-	// lastBoot is the most recent process, whether or not it is running. It is never nil.
-	lastBoot atomic.Pointer[nodeProcess]
+	// process is the running process, or nil while the node is down.
+	process atomic.Pointer[nodeProcess]
+	// lastProcess is the most recent process, whether or not it is running. It is never nil.
+	lastProcess atomic.Pointer[nodeProcess]
 }
 
 // A nodeProcess is one run of a node, from its start until it stops or crashes.
@@ -97,7 +97,7 @@ func newNode(c *Cluster, i int) *Node {
 		addr:  fmt.Sprintf("n%d:1", i),
 		disk:  vfs.NewMem(hashString(c.Seed, fmt.Sprint("disk", i))),
 	}
-	n.lastBoot.Store(none)
+	n.lastProcess.Store(none)
 	return n
 }
 
@@ -108,7 +108,7 @@ func (n *Node) Addr() string { return n.addr }
 // DB returns the node's database, or nil if the node is down. Calls on it are not recorded for Check, so pass the
 // Node itself to code that needs a kvstore.KV or kvstore.Mergeable.
 func (n *Node) DB() *kvstore.DB {
-	if b := n.boot.Load(); b != nil {
+	if b := n.process.Load(); b != nil {
 		return b.db
 	}
 	return nil
@@ -118,16 +118,16 @@ func (n *Node) DB() *kvstore.DB {
 func (c *Cluster) Restart(i int) {
 	c.T.Helper()
 	n := c.nodes[i]
-	if n.boot.Load() != nil {
+	if n.process.Load() != nil {
 		c.T.Errorf("node %d is already running", i)
 		return
 	}
-	<-n.lastBoot.Load().ended
+	<-n.lastProcess.Load().ended
 	n.boots++
 	n.spare = false
 	b := &nodeProcess{ended: make(chan struct{}), net: trackingTransport{Transport: c.net.Transport(n.name)}}
 	b.crashed, b.crash = context.WithCancel(context.Background())
-	n.lastBoot.Store(b)
+	n.lastProcess.Store(b)
 	o := &kvstore.Options{
 		NodeID: n.name, Listen: n.addr, Transport: &b.net, Clock: n.now,
 		FS:          vfs.Faulty(n.disk, func(op vfs.Op) error { return n.simulateDiskOp(op, b) }),
@@ -162,14 +162,14 @@ func (c *Cluster) Restart(i int) {
 		return
 	}
 	b.db = db
-	n.boot.Store(b)
+	n.process.Store(b)
 }
 
 // Stop shuts node i down cleanly and waits until it has closed.
 func (c *Cluster) Stop(i int) {
 	c.T.Helper()
 	b := c.mustBeRunning(i)
-	c.nodes[i].boot.Store(nil)
+	c.nodes[i].process.Store(nil)
 	if err := b.db.Close(); err != nil {
 		c.T.Errorf("node %d does not close cleanly: %v", i, err)
 	}
@@ -185,7 +185,7 @@ func (c *Cluster) Crash(i int) {
 	b := c.mustBeRunning(i)
 	b.dead.Store(true)
 	n.disk = n.disk.Crash(hashString(c.Seed, n.name, fmt.Sprint("crash", n.boots)))
-	n.boot.Store(nil)
+	n.process.Store(nil)
 	b.crash()
 	c.trace.add(c.Now(), "crash %s", n.name)
 	// Shut down the crashed node's goroutines in the background. Their messages and disk writes are dropped.
@@ -213,18 +213,18 @@ func (c *Cluster) Retire(i int) {
 // CrashAt schedules a power failure of node i just before its n-th step from now, counted from 1. A step is a
 // message sent, or a disk change or sync. The returned channel is closed when the power fails. The caller must then
 // call Crash to complete the crash.
-func (c *Cluster) CrashAt(i, n int) (off <-chan struct{}) {
+func (c *Cluster) CrashAt(node, step int) (powerOff <-chan struct{}) {
 	c.T.Helper()
-	b := c.mustBeRunning(i)
+	b := c.mustBeRunning(node)
 	b.powerCut = make(chan struct{})
-	b.stepsUntilCrash.Store(int64(n))
+	b.stepsUntilCrash.Store(int64(step))
 	return b.powerCut
 }
 
 // mustBeRunning returns the process of node i, and fails the test if the node is down.
 func (c *Cluster) mustBeRunning(i int) *nodeProcess {
 	c.T.Helper()
-	b := c.nodes[i].boot.Load()
+	b := c.nodes[i].process.Load()
 	if b == nil {
 		c.T.Fatalf("node %d does not run", i)
 	}
@@ -232,7 +232,7 @@ func (c *Cluster) mustBeRunning(i int) *nodeProcess {
 }
 
 // Runs reports whether the node is up.
-func (n *Node) Runs() bool { return n.boot.Load() != nil }
+func (n *Node) Runs() bool { return n.process.Load() != nil }
 
 // Freeze simulates a process pause of length d on node i. Its messages in both directions, its disk syncs and new
 // calls are delayed, but its timers still fire.

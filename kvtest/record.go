@@ -227,15 +227,15 @@ func (r recorder) newOp(ctx context.Context, kind check.Kind, key string, call k
 }
 
 // runOp executes a call, and stores its start time, end time and outcome in op.
-func (r recorder) runOp(ctx context.Context, op *pendingOp, do func(context.Context, kvstore.KV) error) (err error) {
+func (r recorder) runOp(ctx context.Context, op *pendingOp, fn func(context.Context, kvstore.KV) error) (err error) {
 	op.Start = r.c.Now()
 	switch {
 	case r.node != nil:
-		err = r.node.callDB(ctx, op, do)
+		err = r.node.callDB(ctx, op, fn)
 	case ctx == nil:
-		err = do(ctx, r.kv)
+		err = fn(ctx, r.kv)
 	default:
-		err = do(context.WithValue(ctx, recordingKey{}, true), r.kv)
+		err = fn(context.WithValue(ctx, recordingKey{}, true), r.kv)
 	}
 	op.End = r.c.Now()
 	op.setOutcome(err)

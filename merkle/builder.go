@@ -33,7 +33,7 @@ type Builder struct {
 // NewBuilder returns a builder for a tree of shape s, which should come from [NewShape] or [DecodeShape]. It panics
 // if the shape is invalid.
 func NewBuilder(s Shape) *Builder {
-	if !s.valid() {
+	if !s.isValid() {
 		panic(fmt.Sprintf("merkle: invalid shape: %+v", s))
 	}
 	b := &Builder{

@@ -57,9 +57,9 @@ type splitLeaf struct {
 // NewDiff starts comparing t with a peer's tree that has the same shape and the given root. It uses read to list
 // the records of differing leaves. If read is nil, the comparison ends once those leaves are known; see
 // [Diff.Ranges].
-func NewDiff(t *Tree, root Digest, salt Salt, read Reader) *Diff {
+func NewDiff(t *Tree, peerRoot Digest, salt Salt, read Reader) *Diff {
 	d := &Diff{tree: t, salt: salt, read: read}
-	if t.Root() != root {
+	if t.Root() != peerRoot {
 		d.todo = []uint32{0}
 		d.startLevel(0)
 	}
@@ -169,7 +169,7 @@ func (d *Diff) handleLeavesReply(asked *diffRequest, reply []byte, found func(Di
 		if err != nil {
 			return err
 		}
-		if err := d.compare(i, &s, entries, parts, found); err != nil {
+		if err := d.compareListing(i, &s, entries, parts, found); err != nil {
 			return err
 		}
 		d.todo = d.todo[1:]
@@ -183,7 +183,7 @@ func (d *Diff) handleSlicesReply(asked *diffRequest, reply []byte, found func(Di
 	if n <= 0 || answered == 0 || answered > uint64(len(asked.indexes)) {
 		return fmt.Errorf("%w: %d slices answered of %d", ErrMalformed, answered, len(asked.indexes))
 	}
-	s := selection{leaf: d.tree.shape.leafRange(asked.leaf), salt: d.salt, span: asked.span, indexes: asked.indexes[:answered]}
+	s := leafSelection{leaf: d.tree.shape.leafRange(asked.leaf), salt: d.salt, span: asked.span, indexes: asked.indexes[:answered]}
 	entries, parts, rest, err := decodeListing(reply[n:], &s)
 	if err != nil {
 		return err
@@ -191,7 +191,7 @@ func (d *Diff) handleSlicesReply(asked *diffRequest, reply []byte, found func(Di
 	if err := rejectTrailingBytes(rest); err != nil {
 		return err
 	}
-	if parts != nil && (answered > 1 || s.singleSpan().Lo == s.singleSpan().Hi) {
+	if parts != nil && (answered > 1 || s.digestRange().Lo == s.digestRange().Hi) {
 		return fmt.Errorf("%w: slices of slices %v of %x to %x", ErrMalformed, s.indexes, s.span.Lo, s.span.Hi)
 	}
 	top := &d.splitLeaves[len(d.splitLeaves)-1]
@@ -199,7 +199,7 @@ func (d *Diff) handleSlicesReply(asked *diffRequest, reply []byte, found func(Di
 	if len(top.indexes) == 0 {
 		d.splitLeaves = d.splitLeaves[:len(d.splitLeaves)-1]
 	}
-	return d.compare(asked.leaf, &s, entries, parts, found)
+	return d.compareListing(asked.leaf, &s, entries, parts, found)
 }
 
 func rejectTrailingBytes(reply []byte) error {
@@ -209,8 +209,8 @@ func rejectTrailingBytes(reply []byte) error {
 	return nil
 }
 
-// compare compares the selected local records with the peer's record list or slice digests.
-func (d *Diff) compare(leaf uint32, s *selection, theirs []entry, theirParts []uint64, found func(Difference)) error {
+// compareListing compares the selected local records with the peer's record list or slice digests.
+func (d *Diff) compareListing(leaf uint32, s *leafSelection, theirs []listedRecord, theirParts []uint64, found func(Difference)) error {
 	var differ bool
 	var err error
 	if theirParts != nil {
@@ -224,9 +224,9 @@ func (d *Diff) compare(leaf uint32, s *selection, theirs []entry, theirParts []u
 	return err
 }
 
-func (d *Diff) compareSlices(leaf uint32, s *selection, theirs []uint64) (differ bool, err error) {
-	mine := newSliceDigests(s.singleSpan())
-	if err := s.scan(d.read, mine.add); err != nil {
+func (d *Diff) compareSlices(leaf uint32, s *leafSelection, theirs []uint64) (differ bool, err error) {
+	mine := newSliceDigests(s.digestRange())
+	if err := s.scanRecords(d.read, mine.add); err != nil {
 		return false, err
 	}
 	c := splitLeaf{leaf: leaf, span: mine.span}
@@ -247,11 +247,11 @@ func (d *Diff) compareSlices(leaf uint32, s *selection, theirs []uint64) (differ
 
 // compareEntries calls found for each record that only one side has. It sorts theirs in place and streams the local
 // records, so its memory use depends only on len(theirs).
-func (d *Diff) compareEntries(s *selection, theirs []entry, found func(Difference)) (differ bool, err error) {
-	slices.SortFunc(theirs, entry.compare)
+func (d *Diff) compareEntries(s *leafSelection, theirs []listedRecord, found func(Difference)) (differ bool, err error) {
+	slices.SortFunc(theirs, listedRecord.compare)
 	matched := make([]bool, len(theirs))
-	err = s.scan(d.read, func(e entry, _ Digest) {
-		if i, ok := slices.BinarySearchFunc(theirs, e, entry.compare); ok {
+	err = s.scanRecords(d.read, func(e listedRecord, _ Digest) {
+		if i, ok := slices.BinarySearchFunc(theirs, e, listedRecord.compare); ok {
 			matched[i] = true
 			return
 		}
@@ -270,7 +270,7 @@ func (d *Diff) compareEntries(s *selection, theirs []entry, found func(Differenc
 	return differ, nil
 }
 
-func (e entry) compare(f entry) int {
+func (e listedRecord) compare(f listedRecord) int {
 	return cmp.Or(cmp.Compare(e.token, f.token), cmp.Compare(e.short, f.short))
 }
 

@@ -32,7 +32,7 @@ func TestExhaustive(t *testing.T) {
 	for hi := uint64(29); hi < 45; hi++ {
 		for depth := uint8(0); ; depth++ {
 			s := Shape{Range{10, hi}, depth}
-			if !s.valid() {
+			if !s.isValid() {
 				require.GreaterOrEqual(t, depth, uint8(2))
 				break
 			}
@@ -58,7 +58,7 @@ func drawShape(t *rapid.T) Shape {
 		hi = lo | 1<<rapid.IntRange(0, 63).Draw(t, "bits") - 1
 	}
 	s := Shape{Range: Range{min(lo, hi), max(lo, hi)}, Depth: uint8(rapid.IntRange(0, 5).Draw(t, "depth"))}
-	for !s.valid() {
+	for !s.isValid() {
 		s.Depth--
 	}
 	return s

@@ -18,7 +18,7 @@ func FuzzDecode(f *testing.F) {
 			return
 		}
 		require.Equal(t, data, tree.Append(nil))
-		require.True(t, tree.Shape().valid())
+		require.True(t, tree.Shape().isValid())
 	})
 }
 

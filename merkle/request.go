@@ -163,7 +163,7 @@ func (t *Tree) answerLeaves(dst []byte, q *diffRequest, read Reader) ([]byte, er
 	start := len(dst)
 	for k, i := range q.indexes {
 		s := selectWholeLeaf(t.shape.leafRange(i), q.salt)
-		entries, parts, err := s.list(read)
+		entries, parts, err := s.listRecords(read)
 		if err != nil {
 			return dst[:start], err
 		}
@@ -177,8 +177,8 @@ func (t *Tree) answerLeaves(dst []byte, q *diffRequest, read Reader) ([]byte, er
 }
 
 func (t *Tree) answerSlices(dst []byte, q *diffRequest, read Reader) ([]byte, error) {
-	s := selection{leaf: t.shape.leafRange(q.leaf), salt: q.salt, span: q.span, indexes: q.indexes}
-	entries, parts, err := s.list(read)
+	s := leafSelection{leaf: t.shape.leafRange(q.leaf), salt: q.salt, span: q.span, indexes: q.indexes}
+	entries, parts, err := s.listRecords(read)
 	if err != nil {
 		return dst, err
 	}
@@ -186,7 +186,7 @@ func (t *Tree) answerSlices(dst []byte, q *diffRequest, read Reader) ([]byte, er
 	return appendListing(dst, &s, entries, parts), nil
 }
 
-func appendListing(dst []byte, s *selection, entries []entry, parts *sliceDigests) []byte {
+func appendListing(dst []byte, s *leafSelection, entries []listedRecord, parts *sliceDigests) []byte {
 	if parts != nil {
 		dst = append(dst, 1)
 		for _, d := range parts.chains {
@@ -210,7 +210,7 @@ func tokenBytes(leaf Range) int { return (bits.Len64(leaf.Hi-leaf.Lo) + 7) / 8 }
 
 // decodeListing decodes the listing at the start of data. It returns either the selected records or the short
 // digests of their slices.
-func decodeListing(data []byte, s *selection) (entries []entry, parts []uint64, rest []byte, err error) {
+func decodeListing(data []byte, s *leafSelection) (entries []listedRecord, parts []uint64, rest []byte, err error) {
 	head, n := binary.Uvarint(data)
 	data = data[max(n, 0):]
 	width := tokenBytes(s.leaf)
@@ -234,12 +234,12 @@ func decodeListing(data []byte, s *selection) (entries []entry, parts []uint64, 
 		}
 		return nil, parts, rest, nil
 	}
-	entries = make([]entry, count)
+	entries = make([]listedRecord, count)
 	for i := range entries {
 		var b [8]byte
 		copy(b[8-width:], body[i*each:i*each+width])
 		offset := binary.BigEndian.Uint64(b[:])
-		e := entry{s.leaf.Lo + offset, binary.BigEndian.Uint64(body[i*each+width:])}
+		e := listedRecord{s.leaf.Lo + offset, binary.BigEndian.Uint64(body[i*each+width:])}
 		if offset > s.leaf.Hi-s.leaf.Lo || !s.contains(e.short) {
 			return nil, nil, nil, fmt.Errorf("%w: listing of tokens %x to %x has %x, short %x",
 				ErrMalformed, s.leaf.Lo, s.leaf.Hi, e.token, e.short)

@@ -15,10 +15,10 @@ type Reader func(lo, hi uint64, each func(token uint64, d Digest)) error
 // Slices is the number of parts into which an oversized leaf is split.
 const Slices = 4096
 
-// A selection identifies the records of a leaf whose short (salted) digests lie in span, optionally restricted to
+// A leafSelection identifies the records of a leaf whose short (salted) digests lie in span, optionally restricted to
 // some slices of span. Writers cannot predict short digests, so slices divide the records evenly even if their
 // tokens collide.
-type selection struct {
+type leafSelection struct {
 	leaf Range
 	salt Salt
 	span Range
@@ -26,30 +26,30 @@ type selection struct {
 	indexes []uint32
 }
 
-func selectWholeLeaf(leaf Range, salt Salt) selection {
-	return selection{leaf: leaf, salt: salt, span: Range{0, math.MaxUint64}}
+func selectWholeLeaf(leaf Range, salt Salt) leafSelection {
+	return leafSelection{leaf: leaf, salt: salt, span: Range{0, math.MaxUint64}}
 }
 
-func (s *selection) contains(short uint64) bool {
-	if !s.span.contains(short) {
+func (s *leafSelection) contains(shortDigest uint64) bool {
+	if !s.span.contains(shortDigest) {
 		return false
 	}
 	if len(s.indexes) == 0 {
 		return true
 	}
-	_, ok := slices.BinarySearch(s.indexes, uint32(s.span.partIndex(Slices, short)))
+	_, ok := slices.BinarySearch(s.indexes, uint32(s.span.partIndex(Slices, shortDigest)))
 	return ok
 }
 
 // sliceCount returns the number of non-empty slices of span. It is less than Slices for a very small span.
 func sliceCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) + 1 }
 
-// An entry identifies a record in a reply by its token and short digest.
-type entry struct{ token, short uint64 }
+// An listedRecord identifies a record in a reply by its token and short digest.
+type listedRecord struct{ token, short uint64 }
 
-// scan calls each for every selected record. It checks the selection as each record is read, so the callback may
+// scanRecords calls each for every selected record. It checks the selection as each record is read, so the callback may
 // narrow the selection.
-func (s *selection) scan(read Reader, each func(e entry, d Digest)) error {
+func (s *leafSelection) scanRecords(read Reader, visit func(e listedRecord, d Digest)) error {
 	var outside error
 	err := read(s.leaf.Lo, s.leaf.Hi, func(token uint64, d Digest) {
 		if !s.leaf.contains(token) {
@@ -57,7 +57,7 @@ func (s *selection) scan(read Reader, each func(e entry, d Digest)) error {
 			return
 		}
 		if short := s.salt.Short(d); s.contains(short) {
-			each(entry{token, short}, d)
+			visit(listedRecord{token, short}, d)
 		}
 	})
 	if err != nil {
@@ -67,10 +67,10 @@ func (s *selection) scan(read Reader, each func(e entry, d Digest)) error {
 }
 
 // halveSlices deselects the second half of the selected slices.
-func (s *selection) halveSlices() { s.indexes = s.indexes[:len(s.indexes)/2] }
+func (s *leafSelection) halveSlices() { s.indexes = s.indexes[:len(s.indexes)/2] }
 
-// singleSpan returns the range of short digests that s selects. s must have at most one index.
-func (s *selection) singleSpan() Range {
+// digestRange returns the range of short digests that s selects. s must have at most one index.
+func (s *leafSelection) digestRange() Range {
 	if len(s.indexes) == 0 {
 		return s.span
 	}
@@ -79,11 +79,11 @@ func (s *selection) singleSpan() Range {
 
 var maxEntries = MaxEntries // Tests lower this limit.
 
-// list returns up to MaxEntries selected records. If there are more, it narrows the selection. If that is not
+// listRecords returns up to MaxEntries selected records. If there are more, it narrows the selection. If that is not
 // enough, it splits the records into slices and returns the slices' digests instead.
-func (s *selection) list(read Reader) (entries []entry, parts *sliceDigests, err error) {
+func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts *sliceDigests, err error) {
 	var digests []Digest // full digest of each entry
-	err = s.scan(read, func(e entry, d Digest) {
+	err = s.scanRecords(read, func(e listedRecord, d Digest) {
 		if parts != nil {
 			parts.add(e, d)
 			return
@@ -104,7 +104,7 @@ func (s *selection) list(read Reader) (entries []entry, parts *sliceDigests, err
 			digests = digests[:kept]
 		}
 		if len(entries) > maxEntries {
-			parts = newSliceDigests(s.singleSpan())
+			parts = newSliceDigests(s.digestRange())
 			for i, e := range entries {
 				parts.add(e, digests[i])
 			}
@@ -131,7 +131,7 @@ type sliceDigests struct {
 
 func newSliceDigests(span Range) *sliceDigests { return &sliceDigests{span, make([]Digest, Slices)} }
 
-func (p *sliceDigests) add(e entry, d Digest) {
+func (p *sliceDigests) add(e listedRecord, d Digest) {
 	chain := &p.chains[p.span.partIndex(Slices, e.short)]
 	var b [DigestBytes + entryBytes]byte
 	copy(b[:], chain[:])

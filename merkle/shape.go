@@ -62,14 +62,14 @@ func NewShape(lo, hi, records uint64) Shape {
 	for s.Depth < MaxDepth && records > LeafRecords*s.leafCount() {
 		s.Depth++
 	}
-	for s.Depth > 0 && !s.valid() {
+	for s.Depth > 0 && !s.isValid() {
 		s.Depth--
 	}
 	return s
 }
 
-// valid reports whether s is within the limits and every leaf covers at least one token.
-func (s Shape) valid() bool {
+// isValid reports whether s is within the limits and every leaf covers at least one token.
+func (s Shape) isValid() bool {
 	if s.Lo > s.Hi || s.Depth > MaxDepth {
 		return false
 	}
@@ -108,7 +108,7 @@ func DecodeShape(data []byte) (s Shape, rest []byte, err error) {
 		return Shape{}, nil, fmt.Errorf("%w: shape of %d bytes", ErrMalformed, len(data))
 	}
 	s = Shape{Range{binary.BigEndian.Uint64(data), binary.BigEndian.Uint64(data[8:])}, data[16]}
-	if !s.valid() {
+	if !s.isValid() {
 		return Shape{}, nil, fmt.Errorf("%w: range %x to %x cannot have depth %d", ErrMalformed, s.Lo, s.Hi, s.Depth)
 	}
 	return s, data[shapeBytes:], nil

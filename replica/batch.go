@@ -19,11 +19,11 @@ type KeyRecord struct {
 	Record
 }
 
-// keyRecordHead is the encoded size of the key length, the value length and the record header.
-const keyRecordHead = 2 + 4 + recordHead
+// keyRecordHeaderSize is the encoded size of the key length, the value length and the record header.
+const keyRecordHeaderSize = 2 + 4 + recordHeaderSize
 
 // Size returns the encoded size of the record in a batch.
-func (r *KeyRecord) Size() int { return keyRecordHead + len(r.Key) + len(r.Value) }
+func (r *KeyRecord) Size() int { return keyRecordHeaderSize + len(r.Key) + len(r.Value) }
 
 // totalSize returns the combined encoded size of the records.
 func totalSize(records []KeyRecord) (size int) {
@@ -51,9 +51,9 @@ type Batch struct {
 }
 
 const (
-	batchHead     = 8 + 8 + 8 + 8 + 1 + 2
-	flagExchanged = 1 << 0
-	flagCounted   = 1 << 1
+	batchHeaderSize = 8 + 8 + 8 + 8 + 1 + 2
+	flagExchanged   = 1 << 0
+	flagCounted     = 1 << 1
 )
 
 // Append encodes the batch.
@@ -86,7 +86,7 @@ func appendKeyRecord(dst []byte, r *KeyRecord) []byte {
 
 // DecodeBatch decodes a batch. Keys and values alias b.
 func DecodeBatch(b []byte) (Batch, error) {
-	if len(b) < batchHead || b[32]&^(flagExchanged|flagCounted) != 0 {
+	if len(b) < batchHeaderSize || b[32]&^(flagExchanged|flagCounted) != 0 {
 		return Batch{}, ErrMalformed
 	}
 	d := Batch{
@@ -102,7 +102,7 @@ func DecodeBatch(b []byte) (Batch, error) {
 		return Batch{}, ErrMalformed
 	}
 	var err error
-	if d.Records, b, err = decodeKeyRecords(b[batchHead:], n); err == nil && len(b) != 0 {
+	if d.Records, b, err = decodeKeyRecords(b[batchHeaderSize:], n); err == nil && len(b) != 0 {
 		err = ErrMalformed
 	}
 	return d, err
@@ -115,7 +115,7 @@ func decodeKeyRecords(b []byte, n int) ([]KeyRecord, []byte, error) {
 
 // decodeKeyRecordsInto is like decodeKeyRecords but reuses the records slice if it is large enough.
 func decodeKeyRecordsInto(records []KeyRecord, b []byte, n int) ([]KeyRecord, []byte, error) {
-	if n < 0 || n > len(b)/(keyRecordHead+1) {
+	if n < 0 || n > len(b)/(keyRecordHeaderSize+1) {
 		// On 32-bit platforms a large count becomes negative.
 		return nil, nil, ErrMalformed
 	}
@@ -124,19 +124,19 @@ func decodeKeyRecordsInto(records []KeyRecord, b []byte, n int) ([]KeyRecord, []
 	}
 	records = slices.Grow(records[:0], n)[:n]
 	for i := range records {
-		if len(b) < keyRecordHead {
+		if len(b) < keyRecordHeaderSize {
 			return nil, nil, ErrMalformed
 		}
 		key := int(binary.LittleEndian.Uint16(b))
 		value := int64(binary.LittleEndian.Uint32(b[2:]))
-		if key == 0 || int64(len(b)-keyRecordHead-key) < value {
+		if key == 0 || int64(len(b)-keyRecordHeaderSize-key) < value {
 			return nil, nil, ErrMalformed
 		}
-		r, err := decodeRecord(b[6:keyRecordHead])
+		r, err := decodeRecord(b[6:keyRecordHeaderSize])
 		if err != nil || !r.Found() {
 			return nil, nil, ErrMalformed
 		}
-		b = b[keyRecordHead:]
+		b = b[keyRecordHeaderSize:]
 		end := key + int(value)
 		r.Value = b[key:end:end]
 		records[i] = KeyRecord{Key: b[:key:key], Record: r}
@@ -175,21 +175,21 @@ func (p *BatchReply) Append(dst []byte) []byte {
 
 // DecodeBatchReply decodes the reply to a batch of n records. If the whole batch was refused, b may hold just a
 // Reply.
-func DecodeBatchReply(b []byte, n int) (BatchReply, error) {
-	if len(b) < replyHead {
+func DecodeBatchReply(b []byte, recordCount int) (BatchReply, error) {
+	if len(b) < replyHeaderSize {
 		return BatchReply{}, ErrMalformed
 	}
-	head, err := DecodeReply(b[:replyHead])
+	head, err := DecodeReply(b[:replyHeaderSize])
 	p := BatchReply{Reply: head}
 	if err != nil || head.Status != OK {
 		return p, err
 	}
-	b = b[replyHead:]
-	if len(b) != 8+n {
+	b = b[replyHeaderSize:]
+	if len(b) != 8+recordCount {
 		return BatchReply{}, ErrMalformed
 	}
 	p.Credit = Credit{binary.LittleEndian.Uint32(b), time.Duration(binary.LittleEndian.Uint32(b[4:])) * time.Millisecond}
-	p.Statuses = make([]Status, n)
+	p.Statuses = make([]Status, recordCount)
 	for i := range p.Statuses {
 		p.Statuses[i] = Status(b[8+i])
 	}
@@ -217,15 +217,15 @@ type BatchShare struct {
 }
 
 // Add adds the record with the given index to the share.
-func (s *BatchShare) Add(record int) {
-	s.bits = append(s.bits, make([]byte, max(record/8+1-len(s.bits), 0))...)
-	s.bits[record/8] |= 1 << (record % 8)
+func (s *BatchShare) Add(recordIndex int) {
+	s.bits = append(s.bits, make([]byte, max(recordIndex/8+1-len(s.bits), 0))...)
+	s.bits[recordIndex/8] |= 1 << (recordIndex % 8)
 }
 
 // Of returns a batch with the records of whole that belong to the share.
-func (s *BatchShare) Of(whole *Batch) Batch {
-	b := Batch{To: s.To, Epoch: whole.Epoch, Stamp: whole.Stamp}
-	for i, r := range whole.Records[:min(len(whole.Records), 8*len(s.bits))] {
+func (s *BatchShare) Of(fullBatch *Batch) Batch {
+	b := Batch{To: s.To, Epoch: fullBatch.Epoch, Stamp: fullBatch.Stamp}
+	for i, r := range fullBatch.Records[:min(len(fullBatch.Records), 8*len(s.bits))] {
 		if s.bits[i/8]>>(i%8)&1 == 1 {
 			b.Records = append(b.Records, r)
 		}

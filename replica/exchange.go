@@ -75,7 +75,7 @@ type OpenExchange struct {
 	Partitions []byte
 }
 
-const openHead = 1 + 8*4 + 1 + 8*4 + 4
+const openExchangeHeaderSize = 1 + 8*4 + 1 + 8*4 + 4
 
 // Append encodes the message.
 func (o *OpenExchange) Append(dst []byte) []byte {
@@ -102,7 +102,7 @@ func (o *OpenExchange) Append(dst []byte) []byte {
 
 // DecodeOpenExchange decodes the output of OpenExchange.Append.
 func DecodeOpenExchange(b []byte) (OpenExchange, error) {
-	if len(b) < openHead || b[0] != ExchangeOpen || b[33] > 7 {
+	if len(b) < openExchangeHeaderSize || b[0] != ExchangeOpen || b[33] > 7 {
 		return OpenExchange{}, ErrMalformed
 	}
 	u := func(at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }
@@ -158,21 +158,21 @@ func FloorRuns(floors []vclock.Dot) []FloorRun {
 }
 
 // Floors expands runs into one horizon per partition. Partitions beyond the last run get the zero Dot.
-func Floors(runs []FloorRun, partitions int) []vclock.Dot {
-	floors := make([]vclock.Dot, 0, partitions)
+func Floors(runs []FloorRun, partitionCount int) []vclock.Dot {
+	floors := make([]vclock.Dot, 0, partitionCount)
 	for _, r := range runs {
-		for range min(int(r.Count), partitions-len(floors)) {
+		for range min(int(r.Count), partitionCount-len(floors)) {
 			floors = append(floors, r.Floor)
 		}
 	}
-	return floors[:partitions]
+	return floors[:partitionCount]
 }
 
 // LowerFloors lowers each horizon in floors to the peer's horizon in runs, if that is lower. Entries beyond the
 // last run become zero.
-func LowerFloors(floors []vclock.Dot, runs []FloorRun) {
+func LowerFloors(floors []vclock.Dot, peerFloors []FloorRun) {
 	p := 0
-	for _, r := range runs {
+	for _, r := range peerFloors {
 		for range min(int(r.Count), len(floors)-p) {
 			if r.Floor.Less(floors[p]) {
 				floors[p] = r.Floor
@@ -228,11 +228,11 @@ func DecodeExchangeOpened(b []byte) (ExchangeOpened, error) {
 
 // CutReply decodes the reply header at the start of b and returns the remaining bytes.
 func CutReply(b []byte) (Reply, []byte, error) {
-	if len(b) < replyHead {
+	if len(b) < replyHeaderSize {
 		return Reply{}, nil, ErrMalformed
 	}
-	p, err := DecodeReply(b[:replyHead])
-	return p, b[replyHead:], err
+	p, err := DecodeReply(b[:replyHeaderSize])
+	return p, b[replyHeaderSize:], err
 }
 
 // AppendAsk encodes the header of an ExchangeAsk or ExchangeEnd message.
@@ -352,15 +352,15 @@ func DecodeTokenVersions(b []byte) ([]TokenVersions, error) {
 // Compare compares the peer's versions in t with the local records at the same token. It returns the indexes of the
 // local records to send, and the keys to request. Causal records that differ go both ways, because each may lack
 // siblings of the other.
-func (t *TokenVersions) Compare(own []KeyRecord) (send []int, want [][]byte) {
-	for i := range own {
-		at := slices.IndexFunc(t.Keys, func(k []byte) bool { return bytes.Equal(k, own[i].Key) })
+func (t *TokenVersions) Compare(local []KeyRecord) (send []int, want [][]byte) {
+	for i := range local {
+		at := slices.IndexFunc(t.Keys, func(k []byte) bool { return bytes.Equal(k, local[i].Key) })
 		if at < 0 {
 			send = append(send, i)
 			continue
 		}
 		theirs := t.Versions[at]
-		ours := own[i].Version()
+		ours := local[i].Version()
 		causal := theirs.Causal != ours.Causal
 		if theirs.Dot.Less(ours.Dot) || causal {
 			send = append(send, i)
@@ -370,7 +370,7 @@ func (t *TokenVersions) Compare(own []KeyRecord) (send []int, want [][]byte) {
 		}
 	}
 	for _, key := range t.Keys {
-		if !slices.ContainsFunc(own, func(r KeyRecord) bool { return bytes.Equal(r.Key, key) }) {
+		if !slices.ContainsFunc(local, func(r KeyRecord) bool { return bytes.Equal(r.Key, key) }) {
 			want = append(want, key)
 		}
 	}
@@ -452,7 +452,7 @@ type AskSums struct {
 	Partitions       []byte
 }
 
-const askSumsHead = 1 + 8*4 + 4
+const askSumsHeaderSize = 1 + 8*4 + 4
 
 // Append encodes the message.
 func (a *AskSums) Append(dst []byte) []byte {
@@ -465,11 +465,11 @@ func (a *AskSums) Append(dst []byte) []byte {
 
 // DecodeAskSums decodes the output of AskSums.Append. Partitions alias b.
 func DecodeAskSums(b []byte) (AskSums, error) {
-	if len(b) < askSumsHead || b[0] != ExchangeSums {
+	if len(b) < askSumsHeaderSize || b[0] != ExchangeSums {
 		return AskSums{}, ErrMalformed
 	}
 	u := func(at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }
-	a := AskSums{To: u(1), Epoch: u(9), Stamp: u(17), UpTo: u(25), Chunk: binary.LittleEndian.Uint32(b[33:]), Partitions: b[askSumsHead:]}
+	a := AskSums{To: u(1), Epoch: u(9), Stamp: u(17), UpTo: u(25), Chunk: binary.LittleEndian.Uint32(b[33:]), Partitions: b[askSumsHeaderSize:]}
 	if a.Chunk == 0 || a.Chunk > MaxFloors {
 		return AskSums{}, ErrMalformed
 	}

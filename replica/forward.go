@@ -46,17 +46,17 @@ const (
 )
 
 const (
-	// forwardHead is the encoded size of the level, flags, TTL and version length.
-	forwardHead      = 1 + 1 + 8 + 2
-	forwardReplyHead = 1 + 1 + 1 + 1 + 1 + 2
-	// These flags, along with flagTomb, describe a forwarded call.
+	// forwardHeaderSize is the encoded size of the level, flags, TTL and version length.
+	forwardHeaderSize      = 1 + 1 + 8 + 2
+	forwardReplyHeaderSize = 1 + 1 + 1 + 1 + 1 + 2
+	// These flags, along with flagTombstone, describe a forwarded call.
 	flagSole     = 1 << 1
 	flagMutation = 1 << 2
 	flagSloppy   = 1 << 3
 	flagPlain    = 1 << 4
 	flagGet      = 1 << 5
-	// mutationHead is the size of a mutation's length prefix.
-	mutationHead = 4
+	// mutationLengthSize is the size of a mutation's length prefix.
+	mutationLengthSize = 4
 
 	// MaxVersionBytes limits the text form of the version in a forwarded write. It is enough for about 3,000
 	// writers of one key.
@@ -117,7 +117,7 @@ func (q *ForwardRequest) AppendHead(dst []byte) ([]byte, error) {
 	dst = q.AppendRead(dst)
 	var flags byte
 	if q.Tombstone {
-		flags |= flagTomb
+		flags |= flagTombstone
 	}
 	if q.Sole {
 		flags |= flagSole
@@ -151,18 +151,18 @@ func DecodeForward(b []byte) (ForwardRequest, error) {
 	if err != nil {
 		return ForwardRequest{}, err
 	}
-	if len(rest) < forwardHead || rest[1]&^(flagTomb|flagSole|flagMutation|flagSloppy|flagPlain|flagGet) != 0 || head.Repair {
+	if len(rest) < forwardHeaderSize || rest[1]&^(flagTombstone|flagSole|flagMutation|flagSloppy|flagPlain|flagGet) != 0 || head.Repair {
 		return ForwardRequest{}, ErrMalformed
 	}
 	flags := rest[1]
 	q := ForwardRequest{Request: head, Level: rest[0], Get: flags&flagGet != 0, Plain: flags&flagPlain != 0,
-		Tombstone: flags&flagTomb != 0, Sole: flags&flagSole != 0, Sloppy: flags&flagSloppy != 0,
+		Tombstone: flags&flagTombstone != 0, Sole: flags&flagSole != 0, Sloppy: flags&flagSloppy != 0,
 		TTL: time.Duration(binary.LittleEndian.Uint64(rest[2:]))}
 	if q.TTL < 0 || (q.Get && flags != flagGet) || (q.Plain && flags&(flagSole|flagMutation) != 0) {
 		return ForwardRequest{}, ErrMalformed
 	}
 	n := int(binary.LittleEndian.Uint16(rest[10:]))
-	rest = rest[forwardHead:]
+	rest = rest[forwardHeaderSize:]
 	if len(rest) < n || q.Seen.UnmarshalText(rest[:n]) != nil {
 		return ForwardRequest{}, ErrMalformed
 	}
@@ -183,11 +183,11 @@ func DecodeForward(b []byte) (ForwardRequest, error) {
 
 // decodeMutation decodes the Mutation and Base fields from b.
 func (q *ForwardRequest) decodeMutation(b []byte) (err error) {
-	if len(b) < mutationHead || q.Tombstone || q.Sole {
+	if len(b) < mutationLengthSize || q.Tombstone || q.Sole {
 		return ErrMalformed
 	}
 	n := binary.LittleEndian.Uint32(b)
-	b = b[mutationHead:]
+	b = b[mutationLengthSize:]
 	if n == 0 || uint64(n) > uint64(len(b)) {
 		return ErrMalformed
 	}
@@ -249,11 +249,11 @@ func (p *ForwardReply) hasRecord() bool { return p.Fault == NoFault || p.Fault =
 
 // DecodeForwardReply decodes a reply. The record's value aliases b.
 func DecodeForwardReply(b []byte) (ForwardReply, error) {
-	if len(b) < replyHead {
+	if len(b) < replyHeaderSize {
 		return ForwardReply{}, ErrMalformed
 	}
-	head, err := DecodeReply(b[:replyHead])
-	b = b[replyHead:]
+	head, err := DecodeReply(b[:replyHeaderSize])
+	b = b[replyHeaderSize:]
 	if err != nil || (head.Status == OK) != (len(b) > 0) {
 		return ForwardReply{}, ErrMalformed
 	}
@@ -261,7 +261,7 @@ func DecodeForwardReply(b []byte) (ForwardReply, error) {
 	if p.Status != OK {
 		return p, nil
 	}
-	if len(b) < forwardReplyHead || b[1] > 1 {
+	if len(b) < forwardReplyHeaderSize || b[1] > 1 {
 		return ForwardReply{}, ErrMalformed
 	}
 	p.Fault = Fault(b[0])
@@ -270,7 +270,7 @@ func DecodeForwardReply(b []byte) (ForwardReply, error) {
 	p.Received = b[3]
 	p.Alive = b[4]
 	n := int(binary.LittleEndian.Uint16(b[5:]))
-	b = b[forwardReplyHead:]
+	b = b[forwardReplyHeaderSize:]
 	if len(b) < n || p.Version.UnmarshalText(b[:n]) != nil {
 		return ForwardReply{}, ErrMalformed
 	}

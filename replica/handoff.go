@@ -14,9 +14,9 @@ const (
 	// handoffRetryDelay is the delay after the first failure. It doubles up to maxHandoffRetryDelay.
 	handoffRetryDelay    = 200 * time.Millisecond
 	maxHandoffRetryDelay = 5 * time.Second
-	// markInterval is the minimum interval between sending dirty marks to one target, because new writes may set
+	// dirtyMarkInterval is the minimum interval between sending dirty marks to one target, because new writes may set
 	// the same marks continually.
-	markInterval = time.Second
+	dirtyMarkInterval = time.Second
 )
 
 // A Handoff schedules hinted handoff. It decides which hints this node may store, and when they are sent. Each live
@@ -43,11 +43,11 @@ type handoffTarget struct {
 }
 
 // NewHandoff returns an empty Handoff that admits at most limit bytes of hints per target.
-func NewHandoff(limit int64) *Handoff {
-	return &Handoff{limit: limit, targets: map[uint64]*handoffTarget{}}
+func NewHandoff(maxBytesPerTarget int64) *Handoff {
+	return &Handoff{limit: maxBytesPerTarget, targets: map[uint64]*handoffTarget{}}
 }
 
-func (h *Handoff) target(uid uint64) *handoffTarget {
+func (h *Handoff) getOrAddTarget(uid uint64) *handoffTarget {
 	t := h.targets[uid]
 	if t == nil {
 		t = &handoffTarget{credit: initialCredit}
@@ -57,20 +57,22 @@ func (h *Handoff) target(uid uint64) *handoffTarget {
 }
 
 // Admit reports whether the given number of hint bytes fits within the target's limit.
-func (h *Handoff) Admit(target uint64, bytes int64) bool {
+func (h *Handoff) Admit(target uint64, hintBytes int64) bool {
 	t := h.targets[target]
-	return (t == nil && bytes <= h.limit) || (t != nil && t.bytes+bytes <= h.limit)
+	return (t == nil && hintBytes <= h.limit) || (t != nil && t.bytes+hintBytes <= h.limit)
 }
 
 // Kept records that hints were stored for target. Negative numbers record deletions.
-func (h *Handoff) Kept(target uint64, hints int, bytes int64) {
-	t := h.target(target)
-	t.hints += hints
-	t.bytes += bytes
+func (h *Handoff) Kept(target uint64, hintsAdded int, bytesAdded int64) {
+	t := h.getOrAddTarget(target)
+	t.hints += hintsAdded
+	t.bytes += bytesAdded
 }
 
 // Marked records that dirty marks were stored for target. A negative number records deletions.
-func (h *Handoff) Marked(target uint64, marks int) { h.target(target).marks += marks }
+func (h *Handoff) Marked(target uint64, dirtyMarksAdded int) {
+	h.getOrAddTarget(target).marks += dirtyMarksAdded
+}
 
 // Pending returns the number of hints, dirty marks and hint bytes stored for target.
 func (h *Handoff) Pending(target uint64) (hints, marks int, bytes int64) {
@@ -102,13 +104,13 @@ func (t *handoffTarget) nextDue() (at time.Time, ok bool) {
 
 // Due returns the target that has waited longest and the byte limit of its next batch. A limit of zero means that
 // dirty marks should be sent instead. The target is busy until Sent, Answered or Failed is called.
-func (h *Handoff) Due(now time.Time, alive func(target uint64) bool) (target uint64, bytes int, ok bool) {
+func (h *Handoff) Due(now time.Time, isAlive func(target uint64) bool) (target uint64, maxBatchBytes int, ok bool) {
 	var best *handoffTarget
 	var since time.Time
 	for _, uid := range slices.Sorted(maps.Keys(h.targets)) {
 		t := h.targets[uid]
 		at, some := t.nextDue()
-		if t.busy || !some || now.Before(at) || (best != nil && !at.Before(since)) || !alive(uid) {
+		if t.busy || !some || now.Before(at) || (best != nil && !at.Before(since)) || !isAlive(uid) {
 			continue
 		}
 		best = t
@@ -120,19 +122,19 @@ func (h *Handoff) Due(now time.Time, alive func(target uint64) bool) (target uin
 	}
 	best.busy = true
 	if best.marks > 0 && !now.Before(best.marksDue) {
-		best.marksDue = now.Add(markInterval)
+		best.marksDue = now.Add(dirtyMarkInterval)
 		return target, 0, true
 	}
 	return target, max(best.credit, 1), true
 }
 
 // Sent records that a batch is in flight, and lets the next batch start without waiting for the reply.
-func (h *Handoff) Sent(target uint64) { h.target(target).busy = false }
+func (h *Handoff) Sent(target uint64) { h.getOrAddTarget(target).busy = false }
 
 // Answered records a successful reply and the credit that it grants. A reply to dirty marks grants none, so the
 // previous credit stays.
 func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {
-	t := h.target(target)
+	t := h.getOrAddTarget(target)
 	t.busy = false
 	t.failures = 0
 	t.credit = cmp.Or(int(min(c.Bytes, BatchBytes)), t.credit)
@@ -141,7 +143,7 @@ func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {
 
 // Failed records that a batch was refused or may not have arrived, and schedules a retry with backoff.
 func (h *Handoff) Failed(now time.Time, target uint64) {
-	t := h.target(target)
+	t := h.getOrAddTarget(target)
 	t.busy = false
 	t.credit = initialCredit
 	t.due = now.Add(min(handoffRetryDelay<<min(t.failures, 10), maxHandoffRetryDelay))
@@ -151,12 +153,12 @@ func (h *Handoff) Failed(now time.Time, target uint64) {
 
 // Next returns the latest time at which to call Due again, or false if nothing is waiting to be sent. A target that
 // comes back up is due immediately.
-func (h *Handoff) Next() (at time.Time, ok bool) {
+func (h *Handoff) Next() (nextDueAt time.Time, ok bool) {
 	for _, t := range h.targets {
-		if due, some := t.nextDue(); !t.busy && some && (!ok || due.Before(at)) {
-			at = due
+		if due, some := t.nextDue(); !t.busy && some && (!ok || due.Before(nextDueAt)) {
+			nextDueAt = due
 			ok = true
 		}
 	}
-	return at, ok
+	return nextDueAt, ok
 }

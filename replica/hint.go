@@ -26,8 +26,8 @@ const (
 	HintPrefix = "hint/"
 	MarkPrefix = "mark/"
 
-	hintKeyHead = len(HintPrefix) + 16 + 1
-	hintHead    = 8 + 1
+	hintKeyPrefixSize = len(HintPrefix) + 16 + 1
+	hintHeaderSize    = 8 + 1
 )
 
 // StoreKey returns the hint's key in the system key space. There is one key per target and user key, so repeated
@@ -37,7 +37,7 @@ const (
 func (h *Hint) StoreKey() []byte {
 	var target [8]byte
 	binary.BigEndian.PutUint64(target[:], h.Target)
-	b := append(make([]byte, 0, hintKeyHead+len(h.Key)), HintPrefix...)
+	b := append(make([]byte, 0, hintKeyPrefixSize+len(h.Key)), HintPrefix...)
 	return append(append(hex.AppendEncode(b, target[:]), '/'), h.Key...)
 }
 
@@ -45,7 +45,7 @@ func (h *Hint) StoreKey() []byte {
 //
 //	epoch 8 | counted 1 | flags 1 | stamp 8 | actor 8 | deadline 8 | value (the rest)
 func (h *Hint) StoreValue() []byte {
-	b := binary.LittleEndian.AppendUint64(make([]byte, 0, hintHead+recordHead+len(h.Value)), h.Epoch)
+	b := binary.LittleEndian.AppendUint64(make([]byte, 0, hintHeaderSize+recordHeaderSize+len(h.Value)), h.Epoch)
 	counted := byte(0)
 	if h.Counted {
 		counted = 1
@@ -56,13 +56,13 @@ func (h *Hint) StoreValue() []byte {
 // DecodeHint decodes the results of StoreKey and StoreValue. The hint aliases both arguments.
 func DecodeHint(key, value []byte) (Hint, error) {
 	target, rest, ok := cutTarget(key, HintPrefix)
-	if !ok || len(rest) == 0 || len(value) < hintHead || value[8] > 1 {
+	if !ok || len(rest) == 0 || len(value) < hintHeaderSize || value[8] > 1 {
 		return Hint{}, ErrMalformed
 	}
 	h := Hint{Target: target, Epoch: binary.LittleEndian.Uint64(value), Counted: value[8] == 1}
 	h.Key = rest
 	var err error
-	if h.Record, err = decodeRecord(value[hintHead:]); err == nil && !h.Found() {
+	if h.Record, err = decodeRecord(value[hintHeaderSize:]); err == nil && !h.Found() {
 		err = ErrMalformed
 	}
 	return h, err
@@ -94,11 +94,11 @@ func DecodeMark(key []byte) (Mark, error) {
 
 // cutTarget parses the prefix and target UID at the start of key, and returns the rest of the key.
 func cutTarget(key []byte, prefix string) (target uint64, rest []byte, ok bool) {
-	if len(key) < hintKeyHead || !strings.HasPrefix(string(key[:len(prefix)]), prefix) || key[hintKeyHead-1] != '/' {
+	if len(key) < hintKeyPrefixSize || !strings.HasPrefix(string(key[:len(prefix)]), prefix) || key[hintKeyPrefixSize-1] != '/' {
 		return 0, nil, false
 	}
-	target, err := strconv.ParseUint(string(key[len(prefix):hintKeyHead-1]), 16, 64)
-	return target, key[hintKeyHead:], err == nil
+	target, err := strconv.ParseUint(string(key[len(prefix):hintKeyPrefixSize-1]), 16, 64)
+	return target, key[hintKeyPrefixSize:], err == nil
 }
 
 // A HintRequest asks a fallback node to store one write as a hint for each of Targets.

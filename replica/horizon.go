@@ -19,8 +19,8 @@ type Horizon struct{ Promised, Recorded uint64 }
 // Forgotten returns a record that, merged with own, removes the values whose tombstones a complete owner has
 // purged. The record remote comes from that owner. Values in own at or below the horizon survive only if remote
 // also has them. Forgotten returns false if nothing needs removing.
-func Forgotten(own, remote Record, horizon vclock.Dot) (Record, bool, error) {
-	merged, err := Join(own, remote)
+func Forgotten(local, remote Record, horizon vclock.Dot) (Record, bool, error) {
+	merged, err := Join(local, remote)
 	if err != nil {
 		return Record{}, false, err
 	}
@@ -48,7 +48,7 @@ func Forgotten(own, remote Record, horizon vclock.Dot) (Record, bool, error) {
 
 // Heals reports whether the given number of complete owners, out of n, together hold every write that a majority W
 // acknowledged. That takes n-W+1 owners.
-func Heals(n, complete int) bool { return complete >= n-n/2 }
+func Heals(owners, completeOwners int) bool { return completeOwners >= owners-owners/2 }
 
 // A Source describes how a record reached an owner.
 type Source uint8
@@ -84,16 +84,16 @@ const (
 
 // Judge decides what to do with an incoming record whose dots lie between lo and hi. The argument gone is the
 // result of Record.Gone(h.Recorded).
-func (h Horizon) Judge(from Source, lo, hi vclock.Dot, gone bool) Judgement {
+func (h Horizon) Judge(from Source, minDot, maxDot vclock.Dot, purgeable bool) Judgement {
 	switch {
-	case from == Fresh && hi.Stamp <= h.Promised:
+	case from == Fresh && maxDot.Stamp <= h.Promised:
 		// Late deletes are refused too. If they were ignored, they would be acknowledged but stored nowhere.
 		return Refuse
-	case gone && hi.Stamp <= h.Recorded:
+	case purgeable && maxDot.Stamp <= h.Recorded:
 		return Ignore
-	case from == Counted && lo.Stamp > h.Recorded:
+	case from == Counted && minDot.Stamp > h.Recorded:
 		return Take
-	case from == Exchanged || lo.Stamp > h.Promised:
+	case from == Exchanged || minDot.Stamp > h.Promised:
 		return Take
 	}
 	return Reread
@@ -108,12 +108,12 @@ type Ended struct {
 }
 
 // Has reports whether d's actor has ended. The dot must be the actor's newest dot known to this owner.
-func (e *Ended) Has(d vclock.Dot) bool {
-	if d.Strong() {
+func (e *Ended) Has(actorsLastDot vclock.Dot) bool {
+	if actorsLastDot.Strong() {
 		// The actor that all strong writes share never ends.
 		return false
 	}
-	return d.Stamp <= e.Horizon && !slices.Contains(e.Current, d.Actor)
+	return actorsLastDot.Stamp <= e.Horizon && !slices.Contains(e.Current, actorsLastDot.Actor)
 }
 
 // Open reports whether an owner may still fold the counter totals of ended actors into its own. It may until it

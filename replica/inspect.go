@@ -142,7 +142,7 @@ const (
 	missedHint = 1 << 0
 	missedMark = 1 << 1
 
-	explainHead = replyHead + 1 + 8 + 8
+	explainHeaderSize = replyHeaderSize + 1 + 8 + 8
 )
 
 // Append encodes the reply.
@@ -174,7 +174,7 @@ func DecodeExplainReply(b []byte) (ExplainReply, error) {
 	if err != nil || p.Status != OK {
 		return p, err
 	}
-	if len(b) < explainHead || rest[0] > 1 || (len(b)-explainHead)%9 != 0 || (len(b)-explainHead)/9 > MaxOwners {
+	if len(b) < explainHeaderSize || rest[0] > 1 || (len(b)-explainHeaderSize)%9 != 0 || (len(b)-explainHeaderSize)/9 > MaxOwners {
 		return ExplainReply{}, ErrMalformed
 	}
 	p.Owner = rest[0] == 1

@@ -25,8 +25,8 @@ const (
 	ManyBytes = 8 << 20
 )
 
-// manyHead is the encoded size of To, Epoch, Stamp and the record count.
-const manyHead = 8 + 8 + 8 + 2
+// manyHeaderSize is the encoded size of To, Epoch, Stamp and the record count.
+const manyHeaderSize = 8 + 8 + 8 + 2
 
 // A ManyRequest reads or writes several keys of one owner.
 //
@@ -47,7 +47,7 @@ func (q *ManyRequest) appendHead(dst []byte) []byte {
 
 // AppendRead encodes a request to read.
 func (q *ManyRequest) AppendRead(dst []byte) []byte {
-	size := manyHead
+	size := manyHeaderSize
 	for i := range q.Records {
 		size += 2 + len(q.Records[i].Key)
 	}
@@ -61,7 +61,7 @@ func (q *ManyRequest) AppendRead(dst []byte) []byte {
 
 // AppendWrite encodes a request to write.
 func (q *ManyRequest) AppendWrite(dst []byte) []byte {
-	dst = q.appendHead(slices.Grow(dst, manyHead+totalSize(q.Records)))
+	dst = q.appendHead(slices.Grow(dst, manyHeaderSize+totalSize(q.Records)))
 	for i := range q.Records {
 		dst = appendKeyRecord(dst, &q.Records[i])
 	}
@@ -69,7 +69,7 @@ func (q *ManyRequest) AppendWrite(dst []byte) []byte {
 }
 
 func decodeManyHead(b []byte) (q ManyRequest, n int, rest []byte, err error) {
-	if len(b) < manyHead {
+	if len(b) < manyHeaderSize {
 		return q, 0, nil, ErrMalformed
 	}
 	q = ManyRequest{To: binary.LittleEndian.Uint64(b), Epoch: binary.LittleEndian.Uint64(b[8:]), Stamp: binary.LittleEndian.Uint64(b[16:])}
@@ -77,7 +77,7 @@ func decodeManyHead(b []byte) (q ManyRequest, n int, rest []byte, err error) {
 	if n == 0 || n > ManyKeys {
 		return q, 0, nil, ErrMalformed
 	}
-	return q, n, b[manyHead:], nil
+	return q, n, b[manyHeaderSize:], nil
 }
 
 // DecodeReadMany decodes a request to read. Keys alias b.
@@ -144,11 +144,11 @@ type ManyAnswer struct {
 	Record Record
 }
 
-const manyAnswerHead = 1 + 8 + 8 + 4
+const manyAnswerHeaderSize = 1 + 8 + 8 + 4
 
 // Append encodes the reply.
 func (p *ManyReply) Append(dst []byte) []byte {
-	dst = p.AppendHead(slices.Grow(dst, replyHead+len(p.Answers)*manyAnswerHead))
+	dst = p.AppendHead(slices.Grow(dst, replyHeaderSize+len(p.Answers)*manyAnswerHeaderSize))
 	for i := range p.Answers {
 		dst = p.Answers[i].Append(dst)
 	}
@@ -164,37 +164,39 @@ func (a *ManyAnswer) Append(dst []byte) []byte {
 	if !a.Record.Found() {
 		return binary.LittleEndian.AppendUint32(dst, 0)
 	}
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(recordHead+len(a.Record.Value)))
+	dst = binary.LittleEndian.AppendUint32(dst, uint32(recordHeaderSize+len(a.Record.Value)))
 	return append(appendRecordHead(dst, a.Record), a.Record.Value...)
 }
 
 // DecodeManyReply decodes the reply to a request of n keys. Values alias b.
-func DecodeManyReply(b []byte, n int) (ManyReply, error) { return DecodeManyReplyInto(nil, b, n) }
+func DecodeManyReply(b []byte, keyCount int) (ManyReply, error) {
+	return DecodeManyReplyInto(nil, b, keyCount)
+}
 
 // DecodeManyReplyInto is like DecodeManyReply but reuses the answers slice if it is large enough.
-func DecodeManyReplyInto(answers []ManyAnswer, b []byte, n int) (ManyReply, error) {
-	if len(b) < replyHead {
+func DecodeManyReplyInto(answers []ManyAnswer, b []byte, keyCount int) (ManyReply, error) {
+	if len(b) < replyHeaderSize {
 		return ManyReply{}, ErrMalformed
 	}
-	head, err := DecodeReply(b[:replyHead])
+	head, err := DecodeReply(b[:replyHeaderSize])
 	p := ManyReply{Reply: head}
-	b = b[replyHead:]
+	b = b[replyHeaderSize:]
 	if err != nil || p.Status != OK {
 		return p, err
 	}
-	if n > len(b)/manyAnswerHead {
+	if keyCount > len(b)/manyAnswerHeaderSize {
 		return ManyReply{}, ErrMalformed
 	}
-	p.Answers = append(answers[:0], make([]ManyAnswer, n)...)
+	p.Answers = append(answers[:0], make([]ManyAnswer, keyCount)...)
 	for i := range p.Answers {
-		if len(b) < manyAnswerHead {
+		if len(b) < manyAnswerHeaderSize {
 			return ManyReply{}, ErrMalformed
 		}
 		a := &p.Answers[i]
 		a.Status = Status(b[0])
 		a.Dot = vclock.Dot{Stamp: binary.LittleEndian.Uint64(b[1:]), Actor: binary.LittleEndian.Uint64(b[9:])}
 		size := int64(binary.LittleEndian.Uint32(b[17:]))
-		b = b[manyAnswerHead:]
+		b = b[manyAnswerHeaderSize:]
 		if size > int64(len(b)) {
 			return ManyReply{}, ErrMalformed
 		}
@@ -256,7 +258,7 @@ type ScanReply struct {
 
 // Append encodes the page.
 func (p *ScanReply) Append(dst []byte) []byte {
-	dst = p.AppendHead(slices.Grow(dst, replyHead+5+len(p.Last)+totalSize(p.Records)))
+	dst = p.AppendHead(slices.Grow(dst, replyHeaderSize+5+len(p.Last)+totalSize(p.Records)))
 	more := byte(0)
 	if p.More {
 		more = 1
@@ -276,12 +278,12 @@ func DecodeScanReply(b []byte) (ScanReply, error) { return DecodeScanReplyInto(n
 
 // DecodeScanReplyInto is like DecodeScanReply but reuses the records slice if it is large enough.
 func DecodeScanReplyInto(records []KeyRecord, b []byte) (ScanReply, error) {
-	if len(b) < replyHead {
+	if len(b) < replyHeaderSize {
 		return ScanReply{}, ErrMalformed
 	}
-	head, err := DecodeReply(b[:replyHead])
+	head, err := DecodeReply(b[:replyHeaderSize])
 	p := ScanReply{Reply: head}
-	b = b[replyHead:]
+	b = b[replyHeaderSize:]
 	if err != nil || p.Status != OK {
 		return p, err
 	}

@@ -40,8 +40,8 @@ type Pull struct {
 }
 
 const (
-	pullHead = 9 * 8
-	haveSize = 16
+	pullHeaderSize = 9 * 8
+	haveEntrySize  = 16
 	// blocksToken and blocksFormat form the special entry of Pull.Have that encodes Pull.Blocks.
 	blocksToken  = math.MaxUint64
 	blocksFormat = 1
@@ -58,7 +58,7 @@ func (q *Pull) Append(dst []byte) []byte {
 
 // DecodePull decodes the output of Pull.Append. Have aliases b.
 func DecodePull(b []byte) (Pull, error) {
-	if len(b) < pullHead || (len(b)-pullHead)%haveSize != 0 || uint64At(b, 3) > uint64At(b, 4) {
+	if len(b) < pullHeaderSize || (len(b)-pullHeaderSize)%haveEntrySize != 0 || uint64At(b, 3) > uint64At(b, 4) {
 		return Pull{}, ErrMalformed
 	}
 	q := Pull{
@@ -71,9 +71,9 @@ func DecodePull(b []byte) (Pull, error) {
 		Promise: uint64At(b, 6),
 		Bytes:   uint64At(b, 7),
 		Largest: uint64At(b, 8),
-		Have:    b[pullHead:],
+		Have:    b[pullHeaderSize:],
 	}
-	if n := len(q.Have) - haveSize; n >= 0 && uint64At(q.Have[n:], 0) == blocksToken && uint64At(q.Have[n:], 1) == blocksFormat {
+	if n := len(q.Have) - haveEntrySize; n >= 0 && uint64At(q.Have[n:], 0) == blocksToken && uint64At(q.Have[n:], 1) == blocksFormat {
 		q.Have = q.Have[:n]
 		q.Blocks = true
 	}
@@ -89,9 +89,9 @@ func AppendHave(dst []byte, token uint64, r *KeyRecord) []byte {
 // the earlier entries of Have.
 func (q *Pull) Has(token uint64, r *KeyRecord) bool {
 	for len(q.Have) > 0 && uint64At(q.Have, 0) < token {
-		q.Have = q.Have[haveSize:]
+		q.Have = q.Have[haveEntrySize:]
 	}
-	for b := q.Have; len(b) > 0 && uint64At(b, 0) == token; b = b[haveSize:] {
+	for b := q.Have; len(b) > 0 && uint64At(b, 0) == token; b = b[haveEntrySize:] {
 		if uint64At(b, 1) == r.fingerprint() {
 			return true
 		}

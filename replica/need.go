@@ -26,9 +26,9 @@ func (n Need) Total() int {
 }
 
 // Prefix returns how many owners must be asked, in order, to meet the quorum. The result is at most owners.
-func (n Need) Prefix(owners int) int {
+func (n Need) Prefix(ownerCount int) int {
 	first := n.Count
-	for first < owners && !n.Met(1<<first-1) {
+	for first < ownerCount && !n.Met(1<<first-1) {
 		first++
 	}
 	return first
@@ -36,11 +36,11 @@ func (n Need) Prefix(owners int) int {
 
 // Rest returns the quorum that the owners in the bit set others must still meet after the answers in the bit set
 // have. In the result, the owners in others are renumbered from 0.
-func (n Need) Rest(have, others uint64) Need {
-	rest := Need{Count: max(n.Count-countOwners(have), 0)}
+func (n Need) Rest(answeredMask, remainingMask uint64) Need {
+	rest := Need{Count: max(n.Count-countOwners(answeredMask), 0)}
 	for _, g := range n.Groups {
-		left := Group{Count: g.Count - countOwners(have&g.Of)}
-		for i, o := 0, others; o != 0; i, o = i+1, o&(o-1) {
+		left := Group{Count: g.Count - countOwners(answeredMask&g.Of)}
+		for i, o := 0, remainingMask; o != 0; i, o = i+1, o&(o-1) {
 			if g.Of&o&-o != 0 {
 				left.Of |= 1 << i
 			}
@@ -53,17 +53,17 @@ func (n Need) Rest(have, others uint64) Need {
 }
 
 // Possible reports whether the quorum can still be met without the owners in the bit set failed.
-func (n Need) Possible(failed uint64, owners int) bool {
-	return n.Met((1<<owners - 1) &^ failed)
+func (n Need) Possible(failedMask uint64, ownerCount int) bool {
+	return n.Met((1<<ownerCount - 1) &^ failedMask)
 }
 
 // Met reports whether answers from the owners in the bit set meet the quorum.
-func (n Need) Met(set uint64) bool {
-	if countOwners(set) < n.Count {
+func (n Need) Met(answeredMask uint64) bool {
+	if countOwners(answeredMask) < n.Count {
 		return false
 	}
 	for _, g := range n.Groups {
-		if countOwners(set&g.Of) < g.Count {
+		if countOwners(answeredMask&g.Of) < g.Count {
 			return false
 		}
 	}

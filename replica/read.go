@@ -7,7 +7,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-func countOwners(set uint64) int { return bits.OnesCount64(set) }
+func countOwners(mask uint64) int { return bits.OnesCount64(mask) }
 
 // readProgress is the part of a Read that Reset must clear. Its bit sets determine which entries of the Read's
 // arrays are valid.
@@ -15,7 +15,7 @@ type readProgress struct {
 	need             Need
 	owners           int
 	answered, failed uint64
-	holders, damaged uint64
+	holders, corrupt uint64
 	// absent is the set of owners that answered that they have no record.
 	absent uint64
 	merged Record
@@ -43,29 +43,29 @@ const MaxDigests = 16
 
 // NewRead returns the state of a read from the given number of owners. That number must be at most MaxOwners and
 // enough to meet need, and need must require at least one answer.
-func NewRead(need Need, owners int) Read {
-	return Read{readProgress: readProgress{need: need, owners: owners}}
+func NewRead(quorum Need, ownerCount int) Read {
+	return Read{readProgress: readProgress{need: quorum, owners: ownerCount}}
 }
 
 // Reset reinitializes r for a new read. It is cheaper than NewRead.
-func (r *Read) Reset(need Need, owners int) {
-	r.readProgress = readProgress{need: need, owners: owners}
+func (r *Read) Reset(quorum Need, ownerCount int) {
+	r.readProgress = readProgress{need: quorum, owners: ownerCount}
 }
 
 // Answer records the reply of owner i. It retains rec.Value. A corrupt record that cannot be merged counts as a
 // failure of that owner.
-func (r *Read) Answer(i int, rec Record) {
-	bit := uint64(1) << i
+func (r *Read) Answer(owner int, rec Record) {
+	bit := uint64(1) << owner
 	if (r.answered|r.failed)&bit != 0 {
 		return
 	}
 	if rec.Digest {
 		n := countOwners(r.digests)
 		if n == MaxDigests || rec.Causal != (len(rec.Value) == DigestBytes) {
-			r.Fail(i)
+			r.Fail(owner)
 			return
 		}
-		r.digested[n].owner = i
+		r.digested[n].owner = owner
 		r.digested[n].Record = rec
 		r.digests |= bit
 		r.answered |= bit
@@ -73,7 +73,7 @@ func (r *Read) Answer(i int, rec Record) {
 	}
 	merged, err := r.mergeAnswer(rec)
 	if err != nil {
-		r.Damaged(i)
+		r.Damaged(owner)
 		return
 	}
 	r.answered |= bit
@@ -109,22 +109,22 @@ func (r *Read) mergeAnswer(rec Record) (Record, error) {
 
 // Absent records that owner i has no record and has the given horizon. Behind that horizon, a missing record is
 // equivalent to a tombstone or an expired value. See Record.Gone.
-func (r *Read) Absent(i int, recorded uint64) {
-	r.Answer(i, Record{})
-	if r.answered>>i&1 == 1 {
-		r.absent |= 1 << i
-		r.horizons[i] = recorded
+func (r *Read) Absent(owner int, gcHorizon uint64) {
+	r.Answer(owner, Record{})
+	if r.answered>>owner&1 == 1 {
+		r.absent |= 1 << owner
+		r.horizons[owner] = gcHorizon
 	}
 }
 
 // Horizon returns the highest horizon among the owners that have no record, or 0 if there are no such owners.
-func (r *Read) Horizon() (top uint64) {
+func (r *Read) Horizon() (maxGCHorizon uint64) {
 	for i := range r.owners {
 		if r.absent>>i&1 == 1 {
-			top = max(top, r.horizons[i])
+			maxGCHorizon = max(maxGCHorizon, r.horizons[i])
 		}
 	}
-	return top
+	return maxGCHorizon
 }
 
 // Disputed reports whether the merged record has a value that an owner lacks even though it lies behind that
@@ -164,17 +164,17 @@ func (r *Read) upToDateOwners() uint64 {
 }
 
 // Fail records that owner i will not answer.
-func (r *Read) Fail(i int) {
-	if r.answered>>i&1 == 0 {
-		r.failed |= 1 << i
+func (r *Read) Fail(owner int) {
+	if r.answered>>owner&1 == 0 {
+		r.failed |= 1 << owner
 	}
 }
 
 // Damaged records that owner i found its copy corrupt. Such an answer is neither a value nor "absent", and does not
 // count towards the quorum (I8).
-func (r *Read) Damaged(i int) {
-	r.Fail(i)
-	r.damaged |= 1 << i & r.failed
+func (r *Read) Damaged(owner int) {
+	r.Fail(owner)
+	r.corrupt |= 1 << owner & r.failed
 }
 
 // Possible reports whether the owners that have not failed can still meet the quorum.
@@ -186,7 +186,7 @@ func (r *Read) Verdict() Verdict {
 	switch {
 	case r.need.Met(r.answered):
 		return Done
-	case r.damaged != 0 && r.damaged == r.answered|r.failed && !r.AllDamaged():
+	case r.corrupt != 0 && r.corrupt == r.answered|r.failed && !r.AllDamaged():
 		return Pending
 	case !r.need.Possible(r.failed, r.owners):
 		return Impossible
@@ -238,10 +238,10 @@ func (r *Read) Holders() int { return countOwners(r.upToDateOwners()) }
 func (r *Read) HolderSet() uint64 { return r.upToDateOwners() }
 
 // Holds reports whether owner i is known to hold the merged record.
-func (r *Read) Holds(i int) bool { return r.upToDateOwners()>>i&1 == 1 }
+func (r *Read) Holds(owner int) bool { return r.upToDateOwners()>>owner&1 == 1 }
 
 // AllDamaged reports whether every owner found its copy corrupt.
-func (r *Read) AllDamaged() bool { return countOwners(r.damaged) == r.owners }
+func (r *Read) AllDamaged() bool { return countOwners(r.corrupt) == r.owners }
 
 // Agreed reports whether all owners that answered hold the same record.
 func (r *Read) Agreed() bool { return r.upToDateOwners() == r.answered }

@@ -68,16 +68,16 @@ func (r Record) Deleted() bool {
 // Gone reports whether the record may be purged at the given horizon. That requires that it lies at or below the
 // horizon, and contains only tombstones and values that expired before the horizon. The storage engine purges by
 // the same rule.
-func (r Record) Gone(horizon uint64) bool {
-	if horizon == 0 || r.Dot.Stamp > horizon {
+func (r Record) Gone(gcHorizon uint64) bool {
+	if gcHorizon == 0 || r.Dot.Stamp > gcHorizon {
 		return false
 	}
 	if !r.Causal {
-		return r.Tombstone || expiredBeforeHorizon(r.Deadline, horizon)
+		return r.Tombstone || expiredBeforeHorizon(r.Deadline, gcHorizon)
 	}
 	s, err := vclock.DecodeSet(r.Value)
 	return err == nil && !slices.ContainsFunc(s.Siblings, func(b vclock.Sibling) bool {
-		return !b.Tombstone && !expiredBeforeHorizon(b.Deadline, horizon)
+		return !b.Tombstone && !expiredBeforeHorizon(b.Deadline, gcHorizon)
 	})
 }
 

@@ -76,12 +76,12 @@ type rotaPeer struct {
 	repairRetryAt time.Time
 	// deferrals counts how many times in a row the routine exchange was deferred.
 	deferrals int
-	// needs holds the partitions for the next walk, mapped to true if they need a full comparison. walk holds the
+	// nextWalk holds the partitions for the next walk, mapped to true if they need a full comparison. walk holds the
 	// remaining partitions of the current walk in ascending order, and walked is the token at which it continues.
-	needs  map[uint32]bool
-	walk   []uint32
-	whole  bool
-	walked uint64
+	nextWalk             map[uint32]bool
+	walk                 []uint32
+	walkIsFullComparison bool
+	walkToken            uint64
 }
 
 // NewRota returns the schedule for a node that starts now. The generator rng must be seeded differently at each
@@ -92,10 +92,10 @@ func NewRota(now time.Time, rng *rand.Rand) *Rota {
 	return &Rota{rng: rng, nextExchangeAt: now.Add(exchangeInterval), peers: map[uint64]*rotaPeer{}}
 }
 
-func (r *Rota) peer(uid uint64) *rotaPeer {
+func (r *Rota) getOrAddPeer(uid uint64) *rotaPeer {
 	p := r.peers[uid]
 	if p == nil {
-		p = &rotaPeer{uid: uid, needs: map[uint32]bool{}}
+		p = &rotaPeer{uid: uid, nextWalk: map[uint32]bool{}}
 		r.peers[uid] = p
 	}
 	return p
@@ -104,53 +104,53 @@ func (r *Rota) peer(uid uint64) *rotaPeer {
 // Need schedules a repair of the partition with each of the given peers, which are its other owners.
 func (r *Rota) Need(partition uint32, peers []uint64) {
 	for _, uid := range peers {
-		if p := r.peer(uid); !p.needs[partition] {
-			p.needs[partition] = false
+		if p := r.getOrAddPeer(uid); !p.nextWalk[partition] {
+			p.nextWalk[partition] = false
 		}
 	}
 }
 
 // Keep forgets the peers that no longer share a partition with this node. It returns the partitions that were
 // waiting to be compared with them.
-func (r *Rota) Keep(owners func(peer uint64) bool) (partitions []uint32) {
+func (r *Rota) Keep(sharesPartition func(peer uint64) bool) (droppedPartitions []uint32) {
 	for uid, p := range r.peers {
-		if !owners(uid) {
-			partitions = slices.AppendSeq(append(partitions, p.walk...), maps.Keys(p.needs))
+		if !sharesPartition(uid) {
+			droppedPartitions = slices.AppendSeq(append(droppedPartitions, p.walk...), maps.Keys(p.nextWalk))
 			delete(r.peers, uid)
 		}
 	}
-	slices.Sort(partitions)
-	return slices.Compact(partitions)
+	slices.Sort(droppedPartitions)
+	return slices.Compact(droppedPartitions)
 }
 
 // KeepShared drops pending work on partitions that a peer no longer shares with this
 // node, and returns those partitions. shared lists a peer's shared partitions,
 // ascending.
-func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (partitions []uint32) {
+func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (droppedPartitions []uint32) {
 	for uid, p := range r.peers {
 		both := shared(uid)
 		apart := func(partition uint32) bool {
 			if containsPartition(both, partition) {
 				return false
 			}
-			partitions = append(partitions, partition)
+			droppedPartitions = append(droppedPartitions, partition)
 			return true
 		}
 		p.walk = slices.DeleteFunc(p.walk, apart)
-		maps.DeleteFunc(p.needs, func(partition uint32, _ bool) bool { return apart(partition) })
+		maps.DeleteFunc(p.nextWalk, func(partition uint32, _ bool) bool { return apart(partition) })
 		if len(both) == 0 {
 			delete(r.peers, uid)
 		}
 	}
-	slices.Sort(partitions)
-	return slices.Compact(partitions)
+	slices.Sort(droppedPartitions)
+	return slices.Compact(droppedPartitions)
 }
 
 // Hurry makes pending repairs start now and run back to back, ignoring earlier failures. It is for a node that
 // cannot serve until the repairs finish.
-func (r *Rota) Hurry(now time.Time, peers int) {
+func (r *Rota) Hurry(now time.Time, peerCount int) {
 	r.nextExchangeAt = now
-	r.urgentWalks = peers
+	r.urgentWalks = peerCount
 	for _, p := range r.peers {
 		p.retryAt = time.Time{}
 		p.repairRetryAt = time.Time{}
@@ -165,15 +165,15 @@ func (r *Rota) Turn() time.Time { return r.nextExchangeAt }
 
 // Next returns the next exchange to run with one of the peers in alive, which must share partitions with this node.
 // When a full comparison with a peer is due, it calls shared to list the partitions.
-func (r *Rota) Next(now time.Time, alive []uint64, shared func(peer uint64) []uint32) (w ExchangeWork, ok bool) {
+func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) []uint32) (w ExchangeWork, ok bool) {
 	if now.Before(r.nextExchangeAt) {
 		return w, false
 	}
 	r.nextExchangeAt = now.Add(exchangeInterval)
-	alive = slices.Sorted(slices.Values(alive))
+	livePeers = slices.Sorted(slices.Values(livePeers))
 	var best, inNeed *rotaPeer
-	for _, uid := range alive {
-		p := r.peer(uid)
+	for _, uid := range livePeers {
+		p := r.getOrAddPeer(uid)
 		if p.nextVerifyAt.IsZero() {
 			p.nextVerifyAt = now.Add(time.Duration(r.rng.Int64N(int64(verifyInterval))))
 		}
@@ -183,14 +183,14 @@ func (r *Rota) Next(now time.Time, alive []uint64, shared func(peer uint64) []ui
 		if !now.Before(p.nextVerifyAt) {
 			p.nextVerifyAt = now.Add(verifyInterval)
 			for _, partition := range shared(uid) {
-				p.needs[partition] = true
+				p.nextWalk[partition] = true
 			}
 		}
 		if best == nil || p.lastRoutineAt.Before(best.lastRoutineAt) {
 			best = p
 			w = ExchangeWork{Peer: uid, Routine: true, From: p.resumeToken}
 		}
-		if len(p.walk)+len(p.needs) > 0 && !now.Before(p.repairRetryAt) && (inNeed == nil || p.lastAttemptAt.Before(inNeed.lastAttemptAt)) {
+		if len(p.walk)+len(p.nextWalk) > 0 && !now.Before(p.repairRetryAt) && (inNeed == nil || p.lastAttemptAt.Before(inNeed.lastAttemptAt)) {
 			inNeed = p
 		}
 	}
@@ -212,22 +212,22 @@ func (r *Rota) Next(now time.Time, alive []uint64, shared func(peer uint64) []ui
 // nextRepairWork returns the next step of the current walk, starting a new walk if necessary.
 func (p *rotaPeer) nextRepairWork() ExchangeWork {
 	if len(p.walk) == 0 {
-		p.walk = slices.Sorted(maps.Keys(p.needs))
-		p.walked = 0
-		p.whole = false
-		for _, whole := range p.needs {
-			p.whole = p.whole || whole
+		p.walk = slices.Sorted(maps.Keys(p.nextWalk))
+		p.walkToken = 0
+		p.walkIsFullComparison = false
+		for _, whole := range p.nextWalk {
+			p.walkIsFullComparison = p.walkIsFullComparison || whole
 		}
-		clear(p.needs)
+		clear(p.nextWalk)
 	}
-	return ExchangeWork{Peer: p.uid, From: p.walked, Partitions: slices.Clone(p.walk), Whole: p.whole}
+	return ExchangeWork{Peer: p.uid, From: p.walkToken, Partitions: slices.Clone(p.walk), Whole: p.walkIsFullComparison}
 }
 
 // deferOmittedPartitions defers the partitions that were omitted from w to the next walk.
 func (p *rotaPeer) deferOmittedPartitions(w ExchangeWork) {
 	for _, partition := range p.walk {
 		if !containsPartition(w.Partitions, partition) {
-			p.needs[partition] = p.needs[partition] || w.Whole
+			p.nextWalk[partition] = p.nextWalk[partition] || w.Whole
 		}
 	}
 	p.walk = slices.Clone(w.Partitions)
@@ -237,7 +237,7 @@ func (p *rotaPeer) deferOmittedPartitions(w ExchangeWork) {
 // end is the highest token. The ascending list compared holds the partitions of w that lie wholly at or below end.
 // The caller may have removed partitions from w to defer them to the next walk. Done returns the partitions that
 // need no further comparison with any peer.
-func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool, end uint64, records int) (settled []uint32) {
+func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, isLast bool, endToken uint64, records int) (repaired []uint32) {
 	p := r.peers[w.Peer]
 	reading := time.Duration(records) * time.Second / recordsPerSecond
 	if r.urgentWalks > 0 && !w.Whole {
@@ -246,8 +246,8 @@ func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool,
 	p.retryAt = time.Time{}
 	r.nextExchangeAt = laterTime(r.nextExchangeAt, now.Add(reading))
 	if w.Routine {
-		if !last {
-			p.resumeToken = end + 1
+		if !isLast {
+			p.resumeToken = endToken + 1
 			r.nextExchangeAt = now.Add(reading)
 			return nil
 		}
@@ -258,7 +258,7 @@ func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool,
 	}
 	p.deferOmittedPartitions(w)
 	p.walk = slices.DeleteFunc(p.walk, func(partition uint32) bool { return containsPartition(compared, partition) })
-	p.walked = end + 1
+	p.walkToken = endToken + 1
 	if len(p.walk) > 0 {
 		// The walk is unfinished, so continue as soon as the read rate allows.
 		r.nextExchangeAt = now.Add(reading)
@@ -268,16 +268,16 @@ func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, last bool,
 	}
 	for _, partition := range compared {
 		if !r.needsRepair(partition) {
-			settled = append(settled, partition)
+			repaired = append(repaired, partition)
 		}
 	}
-	return settled
+	return repaired
 }
 
 // needsRepair reports whether the partition still has to be compared with some peer.
 func (r *Rota) needsRepair(partition uint32) bool {
 	for _, p := range r.peers {
-		if _, next := p.needs[partition]; next || containsPartition(p.walk, partition) {
+		if _, next := p.nextWalk[partition]; next || containsPartition(p.walk, partition) {
 			return true
 		}
 	}

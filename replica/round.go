@@ -61,8 +61,8 @@ func (r *RoundStep) SetActors(actors []uint64) {
 
 // Actors returns the actor IDs stored by SetActors, or nil if there are none. The argument is the number of
 // partitions in the ring.
-func (r *RoundStep) Actors(partitions int) (actors []uint64) {
-	bits := (partitions + 7) / 8
+func (r *RoundStep) Actors(partitionCount int) (actors []uint64) {
+	bits := (partitionCount + 7) / 8
 	if len(r.Partitions) != bits+8*len(r.Owners) {
 		return nil
 	}
@@ -120,9 +120,9 @@ func (r *RoundReply) Append(dst []byte) []byte { return append(r.AppendHead(dst)
 
 // DecodeRoundReply decodes the output of RoundReply.Append. Lost aliases b.
 func DecodeRoundReply(b []byte) (RoundReply, error) {
-	if len(b) < replyHead {
+	if len(b) < replyHeaderSize {
 		return RoundReply{}, ErrMalformed
 	}
-	p, err := DecodeReply(b[:replyHead])
-	return RoundReply{Reply: p, Lost: b[replyHead:]}, err
+	p, err := DecodeReply(b[:replyHeaderSize])
+	return RoundReply{Reply: p, Lost: b[replyHeaderSize:]}, err
 }

@@ -6,9 +6,9 @@ import (
 
 const (
 	// throttleWindow is the interval at which request latency is evaluated. After
-	// throttleIdle windows without requests the full rate is restored.
-	throttleWindow = 100 * time.Millisecond
-	throttleIdle   = 20
+	// throttleIdleWindows windows without requests the full rate is restored.
+	throttleWindow      = 100 * time.Millisecond
+	throttleIdleWindows = 20
 	// The rate halves after a window whose latency exceeds throttleFactor times the baseline plus throttleSlack.
 	// Otherwise it doubles, by at most 1/throttleStep of the full rate. It never falls below 1/throttleMaxSlowdown
 	// of the full rate, nor below 1/throttleShare of the clients' write rate in the window.
@@ -66,16 +66,16 @@ func (t *Throttle) Began(now time.Time) {
 }
 
 // Served records that a request succeeded, and its latency.
-func (t *Throttle) Served(now time.Time, took time.Duration) {
+func (t *Throttle) Served(now time.Time, latency time.Duration) {
 	t.Failed(now)
 	t.lastProgressAt = now
-	t.window.sum += took
+	t.window.sum += latency
 	t.window.n++
 }
 
 // Wrote records that client requests have written n bytes. However slow they are, background work may write an
 // eighth as much, so that it finishes even under sustained load.
-func (t *Throttle) Wrote(n int64) { t.window.bytes += n }
+func (t *Throttle) Wrote(clientBytes int64) { t.window.bytes += clientBytes }
 
 // Failed records that a request ended without a usable latency.
 func (t *Throttle) Failed(now time.Time) {
@@ -98,7 +98,7 @@ func (t *Throttle) Rate(now time.Time) int64 {
 // Busy reports whether there were requests in the last seconds.
 func (t *Throttle) Busy(now time.Time) bool {
 	t.adjustRate(now)
-	return t.window.n > 0 || (t.window.idle < throttleIdle && t.window.index != 0)
+	return t.window.n > 0 || (t.window.idle < throttleIdleWindows && t.window.index != 0)
 }
 
 // Delay returns the recent mean latency or, if requests are stalled, the time since a request last completed. It
@@ -112,7 +112,7 @@ func (t *Throttle) Delay(now time.Time) time.Duration {
 func (t *Throttle) adjustRate(now time.Time) {
 	w := &t.window
 	index := now.UnixNano() / int64(throttleWindow)
-	if back := w.index - index; back >= 0 && back < throttleIdle {
+	if back := w.index - index; back >= 0 && back < throttleIdleWindows {
 		return
 	}
 	rate := t.bucket.rate
@@ -126,7 +126,7 @@ func (t *Throttle) adjustRate(now time.Time) {
 	}
 	switch stalled := now.Sub(t.lastProgressAt); {
 	case t.inFlight > 0 && t.isHighLatency(stalled):
-		rate >>= min(windows, throttleIdle)
+		rate >>= min(windows, throttleIdleWindows)
 		t.latency = max(t.latency, stalled)
 		w.idle = 0
 	case slow:
@@ -134,7 +134,7 @@ func (t *Throttle) adjustRate(now time.Time) {
 	case w.n > 0:
 		rate += min(rate, t.maxRate/throttleStep)
 	}
-	if w.idle >= throttleIdle {
+	if w.idle >= throttleIdleWindows {
 		rate = t.maxRate
 		t.latency = 0
 	}
@@ -161,8 +161,8 @@ func (t *Throttle) evaluateWindow() bool {
 }
 
 // isHighLatency reports whether a latency is far enough above the baseline to throttle.
-func (t *Throttle) isHighLatency(took time.Duration) bool {
-	return took > throttleFactor*t.baseline+throttleSlack
+func (t *Throttle) isHighLatency(latency time.Duration) bool {
+	return latency > throttleFactor*t.baseline+throttleSlack
 }
 
 // A Bucket is a token bucket that limits background work to rate bytes per second, with bursts of up to burst

@@ -103,18 +103,18 @@ var (
 
 const (
 	// These are the encoded sizes of the fixed headers. See Request and Reply for the layouts.
-	requestHead = 8 + 8 + 8 + 1 + 2
-	recordHead  = 1 + 8 + 8 + 8
-	replyHead   = 1 + 8 + 8 + 8 + 8
+	requestHeaderSize = 8 + 8 + 8 + 1 + 2
+	recordHeaderSize  = 1 + 8 + 8 + 8
+	replyHeaderSize   = 1 + 8 + 8 + 8 + 8
 	// These flags encode Request.Repair, Request.Digest and Request.Firm.
 	flagRepair     = 1 << 0
 	flagWantDigest = 1 << 1
 	flagFirm       = 1 << 2
 	// These flags are in a record's header. Only a reply may have flagOpen or flagDigest.
-	flagOpen   = 1 << 3
-	flagTomb   = 1 << 0
-	flagCausal = 1 << 1
-	flagDigest = 1 << 2
+	flagOpen      = 1 << 3
+	flagTombstone = 1 << 0
+	flagCausal    = 1 << 1
+	flagDigest    = 1 << 2
 )
 
 // A Request reads or writes one key on one replica.
@@ -201,11 +201,11 @@ func KeyOf(b []byte) []byte {
 }
 
 func decodeRequest(b []byte) (Request, []byte, error) {
-	if len(b) < requestHead {
+	if len(b) < requestHeaderSize {
 		return Request{}, nil, ErrMalformed
 	}
 	n := int(binary.LittleEndian.Uint16(b[25:]))
-	if n == 0 || len(b) < requestHead+n || b[24]&^(flagRepair|flagWantDigest|flagFirm) != 0 {
+	if n == 0 || len(b) < requestHeaderSize+n || b[24]&^(flagRepair|flagWantDigest|flagFirm) != 0 {
 		return Request{}, nil, ErrMalformed
 	}
 	return Request{
@@ -215,14 +215,14 @@ func decodeRequest(b []byte) (Request, []byte, error) {
 		Repair: b[24]&flagRepair != 0,
 		Digest: b[24]&flagWantDigest != 0,
 		Firm:   b[24]&flagFirm != 0,
-		Key:    b[requestHead : requestHead+n : requestHead+n],
-	}, b[requestHead+n:], nil
+		Key:    b[requestHeaderSize : requestHeaderSize+n : requestHeaderSize+n],
+	}, b[requestHeaderSize+n:], nil
 }
 
 func appendRecordHead(dst []byte, r Record) []byte {
 	flags := byte(0)
 	if r.Tombstone {
-		flags |= flagTomb
+		flags |= flagTombstone
 	}
 	if r.Causal {
 		flags |= flagCausal
@@ -246,16 +246,16 @@ func decodeRecord(b []byte) (Record, error) {
 
 // decodeRecordOrDigest decodes a record that may be a digest.
 func decodeRecordOrDigest(b []byte) (Record, error) {
-	if len(b) < recordHead || b[0]&^(flagTomb|flagCausal|flagDigest|flagOpen) != 0 {
+	if len(b) < recordHeaderSize || b[0]&^(flagTombstone|flagCausal|flagDigest|flagOpen) != 0 {
 		return Record{}, ErrMalformed
 	}
 	return Record{
-		Tombstone: b[0]&flagTomb != 0,
+		Tombstone: b[0]&flagTombstone != 0,
 		Causal:    b[0]&flagCausal != 0,
 		Digest:    b[0]&flagDigest != 0,
 		Dot:       vclock.Dot{Stamp: binary.LittleEndian.Uint64(b[1:]), Actor: binary.LittleEndian.Uint64(b[9:])},
 		Deadline:  int64(binary.LittleEndian.Uint64(b[17:])),
-		Value:     b[recordHead:],
+		Value:     b[recordHeaderSize:],
 	}, nil
 }
 
@@ -293,18 +293,20 @@ func (p *Reply) AppendHead(dst []byte) []byte {
 func (p *Reply) AppendReadHead(dst []byte) []byte {
 	dst = appendRecordHead(p.AppendHead(dst), p.Record)
 	if p.Open {
-		dst[len(dst)-recordHead] |= flagOpen
+		dst[len(dst)-recordHeaderSize] |= flagOpen
 	}
 	return dst
 }
 
 // Redirect overwrites the To field of an encoded request.
-func Redirect(request []byte, to uint64) { binary.LittleEndian.PutUint64(request, to) }
+func Redirect(request []byte, receiverUID uint64) {
+	binary.LittleEndian.PutUint64(request, receiverUID)
+}
 
 // DecodeReadReply decodes the reply to a read. It rejects an OK reply that has no record.
 func DecodeReadReply(b []byte) (Reply, error) {
 	p, err := DecodeReply(b)
-	if err == nil && p.Status == OK && len(b) == replyHead {
+	if err == nil && p.Status == OK && len(b) == replyHeaderSize {
 		err = ErrMalformed
 	}
 	return p, err
@@ -312,7 +314,7 @@ func DecodeReadReply(b []byte) (Reply, error) {
 
 // DecodeReply decodes a reply. The record's value aliases b.
 func DecodeReply(b []byte) (Reply, error) {
-	if len(b) < replyHead {
+	if len(b) < replyHeaderSize {
 		return Reply{}, ErrMalformed
 	}
 	p := Reply{
@@ -321,12 +323,12 @@ func DecodeReply(b []byte) (Reply, error) {
 		Epoch:  binary.LittleEndian.Uint64(b[9:]),
 		Dot:    vclock.Dot{Stamp: binary.LittleEndian.Uint64(b[17:]), Actor: binary.LittleEndian.Uint64(b[25:])},
 	}
-	if len(b) == replyHead {
+	if len(b) == replyHeaderSize {
 		return p, nil
 	}
 	var err error
-	p.Record, err = decodeRecordOrDigest(b[replyHead:])
-	p.Open = err == nil && b[replyHead]&flagOpen != 0
+	p.Record, err = decodeRecordOrDigest(b[replyHeaderSize:])
+	p.Open = err == nil && b[replyHeaderSize]&flagOpen != 0
 	return p, err
 }
 

@@ -38,28 +38,28 @@ type Write struct {
 
 // NewWrite returns the state of a write to the given number of owners. That number must be at most MaxOwners and
 // enough to meet need.
-func NewWrite(need Need, owners int) Write { return Write{need: need, owners: owners} }
+func NewWrite(quorum Need, ownerCount int) Write { return Write{need: quorum, owners: ownerCount} }
 
 // Ack records that owner i has stored and synced the write.
-func (w *Write) Ack(i int) {
-	if w.failed>>i&1 == 0 {
-		w.acked |= 1 << i
+func (w *Write) Ack(owner int) {
+	if w.failed>>owner&1 == 0 {
+		w.acked |= 1 << owner
 	}
 }
 
 // Fail records that owner i refused the write, or that the outcome there is unknown.
-func (w *Write) Fail(i int) {
-	if w.acked>>i&1 == 0 {
-		w.failed |= 1 << i
+func (w *Write) Fail(owner int) {
+	if w.acked>>owner&1 == 0 {
+		w.failed |= 1 << owner
 	}
 }
 
 // Superseded records that owner i holds a newer write with the given dot.
-func (w *Write) Superseded(i int, by vclock.Dot) {
-	w.Fail(i)
+func (w *Write) Superseded(owner int, newerWrite vclock.Dot) {
+	w.Fail(owner)
 	w.superseded = true
-	if w.newer.Less(by) {
-		w.newer = by
+	if w.newer.Less(newerWrite) {
+		w.newer = newerWrite
 	}
 }
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// balance moves replicas until every node holds its share, give or take one.
+// balanceReplicas moves replicas until every node holds its share, give or take one.
 //
 // It solves a minimum-cost flow problem by successive shortest paths (Ahuja, Magnanti, Orlin: Network Flows,
 // section 9.7), taking many equally short paths at a time. A path x -> y -> z transfers one partition from x to y
@@ -17,7 +17,7 @@ import (
 // cost regardless of load. So there are no negative cycles, and using shortest paths creates none. A solution
 // exists because the shares are a fractional solution, and a flow with nested limits (node, zone, data centre) can
 // be made integral.
-func (l *layout) balance() {
+func (l *layout) balanceReplicas() {
 	l.fillEmptySlots()
 	joiners := l.staggerOldNodes()
 	f := &minCostFlow{
@@ -29,13 +29,13 @@ func (l *layout) balance() {
 	}
 	held := func(x int32) int { return len(l.held[x]) }
 	// First approach the rounded shares using only moves to new nodes and replicas that must move anyway.
-	f.moveReplicas(moveCost, func(x int32) bool { return held(x) > l.hi[x] }, func(x int32) bool { return held(x) < l.hi[x] })
-	f.moveReplicas(moveCost, func(x int32) bool { return held(x) > l.lo[x] }, func(x int32) bool { return held(x) < l.lo[x] })
+	f.moveReplicas(moveCost, func(x int32) bool { return held(x) > l.shareCeil[x] }, func(x int32) bool { return held(x) < l.shareCeil[x] })
+	f.moveReplicas(moveCost, func(x int32) bool { return held(x) > l.shareFloor[x] }, func(x int32) bool { return held(x) < l.shareFloor[x] })
 	// Then allow moves to existing nodes, but only to correct loads that are off by more than 1.
 	maxLoad := func(x int32) int { return int(math.Floor(l.share[x] + 1 + epsilon)) }
 	minLoad := func(x int32) int { return int(math.Ceil(l.share[x] - 1 - epsilon)) }
-	f.moveReplicas(unreached, func(x int32) bool { return held(x) > maxLoad(x) }, func(x int32) bool { return held(x) < l.hi[x] })
-	f.moveReplicas(unreached, func(x int32) bool { return held(x) > l.lo[x] }, func(x int32) bool { return held(x) < minLoad(x) })
+	f.moveReplicas(unreached, func(x int32) bool { return held(x) > maxLoad(x) }, func(x int32) bool { return held(x) < l.shareCeil[x] })
+	f.moveReplicas(unreached, func(x int32) bool { return held(x) > l.shareFloor[x] }, func(x int32) bool { return held(x) < minLoad(x) })
 }
 
 // staggerOldNodes makes each existing node start giving away partitions at a different point of the ring when
@@ -158,7 +158,7 @@ func (f *minCostFlow) relax(x int32, update func(y int32, dist int64)) {
 			if y < 0 {
 				continue
 			}
-			if d := f.dist[x] + edgeLength(-f.cost(int(p), x)); d < f.dist[y] && f.canTransfer(int(p), x, y) {
+			if d := f.dist[x] + edgeLength(-f.assignmentCost(int(p), x)); d < f.dist[y] && f.canTransfer(int(p), x, y) {
 				update(y, d)
 			}
 		}
@@ -182,7 +182,7 @@ func (f *minCostFlow) relax(x int32, update func(y int32, dist int64)) {
 			if left == 0 {
 				break
 			}
-			if f.cost(int(p), x) != loss {
+			if f.assignmentCost(int(p), x) != loss {
 				continue
 			}
 			row := f.ownersOf(int(p))
@@ -222,7 +222,7 @@ func (f *minCostFlow) pushReplica(x int32) bool {
 	}
 	for ; f.next[x] < len(f.held[x]); f.next[x]++ {
 		p := int(f.held[x][f.next[x]])
-		loss := f.cost(p, x)
+		loss := f.assignmentCost(p, x)
 		first := f.firstCandidate(p, x)
 		for i := range f.reachable {
 			y := f.reachable[(first+i)%len(f.reachable)]
@@ -230,7 +230,7 @@ func (f *minCostFlow) pushReplica(x int32) bool {
 			if ahead != edgeLength(f.newReplicaCost[y]-loss) && ahead != edgeLength(-loss) {
 				continue
 			}
-			if ahead == edgeLength(f.cost(p, y)-loss) && f.canTransfer(p, x, y) && f.pushReplica(y) {
+			if ahead == edgeLength(f.assignmentCost(p, y)-loss) && f.canTransfer(p, x, y) && f.pushReplica(y) {
 				f.transfer(p, x, y)
 				return true
 			}
@@ -250,7 +250,7 @@ func (f *minCostFlow) firstCandidate(p int, x int32) int {
 	if f.joiners == nil {
 		return 0
 	}
-	draw := hashPair(uint64(p)*ringSections/uint64(f.q), uint64(x))
+	draw := hashPair(uint64(p)*ringSections/uint64(f.partitions), uint64(x))
 	place, _ := slices.BinarySearch(f.reachable, f.joiners[draw%uint64(len(f.joiners))])
 	return place
 }

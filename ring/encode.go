@@ -64,7 +64,7 @@ func Decode(b []byte) (*Ring, error) {
 	log := int(d.byte())
 	n := int(d.byte())
 	count := d.uvarint()
-	badShape := log > 16 || checkShape(1<<log, n) != nil
+	badShape := log > 16 || checkPartitionsAndReplicas(1<<log, n) != nil
 	tooManyNodes := count > MaxNodes || count > uint64(len(d.rest))
 	if d.bad || epoch == 0 || badShape || tooManyNodes {
 		return nil, fmt.Errorf("%w: bad header", ErrCorrupt)

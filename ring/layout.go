@@ -11,14 +11,14 @@ import (
 
 // A layout is an assignment of partitions to nodes that is still being computed.
 type layout struct {
-	// q is the number of partitions, and r is the number of owners per partition.
-	q, r    int
-	nodes   []Node
-	domains *failureDomains
+	// partitions is the number of partitions, and r is the number of owners per partition.
+	partitions, ownersPerPartition int
+	nodes                          []Node
+	domains                        *failureDomains
 	// share is the number of replicas that each node should hold.
 	share []float64
-	// lo and hi are each node's share, rounded down and up.
-	lo, hi []int
+	// shareFloor and hi are each node's share, rounded down and up.
+	shareFloor, shareCeil []int
 
 	// owners has one row of r slots for each partition. Rows are filled from the left.
 	owners []int32
@@ -49,17 +49,17 @@ const (
 func newLayout(r *Ring, old *Ring) *layout {
 	q := len(r.changed)
 	l := &layout{
-		q: q, r: r.r, nodes: r.nodes,
+		partitions: q, ownersPerPartition: r.r, nodes: r.nodes,
 		domains:        newFailureDomains(r.nodes, r.zone, r.n),
 		owners:         make([]int32, q*r.r),
 		ownerCount:     make([]int, q),
 		held:           make([][]int32, len(r.nodes)),
 		newReplicaCost: make([]int64, len(r.nodes)),
 	}
-	l.share = l.domains.shares(r.nodes, q)
+	l.share = l.domains.replicaShares(r.nodes, q)
 	for i, s := range l.share {
-		l.lo = append(l.lo, int(math.Floor(s+epsilon)))
-		l.hi = append(l.hi, int(math.Ceil(s-epsilon)))
+		l.shareFloor = append(l.shareFloor, int(math.Floor(s+epsilon)))
+		l.shareCeil = append(l.shareCeil, int(math.Ceil(s-epsilon)))
 		l.newReplicaCost[i] = moveCost
 	}
 	if old != nil {
@@ -88,7 +88,7 @@ func (l *layout) keepOldOwners(r, old *Ring) {
 	for i, x := range old.owners {
 		l.oldRows[i] = index[x]
 	}
-	for p := range l.q {
+	for p := range l.partitions {
 		for _, x := range l.oldOwners(p) {
 			if x >= 0 && l.domains.canAddOwner(l.ownersOf(p), l.domains.zone[x]) {
 				l.addOwner(p, x)
@@ -110,44 +110,46 @@ func (l *layout) roundShares() {
 				continue
 			}
 			sum += l.share[x]
-			floor += l.lo[x]
-			if l.hi[x] > l.lo[x] {
+			floor += l.shareFloor[x]
+			if l.shareCeil[x] > l.shareFloor[x] {
 				fractional = append(fractional, int32(x))
 			}
 		}
-		zoneMin := float64(l.q * d.zoneLo[z])
-		zoneMax := float64(l.q * d.zoneHi[z])
+		zoneMin := float64(l.partitions * d.zoneLo[z])
+		zoneMax := float64(l.partitions * d.zoneHi[z])
 		if zoneMin == zoneMax || (sum > zoneMin+epsilon && sum < zoneMax-epsilon) {
 			continue
 		}
 		slices.SortStableFunc(fractional, func(x, y int32) int {
-			return cmp.Or(cmp.Compare(len(l.held[y])-l.lo[y], len(l.held[x])-l.lo[x]),
+			return cmp.Or(cmp.Compare(len(l.held[y])-l.shareFloor[y], len(l.held[x])-l.shareFloor[x]),
 				cmp.Compare(l.newReplicaCost[x], l.newReplicaCost[y]))
 		})
 		for i, x := range fractional {
 			if i < int(math.Round(sum))-floor {
-				l.lo[x] = l.hi[x]
+				l.shareFloor[x] = l.shareCeil[x]
 			} else {
-				l.hi[x] = l.lo[x]
+				l.shareCeil[x] = l.shareFloor[x]
 			}
 		}
 	}
 }
 
 // ownersOf returns the owners assigned to partition p so far.
-func (l *layout) ownersOf(p int) []int32 { return l.owners[p*l.r : p*l.r+l.ownerCount[p]] }
+func (l *layout) ownersOf(p int) []int32 {
+	return l.owners[p*l.ownersPerPartition : p*l.ownersPerPartition+l.ownerCount[p]]
+}
 
 // oldOwners returns the owners of partition p in the old ring.
 func (l *layout) oldOwners(p int) []int32 { return l.oldRows[p*l.oldRowWidth : (p+1)*l.oldRowWidth] }
 
 func (l *layout) addOwner(p int, x int32) {
-	l.owners[p*l.r+l.ownerCount[p]] = x
+	l.owners[p*l.ownersPerPartition+l.ownerCount[p]] = x
 	l.ownerCount[p]++
 	l.held[x] = append(l.held[x], int32(p))
 }
 
-// cost returns the cost of making node x an owner of partition p.
-func (l *layout) cost(p int, x int32) int64 {
+// assignmentCost returns the cost of making node x an owner of partition p.
+func (l *layout) assignmentCost(p int, x int32) int64 {
 	if slices.Contains(l.oldOwners(p), x) {
 		return 0
 	}
@@ -164,7 +166,7 @@ func (l *layout) assignClockwise() {
 	}
 	var circle []virtual
 	for x, n := range l.nodes {
-		count := int(l.share[x]/float64(l.r) + 0.5)
+		count := int(l.share[x]/float64(l.ownersPerPartition) + 0.5)
 		seed := xxhash.Sum64String(n.ID)
 		for k := range count {
 			jitter := float64(hashPair(seed, uint64(k))>>11) / (1 << 53)
@@ -177,9 +179,9 @@ func (l *layout) assignClockwise() {
 	if len(circle) == 0 {
 		return
 	}
-	for p := range l.q {
-		start := scaleIndex(p, len(circle), l.q)
-		for i := 0; i < len(circle) && l.ownerCount[p] < l.r; i++ {
+	for p := range l.partitions {
+		start := scaleIndex(p, len(circle), l.partitions)
+		for i := 0; i < len(circle) && l.ownerCount[p] < l.ownersPerPartition; i++ {
 			x := circle[(start+i)%len(circle)].node
 			if !slices.Contains(l.ownersOf(p), x) && l.domains.canAddOwner(l.ownersOf(p), l.domains.zone[x]) {
 				l.addOwner(p, x)
@@ -196,8 +198,8 @@ func scaleIndex(i, to, from int) int { return int(int64(i) * int64(to) / int64(f
 // (The greedy algorithm is exact because nested limits form a matroid.)
 func (l *layout) fillEmptySlots() {
 	fits := make([]bool, len(l.domains.dc))
-	for p := range l.q {
-		for l.ownerCount[p] < l.r {
+	for p := range l.partitions {
+		for l.ownerCount[p] < l.ownersPerPartition {
 			for z := range fits {
 				fits[z] = l.domains.canAddOwner(l.ownersOf(p), int32(z))
 			}

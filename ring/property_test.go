@@ -32,7 +32,7 @@ func drawNodes(t *rapid.T, least int) []Node {
 // checkLayout checks what every ring owes: N distinct owners in each data centre, or all of
 // its nodes, spread over its zones, and loads within 1 of the share there.
 func checkLayout(t require.TestingT, r *Ring) {
-	share := newFailureDomains(r.nodes, r.zone, r.n).shares(r.nodes, r.Partitions())
+	share := newFailureDomains(r.nodes, r.zone, r.n).replicaShares(r.nodes, r.Partitions())
 	held := make([]int, len(r.nodes))
 	sizes, nodes := map[int32]int{}, map[string]int{}
 	centre := map[int32]string{} // of each zone
@@ -294,13 +294,13 @@ func bruteMoves(old, next *Ring, loose bool) int {
 	l := newLayout(next, old)
 	for x, s := range l.share {
 		if loose {
-			l.lo[x], l.hi[x] = int(math.Ceil(s-1-epsilon)), int(math.Floor(s+1+epsilon))
+			l.shareFloor[x], l.shareCeil[x] = int(math.Ceil(s-1-epsilon)), int(math.Floor(s+1+epsilon))
 		}
 	}
 	var rows [][]int32 // valid owner sets
 	var grow func(row []int32, from int32)
 	grow = func(row []int32, from int32) {
-		if len(row) == l.r {
+		if len(row) == l.ownersPerPartition {
 			rows = append(rows, slices.Clone(row))
 			return
 		}
@@ -318,9 +318,9 @@ func bruteMoves(old, next *Ring, loose bool) int {
 		if cost >= best {
 			return
 		}
-		if p == l.q {
+		if p == l.partitions {
 			for x := range held {
-				if held[x] < l.lo[x] || held[x] > l.hi[x] {
+				if held[x] < l.shareFloor[x] || held[x] > l.shareCeil[x] {
 					return
 				}
 			}
@@ -331,7 +331,7 @@ func bruteMoves(old, next *Ring, loose bool) int {
 			gain := 0
 			for _, x := range row {
 				held[x]++
-				if l.cost(p, x) > 0 {
+				if l.assignmentCost(p, x) > 0 {
 					gain++
 				}
 			}

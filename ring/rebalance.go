@@ -36,8 +36,8 @@ type Move struct {
 func Rebalance(old *Ring, nodes []Node) (*Ring, Report, error) { return Resize(old, nodes, old.n) }
 
 // Resize is like Rebalance, but also sets the number of replicas per data centre to n.
-func Resize(old *Ring, nodes []Node, n int) (*Ring, Report, error) {
-	if err := checkShape(old.Partitions(), n); err != nil {
+func Resize(old *Ring, nodes []Node, replicas int) (*Ring, Report, error) {
+	if err := checkPartitionsAndReplicas(old.Partitions(), replicas); err != nil {
 		return nil, Report{}, err
 	}
 	nodes, err := sortNodes(nodes)
@@ -47,15 +47,15 @@ func Resize(old *Ring, nodes []Node, n int) (*Ring, Report, error) {
 	if old.epoch == math.MaxUint64 {
 		return nil, Report{}, fmt.Errorf("ring: no epoch follows %d", old.epoch)
 	}
-	r, err := newRing(old.epoch+1, len(old.changed), n, nodes)
+	r, err := newRing(old.epoch+1, len(old.changed), replicas, nodes)
 	if err != nil {
 		return nil, Report{}, err
 	}
 	l := newLayout(r, old)
-	l.balance()
+	l.balanceReplicas()
 	r.owners = l.owners
 	l.keepOwnerOrder()
-	report := Report{Unmet: l.unmetConstraints(n)}
+	report := Report{Unmet: l.unmetConstraints(replicas)}
 	for p := range r.changed {
 		moves := partitionMoves(old, r, p)
 		report.Moves = append(report.Moves, moves...)
@@ -70,7 +70,7 @@ func Resize(old *Ring, nodes []Node, n int) (*Ring, Report, error) {
 
 // Renewed returns a ring with the same placement and the next epoch, in which the nodes with the given IDs count as
 // replaced: every partition that they own is marked as changed. Unknown IDs are ignored.
-func (r *Ring) Renewed(ids ...string) (*Ring, error) {
+func (r *Ring) Renewed(replacedNodeIDs ...string) (*Ring, error) {
 	if r.epoch == math.MaxUint64 {
 		return nil, fmt.Errorf("ring: no epoch follows %d", r.epoch)
 	}
@@ -78,7 +78,7 @@ func (r *Ring) Renewed(ids ...string) (*Ring, error) {
 	next.epoch++
 	next.changed = slices.Clone(r.changed)
 	for p := range next.changed {
-		if slices.ContainsFunc(r.Owners(p), func(x int32) bool { return slices.Contains(ids, r.nodes[x].ID) }) {
+		if slices.ContainsFunc(r.Owners(p), func(x int32) bool { return slices.Contains(replacedNodeIDs, r.nodes[x].ID) }) {
 			next.changed[p] = next.epoch
 		}
 	}
@@ -88,7 +88,7 @@ func (r *Ring) Renewed(ids ...string) (*Ring, error) {
 // Carry returns a ring with r's placement and the given epoch, which must not be lower than r's. The nodes with a
 // positive weight must be the same as in r; the others may differ. The changed function supplies the value of
 // [Ring.Changed] for each partition.
-func (r *Ring) Carry(epoch uint64, nodes []Node, changed func(p int) uint64) (*Ring, error) {
+func (r *Ring) Carry(newEpoch uint64, nodes []Node, lastChanged func(p int) uint64) (*Ring, error) {
 	nodes, err := sortNodes(nodes)
 	if err != nil {
 		return nil, err
@@ -96,10 +96,10 @@ func (r *Ring) Carry(epoch uint64, nodes []Node, changed func(p int) uint64) (*R
 	weighted := func(all []Node) []Node {
 		return slices.DeleteFunc(slices.Clone(all), func(n Node) bool { return n.Weight == 0 })
 	}
-	if epoch < r.epoch || !slices.Equal(weighted(nodes), weighted(r.nodes)) {
-		return nil, fmt.Errorf("ring: the placement of epoch %d does not fit these nodes in epoch %d, use Rebalance", r.epoch, epoch)
+	if newEpoch < r.epoch || !slices.Equal(weighted(nodes), weighted(r.nodes)) {
+		return nil, fmt.Errorf("ring: the placement of epoch %d does not fit these nodes in epoch %d, use Rebalance", r.epoch, newEpoch)
 	}
-	next, err := newRing(epoch, r.Partitions(), r.n, nodes)
+	next, err := newRing(newEpoch, r.Partitions(), r.n, nodes)
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +109,7 @@ func (r *Ring) Carry(epoch uint64, nodes []Node, changed func(p int) uint64) (*R
 		next.owners[i] = index[x]
 	}
 	for p := range next.changed {
-		next.changed[p] = min(max(changed(p), 1), epoch)
+		next.changed[p] = min(max(lastChanged(p), 1), newEpoch)
 	}
 	return next, nil
 }
@@ -117,7 +117,7 @@ func (r *Ring) Carry(epoch uint64, nodes []Node, changed func(p int) uint64) (*R
 // keepOwnerOrder moves each remaining owner back to its old position in the owner list, so that first owners change
 // as little as possible.
 func (l *layout) keepOwnerOrder() {
-	for p := range l.q {
+	for p := range l.partitions {
 		row := l.ownersOf(p)
 		old := l.oldOwners(p)
 		for i := range min(len(row), len(old)) {
@@ -170,7 +170,7 @@ func (l *layout) unmetConstraints(n int) []string {
 			continue // This data centre holds no data.
 		}
 		where := ""
-		if r < l.r {
+		if r < l.ownersPerPartition {
 			where = fmt.Sprintf(" in data centre %q", names[c])
 		}
 		if r < n {
@@ -189,7 +189,7 @@ func (l *layout) unmetConstraints(n int) []string {
 	}
 	for i, n := range l.nodes {
 		c := d.dc[d.zone[i]]
-		if asked := float64(n.Weight / weights[c] * float64(l.q*d.replicas[c])); math.Abs(asked-l.share[i]) > 1 {
+		if asked := float64(n.Weight / weights[c] * float64(l.partitions*d.replicas[c])); math.Abs(asked-l.share[i]) > 1 {
 			s = append(s, fmt.Sprintf("node %s: its weight asks for %.0f replicas, the spread allows %.0f", n.ID, asked, l.share[i]))
 		}
 	}

@@ -34,21 +34,21 @@ func Token(key string) uint64 { return min(xxhash.Sum64String(key), math.MaxUint
 // New returns a ring at epoch 1 with q partitions and n replicas of each partition per data centre. q must be a
 // power of two, at most MaxPartitions. If a data centre has fewer than n nodes of positive weight, each of them
 // owns every partition.
-func New(q, n int, nodes []Node) (*Ring, error) {
-	if err := checkShape(q, n); err != nil {
+func New(partitions, replicas int, nodes []Node) (*Ring, error) {
+	if err := checkPartitionsAndReplicas(partitions, replicas); err != nil {
 		return nil, err
 	}
 	nodes, err := sortNodes(nodes)
 	if err != nil {
 		return nil, err
 	}
-	r, err := newRing(1, q, n, nodes)
+	r, err := newRing(1, partitions, replicas, nodes)
 	if err != nil {
 		return nil, err
 	}
 	l := newLayout(r, nil)
 	l.assignClockwise()
-	l.balance()
+	l.balanceReplicas()
 	r.owners = l.owners
 	for p := range r.changed {
 		r.changed[p] = 1
@@ -57,7 +57,7 @@ func New(q, n int, nodes []Node) (*Ring, error) {
 	return r, nil
 }
 
-func checkShape(q, n int) error {
+func checkPartitionsAndReplicas(q, n int) error {
 	if q < 1 || q > MaxPartitions || bits.OnesCount(uint(q)) != 1 {
 		return fmt.Errorf("ring: %d partitions, use a power of two up to %d", q, MaxPartitions)
 	}
@@ -130,7 +130,7 @@ func (r *Ring) Range(p int) (lo, hi uint64) {
 func (r *Ring) Owners(p int) []int32 { return r.owners[p*r.r : (p+1)*r.r : (p+1)*r.r] }
 
 // Changed returns the epoch in which the owners of partition p last changed.
-func (r *Ring) Changed(p int) uint64 { return r.changed[p] }
+func (r *Ring) Changed(partition int) uint64 { return r.changed[partition] }
 
 // Index returns the position of the node in Nodes, or -1.
 func (r *Ring) Index(id string) int {

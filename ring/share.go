@@ -155,9 +155,9 @@ func (g *shareGroup) distribute(total float64, out []float64) {
 	}
 }
 
-// shares returns the number of replicas that each node should hold. A data centre's replicas are divided in
+// replicaShares returns the number of replicas that each node should hold. A data centre's replicas are divided in
 // proportion to weight, subject to the zone limits and a maximum of q per node.
-func (d *failureDomains) shares(nodes []Node, q int) []float64 {
+func (d *failureDomains) replicaShares(nodes []Node, q int) []float64 {
 	centres := make([]shareGroup, len(d.replicas))
 	zones := make([]*shareGroup, len(d.dc))
 	for z, c := range d.dc {

@@ -31,7 +31,7 @@ func (r Report) Fit() bool { return r.Answered && r.Unfit == "" }
 // Advance returns the epoch that brings the members one step closer to their goals, given one report per member. If
 // no step is possible and e is not Settled, waiting explains why. If a move begins, stamp becomes its Move.Stamp.
 // Any member may propose the result.
-func (e *Epoch) Advance(reports []Report, stamp uint64) (next *Epoch, waiting string) {
+func (e *Epoch) Advance(reports []Report, closedTimestamp uint64) (next *Epoch, waitReason string) {
 	if e.Settled() {
 		return nil, ""
 	}
@@ -40,9 +40,9 @@ func (e *Epoch) Advance(reports []Report, stamp uint64) (next *Epoch, waiting st
 	switch {
 	case next != nil || err != nil:
 	case e.Move == nil:
-		next, err = s.tryBeginMove(stamp)
+		next, err = s.tryBeginMove(closedTimestamp)
 	case s.mustCancelMove():
-		next, err = e.withoutMove()
+		next, err = e.withMoveCancelled()
 	default:
 		next, err = s.tryCommitMove()
 	}
@@ -58,10 +58,10 @@ func (e *Epoch) Advance(reports []Report, stamp uint64) (next *Epoch, waiting st
 // returns nil unless the goals have changed since the move began and the new move could begin immediately.
 func (e *Epoch) Replan(reports []Report) *Epoch {
 	s := &stepPlanner{Epoch: e, reports: reports}
-	if e.Move == nil || s.moveRescuesData() {
+	if e.Move == nil || s.onlyNewOwnersHaveData() {
 		return nil
 	}
-	cancelled, err := e.withoutMove()
+	cancelled, err := e.withMoveCancelled()
 	if err != nil {
 		return nil
 	}
@@ -72,8 +72,8 @@ func (e *Epoch) Replan(reports []Report) *Epoch {
 	return cancelled
 }
 
-// withoutMove returns the epoch after e in which the data stays with its old owners.
-func (e *Epoch) withoutMove() (*Epoch, error) {
+// withMoveCancelled returns the epoch after e in which the data stays with its old owners.
+func (e *Epoch) withMoveCancelled() (*Epoch, error) {
 	d := e.newBuilder()
 	d.endMove(e.Ring)
 	return d.finish()
@@ -82,7 +82,7 @@ func (e *Epoch) withoutMove() (*Epoch, error) {
 // maxWaitReasons limits how many reasons for waiting Advance returns.
 const maxWaitReasons = 8
 
-const tooFewStay = "too few of the members that stay answer: start the others, or remove them"
+const reasonNoRemainingMajority = "too few of the members that stay answer: start the others, or remove them"
 
 // A stepPlanner holds the input of one call of Advance and collects the reasons to wait.
 type stepPlanner struct {
@@ -153,13 +153,13 @@ func (s *stepPlanner) tryChangeWithoutMove() (*Epoch, error) {
 	switch {
 	case !changed:
 	case answering <= voters/2:
-		s.addWaitReason(tooFewStay)
+		s.addWaitReason(reasonNoRemainingMajority)
 	case len(entries) == 1 && holdsHints:
 		// A single node does not deliver hints, so they must be delivered first.
 		s.addWaitReason("%s has hints to deliver", entries[0].ID)
 	default:
 		d := s.newBuilder()
-		d.keepOnly(entries)
+		d.retainMembers(entries)
 		return d.finish()
 	}
 	return nil, nil
@@ -184,9 +184,9 @@ func (s *stepPlanner) canDismiss(i int) bool {
 
 // goalNodes returns the target zone and weight of every member that is not leaving. A joiner is included only if it
 // is ready and not on hold.
-func (e *Epoch) goalNodes(ready func(i int) bool) (nodes []ring.Node) {
+func (e *Epoch) goalNodes(isJoinerReady func(i int) bool) (nodes []ring.Node) {
 	for i, m := range e.Members {
-		if s := e.Standing(i); !s.Leaving && (!s.Joining || (!e.OnHold(m.ID) && ready(i))) {
+		if s := e.Standing(i); !s.Leaving && (!s.Joining || (!e.OnHold(m.ID) && isJoinerReady(i))) {
 			nodes = append(nodes, s.Goal)
 		}
 	}
@@ -212,7 +212,7 @@ func (e *Epoch) beginMove(goals []ring.Node, stamp uint64) (*Epoch, ring.Report,
 		return nil, report, err
 	}
 	d.Move = &Move{To: to, Since: d.Number, Stamp: stamp}
-	d.fenced = to.Select(func(p int) bool { return to.Changed(p) == d.Number })
+	d.changedPartitions = to.Select(func(p int) bool { return to.Changed(p) == d.Number })
 	next, err := d.finish()
 	return next, report, err
 }
@@ -227,7 +227,7 @@ func (s *stepPlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	if s.meetsGoals(s.Ring, goals) {
 		return nil, nil
 	}
-	if s.lacksSuccessor(goals) {
+	if s.wouldLeaveTooFewOwners(goals) {
 		s.addWaitReason("no standby can take the place of an owner that goes: start another instance")
 		return nil, nil
 	}
@@ -264,9 +264,9 @@ func (e *Epoch) hasTooFewReplicas(r *ring.Ring) bool {
 }
 
 // membersInMove returns the union of role(p) over all moving partitions p.
-func (e *Epoch) membersInMove(role func(p int) []int32) (members bitSet) {
+func (e *Epoch) membersInMove(membersOf func(p int) []int32) (members bitSet) {
 	for p := range e.Ring.Select(e.Moving).All() {
-		for _, i := range role(p) {
+		for _, i := range membersOf(p) {
 			members = members.with(int(i))
 		}
 	}
@@ -279,7 +279,7 @@ func (e *Epoch) membersInMove(role func(p int) []int32) (members bitSet) {
 //   - takes data from an owner that is now meant to keep it
 //   - waits for a dead joiner for too long, or while other changes are waiting
 func (s *stepPlanner) mustCancelMove() bool {
-	if s.moveRescuesData() {
+	if s.onlyNewOwnersHaveData() {
 		return false
 	}
 	gainers := s.membersInMove(s.addedOwners)
@@ -313,9 +313,9 @@ func (s *stepPlanner) mustCancelMove() bool {
 	}).Len() > 0
 }
 
-// moveRescuesData reports whether some partitions survive only at their new owners, while no partition survives
+// onlyNewOwnersHaveData reports whether some partitions survive only at their new owners, while no partition survives
 // only at its old owners.
-func (s *stepPlanner) moveRescuesData() bool {
+func (s *stepPlanner) onlyNewOwnersHaveData() bool {
 	orphans := func(r *ring.Ring) ring.Set {
 		return r.Select(func(p int) bool { return countMembers(r.Owners(p), s.isLost) == len(r.Owners(p)) })
 	}
@@ -358,7 +358,7 @@ func (s *stepPlanner) tryCommitMove() (*Epoch, error) {
 	}
 	if s.Roles && answering <= voters/2 {
 		// The former owners lose their votes with this commit, so a majority of the remaining voters must be up.
-		s.addWaitReason(tooFewStay)
+		s.addWaitReason(reasonNoRemainingMajority)
 		return nil, nil
 	}
 	return d.finish()

@@ -121,8 +121,8 @@ type Agent struct {
 	fenceAwaited bool
 	// attempt is this node's running proposal, or nil.
 	attempt *epochAttempt
-	// round is the highest ballot round seen.
-	round uint64
+	// maxBallotRound is the highest ballot round seen.
+	maxBallotRound uint64
 	// failures counts the attempts abandoned since the newest epoch was learned.
 	failures int
 	// nextAttemptAt is the earliest time for a new attempt, unless the fence times out first.
@@ -186,8 +186,8 @@ func (a *Agent) Current() *Epoch {
 }
 
 // Chain returns the epochs with numbers above since. Once epochs are Movable, only the newest is kept.
-func (a *Agent) Chain(since uint64) []*Epoch {
-	return slices.DeleteFunc(slices.Clone(a.chain), func(e *Epoch) bool { return e.Number <= since })
+func (a *Agent) Chain(afterEpoch uint64) []*Epoch {
+	return slices.DeleteFunc(slices.Clone(a.chain), func(e *Epoch) bool { return e.Number <= afterEpoch })
 }
 
 // nextEpochNumber returns the number of the epoch to be decided next.
@@ -202,9 +202,9 @@ func (a *Agent) nextEpochNumber() uint64 {
 func (a *Agent) Fenced() bool { return a.fenced }
 
 // Heard records that the node at addr knows the given epoch. If that epoch is newer, the agent fetches it.
-func (a *Agent) Heard(now time.Time, addr string, epoch uint64) Effects {
+func (a *Agent) Heard(now time.Time, peerAddr string, peerEpoch uint64) Effects {
 	a.now = now
-	a.notePeerEpoch(addr, epoch)
+	a.notePeerEpoch(peerAddr, peerEpoch)
 	return a.takeEffects()
 }
 
@@ -238,18 +238,18 @@ func (a *Agent) Step(now time.Time, msg []byte) Effects {
 		return a.takeEffects()
 	}
 	if a.Current() == nil {
-		a.stepBootstrap(m)
-		a.stepWhileJoining(m)
+		a.handleBootstrapMessage(m)
+		a.handleMessageAsJoiner(m)
 	} else if m.cluster == a.Current().Cluster || m.cluster == [16]byte{} || m.kind == kindJoin {
-		a.stepAfterJoin(m)
+		a.handleMessageAsMember(m)
 	}
 	return a.takeEffects()
 }
 
-func (a *Agent) stepAfterJoin(m *message) {
+func (a *Agent) handleMessageAsMember(m *message) {
 	cur := a.Current()
 	switch m.kind {
-	case kindRollCall, kindPresent:
+	case kindRollCall, kindRollCallReply:
 		return
 	case kindJoin:
 		a.handleJoinRequest(m)
@@ -285,10 +285,10 @@ func (a *Agent) stepAfterJoin(m *message) {
 	if m.slot > cur.Number+1 {
 		return
 	}
-	a.round = max(a.round, m.ballot.round, m.other.round)
+	a.maxBallotRound = max(a.maxBallotRound, m.ballot.round, m.acceptorBallot.round)
 	switch m.kind {
 	case kindProbe:
-		a.reply(m, &message{kind: kindProbed, flag: a.checkHasData()})
+		a.reply(m, &message{kind: kindProbeReply, flag: a.checkHasData()})
 	case kindPrepare:
 		a.handlePrepare(m)
 	case kindAccept:
@@ -310,11 +310,11 @@ func (a *Agent) handlePrepare(m *message) {
 		return
 	}
 	if m.ballot.less(a.acceptor.promised) {
-		a.reply(m, &message{kind: kindReject, other: a.acceptor.promised})
+		a.reply(m, &message{kind: kindReject, acceptorBallot: a.acceptor.promised})
 		return
 	}
 	if m.flag && a.fenceWrites() {
-		a.reply(m, &message{kind: kindReject, other: a.acceptor.promised, flag: true})
+		a.reply(m, &message{kind: kindReject, acceptorBallot: a.acceptor.promised, flag: true})
 		return
 	}
 	a.abandonIfPreempted(m.ballot)
@@ -323,12 +323,12 @@ func (a *Agent) handlePrepare(m *message) {
 	if a.fenced && a.acceptor.promised.less(m.ballot) {
 		// Only a new ballot extends the fence. A sender that keeps repeating its request may be unable to receive
 		// replies.
-		a.fenceDeadline = laterTime(a.fenceDeadline, a.now.Add(a.fenceWait()))
+		a.fenceDeadline = laterTime(a.fenceDeadline, a.now.Add(a.writeFenceTimeout()))
 	}
 	// A repeated request must not cause a sync, or syncs would pile up on a slow disk.
 	a.dirty = a.dirty || a.acceptor.promised != m.ballot
 	a.acceptor.prepare(m.ballot)
-	a.reply(m, &message{kind: kindPromise, other: a.acceptor.accepted, value: a.acceptor.value})
+	a.reply(m, &message{kind: kindPromise, acceptorBallot: a.acceptor.accepted, value: a.acceptor.value})
 }
 
 // handleAccept answers a Paxos phase 2 request.
@@ -339,7 +339,7 @@ func (a *Agent) handleAccept(m *message) {
 	a.abandonIfPreempted(m.ballot)
 	duplicate := a.acceptor.accepted == m.ballot
 	if !a.acceptor.accept(m.ballot, slices.Clone(m.value)) {
-		a.reply(m, &message{kind: kindReject, other: a.acceptor.promised})
+		a.reply(m, &message{kind: kindReject, acceptorBallot: a.acceptor.promised})
 		return
 	}
 	a.dirty = a.dirty || !duplicate
@@ -352,7 +352,7 @@ func (a *Agent) decodeNextEpoch(value []byte) (*Epoch, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !e.follows(a.Current(), a.hash) {
+	if !e.isDirectSuccessorOf(a.Current(), a.hash) {
 		return nil, errors.New("topology: a proposal that does not continue the chain")
 	}
 	return e, nil
@@ -371,7 +371,7 @@ func (a *Agent) fenceWrites() (hasData bool) {
 	}
 	a.fenced = true
 	a.dirty = true
-	a.fenceDeadline = a.now.Add(a.fenceWait())
+	a.fenceDeadline = a.now.Add(a.writeFenceTimeout())
 	return false
 }
 
@@ -392,7 +392,7 @@ func (a *Agent) learnEpoch(e *Epoch) {
 	a.acceptor = acceptor{}
 	a.attempt = nil
 	a.dirty = false
-	a.round = 0
+	a.maxBallotRound = 0
 	a.failures = 0
 	a.proposal = nil
 	a.fenceAwaited = false
@@ -422,7 +422,7 @@ func (a *Agent) learnEpoch(e *Epoch) {
 		return !a.mayReplaceMember(j.Member) || j.format < e.Format()
 	})
 	if len(a.joiners) > 0 {
-		a.nextAttemptAt = a.now.Add(a.batchWait())
+		a.nextAttemptAt = a.now.Add(a.joinBatchDelay())
 	} else {
 		a.nextAttemptAt = a.now.Add(a.jitter(batchDelay))
 	}
@@ -566,17 +566,17 @@ func (a *Agent) backoff(n int) time.Duration {
 	return a.jitter(min(initialRetryDelay<<min(n, 10), maxRetryDelay))
 }
 
-// batchWait returns how long to collect joiners for one epoch. The delay grows with the number of members, because
+// joinBatchDelay returns how long to collect joiners for one epoch. The delay grows with the number of members, because
 // each member has to store the epoch.
-func (a *Agent) batchWait() time.Duration {
+func (a *Agent) joinBatchDelay() time.Duration {
 	return a.jitter(min(batchDelay*time.Duration(max(a.memberCount()/3, 1)), maxBatchDelay))
 }
 
-// fenceWait returns how long a fenced member waits for the next epoch. The timeout grows with the number of
+// writeFenceTimeout returns how long a fenced member waits for the next epoch. The timeout grows with the number of
 // members, because the slowest must promise before the first gives up. It doubles for each recent join that timed
 // out, which every member can see as an epoch without changes. It also doubles for each preempted attempt of this
 // node.
-func (a *Agent) fenceWait() time.Duration {
+func (a *Agent) writeFenceTimeout() time.Duration {
 	wait := fenceTimeout * time.Duration(max(a.memberCount()/8, 1))
 	limit := maxFenceTimeout
 	if a.fenceAwaited {
@@ -598,7 +598,7 @@ func (a *Agent) shortenFenceIfAwaited() {
 		return
 	}
 	a.fenceAwaited = true
-	if soon := a.now.Add(a.fenceWait()); soon.Before(a.fenceDeadline) {
+	if soon := a.now.Add(a.writeFenceTimeout()); soon.Before(a.fenceDeadline) {
 		a.fenceDeadline = soon
 	}
 }

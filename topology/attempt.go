@@ -65,29 +65,29 @@ func (a *Agent) startProbe() {
 		probing:  true,
 		join:     true,
 		probed:   bitSet{}.with(a.selfIndex),
-		proposer: proposer{n: len(a.Current().Members)},
+		proposer: proposer{voterCount: len(a.Current().Members)},
 	}
 	a.sendPendingRequests()
 	a.advanceAttempt()
 }
 
 // startPrepare starts Paxos phase 1 with a ballot above all ballots seen so far.
-func (a *Agent) startPrepare(join bool) {
-	if join && a.fenceWrites() {
+func (a *Agent) startPrepare(forJoin bool) {
+	if forJoin && a.fenceWrites() {
 		a.attempt = nil
 		a.noteClusterHasData()
 		return
 	}
-	a.round = max(a.round, a.acceptor.promised.round) + 1
-	b := ballot{a.round, a.cfg.Self.UID}
+	a.maxBallotRound = max(a.maxBallotRound, a.acceptor.promised.round) + 1
+	b := ballot{a.maxBallotRound, a.cfg.Self.UID}
 	a.acceptor.prepare(b)
 	a.dirty = true
-	t := &epochAttempt{join: join, proposer: proposer{ballot: b, n: a.Current().Voters(), needsAllPromises: join}}
+	t := &epochAttempt{join: forJoin, proposer: proposer{ballot: b, voterCount: a.Current().Voters(), needsAllPromises: forJoin}}
 	if a.isVoter() {
 		t.recordPromise(a.selfIndex, a.acceptor.accepted, a.acceptor.value)
 	}
 	a.attempt = t
-	a.fenceDeadline = a.now.Add(a.fenceWait())
+	a.fenceDeadline = a.now.Add(a.writeFenceTimeout())
 	a.sendPendingRequests()
 	a.advanceAttempt()
 }
@@ -99,7 +99,7 @@ func (a *Agent) handleAttemptReply(from int, m *message) {
 	t := a.attempt
 	switch {
 	case t.probing:
-		if m.kind != kindProbed {
+		if m.kind != kindProbeReply {
 			return
 		}
 		if m.flag {
@@ -109,7 +109,7 @@ func (a *Agent) handleAttemptReply(from int, m *message) {
 		}
 		t.probed = t.probed.with(from)
 	case m.kind == kindPromise:
-		t.recordPromise(from, m.other, slices.Clone(m.value))
+		t.recordPromise(from, m.acceptorBallot, slices.Clone(m.value))
 	case m.kind == kindAccepted:
 		if t.recordAccepted(from) {
 			a.announceChosen()
@@ -132,7 +132,7 @@ func (a *Agent) advanceAttempt() {
 		return
 	}
 	if t.probing {
-		if t.probed.len() == t.n {
+		if t.probed.len() == t.voterCount {
 			a.startPrepare(true)
 		}
 		return
@@ -161,7 +161,7 @@ func (a *Agent) advanceAttempt() {
 
 // buildProposal encodes the epoch that this node wants to propose. It returns nil if there is nothing left to
 // propose.
-func (a *Agent) buildProposal(join bool) []byte {
+func (a *Agent) buildProposal(forJoin bool) []byte {
 	var replacements []Member
 	for _, h := range reachableJoiners(a.replacements) {
 		if !a.wouldLoseMajority(append(replacements, h)...) {
@@ -176,7 +176,7 @@ func (a *Agent) buildProposal(join bool) []byte {
 	cur := a.Current()
 	joiners := reachableJoiners(a.joiners)
 	switch {
-	case join:
+	case forJoin:
 		e, err = cur.withNewOwners(slices.DeleteFunc(joiners, cur.joinsAsStandby))
 	case len(replacements) > 0:
 		e, _ = cur.withReplacements(replacements)
@@ -195,7 +195,7 @@ func (a *Agent) buildProposal(join bool) []byte {
 	if e == nil {
 		return nil
 	} else if e.Movable() {
-		e = a.withAddresses(a.withFormerUIDs(e))
+		e = a.withCurrentAddresses(a.withFormerUIDs(e))
 	}
 	b, _ := e.AppendBinary(nil)
 	return b
@@ -246,7 +246,7 @@ func (a *Agent) abandonAttempt() {
 	a.failures++
 	wait := a.backoff(a.failures)
 	a.nextAttemptAt = a.now.Add(wait)
-	a.fenceDeadline = a.now.Add(a.fenceWait() + wait)
+	a.fenceDeadline = a.now.Add(a.writeFenceTimeout() + wait)
 }
 
 // abandonIfPreempted abandons the running attempt if its ballot is below b.

@@ -14,9 +14,9 @@ const (
 	// gatherDelay is the delay between reaching a quorum and proposing the first epoch. It lets nodes that are not
 	// seeds announce themselves.
 	gatherDelay = 2 * rollCallInterval
-	// absentDelay replaces gatherDelay while some seed does not answer. That seed may be starting, or may be a
+	// absentSeedDelay replaces gatherDelay while some seed does not answer. That seed may be starting, or may be a
 	// member of an existing cluster.
-	absentDelay = 5 * time.Second
+	absentSeedDelay = 5 * time.Second
 	// maxBootstrapDoublings limits how often scaleBootstrapWait doubles a delay.
 	maxBootstrapDoublings = 6
 )
@@ -70,7 +70,7 @@ type bootstrapState struct {
 }
 
 var (
-	errExists = errors.New("topology: there is a cluster already; it lets a new node in when most members are up, " +
+	errClusterExists = errors.New("topology: there is a cluster already; it lets a new node in when most members are up, " +
 		"and one that lost its directory when they take the old one for dead; " +
 		"so wait, and only if that whole cluster is gone for good, restart this node to form a new one")
 	errVoting = errors.New("topology: enough nodes answer, and are about to form the cluster")
@@ -83,7 +83,7 @@ func (a *Agent) Waiting() error {
 	case !a.isBootstrapping():
 		return nil
 	case f.clusterExists:
-		return errExists
+		return errClusterExists
 	case f.waitReason != nil:
 		return f.waitReason
 	case f.attemptErr != nil:
@@ -115,7 +115,7 @@ func (a *Agent) tickBootstrap() {
 	}
 	delay := gatherDelay
 	if len(f.absentSeeds()) > 0 {
-		delay = absentDelay
+		delay = absentSeedDelay
 	}
 	switch {
 	case a.attempt != nil:
@@ -127,14 +127,14 @@ func (a *Agent) tickBootstrap() {
 	}
 }
 
-// stepBootstrap handles a bootstrap message on a node that is not yet a member.
-func (a *Agent) stepBootstrap(m *message) {
+// handleBootstrapMessage handles a bootstrap message on a node that is not yet a member.
+func (a *Agent) handleBootstrapMessage(m *message) {
 	f := &a.bootstrap
 	f.clusterExists = f.clusterExists || m.cluster != [16]byte{}
 	if !a.isBootstrapping() || f.clusterExists {
 		return
 	}
-	if m.kind == kindJoin || m.kind == kindRollCall || m.kind == kindPresent {
+	if m.kind == kindJoin || m.kind == kindRollCall || m.kind == kindRollCallReply {
 		a.noteBootstrapPeer(m)
 		return
 	}
@@ -142,7 +142,7 @@ func (a *Agent) stepBootstrap(m *message) {
 	if from < 0 || m.slot != 1 {
 		return
 	}
-	a.round = max(a.round, m.ballot.round, m.other.round)
+	a.maxBallotRound = max(a.maxBallotRound, m.ballot.round, m.acceptorBallot.round)
 	switch t := a.attempt; {
 	case m.kind == kindPrepare && !m.flag:
 		a.handlePrepare(m)
@@ -150,7 +150,7 @@ func (a *Agent) stepBootstrap(m *message) {
 		a.handleAccept(m)
 	case t == nil || t.ballot != m.ballot:
 	case m.kind == kindPromise:
-		t.recordPromise(from, m.other, slices.Clone(m.value))
+		t.recordPromise(from, m.acceptorBallot, slices.Clone(m.value))
 		a.advanceBootstrap()
 	case m.kind == kindAccepted && t.recordAccepted(from):
 		a.announceFirstEpoch()
@@ -166,18 +166,18 @@ func (a *Agent) stepBootstrap(m *message) {
 // a voter with a slow disk does not answer while it syncs. With fixed delays, the fast voters would always preempt
 // each other, or consider the slow voter absent, before it has voted.
 func (a *Agent) scaleBootstrapWait(wait time.Duration) time.Duration {
-	return wait << min(a.round/2, maxBootstrapDoublings)
+	return wait << min(a.maxBallotRound/2, maxBootstrapDoublings)
 }
 
 // proposeFirstEpoch starts Paxos phase 1 for the first epoch. A quorum of q is a majority of 2q−1 nodes, and
 // bootstrapVoters has checked that there are no more seeds than that.
 func (a *Agent) proposeFirstEpoch() {
-	a.round = max(a.round, a.acceptor.promised.round) + 1
+	a.maxBallotRound = max(a.maxBallotRound, a.acceptor.promised.round) + 1
 	quorum := a.cfg.Terms.Expect
 	if a.cfg.Terms.Policy.Owners > 0 {
 		quorum = len(a.bootstrap.voters)
 	}
-	t := &epochAttempt{proposer: proposer{ballot: ballot{a.round, a.cfg.Self.UID}, n: 2*quorum - 1}}
+	t := &epochAttempt{proposer: proposer{ballot: ballot{a.maxBallotRound, a.cfg.Self.UID}, voterCount: 2*quorum - 1}}
 	a.acceptor.prepare(t.ballot)
 	a.attempt = t
 	a.dirty = true
@@ -225,7 +225,7 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 	e.Origin = f.survey.Origin
 	if e.Roles {
 		e.Policy = terms.Policy
-		e.Members = terms.Policy.firstOwners(e.Members)
+		e.Members = terms.Policy.pickInitialOwners(e.Members)
 	}
 	binary.LittleEndian.PutUint64(e.Cluster[:], a.rng.Uint64())
 	// The UID ensures that the cluster ID is not zero.

@@ -113,14 +113,14 @@ func (e *Epoch) PlanMove() (*Epoch, ring.Report, error) {
 }
 
 // WithHolds returns the epoch after e in which the member whose UID is by has a [Hold] on exactly the given nodes.
-func (e *Epoch) WithHolds(by uint64, ids []string) (*Epoch, error) {
+func (e *Epoch) WithHolds(holderUID uint64, joinerIDs []string) (*Epoch, error) {
 	d := e.newBuilder()
-	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == by || slices.Contains(ids, h.ID) })
-	for _, id := range ids {
-		if err := checkMember(Member{Node: ring.Node{ID: id}, UID: by}); err != nil {
+	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == holderUID || slices.Contains(joinerIDs, h.ID) })
+	for _, id := range joinerIDs {
+		if err := checkMember(Member{Node: ring.Node{ID: id}, UID: holderUID}); err != nil {
 			return nil, err
 		}
-		d.Holds = append(d.Holds, Hold{id, by})
+		d.Holds = append(d.Holds, Hold{id, holderUID})
 	}
 	return d.finish()
 }
@@ -138,7 +138,7 @@ func (e *Epoch) WithIntent(intent []byte) (*Epoch, error) {
 func (e *Epoch) WithBallots() (*Epoch, error) {
 	d := e.newBuilder()
 	d.Ballots = true
-	d.fenced = e.Ring.Select(func(int) bool { return true })
+	d.changedPartitions = e.Ring.Select(func(int) bool { return true })
 	return d.finish()
 }
 
@@ -172,7 +172,7 @@ const forcedEpochGap = 1_000_000
 // the epoch must be passed to Agent.Force. Its number is far ahead, so that it supersedes every epoch that the
 // expelled members have agreed or will agree. The result depends only on e and ids, so two members that force it do
 // not diverge.
-func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
+func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 	d := e.newBuilder()
 	votes := 0
 	holders := 0
@@ -186,18 +186,18 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 			votes++
 		}
 	}
-	forced = votes <= e.Voters()/2
+	mustForce = votes <= e.Voters()/2
 	for i := range d.entries {
 		s := &d.entries[i]
 		if s.Lost {
 			s.Expelled = true
 			continue
 		}
-		s.Joining = s.Joining && !forced
+		s.Joining = s.Joining && !mustForce
 		s.Leaving = false
 		if s.Goal.Weight > 0 {
 			// A forced epoch gives this standby a vote, because it may be the only member left.
-			s.Standby = s.Standby && !forced
+			s.Standby = s.Standby && !mustForce
 			holders++
 		}
 	}
@@ -205,12 +205,12 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, forced bool, err error) {
 		return nil, false, errors.New("topology: no member that can hold data would be left; restore from backups")
 	}
 	d.Holds = nil
-	d.fenced = e.Ring.Select(func(int) bool { return true })
-	if forced {
+	d.changedPartitions = e.Ring.Select(func(int) bool { return true })
+	if mustForce {
 		d.Number = (e.Number/forcedEpochGap + 2) * forcedEpochGap
 	}
 	next, err = d.finish()
-	return next, forced, err
+	return next, mustForce, err
 }
 
 // withReplacementsMovable implements withReplacements for a Movable epoch. Each replaced member keeps its zone,
@@ -227,19 +227,19 @@ func (e *Epoch) withReplacementsMovable(replacements []Member) (*Epoch, error) {
 		s.Former = trimFormerUIDs(append(slices.Clone(s.Former), s.UID))
 		s.Addr = m.Addr
 		s.UID = m.UID
-		d.fenced = d.fenced.Union(e.Ring.Select(func(p int) bool { return slices.Contains(e.Holders(p), i) }))
+		d.changedPartitions = d.changedPartitions.Union(e.Ring.Select(func(p int) bool { return slices.Contains(e.Holders(p), i) }))
 	}
 	return d.finish()
 }
 
-func trimFormerUIDs(uids []uint64) []uint64 { return uids[max(len(uids)-maxFormer, 0):] }
+func trimFormerUIDs(uids []uint64) []uint64 { return uids[max(len(uids)-maxFormerUIDs, 0):] }
 
 // Former returns the UIDs of the lost data directories that m has replaced, oldest first.
-func Former(chain []*Epoch, m Member) (uids []uint64) {
+func Former(chain []*Epoch, m Member) (replacedUIDs []uint64) {
 	for _, e := range chain {
 		if i := e.Ring.Index(m.ID); i >= 0 {
-			uids = append(append(uids, e.Standing(i).Former...), e.Members[i].UID)
+			replacedUIDs = append(append(replacedUIDs, e.Standing(i).Former...), e.Members[i].UID)
 		}
 	}
-	return slices.DeleteFunc(slices.Compact(uids), func(uid uint64) bool { return uid == m.UID })
+	return slices.DeleteFunc(slices.Compact(replacedUIDs), func(uid uint64) bool { return uid == m.UID })
 }

@@ -17,15 +17,15 @@ import (
 //
 // A ring is encoded as a flag, set if it is relative to base's Move.To, and a blob from ring.AppendDelta. Only new
 // or changed member entries are listed, in member order.
-func encodeDelta(base *Epoch, whole []byte) []byte {
-	if !base.Movable() || formatOf(whole) != base.Format() {
+func encodeDelta(base *Epoch, encoded []byte) []byte {
+	if !base.Movable() || formatOf(encoded) != base.Format() {
 		return nil
 	}
-	e, err := DecodeEpoch(whole)
+	e, err := DecodeEpoch(encoded)
 	if err != nil || !e.Movable() || e.Policy != base.Policy || e.Ring.Partitions() != base.Ring.Partitions() {
 		return nil
 	}
-	hash := sha256.Sum256(whole)
+	hash := sha256.Sum256(encoded)
 	b := appendRingDelta(append(hash[:], e.Prev[:]...), e.Ring, base)
 	b = appendFlag(b, e.Move != nil)
 	if e.Move != nil {
@@ -49,7 +49,7 @@ func encodeDelta(base *Epoch, whole []byte) []byte {
 			b = append(appendString(b, m.ID), s...)
 		}
 	}
-	if len(b) >= len(whole) {
+	if len(b) >= len(encoded) {
 		return nil
 	}
 	return b

@@ -16,7 +16,7 @@ import (
 // epochMagics maps each epoch format to its magic prefix.
 var epochMagics = [...]string{1: "kve1", 2: "kve2", 3: "kve3", 4: "kve4"}
 
-const hasOrigin = 2
+const flagHasOrigin = 2
 
 // maxEpochBytes limits an encoded epoch so that it fits in a message along with the other fields.
 const maxEpochBytes = MaxMessageBytes - 4<<10
@@ -36,7 +36,7 @@ const maxEpochBytes = MaxMessageBytes - 4<<10
 // Format 3 has "kve3", and before the checksum: movable 1 [| what format 2 has there].
 //
 // Format 4 has "kve4", and a policy before movable: owners 8 | persistent 1 | replace after 8, in nanoseconds.
-// Each node's former UIDs are followed by: standby 1 | stop 8 | turn 1. If sloppy has the bit hasOrigin, an
+// Each node's former UIDs are followed by: standby 1 | stop 8 | turn 1. If sloppy has the bit flagHasOrigin, an
 // origin blob follows it.
 func (e *Epoch) AppendBinary(b []byte) ([]byte, error) {
 	start := len(b)
@@ -45,7 +45,7 @@ func (e *Epoch) AppendBinary(b []byte) ([]byte, error) {
 	b = append(b, e.Prev[:]...)
 	b = appendFlag(b, e.Sloppy)
 	if e.Origin != "" {
-		b[len(b)-1] |= hasOrigin
+		b[len(b)-1] |= flagHasOrigin
 		b = appendBlob(b, []byte(e.Origin))
 	}
 	b = appendRing(appendString(b, e.Name), e.Ring)
@@ -60,7 +60,7 @@ func (e *Epoch) AppendBinary(b []byte) ([]byte, error) {
 		b = appendFlag(b, e.Movable())
 	}
 	if e.Movable() {
-		b = e.appendFormat2(b)
+		b = e.appendRebalanceState(b)
 	}
 	return appendChecksum(b, start), nil
 }
@@ -70,7 +70,7 @@ func appendRing(b []byte, r *ring.Ring) []byte {
 	return appendBlob(b, placement)
 }
 
-func (e *Epoch) appendFormat2(b []byte) []byte {
+func (e *Epoch) appendRebalanceState(b []byte) []byte {
 	for _, s := range e.Standings {
 		b = e.appendStanding(b, s)
 	}
@@ -150,9 +150,9 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 	e.Number = r.uint64()
 	copy(e.Prev[:], r.bytes(32))
 	flags := r.byte()
-	if e.Roles && flags&hasOrigin != 0 {
+	if e.Roles && flags&flagHasOrigin != 0 {
 		e.Origin = string(r.blob())
-		flags = flags &^ hasOrigin
+		flags = flags &^ flagHasOrigin
 		r.bad = r.bad || e.Origin == ""
 	}
 	r.bad = r.bad || flags > 1
@@ -172,7 +172,7 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 		e.Policy = r.policy()
 	}
 	if format == 2 || (e.Ballots && r.flag()) {
-		if err := e.decodeFormat2(r); err != nil {
+		if err := e.decodeRebalanceState(r); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
 		}
 	}
@@ -183,7 +183,7 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 	return e, nil
 }
 
-func (e *Epoch) decodeFormat2(r *reader) (err error) {
+func (e *Epoch) decodeRebalanceState(r *reader) (err error) {
 	for _, m := range e.Members {
 		e.Standings = append(e.Standings, r.standing(m.ID, e.Roles))
 	}

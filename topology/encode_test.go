@@ -122,7 +122,7 @@ func messages(t testing.TB) [][]byte {
 	var all [][]byte
 	for kind := byte(kindJoin); kind <= kindChainDelta+1; kind++ {
 		m := &message{kind: kind, cluster: [16]byte{1, 2, 3}, epoch: 2, from: from, slot: 3, ballot: ballot{4, 7},
-			name: simName, code: 1, text: "no", epochs: [][]byte{e, e}, flag: true, other: ballot{2, 8}, value: e}
+			name: simName, code: 1, text: "no", epochs: [][]byte{e, e}, flag: true, acceptorBallot: ballot{2, 8}, value: e}
 		all = append(all, m.encode())
 	}
 	return all

@@ -69,7 +69,7 @@ type Epoch struct {
 // Bootstrap returns the first epoch of a new cluster with one member. The arguments q and n are as in ring.New, and
 // self must have a weight above 0. The epoch has format 1, unless the caller sets Ballots, and optionally Roles,
 // before using it.
-func Bootstrap(cluster [16]byte, name string, self Member, q, n int, sloppy bool) (*Epoch, error) {
+func Bootstrap(cluster [16]byte, name string, self Member, partitions, replicas int, sloppy bool) (*Epoch, error) {
 	if cluster == [16]byte{} {
 		return nil, fmt.Errorf("topology: the cluster id is zero, draw a random one")
 	}
@@ -79,7 +79,7 @@ func Bootstrap(cluster [16]byte, name string, self Member, q, n int, sloppy bool
 	if err := checkMember(self); err != nil {
 		return nil, err
 	}
-	r, err := ring.New(q, n, []ring.Node{self.Node})
+	r, err := ring.New(partitions, replicas, []ring.Node{self.Node})
 	if err != nil {
 		return nil, err
 	}
@@ -102,8 +102,8 @@ func checkMember(m Member) error {
 
 // withNewOwners returns the epoch after e with the given members added, if any, and the ring rebalanced. The
 // cluster must have no data, and e must not be Movable.
-func (e *Epoch) withNewOwners(more []Member) (*Epoch, error) {
-	members := append(slices.Clone(e.Members), more...)
+func (e *Epoch) withNewOwners(added []Member) (*Epoch, error) {
+	members := append(slices.Clone(e.Members), added...)
 	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 	nodes := make([]ring.Node, len(members))
 	for i, m := range members {
@@ -192,9 +192,9 @@ func (e *Epoch) Hash() [32]byte {
 	return sha256.Sum256(b)
 }
 
-// follows reports whether e is the direct successor of prev, which has the given hash. If prev is nil, e must be
+// isDirectSuccessorOf reports whether e is the direct successor of prev, which has the given hash. If prev is nil, e must be
 // the first epoch.
-func (e *Epoch) follows(prev *Epoch, hash [32]byte) bool {
+func (e *Epoch) isDirectSuccessorOf(prev *Epoch, hash [32]byte) bool {
 	if prev == nil {
 		return e.Number == 1
 	}
@@ -206,7 +206,7 @@ func (e *Epoch) follows(prev *Epoch, hash [32]byte) bool {
 // self-contained, so the epochs in between may be skipped.
 func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
 	if !e.Movable() || (prev != nil && e.Number <= prev.Number+1) {
-		return e.follows(prev, hash)
+		return e.isDirectSuccessorOf(prev, hash)
 	}
 	return prev == nil || (e.Cluster == prev.Cluster && e.Name == prev.Name && e.Ring.Partitions() == prev.Ring.Partitions())
 }
@@ -218,8 +218,8 @@ type epochBuilder struct {
 	Epoch
 	prev    *Epoch
 	entries []memberEntry
-	// fenced are the partitions for which requests of earlier epochs will be refused.
-	fenced ring.Set
+	// changedPartitions are the partitions for which requests of earlier epochs will be refused.
+	changedPartitions ring.Set
 }
 
 type memberEntry struct {
@@ -247,8 +247,8 @@ func (d *epochBuilder) findEntry(id string) *memberEntry {
 	return nil
 }
 
-// keepOnly removes all members except the given ones, and releases the holds that the removed members had placed.
-func (d *epochBuilder) keepOnly(entries []memberEntry) {
+// retainMembers removes all members except the given ones, and releases the holds that the removed members had placed.
+func (d *epochBuilder) retainMembers(entries []memberEntry) {
 	d.entries = entries
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool {
 		return !slices.ContainsFunc(entries, func(s memberEntry) bool { return s.UID == h.By })
@@ -259,7 +259,7 @@ func (d *epochBuilder) keepOnly(entries []memberEntry) {
 func (d *epochBuilder) endMove(r *ring.Ring) {
 	d.Ring = r
 	d.Move = nil
-	d.fenced = r.Select(d.prev.Moving)
+	d.changedPartitions = r.Select(d.prev.Moving)
 }
 
 func (d *epochBuilder) finish() (_ *Epoch, err error) {
@@ -304,7 +304,7 @@ func (d *epochBuilder) ringWithMembers(r *ring.Ring) (*ring.Ring, error) {
 		}
 	}
 	return r.Carry(d.Number, nodes, func(p int) uint64 {
-		if d.fenced.Has(p) {
+		if d.changedPartitions.Has(p) {
 			return d.Number
 		}
 		return d.prev.Ring.Changed(p)

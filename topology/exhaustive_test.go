@@ -84,13 +84,13 @@ func (w *paxosWorld) setAcceptor(i int, a *acceptor) {
 
 func (s *paxosSearch) proposer(w *paxosWorld, i int) *proposer {
 	p := w.pro[i]
-	return &proposer{ballot: toBallot(p.ballot), n: paxosAcceptors, needsAllPromises: s.all[i], best: toBallot(p.best), bestValue: toValue(p.bestValue),
+	return &proposer{ballot: toBallot(p.ballot), voterCount: paxosAcceptors, needsAllPromises: s.all[i], highestAccepted: toBallot(p.best), highestAcceptedValue: toValue(p.bestValue),
 		value: toValue(p.value), promised: bitSet{uint64(p.promised)}, accepted: bitSet{uint64(p.accepted)}}
 }
 
 func (w *paxosWorld) setProposer(i int, p *proposer) {
 	q := &w.pro[i]
-	q.ballot, q.best, q.bestValue, q.value = fromBallot(p.ballot), fromBallot(p.best), fromValue(p.bestValue), fromValue(p.value)
+	q.ballot, q.best, q.bestValue, q.value = fromBallot(p.ballot), fromBallot(p.highestAccepted), fromValue(p.highestAcceptedValue), fromValue(p.value)
 	q.promised, q.accepted = uint8(p.promised[0]), uint8(p.accepted[0])
 }
 
@@ -180,7 +180,7 @@ func (s *paxosSearch) expand(w paxosWorld) {
 			continue
 		}
 		n, a := w, w.acceptor(i)
-		p := &proposer{ballot: ballot{uint64(round), uint64(i + 1)}, n: paxosAcceptors, needsAllPromises: s.all[i], promised: bitSet{0}, accepted: bitSet{0}}
+		p := &proposer{ballot: ballot{uint64(round), uint64(i + 1)}, voterCount: paxosAcceptors, needsAllPromises: s.all[i], promised: bitSet{0}, accepted: bitSet{0}}
 		a.prepare(p.ballot)
 		n.setAcceptor(i, a)
 		p.recordPromise(i, a.accepted, a.value)

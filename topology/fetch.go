@@ -48,14 +48,14 @@ func (a *Agent) tickFetch() {
 }
 
 // sendChain sends the epochs after since, or as many as fit; the receiver asks for more.
-func (a *Agent) sendChain(addr string, since uint64) {
-	if cur := a.Current(); cur != nil && cur.Movable() && cur.Number > since {
-		a.send(addr, a.encoded.message(cur, since))
+func (a *Agent) sendChain(addr string, afterEpoch uint64) {
+	if cur := a.Current(); cur != nil && cur.Movable() && cur.Number > afterEpoch {
+		a.send(addr, a.encoded.buildMessage(cur, afterEpoch))
 		return
 	}
 	m := &message{kind: kindChain}
 	size := 0
-	for _, e := range a.Chain(since) {
+	for _, e := range a.Chain(afterEpoch) {
 		b, _ := e.AppendBinary(nil)
 		size += len(b)
 		if size > maxChainBytes && len(m.epochs) > 0 {
@@ -85,22 +85,22 @@ func (a *Agent) learnChain(m *message) {
 // An encodedEpoch caches the wire encodings of the newest Movable epoch. They are computed on first use.
 type encodedEpoch struct {
 	// prev is the epoch that this node had before, or nil. The delta is relative to it.
-	prev         *Epoch
-	whole, delta []byte
+	prev        *Epoch
+	full, delta []byte
 }
 
-// message returns a message that carries the newest epoch e to a node whose epoch number is since.
-func (n *encodedEpoch) message(e *Epoch, since uint64) *message {
-	if n.whole == nil {
-		n.whole, _ = e.AppendBinary(nil)
+// buildMessage returns a message that carries the newest epoch e to a node whose epoch number is since.
+func (n *encodedEpoch) buildMessage(e *Epoch, peerEpoch uint64) *message {
+	if n.full == nil {
+		n.full, _ = e.AppendBinary(nil)
 		if n.prev != nil {
-			n.delta = encodeDelta(n.prev, n.whole)
+			n.delta = encodeDelta(n.prev, n.full)
 		}
 	}
-	if n.delta != nil && since == n.prev.Number {
-		return &message{kind: kindChainDelta, slot: since, value: n.delta}
+	if n.delta != nil && peerEpoch == n.prev.Number {
+		return &message{kind: kindChainDelta, slot: peerEpoch, value: n.delta}
 	}
-	return &message{kind: kindChain, epochs: [][]byte{n.whole}}
+	return &message{kind: kindChain, epochs: [][]byte{n.full}}
 }
 
 // learnDelta applies the delta in m and learns the resulting epoch. If the delta does not apply, it fetches the
@@ -116,8 +116,8 @@ func (a *Agent) learnDelta(m *message) {
 
 // Inquiry returns a message that asks an agent of any cluster to send self the epochs with numbers above since. The
 // sender need not be a member, and the message changes nothing at the receiver.
-func Inquiry(self Member, since uint64) []byte {
-	return (&message{kind: kindFetch, from: self, slot: since}).encode()
+func Inquiry(self Member, afterEpoch uint64) []byte {
+	return (&message{kind: kindFetch, from: self, slot: afterEpoch}).encode()
 }
 
 // Sender returns the address and cluster ID of a message's sender. The cluster ID is zero if the sender is not a
@@ -132,8 +132,8 @@ func Sender(msg []byte) (addr string, cluster [16]byte) {
 
 // Answer returns the last epoch in a reply to an Inquiry, and reports whether it is the newest epoch that the
 // sender knows. It returns nil if msg is not such a reply.
-func Answer(msg []byte) (e *Epoch, newest bool) {
-	m, err := decodeMessage(msg)
+func Answer(inquiryReply []byte) (e *Epoch, isNewest bool) {
+	m, err := decodeMessage(inquiryReply)
 	if err != nil || m.kind != kindChain || len(m.epochs) == 0 {
 		return nil, false
 	}

@@ -49,11 +49,11 @@ func (a *Agent) Join(now time.Time) Effects {
 
 // Found stops joining and starts a new cluster with the given first epoch, which comes from Bootstrap. It does
 // nothing if a member has answered, because there is then a cluster to join.
-func (a *Agent) Found(now time.Time, first *Epoch) Effects {
+func (a *Agent) Found(now time.Time, firstEpoch *Epoch) Effects {
 	a.now = now
 	if j := &a.join; j.wanted && j.pending == nil && j.denied == nil {
 		a.join = joinState{}
-		a.learnEpoch(first)
+		a.learnEpoch(firstEpoch)
 		a.fx.Joined = true
 	}
 	return a.takeEffects()
@@ -96,8 +96,8 @@ func (a *Agent) tickJoin() {
 	j.tries++
 }
 
-// stepWhileJoining handles a reply to this node's join request.
-func (a *Agent) stepWhileJoining(m *message) {
+// handleMessageAsJoiner handles a reply to this node's join request.
+func (a *Agent) handleMessageAsJoiner(m *message) {
 	if !a.join.wanted {
 		return
 	}
@@ -145,7 +145,7 @@ func (a *Agent) handleChainWhileJoining(m *message) {
 				return
 			}
 			j.pending = []*Epoch{e}
-		} else if n := len(j.pending); n > 0 && e.follows(j.pending[n-1], j.pending[n-1].Hash()) {
+		} else if n := len(j.pending); n > 0 && e.isDirectSuccessorOf(j.pending[n-1], j.pending[n-1].Hash()) {
 			j.pending = append(j.pending, e)
 		}
 	}
@@ -214,7 +214,7 @@ func (a *Agent) handleJoinRequest(m *message) {
 		return
 	}
 	if len(a.joiners) == 0 {
-		a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.batchWait()))
+		a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.joinBatchDelay()))
 	}
 	a.joiners = append(a.joiners, a.recordJoinRequest(joiner{}, m))
 }

@@ -29,8 +29,8 @@ const (
 	kindChain
 	// kindProbe asks whether a member has data, before a join is proposed.
 	kindProbe
-	// kindProbed is the reply to kindProbe.
-	kindProbed
+	// kindProbeReply is the reply to kindProbe.
+	kindProbeReply
 	// kindPrepare and kindPromise are the request and reply of Paxos phase 1.
 	kindPrepare
 	kindPromise
@@ -41,8 +41,8 @@ const (
 	kindAccepted
 	// kindRollCall asks, during bootstrap, which node listens at an address.
 	kindRollCall
-	// kindPresent is the reply to kindRollCall.
-	kindPresent
+	// kindRollCallReply is the reply to kindRollCall.
+	kindRollCallReply
 
 	// kindAcceptDelta is like kindAccept, but encodes the epoch as a delta from its predecessor.
 	kindAcceptDelta
@@ -68,28 +68,28 @@ type message struct {
 	cluster [16]byte
 	// epoch is the newest epoch that the sender knows.
 	epoch uint64
-	// from is the sender. Only kindJoin and kindPresent carry its zone, data centre and weight.
+	// from is the sender. Only kindJoin and kindRollCallReply carry its zone, data centre and weight.
 	from Member
 	// slot is the number of the epoch being decided. In kindFetch it is the last epoch that the sender has.
 	slot   uint64
 	ballot ballot
 
-	// name is the cluster name in kindJoin, kindRollCall and kindPresent.
+	// name is the cluster name in kindJoin, kindRollCall and kindRollCallReply.
 	name string
 	// code identifies the error in kindRefused.
 	code byte
-	// text holds the details in kindRefused, and the polled address in kindRollCall and kindPresent.
+	// text holds the details in kindRefused, and the polled address in kindRollCall and kindRollCallReply.
 	text string
 	// epochs holds the encoded epochs in kindChain.
 	epochs [][]byte
-	// flag means "has data" in kindProbed and kindReject, "for a join" in kindPrepare, and "knows of a cluster" in
-	// kindPresent.
+	// flag means "has data" in kindProbeReply and kindReject, "for a join" in kindPrepare, and "knows of a cluster" in
+	// kindRollCallReply.
 	flag bool
-	// other is the accepted ballot in kindPromise, and the promised ballot in kindReject.
-	other ballot
+	// acceptorBallot is the accepted ballot in kindPromise, and the promised ballot in kindReject.
+	acceptorBallot ballot
 	// value is the encoded epoch in kindPromise and kindAccept, or the delta in the delta kinds.
 	value []byte
-	// terms holds the sender's bootstrap settings in kindPresent.
+	// terms holds the sender's bootstrap settings in kindRollCallReply.
 	terms Terms
 
 	// These flags record which epoch formats the sender reads. See carriesFormat.
@@ -97,7 +97,7 @@ type message struct {
 }
 
 func (m *message) carriesFormat() bool {
-	return m.kind == kindJoin || m.kind == kindPrepare || m.kind == kindPresent
+	return m.kind == kindJoin || m.kind == kindPrepare || m.kind == kindRollCallReply
 }
 
 // setFormat records the highest epoch format that the sender reads, if this kind of message carries it.
@@ -133,12 +133,12 @@ func (m *message) encode() []byte {
 	switch m.kind {
 	case kindRollCall:
 		b = appendString(appendString(b, m.name), m.text)
-	case kindJoin, kindPresent:
+	case kindJoin, kindRollCallReply:
 		b = appendString(b, m.name)
 		b = appendString(b, m.from.Zone)
 		b = appendString(b, m.from.DataCenter)
 		b = binary.LittleEndian.AppendUint64(b, math.Float64bits(m.from.Weight))
-		if m.kind == kindPresent {
+		if m.kind == kindRollCallReply {
 			b = appendString(b, m.text)
 			for _, n := range []int{m.terms.Expect, m.terms.Partitions, m.terms.N} {
 				b = binary.LittleEndian.AppendUint64(b, uint64(n))
@@ -151,19 +151,19 @@ func (m *message) encode() []byte {
 		for _, e := range m.epochs {
 			b = appendBlob(b, e)
 		}
-	case kindProbed, kindPrepare:
+	case kindProbeReply, kindPrepare:
 		b = appendFlag(b, m.flag)
 	case kindPromise:
-		b = appendBlob(appendBallot(b, m.other), m.value)
+		b = appendBlob(appendBallot(b, m.acceptorBallot), m.value)
 	case kindReject:
-		b = appendFlag(appendBallot(b, m.other), m.flag)
+		b = appendFlag(appendBallot(b, m.acceptorBallot), m.flag)
 	case kindAccept, kindAcceptDelta, kindChainDelta:
 		b = appendBlob(b, m.value)
 	}
 	for range m.format() - 1 {
 		b = append(b, 1)
 	}
-	if m.format4 && m.kind == kindPresent {
+	if m.format4 && m.kind == kindRollCallReply {
 		b = appendPolicy(b, m.terms.Policy)
 		if m.terms.Source != 0 {
 			b = binary.LittleEndian.AppendUint64(b, m.terms.Source)
@@ -178,13 +178,13 @@ func OnlyLearns(msg []byte) bool {
 	return len(msg) > 1 && msg[0] == messageVersion && (msg[1] == kindFetch || msg[1] == kindChain || msg[1] == kindChainDelta)
 }
 
-var errMessage = errors.New("topology: not a message of this version")
+var errMalformedMessage = errors.New("topology: not a message of this version")
 
 // decodeMessage decodes b. The epochs and value fields of the result alias b.
 func decodeMessage(b []byte) (*message, error) {
 	r := &reader{rest: b}
 	if len(b) > MaxMessageBytes || r.byte() != messageVersion {
-		return nil, errMessage
+		return nil, errMalformedMessage
 	}
 	m := &message{kind: r.byte()}
 	copy(m.cluster[:], r.bytes(16))
@@ -198,12 +198,12 @@ func decodeMessage(b []byte) (*message, error) {
 	case kindRollCall:
 		m.name = r.string()
 		m.text = r.string()
-	case kindJoin, kindPresent:
+	case kindJoin, kindRollCallReply:
 		m.name = r.string()
 		m.from.Zone = r.string()
 		m.from.DataCenter = r.string()
 		m.from.Weight = math.Float64frombits(r.uint64())
-		if m.kind == kindPresent {
+		if m.kind == kindRollCallReply {
 			m.text = r.string()
 			m.terms = Terms{Expect: int(r.uint64()), Partitions: int(r.uint64()), N: int(r.uint64()), Sloppy: r.byte() == 1}
 			m.flag = r.byte() == 1
@@ -216,17 +216,17 @@ func decodeMessage(b []byte) (*message, error) {
 			e := r.blob()
 			if len(e) < minEpochBytes {
 				// Rejecting tiny epochs keeps memory use proportional to the message size.
-				return nil, errMessage
+				return nil, errMalformedMessage
 			}
 			m.epochs = append(m.epochs, e)
 		}
-	case kindProbed, kindPrepare:
+	case kindProbeReply, kindPrepare:
 		m.flag = r.byte() == 1
 	case kindPromise:
-		m.other = r.ballot()
+		m.acceptorBallot = r.ballot()
 		m.value = r.blob()
 	case kindReject:
-		m.other = r.ballot()
+		m.acceptorBallot = r.ballot()
 		m.flag = r.byte() == 1
 	case kindAccept, kindAcceptDelta, kindChainDelta:
 		m.value = r.blob()
@@ -234,14 +234,14 @@ func decodeMessage(b []byte) (*message, error) {
 	m.format2 = m.carriesFormat() && len(r.rest) > 0 && r.byte() == 1
 	m.format3 = m.format2 && len(r.rest) > 0 && r.byte() == 1
 	m.format4 = m.format3 && len(r.rest) > 0 && r.byte() == 1
-	if m.format4 && m.kind == kindPresent {
+	if m.format4 && m.kind == kindRollCallReply {
 		m.terms.Policy = r.policy()
 		if len(r.rest) >= 8 {
 			m.terms.Source = r.uint64()
 		}
 	}
 	if r.bad || m.from.ID == "" || m.from.UID == 0 {
-		return nil, errMessage
+		return nil, errMalformedMessage
 	}
 	return m, nil
 }

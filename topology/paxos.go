@@ -50,15 +50,15 @@ func (a *acceptor) accept(b ballot, v []byte) bool {
 //
 //	preparing --enough promises--> accepting --majority accepted--> chosen
 type proposer struct {
-	ballot ballot
-	n      int
+	ballot     ballot
+	voterCount int
 	// needsAllPromises is set if proposing a new value requires a promise from every member, not just a majority.
 	needsAllPromises bool
 	promised         bitSet
 	accepted         bitSet
-	// best is the highest accepted ballot that any promise has reported.
-	best      ballot
-	bestValue []byte
+	// highestAccepted is the highest accepted ballot that any promise has reported.
+	highestAccepted      ballot
+	highestAcceptedValue []byte
 	// value is the proposed value. It is nil during phase 1.
 	value []byte
 }
@@ -66,9 +66,9 @@ type proposer struct {
 // recordPromise counts a member's promise, along with the ballot and value that the member last accepted.
 func (p *proposer) recordPromise(from int, accepted ballot, value []byte) {
 	p.promised = p.promised.with(from)
-	if p.best.less(accepted) {
-		p.best = accepted
-		p.bestValue = value
+	if p.highestAccepted.less(accepted) {
+		p.highestAccepted = accepted
+		p.highestAcceptedValue = value
 	}
 }
 
@@ -79,12 +79,12 @@ func (p *proposer) recordPromise(from int, accepted ballot, value []byte) {
 // required promises, and they hold until the epoch is decided.
 func (p *proposer) readyToPropose() (required []byte, ok bool) {
 	switch {
-	case p.value != nil || p.promised.len() <= p.n/2:
+	case p.value != nil || p.promised.len() <= p.voterCount/2:
 		return nil, false
-	case p.best != ballot{}:
-		return p.bestValue, true
+	case p.highestAccepted != ballot{}:
+		return p.highestAcceptedValue, true
 	default:
-		return nil, !p.needsAllPromises || p.promised.len() == p.n
+		return nil, !p.needsAllPromises || p.promised.len() == p.voterCount
 	}
 }
 
@@ -94,7 +94,7 @@ func (p *proposer) recordAccepted(from int) bool {
 		return false
 	}
 	p.accepted = p.accepted.with(from)
-	return p.accepted.len() > p.n/2
+	return p.accepted.len() > p.voterCount/2
 }
 
 // hasAnswered reports whether member i has answered in the current phase.

@@ -15,12 +15,12 @@ const proposalTimeout = 5 * time.Second
 //
 // Propose returns ErrOlderMembers if next upgrades the format and a member may be unable to read it, unless that
 // member is Lost or listed in despite.
-func (a *Agent) Propose(now time.Time, next *Epoch, despite ...string) (Effects, error) {
+func (a *Agent) Propose(now time.Time, next *Epoch, ignoredIDs ...string) (Effects, error) {
 	a.now = now
-	if a.selfIndex < 0 || !next.follows(a.Current(), a.hash) {
+	if a.selfIndex < 0 || !next.isDirectSuccessorOf(a.Current(), a.hash) {
 		return a.takeEffects(), nil
 	}
-	if err := a.checkUpgraded(next, despite...); err != nil {
+	if err := a.checkMembersReadFormat(next, ignoredIDs...); err != nil {
 		return a.takeEffects(), err
 	}
 	a.proposal = next
@@ -36,7 +36,7 @@ func (a *Agent) Force(now time.Time, next *Epoch) (Effects, error) {
 	if a.selfIndex < 0 || next.Prev != a.hash {
 		return a.takeEffects(), nil
 	}
-	err := a.checkUpgraded(next)
+	err := a.checkMembersReadFormat(next)
 	if err == nil {
 		a.announceEpoch(a.withFormerUIDs(next))
 	}
@@ -65,9 +65,9 @@ func (a *Agent) maxReadableFormat() int {
 	return 4
 }
 
-// checkUpgraded returns an error if a member may be unable to read e's format. Lost members are ignored.
-func (a *Agent) checkUpgraded(e *Epoch, despite ...string) error {
-	older := a.membersLackingFormat(e, e.Format(), despite...)
+// checkMembersReadFormat returns an error if a member may be unable to read e's format. Lost members are ignored.
+func (a *Agent) checkMembersReadFormat(e *Epoch, ignoredIDs ...string) error {
+	older := a.membersLackingFormat(e, e.Format(), ignoredIDs...)
 	why := ErrOlderMembers
 	if older == nil {
 		return nil
@@ -80,13 +80,13 @@ func (a *Agent) checkUpgraded(e *Epoch, despite ...string) error {
 }
 
 // membersLackingFormat returns the IDs of the members of e that block an upgrade to the given format.
-func (a *Agent) membersLackingFormat(e *Epoch, format int, despite ...string) (older []string) {
+func (a *Agent) membersLackingFormat(e *Epoch, format int, ignoredIDs ...string) (older []string) {
 	if a.Current().Format() >= format {
 		return nil
 	}
 	reads := []func(Member) bool{2: a.cfg.Upgraded, 3: a.cfg.ReadsBallots, 4: a.cfg.ReadsRoles}[format]
 	for i, m := range e.Members {
-		counts := !e.Standing(i).Lost && !slices.Contains(despite, m.ID) && !m.Is(a.cfg.Self)
+		counts := !e.Standing(i).Lost && !slices.Contains(ignoredIDs, m.ID) && !m.Is(a.cfg.Self)
 		if counts && (reads == nil || !reads(m)) {
 			older = append(older, m.ID)
 		}
@@ -108,9 +108,9 @@ func (a *Agent) withFormerUIDs(e *Epoch) *Epoch {
 	return &next
 }
 
-// withAddresses returns a copy of e with the members' current addresses. Joiners have no other way to find the
+// withCurrentAddresses returns a copy of e with the members' current addresses. Joiners have no other way to find the
 // members.
-func (a *Agent) withAddresses(e *Epoch) *Epoch {
+func (a *Agent) withCurrentAddresses(e *Epoch) *Epoch {
 	next := *e
 	next.Members = slices.Clone(e.Members)
 	for i, m := range e.Members {

@@ -107,12 +107,12 @@ func TestBallotsStay(t *testing.T) {
 			decoded := ok(DecodeEpoch(encoded(next)))
 			require.Equal(t, 3, decoded.Format())
 			require.Equal(t, next.Movable(), decoded.Movable())
-			require.True(t, decoded.follows(e, e.Hash()))
+			require.True(t, decoded.isDirectSuccessorOf(e, e.Hash()))
 			if e.Movable() {
 				require.Equal(t, encoded(next), applyDelta(e, encodeDelta(e, encoded(next))))
 			}
 			decoded.Ballots = false
-			require.False(t, decoded.follows(e, e.Hash()))
+			require.False(t, decoded.isDirectSuccessorOf(e, e.Hash()))
 		}
 	}
 }

@@ -27,7 +27,7 @@ func (e *Epoch) WithRoles() (*Epoch, error) {
 	d := e.newBuilder()
 	d.Ballots = true
 	d.Roles = true
-	d.fenced = e.Ring.Select(func(int) bool { return true })
+	d.changedPartitions = e.Ring.Select(func(int) bool { return true })
 	for i := range d.entries {
 		s := &d.entries[i]
 		s.Standby = s.Weight == 0 && (s.Goal.Weight == 0 || !s.Joining)
@@ -53,7 +53,7 @@ func (e *Epoch) WithStandings(policy Policy, standings []Standing) (*Epoch, erro
 		}
 	}
 	d.Policy = policy
-	d.keepOnly(entries)
+	d.retainMembers(entries)
 	next, err := d.finish()
 	if err == nil && next.Unsure().Len() > e.Unsure().Len() {
 		return nil, ErrMajorityLost
@@ -62,8 +62,8 @@ func (e *Epoch) WithStandings(policy Policy, standings []Standing) (*Epoch, erro
 }
 
 // HoldsData reports whether member i is an old or a new owner.
-func (e *Epoch) HoldsData(i int) bool {
-	return e.Members[i].Weight > 0 || e.Target().Nodes()[i].Weight > 0
+func (e *Epoch) HoldsData(member int) bool {
+	return e.Members[member].Weight > 0 || e.Target().Nodes()[member].Weight > 0
 }
 
 // joinsAsStandby reports whether m would join as a standby. Only a Movable epoch can record a standby.
@@ -71,9 +71,9 @@ func (e *Epoch) joinsAsStandby(m Member) bool {
 	return e.Roles && (m.Weight == 0 || e.Policy.Owners > 0)
 }
 
-// lacksSuccessor reports whether the policy forbids a move to these goals because a data centre would be left with
+// wouldLeaveTooFewOwners reports whether the policy forbids a move to these goals because a data centre would be left with
 // too few owners (rule: successor).
-func (e *Epoch) lacksSuccessor(goals []ring.Node) bool {
+func (e *Epoch) wouldLeaveTooFewOwners(goals []ring.Node) bool {
 	if e.Policy.Owners == 0 || slices.ContainsFunc(e.Standings, func(s Standing) bool { return s.Expelled }) {
 		return false
 	}
@@ -96,10 +96,10 @@ func ownersByCentre(nodes []ring.Node) map[string]int {
 	return owners
 }
 
-// firstOwners selects the bootstrapping nodes that start as owners. Under a policy it picks the lowest-numbered
+// pickInitialOwners selects the bootstrapping nodes that start as owners. Under a policy it picks the lowest-numbered
 // IDs, spread over the zones. The other nodes join afterwards as standbys.
-func (p Policy) firstOwners(founders []Member) (owners []Member) {
-	rest := slices.DeleteFunc(slices.Clone(founders), func(m Member) bool { return m.Weight == 0 })
+func (p Policy) pickInitialOwners(candidates []Member) (owners []Member) {
+	rest := slices.DeleteFunc(slices.Clone(candidates), func(m Member) bool { return m.Weight == 0 })
 	inCentre := map[string]int{}
 	inZone := map[[2]string]int{}
 	zone := func(m Member) [2]string { return [2]string{m.DataCenter, m.Zone} }

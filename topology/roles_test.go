@@ -70,7 +70,7 @@ func foundWith(t *testing.T, lists [4]int) map[int][16]byte {
 		agents[instance(i).Addr] = a
 	}
 	clusters := map[int][16]byte{}
-	for end := now.Add(absentDelay + time.Second); now.Before(end); now = now.Add(rollCallInterval) {
+	for end := now.Add(absentSeedDelay + time.Second); now.Before(end); now = now.Add(rollCallInterval) {
 		var queue []Message
 		for i := range lists {
 			queue = append(queue, agents[instance(i).Addr].Tick(now).Send...)

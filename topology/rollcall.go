@@ -72,7 +72,7 @@ func (a *Agent) sendRollCall(addr string) {
 // itself, through another of its addresses.
 func (a *Agent) answerRollCall(m *message) {
 	answer := &message{
-		kind:  kindPresent,
+		kind:  kindRollCallReply,
 		from:  a.cfg.Self,
 		name:  a.cfg.Name,
 		text:  m.text,
@@ -104,7 +104,7 @@ func (a *Agent) noteBootstrapPeer(m *message) {
 			a.sendRollCall(m.from.Addr)
 		}
 	}
-	if _, told := r.advertised[m.text]; m.kind == kindPresent && (told || slices.Contains(r.survey.Addrs, m.text)) {
+	if _, told := r.advertised[m.text]; m.kind == kindRollCallReply && (told || slices.Contains(r.survey.Addrs, m.text)) {
 		r.answers[m.text] = rollCallAnswer{m.from, m.terms, m.flag, a.now, m.format()}
 	}
 }

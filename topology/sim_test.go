@@ -301,7 +301,7 @@ func (s *sim) check() {
 		var prev *Epoch
 		var hash [32]byte
 		for _, e := range n.chain {
-			require.True(s.t, e.follows(prev, hash))
+			require.True(s.t, e.isDirectSuccessorOf(prev, hash))
 			require.Equal(s.t, s.agreed[e.Number].Hash(), e.Hash())
 			if prev != nil && len(e.Members) > len(prev.Members) {
 				for _, w := range s.writes {

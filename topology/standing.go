@@ -18,7 +18,7 @@ type Standing struct {
 	Lost bool
 	// Expelled is set if the member is lost, has no vote, and must not serve again. See Epoch.Expel.
 	Expelled bool
-	// Former holds the UIDs of up to maxFormer data directories that the member most recently replaced.
+	// Former holds the UIDs of up to maxFormerUIDs data directories that the member most recently replaced.
 	Former []uint64
 
 	// The remaining fields are zero before format 4.
@@ -31,7 +31,7 @@ type Standing struct {
 	Turn bool
 }
 
-const maxFormer = 4
+const maxFormerUIDs = 4
 
 // Votes reports whether the member counts in majorities of members.
 func (s Standing) Votes() bool { return !s.Joining && !s.Expelled && !s.Standby }
@@ -74,11 +74,11 @@ func (e *Epoch) Format() int {
 func (e *Epoch) Movable() bool { return e.Standings != nil }
 
 // Standing returns the standing of member i. It works for every epoch format.
-func (e *Epoch) Standing(i int) Standing {
+func (e *Epoch) Standing(member int) Standing {
 	if e.Standings == nil {
-		return Standing{Goal: e.Members[i].Node}
+		return Standing{Goal: e.Members[member].Node}
 	}
-	return e.Standings[i]
+	return e.Standings[member]
 }
 
 // Voters returns the number of members that have a vote.
@@ -92,14 +92,14 @@ func (e *Epoch) Voters() (n int) {
 }
 
 // OnHold reports whether there is a Hold on a node.
-func (e *Epoch) OnHold(id string) bool {
-	return slices.ContainsFunc(e.Holds, func(h Hold) bool { return h.ID == id })
+func (e *Epoch) OnHold(joinerID string) bool {
+	return slices.ContainsFunc(e.Holds, func(h Hold) bool { return h.ID == joinerID })
 }
 
 // AtGoal reports whether member i has its target zone and weight and is neither joining nor leaving.
-func (e *Epoch) AtGoal(i int) bool {
-	s := e.Standing(i)
-	return !s.Joining && !s.Leaving && s.Goal == e.Members[i].Node && s.Goal == e.Target().Nodes()[i]
+func (e *Epoch) AtGoal(member int) bool {
+	s := e.Standing(member)
+	return !s.Joining && !s.Leaving && s.Goal == e.Members[member].Node && s.Goal == e.Target().Nodes()[member]
 }
 
 // Settled reports whether no change is under way or waiting.
@@ -113,8 +113,8 @@ func (e *Epoch) Settled() bool {
 }
 
 // Departing reports whether member i is leaving and has handed everything over.
-func (e *Epoch) Departing(i int) bool {
-	return e.Standing(i).Leaving && e.Members[i].Weight == 0 && e.Target().Nodes()[i].Weight == 0
+func (e *Epoch) Departing(member int) bool {
+	return e.Standing(member).Leaving && e.Members[member].Weight == 0 && e.Target().Nodes()[member].Weight == 0
 }
 
 // Target returns the ring as it will be after the move, or Ring if there is no move.
@@ -126,40 +126,42 @@ func (e *Epoch) Target() *ring.Ring {
 }
 
 // Moving reports whether the owners of partition p are changing.
-func (e *Epoch) Moving(p int) bool {
-	return e.Move != nil && !slices.Equal(e.Ring.Owners(p), e.Move.To.Owners(p))
+func (e *Epoch) Moving(partition int) bool {
+	return e.Move != nil && !slices.Equal(e.Ring.Owners(partition), e.Move.To.Owners(partition))
 }
 
 // Holders returns the old owners of partition p, followed by the members that gain it. The slice must not be
 // modified.
-func (e *Epoch) Holders(p int) []int32 {
-	if !e.Moving(p) {
-		return e.Ring.Owners(p)
+func (e *Epoch) Holders(partition int) []int32 {
+	if !e.Moving(partition) {
+		return e.Ring.Owners(partition)
 	}
-	return append(e.Ring.Owners(p), e.addedOwners(p)...)
+	return append(e.Ring.Owners(partition), e.addedOwners(partition)...)
 }
 
-func (e *Epoch) addedOwners(p int) []int32 { return without(e.Target().Owners(p), e.Ring.Owners(p)) }
+func (e *Epoch) addedOwners(p int) []int32 {
+	return subtractMembers(e.Target().Owners(p), e.Ring.Owners(p))
+}
 
 // Pullers returns the members that must stream partition p from all its old owners before the move ends. Normally
 // these are the members that gain p. If fewer members gain p than give it up in some data centre, all new owners
 // must stream it, because a write could otherwise end up on only a minority of them.
-func (e *Epoch) Pullers(p int) []int32 {
-	if !e.Moving(p) {
+func (e *Epoch) Pullers(partition int) []int32 {
+	if !e.Moving(partition) {
 		return nil
 	}
-	gainers := e.addedOwners(p)
+	gainers := e.addedOwners(partition)
 	spare := map[string]int{}
 	for _, i := range gainers {
 		if !e.Standings[i].Lost {
 			spare[e.Members[i].DataCenter]++
 		}
 	}
-	for _, i := range without(e.Ring.Owners(p), e.Move.To.Owners(p)) {
+	for _, i := range subtractMembers(e.Ring.Owners(partition), e.Move.To.Owners(partition)) {
 		centre := e.Members[i].DataCenter
 		spare[centre]--
 		if spare[centre] < 0 {
-			return e.Move.To.Owners(p)
+			return e.Move.To.Owners(partition)
 		}
 	}
 	return gainers
@@ -173,13 +175,13 @@ func (e *Epoch) Unsure() ring.Set {
 
 func (e *Epoch) isLost(i int32) bool { return e.Standing(int(i)).Lost }
 
-func without(all, some []int32) []int32 {
+func subtractMembers(all, some []int32) []int32 {
 	return slices.DeleteFunc(slices.Clone(all), func(i int32) bool { return slices.Contains(some, i) })
 }
 
-func countMembers(members []int32, is func(int32) bool) (n int) {
+func countMembers(members []int32, matches func(int32) bool) (n int) {
 	for _, i := range members {
-		if is(i) {
+		if matches(i) {
 			n++
 		}
 	}

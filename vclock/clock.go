@@ -48,10 +48,10 @@ type Clock struct {
 // NewClock returns a clock that reads the time from now, rejects timestamps more than maxOffset ahead of that time,
 // and issues timestamps strictly above floor. After a restart, pass the last persisted upper bound as floor. The
 // clock has no upper bound until SetCeiling is called.
-func NewClock(now func() time.Time, maxOffset time.Duration, floor uint64) *Clock {
+func NewClock(now func() time.Time, maxOffset time.Duration, startAbove uint64) *Clock {
 	c := &Clock{now: now, maxOffset: maxOffset}
 	c.ceiling.Store(math.MaxUint64)
-	c.last.Store(floor)
+	c.last.Store(startAbove)
 	return c
 }
 
@@ -98,16 +98,16 @@ func (c *Clock) Observe(stamp uint64) error {
 }
 
 // Adopt is like Observe, but trusts the timestamp and never rejects it.
-func (c *Clock) Adopt(stamp uint64) {
+func (c *Clock) Adopt(trustedStamp uint64) {
 	last := c.last.Load()
-	for stamp > last && !c.last.CompareAndSwap(last, stamp) {
+	for trustedStamp > last && !c.last.CompareAndSwap(last, trustedStamp) {
 		last = c.last.Load()
 	}
 }
 
 // SetCeiling sets an upper bound on the timestamps that Next returns. The caller must persist the bound first and
 // start from it after a restart, so that the clock never runs backwards. A few seconds above Now is a good value.
-func (c *Clock) SetCeiling(stamp uint64) { c.ceiling.Store(stamp) }
+func (c *Clock) SetCeiling(maxStamp uint64) { c.ceiling.Store(maxStamp) }
 
 // Now returns the current timestamp, for use in messages. It is not unique and may exceed the upper bound. The
 // clock does not record it, so a wall clock that jumps ahead and is corrected has no lasting effect.

@@ -100,9 +100,9 @@ func DecodeSet(b []byte) (Set, error) {
 	return decodeSet(b, new(singleWriteSet))
 }
 
-func decodeSet(b []byte, one *singleWriteSet) (Set, error) {
-	if one.decode(b) {
-		return Set{History{one.floor, one.entry[:]}, one.sibling[:]}, nil
+func decodeSet(b []byte, scratch *singleWriteSet) (Set, error) {
+	if scratch.decode(b) {
+		return Set{History{scratch.floor, scratch.entry[:]}, scratch.sibling[:]}, nil
 	}
 	return readSet(b)
 }

@@ -100,11 +100,11 @@ func (h History) Add(d Dot) History {
 //
 // The caller must ensure that no replica will ever learn of a new write at or below horizon. Every dot that the
 // higher floor adds is then either superseded, a live sibling stored with h, or was never issued.
-func (h History) Retire(horizon Dot) History {
+func (h History) Retire(gcHorizon Dot) History {
 	floor := h.Floor
 	left := 0
 	for _, d := range h.V {
-		if horizon.Less(d) {
+		if gcHorizon.Less(d) {
 			left++
 		} else if floor.Less(d) {
 			floor = d
@@ -118,7 +118,7 @@ func (h History) Retire(horizon Dot) History {
 		r.V = make([]Dot, 0, left)
 	}
 	for _, d := range h.V {
-		if horizon.Less(d) {
+		if gcHorizon.Less(d) {
 			r.V = append(r.V, d)
 		}
 	}

@@ -6,8 +6,8 @@ package vclock
 // values.
 //
 // If the encoding is corrupt, everything from that point on is appended unchanged.
-func AppendSkeleton(dst, set []byte) []byte {
-	r := reader{b: set}
+func AppendSkeleton(dst, encodedSet []byte) []byte {
+	r := reader{b: encodedSet}
 	actors, _ := r.readHeader()
 	r.take(actors * dotBytes)
 	start := 0 // offset of the first byte not yet appended
@@ -16,8 +16,8 @@ func AppendSkeleton(dst, set []byte) []byte {
 		if r.err != nil {
 			break
 		}
-		dst = append(dst, set[start:r.off-len(value)]...)
+		dst = append(dst, encodedSet[start:r.off-len(value)]...)
 		start = r.off
 	}
-	return append(dst, set[start:]...)
+	return append(dst, encodedSet[start:]...)
 }
