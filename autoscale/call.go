@@ -8,7 +8,8 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// maxTries limits the number of provisioner calls for one step of an order.
+// maxTries limits how many times Provisioner.Start or Provisioner.Stop is attempted for one step of a scaling
+// order.
 const maxTries = 5
 
 // canCallProvisioner reports whether this member may call the provisioner now. The backoff after a failure must be
@@ -23,8 +24,8 @@ func (s *scaler) canCallProvisioner(status kvstore.Status) bool {
 	return actor == nil || actor.Self || actor.State == "dead" || age-2*s.Interval > s.Timeout
 }
 
-// callProvisioner claims the current step, and then starts or stops the order's node. That node must not be a
-// member.
+// callProvisioner claims the current step of the scaling order for this member, and then asks the provisioner to
+// start or stop the node. That node must not be a member.
 func (s *scaler) callProvisioner(ctx context.Context) error {
 	do := s.provisioner.Stop
 	onSuccess := stepIdle
@@ -59,7 +60,7 @@ func (s *scaler) callProvisioner(ctx context.Context) error {
 	return s.releaseClaim(ctx, claimed, claimed.withStep(onSuccess))
 }
 
-// callWithTimeout calls do and waits for at most Policy.Timeout, even if do ignores its context.
+// callWithTimeout calls fn and waits for at most Policy.Timeout, even if fn ignores its context.
 func (s *scaler) callWithTimeout(ctx context.Context, fn func(context.Context, Order) error, o Order) error {
 	ctx, done := context.WithTimeout(ctx, s.Timeout)
 	defer done()
@@ -69,8 +70,8 @@ func (s *scaler) callWithTimeout(ctx context.Context, fn func(context.Context, O
 	return cmp.Or(failure, err)
 }
 
-// claimStep records in the intent that this member executes the current step. The update needs a majority, so a
-// partitioned member cannot start a call.
+// claimStep records in the cluster's shared scaling state that this member executes the current step. The update
+// needs a majority, so a partitioned member cannot start a provisioner call.
 func (s *scaler) claimStep(ctx context.Context) (claimed intent, ok bool, err error) {
 	claimed = s.intent
 	claimed.Actor = s.self
@@ -79,7 +80,8 @@ func (s *scaler) claimStep(ctx context.Context) (claimed intent, ok bool, err er
 	return claimed, ok, err
 }
 
-// releaseClaim replaces the claimed intent with next, unless another member has taken over.
+// releaseClaim ends this member's claim on a step by storing next as the cluster's scaling state. It does nothing
+// if another member has taken over.
 func (s *scaler) releaseClaim(ctx context.Context, claimed, next intent) error {
 	for {
 		if err := s.refreshIntent(ctx); err != nil || s.intent != claimed {

@@ -67,8 +67,8 @@ func (s *scaler) measureLoads(ctx context.Context) (map[string][]nodeLoad, error
 	return centres, err
 }
 
-// proposeOrder proposes the order that t calls for. It fails if the cluster is unstable, or if removing a node
-// would overload the others.
+// proposeOrder proposes adding or removing a node, as the load trend t recommends. It fails if the cluster is
+// unstable, or if removing a node would overload the others.
 func (s *scaler) proposeOrder(ctx context.Context, nodes []nodeLoad, t *loadTrend) error {
 	status, err := s.db.Status(ctx)
 	if err == nil {
@@ -89,7 +89,8 @@ func (s *scaler) proposeOrder(ctx context.Context, nodes []nodeLoad, t *loadTren
 			err = s.checkRemainingCapacity(t, plan)
 		}
 		if err != nil {
-			// Restart the trend, because newer measurements may have a lower average.
+			// Discard the averaged load and start over. Otherwise old, higher measurements would keep blocking the
+			// removal.
 			delete(s.trends, o.DataCenter)
 			return err
 		}

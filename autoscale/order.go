@@ -50,7 +50,8 @@ func (s *scaler) awaitJoin(ctx context.Context, status kvstore.Status, m *kvstor
 	case m != nil && m.Leaving:
 		return s.abandonStep(ctx, stepCancel, "its join was aborted")
 	case m != nil && !m.Joining && m.Weight == 0:
-		// A proxy adds no capacity, so accepting it would add nodes endlessly.
+		// A node of weight 0 adds no capacity. If it were accepted, the load would stay high and nodes would be
+		// added endlessly.
 		return s.abandonStep(ctx, stepCancel, "it has joined as a proxy")
 	case m != nil && m.DataCenter != s.intent.DataCenter:
 		return s.abandonStep(ctx, stepCancel, "it has joined another data centre")

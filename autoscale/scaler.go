@@ -25,13 +25,14 @@ type scaler struct {
 	self        string
 	calls       sync.WaitGroup // running provisioner calls
 
-	// epoch and intent are the latest that this member has read. epochSeen starts the cool-down, and intentSeen is
-	// when the intent last changed.
-	epoch                 uint64
-	intent                intent
+	// epoch is the latest epoch number that this member has read.
+	epoch uint64
+	// intent is the cluster's agreed scaling state as of that epoch.
+	intent intent
+	// epochSeen is when the cool-down last started. intentSeen is when this member last saw the intent change.
 	epochSeen, intentSeen time.Time
-	// owners lists the data-owning members in epoch. It keeps standbys that join or leave from restarting the
-	// cool-down.
+	// owners lists the members that owned data in the last epoch read. It is kept so that a new epoch in which only
+	// standbys joined or left does not restart the cool-down.
 	owners []ring.Node
 
 	// lastProgress is when the current order was last seen to make progress.
@@ -107,7 +108,8 @@ func (s *scaler) isActive() bool {
 		nodes = s.owners
 	} else if s.intent.Step != stepIdle {
 		if s.intent.NodeID == s.self {
-			// The order's node leaves by itself, but another member must stop it.
+			// The node that is being added or removed acts only to leave the cluster. Other members start and stop
+			// it.
 			return s.intent.Step == stepLeave
 		}
 		nodes = slices.DeleteFunc(slices.Clone(nodes), func(n ring.Node) bool { return n.ID == s.intent.NodeID })

@@ -16,8 +16,9 @@ func (s *scaler) currentOwners() []ring.Node {
 	return slices.DeleteFunc(slices.Clone(s.db.Ring().Nodes()), func(n ring.Node) bool { return n.Weight == 0 })
 }
 
-// changeRole executes an order by changing one member's weight. The cluster completes the change by itself, and
-// picks another standby if the chosen one fails. The intent only ensures that a single member makes the decision.
+// changeRole promotes a standby or demotes an owner by changing its weight. The cluster completes the change by
+// itself, and picks another standby if the chosen one fails. Swapping the intent first only ensures that a single
+// member makes the decision.
 func (s *scaler) changeRole(ctx context.Context, status kvstore.Status, owners []nodeLoad, o Order, want orderStep) error {
 	weight := 0.0
 	if want == stepStart {

@@ -34,9 +34,10 @@ func (p Policy) updateTrend(t *loadTrend, began time.Time, nodes []nodeLoad, rep
 	return t
 }
 
-// checkRemainingCapacity returns an error if plan would push a node above a band, which would make the cluster grow
-// again. It assumes that a node's load is proportional to its partitions. It averages over the whole trend, because
-// some single measurement would eventually pass by chance.
+// checkRemainingCapacity returns an error if the planned removal would push a remaining node's load above its
+// target range, which would make the cluster grow again. It assumes that a node's load is proportional to its
+// partitions. It uses the average of all measurements in t, because a single measurement would sooner or later pass
+// by chance.
 func (p Policy) checkRemainingCapacity(t *loadTrend, plan kvstore.Plan) error {
 	for _, f := range p.enabledMetrics() {
 		for _, m := range plan.Members {

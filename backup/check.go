@@ -29,7 +29,7 @@ import (
 type Options struct {
 	// ColdDir is the kvstore.Options.ColdDir of stopped nodes. Backups and checkpoints need none.
 	ColdDir string
-	// Before selects among incremental backups, as in kvstore.RestoreOptions.
+	// Before selects which incremental backup to check by time, like kvstore.RestoreOptions.Before.
 	Before time.Time
 	// FS is the file system that holds the directories. The default is the operating system's.
 	FS vfs.FS
@@ -62,7 +62,8 @@ type Copy struct {
 	// applies to a stopped node, a node that was not ready, and a copy made by version 0.2.0 or earlier.
 	Taken     time.Time
 	Estimated bool
-	// Partitions and Lacking are the node's kvstore.MemberStatus values at the time of the copy.
+	// Partitions is the number of partitions that the node owned at the time of the copy. Lacking is the number in
+	// which it lacked data. See kvstore.MemberStatus.
 	Partitions, Lacking int
 }
 

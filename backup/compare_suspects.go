@@ -36,7 +36,7 @@ const (
 // A suspectKey is a key that appears to differ and must be rechecked. It omits the value, which may be large.
 type suspectKey struct {
 	key string
-	// version is the key's version in the cluster before the wait for the archive.
+	// version is the key's version in the cluster, read before waiting for the archive to catch up.
 	version kvstore.Version
 }
 
@@ -130,8 +130,8 @@ func (c *archiveComparer) waitForArchive(ctx context.Context) (*archive.View, er
 		c.archiveStalled = run.Now().After(deadline)
 	}
 	if !known {
-		// Without a status, poll the bucket. viewAt waits as long as an upload may take, and fails if the nodes are
-		// neither idle nor up to date.
+		// The cluster's status is unavailable, so poll the bucket instead. viewAt waits as long as an upload may
+		// take, and fails if the archive still lags behind nodes that are not idle.
 		_, err := c.archive.viewAt(ctx, now.Add(clockMargin/2))
 		c.archiveStalled = err != nil
 	}
@@ -147,7 +147,8 @@ func (c *archiveComparer) reportDifferences(ctx context.Context, suspects []susp
 	for i, live := range items {
 		archived := archivedItems[suspects[i].key]
 		wasInFlight := c.archiveStalled && live.Modified.After(archived.Modified) && live.Modified.After(c.Comparison.At.Add(-clockMargin))
-		// The key's tombstone may have been purged before or after the first read.
+		// An empty version is not a new write. The key's tombstone may simply have been purged since the first
+		// read.
 		wasPurged := live.Version.Equal(kvstore.Version{})
 		wasRewritten := !live.Version.Equal(suspects[i].version) && !wasPurged
 		switch {

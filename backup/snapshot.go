@@ -83,8 +83,8 @@ func (s *Snapshot) scanTokenRange(ctx context.Context, lo, hi uint64, matches fu
 	}
 }
 
-// scanPrefix iterates over the keys that match the prefix of call and follow its cursor, including deleted and
-// expired keys.
+// scanPrefix iterates over the keys that match call.Prefix and follow call.Cursor, including deleted and expired
+// keys.
 func (s *Snapshot) scanPrefix(ctx context.Context, call kvstore.Call) iter.Seq2[kvstore.Item, error] {
 	prefix := []byte(call.Prefix)
 	after := []byte(call.Cursor)

@@ -63,7 +63,7 @@ type undoOperation struct {
 	since, until time.Time
 	dryRun       bool
 
-	// deleted maps each key that was deleted after until to the time of the delete.
+	// deleted maps each key that was deleted after the period being undone to the time of the delete.
 	deleted map[string]time.Time
 	pending []*keyChange
 	done    []Undone
@@ -122,8 +122,8 @@ type statusProvider interface {
 	Status(context.Context) (kvstore.Status, error)
 }
 
-// checkArchiveMatchesCluster returns the cluster's ID, or "" if u.kv cannot report a status. It fails if the archive belongs to
-// another cluster, or if the archive appears idle but is really lagging.
+// checkArchiveMatchesCluster fails if the archive belongs to another cluster, or if it appears idle but is really
+// lagging. It returns the cluster's ID, or "" if u.kv cannot report a status.
 func (u *undoOperation) checkArchiveMatchesCluster(ctx context.Context, reached time.Time) (string, error) {
 	node, ok := u.kv.(statusProvider)
 	if !ok {
@@ -174,8 +174,8 @@ func joinScans(before, after iter.Seq2[kvstore.Item, error], visit func(*keyChan
 	next, stop := iter.Pull2(before)
 	defer stop()
 	old, err, more := next()
-	// visitUnmatched visits the keys before key that are only in the first scan. An empty key visits all that
-	// remain.
+	// visitUnmatched advances the first scan up to the given key, visiting the items that the second scan lacks. An
+	// empty key visits all remaining items.
 	visitUnmatched := func(key string) error {
 		for ; err == nil && more && (key == "" || precedesInScan(old.Key, []byte(key))); old, err, more = next() {
 			if err := visit(&keyChange{before: old, after: kvstore.Item{Key: old.Key}}); err != nil {

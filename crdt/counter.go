@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Limits of request ids.
+// These constants limit the request IDs with which a counter detects retried increments.
 const (
 	// MaxRequests is the number of most recent request IDs that a counter remembers.
 	MaxRequests = 256
@@ -18,19 +18,17 @@ const (
 	MaxRequestBytes = 64
 )
 
-// A counter holds one total per actor, and the newest request ids.
+// A counter is a CRDT counter. It holds one total per actor, and the IDs of the newest requests.
 //
-// An actor's next total replaces its previous total, so a counter grows with the number of actors and not of
-// increments. The exception is a total that an increment would overflow: it stays beside a new total.
+// An actor's new total replaces its previous total, so the size depends on the number of actors, not of increments.
+// Only if an increment would overflow a total does the actor start an additional one.
 //
-// A request is included in its actor's total, and its id is kept to detect retries. If
-// two actors counted the same id concurrently, the smallest dot wins: value subtracts
-// each duplicate until its actor corrects its own total. Forgetting an id that was
+// Request IDs are kept to detect retries. If two actors counted the same ID concurrently, the increment with the
+// smallest dot wins. Reads subtract each duplicate until its actor corrects its own total. Dropping an ID that was
 // counted once does not change the value, so any replica may do it at any time.
 //
-// The totals of ended actors stay until one actor adds them to its own. Its context
-// covers them, so they disappear from every state that merges with it. See
-// State.TakeOver.
+// The totals of actors that will never write again stay until a live actor adds them to its own. That actor's
+// causal context covers the old totals, so merging removes them from all other replicas. See State.TakeOver.
 type counter struct {
 	totals   []actorTotal
 	requests []countedRequest
@@ -57,9 +55,9 @@ func (r countedRequest) compare(s countedRequest) int {
 	return cmp.Or(cmp.Compare(r.id, s.id), cmp.Compare(r.delta, s.delta))
 }
 
-// mergeCounters merges two counters. Request IDs that were written under Paxos ballots stay with the total that
-// includes them. The other side's context may cover their dots only because of a ballot that lost, and a retry
-// would count again if its ID were dropped.
+// mergeCounters merges two counters. If a total that was written through Paxos survives the merge, so do its
+// request IDs. The other side may appear to have removed those IDs only because it has seen a losing Paxos ballot,
+// and dropping them would let a retry count twice.
 func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext) counter {
 	totals := mergeItems(a.totals, seenA, b.totals, seenB)
 	requests, lostA, lostB := mergeByDots(a.requests, seenA, b.requests, seenB)
@@ -132,9 +130,11 @@ func (c *counter) findDuplicates() (found []duplicateRequest) {
 	return found
 }
 
-// add returns the counter with delta added under dot d, unless the request id was already counted. An empty id
-// disables that check. A count that is already outside the int64 range may be moved back towards it. If ended is
-// not nil, the totals of ended actors are folded into this actor's total, unless that would overflow.
+// add returns the counter with delta added under dot d, unless the request ID was already counted. An empty ID
+// disables that check. A count that is already outside the int64 range may be moved back towards it.
+//
+// If actorEnded is not nil, the totals of the actors that it reports are added to the total of d's actor, unless
+// that would overflow.
 func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vclock.Dot) bool) (counter, error) {
 	var own int128
 	var totals []actorTotal
@@ -154,7 +154,7 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 	for _, at := range slices.Backward(duplicates) {
 		r := requests[at.again]
 		if r.dot.Actor == d.Actor || (actorEnded != nil && actorEnded(r.dot) && !hasTotal(totals, r.dot.Actor)) {
-			// The duplicate is part of this actor's total, so no other actor will remove it.
+			// The duplicate increment is included in this actor's total, so only this actor can subtract it.
 			own.sub(r.delta)
 			requests = slices.Delete(requests, at.again, at.again+1)
 		}
@@ -176,7 +176,7 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 		next = c.addInSeparateTotal(d, delta, id)
 	}
 	if len(duplicates) > 0 {
-		// A known ID is never added again, so a counter without duplicates still has none.
+		// Recompute the duplicates only if there were some before. This method never adds an ID twice.
 		duplicates = next.duplicates()
 	}
 	sum := next.valueWithoutDuplicates(duplicates)
@@ -186,9 +186,9 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 	return next.trimRequests(duplicates), nil
 }
 
-// addInSeparateTotal adds delta for an actor whose total would overflow an int64, which can happen while other
-// actors count the other way. The new total absorbs as many of the actor's totals as fit. Duplicate requests are
-// kept, and value continues to subtract them.
+// addInSeparateTotal adds delta for an actor whose total would overflow an int64. That can happen with a small
+// overall count, if other actors add deltas of the opposite sign. The new total absorbs as many of the actor's
+// existing totals as fit. Duplicate requests are kept, so reads continue to subtract them.
 func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, id string) counter {
 	next := counter{requests: c.requests}
 	n := delta
@@ -264,8 +264,8 @@ func (x *int128) int64() (int64, error) {
 	return 0, ErrOverflow
 }
 
-// Count returns the value of a counter, or 0 for the zero State. It returns ErrOverflow while concurrent increments
-// add up to a value outside the int64 range. Counting the other way clears the error.
+// Count returns the value of a counter, or 0 for the zero State. It returns ErrOverflow if concurrent increments
+// add up to a value outside the int64 range, until later increments bring the value back into range.
 func (s State) Count() (int64, error) {
 	sum := s.store.counter.value()
 	return sum.int64()

@@ -50,14 +50,14 @@ func ParseCounter(b []byte) (c EncodedCounter, ok bool) {
 // Context returns the counter's causal context.
 func (c EncodedCounter) Context() vclock.History { return c.context }
 
-// See returns c with h merged into its causal context, like State.See.
+// See returns a copy of c whose causal context also includes the given history, like State.See.
 func (c EncodedCounter) See(seen vclock.History) EncodedCounter {
 	c.context = c.context.Join(seen)
 	return c
 }
 
-// AppendApplied applies m like State.TakeOver and appends the encoded result to dst. It fails or panics in the same
-// cases as TakeOver. The counter must come from ParseCounter.
+// AppendApplied applies the mutation m and appends the encoded result to dst. Its arguments, errors and panics are
+// the same as for State.TakeOver. The counter must come from ParseCounter.
 func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) ([]byte, error) {
 	if err := checkApply(CounterKind, c.context, &m, d); err != nil {
 		return nil, err

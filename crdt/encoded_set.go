@@ -40,7 +40,7 @@ func ParseSet(b []byte) (EncodedSet, error) {
 // Context returns the set's causal context.
 func (s EncodedSet) Context() vclock.History { return s.context }
 
-// See returns s with h merged into its causal context, like State.See.
+// See returns a copy of s whose causal context also includes the given history, like State.See.
 func (s EncodedSet) See(seen vclock.History) EncodedSet {
 	s.context = s.context.Join(seen)
 	return s
@@ -90,7 +90,8 @@ func (s EncodedSet) applyWithoutDecoding(dst []byte, changes []element, d vclock
 	replaced := make([]struct{ from, to int }, len(changes))
 	actors := slices.Clone(s.actors)
 	elements := s.count
-	copied := len(s.b) // The bytes before this offset have been dealt with.
+	// copied is the offset in s.b from which unchanged bytes have yet to be copied.
+	copied := len(s.b)
 	if s.count > 0 {
 		copied = s.starts[0]
 	}

@@ -75,7 +75,7 @@ func (s State) Append(dst []byte) []byte {
 type writer struct {
 	b      []byte
 	actors []uint64
-	// size estimates the encoded size of the store, so that b rarely has to grow.
+	// size estimates the encoded size of the state's content, so that the buffer rarely has to grow.
 	size int
 }
 
@@ -106,8 +106,8 @@ func (w *writer) collectActorsAndSize(s *store) {
 	}
 }
 
-// noteDot records d's actor, unless it equals the previous actor. All Paxos ballots share one actor, so there is
-// usually nothing left to sort.
+// noteDot adds d's actor to w.actors, unless it is already the last entry. All Paxos writes share one actor, so the
+// list usually stays at a single entry and is cheap to sort.
 func (w *writer) noteDot(d vclock.Dot) {
 	w.size += minDotBytes
 	if n := len(w.actors); n == 0 || w.actors[n-1] != d.Actor {
@@ -115,7 +115,8 @@ func (w *writer) noteDot(d vclock.Dot) {
 	}
 }
 
-// writeHeader writes everything that precedes the store, and reserves capacity for the store.
+// writeHeader writes a state's magic prefix, kind, causal context and actor list, and reserves capacity for its
+// content.
 func (w *writer) writeHeader(k Kind, h vclock.History) {
 	const headBytes = len(magic) + 2 + 2*countBytes
 	var buf [128]byte

@@ -67,8 +67,7 @@ func mergeFields(a []field, seenA mergeContext, b []field, seenB mergeContext) [
 	return j
 }
 
-// A Field names an entry of a map: fields of one name and different kinds are
-// different fields.
+// A Field identifies an entry of a map. Two fields with the same name but different kinds are separate entries.
 type Field struct {
 	Name string
 	Kind Kind

@@ -70,20 +70,19 @@ func (m *Mutation) Check() error {
 	return nil
 }
 
-// Apply returns the state after applying m under dot d. The dot must be unused and above all earlier dots of its
-// actor, which s must reflect. Apply takes time proportional to the size of the state. It returns ErrKind for a
-// state of another kind, ErrOverflow, or an error from Check.
+// Apply returns the state after applying m, with d as the mutation's unique ID. The dot d must be unused and above
+// all earlier dots of its actor, and s must include that actor's earlier mutations. Apply takes time proportional
+// to the size of the state. It returns ErrKind for a state of another kind, ErrOverflow, or an error from Check.
 //
 // Apply panics if the context of s contains d, because the mutation would count as already seen and be lost.
 func (s State) Apply(m Mutation, d vclock.Dot) (State, error) { return s.TakeOver(m, d, nil) }
 
-// TakeOver is like Apply, but also folds the totals of ended actors into the applying
-// actor's total in the counter it changes, so that counters do not grow with every
-// actor that ever existed. ended reports, for a counter's dot in s, whether its actor
-// will never write again.
+// TakeOver is like Apply, but also compacts the counter that m changes. It moves the totals of actors that will
+// never write again into the total of d's actor, so that the counter does not grow with every actor that ever
+// existed. actorEnded reports whether a dot in s belongs to such an actor.
 //
-// Counts stay exact only if s includes all mutations of the ended actors, and takeovers
-// are sequential: each must have seen the previous one.
+// Counts stay exact only if s includes all mutations of the ended actors, and each TakeOver has seen the result of
+// the previous one.
 func (s State) TakeOver(m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) (State, error) {
 	if err := checkApply(s.kind, s.context, &m, d); err != nil {
 		return State{}, err

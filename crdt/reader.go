@@ -11,7 +11,7 @@ import (
 // A reader decodes a state or mutation. It keeps its first error, and later reads return meaningless values, so
 // callers check err once at the end.
 //
-// Invariant: off <= len(b), and readCount never returns more items than the remaining bytes could hold (I9).
+// Invariant: off <= len(b), and readCount never returns more items than the remaining bytes could hold (invariant I9).
 type reader struct {
 	b      []byte
 	off    int
@@ -34,7 +34,7 @@ func (a *actorEntry) recordDot(stamp uint64) {
 	a.newest = max(a.newest, stamp)
 }
 
-// readHeader reads everything in a state that precedes the store.
+// readHeader reads a state's magic prefix, kind, causal context and actor list.
 func (r *reader) readHeader() (kind Kind, context vclock.History) {
 	if !Encoded(r.b) {
 		r.err = fmt.Errorf("%w: missing magic prefix", ErrMalformed)
@@ -58,8 +58,8 @@ func (r *reader) readHeader() (kind Kind, context vclock.History) {
 	return kind, context
 }
 
-// checkActors verifies that every listed actor has dots and that the context contains them. Checking each actor's
-// newest dot is enough. It must be called after the store has been read.
+// checkActors verifies that every actor in the header is used by some dot, and that the causal context contains
+// each actor's newest dot, and hence all its dots. It must be called after the state's content has been read.
 func (r *reader) checkActors(context vclock.History) {
 	for _, a := range r.actors {
 		switch {

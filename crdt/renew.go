@@ -6,20 +6,21 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Renew returns the state in which the surviving effects of m carry the dot d, as if m had just been applied. The
-// mutation must have been applied under one of the dots in old. The value stays the same, but a state that has not
-// seen d can no longer remove those effects.
+// Renew retags the surviving effects of the mutation m with newDot, as if m had just been applied. The mutation
+// must have been applied under one of oldDots. The value stays the same, but merging with a state that has not seen
+// newDot can no longer remove those effects. The result found reports whether any item had one of oldDots.
 //
-// A later mutation by the same actor may have absorbed m, by adding to the same counter or adding the same element.
-// Its total or element then gets the dot d. The result found reports whether any item had one of the old dots.
+// A later mutation by the same actor may have absorbed m, by adding to the same counter or adding the same set
+// element. That counter total or set element is then retagged instead.
 func (s State) Renew(m Mutation, oldDots []vclock.Dot, newDot vclock.Dot) (next State, found bool) {
 	r := dotRenewal{m: m, old: slices.SortedFunc(slices.Values(oldDots), vclock.Dot.Compare)}
 	next = State{s.kind, s.context.Add(newDot), r.renewStore(s.store, Field{}, newDot)}
 	return next, r.found
 }
 
-// AddedByBallots returns the dots of the additions to a counter or set that were made by vclock.StrongActor and are
-// not in h. The returned mutation represents all these additions in a call of Renew.
+// AddedByBallots returns the dots of the counter increments and set additions that were written through Paxos and
+// are not in the given history. It also returns a mutation that stands for all of them. Both results are meant to
+// be passed to Renew.
 func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Dot) {
 	isNew := func(d vclock.Dot) bool { return d.Strong() && !seen.Contains(d) }
 	m.Kind = s.kind
@@ -51,8 +52,8 @@ type dotRenewal struct {
 	found bool
 }
 
-// renewStore replaces the old dots in s with d. The store belongs to the map field target, or to the whole value if
-// target is zero.
+// renewStore replaces the dots listed in r.old with d throughout s. target names the map field that s belongs to,
+// and is zero if s is the top-level value.
 func (r *dotRenewal) renewStore(s store, target Field, d vclock.Dot) store {
 	changed := target == r.m.Field && !r.m.Remove
 	s.counter.totals = renewItemDot(r, s.counter.totals, changed, func(t actorTotal) actorTotal { return actorTotal{d, t.n} })
@@ -75,8 +76,8 @@ func (r *dotRenewal) renewStore(s store, target Field, d vclock.Dot) store {
 	return s
 }
 
-// renewItemDot applies renewed to the item that has one of the old dots. If there is no such item and orLater is
-// set, it renews a later item of the same actor.
+// renewItemDot finds the item whose dot is in r.old and replaces it with withNewDot(item). If there is no such item
+// and orLater is set, it replaces a later item of the same actor.
 func renewItemDot[T dottedItem[T]](r *dotRenewal, items []T, orLater bool, withNewDot func(T) T) []T {
 	i := slices.IndexFunc(items, func(it T) bool {
 		_, isOld := slices.BinarySearchFunc(r.old, it.itemDot(), vclock.Dot.Compare)

@@ -11,8 +11,9 @@ import (
 // MaxNameBytes is the maximum length of a set element and of a map field's name.
 const MaxNameBytes = 4 << 10
 
-// A set is a sorted list of elements. Each carries the dots of the additions that no
-// later addition or removal has observed: one dot, unless it was added concurrently.
+// A set is an observed-remove set, stored as a sorted list of elements. Each element carries the dots of its
+// additions that no later addition or removal has observed. There is more than one dot only after concurrent
+// additions.
 type set []element
 
 type element struct {

@@ -78,9 +78,10 @@ func (s State) Context() vclock.History { return s.context }
 // takes time proportional to their combined size.
 func (s State) Merge(t State) (State, error) { return s.merge(t, false) }
 
-// MergeSibling is like Merge, for the sibling values of one key. A sibling may include the effects of a Paxos
-// ballot that lost. Merge cannot handle that, because each state could appear to have replaced the other's count.
-// With more than two siblings the result may depend on the merge order.
+// MergeSibling is like Merge, but is meant for the sibling values of one key. A sibling may be based on a Paxos
+// proposal that was never chosen. Each state can then appear to have replaced the other's data, and Merge would
+// drop both. MergeSibling keeps the data of the later ballot. With more than two siblings the result may depend on
+// the merge order.
 func (s State) MergeSibling(t State) (State, error) { return s.merge(t, true) }
 
 func (s State) merge(t State, siblings bool) (State, error) {
@@ -97,8 +98,8 @@ func (s State) merge(t State, siblings bool) (State, error) {
 	return State{s.kind, context, merged}, nil
 }
 
-// See returns s with h merged into its causal context. In later merges, items that h covers and s lacks count as
-// removed.
+// See returns a copy of s whose causal context also includes the given history. In later merges, items that the
+// history covers and s lacks count as removed.
 func (s State) See(seen vclock.History) State {
 	s.context = s.context.Join(seen)
 	return s
@@ -107,8 +108,8 @@ func (s State) See(seen vclock.History) State {
 // A mergeContext is the causal context of one side of a merge.
 type mergeContext struct {
 	vclock.History
-	// mayHaveLosingBallots is set if the context may contain Paxos ballots that lost, and so are not ancestors of the other
-	// side's ballots.
+	// mayHaveLosingBallots is set if the context may include Paxos proposals that were never chosen. A later ballot
+	// on the other side of the merge has then not necessarily seen them.
 	mayHaveLosingBallots bool
 }
 
@@ -135,7 +136,7 @@ type dottedItem[T any] interface {
 	compare(T) int
 }
 
-// mergeItems merges two lists in ascending order of dots.
+// mergeItems merges two item lists that are sorted by dot, dropping the items that either side has removed.
 func mergeItems[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
 	j, lostA, lostB := mergeByDots(a, seenA, b, seenB)
 	return insertAllByDot(j, itemsOfLaterBallot(lostA, seenA, lostB, seenB))
@@ -173,12 +174,12 @@ func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeC
 	return j, lostA, lostB
 }
 
-// itemsOfLaterBallot returns the items that must survive a merge even though the other side's context covers them.
+// itemsOfLaterBallot breaks the tie when each side of a merge appears to have removed the other's Paxos-written
+// items. It returns the items of the side with the later ballot, which has seen every chosen write.
 //
-// All Paxos ballots share one actor, but a ballot that loses is not an ancestor of later ballots. A mutation at a
-// weak consistency level may still have built on it. Each side then appears to have replaced the other's item, and
-// nothing would remain. Sequential mutations never cause this. The later ballot wins, because it has seen
-// everything that was chosen.
+// The tie arises because all Paxos writes share one actor, so a ballot appears to have seen all lower ballots. That
+// is false for a ballot that lost, yet a write at a weak consistency level may have built on it. Sequential
+// mutations never cause a tie.
 func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
 	if !seenA.mayHaveLosingBallots || len(a) == 0 || len(b) == 0 {
 		return nil
@@ -199,7 +200,7 @@ func lastBallot(s mergeContext) uint64 {
 	return s.Floor.Stamp
 }
 
-// insertAllByDot returns items with more added, sorted by dot.
+// insertAllByDot returns the items of both lists, sorted by dot.
 func insertAllByDot[T dottedItem[T]](items, more []T) []T {
 	if len(more) == 0 {
 		return items

@@ -44,7 +44,7 @@ type localHealth struct {
 	score int
 	// lostTime is set if the process has stalled or the clock has jumped since the last round.
 	lostTime bool
-	// disabled disables the mechanism, so that tests can show its effect.
+	// disabled turns off the scaling of timeouts and the detection of stalls, so that tests can show their effect.
 	disabled bool
 }
 

@@ -24,7 +24,7 @@
 // the next part of the member table.
 //
 //	A                         B
-//	| -- ping: digest ------> |   B keeps the newer lines, and answers
+//	| -- ping: digest ------> |   B keeps the newer entries, and answers
 //	| <- ack: what A lacks, - |   with what is newer and what it wants:
 //	|    what B wants         |   addresses and meta travel on demand only
 //	| -- delta: wanted -----> |
@@ -33,7 +33,7 @@
 // members, the helpers, are asked to probe indirectly. This repeats every round:
 //
 //	A -- ask about M --> H -- ping --> M
-//	A <-- vouch for M -- H <-- ack --- M
+//	A <- indirect ack -- H <-- ack --- M
 //
 //	            unanswered for SuspectAfter         unrefuted for SuspectAfter * max(1, log10 n)
 //	  +-------+ ---------------------> +---------+ ---------------------> +------+

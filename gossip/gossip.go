@@ -87,7 +87,8 @@ type Gossip struct {
 	allowed func(id string) bool
 
 	nextRoundAt time.Duration
-	// indirectProbeAt is when unanswered probes are retried through helpers, or 0 if none is pending.
+	// indirectProbeAt is when other members are asked to retry this node's unanswered probes, or 0 if none is
+	// pending.
 	indirectProbeAt time.Duration
 
 	// probeOrder is the shuffled queue of members to probe next.
@@ -98,9 +99,9 @@ type Gossip struct {
 
 	// updates lists the recently changed members, which are gossiped first.
 	updates []*member
-	// digestAt is the index in sorted at which the next digest continues.
+	// digestAt is the index in the member table at which the next digest continues.
 	digestAt int
-	// foundAt is the index in sorted of the member that find returned last.
+	// foundAt is the index of the member that findMember returned last.
 	foundAt int
 	changed []*member
 	// suspectedByPeer is set if a peer has reported this node as suspect or dead since the last round.
@@ -320,8 +321,7 @@ func (g *Gossip) Members() []Member {
 	return s
 }
 
-// Changes returns the members that changed since the last call, in the order of
-// their first change, and forgets them.
+// Changes returns the members that have changed since the last call, in the order of their first change.
 func (g *Gossip) Changes() []Change {
 	var s []Change
 	for _, m := range g.changed {
@@ -343,11 +343,11 @@ func (g *Gossip) markChanged(m *member) {
 	}
 }
 
-// searchMembers returns where id is in sorted, or would be.
+// searchMembers returns the index of id in the member table, or the index at which it would be inserted.
 func (g *Gossip) searchMembers(id []byte) (at int, found bool) {
 	return slices.BinarySearchFunc(g.members, id, func(m *member, id []byte) int {
 		switch {
-		case m.id < string(id): // compares without allocating
+		case m.id < string(id): // This conversion does not allocate.
 			return -1
 		case m.id == string(id):
 			return 0
@@ -356,8 +356,8 @@ func (g *Gossip) searchMembers(id []byte) (at int, found bool) {
 	})
 }
 
-// findMember returns the member with that id, or nil. Digests go through the table in
-// order, so the members after the one found last are tried first.
+// findMember returns the member with the given ID, or nil. Digests list members in sorted order, so it first tries
+// the entries that follow the previous result.
 func (g *Gossip) findMember(id []byte) *member {
 	for i := g.foundAt; i < min(g.foundAt+4, len(g.members)); i++ {
 		if m := g.members[i]; m.id == string(id) {

@@ -45,9 +45,8 @@ type Member struct {
 	Seen time.Time
 }
 
-// A Change reports that a member became known, changed its state, restarted, or
-// changed its address or meta. Changes to one member between two calls of
-// [Gossip.Changes] are reported once: State is the newest, Before the oldest.
+// A Change reports that a member was discovered, restarted, or changed its state, address or metadata. Several
+// changes to one member between two calls of [Gossip.Changes] are combined into one Change.
 type Change struct {
 	Member
 	// Before is the member's previous state, or zero if the member is new.

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// These constants limit the counters that are accepted from peers. Genuine updates never exceed them. A forged or
-// wrapped counter must not get so high that its member cannot refute it.
+// These constants limit the incarnation and heartbeat counters that are accepted from peers. Genuine updates never
+// exceed them. Without limits, a forged or wrapped counter could be so high that the member could never override
+// it.
 const (
 	// maxIncarnationJump is how far, in milliseconds, an incarnation may exceed both the known incarnation and the
 	// current time. Clocks may differ by this much.
@@ -15,7 +16,7 @@ const (
 	// maxHeartbeatJump is how far a heartbeat may exceed the known heartbeat: 12 days of rounds at 1 s. A larger
 	// jump is accepted only from the member itself.
 	maxHeartbeatJump = 1 << 20
-	// No counter of an honest member reaches these.
+	// maxHeartbeat and maxIncarnation are absolute limits that no honest member reaches.
 	maxHeartbeat   = 1 << 40
 	maxIncarnation = 1 << 62
 )
@@ -24,7 +25,7 @@ const (
 type mergeResult uint8
 
 const (
-	// noReplyNeeded means that no reply is needed, because the entry was already known, was applied, or was rejected.
+	// noReplyNeeded means that the received entry was already known, was applied, or was rejected.
 	noReplyNeeded mergeResult = iota
 	// localIsBehind means that this node lacks the address and metadata to which the entry refers.
 	localIsBehind
@@ -82,9 +83,9 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 	return g.takeOutgoing()
 }
 
-// trustDirectAck accepts the version that a member reports in reply to this node's own probe, even if the version
-// exceeds the plausibility limits. The probe contained the version known here. A reply below that version shows
-// that it was forged, and was too high for the member to refute.
+// trustDirectAck accepts the version that a member reports in reply to this node's own probe, even if it fails the
+// plausibility limits. That includes a version below the locally known one. The probe told the member the local
+// version, so a lower reply means that the local version was forged and is too high for the member to refute.
 func (g *Gossip) trustDirectAck(h *header) {
 	m := g.findMember(h.from.id)
 	v := h.from.version
@@ -95,7 +96,7 @@ func (g *Gossip) trustDirectAck(h *header) {
 	if denied || (m.addr != string(h.from.addr) && v.incarnation == m.incarnation) || !g.isPlausible(m, &h.from) {
 		g.markChanged(m)
 		m.addr = string(h.from.addr)
-		// Mark the body as unknown, so that the merge that follows requests it.
+		// Mark the member's address and metadata as unknown, so that Step requests them again.
 		m.bodyAt = 0
 		g.setVersion(m, v)
 	}
@@ -127,9 +128,11 @@ func (g *Gossip) verifyDirectly(m *member, addr string, claimed version) {
 	g.send(addr, appendEntry(g.newMessage(kindPing, m.nonce, ""), &claim, false))
 }
 
-// mergeAndAppendReply merges e and appends to b what the sender should learn about that member. A ping is answered
-// with newer versions, bodies and requests, a direct or indirect ack with bodies and requests, and a delta with
-// bodies only. Every exchange therefore ends.
+// mergeAndAppendReply merges the received entry e, and appends to b what the sender should learn about that member.
+// Each reply may contain less than the message that it answers, so that every exchange ends:
+//   - A ping is answered with newer versions, metadata, and requests for missing metadata.
+//   - A direct or indirect ack is answered with metadata and requests.
+//   - A delta is answered with metadata only.
 func (g *Gossip) mergeAndAppendReply(b []byte, e *entry, k messageKind) []byte {
 	rel := g.mergeEntry(e)
 	if rel == noReplyNeeded || len(b) > maxReplyBytes {
@@ -208,7 +211,8 @@ func (g *Gossip) isPlausible(m *member, e *entry) bool {
 	}
 	ahead := maxIncarnationJump
 	if m == g.self {
-		// This node must be able to refute values that peers with other clocks and counters have accepted.
+		// Allow a larger jump for claims about this node. A peer whose clock or counters are ahead may have
+		// accepted the claim, so this node must be able to refute it.
 		ahead *= 2
 	}
 	return e.incarnation <= known+ahead && e.heartbeat <= heartbeat

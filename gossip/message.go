@@ -12,10 +12,10 @@ const (
 	MaxMetaBytes    = 512
 	MaxMessageBytes = 64 << 10
 
-	// maxDigestBytes limits the first ping of a round, so that it fits in one packet.
+	// maxDigestBytes limits the size of the first ping in each gossip round, so that it fits in one packet.
 	maxDigestBytes = 1000
-	// maxShortDigestBytes limits the second ping of a round. It is enough for recent updates and the whole table of a
-	// small cluster.
+	// maxShortDigestBytes limits the size of the second ping in each gossip round. It is enough for recent updates
+	// and the whole member table of a small cluster.
 	maxShortDigestBytes = 400
 	// maxReplyBytes limits a reply that carries addresses and metadata.
 	maxReplyBytes = 32 << 10
@@ -29,7 +29,7 @@ const (
 //	| -- ping: digest --> |        | -- ask about M --> |          |
 //	| <- ack: newer,      |        | <- ack ----------- | - ping > |
 //	|         wanted ---- |        |                    | < ack -- |
-//	| -- delta: bodies -> |        | <- vouch for M --- |          |
+//	| -- delta: bodies -> |        | <- indirect ack -- |          |
 type messageKind uint8
 
 const (
@@ -56,7 +56,7 @@ const (
 type header struct {
 	kind  messageKind
 	nonce uint64
-	// from holds the sender's id, addr, version and bodyAt.
+	// from holds the sender's ID, address and version, but not its metadata.
 	from entry
 	// members is the number of members that the sender knows, including itself.
 	members uint64
@@ -67,10 +67,10 @@ type header struct {
 //
 //	length 2 | flags 1 | id | incarnation 8 | heartbeat | bodyAt | addr | metaLength 2, meta
 //
-// flags holds the state (low two bits) and whether addr and meta follow (bit 2).
-// Bytes left over within length are skipped: later versions may add fields. An
-// entry older than what the receiver knows asks for what is newer; incarnation
-// 0, which no member has, asks for everything. Slices alias the message.
+// The flags hold the state in the low two bits. Bit 2 is set if addr and meta follow. Extra bytes within the length
+// are skipped, so that later versions can add fields. An outdated entry also acts as a request, because the
+// receiver replies with its newer version. No member has incarnation 0, so that value requests everything about the
+// member. The slices of a decoded entry alias the message.
 type entry struct {
 	version
 	id     []byte
@@ -102,11 +102,11 @@ func appendHeader(b []byte, h *header) []byte {
 	b = binary.AppendUvarint(b, h.from.bodyAt)
 	b = binary.AppendUvarint(b, h.members)
 	b = appendString(b, h.about)
-	// The extension is empty.
+	// The header's extension field is unused, so write a length of zero.
 	return append(b, 0)
 }
 
-// appendEntry appends m's version and, if full, its body.
+// appendEntry appends an entry with m's version. If withBody is set, the entry includes m's address and metadata.
 func appendEntry(b []byte, m *member, withBody bool) []byte {
 	start := len(b)
 	flags := byte(m.state)
@@ -217,7 +217,8 @@ func (r *reader) readHeader(h *header) {
 	h.from.bodyAt = r.uvarint()
 	h.members = r.uvarint()
 	h.about = r.string(0, MaxIDBytes)
-	r.bytes(r.uvarint()) // an extension
+	// Skip the extension field, which is reserved for later versions.
+	r.bytes(r.uvarint())
 	if h.from.incarnation == 0 || h.from.incarnation > maxIncarnation || h.from.heartbeat > maxHeartbeat {
 		r.bad = true
 	}

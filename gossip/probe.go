@@ -10,7 +10,8 @@ import (
 // the member, or by a helper's indirect ack (Das et al. 2002, section 3.1).
 type probe struct {
 	waiting bool
-	// helperAnswered is set if a helper has replied, which shows that this node's own network works.
+	// helperAnswered is set if a member that was asked to probe indirectly has replied, which shows that this
+	// node's own network works.
 	helperAnswered bool
 	// nonce identifies the probe in direct and indirect acks. It is 0 if no probe has been sent.
 	nonce uint64
@@ -25,7 +26,7 @@ type probe struct {
 const (
 	// maxProbing limits the number of unanswered probes that are tracked at once.
 	maxProbing = 32
-	// maxIndirectProbes limits how many unanswered probes are retried through helpers in one round.
+	// maxIndirectProbes limits how many unanswered probes are retried through other members in one gossip round.
 	maxIndirectProbes = 8
 	helpersPerProbe   = 3
 	// maxRelays limits the pending probes on behalf of other nodes. The oldest is dropped first.
@@ -55,8 +56,8 @@ func (g *Gossip) markProbed(m *member) {
 	m.sentAt = g.clock.elapsed
 }
 
-// ping probes m with a message of at most limit bytes that tells m what this node
-// believes about it, so that it can refute.
+// ping sends m a probe, filled with a gossip digest up to limit bytes. The probe includes this node's view of m, so
+// that m can refute a suspicion.
 func (g *Gossip) ping(m *member, limit int) {
 	g.markProbed(m)
 	b := appendEntry(g.newMessage(kindPing, m.nonce, ""), m, false)
@@ -87,8 +88,7 @@ func (g *Gossip) nextProbeTarget() *member {
 	return nil
 }
 
-// randomMember returns a random live member other than this node and skip, or
-// nil when a few draws find none.
+// randomMember returns a random live peer that is not in skip. It returns nil if a few random picks find none.
 func (g *Gossip) randomMember(skip ...*member) *member {
 	for range 8 {
 		m := g.members[g.random.IntN(len(g.members))]
@@ -114,7 +114,8 @@ func (g *Gossip) sendIndirectProbes() {
 			skip = append(skip, h)
 			g.send(h.addr, appendEntry(g.newMessage(kindPingRequest, m.nonce, m.id), m, false))
 		}
-		// If there was no helper to ask, the silence must not count against this node's health.
+		// If no member was available to probe indirectly, the lack of replies must not worsen this node's health
+		// score.
 		m.helperAnswered = m.helperAnswered || len(skip) == 1
 	}
 }
@@ -176,7 +177,8 @@ func (g *Gossip) relayProbe(h *header) {
 	g.send(m.addr, appendEntry(g.newMessage(kindPing, nonce, ""), m, false))
 }
 
-// handleAck forwards the ack of a relayed probe to its requester, or records that a helper has replied.
+// handleAck processes an ack that belongs to an indirect probe. If this node relayed the probe, it forwards the ack
+// to the requester. If this node is the requester, it records that the relaying member is reachable.
 func (g *Gossip) handleAck(h *header) {
 	for i, r := range g.relays {
 		if r.nonce == h.nonce && r.target == string(h.from.id) {

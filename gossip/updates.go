@@ -64,8 +64,8 @@ func (g *Gossip) appendDigest(b []byte, limit int, skip *member) []byte {
 	return b
 }
 
-// appendMembers appends full member entries for a peer that knows too few. It starts at
-// a random position, so that successive answers cover different members.
+// appendMembers appends full member entries, for a peer whose member table is clearly smaller than the local one.
+// It starts at a random position, so that successive replies cover different members.
 func (g *Gossip) appendMembers(b []byte, limit int) []byte {
 	start := g.random.IntN(len(g.members))
 	for i := range g.members {

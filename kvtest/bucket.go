@@ -72,7 +72,7 @@ func (b *Bucket) Objects() map[string][]byte {
 // Clone returns a bucket with the same contents and no faults.
 func (b *Bucket) Clone() *Bucket { return &Bucket{objects: b.Objects()} }
 
-// runRequest applies the injected faults to a request that uploads size bytes, and calls do with b.mu held.
+// runRequest applies the injected faults to a request that uploads size bytes, and calls fn with b.mu held.
 func (b *Bucket) runRequest(ctx context.Context, mutates bool, size int, fn func() error) error {
 	b.mu.Lock()
 	delay := b.faults.Delay

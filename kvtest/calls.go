@@ -90,7 +90,7 @@ func WithSession(ctx context.Context) context.Context {
 	return context.WithValue(kvstore.WithSession(ctx), sessionKey{}, true)
 }
 
-// callDB runs do on the node's DB, simulating the client's latency and the node's freezes and crashes.
+// callDB runs fn on the node's DB, simulating the client's latency and the node's freezes and crashes.
 func (n *Node) callDB(ctx context.Context, op *pendingOp, fn func(context.Context, kvstore.KV) error) error {
 	time.Sleep(n.remainingFreeze())
 	n.sleepClientLatency(op, "there")

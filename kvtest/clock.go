@@ -12,7 +12,7 @@ type skewedClock struct {
 	since  atomic.Int64 // virtual nanoseconds when drift was set
 }
 
-// Skew sets the clock of node i to the true time plus d, and stops its drift.
+// Skew sets the clock of node i to the true time plus clockOffset, and stops its drift.
 func (c *Cluster) Skew(i int, clockOffset time.Duration) {
 	k := &c.nodes[i].clock
 	k.drift.Store(0)

@@ -11,7 +11,7 @@ import (
 const mergeCases = 20_000
 
 // CheckMerge tests that a function for kvstore.MergeFunc is commutative, associative and idempotent, and does not
-// modify its arguments. It fails the test with the shortest counter-example that it finds. draw returns random
+// modify its arguments. It fails the test with the shortest counter-example that it finds. randomValue generates
 // application values. It should often return small ones, because violations tend to need values that overlap.
 //
 // Replicas merge values in any order and any number of times, so a function that lacks these properties produces

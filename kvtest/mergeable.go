@@ -82,8 +82,8 @@ func (c *Cluster) recordedMutations() (all []check.Change, keys map[string]bool)
 	return slices.Clone(c.history.recordedMutations), keys
 }
 
-// mayDiscardMutations reports whether o may by now have erased the counter, set or map at its key. Writing back a
-// state that was read erases nothing until it expires.
+// mayDiscardMutations reports whether the call o may have deleted, overwritten or expired the counter, set or map
+// at its key. A Put that only writes back a state that was read erases nothing until its TTL expires.
 func mayDiscardMutations(o *Op, now time.Duration) bool {
 	if o.Kind == check.Get || o.Outcome == check.NotApplied {
 		return false
@@ -96,8 +96,8 @@ func mayDiscardMutations(o *Op, now time.Duration) bool {
 	return !writtenBack || o.MayBeExpired(now)
 }
 
-// checkMergeables verifies the final states of counters, sets and maps against their mutations. others is the rest
-// of the history.
+// checkMergeables verifies the final states of counters, sets and maps against their mutations. otherOps holds all
+// other recorded calls.
 func (c *Cluster) checkMergeables(nodes []*Node, changes []check.Change, otherOps []Op) []Violation {
 	final := map[string]crdt.State{}
 	unread := map[string]error{}

@@ -22,7 +22,7 @@ func (c *Cluster) Partition(groups ...[]int) {
 // Cut drops every message from one node to another, in that direction only.
 func (c *Cluster) Cut(fromNode, toNode int) { c.net.Cut(c.nodes[fromNode].name, c.nodes[toNode].name) }
 
-// Heal ends the partition and all cuts.
+// Heal restores all network links that Partition, Cut or CutClients has broken.
 func (c *Cluster) Heal() {
 	c.net.Heal()
 	for _, n := range c.nodes {
@@ -61,9 +61,9 @@ func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 	return f
 }
 
-// paddingToLinkSlot returns the extra delay that moves a delivery to an instant reserved for its link. An instant
-// belongs to the link whose index is the virtual time in nanoseconds modulo the number of links. Events at the same
-// instant would run in an unpredictable order.
+// paddingToLinkSlot returns the few nanoseconds of extra delay that keep messages on different links from arriving
+// at the same instant, which would make their order unpredictable. After padding, the arrival time modulo the
+// number of links equals the link's index.
 func (c *Cluster) paddingToLinkSlot(link int, delay time.Duration) time.Duration {
 	links := time.Duration(len(c.nodes) * len(c.nodes))
 	at := c.Now() + delay
@@ -79,7 +79,7 @@ func (c *Cluster) nodeByName(name string) *Node {
 	panic("kvtest: no node " + name)
 }
 
-// scheduleDelivery runs one delivery at its time.
+// scheduleDelivery calls the function that delivers a message at the given virtual time.
 func (c *Cluster) scheduleDelivery(at time.Time, run func()) {
 	wait := time.Until(at)
 	if raceEnabled && wait <= 0 { // Timers that are due at once crash the race detector in synctest: go.dev/issue/78156.

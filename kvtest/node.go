@@ -210,7 +210,7 @@ func (c *Cluster) Retire(i int) {
 	c.nodes[i].spare = true
 }
 
-// CrashAt schedules a power failure of node i just before its n-th step from now, counted from 1. A step is a
+// CrashAt schedules a power failure of a node just before the given step, counted from 1 starting now. A step is a
 // message sent, or a disk change or sync. The returned channel is closed when the power fails. The caller must then
 // call Crash to complete the crash.
 func (c *Cluster) CrashAt(node, step int) (powerOff <-chan struct{}) {

@@ -21,7 +21,8 @@ import (
 // context are not recorded again.
 func (c *Cluster) Record(kv kvstore.KV) kvstore.KV { return recorder{c: c, kv: kv} }
 
-// A recorder executes calls and adds them to the history. It calls node, or kv if node is nil.
+// A recorder executes calls and adds them to the history. The calls go to the node field if it is set, and to kv
+// otherwise.
 type recorder struct {
 	c    *Cluster
 	node *Node

@@ -47,16 +47,16 @@ type Diff struct {
 	contradicted []Range
 }
 
-// A splitLeaf is an oversized leaf that was split into slices. indexes lists the slices of span that differ.
+// A splitLeaf is a leaf with too many records to list, which is compared in parts (slices) instead. span is the
+// range of salted digests that was split, and indexes lists the slices that differ.
 type splitLeaf struct {
 	leaf    uint32
 	span    Range
 	indexes []uint32
 }
 
-// NewDiff starts comparing t with a peer's tree that has the same shape and the given root. It uses read to list
-// the records of differing leaves. If read is nil, the comparison ends once those leaves are known; see
-// [Diff.Ranges].
+// NewDiff starts comparing t with a peer's tree of the same shape. The Reader lists the local records of differing
+// leaves. If it is nil, the comparison ends once those leaves are known; see [Diff.Ranges].
 func NewDiff(t *Tree, peerRoot Digest, salt Salt, read Reader) *Diff {
 	d := &Diff{tree: t, salt: salt, read: read}
 	if t.Root() != peerRoot {
@@ -245,8 +245,8 @@ func (d *Diff) compareSlices(leaf uint32, s *leafSelection, theirs []uint64) (di
 	return true, nil
 }
 
-// compareEntries calls found for each record that only one side has. It sorts theirs in place and streams the local
-// records, so its memory use depends only on len(theirs).
+// compareEntries reports each record that only one side has. It sorts the peer's records in place and streams the
+// local records, so its memory use depends only on len(theirs).
 func (d *Diff) compareEntries(s *leafSelection, theirs []listedRecord, found func(Difference)) (differ bool, err error) {
 	slices.SortFunc(theirs, listedRecord.compare)
 	matched := make([]bool, len(theirs))

@@ -24,7 +24,7 @@ const (
 )
 
 // A diffRequest asks for the children of inner nodes, the records of leaves, or the records in some slices of a
-// leaf.
+// leaf. The encoding is, with sizes in bytes:
 //
 //	shape 17 | salt 16 | level 1 | indexes                     inner nodes, leaves
 //	shape 17 | salt 16 | 0xff    | leaf 4 | span 16 | indexes  slices of span

@@ -8,15 +8,16 @@ import (
 	"slices"
 )
 
-// A Reader calls each for every record with a token in [lo, hi], in (token, key) order. It must read the snapshot
-// that the tree was built from and produce the same digests. It is never asked for tokens outside the tree's range.
+// A Reader passes every record with a token in [lo, hi] to the callback, in (token, key) order. It must read the
+// snapshot that the tree was built from and produce the same digests. It is never asked for tokens outside the
+// tree's range.
 type Reader func(lo, hi uint64, each func(token uint64, d Digest)) error
 
 // Slices is the number of parts into which an oversized leaf is split.
 const Slices = 4096
 
-// A leafSelection identifies the records of a leaf whose short (salted) digests lie in span, optionally restricted to
-// some slices of span. Writers cannot predict short digests, so slices divide the records evenly even if their
+// A leafSelection selects the records of a leaf whose salted digests lie in the range span, or in some of its equal
+// parts (slices). Writers cannot predict salted digests, so the slices divide the records evenly even if their
 // tokens collide.
 type leafSelection struct {
 	leaf Range
@@ -41,13 +42,14 @@ func (s *leafSelection) contains(shortDigest uint64) bool {
 	return ok
 }
 
-// sliceCount returns the number of non-empty slices of span. It is less than Slices for a very small span.
+// sliceCount returns the number of parts into which a range of salted digests is split. It is less than Slices only
+// for a very small range.
 func sliceCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) + 1 }
 
-// An listedRecord identifies a record in a reply by its token and short digest.
+// A listedRecord identifies a record in a reply by its token and its 8-byte salted digest.
 type listedRecord struct{ token, short uint64 }
 
-// scanRecords calls each for every selected record. It checks the selection as each record is read, so the callback may
+// scanRecords calls visit for every selected record. It checks the selection as each record is read, so visit may
 // narrow the selection.
 func (s *leafSelection) scanRecords(read Reader, visit func(e listedRecord, d Digest)) error {
 	var outside error
@@ -69,7 +71,7 @@ func (s *leafSelection) scanRecords(read Reader, visit func(e listedRecord, d Di
 // halveSlices deselects the second half of the selected slices.
 func (s *leafSelection) halveSlices() { s.indexes = s.indexes[:len(s.indexes)/2] }
 
-// digestRange returns the range of short digests that s selects. s must have at most one index.
+// digestRange returns the range of salted digests that s selects. s.indexes must have at most one entry.
 func (s *leafSelection) digestRange() Range {
 	if len(s.indexes) == 0 {
 		return s.span

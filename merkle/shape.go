@@ -6,9 +6,8 @@ import (
 )
 
 const (
-	// Fanout is the number of children of an inner node. A level costs a differing
-	// node 8·Fanout bytes, and there are log(n)/log(Fanout) levels: 2 and 4 move
-	// the fewest bytes, and 4 needs half the round trips.
+	// Fanout is the number of children of an inner node. Finding one difference transfers 8·Fanout bytes at each of
+	// log(n)/log(Fanout) levels. Fanouts 2 and 4 both minimize that total, and 4 needs half as many round trips.
 	Fanout = 4
 
 	// LeafRecords is the maximum average number of records per leaf.
@@ -93,7 +92,7 @@ func nodesAt(level int) uint64 { return 1 << (2 * level) }
 // nodesAbove returns the total number of nodes in all levels above the given level.
 func nodesAbove(level int) uint64 { return (nodesAt(level) - 1) / (Fanout - 1) }
 
-// Append appends the encoding of s, 17 bytes, to dst.
+// Append appends the encoding of s, 17 bytes, to dst. The encoding is, with sizes in bytes:
 //
 //	lo 8 | hi 8 | depth 1          big-endian
 func (s Shape) Append(dst []byte) []byte {

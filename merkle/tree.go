@@ -46,7 +46,8 @@ func (t *Tree) Node(level, i int) Digest {
 
 const treeFormat = 1
 
-// Append appends the encoding of the tree to dst: 34 bytes and 16 for each leaf.
+// Append appends the encoding of the tree to dst: 34 bytes and 16 for each leaf. The encoding is, with sizes in
+// bytes:
 //
 //	format 1 = 0x01 | shape 17 | check 16 | leaves, 16 each, in token order
 //

@@ -34,18 +34,18 @@ func totalSize(records []KeyRecord) (size int) {
 }
 
 // A Batch carries records for one owner to merge with its own. The records are replayed hints, or were found
-// missing by anti-entropy.
+// missing by anti-entropy. The encoding is, with sizes in bytes:
 //
 //	to 8 | epoch 8 | stamp 8 | session 8 | flags 1 | count 2 | record*
 //	record = key length 2 | value length 4 | flags 1 | stamp 8 | actor 8 | deadline 8 | key | value
 type Batch struct {
 	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
 	To, Epoch, Stamp uint64
-	// Exchanged is set if the receiver requested the records from another owner in the anti-entropy session
-	// Session. Otherwise the records are hints.
+	// Exchanged is set if the records come from anti-entropy, and clear if they are replayed hints.
 	Exchanged bool
 	// Counted is set for sloppy-quorum hints, which counted towards the consistency level of their writes.
 	Counted bool
+	// Session is the ID of the anti-entropy session in which the receiver requested the records.
 	Session uint64
 	Records []KeyRecord
 }
@@ -152,8 +152,8 @@ type Credit struct {
 	After time.Duration
 }
 
-// A BatchReply answers a batch. Unless its Status is OK, nothing of the batch was
-// stored.
+// A BatchReply answers a Batch. If its Status is not OK, none of the records were stored. The encoding is, with
+// sizes in bytes:
 //
 //	status 1 | stamp 8 | epoch 8 | dot 8+8 | credit bytes 4 | credit after 4, milliseconds | status 1 for each record
 type BatchReply struct {
@@ -173,8 +173,8 @@ func (p *BatchReply) Append(dst []byte) []byte {
 	return dst
 }
 
-// DecodeBatchReply decodes the reply to a batch of n records. If the whole batch was refused, b may hold just a
-// Reply.
+// DecodeBatchReply decodes the reply to a batch of recordCount records. If the whole batch was refused, b may hold
+// just a Reply.
 func DecodeBatchReply(b []byte, recordCount int) (BatchReply, error) {
 	if len(b) < replyHeaderSize {
 		return BatchReply{}, ErrMalformed
@@ -196,12 +196,12 @@ func DecodeBatchReply(b []byte, recordCount int) (BatchReply, error) {
 	return p, nil
 }
 
-// OpSharedBatch carries a SharedBatch. Its BatchReply lists the receiver's record statuses, followed by the
-// statuses for each share.
+// OpSharedBatch carries a SharedBatch. The reply is a BatchReply that lists the status of each record at the
+// receiver, followed by the statuses from each owner to which records were forwarded.
 const OpSharedBatch Op = 36
 
-// A SharedBatch is a batch of hints, parts of which (the shares) the receiver forwards to other owners in its data
-// centre.
+// A SharedBatch is a batch of hints that the receiver also relays to other owners in its data centre. Each entry of
+// Shares selects the records for one of those owners. The encoding is, with sizes in bytes:
 //
 //	shares 2 | (to 8 | length 2 | bits)* | batch
 type SharedBatch struct {
@@ -222,7 +222,7 @@ func (s *BatchShare) Add(recordIndex int) {
 	s.bits[recordIndex/8] |= 1 << (recordIndex % 8)
 }
 
-// Of returns a batch with the records of whole that belong to the share.
+// Of returns a new batch that contains only the records of fullBatch that s selects.
 func (s *BatchShare) Of(fullBatch *Batch) Batch {
 	b := Batch{To: s.To, Epoch: fullBatch.Epoch, Stamp: fullBatch.Stamp}
 	for i, r := range fullBatch.Records[:min(len(fullBatch.Records), 8*len(s.bits))] {
@@ -244,8 +244,7 @@ func (b *SharedBatch) Append(dst []byte) []byte {
 	return b.Batch.Append(dst)
 }
 
-// DecodeSharedBatch decodes a SharedBatch, and rejects it if two shares are for the same owner. The result aliases
-// b.
+// DecodeSharedBatch decodes a SharedBatch. It fails if an owner is listed twice. The result aliases b.
 func DecodeSharedBatch(b []byte) (d SharedBatch, err error) {
 	const shareHead = 8 + 2
 	if len(b) < 2 || binary.LittleEndian.Uint16(b) > BatchRecords {

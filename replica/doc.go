@@ -6,7 +6,7 @@
 // and storage are left to the caller.
 //
 //	coordinator                          replica
-//	  Request       ───────────────────▶   joins the record into its log,
+//	  Request       ───────────────────▶   merges the record into its WAL,
 //	                                       answers after the sync
 //	  Write.Ack / Superseded / Fail  ◀──   Reply
 //	  Write.Verdict: pending, done, restamp, impossible
@@ -15,8 +15,8 @@
 // record to the other owners. A node whose clock is wrong forwards every call to another member in the same way.
 //
 //	any node                  owner, coordinating             other owners
-//	  ForwardRequest ───────▶   reads, joins, syncs
-//	                            Request (OpCausal) ──────────▶   join, sync
+//	  ForwardRequest ───────▶   reads, merges, syncs
+//	                            Request (OpCausal) ──────────▶   merge, sync
 //	                            Reply: what they hold      ◀──
 //	  ForwardReply    ◀──────
 //

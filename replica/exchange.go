@@ -39,16 +39,17 @@ const (
 	ExchangeSums = 5
 )
 
-// MaxFloors is the maximum number of FloorRuns in one message.
+// MaxFloors is the maximum number of FloorRun entries in one message.
 const MaxFloors = 1 << 16
 
-// A FloorRun is a run of Count adjacent partitions that have the same horizon, Floor.
+// A FloorRun is one entry of a run-length encoded list: Count adjacent partitions have the tombstone GC horizon
+// Floor.
 type FloorRun struct {
 	Count uint32
 	Floor vclock.Dot
 }
 
-// An OpenExchange is the request that starts an anti-entropy exchange.
+// An OpenExchange is the request that starts an anti-entropy exchange. The encoding is, with sizes in bytes:
 //
 //	kind 1 | to 8 | epoch 8 | stamp 8 | from 8 | flags 1 | lo 8 | hi 8 | cut 8 | count 8
 //	| runs 4 | (count 4 | floor 8+8)* | partitions, a bit each
@@ -57,9 +58,10 @@ type OpenExchange struct {
 	To, Epoch, Stamp uint64
 	// From is the UID of the initiator.
 	From uint64
-	// Above restricts the comparison to records above the horizons in Floors.
+	// Above restricts the comparison to records that are newer than their partition's tombstone GC horizon.
 	Above bool
-	// Rest also requests the surviving records of partitions in which the responder has lost data.
+	// Rest asks the responder to include the partitions in which it has lost data, and to send whatever records
+	// remain in them.
 	Rest bool
 	// Patient marks background work that no caller waits for. Both sides give client requests priority over it.
 	Patient bool
@@ -68,8 +70,8 @@ type OpenExchange struct {
 	Cut uint64
 	// Count is the number of records that the initiator has.
 	Count uint64
-	// Floors holds the initiator's horizons for all partitions, starting at 0. Only the entries for the compared
-	// partitions are meaningful.
+	// Floors holds the initiator's tombstone GC horizon for every partition, starting at partition 0. Only the
+	// entries for the compared partitions are meaningful.
 	Floors []FloorRun
 	// Partitions is a bitmap of the partitions to compare. If it is empty, all shared partitions are compared.
 	Partitions []byte
@@ -144,7 +146,7 @@ func decodeFloors(b []byte) ([]FloorRun, []byte, error) {
 	return floors, b, nil
 }
 
-// FloorRuns run-length encodes a list with one horizon per partition.
+// FloorRuns run-length encodes a list that has one tombstone GC horizon per partition.
 func FloorRuns(floors []vclock.Dot) []FloorRun {
 	var runs []FloorRun
 	for _, f := range floors {
@@ -157,7 +159,8 @@ func FloorRuns(floors []vclock.Dot) []FloorRun {
 	return runs
 }
 
-// Floors expands runs into one horizon per partition. Partitions beyond the last run get the zero Dot.
+// Floors expands a run-length encoded list into one tombstone GC horizon per partition. Partitions beyond the last
+// run get the zero Dot.
 func Floors(runs []FloorRun, partitionCount int) []vclock.Dot {
 	floors := make([]vclock.Dot, 0, partitionCount)
 	for _, r := range runs {
@@ -168,8 +171,8 @@ func Floors(runs []FloorRun, partitionCount int) []vclock.Dot {
 	return floors[:partitionCount]
 }
 
-// LowerFloors lowers each horizon in floors to the peer's horizon in runs, if that is lower. Entries beyond the
-// last run become zero.
+// LowerFloors sets each partition's tombstone GC horizon in floors to the minimum of its current value and the
+// peer's value. Partitions that peerFloors does not cover are set to zero.
 func LowerFloors(floors []vclock.Dot, peerFloors []FloorRun) {
 	p := 0
 	for _, r := range peerFloors {
@@ -183,18 +186,18 @@ func LowerFloors(floors []vclock.Dot, peerFloors []FloorRun) {
 	clear(floors[p:])
 }
 
-// An ExchangeOpened answers an OpenExchange.
+// An ExchangeOpened answers an OpenExchange. The encoding is, with sizes in bytes:
 //
 //	reply head | session 8 | root 16 | shape 17 | runs 4 | (count 4 | floor 8+8)* | partitions, a bit each, or nothing
 type ExchangeOpened struct {
 	Reply
-	// Session identifies the exchange. It is 0 if the responder's horizons are lower, in which case the initiator
-	// must reopen with those horizons.
+	// Session identifies the exchange. It is 0 if the responder has lower tombstone GC horizons than the initiator,
+	// which must then send another OpenExchange with the responder's horizons.
 	Session uint64
 	Root    merkle.Digest
 	// Shape describes the responder's Merkle tree. Its range may end before the requested Hi.
 	Shape merkle.Shape
-	// Floors holds the responder's horizons, as in OpenExchange.
+	// Floors holds the responder's tombstone GC horizon for every partition.
 	Floors []FloorRun
 	// Lost is a bitmap of the partitions that the responder excludes because it has lost data in them. It may be
 	// empty.
@@ -248,8 +251,9 @@ func DecodeAsk(b []byte) (kind byte, session uint64, rest []byte, err error) {
 	return b[0], binary.LittleEndian.Uint64(b[1:]), b[9:], nil
 }
 
-// A Version identifies the content of one replica of a key. The dot is enough for a plain record. A causal record
-// also needs a digest, because sibling sets with the same highest dot may differ.
+// A Version identifies the content of one replica's record for a key. A last-writer-wins record is identified by
+// its dot. A causal record also needs a digest, because two sets of siblings may differ even though their highest
+// dots are equal.
 type Version struct {
 	Dot vclock.Dot
 	// Causal is the digest of a causal record, and zero for a plain record.
@@ -265,9 +269,9 @@ func (r *KeyRecord) Version() Version {
 	return v
 }
 
-// Digest returns a hash of the record's logical content, which is the same on all replicas regardless of how they
-// store it. A dot identifies one write, so the value of a plain record is not hashed, and stripping an expired
-// value does not change the digest.
+// Digest returns a hash of the record's logical content, which is the same on all replicas. The value of a
+// last-writer-wins record is not hashed, because the dot already identifies the write. Discarding the bytes of such
+// a value after it expires therefore leaves the digest unchanged. These fields are hashed, with sizes in bytes:
 //
 //	key length 2 | key | flags 1 | stamp 8 | actor 8 | deadline 8 | causal: the set's encoding
 func (r *KeyRecord) Digest() merkle.Digest {
@@ -291,7 +295,7 @@ type TokenVersions struct {
 }
 
 // AppendTokenVersions encodes one item of an ExchangeVersions message, which consists of an 8-byte session ID and a
-// list of items.
+// list of items. The encoding is, with sizes in bytes:
 //
 //	token 8 | keys 2 | (key length 2 | key | stamp 8 | actor 8 | causal 1 | [digest 16])*
 func AppendTokenVersions(dst []byte, t *TokenVersions) []byte {
@@ -377,7 +381,7 @@ func (t *TokenVersions) Compare(local []KeyRecord) (send []int, want [][]byte) {
 	return send, want
 }
 
-// An ExchangeMissing answers an ExchangeVersions.
+// An ExchangeMissing answers an ExchangeVersions. The encoding is, with sizes in bytes:
 //
 //	reply head | answered 4 | records 4 | record* | wanted 4 | (key length 2 | key)*
 type ExchangeMissing struct {
@@ -441,7 +445,8 @@ func DecodeExchangeMissing(b []byte) (ExchangeMissing, error) {
 }
 
 // AskSums requests an owner's partition checksums up to the timestamp UpTo. The reply is a reply header followed by
-// 16 bytes for each group of Chunk partitions, in order. Versions up to 0.3.0 refuse the request.
+// 16 bytes for each group of Chunk partitions, in order. Versions up to 0.3.0 refuse the request. The encoding is,
+// with sizes in bytes:
 //
 //	kind 1 | to 8 | epoch 8 | stamp 8 | up to 8 | chunk 4 | partitions, a bit each
 type AskSums struct {

@@ -9,8 +9,7 @@ import (
 
 // These ops are used for forwarded calls and causal writes. Their numbers must never change.
 const (
-	// OpForward asks a member to coordinate a call: a ForwardRequest, answered by a
-	// ForwardReply.
+	// OpForward asks a member to coordinate a call. It carries a ForwardRequest, and is answered by a ForwardReply.
 	OpForward Op = 20
 	// OpCausal replicates a causal write that its coordinator has already synced. The request is the same as for
 	// OpWrite. The reply is a read reply with the owner's resulting record, or with an empty record if the result
@@ -58,13 +57,13 @@ const (
 	// mutationLengthSize is the size of a mutation's length prefix.
 	mutationLengthSize = 4
 
-	// MaxVersionBytes limits the text form of the version in a forwarded write. It is enough for about 3,000
-	// writers of one key.
+	// MaxVersionBytes is the maximum length of the text-encoded version vector in a forwarded write. It is enough
+	// for about 3,000 writers of one key.
 	MaxVersionBytes = 1<<16 - 1
 )
 
 // A ForwardRequest asks a member to coordinate a read, a plain write or a causal write. For a causal write the
-// member must own the key.
+// member must own the key. The encoding is, with sizes in bytes:
 //
 //	request head and key | level 1 | flags 1 | time to live 8 | length 2 | version | value (the rest)
 //
@@ -72,7 +71,7 @@ const (
 //
 //	length 4 | mutation | record
 type ForwardRequest struct {
-	// Request must not have Record or Repair set. Its Stamp is zero if the sender has no clock or a wrong one.
+	// Request must not have Record or Repair set. Its Stamp is zero if the sender has no reliable clock.
 	Request
 	Level uint8
 	// Get marks the call as a read. The fields below are then unused.
@@ -86,14 +85,15 @@ type ForwardRequest struct {
 	Sloppy bool
 	// TTL is how long after the write the value expires, by the coordinator's clock. Zero means no expiry.
 	TTL time.Duration
-	// Seen is the version that a causal write supersedes. A plain write gets a timestamp above it.
+	// Seen is the version of the key that the caller has read. A causal write supersedes that version, and a
+	// last-writer-wins write gets a timestamp above it.
 	Seen  vclock.Version
 	Value []byte
-	// Mutation, if not nil, is an encoded CRDT mutation that is sent instead of Value. Base is the record that the
-	// caller has read. The coordinator applies the mutation to the merge of Base and its own record, and the result
-	// supersedes both.
+	// Mutation, if not nil, is an encoded CRDT mutation that is sent instead of Value.
 	Mutation []byte
-	Base     Record
+	// Base is the record that the author of Mutation has read. The coordinator merges Base with its own record and
+	// applies the mutation. The result supersedes both records.
+	Base Record
 }
 
 // Body returns the bytes that must be sent after the output of AppendHead.
@@ -196,7 +196,7 @@ func (q *ForwardRequest) decodeMutation(b []byte) (err error) {
 	return err
 }
 
-// A ForwardReply is the result of a forwarded call.
+// A ForwardReply is the result of a forwarded call. The encoding is, with sizes in bytes:
 //
 //	reply head | when that is OK:
 //	fault 1 | unknown 1 | required 1 | received 1 | alive 1 | length 2 | version | record or text
@@ -205,16 +205,16 @@ func (q *ForwardRequest) decodeMutation(b []byte) (err error) {
 // by the merged record of the owners that answered, which is empty after a plain write. Any other fault is followed
 // by an error message.
 type ForwardReply struct {
-	// Reply carries no record. Its Dot is used only by a read that found nothing.
+	// Reply is the common header. Its Record is unused, and its Dot is set only for a read that found nothing.
 	Reply
 	Fault Fault
 	// Unknown is set if the write failed but may still have been applied.
 	Unknown bool
 	// Required and Received count the replies needed and received. Alive counts the live owners.
 	Required, Received, Alive uint8
-	// Version is the writer's version of the key after a successful call.
+	// Version is the version of the key that a successful write returns to its caller.
 	Version vclock.Version
-	// Held is the record that the owners hold. It is set for NoFault and FaultConflict.
+	// Held is the merged record of the owners that answered. It is set only if Fault is NoFault or FaultConflict.
 	Held Record
 	Text string
 }

@@ -24,7 +24,7 @@ const (
 // are on disk.
 //
 //	Admit ── Kept ──> pending ── Due ──> busy ── Answered ──> pending, or nothing left
-//	  │ no room                            └──── Failed ────> pending, later
+//	  │ no space                           └──── Failed ────> pending, later
 //	  └──> a mark instead
 type Handoff struct {
 	limit   int64

@@ -31,7 +31,7 @@ const (
 )
 
 // StoreKey returns the hint's key in the system key space. There is one key per target and user key, so repeated
-// writes to a key collapse into one hint.
+// writes to a key collapse into one hint. The key has this form:
 //
 //	"hint/" | target, 16 hexadecimal digits | "/" | key
 func (h *Hint) StoreKey() []byte {
@@ -41,7 +41,7 @@ func (h *Hint) StoreKey() []byte {
 	return append(append(hex.AppendEncode(b, target[:]), '/'), h.Key...)
 }
 
-// StoreValue returns the encoded hint that is stored under StoreKey.
+// StoreValue returns the encoded hint that is stored under StoreKey. The encoding is, with sizes in bytes:
 //
 //	epoch 8 | counted 1 | flags 1 | stamp 8 | actor 8 | deadline 8 | value (the rest)
 func (h *Hint) StoreValue() []byte {
@@ -68,21 +68,21 @@ func DecodeHint(key, value []byte) (Hint, error) {
 	return h, err
 }
 
-// A Mark, or dirty mark, records that hints for a partition were dropped for lack of space. The target must repair
-// that partition by anti-entropy.
+// A Mark, or dirty mark, records that hints for a partition were dropped for lack of space. The node that missed
+// the writes must repair that partition by anti-entropy.
 type Mark struct {
 	Target    uint64
 	Partition uint32
 }
 
-// StoreKey returns the mark's key in the system key space. The stored value is empty.
+// StoreKey returns the mark's key in the system key space. The stored value is empty. The key has this form:
 //
 //	"mark/" | target, 16 hexadecimal digits | "/" | partition, 5 decimal digits
 func (m Mark) StoreKey() []byte {
 	return fmt.Appendf(nil, "%s%016x/%05d", MarkPrefix, m.Target, m.Partition)
 }
 
-// DecodeMark is the reverse of StoreKey.
+// DecodeMark parses a key that was returned by Mark.StoreKey.
 func DecodeMark(key []byte) (Mark, error) {
 	target, rest, ok := cutTarget(key, MarkPrefix)
 	p, err := strconv.ParseUint(string(rest), 10, 32)
@@ -101,7 +101,8 @@ func cutTarget(key []byte, prefix string) (target uint64, rest []byte, ok bool) 
 	return target, key[hintKeyPrefixSize:], err == nil
 }
 
-// A HintRequest asks a fallback node to store one write as a hint for each of Targets.
+// A HintRequest asks a fallback node to store one write as a hint for each of Targets. The encoding is, with sizes
+// in bytes:
 //
 //	count 1, and 128 if they are counted | target 8 … | write request
 type HintRequest struct {
@@ -145,7 +146,7 @@ func DecodeHintRequest(b []byte) (HintRequest, error) {
 }
 
 // A Needs is a repair request. It tells an owner which partitions need anti-entropy because their hints were
-// dropped.
+// dropped. The encoding is, with sizes in bytes:
 //
 //	to 8 | epoch 8 | stamp 8 | partition 4 …
 type Needs struct {

@@ -6,19 +6,21 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Horizon holds one owner's closed timestamp (Promised) and tombstone purge horizon (Recorded) for a partition.
-// Each covers all dots at or below it. Both are made durable before they take effect. They only rise, except that
-// data loss or a new owner resets Recorded.
+// A Horizon holds the two timestamps that control tombstone garbage collection for one partition on one owner:
+//   - Promised is the closed timestamp. The owner accepts no new write at or below it.
+//   - Recorded is the tombstone GC horizon. All owners hold every write at or below it, so tombstones that old may
+//     be purged.
 //
-// The owner accepts no new write at or below Promised. All owners hold every write at
-// or below Recorded, so tombstones there may be purged.
+// Both are made durable before they take effect. They only rise, except that data loss or a new owner resets
+// Recorded.
 //
 // Invariant: Recorded <= Promised.
 type Horizon struct{ Promised, Recorded uint64 }
 
-// Forgotten returns a record that, merged with own, removes the values whose tombstones a complete owner has
-// purged. The record remote comes from that owner. Values in own at or below the horizon survive only if remote
-// also has them. Forgotten returns false if nothing needs removing.
+// Forgotten detects local values that were deleted on another owner, which has since purged the tombstones. The
+// record remote must come from an owner that has lost no data. A value at or below the tombstone GC horizon counts
+// as deleted if remote lacks it. Forgotten returns a record that removes those values when it is merged with local,
+// or false if there are none.
 func Forgotten(local, remote Record, horizon vclock.Dot) (Record, bool, error) {
 	merged, err := Join(local, remote)
 	if err != nil {
@@ -41,13 +43,14 @@ func Forgotten(local, remote Record, horizon vclock.Dot) (Record, bool, error) {
 	if len(theirs.Siblings) == 0 {
 		return Record{Dot: horizon, Tombstone: true}, true, nil
 	}
-	// No new write can appear at or below the horizon, so the history may cover that whole range.
+	// Extend the version history up to the GC horizon, so that it supersedes the deleted values. This cannot hide a
+	// future write, because owners accept no new write that old.
 	theirs.History = theirs.History.Join(vclock.History{Floor: horizon})
 	return FromSet(theirs), true, nil
 }
 
-// Heals reports whether the given number of complete owners, out of n, together hold every write that a majority W
-// acknowledged. That takes n-W+1 owners.
+// Heals reports whether enough of a partition's owners are complete (have lost no data) to recover every write that
+// a majority acknowledged. With n owners and a majority of W, that takes n-W+1 complete owners.
 func Heals(owners, completeOwners int) bool { return completeOwners >= owners-owners/2 }
 
 // A Source describes how a record reached an owner.
@@ -59,10 +62,11 @@ const (
 	Fresh Source = iota
 	// WrittenBack means that the record comes from read repair.
 	WrittenBack
-	// Exchanged means that the record comes from another owner, which held it when it was requested.
+	// Exchanged means that the record was fetched from another owner, as in anti-entropy, and was current there at
+	// the time of the request.
 	Exchanged
-	// Counted means that the record is a sloppy-quorum hint. The horizon never passes such a hint before it is
-	// delivered, although the closed timestamp may.
+	// Counted means that the record is a hint that counted towards a sloppy quorum. It may be older than the owner
+	// accepts for new writes, but tombstone GC never advances past such a hint before it is delivered.
 	Counted
 )
 
@@ -74,16 +78,16 @@ const (
 	Take Judgement = iota
 	// Refuse means that the owner rejects the record because it arrived too late.
 	Refuse
-	// Reread means that the record, or one of its siblings, may since have been deleted and purged. The owner must
-	// read the key's current state from complete owners.
+	// Reread means that storing the record could resurrect a deleted value whose tombstone has been purged. The
+	// owner must instead read the key's current state from owners that have lost no data.
 	Reread
-	// Ignore means that the record is deleted or expired and lies behind the local horizon, so it is equivalent to
-	// no record. A Fresh record is never ignored.
+	// Ignore means that the record is deleted or expired and is old enough to be purged, so there is no need to
+	// store it. A Fresh record is never ignored.
 	Ignore
 )
 
-// Judge decides what to do with an incoming record whose dots lie between lo and hi. The argument gone is the
-// result of Record.Gone(h.Recorded).
+// Judge decides whether an owner should store, reject, reread or ignore an incoming record. minDot and maxDot are
+// the record's oldest and newest writes, and purgeable is the result of Record.Gone(h.Recorded).
 func (h Horizon) Judge(from Source, minDot, maxDot vclock.Dot, purgeable bool) Judgement {
 	switch {
 	case from == Fresh && maxDot.Stamp <= h.Promised:
@@ -99,23 +103,24 @@ func (h Horizon) Judge(from Source, minDot, maxDot vclock.Dot, purgeable bool) J
 	return Reread
 }
 
-// An Ended identifies the causal actors that a horizon round has proven to be retired. Each owner reports its
-// current actor when it raises its closed timestamp, so any other actor with a dot at or below the horizon has
-// ended. An owner that recorded the horizon has all of that actor's writes.
+// An Ended identifies the actors (writer IDs in version vectors) that will never write again. When the owners agree
+// on a new tombstone GC horizon, each reports the actor that it currently uses. Any other actor with a write at or
+// below Horizon has ended. An owner that has recorded the horizon has all of that actor's writes.
 type Ended struct {
 	Horizon uint64
 	Current []uint64
 }
 
-// Has reports whether d's actor has ended. The dot must be the actor's newest dot known to this owner.
+// Has reports whether an actor will never write again, given its newest write that this owner knows of.
 func (e *Ended) Has(actorsLastDot vclock.Dot) bool {
 	if actorsLastDot.Strong() {
-		// The actor that all strong writes share never ends.
+		// All Paxos writes share one actor ID, which stays in use forever.
 		return false
 	}
 	return actorsLastDot.Stamp <= e.Horizon && !slices.Contains(e.Current, actorsLastDot.Actor)
 }
 
-// Open reports whether an owner may still fold the counter totals of ended actors into its own. It may until it
-// next raises its closed timestamp. The next owner to fold totals will have merged this owner's changes by then.
+// Open reports whether an owner may still compact CRDT counters by adding the totals of ended actors to its own
+// total. The permission expires when the owners start to agree on the next tombstone GC horizon. That agreement
+// makes them merge their data, so the next owner to compact cannot add the same totals again.
 func (e *Ended) Open(h Horizon) bool { return h.Recorded == e.Horizon && h.Promised == e.Horizon }

@@ -12,7 +12,8 @@ import (
 // reply is a ConditionReply. If the key is "g", a checksum of the member's access grants follows the reply.
 const OpCondition Op = 46
 
-// A ConditionReply reports which data a member lacks and which hints it stores for other members.
+// A ConditionReply reports which data a member lacks and which hints it stores for other members. The encoding is,
+// with sizes in bytes:
 //
 //	reply head | refuses 1 | length 4 | incomplete, a bit each | needed, a bit each | (UID 8 | hints 4 | partitions 4)*
 //
@@ -23,9 +24,9 @@ type ConditionReply struct {
 	// Refuses is set if the member currently rejects writes because its volume is full or its disk is failing or
 	// hanging.
 	Refuses bool
-	// Incomplete is a bitmap of the partitions in which the member has lost data. It does not count as their owner
-	// until it has recovered. Needed is a bitmap of the partitions that need anti-entropy because the member missed
-	// writes. The two have the same length, or are both nil.
+	// Incomplete is a bitmap of the partitions in which the member has lost data. The member does not count as
+	// their owner until it has recovered. Needed is a bitmap of the partitions that need anti-entropy because the
+	// member missed writes. The bitmaps have the same length, or are both nil.
 	Incomplete, Needed []byte
 	// Kept counts the hints that the member stores for each other member.
 	Kept []Kept
@@ -35,8 +36,8 @@ type ConditionReply struct {
 	Counted bool
 }
 
-// Kept counts the hints stored for the member with the UID Target, and the partitions whose hints were dropped for
-// lack of space.
+// Kept summarizes the hints that a node stores for the member whose UID is Target. Hints is their number, and
+// Partitions counts the partitions whose hints were dropped for lack of space.
 type Kept struct {
 	Target            uint64
 	Hints, Partitions uint32
@@ -108,7 +109,7 @@ const OpExplain Op = 45
 // Unreached.
 const OpReach Op = 47
 
-// Answers to OpReach.
+// These are the possible replies to an OpReach connectivity check.
 const (
 	Reached = 1 + iota
 	// Unreached means that the address is currently unreachable.
@@ -117,12 +118,13 @@ const (
 	Reaching
 )
 
-// An ExplainReply holds one member's diagnostics for a key. It does not include the record.
+// An ExplainReply holds one member's diagnostics for a key. It does not include the record. The encoding is, with
+// sizes in bytes:
 //
 //	reply head | owner 1 | promised 8 | recorded 8 | (UID 8 | flags 1)*
 type ExplainReply struct {
 	Reply
-	// Owner is set if the member owns the key. Horizon is then the member's horizon for the key's partition.
+	// Owner is set if the member owns the key. Only then is the Horizon field valid.
 	Owner bool
 	Horizon
 	// Missed lists up to MaxOwners owners of the key for which the member stores a hint or a dirty mark.
@@ -197,7 +199,8 @@ func DecodeExplainReply(b []byte) (ExplainReply, error) {
 // ignored; the answer is a LoadReply.
 const OpLoad Op = 50
 
-// A LoadReply holds a member's load counters. Rates can be computed from two replies with the same Start.
+// A LoadReply holds a member's load counters. Rates can be computed from two replies with the same Start. The
+// encoding is, with sizes in bytes:
 //
 //	reply head | start 8 | uptime 8 | calls 8 | bytes 8 | CPU 8 | cores 8 | delay 8 | used 8 | free 8
 type LoadReply struct {

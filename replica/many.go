@@ -28,7 +28,7 @@ const (
 // manyHeaderSize is the encoded size of To, Epoch, Stamp and the record count.
 const manyHeaderSize = 8 + 8 + 8 + 2
 
-// A ManyRequest reads or writes several keys of one owner.
+// A ManyRequest reads or writes several keys of one owner. The encoding is, with sizes in bytes:
 //
 //	to 8 | epoch 8 | stamp 8 | count 2 | (key length 2 | key)*          to read
 //	to 8 | epoch 8 | stamp 8 | count 2 | record* as in a Batch          to write
@@ -127,7 +127,8 @@ func decodeKey(b []byte) (key, rest []byte, err error) {
 	return b[2 : 2+n : 2+n], b[2+n:], nil
 }
 
-// A ManyReply answers a ManyRequest. Unless its status is OK, nothing was done.
+// A ManyReply answers a ManyRequest. Unless its status is OK, nothing was done. The encoding is, with sizes in
+// bytes:
 //
 //	reply head | when that is OK: for each key: status 1 | dot 8+8 | record length 4, 0 for none | record
 type ManyReply struct {
@@ -214,7 +215,7 @@ func DecodeManyReplyInto(answers []ManyAnswer, b []byte, keyCount int) (ManyRepl
 }
 
 // A ScanRequest asks an owner for a page of records in (token, key) order. It selects the keys that have tokens
-// from Lo to Hi, come after the key After, and start with Prefix.
+// from Lo to Hi, come after the key After, and start with Prefix. The encoding is, with sizes in bytes:
 //
 //	to 8 | epoch 8 | stamp 8 | lo 8 | hi 8 | after length 2 | after | prefix (the rest)
 type ScanRequest struct {
@@ -247,6 +248,7 @@ func DecodeScan(b []byte) (ScanRequest, error) {
 }
 
 // A ScanReply is one page of a scan. More is set if there may be more records after Last, the last key examined.
+// The encoding is, with sizes in bytes:
 //
 //	reply head | when that is OK: more 1 | last length 2 | last | count 2 | record* as in a Batch
 type ScanReply struct {

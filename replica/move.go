@@ -15,22 +15,23 @@ const (
 	OpReport Op = 49
 )
 
-// A Pull asks for the records with tokens from Lo to Hi, which lie in one partition.
+// A Pull requests one page of data during rebalancing or a rebuild. It selects the records with tokens from Lo to
+// Hi, which must lie in one partition. The encoding is, with sizes in bytes:
 //
 //	to 8 | epoch 8 | stamp 8 | lo 8 | hi 8 | above 8 | promise 8 | bytes 8 | largest 8 | (token 8 | sum 8)*
 type Pull struct {
 	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
 	To, Epoch, Stamp uint64
 	Lo, Hi           uint64
-	// Above is a horizon; records at or below it are left out.
+	// Above restricts the reply to records with a timestamp above this value.
 	Above uint64
-	// Promise, if not 0, is a closed timestamp that the owner must adopt first, because the requester has lost
-	// data.
+	// Promise, if not 0, is a timestamp at or below which the owner must stop accepting new writes before it
+	// replies. A requester that is recovering lost data sets it.
 	Promise uint64
 	// Bytes is the requested page size.
 	Bytes uint64
-	// Largest limits the size of a record that exceeds Bytes and so gets a page of its own. If the first record
-	// exceeds Largest, the reply is Overloaded. Zero means no limit.
+	// Largest is the maximum size of a single record, or 0 for no limit. A record that exceeds Bytes is sent in a
+	// page of its own. If the first record also exceeds Largest, the reply is Overloaded.
 	Largest uint64
 	// Have lists the records that the requester already has, in token order. See AppendHave.
 	Have []byte
@@ -80,7 +81,8 @@ func DecodePull(b []byte) (Pull, error) {
 	return q, nil
 }
 
-// AppendHave adds a record to Pull.Have.
+// AppendHave appends the token and fingerprint of r to a Pull.Have list, which tells the owner not to send that
+// record.
 func AppendHave(dst []byte, token uint64, r *KeyRecord) []byte {
 	return appendUint64s(dst, token, r.fingerprint())
 }
@@ -99,8 +101,8 @@ func (q *Pull) Has(token uint64, r *KeyRecord) bool {
 	return false
 }
 
-// fingerprint distinguishes records with the same token. For a plain record the dot is enough, because it
-// identifies the write and actor IDs are random.
+// fingerprint returns a hash that distinguishes records with the same token. For a last-writer-wins record it uses
+// only the dot, which is unique to the write and includes a random actor ID.
 func (r *KeyRecord) fingerprint() uint64 {
 	if r.Causal {
 		d := r.Digest()
@@ -109,7 +111,7 @@ func (r *KeyRecord) fingerprint() uint64 {
 	return r.Dot.Stamp + r.Dot.Actor
 }
 
-// A Pulled is the reply to a Pull. It holds one page of records.
+// A Pulled is the reply to a Pull. It holds one page of records. The encoding is, with sizes in bytes:
 //
 //	reply head | end 8 | promised 8 | recorded 8 | pause 8, nanoseconds | count 8 | record*, as in a Batch
 //	| [length 8 | blocks]
@@ -117,13 +119,13 @@ type Pulled struct {
 	Reply
 	// End is the last token that the page covers.
 	End uint64
-	// Horizon is the sending owner's horizon for the partition.
+	// Horizon is the sender's tombstone GC state for the partition.
 	Horizon Horizon
 	// Pause is how long the requester should wait before the next page, to leave capacity for the owner's clients.
 	Pause   time.Duration
 	Records []KeyRecord
-	// Blocks is an encoded lsm.Blocks, sent only if the Pull allowed it. It contains no dot above the horizon. The
-	// owner's data is the merge of Blocks and Records.
+	// Blocks holds raw table blocks, encoded as an lsm.Blocks, if the request allowed them. They contain no write
+	// newer than the tombstone GC horizon. The receiver must merge Blocks and Records to get the owner's data.
 	Blocks []byte
 }
 
@@ -132,7 +134,7 @@ func (p *Pulled) AppendHead(dst []byte, count int) []byte {
 	return appendUint64s(p.Reply.AppendHead(dst), p.End, p.Horizon.Promised, p.Horizon.Recorded, uint64(p.Pause), uint64(count))
 }
 
-// AppendPulled encodes one record of a Pulled.
+// AppendPulled appends one record to a page whose header was written by Pulled.AppendHead.
 func AppendPulled(dst []byte, r *KeyRecord) []byte { return appendKeyRecord(dst, r) }
 
 // AppendBlocksHead encodes the length prefix of Blocks, which follows the records. Blocks must not be empty.
@@ -161,7 +163,8 @@ func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 	return p, nil
 }
 
-// A Report describes a member's rebalancing progress in the epoch given by Reply.Epoch.
+// A Report describes a member's rebalancing progress in the epoch given by Reply.Epoch. The encoding is, with sizes
+// in bytes:
 //
 //	reply head | flags 8 | pulls 8 | pending 8 | lacking 8 | records 8 | bytes 8 | rate 8 | left 8 | move 8
 //	| (length 4 | bytes) of unfit, stuck and incomplete [| length 4 | instance]
@@ -169,11 +172,15 @@ func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 // Later versions may append to it.
 type Report struct {
 	Reply
-	// Keeps, Serving, Lacking and Unfit are as in a topology.Report.
+	// Keeps is set if the member stores sloppy-quorum hints. Serving is set if calls that it coordinates may still
+	// be running.
 	Keeps, Serving bool
-	Lacking        uint64
-	Unfit          string
-	// Move identifies the move that the following fields describe: the current move, or else the member's last.
+	// Lacking is the number of moving partitions that the member has not yet stored completely and durably.
+	Lacking uint64
+	// Unfit is the reason why the member cannot take data, or "" if it can.
+	Unfit string
+	// Move identifies the rebalancing operation that the following fields describe. If none is running, they
+	// describe the member's most recent one.
 	Move uint64
 	// Pulls is the number of partitions that the member must stream, and Pending is the number not yet finished.
 	Pulls, Pending uint64
@@ -250,7 +257,8 @@ func uint64At(b []byte, i int) uint64 { return binary.LittleEndian.Uint64(b[8*i:
 // bitmap of those partitions. The reply is a SizesReply.
 const OpSizes Op = 60
 
-// A SizesReply holds the sizes of the partitions that the member has measured.
+// A SizesReply holds the sizes of the partitions that the member has measured. The encoding is, with sizes in
+// bytes:
 //
 //	reply head | (partition 8 | bytes 8)*
 type SizesReply struct {

@@ -13,7 +13,7 @@ type Group struct {
 	Count int
 }
 
-// None reports whether no answer is needed.
+// None reports whether the quorum is met without any answers.
 func (n Need) None() bool { return n.Count == 0 && len(n.Groups) == 0 }
 
 // Total returns the minimum number of answers that can meet the quorum, assuming that no groups overlap.
@@ -25,7 +25,8 @@ func (n Need) Total() int {
 	return max(sum, n.Count)
 }
 
-// Prefix returns how many owners must be asked, in order, to meet the quorum. The result is at most owners.
+// Prefix returns how many owners must be asked, in preference order, to meet the quorum. The result is at most
+// ownerCount.
 func (n Need) Prefix(ownerCount int) int {
 	first := n.Count
 	for first < ownerCount && !n.Met(1<<first-1) {
@@ -34,8 +35,8 @@ func (n Need) Prefix(ownerCount int) int {
 	return first
 }
 
-// Rest returns the quorum that the owners in the bit set others must still meet after the answers in the bit set
-// have. In the result, the owners in others are renumbered from 0.
+// Rest returns the quorum that the owners in remainingMask must still meet, given that the owners in answeredMask
+// have answered. In the result, the remaining owners are renumbered from 0.
 func (n Need) Rest(answeredMask, remainingMask uint64) Need {
 	rest := Need{Count: max(n.Count-countOwners(answeredMask), 0)}
 	for _, g := range n.Groups {
@@ -52,12 +53,12 @@ func (n Need) Rest(answeredMask, remainingMask uint64) Need {
 	return rest
 }
 
-// Possible reports whether the quorum can still be met without the owners in the bit set failed.
+// Possible reports whether the quorum can still be met without the owners in failedMask.
 func (n Need) Possible(failedMask uint64, ownerCount int) bool {
 	return n.Met((1<<ownerCount - 1) &^ failedMask)
 }
 
-// Met reports whether answers from the owners in the bit set meet the quorum.
+// Met reports whether answers from the owners in answeredMask meet the quorum.
 func (n Need) Met(answeredMask uint64) bool {
 	if countOwners(answeredMask) < n.Count {
 		return false

@@ -19,18 +19,19 @@ type readProgress struct {
 	// absent is the set of owners that answered that they have no record.
 	absent uint64
 	merged Record
-	// digests is the set of owners that answered with a digest. They are not in holders until Settle is called.
+	// digests is the set of owners that answered with a digest instead of a full record. They count as stale until
+	// Settle has compared their digests.
 	digests uint64
 }
 
 // A Read is the quorum state of one read. The caller passes it each owner's answer once, and it merges the answers.
 // It does no I/O.
 //
-// Invariant: holders is the set of owners whose answer is the Same as the merged record. Every other owner that
-// answered counts as stale.
+// Invariant: holders is the set of owners whose answer equals the merged record. Every other owner that answered
+// counts as stale.
 type Read struct {
 	readProgress
-	// horizons holds the horizon reported by each owner that has no record.
+	// horizons holds the tombstone GC horizon reported by each owner that has no record.
 	horizons [MaxOwners]uint64
 	digested [MaxDigests]struct {
 		owner int
@@ -38,11 +39,12 @@ type Read struct {
 	}
 }
 
-// MaxDigests limits the digest answers in one read. A further digest counts as a failure of that owner.
+// MaxDigests is the maximum number of digest replies in one read. An owner whose digest exceeds the limit counts as
+// failed.
 const MaxDigests = 16
 
-// NewRead returns the state of a read from the given number of owners. That number must be at most MaxOwners and
-// enough to meet need, and need must require at least one answer.
+// NewRead returns the state of a quorum read. ownerCount must be at most MaxOwners and large enough to meet the
+// quorum, which must require at least one answer.
 func NewRead(quorum Need, ownerCount int) Read {
 	return Read{readProgress: readProgress{need: quorum, owners: ownerCount}}
 }
@@ -52,8 +54,8 @@ func (r *Read) Reset(quorum Need, ownerCount int) {
 	r.readProgress = readProgress{need: quorum, owners: ownerCount}
 }
 
-// Answer records the reply of owner i. It retains rec.Value. A corrupt record that cannot be merged counts as a
-// failure of that owner.
+// Answer records the reply of the owner with the given index. It retains rec.Value. A corrupt record that cannot be
+// merged counts as a failure of that owner.
 func (r *Read) Answer(owner int, rec Record) {
 	bit := uint64(1) << owner
 	if (r.answered|r.failed)&bit != 0 {
@@ -107,8 +109,8 @@ func (r *Read) mergeAnswer(rec Record) (Record, error) {
 	return Join(r.merged, rec)
 }
 
-// Absent records that owner i has no record and has the given horizon. Behind that horizon, a missing record is
-// equivalent to a tombstone or an expired value. See Record.Gone.
+// Absent records that an owner has no record of the key. The owner may have purged a tombstone or an expired value
+// at or below gcHorizon, so it does not count as stale for lacking such a record. See Record.Gone.
 func (r *Read) Absent(owner int, gcHorizon uint64) {
 	r.Answer(owner, Record{})
 	if r.answered>>owner&1 == 1 {
@@ -117,7 +119,8 @@ func (r *Read) Absent(owner int, gcHorizon uint64) {
 	}
 }
 
-// Horizon returns the highest horizon among the owners that have no record, or 0 if there are no such owners.
+// Horizon returns the highest tombstone GC horizon among the owners that have no record, or 0 if there are no such
+// owners.
 func (r *Read) Horizon() (maxGCHorizon uint64) {
 	for i := range r.owners {
 		if r.absent>>i&1 == 1 {
@@ -127,15 +130,17 @@ func (r *Read) Horizon() (maxGCHorizon uint64) {
 	return maxGCHorizon
 }
 
-// Disputed reports whether the merged record has a value that an owner lacks even though it lies behind that
-// owner's horizon. Unless that owner has lost data, the value was deleted and its tombstone purged. The answer with
-// the value then predates the delete, or comes from a stale data directory.
+// Disputed reports whether the read may have found a deleted value. That is the case if one owner has no record
+// although the value is older than its tombstone GC horizon. Unless that owner has lost data, it has purged the
+// value's tombstone. The reply that contained the value then predates the delete, or comes from a stale data
+// directory.
 func (r *Read) Disputed() bool {
 	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueBehind(r.Horizon())
 }
 
-// SpansRound reports whether all answers were "no record" but had different horizons. A tombstone may then have
-// been purged between the answers, so they may never have been true at the same time.
+// SpansRound reports whether all owners answered "no record" but reported different tombstone GC horizons. A
+// tombstone may then have been purged between the replies, so the key may never have been absent on all those
+// owners at the same time.
 func (r *Read) SpansRound() bool {
 	if r.merged.Found() {
 		return false
@@ -163,15 +168,15 @@ func (r *Read) upToDateOwners() uint64 {
 	return all
 }
 
-// Fail records that owner i will not answer.
+// Fail records that the owner with the given index will not answer.
 func (r *Read) Fail(owner int) {
 	if r.answered>>owner&1 == 0 {
 		r.failed |= 1 << owner
 	}
 }
 
-// Damaged records that owner i found its copy corrupt. Such an answer is neither a value nor "absent", and does not
-// count towards the quorum (I8).
+// Damaged records that an owner found its copy corrupt. Such a reply does not count towards the quorum, because
+// corruption must not look like a value or a missing key (invariant I8).
 func (r *Read) Damaged(owner int) {
 	r.Fail(owner)
 	r.corrupt |= 1 << owner & r.failed
@@ -194,9 +199,10 @@ func (r *Read) Verdict() Verdict {
 	return Pending
 }
 
-// Settle compares the digests with the merge of the full answers. It returns false if some owner may have data that
-// the merge lacks, in which case the read must be repeated without digests. Until Settle is called, owners that
-// sent a digest count as stale. If both records are plain, an older digest only means that its owner is stale.
+// Settle compares the digest replies with the merge of the full replies. It returns false if some owner may have
+// data that the merge lacks, in which case the read must be repeated without digests. The digest of an older
+// last-writer-wins record only shows that its owner is stale. Until Settle is called, all owners that sent a digest
+// count as stale.
 func (r *Read) Settle() bool {
 	if r.digests == 0 {
 		return true
@@ -237,7 +243,7 @@ func (r *Read) Holders() int { return countOwners(r.upToDateOwners()) }
 // HolderSet returns the bit set of owners known to hold the merged record.
 func (r *Read) HolderSet() uint64 { return r.upToDateOwners() }
 
-// Holds reports whether owner i is known to hold the merged record.
+// Holds reports whether the owner with the given index is known to hold the merged record.
 func (r *Read) Holds(owner int) bool { return r.upToDateOwners()>>owner&1 == 1 }
 
 // AllDamaged reports whether every owner found its copy corrupt.

@@ -12,7 +12,8 @@ import (
 // A Record is one replica's data for a key, without the key itself. The zero Record represents a key that was never
 // written.
 type Record struct {
-	// Dot identifies the write of a plain record. For a causal record it is the highest dot in the history.
+	// Dot is the unique ID of the write. For a causal record, which may combine several writes, it is the highest
+	// dot in the version history.
 	Dot vclock.Dot
 	// Causal is set if Value is an encoded vclock.Set.
 	Causal    bool
@@ -21,8 +22,9 @@ type Record struct {
 	// expired and its bytes were stripped. See vclock.Expiry.
 	Deadline int64
 	Value    []byte
-	// Digest is set if the value was omitted, which happens only in the reply to a digest read. Value is then a
-	// hash for a causal record. It is empty for a plain record, whose dot identifies the value.
+	// Digest is set if the value was omitted, which happens only in the reply to a digest read. For a causal
+	// record, Value then holds a hash. For a last-writer-wins record Value is empty, because Dot identifies the
+	// value.
 	Digest bool
 }
 
@@ -45,7 +47,8 @@ func (r Record) AsDigest() Record {
 func (r Record) AsSkeletonDigest() Record {
 	d := Record{Dot: r.Dot, Causal: r.Causal, Tombstone: r.Tombstone, Deadline: r.Deadline, Digest: true}
 	if r.Causal {
-		// The hashed bytes start with a zero. No encoded set does, so the two kinds of digest cannot collide.
+		// The hash input starts with a zero byte. The input of AsDigest never does, so the two kinds of digest
+		// cannot collide.
 		var buf [128]byte
 		sum := sha256.Sum256(vclock.AppendSkeleton(buf[:1], r.Value))
 		d.Value = bytes.Clone(sum[:DigestBytes])
@@ -65,8 +68,8 @@ func (r Record) Deleted() bool {
 	return err == nil && !slices.ContainsFunc(s.Siblings, func(b vclock.Sibling) bool { return !b.Tombstone })
 }
 
-// Gone reports whether the record may be purged at the given horizon. That requires that it lies at or below the
-// horizon, and contains only tombstones and values that expired before the horizon. The storage engine purges by
+// Gone reports whether the record may be purged at the given tombstone GC horizon. The record must be no newer than
+// the horizon, and contain only tombstones and values that expired before the horizon. The storage engine purges by
 // the same rule.
 func (r Record) Gone(gcHorizon uint64) bool {
 	if gcHorizon == 0 || r.Dot.Stamp > gcHorizon {
@@ -81,14 +84,16 @@ func (r Record) Gone(gcHorizon uint64) bool {
 	})
 }
 
-// expiredBeforeHorizon reports whether a value with the given deadline expired before the horizon's time.
+// expiredBeforeHorizon reports whether a value with the given deadline expired before the time of the tombstone GC
+// horizon.
 func expiredBeforeHorizon(deadline int64, horizon uint64) bool {
 	at := vclock.Expiry(deadline)
 	return at > 0 && at < vclock.StampTime(horizon).UnixMilli()
 }
 
-// hasLiveValueBehind reports whether the record has a value that was written at or below the horizon and had not
-// expired by then. An owner with that horizon must also hold the value, unless it has been deleted.
+// hasLiveValueBehind reports whether the record has a value that was written at or before the tombstone GC horizon
+// and had not expired by then. An owner has received all writes up to its horizon, so it lacks such a value only if
+// the value was deleted.
 func (r Record) hasLiveValueBehind(horizon uint64) bool {
 	if !r.Causal {
 		return r.Found() && r.Dot.Stamp <= horizon && !r.Gone(horizon)
@@ -105,8 +110,8 @@ func (r Record) Expired(nowMillis int64) bool {
 	return r.Deadline != 0 && r.Deadline <= nowMillis
 }
 
-// Same reports whether two records have the same content. A dot identifies exactly one write (I6), so plain records
-// are compared by dot alone.
+// Same reports whether two records have the same content. Last-writer-wins records are compared by dot alone,
+// because a dot identifies exactly one write (invariant I6).
 func (r Record) Same(s Record) bool {
 	if r.Causal || s.Causal {
 		return r.Causal == s.Causal && bytes.Equal(r.Value, s.Value)
@@ -119,8 +124,8 @@ func (r Record) isStrippedCopyOf(s Record) bool {
 	return r.Deadline < 0 && s.Deadline > 0 && r.Dot == s.Dot
 }
 
-// Join merges two records of one key (I2). The result may alias either one's
-// Value.
+// Join merges two records of one key. The order of merging does not matter (invariant I2). The result may alias
+// a.Value or b.Value.
 func Join(a, b Record) (Record, error) {
 	switch {
 	case !a.Found():
@@ -159,8 +164,8 @@ func (r Record) Set() (vclock.Set, error) {
 	return vclock.Plain(vclock.Sibling{Dot: r.Dot, Tombstone: r.Tombstone, Deadline: r.Deadline, Value: r.Value}), nil
 }
 
-// FromSet converts a set of siblings to a record. It uses the plain form whenever possible, so that equal sets
-// yield equal records.
+// FromSet converts a set of siblings to a record. A set that holds just one last-writer-wins write always becomes a
+// non-causal record, so that equal sets yield equal records.
 func FromSet(s vclock.Set) Record {
 	if s.IsPlain() {
 		v := s.Siblings[0]

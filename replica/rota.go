@@ -9,23 +9,21 @@ import (
 
 // These constants pace anti-entropy exchanges.
 const (
-	// exchangeInterval is the time between two exchanges of one node, whatever the
-	// number of its peers.
+	// exchangeInterval is how often a node starts an anti-entropy exchange, regardless of how many peers it has.
 	exchangeInterval = 5 * time.Second
-	// verifyInterval is the interval between full comparisons with each peer, which
-	// include data behind the horizon. The time of the last one is not stored, so the
-	// first after a start is drawn from the whole interval. The average rate then holds
-	// even if the node restarts often.
+	// verifyInterval is the interval between full comparisons with each peer, which include data older than the
+	// tombstone GC horizon. The schedule is not persisted. After a restart, the first comparison happens at a
+	// random time within the interval, so that frequent restarts do not change the average rate.
 	verifyInterval = 24 * time.Hour
 	// recordsPerSecond limits the average read rate of exchanges, except after a call of Hurry.
 	recordsPerSecond = 50_000
-	// exchangeRetryDelay is the wait after a failure with one peer.
+	// exchangeRetryDelay is how long a peer is skipped after an exchange with it has failed.
 	exchangeRetryDelay = 10 * time.Second
 	// repairRetryDelay is the delay before a failed repair is retried with the same peer. It keeps a failing repair
 	// from starving routine exchanges.
 	repairRetryDelay = 20 * time.Second
-	// maxConsecutiveRepairs limits how many turns in a row go to repair requests, because new requests may keep
-	// arriving.
+	// maxConsecutiveRepairs limits how many requested repairs run in a row, so that a stream of requests cannot
+	// starve routine anti-entropy.
 	maxConsecutiveRepairs = 4
 	// maxDeferrals is how many times in a row a routine exchange with one peer may be deferred.
 	maxDeferrals = 12
@@ -40,8 +38,9 @@ type ExchangeWork struct {
 	From    uint64
 	// Partitions lists the partitions that need repair, in ascending order.
 	Partitions []uint32
-	// Whole also compares data behind the horizon, to verify it. Missed writes do not
-	// need this: an owner merges with all others before it records a horizon.
+	// Whole extends the comparison to data older than the tombstone GC horizon, to verify it. Repairing missed
+	// writes does not require that, because the horizon advances only after the owners have merged all older
+	// writes.
 	Whole bool
 }
 
@@ -57,7 +56,7 @@ type Rota struct {
 	rng                *rand.Rand
 	nextExchangeAt     time.Time
 	consecutiveRepairs int
-	// urgentWalks is the number of remaining walks that run without pauses. See Hurry.
+	// urgentWalks is the number of remaining repair passes that run without pauses. See Hurry.
 	urgentWalks int
 	peers       map[uint64]*rotaPeer
 }
@@ -76,12 +75,13 @@ type rotaPeer struct {
 	repairRetryAt time.Time
 	// deferrals counts how many times in a row the routine exchange was deferred.
 	deferrals int
-	// nextWalk holds the partitions for the next walk, mapped to true if they need a full comparison. walk holds the
-	// remaining partitions of the current walk in ascending order, and walked is the token at which it continues.
-	nextWalk             map[uint32]bool
+	// nextWalk holds the partitions for the next repair pass, mapped to true if they need a full comparison.
+	nextWalk map[uint32]bool
+	// walk holds the remaining partitions of the current repair pass, in ascending order.
 	walk                 []uint32
 	walkIsFullComparison bool
-	walkToken            uint64
+	// walkToken is the token at which the current repair pass continues.
+	walkToken uint64
 }
 
 // NewRota returns the schedule for a node that starts now. The generator rng must be seeded differently at each
@@ -157,14 +157,14 @@ func (r *Rota) Hurry(now time.Time, peerCount int) {
 	}
 }
 
-// Hurries reports whether the walks that Hurry has asked for are still under way.
+// Hurries reports whether the urgent repairs that Hurry started are still running.
 func (r *Rota) Hurries() bool { return r.urgentWalks > 0 }
 
 // Turn returns the earliest time for the next exchange.
 func (r *Rota) Turn() time.Time { return r.nextExchangeAt }
 
-// Next returns the next exchange to run with one of the peers in alive, which must share partitions with this node.
-// When a full comparison with a peer is due, it calls shared to list the partitions.
+// Next returns the next anti-entropy exchange to run with one of livePeers, which must all share partitions with
+// this node. When a full comparison with a peer is due, Next calls the shared function to list the partitions.
 func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) []uint32) (w ExchangeWork, ok bool) {
 	if now.Before(r.nextExchangeAt) {
 		return w, false
@@ -209,7 +209,7 @@ func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) 
 	return w, true
 }
 
-// nextRepairWork returns the next step of the current walk, starting a new walk if necessary.
+// nextRepairWork returns the next step of the current repair pass, and starts a new pass if necessary.
 func (p *rotaPeer) nextRepairWork() ExchangeWork {
 	if len(p.walk) == 0 {
 		p.walk = slices.Sorted(maps.Keys(p.nextWalk))
@@ -223,7 +223,7 @@ func (p *rotaPeer) nextRepairWork() ExchangeWork {
 	return ExchangeWork{Peer: p.uid, From: p.walkToken, Partitions: slices.Clone(p.walk), Whole: p.walkIsFullComparison}
 }
 
-// deferOmittedPartitions defers the partitions that were omitted from w to the next walk.
+// deferOmittedPartitions postpones the partitions that the caller has removed from w until the next repair pass.
 func (p *rotaPeer) deferOmittedPartitions(w ExchangeWork) {
 	for _, partition := range p.walk {
 		if !containsPartition(w.Partitions, partition) {
@@ -233,10 +233,11 @@ func (p *rotaPeer) deferOmittedPartitions(w ExchangeWork) {
 	p.walk = slices.Clone(w.Partitions)
 }
 
-// Done records that w was completed up to token end and read the given number of records. The flag last means that
-// end is the highest token. The ascending list compared holds the partitions of w that lie wholly at or below end.
-// The caller may have removed partitions from w to defer them to the next walk. Done returns the partitions that
-// need no further comparison with any peer.
+// Done records that the exchange w has finished up to endToken, having read the given number of records. It returns
+// the partitions that need no further repair with any peer.
+//
+// isLast is true if endToken is the highest token. The sorted list compared holds the partitions of w that lie
+// wholly at or below endToken. The caller may have removed partitions from w to defer them to the next repair pass.
 func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, isLast bool, endToken uint64, records int) (repaired []uint32) {
 	p := r.peers[w.Peer]
 	reading := time.Duration(records) * time.Second / recordsPerSecond
@@ -260,7 +261,7 @@ func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, isLast boo
 	p.walk = slices.DeleteFunc(p.walk, func(partition uint32) bool { return containsPartition(compared, partition) })
 	p.walkToken = endToken + 1
 	if len(p.walk) > 0 {
-		// The walk is unfinished, so continue as soon as the read rate allows.
+		// The repair pass is unfinished, so continue as soon as the read rate limit allows.
 		r.nextExchangeAt = now.Add(reading)
 	} else if r.urgentWalks > 0 {
 		r.nextExchangeAt = now.Add(reading)
@@ -296,8 +297,8 @@ func (r *Rota) PutOff(now time.Time, w ExchangeWork) bool {
 	return true
 }
 
-// Failed records that w was not done. As with Done, partitions may have been removed
-// from it.
+// Failed records that the exchange w has failed, and schedules a retry. Partitions that the caller has removed from
+// w are deferred to the next repair pass.
 func (r *Rota) Failed(now time.Time, w ExchangeWork) {
 	p := r.peers[w.Peer]
 	p.retryAt = now.Add(exchangeRetryDelay)

@@ -18,9 +18,10 @@ import (
 // promise a timestamp that covers all writes it may have acknowledged. Each owner does so, and replies Damaged if
 // it also lacks data in these partitions.
 //
-// With sloppy quorums, RoundFloor goes to every member before a round. The member replies with a floor in Dot, and
-// from then on accepts no sloppy-quorum hint at or below it. The floor is the proposed horizon, lowered if needed
-// to lie below all of the member's undelivered sloppy-quorum hints. The round's horizon is the lowest floor.
+// With sloppy quorums, RoundFloor goes to every member before a round, so that tombstone GC cannot overtake an
+// undelivered hint. The member replies with a timestamp in Dot: the proposed horizon, lowered if needed to lie
+// below all its undelivered sloppy-quorum hints. From then on it accepts no such hint at or below that timestamp.
+// The lowest reply becomes the round's horizon.
 const (
 	RoundPromise = 1
 	RoundMerge   = 2
@@ -29,22 +30,23 @@ const (
 	RoundFloor   = 5
 )
 
-// A RoundStep asks an owner to perform one step of a horizon round.
+// A RoundStep asks an owner to perform one step of the protocol that advances the tombstone GC horizon. The
+// encoding is, with sizes in bytes:
 //
 //	step 1 | to 8 | epoch 8 | stamp 8 | round 8 | horizon 8 | owners 1 | UID 8 … | partitions, a bit each | actors 8 …
 //
-// The actors are the owners' causal actors, as reported in the Dot of their promises.
-// Only a RoundRecord carries them, and only if every owner reported one.
+// The actors are the IDs that the owners currently use in version vectors, as reported in their replies to
+// RoundPromise. Only a RoundRecord carries them, and only if every owner reported one.
 type RoundStep struct {
 	Step byte
 	// To, Epoch and Stamp are the receiver's UID and the sender's epoch and clock, as in [Request].
 	To, Epoch, Stamp uint64
-	// Round is a random ID chosen by the owner that drives the round.
+	// Round is a random ID that is shared by all steps of one attempt to advance the GC horizon.
 	Round   uint64
 	Horizon uint64
 	// Owners holds the owners' UIDs in ascending order.
 	Owners []uint64
-	// Partitions is a bitmap of partitions, optionally followed by the actors. See SetActors.
+	// Partitions is a bitmap of partitions, optionally followed by the owners' actor IDs. See SetActors.
 	Partitions []byte
 }
 
@@ -103,7 +105,7 @@ func DecodeRoundStep(b []byte) (RoundStep, error) {
 	return r, nil
 }
 
-// A RoundReply answers a RoundStep.
+// A RoundReply answers a RoundStep. The encoding is, with sizes in bytes:
 //
 //	reply head | lost, a bit each
 //

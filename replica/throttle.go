@@ -5,18 +5,20 @@ import (
 )
 
 const (
-	// throttleWindow is the interval at which request latency is evaluated. After
-	// throttleIdleWindows windows without requests the full rate is restored.
-	throttleWindow      = 100 * time.Millisecond
+	// throttleWindow is the interval at which request latency is evaluated.
+	throttleWindow = 100 * time.Millisecond
+	// throttleIdleWindows is the number of windows without requests after which the full rate is restored.
 	throttleIdleWindows = 20
-	// The rate halves after a window whose latency exceeds throttleFactor times the baseline plus throttleSlack.
-	// Otherwise it doubles, by at most 1/throttleStep of the full rate. It never falls below 1/throttleMaxSlowdown
-	// of the full rate, nor below 1/throttleShare of the clients' write rate in the window.
-	throttleFactor      = 2
-	throttleSlack       = time.Millisecond
-	throttleStep        = 16
+	// The background rate halves after a window whose latency exceeds throttleFactor times the baseline plus
+	// throttleSlack.
+	throttleFactor = 2
+	throttleSlack  = time.Millisecond
+	// After a window with normal latency the rate doubles, but grows by at most 1/throttleStep of the full rate.
+	throttleStep = 16
+	// The rate never falls below 1/throttleMaxSlowdown of the full rate.
 	throttleMaxSlowdown = 256
-	throttleShare       = 8
+	// The rate never falls below 1/throttleShare of the clients' write rate in the last window.
+	throttleShare = 8
 	// The baseline latency grows by 1/throttleDrift in each slower window, so that a
 	// permanently slower disk becomes the baseline within a minute.
 	throttleDrift = 256
@@ -36,8 +38,9 @@ type Throttle struct {
 	latency time.Duration
 	// baseline is the mean request latency without interference from background work.
 	baseline time.Duration
-	// inFlight counts the running requests. No request has succeeded since lastProgressAt.
-	inFlight       int
+	// inFlight counts the running client requests.
+	inFlight int
+	// lastProgressAt is when a request last succeeded, or last started while no other was running.
 	lastProgressAt time.Time
 	window         struct {
 		// index is the window's number, counted from the Unix epoch. It is 0 before the first window.
@@ -73,8 +76,8 @@ func (t *Throttle) Served(now time.Time, latency time.Duration) {
 	t.window.n++
 }
 
-// Wrote records that client requests have written n bytes. However slow they are, background work may write an
-// eighth as much, so that it finishes even under sustained load.
+// Wrote records the number of bytes that client requests have written. Background work may write an eighth as much
+// however high the latency is, so that it finishes even under sustained load.
 func (t *Throttle) Wrote(clientBytes int64) { t.window.bytes += clientBytes }
 
 // Failed records that a request ended without a usable latency.
@@ -95,7 +98,7 @@ func (t *Throttle) Rate(now time.Time) int64 {
 	return t.bucket.rate
 }
 
-// Busy reports whether there were requests in the last seconds.
+// Busy reports whether there were client requests in about the last two seconds.
 func (t *Throttle) Busy(now time.Time) bool {
 	t.adjustRate(now)
 	return t.window.n > 0 || (t.window.idle < throttleIdleWindows && t.window.index != 0)

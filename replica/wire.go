@@ -117,7 +117,7 @@ const (
 	flagDigest    = 1 << 2
 )
 
-// A Request reads or writes one key on one replica.
+// A Request reads or writes one key on one replica. The encoding is, with sizes in bytes:
 //
 //	to 8 | epoch 8 | stamp 8 | flags 1 | key length 2 | key | for writes: record
 //	record = flags 1 | stamp 8 | actor 8 | deadline 8 | value (the rest)
@@ -259,7 +259,7 @@ func decodeRecordOrDigest(b []byte) (Record, error) {
 	}, nil
 }
 
-// A Reply answers a read or a write.
+// A Reply answers a read or a write. The encoding is, with sizes in bytes:
 //
 //	status 1 | stamp 8 | epoch 8 | dot 8+8 | to an OK read: record
 //

@@ -23,8 +23,8 @@ const (
 	Impossible
 )
 
-// A Write is the quorum state of one write with one dot in one epoch. The caller passes it each owner's answer
-// once. It does no I/O.
+// A Write tracks the replies to one attempt of a quorum write. The attempt has a fixed timestamp and epoch. The
+// caller passes in each owner's answer once. A Write does no I/O.
 //
 // Invariant: acked and failed are disjoint, so acked + failed + outstanding is
 // the number of owners.
@@ -36,25 +36,25 @@ type Write struct {
 	newer         vclock.Dot
 }
 
-// NewWrite returns the state of a write to the given number of owners. That number must be at most MaxOwners and
-// enough to meet need.
+// NewWrite returns the state of a quorum write. ownerCount must be at most MaxOwners and large enough to meet the
+// quorum.
 func NewWrite(quorum Need, ownerCount int) Write { return Write{need: quorum, owners: ownerCount} }
 
-// Ack records that owner i has stored and synced the write.
+// Ack records that the owner with the given index has stored and synced the write.
 func (w *Write) Ack(owner int) {
 	if w.failed>>owner&1 == 0 {
 		w.acked |= 1 << owner
 	}
 }
 
-// Fail records that owner i refused the write, or that the outcome there is unknown.
+// Fail records that an owner refused the write, or that the outcome on that owner is unknown.
 func (w *Write) Fail(owner int) {
 	if w.acked>>owner&1 == 0 {
 		w.failed |= 1 << owner
 	}
 }
 
-// Superseded records that owner i holds a newer write with the given dot.
+// Superseded records that an owner already holds a newer write of the key.
 func (w *Write) Superseded(owner int, newerWrite vclock.Dot) {
 	w.Fail(owner)
 	w.superseded = true
@@ -80,5 +80,5 @@ func (w *Write) Verdict() Verdict {
 // Acked returns the number of owners known to hold the write.
 func (w *Write) Acked() int { return countOwners(w.acked) }
 
-// Newer returns the highest dot passed to Superseded.
+// Newer returns the dot of the newest competing write that was passed to Superseded.
 func (w *Write) Newer() vclock.Dot { return w.newer }

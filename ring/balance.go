@@ -12,11 +12,13 @@ import (
 // and another from y to z. The cost of an edge is the cost of y's replica minus the cost of x's. A replica that a
 // node held in the old ring is free, so an edge that undoes an earlier transfer can be negative.
 //
-// No placement that meets the rounded shares needs fewer moves. A node that is one replica further off is left
-// alone if only a move to an existing node would help. After fillEmptySlots, each partition's owners have minimal
-// cost regardless of load. So there are no negative cycles, and using shortest paths creates none. A solution
-// exists because the shares are a fractional solution, and a flow with nested limits (node, zone, data centre) can
-// be made integral.
+// The result needs no more moves than any placement that meets the rounded shares. As an exception, a node may miss
+// its rounded share by one replica if fixing that would take a move to an existing node.
+//
+// The algorithm requires a graph without negative cycles. There are none at first, because fillEmptySlots gives
+// each partition its cheapest owners regardless of load, and using shortest paths creates none. A solution exists
+// because the shares are a fractional solution, and a flow with nested limits (node, zone, data centre) can be made
+// integral.
 func (l *layout) balanceReplicas() {
 	l.fillEmptySlots()
 	joiners := l.staggerOldNodes()
@@ -28,7 +30,8 @@ func (l *layout) balanceReplicas() {
 		candidates: make([][]int32, len(l.domains.dc)),
 	}
 	held := func(x int32) int { return len(l.held[x]) }
-	// First approach the rounded shares using only moves to new nodes and replicas that must move anyway.
+	// First bring each node towards its target replica count using only cheap moves: moves to new nodes, and moves
+	// of replicas that must move anyway.
 	f.moveReplicas(moveCost, func(x int32) bool { return held(x) > l.shareCeil[x] }, func(x int32) bool { return held(x) < l.shareCeil[x] })
 	f.moveReplicas(moveCost, func(x int32) bool { return held(x) > l.shareFloor[x] }, func(x int32) bool { return held(x) < l.shareFloor[x] })
 	// Then allow moves to existing nodes, but only to correct loads that are off by more than 1.
@@ -71,21 +74,21 @@ type minCostFlow struct {
 	canGive, canTake func(x int32) bool
 	// joiners lists the joining nodes among which firstCandidate chooses.
 	joiners []int32
-	// dist is the length of the shortest path to each node from any node that can give. See edgeLength for the
-	// unit.
+	// dist is the length of the shortest path to each node from any node with a replica to spare. See edgeLength
+	// for the unit.
 	dist []int64
 	// takerDist is the distance to the nearest node that can take a replica.
 	takerDist int64
 	// reachable lists the nodes that a path may visit.
 	reachable []int32
-	// next holds, for each node, the index in held of its first untried partition.
+	// next[x] is the index in held[x] of the first partition that node x has not yet tried to give away.
 	next []int
 	// candidates is scratch space for relax. It lists, by zone, the nodes whose distance may decrease.
 	candidates [][]int32
 }
 
-// moveReplicas moves replicas from nodes that can give to nodes that can take, until the cheapest move costs more
-// than limit.
+// moveReplicas moves replicas from overloaded to underloaded nodes, as selected by the two predicates. It stops
+// when the cheapest move costs more than limit.
 func (f *minCostFlow) moveReplicas(limit int64, gives, takes func(x int32) bool) {
 	f.canGive = gives
 	f.canTake = takes
@@ -140,7 +143,8 @@ func (f *minCostFlow) findShortestPaths() bool {
 	f.reachable = f.reachable[:0]
 	for i, d := range f.dist {
 		if d < unreached {
-			// Include nodes beyond takerDist, because edges may be negative.
+			// Include nodes that are farther away than the destination. Edges may be negative, so a shortest path
+			// can pass through them.
 			f.reachable = append(f.reachable, int32(i))
 		}
 	}
@@ -150,7 +154,7 @@ func (f *minCostFlow) findShortestPaths() bool {
 // edgeLength converts a cost to an edge length, such that paths compare by cost first and by number of hops second.
 func edgeLength(cost int64) int64 { return cost*hopsPerUnit + costPerHop }
 
-// relax calls update for each node whose distance an edge from x shortens.
+// relax examines the edges that leave node x, and calls update for each node to which it finds a shorter path.
 func (f *minCostFlow) relax(x int32, update func(y int32, dist int64)) {
 	// Backward edges return a partition to a node that owned it in the old ring.
 	for _, p := range f.held[x] {

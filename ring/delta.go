@@ -9,7 +9,8 @@ import (
 )
 
 // AppendDelta appends to b the difference between r and base, which must have the same number of partitions. Owners
-// are compared by ID. Numbers are varints. Nodes and partitions are encoded as in AppendBinary.
+// are compared by ID. Numbers are varints. Nodes and partitions are encoded as in AppendBinary. The encoding is,
+// with sizes in bytes:
 //
 //	epoch | n 1 | owners of a partition 1
 //	| per node of base that is gone or changed: its index + 1 | 0

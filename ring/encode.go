@@ -7,8 +7,8 @@ import (
 	"math"
 )
 
-// Encoding, version 1. A varint is as in encoding/binary, in its shortest form; a
-// string is its length in one byte, then its bytes.
+// magic starts an encoded ring, which has the following layout. A varint is as in encoding/binary, in its shortest
+// form. A string has a one-byte length prefix.
 //
 //	magic      4 bytes "kvr1"
 //	epoch      varint

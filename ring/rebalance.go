@@ -35,7 +35,7 @@ type Move struct {
 // The result depends only on old and the set of nodes. Its epoch is one higher.
 func Rebalance(old *Ring, nodes []Node) (*Ring, Report, error) { return Resize(old, nodes, old.n) }
 
-// Resize is like Rebalance, but also sets the number of replicas per data centre to n.
+// Resize is like Rebalance, but also changes the number of replicas per data centre.
 func Resize(old *Ring, nodes []Node, replicas int) (*Ring, Report, error) {
 	if err := checkPartitionsAndReplicas(old.Partitions(), replicas); err != nil {
 		return nil, Report{}, err
@@ -85,9 +85,9 @@ func (r *Ring) Renewed(replacedNodeIDs ...string) (*Ring, error) {
 	return &next, nil
 }
 
-// Carry returns a ring with r's placement and the given epoch, which must not be lower than r's. The nodes with a
-// positive weight must be the same as in r; the others may differ. The changed function supplies the value of
-// [Ring.Changed] for each partition.
+// Carry returns a copy of r for newEpoch in which no replica has moved. newEpoch must not be lower than r's epoch.
+// The node list may differ from r's only in nodes of weight 0. lastChanged supplies the value of [Ring.Changed] for
+// each partition.
 func (r *Ring) Carry(newEpoch uint64, nodes []Node, lastChanged func(p int) uint64) (*Ring, error) {
 	nodes, err := sortNodes(nodes)
 	if err != nil {

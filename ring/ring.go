@@ -31,9 +31,9 @@ type Ring struct {
 // reserved, so hashes in that range are clamped to the position just below it.
 func Token(key string) uint64 { return min(xxhash.Sum64String(key), math.MaxUint64-1<<32) }
 
-// New returns a ring at epoch 1 with q partitions and n replicas of each partition per data centre. q must be a
-// power of two, at most MaxPartitions. If a data centre has fewer than n nodes of positive weight, each of them
-// owns every partition.
+// New returns a ring at epoch 1 with the given numbers of partitions and of replicas per data centre. The partition
+// count must be a power of two, at most MaxPartitions. If a data centre has fewer nodes of positive weight than
+// replicas, each of them owns every partition.
 func New(partitions, replicas int, nodes []Node) (*Ring, error) {
 	if err := checkPartitionsAndReplicas(partitions, replicas); err != nil {
 		return nil, err
@@ -129,7 +129,7 @@ func (r *Ring) Range(p int) (lo, hi uint64) {
 // modified.
 func (r *Ring) Owners(p int) []int32 { return r.owners[p*r.r : (p+1)*r.r : (p+1)*r.r] }
 
-// Changed returns the epoch in which the owners of partition p last changed.
+// Changed returns the epoch in which the partition's owners last changed.
 func (r *Ring) Changed(partition int) uint64 { return r.changed[partition] }
 
 // Index returns the position of the node in Nodes, or -1.
@@ -202,12 +202,12 @@ func (s *indexSet) remove(i int32) {
 	}
 }
 
-// balanceFirstOwners reorders the owners of the partitions that changed in this epoch, so that each node is the
-// first owner of as close to its share as possible. This matters because first owners take most of the traffic.
-// Each partition keeps its set of owners. The loop ends because every swap lowers the sum of squared differences
-// from the shares.
+// balanceFirstOwners reorders the owners of the partitions that changed in this epoch, so that each node comes
+// first in a fair share of the owner lists. This matters because first owners take most of the traffic. Each
+// partition keeps its set of owners. The loop ends because every swap lowers the sum of squared differences from
+// the shares.
 func (r *Ring) balanceFirstOwners() {
-	// over counts how many more partitions each node is the first owner of than its share.
+	// over[x] is the number of partitions that list node x first, minus the node's fair share.
 	over := make([]float64, len(r.nodes))
 	for i, x := range r.owners {
 		over[x] -= 1 / float64(r.r)

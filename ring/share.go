@@ -11,7 +11,8 @@ type failureDomains struct {
 	dc             []int32 // data centre number of each zone
 	zoneLo, zoneHi []int
 	replicas       []int // replicas per partition in each data centre
-	// extra is the number of zones in each data centre that hold zoneLo+1 replicas of a partition.
+	// extra is, for each data centre, the number of zones that hold one more replica of a partition than their
+	// minimum.
 	extra []int
 }
 

@@ -9,12 +9,12 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A Report describes the state of one member during one epoch.
+// A Report describes a member's health and rebalancing progress during one epoch.
 type Report struct {
 	// Dead is set if the failure detector has declared the member dead. Overdue is set if that happened long ago.
 	Dead, Overdue bool
-	// Answered is set if the member itself reported the fields below, during this epoch. Second-hand information
-	// could predate the move.
+	// Answered is set if the member itself reported the fields below, during this epoch. Second-hand information is
+	// not used, because it could predate the current rebalancing.
 	Answered bool
 	// Unfit is the reason why the member cannot take data. It is empty if the member can.
 	Unfit string
@@ -28,9 +28,9 @@ type Report struct {
 // Fit reports whether the member has said that it can take data.
 func (r Report) Fit() bool { return r.Answered && r.Unfit == "" }
 
-// Advance returns the epoch that brings the members one step closer to their goals, given one report per member. If
-// no step is possible and e is not Settled, waiting explains why. If a move begins, stamp becomes its Move.Stamp.
-// Any member may propose the result.
+// Advance plans the next step of a pending membership change, given one report per member. It returns the epoch for
+// that step, which any member may propose. If a change is pending but no step is possible, waitReason explains why.
+// If the step begins a partition move, closedTimestamp becomes its Move.Stamp.
 func (e *Epoch) Advance(reports []Report, closedTimestamp uint64) (next *Epoch, waitReason string) {
 	if e.Settled() {
 		return nil, ""
@@ -54,8 +54,9 @@ func (e *Epoch) Advance(reports []Report, closedTimestamp uint64) (next *Epoch, 
 	return nil, strings.Join(s.waitReasons[:min(len(s.waitReasons), maxWaitReasons)], "; ")
 }
 
-// Replan returns the epoch after e with the move cancelled, so that a new move can pursue the current goals. It
-// returns nil unless the goals have changed since the move began and the new move could begin immediately.
+// Replan returns a successor epoch that cancels an outdated partition move, so that a new move can be planned. It
+// returns nil unless the members' target weights or zones have changed since the move began, and the new move could
+// begin immediately.
 func (e *Epoch) Replan(reports []Report) *Epoch {
 	s := &stepPlanner{Epoch: e, reports: reports}
 	if e.Move == nil || s.onlyNewOwnersHaveData() {
@@ -72,7 +73,8 @@ func (e *Epoch) Replan(reports []Report) *Epoch {
 	return cancelled
 }
 
-// withMoveCancelled returns the epoch after e in which the data stays with its old owners.
+// withMoveCancelled returns a successor epoch that cancels the partition move, so the data stays with its old
+// owners.
 func (e *Epoch) withMoveCancelled() (*Epoch, error) {
 	d := e.newBuilder()
 	d.endMove(e.Ring)
@@ -113,8 +115,9 @@ func (s *stepPlanner) checkAvailable(i int, takesData bool) bool {
 	return false
 }
 
-// tryChangeWithoutMove returns an epoch with the changes that move no data: departing members are dismissed, and
-// members without data finish joining. It returns nil if no such change is possible.
+// tryChangeWithoutMove returns an epoch with the membership changes that need no data transfer. It removes leaving
+// members that have handed over their data, and completes the joins of members that need no data. It returns nil if
+// no such change is possible.
 func (s *stepPlanner) tryChangeWithoutMove() (*Epoch, error) {
 	for _, h := range s.Holds {
 		if s.Ring.Index(h.ID) < 0 {
@@ -155,7 +158,7 @@ func (s *stepPlanner) tryChangeWithoutMove() (*Epoch, error) {
 	case answering <= voters/2:
 		s.addWaitReason(reasonNoRemainingMajority)
 	case len(entries) == 1 && holdsHints:
-		// A single node does not deliver hints, so they must be delivered first.
+		// A single-node cluster does not run hinted handoff, so wait until the last member has delivered its hints.
 		s.addWaitReason("%s has hints to deliver", entries[0].ID)
 	default:
 		d := s.newBuilder()
@@ -165,8 +168,8 @@ func (s *stepPlanner) tryChangeWithoutMove() (*Epoch, error) {
 	return nil, nil
 }
 
-// canDismiss reports whether departing member i can be removed without losing hints or running calls. A dead joiner
-// can, because joiners store no sloppy-quorum hints.
+// canDismiss reports whether the leaving member i can be removed without losing hints or running calls. A node that
+// died while joining is safe to remove, because joining nodes store no sloppy-quorum hints.
 func (s *stepPlanner) canDismiss(i int) bool {
 	switch st, r := s.Standings[i], s.reports[i]; {
 	case st.Lost, st.Joining && r.Dead:
@@ -182,8 +185,8 @@ func (s *stepPlanner) canDismiss(i int) bool {
 	return false
 }
 
-// goalNodes returns the target zone and weight of every member that is not leaving. A joiner is included only if it
-// is ready and not on hold.
+// goalNodes returns the target zone and weight of every member that is not leaving. A joining member is included
+// only if it is ready and no [Hold] delays it.
 func (e *Epoch) goalNodes(isJoinerReady func(i int) bool) (nodes []ring.Node) {
 	for i, m := range e.Members {
 		if s := e.Standing(i); !s.Leaving && (!s.Joining || (!e.OnHold(m.ID) && isJoinerReady(i))) {
@@ -204,7 +207,7 @@ func (e *Epoch) meetsGoals(r *ring.Ring, goals []ring.Node) bool {
 	return r.N() == e.GoalN
 }
 
-// beginMove returns the epoch after e in which data starts moving towards the goals.
+// beginMove returns a successor epoch that starts rebalancing the data onto the given target nodes.
 func (e *Epoch) beginMove(goals []ring.Node, stamp uint64) (*Epoch, ring.Report, error) {
 	d := e.newBuilder()
 	to, report, err := ring.Resize(e.Ring, goals, d.GoalN)
@@ -217,7 +220,8 @@ func (e *Epoch) beginMove(goals []ring.Node, stamp uint64) (*Epoch, ring.Report,
 	return next, report, err
 }
 
-// tryBeginMove begins a move if all members that are needed to finish it are available.
+// tryBeginMove returns an epoch that starts rebalancing. It returns nil if nothing has to move, or if a required
+// member is unavailable.
 func (s *stepPlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	absent := false
 	goals := s.goalNodes(func(i int) bool {
@@ -263,7 +267,7 @@ func (e *Epoch) hasTooFewReplicas(r *ring.Ring) bool {
 	return err != nil || len(r.Owners(0)) < len(planned.Owners(0))
 }
 
-// membersInMove returns the union of role(p) over all moving partitions p.
+// membersInMove returns the union of membersOf(p) over all moving partitions p.
 func (e *Epoch) membersInMove(membersOf func(p int) []int32) (members bitSet) {
 	for p := range e.Ring.Select(e.Moving).All() {
 		for _, i := range membersOf(p) {
@@ -324,7 +328,8 @@ func (s *stepPlanner) onlyNewOwnersHaveData() bool {
 	return before.Len() > after.Len() && after.Without(before).Len() == 0
 }
 
-// tryCommitMove finishes the move if all new owners have reported that they have their data.
+// tryCommitMove returns an epoch that completes the partition move, or nil if some new owner has not yet reported
+// that it has its data.
 func (s *stepPlanner) tryCommitMove() (*Epoch, error) {
 	holders := s.membersInMove(s.Holders)
 	owners := s.membersInMove(s.Move.To.Owners)
@@ -357,7 +362,8 @@ func (s *stepPlanner) tryCommitMove() (*Epoch, error) {
 		}
 	}
 	if s.Roles && answering <= voters/2 {
-		// The former owners lose their votes with this commit, so a majority of the remaining voters must be up.
+		// Completing the move turns the former owners into non-voting standbys. If most of the remaining voters
+		// were down, the cluster could agree on no further epoch.
 		s.addWaitReason(reasonNoRemainingMajority)
 		return nil, nil
 	}

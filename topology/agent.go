@@ -19,21 +19,22 @@ type Config struct {
 	Name string
 	// State is the last persisted Effects.State, or nil on the first start.
 	State []byte
-	// Chain holds the persisted epochs, as returned by Agent.Chain(0). It is empty for a node that has yet to join.
+	// Chain holds the persisted epochs, oldest first, as returned by Agent.Chain(0). It is empty for a node that
+	// has yet to join.
 	Chain []*Epoch
 	// Seeds returns the addresses to which join requests are sent. It may be nil for a member.
 	Seeds func() []string
-	// Outside reports whether the seed at addr was last known not to be a member. Such seeds are all asked at once,
-	// because a seed ignores the request unless it has become a member. If Outside is nil, all seeds count as
-	// members.
+	// Outside reports whether the seed at addr was last known not to be a member. Join requests go to one member at
+	// a time, but to all such seeds at once, because they ignore the request unless they have since joined. If
+	// Outside is nil, all seeds count as members.
 	Outside func(addr string) bool
 	// Seed seeds the random jitter of timeouts.
 	Seed uint64
 
-	// Fence stops this node from accepting writes and reports whether it has ever accepted one. Fence does not
-	// block: every write that it does not report must see the fence. Reads must see the fence too, because other
-	// nodes may already be writing in the next epoch. Unfence lifts the fence once the learned epochs are
-	// published.
+	// Fence stops this node from accepting writes while a join is agreed, and reports whether the node has ever
+	// accepted a write. Fence does not block, so a concurrent write must either be reflected in the result or be
+	// stopped. Reads must be stopped too, because other nodes may already be writing in the next epoch. Unfence
+	// lets calls resume once the learned epochs are published.
 	//
 	// Both may be nil for a node that never holds data. NewAgent calls Fence if the node was fenced before a
 	// restart.
@@ -52,22 +53,23 @@ type Config struct {
 	// Whole reports whether a member that replaced a lost data directory has recovered all of its data. The answer
 	// may lag behind. If Whole is nil, a replacement counts as recovered immediately.
 	Whole func(Member) bool
-	// Upgraded reports whether a member has announced that it reads epochs of format 2. If Upgraded is nil, this
-	// node cannot move data, and nodes can join only while the cluster is empty.
+	// Upgraded reports whether a member has announced that it supports rebalancing (epoch format 2). If Upgraded is
+	// nil, this node cannot move data, and nodes can join only while the cluster is empty.
 	Upgraded func(Member) bool
-	// ReadsBallots reports whether a member has announced that it reads epochs of format 3. If ReadsBallots or
-	// Upgraded is nil, this node does not announce format 3 itself.
+	// ReadsBallots reports whether a member has announced that it supports per-key Paxos (epoch format 3). If
+	// ReadsBallots or Upgraded is nil, this node does not announce that support itself.
 	ReadsBallots func(Member) bool
-	// ReadsRoles reports whether a member has announced that it reads epochs of format 4. If ReadsRoles is nil,
-	// this node does not announce format 4 itself.
+	// ReadsRoles reports whether a member has announced that it supports standbys (epoch format 4). If ReadsRoles
+	// is nil, this node does not announce that support itself.
 	ReadsRoles func(Member) bool
 	// TakenFor is how long a joining node keeps retrying while its ID is reported as taken. The member with that ID
 	// may yet be declared gone.
 	TakenFor time.Duration
 
-	// If Terms.Expect is above 0 and no cluster exists, a joining node bootstraps a cluster together with its
-	// seeds. Survey is then called a few times a second until a cluster exists.
-	Terms  Terms
+	// Terms holds the bootstrap settings. If Terms.Expect is above 0 and no cluster exists, a joining node forms a
+	// new cluster together with its seeds.
+	Terms Terms
+	// Survey returns what the caller knows about the seeds. During bootstrap it is called a few times a second.
 	Survey func() Survey
 }
 
@@ -111,28 +113,31 @@ type Agent struct {
 
 	// The following fields hold the Paxos state for deciding the next epoch.
 	acceptor acceptor
-	// dirty is set if acceptor or fenced has changed since the state was last returned for persisting.
+	// dirty is set if the acceptor or fenced field has changed and must be persisted.
 	dirty bool
-	// fenced is set while writes are blocked because this node has promised for a join. It is persisted.
+	// fenced is set while this node blocks writes, from its Paxos promise for a join until the next epoch is
+	// decided. It is persisted.
 	fenced bool
-	// fenceDeadline is when a fenced member stops waiting and proposes the next epoch itself.
+	// fenceDeadline is when a member whose writes are blocked stops waiting for the join, and proposes the next
+	// epoch itself.
 	fenceDeadline time.Time
-	// fenceAwaited is set once a read or write has had to wait for the fence.
+	// fenceAwaited is set once a read or write has been blocked by the write fence.
 	fenceAwaited bool
 	// attempt is this node's running proposal, or nil.
 	attempt *epochAttempt
-	// maxBallotRound is the highest ballot round seen.
+	// maxBallotRound is the highest round number seen in any Paxos ballot.
 	maxBallotRound uint64
 	// failures counts the attempts abandoned since the newest epoch was learned.
 	failures int
-	// nextAttemptAt is the earliest time for a new attempt, unless the fence times out first.
+	// nextAttemptAt is the earliest time to start another Paxos attempt, unless fenceDeadline passes first.
 	nextAttemptAt time.Time
 
 	// joiners are the nodes that have asked this member to admit them.
 	joiners []joiner
 	// replacements are the nodes that have asked to replace members that are gone.
 	replacements []joiner
-	// hasData is set if some member has data or a standby is joining. Either requires a Movable epoch.
+	// hasData is set if some member has data or a standby is joining. New nodes can then no longer become owners
+	// immediately, and are admitted with Epoch.Admit.
 	hasData bool
 	// proposal is the pending epoch that was passed to Propose, or nil.
 	proposal   *Epoch
@@ -177,7 +182,7 @@ func NewAgent(cfg Config) (*Agent, error) {
 	return a, nil
 }
 
-// Current returns the newest epoch, nil before the node joined.
+// Current returns the newest epoch, or nil if the node has not joined yet.
 func (a *Agent) Current() *Epoch {
 	if len(a.chain) == 0 {
 		return nil
@@ -185,7 +190,8 @@ func (a *Agent) Current() *Epoch {
 	return a.chain[len(a.chain)-1]
 }
 
-// Chain returns the epochs with numbers above since. Once epochs are Movable, only the newest is kept.
+// Chain returns the stored epochs with numbers above afterEpoch. Once the epochs are self-contained (see
+// [Epoch.Movable]), only the newest is stored.
 func (a *Agent) Chain(afterEpoch uint64) []*Epoch {
 	return slices.DeleteFunc(slices.Clone(a.chain), func(e *Epoch) bool { return e.Number <= afterEpoch })
 }
@@ -201,14 +207,15 @@ func (a *Agent) nextEpochNumber() uint64 {
 // Fenced reports whether the agent keeps this node from accepting writes.
 func (a *Agent) Fenced() bool { return a.fenced }
 
-// Heard records that the node at addr knows the given epoch. If that epoch is newer, the agent fetches it.
+// Heard records that the node at peerAddr knows the given epoch. If that epoch is newer than the local one, the
+// agent fetches it.
 func (a *Agent) Heard(now time.Time, peerAddr string, peerEpoch uint64) Effects {
 	a.now = now
 	a.notePeerEpoch(peerAddr, peerEpoch)
 	return a.takeEffects()
 }
 
-// Busy reports whether Tick may have something to do. Any other call may change that.
+// Busy reports whether Tick may have something to do. The result can change after any other method call.
 func (a *Agent) Busy() bool {
 	hasProposals := len(a.joiners) > 0 || len(a.replacements) > 0 || a.proposal != nil
 	return a.Current() == nil || a.fetch.epoch != 0 || (a.selfIndex >= 0 && (a.fenced || a.attempt != nil || hasProposals))
@@ -306,7 +313,8 @@ func (a *Agent) handleMessageAsMember(m *message) {
 // handlePrepare answers a Paxos phase 1 request.
 func (a *Agent) handlePrepare(m *message) {
 	if formatOf(a.acceptor.value) > m.format() {
-		// A promise would oblige the sender to propose an epoch that it cannot read.
+		// The reply would contain an accepted epoch that Paxos obliges the sender to propose, but the sender is too
+		// old to decode it.
 		return
 	}
 	if m.ballot.less(a.acceptor.promised) {
@@ -321,8 +329,8 @@ func (a *Agent) handlePrepare(m *message) {
 	// Give the sender's attempt time to finish.
 	a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.backoff(2)))
 	if a.fenced && a.acceptor.promised.less(m.ballot) {
-		// Only a new ballot extends the fence. A sender that keeps repeating its request may be unable to receive
-		// replies.
+		// Only a new ballot extends the time for which writes are blocked. Otherwise a proposer that cannot receive
+		// replies, and keeps repeating its request, would block writes forever.
 		a.fenceDeadline = laterTime(a.fenceDeadline, a.now.Add(a.writeFenceTimeout()))
 	}
 	// A repeated request must not cause a sync, or syncs would pile up on a slow disk.
@@ -385,7 +393,7 @@ func (a *Agent) checkHasData() (hasData bool) {
 	return a.hasData
 }
 
-// learnEpoch appends the agreed epoch e, resets the Paxos state, and lifts the fence.
+// learnEpoch appends the agreed epoch e, resets the Paxos state, and unblocks writes.
 func (a *Agent) learnEpoch(e *Epoch) {
 	a.extendChain(e)
 	a.fx.Learned = append(a.fx.Learned, e)
@@ -456,7 +464,7 @@ func (a *Agent) send(addr string, m *message) {
 	a.fx.Send = append(a.fx.Send, Message{Addr: addr, Body: m.encode()})
 }
 
-// reply sends m to the sender of q, about the same slot and ballot.
+// reply sends m to the sender of request q, with the request's Paxos slot and ballot.
 func (a *Agent) reply(q, m *message) {
 	m.slot = q.slot
 	m.ballot = q.ballot
@@ -492,7 +500,7 @@ const stateMagic = "kva1"
 // State returns the agent's current durable state, encoded like Effects.State.
 func (a *Agent) State() []byte { return a.encodeState() }
 
-// encodeState encodes the state that must survive a restart.
+// encodeState encodes the state that must survive a restart. The encoding is, with sizes in bytes:
 //
 //	"kva1" | epoch to be decided 8 | fenced 1 | promised 16 | accepted 16 | value blob | CRC32C
 //
@@ -536,11 +544,11 @@ const (
 	// grows up to maxBatchDelay.
 	batchDelay    = 20 * time.Millisecond
 	maxBatchDelay = time.Second
-	// fenceTimeout is how long a fenced member waits before it proposes the next epoch itself. In a large or slow
-	// cluster the timeout grows up to maxFenceTimeout.
+	// fenceTimeout is how long a member blocks writes for a join before it proposes the next epoch itself. In a
+	// large or slow cluster the timeout grows up to maxFenceTimeout.
 	fenceTimeout    = 2 * time.Second
 	maxFenceTimeout = 16 * time.Second
-	// maxAwaitedFenceTimeout limits the fence timeout while a read or write is waiting.
+	// maxAwaitedFenceTimeout replaces maxFenceTimeout while a read or write is blocked.
 	maxAwaitedFenceTimeout = 5 * time.Second
 	// joinerTimeout is how long a joiner is remembered after its last request.
 	joinerTimeout = 15 * time.Second
@@ -553,7 +561,7 @@ const (
 	maxDeltaTries = 3
 )
 
-// failedJoinWindow is the number of epochs for which a failed join lengthens the fence timeout.
+// failedJoinWindow is the number of recent epochs that writeFenceTimeout searches for failed joins.
 const failedJoinWindow = 8
 
 // jitter returns a random duration between d/2 and 3d/2.
@@ -566,16 +574,17 @@ func (a *Agent) backoff(n int) time.Duration {
 	return a.jitter(min(initialRetryDelay<<min(n, 10), maxRetryDelay))
 }
 
-// joinBatchDelay returns how long to collect joiners for one epoch. The delay grows with the number of members, because
-// each member has to store the epoch.
+// joinBatchDelay returns how long to collect joining nodes for one epoch. The delay grows with the number of
+// members, because each member has to store the epoch.
 func (a *Agent) joinBatchDelay() time.Duration {
 	return a.jitter(min(batchDelay*time.Duration(max(a.memberCount()/3, 1)), maxBatchDelay))
 }
 
-// writeFenceTimeout returns how long a fenced member waits for the next epoch. The timeout grows with the number of
-// members, because the slowest must promise before the first gives up. It doubles for each recent join that timed
-// out, which every member can see as an epoch without changes. It also doubles for each preempted attempt of this
-// node.
+// writeFenceTimeout returns how long a member blocks writes while it waits for a join to be agreed.
+//
+// The timeout grows with the cluster size, because the slowest member must promise before any other gives up. It
+// doubles for each recent join that timed out, which shows as an epoch with unchanged members. It also doubles each
+// time this node's own Paxos attempt is preempted.
 func (a *Agent) writeFenceTimeout() time.Duration {
 	wait := fenceTimeout * time.Duration(max(a.memberCount()/8, 1))
 	limit := maxFenceTimeout
@@ -591,8 +600,8 @@ func (a *Agent) writeFenceTimeout() time.Duration {
 	return a.jitter(min(min(wait, limit)<<min(a.failures, 3), maxFenceTimeout))
 }
 
-// shortenFenceIfAwaited shortens the fence timeout once a read or write is waiting. Calls have priority over
-// joiners.
+// shortenFenceIfAwaited shortens the write fence's timeout once a read or write is blocked by it. Client calls have
+// priority over joining nodes.
 func (a *Agent) shortenFenceIfAwaited() {
 	if !a.fenced || a.fenceAwaited || a.cfg.Awaited == nil || !a.cfg.Awaited() {
 		return

@@ -55,7 +55,8 @@ func (a *Agent) tickAttempt() {
 	}
 }
 
-// startProbe asks all members whether they are still empty, which a fenced join requires.
+// startProbe asks all members whether they have data. Joining nodes can become owners immediately only if no member
+// does.
 func (a *Agent) startProbe() {
 	if a.checkHasData() {
 		a.noteClusterHasData()
@@ -117,7 +118,8 @@ func (a *Agent) handleAttemptReply(from int, m *message) {
 		}
 	case m.kind == kindReject && m.flag:
 		a.noteClusterHasData()
-		// Decide an epoch anyway, to lift the fences of the members that have already promised.
+		// The join cannot proceed, but members that have already promised block writes until the next epoch. Decide
+		// an epoch anyway to unblock them.
 		a.startPrepare(false)
 	case m.kind == kindReject:
 		a.abandonAttempt()
@@ -189,7 +191,8 @@ func (a *Agent) buildProposal(forJoin bool) []byte {
 		a.refuseAllJoiners(ErrIncompatible, err.Error())
 	}
 	if e == nil && !cur.Movable() {
-		// Propose an epoch without changes, which lifts the members' fences.
+		// Propose an epoch without changes, because members that have blocked writes resume only when a new epoch
+		// is decided.
 		e, _ = cur.withNewOwners(nil)
 	}
 	if e == nil {

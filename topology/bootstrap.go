@@ -14,8 +14,8 @@ const (
 	// gatherDelay is the delay between reaching a quorum and proposing the first epoch. It lets nodes that are not
 	// seeds announce themselves.
 	gatherDelay = 2 * rollCallInterval
-	// absentSeedDelay replaces gatherDelay while some seed does not answer. That seed may be starting, or may be a
-	// member of an existing cluster.
+	// absentSeedDelay is the delay before proposing the first epoch if some seed does not answer. That seed may be
+	// starting, or may be a member of an existing cluster.
 	absentSeedDelay = 5 * time.Second
 	// maxBootstrapDoublings limits how often scaleBootstrapWait doubles a delay.
 	maxBootstrapDoublings = 6
@@ -29,7 +29,8 @@ type Terms struct {
 	Partitions, N int
 	Sloppy        bool
 	Policy        Policy
-	// Source is copied from the latest Survey.
+	// Source identifies the backup from which the cluster is restored, if any. The agent copies it from
+	// Survey.Source.
 	Source uint64
 }
 
@@ -41,9 +42,11 @@ type Survey struct {
 	Member bool
 	// Wait is the reason why no cluster may be bootstrapped now, or nil.
 	Wait error
-	// Origin becomes the first epoch's Origin if this node proposes the epoch. Source is equal on nodes that can
-	// load each other's Origin, and is 0 if there is no Origin.
+	// Origin identifies the backup from which the new cluster is restored, if any. It is stored in the first epoch
+	// if this node proposes that epoch.
 	Origin string
+	// Source is a fingerprint of the restore source. It is equal on nodes that can load each other's Origin, and is
+	// 0 if there is no Origin.
 	Source uint64
 }
 
@@ -56,14 +59,14 @@ type Survey struct {
 //	   +---------------- the voters change -------+-------------+-------------+
 type bootstrapState struct {
 	rollCall
-	// clusterExists is set once a cluster has been seen. It is never cleared, because the members may become
-	// unreachable at any time.
+	// clusterExists is set once an existing cluster has been seen. It is never cleared. Otherwise this node could
+	// form a second cluster while the members are unreachable.
 	clusterExists bool
-	// voters is nil while this node may neither propose nor vote.
+	// voters lists the seeds that vote on the first epoch. It is nil while this node may neither propose nor vote.
 	voters []Member
 	// quorumSince is the time since which there have been enough voters.
 	quorumSince time.Time
-	// waitReason explains why voters is nil.
+	// waitReason explains why this node may not vote on the first epoch yet.
 	waitReason error
 	// attemptErr explains why the last attempt did not make this node a member.
 	attemptErr error
@@ -76,8 +79,8 @@ var (
 	errVoting = errors.New("topology: enough nodes answer, and are about to form the cluster")
 )
 
-// Waiting returns the reason why a node with Terms.Expect is not yet a member, as of the last Tick. It returns nil
-// on other nodes.
+// Waiting returns the reason why this node has not yet formed or joined a cluster, as of the last Tick. It returns
+// nil if the node is not bootstrapping (see Terms.Expect).
 func (a *Agent) Waiting() error {
 	switch f := &a.bootstrap; {
 	case !a.isBootstrapping():
@@ -169,8 +172,8 @@ func (a *Agent) scaleBootstrapWait(wait time.Duration) time.Duration {
 	return wait << min(a.maxBallotRound/2, maxBootstrapDoublings)
 }
 
-// proposeFirstEpoch starts Paxos phase 1 for the first epoch. A quorum of q is a majority of 2q−1 nodes, and
-// bootstrapVoters has checked that there are no more seeds than that.
+// proposeFirstEpoch starts Paxos phase 1 for the first epoch. To require q votes, it runs Paxos as if there were
+// 2q−1 voters. That is safe because bootstrapVoters has checked that there are no more seeds than that.
 func (a *Agent) proposeFirstEpoch() {
 	a.maxBallotRound = max(a.maxBallotRound, a.acceptor.promised.round) + 1
 	quorum := a.cfg.Terms.Expect

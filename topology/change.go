@@ -10,7 +10,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// This file builds the epochs that callers request. Such epochs only set goals, which Advance then pursues.
+// This file builds the epochs for requested membership changes. Such an epoch only records the desired state.
+// Advance then plans the steps that lead to it.
 
 // MaxIntentBytes is the maximum size of Epoch.Intent.
 const MaxIntentBytes = 4 << 10
@@ -19,8 +20,8 @@ const MaxIntentBytes = 4 << 10
 // may hold the only copies of some writes.
 var ErrMajorityLost = errors.New("topology: most owners of some partitions would be lost")
 
-// Admit returns the epoch after e with more members, which are Joining and own nothing yet.
-// Under a Policy they are standbys at once.
+// Admit returns a successor epoch that adds the given nodes as joining members, which own no data yet. If the
+// cluster has a Policy, they become standbys immediately.
 func (e *Epoch) Admit(joiners ...Member) (*Epoch, error) {
 	d := e.newBuilder()
 	for _, m := range joiners {
@@ -38,13 +39,15 @@ func (e *Epoch) Admit(joiners ...Member) (*Epoch, error) {
 type Change struct {
 	// Goals holds new zones and weights for members. Setting a member's goal releases any Hold on it.
 	Goals []ring.Node
-	// Leave and Lose name members that become Leaving and Lost.
+	// Leave lists the members to decommission. Lose lists the members to remove without waiting for them or their
+	// data.
 	Leave, Lose []string
 	// N is the new number of replicas. Zero leaves it unchanged.
 	N int
 }
 
-// WithChange returns the epoch after e with new goals. It fails if they cannot be reached.
+// WithChange returns a successor epoch that records c as the desired state. It fails if that state cannot be
+// reached.
 func (e *Epoch) WithChange(c Change) (*Epoch, error) {
 	d := e.newBuilder()
 	for _, id := range slices.Concat(c.Leave, c.Lose) {
@@ -81,7 +84,7 @@ func (e *Epoch) WithChange(c Change) (*Epoch, error) {
 	return next, nil
 }
 
-// Pursues reports whether e has the goals of c already.
+// Pursues reports whether everything that c requests is already part of e's desired state.
 func (e *Epoch) Pursues(c Change) bool {
 	standing := func(id string) (s Standing) {
 		if i := e.Ring.Index(id); i >= 0 {
@@ -97,7 +100,8 @@ func (e *Epoch) Pursues(c Change) bool {
 		!slices.ContainsFunc(c.Lose, func(id string) bool { return !standing(id).Lost })
 }
 
-// Plan returns the ring in which all members have reached their goals, and a report of the data that must move.
+// Plan returns the ring as it will be once all pending changes are complete, and a report of the data that must
+// move.
 func (e *Epoch) Plan() (*ring.Ring, ring.Report, error) {
 	next, report, err := e.PlanMove()
 	if err != nil {
@@ -106,13 +110,14 @@ func (e *Epoch) Plan() (*ring.Ring, ring.Report, error) {
 	return next.Move.To, report, nil
 }
 
-// PlanMove is like Plan but returns the epoch that would begin the move, so that the caller can inspect its
-// Pullers. The result must not be proposed.
+// PlanMove is like Plan but returns the epoch that would begin the rebalancing, so that the caller can see which
+// members would stream data. The result must not be proposed.
 func (e *Epoch) PlanMove() (*Epoch, ring.Report, error) {
 	return e.beginMove(e.goalNodes(func(int) bool { return true }), 0)
 }
 
-// WithHolds returns the epoch after e in which the member whose UID is by has a [Hold] on exactly the given nodes.
+// WithHolds returns a successor epoch in which the given joining nodes receive no data yet. The list replaces all
+// earlier holds placed by the member holderUID. See [Hold].
 func (e *Epoch) WithHolds(holderUID uint64, joinerIDs []string) (*Epoch, error) {
 	d := e.newBuilder()
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == holderUID || slices.Contains(joinerIDs, h.ID) })
@@ -125,16 +130,16 @@ func (e *Epoch) WithHolds(holderUID uint64, joinerIDs []string) (*Epoch, error) 
 	return d.finish()
 }
 
-// WithIntent returns the epoch after e with a new Intent. Members can use the intent to agree on a task that only
-// one of them should perform.
+// WithIntent returns a successor epoch that stores the given opaque bytes as its Intent. Members can use them to
+// agree on a task that only one member should perform.
 func (e *Epoch) WithIntent(intent []byte) (*Epoch, error) {
 	d := e.newBuilder()
 	d.Intent = bytes.Clone(intent)
 	return d.finish()
 }
 
-// WithBallots returns the epoch after e, upgraded to format 3. All partitions count as changed in the new epoch, so
-// requests from nodes that have not learned it are refused.
+// WithBallots returns a successor epoch that enables per-key Paxos (epoch format 3). All partitions count as
+// changed in the new epoch, so requests from nodes that have not learned it are refused.
 func (e *Epoch) WithBallots() (*Epoch, error) {
 	d := e.newBuilder()
 	d.Ballots = true
@@ -142,8 +147,8 @@ func (e *Epoch) WithBallots() (*Epoch, error) {
 	return d.finish()
 }
 
-// Abort returns the epoch after e in which all pending changes are abandoned. The data stays with its old owners.
-// Joiners leave, as do leaving members that have already handed over all their data.
+// Abort returns a successor epoch that abandons all pending membership changes. The data stays with its old owners.
+// Joining members are made to leave, and leaving members that have already handed over all their data still leave.
 func (e *Epoch) Abort() (*Epoch, error) {
 	d := e.newBuilder()
 	d.endMove(e.Ring)
@@ -162,14 +167,14 @@ func (e *Epoch) Abort() (*Epoch, error) {
 	return d.finish()
 }
 
-// forcedEpochGap is the minimum jump in the number of a forced epoch. Expelled members will never agree on that
-// many epochs among themselves.
+// forcedEpochGap is how far the epoch number jumps, at least, when an epoch is installed without consensus. The
+// expelled members may keep agreeing on epochs among themselves, but will never catch up.
 const forcedEpochGap = 1_000_000
 
-// Expel returns an epoch in which the given members are Expelled, even if data is lost with them.
+// Expel returns an epoch that forcibly removes the given members, even if data is lost with them.
 //
-// If the remaining members are not a majority of the voters, the epoch cannot be agreed. Then forced is true, and
-// the epoch must be passed to Agent.Force. Its number is far ahead, so that it supersedes every epoch that the
+// If the remaining members are not a majority of the voters, the epoch cannot be agreed. Then mustForce is true,
+// and the epoch must be passed to Agent.Force. Its number is far ahead, so that it supersedes every epoch that the
 // expelled members have agreed or will agree. The result depends only on e and ids, so two members that force it do
 // not diverge.
 func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
@@ -196,7 +201,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 		s.Joining = s.Joining && !mustForce
 		s.Leaving = false
 		if s.Goal.Weight > 0 {
-			// A forced epoch gives this standby a vote, because it may be the only member left.
+			// If the majority is lost, a standby that is due to receive data becomes a voter, because it may be the
+			// only member left.
 			s.Standby = s.Standby && !mustForce
 			holders++
 		}
@@ -213,8 +219,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 	return next, mustForce, err
 }
 
-// withReplacementsMovable implements withReplacements for a Movable epoch. Each replaced member keeps its zone,
-// weight and goal.
+// withReplacementsMovable implements withReplacements for an epoch that has Standings. Each replaced member keeps
+// its current and target zone and weight.
 func (e *Epoch) withReplacementsMovable(replacements []Member) (*Epoch, error) {
 	d := e.newBuilder()
 	for _, m := range replacements {

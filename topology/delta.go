@@ -8,12 +8,12 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// encodeDelta returns a delta from which a node that has base can rebuild whole, the encoding of a later epoch. It
-// returns nil unless both epochs are Movable, they have the same format and policy, and the delta is shorter.
-// Deltas are sent but never stored.
+// encodeDelta returns a delta from which a node that has base can rebuild the given encoded epoch. It returns nil
+// unless both epochs have Standings, they have the same format and policy, and the delta is shorter than the epoch.
+// Deltas are sent but never stored. The encoding is, with sizes in bytes:
 //
 //	hash 32 | prev 32 | ring | moving 1 [| since 8 | stamp 8 | ring] | goal N 1
-//	| new intent 1 [| intent blob] | (1, held id string, by 8)* 0 | (id string, seat)*
+//	| new intent 1 [| intent blob] | (1, held id string, by 8)* 0 | (id string, member entry)*
 //
 // A ring is encoded as a flag, set if it is relative to base's Move.To, and a blob from ring.AppendDelta. Only new
 // or changed member entries are listed, in member order.
@@ -124,7 +124,7 @@ func (r *reader) ringDelta(base *Epoch) *ring.Ring {
 	return to
 }
 
-// encodeMemberEntry encodes the address, UID and standing of member i.
+// encodeMemberEntry encodes the address, UID and lifecycle state of member i.
 func (e *Epoch) encodeMemberEntry(i int) []byte {
 	m := e.Members[i]
 	return e.appendStanding(binary.LittleEndian.AppendUint64(appendString(nil, m.Addr), m.UID), e.Standings[i])

@@ -22,7 +22,7 @@ const flagHasOrigin = 2
 const maxEpochBytes = MaxMessageBytes - 4<<10
 
 // AppendBinary appends the encoding of e: equal epochs have equal encodings. The error
-// is always nil.
+// is always nil. The encoding is, with sizes in bytes:
 //
 //	"kve1" | cluster 16 | number 8 | prev 32 | sloppy 1 | name string | ring blob
 //	| per node of the ring: address string, UID 8 | CRC32C of all before
@@ -201,7 +201,7 @@ func (e *Epoch) decodeRebalanceState(r *reader) (err error) {
 	return e.validate()
 }
 
-// validate returns an error if a Movable epoch exceeds a limit or is inconsistent.
+// validate returns an error if an epoch with Standings exceeds a limit or is inconsistent.
 func (e *Epoch) validate() error {
 	switch sameID := func(a, b ring.Node) bool { return a.ID == b.ID }; {
 	case e.Voters() == 0:

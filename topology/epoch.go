@@ -40,19 +40,22 @@ type Epoch struct {
 	Members []Member
 	// Sloppy is set if hints may count towards a write's consistency level.
 	Sloppy bool
-	// Ballots is set if owners store Paxos promises for single keys. It marks format 3 and is never cleared.
+	// Ballots is set if per-key Paxos is enabled, so that owners store promises. It implies epoch format 3 or
+	// later, and is never cleared.
 	Ballots bool
-	// Roles is set if only members with data vote. It marks format 4, requires Ballots, and is never cleared.
+	// Roles is set if members without data are non-voting standbys. It implies epoch format 4, requires Ballots,
+	// and is never cleared.
 	Roles bool
 	// Policy controls the automatic choice of owners. It is zero unless Roles is set.
 	Policy Policy
-	// Origin identifies the backup that the cluster was restored from. It is opaque to this package, requires
-	// Roles, and never changes.
+	// Origin identifies the backup that the cluster was restored from. It is opaque to this package and never
+	// changes. It must be empty unless Roles is set.
 	Origin string
 	// Ring assigns partitions to owners. During a Move it holds the old owners.
 	Ring *ring.Ring
 
-	// The remaining fields are zero unless the epoch is Movable.
+	// The remaining fields track membership changes that move data. They are zero until the first such change; see
+	// [Epoch.Movable].
 
 	// Standings holds the state of each member, in the order of Members.
 	Standings []Standing
@@ -62,13 +65,13 @@ type Epoch struct {
 	Move *Move
 	// Holds lists the joiners that must not receive data yet, sorted by ID.
 	Holds []Hold
-	// Intent is opaque to this package. See WithIntent.
+	// Intent holds caller-defined bytes on which the members have agreed. See WithIntent.
 	Intent []byte
 }
 
-// Bootstrap returns the first epoch of a new cluster with one member. The arguments q and n are as in ring.New, and
-// self must have a weight above 0. The epoch has format 1, unless the caller sets Ballots, and optionally Roles,
-// before using it.
+// Bootstrap returns the first epoch of a new cluster whose only member is self, which must have a weight above 0.
+// The partition and replica counts are passed to ring.New. The epoch has the oldest format, unless the caller sets
+// Ballots, and optionally Roles, before using it.
 func Bootstrap(cluster [16]byte, name string, self Member, partitions, replicas int, sloppy bool) (*Epoch, error) {
 	if cluster == [16]byte{} {
 		return nil, fmt.Errorf("topology: the cluster id is zero, draw a random one")
@@ -100,8 +103,8 @@ func checkMember(m Member) error {
 	return nil
 }
 
-// withNewOwners returns the epoch after e with the given members added, if any, and the ring rebalanced. The
-// cluster must have no data, and e must not be Movable.
+// withNewOwners returns a successor epoch in which the added members, if any, own partitions immediately. The
+// cluster must have no data, and e must have no Standings.
 func (e *Epoch) withNewOwners(added []Member) (*Epoch, error) {
 	members := append(slices.Clone(e.Members), added...)
 	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
@@ -192,8 +195,8 @@ func (e *Epoch) Hash() [32]byte {
 	return sha256.Sum256(b)
 }
 
-// isDirectSuccessorOf reports whether e is the direct successor of prev, which has the given hash. If prev is nil, e must be
-// the first epoch.
+// isDirectSuccessorOf reports whether e immediately follows prev, which has the given hash. If prev is nil, e must
+// be the first epoch.
 func (e *Epoch) isDirectSuccessorOf(prev *Epoch, hash [32]byte) bool {
 	if prev == nil {
 		return e.Number == 1
@@ -202,8 +205,8 @@ func (e *Epoch) isDirectSuccessorOf(prev *Epoch, hash [32]byte) bool {
 		e.Format() >= prev.Format() && (e.Movable() || !prev.Movable()) && e.Ring.Partitions() == prev.Ring.Partitions()
 }
 
-// supersedes reports whether e directly follows prev or is a later Movable epoch. A Movable epoch is
-// self-contained, so the epochs in between may be skipped.
+// supersedes reports whether a node whose newest epoch is prev may adopt e. Normally e must be the direct
+// successor, but the epochs in between may be skipped if e is self-contained (see [Epoch.Movable]).
 func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
 	if !e.Movable() || (prev != nil && e.Number <= prev.Number+1) {
 		return e.isDirectSuccessorOf(prev, hash)
@@ -211,14 +214,15 @@ func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
 	return prev == nil || (e.Cluster == prev.Cluster && e.Name == prev.Name && e.Ring.Partitions() == prev.Ring.Partitions())
 }
 
-// An epochBuilder builds the next epoch from a copy of the current epoch. Every Movable epoch is built this way, so
-// a move in progress is never dropped by accident.
+// An epochBuilder builds the next epoch from a copy of the current epoch. Every epoch with Standings is built this
+// way, so that a rebalancing in progress is never dropped by accident.
 type epochBuilder struct {
-	// The nodes of Ring and Move.To may differ from entries until finish is called.
+	// Epoch is the epoch under construction. Its rings may list other nodes than the entries field until finish is
+	// called.
 	Epoch
 	prev    *Epoch
 	entries []memberEntry
-	// changedPartitions are the partitions for which requests of earlier epochs will be refused.
+	// changedPartitions holds the partitions for which owners will refuse requests from earlier epochs.
 	changedPartitions ring.Set
 }
 
@@ -247,7 +251,8 @@ func (d *epochBuilder) findEntry(id string) *memberEntry {
 	return nil
 }
 
-// retainMembers removes all members except the given ones, and releases the holds that the removed members had placed.
+// retainMembers removes all members except the given ones, along with every [Hold] that a removed member had
+// placed.
 func (d *epochBuilder) retainMembers(entries []memberEntry) {
 	d.entries = entries
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool {
@@ -255,7 +260,8 @@ func (d *epochBuilder) retainMembers(entries []memberEntry) {
 	})
 }
 
-// endMove ends the move and makes r the ring. The old ring cancels the move, and the new ring commits it.
+// endMove ends the partition move and installs r as the ring. Pass the old ring to cancel the move, or the new ring
+// to commit it.
 func (d *epochBuilder) endMove(r *ring.Ring) {
 	d.Ring = r
 	d.Move = nil

@@ -7,7 +7,8 @@ import (
 
 // These errors are the reasons for refusing a join. Effects.Refused wraps one of them.
 var (
-	// ErrHasData means that the cluster has accepted a write, and the joiner or a member cannot move data.
+	// ErrHasData means that the cluster already holds data, and the joining node or a member runs a version that
+	// cannot rebalance.
 	ErrHasData = errors.New("topology: the cluster already holds data, " +
 		"and takes a new node only when that node and all members run a version later than 0.1.0; " +
 		"upgrade, start or remove those that are older or down")

@@ -47,7 +47,8 @@ func (a *Agent) tickFetch() {
 	f.tries++
 }
 
-// sendChain sends the epochs after since, or as many as fit; the receiver asks for more.
+// sendChain sends the epochs with numbers above afterEpoch to addr. If they do not all fit in one message, the
+// receiver asks for the rest.
 func (a *Agent) sendChain(addr string, afterEpoch uint64) {
 	if cur := a.Current(); cur != nil && cur.Movable() && cur.Number > afterEpoch {
 		a.send(addr, a.encoded.buildMessage(cur, afterEpoch))
@@ -68,7 +69,7 @@ func (a *Agent) sendChain(addr string, afterEpoch uint64) {
 	}
 }
 
-// learnChain learns the epochs that continue the chain, and asks for what is still missing.
+// learnChain adopts the epochs in m that succeed the local epoch, and requests any that are still missing.
 func (a *Agent) learnChain(m *message) {
 	before := a.Current().Number
 	for _, b := range m.epochs {
@@ -82,14 +83,15 @@ func (a *Agent) learnChain(m *message) {
 	a.notePeerEpoch(m.from.Addr, m.epoch)
 }
 
-// An encodedEpoch caches the wire encodings of the newest Movable epoch. They are computed on first use.
+// An encodedEpoch caches the full and delta encodings of the newest epoch. They are computed on first use.
 type encodedEpoch struct {
 	// prev is the epoch that this node had before, or nil. The delta is relative to it.
 	prev        *Epoch
 	full, delta []byte
 }
 
-// buildMessage returns a message that carries the newest epoch e to a node whose epoch number is since.
+// buildMessage returns a message that carries the newest epoch e to a node that is at peerEpoch. It uses the delta
+// if possible.
 func (n *encodedEpoch) buildMessage(e *Epoch, peerEpoch uint64) *message {
 	if n.full == nil {
 		n.full, _ = e.AppendBinary(nil)
@@ -114,8 +116,8 @@ func (a *Agent) learnDelta(m *message) {
 	a.learnChain(m)
 }
 
-// Inquiry returns a message that asks an agent of any cluster to send self the epochs with numbers above since. The
-// sender need not be a member, and the message changes nothing at the receiver.
+// Inquiry returns a message that requests the epochs with numbers above afterEpoch from an agent of any cluster.
+// The reply goes to self.Addr. The sender need not be a member, and the message changes nothing at the receiver.
 func Inquiry(self Member, afterEpoch uint64) []byte {
 	return (&message{kind: kindFetch, from: self, slot: afterEpoch}).encode()
 }
@@ -131,7 +133,7 @@ func Sender(msg []byte) (addr string, cluster [16]byte) {
 }
 
 // Answer returns the last epoch in a reply to an Inquiry, and reports whether it is the newest epoch that the
-// sender knows. It returns nil if msg is not such a reply.
+// sender knows. It returns nil for any other message.
 func Answer(inquiryReply []byte) (e *Epoch, isNewest bool) {
 	m, err := decodeMessage(inquiryReply)
 	if err != nil || m.kind != kindChain || len(m.epochs) == 0 {

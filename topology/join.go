@@ -47,7 +47,7 @@ func (a *Agent) Join(now time.Time) Effects {
 	return a.takeEffects()
 }
 
-// Found stops joining and starts a new cluster with the given first epoch, which comes from Bootstrap. It does
+// Found bootstraps a new cluster with firstEpoch, which comes from Bootstrap, and stops trying to join. It does
 // nothing if a member has answered, because there is then a cluster to join.
 func (a *Agent) Found(now time.Time, firstEpoch *Epoch) Effects {
 	a.now = now
@@ -226,8 +226,8 @@ func (a *Agent) checkJoiner(m Member) error {
 		return err
 	}
 	e, err := a.Current().Admit(m)
-	// A standby does not change the ring, so skip planning. Planning could fail regardless of the standby, for
-	// example when all owners are stopping and waiting for it.
+	// Skip the trial rebalancing for a node that gets no data yet. The trial could fail for unrelated reasons, for
+	// example when all owners are stopping and waiting for this very standby.
 	if err != nil || e.OnHold(m.ID) || e.joinsAsStandby(m) {
 		return err
 	}
@@ -256,8 +256,9 @@ func (a *Agent) refuseIfDataCannotMove(j joiner) bool {
 }
 
 // recordJoinRequest returns the updated entry for the sender of a join request, given its previous entry j, if any.
-// Until the sender has proven reachable, it is sent the first epoch with an overstated chain length. It then asks
-// for the remaining epochs, which proves that its address works.
+//
+// It also tests an unverified sender's advertised address, by sending an epoch there and claiming that a newer one
+// exists. A request for that newer epoch proves that the address works.
 func (a *Agent) recordJoinRequest(j joiner, request *message) joiner {
 	m := request.from
 	j = joiner{m, a.now, j.reachable && j.Is(m) && j.Addr == m.Addr, request.format()}
@@ -341,11 +342,10 @@ func (a *Agent) mayReplaceMember(m Member) bool {
 	return gone && !a.wouldLoseMajority(m)
 }
 
-// wouldLoseMajority reports whether admitting these replacements would leave a majority of a
-// partition's owners without data, overall or in one data centre. The replaced
-// directories may be merely unreachable, and would still form a quorum among
-// themselves. A data centre's only owner is exempt: it gets its data from the other
-// data centres.
+// wouldLoseMajority reports whether admitting these replacement nodes would leave a majority of a partition's
+// owners without data, overall or in one data centre. That is unsafe because the replaced nodes may be merely
+// unreachable, and would still form a quorum among themselves. A data centre's only owner is exempt, because it
+// gets its data from the other data centres.
 func (a *Agent) wouldLoseMajority(replacements ...Member) bool {
 	cur := a.Current()
 	empty := make([]bool, len(cur.Members))
@@ -386,7 +386,7 @@ func (a *Agent) wouldLoseMajority(replacements ...Member) bool {
 	return false
 }
 
-// Follows reports whether a member is the replacement of a lost directory.
+// Follows reports whether m has replaced an earlier member with the same ID whose data directory was lost.
 func (a *Agent) Follows(m Member) bool { return len(Former(a.chain, m)) > 0 }
 
 func laterTime(a, b time.Time) time.Time {

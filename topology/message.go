@@ -23,7 +23,7 @@ const (
 	kindJoin = iota + 1
 	// kindRefused refuses a join and gives the reason.
 	kindRefused
-	// kindFetch asks for the epochs after the epoch number in slot.
+	// kindFetch requests the epochs with numbers above message.slot.
 	kindFetch
 	// kindChain carries agreed epochs, in order.
 	kindChain
@@ -46,11 +46,11 @@ const (
 
 	// kindAcceptDelta is like kindAccept, but encodes the epoch as a delta from its predecessor.
 	kindAcceptDelta
-	// kindChainDelta carries the newest epoch as a delta from the epoch whose number is in slot.
+	// kindChainDelta carries the newest epoch as a delta from the epoch numbered message.slot.
 	kindChainDelta
 )
 
-// A message is the decoded form of a request or reply between agents.
+// A message is the decoded form of a request or reply between agents. The encoding is, with sizes in bytes:
 //
 //	version 1 | kind 1 | cluster 16 | epoch 8 | id string | address string | UID 8 | slot 8 | ballot 16 | by kind:
 //	join: cluster name, zone, data centre: strings; weight 8    refused: code 1, text string
@@ -82,8 +82,10 @@ type message struct {
 	text string
 	// epochs holds the encoded epochs in kindChain.
 	epochs [][]byte
-	// flag means "has data" in kindProbeReply and kindReject, "for a join" in kindPrepare, and "knows of a cluster" in
-	// kindRollCallReply.
+	// flag has a meaning that depends on the kind of message:
+	//   - In kindProbeReply and kindReject, the sender has data.
+	//   - In kindPrepare, the proposal is a join that requires blocking writes.
+	//   - In kindRollCallReply, the sender knows of an existing cluster.
 	flag bool
 	// acceptorBallot is the accepted ballot in kindPromise, and the promised ballot in kindReject.
 	acceptorBallot ballot

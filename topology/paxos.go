@@ -4,17 +4,17 @@ import (
 	"math/bits"
 )
 
-// A ballot orders the attempts to decide one epoch. The UID of the proposer makes it
-// unique; the zero ballot is below all.
+// A ballot is a Paxos proposal number. The proposer's UID makes it unique. The zero ballot is lower than all
+// others.
 type ballot struct{ round, uid uint64 }
 
 func (b ballot) less(o ballot) bool {
 	return b.round < o.round || (b.round == o.round && b.uid < o.uid)
 }
 
-// An acceptor is one member's vote on one epoch (Lamport, "Paxos Made Simple",
-// section 2.2). All of it must be durable before an answer that reflects it is sent:
-// an acceptor that forgets can decide an epoch twice.
+// An acceptor is a member's Paxos acceptor state for the next epoch (Lamport, "Paxos Made Simple", section 2.2).
+// The state must be durable before a reply that reflects it is sent. Otherwise a restart could let two different
+// epochs with the same number be chosen.
 type acceptor struct {
 	// promised is the highest ballot promised. Lower ballots are rejected.
 	promised ballot
@@ -24,8 +24,8 @@ type acceptor struct {
 	value []byte
 }
 
-// prepare handles phase 1 and reports whether b was promised. If so, the caller must send accepted and value to the
-// proposer.
+// prepare handles Paxos phase 1 and reports whether b was promised. If so, the caller must send a.accepted and
+// a.value to the proposer.
 func (a *acceptor) prepare(b ballot) bool {
 	if b.less(a.promised) {
 		return false
@@ -45,8 +45,8 @@ func (a *acceptor) accept(b ballot, v []byte) bool {
 	return true
 }
 
-// A proposer is one attempt, under one ballot, to decide an epoch among n members. It is not persisted. Every
-// attempt starts with a promise by the local acceptor, so the first attempt after a restart has a higher ballot.
+// A proposer is the Paxos proposer state for one ballot. It need not be persisted. Every attempt starts with a
+// durable promise by the local acceptor, so the first attempt after a restart has a higher ballot.
 //
 //	preparing --enough promises--> accepting --majority accepted--> chosen
 type proposer struct {

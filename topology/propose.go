@@ -10,11 +10,12 @@ import (
 // proposalTimeout is how long an agent tries to get a proposal agreed.
 const proposalTimeout = 5 * time.Second
 
-// Propose tries for a few seconds to get next agreed. The epoch must have been derived from the newest epoch by one
-// of its methods. Another epoch may be agreed instead, in which case the caller should inspect it and decide again.
+// Propose tries for a few seconds to get the cluster to agree on the epoch next, which must come from a method of
+// the current Epoch. A competing epoch may win instead, in which case the caller should inspect it and decide
+// again.
 //
-// Propose returns ErrOlderMembers if next upgrades the format and a member may be unable to read it, unless that
-// member is Lost or listed in despite.
+// Propose returns ErrOlderMembers if the epoch upgrades the format and a member may be unable to read it, unless
+// that member is Lost or listed in ignoredIDs.
 func (a *Agent) Propose(now time.Time, next *Epoch, ignoredIDs ...string) (Effects, error) {
 	a.now = now
 	if a.selfIndex < 0 || !next.isDirectSuccessorOf(a.Current(), a.hash) {
@@ -43,8 +44,8 @@ func (a *Agent) Force(now time.Time, next *Epoch) (Effects, error) {
 	return a.takeEffects(), err
 }
 
-// Format returns the highest format among the agent's epochs and its State. Before storing a format above 1, the
-// caller must ensure that older versions refuse to open the directory.
+// Format returns the highest epoch format in the agent's durable state, which includes an accepted but undecided
+// epoch. Before storing a format above 1, the caller must ensure that older versions refuse to open the directory.
 func (a *Agent) Format() int {
 	if cur := a.Current(); cur != nil {
 		return max(cur.Format(), formatOf(a.acceptor.value))
@@ -94,8 +95,8 @@ func (a *Agent) membersLackingFormat(e *Epoch, format int, ignoredIDs ...string)
 	return older
 }
 
-// withFormerUIDs copies the UIDs of replaced data directories into the first Movable epoch, because the earlier
-// epochs that record them will be discarded.
+// withFormerUIDs returns e with the UIDs of replaced data directories copied in from earlier epochs. It is needed
+// for the first self-contained epoch (see [Epoch.Movable]), after which the earlier epochs are discarded.
 func (a *Agent) withFormerUIDs(e *Epoch) *Epoch {
 	if a.Current().Movable() {
 		return e
@@ -108,8 +109,8 @@ func (a *Agent) withFormerUIDs(e *Epoch) *Epoch {
 	return &next
 }
 
-// withCurrentAddresses returns a copy of e with the members' current addresses. Joiners have no other way to find the
-// members.
+// withCurrentAddresses returns a copy of e with the members' current addresses. Joining nodes have no other way to
+// find the members.
 func (a *Agent) withCurrentAddresses(e *Epoch) *Epoch {
 	next := *e
 	next.Members = slices.Clone(e.Members)

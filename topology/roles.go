@@ -9,9 +9,9 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A Policy makes the cluster choose its owners automatically. Under a policy, nodes join as standbys, and only a
-// recovery may leave a data centre short of replicas. The caller makes the choices and applies them with
-// WithStandings.
+// A Policy makes the cluster choose automatically which members own data. Under a policy, nodes join as standbys,
+// and only Epoch.Expel may leave a data centre short of replicas. The caller of this package picks the owners and
+// applies its choice with WithStandings.
 type Policy struct {
 	// Owners is the minimum number of members with data in each data centre. Zero disables the policy.
 	Owners int
@@ -21,8 +21,8 @@ type Policy struct {
 	ReplaceAfter time.Duration
 }
 
-// WithRoles returns the epoch after e, upgraded to format 4, in which members without data no longer vote. As in
-// WithBallots, all partitions count as changed.
+// WithRoles returns a successor epoch in which members without data are non-voting standbys (epoch format 4). All
+// partitions count as changed, so requests from nodes that have not learned the epoch are refused.
 func (e *Epoch) WithRoles() (*Epoch, error) {
 	d := e.newBuilder()
 	d.Ballots = true
@@ -35,9 +35,9 @@ func (e *Epoch) WithRoles() (*Epoch, error) {
 	return d.finish()
 }
 
-// WithStandings returns the epoch after e with the given policy and a new standing for each member. It removes Lost
-// members that have neither data nor a vote. If a member is no longer Lost, any move is cancelled, because a move
-// must not regain sources while it is copying.
+// WithStandings returns a successor epoch with the given policy and a new lifecycle state for each member. It
+// removes Lost members that neither hold data nor vote. If a Lost member has come back, any partition move is
+// cancelled, because the new owners have been copying without that member's data.
 func (e *Epoch) WithStandings(policy Policy, standings []Standing) (*Epoch, error) {
 	if !e.Roles || len(standings) != len(e.Members) {
 		return nil, errors.New("topology: new standings need format 4, and one for each member")
@@ -61,18 +61,20 @@ func (e *Epoch) WithStandings(policy Policy, standings []Standing) (*Epoch, erro
 	return next, err
 }
 
-// HoldsData reports whether member i is an old or a new owner.
+// HoldsData reports whether the member with the given index owns data now, or will after the current partition
+// move.
 func (e *Epoch) HoldsData(member int) bool {
 	return e.Members[member].Weight > 0 || e.Target().Nodes()[member].Weight > 0
 }
 
-// joinsAsStandby reports whether m would join as a standby. Only a Movable epoch can record a standby.
+// joinsAsStandby reports whether m would join as a standby, without data or a vote. Only an epoch with Standings
+// can record a standby.
 func (e *Epoch) joinsAsStandby(m Member) bool {
 	return e.Roles && (m.Weight == 0 || e.Policy.Owners > 0)
 }
 
-// wouldLeaveTooFewOwners reports whether the policy forbids a move to these goals because a data centre would be left with
-// too few owners (rule: successor).
+// wouldLeaveTooFewOwners reports whether the policy forbids rebalancing onto the given nodes, because a data centre
+// would be left with too few owners (rule: successor).
 func (e *Epoch) wouldLeaveTooFewOwners(goals []ring.Node) bool {
 	if e.Policy.Owners == 0 || slices.ContainsFunc(e.Standings, func(s Standing) bool { return s.Expelled }) {
 		return false

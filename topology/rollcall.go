@@ -109,9 +109,10 @@ func (a *Agent) noteBootstrapPeer(m *message) {
 	}
 }
 
-// bootstrapVoters returns the distinct seeds that answer, or an error that explains why this node may not vote. Any
-// two sets of Expect voters have a node in common (rule: one-founding). Under a Policy the number of instances is
-// not known in advance, so all seeds must vote.
+// bootstrapVoters returns the distinct seeds that answer and may vote on the first epoch, or an error that explains
+// why this node must wait. It ensures that any two quorums of Terms.Expect voters overlap, so that only one cluster
+// can form (rule: one-founding). With a Policy the number of instances is not known in advance, so all seeds must
+// vote.
 func (a *Agent) bootstrapVoters() (voters []Member, err error) {
 	r := &a.bootstrap.rollCall
 	terms := a.cfg.Terms

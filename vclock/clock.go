@@ -45,9 +45,9 @@ type Clock struct {
 	last      atomic.Uint64 // Invariant: never decreases.
 }
 
-// NewClock returns a clock that reads the time from now, rejects timestamps more than maxOffset ahead of that time,
-// and issues timestamps strictly above floor. After a restart, pass the last persisted upper bound as floor. The
-// clock has no upper bound until SetCeiling is called.
+// NewClock returns a clock that reads the time by calling now, and rejects timestamps more than maxOffset ahead of
+// that time. It issues only timestamps above startAbove, which after a restart should be the last persisted upper
+// bound. The clock has no upper bound until SetCeiling is called.
 func NewClock(now func() time.Time, maxOffset time.Duration, startAbove uint64) *Clock {
 	c := &Clock{now: now, maxOffset: maxOffset}
 	c.ceiling.Store(math.MaxUint64)

@@ -82,7 +82,8 @@ func AppendSet(dst []byte, s Set) []byte {
 // DecodeHistory decodes the output of AppendHistory and rejects any other input. The result does not refer to b.
 func DecodeHistory(b []byte) (History, error) {
 	const floorAt = 2
-	if len(b) == floorAt+dotBytes && b[0] == format && b[1] == 0 { // The history of a plain write is only a floor.
+	if len(b) == floorAt+dotBytes && b[0] == format && b[1] == 0 {
+		// This is the fast path for a last-writer-wins write, whose history has an empty version vector.
 		return History{Floor: dotAt(b[floorAt:])}, nil
 	}
 	r := reader{b: b}
@@ -96,7 +97,8 @@ func DecodeHistory(b []byte) (History, error) {
 
 // DecodeSet decodes the output of AppendSet and rejects any other input. The values in the result are slices of b.
 func DecodeSet(b []byte) (Set, error) {
-	// This function is inlined, so the memory stays on the stack of a caller that does not keep the set.
+	// DecodeSet is small enough to be inlined, so this allocation stays on the caller's stack unless the set
+	// escapes.
 	return decodeSet(b, new(singleWriteSet))
 }
 
@@ -198,7 +200,8 @@ func EncodedDots(b []byte) (lo, hi Dot, err error) {
 	return lo, hi, nil
 }
 
-// decodePlain decodes the set of a plain write without allocating. It returns false if b is anything else.
+// decodePlain decodes a set that holds a single last-writer-wins write, without allocating. It returns false if b
+// is anything else.
 func decodePlain(b []byte) (Sibling, bool) {
 	const header = 2 + dotBytes // The version vector is empty, so its length takes one byte.
 	if len(b) < header+1+minSiblingBytes || b[0] != format || b[1] != 0 || b[header] != 1 {

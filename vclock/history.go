@@ -5,9 +5,8 @@ import (
 	"strings"
 )
 
-// A History is the set of dots that a version has seen: every dot at or below
-// Floor, and for each entry (n, a) of V every dot of a with a stamp up to n. The
-// zero History has seen nothing.
+// A History is a compact set of the writes (dots) that a version has seen. It contains every dot at or below Floor.
+// V is a version vector: each entry also covers all earlier dots of the same actor. The zero History is empty.
 //
 // Invariant (normal form): V is in strictly ascending order of actors and holds
 // no entry at or below Floor. Methods expect and keep it.
@@ -95,11 +94,11 @@ func (h History) Add(d Dot) History {
 	return h.Join(History{V: []Dot{d}})
 }
 
-// Retire returns h without the vector entries at or below horizon. The floor rises to the highest removed entry and
-// covers them all.
+// Retire returns h with a pruned version vector. It removes the entries at or below gcHorizon, and raises Floor to
+// the highest removed entry so that the history still contains them.
 //
-// The caller must ensure that no replica will ever learn of a new write at or below horizon. Every dot that the
-// higher floor adds is then either superseded, a live sibling stored with h, or was never issued.
+// The caller must ensure that no replica will ever learn of a new write at or below gcHorizon. Every dot that the
+// higher Floor adds is then either superseded, a live sibling stored with h, or was never issued.
 func (h History) Retire(gcHorizon Dot) History {
 	floor := h.Floor
 	left := 0
@@ -125,8 +124,7 @@ func (h History) Retire(gcHorizon Dot) History {
 	return r
 }
 
-// Max returns the greatest of the floor and the entries. No dot in the history
-// that was ever issued is above it.
+// Max returns the greatest dot among h.Floor and h.V. No write in the history is newer.
 func (h History) Max() Dot {
 	m := h.Floor
 	for _, d := range h.V {

@@ -1,7 +1,7 @@
 package vclock
 
-// An Order is the outcome of comparing two histories or two sets. It is a
-// partial order: neither may come first.
+// An Order is the causal relation between two histories or two sets. The order is partial, so the two may be
+// concurrent.
 type Order uint8
 
 const (

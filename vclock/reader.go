@@ -56,7 +56,8 @@ func (r *reader) readEntry(floor, prev Dot, first bool) Dot {
 	return d
 }
 
-// readSibling reads one sibling. If newer is not zero, the sibling's dot must be less than newer.
+// readSibling reads one sibling. Siblings are stored newest first, so its dot must be below the previous sibling's
+// dot, which is passed as newer. A zero dot skips that check.
 func (r *reader) readSibling(newer Dot) Sibling {
 	s := Sibling{Dot: r.readDot()}
 	var flags byte

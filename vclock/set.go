@@ -35,7 +35,8 @@ type Set struct {
 	Siblings []Sibling
 }
 
-// Plain returns the set for a plain write. Its history contains every smaller dot, so the last writer wins.
+// Plain returns the set for a last-writer-wins write. Its history contains every smaller dot, so it supersedes all
+// older writes in a merge.
 func Plain(s Sibling) Set {
 	return Set{History{Floor: s.Dot}, []Sibling{s}}
 }

@@ -3,9 +3,9 @@ package vclock
 // A Version records which writes to a key one author has seen. Past is the history that the author read. Own is the
 // dot of the author's last write, if that write was made without seeing every sibling.
 //
-// Own is separate because it cannot always be added to the history. An entry (n, a) of V covers all earlier dots of
-// a, which may include a sibling that another author wrote through the same actor. If the version covered that
-// sibling, the author's next write would supersede a value that nobody had read.
+// Own is separate because it cannot always be added to the history. A version vector entry covers all earlier dots
+// of its actor, which may include a sibling that another author wrote through the same node. If the version covered
+// that sibling, the author's next write would supersede a value that nobody had read.
 //
 // Invariant: Past does not contain Own, unless Own is zero (there is none).
 type Version struct {
@@ -45,9 +45,8 @@ func (v Version) String() string {
 	return v.Past.String() + " + " + v.Own.String()
 }
 
-// Replace is Set.Write for an author who holds a version: w supersedes the values that
-// v covers. It also returns the author's new version, which covers w but no sibling
-// that v did not cover.
+// Replace is like Write, but takes the Version that the author has seen. The new write w supersedes the values that
+// v covers. Replace also returns the author's new version, which covers w but no sibling that v did not cover.
 //
 // If this replica does not know v.Own, that value remains as a sibling of w until a
 // later write replaces both. No write is lost.
@@ -58,10 +57,11 @@ func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 		past = past.Add(v.Own)
 	}
 	s = s.Write(v.Past, w)
-	// Every dot that past adds to v is in the history of s, either superseded or as a live sibling. The new version
-	// may include the superseded dots, but not a live sibling.
+	// Adding a dot to a version vector also covers the earlier writes of the same actor. That is harmless if they
+	// are superseded, so the checks below only ensure that none is a live sibling.
 	past = past.Add(w.Dot)
-	// If actors' entries have been retired, adopting the floor of s makes the version shorter.
+	// If the version vector of s has been pruned (see History.Retire), prune the author's version likewise to keep
+	// it short.
 	if short := past.Join(History{Floor: s.Floor}); len(short.V) < len(past.V) && s.hasNoOlderSiblingIn(short) {
 		return s, Version{Past: short}
 	}
