@@ -71,14 +71,16 @@ func (o *Options) divide(room int64) error {
 	}
 	others := int64(o.MaxMemtables)*o.MemtableBytes + 2*int64(o.LogBufferBytes) + o.MemtableBytes/2
 	if m == 0 {
-		tables, work := int64(defaultCacheBytes), int64(maxWorkBytes)
+		tables := int64(defaultCacheBytes)
+		work := int64(maxWorkBytes)
 		if room != 0 {
 			work = min(room/workShare, work)
 			tables = min(max(room-others-work, room/4), tables)
 		}
 		switch {
 		case o.CacheBytes == 0:
-			o.CacheBytes, o.tableMemory = tables, tables
+			o.CacheBytes = tables
+			o.tableMemory = tables
 		case o.CacheBytes < 0:
 			o.tableMemory = min(metadataNoCache, tables)
 		default:
@@ -87,7 +89,8 @@ func (o *Options) divide(room int64) error {
 		o.MemoryBytes = others + work + o.tableMemory
 	} else {
 		others += min(m/workShare, maxWorkBytes)
-		if o.tableMemory = m - others; o.tableMemory < max(o.CacheBytes, 1) {
+		o.tableMemory = m - others
+		if o.tableMemory < max(o.CacheBytes, 1) {
 			return fmt.Errorf("%w: MemoryBytes is %d, but %d memtables of %d, a log buffer of %d, a cache of %d and buffers need %d",
 				ErrInvalid, m, o.MaxMemtables, o.MemtableBytes, o.LogBufferBytes, max(o.CacheBytes, 0), others+max(o.CacheBytes, 1))
 		}
@@ -124,7 +127,7 @@ func (t *Tree) rebalance() {
 	held, _, _ := t.metadata.held()
 	want := min(t.o.CacheBytes, max(t.o.tableMemory-(held+step-1)/step*step, 0))
 	// It grows again a step late, so that it does not go back and forth.
-	if want < t.balance.capacity || want > t.balance.capacity+step || want == t.o.CacheBytes && want > t.balance.capacity {
+	if want < t.balance.capacity || want > t.balance.capacity+step || (want == t.o.CacheBytes && want > t.balance.capacity) {
 		t.balance.capacity = want
 		t.cache.SetCapacity(want)
 	}

@@ -63,7 +63,9 @@ func (s *stale) add(token, lo, hi uint64) {
 	case len(s.tokens) < maxStaleTokens:
 		s.tokens = append(s.tokens, token)
 	default:
-		s.lo, s.hi, s.tokens = lo, hi, nil
+		s.lo = lo
+		s.hi = hi
+		s.tokens = nil
 	}
 }
 
@@ -124,7 +126,8 @@ func (l *lookup) fill(t *Tree, ticket cache.Ticket, token uint64, key []byte) {
 		return
 	}
 	r := l.r
-	r.Token, r.Key = token, key
+	r.Token = token
+	r.Key = key
 	if !defences.FillGeneration {
 		ticket = t.cache.Begin(token)
 	}
@@ -195,10 +198,13 @@ func (t *Tree) warmAround(v *version, f *tableFile, o *opened, slot int, token u
 		if v.hides(f, r.Token) {
 			continue
 		}
-		if l.memory(t, v, r.Token, r.Key); l.found {
+		l.memory(t, v, r.Token, r.Key)
+		if l.found {
 			continue
 		}
-		if l.r, l.found = *r, true; l.complete(t, v, r.Token, f) {
+		l.r = *r
+		l.found = true
+		if l.complete(t, v, r.Token, f) {
 			t.cache.Fill(ticket, r)
 		}
 	}
@@ -248,13 +254,15 @@ func (t *Tree) handOver(m *mem, view *memtable.View) (paused time.Duration) {
 		if !all && !read.Has(m.mark(view.Token(i))) {
 			continue
 		}
-		if n++; n%yieldRecords == 0 && !t.lags(m, 1) {
+		n++
+		if n%yieldRecords == 0 && !t.lags(m, 1) {
 			paused += t.spread(m, began, float64(i)/float64(view.Len())/2)
 		}
 		r := view.At(i)
 		ticket := t.beginRead(r.Token)
 		v := t.acquire(0)
-		if l.memory(t, v, r.Token, r.Key); l.complete(t, v, r.Token, nil) {
+		l.memory(t, v, r.Token, r.Key)
+		if l.complete(t, v, r.Token, nil) {
 			t.cache.Fill(ticket, &l.r)
 		}
 		t.release(v, 0)

@@ -58,7 +58,8 @@ func Check(dir string) (Report, error) { return CheckFS(vfs.OS, dir) }
 // ErrInvalid.
 func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
 	if fsys == vfs.OS {
-		dir, cold = filename.Portable(dir), filename.AllPortable(cold)
+		dir = filename.Portable(dir)
+		cold = filename.AllPortable(cold)
 	}
 	lock, err := fsys.Lock(path.Join(dir, base.LockName))
 	if err != nil {
@@ -86,8 +87,10 @@ func (c *checker) run() error {
 	state, err := manifest.Read(c.fsys, c.dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		var copied error
-		if state, copied = manifest.ReadCheckpoint(c.fsys, c.dir); !errors.Is(copied, fs.ErrNotExist) {
-			err, c.report.Checkpoint = copied, true
+		state, copied = manifest.ReadCheckpoint(c.fsys, c.dir)
+		if !errors.Is(copied, fs.ErrNotExist) {
+			err = copied
+			c.report.Checkpoint = true
 		}
 	}
 	switch {
@@ -188,11 +191,13 @@ func (c *checker) log(extent wal.Extent, logs []uint64) error {
 				return base.Corrupt(path.Join(c.dir, base.LogName(segment)), off, "a record", err)
 			}
 			c.report.LogRecords++
-			b, off = b[n:], off+int64(n)
+			b = b[n:]
+			off = off + int64(n)
 		}
 		return nil
 	})
-	c.report.LogGroups, c.report.LogBytes = found.Groups, found.Bytes
+	c.report.LogGroups = found.Groups
+	c.report.LogBytes = found.Bytes
 	if errors.Is(err, ErrCorrupt) {
 		c.problem(err)
 		return nil

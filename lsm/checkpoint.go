@@ -332,7 +332,8 @@ type Sharing struct {
 // lacks. The others become hard links to its files, which are read and verified for that. Each of
 // the two can be opened, copied and removed by itself. earlier is not changed, and may be "".
 func (t *Tree) BackupBeside(ctx context.Context, dir, earlier string) (Sharing, error) {
-	dir, earlier = vfs.Abs(t.givenFS(), dir), vfs.Abs(t.givenFS(), earlier)
+	dir = vfs.Abs(t.givenFS(), dir)
+	earlier = vfs.Abs(t.givenFS(), earlier)
 	b := beside{t: t, dir: earlier, has: map[table.Meta]bool{}}
 	if earlier != "" {
 		state, err := manifest.ReadCheckpoint(t.o.FS, earlier)
@@ -406,7 +407,8 @@ func (b *beside) sound(m table.Meta) (bool, error) {
 // keys. There are none if the report has Problems. cold may be empty.
 func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err error) {
 	if fsys == vfs.OS {
-		dir, cold = filename.Portable(dir), filename.Portable(cold)
+		dir = filename.Portable(dir)
+		cold = filename.Portable(cold)
 	}
 	names, err := fsys.List(dir)
 	if err != nil {

@@ -51,7 +51,8 @@ func (t *Tree) compactLoop() {
 	retry := stoppedTimer(func() { kick(t.compactKick) })
 	defer retry.Stop()
 	for !t.stopped.Load() {
-		again, err := false, t.sweep()
+		again := false
+		err := t.sweep()
 		if err == nil {
 			again, err = t.compactNext()
 		}
@@ -186,8 +187,10 @@ func (t *Tree) begin() (j *job, err error) {
 		if v == nil {
 			return nil, nil
 		}
-		shapes, room := t.shapes(v), t.mergeHeadroom()
-		trim, c := t.pickTrim(v, room), t.conditions(room)
+		shapes := t.shapes(v)
+		room := t.mergeHeadroom()
+		trim := t.pickTrim(v, room)
+		c := t.conditions(room)
 		t.mu.Lock()
 		if t.version.Load() != v { // what is busy is so in the current version
 			t.mu.Unlock()
@@ -295,7 +298,8 @@ func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, c compaction.C
 // tried all the same, since it often writes much less than it reads. With nothing to
 // do it gives no runs.
 func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.Conditions, room int64) (compaction.Job, error) {
-	c.Resting, c.Held = t.rest.now.Load(), t.heldLocked
+	c.Resting = t.rest.now.Load()
+	c.Held = t.heldLocked
 	j, ok := t.o.pick(shapes, c)
 	if ok && j.Level == compaction.Bottom && t.inPieces(chosenBytes(shapes[j.Slice], j.Runs)) {
 		// One piece after another would keep the upper runs of the slice from being merged.
@@ -308,7 +312,7 @@ func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.Conditions, ro
 		c.NoBottoms = true
 		j, ok = t.o.pick(shapes, c)
 	}
-	if !ok || c.Cold && j.Level == compaction.Bottom || t.fitsVolume(shapes, j, room) {
+	if !ok || (c.Cold && j.Level == compaction.Bottom) || t.fitsVolume(shapes, j, room) {
 		return j, nil
 	}
 	c.NoBottoms = true
@@ -527,7 +531,7 @@ func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, changed *sta
 		r := m.Record()
 		purged := !keep && t.purgeable(r, j.runs, false)
 		stripped := !keep && !purged && t.strip(r, expiredBefore)
-		if purged && defences.ForgetPurged || stripped {
+		if (purged && defences.ForgetPurged) || stripped {
 			lo, hi := t.span(r.Token)
 			changed.add(r.Token, lo, hi)
 		}
@@ -561,15 +565,17 @@ func (t *Tree) cutLocked(j *job) {
 	start := j.oldestToken()
 	targets := slices.DeleteFunc(slices.Clone(j.v.slices[j.slice]), func(r *run) bool {
 		// An upper run takes only what it lacks. Merging it too would be levelling.
-		return r.level != j.level || t.mu.busy[r] || !slices.Contains(j.runs, r) && r.find(start) != nil
+		return r.level != j.level || t.mu.busy[r] || (!slices.Contains(j.runs, r) && r.find(start) != nil)
 	})
 	slices.SortStableFunc(targets, func(a, b *run) int { return cmp.Compare(b.bytes, a.bytes) })
 	inputs := j.runs
 	for _, target := range targets {
-		if j.runs = inputs; !slices.Contains(inputs, target) {
+		j.runs = inputs
+		if !slices.Contains(inputs, target) {
 			j.runs = append(slices.Clip(inputs), target)
 		}
-		if j.span = t.pieceAt(j, start, target); !t.inPieces(j.bytes()) {
+		j.span = t.pieceAt(j, start, target)
+		if !t.inPieces(j.bytes()) {
 			j.into = target.files[0].Run
 			return
 		}
@@ -597,7 +603,8 @@ func (j *job) oldestToken() uint64 {
 // pieceAt gives the tokens of a piece that has start in it. It divides no table of target, and leaves
 // no small rest before it or at the end of the slice.
 func (t *Tree) pieceAt(j *job, start uint64, target *run) base.Span {
-	whole, size := t.sliceSpan(j.slice), t.o.pieceBytes
+	whole := t.sliceSpan(j.slice)
+	size := t.o.pieceBytes
 	lo := whole.Lo
 	if f := target.find(start); f != nil {
 		start = f.MinToken

@@ -327,7 +327,8 @@ func (v *version) firstLost(lo, hi uint64) (first Range, found bool) {
 		}
 		d.Lo = max(d.Lo, lo)
 		if !found || d.Lo < first.Lo {
-			first, found = d, true
+			first = d
+			found = true
 		}
 	}
 	return first, found

@@ -192,7 +192,7 @@ func (t *Tree) pickTrim(v *version, room int64) *job {
 // bestTrim gives the trim that frees most among those that are due and fit, or nil.
 func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *job) {
 	tight := t.space.tight.Load()
-	if len(v.dropped) == 0 || !tight && !t.rest.now.Load() {
+	if len(v.dropped) == 0 || (!tight && !t.rest.now.Load()) {
 		return nil
 	}
 	most := 0.0
@@ -205,7 +205,8 @@ func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *job) 
 					due = !f.Cold // the result would come to this volume
 				}
 				if gain := share * float64(f.Bytes); due && gain > most && fits(int64(f.Bytes), int64(gain)) {
-					most, j = gain, &job{slice: s, runs: []*run{r}, level: r.level, frees: true, table: f}
+					most = gain
+					j = &job{slice: s, runs: []*run{r}, level: r.level, frees: true, table: f}
 				}
 			}
 		}

@@ -67,7 +67,8 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		if len(files) == 0 || len(sent) == maxLayers {
 			continue
 		}
-		f, share := files[0], int(float64(limit)*float64(r.bytes)/float64(all))
+		f := files[0]
+		share := int(float64(limit) * float64(r.bytes) / float64(all))
 		switch {
 		case len(sent) > 0:
 			share += share / 2 // else every second time it would be too small for the range
@@ -82,7 +83,9 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 			return b, nil, err
 		}
 		if len(encoded) > len(b.Encoded) && (len(sent) == 0 || end == hi) {
-			b.Encoded, b.Hi, sent = encoded, end, append(sent, f)
+			b.Encoded = encoded
+			b.Hi = end
+			sent = append(sent, f)
 		}
 	}
 	return b, sent, nil

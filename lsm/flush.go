@@ -32,7 +32,8 @@ func (t *Tree) flushAll(r *rotation) error {
 	}
 	r.ready = make(chan struct{})
 	t.mu.Lock()
-	err, refused := t.mu.err, t.mu.refused
+	err := t.mu.err
+	refused := t.mu.refused
 	switch {
 	case err != nil:
 	case t.mu.closed || t.mu.logDone:
@@ -87,7 +88,7 @@ func (t *Tree) flushLoop() {
 	retry := stoppedTimer(func() { kick(t.flushKick) })
 	defer retry.Stop()
 	for !t.stopped.Load() && t.failure() == nil {
-		if m, next := t.oldestSealed(); m == nil || !m.Quiet() && defences.SealWaits || t.crowded() {
+		if m, next := t.oldestSealed(); m == nil || (!m.Quiet() && defences.SealWaits) || t.crowded() {
 			t.replenish(retry)
 			select {
 			case <-t.flushKick:
@@ -354,7 +355,8 @@ func (o *output) write(r *Record) error {
 
 // addBlock adds the records of a block of e. A table that would have to code them anew ends early.
 func (o *output) addBlock(e *table.Excerpt, b *table.Block) error {
-	first, last := b.Records[0].Token, b.Records[len(b.Records)-1].Token
+	first := b.Records[0].Token
+	last := b.Records[len(b.Records)-1].Token
 	if o.t.slice(first) != o.t.slice(last) { // the other tree has fewer slices
 		for i := range b.Records {
 			if err := o.add(&b.Records[i]); err != nil {
@@ -380,7 +382,7 @@ func (o *output) addBlock(e *table.Excerpt, b *table.Block) error {
 // no further token.
 func (o *output) reach(token, full uint64) error {
 	s := o.t.slice(token)
-	if o.now != nil && (s != o.slice || token != o.last && o.now.writer.EstimatedSize() >= full) {
+	if o.now != nil && (s != o.slice || (token != o.last && o.now.writer.EstimatedSize() >= full)) {
 		if err := o.end(); err != nil {
 			return err
 		}
@@ -406,7 +408,8 @@ func (o *output) begin(s int) error {
 	}
 	id := o.t.number()
 	if o.run == 0 || s != o.slice {
-		o.slice, o.run = s, id
+		o.slice = s
+		o.run = id
 	}
 	f, err := o.t.o.FS.Create(o.name(id))
 	if err != nil {
@@ -469,7 +472,8 @@ func (t *Tree) writeAll(m *mem, bytes uint64) (outputs, []*tableFile, error) {
 		return outputs{o}, tables, err
 	}
 	below, rest := view.Split(1 << 63) // the lower half of the slices, and the upper
-	low, high := &output{t: t, bytes: bytes, spread: sorting.Paused}, &output{t: t, bytes: bytes, spread: sorting.Paused}
+	low := &output{t: t, bytes: bytes, spread: sorting.Paused}
+	high := &output{t: t, bytes: bytes, spread: sorting.Paused}
 	var tables []*tableFile
 	var err error
 	done := make(chan struct{})
@@ -537,7 +541,8 @@ func (o *output) end() error {
 		return err
 	}
 	go o.now.finish(o.t)
-	o.before, o.now = append(o.before, o.now), nil
+	o.before = append(o.before, o.now)
+	o.now = nil
 	return nil
 }
 
@@ -554,7 +559,8 @@ func (o *output) wait(until <-chan time.Time) error {
 			return b.err
 		}
 		b.table.adopt(b.file, 0)
-		o.tables, o.before = append(o.tables, b.table), o.before[1:]
+		o.tables = append(o.tables, b.table)
+		o.before = o.before[1:]
 	}
 	return nil
 }
@@ -583,7 +589,8 @@ func (o *output) finish() ([]*tableFile, error) {
 func (o *output) abandon(err error) error {
 	unfinished := []*building{o.now}
 	for o.wait(nil) != nil { // A table that could not be finished goes like the one being written.
-		unfinished, o.before = append(unfinished, o.before[0]), o.before[1:]
+		unfinished = append(unfinished, o.before[0])
+		o.before = o.before[1:]
 	}
 	remove := o.t.failure() == nil
 	for _, b := range unfinished {

@@ -159,7 +159,8 @@ func (t *Tree) free() int64 {
 // gaugeNow decides whether puts are accepted. It returns the space that a merge needs,
 // and the spare space beyond what is set aside.
 func (t *Tree) gaugeNow() (merge, slack int64) {
-	logged, free := int64(t.stats.logBytes.Load()), t.free()
+	logged := int64(t.stats.logBytes.Load())
+	free := t.free()
 	v := t.acquire(0)
 	if v == nil {
 		return 0, 0
@@ -243,7 +244,8 @@ func (t *Tree) keepHeadroom(merge, slack int64) {
 	}
 	t.space.turn <- struct{}{}
 	defer func() { <-t.space.turn }()
-	held, available := t.space.held.Load(), merge+slack
+	held := t.space.held.Load()
+	available := merge + slack
 	// The file must not grow by what running merges may write, or one that takes longer than
 	// the time between two looks would fail each time. A reserve that is due comes first, too.
 	unclaimed := available - t.space.claimed.Load()
@@ -271,7 +273,8 @@ func (t *Tree) keepHeadroom(merge, slack int64) {
 // place: made anew, its space would be free for a moment, and a compaction would count on it. The
 // caller holds the turn.
 func (t *Tree) resizeHeadroom(size int64) bool {
-	name, held := path.Join(t.dir, base.RoomName), t.space.held.Load()
+	name := path.Join(t.dir, base.RoomName)
+	held := t.space.held.Load()
 	open := t.o.FS.OpenReadWrite
 	if held == 0 {
 		open = t.o.FS.Create
@@ -380,7 +383,7 @@ func (t *Tree) Full() error {
 // AcceptsWhenFull reports whether a record is accepted even while the volume is too full for values.
 // A batch is refused whole if one of its records is not.
 func (t *Tree) AcceptsWhenFull(r *Record) bool {
-	return frees(r) || t.o.Vital != nil && t.o.Vital(r)
+	return frees(r) || (t.o.Vital != nil && t.o.Vital(r))
 }
 
 // frees reports whether a record is a delete or a small system record.

@@ -40,7 +40,7 @@ func (t *Tree) Import(fill func(*Intake) error) error {
 	if err := t.writable(); err != nil {
 		return err
 	}
-	if t.crowded() || t.writesCold() && t.pressure() >= 1 {
+	if t.crowded() || (t.writesCold() && t.pressure() >= 1) {
 		return ErrOverloaded
 	}
 	in := t.newIntake()
@@ -78,11 +78,13 @@ func (t *Tree) addLayers(layers [][]*tableFile) error {
 			tables = tables[n:]
 		}
 	}
-	files, from := slices.Concat(layers...), stale{lo: math.MaxUint64}
+	files := slices.Concat(layers...)
+	from := stale{lo: math.MaxUint64}
 	for _, f := range files {
 		t.releaseAll(t.metadata.rerank(f)...)
 		e.Add = append(e.Add, f.Table)
-		from.lo, from.hi = min(from.lo, f.MinToken), max(from.hi, f.MaxToken)
+		from.lo = min(from.lo, f.MinToken)
+		from.hi = max(from.hi, f.MaxToken)
 		t.stats.ingestedBytes.Add(f.Bytes)
 	}
 	for _, r := range extended {
@@ -98,7 +100,8 @@ func (t *Tree) addLayers(layers [][]*tableFile) error {
 // that is filled piece by piece then gets the runs of the other, and has nothing to merge. The caller
 // holds t.edits.
 func (t *Tree) place(tables []*tableFile, taken []*run) *run {
-	first, last := tables[0], tables[len(tables)-1]
+	first := tables[0]
+	last := tables[len(tables)-1]
 	if first.Level == 0 && !t.bulky(tables) {
 		return nil
 	}
@@ -198,7 +201,8 @@ func (t *Tree) newIntake() *Intake {
 	for i := range in.blocks {
 		in.blocks[i].level = 1
 	}
-	in.blocks[0].level, in.records.intake = compaction.Bottom, true
+	in.blocks[0].level = compaction.Bottom
+	in.records.intake = true
 	return in
 }
 
@@ -235,15 +239,18 @@ func (in *Intake) advance(l *layer, records []Record, size int) error {
 	if in.t.closing.Load() {
 		return ErrClosed
 	}
-	if in.unseen += size; in.unseen >= lookBytes {
+	in.unseen += size
+	if in.unseen >= lookBytes {
 		kick(in.t.space.look)
 		in.unseen = 0
 	}
-	first, last := &records[0], &records[len(records)-1]
+	first := &records[0]
+	last := &records[len(records)-1]
 	if l.key != nil && first.Compare(l.token, l.key) <= 0 {
 		return fmt.Errorf("%w: records are not in the order of tokens and keys: token %016x after %016x", ErrInvalid, first.Token, l.token)
 	}
-	l.token, l.key = last.Token, append(l.key[:0], last.Key...)
+	l.token = last.Token
+	l.key = append(l.key[:0], last.Key...)
 	return nil
 }
 
@@ -299,7 +306,10 @@ func (in *Intake) addExcerpt(l *layer, e *table.Excerpt, of *Blocks) (records in
 func (t *Tree) checkStored(records []Record, of *Blocks) (size int, err error) {
 	for i := range records {
 		r := &records[i]
-		kind, low, high, deadline := r.Kind, r.Min, r.Max, r.Deadline
+		kind := r.Kind
+		low := r.Min
+		high := r.Max
+		deadline := r.Deadline
 		if err := t.checkRecord(r); err != nil {
 			return 0, err
 		}

@@ -121,7 +121,8 @@ func (t *Tree) checkReleasable(first uint64) {
 // checkRecoverable checks that the next Open would find all that readers see now. The caller holds t.edits,
 // or is recovery, so that only a rotation can change the version meanwhile.
 func (t *Tree) checkRecoverable() {
-	v, state := t.version.Load(), t.manifest.State()
+	v := t.version.Load()
+	state := t.manifest.State()
 	read := map[uint64]bool{}
 	for f := range v.tables() {
 		read[f.ID] = f.Cold

@@ -81,11 +81,14 @@ func (c *runCursor) Next() bool {
 		case c.err != nil:
 			return false
 		case c.it != nil:
-			if c.err = c.files[0].hurt(errors.Join(c.it.Err(), c.it.Close())); c.err != nil {
+			c.err = c.files[0].hurt(errors.Join(c.it.Err(), c.it.Close()))
+			if c.err != nil {
 				return false
 			}
-			c.files, c.it = c.files[1:], nil
-			if c.err = c.in.release(); c.err != nil {
+			c.files = c.files[1:]
+			c.it = nil
+			c.err = c.in.release()
+			if c.err != nil {
 				return false
 			}
 		}
@@ -97,7 +100,8 @@ func (c *runCursor) Next() bool {
 			c.files = c.files[1:]
 			continue
 		}
-		if c.in, c.err = c.files[0].open(); c.err != nil {
+		c.in, c.err = c.files[0].open()
+		if c.err != nil {
 			return false
 		}
 		c.it = c.in.Iter(lo, c.hi)
@@ -156,11 +160,13 @@ func (m *merger) Next() bool {
 		return false
 	}
 	first := m.live[n]
-	m.r, m.taken = *first.r, append(m.taken, first.c)
+	m.r = *first.r
+	m.taken = append(m.taken, first.c)
 	m.bytes = len(first.r.Key) + len(first.r.Value)
 	for ; n > 0 && m.live[n-1].token == first.token && bytes.Equal(m.live[n-1].r.Key, first.r.Key); n-- {
 		same := m.live[n-1]
-		m.r, m.taken = m.t.join(m.r, *same.r), append(m.taken, same.c)
+		m.r = m.t.join(m.r, *same.r)
+		m.taken = append(m.taken, same.c)
 		m.bytes += len(same.r.Key) + len(same.r.Value)
 	}
 	m.live = m.live[:n]
@@ -174,7 +180,7 @@ func (m *merger) insert(c cursor) {
 	m.live = append(m.live, head{})
 	for ; i > 0; i-- {
 		other := &m.live[i-1]
-		if other.token > r.Token || other.token == r.Token && bytes.Compare(other.r.Key, r.Key) >= 0 {
+		if other.token > r.Token || (other.token == r.Token && bytes.Compare(other.r.Key, r.Key) >= 0) {
 			break
 		}
 		m.live[i] = *other
@@ -219,7 +225,7 @@ func (t *Tree) purgeable(r *Record, inputs []*run, flushed bool) bool {
 	}
 	for _, u := range v.slices[t.slice(r.Token)] {
 		f := u.find(r.Token)
-		if f == nil || r.Max.Less(f.MinDot) || slices.Contains(inputs, u) && (flushed || !f.strayed()) {
+		if f == nil || r.Max.Less(f.MinDot) || (slices.Contains(inputs, u) && (flushed || !f.strayed())) {
 			continue
 		}
 		o, err := f.open()
@@ -328,7 +334,8 @@ func (t *Tree) strip(r *Record, expiredBefore int64) bool {
 	}
 	n := t.strippable(r)
 	if n > 0 {
-		r.Value, r.Deadline = r.Value[:len(r.Value)-n], -r.Deadline
+		r.Value = r.Value[:len(r.Value)-n]
+		r.Deadline = -r.Deadline
 	}
 	return n > 0
 }

@@ -194,7 +194,7 @@ func (m *metadata) closeFilesLocked(keep *part) {
 	for spared := 0; len(m.mu.parts[fileRank]) > max(m.files, 1); {
 		ring := m.mu.parts[fileRank]
 		m.mu.hand %= len(ring)
-		if p := ring[m.mu.hand]; p == keep || p.used.Swap(false) && spared < 2*len(ring) {
+		if p := ring[m.mu.hand]; p == keep || (p.used.Swap(false) && spared < 2*len(ring)) {
 			m.mu.hand++
 			spared++
 		} else {
@@ -250,7 +250,8 @@ func (m *metadata) forget(f *tableFile) (free []*part) {
 func (m *metadata) close() (free []*part) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	free, m.mu.going = m.mu.going, nil
+	free = m.mu.going
+	m.mu.going = nil
 	return free
 }
 
@@ -258,12 +259,14 @@ func (m *metadata) close() (free []*part) {
 func (m *metadata) held() (bytes, outlines int64, files int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	bytes, files = m.mu.outlines, len(m.mu.parts[fileRank])
+	bytes = m.mu.outlines
+	files = len(m.mu.parts[fileRank])
 	for _, n := range m.mu.bytes {
 		bytes += n
 	}
 	for _, p := range m.mu.going {
-		if bytes += p.bytes; p.rank == fileRank {
+		bytes += p.bytes
+		if p.rank == fileRank {
 			files++
 		}
 	}
@@ -362,7 +365,8 @@ func (f *tableFile) adopt(file vfs.File, pins int64) *part {
 
 // keep puts a part into its slot, unless that is taken.
 func (f *tableFile) keep(slot *atomic.Pointer[part], p *part, pins int64) bool {
-	p.f, p.slot = f, slot
+	p.f = f
+	p.slot = slot
 	p.pins.Store(1 + pins)
 	free, ok := f.t.metadata.add(p)
 	f.t.releaseAll(free...)
@@ -536,7 +540,8 @@ func (m *metadata) filterShares(r rank, o *table.Outline) int {
 // shareLocked divides room among the filters of one level, and gives how much of it they claim. It
 // takes out filters that have too many shares or far too few; the next reader loads them again.
 func (m *metadata) shareLocked(r rank, room int64) (claimed int64) {
-	sizes, shares := &m.mu.upper[r], table.WholeFilter
+	sizes := &m.mu.upper[r]
+	shares := table.WholeFilter
 	for shares > 0 && sizes[shares] > room {
 		shares--
 	}
@@ -548,7 +553,7 @@ func (m *metadata) shareLocked(r rank, room int64) (claimed int64) {
 		}
 	}
 	for _, p := range m.mu.parts[r] {
-		if p.shares <= shares-regrowShares || p.shares < shares && ample {
+		if p.shares <= shares-regrowShares || (p.shares < shares && ample) {
 			m.evictLocked(p)
 			break // the next one follows when this one is back, so gets never lack many
 		}

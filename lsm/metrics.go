@@ -111,7 +111,11 @@ func (t *Tree) Metrics() Metrics {
 	defer t.release(v, 0)
 	m.DamagedRanges = len(v.damaged)
 	c := t.cache.Stats()
-	m.CacheHits, m.CacheMisses, m.CacheDropped, m.CacheRecords, m.CacheBytes = c.Hits, c.Misses, c.Dropped, c.Records, c.Bytes
+	m.CacheHits = c.Hits
+	m.CacheMisses = c.Misses
+	m.CacheDropped = c.Dropped
+	m.CacheRecords = c.Records
+	m.CacheBytes = c.Bytes
 	m.Segments, m.IdleSegments = t.log.Segments()
 	m.MemoryBudget, m.IdleMemoryBytes, m.LogBufferBytes = t.o.MemoryBytes, t.memory.Bytes(), t.queue.MemoryBytes()
 	m.CacheCapacity = t.cache.Capacity()

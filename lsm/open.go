@@ -108,9 +108,11 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 		t.cache.Inherit(t.memory)
 		t.balance.capacity = opts.CacheBytes
 	}
-	t.metadata.limit, t.metadata.extra = opts.metadataBytes, opts.extraFilterBytes
+	t.metadata.limit = opts.metadataBytes
+	t.metadata.extra = opts.extraFilterBytes
 	t.metadata.files = openFiles(opts.MaxOpenFiles, vfs.MaxFiles())
-	t.metadata.shared.Around, t.metadata.shared.Large = t.fits, make(chan struct{}, largeReads)
+	t.metadata.shared.Around = t.fits
+	t.metadata.shared.Large = make(chan struct{}, largeReads)
 	r := recovery{t: t}
 	if err := r.run(); err != nil {
 		r.free()
@@ -323,9 +325,11 @@ func logExtent(state *manifest.State, names []string) wal.Extent {
 
 // replay reads the log into memtables and begins a new segment.
 func (r *recovery) replay(extent wal.Extent) error {
-	t, from := r.t, extent.From
+	t := r.t
+	from := extent.From
 	i, _ := slices.BinarySearch(r.logs, from)
-	idle, logs := r.logs[:i:i], r.logs[i:]
+	idle := r.logs[:i:i]
+	logs := r.logs[i:]
 	r.replayQueue.dir = t.dir
 	found, err := wal.Replay(t.o.FS, t.dir, extent, logs, r.visit)
 	if r.spills.err != nil {
@@ -402,7 +406,8 @@ func (r *recovery) renew(from uint64, found wal.Recovered) error {
 		last.first = t.log.Segment() // All that the memtable holds was just written there.
 	}
 	if short {
-		r.mems[0].segments, found.Live = 1, nil
+		r.mems[0].segments = 1
+		found.Live = nil
 	}
 	// Segments whose groups were all replaced count too: the manifest names the
 	// first one, until a flush moves on.
@@ -482,7 +487,7 @@ func (r *recovery) visit(segment uint64, off int64, b []byte) error {
 		}
 	}
 	switch {
-	case m == nil || segment != r.last && m.Full():
+	case m == nil || (segment != r.last && m.Full()):
 		keys := 0
 		if m != nil {
 			keys = m.Count()
@@ -617,7 +622,8 @@ func (q *replayQueue) add(g logged) error {
 func (q *replayQueue) hand() error {
 	err := q.wait()
 	batch := q.batch
-	q.batch, q.bytes = nil, 0
+	q.batch = nil
+	q.bytes = 0
 	if err != nil || len(batch) == 0 {
 		return err
 	}
@@ -645,7 +651,8 @@ func (q *replayQueue) flush() error {
 
 // apply applies the part of a batch whose tokens have the remainder i by n.
 func (q *replayQueue) apply(batch []logged, i, n uint64) {
-	top, damaged := uint64(0), uint64(0)
+	top := uint64(0)
+	damaged := uint64(0)
 	var bad error
 	for _, g := range batch {
 		for b, off := g.records, g.off; len(b) > 0 && bad == nil; {
@@ -659,14 +666,16 @@ func (q *replayQueue) apply(batch []logged, i, n uint64) {
 				top = max(top, rec.Max.Stamp)
 				g.m.Apply(&rec)
 			}
-			b, off = b[size:], off+int64(size)
+			b = b[size:]
+			off = off + int64(size)
 		}
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.mu.top = max(q.mu.top, top)
 	if q.mu.err == nil {
-		q.mu.err, q.mu.damaged = bad, damaged
+		q.mu.err = bad
+		q.mu.damaged = damaged
 	}
 }
 

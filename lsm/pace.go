@@ -369,15 +369,18 @@ func (p *pacer) read(bytes int) {
 		debt = max(debt, p.raw) // the size of compressed tables is used up long before their end
 	}
 	rate := float64(max(debt, minPaced)) / t.paceTime(leisure).Seconds()
-	now, logged := t.elapsed(), t.stats.logBytes.Load()
+	now := t.elapsed()
+	logged := t.stats.logBytes.Load()
 	p.alone = min(p.alone+p.bytes, paceBytes)
 	if logged != p.logged {
 		p.alone = 0
 	}
 	p.due += time.Duration(float64(p.bytes) / rate * float64(time.Second))
 	p.due = min(max(p.due, now-maxLate), now+10*maxPause)
-	p.bytes, p.step, p.logged = 0, stepBytes, logged
-	if p.alone == paceBytes && leisure == 0 || t.pressure() > 0 {
+	p.bytes = 0
+	p.step = stepBytes
+	p.logged = logged
+	if (p.alone == paceBytes && leisure == 0) || t.pressure() > 0 {
 		p.due = now
 	} else if p.due-now >= minPause {
 		t.pause(p.due - now)
@@ -415,7 +418,8 @@ func (t *Tree) leisure() time.Duration {
 	if window < leisureWindow {
 		return r.mu.leisure
 	}
-	reads, logged := int64(0), t.stats.logBytes.Load()
+	reads := int64(0)
+	logged := t.stats.logBytes.Load()
 	for i := range r.reads {
 		reads += r.reads[i].Load()
 	}
@@ -424,7 +428,9 @@ func (t *Tree) leisure() time.Duration {
 		filled := float64(max(logged-r.mu.logged, 1)) / float64(t.o.MemtableBytes)
 		r.mu.leisure = time.Duration(min(float64(window)/filled, float64(maxLeisure)))
 	}
-	r.mu.at, r.mu.reads, r.mu.logged = r.mu.at+window, reads, logged
+	r.mu.at = r.mu.at + window
+	r.mu.reads = reads
+	r.mu.logged = logged
 	return r.mu.leisure
 }
 
@@ -508,7 +514,8 @@ func (c *debtClock) note(now time.Duration, begun, due uint64) {
 	case due == 0:
 		c.mu.paidAt = 0
 	case begun >= c.mu.paidAt:
-		c.mu.since, c.mu.paidAt = now, begun+due
+		c.mu.since = now
+		c.mu.paidAt = begun + due
 	}
 }
 

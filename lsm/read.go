@@ -42,7 +42,8 @@ func (l *lookup) leave() {
 func (l *lookup) join(t *Tree, key []byte, r *Record, scratch bool) {
 	switch {
 	case !l.found:
-		l.r, l.found = *r, true
+		l.r = *r
+		l.found = true
 		l.keep(scratch)
 	case l.r.Kind == Causal || r.Kind == Causal || l.r.Max == r.Max:
 		before := l.r.Value
@@ -74,15 +75,17 @@ func sameMemory(a, b []byte) bool { return len(a) > 0 && len(a) == len(b) && &a[
 // settles reports whether nothing with dots up to d can change the result. Only
 // a plain record above d does: a causal one may lack siblings that are below.
 func (l *lookup) settles(d vclock.Dot) bool {
-	if !l.found || l.r.Kind == Causal && defences.EndPlain {
+	if !l.found || (l.r.Kind == Causal && defences.EndPlain) {
 		return false
 	}
-	return d.Less(l.r.Max) || d == l.r.Max && !defences.EndStrict
+	return d.Less(l.r.Max) || (d == l.r.Max && !defences.EndStrict)
 }
 
 // memory looks into the memtables, and gives the newest that has the key.
 func (l *lookup) memory(t *Tree, v *version, token uint64, key []byte) (newest *mem) {
-	l.r, l.found, l.below = Record{}, false, false
+	l.r = Record{}
+	l.found = false
+	l.below = false
 	for _, m := range v.mems {
 		if r, ok := m.Get(token, key); ok {
 			l.join(t, key, &r, false)
@@ -228,7 +231,8 @@ func (t *Tree) Read(key []byte) (Record, bool, error) { return t.ReadToken(base.
 // ReadToken is Read for a key with the given token.
 func (t *Tree) ReadToken(token uint64, key []byte) (r Record, found bool, err error) {
 	err = t.Visit(token, key, func(own Record, ok bool) {
-		r, found = own, ok
+		r = own
+		found = ok
 		if ok {
 			r.Key, r.Value = bytes.Clone(key), bytes.Clone(own.Value)
 		}
@@ -286,10 +290,12 @@ func (t *Tree) ReadMemory(token uint64, key, dst []byte) (r Record, found, certa
 	}
 	defer t.release(v, l.slot)
 	certain = l.inMemory(t, v, token, key)
-	r, found = l.r, l.found
+	r = l.r
+	found = l.found
 	if found {
 		n := len(dst)
-		r.Key, r.Value = key, append(dst, r.Value...)[n:]
+		r.Key = key
+		r.Value = append(dst, r.Value...)[n:]
 	}
 	l.r = Record{}
 	return r, found, certain
@@ -321,7 +327,8 @@ func (l *lookup) inMemory(t *Tree, v *version, token uint64, key []byte) bool {
 // Overwritten reports, from memory, whether what was written last of a token are plain
 // records above d: they supersede whatever has dots up to d, at their keys.
 func (t *Tree) Overwritten(token uint64, d vclock.Dot) bool {
-	some, all := false, true
+	some := false
+	all := true
 	t.Latest(token, func(r Record) {
 		some = true
 		all = all && r.Kind != Causal && d.Less(r.Max)

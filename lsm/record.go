@@ -77,7 +77,8 @@ func (t *Tree) join(a, b Record) Record {
 		}
 		return a
 	}
-	x, y := encoded(&a), encoded(&b)
+	x := encoded(&a)
+	y := encoded(&b)
 	r := Record{Token: a.Token, Key: a.Key, Kind: Causal}
 	var err error
 	if t.o.Join != nil {
@@ -98,7 +99,7 @@ func (t *Tree) join(a, b Record) Record {
 	// one stays: deterministic, and no way to stop the tree.
 	t.stats.joinLimits.Add(1)
 	t.o.Logger.Error("lsm: two versions are too large to be joined", "token", a.Token, "error", err)
-	if c := a.Max.Compare(b.Max); c > 0 || c == 0 && bytes.Compare(x, y) > 0 {
+	if c := a.Max.Compare(b.Max); c > 0 || (c == 0 && bytes.Compare(x, y) > 0) {
 		return a
 	}
 	return b
@@ -132,7 +133,10 @@ func fromSibling(r *Record, s *vclock.Sibling) {
 	if s.Tombstone {
 		r.Kind = Tombstone
 	}
-	r.Min, r.Max, r.Deadline, r.Value = s.Dot, s.Dot, s.Deadline, s.Value
+	r.Min = s.Dot
+	r.Max = s.Dot
+	r.Deadline = s.Deadline
+	r.Value = s.Value
 }
 
 func samePlain(a, b *Record) bool {

@@ -225,7 +225,8 @@ func (t *Tree) answerRotations(m *mem, err error) {
 		if m != nil {
 			r.waitsFor(m)
 		}
-		r.m, r.err = m, err
+		r.m = m
+		r.err = err
 		close(r.ready)
 	}
 }

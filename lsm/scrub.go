@@ -122,7 +122,8 @@ func (t *Tree) resumeScrub(left scrubPlace, stored bool) error {
 		}
 	}
 	err := t.scrub(context.Background(), left, func(id uint64) {
-		if left.next = id + 1; t.elapsed()-savedAt >= saveScrubEvery {
+		left.next = id + 1
+		if t.elapsed()-savedAt >= saveScrubEvery {
 			save()
 		}
 	})

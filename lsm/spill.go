@@ -61,7 +61,7 @@ func (r *recovery) spillIfDue(n int) error {
 // outgrown reports whether the log was too large for the memory. Its tail counts twice, since renew
 // has that in memory once more.
 func (r *recovery) outgrown(tail wal.Tail) bool {
-	return len(r.spills.tables) > 0 || tail.Bytes > r.spare() && !r.t.o.full
+	return len(r.spills.tables) > 0 || (tail.Bytes > r.spare() && !r.t.o.full)
 }
 
 // spill writes the memtables to tables, and frees them.

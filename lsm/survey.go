@@ -86,8 +86,10 @@ func steps(all []pending, step float64) (times []int64) {
 	slices.SortFunc(all, func(a, b pending) int { return cmp.Compare(a.from, b.from) })
 	bytes := 0.0
 	for _, p := range all {
-		if bytes += p.bytes; bytes >= step {
-			times, bytes = append(times, p.from), 0
+		bytes += p.bytes
+		if bytes >= step {
+			times = append(times, p.from)
+			bytes = 0
 		}
 	}
 	return times
@@ -168,20 +170,26 @@ func (t *Tree) surveyOnce() (again bool) {
 	calm := t.calm()
 	if (calm && batches != w.batches) || (moves != w.moves && t.o.Now().UnixMilli() > w.until) || t.expiredBefore() > w.stripFrom ||
 		!slices.EqualFunc(v.slices, w.slices, func(a, b []*run) bool { return slices.Equal(a, b) }) {
-		w.slices, w.batches, w.moves, w.alike = v.slices, batches, moves, 0
+		w.slices = v.slices
+		w.batches = batches
+		w.moves = moves
+		w.alike = 0
 	}
-	if w.alike == samples || w.alike > 0 && !calm {
+	if w.alike == samples || (w.alike > 0 && !calm) {
 		t.release(v, 0)
 		return false
 	}
-	w.n, w.alike = w.n+1, w.alike+1
+	w.n = w.n + 1
+	w.alike = w.alike + 1
 	found, err := t.survey(v, calm)
 	t.release(v, 0)
 	if err != nil {
 		return false // the next reader or compaction meets it too, and says so
 	}
 	if w.alike == 1 {
-		w.until, w.stripFrom, w.expiries = math.MaxInt64, math.MaxInt64, nil
+		w.until = math.MaxInt64
+		w.stripFrom = math.MaxInt64
+		w.expiries = nil
 	}
 	if times := steps(found.whole, leastWaste); times != nil {
 		w.stripFrom = min(w.stripFrom, times[0])
@@ -197,7 +205,8 @@ func (t *Tree) surveyOnce() (again bool) {
 		again = t.flushAll(&rotation{patient: true}) == nil
 	}
 	t.mu.Lock()
-	t.mu.waste, t.mu.expiries = found.slices, w.expiries
+	t.mu.waste = found.slices
+	t.mu.expiries = w.expiries
 	t.mu.Unlock()
 	kick(t.compactKick)
 	return again
@@ -230,13 +239,15 @@ type findings struct {
 
 func (t *Tree) survey(v *version, calm bool) (f findings, err error) {
 	f.slices = make([]waste, len(v.slices))
-	balance, added := v.balance(), 0.0
+	balance := v.balance()
+	added := 0.0
 	var mems []memSample
 	if calm {
 		mems = v.sampleMemtables()
 	}
 	for s, runs := range v.slices {
-		least, worth := float64(leastWaste), t.worth()
+		least := float64(leastWaste)
+		worth := t.worth()
 		if !calm {
 			least, worth = t.tolerated(runs, len(v.slices))
 		}
@@ -248,10 +259,11 @@ func (t *Tree) survey(v *version, calm bool) (f findings, err error) {
 		f.read += all.read
 		f.vain += all.vain()
 		f.above += all.vain() - tables.vain()
-		f.pending, f.whole = append(f.pending, all.pending...), append(f.whole, all.whole...)
+		f.pending = append(f.pending, all.pending...)
+		f.whole = append(f.whole, all.whole...)
 		if tables.vain() >= max(least, worth*tables.read) {
 			f.slices[s] = waste{largestOf(runs), tables.vain() / tables.read}
-			f.strayed = f.strayed || calm && slices.ContainsFunc(runs, (*run).strayed)
+			f.strayed = f.strayed || (calm && slices.ContainsFunc(runs, (*run).strayed))
 		}
 	}
 	if calm {
@@ -269,7 +281,8 @@ func largestOf(runs []*run) *run {
 func (t *Tree) tolerated(runs []*run, n int) (bytes, share float64) {
 	var all, bottom uint64
 	for _, r := range runs {
-		if all += r.bytes; r.level == compaction.Bottom {
+		all += r.bytes
+		if r.level == compaction.Bottom {
 			bottom += r.bytes
 		}
 	}
@@ -387,9 +400,9 @@ func (v *version) memCursors(lo, hi uint64) (cursors []cursor) {
 // The properties of a table do not count causal records that are dead, nor system keys, so where it
 // may have any, only samples can tell.
 func (v *version) tidy(runs []*run) bool {
-	return len(runs) == 0 || len(runs) == 1 && !slices.ContainsFunc(runs[0].files, func(f *tableFile) bool {
-		return f.Tombstones+f.Expiring > 0 || len(v.dropped[f.ID]) > 0 || !f.plain && runs[0].cleanSamples < samples
-	})
+	return len(runs) == 0 || (len(runs) == 1 && !slices.ContainsFunc(runs[0].files, func(f *tableFile) bool {
+		return f.Tombstones+f.Expiring > 0 || len(v.dropped[f.ID]) > 0 || (!f.plain && runs[0].cleanSamples < samples)
+	}))
 }
 
 // measure merges the records of some cursors over v, and counts what is left of them.
@@ -399,7 +412,9 @@ func (t *Tree) measure(v *version, cursors []cursor, scale float64, purgeable fu
 		_, ofTables := c.(*runCursor)
 		cursors[i] = &countedCursor{c, ofTables, &read, &m}
 	}
-	merged, written, now := t.newMerger(cursors), 0, t.o.Now().UnixMilli()
+	merged := t.newMerger(cursors)
+	written := 0
+	now := t.o.Now().UnixMilli()
 	expiredBefore := t.expiredBefore()
 	for n := 1; merged.Next() && !t.stopped.Load(); n++ {
 		r := merged.Record()
@@ -427,7 +442,8 @@ func (t *Tree) measure(v *version, cursors []cursor, scale float64, purgeable fu
 	if closed := merged.Close(); err == nil {
 		err = closed
 	}
-	m.read, m.written = scale*float64(read), scale*float64(written)
+	m.read = scale * float64(read)
+	m.written = scale * float64(written)
 	return m, err
 }
 

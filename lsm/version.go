@@ -247,7 +247,8 @@ func (t *Tree) change(f func(v *version)) {
 	if old != nil {
 		v.mems = slices.Clone(old.mems)
 		v.slices = slices.Clone(old.slices)
-		v.damaged, v.dropped = old.damaged, old.dropped
+		v.damaged = old.damaged
+		v.dropped = old.dropped
 	}
 	f(v)
 	for _, m := range v.mems {
@@ -327,7 +328,8 @@ func runsOf(files []*tableFile) []*run {
 	for _, f := range files {
 		n := len(runs)
 		if n == 0 || runs[n-1].level != f.Level || runs[n-1].files[0].Run != f.Run {
-			runs, n = append(runs, &run{level: f.Level}), n+1
+			runs = append(runs, &run{level: f.Level})
+			n = n + 1
 		}
 		r := runs[n-1]
 		r.files = append(r.files, f)
@@ -462,7 +464,7 @@ func (t *Tree) provenUpTo(slice int, runs []*run) vclock.Dot {
 // that came out of such a merge, which has dropped what it could, until the horizon
 // is past what that kept.
 func (t *Tree) purgeableIn(f *tableFile) uint64 {
-	if f.Tombstones+f.Expiring == 0 || f.purged && !t.arrived(f.awaits) || f.strayed() {
+	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.arrived(f.awaits)) || f.strayed() {
 		return 0
 	}
 	if t.o.Horizon == nil {

@@ -351,12 +351,14 @@ func (v *version) newerInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot
 	defer func() { l.r = Record{} }()
 	// The whole log waits for this answer, and its writer has mostly just read the key. But the cache is believed only if
 	// it has nothing newer, since under a lazy policy that may be a write which came after r.
-	l.r, l.found = *r, true
+	l.r = *r
+	l.found = true
 	if l.cached(t, v, r.Token, r.Key) && above(l.r.Max, r).IsZero() {
 		return vclock.Dot{}
 	}
 	// With r counted as found, the lookup ends at the first table that is older.
-	l.r, l.found = *r, true
+	l.r = *r
+	l.found = true
 	if l.tables(t, v, r.Token, r.Key) != nil {
 		return bound
 	}

@@ -106,7 +106,8 @@ func Pick(slices [][]Run, c Conditions) (Job, bool) {
 		most, at := 0.0, -1
 		for s, runs := range slices {
 			if share, ok := purges(runs, c); ok && share > most && free(s) {
-				most, at = share, s
+				most = share
+				at = s
 			}
 		}
 		if at >= 0 {
@@ -195,7 +196,8 @@ func excess(slices [][]Run, free func(int) bool) (Job, bool) {
 
 // whole merges all that is neither busy nor kept apart into the bottom.
 func whole(s int, runs []Run, c Conditions) Job {
-	j, apart := Job{Slice: s, Level: Bottom}, keptApart(runs, c)
+	j := Job{Slice: s, Level: Bottom}
+	apart := keptApart(runs, c)
 	for i, r := range runs {
 		if !r.Busy && !apart(r) {
 			j.Runs = append(j.Runs, i)
@@ -214,7 +216,8 @@ func Tolerated(all, bottom uint64) float64 {
 // records of one run count alike.
 func purges(runs []Run, c Conditions) (share float64, ok bool) {
 	var all, gone float64
-	wasteful, apart := false, keptApart(runs, c)
+	wasteful := false
+	apart := keptApart(runs, c)
 	for _, r := range runs {
 		if r.Busy {
 			return 0, false
@@ -226,7 +229,7 @@ func purges(runs []Run, c Conditions) (share float64, ok bool) {
 		}
 	}
 	share = gone / max(all, 1)
-	return share, wasteful || gone > 0 && share >= PurgeShare
+	return share, wasteful || (gone > 0 && share >= PurgeShare)
 }
 
 // A shape is a slice as bottom sees it.
@@ -248,7 +251,8 @@ func shapeOf(runs []Run, c Conditions) shape {
 	for i, r := range runs {
 		switch {
 		case i == low:
-			s.bottom, s.busy = r.Bytes, s.busy || r.Busy
+			s.bottom = r.Bytes
+			s.busy = s.busy || r.Busy
 		case r.Busy:
 			s.busy = s.busy || low < 0
 		case !apart(r):
@@ -270,7 +274,9 @@ func (s shape) ratio() float64 { return float64(s.above) / float64(max(s.bottom,
 // slice that fills faster than the others is merged at a ratio of 1, once the slack is used up.
 func bottom(slices [][]Run, c Conditions, free func(int) bool) (slice int, ok bool) {
 	var above, below, n float64
-	best, at, few := 0.0, -1, true
+	best := 0.0
+	at := -1
+	few := true
 	for s, runs := range slices {
 		f := shapeOf(runs, c)
 		above += float64(f.above)
@@ -283,13 +289,14 @@ func bottom(slices [][]Run, c Conditions, free func(int) bool) (slice int, ok bo
 		case f.busy || f.runs == 0 || !free(s):
 		case f.bottom == 0 && f.runs < FirstRuns && !c.Cold:
 		case f.ratio() > best:
-			best, at = f.ratio(), s
+			best = f.ratio()
+			at = s
 		}
 	}
 	switch {
 	case at < 0, few && above < float64(c.Slack) && !c.Resting:
 		return 0, false
-	case best >= c.scale() || c.Resting && best >= RestShare:
+	case best >= c.scale() || (c.Resting && best >= RestShare):
 		return at, true
 	}
 	return at, n > 0 && above >= c.share()*(n+1)/(2*n)*below && best >= c.share()/4
@@ -334,7 +341,8 @@ func tier(slices [][]Run, c Conditions, free func(int) bool) (Job, bool) {
 			}
 			chosen = alike(runs, chosen, c)
 			if len(chosen) > 0 && (len(runs) > Waiting || !soon(runs, chosen, c)) {
-				best, most = Job{s, chosen, uint8(min(level+1, Bottom-1))}, len(runs)
+				best = Job{s, chosen, uint8(min(level+1, Bottom-1))}
+				most = len(runs)
 				break
 			}
 		}
@@ -363,7 +371,8 @@ func keptApart(runs []Run, c Conditions) func(Run) bool {
 	for _, r := range runs {
 		wasteful = wasteful || r.Wasteful
 		if r.Level == Bottom {
-			unproven, bottom = unproven+r.Unproven, bottom+r.Bytes
+			unproven = unproven + r.Unproven
+			bottom = bottom + r.Bytes
 		} else if r.Unproven > 0 {
 			unproven += r.Bytes
 		}
@@ -408,7 +417,7 @@ const (
 // bottom, 0 if there is none.
 func FilterBits(bits float64, level uint8, bytes, bottom uint64) float64 {
 	switch {
-	case bits <= 0 || bottom == 0 && level != Bottom:
+	case bits <= 0 || (bottom == 0 && level != Bottom):
 		return bits
 	case level == Bottom:
 		return bottomBits * bits
