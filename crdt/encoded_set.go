@@ -66,7 +66,9 @@ func (s EncodedSet) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte,
 
 // decodeApplyAndAppend is the slow path of AppendApplied. It decodes the state, merges context into it, applies m, and
 // encodes the result.
-func decodeApplyAndAppend(dst, encoded []byte, context vclock.History, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) ([]byte, error) {
+func decodeApplyAndAppend(
+	dst, encoded []byte, context vclock.History, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool,
+) ([]byte, error) {
 	state, err := Decode(encoded)
 	if err == nil {
 		state, err = state.See(context).TakeOver(m, d, actorEnded)

@@ -52,7 +52,9 @@ const (
 )
 
 // Encoded reports whether b starts with the magic prefix of an encoded state, in any format.
-func Encoded(b []byte) bool { return len(b) > len(magic) && string(b[:len(magic)]) == magic }
+func Encoded(b []byte) (hasStateMagic bool) {
+	return len(b) > len(magic) && string(b[:len(magic)]) == magic
+}
 
 // Append appends the encoding of s to dst. The zero State has no encoding. The size is about 30 bytes, plus:
 //   - 16 per actor in the context, and 8 per actor in the store

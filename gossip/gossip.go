@@ -153,7 +153,7 @@ func (g *Gossip) Tick(now time.Time) []Message {
 
 // Next returns when Tick should be called, by the caller's clock. Any event may change the result. Before the first
 // event it is the zero time, which means immediately.
-func (g *Gossip) Next() time.Time {
+func (g *Gossip) Next() (nextTickAt time.Time) {
 	if !g.clock.started {
 		return time.Time{}
 	}

@@ -170,7 +170,7 @@ func (c *Cluster) Now() time.Duration { return time.Since(c.start) }
 
 // Trace returns a hash of all events so far: message deliveries and losses, disk writes and syncs, and the results
 // of calls.
-func (c *Cluster) Trace() uint64 {
+func (c *Cluster) Trace() (eventHash uint64) {
 	synctest.Wait()
 	return c.trace.sum()
 }

@@ -232,7 +232,7 @@ func (c *Cluster) mustBeRunning(i int) *nodeProcess {
 }
 
 // Runs reports whether the node is up.
-func (n *Node) Runs() bool { return n.process.Load() != nil }
+func (n *Node) Runs() (isRunning bool) { return n.process.Load() != nil }
 
 // Freeze simulates a process pause of length d on node i. Its messages in both directions, its disk syncs and new
 // calls are delayed, but its timers still fire.

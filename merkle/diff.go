@@ -95,7 +95,7 @@ func (d *Diff) Ranges() []Range { return d.ranges }
 // Contradicted returns the ranges whose digests differ although their children or records are equal. Either a tree
 // is corrupt, or a Reader is not reading the snapshot that its tree was built from. All real differences are still
 // found. Rebuild both trees and compare again. The slice must not be modified.
-func (d *Diff) Contradicted() []Range { return d.contradicted }
+func (d *Diff) Contradicted() (inconsistentRanges []Range) { return d.contradicted }
 
 // Request appends the next request, at most [MaxRequestBytes] long, to dst. It appends nothing if the comparison is
 // done. Until Step is called, it produces the same request each time.

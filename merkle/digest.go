@@ -26,7 +26,7 @@ type Salt [16]byte
 const shortBytes = 8
 
 // Short returns the 8-byte salted hash of d, or zero for the zero Digest.
-func (s Salt) Short(d Digest) uint64 {
+func (s Salt) Short(d Digest) (saltedHash uint64) {
 	if d == (Digest{}) {
 		return 0
 	}

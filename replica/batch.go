@@ -223,7 +223,7 @@ func (s *BatchShare) Add(recordIndex int) {
 }
 
 // Of returns a new batch that contains only the records of fullBatch that s selects.
-func (s *BatchShare) Of(fullBatch *Batch) Batch {
+func (s *BatchShare) Of(fullBatch *Batch) (subset Batch) {
 	b := Batch{To: s.To, Epoch: fullBatch.Epoch, Stamp: fullBatch.Stamp}
 	for i, r := range fullBatch.Records[:min(len(fullBatch.Records), 8*len(s.bits))] {
 		if s.bits[i/8]>>(i%8)&1 == 1 {

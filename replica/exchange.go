@@ -474,7 +474,8 @@ func DecodeAskSums(b []byte) (AskSums, error) {
 		return AskSums{}, ErrMalformed
 	}
 	u := func(at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }
-	a := AskSums{To: u(1), Epoch: u(9), Stamp: u(17), UpTo: u(25), Chunk: binary.LittleEndian.Uint32(b[33:]), Partitions: b[askSumsHeaderSize:]}
+	a := AskSums{To: u(1), Epoch: u(9), Stamp: u(17), UpTo: u(25),
+		Chunk: binary.LittleEndian.Uint32(b[33:]), Partitions: b[askSumsHeaderSize:]}
 	if a.Chunk == 0 || a.Chunk > MaxFloors {
 		return AskSums{}, ErrMalformed
 	}

@@ -57,7 +57,7 @@ func (h *Handoff) getOrAddTarget(uid uint64) *handoffTarget {
 }
 
 // Admit reports whether the given number of hint bytes fits within the target's limit.
-func (h *Handoff) Admit(target uint64, hintBytes int64) bool {
+func (h *Handoff) Admit(target uint64, hintBytes int64) (withinLimit bool) {
 	t := h.targets[target]
 	return (t == nil && hintBytes <= h.limit) || (t != nil && t.bytes+hintBytes <= h.limit)
 }

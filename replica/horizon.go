@@ -21,7 +21,7 @@ type Horizon struct{ Promised, Recorded uint64 }
 // record remote must come from an owner that has lost no data. A value at or below the tombstone GC horizon counts
 // as deleted if remote lacks it. Forgotten returns a record that removes those values when it is merged with local,
 // or false if there are none.
-func Forgotten(local, remote Record, horizon vclock.Dot) (Record, bool, error) {
+func Forgotten(local, remote Record, horizon vclock.Dot) (removal Record, needsRemoval bool, err error) {
 	merged, err := Join(local, remote)
 	if err != nil {
 		return Record{}, false, err
@@ -51,7 +51,9 @@ func Forgotten(local, remote Record, horizon vclock.Dot) (Record, bool, error) {
 
 // Heals reports whether enough of a partition's owners are complete (have lost no data) to recover every write that
 // a majority acknowledged. With n owners and a majority of W, that takes n-W+1 complete owners.
-func Heals(owners, completeOwners int) bool { return completeOwners >= owners-owners/2 }
+func Heals(owners, completeOwners int) (canRecoverAllWrites bool) {
+	return completeOwners >= owners-owners/2
+}
 
 // A Source describes how a record reached an owner.
 type Source uint8
@@ -112,7 +114,7 @@ type Ended struct {
 }
 
 // Has reports whether an actor will never write again, given its newest write that this owner knows of.
-func (e *Ended) Has(actorsLastDot vclock.Dot) bool {
+func (e *Ended) Has(actorsLastDot vclock.Dot) (actorHasEnded bool) {
 	if actorsLastDot.Strong() {
 		// All Paxos writes share one actor ID, which stays in use forever.
 		return false
@@ -123,4 +125,6 @@ func (e *Ended) Has(actorsLastDot vclock.Dot) bool {
 // Open reports whether an owner may still compact CRDT counters by adding the totals of ended actors to its own
 // total. The permission expires when the owners start to agree on the next tombstone GC horizon. That agreement
 // makes them merge their data, so the next owner to compact cannot add the same totals again.
-func (e *Ended) Open(h Horizon) bool { return h.Recorded == e.Horizon && h.Promised == e.Horizon }
+func (e *Ended) Open(h Horizon) (mayCompactCounters bool) {
+	return h.Recorded == e.Horizon && h.Promised == e.Horizon
+}

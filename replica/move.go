@@ -89,7 +89,7 @@ func AppendHave(dst []byte, token uint64, r *KeyRecord) []byte {
 
 // Has reports whether the requester already has r. Successive calls must have ascending tokens, because Has drops
 // the earlier entries of Have.
-func (q *Pull) Has(token uint64, r *KeyRecord) bool {
+func (q *Pull) Has(token uint64, r *KeyRecord) (requesterHasRecord bool) {
 	for len(q.Have) > 0 && uint64At(q.Have, 0) < token {
 		q.Have = q.Have[haveEntrySize:]
 	}

@@ -14,10 +14,10 @@ type Group struct {
 }
 
 // None reports whether the quorum is met without any answers.
-func (n Need) None() bool { return n.Count == 0 && len(n.Groups) == 0 }
+func (n Need) None() (needsNoAnswers bool) { return n.Count == 0 && len(n.Groups) == 0 }
 
 // Total returns the minimum number of answers that can meet the quorum, assuming that no groups overlap.
-func (n Need) Total() int {
+func (n Need) Total() (minAnswers int) {
 	sum := 0
 	for _, g := range n.Groups {
 		sum += g.Count
@@ -27,7 +27,7 @@ func (n Need) Total() int {
 
 // Prefix returns how many owners must be asked, in preference order, to meet the quorum. The result is at most
 // ownerCount.
-func (n Need) Prefix(ownerCount int) int {
+func (n Need) Prefix(ownerCount int) (ownersToAsk int) {
 	first := n.Count
 	for first < ownerCount && !n.Met(1<<first-1) {
 		first++
@@ -54,12 +54,12 @@ func (n Need) Rest(answeredMask, remainingMask uint64) Need {
 }
 
 // Possible reports whether the quorum can still be met without the owners in failedMask.
-func (n Need) Possible(failedMask uint64, ownerCount int) bool {
+func (n Need) Possible(failedMask uint64, ownerCount int) (canReachQuorum bool) {
 	return n.Met((1<<ownerCount - 1) &^ failedMask)
 }
 
 // Met reports whether answers from the owners in answeredMask meet the quorum.
-func (n Need) Met(answeredMask uint64) bool {
+func (n Need) Met(answeredMask uint64) (hasQuorum bool) {
 	if countOwners(answeredMask) < n.Count {
 		return false
 	}

@@ -134,14 +134,14 @@ func (r *Read) Horizon() (maxGCHorizon uint64) {
 // although the value is older than its tombstone GC horizon. Unless that owner has lost data, it has purged the
 // value's tombstone. The reply that contained the value then predates the delete, or comes from a stale data
 // directory.
-func (r *Read) Disputed() bool {
+func (r *Read) Disputed() (valueMayBeDeleted bool) {
 	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueBehind(r.Horizon())
 }
 
 // SpansRound reports whether all owners answered "no record" but reported different tombstone GC horizons. A
 // tombstone may then have been purged between the replies, so the key may never have been absent on all those
 // owners at the same time.
-func (r *Read) SpansRound() bool {
+func (r *Read) SpansRound() (gcAdvancedDuringRead bool) {
 	if r.merged.Found() {
 		return false
 	}
@@ -183,7 +183,7 @@ func (r *Read) Damaged(owner int) {
 }
 
 // Possible reports whether the owners that have not failed can still meet the quorum.
-func (r *Read) Possible() bool { return r.need.Possible(r.failed, r.owners) }
+func (r *Read) Possible() (canReachQuorum bool) { return r.need.Possible(r.failed, r.owners) }
 
 // Verdict returns the outcome so far: Pending, Done or Impossible. While every reply has reported corruption, the
 // read stays Pending until all owners have replied, because the caller needs to know whether an intact copy exists.
@@ -203,7 +203,7 @@ func (r *Read) Verdict() Verdict {
 // data that the merge lacks, in which case the read must be repeated without digests. The digest of an older
 // last-writer-wins record only shows that its owner is stale. Until Settle is called, all owners that sent a digest
 // count as stale.
-func (r *Read) Settle() bool {
+func (r *Read) Settle() (digestsAddNothing bool) {
 	if r.digests == 0 {
 		return true
 	}
@@ -232,22 +232,22 @@ func (r Record) isFullValueDigestOf(s Record) bool {
 }
 
 // Joined returns the merge of all answers that were not digests.
-func (r *Read) Joined() Record { return r.merged }
+func (r *Read) Joined() (merged Record) { return r.merged }
 
 // Answered returns the number of owners that answered.
-func (r *Read) Answered() int { return countOwners(r.answered) }
+func (r *Read) Answered() (ownerCount int) { return countOwners(r.answered) }
 
 // Holders returns the number of owners known to hold the merged record.
-func (r *Read) Holders() int { return countOwners(r.upToDateOwners()) }
+func (r *Read) Holders() (upToDateCount int) { return countOwners(r.upToDateOwners()) }
 
 // HolderSet returns the bit set of owners known to hold the merged record.
-func (r *Read) HolderSet() uint64 { return r.upToDateOwners() }
+func (r *Read) HolderSet() (upToDateMask uint64) { return r.upToDateOwners() }
 
 // Holds reports whether the owner with the given index is known to hold the merged record.
-func (r *Read) Holds(owner int) bool { return r.upToDateOwners()>>owner&1 == 1 }
+func (r *Read) Holds(owner int) (isUpToDate bool) { return r.upToDateOwners()>>owner&1 == 1 }
 
 // AllDamaged reports whether every owner found its copy corrupt.
 func (r *Read) AllDamaged() bool { return countOwners(r.corrupt) == r.owners }
 
 // Agreed reports whether all owners that answered hold the same record.
-func (r *Read) Agreed() bool { return r.upToDateOwners() == r.answered }
+func (r *Read) Agreed() (repliesMatch bool) { return r.upToDateOwners() == r.answered }

@@ -71,7 +71,7 @@ func (r Record) Deleted() bool {
 // Gone reports whether the record may be purged at the given tombstone GC horizon. The record must be no newer than
 // the horizon, and contain only tombstones and values that expired before the horizon. The storage engine purges by
 // the same rule.
-func (r Record) Gone(gcHorizon uint64) bool {
+func (r Record) Gone(gcHorizon uint64) (purgeable bool) {
 	if gcHorizon == 0 || r.Dot.Stamp > gcHorizon {
 		return false
 	}

@@ -158,10 +158,10 @@ func (r *Rota) Hurry(now time.Time, peerCount int) {
 }
 
 // Hurries reports whether the urgent repairs that Hurry started are still running.
-func (r *Rota) Hurries() bool { return r.urgentWalks > 0 }
+func (r *Rota) Hurries() (hasUrgentRepairs bool) { return r.urgentWalks > 0 }
 
 // Turn returns the earliest time for the next exchange.
-func (r *Rota) Turn() time.Time { return r.nextExchangeAt }
+func (r *Rota) Turn() (nextExchangeAt time.Time) { return r.nextExchangeAt }
 
 // Next returns the next anti-entropy exchange to run with one of livePeers, which must all share partitions with
 // this node. When a full comparison with a peer is due, Next calls the shared function to list the partitions.
@@ -287,7 +287,7 @@ func (r *Rota) needsRepair(partition uint32) bool {
 
 // PutOff defers routine work with a peer until the other peers have had their turns. After maxDeferrals deferrals
 // in a row it returns false, and the work must be done now.
-func (r *Rota) PutOff(now time.Time, w ExchangeWork) bool {
+func (r *Rota) PutOff(now time.Time, w ExchangeWork) (deferred bool) {
 	p := r.peers[w.Peer]
 	if p.deferrals == maxDeferrals {
 		return false

@@ -99,14 +99,14 @@ func (t *Throttle) Rate(now time.Time) int64 {
 }
 
 // Busy reports whether there were client requests in about the last two seconds.
-func (t *Throttle) Busy(now time.Time) bool {
+func (t *Throttle) Busy(now time.Time) (hasRecentRequests bool) {
 	t.adjustRate(now)
 	return t.window.n > 0 || (t.window.idle < throttleIdleWindows && t.window.index != 0)
 }
 
 // Delay returns the recent mean latency or, if requests are stalled, the time since a request last completed. It
 // returns zero if there were no requests in the last few seconds.
-func (t *Throttle) Delay(now time.Time) time.Duration {
+func (t *Throttle) Delay(now time.Time) (recentLatency time.Duration) {
 	t.adjustRate(now)
 	return t.latency
 }

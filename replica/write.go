@@ -78,7 +78,7 @@ func (w *Write) Verdict() Verdict {
 }
 
 // Acked returns the number of owners known to hold the write.
-func (w *Write) Acked() int { return countOwners(w.acked) }
+func (w *Write) Acked() (ackCount int) { return countOwners(w.acked) }
 
 // Newer returns the dot of the newest competing write that was passed to Superseded.
-func (w *Write) Newer() vclock.Dot { return w.newer }
+func (w *Write) Newer() (supersededBy vclock.Dot) { return w.newer }

@@ -32,13 +32,21 @@ func (l *layout) balanceReplicas() {
 	held := func(x int32) int { return len(l.held[x]) }
 	// First bring each node towards its target replica count using only cheap moves: moves to new nodes, and moves
 	// of replicas that must move anyway.
-	f.moveReplicas(moveCost, func(x int32) bool { return held(x) > l.shareCeil[x] }, func(x int32) bool { return held(x) < l.shareCeil[x] })
-	f.moveReplicas(moveCost, func(x int32) bool { return held(x) > l.shareFloor[x] }, func(x int32) bool { return held(x) < l.shareFloor[x] })
+	f.moveReplicas(moveCost,
+		func(x int32) bool { return held(x) > l.shareCeil[x] },
+		func(x int32) bool { return held(x) < l.shareCeil[x] })
+	f.moveReplicas(moveCost,
+		func(x int32) bool { return held(x) > l.shareFloor[x] },
+		func(x int32) bool { return held(x) < l.shareFloor[x] })
 	// Then allow moves to existing nodes, but only to correct loads that are off by more than 1.
 	maxLoad := func(x int32) int { return int(math.Floor(l.share[x] + 1 + epsilon)) }
 	minLoad := func(x int32) int { return int(math.Ceil(l.share[x] - 1 - epsilon)) }
-	f.moveReplicas(unreached, func(x int32) bool { return held(x) > maxLoad(x) }, func(x int32) bool { return held(x) < l.shareCeil[x] })
-	f.moveReplicas(unreached, func(x int32) bool { return held(x) > l.shareFloor[x] }, func(x int32) bool { return held(x) < minLoad(x) })
+	f.moveReplicas(unreached,
+		func(x int32) bool { return held(x) > maxLoad(x) },
+		func(x int32) bool { return held(x) < l.shareCeil[x] })
+	f.moveReplicas(unreached,
+		func(x int32) bool { return held(x) > l.shareFloor[x] },
+		func(x int32) bool { return held(x) < minLoad(x) })
 }
 
 // staggerOldNodes makes each existing node start giving away partitions at a different point of the ring when

@@ -108,7 +108,7 @@ func (r *Ring) Partitions() int { return len(r.changed) }
 
 // N returns the configured number of replicas per data centre. A data centre with fewer weighted nodes has fewer
 // replicas. The total over all data centres is len(r.Owners(p)), which is the same for every p.
-func (r *Ring) N() int { return r.n }
+func (r *Ring) N() (replicasPerDataCenter int) { return r.n }
 
 // Replicated reports whether partitions have more than one owner, or will once enough nodes have joined.
 func (r *Ring) Replicated() bool { return r.n > 1 || r.r > 1 }
@@ -130,7 +130,7 @@ func (r *Ring) Range(p int) (lo, hi uint64) {
 func (r *Ring) Owners(p int) []int32 { return r.owners[p*r.r : (p+1)*r.r : (p+1)*r.r] }
 
 // Changed returns the epoch in which the partition's owners last changed.
-func (r *Ring) Changed(partition int) uint64 { return r.changed[partition] }
+func (r *Ring) Changed(partition int) (lastChangeEpoch uint64) { return r.changed[partition] }
 
 // Index returns the position of the node in Nodes, or -1.
 func (r *Ring) Index(id string) int {

@@ -26,7 +26,7 @@ type Report struct {
 }
 
 // Fit reports whether the member has said that it can take data.
-func (r Report) Fit() bool { return r.Answered && r.Unfit == "" }
+func (r Report) Fit() (canTakeData bool) { return r.Answered && r.Unfit == "" }
 
 // Advance plans the next step of a pending membership change, given one report per member. It returns the epoch for
 // that step, which any member may propose. If a change is pending but no step is possible, waitReason explains why.

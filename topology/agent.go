@@ -205,7 +205,7 @@ func (a *Agent) nextEpochNumber() uint64 {
 }
 
 // Fenced reports whether the agent keeps this node from accepting writes.
-func (a *Agent) Fenced() bool { return a.fenced }
+func (a *Agent) Fenced() (writesBlocked bool) { return a.fenced }
 
 // Heard records that the node at peerAddr knows the given epoch. If that epoch is newer than the local one, the
 // agent fetches it.
@@ -216,7 +216,7 @@ func (a *Agent) Heard(now time.Time, peerAddr string, peerEpoch uint64) Effects 
 }
 
 // Busy reports whether Tick may have something to do. The result can change after any other method call.
-func (a *Agent) Busy() bool {
+func (a *Agent) Busy() (needsTick bool) {
 	hasProposals := len(a.joiners) > 0 || len(a.replacements) > 0 || a.proposal != nil
 	return a.Current() == nil || a.fetch.epoch != 0 || (a.selfIndex >= 0 && (a.fenced || a.attempt != nil || hasProposals))
 }

@@ -81,7 +81,7 @@ var (
 
 // Waiting returns the reason why this node has not yet formed or joined a cluster, as of the last Tick. It returns
 // nil if the node is not bootstrapping (see Terms.Expect).
-func (a *Agent) Waiting() error {
+func (a *Agent) Waiting() (reason error) {
 	switch f := &a.bootstrap; {
 	case !a.isBootstrapping():
 		return nil

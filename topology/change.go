@@ -85,7 +85,7 @@ func (e *Epoch) WithChange(c Change) (*Epoch, error) {
 }
 
 // Pursues reports whether everything that c requests is already part of e's desired state.
-func (e *Epoch) Pursues(c Change) bool {
+func (e *Epoch) Pursues(c Change) (alreadyRequested bool) {
 	standing := func(id string) (s Standing) {
 		if i := e.Ring.Index(id); i >= 0 {
 			s = e.Standing(i)

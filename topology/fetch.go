@@ -118,7 +118,7 @@ func (a *Agent) learnDelta(m *message) {
 
 // Inquiry returns a message that requests the epochs with numbers above afterEpoch from an agent of any cluster.
 // The reply goes to self.Addr. The sender need not be a member, and the message changes nothing at the receiver.
-func Inquiry(self Member, afterEpoch uint64) []byte {
+func Inquiry(self Member, afterEpoch uint64) (epochRequest []byte) {
 	return (&message{kind: kindFetch, from: self, slot: afterEpoch}).encode()
 }
 

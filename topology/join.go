@@ -119,7 +119,7 @@ func (a *Agent) handleMessageAsJoiner(m *message) {
 
 // Denied returns the reason why this node has not been admitted yet, while it keeps retrying. It returns nil before
 // the first answer.
-func (a *Agent) Denied() error { return a.join.denied }
+func (a *Agent) Denied() (joinRefusal error) { return a.join.denied }
 
 // noteNameTaken records an ErrNameTaken refusal and returns how long such refusals have continued.
 func (a *Agent) noteNameTaken() time.Duration {
@@ -387,7 +387,7 @@ func (a *Agent) wouldLoseMajority(replacements ...Member) bool {
 }
 
 // Follows reports whether m has replaced an earlier member with the same ID whose data directory was lost.
-func (a *Agent) Follows(m Member) bool { return len(Former(a.chain, m)) > 0 }
+func (a *Agent) Follows(m Member) (isReplacement bool) { return len(Former(a.chain, m)) > 0 }
 
 func laterTime(a, b time.Time) time.Time {
 	if a.After(b) {

@@ -176,7 +176,7 @@ func (m *message) encode() []byte {
 
 // OnlyLearns reports whether msg only requests or carries agreed epochs, and so takes no part in agreeing on a new
 // epoch.
-func OnlyLearns(msg []byte) bool {
+func OnlyLearns(msg []byte) (isEpochTransfer bool) {
 	return len(msg) > 1 && msg[0] == messageVersion && (msg[1] == kindFetch || msg[1] == kindChain || msg[1] == kindChainDelta)
 }
 

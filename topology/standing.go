@@ -34,7 +34,7 @@ type Standing struct {
 const maxFormerUIDs = 4
 
 // Votes reports whether the member counts in majorities of members.
-func (s Standing) Votes() bool { return !s.Joining && !s.Expelled && !s.Standby }
+func (s Standing) Votes() (isVoter bool) { return !s.Joining && !s.Expelled && !s.Standby }
 
 // A Move is a transfer of data from the owners in Epoch.Ring to new owners. During a move, calls must reach their
 // consistency level among both the old and the new owners.
@@ -71,7 +71,7 @@ func (e *Epoch) Format() int {
 // Movable reports whether the epoch has Standings, which means that membership changes by moving data. Every epoch
 // of format 2 is Movable. So are epochs of later formats, unless the cluster was bootstrapped in that format and
 // has had no such change.
-func (e *Epoch) Movable() bool { return e.Standings != nil }
+func (e *Epoch) Movable() (hasRebalanceState bool) { return e.Standings != nil }
 
 // Standing returns the standing of member i. It works for every epoch format.
 func (e *Epoch) Standing(member int) Standing {
@@ -103,7 +103,7 @@ func (e *Epoch) AtGoal(member int) bool {
 }
 
 // Settled reports whether no change is under way or waiting.
-func (e *Epoch) Settled() bool {
+func (e *Epoch) Settled() (noChangePending bool) {
 	for i := range e.Standings {
 		if !e.AtGoal(i) {
 			return false
@@ -118,7 +118,7 @@ func (e *Epoch) Departing(member int) bool {
 }
 
 // Target returns the ring as it will be after the move, or Ring if there is no move.
-func (e *Epoch) Target() *ring.Ring {
+func (e *Epoch) Target() (afterRebalance *ring.Ring) {
 	if e.Move == nil {
 		return e.Ring
 	}
@@ -132,7 +132,7 @@ func (e *Epoch) Moving(partition int) bool {
 
 // Holders returns the old owners of partition p, followed by the members that gain it. The slice must not be
 // modified.
-func (e *Epoch) Holders(partition int) []int32 {
+func (e *Epoch) Holders(partition int) (oldAndNewOwners []int32) {
 	if !e.Moving(partition) {
 		return e.Ring.Owners(partition)
 	}
@@ -146,7 +146,7 @@ func (e *Epoch) addedOwners(p int) []int32 {
 // Pullers returns the members that must stream partition p from all its old owners before the move ends. Normally
 // these are the members that gain p. If fewer members gain p than give it up in some data centre, all new owners
 // must stream it, because a write could otherwise end up on only a minority of them.
-func (e *Epoch) Pullers(partition int) []int32 {
+func (e *Epoch) Pullers(partition int) (streamingMembers []int32) {
 	if !e.Moving(partition) {
 		return nil
 	}
@@ -169,7 +169,7 @@ func (e *Epoch) Pullers(partition int) []int32 {
 
 // Unsure returns the partitions that have lost a majority of their old owners, and so may have lost writes that a
 // quorum acknowledged.
-func (e *Epoch) Unsure() ring.Set {
+func (e *Epoch) Unsure() (partitionsWithLostMajority ring.Set) {
 	return e.Ring.Select(func(p int) bool { return countMembers(e.Ring.Owners(p), e.isLost) > len(e.Ring.Owners(p))/2 })
 }
 

@@ -31,7 +31,7 @@ func (d Dot) Less(e Dot) bool { return d.Compare(e) < 0 }
 const StrongActor uint64 = 0xFFFFFFFE << 32
 
 // Strong reports whether d identifies a write that was agreed through Paxos.
-func (d Dot) Strong() bool { return d.Actor == StrongActor }
+func (d Dot) Strong() (isPaxosWrite bool) { return d.Actor == StrongActor }
 
 // IsZero reports whether d is the zero dot, which no write carries.
 func (d Dot) IsZero() bool { return d == Dot{} }
