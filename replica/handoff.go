@@ -14,8 +14,8 @@ const (
 	// handoffRetryDelay is the delay after the first failure. It doubles up to maxHandoffRetryDelay.
 	handoffRetryDelay    = 200 * time.Millisecond
 	maxHandoffRetryDelay = 5 * time.Second
-	// dirtyMarkInterval is the minimum interval between sending dirty marks to one target, because new writes may set
-	// the same marks continually.
+	// dirtyMarkInterval is the minimum interval between two requests that ask one node to repair partitions whose
+	// hints were dropped. Without it, a stream of new writes could trigger the same request continually.
 	dirtyMarkInterval = time.Second
 )
 
@@ -37,12 +37,13 @@ type handoffTarget struct {
 	busy         bool
 	credit       int
 	due          time.Time
-	// marksDue is the earliest time to send dirty marks. They also wait for due.
+	// marksDue is the earliest time to tell the target which partitions need repair. The time in the due field must
+	// have passed as well.
 	marksDue time.Time
 	failures int
 }
 
-// NewHandoff returns an empty Handoff that admits at most limit bytes of hints per target.
+// NewHandoff returns an empty Handoff that allows at most maxBytesPerTarget bytes of hints for each node.
 func NewHandoff(maxBytesPerTarget int64) *Handoff {
 	return &Handoff{limit: maxBytesPerTarget, targets: map[uint64]*handoffTarget{}}
 }
@@ -56,7 +57,8 @@ func (h *Handoff) getOrAddTarget(uid uint64) *handoffTarget {
 	return t
 }
 
-// Admit reports whether the given number of hint bytes fits within the target's limit.
+// Admit reports whether hintBytes more bytes of hints may be stored for target without exceeding the per-node
+// limit.
 func (h *Handoff) Admit(target uint64, hintBytes int64) (withinLimit bool) {
 	t := h.targets[target]
 	return (t == nil && hintBytes <= h.limit) || (t != nil && t.bytes+hintBytes <= h.limit)
@@ -69,7 +71,8 @@ func (h *Handoff) Kept(target uint64, hintsAdded int, bytesAdded int64) {
 	t.bytes += bytesAdded
 }
 
-// Marked records that dirty marks were stored for target. A negative number records deletions.
+// Marked records that dirty marks were stored for target. Each mark stands for a partition whose hints were
+// dropped. A negative number records deletions.
 func (h *Handoff) Marked(target uint64, dirtyMarksAdded int) {
 	h.getOrAddTarget(target).marks += dirtyMarksAdded
 }
@@ -102,8 +105,9 @@ func (t *handoffTarget) nextDue() (at time.Time, ok bool) {
 	return t.due, true
 }
 
-// Due returns the target that has waited longest and the byte limit of its next batch. A limit of zero means that
-// dirty marks should be sent instead. The target is busy until Sent, Answered or Failed is called.
+// Due returns the node that has waited longest for hints, and the size limit of the next batch for it. A limit of
+// zero means that the caller should send the node's dirty marks (see [Mark]) instead of hints. Due does not return
+// the same node again until Sent, Answered or Failed is called.
 func (h *Handoff) Due(now time.Time, isAlive func(target uint64) bool) (target uint64, maxBatchBytes int, ok bool) {
 	var best *handoffTarget
 	var since time.Time
@@ -131,8 +135,8 @@ func (h *Handoff) Due(now time.Time, isAlive func(target uint64) bool) (target u
 // Sent records that a batch is in flight, and lets the next batch start without waiting for the reply.
 func (h *Handoff) Sent(target uint64) { h.getOrAddTarget(target).busy = false }
 
-// Answered records a successful reply and the credit that it grants. A reply to dirty marks grants none, so the
-// previous credit stays.
+// Answered records a successful reply from target and the flow-control credit that it grants. If the reply grants
+// no bytes, as for dirty marks, the previous batch size stays in effect.
 func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {
 	t := h.getOrAddTarget(target)
 	t.busy = false

@@ -104,7 +104,7 @@ func cutTarget(key []byte, prefix string) (target uint64, rest []byte, ok bool) 
 // A HintRequest asks a fallback node to store one write as a hint for each of Targets. The encoding is, with sizes
 // in bytes:
 //
-//	count 1, and 128 if they are counted | target 8 … | write request
+//	target count 1, plus 128 if Counted is set | target 8 … | write request
 type HintRequest struct {
 	Targets []uint64
 	// Counted is set if each hint counts towards the write's consistency level in place of its target.

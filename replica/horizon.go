@@ -67,8 +67,8 @@ const (
 	// Exchanged means that the record was fetched from another owner, as in anti-entropy, and was current there at
 	// the time of the request.
 	Exchanged
-	// Counted means that the record is a hint that counted towards a sloppy quorum. It may be older than the owner
-	// accepts for new writes, but tombstone GC never advances past such a hint before it is delivered.
+	// Counted means that the record is a hint that counted towards a sloppy quorum. It may be too old to be
+	// accepted as a new write, but tombstone GC never advances past such a hint before it is delivered.
 	Counted
 )
 
@@ -106,8 +106,8 @@ func (h Horizon) Judge(from Source, minDot, maxDot vclock.Dot, purgeable bool) J
 }
 
 // An Ended identifies the actors (writer IDs in version vectors) that will never write again. When the owners agree
-// on a new tombstone GC horizon, each reports the actor that it currently uses. Any other actor with a write at or
-// below Horizon has ended. An owner that has recorded the horizon has all of that actor's writes.
+// on a new tombstone GC horizon, each reports the actor that it currently uses. Any other actor whose last write is
+// at or below Horizon has ended. An owner that has recorded the horizon has all of that actor's writes.
 type Ended struct {
 	Horizon uint64
 	Current []uint64

@@ -17,8 +17,8 @@ const OpCondition Op = 46
 //
 //	reply head | refuses 1 | length 4 | incomplete, a bit each | needed, a bit each | (UID 8 | hints 4 | partitions 4)*
 //
-// The length is the size of each bitmap, or 0 if both are empty. If Counted is set, the dot in the header holds
-// Keys and 1, because older versions reject extra bytes after the list.
+// The length is the size of each bitmap, or 0 if both are empty. If Counted is set, the header's Dot.Stamp holds
+// Keys and its Dot.Actor is 1. Keys cannot be appended, because older versions reject extra bytes after the list.
 type ConditionReply struct {
 	Reply
 	// Refuses is set if the member currently rejects writes because its volume is full or its disk is failing or

@@ -11,10 +11,9 @@ import (
 const (
 	// OpReadMany carries a ManyRequest with keys only. The reply is a ManyReply with one answer per key.
 	OpReadMany Op = 22
-	// OpWriteMany is a ManyRequest with records, answered by a ManyReply when they
-	// are durable.
+	// OpWriteMany carries a ManyRequest with records, and is answered by a ManyReply once the records are durable.
 	OpWriteMany Op = 23
-	// OpScan is a ScanRequest, answered by a ScanReply.
+	// OpScan carries a ScanRequest, and is answered by a ScanReply.
 	OpScan Op = 24
 )
 
@@ -169,7 +168,7 @@ func (a *ManyAnswer) Append(dst []byte) []byte {
 	return append(appendRecordHead(dst, a.Record), a.Record.Value...)
 }
 
-// DecodeManyReply decodes the reply to a request of n keys. Values alias b.
+// DecodeManyReply decodes the reply to a request for keyCount keys. Values alias b.
 func DecodeManyReply(b []byte, keyCount int) (ManyReply, error) {
 	return DecodeManyReplyInto(nil, b, keyCount)
 }

@@ -41,11 +41,11 @@ type Status uint8
 const (
 	// OK means that the write is durable on the replica, or that the requested record follows.
 	OK Status = iota
-	// Superseded means that the replica has, or may have, a newer write of the key. Reply.Dot is at or above that
-	// write's dot. The record was still merged.
+	// Superseded means that the replica has, or may have, a newer write of the key. Reply.Dot is at least as new as
+	// that write. The replica has merged the request's record nonetheless.
 	Superseded
-	// Stale means that the request's epoch is older than the partition's last change. Reply.Epoch is the replica's
-	// epoch.
+	// Stale means that the partition's ownership has changed since the request's epoch. Reply.Epoch is the
+	// replica's epoch.
 	Stale
 	// NotOwner means that the node is not an owner of the key's partition.
 	NotOwner
@@ -67,8 +67,8 @@ const (
 	Uncertain
 )
 
-// Behind means that the record arrived too late and was not stored. Its timestamp is at or below the replica's
-// closed timestamp.
+// Behind means that the record arrived too late and was not stored. The replica has promised to accept no more
+// writes with such an old timestamp, so that tombstones can be purged.
 const Behind Status = 40
 
 // String returns the text used for the status in error messages.
@@ -90,8 +90,8 @@ func (s Status) String() string {
 // The error text is that address.
 const Duplicate Status = 41
 
-// OpReadStranded and OpScanStranded are the variants of OpRead and OpScan that members use at level One if they
-// have not reached a majority since they started.
+// OpReadStranded and OpScanStranded are like OpRead and OpScan, but work without a majority. A member uses them at
+// consistency level One if it has not reached a majority since it started.
 const OpReadStranded, OpScanStranded Op = 25, 26
 
 var (
@@ -134,12 +134,13 @@ type Request struct {
 	// Repair marks a write as read repair. The record is then older than the request, so a replica with a newer
 	// record need not reject it.
 	//
-	// In a read, Repair asks for Reply.Open only if the replica knows of a Paxos promise for the key, not merely a
-	// range promise. Reads at a local consistency level set it.
+	// In a read, Repair makes the replica set Reply.Open only for a Paxos promise on this particular key, and
+	// ignore promises that cover a whole range of keys. Reads at a local consistency level set it.
 	Repair bool
-	// Digest asks for the digest of a record with a large value.
+	// Digest lets the replica reply with a digest instead of the full record if the value is large.
 	Digest bool
-	// Firm asks the replica to report Reply.Open for any record, not only for records written under a Paxos ballot.
+	// Firm asks the replica to always report a pending Paxos write in Reply.Open. By default it does so only if the
+	// stored record was itself written through Paxos.
 	Firm bool
 	Key  []byte
 	// Record is the record to write. Reads do not use it.
@@ -263,19 +264,22 @@ func decodeRecordOrDigest(b []byte) (Record, error) {
 //
 //	status 1 | stamp 8 | epoch 8 | dot 8+8 | to an OK read: record
 //
-// A record whose dot is zero says that the key was never written here.
+// A record with a zero dot means that the replica has no record of the key.
 type Reply struct {
 	Status Status
 	// Stamp is the replica's hybrid clock.
 	Stamp uint64
 	// Epoch is the replica's current epoch.
 	Epoch uint64
-	// Dot is the newer dot if the status is Superseded, the replica's horizon if a read found no record, and the
-	// floor in the reply to a RoundFloor.
+	// Dot has a meaning that depends on the reply:
+	//   - With status Superseded, it identifies the newer write.
+	//   - For a read that found no record, it is the replica's tombstone GC horizon.
+	//   - For a RoundFloor, it is the highest GC horizon that the member's undelivered hints allow.
 	Dot vclock.Dot
 	// Record is set for an OK read.
 	Record Record
-	// Open is set if the replica has promised a Paxos ballot that may still be chosen without including Record.
+	// Open is set if a pending Paxos write may still replace Record: the replica has promised a ballot that could
+	// be chosen without including Record.
 	Open bool
 }
 

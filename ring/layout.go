@@ -11,16 +11,15 @@ import (
 
 // A layout is an assignment of partitions to nodes that is still being computed.
 type layout struct {
-	// partitions is the number of partitions, and r is the number of owners per partition.
 	partitions, ownersPerPartition int
 	nodes                          []Node
 	domains                        *failureDomains
 	// share is the number of replicas that each node should hold.
 	share []float64
-	// shareFloor and hi are each node's share, rounded down and up.
+	// shareFloor and shareCeil are each node's target replica count, rounded down and up.
 	shareFloor, shareCeil []int
 
-	// owners has one row of r slots for each partition. Rows are filled from the left.
+	// owners has one row of ownersPerPartition slots for each partition. Rows are filled from the left.
 	owners []int32
 	// ownerCount is the number of filled slots in each row of owners.
 	ownerCount []int
@@ -97,9 +96,9 @@ func (l *layout) keepOldOwners(r, old *Ring) {
 	}
 }
 
-// roundShares decides which shares are rounded up in zones that are at their minimum or maximum number of replicas.
-// The loads in such a zone must add up to exactly that limit, or the next node to join would find replicas in the
-// wrong zone. Nodes that already hold more are rounded up first, then new nodes.
+// roundShares rounds the nodes' fractional replica targets in each zone that is at its minimum or maximum number of
+// replicas. The targets in such a zone must add up to exactly that limit, or the next node to join would find
+// replicas in the wrong zone. Nodes that already hold more replicas are rounded up first, then new nodes.
 func (l *layout) roundShares() {
 	d := l.domains
 	for z := range d.dc {

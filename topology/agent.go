@@ -43,9 +43,9 @@ type Config struct {
 	// Awaited reports whether a read or write is waiting for the fence to be lifted. It may be nil.
 	Awaited func() bool
 
-	// Address returns a member's current address. Any or all members may have moved since the epoch was agreed. If
-	// Address is nil or returns "", the agent uses the address from the member's last message, or else the address
-	// in the epoch.
+	// Address returns a member's current address. Any or all members may have new addresses since the epoch was
+	// agreed. If Address is nil or returns "", the agent uses the address from the member's last message, or else
+	// the address in the epoch.
 	Address func(Member) string
 	// Gone reports whether a member is down, and whether that answer is certain. A member that is gone may be
 	// replaced permanently by a node with a new data directory. If Gone is nil, no member is gone.

@@ -37,7 +37,7 @@ func (e *Epoch) WithRoles() (*Epoch, error) {
 
 // WithStandings returns a successor epoch with the given policy and a new lifecycle state for each member. It
 // removes Lost members that neither hold data nor vote. If a Lost member has come back, any partition move is
-// cancelled, because the new owners have been copying without that member's data.
+// cancelled, because the new owners may have copied without that member's data.
 func (e *Epoch) WithStandings(policy Policy, standings []Standing) (*Epoch, error) {
 	if !e.Roles || len(standings) != len(e.Members) {
 		return nil, errors.New("topology: new standings need format 4, and one for each member")

@@ -8,54 +8,61 @@ import (
 
 // A Standing holds a member's lifecycle state and its target zone and weight.
 type Standing struct {
-	// Goal is the member's target zone and weight. When a move commits, Goal becomes the member's Node.
+	// Goal is the member's target zone and weight. They take effect when rebalancing completes.
 	Goal ring.Node
 	// Joining is set until the member has received its data. A joining member learns epochs but does not vote.
 	Joining bool
 	// Leaving is set if the member is to hand over its data and then be removed.
 	Leaving bool
-	// Lost is set if the member is leaving and the cluster waits neither for it nor for data that only it holds.
+	// Lost is set if the member is being removed as permanently gone. The cluster does not wait for the member, or
+	// for data that only it holds.
 	Lost bool
-	// Expelled is set if the member is lost, has no vote, and must not serve again. See Epoch.Expel.
+	// Expelled is set if the member was removed by force. It also counts as Lost, cannot vote, and must not serve
+	// again. See Epoch.Expel.
 	Expelled bool
 	// Former holds the UIDs of up to maxFormerUIDs data directories that the member most recently replaced.
 	Former []uint64
 
-	// The remaining fields are zero before format 4.
+	// The remaining fields are zero unless standbys are enabled (see Epoch.Roles).
 
-	// Standby is set if the member owns nothing and has no vote. Committing a move changes both at once.
+	// Standby is set if the member owns no data and does not vote. A member gains or loses both in the epoch that
+	// completes a partition move.
 	Standby bool
-	// Stop identifies the member's process if that process is shutting down. Otherwise it is 0.
+	// Stop is the ID of the member's process while that process is shutting down, and 0 otherwise.
 	Stop uint64
-	// Turn is set if the stopping process may exit even though the member still holds data.
+	// Turn is set if it is this member's turn to shut down, so its process may exit without handing over its data.
 	Turn bool
 }
 
 const maxFormerUIDs = 4
 
-// Votes reports whether the member counts in majorities of members.
+// Votes reports whether the member is a voter, which counts towards the majority that agrees on epochs.
 func (s Standing) Votes() (isVoter bool) { return !s.Joining && !s.Expelled && !s.Standby }
 
 // A Move is a transfer of data from the owners in Epoch.Ring to new owners. During a move, calls must reach their
 // consistency level among both the old and the new owners.
 type Move struct {
-	// To has the new owners. Its nodes have the same indexes as those of Epoch.Ring.
+	// To is the ring with the new owners. Each node has the same index in To as in Epoch.Ring.
 	To *ring.Ring
 	// Since is the number of the epoch in which the move began. It identifies the move.
 	Since uint64
-	// Stamp is the closed timestamp that new owners adopt before they accept a write. It is opaque to this package.
+	// Stamp is a timestamp at or below which the new owners must refuse new writes from the start (their initial
+	// closed timestamp). It is opaque to this package.
 	Stamp uint64
 }
 
-// A Hold delays moving data to the joiner ID, so that several nodes can be added in one move. By is the UID of the
-// member that is collecting those nodes.
+// A Hold keeps the joining node with the given ID from receiving data yet, so that several nodes can be added in
+// one rebalancing. By is the UID of the member that placed the hold.
 type Hold struct {
 	ID string
 	By uint64
 }
 
-// Format returns the epoch's format: 1 if version 0.1.0 can read it, 2 if it needs 0.2.0, 3 with Ballots, and 4
-// with Roles.
+// Format returns the version of the epoch's encoding:
+//   - 1 is the original format of release 0.1.0.
+//   - 2 adds rebalancing, and needs release 0.2.0.
+//   - 3 adds per-key Paxos (Ballots).
+//   - 4 adds standbys (Roles).
 func (e *Epoch) Format() int {
 	switch {
 	case e.Roles:
@@ -68,12 +75,14 @@ func (e *Epoch) Format() int {
 	return 1
 }
 
-// Movable reports whether the epoch has Standings, which means that membership changes by moving data. Every epoch
-// of format 2 is Movable. So are epochs of later formats, unless the cluster was bootstrapped in that format and
-// has had no such change.
+// Movable reports whether the epoch has Standings, the per-member state that rebalancing requires. Such an epoch is
+// self-contained, so nodes need not keep its predecessors.
+//
+// A new cluster's epochs are not Movable, because nodes that join an empty cluster become owners without moving
+// data. Once one epoch is Movable, all later epochs are. Every epoch of format 2 is Movable.
 func (e *Epoch) Movable() (hasRebalanceState bool) { return e.Standings != nil }
 
-// Standing returns the standing of member i. It works for every epoch format.
+// Standing returns the lifecycle state of the member with the given index. It works even if e.Standings is nil.
 func (e *Epoch) Standing(member int) Standing {
 	if e.Standings == nil {
 		return Standing{Goal: e.Members[member].Node}
@@ -91,18 +100,19 @@ func (e *Epoch) Voters() (n int) {
 	return n
 }
 
-// OnHold reports whether there is a Hold on a node.
+// OnHold reports whether a [Hold] keeps the joining node from receiving data.
 func (e *Epoch) OnHold(joinerID string) bool {
 	return slices.ContainsFunc(e.Holds, func(h Hold) bool { return h.ID == joinerID })
 }
 
-// AtGoal reports whether member i has its target zone and weight and is neither joining nor leaving.
+// AtGoal reports whether the member with the given index has its target zone and weight, and is neither joining nor
+// leaving.
 func (e *Epoch) AtGoal(member int) bool {
 	s := e.Standing(member)
 	return !s.Joining && !s.Leaving && s.Goal == e.Members[member].Node && s.Goal == e.Target().Nodes()[member]
 }
 
-// Settled reports whether no change is under way or waiting.
+// Settled reports whether no membership change or rebalancing is running or pending.
 func (e *Epoch) Settled() (noChangePending bool) {
 	for i := range e.Standings {
 		if !e.AtGoal(i) {
@@ -112,12 +122,12 @@ func (e *Epoch) Settled() (noChangePending bool) {
 	return !e.Movable() || (e.Move == nil && e.Holds == nil && e.GoalN == e.Ring.N())
 }
 
-// Departing reports whether member i is leaving and has handed everything over.
+// Departing reports whether the member with the given index is leaving and has handed over all its data.
 func (e *Epoch) Departing(member int) bool {
 	return e.Standing(member).Leaving && e.Members[member].Weight == 0 && e.Target().Nodes()[member].Weight == 0
 }
 
-// Target returns the ring as it will be after the move, or Ring if there is no move.
+// Target returns the ring as it will be after the current rebalancing, or e.Ring if none is running.
 func (e *Epoch) Target() (afterRebalance *ring.Ring) {
 	if e.Move == nil {
 		return e.Ring
@@ -125,13 +135,13 @@ func (e *Epoch) Target() (afterRebalance *ring.Ring) {
 	return e.Move.To
 }
 
-// Moving reports whether the owners of partition p are changing.
+// Moving reports whether the partition's owners are changing.
 func (e *Epoch) Moving(partition int) bool {
 	return e.Move != nil && !slices.Equal(e.Ring.Owners(partition), e.Move.To.Owners(partition))
 }
 
-// Holders returns the old owners of partition p, followed by the members that gain it. The slice must not be
-// modified.
+// Holders returns the partition's current owners, followed by any members to which it is moving. The slice must not
+// be modified.
 func (e *Epoch) Holders(partition int) (oldAndNewOwners []int32) {
 	if !e.Moving(partition) {
 		return e.Ring.Owners(partition)
@@ -143,9 +153,9 @@ func (e *Epoch) addedOwners(p int) []int32 {
 	return subtractMembers(e.Target().Owners(p), e.Ring.Owners(p))
 }
 
-// Pullers returns the members that must stream partition p from all its old owners before the move ends. Normally
-// these are the members that gain p. If fewer members gain p than give it up in some data centre, all new owners
-// must stream it, because a write could otherwise end up on only a minority of them.
+// Pullers returns the members that must stream a moving partition from all its old owners. Normally these are the
+// members that gain the partition. If a data centre loses more owners than it gains, all new owners must stream it,
+// because a write could otherwise end up on only a minority of them.
 func (e *Epoch) Pullers(partition int) (streamingMembers []int32) {
 	if !e.Moving(partition) {
 		return nil
