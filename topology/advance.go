@@ -35,7 +35,7 @@ func (e *Epoch) Advance(reports []Report, closedTimestamp uint64) (next *Epoch, 
 	if e.Settled() {
 		return nil, ""
 	}
-	s := &stepPlanner{Epoch: e, reports: reports}
+	s := &rebalancePlanner{Epoch: e, reports: reports}
 	next, err := s.tryChangeWithoutMove()
 	switch {
 	case next != nil || err != nil:
@@ -58,7 +58,7 @@ func (e *Epoch) Advance(reports []Report, closedTimestamp uint64) (next *Epoch, 
 // returns nil unless the members' target weights or zones have changed since the move began, and the new move could
 // begin immediately.
 func (e *Epoch) Replan(reports []Report) *Epoch {
-	s := &stepPlanner{Epoch: e, reports: reports}
+	s := &rebalancePlanner{Epoch: e, reports: reports}
 	if e.Move == nil || s.onlyNewOwnersHaveData() {
 		return nil
 	}
@@ -66,7 +66,7 @@ func (e *Epoch) Replan(reports []Report) *Epoch {
 	if err != nil {
 		return nil
 	}
-	begun, _ := (&stepPlanner{Epoch: cancelled, reports: reports}).tryBeginMove(e.Move.Stamp)
+	begun, _ := (&rebalancePlanner{Epoch: cancelled, reports: reports}).tryBeginMove(e.Move.Stamp)
 	if begun == nil || slices.Equal(begun.Move.To.Nodes(), e.Move.To.Nodes()) {
 		return nil
 	}
@@ -86,14 +86,14 @@ const maxWaitReasons = 8
 
 const reasonNoRemainingMajority = "too few of the members that stay answer: start the others, or remove them"
 
-// A stepPlanner holds the input of one call of Advance and collects the reasons to wait.
-type stepPlanner struct {
+// A rebalancePlanner holds the input of one call of Advance and collects the reasons to wait.
+type rebalancePlanner struct {
 	*Epoch
 	reports     []Report
 	waitReasons []string
 }
 
-func (s *stepPlanner) addWaitReason(format string, a ...any) {
+func (s *rebalancePlanner) addWaitReason(format string, a ...any) {
 	if why := fmt.Sprintf(format, a...); !slices.Contains(s.waitReasons, why) {
 		s.waitReasons = append(s.waitReasons, why)
 	}
@@ -101,7 +101,7 @@ func (s *stepPlanner) addWaitReason(format string, a ...any) {
 
 // checkAvailable reports whether member i answers and, if takesData is set, can take data. If not, it records a
 // reason to wait.
-func (s *stepPlanner) checkAvailable(i int, takesData bool) bool {
+func (s *rebalancePlanner) checkAvailable(i int, takesData bool) bool {
 	switch id, r := s.Members[i].ID, s.reports[i]; {
 	case !r.Answered && r.Unfit != "":
 		s.addWaitReason("%s: %s", id, r.Unfit)
@@ -118,7 +118,7 @@ func (s *stepPlanner) checkAvailable(i int, takesData bool) bool {
 // tryChangeWithoutMove returns an epoch with the membership changes that need no data transfer. It removes leaving
 // members that have handed over their data, and completes the joins of members that need no data. It returns nil if
 // no such change is possible.
-func (s *stepPlanner) tryChangeWithoutMove() (*Epoch, error) {
+func (s *rebalancePlanner) tryChangeWithoutMove() (*Epoch, error) {
 	for _, h := range s.Holds {
 		if s.Ring.Index(h.ID) < 0 {
 			s.addWaitReason("%s has not asked to join yet: start it", h.ID)
@@ -170,7 +170,7 @@ func (s *stepPlanner) tryChangeWithoutMove() (*Epoch, error) {
 
 // canDismiss reports whether the leaving member i can be removed without losing hints or running calls. A node that
 // died while joining is safe to remove, because joining nodes store no sloppy-quorum hints.
-func (s *stepPlanner) canDismiss(i int) bool {
+func (s *rebalancePlanner) canDismiss(i int) bool {
 	switch st, r := s.Standings[i], s.reports[i]; {
 	case st.Lost, st.Joining && r.Dead:
 		return true
@@ -185,9 +185,9 @@ func (s *stepPlanner) canDismiss(i int) bool {
 	return false
 }
 
-// goalNodes returns the target zone and weight of every member that is not leaving. A joining member is included
+// targetNodes returns the target zone and weight of every member that is not leaving. A joining member is included
 // only if it is ready and no [Hold] delays it.
-func (e *Epoch) goalNodes(isJoinerReady func(i int) bool) (nodes []ring.Node) {
+func (e *Epoch) targetNodes(isJoinerReady func(i int) bool) (nodes []ring.Node) {
 	for i, m := range e.Members {
 		if s := e.Standing(i); !s.Leaving && (!s.Joining || (!e.OnHold(m.ID) && isJoinerReady(i))) {
 			nodes = append(nodes, s.Goal)
@@ -196,8 +196,8 @@ func (e *Epoch) goalNodes(isJoinerReady func(i int) bool) (nodes []ring.Node) {
 	return nodes
 }
 
-// meetsGoals reports whether the ring r has the given nodes and the target replica count.
-func (e *Epoch) meetsGoals(r *ring.Ring, goals []ring.Node) bool {
+// ringMatchesTarget reports whether the ring r has the given nodes and the target replica count.
+func (e *Epoch) ringMatchesTarget(r *ring.Ring, goals []ring.Node) bool {
 	for _, n := range r.Nodes() {
 		i, named := slices.BinarySearchFunc(goals, n.ID, func(g ring.Node, id string) int { return cmp.Compare(g.ID, id) })
 		if (named && goals[i] != n) || (!named && n.Weight > 0) {
@@ -222,13 +222,13 @@ func (e *Epoch) beginMove(goals []ring.Node, stamp uint64) (*Epoch, ring.Report,
 
 // tryBeginMove returns an epoch that starts rebalancing. It returns nil if nothing has to move, or if a required
 // member is unavailable.
-func (s *stepPlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
+func (s *rebalancePlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	absent := false
-	goals := s.goalNodes(func(i int) bool {
+	goals := s.targetNodes(func(i int) bool {
 		absent = absent || !s.reports[i].Fit()
 		return s.checkAvailable(i, true)
 	})
-	if s.meetsGoals(s.Ring, goals) {
+	if s.ringMatchesTarget(s.Ring, goals) {
 		return nil, nil
 	}
 	if s.wouldLeaveTooFewOwners(goals) {
@@ -282,12 +282,12 @@ func (e *Epoch) membersInMove(membersOf func(p int) []int32) (members bitSet) {
 //   - sends data to a member that is leaving or is no longer meant to become an owner
 //   - takes data from an owner that is now meant to keep it
 //   - waits for a dead joiner for too long, or while other changes are waiting
-func (s *stepPlanner) mustCancelMove() bool {
+func (s *rebalancePlanner) mustCancelMove() bool {
 	if s.onlyNewOwnersHaveData() {
 		return false
 	}
 	gainers := s.membersInMove(s.addedOwners)
-	othersWait := !s.meetsGoals(s.Move.To, s.goalNodes(func(i int) bool { return gainers.has(i) || s.reports[i].Fit() })) ||
+	othersWait := !s.ringMatchesTarget(s.Move.To, s.targetNodes(func(i int) bool { return gainers.has(i) || s.reports[i].Fit() })) ||
 		slices.ContainsFunc(s.Standings, func(st Standing) bool { return st.Stop != 0 && !st.Joining })
 	for i, st := range s.Standings {
 		losesData := s.Members[i].Weight > 0 && s.Move.To.Nodes()[i].Weight == 0
@@ -319,7 +319,7 @@ func (s *stepPlanner) mustCancelMove() bool {
 
 // onlyNewOwnersHaveData reports whether some partitions survive only at their new owners, while no partition survives
 // only at its old owners.
-func (s *stepPlanner) onlyNewOwnersHaveData() bool {
+func (s *rebalancePlanner) onlyNewOwnersHaveData() bool {
 	orphans := func(r *ring.Ring) ring.Set {
 		return r.Select(func(p int) bool { return countMembers(r.Owners(p), s.isLost) == len(r.Owners(p)) })
 	}
@@ -330,7 +330,7 @@ func (s *stepPlanner) onlyNewOwnersHaveData() bool {
 
 // tryCommitMove returns an epoch that completes the partition move, or nil if some new owner has not yet reported
 // that it has its data.
-func (s *stepPlanner) tryCommitMove() (*Epoch, error) {
+func (s *rebalancePlanner) tryCommitMove() (*Epoch, error) {
 	holders := s.membersInMove(s.Holders)
 	owners := s.membersInMove(s.Move.To.Owners)
 	done := true

@@ -218,7 +218,7 @@ func (a *Agent) advanceBootstrap() {
 func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 	f := &a.bootstrap
 	terms := a.cfg.Terms
-	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.presentNodes(f.voters)}
+	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.answeringNodes(f.voters)}
 	if terms.Policy.Owners > 0 || terms.Source != 0 {
 		// Only the voters are known to have the same policy and restore source.
 		e.Members = f.voters

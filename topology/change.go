@@ -113,7 +113,7 @@ func (e *Epoch) Plan() (*ring.Ring, ring.Report, error) {
 // PlanMove is like Plan but returns the epoch that would begin the rebalancing, so that the caller can see which
 // members would stream data. The result must not be proposed.
 func (e *Epoch) PlanMove() (*Epoch, ring.Report, error) {
-	return e.beginMove(e.goalNodes(func(int) bool { return true }), 0)
+	return e.beginMove(e.targetNodes(func(int) bool { return true }), 0)
 }
 
 // WithHolds returns a successor epoch in which the given joining nodes receive no data yet. The list replaces all

@@ -31,7 +31,7 @@ func movingEpoch(t testing.TB) *Epoch {
 	e = ok(e.withReplacements([]Member{member("a")}))
 	e = ok(e.WithHolds(8, []string{"held", "awaited"}))
 	e = ok(e.WithIntent([]byte("intent")))
-	e, _, err = e.beginMove(e.goalNodes(func(int) bool { return true }), 77)
+	e, _, err = e.beginMove(e.targetNodes(func(int) bool { return true }), 77)
 	return ok(e, err)
 }
 

@@ -12,7 +12,7 @@ import (
 type joinState struct {
 	wanted bool
 	// nameTaken holds the times of the first and last refusal in an unbroken series of ErrNameTaken refusals.
-	nameTaken struct{ since, lastSentAt time.Time }
+	nameTaken struct{ since, lastRefusedAt time.Time }
 	denied    error
 	// seeds holds the seed addresses as of the last tick.
 	seeds []string
@@ -124,10 +124,10 @@ func (a *Agent) Denied() (joinRefusal error) { return a.join.denied }
 // noteNameTaken records an ErrNameTaken refusal and returns how long such refusals have continued.
 func (a *Agent) noteNameTaken() time.Duration {
 	t := &a.join.nameTaken
-	if a.now.Sub(t.lastSentAt) > 2*maxRetryDelay {
+	if a.now.Sub(t.lastRefusedAt) > 2*maxRetryDelay {
 		t.since = a.now
 	}
-	t.lastSentAt = a.now
+	t.lastRefusedAt = a.now
 	return a.now.Sub(t.since)
 }
 

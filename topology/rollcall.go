@@ -185,8 +185,8 @@ func (r *rollCall) allReadFormat(nodes []Member, format int) bool {
 	return !slices.ContainsFunc(nodes, func(m Member) bool { return r.answers[m.Addr].format < format })
 }
 
-// presentNodes returns the voters and all other answering nodes whose IDs do not conflict, sorted by ID.
-func (r *rollCall) presentNodes(voters []Member) []Member {
+// answeringNodes returns the voters and all other answering nodes whose IDs do not conflict, sorted by ID.
+func (r *rollCall) answeringNodes(voters []Member) []Member {
 	all := slices.Clone(voters)
 	for _, addr := range slices.Sorted(maps.Keys(r.answers)) {
 		p := r.answers[addr]
