@@ -23,7 +23,8 @@ import (
 // adjusts each client that assumes a role.
 func findCredentials(settings aws.Config, tokenService func(*sts.Options)) (*credentials.Credentials, error) {
 	variable := func(name string) string { return strings.TrimSpace(os.Getenv(name)) }
-	id, secret := variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")
+	id := variable("AWS_ACCESS_KEY_ID")
+	secret := variable("AWS_SECRET_ACCESS_KEY")
 	switch token := tokenFile(os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE")); {
 	case id != "" && secret != "":
 		return credentials.NewStaticV4(id, secret, variable("AWS_SESSION_TOKEN")), nil

@@ -75,7 +75,8 @@ func (r *renewer) RetrieveWithCredContext(cc *credentials.CredContext) (credenti
 
 func (r *renewer) renew(ctx context.Context) error {
 	if texts := r.readFiles(); r.source == nil || !slices.Equal(texts, r.texts) {
-		r.texts, r.source = texts, cacheOf(r.open())
+		r.texts = texts
+		r.source = cacheOf(r.open())
 	}
 	if !r.renewing {
 		r.source.Invalidate()
@@ -89,7 +90,8 @@ func (r *renewer) renew(ctx context.Context) error {
 	if !fresh.HasKeys() { // the client would go on unsigned
 		return errors.New("there is no key")
 	}
-	r.last, r.renewAt = fresh, time.Time{}
+	r.last = fresh
+	r.renewAt = time.Time{}
 	if fresh.CanExpire {
 		r.renewAt = fresh.Expires.Add(-time.Until(fresh.Expires) / 5)
 	}

@@ -39,7 +39,7 @@ func Open(address string) (*Bucket, error) {
 		return nil, invalidf("the parameters of the bucket: %v", err)
 	}
 	for name := range query {
-		if name != "endpoint" && name != "region" || query.Get(name) == "" { // else a mistake would send the data to Amazon
+		if (name != "endpoint" && name != "region") || query.Get(name) == "" { // else a mistake would send the data to Amazon
 			return nil, invalidf("the parameter %q of the bucket is empty or unknown; there are endpoint and region", name)
 		}
 	}
@@ -88,7 +88,7 @@ func parseEndpoint(text string) (*url.URL, error) {
 		text = "//" + text
 	}
 	u, err := url.Parse(text)
-	if err != nil || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.Scheme != "" && u.Scheme != "http" && u.Scheme != "https" {
+	if err != nil || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || (u.Scheme != "" && u.Scheme != "http" && u.Scheme != "https") {
 		return nil, invalidf("write the endpoint of the bucket as https://HOST:PORT")
 	}
 	scheme := "https"
@@ -110,9 +110,11 @@ func tokenService(settings aws.Config, bucket *url.URL, region string) func(*sts
 		address = complete.String()
 	}
 	return func(o *sts.Options) {
-		o.Region, o.BaseEndpoint = region, nil
+		o.Region = region
+		o.BaseEndpoint = nil
 		if address != "" { // The client refuses an address beside the options for Amazon's hosts.
-			o.BaseEndpoint, o.EndpointOptions = &address, sts.EndpointResolverOptions{}
+			o.BaseEndpoint = &address
+			o.EndpointOptions = sts.EndpointResolverOptions{}
 		}
 	}
 }

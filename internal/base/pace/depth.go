@@ -45,7 +45,8 @@ func (d *Depth) Read(now time.Time, took time.Duration, beside int, waiting bool
 		d.alone = 0
 	}
 	if beside < LeastDepth && took > d.alone {
-		d.alone, d.aloneAt = took, now
+		d.alone = took
+		d.aloneAt = now
 	}
 	limit := d.Limit(now)
 	queued := IsSlow(took) && took > 2*d.alone

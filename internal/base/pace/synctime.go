@@ -33,9 +33,11 @@ func (s *SyncTime) Note(began, ended time.Time) {
 	if began.Before(s.mu.ended) {
 		return
 	}
-	took, recent := ended.Sub(began), s.Of(1)
+	took := ended.Sub(began)
+	recent := s.Of(1)
 	s.recent.Store(int64(max(min(took, 4*s.mu.took, longestSync), recent-recent/4)))
-	s.mu.ended, s.mu.took = ended, took
+	s.mu.ended = ended
+	s.mu.took = took
 }
 
 // Of is the time that so many writes take, one after the other.

@@ -36,9 +36,11 @@ func (w *Window) Answered(took, spent time.Duration, crowded bool) {
 	if w.quickest == 0 || took < w.quickest {
 		w.quickest = max(took, 1)
 	}
-	roundTrip, queued := w.quickest, max(w.quickest*3/2, queuedAfter)
+	roundTrip := w.quickest
+	queued := max(w.quickest*3/2, queuedAfter)
 	if crowded {
-		roundTrip, queued = min(took, roundTrip+crowdedWait), queued+crowdedWait
+		roundTrip = min(took, roundTrip+crowdedWait)
+		queued += crowdedWait
 	}
 	step := 1.0
 	if took > queued {

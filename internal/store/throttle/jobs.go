@@ -18,13 +18,16 @@ func (t *Throttle) Owes(job pace.Job, age time.Duration) {
 // Grant is how fast a job may go now.
 func (t *Throttle) Grant(job pace.Job) pace.Grant {
 	var load pace.Load
-	if load.Callers = t.Busy(); load.Callers && t.cores != nil {
+	load.Callers = t.Busy()
+	if load.Callers && t.cores != nil {
 		load.Cores, load.Idle = t.cores.Read()
 	}
 	now := run.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	load.Delay, load.Spare, load.Written = t.mu.state.Delay(now), t.mu.state.Rate(now), t.mu.writeRate
+	load.Delay = t.mu.state.Delay(now)
+	load.Spare = t.mu.state.Rate(now)
+	load.Written = t.mu.writeRate
 	return pace.Decide(load, job, t.mu.debts.Age(now, job))
 }
 
@@ -56,7 +59,9 @@ func (t *Throttle) Charge(job pace.Job, n int) time.Duration {
 	defer t.mu.Unlock()
 	now := run.Now()
 	drained := now.Sub(t.mu.charged).Seconds() * t.mu.drainRate
-	t.mu.inBucket, t.mu.charged, t.mu.drainRate = max(t.mu.inBucket-drained, 0)+float64(n), now, rate
+	t.mu.inBucket = max(t.mu.inBucket-drained, 0) + float64(n)
+	t.mu.charged = now
+	t.mu.drainRate = rate
 	wait := time.Duration(max(t.mu.inBucket-backgroundBurst, 0) / rate * float64(time.Second)).Round(time.Millisecond)
 	t.mu.debts.Rests(now.Add(wait), job)
 	return wait

@@ -73,7 +73,8 @@ func (q *ReadQueue) begin(now time.Time) Turn {
 func (q *ReadQueue) Leave(t Turn) {
 	others := int(q.atDisk.Add(-1))
 	took := run.Since(t.began)
-	now, slow := t.began.Add(took), pace.IsSlow(took)
+	now := t.began.Add(took)
+	slow := pace.IsSlow(took)
 	q.moved.Store(now.UnixNano())
 	q.slow.Store(slow)
 	hasQueued := slow && t.beside >= pace.LeastDepth

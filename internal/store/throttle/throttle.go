@@ -51,7 +51,9 @@ type Throttle struct {
 
 // Init must precede all other calls. A run that has to be repeatable passes no meter.
 func (t *Throttle) Init(cores *run.IdleMeter) {
-	t.cores, t.mu.countReads, t.mu.sampled = cores, func() uint64 { return 0 }, run.Now()
+	t.cores = cores
+	t.mu.countReads = func() uint64 { return 0 }
+	t.mu.sampled = run.Now()
 	t.mu.state = replica.NewThrottle(backgroundRate, backgroundBurst)
 	t.mu.inLog = map[vclock.Dot][]Follower{}
 }
@@ -72,7 +74,9 @@ func (t *Throttle) Busy() bool {
 		reads := t.mu.countReads()
 		t.mu.reading = float64(reads-t.mu.reads) >= busyReads*passed.Seconds()
 		t.mu.writeRate = int64(float64(t.mu.written) / passed.Seconds())
-		t.mu.reads, t.mu.written, t.mu.sampled = reads, 0, now
+		t.mu.reads = reads
+		t.mu.written = 0
+		t.mu.sampled = now
 	}
 	return t.mu.state.Busy(now) || t.mu.reading
 }
@@ -92,7 +96,8 @@ func (t *Throttle) Began(now time.Time, batch []lsm.Record) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.mu.state.Began(now); t.mu.state.Delay(now) > trackAfter {
+	t.mu.state.Began(now)
+	if t.mu.state.Delay(now) > trackAfter {
 		for i := range batch {
 			if r := &batch[i]; r.Kind != lsm.Causal && t.mu.inLog[r.Max] == nil {
 				t.mu.inLog[r.Max] = nil
