@@ -2,6 +2,7 @@ package coord
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"example.com/kvstore/crdt"
@@ -91,7 +92,7 @@ func (c *strongChange) renew(f *paxos.Found, now time.Time, applied vclock.Dot) 
 	old := c.dots
 	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issue(f, state.Context().Max().Stamp))
 	switch {
-	case len(alive) == 0:
+	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsEmptied): // A delete or an expiry ends all items.
 		return decision{}, nil
 	case !found && f.HasMergedSince(applied):
 		return decision{}, errFateUnknown

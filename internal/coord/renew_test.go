@@ -52,6 +52,12 @@ func TestRenewedChange(t *testing.T) {
 				_, err := renew(vclock.Join(sealed, onLost))
 				require.Equal(t, errFateUnknown, err, "the merge has taken it away already")
 
+				merged := vclock.Join(sealed, onLost)
+				removal := crdt.Mutation{Kind: crdt.MapKind, Field: other.Field, Remove: true}
+				empty := changed(merged, removal, vclock.Dot{Stamp: seal + 1, Actor: 1})
+				_, err = renew(merged.Write(merged.History, paxos.DeleteKeeping(empty.Dot, empty.Value)))
+				require.Equal(t, errFateUnknown, err, "the removal of another field has emptied the map after that merge")
+
 				lateDelete := vclock.Plain(vclock.Sibling{Dot: vclock.Dot{Stamp: first - 1, Actor: 2}, Tombstone: true})
 				_, err = renew(vclock.Join(sealed, lateDelete))
 				require.NoError(t, err, "a plain write merges nothing")
