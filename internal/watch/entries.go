@@ -166,9 +166,13 @@ func (h *Hub) expireLocked(now instant) time.Duration {
 		if !defences.WatchRenewal && f.storeLocked(e, Read{e.state.Load().Value.Record, at}) {
 			f.announceLocked(now)
 		}
-		// A read at a node with a faster clock may have missed the value that much earlier. A watcher that has begun
+		// A read at a node with a faster clock may have missed the value somewhat earlier. A watcher that has begun
 		// since must not be told the value, so the last read proves nothing from then on.
-		since := now + left - h.life.MaxClockOffset
+		lead := h.life.MaxClockOffset
+		if f.asOf >= f.awaited { // No watcher is waiting to begin, and a long lead would make a busy feed stale.
+			lead = min(lead, tick)
+		}
+		since := now + left - lead
 		e.readAt = min(e.readAt, max(since, 1))
 		f.reportLocked(e.key, nil, since, now)
 	}

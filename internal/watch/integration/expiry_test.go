@@ -1,6 +1,7 @@
 package integration_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -24,6 +25,33 @@ func TestSimExpiryByAFasterClock(t *testing.T) {
 			require.ErrorIs(t, err, kvstore.ErrNotFound)
 			time.Sleep(time.Second)
 			require.Equal(t, kvstore.Expired, f.last().Kind, level)
+		}
+	})
+}
+
+// Some key is always being read because it has just expired. That does not make the watch stale, however far the
+// clocks may differ.
+func TestSimSteadyExpiriesAreNotStale(t *testing.T) {
+	o := &kvtest.Options{MinDelay: 20 * time.Millisecond, MaxDelay: 25 * time.Millisecond}
+	o.Configure = func(_ int, o *kvstore.Options) { o.MaxClockOffset = 5 * time.Second }
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		const keys = 200
+		var batch kvstore.Batch
+		for i := range keys {
+			batch.Put(fmt.Sprint("key", i), []byte("value"), kvstore.TTL(2*time.Second+time.Duration(i)*30*time.Millisecond))
+		}
+		db := c.Node(0).DB()
+		require.NoError(t, db.Apply(t.Context(), &batch))
+		expired := 0
+		for e, err := range db.Watch(t.Context(), kvstore.Prefix("key")) {
+			require.NoError(t, err)
+			require.NotEqual(t, kvstore.Stale, e.Kind)
+			if e.Kind == kvstore.Expired {
+				expired++
+			}
+			if expired == keys {
+				break
+			}
 		}
 	})
 }
