@@ -335,5 +335,5 @@ func (c *Coordinator) answerForward(r cluster.Request, out result, err error) {
 		p = replica.ForwardReply{Reply: p.Reply, Fault: replica.FaultInvalid, Unknown: true, Text: err.Error()}
 		head, _ = p.AppendHead(nil)
 	}
-	r.Reply(head, p.Held.Value)
+	r.Reply(r.WithWatermark(nil, head), p.Held.Value) // The sender judges the expiry of the record.
 }

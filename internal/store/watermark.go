@@ -88,6 +88,13 @@ func (w *Watermark) noteRestart(ago time.Duration, maxStamp uint64) {
 	})
 }
 
+// MayBeLost reports whether the node has restarted so recently that some clock may still be behind the watermark of
+// its previous process.
+func (w *Watermark) MayBeLost() bool {
+	lost := w.lost.Load()
+	return lost != nil && run.Since(lost.keepUntil) <= 0
+}
+
 // MayHaveForgotten reports whether the node's previous process may have confirmed the expiry of a value in r that the
 // present watermark does not cover. That is possible only for MaxClockOffset after a restart.
 func (w *Watermark) MayHaveForgotten(r *replica.Record) bool {

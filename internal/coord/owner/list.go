@@ -34,6 +34,7 @@ func (o *Owner) list(m *Memory, q *replica.ScanRequest, deadline time.Time) (Lis
 	inDoubt := func(r replica.KeyRecord) bool {
 		c.Record = r.Record
 		c.Doubts = o.store.Ballots.Doubts(drops, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
+		c.MayHaveExpired = o.store.Watermark.MayHaveForgotten(&c.Record)
 		return c.NotFirm() || c.Swept // a page takes long enough for a ballot to end and be forgotten
 	}
 	return Listed{p, err == nil && !slices.ContainsFunc(p.Records, inDoubt)}, err

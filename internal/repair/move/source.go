@@ -173,6 +173,8 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error 
 		return errs.NotReady
 	case m.store.Damage.Incomplete().Has(p):
 		return errs.Damaged
+	case v.Moving(p) && m.store.Watermark.MayBeLost(): // The new owner would not learn of confirmed expiries.
+		return errs.Overloaded
 	case q.Promise > m.store.Clock.In(0):
 		return errs.ClockSkew
 	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.At(p).Promised):
