@@ -55,11 +55,13 @@ func (db *DB) Backup(ctx context.Context, dir string) error {
 
 func (db *DB) checkpoint(ctx context.Context, dir string, link bool) error {
 	dir = vfs.Abs(db.opts.FS, dir)
-	return db.copyTo(ctx, dir, func(ctx context.Context, note store.Note) error { return db.store.Checkpoint(ctx, dir, link, note) })
+	return db.copyTo(ctx, dir, func(ctx context.Context, note store.BackupMetadata) error {
+		return db.store.Checkpoint(ctx, dir, link, note)
+	})
 }
 
 // copyTo does what all kinds of copies have in common, around write.
-func (db *DB) copyTo(ctx context.Context, dir string, write func(context.Context, store.Note) error) error {
+func (db *DB) copyTo(ctx context.Context, dir string, write func(context.Context, store.BackupMetadata) error) error {
 	if dir == "" {
 		return errs.Invalidf("the directory of a checkpoint has no name")
 	}
@@ -79,9 +81,9 @@ func (db *DB) copyTo(ctx context.Context, dir string, write func(context.Context
 }
 
 // checkpointNote has what this node is known to lack, also by the hints that others keep for it.
-func (db *DB) checkpointNote(ctx context.Context) store.Note {
+func (db *DB) checkpointNote(ctx context.Context) store.BackupMetadata {
 	s, _ := db.Status(ctx) // what makes it fail ends the checkpoint too
-	note := store.Note{Ready: s.Ready}
+	note := store.BackupMetadata{Ready: s.Ready}
 	for _, m := range s.Members {
 		if m.Self && s.Ready {
 			note.Lacking = m.Lacking
@@ -124,8 +126,8 @@ func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (Back
 		return BackupInfo{}, err
 	}
 	dir = vfs.Abs(db.opts.FS, dir)
-	var done store.Increment
-	err := db.copyTo(ctx, dir, func(ctx context.Context, note store.Note) (err error) {
+	var done store.IncrementalResult
+	err := db.copyTo(ctx, dir, func(ctx context.Context, note store.BackupMetadata) (err error) {
 		if db.cluster.View() == nil { // its empty backups would push others out
 			return db.cluster.NotReady()
 		}
@@ -144,7 +146,7 @@ func (db *DB) PruneBackups(ctx context.Context, backup string, keep int) (Backup
 		return BackupInfo{}, err
 	}
 	backup = vfs.Abs(db.opts.FS, backup)
-	var done store.Increment
+	var done store.IncrementalResult
 	err := db.background(ctx, func(ctx context.Context) (err error) {
 		done, err = db.store.PruneBackups(ctx, backup, keep)
 		return err
@@ -160,7 +162,7 @@ func checkKeep(keep int) error {
 }
 
 // reportBackup logs the warnings, and gives the result in its public form.
-func (db *DB) reportBackup(done store.Increment) BackupInfo {
+func (db *DB) reportBackup(done store.IncrementalResult) BackupInfo {
 	for _, warning := range done.Warnings {
 		db.life.Logger.Warn("kvstore: " + warning)
 	}
@@ -222,11 +224,11 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	if err := opts.validate(); err != nil {
 		return err
 	}
-	opts.Logger = outlet.Guard(opts.Logger)
-	life := run.NewLife(run.Settings{Clock: opts.Clock, Logger: opts.Logger})
+	opts.Logger = outlet.RecoverPanics(opts.Logger)
+	life := run.NewLifecycle(run.Settings{Clock: opts.Clock, Logger: opts.Logger})
 	defer life.Stop()
 	err := restore.Run(life, opts.storeConfig(dir, nil), from, restore.Options{Strict: o.Strict, AllowPartial: o.AllowPartial, ColdDir: cold, Before: o.Before})
-	return errs.Public(err)
+	return errs.ToPublic(err)
 }
 
 // A Bucket holds the objects of an archive. DirBucket gives one, and so does the module contrib/s3; kvtest.CheckBucket
@@ -317,7 +319,7 @@ type Gap struct{ After, Before time.Time }
 
 // String has a line for each thing that there is to tell.
 func (s ArchiveStatus) String() (lines string) {
-	format := func(t time.Time) string { return archive.Format(t.UnixMilli()) }
+	format := func(t time.Time) string { return archive.FormatTime(t.UnixMilli()) }
 	if !s.Restored.IsZero() {
 		lines += fmt.Sprintf("the cluster began with a restore that reached %s\n", format(s.Restored))
 	}
@@ -345,7 +347,7 @@ func (db *DB) archiveStatus(ctx context.Context, v *cluster.View) ArchiveStatus 
 			s.Gaps = append(s.Gaps, Gap{archive.Time(g.From), archive.Time(g.Through)})
 		}
 	}
-	s.Fault = cmp.Or(s.Fault, db.restorer.Lacks())
+	s.Fault = cmp.Or(s.Fault, db.restorer.PartialRestoreWarning())
 	return s
 }
 
@@ -408,7 +410,7 @@ func (db *DB) openArchive() {
 			source.Remote = remote(r.Bucket, r.Keys)
 		}
 		if r.IfArchived {
-			config.ComesBackFrom = source.Remote
+			config.AutoRestoreSource = source.Remote
 		}
 		db.restorer.Source = source
 	}
@@ -426,7 +428,7 @@ func (db *DB) openArchive() {
 // doubtArchive tells, once in a start, why the node is less safe than its operator may think.
 func (db *DB) doubtArchive(local *archiver.LocalState) error {
 	if db.archiver == nil {
-		if local.MissArchive() {
+		if local.NoteStartWithoutArchive() {
 			return wording.Errorf("this node has kept an archive until this start, and now keeps none; set {Options.Archive|--archive} again, " +
 				"or if that is meant, restart the node once more")
 		}

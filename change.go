@@ -204,7 +204,7 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 		return Plan{}, err
 	}
 	defer db.life.Calls.Leave()
-	if err := cmp.Or(run.Ended(ctx), change.checkNames()); err != nil {
+	if err := cmp.Or(run.ContextErr(ctx), change.checkNames()); err != nil {
 		return Plan{}, err
 	}
 	v := db.cluster.View()
@@ -222,12 +222,12 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 			p.AtRisk = append(p.AtRisk, fmt.Sprintf(wording.For(ctx).Of("%s has no {Weight|weight} here and is planned as a proxy; {Change|the change} goes by its own {options|settings} then"), n.ID))
 		}
 	}
-	p.Replicas, p.WantedReplicas = move.Replicas(after)
+	p.Replicas, p.WantedReplicas = move.CountReplicas(after)
 	p.Bytes, p.Duration = db.estimate(ctx, v, p.Moves)
-	if compared, bytes := move.Compared(next); compared > 0 {
-		p.Compared, p.Bytes, p.Duration = compared, p.Bytes+bytes, max(p.Duration, db.move.Takes(bytes))
+	if compared, bytes := move.EstimateComparisons(next); compared > 0 {
+		p.Compared, p.Bytes, p.Duration = compared, p.Bytes+bytes, max(p.Duration, db.move.EstimateDuration(bytes))
 	}
-	if err := run.Ended(ctx); err != nil {
+	if err := run.ContextErr(ctx); err != nil {
 		return Plan{}, err
 	}
 	return p, nil
@@ -240,11 +240,11 @@ func (db *DB) estimate(ctx context.Context, v *cluster.View, moves []ring.Move) 
 	for _, m := range moves {
 		moving.Add(int(m.Partition))
 	}
-	sizes, gets := db.move.Sizes(ctx, v, moving), map[string]int64{}
+	sizes, gets := db.move.EstimateSizes(ctx, v, moving), map[string]int64{}
 	for _, m := range moves {
 		bytes += sizes[int(m.Partition)]
 		gets[m.To] += sizes[int(m.Partition)]
-		takes = max(takes, db.move.Takes(gets[m.To]))
+		takes = max(takes, db.move.EstimateDuration(gets[m.To]))
 	}
 	return bytes, takes
 }
@@ -355,7 +355,7 @@ func (p Progress) String() string {
 // caller stops, or with ErrClosed when the node is closed, which does not wait for it.
 func (db *DB) Repair(ctx context.Context, opts ...RepairOption) iter.Seq2[Progress, error] {
 	return func(yield func(Progress, error) bool) {
-		v, err := db.cluster.Serving()
+		v, err := db.cluster.ServingView()
 		if closed := db.background(ctx, func(context.Context) error { return nil }); closed != nil || err != nil {
 			yield(Progress{}, cmp.Or(closed, err))
 			return
@@ -372,7 +372,7 @@ func (db *DB) Repair(ctx context.Context, opts ...RepairOption) iter.Seq2[Progre
 
 // repairWith compares all that is shared with one node, and reports whether the repair goes on.
 func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, yield func(Progress, error) bool) bool {
-	piece := repair.Piece{Partitions: v.Shared(n.UID)}
+	piece := repair.Chunk{Partitions: v.Shared(n.UID)}
 	for p := (Progress{Node: n.ID, Total: piece.Partitions.Len()}); p.Partitions < p.Total; {
 		var r repair.Result
 		err := db.background(ctx, func(ctx context.Context) (err error) {
@@ -382,7 +382,7 @@ func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, 
 		if p.Differed, p.Sent, p.Received, p.Bytes = r.Tokens, r.Sent, r.Received, r.Bytes; err != nil {
 			return yield(p, fmt.Errorf("kvstore: repair with %s: %w", n.ID, err)) && ctx.Err() == nil && !errors.Is(err, ErrClosed)
 		}
-		p.Partitions, piece.From = r.Covered(v, piece.Partitions).Len(), r.End+1
+		p.Partitions, piece.From = r.FinishedPartitions(v, piece.Partitions).Len(), r.End+1
 		if !yield(p, nil) || ctx.Err() != nil {
 			return false
 		}
@@ -395,5 +395,5 @@ func (db *DB) background(ctx context.Context, work func(context.Context) error) 
 	if ctx == nil {
 		return errNoContext
 	}
-	return errs.Public(db.life.Background(ctx, work))
+	return errs.ToPublic(db.life.Background(ctx, work))
 }

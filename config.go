@@ -157,7 +157,7 @@ func (o *Options) storeConfig(dir string, groupDone func()) store.Config {
 	return store.Config{
 		Dir: dir, FS: o.FS, Sync: o.Sync, MemoryBytes: o.MemoryBytes - o.archiveBytes(), ColdDir: o.ColdDir, ColdAfter: o.ColdAfter, ColdBottom: o.ColdBottom, Zstd: o.Zstd,
 		NodeID: o.NodeID, Cluster: o.Cluster, Listen: o.Listen, N: o.N, Seed: o.Seed,
-		Rejoin: o.Rejoin, Deserted: o.deserted, HasSeeds: len(o.Seeds) > 0, Volatile: volatile, GroupDone: groupDone,
+		Rejoin: o.Rejoin, Abandoned: o.deserted, HasSeeds: len(o.Seeds) > 0, Volatile: volatile, GroupDone: groupDone,
 	}
 }
 
@@ -166,7 +166,7 @@ func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config 
 		LocalLevels: o.localLevels(),
 		Cluster:     o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap, Expect: o.Expect, Rejoin: o.Rejoin,
 		Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight,
-		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum, Policy: o.policy(), ComesBack: o.comesBack(),
+		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum, Policy: o.policy(), RestoresAutomatically: o.comesBack(),
 		MemoryBytes: o.MemoryBytes, GossipInterval: o.GossipInterval, SuspectAfter: o.SuspectAfter,
 		ClusterKey: o.ClusterKey, TLS: o.TLS, Transport: o.Transport,
 		ClientToken: o.ClientToken, AdminToken: o.AdminToken, ClientCAs: o.ClientCAs, GetClientCAs: o.GetClientCAs,
@@ -272,7 +272,7 @@ func (o *Options) FromEnv() (dir string, err error) {
 	if o == nil {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
 	}
-	o.unknownVariables = slices.Concat(settings.Unknown(), settings.ServeOnly(), settings.Twins(), o.overriddenVariables())
+	o.unknownVariables = slices.Concat(settings.Unknown(), settings.ServeOnly(), settings.DuplicateSecretWarnings(), o.overriddenVariables())
 	err = errors.Join(o.valuesFromEnv(), o.secretsFromEnv(), o.tlsFromEnv(), o.archiveFromEnv())
 	switch {
 	case err != nil:
@@ -399,7 +399,7 @@ func bucketOf(url, option string) (Bucket, error) {
 }
 
 func (o *Options) tlsFromEnv() (err error) {
-	log := outlet.Guard(cmp.Or(o.Logger, slog.New(slog.DiscardHandler)))
+	log := outlet.RecoverPanics(cmp.Or(o.Logger, slog.New(slog.DiscardHandler)))
 	if o.doubts == nil && settings.Variable("CLIENT_CA")+settings.Variable("TLS_CERT") != "" {
 		o.doubts = new(settings.Doubts)
 	}
@@ -431,8 +431,8 @@ func (o *Options) tlsFromEnv() (err error) {
 func withFullNames(dir string, o *Options) (string, *Options) {
 	full := *cmp.Or(o, &Options{})
 	defaults := full.withDefaults(dir)
-	fsys, log := defaults.FS, outlet.Guard(defaults.Logger)
-	full.ColdDir = settings.Place(log, fsys, full.ColdDir)
+	fsys, log := defaults.FS, outlet.RecoverPanics(defaults.Logger)
+	full.ColdDir = settings.ResolveDir(log, fsys, full.ColdDir)
 	if full.RestoreFrom != nil {
 		from := *full.RestoreFrom
 		from.Backups = slices.Clone(from.Backups)
@@ -441,7 +441,7 @@ func withFullNames(dir string, o *Options) (string, *Options) {
 		}
 		full.RestoreFrom = &from
 	}
-	return settings.Place(log, fsys, dir), &full
+	return settings.ResolveDir(log, fsys, dir), &full
 }
 
 // A renamedError is an error of Open that names the directory as its caller did, since its advice is

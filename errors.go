@@ -269,7 +269,7 @@ func (db *DB) outward(err error) error {
 		}
 		return &ConflictError{Item: it, outcome: failedOutcome(e.Unknown)}
 	}
-	return errs.PublicOfKey(err)
+	return errs.ToPublicForKeyCall(err)
 }
 
 // batchError is the error of a call for many keys, given that of each; nil if none failed.

@@ -82,7 +82,7 @@ func via[Info any](o *outlet.Outlet, log *slog.Logger, listener func(Info)) func
 	if listener == nil {
 		return nil
 	}
-	return func(info Info) { o.Send(func() { outlet.Tell(log, listener, info) }) }
+	return func(info Info) { o.Send(func() { outlet.CallListener(log, listener, info) }) }
 }
 
 // emit calls a listener, unless it is nil.

@@ -78,7 +78,7 @@ func (db *DB) settleExpiries(ctx context.Context, r *expiringReads, open []int, 
 		unconfirmed := db.coord.ConfirmExpiries(ctx, r.keys, r.got, expired, attempt)
 		open = append(thinned, db.reread(ctx, r, unconfirmed)...)
 	}
-	run.Each(coord.OneByOne, open, func(i int) {
+	run.ForEachParallel(coord.OneByOne, open, func(i int) {
 		r.items[i], r.failed[i] = db.deleteOrReread(ctx, r.level, r.items[i], r.got[i])
 	})
 }

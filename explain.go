@@ -70,7 +70,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 	}
 	defer db.life.Calls.Leave()
 	deadline, ended := db.life.Deadline(ctx)
-	v, err := db.cluster.Serving()
+	v, err := db.cluster.ServingView()
 	if err = cmp.Or(ended, err); err != nil {
 		return Explanation{}, err
 	}

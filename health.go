@@ -78,7 +78,7 @@ func (db *DB) checkHealth(ctx context.Context) error {
 	}
 	p := db.prove()
 	if _, err := run.Wait(ctx, p.began.Add(proofWait), p.done); err != nil {
-		if ended := run.Ended(ctx); ended != nil {
+		if ended := run.ContextErr(ctx); ended != nil {
 			return ended // what follows would wait for the other members
 		}
 		return cmp.Or(db.checkPace(p, run.Since(p.began), 0), p.missed(), db.checkStanding())
@@ -94,7 +94,7 @@ func notReadyf(format string, a ...any) error {
 // checkStanding is the part of Health that does not wait for the disk. Replicas run full together, and turning
 // callers away from all of them would also stop reads, and the deletes that make room.
 func (db *DB) checkStanding() error {
-	v, err := db.cluster.Serving()
+	v, err := db.cluster.ServingView()
 	refuses := db.store.Engine().Refuses()
 	switch {
 	case err != nil:
@@ -118,7 +118,7 @@ func (db *DB) checkStanding() error {
 	}
 	lacking := db.store.Damage.Incomplete()
 	if !refuses { // A full node cannot take what it has missed.
-		lacking = db.repair.NearNeeds().Union(lacking)
+		lacking = db.repair.PendingLocalRepairs().Union(lacking)
 	}
 	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
 		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice", n)
@@ -134,7 +134,7 @@ func (db *DB) checkOwners(v *cluster.View) error {
 	if err := db.checkCentre(v); err != nil {
 		return notReadyf("%w", err)
 	}
-	if owner := fleet.Stopping(v.Epoch, func(i int) bool { return v.Nodes[i].Near }); owner != "" {
+	if owner := fleet.StoppingOwner(v.Epoch, func(i int) bool { return v.Nodes[i].Near }); owner != "" {
 		return notReadyf("this node is new, and waits until %s has handed its data over", owner)
 	}
 	if owner := db.move.MissingOwner(v); owner != "" && !db.opts.Proxy {
@@ -260,13 +260,13 @@ func (db *DB) askOthers(deadline time.Time) hearsay {
 		return all
 	}
 	missed := func() error {
-		keeper := db.inspect.KeeperOfMissed(v, answers())
+		keeper := db.inspect.HolderOfMissedWrites(v, answers())
 		if keeper == "" || db.store.Engine().Refuses() {
 			return nil
 		}
 		return notReadyf("this node has missed writes, which %s has yet to hand over", keeper)
 	}
-	return hearsay{missed: missed, othersRefuse: func() bool { return db.inspect.OthersRefuse(v, answers()) }}
+	return hearsay{missed: missed, othersRefuse: func() bool { return db.inspect.OthersRefuseWrites(v, answers()) }}
 }
 
 // checkPace judges a log that has had the proof's record for so long, and has made ownSyncs for
@@ -339,7 +339,7 @@ const also = ". Also, "
 // advise gives the Advice of s, whose other fields are set. The present troubles come first, and may be nil.
 func (db *DB) advise(ctx context.Context, s *Status, troubles ...error) string {
 	var all []string
-	for _, fault := range slices.Concat(troubles, []error{db.checkCentre(db.cluster.View()), db.restorer.Fault(), db.archiveDoubt}, db.cluster.Faults(), db.move.Faults(), db.limits.Faults()) {
+	for _, fault := range slices.Concat(troubles, []error{db.checkCentre(db.cluster.View()), db.restorer.CheckLeftoverSettings(), db.archiveDoubt}, db.cluster.SetupProblems(), db.move.OptionErrors(), db.limits.SetupProblems()) {
 		if fault != nil {
 			all = append(all, adviceFor(ctx, fault))
 		}
@@ -349,7 +349,7 @@ func (db *DB) advise(ctx context.Context, s *Status, troubles ...error) string {
 
 // compareSettings has an error for each setting in which other members differ from this node.
 func (db *DB) compareSettings(ctx context.Context, v *cluster.View) (faults []error) {
-	others := db.inspect.OtherSettings(ctx, v)
+	others := db.inspect.MismatchedSettings(ctx, v)
 	for _, s := range sharedOptions {
 		if ids := others[s.name]; ids != nil {
 			faults = append(faults, wording.Errorf(s.wording+" is not the same at %s as at %s; restart those where it is wrong, one at a time, with the right one",

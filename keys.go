@@ -332,5 +332,5 @@ func (db *DB) allowStrong(ctx context.Context) error {
 	if db.store.Place().Strong() {
 		return nil
 	}
-	return db.move.NeedBallots(ctx)
+	return db.move.EnsureBallotsFormat(ctx)
 }

@@ -33,7 +33,7 @@ import (
 // called concurrently. A nil context is ErrInvalid.
 type DB struct {
 	opts    Options // with defaults filled in
-	life    *run.Life
+	life    *run.Lifecycle
 	store   *store.Store
 	cluster *cluster.Cluster
 	hints   *hints.Hints
@@ -87,7 +87,7 @@ func openAt(dir string, o *Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	reopen := db.cluster.AwaitFounding()
+	reopen := db.cluster.AwaitBootstrap()
 	if reopen == nil {
 		return db, nil
 	}
@@ -95,7 +95,7 @@ func openAt(dir string, o *Options) (*DB, error) {
 		return nil, err
 	}
 	again := *o
-	again.deserted = errors.Is(reopen, cluster.ErrDeserted)
+	again.deserted = errors.Is(reopen, cluster.ErrAbandoned)
 	return start(dir, &again) // as an empty node
 }
 
@@ -103,7 +103,7 @@ func openAt(dir string, o *Options) (*DB, error) {
 func start(dir string, o *Options) (*DB, error) {
 	given := *o
 	db := &DB{opts: given.withDefaults(dir), closed: make(chan error, 1)}
-	advertise, err := cluster.Advertised(given.Advertise, given.Listen)
+	advertise, err := cluster.AdvertisedAddr(given.Advertise, given.Listen)
 	if err != nil {
 		return nil, err
 	}
@@ -120,10 +120,10 @@ func start(dir string, o *Options) (*DB, error) {
 		db.opts.Logger.Warn("kvstore: " + variable)
 	}
 	db.opts.Events = db.opts.Events.through(&db.events, db.opts.Logger)
-	db.life = run.NewLife(run.Settings{Clock: db.opts.Clock, SystemClock: given.Clock == nil, Logger: db.opts.Logger,
+	db.life = run.NewLifecycle(run.Settings{Clock: db.opts.Clock, SystemClock: given.Clock == nil, Logger: db.opts.Logger,
 		MaxRequest: db.opts.MaxRequest, MaxClockOffset: db.opts.MaxClockOffset})
 	if err := db.open(cmp.Or(dir, "/kvstore"), &given); err != nil {
-		return nil, errors.Join(errs.Public(err), db.release(func() {}))
+		return nil, errors.Join(errs.ToPublic(err), db.release(func() {}))
 	}
 	db.store.Start()
 	db.clients.Start()
@@ -164,7 +164,7 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
 	db.watches = watch.New(life, db.store, db.cluster, ow, db.coord, o.WatchBytes)
-	if db.cluster.Reads(3) {
+	if db.cluster.ReadsFormat(3) {
 		db.watches.Serve()
 	}
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.gauges(), db.access.Sum)
@@ -195,7 +195,7 @@ func (db *DB) Ready(ctx context.Context) error {
 		return errNoContext
 	}
 	if err := db.cluster.AwaitReady(ctx); err != nil {
-		return errs.Public(err)
+		return errs.ToPublic(err)
 	}
 	db.move.AwaitOptions(ctx)
 	return nil
@@ -231,7 +231,7 @@ func (db *DB) closeAfter(patience time.Duration, lastUpload func()) error {
 		if patience > 0 {
 			_, _ = run.Wait(db.life.Context(), run.Now().Add(patience), db.life.Calls.Drained)
 		}
-		db.cluster.Goodbye()
+		db.cluster.AnnounceClose()
 		db.life.Closing.Store(true)
 		db.await("calls that are running", func() { <-db.life.Calls.Drained })
 		db.closed <- db.release(lastUpload)
@@ -261,12 +261,12 @@ func (db *DB) release(lastUpload func()) error {
 	}
 	db.life.Workers.Wait()
 	lastUpload()
-	return errors.Join(errs.Public(err), errs.Public(db.store.Close()))
+	return errors.Join(errs.ToPublic(err), errs.ToPublic(db.store.Close()))
 }
 
 // await calls wait, and logs what it waits for if that takes long.
 func (db *DB) await(what string, wait func()) {
-	run.Await(wait, func() {
+	run.WaitWithReports(wait, func() {
 		db.opts.Logger.Warn(wording.Of("kvstore: {Close|stopping} waits"), "directory", db.store.Dir(), "for", what)
 	})
 }
@@ -333,7 +333,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	switch {
 	case db.unarchived != nil:
 		unsafe = errors.Join(unsafe, fmt.Errorf("its last writes may not be in the archive: %v", db.unarchived))
-	case fullStop && db.archiver != nil && db.archiver.Counts():
+	case fullStop && db.archiver != nil && db.archiver.IsCaughtUp():
 		unsafe = nil
 	}
 	if unsafe != nil {

@@ -30,9 +30,9 @@ func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]
 }
 
 var (
-	itemSlices  run.Slices[Item]
-	foundSlices run.Slices[coord.Found]
-	writeSlices run.Slices[coord.Write]
+	itemSlices  run.SlicePool[Item]
+	foundSlices run.SlicePool[coord.Found]
+	writeSlices run.SlicePool[coord.Write]
 )
 
 // getMany is GetMany whose items lie in a slice from alloc.

@@ -130,7 +130,7 @@ func (db *DB) Metrics() Metrics {
 
 		Exchanges: r.Exchanges.Load(), FailedExchanges: r.FailedExchanges.Load(), ExchangeBytes: r.Bytes.Load(),
 		ExchangeTokens: r.Tokens.Load(), ExchangedSent: r.Sent.Load(), ExchangedReceived: r.Received.Load(),
-		ServedRecords: r.ServedRecords.Load(), FailedRounds: r.FailedRounds.Load(), NeedExchange: db.repair.Needs().Len(),
+		ServedRecords: r.ServedRecords.Load(), FailedRounds: r.FailedRounds.Load(), NeedExchange: db.repair.PendingRepairs().Len(),
 		Damages: r.Damages.Load(), Healed: r.Healed.Load(), Missing: r.Missing.Load(),
 
 		MovedInBytes: db.move.Counts.BytesIn.Load(), MovedOutBytes: db.move.Counts.BytesOut.Load(),
@@ -140,8 +140,8 @@ func (db *DB) Metrics() Metrics {
 	}
 	m.Denied, _ = db.access.Refusals()
 	m.DroppedAuditLines = db.droppedAuditLines()
-	m.HorizonAge, m.HintAge, m.CatchUpAge = db.store.Horizons.Age(), db.hints.Age(), db.repair.CatchUpAge()
-	m.MoveAge = db.move.Age()
+	m.HorizonAge, m.HintAge, m.CatchUpAge = db.store.Horizons.Age(), db.hints.BacklogAge(), db.repair.CatchUpAge()
+	m.MoveAge = db.move.StreamingAge()
 	m.Limits = db.readLimits(wording.Own(), true)
 	m.Ballots, m.Outbid, m.Seals = c.Ballots.Load(), c.Outbid.Load(), c.Seals.Load()
 	w := db.watches.Metrics()

@@ -293,7 +293,7 @@ type Options struct {
 	Seed uint64
 
 	upToFormat       int      // for this module's tests: see package older
-	deserted         bool     // the start before this one has ended with cluster.ErrDeserted
+	deserted         bool     // the start before this one has ended with cluster.ErrAbandoned
 	unknownVariables []string // a sentence for each variable that FromEnv did not know, or could not apply
 	missingArchive   string   // a sentence, if FromEnv has found signs of an archive but no URL
 

@@ -113,7 +113,7 @@ func (s served) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	return wire.Reply{Results: results}
 }
 
-var batchOpSlices run.Slices[batchOp]
+var batchOpSlices run.SlicePool[batchOp]
 
 func (s served) apply(ctx context.Context, q *wire.Request) wire.Reply {
 	b, options := Batch{ops: batchOpSlices.Get(len(q.Entries))[:0]}, make([]PutOption, len(q.Entries))

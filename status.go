@@ -164,11 +164,11 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		s.Advice = db.advise(ctx, &s, trouble)
 		return s, nil
 	}
-	held, wanted := move.Replicas(v.Ring)
+	held, wanted := move.CountReplicas(v.Ring)
 	s.Epoch, s.N, s.MissingReplicas = v.Number, v.Ring.N(), wanted-held
 	s.Format = v.Format()
-	s.HorizonAge, s.HintAge, s.CatchUpAge = db.store.Horizons.Age(), db.hints.Age(), db.repair.CatchUpAge()
-	s.MoveAge, s.CompactionAge = db.move.Age(), db.store.Engine().Metrics().DebtAge
+	s.HorizonAge, s.HintAge, s.CatchUpAge = db.store.Horizons.Age(), db.hints.BacklogAge(), db.repair.CatchUpAge()
+	s.MoveAge, s.CompactionAge = db.move.StreamingAge(), db.store.Engine().Metrics().DebtAge
 	states, kept, now := db.cluster.Gossip(), db.hints.Pending(), run.Now()
 	var asking sync.WaitGroup
 	if !v.Settled() && v.Self >= 0 {
@@ -180,12 +180,12 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	conditions, atRisk, noQuorum := db.inspect.Conditions(ctx, v)
 	asking.Wait()
 	s.AtRisk, s.NoQuorum, s.EstimatedKeys = atRisk, noQuorum, db.inspect.Keys(v, conditions)
-	seen := make([]move.Sighting, len(conditions))
+	seen := make([]move.MemberHealth, len(conditions))
 	for i, n := range v.Members {
 		c := &conditions[i]
-		seen[i] = move.Sighting{Answers: !c.Silent(), Replacement: c.Replacement, Incomplete: c.Incomplete()}
+		seen[i] = move.MemberHealth{Answers: !c.Silent(), Replacement: c.Replacement, Incomplete: c.Incomplete()}
 		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: unknown,
-			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop, Silent: c.Silent(), RefusesWrites: c.Refuses(),
+			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop, Silent: c.Silent(), RefusesWrites: c.RefusesWrites(),
 			Standby: v.Standing(i).Standby, Stopping: v.Standing(i).Stop != 0,
 			Joining: v.Standing(i).Joining, Leaving: v.Standing(i).Leaving, Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
 		if g, ok := states[n.ID]; ok {
@@ -204,7 +204,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		}
 	}
 	// Of a member that has only just started, or is turned away, the others all seem to be silent.
-	if db.cluster.Ready() || db.cluster.Stranded() {
+	if db.cluster.Ready() || db.cluster.IsStrandedWithoutMajority() {
 		// A member that has never been ready has not looked at the archive, and only owners know how far it reaches.
 		ownerAnswers := slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.Weight > 0 && !m.Silent })
 		archiveIsKnown := s.Archive.Enabled && db.cluster.Ready() && ownerAnswers

@@ -155,7 +155,7 @@ func (h *handler) authorize(r *http.Request, class access.Class) (access.Caller,
 	caller, p := h.guard.Check(r)
 	if p == nil && (caller.Grant() == "" || h.keyGuard.RequireCertificate) {
 		withoutGrants := *h.keyGuard
-		withoutGrants.Judge = access.None()
+		withoutGrants.Judge = access.NewWithoutGrants()
 		_, p = withoutGrants.Check(r)
 	}
 	return caller, p

@@ -38,7 +38,7 @@ func eventFromRecord(line slog.Record) logEvent {
 	var details []string
 	for a := range line.Attrs {
 		attrs[a.Key] = a.Value.String()
-		details = append(details, a.Key+": "+access.WithoutKeys(trimPackagePrefix(attrs[a.Key])))
+		details = append(details, a.Key+": "+access.RedactKeys(trimPackagePrefix(attrs[a.Key])))
 	}
 	switch {
 	case line.Message == "kvstore: member":

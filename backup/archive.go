@@ -35,8 +35,8 @@ func Open(ctx context.Context, b kvstore.Bucket, keys [][]byte) (*Archive, error
 		return nil, err
 	}
 	a := &Archive{remote: archive.NewRemote(b, checked)}
-	a.remote.Patient = true
-	c, err := a.remote.Empty().Refresh(ctx)
+	a.remote.RetryReadsLonger = true
+	c, err := a.remote.EmptyCatalog().Refresh(ctx)
 	if err == nil && len(c.Histories) == 0 {
 		_, err = c.View("", 0, 0)
 	}
@@ -105,7 +105,7 @@ func (a *Archive) Check(ctx context.Context) (Contents, error) {
 
 // String formats the size, the restorable period and each gap on separate lines.
 func (c Contents) String() string {
-	format := func(t time.Time) string { return archive.Format(t.UnixMilli()) }
+	format := func(t time.Time) string { return archive.FormatTime(t.UnixMilli()) }
 	text := fmt.Sprintf("%d objects, %.1f MB\n", c.Objects, float64(c.Bytes)/1e6)
 	if !c.RestorableUntil.IsZero() {
 		text += fmt.Sprintf("restorable from %s until %s\n", format(c.RestorableFrom), format(c.RestorableUntil))

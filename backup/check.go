@@ -96,14 +96,14 @@ func Check(dirs []string, o *Options) (Set, error) {
 	if err != nil {
 		return Set{}, err
 	}
-	life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler)})
+	life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler)})
 	defer life.Stop()
 	var (
 		set    Set
 		intact []*store.Contents
 		failed []error
 	)
-	for _, dir := range restore.Distinct(dirs) {
+	for _, dir := range restore.DistinctDirs(dirs) {
 		c, files, err := store.Inspect(life, fsys, dir, cold)
 		if err != nil {
 			set.Copies = append(set.Copies, Copy{Dir: dir, Err: err, Files: files})
@@ -116,7 +116,7 @@ func Check(dirs []string, o *Options) (Set, error) {
 			Epoch: c.Place.Number, Taken: c.Taken, Estimated: c.Estimated, Partitions: c.Place.Held.Len(), Lacking: c.Lacking})
 	}
 	if intact != nil {
-		v, err := restore.Judge(intact)
+		v, err := restore.CheckCoverage(intact)
 		set.AsOf = v.AsOf
 		set.Gaps = v.Gaps
 		set.Notes = v.Notes

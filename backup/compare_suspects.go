@@ -115,7 +115,7 @@ func (c *archiveComparer) waitForArchive(ctx context.Context) (*archive.View, er
 	const poll = 200 * time.Millisecond
 	s, known := c.archiveStatus(ctx)
 	now := run.Now()
-	deadline := run.Now().Add(c.archive.catalog.Load().Silence() + catchUpTimeout)
+	deadline := run.Now().Add(c.archive.catalog.Load().MaxTailInterval() + catchUpTimeout)
 	if known && !s.RestorableUntil.IsZero() {
 		// Use the cluster's clock instead of this machine's.
 		now = s.RestorableUntil.Add(s.Behind)
@@ -165,7 +165,7 @@ func (c *archiveComparer) reportDifferences(ctx context.Context, suspects []susp
 }
 
 func (c *archiveComparer) describeDifference(archived, live kvstore.Item) string {
-	written := func(it kvstore.Item) string { return archive.Format(archive.MillisOf(it.Modified)) }
+	written := func(it kvstore.Item) string { return archive.FormatTime(archive.MillisOf(it.Modified)) }
 	switch {
 	case !archived.Found():
 		return "the archive lacks the value of " + written(live)

@@ -88,7 +88,7 @@ func (s *Snapshot) scanTokenRange(ctx context.Context, lo, hi uint64, matches fu
 func (s *Snapshot) scanPrefix(ctx context.Context, call kvstore.Call) iter.Seq2[kvstore.Item, error] {
 	prefix := []byte(call.Prefix)
 	after := []byte(call.Cursor)
-	lo, hi := group.Tokens(strings.TrimSuffix(call.Prefix, call.NamePrefix))
+	lo, hi := group.TokenRange(strings.TrimSuffix(call.Prefix, call.NamePrefix))
 	if call.Cursor != "" {
 		lo = max(lo, ring.Token(string(call.Cursor)))
 	}

@@ -136,7 +136,7 @@ func (u *undoOperation) checkArchiveMatchesCluster(ctx context.Context, reached 
 	}
 	if err == nil && max(reached.UnixMilli(), s.Archive.RestorableUntil.Add(time.Second).UnixMilli()) < u.until.UnixMilli() {
 		return "", fmt.Errorf("%w: the archive is behind the cluster, whose status says why; the nearest time that works is %s",
-			kvstore.ErrNotReady, archive.Format(reached.UnixMilli()))
+			kvstore.ErrNotReady, archive.FormatTime(reached.UnixMilli()))
 	}
 	return s.Archive.ClusterID, err
 }
@@ -152,7 +152,7 @@ func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, 
 	if err != nil {
 		return err
 	}
-	views, err := catalog.Onwards(since, cluster)
+	views, err := catalog.ViewsSince(since, cluster)
 	u.deleted = map[string]time.Time{}
 	for _, v := range views {
 		onwards := u.archive.At(time.Time{})
@@ -216,7 +216,7 @@ func sameValueAndExpiry(a, b kvstore.Item) bool {
 }
 
 func (u *undoOperation) revertPending(ctx context.Context) (err error) {
-	run.Each(undoConcurrency, u.pending, func(c *keyChange) { c.Action, c.Why, c.err = u.revert(ctx, c.before, c.after) })
+	run.ForEachParallel(undoConcurrency, u.pending, func(c *keyChange) { c.Action, c.Why, c.err = u.revert(ctx, c.before, c.after) })
 	for _, c := range u.pending {
 		c.Key = c.after.Key
 		if c.err != nil {

@@ -213,7 +213,7 @@ func (t *task) wait(k *call, op wire.Op, changes bool) error {
 		}
 		if k.done() {
 			return nil
-		} else if err := run.Ended(t.ctx); err != nil {
+		} else if err := run.ContextErr(t.ctx); err != nil {
 			return err
 		}
 		now := clock()
@@ -272,7 +272,7 @@ func (s *sweeper) wake() {
 func (c *Client) sweep() {
 	for c.life.Pause(sweepEvery) {
 		now := int64(clock())
-		for _, k := range c.calls.Every() {
+		for _, k := range c.calls.All() {
 			if late := k.late.Load(); late != 0 && late <= now {
 				k.wake.Set()
 			}

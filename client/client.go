@@ -38,7 +38,7 @@ const meetOthers = 250 * time.Millisecond
 // enough for a process.
 type Client struct {
 	opts    Options
-	life    *run.Life
+	life    *run.Lifecycle
 	members *members
 	calls   *run.Pool[call]
 	sweeper sweeper
@@ -73,7 +73,7 @@ func Dial(ctx context.Context, seeds []string, o *Options) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{opts: o.withDefaults(), calls: run.NewPool(maxCalls, newCall), opening: newOpeningLimit()}
-	c.life, c.close = run.NewLife(run.Settings{MaxRequest: c.opts.Timeout}), sync.OnceValue(c.release)
+	c.life, c.close = run.NewLifecycle(run.Settings{MaxRequest: c.opts.Timeout}), sync.OnceValue(c.release)
 	c.members, c.sweeper.alarm = newMembers(c.life, &c.opts, seeds, c.jitter), run.NewSignal()
 	c.recording, _ = c.opts.Transport.(recording)
 	c.random.Store(run.Rand(o.Seed, "client", 0).Uint64())

@@ -103,7 +103,7 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 		return errs.Closed
 	}
 	whole.local = slices.ContainsFunc(b.entries, func(e wire.Entry) bool { return isLocal(e.Level) })
-	run.Each(sharesAtOnce, b.split(c.members.table.Load(), whole.local, c.mayBundle(ctx, b.entries)), func(share []int) {
+	run.ForEachParallel(sharesAtOnce, b.split(c.members.table.Load(), whole.local, c.mayBundle(ctx, b.entries)), func(share []int) {
 		t, err := whole, ended
 		t.key = b.entries[share[0]].Key
 		t.token = ring.Token(t.key)

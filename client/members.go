@@ -27,7 +27,7 @@ const lookupEvery, lookupSoon = 30 * time.Second, time.Second
 // members keeps links to the seeds and to all addresses that nodes tell of, and publishes what
 // they find as a table.
 type members struct {
-	life   *run.Life
+	life   *run.Lifecycle
 	opts   *Options
 	jitter func(time.Duration) time.Duration
 	lanes  []*transport.Mux // one for each slice of the token space
@@ -53,7 +53,7 @@ type seed struct {
 	err   error // of the last look-up
 }
 
-func newMembers(life *run.Life, o *Options, seeds []string, jitter func(time.Duration) time.Duration) *members {
+func newMembers(life *run.Lifecycle, o *Options, seeds []string, jitter func(time.Duration) time.Duration) *members {
 	m := &members{life: life, opts: o, jitter: jitter}
 	for _, name := range seeds {
 		m.mu.seeds = append(m.mu.seeds, seed{name: name})

@@ -109,7 +109,7 @@ func (n Node) begin(ctx context.Context) (t task, r *route, err error) {
 	case last.ready && last.ring != nil && last.ring.Index(n.id) < 0:
 		return t, nil, errs.Invalidf("%q is no member of the cluster; {Status|'kvctl status'} lists them", n.id)
 	}
-	return t, nil, last.unreachable(fmt.Sprintf("node %q does not answer; if it runs, give an address of it as %s", n.id, wording.Of("{a seed|--addr}")), run.Ended(ctx))
+	return t, nil, last.unreachable(fmt.Sprintf("node %q does not answer; if it runs, give an address of it as %s", n.id, wording.Of("{a seed|--addr}")), run.ContextErr(ctx))
 }
 
 // finish waits for long work that tells of no steps.

@@ -153,9 +153,9 @@ func (t *task) route() (*route, error) {
 		case r != nil && t.ctx.Err() == nil:
 			return r, nil
 		case t.local:
-			return nil, last.unreachable("no node of the client's data centre answers", run.Ended(t.ctx))
+			return nil, last.unreachable("no node of the client's data centre answers", run.ContextErr(t.ctx))
 		default:
-			return nil, last.unreachable("no node answers", run.Ended(t.ctx))
+			return nil, last.unreachable("no node answers", run.ContextErr(t.ctx))
 		}
 	}
 }

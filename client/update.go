@@ -102,7 +102,7 @@ func (u *update) attempt(r *route) error {
 		next.Value = value
 		next.Delete = deletes
 		next.KeepTTL = deletes
-		if err := run.Ended(u.ctx); err != nil {
+		if err := run.ContextErr(u.ctx); err != nil {
 			return u.failure(r, err, hadValue)
 		}
 		if err = u.exchange(r, &next, &p); err != nil && hadValue && p.Number != next.Number {

@@ -78,8 +78,8 @@ func (w *watcher) prepare(call *kvstore.Call) (err error) {
 	}
 	w.local = isLocal(w.begin.Level)
 	w.keyed = true
-	if _, ofGroup := group.OfPrefix(call.Prefix); ofGroup {
-		w.token, _ = group.Tokens(call.Prefix)
+	if _, ofGroup := group.ParsePrefix(call.Prefix); ofGroup {
+		w.token, _ = group.TokenRange(call.Prefix)
 	} else {
 		w.token = ring.Token(w.begin.Key) // so that a node shares its feed among all clients
 	}
@@ -265,7 +265,7 @@ func (w *watcher) wait(inbox <-chan news, over <-chan struct{}, pause <-chan tim
 		if w.client.life.Stopped() {
 			return n, false, errs.Closed
 		}
-		if err := run.Ended(w.ctx); err != nil {
+		if err := run.ContextErr(w.ctx); err != nil {
 			return n, false, err
 		}
 		var overdue <-chan time.Time

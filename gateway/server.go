@@ -104,7 +104,7 @@ func perConnTLSConfig(given *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config
 			}
 		}
 		c = cmp.Or(c, given).Clone()
-		if web.TrustsPublic(c) {
+		if web.TrustsPublicCAs(c) {
 			return nil, errPublicClients
 		}
 		c.NextProtos = []string{"http/1.1"}
@@ -123,7 +123,7 @@ func (o *Options) validateListenSecurity(at *net.TCPAddr, grants bool) error {
 		return invalidf("RequireCertificate would let nobody in; set TLS, with ClientCAs and tls.VerifyClientCertIfGiven")
 	case fixed && len(t.Certificates) == 0 && t.GetCertificate == nil:
 		return invalidf("TLS for HTTP has no certificate")
-	case fixed && web.TrustsPublic(t):
+	case fixed && web.TrustsPublicCAs(t):
 		return errPublicClients
 	case !at.IP.IsLoopback() && !authenticates:
 		return invalidf("HTTP at %s would be open to other machines; "+

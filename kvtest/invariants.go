@@ -11,7 +11,7 @@ import (
 // from it.
 func (c *Cluster) reportInvariantViolations() (restore func()) {
 	var reported sync.Map
-	return invariants.InsteadOfPanic(func(v invariants.Violation) {
+	return invariants.ReportInsteadOfPanic(func(v invariants.Violation) {
 		if _, again := reported.LoadOrStore(v.Rule, nil); !again {
 			c.T.Errorf("seed %d, at %v: %v", c.Seed, c.Now(), v)
 		}

@@ -203,7 +203,7 @@ func (c *claim) take(ctx context.Context) (*Lock, error) {
 
 // prepare fails if ctx has ended, or the KV is not known to keep conditions.
 func (c *claim) prepare(ctx context.Context) error {
-	err := run.Ended(ctx)
+	err := run.ContextErr(ctx)
 	if err == nil && !c.checked {
 		err = c.checkConditions(ctx)
 		c.checked = err == nil

@@ -53,7 +53,7 @@ func (c *claim) awaitChance(ctx context.Context, failure error) error {
 			}
 		}
 	}
-	return run.Ended(ctx)
+	return run.ContextErr(ctx)
 }
 
 // pause waits a little longer each time.

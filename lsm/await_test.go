@@ -70,7 +70,7 @@ func TestCloseSaysWhatItWaitsFor(t *testing.T) {
 				end := begin(tree)
 				closed := make(chan error, 1)
 				go func() { closed <- tree.Close() }()
-				time.Sleep(work.Quietly - 1)
+				time.Sleep(work.FirstReportDelay - 1)
 				synctest.Wait()
 				require.NotContains(t, log.String(), "Close waits")
 				time.Sleep(time.Nanosecond)

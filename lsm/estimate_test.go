@@ -14,7 +14,7 @@ func TestEstimatedBytes(t *testing.T) {
 	tree := openForGroups(t, vfs.NewMem(1), SyncAlways)
 	putUngrouped(t, tree, 500, 2000)
 	putGroup(t, tree, "tenant", 0, 1000, 2000)
-	lo, hi := group.Tokens(group.Prefix("tenant"))
+	lo, hi := group.TokenRange(group.Prefix("tenant"))
 	for _, where := range []string{"memtable", "table"} {
 		require.InEpsilon(t, 3e6, tree.EstimatedBytes(0, math.MaxUint64), 0.05, where)
 		require.InEpsilon(t, 2e6, tree.EstimatedBytes(lo, hi), 0.05, where)

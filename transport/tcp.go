@@ -27,7 +27,7 @@ func resolveAddrs(ctx context.Context, addr string) ([]string, error) {
 		// There is no name to resolve. If the address is malformed, the dial reports it.
 		return []string{addr}, nil
 	}
-	found, err := names.Hosts(ctx, host)
+	found, err := names.LookupHost(ctx, host)
 	if err != nil {
 		return nil, err
 	}

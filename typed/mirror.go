@@ -111,7 +111,7 @@ func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group 
 		return m, nil
 	case <-m.ended:
 	case <-ctx.Done():
-		stop(fmt.Errorf("waiting for group %q: %w", string(group), run.Ended(ctx)))
+		stop(fmt.Errorf("waiting for group %q: %w", string(group), run.ContextErr(ctx)))
 	}
 	m.Close()
 	if m.mu.stale != nil {

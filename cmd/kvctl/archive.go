@@ -191,7 +191,7 @@ func withClusterOrArchive(
 			return err
 		}
 		if reached.UnixMilli() != at.UnixMilli() {
-			out.notef("the archive has reached %s", archive.Format(reached.UnixMilli()))
+			out.notef("the archive has reached %s", archive.FormatTime(reached.UnixMilli()))
 		}
 		return run(ctx, r, snapshot, args)
 	})

@@ -78,7 +78,9 @@ func parseTimeOrAge(s string) (time.Time, error) {
 }
 
 // containsIncrementalBackups reports whether a user-supplied directory contains incremental backups.
-func containsIncrementalBackups(dir string) bool { return series.Holds(vfs.OS, filename.Portable(dir)) }
+func containsIncrementalBackups(dir string) bool {
+	return series.IsSeriesDir(vfs.OS, filename.Portable(dir))
+}
 
 // expandBackupSets replaces each directory written by 'backup --all' with its per-member subdirectories.
 func expandBackupSets(dirs []string) (expanded []string) {

@@ -73,7 +73,7 @@ func JudgeOf(store any) *Judge {
 	if db := UnwrapDB(Observed(store)); db != nil {
 		return db.Judge()
 	}
-	return access.None()
+	return access.NewWithoutGrants()
 }
 
 // An Observer is embedded in a wrapper, such as a tracer, that passes every call to Store unchanged. Code that

@@ -16,17 +16,17 @@ import (
 // A cluster makes what nodes have left when all is well.
 type cluster struct {
 	*rand.Rand
-	nodes []check.Remains
+	nodes []check.NodeContents
 }
 
 func newCluster(seed uint64) *cluster {
 	c := &cluster{Rand: rand.New(rand.NewPCG(seed, 3))}
 	for i := range 3 + c.IntN(3) {
-		c.nodes = append(c.nodes, check.Remains{Node: fmt.Sprint("n", i), Held: map[string]check.Holding{}})
+		c.nodes = append(c.nodes, check.NodeContents{Node: fmt.Sprint("n", i), Held: map[string]check.StoredRecord{}})
 	}
 	for k := range 5 + c.IntN(20) {
 		key := fmt.Sprint("key", k)
-		h := check.Holding{Dot: vclock.Dot{Stamp: c.Uint64N(1000), Actor: 1}, Tombstone: c.IntN(5) == 0}
+		h := check.StoredRecord{Dot: vclock.Dot{Stamp: c.Uint64N(1000), Actor: 1}, Tombstone: c.IntN(5) == 0}
 		h.Bytes = fmt.Sprint(h.Dot, h.Tombstone, k)
 		for _, n := range c.owners(key) {
 			if !h.Tombstone || c.IntN(2) == 0 { // else it is forgotten
@@ -47,12 +47,12 @@ func (c *cluster) owners(key string) []string {
 	return own
 }
 
-func (c *cluster) node(name string) *check.Remains {
-	return &c.nodes[slices.IndexFunc(c.nodes, func(n check.Remains) bool { return n.Node == name })]
+func (c *cluster) node(name string) *check.NodeContents {
+	return &c.nodes[slices.IndexFunc(c.nodes, func(n check.NodeContents) bool { return n.Node == name })]
 }
 
 // held gives a random owner and a key that it holds so.
-func (c *cluster) held(tombstone bool) (*check.Remains, string) {
+func (c *cluster) held(tombstone bool) (*check.NodeContents, string) {
 	for _, i := range c.Perm(len(c.nodes)) {
 		var keys []string
 		for key, h := range c.nodes[i].Held {
@@ -80,7 +80,7 @@ func TestConvergence(t *testing.T) {
 	}
 	for _, p := range []struct {
 		name   string
-		after  check.Settled
+		after  check.RepairStage
 		broken bool
 		plant  func(c *cluster) bool
 	}{
@@ -105,7 +105,7 @@ func TestConvergence(t *testing.T) {
 		{"an owner has a value that the others deleted", check.Exchanged, true, func(c *cluster) bool {
 			n, key := c.held(true)
 			if n != nil {
-				n.Held[key] = check.Holding{Bytes: "zombie"}
+				n.Held[key] = check.StoredRecord{Bytes: "zombie"}
 			}
 			return n != nil
 		}},
@@ -159,29 +159,29 @@ func TestLiveness(t *testing.T) {
 	for _, p := range []struct {
 		name   string
 		broken bool
-		plant  func(draw *rand.Rand, ops []check.Op, e *check.Expected)
+		plant  func(draw *rand.Rand, ops []check.Op, e *check.LivenessGoals)
 	}{
-		{"clean", false, func(*rand.Rand, []check.Op, *check.Expected) {}},
-		{"too many calls fail", true, func(draw *rand.Rand, ops []check.Op, _ *check.Expected) {
+		{"clean", false, func(*rand.Rand, []check.Op, *check.LivenessGoals) {}},
+		{"too many calls fail", true, func(draw *rand.Rand, ops []check.Op, _ *check.LivenessGoals) {
 			for i := range ops[:21] {
 				ops[i].Outcome = check.Outcome(1 + draw.IntN(2))
 			}
 		}},
-		{"calls are slow", true, func(_ *rand.Rand, ops []check.Op, _ *check.Expected) {
+		{"calls are slow", true, func(_ *rand.Rand, ops []check.Op, _ *check.LivenessGoals) {
 			for i := range ops[:30] {
 				ops[i].End = ops[i].Start + second
 			}
 		}},
-		{"there are few calls", true, func(_ *rand.Rand, ops []check.Op, _ *check.Expected) {
+		{"there are few calls", true, func(_ *rand.Rand, ops []check.Op, _ *check.LivenessGoals) {
 			for i := range ops[:21] {
 				ops[i].Start += 100 * second
 			}
 		}},
-		{"there are none", true, func(_ *rand.Rand, _ []check.Op, e *check.Expected) {
+		{"there are none", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessGoals) {
 			e.Phases[0].From, e.Phases[0].To, e.Phases[0].Calls = 50*second, 60*second, 0
 		}},
-		{"a bound is passed", true, func(_ *rand.Rand, _ []check.Op, e *check.Expected) { e.Peaks[0].Value = 101 }},
-		{"what should happen did not", true, func(_ *rand.Rand, _ []check.Op, e *check.Expected) { e.Sometimes["crash"] = 0 }},
+		{"a bound is passed", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessGoals) { e.Peaks[0].Value = 101 }},
+		{"what should happen did not", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessGoals) { e.Sometimes["crash"] = 0 }},
 	} {
 		t.Run(p.name, func(t *testing.T) {
 			for seed := range uint64(histories()) {
@@ -196,7 +196,7 @@ func TestLiveness(t *testing.T) {
 					i := 80 + draw.IntN(10)
 					ops[i].End = ops[i].Start + second
 				}
-				e := check.Expected{
+				e := check.LivenessGoals{
 					Phases:    []check.Phase{{Name: "calm", To: 10 * second, Calls: 80, Success: 0.9, Within: 100 * time.Millisecond, Quantile: 0.85}},
 					Peaks:     []check.Peak{{Name: "queue", Value: draw.Int64N(101), Most: 100}},
 					Sometimes: map[string]uint64{"crash": 1 + draw.Uint64N(5)},

@@ -8,7 +8,7 @@ import (
 )
 
 // A StoredRecord describes one node's local record of a key.
-type Holding struct {
+type StoredRecord struct {
 	// Dot is the highest dot in the record.
 	Dot vclock.Dot
 	// Tombstone is true for a plain or strong delete, which may be purged.
@@ -18,21 +18,21 @@ type Holding struct {
 }
 
 // NodeContents is what one node stores after all faults have ended and repair has had time to run.
-type Remains struct {
+type NodeContents struct {
 	Node string
 	// Held maps each key to the node's record.
-	Held map[string]Holding
+	Held map[string]StoredRecord
 	// Hints is the number of hints kept for other nodes. Marks is the number of partitions marked as needing
 	// anti-entropy.
 	Hints, Marks int
 }
 
 // A RepairStage says how far background repair should have progressed since the last fault.
-type Settled uint8
+type RepairStage uint8
 
 const (
 	// Exchanged means that the owners have had time to complete anti-entropy.
-	Exchanged Settled = iota
+	Exchanged RepairStage = iota
 	// Purged means that two horizon rounds have completed and all eligible tombstones have been purged.
 	Purged
 )
@@ -40,7 +40,7 @@ const (
 // Convergence checks that all owners of a key store the same record (I3), that no other node stores the key, and
 // that no hints remain (K5). Owners may purge a tombstone at different times, but all must have done so at the
 // stage Purged.
-func Convergence(nodes []Remains, owners func(key string) []string, after Settled) []Violation {
+func Convergence(nodes []NodeContents, owners func(key string) []string, after RepairStage) []Violation {
 	var violations []Violation
 	broken := func(key, format string, args ...any) {
 		violations = append(violations, Violation{"K5", Op{Key: key}, fmt.Sprintf(format, args...)})
@@ -57,7 +57,7 @@ func Convergence(nodes []Remains, owners func(key string) []string, after Settle
 	slices.Sort(keys)
 	for _, key := range slices.Compact(keys) {
 		own := owners(key)
-		var first *Remains
+		var first *NodeContents
 		for i := range nodes {
 			n := &nodes[i]
 			h, holds := n.Held[key]
@@ -82,7 +82,7 @@ func Convergence(nodes []Remains, owners func(key string) []string, after Settle
 
 // comparableBytes returns the contents that must be equal at all owners. A tombstone compares equal to a missing
 // record.
-func (h Holding) comparableBytes() string {
+func (h StoredRecord) comparableBytes() string {
 	if h.Tombstone {
 		return ""
 	}

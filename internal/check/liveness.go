@@ -26,7 +26,7 @@ type Peak struct {
 }
 
 // LivenessGoals holds the requirements that Liveness checks.
-type Expected struct {
+type LivenessGoals struct {
 	Phases []Phase
 	Peaks  []Peak
 	// Sometimes counts events that must occur at least once for the test to be meaningful, such as an injected
@@ -36,7 +36,7 @@ type Expected struct {
 
 // Liveness checks that each phase meets its success rate and latency, that no peak exceeds its limit, and that
 // every required event occurred (K8).
-func Liveness(history []Op, e Expected) []Violation {
+func Liveness(history []Op, e LivenessGoals) []Violation {
 	var violations []Violation
 	broken := func(format string, args ...any) {
 		violations = append(violations, Violation{"K8", Op{}, fmt.Sprintf(format, args...)})

@@ -11,11 +11,11 @@ import (
 )
 
 // A WatchEventKind identifies something that the consumer of a watch did or received.
-type Step uint8
+type WatchEventKind uint8
 
 const (
 	// Began means that the consumer started a watch or resumed an earlier one.
-	Began Step = iota
+	Began WatchEventKind = iota
 	// Stored means that the watch reported a value for a key.
 	Stored
 	// Gone means that the watch reported that a key no longer has a value.
@@ -27,8 +27,8 @@ const (
 )
 
 // A WatchEvent is one event at the consumer of a watch. Its times use the same clock as the history.
-type Told struct {
-	Step     Step
+type WatchEvent struct {
+	Step     WatchEventKind
 	At, AsOf time.Duration
 	Key      string
 	Value    []byte
@@ -42,7 +42,7 @@ type Told struct {
 //
 // The history must contain all writes of the watched keys, and those must be plain or conditional. The cost is
 // proportional to the number of events times the number of operations.
-func Watched(history []Op, steps []Told) (found []Violation) {
+func Watched(history []Op, steps []WatchEvent) (found []Violation) {
 	byKey := map[string]*watchedKey{}
 	for _, o := range history {
 		if byKey[o.Key] == nil {
@@ -96,7 +96,7 @@ type watchedKey struct {
 }
 
 // checkStored applies a Stored event. It returns a description of the violation, or "".
-func (k *watchedKey) checkStored(s *Told, began time.Duration) string {
+func (k *watchedKey) checkStored(s *WatchEvent, began time.Duration) string {
 	i := slices.IndexFunc(k.ops, func(o *Op) bool { return o.Kind == Put && o.Start <= s.At && bytes.Equal(o.Value, s.Value) })
 	if i < 0 {
 		return fmt.Sprintf("tells %q, which no write has stored", s.Value)

@@ -22,8 +22,8 @@ func TestWatched(t *testing.T) {
 	unknown.Outcome = Unknown
 	history := []Op{refused, write(Put, 10*s, "a", 0), unknown, read, write(Put, 20*s, "b", 0), write(Delete, 30*s, "", 0),
 		write(Put, 40*s, "brief", 5*s), write(Put, 43*s, "renewed", 10*s)}
-	stored := func(at time.Duration, value string) Told {
-		told := Told{Step: Stored, At: at, Key: "k", Value: []byte(value)}
+	stored := func(at time.Duration, value string) WatchEvent {
+		told := WatchEvent{Step: Stored, At: at, Key: "k", Value: []byte(value)}
 		for _, o := range history {
 			if o.Kind == Put && string(o.Value) == value {
 				told.Version = o.Version
@@ -31,12 +31,12 @@ func TestWatched(t *testing.T) {
 		}
 		return told
 	}
-	gone := func(at time.Duration) Told { return Told{Step: Gone, At: at, Key: "k"} }
-	asOf := func(at time.Duration) Told { return Told{Step: CaughtUp, At: at, AsOf: at} }
+	gone := func(at time.Duration) WatchEvent { return WatchEvent{Step: Gone, At: at, Key: "k"} }
+	asOf := func(at time.Duration) WatchEvent { return WatchEvent{Step: CaughtUp, At: at, AsOf: at} }
 
-	require.Empty(t, Watched(history, []Told{asOf(10 * s), stored(11*s, "a"), asOf(21 * s), gone(31 * s), asOf(35 * s),
+	require.Empty(t, Watched(history, []WatchEvent{asOf(10 * s), stored(11*s, "a"), asOf(21 * s), gone(31 * s), asOf(35 * s),
 		stored(44*s, "renewed"), {Step: Began, At: 45 * s}, {Step: Reset}, stored(46*s, "renewed"), asOf(53 * s), gone(53 * s), asOf(60 * s)}))
-	for why, steps := range map[string][]Told{
+	for why, steps := range map[string][]WatchEvent{
 		"no write has stored":  {stored(6*s, "refused")},
 		"a later read":         {stored(11*s, "unknown")},
 		"goes back to \"a\"":   {stored(21*s, "b"), stored(22*s, "a")},

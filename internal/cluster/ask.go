@@ -53,7 +53,7 @@ func (c *Cluster) SendBulk(to *Node, op replica.Op, msg []byte, deadline time.Ti
 func (c *Cluster) SendInto(
 	buf []byte, to *Node, via *transport.Peer, op replica.Op, head, body []byte, deadline time.Time, done func(Answer),
 ) error {
-	err := via.Call(op, deadline, head, body, completionFunc(func(body []byte, err error) { done(c.AnswerOf(buf, to, body, err)) }), 0)
+	err := via.Call(op, deadline, head, body, completionFunc(func(body []byte, err error) { done(c.ParseAnswer(buf, to, body, err)) }), 0)
 	if err != nil {
 		return errs.FromSend(err)
 	}
@@ -62,7 +62,7 @@ func (c *Cluster) SendInto(
 
 // ParseAnswer converts the result of a transport call to an Answer, appending the reply's body to buf. It also
 // passes the reply's header to ObserveReply.
-func (c *Cluster) AnswerOf(buf []byte, from *Node, body []byte, err error) Answer {
+func (c *Cluster) ParseAnswer(buf []byte, from *Node, body []byte, err error) Answer {
 	if err != nil {
 		return Answer{Err: errs.FromCall(err), Unsure: errs.MayHaveActed(err)}
 	}
@@ -71,7 +71,7 @@ func (c *Cluster) AnswerOf(buf []byte, from *Node, body []byte, err error) Answe
 	if err != nil {
 		return Answer{Err: err, Unsure: true}
 	}
-	c.Heard(&p, from)
+	c.ObserveReply(&p, from)
 	return Answer{append(buf, body...), p.Epoch, errs.FromStatus(p.Status), p.Status == replica.Uncertain, 0}
 }
 
@@ -149,7 +149,7 @@ func (c *Cluster) sendAndWaitWhileUp(ctx context.Context, uid, epoch uint64, sen
 			return a
 		case <-v.replaced:
 		case <-ctx.Done():
-			return Answer{Err: run.Ended(ctx)}
+			return Answer{Err: run.ContextErr(ctx)}
 		}
 	}
 }
@@ -212,7 +212,7 @@ func Decode[T any](a Answer, decode func([]byte) (T, error)) (reply T, err error
 // ObserveReply advances the clock to the reply's timestamp, and fetches the reply's epoch if it is newer. Send
 // calls it automatically. Single reads and writes must not allocate, so they use Node.Peer directly and call
 // ObserveReply themselves.
-func (c *Cluster) Heard(p *replica.Reply, from *Node) {
+func (c *Cluster) ObserveReply(p *replica.Reply, from *Node) {
 	// A timestamp that is too far ahead is ignored.
 	_ = c.store.Clock.Observe(p.Stamp)
 	if p.Epoch > c.View().Number {

@@ -44,8 +44,8 @@ func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, 
 	if err != nil {
 		return nil, errs.Invalidf("%w", err)
 	}
-	first.Ballots = m.cluster.Reads(3)
-	first.Roles = m.cluster.Reads(4)
+	first.Ballots = m.cluster.ReadsFormat(3)
+	first.Roles = m.cluster.ReadsFormat(4)
 	first.Policy = m.cluster.cfg.Policy
 	if m.seeds.mayHaveOtherNodes() {
 		m.firstEpoch = first
@@ -59,7 +59,7 @@ func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, 
 		return nil, err
 	}
 	chain := []*topology.Epoch{first}
-	return chain, m.cluster.store.SaveFirst(chain)
+	return chain, m.cluster.store.SaveFirstEpoch(chain)
 }
 
 // bootstrapCluster creates the cluster that Options.Bootstrap asks for, unless a seed already belongs to a cluster.
@@ -130,7 +130,7 @@ func (m *membership) startGrowthCheck(e *topology.Epoch) {
 //
 // With Options.Rejoin it waits to learn whether the node was removed, and returns ErrReopen if so. On a standby
 // whose owners were stopping, it waits to learn whether they are gone, and returns ErrAbandoned if so.
-func (c *Cluster) AwaitFounding() error {
+func (c *Cluster) AwaitBootstrap() error {
 	if c.awaitsBootstrap {
 		_, _ = run.Wait(c.life.Context(), run.Now().Add(bootstrapWait), c.members.startupDone)
 		v := c.View()

@@ -22,15 +22,15 @@ func (c *Cluster) Confined() bool { return c.confined.Load() }
 func (c *Cluster) ReadyAtDefaults() bool { return c.Ready() && (!c.Confined() || c.cfg.LocalLevels) }
 
 // TrustedInCentre reports whether members in the same data centre may read from this node.
-func (c *Cluster) TrustedHere() bool { return c.Confined() || c.Trusted() }
+func (c *Cluster) TrustedInCentre() bool { return c.Confined() || c.Trusted() }
 
 // SenderMayRead reports whether the sender of the request may read from this node.
-func (r Request) Trusts() bool {
-	return (r.cluster.Confined() && r.Near()) || r.cluster.Trusted()
+func (r Request) SenderMayRead() bool {
+	return (r.cluster.Confined() && r.FromSameCentre()) || r.cluster.Trusted()
 }
 
 // FromSameCentre reports whether the sender is a member in this node's data centre.
-func (r Request) Near() bool {
+func (r Request) FromSameCentre() bool {
 	v := r.cluster.View()
 	i := v.Ring.Index(r.sender)
 	return i >= 0 && v.Nodes[i].Near
@@ -73,7 +73,7 @@ func (m *membership) updateConfinement() {
 		m.confinedAt = run.Now()
 		m.publishView()
 	case confined && !m.cluster.Ready() &&
-		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartsIn() == 0:
+		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartupDelay() == 0:
 		// After two gossip intervals, this node has agreed on a time with its data centre, and the nodes that
 		// started at the same time are confined too.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; " +

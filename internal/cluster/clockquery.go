@@ -40,7 +40,7 @@ const maxRunsPerMember = 8
 // requestTime asks a member for its time, using the long or the short form of the OpClock request.
 func (c *clockMonitor) requestTime(n *Node, long bool) {
 	sent := run.Now()
-	request := encodeUint64s(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.Reached())
+	request := encodeUint64s(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.DurableStamp())
 	switch {
 	case long && c.wantsHorizons(n.ID):
 		request = append(request, encodeUint64s(formWithHorizons)...)
@@ -97,7 +97,7 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duratio
 	}
 	// Mark the directory as stale first, because recording the reading may make this node Trusted.
 	c.cluster.life.Workers.Run(func() {
-		if c.cluster.store.Damage.MarkOlderCopy("another member knows of later writes") == nil {
+		if c.cluster.store.Damage.MarkStaleDirectory("another member knows of later writes") == nil {
 			c.recordReading(id, r)
 		}
 	})
@@ -111,7 +111,7 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	}
 	switch {
 	case len(request) == 1 && request[0] == probeRequest:
-		return encodeUint64s(wall, reached, uint64(c.cluster.store.Throttle.Delay()))
+		return encodeUint64s(wall, reached, uint64(c.cluster.store.Throttle.WriteDelay()))
 	case len(request) < 32:
 		return encodeUint64s(wall, reached)
 	}
@@ -120,7 +120,7 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	if uint64At(request, 3) == formWithHorizons {
 		reply = c.appendHorizons(reply, uint64At(request, 0))
 	}
-	if !c.cluster.Trusted() || c.cluster.store.Clock.StartsIn() > 0 {
+	if !c.cluster.Trusted() || c.cluster.store.Clock.StartupDelay() > 0 {
 		reply = append(reply, 1)
 	}
 	return reply

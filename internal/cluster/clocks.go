@@ -167,7 +167,7 @@ func (c *Cluster) CheckStamps() error {
 	if v := c.View(); v == nil || len(v.Nodes) == 1 || c.ClockWrong() {
 		return c.CheckWallClock()
 	}
-	if lead := c.store.Clock.Excess(c.store.Clock.Last()); lead > 0 {
+	if lead := c.store.Clock.ExcessSkew(c.store.Clock.Last()); lead > 0 {
 		return fmt.Errorf("%w: this node's stamps are ahead of the other members', as its clock was wrong; "+
 			"it coordinates writes again in %v", errs.ClockSkew, lead)
 	}
@@ -348,7 +348,7 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 	if confirmed && t.Before(wall) {
 		t = wall
 	}
-	c.cluster.store.Clock.Share(t)
+	c.cluster.store.Clock.SetSharedTime(t)
 }
 
 // beginSharedTime initializes the shared time to the median wall clock if no member has issued a timestamp yet.
@@ -360,7 +360,7 @@ func (c *clockMonitor) beginSharedTime() {
 	if shared || len(c.mu.readings) == 0 || !defences.ComparedClock {
 		return
 	}
-	c.cluster.store.Clock.Share(c.cluster.life.Clock().Add(time.Duration(c.offset.Load())))
+	c.cluster.store.Clock.SetSharedTime(c.cluster.life.Clock().Add(time.Duration(c.offset.Load())))
 }
 
 // sharedTimeFromStamp extrapolates a timestamp that was current the given duration ago to the present. It returns

@@ -53,7 +53,7 @@ type Config struct {
 	Archives bool
 	// RestoresAutomatically is set if the nodes have no persistent volumes, and empty nodes restore the archive
 	// automatically.
-	ComesBack bool
+	RestoresAutomatically bool
 	// LocalLevels is set if the default read and write consistency levels need only the local data centre.
 	LocalLevels bool
 	// UpToFormat lets tests imitate an older version by limiting the epoch formats that the node supports (see
@@ -75,7 +75,7 @@ type Cluster struct {
 	// ExpiredRequests counts requests whose deadline passed before they could be served.
 	ExpiredRequests atomic.Uint64
 
-	life     *run.Life
+	life     *run.Lifecycle
 	store    *store.Store
 	cfg      Config
 	mux      *transport.Mux     // nil without a listener
@@ -105,7 +105,7 @@ type Cluster struct {
 }
 
 // New returns a Cluster that is inactive until Listen and Start are called.
-func New(life *run.Life, st *store.Store, cfg Config) *Cluster {
+func New(life *run.Lifecycle, st *store.Store, cfg Config) *Cluster {
 	c := &Cluster{life: life, store: st, cfg: cfg}
 	c.members = &membership{cluster: c, inbox: make(chan loopEvent, inboxLen), lastUse: map[string]time.Time{},
 		startupDone: make(chan struct{}), epochLearnedAt: run.Now(), rejected: rejectionLog{log: life.Logger}}
@@ -126,7 +126,7 @@ func (c *Cluster) Listen() error {
 	addr := ""
 	if c.cfg.Listen != "" {
 		alone := len(chain) > 0 && len(chain[len(chain)-1].Members) == 1
-		if lead := c.store.Clock.CrashLead(); lead > 0 && alone && c.cfg.Archives {
+		if lead := c.store.Clock.SkewAfterCrash(); lead > 0 && alone && c.cfg.Archives {
 			// After a crash, timestamps run ahead of the wall clock. Wait for it to catch up. Otherwise a joining
 			// node would adopt the skew, and the archive would record wrong times for writes.
 			c.life.Pause(lead)
@@ -181,7 +181,9 @@ func (c *Cluster) openMux() (err error) {
 }
 
 // ReadsFormat reports whether this node advertises support for the given epoch format.
-func (c *Cluster) Reads(format int) bool { return c.cfg.UpToFormat == 0 || format <= c.cfg.UpToFormat }
+func (c *Cluster) ReadsFormat(format int) bool {
+	return c.cfg.UpToFormat == 0 || format <= c.cfg.UpToFormat
+}
 
 // randomSeed returns the seed for the protocols' random choices. It differs for each start of the node.
 func (c *Cluster) randomSeed() uint64 { return c.store.Self.Rand(c.store.Self.Starts).Uint64() }
@@ -212,7 +214,7 @@ func (c *Cluster) Start() {
 
 // AnnounceClose tells the connected members that this node is closing. It waits briefly for them to receive
 // outstanding replies and disconnect.
-func (c *Cluster) Goodbye() {
+func (c *Cluster) AnnounceClose() {
 	if c.mux != nil {
 		c.mux.Leave(leaveTimeout)
 	}

@@ -22,14 +22,14 @@ func (c *Config) Validate() error {
 }
 
 // AdvertisedAddr resolves the Advertise option, which may be "auto", to an address.
-func Advertised(advertise, listen string) (string, error) {
+func AdvertisedAddr(advertise, listen string) (string, error) {
 	switch {
 	case advertise != "auto":
 		return advertise, nil
 	case !isWildcardAddr(listen):
 		return "", nil
 	}
-	host, err := names.Own()
+	host, err := names.LocalAddress()
 	if err != nil {
 		return "", errs.Invalidf("{Options.Advertise|--advertise} is auto, but %v; set it to the address that peers can reach", err)
 	}

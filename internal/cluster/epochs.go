@@ -27,13 +27,13 @@ func (m *membership) openAgent(self topology.Member, chain []*topology.Epoch, st
 		Address: m.gossipAddr, Gone: m.isMemberGone, Whole: m.isNotReplacing,
 		Terms: m.bootstrapTerms(), Survey: m.describeSeeds,
 	}
-	if m.cluster.Reads(2) {
+	if m.cluster.ReadsFormat(2) {
 		config.Upgraded = m.gossipFlagChecker(flagFormat2)
 	}
-	if m.cluster.Reads(3) {
+	if m.cluster.ReadsFormat(3) {
 		config.ReadsBallots = m.gossipFlagChecker(flagFormat3)
 	}
-	if m.cluster.Reads(4) {
+	if m.cluster.ReadsFormat(4) {
 		config.ReadsRoles = m.gossipFlagChecker(flagFormat4)
 	}
 	m.agent, err = topology.NewAgent(config)
@@ -55,7 +55,7 @@ func (m *membership) openAgent(self topology.Member, chain []*topology.Epoch, st
 // epoch takes at least four syncs, so a proposal would otherwise time out or be preempted before it could be
 // chosen.
 func (m *membership) agentTime(now time.Time) time.Time {
-	return m.agentClock.At(now, &m.cluster.store.Keys.SyncTime)
+	return m.agentClock.Advance(now, &m.cluster.store.Keys.SyncTime)
 }
 
 // applyEffects executes the topology agent's effects in order. If the disk is unwritable, the failed effect and all
@@ -120,7 +120,7 @@ func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error
 	old := m.cluster.View()
 	joined := old == nil
 	chain := m.agent.Chain(0)
-	if err := m.cluster.store.Enter(chain, state, m.publishNewEpoch); err != nil {
+	if err := m.cluster.store.InstallEpochs(chain, state, m.publishNewEpoch); err != nil {
 		return err
 	}
 	m.epochLearnedAt = run.Now()

@@ -388,7 +388,7 @@ func (m *membership) isListedByNameAndAddr(e *topology.Epoch) bool {
 func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string, ok bool) {
 	self := &m.cluster.store.Self
 	seeds := m.seeds.addrs()
-	unwritten := m.cluster.store.Unwritten()
+	unwritten := m.cluster.store.HasNoUserData()
 	hasSeedAddr := func(o topology.Member) bool { return slices.Contains(seeds, o.Addr) }
 	isSeed := slices.Contains(seeds, from) || slices.ContainsFunc(e.Members, hasSeedAddr)
 	for i, member := range e.Members {
@@ -415,7 +415,7 @@ func (m *membership) retireForClaim(c store.Claim) error {
 	m.cluster.trusted.Store(false)
 	if err := m.cluster.store.SaveClaim(c); err != nil {
 		m.cluster.life.Logger.Warn("kvstore: the directory does not remember that another cluster has claimed this node", "err", err)
-	} else if c.ID == m.cluster.store.Self.ID && m.cluster.store.Unwritten() {
+	} else if c.ID == m.cluster.store.Self.ID && m.cluster.store.HasNoUserData() {
 		return wording.Errorf("%w: this node was started empty and has formed a cluster, "+
 			"but the members at %s know it as one of theirs; %w",
 			errs.JoinRefused, strings.Join(m.someMemberAddrs(c.Epoch), ","), ErrReopen)
@@ -427,7 +427,7 @@ func (m *membership) retireForClaim(c store.Claim) error {
 // cannot rejoin automatically.
 func (m *membership) claimError(c store.Claim) error {
 	writes := ""
-	if !m.cluster.store.Unwritten() {
+	if !m.cluster.store.HasNoUserData() {
 		writes = wording.Of(" The writes that it has taken are only in this directory: " +
 			"move it away, and {Restore|'kvctl restore'} makes a node of it to export them from.")
 	}
@@ -541,7 +541,7 @@ func (m *membership) checkPeerConflict(
 
 // SetupProblems returns the configuration problems that do not stop this node from serving. Each error includes
 // advice.
-func (c *Cluster) Faults() (faults []error) {
+func (c *Cluster) SetupProblems() (faults []error) {
 	if c.clocks.wrong.Load() {
 		faults = append(faults, errors.New(wrongClockMessage))
 	}

@@ -64,13 +64,13 @@ func (m *membership) ownMeta() gossipMeta {
 		epoch = place.Number
 	}
 	var flags, moreFlags byte
-	if m.cluster.Reads(2) {
+	if m.cluster.ReadsFormat(2) {
 		flags |= flagFormat2
 	}
-	if m.cluster.Reads(3) {
+	if m.cluster.ReadsFormat(3) {
 		flags |= flagFormat3 | flagStrips
 	}
-	if m.cluster.Reads(4) {
+	if m.cluster.ReadsFormat(4) {
 		flags |= flagFormat4
 		moreFlags |= moreFlagWatermarks
 	}
@@ -102,7 +102,7 @@ func (m *membership) isGossiping() bool {
 func (m *membership) tickGossip(now time.Time) {
 	before := m.volumeFlags
 	m.volumeFlags = m.currentVolumeFlags()
-	speedChanged := m.slowWAL.addSample(m.cluster.store.Throttle.Delay())
+	speedChanged := m.slowWAL.addSample(m.cluster.store.Throttle.WriteDelay())
 	if speedChanged || m.volumeFlags != before {
 		m.publishView()
 	}

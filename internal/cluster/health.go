@@ -76,9 +76,9 @@ type probe struct {
 func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	h := n.Health
 	took = max(took-n.RoundTrip(), 1)
-	if took < SpareAfter && h.silent.Load() {
+	if took < HedgeAfter && h.silent.Load() {
 		h.silent.Store(false)
-	} else if took >= SpareAfter {
+	} else if took >= HedgeAfter {
 		h.noteStall(now)
 	}
 	if time.Duration(now.UnixNano()-h.answeredAt.Load()).Abs() < sampleEvery {
@@ -97,7 +97,7 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 // NoteListing is like NoteRead, for requests whose latency depends on the number of keys scanned. It records only
 // stalls and does not update the average latency.
 func (n *Node) NoteListing(now time.Time, took time.Duration) {
-	if took-n.RoundTrip() >= SpareAfter {
+	if took-n.RoundTrip() >= HedgeAfter {
 		n.Health.noteStall(now)
 	}
 }
@@ -117,7 +117,7 @@ func (n *Node) expireStall(now time.Time) {
 }
 
 // Stalls reports whether the member has ignored a probe, or its average read latency exceeds half of HedgeAfter.
-func (h *Health) Stalls() bool { return h.silent.Load() || h.latency.Load() > int64(SpareAfter/2) }
+func (h *Health) Stalls() bool { return h.silent.Load() || h.latency.Load() > int64(HedgeAfter/2) }
 
 // Silent reports whether the member has ignored a probe, and has answered no read quickly since.
 func (h *Health) Silent() bool { return h.silent.Load() }
@@ -159,7 +159,7 @@ func (c *Cluster) Hangs(ctx context.Context, n *Node) bool {
 	case !defences.Probe:
 		return false
 	case n.Local():
-		return c.store.Throttle.Delay() > HangsAfter
+		return c.store.Throttle.WriteDelay() > HangsAfter
 	}
 	h := n.Health
 	p, wait := h.startProbe(n.Peer)

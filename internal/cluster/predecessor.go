@@ -21,7 +21,7 @@ import (
 // cluster is still running.
 
 // A LiveMember is a node that responds at the address of another cluster's member.
-type SignOfLife struct {
+type LiveMember struct {
 	Addr string
 	// Refusal is the handshake error if the node's cluster could not be determined. It is nil for a confirmed
 	// member.
@@ -31,7 +31,7 @@ type SignOfLife struct {
 // FindMember dials the members of another cluster's epoch, and returns one that responds within the timeout, or
 // nil. A node that rejects the handshake also counts, because a test cluster rarely has the key, certificates and
 // name of the production cluster.
-func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout time.Duration) (*SignOfLife, error) {
+func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout time.Duration) (*LiveMember, error) {
 	mux := c.mux
 	if mux == nil { // Without a listener a node has neither a key nor TLS.
 		dialer, err := c.openDialer(nil)
@@ -53,17 +53,17 @@ func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout
 		}
 		calls = append(calls, startPing(mux.Peer(m.Addr), deadline))
 	}
-	var hungUp []SignOfLife
+	var hungUp []LiveMember
 	for _, call := range calls {
 		addr := call.peer.Addr()
 		switch err := call.wait(ctx); {
 		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr):
 			// Seeds are excluded because this node will join their cluster.
-			return &SignOfLife{Addr: addr}, nil
+			return &LiveMember{Addr: addr}, nil
 		case isRefusal(err):
-			return &SignOfLife{addr, err}, nil
+			return &LiveMember{addr, err}, nil
 		case isHangUp(err):
-			hungUp = append(hungUp, SignOfLife{addr, err})
+			hungUp = append(hungUp, LiveMember{addr, err})
 		}
 	}
 	return c.findWithOtherTLS(ctx, hungUp, timeout)
@@ -74,7 +74,7 @@ func (c *Cluster) isSeed(addr string) bool { return slices.Contains(c.members.se
 // findWithOtherTLS returns the first entry of hungUp that turns out to be a running node, or nil. A node closes the
 // connection if only one side uses TLS, but so does a proxy whose backend is down. To tell them apart, each address
 // is dialed again with the opposite TLS setting and without credentials.
-func (c *Cluster) findWithOtherTLS(ctx context.Context, hungUp []SignOfLife, timeout time.Duration) (*SignOfLife, error) {
+func (c *Cluster) findWithOtherTLS(ctx context.Context, hungUp []LiveMember, timeout time.Duration) (*LiveMember, error) {
 	if len(hungUp) == 0 {
 		return nil, nil
 	}

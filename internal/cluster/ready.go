@@ -34,7 +34,7 @@ func (c *Cluster) Trusted() bool { return c.trusted.Load() }
 // for longer than the failure
 // detection timeout. It then serves reads at level One, which may be stale anyway, so that the surviving data can
 // be exported (rule: stranded).
-func (c *Cluster) Stranded() bool {
+func (c *Cluster) IsStrandedWithoutMajority() bool {
 	return !c.Ready() && !c.isLoadingRestore() &&
 		run.Since(c.startedAt) > c.cfg.deadAfter() &&
 		c.members.fatal.Load() == nil && c.members.isCurrentMember() && !c.isDeparting()
@@ -54,7 +54,7 @@ func (m *membership) isCurrentMember() bool {
 }
 
 // ServingView returns the view in which to coordinate a new call, or an error if the node is not ready.
-func (c *Cluster) Serving() (*View, error) {
+func (c *Cluster) ServingView() (*View, error) {
 	if c.Ready() {
 		return c.View(), nil
 	}
@@ -63,11 +63,11 @@ func (c *Cluster) Serving() (*View, error) {
 
 // FinishingView is like ServingView, for a call that is already in progress. A departing node accepts no new calls,
 // but it is not removed until it has finished its current calls, which may already have written data.
-func (c *Cluster) Finishing() (*View, error) {
+func (c *Cluster) FinishingView() (*View, error) {
 	if c.isDeparting() && c.Trusted() && c.members.fatal.Load() == nil {
 		return c.View(), nil
 	}
-	return c.Serving()
+	return c.ServingView()
 }
 
 // joinWait is how long AwaitReady waits for a joining node, which already serves calls, to receive its data.
@@ -86,7 +86,7 @@ func (c *Cluster) awaitJoined(ctx context.Context) {
 // awaitsData reports whether this member is joining, or is a standby in a data centre that needs more owners.
 func (c *Cluster) awaitsData(v *View) bool {
 	s := v.Standing(int(v.Self))
-	return s.Joining || (s.Standby && c.cfg.Weight > 0 && fleet.Vacant(v.Epoch, c.cfg.DataCenter))
+	return s.Joining || (s.Standby && c.cfg.Weight > 0 && fleet.NeedsOwners(v.Epoch, c.cfg.DataCenter))
 }
 
 // AwaitReady waits until the node is ready, or never will be, or ctx ends.
@@ -134,7 +134,7 @@ func (m *membership) checkReady() {
 	}
 	if !m.cluster.Trusted() {
 		m.cluster.clocks.beginSharedTime()
-		m.cluster.store.Ballots.DateStart(run.Since(m.cluster.startedAt))
+		m.cluster.store.Ballots.SetStartTime(run.Since(m.cluster.startedAt))
 		m.cluster.trusted.Store(true)
 		m.trustedAt = run.Now()
 		if m.cluster.store.Self.FromCopy {
@@ -154,7 +154,7 @@ func (m *membership) checkReady() {
 	}
 	// Wait for the clock to pass the previous run's timestamps. Even a sole voter waits if a node is joining,
 	// because that node would adopt the skew.
-	if len(v.Nodes) > 1 && m.cluster.store.Clock.StartsIn() > 0 {
+	if len(v.Nodes) > 1 && m.cluster.store.Clock.StartupDelay() > 0 {
 		return
 	}
 	alive := 0
@@ -188,7 +188,7 @@ func (m *membership) awaitsStartingVoters() bool {
 func (m *membership) setFatalError(err error) {
 	if m.fatal.CompareAndSwap(nil, &err) {
 		level := slog.LevelError
-		if err == errDismissed || err == ErrDeserted {
+		if err == errDismissed || err == ErrAbandoned {
 			level = slog.LevelWarn
 		}
 		m.cluster.life.Logger.Log(m.cluster.life.Context(), level, "kvstore: this node does not take part in the cluster", "err", err)
@@ -227,7 +227,7 @@ func (c *Cluster) NotReady() error {
 		return fmt.Errorf("%w: the cluster is in epoch %d, which this node has yet to fetch and store; "+
 			"if that lasts, see that its volume has room", errs.NotReady, newest)
 	}
-	if wait := c.store.Clock.StartsIn(); wait > 0 {
+	if wait := c.store.Clock.StartupDelay(); wait > 0 {
 		return fmt.Errorf("%w: the clock must first pass stamps that this node issued before it was last stopped, in %v",
 			errs.NotReady, wait)
 	}
@@ -246,7 +246,7 @@ func (c *Cluster) NotReady() error {
 		why = append(why, err)
 	}
 	waiting := fmt.Errorf("%w: waiting to hear from a majority of the %d members", errs.NotReady, v.Voters())
-	if c.Stranded() {
+	if c.IsStrandedWithoutMajority() {
 		waiting = wording.Errorf("%w (meanwhile reads at level One are served; if the others are gone for good, %w)",
 			waiting, c.lostMajorityAdvice())
 	}

@@ -24,18 +24,18 @@ const abandonedAfter = 2 * time.Second
 
 // ErrAbandoned means that the cluster's owners have stopped. It wraps ErrReopen. The data directory must be set
 // aside before reopening, although its epoch still lists this node as a member.
-var ErrDeserted = fmt.Errorf("%w: the owners of the cluster that this node has met have stopped, "+
+var ErrAbandoned = fmt.Errorf("%w: the owners of the cluster that this node has met have stopped, "+
 	"and it is to come back from the archive; %w", errs.JoinRefused, ErrReopen)
 
 // RestoresAutomatically reports whether empty nodes with this node's options restore the cluster from the archive
 // automatically.
-func (c *Cluster) ComesBack() bool { return c.cfg.ComesBack }
+func (c *Cluster) RestoresAutomatically() bool { return c.cfg.RestoresAutomatically }
 
 // formerEpoch returns the last epoch of the directory that was set aside for a rejoin. It returns nil if this node
 // is not bound to an earlier cluster.
 func (m *membership) formerEpoch() *topology.Epoch {
 	e := m.cluster.store.Self.Former
-	if e != nil && m.cluster.cfg.ComesBack && fleet.Deserted(e) {
+	if e != nil && m.cluster.cfg.RestoresAutomatically && fleet.IsAbandoned(e) {
 		return nil
 	}
 	return e
@@ -45,7 +45,7 @@ func (m *membership) formerEpoch() *topology.Epoch {
 // shutdown. v may be nil.
 func (c *Cluster) mayBeAbandoned(v *View) bool {
 	isStandby := v != nil && v.Self >= 0 && v.Members[v.Self].Weight == 0
-	return c.cfg.ComesBack && c.mux != nil && isStandby && fleet.Deserted(v.Epoch)
+	return c.cfg.RestoresAutomatically && c.mux != nil && isStandby && fleet.IsAbandoned(v.Epoch)
 }
 
 // checkAbandoned returns ErrAbandoned once isAbandoned has been true for abandonedAfter.
@@ -56,7 +56,7 @@ func (m *membership) checkAbandoned(now time.Time) error {
 	}
 	m.abandonedAt = cmp.Or(m.abandonedAt, now)
 	if now.Sub(m.abandonedAt) >= abandonedAfter {
-		return ErrDeserted
+		return ErrAbandoned
 	}
 	if m.cluster.View() != nil {
 		// This node may merely have missed the epoch in which the standbys took over.
@@ -71,7 +71,7 @@ func (m *membership) checkAbandoned(now time.Time) error {
 func (m *membership) isAbandoned() bool {
 	v := m.cluster.View()
 	switch {
-	case !m.cluster.cfg.ComesBack || m.cluster.mux == nil:
+	case !m.cluster.cfg.RestoresAutomatically || m.cluster.mux == nil:
 		return false
 	case v == nil:
 		isMember := func(id transport.Identity) bool { return id.Cluster != [16]byte{} || m.discovery.memberBoots[id.Boot] }

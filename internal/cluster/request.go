@@ -45,7 +45,7 @@ func (c *Cluster) Handle(op replica.Op, serve func(Request)) {
 
 // HandleLater is like Handle but runs serve on a worker, so serve may block.
 func (c *Cluster) HandleLater(op replica.Op, serve func(Request)) {
-	c.Handle(op, func(r Request) { r.Later(serve) })
+	c.Handle(op, func(r Request) { r.ServeOnWorker(serve) })
 }
 
 // HandleQueued is like HandleLater, for requests that arrive in bursts and wait in a queue inside serve. They do
@@ -104,7 +104,7 @@ func (c *Cluster) prefetchKeys(calls []transport.Preview) {
 	tokens := make([]uint64, 0, lsm.PrefetchTokens)
 	for _, call := range calls {
 		reads := call.Op == replica.OpRead || call.Op == paxos.OpPrepare
-		if reads || (call.Op == replica.OpWrite && c.store.Lazy()) {
+		if reads || (call.Op == replica.OpWrite && c.store.SyncsAsynchronously()) {
 			tokens = append(tokens, lsm.Token(replica.KeyOf(call.Body)))
 		}
 	}
@@ -120,7 +120,7 @@ func (r Request) Answer(s replica.Status) {
 
 // ServeOnWorker calls serve on a worker, with a request that has its own copy of the body. If all
 // workers are busy it answers Overloaded.
-func (r Request) Later(serve func(Request)) { r.runOnWorker(serve, r.cluster.life.Workers.Run) }
+func (r Request) ServeOnWorker(serve func(Request)) { r.runOnWorker(serve, r.cluster.life.Workers.Run) }
 
 // ReadLater is like ServeOnWorker, for an application read that may have to queue for the disk.
 func (r Request) ReadLater(serve func(Request)) { r.runOnWorker(serve, r.cluster.store.GoForPeer) }

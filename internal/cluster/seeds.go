@@ -124,7 +124,7 @@ func (s *seedList) hasPendingLookup() bool {
 }
 
 // startResolvers starts one goroutine per DNS seed, which resolves the seed periodically.
-func (s *seedList) startResolvers(life *run.Life) {
+func (s *seedList) startResolvers(life *run.Lifecycle) {
 	for _, n := range s.names {
 		life.Go(func() {
 			for pause := time.Duration(0); life.Pause(pause); {
@@ -184,7 +184,7 @@ func (s *seedList) lookupErrors() (all []error) {
 
 // RollingRestartPause is the assumed maximum pause between two nodes of a rolling restart. Problems that such a
 // restart may be about to fix are not reported for this long.
-const RollPause = 5 * time.Minute
+const RollingRestartPause = 5 * time.Minute
 
 // checkFixedSeeds records whether all seeds are fixed addresses that have not led to a member for
 // RollingRestartPause. The members then find each other only through remembered addresses, and a new node with the
@@ -203,8 +203,8 @@ func (m *membership) checkFixedSeeds(v *View, now time.Time) {
 		r.seedExisted = now
 	}
 	silence := now.Sub(r.seedExisted)
-	r.seedsGone.Store(silence > RollPause)
-	if silence < RollPause/2 {
+	r.seedsGone.Store(silence > RollingRestartPause)
+	if silence < RollingRestartPause/2 {
 		return
 	}
 	// A seed may be an alias of a member's address, which nothing else dials. Seeds that are down are redialed
@@ -285,7 +285,7 @@ func LookupSeed(ctx context.Context, seed string) ([]string, error) {
 	scheme, name, _ := strings.Cut(seed, "://")
 	var out []string
 	if scheme == "srv" {
-		found, err := names.Services(ctx, name)
+		found, err := names.LookupSRV(ctx, name)
 		for _, r := range found {
 			if r.Target == "." {
 				// A target of "." means that the service is not available (RFC 2782).
@@ -307,7 +307,7 @@ func LookupSeed(ctx context.Context, seed string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	found, err := names.Hosts(ctx, host)
+	found, err := names.LookupHost(ctx, host)
 	for _, h := range found {
 		out = append(out, net.JoinHostPort(h, port))
 	}

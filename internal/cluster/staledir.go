@@ -24,7 +24,7 @@ func (c *clockMonitor) appendHorizons(reply []byte, uid uint64) []byte {
 	}
 	// Include horizons that this node reset after finding its own directory stale. They can still expose an even
 	// older directory.
-	proven := c.cluster.store.Horizons.Proven()
+	proven := c.cluster.store.Horizons.ProvenDots()
 	horizons := make([]vclock.Dot, v.Ring.Partitions())
 	for p := range v.Shared(uid).All() {
 		horizons[p] = proven[p]
@@ -79,7 +79,7 @@ func (c *clockMonitor) compareHorizons() {
 			continue
 		}
 		if why := c.staleDirReason(v, v.Nodes[i].UID, &r); why != "" {
-			if err := c.cluster.store.Damage.MarkOlderCopy(why); err != nil {
+			if err := c.cluster.store.Damage.MarkStaleDirectory(why); err != nil {
 				// Marking the directory as stale failed. Retry with the member's next reading.
 				c.dropReading(id)
 				continue

@@ -13,7 +13,7 @@ import (
 
 // HedgeAfter is how long a read waits, in addition to the round-trip time, before it sends a hedged request to one
 // more owner. The failure detector needs seconds to notice a node that hangs with its connections open.
-const SpareAfter = 100 * time.Millisecond
+const HedgeAfter = 100 * time.Millisecond
 
 // An owner is slow if its read latency exceeds slowFactor times the fastest owner's latency, plus slowSlack. The
 // latencies exclude the network round trip, which is allowed to vary by a quarter.
@@ -46,7 +46,7 @@ type Target struct {
 	Down bool
 	// Slow is set if the member answers reads much more slowly than the other owners.
 	Slow bool
-	// SlightlySlow is set if the member is Slow, but has recently answered well within SpareAfter.
+	// SlightlySlow is set if the member is Slow, but has recently answered well within HedgeAfter.
 	SlightlySlow bool
 	// While the partition is moving, Incoming is set if the member is gaining it, and Outgoing if the member is
 	// losing it.
@@ -88,7 +88,7 @@ func (v *View) Targets(dst []Target, p int) []Target {
 			h.silent.Load() || dst[i].diskIsSlow())
 		if dst[i].Slow {
 			hasStalled := h.silent.Load() || h.stalledAt.Load() != 0 || dst[i].Degraded
-			dst[i].SlightlySlow = !hasStalled && h.latency.Load() < int64(SpareAfter/5)
+			dst[i].SlightlySlow = !hasStalled && h.latency.Load() < int64(HedgeAfter/5)
 		}
 		if worst.Latency {
 			dst[i].Slow = run.Mix(uint64(run.Now().UnixNano())+dst[i].UID)%2 == 0
@@ -158,13 +158,13 @@ const assumedRoundTrip = 250 * time.Millisecond
 
 // ExtraNetworkDelay returns how much to add to an ordinary timeout to allow for the most distant live member. It is
 // 0 unless the network is very slow.
-func (c *Cluster) Distance(v *View) time.Duration {
+func (c *Cluster) ExtraNetworkDelay(v *View) time.Duration {
 	return min(2*max(c.longestRoundTrip(v)-assumedRoundTrip, 0), maxNetworkDelay)
 }
 
 // NetworkTimeout returns how much network time to allow for a reply from the most distant live member. Use it for
 // timeouts that are too short to include assumedRoundTrip.
-func (c *Cluster) Patience(v *View) time.Duration {
+func (c *Cluster) NetworkTimeout(v *View) time.Duration {
 	return min(2*c.longestRoundTrip(v), maxNetworkDelay)
 }
 

@@ -86,7 +86,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 		return paxos.Found{}, errDisputed
 	case out.damaged:
 		err = errs.DataLoss
-	case err == nil && out.promised == 0 && c.store.Ballots.Waits(b.Token, b.Ballot):
+	case err == nil && out.promised == 0 && c.store.Ballots.MustWaitForClock(b.Token, b.Ballot):
 		// After a crash of all nodes their blanket promises lie a moment ahead of the time, and they promise nothing below.
 	case err == nil && out.promised == 0 && !out.returned:
 		err = c.unlessNewerEpoch(ctx, b, f, deadline, out.epoch, out.Verdict)
@@ -117,7 +117,7 @@ func (c *Coordinator) findLowWrites(ctx context.Context, b *ballot, found *paxos
 // chooseVoters finds the owners of the key, and fails if fewer than a majority are up.
 func (c *Coordinator) chooseVoters(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (err error) {
 	if f.Unknown {
-		b.view, err = c.cluster.Finishing()
+		b.view, err = c.cluster.FinishingView()
 	} else {
 		b.view, err = c.Readable(ctx, Quorum, deadline)
 	}

@@ -138,7 +138,7 @@ func (p *phase) beginBatch(b *batch) error {
 	// Each call needs a stamp for its version, between the record that was found and the ballot.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.Room(), 1))]
 	// Older receipts are dropped, since their calls have ended, even those of a proposer with a slower clock.
-	b.draft = paxos.NewDraft(b.found, p.coord.store.Self.Actor, p.coord.store.Clock.In(-p.coord.life.MaxRequest-2*p.coord.life.MaxClockOffset))
+	b.draft = paxos.NewDraft(b.found, p.coord.store.Self.Actor, p.coord.store.Clock.StampIn(-p.coord.life.MaxRequest-2*p.coord.life.MaxClockOffset))
 	p.coord.queues.Lock()
 	q.batch = b
 	p.coord.queues.Unlock()
@@ -200,7 +200,7 @@ func (c *strongCall) decideIn(b *batch) error {
 	case err != nil:
 		return err
 	case c.ctx.Err() != nil || run.Since(c.deadline) > 0:
-		return c.failure.Because(cmp.Or(run.Ended(c.ctx), errs.Timeout))
+		return c.failure.Because(cmp.Or(run.ContextErr(c.ctx), errs.Timeout))
 	case c.queue == nil: // Its function was slow, and the others have gone on.
 		return nil
 	}

@@ -90,7 +90,7 @@ func (s *watchdog) wake() {
 func (c *Coordinator) tick() {
 	for s := &c.watchdog; c.life.Pause(tickEvery); {
 		now := run.Now()
-		for _, w := range c.writes.Every() {
+		for _, w := range c.writes.All() {
 			w.mu.Lock()
 			if now.After(w.deadline) {
 				w.wakeLocked()
@@ -100,7 +100,7 @@ func (c *Coordinator) tick() {
 			}
 			w.mu.Unlock()
 		}
-		for _, r := range c.reads.Every() {
+		for _, r := range c.reads.All() {
 			r.tick(now)
 		}
 		s.asleep.Store(true)

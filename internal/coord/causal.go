@@ -318,7 +318,7 @@ func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write,
 	if err := c.store.JoinFence.Await(ctx, deadline); err != nil {
 		return step, refused(err)
 	}
-	if s := c.store.Accepts(); s != replica.OK || v.Number != c.store.Place().Number {
+	if s := c.store.WriteAdmission(); s != replica.OK || v.Number != c.store.Place().Number {
 		return step, refusal{cmp.Or(errs.FromStatus(s), errs.Stale)}
 	}
 	set, err := c.readOwn(ctx, w.Key, deadline)
@@ -382,7 +382,7 @@ func (c *Coordinator) readOwn(ctx context.Context, key string, deadline time.Tim
 	if got, ok := c.getLocal(context.Background(), key, nil); ok {
 		return got.Set()
 	}
-	var own store.Copy
+	var own store.LocalRecord
 	read := make(chan error, 1)
 	started := c.store.Go(func() {
 		var err error

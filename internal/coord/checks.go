@@ -41,7 +41,7 @@ func (c *Coordinator) clusterKey(key string) clusterKey {
 
 // checkOneRecord checks that a ballot has one record, whichever nodes have proposed it (I6).
 func (c *Coordinator) checkOneRecord(b *ballot) {
-	if shadow := invariants.CurrentShadow(); shadow != nil {
+	if shadow := invariants.CurrentGhostState(); shadow != nil {
 		_, again := shadow.LoadOrStore(recordSent{c.clusterKey(b.Key), b.Ballot}, nil)
 		invariants.Check(!again, "prepare", "a second record of %q goes out under the ballot %d", b.Key, b.Ballot)
 	}
@@ -49,7 +49,7 @@ func (c *Coordinator) checkOneRecord(b *ballot) {
 
 // shadowChosen takes in that the record of a ballot is chosen.
 func (c *Coordinator) shadowChosen(b *ballot, set vclock.Set) {
-	shadow := invariants.CurrentShadow()
+	shadow := invariants.CurrentGhostState()
 	if shadow == nil {
 		return
 	}
@@ -64,8 +64,8 @@ func (c *Coordinator) shadowChosen(b *ballot, set vclock.Set) {
 // checkFindsChosen checks what all of Paxos is for: a ballot that a majority has promised finds the record of each lower
 // one that was chosen, or what has superseded it (I11). A lazy SyncPolicy may lose that record in a crash.
 func (c *Coordinator) checkFindsChosen(key string, found *paxos.Found) {
-	shadow := invariants.CurrentShadow()
-	if shadow == nil || c.store.Lazy() {
+	shadow := invariants.CurrentGhostState()
+	if shadow == nil || c.store.SyncsAsynchronously() {
 		return
 	}
 	kept, _ := shadow.Load(lastChosen(c.clusterKey(key)))
@@ -77,7 +77,7 @@ func (c *Coordinator) checkFindsChosen(key string, found *paxos.Found) {
 
 // checkNotBuiltOn checks that a plain write at a majority, which a ballot has superseded, has not taken effect when it gets a new dot.
 func (c *Coordinator) checkNotBuiltOn(w *Write, newer vclock.Dot) {
-	shadow := invariants.CurrentShadow()
+	shadow := invariants.CurrentGhostState()
 	atMajority := w.Level == Quorum && !w.failure().sloppy
 	if shadow != nil && atMajority && newer.Strong() {
 		used := shadow.Has(builtOn{c.clusterKey(w.Key), w.sent.Dot})

@@ -63,7 +63,7 @@ func (c *Coordinator) seemsRefused(w *Write) (refused bool) {
 	if !hasCopy {
 		return false
 	}
-	c.store.Peek(key, func(own store.Copy) {
+	c.store.Peek(key, func(own store.LocalRecord) {
 		if w.IfUnchanged && own.Dot.Less(w.Seen.Max()) { // the copy is behind, as after a write that two others confirmed
 			return
 		}

@@ -49,7 +49,7 @@ type Coordinator struct {
 		Ballots, Outbid, Seals                                 atomic.Uint64
 	}
 
-	life    *run.Life
+	life    *run.Lifecycle
 	store   *store.Store
 	cluster *cluster.Cluster
 	owner   *owner.Owner
@@ -73,12 +73,12 @@ type Coordinator struct {
 }
 
 // New registers the handler of forwarded calls.
-func New(life *run.Life, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, hi *hints.Hints, cfg Config) *Coordinator {
+func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, hi *hints.Hints, cfg Config) *Coordinator {
 	c := &Coordinator{life: life, store: st, cluster: cl, owner: ow, hints: hi, cfg: cfg, forwarded: run.NewWorkers(MaxForwarded)}
 	c.queues.byKey = map[string]*queue{}
 	c.writes, c.reads = run.NewPool(MaxInFlight, c.newWriteCall), run.NewPool(MaxInFlight, c.newReadCall)
 	c.watchdog.alarm = run.NewSignal()
-	st.Throttle.WatchReads(c.Reads)
+	st.Throttle.SetReadCounter(c.Reads)
 	cl.Handle(replica.OpForward, c.serveForward)
 	return c
 }
@@ -101,7 +101,7 @@ func (c *Coordinator) begin(ctx context.Context) (*cluster.View, time.Time, erro
 	if err != nil {
 		return nil, deadline, err
 	}
-	v, err := c.cluster.Serving()
+	v, err := c.cluster.ServingView()
 	return v, deadline, err
 }
 
@@ -110,7 +110,7 @@ func (c *Coordinator) catchUp(ctx context.Context, epoch uint64, deadline time.T
 	if err := c.cluster.FollowEpoch(ctx, epoch, deadline); err != nil {
 		return nil, err
 	}
-	return c.cluster.Finishing()
+	return c.cluster.FinishingView()
 }
 
 // hasTime reports whether a call may go on: its context has not ended, and its deadline has not come.

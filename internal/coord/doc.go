@@ -37,5 +37,5 @@
 //   - A plain put allocates nothing, and neither it nor a get starts a timer.
 //
 // It calls owner, hints, cluster and store. The root package and watch call it, with
-// checked keys and, but for Update, from inside run.Life.Calls.
+// checked keys and, but for Update, from inside run.Lifecycle.Calls.
 package coord

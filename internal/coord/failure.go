@@ -38,7 +38,7 @@ type Failure struct {
 	Unknown bool
 
 	sloppy   bool
-	stranded bool // see cluster.Stranded
+	stranded bool // see cluster.IsStrandedWithoutMajority
 }
 
 // A ReplicaError is one replica's part in a Failure.
@@ -166,7 +166,7 @@ func WaitError(ctx context.Context, v replica.Verdict) error {
 	case v == replica.Impossible:
 		return errs.Partial
 	case ctx.Err() != nil:
-		return run.Ended(ctx)
+		return run.ContextErr(ctx)
 	}
 	return errs.Timeout
 }

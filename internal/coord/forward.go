@@ -130,7 +130,7 @@ func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.
 	q := w.request()
 	q.To = to.UID
 	q.Epoch = v.Number
-	q.Stamp = c.store.Clock.Sent()
+	q.Stamp = c.store.Clock.SendStamp()
 	if w.Expires != 0 { // the message has only a duration
 		q.TTL = max(time.UnixMilli(w.Expires).Sub(c.cluster.AgreedTime()), 1)
 	}

@@ -320,7 +320,7 @@ func (r *reading) pause(ctx context.Context, sameDoubt bool) error {
 		r.firmSearch = othersNoHelp
 	}
 	if r.looks <= 2 {
-		return run.Ended(ctx)
+		return run.ContextErr(ctx)
 	}
 	return run.Pause(ctx, time.Millisecond<<(r.looks-3))
 }
@@ -373,7 +373,7 @@ func (c *Coordinator) isChosen(targets []cluster.Target, holders replica.Need, r
 	if !defences.Firm {
 		firm = read.holders
 	}
-	return holders.Met(firm) && (run.Since(read.start) < c.store.Damage.HealsAfter() || !defences.SlowRead)
+	return holders.Met(firm) && (run.Since(read.start) < c.store.Damage.MinRecoveryDelay() || !defences.SlowRead)
 }
 
 // getFromMemory answers a read that needs only this node's memory. It never blocks, and reads
@@ -401,19 +401,19 @@ func (c *Coordinator) Readable(ctx context.Context, level Level, deadline time.T
 	if err := c.store.JoinFence.Await(ctx, deadline); err != nil {
 		return nil, err
 	}
-	return c.cluster.Serving()
+	return c.cluster.ServingView()
 }
 
 // Stranded reports whether a read at the level is served although this node is not ready.
 func (c *Coordinator) Stranded(level Level) bool {
-	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.Stranded()
+	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.IsStrandedWithoutMajority()
 }
 
 // getLocal is the short way of a read for which the local copy is enough. It touches the disk,
 // which may hang, only if it is given a deadline for that. If it is not ok another owner may do better.
 func (c *Coordinator) getLocal(ctx context.Context, key string, diskUntil *time.Time) (got Found, ok bool) {
-	take := func(own store.Copy) {
-		ok = !own.NotFirm() && room.Take(ctx, RoomFor(&own.Record))
+	take := func(own store.LocalRecord) {
+		ok = !own.MayBeContested() && room.Take(ctx, RoomFor(&own.Record))
 		if ok {
 			got = found(own.Record, own.Horizon.Stamp)
 		}

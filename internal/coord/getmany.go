@@ -34,7 +34,7 @@ func (c *Coordinator) ReadMany(ctx context.Context, keys []string, level Level, 
 		todo = c.getTogether(ctx, keys, level, packing, todo, got)
 	}
 	claim := room.Of(ctx)
-	run.Each(OneByOne, todo, func(i int) {
+	run.ForEachParallel(OneByOne, todo, func(i int) {
 		if claim.Short() {
 			failed[i] = room.ErrFull
 			return
@@ -81,7 +81,7 @@ type keyRead struct {
 	differ           bool
 }
 
-var keyReadSlices run.Slices[keyRead]
+var keyReadSlices run.SlicePool[keyRead]
 
 // answer notes what target i holds. A stripped copy has another deadline than a whole one of the same write.
 func (k *keyRead) answer(i int, rec *replica.Record) {
@@ -201,7 +201,7 @@ func (g *readGroup) pending() bool {
 // to ask for fewer keys than to have them all read one by one.
 func leftOut(a replica.ManyAnswer) bool { return a.Status == replica.Overloaded }
 
-// collect sends the shares and counts what comes back in time. After each SpareAfter it
+// collect sends the shares and counts what comes back in time. After each HedgeAfter it
 // asks one more owner of every key that is still open, and counts the time against the first owners that are
 // silent, as a single read does. It ends at an answer that the caller has no room for, and gives its size.
 func (g *readGroup) collect(ctx context.Context, first shares, deadline time.Time) (lacksRoom int) {

@@ -345,7 +345,7 @@ func (c *Coordinator) endedActors(v *cluster.View, p int, step *causalStep) func
 			firsts = append(firsts, i)
 		}
 	}
-	ended := c.store.Horizons.Ended(p, v.Number, step.horizon)
+	ended := c.store.Horizons.EndedActors(p, v.Number, step.horizon)
 	if ended == nil || firsts[run.Mix(step.horizon)%uint64(len(firsts))] != v.Self {
 		return nil
 	}

@@ -40,7 +40,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 	f := w.failure()
 	v, deadline, err := c.begin(ctx)
 	if w.tried && errs.Is(err, errs.NotReady) { // It began in a batch.
-		v, err = c.cluster.Finishing()
+		v, err = c.cluster.FinishingView()
 	}
 	for attempt := 0; attempt < MaxAttempts+2*len(w.heard); attempt++ {
 		if err != nil {
@@ -70,7 +70,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		case step == paxos.WriteFollowEpoch:
 			v, err = c.catchUp(ctx, out.epoch, deadline)
 		default:
-			v, err = c.cluster.Finishing()
+			v, err = c.cluster.FinishingView()
 		}
 	}
 	return none, f.Because(fmt.Errorf("%w: its owners changed %d times in a row", errs.Timeout, MaxAttempts))

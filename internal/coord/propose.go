@@ -67,7 +67,7 @@ type strongCall struct {
 	lease time.Duration
 	// overran is how long the function took when it last outlasted its lease, or 0.
 	overran time.Duration
-	// closed says that the node was closed while the caller's function ran, outside run.Life.Calls.
+	// closed says that the node was closed while the caller's function ran, outside run.Lifecycle.Calls.
 	closed bool
 
 	// turn is set when it has the turn or has ended. It is nil until the call first has to wait, and the lock of the

@@ -54,7 +54,7 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 	for _, i := range c.putTogether(ctx, writes, together, failed) {
 		sequences = append(sequences, []int{i})
 	}
-	run.Each(OneByOne, sequences, func(sequence []int) {
+	run.ForEachParallel(OneByOne, sequences, func(sequence []int) {
 		for _, i := range sequence {
 			_, failed[i] = c.put(ctx, &writes[i])
 		}
@@ -86,9 +86,9 @@ type writeGroup struct {
 }
 
 var (
-	keyWriteSlices run.Slices[keyWrite]
-	targetSlices   run.Slices[cluster.Target]
-	answerSlices   run.Slices[Answer]
+	keyWriteSlices run.SlicePool[keyWrite]
+	targetSlices   run.SlicePool[cluster.Target]
+	answerSlices   run.SlicePool[Answer]
 )
 
 // free ends the use of the group.
@@ -102,7 +102,7 @@ func (b *writeGroup) free() {
 // on one by one: superseded ones, and under the same dot those that met a newer epoch.
 func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []int, failed []error) (left []int) {
 	v, deadline, err := c.begin(ctx)
-	if len(todo) == 0 || err != nil || c.store.Accepts() != replica.OK {
+	if len(todo) == 0 || err != nil || c.store.WriteAdmission() != replica.OK {
 		return todo // each finds out why
 	}
 	fail := func(i int, err error) {

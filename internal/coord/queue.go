@@ -172,7 +172,7 @@ func (c *strongCall) leaveLocked() (abandoned *batch) {
 }
 
 // runOutside runs a caller's function while the call has the turn. The function may be slow, hang, call
-// the node for the same key, or close it. So it runs outside run.Life.Calls, and when the call's lease is
+// the node for the same key, or close it. So it runs outside run.Lifecycle.Calls, and when the call's lease is
 // over the call leaves the queue, to join it again afterwards. No lease outlasts the call's deadline.
 func (c *strongCall) runOutside(function func()) {
 	began := run.Now()

@@ -96,7 +96,7 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	c.coord.watchdog.wake()
 	c.refs.Store(1)
 	c.op = replica.OpRead
-	spareAfter := cluster.SpareAfter
+	spareAfter := cluster.HedgeAfter
 	if c.prepare != nil {
 		c.op = paxos.OpPrepare
 		spareAfter = spareVoterAfter
@@ -266,12 +266,12 @@ func (c *readCall) ask(i int) {
 	c.refs.Add(1)
 	switch t := &c.targets[i]; {
 	case slices.Contains(c.shunned, t.UID):
-		c.note(i, store.Copy{}, 0, errDisputed)
+		c.note(i, store.LocalRecord{}, 0, errDisputed)
 	case !t.Local():
 		size := len(c.head) / len(c.targets)
 		err := t.Peer.Call(c.op, c.until, c.head[i*size:(i+1)*size], nil, c, uint64(i))
 		if err != nil {
-			c.note(i, store.Copy{}, 0, errs.FromSend(err))
+			c.note(i, store.LocalRecord{}, 0, errs.FromSend(err))
 		}
 	case c.prepare != nil:
 		c.prepareLocally(i)
@@ -287,7 +287,7 @@ func (c *readCall) prepareLocally(i int) {
 }
 
 // noteLocalPromise takes this node's answer to the prepare.
-func (c *readCall) noteLocalPromise(status replica.Status, held store.Copy, higher uint64) {
+func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecord, higher uint64) {
 	if status != replica.OK {
 		held.Horizon = paxos.Dot(higher)
 	}
@@ -296,38 +296,38 @@ func (c *readCall) noteLocalPromise(status replica.Status, held store.Copy, high
 
 // readLocally reads the copy of this node, which is target i. It leaves the disk to a worker.
 func (c *readCall) readLocally(i int) {
-	inMemory := c.coord.store.Peek(c.key, func(own store.Copy) { c.note(i, own, 0, nil) })
+	inMemory := c.coord.store.Peek(c.key, func(own store.LocalRecord) { c.note(i, own, 0, nil) })
 	if inMemory {
 		return
 	}
 	started := c.coord.store.Go(func() {
-		err := c.coord.store.VisitForCall(c.key, c.until, func(own store.Copy) { c.note(i, own, c.coord.store.Place().Number, nil) })
+		err := c.coord.store.VisitForCall(c.key, c.until, func(own store.LocalRecord) { c.note(i, own, c.coord.store.Place().Number, nil) })
 		if err != nil {
-			c.note(i, store.Copy{}, c.coord.store.Place().Number, err)
+			c.note(i, store.LocalRecord{}, c.coord.store.Place().Number, err)
 		}
 	})
 	if !started {
-		c.note(i, store.Copy{}, 0, errs.Overloaded)
+		c.note(i, store.LocalRecord{}, 0, errs.Overloaded)
 	}
 }
 
 // Complete takes the answer of another node. It must not block.
 func (c *readCall) Complete(tag uint64, body []byte, err error) {
 	if err != nil {
-		c.note(int(tag), store.Copy{}, 0, errs.FromCall(err))
+		c.note(int(tag), store.LocalRecord{}, 0, errs.FromCall(err))
 		return
 	}
 	p, err := replica.DecodeReadReply(c.coord.cluster.TakeWatermark(body))
 	if err == nil {
-		c.coord.cluster.Heard(&p, c.targets[tag].Node)
+		c.coord.cluster.ObserveReply(&p, c.targets[tag].Node)
 		err = errs.FromStatus(p.Status)
 	}
-	c.note(int(tag), store.Copy{Record: p.Record, Horizon: p.Dot, Doubts: paxos.Doubts{Contested: p.Open}}, p.Epoch, err)
+	c.note(int(tag), store.LocalRecord{Record: p.Record, Horizon: p.Dot, Doubts: paxos.Doubts{Contested: p.Open}}, p.Epoch, err)
 }
 
 // note counts the answer of target i, asks another one if it failed, and drops its reference.
 // With Superseded, held.Horizon is the promise that stands against the prepare.
-func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
+func (c *readCall) note(i int, held store.LocalRecord, epoch uint64, err error) {
 	if err == nil {
 		err = c.coord.store.Clock.ObserveRecord(&held.Record)
 	} else if err == errs.Superseded {
@@ -335,7 +335,7 @@ func (c *readCall) note(i int, held store.Copy, epoch uint64, err error) {
 	}
 	c.mu.Lock()
 	// Another owner has left out the doubts that the request does not ask for. Those of this node go here.
-	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.OpenTo(&c.asks)) {
+	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsContestedFor(&c.asks)) {
 		c.open |= 1 << i
 	}
 	if err == errs.Superseded {

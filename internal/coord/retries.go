@@ -72,7 +72,7 @@ func (p *phase) backOff() error {
 	if p.queue.failed > 0 {
 		p.failure.Cause = errOutbid
 	}
-	return p.failure.Because(cmp.Or(run.Ended(p.ctx), errs.Timeout))
+	return p.failure.Because(cmp.Or(run.ContextErr(p.ctx), errs.Timeout))
 }
 
 // chooseBallot fills in the prepare of a batch. Ballots need not be issued by this node's clock, since the
@@ -106,7 +106,7 @@ func (p *phase) chooseBallot(b *batch) {
 	b.low = writesNothing && q.lows < maxLowBallots && defences.LowSeals
 
 	// The random skip keeps two proposers that were refused for the same ballot from meeting again.
-	switch known := max(p.coord.store.Clock.Sent(), q.above, above); {
+	switch known := max(p.coord.store.Clock.SendStamp(), q.above, above); {
 	case b.low:
 		q.lows++
 		b.Ballot = paxos.BallotAbove(max(q.lowAbove, above), 1+p.coord.draw()%8)
@@ -116,7 +116,7 @@ func (p *phase) chooseBallot(b *batch) {
 		b.leads = q.trip > 0 || q.failed > 1
 		lead := min(time.Millisecond<<min(q.failed, 16)/4+2*q.trip, maxLead, p.coord.life.MaxClockOffset/4)
 		lead = min(lead+q.oneWay, p.coord.life.MaxClockOffset/2)
-		b.Ballot = paxos.BallotAbove(max(known, p.coord.store.Clock.Ahead(lead)), p.coord.draw()%8)
+		b.Ballot = paxos.BallotAbove(max(known, p.coord.store.Clock.StampAhead(lead)), p.coord.draw()%8)
 	}
 }
 

@@ -31,7 +31,7 @@ const (
 	// firstPageWait is how long a scan waits for a page, which may be a megabyte, before it
 	// asks other owners. Each time that happens the wait grows by pageWaitFactor, so that few
 	// pages are asked for in vain if all owners are slow.
-	firstPageWait, pageWaitFactor = 5 * cluster.SpareAfter, 4
+	firstPageWait, pageWaitFactor = 5 * cluster.HedgeAfter, 4
 )
 
 // A Scan reads all keys in the order of their tokens, a page at a time.
@@ -78,7 +78,7 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 	s.name = q.NamePrefix
 	s.strikes = map[uint64]int{}
 	s.older = map[uint64]bool{}
-	s.lo, s.end = group.Tokens(q.Prefix)
+	s.lo, s.end = group.TokenRange(q.Prefix)
 	s.end = min(s.end, store.LastToken)
 	s.short = q.ShortStart && s.end-s.lo <= math.MaxUint32 // Only a group has so few tokens.
 	if q.After != "" {

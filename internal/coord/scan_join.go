@@ -15,7 +15,7 @@ type Scanned struct {
 	replica.Record
 }
 
-var scannedSlices run.Slices[Scanned]
+var scannedSlices run.SlicePool[Scanned]
 
 // FreePage ends the use of the slice that Scan.Page has given. The keys and values stay the caller's.
 func FreePage(records []Scanned) { scannedSlices.Put(records) }

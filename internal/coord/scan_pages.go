@@ -260,7 +260,7 @@ func (s *Scan) readAgain(ctx context.Context, records []Scanned, some []int) (go
 	}
 	var failed atomic.Pointer[error]
 	replaced := make([]bool, len(records))
-	run.Each(OneByOne, some, func(i int) {
+	run.ForEachParallel(OneByOne, some, func(i int) {
 		if failed.Load() != nil {
 			return
 		}

@@ -35,7 +35,7 @@ type share struct {
 // A slot names a key of the call, and an owner among that key's targets.
 type slot struct{ key, target int }
 
-var slotSlices run.Slices[slot]
+var slotSlices run.SlicePool[slot]
 
 // shares are in the order in which they turn up.
 type shares []*share
@@ -182,7 +182,7 @@ func (c *Coordinator) writeToCentre(first *share, others shares, answered chan<-
 		}
 	}
 	c.cluster.Multicast(to, replica.OpWriteMany, first.request.AppendWrite(nil), deadline, func(i int, reply []byte, err error) {
-		answered <- same[i].withAnswer(c.cluster.AnswerOf(nil, to[i], reply, err))
+		answered <- same[i].withAnswer(c.cluster.ParseAnswer(nil, to[i], reply, err))
 	})
 	return rest
 }

@@ -92,7 +92,7 @@ func askedAtFirst(targets []cluster.Target, need replica.Need, moving bool, now 
 
 // patienceFor is how long the answers of healthy targets are waited for, if the call can do without them.
 func patienceFor(targets []cluster.Target) time.Duration {
-	return cluster.SpareAfter + cluster.LongestRoundTrip(targets)
+	return cluster.HedgeAfter + cluster.LongestRoundTrip(targets)
 }
 
 func far(t cluster.Target) bool { return !t.Near }

@@ -34,7 +34,7 @@ type Updated struct {
 	Version vclock.Version
 }
 
-// Update has change make the next value of w's key, at w's level. It enters run.Life.Calls itself, and
+// Update has change make the next value of w's key, at w's level. It enters run.Lifecycle.Calls itself, and
 // leaves that while change runs.
 func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrote Updated, err error) {
 	path := c.pathOf(w)

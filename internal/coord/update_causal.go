@@ -149,7 +149,7 @@ func (c *Coordinator) probeFirstOwner(key string) {
 // what a read would show. If that fails or keeps it waiting it reads at the write's own level, since the write
 // must be as available as that level says. A stranded node's copy will not do.
 func (c *Coordinator) ReadBase(ctx context.Context, key string, o *Options) (replica.Record, error) {
-	if c.cluster.Stranded() {
+	if c.cluster.IsStrandedWithoutMajority() {
 		return replica.Record{}, c.cluster.NotReady()
 	}
 	wanted := withoutBallot(c.cfg.Read)

@@ -73,7 +73,7 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 		return false, errOutbid
 	}
 	if out.Verdict == replica.Done {
-		tookLong := !need.None() && run.Since(read.start) >= c.store.Damage.HealsAfter()
+		tookLong := !need.None() && run.Since(read.start) >= c.store.Damage.MinRecoveryDelay()
 		return tookLong && defences.LookAgain, nil
 	}
 	if out.returned {

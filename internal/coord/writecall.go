@@ -103,7 +103,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.mu.Unlock()
 
 	q.Epoch, q.Stamp = v.Number, c.coord.store.Clock.At(c.local.Began)
-	if c.coord.store.Lazy() {
+	if c.coord.store.SyncsAsynchronously() {
 		c.coord.store.Prefetch(lsm.Token(q.Key))
 	}
 	c.fanOut(v, q, need, deadline)
@@ -196,7 +196,7 @@ func (c *writeCall) askStandIn(v *cluster.View, i int, q replica.Request, deadli
 	n := c.targets[i].StandIn
 	owners := []uint64{c.targets[i].UID}
 	if n.Local() {
-		c.coord.hints.Count(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) { c.note(i, c.coord.ackOf(s, vclock.Dot{}, 0)) })
+		c.coord.hints.KeepSloppy(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) { c.note(i, c.coord.ackOf(s, vclock.Dot{}, 0)) })
 		return
 	}
 	q.To = n.UID
@@ -220,7 +220,7 @@ func (c *writeCall) Complete(tag uint64, body []byte, err error) {
 		c.note(int(tag), ack{err: err, unsure: true})
 		return
 	}
-	c.coord.cluster.Heard(&p, cmp.Or(c.targets[tag].StandIn, c.targets[tag].Node))
+	c.coord.cluster.ObserveReply(&p, cmp.Or(c.targets[tag].StandIn, c.targets[tag].Node))
 	a := c.coord.ackOf(p.Status, p.Dot, p.Epoch)
 	a.open = p.Open
 	c.note(int(tag), a)

@@ -39,7 +39,7 @@ type Condition struct {
 func (c *Condition) Silent() bool { return c.reply == nil && !c.busy }
 
 // RefusesWrites reports whether the member said that it currently rejects writes.
-func (c *Condition) Refuses() bool { return c.reply != nil && c.reply.Refuses }
+func (c *Condition) RefusesWrites() bool { return c.reply != nil && c.reply.Refuses }
 
 // Incomplete returns the partitions for which the member reports possible data loss.
 func (c *Condition) Incomplete() ring.Set {
@@ -68,13 +68,13 @@ func (c *Condition) countsForQuorum(p int) bool {
 func (in *Inspector) StalledAfter() time.Duration { return in.life.MaxRequest / 2 }
 
 func (in *Inspector) encodeCondition(v *cluster.View, key []byte) []byte {
-	refuses := in.store.Engine().Refuses() || in.store.LacksSpace() || in.store.Throttle.Delay() > in.StalledAfter()
+	refuses := in.store.Engine().Refuses() || in.store.LacksSpace() || in.store.Throttle.WriteDelay() > in.StalledAfter()
 	p := replica.ConditionReply{Reply: in.store.Head(replica.OK), Refuses: refuses}
 	p.Keys = in.store.Engine().EstimatedKeys()
 	p.Counted = true
 	incomplete := v.Held
-	needed := v.Held.Intersect(in.repair.Needs().Union(in.store.Moves.Pending(v.Place)))
-	if in.cluster.TrustedHere() {
+	needed := v.Held.Intersect(in.repair.PendingRepairs().Union(in.store.Moves.Pending(v.Place)))
+	if in.cluster.TrustedInCentre() {
 		incomplete = v.Held.Intersect(in.store.Damage.Incomplete())
 	}
 	if incomplete.Len()+needed.Len() > 0 {
@@ -99,7 +99,7 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 	own := make(chan cluster.Answer, 1)
 	waiting := map[uint64]int{}
 	own <- cluster.Answer{Body: in.encodeCondition(v, []byte(withGrants))}
-	deadline := run.Now().Add(conditionTimeout + in.cluster.Distance(v))
+	deadline := run.Now().Add(conditionTimeout + in.cluster.ExtraNetworkDelay(v))
 	links := in.cluster.AskAll(v, opLinks, []byte{'*'}, nil, deadline)
 	for i, a := range in.cluster.AskAll(v, replica.OpCondition, []byte(withGrants), own, deadline)(ctx) {
 		all[i].busy = a.Epoch > 0 && a.Err == errs.Overloaded
@@ -272,7 +272,7 @@ func (in *Inspector) OthersAreSlow(wait time.Duration) bool {
 
 // OthersRefuseWrites reports whether at least half of the other members reject writes. It counts only members that
 // store data and have replied.
-func (in *Inspector) OthersRefuse(v *cluster.View, answers []cluster.Answer) bool {
+func (in *Inspector) OthersRefuseWrites(v *cluster.View, answers []cluster.Answer) bool {
 	others := 0
 	refusing := 0
 	for i, a := range answers {
@@ -293,7 +293,7 @@ func (in *Inspector) OthersRefuse(v *cluster.View, answers []cluster.Answer) boo
 // It returns "" if all responding members have missed writes too. Otherwise overload or a lossy network would make
 // every node turn callers away. Only the local data centre is considered, because all its nodes miss writes while
 // the link to another centre is down.
-func (in *Inspector) KeeperOfMissed(v *cluster.View, answers []cluster.Answer) string {
+func (in *Inspector) HolderOfMissedWrites(v *cluster.View, answers []cluster.Answer) string {
 	keepers := map[uint64]string{} // keyed by the UID of the member that missed writes
 	for target, kept := range in.hints.Pending() {
 		if kept.Hints > 0 || kept.Partitions > 0 {

@@ -40,7 +40,7 @@ func (in *Inspector) encodeKeyReport(v *cluster.View, key []byte) []byte {
 	}
 	for _, uid := range v.Owners(p) {
 		hint, mark := in.hints.Has(key, uid)
-		mark = mark || (uid == in.store.Self.UID && in.repair.Needs().Has(p))
+		mark = mark || (uid == in.store.Self.UID && in.repair.PendingRepairs().Has(p))
 		if hint || mark {
 			reply.Missed = append(reply.Missed, replica.Missed{Owner: uid, Hint: hint, Mark: mark})
 		}

@@ -17,7 +17,7 @@ import (
 
 // An Inspector queries the status of other members and answers their queries about this node.
 type Inspector struct {
-	life    *run.Life
+	life    *run.Lifecycle
 	store   *store.Store
 	cluster *cluster.Cluster
 	hints   *hints.Hints
@@ -32,7 +32,7 @@ type Inspector struct {
 
 // New returns an Inspector and registers its request handlers with cl.
 func New(
-	life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges, grants func() uint64,
+	life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges, grants func() uint64,
 ) *Inspector {
 	in := &Inspector{life: life, store: st, cluster: cl, hints: hi, repair: re, gauges: g, grants: grants, started: run.Now()}
 	cl.HandleAll(replica.OpCondition, in.encodeCondition)
@@ -76,7 +76,7 @@ func (in *Inspector) Services(ctx context.Context, service string) (map[string]s
 			addrs[v.Nodes[i].ID] = string(addr)
 		}
 	}
-	if err := run.Ended(ctx); err != nil {
+	if err := run.ContextErr(ctx); err != nil {
 		return nil, err
 	}
 	return addrs, nil
@@ -104,7 +104,7 @@ func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
 	if c := in.lastKeyCount.Load(); c != nil && run.Since(c.at) < keyCountCacheTTL {
 		return c.keys
 	}
-	ctx, cancel := context.WithTimeout(in.life.Context(), keyCountTimeout+in.cluster.Patience(v))
+	ctx, cancel := context.WithTimeout(in.life.Context(), keyCountTimeout+in.cluster.NetworkTimeout(v))
 	defer cancel()
 	all, _, _ := in.Conditions(ctx, v)
 	c := &keyCountEstimate{in.Keys(v, all), run.Now()}

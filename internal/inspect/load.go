@@ -47,7 +47,7 @@ func (in *Inspector) encodeUsage(*cluster.View, []byte) []byte {
 	p := replica.LoadReply{Reply: in.store.Head(replica.OK), Usage: replica.Usage{
 		Start: in.started.UnixNano(), Uptime: run.Since(in.started),
 		Calls: int64(in.gauges.Calls()), Bytes: int64(engine.LogBytes + network.BytesIn + network.BytesOut),
-		Delay: in.store.Throttle.Delay(), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: -1,
+		Delay: in.store.Throttle.WriteDelay(), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: -1,
 	}}
 	if !in.gauges.NoCPU {
 		if used, known := run.CPUTime(); known {
@@ -81,7 +81,7 @@ func (in *Inspector) Loads(ctx context.Context, pause time.Duration) ([]Load, er
 		}
 		loads[i].ID = v.Nodes[i].ID
 	}
-	if err := run.Ended(ctx); err != nil {
+	if err := run.ContextErr(ctx); err != nil {
 		return nil, err
 	}
 	return loads, nil

@@ -35,16 +35,16 @@ func (in *Inspector) AnnounceSettings(s Settings) {
 // MismatchedSettings maps each setting name to the members that disagree with this node about it. It returns nil
 // while a rolling change may be in progress, that is, while a member is down or has started within
 // cluster.RollingRestartPause.
-func (in *Inspector) OtherSettings(ctx context.Context, v *cluster.View) map[string][]string {
+func (in *Inspector) MismatchedSettings(ctx context.Context, v *cluster.View) map[string][]string {
 	isDown := func(n cluster.Node) bool { return !n.Up() }
-	if run.Since(in.started) < cluster.RollPause || slices.ContainsFunc(v.Nodes, isDown) {
+	if run.Since(in.started) < cluster.RollingRestartPause || slices.ContainsFunc(v.Nodes, isDown) {
 		return nil
 	}
 	reply, _ := in.Services(ctx, settingsService) // on error, report no mismatches
 	profiles := map[string]settingsReport{}
 	for id, text := range reply {
 		var p settingsReport
-		if err := json.Unmarshal([]byte(text), &p); err != nil || in.cluster.Time().Sub(p.Started) < cluster.RollPause {
+		if err := json.Unmarshal([]byte(text), &p); err != nil || in.cluster.Time().Sub(p.Started) < cluster.RollingRestartPause {
 			return nil
 		}
 		profiles[id] = p

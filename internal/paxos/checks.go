@@ -18,14 +18,14 @@ type remembered struct {
 }
 
 func shadowWrite(in any, token uint64, d vclock.Dot) {
-	if shadow := invariants.CurrentShadow(); shadow != nil {
+	if shadow := invariants.CurrentGhostState(); shadow != nil {
 		shadow.Note(remembered{in, token, d})
 	}
 }
 
 // checkTrace checks that traces invent no write, and forget none without saying so.
 func (t *traces) checkTrace(token uint64, d vclock.Dot, told Use) {
-	if shadow := invariants.CurrentShadow(); shadow != nil && told != Untraced {
+	if shadow := invariants.CurrentGhostState(); shadow != nil && told != Untraced {
 		noted := shadow.Has(remembered{t, token, d})
 		invariants.Check(noted == (told == Used), "plain-once", "the traces tell the use %d of %v, but noted is %t", told, d, noted)
 	}
@@ -33,7 +33,7 @@ func (t *traces) checkTrace(token uint64, d vclock.Dot, told Use) {
 
 // checkRemembered checks that a vote which an owner remembers was given. It may forget one.
 func (v *votes) checkRemembered(token uint64, d vclock.Dot) {
-	if shadow := invariants.CurrentShadow(); shadow != nil {
+	if shadow := invariants.CurrentGhostState(); shadow != nil {
 		invariants.Check(shadow.Has(remembered{v, token, d}), "plain-once", "remembers a vote for %v that it has not given", d)
 	}
 }
@@ -52,7 +52,7 @@ type toldPromise struct {
 
 // toldPromises gives a copy of them, or nil without a shadow.
 func (a *Acceptor) toldPromises(token uint64) map[toldPromise]uint64 {
-	shadow := invariants.CurrentShadow()
+	shadow := invariants.CurrentGhostState()
 	if shadow == nil {
 		return nil
 	}
@@ -72,14 +72,14 @@ func (a *Acceptor) checkPromiseLocked(p *Prepare) {
 	id, taken := told[toldPromise{p.Key, p.Ballot}]
 	invariants.Check(!taken || id == p.ID, "prepare", "promises the ballot %d of %q to a second proposer", p.Ballot, p.Key)
 	told[toldPromise{p.Key, p.Ballot}] = p.ID
-	invariants.CurrentShadow().Store(promisesOf{a, p.Token}, told)
+	invariants.CurrentGhostState().Store(promisesOf{a, p.Token}, told)
 }
 
 // shadowEndLocked takes in that some promises for a token no longer bind the owner. The shard is locked.
 func (a *Acceptor) shadowEndLocked(token uint64, ended func(p toldPromise, id uint64) bool) {
 	if told := a.toldPromises(token); told != nil {
 		maps.DeleteFunc(told, ended)
-		invariants.CurrentShadow().Store(promisesOf{a, token}, told)
+		invariants.CurrentGhostState().Store(promisesOf{a, token}, told)
 	}
 }
 

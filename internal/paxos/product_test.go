@@ -14,6 +14,6 @@ func init() {
 	p.Alive, p.AllExpired = siblings.Alive, siblings.AllExpired
 	p.MergeStates, p.LastDeadline = siblings.MergeStates, siblings.LastDeadline
 	p.OpenTo = func(r replica.Record, d paxos.Doubts, q *replica.Request) bool {
-		return (&store.Copy{Record: r, Doubts: d}).OpenTo(q)
+		return (&store.LocalRecord{Record: r, Doubts: d}).IsContestedFor(q)
 	}
 }

@@ -39,7 +39,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		// reportMissing reads the disk for records below the horizon. The connection's reader must not block, so
 		// continue on a worker.
 		if !q.Waited() && slices.ContainsFunc(b.Records, s.isHeldByAllOwners) {
-			q.Later(r.serveBatch)
+			q.ServeOnWorker(r.serveBatch)
 			return false
 		}
 		s.reportMissing(b.Records)
@@ -53,7 +53,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		}
 		// Reject hints that cannot be synced before the deadline. The sender would resend them, which would keep a
 		// slow WAL from catching up.
-		if began.Add(r.store.Throttle.Delay()).After(q.Deadline) {
+		if began.Add(r.store.Throttle.WriteDelay()).After(q.Deadline) {
 			q.Answer(replica.Overloaded)
 			return false
 		}
@@ -82,11 +82,11 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		return false
 	}
 	if b.Exchanged {
-		p.Credit = r.store.Throttle.Credit(job, len(q.Body), 0)
+		p.Credit = r.store.Throttle.GrantCredit(job, len(q.Body), 0)
 		// Extend the session, so that it outlasts the pause that the credit imposes on the sender.
 		r.sessions.findAndExtend(b.Session, p.Credit.After, q.Deadline)
 	} else {
-		p.Credit = r.store.Throttle.Credit(job, len(q.Body), run.Since(began))
+		p.Credit = r.store.Throttle.GrantCredit(job, len(q.Body), run.Since(began))
 	}
 	reply()
 	return true

@@ -98,7 +98,7 @@ func (r *Repair) exchangeRequested(peer *peerState, purpose Purpose) {
 	if x.isDone() {
 		cutoff := r.currentCutoff()
 		due := r.selectRequestedPartitions(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
-		*x = exchangePass{remaining: Piece{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
+		*x = exchangePass{remaining: Chunk{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
 	}
 	for x.isReady() {
 		r.requests.markExchanged(r.exchangeNextChunk(x, peer.uid), peer.uid, x.cutoff)
@@ -165,7 +165,7 @@ const (
 // An exchangePass exchanges a set of partitions with one peer, one chunk at a time in token order. After a failure
 // it resumes where it stopped. The zero value is a finished pass.
 type exchangePass struct {
-	remaining Piece
+	remaining Chunk
 	// cutoff is the cutoff timestamp at the start of the pass. No chunk uses an earlier cutoff.
 	cutoff uint64
 	// differed holds the partitions in which differences were found so far.
@@ -199,7 +199,7 @@ func (r *Repair) exchangeNextChunk(x *exchangePass, uid uint64) (finished ring.S
 		x.notBefore = run.Now().Add(passRetryDelay)
 		return nil
 	}
-	finished = result.Covered(v, x.remaining.Partitions)
+	finished = result.FinishedPartitions(v, x.remaining.Partitions)
 	x.remaining.Partitions = x.remaining.Partitions.Without(finished)
 	x.remaining.From = result.End + 1
 	x.differed = result.differed.Union(x.differed)
@@ -211,14 +211,14 @@ func (r *Repair) exchangeNextChunk(x *exchangePass, uid uint64) (finished ring.S
 }
 
 // skipsSharedPartition reports whether chunk omits any of the shared partitions at or after its first token.
-func skipsSharedPartition(v *cluster.View, chunk Piece, shared ring.Set) bool {
+func skipsSharedPartition(v *cluster.View, chunk Chunk, shared ring.Set) bool {
 	skipped := shared.Without(chunk.Partitions).List()
 	return skipped != nil && int(skipped[len(skipped)-1]) >= v.Ring.Partition(chunk.From)
 }
 
 // exchangePeers returns the sorted UIDs of the live members with which this node can run anti-entropy.
 func (r *Repair) exchangePeers(v *cluster.View) (uids []uint64) {
-	if v.Self < 0 || !r.cluster.TrustedHere() || !defences.Exchange {
+	if v.Self < 0 || !r.cluster.TrustedInCentre() || !defences.Exchange {
 		return nil
 	}
 	for i := range v.Nodes {
@@ -235,9 +235,9 @@ func (r *Repair) exchangePeers(v *cluster.View) (uids []uint64) {
 // repairRequests tracks the partitions in which this node is known to have missed writes. A request stays on disk
 // until its partition has been exchanged with all other owners.
 type repairRequests struct {
-	saving     run.Semaphore // held while requests are written to disk
-	recovered  run.Signal    // signalled when all lost data is recovered
-	pendingAge pace.Debt     // updated while mu is held
+	saving     run.Semaphore     // held while requests are written to disk
+	recovered  run.Signal        // signalled when all lost data is recovered
+	pendingAge pace.BacklogTimer // updated while mu is held
 	mu         struct {
 		sync.Mutex
 		byPartition map[int]repairRequest
@@ -319,13 +319,13 @@ func (rs *repairRequests) timeUntilAllDue(cutoff uint64) time.Duration {
 }
 
 // PendingRepairs returns the partitions in which this node has missed writes that it has not repaired yet.
-func (r *Repair) Needs() ring.Set {
+func (r *Repair) PendingRepairs() ring.Set {
 	return r.selectRequestedPartitions(func(int, repairRequest) bool { return true })
 }
 
 // PendingLocalRepairs returns the subset of PendingRepairs in which this node may be behind other owners in its
 // data centre. Writes that the whole data centre missed do not make this node worse than its neighbours.
-func (r *Repair) NearNeeds() ring.Set {
+func (r *Repair) PendingLocalRepairs() ring.Set {
 	return r.selectRequestedPartitions(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }
 
@@ -369,7 +369,7 @@ func repairRequestKey(p int) string { return fmt.Sprintf("%s%05d", store.KeyExch
 
 func (r *Repair) loadRepairRequests() {
 	r.requests.init()
-	for _, digits := range r.store.Keys.Under(store.KeyExchange) {
+	for _, digits := range r.store.Keys.ListPrefix(store.KeyExchange) {
 		if p, err := strconv.ParseUint(digits, 10, 16); err == nil {
 			r.requests.add(int(p), unknownStamp, true)
 		}
@@ -383,7 +383,7 @@ func (r *Repair) writeStampUpperBound() uint64 {
 		return unknownStamp
 	}
 	// The fastest clock in the cluster may be MaxClockOffset ahead.
-	return r.store.Clock.In(r.life.MaxClockOffset)
+	return r.store.Clock.StampIn(r.life.MaxClockOffset)
 }
 
 // addRepairRequests durably records that this node has missed writes to the partitions.
@@ -391,7 +391,7 @@ func (r *Repair) addRepairRequests(partitions ring.Set, near bool) error {
 	r.requests.saving.Lock()
 	defer r.requests.saving.Unlock()
 	var settings []store.Setting
-	for p := range partitions.Without(r.Needs()).All() {
+	for p := range partitions.Without(r.PendingRepairs()).All() {
 		settings = append(settings, store.Number(repairRequestKey(p), r.store.Place().Number))
 	}
 	if settings != nil {
@@ -451,5 +451,5 @@ func (r *Repair) serveRepairRequests(q cluster.Request) {
 		q.Answer(replica.Invalid)
 		return
 	}
-	q.Answer(errs.Status(r.addRepairRequests(v.Ring.NewSet(n.Partitions...), q.Near())))
+	q.Answer(errs.Status(r.addRepairRequests(v.Ring.NewSet(n.Partitions...), q.FromSameCentre())))
 }

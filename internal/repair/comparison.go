@@ -113,7 +113,7 @@ func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
 	if !c.repair.store.Horizons.AboveClosed(c.partitions, theirs) {
 		return nil
 	}
-	_ = c.repair.store.Damage.MarkOlderCopy("another owner's horizon is above what this node has promised")
+	_ = c.repair.store.Damage.MarkStaleDirectory("another owner's horizon is above what this node has promised")
 	return errs.Damaged
 }
 
@@ -142,14 +142,14 @@ func (c *comparison) pacingJob() pace.Job {
 // longer the horizon lags, the more the round has to read.
 func (c *comparison) reportHorizonLag() {
 	if c.pacingJob() == pace.Round {
-		due := vclock.StampTime(c.repair.store.Clock.In(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
-		c.repair.store.Throttle.Owes(pace.Round, due.Sub(vclock.StampTime(c.lowestHorizon().Stamp)))
+		due := vclock.StampTime(c.repair.store.Clock.StampIn(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
+		c.repair.store.Throttle.NoteDebtAge(pace.Round, due.Sub(vclock.StampTime(c.lowestHorizon().Stamp)))
 	}
 }
 
 // workDeadline returns the time at which to stop working on one message. Remaining work goes into the next message.
 func (c *comparison) workDeadline() time.Time {
-	if c.routine && c.repair.store.Throttle.Busy() {
+	if c.routine && c.repair.store.Throttle.IsBusy() {
 		return run.Now().Add(c.repair.life.MaxRequest / routineTimeDivisor)
 	}
 	return run.Now().Add(c.repair.life.MaxRequest / 4)
@@ -158,7 +158,7 @@ func (c *comparison) workDeadline() time.Time {
 // yield pauses in proportion to the work done since *since, and resets *since. The pause is capped, so that the
 // waiting peer's request does not time out after a slow read.
 func (c *comparison) yield(ctx context.Context, since *time.Time) error {
-	err := run.Pause(ctx, min(c.repair.store.Throttle.Rest(c.pacingJob(), run.Since(*since)), c.repair.life.MaxRequest/8))
+	err := run.Pause(ctx, min(c.repair.store.Throttle.PauseAfter(c.pacingJob(), run.Since(*since)), c.repair.life.MaxRequest/8))
 	*since = run.Now()
 	return err
 }
@@ -215,7 +215,7 @@ func (c *comparison) takeSnapshot(ctx context.Context) (s digestSnapshot, read i
 	since := run.Now()
 	until := c.workDeadline()
 	var last uint64 // the previous record's token
-	if c.routine && c.repair.store.Throttle.Busy() && c.Hi-c.Lo > maxRoutineTokens {
+	if c.routine && c.repair.store.Throttle.IsBusy() && c.Hi-c.Lo > maxRoutineTokens {
 		c.Hi = c.Lo + maxRoutineTokens
 	}
 	c.reportHorizonLag()

@@ -56,7 +56,7 @@ const (
 
 // A Chunk specifies what one exchange compares. It starts at the token From, and extends as far as one snapshot
 // reaches.
-type Piece struct {
+type Chunk struct {
 	Purpose Purpose
 	From    uint64
 	// Partitions holds the partitions to compare. nil means all partitions that both nodes own.
@@ -87,7 +87,7 @@ type Result struct {
 }
 
 // FinishedPartitions returns the subset of partitions whose tokens all lie at or below r.End.
-func (r *Result) Covered(v *cluster.View, partitions ring.Set) ring.Set {
+func (r *Result) FinishedPartitions(v *cluster.View, partitions ring.Set) ring.Set {
 	return v.Ring.Select(func(p int) bool {
 		_, hi := v.Tokens(p)
 		return partitions.Has(p) && hi <= r.End
@@ -116,7 +116,7 @@ type exchange struct {
 
 // Exchange runs one anti-entropy session. It compares a chunk with the member uid and transfers the records that
 // differ. ctx must end when the node stops.
-func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Piece) (Result, error) {
+func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Result, error) {
 	if err := r.outgoingSlots.LockBefore(ctx, run.Forever); err != nil {
 		return Result{}, err
 	}
@@ -166,7 +166,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Piece) (Result,
 
 // ExchangeAcrossRounds is like Exchange, but retries if the received records were rejected because the horizon
 // advanced during the exchange.
-func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, chunk Piece) (Result, error) {
+func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, chunk Chunk) (Result, error) {
 	for tries := 1; ; tries++ {
 		result, err := r.Exchange(ctx, uid, chunk)
 		if !errs.Is(err, errs.Behind) || tries == stepTries {
@@ -177,7 +177,7 @@ func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, chunk Pie
 
 // exchangeAll exchanges chunk after chunk until the end, trying each up to tries times. It calls after with the
 // outcome of every try, and stops if after returns an error.
-func (r *Repair) exchangeAll(uid uint64, chunk Piece, tries int, after func(Result, error) error) error {
+func (r *Repair) exchangeAll(uid uint64, chunk Chunk, tries int, after func(Result, error) error) error {
 	for failed := 0; ; {
 		result, err := r.Exchange(r.life.Context(), uid, chunk)
 		if stop := after(result, err); stop != nil {
@@ -200,7 +200,7 @@ func (r *Repair) exchangeAll(uid uint64, chunk Piece, tries int, after func(Resu
 
 // currentCutoff returns the cutoff timestamp for an exchange that starts now.
 func (r *Repair) currentCutoff() uint64 {
-	return r.store.Clock.In(-r.life.MaxClockOffset - cutoffMargin)
+	return r.store.Clock.StampIn(-r.life.MaxClockOffset - cutoffMargin)
 }
 
 // run performs the exchange, and lowers x.Hi to the last token that it finished. It does not report a failure after
@@ -396,7 +396,7 @@ func (r *Repair) verifyLoop() {
 			}
 			x := all[uid]
 			if x.isDone() && run.Now().After(x.due) {
-				*x = verification{exchangePass{remaining: Piece{Partitions: v.Shared(uid)}}, run.Now().Add(verifyEvery)}
+				*x = verification{exchangePass{remaining: Chunk{Partitions: v.Shared(uid)}}, run.Now().Add(verifyEvery)}
 			}
 			for x.isReady() {
 				r.exchangeNextChunk(&x.exchangePass, uid)

@@ -17,7 +17,7 @@ func (r *Repair) serveExchange(q cluster.Request) {
 	var reply []byte
 	var err error
 	switch {
-	case !q.Trusts():
+	case !q.SenderMayRead():
 		err = errs.NotReady
 	case len(q.Body) > 0 && q.Body[0] == replica.ExchangeSums:
 		a, malformed := replica.DecodeAskSums(q.Body)
@@ -202,7 +202,7 @@ type session struct {
 
 // A sessionTable holds the open sessions that other nodes have initiated.
 type sessionTable struct {
-	life *run.Life
+	life *run.Lifecycle
 	// slots has one slot per session. Slots are granted in FIFO order, so that no peer starves.
 	slots   run.Semaphore
 	waiting atomic.Int32
@@ -213,7 +213,7 @@ type sessionTable struct {
 	}
 }
 
-func (ss *sessionTable) init(life *run.Life) {
+func (ss *sessionTable) init(life *run.Lifecycle) {
 	ss.life = life
 	ss.slots = run.NewSemaphore(maxSessions)
 	ss.mu.open = map[uint64]*session{}

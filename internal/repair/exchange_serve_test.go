@@ -14,7 +14,7 @@ import (
 func TestSessionOutlastsASlowRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var ss sessionTable
-		ss.init(run.NewLife(run.Settings{MaxRequest: 10 * time.Second}))
+		ss.init(run.NewLifecycle(run.Settings{MaxRequest: 10 * time.Second}))
 		require.True(t, ss.reserveSlot(run.Forever))
 		id := ss.add(new(session))
 		require.NotNil(t, ss.findAndExtend(id, 0, time.Now().Add(time.Minute)))

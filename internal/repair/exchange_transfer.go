@@ -80,7 +80,7 @@ func (x *exchange) transferBatch(tokens []uint64, deadline time.Time) (done int,
 // maxTokensPerRequest estimates how many tokens to request at once. Their records enter the WAL together, and
 // client writes queue behind them.
 func (x *exchange) maxTokensPerRequest() int {
-	step := x.repair.store.Throttle.LogStep(x.pacingJob(), replica.BatchBytes)
+	step := x.repair.store.Throttle.LogBatchSize(x.pacingJob(), replica.BatchBytes)
 	if step == replica.BatchBytes || x.pacingJob() == pace.Heal {
 		// No limit is needed, because the peer ends its reply at BatchBytes.
 		return math.MaxInt
@@ -135,7 +135,7 @@ func (x *exchange) receiveRecords(records []replica.KeyRecord, tokens int) (paus
 		return 0, err
 	case x.pacingJob() == pace.Heal:
 		// Recovery gets its share of the WAL's time, even if that slows client writes down.
-		return x.repair.store.Throttle.Rest(pace.Heal, run.Since(began)), nil
+		return x.repair.store.Throttle.PauseAfter(pace.Heal, run.Since(began)), nil
 	}
 	return x.repair.store.Throttle.Charge(x.pacingJob(), size), nil
 }

@@ -42,7 +42,7 @@ func (r *Repair) exchangeDeletes(v *cluster.View, peer *peerState) {
 	if x.isDone() {
 		shared := v.Shared(peer.uid).Without(r.store.Damage.Incomplete())
 		unequal, _ := r.findUnequalPartitions(v, peer.uid, shared, r.currentCutoff()-r.store.Sums.Width(), peer.harmless)
-		*x = deletePass{exchangePass: exchangePass{remaining: Piece{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
+		*x = deletePass{exchangePass: exchangePass{remaining: Chunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
 	for x.isReady() && run.Since(began) < catchUpInterval {
 		r.exchangeNextChunk(&x.exchangePass, peer.uid)

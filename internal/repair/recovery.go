@@ -31,7 +31,7 @@ const (
 func (r *Repair) recoveryLoop() {
 	for next := run.Forever; ; {
 		// Wake up when more data is lost or a retry is due.
-		_, _ = run.Wait(r.life.Context(), next, r.store.Damage.News())
+		_, _ = run.Wait(r.life.Context(), next, r.store.Damage.LossSignal())
 		if r.life.Stopped() {
 			return
 		}
@@ -72,7 +72,7 @@ func (r *Repair) recoverLostData() time.Duration {
 		return recoveryRetryDelay
 	}
 	loss := damage.Assessed()
-	if wait := damage.HealsIn(loss); wait > 0 {
+	if wait := damage.RecoveryDelay(loss); wait > 0 {
 		return wait + time.Millisecond
 	}
 	incomplete := damage.Incomplete()
@@ -92,7 +92,7 @@ func (r *Repair) recoverLostData() time.Duration {
 		if err := r.recoverGroup(v, g, loss); err != nil {
 			log.Warn("kvstore: lost data is not back yet", "partitions", g.Partitions.Len(), "err", err)
 		}
-		if r.life.Stopped() || damage.Since(loss) {
+		if r.life.Stopped() || damage.LostMoreSince(loss) {
 			break
 		}
 	}
@@ -110,7 +110,7 @@ func (r *Repair) recoverLostData() time.Duration {
 func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	damage := &r.store.Damage
 	loss := damage.Assessed()
-	if damage.Since(loss) {
+	if damage.LostMoreSince(loss) {
 		loss, err = damage.Assess()
 		if err != nil {
 			return err
@@ -165,7 +165,7 @@ func (r *Repair) recoverGroup(v *cluster.View, g cluster.Group, loss store.Loss)
 // their remaining data is all there is. That data is accepted as complete if no owner lost more than unsynced
 // writes (rule: unsynced-lost), or if an owner was expelled.
 func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.Loss, horizonKept bool) error {
-	began := r.store.Moment(v.Number)
+	began := r.store.Generation(v.Number)
 	h := r.prepareRecoverySources(v, g, loss)
 	complete := h.complete
 	damaged := h.damaged
@@ -197,7 +197,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 		horizons = r.store.Horizons.Dots()
 	}
 	if err == nil {
-		err = r.store.Damage.Healed(loss, g.Partitions, horizons, began)
+		err = r.store.Damage.MarkRecovered(loss, g.Partitions, horizons, began)
 	}
 	if err != nil {
 		return err
@@ -235,7 +235,7 @@ func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss s
 			h.expelled = true
 			continue
 		}
-		switch reply, err := r.AskStep(uid, m); {
+		switch reply, err := r.RequestStep(uid, m); {
 		case err == nil:
 			h.complete = append(h.complete, uid)
 		case errors.Is(err, errs.Damaged):
@@ -269,7 +269,7 @@ func hasRecoveryQuorum(v *cluster.View, owners, complete []uint64) bool {
 // acknowledged and lost. Otherwise a delayed write could reach its quorum with the lost copy and a copy that
 // arrives here after the recovery's exchange.
 func (r *Repair) closeForRecovery(partitions ring.Set, upTo uint64) error {
-	if upTo > r.store.Clock.In(0) {
+	if upTo > r.store.Clock.StampIn(0) {
 		return errs.ClockSkew
 	}
 	if defences.HealCloses {
@@ -288,7 +288,7 @@ func (r *Repair) closeForRecovery(partitions ring.Set, upTo uint64) error {
 // because too few owners are complete or an owner runs an older version.
 func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss store.Loss) (rest ring.Set, err error) {
 	healed := 0
-	job := move.Fill{Sources: map[int][]uint64{}, Loss: loss, Began: r.store.Moment(v.Number),
+	job := move.RebuildJob{Sources: map[int][]uint64{}, Loss: loss, Began: r.store.Generation(v.Number),
 		Stored: func(records, bytes int) {
 			r.Counts.Received.Add(uint64(records))
 			r.Counts.Bytes.Add(uint64(bytes))
@@ -314,15 +314,15 @@ func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss s
 			rest = g.Partitions.Union(rest)
 		}
 	}
-	failed := r.mover.Fill(v, &job)
+	failed := r.mover.Rebuild(v, &job)
 	if healed > 0 {
 		r.events.Healed(Event{Partitions: healed})
 	}
-	if move.CannotFill(failed) {
+	if move.IsRebuildUnsupported(failed) {
 		rest = partitions
 		failed = nil
 		err = nil
 	}
-	r.mover.RewindFill(rest)
+	r.mover.RewindRebuild(rest)
 	return rest, cmp.Or(failed, err)
 }

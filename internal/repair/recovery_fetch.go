@@ -12,7 +12,7 @@ import (
 // A recoveryFetch tracks the progress of the exchanges that recover a set of partitions. It is kept after a
 // failure, so that a recovery finishes even if its sources have frequent outages.
 type recoveryFetch struct {
-	began store.Moment
+	began store.Generation
 	// closedUpTo is the closed timestamp that the sources set before they were compared.
 	closedUpTo        uint64
 	damaged, complete []uint64 // the UIDs of the sources
@@ -51,7 +51,7 @@ func (f *recoveryFetch) isSameTaskAs(other *recoveryFetch) bool {
 // sources, or zero horizons if no source is complete.
 func (r *Repair) fetchFromSources(f *recoveryFetch) ([]vclock.Dot, error) {
 	for sources := slices.Concat(f.damaged, f.complete); f.sourcesDone < len(sources); f.sourcesDone++ {
-		chunk := Piece{Purpose: recoverFromComplete, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}
+		chunk := Chunk{Purpose: recoverFromComplete, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}
 		if !f.isAtCompleteSource() {
 			chunk.Purpose = recoverFromDamaged
 		}

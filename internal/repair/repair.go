@@ -33,7 +33,7 @@ type Repair struct {
 		ServedRecords, FailedRounds, Damages, Healed, Missing     atomic.Uint64
 	}
 
-	life    *run.Life
+	life    *run.Lifecycle
 	store   *store.Store
 	cluster *cluster.Cluster
 	hints   *hints.Hints
@@ -45,7 +45,7 @@ type Repair struct {
 	// sessions holds the exchanges that other nodes have initiated.
 	sessions       sessionTable
 	requests       repairRequests
-	recovering     pace.Debt
+	recovering     pace.BacklogTimer
 	rounds         activeRounds
 	recentHorizons recentHorizons
 	roundSizes     roundSizes
@@ -57,7 +57,7 @@ type Repair struct {
 }
 
 // New returns a Repair. It loads the stored repair requests and registers the message handlers.
-func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, mover *move.Mover, events Events) *Repair {
+func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, mover *move.Mover, events Events) *Repair {
 	r := &Repair{life: life, store: st, cluster: cl, hints: hi, mover: mover, events: events, outgoingSlots: run.NewSemaphore(maxSessions)}
 	r.sessions.init(life)
 	r.allowances.mu.byJob = map[exchangeJob]*pace.Allowance{}

@@ -71,7 +71,7 @@ func (r *Repair) driveRounds(turn *int) time.Duration {
 	v := r.cluster.View()
 	began := run.Now()
 	var rose, leftOut atomic.Bool
-	run.Each(maxConcurrentRounds, r.dueGroups(v, turn), func(g cluster.Group) {
+	run.ForEachParallel(maxConcurrentRounds, r.dueGroups(v, turn), func(g cluster.Group) {
 		switch err := r.runRoutineRound(v, g); {
 		case err != nil && !r.life.Stopped():
 			r.Counts.FailedRounds.Add(1)
@@ -98,7 +98,7 @@ func (r *Repair) driveRounds(turn *int) time.Duration {
 func (r *Repair) awaitHints() {
 	getsHints := func(n cluster.Node) bool { return !n.Local() && n.Up() && r.hintsInTransit(n.UID) }
 	for range roundInterval / retryPause {
-		hintsBesideClients := slices.ContainsFunc(r.cluster.View().Nodes, getsHints) && r.store.Throttle.Busy()
+		hintsBesideClients := slices.ContainsFunc(r.cluster.View().Nodes, getsHints) && r.store.Throttle.IsBusy()
 		if !hintsBesideClients {
 			return
 		}
@@ -110,7 +110,7 @@ func (r *Repair) awaitHints() {
 
 // DrivenGroups returns the owner groups whose horizon rounds this node coordinates, because it has the lowest UID
 // in them.
-func (r *Repair) Driven(v *cluster.View) []cluster.Group {
+func (r *Repair) DrivenGroups(v *cluster.View) []cluster.Group {
 	return slices.DeleteFunc(slices.Clone(v.Groups()), func(g cluster.Group) bool { return g.Owners[0] != r.store.Self.UID })
 }
 
@@ -121,7 +121,7 @@ func (r *Repair) Driven(v *cluster.View) []cluster.Group {
 // Partitions for which an owner has lost data or lacks disk space are left out, so that they do not block the
 // others. Moving partitions are left out too, because records that the new owners have streamed must not be purged
 // elsewhere. If the remaining partitions would take too long, some are left for later rounds.
-func (r *Repair) Round(v *cluster.View, g cluster.Group) error { return r.runRound(v, g, 0) }
+func (r *Repair) RunRound(v *cluster.View, g cluster.Group) error { return r.runRound(v, g, 0) }
 
 // runRound implements RunRound. If repeatHorizon is not 0, the round uses that horizon instead of choosing a new
 // one.
@@ -216,7 +216,7 @@ func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, clo
 	merging := m.Step == replica.RoundMerge
 	divisible := merging && g.Partitions.Len() > 1 && defences.ShortRounds
 	for tries := 1; ; tries++ {
-		reply, err := r.AskStep(uid, m)
+		reply, err := r.RequestStep(uid, m)
 		stillWorking := errs.Is(err, errs.Timeout, errs.Overloaded)
 		outlastsOutage := errors.Is(err, errs.Down) && run.Since(closedAt) >= longMergeTime
 		if !stillWorking && !outlastsOutage {
@@ -259,7 +259,7 @@ func (r *Repair) keepRoundAlive(m replica.RoundStep, except uint64) error {
 		if uid == except {
 			continue
 		}
-		if _, err := r.AskStep(uid, m); errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
+		if _, err := r.RequestStep(uid, m); errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
 			unfinished = err
 		} else if err != nil {
 			return err
@@ -271,7 +271,7 @@ func (r *Repair) keepRoundAlive(m replica.RoundStep, except uint64) error {
 // chooseHorizon returns a timestamp below all writes and sloppy-quorum hints that may still be in flight.
 func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, error) {
 	m.Step = replica.RoundFloor
-	m.Horizon = r.store.Clock.In(-r.life.MaxClockOffset - r.life.MaxRequest)
+	m.Horizon = r.store.Clock.StampIn(-r.life.MaxClockOffset - r.life.MaxRequest)
 	if len(m.Owners) == 1 {
 		// No other owner checks this node's clock, so keep the horizon below all timestamps that the node may still
 		// issue.
@@ -282,7 +282,7 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 			// A joining member accepts no sloppy-quorum hints.
 			continue
 		}
-		reply, err := r.AskStep(v.Nodes[i].UID, m)
+		reply, err := r.RequestStep(v.Nodes[i].UID, m)
 		if err != nil {
 			return 0, fmt.Errorf("closing the hints of %s: %w", v.Nodes[i].ID, err)
 		}
@@ -292,7 +292,7 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 }
 
 // RequestStep makes a member, which may be this node, perform one step of a horizon round. Steps may be repeated.
-func (r *Repair) AskStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
+func (r *Repair) RequestStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
 	m.To = uid
 	m.Stamp = r.store.Clock.Now()
 	if uid == r.store.Self.UID {
@@ -381,7 +381,7 @@ const (
 // dueGroups returns the groups for the next rounds: all groups whose horizon should advance, and some idle groups
 // in rotation.
 func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
-	groups := r.Driven(v)
+	groups := r.DrivenGroups(v)
 	first := *turn
 	idle := 0
 	for i := range groups {
@@ -414,7 +414,7 @@ func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
 	if horizon := r.idleHorizon(v, g); horizon != 0 {
 		return r.runRound(v, g, horizon)
 	}
-	if err := r.Round(v, g); err != nil {
+	if err := r.RunRound(v, g); err != nil {
 		return err
 	}
 	last, before := r.recentHorizons.lowest(v, g.Partitions)
@@ -426,7 +426,7 @@ func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
 	if !r.life.Pause(secondRoundDelay) {
 		return nil
 	}
-	return r.Round(v, g)
+	return r.RunRound(v, g)
 }
 
 // After an outage a merge may have to read all stored data, and an interrupted round loses its work. So a round

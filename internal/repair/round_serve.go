@@ -39,7 +39,7 @@ type activeRounds struct {
 type roundState struct {
 	horizon    uint64
 	partitions ring.Set
-	generation store.Moment
+	generation store.Generation
 	began      time.Time
 	expires    atomic.Int64 // in Unix nanoseconds
 
@@ -112,13 +112,13 @@ func (r *Repair) closeForRound(m *replica.RoundStep, partitions ring.Set) (actor
 	x := &roundState{
 		horizon:    m.Horizon,
 		partitions: partitions,
-		generation: r.store.Moment(m.Epoch),
+		generation: r.store.Generation(m.Epoch),
 		began:      run.Now(),
 		merged:     make(chan struct{}),
 	}
 	x.extendExpiry()
 	switch {
-	case m.Horizon > r.store.Clock.In(-r.life.MaxRequest):
+	case m.Horizon > r.store.Clock.StampIn(-r.life.MaxRequest):
 		// Writes below the proposed horizon may still be in flight.
 		return 0, errs.ClockSkew
 	case partitions.Overlaps(r.store.Damage.Incomplete()):
@@ -158,7 +158,7 @@ func (r *Repair) continueRound(
 		return 0, nil, nil // The step is repeated because its first answer was lost.
 	case !sameRound || x.expired():
 		return 0, nil, errs.Stale
-	case x.generation != r.store.Moment(m.Epoch) || x.partitions.Overlaps(r.store.Damage.Incomplete()):
+	case x.generation != r.store.Generation(m.Epoch) || x.partitions.Overlaps(r.store.Damage.Incomplete()):
 		return 0, nil, errs.Damaged
 	case m.Step == replica.RoundMerge:
 		x.extendExpiry()
@@ -233,7 +233,7 @@ func (r *Repair) mergeFromOtherOwners(x *roundState, owners []uint64) error {
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {
-		chunk := Piece{Purpose: roundMerge, AboveHorizon: true}
+		chunk := Chunk{Purpose: roundMerge, AboveHorizon: true}
 		chunk.Partitions, _ = r.findUnequalPartitions(v, uid, x.partitions, upTo, nil)
 		if chunk.Partitions.Len() == 0 {
 			continue

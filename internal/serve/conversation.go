@@ -102,7 +102,7 @@ func (t *conversation) ask(ctx context.Context, p wire.Reply) (err error) {
 	select {
 	case t.open = <-t.steps:
 	case <-ctx.Done():
-		t.open, err = nil, run.Ended(ctx)
+		t.open, err = nil, run.ContextErr(ctx)
 	case <-time.After(maxSilence):
 		t.open = nil
 		err = errOver

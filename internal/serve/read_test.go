@@ -13,7 +13,7 @@ import (
 
 func TestReadsOfAConnectionTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &Server{life: &run.Life{}}
+		s := &Server{life: &run.Lifecycle{}}
 		s.life.MaxRequest = time.Second
 		admitted := make(chan *call, 1000)
 		from := &conn{ctx: t.Context(), reading: room.NewBudget(maxReadingEach)}

@@ -57,7 +57,7 @@ type Node interface {
 
 // A Server serves the clients of one node.
 type Server struct {
-	life    *run.Life
+	life    *run.Lifecycle
 	cluster *cluster.Cluster
 	node    Node
 	judge   *access.Judge
@@ -87,7 +87,7 @@ type conn struct {
 }
 
 // New registers a server with the cluster.
-func New(life *run.Life, cl *cluster.Cluster, node Node, judge *access.Judge) *Server {
+func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, judge *access.Judge) *Server {
 	s := &Server{life: life, cluster: cl, node: node, judge: judge, calls: run.NewGate(), closing: make(chan struct{})}
 	s.clock = newClock(node.Layout(nil).Node)
 	s.reading, s.unsent = room.NewBudget(buffers.Bound(maxReading)), room.NewBudget(buffers.Bound(maxUnsent))

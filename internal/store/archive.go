@@ -16,15 +16,15 @@ import (
 // A RetentionPin keeps compactions from purging tombstones that the archive may not have yet, even
 // across restarts (rule: archive-hold). It is stored in a separate file, which backups omit and which can be
 // dropped if the volume is full.
-type Hold struct {
+type RetentionPin struct {
 	store  *Store
 	saving run.Semaphore // held while the file is being changed
-	point  atomic.Pointer[HoldPoint]
+	point  atomic.Pointer[PinPoint]
 }
 
 // A PinPoint records how far this node's writes had been archived at some time. It must not be modified after it
 // is passed to RetentionPin.MoveTo.
-type HoldPoint struct {
+type PinPoint struct {
 	HoldTail
 	// Horizons holds each partition's horizon when the point was taken. All later writes have higher timestamps.
 	Horizons []uint64
@@ -46,12 +46,12 @@ type holdFileHeader struct {
 	HoldTail
 }
 
-func (h *Hold) path() string { return path.Join(h.store.cfg.Dir, "archived") }
+func (h *RetentionPin) path() string { return path.Join(h.store.cfg.Dir, "archived") }
 
 // Resume restores the retention pin of the previous run, and returns the tail that was saved with it. It must be
 // called before LoadEpochs, which lets compactions start purging. A run that does not call Resume invalidates the
 // file.
-func (h *Hold) Resume() (left HoldTail) {
+func (h *RetentionPin) Resume() (left HoldTail) {
 	s := h.store
 	b, err := readFile(s.cfg.FS, h.path())
 	end := len(b) - crc32.Size
@@ -63,22 +63,22 @@ func (h *Hold) Resume() (left HoldTail) {
 	if err != nil || head.UID != s.Self.UID || head.Starts+1 != s.Self.Starts {
 		return left
 	}
-	p := &HoldPoint{head.HoldTail, make([]uint64, (end-n)/8), s.Damage.losses.Load()}
+	p := &PinPoint{head.HoldTail, make([]uint64, (end-n)/8), s.Damage.losses.Load()}
 	_, _ = binary.Decode(b[n:end], binary.LittleEndian, p.Horizons) // The slice was made to fit the bytes.
 	p.Closed = false
-	h.Keep(p)
+	h.MoveTo(p)
 	return head.HoldTail
 }
 
 // Point returns the currently pinned point, or nil.
-func (h *Hold) Point() *HoldPoint { return h.point.Load() }
+func (h *RetentionPin) Point() *PinPoint { return h.point.Load() }
 
 // CurrentPoint returns a PinPoint with the current horizons. The caller fills in the tail once it has been
 // uploaded. CurrentPoint returns nil while the node is missing data, because recovery cannot bring back tombstones
 // that other owners have purged.
-func (h *Hold) Now() *HoldPoint {
+func (h *RetentionPin) CurrentPoint() *PinPoint {
 	s := h.store
-	p := &HoldPoint{HoldTail: HoldTail{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
+	p := &PinPoint{HoldTail: HoldTail{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
 	if s.Damage.Incomplete().Len() > 0 {
 		return nil
 	}
@@ -86,7 +86,7 @@ func (h *Hold) Now() *HoldPoint {
 	return p
 }
 
-func (h *Hold) horizons() []uint64 {
+func (h *RetentionPin) horizons() []uint64 {
 	recorded := h.store.Horizons.currentTable().recorded
 	all := make([]uint64, len(recorded))
 	for p := range all {
@@ -97,7 +97,7 @@ func (h *Hold) horizons() []uint64 {
 
 // MoveTo advances the retention pin to p, unless data was lost or purged since p was taken. If the file cannot be
 // written, it releases the pin.
-func (h *Hold) Keep(p *HoldPoint) {
+func (h *RetentionPin) MoveTo(p *PinPoint) {
 	s := h.store
 	h.saving.Lock()
 	defer h.saving.Unlock()
@@ -120,13 +120,13 @@ func (h *Hold) Keep(p *HoldPoint) {
 }
 
 // Release removes the retention pin, so that compactions may purge up to the horizons.
-func (h *Hold) Release() error {
+func (h *RetentionPin) Release() error {
 	h.saving.Lock()
 	defer h.saving.Unlock()
 	return h.releaseLocked()
 }
 
-func (h *Hold) releaseLocked() error {
+func (h *RetentionPin) releaseLocked() error {
 	s := h.store
 	if h.Point() == nil {
 		return nil

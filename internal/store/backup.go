@@ -33,7 +33,7 @@ const keyCopied = "node/copied"
 // BackupMetadata is the metadata file of a checkpoint. Most fields are for human readers, because the engine's files
 // contain the same information. It is written first, so metadata without a finished engine directory indicates
 // an interrupted backup or copy.
-type Note struct {
+type BackupMetadata struct {
 	Node      string    `json:"node"`
 	UID       uint64    `json:"uid,string"`
 	Cluster   string    `json:"cluster"`
@@ -54,7 +54,7 @@ type Note struct {
 
 // Checkpoint copies the node's data to dir, using hard links for tables if link is set. The caller must fill in
 // note.Ready and note.Lacking, which depend on the cluster's state.
-func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note) error {
+func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note BackupMetadata) error {
 	copyTo := s.tree.Backup
 	if link {
 		copyTo = s.tree.CheckpointContext
@@ -62,7 +62,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Note
 	if err := checkOutsideEngineDir(s.cfg.FS, dir); err != nil {
 		return err
 	}
-	if series.Holds(s.cfg.FS, dir) {
+	if series.IsSeriesDir(s.cfg.FS, dir) {
 		return errs.Invalidf("%s holds incremental backups; "+
 			"{call BackupIncremental|run 'kvctl backup' with --keep} to add one, or name a new directory", dir)
 	}
@@ -96,7 +96,7 @@ func copyError(ctx context.Context, err error) error {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return run.Ended(ctx)
+		return run.ContextErr(ctx)
 	case errors.Is(err, lsm.ErrInvalid):
 		return errs.FromEngine(err)
 	case errors.Is(err, lsm.ErrLocked):
@@ -127,7 +127,7 @@ func isCheckpoint(fsys vfs.FS, dir string) bool {
 }
 
 // fillMetadata returns n with the node's identity, its epoch and the current time filled in.
-func (s *Store) fillMetadata(n Note) Note {
+func (s *Store) fillMetadata(n BackupMetadata) BackupMetadata {
 	n.Node = s.Self.ID
 	n.UID = s.Self.UID
 	n.Cluster = s.cfg.Cluster
@@ -144,7 +144,7 @@ func (s *Store) fillMetadata(n Note) Note {
 	return n
 }
 
-func writeMetadata(fsys vfs.FS, dir string, n Note) error {
+func writeMetadata(fsys vfs.FS, dir string, n BackupMetadata) error {
 	text, err := json.MarshalIndent(n, "", "  ")
 	if err != nil {
 		return err
@@ -163,7 +163,7 @@ func writeMetadata(fsys vfs.FS, dir string, n Note) error {
 	return fsys.SyncDir(dir)
 }
 
-func loadMetadata(fsys vfs.FS, dir string) (n Note, err error) {
+func loadMetadata(fsys vfs.FS, dir string) (n BackupMetadata, err error) {
 	text, err := readFile(fsys, path.Join(dir, metadataFileName))
 	if err == nil {
 		err = json.Unmarshal(text, &n)
@@ -174,17 +174,17 @@ func loadMetadata(fsys vfs.FS, dir string) (n Note, err error) {
 // readCheckpointMetadata returns the metadata of a checkpoint of the node uid. It returns the zero BackupMetadata for
 // checkpoints from versions up to 0.2.0, which have none, and for a checkpoint that has been opened as a node. The
 // file is synced before the engine's files are written, so an unparsable file indicates later corruption.
-func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (Note, error) {
+func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (BackupMetadata, error) {
 	text, err := readFile(fsys, path.Join(dir, metadataFileName))
 	switch {
 	case errors.Is(err, fs.ErrNotExist) || !isCheckpoint(fsys, dir):
-		return Note{}, nil
+		return BackupMetadata{}, nil
 	case err != nil:
-		return Note{}, err
+		return BackupMetadata{}, err
 	}
-	var n Note
+	var n BackupMetadata
 	if json.Unmarshal(text, &n) != nil || n.UID != uid {
-		return Note{}, fmt.Errorf("%w: the %s of %s is cut off, damaged or of another node; "+
+		return BackupMetadata{}, fmt.Errorf("%w: the %s of %s is cut off, damaged or of another node; "+
 			"copy it again, or delete that file to use the backup without knowing when it was made",
 			errs.Corrupt, metadataFileName, dir)
 	}
@@ -215,7 +215,7 @@ func (s *Store) checkNotBackupParent() error {
 	if _, err := s.readIdentity(); err == nil { // This is a node that has lost its data.
 		return nil
 	}
-	if series.Holds(fsys, dir) {
+	if series.IsSeriesDir(fsys, dir) {
 		return errs.Invalidf("%s holds no node, but incremental backups; "+
 			"to put the node back into its cluster, {open|give as --dir} a copy of the last subdirectory; "+
 			"for a cluster of its own, {call Restore with |run 'kvctl restore --dir NEW }%s{|'}", dir, dir)
@@ -249,7 +249,7 @@ func findBackupSubdir(fsys vfs.FS, dir string) string {
 	names, _ := fsys.List(dir) // the engine reports a listing error later
 	for _, name := range slices.Sorted(slices.Values(names)) {
 		inside := path.Join(dir, name)
-		if _, err := fsys.Stat(path.Join(inside, metadataFileName)); err == nil || series.Holds(fsys, inside) {
+		if _, err := fsys.Stat(path.Join(inside, metadataFileName)); err == nil || series.IsSeriesDir(fsys, inside) {
 			return inside
 		}
 	}
@@ -351,7 +351,7 @@ func (s *Store) loadContents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err
 	}
 
 	missed := c.Place.Ring.NewSet()
-	for _, digits := range s.Keys.Under(KeyExchange) {
+	for _, digits := range s.Keys.ListPrefix(KeyExchange) {
 		if p, err := strconv.ParseUint(digits, 10, 16); err == nil && int(p) < c.Place.Ring.Partitions() {
 			missed.Add(int(p))
 		}
@@ -370,15 +370,15 @@ func (s *Store) loadContents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err
 		// Trust the recorded time only if the node was ready. Otherwise it may have been running on a stale directory.
 		c.Taken = note.Taken
 		c.Estimated = false
-	case s.Clock.Resumed() > 0:
-		c.Taken = vclock.StampTime(s.Clock.Resumed()).UTC()
+	case s.Clock.ResumedFrom() > 0:
+		c.Taken = vclock.StampTime(s.Clock.ResumedFrom()).UTC()
 	}
 	return c, nil
 }
 
 // Inspect verifies and describes a checkpoint or a stopped node's directory, without writing to it. files is nil if
 // verification could not run. An error explains why Restore would reject the directory.
-func Inspect(life *run.Life, fsys vfs.FS, dir, cold string) (c *Contents, files *lsm.Report, err error) {
+func Inspect(life *run.Lifecycle, fsys vfs.FS, dir, cold string) (c *Contents, files *lsm.Report, err error) {
 	if err := CheckFinished(fsys, dir); err != nil {
 		return nil, nil, err
 	}

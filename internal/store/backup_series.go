@@ -17,19 +17,19 @@ import (
 )
 
 // An IncrementalResult is the result of BackupIncremental. See kvstore.BackupInfo.
-type Increment struct {
+type IncrementalResult struct {
 	Dir                      string
 	CopiedBytes, SharedBytes int64
 	Removed, Warnings        []string
 }
 
-func (inc *Increment) warnf(format string, a ...any) {
+func (inc *IncrementalResult) warnf(format string, a ...any) {
 	inc.Warnings = append(inc.Warnings, fmt.Sprintf(format, a...))
 }
 
 // BackupIncremental adds a backup to the series in dir, and then removes all but the newest keep backups. The node
 // must be a member. note is used as in Checkpoint.
-func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, note Note) (inc Increment, err error) {
+func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, note BackupMetadata) (inc IncrementalResult, err error) {
 	fsys := s.cfg.FS
 	work := path.Join(dir, series.UnfinishedName)
 	if err := checkSeries(fsys, dir); err != nil {
@@ -68,7 +68,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 	}
 	if err != nil {
 		_ = RemoveAll(fsys, work) // If this fails, the next backup removes it.
-		return Increment{}, copyError(ctx, err)
+		return IncrementalResult{}, copyError(ctx, err)
 	}
 	inc.Dir = next
 
@@ -79,13 +79,13 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 
 // PruneBackups removes the backups that BackupIncremental would have removed with this keep when it created the
 // given backup. Newer backups are neither removed nor counted, because they may belong to a run that will fail.
-func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc Increment, err error) {
+func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc IncrementalResult, err error) {
 	backup = path.Clean(backup)
 	fsys := s.cfg.FS
 	dir := path.Dir(backup)
 	unknown := errs.Invalidf("%s is no incremental backup of this node; "+
 		"name the directory that {BackupIncremental|'kvctl backup --keep'} has added", backup)
-	if !series.Holds(fsys, dir) {
+	if !series.IsSeriesDir(fsys, dir) {
 		return inc, unknown
 	}
 	lock, err := lockSeries(ctx, fsys, dir)
@@ -93,12 +93,12 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 		return inc, err
 	}
 	defer lock.Close()
-	note := s.fillMetadata(Note{})
+	note := s.fillMetadata(BackupMetadata{})
 	found, _, err := series.List(fsys, dir, note.Taken)
 	if err != nil {
 		return inc, copyError(ctx, err)
 	}
-	own, err := filterOwnBackups(fsys, found, note, &Increment{}) // BackupIncremental has already reported the warnings
+	own, err := filterOwnBackups(fsys, found, note, &IncrementalResult{}) // BackupIncremental has already reported the warnings
 	if err != nil {
 		return inc, err
 	}
@@ -120,13 +120,13 @@ func lockSeries(ctx context.Context, fsys vfs.FS, dir string) (io.Closer, error)
 }
 
 // pruneSeries removes all but the first keep backups in all. It always keeps the newest complete backup.
-func pruneSeries(fsys vfs.FS, all []series.Backup, keep int, inc *Increment) {
+func pruneSeries(fsys vfs.FS, all []series.Backup, keep int, inc *IncrementalResult) {
 	best := slices.IndexFunc(all, series.Backup.Complete)
 	if best >= keep {
 		inc.warnf("%s is kept as well, since all later backups may lack data", all[best].Dir)
 	}
 	for i := len(all) - 1; i >= keep; i-- {
-		if i == best || !series.Remains(fsys, all[i].Dir) { // The copy may have taken hours, so the list may be old.
+		if i == best || !series.IsStillBackup(fsys, all[i].Dir) { // The copy may have taken hours, so the list may be old.
 			continue
 		}
 		if err := renameForDeletion(fsys, all[i].Dir); err != nil {
@@ -144,10 +144,10 @@ func checkSeries(fsys vfs.FS, dir string) error {
 	if err := checkOutsideEngineDir(fsys, dir); err != nil {
 		return err
 	}
-	if series.Holds(fsys, dir) {
+	if series.IsSeriesDir(fsys, dir) {
 		return nil
 	}
-	if parent := path.Dir(path.Clean(dir)); series.Holds(fsys, parent) {
+	if parent := path.Dir(path.Clean(dir)); series.IsSeriesDir(fsys, parent) {
 		return errs.Invalidf("%s lies among the incremental backups of one node; name a directory outside of %s", dir, parent)
 	}
 	names, _ := fsys.List(dir) // a listing error surfaces when the directory is used
@@ -163,7 +163,7 @@ func checkSeries(fsys vfs.FS, dir string) error {
 
 // filterOwnBackups returns the backups that are known to belong to the node described by own. It fails if a backup
 // belongs to another node, because pruning would then delete that node's backups.
-func filterOwnBackups(fsys vfs.FS, found []series.Backup, own Note, inc *Increment) (earlier []series.Backup, err error) {
+func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, inc *IncrementalResult) (earlier []series.Backup, err error) {
 	for _, b := range found {
 		n, err := loadMetadata(fsys, b.Dir)
 		switch {
@@ -185,7 +185,7 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own Note, inc *Increme
 }
 
 // writeIncremental writes a backup to the directory work, sharing unchanged files with earlier[0].
-func (s *Store) writeIncremental(ctx context.Context, work string, earlier []series.Backup, note Note, inc *Increment) error {
+func (s *Store) writeIncremental(ctx context.Context, work string, earlier []series.Backup, note BackupMetadata, inc *IncrementalResult) error {
 	fsys := s.cfg.FS
 	base := ""
 	if earlier != nil {

@@ -22,8 +22,8 @@ import (
 // An Open that is refused has opened the engine, which is then no checkpoint any more.
 func TestCopyIsKnownAfterARefusedOpen(t *testing.T) {
 	s := open(t)
-	require.NoError(t, s.Checkpoint(t.Context(), "/copy", false, Note{}))
-	life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
+	require.NoError(t, s.Checkpoint(t.Context(), "/copy", false, BackupMetadata{}))
+	life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
 	right := s.cfg
 	right.Dir = "/copy"
 	otherName, otherCluster := right, right
@@ -40,7 +40,7 @@ func TestCopyIsKnownAfterARefusedOpen(t *testing.T) {
 
 func TestCopyIsKnownAfterACrashInOpen(t *testing.T) {
 	s := open(t)
-	require.NoError(t, s.Checkpoint(t.Context(), "/copy", false, Note{}))
+	require.NoError(t, s.Checkpoint(t.Context(), "/copy", false, BackupMetadata{}))
 	cfg, disk := s.cfg, s.cfg.FS.(*vfs.Mem).CrashSynced()
 	var mu sync.Mutex
 	var crashes []*vfs.Mem
@@ -63,7 +63,7 @@ func TestCopyIsKnownAfterACrashInOpen(t *testing.T) {
 
 func TestNoteThatStaysMakesNoCopy(t *testing.T) {
 	s := open(t)
-	require.NoError(t, s.Checkpoint(t.Context(), "/copy", false, Note{}))
+	require.NoError(t, s.Checkpoint(t.Context(), "/copy", false, BackupMetadata{}))
 	cfg := s.cfg
 	cfg.Dir = "/copy"
 	note, err := loadMetadata(cfg.FS, cfg.Dir)
@@ -81,7 +81,7 @@ func TestDirectoryOfBackupsIsNoNewNode(t *testing.T) {
 	for _, name := range []string{"a", "data", "identity"} {
 		set := s.cfg
 		set.Dir = "/set-" + name
-		require.NoError(t, s.Checkpoint(t.Context(), set.Dir+"/"+name, false, Note{}))
+		require.NoError(t, s.Checkpoint(t.Context(), set.Dir+"/"+name, false, BackupMetadata{}))
 		_, err := Open(s.life, set)
 		require.ErrorIs(t, err, errs.Invalid)
 		require.ErrorContains(t, err, set.Dir+"/"+name)
@@ -90,7 +90,7 @@ func TestDirectoryOfBackupsIsNoNewNode(t *testing.T) {
 		require.Equal(t, []string{name}, names, "nothing is written")
 	}
 
-	require.NoError(t, s.Checkpoint(t.Context(), s.cfg.Dir+"/monday", false, Note{}))
+	require.NoError(t, s.Checkpoint(t.Context(), s.cfg.Dir+"/monday", false, BackupMetadata{}))
 	require.NoError(t, s.checkNotBackupParent(), "a node may keep backups in its directory")
 }
 
@@ -100,7 +100,7 @@ func TestDirectoryOneLevelOffIsNoNewNode(t *testing.T) {
 	life := open(t).life
 	s, err := Open(life, cfg)
 	require.NoError(t, err)
-	_, err = s.BackupIncremental(t.Context(), "/service/data/data", 1, Note{})
+	_, err = s.BackupIncremental(t.Context(), "/service/data/data", 1, BackupMetadata{})
 	require.ErrorContains(t, err, "a directory of their own")
 	require.NoError(t, s.Close())
 	for _, dir := range []string{"/service", "/service/data/data", "/service/data/data/"} {
@@ -119,7 +119,7 @@ func TestDirectoryOneLevelOffIsNoNewNode(t *testing.T) {
 func TestCopyNamesTheFullVolume(t *testing.T) {
 	for full, other := range map[string]string{"/copy": "/node", "/node": "/copy"} {
 		var armed atomic.Bool
-		life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
+		life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
 		defer life.Stop()
 		cfg := open(t).cfg
 		cfg.Dir = "/node"
@@ -133,7 +133,7 @@ func TestCopyNamesTheFullVolume(t *testing.T) {
 		require.NoError(t, err)
 		defer s.Close()
 		armed.Store(true)
-		err = s.Checkpoint(t.Context(), "/copy", false, Note{})
+		err = s.Checkpoint(t.Context(), "/copy", false, BackupMetadata{})
 		require.ErrorIs(t, err, errs.NoSpace)
 		require.ErrorContains(t, err, full)
 		require.NotContains(t, err.Error(), other)

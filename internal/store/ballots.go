@@ -67,7 +67,7 @@ func (b *Ballots) resume() {
 			b.NoteOwnBlanket(b.previousRunBound)
 		}
 		b.RaiseBlanket(0, LastToken, b.previousRunBound)
-		b.NoteStart(b.store.Clock.EndedBy())
+		b.NoteStart(b.store.Clock.PreviousRunEnd())
 		b.restarted.Store(true)
 	}
 }
@@ -75,12 +75,12 @@ func (b *Ballots) resume() {
 // SetStartTime tells the acceptor how long ago this process started. It must be called once the clock has been
 // compared with other members. Until then, the end of the previous process is estimated from the clock's saved
 // upper bound, which may be far ahead, or behind a write that an idle node accepted just before crashing.
-func (b *Ballots) DateStart(ago time.Duration) {
+func (b *Ballots) SetStartTime(ago time.Duration) {
 	if !b.restarted.Load() {
 		return
 	}
 	s := b.store
-	began := s.Clock.In(-ago)
+	began := s.Clock.StampIn(-ago)
 	b.NoteStart(began)
 	if !s.Place().Alone() {
 		s.Watermark.noteRestart(ago, max(began, s.Clock.Last()))
@@ -161,7 +161,7 @@ func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, hig
 		return status, 0
 	case s.Damage.Incomplete().Has(p):
 		return replica.Damaged, 0
-	case b.Waits(token, ballot):
+	case b.MustWaitForClock(token, ballot):
 		return replica.NotReady, 0
 	case ballot <= s.Horizons.At(p).Promised:
 		return replica.Superseded, s.Horizons.At(p).Promised
@@ -187,8 +187,8 @@ func (b *Ballots) endStaleLeases(old *Place) {
 
 // MustWaitForClock reports whether stamp is at or below a range promise that still lies in the future, as happens
 // after a crash. The request must then wait, because returning that promise would push other nodes' clocks ahead.
-func (b *Ballots) Waits(token, stamp uint64) bool {
-	return !b.Below(stamp) && stamp <= b.Blanket(token) && b.store.Clock.In(time.Millisecond) < b.Blanket(token)
+func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
+	return !b.Below(stamp) && stamp <= b.Blanket(token) && b.store.Clock.StampIn(time.Millisecond) < b.Blanket(token)
 }
 
 // vote returns the dot that supersedes a client write that has just become visible, or zero if the write is
@@ -233,8 +233,8 @@ func (b *Ballots) sweep(thorough bool) {
 	s := b.store
 	promises := b.Promises()
 	crowded := len(promises) > paxos.MaxPromises/2 || worst.Blankets
-	abandoned := s.Clock.In(-s.life.MaxRequest)
-	young := s.Clock.In(-youngPromiseAge)
+	abandoned := s.Clock.StampIn(-s.life.MaxRequest)
+	young := s.Clock.StampIn(-youngPromiseAge)
 	obsolete := promises[:0]
 	var key []byte
 	for i, p := range promises {
@@ -279,12 +279,12 @@ func (b *Ballots) isObsolete(p paxos.Promise, key []byte, mayReadDisk bool) bool
 	if p.Ballot <= b.store.Horizons.horizonForToken(p.Token) { // also covers a released first promise, whose ballot is reset to 0
 		return true
 	}
-	return b.localRecordSatisfies(key, mayReadDisk, func(c Copy) bool { return p.Obsolete(&c.Record, c.Horizon.Stamp) })
+	return b.localRecordSatisfies(key, mayReadDisk, func(c LocalRecord) bool { return p.Obsolete(&c.Record, c.Horizon.Stamp) })
 }
 
 // localRecordSatisfies reports whether the local record of key can be read and satisfies condition.
-func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition func(Copy) bool) (met bool) {
-	test := func(c Copy) { met = condition(c) }
+func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition func(LocalRecord) bool) (met bool) {
+	test := func(c LocalRecord) { met = condition(c) }
 	inMemory := b.store.Peek(key, test)
 	if inMemory || !mayReadDisk {
 		return met
@@ -303,7 +303,7 @@ func (b *Ballots) blocksHorizon(partitions ring.Set, horizon uint64) bool {
 	if rising.Len() == 0 || !defences.MissedRecords {
 		return false
 	}
-	isMissed := func(c Copy) bool { return c.Contested && c.Found() && c.Dot.Stamp <= horizon }
+	isMissed := func(c LocalRecord) bool { return c.Contested && c.Found() && c.Dot.Stamp <= horizon }
 	hasMissed := func(p paxos.Promise) bool {
 		return rising.Has(s.Place().Ring.Partition(p.Token)) && b.localRecordSatisfies([]byte(p.Key), true, isMissed)
 	}

@@ -37,7 +37,7 @@ type (
 	// key. It includes the generation, because a data loss or a new epoch may remove records.
 	highestDotKey struct {
 		store      *Store
-		generation Moment
+		generation Generation
 		token      uint64
 	}
 )
@@ -45,12 +45,12 @@ type (
 // highestStored returns the highest dot stored for token in the current generation, or zero, together with its key
 // in the ghost state.
 func (s *Store) highestStored(token uint64) (name highestDotKey, dot vclock.Dot) {
-	shadow := invariants.CurrentShadow()
+	shadow := invariants.CurrentGhostState()
 	place := s.Place()
 	if shadow == nil || place == nil {
 		return name, dot
 	}
-	name = highestDotKey{s, s.Moment(place.Number), token}
+	name = highestDotKey{s, s.Generation(place.Number), token}
 	kept, _ := shadow.Load(name)
 	dot, _ = kept.(vclock.Dot)
 	return name, dot
@@ -59,7 +59,7 @@ func (s *Store) highestStored(token uint64) (name highestDotKey, dot vclock.Dot)
 // checkSubmitted asserts, for a record on its way to the WAL, that its dot identifies the same write at all owners
 // (invariant I6).
 func (s *Store) checkSubmitted(w *Write, rec *lsm.Record) {
-	shadow := invariants.CurrentShadow()
+	shadow := invariants.CurrentGhostState()
 	if shadow == nil {
 		return
 	}
@@ -78,7 +78,7 @@ func (s *Store) checkSubmitted(w *Write, rec *lsm.Record) {
 
 // checkStored verifies the reply to a write that has just become visible. rec.Key may no longer be valid.
 func (s *Store) checkStored(w *Write, rec *lsm.Record, n acceptedRecord, answer vclock.Dot) {
-	shadow := invariants.CurrentShadow()
+	shadow := invariants.CurrentGhostState()
 	if shadow == nil {
 		return
 	}
@@ -106,7 +106,7 @@ func (s *Store) checkStored(w *Write, rec *lsm.Record, n acceptedRecord, answer 
 // checkNewer asserts that the engine computed rec.Newer exactly for a write that is voted on. If Newer were too
 // low, the owner would accept a write that a newer record hides. If it were too high, a write that reads have
 // already returned would be retried.
-func (s *Store) checkNewer(shadow *invariants.Shadow, rec *lsm.Record) {
+func (s *Store) checkNewer(shadow *invariants.GhostState, rec *lsm.Record) {
 	if rec.Newer.IsZero() {
 		late := shadow.Has(arrivedSuperseded{s, keyDot{rec.Token, rec.Max}})
 		invariants.Check(!late, "superseded", "takes %v for its newest, but has stored a higher dot", rec.Max)
@@ -130,7 +130,7 @@ func (s *Store) beginReadCheck(token uint64) (check readCheck) {
 }
 
 // verify asserts that the read result c is at least as new as what was stored before the read.
-func (r *readCheck) verify(c *Copy) {
+func (r *readCheck) verify(c *LocalRecord) {
 	if !c.Dot.Less(r.stored) || c.Causal {
 		return
 	}

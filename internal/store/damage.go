@@ -60,10 +60,12 @@ type Loss struct {
 // MinRecoveryDelay returns the minimum time between a data loss and its recovery. By then all clocks have passed
 // Loss.UpTo, which is set MaxClockOffset in the future. A read that takes less than this delay can rely on an
 // owner's earlier reply, so the delay is also longer than a typical read.
-func (d *Damage) HealsAfter() time.Duration { return max(2*d.store.life.MaxClockOffset, time.Second) }
+func (d *Damage) MinRecoveryDelay() time.Duration {
+	return max(2*d.store.life.MaxClockOffset, time.Second)
+}
 
 // NoteCorruption is called by the engine when it finds a corrupt range. It never blocks.
-func (d *Damage) Found(lsm.Range) {
+func (d *Damage) NoteCorruption(lsm.Range) {
 	d.signalLoss()
 	d.quarantined.Set()
 }
@@ -75,13 +77,13 @@ func (d *Damage) signalLoss() {
 
 // LossSignal returns the channel that wakes the recovery goroutine when data loss is detected. It supports only one
 // receiver.
-func (d *Damage) News() <-chan struct{} { return d.lossSignal }
+func (d *Damage) LossSignal() <-chan struct{} { return d.lossSignal }
 
 // Any reports whether any data or metadata needs to be recovered.
 func (d *Damage) Any() bool { return len(d.store.tree.Damaged()) > 0 || d.KeysLost() }
 
 // LostMoreSince reports whether more data was lost after l was assessed. It returns true for the zero Loss.
-func (d *Damage) Since(l Loss) bool { return l.losses != d.losses.Load() }
+func (d *Damage) LostMoreSince(l Loss) bool { return l.losses != d.losses.Load() }
 
 // Incomplete returns the partitions that may be missing data, or nil if there is no damage.
 func (d *Damage) Incomplete() ring.Set {
@@ -125,7 +127,7 @@ func clipToPartitions(place *Place, ranges []lsm.Range, partitions ring.Set) (pa
 
 // MarkStaleDirectory durably marks all partitions as incomplete, because the data directory has turned out to be an
 // old copy (rule: older-copy). It takes effect at most once per run.
-func (d *Damage) MarkOlderCopy(why string) error {
+func (d *Damage) MarkStaleDirectory(why string) error {
 	d.markingStale.Lock()
 	defer d.markingStale.Unlock()
 	if d.markedStale {
@@ -177,8 +179,8 @@ func (d *Damage) Assessed() Loss { return *cmp.Or(d.assessed.Load(), &Loss{}) }
 
 // RecoveryDelay returns how long recovery from l must still wait. The other owners must not set a closed timestamp
 // that is ahead of their clocks.
-func (d *Damage) HealsIn(l Loss) time.Duration {
-	return vclock.StampTime(l.UpTo).Add(d.HealsAfter() - d.store.life.MaxClockOffset).Sub(d.store.Clock.Time())
+func (d *Damage) RecoveryDelay(l Loss) time.Duration {
+	return vclock.StampTime(l.UpTo).Add(d.MinRecoveryDelay() - d.store.life.MaxClockOffset).Sub(d.store.Clock.Time())
 }
 
 // DismissUnowned clears the data loss markers of partitions that this node does not store.
@@ -199,12 +201,12 @@ func (d *Damage) DismissUnowned() error {
 
 // MarkRecovered makes this node a complete owner of the partitions again, adopting the horizons of the owners that
 // it recovered from. It fails if the epoch has changed or more data was lost since the generation began.
-func (d *Damage) Healed(l Loss, partitions ring.Set, horizons []vclock.Dot, began Moment) error {
+func (d *Damage) MarkRecovered(l Loss, partitions ring.Set, horizons []vclock.Dot, began Generation) error {
 	s := d.store
 	t := d.store.Horizons.currentTable()
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	if err := s.Unchanged(began); err != nil {
+	if err := s.CheckGeneration(began); err != nil {
 		return err
 	}
 	if defences.HealBlanket {
@@ -401,7 +403,7 @@ func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 			return nil, fmt.Errorf("taking the place of another directory: %w", errs.FromEngine(err))
 		}
 	}
-	s.JoinFence.HasData()
+	s.JoinFence.MarkHasData()
 	d.keysLost.Store(true) // The promises and closed timestamps of the old directory are lost with it.
 	d.refuseWrites(place)
 	d.signalLoss()

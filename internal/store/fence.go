@@ -37,7 +37,7 @@ func (f *JoinFence) admitWrite() bool {
 }
 
 // MarkHasData records that this node holds data, so that it never agrees to a join that assumes an empty cluster.
-func (f *JoinFence) HasData() { f.hasData.Store(true) }
+func (f *JoinFence) MarkHasData() { f.hasData.Store(true) }
 
 // Raised reports whether the fence is up.
 func (f *JoinFence) Raised() bool { return f.raised.Load() }

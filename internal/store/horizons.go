@@ -35,14 +35,14 @@ type Horizons struct {
 
 // A Generation combines an epoch number with this node's count of data losses. Work that spans a change of either
 // is invalid.
-type Moment struct{ Epoch, losses uint64 }
+type Generation struct{ Epoch, losses uint64 }
 
 // Generation returns the given epoch and this node's current count of data losses. Pass it to CheckGeneration before
 // committing work that begins now.
-func (s *Store) Moment(epoch uint64) Moment { return Moment{epoch, s.Damage.losses.Load()} }
+func (s *Store) Generation(epoch uint64) Generation { return Generation{epoch, s.Damage.losses.Load()} }
 
 // CheckGeneration fails if data was lost, or the epoch has changed, since m.
-func (s *Store) Unchanged(m Moment) error {
+func (s *Store) CheckGeneration(m Generation) error {
 	switch {
 	case m.losses != s.Damage.losses.Load():
 		return errs.Damaged
@@ -109,7 +109,7 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 // CloseUpTo calls returned, or nil if any returned none.
 //
 // Compactions see the new horizon last, once all writes checked against the old horizon are in memtables.
-func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Moment, actors []uint64) error {
+func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Generation, actors []uint64) error {
 	s := h.store
 	t := h.currentTable()
 	if s.Ballots.blocksHorizon(partitions, stamp) {
@@ -117,7 +117,7 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Moment, actor
 	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	if err := s.Unchanged(began); err != nil {
+	if err := s.CheckGeneration(began); err != nil {
 		return err
 	}
 	if invariants.Enabled {
@@ -151,7 +151,7 @@ func (h *Horizons) Forget(partitions ring.Set) error {
 
 // EndedActors returns which causal actors of partition p will write no more, according to the round that recorded
 // the given horizon in the given epoch. It returns nil if there was no such round or the next round has begun.
-func (h *Horizons) Ended(p int, epoch, recorded uint64) *replica.Ended {
+func (h *Horizons) EndedActors(p int, epoch, recorded uint64) *replica.Ended {
 	e := h.currentTable().ended[p].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == recorded
 	if !ofThatRound || !e.Open(h.At(p)) {
@@ -336,7 +336,7 @@ func (h *Horizons) Age() (age time.Duration) {
 		return 0
 	}
 	t := h.currentTable()
-	now := h.store.Clock.In(0)
+	now := h.store.Clock.StampIn(0)
 	oldest := now
 	none := false
 	for p := range place.Owned.All() {
@@ -370,7 +370,7 @@ func (h *Horizons) Lowest() uint64 {
 // must be held.
 func (h *Horizons) noteRoundCompleted(partitions ring.Set, horizon uint64) {
 	t := h.currentTable()
-	now := h.store.Clock.In(0)
+	now := h.store.Clock.StampIn(0)
 	for p := range partitions.All() {
 		if t.recorded[p].Load() == horizon {
 			t.confirmed[p].Store(now)

@@ -124,7 +124,7 @@ type nodeLedger struct {
 type loggedWrite struct {
 	token      uint64
 	dot        vclock.Dot
-	generation Moment
+	generation Generation
 }
 
 // A ledgerKey is the key of a cluster's writeLedger in the simulation's ghost state.
@@ -133,7 +133,7 @@ type ledgerKey struct{ cluster [16]byte }
 // withLedger calls f with the locked cluster ledger and this node's part of it. It does nothing outside a
 // simulation.
 func (s *Store) withLedger(place *Place, f func(l *writeLedger, own *nodeLedger)) {
-	shadow := invariants.CurrentShadow()
+	shadow := invariants.CurrentGhostState()
 	if shadow == nil {
 		return
 	}

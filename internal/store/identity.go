@@ -58,7 +58,7 @@ func (s *Self) CausalActor() uint64 { return s.causalActor.Load() }
 // missing this node's earlier causal writes. It returns an upper bound on the timestamps of those writes.
 // Store.changing must be held.
 func (s *Store) replaceCausalActor() (upTo uint64, err error) {
-	upTo = max(s.Clock.Current(), s.Clock.In(s.life.MaxClockOffset))
+	upTo = max(s.Clock.Current(), s.Clock.StampIn(s.life.MaxClockOffset))
 	if !defences.FreshActors {
 		return upTo, nil
 	}

@@ -121,7 +121,7 @@ func (k *Keys) Number(key string) (uint64, error) {
 }
 
 // ListPrefix returns the keys that begin with prefix, with the prefix removed.
-func (k *Keys) Under(prefix string) (found []string) {
+func (k *Keys) ListPrefix(prefix string) (found []string) {
 	for _, rec := range k.sortedRecords() {
 		if rest, ok := strings.CutPrefix(string(rec.Key), prefix); ok && rec.Kind == lsm.Value {
 			found = append(found, rest)
@@ -191,7 +191,7 @@ func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
 	if err := k.tree.ApplySync(batch); err != nil {
 		return err
 	}
-	k.SyncTime.Note(began, run.Now())
+	k.SyncTime.NoteWrite(began, run.Now())
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for i, x := range settings {

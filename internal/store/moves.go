@@ -71,7 +71,7 @@ func (m *Moves) load(place *Place) {
 		st.received = b[8+size:]
 	}
 	m.state.Store(st)
-	m.store.JoinFence.HasData()
+	m.store.JoinFence.MarkHasData()
 }
 
 // stateForEpoch returns the move state for a new epoch, and the partitions that the node starts to gain in it. It
@@ -109,7 +109,7 @@ func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set,
 	if gains.Len() > 0 {
 		s.Horizons.table.Load().closeAll(gains, place.Move.Stamp)
 	}
-	s.JoinFence.HasData()
+	s.JoinFence.MarkHasData()
 	return st, gains, nil
 }
 
@@ -210,7 +210,7 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 // their closed timestamps. It adopts their horizons only up to the move's timestamp, below which it has been
 // rejecting writes. Any part of loss in the gained partitions counts as recovered. MarkReceived fails if more data
 // was lost since streaming began.
-func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Loss, began Moment) error {
+func (m *Moves) MarkReceived(place *Place, horizons map[int]replica.Horizon, loss Loss, began Generation) error {
 	s := m.store
 	t := m.store.Horizons.currentTable()
 	s.changing.Lock()
@@ -219,7 +219,7 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 	if next.place.MoveID() == place.MoveID() {
 		began.Epoch = next.place.Number // a new epoch within the same move does not invalidate the streamed data
 	}
-	if err := s.Unchanged(began); err != nil {
+	if err := s.CheckGeneration(began); err != nil {
 		return err
 	}
 	done := place.Ring.NewSet()
@@ -238,7 +238,7 @@ func (m *Moves) Received(place *Place, horizons map[int]replica.Horizon, loss Lo
 	// owners need the range promise too. If the number of owners shrinks, the new majority may consist of owners
 	// that never saw a ballot.
 	if defences.MoveBlanket {
-		stamp := max(s.Clock.Last(), s.Clock.In(0))
+		stamp := max(s.Clock.Last(), s.Clock.StampIn(0))
 		if err := s.Ballots.promiseRangesLocked(done, stamp, s.Place().streamingMaySkipOwner(done)); err != nil {
 			return err
 		}

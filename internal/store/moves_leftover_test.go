@@ -18,11 +18,11 @@ func TestRemovedNodeKeepsItsData(t *testing.T) {
 			e.Standings = append(e.Standings, topology.Standing{Goal: m.Node})
 		}
 	}
-	require.NoError(t, s.Enter(chain[:1], nil, func() {}))
+	require.NoError(t, s.InstallEpochs(chain[:1], nil, func() {}))
 	require.NoError(t, s.TakeAndWait(writeOf(10, "last copy")))
 	owned := s.Place().Owned
 
-	require.NoError(t, s.Enter(chain, nil, func() {}))
+	require.NoError(t, s.InstallEpochs(chain, nil, func() {}))
 	require.NoError(t, s.Moves.DropLeftover())
 
 	_, found, err := s.tree.Get([]byte("last copy"))

@@ -22,8 +22,8 @@ func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
 	if !paxos.HasSeal(&r.Record) {
 		return
 	}
-	var own Copy
-	inMemory := s.Peek(r.Key, func(c Copy) {
+	var own LocalRecord
+	inMemory := s.Peek(r.Key, func(c LocalRecord) {
 		if c.Causal { // only a causal record knows which values it has superseded
 			own = c
 			own.Value = bytes.Clone(c.Value)
@@ -47,7 +47,7 @@ func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
 
 // dropSupersededNoOps stores the merge of incoming and own, without the no-op proposals that own has superseded. It
 // does nothing if there are none, or if the horizon has moved since own was read.
-func (s *Store) dropSupersededNoOps(epoch uint64, incoming replica.KeyRecord, own Copy) {
+func (s *Store) dropSupersededNoOps(epoch uint64, incoming replica.KeyRecord, own LocalRecord) {
 	merged, dropped := paxos.WithoutReplaced(incoming.Record, own.Record)
 	if !dropped {
 		return

@@ -11,7 +11,7 @@ import (
 
 // An OutboxEntry is a record in the outbox, the key range in which this node stores hints for other nodes. Only package
 // hints uses it.
-type Entry struct {
+type OutboxEntry struct {
 	Key, Value []byte
 	// Version rises with each write of the key.
 	Version uint64
@@ -20,7 +20,7 @@ type Entry struct {
 }
 
 // Size returns the number of bytes that the entry counts towards Options.HintBytes.
-func (e *Entry) Size() int64 { return int64(len(e.Key) + len(e.Value)) }
+func (e *OutboxEntry) Size() int64 { return int64(len(e.Key) + len(e.Value)) }
 
 // outboxToken spreads entries over the tokens between LastToken and lsm.SystemToken. If all entries shared one
 // token, neither filters nor the record cache could distinguish them.
@@ -29,32 +29,32 @@ func outboxToken(key []byte) uint64 {
 }
 
 // ReadOutbox reads one entry.
-func (s *Store) ReadOutbox(key []byte) (Entry, error) {
+func (s *Store) ReadOutbox(key []byte) (OutboxEntry, error) {
 	rec, found, err := s.tree.ReadToken(outboxToken(key), key)
 	present := err == nil && found && rec.Kind == lsm.Value
-	return Entry{Key: key, Value: rec.Value, Version: rec.Max.Stamp, Present: present}, err
+	return OutboxEntry{Key: key, Value: rec.Value, Version: rec.Max.Stamp, Present: present}, err
 }
 
 // ScanOutbox iterates over the live entries. Each entry is valid only until the next iteration. After an outage the
 // scan may have to skip one tombstone per delivered hint, so it pauses periodically to yield to client requests.
-func (s *Store) ScanOutbox(yield func(Entry, error) bool) {
+func (s *Store) ScanOutbox(yield func(OutboxEntry, error) bool) {
 	const pauseEvery = 256
 	const maxPaused = 100 * time.Millisecond // New hints wait for the scan, so its pauses are bounded.
-	var pacer *run.Breather
-	pacer = run.NewBreather(func(worked time.Duration) time.Duration {
-		return min(s.Throttle.Rest(pace.CatchUp, worked), maxPaused-pacer.Paused)
+	var pacer *run.Pacer
+	pacer = run.NewPacer(func(worked time.Duration) time.Duration {
+		return min(s.Throttle.PauseAfter(pace.CatchUp, worked), maxPaused-pacer.Paused)
 	})
 	passed := 0
 	for rec, err := range s.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken-1) {
 		if err == nil && rec.Kind != lsm.Value {
 			passed++
 			if passed%pauseEvery == 0 {
-				pacer.Breathe()
+				pacer.MaybePause()
 			}
 			continue
 		}
 		passed = 0
-		if !yield(Entry{rec.Key, rec.Value, rec.Max.Stamp, true}, err) {
+		if !yield(OutboxEntry{rec.Key, rec.Value, rec.Max.Stamp, true}, err) {
 			return
 		}
 	}
@@ -62,7 +62,7 @@ func (s *Store) ScanOutbox(yield func(Entry, error) bool) {
 
 // WriteOutbox stores and deletes entries with a single sync. Each entry must carry the Version last read for its
 // key.
-func (s *Store) WriteOutbox(entries []Entry) error {
+func (s *Store) WriteOutbox(entries []OutboxEntry) error {
 	if len(entries) == 0 {
 		return nil
 	}

@@ -18,16 +18,16 @@ func TestScanOutboxPauses(t *testing.T) {
 		const entries, presentEvery = 80_000, 400
 		paused := func(s *Store, busy bool) time.Duration {
 			for from := 0; from < entries; from += presentEvery {
-				batch := make([]Entry, presentEvery)
+				batch := make([]OutboxEntry, presentEvery)
 				for i := range batch {
-					batch[i] = Entry{Key: fmt.Append(nil, from+i), Present: i == 0}
+					batch[i] = OutboxEntry{Key: fmt.Append(nil, from+i), Present: i == 0}
 				}
 				require.NoError(t, s.WriteOutbox(batch))
 			}
 			began, found := time.Now(), 0
 			if busy {
-				s.Throttle.Began(began, []lsm.Record{{}})
-				s.Throttle.Ended(began, []lsm.Record{{}}, nil)
+				s.Throttle.NoteWriteStart(began, []lsm.Record{{}})
+				s.Throttle.NoteWriteEnd(began, []lsm.Record{{}}, nil)
 			}
 			for _, err := range s.ScanOutbox {
 				require.NoError(t, err)
@@ -37,7 +37,7 @@ func TestScanOutboxPauses(t *testing.T) {
 			require.Equal(t, entries/presentEvery, found)
 			return time.Since(began) - time.Duration(found)*time.Millisecond
 		}
-		idle, err := OpenIdle(open(t).life, Config{FS: vfs.NewMem(1)}, "idle") // which purges nothing
+		idle, err := OpenOffline(open(t).life, Config{FS: vfs.NewMem(1)}, "idle") // which purges nothing
 		require.NoError(t, err)
 		defer idle.Close()
 		require.Zero(t, paused(idle.Store, false))

@@ -194,7 +194,7 @@ func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) 
 			return nil, nil, fmt.Errorf("%s: what the node knew of its cluster was lost with a damaged file; %s: %w",
 				s.cfg.Dir, wording.Of(startEmptyAdvice), errors.Join(errs.Corrupt, err))
 		}
-		s.JoinFence.HasData() // The node may have had data, so it must not promise that it has none.
+		s.JoinFence.MarkHasData() // The node may have had data, so it must not promise that it has none.
 	}
 	if n := len(chain); n > 0 {
 		if err := s.Horizons.load(chain[n-1].Ring.Partitions()); err != nil {
@@ -240,7 +240,7 @@ func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
 }
 
 // SaveFirstEpoch durably stores the epoch with which this node bootstraps a cluster. It is called before Resume.
-func (s *Store) SaveFirst(chain []*topology.Epoch) error {
+func (s *Store) SaveFirstEpoch(chain []*topology.Epoch) error {
 	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, chain), s.Loading.begin(newPlace(chain, s.Self.UID))...)...))
 }
 
@@ -290,7 +290,7 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 //
 // Invariant: every write accepted in an earlier epoch is visible to snapshots before this node answers any request
 // in the new epoch.
-func (s *Store) Enter(chain []*topology.Epoch, state []byte, publish func()) (err error) {
+func (s *Store) InstallEpochs(chain []*topology.Epoch, state []byte, publish func()) (err error) {
 	old := s.Place()
 	place := newPlace(chain, s.Self.UID)
 	learned := chain

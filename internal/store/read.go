@@ -21,7 +21,7 @@ import (
 const MaxReaders = 4096
 
 // A LocalRecord is this node's replica of one key.
-type Copy struct {
+type LocalRecord struct {
 	replica.Record
 	// Horizon is the horizon of the key's partition before the read. If there is no record, every write up to the
 	// horizon has been deleted.
@@ -34,10 +34,10 @@ type Copy struct {
 
 // MayBeContested reports whether a majority read must resolve the record before returning it. The record may be a
 // proposal that was not chosen, or a write that a ballot is about to replace with an older value.
-func (c *Copy) NotFirm() bool { return c.OpenTo(&replica.Request{}) }
+func (c *LocalRecord) MayBeContested() bool { return c.IsContestedFor(&replica.Request{}) }
 
 // IsContestedFor reports whether open ballots make the record too uncertain to answer the read q.
-func (c *Copy) OpenTo(q *replica.Request) bool {
+func (c *LocalRecord) IsContestedFor(q *replica.Request) bool {
 	if c.MayHaveExpired {
 		return true
 	}
@@ -54,7 +54,7 @@ func (c *Copy) OpenTo(q *replica.Request) bool {
 // Peek calls use with the local replica of key if that needs no disk read, and reports whether it did. Peek never
 // blocks, and use must not block either. The value points into the engine's memory, which may be unmapped once use
 // returns.
-func (s *Store) Peek(key []byte, use func(Copy)) (used bool) {
+func (s *Store) Peek(key []byte, use func(LocalRecord)) (used bool) {
 	token := lsm.Token(key)
 	// Load this state before the record, to detect a partition drop, a promise sweep or a purge during the read.
 	moves := s.Moves.state.Load()
@@ -65,7 +65,7 @@ func (s *Store) Peek(key []byte, use func(Copy)) (used bool) {
 		if s.Moves.checkRead(moves, token, token) != nil {
 			return
 		}
-		c := Copy{Horizon: HorizonDot(horizon)}
+		c := LocalRecord{Horizon: HorizonDot(horizon)}
 		if found {
 			c.Record = Record(rec)
 		}
@@ -84,22 +84,22 @@ func (s *Store) Peek(key []byte, use func(Copy)) (used bool) {
 func (s *Store) Prefetch(tokens ...uint64) { s.tree.Prefetch(tokens...) }
 
 // SyncsAsynchronously reports whether writes are acknowledged before they are synced.
-func (s *Store) Lazy() bool { return s.Damage.asyncSync }
+func (s *Store) SyncsAsynchronously() bool { return s.Damage.asyncSync }
 
 // Read returns the local replica of key, reading the disk if necessary. The caller owns the value.
-func (s *Store) Read(key []byte) (c Copy, err error) {
+func (s *Store) Read(key []byte) (c LocalRecord, err error) {
 	err = s.visit(key, c.cloneFrom)
 	return c, err
 }
 
 // cloneFrom sets c to a deep copy of borrowed.
-func (c *Copy) cloneFrom(borrowed Copy) {
+func (c *LocalRecord) cloneFrom(borrowed LocalRecord) {
 	*c = borrowed
 	c.Value = bytes.Clone(borrowed.Value)
 }
 
 // visit is like Peek but reads the disk if necessary. It calls use unless it returns an error.
-func (s *Store) visit(key []byte, use func(Copy)) error {
+func (s *Store) visit(key []byte, use func(LocalRecord)) error {
 	token := lsm.Token(key)
 	moves := s.Moves.state.Load() // loaded before the record, as in Peek
 	drops := s.Ballots.Drops()
@@ -111,7 +111,7 @@ func (s *Store) visit(key []byte, use func(Copy)) error {
 		if moved != nil {
 			return
 		}
-		c := Copy{Horizon: HorizonDot(horizon)}
+		c := LocalRecord{Horizon: HorizonDot(horizon)}
 		if found {
 			c.Record = Record(rec)
 		}
@@ -131,7 +131,7 @@ func (s *Store) visit(key []byte, use func(Copy)) error {
 // VisitForCall is like Peek but reads the disk if necessary, for a caller with a deadline. It calls use unless it
 // returns an error. If the disk is saturated, the read is queued, and fails with Overloaded if it cannot start in
 // time.
-func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(Copy)) error {
+func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(LocalRecord)) error {
 	turn, inTime := s.readQueue.Enter(run.Now(), deadline)
 	if !inTime {
 		return errs.Overloaded
@@ -141,7 +141,7 @@ func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(Copy)) err
 }
 
 // ReadForCall is like VisitForCall but returns a LocalRecord whose value the caller owns.
-func (s *Store) ReadForCall(key []byte, deadline time.Time) (c Copy, err error) {
+func (s *Store) ReadForCall(key []byte, deadline time.Time) (c LocalRecord, err error) {
 	err = s.VisitForCall(key, deadline, c.cloneFrom)
 	return c, err
 }
@@ -178,13 +178,13 @@ func (s *Store) GoForPeer(read func()) bool { return s.peerReaders.Run(read) }
 // hasRecordInMemory reports, without reading the disk, whether rec or a newer record is stored and no open ballot
 // can undo it. newer is the dot of the newer record, if any.
 func (s *Store) hasRecordInMemory(rec *lsm.Record) (held bool, newer vclock.Dot) {
-	s.Peek(rec.Key, func(c Copy) { held, newer = c.coversRecord(Record(*rec)) })
+	s.Peek(rec.Key, func(c LocalRecord) { held, newer = c.coversRecord(Record(*rec)) })
 	return held, newer
 }
 
 // coversRecord reports whether c is r or a newer record, and no open ballot can undo it. newer is the dot of the
 // newer record, if any.
-func (c *Copy) coversRecord(r replica.Record) (held bool, newer vclock.Dot) {
+func (c *LocalRecord) coversRecord(r replica.Record) (held bool, newer vclock.Dot) {
 	neitherCausal := !c.Causal && !r.Causal
 	overwritten := neitherCausal && r.Dot.Less(c.Dot) && !c.Dot.Strong()
 	if overwritten {

@@ -57,7 +57,7 @@ func (s *Store) Claim() (c Claim, ok bool) {
 }
 
 // HasNoUserData reports whether the directory holds no user data.
-func (s *Store) Unwritten() bool { return !s.JoinFence.hasData.Load() }
+func (s *Store) HasNoUserData() bool { return !s.JoinFence.hasData.Load() }
 
 // isRemovedIn reports whether the node uid is missing from e or has been expelled.
 func isRemovedIn(e *topology.Epoch, uid uint64) bool {
@@ -74,13 +74,13 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 	}
 	last := chain[len(chain)-1]
 	rejoinsAfterDismissal := s.cfg.Rejoin && isRemovedIn(last, s.Self.UID)
-	if s.cfg.Deserted || rejoinsAfterDismissal {
+	if s.cfg.Abandoned || rejoinsAfterDismissal {
 		return last
 	}
 	// A cluster that was formed by mistake is given up only while nothing would be lost with it.
 	c, ok := s.Claim()
 	claimed := ok && c.ID == s.Self.ID
-	if claimed && last.Number == 1 && s.Unwritten() {
+	if claimed && last.Number == 1 && s.HasNoUserData() {
 		return c.Epoch
 	}
 	return nil

@@ -29,10 +29,10 @@ const (
 
 // An OfflineStore serves no requests and purges nothing. Package restore uses it for both its
 // sources and its target.
-type Idle struct{ Store *Store }
+type OfflineStore struct{ Store *Store }
 
 // OpenOffline opens the engine in dir.
-func OpenIdle(life *run.Life, cfg Config, dir string) (_ *Idle, err error) {
+func OpenOffline(life *run.Lifecycle, cfg Config, dir string) (_ *OfflineStore, err error) {
 	s := &Store{life: life, cfg: cfg, Self: Self{ID: cfg.NodeID}}
 	o := &lsm.Options{FS: cfg.FS, MemoryBytes: idleMemoryBytes, Slices: IdleSlices, ColdDir: cfg.ColdDir, ColdAfter: cfg.ColdAfter,
 		Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }}
@@ -49,15 +49,15 @@ func OpenIdle(life *run.Life, cfg Config, dir string) (_ *Idle, err error) {
 	if err := cmp.Or(s.Keys.load(), s.openClock()); err != nil {
 		return nil, errors.Join(err, s.tree.Close())
 	}
-	return &Idle{s}, nil
+	return &OfflineStore{s}, nil
 }
 
 // Close closes the engine without updating any system keys.
-func (s *Idle) Close() error { return s.Store.tree.Close() }
+func (s *OfflineStore) Close() error { return s.Store.tree.Close() }
 
 // Describe returns the Contents of a restore source, reading its metadata file from fsys. It flushes the memtables,
 // so that only one source's WAL is in memory at a time.
-func (s *Idle) Describe(fsys vfs.FS) (*Contents, error) {
+func (s *OfflineStore) Describe(fsys vfs.FS) (*Contents, error) {
 	c, err := s.Store.loadContents(fsys, s.Store.tree.Damaged())
 	if err != nil {
 		return nil, err
@@ -66,25 +66,27 @@ func (s *Idle) Describe(fsys vfs.FS) (*Contents, error) {
 }
 
 // Format returns the directory's format version, which is at least the format of its epochs.
-func (s *Idle) Format() int { return s.Store.tree.Format() }
+func (s *OfflineStore) Format() int { return s.Store.tree.Format() }
 
 // Ceiling returns an upper bound on all timestamps that the store's node has issued, closed or promised.
-func (s *Idle) Ceiling() uint64 { return s.Store.Clock.Resumed() }
+func (s *OfflineStore) Ceiling() uint64 { return s.Store.Clock.ResumedFrom() }
 
 // Add stores records, in any order, without checking them against horizons or ownership.
-func (s *Idle) Add(batch []lsm.Record) error { return s.Store.tree.Apply(batch) }
+func (s *OfflineStore) Add(batch []lsm.Record) error { return s.Store.tree.Apply(batch) }
 
 // Compact compacts the engine. It must be called between Add and Ingest, or Ingest may fail.
-func (s *Idle) Compact() error { return errs.FromEngine(s.Store.tree.Compact(context.Background())) }
+func (s *OfflineStore) Compact() error {
+	return errs.FromEngine(s.Store.tree.Compact(context.Background()))
+}
 
 // Ingest writes records, in the engine's order, directly into tables.
-func (s *Idle) Ingest(records iter.Seq[lsm.Record]) error {
+func (s *OfflineStore) Ingest(records iter.Seq[lsm.Record]) error {
 	return errs.FromEngine(s.Store.tree.Ingest(records))
 }
 
 // BootstrapLike makes the store the only member of a new cluster with the same settings as old. If bootstrapping
 // were left to Open, a node with Seeds would try to join the old cluster.
-func (s *Idle) FoundLike(old *topology.Epoch, format int, ceiling uint64) error {
+func (s *OfflineStore) BootstrapLike(old *topology.Epoch, format int, ceiling uint64) error {
 	if err := s.Store.loadOrCreateIdentity(); err != nil {
 		return err
 	}
@@ -161,7 +163,7 @@ func (l *Loading) begin(first *Place) []Setting {
 	if first.Origin == "" {
 		return nil
 	}
-	s.JoinFence.HasData()
+	s.JoinFence.MarkHasData()
 	if first.Predecessors(s.Self.UID) != nil {
 		return []Setting{{keyLoading, first.Ring.NewSet()}}
 	}
@@ -177,7 +179,7 @@ func (l *Loading) resume(place *Place) error {
 	if place.Origin == "" {
 		return nil
 	}
-	s.JoinFence.HasData()
+	s.JoinFence.MarkHasData()
 	pending := ring.Set(s.Keys.Get(keyLoading))
 	notedAsLoaded := pending != nil && pending.Len() == 0
 	if notedAsLoaded || !s.Damage.KeysLost() {
@@ -203,7 +205,7 @@ func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	if err != nil {
 		return errs.FromEngine(err)
 	}
-	if err := s.Clock.CoverLast(); err != nil { // the clock's saved upper bound must cover the restored timestamps
+	if err := s.Clock.RaiseCeilingAboveLast(); err != nil { // the clock's saved upper bound must cover the restored timestamps
 		return err
 	}
 	l.saving.Lock()

@@ -71,7 +71,7 @@ func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
 
 // ProvenDots is like Dots, but a stale directory that has not recovered yet returns its former horizons. They expose a
 // peer with an even older directory, which this node would otherwise consider complete and recover from.
-func (h *Horizons) Proven() []vclock.Dot {
+func (h *Horizons) ProvenDots() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.provenHorizons(h.store.tree.Damaged()) {
 		horizons = append(horizons, HorizonDot(stamp))

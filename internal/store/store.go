@@ -43,7 +43,7 @@ type Config struct {
 	Rejoin                  bool
 	// Abandoned is set if this node owns no data and its cluster's owners are gone. Open then sets the directory's
 	// contents aside.
-	Deserted bool
+	Abandoned bool
 	// HasSeeds is set if seeds are configured, through which lost data can be recovered.
 	HasSeeds bool
 	// Volatile is set if the directory is in memory and disappears when the store is closed.
@@ -64,11 +64,11 @@ type Store struct {
 	Moves     Moves
 	Ballots   Ballots
 	Watermark Watermark
-	Hold      Hold
+	Hold      RetentionPin
 	Loading   Loading
 	Throttle  throttle.Throttle
 
-	life        *run.Life
+	life        *run.Lifecycle
 	cfg         Config
 	tree        *lsm.Tree
 	readers     *run.Workers
@@ -88,14 +88,14 @@ type Store struct {
 	entering atomic.Bool
 	// barrier tracks the writes that have been validated but not yet submitted to the WAL. Code that changes the
 	// state that they were validated against must drain it.
-	barrier run.Passage
+	barrier run.Barrier
 	// changing serializes changes to the placement and the horizons. It is held across the sync.
 	changing run.Semaphore
 }
 
 // Open opens or creates the data directory and increments its start counter. If the node has to rejoin its cluster
 // empty, the old data is set aside first.
-func Open(life *run.Life, cfg Config) (*Store, error) {
+func Open(life *run.Lifecycle, cfg Config) (*Store, error) {
 	s, err := openDir(life, cfg)
 	if err != nil {
 		return nil, err
@@ -110,7 +110,7 @@ func Open(life *run.Life, cfg Config) (*Store, error) {
 	return openDir(life, cfg)
 }
 
-func openDir(life *run.Life, cfg Config) (*Store, error) {
+func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
 	s.peerReaders = run.NewWorkers(run.MaxWorkers)
 	s.noOpChecks = run.NewWorkers(maxNoOpChecks)
@@ -189,9 +189,9 @@ func (s *Store) openEngine() (err error) {
 		Vital:               isAllowedOnFullDisk,
 		Stagger:             s.Damage.replicated,
 		Isolate:             s.Damage.replicated,
-		OnDamage:            s.Damage.Found,
+		OnDamage:            s.Damage.NoteCorruption,
 		ScrubBytesPerSecond: scrubRate,
-		Rest:                func(worked time.Duration) time.Duration { return s.Throttle.Rest(pace.Routine, worked) },
+		Rest:                func(worked time.Duration) time.Duration { return s.Throttle.PauseAfter(pace.Routine, worked) },
 	}
 	if s.cfg.Seed != 0 { // Without a seed the engine draws its own random numbers.
 		wall := uint64(s.life.Clock().UnixNano())
@@ -237,7 +237,7 @@ func (s *Store) load() error {
 		if err != nil && !healable {
 			return errs.FromOpen(s.cfg.Dir, err)
 		}
-		s.JoinFence.HasData()
+		s.JoinFence.MarkHasData()
 		break
 	}
 	return nil

@@ -24,7 +24,7 @@ import (
 
 // open opens the store of node "a" in memory.
 func open(t *testing.T) *Store {
-	life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
+	life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.DiscardHandler), MaxRequest: time.Second, MaxClockOffset: time.Second})
 	s, err := Open(life, Config{Dir: "/a", FS: vfs.NewMem(1), MemoryBytes: 4 << 20, NodeID: "a", Cluster: "c", Listen: "a", N: 3})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
@@ -53,7 +53,7 @@ func chainOf(t *testing.T, s *Store, members ...string) (chain []*topology.Epoch
 }
 
 func enter(t *testing.T, s *Store, members ...string) {
-	require.NoError(t, s.Enter(chainOf(t, s, members...), nil, func() {}))
+	require.NoError(t, s.InstallEpochs(chainOf(t, s, members...), nil, func() {}))
 }
 
 func writeOf(stamp uint64, keys ...string) *Write {
@@ -93,7 +93,7 @@ func TestTakeRules(t *testing.T) {
 					got, err := s.Read([]byte("k"))
 					require.NoError(t, err)
 					require.Equal(t, rule.want == nil, got.Found())
-					require.Equal(t, rule.want == nil && origin != Background, s.Throttle.Busy())
+					require.Equal(t, rule.want == nil && origin != Background, s.Throttle.IsBusy())
 				}
 			}
 		})
@@ -112,7 +112,7 @@ func TestIncompleteOwnerDoesNotVote(t *testing.T) {
 	s := open(t)
 	enter(t, s, "abc")
 	require.NoError(t, underBallot(s, replica.Fresh))
-	require.NoError(t, s.Damage.MarkOlderCopy("a test says so"))
+	require.NoError(t, s.Damage.MarkStaleDirectory("a test says so"))
 	require.Equal(t, errs.Damaged, underBallot(s, replica.Fresh))
 	require.NoError(t, underBallot(s, replica.WrittenBack))
 }
@@ -149,7 +149,7 @@ func TestEpochsSkipped(t *testing.T) {
 	for between, want := range map[string]uint64{"abc": 5, "abd": 0} {
 		s := open(t)
 		enter(t, s, "abc")
-		began := s.Moment(1)
+		began := s.Generation(1)
 		_, err := s.Horizons.CloseUpTo(s.Place().Owned, 6)
 		require.NoError(t, err)
 		require.NoError(t, s.Horizons.Record(s.Place().Owned, 5, began, nil))
@@ -196,11 +196,11 @@ func TestKeysRewrite(t *testing.T) {
 func TestFailedHeal(t *testing.T) {
 	s := open(t)
 	enter(t, s, "abc")
-	require.NoError(t, s.Damage.MarkOlderCopy("a test"))
+	require.NoError(t, s.Damage.MarkStaleDirectory("a test"))
 	loss, err := s.Damage.Assess()
 	require.NoError(t, err)
 	s.Keys.deferred.Store(&[]Setting{flagSetting(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails
-	require.Error(t, s.Damage.Healed(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{HorizonDot(20)}, 64), s.Moment(1)))
+	require.Error(t, s.Damage.MarkRecovered(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{HorizonDot(20)}, 64), s.Generation(1)))
 	s.Keys.deferred.Store(nil)
 	w := writeOf(20, "k")
 	w.Source, w.Records[0].Tombstone, w.Records[0].Value = replica.Exchanged, true, nil
@@ -213,7 +213,7 @@ func TestDeferredKeys(t *testing.T) {
 	s := open(t)
 	for range 500 {
 		s.Keys.deferred.Store(&[]Setting{Number("k", 1)})
-		run.Each(2, [][]Setting{{Number("k", 2)}, nil}, func(x []Setting) { require.NoError(t, s.Keys.Set(x...)) })
+		run.ForEachParallel(2, [][]Setting{{Number("k", 2)}, nil}, func(x []Setting) { require.NoError(t, s.Keys.Set(x...)) })
 		require.NoError(t, s.Keys.load())
 		n, _ := s.Keys.Number("k")
 		require.EqualValues(t, 2, n)

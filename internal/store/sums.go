@@ -26,7 +26,7 @@ type Sums struct {
 	store *Store
 	mu    struct {
 		sync.Mutex
-		moment Moment
+		moment Generation
 		table  *sums.Table
 		known  ring.Set
 		// uncountedUpTo is the highest timestamp that any clock could have shown when the checksums were reset.
@@ -37,7 +37,7 @@ type Sums struct {
 // A checksumDelta is what one Write adds to the checksums once it is in the WAL. It is computed in advance, because
 // keys and values are invalid after Take returns.
 type checksumDelta struct {
-	generation Moment
+	generation Generation
 	terms      []sums.Term
 	state      [sums.Bytes]byte
 }
@@ -116,14 +116,14 @@ func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 		if !all[i].Known {
 			nonce = unknown
 		}
-		all[i].Sum = all[i].Sum.Plus(sums.Base(all[i].Partition, horizons[i], nonce))
+		all[i].Sum = all[i].Sum.Plus(sums.Initial(all[i].Partition, horizons[i], nonce))
 	}
 	return all
 }
 
 // noteHorizonRecorded marks the partitions' checksums as known after a horizon round, and drops the buckets below
 // the horizon. It does nothing if the generation has changed since the round began.
-func (s *Sums) noteHorizonRecorded(partitions ring.Set, horizon uint64, began Moment) {
+func (s *Sums) noteHorizonRecorded(partitions ring.Set, horizon uint64, began Generation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refreshLocked()
@@ -151,10 +151,10 @@ func (s *Sums) noteNewEpoch() {
 // refreshLocked resets the checksums if the generation has changed. s.mu must be held.
 func (s *Sums) refreshLocked() {
 	place := s.store.Place()
-	if now := s.store.Moment(place.Number); now != s.mu.moment {
+	if now := s.store.Generation(place.Number); now != s.mu.moment {
 		s.mu.moment = now
 		s.mu.table = sums.NewTable(place.Ring.Partitions(), s.Width(), s.store.Horizons.At)
 		s.mu.known = place.Ring.NewSet()
-		s.mu.uncountedUpTo = s.store.Clock.In(s.store.life.MaxClockOffset)
+		s.mu.uncountedUpTo = s.store.Clock.StampIn(s.store.life.MaxClockOffset)
 	}
 }

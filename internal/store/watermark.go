@@ -16,7 +16,7 @@ import (
 //
 // The watermark is kept only in memory, and only until every clock has passed it.
 type Watermark struct {
-	life    *run.Life
+	life    *run.Lifecycle
 	current atomic.Pointer[passedDeadline]
 	lost    atomic.Pointer[lostWatermark]
 }

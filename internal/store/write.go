@@ -96,28 +96,28 @@ func (w *Write) accept(i int, rec lsm.Record, tracksHistory bool) {
 }
 
 // A WriteResult is the result of Store.Take.
-type Verdict uint8
+type WriteResult uint8
 
 const (
 	// Handled means that Done was or will be called.
-	Handled Verdict = iota
+	Handled WriteResult = iota
 	// EpochChanging means that a new epoch is being agreed on or installed. Nothing was written. Call AwaitOpen and
 	// retry.
-	Shut
+	EpochChanging
 	// Reread means that the record is so old that it may have been deleted and purged here. Nothing was written.
 	// The other owners must confirm the record first (rule: refuse-closed).
 	Reread
 	// KeyLeased means that a Paxos ballot holds a lease on the key, and the write would supersede that ballot.
 	// Nothing was written. Wait for Write.Free and retry.
-	Held
+	KeyLeased
 )
 
 // Take validates the records of w and submits the acceptable ones to the WAL. It never blocks.
-func (s *Store) Take(w *Write) Verdict {
-	switch status := s.Accepts(); status {
+func (s *Store) Take(w *Write) WriteResult {
+	switch status := s.WriteAdmission(); status {
 	case replica.OK:
 	case replica.NotReady:
-		return Shut
+		return EpochChanging
 	default:
 		w.End(status)
 		return Handled
@@ -126,10 +126,10 @@ func (s *Store) Take(w *Write) Verdict {
 	turn := s.barrier.Enter()
 	defer s.barrier.Leave(turn)
 	if s.entering.Load() {
-		return Shut
+		return EpochChanging
 	}
 	place := s.Place()
-	w.checksums.generation = s.Moment(place.Number)
+	w.checksums.generation = s.Generation(place.Number)
 	for i := range w.Records {
 		rec, status := s.validateRecord(place, w, &w.Records[i])
 		w.Answers[i].Status = status
@@ -140,7 +140,7 @@ func (s *Store) Take(w *Write) Verdict {
 		if w.CanWait && freshPlainWrite {
 			w.Free = s.Ballots.Leased(rec.Token, rec.Key, run.Now)
 			if w.Free != nil {
-				return Held
+				return KeyLeased
 			}
 		}
 		if w.Source == replica.WrittenBack && len(w.Records) == 1 {
@@ -179,7 +179,7 @@ func (s *Store) tracksHistoryOf(w *Write, rec *lsm.Record) bool {
 
 // callIsOver reports whether the call that issued the dot d must have ended, allowing for clock skew.
 func (s *Store) callIsOver(d vclock.Dot) bool {
-	return d.Stamp < s.Clock.In(-s.life.MaxRequest-2*s.life.MaxClockOffset)
+	return d.Stamp < s.Clock.StampIn(-s.life.MaxRequest-2*s.life.MaxClockOffset)
 }
 
 // TakeAndWait is a blocking Take for background work that can tolerate failure. It returns once the records are
@@ -199,8 +199,8 @@ func (s *Store) TakeAndWait(w *Write) error {
 
 // WriteAdmission returns OK if this node currently accepts writes, NotReady while the join fence is raised, or NoSpace.
 // After OK, the node is considered to have data.
-func (s *Store) Accepts() replica.Status {
-	s.Clock.Use()
+func (s *Store) WriteAdmission() replica.Status {
+	s.Clock.MarkInUse()
 	lazyNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
 	if lazyNotRecorded && !s.Place().Alone() {
 		// Unsynced writes must not be acknowledged before keyAsyncSync is on disk. Otherwise the node would not
@@ -251,7 +251,7 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 	case s.Moves.Leftover().Has(p), s.Loading.Pending() != nil:
 		// The partition has yet to be dropped (rule: drop-first) or loaded (rule: load-first).
 		return rec, replica.NotReady
-	case fresh && s.Ballots.Waits(rec.Token, rec.Max.Stamp):
+	case fresh && s.Ballots.MustWaitForClock(rec.Token, rec.Max.Stamp):
 		return rec, replica.NotReady
 	case fresh && rec.Max.Strong() && s.Damage.Incomplete().Has(p):
 		// An owner that has lost data may have lost Paxos promises too, so it must not vote.
@@ -277,7 +277,7 @@ func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 			return true
 		}
 	}
-	return s.Throttle.Follow(rec, func(newer vclock.Dot, err error) {
+	return s.Throttle.FollowPendingWrite(rec, func(newer vclock.Dot, err error) {
 		w.Answers[0].Status = errs.Status(err)
 		if err == nil {
 			w.Answers[0] = s.readRepairAnswer(token, dot, newer)
@@ -292,7 +292,7 @@ func (s *Store) ConfirmFromDisk(w *Write) bool {
 	c, err := s.Read(w.Records[0].Key)
 	// Validate after the read. That proves that the record was stored before any epoch in which it would be
 	// rejected.
-	if err != nil || s.Accepts() != replica.OK || s.entering.Load() || s.Damage.Incomplete() != nil {
+	if err != nil || s.WriteAdmission() != replica.OK || s.entering.Load() || s.Damage.Incomplete() != nil {
 		return false
 	}
 	rec, status := s.validateRecord(s.Place(), w, &w.Records[0])
@@ -313,14 +313,14 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
 	if !d.Strong() && s.Ballots.MayHaveMissed(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
-		return BlanketObjection(d)
+		return RangePromiseRejection(d)
 	}
 	return replica.ManyAnswer{Dot: s.Ballots.supersedingDot(token, d, newer)}
 }
 
 // RangePromiseRejection returns the reply to a read repair with dot d that conflicts only with a range promise. The
 // reply carries d itself, which tells a read at a local consistency level that it may proceed.
-func BlanketObjection(d vclock.Dot) replica.ManyAnswer {
+func RangePromiseRejection(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
 
@@ -348,7 +348,7 @@ func (s *Store) submit(w *Write) {
 		if w.Began.IsZero() {
 			w.Began = run.Now()
 		}
-		s.Throttle.Began(w.Began, w.batch)
+		s.Throttle.NoteWriteStart(w.Began, w.batch)
 	} else if w.Owed {
 		for i := range w.batch {
 			w.batch[i].Owed = true
@@ -418,7 +418,7 @@ func (w *Write) finish(err error) {
 	client := w.Origin != Background
 	if client {
 		w.store.Ballots.PrefetchVote(w.batch[0].Token, w.batch[0].Max)
-		w.store.Throttle.Ended(w.Began, w.batch, err)
+		w.store.Throttle.NoteWriteEnd(w.Began, w.batch, err)
 	}
 	if err != nil {
 		w.InGroup = false // the WAL may reject a write on any goroutine

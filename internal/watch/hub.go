@@ -33,7 +33,7 @@ type Hub struct {
 	// Counts are for kvstore.Metrics.
 	Counts struct{ Reports, Listings atomic.Uint64 }
 
-	life     *run.Life
+	life     *run.Lifecycle
 	store    *store.Store
 	cluster  *cluster.Cluster
 	owner    *owner.Owner
@@ -73,7 +73,7 @@ type subject struct {
 }
 
 // New makes the hub of a node. maxBytes bounds what all feeds hold.
-func New(life *run.Life, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, co *coord.Coordinator, maxBytes int64) *Hub {
+func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, co *coord.Coordinator, maxBytes int64) *Hub {
 	h := &Hub{life: life, store: st, cluster: cl, owner: ow, coord: co, maxBytes: maxBytes, origin: run.Now().Add(-time.Hour),
 		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReading), loading: run.NewSemaphore(maxLoads)}
 	h.mu.feeds = map[subject]*feed{}

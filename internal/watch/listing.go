@@ -319,7 +319,7 @@ func (s *source) wanted() bool {
 
 // ownPage reads a page of this node's copy.
 func (h *Hub) ownPage(q replica.ScanRequest) (replica.ScanReply, error) {
-	if !h.cluster.TrustedHere() || h.store.JoinFence.Raised() {
+	if !h.cluster.TrustedInCentre() || h.store.JoinFence.Raised() {
 		return replica.ScanReply{}, errs.NotReady
 	}
 	return h.owner.Page(new(owner.Memory), &q, owner.Form{}, run.Now().Add(h.life.MaxRequest))

@@ -331,7 +331,7 @@ func (h *Hub) firmPage(q replica.ScanRequest) (owner.Listed, error) {
 	if q.To != h.store.Self.UID {
 		return cluster.Decode(h.cluster.AskWhileUp(q.To, q.Epoch, owner.OpList, q.Append(nil), deadline), owner.DecodeListed)
 	}
-	if !h.cluster.TrustedHere() || h.store.JoinFence.Raised() {
+	if !h.cluster.TrustedInCentre() || h.store.JoinFence.Raised() {
 		return owner.Listed{}, errs.NotReady
 	}
 	return h.owner.List(&q, deadline)
@@ -354,7 +354,7 @@ type forecast struct {
 }
 
 func newForecast(prefix string, lo, hi uint64) forecast {
-	_, ofGroup := group.OfPrefix(prefix)
+	_, ofGroup := group.ParsePrefix(prefix)
 	return forecast{lo: lo, hi: hi, ofGroup: ofGroup}
 }
 

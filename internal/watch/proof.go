@@ -43,7 +43,7 @@ func (f *feed) tokens() (lo, hi uint64) {
 	if !f.Prefix {
 		return ring.Token(f.Key), ring.Token(f.Key)
 	}
-	lo, hi = group.Tokens(f.Key)
+	lo, hi = group.TokenRange(f.Key)
 	return lo, min(hi, store.LastToken)
 }
 

@@ -27,7 +27,7 @@ const (
 
 // A reporter tells the links of watching nodes, this one among them, what this owner stores.
 type reporter struct {
-	life    *run.Life
+	life    *run.Lifecycle
 	store   *store.Store
 	cluster *cluster.Cluster
 	start   func(func()) bool // a goroutine, unless the node closes
@@ -43,7 +43,7 @@ type reporter struct {
 // A servedLink is the owner's end of a link. It has one goroutine, which answers.
 type servedLink struct {
 	id     wire.LinkID
-	moment store.Moment
+	moment store.Generation
 	news   run.Signal
 	feeds  map[uint64]*subscription // guarded by the reporter's mu
 
@@ -140,7 +140,7 @@ func (o *reporter) enter(q *wire.LinkRequest, asked *question) (replaced *questi
 }
 
 func (o *reporter) openLocked(q *wire.LinkRequest) *servedLink {
-	l := &servedLink{id: q.Link, moment: o.store.Moment(q.Epoch), news: run.NewSignal(), feeds: map[uint64]*subscription{}}
+	l := &servedLink{id: q.Link, moment: o.store.Generation(q.Epoch), news: run.NewSignal(), feeds: map[uint64]*subscription{}}
 	l.mu.heard = run.Now()
 	if !o.start(func() { o.attend(l) }) {
 		return nil
@@ -209,12 +209,12 @@ func (o *reporter) attend(l *servedLink) {
 		if place := o.store.Place(); place.Number != l.moment.Epoch && keepsOwnersSince(place, l.moment.Epoch) {
 			l.moment.Epoch = place.Number
 		}
-		void := (o.store.Unchanged(l.moment) != nil && defences.WatchEpoch) || !next.After(now)
+		void := (o.store.CheckGeneration(l.moment) != nil && defences.WatchEpoch) || !next.After(now)
 		switch {
 		case asked == nil:
 		case void:
 			asked.answer(wire.LinkReply{Gone: true}, nil)
-		case !o.cluster.TrustedHere() || o.store.JoinFence.Raised():
+		case !o.cluster.TrustedInCentre() || o.store.JoinFence.Raised():
 			asked.answer(wire.LinkReply{}, errs.NotReady)
 		default:
 			asked.answer(p, nil)

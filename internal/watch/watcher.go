@@ -93,7 +93,7 @@ func (w *Watcher) Poll() (n News[Read], changes Changes, ok bool, err error) {
 // has ended.
 func (w *Watcher) Await(ctx context.Context, woken run.Signal) (News[Read], error) {
 	for life := w.feed.hub.life; !life.Stopped(); {
-		if err := run.Ended(ctx); err != nil {
+		if err := run.ContextErr(ctx); err != nil {
 			return News[Read]{}, err
 		}
 		if n, _, ok, err := w.Poll(); ok || err != nil {

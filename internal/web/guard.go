@@ -113,12 +113,12 @@ func hasTrustedClientCert(r *http.Request) bool {
 		return false
 	}
 	s, _ := r.Context().Value(http.ServerContextKey).(*http.Server)
-	return s == nil || s.TLSConfig == nil || s.TLSConfig.GetConfigForClient != nil || !TrustsPublic(s.TLSConfig)
+	return s == nil || s.TLSConfig == nil || s.TLSConfig.GetConfigForClient != nil || !TrustsPublicCAs(s.TLSConfig)
 }
 
 // TrustsPublicCAs reports whether c verifies clients against the system's CAs, from which anyone can get a
 // certificate.
-func TrustsPublic(c *tls.Config) bool {
+func TrustsPublicCAs(c *tls.Config) bool {
 	return c.ClientAuth >= tls.VerifyClientCertIfGiven && c.ClientCAs == nil
 }
 

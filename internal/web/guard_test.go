@@ -52,7 +52,7 @@ func TestGuard(t *testing.T) {
 			r.Header.Set(name, value)
 		}
 		w := httptest.NewRecorder()
-		c.guard.Judge = access.None()
+		c.guard.Judge = access.NewWithoutGrants()
 		_, admitted := c.guard.Admit(w, r)
 		require.Equal(t, c.want == 200, admitted, name)
 		require.Equal(t, c.want, w.Code, name)

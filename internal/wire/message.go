@@ -100,8 +100,8 @@ type Item struct {
 }
 
 var (
-	entrySlices  run.Slices[Entry]
-	resultSlices run.Slices[Result]
+	entrySlices  run.SlicePool[Entry]
+	resultSlices run.SlicePool[Result]
 )
 
 // NewEntries gives n entries that are zero. FreeEntries should follow.

@@ -272,7 +272,7 @@ func nativePath(name string) string {
 	if name == "" {
 		return "."
 	}
-	return filename.Here().Native(name)
+	return filename.HostRules().Native(name)
 }
 
 var zeros [256 << 10]byte

@@ -13,16 +13,16 @@ const (
 )
 
 // A BackupStatus describes a partition's newest base backup. An owner uses it to decide what to upload.
-type Need struct {
+type BackupStatus struct {
 	// HasBase is set if there is a base on which tails can be replayed. Horizon is the base's horizon.
-	Based   bool
+	HasBase bool
 	Horizon uint64
 	// Uploaded is set if an owner has uploaded the base. It is false if the base is only the cluster's initial
 	// state.
 	Uploaded bool
 	// OwnersSinceEpoch is the epoch in which the partition got its current owners. Their uploads from earlier
 	// epochs do not add coverage.
-	Term uint64
+	OwnersSinceEpoch uint64
 	// Recovering is set during a forced recovery. A base made before the recovery ends would be unusable.
 	Recovering bool
 	// Outdated is set if a new base is due, because the current base is smaller than its tails, too old, or
@@ -37,13 +37,13 @@ type Need struct {
 
 // BackupStatusFunc returns a memoizing function that computes the BackupStatus of partition p for an owner with the
 // given horizon.
-func (c *Catalog) Needs(h *History, now int64, keep time.Duration) func(p int, horizon uint64) Need {
+func (c *Catalog) BackupStatusFunc(h *History, now int64, keep time.Duration) func(p int, horizon uint64) BackupStatus {
 	type question struct {
 		*partitionClass
 		horizon uint64
 	}
-	answers := map[question]Need{}
-	return func(p int, horizon uint64) Need {
+	answers := map[question]BackupStatus{}
+	return func(p int, horizon uint64) BackupStatus {
 		q := question{h.classOf[p], horizon}
 		if _, known := answers[q]; !known {
 			answers[q] = q.backupStatus(horizon, now-keep.Milliseconds(), c.remote.keys[0])
@@ -52,12 +52,12 @@ func (c *Catalog) Needs(h *History, now int64, keep time.Duration) func(p int, h
 	}
 }
 
-func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest encryptionKey) Need {
+func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest encryptionKey) BackupStatus {
 	if len(c.intervals) == 0 {
-		return Need{}
+		return BackupStatus{}
 	}
 	last := c.intervals[len(c.intervals)-1]
-	n := Need{Term: last.first}
+	n := BackupStatus{OwnersSinceEpoch: last.first}
 	if len(c.bases) == 0 {
 		return n
 	}
@@ -65,7 +65,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 	n.Horizon = b.horizon
 	n.Uploaded = b.upload != nil
 	n.Recovering = last.forced
-	n.Based = !slices.ContainsFunc(c.intervals, func(t ownershipInterval) bool { return t.invalidatesBase(b) })
+	n.HasBase = !slices.ContainsFunc(c.intervals, func(t ownershipInterval) bool { return t.invalidatesBase(b) })
 
 	if b.upload == nil {
 		n.Suspect = c.history.holesUntil > 0 || c.history.Origin.Partial
@@ -106,7 +106,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 
 // CountingOwners returns the UIDs of the owners of partition p whose data is fully archived, from the newest base
 // up to their newest tail. Only these owners count towards the read quorum that covers new times.
-func (h *History) Counting(p int) []uint64 {
+func (h *History) CountingOwners(p int) []uint64 {
 	bases := h.classOf[p].bases
 	if len(bases) == 0 {
 		return nil

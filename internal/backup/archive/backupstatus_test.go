@@ -14,11 +14,11 @@ func TestABaseWithAFormerKeyIsRenewedAlthoughTheHorizonStandsStill(t *testing.T)
 	l, horizon := newLone(t, former), dotAt(5).Stamp
 	l.finish(l.begin(Tail, 1, 9), plain("k", 7, nil))
 	w := l.begin(Base, 6, 6)
-	w.Extend(0, horizon, false)
+	w.AddPartition(0, horizon, false)
 	l.finish(w)
-	needAt := func(now int64) Need {
+	needAt := func(now int64) BackupStatus {
 		c := l.catalog()
-		return c.Needs(c.Histories[0], now, 50*time.Millisecond)(0, horizon)
+		return c.BackupStatusFunc(c.Histories[0], now, 50*time.Millisecond)(0, horizon)
 	}
 	require.True(t, needAt(100).Stale)
 	require.False(t, needAt(100).Outdated, "a base with the same horizon and key would let nothing go")

@@ -60,8 +60,8 @@ type Remote struct {
 	// while a read acquires its slots.
 	readSlots, readSlotsLock run.Semaphore
 	// RetryReadsLonger makes failed reads retry for about a minute. It must be set before the first request.
-	Patient     bool
-	hasAnswered atomic.Bool
+	RetryReadsLonger bool
+	hasAnswered      atomic.Bool
 	// uplink and downlink adapt the timeouts of uploads and downloads to the network link, which other requests and
 	// nodes share.
 	uplink, downlink pace.Allowance
@@ -117,9 +117,9 @@ func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, 
 			r.hasAnswered.Store(true)
 			return value, nil
 		case ctx.Err() != nil && lastErr != nil:
-			return value, fmt.Errorf("%w, while the archive could not be %s: %v", run.Ended(ctx), t.verb, lastErr)
+			return value, fmt.Errorf("%w, while the archive could not be %s: %v", run.ContextErr(ctx), t.verb, lastErr)
 		case ctx.Err() != nil:
-			return value, run.Ended(ctx)
+			return value, run.ContextErr(ctx)
 		case tries <= 0 || isFinal || errors.Is(err, fs.ErrNotExist):
 			return value, &BucketError{t.verb, err}
 		}
@@ -131,7 +131,7 @@ func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, 
 // readTries returns how often a read is tried. The number is low until the bucket has answered once, so that a
 // wrong address or credential is reported quickly.
 func (r *Remote) readTries() int {
-	if r.Patient && r.hasAnswered.Load() {
+	if r.RetryReadsLonger && r.hasAnswered.Load() {
 		return manyTries
 	}
 	return someTries

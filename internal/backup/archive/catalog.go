@@ -20,7 +20,7 @@ type Catalog struct {
 	// Histories has one entry for each cluster in the archive, with the newest cluster last.
 	Histories []*History
 	// Defects lists the objects that are known to be missing or unusable, with the newest last.
-	Flaws []*Flaw
+	Defects []*Defect
 
 	remote *Remote
 	listed map[Name]bool
@@ -30,7 +30,7 @@ type Catalog struct {
 	// uploads lists the intact uploads, from which Histories is built.
 	uploads []*Upload
 	// unreadable holds the defects that were found while reading pages. The key is the upload's partName(0).
-	unreadable map[Name]*Flaw
+	unreadable map[Name]*Defect
 	// lost holds the unreadable token ranges that a partial view has found. The key is the upload's partName(0).
 	lost map[Name]lostTokens
 	// compactedTails lists the tails that are redundant because they were compacted into another, intact tail.
@@ -38,7 +38,7 @@ type Catalog struct {
 }
 
 // EmptyCatalog returns a catalog without objects. Call Refresh on it to list the bucket.
-func (r *Remote) Empty() *Catalog { return &Catalog{remote: r} }
+func (r *Remote) EmptyCatalog() *Catalog { return &Catalog{remote: r} }
 
 // Refresh lists the bucket, reads the headers that c lacks, and returns a new catalog. A listing is not atomic, so
 // if Refresh finds defects, it lists again until two listings agree, up to a limit.
@@ -46,8 +46,8 @@ func (c *Catalog) Refresh(ctx context.Context) (*Catalog, error) {
 	const listings = 4
 	for i := 1; ; i++ {
 		next, err := c.load(ctx)
-		sameText := func(a, b *Flaw) bool { return a.text == b.text }
-		if err != nil || i == listings || len(next.Flaws) == 0 || slices.EqualFunc(c.Flaws, next.Flaws, sameText) {
+		sameText := func(a, b *Defect) bool { return a.text == b.text }
+		if err != nil || i == listings || len(next.Defects) == 0 || slices.EqualFunc(c.Defects, next.Defects, sameText) {
 			return next, err
 		}
 		c = next
@@ -60,7 +60,7 @@ func (c *Catalog) RefreshFor(ctx context.Context, at int64, now func() time.Time
 	for began := run.Now(); ; {
 		age := now().Sub(Time(at))
 		next, err := c.Refresh(ctx)
-		if err != nil || next.Covered("").Last() >= at || age < -time.Second || max(age, run.Since(began)) > next.Silence() {
+		if err != nil || next.Covered("").Last() >= at || age < -time.Second || max(age, run.Since(began)) > next.MaxTailInterval() {
 			return next, err
 		}
 		c = next
@@ -69,7 +69,7 @@ func (c *Catalog) RefreshFor(ctx context.Context, at int64, now func() time.Time
 }
 
 // MaxTailInterval returns an upper bound on the time between two tail uploads of a node that is not idle.
-func (c *Catalog) Silence() time.Duration {
+func (c *Catalog) MaxTailInterval() time.Duration {
 	var every int64
 	for _, h := range c.Histories {
 		every = h.Tails[len(h.Tails)-1].Every
@@ -79,9 +79,9 @@ func (c *Catalog) Silence() time.Duration {
 
 // RefreshWithout is like Refresh, but treats the upload with the defect f as unusable. The new listing may show
 // that compaction or pruning has merely deleted the upload.
-func (c *Catalog) Without(ctx context.Context, f *Flaw) (*Catalog, error) {
+func (c *Catalog) RefreshWithout(ctx context.Context, f *Defect) (*Catalog, error) {
 	next := *c
-	next.unreadable = map[Name]*Flaw{f.name.partName(0): f}
+	next.unreadable = map[Name]*Defect{f.name.partName(0): f}
 	maps.Copy(next.unreadable, c.unreadable)
 	return next.Refresh(ctx)
 }
@@ -209,13 +209,13 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var mu sync.Mutex
-	run.Each(maxRequests/2, slices.DeleteFunc(slices.Clone(names), func(n Name) bool { return known[n] != nil }), func(n Name) {
-		u, failed := c.remote.Head(ctx, n)
+	run.ForEachParallel(maxRequests/2, slices.DeleteFunc(slices.Clone(names), func(n Name) bool { return known[n] != nil }), func(n Name) {
+		u, failed := c.remote.ReadHeader(ctx, n)
 		mu.Lock()
 		defer mu.Unlock()
 		c.heads[n] = u
-		if defect, ok := errors.AsType[*Flaw](failed); ok {
-			c.Flaws = append(c.Flaws, defect)
+		if defect, ok := errors.AsType[*Defect](failed); ok {
+			c.Defects = append(c.Defects, defect)
 		} else if failed != nil {
 			err = cmp.Or(err, failed)
 			cancel()
@@ -234,7 +234,7 @@ func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*U
 			}
 		}
 		if defect != nil {
-			c.Flaws = append(c.Flaws, defect.attributedTo(n))
+			c.Defects = append(c.Defects, defect.attributedTo(n))
 		} else {
 			intact = append(intact, u)
 		}
@@ -272,15 +272,15 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 		h.computeCoverage()
 		c.addMissingUploads(h.findMissingUploads(latest))
 	}
-	slices.SortFunc(c.Flaws, func(a, b *Flaw) int {
+	slices.SortFunc(c.Defects, func(a, b *Defect) int {
 		return cmp.Or(cmp.Compare(a.name.Through, b.name.Through), cmp.Compare(a.text, b.text))
 	})
 }
 
 // addMissingUploads records defects for uploads that should exist. If such an upload exists but is unusable, the
 // defect reports that cause instead.
-func (c *Catalog) addMissingUploads(absent []*Flaw) {
-	known := c.Flaws
+func (c *Catalog) addMissingUploads(absent []*Defect) {
+	known := c.Defects
 	for _, a := range absent {
 		for _, f := range known {
 			if a.name.includes(f.name) || (a.name.Kind == Base && a.name.UID == f.name.UID && a.name.Through == f.name.Through) {
@@ -289,13 +289,13 @@ func (c *Catalog) addMissingUploads(absent []*Flaw) {
 				a.missing = f.missing
 			}
 		}
-		c.Flaws = append(c.Flaws, a)
+		c.Defects = append(c.Defects, a)
 	}
 }
 
 // IsHarmless reports whether a defect needs no action: the object is gone, and all the times that it would help to
 // restore are covered without it. A tail helps with its own time span, and a base or patch with all later times.
-func (c *Catalog) IsHarmless(f *Flaw) bool {
+func (c *Catalog) IsHarmless(f *Defect) bool {
 	h := c.History(f.name.Cluster)
 	if !f.missing || h == nil || h.Covered == nil || f.name.Kind == Placement {
 		return false
@@ -320,13 +320,13 @@ func (c *Catalog) History(cluster string) *History {
 
 // CheckNotForked returns an error if two clusters have written to the archive concurrently, so that the newest does
 // not succeed all the others.
-func (c *Catalog) Forked() error {
+func (c *Catalog) CheckNotForked() error {
 	for i := 0; i < len(c.Histories)-1; i++ {
 		h := c.Histories[i]
 		newest := c.Histories[len(c.Histories)-1]
 		if h.Origin.Generation == newest.Origin.Generation || h.highestStamp > newest.Origin.Ceiling {
 			describe := func(h *History) string {
-				return fmt.Sprintf("%s (with node %s, until %s)", h.Cluster, h.Epoch.Members[0].ID, Format(h.endTime()))
+				return fmt.Sprintf("%s (with node %s, until %s)", h.Cluster, h.Epoch.Members[0].ID, FormatTime(h.endTime()))
 			}
 			return classifiedErrorf(errs.Incompatible, "two clusters have written to this archive side by side, %s and %s; "+
 				"give each that still runs an archive of its own, "+
@@ -338,7 +338,7 @@ func (c *Catalog) Forked() error {
 
 // CheckMayWrite returns an error unless the cluster with this ID and origin may write to the bucket with the
 // catalog's keys.
-func (c *Catalog) Admits(ctx context.Context, cluster string, origin Origin) error {
+func (c *Catalog) CheckMayWrite(ctx context.Context, cluster string, origin Origin) error {
 	own := c.Newest(func(n Name) bool {
 		return n.Cluster == cluster || (origin.Generation > 0 && n.Cluster == origin.Cluster)
 	})
@@ -350,7 +350,7 @@ func (c *Catalog) Admits(ctx context.Context, cluster string, origin Origin) err
 		}
 		return nil
 	}
-	_, err := c.remote.Head(ctx, own)
+	_, err := c.remote.ReadHeader(ctx, own)
 	if errors.Is(err, errs.Corrupt) {
 		// A corrupt object is no reason to stop archiving.
 		return nil

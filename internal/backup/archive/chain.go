@@ -14,13 +14,13 @@ import (
 type tailChain struct {
 	first, last *Upload
 	// markers lists the epochs that the node was in, in ascending order. It is never empty.
-	markers []Mark
+	markers []EpochMarker
 }
 
 // epochEntryTime returns when the node first entered the given epoch or a later one. It returns never if the chain
 // shows neither.
 func (c *tailChain) epochEntryTime(epoch uint64) int64 {
-	if i := slices.IndexFunc(c.markers, func(m Mark) bool { return m.Epoch >= epoch }); i >= 0 {
+	if i := slices.IndexFunc(c.markers, func(m EpochMarker) bool { return m.Epoch >= epoch }); i >= 0 {
 		return c.markers[i].Time
 	}
 	return never

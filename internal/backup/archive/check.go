@@ -24,23 +24,23 @@ func (r *Remote) verifyPages(ctx context.Context, u *Upload, firstPart int, read
 // Check reads every object, and returns the catalog and the number and total size of the objects. It returns an
 // error unless all objects are intact and the latest state can be restored.
 func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects int, bytes int64, err error) {
-	c, err = r.Empty().Refresh(ctx)
+	c, err = r.EmptyCatalog().Refresh(ctx)
 	if err != nil {
-		return r.Empty(), 0, 0, err
+		return r.EmptyCatalog(), 0, 0, err
 	}
-	defects := map[Name]*Flaw{}
+	defects := map[Name]*Defect{}
 	for _, n := range c.headNames() {
 		u := c.heads[n]
 		err := error(nil)
 		if u == nil {
-			u, err = r.Head(ctx, n)
+			u, err = r.ReadHeader(ctx, n)
 		}
 		if err == nil {
 			objects += 1 + len(u.Parts)
 			bytes += u.Bytes + int64(preambleBytes+n.N)
 			err = r.verifyPages(ctx, u, 0, func(int) error { return ctx.Err() })
 		}
-		if defect, ok := errors.AsType[*Flaw](err); ok {
+		if defect, ok := errors.AsType[*Defect](err); ok {
 			defects[n.partName(0)] = defect
 		} else if err != nil {
 			return c, objects, bytes, err
@@ -62,7 +62,7 @@ func (c *Catalog) checkResult(cluster string) error {
 	if err != nil {
 		return err
 	}
-	defects := c.Flaws
+	defects := c.Defects
 	for _, n := range c.headNames() {
 		// The catalog skips redundant uploads, so their defects have to be added here.
 		if f := c.unreadable[n.partName(0)]; f != nil {
@@ -71,7 +71,7 @@ func (c *Catalog) checkResult(cluster string) error {
 	}
 	for _, f := range defects {
 		if strings.HasPrefix(f.name.Cluster, cluster) && !c.IsHarmless(f) {
-			return classifiedErrorf(f.kind, "in the archive, %s; the latest time that works without it is %s", f.text, Format(v.Reached))
+			return classifiedErrorf(f.kind, "in the archive, %s; the latest time that works without it is %s", f.text, FormatTime(v.Reached))
 		}
 	}
 	return nil

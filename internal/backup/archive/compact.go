@@ -12,7 +12,7 @@ import (
 
 const (
 	// TailsPerCompaction is the number of tails of one level that are compacted into one tail of the next level.
-	FoldTails = 16
+	TailsPerCompaction = 16
 	// maxCompactionBytes limits the total input of a tail compaction, and compactionReadAheadBytes limits how much
 	// it prefetches.
 	maxCompactionBytes       = 1 << 30
@@ -21,11 +21,11 @@ const (
 
 // GracePeriod returns how much longer than keep the archive retains history. It also limits the time span of a
 // compacted tail, so that the tail can be pruned on schedule.
-func Grace(keep time.Duration) time.Duration { return min(keep/7, 24*time.Hour) }
+func GracePeriod(keep time.Duration) time.Duration { return min(keep/7, 24*time.Hour) }
 
 // NextTailsToCompact chooses consecutive tails of one stream to compact, or returns nil. If the stream has ended,
 // no more tails will come, so tails of different levels may be combined.
-func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
+func NextTailsToCompact(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 	for first := range tails {
 		n := 0
 		bytes := int64(0)
@@ -37,13 +37,13 @@ func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 				break
 			}
 			bytes += u.Bytes
-			full = bytes > maxCompactionBytes || (bytes > 0 && u.Through-tails[first].From > max(Grace(keep), time.Minute).Milliseconds())
-			if full || n == FoldTails {
+			full = bytes > maxCompactionBytes || (bytes > 0 && u.Through-tails[first].From > max(GracePeriod(keep), time.Minute).Milliseconds())
+			if full || n == TailsPerCompaction {
 				break
 			}
 			n++
 		}
-		if n == FoldTails || (n >= 3 && full) || (n >= 2 && ended) {
+		if n == TailsPerCompaction || (n >= 3 && full) || (n >= 2 && ended) {
 			return tails[first : first+n]
 		}
 	}
@@ -52,7 +52,7 @@ func NextFold(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 
 // CompactTails uploads one tail that contains all the records of the given tails, and reads it back. It does not
 // delete its inputs.
-func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, pause func() error) (*Upload, error) {
+func (r *Remote) CompactTails(ctx context.Context, tails []*Upload, random uint64, pause func() error) (*Upload, error) {
 	if invariants.Enabled {
 		checkTailsContiguous(tails)
 	}
@@ -66,7 +66,7 @@ func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, pause
 	defer w.Abandon()
 	defer f.Close()
 	w.ReadBack = true
-	w.Rest = pause
+	w.Pause = pause
 	w.Header = Header{
 		Began:   last.Began,
 		Idle:    last.Idle,
@@ -82,7 +82,7 @@ func (r *Remote) Fold(ctx context.Context, tails []*Upload, random uint64, pause
 		w.Marks = appendMarkers(w.Marks, u.Marks)
 		w.Clock = max(w.Clock, u.Clock)
 		w.Keep = max(w.Keep, u.Keep)
-		cursors = append(cursors, f.open(u, allTokens, compactionReadAheadBytes/FoldTails))
+		cursors = append(cursors, f.open(u, allTokens, compactionReadAheadBytes/TailsPerCompaction))
 	}
 	if err := mergeCursors(cursors, 0, store.LastToken, func(c *cursor) error { return w.addEncoded(c.token, c.encoded) }); err != nil {
 		return nil, err

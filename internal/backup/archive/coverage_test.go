@@ -53,11 +53,11 @@ func TestAPatchBridgesAGapFromItsEndOn(t *testing.T) {
 		r.tail(ownerB, 10, 50)
 		r.scan(ownerB, Base, 15, 11)
 		r.tail(ownerA, 10, 20)
-		r.tailOf(ownerA, afterCrash, []Mark{r.mark(30)}, 50)
+		r.tailOf(ownerA, afterCrash, []EpochMarker{r.mark(30)}, 50)
 		w := r.beginAt(ownerA, Patch, 40, 40)
 		w.Stream, w.Epoch, w.GapStream, w.GapFrom = afterCrash, r.epoch.Number, ownerA, gapFrom
 		w.sealer = w.key.sealer(w.Name)
-		w.Extend(0, dotAt(18).Stamp, true)
+		w.AddPartition(0, dotAt(18).Stamp, true)
 		r.finish(w, plain("k", 28, nil))
 		require.Equal(t, want, r.covered(), "the patch bridges from %d", gapFrom)
 	}
@@ -84,17 +84,17 @@ func TestANewTermDoesNotMakeUpForAGapInTheOneBefore(t *testing.T) {
 	back := r.mark(30)
 	r.nextTerm()
 	for _, uid := range []uint64{ownerA, ownerB} {
-		r.tailOf(uid, 10+uid, []Mark{back, r.mark(35)}, 50)
+		r.tailOf(uid, 10+uid, []EpochMarker{back, r.mark(35)}, 50)
 	}
 	require.Equal(t, spanBetween(15, 20), r.covered())
-	require.Empty(t, r.catalog().Histories[0].Counting(0), "the owners have to upload a patch or a base")
+	require.Empty(t, r.catalog().Histories[0].CountingOwners(0), "the owners have to upload a patch or a base")
 }
 
 func TestATermWithoutTailsBreaksTheSequence(t *testing.T) {
 	for isKnown, want := range map[bool]Spans{true: spanBetween(15, 50), false: spanBetween(15, 30)} {
 		r := newTrio(t)
 		r.scan(ownerA, Base, 15, 11)
-		marks := []Mark{r.mark(10)}
+		marks := []EpochMarker{r.mark(10)}
 		r.nextTerm()
 		if isKnown {
 			marks = append(marks, r.mark(25))
@@ -113,9 +113,9 @@ func TestAnOwnerThatEntersATermTwiceDoesNotCountByItsSecondChain(t *testing.T) {
 	r.scan(ownerA, Base, 15, 11)
 	began, putBack := r.mark(10), r.mark(30)
 	r.nextTerm()
-	r.tailOf(ownerB, ownerB, []Mark{began, r.mark(20)}, 50)
-	r.tailOf(ownerA, ownerA, []Mark{began, r.mark(20)}, 25)
-	r.tailOf(ownerA, onTheCopy, []Mark{putBack, r.mark(35)}, 50)
+	r.tailOf(ownerB, ownerB, []EpochMarker{began, r.mark(20)}, 50)
+	r.tailOf(ownerA, ownerA, []EpochMarker{began, r.mark(20)}, 25)
+	r.tailOf(ownerA, onTheCopy, []EpochMarker{putBack, r.mark(35)}, 50)
 	require.Equal(t, spanBetween(15, 25), r.covered())
 }
 
@@ -128,7 +128,7 @@ func TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne(t *testing.T) {
 	r.scan(2, Patch, 12, 2)
 	r.scan(2, Base, 25, 3)
 
-	c, err := r.Empty().Refresh(t.Context())
+	c, err := r.EmptyCatalog().Refresh(t.Context())
 	require.NoError(t, err)
 	for name, open := range map[string]func(cluster string, at, now int64) (*View, error){"whole": c.View, "partial": c.PartialView} {
 		v, err := open("", 0, 0)
@@ -165,7 +165,7 @@ func TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt(t *testing.T) {
 	}}
 	archives := func(uid uint64, learns int64) {
 		tail := &Upload{Name: Name{From: 5, Through: 60, UID: uid}}
-		c.history.chains[uid] = []*tailChain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
+		c.history.chains[uid] = []*tailChain{{tail, tail, []EpochMarker{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
 	}
 	for uid := uint64(1); uid <= 3; uid++ {
 		archives(uid, oldOwnersLearn)
@@ -208,7 +208,7 @@ func TestAMoveIsCoveredOnlyWhileEachCentreWasInIt(t *testing.T) {
 	for _, m := range members {
 		learns := map[string]int64{"a": 50, "b": 30}[m.DataCenter]
 		tail := &Upload{Name: Name{From: 5, Through: 60, UID: m.UID}}
-		c.history.chains[m.UID] = []*tailChain{{tail, tail, []Mark{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
+		c.history.chains[m.UID] = []*tailChain{{tail, tail, []EpochMarker{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
 	}
 	in := c.timesNewOwnersInInterval(&ownershipInterval{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, asUploaded)
 	require.True(t, in.contains(29))

@@ -36,7 +36,7 @@ func (r *Remote) Directory() string {
 
 // RequireDirectory records that the directory at path has existed before. If the bucket is that directory and it is
 // missing, requests fail instead of creating it.
-func (r *Remote) KnowsDirectory(path string) {
+func (r *Remote) RequireDirectory(path string) {
 	if d, ok := r.bucket.(*Dir); ok && d.Path == path {
 		d.seen.Store(true)
 	}
@@ -123,7 +123,7 @@ func (d *Dir) exists() (bool, error) {
 	dir := strings.TrimRight(d.Path, "/")
 	beside, err := d.FS.List(path.Dir(dir))
 	isDeadLink := slices.Contains(beside, path.Base(dir))
-	isRoot := dir == "" || filename.Here().IsVolume(dir)
+	isRoot := dir == "" || filename.HostRules().IsVolume(dir)
 	if err != nil || isDeadLink || isRoot || d.seen.Load() {
 		return false, dirError{fmt.Errorf("the directory %q is not there (is its volume mounted?); "+
 			"to begin a new archive there, create it", d.Path)}

@@ -49,7 +49,7 @@ func (l *lone) begin(kind Kind, from, through int64) *Writer {
 	l.uploads++
 	w := l.NewWriter(l.t.Context(), Name{Cluster: ClusterOf(l.epoch), Kind: kind, From: from, Through: through, UID: 1, Stream: 1, Random: l.uploads})
 	if kind == Tail {
-		w.Began, w.Marks = 1, []Mark{{Time: from}, {from, 1, 1}}
+		w.Began, w.Marks = 1, []EpochMarker{{Time: from}, {from, 1, 1}}
 	}
 	return w
 }
@@ -66,7 +66,7 @@ func (l *lone) finish(w *Writer, records ...lsm.Record) *Upload {
 }
 
 func (l *lone) read(at int64) (map[string]replica.Record, error) {
-	c, err := l.Empty().Refresh(l.t.Context())
+	c, err := l.EmptyCatalog().Refresh(l.t.Context())
 	require.NoError(l.t, err)
 	v, err := c.View("", at, 0)
 	if err != nil {
@@ -127,7 +127,7 @@ func TestTailsBringNothingBackThatABaseHasPurged(t *testing.T) {
 	require.NoError(t, err)
 	l.finish(l.begin(Tail, 1, 9), plain("purged", 2, nil), causal)
 	w := l.begin(Base, 6, 6)
-	w.Extend(0, dotAt(5).Stamp, false)
+	w.AddPartition(0, dotAt(5).Stamp, false)
 	l.finish(w)
 	found, err := l.read(8)
 	require.NoError(t, err)
@@ -147,10 +147,10 @@ func TestAFoldMayBeginInAPrunedPlacement(t *testing.T) {
 		l := newLone(t)
 		w := l.begin(Tail, 1, 9)
 		w.Keep = tt.keep
-		w.Marks = []Mark{{Time: 1, Epoch: 1, Placement: 0}, {Time: 4, Epoch: 2, Placement: 1}}
+		w.Marks = []EpochMarker{{Time: 1, Epoch: 1, Placement: 0}, {Time: 4, Epoch: 2, Placement: 1}}
 		l.finish(w, plain("k", 7, nil))
 		w = l.begin(Base, 6, 6)
-		w.Extend(0, dotAt(tt.horizon).Stamp, false)
+		w.AddPartition(0, dotAt(tt.horizon).Stamp, false)
 		l.finish(w)
 		_, _, _, err := l.Check(t.Context(), "")
 		if !tt.isPruned {
@@ -176,7 +176,7 @@ func TestAFoldMayArriveAfterTheNextTailsWerePruned(t *testing.T) {
 		l.finish(l.begin(Tail, 5, 9), plain("k", 8, nil))
 		w := l.begin(Base, 8, 8)
 		w.Epoch = 1
-		w.Extend(0, dotAt(tt.horizon).Stamp, false)
+		w.AddPartition(0, dotAt(tt.horizon).Stamp, false)
 		l.finish(w)
 		_, _, _, err := l.Check(t.Context(), "")
 		if tt.isPruned {
@@ -249,10 +249,10 @@ func FuzzArchive(f *testing.F) {
 func TestLargeValuesAreFoldedInLittleMemory(t *testing.T) {
 	l, value := newLone(t), make([]byte, 2<<20)
 	var tails []*Upload
-	for i := range int64(FoldTails) {
+	for i := range int64(TailsPerCompaction) {
 		tails = append(tails, l.finish(l.begin(Tail, i+1, i+2), plain(fmt.Sprint("large", i), i+1, value), plain(fmt.Sprint("small", i), i+1, nil)))
 	}
-	_, err := l.Fold(t.Context(), NextFold(tails, false, time.Hour), 99, func() error {
+	_, err := l.CompactTails(t.Context(), NextTailsToCompact(tails, false, time.Hour), 99, func() error {
 		var memory runtime.MemStats
 		runtime.GC()
 		runtime.ReadMemStats(&memory)
@@ -262,5 +262,5 @@ func TestLargeValuesAreFoldedInLittleMemory(t *testing.T) {
 	require.NoError(t, err)
 	found, err := l.read(0)
 	require.NoError(t, err)
-	require.Len(t, found, 2*FoldTails)
+	require.Len(t, found, 2*TailsPerCompaction)
 }

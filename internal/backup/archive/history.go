@@ -50,7 +50,7 @@ type History struct {
 }
 
 // appendMarkers appends the epoch markers of the next tail, skipping epochs that are already marked.
-func appendMarkers(marks, next []Mark) []Mark {
+func appendMarkers(marks, next []EpochMarker) []EpochMarker {
 	for _, m := range next {
 		if len(marks) == 0 || m.Epoch > marks[len(marks)-1].Epoch {
 			marks = append(marks, m)
@@ -63,7 +63,7 @@ func appendMarkers(marks, next []Mark) []Mark {
 // This is not a defect if pruning has passed that time, because a compaction or a late upload can bring back the
 // epoch markers of pruned tails.
 type missingPlacement struct {
-	*Flaw
+	*Defect
 	until, keep int64
 }
 
@@ -99,7 +99,7 @@ func newHistory(uploads []*Upload) *History {
 
 // markersWithPlacement returns a tail's epoch markers that follow the last marker whose placement is missing. It
 // records that placement in h.missingPlacements.
-func (h *History) markersWithPlacement(u *Upload) []Mark {
+func (h *History) markersWithPlacement(u *Upload) []EpochMarker {
 	for i, m := range slices.Backward(u.Marks) {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {
 			continue
@@ -110,7 +110,7 @@ func (h *History) markersWithPlacement(u *Upload) []Mark {
 			until = rest[0].Time
 		}
 		n := Name{Cluster: h.Cluster, Kind: Placement, Stream: m.Placement, Through: u.Through}
-		defect := &Flaw{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt, true}
+		defect := &Defect{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt, true}
 		h.missingPlacements = append(h.missingPlacements, missingPlacement{defect, until, u.Keep})
 		return rest
 	}
@@ -195,7 +195,7 @@ func (h *History) partitionSignature(p int, placements []uint64) (sum uint64) {
 
 // findMissingUploads returns a defect for each missing upload that other uploads refer to and that pruning cannot
 // have deleted by now.
-func (h *History) findMissingUploads(now int64) (defects []*Flaw) {
+func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 	prunable := int64(never)
 	for _, c := range h.classes {
 		var highest uint64
@@ -206,7 +206,7 @@ func (h *History) findMissingUploads(now int64) (defects []*Flaw) {
 	}
 	for _, u := range h.missingPlacements {
 		if h.classes == nil || u.until >= min(prunable, now-u.keep) {
-			defects = append(defects, u.Flaw)
+			defects = append(defects, u.Defect)
 		}
 	}
 	for uid, chains := range h.chains {
@@ -222,16 +222,16 @@ func (h *History) findMissingUploads(now int64) (defects []*Flaw) {
 			}
 			if n.From < n.Through && n.Through >= prunedUntil {
 				defects = append(defects,
-					&Flaw{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
-						n.Cluster, uid, h.nodeID(uid), Format(n.From), Format(n.Through)), errs.Corrupt, true})
+					&Defect{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
+						n.Cluster, uid, h.nodeID(uid), FormatTime(n.From), FormatTime(n.Through)), errs.Corrupt, true})
 			}
 		}
 		scanned := chains[len(chains)-1].last.Scanned
 		isLatestUpload := func(u *Upload) bool { return u.UID == uid && u.Through == scanned }
 		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.basesAndPatches, isLatestUpload) {
 			n := Name{Cluster: h.Cluster, Kind: Base, UID: uid, Through: scanned}
-			defects = append(defects, &Flaw{n, fmt.Sprintf("the object with the data that node %s had at %s is missing",
-				h.nodeID(uid), Format(scanned)), errs.Corrupt, true})
+			defects = append(defects, &Defect{n, fmt.Sprintf("the object with the data that node %s had at %s is missing",
+				h.nodeID(uid), FormatTime(scanned)), errs.Corrupt, true})
 		}
 	}
 	return defects

@@ -62,7 +62,7 @@ func (c *partitionClass) checkCountingOwners() {
 		return
 	}
 	e := c.intervals[len(c.intervals)-1].epoch
-	counting := c.history.Counting(c.partition)
+	counting := c.history.CountingOwners(c.partition)
 	lastChange := c.history.LastChange()
 	groups := slices.Concat(restore.Quorums(e.Ring, c.partition), restore.Quorums(e.Target(), c.partition))
 	for _, uid := range counting {
@@ -113,8 +113,8 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	}
 
 	left := c.withoutUploads(isDeleted)
-	for _, f := range left.Flaws {
-		invariants.Check(len(c.Flaws) > 0 || left.IsHarmless(f), "archive-keeps", "after pruning, %s", f.text)
+	for _, f := range left.Defects {
+		invariants.Check(len(c.Defects) > 0 || left.IsHarmless(f), "archive-keeps", "after pruning, %s", f.text)
 	}
 	// An unverified base may be corrupt, so the retained times must be restorable without it.
 	proven := c.withoutUploads(func(u *Upload) bool { return isDeleted(u) || (u.Kind == Base && p.verified[u.Name] == 0) })

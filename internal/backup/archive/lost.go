@@ -29,7 +29,7 @@ func (l lostTokens) overlaps(lo, hi uint64) bool {
 }
 
 // excludeFrom returns a filter that is like wanted, but rejects the pages and parts that are lost.
-func (l lostTokens) excludeFrom(wanted Wanted) Wanted {
+func (l lostTokens) excludeFrom(wanted TokenFilter) TokenFilter {
 	return func(lo, hi uint64) bool {
 		return wanted(lo, hi) && !slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= lo && hi <= r.hi })
 	}
@@ -50,7 +50,7 @@ func (c *Catalog) lostTokensOf(u *Upload) lostTokens {
 // missing or corrupt.
 func (r *Remote) findUnreadablePages(ctx context.Context, u *Upload) (lost lostTokens, err error) {
 	note := func(err error, tokens tokenRange) error {
-		if _, isDefect := errors.AsType[*Flaw](err); !isDefect {
+		if _, isDefect := errors.AsType[*Defect](err); !isDefect {
 			return err
 		}
 		lost = append(lost, tokens)

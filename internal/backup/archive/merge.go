@@ -25,12 +25,12 @@ func (r *Remote) newFetchGroup(ctx context.Context) *fetchGroup {
 
 // open starts to fetch an upload, and returns a cursor positioned before its first record. The cursor buffers two
 // windows of about windowBytes each.
-func (f *fetchGroup) open(u *Upload, wanted Wanted, windowBytes int) *cursor {
+func (f *fetchGroup) open(u *Upload, wanted TokenFilter, windowBytes int) *cursor {
 	return f.openAt(u, 0, wanted, windowBytes)
 }
 
 // openAt is like open, but skips the parts before firstPart.
-func (f *fetchGroup) openAt(u *Upload, firstPart int, wanted Wanted, windowBytes int) *cursor {
+func (f *fetchGroup) openAt(u *Upload, firstPart int, wanted TokenFilter, windowBytes int) *cursor {
 	ctx, cancel := context.WithCancel(f.ctx)
 	c := &cursor{pageReader: pageReader{ctx: ctx, upload: u, windows: make(chan fetchWindow)}, close: cancel}
 	f.running.Go(func() { f.remote.fetchPages(ctx, u, firstPart, wanted, windowBytes, c.windows) })

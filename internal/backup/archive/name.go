@@ -89,7 +89,7 @@ func (n Name) partName(i int) Name {
 }
 
 // A Defect is an error that describes a missing or unusable object.
-type Flaw struct {
+type Defect struct {
 	name Name
 	text string
 	kind error
@@ -102,15 +102,15 @@ const (
 	isDamaged = "is damaged, or was swapped with another"
 )
 
-func newDefect(n Name, what string) *Flaw {
-	return &Flaw{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}
+func newDefect(n Name, what string) *Defect {
+	return &Defect{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}
 }
 
 // attributedTo returns a copy of a part's defect that refers to the upload's head object.
-func (f *Flaw) attributedTo(head Name) *Flaw { return &Flaw{head, f.text, f.kind, f.missing} }
+func (f *Defect) attributedTo(head Name) *Defect { return &Defect{head, f.text, f.kind, f.missing} }
 
-func (f *Flaw) Error() string { return "kvstore: in the archive, " + f.text }
-func (f *Flaw) Unwrap() error { return f.kind }
+func (f *Defect) Error() string { return "kvstore: in the archive, " + f.text }
+func (f *Defect) Unwrap() error { return f.kind }
 
 // Time converts Unix milliseconds to a time.Time. It returns the zero time for 0.
 func Time(millis int64) time.Time {
@@ -121,7 +121,7 @@ func Time(millis int64) time.Time {
 }
 
 // FormatTime formats Unix milliseconds in the syntax that command-line flags accept.
-func Format(millis int64) string {
+func FormatTime(millis int64) string {
 	if millis == 0 {
 		return "no time"
 	}

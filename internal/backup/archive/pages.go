@@ -10,12 +10,12 @@ import (
 const maxSkippedBytes = 256 << 10
 
 // A TokenFilter reports whether any token from lo to hi should be read.
-type Wanted func(lo, hi uint64) bool
+type TokenFilter func(lo, hi uint64) bool
 
 func allTokens(_, _ uint64) bool { return true }
 
 // Between returns a filter that accepts the tokens from first to last.
-func Between(first, last uint64) Wanted {
+func Between(first, last uint64) TokenFilter {
 	return func(lo, hi uint64) bool { return lo <= last && hi >= first }
 }
 
@@ -34,7 +34,7 @@ type fetchWindow struct {
 
 // fetchPages reads an upload's wanted pages, starting at firstPart, and sends them in windows of about size bytes.
 // It stops at an error or when ctx ends.
-func (r *Remote) fetchPages(ctx context.Context, u *Upload, firstPart int, wanted Wanted, size int, windows chan<- fetchWindow) {
+func (r *Remote) fetchPages(ctx context.Context, u *Upload, firstPart int, wanted TokenFilter, size int, windows chan<- fetchWindow) {
 	defer close(windows)
 	for i := firstPart; i <= len(u.Parts); i++ {
 		if i < len(u.Parts) && !wanted(u.Parts[i].Lo, u.Parts[i].Hi) {

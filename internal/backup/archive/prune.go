@@ -39,7 +39,7 @@ import (
 type Pruner struct {
 	Keep time.Duration
 	// Pause is called between pages and between deletes. If it returns an error, pruning stops.
-	Rest func() error
+	Pause func() error
 
 	// firstCallMillis is the time passed to the first call of KeepFrom. firstCallAt is the same instant on the
 	// monotonic clock.
@@ -73,7 +73,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 		return nil
 	}
 	keepFrom := p.KeepFrom(c, now)
-	obsolete, replacements := c.findObsolete(keepFrom, Grace(p.Keep).Milliseconds())
+	obsolete, replacements := c.findObsolete(keepFrom, GracePeriod(p.Keep).Milliseconds())
 	obsolete, err := p.withoutPlacementCopies(ctx, c, obsolete, replacements)
 	if err != nil {
 		return err
@@ -103,7 +103,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 		p.checkDeletes(c, objects, keepFrom)
 	}
 	for _, name := range objects {
-		if err := errors.Join(c.remote.delete(ctx, name), p.Rest()); err != nil {
+		if err := errors.Join(c.remote.delete(ctx, name), p.Pause()); err != nil {
 			return err
 		}
 	}
@@ -125,8 +125,8 @@ func (p *Pruner) Deleted(n Name) bool { return p.deleted[n] }
 // TestOnlyTheSoleSuccessorPrunes reproduces this.
 func (c *Catalog) mayBePrunedBy(cluster string) bool {
 	isNewest := c.Histories[len(c.Histories)-1].Cluster == cluster
-	lacksKey := slices.ContainsFunc(c.Flaws, func(f *Flaw) bool { return f.kind == errs.Incompatible })
-	return isNewest && c.Forked() == nil && !lacksKey
+	lacksKey := slices.ContainsFunc(c.Defects, func(f *Defect) bool { return f.kind == errs.Incompatible })
+	return isNewest && c.CheckNotForked() == nil && !lacksKey
 }
 
 // KeepFrom returns the earliest time that must stay restorable. It guards against two mistakes that would delete
@@ -142,7 +142,7 @@ func (p *Pruner) KeepFrom(c *Catalog, now int64) int64 {
 		p.firstCallAt = run.Now()
 	}
 	now = min(now, p.firstCallMillis+run.Since(p.firstCallAt).Milliseconds())
-	before := func(keep time.Duration) int64 { return now - (keep + Grace(keep)).Milliseconds() }
+	before := func(keep time.Duration) int64 { return now - (keep + GracePeriod(keep)).Milliseconds() }
 	from := before(p.Keep)
 	for _, h := range c.Histories {
 		for _, u := range h.Tails {
@@ -162,7 +162,7 @@ func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolet
 	copies := map[Name]encryptionKey{}
 	for _, n := range obsolete {
 		i := slices.IndexFunc(replacements, func(u *Upload) bool {
-			return n.Kind == Placement && u.includes(n) && u.Through-n.Through < Grace(p.Keep).Milliseconds()
+			return n.Kind == Placement && u.includes(n) && u.Through-n.Through < GracePeriod(p.Keep).Milliseconds()
 		})
 		if i < 0 {
 			rest = append(rest, n)
@@ -187,8 +187,8 @@ func (p *Pruner) keyOfCopy(ctx context.Context, c *Catalog, n Name) (k encryptio
 	if known, ok := p.placementCopies[n]; ok {
 		return known, true, nil
 	}
-	u, err := c.remote.Head(ctx, n)
-	if _, isDefect := errors.AsType[*Flaw](err); isDefect {
+	u, err := c.remote.ReadHeader(ctx, n)
+	if _, isDefect := errors.AsType[*Defect](err); isDefect {
 		return encryptionKey{}, false, nil
 	}
 	if err != nil {
@@ -204,7 +204,7 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 		p.verified = map[Name]int64{}
 		p.partlyVerified = map[Name]verifyProgress{}
 	}
-	oldest := now - (Grace(p.Keep) + p.verifyDuration).Milliseconds()
+	oldest := now - (GracePeriod(p.Keep) + p.verifyDuration).Milliseconds()
 	maps.DeleteFunc(p.verified, func(_ Name, at int64) bool { return at < oldest })
 	maps.DeleteFunc(p.partlyVerified, func(_ Name, v verifyProgress) bool { return v.since < oldest })
 	for _, u := range uploads {
@@ -212,7 +212,7 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 			continue
 		}
 		err := p.verifyRemainingParts(ctx, c, u, now)
-		if _, isDefect := errors.AsType[*Flaw](err); isDefect {
+		if _, isDefect := errors.AsType[*Defect](err); isDefect {
 			delete(p.partlyVerified, u.Name)
 		}
 		if err != nil {
@@ -236,7 +236,7 @@ func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload
 		p.verifyDuration += run.Since(advancedAt)
 		advancedAt = run.Now()
 	}
-	if _, err := c.remote.Head(ctx, u.Name); err != nil {
+	if _, err := c.remote.ReadHeader(ctx, u.Name); err != nil {
 		// Read the header again, because the catalog may have cached it long ago.
 		return err
 	}
@@ -244,7 +244,7 @@ func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload
 		if part > v.parts {
 			advanceTo(part)
 		}
-		return p.Rest()
+		return p.Pause()
 	})
 	if err != nil {
 		return err

@@ -19,10 +19,10 @@ import (
 // testKeep has a Grace of 10 ms, which is also the spacing of bases.
 const testKeep = 70 * time.Millisecond
 
-func newPruner() *Pruner { return &Pruner{Keep: testKeep, Rest: func() error { return nil }} }
+func newPruner() *Pruner { return &Pruner{Keep: testKeep, Pause: func() error { return nil }} }
 
 // whenKeeping is the time at which a pruner with testKeep keeps the times since from.
-func whenKeeping(from int64) int64 { return from + (testKeep + Grace(testKeep)).Milliseconds() }
+func whenKeeping(from int64) int64 { return from + (testKeep + GracePeriod(testKeep)).Milliseconds() }
 
 // prune has a new pruner of the present cluster keep the times since from.
 func (l *lone) prune(from int64) error {
@@ -37,7 +37,7 @@ func (r trio) restoreAt(at, through int64) {
 	require.NoError(r.t, err)
 	e.Ballots, e.Roles, e.Origin = true, true, v.Origin(true).String()
 	r.enter(e)
-	r.tailOf(ownerD, ownerD, []Mark{{Time: at + 1}, r.mark(at + 1)}, through, plain("child", at+2, nil))
+	r.tailOf(ownerD, ownerD, []EpochMarker{{Time: at + 1}, r.mark(at + 1)}, through, plain("child", at+2, nil))
 }
 
 func TestNothingGoesBeforeItsReplacementWasRead(t *testing.T) {
@@ -45,7 +45,7 @@ func TestNothingGoesBeforeItsReplacementWasRead(t *testing.T) {
 	for name, replace := range map[string]func(r trio, tails []*Upload) *Upload{
 		"base": func(r trio, _ []*Upload) *Upload { return r.scan(ownerA, Base, 40, 35, record) },
 		"fold": func(r trio, tails []*Upload) *Upload {
-			fold, err := r.Fold(t.Context(), tails, 99, t.Context().Err)
+			fold, err := r.CompactTails(t.Context(), tails, 99, t.Context().Err)
 			require.NoError(t, err)
 			return fold
 		},
@@ -81,7 +81,7 @@ func withLargeBase(t *testing.T) (r trio, tail, base *Upload) {
 	r.tail(ownerA, 20, 100)
 	w := r.beginAt(ownerA, Base, 40, 40)
 	w.Epoch = r.epoch.Number
-	w.Extend(0, dotAt(35).Stamp, false)
+	w.AddPartition(0, dotAt(35).Stamp, false)
 	for range 4 {
 		w.Add(new(plain("k", 12, value)))
 		require.NoError(t, w.EndPage(lsm.Blocks{}))
@@ -94,8 +94,8 @@ func withLargeBase(t *testing.T) (r trio, tail, base *Upload) {
 // pruneForTwoPages has each page take a Grace, and interrupts the pruner at the second.
 func (l *lone) pruneForTwoPages(p *Pruner, began time.Time) error {
 	pages := 0
-	p.Rest = func() error {
-		time.Sleep(Grace(testKeep))
+	p.Pause = func() error {
+		time.Sleep(GracePeriod(testKeep))
 		pages++
 		if pages == 2 {
 			return errs.Stale
@@ -122,7 +122,7 @@ func TestInterruptedVerificationMissesNoDamage(t *testing.T) {
 		pause time.Duration
 	}{
 		"in the part at which it stopped": {1, 0},
-		"in a part that it read long ago": {0, 2 * Grace(testKeep)},
+		"in a part that it read long ago": {0, 2 * GracePeriod(testKeep)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -231,8 +231,8 @@ func TestAPrunerMayStopAfterAnyDelete(t *testing.T) {
 	began := r.mark(10)
 	r.nextTerm()
 	for _, uid := range []uint64{ownerA, ownerB} {
-		r.tailOf(uid, uid, []Mark{began}, 20)
-		r.tailOf(uid, uid, []Mark{{20, began.Epoch, began.Placement}, r.mark(25)}, 30)
+		r.tailOf(uid, uid, []EpochMarker{began}, 20)
+		r.tailOf(uid, uid, []EpochMarker{{20, began.Epoch, began.Placement}, r.mark(25)}, 30)
 		r.tail(uid, 30, 100)
 	}
 	r.scan(ownerA, Base, 40, 35, plain("k", 12, nil))
@@ -240,7 +240,7 @@ func TestAPrunerMayStopAfterAnyDelete(t *testing.T) {
 	errStop, deletes := errors.New("stopped"), 0
 	for ; ; deletes++ {
 		p, before := newPruner(), len(r.objects())
-		p.Rest = func() error {
+		p.Pause = func() error {
 			if len(r.objects()) < before {
 				return errStop
 			}
@@ -251,7 +251,7 @@ func TestAPrunerMayStopAfterAnyDelete(t *testing.T) {
 			break
 		}
 		require.ErrorIs(t, err, errStop)
-		require.Empty(t, r.catalog().Flaws)
+		require.Empty(t, r.catalog().Defects)
 		require.Empty(t, r.catalog().Histories[0].missingPlacements)
 		require.Equal(t, []string{"k"}, r.keysAt(50))
 	}
@@ -299,7 +299,7 @@ func TestTheLastBaseOfANodeStaysUntilAllIsCovered(t *testing.T) {
 	r.scan(1, Base, 15, 11)
 	r.scan(2, Base, 20, 12)
 	r.scan(1, Base, 30, 13)
-	c, err := r.Empty().Refresh(t.Context())
+	c, err := r.EmptyCatalog().Refresh(t.Context())
 	require.NoError(t, err)
 	pruned := func() bool {
 		names, _ := c.findObsolete(10, 8)

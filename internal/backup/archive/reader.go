@@ -28,7 +28,7 @@ type Sink struct {
 type Reader struct {
 	*fetchGroup
 	view    *View
-	wanted  Wanted
+	wanted  TokenFilter
 	cursors map[*Upload]*cursor
 
 	sink    Sink
@@ -51,7 +51,7 @@ type keyVersions struct {
 }
 
 // NewReader returns a Reader that prefetches the pages that wanted accepts. It cannot read any other pages.
-func (v *View) NewReader(ctx context.Context, wanted Wanted) *Reader {
+func (v *View) NewReader(ctx context.Context, wanted TokenFilter) *Reader {
 	return &Reader{fetchGroup: v.catalog.remote.newFetchGroup(ctx), view: v, wanted: wanted, cursors: map[*Upload]*cursor{}}
 }
 

@@ -105,7 +105,7 @@ func (r *retentionPlan) reliesOn(u *Upload) bool {
 	if u.Kind != Placement {
 		return r.bases[u]
 	}
-	mayNeedIt := func(m Mark) bool { return m.Epoch > 0 && m.Placement <= u.Stream }
+	mayNeedIt := func(m EpochMarker) bool { return m.Epoch > 0 && m.Placement <= u.Stream }
 	return slices.ContainsFunc(r.history.Tails, func(tail *Upload) bool {
 		return tail.Through >= r.tailsFrom && slices.ContainsFunc(tail.Marks, mayNeedIt)
 	})

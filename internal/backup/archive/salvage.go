@@ -159,7 +159,7 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 
 // withoutLostPages returns a catalog that marks the unreadable pages of the defective upload as lost. It checks the
 // whole upload, so that each defective upload causes at most one retry of a partial read.
-func (v *View) withoutLostPages(ctx context.Context, defect *Flaw) (*Catalog, error) {
+func (v *View) withoutLostPages(ctx context.Context, defect *Defect) (*Catalog, error) {
 	next := *v.catalog
 	upload := defect.name.partName(0)
 	next.lost = map[Name]lostTokens{upload: {{0, endToken}}}
@@ -179,12 +179,12 @@ func (v *View) withoutLostPages(ctx context.Context, defect *Flaw) (*Catalog, er
 			next.lost[name] = lost
 		}
 	}
-	return next.Without(ctx, defect)
+	return next.RefreshWithout(ctx, defect)
 }
 
 // MayLackWrites reports whether a partial view may lack writes, made before v.Reached, to keys with tokens from lo
 // to hi.
-func (v *View) Lacks(lo, hi uint64) bool {
+func (v *View) MayLackWrites(lo, hi uint64) bool {
 	isCovered := v.history != nil
 	for token := lo; isCovered && token <= min(hi, store.LastToken); {
 		p, last := v.salvage.partition(token)
@@ -198,11 +198,11 @@ func (v *View) Lacks(lo, hi uint64) bool {
 	c := v.catalog
 	known := map[string]bool{}
 	isHit := false
-	for _, f := range c.Flaws {
+	for _, f := range c.Defects {
 		if u := c.heads[f.name]; u != nil {
 			known[f.text] = true
 			isHit = isHit || c.lostTokensOf(u).overlaps(lo, hi)
 		}
 	}
-	return isHit || len(known) == 0 || slices.ContainsFunc(c.Flaws, func(f *Flaw) bool { return !known[f.text] })
+	return isHit || len(known) == 0 || slices.ContainsFunc(c.Defects, func(f *Defect) bool { return !known[f.text] })
 }

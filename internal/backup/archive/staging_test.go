@@ -41,7 +41,9 @@ func (r trio) enter(e *topology.Epoch) {
 }
 
 // mark says that a node is in the present epoch from a time on.
-func (r trio) mark(at int64) Mark { return Mark{at, r.epoch.Number, PlacementOf(r.epoch)} }
+func (r trio) mark(at int64) EpochMarker {
+	return EpochMarker{at, r.epoch.Number, PlacementOf(r.epoch)}
+}
 
 func (r trio) beginAt(uid uint64, kind Kind, from, through int64) *Writer {
 	r.uploads++
@@ -51,11 +53,11 @@ func (r trio) beginAt(uid uint64, kind Kind, from, through int64) *Writer {
 
 // tail uploads one that begins the stream of an owner, or goes on where the last one has ended.
 func (r trio) tail(uid uint64, from, through int64, records ...lsm.Record) *Upload {
-	return r.tailOf(uid, uid, []Mark{r.mark(from)}, through, records...)
+	return r.tailOf(uid, uid, []EpochMarker{r.mark(from)}, through, records...)
 }
 
 // tailOf uploads a tail of any stream, which begins with its first mark.
-func (r trio) tailOf(uid, stream uint64, marks []Mark, through int64, records ...lsm.Record) *Upload {
+func (r trio) tailOf(uid, stream uint64, marks []EpochMarker, through int64, records ...lsm.Record) *Upload {
 	w := r.beginAt(uid, Tail, marks[0].Time, through)
 	w.Stream, w.Began, w.Marks, w.Start = stream, marks[0].Time, marks, 1
 	w.sealer = w.key.sealer(w.Name)
@@ -65,12 +67,12 @@ func (r trio) tailOf(uid, stream uint64, marks []Mark, through int64, records ..
 func (r trio) scan(uid uint64, kind Kind, at, horizon int64, records ...lsm.Record) *Upload {
 	w := r.beginAt(uid, kind, at, at)
 	w.Epoch = r.epoch.Number
-	w.Extend(0, dotAt(horizon).Stamp, false)
+	w.AddPartition(0, dotAt(horizon).Stamp, false)
 	return r.finish(w, records...)
 }
 
 func (l *lone) catalog() *Catalog {
-	c, err := l.Empty().Refresh(l.t.Context())
+	c, err := l.EmptyCatalog().Refresh(l.t.Context())
 	require.NoError(l.t, err)
 	return c
 }

@@ -35,8 +35,8 @@ type Upload struct {
 // A Header describes an upload. FORMAT.md says which kinds have which fields.
 type Header struct {
 	// Began is the start time of a tail's stream. Marks lists the epochs that the node was in during the tail.
-	Began int64  `json:"began,omitempty"`
-	Marks []Mark `json:"marks,omitempty"`
+	Began int64         `json:"began,omitempty"`
+	Marks []EpochMarker `json:"marks,omitempty"`
 	// Idle is set if the node uploads its next tail only after a write or after Heartbeat. Closed is set in the
 	// last tail before the node shuts down.
 	Idle   bool `json:"idle,omitempty"`
@@ -80,7 +80,7 @@ type Header struct {
 
 // An EpochMarker records the time from which a node was in an epoch. Epoch 0 means that the node was not a member
 // yet.
-type Mark struct {
+type EpochMarker struct {
 	Time      int64  `json:"time"`
 	Epoch     uint64 `json:"epoch"`
 	Placement uint64 `json:"placement"`
@@ -123,7 +123,7 @@ func PlacementOf(e *topology.Epoch) (number uint64) {
 }
 
 // AddPartition adds partition p to h.Extents. Partitions must be added in ascending order.
-func (h *Header) Extend(p int, horizon uint64, bridges bool) {
+func (h *Header) AddPartition(p int, horizon uint64, bridges bool) {
 	if n := len(h.Extents) - 1; n >= 0 && h.Extents[n] == (Extent{h.Extents[n].First, p - 1, horizon, bridges}) {
 		h.Extents[n].Last = p
 		return
@@ -141,7 +141,7 @@ func (h *Header) extentOf(p int) *Extent {
 }
 
 // ReadHeader fetches and decodes the header of an upload.
-func (r *Remote) Head(ctx context.Context, n Name) (*Upload, error) {
+func (r *Remote) ReadHeader(ctx context.Context, n Name) (*Upload, error) {
 	b, err := r.get(ctx, n, 0, preambleBytes+n.N)
 	if err != nil {
 		return nil, err

@@ -83,13 +83,13 @@ const maxCoverageLag = 10 * time.Second
 // missingWritesError returns the error for a state that may lack writes after the time nearest.
 func missingWritesError(kind error, cause string, nearest int64) error {
 	return classifiedErrorf(kind, "in the archive, %s; the nearest time that works is %s, which gives up all later writes; "+
-		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, Format(nearest))
+		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, FormatTime(nearest))
 }
 
 // checkDefects returns an error if a defective object may hold the only copy of some records. That is the case if
 // it ends after v.Reached. Parent clusters whose state the view depends on are checked too.
 func (v *View) checkDefects(cluster string) error {
-	for _, f := range v.catalog.Flaws {
+	for _, f := range v.catalog.Defects {
 		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
 			return missingWritesError(f.kind, f.text, v.Reached)
 		}
@@ -100,7 +100,7 @@ func (v *View) checkDefects(cluster string) error {
 	switch {
 	case h.parent == nil || !inherits || o.Partial:
 		return nil
-	case h.parent.endTime() < o.At && len(v.catalog.Flaws) == 0:
+	case h.parent.endTime() < o.At && len(v.catalog.Defects) == 0:
 		return missingWritesError(errs.Corrupt, "the last objects of cluster "+o.Cluster+" are missing", o.Reached)
 	}
 	_, err := v.catalog.ViewOf(o)
@@ -111,7 +111,7 @@ func (v *View) checkDefects(cluster string) error {
 // shutdown.
 func (v *View) checkLag() error {
 	written := Millis(v.history.highestStamp)
-	enough := written - (maxCoverageLag + v.catalog.Silence()).Milliseconds()
+	enough := written - (maxCoverageLag + v.catalog.MaxTailInterval()).Milliseconds()
 	for _, c := range v.history.classes {
 		reachesEnough := func(b baseBackup) bool {
 			complete, _ := c.computeCompleteTimes(&b, asClosed)
@@ -122,7 +122,7 @@ func (v *View) checkLag() error {
 				"but too few owners have archived theirs; if the others are lost, "+
 				"restore {with AllowPartial|with --allow-partial}, which keeps these writes; "+
 				"without it the nearest time that works is %s, which gives them up",
-				Format(written), Format(v.Reached))
+				FormatTime(written), FormatTime(v.Reached))
 		}
 	}
 	return nil
@@ -135,13 +135,13 @@ func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 	switch {
 	case c.IsEmpty():
 		return nil, classifiedErrorf(errs.Invalid, "the archive is empty, or not there; check its address")
-	case len(c.Flaws) == 0 && c.Newest(func(n Name) bool { return n.Kind != Placement }).Cluster == "":
+	case len(c.Defects) == 0 && c.Newest(func(n Name) bool { return n.Kind != Placement }).Cluster == "":
 		return nil, classifiedErrorf(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; "+
 			"if its cluster has just started, try again in a few seconds; if the cluster has ended in its first second, empty the archive")
 	case len(c.Histories) == 0:
 		return nil, c.notCoveredError(nil, 0)
 	case cluster == "":
-		return c.Histories, c.Forked()
+		return c.Histories, c.CheckNotForked()
 	case len(named) != 1:
 		return nil, classifiedErrorf(errs.Incompatible, "the archive has %d clusters with the id %s; its newest is another cluster, %s",
 			len(named), cluster, c.Histories[len(c.Histories)-1].Cluster)
@@ -167,7 +167,7 @@ func coveredBy(histories []*History) (all Spans) {
 func (c *Catalog) notCoveredError(histories []*History, at int64) error {
 	what := "its latest state"
 	if at != 0 {
-		what = Format(at)
+		what = FormatTime(at)
 	}
 	all := coveredBy(histories)
 	at = cmp.Or(at, never)
@@ -179,15 +179,15 @@ func (c *Catalog) notCoveredError(histories []*History, at int64) error {
 	switch {
 	case before != 0 && after != nil:
 		cause = "that time is not covered, since nodes or the bucket were away"
-		nearest = "the nearest times that work are " + Format(before) + " and " + Format(after[0].From)
+		nearest = "the nearest times that work are " + FormatTime(before) + " and " + FormatTime(after[0].From)
 	case after != nil:
 		cause = "that time is not covered, since the archive begins later"
-		nearest = "the nearest time that works is " + Format(after[0].From)
+		nearest = "the nearest time that works is " + FormatTime(after[0].From)
 	case before != 0:
 		cause = "that time is not covered, since the archive ends earlier"
-		nearest = "the nearest time that works is " + Format(before)
+		nearest = "the nearest time that works is " + FormatTime(before)
 	}
-	for _, f := range slices.Backward(c.Flaws) {
+	for _, f := range slices.Backward(c.Defects) {
 		if f.name.Through > before && (f.name.From <= at || all == nil) {
 			kind = f.kind
 			cause = f.text
@@ -259,7 +259,7 @@ func (c *Catalog) coveredViewOf(o Origin) (*View, error) {
 // ViewsSince returns views that together contain all records that the named cluster and its ancestors wrote since
 // v's time, including tombstones that later bases have purged. It fails if a restore has gone back to before v's
 // time.
-func (c *Catalog) Onwards(v *View, cluster string) (views []*View, err error) {
+func (c *Catalog) ViewsSince(v *View, cluster string) (views []*View, err error) {
 	at := int64(never)
 	newest := c.History(cmp.Or(cluster, v.history.Cluster))
 	for h := newest; h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
@@ -272,16 +272,16 @@ func (c *Catalog) Onwards(v *View, cluster string) (views []*View, err error) {
 		at = h.Origin.At
 	}
 	return nil, classifiedErrorf(errs.Invalid, "the state of %s is not one that this cluster had, "+
-		"since a restore has gone back before it; name another time", Format(v.At))
+		"since a restore has gone back before it; name another time", FormatTime(v.At))
 }
 
 // Defects returns the missing or unusable objects that the view skips.
-func (v *View) Flaws() []*Flaw { return v.catalog.Flaws }
+func (v *View) Defects() []*Defect { return v.catalog.Defects }
 
 // RecoverFrom returns a new view of the same state after a failed read. It succeeds if the error is a Defect and
 // other objects contain the data. A partial view skips the lost data instead.
-func (v *View) Despite(ctx context.Context, failed error) (*View, error) {
-	defect, ok := errors.AsType[*Flaw](failed)
+func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
+	defect, ok := errors.AsType[*Defect](failed)
 	if !ok {
 		return nil, failed
 	}
@@ -292,7 +292,7 @@ func (v *View) Despite(ctx context.Context, failed error) (*View, error) {
 		}
 		return c.ViewOf(v.Origin(false))
 	}
-	c, err := v.catalog.Without(ctx, defect)
+	c, err := v.catalog.RefreshWithout(ctx, defect)
 	if err != nil {
 		return nil, err
 	}
@@ -324,7 +324,7 @@ func (v *View) ScanTokens(ctx context.Context, tokens []uint64, visit func(*repl
 	})
 }
 
-func (v *View) scan(ctx context.Context, lo, hi uint64, wanted Wanted, visit func(*replica.KeyRecord) error) error {
+func (v *View) scan(ctx context.Context, lo, hi uint64, wanted TokenFilter, visit func(*replica.KeyRecord) error) error {
 	for {
 		ahead := Between(lo, hi)
 		r := v.NewReader(ctx, func(first, last uint64) bool { return ahead(first, last) && wanted(first, last) })
@@ -339,7 +339,7 @@ func (v *View) scan(ctx context.Context, lo, hi uint64, wanted Wanted, visit fun
 		if err == nil {
 			return nil
 		}
-		v, err = v.Despite(ctx, err)
+		v, err = v.RecoverFrom(ctx, err)
 		if err != nil {
 			return err
 		}

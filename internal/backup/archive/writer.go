@@ -26,7 +26,7 @@ type Writer struct {
 	// ReadBack makes the Writer read each object back from the bucket and compare it.
 	ReadBack bool
 	// Pause is called after each page. If it returns an error, the upload fails.
-	Rest func() error
+	Pause func() error
 
 	*writerBuffers
 	ctx    context.Context
@@ -43,7 +43,7 @@ var writerBufferPool = sync.Pool{New: func() any { return new(writerBuffers) }}
 
 // NewWriter begins an upload.
 func (r *Remote) NewWriter(ctx context.Context, n Name) *Writer {
-	return &Writer{Upload: Upload{Name: n, key: r.keys[0], sealer: r.keys[0].sealer(n)}, Rest: func() error { return nil },
+	return &Writer{Upload: Upload{Name: n, key: r.keys[0], sealer: r.keys[0].sealer(n)}, Pause: func() error { return nil },
 		writerBuffers: writerBufferPool.Get().(*writerBuffers), ctx: ctx, remote: r}
 }
 
@@ -63,7 +63,7 @@ func (w *Writer) trackRecord(token, stamp uint64) {
 }
 
 // PendingBytes returns the size of the open page's records.
-func (w *Writer) Pending() int { return len(w.records) }
+func (w *Writer) PendingBytes() int { return len(w.records) }
 
 // AddBuffer writes all records of a buffer.
 func (w *Writer) AddBuffer(b *Buffer) error {
@@ -84,7 +84,7 @@ func (w *Writer) addEncoded(token uint64, encoded []byte) error {
 	}
 	w.trackRecord(token, stampOf(encoded))
 	w.records = append(w.records, encoded...)
-	if w.Pending() < PageBytes {
+	if w.PendingBytes() < PageBytes {
 		return nil
 	}
 	return w.EndPage(lsm.Blocks{})
@@ -96,15 +96,15 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 	if len(blocks.Encoded) > 0 {
 		w.page.lo = blocks.Lo
 		w.page.hi = blocks.Hi
-	} else if w.Pending() == 0 {
+	} else if w.PendingBytes() == 0 {
 		return nil
 	}
 	w.plain = append(binary.LittleEndian.AppendUint32(w.plain[:0], uint32(len(blocks.Encoded))), blocks.Encoded...)
-	w.plain = slices.Grow(w.plain, s2.MaxEncodedLen(w.Pending()))
+	w.plain = slices.Grow(w.plain, s2.MaxEncodedLen(w.PendingBytes()))
 	packed := s2.Encode(w.plain[len(w.plain):cap(w.plain)], w.records)
 	w.plain = w.plain[:len(w.plain)+len(packed)]
 	w.page.size = len(w.plain) + w.sealer.overhead()
-	if max(w.page.size, w.Pending()) > maxPageBytes {
+	if max(w.page.size, w.PendingBytes()) > maxPageBytes {
 		return errors.New("kvstore: the records of one token are too large for a page of the archive")
 	}
 	if len(w.object) > 0 && len(w.object)+w.page.size > partBytes {
@@ -120,7 +120,7 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 	w.Index = w.page.append(w.Index)
 	w.Bytes += int64(w.page.size)
 	w.records = w.records[:0]
-	return w.Rest()
+	return w.Pause()
 }
 
 func (w *Writer) endPart() error {
@@ -171,7 +171,7 @@ func (w *Writer) store(n Name, object []byte) error {
 		return err
 	}
 	stored, err := w.remote.get(w.ctx, n, 0, len(object))
-	if _, isDefect := errors.AsType[*Flaw](err); isDefect || (err == nil && !bytes.Equal(stored, object)) {
+	if _, isDefect := errors.AsType[*Defect](err); isDefect || (err == nil && !bytes.Equal(stored, object)) {
 		// Delete the object, or readers would report it as corrupt.
 		_ = w.remote.delete(w.ctx, n.String())
 		return &BucketError{"written", errors.New("the bucket gives back other bytes than it was sent")}

@@ -28,13 +28,13 @@ type Config struct {
 	LocalState  *LocalState
 	// AutoRestoreSource is the archive that the cluster restores automatically after all nodes have stopped, or
 	// nil.
-	ComesBackFrom *archive.Remote
+	AutoRestoreSource *archive.Remote
 }
 
 // An Archiver uploads one node's data to an archive.
 type Archiver struct {
 	Config
-	life    *run.Life
+	life    *run.Lifecycle
 	store   *store.Store
 	cluster *cluster.Cluster
 
@@ -80,7 +80,7 @@ const (
 
 // New returns an Archiver that immediately starts to collect the node's writes. It must be called before
 // cluster.Listen.
-func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
+func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
 	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
 	a.tails = tailUploader{
 		archiver:    a,
@@ -89,8 +89,8 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, cfg Config) *Arch
 		previousRun: st.Hold.Resume(),
 		free:        new(tailBatch),
 	}
-	a.maintenance = maintenance{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.Empty(), pruner: archive.Pruner{Keep: cfg.Keep}}
-	cfg.Remote.KnowsDirectory(cfg.LocalState.get().Directory)
+	a.maintenance = maintenance{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
+	cfg.Remote.RequireDirectory(cfg.LocalState.get().Directory)
 	a.collector.init(a, a.tails.previousRun.Through)
 	st.Tap(a.collector.addRecord)
 	cl.HandleAll(opArchive, a.handleReportRequest)
@@ -146,7 +146,7 @@ func (a *Archiver) StopRetrying() { a.noRetries.Store(true) }
 // purge tombstones that are not archived, so the archive will need new bases.
 func (a *Archiver) releasePinOnLowDisk() {
 	const every = 10 * time.Second
-	var before *store.HoldPoint
+	var before *store.PinPoint
 	for a.life.Pause(every + a.store.Self.Jitter()) {
 		held := a.store.Hold.Point()
 		stuck := held != nil && held == before && (a.stageError(stageSend) != nil || held.Stream != a.lastTail().Stream)
@@ -171,10 +171,10 @@ func (a *Archiver) newPacer(ctx context.Context) func(pace.Job) error {
 	since := run.Now()
 	return func(job pace.Job) error {
 		if worked := run.Since(since); worked >= shortestStep && !a.life.Stopped() {
-			_ = run.Pause(ctx, a.store.Throttle.Rest(job, min(worked, longestStep)))
+			_ = run.Pause(ctx, a.store.Throttle.PauseAfter(job, min(worked, longestStep)))
 			since = run.Now()
 		}
-		return run.Ended(ctx)
+		return run.ContextErr(ctx)
 	}
 }
 

@@ -35,7 +35,7 @@ type auditSnapshot struct {
 	// ableUploaders lists the sorted UIDs of the members that could upload a base.
 	ableUploaders []uint64
 	// gap is the point at which this node's tails broke off, or nil if there is no gap that a patch can bridge.
-	gap *store.HoldPoint
+	gap *store.PinPoint
 	// bucketIsShared is set if all archiving members write to this bucket.
 	bucketIsShared bool
 	// hasLegacyWriter is set if a member may still upload tails with version 0.4.0.
@@ -62,7 +62,7 @@ func (a *Archiver) auditResult() auditResult {
 
 // IsCaughtUp reports whether the archive contains everything that it needs from this node, up to the node's last
 // tail.
-func (a *Archiver) Counts() bool {
+func (a *Archiver) IsCaughtUp() bool {
 	known := a.auditResult()
 	return known.since != 0 && known.auditScope == a.auditScope()
 }
@@ -154,13 +154,13 @@ func (s *auditSnapshot) expectsLegacyTails(reports []memberReport, now int64) bo
 func (m *maintenance) checkArchiveHealth(h *archive.History) error {
 	c := m.catalog
 	switch newest := c.Histories[len(c.Histories)-1]; {
-	case c.Forked() != nil:
-		return c.Forked()
+	case c.CheckNotForked() != nil:
+		return c.CheckNotForked()
 	case newest != h:
 		return wording.Errorf("kvstore: another cluster, %s, was restored from this archive and writes to it; "+
 			"give each cluster that is to go on an archive of its own, also if you stop the other", newest.Cluster)
 	}
-	for _, f := range slices.Backward(c.Flaws) {
+	for _, f := range slices.Backward(c.Defects) {
 		switch {
 		case c.IsHarmless(f):
 		case errors.Is(f, errs.Corrupt):
@@ -178,10 +178,10 @@ func (m *maintenance) checkArchiveHealth(h *archive.History) error {
 // logHarmlessDefect logs the newest defect once. The defect needs no repair, but whatever deleted the object may
 // delete more.
 func (m *maintenance) logHarmlessDefect() {
-	if len(m.catalog.Flaws) == 0 {
+	if len(m.catalog.Defects) == 0 {
 		return
 	}
-	newest := m.catalog.Flaws[len(m.catalog.Flaws)-1]
+	newest := m.catalog.Defects[len(m.catalog.Defects)-1]
 	if newest.Error() != m.lastLoggedDefect {
 		m.lastLoggedDefect = newest.Error()
 		m.archiver.life.Logger.Warn("kvstore: the archive is missing an object that it does not need; "+
@@ -194,7 +194,7 @@ func (m *maintenance) logHarmlessDefect() {
 func (s *auditSnapshot) countingStreams() (streams, uncounted []uint64) {
 	isUncounted := make([]bool, len(s.Nodes))
 	for p := range s.Ring.Partitions() {
-		counting := s.history.Counting(p)
+		counting := s.history.CountingOwners(p)
 		for _, i := range s.Ring.Owners(p) {
 			isUncounted[i] = isUncounted[i] || !slices.Contains(counting, s.Nodes[i].UID)
 		}
@@ -227,7 +227,7 @@ type uploadTask struct {
 	kind archive.Kind
 	job  pace.Job
 	// gap is the start of the gap that a patch must bridge. held is the retention pin, which is at or before gap.
-	gap, held  *store.HoldPoint
+	gap, held  *store.PinPoint
 	partitions ring.Set
 }
 
@@ -301,7 +301,7 @@ func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
 
 // A partitionState describes how well the archive covers one partition that this node owns.
 type partitionState struct {
-	archive.Need
+	archive.BackupStatus
 	partition int
 	// ownHorizon is this node's horizon. The embedded Horizon is the base's horizon.
 	ownHorizon uint64
@@ -336,7 +336,7 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 	mayRevive := c.rolledBackAt != 0 && archive.Millis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
 	gapIsBridgeable := s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch
 	roundIsDue := c.awaitsRound && archive.Millis(state.ownHorizon) <= c.tailsBegan
-	patchSuffices := state.Based && state.Uploaded && state.ownHorizon <= state.Horizon
+	patchSuffices := state.HasBase && state.Uploaded && state.ownHorizon <= state.Horizon
 	switch {
 	case mayRevive && archive.Millis(state.ownHorizon) <= c.rolledBackAt:
 		return raiseHorizon
@@ -366,7 +366,7 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, allCount bo
 	patch := uploadTask{kind: archive.Patch, job: pace.Archive, partitions: s.Ring.NewSet()}
 	base := uploadTask{kind: archive.Base, job: pace.Archive, partitions: s.Ring.NewSet()}
 	renewal := uploadTask{kind: archive.Base, job: pace.Routine, partitions: s.Ring.NewSet()}
-	needOf := m.catalog.Needs(s.history, m.archiver.collector.now(), m.archiver.Keep)
+	needOf := m.catalog.BackupStatusFunc(s.history, m.archiver.collector.now(), m.archiver.Keep)
 	incomplete := m.archiver.store.Damage.Incomplete()
 	c := m.backfillConditions(s)
 	allCount = true
@@ -377,13 +377,13 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, allCount bo
 		horizon := m.archiver.store.Horizons.At(p).Recorded
 		need := needOf(p, horizon)
 		state := partitionState{
-			Need:       need,
-			partition:  p,
-			ownHorizon: horizon,
-			counting:   s.history.Counting(p),
-			leftBehind: need.Term > s.Number,
+			BackupStatus: need,
+			partition:    p,
+			ownHorizon:   horizon,
+			counting:     s.history.CountingOwners(p),
+			leftBehind:   need.OwnersSinceEpoch > s.Number,
 		}
-		counts := need.Based && slices.Contains(state.counting, s.self)
+		counts := need.HasBase && slices.Contains(state.counting, s.self)
 		if !counts {
 			allCount = false
 			// A node that has missed a change of owners can only upload one patch, which contains its dropped
@@ -457,7 +457,7 @@ func (m *maintenance) publishAuditResult(s *auditSnapshot, allCount bool) {
 	m.archiver.mu.Lock()
 	defer m.archiver.mu.Unlock()
 	m.archiver.mu.auditResult = next
-	if !allCount && (s == nil || len(m.catalog.Flaws) > 0) {
+	if !allCount && (s == nil || len(m.catalog.Defects) > 0) {
 		m.archiver.mu.reportedUntil = 0
 		m.archiver.mu.uploadedUntil = 0
 	}
@@ -468,7 +468,7 @@ func (m *maintenance) publishAuditResult(s *auditSnapshot, allCount bool) {
 func (m *maintenance) backfillAtClose(ctx context.Context) error {
 	// If the last tail's buffer overflowed, an audit sees the gap only after the next tail, so ask the collector
 	// too.
-	if (m.archiver.Counts() && !m.archiver.collector.hasUnarchivedChanges()) || !m.archiver.cluster.TrustedHere() {
+	if (m.archiver.IsCaughtUp() && !m.archiver.collector.hasUnarchivedChanges()) || !m.archiver.cluster.TrustedInCentre() {
 		return nil
 	}
 	for {

@@ -17,24 +17,24 @@ import (
 // been no gap.
 type streamEnd struct {
 	stream uint64
-	point  atomic.Pointer[store.HoldPoint] // nil until a point is recorded
+	point  atomic.Pointer[store.PinPoint] // nil until a point is recorded
 }
 
 // A gapBridge describes the latest patch that bridged a gap in the tails for one partition.
 type gapBridge struct {
-	from    *store.HoldPoint
+	from    *store.PinPoint
 	into    *streamEnd
 	through int64 // when the patch ended
 }
 
 // gapBridges tracks the bridging patches that this process has uploaded while the retention pin was at held.
 type gapBridges struct {
-	held        *store.HoldPoint
+	held        *store.PinPoint
 	byPartition map[int]gapBridge
 }
 
 // recordPatch records a bridging patch of the given partitions, made while the retention pin was at held.
-func (bs *gapBridges) recordPatch(held *store.HoldPoint, partitions ring.Set, b gapBridge) {
+func (bs *gapBridges) recordPatch(held *store.PinPoint, partitions ring.Set, b gapBridge) {
 	if bs.held != held {
 		bs.held = held
 		bs.byPartition = map[int]gapBridge{}
@@ -45,7 +45,7 @@ func (bs *gapBridges) recordPatch(held *store.HoldPoint, partitions ring.Set, b 
 }
 
 // gapOf returns the point from which the next patch of partition p must start.
-func (bs *gapBridges) gapOf(s *auditSnapshot, p int) *store.HoldPoint {
+func (bs *gapBridges) gapOf(s *auditSnapshot, p int) *store.PinPoint {
 	b, isBridged := bs.byPartition[p]
 	if !isBridged || bs.held != s.gap {
 		return s.gap
@@ -63,7 +63,7 @@ func (bs *gapBridges) gapOf(s *auditSnapshot, p int) *store.HoldPoint {
 
 // oldestGap returns the earliest gap of the given partitions, and the partitions that have this gap. gap is nil if
 // the set is empty.
-func (bs *gapBridges) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.HoldPoint, behind ring.Set) {
+func (bs *gapBridges) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.PinPoint, behind ring.Set) {
 	behind = s.Ring.NewSet()
 	for p := range partitions.All() {
 		own := bs.gapOf(s, p)

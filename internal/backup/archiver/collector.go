@@ -23,7 +23,7 @@ const clockReadInterval = 250 * time.Microsecond
 // the time through.
 type tailBatch struct {
 	archive.Buffer
-	markers []archive.Mark
+	markers []archive.EpochMarker
 	// epochs holds the topology for each entry of markers.
 	epochs []*topology.Epoch
 	// through is the batch's end time, or 0 while the batch still accepts records.
@@ -33,7 +33,7 @@ type tailBatch struct {
 	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
 	full bool
 	// pinPoint is where the retention pin may advance once the batch is uploaded, or nil.
-	pinPoint *store.HoldPoint
+	pinPoint *store.PinPoint
 }
 
 // A recordCollector copies the node's writes into a batch. While the batch is full it drops records, which leaves a
@@ -130,7 +130,7 @@ func (c *recordCollector) markEpochLocked() {
 		b.epochs = b.epochs[:1]
 	}
 	if c.mu.place == nil && (s.Self.Newcomer || s.Loading.Pending() != nil) {
-		b.markers = append(b.markers, archive.Mark{})
+		b.markers = append(b.markers, archive.EpochMarker{})
 		b.epochs = append(b.epochs, nil)
 	}
 	c.mu.place = place
@@ -142,7 +142,7 @@ func (c *recordCollector) markEpochLocked() {
 		c.endBatchLocked()
 	}
 	if b.through == 0 {
-		b.markers = append(b.markers, archive.Mark{Epoch: place.Number, Placement: c.mu.placement})
+		b.markers = append(b.markers, archive.EpochMarker{Epoch: place.Number, Placement: c.mu.placement})
 		b.epochs = append(b.epochs, place.Epoch)
 	}
 	if c.a.cluster.Ready() {
@@ -170,7 +170,7 @@ func (c *recordCollector) swapBatch(next *tailBatch) *tailBatch {
 	b.full = b.through != 0
 	*next = tailBatch{Buffer: next.Buffer, follows: !b.full, epochs: []*topology.Epoch{c.mu.place.Epoch}}
 	c.endBatchLocked()
-	next.markers = []archive.Mark{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.placement}}
+	next.markers = []archive.EpochMarker{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.placement}}
 	c.mu.batch = next
 	c.mu.unsent = true
 	return b

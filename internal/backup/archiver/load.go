@@ -70,7 +70,7 @@ func (r *Restorer) Start() {
 		if err := r.load(ctx); err != nil && !r.Life.Stopped() {
 			r.Cluster.FailRestore(wording.Errorf("%w (the restore goes on at the next start; "+
 				"for another time or source, or for {AllowPartial|--allow-partial}, start all nodes with empty directories)",
-				errs.Public(err)))
+				errs.ToPublic(err)))
 		}
 	})
 }
@@ -90,7 +90,7 @@ func (r *Restorer) warnIfNotRestoring() {
 
 // CheckLeftoverSettings returns an error if a restore setting is still in place that would roll the cluster back if
 // all nodes started empty.
-func (r *Restorer) Fault() error {
+func (r *Restorer) CheckLeftoverSettings() error {
 	const danger = "if all nodes ever start empty, they go back there and lose all later writes; " +
 		"remove it from the settings, and restart the nodes"
 	if r.Source == nil || !r.Cluster.Ready() {
@@ -100,10 +100,10 @@ func (r *Restorer) Fault() error {
 	origin, _ := archive.ParseOrigin(r.Store.Place().Origin)
 	switch {
 	case r.Source.At != 0 && r.Source.At == origin.Asked:
-		return wording.Errorf("the restore to %s is done, but {RestoreFrom.At|--at} is still set: "+danger, archive.Format(r.Source.At))
+		return wording.Errorf("the restore to %s is done, but {RestoreFrom.At|--at} is still set: "+danger, archive.FormatTime(r.Source.At))
 	case r.Source.At != 0:
 		return wording.Errorf("{RestoreFrom.At|--at} is set to %s, but this cluster did not begin with that restore: "+danger,
-			archive.Format(r.Source.At))
+			archive.FormatTime(r.Source.At))
 	case r.Source.ClusterID != "":
 		return wording.Errorf("{RestoreFrom.ClusterID|--cluster-id} is still set to the earlier cluster %s: "+danger, r.Source.ClusterID)
 	}
@@ -119,10 +119,10 @@ func (r *Restorer) load(ctx context.Context) error {
 	if r.Source == nil || r.Source.At != origin.Asked || (r.Source.Remote == nil) != (origin.At == 0) {
 		return errs.Invalidf("this node's cluster is being restored to %s; "+
 			"start the node with the {Options.RestoreFrom|--restore-from and --at} that the restore began with, "+
-			"also if it had no time, or else with an empty directory", archive.Format(origin.Reached))
+			"also if it had no time, or else with an empty directory", archive.FormatTime(origin.Reached))
 	}
 	l := loader{restorer: r, place: r.Store.Place(), origin: origin, began: run.Now()}
-	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.Format(origin.Reached),
+	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.FormatTime(origin.Reached),
 		"partitions", r.Store.Loading.Pending().Len(), "of", l.place.Owned.Len())
 	for {
 		if r.Source.Remote == nil {
@@ -141,16 +141,16 @@ func (r *Restorer) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.Life.Logger.Info("kvstore: restored", "reached", archive.Format(origin.Reached), "bytes", l.bytes.Load(),
+	r.Life.Logger.Info("kvstore: restored", "reached", archive.FormatTime(origin.Reached), "bytes", l.bytes.Load(),
 		"took", run.Since(l.began).Round(time.Millisecond))
 	switch {
 	case origin.At == 0 || origin.Reached >= origin.Asked:
 	case origin.Partial:
 		r.Life.Logger.Warn("kvstore: the restore is partial; writes after the time that it has reached may be missing",
-			"reached", archive.Format(origin.Reached))
+			"reached", archive.FormatTime(origin.Reached))
 	default:
 		r.Life.Logger.Warn("kvstore: the archive ends before the time that was asked for, with nodes that were idle; "+
-			"any writes since then have not reached it", "reached", archive.Format(origin.Reached))
+			"any writes since then have not reached it", "reached", archive.FormatTime(origin.Reached))
 	}
 	return nil
 }
@@ -183,7 +183,7 @@ func loadConcurrently(ctx context.Context, shares [][]uint32, load func(context.
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var failedRequest atomic.Pointer[archive.BucketError]
-	run.Each(len(shares), shares, func(share []uint32) {
+	run.ForEachParallel(len(shares), shares, func(share []uint32) {
 		err := load(ctx, share)
 		if request, ok := errors.AsType[*archive.BucketError](err); ok {
 			failedRequest.Store(request)
@@ -216,7 +216,7 @@ func (l *loader) loadFromBackups(ctx context.Context, copies *restore.Copies) er
 
 func (l *loader) loadFromArchive(ctx context.Context) error {
 	if l.view == nil {
-		catalog, err := l.restorer.Source.Remote.Empty().Refresh(ctx)
+		catalog, err := l.restorer.Source.Remote.EmptyCatalog().Refresh(ctx)
 		if err == nil {
 			l.view, err = catalog.ViewOf(l.origin)
 		}
@@ -225,7 +225,7 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 		}
 	}
 	for err := l.splitAndLoad(ctx, l.loadFromView); err != nil; err = l.splitAndLoad(ctx, l.loadFromView) {
-		view, err := l.view.Despite(ctx, err)
+		view, err := l.view.RecoverFrom(ctx, err)
 		if err != nil {
 			return err
 		}
@@ -235,7 +235,7 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 		l.logPartialRestore()
 		return nil
 	}
-	for _, defect := range l.view.Flaws() {
+	for _, defect := range l.view.Defects() {
 		l.restorer.Life.Logger.Error("kvstore: the archive has a defect; other objects had all that the restore needed", "err", defect)
 	}
 	return nil
@@ -244,12 +244,12 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 // logPartialRestore logs the objects that a partial restore skipped, and this node's partitions that may lack data
 // as a result.
 func (l *loader) logPartialRestore() {
-	for _, defect := range l.view.Flaws() {
+	for _, defect := range l.view.Defects() {
 		l.restorer.Life.Logger.Error("kvstore: the restore skipped an unusable object, or some of its pages", "err", defect)
 	}
 	var lacking []int
 	for p := range l.place.Owned.All() {
-		if l.view.Lacks(l.place.Tokens(p)) {
+		if l.view.MayLackWrites(l.place.Tokens(p)) {
 			lacking = append(lacking, p)
 		}
 	}
@@ -282,7 +282,7 @@ func formatRanges(numbers []int) string {
 
 // PartialRestoreWarning describes the data that a partial restore by this process has left out. It returns "" if
 // nothing is missing up to the restored time.
-func (r *Restorer) Lacks() string { return *cmp.Or(r.partialWarning.Load(), new("")) }
+func (r *Restorer) PartialRestoreWarning() string { return *cmp.Or(r.partialWarning.Load(), new("")) }
 
 func (l *loader) loadFromView(ctx context.Context, share ring.Set) error {
 	partitions := l.place.Ring
@@ -342,5 +342,5 @@ func (l *loader) ingest(ctx context.Context, share ring.Set, read readFunc) erro
 		l.restorer.lastLoadError.Store(nil)
 		l.restorer.Life.Logger.Info("kvstore: "+l.restorer.Progress().Error(), "bytes", l.bytes.Add(int64(bytes)))
 	}
-	return run.Ended(ctx)
+	return run.ContextErr(ctx)
 }

@@ -70,7 +70,7 @@ func OpenLocalState(st *store.Store) *LocalState {
 
 // NoteStartWithoutArchive records that the node was started without an archive. It reports whether this is the
 // first such start since the node last archived.
-func (l *LocalState) MissArchive() (first bool) {
+func (l *LocalState) NoteStartWithoutArchive() (first bool) {
 	l.update(func(r *savedState) {
 		first = r.Stored && !r.Missed
 		r.Missed = r.Stored
@@ -124,8 +124,8 @@ func (t *tailUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 	}
 	isOlder := last.Cluster != "" && known.IsBackup
 	if last.Cluster != "" && !isOlder {
-		tail, err := t.archiver.Remote.Head(ctx, last)
-		if _, isDefect := errors.AsType[*archive.Flaw](err); err != nil && !isDefect {
+		tail, err := t.archiver.Remote.ReadHeader(ctx, last)
+		if _, isDefect := errors.AsType[*archive.Defect](err); err != nil && !isDefect {
 			return err
 		}
 		isOlder = err == nil && known.isOlderThan(tail)
@@ -160,7 +160,7 @@ func (t *tailUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 // checkMembershipNotRolledBack returns an error if the whole cluster was rolled back to before a membership change.
 // New bases cannot fix that, because the archive would still expect tails from the later owners.
 func (t *tailUploader) checkMembershipNotRolledBack(ctx context.Context) error {
-	catalog, err := t.archiver.Remote.Empty().Refresh(ctx)
+	catalog, err := t.archiver.Remote.EmptyCatalog().Refresh(ctx)
 	if err != nil {
 		return err
 	}
@@ -193,14 +193,14 @@ func (t *tailUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster s
 
 // checkRestoreSource records an error if the source for automatic restores cannot read what this node archives.
 func (m *maintenance) checkRestoreSource(ctx context.Context, last *archive.Upload) {
-	if m.archiver.ComesBackFrom == nil || m.sourceCompared {
+	if m.archiver.AutoRestoreSource == nil || m.sourceCompared {
 		return
 	}
-	_, err := m.archiver.ComesBackFrom.Head(ctx, last.Name)
+	_, err := m.archiver.AutoRestoreSource.ReadHeader(ctx, last.Name)
 	if err == nil {
 		m.sourceCompared = true
 		m.archiver.recordStageResult(stageCheckRestoreSource, nil)
-	} else if _, isDefect := errors.AsType[*archive.Flaw](err); isDefect {
+	} else if _, isDefect := errors.AsType[*archive.Defect](err); isDefect {
 		m.archiver.recordStageResult(stageCheckRestoreSource,
 			wording.Errorf("kvstore: {Options.RestoreFrom|--restore-from} cannot read what this node archives, "+
 				"so the cluster would not come back "+

@@ -102,7 +102,7 @@ func (m *maintenance) loop() {
 			m.remindMembers(ctx, m.archiver.cluster.View(), run.Since(m.auditedAt))
 		}
 		m.takeNewTails()
-		if archive.NextFold(m.ownTails, false, m.archiver.Keep) != nil {
+		if archive.NextTailsToCompact(m.ownTails, false, m.archiver.Keep) != nil {
 			var err error
 			m.ownTails, err = m.compactTails(ctx, m.ownTails, false)
 			m.handleCleanupResult(ctx, err)
@@ -143,7 +143,7 @@ func (m *maintenance) nextAuditTime() time.Time {
 	case m.auditedAt.Sub(m.wroteAt) < busyFor:
 		pause = busyAuditInterval * owners
 	}
-	return m.auditedAt.Add(min(pause, max(archive.Grace(m.archiver.Keep), time.Second)) + m.archiver.store.Self.Jitter())
+	return m.auditedAt.Add(min(pause, max(archive.GracePeriod(m.archiver.Keep), time.Second)) + m.archiver.store.Self.Jitter())
 }
 
 // backOff returns the delay before rechecking a problem that has lasted for the given duration.
@@ -202,9 +202,9 @@ func (m *maintenance) remindMembers(ctx context.Context, v *cluster.View, waited
 // handleCleanupResult records the result of compaction or pruning. If they found a defective object, it schedules
 // an audit to replace the data.
 func (m *maintenance) handleCleanupResult(ctx context.Context, err error) {
-	if defect, ok := errors.AsType[*archive.Flaw](err); ok {
+	if defect, ok := errors.AsType[*archive.Defect](err); ok {
 		var without *archive.Catalog
-		without, err = m.catalog.Without(ctx, defect)
+		without, err = m.catalog.RefreshWithout(ctx, defect)
 		m.catalog = cmp.Or(without, m.catalog)
 		m.ownTails = nil
 		m.unfinished = err == nil
@@ -215,7 +215,7 @@ func (m *maintenance) handleCleanupResult(ctx context.Context, err error) {
 // pruneAndCompact prunes the archive, and compacts the tails of streams that have ended, including the streams of
 // earlier clusters.
 func (m *maintenance) pruneAndCompact(ctx context.Context, v *cluster.View, h *archive.History) error {
-	m.pruner.Rest = m.newInterruptiblePacer(ctx, pace.Routine)
+	m.pruner.Pause = m.newInterruptiblePacer(ctx, pace.Routine)
 	if err := m.pruner.Prune(ctx, m.catalog, h.Cluster, m.archiver.auditResult().at); err != nil {
 		return err
 	}
@@ -225,7 +225,7 @@ func (m *maintenance) pruneAndCompact(ctx context.Context, v *cluster.View, h *a
 			ended[t.Stream] = append(ended[t.Stream], t)
 		}
 	}
-	if all := m.catalog.Histories; all[len(all)-1] == h && m.catalog.Forked() == nil {
+	if all := m.catalog.Histories; all[len(all)-1] == h && m.catalog.CheckNotForked() == nil {
 		for _, earlier := range all[:len(all)-1] {
 			for _, t := range earlier.Tails {
 				ended[t.Stream] = append(ended[t.Stream], t)
@@ -259,11 +259,11 @@ func (m *maintenance) takeNewTails() {
 // compactTails compacts the tails of one stream, deletes the inputs, and returns the tails that remain.
 func (m *maintenance) compactTails(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
 	for {
-		inputs := archive.NextFold(tails, ended, m.archiver.Keep)
+		inputs := archive.NextTailsToCompact(tails, ended, m.archiver.Keep)
 		if inputs == nil {
 			return tails, nil
 		}
-		compacted, err := m.archiver.Remote.Fold(ctx, inputs, m.archiver.newRandomID(), m.newInterruptiblePacer(ctx, pace.Routine))
+		compacted, err := m.archiver.Remote.CompactTails(ctx, inputs, m.archiver.newRandomID(), m.newInterruptiblePacer(ctx, pace.Routine))
 		if err != nil {
 			return tails, err
 		}
@@ -289,7 +289,7 @@ func (m *maintenance) newInterruptiblePacer(ctx context.Context, job pace.Job) f
 		m.archiver.mu.Lock()
 		waiting := len(m.archiver.mu.newTails)
 		m.archiver.mu.Unlock()
-		if waiting > archive.FoldTails {
+		if waiting > archive.TailsPerCompaction {
 			return pause(pace.Archive)
 		}
 		return pause(job)

@@ -46,7 +46,7 @@ type Source struct {
 // A Restorer chooses and loads the initial data of a new cluster. It implements cluster.Origin. Its exported fields
 // must be set before cluster.Listen.
 type Restorer struct {
-	Life     *run.Life
+	Life     *run.Lifecycle
 	Store    *store.Store
 	Cluster  *cluster.Cluster
 	Source   *Source   // nil if there is nothing to restore
@@ -67,7 +67,7 @@ type Restorer struct {
 }
 
 // NewRestorer returns a Restorer without a Source.
-func NewRestorer(life *run.Life, st *store.Store, memoryBytes int64) *Restorer {
+func NewRestorer(life *run.Lifecycle, st *store.Store, memoryBytes int64) *Restorer {
 	// Use at least two loaders, so that one can compute while the other waits for I/O.
 	loaders := max(min(runtime.GOMAXPROCS(0), int(memoryBytes/loaderBytes)), 2)
 	return &Restorer{Life: life, Store: st, loaders: loaders, backups: run.NewSemaphore(1), becameMember: run.NewSignal()}
@@ -142,7 +142,7 @@ func (r *Restorer) checkTarget(ctx context.Context, origin archive.Origin) error
 	}
 	listing, err := r.Archiver.Remote.List(ctx)
 	if err == nil {
-		err = listing.Admits(ctx, "", origin)
+		err = listing.CheckMayWrite(ctx, "", origin)
 	}
 	if r.Source != nil || errors.Is(err, errs.Incompatible) {
 		return err
@@ -153,7 +153,7 @@ func (r *Restorer) checkTarget(ctx context.Context, origin archive.Origin) error
 func (r *Restorer) withBackups(use func(*restore.Copies) error) error {
 	r.backups.Lock()
 	defer r.backups.Unlock()
-	copies, err := restore.OpenWhole(r.Life, r.Source.FS, r.Source.Backups, archive.Time(r.Source.At),
+	copies, err := restore.OpenCompleteSet(r.Life, r.Source.FS, r.Source.Backups, archive.Time(r.Source.At),
 		path.Join(r.Store.Dir(), "sources.tmp"))
 	if errors.Is(err, errs.Locked) {
 		// Another initial member may be reading the same stopped node's directory.
@@ -178,13 +178,13 @@ func (r *Restorer) originOf(c *restore.Copies) archive.Origin {
 		Cluster: archive.ClusterOf(c.Epoch),
 		Asked:   r.Source.At,
 		Reached: max(c.AsOf.UnixMilli(), 0),
-		Ceiling: c.Ceiling(),
+		Ceiling: c.ClockUpperBound(),
 	}
 }
 
 func (r *Restorer) originFromArchive(ctx context.Context) (o archive.Origin, err error) {
 	if r.catalog == nil {
-		r.catalog = r.Source.Remote.Empty()
+		r.catalog = r.Source.Remote.EmptyCatalog()
 	}
 	catalog, err := r.catalog.RefreshFor(ctx, r.Source.At, r.Life.Clock)
 	if err != nil || (catalog.IsEmpty() && r.Source.IfArchived) {
@@ -236,7 +236,7 @@ func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Cat
 	}
 	return wording.Errorf("%w: {Options.RestoreFrom|--restore-from} ends at %s, "+
 		"but the cluster has gone on in {Options.Archive|--archive} until %s; restore from that one, "+
-		"or else archive to an empty directory or prefix", errs.Incompatible, archive.Format(end(source)), archive.Format(end(target)))
+		"or else archive to an empty directory or prefix", errs.Incompatible, archive.FormatTime(end(source)), archive.FormatTime(end(target)))
 }
 
 // checkOldClusterStopped returns an error if the archived cluster is still running, that is, if one of its members
@@ -262,7 +262,7 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 		r.choice.Store(&originChoice{err: notReadyError{errors.New("it is checking whether a cluster still writes to the archive")}})
 	}
 	if !wasQuiet && r.Store.Place() == nil {
-		r.Life.Logger.Info("kvstore: watching whether a cluster still writes to the archive", "for", r.catalog.Silence())
+		r.Life.Logger.Info("kvstore: watching whether a cluster still writes to the archive", "for", r.catalog.MaxTailInterval())
 	}
 	switch sign, err := r.Cluster.FindMember(ctx, h.Epoch, memberDialTimeout); {
 	case err != nil:
@@ -275,7 +275,7 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 	case wasQuiet:
 		return nil
 	}
-	_ = run.Pause(ctx, r.catalog.Silence()-run.Since(began))
+	_ = run.Pause(ctx, r.catalog.MaxTailInterval()-run.Since(began))
 	listing, err := r.Source.Remote.List(ctx)
 	if err != nil {
 		return err

@@ -81,7 +81,7 @@ func (m *maintenance) uploadPartitions(
 	ctx context.Context, s *partitionScanner, place *store.Place, c uploadTask, limit int64,
 ) (ring.Set, error) {
 	s.Epoch = place.Number
-	s.Rest = m.newInterruptiblePacer(ctx, c.job)
+	s.Pause = m.newInterruptiblePacer(ctx, c.job)
 	s.ReadBack = true
 	if m.archiver.store.Engine().Metrics().TableBytes >= minBytesForBlocks*uint64(place.Held.Len()) {
 		s.blockBytes = basePageBytes
@@ -91,7 +91,7 @@ func (m *maintenance) uploadPartitions(
 		s.GapFrom = c.gap.Through
 	}
 	done := place.Ring.NewSet()
-	began := m.archiver.store.Moment(0)
+	began := m.archiver.store.Generation(0)
 	for p := range c.partitions.All() {
 		if s.Bytes >= limit {
 			break
@@ -101,7 +101,7 @@ func (m *maintenance) uploadPartitions(
 		}
 		done.Add(p)
 	}
-	lostData := m.archiver.store.Moment(0) != began || done.Overlaps(m.archiver.store.Damage.Incomplete())
+	lostData := m.archiver.store.Generation(0) != began || done.Overlaps(m.archiver.store.Damage.Incomplete())
 	if lostData || (c.gap != nil && m.archiver.store.Hold.Point() != c.held) {
 		return nil, errInterrupted
 	}
@@ -115,7 +115,7 @@ func (m *maintenance) uploadPartitions(
 	return done, nil
 }
 
-func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.HoldPoint) error {
+func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.PinPoint) error {
 	horizon := s.store.Horizons.At(p).Recorded
 	if gap != nil {
 		horizon = gap.Horizons[p]
@@ -127,11 +127,11 @@ func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.H
 		if err != nil {
 			return errs.FromEngine(err)
 		}
-		if s.Kind == archive.Base || s.Pending() >= archive.PageBytes {
+		if s.Kind == archive.Base || s.PendingBytes() >= archive.PageBytes {
 			err = s.EndPage(page)
 		}
 		if err == nil {
-			err = s.Rest()
+			err = s.Pause()
 		}
 		if err != nil {
 			return err
@@ -142,7 +142,7 @@ func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.H
 		// The horizon may have advanced during the scan, and tombstones below it may have been purged.
 		horizon = max(horizon, s.store.Horizons.At(p).Recorded)
 	}
-	s.Extend(p, horizon, gap != nil)
+	s.AddPartition(p, horizon, gap != nil)
 	return end()
 }
 
@@ -175,7 +175,7 @@ func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon
 		recordsLeft = math.MaxInt
 	}
 	for rec, err := range scan {
-		if err == nil && rec.Token != last && (s.Pending() >= limit || recordsLeft <= 0) {
+		if err == nil && rec.Token != last && (s.PendingBytes() >= limit || recordsLeft <= 0) {
 			return rec.Token - 1, nil
 		}
 		if err == nil && rec.Kind == lsm.Causal && horizon > 0 && rec.Max.Stamp > horizon {

@@ -113,7 +113,7 @@ func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, wanted i
 	}
 	own <- cluster.Answer{Body: a.handleReportRequest(v, key)}
 	reports := make([]memberReport, len(v.Nodes))
-	for i, answer := range a.cluster.AskAll(v, opArchive, key, own, run.Now().Add(reportTimeout+a.cluster.Distance(v)))(ctx) {
+	for i, answer := range a.cluster.AskAll(v, opArchive, key, own, run.Now().Add(reportTimeout+a.cluster.ExtraNetworkDelay(v)))(ctx) {
 		_, text, err := replica.CutReply(answer.Body)
 		if answer.Err == errs.Older && v.HoldsData(i) {
 			reports[i].Fault = wording.For(ctx).Of("it keeps no archive; give all members the same {Options.Archive|--archive}")

@@ -111,9 +111,9 @@ func (t *tailUploader) flush(ctx context.Context, when flushMode) error {
 			return err
 		}
 	}
-	var hold *store.HoldPoint
+	var hold *store.PinPoint
 	if when == flushAtClose || run.Since(t.pinSampledAt) >= minPinInterval {
-		hold = t.archiver.store.Hold.Now()
+		hold = t.archiver.store.Hold.CurrentPoint()
 		t.pinSampledAt = run.Now()
 	}
 	if when == flushIfDue && !t.isDue() {
@@ -155,7 +155,7 @@ func (t *tailUploader) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := listing.Admits(ctx, archive.ClusterOf(epoch), origin); err != nil {
+	if err := listing.CheckMayWrite(ctx, archive.ClusterOf(epoch), origin); err != nil {
 		return err
 	}
 	// The data directory may be a stale copy, or the bucket may have changed since the last run.
@@ -176,7 +176,7 @@ func (t *tailUploader) beginStream(b *tailBatch) {
 	if t.stream.Stream != 0 {
 		t.overflowStream.Store(stream)
 		t.archiver.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
-			"from", archive.Format(t.stream.Through), "until", archive.Format(b.markers[0].Time))
+			"from", archive.FormatTime(t.stream.Through), "until", archive.FormatTime(b.markers[0].Time))
 	}
 	t.stream = store.HoldTail{Stream: stream, Began: b.markers[0].Time}
 	if t.previousRun.Closed {
@@ -202,9 +202,9 @@ func (t *tailUploader) send(ctx context.Context, closed bool) error {
 	w.Header = archive.Header{Began: t.stream.Began, Marks: b.markers, Idle: empty == emptyTailsUntilIdle && !closed, Closed: closed,
 		Every: t.archiver.Every.Milliseconds(), Keep: t.archiver.Keep.Milliseconds(), Scanned: t.scanned.Load(),
 		Clock: t.archiver.store.Clock.Last(),
-		Start: t.archiver.store.Self.Actor, Reached: t.archiver.store.Clock.Reached()}
+		Start: t.archiver.store.Self.Actor, Reached: t.archiver.store.Clock.DurableStamp()}
 	pause := t.archiver.newPacer(ctx)
-	w.Rest = func() error {
+	w.Pause = func() error {
 		if t.archiver.collector.isFilling() {
 			// Skip the pause, because a buffer overflow would slow writers down more than this upload does.
 			return nil
@@ -262,7 +262,7 @@ func (t *tailUploader) sendPlacements(ctx context.Context, b *tailBatch) error {
 
 // advanceRetentionPin lets compactions purge tombstones up to a point before which all writes are archived. The pin
 // stays in place while a gap in the tails is not bridged.
-func (t *tailUploader) advanceRetentionPin(to *store.HoldPoint) {
+func (t *tailUploader) advanceRetentionPin(to *store.PinPoint) {
 	old := t.archiver.store.Hold.Point()
 	switch {
 	case to == nil:
@@ -279,5 +279,5 @@ func (t *tailUploader) advanceRetentionPin(to *store.HoldPoint) {
 	}
 	t.stream.Epoch = to.Epoch
 	to.HoldTail = t.stream
-	t.archiver.store.Hold.Keep(to)
+	t.archiver.store.Hold.MoveTo(to)
 }

@@ -29,7 +29,7 @@ type Copies struct {
 
 // OpenCompleteSet opens backups for a running node, using work as a scratch directory. It fails if the backups
 // together may lack acknowledged writes.
-func OpenWhole(life *run.Life, fsys vfs.FS, from []string, before time.Time, work string) (*Copies, error) {
+func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before time.Time, work string) (*Copies, error) {
 	from, err := series.Choose(fsys, from, before)
 	if err != nil {
 		return nil, err
@@ -37,7 +37,7 @@ func OpenWhole(life *run.Life, fsys vfs.FS, from []string, before time.Time, wor
 	if err := store.RemoveAll(fsys, work); err != nil {
 		return nil, errs.FromOpen(work, err)
 	}
-	hints, err := store.OpenIdle(life, store.Config{Dir: work, FS: fsys}, path.Join(work, "hints"))
+	hints, err := store.OpenOffline(life, store.Config{Dir: work, FS: fsys}, path.Join(work, "hints"))
 	if err != nil {
 		return nil, errs.FromOpen(work, err)
 	}
@@ -46,7 +46,7 @@ func OpenWhole(life *run.Life, fsys vfs.FS, from []string, before time.Time, wor
 		store.RemoveAll(fsys, work)
 	}}
 	err = c.open(life, fsys, hints, from, work, "", func(contents []*store.Contents) error {
-		v, err := Judge(contents)
+		v, err := CheckCoverage(contents)
 		if err == nil && v.Gaps != nil {
 			return wording.Errorf("%w; add copies of other nodes, "+
 				"or make one directory of what there is with {Restore|'kvctl restore'}, and name that", v.Err())
@@ -65,10 +65,10 @@ func OpenWhole(life *run.Life, fsys vfs.FS, from []string, before time.Time, wor
 // not stored in key order, so open sorts them by copying them into the empty store hints. That store becomes one
 // more source, so that horizons apply to hints too.
 func (c *Copies) open(
-	life *run.Life, fsys vfs.FS, hints *store.Idle, from []string, work, cold string, checkSources func([]*store.Contents) error,
+	life *run.Lifecycle, fsys vfs.FS, hints *store.OfflineStore, from []string, work, cold string, checkSources func([]*store.Contents) error,
 ) error {
 	var contents []*store.Contents
-	for i, dir := range Distinct(from) {
+	for i, dir := range DistinctDirs(from) {
 		src := &source{dir: dir}
 		c.sources = append(c.sources, src)
 		if err := src.open(life, fsys, cold, path.Join(work, fmt.Sprint(i))); err != nil {
@@ -93,7 +93,7 @@ func (c *Copies) open(
 }
 
 // ClockUpperBound returns a timestamp above every timestamp that the backed-up nodes have issued or promised.
-func (c *Copies) Ceiling() (ceiling uint64) {
+func (c *Copies) ClockUpperBound() (ceiling uint64) {
 	for _, src := range c.sources {
 		ceiling = max(ceiling, src.store.Ceiling())
 	}

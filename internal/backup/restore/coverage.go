@@ -19,7 +19,7 @@ import (
 //
 // A write at Quorum is stored on a majority of its owners, so at least one of any N−W+1 complete owners has it. The
 // recovery of an incomplete owner uses the same rule.
-type Verdict struct {
+type Coverage struct {
 	// Missing counts the partitions for which no backed-up owner has kept its data. Short counts the other
 	// partitions that have too few complete owners.
 	Missing, Short int
@@ -33,19 +33,19 @@ type Verdict struct {
 
 // CheckCoverage checks that the backups can be restored together, and reports how much of the cluster they contain.
 // copies must not be empty.
-func Judge(copies []*store.Contents) (Verdict, error) {
+func CheckCoverage(copies []*store.Contents) (Coverage, error) {
 	newest := store.Newest(copies)
-	v := Verdict{newest: newest}
+	v := Coverage{newest: newest}
 	for _, c := range copies {
 		differs := func(e *topology.Epoch) bool { return e.Number == c.Place.Number && e.Hash() != c.Place.Hash() }
 		if c.Place.Cluster != v.newest.Place.Cluster || slices.ContainsFunc(newest.Chain, differs) {
-			return Verdict{}, fmt.Errorf("%w: %s and %s are of different clusters; restore each cluster by itself",
+			return Coverage{}, fmt.Errorf("%w: %s and %s are of different clusters; restore each cluster by itself",
 				errs.Incompatible, c.Dir, newest.Dir)
 		}
 	}
 	if v.newest.Place.Alone() && len(copies) > 1 {
 		// A single node stores no horizons, so a restore could not tell which keys were deleted.
-		return Verdict{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; " +
+		return Coverage{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; " +
 			"name only the newest")
 	}
 	byMember := make([][]*store.Contents, len(v.newest.Place.Members))
@@ -63,7 +63,7 @@ func Judge(copies []*store.Contents) (Verdict, error) {
 }
 
 // countIncompletePartitions sets v.Missing, v.Short and v.AsOf.
-func (v *Verdict) countIncompletePartitions(copies []*store.Contents, byMember [][]*store.Contents) {
+func (v *Coverage) countIncompletePartitions(copies []*store.Contents, byMember [][]*store.Contents) {
 	r := v.newest.Place.Ring
 	missing := r.Select(func(int) bool { return true })
 	complete := map[*store.Contents]ring.Set{}
@@ -124,7 +124,7 @@ func Quorums(r *ring.Ring, p int) [][]int32 {
 }
 
 // describeGaps sets v.Gaps and adds the remaining v.Notes.
-func (v *Verdict) describeGaps(copies []*store.Contents, byMember [][]*store.Contents) {
+func (v *Coverage) describeGaps(copies []*store.Contents, byMember [][]*store.Contents) {
 	var absent []string
 	for i, memberCopies := range byMember {
 		switch id := v.newest.Place.Members[i].ID; {
@@ -169,18 +169,18 @@ func (v *Verdict) describeGaps(copies []*store.Contents, byMember [][]*store.Con
 	}
 }
 
-func (v *Verdict) addGapf(format string, a ...any) {
+func (v *Coverage) addGapf(format string, a ...any) {
 	v.Gaps = append(v.Gaps, fmt.Sprintf(format, a...))
 }
 
-func (v *Verdict) addNotef(format string, a ...any) {
+func (v *Coverage) addNotef(format string, a ...any) {
 	v.Notes = append(v.Notes, fmt.Sprintf(format, a...))
 }
 
 // checkSourcesSuffice returns an error unless the backups are sufficient for a restore with these options. It logs
 // what the restore may lack.
 func checkSourcesSuffice(copies []*store.Contents, o Options, log *slog.Logger) error {
-	v, err := Judge(copies)
+	v, err := CheckCoverage(copies)
 	switch {
 	case err != nil:
 		return err
@@ -200,7 +200,7 @@ func checkSourcesSuffice(copies []*store.Contents, o Options, log *slog.Logger) 
 }
 
 // Err returns an error that lists the gaps, or nil if there are none.
-func (v *Verdict) Err() error {
+func (v *Coverage) Err() error {
 	if v.Gaps == nil {
 		return nil
 	}

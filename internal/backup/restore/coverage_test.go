@@ -46,7 +46,7 @@ func TestHowManyOwnersAreEnough(t *testing.T) {
 		{"four of six, but one of a data centre", copiesOf(t, 3, "a", "a", "a", "b", "b", "b")[2:], -1},
 		{"two of each data centre", copiesOf(t, 3, "a", "a", "a", "b", "b", "b")[1:5], 1},
 	} {
-		v, err := restore.Judge(c.copies)
+		v, err := restore.CheckCoverage(c.copies)
 		require.NoError(t, err)
 		require.Equal(t, c.asOf < 0, v.Err() != nil, c.name)
 		if c.asOf >= 0 {

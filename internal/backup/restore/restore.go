@@ -24,7 +24,7 @@ import (
 )
 
 // DistinctDirs returns dirs without duplicate paths.
-func Distinct(dirs []string) (distinct []string) {
+func DistinctDirs(dirs []string) (distinct []string) {
 	for _, dir := range dirs {
 		if !slices.ContainsFunc(distinct, func(seen string) bool { return path.Clean(seen) == path.Clean(dir) }) {
 			distinct = append(distinct, dir)
@@ -42,7 +42,7 @@ type Options struct {
 
 // Run makes cfg.Dir the only member of a new cluster, with the data of the directories
 // in from. See kvstore.Restore.
-func Run(life *run.Life, cfg store.Config, from []string, o Options) error {
+func Run(life *run.Lifecycle, cfg store.Config, from []string, o Options) error {
 	fsys := cfg.FS
 	dir := cfg.Dir
 	work := path.Join(dir, store.UnfinishedDir)
@@ -67,7 +67,7 @@ func Run(life *run.Life, cfg store.Config, from []string, o Options) error {
 		return errs.FromOpen(dir, err)
 	}
 	defer store.RemoveAll(fsys, work)
-	s, err := store.OpenIdle(life, cfg, work)
+	s, err := store.OpenOffline(life, cfg, work)
 	if err != nil {
 		return errs.FromOpen(dir, err)
 	}
@@ -91,7 +91,7 @@ func Run(life *run.Life, cfg store.Config, from []string, o Options) error {
 }
 
 // populateStore merges the sources into the empty store s. The sources get working directories under copies.
-func populateStore(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, copies string, o Options) error {
+func populateStore(life *run.Lifecycle, fsys vfs.FS, s *store.OfflineStore, from []string, copies string, o Options) error {
 	var c Copies
 	defer c.Close()
 	err := c.open(life, fsys, s, from, copies, o.ColdDir, func(contents []*store.Contents) error {
@@ -122,9 +122,9 @@ func populateStore(life *run.Life, fsys vfs.FS, s *store.Idle, from []string, co
 	}
 	// A fencing token is a timestamp, and may have been issued for a record that no source contains.
 	if format >= 3 {
-		ceiling = max(ceiling, c.Ceiling())
+		ceiling = max(ceiling, c.ClockUpperBound())
 	}
-	return s.FoundLike(old, format, ceiling)
+	return s.BootstrapLike(old, format, ceiling)
 }
 
 // mergeSources yields the merged record of each key with a token from lo to hi, in the engine's order.

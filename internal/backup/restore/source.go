@@ -28,7 +28,7 @@ const hintBatchBytes = 256 << 10
 type source struct {
 	dir   string
 	lock  io.Closer
-	store *store.Idle
+	store *store.OfflineStore
 	// borrowed is set if the caller closes the store.
 	borrowed bool
 	contents *store.Contents
@@ -48,7 +48,7 @@ type cursor struct {
 	atCurrentKey bool
 }
 
-func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
+func (src *source) open(life *run.Lifecycle, fsys vfs.FS, cold, work string) error {
 	if err := store.CheckFinished(fsys, src.dir); err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ func (src *source) open(life *run.Life, fsys vfs.FS, cold, work string) error {
 			return err
 		}
 	}
-	s, err := store.OpenIdle(life, cfg, work)
+	s, err := store.OpenOffline(life, cfg, work)
 	if err != nil {
 		return err
 	}
@@ -130,7 +130,7 @@ func (src *cursor) record() replica.Record {
 
 // copyHints stores the source's hints as records. Any hint may be the last copy of an acknowledged write, whether
 // or not it counted towards a sloppy quorum.
-func (src *source) copyHints(to *store.Idle) error {
+func (src *source) copyHints(to *store.OfflineStore) error {
 	var batch []lsm.Record
 	var size int64
 	for e, err := range src.store.Store.ScanOutbox {

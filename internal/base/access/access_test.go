@@ -27,7 +27,7 @@ var (
 )
 
 func judgeWith(t testing.TB, grants ...Grant) *Judge {
-	j := None()
+	j := NewWithoutGrants()
 	require.NoError(t, j.Set(grants))
 	return j
 }
@@ -108,7 +108,7 @@ func TestNarrow(t *testing.T) {
 }
 
 func TestCallersFollowTheGrants(t *testing.T) {
-	j := None()
+	j := NewWithoutGrants()
 	cert := &x509.Certificate{Subject: pkix.Name{CommonName: "till"}}
 	holder, anonymous, certified, trusted := j.WithToken(here, "secret"), j.WithoutToken(here, nil, false), j.WithoutToken(here, cert, false), j.Trusted(here, false)
 	grants := func() (all []string) {
@@ -175,7 +175,7 @@ func TestSumIgnoresOnlyTheOrder(t *testing.T) {
 	same.Read, same.Tokens, rotated.Tokens = []string{"price/", "cart/", "cart/1"}, []string{"secret"}, []string{"new"}
 	require.Equal(t, judgeWith(t, shop, other).Sum(), judgeWith(t, other, same).Sum())
 	require.NotEqual(t, judgeWith(t, shop).Sum(), judgeWith(t, rotated).Sum())
-	require.NotEqual(t, None().Sum(), judgeWith(t).Sum())
+	require.NotEqual(t, NewWithoutGrants().Sum(), judgeWith(t).Sum())
 }
 
 func TestRefusalsAreBounded(t *testing.T) {
@@ -204,7 +204,7 @@ func TestConcealAndBlur(t *testing.T) {
 	require.ErrorIs(t, err, errs.Timeout)
 	require.Equal(t, errs.Timeout.Error()+`: scan "…" of group "…"`, err.Error())
 	for text, want := range map[string]string{`"a\\" b "c\"d" e`: `"…" b "…" e`, `behind "use`: `behind "…"`, `behind "use\`: `behind "…"`} {
-		require.Equal(t, want, WithoutKeys(text))
+		require.Equal(t, want, RedactKeys(text))
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		from := rapid.Uint64Max(1<<64-2).Draw(t, "from")

@@ -151,7 +151,7 @@ func (r *rights) allows(class Class, target string) bool {
 	case ReadWrite:
 		return r.read.coversKey(target) && r.write.coversKey(target)
 	case List, Follow:
-		if name, ok := group.OfPrefix(target); ok {
+		if name, ok := group.ParsePrefix(target); ok {
 			return r.read.covers(name)
 		}
 		return r.read.covers(target) || (class == List && r.read.overlapsPrefix(target))
@@ -223,7 +223,7 @@ func (r *rights) describeMissingRight(class Class, target string) (missing, advi
 	case class != List && class != Follow:
 		return "the operation has no class, so nobody has the right to it", adviceReportBug
 	}
-	name, ofGroup := group.OfPrefix(target)
+	name, ofGroup := group.ParsePrefix(target)
 	switch {
 	case ofGroup:
 		return mayNotRead + fmt.Sprintf("the group %.*q", maxQuotedRunes, name), adviceAddRead
@@ -254,7 +254,7 @@ var quotedString = regexp.MustCompile(`"(?:[^"\\]|\\.?)*(?:"|$)`)
 
 // RedactKeys replaces every quoted string in a message with an ellipsis. This removes all keys, because messages
 // always quote them.
-func WithoutKeys(text string) string { return quotedString.ReplaceAllString(text, `"…"`) }
+func RedactKeys(text string) string { return quotedString.ReplaceAllString(text, `"…"`) }
 
 // Conceal redacts keys from the error of a scan or watch, unless the caller may read all keys. Such an error may
 // name the key that the node was reading.
@@ -270,7 +270,7 @@ func (c *Caller) Conceal(err error) error {
 // with errors.As.
 type redactedError struct{ error }
 
-func (e redactedError) Error() string { return WithoutKeys(e.error.Error()) }
+func (e redactedError) Error() string { return RedactKeys(e.error.Error()) }
 func (e redactedError) Unwrap() error { return e.error }
 
 // Blur returns the token at which to resume a scan that has read the tokens between from and to. The token to may

@@ -37,7 +37,7 @@ func New(log *slog.Logger, reserved ...string) *Judge {
 }
 
 // NewWithoutGrants returns a Judge for a store without access control. It logs nothing.
-func None() *Judge { return New(slog.New(slog.DiscardHandler)) }
+func NewWithoutGrants() *Judge { return New(slog.New(slog.DiscardHandler)) }
 
 // Set replaces the grants. If they are invalid, it returns a *Fault and keeps the previous grants.
 func (j *Judge) Set(grants []Grant) error {

@@ -73,7 +73,7 @@ func CheckGroup(key, prefix string) error {
 	if key == "" {
 		return nil
 	}
-	scanned, ok := group.OfPrefix(prefix)
+	scanned, ok := group.ParsePrefix(prefix)
 	if !ok {
 		return nil
 	}

@@ -86,7 +86,7 @@ func NotApplied(err error) bool {
 
 // ToPublic wraps an internal error in the corresponding public sentinel, so that users can match it. It returns
 // other errors, such as file system errors, unchanged.
-func Public(err error) error {
+func ToPublic(err error) error {
 	var as error
 	switch {
 	case err == nil || isPublic(err):
@@ -107,9 +107,9 @@ func Public(err error) error {
 
 // ToPublicForKeyCall is like ToPublic, for a call that reads or writes keys. A non-nil result always matches a
 // public sentinel. An internal error becomes Partial unless it is certain that nothing was stored.
-func PublicOfKey(err error) error {
+func ToPublicForKeyCall(err error) error {
 	if !Is(err, Uncertain, Disconnected, NoAnswer) {
-		err = Public(err)
+		err = ToPublic(err)
 	}
 	if err == nil || isPublic(err) {
 		return err

@@ -20,15 +20,15 @@ func TestPublic(t *testing.T) {
 		}
 	}
 	for _, err := range all {
-		for _, public := range []error{Public(err), PublicOfKey(err)} {
+		for _, public := range []error{ToPublic(err), ToPublicForKeyCall(err)} {
 			require.True(t, isPublic(public), "%v", err)
 			require.ErrorIs(t, public, err)
 		}
 	}
 	for _, err := range []error{Uncertain, FromEngine(lsm.ErrUncertain), Disconnected, NoAnswer, io.EOF} {
-		require.ErrorIs(t, PublicOfKey(err), Partial)
-		require.False(t, NotApplied(PublicOfKey(err)))
+		require.ErrorIs(t, ToPublicForKeyCall(err), Partial)
+		require.False(t, NotApplied(ToPublicForKeyCall(err)))
 	}
-	require.Equal(t, io.EOF, Public(io.EOF))
-	require.NoError(t, PublicOfKey(nil))
+	require.Equal(t, io.EOF, ToPublic(io.EOF))
+	require.NoError(t, ToPublicForKeyCall(nil))
 }

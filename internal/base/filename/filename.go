@@ -29,7 +29,7 @@ const (
 )
 
 // HostRules returns the file name syntax of the running operating system.
-func Here() Rules {
+func HostRules() Rules {
 	if runtime.GOOS == "windows" {
 		return Windows
 	}
@@ -37,7 +37,7 @@ func Here() Rules {
 }
 
 // Portable converts a user's file name to slash-separated form, using the syntax of the running operating system.
-func Portable(name string) string { return Here().Portable(name) }
+func Portable(name string) string { return HostRules().Portable(name) }
 
 // AllPortable returns a new slice with Portable applied to each name.
 func AllPortable(names []string) (portable []string) {

@@ -75,7 +75,7 @@ func NameHasPrefix(key, prefix string) bool {
 }
 
 // ParsePrefix returns the group of a prefix made by Prefix. ok is false for any other string.
-func OfPrefix(prefix string) (group string, ok bool) {
+func ParsePrefix(prefix string) (group string, ok bool) {
 	group, rest, ok := cutPrefix(prefix)
 	if !ok || rest != "" {
 		return "", false
@@ -85,8 +85,8 @@ func OfPrefix(prefix string) (group string, ok bool) {
 
 // TokenRange returns the first and last token that a scan for prefix must read. This is the group's range if prefix
 // was made by Prefix, and the whole token space otherwise.
-func Tokens(prefix string) (lo, hi uint64) {
-	if group, ok := OfPrefix(prefix); ok {
+func TokenRange(prefix string) (lo, hi uint64) {
+	if group, ok := ParsePrefix(prefix); ok {
 		lo = firstToken(group)
 		return lo, lo | math.MaxUint32
 	}
@@ -96,7 +96,7 @@ func Tokens(prefix string) (lo, hi uint64) {
 // Quote formats a key for messages, such as `"cart"` or `"phone" of group "sessions/ann"`. It formats a group's
 // Prefix as `group "sessions/ann"`.
 func Quote(key string) string {
-	if group, ok := OfPrefix(key); ok {
+	if group, ok := ParsePrefix(key); ok {
 		return fmt.Sprintf("group %q", group)
 	}
 	if group, name, ok := Split(key); ok {

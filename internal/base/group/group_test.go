@@ -32,7 +32,7 @@ func TestKeysOfAllLengthsLieInTheirGroup(t *testing.T) {
 	for g := range 201 {
 		group := strings.Repeat("\x03", g)
 		prefix := Prefix(group)
-		lo, hi := Tokens(prefix)
+		lo, hi := TokenRange(prefix)
 		require.EqualValues(t, uint64(math.MaxUint32), hi-lo)
 		for n := range 201 {
 			name := strings.Repeat("\x02", n)
@@ -56,7 +56,7 @@ func TestWhatOnlyLooksLikeAGroup(t *testing.T) {
 	for _, other := range others {
 		_, _, ok := Split(other)
 		assert.False(t, ok, "%q", other)
-		if lo, hi := Tokens(other); other != prefix {
+		if lo, hi := TokenRange(other); other != prefix {
 			assert.Equal(t, [2]uint64{0, math.MaxUint64}, [2]uint64{lo, hi}, "%q", other)
 		}
 	}

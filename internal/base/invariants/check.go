@@ -45,7 +45,7 @@ func Tolerate() (resume func()) {
 
 // ReportInsteadOfPanic passes violations that would cause a panic to report, until restore is called. If several
 // tests call it concurrently, the first one receives all violations.
-func InsteadOfPanic(report func(Violation)) (restore func()) {
+func ReportInsteadOfPanic(report func(Violation)) (restore func()) {
 	fallback.CompareAndSwap(nil, &report)
 	return func() { fallback.CompareAndSwap(&report, nil) }
 }

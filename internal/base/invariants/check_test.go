@@ -24,8 +24,8 @@ func TestWhoIsTold(t *testing.T) {
 	tell := func(who string) func(Violation) {
 		return func(v Violation) { told = append(told, who+" "+v.Why) }
 	}
-	restore := InsteadOfPanic(tell("first"))
-	restoreSecond := InsteadOfPanic(tell("second"))
+	restore := ReportInsteadOfPanic(tell("first"))
+	restoreSecond := ReportInsteadOfPanic(tell("second"))
 	Check(false, "votes", "1")
 	restoreSecond()
 	resume := Tolerate()

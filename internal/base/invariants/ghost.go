@@ -10,25 +10,25 @@ import (
 // one simulation.
 //
 // Each package uses its own comparable key types, so keys from different packages cannot collide.
-type Shadow struct{ sync.Map }
+type GhostState struct{ sync.Map }
 
-var ghostState atomic.Pointer[Shadow]
+var ghostState atomic.Pointer[GhostState]
 
 // StartGhostState installs an empty GhostState until stop is called. Call it before starting the first node. No
 // node outside the simulation may run in the meantime.
-func KeepShadow() (stop func()) {
-	ghostState.Store(new(Shadow))
+func StartGhostState() (stop func()) {
+	ghostState.Store(new(GhostState))
 	return func() { ghostState.Store(nil) }
 }
 
 // CurrentGhostState returns the running simulation's GhostState, or nil if there is none.
-func CurrentShadow() *Shadow { return ghostState.Load() }
+func CurrentGhostState() *GhostState { return ghostState.Load() }
 
 // Note records a fact, which may be any comparable value.
-func (s *Shadow) Note(fact any) { s.Store(fact, nil) }
+func (s *GhostState) Note(fact any) { s.Store(fact, nil) }
 
 // Has reports whether the fact was passed to Note.
-func (s *Shadow) Has(fact any) bool {
+func (s *GhostState) Has(fact any) bool {
 	_, noted := s.Load(fact)
 	return noted
 }

@@ -22,12 +22,12 @@ const (
 )
 
 // LookupHost returns the IP addresses of a host. An IP address resolves to itself.
-func Hosts(ctx context.Context, host string) ([]string, error) {
+func LookupHost(ctx context.Context, host string) ([]string, error) {
 	return queryUntilAnswered(ctx, func(ctx context.Context) ([]string, error) { return newResolver().LookupHost(ctx, host) })
 }
 
 // LookupSRV returns the targets of an SRV record in order of priority.
-func Services(ctx context.Context, name string) ([]*net.SRV, error) {
+func LookupSRV(ctx context.Context, name string) ([]*net.SRV, error) {
 	return queryUntilAnswered(ctx, func(ctx context.Context) ([]*net.SRV, error) {
 		_, found, err := newResolver().LookupSRV(ctx, "", "", name)
 		return found, err
@@ -91,7 +91,7 @@ func queryUntilAnswered[T any](ctx context.Context, ask func(context.Context) (T
 
 // LocalAddress returns the IP address at which other machines can reach this one. It fails unless there is exactly
 // one candidate.
-func Own() (string, error) {
+func LocalAddress() (string, error) {
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
 		return "", err

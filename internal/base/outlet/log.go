@@ -58,7 +58,7 @@ func (h queueingHandler) Handle(ctx context.Context, r slog.Record) error {
 }
 
 // RecoverPanics returns a logger that recovers from a panic in l's handler and loses only the affected line.
-func Guard(l *slog.Logger) *slog.Logger {
+func RecoverPanics(l *slog.Logger) *slog.Logger {
 	switch l.Handler().(type) {
 	case recoveringHandler, queueingHandler:
 		return l
@@ -68,7 +68,7 @@ func Guard(l *slog.Logger) *slog.Logger {
 
 // CallListener calls a user's event listener. If the listener panics, CallListener logs the panic and returns
 // normally.
-func Tell[Info any](log *slog.Logger, listener func(Info), info Info) {
+func CallListener[Info any](log *slog.Logger, listener func(Info), info Info) {
 	defer func() {
 		if p := recover(); p != nil {
 			log.Error("an event listener has panicked", "event", info, "panic", p, "stack", string(debug.Stack()))

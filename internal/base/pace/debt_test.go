@@ -8,7 +8,7 @@ import (
 )
 
 func TestDebtAgesUntilItIsPaid(t *testing.T) {
-	var d Debt
+	var d BacklogTimer
 	at := func(seconds int64) time.Time { return time.Unix(seconds, 0) }
 	require.Zero(t, d.Age(at(1)))
 	d.Set(at(2), true)

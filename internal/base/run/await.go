@@ -7,16 +7,16 @@ import (
 
 // WaitWithReports first reports after FirstReportDelay, and then every reportInterval.
 const (
-	Quietly        = 5 * time.Second
-	reportInterval = time.Minute
+	FirstReportDelay = 5 * time.Second
+	reportInterval   = time.Minute
 )
 
 // WaitWithReports calls wait. If that takes long, it calls report periodically until wait returns.
-func Await(wait, report func()) {
+func WaitWithReports(wait, report func()) {
 	done := make(chan struct{})
 	var reporter sync.WaitGroup
 	reporter.Go(func() {
-		timer := time.NewTimer(Quietly)
+		timer := time.NewTimer(FirstReportDelay)
 		defer timer.Stop()
 		for {
 			select {

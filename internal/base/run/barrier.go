@@ -8,14 +8,14 @@ import (
 // A Barrier lets a state change wait for all operations that may have seen the old state, like an RCU grace period.
 // For example, a writer calls Enter before it checks a promise, and Leave once the write-ahead log has its record.
 // Code that makes a new promise then calls Drain. A goroutine must not block between Enter and Leave.
-type Passage struct {
+type Barrier struct {
 	generation atomic.Uint64
 	// inside counts the active operations that entered in even and in odd generations.
 	inside [2]atomic.Int64
 }
 
 // Enter registers an operation and returns the generation to pass to Leave.
-func (p *Passage) Enter() (generation uint64) {
+func (p *Barrier) Enter() (generation uint64) {
 	for {
 		generation = p.generation.Load()
 		p.inside[generation&1].Add(1)
@@ -27,10 +27,10 @@ func (p *Passage) Enter() (generation uint64) {
 }
 
 // Leave unregisters an operation. generation must be the result of its Enter.
-func (p *Passage) Leave(generation uint64) { p.inside[generation&1].Add(-1) }
+func (p *Barrier) Leave(generation uint64) { p.inside[generation&1].Add(-1) }
 
 // Drain waits until all operations that entered before the call have left. Calls to Drain must not overlap.
-func (p *Passage) Drain() {
+func (p *Barrier) Drain() {
 	generation := p.generation.Add(1) - 1
 	for p.inside[generation&1].Load() > 0 {
 		// Operations inside the barrier never block, so this spin is short.

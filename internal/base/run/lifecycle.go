@@ -32,7 +32,7 @@ func (s *Settings) WallAt(now time.Time) time.Time {
 
 // A Lifecycle tracks a node's calls and background goroutines from Open to Close. Shutdown first shuts Calls and
 // then sets Closing. When the last call has left, Stop ends the background work.
-type Life struct {
+type Lifecycle struct {
 	Settings
 	// Calls counts the active calls, which Close lets finish.
 	Calls *Gate
@@ -51,27 +51,27 @@ type Life struct {
 var errStopped = errors.New("the node is closed")
 
 // NewLifecycle returns the Lifecycle of a node that is starting.
-func NewLife(s Settings) *Life {
-	l := &Life{Settings: s, Calls: NewGate(), Workers: NewWorkers(MaxWorkers)}
+func NewLifecycle(s Settings) *Lifecycle {
+	l := &Lifecycle{Settings: s, Calls: NewGate(), Workers: NewWorkers(MaxWorkers)}
 	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	return l
 }
 
 // Context returns a context that Stop cancels.
-func (l *Life) Context() context.Context { return l.ctx }
+func (l *Lifecycle) Context() context.Context { return l.ctx }
 
 // Stopped reports whether Stop was called.
-func (l *Life) Stopped() bool { return l.ctx.Err() != nil }
+func (l *Lifecycle) Stopped() bool { return l.ctx.Err() != nil }
 
 // Pause sleeps for d. It returns false if Stop is called first.
-func (l *Life) Pause(d time.Duration) bool { return Pause(l.ctx, d) == nil }
+func (l *Lifecycle) Pause(d time.Duration) bool { return Pause(l.ctx, d) == nil }
 
 // Go runs loop in a goroutine that Stop waits for. loop must return when Context is canceled.
-func (l *Life) Go(loop func()) { l.loops.Go(loop) }
+func (l *Lifecycle) Go(loop func()) { l.loops.Go(loop) }
 
 // Background runs long work on the calling goroutine. Unlike an ordinary call, the work is not allowed to finish at
 // shutdown: Stop cancels its context and waits for it to return.
-func (l *Life) Background(ctx context.Context, work func(context.Context) error) error {
+func (l *Lifecycle) Background(ctx context.Context, work func(context.Context) error) error {
 	if !l.Calls.Enter() {
 		return ErrClosed
 	}
@@ -86,19 +86,19 @@ func (l *Life) Background(ctx context.Context, work func(context.Context) error)
 
 // Deadline returns the deadline for a call that starts now: ctx's deadline or MaxRequest from now, whichever is
 // earlier. It returns an error if ctx is done.
-func (l *Life) Deadline(ctx context.Context) (time.Time, error) { return l.DeadlineAt(ctx, Now()) }
+func (l *Lifecycle) Deadline(ctx context.Context) (time.Time, error) { return l.DeadlineAt(ctx, Now()) }
 
 // DeadlineAt is like Deadline, but takes the current time as an argument.
-func (l *Life) DeadlineAt(ctx context.Context, now time.Time) (time.Time, error) {
+func (l *Lifecycle) DeadlineAt(ctx context.Context, now time.Time) (time.Time, error) {
 	d := now.Add(l.MaxRequest)
 	if t, ok := ctx.Deadline(); ok && t.Before(d) {
 		d = t
 	}
-	return d, Ended(ctx)
+	return d, ContextErr(ctx)
 }
 
 // Stop cancels Context and waits for the work started with Go and Background.
-func (l *Life) Stop() {
+func (l *Lifecycle) Stop() {
 	l.Closing.Store(true)
 	l.cancel(errStopped)
 	l.loops.Wait()

@@ -11,7 +11,7 @@ import (
 
 func TestWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		life, c := NewLife(Settings{}), make(chan int, 1)
+		life, c := NewLifecycle(Settings{}), make(chan int, 1)
 		_, err := Wait(life.Context(), Now().Add(time.Second), c)
 		require.Equal(t, ErrTimeout, err)
 
@@ -35,7 +35,7 @@ func TestWait(t *testing.T) {
 // TestBackground: Stop interrupts such work and waits for its end.
 func TestBackground(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		life := NewLife(Settings{})
+		life := NewLifecycle(Settings{})
 		var ended error
 		go life.Background(t.Context(), func(ctx context.Context) error {
 			err := Pause(ctx, time.Hour)

@@ -7,7 +7,7 @@ const maxWorkBetweenPauses = 250 * time.Microsecond
 
 // A Pacer splits background work into short bursts with pauses between them. runtime.Gosched is not enough: a
 // goroutine that yields runs again before its processor polls the network, and its thread keeps the core.
-type Breather struct {
+type Pacer struct {
 	pauseFor     func(worked time.Duration) time.Duration
 	workingSince time.Time
 	// Paused is the total time spent in pauses.
@@ -15,12 +15,12 @@ type Breather struct {
 }
 
 // NewPacer returns a Pacer that calls pauseFor after each burst of work to get the length of the pause.
-func NewBreather(pauseFor func(worked time.Duration) time.Duration) *Breather {
-	return &Breather{pauseFor: pauseFor, workingSince: Now()}
+func NewPacer(pauseFor func(worked time.Duration) time.Duration) *Pacer {
+	return &Pacer{pauseFor: pauseFor, workingSince: Now()}
 }
 
 // MaybePause sleeps if the work has run long enough since the last pause. The caller must not hold a lock.
-func (p *Breather) Breathe() {
+func (p *Pacer) MaybePause() {
 	worked := Since(p.workingSince)
 	if worked < maxWorkBetweenPauses {
 		return

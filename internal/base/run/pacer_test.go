@@ -11,11 +11,11 @@ import (
 func TestPacer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		factor := time.Duration(3)
-		b := NewBreather(func(worked time.Duration) time.Duration { return factor * worked })
+		b := NewPacer(func(worked time.Duration) time.Duration { return factor * worked })
 		pauseAfter := func(work time.Duration) time.Duration {
 			time.Sleep(work)
 			began := time.Now()
-			b.Breathe()
+			b.MaybePause()
 			return time.Since(began)
 		}
 		require.Zero(t, pauseAfter(maxWorkBetweenPauses/2))

@@ -42,7 +42,7 @@ func (p *Pool[T]) Put(c *T) {
 }
 
 // All returns every object that the pool has created, whether or not it is in use.
-func (p *Pool[T]) Every() []*T {
+func (p *Pool[T]) All() []*T {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.all

@@ -57,13 +57,13 @@ func TestPool(t *testing.T) {
 	p.Put(a)
 	require.Same(t, a, p.Get())
 	require.Equal(t, 2, made)
-	require.Equal(t, []*int{a, b}, p.Every())
+	require.Equal(t, []*int{a, b}, p.All())
 }
 
 // TestBarrier: Drain waits for who entered before it, and not for who enters after it.
 func TestBarrier(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var p Passage
+		var p Barrier
 		before := p.Enter()
 		var drained atomic.Bool
 		var waits sync.WaitGroup
@@ -89,7 +89,7 @@ func TestBarrier(t *testing.T) {
 
 // TestSlices: what is used again is zero, and as long as it was asked for.
 func TestSlices(t *testing.T) {
-	var p Slices[string]
+	var p SlicePool[string]
 	for _, n := range []int{3, 2, 0, 3, 5, 1, 5} {
 		s := p.Get(n)
 		require.Len(t, s, n)
@@ -103,7 +103,7 @@ func TestSlices(t *testing.T) {
 
 // TestSlicesDropWhatIsFarTooLarge: a small call does not keep the memory of a large one alive.
 func TestSlicesDropWhatIsFarTooLarge(t *testing.T) {
-	var p Slices[int]
+	var p SlicePool[int]
 	p.Put(p.Get(4096))
 	require.Less(t, cap(p.Get(1)), 4096)
 }

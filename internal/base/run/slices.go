@@ -4,14 +4,14 @@ import "sync"
 
 // A SlicePool reuses slices for multi-key calls. Each step of such a call needs 100 bytes or more per key, which
 // would otherwise become garbage. The zero value is ready to use.
-type Slices[T any] struct{ free sync.Pool }
+type SlicePool[T any] struct{ free sync.Pool }
 
 // maxExtraCapacity is how far a reused slice's capacity may exceed twice the requested length. Get drops larger
 // slices, so that small calls do not keep a large call's memory alive.
 const maxExtraCapacity = 256
 
 // Get returns a zeroed slice of length n. Returning it with Put is optional.
-func (p *Slices[T]) Get(n int) []T {
+func (p *SlicePool[T]) Get(n int) []T {
 	if n == 0 {
 		return nil
 	}
@@ -22,7 +22,7 @@ func (p *Slices[T]) Get(n int) []T {
 }
 
 // Put returns s to the pool. The elements between its length and its capacity must be zero.
-func (p *Slices[T]) Put(s []T) {
+func (p *SlicePool[T]) Put(s []T) {
 	if cap(s) > 0 {
 		clear(s)
 		p.free.Put(new(s))

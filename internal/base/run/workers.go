@@ -67,7 +67,7 @@ func (w *Workers) Wait() {
 
 // ForEachParallel calls f for each element of all, on up to concurrency goroutines, and waits for the calls to
 // finish.
-func Each[T any](concurrency int, all []T, f func(T)) {
+func ForEachParallel[T any](concurrency int, all []T, f func(T)) {
 	if len(all) == 1 {
 		f(all[0])
 		return

@@ -14,9 +14,9 @@ import (
 // On Windows, versions up to 0.5.0 mistakenly stored the files for //nas/share/app in \nas\share\app on the current
 // drive. If files are there and the share has none, ResolveDir logs a warning and returns that local directory,
 // because the node would otherwise start empty.
-func Place(log *slog.Logger, fsys vfs.FS, given string) string {
+func ResolveDir(log *slog.Logger, fsys vfs.FS, given string) string {
 	full := vfs.Abs(fsys, given)
-	former := legacyShareDir(filename.Here(), fsys, given, full)
+	former := legacyShareDir(filename.HostRules(), fsys, given, full)
 	if former == "" {
 		return full
 	}

@@ -48,7 +48,7 @@ func Overrides[T any](field T, name string, parse func(string) (T, error)) bool 
 
 // DuplicateSecretWarnings returns a warning for each secret that is set both directly and through its _FILE
 // variable.
-func Twins() (warnings []string) {
+func DuplicateSecretWarnings() (warnings []string) {
 	for _, name := range Names {
 		secret, isFile := strings.CutSuffix(VariableOf(name), "_FILE")
 		rest := strings.TrimPrefix(secret, VariablePrefix)

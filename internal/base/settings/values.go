@@ -110,7 +110,7 @@ func sameAddress(a, b string) bool {
 
 // Directory returns the path in a URL such as file:///mnt/archive. Its error does not quote the URL, which may
 // contain credentials.
-func Directory(s string) (string, error) { return parseDirectoryURL(filename.Here(), s) }
+func Directory(s string) (string, error) { return parseDirectoryURL(filename.HostRules(), s) }
 
 func parseDirectoryURL(system filename.Rules, s string) (string, error) {
 	advice := "write a directory as file:///DIR, with three slashes and its whole path"

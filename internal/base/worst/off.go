@@ -24,4 +24,4 @@ const (
 )
 
 // Enable does nothing without the build tag "invariants".
-func Push(...string) (restore func()) { return func() {} }
+func Enable(...string) (restore func()) { return func() {} }

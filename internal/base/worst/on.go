@@ -11,7 +11,7 @@ var switches = map[string]*bool{
 }
 
 // Enable turns the named switches on until restore is called. No node or LSM tree may be open during either call.
-func Push(names ...string) (restore func()) {
+func Enable(names ...string) (restore func()) {
 	set := func(on bool) {
 		for _, name := range names {
 			*switches[name] = on

@@ -46,7 +46,7 @@ const briefAbsence = 10 * time.Second
 // The voters' absences restart whenever a voter disappears or returns, because an unstable network proves nothing.
 // However, a brief absence does not restart a long absence. Otherwise a machine that stalls occasionally would
 // prevent a dead owner from ever being replaced.
-func (a Absences) After(tick time.Duration, e *topology.Epoch, away func(i int) bool) Absences {
+func (a Absences) Advance(tick time.Duration, e *topology.Epoch, away func(i int) bool) Absences {
 	next := Absences{}
 	changed := false
 	longOneEnded := false
@@ -70,7 +70,7 @@ func (a Absences) After(tick time.Duration, e *topology.Epoch, away func(i int) 
 
 // AnnouncedPolicy returns the policy that all live members are configured with. It returns e.Policy if they
 // disagree or one has not replied.
-func Announced(e *topology.Epoch, members []Member) topology.Policy {
+func AnnouncedPolicy(e *topology.Epoch, members []Member) topology.Policy {
 	policy := e.Policy
 	first := true
 	for _, m := range members {

@@ -54,7 +54,7 @@ func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
 
 // HasDisplacedOwner reports whether a standby in e, provided that it is healthy, should replace an owner with a
 // higher ordinal.
-func Displaced(e *topology.Epoch) bool {
+func HasDisplacedOwner(e *topology.Epoch) bool {
 	if !e.Policy.Persistent || e.Policy.Owners == 0 {
 		return false
 	}

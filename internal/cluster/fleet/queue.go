@@ -7,14 +7,14 @@ import (
 )
 
 // A HandoverQueue records when this member first saw the current move and each owner's shutdown.
-type Queue struct {
+type HandoverQueue struct {
 	move  uint64
 	began time.Time
 	stops map[uint64]time.Time // keyed by owner UID
 }
 
 // ObserveEpoch updates the queue from a newly learned epoch.
-func (q *Queue) Note(now time.Time, e *topology.Epoch) {
+func (q *HandoverQueue) ObserveEpoch(now time.Time, e *topology.Epoch) {
 	if e.Move != nil && e.Move.Since != q.move {
 		q.move = e.Move.Since
 		q.began = now
@@ -39,7 +39,7 @@ func (q *Queue) Note(now time.Time, e *topology.Epoch) {
 // With a restart, the first owner's total wait is its wait so far plus a whole move. Without one, the last owner
 // waits for the rest of this move plus a whole move. The shorter wait wins, assuming that a move takes half the
 // grace period. A faster move finishes in time either way.
-func (q *Queue) BeginsAgain(now time.Time, e *topology.Epoch, grace time.Duration) bool {
+func (q *HandoverQueue) ShouldRestartMove(now time.Time, e *topology.Epoch, grace time.Duration) bool {
 	if e.Move == nil {
 		return false
 	}

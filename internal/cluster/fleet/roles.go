@@ -33,8 +33,8 @@ type rolePlanner struct {
 // PlanRoles returns the next epoch, which records the stopping members and assigns the roles that the policy
 // requires. It returns nil if e needs no change. waiting explains why an unavailable owner has not been replaced.
 // canSpare must report whether every write acknowledged by a quorum survives without the given members.
-func Steer(e *topology.Epoch, members []Member, canSpare func(ids []string) bool) (next *topology.Epoch, waiting, err error) {
-	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: Announced(e, members), next: copyStandings(e)}
+func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) bool) (next *topology.Epoch, waiting, err error) {
+	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: AnnouncedPolicy(e, members), next: copyStandings(e)}
 	if !e.Roles {
 		if s.policy.Owners > 0 {
 			next, err = e.WithRoles()

@@ -33,7 +33,7 @@ func TestWhoReplaces(t *testing.T) {
 		s.processes[0] = process{down: true, missed: 2 * replaceAfter}
 		members, _ := s.survey()
 		c.change(members)
-		next, waiting, err := Steer(s.Epoch, members, s.canSpare)
+		next, waiting, err := PlanRoles(s.Epoch, members, s.canSpare)
 		require.NoError(t, err)
 		if next != nil {
 			s.Epoch = next
@@ -51,18 +51,18 @@ func askFor(members []Member, p topology.Policy) {
 
 func TestAbsencesOfVotersBeginAgain(t *testing.T) {
 	e := founded(t, 1, false).Epoch
-	a := Absences{1: 10}.After(1, e, func(i int) bool { return i == 0 || i == 3 })
+	a := Absences{1: 10}.Advance(1, e, func(i int) bool { return i == 0 || i == 3 })
 	require.Equal(t, Absences{1: 11, 4: 1}, a, "a standby has gone")
-	require.Equal(t, Absences{1: 1, 2: 1, 4: 2}, a.After(1, e, func(i int) bool { return i != 2 }), "a voter has gone")
+	require.Equal(t, Absences{1: 1, 2: 1, 4: 2}, a.Advance(1, e, func(i int) bool { return i != 2 }), "a voter has gone")
 }
 
 func TestALongAbsenceOutlastsBriefOnes(t *testing.T) {
 	e := founded(t, 0, false).Epoch
 	first := func(i int) bool { return i == 0 }
-	a := Absences{1: time.Minute}.After(1, e, func(i int) bool { return i < 2 })
+	a := Absences{1: time.Minute}.Advance(1, e, func(i int) bool { return i < 2 })
 	require.Equal(t, Absences{1: time.Minute + 1, 2: 1}, a, "another voter has gone")
-	require.Equal(t, Absences{1: time.Minute + 2}, a.After(1, e, first), "and is back at once")
-	require.Equal(t, Absences{1: 1}, Absences{1: time.Minute, 2: time.Minute}.After(1, e, first), "a network heals")
+	require.Equal(t, Absences{1: time.Minute + 2}, a.Advance(1, e, first), "and is back at once")
+	require.Equal(t, Absences{1: 1}, Absences{1: time.Minute, 2: time.Minute}.Advance(1, e, first), "a network heals")
 }
 
 // The owners are c, d and e, in zones of their own, and a and b stand by.
@@ -92,13 +92,13 @@ func TestLowOrdinalsTakePlacesBack(t *testing.T) {
 		require.NoError(t, err)
 		e, err = e.Admit(all[:2]...)
 		require.NoError(t, err)
-		require.True(t, Displaced(e), c.name)
+		require.True(t, HasDisplacedOwner(e), c.name)
 		c.change(members)
-		next, _, err := Steer(e, members, func([]string) bool { return true })
+		next, _, err := PlanRoles(e, members, func([]string) bool { return true })
 		require.NoError(t, err)
 		e = cmp.Or(next, e)
 		require.Equal(t, c.owners, chosenIn(e), c.name)
-		next, _, err = Steer(e, members, func([]string) bool { return true })
+		next, _, err = PlanRoles(e, members, func([]string) bool { return true })
 		require.NoError(t, err)
 		require.Nil(t, next, "%s: the choice stands", c.name)
 	}
@@ -121,7 +121,7 @@ func TestASuccessorOutlastsAStall(t *testing.T) {
 		s.processes[0].stop = 1
 		for range 2 {
 			members, _ := s.survey()
-			next, _, err := Steer(s.Epoch, members, s.canSpare)
+			next, _, err := PlanRoles(s.Epoch, members, s.canSpare)
 			require.NoError(t, err)
 			s.Epoch = cmp.Or(next, s.Epoch)
 			s.processes[3] = process{down: true, missed: missed}

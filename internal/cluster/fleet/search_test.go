@@ -112,7 +112,7 @@ func (s state) entering(e *topology.Epoch) state {
 // ownSteps are those that the members, and time, take by themselves.
 func (s state) ownSteps(t *testing.T) (all []state) {
 	members, reports := s.survey()
-	next, _, err := Steer(s.Epoch, members, s.canSpare)
+	next, _, err := PlanRoles(s.Epoch, members, s.canSpare)
 	require.NoError(t, err, s.story)
 	if next == nil {
 		next, _ = s.Advance(reports, 0)

@@ -56,7 +56,7 @@ func WithTurn(e *topology.Epoch, self int) (*topology.Epoch, error) {
 
 // StoppingOwner returns the ID of a stopping owner that has neither handed over its data nor been given the turn to
 // stop, or "". It considers only members for which matters returns true.
-func Stopping(e *topology.Epoch, matters func(i int) bool) string {
+func StoppingOwner(e *topology.Epoch, matters func(i int) bool) string {
 	for i, m := range e.Members {
 		if isHandingOver(e, i) && matters(i) {
 			return m.ID
@@ -73,7 +73,7 @@ func isHandingOver(e *topology.Epoch, i int) bool {
 }
 
 // NeedsOwners reports whether a data centre has fewer owners than the policy asks for.
-func Vacant(e *topology.Epoch, centre string) bool {
+func NeedsOwners(e *topology.Epoch, centre string) bool {
 	owners := 0
 	for _, m := range e.Members {
 		if m.Weight > 0 && m.DataCenter == centre {
@@ -84,7 +84,7 @@ func Vacant(e *topology.Epoch, centre string) bool {
 }
 
 // IsAbandoned reports whether most owners in e have announced their shutdown, and their disks are ephemeral.
-func Deserted(e *topology.Epoch) bool {
+func IsAbandoned(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
@@ -92,10 +92,10 @@ func Deserted(e *topology.Epoch) bool {
 // IsMoveFutile reports whether all owners are stopping and would still be a majority of the owners after the move
 // in e. Such a move preserves no quorum, and the few new owners would prevent the cluster from being restored from
 // its archive.
-func Futile(e *topology.Epoch) bool {
+func IsMoveFutile(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })
-	return e.Move != nil && Deserted(e) && stopping == all && stoppingAfter > allAfter/2
+	return e.Move != nil && IsAbandoned(e) && stopping == all && stoppingAfter > allAfter/2
 }
 
 // countStopping returns how many of the members selected by counts are stopping, and how many are selected in

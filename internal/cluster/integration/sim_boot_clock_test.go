@@ -52,7 +52,7 @@ func TestSimWrongClockAtBootLeavesNoTrace(t *testing.T) {
 					time.Sleep(10 * time.Second)
 					c.Skew(1, 0)
 					sim.Until(c, time.Minute, "the node heals", well)
-					require.Less(t, probe.Ceiling(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.In(time.Minute))
+					require.Less(t, probe.Ceiling(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.StampIn(time.Minute))
 				})
 			})
 		}
@@ -109,7 +109,7 @@ func TestSimConfinedSavesNoFastCeiling(t *testing.T) {
 		for i := range 300 {
 			_, _ = c.Node(0).DB().Put(ctx, fmt.Sprint("key", i), nil) // only the arrival at node 1 matters
 			time.Sleep(50 * time.Millisecond)
-			require.Less(c.T, probe.Ceiling(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.In(time.Minute))
+			require.Less(c.T, probe.Ceiling(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.StampIn(time.Minute))
 		}
 		require.True(c.T, probe.Cluster(c.Node(1).DB()).Confined())
 	})

@@ -158,7 +158,7 @@ func missedBehindHorizon(crashFirst bool) func(*testing.T, *kvtest.Cluster) erro
 			s := probe.Store(db(c, node))
 			_, err := s.Horizons.CloseUpTo(s.Place().Owned, failed.Dot.Stamp)
 			require.NoError(t, err)
-			_ = s.Horizons.Record(s.Place().Owned, failed.Dot.Stamp, s.Moment(s.Place().Number), nil) // Node 2 may refuse.
+			_ = s.Horizons.Record(s.Place().Owned, failed.Dot.Stamp, s.Generation(s.Place().Number), nil) // Node 2 may refuse.
 		}
 		crashBesideFirst(c)
 		return readStays(t, c, false)
@@ -252,7 +252,7 @@ func TestSimLocalReadsOverlookBlankets(t *testing.T) {
 	sim.Settled(t, &kvtest.Options{Nodes: 6, Configure: centres}, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		s := probe.Store(db(c, 1))
-		require.NoError(t, s.Ballots.Reserve(ctx, s.Clock.Sent(), time.Now().Add(time.Second)))
+		require.NoError(t, s.Ballots.Reserve(ctx, s.Clock.SendStamp(), time.Now().Add(time.Second)))
 		put(t, db(c, 0), "strong", "value", kvstore.IfAbsent, kvstore.All)
 		put(t, db(c, 0), "plain", "value", kvstore.All)
 		c.Partition([]int{0, 1})

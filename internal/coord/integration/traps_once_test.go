@@ -27,7 +27,7 @@ var farApart = kvtest.Options{MinDelay: 10 * time.Millisecond, MaxDelay: 10 * ti
 // plainRecord is a write at Quorum that a node stamps so far ahead of its time.
 func plainRecord(c *kvtest.Cluster, node int, ahead time.Duration, value string) replica.Record {
 	s := probe.Store(db(c, node))
-	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.In(ahead), Actor: s.Self.PlainActor(paxos.Tentative)}, Value: []byte(value)}
+	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.StampIn(ahead), Actor: s.Self.PlainActor(paxos.Tentative)}, Value: []byte(value)}
 }
 
 // overwrittenBeforeWriteBack: a read finds a put at one owner, and another put reaches the other two before
@@ -209,7 +209,7 @@ func TestSimCarriedBallotIsNotOvertaken(t *testing.T) {
 		for key, want := range map[string]paxos.Use{"carried": paxos.Unused, "not carried": paxos.Overtaken} {
 			time.Sleep(time.Second)
 			s := probe.Store(db(c, 0))
-			strong := proposed(paxos.BallotAbove(s.Clock.In(0), 0), "value")
+			strong := proposed(paxos.BallotAbove(s.Clock.StampIn(0), 0), "value")
 			if key == "carried" {
 				set, err := strong.Set()
 				require.NoError(t, err)

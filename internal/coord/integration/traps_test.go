@@ -84,7 +84,7 @@ func TestSimTraps(t *testing.T) {
 // promise has nodes promise a ballot to a proposer that then stands still.
 func promise(t *testing.T, c *kvtest.Cluster, key string, nodes ...int) (ballot uint64) {
 	for _, i := range nodes {
-		ballot = max(ballot, paxos.BallotAbove(probe.Store(db(c, i)).Clock.Sent(), 0))
+		ballot = max(ballot, paxos.BallotAbove(probe.Store(db(c, i)).Clock.SendStamp(), 0))
 	}
 	for _, i := range nodes {
 		s := probe.Store(db(c, i))
@@ -160,7 +160,7 @@ func causalDeleteWhereSealIsGone(t *testing.T, c *kvtest.Cluster) error {
 	old := put(t, db(c, 0), "key", "old", kvstore.Replaces(kvstore.Version{}), kvstore.All)
 	c.Partition([]int{2})
 	found := paxos.Found{
-		Ballot: paxos.BallotAbove(probe.Store(db(c, 0)).Clock.Ahead(100*time.Millisecond), 0),
+		Ballot: paxos.BallotAbove(probe.Store(db(c, 0)).Clock.StampAhead(100*time.Millisecond), 0),
 		Set:    vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: old.Clock().Max(), Value: []byte("old")}),
 	}
 	seal := found.Seal()

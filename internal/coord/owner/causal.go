@@ -15,13 +15,13 @@ import (
 // answerCausal tells what this node holds after a causal write, unless that is just what
 // was sent. If it cannot tell, the answer is Uncertain: the write is stored.
 func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
-	started := o.withCopy(sent.Key, func(c store.Copy, err error) {
+	started := o.withCopy(sent.Key, func(c store.LocalRecord, err error) {
 		if err != nil || !c.Found() {
 			r.Answer(replica.Uncertain)
 			return
 		}
 		if c.Same(sent.Record) {
-			c = store.Copy{Doubts: c.Doubts}
+			c = store.LocalRecord{Doubts: c.Doubts}
 		}
 		var head [128]byte
 		p := o.readReply(r, c, &replica.Request{Firm: true})
@@ -56,7 +56,7 @@ func (o *Owner) objectIfBallotMissed(w *store.Write) {
 			return
 		}
 		w.InGroup = false // The copy may be read on another goroutine.
-		started := o.withCopy(sent.Key, func(c store.Copy, unread error) {
+		started := o.withCopy(sent.Key, func(c store.LocalRecord, unread error) {
 			written, _ := sent.Set() // the store has checked both
 			held, _ := c.Set()
 			switch {
@@ -65,7 +65,7 @@ func (o *Owner) objectIfBallotMissed(w *store.Write) {
 			case c.Contested, paxos.HasMissedBallot(written, held):
 				*answer = replica.ManyAnswer{Status: replica.Superseded}
 			case c.Missed:
-				*answer = store.BlanketObjection(sent.Dot)
+				*answer = store.RangePromiseRejection(sent.Dot)
 			}
 			done(err)
 		})
@@ -78,8 +78,8 @@ func (o *Owner) objectIfBallotMissed(w *store.Write) {
 
 // withCopy calls use with the copy of a key, at once if memory has it and else from a worker. It never blocks,
 // and reports false if no worker is free.
-func (o *Owner) withCopy(key []byte, use func(store.Copy, error)) bool {
-	inMemory := o.store.Peek(key, func(c store.Copy) { use(c, nil) })
+func (o *Owner) withCopy(key []byte, use func(store.LocalRecord, error)) bool {
+	inMemory := o.store.Peek(key, func(c store.LocalRecord) { use(c, nil) })
 	if inMemory {
 		return true
 	}

@@ -51,7 +51,7 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 		return status
 	}
 	drops := o.store.Ballots.Drops()
-	check := func(c store.Copy) {
+	check := func(c store.LocalRecord) {
 		switch {
 		case paxos.Fingerprint(&c.Record) != expired.Dot:
 			status = replica.Behind

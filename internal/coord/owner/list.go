@@ -18,7 +18,7 @@ const OpList replica.Op = 31
 //	page | firm 1
 type Listed struct {
 	replica.ScanReply
-	// Firm says that all records are firm: see store.Copy.NotFirm.
+	// Firm says that all records are firm: see store.LocalRecord.MayBeContested.
 	Firm bool
 }
 
@@ -30,12 +30,12 @@ func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error)
 func (o *Owner) list(m *Memory, q *replica.ScanRequest, deadline time.Time) (Listed, error) {
 	drops := o.store.Ballots.Drops()
 	p, err := o.Page(m, q, Form{}, deadline)
-	var c store.Copy
+	var c store.LocalRecord
 	inDoubt := func(r replica.KeyRecord) bool {
 		c.Record = r.Record
 		c.Doubts = o.store.Ballots.Doubts(drops, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
 		c.MayHaveExpired = o.store.Watermark.MayHaveForgotten(&c.Record)
-		return c.NotFirm() || c.Swept // a page takes long enough for a ballot to end and be forgotten
+		return c.MayBeContested() || c.Swept // a page takes long enough for a ballot to end and be forgotten
 	}
 	return Listed{p, err == nil && !slices.ContainsFunc(p.Records, inDoubt)}, err
 }

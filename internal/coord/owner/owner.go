@@ -21,7 +21,7 @@ type Owner struct {
 	// Counts are for kvstore.Metrics.
 	Counts struct{ Reads, Writes, Batches, Digests, Rereads atomic.Uint64 }
 
-	life    *run.Life
+	life    *run.Lifecycle
 	store   *store.Store
 	cluster *cluster.Cluster
 	replies *transport.Flusher
@@ -33,7 +33,7 @@ type Owner struct {
 
 // New registers the handlers of an owner. replies belongs to the log's goroutine, which
 // flushes it after each group: one write to each connection for all answers.
-func New(life *run.Life, st *store.Store, cl *cluster.Cluster, replies *transport.Flusher) *Owner {
+func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, replies *transport.Flusher) *Owner {
 	o := &Owner{life: life, store: st, cluster: cl, replies: replies, answering: room.NewBudget(maxAnswering)}
 	o.promised, o.waited = run.NewSignal(), run.NewSignal()
 	cl.Handle(replica.OpWrite, o.serveWrite)

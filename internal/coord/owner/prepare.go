@@ -27,7 +27,7 @@ const (
 
 // An Answer takes the outcome of a prepare: the copy with OK, and the promise that stands against it
 // with Superseded. The copy's value is valid until it returns. It must not block.
-type Answer func(status replica.Status, c store.Copy, higher uint64)
+type Answer func(status replica.Status, c store.LocalRecord, higher uint64)
 
 // Start begins the upkeep of promises, which costs nothing while there are none.
 func (o *Owner) Start() {
@@ -63,7 +63,7 @@ func (o *Owner) servePrepare(r cluster.Request) {
 }
 
 // replyToPrepare is the Answer for the prepare of another node.
-func (o *Owner) replyToPrepare(r cluster.Request, status replica.Status, c store.Copy, higher uint64) {
+func (o *Owner) replyToPrepare(r cluster.Request, status replica.Status, c store.LocalRecord, higher uint64) {
 	var head [128]byte
 	if status != replica.OK {
 		refusal := o.store.Head(status)
@@ -104,7 +104,7 @@ func (o *Owner) newPreparing(epoch uint64, prepare paxos.Prepare, deadline time.
 }
 
 // answer tells the outcome, as to an Answer. Afterwards p must not be used.
-func (p *preparing) answer(status replica.Status, c store.Copy, higher uint64) {
+func (p *preparing) answer(status replica.Status, c store.LocalRecord, higher uint64) {
 	if p.local != nil {
 		p.local(status, c, higher)
 	} else {
@@ -128,21 +128,21 @@ func (p *preparing) begin() {
 	status, higher := ballots.Admit(p.epoch, p.Token, p.Ballot)
 	switch {
 	case status != replica.OK:
-		p.answer(status, store.Copy{}, higher)
+		p.answer(status, store.LocalRecord{}, higher)
 	case o.store.Clock.Observe(p.Ballot) != nil:
-		p.answer(replica.ClockSkew, store.Copy{}, 0)
+		p.answer(replica.ClockSkew, store.LocalRecord{}, 0)
 	case ballots.Reserved(p.Ballot):
 		p.ask()
 	default:
 		started := o.life.Workers.RunWaiting(len(p.Key), func() {
 			if err := ballots.Reserve(o.life.Context(), p.Ballot, p.deadline); err != nil {
-				p.answer(errs.Status(err), store.Copy{}, 0)
+				p.answer(errs.Status(err), store.LocalRecord{}, 0)
 				return
 			}
 			p.ask()
 		})
 		if !started {
-			p.answer(replica.Overloaded, store.Copy{}, 0)
+			p.answer(replica.Overloaded, store.LocalRecord{}, 0)
 		}
 	}
 }
@@ -189,7 +189,7 @@ func (p *preparing) decided(status replica.Status, higher uint64) {
 }
 
 // show answers a prepare that is promised. Its ballot is of no use unless it is above the record.
-func (p *preparing) show(c store.Copy) {
+func (p *preparing) show(c store.LocalRecord) {
 	if c.Dot.Stamp >= p.Ballot {
 		p.refuse(replica.Superseded, c.Dot.Stamp)
 		return
@@ -209,7 +209,7 @@ func (p *preparing) show(c store.Copy) {
 
 func (p *preparing) refuse(status replica.Status, higher uint64) {
 	p.owner.store.Ballots.Release(run.Now(), &p.Prepare)
-	p.answer(status, store.Copy{}, higher)
+	p.answer(status, store.LocalRecord{}, higher)
 }
 
 // AwaitFree waits briefly while a ballot holds a key, which a write would otherwise overtake.

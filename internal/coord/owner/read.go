@@ -25,7 +25,7 @@ func (o *Owner) readable(r cluster.Request) bool {
 	switch {
 	case r.Op == paxos.OpPrepare && !o.cluster.Trusted(): // An older copy does not know its promises.
 		r.Answer(replica.NotReady)
-	case !r.Trusts() && !(acceptsStranded && o.cluster.Stranded()):
+	case !r.SenderMayRead() && !(acceptsStranded && o.cluster.IsStrandedWithoutMajority()):
 		r.Answer(replica.NotReady)
 	case o.store.JoinFence.Raised():
 		r.RetryAfter(o.store.JoinFence.Await)
@@ -43,7 +43,7 @@ func (o *Owner) serveRead(r cluster.Request) {
 	}
 	o.Counts.Reads.Add(1)
 	answered := false
-	o.store.Peek(q.Key, func(c store.Copy) {
+	o.store.Peek(q.Key, func(c store.LocalRecord) {
 		var head [128]byte
 		p := o.readReply(r, c, &q)
 		answered = r.TryReply(p.AppendReadHead(head[:0]), p.Record.Value)
@@ -64,7 +64,7 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 	defer claim.Release()
 	for {
 		var p replica.Reply
-		err := o.store.VisitForCall(q.Key, r.Deadline, func(c store.Copy) {
+		err := o.store.VisitForCall(q.Key, r.Deadline, func(c store.LocalRecord) {
 			p = o.readReply(r, c, &q)
 			p.Record.Value = store.CloneValue(p.Record.Value) // Of a digest that is next to nothing.
 		})
@@ -98,13 +98,13 @@ func (o *Owner) insist(r cluster.Request, head, body []byte) {
 // readReply has the record or, if there is none, the horizon behind which
 // that is as good as a delete (rule: covered). A causal record comes with the horizon too, for sessions.
 // During a move every record does: new owners need no write-back of what lies behind it.
-func (o *Owner) readReply(r cluster.Request, c store.Copy, q *replica.Request) replica.Reply {
+func (o *Owner) readReply(r cluster.Request, c store.LocalRecord, q *replica.Request) replica.Reply {
 	p := o.store.HeadAt(r.Arrived, replica.OK)
 	p.Record = c.Record
 	if !c.Found() || c.Causal || o.store.Place().Move != nil {
 		p.Dot = c.Horizon
 	}
-	p.Open = c.OpenTo(q)
+	p.Open = c.IsContestedFor(q)
 	large := len(c.Value) > digestAbove || (worst.Digests && len(c.Value) > 0)
 	if q.Digest && large {
 		p.Record = digestFor(r, c.Record)

@@ -53,7 +53,7 @@ func (o *Owner) ReadMany(m *Memory, q *replica.ManyRequest, deadline time.Time) 
 func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time, answer func(replica.ManyAnswer)) {
 	place := o.store.Place()
 	limits := manyLimits{claim: claim}
-	use := func(c store.Copy) { answer(limits.answerOf(&c)) }
+	use := func(c store.LocalRecord) { answer(limits.answerOf(&c)) }
 	late := run.Now().After(deadline)
 	for some := range slices.Chunk(q.Records, lsm.PrefetchTokens) {
 		tokens := make([]uint64, 0, lsm.PrefetchTokens)
@@ -95,12 +95,12 @@ func (l *manyLimits) reached() bool {
 }
 
 // answerOf gives the answer for a copy, and counts its value.
-func (l *manyLimits) answerOf(c *store.Copy) replica.ManyAnswer {
+func (l *manyLimits) answerOf(c *store.LocalRecord) replica.ManyAnswer {
 	l.full = !l.claim.Take(len(c.Value))
 	if l.full {
 		return replica.ManyAnswer{Status: replica.Overloaded}
 	}
-	if c.NotFirm() { // this reply cannot tell that, so the key is read alone
+	if c.MayBeContested() { // this reply cannot tell that, so the key is read alone
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
 	l.size += len(c.Value)

@@ -54,7 +54,7 @@ func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 }
 
 // readElsewhere joins the answers of the key's other live owners until that suffices, or none is left. It asks the next one
-// after each answer, and after SpareAfter without one. It is ok if an owner has answered well, or if there is none to ask.
+// after each answer, and after HedgeAfter without one. It is ok if an owner has answered well, or if there is none to ask.
 func (o *Owner) readElsewhere(v *cluster.View, key []byte, suffices func(replica.Record) bool, deadline time.Time) (rec replica.Record, ok bool) {
 	others := slices.DeleteFunc(v.Targets(nil, v.Partition(key)), func(t cluster.Target) bool { return t.Local() || t.Down || t.Incoming })
 	answers := make(chan cluster.Answer, len(others))
@@ -67,7 +67,7 @@ func (o *Owner) readElsewhere(v *cluster.View, key []byte, suffices func(replica
 				answers <- cluster.Answer{Err: err}
 			}
 			asked = asked + 1
-			until = run.Now().Add(cluster.SpareAfter)
+			until = run.Now().Add(cluster.HedgeAfter)
 		}
 		a, err := run.Wait(o.life.Context(), until, answers)
 		if err != nil {

@@ -40,7 +40,7 @@ func TestSimListingSkipsOldDeletes(t *testing.T) {
 			s := probe.Store(db)
 			_, err := s.Horizons.CloseUpTo(s.Place().Owned, horizon)
 			require.NoError(c.T, err)
-			require.NoError(c.T, s.Horizons.Record(s.Place().Owned, horizon, s.Moment(s.Place().Number), nil))
+			require.NoError(c.T, s.Horizons.Record(s.Place().Owned, horizon, s.Generation(s.Place().Number), nil))
 		}
 		scan := func() (names []string, reads uint64) {
 			for _, db := range dbs {

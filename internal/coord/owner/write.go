@@ -59,9 +59,9 @@ func (o *Owner) write(w *store.Write, deadline time.Time) {
 	}
 }
 
-func (o *Owner) writeSlowly(w *store.Write, verdict store.Verdict, deadline time.Time) {
-	for ; verdict == store.Shut || verdict == store.Held; verdict = o.store.Take(w) {
-		if verdict == store.Held { // only once, or a stream of ballots would starve the write
+func (o *Owner) writeSlowly(w *store.Write, verdict store.WriteResult, deadline time.Time) {
+	for ; verdict == store.EpochChanging || verdict == store.KeyLeased; verdict = o.store.Take(w) {
+		if verdict == store.KeyLeased { // only once, or a stream of ballots would starve the write
 			w.CanWait = false
 			o.awaitFree(o.life.Context(), w.Free, longestYield, deadline)
 		}

@@ -19,7 +19,7 @@ func TestOnlyChangesAreLogged(t *testing.T) {
 		log strings.Builder
 		m   Monitor
 	)
-	life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	defer life.Stop()
 	var near []bool
 	for _, used := range []int64{84, 86, 120, 81, 79, 84} {
@@ -75,12 +75,12 @@ func TestBudgetBeyondTheMachine(t *testing.T) {
 	}
 	for budget, warned := range map[int64]bool{there + 1: true, there: false} {
 		var log strings.Builder
-		life := run.NewLife(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		var m Monitor
 		m.Start(life, Gauges{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
 			System: vfs.OS, MaxFiles: vfs.MaxFiles, MemoryBytes: budget})
 		life.Stop()
-		require.Equal(t, warned, len(m.Faults()) > 0)
+		require.Equal(t, warned, len(m.SetupProblems()) > 0)
 		require.Equal(t, warned, strings.Contains(log.String(), "Options.MemoryBytes is more than the machine"), log.String())
 	}
 }

@@ -21,7 +21,7 @@ func tightestMemoryLimit(system vfs.FS) (used, capacity int64) {
 		return 0, 0
 	}
 	for _, limit := range cgroup.Limits(read) {
-		held := limit.Held(read)
+		held := limit.UnreclaimableBytes(read)
 		if float64(held)/float64(limit.Bytes) > float64(used)/float64(capacity) {
 			used = held
 			capacity = limit.Bytes

@@ -34,7 +34,7 @@ type Monitor struct {
 }
 
 // Start polls the gauges in the background until the node closes.
-func (m *Monitor) Start(life *run.Life, g Gauges) {
+func (m *Monitor) Start(life *run.Lifecycle, g Gauges) {
 	if g.System != nil {
 		m.checkBudget(life, g.MemoryBytes, g.System.Memory())
 	}
@@ -50,7 +50,7 @@ const overBudgetMessage = "{Options.MemoryBytes|--memory-bytes} is more than the
 	"so the system may end the process; lower it"
 
 // checkBudget warns if the memory budget exceeds the available memory. available is 0 if unknown.
-func (m *Monitor) checkBudget(life *run.Life, budget, available int64) {
+func (m *Monitor) checkBudget(life *run.Lifecycle, budget, available int64) {
 	m.overBudget = available > 0 && budget > available
 	if m.overBudget {
 		life.Logger.Warn("kvstore: "+wording.Of(overBudgetMessage), "budget", budget, "memory", available)
@@ -58,7 +58,7 @@ func (m *Monitor) checkBudget(life *run.Life, budget, available int64) {
 }
 
 // SetupProblems returns an error for each configured resource that is not actually available.
-func (m *Monitor) Faults() (faults []error) {
+func (m *Monitor) SetupProblems() (faults []error) {
 	if m.overBudget {
 		faults = append(faults, wording.Errorf(overBudgetMessage))
 	}
@@ -77,7 +77,7 @@ func (m *Monitor) Readings() []Reading {
 }
 
 // recordReadings stores new readings, and logs each resource that has come near its limit or has recovered.
-func (m *Monitor) recordReadings(life *run.Life, all []Reading) {
+func (m *Monitor) recordReadings(life *run.Lifecycle, all []Reading) {
 	wasNear := map[string]bool{}
 	for _, r := range m.Readings() {
 		wasNear[r.Resource] = r.Near

@@ -19,7 +19,7 @@ import (
 type hintDelivery struct {
 	owner uint64
 	// hints holds the outbox keys of the hints, and their versions when they were read.
-	hints []store.Entry
+	hints []store.OutboxEntry
 	// sloppy is set if the hints are sloppy-quorum hints. A message never mixes the two kinds.
 	sloppy bool
 	// marks maps each dirty mark in the message to the number of times that it had been set.
@@ -36,10 +36,10 @@ type hintDelivery struct {
 
 // A hintCursor iterates once over the hints for one owner.
 type hintCursor struct {
-	next func() (store.Entry, error, bool)
+	next func() (store.OutboxEntry, error, bool)
 	stop func()
 	// ahead, if present, is a hint that has been read but not yet sent.
-	ahead store.Entry
+	ahead store.OutboxEntry
 }
 
 // deliverDueHints sends the next messages to each owner whose delivery is due.
@@ -154,7 +154,7 @@ func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, credit int) bool {
 		h.cursors[d.owner] = c
 		h.inFlightTo(d.owner).unreached = nil
 	}
-	for size := 0; len(q.Records) < replica.BatchRecords; c.ahead = (store.Entry{}) {
+	for size := 0; len(q.Records) < replica.BatchRecords; c.ahead = (store.OutboxEntry{}) {
 		hint, err := c.peek(d.owner)
 		if err != nil {
 			return false
@@ -171,7 +171,7 @@ func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, credit int) bool {
 		q.Counted = hint.Counted
 		d.sloppy = hint.Counted
 		q.Records = append(q.Records, hint.KeyRecord)
-		d.hints = append(d.hints, store.Entry{Key: c.ahead.Key, Version: c.ahead.Version})
+		d.hints = append(d.hints, store.OutboxEntry{Key: c.ahead.Key, Version: c.ahead.Version})
 	}
 	switch {
 	case len(q.Records) > 0 || h.inFlightTo(d.owner).messages > 0:
@@ -265,18 +265,18 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 		h.handleDeliveryFailure(d.owner)
 		return
 	}
-	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.Rest(pace.CatchUp, d.worked))
+	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.PauseAfter(pace.CatchUp, d.worked))
 	if len(d.hints) > 0 {
 		// Only replies to hints adjust the window. An owner answers known dirty marks without a WAL write, which would
 		// look misleadingly fast.
-		f.window.Answered(d.answer.Took, d.worked+reply.Credit.After, h.store.Throttle.Crowded())
+		f.window.NoteReply(d.answer.Took, d.worked+reply.Credit.After, h.store.Throttle.IsCPUSaturated())
 	}
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }
 
 // collectConfirmed returns the outbox entries that delete the delivered or permanently rejected hints, and the size
 // of these hints. retry is true if other hints must be sent again.
-func (h *Hints) collectConfirmed(d *hintDelivery, statuses []replica.Status) (deletes []store.Entry, size int64, retry bool) {
+func (h *Hints) collectConfirmed(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, size int64, retry bool) {
 	for i, sent := range d.hints {
 		if i%yieldEvery == 0 {
 			h.yielder.Yield()
@@ -304,7 +304,7 @@ func (h *Hints) collectConfirmed(d *hintDelivery, statuses []replica.Status) (de
 			retry = true
 			continue
 		}
-		deletes = append(deletes, store.Entry{Key: e.Key, Version: e.Version})
+		deletes = append(deletes, store.OutboxEntry{Key: e.Key, Version: e.Version})
 		size += e.Size()
 		if d.sloppy {
 			h.minSloppyIsStale = true
@@ -426,13 +426,13 @@ func (h *Hints) addSharedHints(d *hintDelivery, to *cluster.Node, q *replica.Bat
 
 // findIdenticalHint returns the outbox key and version of the owner's hint for r's key. kept is true if that is an
 // ordinary hint with exactly the record r.
-func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (twin store.Entry, kept bool) {
+func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (twin store.OutboxEntry, kept bool) {
 	// After a read error, e.Present is false.
 	e, _ := h.store.ReadOutbox((&replica.Hint{Target: owner, KeyRecord: r}).StoreKey())
 	hint, err := replica.DecodeHint(e.Key, e.Value)
 	found := e.Present && err == nil
 	kept = found && !hint.Counted && hint.Same(r.Record)
-	return store.Entry{Key: e.Key, Version: e.Version}, kept
+	return store.OutboxEntry{Key: e.Key, Version: e.Version}, kept
 }
 
 // hintCount returns the number of hints in d, including the shared hints for other owners.
@@ -447,7 +447,7 @@ func (d *hintDelivery) hintCount() int {
 // collectConfirmedShares returns the outbox entries that delete the confirmed shared hints, and the amounts to
 // subtract from their owners' backlogs. An owner that failed gets no more shared hints during this scan, because it
 // may be hanging.
-func (h *Hints) collectConfirmedShares(d *hintDelivery, statuses []replica.Status) (deletes []store.Entry, counts []backlogDelta) {
+func (h *Hints) collectConfirmedShares(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
 	for _, s := range d.shared {
 		done, size, retry := h.collectConfirmed(s, statuses)
 		statuses = statuses[len(s.hints):]

@@ -37,7 +37,7 @@ type Hints struct {
 	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct{ Kept, Counted, Delivered, Refused, Dropped, Yielded atomic.Uint64 }
 
-	life    *run.Life
+	life    *run.Lifecycle
 	store   *store.Store
 	cluster *cluster.Cluster
 
@@ -48,7 +48,7 @@ type Hints struct {
 	}
 	pending atomic.Pointer[map[uint64]Backlog]
 	// debt tracks how long pending has been non-empty.
-	debt pace.Debt
+	debt pace.BacklogTimer
 
 	// yielder lets other goroutines run after every yieldEvery hints.
 	yielder run.Courtesy
@@ -103,7 +103,7 @@ type Backlog struct {
 }
 
 // Open scans the stored hints and returns a Hints. limit is the maximum number of bytes to store for each owner.
-func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h *Hints, err error) {
+func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, limit int64) (h *Hints, err error) {
 	h = &Hints{life: life, store: st, cluster: cl, wake: run.NewSignal(), urgent: run.NewSignal(),
 		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*hintCursor{},
 		inFlight: map[uint64]*inFlightState{}, minSloppyStamp: math.MaxUint64}
@@ -124,7 +124,7 @@ func Open(life *run.Life, st *store.Store, cl *cluster.Cluster, limit int64) (h 
 			h.minSloppyStamp = min(h.minSloppyStamp, sloppyStamp(&hint))
 			if hint.Counted {
 				// A sloppy-quorum hint may be the only copy of an acknowledged write, so it counts as data.
-				st.JoinFence.HasData()
+				st.JoinFence.MarkHasData()
 			}
 		} else if mark, err := replica.DecodeMark(e.Key); err == nil {
 			h.marks[mark] = 1
@@ -154,8 +154,8 @@ func (h *Hints) KeepHere(rec replica.KeyRecord, owners []uint64) {
 
 // KeepSloppy stores a sloppy-quorum hint on this node, for a write made in the given epoch. It calls done, which
 // must not block, with OK once the hint is durable.
-func (h *Hints) Count(epoch uint64, rec replica.KeyRecord, owners []uint64, done func(replica.Status)) {
-	status := h.store.Accepts()
+func (h *Hints) KeepSloppy(epoch uint64, rec replica.KeyRecord, owners []uint64, done func(replica.Status)) {
+	status := h.store.WriteAdmission()
 	switch {
 	case status != replica.OK:
 		done(status)
@@ -173,8 +173,8 @@ func (h *Hints) Count(epoch uint64, rec replica.KeyRecord, owners []uint64, done
 // Pending returns the backlog for each member, by UID. The caller must not modify the map.
 func (h *Hints) Pending() map[uint64]Backlog { return *h.pending.Load() }
 
-// Age returns how long this node has continuously held undelivered hints or dirty marks.
-func (h *Hints) Age() time.Duration { return h.debt.Age(run.Now()) }
+// BacklogAge returns how long this node has continuously held undelivered hints or dirty marks.
+func (h *Hints) BacklogAge() time.Duration { return h.debt.Age(run.Now()) }
 
 // Has reports whether this node holds, for the given owner, a hint for the key or a dirty mark for its partition.
 func (h *Hints) Has(key []byte, owner uint64) (hint, mark bool) {
@@ -208,7 +208,7 @@ func (h *Hints) serveHint(r cluster.Request) {
 		return
 	}
 	if q.Counted {
-		h.Count(q.Epoch, rec, q.Targets, r.Answer)
+		h.KeepSloppy(q.Epoch, rec, q.Targets, r.Answer)
 	} else {
 		h.enqueue(missedWrite{KeyRecord: rec, owners: q.Targets, done: r.Answer})
 	}

@@ -18,7 +18,7 @@ const walDelayDivisor = 16
 
 // An outboxBatch collects the outbox entries that are written with one sync.
 type outboxBatch struct {
-	entries []store.Entry
+	entries []store.OutboxEntry
 	// index maps a key to its position in entries.
 	index  map[string]int
 	deltas []backlogDelta // one for each hint
@@ -27,7 +27,7 @@ type outboxBatch struct {
 }
 
 // put adds an entry whose key is not in the batch yet.
-func (g *outboxBatch) put(e store.Entry) {
+func (g *outboxBatch) put(e store.OutboxEntry) {
 	g.index[string(e.Key)] = len(g.entries)
 	g.entries = append(g.entries, e)
 }
@@ -42,7 +42,7 @@ type backlogDelta struct {
 // save writes hints and dirty marks to disk. Each hint is merged with any existing hint for the same key and owner.
 func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 	g := outboxBatch{
-		entries: make([]store.Entry, 0, len(writes)),
+		entries: make([]store.OutboxEntry, 0, len(writes)),
 		index:   make(map[string]int, len(writes)),
 		deltas:  make([]backlogDelta, 0, len(writes)),
 	}
@@ -102,7 +102,7 @@ func (h *Hints) walIsBusy() bool {
 	if !defences.HintYield {
 		return false
 	}
-	return !h.store.Engine().Spare() || h.store.Throttle.Delay() > h.life.MaxRequest/walDelayDivisor
+	return !h.store.Engine().Spare() || h.store.Throttle.WriteDelay() > h.life.MaxRequest/walDelayDivisor
 }
 
 // ownerIsFull reports whether an owner has announced that its disk is full. Hints for it would only fill this
@@ -119,7 +119,7 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 	if len(key) > lsm.MaxKeyBytes {
 		return replica.Invalid
 	}
-	var old store.Entry
+	var old store.OutboxEntry
 	var err error
 	i, inGroup := g.index[string(key)]
 	if inGroup {
@@ -151,7 +151,7 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 			}
 		}
 	}
-	e := store.Entry{Key: key, Value: hint.StoreValue(), Version: old.Version, Present: true}
+	e := store.OutboxEntry{Key: key, Value: hint.StoreValue(), Version: old.Version, Present: true}
 	stamp := sloppyStamp(hint)
 	grown += e.Size()
 	if !g.readdressed {
@@ -209,7 +209,7 @@ func (h *Hints) subtractFromBacklogs(counts []backlogDelta) {
 }
 
 // markEntry returns the outbox entry that sets or deletes a dirty mark.
-func (h *Hints) markEntry(m replica.Mark, present bool) store.Entry {
+func (h *Hints) markEntry(m replica.Mark, present bool) store.OutboxEntry {
 	// Treat a mark that cannot be read as never written.
 	e, _ := h.store.ReadOutbox(m.StoreKey())
 	e.Present = present

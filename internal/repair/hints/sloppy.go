@@ -29,7 +29,7 @@ func (h *Hints) isClosed(stamp uint64) bool {
 }
 
 // MayHoldSloppyHints reports whether this node may have undelivered sloppy-quorum hints.
-func (h *Hints) KeepsCounted(deadline time.Time) bool {
+func (h *Hints) MayHoldSloppyHints(deadline time.Time) bool {
 	lowest, err := h.runInLoop(deadline, h.lowestSloppyStamp)
 	return err != nil || lowest != math.MaxUint64
 }
@@ -162,7 +162,7 @@ func (h *Hints) readdressBatch(v *cluster.View, keys [][]byte) (err error) {
 		if !e.Present || bad != nil {
 			continue
 		}
-		g.put(store.Entry{Key: key, Version: e.Version})
+		g.put(store.OutboxEntry{Key: key, Version: e.Version})
 		h.handoff.Kept(hint.Target, -1, -e.Size())
 		g.deltas = append(g.deltas, backlogDelta{hint.Target, -1, -e.Size()})
 		if !needsReaddressing(v.Place, &hint) {
@@ -206,7 +206,7 @@ func (h *Hints) applyLocally(w *store.Write) error {
 
 func (h *Hints) dropDirtyMarks(gone func(uint64) bool) error {
 	marks := slices.DeleteFunc(sortedMarks(h.marks), func(m replica.Mark) bool { return !gone(m.Target) })
-	var deletes []store.Entry
+	var deletes []store.OutboxEntry
 	for _, m := range marks {
 		deletes = append(deletes, h.markEntry(m, false))
 	}

@@ -22,14 +22,14 @@ import (
 
 // A MemberHealth records whether a member answers, whether an empty node answers in its place, and in which
 // partitions the member has lost data.
-type Sighting struct {
+type MemberHealth struct {
 	Answers, Replacement bool
 	Incomplete           ring.Set
 }
 
 // Advice returns an error that tells the operator what to do, or nil if nothing is needed. seen has one entry per
 // member. archiveMayLag is true if the archive may lack much of the members' data.
-func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []Sighting, archiveMayLag bool) error {
+func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []MemberHealth, archiveMayLag bool) error {
 	s := &memberPoll{View: v, replies: make([]replica.Report, len(seen)), epochs: make([]uint64, len(seen)),
 		archives: m.cluster.Archives(), archiveMayLag: archiveMayLag}
 	for i, member := range seen {

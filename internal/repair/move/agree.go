@@ -42,7 +42,7 @@ func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPol
 	away = ids
 	for n := 1; ; n++ {
 		v, err := m.memberView()
-		err = cmp.Or(run.Ended(ctx), err)
+		err = cmp.Or(run.ContextErr(ctx), err)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -50,7 +50,7 @@ func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPol
 		away = s.unresponsiveAmong(away)
 		switch {
 		case s.hasMajority(1) && (n == maxPollAttempts || len(away) == 0):
-			return s, away, run.Ended(ctx)
+			return s, away, run.ContextErr(ctx)
 		case n == maxPollAttempts:
 			return nil, nil, fmt.Errorf("%w: most of the %d members do not answer, so no change can be agreed; %w",
 				errs.Unavailable, v.Voters(), cmp.Or(s.adviseRecovery(), errStartOrRecover))
@@ -88,7 +88,7 @@ func (m *Mover) proposeUntilAgreed(
 			if interrupted {
 				return m.olderMembersError(ctx, v, err)
 			}
-		case err != nil && (ctx.Err() != nil || run.Since(began) > m.store.Keys.SyncTime.Stretch(agreeTimeout)):
+		case err != nil && (ctx.Err() != nil || run.Since(began) > m.store.Keys.SyncTime.ScaleTimeout(agreeTimeout)):
 			return wording.Errorf("%w: the members have not agreed on the change so far, but still may; {Status|'kvctl status'} tells", err)
 		}
 	}
@@ -181,7 +181,7 @@ func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
 // SwapIntent is a compare-and-swap of the cluster's intent. It proposes the new intent only while the given epoch
 // is the newest.
 func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (swapped bool, err error) {
-	if err := run.Ended(ctx); err != nil {
+	if err := run.ContextErr(ctx); err != nil {
 		return false, err
 	}
 	proposed := false
@@ -256,7 +256,7 @@ type upgradeAttempt struct {
 
 // EnsureBallotsFormat enables format 3 for a client call that needs it. All its errors indicate that the call was
 // not applied.
-func (m *Mover) NeedBallots(ctx context.Context) error {
+func (m *Mover) EnsureBallotsFormat(ctx context.Context) error {
 	deadline, err := m.life.Deadline(ctx)
 	if err != nil {
 		return err

@@ -43,7 +43,7 @@ func (m *Mover) driveLoop() {
 			if v.Number != epoch {
 				epoch = v.Number
 				learned = run.Now()
-				m.queue.Note(learned, v.Epoch)
+				m.queue.ObserveEpoch(learned, v.Epoch)
 			} else if next := m.nextEpochToPropose(v, run.Since(learned)); next != nil {
 				// If the proposal fails, the next iteration computes it again.
 				_ = m.cluster.Propose(m.life.Context(), v, next)
@@ -63,7 +63,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 		return next
 	}
 	rank := driverRank(v)
-	hasTurn := rank >= 0 && age >= time.Duration(rank)*m.store.Keys.SyncTime.Stretch(driverStagger)
+	hasTurn := rank >= 0 && age >= time.Duration(rank)*m.store.Keys.SyncTime.ScaleTimeout(driverStagger)
 	if !hasTurn || !m.cluster.Trusted() || m.cluster.ClockWrong() {
 		return nil
 	}
@@ -94,14 +94,14 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 		}
 	}
 	// No horizon round has a horizon above this timestamp, and no write in flight is below it.
-	next, _ := v.Advance(s.reports, m.store.Clock.In(-m.life.MaxRequest))
+	next, _ := v.Advance(s.reports, m.store.Clock.StampIn(-m.life.MaxRequest))
 	if next != nil && s.awaitsFullStop(next) {
 		next = nil
 	}
 	switch {
-	case next == nil && m.queue.BeginsAgain(run.Now(), v.Epoch, m.cfg.StopWithin):
+	case next == nil && m.queue.ShouldRestartMove(run.Now(), v.Epoch, m.cfg.StopWithin):
 		return v.Replan(s.reports)
-	case next != nil && v.Move == nil && m.cluster.ComesBack() && fleet.Futile(next):
+	case next != nil && v.Move == nil && m.cluster.RestoresAutomatically() && fleet.IsMoveFutile(next):
 		return nil
 	}
 	return next

@@ -62,7 +62,7 @@ func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
 	if defences.AwaitPulls {
 		r.Lacking = uint64(lacking.Len())
 	}
-	r.Keeps = v.Sloppy && !v.Settled() && m.hints.KeepsCounted(run.Now().Add(pollTimeout/2))
+	r.Keeps = v.Sloppy && !v.Settled() && m.hints.MayHoldSloppyHints(run.Now().Add(pollTimeout/2))
 	r.Instance = m.encodeFleetInstance(v)
 
 	m.mu.Lock()
@@ -266,7 +266,7 @@ const progressTimeout = 500 * time.Millisecond
 
 // Progress polls all members and returns their combined progress.
 func (m *Mover) Progress(ctx context.Context, v *cluster.View) Progress {
-	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.Distance(v))
+	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.ExtraNetworkDelay(v))
 	defer cancel()
 	return m.pollMembers(ctx, v).progress(wording.For(ctx))
 }

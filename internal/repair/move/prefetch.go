@@ -92,7 +92,7 @@ func (f *pagePrefetcher) close() {
 
 // hasMore reports whether there are more pages to fetch. A new epoch or a data loss ends the pass.
 func (f *pagePrefetcher) hasMore() bool {
-	return len(f.queue) > 0 && f.ctx.Err() == nil && f.mover.store.Unchanged(f.began) == nil
+	return len(f.queue) > 0 && f.ctx.Err() == nil && f.mover.store.CheckGeneration(f.began) == nil
 }
 
 // next returns the next page. If the fetch failed, it returns nil and skips the rest of that partition.
@@ -142,7 +142,7 @@ func (f *pagePrefetcher) next() *page {
 
 // finishPage releases a page, adapts the window to the time that fetching and storing it took, and pauses.
 func (f *pagePrefetcher) finishPage(pg *page, worked, pause time.Duration) {
-	f.window.Answered(pg.took, worked+pause, f.mover.store.Throttle.Crowded())
+	f.window.NoteReply(pg.took, worked+pause, f.mover.store.Throttle.IsCPUSaturated())
 	if pg.took <= f.mover.life.MaxRequest/4 {
 		// Let pages grow only if twice the bytes would still leave time for gossip on the link, however long the page's
 		// timeout is.
@@ -300,7 +300,7 @@ func pacingJob(isRebuild bool) pace.Job {
 // clients.
 func (m *Mover) isMoveUrgent() bool {
 	v := m.cluster.View()
-	return fleet.Stopping(v.Epoch, func(i int) bool { return v.Nodes[i].Up() }) != ""
+	return fleet.StoppingOwner(v.Epoch, func(i int) bool { return v.Nodes[i].Up() }) != ""
 }
 
 // pageSize returns the largest page that this node currently wants to send or receive.
@@ -308,7 +308,7 @@ func (m *Mover) pageSize(job pace.Job) uint64 {
 	if m.isMoveUrgent() {
 		return pageBytes
 	}
-	return uint64(m.store.Throttle.Grant(job).Step(pageBytes))
+	return uint64(m.store.Throttle.Grant(job).MessageSize(pageBytes))
 }
 
 // pauseAfterPage returns how long to pause after a page that took the duration worked to store. The pause also
@@ -317,12 +317,12 @@ func (x *streamPass) pauseAfterPage(pg *page, worked time.Duration) time.Duratio
 	if x.mover.isMoveUrgent() {
 		return 0
 	}
-	rest := max(pg.pause, x.mover.store.Throttle.Rest(pacingJob(x.rebuild != nil), worked))
+	rest := max(pg.pause, x.mover.store.Throttle.PauseAfter(pacingJob(x.rebuild != nil), worked))
 	return min(rest, transferTime(int64(max(pg.bytes, smallPageBytes)), minBytesPerSecond))
 }
 
 // EstimateDuration estimates how long a node takes to receive the given number of bytes under client load.
-func (m *Mover) Takes(bytes int64) time.Duration {
+func (m *Mover) EstimateDuration(bytes int64) time.Duration {
 	rate := min(cmp.Or(m.cfg.BytesPerSecond, assumedBytesPerSecond), assumedBytesPerSecond)
 	return transferTime(bytes, rate).Round(time.Second) + time.Second
 }

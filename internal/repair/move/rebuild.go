@@ -24,12 +24,12 @@ import (
 const maxDivertedBytes = 16 << 20
 
 // A RebuildJob describes lost partitions to recover by streaming.
-type Fill struct {
+type RebuildJob struct {
 	// Sources lists, for each partition, the UIDs of enough complete owners. They must have raised its closed
 	// timestamp to Loss.UpTo after Began was taken.
 	Sources map[int][]uint64
 	Loss    store.Loss
-	Began   store.Moment
+	Began   store.Generation
 	// Stored is called for each stored page, and Healed when partitions are complete again.
 	Stored func(records, bytes int)
 	Healed func(partitions int)
@@ -37,11 +37,11 @@ type Fill struct {
 
 // IsRebuildUnsupported reports whether an error from Rebuild means that a source's version is too old to send
 // pages.
-func CannotFill(err error) bool { return errs.Is(err, errs.NotOwner, errs.Invalid) }
+func IsRebuildUnsupported(err error) bool { return errs.Is(err, errs.NotOwner, errs.Invalid) }
 
 // Rebuild streams the partitions of job. After an error, the next call resumes where this call stopped, unless the
 // epoch has changed or more data was lost. It is not safe for concurrent use.
-func (m *Mover) Fill(v *cluster.View, job *Fill) error {
+func (m *Mover) Rebuild(v *cluster.View, job *RebuildJob) error {
 	x := &m.rebuildPass
 	x.mover = m
 	x.view = v
@@ -53,7 +53,7 @@ func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 	}
 	f := x.newPrefetcher(v.Ring.Select(func(p int) bool { return job.Sources[p] != nil }))
 	defer f.close()
-	for f.hasMore() && !CannotFill(f.failed) {
+	for f.hasMore() && !IsRebuildUnsupported(f.failed) {
 		if err := x.rebuildChunk(f); errs.Is(err, errs.Overloaded) {
 			// Compactions are behind, so give them time.
 			m.life.Pause(streamRetryDelay)
@@ -61,13 +61,13 @@ func (m *Mover) Fill(v *cluster.View, job *Fill) error {
 			return err
 		}
 	}
-	return cmp.Or(f.failed, m.store.Unchanged(job.Began))
+	return cmp.Or(f.failed, m.store.CheckGeneration(job.Began))
 }
 
 // RewindRebuild makes a later Rebuild restart the partitions from their first token. Call it before running
 // anti-entropy on them. An exchange with a damaged owner may bring back purged values, which are removed only when
 // a page covers them again.
-func (m *Mover) RewindFill(partitions ring.Set) {
+func (m *Mover) RewindRebuild(partitions ring.Set) {
 	for p := range partitions.All() {
 		delete(m.rebuildPass.cursors, p)
 	}
@@ -90,7 +90,7 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 	until := run.Now().Add(chunkTime)
 	aside := recordsAboveHorizon{above: math.MaxUint64}
 	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.Intake) error {
-		for size := 0; size < chunkBytes && run.Now().Before(until) && f.hasMore() && !CannotFill(f.failed); {
+		for size := 0; size < chunkBytes && run.Now().Before(until) && f.hasMore() && !IsRebuildUnsupported(f.failed); {
 			pg := f.next()
 			if pg == nil {
 				continue
@@ -130,7 +130,7 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 	if done.Len() == 0 {
 		return nil
 	}
-	if err := x.mover.store.Damage.Healed(x.rebuild.Loss, done, horizons, x.began); errs.Is(err, errs.Overloaded) {
+	if err := x.mover.store.Damage.MarkRecovered(x.rebuild.Loss, done, horizons, x.began); errs.Is(err, errs.Overloaded) {
 		return errs.NotReady
 	} else if err != nil {
 		return err

@@ -63,7 +63,7 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		}
 		interrupted := run.Pause(ctx, repollDelay) != nil
 		if interrupted || run.Since(began) > 4*m.cluster.DeadAfter() {
-			return Loss{}, errors.Join(waiting, run.Ended(ctx))
+			return Loss{}, errors.Join(waiting, run.ContextErr(ctx))
 		}
 	}
 	m.life.Logger.Error("kvstore: members were expelled by force; acknowledged writes may be lost",

@@ -28,7 +28,7 @@ func (m *Mover) absenceLoop() {
 		v := m.cluster.View()
 		if v != nil && v.Self >= 0 && v.Policy.Owners > 0 && v.Standing(int(v.Self)).Votes() {
 			heardOf := m.cluster.Gossip()
-			missed = missed.After(absenceTick, v.Epoch, func(i int) bool { return mayBeDown(&v.Nodes[i], heardOf) })
+			missed = missed.Advance(absenceTick, v.Epoch, func(i int) bool { return mayBeDown(&v.Nodes[i], heardOf) })
 		} else {
 			missed = nil
 		}
@@ -108,9 +108,9 @@ func anyMemberStopping(v *cluster.View) bool {
 
 // rolesMayChange reports whether polling the members could lead to a role change. A healthy cluster needs no polls.
 func (m *Mover) rolesMayChange(v *cluster.View) bool {
-	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.Vacant(v.Epoch, n.Centre) }
+	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.NeedsOwners(v.Epoch, n.Centre) }
 	membersChange := anyMemberStopping(v) || len(m.currentAbsences()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
-	return v.Policy != m.cfg.Policy || membersChange || fleet.Displaced(v.Epoch)
+	return v.Policy != m.cfg.Policy || membersChange || fleet.HasDisplacedOwner(v.Epoch)
 }
 
 // fleetMembers converts the members' reports to the input of package fleet.
@@ -125,13 +125,13 @@ func (s *memberPoll) fleetMembers() ([]fleet.Member, error) {
 	return members, nil
 }
 
-// planRoles calls fleet.Steer with the members' reports to compute the next assignment of roles.
+// planRoles calls fleet.PlanRoles with the members' reports to compute the next assignment of roles.
 func (s *memberPoll) planRoles() (next *topology.Epoch, waiting, err error) {
 	members, err := s.fleetMembers()
 	if err != nil {
 		return nil, nil, err
 	}
-	return fleet.Steer(s.Epoch, members, func(ids []string) bool { return s.partitionsAtRisk(s.Ring, ids).Len() == 0 })
+	return fleet.PlanRoles(s.Epoch, members, func(ids []string) bool { return s.partitionsAtRisk(s.Ring, ids).Len() == 0 })
 }
 
 // awaitsFullStop reports whether the epoch next should be delayed because all instances may be about to stop. See
@@ -146,7 +146,7 @@ func (m *Mover) adviseRoles(ctx context.Context, v *cluster.View) error {
 	if !m.rolesMayChange(v) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.Distance(v))
+	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.ExtraNetworkDelay(v))
 	defer cancel()
 	_, waiting, err := m.pollMembers(ctx, v).planRoles()
 	return cmp.Or(err, waiting, m.advisePolicy(v))
@@ -204,7 +204,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		}
 		// A node that must be reopened may close at once. The cluster does not rely on its data and will not answer
 		// it, and its platform restarts it only after it exits.
-		_, err := m.cluster.Serving()
+		_, err := m.cluster.ServingView()
 		if errors.Is(err, cluster.ErrReopen) {
 			return nil, nil
 		}
@@ -225,7 +225,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		case mayClose, late && !needed:
 			return latest, nil
 		case ctx.Err() != nil:
-			return latest, fmt.Errorf("%w; %w", waiting, run.Ended(ctx))
+			return latest, fmt.Errorf("%w; %w", waiting, run.ContextErr(ctx))
 		}
 		if waiting != nil && !run.Now().Before(logAt) {
 			logAt = run.Now().Add(stopLogInterval)

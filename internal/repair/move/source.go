@@ -96,7 +96,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 		// requester retries.
 		return nil, nil, errs.Overloaded
 	}
-	page.Pause = m.store.Throttle.Rest(job, run.Since(began))
+	page.Pause = m.store.Throttle.PauseAfter(job, run.Since(began))
 	head = page.AppendHead(nil, page.count)
 	if len(page.Blocks) == 0 {
 		return head, page.records, end()
@@ -131,7 +131,7 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
 		mayHaveSkippedSiblings := r.Causal && q.Above > 0 && r.Dot.Stamp > q.Above
 		if err == nil && mayHaveSkippedSiblings {
-			var whole store.Copy
+			var whole store.LocalRecord
 			whole, err = m.store.Read(rec.Key)
 			r.Record = whole.Record
 		}
@@ -175,7 +175,7 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error 
 		return errs.Damaged
 	case v.Moving(p) && m.store.Watermark.MayBeLost(): // The new owner would not learn of confirmed expiries.
 		return errs.Overloaded
-	case q.Promise > m.store.Clock.In(0):
+	case q.Promise > m.store.Clock.StampIn(0):
 		return errs.ClockSkew
 	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.At(p).Promised):
 		// The requester has lost data, so reject older writes from now on. Otherwise a delayed write could reach

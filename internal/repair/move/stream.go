@@ -71,13 +71,13 @@ func (m *Mover) recordStreamResult(v *cluster.View, err error) {
 type streamPass struct {
 	mover *Mover
 	view  *cluster.View
-	began store.Moment
+	began store.Generation
 	loss  store.Loss
 	// damaged holds the incoming partitions that are affected by loss.
 	damaged ring.Set
 	// pauseOwed is the accumulated pause that has not been taken yet.
 	pauseOwed time.Duration
-	rebuild   *Fill // nil in a move
+	rebuild   *RebuildJob // nil in a move
 
 	// allowance adapts the size and timeout of pages. It is kept from one pass to the next.
 	allowance pace.Allowance
@@ -85,15 +85,15 @@ type streamPass struct {
 	// cursors holds the durable progress of partly streamed partitions. It is kept from one pass to the next, as
 	// long as the move is the same and no more data is lost.
 	cursors          map[int]partitionCursor
-	cursorGeneration store.Moment
+	cursorGeneration store.Generation
 }
 
 func (x *streamPass) run(v *cluster.View) error {
 	damage := &x.mover.store.Damage
 	x.view = v
-	x.began = x.mover.store.Moment(v.Number)
+	x.began = x.mover.store.Generation(v.Number)
 	x.loss = damage.Assessed()
-	if valid := x.mover.store.Moment(v.MoveID()); valid != x.cursorGeneration {
+	if valid := x.mover.store.Generation(v.MoveID()); valid != x.cursorGeneration {
 		x.cursors = map[int]partitionCursor{}
 		x.cursorGeneration = valid
 	}
@@ -105,7 +105,7 @@ func (x *streamPass) run(v *cluster.View) error {
 	x.damaged = v.Gains().Intersect(damage.Incomplete())
 	if x.damaged.Len() == 0 {
 		x.loss = store.Loss{}
-	} else if damage.Since(x.loss) || damage.HealsIn(x.loss) > 0 {
+	} else if damage.LostMoreSince(x.loss) || damage.RecoveryDelay(x.loss) > 0 {
 		// Wait until package repair has assessed the loss and recovery may start.
 		return nil
 	}
@@ -202,7 +202,7 @@ func (x *streamPass) recordProgress(reached map[int]partitionCursor) error {
 		}
 	}
 	if len(done) > 0 {
-		if err := x.mover.store.Moves.Received(x.view.Place, done, x.loss, x.began); err != nil {
+		if err := x.mover.store.Moves.MarkReceived(x.view.Place, done, x.loss, x.began); err != nil {
 			return err
 		}
 	}

@@ -45,7 +45,7 @@ const minCeilingRaise = 10 * time.Millisecond
 // bound after a restart. Timestamps therefore never go backwards, whatever happens to the wall clock
 // (rule: clock-ceiling).
 type Clock struct {
-	life     *run.Life
+	life     *run.Lifecycle
 	save     func(Ceiling) error
 	syncTime *pace.SyncTime // measures how long save takes
 	stamps   *vclock.Clock
@@ -81,7 +81,7 @@ type ceilingUpdate struct {
 }
 
 // Open starts the clock at the last saved Ceiling. The clock calls save to make a new Ceiling durable.
-func (c *Clock) Open(life *run.Life, saved Ceiling, syncTime *pace.SyncTime, save func(Ceiling) error) {
+func (c *Clock) Open(life *run.Lifecycle, saved Ceiling, syncTime *pace.SyncTime, save func(Ceiling) error) {
 	old := saved.Stamp
 	if !defences.Ceiling {
 		old = 0
@@ -121,7 +121,7 @@ func (c *Clock) Inherit(ceiling uint64) {
 }
 
 // ResumedFrom returns the timestamp from which the clock continued at startup.
-func (c *Clock) Resumed() uint64 { return c.resumed }
+func (c *Clock) ResumedFrom() uint64 { return c.resumed }
 
 // Adopt is like Observe but accepts the timestamp however far ahead it is.
 func (c *Clock) Adopt(stamp uint64) { c.stamps.Adopt(stamp) }
@@ -131,7 +131,7 @@ func (c *Clock) Current() uint64 { return c.stamps.Now() }
 
 // TryNext is a non-blocking Next that discards the timestamp. It returns false if Next would wait or fail.
 func (c *Clock) TryNext(above uint64) bool {
-	c.Use()
+	c.MarkInUse()
 	_, err := c.stamps.Next(above)
 	return err == nil
 }
@@ -140,22 +140,22 @@ func (c *Clock) TryNext(above uint64) bool {
 func (c *Clock) Last() uint64 { return c.stamps.Last() }
 
 // StampIn returns the timestamp for the time d from now. d may be negative.
-func (c *Clock) In(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
+func (c *Clock) StampIn(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
 
 // StampAhead is like StampIn, for a future timestamp that will actually be issued. It counts from the wall clock if
 // possible. Until the shared time is known, StampIn counts from the last timestamp, so repeated offsets would
 // accumulate.
-func (c *Clock) Ahead(lead time.Duration) uint64 {
+func (c *Clock) StampAhead(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.Time().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
 	}
-	return c.In(lead)
+	return c.StampIn(lead)
 }
 
 // SkewAfterCrash returns how far timestamps are still ahead of the time because the clock resumed from its upper
 // bound after a crash. It returns 0 if the skew is larger than a crash can explain, which suggests that the wall
 // clock was set back.
-func (c *Clock) CrashLead() time.Duration {
+func (c *Clock) SkewAfterCrash() time.Duration {
 	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowLead {
 		return max(d, 0)
 	}
@@ -164,8 +164,8 @@ func (c *Clock) CrashLead() time.Duration {
 
 // PreviousRunEnd returns a timestamp by which the previous process had ended: OldCeiling, or the current time if
 // that is earlier.
-func (c *Clock) EndedBy() uint64 {
-	if lead := c.CrashLead(); lead > 0 {
+func (c *Clock) PreviousRunEnd() uint64 {
+	if lead := c.SkewAfterCrash(); lead > 0 {
 		return stampAfter(c.oldCeiling, -lead)
 	}
 	return c.oldCeiling
@@ -173,7 +173,7 @@ func (c *Clock) EndedBy() uint64 {
 
 // DurableStamp returns a timestamp that the saved Ceiling will never fall below. Other members remember it in order to
 // detect a stale copy of this node's directory (see RolledBack).
-func (c *Clock) Reached() uint64 { return c.reached.Load() }
+func (c *Clock) DurableStamp() uint64 { return c.reached.Load() }
 
 // UsedUntil returns an upper bound on the timestamps of all writes that this node has issued or accepted. It does
 // not change while the node is idle.
@@ -190,7 +190,7 @@ func (c *Clock) RolledBack(reached uint64) bool { return reached > c.oldCeiling 
 // StartupDelay returns how long the node must still wait after a crash for the time to pass its earlier timestamps.
 // It returns 0 if the wait would be longer than a crash can explain. Other nodes then coordinate its writes in the
 // meantime.
-func (c *Clock) StartsIn() time.Duration {
+func (c *Clock) StartupDelay() time.Duration {
 	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowLead {
 		return max(d, 0)
 	}
@@ -227,7 +227,7 @@ func (c *Clock) Observe(stamp uint64) error {
 	if stamp <= last {
 		return nil
 	}
-	if vclock.StampTime(stamp).Equal(vclock.StampTime(last)) || c.Excess(stamp) <= 0 {
+	if vclock.StampTime(stamp).Equal(vclock.StampTime(last)) || c.ExcessSkew(stamp) <= 0 {
 		c.stamps.Adopt(stamp)
 		return nil
 	}
@@ -256,7 +256,7 @@ func (c *Clock) Next(ctx context.Context, above uint64, deadline time.Time) (uin
 		_ = c.Observe(above)
 		switch stamp, err := c.stamps.Next(above); {
 		case err == nil:
-			c.Use()
+			c.MarkInUse()
 			return stamp, nil
 		case errors.Is(err, vclock.ErrFuture):
 			return 0, fmt.Errorf("%w: %w", errs.ClockSkew, err)
@@ -282,7 +282,7 @@ func (c *Clock) Next(ctx context.Context, above uint64, deadline time.Time) (uin
 
 // MarkInUse records that the node is issuing timestamps or accepting writes, so that Refresh keeps the Ceiling
 // ahead of the time.
-func (c *Clock) Use() {
+func (c *Clock) MarkInUse() {
 	if !c.used.Load() { // load first to avoid cache line contention
 		c.used.Store(true)
 	}
@@ -350,7 +350,7 @@ func (c *Clock) raiseCeilingEarly() error {
 
 // RaiseCeilingAboveLast saves a Ceiling above all timestamps seen so far. The new bound does not depend on the wall
 // clock, so it is safe before the clock has been compared with other members (rule: compared-first).
-func (c *Clock) CoverLast() error {
+func (c *Clock) RaiseCeilingAboveLast() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	last := c.Last()
@@ -364,18 +364,18 @@ func (c *Clock) CoverLast() error {
 // Otherwise repeated crashes would accumulate skew, which becomes the shared time if all members restart.
 func (c *Clock) nextCeiling(stamp uint64) Ceiling {
 	lead := c.ceilingMargin()
-	return Ceiling{stampAfter(stamp, max(lead-c.CrashLead(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowMargin())}
+	return Ceiling{stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowMargin())}
 }
 
 // ceilingMargin returns how far in the future to set a new Ceiling.
 func (c *Clock) ceilingMargin() time.Duration {
-	return min(max(c.syncTime.Of(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
+	return min(max(c.syncTime.EstimateWrites(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
 }
 
 // remainingSlowMargin returns the previous run's SlowLead while timestamps are still ahead because of it, and 0
 // afterwards.
 func (c *Clock) remainingSlowMargin() time.Duration {
-	if c.StartsIn() > 0 {
+	if c.StartupDelay() > 0 {
 		return c.oldSlowLead
 	}
 	return 0

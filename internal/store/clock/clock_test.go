@@ -16,7 +16,7 @@ var noon = time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)
 
 // open starts a clock whose wall clock stands still, and whose ceiling is kept in *ceiling.
 func open(t *testing.T, wall time.Time, ceiling *Ceiling) *Clock {
-	life := run.NewLife(run.Settings{Clock: func() time.Time { return wall }, MaxClockOffset: time.Second})
+	life := run.NewLifecycle(run.Settings{Clock: func() time.Time { return wall }, MaxClockOffset: time.Second})
 	t.Cleanup(life.Stop)
 	c := &Clock{}
 	c.Open(life, *ceiling, new(pace.SyncTime), func(next Ceiling) error {
@@ -41,17 +41,17 @@ func TestStampsRiseOverACrash(t *testing.T) {
 func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
 	var ceiling Ceiling
 	c := open(t, noon, &ceiling)
-	c.syncTime.Note(noon.Add(-2*time.Minute), noon.Add(-time.Minute))
-	c.syncTime.Note(noon.Add(-time.Minute), noon)
+	c.syncTime.NoteWrite(noon.Add(-2*time.Minute), noon.Add(-time.Minute))
+	c.syncTime.NoteWrite(noon.Add(-time.Minute), noon)
 	_, err := c.Next(t.Context(), 0, run.Now().Add(time.Minute))
 	require.NoError(t, err)
 
 	for _, passed := range []time.Duration{time.Second, 2 * time.Second} {
 		c = open(t, noon.Add(passed), &ceiling)
-		require.InDelta(t, maxCeilingAhead-passed, c.StartsIn(), float64(minCeilingRaise))
+		require.InDelta(t, maxCeilingAhead-passed, c.StartupDelay(), float64(minCeilingRaise))
 		position, _ := c.Position(false)
 		require.LessOrEqual(t, position, vclock.NewStamp(noon.Add(passed)), "the lead does not become the shared time")
-		require.NoError(t, c.CoverLast())
+		require.NoError(t, c.RaiseCeilingAboveLast())
 	}
 }
 
@@ -59,14 +59,14 @@ func TestAClockThatWasPutBackIsNotWaitedFor(t *testing.T) {
 	var ceiling Ceiling
 	_, err := open(t, noon, &ceiling).Next(t.Context(), 0, run.Now().Add(time.Minute))
 	require.NoError(t, err)
-	require.Zero(t, open(t, noon.Add(-5*time.Second), &ceiling).StartsIn())
+	require.Zero(t, open(t, noon.Add(-5*time.Second), &ceiling).StartupDelay())
 }
 
 func TestCoverLastReadsNoTime(t *testing.T) {
 	var ceiling Ceiling
 	c := open(t, noon.Add(time.Hour), &ceiling)
 	c.Inherit(vclock.NewStamp(noon))
-	require.NoError(t, c.CoverLast())
+	require.NoError(t, c.RaiseCeilingAboveLast())
 	require.Greater(t, ceiling.Stamp, vclock.NewStamp(noon))
 	require.WithinDuration(t, noon, vclock.StampTime(ceiling.Stamp), time.Second)
 }
@@ -82,11 +82,11 @@ func TestAStampFarAheadIsRefused(t *testing.T) {
 func TestLeadsDoNotAddUp(t *testing.T) {
 	const lead = 50 * time.Millisecond
 	c := open(t, noon, new(Ceiling))
-	c.Adopt(c.Ahead(lead))
-	require.Equal(t, vclock.NewStamp(noon.Add(lead)), c.Ahead(lead))
+	c.Adopt(c.StampAhead(lead))
+	require.Equal(t, vclock.NewStamp(noon.Add(lead)), c.StampAhead(lead))
 
 	c.Adopt(vclock.NewStamp(noon.Add(time.Hour)))
-	require.Equal(t, vclock.NewStamp(noon.Add(time.Hour+lead)), c.Ahead(lead), "the clock was put back")
+	require.Equal(t, vclock.NewStamp(noon.Add(time.Hour+lead)), c.StampAhead(lead), "the clock was put back")
 }
 
 func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
@@ -96,7 +96,7 @@ func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
 			return err
 		},
 		"takes writes": func(c *Clock) error {
-			c.Use()
+			c.MarkInUse()
 			return c.Refresh()
 		},
 	} {

@@ -51,7 +51,7 @@ func laterOf(a, b time.Time) time.Time {
 }
 
 // SetSharedTime sets the cluster-wide time that timestamps follow.
-func (c *Clock) Share(t time.Time) { c.shared.Store(&SharedTime{t.Round(0), run.Now()}) }
+func (c *Clock) SetSharedTime(t time.Time) { c.shared.Store(&SharedTime{t.Round(0), run.Now()}) }
 
 // Position returns this node's current timestamp, and whether it is synchronized with other members. Until it is,
 // stamp estimates where the previous run ended. For a new node it is 0, or the value passed to Inherit.
@@ -60,7 +60,7 @@ func (c *Clock) Position(ready bool) (stamp uint64, shared bool) {
 	case ready:
 		return c.stamps.Now(), true
 	case c.shared.Load() != nil:
-		return c.In(0), true
+		return c.StampIn(0), true
 	case c.resumed == 0:
 		return c.inherited.Load(), false
 	}
@@ -100,7 +100,7 @@ func (c *Clock) publicTime(now, wall time.Time) time.Time {
 
 // SendStamp returns a current timestamp that other nodes will accept. Unlike Now it never returns 0, so the
 // receiver of a message can always compute its Age.
-func (c *Clock) Sent() uint64 {
+func (c *Clock) SendStamp() uint64 {
 	if stamp := c.Now(); stamp != 0 {
 		return stamp
 	}
@@ -116,7 +116,7 @@ func (c *Clock) Age(stamp uint64) time.Duration {
 // ExcessSkew returns how far stamp is beyond the latest timestamp that a healthy member could issue. The result is
 // not positive for an acceptable timestamp. It allows for other members following a forward clock jump before this
 // node does.
-func (c *Clock) Excess(stamp uint64) time.Duration {
+func (c *Clock) ExcessSkew(stamp uint64) time.Duration {
 	now := run.Now()
 	wall := c.life.WallAt(now)
 	return c.excessSkewAt(stamp, wall, c.timeAt(now, wall))

@@ -91,7 +91,7 @@ func parseBackupNames(dir string, entries []string) (all []Backup) {
 
 // IsSeriesDir reports whether dir is a directory of incremental backups, or a copy of one. It need not contain a
 // backup yet.
-func Holds(fsys vfs.FS, dir string) bool {
+func IsSeriesDir(fsys vfs.FS, dir string) bool {
 	entries, _ := fsys.List(dir) // a listing error surfaces when the directory is used
 	return slices.Contains(entries, LockName) || parseBackupNames(dir, entries) != nil
 }
@@ -164,7 +164,7 @@ func IsEngine(fsys vfs.FS, dir string) bool {
 }
 
 // IsStillBackup reports whether a backup returned by List has been neither renamed nor opened as a node since.
-func Remains(fsys vfs.FS, dir string) bool {
+func IsStillBackup(fsys vfs.FS, dir string) bool {
 	_, err := fsys.Stat(dir)
 	return !errors.Is(err, fs.ErrNotExist) && !wasOpenedAsNode(fsys, dir)
 }
@@ -177,7 +177,7 @@ func Remains(fsys vfs.FS, dir string) bool {
 func Choose(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err error) {
 	var noBackupErr error
 	for _, dir := range dirs {
-		if !Holds(fsys, dir) {
+		if !IsSeriesDir(fsys, dir) {
 			if !before.IsZero() {
 				return nil, errs.Invalidf("{Before|--before} chooses among incremental backups, and %s holds none; "+
 					"name the directory that was given to {BackupIncremental|'kvctl backup --keep'}", dir)

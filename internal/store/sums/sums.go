@@ -75,7 +75,7 @@ func (s Sum) Minus(t Sum) Sum {
 // Initial returns the starting value of a partition's checksum, which makes checksums above different horizons
 // differ. nonce is 0 if the owner has counted all its records above the horizon. Otherwise it must be unique to
 // that owner.
-func Base(partition int, horizon, nonce uint64) Sum {
+func Initial(partition int, horizon, nonce uint64) Sum {
 	var buf [20]byte
 	b := binary.LittleEndian.AppendUint32(buf[:0], uint32(partition))
 	h := sha256.Sum256(binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(b, horizon), nonce))

@@ -117,8 +117,8 @@ func TestSlotsOfLongRound(t *testing.T) {
 
 // TestBase: an unknown sum is not the sum of nothing, and each horizon counts for its own partition.
 func TestBase(t *testing.T) {
-	all := []sums.Sum{{}, sums.Base(1, 0, 0), sums.Base(2, 0, 0), sums.Base(1, 1, 0), sums.Base(1, 0, 1),
-		sums.Base(1, 5, 0).Plus(sums.Base(2, 6, 0)), sums.Base(1, 6, 0).Plus(sums.Base(2, 5, 0))}
+	all := []sums.Sum{{}, sums.Initial(1, 0, 0), sums.Initial(2, 0, 0), sums.Initial(1, 1, 0), sums.Initial(1, 0, 1),
+		sums.Initial(1, 5, 0).Plus(sums.Initial(2, 6, 0)), sums.Initial(1, 6, 0).Plus(sums.Initial(2, 5, 0))}
 	for i, s := range all {
 		require.NotContains(t, all[:i], s, "sum %d", i)
 	}

@@ -63,7 +63,7 @@ func TestSimMixed(t *testing.T) {
 				time.Sleep(sim.Redialed)
 				stay(2, 2*time.Second, still, func() { time.Sleep(quiet) })
 			}
-			sim.Report(c, check.Liveness(c.History(), check.Expected{Phases: phases}))
+			sim.Report(c, check.Liveness(c.History(), check.LivenessGoals{Phases: phases}))
 			sim.AwaitComplete(c, 2*time.Minute)
 			sim.Converge(c, 2*time.Minute) // before Check reads, which repairs
 			sim.TreesAgree(c)
@@ -72,7 +72,7 @@ func TestSimMixed(t *testing.T) {
 		})
 	})
 	if tally.seeds >= 40 {
-		for _, v := range check.Liveness(nil, check.Expected{Sometimes: tally.sometimes()}) {
+		for _, v := range check.Liveness(nil, check.LivenessGoals{Sometimes: tally.sometimes()}) {
 			t.Error(v)
 		}
 		for name, least := range map[string]float64{"storm": 0.5, "quiet": 0.95} {

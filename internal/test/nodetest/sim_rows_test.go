@@ -336,7 +336,7 @@ func herd(t *testing.T, seed uint64, nodes, clients int) {
 			first-start, len(p99), p99[max(len(p99)*99/100-1, 0)], background, bound)
 		require.NotZero(c.T, background)
 		require.Less(c.T, background, bound)
-		sim.Report(c, check.Liveness(c.History(), check.Expected{Phases: []check.Phase{
+		sim.Report(c, check.Liveness(c.History(), check.LivenessGoals{Phases: []check.Phase{
 			{Name: "10 s after the start", From: start, To: start + 10*time.Second, Calls: 100, Success: 0.01},
 			{Name: "a minute after", From: start + time.Minute, To: start + 69*time.Second, Calls: 100, Success: 0.98, Within: 50 * time.Millisecond, Quantile: 0.99},
 		}}))
@@ -454,7 +454,7 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 	c.T.Logf("load %.2f, with hints %.2f; %d hints yielded; %d calls, %d attempts, and %d by the nodes; goodput %.2f before, %.2f while one log is slow, %.2f after",
 		offered, hinting, yielded, calls, attempts.Load(), own, before, during, after)
 	require.InDelta(c.T, 0.8, offered, 0.08)
-	found = check.Liveness(c.History(), check.Expected{
+	found = check.Liveness(c.History(), check.LivenessGoals{
 		Phases: []check.Phase{
 			{Name: "after", From: well + 30*time.Second, To: well + 39*time.Second, Calls: 1000, Success: 0.99, Within: 200 * time.Millisecond, Quantile: 0.99},
 		},
@@ -526,7 +526,7 @@ func TestSimRetryStormApart(t *testing.T) {
 			well := c.Now()
 			time.Sleep(15 * time.Second)
 			leave()
-			sim.Report(c, check.Liveness(c.History(), check.Expected{Phases: []check.Phase{
+			sim.Report(c, check.Liveness(c.History(), check.LivenessGoals{Phases: []check.Phase{
 				{Name: "before", From: 0, To: slow, Calls: 100, Success: 0.99, Within: 50 * time.Millisecond, Quantile: 0.99},
 				{Name: "after", From: well + 5*time.Second, To: well + 14*time.Second, Calls: 100, Success: 0.99, Within: 50 * time.Millisecond, Quantile: 0.99},
 			}}))

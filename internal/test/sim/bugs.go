@@ -81,7 +81,7 @@ func Find(t *testing.T, bugs []Bug) {
 func (b *Bug) runWithBug(t *testing.T, seed uint64) (found []check.Violation, checkFailed bool) {
 	var failed atomic.Bool
 	if b.Check != "" {
-		defer invariants.KeepShadow()()
+		defer invariants.StartGhostState()()
 		defer invariants.Observe(func(v invariants.Violation) {
 			if v.Rule == b.Check {
 				failed.Store(true)

@@ -14,7 +14,7 @@ import (
 )
 
 // Holds returns a node's local records by key.
-func Holds(c *kvtest.Cluster, node int) map[string]check.Holding {
+func Holds(c *kvtest.Cluster, node int) map[string]check.StoredRecord {
 	c.T.Helper()
 	all, err := probe.Holds(c.Node(node).DB())
 	require.NoError(c.T, err)
@@ -22,10 +22,10 @@ func Holds(c *kvtest.Cluster, node int) map[string]check.Holding {
 }
 
 // Remains returns the local records and the number of pending hints of each running node.
-func Remains(c *kvtest.Cluster) (all []check.Remains) {
+func Remains(c *kvtest.Cluster) (all []check.NodeContents) {
 	c.T.Helper()
 	for _, n := range c.Running() {
-		r := check.Remains{Node: n.ID(), Held: Holds(c, n.Index)}
+		r := check.NodeContents{Node: n.ID(), Held: Holds(c, n.Index)}
 		s, err := n.DB().Status(ctx)
 		require.NoError(c.T, err)
 		for _, m := range s.Members {
@@ -38,7 +38,7 @@ func Remains(c *kvtest.Cluster) (all []check.Remains) {
 }
 
 // Differences runs check.Convergence on the running nodes and returns the violations.
-func Differences(c *kvtest.Cluster, after check.Settled) []check.Violation {
+func Differences(c *kvtest.Cluster, after check.RepairStage) []check.Violation {
 	c.T.Helper()
 	return check.Convergence(Remains(c), OwnerIDs(c), after)
 }

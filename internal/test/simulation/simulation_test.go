@@ -110,8 +110,8 @@ func simulate(t *testing.T, seed uint64, draw func(dice) world, end func(*sim)) 
 	}
 	s := &sim{dice: dice{rand.New(rand.NewPCG(seed, 0))}, slots: map[kind][]*key{}}
 	s.world = draw(s.dice)
-	defer worst.Push(s.pushed...)()
-	defer invariants.KeepShadow()()
+	defer worst.Enable(s.pushed...)()
+	defer invariants.StartGhostState()()
 	kvtest.Run(t, seed, s.options(), func(c *kvtest.Cluster) {
 		s.Cluster, s.epoch = c, time.Now().Add(-c.Now())
 		s.awaitWhole()

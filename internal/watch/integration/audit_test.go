@@ -30,7 +30,7 @@ type consumer struct {
 	option kvstore.WatchOption
 	// pause, if set, is called after each event.
 	pause  func()
-	steps  []check.Told
+	steps  []check.WatchEvent
 	asOf   time.Duration
 	stales int
 	cause  error // of the last Stale
@@ -54,7 +54,7 @@ func (a *audit) start(u *consumer, places ...kvstore.Watcher) {
 	a.running.Go(func() {
 		var cursor kvstore.WatchCursor
 		for i := 0; a.ctx.Err() == nil; i++ {
-			a.note(u, check.Told{Step: check.Began})
+			a.note(u, check.WatchEvent{Step: check.Began})
 			for e, err := range places[i%len(places)].Watch(a.ctx, u.option, cursor, kvstore.Heartbeat) {
 				if err != nil {
 					if !errors.Is(err, context.Canceled) && !errors.Is(err, kvstore.ErrClosed) {
@@ -73,13 +73,13 @@ func (a *audit) start(u *consumer, places ...kvstore.Watcher) {
 func (a *audit) take(u *consumer, e kvstore.Event) {
 	switch e.Kind {
 	case kvstore.Stored:
-		a.note(u, check.Told{Step: check.Stored, Key: e.Key, Value: e.Value, Version: e.Version.Clock().Max()})
+		a.note(u, check.WatchEvent{Step: check.Stored, Key: e.Key, Value: e.Value, Version: e.Version.Clock().Max()})
 	case kvstore.Deleted, kvstore.Expired:
-		a.note(u, check.Told{Step: check.Gone, Key: e.Key})
+		a.note(u, check.WatchEvent{Step: check.Gone, Key: e.Key})
 	case kvstore.CaughtUp:
-		a.note(u, check.Told{Step: check.CaughtUp, AsOf: e.AsOf.Sub(a.origin)})
+		a.note(u, check.WatchEvent{Step: check.CaughtUp, AsOf: e.AsOf.Sub(a.origin)})
 	case kvstore.Reset:
-		a.note(u, check.Told{Step: check.Reset})
+		a.note(u, check.WatchEvent{Step: check.Reset})
 	case kvstore.Stale:
 		a.mu.Lock()
 		u.stales, u.cause = u.stales+1, e.Cause
@@ -90,7 +90,7 @@ func (a *audit) take(u *consumer, e kvstore.Event) {
 	}
 }
 
-func (a *audit) note(u *consumer, s check.Told) {
+func (a *audit) note(u *consumer, s check.WatchEvent) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	s.At = a.now()

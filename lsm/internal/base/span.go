@@ -14,7 +14,7 @@ type Span struct{ Lo, Hi uint64 }
 func (s Span) Contains(token uint64) bool { return s.Lo <= token && token <= s.Hi }
 
 // Overlaps reports whether s and x have a token in common.
-func (s Span) Meets(x Span) bool { return s.Lo <= x.Hi && x.Lo <= s.Hi }
+func (s Span) Overlaps(x Span) bool { return s.Lo <= x.Hi && x.Lo <= s.Hi }
 
 // Spans is an immutable set of tokens, stored as sorted spans that neither overlap nor touch.
 type Spans []Span
@@ -34,7 +34,7 @@ func (s Spans) Contains(token uint64) bool {
 }
 
 // Overlapping returns the spans of s that overlap x, without clipping them.
-func (s Spans) Meeting(x Span) Spans {
+func (s Spans) Overlapping(x Span) Spans {
 	s = s[sort.Search(len(s), func(i int) bool { return s[i].Hi >= x.Lo }):]
 	return s[:sort.Search(len(s), func(i int) bool { return s[i].Lo > x.Hi })]
 }
@@ -60,7 +60,7 @@ func (s Spans) Without(remove ...Span) Spans {
 	var out Spans
 next:
 	for _, y := range s {
-		for _, x := range holes.Meeting(y) {
+		for _, x := range holes.Overlapping(y) {
 			if y.Lo < x.Lo {
 				out = append(out, Span{y.Lo, x.Lo - 1})
 			}

@@ -84,7 +84,7 @@ func (s *segmentAllocator) nextChunkPartsLocked() int {
 func (s *segmentAllocator) growLocked(n int) {
 	s.mu.parts += n
 	s.mu.Unlock()
-	c := &chunk{memory: s.pool.Cede(n * s.size)}
+	c := &chunk{memory: s.pool.DetachIdle(n * s.size)}
 	if c.memory == nil {
 		c.memory = offheap.Alloc(n * s.size)
 		offheap.Populate(c.memory)

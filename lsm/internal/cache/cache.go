@@ -58,7 +58,7 @@ func New(capacity int64) *Cache {
 
 // UseIdleMemoryOf makes the cache take idle memory from p before it allocates more. It must be called before the
 // first Fill.
-func (c *Cache) Inherit(p *offheap.Pool) { c.allocator.pool = p }
+func (c *Cache) UseIdleMemoryOf(p *offheap.Pool) { c.allocator.pool = p }
 
 func (c *Cache) shard(hash uint64) *shard { return &c.shards[hash>>c.shift] }
 
@@ -100,12 +100,12 @@ func (c *Cache) Close() { c.SetCapacity(0) }
 
 // Get returns the cached record for a key. The record's Value is appended to dst, and its Key aliases the argument.
 func (c *Cache) Get(token uint64, key, dst []byte) (base.Record, bool) {
-	return c.GetBeside(token, key, dst, nil)
+	return c.GetWithKnownValue(token, key, dst, nil)
 }
 
 // GetWithKnownValue is like Get, but avoids a copy if the cached value equals known. The record's Value then
 // aliases known.
-func (c *Cache) GetBeside(token uint64, key, dst, known []byte) (base.Record, bool) {
+func (c *Cache) GetWithKnownValue(token uint64, key, dst, known []byte) (base.Record, bool) {
 	if c == nil {
 		return base.Record{}, false
 	}
@@ -142,20 +142,20 @@ func (c *Cache) Update(r *base.Record) {
 }
 
 // A FillTicket records the cache's counters at the start of a read, so that Fill can detect concurrent changes.
-type Ticket struct{ generation, changes uint32 }
+type FillTicket struct{ generation, changes uint32 }
 
 // BeginRead returns the ticket to pass to Fill for a read of token that starts now.
-func (c *Cache) Begin(token uint64) Ticket {
+func (c *Cache) BeginRead(token uint64) FillTicket {
 	if c == nil {
-		return Ticket{}
+		return FillTicket{}
 	}
 	hash := base.Mix(token)
-	return Ticket{changes: c.changes.Load(), generation: c.shard(hash).generation(hash).Load()}
+	return FillTicket{changes: c.changes.Load(), generation: c.shard(hash).generation(hash).Load()}
 }
 
 // Fill caches a copy of r, the result of a read, unless it may have become stale since the ticket was issued. See
 // the package comment.
-func (c *Cache) Fill(t Ticket, r *base.Record) {
+func (c *Cache) Fill(t FillTicket, r *base.Record) {
 	if c == nil || recordBytes(r) > c.segmentBytes {
 		return
 	}
@@ -179,7 +179,7 @@ func (c *Cache) Fill(t Ticket, r *base.Record) {
 
 // BlockFills makes Fill drop the result of every read that starts before the matching UnblockFills. Calls may
 // overlap.
-func (c *Cache) Hold() {
+func (c *Cache) BlockFills() {
 	if c != nil {
 		c.fillBlockers.Add(1)
 		c.changes.Add(1)
@@ -187,7 +187,7 @@ func (c *Cache) Hold() {
 }
 
 // UnblockFills undoes one call to BlockFills.
-func (c *Cache) Release() {
+func (c *Cache) UnblockFills() {
 	if c != nil {
 		c.changes.Add(1)
 		c.fillBlockers.Add(-1)

@@ -77,15 +77,15 @@ func TestAgainstMap(t *testing.T) {
 				rec := s.write(key)
 				c.Update(&rec)
 			case k < 110:
-				c.Hold()
+				c.BlockFills()
 				old, ok := s.all[key]
 				delete(s.all, key)
 				if ok {
 					c.Forget(old.Token)
 				}
-				c.Release()
+				c.UnblockFills()
 			case k == 110:
-				c.Hold()
+				c.BlockFills()
 				lo := r.Uint64()
 				hi := lo + r.Uint64()>>4
 				for k, old := range s.all {
@@ -94,13 +94,13 @@ func TestAgainstMap(t *testing.T) {
 					}
 				}
 				c.ForgetRange(lo, hi)
-				c.Release()
+				c.UnblockFills()
 			case k < 114:
 				capacity = int64(r.IntN(1 << 20))
 				c.SetCapacity(capacity)
 			default:
 				rec, ok := s.all[key]
-				ticket := c.Begin(rec.Token)
+				ticket := c.BeginRead(rec.Token)
 				got, held := c.Get(rec.Token, []byte(key), nil)
 				if held {
 					require.True(t, ok)
@@ -159,10 +159,10 @@ func TestTakesWhatItHolds(t *testing.T) {
 	pool.Put(pool.Get(offheap.HugeBytes))
 	c := New(600 << 20)
 	defer c.Close()
-	c.Inherit(pool)
+	c.UseIdleMemoryOf(pool)
 	for i := range int64(30_000) {
 		r := numbered(uint64(i), 500)
-		c.Fill(c.Begin(r.Token), &r)
+		c.Fill(c.BeginRead(r.Token), &r)
 		require.Less(t, offheap.Live(), 9<<20+600*i)
 	}
 	require.Equal(t, 30_000, c.Stats().Records)
@@ -272,7 +272,7 @@ func TestForgetBesideWriters(t *testing.T) {
 		first := round * keys
 		for i := range uint64(keys) {
 			r := numbered(first+i, 0)
-			c.Fill(c.Begin(r.Token), &r)
+			c.Fill(c.BeginRead(r.Token), &r)
 		}
 		var writer sync.WaitGroup
 		writer.Go(func() {
@@ -282,9 +282,9 @@ func TestForgetBesideWriters(t *testing.T) {
 				c.Update(&r)
 			}
 		})
-		c.Hold()
+		c.BlockFills()
 		c.ForgetRange(0, half)
-		c.Release()
+		c.UnblockFills()
 		writer.Wait()
 		for i := range uint64(keys) {
 			r := numbered(first+i, 0)
@@ -309,12 +309,12 @@ func TestFill(t *testing.T) {
 		"nothing":                {func(*Cache) {}, true},
 		"an update":              {func(c *Cache) { c.Update(&newer) }, false},
 		"an update of its token": {func(c *Cache) { c.Update(&same) }, false},
-		"a hold":                 {func(c *Cache) { c.Hold() }, false},
-		"a hold and its release": {func(c *Cache) { c.Hold(); c.Release() }, false},
-		"another fill":           {func(c *Cache) { c.Fill(c.Begin(r.Token), &r) }, true},
+		"a hold":                 {func(c *Cache) { c.BlockFills() }, false},
+		"a hold and its release": {func(c *Cache) { c.BlockFills(); c.UnblockFills() }, false},
+		"another fill":           {func(c *Cache) { c.Fill(c.BeginRead(r.Token), &r) }, true},
 	} {
 		c := New(1 << 20)
-		ticket := c.Begin(r.Token)
+		ticket := c.BeginRead(r.Token)
 		test.meanwhile(c)
 		c.Fill(ticket, &r)
 		_, held := c.Get(r.Token, r.Key, nil)
@@ -323,9 +323,9 @@ func TestFill(t *testing.T) {
 	}
 	c := New(1 << 20)
 	defer c.Close()
-	c.Hold()
-	ticket := c.Begin(r.Token)
-	c.Release()
+	c.BlockFills()
+	ticket := c.BeginRead(r.Token)
+	c.UnblockFills()
 	c.Fill(ticket, &r)
 	_, held := c.Get(r.Token, r.Key, nil)
 	require.False(t, held, "begun under a hold")
@@ -363,7 +363,7 @@ func TestUpdate(t *testing.T) {
 		"beyond a record": {at(5, base.Value, "old"), at(6, base.Value, string(make([]byte, 1<<20))), base.Record{}},
 	} {
 		cache := New(1 << 20)
-		cache.Fill(cache.Begin(c.old.Token), &c.old)
+		cache.Fill(cache.BeginRead(c.old.Token), &c.old)
 		cache.Update(&c.new)
 		got, held := cache.Get(c.old.Token, c.old.Key, nil)
 		require.Equal(t, c.want.Kind != 0, held, name)
@@ -380,14 +380,14 @@ func TestGetBeside(t *testing.T) {
 	c := New(1 << 20)
 	defer c.Close()
 	r := numbered(1, 100)
-	c.Fill(c.Begin(r.Token), &r)
+	c.Fill(c.BeginRead(r.Token), &r)
 	dst := make([]byte, 100)
-	got, _ := c.GetBeside(r.Token, r.Key, dst[:0], r.Value)
+	got, _ := c.GetWithKnownValue(r.Token, r.Key, dst[:0], r.Value)
 	require.Same(t, &r.Value[0], &got.Value[0])
 
 	other := append([]byte{}, r.Value...)
 	other[99]++
-	got, _ = c.GetBeside(r.Token, r.Key, dst[:0], other)
+	got, _ = c.GetWithKnownValue(r.Token, r.Key, dst[:0], other)
 	require.Same(t, &dst[0], &got.Value[0])
 	requireRecord(t, r, got)
 }
@@ -396,22 +396,22 @@ func TestGetBeside(t *testing.T) {
 func TestLimits(t *testing.T) {
 	c := New(1 << 20)
 	largest := numbered(1, c.segmentBytes-headerBytes-8)
-	c.Fill(c.Begin(largest.Token), &largest)
+	c.Fill(c.BeginRead(largest.Token), &largest)
 	_, held := c.Get(largest.Token, largest.Key, nil)
 	require.True(t, held)
 	large := numbered(2, c.segmentBytes-headerBytes-8+1)
-	c.Fill(c.Begin(large.Token), &large)
+	c.Fill(c.BeginRead(large.Token), &large)
 	_, held = c.Get(large.Token, large.Key, nil)
 	require.False(t, held)
 	c.Close()
 	for _, c := range []*Cache{nil, New(0), New(-1), New(1000)} {
 		r := numbered(1, 10)
-		c.Fill(c.Begin(r.Token), &r)
+		c.Fill(c.BeginRead(r.Token), &r)
 		c.Update(&r)
-		c.Hold()
+		c.BlockFills()
 		c.Forget(r.Token)
 		c.ForgetRange(0, math.MaxUint64)
-		c.Release()
+		c.UnblockFills()
 		_, held := c.Get(r.Token, r.Key, nil)
 		require.False(t, held)
 		require.LessOrEqual(t, c.Stats().Bytes, int64(4096))
@@ -427,7 +427,7 @@ func TestGrows(t *testing.T) {
 	fill := func() int {
 		for i := range uint64(100_000) {
 			r := numbered(i, 100)
-			c.Fill(c.Begin(r.Token), &r)
+			c.Fill(c.BeginRead(r.Token), &r)
 		}
 		return c.Stats().Records
 	}
@@ -459,7 +459,7 @@ func TestAllocations(t *testing.T) {
 	step := func() {
 		r := &records[i%uint64(len(records))]
 		i++
-		c.Fill(c.Begin(r.Token), r)
+		c.Fill(c.BeginRead(r.Token), r)
 		if _, ok := c.Get(r.Token, r.Key, dst); !ok {
 			t.Fatal("not there")
 		}
@@ -505,9 +505,9 @@ func TestStress(t *testing.T) {
 			case 0:
 				c.SetCapacity(32<<10 + r.Int64N(64<<10))
 			case 1:
-				c.Hold()
+				c.BlockFills()
 				c.ForgetRange(r.Uint64(), math.MaxUint64)
-				c.Release()
+				c.UnblockFills()
 			default:
 				c.Stats()
 			}
@@ -524,7 +524,7 @@ func TestStress(t *testing.T) {
 				key := put8(i)
 				token := base.Token(key)
 				low := shown[i].Load()
-				ticket := c.Begin(token)
+				ticket := c.BeginRead(token)
 				rec, ok := c.Get(token, key, dst[:0])
 				if !ok {
 					if n := current[i].Load(); n > 0 {
@@ -557,7 +557,7 @@ func TestTwins(t *testing.T) {
 		for _, token := range []uint64{1<<64 - 1, i} {
 			r := numbered(i, 100)
 			r.Token = token
-			c.Fill(c.Begin(token), &r)
+			c.Fill(c.BeginRead(token), &r)
 		}
 	}
 	require.Equal(t, 1000+maxTagCollisions, c.Stats().Records)
@@ -575,11 +575,11 @@ func TestMemoryFollowsLiveRecords(t *testing.T) {
 	defer c.Close()
 	key, value := []byte("key"), make([]byte, 1000)
 	for token := range uint64(50 * live) {
-		c.Fill(c.Begin(token), &base.Record{Token: token, Key: key, Kind: base.Value, Value: value})
+		c.Fill(c.BeginRead(token), &base.Record{Token: token, Key: key, Kind: base.Value, Value: value})
 		if token > live {
-			c.Hold()
+			c.BlockFills()
 			c.Forget(token - live)
-			c.Release()
+			c.UnblockFills()
 		}
 	}
 	require.Less(t, c.Stats().Bytes, int64(capacity/3))

@@ -81,7 +81,7 @@ func get(c *Cache, k uint64, size int) bool {
 	var key [16]byte
 	copy(key[:], put8(k))
 	token := base.Token(key[:])
-	ticket := c.Begin(token)
+	ticket := c.BeginRead(token)
 	if _, ok := c.Get(token, key[:], nil); ok {
 		return true
 	}
@@ -106,7 +106,7 @@ func BenchmarkCache(b *testing.B) {
 	var dst []byte
 	fill := func(i uint32) bool {
 		r := &records[i]
-		ticket := c.Begin(r.Token)
+		ticket := c.BeginRead(r.Token)
 		got, ok := c.Get(r.Token, r.Key, dst[:0])
 		if !ok {
 			c.Fill(ticket, r)

@@ -25,7 +25,7 @@ const (
 
 // SyncMarkerBytes is the size of the marker written after each synced frame. It is the only data that an edit
 // leaves unsynced.
-const SealBytes = frameHeadBytes
+const SyncMarkerBytes = frameHeadBytes
 
 // A position identifies where the next frame of a manifest is appended.
 type position struct {
@@ -36,12 +36,12 @@ type position struct {
 
 // afterFrame returns the position that follows a frame written at p with the given payload and checksum.
 func (p position) afterFrame(payload []byte, sum uint32) position {
-	return position{p.generation, p.end + int64(frameHeadBytes+len(payload)+SealBytes), sum}
+	return position{p.generation, p.end + int64(frameHeadBytes+len(payload)+SyncMarkerBytes), sum}
 }
 
 // syncMarker returns the sync marker for the frame before p, and the marker's file offset.
 func (p position) syncMarker() (marker []byte, off int64) {
-	p.end -= SealBytes
+	p.end -= SyncMarkerBytes
 	return appendFrame(nil, p, nil), p.end
 }
 

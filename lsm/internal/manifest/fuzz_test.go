@@ -19,7 +19,7 @@ func FuzzManifest(f *testing.F) {
 		require.NoError(f, m.Apply(editOf(i)))
 	}
 	f.Add(contentOf(f, mem))
-	require.NoError(f, m.Raise(NewestVersion))
+	require.NoError(f, m.RaiseVersion(NewestVersion))
 	f.Add(contentOf(f, mem))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		b = bytes.Clone(b) // else the fuzzer saves another input than the one that failed
@@ -31,7 +31,7 @@ func FuzzManifest(f *testing.F) {
 			}
 			return
 		}
-		require.LessOrEqual(t, at.end, int64(len(b)+SealBytes))
+		require.LessOrEqual(t, at.end, int64(len(b)+SyncMarkerBytes))
 		s := d.snapshot()
 		p, e, err := decodeEdit(s.append(nil))
 		require.NoError(t, err)
@@ -51,7 +51,7 @@ func FuzzCheckpoint(f *testing.F) {
 		require.NoError(f, m.Apply(editOf(i)))
 	}
 	f.Add(AppendCheckpoint(nil, m.State()))
-	require.NoError(f, m.Raise(NewestVersion))
+	require.NoError(f, m.RaiseVersion(NewestVersion))
 	f.Add(AppendCheckpoint(nil, m.State()))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		b = bytes.Clone(b) // else the fuzzer saves another input than the one that failed
@@ -84,6 +84,6 @@ func repair(b []byte) {
 		payload := b[off+frameHeadBytes : off+frameHeadBytes+n]
 		last = base.Extend(base.Checksum(number, int64(off), b[off:off+8]), payload)
 		binary.LittleEndian.PutUint32(b[off+8:], last)
-		off += frameHeadBytes + n + SealBytes
+		off += frameHeadBytes + n + SyncMarkerBytes
 	}
 }

@@ -235,7 +235,7 @@ func (s *State) Version() uint16 { return max(s.Raised, firstVersion) }
 // RaiseVersion rewrites the manifest with a higher format version. State reports the new version only once it is
 // durable. After an error the file may have either version, and the call can be retried under the same conditions
 // as Apply.
-func (m *Manifest) Raise(version uint16) error {
+func (m *Manifest) RaiseVersion(version uint16) error {
 	if m.err != nil {
 		return m.err
 	}
@@ -395,7 +395,7 @@ func (m *Manifest) Close() error {
 // rewriteInPlace overwrites the manifest with its own contents and syncs it. It is the fallback for a volume too
 // full for a second file. No byte changes, so an interruption is harmless.
 func (m *Manifest) rewriteInPlace() error {
-	if err := WriteAgain(m.f, base.ManifestName); err != nil {
+	if err := RewriteInPlace(m.f, base.ManifestName); err != nil {
 		return err
 	}
 	marker, off := m.at.syncMarker()
@@ -405,7 +405,7 @@ func (m *Manifest) rewriteInPlace() error {
 
 // RewriteInPlace overwrites f with its own contents and syncs it. This persists data that a failed sync left only
 // in the page cache. It needs no free space unless the file system is copy-on-write.
-func WriteAgain(f vfs.File, name string) error {
+func RewriteInPlace(f vfs.File, name string) error {
 	b := make([]byte, 1<<20)
 	size, err := f.Size()
 	if err != nil {

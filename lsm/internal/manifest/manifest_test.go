@@ -112,9 +112,9 @@ func TestCreateApplyOpen(t *testing.T) {
 	require.Equal(t, uint64(2*19+10), s.NextFile)
 	for _, table := range s.Tables {
 		require.Equal(t, tableOf(table.ID), table)
-		require.Contains(t, s.Places(), table.ID)
+		require.Contains(t, s.ColdByFile(), table.ID)
 	}
-	require.Len(t, s.Places(), len(s.Tables))
+	require.Len(t, s.ColdByFile(), len(s.Tables))
 	require.NoError(t, m.Close())
 	require.NoError(t, m.Close())
 	require.ErrorIs(t, m.Apply(editOf(20)), ErrClosed)
@@ -170,7 +170,7 @@ func TestRefusedEdits(t *testing.T) {
 	moved.Level, moved.Cold = 2, true
 	require.NoError(t, m.Apply(Edit{Remove: []uint64{1}, Add: []Table{moved}}))
 	require.Contains(t, m.State().Tables, moved)
-	require.True(t, m.State().Places()[1])
+	require.True(t, m.State().ColdByFile()[1])
 	for _, slices := range []uint32{0, MaxSlices + 1} {
 		_, err := Create(newDir(t), dir, Params{Slices: slices})
 		require.Error(t, err)
@@ -291,7 +291,7 @@ func TestEveryBit(t *testing.T) {
 		}
 		require.ErrorIs(t, err, base.ErrCorrupt)
 	}
-	require.Equal(t, 8*4*SealBytes, harmless, "the seals of a snapshot and three edits")
+	require.Equal(t, 8*4*SyncMarkerBytes, harmless, "the seals of a snapshot and three edits")
 }
 
 // Cut anywhere behind the first frame, a manifest gives the state of a whole
@@ -311,12 +311,12 @@ func TestTornTail(t *testing.T) {
 		b := good[:n]
 		for _, tail := range [][]byte{nil, make([]byte, 40), bytes.Repeat([]byte{0xa5}, 100)} {
 			d, at, err := decode(append(bytes.Clone(b), tail...))
-			if int64(n) < ends[0]-SealBytes {
+			if int64(n) < ends[0]-SyncMarkerBytes {
 				require.ErrorIs(t, err, base.ErrCorrupt)
 				continue
 			}
 			whole := 0
-			for whole < 4 && int64(n) >= ends[whole+1]-SealBytes {
+			for whole < 4 && int64(n) >= ends[whole+1]-SyncMarkerBytes {
 				whole++
 			}
 			require.NoError(t, err)
@@ -325,7 +325,7 @@ func TestTornTail(t *testing.T) {
 		}
 	}
 	// The last edit without its seal, torn: cut. With the seal: damage.
-	torn := bytes.Clone(good[:ends[4]-SealBytes])
+	torn := bytes.Clone(good[:ends[4]-SyncMarkerBytes])
 	torn[len(torn)-1] ^= 1
 	d, _, err := decode(torn)
 	require.NoError(t, err)
@@ -505,7 +505,7 @@ func TestChain(t *testing.T) {
 	}
 	a, b := history(3), history(4)
 	require.Equal(t, len(a), len(b))
-	last := len(a) - (2 + frameHeadBytes + SealBytes)
+	last := len(a) - (2 + frameHeadBytes + SyncMarkerBytes)
 	_, _, err := decode(append(bytes.Clone(a[:last]), a[last:]...))
 	require.NoError(t, err)
 	_, _, err = decode(append(bytes.Clone(a[:last]), b[last:]...))

@@ -82,7 +82,7 @@ type Edit struct {
 }
 
 // ColdByFile returns a new map from each live table's file number to whether it is in cold storage.
-func (s *State) Places() map[uint64]bool {
+func (s *State) ColdByFile() map[uint64]bool {
 	cold := make(map[uint64]bool, len(s.Tables))
 	for i := range s.Tables {
 		cold[s.Tables[i].ID] = s.Tables[i].Cold

@@ -186,7 +186,7 @@ func (t *Table) Count() int {
 
 // LiveKeyDelta estimates how much the memtable changes the number of user keys that have a value. A key's first
 // record counts as creating the key, or as deleting it if the record is a tombstone.
-func (t *Table) Balance() int {
+func (t *Table) LiveKeyDelta() int {
 	n := 0
 	for i := range t.shards {
 		s := &t.shards[i]
@@ -214,7 +214,7 @@ func countIfUserValue(r *base.Record) int {
 }
 
 // MaxDot returns the highest dot of any record applied to the memtable.
-func (t *Table) Top() (top vclock.Dot) {
+func (t *Table) MaxDot() (top vclock.Dot) {
 	for i := range t.shards {
 		s := &t.shards[i]
 		s.mu.Lock()
@@ -228,20 +228,20 @@ func (t *Table) Top() (top vclock.Dot) {
 
 // BeginWrite registers a writer before it calls Apply. It returns false if the memtable is frozen, in which case
 // the writer must use the next memtable.
-func (t *Table) Enter() bool {
+func (t *Table) BeginWrite() bool {
 	t.writers.Add(1)
 	return !t.frozen.Load()
 }
 
 // EndWrite must follow every BeginWrite, even one that returned false. It reports whether the memtable is frozen
 // and this was its last writer.
-func (t *Table) Leave() bool { return t.writers.Add(-1) == 0 && t.frozen.Load() }
+func (t *Table) EndWrite() bool { return t.writers.Add(-1) == 0 && t.frozen.Load() }
 
 // Freeze makes all later calls to BeginWrite return false.
-func (t *Table) Seal() { t.frozen.Store(true) }
+func (t *Table) Freeze() { t.frozen.Store(true) }
 
 // IsImmutable reports whether the memtable is frozen and all its writers have finished.
-func (t *Table) Quiet() bool { return t.frozen.Load() && t.writers.Load() == 0 }
+func (t *Table) IsImmutable() bool { return t.frozen.Load() && t.writers.Load() == 0 }
 
 // PrefetchSlot issues a CPU prefetch for the token's first index slot.
 func (t *Table) PrefetchSlot(token uint64) {

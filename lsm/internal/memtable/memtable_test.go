@@ -197,12 +197,12 @@ func TestSeal(t *testing.T) {
 		for w := range 4 {
 			wg.Go(func() {
 				for i := 0; ; i++ {
-					in := m.Enter()
+					in := m.BeginWrite()
 					if in {
 						m.Apply(record(uint64(w), fmt.Sprint(i), 1, ""))
 						entered.Add(1)
 					}
-					if m.Leave() {
+					if m.EndWrite() {
 						quiet <- struct{}{}
 					}
 					if !in {
@@ -211,9 +211,9 @@ func TestSeal(t *testing.T) {
 				}
 			})
 		}
-		m.Seal()
+		m.Freeze()
 		wg.Wait()
-		require.True(t, m.Quiet())
+		require.True(t, m.IsImmutable())
 		require.Equal(t, int(entered.Load()), m.Count())
 		require.NotEmpty(t, quiet, "the last writer says so")
 	}
@@ -252,7 +252,7 @@ func TestFree(t *testing.T) {
 	require.Panics(t, func() { a.Get(1, []byte("large")) })
 	require.Equal(t, before+p.Bytes(), offheap.Live())
 	require.LessOrEqual(t, p.Bytes(), int64(4*bytes))
-	if !offheap.Traps {
+	if !offheap.TrapsUseAfterFree {
 		require.Greater(t, p.Bytes(), int64(bytes/2), "what lies idle serves the next one")
 	}
 	c := fill(0)
@@ -289,7 +289,7 @@ func TestKeys(t *testing.T) {
 // TestTop: no record is above it, whatever order they came in.
 func TestTop(t *testing.T) {
 	m := newTable(1 << 20)
-	require.True(t, m.Top().IsZero())
+	require.True(t, m.MaxDot().IsZero())
 	r, want := rand.New(rand.NewPCG(3, 4)), vclock.Dot{}
 	for range 500 {
 		rec := record(r.Uint64(), fmt.Sprint(r.IntN(50)), 1+r.Uint64N(1000), "v")
@@ -297,7 +297,7 @@ func TestTop(t *testing.T) {
 		if want.Less(rec.Max) {
 			want = rec.Max
 		}
-		require.Equal(t, want, m.Top())
+		require.Equal(t, want, m.MaxDot())
 	}
 }
 

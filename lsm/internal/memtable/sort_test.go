@@ -40,7 +40,7 @@ func TestSort(t *testing.T) {
 				check(m.View(lo, math.MaxUint64), lo)
 			}
 			pauses := 0
-			check(m.QuietView(func() {
+			check(m.ImmutableView(func() {
 				require.Equal(t, n, m.Count(), "which takes all locks")
 				pauses++
 			}), 0)

@@ -69,7 +69,7 @@ func (t *Table) View(lo, hi uint64) *View {
 
 // ImmutableView returns a View of all records in a memtable that no longer changes. It locks one shard at a time
 // and calls pause between steps.
-func (t *Table) QuietView(pause func()) *View {
+func (t *Table) ImmutableView(pause func()) *View {
 	v := &View{t: t, pause: pause}
 	v.reserve(t.Count())
 	for i := range t.shards {
@@ -150,7 +150,7 @@ func (t *Table) viewToken(token uint64) *View {
 }
 
 // VisitToken calls visit for each record with the given token, in no particular order.
-func (t *Table) At(token uint64, visit func(r base.Record)) {
+func (t *Table) VisitToken(token uint64, visit func(r base.Record)) {
 	if !t.nonEmpty.Load() {
 		return
 	}

@@ -4,7 +4,7 @@ package offheap
 
 // TrapsUseAfterFree is true if freed memory is never reused, so that a stale access faults. Pools must not recycle
 // memory in this build.
-const Traps = true
+const TrapsUseAfterFree = true
 
 // poison overwrites b with garbage to expose use after free.
 func poison(b []byte) {

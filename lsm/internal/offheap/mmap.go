@@ -25,7 +25,7 @@ func free(b []byte) {
 		poison(b)
 		return
 	}
-	if Traps {
+	if TrapsUseAfterFree {
 		// Keep the addresses reserved but inaccessible, so that every later access faults.
 		if unix.Madvise(b, unix.MADV_DONTNEED) == nil && unix.Mprotect(b, unix.PROT_NONE) == nil {
 			return

@@ -3,6 +3,6 @@
 package offheap
 
 // TrapsUseAfterFree is true only under the "invariants" build tag.
-const Traps = false
+const TrapsUseAfterFree = false
 
 func poison([]byte) {}

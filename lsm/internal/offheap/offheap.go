@@ -33,7 +33,7 @@ func Live() int64 { return live.Load() }
 
 // AllocLowLatency is like Alloc, but avoids huge pages while they are slow to fault in. Use it for memory that a
 // writer is waiting for. Use Alloc for long-lived, randomly accessed memory, where huge pages are worth the wait.
-func AllocHasty(n int) []byte { return allocTracked(n, true) }
+func AllocLowLatency(n int) []byte { return allocTracked(n, true) }
 
 // Discard returns the physical memory of part, a page-aligned piece of an allocation, to the OS. The part remains
 // usable, but its contents are undefined.
@@ -70,7 +70,7 @@ func allocTracked(n int, lowLatency bool) []byte {
 	}
 	size := Size(n)
 	var b []byte
-	if size < minMapped && !Traps {
+	if size < minMapped && !TrapsUseAfterFree {
 		b = allocOnHeap(size)
 	} else {
 		b = alloc(roundUp(n, pageBytes), lowLatency)

@@ -75,7 +75,7 @@ func TestForeign(t *testing.T) {
 	before := Live()
 	require.Panics(t, func() { Free(make([]byte, pageBytes)) })
 	live.Store(before)
-	if !Traps {
+	if !TrapsUseAfterFree {
 		b := Alloc(1)
 		Free(b)
 		require.Panics(t, func() { Free(b) })

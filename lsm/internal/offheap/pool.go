@@ -66,7 +66,7 @@ func (p *Pool) sizeClass(n int) int {
 func (p *Pool) Get(n int) []byte {
 	n = (n + pageBytes - 1) &^ (pageBytes - 1)
 	if p == nil {
-		return AllocHasty(n)
+		return AllocLowLatency(n)
 	}
 	var b []byte
 	var free [][]byte
@@ -82,14 +82,14 @@ func (p *Pool) Get(n int) []byte {
 	p.mu.Unlock()
 	freeAll(free)
 	if b == nil {
-		b = AllocHasty(n)
+		b = AllocLowLatency(n)
 	}
 	return b
 }
 
 // DetachIdle permanently removes an idle buffer of n bytes from the pool. The caller must release it with Free. It
 // returns nil if n is not PieceBytes or no such buffer is idle.
-func (p *Pool) Cede(n int) []byte {
+func (p *Pool) DetachIdle(n int) []byte {
 	if p == nil || n != p.piece {
 		return nil
 	}
@@ -130,7 +130,7 @@ func (p *Pool) Put(b []byte) {
 	c := p.sizeClass(len(b))
 	p.mu.Lock()
 	p.mu.used -= len(b)
-	if c >= 0 && p.mu.bytes+len(b) <= min(p.mu.maxIdle, p.limit-p.mu.used) && !p.mu.closed && !Traps {
+	if c >= 0 && p.mu.bytes+len(b) <= min(p.mu.maxIdle, p.limit-p.mu.used) && !p.mu.closed && !TrapsUseAfterFree {
 		p.mu.idle[c] = append(p.mu.idle[c], b)
 		p.mu.bytes += len(b)
 		b = nil
@@ -147,7 +147,7 @@ func (p *Pool) Bytes() int64 {
 }
 
 // SetMaxIdle limits the total size of the idle buffers and frees any excess.
-func (p *Pool) Keep(maxIdle int64) {
+func (p *Pool) SetMaxIdle(maxIdle int64) {
 	p.mu.Lock()
 	p.mu.maxIdle = clampToInt(maxIdle)
 	free := p.trimLocked(p.mu.maxIdle)

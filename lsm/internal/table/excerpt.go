@@ -196,7 +196,7 @@ func (b *Block) decode(first uint64) bool {
 // TryAdoptActors reports whether the blocks of e can be copied into the table without re-encoding. Blocks refer to
 // actors by dictionary index, so the table must number them as e does. TryAdoptActors extends the table's
 // dictionary to match where possible.
-func (w *Writer) Adopts(e *Excerpt) bool {
+func (w *Writer) TryAdoptActors(e *Excerpt) bool {
 	if w.lastExcerpt != e {
 		w.lastExcerpt = e
 		w.adopted = w.actors.adoptNumbering(e.actors)
@@ -207,7 +207,7 @@ func (w *Writer) Adopts(e *Excerpt) bool {
 // AddBlock adds the records of b, which must not be empty. If b is untrimmed and its actor numbering matches, the
 // block is copied without re-encoding.
 func (w *Writer) AddBlock(b *Block) error {
-	if !w.Adopts(b.excerpt) || len(b.Records) < len(b.all) {
+	if !w.TryAdoptActors(b.excerpt) || len(b.Records) < len(b.all) {
 		for i := range b.Records {
 			if err := w.Add(&b.Records[i]); err != nil {
 				return err

@@ -173,7 +173,7 @@ func (it *Iter) Err() error { return it.err }
 // Close releases the iterator's buffers and returns Err.
 func (it *Iter) Close() error {
 	if s := it.scratch; s != nil && max(cap(s.stored), cap(s.content)) <= largestReadBytes {
-		if offheap.Traps {
+		if offheap.TrapsUseAfterFree {
 			// Clear the buffers to expose callers that retain a record.
 			clear(s.stored)
 			clear(s.content)

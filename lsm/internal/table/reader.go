@@ -61,13 +61,13 @@ type Scratch struct {
 	// HoldLargeReadSlot makes Get keep its slot in the Shared.Large semaphore until ReleaseLargeReadSlot. It is for
 	// callers that copy the value afterwards. Otherwise many of them could be delayed at once, each holding a large
 	// buffer.
-	KeepsPlace bool
-	heldSlot   chan struct{} // semaphore in which a slot is held, or nil
+	HoldLargeReadSlot bool
+	heldSlot          chan struct{} // semaphore in which a slot is held, or nil
 }
 
 // ReleaseLargeReadSlot releases the semaphore slot that Get kept, if any. Call it before anything that may block.
 // If the semaphore is full, it also drops the large buffers, so that waiting readers do not retain them.
-func (s *Scratch) Leave() {
+func (s *Scratch) ReleaseLargeReadSlot() {
 	if s.heldSlot == nil {
 		return
 	}
@@ -146,10 +146,10 @@ func (r *Reader) loadBlock(x *Index, i int, s *Scratch) (block, error) {
 	from := x.offset[i]
 	to := x.offset[i+1]
 	if to-from >= largeReadBytes && r.shared != nil && r.shared.Large != nil {
-		s.Leave()
+		s.ReleaseLargeReadSlot()
 		slots := r.shared.Large
 		slots <- struct{}{}
-		if s.KeepsPlace {
+		if s.HoldLargeReadSlot {
 			s.heldSlot = slots
 		} else {
 			defer func() { <-slots }()
@@ -226,7 +226,7 @@ const (
 
 // NearbyBlocksOnce returns an iterator over the short run of blocks around token, fetched in one read. It returns
 // nil if the run was returned before or is too large, or if the index is not in memory.
-func (r *Reader) Stretch(token uint64) *Iter {
+func (r *Reader) NearbyBlocksOnce(token uint64) *Iter {
 	if r.index == nil {
 		return nil
 	}

@@ -39,7 +39,7 @@ type Group struct {
 
 // DropUnacknowledged removes the entries whose Done has not been called yet, along with their encoded records, and
 // returns them.
-func (g *Group) Drop() (dropped []Entry) {
+func (g *Group) DropUnacknowledged() (dropped []Entry) {
 	if len(g.Entries) == 0 {
 		return nil
 	}
@@ -131,7 +131,7 @@ func (b *Buffer) reset(g *Group) {
 		g.Bytes = nil
 	}
 	if g.Bytes == nil {
-		g.Bytes = offheap.AllocHasty(initialBufferBytes)
+		g.Bytes = offheap.AllocLowLatency(initialBufferBytes)
 		b.memory.Add(int64(cap(g.Bytes)))
 	}
 	clear(g.Entries)
@@ -144,7 +144,7 @@ func (b *Buffer) reserve(g *Group, n int) {
 	if n <= cap(g.Bytes)-len(g.Bytes) {
 		return
 	}
-	more := offheap.AllocHasty(max(len(g.Bytes)+n, min(2*cap(g.Bytes), b.limit+initialBufferBytes)))
+	more := offheap.AllocLowLatency(max(len(g.Bytes)+n, min(2*cap(g.Bytes), b.limit+initialBufferBytes)))
 	b.memory.Add(int64(cap(more)) - int64(cap(g.Bytes)))
 	copied := copy(more, g.Bytes)
 	offheap.Free(g.Bytes)
@@ -177,7 +177,7 @@ func (b *Buffer) Append(e Entry) error {
 // AppendAndTryLead is like Append, for a writer that will wait for its batch anyway. If it returns true, the log
 // goroutine stays asleep and the caller must do its job: call Take, commit the group, and call EndLead. This saves
 // two goroutine switches.
-func (b *Buffer) Lead(e Entry) (bool, error) { return b.append(e, true) }
+func (b *Buffer) AppendAndTryLead(e Entry) (bool, error) { return b.append(e, true) }
 
 func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
 	size := 0
@@ -231,14 +231,14 @@ func (b *Buffer) WaitNotFull(p *Parker) {
 }
 
 // IsUnderHalfFull reports whether the buffer holds less than half of its soft limit.
-func (b *Buffer) Spare() bool {
+func (b *Buffer) IsUnderHalfFull() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.mu.group.Bytes) < b.mu.softLimit/2
 }
 
 // SetSoftLimit makes the buffer count as full at n bytes, or at the limit passed to NewBuffer if that is lower.
-func (b *Buffer) Allow(n int) {
+func (b *Buffer) SetSoftLimit(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.mu.softLimit = min(n, b.limit)
@@ -252,10 +252,10 @@ func (b *Buffer) Bytes() int64 {
 }
 
 // DropUnacknowledged removes and returns the buffered entries whose Done has not been called yet.
-func (b *Buffer) Drop() []Entry {
+func (b *Buffer) DropUnacknowledged() []Entry {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.mu.group.Drop()
+	return b.mu.group.DropUnacknowledged()
 }
 
 // Unpark wakes all writers that are blocked in WaitNotFull.
@@ -268,7 +268,7 @@ func (b *Buffer) Unpark() {
 }
 
 // Signal makes the current or next call to Wait return.
-func (b *Buffer) Kick() {
+func (b *Buffer) Signal() {
 	b.mu.Lock()
 	b.mu.signaled = true
 	wake := b.mu.asleep
@@ -288,7 +288,7 @@ func (b *Buffer) Close(err error) {
 	}
 	b.mu.Unlock()
 	b.Unpark()
-	b.Kick()
+	b.Signal()
 }
 
 // Wait blocks the log goroutine until the buffer is non-empty or Signal is called. If writerMayLead is set, the
@@ -300,7 +300,7 @@ const batchTargetBytes = 128 << 10
 
 // WaitForBatch is like Wait, but lets entries accumulate as long as they are all Applied, so no writer is waiting
 // for them. The caller must arrange a Signal to limit the delay.
-func (b *Buffer) Doze() { b.wait(false, true) }
+func (b *Buffer) WaitForBatch() { b.wait(false, true) }
 
 func (b *Buffer) wait(writerMayLead, batching bool) {
 	asleep := b.sleepIfIdle(writerMayLead, batching)
@@ -316,7 +316,7 @@ func (b *Buffer) wait(writerMayLead, batching bool) {
 
 // EndLead returns control to the log goroutine after AppendAndTryLead returned true. It wakes that goroutine only
 // if there is work for it.
-func (b *Buffer) HandBack(writerMayLead bool) {
+func (b *Buffer) EndLead(writerMayLead bool) {
 	asleep := b.sleepIfIdle(writerMayLead, false)
 	if !asleep {
 		b.wake <- struct{}{}
@@ -353,7 +353,7 @@ func (b *Buffer) Take() Group {
 }
 
 // LastTaken returns the result of the most recent Take.
-func (b *Buffer) Taken() Group { return b.spare }
+func (b *Buffer) LastTaken() Group { return b.spare }
 
 // wakeParked wakes the parked writers. Each appears in the list only once, so the sends cannot block.
 func wakeParked(parked []*Parker) {

@@ -34,7 +34,7 @@ func TestLead(t *testing.T) {
 		}
 	}
 	lead := func() bool {
-		leads, err := b.Lead(entry)
+		leads, err := b.AppendAndTryLead(entry)
 		require.NoError(t, err)
 		return leads
 	}
@@ -44,12 +44,12 @@ func TestLead(t *testing.T) {
 		require.True(t, lead())
 		require.False(t, lead(), "there is one already")
 		require.Len(t, b.Take().Entries, 2)
-		b.HandBack(true) // nothing to do: it sleeps on
+		b.EndLead(true) // nothing to do: it sleeps on
 	}
 	require.True(t, lead())
 	b.Take()
 	require.NoError(t, b.Append(entry))
-	b.HandBack(true)
+	b.EndLead(true)
 	<-woken
 	b.Take()
 
@@ -60,9 +60,9 @@ func TestLead(t *testing.T) {
 
 	wait(true)
 	require.True(t, lead())
-	b.Kick()
+	b.Signal()
 	b.Take()
-	b.HandBack(false)
+	b.EndLead(false)
 	<-woken
 }
 
@@ -77,11 +77,11 @@ func TestDoze(t *testing.T) {
 		for name, wake := range map[string]func(){
 			"a writer waits": func() { require.NoError(t, b.Append(entry(false, 1))) },
 			"many bytes":     func() { require.NoError(t, b.Append(entry(true, batchTargetBytes))) },
-			"a kick":         b.Kick,
+			"a kick":         b.Signal,
 		} {
 			var awake atomic.Bool
 			require.NoError(t, b.Append(entry(true, 1)))
-			go func() { b.Doze(); awake.Store(true) }()
+			go func() { b.WaitForBatch(); awake.Store(true) }()
 			synctest.Wait()
 			require.NoError(t, b.Append(entry(true, 1)))
 			synctest.Wait()

@@ -98,7 +98,7 @@ func (r *replayer) skipEmptyFirstSegment(g group, segment uint64) error {
 		}
 	}
 	r.emptyFirst = nil
-	r.out.Unbegun = true
+	r.out.SkippedEmptyFirst = true
 	return nil
 }
 
@@ -130,7 +130,7 @@ func (r *replayer) finishWithEmptyLog(damaged bool) (Recovered, error) {
 	}
 	// Continue from the sequence number that Close recorded. If a crash leaves the empty segment first, the next
 	// group then proves that nothing is missing.
-	return Recovered{At: Position{Sequence: r.extent.Closed.Sequence}, Live: r.out.Live, Unbegun: true}, nil
+	return Recovered{At: Position{Sequence: r.extent.Closed.Sequence}, Live: r.out.Live, SkippedEmptyFirst: true}, nil
 }
 
 // followsReleasedSegment reports whether g was written directly after a group in a segment numbered below from.

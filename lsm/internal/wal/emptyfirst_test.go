@@ -44,7 +44,7 @@ func TestUnbegunSegment(t *testing.T) {
 	for _, reached := range []int{0, GroupHeaderBytes} {
 		found, err := twoSegments(t, true, func(b []byte) { clear(b[reached:]) })
 		require.NoError(t, err)
-		require.True(t, found.Unbegun)
+		require.True(t, found.SkippedEmptyFirst)
 		require.Equal(t, "records", tailOf(t, found))
 	}
 }

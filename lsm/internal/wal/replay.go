@@ -30,7 +30,7 @@ type Recovered struct {
 	Damaged uint64
 	// SkippedEmptyFirst is set if the log's first segment had no group and was skipped. Data loss is very unlikely
 	// but cannot always be ruled out; see emptyfirst.go.
-	Unbegun bool
+	SkippedEmptyFirst bool
 }
 
 // An Extent holds what the manifest and the directory record about the start and end of the log.

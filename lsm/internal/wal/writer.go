@@ -143,7 +143,7 @@ func (w *Writer) Rotate(b []byte) error { return w.rotate(b, true) }
 
 // RotateWithoutPrealloc is like Rotate, but does not preallocate space if it has to create a segment. Use it when
 // the volume's free space is needed for something else.
-func (w *Writer) RotateSparing(b []byte) error { return w.rotate(b, false) }
+func (w *Writer) RotateWithoutPrealloc(b []byte) error { return w.rotate(b, false) }
 
 func (w *Writer) rotate(b []byte, allocate bool) error {
 	if defences.SegmentSync {
@@ -451,7 +451,7 @@ func (w *Writer) NextHasSpace(n int) bool {
 }
 
 // ExtendCapacity lets the current segment grow further, for when no new segment is available.
-func (w *Writer) Outgrow() { w.capacity = max(w.capacity, w.off) + FirstCapacity }
+func (w *Writer) ExtendCapacity() { w.capacity = max(w.capacity, w.off) + FirstCapacity }
 
 // nextGroupHeader returns the header that makes b the next group in the log.
 func (w *Writer) nextGroupHeader(b []byte, salt uint64) (group, error) {
@@ -566,7 +566,7 @@ func (w *Writer) Trim() error {
 
 // RemoveIdleSegments removes the segments waiting to be recycled, to free space while the log is idle. It may be
 // called by any goroutine.
-func (w *Writer) Shed() {
+func (w *Writer) RemoveIdleSegments() {
 	w.free.Lock()
 	remove := w.free.idle
 	w.free.idle = nil
@@ -586,13 +586,13 @@ func (w *Writer) Shrink() error {
 	w.free.capacity = 0
 	w.free.largest = 0
 	w.free.Unlock()
-	w.Shed()
+	w.RemoveIdleSegments()
 	return w.DropNext()
 }
 
 // SetPreallocLimit limits the preallocation of new segments to n bytes, or FirstCapacity if that is more. It may be
 // called by any goroutine.
-func (w *Writer) Limit(n int64) {
+func (w *Writer) SetPreallocLimit(n int64) {
 	w.free.Lock()
 	defer w.free.Unlock()
 	w.free.preallocLimit = n
@@ -600,7 +600,7 @@ func (w *Writer) Limit(n int64) {
 
 // LargestSegmentBytes returns the size of the largest segment created since the last Shrink. It may be called by
 // any goroutine.
-func (w *Writer) Largest() int64 {
+func (w *Writer) LargestSegmentBytes() int64 {
 	w.free.Lock()
 	defer w.free.Unlock()
 	return w.free.largest

@@ -22,14 +22,14 @@ import (
 )
 
 // Holds returns the node's local records by key.
-func Holds(db *kvstore.DB) (map[string]check.Holding, error) {
-	all := map[string]check.Holding{}
+func Holds(db *kvstore.DB) (map[string]check.StoredRecord, error) {
+	all := map[string]check.StoredRecord{}
 	for rec, err := range tree(db).Scan(0, store.LastToken) {
 		if err != nil {
 			return nil, err
 		}
 		deleted := rec.Kind != lsm.Causal && paxos.ShownRecord(store.Record(rec)).Tombstone // A ballot's delete is stored as a value.
-		all[string(rec.Key)] = check.Holding{Dot: rec.Max, Tombstone: deleted,
+		all[string(rec.Key)] = check.StoredRecord{Dot: rec.Max, Tombstone: deleted,
 			Bytes: fmt.Sprintf("%v %d %d %q", rec.Max, rec.Kind, rec.Deadline, rec.Value)}
 	}
 	return all, nil
@@ -91,7 +91,7 @@ func forgetSums(db *kvstore.DB) {
 	mu := field[sync.Mutex](sums, "mu", "Mutex")
 	mu.Lock()
 	defer mu.Unlock()
-	*field[store.Moment](sums, "mu", "moment") = store.Moment{}
+	*field[store.Generation](sums, "mu", "moment") = store.Generation{}
 }
 
 // Compact runs a full compaction on the node, which purges all eligible tombstones.
@@ -122,7 +122,7 @@ func Lose(db *kvstore.DB, key string, others ...string) (with int, err error) {
 	if err := tree(db).Doubt(lo, min(hi, store.LastToken), false); err != nil {
 		return 0, err
 	}
-	Store(db).Damage.Found(lsm.Range{})
+	Store(db).Damage.NoteCorruption(lsm.Range{})
 	return with, nil
 }
 
@@ -230,7 +230,7 @@ func EndRound(key string, stale *kvstore.DB, others ...*kvstore.DB) error {
 		if _, err := s.Horizons.CloseUpTo(partition, rec.Max.Stamp); err != nil {
 			return err
 		}
-		if err := s.Horizons.Record(partition, rec.Max.Stamp, s.Moment(v.Number), nil); err != nil {
+		if err := s.Horizons.Record(partition, rec.Max.Stamp, s.Generation(v.Number), nil); err != nil {
 			return err
 		}
 	}

@@ -49,8 +49,8 @@ func Miss(db *kvstore.DB, key string, owner uint64) {
 // Strain reports a client write with the given latency to the node's throttle for background work.
 func Strain(db *kvstore.DB, took time.Duration) {
 	t := &Store(db).Throttle
-	t.Began(run.Now(), nil)
-	t.Ended(run.Now().Add(-took), nil, nil)
+	t.NoteWriteStart(run.Now(), nil)
+	t.NoteWriteEnd(run.Now().Add(-took), nil, nil)
 }
 
 // Charge counts bytes of background work against the node's throttle.
@@ -64,7 +64,7 @@ func TakeRound(db *kvstore.DB) (statuses []replica.Status) {
 	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: []uint64{UID(db)}, Partitions: v.Owned,
 		Horizon: vclock.NewStamp(life.Clock().Add(-life.MaxRequest))}
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord, replica.RoundRecord} {
-		reply, _ := repairOf(db).AskStep(UID(db), m)
+		reply, _ := repairOf(db).RequestStep(UID(db), m)
 		statuses = append(statuses, reply.Status)
 	}
 	return statuses
@@ -73,8 +73,8 @@ func TakeRound(db *kvstore.DB) (statuses []replica.Status) {
 // DriveRounds immediately runs the horizon rounds that the node is responsible for, and returns their errors.
 func DriveRounds(db *kvstore.DB) (failed []error) {
 	v := Cluster(db).View()
-	for _, g := range repairOf(db).Driven(v) {
-		failed = append(failed, repairOf(db).Round(v, g))
+	for _, g := range repairOf(db).DrivenGroups(v) {
+		failed = append(failed, repairOf(db).RunRound(v, g))
 	}
 	return failed
 }
@@ -97,7 +97,7 @@ func Exchange(db *kvstore.DB) (bytes int, err error) {
 	v := Cluster(db).View()
 	for _, n := range v.Nodes {
 		if !n.Local() && v.Shared(n.UID).Len() > 0 {
-			r, err := repairOf(db).Exchange(lifeOf(db).Context(), n.UID, repair.Piece{Purpose: repair.Routine, AboveHorizon: true})
+			r, err := repairOf(db).Exchange(lifeOf(db).Context(), n.UID, repair.Chunk{Purpose: repair.Routine, AboveHorizon: true})
 			if err != nil {
 				return 0, err
 			}
@@ -112,7 +112,7 @@ func Exchange(db *kvstore.DB) (bytes int, err error) {
 func ExchangeWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
 	v := Cluster(db).View()
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
-	_, err = repairOf(db).Exchange(lifeOf(db).Context(), uid, repair.Piece{Partitions: partitions})
+	_, err = repairOf(db).Exchange(lifeOf(db).Context(), uid, repair.Chunk{Partitions: partitions})
 	q := replica.OpenExchange{To: uid, Epoch: v.Number, From: UID(db), Range: merkle.Range{Hi: store.LastToken},
 		Floors: replica.FloorRuns(Store(db).Horizons.Dots()), Partitions: partitions}
 	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
@@ -142,7 +142,7 @@ func EnterEpoch(db *kvstore.DB) (end func()) {
 	step := make(chan struct{})
 	go func() {
 		defer close(step)
-		_ = Store(db).Enter(chain, nil, func() {
+		_ = Store(db).InstallEpochs(chain, nil, func() {
 			step <- struct{}{}
 			step <- struct{}{}
 		})
@@ -174,9 +174,9 @@ func KeepHint(db *kvstore.DB, r replica.KeyRecord, owner uint64) {
 // KeepCounted asks the node to keep a sloppy-quorum hint for member, timestamped ahead into the future. It returns
 // the node's response.
 func KeepCounted(db *kvstore.DB, key string, member uint64, ahead time.Duration) replica.Status {
-	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.In(ahead), Actor: 1}, Value: []byte("v")}
+	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.StampIn(ahead), Actor: 1}, Value: []byte("v")}
 	kept := make(chan replica.Status, 1)
-	(*field[*hints.Hints](db, "hints")).Count(Store(db).Place().Number, replica.KeyRecord{Key: []byte(key), Record: rec},
+	(*field[*hints.Hints](db, "hints")).KeepSloppy(Store(db).Place().Number, replica.KeyRecord{Key: []byte(key), Record: rec},
 		[]uint64{member}, func(s replica.Status) { kept <- s })
 	return <-kept
 }
@@ -188,10 +188,10 @@ func RoundByHand(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error)
 	life := lifeOf(db)
 	g := v.Groups()[0]
 	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: g.Owners, Partitions: g.Partitions,
-		Horizon: Store(db).Clock.In(-life.MaxRequest - life.MaxClockOffset)}
+		Horizon: Store(db).Clock.StampIn(-life.MaxRequest - life.MaxClockOffset)}
 	return func(owner *kvstore.DB, step byte) error {
 		m.Step = step
-		_, err := repairOf(owner).AskStep(UID(owner), m)
+		_, err := repairOf(owner).RequestStep(UID(owner), m)
 		return err
 	}
 }

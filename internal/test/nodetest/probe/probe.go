@@ -48,7 +48,7 @@ func Owner(db *kvstore.DB) *owner.Owner { return coordOf(db).Owner() }
 // Mover returns the component that carries out membership changes.
 func Mover(db *kvstore.DB) *move.Mover { return *field[*move.Mover](db, "move") }
 
-func lifeOf(db *kvstore.DB) *run.Life           { return *field[*run.Life](db, "life") }
+func lifeOf(db *kvstore.DB) *run.Lifecycle      { return *field[*run.Lifecycle](db, "life") }
 func repairOf(db *kvstore.DB) *repair.Repair    { return *field[*repair.Repair](db, "repair") }
 func coordOf(db *kvstore.DB) *coord.Coordinator { return *field[*coord.Coordinator](db, "coord") }
 func tree(db *kvstore.DB) *lsm.Tree             { return Store(db).Engine().(*lsm.Tree) }
