@@ -218,7 +218,9 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	}
 	cold := o.ColdDir
 	if o.FS == nil || o.FS == vfs.OS {
-		dir, from, cold = filename.Portable(dir), filename.AllPortable(from), filename.Portable(cold)
+		dir = filename.Portable(dir)
+		from = filename.AllPortable(from)
+		cold = filename.Portable(cold)
 	}
 	opts := (&Options{NodeID: o.NodeID, Cluster: o.Cluster, Logger: o.Logger, FS: o.FS}).withDefaults(dir)
 	if err := opts.validate(); err != nil {
@@ -418,7 +420,8 @@ func (db *DB) openArchive() {
 		config.Remote, config.Keep, config.Every = remote(a.Bucket, a.Keys), cmp.Or(a.Keep, 7*24*time.Hour), cmp.Or(a.Every, time.Second)
 		db.archiver = archiver.New(db.life, db.store, db.cluster, config)
 	}
-	db.restorer.Cluster, db.restorer.Archiver = db.cluster, db.archiver
+	db.restorer.Cluster = db.cluster
+	db.restorer.Archiver = db.archiver
 	db.archiveDoubt = db.doubtArchive(config.LocalState)
 	if db.archiveDoubt != nil {
 		o.Logger.Warn("kvstore: " + db.archiveDoubt.Error())

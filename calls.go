@@ -189,22 +189,26 @@ func applyOptions[Option any](w *coord.Write, opts []Option) error {
 	for _, o := range opts {
 		switch o := any(o).(type) {
 		case ttlOption:
-			w.TTL, w.Expires = time.Duration(o), 0
+			w.TTL = time.Duration(o)
+			w.Expires = 0
 			if w.TTL < time.Millisecond {
 				return errs.Invalidf("TTL is %v; use at least 1ms, or no TTL for a value that never expires", w.TTL)
 			}
 		case expiresOption:
-			w.TTL, w.Expires = 0, int64(o)
+			w.TTL = 0
+			w.Expires = int64(o)
 		case absentOption:
 			w.IfAbsent = true
 		case unchangedOption:
-			w.IfUnchanged, w.Seen = true, o.version.seen
+			w.IfUnchanged = true
+			w.Seen = o.version.seen
 		case keepTTLOption:
 			w.KeepTTL = true
 		case allOptions:
 			w.Options, w.Causal = *o.Options, o.Replaces
 			if w.Op == coord.OpDelete {
-				w.TTL, w.KeepTTL = 0, false
+				w.TTL = 0
+				w.KeepTTL = false
 			}
 			if w.TTL != 0 && w.TTL < time.Millisecond {
 				return errs.Invalidf("TTL is %v; use at least 1ms", w.TTL)
@@ -212,7 +216,9 @@ func applyOptions[Option any](w *coord.Write, opts []Option) error {
 		case sloppyOption:
 			w.Sloppy = true
 		case replacesOption:
-			w.Causal, w.Replaces, w.Seen = true, true, o.version.seen
+			w.Causal = true
+			w.Replaces = true
+			w.Seen = o.version.seen
 		}
 	}
 	return checkStrong(w)
@@ -269,22 +275,29 @@ func (allOptions) changeOption()       {}
 
 // mutationAt completes m with its place and with the options of its call, and gives their level.
 func mutationAt[Option any](p place, m crdt.Mutation, opts []Option) (crdt.Mutation, Consistency, error) {
-	m.Kind, m.Field = p.kind, p.field
-	expires, keep := false, false
+	m.Kind = p.kind
+	m.Field = p.field
+	expires := false
+	keep := false
 	for _, o := range opts {
 		switch o := any(o).(type) {
 		case nil, Consistency:
 		case RequestID:
 			m.Request = string(o)
 		case ttlOption:
-			m.TTL, m.IfNone, expires = time.Duration(o), false, true
+			m.TTL = time.Duration(o)
+			m.IfNone = false
+			expires = true
 		case ttlIfNoneOption:
-			m.TTL, m.IfNone, expires = time.Duration(o), true, true
+			m.TTL = time.Duration(o)
+			m.IfNone = true
+			expires = true
 		case expiresOption:
 			if o == 0 {
 				return m, Default, errs.Invalidf("a change cannot take an expiry away{; to keep it, leave ExpiresAt out|}")
 			}
-			m.TTL, m.IfNone = max(time.UnixMilli(int64(o)).Sub(run.Now()), time.Millisecond), false
+			m.TTL = max(time.UnixMilli(int64(o)).Sub(run.Now()), time.Millisecond)
+			m.IfNone = false
 		case keepTTLOption:
 			keep = true
 		default:
@@ -294,7 +307,7 @@ func mutationAt[Option any](p place, m crdt.Mutation, opts []Option) (crdt.Mutat
 	if expires && m.TTL < time.Millisecond {
 		return m, Default, errs.Invalidf("TTL is %v; use at least 1ms", m.TTL)
 	}
-	m.IfNone = m.IfNone || keep && m.TTL != 0
+	m.IfNone = m.IfNone || (keep && m.TTL != 0)
 	return m, levelIn(opts, Default), nil
 }
 

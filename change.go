@@ -240,7 +240,8 @@ func (db *DB) estimate(ctx context.Context, v *cluster.View, moves []ring.Move) 
 	for _, m := range moves {
 		moving.Add(int(m.Partition))
 	}
-	sizes, gets := db.move.EstimateSizes(ctx, v, moving), map[string]int64{}
+	sizes := db.move.EstimateSizes(ctx, v, moving)
+	gets := map[string]int64{}
 	for _, m := range moves {
 		bytes += sizes[int(m.Partition)]
 		gets[m.To] += sizes[int(m.Partition)]
@@ -379,10 +380,15 @@ func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, 
 			r, err = db.repair.ExchangeAcrossRounds(ctx, n.UID, piece)
 			return err
 		})
-		if p.Differed, p.Sent, p.Received, p.Bytes = r.Tokens, r.Sent, r.Received, r.Bytes; err != nil {
+		p.Differed = r.Tokens
+		p.Sent = r.Sent
+		p.Received = r.Received
+		p.Bytes = r.Bytes
+		if err != nil {
 			return yield(p, fmt.Errorf("kvstore: repair with %s: %w", n.ID, err)) && ctx.Err() == nil && !errors.Is(err, ErrClosed)
 		}
-		p.Partitions, piece.From = r.FinishedPartitions(v, piece.Partitions).Len(), r.End+1
+		p.Partitions = r.FinishedPartitions(v, piece.Partitions).Len()
+		piece.From = r.End + 1
 		if !yield(p, nil) || ctx.Err() != nil {
 			return false
 		}

@@ -372,7 +372,7 @@ func (o *Options) archiveFromEnv() error {
 	case o.Archive != nil:
 	case settings.IsEmpty("ARCHIVE"):
 		o.missingArchive = "KVSTORE_ARCHIVE is given, but empty, so the node keeps no archive; set it to a URL, or leave it out"
-	case a.Keep != 0 || a.Every != 0 || o.RestoreFrom == nil && (a.Keys != nil || a.Unencrypted):
+	case a.Keep != 0 || a.Every != 0 || (o.RestoreFrom == nil && (a.Keys != nil || a.Unencrypted)):
 		o.missingArchive = "settings of an archive are given without KVSTORE_ARCHIVE, so the node keeps no archive; set that to a URL, or leave them out"
 	}
 	return err
@@ -406,7 +406,9 @@ func (o *Options) tlsFromEnv() (err error) {
 	if file := settings.Variable("CLIENT_CA"); file != "" && o.ClientCAs == nil && o.GetClientCAs == nil {
 		o.GetClientCAs, err = settings.Authorities(log, o.doubts, "KVSTORE_CLIENT_CA", file)
 	}
-	ca, cert, key := settings.Variable("TLS_CA"), settings.Variable("TLS_CERT"), settings.Variable("TLS_KEY")
+	ca := settings.Variable("TLS_CA")
+	cert := settings.Variable("TLS_CERT")
+	key := settings.Variable("TLS_KEY")
 	switch {
 	case err != nil || o.TLS != nil || ca+cert+key == "":
 		return err

@@ -108,7 +108,8 @@ func (db *DB) reread(ctx context.Context, r *expiringReads, indexes []int) (open
 func (db *DB) deleteOrReread(ctx context.Context, level Consistency, it Item, got coord.Found) (_ Item, err error) {
 	key := it.Key
 	for attempt := 1; ; attempt++ {
-		began, readAt := db.cluster.Time(), level
+		began := db.cluster.Time()
+		readAt := level
 		if it.found {
 			got, err = db.coord.ReadAgain(ctx, key, coord.Level(level))
 		} else {

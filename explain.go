@@ -78,7 +78,8 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 	for _, i := range v.Fallbacks(e.Partition) {
 		e.Fallbacks = append(e.Fallbacks, v.Nodes[i].ID)
 	}
-	owners, began := v.Ring.Owners(e.Partition), run.Now()
+	owners := v.Ring.Owners(e.Partition)
+	began := run.Now()
 	e.Replicas = make([]ReplicaState, len(owners))
 	reports := db.inspect.Explain(v, []byte(key), deadline)
 	var reads sync.WaitGroup
@@ -96,7 +97,8 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 			continue
 		}
 		for n, i := range owners {
-			if e.Replicas[n].addKept(v.Nodes[i].UID, v.Nodes[from].ID, t.Missed); t.Owner && int(i) == from {
+			e.Replicas[n].addKept(v.Nodes[i].UID, v.Nodes[from].ID, t.Missed)
+			if t.Owner && int(i) == from {
 				e.Replicas[n].Promised, e.Replicas[n].Horizon = stampTime(t.Promised), stampTime(t.Recorded)
 				highest = replica.Horizon{Promised: max(highest.Promised, t.Promised), Recorded: max(highest.Recorded, t.Recorded)}
 			}

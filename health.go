@@ -169,13 +169,14 @@ func (o *Options) localLevels() bool {
 func checkReach(v *cluster.View, level Consistency) error {
 	up, all := 0, 0
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; v.Members[i].Weight > 0 && (n.Near || level != LocalOne && level != LocalQuorum) {
-			if all++; n.Up() {
+		if n := &v.Nodes[i]; v.Members[i].Weight > 0 && (n.Near || (level != LocalOne && level != LocalQuorum)) {
+			all++
+			if n.Up() {
 				up++
 			}
 		}
 	}
-	if up == 0 || 2*up < all && level != One && level != LocalOne {
+	if up == 0 || (2*up < all && level != One && level != LocalOne) {
 		return notReadyf("this node reaches only %d of the %d members that hold data", up, all)
 	}
 	return nil
@@ -275,7 +276,7 @@ func (db *DB) askOthers(deadline time.Time) hearsay {
 // them none.
 func (db *DB) checkPace(p *proof, took time.Duration, ownSyncs uint64) error {
 	moves := db.store.Engine().Metrics().Syncs > p.syncs+ownSyncs && p.before <= 2*proofWait
-	if took < proofWait || moves && took <= 2*proofWait || took <= db.inspect.StalledAfter() && db.inspect.OthersAreSlow(paceAskWait) {
+	if took < proofWait || (moves && took <= 2*proofWait) || (took <= db.inspect.StalledAfter() && db.inspect.OthersAreSlow(paceAskWait)) {
 		return nil
 	}
 	return notReadyf("the log takes %v or more to sync; check the disk", took.Round(time.Millisecond))
@@ -314,7 +315,8 @@ func (db *DB) watchLimits() {
 		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes, MemoryBytes: db.opts.MemoryBytes,
 		HandoverBytes: db.opts.handoverBytes()}
 	if db.opts.Seed == 0 { // a repeatable run does not depend on its process
-		g.System, g.MaxFiles = vfs.OS, vfs.MaxFiles
+		g.System = vfs.OS
+		g.MaxFiles = vfs.MaxFiles
 	}
 	db.limits.Start(db.life, g)
 }

@@ -148,7 +148,9 @@ func (v Version) Clock() vclock.Version { return v.seen }
 // NewQuorumError completes e with the error that it wraps, such as ErrUnavailable, and its
 // outcome. cause only adds to the text, and may be nil.
 func NewQuorumError(e QuorumError, kind, cause error, o Outcome) *QuorumError {
-	e.kind, e.cause, e.outcome = kind, cause, o
+	e.kind = kind
+	e.cause = cause
+	e.outcome = o
 	return &e
 }
 

@@ -165,7 +165,9 @@ func (r Resolver) item(key string, rec replica.Record, now func() time.Time) (It
 	}
 	it := Item{Key: key, Version: Version{coord.PlainVersion(rec.Dot)}, Modified: vclock.StampTime(rec.Dot.Stamp), Expires: deadlineTime(rec.Deadline)}
 	if expired := rec.Deadline != 0 && rec.Expired(now().UnixMilli()) && defences.TTL; !expired && !rec.Tombstone {
-		if it.found, it.Value = true, rec.Value; it.Value == nil {
+		it.found = true
+		it.Value = rec.Value
+		if it.Value == nil {
 			it.Value = []byte{}
 		}
 	}
@@ -176,7 +178,8 @@ func (r Resolver) item(key string, rec replica.Record, now func() time.Time) (It
 // them. Counters, sets and maps merge by themselves. Values are copied, but with takeOver not that of a set's
 // only sibling.
 func (r Resolver) resolve(key string, set vclock.Set, now time.Time, takeOver bool) Item {
-	version, alive := paxos.VersionOf(set), siblings.Alive(set, now)
+	version := paxos.VersionOf(set)
+	alive := siblings.Alive(set, now)
 	switch {
 	case len(set.Siblings) == 0:
 		return Item{Key: key, Version: Version{version}}

@@ -193,7 +193,8 @@ func (db *DB) Update(ctx context.Context, key string, fn func(Item) ([]byte, err
 // update is Update for the key and the options of w.
 func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, error)) (Item, error) {
 	key := w.Key
-	w.Op, w.Value = coord.OpUpdate, nil
+	w.Op = coord.OpUpdate
+	w.Value = nil
 	switch err := db.prepare(&w, db.opts.Write); {
 	case err != nil:
 		return Item{Key: key}, err
@@ -239,7 +240,9 @@ func (db *DB) changed(w coord.Write, it Item, fn func(Item) ([]byte, error)) (co
 	value, err := fn(it)
 	switch {
 	case errors.Is(err, DeleteKey):
-		w.Op, w.TTL, w.Expires = coord.OpDelete, 0, 0
+		w.Op = coord.OpDelete
+		w.TTL = 0
+		w.Expires = 0
 		return w, nil
 	case err != nil:
 		return w, err

@@ -147,13 +147,16 @@ func start(dir string, o *Options) (*DB, error) {
 
 // open builds the node from the bottom up.
 func (db *DB) open(dir string, given *Options) (err error) {
-	o, life, replies := &db.opts, db.life, new(transport.Flusher)
+	o := &db.opts
+	life := db.life
+	replies := new(transport.Flusher)
 	if db.store, err = store.Open(life, o.storeConfig(dir, replies.Flush)); err != nil {
 		return err
 	}
 	db.restorer = archiver.NewRestorer(life, db.store, db.opts.MemoryBytes)
 	config := o.clusterConfig(func(v *cluster.View) error { return db.checkFormed(v, given) })
-	config.Origin, config.Archives = db.restorer, o.Archive != nil
+	config.Origin = db.restorer
+	config.Archives = o.Archive != nil
 	db.cluster = cluster.New(life, db.store, config)
 	db.openArchive()
 	ow := owner.New(life, db.store, db.cluster, replies)

@@ -51,7 +51,8 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, pac
 		}
 	}
 	defer db.timed(callGetMany, level).stop()
-	items, failed := alloc(len(keys)), make([]error, len(keys))
+	items := alloc(len(keys))
+	failed := make([]error, len(keys))
 	for i, key := range keys {
 		items[i].Key, failed[i] = key, db.checkKey(key)
 	}
@@ -122,7 +123,8 @@ func (b *Batch) All() iter.Seq2[string, []byte] {
 // Reset empties the batch and keeps its memory.
 func (b *Batch) Reset() {
 	clear(b.ops)
-	b.ops, b.bytes = b.ops[:0], 0
+	b.ops = b.ops[:0]
+	b.bytes = 0
 }
 
 // Apply carries out the writes of b, at the level in opts, else Options.Write,
@@ -149,10 +151,13 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 		return err
 	}
 	defer db.timed(callApply, level).stop()
-	keys, writes, failed := make([]string, b.Len()), writeSlices.Get(b.Len()), make([]error, b.Len())
+	keys := make([]string, b.Len())
+	writes := writeSlices.Get(b.Len())
+	failed := make([]error, b.Len())
 	defer writeSlices.Put(writes)
 	for i := range b.ops {
-		o, w := &b.ops[i], &writes[i]
+		o := &b.ops[i]
+		w := &writes[i]
 		keys[i], w.Op, w.Key, w.Value = o.key, o.op, o.key, o.value
 		failed[i] = cmp.Or(db.checkKey(o.key), applyOptions(w, o.put), applyOptions(w, o.delete), db.prepare(w, level))
 		if failed[i] == nil && (w.Level == coord.Strong || w.KeepTTL) {

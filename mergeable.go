@@ -93,7 +93,8 @@ func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency
 	}
 	// Callers decode what they get, so a removal from nothing gives the empty state, under any dot.
 	empty, err := crdt.State{}.Apply(*w.Mutation, vclock.Dot{Stamp: 1})
-	it.Value, it.found = empty.Append(nil), true
+	it.Value = empty.Append(nil)
+	it.found = true
 	return it, err
 }
 
@@ -117,7 +118,8 @@ func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (mad
 	}
 	defer db.life.Calls.Leave()
 	defer db.timed(callMutate, level).stop()
-	w.Op, w.Level = coord.OpUpdate, coord.Level(level)
+	w.Op = coord.OpUpdate
+	w.Level = coord.Level(level)
 	made, err = db.coord.Mutate(ctx, w)
 	return made, db.outward(err)
 }

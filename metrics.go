@@ -145,7 +145,10 @@ func (db *DB) Metrics() Metrics {
 	m.Limits = db.readLimits(wording.Own(), true)
 	m.Ballots, m.Outbid, m.Seals = c.Ballots.Load(), c.Outbid.Load(), c.Seals.Load()
 	w := db.watches.Metrics()
-	m.Watches, m.StaleWatches, m.WatchLinks, m.WatchBytes = w.Watches, w.Stale, w.Links, w.Bytes
+	m.Watches = w.Watches
+	m.StaleWatches = w.Stale
+	m.WatchLinks = w.Links
+	m.WatchBytes = w.Bytes
 	m.WatchReports, m.WatchListings = db.watches.Counts.Reports.Load(), db.watches.Counts.Listings.Load()
 	for _, kept := range db.hints.Pending() {
 		m.PendingHints += kept.Hints
@@ -266,7 +269,8 @@ func (s stopwatch) stop() {
 }
 
 func (s stopwatch) record() {
-	took, i := run.Since(s.into.began)-s.start, 0
+	took := run.Since(s.into.began) - s.start
+	i := 0
 	for i < len(latencyBounds) && took > latencyBounds[i] {
 		i++
 	}
@@ -280,7 +284,8 @@ func (s stopwatch) record() {
 // levelIndex is the place of a call's level in levelLabels.
 func (db *DB) levelIndex(call callKind, level Consistency) int {
 	if level == Default {
-		if level = db.opts.Read; call >= callPut {
+		level = db.opts.Read
+		if call >= callPut {
 			level = db.opts.Write
 		}
 	}

@@ -75,7 +75,7 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 				}
 			}
 			itemSlices.Put(items)
-			if err != nil && !yield(Item{}, err) || !more {
+			if (err != nil && !yield(Item{}, err)) || !more {
 				return
 			}
 		}
@@ -211,7 +211,8 @@ func (g Group) DeleteAll(ctx context.Context, kv KV, opts ...BatchOption) error 
 		if err != nil {
 			return err
 		}
-		if b.Delete(it.Key); b.Len() < keysAtOnce {
+		b.Delete(it.Key)
+		if b.Len() < keysAtOnce {
 			continue
 		}
 		if err := kv.Apply(ctx, &b, opts...); err != nil {

@@ -116,7 +116,8 @@ func (s served) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 var batchOpSlices run.SlicePool[batchOp]
 
 func (s served) apply(ctx context.Context, q *wire.Request) wire.Reply {
-	b, options := Batch{ops: batchOpSlices.Get(len(q.Entries))[:0]}, make([]PutOption, len(q.Entries))
+	b := Batch{ops: batchOpSlices.Get(len(q.Entries))[:0]}
+	options := make([]PutOption, len(q.Entries))
 	defer func() { batchOpSlices.Put(b.ops) }()
 	for i := range q.Entries {
 		e := &q.Entries[i]
@@ -155,7 +156,8 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	var page wire.Page
 	added := page.Add(results)
 	if added < len(results) {
-		page.More, page.Body = true, []byte(results[added-1].Item.Key)
+		page.More = true
+		page.Body = []byte(results[added-1].Item.Key)
 		page.Number = ring.Token(results[added-1].Item.Key)
 		return page.Reply
 	}
@@ -167,7 +169,10 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 			after = results[len(results)-1].Item.Key
 		}
 	}
-	page.Err, page.More, page.Body, page.Number = q.Caller.Conceal(sentError(err)), more, []byte(after), token
+	page.Err = q.Caller.Conceal(sentError(err))
+	page.More = more
+	page.Body = []byte(after)
+	page.Number = token
 	return page.Reply
 }
 
@@ -180,7 +185,7 @@ func (s served) visiblePage(ctx context.Context, scan *coord.Scan, caller *acces
 		results, more, err = nextPage(ctx, s.db, scan, wire.NewResults, setScanned)
 		results = slices.DeleteFunc(results, func(r wire.Result) bool { return !caller.Sees(r.Item.Key) })
 		after, token := scan.Position()
-		if len(results) > 0 || !more || err != nil || caller.Sees(after) || !first && token > from {
+		if len(results) > 0 || !more || err != nil || caller.Sees(after) || (!first && token > from) {
 			return results, from, more, err
 		}
 	}
@@ -219,7 +224,9 @@ func (it *Item) sent() (w wire.Item) {
 
 // sendAs is sent that fills in an item which is zero.
 func (it *Item) sendAs(w *wire.Item) {
-	w.Value, w.Found, w.Conflicted = it.Value, it.found, it.conflicted
+	w.Value = it.Value
+	w.Found = it.found
+	w.Conflicted = it.conflicted
 	w.Version, w.Modified, w.Expires = it.Version.seen, sentTime(it.Modified), sentTime(it.Expires)
 	for i := range it.siblings {
 		w.Siblings = append(w.Siblings, it.siblings[i].sent())
@@ -253,8 +260,10 @@ func (s served) Layout(v *cluster.View) wire.Layout {
 	l := wire.Layout{Cluster: db.opts.Cluster, Node: db.store.Self.ID, DataCenter: db.opts.DataCenter, MaxRequest: db.life.MaxRequest}
 	l.Bundles = db.opts.Read == Quorum && db.opts.Write == Quorum && !db.KeepsSiblings() && !db.opts.SloppyQuorum
 	if v != nil {
-		l.ClusterID, l.Epoch = hex.EncodeToString(v.Cluster[:]), v.Number
-		l.Ready, l.Degraded = db.cluster.Ready(), v.Self >= 0 && v.Nodes[v.Self].Degraded
+		l.ClusterID = hex.EncodeToString(v.Cluster[:])
+		l.Epoch = v.Number
+		l.Ready = db.cluster.Ready()
+		l.Degraded = v.Self >= 0 && v.Nodes[v.Self].Degraded
 		for i := range v.Nodes {
 			l.Addrs = append(l.Addrs, v.Nodes[i].Addr)
 		}
@@ -281,10 +290,12 @@ func (s served) inspect(ctx context.Context, q *wire.Request) wire.Reply {
 		e, err := s.db.Explain(ctx, q.Key)
 		var reasons []wire.Result // which JSON cannot carry
 		for i, r := range e.Replicas {
-			reasons, e.Replicas[i].Err = append(reasons, wire.Result{Err: r.Err}), nil
+			reasons = append(reasons, wire.Result{Err: r.Err})
+			e.Replicas[i].Err = nil
 		}
 		for i, r := range e.Silent {
-			reasons, e.Silent[i].Err = append(reasons, wire.Result{Err: r.Err}), nil
+			reasons = append(reasons, wire.Result{Err: r.Err})
+			e.Silent[i].Err = nil
 		}
 		p := jsonReply(e, err)
 		p.Results = reasons
@@ -347,7 +358,8 @@ func changeIn(q *wire.Request) (c Change, err error) {
 }
 
 func jsonReply(value any, err error) (p wire.Reply) {
-	if p.Body, p.Err = json.Marshal(value); err != nil {
+	p.Body, p.Err = json.Marshal(value)
+	if err != nil {
 		p.Err = sentError(err)
 	}
 	return p

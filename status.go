@@ -169,7 +169,9 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	s.Format = v.Format()
 	s.HorizonAge, s.HintAge, s.CatchUpAge = db.store.Horizons.Age(), db.hints.BacklogAge(), db.repair.CatchUpAge()
 	s.MoveAge, s.CompactionAge = db.move.StreamingAge(), db.store.Engine().Metrics().DebtAge
-	states, kept, now := db.cluster.Gossip(), db.hints.Pending(), run.Now()
+	states := db.cluster.Gossip()
+	kept := db.hints.Pending()
+	now := run.Now()
 	var asking sync.WaitGroup
 	if !v.Settled() && v.Self >= 0 {
 		asking.Go(func() { s.Change = new(progressOf(db.move.Progress(ctx, v))) })
@@ -189,11 +191,14 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 			Standby: v.Standing(i).Standby, Stopping: v.Standing(i).Stop != 0,
 			Joining: v.Standing(i).Joining, Leaving: v.Standing(i).Leaving, Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
 		if g, ok := states[n.ID]; ok {
-			m.State, m.Incarnation, m.Degraded = g.State.String(), g.Incarnation, v.Nodes[i].Degraded
+			m.State = g.State.String()
+			m.Incarnation = g.Incarnation
+			m.Degraded = v.Nodes[i].Degraded
 			m.HeartbeatAge = max(now.Sub(g.Seen), 0)
 		}
 		if m.Self {
-			m.State, m.HeartbeatAge = gossip.Alive.String(), 0
+			m.State = gossip.Alive.String()
+			m.HeartbeatAge = 0
 		}
 		s.Members = append(s.Members, m)
 		for _, l := range c.Links {
@@ -244,12 +249,15 @@ func (s Status) String() string {
 	}
 	var b strings.Builder
 	replicas := s.replicas()
-	wanted, each, where := "", "", ""
+	wanted := ""
+	each := ""
+	where := ""
 	if replicas < s.N {
 		wanted = " wanted"
 	}
 	if slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.DataCenter != s.Members[0].DataCenter }) {
-		each, where = " in each data centre", ", overall or in a data centre"
+		each = " in each data centre"
+		where = ", overall or in a data centre"
 	}
 	fmt.Fprintf(&b, "cluster %s, epoch %d, %d replicas%s%s, seen by %s\n", s.Cluster, s.Epoch, s.N, wanted, each, s.NodeID)
 	if each != "" {
@@ -466,7 +474,8 @@ func (s Status) centres() (lines string) {
 		var bytes uint64
 		for _, l := range s.Links {
 			if l.From == s.NodeID && l.Up && slices.Contains(members[name], l.To) {
-				trip, bytes = max(trip, l.RoundTrip), bytes+l.SentBytes+l.ReceivedBytes
+				trip = max(trip, l.RoundTrip)
+				bytes = bytes + l.SentBytes + l.ReceivedBytes
 			}
 		}
 		lines += fmt.Sprintf("data centre %q: %s", name, strings.Join(members[name], ", "))

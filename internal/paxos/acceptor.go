@@ -161,7 +161,8 @@ func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 func compareBallots(p, q *Prepare) int { return Dot(p.Ballot).Compare(Dot(q.Ballot)) }
 
 func (a *Acceptor) addLocked(first *entry, token uint64, key string) *entry {
-	s, e := &a.shards[token>>(64-lockBits)], &entry{key: key, next: first}
+	s := &a.shards[token>>(64-lockBits)]
+	e := &entry{key: key, next: first}
 	if s.entries == nil {
 		s.entries = map[uint64]*entry{}
 	}
@@ -179,7 +180,8 @@ func (a *Acceptor) promiseLocked(now time.Time, e *entry, p *Prepare) decision {
 		return decision{p, replica.Superseded, promise}
 	}
 	p.before, e.before = e.ballot, e.ballot
-	e.ballot, e.id = p.Ballot, p.ID
+	e.ballot = p.Ballot
+	e.id = p.ID
 	e.reading = true
 	e.leasedUntil = now.Add(p.Lease)
 	if worst.Leases {
@@ -215,14 +217,16 @@ func (a *Acceptor) NoteShown(p *Prepare, r *replica.Record, horizon uint64) (fir
 	first, mu := a.lock(p.Token)
 	defer mu.Unlock()
 	e := first.find(p.Key)
-	earlierObsolete, earlierShown := obsolete(p.before, r, horizon), e.shows(r, horizon)
+	earlierObsolete := obsolete(p.before, r, horizon)
+	earlierShown := e.shows(r, horizon)
 	// Only the prepare that has the ballot tells what that ballot has seen. TestLateReadOfAReleasedPrepare stages why:
 	//
 	//  1. Owner A promises ballot 20 to proposer P, and begins to read the key from its disk. P gives up and releases it.
 	//  2. A promises ballot 20 to proposer Q, and shows it the old value.
 	//  3. A stores a put, and the read for P finds that. Q has not seen the put, so A's answer with it is not firm.
 	if e != nil && e.ballot == p.Ballot && e.id == p.ID {
-		e.shown, e.hasShown = asShown(r, horizon), earlierObsolete || earlierShown
+		e.shown = asShown(r, horizon)
+		e.hasShown = earlierObsolete || earlierShown
 		e.shownExpired = p.FindsExpired && (earlierObsolete || e.shownExpired)
 		e.reading = false
 		if invariants.Enabled {

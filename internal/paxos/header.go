@@ -101,7 +101,8 @@ type receiptRoom [8]Receipt
 
 // headerIn is headerOf with the receipts in the memory of room, as far as that goes.
 func headerIn(room []Receipt, s *vclock.Sibling) Header {
-	h, n := headerWithoutReceipts(s), headerLen(s)
+	h := headerWithoutReceipts(s)
+	n := headerLen(s)
 	h.Receipts = room[:0]
 	if n <= headerBytes {
 		return h

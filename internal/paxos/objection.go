@@ -83,7 +83,8 @@ func (t *traces) note(token uint64, d vclock.Dot) {
 }
 
 func (t *traces) find(token uint64, d vclock.Dot) Use {
-	hash, use := hashOf(token, d), Unused
+	hash := hashOf(token, d)
+	use := Unused
 	switch first, second := t.slots(hash); {
 	case first.hash.Load() == hash, second.hash.Load() == hash:
 		use = Used

@@ -54,14 +54,16 @@ func (f *Found) sinceIn(room []Receipt) Header {
 	if slices.ContainsFunc(f.Siblings, isSeenBeside) {
 		// Those causal writes may descend from strong writes of which no receipt tells.
 		h.Since = f.Max()
-		h.SincePlain, h.Expiry = false, false
+		h.SincePlain = false
+		h.Expiry = false
 	}
 	return h
 }
 
 // Seal is the record that makes f chosen, without a change that callers could see. f must be Sealable.
 func (f *Found) Seal() vclock.Set {
-	h, shown := f.since(), vclock.Sibling{Tombstone: true}
+	h := f.since()
+	shown := vclock.Sibling{Tombstone: true}
 	if len(f.Siblings) > 0 && !f.IsPlain() {
 		return f.sealCausal(h)
 	}
@@ -127,14 +129,16 @@ func (f *Found) Sealable() bool {
 // Expire is the record that deletes what f holds, on nobody's behalf.
 func (f *Found) Expire() vclock.Set {
 	h := f.since()
-	h.Version, h.Expiry = Dot(f.Ballot), true
+	h.Version = Dot(f.Ballot)
+	h.Expiry = true
 	return vclock.Plain(f.sibling(&h, vclock.Sibling{Tombstone: true}))
 }
 
 // sibling is the value v under the ballot.
 func (f *Found) sibling(h *Header, v vclock.Sibling) vclock.Sibling {
 	if v.Tombstone {
-		v.Deadline, v.Value = deleted, nil
+		v.Deadline = deleted
+		v.Value = nil
 	}
 	return vclock.Sibling{Dot: Dot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
 }
@@ -238,14 +242,16 @@ func (p *Proposal) Write(f *Found, v Value) vclock.Set {
 func (p *Proposal) record(f *Found, v Value) vclock.Set {
 	var room receiptRoom
 	h := f.sinceIn(room[:])
-	h.Version, h.Expiry = v.Dot, v.Expiry
+	h.Version = v.Dot
+	h.Expiry = v.Expiry
 	if v.Dot.IsZero() {
 		h.Version = Dot(f.Ballot)
 	}
 	h.Receipts = slices.DeleteFunc(h.Receipts, func(r Receipt) bool { return r.Node == p.Node })
 	for len(h.Receipts) > 0 && (len(h.Receipts) >= maxReceipts || h.Receipts[0].Ballot < p.ReceiptsFrom) {
 		if dropped := Dot(h.Receipts[0].Ballot); h.Since.Less(dropped) && defences.Since {
-			h.Since, h.SincePlain = dropped, false
+			h.Since = dropped
+			h.SincePlain = false
 		}
 		h.Receipts = h.Receipts[1:]
 	}
@@ -325,7 +331,8 @@ func (p *Proposal) Fate(f *Found) (fate Fate, ballot uint64) {
 	if !p.InDoubt() || !defences.Receipts {
 		return Lost, 0
 	}
-	h, first := f.since(), Dot(p.sent[0])
+	h := f.since()
+	first := Dot(p.sent[0])
 	if h.SincePlain {
 		first = Dot(p.exposed)
 	}
@@ -380,7 +387,8 @@ func (b *Draft) Write(v Value) vclock.Set {
 	if v.Dot.IsZero() {
 		v.Dot = Dot(b.Ballot)
 	}
-	b.Set, b.last = b.writer.record(&b.Found, v), v
+	b.Set = b.writer.record(&b.Found, v)
+	b.last = v
 	b.last.Value = Shown(b.Siblings[0]).Value // the author may leave, and use its memory again
 	return b.Set
 }
