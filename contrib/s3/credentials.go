@@ -19,9 +19,9 @@ import (
 )
 
 // findCredentials takes the first source that is there. Amazon's library is stricter about a key and a role in the
-// environment than nodes that run may be, so only profiles and containers are left to its search. tokenService
+// environment than nodes that run may be, so only profiles and containers are left to its search. stsOptions
 // adjusts each client that assumes a role.
-func findCredentials(settings aws.Config, tokenService func(*sts.Options)) (*credentials.Credentials, error) {
+func findCredentials(settings aws.Config, configureSTS func(*sts.Options)) (*credentials.Credentials, error) {
 	variable := func(name string) string { return strings.TrimSpace(os.Getenv(name)) }
 	id := variable("AWS_ACCESS_KEY_ID")
 	secret := variable("AWS_SECRET_ACCESS_KEY")
@@ -34,24 +34,24 @@ func findCredentials(settings aws.Config, tokenService func(*sts.Options)) (*cre
 		if _, err := os.ReadFile(string(token)); err != nil { // The platform may yet fill a file that is empty.
 			return nil, invalidf("AWS_WEB_IDENTITY_TOKEN_FILE: %v", err)
 		}
-		role := stscreds.NewWebIdentityRoleProvider(sts.NewFromConfig(settings, tokenService), variable("AWS_ROLE_ARN"), token,
+		role := stscreds.NewWebIdentityRoleProvider(sts.NewFromConfig(settings, configureSTS), variable("AWS_ROLE_ARN"), token,
 			func(o *stscreds.WebIdentityRoleOptions) { o.RoleSessionName = variable("AWS_ROLE_SESSION_NAME") })
-		return credentials.New(&renewer{what: "assuming the role", open: func() aws.CredentialsProvider { return role }}), nil
+		return credentials.New(&credentialRenewer{errorPrefix: "assuming the role", newProvider: func() aws.CredentialsProvider { return role }}), nil
 	}
-	files := findFiles()
-	_, notFound := files.findSource(tokenService)
+	files := findSharedFiles()
+	_, notFound := files.findCredentialsProvider(configureSTS)
 	if _, unreadable := os.ReadFile(files.credentials); notFound != nil && unreadable != nil { // A sidecar may yet fill a file that is there.
 		return nil, invalidf("the bucket needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, "+
 			"or AWS_SHARED_CREDENTIALS_FILE (%v; %s)", unreadable, withoutSecrets(notFound))
 	}
 	open := func() aws.CredentialsProvider {
-		source, err := files.findSource(tokenService)
+		source, err := files.findCredentialsProvider(configureSTS)
 		if err != nil {
-			return lenientFile{files.credentials, err}
+			return lenientFileProvider{files.credentials, err}
 		}
 		return source
 	}
-	return credentials.New(&renewer{what: "reading " + files.credentials + " and " + files.config, files: []string{files.credentials, files.config}, open: open}), nil
+	return credentials.New(&credentialRenewer{errorPrefix: "reading " + files.credentials + " and " + files.config, files: []string{files.credentials, files.config}, newProvider: open}), nil
 }
 
 // A tokenFile is read for each renewal, since the platform replaces the token before it expires.
@@ -68,23 +68,23 @@ func (f tokenFile) GetIdentityToken() ([]byte, error) {
 
 var errNoSource = errors.New("there is no key or role in the profile, and an instance's metadata service is never asked")
 
-// findSource has Amazon's library choose among the sources of a profile and of a container. It makes no request.
-func (f sharedFiles) findSource(tokenService func(*sts.Options)) (aws.CredentialsProvider, error) {
+// findCredentialsProvider has Amazon's library choose among the sources of a profile and of a container. It makes no request.
+func (f sharedFiles) findCredentialsProvider(configureSTS func(*sts.Options)) (aws.CredentialsProvider, error) {
 	var needsMetadata bool
 	var process credentialProcess
-	useProcess := func(o *sts.Options) { o.Credentials = process.replace(o.Credentials) }
-	found, err := f.load(
+	useProcess := func(o *sts.Options) { o.Credentials = process.replaceSDKProvider(o.Credentials) }
+	found, err := f.loadConfig(
 		config.WithEC2RoleCredentialOptions(func(*ec2rolecreds.Options) { needsMetadata = true }),
 		config.WithEndpointCredentialOptions(func(o *endpointcreds.Options) { o.HTTPClient = newHTTPClient() }),
 		// The library calls these two also before it has made a client.
 		config.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) {
 			if client, ok := o.Client.(*sts.Client); ok {
-				o.Client = sts.New(client.Options(), tokenService, useProcess)
+				o.Client = sts.New(client.Options(), configureSTS, useProcess)
 			}
 		}),
 		config.WithWebIdentityRoleCredentialOptions(func(o *stscreds.WebIdentityRoleOptions) {
 			if client, ok := o.Client.(*sts.Client); ok {
-				o.Client = sts.New(client.Options(), tokenService)
+				o.Client = sts.New(client.Options(), configureSTS)
 			}
 			if file, ok := o.TokenRetriever.(stscreds.IdentityTokenFile); ok {
 				o.TokenRetriever = tokenFile(file)
@@ -94,22 +94,22 @@ func (f sharedFiles) findSource(tokenService func(*sts.Options)) (aws.Credential
 	if needsMetadata {
 		return nil, cmp.Or(err, errNoSource)
 	}
-	process.command = processCommand(sourceOf[config.SharedConfig](found))
-	return process.replace(found.Credentials), err
+	process.command = processCommand(configSource[config.SharedConfig](found))
+	return process.replaceSDKProvider(found.Credentials), err
 }
 
-// A lenientFile is a credentials file in which Amazon's library has found nothing. The S3 client's own reader takes
+// A lenientFileProvider is a credentials file in which Amazon's library has found nothing. The S3 client's own reader takes
 // more, such as a byte order mark or a section [profile NAME], and nodes may depend on that.
-type lenientFile struct {
-	name    string
-	refusal error // of Amazon's library
+type lenientFileProvider struct {
+	name   string
+	sdkErr error // of Amazon's library
 }
 
-func (f lenientFile) Retrieve(ctx context.Context) (aws.Credentials, error) {
+func (f lenientFileProvider) Retrieve(ctx context.Context) (aws.Credentials, error) {
 	reader := credentials.FileAWSCredentials{Filename: f.name}
 	v, err := reader.RetrieveWithCredContext(&credentials.CredContext{Context: ctx})
 	if err != nil || v.AccessKeyID == "" || v.SecretAccessKey == "" { // Its errors quote the file.
-		return aws.Credentials{}, fmt.Errorf("%w; write aws_access_key_id and aws_secret_access_key each on one line", f.refusal)
+		return aws.Credentials{}, fmt.Errorf("%w; write aws_access_key_id and aws_secret_access_key each on one line", f.sdkErr)
 	}
 	return aws.Credentials{AccessKeyID: v.AccessKeyID, SecretAccessKey: v.SecretAccessKey, SessionToken: v.SessionToken,
 		CanExpire: !v.Expiration.IsZero(), Expires: v.Expiration}, nil

@@ -19,8 +19,8 @@ import (
 // which needs a shell. Its errors quote neither the command nor its output, since both may contain secrets.
 type credentialProcess struct{ command string }
 
-// replace returns p if source is the SDK's process provider, and otherwise source.
-func (p *credentialProcess) replace(source aws.CredentialsProvider) aws.CredentialsProvider {
+// replaceSDKProvider returns p if source is the SDK's process provider, and otherwise source.
+func (p *credentialProcess) replaceSDKProvider(source aws.CredentialsProvider) aws.CredentialsProvider {
 	if aws.IsCredentialsProvider(source, (*processcreds.Provider)(nil)) {
 		return p
 	}
@@ -38,7 +38,7 @@ func processCommand(profile config.SharedConfig) string {
 func (p *credentialProcess) Retrieve(ctx context.Context) (aws.Credentials, error) {
 	output, err := p.run(ctx)
 	if err != nil {
-		return aws.Credentials{}, fmt.Errorf("the credential_process of the profile has failed: %w", withoutProgram(err))
+		return aws.Credentials{}, fmt.Errorf("the credential_process of the profile has failed: %w", withoutProgramName(err))
 	}
 	var printed processcreds.CredentialProcessResponse
 	err = json.Unmarshal(output, &printed)
@@ -80,8 +80,8 @@ func (p *credentialProcess) run(ctx context.Context) ([]byte, error) {
 	return output, err
 }
 
-// withoutProgram removes the command's first word from an error. That word may be an assignment of a secret.
-func withoutProgram(err error) error {
+// withoutProgramName removes the command's first word from an error. That word may be an assignment of a secret.
+func withoutProgramName(err error) error {
 	if errors.As(err, new(*exec.Error)) || errors.As(err, new(*fs.PathError)) {
 		return errors.Unwrap(err)
 	}

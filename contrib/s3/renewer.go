@@ -15,31 +15,31 @@ import (
 )
 
 const (
-	// renewWithin leaves a request the time to go on with the old credentials. The renewal goes on without it.
-	renewWithin = 4 * time.Second
-	// renewAgain is the pause after a renewal has failed, while the old credentials still hold.
-	renewAgain = 10 * time.Second
+	// renewalWaitTimeout leaves a request the time to go on with the old credentials. The renewal goes on without it.
+	renewalWaitTimeout = 4 * time.Second
+	// renewalRetryDelay is the pause after a renewal has failed, while the old credentials still hold.
+	renewalRetryDelay = 10 * time.Second
 )
 
-// A renewer gives the S3 client the credentials of a source. It renews them before they expire and when a file changes,
+// A credentialRenewer gives the S3 client the credentials of a source. It renews them before they expire and when a file changes,
 // and goes on with the last ones while they hold, if a token service is away or a file is half written.
 // The client calls it under a lock.
-type renewer struct {
-	what  string
-	files []string
-	open  func() aws.CredentialsProvider // as the files are now
+type credentialRenewer struct {
+	errorPrefix string
+	files       []string
+	newProvider func() aws.CredentialsProvider // as the files are now
 
-	texts    []string // that source was opened with
-	source   *aws.CredentialsCache
-	last     aws.Credentials
-	renewAt  time.Time // or zero
-	renewing bool      // what source has, or is about to get, is newer than last
+	fileContents []string // that source was opened with
+	source       *aws.CredentialsCache
+	last         aws.Credentials
+	renewAt      time.Time // or zero
+	renewing     bool      // what source has, or is about to get, is newer than last
 }
 
-func (r *renewer) holds() bool { return r.last.HasKeys() && !r.last.Expired() }
+func (r *credentialRenewer) hasValidCredentials() bool { return r.last.HasKeys() && !r.last.Expired() }
 
 // readFiles gives their contents, since a key of the same length may be written within one tick of a file's time.
-func (r *renewer) readFiles() (texts []string) {
+func (r *credentialRenewer) readFiles() (texts []string) {
 	for _, name := range r.files {
 		text, _ := os.ReadFile(name) // a file that has gone has changed
 		texts = append(texts, string(text))
@@ -47,36 +47,36 @@ func (r *renewer) readFiles() (texts []string) {
 	return texts
 }
 
-func (r *renewer) IsExpired() bool {
+func (r *credentialRenewer) IsExpired() bool {
 	isDue := !r.renewAt.IsZero() && time.Now().After(r.renewAt)
-	return isDue || !r.holds() || !slices.Equal(r.readFiles(), r.texts)
+	return isDue || !r.hasValidCredentials() || !slices.Equal(r.readFiles(), r.fileContents)
 }
 
-func (r *renewer) Retrieve() (credentials.Value, error) {
+func (r *credentialRenewer) Retrieve() (credentials.Value, error) {
 	return r.RetrieveWithCredContext(&credentials.CredContext{})
 }
 
-func (r *renewer) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
+func (r *credentialRenewer) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
 	ctx := cmp.Or(cc.Context, context.Background())
-	if r.holds() {
+	if r.hasValidCredentials() {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, renewWithin)
+		ctx, cancel = context.WithTimeout(ctx, renewalWaitTimeout)
 		defer cancel()
 	}
 	if err := r.renew(ctx); err != nil {
-		r.renewAt = time.Now().Add(renewAgain)
-		if !r.holds() { // The cause is not wrapped, since a file that is missing must not pass for a missing object.
-			return credentials.Value{}, fmt.Errorf("%s: %s", r.what, withoutSecrets(err))
+		r.renewAt = time.Now().Add(renewalRetryDelay)
+		if !r.hasValidCredentials() { // The cause is not wrapped, since a file that is missing must not pass for a missing object.
+			return credentials.Value{}, fmt.Errorf("%s: %s", r.errorPrefix, withoutSecrets(err))
 		}
 	}
 	return credentials.Value{AccessKeyID: r.last.AccessKeyID, SecretAccessKey: r.last.SecretAccessKey, SessionToken: r.last.SessionToken,
 		SignerType: credentials.SignatureV4}, nil
 }
 
-func (r *renewer) renew(ctx context.Context) error {
-	if texts := r.readFiles(); r.source == nil || !slices.Equal(texts, r.texts) {
-		r.texts = texts
-		r.source = cacheOf(r.open())
+func (r *credentialRenewer) renew(ctx context.Context) error {
+	if texts := r.readFiles(); r.source == nil || !slices.Equal(texts, r.fileContents) {
+		r.fileContents = texts
+		r.source = ensureCache(r.newProvider())
 	}
 	if !r.renewing {
 		r.source.Invalidate()
@@ -98,8 +98,8 @@ func (r *renewer) renew(ctx context.Context) error {
 	return nil
 }
 
-// cacheOf puts no cache around another one, which could then not be emptied.
-func cacheOf(source aws.CredentialsProvider) *aws.CredentialsCache {
+// ensureCache puts no cache around another one, which could then not be emptied.
+func ensureCache(source aws.CredentialsProvider) *aws.CredentialsCache {
 	if cache, ok := source.(*aws.CredentialsCache); ok {
 		return cache
 	}

@@ -26,7 +26,7 @@ func TestASlowRenewalOutlastsItsRequest(t *testing.T) {
 			issued++
 			return aws.Credentials{AccessKeyID: fmt.Sprint("key", issued), SecretAccessKey: "secret", CanExpire: true, Expires: time.Now().Add(lifetime)}, nil
 		})
-		r := &renewer{open: func() aws.CredentialsProvider { return service }}
+		r := &credentialRenewer{newProvider: func() aws.CredentialsProvider { return service }}
 		sign := func() (key string, err error) {
 			ctx, cancel := context.WithTimeout(t.Context(), requestTime)
 			defer cancel()

@@ -22,8 +22,8 @@ import (
 	"example.com/kvstore"
 )
 
-// pageNames is the most that S3 lists in one answer.
-const pageNames = 1000
+// maxNamesPerPage is the most that S3 lists in one answer.
+const maxNamesPerPage = 1000
 
 // A Bucket is the objects under one prefix of an S3 bucket.
 type Bucket struct {
@@ -50,7 +50,7 @@ func New(client *minio.Client, bucket, prefix string) *Bucket {
 func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
 	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)),
 		minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true})
-	return b.explain(err)
+	return b.handleError(err)
 }
 
 // Get reads a range. An answer that breaks off is an error, and so is not taken for an object that is cut short.
@@ -62,37 +62,37 @@ func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int)
 	body, _, header, err := minio.Core{Client: b.client}.GetObject(ctx, b.name, b.prefix+name, options)
 	switch {
 	case isNoSuchKey(err):
-		return nil, b.explain(fmt.Errorf("%s: %w", name, fs.ErrNotExist))
+		return nil, b.handleError(fmt.Errorf("%s: %w", name, fs.ErrNotExist))
 	case minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable:
 		return nil, nil
 	case err != nil:
-		return nil, b.explain(err)
+		return nil, b.handleError(err)
 	}
 	defer body.Close()
 	data := bytes.NewBuffer(make([]byte, 0, length+bytes.MinRead))
 	if _, err := data.ReadFrom(io.LimitReader(body, int64(length))); err != nil {
-		return nil, b.explain(err)
+		return nil, b.handleError(err)
 	}
 	if offset > 0 && data.Len() > 0 && header.Get("Content-Range") == "" {
-		return nil, b.explain(fmt.Errorf("the server ignores the range of a request for %s", name))
+		return nil, b.handleError(fmt.Errorf("the server ignores the range of a request for %s", name))
 	}
 	return data.Bytes(), nil
 }
 
 // List gives up to a thousand names.
 func (b *Bucket) List(ctx context.Context, after string) (names []string, err error) {
-	options := minio.ListObjectsOptions{Prefix: b.prefix, Recursive: true, MaxKeys: pageNames}
+	options := minio.ListObjectsOptions{Prefix: b.prefix, Recursive: true, MaxKeys: maxNamesPerPage}
 	if after != "" {
 		options.StartAfter = b.prefix + after
 	}
 	for object := range b.client.ListObjectsIter(ctx, b.name, options) {
 		if object.Err != nil {
-			return nil, b.explain(object.Err)
+			return nil, b.handleError(object.Err)
 		}
 		if name := strings.TrimPrefix(object.Key, b.prefix); name > after { // a console makes an object for the folder itself
 			names = append(names, name)
 		}
-		if len(names) == pageNames {
+		if len(names) == maxNamesPerPage {
 			break
 		}
 	}
@@ -109,7 +109,7 @@ func (b *Bucket) confirmEmpty() error {
 	if err == nil && list.Name == "" {
 		err = errors.New("the answer is no list of this bucket; check the endpoint")
 	}
-	return b.explain(err)
+	return b.handleError(err)
 }
 
 // Delete removes an object.
@@ -118,31 +118,31 @@ func (b *Bucket) Delete(ctx context.Context, name string) error {
 	if isNoSuchKey(err) {
 		return nil
 	}
-	return b.explain(err)
+	return b.handleError(err)
 }
 
 // isNoSuchKey reports whether the server has said that there is no such object.
 func isNoSuchKey(err error) bool {
-	return minio.ToErrorResponse(err).Code == minio.NoSuchKey && !isForeign404(err)
+	return minio.ToErrorResponse(err).Code == minio.NoSuchKey && !isNonS3NotFound(err)
 }
 
-// isForeign404 reports whether a 404 has come without the XML of S3, as from a proxy whose server is away. The client
+// isNonS3NotFound reports whether a 404 has come without the XML of S3, as from a proxy whose server is away. The client
 // makes up a code for it, which says that the object or the bucket does not exist.
-func isForeign404(err error) bool {
+func isNonS3NotFound(err error) bool {
 	refusal := minio.ToErrorResponse(err)
 	return refusal.StatusCode == http.StatusNotFound && refusal.XMLName.Local == ""
 }
 
-// explain names the bucket in the error of a request. If that says that the credentials have expired, it also has the next
+// handleError names the bucket in the error of a request. If that says that the credentials have expired, it also has the next
 // request renew them, since this machine's clock may be behind.
-func (b *Bucket) explain(err error) error {
+func (b *Bucket) handleError(err error) error {
 	if err == nil {
 		return nil
 	}
 	if b.creds != nil && minio.ToErrorResponse(err).Code == "ExpiredToken" {
 		b.creds.Expire()
 	}
-	if isForeign404(err) {
+	if isNonS3NotFound(err) {
 		err = errors.New("the answer is a 404 that does not come from S3; check the endpoint, and any proxy in front of it")
 	}
 	if b.settingsProblem != "" {

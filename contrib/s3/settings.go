@@ -17,15 +17,15 @@ import (
 // sharedFiles are the two that have Amazon's profiles. Either may be missing.
 type sharedFiles struct{ credentials, config string }
 
-func findFiles() sharedFiles {
+func findSharedFiles() sharedFiles {
 	return sharedFiles{
 		credentials: cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), config.DefaultSharedCredentialsFilename()),
 		config:      cmp.Or(os.Getenv("AWS_CONFIG_FILE"), config.DefaultSharedConfigFilename()),
 	}
 }
 
-// load has Amazon's library read the environment and the files, with the metadata service switched off.
-func (f sharedFiles) load(more ...func(*config.LoadOptions) error) (aws.Config, error) {
+// loadConfig has Amazon's library read the environment and the files, with the metadata service switched off.
+func (f sharedFiles) loadConfig(more ...func(*config.LoadOptions) error) (aws.Config, error) {
 	return config.LoadDefaultConfig(context.Background(), append(more,
 		config.WithSharedCredentialsFiles([]string{f.credentials}),
 		config.WithSharedConfigFiles([]string{f.config}),
@@ -44,8 +44,8 @@ func newHTTPClient() *awshttp.BuildableClient {
 // loadSettings returns everything except the credentials. If a setting is unusable, it returns the error
 // together with the settings that can still be read, since the bucket may work without the others.
 func loadSettings() (aws.Config, error) {
-	files := findFiles()
-	settings, err := files.load(config.WithCredentialsProvider(aws.AnonymousCredentials{}))
+	files := findSharedFiles()
+	settings, err := files.loadConfig(config.WithCredentialsProvider(aws.AnonymousCredentials{}))
 	if err == nil {
 		return settings, nil
 	}
@@ -60,8 +60,8 @@ func loadSettings() (aws.Config, error) {
 	return settings, err
 }
 
-// sourceOf returns the environment or the profile from which the settings were loaded, or its zero value.
-func sourceOf[T config.EnvConfig | config.SharedConfig](settings aws.Config) (zero T) {
+// configSource returns the environment or the profile from which the settings were loaded, or its zero value.
+func configSource[T config.EnvConfig | config.SharedConfig](settings aws.Config) (zero T) {
 	for _, source := range settings.ConfigSources {
 		if source, ok := source.(T); ok {
 			return source
@@ -70,27 +70,27 @@ func sourceOf[T config.EnvConfig | config.SharedConfig](settings aws.Config) (ze
 	return zero
 }
 
-// endpointsOf gives the address that the settings have for one service, such as "S3", and the one for all services
+// configuredEndpoints gives the address that the settings have for one service, such as "S3", and the one for all services
 // that counts if there is none. The environment comes before the profile.
-func endpointsOf(settings aws.Config, service string) (own, common string) {
+func configuredEndpoints(settings aws.Config, service string) (forService, forAll string) {
 	ctx := context.Background() // The getters below do no I/O and never fail.
 	if ignored, _, _ := config.GetIgnoreConfiguredEndpoints(ctx, settings.ConfigSources); ignored {
 		return "", ""
 	}
-	own, _, _ = sourceOf[config.EnvConfig](settings).GetServiceBaseEndpoint(ctx, service)
-	common = os.Getenv("AWS_ENDPOINT_URL")
-	if own != "" || common != "" {
-		return own, common
+	forService, _, _ = configSource[config.EnvConfig](settings).GetServiceBaseEndpoint(ctx, service)
+	forAll = os.Getenv("AWS_ENDPOINT_URL")
+	if forService != "" || forAll != "" {
+		return forService, forAll
 	}
-	profile := sourceOf[config.SharedConfig](settings)
-	own, _, _ = profile.GetServiceBaseEndpoint(ctx, service)
-	return own, profile.BaseEndpoint
+	profile := configSource[config.SharedConfig](settings)
+	forService, _, _ = profile.GetServiceBaseEndpoint(ctx, service)
+	return forService, profile.BaseEndpoint
 }
 
 // trustCABundle makes a transport trust the certificates of $AWS_CA_BUNDLE or of the profile's ca_bundle. The
 // system's certificates stay trusted, because the bundle may be meant only for the token service.
 func trustCABundle(t *http.Transport, settings aws.Config) {
-	name := cmp.Or(os.Getenv("AWS_CA_BUNDLE"), sourceOf[config.SharedConfig](settings).CustomCABundle)
+	name := cmp.Or(os.Getenv("AWS_CA_BUNDLE"), configSource[config.SharedConfig](settings).CustomCABundle)
 	if name == "" || t.TLSClientConfig == nil {
 		return
 	}

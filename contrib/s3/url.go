@@ -44,18 +44,18 @@ func Open(address string) (*Bucket, error) {
 		}
 	}
 	settings, settingsErr := loadSettings()
-	own, common := endpointsOf(settings, "S3")
-	endpoint, err := parseEndpoint(cmp.Or(query.Get("endpoint"), own, common, "s3.amazonaws.com"))
+	forS3, forAll := configuredEndpoints(settings, "S3")
+	endpoint, err := parseEndpoint(cmp.Or(query.Get("endpoint"), forS3, forAll, "s3.amazonaws.com"))
 	if err != nil {
 		return nil, err
 	}
 	// A profile's region says little about a bucket of Amazon, which refuses requests for another region than its own.
 	region := cmp.Or(query.Get("region"), s3utils.GetRegionFromURL(*endpoint), os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
-	usualRegion := cmp.Or(region, settings.Region, "us-east-1")
+	regionOrDefault := cmp.Or(region, settings.Region, "us-east-1")
 	if !s3utils.IsAmazonEndpoint(*endpoint) {
-		region = usualRegion
+		region = regionOrDefault
 	}
-	creds, err := findCredentials(settings, tokenService(settings, endpoint, usualRegion))
+	creds, err := findCredentials(settings, stsOptions(settings, endpoint, regionOrDefault))
 	if err != nil {
 		return nil, err
 	}
@@ -98,10 +98,10 @@ func parseEndpoint(text string) (*url.URL, error) {
 	return &url.URL{Scheme: cmp.Or(u.Scheme, scheme), Host: u.Host}, nil
 }
 
-// tokenService gives what points a client at the service where roles are assumed for a bucket's endpoint. Other
+// stsOptions gives what points a client at the service where roles are assumed for a bucket's endpoint. Other
 // servers than Amazon's have that at their own address, unless the settings name one.
-func tokenService(settings aws.Config, bucket *url.URL, region string) func(*sts.Options) {
-	address, _ := endpointsOf(settings, "STS")
+func stsOptions(settings aws.Config, bucket *url.URL, region string) func(*sts.Options) {
+	address, _ := configuredEndpoints(settings, "STS")
 	isAmazon := strings.HasSuffix(bucket.Hostname(), ".amazonaws.com") || strings.HasSuffix(bucket.Hostname(), ".amazonaws.com.cn")
 	if address == "" && !isAmazon {
 		address = bucket.String()

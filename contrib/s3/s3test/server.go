@@ -27,10 +27,10 @@ func Start(t testing.TB) string {
 		t.Skip("SeaweedFS is not installed")
 	}
 	dir, err := os.MkdirTemp("", "s3") // the path of a socket must be short
-	check(t, err)
+	failOnError(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	config := filepath.Join(dir, "s3.json")
-	check(t, os.WriteFile(config, fmt.Appendf(nil,
+	failOnError(t, os.WriteFile(config, fmt.Appendf(nil,
 		`{"identities":[{"name":"test","credentials":[{"accessKey":%q,"secretKey":%q}],"actions":["Admin","Read","Write","List"]}]}`, accessKey, secretKey), 0o600))
 	server := exec.Command("weed", "-logdir="+dir, "server", "-dir="+dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false",
 		"-master.volumeSizeLimitMB=256", "-volume.max=64", "-filer.localSocket="+filepath.Join(dir, "filer.sock"),
@@ -42,7 +42,7 @@ func Start(t testing.TB) string {
 	}
 	server.Dir = dir
 	server.Env = []string{"HOME=" + dir, "AWS_EC2_METADATA_DISABLED=true"}
-	check(t, server.Start())
+	failOnError(t, server.Start())
 	t.Cleanup(func() {
 		server.Process.Kill()
 		server.Wait()
@@ -58,14 +58,14 @@ func Start(t testing.TB) string {
 // makeBucket tries until the server stores an object.
 func makeBucket(t testing.TB, endpoint string) {
 	client, err := minio.New(endpoint, &minio.Options{Creds: credentials.NewStaticV4(accessKey, secretKey, ""), Region: "us-east-1", MaxRetries: 1})
-	check(t, err)
+	failOnError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	for range time.Tick(100 * time.Millisecond) {
 		_ = client.MakeBucket(ctx, "test", minio.MakeBucketOptions{}) // the put tells whether it is there
 		err := s3.New(client, "test", "archive2").Put(ctx, "neighbour", make([]byte, 4096))
 		if err == nil || ctx.Err() != nil {
-			check(t, err)
+			failOnError(t, err)
 			return
 		}
 	}
@@ -85,7 +85,7 @@ func freePorts(t testing.TB, n int) (ports []int) {
 	return ports
 }
 
-func check(t testing.TB, err error) {
+func failOnError(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)

@@ -10,7 +10,7 @@ const (
 	lastStep Step = 6
 	// A step is quick if it has taken this part of its time, as a divisor. With twice the size and half the
 	// time it would then have taken half of that.
-	quickShare = 8
+	quickStepDivisor = 8
 )
 
 // An Allowance says how much the steps of a transfer may move at once, and for how long. A step that runs out of
@@ -42,8 +42,8 @@ func (a *Allowance) TimedOut(s Step) {
 }
 
 // Answered notes that a step has made progress, and how long it took. usual is as for Step.Time.
-func (a *Allowance) Answered(s Step, took, usual time.Duration) {
-	if s > 0 && took <= s.Time(usual)/quickShare {
+func (a *Allowance) Answered(s Step, took, baseTimeout time.Duration) {
+	if s > 0 && took <= s.Time(baseTimeout)/quickStepDivisor {
 		a.step.CompareAndSwap(int32(s), int32(s-1))
 	}
 }
@@ -52,15 +52,15 @@ func (a *Allowance) Answered(s Step, took, usual time.Duration) {
 func (s Step) IsLast() bool { return s == lastStep }
 
 // Time is how long the step may take, if one usually may take so long.
-func (s Step) Time(usual time.Duration) time.Duration { return usual << s }
+func (s Step) Time(baseTimeout time.Duration) time.Duration { return baseTimeout << s }
 
 // Shape narrows a window of messages of a size: first down to one message, and then that message down to least.
-func (s Step) Shape(window, size, least int) (int, int) {
+func (s Step) Shape(window, size, minSize int) (int, int) {
 	for range s {
 		if window > 1 {
 			window /= 2
 		} else {
-			size = max(size/2, min(size, least))
+			size = max(size/2, min(size, minSize))
 		}
 	}
 	return window, size

@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// A Debt tells for how long a job has had work left without ever being through. The zero Debt has none.
+// A BacklogTimer tells for how long a job has had work left without ever being through. The zero Debt has none.
 // It is safe for concurrent use.
-type Debt struct{ since atomic.Pointer[time.Time] }
+type BacklogTimer struct{ since atomic.Pointer[time.Time] }
 
 // Set notes whether work is left now.
-func (d *Debt) Set(now time.Time, left bool) {
-	if !left {
+func (d *BacklogTimer) Set(now time.Time, hasWorkLeft bool) {
+	if !hasWorkLeft {
 		d.since.Store(nil)
 	} else if d.since.Load() == nil {
 		d.since.CompareAndSwap(nil, new(now))
@@ -19,7 +19,7 @@ func (d *Debt) Set(now time.Time, left bool) {
 }
 
 // Age is the time since the job was last through, or 0 if it is now.
-func (d *Debt) Age(now time.Time) time.Duration {
+func (d *BacklogTimer) Age(now time.Time) time.Duration {
 	if since := d.since.Load(); since != nil {
 		return max(now.Sub(*since), 0)
 	}

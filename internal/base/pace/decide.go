@@ -21,15 +21,15 @@ const (
 	// Archive uploads what the archive lacks: tails, patches and first bases.
 	Archive
 
-	jobs
+	numJobs
 )
 
-// terms say how soon the debt of each job is overdue, and what part of the time the job then gets although
+// jobPolicies say how soon the debt of each job is overdue, and what part of the time the job then gets although
 // callers want all of it. Only a debt that grows with their writes may take it all. Slower writers would not
 // shrink the others.
-var terms = [jobs]struct {
-	deadline time.Duration
-	most     float64
+var jobPolicies = [numJobs]struct {
+	deadline     time.Duration
+	overdueShare float64
 }{
 	Routine: {0, 0},
 	Move:    {150 * time.Second, 0.5},
@@ -41,20 +41,20 @@ var terms = [jobs]struct {
 }
 
 const (
-	// leastShare is the part of the time that every job gets, so that it ends under any load.
-	leastShare = 1.0 / 16
-	// reserve is the part of the cores that has to stay idle for bursts of calls.
-	reserve = 1.0 / 16
+	// minShare is the part of the time that every job gets, so that it ends under any load.
+	minShare = 1.0 / 16
+	// idleCoreReserve is the part of the cores that has to stay idle for bursts of calls.
+	idleCoreReserve = 1.0 / 16
 	// A job gets idleFactor times the cores that stay idle beside it. Since its own work lowers that
 	// figure, it settles at two thirds of what callers leave, and several jobs share that.
 	idleFactor = 2
 	// When callers' writes take strained in the log, the disk has nothing to spare, and an overdue
 	// job slows writers no further. Beyond it they would time out, and leave more debt.
-	strained = 50 * time.Millisecond
+	maxWriteDelay = 50 * time.Millisecond
 	// An overdue job may write repayFactor times as fast as callers do, from whom its debt comes.
 	repayFactor = 2
-	// leastStep is the smallest part of a full message that a job is told to use for the cores' sake.
-	leastStep = 1.0 / 8
+	// minMessageFraction is the smallest part of a full message that a job is told to use for the cores' sake.
+	minMessageFraction = 1.0 / 8
 )
 
 // A Load is what a node knows of its callers, its cores and its disk.
@@ -71,8 +71,8 @@ type Load struct {
 	Spare int64
 }
 
-// Crowded reports whether the cores are known to have nothing to spare.
-func (l Load) Crowded() bool { return l.Idle < reserve*l.Cores }
+// IsCPUSaturated reports whether the cores are known to have nothing to spare.
+func (l Load) IsCPUSaturated() bool { return l.Idle < idleCoreReserve*l.Cores }
 
 // A Grant is how fast a job may go.
 type Grant struct {
@@ -83,27 +83,29 @@ type Grant struct {
 }
 
 // Decide gives a job what callers leave over, or what a debt of that age needs, whichever is more.
-func Decide(l Load, job Job, age time.Duration) Grant {
+func Decide(l Load, job Job, debtAge time.Duration) Grant {
 	if !l.Callers {
 		return Grant{Share: 1, LogRate: l.Spare}
 	}
-	urgency := terms[job].most
-	if age < terms[job].deadline {
-		urgency *= float64(age) / float64(terms[job].deadline)
+	urgency := jobPolicies[job].overdueShare
+	if debtAge < jobPolicies[job].deadline {
+		urgency *= float64(debtAge) / float64(jobPolicies[job].deadline)
 	}
-	disk := max(1-float64(l.Delay)/float64(strained), 0)
-	leftOver := min(idleFactor*(l.Idle-reserve*l.Cores), 1) * disk
+	diskHeadroom := max(1-float64(l.Delay)/float64(maxWriteDelay), 0)
+	leftOver := min(idleFactor*(l.Idle-idleCoreReserve*l.Cores), 1) * diskHeadroom
 	return Grant{
-		Share:   max(leftOver, urgency, leastShare),
-		LogRate: max(l.Spare, int64(urgency*disk*repayFactor*float64(l.Written))),
+		Share:   max(leftOver, urgency, minShare),
+		LogRate: max(l.Spare, int64(urgency*diskHeadroom*repayFactor*float64(l.Written))),
 	}
 }
 
-// Rest is how long the job pauses after it has worked for so long.
-func (g Grant) Rest(worked time.Duration) time.Duration {
+// PauseAfter is how long the job pauses after it has worked for so long.
+func (g Grant) PauseAfter(worked time.Duration) time.Duration {
 	return time.Duration(float64(worked) * (1/g.Share - 1))
 }
 
-// Step is how much of a message of the size full the job takes at once. A call may have to wait for one
+// MessageSize is how much of a message of the size full the job takes at once. A call may have to wait for one
 // step, so the steps are short while time is.
-func (g Grant) Step(full int) int { return int(float64(full) * max(g.Share, leastStep)) }
+func (g Grant) MessageSize(fullSize int) int {
+	return int(float64(fullSize) * max(g.Share, minMessageFraction))
+}

@@ -21,17 +21,17 @@ func TestShareOfTheTime(t *testing.T) {
 		{"half of the cores are idle", Move, 0, 0, 0.5, 1, 1},
 		{"a quarter", Routine, 0, 0, 0.25, 0.75, 1},
 		{"a tenth", Routine, 0, 0, 0.1, 0.15, 1},
-		{"only the reserve", Routine, 0, 0, reserve, leastShare, leastShare},
+		{"only the reserve", Routine, 0, 0, idleCoreReserve, minShare, minShare},
 		{"idle cores and a slow log", Move, 0, 25 * ms, 0.99, 0.5, 0.5},
-		{"idle cores and a strained log", Move, 0, s, 0.99, leastShare, leastShare},
+		{"idle cores and a strained log", Move, 0, s, 0.99, minShare, minShare},
 
-		{"routine work never presses", Routine, time.Hour, 0, 0, leastShare, leastShare},
-		{"a new move", Move, s, 0, 0, leastShare, leastShare},
+		{"routine work never presses", Routine, time.Hour, 0, 0, minShare, minShare},
+		{"a new move", Move, s, 0, 0, minShare, minShare},
 		{"a move of a minute", Move, time.Minute, 0, 0, 0.2, 0.2},
 		{"a move of a day", Move, 24 * time.Hour, 0, 0, 0.5, 0.5},
 		{"an old move takes what is idle too", Move, 24 * time.Hour, 0, 0.25, 0.75, 1},
 		{"a heal presses at once", Heal, 0, s, 0, 0.5, 0.5},
-		{"new hints", CatchUp, 0, 0, 0, leastShare, leastShare},
+		{"new hints", CatchUp, 0, 0, 0, minShare, minShare},
 		{"hints that take long", CatchUp, 15 * s, 0, 0, 0.5, 0.5},
 		{"overdue hints", CatchUp, time.Minute, 0, 0, 1, 1},
 		{"a round on time", Round, 30 * s, 0, 0, 0.75, 0.75},
@@ -59,7 +59,7 @@ func TestShareOfTheLog(t *testing.T) {
 		{"older ones keep up with the writers", CatchUp, 15 * s, 0, 100, written},
 		{"overdue ones gain on them", CatchUp, time.Minute, 5 * ms, 100, 1800},
 		{"so does a round", Round, time.Minute, 5 * ms, 100, 1800},
-		{"but none makes them time out", CatchUp, time.Hour, strained, 100, 100},
+		{"but none makes them time out", CatchUp, time.Hour, maxWriteDelay, 100, 100},
 		{"a fixed debt takes no more than they do", Verify, time.Hour, 0, 100, written},
 		{"routine work takes only what is spare", Routine, time.Hour, 0, 100, 100},
 	} {
@@ -76,7 +76,7 @@ func TestJobsShareIdleCores(t *testing.T) {
 			l, used := Load{Callers: true, Cores: cores}, 0.0
 			for range 200 {
 				used = running * Decide(l, Routine, 0).Share
-				l.Idle += (reserve*cores + left - used - l.Idle) / 8
+				l.Idle += (idleCoreReserve*cores + left - used - l.Idle) / 8
 			}
 			require.Greater(t, used, 0.6*left, "%v jobs, %v cores", running, cores)
 			require.Less(t, used, left, "%v jobs, %v cores", running, cores)
@@ -85,8 +85,8 @@ func TestJobsShareIdleCores(t *testing.T) {
 }
 
 func TestGrant(t *testing.T) {
-	require.Zero(t, Grant{Share: 1}.Rest(time.Second))
-	require.Equal(t, 15*time.Second, Grant{Share: leastShare}.Rest(time.Second))
-	require.Equal(t, 400, Grant{Share: 0.5}.Step(800))
-	require.Equal(t, 100, Grant{Share: leastShare}.Step(800))
+	require.Zero(t, Grant{Share: 1}.PauseAfter(time.Second))
+	require.Equal(t, 15*time.Second, Grant{Share: minShare}.PauseAfter(time.Second))
+	require.Equal(t, 400, Grant{Share: 0.5}.MessageSize(800))
+	require.Equal(t, 100, Grant{Share: minShare}.MessageSize(800))
 }

@@ -3,55 +3,55 @@ package pace
 import "time"
 
 const (
-	// LeastDepth is how many reads may always be at the disk.
-	LeastDepth = 4
+	// MinReadLimit is how many reads may always be at the disk.
+	MinReadLimit = 4
 	// slowRead is the least time from which a read counts as having queued at the disk. It is also how often
 	// the depth may double.
 	slowRead = 100 * time.Millisecond
-	// The time of a read that had the disk nearly to itself counts for aloneFor. Without a newer one the depth
+	// The time of a read that had the disk nearly to itself counts for baselineLifetime. Without a newer one the depth
 	// then falls until there is one.
-	aloneFor = 5 * time.Second
-	// depthFor is how long a depth holds after it was last changed or confirmed.
-	depthFor = 10 * time.Second
+	baselineLifetime = 5 * time.Second
+	// limitLifetime is how long a depth holds after it was last changed or confirmed.
+	limitLifetime = 10 * time.Second
 )
 
-// A Depth bounds the reads that are at a disk at once, from the moment that they queue there. No deadline takes a read
+// A ReadLimiter bounds the reads that are at a disk at once, from the moment that they queue there. No deadline takes a read
 // out of the kernel's queue, and the syncs of the log wait in it too.
 //
 // Sustained queueing halves the depth, and a time without it doubles the depth. A disk that is slow, but serves many
 // reads side by side, keeps its depth: there a read takes no longer among many than alone.
 //
 // The zero Depth bounds nothing. It is not safe for concurrent use.
-type Depth struct {
-	reads int
-	set   time.Time // when reads was last changed or confirmed
-	// alone is the longest that a read has lately taken which began with fewer than LeastDepth others.
-	alone   time.Duration
-	aloneAt time.Time
-	check   queueCheck
+type ReadLimiter struct {
+	limit      int
+	limitSetAt time.Time // when reads was last changed or confirmed
+	// baseline is the longest that a read has lately taken which began with fewer than MinReadLimit others.
+	baseline   time.Duration
+	baselineAt time.Time
+	check      queueCheck
 }
 
 // Limit is how many reads may be at the disk now, or 0 for any number.
-func (d *Depth) Limit(now time.Time) int {
-	if now.Sub(d.set) > depthFor {
+func (d *ReadLimiter) Limit(now time.Time) int {
+	if now.Sub(d.limitSetAt) > limitLifetime {
 		return 0
 	}
-	return d.reads
+	return d.limit
 }
 
-// Read notes that a read has ended, which had begun beside so many others. waiting says that the limit holds reads back.
-func (d *Depth) Read(now time.Time, took time.Duration, beside int, waiting bool) {
-	if now.Sub(d.aloneAt) > aloneFor {
-		d.alone = 0
+// NoteRead notes that a read has ended, which had begun beside so many others. waiting says that the limit holds reads back.
+func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int, hasWaiters bool) {
+	if now.Sub(d.baselineAt) > baselineLifetime {
+		d.baseline = 0
 	}
-	if beside < LeastDepth && took > d.alone {
-		d.alone = took
-		d.aloneAt = now
+	if concurrent < MinReadLimit && took > d.baseline {
+		d.baseline = took
+		d.baselineAt = now
 	}
 	limit := d.Limit(now)
-	queued := IsSlow(took) && took > 2*d.alone
+	queued := IsSlow(took) && took > 2*d.baseline
 	if queued && !d.IsChecking() {
-		d.check = queueCheck{from: now, minBeside: beside}
+		d.check = queueCheck{from: now, minConcurrent: concurrent}
 		if limit == 0 {
 			// After a single stall of the disk, all reads that it held up end together. They do not count.
 			d.check.from = now.Add(slowRead)
@@ -59,19 +59,19 @@ func (d *Depth) Read(now time.Time, took time.Duration, beside int, waiting bool
 	}
 	sustained := false
 	if d.IsChecking() {
-		d.check.add(now, took, beside, queued)
+		d.check.addRead(now, took, concurrent, queued)
 		sustained = d.check.isMostlyQueued()
 	}
 	switch {
 	case sustained && d.check.isComplete(now):
-		d.reads = max(d.check.minBeside/2, LeastDepth)
+		d.limit = max(d.check.minConcurrent/2, MinReadLimit)
 		if limit > 0 {
-			d.reads = min(d.reads, limit)
+			d.limit = min(d.limit, limit)
 		}
-		d.set = now
-	case !sustained && waiting && limit > 0 && now.Sub(d.set) > max(slowRead, 2*d.alone):
-		d.reads = 2 * limit
-		d.set = now
+		d.limitSetAt = now
+	case !sustained && hasWaiters && limit > 0 && now.Sub(d.limitSetAt) > max(slowRead, 2*d.baseline):
+		d.limit = 2 * limit
+		d.limitSetAt = now
 	}
 	if d.check.isComplete(now) || (!queued && now.Sub(d.check.from) > checkTimeout) {
 		d.check = queueCheck{}
@@ -79,7 +79,7 @@ func (d *Depth) Read(now time.Time, took time.Duration, beside int, waiting bool
 }
 
 // IsChecking reports whether d is finding out if a slow read was a sign of queueing.
-func (d *Depth) IsChecking() bool { return !d.check.from.IsZero() }
+func (d *ReadLimiter) IsChecking() bool { return !d.check.from.IsZero() }
 
 // IsSlow reports whether a read that took so long may have queued. A Depth needs to know of quicker reads only
 // while it has a limit or is checking.
@@ -97,14 +97,14 @@ const (
 // A queueCheck observes the reads that follow a slow one, to tell a queue from an outlier. It compares their
 // time rather than their number, because hits in the page cache stay quick even on a throttled volume.
 type queueCheck struct {
-	from        time.Time // reads that end earlier do not count
-	totalTime   time.Duration
-	queuedTime  time.Duration
-	queuedReads int
-	minBeside   int // the fewest concurrent reads with which one has queued
+	from          time.Time // reads that end earlier do not count
+	totalTime     time.Duration
+	queuedTime    time.Duration
+	queuedReads   int
+	minConcurrent int // the fewest concurrent reads with which one has queued
 }
 
-func (c *queueCheck) add(now time.Time, took time.Duration, beside int, queued bool) {
+func (c *queueCheck) addRead(now time.Time, took time.Duration, concurrent int, queued bool) {
 	if now.Before(c.from) {
 		return
 	}
@@ -112,7 +112,7 @@ func (c *queueCheck) add(now time.Time, took time.Duration, beside int, queued b
 	if queued {
 		c.queuedTime += took
 		c.queuedReads++
-		c.minBeside = min(c.minBeside, beside)
+		c.minConcurrent = min(c.minConcurrent, concurrent)
 	}
 }
 

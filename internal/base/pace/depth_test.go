@@ -10,7 +10,7 @@ import (
 // depths gives the limits of half a minute in which 1,000 callers read without a pause, behind its first five seconds.
 func depths(took func(atOnce int) time.Duration) (mean float64, most int) {
 	const callers = 1000
-	var d Depth
+	var d ReadLimiter
 	began, turns := time.Unix(1e9, 0), 0
 	for now := began; now.Sub(began) < 30*time.Second; {
 		atOnce := callers
@@ -24,9 +24,9 @@ func depths(took func(atOnce int) time.Duration) (mean float64, most int) {
 		for i := range atOnce {
 			beside := atOnce - 1 // Each read takes the place of one that has ended.
 			if turns == 0 && d.Limit(now) == 0 {
-				beside = max(i, LeastDepth)
+				beside = max(i, MinReadLimit)
 			}
-			d.Read(now, took(atOnce), beside, atOnce < callers)
+			d.NoteRead(now, took(atOnce), beside, atOnce < callers)
 		}
 	}
 	return mean / float64(turns), most
@@ -43,12 +43,12 @@ func TestDepthUsesADiskThatIsSlowButParallel(t *testing.T) {
 }
 
 func TestDepthEndsWithItsCause(t *testing.T) {
-	var d Depth
+	var d ReadLimiter
 	now := time.Unix(1e9, 0)
 	for range 1 + minQueuedReads {
 		now = now.Add(slowRead)
-		d.Read(now, time.Second, 100, false)
+		d.NoteRead(now, time.Second, 100, false)
 	}
 	require.Equal(t, 50, d.Limit(now))
-	require.Zero(t, d.Limit(now.Add(depthFor+1)))
+	require.Zero(t, d.Limit(now.Add(limitLifetime+1)))
 }

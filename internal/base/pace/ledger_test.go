@@ -8,28 +8,28 @@ import (
 )
 
 func TestLedger(t *testing.T) {
-	var l Ledger
+	var l DebtLedger
 	at := func(seconds int64) time.Time { return time.Unix(seconds, 0) }
-	require.Zero(t, l.Age(at(100), CatchUp))
-	require.Equal(t, 8*time.Second, l.Age(at(108), CatchUp))
-	require.Zero(t, l.Age(at(108), Move), "each job has its own debt")
+	require.Zero(t, l.NoteWork(at(100), CatchUp))
+	require.Equal(t, 8*time.Second, l.NoteWork(at(108), CatchUp))
+	require.Zero(t, l.NoteWork(at(108), Move), "each job has its own debt")
 
-	l.Rests(at(140), CatchUp)
-	require.Equal(t, 45*time.Second, l.Age(at(145), CatchUp), "a rest is no break")
-	require.Zero(t, l.Age(at(1000), CatchUp), "the peer was away")
+	l.NotePause(at(140), CatchUp)
+	require.Equal(t, 45*time.Second, l.NoteWork(at(145), CatchUp), "a rest is no break")
+	require.Zero(t, l.NoteWork(at(1000), CatchUp), "the peer was away")
 
-	l.Owes(at(1000), Round, time.Minute)
-	l.Owes(at(1001), Round, time.Second)
-	require.Equal(t, 62*time.Second, l.Age(at(1002), Round), "the oldest debt counts")
+	l.NoteDebtAge(at(1000), Round, time.Minute)
+	l.NoteDebtAge(at(1001), Round, time.Second)
+	require.Equal(t, 62*time.Second, l.NoteWork(at(1002), Round), "the oldest debt counts")
 }
 
 func TestRestEndsWhenTheDebtIsOverdue(t *testing.T) {
 	const step = 4 * time.Second
-	now, least := time.Unix(100, 0), Grant{Share: leastShare}
+	now, least := time.Unix(100, 0), Grant{Share: minShare}
 	for job, want := range map[Job]time.Duration{Routine: 15 * step, Move: 15 * step, CatchUp: 30 * time.Second, Verify: 5 * time.Second, Heal: step} {
-		var l Ledger
-		l.Age(now, job)
-		require.Equal(t, want, l.Rest(now, job, least, step), "job %d", job)
-		require.Equal(t, want+step, l.Age(now.Add(want+step), job), "the rest of job %d is no break", job)
+		var l DebtLedger
+		l.NoteWork(now, job)
+		require.Equal(t, want, l.SchedulePause(now, job, least, step), "job %d", job)
+		require.Equal(t, want+step, l.NoteWork(now.Add(want+step), job), "the rest of job %d is no break", job)
 	}
 }

@@ -10,18 +10,18 @@ import (
 // noteWrites has writes follow each other.
 func noteWrites(s *SyncTime, times ...time.Duration) {
 	for _, took := range times {
-		s.Note(s.mu.ended, s.mu.ended.Add(took))
+		s.NoteWrite(s.mu.ended, s.mu.ended.Add(took))
 	}
 }
 
 func TestSyncTimeFollowsASlowDisk(t *testing.T) {
 	var s SyncTime
 	noteWrites(&s, time.Millisecond, 4*time.Second, 4*time.Second)
-	require.Equal(t, 16*time.Second, s.Stretch(time.Second))
+	require.Equal(t, 16*time.Second, s.ScaleTimeout(time.Second))
 	noteWrites(&s, time.Millisecond)
-	require.Equal(t, 6*time.Second, s.Of(2))
+	require.Equal(t, 6*time.Second, s.EstimateWrites(2))
 	noteWrites(&s, time.Hour, time.Hour)
-	require.Equal(t, longestSync, s.Of(1))
+	require.Equal(t, maxSyncSample, s.EstimateWrites(1))
 }
 
 func TestSyncTimeIgnoresOneStall(t *testing.T) {
@@ -29,21 +29,21 @@ func TestSyncTimeIgnoresOneStall(t *testing.T) {
 	noteWrites(&s, time.Millisecond)
 	began := s.mu.ended
 	for range 3 {
-		s.Note(began, began.Add(10*time.Second))
+		s.NoteWrite(began, began.Add(10*time.Second))
 	}
 	noteWrites(&s, time.Millisecond)
 	require.False(t, s.IsSlow())
-	require.Equal(t, time.Second, s.Stretch(time.Second))
+	require.Equal(t, time.Second, s.ScaleTimeout(time.Second))
 }
 
 func TestDiskClockRunsSlowerOnlyOnASlowDisk(t *testing.T) {
 	var s SyncTime
 	var c DiskClock
 	start := time.Unix(1e9, 0)
-	after := func(d time.Duration) time.Duration { return c.At(start.Add(d), &s).Sub(start) }
-	noteWrites(&s, usualSync, usualSync)
+	after := func(d time.Duration) time.Duration { return c.Advance(start.Add(d), &s).Sub(start) }
+	noteWrites(&s, maxNormalSync, maxNormalSync)
 	require.Zero(t, after(0))
 	require.Equal(t, time.Minute, after(time.Minute))
-	noteWrites(&s, 4*usualSync)
+	noteWrites(&s, 4*maxNormalSync)
 	require.Equal(t, 2*time.Minute, after(5*time.Minute))
 }

@@ -52,7 +52,7 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	} else {
 		_ = c.mover.cluster.AwaitEpoch(ctx, c.mover.cluster.View().Number+1, run.Now().Add(2*pollInterval(run.Since(c.began))))
 	}
-	err = cmp.Or(err, run.Ended(ctx))
+	err = cmp.Or(err, run.ContextErr(ctx))
 	if err == nil && !c.agreed {
 		err = c.proposeIfJoinersReady(ctx)
 	}
@@ -152,7 +152,7 @@ func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
 		}
 		_, _, err = trial.Plan(v.Epoch)
 	}
-	err = cmp.Or(run.Ended(ctx), err)
+	err = cmp.Or(run.ContextErr(ctx), err)
 	if err != nil {
 		return err
 	}
@@ -237,7 +237,7 @@ func (c *Change) withGoals(v *cluster.View, goals topology.Change) (*topology.Ep
 	if err != nil {
 		return nil, err
 	}
-	return next, c.mover.judgeReplicas(next, c.request.KeepReplicas)
+	return next, c.mover.checkReplicaCount(next, c.request.KeepReplicas)
 }
 
 // pendingRemovals returns the IDs of the members that this change has yet to remove. It ignores a new node that has
@@ -336,8 +336,8 @@ func (r *Request) Plan(e *topology.Epoch) (*topology.Epoch, ring.Report, error) 
 		return nil, ring.Report{}, err
 	}
 	next, report, err := e.PlanMove()
-	if err == nil && r.KeepReplicas && shortfall(e.Ring, next.Target()) != "" {
-		err = errShortfall(shortfall(e.Ring, next.Target()))
+	if err == nil && r.KeepReplicas && describeReplicaShortfall(e.Ring, next.Target()) != "" {
+		err = errShortfall(describeReplicaShortfall(e.Ring, next.Target()))
 	}
 	return next, report, err
 }

@@ -36,7 +36,7 @@ type Mover struct {
 	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct{ BytesIn, BytesOut atomic.Uint64 }
 
-	life    *run.Life
+	life    *run.Lifecycle
 	store   *store.Store
 	cluster *cluster.Cluster
 	hints   *hints.Hints
@@ -49,9 +49,9 @@ type Mover struct {
 	closedStamp atomic.Uint64
 	// reading limits the number of concurrent scans for pages.
 	reading       run.Semaphore
-	rebuildPass   streamPass  // owned by Rebuild
-	queue         fleet.Queue // owned by driveLoop
-	streaming     pace.Debt
+	rebuildPass   streamPass          // owned by Rebuild
+	queue         fleet.HandoverQueue // owned by driveLoop
+	streaming     pace.BacklogTimer
 	pollAllowance pace.Allowance
 	started       time.Time
 	// stopID is 0 until the node starts to shut down, and then identifies this process.
@@ -82,7 +82,7 @@ type Mover struct {
 }
 
 // New returns a Mover and registers its message handlers.
-func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
+func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, cfg Config) *Mover {
 	m := &Mover{
 		life:    life,
 		store:   st,
@@ -92,10 +92,10 @@ func New(life *run.Life, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, 
 		started: run.Now(),
 		reading: run.NewSemaphore(maxConcurrentPageReads),
 	}
-	if cl.Reads(2) {
+	if cl.ReadsFormat(2) {
 		cl.HandleQueued(replica.OpPull, m.servePull)
 		cl.HandleAll(replica.OpReport, m.encodeLocalReport)
-		cl.HandleAll(replica.OpSizes, m.ownSizes)
+		cl.HandleAll(replica.OpSizes, m.buildSizesReply)
 	}
 	return m
 }
@@ -113,8 +113,8 @@ func (m *Mover) Start() {
 	m.life.Go(func() { m.applyOptions(last) })
 }
 
-// Age returns how long this node has continuously had partitions left to receive.
-func (m *Mover) Age() time.Duration { return m.streaming.Age(run.Now()) }
+// StreamingAge returns how long this node has continuously had partitions left to receive.
+func (m *Mover) StreamingAge() time.Duration { return m.streaming.Age(run.Now()) }
 
 // awaitNextEpoch waits for an epoch newer than v's, or until the given time. If v is nil, it only pauses briefly.
 // It returns false if the node has stopped.

@@ -111,7 +111,7 @@ func (m *Mover) applyOptions(last Options) {
 const notInEffect = "the new {Zone, Weight or Proxy|--zone, --weight or --proxy} is not in effect yet"
 
 // OptionErrors returns the reason why this node's changed options are not in effect, or nil.
-func (m *Mover) Faults() []error {
+func (m *Mover) OptionErrors() []error {
 	if fault := m.optionsErr.Load(); fault != nil {
 		return []error{*fault}
 	}
@@ -134,7 +134,7 @@ func (m *Mover) agreeOnOptions(last Options) bool {
 			if err != nil {
 				return nil, err
 			}
-			return next, m.judgeReplicas(next, false)
+			return next, m.checkReplicaCount(next, false)
 		})
 		if err == nil {
 			return m.propagateEpoch(ctx) == nil

@@ -15,9 +15,9 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// Replicas gives how many replicas each key has in a placement, and how many are wanted: N in
+// CountReplicas gives how many replicas each key has in a placement, and how many are wanted: N in
 // each data centre that holds data.
-func Replicas(r *ring.Ring) (held, wanted int) {
+func CountReplicas(r *ring.Ring) (held, wanted int) {
 	centres := map[string]bool{}
 	for _, i := range r.Owners(0) {
 		centres[r.Nodes()[i].DataCenter] = true
@@ -25,12 +25,12 @@ func Replicas(r *ring.Ring) (held, wanted int) {
 	return len(r.Owners(0)), r.N() * len(centres)
 }
 
-// shortfall says in a sentence that a change leaves fewer replicas than wanted, or is "". A cluster
+// describeReplicaShortfall says in a sentence that a change leaves fewer replicas than wanted, or is "". A cluster
 // that is short already may grow or stay as it is without a word.
-func shortfall(before, after *ring.Ring) string {
-	had, wished := Replicas(before)
-	held, wanted := Replicas(after)
-	noWorse := held >= had && wanted-held <= wished-had
+func describeReplicaShortfall(before, after *ring.Ring) string {
+	heldBefore, wantedBefore := CountReplicas(before)
+	held, wanted := CountReplicas(after)
+	noWorse := held >= heldBefore && wanted-held <= wantedBefore-heldBefore
 	if held >= wanted || noWorse {
 		return ""
 	}
@@ -41,14 +41,14 @@ func errShortfall(why string) error {
 	return errs.Invalidf("%s, which {Change.KeepReplicas|--keep-replicas} forbids; add a node first, or in the same change", why)
 }
 
-// judgeReplicas precedes the proposal of next. If its goals leave fewer replicas than wanted, it
+// checkReplicaCount precedes the proposal of next. If its goals leave fewer replicas than wanted, it
 // refuses them or warns.
-func (m *Mover) judgeReplicas(next *topology.Epoch, refuse bool) error {
+func (m *Mover) checkReplicaCount(next *topology.Epoch, refuse bool) error {
 	after, _, err := next.Plan()
 	if err != nil {
 		return err
 	}
-	switch why := shortfall(next.Ring, after); {
+	switch why := describeReplicaShortfall(next.Ring, after); {
 	case why == "":
 	case refuse:
 		return errShortfall(why)
@@ -59,47 +59,47 @@ func (m *Mover) judgeReplicas(next *topology.Epoch, refuse bool) error {
 }
 
 const (
-	// A member reads about sampleBytes, for at most sampleFor, to estimate the sizes of its partitions.
-	sampleBytes = 128 << 20
-	sampleFor   = time.Second
+	// A member reads about sampleBytes, for at most sampleTimeout, to estimate the sizes of its partitions.
+	sampleBytes   = 128 << 20
+	sampleTimeout = time.Second
 	// Each partition gets an equal part of sampleBytes, but at least minPartitionSample.
 	minPartitionSample = 1 << 20
 )
 
-// pageHead is the size of a page without records.
-var pageHead = len(new(replica.Pulled).AppendHead(nil, 0))
+// emptyPageBytes is the size of a page without records.
+var emptyPageBytes = len(new(replica.Pulled).AppendHead(nil, 0))
 
-// Compared counts the replicas that stay in the move of next and pull all the same, and estimates
+// EstimateComparisons counts the replicas that stay in the move of next and pull all the same, and estimates
 // what they get if they lack nothing.
-func Compared(next *topology.Epoch) (replicas int, bytes int64) {
+func EstimateComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 	for p := range next.Ring.Partitions() {
 		owners := next.Ring.Owners(p)
 		for _, i := range next.Pullers(p) {
 			if slices.Contains(owners, i) {
 				replicas = replicas + 1
-				bytes = bytes + int64(pageHead*(len(owners)-1))
+				bytes = bytes + int64(emptyPageBytes*(len(owners)-1))
 			}
 		}
 	}
 	return replicas, bytes
 }
 
-// Sizes estimates what each partition's move sends to one new owner. Sizes on disk do not tell
+// EstimateSizes estimates what each partition's move sends to one new owner. Sizes on disk do not tell
 // that: they count overwritten values, and compressed ones as less. So the owners read the records.
-func (m *Mover) Sizes(ctx context.Context, v *cluster.View, partitions ring.Set) map[int]int64 {
+func (m *Mover) EstimateSizes(ctx context.Context, v *cluster.View, partitions ring.Set) map[int]int64 {
 	if partitions.Len() == 0 {
 		return nil
 	}
 	own := make(chan cluster.Answer, 1)
-	wait := m.cluster.AskAll(v, replica.OpSizes, partitions, own, run.Now().Add(2*sampleFor))
-	own <- cluster.Answer{Body: m.ownSizes(v, partitions)}
+	wait := m.cluster.AskAll(v, replica.OpSizes, partitions, own, run.Now().Add(2*sampleTimeout))
+	own <- cluster.Answer{Body: m.buildSizesReply(v, partitions)}
 	var measured []replica.Size
 	for _, a := range wait(ctx) {
-		told, _ := cluster.Decode(a, replica.DecodeSizesReply) // the mean stands in for what is missing
-		measured = append(measured, told.Sizes...)
+		reply, _ := cluster.Decode(a, replica.DecodeSizesReply) // the mean stands in for what is missing
+		measured = append(measured, reply.Sizes...)
 	}
 	if measured == nil {
-		measured = m.sample(v, v.Owned)
+		measured = m.samplePartitionSizes(v, v.Owned)
 	}
 	known := map[uint64]int64{}
 	mean := int64(0)
@@ -114,27 +114,27 @@ func (m *Mover) Sizes(ctx context.Context, v *cluster.View, partitions ring.Set)
 		if !ok {
 			size = mean
 		}
-		sizes[p] = size + int64(pageHead*len(streamSources(v, p)))
+		sizes[p] = size + int64(emptyPageBytes*len(streamSources(v, p)))
 	}
 	return sizes
 }
 
-// ownSizes measures those of the asked partitions of which this node is the first live owner.
-func (m *Mover) ownSizes(v *cluster.View, asked []byte) []byte {
+// buildSizesReply measures those of the asked partitions of which this node is the first live owner.
+func (m *Mover) buildSizesReply(v *cluster.View, asked []byte) []byte {
 	mine := v.Ring.Select(func(p int) bool {
 		owners := v.Ring.Owners(p)
 		first := slices.IndexFunc(owners, func(i int32) bool { return v.Nodes[i].Up() })
 		return ring.Set(asked).Has(p) && first >= 0 && owners[first] == v.Self
 	})
-	reply := replica.SizesReply{Reply: m.store.Head(replica.OK), Sizes: m.sample(v, mine)}
+	reply := replica.SizesReply{Reply: m.store.Head(replica.OK), Sizes: m.samplePartitionSizes(v, mine)}
 	return reply.Append(nil)
 }
 
-// sample estimates the sizes of the partitions, except those that lack data. A group can make one partition
+// samplePartitionSizes estimates the sizes of the partitions, except those that lack data. A group can make one partition
 // far larger than the others, so each estimate starts from what the engine stores of that partition.
 // Reading some records shows how much of that is current.
-func (m *Mover) sample(v *cluster.View, partitions ring.Set) (sizes []replica.Size) {
-	ctx, cancel := context.WithTimeout(m.life.Context(), sampleFor)
+func (m *Mover) samplePartitionSizes(v *cluster.View, partitions ring.Set) (sizes []replica.Size) {
+	ctx, cancel := context.WithTimeout(m.life.Context(), sampleTimeout)
 	defer cancel()
 	if m.reading.LockBefore(ctx, run.Forever) != nil {
 		return nil
@@ -144,7 +144,7 @@ func (m *Mover) sample(v *cluster.View, partitions ring.Set) (sizes []replica.Si
 	limit := int64(max(sampleBytes/max(partitions.Len(), 1), minPartitionSample))
 	for p := range partitions.Without(m.store.Damage.Incomplete()).All() {
 		lo, hi := v.Tokens(p)
-		size, err := s.estimate(ctx, lo, hi, limit)
+		size, err := s.estimateBytes(ctx, lo, hi, limit)
 		if err == nil {
 			sizes = append(sizes, replica.Size{Partition: uint64(p), Bytes: uint64(size)})
 		}
@@ -161,9 +161,9 @@ type sizeSampler struct {
 	sampled  int
 }
 
-// estimate reads about limit bytes of the tokens from lo to hi, and extrapolates to the rest. Once the budget
+// estimateBytes reads about limit bytes of the tokens from lo to hi, and extrapolates to the rest. Once the budget
 // or the time is used up, it reads nothing and uses the mean share of the earlier ranges.
-func (s *sizeSampler) estimate(ctx context.Context, lo, hi uint64, limit int64) (int64, error) {
+func (s *sizeSampler) estimateBytes(ctx context.Context, lo, hi uint64, limit int64) (int64, error) {
 	if s.budget <= 0 || ctx.Err() != nil {
 		share := 1.0
 		if s.sampled > 0 {

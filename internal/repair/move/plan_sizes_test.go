@@ -25,7 +25,7 @@ func TestSizeOfLargeGroup(t *testing.T) {
 	}
 	s := sizeSampler{engine: tree, budget: limit}
 	for _, when := range []string{"within the budget", "after the budget is used up"} {
-		size, err := s.estimate(t.Context(), 0, math.MaxUint64, limit)
+		size, err := s.estimateBytes(t.Context(), 0, math.MaxUint64, limit)
 		require.NoError(t, err)
 		require.InEpsilon(t, keys*valueBytes, size, 0.15, when)
 		require.InDelta(t, 0, s.budget, 2*valueBytes, when)

@@ -16,11 +16,11 @@ const (
 	// Background work may write backgroundRate bytes a second as long as clients' writes are not
 	// slowed down, and backgroundBurst at once.
 	backgroundRate, backgroundBurst = 16 << 20, 1 << 20
-	// Reads count as work from busyReads a second on. Rates are measured over rateWindow or more.
-	busyReads, rateWindow = 100, 250 * time.Millisecond
-	// trackAfter is the delay of the log from which records on their way to the disk are
+	// Reads count as work from busyReadsPerSecond a second on. Rates are measured over rateWindow or more.
+	busyReadsPerSecond, rateWindow = 100, 250 * time.Millisecond
+	// minDelayForTracking is the delay of the log from which records on their way to the disk are
 	// tracked. Below it few reads meet one.
-	trackAfter = 20 * time.Millisecond
+	minDelayForTracking = 20 * time.Millisecond
 )
 
 // A Throttle watches what clients do, and paces background work by that. Clients never wait for it.
@@ -29,23 +29,23 @@ type Throttle struct {
 	mu    struct {
 		sync.Mutex
 		state      replica.Throttle
-		debts      pace.Ledger
+		debts      pace.DebtLedger
 		countReads func() uint64
 
-		sampled   time.Time
-		reads     uint64 // counted at the time sampled
-		reading   bool   // they rose quickly before that
-		written   int64  // bytes that clients have written since
-		writeRate int64  // and in a second before
+		sampledAt   time.Time
+		reads       uint64 // counted at the time sampled
+		busyReading bool   // they rose quickly before that
+		written     int64  // bytes that clients have written since
+		writeRate   int64  // and in a second before
 
-		// The bucket of the log had inBucket bytes at the time charged, and loses drainRate a second.
-		charged             time.Time
-		inBucket, drainRate float64
+		// The bucket of the log had bucketBytes bytes at the time charged, and loses drainRate a second.
+		chargedAt              time.Time
+		bucketBytes, drainRate float64
 
-		// inLog holds the dots of plain records that await their sync, and who waits for each.
+		// awaitingSync holds the dots of plain records that await their sync, and who waits for each.
 		// Without it every read that meets one would write it back to a log that is already
 		// behind.
-		inLog map[vclock.Dot][]Follower
+		awaitingSync map[vclock.Dot][]WriteCallback
 	}
 }
 
@@ -53,61 +53,61 @@ type Throttle struct {
 func (t *Throttle) Init(cores *run.IdleMeter) {
 	t.cores = cores
 	t.mu.countReads = func() uint64 { return 0 }
-	t.mu.sampled = run.Now()
+	t.mu.sampledAt = run.Now()
 	t.mu.state = replica.NewThrottle(backgroundRate, backgroundBurst)
-	t.mu.inLog = map[vclock.Dot][]Follower{}
+	t.mu.awaitingSync = map[vclock.Dot][]WriteCallback{}
 }
 
-// WatchReads names the function that counts the reads of clients so far. It must not block.
-func (t *Throttle) WatchReads(count func() uint64) {
+// SetReadCounter names the function that counts the reads of clients so far. It must not block.
+func (t *Throttle) SetReadCounter(count func() uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mu.countReads = count
 }
 
-// Busy reports whether clients have written in the last seconds, or are reading.
-func (t *Throttle) Busy() bool {
+// IsBusy reports whether clients have written in the last seconds, or are reading.
+func (t *Throttle) IsBusy() bool {
 	now := run.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if passed := now.Sub(t.mu.sampled); passed >= rateWindow {
+	if passed := now.Sub(t.mu.sampledAt); passed >= rateWindow {
 		reads := t.mu.countReads()
-		t.mu.reading = float64(reads-t.mu.reads) >= busyReads*passed.Seconds()
+		t.mu.busyReading = float64(reads-t.mu.reads) >= busyReadsPerSecond*passed.Seconds()
 		t.mu.writeRate = int64(float64(t.mu.written) / passed.Seconds())
 		t.mu.reads = reads
 		t.mu.written = 0
-		t.mu.sampled = now
+		t.mu.sampledAt = now
 	}
-	return t.mu.state.Busy(now) || t.mu.reading
+	return t.mu.state.Busy(now) || t.mu.busyReading
 }
 
-// Delay is how long clients' writes have lately taken in the log, or for how long none
+// WriteDelay is how long clients' writes have lately taken in the log, or for how long none
 // has finished.
-func (t *Throttle) Delay() time.Duration {
+func (t *Throttle) WriteDelay() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.state.Delay(run.Now())
 }
 
-// Began notes that a client's records go to the log.
-func (t *Throttle) Began(now time.Time, batch []lsm.Record) {
+// NoteWriteStart notes that a client's records go to the log.
+func (t *Throttle) NoteWriteStart(now time.Time, batch []lsm.Record) {
 	if !defences.Yield {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mu.state.Began(now)
-	if t.mu.state.Delay(now) > trackAfter {
+	if t.mu.state.Delay(now) > minDelayForTracking {
 		for i := range batch {
-			if r := &batch[i]; r.Kind != lsm.Causal && t.mu.inLog[r.Max] == nil {
-				t.mu.inLog[r.Max] = nil
+			if r := &batch[i]; r.Kind != lsm.Causal && t.mu.awaitingSync[r.Max] == nil {
+				t.mu.awaitingSync[r.Max] = nil
 			}
 		}
 	}
 }
 
-// Ended notes that the log has answered.
-func (t *Throttle) Ended(began time.Time, batch []lsm.Record, err error) {
+// NoteWriteEnd notes that the log has answered.
+func (t *Throttle) NoteWriteEnd(began time.Time, batch []lsm.Record, err error) {
 	if !defences.Yield {
 		return
 	}
@@ -125,12 +125,12 @@ func (t *Throttle) Ended(began time.Time, batch []lsm.Record, err error) {
 		}
 	}
 	var answers []func()
-	for i := 0; i < len(batch) && len(t.mu.inLog) > 0; i++ {
+	for i := 0; i < len(batch) && len(t.mu.awaitingSync) > 0; i++ {
 		newer := batch[i].Newer
-		for _, done := range t.mu.inLog[batch[i].Max] {
+		for _, done := range t.mu.awaitingSync[batch[i].Max] {
 			answers = append(answers, func() { done(newer, err) })
 		}
-		delete(t.mu.inLog, batch[i].Max)
+		delete(t.mu.awaitingSync, batch[i].Max)
 	}
 	t.mu.Unlock()
 	for _, answer := range answers {
@@ -138,17 +138,17 @@ func (t *Throttle) Ended(began time.Time, batch []lsm.Record, err error) {
 	}
 }
 
-// A Follower is told how the write of a record has ended. newer is as in lsm.Record.
-type Follower func(newer vclock.Dot, err error)
+// A WriteCallback is told how the write of a record has ended. newer is as in lsm.Record.
+type WriteCallback func(newer vclock.Dot, err error)
 
-// Follow reports whether rec already awaits its sync. If so done gets the outcome.
-func (t *Throttle) Follow(rec *lsm.Record, done Follower) bool {
+// FollowPendingWrite reports whether rec already awaits its sync. If so done gets the outcome.
+func (t *Throttle) FollowPendingWrite(rec *lsm.Record, done WriteCallback) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	waiting, ok := t.mu.inLog[rec.Max]
+	waiting, ok := t.mu.awaitingSync[rec.Max]
 	ok = ok && rec.Kind != lsm.Causal && !rec.Max.Strong() // The ballots of two keys may have the same dot.
 	if ok {
-		t.mu.inLog[rec.Max] = append(waiting, done)
+		t.mu.awaitingSync[rec.Max] = append(waiting, done)
 	}
 	return ok
 }

@@ -18,12 +18,12 @@ func TestThrottlePauses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var th Throttle
 		th.Init(nil)
-		require.Zero(t, th.Rest(pace.Routine, time.Millisecond))
-		th.Began(time.Now(), nil)
-		th.Ended(time.Now(), nil, nil)
-		require.Equal(t, 15*time.Millisecond, th.Rest(pace.Routine, time.Millisecond))
+		require.Zero(t, th.PauseAfter(pace.Routine, time.Millisecond))
+		th.NoteWriteStart(time.Now(), nil)
+		th.NoteWriteEnd(time.Now(), nil, nil)
+		require.Equal(t, 15*time.Millisecond, th.PauseAfter(pace.Routine, time.Millisecond))
 		require.NoError(t, run.Pause(t.Context(), time.Minute))
-		require.Zero(t, th.Rest(pace.Routine, time.Second), "the clients are gone")
+		require.Zero(t, th.PauseAfter(pace.Routine, time.Second), "the clients are gone")
 	})
 }
 
@@ -33,7 +33,7 @@ func TestThrottleFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var th Throttle
 		th.Init(nil)
-		th.Began(time.Now(), nil)
+		th.NoteWriteStart(time.Now(), nil)
 		batch := []lsm.Record{{Kind: lsm.Value, Max: vclock.Dot{Stamp: 1, Actor: 1}, Newer: vclock.Dot{Stamp: 2, Actor: 1}}}
 		var told []error
 		done := func(newer vclock.Dot, err error) {
@@ -43,10 +43,10 @@ func TestThrottleFollow(t *testing.T) {
 		for _, err := range []error{nil, lsm.ErrNoSpace} {
 			require.NoError(t, run.Pause(t.Context(), time.Second))
 			began := time.Now()
-			th.Began(began, batch)
-			require.True(t, th.Follow(&batch[0], done))
-			th.Ended(began, batch, err)
-			require.False(t, th.Follow(&batch[0], done))
+			th.NoteWriteStart(began, batch)
+			require.True(t, th.FollowPendingWrite(&batch[0], done))
+			th.NoteWriteEnd(began, batch, err)
+			require.False(t, th.FollowPendingWrite(&batch[0], done))
 		}
 		require.Equal(t, []error{nil, lsm.ErrNoSpace}, told)
 	})
@@ -58,11 +58,11 @@ func TestThrottleReads(t *testing.T) {
 		var th Throttle
 		var reads uint64
 		th.Init(nil)
-		th.WatchReads(func() uint64 { return reads })
-		for _, n := range []uint64{0, busyReads, busyReads - 1} {
+		th.SetReadCounter(func() uint64 { return reads })
+		for _, n := range []uint64{0, busyReadsPerSecond, busyReadsPerSecond - 1} {
 			reads += n
 			require.NoError(t, run.Pause(t.Context(), time.Second))
-			require.Equal(t, n == busyReads, th.Busy(), "%d reads in a second", n)
+			require.Equal(t, n == busyReadsPerSecond, th.IsBusy(), "%d reads in a second", n)
 		}
 	})
 }
@@ -77,15 +77,15 @@ func TestStepsReachTheirRateOnASlowLog(t *testing.T) {
 		write := func(times int, takes time.Duration) {
 			for range times {
 				began := time.Now()
-				th.Began(began, nil)
+				th.NoteWriteStart(began, nil)
 				require.NoError(t, run.Pause(t.Context(), takes))
-				th.Ended(began, nil, nil)
+				th.NoteWriteEnd(began, nil, nil)
 			}
 		}
 		write(100, time.Millisecond)
 		write(15, slowWrite)
 		rate := th.Grant(pace.CatchUp).LogRate
 		require.Less(t, rate, int64(full/2), "the job has yielded")
-		require.GreaterOrEqual(t, int64(th.LogStep(pace.CatchUp, full)), rate)
+		require.GreaterOrEqual(t, int64(th.LogBatchSize(pace.CatchUp, full)), rate)
 	})
 }
