@@ -18,9 +18,9 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
-// findCredentials takes the first source that is there. Amazon's library is stricter about a key and a role in the
-// environment than nodes that run may be, so only profiles and containers are left to its search. stsOptions
-// adjusts each client that assumes a role.
+// findCredentials returns the first configured source of credentials: keys in the environment, a web identity
+// token, or a profile or container role. It reads the first two itself, because the AWS SDK rejects some values
+// that existing deployments may use. configureSTS is applied to each STS client that assumes a role.
 func findCredentials(settings aws.Config, configureSTS func(*sts.Options)) (*credentials.Credentials, error) {
 	variable := func(name string) string { return strings.TrimSpace(os.Getenv(name)) }
 	id := variable("AWS_ACCESS_KEY_ID")
@@ -31,7 +31,8 @@ func findCredentials(settings aws.Config, configureSTS func(*sts.Options)) (*cre
 	case id != "" || secret != "":
 		return nil, invalidf("the bucket needs both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither")
 	case token != "":
-		if _, err := os.ReadFile(string(token)); err != nil { // The platform may yet fill a file that is empty.
+		if _, err := os.ReadFile(string(token)); err != nil {
+			// An empty file is not an error, because the platform may write the token later.
 			return nil, invalidf("AWS_WEB_IDENTITY_TOKEN_FILE: %v", err)
 		}
 		role := stscreds.NewWebIdentityRoleProvider(sts.NewFromConfig(settings, configureSTS), variable("AWS_ROLE_ARN"), token,
@@ -40,7 +41,8 @@ func findCredentials(settings aws.Config, configureSTS func(*sts.Options)) (*cre
 	}
 	files := findSharedFiles()
 	_, notFound := files.findCredentialsProvider(configureSTS)
-	if _, unreadable := os.ReadFile(files.credentials); notFound != nil && unreadable != nil { // A sidecar may yet fill a file that is there.
+	if _, unreadable := os.ReadFile(files.credentials); notFound != nil && unreadable != nil {
+		// Accept a readable file without credentials, because a sidecar may write them later.
 		return nil, invalidf("the bucket needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, "+
 			"or AWS_SHARED_CREDENTIALS_FILE (%v; %s)", unreadable, withoutSecrets(notFound))
 	}
@@ -54,7 +56,8 @@ func findCredentials(settings aws.Config, configureSTS func(*sts.Options)) (*cre
 	return credentials.New(&credentialRenewer{errorPrefix: "reading " + files.credentials + " and " + files.config, files: []string{files.credentials, files.config}, newProvider: open}), nil
 }
 
-// A tokenFile is read for each renewal, since the platform replaces the token before it expires.
+// A tokenFile is the path of a web identity token. The file is read for each renewal, because the platform replaces
+// the token before it expires.
 type tokenFile string
 
 func (f tokenFile) GetIdentityToken() ([]byte, error) {
@@ -68,7 +71,8 @@ func (f tokenFile) GetIdentityToken() ([]byte, error) {
 
 var errNoSource = errors.New("there is no key or role in the profile, and an instance's metadata service is never asked")
 
-// findCredentialsProvider has Amazon's library choose among the sources of a profile and of a container. It makes no request.
+// findCredentialsProvider lets the AWS SDK choose among the credential sources of the profile and the container. It
+// sends no request.
 func (f sharedFiles) findCredentialsProvider(configureSTS func(*sts.Options)) (aws.CredentialsProvider, error) {
 	var needsMetadata bool
 	var process credentialProcess
@@ -76,7 +80,7 @@ func (f sharedFiles) findCredentialsProvider(configureSTS func(*sts.Options)) (a
 	found, err := f.loadConfig(
 		config.WithEC2RoleCredentialOptions(func(*ec2rolecreds.Options) { needsMetadata = true }),
 		config.WithEndpointCredentialOptions(func(o *endpointcreds.Options) { o.HTTPClient = newHTTPClient() }),
-		// The library calls these two also before it has made a client.
+		// The SDK also calls the next two callbacks before it has created an STS client, so o.Client may be nil.
 		config.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) {
 			if client, ok := o.Client.(*sts.Client); ok {
 				o.Client = sts.New(client.Options(), configureSTS, useProcess)
@@ -98,17 +102,20 @@ func (f sharedFiles) findCredentialsProvider(configureSTS func(*sts.Options)) (a
 	return process.replaceSDKProvider(found.Credentials), err
 }
 
-// A lenientFileProvider is a credentials file in which Amazon's library has found nothing. The S3 client's own reader takes
-// more, such as a byte order mark or a section [profile NAME], and nodes may depend on that.
+// A lenientFileProvider reads a credentials file in which the AWS SDK found no credentials. It uses minio-go's
+// parser, which also accepts a byte order mark or a [profile NAME] section. Existing deployments may depend on
+// that.
 type lenientFileProvider struct {
-	name   string
-	sdkErr error // of Amazon's library
+	name string
+	// sdkErr is the reason why the AWS SDK found no credentials.
+	sdkErr error
 }
 
 func (f lenientFileProvider) Retrieve(ctx context.Context) (aws.Credentials, error) {
 	reader := credentials.FileAWSCredentials{Filename: f.name}
 	v, err := reader.RetrieveWithCredContext(&credentials.CredContext{Context: ctx})
-	if err != nil || v.AccessKeyID == "" || v.SecretAccessKey == "" { // Its errors quote the file.
+	if err != nil || v.AccessKeyID == "" || v.SecretAccessKey == "" {
+		// Do not report minio-go's error, which may quote secrets from the file.
 		return aws.Credentials{}, fmt.Errorf("%w; write aws_access_key_id and aws_secret_access_key each on one line", f.sdkErr)
 	}
 	return aws.Credentials{AccessKeyID: v.AccessKeyID, SecretAccessKey: v.SecretAccessKey, SessionToken: v.SessionToken,

@@ -19,7 +19,8 @@ import (
 // which needs a shell. Its errors quote neither the command nor its output, since both may contain secrets.
 type credentialProcess struct{ command string }
 
-// replaceSDKProvider returns p if source is the SDK's process provider, and otherwise source.
+// replaceSDKProvider returns p if source is the AWS SDK's credential_process provider. It returns any other source
+// unchanged.
 func (p *credentialProcess) replaceSDKProvider(source aws.CredentialsProvider) aws.CredentialsProvider {
 	if aws.IsCredentialsProvider(source, (*processcreds.Provider)(nil)) {
 		return p
@@ -71,7 +72,8 @@ func (p *credentialProcess) run(ctx context.Context) ([]byte, error) {
 		cmd.Stdin = os.Stdin
 		cmd.Stderr = os.Stderr
 	}
-	// A child of the program may keep the output open, which must not block all later renewals.
+	// Limit the wait for stdout to close. A child of the program could otherwise keep it open and block all later
+	// renewals.
 	cmd.WaitDelay = 5 * time.Second
 	output, err := cmd.Output()
 	if errors.Is(err, exec.ErrWaitDelay) {
@@ -80,7 +82,8 @@ func (p *credentialProcess) run(ctx context.Context) ([]byte, error) {
 	return output, err
 }
 
-// withoutProgramName removes the command's first word from an error. That word may be an assignment of a secret.
+// withoutProgramName removes the command's first word from an exec error, because that word may contain a secret,
+// as in "TOKEN=secret program".
 func withoutProgramName(err error) error {
 	if errors.As(err, new(*exec.Error)) || errors.As(err, new(*fs.PathError)) {
 		return errors.Unwrap(err)

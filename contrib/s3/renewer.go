@@ -15,33 +15,43 @@ import (
 )
 
 const (
-	// renewalWaitTimeout leaves a request the time to go on with the old credentials. The renewal goes on without it.
+	// renewalWaitTimeout is how long a request waits for new credentials while the old credentials are still valid.
+	// The request then uses the old credentials, and the renewal continues in the background.
 	renewalWaitTimeout = 4 * time.Second
-	// renewalRetryDelay is the pause after a renewal has failed, while the old credentials still hold.
+	// renewalRetryDelay is the delay before a failed renewal is retried, as long as the old credentials are valid.
 	renewalRetryDelay = 10 * time.Second
 )
 
-// A credentialRenewer gives the S3 client the credentials of a source. It renews them before they expire and when a file changes,
-// and goes on with the last ones while they hold, if a token service is away or a file is half written.
-// The client calls it under a lock.
+// A credentialRenewer adapts an AWS SDK credentials provider for minio-go. It renews the credentials before they
+// expire, and whenever a watched file changes. If a renewal fails, for example because STS is down or a file is
+// half written, it keeps using the previous credentials until they expire.
+//
+// It needs no lock, because minio-go serializes its calls.
 type credentialRenewer struct {
 	errorPrefix string
 	files       []string
-	newProvider func() aws.CredentialsProvider // as the files are now
+	// newProvider creates a provider from the current contents of the files.
+	newProvider func() aws.CredentialsProvider
 
-	fileContents []string // that source was opened with
+	// fileContents holds the contents of the files at the time when source was created.
+	fileContents []string
 	source       *aws.CredentialsCache
 	last         aws.Credentials
-	renewAt      time.Time // or zero
-	renewing     bool      // what source has, or is about to get, is newer than last
+	// renewAt is when the next renewal is due, or zero if none is scheduled.
+	renewAt time.Time
+	// renewing is set from the start of a renewal until its result is received. It keeps a retry from invalidating
+	// credentials that arrived in the background.
+	renewing bool
 }
 
 func (r *credentialRenewer) hasValidCredentials() bool { return r.last.HasKeys() && !r.last.Expired() }
 
-// readFiles gives their contents, since a key of the same length may be written within one tick of a file's time.
+// readFiles returns the contents of the watched files. Comparing sizes and modification times would miss a key of
+// the same length that is written within one clock tick.
 func (r *credentialRenewer) readFiles() (texts []string) {
 	for _, name := range r.files {
-		text, _ := os.ReadFile(name) // a file that has gone has changed
+		// Treat an unreadable file as empty, so that its removal counts as a change.
+		text, _ := os.ReadFile(name)
 		texts = append(texts, string(text))
 	}
 	return texts
@@ -65,7 +75,9 @@ func (r *credentialRenewer) RetrieveWithCredContext(cc *credentials.CredContext)
 	}
 	if err := r.renew(ctx); err != nil {
 		r.renewAt = time.Now().Add(renewalRetryDelay)
-		if !r.hasValidCredentials() { // The cause is not wrapped, since a file that is missing must not pass for a missing object.
+		if !r.hasValidCredentials() {
+			// Do not wrap err. Callers would mistake the fs.ErrNotExist of a missing credentials file for a missing
+			// object.
 			return credentials.Value{}, fmt.Errorf("%s: %s", r.errorPrefix, withoutSecrets(err))
 		}
 	}
@@ -87,18 +99,21 @@ func (r *credentialRenewer) renew(ctx context.Context) error {
 		return err
 	}
 	r.renewing = false
-	if !fresh.HasKeys() { // the client would go on unsigned
+	if !fresh.HasKeys() {
+		// Without a key, minio-go would send unsigned requests.
 		return errors.New("there is no key")
 	}
 	r.last = fresh
 	r.renewAt = time.Time{}
 	if fresh.CanExpire {
+		// Renew when a fifth of the remaining lifetime is left.
 		r.renewAt = fresh.Expires.Add(-time.Until(fresh.Expires) / 5)
 	}
 	return nil
 }
 
-// ensureCache puts no cache around another one, which could then not be emptied.
+// ensureCache wraps source in a cache unless it already is a cache. With two nested caches, the inner cache could
+// not be invalidated.
 func ensureCache(source aws.CredentialsProvider) *aws.CredentialsCache {
 	if cache, ok := source.(*aws.CredentialsCache); ok {
 		return cache
@@ -106,8 +121,8 @@ func ensureCache(source aws.CredentialsProvider) *aws.CredentialsCache {
 	return aws.NewCredentialsCache(source)
 }
 
-// withoutSecrets words an error of Amazon's library, which reaches the log and the status. That library quotes
-// a faulty setting along with the lines that seem to continue it.
+// withoutSecrets returns the text of an AWS SDK error, cut to one line so that it is safe for logs and status
+// reports. The SDK quotes an invalid setting together with any continuation lines, which may contain secrets.
 func withoutSecrets(err error) string {
 	text := strings.ReplaceAll(err.Error(), ": \n ", ": ")
 	text, _, _ = strings.Cut(text, "\n")

@@ -1,9 +1,10 @@
-// Package s3 keeps a kvstore archive in Amazon S3, or in a server that speaks its protocol.
+// Package s3 stores a kvstore archive in Amazon S3 or an S3-compatible server.
 //
 //	bucket, err := s3.Open("s3://backups/shop?region=eu-west-1")
 //	options.Archive = &kvstore.Archive{Bucket: bucket, Keys: keys}
 //
-// The bucket must exist. Nodes need the rights to put, get, list and delete, and readers those to get and list.
+// The bucket must exist. Nodes need permission to put, get, list and delete objects. Programs that only read the
+// archive need permission to get and list.
 package s3
 
 import (
@@ -22,22 +23,23 @@ import (
 	"example.com/kvstore"
 )
 
-// maxNamesPerPage is the most that S3 lists in one answer.
+// maxNamesPerPage is the maximum number of object names that S3 returns in one list response.
 const maxNamesPerPage = 1000
 
-// A Bucket is the objects under one prefix of an S3 bucket.
+// A Bucket implements kvstore.Bucket with the objects under one prefix of an S3 bucket.
 type Bucket struct {
 	client       *minio.Client
 	name, prefix string
-	creds        *credentials.Credentials // nil with a client of the caller's
-	// settingsProblem says why Open has ignored some AWS settings, or is empty.
+	// creds is nil if the caller supplied the client through New.
+	creds *credentials.Credentials
+	// settingsProblem explains why Open ignored some AWS settings. It is empty if all settings were usable.
 	settingsProblem string
 }
 
 var _ kvstore.Bucket = (*Bucket)(nil)
 
-// New is Open for a client of your own, such as one with other credentials. The prefix is a directory, so "shop"
-// does not include "shop2".
+// New returns a Bucket that uses the given client, for example to supply credentials that Open does not support.
+// The prefix is treated as a directory, so "shop" does not include "shop2".
 func New(client *minio.Client, bucket, prefix string) *Bucket {
 	prefix = strings.Trim(prefix, "/")
 	if prefix != "" {
@@ -46,14 +48,16 @@ func New(client *minio.Client, bucket, prefix string) *Bucket {
 	return &Bucket{client: client, name: bucket, prefix: prefix}
 }
 
-// Put sends one request, with the one checksum that all providers take and locked buckets require.
+// Put uploads an object in a single request. It sends an MD5 checksum, which all providers accept and buckets with
+// Object Lock require.
 func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
 	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)),
 		minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true})
 	return b.handleError(err)
 }
 
-// Get reads a range. An answer that breaks off is an error, and so is not taken for an object that is cut short.
+// Get reads up to length bytes of an object, starting at offset. An interrupted response is an error, so it cannot
+// be mistaken for a truncated object.
 func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int) ([]byte, error) {
 	var options minio.GetObjectOptions
 	if err := options.SetRange(offset, offset+int64(length)-1); err != nil {
@@ -79,7 +83,7 @@ func (b *Bucket) Get(ctx context.Context, name string, offset int64, length int)
 	return data.Bytes(), nil
 }
 
-// List gives up to a thousand names.
+// List returns up to 1,000 object names that sort after the given name.
 func (b *Bucket) List(ctx context.Context, after string) (names []string, err error) {
 	options := minio.ListObjectsOptions{Prefix: b.prefix, Recursive: true, MaxKeys: maxNamesPerPage}
 	if after != "" {
@@ -89,7 +93,8 @@ func (b *Bucket) List(ctx context.Context, after string) (names []string, err er
 		if object.Err != nil {
 			return nil, b.handleError(object.Err)
 		}
-		if name := strings.TrimPrefix(object.Key, b.prefix); name > after { // a console makes an object for the folder itself
+		if name := strings.TrimPrefix(object.Key, b.prefix); name > after {
+			// The comparison also skips the empty name of the folder object that web consoles create.
 			names = append(names, name)
 		}
 		if len(names) == maxNamesPerPage {
@@ -99,11 +104,13 @@ func (b *Bucket) List(ctx context.Context, after string) (names []string, err er
 	if names == nil && after == "" && ctx.Err() == nil {
 		return nil, b.confirmEmpty()
 	}
-	return names, ctx.Err() // the client ends a cancelled listing without an error
+	// Return the context's error, because minio-go ends a canceled listing without reporting an error.
+	return names, ctx.Err()
 }
 
-// confirmEmpty wants a list that names the bucket. The client takes any page of XML or HTML for an empty list, and
-// only this call, which has no context, shows the difference.
+// confirmEmpty checks that an empty listing really came from S3, because minio-go parses any XML or HTML page as an
+// empty list. A real listing contains the bucket's name. Only ListObjectsV2 exposes that name, and it takes no
+// context.
 func (b *Bucket) confirmEmpty() error {
 	list, err := minio.Core{Client: b.client}.ListObjectsV2(b.name, b.prefix, "", "", "", 1)
 	if err == nil && list.Name == "" {
@@ -112,7 +119,7 @@ func (b *Bucket) confirmEmpty() error {
 	return b.handleError(err)
 }
 
-// Delete removes an object.
+// Delete removes an object. A missing object is not an error.
 func (b *Bucket) Delete(ctx context.Context, name string) error {
 	err := b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{})
 	if isNoSuchKey(err) {
@@ -121,20 +128,21 @@ func (b *Bucket) Delete(ctx context.Context, name string) error {
 	return b.handleError(err)
 }
 
-// isNoSuchKey reports whether the server has said that there is no such object.
+// isNoSuchKey reports whether err is S3's response for a missing object.
 func isNoSuchKey(err error) bool {
 	return minio.ToErrorResponse(err).Code == minio.NoSuchKey && !isNonS3NotFound(err)
 }
 
-// isNonS3NotFound reports whether a 404 has come without the XML of S3, as from a proxy whose server is away. The client
-// makes up a code for it, which says that the object or the bucket does not exist.
+// isNonS3NotFound reports whether err is a 404 without an S3 error body, as a proxy may send when its backend is
+// down. minio-go wrongly reports such a response as a missing object or bucket.
 func isNonS3NotFound(err error) bool {
 	refusal := minio.ToErrorResponse(err)
 	return refusal.StatusCode == http.StatusNotFound && refusal.XMLName.Local == ""
 }
 
-// handleError names the bucket in the error of a request. If that says that the credentials have expired, it also has the next
-// request renew them, since this machine's clock may be behind.
+// handleError adds the bucket's address to a request's error. If the server reports expired credentials,
+// handleError also makes the next request renew them, because they may still look valid to a local clock that is
+// behind.
 func (b *Bucket) handleError(err error) error {
 	if err == nil {
 		return nil

@@ -14,7 +14,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/feature/ec2/imds"
 )
 
-// sharedFiles are the two that have Amazon's profiles. Either may be missing.
+// sharedFiles holds the paths of the AWS shared credentials and config files. Either file may be missing.
 type sharedFiles struct{ credentials, config string }
 
 func findSharedFiles() sharedFiles {
@@ -24,32 +24,37 @@ func findSharedFiles() sharedFiles {
 	}
 }
 
-// loadConfig has Amazon's library read the environment and the files, with the metadata service switched off.
+// loadConfig loads the AWS configuration from the environment and the shared files, with the EC2 metadata service
+// disabled.
 func (f sharedFiles) loadConfig(more ...func(*config.LoadOptions) error) (aws.Config, error) {
 	return config.LoadDefaultConfig(context.Background(), append(more,
 		config.WithSharedCredentialsFiles([]string{f.credentials}),
 		config.WithSharedConfigFiles([]string{f.config}),
 		config.WithEC2IMDSClientEnableState(imds.ClientDisabled),
-		config.WithDefaultsMode(aws.DefaultsModeLegacy), // The mode "auto" asks that service for the region.
+		// Force the legacy mode, because the "auto" mode asks the metadata service for the region.
+		config.WithDefaultsMode(aws.DefaultsModeLegacy),
 		config.WithHTTPClient(newHTTPClient()),
-		config.WithRetryer(func() aws.Retryer { return aws.NopRetryer{} }), // the archive repeats its requests itself
+		// Disable retries, because the archiver retries failed requests itself.
+		config.WithRetryer(func() aws.Retryer { return aws.NopRetryer{} }),
 	)...)
 }
 
-// newHTTPClient gives one for a source of credentials. A request that hung would hold up all later renewals.
+// newHTTPClient returns an HTTP client for fetching credentials. It has a timeout, because a hung request would
+// block all later renewals.
 func newHTTPClient() *awshttp.BuildableClient {
 	return awshttp.NewBuildableClient().WithTimeout(30 * time.Second)
 }
 
-// loadSettings returns everything except the credentials. If a setting is unusable, it returns the error
-// together with the settings that can still be read, since the bucket may work without the others.
+// loadSettings returns the AWS configuration without credentials. If a setting is invalid, it returns both the
+// error and the remaining settings, which may be enough to use the bucket.
 func loadSettings() (aws.Config, error) {
 	files := findSharedFiles()
 	settings, err := files.loadConfig(config.WithCredentialsProvider(aws.AnonymousCredentials{}))
 	if err == nil {
 		return settings, nil
 	}
-	environment, _ := config.NewEnvConfig() // It has the region and the services' endpoints also after an error.
+	// NewEnvConfig provides the region and the service endpoints even if it returns an error.
+	environment, _ := config.NewEnvConfig()
 	name := cmp.Or(environment.SharedConfigProfile, config.DefaultSharedConfigProfile)
 	profile, _ := config.LoadSharedConfigProfile(context.Background(), name, func(o *config.LoadSharedConfigOptions) {
 		o.CredentialsFiles = []string{files.credentials}
@@ -60,7 +65,8 @@ func loadSettings() (aws.Config, error) {
 	return settings, err
 }
 
-// configSource returns the environment or the profile from which the settings were loaded, or its zero value.
+// configSource returns the part of settings that came from the environment or from the profile, as selected by T.
+// It returns the zero value if that part is missing.
 func configSource[T config.EnvConfig | config.SharedConfig](settings aws.Config) (zero T) {
 	for _, source := range settings.ConfigSources {
 		if source, ok := source.(T); ok {
@@ -70,8 +76,8 @@ func configSource[T config.EnvConfig | config.SharedConfig](settings aws.Config)
 	return zero
 }
 
-// configuredEndpoints gives the address that the settings have for one service, such as "S3", and the one for all services
-// that counts if there is none. The environment comes before the profile.
+// configuredEndpoints returns the endpoint configured for one service, such as "S3", and the fallback endpoint for
+// all services. The environment takes precedence over the profile.
 func configuredEndpoints(settings aws.Config, service string) (forService, forAll string) {
 	ctx := context.Background() // The getters below do no I/O and never fail.
 	if ignored, _, _ := config.GetIgnoreConfiguredEndpoints(ctx, settings.ConfigSources); ignored {
@@ -96,9 +102,11 @@ func trustCABundle(t *http.Transport, settings aws.Config) {
 	}
 	bundle, err := os.ReadFile(name)
 	if err != nil {
-		return // loadSettings reports it.
+		// loadSettings reports an unreadable bundle.
+		return
 	}
-	system, _ := x509.SystemCertPool() // An image may have no certificates of its own.
+	// Ignore the error, because a container image may have no system certificates.
+	system, _ := x509.SystemCertPool()
 	roots := cmp.Or(t.TLSClientConfig.RootCAs, system, x509.NewCertPool())
 	roots.AppendCertsFromPEM(bundle)
 	t.TLSClientConfig.RootCAs = roots

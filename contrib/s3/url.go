@@ -17,18 +17,19 @@ import (
 	"example.com/kvstore"
 )
 
-// Open gives the bucket of a URL such as s3://BUCKET/PREFIX?endpoint=https://HOST:PORT&region=REGION. It sends no
-// request, and fails only with kvstore.ErrInvalid.
+// Open returns the bucket for a URL such as s3://BUCKET/PREFIX?endpoint=https://HOST:PORT&region=REGION. It sends
+// no request, and all its errors match kvstore.ErrInvalid.
 //
-// What the URL leaves out, and the credentials, are found as Amazon's tools find them: in the variables that begin with
-// AWS_, and in the profile $AWS_PROFILE of ~/.aws/credentials and ~/.aws/config. docs/archive.md lists the sources.
-// Credentials are renewed in time, and read again when one of those files changes. An instance's metadata service is
-// never asked; for that, use New. A setting that cannot be used, such as a missing profile, is ignored. It is
-// reported to the default slog logger, and in the error of each request that fails.
+// Like the AWS tools, Open takes the credentials and any settings that the URL omits from the AWS_* environment
+// variables, and from the profile $AWS_PROFILE in ~/.aws/credentials and ~/.aws/config. docs/archive.md lists the
+// sources. Credentials are renewed before they expire, and reloaded when either file changes. The EC2 instance
+// metadata service is never queried; to use it, pass your own client to New. An unusable setting, such as a missing
+// profile, is ignored. It is reported to the default slog logger, and in the error of each failed request.
 //
-// An endpoint without a scheme has TLS, unless it is on loopback. If neither the URL nor a variable names the region,
-// Amazon is asked for it, and other servers get the profile's or us-east-1. Amazon's dual-stack hosts are used only if
-// the endpoint is one, or $AWS_USE_DUALSTACK_ENDPOINT is true.
+// An endpoint without a scheme uses TLS, unless it is a loopback address. If neither the URL nor the environment
+// sets the region, Amazon S3 is asked for the bucket's region. For other servers, the region defaults to the
+// profile's region or us-east-1. Amazon's dual-stack hosts are used only if the endpoint names such a host, or
+// $AWS_USE_DUALSTACK_ENDPOINT is true.
 func Open(address string) (*Bucket, error) {
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "s3" || u.User != nil || u.Port() != "" || u.Fragment != "" || s3utils.CheckValidBucketName(u.Host) != nil {
@@ -39,7 +40,8 @@ func Open(address string) (*Bucket, error) {
 		return nil, invalidf("the parameters of the bucket: %v", err)
 	}
 	for name := range query {
-		if (name != "endpoint" && name != "region") || query.Get(name) == "" { // else a mistake would send the data to Amazon
+		if (name != "endpoint" && name != "region") || query.Get(name) == "" {
+			// Ignoring a misspelled or empty endpoint parameter would send the data to Amazon.
 			return nil, invalidf("the parameter %q of the bucket is empty or unknown; there are endpoint and region", name)
 		}
 	}
@@ -49,7 +51,8 @@ func Open(address string) (*Bucket, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A profile's region says little about a bucket of Amazon, which refuses requests for another region than its own.
+	// Do not use the profile's region for Amazon S3. The bucket may be in another region, and would then reject the
+	// requests.
 	region := cmp.Or(query.Get("region"), s3utils.GetRegionFromURL(*endpoint), os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
 	regionOrDefault := cmp.Or(region, settings.Region, "us-east-1")
 	if !s3utils.IsAmazonEndpoint(*endpoint) {
@@ -66,12 +69,13 @@ func Open(address string) (*Bucket, error) {
 	trustCABundle(transport, settings)
 	client, err := minio.New(endpoint.Host, &minio.Options{
 		Creds: creds, Secure: endpoint.Scheme == "https", Region: region, Transport: transport,
-		MaxRetries: 1, // the archive repeats its requests itself
+		// Make only one attempt, because the archiver retries failed requests itself.
+		MaxRetries: 1,
 	})
 	if err != nil {
 		return nil, invalidf("the endpoint of the bucket: %v", err)
 	}
-	// The client's default is dual-stack hosts, which private networks may not reach.
+	// minio-go uses dual-stack hosts by default, but private networks may be unable to reach them.
 	client.SetS3EnableDualstack(strings.Contains(endpoint.Host, ".dualstack.") || os.Getenv("AWS_USE_DUALSTACK_ENDPOINT") == "true")
 	b := New(client, u.Host, u.Path)
 	b.creds = creds
@@ -82,7 +86,7 @@ func Open(address string) (*Bucket, error) {
 	return b, nil
 }
 
-// parseEndpoint gives a URL of only a scheme and a host.
+// parseEndpoint validates an endpoint and returns it as a URL with only a scheme and a host.
 func parseEndpoint(text string) (*url.URL, error) {
 	if !strings.Contains(text, "://") {
 		text = "//" + text
@@ -98,21 +102,24 @@ func parseEndpoint(text string) (*url.URL, error) {
 	return &url.URL{Scheme: cmp.Or(u.Scheme, scheme), Host: u.Host}, nil
 }
 
-// stsOptions gives what points a client at the service where roles are assumed for a bucket's endpoint. Other
-// servers than Amazon's have that at their own address, unless the settings name one.
+// stsOptions returns a function that sets the region and endpoint of a client for STS, the service that issues
+// credentials for roles. Unless an STS endpoint is configured, a server other than Amazon's is assumed to serve STS
+// at its S3 endpoint.
 func stsOptions(settings aws.Config, bucket *url.URL, region string) func(*sts.Options) {
 	address, _ := configuredEndpoints(settings, "STS")
 	isAmazon := strings.HasSuffix(bucket.Hostname(), ".amazonaws.com") || strings.HasSuffix(bucket.Hostname(), ".amazonaws.com.cn")
 	if address == "" && !isAmazon {
 		address = bucket.String()
 	}
-	if complete, err := parseEndpoint(address); err == nil { // The client judges any other.
+	if complete, err := parseEndpoint(address); err == nil {
+		// Add the scheme if it is missing. An address that does not parse is left for the STS client to validate.
 		address = complete.String()
 	}
 	return func(o *sts.Options) {
 		o.Region = region
 		o.BaseEndpoint = nil
-		if address != "" { // The client refuses an address beside the options for Amazon's hosts.
+		if address != "" {
+			// Clear the FIPS and dual-stack options, which the STS client rejects together with a custom endpoint.
 			o.BaseEndpoint = &address
 			o.EndpointOptions = sts.EndpointResolverOptions{}
 		}

@@ -19,14 +19,16 @@ import (
 
 const accessKey, secretKey = "test", "only-for-tests"
 
-// Start gives the URL of an empty archive, and sets the variables from which s3.Open takes its credentials. It skips
-// the test if the program weed is not in the PATH, unless KVSTORE_S3 is set.
+// Start starts a server and returns the URL of an empty archive on it. It sets the environment variables from which
+// s3.Open reads credentials. If the weed program is not in the PATH, Start skips the test, or fails it if
+// KVSTORE_S3 is set.
 func Start(t testing.TB) string {
 	t.Helper()
 	if _, err := exec.LookPath("weed"); err != nil && os.Getenv("KVSTORE_S3") == "" {
 		t.Skip("SeaweedFS is not installed")
 	}
-	dir, err := os.MkdirTemp("", "s3") // the path of a socket must be short
+	// Avoid t.TempDir, whose path may be too long for a Unix socket.
+	dir, err := os.MkdirTemp("", "s3")
 	failOnError(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	config := filepath.Join(dir, "s3.json")
@@ -55,14 +57,15 @@ func Start(t testing.TB) string {
 	return "s3://test/archive?region=us-east-1&endpoint=http://" + endpoint
 }
 
-// makeBucket tries until the server stores an object.
+// makeBucket creates the test bucket, retrying until the server is ready to store objects.
 func makeBucket(t testing.TB, endpoint string) {
 	client, err := minio.New(endpoint, &minio.Options{Creds: credentials.NewStaticV4(accessKey, secretKey, ""), Region: "us-east-1", MaxRetries: 1})
 	failOnError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	for range time.Tick(100 * time.Millisecond) {
-		_ = client.MakeBucket(ctx, "test", minio.MakeBucketOptions{}) // the put tells whether it is there
+		// Ignore the error, because the Put below shows whether the bucket exists.
+		_ = client.MakeBucket(ctx, "test", minio.MakeBucketOptions{})
 		err := s3.New(client, "test", "archive2").Put(ctx, "neighbour", make([]byte, 4096))
 		if err == nil || ctx.Err() != nil {
 			failOnError(t, err)
@@ -71,7 +74,8 @@ func makeBucket(t testing.TB, endpoint string) {
 	}
 }
 
-// freePorts are below those that the system hands out by itself, which could be taken before the server starts.
+// freePorts returns n unused ports. It avoids the ephemeral range, where the kernel could assign a port to another
+// socket before the server starts.
 func freePorts(t testing.TB, n int) (ports []int) {
 	for port := 10000 + os.Getpid()%900*10; len(ports) < n; port++ {
 		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))

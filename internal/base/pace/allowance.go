@@ -6,31 +6,35 @@ import (
 )
 
 const (
-	// lastStep has 64 times the usual time, in which 10 s are enough for the largest record at 100 kbit/s.
+	// lastStep is the highest backoff level, which multiplies the timeout by 64. With a base timeout of 10 s, that
+	// is enough to send the largest record at 100 kbit/s.
 	lastStep Step = 6
-	// A step is quick if it has taken this part of its time, as a divisor. With twice the size and half the
-	// time it would then have taken half of that.
+	// A request lowers the backoff level if it takes at most 1/quickStepDivisor of its timeout. At the lower level,
+	// with twice the size and half the timeout, it would still need only half of its time.
 	quickStepDivisor = 8
 )
 
-// An Allowance says how much the steps of a transfer may move at once, and for how long. A step that runs out of
-// time is tried again with half the size and twice the time. It needs both: messages share a thin link, so that none
-// of a window may arrive although each alone would, and a single record cannot be cut. Quick steps undo that.
+// An Allowance adapts the size and timeout of a transfer's requests to a slow link. After a timeout, a request is
+// retried with half the size and twice the timeout. Fast requests reverse these changes.
 //
-// The zero Allowance gives the usual size and time. It is safe for concurrent use.
+// Both changes are needed. Concurrent messages share the link, so all may time out although each would succeed
+// alone. A single large record cannot be split, and can only be given more time.
+//
+// The zero value uses the normal size and timeout. An Allowance is safe for concurrent use.
 type Allowance struct{ step atomic.Int32 }
 
-// A Step is the size and the time of one try. It counts how often the size was halved and the time doubled.
+// A Step is the backoff level of one request: the number of times that its size is halved and its timeout doubled.
 type Step int32
 
-// Next gives the step to begin now.
+// Next returns the backoff level for a new request.
 func (a *Allowance) Next() Step { return Step(a.step.Load()) }
 
-// After gives the step with which to repeat one that has run out of time. It has more time than that one,
-// whatever the quick steps of others have undone meanwhile, unless that was the last.
+// After returns the backoff level for retrying a request that timed out at the given level. The result is at least
+// one level higher, up to lastStep, even if other requests have lowered the shared level meanwhile.
 func (a *Allowance) After(s Step) Step { return max(min(s+1, lastStep), a.Next()) }
 
-// TimedOut notes that a step has run out of time. Steps that were on their way together count as one.
+// TimedOut records that a request at level s timed out. Concurrent requests at the same level raise the backoff
+// level only once.
 func (a *Allowance) TimedOut(s Step) {
 	for {
 		present := a.Next()
@@ -41,20 +45,22 @@ func (a *Allowance) TimedOut(s Step) {
 	}
 }
 
-// Answered notes that a step has made progress, and how long it took. usual is as for Step.Time.
+// Answered records that a request at level s made progress, and lowers the backoff level if the request was fast.
+// baseTimeout is the timeout at level 0.
 func (a *Allowance) Answered(s Step, took, baseTimeout time.Duration) {
 	if s > 0 && took <= s.Time(baseTimeout)/quickStepDivisor {
 		a.step.CompareAndSwap(int32(s), int32(s-1))
 	}
 }
 
-// IsLast reports whether no step has more time.
+// IsLast reports whether s is the highest backoff level.
 func (s Step) IsLast() bool { return s == lastStep }
 
-// Time is how long the step may take, if one usually may take so long.
+// Time returns the timeout at level s, given the timeout at level 0.
 func (s Step) Time(baseTimeout time.Duration) time.Duration { return baseTimeout << s }
 
-// Shape narrows a window of messages of a size: first down to one message, and then that message down to least.
+// Shape returns the number of messages in flight and the message size at level s. Each level halves the window
+// until one message remains. Further levels halve the message size, down to minSize.
 func (s Step) Shape(window, size, minSize int) (int, int) {
 	for range s {
 		if window > 1 {

@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// A BacklogTimer tells for how long a job has had work left without ever being through. The zero Debt has none.
-// It is safe for concurrent use.
+// A BacklogTimer measures how long a job has continuously had unfinished work. The zero value has no backlog. It is
+// safe for concurrent use.
 type BacklogTimer struct{ since atomic.Pointer[time.Time] }
 
-// Set notes whether work is left now.
+// Set records whether the job currently has unfinished work.
 func (d *BacklogTimer) Set(now time.Time, hasWorkLeft bool) {
 	if !hasWorkLeft {
 		d.since.Store(nil)
@@ -18,7 +18,7 @@ func (d *BacklogTimer) Set(now time.Time, hasWorkLeft bool) {
 	}
 }
 
-// Age is the time since the job was last through, or 0 if it is now.
+// Age returns how long the current backlog has existed, or 0 if there is no backlog.
 func (d *BacklogTimer) Age(now time.Time) time.Duration {
 	if since := d.since.Load(); since != nil {
 		return max(now.Sub(*since), 0)

@@ -3,35 +3,37 @@ package pace
 import "time"
 
 const (
-	// MinReadLimit is how many reads may always be at the disk.
+	// MinReadLimit is the number of concurrent disk reads that is always allowed.
 	MinReadLimit = 4
-	// slowRead is the least time from which a read counts as having queued at the disk. It is also how often
-	// the depth may double.
+	// slowRead is the latency above which a read may have queued at the disk. It is also the minimum interval
+	// between doublings of the read limit.
 	slowRead = 100 * time.Millisecond
-	// The time of a read that had the disk nearly to itself counts for baselineLifetime. Without a newer one the depth
-	// then falls until there is one.
+	// baselineLifetime is how long the measured latency of an uncontended read stays valid. Without a valid
+	// baseline, sustained slow reads lower the limit until a read runs uncontended again.
 	baselineLifetime = 5 * time.Second
-	// limitLifetime is how long a depth holds after it was last changed or confirmed.
+	// limitLifetime is how long a read limit stays in force after it was last changed or confirmed.
 	limitLifetime = 10 * time.Second
 )
 
-// A ReadLimiter bounds the reads that are at a disk at once, from the moment that they queue there. No deadline takes a read
-// out of the kernel's queue, and the syncs of the log wait in it too.
+// A ReadLimiter limits concurrent disk reads once they start to queue at the disk. The kernel's queue must stay
+// short, because reads in it cannot be canceled, and WAL syncs wait behind them.
 //
-// Sustained queueing halves the depth, and a time without it doubles the depth. A disk that is slow, but serves many
-// reads side by side, keeps its depth: there a read takes no longer among many than alone.
+// Sustained queueing halves the limit, and a period without queueing doubles it. A slow disk that serves many reads
+// in parallel keeps its concurrency, because a read takes no longer there under load than alone.
 //
-// The zero Depth bounds nothing. It is not safe for concurrent use.
+// The zero value imposes no limit. A ReadLimiter is not safe for concurrent use.
 type ReadLimiter struct {
-	limit      int
-	limitSetAt time.Time // when reads was last changed or confirmed
-	// baseline is the longest that a read has lately taken which began with fewer than MinReadLimit others.
+	limit int
+	// limitSetAt is when limit was last changed or confirmed.
+	limitSetAt time.Time
+	// baseline is the highest recent latency of an uncontended read, which started with fewer than MinReadLimit
+	// other reads in flight.
 	baseline   time.Duration
 	baselineAt time.Time
 	check      queueCheck
 }
 
-// Limit is how many reads may be at the disk now, or 0 for any number.
+// Limit returns the current maximum number of concurrent reads, or 0 if there is no limit.
 func (d *ReadLimiter) Limit(now time.Time) int {
 	if now.Sub(d.limitSetAt) > limitLifetime {
 		return 0
@@ -39,7 +41,8 @@ func (d *ReadLimiter) Limit(now time.Time) int {
 	return d.limit
 }
 
-// NoteRead notes that a read has ended, which had begun beside so many others. waiting says that the limit holds reads back.
+// NoteRead records a finished read and adjusts the limit. concurrent is the number of other reads that were in
+// flight when the read started. hasWaiters is set if the limit is currently delaying reads.
 func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int, hasWaiters bool) {
 	if now.Sub(d.baselineAt) > baselineLifetime {
 		d.baseline = 0
@@ -53,7 +56,8 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	if queued && !d.IsChecking() {
 		d.check = queueCheck{from: now, minConcurrent: concurrent}
 		if limit == 0 {
-			// After a single stall of the disk, all reads that it held up end together. They do not count.
+			// Delay the start of the check. After a single disk stall, all blocked reads finish together, which
+			// would look like sustained queueing.
 			d.check.from = now.Add(slowRead)
 		}
 	}
@@ -78,15 +82,16 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	}
 }
 
-// IsChecking reports whether d is finding out if a slow read was a sign of queueing.
+// IsChecking reports whether the limiter is observing reads to decide whether a recent slow read was caused by
+// queueing.
 func (d *ReadLimiter) IsChecking() bool { return !d.check.from.IsZero() }
 
-// IsSlow reports whether a read that took so long may have queued. A Depth needs to know of quicker reads only
-// while it has a limit or is checking.
+// IsSlow reports whether a read with the given latency may have queued at the disk. Faster reads need to be
+// reported to a ReadLimiter only while it has a limit or IsChecking is true.
 func IsSlow(took time.Duration) bool { return took > slowRead }
 
 const (
-	// A queueCheck is complete once it has lasted for slowRead and has seen minQueuedReads.
+	// minQueuedReads is the number of queued reads that a queueCheck must see before it is complete.
 	minQueuedReads = 4
 	// checkTimeout is the time after which a quick read ends a queueCheck that is still incomplete.
 	checkTimeout = time.Second
@@ -97,11 +102,13 @@ const (
 // A queueCheck observes the reads that follow a slow one, to tell a queue from an outlier. It compares their
 // time rather than their number, because hits in the page cache stay quick even on a throttled volume.
 type queueCheck struct {
-	from          time.Time // reads that end earlier do not count
-	totalTime     time.Duration
-	queuedTime    time.Duration
-	queuedReads   int
-	minConcurrent int // the fewest concurrent reads with which one has queued
+	// from is the start of the check. Reads that finish earlier are ignored.
+	from        time.Time
+	totalTime   time.Duration
+	queuedTime  time.Duration
+	queuedReads int
+	// minConcurrent is the lowest concurrency at which a read has queued.
+	minConcurrent int
 }
 
 func (c *queueCheck) addRead(now time.Time, took time.Duration, concurrent int, queued bool) {

@@ -1,15 +1,18 @@
-// Package pace decides how fast background work goes. It does no I/O and reads no clock; package throttle
-// measures a node's Load, and is what the jobs ask.
+// Package pace decides how fast background work may run. It does no I/O and reads no clock. Background jobs use it
+// through package throttle, which measures the node's Load.
 //
-// Decide gives each Job a Grant:
-//   - Callers come first. A job gets what they leave of the cores and of the disk.
-//   - The older its debt, the more it gets regardless. A Ledger keeps those ages.
-//   - An overdue debt that grows with writes takes no rest, and may write faster than callers do. So it is
-//     repaid faster than it arrives, and where cores or log are short the writers slow down.
-//   - Writers are slowed only by work that is being done. A peer that is away, or behind a thin link, causes
-//     little of that, however old the debt to it is.
+// A job's debt is its outstanding work, such as undelivered hints. Decide computes each Job's Grant by these rules:
+//   - Application calls come first. A job gets the CPU and disk capacity that they leave unused.
+//   - The older a job's debt, the more capacity the job gets regardless of the load. A DebtLedger tracks the ages.
+//   - If a debt grows with application writes and is overdue, its job never pauses and may write faster than the
+//     application. The debt then shrinks, and writers slow down if CPU or disk capacity is short.
+//   - Only work in progress slows writers down. An unreachable peer or a slow link causes little work, however old
+//     the debt is.
 //
-// A Window says how many messages of a transfer may be on their way at once, and an Allowance what its steps get
-// after one has run out of time. A Depth bounds the reads at a disk, and a SyncTime tells how long to wait for its
-// writes. A Debt tells operators how long a job has been behind.
+// The package also has some independent helpers:
+//   - A Window limits the messages that a transfer has in flight.
+//   - An Allowance adjusts the size and timeout of requests after a timeout.
+//   - A ReadLimiter limits concurrent disk reads.
+//   - A SyncTime scales timeouts to the disk's sync latency.
+//   - A BacklogTimer measures how long a job has been behind.
 package pace

@@ -2,16 +2,18 @@ package pace
 
 import "time"
 
-// inactivityTimeout is how long a job may be silent and still count as being at work. It exceeds the time between
-// two exchanges.
+// inactivityTimeout is how long a job may be inactive before the age of its outstanding work is reset. It exceeds
+// the interval between two anti-entropy exchanges.
 const inactivityTimeout = 10 * time.Second
 
-// A DebtLedger has the age of each job's debt, as far as this node can repay it: for how long the job has been at work
-// here without a break. A debt does not age while its peer is away, and both ends of a transfer find the same age
-// without telling each other. The zero Ledger has no debts. It is not safe for concurrent use.
+// A DebtLedger tracks the age of each job's debt (its outstanding work), measured as the time for which the job has
+// been continuously active on this node. Work for an unreachable peer therefore does not age, and both ends of a
+// transfer compute the same age without communicating.
+//
+// The zero value has no debts. A DebtLedger is not safe for concurrent use.
 type DebtLedger [numJobs]struct{ since, until time.Time }
 
-// NoteWork notes that the job is at work now, and gives the age of its debt.
+// NoteWork records that the job is active, and returns the age of its outstanding work.
 func (l *DebtLedger) NoteWork(now time.Time, job Job) time.Duration {
 	if now.After(l[job].until) {
 		l[job].since = now
@@ -20,13 +22,15 @@ func (l *DebtLedger) NoteWork(now time.Time, job Job) time.Duration {
 	return max(now.Sub(l[job].since), 0)
 }
 
-// NoteDebtAge notes that the job is at work on a debt which had that age before the work began.
+// NoteDebtAge records that the job is active, and that its outstanding work has at least the given age.
 func (l *DebtLedger) NoteDebtAge(now time.Time, job Job, age time.Duration) {
 	l[job].since = now.Add(-max(age, l.NoteWork(now, job)))
 }
 
-// SchedulePause gives how long the job pauses after it has worked for so long, and notes that. On a slow disk one step takes seconds,
-// so the rest that a young debt is granted could outlast its deadline. It ends there, unless an overdue job would rest longer.
+// SchedulePause records and returns how long the job must pause after working for the given time.
+//
+// On a slow disk one step takes seconds, and a proportional pause could last beyond the job's deadline. The pause
+// therefore ends at the deadline, unless even an overdue job would pause longer.
 func (l *DebtLedger) SchedulePause(now time.Time, job Job, g Grant, worked time.Duration) time.Duration {
 	pause := g.PauseAfter(worked)
 	if policy := jobPolicies[job]; policy.overdueShare > 0 {
@@ -37,7 +41,8 @@ func (l *DebtLedger) SchedulePause(now time.Time, job Job, g Grant, worked time.
 	return pause
 }
 
-// NotePause notes that the job was told to pause until then, which is no break.
+// NotePause records that the job was told to pause until the given time, so that the pause does not count as
+// inactivity.
 func (l *DebtLedger) NotePause(until time.Time, job Job) {
 	if end := until.Add(inactivityTimeout); end.After(l[job].until) {
 		l[job].until = end

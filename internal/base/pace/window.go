@@ -3,35 +3,37 @@ package pace
 import "time"
 
 const (
-	// MaxWindow bounds the messages of one transfer that are on their way.
+	// MaxWindow is the maximum number of messages that one transfer has in flight.
 	MaxWindow = 32
-	// An answer counts as queued if it took half as long again as the quickest one, and more than
-	// minQueuedLatency. Below that, the difference may be one between near and far sources.
+	// A reply counts as delayed by queueing if its latency exceeds both minQueuedLatency and 1.5 times the lowest
+	// latency seen. Smaller latencies may differ only because some peers are farther away.
 	minQueuedLatency = 200 * time.Millisecond
-	// maxCPUWait is how long an answer may wait for cores, if none is idle. It passes a dozen goroutines, and each
-	// of them waits 10 ms for every one that computes ahead of it.
+	// maxCPUWait is the additional latency that is tolerated when no CPU is idle. A reply passes through a dozen
+	// goroutines, each of which waits 10 ms for every busy goroutine scheduled before it.
 	maxCPUWait = 400 * time.Millisecond
 )
 
-// A Window is the number of messages that a transfer keeps on their way. It doubles in each round trip
-// until the round trip no longer holds the transfer up, and shrinks when messages queue on a thin link.
+// A Window controls how many messages a transfer keeps in flight. It doubles in each round trip until latency no
+// longer limits throughput, and shrinks when messages queue on a slow link.
 type Window struct {
-	minSize    float64
-	size       float64
-	minLatency time.Duration // of all answers; 0 before the first
+	minSize float64
+	size    float64
+	// minLatency is the lowest latency of any reply, or 0 before the first reply.
+	minLatency time.Duration
 }
 
-// NewWindow returns a window that begins with least messages, and never has fewer.
+// NewWindow returns a window whose initial and minimum size is minSize.
 func NewWindow(minSize int) Window { return Window{minSize: float64(minSize), size: float64(minSize)} }
 
-// Size is how many messages may be on their way now.
+// Size returns the number of messages that may currently be in flight.
 func (w *Window) Size() int { return int(w.size) }
 
-// NoteReply notes that an answer took so long to come, and that the transfer spends so much time on it,
-// in work and in pauses. By Little's law, more messages than fit into a round trip would only wait.
+// NoteReply adjusts the window after a reply. processingTime is the time that the transfer spends on the reply,
+// including pauses. By Little's law, it is useless to have more messages in flight than can be processed in one
+// round trip.
 //
-// Messages that wait for a core do so side by side, unlike those on a thin link. So on a crowded node that
-// wait counts as part of the round trip.
+// If cpuSaturated is set, some extra latency counts as part of the round trip instead of as queueing. Messages wait
+// for the CPU concurrently, whereas a slow link carries them one by one.
 func (w *Window) NoteReply(latency, processingTime time.Duration, cpuSaturated bool) {
 	if w.minLatency == 0 || latency < w.minLatency {
 		w.minLatency = max(latency, 1)

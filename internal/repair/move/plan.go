@@ -15,8 +15,8 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// CountReplicas gives how many replicas each key has in a placement, and how many are wanted: N in
-// each data centre that holds data.
+// CountReplicas returns how many replicas each key has in the ring, and how many it should have: N in each data
+// center that holds data.
 func CountReplicas(r *ring.Ring) (held, wanted int) {
 	centres := map[string]bool{}
 	for _, i := range r.Owners(0) {
@@ -25,8 +25,8 @@ func CountReplicas(r *ring.Ring) (held, wanted int) {
 	return len(r.Owners(0)), r.N() * len(centres)
 }
 
-// describeReplicaShortfall says in a sentence that a change leaves fewer replicas than wanted, or is "". A cluster
-// that is short already may grow or stay as it is without a word.
+// describeReplicaShortfall returns a warning if a membership change leaves fewer replicas than wanted, and ""
+// otherwise. A cluster that already has too few replicas gets a warning only if the change makes that worse.
 func describeReplicaShortfall(before, after *ring.Ring) string {
 	heldBefore, wantedBefore := CountReplicas(before)
 	held, wanted := CountReplicas(after)
@@ -41,8 +41,8 @@ func errShortfall(why string) error {
 	return errs.Invalidf("%s, which {Change.KeepReplicas|--keep-replicas} forbids; add a node first, or in the same change", why)
 }
 
-// checkReplicaCount precedes the proposal of next. If its goals leave fewer replicas than wanted, it
-// refuses them or warns.
+// checkReplicaCount is called before the epoch next is proposed. If the planned membership has too few replicas, it
+// returns an error when refuse is set, and logs a warning otherwise.
 func (m *Mover) checkReplicaCount(next *topology.Epoch, refuse bool) error {
 	after, _, err := next.Plan()
 	if err != nil {
@@ -66,11 +66,11 @@ const (
 	minPartitionSample = 1 << 20
 )
 
-// emptyPageBytes is the size of a page without records.
+// emptyPageBytes is the encoded size of a streamed page without records.
 var emptyPageBytes = len(new(replica.Pulled).AppendHead(nil, 0))
 
-// EstimateComparisons counts the replicas that stay in the move of next and pull all the same, and estimates
-// what they get if they lack nothing.
+// EstimateComparisons counts the replicas that keep their partition in the next epoch, but must still check the
+// other owners for missing records. It also estimates the bytes that they receive if no records are missing.
 func EstimateComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 	for p := range next.Ring.Partitions() {
 		owners := next.Ring.Owners(p)
@@ -84,8 +84,8 @@ func EstimateComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 	return replicas, bytes
 }
 
-// EstimateSizes estimates what each partition's move sends to one new owner. Sizes on disk do not tell
-// that: they count overwritten values, and compressed ones as less. So the owners read the records.
+// EstimateSizes estimates the bytes that moving each partition sends to one new owner. It asks the owners to sample
+// their records, because sizes on disk include overwritten values and are reduced by compression.
 func (m *Mover) EstimateSizes(ctx context.Context, v *cluster.View, partitions ring.Set) map[int]int64 {
 	if partitions.Len() == 0 {
 		return nil
@@ -95,7 +95,8 @@ func (m *Mover) EstimateSizes(ctx context.Context, v *cluster.View, partitions r
 	own <- cluster.Answer{Body: m.buildSizesReply(v, partitions)}
 	var measured []replica.Size
 	for _, a := range wait(ctx) {
-		reply, _ := cluster.Decode(a, replica.DecodeSizesReply) // the mean stands in for what is missing
+		// Ignore errors. Partitions without an estimate are assigned the mean size below.
+		reply, _ := cluster.Decode(a, replica.DecodeSizesReply)
 		measured = append(measured, reply.Sizes...)
 	}
 	if measured == nil {
@@ -119,7 +120,8 @@ func (m *Mover) EstimateSizes(ctx context.Context, v *cluster.View, partitions r
 	return sizes
 }
 
-// buildSizesReply measures those of the asked partitions of which this node is the first live owner.
+// buildSizesReply returns an encoded reply with size estimates for the requested partitions. It covers only
+// partitions whose first live owner is this node, so that each partition is sampled once.
 func (m *Mover) buildSizesReply(v *cluster.View, asked []byte) []byte {
 	mine := v.Ring.Select(func(p int) bool {
 		owners := v.Ring.Owners(p)
@@ -130,9 +132,9 @@ func (m *Mover) buildSizesReply(v *cluster.View, asked []byte) []byte {
 	return reply.Append(nil)
 }
 
-// samplePartitionSizes estimates the sizes of the partitions, except those that lack data. A group can make one partition
-// far larger than the others, so each estimate starts from what the engine stores of that partition.
-// Reading some records shows how much of that is current.
+// samplePartitionSizes estimates the sizes of the partitions, except those whose local copy is incomplete. A large
+// key group can make one partition far larger than the others, so each estimate starts from the partition's own
+// stored bytes. A sample of records shows what fraction of those bytes has not been overwritten.
 func (m *Mover) samplePartitionSizes(v *cluster.View, partitions ring.Set) (sizes []replica.Size) {
 	ctx, cancel := context.WithTimeout(m.life.Context(), sampleTimeout)
 	defer cancel()
@@ -155,14 +157,16 @@ func (m *Mover) samplePartitionSizes(v *cluster.View, partitions ring.Set) (size
 // A sizeSampler estimates the bytes that a move sends for token ranges.
 type sizeSampler struct {
 	engine store.Reader
-	budget int64 // bytes that may still be read
-	// shareSum adds up the share of stored bytes that was current, over the sampled ranges.
+	// budget is the number of bytes that may still be read.
+	budget int64
+	// shareSum is the sum, over the sampled ranges, of the fraction of stored bytes that has not been overwritten.
 	shareSum float64
 	sampled  int
 }
 
-// estimateBytes reads about limit bytes of the tokens from lo to hi, and extrapolates to the rest. Once the budget
-// or the time is used up, it reads nothing and uses the mean share of the earlier ranges.
+// estimateBytes reads about limit bytes from the token range [lo, hi] and extrapolates to the whole range. Once the
+// budget or the time is used up, it reads nothing, and scales the range's stored bytes by the mean live fraction of
+// the earlier ranges.
 func (s *sizeSampler) estimateBytes(ctx context.Context, lo, hi uint64, limit int64) (int64, error) {
 	if s.budget <= 0 || ctx.Err() != nil {
 		share := 1.0

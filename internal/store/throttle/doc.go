@@ -1,8 +1,8 @@
-// Package throttle is the scheduler of a node's background work. It watches callers, their writes to the log and
-// the cores, and tells each job how long to rest, as package pace decides. Package store has the one Throttle of
-// a node.
+// Package throttle schedules a node's background work. It measures client traffic, write-ahead log (WAL) latency
+// and CPU usage, and uses package pace to decide how long each job must pause. Each node has one Throttle, which
+// package store owns.
 //
-//	what callers do, and how long their writes take  throttle.go
-//	what the jobs ask                                jobs.go
-//	callers' reads that wait for a swamped disk      reads.go
+//	throttle.go  measurement of client traffic and write latency
+//	jobs.go      the methods that background jobs call
+//	reads.go     the queue of client reads for an overloaded disk
 package throttle

@@ -8,14 +8,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// NoteDebtAge tells that a job begins to work on a debt of that age. Otherwise a debt is as old as the work on it.
+// NoteDebtAge records that a job is starting on work that has already been outstanding for the given time. Without
+// this call, the age counts from when the job became active.
 func (t *Throttle) NoteDebtAge(job pace.Job, age time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mu.debts.NoteDebtAge(run.Now(), job, age)
 }
 
-// Grant is how fast a job may go now.
+// Grant returns how fast a job may run under the current load, and records that the job is active.
 func (t *Throttle) Grant(job pace.Job) pace.Grant {
 	var load pace.Load
 	load.Callers = t.IsBusy()
@@ -31,7 +32,7 @@ func (t *Throttle) Grant(job pace.Job) pace.Grant {
 	return pace.Decide(load, job, t.mu.debts.NoteWork(now, job))
 }
 
-// IsCPUSaturated reports whether no core is idle, whoever keeps them busy.
+// IsCPUSaturated reports whether almost no CPU is idle, regardless of what is using it.
 func (t *Throttle) IsCPUSaturated() bool {
 	var load pace.Load
 	if t.cores != nil {
@@ -40,7 +41,7 @@ func (t *Throttle) IsCPUSaturated() bool {
 	return load.IsCPUSaturated()
 }
 
-// PauseAfter is how long a job has to pause after it has worked for so long.
+// PauseAfter returns how long a job must pause after working for the given time.
 func (t *Throttle) PauseAfter(job pace.Job, worked time.Duration) time.Duration {
 	return t.schedulePause(job, t.Grant(job), worked)
 }
@@ -51,8 +52,8 @@ func (t *Throttle) schedulePause(job pace.Job, grant pace.Grant, worked time.Dur
 	return t.mu.debts.SchedulePause(run.Now(), job, grant, worked)
 }
 
-// Charge counts n bytes that a job has written to the log, and gives how long it has to wait before more. All jobs
-// draw on one bucket, so their rates do not add up.
+// Charge records the bytes that a job has written to the WAL, and returns how long the job must wait before it
+// writes more. All jobs share one token bucket, so their rates do not add up.
 func (t *Throttle) Charge(job pace.Job, bytes int) time.Duration {
 	rate := float64(t.Grant(job).LogRate)
 	t.mu.Lock()
@@ -67,16 +68,16 @@ func (t *Throttle) Charge(job pace.Job, bytes int) time.Duration {
 	return wait
 }
 
-// LogBatchSize is how much of a message of the size full a job may bring to the log at once. Callers' writes queue
-// behind it, so it shrinks with the job's rate. But each step waits for the log, so a job reaches its rate only with
-// steps that hold what the rate allows in that time.
+// LogBatchSize returns how many bytes a job may write to the WAL at once, up to fullSize. Client writes queue
+// behind the batch, so the size shrinks with the job's granted rate. It does not fall below the rate times the WAL
+// latency, because the job waits for each batch and could not reach its rate otherwise.
 func (t *Throttle) LogBatchSize(job pace.Job, fullSize int) int {
 	rate := min(t.Grant(job).LogRate, backgroundRate)
 	duringOneWrite := int64(float64(rate) * t.WriteDelay().Seconds())
 	return int(min(max(int64(fullSize)*rate/backgroundRate, duringOneWrite), int64(fullSize)))
 }
 
-// GrantCredit charges a job's batch of n bytes that took a core for worked, and gives what its sender
+// GrantCredit charges a job for the size and processing time of a received batch. It returns how much the sender
 // may send next, and when.
 func (t *Throttle) GrantCredit(job pace.Job, bytes int, worked time.Duration) replica.Credit {
 	grant := t.Grant(job)

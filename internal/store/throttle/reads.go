@@ -10,44 +10,50 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// rapidGrowth is the factor by which the reads at the disk must grow during one slow read for a ReadQueue to set a ceiling.
+// rapidGrowth is the factor by which the number of reads in flight must grow during one slow read before a
+// ReadQueue sets an interim limit.
 const rapidGrowth = 3
 
-// A ReadQueue keeps callers' reads from a disk at which they would only queue: see pace.ReadLimiter. Of those that wait
-// the newest goes first, since the callers of the oldest are about to give up. The zero ReadQueue is ready.
+// A ReadQueue makes client reads wait while the disk is overloaded, as decided by a pace.ReadLimiter. It admits the
+// newest waiting read first, because the oldest reads are about to time out. The zero value is ready to use.
 type ReadQueue struct {
 	inFlight atomic.Int32
-	// limited says that there may be a limit. Until then a read takes no lock.
+	// limited is set while a concurrency limit may be in force. While it is clear, Enter takes no lock.
 	limited atomic.Bool
-	// checking mirrors Depth.IsChecking. While it is set, every read reports its duration.
+	// checking mirrors ReadLimiter.IsChecking. While it is set, every read reports its latency to the limiter.
 	checking atomic.Bool
-	// lastProgressAt is when a read last ended, or began at an idle disk, in Unix nanoseconds. slow says that the last one took long.
+	// lastProgressAt is when a read last finished, or started on an idle disk, in Unix nanoseconds.
 	lastProgressAt atomic.Int64
-	lastWasSlow    atomic.Bool
+	// lastWasSlow is set if the most recently finished read was slow.
+	lastWasSlow atomic.Bool
 
 	mu struct {
 		sync.Mutex
 		limiter pace.ReadLimiter
-		waiting []waitingRead // the oldest first
-		// ceiling, if not 0, keeps a rapidly growing backlog at its size while depth is still checking it.
-		// The next quick read lifts it.
+		waiting []waitingRead // oldest first
+		// interimLimit, if not 0, caps a rapidly growing number of reads in flight until the limiter has decided on
+		// a limit. It is lifted as soon as a read finishes quickly, or without such growth.
 		interimLimit int
 	}
 }
 
-// A ReadPermit is the stay of one read at the disk.
+// A ReadPermit represents one read that a ReadQueue has admitted to the disk.
 type ReadPermit struct {
-	began      time.Time
-	concurrent int // reads that were there when it began
+	began time.Time
+	// concurrent is the number of other reads that were in flight when this read started.
+	concurrent int
 }
 
-// A waitingRead has no timer, so it learns of its deadline only when another read begins or ends.
+// A waitingRead is a read that has not been admitted yet. It has no timer, so its deadline is checked only when
+// another read arrives or finishes.
 type waitingRead struct {
 	deadline time.Time
-	permit   chan ReadPermit // of capacity 1; the queue closes it if the deadline has passed
+	// permit has capacity 1. The queue closes it if the deadline has passed.
+	permit chan ReadPermit
 }
 
-// Enter waits for a turn, and reports false if the deadline has passed before that. Otherwise Leave must follow.
+// Enter waits until a read may start. It returns false if the deadline passes first. Otherwise the caller must call
+// Leave after the read.
 func (q *ReadQueue) Enter(now, deadline time.Time) (ReadPermit, bool) {
 	if !q.limited.Load() {
 		return q.startRead(now), true
@@ -69,7 +75,7 @@ func (q *ReadQueue) startRead(now time.Time) ReadPermit {
 	return t
 }
 
-// Leave ends a turn.
+// Leave records that a read has finished, and admits waiting reads if the limit allows it.
 func (q *ReadQueue) Leave(t ReadPermit) {
 	others := int(q.inFlight.Add(-1))
 	took := run.Since(t.began)
@@ -98,11 +104,12 @@ func (q *ReadQueue) IsQuick(now time.Time) bool {
 	return !q.limited.Load() && !q.lastWasSlow.Load() && !isStalled
 }
 
-// admitLocked gives as many turns as the limit allows, and sends away the oldest reads if they are too late.
+// admitLocked admits as many waiting reads as the limit allows, and rejects reads whose deadlines have passed.
 func (q *ReadQueue) admitLocked(now time.Time) {
 	limit := cmp.Or(q.mu.limiter.Limit(now), q.mu.interimLimit)
 	waiting := q.mu.waiting
-	// The flag is set before inFlight is read, so a read that leaves meanwhile is either counted out or comes here.
+	// Set limited before loading inFlight, to avoid a lost wake-up. A concurrent Leave has then either already
+	// decremented inFlight, or will see the flag and call admitLocked.
 	q.limited.Store(limit > 0)
 	for len(waiting) > 0 && now.After(waiting[0].deadline) {
 		close(waiting[0].permit)

@@ -18,38 +18,44 @@ const (
 	backgroundRate, backgroundBurst = 16 << 20, 1 << 20
 	// Reads count as work from busyReadsPerSecond a second on. Rates are measured over rateWindow or more.
 	busyReadsPerSecond, rateWindow = 100, 250 * time.Millisecond
-	// minDelayForTracking is the delay of the log from which records on their way to the disk are
-	// tracked. Below it few reads meet one.
+	// minDelayForTracking is the WAL latency above which records are tracked in awaitingSync. At lower latencies,
+	// few reads encounter a record that is not yet synced.
 	minDelayForTracking = 20 * time.Millisecond
 )
 
-// A Throttle watches what clients do, and paces background work by that. Clients never wait for it.
+// A Throttle measures client traffic and paces background work accordingly. It never delays clients.
 type Throttle struct {
-	cores *run.IdleMeter // nil: no core counts as idle
+	// cores measures idle CPU. If it is nil, no core counts as idle.
+	cores *run.IdleMeter
 	mu    struct {
 		sync.Mutex
 		state      replica.Throttle
 		debts      pace.DebtLedger
 		countReads func() uint64
 
-		sampledAt   time.Time
-		reads       uint64 // counted at the time sampled
-		busyReading bool   // they rose quickly before that
-		written     int64  // bytes that clients have written since
-		writeRate   int64  // and in a second before
+		sampledAt time.Time
+		// reads is the total number of client reads as of sampledAt.
+		reads uint64
+		// busyReading is set if the read rate reached busyReadsPerSecond in the last sampling interval.
+		busyReading bool
+		// written counts the bytes that clients have written since sampledAt.
+		written int64
+		// writeRate is the clients' write rate in the last sampling interval, in bytes per second.
+		writeRate int64
 
-		// The bucket of the log had bucketBytes bytes at the time charged, and loses drainRate a second.
+		// These fields form the rate limiter for background WAL writes. Its bucket held bucketBytes at chargedAt,
+		// and drains at drainRate bytes per second.
 		chargedAt              time.Time
 		bucketBytes, drainRate float64
 
-		// awaitingSync holds the dots of plain records that await their sync, and who waits for each.
-		// Without it every read that meets one would write it back to a log that is already
-		// behind.
+		// awaitingSync maps the dot (write ID) of each non-causal record that is waiting for a WAL sync to the
+		// callbacks for its result. Without this map, read repair would write such records again to a WAL that is
+		// already behind.
 		awaitingSync map[vclock.Dot][]WriteCallback
 	}
 }
 
-// Init must precede all other calls. A run that has to be repeatable passes no meter.
+// Init must be called before any other method. Deterministic simulations pass nil for cores.
 func (t *Throttle) Init(cores *run.IdleMeter) {
 	t.cores = cores
 	t.mu.countReads = func() uint64 { return 0 }
@@ -58,14 +64,14 @@ func (t *Throttle) Init(cores *run.IdleMeter) {
 	t.mu.awaitingSync = map[vclock.Dot][]WriteCallback{}
 }
 
-// SetReadCounter names the function that counts the reads of clients so far. It must not block.
+// SetReadCounter sets the function that returns the total number of client reads. The function must not block.
 func (t *Throttle) SetReadCounter(count func() uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mu.countReads = count
 }
 
-// IsBusy reports whether clients have written in the last seconds, or are reading.
+// IsBusy reports whether clients have written in the last few seconds, or are reading at a significant rate.
 func (t *Throttle) IsBusy() bool {
 	now := run.Now()
 	t.mu.Lock()
@@ -81,15 +87,15 @@ func (t *Throttle) IsBusy() bool {
 	return t.mu.state.Busy(now) || t.mu.busyReading
 }
 
-// WriteDelay is how long clients' writes have lately taken in the log, or for how long none
-// has finished.
+// WriteDelay returns the recent WAL latency of client writes. If the WAL is stalled, it returns the time since a
+// write last finished.
 func (t *Throttle) WriteDelay() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.state.Delay(run.Now())
 }
 
-// NoteWriteStart notes that a client's records go to the log.
+// NoteWriteStart records that a client's batch is about to be written to the WAL.
 func (t *Throttle) NoteWriteStart(now time.Time, batch []lsm.Record) {
 	if !defences.Yield {
 		return
@@ -106,12 +112,14 @@ func (t *Throttle) NoteWriteStart(now time.Time, batch []lsm.Record) {
 	}
 }
 
-// NoteWriteEnd notes that the log has answered.
+// NoteWriteEnd records the result of a client's WAL write, and runs the callbacks that were waiting for its
+// records.
 func (t *Throttle) NoteWriteEnd(began time.Time, batch []lsm.Record, err error) {
 	if !defences.Yield {
 		return
 	}
-	took := run.Since(began) // cheaper than Now
+	// Since is cheaper than Now, so derive the current time from it.
+	took := run.Since(began)
 	now := began.Add(took)
 	t.mu.Lock()
 	if err != nil {
@@ -138,15 +146,17 @@ func (t *Throttle) NoteWriteEnd(began time.Time, batch []lsm.Record, err error) 
 	}
 }
 
-// A WriteCallback is told how the write of a record has ended. newer is as in lsm.Record.
+// A WriteCallback receives the result of writing a record. newer is the record's lsm.Record.Newer field.
 type WriteCallback func(newer vclock.Dot, err error)
 
-// FollowPendingWrite reports whether rec already awaits its sync. If so done gets the outcome.
+// FollowPendingWrite reports whether rec is known to be waiting for a WAL sync already. If so, done will be called
+// with the result of that write.
 func (t *Throttle) FollowPendingWrite(rec *lsm.Record, done WriteCallback) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	waiting, ok := t.mu.awaitingSync[rec.Max]
-	ok = ok && rec.Kind != lsm.Causal && !rec.Max.Strong() // The ballots of two keys may have the same dot.
+	// Exclude Paxos writes, whose dot does not identify a record: the ballots of two keys may share a dot.
+	ok = ok && rec.Kind != lsm.Causal && !rec.Max.Strong()
 	if ok {
 		t.mu.awaitingSync[rec.Max] = append(waiting, done)
 	}
