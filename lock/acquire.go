@@ -50,11 +50,11 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 	if err != nil {
 		return nil, err
 	}
-	c.endArrival, err = beginArrival(ctx, kv, name)
+	err = c.arrival.begin(ctx, kv, name)
+	defer c.arrival.end()
 	if err != nil {
 		return nil, c.giveUp(ctx, fmt.Errorf("%w while waiting behind other callers", err))
 	}
-	defer c.endArrival()
 	var obstacle error
 	for attempt := c.takeUnlessAwaited; ; {
 		l, err := attempt(ctx)
@@ -105,8 +105,8 @@ func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Durat
 type claim struct {
 	*key
 	place
-	began      time.Time
-	endArrival func() // lets the next caller of Acquire look for a place
+	began   time.Time
+	arrival arrival
 
 	predecessor   predecessor
 	orderFailures int // how often in a row the waiter could not find out whether its segment is next

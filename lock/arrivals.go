@@ -25,41 +25,61 @@ type gateKey struct {
 	name string
 }
 
+// A gate admits the caller that creates it without a slot, so that an uncontended lock needs no semaphore.
 type gate struct {
-	slots   run.Semaphore
-	callers int // how many hold or await a slot; guarded by arrivals
+	key     gateKey
+	slots   run.Semaphore // created by the second caller
+	callers int           // guarded by arrivals
 }
 
-// beginArrival waits, in the order of the calls, until the caller may look for a place. The caller must call end
-// when it has one, and may do so more than once.
-func beginArrival(ctx context.Context, kv kvstore.KV, name string) (end func(), err error) {
+// An arrival is one caller's passage through a gate.
+type arrival struct {
+	gate    *gate // nil after end
+	hasSlot bool
+}
+
+// begin waits, in the order of the calls, until the caller may look for a place. The caller must call end, even if
+// begin fails.
+func (a *arrival) begin(ctx context.Context, kv kvstore.KV, name string) error {
 	key := gateKey{bridge.Observed(kv), name}
 	if !reflect.ValueOf(key.kv).Comparable() {
-		return func() {}, nil
+		return nil // Such a KV cannot be a map key.
 	}
 	arrivals.Lock()
 	g := arrivals.gates[key]
-	if g == nil {
-		g = &gate{slots: run.NewSemaphore(maxArriving)}
+	first := g == nil
+	if first {
+		g = &gate{key: key}
 		arrivals.gates[key] = g
+	} else if g.slots == nil {
+		g.slots = run.NewSemaphore(maxArriving - 1)
 	}
 	g.callers++
 	arrivals.Unlock()
 
-	unregister := func() {
-		arrivals.Lock()
-		defer arrivals.Unlock()
-		g.callers--
-		if g.callers == 0 {
-			delete(arrivals.gates, key)
-		}
+	a.gate = g
+	if first {
+		return nil
 	}
-	if err := g.slots.LockBefore(ctx, run.Forever); err != nil {
-		unregister()
-		return nil, err
+	err := g.slots.LockBefore(ctx, run.Forever)
+	a.hasSlot = err == nil
+	return err
+}
+
+// end lets the next caller through the gate. It may be called more than once.
+func (a *arrival) end() {
+	g := a.gate
+	if g == nil {
+		return
 	}
-	return sync.OnceFunc(func() {
+	a.gate = nil
+	if a.hasSlot {
 		g.slots.Unlock()
-		unregister()
-	}), nil
+	}
+	arrivals.Lock()
+	defer arrivals.Unlock()
+	g.callers--
+	if g.callers == 0 {
+		delete(arrivals.gates, g.key)
+	}
 }

@@ -3,9 +3,10 @@ package lock
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"fmt"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -44,11 +45,14 @@ type key struct {
 
 func newKey(kv kvstore.KV, name string, ttl time.Duration, note []byte) *key {
 	r := run.Rand(0, "", 0)
-	return &key{kv: kv, name: name, ttl: ttl, note: string(note), contender: fmt.Sprintf("lock %016x%016x ", r.Uint64(), r.Uint64())}
+	var id [16]byte
+	binary.BigEndian.PutUint64(id[:8], r.Uint64())
+	binary.BigEndian.PutUint64(id[8:], r.Uint64())
+	return &key{kv: kv, name: name, ttl: ttl, note: string(note), contender: "lock " + hex.EncodeToString(id[:]) + " "}
 }
 
 // id returns the random name of the contender.
-func (k *key) id() string { return strings.Fields(k.contender)[1] }
+func (k *key) id() string { return k.contender[len("lock ") : len(k.contender)-1] }
 
 // nextLine gives the first line of a value, which no other write has.
 func (k *key) nextLine(token uint64) []byte {

@@ -77,6 +77,15 @@ func (o *overflow) renewCounterIfDue(ctx context.Context) {
 	_, _ = o.updateCounter(ctx, func(next int64) int64 { return max(next, o.number+1) }) // A failure leaves it due.
 }
 
+// readCounter returns the counter's item, which is not Found if there is no counter.
+func (o *overflow) readCounter(ctx context.Context) (kvstore.Item, error) {
+	counter, err := o.lock.kv.Get(ctx, o.counterName(), kvstore.Quorum)
+	if errors.Is(err, kvstore.ErrNotFound) {
+		return kvstore.Item{}, nil
+	}
+	return counter, err
+}
+
 func (o *overflow) updateCounter(ctx context.Context, change func(next int64) int64) (kvstore.Item, error) {
 	counter, err := o.lock.kv.Update(ctx, o.counterName(), func(it kvstore.Item) ([]byte, error) {
 		next, err := decodeCounter(it)

@@ -26,22 +26,24 @@ func (p *place) inSegment() bool { return p.queue != p.front }
 
 // findEnd finds out where the line of waiters ends. A key that cannot be read counts as absent.
 func (p *place) findEnd(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, grace)
-	defer cancel()
-	items, err := p.front.lock.kv.GetMany(ctx, []string{p.front.name, p.overflow.counterName()}, kvstore.Quorum)
-	if len(items) != 2 || (err != nil && ctx.Err() == nil && !kvstore.Retryable(err)) {
-		p.front.read(ctx) // The counter's name may be too long, or outside the caller's grant.
+	exists := p.front.read(ctx)
+	if !exists || p.front.full || p.front.listed {
 		return
 	}
-	p.front.see(items[0])
-	counter := items[1]
+	ctx, cancel := context.WithTimeout(ctx, grace)
+	defer cancel()
+	counter, err := p.overflow.readCounter(ctx)
+	if err != nil {
+		return // The counter's name may be too long.
+	}
 	next, _ := decodeCounter(counter) // A value that is no counter has no waiters.
-	if next == 0 || p.front.listed {
+	if next == 0 {
 		return
 	}
 	// While the overflow has waiters, a free place in the front queue is not for newcomers.
 	p.front.full = true
-	if !isQueue(items[0]) {
+	if !p.front.mayHaveOverflow {
+		// The front queue is short, so the counter may be left over from waiters that have died.
 		idle := p.overflow.deleteCounterIfIdle(ctx, counter)
 		p.front.full = !idle
 	}
@@ -55,6 +57,8 @@ func (p *place) moveToOverflow(ctx context.Context) {
 	segment, counter, err := p.overflow.draw(ctx)
 	if err == nil {
 		p.queue = segment
+		p.front.mayHaveOverflow = true
+		p.front.lease = segment.lease                  // The two keys are renewed together.
 		p.front.self.ticket = tokenOf(counter.Version) // All who are in the front queue now come first.
 		return
 	}
@@ -94,19 +98,25 @@ func (p *place) enterOrRenew(ctx context.Context) {
 	}
 }
 
-// leave removes the waiter's entries, and the counter if this was the last waiter of the overflow.
+// leave removes the waiter's entries. The last waiter of a backlog also deletes the counter and the marker.
 func (p *place) leave(ctx context.Context) {
-	p.front.leave(ctx)
-	if !p.inSegment() {
-		return
+	emptied := p.front.leave(ctx)
+	if p.inSegment() {
+		emptied = p.queue.leave(ctx)
 	}
-	emptied := p.queue.leave(ctx)
-	if !emptied {
-		return
+	if emptied && p.front.mayHaveOverflow {
+		counter, err := p.overflow.readCounter(ctx)
+		if err != nil {
+			return // Both keys expire.
+		}
+		idle := p.overflow.deleteCounterIfIdle(ctx, counter)
+		if idle {
+			p.front.deleteMarker(ctx)
+			return
+		}
 	}
-	counter, err := p.front.lock.kv.Get(ctx, p.overflow.counterName(), kvstore.Quorum)
-	if err == nil {
-		p.overflow.deleteCounterIfIdle(ctx, counter)
+	if p.inSegment() && p.queue.serving && p.queue.ahead == 0 {
+		p.front.renewMarkerIfDue(ctx)
 	}
 }
 

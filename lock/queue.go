@@ -18,6 +18,9 @@ import (
 const (
 	// maxQueued bounds the entries of a queue. Later waiters go to the overflow.
 	maxQueued = 128
+	// nearlyFull is the length from which waiters expect an overflow. They may miss the moment at which the front queue
+	// is full. No segment is this long.
+	nearlyFull = maxQueued * 3 / 4
 	// minLease and maxLease bound the TTL of a queue, which is how long dead waiters delay the others.
 	minLease, maxLease = time.Second, 5 * time.Second
 	// queueHeader begins the value of a queue, so that a user's value under its name is left alone.
@@ -59,6 +62,10 @@ type queue struct {
 	listed  bool      // the queue has this waiter's entry
 	inDoubt bool      // a write has made an entry, or may have
 	renewed time.Time // when this waiter last saw to the TTL
+
+	// mayHaveOverflow is set on the front queue once this waiter has seen it nearly full, or has gone to the overflow.
+	// The waiter then leaves the emptied queue in place as a marker.
+	mayHaveOverflow bool
 }
 
 // queueFlags are what the waiters of a queue tell each other and the next segment. No flag is ever cleared.
@@ -108,7 +115,11 @@ func (q *queue) see(it kvstore.Item) {
 		it = kvstore.Item{}
 	}
 	// Every waiter sees every change, so one that is listed finds its line without decoding the others.
-	offset := bytes.Index(it.Value, q.self.append(nil))
+	offset := -1
+	if len(it.Value) > 0 {
+		offset = bytes.Index(it.Value, q.self.append(nil))
+	}
+	q.mayHaveOverflow = q.mayHaveOverflow || bytes.Count(it.Value, newline) >= nearlyFull
 	flags := decodeFlags(it)
 	q.serving = q.serving || flags.serving
 	q.rebuilt = q.rebuilt || flags.rebuilt || (q.listed && offset < 0)
@@ -141,8 +152,8 @@ func countUpTo(entries []entry, ticket uint64) int {
 	return n
 }
 
-// read finds the waiter's place. A queue that cannot be read counts as empty.
-func (q *queue) read(ctx context.Context) {
+// read finds the waiter's place, and reports whether the queue exists. One that cannot be read counts as absent.
+func (q *queue) read(ctx context.Context) (exists bool) {
 	ctx, cancel := context.WithTimeout(ctx, grace)
 	defer cancel()
 	it, err := q.lock.kv.Get(ctx, q.name, kvstore.Quorum)
@@ -150,6 +161,7 @@ func (q *queue) read(ctx context.Context) {
 		it = kvstore.Item{}
 	}
 	q.see(it)
+	return isQueue(it)
 }
 
 // enter sees to it that the queue lists the waiter, and renews it if that is the first. If it fails,
@@ -245,7 +257,7 @@ func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item
 		switch {
 		case err != nil:
 			return nil, err
-		case len(entries) == 0:
+		case len(entries) == 0 && !q.mayHaveOverflow:
 			return nil, kvstore.DeleteKey
 		}
 		return q.encode(entries), nil

@@ -23,7 +23,7 @@ func (c *claim) awaitChance(ctx context.Context, failure error) error {
 	for ctx.Err() == nil {
 		q := c.queue
 		if c.inSegment() || (!q.full && !q.needsWrite()) {
-			c.endArrival() // The waiter's place in the order is settled.
+			c.arrival.end() // The waiter's place in the order is settled.
 		}
 		switch {
 		case q.full:
@@ -37,6 +37,9 @@ func (c *claim) awaitChance(ctx context.Context, failure error) error {
 			}
 		case !q.serving:
 			mayTry := c.awaitPredecessor(ctx)
+			if q.serving {
+				c.front.renewMarkerIfDue(ctx) // The front queue may have expired, or have a short TTL.
+			}
 			if mayTry {
 				return nil
 			}
