@@ -129,7 +129,8 @@ func (k *key) checkConditions(ctx context.Context) error {
 	case *kvstore.DB, *client.Client:
 		return nil
 	}
-	probe, never := k.beside(".lock-probe"), kvstore.IfUnchanged(kvstore.NewVersion(1))
+	probe := k.beside(".lock-probe")
+	never := kvstore.IfUnchanged(kvstore.NewVersion(1))
 	_, put := k.kv.Put(ctx, probe, k.nextLine(0), never, kvstore.TTL(k.ttl))
 	deleted := put
 	if put == nil || errors.Is(put, kvstore.ErrConflict) {

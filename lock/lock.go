@@ -117,7 +117,8 @@ func (l *Lock) renew() {
 		return
 	}
 	l.renewal.Reset(min(l.key.ttl/12, time.Second))
-	condition, sent := kvstore.IfUnchanged(l.version), now()
+	condition := kvstore.IfUnchanged(l.version)
+	sent := now()
 	l.mu.Unlock()
 	version, err := l.key.put(l.ctx, l.token, condition)
 	l.mu.Lock()
@@ -127,7 +128,8 @@ func (l *Lock) renew() {
 	case err == nil:
 		l.learn(version)
 		if sent.monotonic.After(l.sent.monotonic) {
-			l.sent, l.failure = sent, nil
+			l.sent = sent
+			l.failure = nil
 			l.renewal.Reset(l.untilRenewal())
 			l.deadline.Reset(l.untilDeadline())
 		}
@@ -168,7 +170,8 @@ func (l *Lock) Release(ctx context.Context) error {
 		limit = grace
 	}
 	if ctx.Err() != nil {
-		ctx, limit = context.WithoutCancel(ctx), grace
+		ctx = context.WithoutCancel(ctx)
+		limit = grace
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

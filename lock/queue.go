@@ -201,7 +201,8 @@ func (q *queue) enter(ctx context.Context) (congested bool) {
 	case first:
 		q.listed, q.renewed = true, run.Now()
 	default:
-		q.listed, q.renewed = true, time.Time{}
+		q.listed = true
+		q.renewed = time.Time{}
 	}
 	return errs.Is(err, context.DeadlineExceeded, kvstore.ErrOverloaded)
 }

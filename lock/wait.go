@@ -67,7 +67,8 @@ func (c *claim) pause(ctx context.Context) error {
 
 // awaitMove waits until the waiter is the first or has to enter the queue. Without a watch it looks once.
 func (c *claim) awaitMove(ctx context.Context) {
-	q, before := c.queue, c.queue.ahead
+	q := c.queue
+	before := c.queue.ahead
 	stays := func() bool { return q.ahead > 0 && !q.needsWrite() }
 	c.watchWhile(ctx, q.name, func(it kvstore.Item) bool {
 		q.see(it)
