@@ -18,8 +18,9 @@ const (
 	off               = "off"
 )
 
-// listenCandidates returns the addresses that a node tries to listen on, in order. Several loopback seeds describe
-// a local cluster in which each node takes one of the addresses. A single seed is always another node.
+// listenCandidates returns the addresses that a node tries to listen on, in order. If there are several seeds and
+// all are on loopback, the node takes the first free seed address, which makes a local cluster easy to start. A
+// single seed is assumed to be another node.
 func listenCandidates(o *kvstore.Options) []string {
 	switch {
 	case o.Listen != "":

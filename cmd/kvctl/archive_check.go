@@ -41,8 +41,8 @@ func checkArchive(ctx context.Context, out *output, access *archiveFlags, url st
 	damaged := errors.Is(err, kvstore.ErrCorrupt)
 	advice := "if the cluster still runs, move any damaged object away, and the nodes make up for it"
 	if cluster != nil && (err == nil || damaged) {
-		// Compare even if an object is corrupt. The defect remains until it is pruned, and may not affect the latest
-		// state.
+		// Compare even if the archive has a corrupt object. Such an object stays until it is pruned, but the latest
+		// state may still be restorable.
 		compared, differs := compareArchive(ctx, out, opened, cluster)
 		if err == nil || compared.Keys > 0 {
 			text += compared.String()

@@ -49,7 +49,8 @@ func incrementalBackupFunc(keep int) backupFunc {
 	}
 }
 
-// keepAll tells a node not to prune old backups, because it cannot know whether the whole command will succeed.
+// keepAll is a retention count that disables pruning during a backup. kvctl prunes afterwards, once it knows that
+// the backups of all nodes have succeeded.
 const keepAll = math.MaxInt32
 
 // pruneOldBackups removes old incremental backups after a successful run. The new backup is already safe, so
@@ -60,8 +61,8 @@ func (result *backupResult) pruneOldBackups(ctx context.Context, node client.Nod
 	}
 	done, err := node.PruneBackups(ctx, result.Dir, result.keep)
 	if errors.Is(err, kvstore.ErrInvalid) {
-		// Older nodes can prune only as part of a backup. They therefore make two backups per run, and must keep
-		// twice as many.
+		// Older versions lack PruneBackups and prune only during a backup. Take a second backup to trigger the
+		// pruning, and keep twice as many backups to make up for it.
 		done, err = node.BackupIncremental(ctx, path.Dir(result.Dir), 2*min(result.keep, keepAll/2))
 	}
 	if err != nil {
@@ -179,7 +180,7 @@ restored by itself.`,
 }
 
 // backUpNode backs up a node and returns its status from just before the backup. It first waits up to
-// catchUpTimeout for the node to catch up, because under load a few hints are often in flight.
+// catchUpTimeout for the node to receive any missed writes, because under load a node is often briefly behind.
 func backUpNode(
 	ctx context.Context, node client.Node, write backupFunc, dir string, catchUpTimeout time.Duration,
 ) (w backupResult, s kvstore.Status, err error) {

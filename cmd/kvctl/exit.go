@@ -29,7 +29,7 @@ const (
 	exitInterrupted = 130
 )
 
-// exitCodes maps errors to exit codes. The order matters, because some errors match several rows.
+// exitCodes maps errors to exit codes. The first matching row wins, because some errors match several rows.
 var exitCodes = []struct {
 	code int
 	errs []error

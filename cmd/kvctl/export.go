@@ -75,8 +75,8 @@ type exporter struct {
 	groupColumn bool
 }
 
-// write exports all items to file. It continues after lost keys, so that a stream still receives all remaining
-// data.
+// write exports all items to file. If the scan reports data loss, it still exports the remaining keys, and then
+// marks the output as incomplete.
 func (e *exporter) write(file io.Writer) (failed error) {
 	newWriter := records.NewWriter
 	if e.groupColumn {

@@ -114,8 +114,8 @@ func errorAtLine(line int, format string, a ...any) error {
 	return fmt.Errorf("line %d: %s", line, fmt.Sprintf(format, a...))
 }
 
-// parseGrants parses and validates a grants file. On success the result is never nil, because to a node nil means
-// that no grants are configured.
+// parseGrants parses and validates a grants file. An empty list yields a non-nil slice, because nil would disable
+// grants instead of revoking them all.
 func parseGrants(text []byte, reserved []string) ([]kvstore.Grant, error) {
 	list, err := parseYAMLList(text)
 	if err != nil {
@@ -209,8 +209,8 @@ func parseGrant(n *yaml.Node) (g kvstore.Grant, err error) {
 	return g, nil
 }
 
-// parseScalar returns the string in n. It rejects a missing value, which is how YAML parses unquoted text that
-// starts with # or !. As a prefix, that empty value would match all keys.
+// parseScalar returns the string in n. It rejects a missing value, which YAML produces for unquoted text that
+// starts with # or !. Such a value would otherwise become an empty key prefix, which grants access to all keys.
 func parseScalar(field string, n *yaml.Node) (string, error) {
 	texts, ok := yamlFlagValues(n)
 	if !ok || n.Kind != yaml.ScalarNode || (n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0 && texts[0] == "") {

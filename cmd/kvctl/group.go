@@ -9,8 +9,8 @@ import (
 	"example.com/kvstore"
 )
 
-// A groupFlag is the value of --group. The empty string is a valid group name, so an unset shell variable never
-// selects all keys.
+// A groupFlag is the value of --group. It distinguishes an empty group name from a missing flag, so that --group
+// "$UNSET" does not select all keys.
 type groupFlag struct {
 	kvstore.Group
 	given bool

@@ -19,9 +19,9 @@ func limitHeap(memoryBytes int64) (undo func()) {
 	return func() { debug.SetMemoryLimit(before) }
 }
 
-// heapLimit returns three quarters of the memory that the mostly off-heap storage engine leaves, keeping the rest
-// for kernel buffers. The result is at least a quarter of all memory, so that the garbage collector does not run
-// constantly.
+// heapLimit returns the Go memory limit. It subtracts the storage engine's budget, which is mostly off-heap, and
+// leaves a quarter of the remainder for kernel buffers. The result is at least a quarter of all memory, so that the
+// garbage collector does not run constantly.
 func heapLimit(totalMemory, memoryBytes int64) int64 {
 	return max((totalMemory-memoryBytes)/4*3, totalMemory/4)
 }

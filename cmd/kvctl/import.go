@@ -90,7 +90,8 @@ func parseDelimiter(s string) (byte, error) {
 	return s[0], nil
 }
 
-// An importer stores one batch at a time, so that records take effect in the file's order.
+// An importer writes a file's records to the cluster. It stores one batch at a time, so that records take effect in
+// the file's order.
 type importer struct {
 	kv      kvstore.KV
 	out     *output
@@ -98,7 +99,8 @@ type importer struct {
 	ttl     time.Duration
 	retrier retrier
 	dryRun  bool
-	// keepsSiblings is set if the cluster keeps siblings, so that a put replaces only the version that it names.
+	// keepsSiblings is set if the cluster keeps concurrent values. A put then adds a sibling unless it names the
+	// version that it replaces.
 	keepsSiblings bool
 	// tokenIsValid reports whether the cluster still accepts the client's token.
 	tokenIsValid func(context.Context) bool
@@ -227,8 +229,8 @@ func (im *importer) storeBatch(ctx context.Context, batch []records.Record) (err
 	}
 }
 
-// tryBatch makes one attempt to write a batch, and returns the records to retry and the first error. The retry
-// includes later records with the same key as a failed record, which it would otherwise overwrite.
+// tryBatch makes one attempt to write a batch, and returns the records to retry and the first error. After a record
+// fails, all later records for its key are retried too, so that the file's last value still wins.
 func (im *importer) tryBatch(ctx context.Context, batch []records.Record) (retry []records.Record, cause error) {
 	var live []records.Record
 	for _, r := range batch {

@@ -98,8 +98,8 @@ type jobProcesses struct {
 
 func (p jobProcesses) hasOwnGroup() bool { return p.Group == p.Command }
 
-// stop sends SIGTERM to the processes, and SIGKILL to any that remain after a sixth of the TTL. That is half of the
-// time between losing a lock and another holder acquiring it.
+// stop sends SIGTERM to the processes, and SIGKILL to any that remain after a sixth of the TTL. A holder considers
+// its lock lost a third of the TTL before it expires, so the processes are gone before another holder can start.
 func (p jobProcesses) stop() {
 	grace, cancel := context.WithTimeout(context.Background(), p.TTL/6)
 	defer cancel()

@@ -24,7 +24,8 @@ const (
 	watchdogFiredMessage = "stopping\n"
 )
 
-// The watchdog runs from init, because the test binary's main does not recognize watchdogName.
+// init runs the watchdog if the process was started under watchdogName. Doing this in main would not work in test
+// binaries, which have their own main.
 func init() {
 	if len(os.Args) == 1 && os.Args[0] == watchdogName {
 		os.Exit(runWatchdog())
@@ -97,8 +98,8 @@ func runWatchdog() int {
 		// Reject PIDs below 2, which would make kill(2) signal the wrong group or all processes.
 		return 1
 	}
-	// A lock is renewed after 1/4 of its TTL and lost after 2/3, so it is still held for 5/12 of the TTL after
-	// kvctl stops.
+	// Allow kvctl to be silent for 5/12 of the TTL. The lock counts as lost 2/3 of the TTL after a renewal, and the
+	// last renewal may have been 1/4 of the TTL before kvctl froze.
 	waitForMissedHeartbeat(os.Stdin, p.TTL/12*5)
 	fmt.Print(watchdogFiredMessage)
 	p.stop()

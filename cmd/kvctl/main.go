@@ -47,7 +47,7 @@ func main() {
 	if ctx.Err() != nil {
 		code = exitInterrupted
 		if strings.HasPrefix(err.Error(), context.Canceled.Error()) {
-			// The error says nothing beyond the cancellation.
+			// Replace the unhelpful message "context canceled".
 			err = errors.New("interrupted")
 		}
 	}

@@ -193,7 +193,8 @@ func leaveCommand(out *output) *cobra.Command {
 		r.warnAboutRisks(ctx, out, change)
 		leave := func(ctx context.Context) error {
 			if *keep && r.Ring() != nil && r.Ring().Index(args[0]) >= 0 {
-				// Use Change only for a node in the ring. Any other node may have left already.
+				// Only Change supports --keep-replicas. A node that is not in the ring may have left already, which
+				// Leave handles.
 				return waitForChange(node.Change(ctx, change))
 			}
 			return node.Leave(ctx)
@@ -281,8 +282,8 @@ func (r *remote) isMemberReachable(ctx context.Context, id string) (bool, error)
 	if slices.ContainsFunc(s.Members, func(m kvstore.MemberStatus) bool { return m.ID == id && !m.Silent }) {
 		return true, nil
 	}
-	// The member may only be slow or cut off from the others, so ask it directly. An empty node with the same ID
-	// does not count.
+	// The member may only be slow or cut off from the others, so ask it directly. An epoch of 0 means that a new,
+	// empty node has answered under the same ID.
 	s, err = r.Node(id).Status(ctx)
 	return err == nil && s.Epoch > 0, ctx.Err()
 }

@@ -40,7 +40,7 @@ func withCluster(cmd *cobra.Command, run func(ctx context.Context, r *remote, ar
 	})
 }
 
-// withRemote is like withCluster, but leaves it to run to connect.
+// withRemote is like withCluster, but does not connect. The callback must call connect if it needs the cluster.
 func withRemote(cmd *cobra.Command, run func(ctx context.Context, r *remote, args []string) error) *cobra.Command {
 	var (
 		r          remote
@@ -225,8 +225,8 @@ func speaksTLS(ctx context.Context, addr string) bool {
 	return shown
 }
 
-// collectHTTPPorts returns first and any other HTTP ports that respond shortly after it, because the first port's
-// node may not be a member.
+// collectHTTPPorts returns the first HTTP port that answered a probe, and any others that answer shortly
+// afterwards. The others are needed if the first port's node has not joined the cluster.
 func (r *remote) collectHTTPPorts(first portInfo, others <-chan portInfo) []portInfo {
 	all := []portInfo{first}
 	late := time.After(probeDelay)

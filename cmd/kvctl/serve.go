@@ -60,7 +60,8 @@ the --config file. Flags override variables, and those the file.`,
 			if err == nil {
 				err = c.loadTLS()
 			}
-			c.flushWarnings() // one may be the cause of err
+			// Log the warnings even if loading failed, because they may explain the error.
+			c.flushWarnings()
 			if err != nil {
 				return err
 			}
@@ -104,8 +105,8 @@ type server struct {
 
 func (s *server) run(ctx context.Context, out *output) error {
 	c := s.config
-	// A node without seeds commits to a restore inside Open, which takes no context. Exit on a signal, so that the
-	// user can still prevent the restore.
+	// Exit immediately on a signal during Open, which cannot be canceled. A node without seeds starts its restore
+	// inside Open, and the user could not stop it otherwise.
 	opened := context.AfterFunc(ctx, func() {
 		if c.node.RestoreFrom != nil && len(c.node.Seeds) == 0 {
 			os.Exit(exitInterrupted)
@@ -247,8 +248,8 @@ func (s *server) logConsoleURL() {
 }
 
 // handleNodeInfo serves the node's ID and listen address. It requires no token, so that kvctl need not send its
-// token to an unknown port. Presenting a certificate reveals no secret, so certificates are required as on other
-// paths.
+// token to an unknown port. It does require a client certificate if the other paths do, because a certificate
+// reveals no secret.
 func (s *server) handleNodeInfo(w http.ResponseWriter, r *http.Request) {
 	guard := web.Guard{Judge: bridge.JudgeOf(s.db), Authenticated: true, RequireCertificate: s.config.requiresClientCert()}
 	if _, admitted := guard.Admit(w, r); !admitted {
@@ -258,7 +259,8 @@ func (s *server) handleNodeInfo(w http.ResponseWriter, r *http.Request) {
 	json.NewEncoder(w).Encode(portInfo{NodeID: s.id, Listen: s.listen})
 }
 
-// handleNoRoute returns a helpful 404 for the root path, to which most clients also normalize "/kv/..".
+// handleNoRoute answers requests for "/" with a 404 that lists the valid paths. Requests for the key ".." also end
+// up here, because most clients normalize "/kv/.." to "/".
 func handleNoRoute(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Outcome", kvstore.NotApplied.String())

@@ -14,7 +14,8 @@ import (
 	"example.com/kvstore/internal/base/settings"
 )
 
-// This file sets the flags that the command line omits from environment variables and config files.
+// This file reads environment variables and config files, to fill in the flags that are missing from the command
+// line.
 
 // setFlagsFromEnv sets each unset flag from its environment variable, such as --node-id from KVSTORE_NODE_ID.
 func setFlagsFromEnv(flags *pflag.FlagSet) (err error) {
@@ -87,8 +88,8 @@ func readPairs(file string) (pairs []*yaml.Node, err error) {
 	}
 }
 
-// yamlFlagValues returns a YAML scalar or list as command-line values. It rejects a missing value, which is how
-// YAML parses an unquoted secret that starts with # or !.
+// yamlFlagValues converts a YAML scalar or list to command-line values. It rejects a missing value, because an
+// unquoted secret that starts with # or ! would otherwise silently become empty.
 func yamlFlagValues(n *yaml.Node) (all []string, ok bool) {
 	n = cmp.Or(n.Alias, n)
 	items := []*yaml.Node{n}
@@ -118,7 +119,8 @@ func setFlagIfUnset(flags *pflag.FlagSet, f *pflag.Flag, value string) error {
 	return err
 }
 
-// flagTypeDescriptions describes the expected input for the flag types whose own errors mention Go functions.
+// flagTypeDescriptions describes the valid input for each flag type. It replaces parse errors such as
+// "strconv.ParseInt: invalid syntax".
 var flagTypeDescriptions = map[string]string{
 	"int":      "a whole number",
 	"float64":  "a number",

@@ -67,8 +67,8 @@ func (c *config) loadTLS() (err error) {
 	return nil
 }
 
-// requiresClientCert reports whether the HTTP and Redis ports require a client certificate. They do not if clients
-// can use tokens.
+// requiresClientCert reports whether the HTTP and Redis ports require a client certificate. That is the case if
+// --client-ca is the only way for clients to authenticate.
 func (c *config) requiresClientCert() bool {
 	return c.clientCA != "" && c.node.ClientToken == "" && c.grants.name == ""
 }

@@ -29,14 +29,16 @@ var unauthenticatedCaller bridge.Caller
 
 func (c *conn) isAuthenticated() bool { return c.caller.Load() != &unauthenticatedCaller }
 
-// authenticateAs makes caller the connection's identity if caller is admitted, and reports whether it did.
+// authenticateAs makes caller the connection's identity if caller's credentials are valid and not revoked. It
+// reports whether the identity was set.
 func (c *conn) authenticateAs(caller bridge.Caller) bool {
 	if !caller.Admitted() {
 		return false
 	}
 	before := c.caller.Swap(&caller)
 	if !caller.Admitted() {
-		// The caller was revoked during the swap, and disconnectRevokedLoop may have seen only the previous identity.
+		// The credentials were revoked during the swap. Restore the previous identity, because
+		// disconnectRevokedLoop may already have checked this connection and left it open.
 		c.caller.Store(before)
 		return false
 	}
@@ -101,7 +103,7 @@ func (r *request) authorize() error {
 	case len(keys) == 0:
 		return r.checkAccess(class, "")
 	case len(keys) == 1 && string(keys[0]) == r.key, r.caller.Load().HasAll():
-		// One check is enough here, which avoids copying the keys.
+		// One check is enough if there is only one key or the client has full access. This avoids copying the keys.
 		return r.checkAccess(class, r.key)
 	}
 	for _, key := range keys {

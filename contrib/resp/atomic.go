@@ -38,7 +38,7 @@ func runAtomicGroup(rs []*request) error {
 	}
 	done, err := first.tryUpdateAtomically(first.key, edit)
 	if !done {
-		// The configured write level did not use Paxos, but these commands require it.
+		// The server's write level is too low for Paxos. These commands must be atomic, so use the Strong level.
 		return first.updateAtomically(first.key, kvstore.Strong, edit)
 	}
 	return err
@@ -60,8 +60,9 @@ func runAtomic(r *request) error {
 	return r.err
 }
 
-// editOrUndo runs the command on the pending value under ctx, and undoes its changes if it fails. It reserves
-// memory for the reply before anything is written, because the command cannot be rerun after the write.
+// editOrUndo runs the command on the pending value, and rolls the value back if the command fails. It reserves
+// memory for the reply before the update commits, because a committed command cannot be run again when memory
+// becomes available.
 func (r *request) editOrUndo(ctx context.Context, pending *pendingValue) {
 	before := *pending
 	own := r.ctx
@@ -84,9 +85,9 @@ func (r *request) editOrUndo(ctx context.Context, pending *pendingValue) {
 	}
 }
 
-// halveTimeout limits a script or transaction to half of the time that its atomic update has left. Even if the
-// script times out, the update needs the other half to run its other commands and finish. If the update itself
-// timed out, the error would blame the cluster, and clients would resend the script.
+// halveTimeout limits a script or transaction to half of the time that its atomic update has left, so that the
+// update can still finish after the script times out. A timeout of the update would look like a cluster failure,
+// and clients would resend the slow script.
 func (r *request) halveTimeout() (restore func()) {
 	whole := r.ctx
 	deadline, ok := whole.Deadline()
@@ -101,8 +102,8 @@ func (r *request) halveTimeout() (restore func()) {
 	}
 }
 
-// runNested runs one command of the script or transaction r on r's pending value. The returned request holds that
-// command's reply or error. A non-nil error result aborts all of r, which then changes nothing.
+// runNested runs one command inside the script or transaction r. The returned request holds that command's reply or
+// error. If runNested itself returns an error, the whole script or transaction must be aborted without changes.
 func (r *request) runNested(args [][]byte) (*request, error) {
 	inner := &request{conn: r.conn, args: args, ctx: r.ctx, pending: r.pending, key: r.pending.key, nested: true}
 	inner.err = inner.findCommand()
@@ -116,7 +117,7 @@ func (r *request) runNested(args [][]byte) (*request, error) {
 	for _, key := range inner.keys() {
 		switch {
 		case r.pending.hasKey && string(key) != r.pending.key:
-			// Using a second key aborts r, whether or not the client may access that key.
+			// Using a second key aborts the script or transaction, whether or not the client may access that key.
 			return nil, cmp.Or[error](denial, errCrossSlot)
 		case !r.pending.hasKey && denial == nil:
 			return nil, keyNeededError(key)

@@ -10,7 +10,8 @@ import (
 const (
 	// untrackedBytes is how much a connection may buffer before it counts towards the memory budget.
 	untrackedBytes = 64 << 10
-	// stuckAfter is how long a connection may wait for its client while holding memory that other connections need.
+	// stuckAfter is how long a connection may wait for its client before it can be closed to free memory for other
+	// connections.
 	stuckAfter = time.Second
 	// budgetPollInterval is how often a connection retries a failed memory reservation.
 	budgetPollInterval = 10 * time.Millisecond
@@ -93,8 +94,8 @@ func (b *memoryBudget) fitsLocked(s *budgetShare, bytes int) bool {
 	return bytes <= max(s.bytes, untrackedBytes) || b.mu.used-s.bytes+bytes <= b.limit || b.mu.shares.Front() == s.element
 }
 
-// evictLocked releases the shares of stuck connections, oldest first, until s fits. The caller must close the
-// victims.
+// evictLocked releases the memory of connections that are stuck waiting for their clients, oldest first, until s
+// can grow to the given size. The caller must close the evicted connections.
 func (b *memoryBudget) evictLocked(s *budgetShare, bytes int) (victims []*budgetShare) {
 	for e := b.mu.shares.Front(); e != nil && !b.fitsLocked(s, bytes); {
 		other := e.Value.(*budgetShare)

@@ -7,11 +7,10 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// A sendCoalescer lets connections that wake up together share the node's socket writes to other members.
+// A sendCoalescer batches the messages that concurrent Redis commands send to other nodes.
 //
-// The node already batches messages for the callers that it wakes itself, but it does not know about goroutines
-// woken by the network poller. Each of their commands would otherwise cost a write, a packet and a wake-up of the
-// other member.
+// The node batches messages only for goroutines that it wakes itself, not for connections woken by the network
+// poller. Without the coalescer, each command would cost a socket write, a packet and a wake-up of the other node.
 type sendCoalescer struct {
 	// busy counts the connections that are running commands on keys.
 	busy atomic.Int32

@@ -27,8 +27,8 @@ type command struct {
 	// runBatch executes requests for arbitrary keys with one call to the node. It returns false if they cannot be
 	// batched.
 	runBatch func([]*request) bool
-	// edit executes one request against request.pending. Commands that set edit use runAtomicGroup as their
-	// runCombined.
+	// edit executes one request inside an atomic update, by reading and modifying request.pending. If edit is set,
+	// init sets runCombined to runAtomicGroup.
 	edit func(*request) error
 }
 

@@ -22,7 +22,8 @@ const (
 	flushBytes = 16 << 10
 	// maxWriteBytes is the maximum size of one blocking socket write.
 	maxWriteBytes = 256 << 10
-	// stallAfter is how long a socket write may block before the connection starts to read ahead.
+	// stallAfter is how long a socket write may block before the connection starts to buffer the client's further
+	// input. See readAhead.
 	stallAfter = 20 * time.Millisecond
 	// maxBacklogBytes limits the input that is read ahead while a write is blocked.
 	maxBacklogBytes = 32 << 20
@@ -202,16 +203,16 @@ func (c *conn) read() bool {
 	if c.socket.SetReadDeadline(deadline) != nil && c.backlog.Len() == 0 {
 		return false
 	}
-	// Check closing only after setting the deadline, because Close sets closing first and then its own deadline.
-	// finishPipeline decides when the connection ends.
+	// Check closing only after setting the deadline, which may have overwritten the deadline that Server.Close sets
+	// to interrupt reads. Return true so that finishPipeline can end the connection cleanly.
 	if c.server.closing.Load() && c.endingSince.IsZero() {
 		return true
 	}
 	buf := c.in.buf
 	n, err := from.Read(buf[len(buf):cap(buf)])
 	c.in.buf = buf[:len(buf)+n]
-	// Close may set its read deadline after the connection has already noticed the shutdown. That timeout must not
-	// cut off a pipeline.
+	// Keep the connection open if the read was only interrupted by Server.Close, so that a partly received pipeline
+	// can finish. The interruption may arrive even after the connection has noticed the shutdown.
 	wokenByClose := os.IsTimeout(err) && c.server.closing.Load() && (c.endingSince.IsZero() || time.Now().Before(deadline))
 	return n > 0 || wokenByClose
 }
@@ -299,8 +300,8 @@ func (c *conn) readAhead() {
 	c.readAheadSignal <- struct{}{}
 	for c.isAuthenticated() && !c.writeDone.Load() && !c.backlogFull() {
 		reserved := c.reserveBacklog()
-		// If the reservation failed, the client may be waiting for the server, so the connection does not count as
-		// stuck.
+		// Without memory the server stops reading, so the stall may not be the client's fault. Do not let the
+		// connection be evicted in that case.
 		c.server.budget.setWaitingForClient(&c.share, reserved)
 		if !reserved {
 			time.Sleep(budgetPollInterval)

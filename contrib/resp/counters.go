@@ -54,8 +54,9 @@ func (r *request) parseDelta(sign int64) (int64, error) {
 	return sign * n, err
 }
 
-// asCounter converts a decimal string to a counter. The initial count uses the dot of the write that stored the
-// string, so it is counted once even if several nodes convert the string concurrently.
+// asCounter converts a decimal string to a counter CRDT. The initial count reuses the dot (unique ID) of the write
+// that stored the string. If several nodes convert the string concurrently, their counters therefore merge without
+// doubling the count.
 func asCounter(v value) (crdt.State, error) {
 	if v.state.Kind() == crdt.CounterKind {
 		return v.state, nil
@@ -71,8 +72,9 @@ func asCounter(v value) (crdt.State, error) {
 	return crdt.State{}.Apply(m, v.Version.Clock().Max())
 }
 
-// initialCountMutation returns the mutation that starts a counter at the number in text. It carries a request ID
-// for deduplication, because two nodes may convert the string under different dots, for example after an EXPIRE.
+// initialCountMutation returns the mutation that starts a counter at the number in text. Its request ID prevents
+// double counting if two nodes convert different versions of the same string, for example before and after an
+// EXPIRE.
 func initialCountMutation(text []byte) (crdt.Mutation, error) {
 	n, err := parseInt(text)
 	return crdt.Mutation{Kind: crdt.CounterKind, Delta: n, Request: "\x00" + string(text)}, err

@@ -26,8 +26,8 @@ type keyWaiter struct {
 	requests []*request
 	// ctx is the requests' original context.
 	ctx context.Context
-	// lead receives a group of waiters if this waiter must execute them. It is closed once this waiter's requests
-	// have been executed. It has capacity 1.
+	// lead wakes the waiter. It either delivers a group of waiters whose requests this waiter must execute, or is
+	// closed because the requests are done. It has capacity 1.
 	lead chan []*keyWaiter
 }
 
@@ -44,8 +44,8 @@ func (q *keyQueues) runInTurn(rs []*request) {
 	if group == nil {
 		return
 	}
-	// The write uses the earliest deadline in the group, so that no command takes effect after its client may have
-	// resent it.
+	// Use the group's earliest deadline for the shared write. With a later deadline, a command could take effect
+	// after its client has timed out and resent it.
 	var all []*request
 	for _, g := range group {
 		all = append(all, g.requests...)
@@ -63,7 +63,8 @@ func (q *keyQueues) runInTurn(rs []*request) {
 	}
 }
 
-// waitForTurn returns the group that waiter must execute, or nil once waiter's requests have their replies.
+// waitForTurn blocks until it is the waiter's turn, and returns the group of waiters whose requests it must
+// execute. It returns nil if the waiter's requests were executed by another waiter or have timed out.
 func (q *keyQueues) waitForTurn(key string, waiter *keyWaiter) []*keyWaiter {
 	select {
 	case group := <-waiter.lead:
@@ -109,11 +110,11 @@ func (q *keyQueues) enqueueIfBusy(key string, waiter *keyWaiter) bool {
 	return busy
 }
 
-// nextGroup dequeues the waiter with the least time left, and all waiters that have the same command and up to
-// twice as much time.
+// nextGroup dequeues the waiters that share the key's next write: the most urgent waiter, and all waiters with the
+// same command and at most twice as much time left.
 //
-// It skips waiters with barely more time left than lastWriteTime while others have far more. Otherwise, after a
-// stall, each write would time out and delay the next write until that had too little time as well.
+// If other waiters have far more time, it skips waiters that are likely to time out, judging by lastWriteTime.
+// Otherwise, after a stall, each write would time out and use up the time of the next write.
 func (q *keyQueues) nextGroup(key string, lastWriteTime time.Duration) (group []*keyWaiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore"
 )
 
-// del deletes one key. It writes a tombstone even if it finds no value, because an owner that was not read may have
-// a value.
+// del implements DEL for one key. It writes a tombstone even if it finds no value, because a replica that was not
+// read may have a value.
 func del(rs []*request) error {
 	first := rs[0]
 	existed := false
@@ -58,8 +58,9 @@ func fingerprint(v value) uint64 {
 	return maphash.Bytes(fingerprintSeed, v.Value) | 1
 }
 
-// deleteAgainIfRewritten deletes the key again if a concurrent rewrite, such as EXPIRE, has restored the value with
-// the given fingerprint. Both commands read after they write, so at least one of them notices the other.
+// deleteAgainIfRewritten repeats a delete if a concurrent command, such as EXPIRE, has written the deleted value
+// back. deleted is that value's fingerprint. DEL and EXPIRE both read the key after writing, so at least one of
+// them detects the race.
 func (r *request) deleteAgainIfRewritten(deleted uint64) error {
 	if deleted == 0 {
 		return nil

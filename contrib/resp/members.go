@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// Within an epoch, the interval between polls of the members grows from minPollInterval to maxPollInterval.
+	// After each membership change, the interval between polls of the members grows from minPollInterval to
+	// maxPollInterval.
 	minPollInterval = 50 * time.Millisecond
 	maxPollInterval = time.Minute
 	// maxPollWait is how long a client waits for a poll of the members. A slower poll means that a member hangs, so
@@ -47,7 +48,7 @@ func newMember(m kvstore.MemberStatus, addr string) member {
 
 // A slotLayout assigns the Redis Cluster hash slots to members. It is immutable.
 type slotLayout struct {
-	// epoch is the node's epoch when the poll began, or 0 if the node was not a member.
+	// epoch is the node's membership epoch when the poll began, or 0 if the node was not a member.
 	epoch uint64
 	// pollNumber is the sequence number of the poll that produced this layout.
 	pollNumber int64
@@ -97,8 +98,9 @@ type memberTracker struct {
 	addrs map[string]string
 }
 
-// pollLoop keeps the layout fresh enough for the server to notice that its node is leaving, and to know where to
-// redirect clients. It keeps polling at growing intervals within an epoch, because servers start after their nodes.
+// pollLoop refreshes the slot layout in the background, so that the server can redirect clients when its node
+// leaves. It keeps polling after a membership change, at growing intervals, because a new node starts its Redis
+// server later.
 func (m *memberTracker) pollLoop(ctx context.Context) {
 	var epoch uint64
 	var last time.Time
@@ -145,7 +147,8 @@ func (m *memberTracker) epoch(ctx context.Context) uint64 {
 	return epoch
 }
 
-// currentLayout returns a layout for the current epoch, or an older layout if polling takes too long.
+// currentLayout returns the slot layout for the current cluster membership, or an older layout if polling the
+// members takes too long.
 func (m *memberTracker) currentLayout(ctx context.Context) *slotLayout {
 	if l := m.latest.Load(); l.epoch == m.epoch(ctx) {
 		return l
@@ -224,9 +227,9 @@ func (m *memberTracker) pollMembers(ctx context.Context) *slotLayout {
 	return l
 }
 
-// assessHealth reports whether the cluster is usable, and how many slots are failing. ioredis connects only to a
-// usable cluster. Like Redis without cluster-require-full-coverage, it looks for a majority of members, and does
-// not require every key to be available.
+// assessHealth computes the cluster state and the number of failing slots for CLUSTER INFO. ioredis connects only
+// to a usable cluster, so a few unavailable keys must not make it unusable. A majority of members is enough, as in
+// Redis without cluster-require-full-coverage.
 func (m *memberTracker) assessHealth(status *kvstore.Status, self *kvstore.MemberStatus) (usable bool, failing int) {
 	local := m.readLevel == kvstore.LocalOne || m.readLevel == kvstore.LocalQuorum
 	var partitions, holders, answering int

@@ -13,8 +13,8 @@ import (
 // A transaction holds a connection's WATCH and MULTI state.
 type transaction struct {
 	watched *watchedKey
-	// watchFailed is set if the last WATCH failed at the node. EXEC must then abort, because a pipelining client
-	// has not seen the error.
+	// watchFailed is set if the last WATCH could not read its key. EXEC must then abort, because a pipelining
+	// client sends EXEC before it sees the error.
 	watchFailed bool
 	open        bool
 	queued      [][][]byte
@@ -138,6 +138,7 @@ func (t *transaction) noteOutcome(r *request) {
 	}
 }
 
+// runQueued runs the commands queued since MULTI. If the watched key has changed, it replies with a null instead.
 func runQueued(r *request) error {
 	if w := r.tx.watched; r.tx.watchFailed || (w != nil && (r.pending.changed || !w.isUnchanged(r.pending.value))) {
 		if r.resp3 {

@@ -20,7 +20,8 @@ type pendingValue struct {
 	hasKey bool
 	// now is fixed for the whole update, so that nothing expires halfway through.
 	now time.Time
-	// seen is the causal history of the version and the CRDT state that the update read.
+	// seen is the set of earlier writes that this update has observed, taken from the key's version and its CRDT
+	// state.
 	seen    vclock.History
 	changed bool
 	// deleted is set if a command explicitly deleted the key, as opposed to removing the last elements of a set.
@@ -65,8 +66,9 @@ func (p *pendingValue) expiry() time.Time {
 	return p.Expires
 }
 
-// lastUsableStamp is the highest timestamp above which an update can still allocate its dots without overflow. No
-// clock reaches it, but a SET may store bytes that decode as a counter with any timestamp.
+// lastUsableStamp is the highest timestamp that a counter or set may contain. Each mutation needs a higher
+// timestamp, which must not overflow. No clock reaches this value, but a client may store bytes that decode as a
+// counter with any timestamp.
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
 // mutate applies m to a counter or set. The result is still a CRDT that the node can merge.
@@ -108,8 +110,8 @@ func (p *pendingValue) mutate(m crdt.Mutation) error {
 	return err
 }
 
-// applyAndEncode applies changes to state and returns the encoded result. The node later replaces their temporary
-// dots with the dot of its ballot.
+// applyAndEncode applies changes to a CRDT state and returns the encoded result. Each change gets a temporary dot
+// (write ID), which the node later replaces with the dot of the Paxos ballot.
 func (p *pendingValue) applyAndEncode(state crdt.State, changes ...crdt.Mutation) ([]byte, error) {
 	state = state.See(p.seen)
 	for _, m := range changes {
@@ -127,8 +129,8 @@ func (p *pendingValue) applyAndEncode(state crdt.State, changes ...crdt.Mutation
 }
 
 // encodeNewValue returns the bytes to store when the key is set to data. A counter that is set to a number stays a
-// counter and is adjusted by the difference. That way an in-flight increment is not lost, and does not restore the
-// old count.
+// counter, and is adjusted by the difference. If it became a string, a concurrent increment would be lost or would
+// restore the old count.
 func (p *pendingValue) encodeNewValue(data []byte) []byte {
 	if p.state.Kind() != crdt.CounterKind {
 		return data
@@ -190,7 +192,8 @@ func (r *request) updateAtomically(key string, level kvstore.Consistency, edit f
 		case err == nil:
 			return nil
 		case errors.Is(err, errUnchanged):
-			// An earlier attempt may have been visible, but a plain write has replaced it since.
+			// The last attempt wrote nothing. Even if an earlier attempt took effect, a plain write has since
+			// overwritten it, so the outcome is not in doubt.
 			return editErr
 		case errors.Is(err, kvstore.ErrConflict):
 			outcomeUnknown = outcomeUnknown || kvstore.OutcomeOf(err) == kvstore.Unknown
@@ -202,9 +205,9 @@ func (r *request) updateAtomically(key string, level kvstore.Consistency, edit f
 	}
 }
 
-// tryUpdateAtomically is like updateAtomically, for commands that can also work without Paxos. done is false if the
-// caller must use its fallback, because the write level is below a majority or the cluster does not use format 3
-// yet.
+// tryUpdateAtomically is like updateAtomically, for commands that have a fallback without Paxos. done is false if
+// the caller must use that fallback: either the write level is below a majority, or the cluster has not been
+// upgraded to support Paxos (format 3).
 func (r *request) tryUpdateAtomically(key string, edit func(*pendingValue) error) (done bool, err error) {
 	if r.pending != nil {
 		return true, edit(r.pending)

@@ -34,8 +34,8 @@ type request struct {
 	err     error
 	argsBuf [5][]byte
 
-	// pending is set while the command is part of an atomic update. The command then reads and writes pending
-	// instead of the node.
+	// pending is the key's uncommitted value while the command is part of an atomic update, and nil otherwise. The
+	// command then uses this value instead of calling the node.
 	pending *pendingValue
 	// nested is set for a command inside a script or transaction. The outer request accounts for the reply's
 	// memory.
@@ -213,8 +213,8 @@ var errClientGone = errors.New("the client has disconnected")
 // checkClientConnected returns an error if the client has disconnected or the server is shutting down. Long
 // commands that run alone call it periodically. typeByte is the first byte of the command's reply.
 //
-// EOF does not show whether the client is gone, or has only closed its sending side and is waiting. So after EOF
-// typeByte is sent early, which a closed socket answers with a reset.
+// EOF may mean that the client has only closed its sending side and is still waiting. To find out, the first byte
+// of the reply is sent early. A fully closed socket responds with a TCP reset, which fails the next check.
 func (r *request) checkClientConnected(typeByte byte) error {
 	if time.Since(r.clientCheckedAt) < clientCheckInterval {
 		return r.conn.server.ctx.Err()

@@ -47,7 +47,8 @@ func (r *request) beginCommand() error {
 		r.ctx = r.conn.server.ctx
 		return nil
 	}
-	// Set the deadline first, so that the command expires if the process is paused after the check below.
+	// Set the deadline before checking whether the process was frozen. A freeze after the check then makes the
+	// command time out instead of writing late.
 	r.ctx = r.server.commandContext()
 	switch {
 	case r.cmd.hasFlag(flagWrites) && bridge.Late(r.socket):
@@ -60,8 +61,8 @@ func (r *request) beginCommand() error {
 	return nil
 }
 
-// endCommand releases the values that the command read. If the command timed out, the rest of its pipeline is
-// rejected, because the timeouts would otherwise add up.
+// endCommand releases the memory of the values that the command read. After a timeout it makes the rest of the
+// pipeline fail immediately, so that the client does not wait for one timeout per command.
 func (r *request) endCommand(failed bool) {
 	r.releaseValueMemory()
 	if deadline, limited := r.ctx.Deadline(); failed && limited && !time.Now().Before(deadline) {

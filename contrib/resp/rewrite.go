@@ -49,8 +49,8 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 			failed = withUnknownOutcome(failed)
 		}
 	}()
-	// This read reserves memory for the later reads and determines the expiry. Update needs the expiry before it
-	// reads, so the loop restarts it if the expiry changes.
+	// Read the key first, to reserve memory and to compute the new expiry. DB.Update takes the expiry as an option,
+	// so the loop below calls Update again if a newer value leads to a different expiry.
 	r.releaseValueMemory()
 	first, err := r.loadForWrite(key)
 	if err != nil {
@@ -105,15 +105,15 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 	return errContended
 }
 
-// wasOverwritten reports whether a plain put or delete happened between two reads. A version's floor is the dot of
-// the newest plain write, unless the floor is a horizon.
+// wasOverwritten reports whether a plain put or delete happened between two reads of a key. Such a write raises the
+// floor of the version vector above all earlier writes. Tombstone GC also raises the floor, which does not count.
 func wasOverwritten(before, after kvstore.Item) bool {
 	floor := after.Version.Clock().Past.Floor
 	return before.Version.Clock().Max().Less(floor) && floor != bridge.HorizonDot(floor.Stamp)
 }
 
-// undoIfOverwritten deletes the value that an Update wrote if the value it was based on was concurrently
-// overwritten or deleted.
+// undoIfOverwritten deletes the result of an Update if a concurrent SET or DEL has replaced the value that the
+// Update read.
 func (r *request) undoIfOverwritten(lastRead, wrote kvstore.Item) error {
 	now, err := r.server.node.ReadBase(r.ctx, wrote.Key, r.server.opts.Write)
 	if err != nil || !now.Found() || !wasOverwritten(lastRead, now) {
@@ -126,8 +126,9 @@ func (r *request) undoIfOverwritten(lastRead, wrote kvstore.Item) error {
 	return r.server.db.Delete(r.ctx, wrote.Key, r.server.opts.Write, kvstore.Replaces(wrote.Version))
 }
 
-// deleteAbandonedSibling deletes the sibling that an aborted Update left next to a string, because it could hide
-// the string. That sibling is covered by lastRead's version but is not among lastRead's siblings.
+// deleteAbandonedSibling deletes the sibling (concurrent value) that an aborted Update left behind, because readers
+// might see it instead of the key's string. The abandoned sibling is included in lastRead's version, but missing
+// from lastRead's siblings.
 func (r *request) deleteAbandonedSibling(lastRead kvstore.Item) error {
 	if crdt.Encoded(valueOf(lastRead).Value) {
 		// CRDT siblings merge, and the abandoned sibling may contain changes that the others lack.
@@ -164,7 +165,8 @@ func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.
 		return made, err
 	}
 	if r.server.db.KeepsSiblings() {
-		// With KeepSiblings, SET is not a plain put, so the node would mistake an empty string for a missing value.
+		// Check for an empty string here. With KeepSiblings, SET makes a causal write, and the node would treat its
+		// empty value as a missing key instead of as the wrong type.
 		r.releaseValueMemory()
 		v, err := r.loadForWrite(key)
 		if err == nil && v.Found() && len(v.Value) == 0 {

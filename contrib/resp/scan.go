@@ -68,8 +68,8 @@ func (r *request) patternArg(i int) (string, error) {
 	return string(r.args[i]), nil
 }
 
-// matches reports whether the item satisfies the query. Keys that belong to a group never match: the Redis protocol
-// cannot name them, and their encoding would break clients that treat keys as text.
+// matches reports whether the item satisfies the query. Keys in a kvstore.Group never match, because Redis has no
+// such concept, and their binary encoding would break clients that treat keys as text.
 func (q *scanQuery) matches(it kvstore.Item) bool {
 	if _, _, grouped := kvstore.SplitKey(it.Key); grouped || !matchGlob(q.pattern, it.Key) {
 		return false
@@ -103,7 +103,8 @@ func (r *request) forEachPage(q scanQuery, typeByte byte, visit func(kvstore.Pag
 		reached = page.Next
 		page.Next = caller.Blur(began, page.Next)
 		if began == from && page.Full && !caller.SeesAll() {
-			// The previous SCAN call may have ended on this same page, so stopping here might make no progress.
+			// Do not end the SCAN after its first page. Clients with restricted access get imprecise cursors, so
+			// the next call might start on this same page again.
 			page.Next = from
 		}
 		if enough, err := visit(page); enough || err != nil || page.Last {
@@ -204,8 +205,8 @@ func dbsize(r *request) error {
 // cursorBits is the size of a cursor. JavaScript and Lua numbers represent integers of this size exactly.
 const cursorBits = 53
 
-// A cursor holds the upper bits of the token at which a SCAN continues. The server keeps no scan state, so a cursor
-// works at any member and never expires.
+// A cursor holds the upper bits of the token (key hash) at which a SCAN continues. The server keeps no scan state,
+// so a cursor works at any member and never expires.
 type cursor uint64
 
 func cursorAt(token uint64) cursor { return cursor(token >> (64 - cursorBits)) }

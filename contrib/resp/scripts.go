@@ -14,7 +14,8 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// errNoScript makes clients send the script's source, which is how scripts reach each member.
+// errNoScript is the reply to EVALSHA for a script that this member has not cached. Clients respond by sending the
+// source, so scripts need no replication.
 const errNoScript replyError = "NOSCRIPT No matching script. Please use EVAL."
 
 // scriptKeys returns the keys declared by EVAL or one of its variants.
@@ -116,9 +117,9 @@ func (r *request) runScriptCommand(args [][]byte) (any, error) {
 	return reply, nil
 }
 
-// stopAsUnsupported returns an error that stops a script at a command that Redis might have executed. An ordinary
-// Lua error would be unsafe: a script that caught it would diverge from Redis, and any other script would commit
-// only part of its writes.
+// stopAsUnsupported returns an error that aborts a script, and discards its writes, when it calls an unsupported
+// command. An ordinary Lua error would be unsafe: a script that caught it would diverge from Redis, and any other
+// script would commit only part of its writes.
 func stopAsUnsupported(why error) error { return script.Stop(strings.TrimPrefix(why.Error(), "ERR ")) }
 
 // cutReply decodes the first reply in b, which this server encoded. Scripts see RESP3 replies as their RESP2

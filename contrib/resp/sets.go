@@ -22,8 +22,8 @@ func changeSet(rs []*request, add bool) error {
 		return err
 	}
 	done, err := first.tryUpdateAtomically(first.key, change.edit)
-	// An atomic update cannot write a value above the size limit, but a set that a merge has made too large must be
-	// able to shrink.
+	// Merging concurrent additions can grow a set beyond the value size limit, and an atomic update then cannot
+	// write it. Fall back to a CRDT mutation, so that SREM can still shrink the set.
 	tooLarge := !add && errors.Is(err, kvstore.ErrValueTooLarge) && kvstore.OutcomeOf(err) == kvstore.NotApplied
 	if !done || tooLarge {
 		err = change.readAndMutate()
@@ -37,8 +37,9 @@ func changeSet(rs []*request, add bool) error {
 	return nil
 }
 
-// repairMinorityWrites reads the key if the node's read level can involve more than a majority of owners. The read
-// copies writes that only a minority has to a majority, which is all that an atomic update consults.
+// repairMinorityWrites triggers read repair for the key if the node's read level can exceed a majority. Such reads
+// can see a write that only a minority of replicas has. An atomic update consults only a majority, and could
+// otherwise miss that write.
 func (r *request) repairMinorityWrites() error {
 	switch r.server.db.Settings().Read {
 	case kvstore.One, kvstore.LocalOne, kvstore.LocalQuorum, kvstore.Quorum, kvstore.Strong:

@@ -29,9 +29,9 @@ func valueOf(it kvstore.Item) value {
 		// A malformed encoding is treated as a string.
 		v.state, _ = crdt.Decode(it.Value)
 	}
-	// A SET that raced with a CRDT mutation or an EXPIRE wins, as if it had come last. Otherwise the SET would have
-	// had no effect. Its sibling is the string that the counter or set has not seen or, if all siblings are
-	// strings, the plain put.
+	// If a SET raced with a CRDT mutation or an EXPIRE, show the SET's value, as if the SET had come last.
+	// Otherwise an acknowledged SET would be lost. Next to a counter or set, the SET's value is the string sibling
+	// that the CRDT has not seen. Among strings, it is the sibling written by a plain put.
 	for _, s := range it.Siblings() {
 		dot := s.Version.Clock().Max()
 		plain := dot == it.Version.Clock().Past.Floor
@@ -47,8 +47,8 @@ func (v *value) exists() bool {
 	return v.Found() && (v.state.Kind() != crdt.SetKind || v.setSize() > 0)
 }
 
-// isPlaceholder reports whether v is the empty value that an Update leaves on a missing key. Counters and sets
-// treat it as missing.
+// isPlaceholder reports whether v is an empty value written by DB.Update, as opposed to an empty string stored by
+// SET. Counter and set commands treat it as a missing key.
 func (v *value) isPlaceholder() bool {
 	seen := v.Version.Clock()
 	return len(v.Value) == 0 && !seen.Equal(bridge.PlainVersion(seen.Max()))
@@ -98,8 +98,8 @@ func (r *request) loadItem(key string, level kvstore.Consistency) (kvstore.Item,
 	return it, err
 }
 
-// loadForWrite reads a key that the command is about to write. The read works wherever a write at the server's
-// write level does.
+// loadForWrite reads a key that the command is about to write. The read succeeds whenever enough replicas are
+// available for the write.
 func (r *request) loadForWrite(key string) (value, error) {
 	if r.pending != nil {
 		return r.pending.value, nil
@@ -108,13 +108,14 @@ func (r *request) loadForWrite(key string) (value, error) {
 	return valueOf(it), err
 }
 
-// loadEach reads keys in batches and passes every value to the callback. Only commands that run alone may use it.
-// The callback must call reserveMultiKeyReply for any data that it keeps. typeByte is the first byte of the reply.
+// loadEach reads keys in batches and passes every value to the callback, which must call reserveMultiKeyReply for
+// any data that it keeps. No other command of the connection may be running. typeByte is the first byte of the
+// reply.
 func (r *request) loadEach(keys []string, typeByte byte, each func(value) error) error {
 	if len(keys) == 0 {
 		return nil
 	}
-	// Never wait for memory while holding some, which could deadlock.
+	// Release memory before reserving more. Commands that wait for memory while holding some could deadlock.
 	r.releaseValueMemory()
 	namesOneKeyAgain := len(keys) > 1 && !slices.ContainsFunc(keys, func(key string) bool { return key != keys[0] })
 	if r.pending != nil || namesOneKeyAgain {

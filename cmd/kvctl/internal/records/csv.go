@@ -59,7 +59,8 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]fields, error) {
 	case err != nil || n == 0:
 		return nil, err
 	case n > 2 && slices.EqualFunc(cells, l.header, sameName):
-		// Skip a repeated header, as found in concatenated files. A row of only two cells might be data.
+		// Skip a repeated header, as found in concatenated files. This requires three or more cells, because the
+		// row "key,value" could be a real record.
 		return nil, nil
 	case l.named && n > 2 && isHeaderRow(cells, o):
 		// A concatenated file may switch to different columns, for example in an export with groups.
@@ -108,8 +109,8 @@ func isHeaderRow(cells []string, o *Options) bool {
 	return names[0] != "" && slices.Contains(names, "key") && slices.Contains(names, "value") && len(slices.Compact(names)) == len(cells)
 }
 
-// isMissingPercentMarker reports whether f looks like a percent-encoded row that was truncated just before its
-// encoding cell.
+// isMissingPercentMarker reports whether a row looks percent-encoded although its encoding cell is empty, which
+// suggests that the file was truncated there.
 func (f fields) isMissingPercentMarker() bool {
 	group, badGroup := url.PathUnescape(f["group"])
 	key, badKey := url.PathUnescape(f["key"])

@@ -46,8 +46,8 @@ func detectLayout(sample []byte, o *Options) (csvLayout, error) {
 	} else if o.Format == TSV {
 		candidates = []byte{'\t'}
 	}
-	// On a tie, the delimiter that occurs first in the file wins, because keys contain less punctuation than
-	// values. The bar is common in keys too, so it stays last.
+	// On a tie, prefer the delimiter that occurs first in the file, because keys contain less punctuation than
+	// values. "|" stays last, because it is common in keys too.
 	slices.SortStableFunc(candidates[:len(candidates)-1], func(a, b byte) int {
 		return cmp.Compare(uint(bytes.IndexByte(sample, a)), uint(bytes.IndexByte(sample, b)))
 	})

@@ -10,8 +10,9 @@ import (
 	"example.com/kvstore"
 )
 
-// A printedItem is the JSON that get, scan and watch print with -o json, and that the HTTP gateway serves. Unlike
-// in an exported record, "group" is the key's group, null means no value, and there may be siblings.
+// A printedItem is the JSON that get, scan and watch print with -o json, and that the HTTP gateway serves. It
+// differs from an exported record in three ways: the group's field is named "group", a null value means a missing
+// key, and there may be siblings.
 type printedItem struct {
 	Value    json.RawMessage
 	Kind     string

@@ -50,9 +50,9 @@ type Options struct {
 	Strict bool
 }
 
-// groupField is the name of the field that holds a key's group. It is not "group", because other programs' files
-// use that name for unrelated data, which must not change their keys. Only a printedItem uses "group" for the key's
-// group.
+// groupField is the field or column that holds a key's group in exported files. The name "group" is avoided,
+// because an unrelated "group" column in another program's file would change the imported keys. Only a printedItem
+// uses that name.
 const groupField = "key_group"
 
 // fieldForName returns the record field that a name in the file refers to, or "".

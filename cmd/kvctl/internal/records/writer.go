@@ -21,12 +21,13 @@ const (
 	failedExport = "kvctl: this export is incomplete"
 
 	bufferBytes = 64 << 10
-	// heldBackBytes is the number of bytes that Write keeps buffered: the newline and the byte before it. Without
-	// them the last record cannot be read.
+	// heldBackBytes is the number of trailing bytes that Write withholds until more output follows. If the process
+	// is killed, the file then ends with an incomplete record, which an import detects.
 	heldBackBytes = 2
 )
 
-// An Object is the JSON form of a record. Group, Key and Value hold results of Bytes.
+// An Object is the JSON form of a record. Group, Key and Value are each a string or a base64 object, as returned by
+// the Bytes function.
 type Object struct {
 	// Group is the key's group, or nil. If it is set, Key is the name within the group. Exported files use KeyGroup
 	// instead.

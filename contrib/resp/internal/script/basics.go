@@ -24,8 +24,9 @@ var (
 var unsupportedGlobals = strings.Fields("__redis__err__handler cmsgpack collectgarbage coroutine gcinfo " +
 	"getfenv load loadstring newproxy os setfenv struct")
 
-// withUnsupported returns a copy of n with stubs for the named functions, which only Redis implements. The stubs
-// stop the script. If it found nil instead, or could catch the error, it would take a different path than in Redis.
+// withUnsupported returns a copy of n with stubs for the named functions, which only Redis implements. Calling a
+// stub aborts the script. With a nil function or a catchable error, the script could silently behave differently
+// than in Redis.
 func (n nativeFunctions) withUnsupported(table, names string) nativeFunctions {
 	all := maps.Clone(n)
 	for name := range strings.FieldsSeq(names) {

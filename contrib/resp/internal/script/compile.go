@@ -88,8 +88,8 @@ type scope struct {
 	outer  *scope
 	locals []*variable
 	loops  int
-	// firstZero is the function's first constant that is 0 or -0. Lua uses that constant for all later zeros of
-	// either sign.
+	// firstZero is the first constant 0 or -0 in the function. Lua's constant table treats the two as equal, so all
+	// later zero constants get the sign of the first.
 	firstZero any
 }
 

@@ -30,13 +30,12 @@ type expression struct {
 	literal any
 	// concatEndLine is the last source line of the expression if it is a concatenation.
 	concatEndLine int
-	// endsInFirstZero is set if the expression ends with its function's first zero constant. See scope.firstZero.
+	// endsInFirstZero is set if the expression's last operand is the constant that set scope.firstZero.
 	endsInFirstZero bool
 }
 
-// reloadOperand returns the current value of an operand that was evaluated earlier. Lua does not copy an operand
-// that is a local variable, so a + f() sees the value that f assigns to a. For all other operands v is nil, and the
-// result is earlier.
+// reloadOperand returns the current value of the local variable v, or the previously evaluated value if v is nil.
+// Lua reads a local operand only when it applies the operator, so a + f() sees a value that f assigns to a.
 func (v *variable) reloadOperand(f *frame, earlier any) any {
 	if v == nil {
 		return earlier
@@ -73,8 +72,8 @@ func (c *compiler) internZeroConstant(e expression) expression {
 	return constant(c.firstZero)
 }
 
-// asCondition records that e is used only for its truth value. Lua adds no entry to its constant table for such an
-// expression.
+// asCondition records that e is used only for its truth value. Lua stores no constant for a condition, so a zero in
+// that position must not determine the sign of later zeros.
 func (c *compiler) asCondition(e expression) expression {
 	if e.endsInFirstZero {
 		c.firstZero = nil
@@ -223,7 +222,8 @@ func (c *compiler) compileBinary(op string, a, b expression) expression {
 
 // newBinaryExpression returns an expression that evaluates a and b and passes their values to apply.
 func (c *compiler) newBinaryExpression(a, b expression, apply func(r *interpreter, x, y any) any) expression {
-	// The order matters, because the first zero that is interned determines the sign of both.
+	// Intern the right operand first, as Lua does. If both operands are zero constants, the first determines the
+	// sign of both.
 	right := c.internZeroConstant(b).value
 	left := c.internZeroConstant(a).value
 	local := a.local

@@ -36,8 +36,8 @@ func failureReply(reason, where string) Error {
 	return errorReply(reason[:min(len(reason), maxErrorBytes)] + where)
 }
 
-// errorReply converts arbitrary text to an Error. It disguises codes that would make a client retry, because the
-// script may already have written.
+// errorReply converts a script's error text to an Error. It prefixes codes such as TRYAGAIN with ERR, because a
+// client would otherwise resend a script that may already have written.
 func errorReply(text string) Error {
 	begins := func(code string) bool { return strings.HasPrefix(text, code) }
 	if slices.ContainsFunc(retryCodes, begins) || begins("ERR max ") {

@@ -14,8 +14,8 @@ const (
 	// maxBytes limits the total size of the strings, tables and functions that a script allocates, including
 	// garbage.
 	maxBytes = 32 << 20
-	// maxDepth limits the stack. The cost of a call depends on the function's syntactic nesting and its number of
-	// values.
+	// maxDepth limits a script's stack usage. Each call counts according to the function's syntactic nesting and
+	// its number of arguments and locals.
 	maxDepth = 30_000
 	// maxNestedCalls limits the nesting of calls made by pcall, other library functions and metamethods. It is just
 	// below Redis's limit.
@@ -107,7 +107,7 @@ type frame struct {
 	slots   []any
 	line    int
 	results []any
-	// tailCall, if set, is called next in this frame, with results as its arguments.
+	// tailCall, if set, is the function that runs next in this frame. The results field then holds its arguments.
 	tailCall *function
 }
 

@@ -245,7 +245,7 @@ func (r *interpreter) resize(t *table, elements, keys int) {
 	}
 }
 
-// setList copies values into t's array part, starting at the offset stored.
+// setList copies values into t's array part at the given offset, growing the array if necessary.
 func (r *interpreter) setList(t *table, stored int, values []any) {
 	if len(values) == 0 {
 		return
