@@ -1,5 +1,5 @@
-// Package cgroup reads what Linux's control groups, of either version, say about the memory of this process.
-// A container is such a group. What cannot be read or understood is no limit and no use.
+// Package cgroup reads this process's memory limits and usage from Linux control groups (v1 or v2), which
+// containers use. An unreadable or malformed file counts as no limit and no usage.
 package cgroup
 
 import (
@@ -9,25 +9,25 @@ import (
 	"strings"
 )
 
-// A Reader gives the text of a file by its absolute name, or nothing if it cannot be read.
+// A Reader returns the contents of the file at an absolute path, or "" if the file cannot be read.
 type Reader func(name string) string
 
-// A Limit bounds the memory of a group that this process is in.
+// A Limit is a memory limit of a cgroup that contains this process.
 type Limit struct {
 	Bytes  int64
 	dir    string
 	layout *fileLayout
 }
 
-// A fileLayout has the names that differ between the two versions of control groups.
+// A fileLayout holds the paths and names that differ between cgroup v1 and v2.
 type fileLayout struct {
 	root       string
-	limitFiles []string // files
-	// inheritedLimitStats is the line of memory.stat, if any, with the lowest limit of the group and all groups above
-	// it. A container cannot see those groups, such as that of an ECS task.
+	limitFiles []string
+	// inheritedLimitStats names the memory.stat entry, if any, that holds the lowest limit of the cgroup and its
+	// ancestors. A container cannot read its ancestors directly, such as the cgroup of its ECS task.
 	inheritedLimitStats []string
-	// unreclaimableStats are the lines of memory.stat that count towards the limit, and that the system cannot free
-	// by writing or dropping cached files. They include the groups below.
+	// unreclaimableStats names the memory.stat entries that count towards the limit, and that the kernel cannot
+	// free by evicting the page cache. The entries include descendant cgroups.
 	unreclaimableStats []string
 }
 
@@ -36,23 +36,24 @@ var (
 		root:                "/sys/fs/cgroup/memory",
 		limitFiles:          []string{"memory.limit_in_bytes"},
 		inheritedLimitStats: []string{"hierarchical_memory_limit"},
-		unreclaimableStats:  []string{"total_rss", "total_shmem"}, // Sockets have a limit of their own.
+		unreclaimableStats:  []string{"total_rss", "total_shmem"}, // Socket memory has a separate limit in v1.
 	}
 	version2 = fileLayout{
-		root:               "/sys/fs/cgroup",
-		limitFiles:         []string{"memory.max", "memory.high"}, // Beyond the latter the process hardly runs.
+		root: "/sys/fs/cgroup",
+		// memory.high counts as a limit, because the kernel severely throttles a process that exceeds it.
+		limitFiles:         []string{"memory.max", "memory.high"},
 		unreclaimableStats: []string{"anon", "shmem", "sock", "kernel_stack", "pagetables", "slab_unreclaimable"},
 	}
 )
 
-// Limits returns those of the process's groups, and of all groups above them.
+// Limits returns the memory limits of the process's cgroups and all their ancestors.
 //
-// Seen from within a container, the container's own group is the topmost one, whatever path
-// the kernel names.
+// It always reads the root cgroup too. Inside a container, the container's cgroup is mounted as the root, whatever
+// path /proc/self/cgroup shows.
 func Limits(read Reader) []Limit {
 	all := slices.Concat(version2.readGroupLimits(read, "/"), version1.readGroupLimits(read, "/"))
 	for line := range strings.Lines(read("/proc/self/cgroup")) {
-		// A line has a number, the controllers (none in version 2), and the path.
+		// Each line has the form "ID:controllers:path". The list of controllers is empty in cgroup v2.
 		parts := strings.SplitN(strings.TrimSpace(line), ":", 3)
 		switch {
 		case len(parts) < 3:
@@ -65,7 +66,8 @@ func Limits(read Reader) []Limit {
 	return all
 }
 
-// UnreclaimableBytes is what all processes of the group have in memory that only swapping could free.
+// UnreclaimableBytes returns the memory used by the cgroup's processes that the kernel cannot free without
+// swapping.
 func (l Limit) UnreclaimableBytes(read Reader) int64 {
 	return sumStat(read, l.dir, l.layout.unreclaimableStats)
 }
@@ -84,7 +86,7 @@ func sumStat(read Reader, dir string, names []string) (bytes int64) {
 	return bytes
 }
 
-// limitsBelowRoot gives the limits of a group and of those above it, but for the topmost.
+// limitsBelowRoot returns the limits of a cgroup and its ancestors, except the root.
 func (v *fileLayout) limitsBelowRoot(read Reader, group string) (all []Limit) {
 	for group = path.Join("/", group); group != "/"; group = path.Dir(group) {
 		all = append(all, v.readGroupLimits(read, group)...)
@@ -105,7 +107,7 @@ func (v *fileLayout) readGroupLimits(read Reader, group string) (all []Limit) {
 	return all
 }
 
-// parseBytes gives 0 for what is no number, such as "max".
+// parseBytes parses a decimal byte count. It returns 0 for other text, such as "max".
 func parseBytes(text string) int64 {
 	n, err := strconv.ParseInt(strings.TrimSpace(text), 10, 64)
 	if err != nil {

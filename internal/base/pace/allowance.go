@@ -31,7 +31,7 @@ func (a *Allowance) Next() Step { return Step(a.step.Load()) }
 
 // After returns the backoff level for retrying a request that timed out at the given level. The result is at least
 // one level higher, up to lastStep, even if other requests have lowered the shared level meanwhile.
-func (a *Allowance) After(s Step) Step { return max(min(s+1, lastStep), a.Next()) }
+func (a *Allowance) After(timedOut Step) Step { return max(min(timedOut+1, lastStep), a.Next()) }
 
 // TimedOut records that a request at level s timed out. Concurrent requests at the same level raise the backoff
 // level only once.

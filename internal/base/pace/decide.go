@@ -6,27 +6,27 @@ import "time"
 type Job uint8
 
 const (
-	// Routine is what nobody waits for: routine comparisons, surveys and scrubs.
+	// Routine is work that nobody waits for: routine anti-entropy, sampling and scrubbing.
 	Routine Job = iota
 	// Move copies partitions to their new owners.
 	Move
-	// Verify compares all records, daily or for a caller.
+	// Verify compares all records between replicas, daily or on request.
 	Verify
-	// Heal brings back what an owner has lost, by comparisons or by pages.
+	// Heal recovers data that a replica has lost, through anti-entropy or streaming.
 	Heal
-	// CatchUp brings an owner the writes that it has missed, by hints or by comparisons.
+	// CatchUp delivers the writes that a replica has missed, through hints or anti-entropy.
 	CatchUp
-	// Round is the merge that lets a horizon rise.
+	// Round reconciles replicas so that the tombstone GC horizon can advance.
 	Round
-	// Archive uploads what the archive lacks: tails, patches and first bases.
+	// Archive uploads data that the backup archive lacks: log tails, incremental patches and initial base backups.
 	Archive
 
 	numJobs
 )
 
-// jobPolicies say how soon the debt of each job is overdue, and what part of the time the job then gets although
-// callers want all of it. Only a debt that grows with their writes may take it all. Slower writers would not
-// shrink the others.
+// jobPolicies defines when each job's outstanding work is overdue, and the fraction of time for which the job may
+// then run on a fully loaded node. Only jobs whose backlog grows with application writes may run all the time.
+// Slowing the writers down would not shrink the backlog of the other jobs.
 var jobPolicies = [numJobs]struct {
 	deadline     time.Duration
 	overdueShare float64
@@ -34,55 +34,59 @@ var jobPolicies = [numJobs]struct {
 	Routine: {0, 0},
 	Move:    {150 * time.Second, 0.5},
 	Verify:  {5 * time.Second, 0.5},
-	Heal:    {0, 0.5}, // a replica is missing
+	Heal:    {0, 0.5}, // Recovery is overdue at once, because a replica is missing.
 	CatchUp: {30 * time.Second, 1},
-	Round:   {40 * time.Second, 1}, // ten seconds after the round was due
-	Archive: {0, 0.5},              // until then, writes could be lost with all disks
+	Round:   {40 * time.Second, 1}, // The deadline is ten seconds after the round was due.
+	Archive: {0, 0.5},              // Writes that are not archived yet would not survive the loss of all disks.
 }
 
 const (
-	// minShare is the part of the time that every job gets, so that it ends under any load.
+	// minShare is the fraction of time for which every job may run, so that it finishes under any load.
 	minShare = 1.0 / 16
-	// idleCoreReserve is the part of the cores that has to stay idle for bursts of calls.
+	// idleCoreReserve is the fraction of CPU cores that is kept idle for bursts of application calls.
 	idleCoreReserve = 1.0 / 16
-	// A job gets idleFactor times the cores that stay idle beside it. Since its own work lowers that
-	// figure, it settles at two thirds of what callers leave, and several jobs share that.
+	// idleFactor converts the number of idle cores into a job's share of time. A job's own work reduces the idle
+	// cores, so it converges on two thirds of the CPU that the application leaves unused. Concurrent jobs share
+	// that capacity.
 	idleFactor = 2
-	// When callers' writes take strained in the log, the disk has nothing to spare, and an overdue
-	// job slows writers no further. Beyond it they would time out, and leave more debt.
+	// maxWriteDelay is the WAL latency at which the disk counts as saturated, and overdue jobs get no extra write
+	// rate. Slowing application writes further would make them time out and create more repair work.
 	maxWriteDelay = 50 * time.Millisecond
-	// An overdue job may write repayFactor times as fast as callers do, from whom its debt comes.
+	// An overdue job may write repayFactor times as fast as the application, so that its backlog shrinks.
 	repayFactor = 2
-	// minMessageFraction is the smallest part of a full message that a job is told to use for the cores' sake.
+	// minMessageFraction is the smallest fraction of their full size to which a job's messages shrink when CPU is
+	// scarce.
 	minMessageFraction = 1.0 / 8
 )
 
-// A Load is what a node knows of its callers, its cores and its disk.
+// A Load is a snapshot of a node's application traffic, CPU usage and disk latency.
 type Load struct {
-	// Callers says that callers are at work.
+	// HasActiveCallers is set if the application has recently written, or is reading at a significant rate.
 	Callers bool
-	// Cores is how many cores the process may use, and Idle how many of them nothing uses. Both are 0 if
-	// that is unknown.
+	// Cores is the number of CPU cores that the process may use, and IdleCores is how many of them are idle. Both
+	// are 0 if unknown.
 	Cores, Idle float64
-	// Delay is how long callers' writes take in the log, and Written how many bytes a second they bring.
-	Delay   time.Duration
+	// WriteDelay is the recent WAL latency of application writes.
+	Delay time.Duration
+	// CallerWriteRate is the application's write rate in bytes per second.
 	Written int64
-	// Spare is how many bytes a second the log takes besides, without making those writes slower.
+	// SpareLogRate is the additional bytes per second that the WAL can accept without slowing application writes.
 	Spare int64
 }
 
-// IsCPUSaturated reports whether the cores are known to have nothing to spare.
+// IsCPUSaturated reports whether almost no CPU is idle. It returns false if CPU usage is unknown.
 func (l Load) IsCPUSaturated() bool { return l.Idle < idleCoreReserve*l.Cores }
 
-// A Grant is how fast a job may go.
+// A Grant specifies how fast a background job may run.
 type Grant struct {
-	// Share is the part of the time in which it may work, above 0 and at most 1.
+	// Share is the fraction of time for which the job may work, above 0 and at most 1.
 	Share float64
-	// LogRate is how many bytes a second it may write to the log.
+	// LogRate is the number of bytes per second that the job may write to the WAL.
 	LogRate int64
 }
 
-// Decide gives a job what callers leave over, or what a debt of that age needs, whichever is more.
+// Decide returns how fast a job may run. The job gets the capacity that the application leaves unused, or a minimum
+// that grows with the age of its outstanding work, whichever is more.
 func Decide(l Load, job Job, debtAge time.Duration) Grant {
 	if !l.Callers {
 		return Grant{Share: 1, LogRate: l.Spare}
@@ -99,13 +103,13 @@ func Decide(l Load, job Job, debtAge time.Duration) Grant {
 	}
 }
 
-// PauseAfter is how long the job pauses after it has worked for so long.
+// PauseAfter returns how long a job must pause to stay within its share after working for the given time.
 func (g Grant) PauseAfter(worked time.Duration) time.Duration {
 	return time.Duration(float64(worked) * (1/g.Share - 1))
 }
 
-// MessageSize is how much of a message of the size full the job takes at once. A call may have to wait for one
-// step, so the steps are short while time is.
+// MessageSize scales fullSize down according to the job's share of time. An application call may have to wait while
+// one message is processed, so messages are smaller on a busy node.
 func (g Grant) MessageSize(fullSize int) int {
 	return int(float64(fullSize) * max(g.Share, minMessageFraction))
 }

@@ -7,26 +7,29 @@ import (
 )
 
 const (
-	// maxNormalSync is the longest sync that fixed waits allow for.
+	// maxNormalSync is the highest sync latency for which timeouts are not extended.
 	maxNormalSync = 250 * time.Millisecond
-	// maxSyncSample bounds what one write counts for.
+	// maxSyncSample caps the latency that is recorded for one write.
 	maxSyncSample = 10 * time.Second
 )
 
-// A SyncTime is how long a synced write has lately taken, with its wait for the log. It follows a slower disk from the
-// second slow write in a row, so that one stall does not count, and a quicker one by a quarter with each write. The zero
-// SyncTime has seen no write. It is safe for concurrent use.
+// A SyncTime estimates the latency of a synced write, including its wait for the WAL. The estimate follows a
+// slowdown only from the second slow write in a row, so that a single stall has little effect. It falls by at most
+// a quarter with each faster write.
+//
+// The zero value is ready to use. A SyncTime is safe for concurrent use.
 type SyncTime struct {
 	recent atomic.Int64
 	mu     struct {
 		sync.Mutex
-		// These are of the last write that has counted.
+		// ended and took are the end time and latency of the last recorded write.
 		ended time.Time
 		took  time.Duration
 	}
 }
 
-// NoteWrite takes in one write. Of writes that overlap only the first to end counts, since one stall holds them all up.
+// NoteWrite records the latency of a write. It ignores a write that overlaps the last recorded write, because a
+// single stall delays both.
 func (s *SyncTime) NoteWrite(began, ended time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -40,31 +43,34 @@ func (s *SyncTime) NoteWrite(began, ended time.Time) {
 	s.mu.took = took
 }
 
-// EstimateWrites is the time that so many writes take, one after the other.
+// EstimateWrites returns the expected duration of the given number of consecutive synced writes.
 func (s *SyncTime) EstimateWrites(writes int) time.Duration {
 	return time.Duration(int64(writes) * s.recent.Load())
 }
 
-// ScaleTimeout lengthens a wait for some syncs by as much as the disk is slower than usual.
+// ScaleTimeout multiplies a timeout by the factor by which the sync latency exceeds maxNormalSync. It never
+// shortens the timeout.
 func (s *SyncTime) ScaleTimeout(wait time.Duration) time.Duration {
 	return time.Duration(float64(wait) * s.slowdownFactor())
 }
 
-// IsSlow reports whether Stretch lengthens waits.
+// IsSlow reports whether syncs are so slow that ScaleTimeout extends timeouts.
 func (s *SyncTime) IsSlow() bool { return s.EstimateWrites(1) > maxNormalSync }
 
 func (s *SyncTime) slowdownFactor() float64 {
 	return max(float64(s.EstimateWrites(1))/float64(maxNormalSync), 1)
 }
 
-// A DiskClock stretches all waits of a state machine as SyncTime.ScaleTimeout does, by running that much slower. While the
-// disk has never been slow it shows the time itself. The zero DiskClock is ready. It is not safe for concurrent use.
+// A DiskClock is a clock that runs slower while the disk is slow. A state machine that uses it has all its timeouts
+// extended, as if by SyncTime.ScaleTimeout. It equals real time until the disk is first slow.
+//
+// The zero value is ready to use. A DiskClock is not safe for concurrent use.
 type DiskClock struct {
 	lastReadAt time.Time
 	behind     time.Duration
 }
 
-// Advance gives what the clock shows at the time now.
+// Advance accounts for the real time that has passed since the previous call, and returns the clock's reading.
 func (c *DiskClock) Advance(now time.Time, syncs *SyncTime) time.Time {
 	if !c.lastReadAt.IsZero() {
 		c.behind += time.Duration(float64(now.Sub(c.lastReadAt)) * (1 - 1/syncs.slowdownFactor()))
