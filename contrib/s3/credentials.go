@@ -37,14 +37,17 @@ func findCredentials(settings aws.Config, configureSTS func(*sts.Options)) (*cre
 		}
 		role := stscreds.NewWebIdentityRoleProvider(sts.NewFromConfig(settings, configureSTS), variable("AWS_ROLE_ARN"), token,
 			func(o *stscreds.WebIdentityRoleOptions) { o.RoleSessionName = variable("AWS_ROLE_SESSION_NAME") })
-		return credentials.New(&credentialRenewer{errorPrefix: "assuming the role", newProvider: func() aws.CredentialsProvider { return role }}), nil
+		return credentials.New(&credentialRenewer{
+			errorPrefix: "assuming the role",
+			newProvider: func() aws.CredentialsProvider { return role },
+		}), nil
 	}
 	files := findSharedFiles()
 	_, notFound := files.findCredentialsProvider(configureSTS)
 	if _, unreadable := os.ReadFile(files.credentials); notFound != nil && unreadable != nil {
 		// Accept a readable file without credentials, because a sidecar may write them later.
-		return nil, invalidf("the bucket needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, "+
-			"or AWS_SHARED_CREDENTIALS_FILE (%v; %s)", unreadable, withoutSecrets(notFound))
+		return nil, invalidf("the bucket needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, "+
+			"AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, or AWS_SHARED_CREDENTIALS_FILE (%v; %s)", unreadable, withoutSecrets(notFound))
 	}
 	open := func() aws.CredentialsProvider {
 		source, err := files.findCredentialsProvider(configureSTS)
@@ -53,7 +56,11 @@ func findCredentials(settings aws.Config, configureSTS func(*sts.Options)) (*cre
 		}
 		return source
 	}
-	return credentials.New(&credentialRenewer{errorPrefix: "reading " + files.credentials + " and " + files.config, files: []string{files.credentials, files.config}, newProvider: open}), nil
+	return credentials.New(&credentialRenewer{
+		errorPrefix: "reading " + files.credentials + " and " + files.config,
+		files:       []string{files.credentials, files.config},
+		newProvider: open,
+	}), nil
 }
 
 // A tokenFile is the path of a web identity token. The file is read for each renewal, because the platform replaces

@@ -32,7 +32,8 @@ import (
 // $AWS_USE_DUALSTACK_ENDPOINT is true.
 func Open(address string) (*Bucket, error) {
 	u, err := url.Parse(address)
-	if err != nil || u.Scheme != "s3" || u.User != nil || u.Port() != "" || u.Fragment != "" || s3utils.CheckValidBucketName(u.Host) != nil {
+	if err != nil || u.Scheme != "s3" || u.User != nil || u.Port() != "" || u.Fragment != "" ||
+		s3utils.CheckValidBucketName(u.Host) != nil {
 		return nil, invalidf("write a bucket as s3://BUCKET/PREFIX?endpoint=https://HOST:PORT, without credentials")
 	}
 	query, err := url.ParseQuery(u.RawQuery)
@@ -92,7 +93,8 @@ func parseEndpoint(text string) (*url.URL, error) {
 		text = "//" + text
 	}
 	u, err := url.Parse(text)
-	if err != nil || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || (u.Scheme != "" && u.Scheme != "http" && u.Scheme != "https") {
+	if err != nil || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" ||
+		(u.Scheme != "" && u.Scheme != "http" && u.Scheme != "https") {
 		return nil, invalidf("write the endpoint of the bucket as https://HOST:PORT")
 	}
 	scheme := "https"

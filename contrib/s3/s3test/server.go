@@ -17,7 +17,10 @@ import (
 	"example.com/kvstore/contrib/s3"
 )
 
-const accessKey, secretKey = "test", "only-for-tests"
+const (
+	accessKey = "test"
+	secretKey = "only-for-tests"
+)
 
 // Start starts a server and returns the URL of an empty archive on it. It sets the environment variables from which
 // s3.Open reads credentials. If the weed program is not in the PATH, Start skips the test, or fails it if
@@ -33,13 +36,16 @@ func Start(t testing.TB) string {
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	config := filepath.Join(dir, "s3.json")
 	failOnError(t, os.WriteFile(config, fmt.Appendf(nil,
-		`{"identities":[{"name":"test","credentials":[{"accessKey":%q,"secretKey":%q}],"actions":["Admin","Read","Write","List"]}]}`, accessKey, secretKey), 0o600))
+		`{"identities":[{"name":"test","credentials":[{"accessKey":%q,"secretKey":%q}],"actions":["Admin","Read","Write","List"]}]}`,
+		accessKey, secretKey), 0o600))
 	server := exec.Command("weed", "-logdir="+dir, "server", "-dir="+dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false",
 		"-master.volumeSizeLimitMB=256", "-volume.max=64", "-filer.localSocket="+filepath.Join(dir, "filer.sock"),
 		"-s3", "-s3.localSocket="+filepath.Join(dir, "s3.sock"), "-s3.port.iceberg=0", "-s3.config="+config)
 	ports := freePorts(t, 8)
 	for i, service := range []string{"s3", "master", "volume", "filer"} {
-		server.Args = append(server.Args, fmt.Sprintf("-%s.port=%d", service, ports[2*i]), fmt.Sprintf("-%s.port.grpc=%d", service, ports[2*i+1]))
+		server.Args = append(server.Args,
+			fmt.Sprintf("-%s.port=%d", service, ports[2*i]),
+			fmt.Sprintf("-%s.port.grpc=%d", service, ports[2*i+1]))
 		t.Cleanup(func() { os.Remove(fmt.Sprintf("/tmp/seaweedfs-%s-grpc-%d.sock", service, ports[2*i+1])) })
 	}
 	server.Dir = dir
@@ -59,7 +65,11 @@ func Start(t testing.TB) string {
 
 // makeBucket creates the test bucket, retrying until the server is ready to store objects.
 func makeBucket(t testing.TB, endpoint string) {
-	client, err := minio.New(endpoint, &minio.Options{Creds: credentials.NewStaticV4(accessKey, secretKey, ""), Region: "us-east-1", MaxRetries: 1})
+	client, err := minio.New(endpoint, &minio.Options{
+		Creds:      credentials.NewStaticV4(accessKey, secretKey, ""),
+		Region:     "us-east-1",
+		MaxRetries: 1,
+	})
 	failOnError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()

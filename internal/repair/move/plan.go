@@ -76,8 +76,8 @@ func EstimateComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 		owners := next.Ring.Owners(p)
 		for _, i := range next.Pullers(p) {
 			if slices.Contains(owners, i) {
-				replicas = replicas + 1
-				bytes = bytes + int64(emptyPageBytes*(len(owners)-1))
+				replicas++
+				bytes += int64(emptyPageBytes*(len(owners)-1))
 			}
 		}
 	}

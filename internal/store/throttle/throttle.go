@@ -13,11 +13,14 @@ import (
 )
 
 const (
-	// Background work may write backgroundRate bytes a second as long as clients' writes are not
-	// slowed down, and backgroundBurst at once.
-	backgroundRate, backgroundBurst = 16 << 20, 1 << 20
-	// Reads count as work from busyReadsPerSecond a second on. Rates are measured over rateWindow or more.
-	busyReadsPerSecond, rateWindow = 100, 250 * time.Millisecond
+	// backgroundRate is how many bytes per second background jobs may write while client writes are not slowed down.
+	backgroundRate = 16 << 20
+	// backgroundBurst is how many bytes background jobs may write at once without waiting.
+	backgroundBurst = 1 << 20
+	// busyReadsPerSecond is the client read rate at which the node counts as busy.
+	busyReadsPerSecond = 100
+	// rateWindow is the minimum interval over which read and write rates are measured.
+	rateWindow = 250 * time.Millisecond
 	// minDelayForTracking is the WAL latency above which records are tracked in awaitingSync. At lower latencies,
 	// few reads encounter a record that is not yet synced.
 	minDelayForTracking = 20 * time.Millisecond
