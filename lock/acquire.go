@@ -20,10 +20,10 @@ const MinTTL = 10 * time.Millisecond
 // error also has a kvstore.ConflictError, with the lock's item.
 var ErrHeld = errors.New("lock: held by another")
 
-var errNoLock = fmt.Errorf("%w: the key has a value that never expires; use another name, or delete the key", kvstore.ErrWrongType)
+var errNotALock = fmt.Errorf("%w: the key has a value that never expires; use another name, or delete the key", kvstore.ErrWrongType)
 
-// repeats is how often a write that may have taken the lock is repeated at once to find out.
-const repeats = 3
+// maxImmediateRetries is how often a write that may have taken the lock is repeated at once to find out.
+const maxImmediateRetries = 3
 
 // Acquire waits until it has the lock, or ctx ends. It also waits while the cluster is unavailable.
 // Waiters are served in the order in which they came, and a holder that asks again waits like any other.
@@ -46,7 +46,7 @@ func Acquire(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration)
 // AcquireWithNote is Acquire, and stores a note in one step with the lock, such as the holder's address.
 // Holder gives it to anybody who may read the lock's key. A note of more than 1 KiB is kvstore.ErrInvalid.
 func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*Lock, error) {
-	c, err := newClaim(ctx, kv, name, ttl, note)
+	c, err := newContender(ctx, kv, name, ttl, note)
 	if err != nil {
 		return nil, err
 	}
@@ -55,8 +55,8 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 	if err != nil {
 		return nil, c.giveUp(ctx, fmt.Errorf("%w while waiting behind other callers", err))
 	}
-	var obstacle error
-	for attempt := c.takeUnlessAwaited; ; {
+	var lastErr error
+	for attempt := c.tryLockIfNoWaiters; ; {
 		l, err := attempt(ctx)
 		switch {
 		case err == nil:
@@ -65,15 +65,15 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 		case ctx.Err() == nil && !errors.Is(err, ErrHeld) && !kvstore.Retryable(err):
 			return nil, c.giveUp(ctx, err)
 		case ctx.Err() == nil:
-			obstacle = err
+			lastErr = err
 		}
 		// Any other failure leaves the caller a newcomer, which must not overtake the waiters.
-		if errors.Is(err, ErrHeld) || c.inDoubt {
-			attempt = c.take
+		if errors.Is(err, ErrHeld) || c.mayHoldLock {
+			attempt = c.tryLock
 		}
-		if err := c.awaitChance(ctx, err); err != nil {
-			if obstacle != nil {
-				err = fmt.Errorf("%w while waiting: %v", err, obstacle)
+		if err := c.awaitNextAttempt(ctx, err); err != nil {
+			if lastErr != nil {
+				err = fmt.Errorf("%w while waiting: %v", err, lastErr)
 			}
 			return nil, c.giveUp(ctx, err)
 		}
@@ -87,13 +87,13 @@ func Try(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration) (*L
 
 // TryWithNote is AcquireWithNote, but does not wait, as Try does not.
 func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*Lock, error) {
-	c, err := newClaim(ctx, kv, name, ttl, note)
+	c, err := newContender(ctx, kv, name, ttl, note)
 	if err != nil {
 		return nil, err
 	}
-	l, err := c.takeUnlessAwaited(ctx)
-	if err == errAwaited {
-		err = c.explainAwaited(ctx)
+	l, err := c.tryLockIfNoWaiters(ctx)
+	if err == errHasWaiters {
+		err = c.readHeldError(ctx)
 	}
 	if err != nil {
 		return nil, c.giveUp(ctx, err)
@@ -101,24 +101,24 @@ func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Durat
 	return l, nil
 }
 
-// A claim is one call of Acquire or Try.
-type claim struct {
-	*key
-	place
+// A contender is one call of Acquire or Try.
+type contender struct {
+	*lockKey
+	queuePosition
 	began   time.Time
 	arrival arrival
 
 	predecessor   predecessor
 	orderFailures int // how often in a row the waiter could not find out whether its segment is next
 
-	pauses  int  // how often it has paused, which makes the next pause longer
-	hurried bool // it has once tried again without a pause, although no watch had shown the lock's end
-	checked bool // the KV keeps conditions
-	inDoubt bool // a write has taken the lock, or may have
-	stray   bool // a write was cancelled on its way to a node, which may begin it until its deadline
+	pauses              int  // how often it has paused, which makes the next pause longer
+	retriedWithoutPause bool // it has once tried again without a pause, although no watch had shown the lock's end
+	conditionsChecked   bool // the KV keeps conditions
+	mayHoldLock         bool // a write has taken the lock, or may have
+	writeInFlight       bool // a write was cancelled on its way to a node, which may begin it until its deadline
 }
 
-func newClaim(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*claim, error) {
+func newContender(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*contender, error) {
 	if err := checkArguments(ctx, kv, name); err != nil {
 		return nil, err
 	}
@@ -128,8 +128,8 @@ func newClaim(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration
 	case len(note) > maxNoteBytes:
 		return nil, errs.Invalidf("the note of a lock has %d bytes; use at most %d, and keep the rest in a key of its own", len(note), maxNoteBytes)
 	}
-	k := newKey(kv, name, ttl, note)
-	return &claim{key: k, place: newPlace(k), began: run.Now()}, nil
+	k := newLockKey(kv, name, ttl, note)
+	return &contender{lockKey: k, queuePosition: newQueuePosition(k), began: run.Now()}, nil
 }
 
 // checkArguments checks what every call about a lock has.
@@ -143,24 +143,24 @@ func checkArguments(ctx context.Context, kv kvstore.KV, name string) error {
 	return nil
 }
 
-// errAwaited is ErrHeld for a contender that has found waiters, and has not looked at the lock itself.
-var errAwaited error = heldError{kvstore.ErrConflict}
+// errHasWaiters is ErrHeld for a contender that has found waiters, and has not looked at the lock itself.
+var errHasWaiters error = heldError{kvstore.ErrConflict}
 
-// takeUnlessAwaited is a claim's first attempt. It leaves the lock to those who wait for it, since a
+// tryLockIfNoWaiters is a claim's first attempt. It leaves the lock to those who wait for it, since a
 // holder that asks again would else always be quicker than they.
-func (c *claim) takeUnlessAwaited(ctx context.Context) (*Lock, error) {
-	if err := c.prepare(ctx); err != nil {
+func (c *contender) tryLockIfNoWaiters(ctx context.Context) (*Lock, error) {
+	if err := c.checkReady(ctx); err != nil {
 		return nil, err
 	}
-	c.findEnd(ctx)
+	c.findEndOfLine(ctx)
 	if c.queue.ahead > 0 || c.queue.full {
-		return nil, errAwaited
+		return nil, errHasWaiters
 	}
-	return c.take(ctx)
+	return c.tryLock(ctx)
 }
 
-// explainAwaited gives errAwaited with the lock's item, which callers of Try may expect.
-func (c *claim) explainAwaited(ctx context.Context) error {
+// readHeldError gives errHasWaiters with the lock's item, which callers of Try may expect.
+func (c *contender) readHeldError(ctx context.Context) error {
 	it, err := c.kv.Get(ctx, c.name, kvstore.Strong)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
 		return err
@@ -168,64 +168,64 @@ func (c *claim) explainAwaited(ctx context.Context) error {
 	return heldError{&kvstore.ConflictError{Item: it, Refused: true}}
 }
 
-// take tries to get the lock now. A write that may have taken it is followed by another, which either
+// tryLock tries to get the lock now. A write that may have taken it is followed by another, which either
 // takes it or finds the first. Only a write that was answered in good time counts, since the time limit
 // runs from when it was sent.
-func (c *claim) take(ctx context.Context) (*Lock, error) {
+func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 	var condition kvstore.PutOption = kvstore.IfAbsent
 	for attempt := 0; ; attempt++ {
-		sent := now()
-		version, err := c.write(ctx, condition)
-		found, refused := conflictOf(err)
+		sent := readClocks()
+		version, err := c.writeLock(ctx, condition)
+		found, refused := conflictingItem(err)
 		switch {
 		case err == nil && sent.age() < c.ttl/2:
-			return hold(ctx, c.key, version, sent), nil
+			return newHeldLock(ctx, c.lockKey, version, sent), nil
 		case err == nil:
-			c.inDoubt, condition = true, kvstore.IfUnchanged(version)
+			c.mayHoldLock, condition = true, kvstore.IfUnchanged(version)
 			err = fmt.Errorf("%w: a write took %v, too long for a TTL of %v", kvstore.ErrTimeout, sent.age(), c.ttl)
-		case refused && c.owns(found):
-			c.inDoubt, condition = true, kvstore.IfUnchanged(found.Version)
+		case refused && c.isOwnWrite(found):
+			c.mayHoldLock, condition = true, kvstore.IfUnchanged(found.Version)
 			err = fmt.Errorf("%w: the answers to its writes were lost", kvstore.ErrTimeout)
 		case refused && !found.Found(): // its own write has expired
 			condition = kvstore.IfAbsent
 		case refused && found.Expires.IsZero():
-			return nil, errNoLock
+			return nil, errNotALock
 		case refused:
 			return nil, heldError{err}
 		case kvstore.OutcomeOf(err) == kvstore.NotApplied:
 			return nil, err
 		}
-		if attempt == repeats || ctx.Err() != nil {
+		if attempt == maxImmediateRetries || ctx.Err() != nil {
 			return nil, err
 		}
 	}
 }
 
-// prepare fails if ctx has ended, or the KV is not known to keep conditions.
-func (c *claim) prepare(ctx context.Context) error {
+// checkReady fails if ctx has ended, or the KV is not known to keep conditions.
+func (c *contender) checkReady(ctx context.Context) error {
 	err := run.ContextErr(ctx)
-	if err == nil && !c.checked {
+	if err == nil && !c.conditionsChecked {
 		err = c.checkConditions(ctx)
-		c.checked = err == nil
+		c.conditionsChecked = err == nil
 	}
 	return err
 }
 
-// write is one attempt to take the lock.
-func (c *claim) write(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
-	if err := c.prepare(ctx); err != nil {
+// writeLock is one attempt to take the lock.
+func (c *contender) writeLock(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
+	if err := c.checkReady(ctx); err != nil {
 		return kvstore.Version{}, err
 	}
 	version, err := c.put(ctx, 0, condition)
 	if kvstore.OutcomeOf(err) == kvstore.Unknown {
-		c.inDoubt = true
-		c.stray = ctx.Err() == context.Canceled && !c.reachedNode(err)
+		c.mayHoldLock = true
+		c.writeInFlight = ctx.Err() == context.Canceled && !c.reachedNode(err)
 	}
 	return version, err
 }
 
 // reachedNode reports whether a write that has failed with err is known to have been begun by a node.
-func (c *claim) reachedNode(err error) bool {
+func (c *contender) reachedNode(err error) bool {
 	if _, embedded := bridge.Observed(c.kv).(*kvstore.DB); embedded {
 		return true
 	}
@@ -235,32 +235,32 @@ func (c *claim) reachedNode(err error) bool {
 }
 
 // giveUp undoes what may have been written, and gives the error of the call with its outcome.
-func (c *claim) giveUp(ctx context.Context, err error) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
+func (c *contender) giveUp(ctx context.Context, err error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	left := false
-	if c.inDoubt {
+	mayStayLocked := false
+	if c.mayHoldLock {
 		// A delete of nothing is a write too, and leaves no chance to one that only a minority has. It does not
 		// stop one that has yet to begin.
-		_, failed := c.remove(ctx, kvstore.IfAbsent)
-		left = failed != nil || c.stray
+		_, removeErr := c.deleteIfOwned(ctx, kvstore.IfAbsent)
+		mayStayLocked = removeErr != nil || c.writeInFlight
 	}
 	c.leave(ctx)
 	subject := "lock " + kvstore.QuoteKey(c.name)
-	if left {
+	if mayStayLocked {
 		subject += fmt.Sprintf(" may stay taken for %v", c.ttl)
 	}
-	return failure{subject, coord.Abort{Err: err, Unknown: left}}
+	return acquireError{subject, coord.Abort{Err: err, Unknown: mayStayLocked}}
 }
 
-// A failure is the error of a claim. Its outcome is that of the whole claim, not of its last write.
-type failure struct {
+// A acquireError is the error of a claim. Its outcome is that of the whole claim, not of its last write.
+type acquireError struct {
 	subject string
 	outcome coord.Abort
 }
 
-func (f failure) Error() string { return f.subject + ": " + f.outcome.Err.Error() }
-func (f failure) Unwrap() error { return f.outcome }
+func (e acquireError) Error() string { return e.subject + ": " + e.outcome.Err.Error() }
+func (e acquireError) Unwrap() error { return e.outcome }
 
 // A heldError is ErrHeld with the conflict that has shown it.
 type heldError struct{ conflict error }

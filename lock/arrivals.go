@@ -17,16 +17,16 @@ const maxArriving = 32
 // arrivals has an entry for each lock at which callers in this process are arriving.
 var arrivals = struct {
 	sync.Mutex
-	gates map[gateKey]*gate
-}{gates: map[gateKey]*gate{}}
+	gates map[gateKey]*arrivalGate
+}{gates: map[gateKey]*arrivalGate{}}
 
 type gateKey struct {
 	kv   any
 	name string
 }
 
-// A gate admits the caller that creates it without a slot, so that an uncontended lock needs no semaphore.
-type gate struct {
+// A arrivalGate admits the caller that creates it without a slot, so that an uncontended lock needs no semaphore.
+type arrivalGate struct {
 	key     gateKey
 	slots   run.Semaphore // created by the second caller
 	callers int           // guarded by arrivals
@@ -34,7 +34,7 @@ type gate struct {
 
 // An arrival is one caller's passage through a gate.
 type arrival struct {
-	gate    *gate // nil after end
+	gate    *arrivalGate // nil after end
 	hasSlot bool
 }
 
@@ -49,7 +49,7 @@ func (a *arrival) begin(ctx context.Context, kv kvstore.KV, name string) error {
 	g := arrivals.gates[key]
 	first := g == nil
 	if first {
-		g = &gate{key: key}
+		g = &arrivalGate{key: key}
 		arrivals.gates[key] = g
 	} else if g.slots == nil {
 		g.slots = run.NewSemaphore(maxArriving - 1)

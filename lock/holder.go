@@ -22,11 +22,11 @@ func Holder(ctx context.Context, kv kvstore.KV, name string) (note []byte, token
 		return nil, 0, err
 	}
 	if it.Expires.IsZero() {
-		return nil, 0, fmt.Errorf("lock %s: %w", kvstore.QuoteKey(name), errNoLock)
+		return nil, 0, fmt.Errorf("lock %s: %w", kvstore.QuoteKey(name), errNotALock)
 	}
 	note, token = decodeValue(it.Value)
 	if token == 0 { // The lock has not been renewed yet.
-		token = tokenOf(it.Version)
+		token = fencingToken(it.Version)
 	}
 	return note, token, nil
 }

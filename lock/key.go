@@ -18,15 +18,15 @@ import (
 )
 
 const (
-	// grace is how long a lock is tried to be given back when the caller's context has ended.
-	grace = time.Second
+	// cleanupTimeout is how long a lock is tried to be given back when the caller's context has ended.
+	cleanupTimeout = time.Second
 	// maxBackoff bounds the pause between two attempts.
 	maxBackoff = 250 * time.Millisecond
 	// maxNoteBytes bounds a note, which every renewal writes again.
 	maxNoteBytes = 1 << 10
 )
 
-// A key is a lock's key as one contender writes it. Each write has a value of its own:
+// A lockKey is a lock's key as one contender writes it. Each write has a value of its own:
 //
 //	lock CONTENDER TOKEN NUMBER
 //	NOTE
@@ -34,33 +34,33 @@ const (
 // The token is 0 in those that take the lock, since it is made of their version. A contender that has
 // missed an answer knows its write by the value. Without a note the value ends before the line break.
 // Versions up to 0.5.0 compare only how a value begins, so they pass over a note.
-type key struct {
-	kv        kvstore.KV
-	name      string
-	ttl       time.Duration
-	contender string // the first two words
-	note      string
-	writes    atomic.Uint64
+type lockKey struct {
+	kv          kvstore.KV
+	name        string
+	ttl         time.Duration
+	valuePrefix string // the first two words
+	note        string
+	writes      atomic.Uint64
 }
 
-func newKey(kv kvstore.KV, name string, ttl time.Duration, note []byte) *key {
+func newLockKey(kv kvstore.KV, name string, ttl time.Duration, note []byte) *lockKey {
 	r := run.Rand(0, "", 0)
 	var id [16]byte
 	binary.BigEndian.PutUint64(id[:8], r.Uint64())
 	binary.BigEndian.PutUint64(id[8:], r.Uint64())
-	return &key{kv: kv, name: name, ttl: ttl, note: string(note), contender: "lock " + hex.EncodeToString(id[:]) + " "}
+	return &lockKey{kv: kv, name: name, ttl: ttl, note: string(note), valuePrefix: "lock " + hex.EncodeToString(id[:]) + " "}
 }
 
-// id returns the random name of the contender.
-func (k *key) id() string { return k.contender[len("lock ") : len(k.contender)-1] }
+// contenderID returns the random name of the contender.
+func (k *lockKey) contenderID() string { return k.valuePrefix[len("lock ") : len(k.valuePrefix)-1] }
 
-// nextLine gives the first line of a value, which no other write has.
-func (k *key) nextLine(token uint64) []byte {
-	return fmt.Appendf(nil, "%s%d %d", k.contender, token, k.writes.Add(1))
+// nextUniqueLine gives the first line of a value, which no other write has.
+func (k *lockKey) nextUniqueLine(token uint64) []byte {
+	return fmt.Appendf(nil, "%s%d %d", k.valuePrefix, token, k.writes.Add(1))
 }
 
-func (k *key) put(ctx context.Context, token uint64, condition kvstore.PutOption) (kvstore.Version, error) {
-	value := k.nextLine(token)
+func (k *lockKey) put(ctx context.Context, token uint64, condition kvstore.PutOption) (kvstore.Version, error) {
+	value := k.nextUniqueLine(token)
 	if k.note != "" {
 		value = append(append(value, '\n'), k.note...)
 	}
@@ -78,38 +78,40 @@ func decodeValue(value []byte) (note []byte, token uint64) {
 	return note, token
 }
 
-// tokenOf gives the token of the holder whose write of this version has taken the lock.
-func tokenOf(version kvstore.Version) uint64 { return version.Clock().Max().Stamp }
+// fencingToken gives the token of the holder whose write of this version has taken the lock.
+func fencingToken(version kvstore.Version) uint64 { return version.Clock().Max().Stamp }
 
-// owns reports whether the item is one of this contender's writes.
-func (k *key) owns(it kvstore.Item) bool { return bytes.HasPrefix(it.Value, []byte(k.contender)) }
-
-// renews reports whether the item is one of this contender's renewals under the token.
-func (k *key) renews(it kvstore.Item, token uint64) bool {
-	return bytes.HasPrefix(it.Value, fmt.Appendf(nil, "%s%d ", k.contender, token))
+// isOwnWrite reports whether the item is one of this contender's writes.
+func (k *lockKey) isOwnWrite(it kvstore.Item) bool {
+	return bytes.HasPrefix(it.Value, []byte(k.valuePrefix))
 }
 
-// remove sees to it that the key holds no write of this contender. condition is what it is believed to
+// isOwnRenewal reports whether the item is one of this contender's renewals under the token.
+func (k *lockKey) isOwnRenewal(it kvstore.Item, token uint64) bool {
+	return bytes.HasPrefix(it.Value, fmt.Appendf(nil, "%s%d ", k.valuePrefix, token))
+}
+
+// deleteIfOwned sees to it that the key holds no write of this contender. condition is what it is believed to
 // hold. foreign says that none of the deletes can have taken effect: the key was another's, or nobody's.
-func (k *key) remove(ctx context.Context, condition kvstore.DeleteOption) (foreign bool, err error) {
+func (k *lockKey) deleteIfOwned(ctx context.Context, condition kvstore.DeleteOption) (alreadyLost bool, err error) {
 	unanswered := 0
-	for round := 0; ; round++ {
+	for attempt := 0; ; attempt++ {
 		err := k.kv.Delete(ctx, k.name, condition)
-		found, refused := conflictOf(err)
+		found, refused := conflictingItem(err)
 		if kvstore.OutcomeOf(err) == kvstore.Unknown {
 			unanswered++
 		}
 		switch {
 		case err == nil:
 			return false, nil
-		case refused && !k.owns(found):
+		case refused && !k.isOwnWrite(found):
 			return unanswered == 0, nil
 		case refused:
 			condition = kvstore.IfUnchanged(found.Version)
-		case !kvstore.Retryable(err) && (unanswered == 0 || round >= repeats):
+		case !kvstore.Retryable(err) && (unanswered == 0 || attempt >= maxImmediateRetries):
 			return false, err
 		}
-		if run.Pause(ctx, k.backoff(round)) != nil {
+		if run.Pause(ctx, k.backoff(attempt)) != nil {
 			return false, err
 		}
 	}
@@ -117,21 +119,21 @@ func (k *key) remove(ctx context.Context, condition kvstore.DeleteOption) (forei
 
 // backoff is the pause after the round-th failure. Its chance comes from the time, so that a simulation
 // repeats.
-func (k *key) backoff(round int) time.Duration {
-	longest := min(2*time.Millisecond<<min(round, 16), k.ttl/4, maxBackoff)
+func (k *lockKey) backoff(attempt int) time.Duration {
+	longest := min(2*time.Millisecond<<min(attempt, 16), k.ttl/4, maxBackoff)
 	return longest/2 + time.Duration(run.Mix(uint64(run.Now().UnixNano()))%uint64(longest/2))
 }
 
 // checkConditions fails if the KV lets a write pass whose condition cannot hold, as a fake or a wrapper
 // may. It tries a key beside the lock's, so that such a write harms no holder.
-func (k *key) checkConditions(ctx context.Context) error {
+func (k *lockKey) checkConditions(ctx context.Context) error {
 	switch bridge.Observed(k.kv).(type) {
 	case *kvstore.DB, *client.Client:
 		return nil
 	}
-	probe := k.beside(".lock-probe")
+	probe := k.nameWithSuffix(".lock-probe")
 	never := kvstore.IfUnchanged(kvstore.NewVersion(1))
-	_, put := k.kv.Put(ctx, probe, k.nextLine(0), never, kvstore.TTL(k.ttl))
+	_, put := k.kv.Put(ctx, probe, k.nextUniqueLine(0), never, kvstore.TTL(k.ttl))
 	deleted := put
 	if put == nil || errors.Is(put, kvstore.ErrConflict) {
 		deleted = k.kv.Delete(ctx, probe, never)
@@ -145,16 +147,16 @@ func (k *key) checkConditions(ctx context.Context) error {
 	return deleted
 }
 
-// beside gives a key beside the lock's, in the same group if that has one.
-func (k *key) beside(suffix string) string {
+// nameWithSuffix gives a key beside the lock's, in the same group if that has one.
+func (k *lockKey) nameWithSuffix(suffix string) string {
 	if group, name, ok := kvstore.SplitKey(k.name); ok {
 		return group.Key(name + suffix)
 	}
 	return k.name + suffix
 }
 
-// conflictOf gives what the key held, if err says that a condition was false.
-func conflictOf(err error) (kvstore.Item, bool) {
+// conflictingItem gives what the key held, if err says that a condition was false.
+func conflictingItem(err error) (kvstore.Item, bool) {
 	conflict, ok := errors.AsType[*kvstore.ConflictError](err)
 	if !ok {
 		return kvstore.Item{}, false

@@ -17,34 +17,34 @@ var ErrLost = errors.New("lock: lost")
 
 var errReleased = fmt.Errorf("lock: released: %w", context.Canceled)
 
-// patience bounds how long Release keeps trying.
-const patience = 10 * time.Second
+// releaseTimeout bounds how long Release keeps trying.
+const releaseTimeout = 10 * time.Second
 
 // A Lock is a lock that was taken. Its methods may be called from any goroutine.
 type Lock struct {
-	key   *key
+	key   *lockKey
 	token uint64
 	ctx   context.Context // ends with the lock
 	end   context.CancelCauseFunc
 	// leftQueue is closed when the holder is no longer among the waiters. It is nil if the holder never was.
 	leftQueue <-chan struct{}
 
-	mu       sync.Mutex
-	version  kvstore.Version // of the last write that is known to have taken effect
-	sent     moment          // when the last write that succeeded was sent
-	failure  error           // of the last renewal
-	renewal  *time.Timer
-	deadline *time.Timer
+	mu         sync.Mutex
+	version    kvstore.Version // of the last write that is known to have taken effect
+	sent       clockReading    // when the last write that succeeded was sent
+	renewalErr error           // of the last renewal
+	renewal    *time.Timer
+	deadline   *time.Timer
 
-	releasing run.Semaphore // held by one Release at a time
-	tried     bool          // a Release has failed, and may have deleted the key
-	removed   bool          // one has done its work
-	result    error         // and has returned this
+	releasing     run.Semaphore // held by one Release at a time
+	releaseFailed bool          // a Release has failed, and may have deleted the key
+	released      bool          // one has done its work
+	releaseErr    error         // and has returned this
 }
 
-// hold begins to renew a lock that a write has taken.
-func hold(ctx context.Context, k *key, version kvstore.Version, sent moment) *Lock {
-	l := &Lock{key: k, token: tokenOf(version), version: version, sent: sent, releasing: run.NewSemaphore(1)}
+// newHeldLock begins to renew a lock that a write has taken.
+func newHeldLock(ctx context.Context, k *lockKey, version kvstore.Version, sent clockReading) *Lock {
+	l := &Lock{key: k, token: fencingToken(version), version: version, sent: sent, releasing: run.NewSemaphore(1)}
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -55,7 +55,9 @@ func hold(ctx context.Context, k *key, version kvstore.Version, sent moment) *Lo
 
 // untilRenewal is the time until renew has to run again. It is never zero: timers that are due at once
 // crash the race detector in synctest.
-func (l *Lock) untilRenewal() time.Duration { return min(max(l.key.ttl/4-l.sent.age(), 1), wakeCheck) }
+func (l *Lock) untilRenewal() time.Duration {
+	return min(max(l.key.ttl/4-l.sent.age(), 1), suspendCheckInterval)
+}
 
 // untilDeadline leaves the last third of the TTL for the holder to stop, and for clocks that differ.
 func (l *Lock) untilDeadline() time.Duration { return l.key.ttl/3*2 - l.sent.age() }
@@ -74,41 +76,41 @@ func (l *Lock) Lost() <-chan struct{} { return l.Context().Done() }
 func (l *Lock) Context() context.Context {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.held() // after a pause of the process the caller may be ahead of the timer
+	l.checkHeldLocked() // after a pause of the process the caller may be ahead of the timer
 	return l.ctx
 }
 
-// held ends the lock if its time is up, and reports whether it lasts. l.mu is held.
-func (l *Lock) held() bool {
+// checkHeldLocked ends the lock if its time is up, and reports whether it lasts. l.mu is held.
+func (l *Lock) checkHeldLocked() bool {
 	if l.ctx.Err() == nil && l.untilDeadline() <= 0 {
 		why := fmt.Sprintf("it was not renewed for %v", l.sent.age().Round(time.Millisecond))
-		if l.failure != nil {
-			why += ": " + l.failure.Error()
+		if l.renewalErr != nil {
+			why += ": " + l.renewalErr.Error()
 		}
-		l.stop(l.lostBecause(why))
+		l.stopLocked(l.lostError(why))
 	}
 	return l.ctx.Err() == nil
 }
 
-// stop ends the lock. The first cause counts. l.mu is held.
-func (l *Lock) stop(cause error) {
+// stopLocked ends the lock. The first cause counts. l.mu is held.
+func (l *Lock) stopLocked(cause error) {
 	l.end(cause)
 	l.renewal.Stop()
 	l.deadline.Stop()
 }
 
-func (l *Lock) lostBecause(why string) error {
+func (l *Lock) lostError(why string) error {
 	return fmt.Errorf("%w: %s: %s", ErrLost, kvstore.QuoteKey(l.key.name), why)
 }
 
-const changed = "its key has expired, or was deleted or overwritten"
+const reasonKeyChanged = "its key has expired, or was deleted or overwritten"
 
 // renew makes one attempt, if one is due. The next does not wait for it, since it may hang at a node that
 // is frozen. Of attempts that overlap only one takes effect, and the others find it.
 func (l *Lock) renew() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.held() {
+	if !l.checkHeldLocked() {
 		return
 	}
 	l.deadline.Reset(max(l.untilDeadline(), 1)) // The timer is late if the machine has slept.
@@ -118,33 +120,33 @@ func (l *Lock) renew() {
 	}
 	l.renewal.Reset(min(l.key.ttl/12, time.Second))
 	condition := kvstore.IfUnchanged(l.version)
-	sent := now()
+	sent := readClocks()
 	l.mu.Unlock()
 	version, err := l.key.put(l.ctx, l.token, condition)
 	l.mu.Lock()
-	found, refused := conflictOf(err)
+	found, refused := conflictingItem(err)
 	switch {
-	case !l.held():
+	case !l.checkHeldLocked():
 	case err == nil:
-		l.learn(version)
+		l.advanceVersionLocked(version)
 		if sent.monotonic.After(l.sent.monotonic) {
 			l.sent = sent
-			l.failure = nil
+			l.renewalErr = nil
 			l.renewal.Reset(l.untilRenewal())
 			l.deadline.Reset(l.untilDeadline())
 		}
 	case !refused:
-		l.failure = err
-	case !l.key.renews(found, l.token):
-		l.stop(l.lostBecause(changed))
+		l.renewalErr = err
+	case !l.key.isOwnRenewal(found, l.token):
+		l.stopLocked(l.lostError(reasonKeyChanged))
 	case found.Version.After(l.version): // an attempt whose answer is missing; only an answer extends the time
-		l.learn(found.Version)
+		l.advanceVersionLocked(found.Version)
 		l.renewal.Reset(1)
 	}
 }
 
-// learn notes a version of the lock's own. Answers may come in any order. l.mu is held.
-func (l *Lock) learn(version kvstore.Version) {
+// advanceVersionLocked notes a version of the lock's own. Answers may come in any order. l.mu is held.
+func (l *Lock) advanceVersionLocked(version kvstore.Version) {
 	if version.After(l.version) {
 		l.version = version
 	}
@@ -159,23 +161,23 @@ func (l *Lock) learn(version kvstore.Version) {
 // waiters, which is over a second after Acquire at the latest.
 func (l *Lock) Release(ctx context.Context) error {
 	l.mu.Lock()
-	l.held()
-	l.stop(errReleased)
+	l.checkHeldLocked()
+	l.stopLocked(errReleased)
 	lost := context.Cause(l.ctx) != errReleased
 	version := l.version
 	l.mu.Unlock()
 
-	limit := min(patience, max(l.key.ttl, grace))
+	limit := min(releaseTimeout, max(l.key.ttl, cleanupTimeout))
 	if lost {
-		limit = grace
+		limit = cleanupTimeout
 	}
 	if ctx.Err() != nil {
 		ctx = context.WithoutCancel(ctx)
-		limit = grace
+		limit = cleanupTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	err := l.remove(ctx, version)
+	err := l.deleteKeyOnce(ctx, version)
 	// The caller may end its process next, or try for the lock and find its own entry in the way. So this wait does
 	// not end with ctx, but at most grace after Acquire.
 	if l.leftQueue != nil {
@@ -187,23 +189,23 @@ func (l *Lock) Release(ctx context.Context) error {
 	return err
 }
 
-// remove deletes the lock's key, unless an earlier call has seen to that.
-func (l *Lock) remove(ctx context.Context, version kvstore.Version) error {
+// deleteKeyOnce deletes the lock's key, unless an earlier call has seen to that.
+func (l *Lock) deleteKeyOnce(ctx context.Context, version kvstore.Version) error {
 	if err := l.releasing.LockBefore(ctx, run.Forever); err != nil {
 		return err
 	}
 	defer l.releasing.Unlock()
-	if l.removed {
-		return l.result
+	if l.released {
+		return l.releaseErr
 	}
-	foreign, err := l.key.remove(ctx, kvstore.IfUnchanged(version))
+	alreadyLost, err := l.key.deleteIfOwned(ctx, kvstore.IfUnchanged(version))
 	if err != nil {
-		l.tried = true
+		l.releaseFailed = true
 		return fmt.Errorf("lock %s may stay taken for %v: %w", kvstore.QuoteKey(l.key.name), l.key.ttl, err)
 	}
-	l.removed = true
-	if foreign && !l.tried {
-		l.result = l.lostBecause(changed)
+	l.released = true
+	if alreadyLost && !l.releaseFailed {
+		l.releaseErr = l.lostError(reasonKeyChanged)
 	}
-	return l.result
+	return l.releaseErr
 }

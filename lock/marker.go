@@ -18,7 +18,7 @@ func isMarker(it kvstore.Item) bool {
 // renewMarkerIfDue writes the marker if it is absent or a third of its TTL has passed. It never renews a queue with
 // entries, whose waiters may be dead. Errors are ignored, because the next waiter tries again.
 func (q *queue) renewMarkerIfDue(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, grace)
+	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	isDue := func(it kvstore.Item) bool {
 		return !it.Found() || (isMarker(it) && it.Expires.Sub(run.Now()) < q.lease*2/3)
@@ -27,7 +27,7 @@ func (q *queue) renewMarkerIfDue(ctx context.Context) {
 	if !isDue(current) {
 		return
 	}
-	_ = q.update(ctx, true, func(it kvstore.Item) ([]entry, error) {
+	_ = q.update(ctx, true, func(it kvstore.Item) ([]queueEntry, error) {
 		if !isDue(it) {
 			return nil, errUnchanged
 		}
@@ -37,7 +37,7 @@ func (q *queue) renewMarkerIfDue(ctx context.Context) {
 
 // deleteMarker deletes the front queue if it has no entries. After a failure the marker expires.
 func (q *queue) deleteMarker(ctx context.Context) {
-	_ = q.update(ctx, false, func(it kvstore.Item) ([]entry, error) {
+	_ = q.update(ctx, false, func(it kvstore.Item) ([]queueEntry, error) {
 		if !isMarker(it) {
 			return nil, errUnchanged
 		}

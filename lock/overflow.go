@@ -31,26 +31,26 @@ const (
 //
 // A hand-over changes one queue and wakes only the waiters in it, so its cost does not depend on the backlog.
 type overflow struct {
-	lock    *key
+	lock    *lockKey
 	number  int64     // the number that this waiter has drawn
 	renewed time.Time // when this waiter last wrote the counter
 }
 
-func (o *overflow) counterName() string { return o.lock.beside(queueSuffix + ".next") }
+func (o *overflow) counterName() string { return o.lock.nameWithSuffix(queueSuffix + ".next") }
 
 // queueName returns the key of a segment, or of the front queue.
 func (o *overflow) queueName(index int64) string {
 	if index == frontIndex {
-		return o.lock.beside(queueSuffix)
+		return o.lock.nameWithSuffix(queueSuffix)
 	}
-	return o.lock.beside(queueSuffix + "." + strconv.FormatInt(index, 10))
+	return o.lock.nameWithSuffix(queueSuffix + "." + strconv.FormatInt(index, 10))
 }
 
-// index returns the index of the waiter's own segment.
-func (o *overflow) index() int64 { return o.number / segmentSize }
+// segmentIndex returns the index of the waiter's own segment.
+func (o *overflow) segmentIndex() int64 { return o.number / segmentSize }
 
-// draw takes the next number. It returns the waiter's segment, which does not list it yet, and the counter's new item.
-func (o *overflow) draw(ctx context.Context) (*queue, kvstore.Item, error) {
+// drawNumber takes the next number. It returns the waiter's segment, which does not list it yet, and the counter's new item.
+func (o *overflow) drawNumber(ctx context.Context) (*queue, kvstore.Item, error) {
 	counter, err := o.updateCounter(ctx, func(next int64) int64 { return next + 1 })
 	if err != nil {
 		return nil, counter, err
@@ -61,8 +61,8 @@ func (o *overflow) draw(ctx context.Context) (*queue, kvstore.Item, error) {
 	}
 	o.number = next - 1
 	// The ticket is unique until the counter starts again, so a part of the contender's ID is enough.
-	self := entry{ticket: uint64(next), contender: o.lock.id()[:8]}
-	segment := &queue{lock: o.lock, name: o.queueName(o.index()), self: self, lease: maxLease}
+	self := queueEntry{ticket: uint64(next), contender: o.lock.contenderID()[:8]}
+	segment := &queue{lock: o.lock, name: o.queueName(o.segmentIndex()), self: self, lease: maxLease}
 	segment.ahead = int(o.number % segmentSize) // Entering corrects this guess.
 	return segment, counter, nil
 }
@@ -72,7 +72,7 @@ func (o *overflow) renewCounterIfDue(ctx context.Context) {
 	if run.Since(o.renewed) < counterTTL/3 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, grace)
+	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	_, _ = o.updateCounter(ctx, func(next int64) int64 { return max(next, o.number+1) }) // A failure leaves it due.
 }
@@ -107,20 +107,20 @@ func (o *overflow) deleteCounterIfIdle(ctx context.Context, counter kvstore.Item
 	if next == 0 {
 		return true
 	}
-	_, last, err := o.lastQueue(ctx, 0, (next-1)/segmentSize)
+	_, last, err := o.findLastQueue(ctx, 0, (next-1)/segmentSize)
 	if last.Found() {
 		return false
 	}
 	if err == nil {
 		err = o.lock.kv.Delete(ctx, o.counterName(), kvstore.IfUnchanged(counter.Version))
 	}
-	newer, _ := conflictOf(err)
+	newer, _ := conflictingItem(err)
 	return !newer.Found()
 }
 
-// lastQueue returns the last queue that exists from the index low to the index high. The item is not Found if there
+// findLastQueue returns the last queue that exists from the index low to the index high. The item is not Found if there
 // is none.
-func (o *overflow) lastQueue(ctx context.Context, low, high int64) (int64, kvstore.Item, error) {
+func (o *overflow) findLastQueue(ctx context.Context, low, high int64) (int64, kvstore.Item, error) {
 	low = max(low, high-maxSegments)
 	// The first key usually exists, so the batches start small.
 	for batch := int64(1); high >= low; batch *= 16 {
@@ -142,7 +142,7 @@ func (o *overflow) lastQueue(ctx context.Context, low, high int64) (int64, kvsto
 	return 0, kvstore.Item{}, nil
 }
 
-var errNoCounter = errors.New("lock: the key of the queue's counter has another value")
+var errNotACounter = errors.New("lock: the key of the queue's counter has another value")
 
 // decodeCounter returns the next number to be drawn, which is 0 if there is no counter.
 func decodeCounter(it kvstore.Item) (int64, error) {
@@ -152,7 +152,7 @@ func decodeCounter(it kvstore.Item) (int64, error) {
 	var next int64
 	_, err := fmt.Sscanf(string(it.Value), counterFormat, &next)
 	if err != nil || next < 0 {
-		return 0, errNoCounter
+		return 0, errNotACounter
 	}
 	return next, nil
 }

@@ -9,28 +9,28 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A place is where a contender waits: in the front queue, or in a segment of the overflow.
-type place struct {
+// A queuePosition is where a contender waits: in the front queue, or in a segment of the overflow.
+type queuePosition struct {
 	front    *queue
 	overflow overflow
 	queue    *queue // either front or a segment
 	joined   bool   // the waiter has been listed, or has been sent to the overflow
 }
 
-func newPlace(k *key) place {
+func newQueuePosition(k *lockKey) queuePosition {
 	front := newFrontQueue(k)
-	return place{front: front, overflow: overflow{lock: k}, queue: front}
+	return queuePosition{front: front, overflow: overflow{lock: k}, queue: front}
 }
 
-func (p *place) inSegment() bool { return p.queue != p.front }
+func (p *queuePosition) inSegment() bool { return p.queue != p.front }
 
-// findEnd finds out where the line of waiters ends. A key that cannot be read counts as absent.
-func (p *place) findEnd(ctx context.Context) {
-	exists := p.front.read(ctx)
+// findEndOfLine finds out where the line of waiters ends. A key that cannot be read counts as absent.
+func (p *queuePosition) findEndOfLine(ctx context.Context) {
+	exists := p.front.readPosition(ctx)
 	if !exists || p.front.full || p.front.listed {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, grace)
+	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	counter, err := p.overflow.readCounter(ctx)
 	if err != nil {
@@ -50,16 +50,16 @@ func (p *place) findEnd(ctx context.Context) {
 }
 
 // moveToOverflow assigns the waiter to the last segment. After a failure it pauses and reads the front queue again.
-func (p *place) moveToOverflow(ctx context.Context) {
+func (p *queuePosition) moveToOverflow(ctx context.Context) {
 	p.leave(ctx) // A write with an unknown outcome may have listed the waiter after all.
 	p.queue = p.front
 	p.joined = true
-	segment, counter, err := p.overflow.draw(ctx)
+	segment, counter, err := p.overflow.drawNumber(ctx)
 	if err == nil {
 		p.queue = segment
 		p.front.mayHaveOverflow = true
-		p.front.lease = segment.lease                  // The two keys are renewed together.
-		p.front.self.ticket = tokenOf(counter.Version) // All who are in the front queue now come first.
+		p.front.lease = segment.lease                       // The two keys are renewed together.
+		p.front.self.ticket = fencingToken(counter.Version) // All who are in the front queue now come first.
 		return
 	}
 	if errors.Is(err, kvstore.ErrClosed) {
@@ -72,14 +72,14 @@ func (p *place) moveToOverflow(ctx context.Context) {
 		return
 	}
 	if kvstore.Retryable(err) || kvstore.OutcomeOf(err) == kvstore.Unknown {
-		p.findEnd(ctx)
+		p.findEndOfLine(ctx)
 	} else {
-		p.front.read(ctx)
+		p.front.readPosition(ctx)
 	}
 }
 
 // enterOrRenew lists the waiter in its queue, or renews the keys that the first waiter of a queue is responsible for.
-func (p *place) enterOrRenew(ctx context.Context) {
+func (p *queuePosition) enterOrRenew(ctx context.Context) {
 	renewal := p.queue.listed
 	congested := p.queue.enter(ctx)
 	if congested && !p.joined {
@@ -93,13 +93,13 @@ func (p *place) enterOrRenew(ctx context.Context) {
 	if p.queue.serving {
 		// Contenders up to version 0.6.0 see only the front queue, and could win every race for the lock.
 		p.front.ahead = 0
-		p.front.inDoubt = true
+		p.front.mayBeListed = true
 		p.front.enter(ctx)
 	}
 }
 
 // leave removes the waiter's entries. The last waiter of a backlog also deletes the counter and the marker.
-func (p *place) leave(ctx context.Context) {
+func (p *queuePosition) leave(ctx context.Context) {
 	emptied := p.front.leave(ctx)
 	if p.inSegment() {
 		emptied = p.queue.leave(ctx)
@@ -122,14 +122,14 @@ func (p *place) leave(ctx context.Context) {
 
 // leaveInBackground calls leave for a waiter that has got the lock, and need not wait for that. It returns a channel
 // that is closed when the waiter has left or has given that up, or nil if it has never entered a queue.
-func (p *place) leaveInBackground(ctx context.Context) <-chan struct{} {
-	if !p.queue.inDoubt {
+func (p *queuePosition) leaveInBackground(ctx context.Context) <-chan struct{} {
+	if !p.queue.mayBeListed {
 		return nil
 	}
 	left := make(chan struct{})
 	go func() {
 		defer close(left)
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 		defer cancel()
 		p.leave(ctx)
 	}()

@@ -21,7 +21,7 @@ type predecessor struct {
 
 // awaitPredecessor is one step in the wait of a segment's first waiter for the queues before it. It returns when
 // something has changed or the segment needs renewal, and reports whether the waiter should try for the lock.
-func (c *claim) awaitPredecessor(ctx context.Context) bool {
+func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	q := c.queue
 	last := c.predecessor
 	exists, err := c.findPredecessor(ctx, frontIndex)
@@ -29,7 +29,7 @@ func (c *claim) awaitPredecessor(ctx context.Context) bool {
 		return true // The attempt returns the error.
 	}
 	if err != nil || (!exists && !q.listed) {
-		return c.pauseWithoutOrder(ctx)
+		return c.pauseAfterQueueError(ctx)
 	}
 	interrupted := c.orderFailures > 0
 	c.orderFailures = 0
@@ -56,21 +56,21 @@ func (c *claim) awaitPredecessor(ctx context.Context) bool {
 }
 
 // findPredecessor reports whether a queue from the index low on has waiters who come before this one.
-func (c *claim) findPredecessor(ctx context.Context, low int64) (bool, error) {
+func (c *contender) findPredecessor(ctx context.Context, low int64) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, maxLease/2)
 	defer cancel()
-	index, it, err := c.overflow.lastQueue(ctx, low, c.overflow.index()-1)
-	return c.seePredecessor(index, it), err
+	index, it, err := c.overflow.findLastQueue(ctx, low, c.overflow.segmentIndex()-1)
+	return c.observePredecessor(index, it), err
 }
 
-// seePredecessor reports whether a queue has waiters who come before this one, and if so records its state.
-func (c *claim) seePredecessor(index int64, it kvstore.Item) bool {
+// observePredecessor reports whether a queue has waiters who come before this one, and if so records its state.
+func (c *contender) observePredecessor(index int64, it kvstore.Item) bool {
 	p := predecessor{queueFlags: decodeFlags(it), index: index}
 	entries, _ := decodeQueue(it) // A value that is no queue has no waiters.
 	p.waiters = len(entries)
 	if index == frontIndex {
 		p.serving = true
-		p.waiters = countUpTo(entries, c.front.self.ticket) // Contenders of older versions may keep entering.
+		p.waiters = countEntriesAhead(entries, c.front.self.ticket) // Contenders of older versions may keep entering.
 	}
 	if p.waiters == 0 {
 		return false
@@ -81,34 +81,34 @@ func (c *claim) seePredecessor(index int64, it kvstore.Item) bool {
 
 // watchPredecessor waits until the predecessor ends or the waiter has to write. Without a watch it pauses once. It
 // reports whether the predecessor was served down to its last waiter.
-func (c *claim) watchPredecessor(ctx context.Context) (drained bool) {
+func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 	ctx, cancel := context.WithTimeout(ctx, c.queue.untilRenewal())
 	defer cancel()
 	index := c.predecessor.index
 	exists := true
 	seen := c.watchWhile(ctx, c.overflow.queueName(index), func(it kvstore.Item) bool {
-		exists = c.seePredecessor(index, it)
+		exists = c.observePredecessor(index, it)
 		return exists && !c.suspectsDeadWaiters()
 	})
-	if seen == unsure {
+	if seen == conditionUnknown {
 		if c.predecessor.serving && c.predecessor.waiters > 1 {
-			c.pauses = c.predecessor.waiters // As in awaitMove, those in front poll more often.
+			c.pauses = c.predecessor.waiters // As in awaitHeadOfQueue, those in front poll more often.
 		}
-		_ = c.pause(ctx) // The caller checks ctx.
+		_ = c.backOff(ctx) // The caller checks ctx.
 	}
-	return seen == ended && !exists && c.predecessor.serving && c.predecessor.waiters == 1
+	return seen == conditionEnded && !exists && c.predecessor.serving && c.predecessor.waiters == 1
 }
 
 // suspectsDeadWaiters reports whether the segment is next, after a queue that had to be rebuilt. A process that has
 // died may have waiters in every segment, and each segment would otherwise leave the lock idle for a whole lease.
-func (c *claim) suspectsDeadWaiters() bool {
+func (c *contender) suspectsDeadWaiters() bool {
 	waitedLong := run.Since(c.began) > minLease
 	return c.predecessor.serving && c.predecessor.rebuilt && !c.queue.rebuilt && waitedLong
 }
 
-// pauseWithoutOrder pauses a waiter that cannot find out whether it is next, and reports whether it should try for
+// pauseAfterQueueError pauses a waiter that cannot find out whether it is next, and reports whether it should try for
 // the lock regardless. The lock must stay usable if only the keys of its queues are unavailable.
-func (c *claim) pauseWithoutOrder(ctx context.Context) bool {
+func (c *contender) pauseAfterQueueError(ctx context.Context) bool {
 	c.orderFailures++
 	_ = run.Pause(ctx, max(c.queue.untilRenewal(), time.Millisecond)) // The caller checks ctx.
 	return c.orderFailures > 1

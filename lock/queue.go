@@ -36,7 +36,7 @@ var newline = []byte("\n")
 
 var (
 	errUnchanged = errors.New("lock: the queue needs no change")
-	errNoQueue   = errors.New("lock: the queue's key has another value")
+	errNotAQueue = errors.New("lock: the queue's key has another value")
 )
 
 // A queue is a key beside a lock that lists its waiters, as one of them sees it. The value has a header,
@@ -51,17 +51,17 @@ var (
 // The queue only decides whose turn it is. Exclusion rests on the lock's key alone, so a contender that
 // cannot use the queue goes on without it, as those of version 0.3.0 do.
 type queue struct {
-	lock  *key
+	lock  *lockKey
 	name  string
-	self  entry
+	self  queueEntry
 	lease time.Duration // the TTL that this waiter gives to the queue
 
 	queueFlags
-	full    bool      // the queue has no place for this waiter
-	ahead   int       // how many waiters come before this one
-	listed  bool      // the queue has this waiter's entry
-	inDoubt bool      // a write has made an entry, or may have
-	renewed time.Time // when this waiter last saw to the TTL
+	full        bool      // the queue has no place for this waiter
+	ahead       int       // how many waiters come before this one
+	listed      bool      // the queue has this waiter's entry
+	mayBeListed bool      // a write has made an entry, or may have
+	renewed     time.Time // when this waiter last saw to the TTL
 
 	// mayHaveOverflow is set on the front queue once this waiter has seen it nearly full, or has gone to the overflow.
 	// The waiter then leaves the emptied queue in place as a marker.
@@ -74,18 +74,18 @@ type queueFlags struct {
 	rebuilt bool // the waiters have had to enter again, which has dropped the dead ones
 }
 
-// An entry stands for a waiter. Its ticket is the stamp of the write that first made it wait. Stamps grow,
+// An queueEntry stands for a waiter. Its ticket is the stamp of the write that first made it wait. Stamps grow,
 // so only a finite number of waiters can come before it. In a segment, tickets come from the overflow's counter.
-type entry struct {
+type queueEntry struct {
 	ticket    uint64
 	contender string
 }
 
-func newFrontQueue(k *key) *queue {
+func newFrontQueue(k *lockKey) *queue {
 	return &queue{
 		lock:       k,
-		name:       k.beside(queueSuffix),
-		self:       entry{contender: k.id()},
+		name:       k.nameWithSuffix(queueSuffix),
+		self:       queueEntry{contender: k.contenderID()},
 		lease:      min(max(k.ttl/2, minLease), maxLease),
 		queueFlags: queueFlags{serving: true},
 	}
@@ -94,10 +94,10 @@ func newFrontQueue(k *key) *queue {
 // untilRenewal is how long the first waiter may leave the queue alone.
 func (q *queue) untilRenewal() time.Duration { return q.lease/3 - run.Since(q.renewed) }
 
-// drawTicket gives the waiter its ticket, unless it has one. obstacle is the item that it has to wait for.
-func (q *queue) drawTicket(obstacle kvstore.Item) {
+// assignTicket gives the waiter its ticket, unless it has one. obstacle is the item that it has to wait for.
+func (q *queue) assignTicket(blocker kvstore.Item) {
 	if q.self.ticket == 0 {
-		q.self.ticket = obstacle.Version.Clock().Max().Stamp
+		q.self.ticket = blocker.Version.Clock().Max().Stamp
 	}
 }
 
@@ -109,15 +109,15 @@ func (q *queue) needsWrite() bool {
 	return !q.listed
 }
 
-// see notes the waiter's place in a state of the queue. A value that is no queue has no waiters.
-func (q *queue) see(it kvstore.Item) {
+// updatePosition notes the waiter's place in a state of the queue. A value that is no queue has no waiters.
+func (q *queue) updatePosition(it kvstore.Item) {
 	if !isQueue(it) {
 		it = kvstore.Item{}
 	}
 	// Every waiter sees every change, so one that is listed finds its line without decoding the others.
 	offset := -1
 	if len(it.Value) > 0 {
-		offset = bytes.Index(it.Value, q.self.append(nil))
+		offset = bytes.Index(it.Value, q.self.appendLine(nil))
 	}
 	q.mayHaveOverflow = q.mayHaveOverflow || bytes.Count(it.Value, newline) >= nearlyFull
 	flags := decodeFlags(it)
@@ -135,16 +135,16 @@ func (q *queue) see(it kvstore.Item) {
 	}
 	entries, _ := decodeQueue(it)
 	if len(entries) > 0 {
-		q.drawTicket(it)
+		q.assignTicket(it)
 	}
-	q.ahead = countUpTo(entries, q.self.ticket)
+	q.ahead = countEntriesAhead(entries, q.self.ticket)
 	// Only a waiter that returns to its old place may push the last one out.
-	q.full = q.ahead >= maxQueued || (len(entries) >= maxQueued && !q.inDoubt)
+	q.full = q.ahead >= maxQueued || (len(entries) >= maxQueued && !q.mayBeListed)
 	q.renewed = time.Time{}
 }
 
-// countUpTo returns how many entries come before a new one with the given ticket.
-func countUpTo(entries []entry, ticket uint64) int {
+// countEntriesAhead returns how many entries come before a new one with the given ticket.
+func countEntriesAhead(entries []queueEntry, ticket uint64) int {
 	n := 0
 	for n < len(entries) && entries[n].ticket <= ticket {
 		n++
@@ -152,15 +152,15 @@ func countUpTo(entries []entry, ticket uint64) int {
 	return n
 }
 
-// read finds the waiter's place, and reports whether the queue exists. One that cannot be read counts as absent.
-func (q *queue) read(ctx context.Context) (exists bool) {
-	ctx, cancel := context.WithTimeout(ctx, grace)
+// readPosition finds the waiter's place, and reports whether the queue exists. One that cannot be read counts as absent.
+func (q *queue) readPosition(ctx context.Context) (exists bool) {
+	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	it, err := q.lock.kv.Get(ctx, q.name, kvstore.Quorum)
 	if err != nil {
 		it = kvstore.Item{}
 	}
-	q.see(it)
+	q.updatePosition(it)
 	return isQueue(it)
 }
 
@@ -170,8 +170,8 @@ func (q *queue) enter(ctx context.Context) (congested bool) {
 	ctx, cancel := context.WithTimeout(ctx, q.lease)
 	defer cancel()
 	first := q.ahead == 0
-	err := q.update(ctx, first, func(it kvstore.Item) ([]entry, error) {
-		q.see(it)
+	err := q.update(ctx, first, func(it kvstore.Item) ([]queueEntry, error) {
+		q.updatePosition(it)
 		entries, err := decodeQueue(it)
 		switch {
 		case err != nil:
@@ -182,15 +182,15 @@ func (q *queue) enter(ctx context.Context) (congested bool) {
 		if !q.listed {
 			entries = slices.Insert(entries, q.ahead, q.self)
 		}
-		q.inDoubt = true
+		q.mayBeListed = true
 		return entries[:min(len(entries), maxQueued)], nil
 	})
 	if errors.Is(err, kvstore.ErrConflict) {
 		// Quicker waiters keep overtaking the update. This write cannot be overtaken, and they enter again.
-		_, err = q.lock.kv.Put(ctx, q.name, q.encode([]entry{q.self}), kvstore.Strong, kvstore.TTL(q.lease))
+		_, err = q.lock.kv.Put(ctx, q.name, q.encode([]queueEntry{q.self}), kvstore.Strong, kvstore.TTL(q.lease))
 		q.ahead = 0
 		q.full = false
-		q.inDoubt = true
+		q.mayBeListed = true
 	}
 	switch {
 	case errors.Is(err, errUnchanged):
@@ -209,15 +209,15 @@ func (q *queue) enter(ctx context.Context) (congested bool) {
 
 // rebuild drops all other waiters from the queue, and gives the live ones time to enter again.
 func (q *queue) rebuild(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, grace)
+	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	began := run.Now()
 	q.rebuilt = true
-	err := q.update(ctx, true, func(it kvstore.Item) ([]entry, error) {
+	err := q.update(ctx, true, func(it kvstore.Item) ([]queueEntry, error) {
 		if !isQueue(it) || decodeFlags(it).rebuilt {
 			return nil, errUnchanged
 		}
-		return []entry{q.self}, nil
+		return []queueEntry{q.self}, nil
 	})
 	if err == nil {
 		const writesToReenter = 8                            // The waiters' writes share ballots.
@@ -228,27 +228,27 @@ func (q *queue) rebuild(ctx context.Context) {
 // leave removes the waiter's entry, and reports whether it was the only one. An entry that stays after a failure
 // expires like that of a dead waiter.
 func (q *queue) leave(ctx context.Context) (emptied bool) {
-	if !q.inDoubt {
+	if !q.mayBeListed {
 		return false
 	}
-	_ = q.update(ctx, q.listed && q.ahead == 0, func(it kvstore.Item) ([]entry, error) {
+	_ = q.update(ctx, q.listed && q.ahead == 0, func(it kvstore.Item) ([]queueEntry, error) {
 		entries, _ := decodeQueue(it) // A value that is no queue has no entry to remove.
 		i := slices.Index(entries, q.self)
 		if i < 0 {
 			return nil, errUnchanged
 		}
-		q.see(it) // The write must keep the flags that others have set.
+		q.updatePosition(it) // The write must keep the flags that others have set.
 		emptied = len(entries) == 1
 		return slices.Delete(entries, i, i+1), nil
 	})
-	q.inDoubt = false
+	q.mayBeListed = false
 	q.listed = false
 	return emptied
 }
 
 // update replaces the entries. Unless it is to renew the queue, it keeps the expiry. It repeats a write
 // whose outcome is unknown, so a change must do no harm if it is made twice.
-func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item) ([]entry, error)) error {
+func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item) ([]queueEntry, error)) error {
 	opts := []kvstore.PutOption{kvstore.Strong, kvstore.TTL(q.lease)}
 	if !renew {
 		opts = append(opts, kvstore.KeepTTL)
@@ -265,15 +265,15 @@ func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item
 	}
 	for attempt := 0; ; attempt++ {
 		_, err := q.lock.kv.Update(ctx, q.name, next, opts...)
-		if kvstore.OutcomeOf(err) != kvstore.Unknown || attempt == repeats || ctx.Err() != nil {
+		if kvstore.OutcomeOf(err) != kvstore.Unknown || attempt == maxImmediateRetries || ctx.Err() != nil {
 			return err
 		}
 	}
 }
 
 // encode gives a value that no other write has, since its header names the writer and numbers the write.
-func (q *queue) encode(entries []entry) []byte {
-	value := append([]byte(queueHeader), q.lock.nextLine(0)...)
+func (q *queue) encode(entries []queueEntry) []byte {
+	value := append([]byte(queueHeader), q.lock.nextUniqueLine(0)...)
 	if q.serving {
 		value = append(value, servingFlag...)
 	}
@@ -281,13 +281,13 @@ func (q *queue) encode(entries []entry) []byte {
 		value = append(value, rebuiltFlag...)
 	}
 	for _, e := range entries {
-		value = e.append(value)
+		value = e.appendLine(value)
 	}
 	return value
 }
 
-// append appends the entry's line, with the line break before it.
-func (e entry) append(value []byte) []byte {
+// appendLine appends the entry's line, with the line break before it.
+func (e queueEntry) appendLine(value []byte) []byte {
 	return fmt.Appendf(value, "\n%d %s", e.ticket, e.contender)
 }
 
@@ -306,22 +306,22 @@ func decodeFlags(it kvstore.Item) queueFlags {
 }
 
 // decodeQueue returns the entries of a queue, and none for a key without a value.
-func decodeQueue(it kvstore.Item) ([]entry, error) {
+func decodeQueue(it kvstore.Item) ([]queueEntry, error) {
 	if !it.Found() {
 		return nil, nil
 	}
 	if !isQueue(it) {
-		return nil, errNoQueue
+		return nil, errNotAQueue
 	}
 	lines := strings.Split(string(it.Value), "\n")
-	entries := make([]entry, 0, len(lines))
+	entries := make([]queueEntry, 0, len(lines))
 	for _, line := range lines[1:] {
 		number, contender, _ := strings.Cut(line, " ")
 		ticket, err := strconv.ParseUint(number, 10, 64)
 		if err != nil {
-			return nil, errNoQueue
+			return nil, errNotAQueue
 		}
-		entries = append(entries, entry{ticket, contender})
+		entries = append(entries, queueEntry{ticket, contender})
 	}
 	return entries, nil
 }

@@ -9,16 +9,16 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// awaitChance waits until it is worth trying again after an attempt has failed. It fails if ctx ends.
+// awaitNextAttempt waits until it is worth trying again after an attempt has failed. It fails if ctx ends.
 //
 // A waiter keeps its place only while another contender is in its way. One whose writes fail lets the
 // queue expire, so that it does not hold up those who could take the lock.
-func (c *claim) awaitChance(ctx context.Context, failure error) error {
-	if !errors.Is(failure, ErrHeld) {
-		return c.pause(ctx)
+func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) error {
+	if !errors.Is(attemptErr, ErrHeld) {
+		return c.backOff(ctx)
 	}
-	if holder, ok := conflictOf(failure); ok {
-		c.queue.drawTicket(holder)
+	if holder, ok := conflictingItem(attemptErr); ok {
+		c.queue.assignTicket(holder)
 	}
 	for ctx.Err() == nil {
 		q := c.queue
@@ -31,7 +31,7 @@ func (c *claim) awaitChance(ctx context.Context, failure error) error {
 		case q.needsWrite():
 			c.enterOrRenew(ctx)
 		case q.ahead > 0:
-			c.awaitMove(ctx)
+			c.awaitHeadOfQueue(ctx)
 			if q.ahead == 0 && q.listed && q.serving { // A brief holder is done by the time that it has left the queue.
 				return nil
 			}
@@ -45,37 +45,37 @@ func (c *claim) awaitChance(ctx context.Context, failure error) error {
 			}
 		default:
 			switch c.watchHolder(ctx, q.untilRenewal()) {
-			case ended:
+			case conditionEnded:
 				return nil
-			case unsure:
-				if !c.hurried { // The lock has often become free between the attempt and the watch.
-					c.hurried = true
+			case conditionUnknown:
+				if !c.retriedWithoutPause { // The lock has often become free between the attempt and the watch.
+					c.retriedWithoutPause = true
 					return nil
 				}
-				return c.pause(ctx)
+				return c.backOff(ctx)
 			}
 		}
 	}
 	return run.ContextErr(ctx)
 }
 
-// pause waits a little longer each time.
-func (c *claim) pause(ctx context.Context) error {
+// backOff waits a little longer each time.
+func (c *contender) backOff(ctx context.Context) error {
 	c.pauses++
 	return run.Pause(ctx, c.backoff(c.pauses-1))
 }
 
-// awaitMove waits until the waiter is the first or has to enter the queue. Without a watch it looks once.
-func (c *claim) awaitMove(ctx context.Context) {
+// awaitHeadOfQueue waits until the waiter is the first or has to enter the queue. Without a watch it looks once.
+func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	q := c.queue
 	before := c.queue.ahead
 	stays := func() bool { return q.ahead > 0 && !q.needsWrite() }
 	c.watchWhile(ctx, q.name, func(it kvstore.Item) bool {
-		q.see(it)
+		q.updatePosition(it)
 		return stays()
 	})
-	if stays() && c.pause(ctx) == nil {
-		q.read(ctx)
+	if stays() && c.backOff(ctx) == nil {
+		q.readPosition(ctx)
 	}
 	if q.ahead < before {
 		c.pauses = q.ahead // The lock is idle while its next holder pauses, so those in front look more often.
@@ -83,49 +83,49 @@ func (c *claim) awaitMove(ctx context.Context) {
 }
 
 // watchHolder watches for as long as another holds the lock, up to a limit. Only a write decides who has it.
-func (c *claim) watchHolder(ctx context.Context, limit time.Duration) sight {
+func (c *contender) watchHolder(ctx context.Context, limit time.Duration) watchResult {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	return c.watchWhile(ctx, c.name, func(it kvstore.Item) bool {
-		return it.Found() && !it.Expires.IsZero() && !c.owns(it)
+		return it.Found() && !it.Expires.IsZero() && !c.isOwnWrite(it)
 	})
 }
 
-// A sight is what a watch has shown of a state that a waiter wants to end.
-type sight int
+// A watchResult is what a watch has shown of a state that a waiter wants to end.
+type watchResult int
 
 const (
-	unsure sight = iota // there is no watch, it does not know, or it never showed the state
-	lasts               // the state lasted until the context ended
-	ended
+	conditionUnknown watchResult = iota // there is no watch, it does not know, or it never showed the state
+	conditionHolds                      // the state lasted until the context ended
+	conditionEnded
 )
 
 // watchWhile watches a key for as long as its item meets the condition.
-func (c *claim) watchWhile(ctx context.Context, name string, condition func(kvstore.Item) bool) sight {
+func (c *contender) watchWhile(ctx context.Context, name string, condition func(kvstore.Item) bool) watchResult {
 	watcher, ok := c.kv.(kvstore.Watcher)
 	if !ok {
-		return unsure
+		return conditionUnknown
 	}
-	seen := unsure
+	seen := conditionUnknown
 	for e, err := range watcher.Watch(ctx, kvstore.Key(name)) {
 		var it kvstore.Item
 		switch {
 		case err != nil && ctx.Err() != nil:
 			return seen
 		case err != nil, e.Kind == kvstore.Stale:
-			return unsure
+			return conditionUnknown
 		case e.Kind == kvstore.Stored:
 			it = e.Item
-		case e.Kind == kvstore.CaughtUp && seen == lasts:
+		case e.Kind == kvstore.CaughtUp && seen == conditionHolds:
 			continue
 		}
 		switch met := condition(it); {
-		case !met && seen == lasts:
-			return ended
+		case !met && seen == conditionHolds:
+			return conditionEnded
 		case !met:
-			return unsure
+			return conditionUnknown
 		}
-		seen = lasts
+		seen = conditionHolds
 	}
-	return unsure
+	return conditionUnknown
 }
