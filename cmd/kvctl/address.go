@@ -18,10 +18,10 @@ const (
 	off               = "off"
 )
 
-// listenCandidates returns the addresses that a node tries to listen on, in order. If there are several seeds and
+// listenAddrCandidates returns the addresses that a node tries to listen on, in order. If there are several seeds and
 // all are on loopback, the node takes the first free seed address, which makes a local cluster easy to start. A
 // single seed is assumed to be another node.
-func listenCandidates(o *kvstore.Options) []string {
+func listenAddrCandidates(o *kvstore.Options) []string {
 	switch {
 	case o.Listen != "":
 		return []string{o.Listen}
@@ -33,17 +33,17 @@ func listenCandidates(o *kvstore.Options) []string {
 	return []string{anyPort}
 }
 
-// gatewayCandidates returns the addresses to try for the HTTP or Redis port. Only a node on the default listen
+// gatewayAddrCandidates returns the addresses to try for the HTTP or Redis port. Only a node on the default listen
 // address tries defaultAddr.
-func gatewayCandidates(requested, defaultAddr, listen string) []string {
+func gatewayAddrCandidates(requested, defaultAddr, listen string) []string {
 	if requested == "" && listen == defaultListenAddr {
 		return []string{defaultAddr, anyPort}
 	}
 	return []string{cmp.Or(requested, anyPort)}
 }
 
-// defaultExpect returns the default for --expect: the number of seeds if this node is one of them, and 0 otherwise.
-func defaultExpect(o *kvstore.Options) int {
+// defaultExpectedNodes returns the default for --expect: the number of seeds if this node is one of them, and 0 otherwise.
+func defaultExpectedNodes(o *kvstore.Options) int {
 	if o.Bootstrap {
 		return 0
 	}

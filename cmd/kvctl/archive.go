@@ -71,7 +71,7 @@ func (a *archiveFlags) keys() ([][]byte, error) {
 	return settings.Keys(a.key, a.secondKey), nil
 }
 
-func (a *archiveFlags) open(ctx context.Context, flag, url string) (*backup.Archive, error) {
+func (a *archiveFlags) openArchive(ctx context.Context, flag, url string) (*backup.Archive, error) {
 	if err := setFlagsFromEnv(a.flags); err != nil {
 		return nil, err
 	}
@@ -181,7 +181,7 @@ func withClusterOrArchive(
 			defer r.Close()
 			return run(ctx, r, r, args)
 		}
-		opened, err := access.open(ctx, "--from", *from)
+		opened, err := access.openArchive(ctx, "--from", *from)
 		if err != nil {
 			return err
 		}

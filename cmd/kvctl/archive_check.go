@@ -15,7 +15,7 @@ import (
 
 // checkArchive implements 'kvctl check' for an archive URL. cluster is nil unless --compare is given.
 func checkArchive(ctx context.Context, out *output, access *archiveFlags, url string, maxAge time.Duration, cluster *remote) error {
-	opened, err := access.open(ctx, "the check of an archive", url)
+	opened, err := access.openArchive(ctx, "the check of an archive", url)
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func compareArchive(ctx context.Context, out *output, opened *backup.Archive, cl
 	}}
 	if isTerminal(out.stderr) {
 		o.Progress = func(sofar backup.Comparison, share float64) {
-			out.progress("%d keys compared so far, %.0f %% of all", sofar.Keys, 100*share)
+			out.printProgress("%d keys compared so far, %.0f %% of all", sofar.Keys, 100*share)
 		}
 	}
 	return opened.Compare(ctx, cluster.Client, o)

@@ -13,8 +13,8 @@ import (
 
 const scalingExample = "max=12,cpu=0.25:0.6,disk=0.25:0.6"
 
-// parseScaling parses the value of --autoscale, a list of name=value pairs for the fields of autoscale.Policy.
-func parseScaling(text string) (_ *autoscale.Policy, err error) {
+// parseAutoscalePolicy parses the value of --autoscale, a list of name=value pairs for the fields of autoscale.Policy.
+func parseAutoscalePolicy(text string) (_ *autoscale.Policy, err error) {
 	p := new(autoscale.Policy)
 	fields := map[string]any{
 		"max": &p.Max, "calls": &p.Calls, "bytes": &p.Bytes, "cpu": &p.CPU, "queuedelay": &p.QueueDelay, "disk": &p.Disk,

@@ -93,7 +93,7 @@ func (b *bench) measure(ctx context.Context, call func(i int64) error) *measurem
 			for more := true; more; more = time.Since(began) < b.duration && ctx.Err() == nil {
 				at := time.Now()
 				err := call(m.calls.Add(1) - 1)
-				m.add(time.Since(at), err)
+				m.recordCall(time.Since(at), err)
 			}
 		})
 	}
@@ -128,7 +128,7 @@ type measurement struct {
 	took time.Duration
 }
 
-func (m *measurement) add(d time.Duration, err error) {
+func (m *measurement) recordCall(d time.Duration, err error) {
 	if err == nil {
 		m.buckets[int(math.Log2(float64(max(d, 1)))*bucketsPerDoubling)].Add(1)
 	} else if m.failed.Add(1) == 1 {

@@ -69,7 +69,7 @@ func (c *config) flags() *pflag.FlagSet {
 	f.BoolVar(&o.Persistent, "persistent", false, "with --owners: directories outlive their instances, so a stop moves no data")
 	f.DurationVar(&o.ReplaceAfter, "replace-after", 0, "with --owners: how long a dead member keeps its place (default 5m)")
 	f.DurationVar(&o.StopWithin, "stop-within", 0, "with --owners: the time from SIGTERM until the platform kills the node (default 30s)")
-	f.Var(newParsedFlag(&c.scaling, "policy", parseScaling), "autoscale",
+	f.Var(newParsedFlag(&c.scaling, "policy", parseAutoscalePolicy), "autoscale",
 		"with --owners: promote and demote standbys by load, as in "+scalingExample)
 
 	c.archive.addFlags(f)

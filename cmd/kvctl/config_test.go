@@ -30,7 +30,7 @@ func TestClientPortsLeaveLoopbackOnlyWithCredentials(t *testing.T) {
 
 func TestOnlyASeedExpectsTheOthers(t *testing.T) {
 	for seeds, want := range map[string]int{"localhost:1 b:1 c:1 c:1": 3, "b:1 c:1": 0, "127.0.0.1:1 dns://b:1": 0, "": 0} {
-		require.Equal(t, want, defaultExpect(&kvstore.Options{Listen: "127.0.0.1:1", Seeds: strings.Fields(seeds)}), seeds)
+		require.Equal(t, want, defaultExpectedNodes(&kvstore.Options{Listen: "127.0.0.1:1", Seeds: strings.Fields(seeds)}), seeds)
 	}
 }
 

@@ -102,7 +102,7 @@ func (e *exporter) write(file io.Writer) (failed error) {
 			}
 		}
 		e.keys++
-		e.out.progress("%d exported so far", e.keys)
+		e.out.printProgress("%d exported so far", e.keys)
 	}
 	if withSiblings > 0 {
 		e.out.notef("%d keys have concurrent values; each is a record, the newest last", withSiblings)

@@ -220,7 +220,7 @@ func (im *importer) printBatch(_ context.Context, batch []records.Record) error 
 }
 
 func (im *importer) storeBatch(ctx context.Context, batch []records.Record) (err error) {
-	im.out.progress("%d imported so far", im.imported)
+	im.out.printProgress("%d imported so far", im.imported)
 	for {
 		batch, err = im.tryBatch(ctx, batch)
 		if !im.retrier.waitToRetry(ctx, err) {

@@ -96,11 +96,11 @@ func flagError(cmd *cobra.Command, err error) error {
 			return fmt.Errorf("--%s: %q is not %s", e.GetFlag().Name, e.GetValue(), want)
 		}
 	}
-	return suggestDashes(cmd, err)
+	return suggestDoubleDash(cmd, err)
 }
 
-// suggestDashes adds advice for an unknown flag that may be meant as an argument, such as -5.
-func suggestDashes(cmd *cobra.Command, err error) error {
+// suggestDoubleDash adds advice for an unknown flag that may be meant as an argument, such as -5.
+func suggestDoubleDash(cmd *cobra.Command, err error) error {
 	_, unknown := errors.AsType[*pflag.NotExistError](err)
 	_, malformed := errors.AsType[*pflag.InvalidSyntaxError](err)
 	_, args, _ := strings.Cut(cmd.Use, " ")

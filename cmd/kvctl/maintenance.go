@@ -34,7 +34,7 @@ func repairCommand(out *output) *cobra.Command {
 			sent += p.Sent
 			received += p.Received
 			failed = errors.Join(failed, err)
-			out.progress("%v", p)
+			out.printProgress("%v", p)
 		}
 		if failed != nil && compared == nil && missed == nil {
 			return failed

@@ -136,7 +136,7 @@ that is for joining and removing in one move.`,
 			if err != nil {
 				return wrapChangeError(ctx, err)
 			}
-			out.progress("%v", p)
+			out.printProgress("%v", p)
 		}
 		return out.printResult(jsonObject{"done": true}, "done")
 	})

@@ -49,8 +49,8 @@ func (o *output) notef(format string, a ...any) {
 	o.printToStderr(jsonObject{"note": text}, text)
 }
 
-// progress prints a note at most once per second, and nothing during the first second.
-func (o *output) progress(format string, a ...any) {
+// printProgress prints a note at most once per second, and nothing during the first second.
+func (o *output) printProgress(format string, a ...any) {
 	if time.Since(o.lastProgressAt) < time.Second {
 		return
 	}

@@ -70,7 +70,7 @@ func withRemote(cmd *cobra.Command, run func(ctx context.Context, r *remote, arg
 		if len(r.addrs) == 0 || r.options.Timeout <= 0 {
 			return usagef("--addr must not be empty, and --timeout must be above 0")
 		}
-		if r.options.TLS, err = files.read(); err != nil {
+		if r.options.TLS, err = files.loadOnce(); err != nil {
 			return err
 		}
 		return run(cmd.Context(), &r, args)

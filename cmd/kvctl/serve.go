@@ -112,7 +112,7 @@ func (s *server) run(ctx context.Context, out *output) error {
 			os.Exit(exitInterrupted)
 		}
 	})
-	err := openFirstFreeAddr("listen", listenCandidates(&c.node), s.openNode)
+	err := openFirstFreeAddr("listen", listenAddrCandidates(&c.node), s.openNode)
 	opened()
 	if err != nil {
 		return err
@@ -134,10 +134,10 @@ func (s *server) run(ctx context.Context, out *output) error {
 		s.pollReady(ctx)
 	}
 	openHTTP := func(addr string) error { return s.openHTTP(ctx, addr) }
-	if err := openFirstFreeAddr("http", gatewayCandidates(c.http, defaultHTTPAddr, s.listen), openHTTP); err != nil {
+	if err := openFirstFreeAddr("http", gatewayAddrCandidates(c.http, defaultHTTPAddr, s.listen), openHTTP); err != nil {
 		return err
 	}
-	if err := openFirstFreeAddr("redis", gatewayCandidates(c.redis, defaultRedisAddr, s.listen), s.openRedis); err != nil {
+	if err := openFirstFreeAddr("redis", gatewayAddrCandidates(c.redis, defaultRedisAddr, s.listen), s.openRedis); err != nil {
 		return err
 	}
 	var rows []string
@@ -192,7 +192,7 @@ func (s *server) openNode(addr string) (err error) {
 	o.Grants = s.config.grants.grants
 	o.Listen = addr
 	if !s.config.expectGiven {
-		o.Expect = defaultExpect(&o)
+		o.Expect = defaultExpectedNodes(&o)
 	}
 	if s.db, err = kvstore.Open(s.config.dir, &o); err != nil {
 		return err

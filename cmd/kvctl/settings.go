@@ -36,7 +36,7 @@ func envVariableOf(f *pflag.Flag) string { return settings.VariableOf(f.Name) }
 
 // setFlagsFromFile sets unset flags from a YAML or JSON file whose keys are flag names.
 func (c *config) setFlagsFromFile(flags *pflag.FlagSet, file string) error {
-	pairs, err := readPairs(file)
+	pairs, err := readYAMLPairs(file)
 	if err != nil {
 		return err
 	}
@@ -65,8 +65,8 @@ func (c *config) setFlagsFromFile(flags *pflag.FlagSet, file string) error {
 	return nil
 }
 
-// readPairs returns the alternating keys and values of all YAML documents in a file.
-func readPairs(file string) (pairs []*yaml.Node, err error) {
+// readYAMLPairs returns the alternating keys and values of all YAML documents in a file.
+func readYAMLPairs(file string) (pairs []*yaml.Node, err error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, usagef("--config: %v", err)

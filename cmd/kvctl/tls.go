@@ -18,8 +18,8 @@ func (t *tlsFiles) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&t.key, "tls-key", "", "the PEM `file` of its private key")
 }
 
-// open loads the files and returns a function that reloads them. It returns nil if no files are configured.
-func (t tlsFiles) open(log *slog.Logger, warnings *settings.Doubts) (func() *tls.Config, error) {
+// newReloader loads the files and returns a function that reloads them. It returns nil if no files are configured.
+func (t tlsFiles) newReloader(log *slog.Logger, warnings *settings.Doubts) (func() *tls.Config, error) {
 	if t == (tlsFiles{}) {
 		return nil, nil
 	}
@@ -37,9 +37,9 @@ func (t tlsFiles) open(log *slog.Logger, warnings *settings.Doubts) (func() *tls
 	return func() *tls.Config { return &tls.Config{RootCAs: authorities(), Certificates: certificates()} }, nil
 }
 
-// read loads the files once, for a client command. It returns nil if no files are configured.
-func (t tlsFiles) read() (*tls.Config, error) {
-	current, err := t.open(slog.New(slog.DiscardHandler), nil)
+// loadOnce loads the files once, for a client command. It returns nil if no files are configured.
+func (t tlsFiles) loadOnce() (*tls.Config, error) {
+	current, err := t.newReloader(slog.New(slog.DiscardHandler), nil)
 	if current == nil {
 		return nil, err
 	}
@@ -49,7 +49,7 @@ func (t tlsFiles) read() (*tls.Config, error) {
 // loadTLS makes the node reread its TLS files for each connection, so that renewing a certificate needs no restart.
 func (c *config) loadTLS() (err error) {
 	o := &c.node
-	if c.currentTLS, err = c.tls.open(o.Logger, &c.statusWarnings); err != nil {
+	if c.currentTLS, err = c.tls.newReloader(o.Logger, &c.statusWarnings); err != nil {
 		return err
 	}
 	if c.currentTLS != nil {

@@ -19,7 +19,7 @@ func secure(ts *testscript.TestScript, _ bool, args []string) {
 	if name != "-" {
 		files.cert, files.key = ts.MkAbs(name+".crt"), ts.MkAbs(name+".key")
 	}
-	config, err := files.read()
+	config, err := files.loadOnce()
 	ts.Check(err)
 	sessions := ts.Value("sessions").(map[string]tls.ClientSessionCache)
 	if sessions[addr+name] == nil {

@@ -47,7 +47,7 @@ and skipped, and so are counters, sets and maps. It is safe to repeat.`,
 		case since.IsZero() || until.IsZero():
 			return usagef("give both --since and --until, each as a time or as how long ago; 0s is now")
 		}
-		opened, err := access.open(ctx, "--from", *from)
+		opened, err := access.openArchive(ctx, "--from", *from)
 		if err != nil {
 			return err
 		}

@@ -117,7 +117,7 @@ func (r *request) authorize() error {
 func (r *request) checkAccess(class bridge.Class, key string) error {
 	err := r.caller.Load().Check(r.cmd.name, class, key)
 	if errors.Is(err, bridge.ErrDenied) {
-		return withCode("NOPERM ", strings.TrimPrefix(err.Error(), bridge.ErrDenied.Error()+": "))
+		return errorWithCode("NOPERM ", strings.TrimPrefix(err.Error(), bridge.ErrDenied.Error()+": "))
 	}
 	return err
 }

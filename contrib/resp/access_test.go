@@ -87,7 +87,7 @@ func TestListingsShowOnlyGrantedKeys(t *testing.T) {
 	for _, key := range numbered("user/large/%d", 20) { // each of them ends a page
 		_, err := db.Put(t.Context(), key, make([]byte, 1<<20))
 		require.NoError(t, err)
-		hidden[fmt.Sprint(cursorOf(key))] = true
+		hidden[fmt.Sprint(cursorForKey(key))] = true
 	}
 	as("all").pipe(slices.Concat(numbered("SET user/%d v", 3000), numbered("SET cart/%d v", 40))...)
 	require.Equal(t, []string{":40", "*0"}, w.pipe("DBSIZE", "KEYS user/*"))

@@ -54,7 +54,7 @@ func clusterCommand(r *request) error {
 	if r.upperArg(1) == "KEYSLOT" && len(r.args) == 3 {
 		return r.answer(slotOf(string(r.args[2])))
 	}
-	return r.unknownSubcommand("SLOTS, SHARDS, NODES, INFO, MYID and KEYSLOT; members are changed with kvctl")
+	return r.unknownSubcommandError("SLOTS, SHARDS, NODES, INFO, MYID and KEYSLOT; members are changed with kvctl")
 }
 
 func clusterSlots(c *conn, l *slotLayout) any {

@@ -105,7 +105,7 @@ func init() {
 		{name: "watch", arity: -2, class: classRead, flags: flagAllKeys | flagTxKey | flagUnqueued, run: watch},
 		{name: "unwatch", arity: 1, class: classAnyGrant, flags: flagNestable, run: unwatch},
 		{name: "multi", arity: 1, class: classAnyGrant, flags: flagUnqueued, run: multi},
-		{name: "exec", arity: 1, class: classAnyGrant, flags: flagTxKey | flagWrites | flagUnqueued, run: execCommand, edit: runQueued},
+		{name: "exec", arity: 1, class: classAnyGrant, flags: flagTxKey | flagWrites | flagUnqueued, run: execCommand, edit: runTransaction},
 		{name: "discard", arity: 1, class: classAnyGrant, flags: flagUnqueued, run: discard},
 		{name: "eval", arity: -3, class: classRead, flags: flagScript | flagWrites | flagFetches, edit: runScript},
 		{name: "evalsha", arity: -3, class: classRead, flags: flagScript | flagWrites | flagFetches, edit: runScript},
@@ -232,7 +232,7 @@ func unknownCommandError(name string) error {
 	return errorf("unknown command %+q; docs/redis.md lists what kvstore has", name)
 }
 
-func (r *request) unknownSubcommand(known string) error {
+func (r *request) unknownSubcommandError(known string) error {
 	return errorf("unknown subcommand or wrong number of arguments for %+q; kvstore has %s %s", r.upperArg(1), r.upperArg(0), known)
 }
 
@@ -249,7 +249,7 @@ func describeCommands(r *request) error {
 		return r.answer(names)
 	default:
 		// COMMAND DOCS is rejected too, so that redis-cli falls back to its built-in help.
-		return r.unknownSubcommand("INFO, COUNT and LIST")
+		return r.unknownSubcommandError("INFO, COUNT and LIST")
 	}
 	r.reply = redcon.AppendArray(r.reply, len(names))
 	for _, name := range names {

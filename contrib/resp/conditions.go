@@ -52,7 +52,7 @@ func setConditionally(r *request) error {
 // setnx implements SETNX and MSETNX. MSETNX is limited to one key, which it may name several times.
 func setnx(r *request) error {
 	if len(r.args)%2 == 0 {
-		return r.wrongArity()
+		return r.wrongArityError()
 	}
 	for _, key := range r.keys() {
 		if string(key) != r.key {
@@ -64,11 +64,11 @@ func setnx(r *request) error {
 	if absent {
 		r.pending.put(data, time.Time{})
 	}
-	return cmp.Or(checkString(data), r.answer(absent))
+	return cmp.Or(rejectCRDTEncoding(data), r.answer(absent))
 }
 
 func getset(r *request) error {
-	err := cmp.Or(checkString(r.args[2]), get(r))
+	err := cmp.Or(rejectCRDTEncoding(r.args[2]), get(r))
 	r.pending.put(r.args[2], time.Time{})
 	return err
 }
@@ -116,7 +116,7 @@ func appendCommand(r *request) error {
 	text = append(text, r.args[2]...)
 	r.pending.put(text, r.pending.expiry())
 	r.pending.ownsValue = len(r.args[2]) > 0 || r.pending.ownsValue
-	return cmp.Or(checkString(text), r.answer(len(text)))
+	return cmp.Or(rejectCRDTEncoding(text), r.answer(len(text)))
 }
 
 // incrByFloat implements INCRBYFLOAT. Like Redis, it uses the 64-bit mantissa of a C long double and keeps 17

@@ -98,7 +98,7 @@ func (c *conn) serve() {
 	} else if !c.handshake() {
 		return
 	}
-	for !c.ended && c.read() {
+	for !c.ended && c.readInput() {
 		c.processInput()
 	}
 }
@@ -176,8 +176,8 @@ func (c *conn) closeGracefully() {
 	}
 }
 
-// read waits for more input. It returns false if the connection should be closed.
-func (c *conn) read() bool {
+// readInput waits for more input. It returns false if the connection should be closed.
+func (c *conn) readInput() bool {
 	size := c.in.nextCapacity()
 	if c.backlog.Len() == 0 {
 		c.backlog = bytes.Buffer{}
@@ -220,7 +220,7 @@ func (c *conn) read() bool {
 // pollInput waits up to the given time for input and adds it to the backlog. It returns an error if it read
 // nothing.
 func (c *conn) pollInput(wait time.Duration) error {
-	if c.backlogFull() || !c.reserveBacklog() {
+	if c.isBacklogFull() || !c.reserveBacklog() {
 		return os.ErrDeadlineExceeded
 	}
 	_ = c.socket.SetReadDeadline(time.Now().Add(wait))
@@ -236,7 +236,7 @@ func (c *conn) reserveBacklog() bool {
 	return c.server.budget.tryReserve(&c.share, c.memoryUsage()+c.backlog.Cap()+inputBytes)
 }
 
-func (c *conn) backlogFull() bool { return c.backlog.Len()+inputBytes > maxBacklogBytes }
+func (c *conn) isBacklogFull() bool { return c.backlog.Len()+inputBytes > maxBacklogBytes }
 
 func (c *conn) readBacklog() error {
 	c.backlog.Grow(inputBytes)
@@ -298,7 +298,7 @@ func (c *conn) readAhead() {
 	defer func() { c.readAheadSignal <- struct{}{} }()
 	_ = c.socket.SetDeadline(time.Now().Add(clientTimeout))
 	c.readAheadSignal <- struct{}{}
-	for c.isAuthenticated() && !c.writeDone.Load() && !c.backlogFull() {
+	for c.isAuthenticated() && !c.writeDone.Load() && !c.isBacklogFull() {
 		reserved := c.reserveBacklog()
 		// Without memory the server stops reading, so the stall may not be the client's fault. Do not let the
 		// connection be evicted in that case.

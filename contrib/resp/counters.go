@@ -26,7 +26,7 @@ func counterCommand(sign int64) func([]*request) error {
 			deltas[i] = d
 			sum += d
 		}
-		v, err := rs[0].mutate(rs[0].key, crdt.Mutation{Kind: crdt.CounterKind, Delta: sum}, asCounter)
+		v, err := rs[0].mutateCRDT(rs[0].key, crdt.Mutation{Kind: crdt.CounterKind, Delta: sum}, asCounter)
 		if err != nil {
 			return err
 		}

@@ -29,7 +29,7 @@ func errorf(format string, args ...any) error {
 	return replyError("ERR " + fmt.Sprintf(format, args...))
 }
 
-func (r *request) wrongArity() error {
+func (r *request) wrongArityError() error {
 	return errorf("wrong number of arguments for '%s' command", r.cmd.name)
 }
 
@@ -75,10 +75,10 @@ func (r *request) toReplyError(err error, mayHaveWritten bool) replyError {
 	case kvstore.Retryable(err):
 		code = codeTryAgain + " "
 	}
-	return withCode(code, err.Error())
+	return errorWithCode(code, err.Error())
 }
 
-func withCode(code, text string) replyError {
+func errorWithCode(code, text string) replyError {
 	// The text may quote a key, and go-redis retries a command if "-READONLY " appears anywhere in the error.
 	return replyError(code + strings.ReplaceAll(text, "-READONLY ", "-readonly "))
 }

@@ -56,7 +56,7 @@ func (s *Server) clampExpiry(expires time.Time) time.Time {
 
 // ttlCommand implements TTL, PTTL, EXPIRETIME and PEXPIRETIME.
 func (s expiryFormat) ttlCommand(r *request) error {
-	switch v, err := r.load(r.key, r.readLevel()); {
+	switch v, err := r.loadValue(r.key, r.readLevel()); {
 	case err != nil:
 		return err
 	case !v.exists():
@@ -74,7 +74,7 @@ type expiryChange struct {
 	nx, xx, gt, lt bool
 }
 
-func (c expiryChange) applies(old time.Time) bool {
+func (c expiryChange) conditionsHold(old time.Time) bool {
 	if old.IsZero() {
 		return !c.xx && !c.gt
 	}
@@ -111,12 +111,12 @@ func expiryCommand(parse func(*request) (expiryChange, error)) func([]*request) 
 				return err
 			}
 		}
-		if err := rs[0].rewrite(rs[0].key, func(v value) ([]byte, time.Time, error) {
+		if err := rs[0].rewriteValue(rs[0].key, func(v value) ([]byte, time.Time, error) {
 			exists := v.exists()
 			expires := v.Expires
 			err := errUnchanged
 			for i, c := range changes {
-				applied[i] = exists && c.applies(expires)
+				applied[i] = exists && c.conditionsHold(expires)
 				if applied[i] {
 					exists = !rs[0].hasExpired(c.to)
 					expires = c.to

@@ -126,7 +126,7 @@ func TestDelSparesALaterSetOfTheSameValue(t *testing.T) {
 	w := dial(t, s.Addr())
 	w.do("SET k v")
 	r := &request{conn: &conn{server: s}, ctx: t.Context(), key: "k"}
-	deleted, err := r.load("k", s.opts.Read)
+	deleted, err := r.loadValue("k", s.opts.Read)
 	require.NoError(t, err)
 	w.pipe("DEL k", "SET k v")
 	require.NoError(t, r.deleteAgainIfRewritten(fingerprint(deleted)))

@@ -54,7 +54,7 @@ func formatInfoFields(fields ...any) string {
 // configCommand implements CONFIG GET for the settings that tools and clients query at startup.
 func configCommand(r *request) error {
 	if r.upperArg(1) != "GET" || len(r.args) < 3 {
-		return r.unknownSubcommand("GET")
+		return r.unknownSubcommandError("GET")
 	}
 	var found mapReply
 	patterns := r.stringArgsFrom(2)

@@ -81,7 +81,7 @@ func delMany(r *request) error {
 	slices.Sort(keys)
 	keys = slices.Compact(keys)
 	var deleted atomic.Int64
-	err := writeEach(len(keys), func(i int) error {
+	err := writeInParallel(len(keys), func(i int) error {
 		one := r.subrequest(keys[i])
 		runInKeyQueue([]*request{one})
 		if string(one.reply) == ":1\r\n" {
@@ -94,7 +94,7 @@ func delMany(r *request) error {
 
 func existsCommand(r *request) error {
 	n := 0
-	err := r.loadEach(r.stringArgsFrom(1), ':', func(v value) error {
+	err := r.forEachValue(r.stringArgsFrom(1), ':', func(v value) error {
 		if v.exists() {
 			n++
 		}
@@ -104,6 +104,6 @@ func existsCommand(r *request) error {
 }
 
 func typeCommand(r *request) error {
-	v, err := r.load(r.key, r.readLevel())
+	v, err := r.loadValue(r.key, r.readLevel())
 	return cmp.Or(err, r.answer(status(v.typeName())))
 }

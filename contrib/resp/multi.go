@@ -47,7 +47,7 @@ func watch(r *request) error {
 		}
 	}
 	if r.tx.watched == nil {
-		v, err := r.load(r.key, kvstore.Strong)
+		v, err := r.loadValue(r.key, kvstore.Strong)
 		if err != nil {
 			return err
 		}
@@ -81,8 +81,8 @@ func multi(r *request) error {
 	return r.answer(statusOK)
 }
 
-// enqueue adds a command to the open MULTI transaction.
-func (r *request) enqueue() error {
+// queueInTransaction adds a command to the open MULTI transaction.
+func (r *request) queueInTransaction() error {
 	size := 0
 	for _, arg := range r.args {
 		size += len(arg) + entryBytes
@@ -138,8 +138,8 @@ func (t *transaction) noteOutcome(r *request) {
 	}
 }
 
-// runQueued runs the commands queued since MULTI. If the watched key has changed, it replies with a null instead.
-func runQueued(r *request) error {
+// runTransaction runs the commands queued since MULTI. If the watched key has changed, it replies with a null instead.
+func runTransaction(r *request) error {
 	if w := r.tx.watched; r.tx.watchFailed || (w != nil && (r.pending.changed || !w.isUnchanged(r.pending.value))) {
 		if r.resp3 {
 			return r.answer(nil)

@@ -71,8 +71,8 @@ func (p *pendingValue) expiry() time.Time {
 // counter with any timestamp.
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
-// mutate applies m to a counter or set. The result is still a CRDT that the node can merge.
-func (p *pendingValue) mutate(m crdt.Mutation) error {
+// mutateCRDT applies m to a counter or set. The result is still a CRDT that the node can merge.
+func (p *pendingValue) mutateCRDT(m crdt.Mutation) error {
 	state := p.state
 	changes := []crdt.Mutation{m}
 	if max(p.seen.Max().Stamp, state.Context().Max().Stamp) > lastUsableStamp {
@@ -145,7 +145,7 @@ func (p *pendingValue) encodeNewValue(data []byte) []byte {
 		return p.Value
 	}
 	counted := *p
-	if err := counted.mutate(crdt.Mutation{Kind: crdt.CounterKind, Delta: n - old}); err != nil {
+	if err := counted.mutateCRDT(crdt.Mutation{Kind: crdt.CounterKind, Delta: n - old}); err != nil {
 		return data
 	}
 	return counted.Value

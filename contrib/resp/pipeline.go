@@ -36,9 +36,9 @@ type fetchWindow int
 
 func (w fetchWindow) size() int { return max(int(w), 1) }
 
-// adapt resizes the window after reading n values with the given total size.
-func (w *fetchWindow) adapt(n, bytes int) {
-	*w = fetchWindow(min(w.size()+3*n, maxFetched, n*targetFetchBytes/max(bytes, 1)))
+// resize adapts the window to the number and total size of the values just read.
+func (w *fetchWindow) resize(valuesRead, bytes int) {
+	*w = fetchWindow(min(w.size()+3*valuesRead, maxFetched, valuesRead*targetFetchBytes/max(bytes, 1)))
 }
 
 // dispatch adds a command to the open transaction or the pipeline queue, or runs it immediately.
@@ -48,7 +48,7 @@ func (c *conn) dispatch(r *request) {
 	if c.tx.open && (r.err != nil || !r.cmd.hasFlag(flagUnqueued)) {
 		// MULTI has drained the pipeline queue, so replying now keeps the replies in order.
 		if r.err == nil {
-			r.err = r.enqueue()
+			r.err = r.queueInTransaction()
 		}
 		c.tx.aborted = c.tx.aborted || r.err != nil
 		c.finishRequests(r)
@@ -124,7 +124,7 @@ func (r *request) findCommand() error {
 	case r.cmd == nil:
 		return unknownCommandError(r.upperArg(0))
 	case len(r.args) != r.cmd.arity && (r.cmd.arity > 0 || len(r.args) < -r.cmd.arity):
-		return r.wrongArity()
+		return r.wrongArityError()
 	case r.cmd.name == "set" && r.hasOption("NX", "XX", "GET"):
 		r.cmd = conditionalSet
 	}
@@ -156,7 +156,7 @@ func (c *conn) drainQueue() {
 		for _, r := range queue {
 			bytes += r.replyBytes()
 		}
-		c.window.adapt(c.fetches, bytes)
+		c.window.resize(c.fetches, bytes)
 		if bytes <= maxWriteBytes {
 			c.out = slices.Grow(c.out, bytes)
 		}
@@ -238,14 +238,14 @@ func runBatch(rs []*request) bool {
 }
 
 // runInOrder executes requests for one key in order, combining consecutive requests where possible.
-func runInOrder(lane []*request) {
-	for n := 0; len(lane) > 0; lane = lane[n:] {
-		if lane[0].cmd.runCombined != nil {
-			n = countLeadingSameCommand(lane)
-			runInKeyQueue(lane[:n])
+func runInOrder(sameKey []*request) {
+	for n := 0; len(sameKey) > 0; sameKey = sameKey[n:] {
+		if sameKey[0].cmd.runCombined != nil {
+			n = countLeadingSameCommand(sameKey)
+			runInKeyQueue(sameKey[:n])
 		} else {
 			n = 1
-			lane[0].execute((*request).runWithinBudget)
+			sameKey[0].execute((*request).runWithinBudget)
 		}
 	}
 }
@@ -303,8 +303,8 @@ func inParallel(n int, do func(i int)) {
 	others.Wait()
 }
 
-// writeEach performs the n writes of a multi-key command concurrently. It starts no more writes after a failure.
-func writeEach(n int, write func(i int) error) error {
+// writeInParallel performs the n writes of a multi-key command concurrently. It starts no more writes after a failure.
+func writeInParallel(n int, write func(i int) error) error {
 	var failed atomic.Pointer[error]
 	var touched atomic.Bool
 	inParallel(n, func(i int) {

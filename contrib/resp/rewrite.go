@@ -14,15 +14,15 @@ import (
 const maxAttempts = 16
 
 var (
-	// errUnchanged is returned by a change function to make rewrite succeed without writing.
+	// errUnchanged is returned by a change function to make rewriteValue succeed without writing.
 	errUnchanged     = errors.New("unchanged")
 	errContended     = replyError(codeTryAgain + " other clients keep overwriting the key")
 	errExpiryChanged = errors.New("the expiry has changed")
 )
 
-// rewrite replaces the key's value and expiry with the results of change, which may run more than once. A zero time
+// rewriteValue replaces the key's value and expiry with the results of change, which may run more than once. A zero time
 // means no expiry, and an expiry in the past deletes the key.
-func (r *request) rewrite(key string, change func(value) ([]byte, time.Time, error)) error {
+func (r *request) rewriteValue(key string, change func(value) ([]byte, time.Time, error)) error {
 	done, err := r.tryUpdateAtomically(key, func(pending *pendingValue) error {
 		data, expires, err := change(pending.value)
 		if err == nil {
@@ -39,7 +39,7 @@ func (r *request) rewrite(key string, change func(value) ([]byte, time.Time, err
 	return err
 }
 
-// rewriteCausally implements rewrite without Paxos. A concurrent SET or DEL wins, as if the rewrite had happened
+// rewriteCausally implements rewriteValue without Paxos. A concurrent SET or DEL wins, as if the rewrite had happened
 // just before it. A bare DB.Update would resurrect a deleted value, and could starve under frequent SETs.
 func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.Time, error)) (failed error) {
 	// stored is set once an attempt may have written. After that, errors must report an unknown outcome.
@@ -151,12 +151,12 @@ func (s *Server) putOptions(expires time.Time) []kvstore.PutOption {
 	return []kvstore.PutOption{s.opts.Write, kvstore.ExpiresAt(s.clampExpiry(expires))}
 }
 
-// mutate applies m to a counter or set and returns the result. If the key holds another type, convert must convert
+// mutateCRDT applies m to a counter or set and returns the result. If the key holds another type, convert must convert
 // the value or return an error.
-func (r *request) mutate(key string, m crdt.Mutation, convert func(value) (crdt.State, error)) (value, error) {
+func (r *request) mutateCRDT(key string, m crdt.Mutation, convert func(value) (crdt.State, error)) (value, error) {
 	var made value
 	edit := func(pending *pendingValue) error {
-		err := pending.mutate(m)
+		err := pending.mutateCRDT(m)
 		made = pending.value
 		return err
 	}

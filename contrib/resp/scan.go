@@ -126,7 +126,7 @@ func (r *request) scanPage(q scanQuery) (found []string, next cursor, err error)
 	work := q.count
 	err = r.forEachPage(q, '*', func(page kvstore.Page) (enough bool, _ error) {
 		for _, it := range page.Items {
-			at := cursorOf(it.Key)
+			at := cursorForKey(it.Key)
 			if at > last && (q.count <= 0 || bytes >= maxPageBytes) {
 				next = at
 				return true, nil
@@ -142,9 +142,9 @@ func (r *request) scanPage(q scanQuery) (found []string, next cursor, err error)
 		if page.Full {
 			work -= minLaterPageCount
 		}
-		if at := cursorAt(page.Next); !page.Last && at > q.from && (work <= 0 || time.Since(began) > maxPageTime) {
+		if at := cursorForToken(page.Next); !page.Last && at > q.from && (work <= 0 || time.Since(began) > maxPageTime) {
 			next = at
-			found = slices.DeleteFunc(found, func(key string) bool { return cursorOf(key) >= at })
+			found = slices.DeleteFunc(found, func(key string) bool { return cursorForKey(key) >= at })
 			return true, nil
 		}
 		return false, r.reserveMultiKeyReply(bytes)
@@ -209,8 +209,8 @@ const cursorBits = 53
 // so a cursor works at any member and never expires.
 type cursor uint64
 
-func cursorAt(token uint64) cursor { return cursor(token >> (64 - cursorBits)) }
-func cursorOf(key string) cursor   { return cursorAt(ring.Token(key)) }
+func cursorForToken(token uint64) cursor { return cursor(token >> (64 - cursorBits)) }
+func cursorForKey(key string) cursor     { return cursorForToken(ring.Token(key)) }
 
 // token returns the lowest token that maps to c.
 func (c cursor) token() uint64 { return uint64(c) << (64 - cursorBits) }

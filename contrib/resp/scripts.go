@@ -233,5 +233,5 @@ func manageScripts(r *request) error {
 		// Scripts never need to be killed, because their limits stop them.
 		return replyError("NOTBUSY No scripts in execution right now.")
 	}
-	return r.unknownSubcommand("LOAD, EXISTS, FLUSH and KILL")
+	return r.unknownSubcommandError("LOAD, EXISTS, FLUSH and KILL")
 }

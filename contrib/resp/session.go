@@ -92,7 +92,7 @@ func clientCommand(r *request) error {
 	case sub == "SETINFO" && n == 4:
 		return r.answer(statusOK)
 	}
-	return r.unknownSubcommand("ID, GETNAME, SETNAME and SETINFO")
+	return r.unknownSubcommandError("ID, GETNAME, SETNAME and SETINFO")
 }
 
 func quit(r *request) error {
@@ -107,7 +107,7 @@ func ping(r *request) error {
 	case 2:
 		return r.answer(r.args[1])
 	}
-	return r.wrongArity()
+	return r.wrongArityError()
 }
 
 func selectDB(r *request) error {

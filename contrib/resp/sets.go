@@ -21,7 +21,7 @@ func changeSet(rs []*request, add bool) error {
 	if err := first.repairMinorityWrites(); err != nil {
 		return err
 	}
-	done, err := first.tryUpdateAtomically(first.key, change.edit)
+	done, err := first.tryUpdateAtomically(first.key, change.applyToPending)
 	// Merging concurrent additions can grow a set beyond the value size limit, and an atomic update then cannot
 	// write it. Fall back to a CRDT mutation, so that SREM can still shrink the set.
 	tooLarge := !add && errors.Is(err, kvstore.ErrValueTooLarge) && kvstore.OutcomeOf(err) == kvstore.NotApplied
@@ -81,8 +81,8 @@ func (c *setChange) buildMutation(set value) (m crdt.Mutation, needed bool) {
 	return crdt.Mutation{Kind: crdt.SetKind, Drop: named}, slices.Max(c.counts) > 0
 }
 
-// edit applies the change inside an atomic update.
-func (c *setChange) edit(pending *pendingValue) error {
+// applyToPending applies the change inside an atomic update.
+func (c *setChange) applyToPending(pending *pendingValue) error {
 	if _, err := asSet(pending.value); err != nil {
 		return errWrongType
 	}
@@ -90,7 +90,7 @@ func (c *setChange) edit(pending *pendingValue) error {
 	if !needed {
 		return nil
 	}
-	return pending.mutate(m)
+	return pending.mutateCRDT(m)
 }
 
 // readAndMutate applies the change without Paxos. The set may change between the read and the mutation.
@@ -110,7 +110,7 @@ func (c *setChange) readAndMutate() error {
 	if !needed {
 		return nil
 	}
-	after, err := r.mutate(r.key, m, asSet)
+	after, err := r.mutateCRDT(r.key, m, asSet)
 	if err == nil && !after.exists() {
 		// If the delete fails, an empty set remains, which Redis clients do not see.
 		_ = r.deleteEmpty(after)
@@ -134,7 +134,7 @@ func asSet(v value) (crdt.State, error) {
 // setReadCommand returns a handler that reads one set and passes it to answer.
 func setReadCommand(answer func(*request, value) error) func(*request) error {
 	return func(r *request) error {
-		v, err := r.load(r.key, r.readLevel())
+		v, err := r.loadValue(r.key, r.readLevel())
 		_, typeErr := asSet(v)
 		if err = cmp.Or(err, typeErr); err != nil {
 			return err
@@ -201,7 +201,7 @@ func sunion(r *request) error {
 	var all setReply
 	seen := map[string]bool{}
 	bytes := 0
-	err := r.loadEach(r.stringArgsFrom(1), r.setReplyTypeByte(), func(v value) error {
+	err := r.forEachValue(r.stringArgsFrom(1), r.setReplyTypeByte(), func(v value) error {
 		_, err := asSet(v)
 		for _, e := range v.elements() {
 			if !seen[e] {
@@ -222,7 +222,7 @@ func sunion(r *request) error {
 }
 
 // intersectOrDiffCommand returns the handler for SINTER if inOthers is set, and for SDIFF otherwise.
-func intersectOrDiffCommand(inOthers bool) func(*request) error {
+func intersectOrDiffCommand(intersect bool) func(*request) error {
 	return setReadCommand(func(r *request, first value) error {
 		kept := first.elements()
 		bytes := 0
@@ -234,12 +234,12 @@ func intersectOrDiffCommand(inOthers bool) func(*request) error {
 		}
 		// The first key is not read again, since it might have changed.
 		others := slices.DeleteFunc(r.stringArgsFrom(2), func(key string) bool { return key == r.key })
-		if namedAgain := len(others) < len(r.args)-2; namedAgain && !inOthers {
+		if namedAgain := len(others) < len(r.args)-2; namedAgain && !intersect {
 			kept = nil
 		}
-		err := r.loadEach(others, r.setReplyTypeByte(), func(v value) error {
+		err := r.forEachValue(others, r.setReplyTypeByte(), func(v value) error {
 			_, err := asSet(v)
-			kept = slices.DeleteFunc(kept, func(e string) bool { return v.contains(e) != inOthers })
+			kept = slices.DeleteFunc(kept, func(e string) bool { return v.contains(e) != intersect })
 			return err
 		})
 		return cmp.Or(err, r.answer(setReply(kept)))

@@ -11,7 +11,7 @@ import (
 )
 
 func get(r *request) error {
-	v, err := r.load(r.key, r.readLevel())
+	v, err := r.loadValue(r.key, r.readLevel())
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func distinctKeys(rs []*request) (keys []string, keyIndexes []int) {
 }
 
 func strlen(r *request) error {
-	v, err := r.load(r.key, r.readLevel())
+	v, err := r.loadValue(r.key, r.readLevel())
 	text, typeErr := v.text()
 	return cmp.Or(err, typeErr, r.answer(len(text)))
 }
@@ -88,7 +88,7 @@ func getrange(r *request) error {
 	if err := cmp.Or(firstErr, lastErr); err != nil {
 		return err
 	}
-	v, err := r.load(r.key, r.readLevel())
+	v, err := r.loadValue(r.key, r.readLevel())
 	text, typeErr := v.text()
 	if err = cmp.Or(err, typeErr); err != nil {
 		return err
@@ -110,7 +110,7 @@ func getrange(r *request) error {
 
 func mget(r *request) error {
 	r.reply = redcon.AppendArray(r.reply, len(r.args)-1)
-	return r.loadEach(r.stringArgsFrom(1), '*', func(v value) error {
+	return r.forEachValue(r.stringArgsFrom(1), '*', func(v value) error {
 		text, err := v.text()
 		if err != nil && err != kvstore.ErrWrongType {
 			// MGET returns a null for a value of the wrong type, so only other errors fail the command.
@@ -139,7 +139,7 @@ func (r *request) parseSetArgs() (a setArgs, err error) {
 	if r.cmd.name != "set" {
 		a.data = r.args[3]
 		a.expires, err = commandExpiryFormats[r.upperArg(0)].parse(r, 2, 1)
-		return a, cmp.Or(err, checkString(a.data))
+		return a, cmp.Or(err, rejectCRDTEncoding(a.data))
 	}
 	a.data = r.args[2]
 	var unit expiryFormat
@@ -166,11 +166,11 @@ func (r *request) parseSetArgs() (a setArgs, err error) {
 	if timeAt > 0 {
 		a.expires, err = unit.parse(r, timeAt, 1)
 	}
-	return a, cmp.Or(err, checkString(a.data))
+	return a, cmp.Or(err, rejectCRDTEncoding(a.data))
 }
 
-// checkString rejects a string that is also a valid CRDT encoding, because it would not be read back as written.
-func checkString(data []byte) error {
+// rejectCRDTEncoding rejects a string that is also a valid CRDT encoding, because it would not be read back as written.
+func rejectCRDTEncoding(data []byte) error {
 	if v := valueOf(kvstore.Item{Value: data}); v.state.Kind() != 0 {
 		return errorf("the value is kvstore's encoding of a %v, and would be read as one; put a byte in front of it", v.state.Kind())
 	}
@@ -245,7 +245,7 @@ func setBatch(rs []*request) bool {
 
 func mset(r *request) error {
 	if len(r.args)%2 == 0 {
-		return r.wrongArity()
+		return r.wrongArityError()
 	}
 	n := len(r.args) / 2
 	bytes := 0
@@ -254,7 +254,7 @@ func mset(r *request) error {
 	for pair := range slices.Chunk(r.args[1:], 2) {
 		key := string(pair[0])
 		data := pair[1]
-		if err := checkString(data); err != nil {
+		if err := rejectCRDTEncoding(data); err != nil {
 			return err
 		}
 		if _, again := last[key]; !again {
@@ -268,7 +268,7 @@ func mset(r *request) error {
 	}
 	r.answer(statusOK)
 	if !r.server.canBatch(len(keys), bytes) {
-		return writeEach(len(keys), func(i int) error {
+		return writeInParallel(len(keys), func(i int) error {
 			one := r.subrequest(keys[i])
 			one.execute(func(one *request) error { return one.applySet(setArgs{data: last[one.key]}) })
 			return one.err

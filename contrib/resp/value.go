@@ -79,9 +79,9 @@ func (v *value) text() ([]byte, error) {
 	return strconv.AppendInt(nil, n, 10), err
 }
 
-// load reads a key. A missing key is not an error. The value's memory stays reserved until releaseValueMemory is
+// loadValue reads a key. A missing key is not an error. The value's memory stays reserved until releaseValueMemory is
 // called or the command ends.
-func (r *request) load(key string, level kvstore.Consistency) (value, error) {
+func (r *request) loadValue(key string, level kvstore.Consistency) (value, error) {
 	if r.pending != nil {
 		return r.pending.value, nil
 	}
@@ -108,10 +108,10 @@ func (r *request) loadForWrite(key string) (value, error) {
 	return valueOf(it), err
 }
 
-// loadEach reads keys in batches and passes every value to the callback, which must call reserveMultiKeyReply for
+// forEachValue reads keys in batches and passes every value to the callback, which must call reserveMultiKeyReply for
 // any data that it keeps. No other command of the connection may be running. typeByte is the first byte of the
 // reply.
-func (r *request) loadEach(keys []string, typeByte byte, each func(value) error) error {
+func (r *request) forEachValue(keys []string, typeByte byte, each func(value) error) error {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -120,7 +120,7 @@ func (r *request) loadEach(keys []string, typeByte byte, each func(value) error)
 	namesOneKeyAgain := len(keys) > 1 && !slices.ContainsFunc(keys, func(key string) bool { return key != keys[0] })
 	if r.pending != nil || namesOneKeyAgain {
 		// Read a repeated key only once, so that the command sees a single version of it.
-		v, err := r.load(keys[0], r.readLevel())
+		v, err := r.loadValue(keys[0], r.readLevel())
 		for i := 0; i < len(keys) && err == nil; i++ {
 			err = each(v)
 		}

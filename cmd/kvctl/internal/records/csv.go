@@ -44,7 +44,7 @@ var errEscaped = errors.New("a backslash in quotes is an escape in the text of '
 
 var errTruncatedRow = errors.New("the file ends in the middle of this row, so it seems to be cut off; if it is whole, end its last line")
 
-func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]fields, error) {
+func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]rawFields, error) {
 	cells, err := l.readRow(t)
 	n := countUsedCells(cells)
 	if t.err == io.EOF && n > 0 {
@@ -81,7 +81,7 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]fields, error) {
 	if l.minCells == 0 || len(cells) < l.minCells {
 		l.minCells = len(cells)
 	}
-	f := fields{}
+	f := rawFields{}
 	for i, name := range l.columns[:min(len(cells), len(l.columns))] {
 		f[name] = cells[i]
 		if name == "" && !l.named && countUsedCells(cells[i:i+1]) > 0 {
@@ -94,7 +94,7 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]fields, error) {
 	if t.err == io.EOF && l.columns[min(len(cells), len(l.columns))-1] == "encoding" && f.isMissingPercentMarker() {
 		return nil, errTruncatedRow
 	}
-	return []fields{f}, nil
+	return []rawFields{f}, nil
 }
 
 func sameName(a, b string) bool { return normalizeName(a) == normalizeName(b) }
@@ -111,7 +111,7 @@ func isHeaderRow(cells []string, o *Options) bool {
 
 // isMissingPercentMarker reports whether a row looks percent-encoded although its encoding cell is empty, which
 // suggests that the file was truncated there.
-func (f fields) isMissingPercentMarker() bool {
+func (f rawFields) isMissingPercentMarker() bool {
 	group, badGroup := url.PathUnescape(f["group"])
 	key, badKey := url.PathUnescape(f["key"])
 	value, badValue := url.PathUnescape(f["value"])

@@ -44,20 +44,20 @@ func isItemMetadata(name string) bool {
 
 var errAbsent = errors.New("the key had no value when this was printed; leave the line out")
 
-// records returns one record for each of the item's values, newest last, as export would write them. f holds the
+// toRecords returns one record for each of the item's values, newest last, as export would write them. f holds the
 // item's top-level fields.
-func (it printedItem) records(f fields) (all []fields, err error) {
+func (it printedItem) toRecords(f rawFields) (all []rawFields, err error) {
 	if it.isAbsent() {
 		return nil, errAbsent
 	}
 	if it.isMergedValue() {
-		return []fields{f}, nil
+		return []rawFields{f}, nil
 	}
 	for _, sibling := range slices.Backward(it.Siblings) {
 		if sibling.Value == nil || sibling.isAbsent() {
 			continue
 		}
-		one := fields{}
+		one := rawFields{}
 		for _, name := range []string{"group", "group_base64", "key", "key_base64"} {
 			if text, ok := f[name]; ok {
 				one[name] = text
@@ -73,7 +73,7 @@ func (it printedItem) records(f fields) (all []fields, err error) {
 		all = append(all, one)
 	}
 	if all == nil {
-		return []fields{f}, nil
+		return []rawFields{f}, nil
 	}
 	return all, nil
 }

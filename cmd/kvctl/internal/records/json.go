@@ -38,7 +38,7 @@ func newJSONReader(t *textScanner, sample []byte, o *Options) *jsonReader {
 	return &jsonReader{scanner: t, options: o, document: documentStart.Match(sample)}
 }
 
-func (r *jsonReader) nextRecords() ([]fields, error) {
+func (r *jsonReader) nextRecords() ([]rawFields, error) {
 	t := r.scanner
 	t.beginRecord()
 	if r.document {
@@ -92,7 +92,7 @@ func (r *jsonReader) readElement() {
 	}
 }
 
-func (r *jsonReader) parseObject(object []byte) ([]fields, error) {
+func (r *jsonReader) parseObject(object []byte) ([]rawFields, error) {
 	switch {
 	case !utf8.Valid(object):
 		return nil, errNotUTF8
@@ -101,7 +101,7 @@ func (r *jsonReader) parseObject(object []byte) ([]fields, error) {
 	case object[0] != '{':
 		return nil, errors.New(`not an object such as {"key": "a", "value": "b"}`)
 	}
-	f := fields{}
+	f := rawFields{}
 	d := json.NewDecoder(bytes.NewReader(object))
 	if r.options.ValueField == wholeObject {
 		f["value"] = compactJSON(object)
@@ -133,14 +133,14 @@ func (r *jsonReader) parseObject(object []byte) ([]fields, error) {
 		f["key"] = ""
 	}
 	if printed != nil && r.options.fieldForName("value") == "value" {
-		return printed.records(f)
+		return printed.toRecords(f)
 	}
-	return []fields{f}, nil
+	return []rawFields{f}, nil
 }
 
 // setJSON sets a field from a JSON value. Strings and {"base64": ...} objects yield their content. Any other value
 // is stored as JSON text.
-func (f fields) setJSON(name string, raw []byte) error {
+func (f rawFields) setJSON(name string, raw []byte) error {
 	switch _, twice := f[name]; {
 	case name == "", name != "value" && string(raw) == "null":
 	case twice:

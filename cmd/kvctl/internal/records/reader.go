@@ -85,7 +85,7 @@ type Reader struct {
 	options Options
 	scanner *textScanner
 	// next parses the next row or object. It returns nil, nil for input that should be skipped.
-	next func() ([]fields, error)
+	next func() ([]rawFields, error)
 	// pending holds the unread records of the current line. A line with siblings yields several records.
 	pending []Record
 	source  decodedInput
@@ -129,7 +129,7 @@ func NewReader(file io.Reader, o Options) (*Reader, error) {
 	for _, note := range append(l.notes, l.omissions...) {
 		o.Note(note)
 	}
-	r.next = func() ([]fields, error) { return l.nextRecord(r.scanner, &o) }
+	r.next = func() ([]rawFields, error) { return l.nextRecord(r.scanner, &o) }
 	return r, nil
 }
 
@@ -164,7 +164,7 @@ func (r *Reader) Read() (Record, error) {
 	return rec, nil
 }
 
-func (r *Reader) parseRecord(f fields) (Record, error) {
+func (r *Reader) parseRecord(f rawFields) (Record, error) {
 	if r.source.usesReplacementChar && bytes.ContainsRune(r.scanner.record.Bytes(), utf8.RuneError) {
 		return Record{}, errNotUTF8
 	}

@@ -90,10 +90,10 @@ func parseTime(s string) (time.Time, error) {
 	return time.Time{}, fmt.Errorf("expires is %.40q; use a time with its zone, such as 2030-01-31T12:00:00Z", s)
 }
 
-// fields holds the undecoded parts of a record, keyed by the names that Options.fieldForName returns.
-type fields map[string]string
+// rawFields holds the undecoded parts of a record, keyed by the names that Options.fieldForName returns.
+type rawFields map[string]string
 
-func (f fields) toRecord() (r Record, err error) {
+func (f rawFields) toRecord() (r Record, err error) {
 	if r.Key, err = f.decodeField("key"); err != nil {
 		return r, err
 	}
@@ -118,14 +118,14 @@ func (f fields) toRecord() (r Record, err error) {
 	return r, err
 }
 
-func (f fields) has(name string) bool {
+func (f rawFields) has(name string) bool {
 	_, isText := f[name]
 	_, isCoded := f[name+"_base64"]
 	return isText || isCoded
 }
 
 // decodeField returns the group, key or value, with any base64 or percent encoding removed.
-func (f fields) decodeField(name string) (string, error) {
+func (f rawFields) decodeField(name string) (string, error) {
 	text := f[name]
 	coded := f[name+"_base64"]
 	switch encoding := strings.TrimSpace(f["encoding"]); {

@@ -64,7 +64,7 @@ func (f *frame) numberArg(i int) float64 {
 }
 
 // intArg returns argument i truncated to its low 32 bits, like a C int.
-func (f *frame) intArg(i int) int { return int(int32(truncate(f.numberArg(i)))) }
+func (f *frame) intArg(i int) int { return int(int32(truncateToInt64(f.numberArg(i)))) }
 
 func (f *frame) optionalIntArg(i, fallback int) int {
 	if f.arg(i) == nil {
@@ -77,7 +77,7 @@ func (f *frame) optionalIntArg(i, fallback int) int {
 func (f *frame) optionalPositionArg(i int, s string, fallback int) int {
 	n := int64(fallback)
 	if f.arg(i) != nil {
-		n = truncate(f.numberArg(i))
+		n = truncateToInt64(f.numberArg(i))
 	}
 	if n < 0 {
 		n += int64(len(s)) + 1

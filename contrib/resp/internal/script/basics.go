@@ -31,7 +31,7 @@ func (n nativeFunctions) withUnsupported(table, names string) nativeFunctions {
 	all := maps.Clone(n)
 	for name := range strings.FieldsSeq(names) {
 		all[name] = func(f *frame) []any {
-			f.stop(limitError("kvstore has no function '" + table + "." + name + "'"))
+			f.abort(limitError("kvstore has no function '" + table + "." + name + "'"))
 			return nil
 		}
 	}
@@ -61,10 +61,10 @@ func init() {
 func (r *interpreter) newLibraryTable(functions nativeFunctions, values map[string]any) *table {
 	t := r.newTable(0, 0)
 	for _, name := range slices.Sorted(maps.Keys(functions)) {
-		r.set(t, name, &function{native: functions[name], id: r.newID()})
+		r.rawSet(t, name, &function{native: functions[name], id: r.newID()})
 	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
-		r.set(t, name, values[name])
+		r.rawSet(t, name, values[name])
 	}
 	t.readOnly = true
 	return t
@@ -75,16 +75,16 @@ func (r *interpreter) initGlobals(keys, args [][]byte) {
 	r.random = rand.Uint64()
 	r.globals = r.newTable(0, len(sharedGlobals.nodes))
 	for name, v := range r.entries(sharedGlobals, 0) {
-		r.set(r.globals, name, v)
+		r.rawSet(r.globals, name, v)
 	}
 	for i, all := range [][][]byte{keys, args} {
 		t := r.newTable(0, 0)
 		for j, s := range all {
-			r.set(t, float64(j+1), r.toLua(string(s)))
+			r.rawSet(t, float64(j+1), r.toLua(string(s)))
 		}
-		r.set(r.globals, [...]string{"KEYS", "ARGV"}[i], t)
+		r.rawSet(r.globals, [...]string{"KEYS", "ARGV"}[i], t)
 	}
-	r.set(r.globals, "_G", r.globals)
+	r.rawSet(r.globals, "_G", r.globals)
 	r.globals.meta = sharedGlobals.meta
 	r.globals.readOnly = true
 }
@@ -95,7 +95,7 @@ func raiseMissingGlobal(f *frame) []any {
 	}
 	name := truncateAtNUL(f.stringArg(2))
 	if slices.Contains(unsupportedGlobals, name) {
-		f.stop(limitError("kvstore has no global variable '" + name + "'"))
+		f.abort(limitError("kvstore has no global variable '" + name + "'"))
 	}
 	f.raiseAtCaller("Script attempted to access nonexistent global variable '%s'", name)
 	return nil
@@ -135,9 +135,9 @@ var basicFunctions = nativeFunctions{
 		return results(false, caught.value)
 	},
 	"rawequal": func(f *frame) []any { return results(f.rawEqual(f.requiredArg(1), f.requiredArg(2))) },
-	"rawget":   func(f *frame) []any { return results(f.get(f.tableArg(1), f.requiredArg(2))) },
+	"rawget":   func(f *frame) []any { return results(f.rawGet(f.tableArg(1), f.requiredArg(2))) },
 	"rawset": func(f *frame) []any {
-		f.set(f.tableArg(1), f.requiredArg(2), f.requiredArg(3))
+		f.rawSet(f.tableArg(1), f.requiredArg(2), f.requiredArg(3))
 		return f.args[:1]
 	},
 	"select": func(f *frame) []any {
@@ -181,7 +181,7 @@ var basicFunctions = nativeFunctions{
 		}
 		values, caught = f.protectedCall(handler, caught.value)
 		if caught != nil {
-			f.stop(limitError("the handler of an xpcall has failed"))
+			f.abort(limitError("the handler of an xpcall has failed"))
 		}
 		return results(false, valueOrNil(values, 0))
 	},

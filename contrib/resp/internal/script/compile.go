@@ -156,23 +156,23 @@ func (c *compiler) accept(kind string) bool {
 }
 
 func (c *compiler) expect(kind string) (text string) {
-	c.require(c.token.kind == kind, "'"+kind+"' expected")
+	c.checkSyntax(c.token.kind == kind, "'"+kind+"' expected")
 	return c.advance().text
 }
 
-func (c *compiler) require(ok bool, reason string) {
+func (c *compiler) checkSyntax(ok bool, reason string) {
 	if !ok {
 		c.raiseSyntaxError(reason, c.token.text)
 	}
 }
 
-func (c *compiler) enterLevel() {
+func (c *compiler) enterSyntaxLevel() {
 	c.level++
 	c.depth = max(c.depth, c.level)
-	c.require(c.level <= maxSyntaxLevels, "chunk has too many syntax levels")
+	c.checkSyntax(c.level <= maxSyntaxLevels, "chunk has too many syntax levels")
 }
 
-func (c *compiler) leaveLevel() { c.level-- }
+func (c *compiler) leaveSyntaxLevel() { c.level-- }
 
 // addLocals declares local variables, which are visible to the code compiled after this call.
 func (c *compiler) addLocals(names ...string) (added []*variable) {
@@ -181,7 +181,7 @@ func (c *compiler) addLocals(names ...string) (added []*variable) {
 		c.locals = append(c.locals, v)
 		added = append(added, v)
 	}
-	c.require(len(c.locals) <= maxLocals, "function has too many local variables")
+	c.checkSyntax(len(c.locals) <= maxLocals, "function has too many local variables")
 	c.slots = max(c.slots, len(c.locals))
 	return added
 }
@@ -227,7 +227,7 @@ func (c *compiler) compileFunction(names ...string) expression {
 		p.arg = c.addLocals("arg")[0]
 	}
 	p.body = c.compileBlock()
-	c.require(len(p.upvalues) <= maxUpvalues, "function has too many upvalues")
+	c.checkSyntax(len(p.upvalues) <= maxUpvalues, "function has too many upvalues")
 	c.expect("end")
 	c.scope = c.outer
 	return expression{value: func(f *frame) any {

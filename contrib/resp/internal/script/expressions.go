@@ -53,7 +53,7 @@ func (c *compiler) newCompoundExpression(value func(*frame) any, parts ...expres
 	for _, part := range parts {
 		e.height = max(e.height, part.height+1)
 	}
-	c.require(e.height <= maxExpressionHeight, "expression has too many syntax levels")
+	c.checkSyntax(e.height <= maxExpressionHeight, "expression has too many syntax levels")
 	c.depth = max(c.depth, c.level+e.height)
 	return e
 }
@@ -91,7 +91,7 @@ func (c *compiler) compileExpressionList() (all []expression) {
 		// Account for the earlier values, which stay on the stack while this expression is evaluated.
 		all[len(all)-1].height += len(all) / 8
 	}
-	c.require(len(all) <= maxListLength, "function or expression too complex")
+	c.checkSyntax(len(all) <= maxListLength, "function or expression too complex")
 	c.newCompoundExpression(nil, all...)
 	return all
 }
@@ -134,8 +134,8 @@ const unaryPriority = 8
 
 // compileSubexpression compiles an expression up to the first operator whose precedence does not exceed limit.
 func (c *compiler) compileSubexpression(limit int) (e expression) {
-	c.enterLevel()
-	defer c.leaveLevel()
+	c.enterSyntaxLevel()
+	defer c.leaveSyntaxLevel()
 	if op := c.token.kind; op == "not" || op == "-" || op == "#" {
 		c.advance()
 		e = c.compileUnary(op, c.compileSubexpression(unaryPriority))
@@ -247,7 +247,7 @@ func (c *compiler) compileConcatenation(first expression) expression {
 		parts = append(parts, e)
 		sites = append(sites, e.site)
 	}
-	c.require(c.level+len(parts) <= maxSyntaxLevels, "chunk has too many syntax levels")
+	c.checkSyntax(c.level+len(parts) <= maxSyntaxLevels, "chunk has too many syntax levels")
 	// Lua treats a .. (b .. c) as one operation, and reports errors at the line of the inner concatenation.
 	values := listEvaluator(parts)
 	line := cmp.Or(parts[len(parts)-1].concatEndLine, c.lastLine)
@@ -264,7 +264,7 @@ func (c *compiler) compileSimpleExpression() expression {
 	switch c.token.kind {
 	case numberToken:
 		n, ok := parseNumber(c.token.text)
-		c.require(ok, "malformed number")
+		c.checkSyntax(ok, "malformed number")
 		c.advance()
 		return constant(n)
 	case stringToken:
@@ -275,7 +275,7 @@ func (c *compiler) compileSimpleExpression() expression {
 		c.advance()
 		return constant(nil)
 	case "...":
-		c.require(c.variadic, "cannot use '...' outside a vararg function")
+		c.checkSyntax(c.variadic, "cannot use '...' outside a vararg function")
 		c.advance()
 		c.usesVarargs = true
 		return expression{value: func(f *frame) any { return valueOrNil(f.args, 0) }, values: func(f *frame) []any {
@@ -301,7 +301,7 @@ func (c *compiler) compileSuffixedExpression() (e expression) {
 		e.operands = nil
 		c.expect(")")
 	} else {
-		c.require(c.token.kind == nameToken, "unexpected symbol")
+		c.checkSyntax(c.token.kind == nameToken, "unexpected symbol")
 		e = c.compileVariable(c.advance().text)
 	}
 	for {
@@ -360,7 +360,7 @@ func (c *compiler) compileCall(e expression, method string) expression {
 	if c.token.kind == "{" || c.token.kind == stringToken {
 		list = []expression{c.compileSimpleExpression()}
 	} else {
-		c.require(c.token.line == c.lastLine, "ambiguous syntax (function call x new statement)")
+		c.checkSyntax(c.token.line == c.lastLine, "ambiguous syntax (function call x new statement)")
 		c.expect("(")
 		if c.token.kind != ")" {
 			list = c.compileExpressionList()
@@ -455,7 +455,7 @@ func (c *compiler) compileTableConstructor() expression {
 				key := it.key(f)
 				value := it.value(f)
 				f.line = it.line
-				f.set(t, it.local.reloadOperand(f, key), value)
+				f.rawSet(t, it.local.reloadOperand(f, key), value)
 			}
 			if len(batch) == constructorBatchSize {
 				f.setList(t, stored, batch)

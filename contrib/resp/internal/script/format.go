@@ -102,9 +102,9 @@ func (d formatDirective) formatArg(f *frame, arg int) string {
 		if math.Abs(n) >= 1<<31 {
 			n = 0
 		}
-		return truncateAtNUL(d.pad("", string([]byte{byte(truncate(n))}), false))
+		return truncateAtNUL(d.pad("", string([]byte{byte(truncateToInt64(n))}), false))
 	case 'd', 'i':
-		digits, negative := strings.CutPrefix(strconv.FormatInt(truncate(n), 10), "-")
+		digits, negative := strings.CutPrefix(strconv.FormatInt(truncateToInt64(n), 10), "-")
 		s = d.pad(d.sign(negative), d.padToPrecision(digits), d.precision < 0)
 	case 'o', 'u', 'x', 'X':
 		s = d.formatUnsigned(n)
@@ -138,11 +138,11 @@ func (d formatDirective) padToPrecision(digits string) string {
 }
 
 func (d formatDirective) formatUnsigned(n float64) string {
-	whole := uint64(truncate(n))
+	whole := uint64(truncateToInt64(n))
 	base := 16
 	prefix := ""
 	if n >= 1<<63 {
-		whole = uint64(truncate(n-1<<63)) ^ 1<<63
+		whole = uint64(truncateToInt64(n-1<<63)) ^ 1<<63
 	}
 	switch {
 	case d.verb == 'o':

@@ -96,7 +96,7 @@ func (e *encoder) arrayLength(t *table) int {
 		count++
 	}
 	if last > math.MaxInt32 {
-		e.stop(limitError("cjson cannot encode a table whose keys are such large numbers; make strings of them"))
+		e.abort(limitError("cjson cannot encode a table whose keys are such large numbers; make strings of them"))
 	}
 	if last > 2*count && last > 10 {
 		e.raiseAtCaller("Cannot serialise table: excessively sparse array")
@@ -188,7 +188,7 @@ func (d *decoder) decode(depth int) any {
 			d.expect("T_STRING", "object key string")
 			d.expect("T_COLON", "colon")
 		}
-		d.set(t, key, d.decode(depth+1))
+		d.rawSet(t, key, d.decode(depth+1))
 	}
 	d.advance()
 	return t

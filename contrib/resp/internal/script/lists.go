@@ -75,9 +75,9 @@ func tableInsert(f *frame) []any {
 		f.raiseAtCaller("wrong number of arguments to 'insert'")
 	}
 	for i := end; i > at; i-- {
-		f.set(t, float64(i), f.getInt(t, i-1))
+		f.rawSet(t, float64(i), f.getInt(t, i-1))
 	}
-	f.set(t, float64(at), f.arg(len(f.args)))
+	f.rawSet(t, float64(at), f.arg(len(f.args)))
 	return nil
 }
 
@@ -95,9 +95,9 @@ func tableRemove(f *frame) []any {
 		at = last
 	}
 	for ; at < last; at++ {
-		f.set(t, float64(at), f.getInt(t, at+1))
+		f.rawSet(t, float64(at), f.getInt(t, at+1))
 	}
-	f.set(t, float64(last), nil)
+	f.rawSet(t, float64(last), nil)
 	return results(removed)
 }
 
@@ -122,8 +122,8 @@ func (s sorter) element(i int) any { return s.getInt(s.list, i) }
 func (s sorter) swap(i, j int) {
 	a := s.element(i)
 	b := s.element(j)
-	s.set(s.list, float64(i), b)
-	s.set(s.list, float64(j), a)
+	s.rawSet(s.list, float64(i), b)
+	s.rawSet(s.list, float64(j), a)
 }
 
 // swapIfUnordered swaps elements i and j if they are out of order, and reports whether it did.

@@ -121,8 +121,8 @@ func parseInBase(s string, base int) (n float64, ok bool) {
 	return float64(whole), true
 }
 
-// truncate converts n to an integer like Redis on x86-64, where every out-of-range value becomes math.MinInt64.
-func truncate(n float64) int64 {
+// truncateToInt64 converts n to an integer like Redis on x86-64, where every out-of-range value becomes math.MinInt64.
+func truncateToInt64(n float64) int64 {
 	if !(math.Abs(n) < 1<<63) {
 		return math.MinInt64
 	}

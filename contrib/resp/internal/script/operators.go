@@ -91,7 +91,7 @@ func metatableOf(v any) *table {
 // metamethod returns the named field of v's metatable, or nil.
 func (r *interpreter) metamethod(v, name any) any {
 	if meta := metatableOf(v); meta != nil {
-		return r.get(meta, name)
+		return r.rawGet(meta, name)
 	}
 	return nil
 }
@@ -120,7 +120,7 @@ func (r *interpreter) index(object, key any, from *sourceRef) any {
 	for range maxMetatableChain {
 		t, isTable := object.(*table)
 		if isTable {
-			if v := r.get(t, key); v != nil {
+			if v := r.rawGet(t, key); v != nil {
 				return v
 			}
 		}

@@ -67,7 +67,7 @@ func (m *matcher) captureValue(i int) any {
 // match reports whether the pattern p matches the text at the given offset, and sets m.end if it does.
 func (m *matcher) match(at int, p string, depth int) bool {
 	if depth > maxMatchDepth {
-		m.stop(limitError("a pattern is too complex"))
+		m.abort(limitError("a pattern is too complex"))
 	}
 	for at >= 0 {
 		m.chargeSteps(1)
@@ -105,8 +105,8 @@ func (m *matcher) match(at int, p string, depth int) bool {
 	return false
 }
 
-func (m *matcher) matchRepetition(at int, class string, flow byte, rest string, depth int) bool {
-	if flow == '-' {
+func (m *matcher) matchRepetition(at int, class string, quantifier byte, rest string, depth int) bool {
+	if quantifier == '-' {
 		for ; !m.match(at, rest, depth+1); at++ {
 			if !m.matchesClassAt(at, class) {
 				return false
@@ -115,7 +115,7 @@ func (m *matcher) matchRepetition(at int, class string, flow byte, rest string, 
 		return true
 	}
 	n := 0
-	for (flow != '?' || n == 0) && m.matchesClassAt(at+n, class) {
+	for (quantifier != '?' || n == 0) && m.matchesClassAt(at+n, class) {
 		n++
 	}
 	for ; n > 0; n-- {
@@ -123,7 +123,7 @@ func (m *matcher) matchRepetition(at int, class string, flow byte, rest string, 
 			return true
 		}
 	}
-	return flow != '+' && m.match(at, rest, depth+1)
+	return quantifier != '+' && m.match(at, rest, depth+1)
 }
 
 func (m *matcher) openCapture(c capture, rest string, depth int) bool {

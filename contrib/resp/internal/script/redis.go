@@ -134,7 +134,7 @@ func runRedisCommand(f *frame) (reply any, failed bool) {
 	f.chargeSteps(100)
 	reply, err := f.command(args)
 	if err != nil {
-		f.stop(err)
+		f.abort(err)
 	}
 	// A command can take arbitrarily long, so check the deadline now.
 	f.checkLimits()
@@ -145,7 +145,7 @@ func runRedisCommand(f *frame) (reply any, failed bool) {
 func (r *interpreter) newTaggedTable(tag, text string) *table {
 	r.chargeMemory(len(text), 1)
 	t := r.newTable(0, 1)
-	r.set(t, tag, text)
+	r.rawSet(t, tag, text)
 	return t
 }
 
@@ -160,12 +160,12 @@ func (r *interpreter) toLua(reply any) any {
 		return r.newTaggedTable("ok", string(v))
 	case Error:
 		t := r.newTaggedTable("err", string(v))
-		r.set(t, "ignore_error_stats_update", true)
+		r.rawSet(t, "ignore_error_stats_update", true)
 		return t
 	case []any:
 		t := r.newTable(0, 0)
 		for i, e := range v {
-			r.set(t, float64(i+1), r.toLua(e))
+			r.rawSet(t, float64(i+1), r.toLua(e))
 		}
 		return t
 	}
@@ -182,13 +182,13 @@ func (r *interpreter) toReply(v any, depth int) any {
 			return int64(1)
 		}
 	case float64:
-		return truncate(v)
+		return truncateToInt64(v)
 	case string:
 		r.chargeMemory(len(v), 1)
 		return v
 	case *table:
 		if depth == maxNesting {
-			r.stop(limitError("its reply is nested too deeply"))
+			r.abort(limitError("its reply is nested too deeply"))
 		}
 		if reply := r.taggedReply(v, depth+1); reply != nil {
 			return reply
@@ -204,7 +204,7 @@ func (r *interpreter) toReply(v any, depth int) any {
 
 // stringField returns the named field of t if it is a string, and charges its length to the memory limit.
 func (r *interpreter) stringField(t *table, name string) (text string, ok bool) {
-	text, ok = r.get(t, name).(string)
+	text, ok = r.rawGet(t, name).(string)
 	r.chargeMemory(len(text), 1)
 	return text, ok
 }
@@ -218,26 +218,26 @@ func (r *interpreter) taggedReply(t *table, depth int) any {
 	if text, ok := r.stringField(t, "ok"); ok {
 		return Status(oneLine.Replace(truncateAtNUL(text)))
 	}
-	if n, ok := r.get(t, "double").(float64); ok {
+	if n, ok := r.rawGet(t, "double").(float64); ok {
 		return Double(formatNumber(n, 17))
 	}
 	if text, ok := r.stringField(t, "big_number"); ok {
 		return BigNumber(oneLine.Replace(text))
 	}
-	if inner, ok := r.get(t, "verbatim_string").(*table); ok {
+	if inner, ok := r.rawGet(t, "verbatim_string").(*table); ok {
 		format, hasFormat := r.stringField(inner, "format")
 		if text, ok := r.stringField(inner, "string"); ok && hasFormat {
 			return Verbatim((truncateAtNUL(format) + "   ")[:3] + ":" + text)
 		}
 	}
-	if inner, ok := r.get(t, "map").(*table); ok {
+	if inner, ok := r.rawGet(t, "map").(*table); ok {
 		all := Map{}
 		for key, v := range r.entries(inner, 0) {
 			all = append(all, r.toReply(key, depth), r.toReply(v, depth))
 		}
 		return all
 	}
-	if inner, ok := r.get(t, "set").(*table); ok {
+	if inner, ok := r.rawGet(t, "set").(*table); ok {
 		all := Set{}
 		for key := range r.entries(inner, 0) {
 			all = append(all, r.toReply(key, depth))

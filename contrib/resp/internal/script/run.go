@@ -165,8 +165,8 @@ func describeThrown(v any) string {
 	return "ERR unknown error"
 }
 
-// stop aborts the script with an error that pcall cannot catch.
-func (r *interpreter) stop(err error) {
+// abort ends the script with an error that pcall cannot catch.
+func (r *interpreter) abort(err error) {
 	r.stopped = err
 	panic(err)
 }
@@ -182,9 +182,9 @@ func (r *interpreter) chargeSteps(n int) {
 func (r *interpreter) checkLimits() {
 	switch {
 	case r.steps > maxSteps:
-		r.stop(errSteps)
+		r.abort(errSteps)
 	case r.ctx.Err() != nil:
-		r.stop(limitError("it has run out of time"))
+		r.abort(limitError("it has run out of time"))
 	}
 	r.nextCheckAt = r.steps + stepsPerCheck
 }
@@ -201,7 +201,7 @@ func (r *interpreter) chargeScan(bytes int) { r.chargeSteps(1 + bytes/64) }
 // chargeMemory counts n objects of the given size towards the memory limit. Call it before allocating them.
 func (r *interpreter) chargeMemory(n, size int) {
 	if n > 0 && size > 0 && n > (maxBytes-r.bytes)/size {
-		r.stop(errMemory)
+		r.abort(errMemory)
 	}
 	r.bytes += max(n, 0) * size
 }
@@ -265,7 +265,7 @@ func (r *interpreter) protectedCall(called any, args ...any) (results []any, cau
 func (r *interpreter) call(called any, args ...any) []any {
 	r.nested++
 	if r.nested > maxNestedCalls {
-		r.stop(errDepth)
+		r.abort(errDepth)
 	}
 	results := r.callFrom(nil, called, args)
 	r.nested--
@@ -284,7 +284,7 @@ func (r *interpreter) callFrom(from *sourceRef, called any, args []any) []any {
 		r.chargeSteps(2 + len(f.args)/2)
 		r.depth = depth + 4 + len(f.args)/8
 		if r.depth > maxDepth {
-			r.stop(errDepth)
+			r.abort(errDepth)
 		}
 		if f.function.native != nil {
 			f.results = f.function.native(f)
@@ -301,14 +301,14 @@ func (f *frame) execute(p *prototype) {
 	f.chargeSteps(p.slots / 8)
 	f.depth += p.depth + p.slots/8
 	f.slots = make([]any, p.slots)
-	declareAll(f, p.parameters, f.args)
+	declareVariables(f, p.parameters, f.args)
 	f.args = f.args[min(len(p.parameters), len(f.args)):]
 	if p.arg != nil {
 		var arg any
 		if !p.usesVarargs {
 			t := f.newTable(len(f.args), 1)
 			f.setList(t, 0, f.args)
-			f.set(t, "n", float64(len(f.args)))
+			f.rawSet(t, "n", float64(len(f.args)))
 			arg = t
 		}
 		p.arg.declare(f, arg)

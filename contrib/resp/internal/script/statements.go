@@ -32,8 +32,8 @@ func (c *compiler) compileBlock() statement {
 
 // compileStatements compiles a block but leaves its local variables in scope.
 func (c *compiler) compileStatements() statement {
-	c.enterLevel()
-	defer c.leaveLevel()
+	c.enterSyntaxLevel()
+	defer c.leaveSyntaxLevel()
 	var all []statement
 	for last := false; !last && !c.atBlockEnd(); c.accept(";") {
 		last = c.token.kind == "return" || c.token.kind == "break"
@@ -72,7 +72,7 @@ func (c *compiler) compileStatement() statement {
 	case c.accept("return"):
 		return c.compileReturn()
 	case c.accept("break"):
-		c.require(c.loops > 0, "no loop to break")
+		c.checkSyntax(c.loops > 0, "no loop to break")
 		return func(*frame) controlFlow { return flowBreak }
 	}
 	e := c.compileSuffixedExpression()
@@ -183,7 +183,7 @@ func (c *compiler) compileFor() statement {
 			if control == nil {
 				return flowNext
 			}
-			declareAll(f, variables, values)
+			declareVariables(f, variables, values)
 			if flow := body(f); flow != flowNext {
 				return flow.afterLoop()
 			}
@@ -193,7 +193,7 @@ func (c *compiler) compileFor() statement {
 
 func (c *compiler) compileNumericFor(name string) statement {
 	bounds := c.compileExpressionList()
-	c.require(len(bounds) == 2 || len(bounds) == 3, "'for' takes two or three values")
+	c.checkSyntax(len(bounds) == 2 || len(bounds) == 3, "'for' takes two or three values")
 	bounds = append(bounds, constant(1.0))
 	line := c.token.line
 	counter := c.addLocals(name)[0]
@@ -250,12 +250,12 @@ func (c *compiler) compileLocal() statement {
 	values := listEvaluator(list)
 	variables := c.addLocals(names...)
 	return func(f *frame) controlFlow {
-		declareAll(f, variables, values(f))
+		declareVariables(f, variables, values(f))
 		return flowNext
 	}
 }
 
-func declareAll(f *frame, variables []*variable, values []any) {
+func declareVariables(f *frame, variables []*variable, values []any) {
 	f.chargeSteps(len(variables) / 4)
 	for i, v := range variables {
 		v.declare(f, valueOrNil(values, i))
@@ -292,12 +292,12 @@ func (c *compiler) compileReturn() statement {
 // and assigns from right to left. A table or key in a local variable is read at the moment of assignment, unless
 // the same statement has already assigned to that variable.
 func (c *compiler) compileAssignment(targets, list []expression) statement {
-	c.require(len(targets) <= maxSyntaxLevels, "too many variables in assignment")
+	c.checkSyntax(len(targets) <= maxSyntaxLevels, "too many variables in assignment")
 	c.depth = max(c.depth, c.level+len(targets))
 	// operands holds the table and the key of each target.
 	var operands []expression
 	for i, t := range targets {
-		c.require(t.address != nil || t.operands != nil, "syntax error")
+		c.checkSyntax(t.address != nil || t.operands != nil, "syntax error")
 		if t.operands == nil {
 			t.operands = &[2]expression{constant(nil), constant(nil)}
 		}

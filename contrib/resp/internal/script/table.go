@@ -101,7 +101,7 @@ func (r *interpreter) findNode(t *table, key any) *hashNode {
 	return n
 }
 
-func (r *interpreter) get(t *table, key any) any {
+func (r *interpreter) rawGet(t *table, key any) any {
 	if slot := r.findSlot(t, key); slot != nil {
 		return *slot
 	}
@@ -112,10 +112,10 @@ func (r *interpreter) getInt(t *table, i int) any {
 	if i > 0 && i <= len(t.array) {
 		return t.array[i-1]
 	}
-	return r.get(t, float64(i))
+	return r.rawGet(t, float64(i))
 }
 
-func (r *interpreter) set(t *table, key, value any) { *r.findOrAddSlot(t, key) = value }
+func (r *interpreter) rawSet(t *table, key, value any) { *r.findOrAddSlot(t, key) = value }
 
 func (r *interpreter) checkWritable(t *table) {
 	if t.readOnly {
@@ -235,26 +235,26 @@ func (r *interpreter) resize(t *table, elements, keys int) {
 	}
 	for i := elements; i < len(array); i++ {
 		if array[i] != nil {
-			r.set(t, float64(i+1), array[i])
+			r.rawSet(t, float64(i+1), array[i])
 		}
 	}
 	for _, n := range slices.Backward(nodes) {
 		if n.value != nil {
-			r.set(t, n.key, n.value)
+			r.rawSet(t, n.key, n.value)
 		}
 	}
 }
 
 // setList copies values into t's array part at the given offset, growing the array if necessary.
-func (r *interpreter) setList(t *table, stored int, values []any) {
+func (r *interpreter) setList(t *table, offset int, values []any) {
 	if len(values) == 0 {
 		return
 	}
 	r.chargeSteps(len(values))
-	if stored+len(values) > len(t.array) {
-		r.resize(t, stored+len(values), len(t.nodes))
+	if offset+len(values) > len(t.array) {
+		r.resize(t, offset+len(values), len(t.nodes))
 	}
-	copy(t.array[stored:], values)
+	copy(t.array[offset:], values)
 }
 
 // listLength implements the # operator. It returns an n for which t[n] is set and t[n+1] is nil, or 0.
@@ -264,7 +264,7 @@ func (r *interpreter) listLength(t *table) int {
 	if high == 0 || t.array[high-1] != nil {
 		for low, high = high, high+1; r.getInt(t, high) != nil; low, high = high, 2*high {
 			if high >= 1<<30 {
-				r.stop(limitError("a list has too large gaps for a length"))
+				r.abort(limitError("a list has too large gaps for a length"))
 			}
 		}
 	}
